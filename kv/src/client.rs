@@ -125,12 +125,12 @@ impl Connection {
 }
 
 /// The result of one attempt.
-enum Tried {
+enum Attempt {
     Answered(Reply),
     /// The request was redirected to this node.
-    Elsewhere(SocketAddr),
+    Redirect(SocketAddr),
     /// The request is safe to retry after a pause.
-    Later(String),
+    Retry(String),
 }
 
 impl Client {
@@ -179,8 +179,8 @@ impl Client {
         let deadline = Instant::now() + self.patience;
         loop {
             let last = match self.attempt(&request, repeatable, deadline)? {
-                Tried::Answered(reply) => return Ok(reply),
-                Tried::Elsewhere(address) => {
+                Attempt::Answered(reply) => return Ok(reply),
+                Attempt::Redirect(address) => {
                     match self.connect(address, deadline) {
                         // Retry immediately. The deadline ends a redirect loop between two nodes.
                         Ok(()) if Instant::now() < deadline => continue,
@@ -188,7 +188,7 @@ impl Client {
                         Err(error) => format!("{address}: {error}"),
                     }
                 }
-                Tried::Later(last) => last,
+                Attempt::Retry(last) => last,
             };
             if Instant::now() >= deadline {
                 return Err(ClientError::Unavailable { patience: self.patience, last });
@@ -218,38 +218,38 @@ impl Client {
         request: &[u8],
         repeatable: bool,
         deadline: Instant,
-    ) -> Result<Tried, ClientError> {
+    ) -> Result<Attempt, ClientError> {
         if self.connected.is_none() {
             let address = self.nodes[self.next % self.nodes.len()];
             self.next += 1;
             if let Err(error) = self.connect(address, deadline) {
-                return Ok(Tried::Later(format!("{address}: {error}")));
+                return Ok(Attempt::Retry(format!("{address}: {error}")));
             }
         }
         let Some(mut connected) = self.connected.take() else {
-            return Ok(Tried::Later("not connected".to_owned()));
+            return Ok(Attempt::Retry("not connected".to_owned()));
         };
         let address = connected.address;
         match connected.exchange_within(request, self.timeout(repeatable, deadline)) {
             Ok(Reply::Error(text)) if text.starts_with(b"MOVED ") => match slot::moved_to(&text) {
-                Some(leader) => Ok(Tried::Elsewhere(leader)),
-                None => Ok(Tried::Answered(Reply::Error(text))),
+                Some(leader) => Ok(Attempt::Redirect(leader)),
+                None => Ok(Attempt::Answered(Reply::Error(text))),
             },
             Ok(Reply::Error(text))
                 if text.starts_with(b"CLUSTERDOWN") || text.starts_with(b"TRYAGAIN") =>
             {
                 // Drop the connection and try another node, which may know the leader.
-                Ok(Tried::Later(format!("{address}: {}", String::from_utf8_lossy(&text))))
+                Ok(Attempt::Retry(format!("{address}: {}", String::from_utf8_lossy(&text))))
             }
             // Session writes are deduplicated, so they are safe to resend.
             Ok(Reply::Error(text)) if repeatable && text.starts_with(b"UNKNOWN") => {
-                Ok(Tried::Later(format!("{address}: {}", String::from_utf8_lossy(&text))))
+                Ok(Attempt::Retry(format!("{address}: {}", String::from_utf8_lossy(&text))))
             }
             Ok(reply) => {
                 self.connected = Some(connected);
-                Ok(Tried::Answered(reply))
+                Ok(Attempt::Answered(reply))
             }
-            Err(error) if repeatable => Ok(Tried::Later(format!("{address}: {error}"))),
+            Err(error) if repeatable => Ok(Attempt::Retry(format!("{address}: {error}"))),
             Err(source) => Err(ClientError::Lost { address, source }),
         }
     }

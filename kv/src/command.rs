@@ -118,7 +118,7 @@ pub enum Local {
 impl Local {
     /// Returns whether the command has no side effects, so that inside a transaction its reply can
     /// be computed before EXEC.
-    pub(crate) fn only_answers(&self) -> bool {
+    pub(crate) fn has_no_side_effects(&self) -> bool {
         match self {
             Self::Ping(_) | Self::Echo(_) | Self::Select(_) | Self::Info(_) => true,
             Self::Cluster(_) | Self::Command(_) | Self::Config(_) => true,

@@ -43,8 +43,8 @@ pub(crate) async fn serve(shared: Arc<Shared>, id: i64, mut socket: TcpStream) -
     // The exchange bounds this channel: there is at most one event per request in flight.
     let (sender, mut events) = unbounded_channel();
     let mut phases = shared.watch_phase();
-    let look = shared.stall_max / 2;
-    let mut watch = pin!(sleep(look));
+    let stall_check_interval = shared.stall_max / 2;
+    let mut watch = pin!(sleep(stall_check_interval));
     let mut exchange = Exchange::new(shared, id, sender);
     exchange.peer = from.peer_addr().ok();
     let mut batch = Vec::new();
@@ -60,11 +60,11 @@ pub(crate) async fn serve(shared: Arc<Shared>, id: i64, mut socket: TcpStream) -
         if may_begin {
             exchange.begin_all();
             if std::mem::take(&mut burst) >= BURST {
-                moved += take_in(&mut from, &mut exchange).await?;
+                moved += read_available(&mut from, &mut exchange).await?;
             }
         }
-        exchange.hand_over();
-        if exchange.is_over() {
+        exchange.submit();
+        if exchange.is_finished() {
             return close(from, to, exchange).await;
         }
         let reading = may_begin && exchange.wants_input();
@@ -98,7 +98,7 @@ pub(crate) async fn serve(shared: Arc<Shared>, id: i64, mut socket: TcpStream) -
                     return Err(ErrorKind::TimedOut.into());
                 }
                 stuck_at = stuck;
-                watch.as_mut().reset(Instant::now() + look);
+                watch.as_mut().reset(Instant::now() + stall_check_interval);
             }
         }
     }
@@ -122,7 +122,7 @@ async fn close(
 
 /// Reads and starts the requests that have arrived, yielding a few times to let more arrive, within
 /// the exchange's limits. Returns the number of bytes read.
-async fn take_in(from: &mut ReadHalf<'_>, exchange: &mut Exchange) -> io::Result<u64> {
+async fn read_available(from: &mut ReadHalf<'_>, exchange: &mut Exchange) -> io::Result<u64> {
     let (mut taken, mut yields) = (0, 0);
     while exchange.wants_input() && yields < YIELDS_MAX {
         exchange.reserve_input();

@@ -4,7 +4,7 @@
 //! It uses real processes ([`LocalCluster`]), SIGKILL and the real file system. It prints one line
 //! per step with the elapsed time, and returns an error if an acknowledged write is missing.
 
-mod rot;
+mod corrupt;
 mod tear;
 mod writer;
 
@@ -21,7 +21,7 @@ use hardlog::{
 };
 
 use self::{
-    rot::rot,
+    corrupt::corrupt,
     tear::tear,
     writer::{Outcome, Writer},
 };
@@ -32,9 +32,9 @@ use crate::{
 };
 
 /// The timeout for elections, catch-up and repair.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// The interval between polls of the cluster.
-const LOOK_PAUSE: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Runs the demo in `dir`, or in a temporary directory that is removed on success.
 ///
@@ -47,8 +47,8 @@ pub fn run(dir: Option<&Path>, options: NodeOptions, out: &mut dyn Write) -> io:
         return Err(io::Error::other(format!("{} is not empty", place.display())));
     }
     let cluster = LocalCluster::open(&place, 3, options)?;
-    let (acknowledged, unsure) = (BTreeMap::new(), BTreeMap::new());
-    let mut demo = Demo { out, begun: Instant::now(), cluster, acknowledged, unsure };
+    let (acknowledged, unknown) = (BTreeMap::new(), BTreeMap::new());
+    let mut demo = Demo { out, begun: Instant::now(), cluster, acknowledged, unknown };
     demo.all().map_err(|error| {
         io::Error::new(error.kind(), format!("{error}; see {}", place.display()))
     })?;
@@ -66,7 +66,7 @@ struct Demo<'a> {
     /// Acknowledged writes, which must survive.
     acknowledged: BTreeMap<String, String>,
     /// Writes with an unknown outcome, which may or may not survive.
-    unsure: BTreeMap<String, String>,
+    unknown: BTreeMap<String, String>,
 }
 
 impl Demo<'_> {
@@ -74,21 +74,21 @@ impl Demo<'_> {
         self.cluster.start_all()?;
         for (id, member) in self.cluster.members().clone().iter() {
             let process = self.cluster.process_id(id).unwrap_or(0);
-            self.say(&format!("node {id} started: process {process}, {}", member.client()))?;
+            self.print_step(&format!("node {id} started: process {process}, {}", member.client()))?;
         }
         let leader = self.await_leader(None)?;
-        self.say(&format!("node {leader} was elected leader"))?;
+        self.print_step(&format!("node {leader} was elected leader"))?;
         self.write_some()?;
         self.crash(leader)?;
-        self.come_back(leader)?;
-        self.heal(leader)?;
+        self.restart(leader)?;
+        self.corrupt_and_repair(leader)?;
         self.read_back()?;
         self.cluster.stop_all()?;
-        self.say("all nodes stopped; verifying their logs as wal-tool does:")?;
+        self.print_step("all nodes stopped; verifying their logs as wal-tool does:")?;
         self.inspect()
     }
 
-    fn say(&mut self, text: &str) -> io::Result<()> {
+    fn print_step(&mut self, text: &str) -> io::Result<()> {
         writeln!(self.out, "{:5.1} s  {text}", self.begun.elapsed().as_secs_f32())?;
         self.out.flush()
     }
@@ -100,7 +100,7 @@ impl Demo<'_> {
         let outcome = writer.stop()?;
         let count = outcome.acknowledged.len();
         self.note(outcome);
-        self.say(&format!("{count} writes, each durable on a majority when acknowledged"))
+        self.print_step(&format!("{count} writes, each durable on a majority when acknowledged"))
     }
 
     /// Kills the leader during writes and waits for a new leader.
@@ -110,75 +110,79 @@ impl Demo<'_> {
         let process = self.cluster.process_id(leader).unwrap_or(0);
         self.cluster.kill(leader)?;
         let killed = Instant::now();
-        self.say(&format!("node {leader} (process {process}) killed with SIGKILL while writing"))?;
+        self.print_step(&format!(
+            "node {leader} (process {process}) killed with SIGKILL while writing"
+        ))?;
         let torn = tear(&self.cluster.node_dir(leader))?;
         let new = self.await_leader(Some(leader))?;
         let took = killed.elapsed().as_millis();
-        self.say(&format!(
+        self.print_step(&format!(
             "simulated a torn write: {} bytes of an incomplete batch at {:#x} of {}",
             torn.len,
             torn.offset,
             torn.file.file_name().unwrap_or_default().display()
         ))?;
-        self.say(&format!("node {new} was elected {took} ms later; writes continue"))?;
+        self.print_step(&format!("node {new} was elected {took} ms later; writes continue"))?;
         std::thread::sleep(Duration::from_secs(1));
         let outcome = writer.stop()?;
-        let (acknowledged, unsure) = (outcome.acknowledged.len(), outcome.unsure.len());
+        let (acknowledged, unknown) = (outcome.acknowledged.len(), outcome.unknown.len());
         let pause = outcome.longest_pause.as_millis();
         self.note(outcome);
-        self.say(&format!(
-            "{acknowledged} writes acknowledged before and after, {unsure} without a reply, \
+        self.print_step(&format!(
+            "{acknowledged} writes acknowledged before and after, {unknown} without a reply, \
              {pause} ms without a leader"
         ))
     }
 
-    fn come_back(&mut self, id: u64) -> io::Result<()> {
+    fn restart(&mut self, id: u64) -> io::Result<()> {
         let output = self.cluster.node_output(id);
         let before = std::fs::metadata(&output)?.len();
         self.cluster.start(id)?;
         let process = self.cluster.process_id(id).unwrap_or(0);
-        self.say(&format!("node {id} restarted as process {process}; its recovery report:"))?;
-        let said = std::fs::read(&output)?;
-        let said = said.get(usize::try_from(before).unwrap_or(0)..).unwrap_or_default();
-        for line in String::from_utf8_lossy(said).lines() {
+        self.print_step(&format!(
+            "node {id} restarted as process {process}; its recovery report:"
+        ))?;
+        let printed = std::fs::read(&output)?;
+        let printed = printed.get(usize::try_from(before).unwrap_or(0)..).unwrap_or_default();
+        for line in String::from_utf8_lossy(printed).lines() {
             writeln!(self.out, "         | {line}")?;
         }
         let leader = self.await_leader(None)?;
         let wanted = self.info(leader, "commit")?;
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while self.info(id, "applied")? < wanted {
             if Instant::now() > deadline {
                 return Err(io::Error::other(format!("node {id} did not catch up")));
             }
-            std::thread::sleep(LOOK_PAUSE);
+            std::thread::sleep(POLL_INTERVAL);
         }
-        self.say(&format!("node {id} has caught up: entry {wanted} is applied"))
+        self.print_step(&format!("node {id} has caught up: entry {wanted} is applied"))
     }
 
     /// Corrupts an entry in a node's log and waits until the node has repaired it from its peers.
-    fn heal(&mut self, id: u64) -> io::Result<()> {
+    fn corrupt_and_repair(&mut self, id: u64) -> io::Result<()> {
         self.cluster.kill(id)?;
         let dir = self.cluster.node_dir(id);
         let (_, value) = self.acknowledged.first_key_value().ok_or(io::ErrorKind::NotFound)?;
-        let rotten = rot(&dir, value)?;
-        self.say(&format!(
+        let corruption = corrupt(&dir, value)?;
+        self.print_step(&format!(
             "flipped a bit of entry {} on the disk of node {id}, at {:#x} of {}",
-            rotten.index, rotten.offset, rotten.file
+            corruption.index, corruption.offset, corruption.file
         ))?;
         self.cluster.start(id)?;
         let started = Instant::now();
-        while !self.is_sound(id)? {
-            if started.elapsed() > PATIENCE {
+        while !self.is_healthy(id)? {
+            if started.elapsed() > TIMEOUT {
                 return Err(io::Error::other(format!("node {id} did not repair its log")));
             }
-            std::thread::sleep(LOOK_PAUSE);
+            std::thread::sleep(POLL_INTERVAL);
         }
         let took = started.elapsed().as_millis();
-        self.say(&format!("node {id} repaired the entry from a peer within {took} ms"))
+        self.print_step(&format!("node {id} repaired the entry from a peer within {took} ms"))
     }
 
     /// Returns whether the node's log is free of damage that would need an operator.
-    fn is_sound(&self, id: u64) -> io::Result<bool> {
+    fn is_healthy(&self, id: u64) -> io::Result<bool> {
         let fs = DiskFs::new(self.cluster.node_dir(id));
         let report = inspect::verify(&fs, VerifyOptions::new(), &mut |_| {});
         let report = report.map_err(io::Error::other)?;
@@ -190,9 +194,9 @@ impl Demo<'_> {
         let leader = self.await_leader(None)?;
         let wanted = self.info(leader, "commit")?;
         for (id, member) in self.cluster.members().clone().iter() {
-            let deadline = Instant::now() + PATIENCE;
+            let deadline = Instant::now() + TIMEOUT;
             while self.info(id, "applied")? < wanted && Instant::now() < deadline {
-                std::thread::sleep(LOOK_PAUSE);
+                std::thread::sleep(POLL_INTERVAL);
             }
             let mut node = Connection::open(member.client())?;
             node.call(&["READONLY"])?;
@@ -205,15 +209,15 @@ impl Demo<'_> {
                 }
             }
             let count = self.acknowledged.len();
-            self.say(&format!("node {id} has all {count} acknowledged writes"))?;
+            self.print_step(&format!("node {id} has all {count} acknowledged writes"))?;
         }
-        let found = self.unsure.iter().filter(|(key, value)| {
+        let found = self.unknown.iter().filter(|(key, value)| {
             self.client()
                 .call(&["GET", key])
                 .is_ok_and(|found| found == Reply::text(value.as_str()))
         });
-        let (found, all) = (found.count(), self.unsure.len());
-        self.say(&format!(
+        let (found, all) = (found.count(), self.unknown.len());
+        self.print_step(&format!(
             "{found} of the {all} writes without a reply took effect; either outcome is valid"
         ))
     }
@@ -234,16 +238,16 @@ impl Demo<'_> {
 
     fn note(&mut self, outcome: Outcome) {
         self.acknowledged.extend(outcome.acknowledged);
-        self.unsure.extend(outcome.unsure);
+        self.unknown.extend(outcome.unknown);
     }
 
     fn client(&self) -> Client {
-        Client::new(self.cluster.addresses(), PATIENCE)
+        Client::new(self.cluster.addresses(), TIMEOUT)
     }
 
     /// Waits for a leader that is not `former`.
     fn await_leader(&self, former: Option<u64>) -> io::Result<u64> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while Instant::now() < deadline {
             for (id, _) in self.cluster.members().iter() {
                 let leads = Some(id) != former
@@ -253,7 +257,7 @@ impl Demo<'_> {
                     return Ok(id);
                 }
             }
-            std::thread::sleep(LOOK_PAUSE);
+            std::thread::sleep(POLL_INTERVAL);
         }
         Err(io::Error::other("no leader was elected"))
     }

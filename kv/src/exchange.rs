@@ -32,10 +32,11 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc::UnboundedSender};
 
 pub(crate) use self::event::Event;
 use self::{
-    entry::{elsewhere, full, may_add, outcome_reply, plain, within},
-    event::{Asked, Task},
+    entry::{full, may_add, outcome_reply, redirect, session_task, write_task},
+    event::{PendingRead, Task},
 };
 use crate::{
+    budget::Reservation,
     command::{
         self, Command, Local,
         operator::{is_end_grace, is_forced},
@@ -43,11 +44,10 @@ use crate::{
     limits::{
         CLIENT_FREE, OUTPUT_MAX, PIPELINE_MAX, SMALL_REPLY_MAX, UNDER_WAY_BYTES_MAX, UNDER_WAY_MAX,
     },
-    pipeline::{Next, Pipeline, Question},
+    pipeline::{Next, Pipeline, ReadRequest},
     raft_info,
     replica::{Kind, Proposal, Refusal},
     resp::{Decoder, ProtocolError, Reply, reply::put_null_array},
-    room::Share,
     session::Session,
     shared::Shared,
     transaction::{Transaction, Watched},
@@ -70,7 +70,7 @@ pub(crate) struct Exchange {
     pub(crate) peer: Option<SocketAddr>,
     pipeline: Pipeline,
     /// Reads started since the last call to the replica. They share one read check.
-    run: Vec<Asked>,
+    started_reads: Vec<PendingRead>,
     /// Writes that are started but not yet proposed. They are proposed as one batch.
     writes: Vec<Proposal>,
     /// The commands queued since MULTI.
@@ -78,7 +78,7 @@ pub(crate) struct Exchange {
     /// The watched keys and values for the next transaction.
     watched: Watched,
     /// This connection's reservation from the client memory budget.
-    share: Share,
+    reservation: Reservation,
     /// Whether the buffers may have grown beyond what an idle connection should keep.
     grew: bool,
     /// A request that is blocked on earlier requests or on write permits.
@@ -93,7 +93,7 @@ pub(crate) struct Exchange {
 impl Exchange {
     pub(crate) fn new(shared: Arc<Shared>, id: i64, events: UnboundedSender<Event>) -> Self {
         Self {
-            share: Share::of(&shared.room),
+            reservation: Reservation::of(&shared.budget),
             grew: false,
             watched: Watched::default(),
             shared,
@@ -105,7 +105,7 @@ impl Exchange {
             oversized: false,
             peer: None,
             pipeline: Pipeline::new(),
-            run: Vec::new(),
+            started_reads: Vec::new(),
             writes: Vec::new(),
             transaction: None,
             held: None,
@@ -119,7 +119,7 @@ impl Exchange {
     /// more of the pipeline may already have arrived.
     pub(crate) fn begin_all(&mut self) {
         self.encode();
-        while self.has_room()
+        while self.is_below_limits()
             && let Some(task) = self.next()
         {
             self.held = self.begin(task);
@@ -131,9 +131,9 @@ impl Exchange {
     }
 
     /// Submits the started writes and reads to the replica.
-    pub(crate) fn hand_over(&mut self) {
+    pub(crate) fn submit(&mut self) {
         self.propose();
-        self.ask();
+        self.submit_reads();
         self.encode();
     }
 
@@ -141,13 +141,13 @@ impl Exchange {
     #[cfg(test)]
     pub(crate) fn advance(&mut self) {
         self.begin_all();
-        self.hand_over();
+        self.submit();
     }
 
     /// Handles a result from the replica.
     pub(crate) fn take(&mut self, event: Event) {
         match event {
-            Event::Written { ticket, slot, exec, since, result, share } => {
+            Event::Written { ticket, slot, exec, since, result, reservation } => {
                 self.shared.meters.answered(Kind::Write, since.elapsed(), result.is_ok());
                 let reply = match result {
                     Ok(answer) => outcome_reply(&answer),
@@ -156,25 +156,25 @@ impl Exchange {
                 match (reply, exec) {
                     (Reply::Null, Some(_)) => self.pipeline.abort(ticket),
                     (Reply::Array(steps), Some(answers)) => {
-                        self.pipeline.fill(ticket, answers.among(steps));
+                        self.pipeline.fill(ticket, answers.merge(steps));
                     }
                     (reply, _) => self.pipeline.fill(ticket, reply),
                 }
                 // The reply is now in the pipeline, so charge it to this connection's reservation.
-                drop(share);
+                drop(reservation);
                 self.account();
             }
             Event::Ordered { ticket, result } => {
                 let reply = raft_info::ordered(result, |why| self.refuse(why, Kind::Write, 0));
                 self.pipeline.fill(ticket, reply);
             }
-            Event::Readable { asked, result } => self.read(asked, result),
+            Event::Readable { reads, result } => self.read(reads, result),
         }
     }
 
     /// Whether more input should be read from the client.
     pub(crate) fn wants_input(&self) -> bool {
-        !self.ended && !self.session.quit && self.held.is_none() && self.has_room()
+        !self.ended && !self.session.quit && self.held.is_none() && self.is_below_limits()
     }
 
     /// Reserves a bounded amount of space in the input buffer.
@@ -208,8 +208,8 @@ impl Exchange {
     }
 
     #[cfg(test)]
-    pub(crate) fn gate(&self) -> Arc<tokio::sync::Semaphore> {
-        Arc::clone(&self.shared.gate)
+    pub(crate) fn write_permits(&self) -> Arc<tokio::sync::Semaphore> {
+        Arc::clone(&self.shared.write_permits)
     }
 
     /// Returns whether a write is blocked on permits.
@@ -220,7 +220,8 @@ impl Exchange {
     /// Acquires the permits for the blocked write. Cancelling the future only loses its position in
     /// the semaphore's queue.
     pub(crate) fn permit(&self) -> impl Future<Output = Option<OwnedSemaphorePermit>> + use<> {
-        let acquiring = Arc::clone(&self.shared.gate).acquire_many_owned(self.permits_wanted);
+        let acquiring =
+            Arc::clone(&self.shared.write_permits).acquire_many_owned(self.permits_wanted);
         async { acquiring.await.ok() }
     }
 
@@ -231,13 +232,13 @@ impl Exchange {
     }
 
     /// Returns whether the connection is closing and all replies have been sent.
-    pub(crate) fn is_over(&self) -> bool {
+    pub(crate) fn is_finished(&self) -> bool {
         let closing = self.ended || self.session.quit;
         let owes = self.pipeline.len() > 0 || self.held.is_some() || !self.output.is_empty();
         closing && !owes
     }
 
-    fn has_room(&self) -> bool {
+    fn is_below_limits(&self) -> bool {
         self.pipeline.len() < PIPELINE_MAX
             && self.pipeline.waiting() < UNDER_WAY_MAX
             && self.pipeline.bytes() < UNDER_WAY_BYTES_MAX
@@ -245,21 +246,21 @@ impl Exchange {
     }
 
     /// Returns the bytes of memory that the server uses for this connection.
-    fn holdings(&self) -> usize {
+    fn memory_used(&self) -> usize {
         let begun = self.pipeline.bytes() + self.pipeline.ready();
-        let gathered = self.transaction.as_ref().map_or(0, Transaction::held) + self.watched.held();
+        let queued = self.transaction.as_ref().map_or(0, Transaction::held) + self.watched.held();
         let waiting = self.held.as_ref().map_or(0, Task::held);
         let buffers = self.input.len() + self.decoder.held() + self.output.len();
-        begun + gathered + waiting + buffers
+        begun + queued + waiting + buffers
     }
 
     /// Resizes the memory reservation to the current usage. If the budget is exhausted, drops all
     /// input that has not been started, queues an OOM reply after the pending replies, and closes
     /// the connection.
     fn account(&mut self) {
-        let holdings = self.holdings();
-        self.grew |= holdings > CLIENT_FREE;
-        if self.share.resize(holdings.saturating_sub(CLIENT_FREE)) || self.session.quit {
+        let memory_used = self.memory_used();
+        self.grew |= memory_used > CLIENT_FREE;
+        if self.reservation.resize(memory_used.saturating_sub(CLIENT_FREE)) || self.session.quit {
             return;
         }
         (self.input, self.decoder) = (BytesMut::new(), Decoder::new());
@@ -278,7 +279,7 @@ impl Exchange {
         while !self.session.quit {
             match self.decoder.decode(&mut self.input) {
                 Ok(request) => {
-                    if let Some(task) = self.understand(request?) {
+                    if let Some(task) = self.parse_request(request?) {
                         return Some(task);
                     }
                 }
@@ -298,7 +299,7 @@ impl Exchange {
 
     /// Converts a request to a task. Returns `None` if the request was answered immediately or
     /// queued in a transaction.
-    fn understand(&mut self, request: Vec<Bytes>) -> Option<Task> {
+    fn parse_request(&mut self, request: Vec<Bytes>) -> Option<Task> {
         self.shared.meters.commands.fetch_add(1, Ordering::Relaxed);
         if self.transaction.is_none() && is_end_grace(&request) {
             return Some(Task::EndGrace);
@@ -323,16 +324,16 @@ impl Exchange {
                 return Some(Task::Unwatch);
             }
             (Command::Local(Local::Quit), _) => return Some(Task::Local(Local::Quit)),
-            (Command::Local(local), Some(transaction)) if local.only_answers() => {
+            (Command::Local(local), Some(transaction)) if local.has_no_side_effects() => {
                 transaction.answered(self.session.answer(local, &self.shared))
             }
             (Command::Unwatch, Some(transaction)) => transaction.answered(Reply::OK),
-            (command, Some(transaction)) => match elsewhere(&command, &self.shared) {
-                Some(elsewhere) => {
+            (command, Some(transaction)) => match redirect(&command, &self.shared) {
+                Some(redirect) => {
                     transaction.refused();
-                    elsewhere
+                    redirect
                 }
-                None => transaction.gather(command),
+                None => transaction.queue(command),
             },
             (Command::Multi, transaction) => {
                 *transaction = Some(Transaction::default());
@@ -344,16 +345,16 @@ impl Exchange {
                 Command::Write { op, .. } | Command::Session(command::Session::Write { op, .. }),
                 None,
             ) if may_add(&op) && self.shared.is_full() => full(),
-            (Command::Write { op, slot }, None) => return Some(plain(op.encode(), slot)),
-            (Command::Session(session), None) => return Some(within(session)),
+            (Command::Write { op, slot }, None) => return Some(write_task(op.encode(), slot)),
+            (Command::Session(session), None) => return Some(session_task(session)),
             (Command::Unwatch, None) => return Some(Task::Unwatch),
             (Command::Watch { keys, slot }, None) => {
-                return Some(Task::Read { question: Question::Watch(keys), slot });
+                return Some(Task::Read { request: ReadRequest::Watch(keys), slot });
             }
             (Command::Order(order), None) => return Some(Task::Order { order, forced }),
             (Command::Read { query, slot }, None) => {
-                let question = Question::Query(query.detached());
-                return Some(Task::Read { question, slot });
+                let request = ReadRequest::Query(query.detached());
+                return Some(Task::Read { request, slot });
             }
             (Command::Local(local), None) => return Some(Task::Local(local)),
         };
@@ -380,7 +381,7 @@ impl Exchange {
             let protocol = self.session.protocol;
             match next {
                 Next::Reply(reply) => reply.encode(protocol, &mut self.output),
-                Next::Ask(question) => self.look(question).encode(protocol, &mut self.output),
+                Next::Ask(request) => self.evaluate(request).encode(protocol, &mut self.output),
                 Next::Aborted => put_null_array(protocol, &mut self.output),
             }
         }

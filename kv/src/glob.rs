@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn many_stars_do_not_take_for_ever() {
+    fn many_stars_do_not_cause_exponential_backtracking() {
         let (pattern, text) = ("a*".repeat(200), "a".repeat(20_000));
         assert!(!matches(format!("{pattern}b").as_bytes(), text.as_bytes()));
     }
@@ -121,7 +121,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_quick_way_agrees_with_the_definition(pattern in "[ab*?]{0,8}", text in "[abc]{0,8}") {
+        fn matching_agrees_with_the_reference(pattern in "[ab*?]{0,8}", text in "[abc]{0,8}") {
             let (pattern, text) = (pattern.as_bytes(), text.as_bytes());
             prop_assert_eq!(matches(pattern, text), slow(pattern, text));
         }

@@ -30,7 +30,7 @@ use tokio::{
 
 use crate::{
     info,
-    meters::{Figures, Process, Scrape},
+    meters::{Process, Scrape, Stats},
     replica::{Role, Standing},
     server::Server,
     shared::Shared,
@@ -58,7 +58,7 @@ pub async fn run(server: &Server, listener: TcpListener, scrape: Scrape) -> io::
     let shared = server.shared();
     let mut upkeep = tokio::time::interval(UPKEEP);
     // Open connections, oldest first.
-    let mut talks = VecDeque::new();
+    let mut connections = VecDeque::new();
     loop {
         let accepted = tokio::select! {
             _ = upkeep.tick() => {
@@ -77,30 +77,30 @@ pub async fn run(server: &Server, listener: TcpListener, scrape: Scrape) -> io::
             }
         };
         let (shared, scrape) = (Arc::clone(&shared), scrape.clone());
-        make_room(&mut talks);
-        let talk = tokio::spawn(async move {
-            let talk = converse(socket, shared, scrape);
+        evict_oldest(&mut connections);
+        let connection = tokio::spawn(async move {
+            let connection = serve_connection(socket, shared, scrape);
             // An error or timeout affects only this connection.
-            let _ = tokio::time::timeout(CONNECTION_TIMEOUT, talk).await;
+            let _ = tokio::time::timeout(CONNECTION_TIMEOUT, connection).await;
         });
-        talks.push_back(talk.abort_handle());
+        connections.push_back(connection.abort_handle());
     }
 }
 
 /// Closes the oldest connections until there is space for a new one.
-fn make_room(talks: &mut VecDeque<AbortHandle>) {
-    if talks.len() < CONNECTIONS_MAX {
+fn evict_oldest(connections: &mut VecDeque<AbortHandle>) {
+    if connections.len() < CONNECTIONS_MAX {
         return;
     }
-    talks.retain(|talk| !talk.is_finished());
-    while talks.len() >= CONNECTIONS_MAX
-        && let Some(oldest) = talks.pop_front()
+    connections.retain(|connection| !connection.is_finished());
+    while connections.len() >= CONNECTIONS_MAX
+        && let Some(oldest) = connections.pop_front()
     {
         oldest.abort();
     }
 }
 
-async fn converse(
+async fn serve_connection(
     socket: TcpStream,
     shared: Arc<Shared>,
     scrape: Scrape,
@@ -130,7 +130,7 @@ fn answer(method: &Method, path: &str, shared: &Shared, scrape: &Scrape) -> Resp
         "/status" => response(StatusCode::OK, "application/json", status(shared)),
         "/metrics" => {
             let kind = "text/plain; version=0.0.4; charset=utf-8";
-            response(StatusCode::OK, kind, scrape.text(&shared.figures()))
+            response(StatusCode::OK, kind, scrape.text(&shared.stats()))
         }
         "/livez" => response(StatusCode::OK, TEXT, "ok\n".to_owned()),
         "/healthz" | "/readyz" => match why_not_ready(shared) {
@@ -165,7 +165,7 @@ fn why_not_ready(shared: &Shared) -> Option<String> {
             limit.unwrap_or_default()
         ));
     }
-    if let Some(why) = illness(shared) {
+    if let Some(why) = why_unhealthy(shared) {
         return Some(why.to_owned());
     }
     (progress.catching_up || shared.view.read().is_loading()).then(|| {
@@ -176,7 +176,7 @@ fn why_not_ready(shared: &Shared) -> Option<String> {
 }
 
 /// Returns the reason why the node cannot serve at all, if any.
-fn illness(shared: &Shared) -> Option<&'static str> {
+fn why_unhealthy(shared: &Shared) -> Option<&'static str> {
     if shared.is_stopping() {
         return Some("the node is stopping");
     }
@@ -223,7 +223,7 @@ fn illness(shared: &Shared) -> Option<&'static str> {
 
 /// Renders `/status`. The field names are a stable API.
 fn status(shared: &Shared) -> String {
-    let Figures { status, damage, progress, keys, bytes, memory, .. } = shared.figures();
+    let Stats { status, damage, progress, keys, bytes, memory, .. } = shared.stats();
     let role = match status.role {
         Role::Leader => "leader",
         Role::Follower => "follower",

@@ -15,7 +15,7 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
-    meters::{Figures, Process},
+    meters::{Process, Stats},
     replica::{Damage, Role, Status},
     shared::Shared,
     topology::{Health, Topology},
@@ -92,7 +92,7 @@ fn clients(out: &mut String, shared: &Shared) -> Result {
 /// `maxmemory`.
 fn memory(out: &mut String, shared: &Shared) -> Result {
     let max = if shared.data_max == u64::MAX { 0 } else { shared.data_max };
-    let Figures { memory, bytes, .. } = shared.figures();
+    let Stats { memory, bytes, .. } = shared.stats();
     write!(out, "# Memory\r\nused_memory:{memory}\r\nused_memory_dataset:{bytes}\r\n")?;
     write!(out, "used_memory_overhead:{}\r\n", memory - bytes)?;
     if let Some(process) = Process::read() {
@@ -109,7 +109,7 @@ fn stats(out: &mut String, shared: &Shared) -> Result {
          rejected_connections:{}\r\n",
         meters.connections.load(Ordering::Relaxed),
         meters.commands.load(Ordering::Relaxed),
-        meters.turned_away.load(Ordering::Relaxed),
+        meters.rejected.load(Ordering::Relaxed),
     )
 }
 

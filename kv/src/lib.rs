@@ -11,6 +11,7 @@
 //! The crate also includes a launcher for a cluster on one machine ([`local`]), a client for use
 //! without redis-cli ([`client`]), and a failover demonstration ([`demo`]).
 
+mod budget;
 pub mod client;
 mod cluster;
 pub mod command;
@@ -31,7 +32,6 @@ mod raft_info;
 pub mod render;
 pub mod replica;
 pub mod resp;
-mod room;
 pub mod server;
 mod session;
 mod shared;

@@ -14,7 +14,7 @@
 //!   error, because recreating it would lose the node's vote.
 
 mod file;
-mod guests;
+mod joining;
 mod lock;
 mod ports;
 pub mod proxy;
@@ -44,7 +44,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_PAUSE: Duration = Duration::from_millis(10);
 
 /// Whether ports stay bound while nodes run. Only on Linux can a node bind such a port again.
-const KEPT: bool = cfg!(target_os = "linux");
+const KEEP_PORTS_BOUND: bool = cfg!(target_os = "linux");
 
 /// Options for starting nodes.
 #[derive(Clone, Debug)]
@@ -65,11 +65,11 @@ pub struct LocalCluster {
     /// Proxy ports that peers connect to instead of each node's Raft port.
     fronts: BTreeMap<u64, u16>,
     /// Alternative listening ports of nodes whose Raft port is used by a proxy.
-    backs: BTreeMap<u64, u16>,
+    listen_ports: BTreeMap<u64, u16>,
     /// The directory for trace files.
     traces: Option<PathBuf>,
     /// New nodes that have not yet been added to the membership.
-    guests: BTreeSet<u64>,
+    joining: BTreeSet<u64>,
     /// Ports that had to be replaced.
     moved: Vec<Moved>,
     /// Bound sockets whose only purpose is to reserve the ports.
@@ -118,9 +118,9 @@ impl LocalCluster {
             file,
             running: BTreeMap::new(),
             fronts: BTreeMap::new(),
-            backs: BTreeMap::new(),
+            listen_ports: BTreeMap::new(),
             traces: None,
-            guests: BTreeSet::new(),
+            joining: BTreeSet::new(),
             moved,
             ports: kept,
             _lock: lock,
@@ -144,7 +144,7 @@ impl LocalCluster {
         let bound = bind(0)?;
         let port = bound.local_addr()?.port();
         self.keep_port(bound);
-        self.backs.insert(id, port);
+        self.listen_ports.insert(id, port);
         Ok(port)
     }
 
@@ -212,7 +212,7 @@ impl LocalCluster {
         if let Some(member) = self.file.members.get(id).filter(|_| self.fronts.contains_key(&id)) {
             arguments.push(format!("--raft-listen={}", member.raft()));
         }
-        if let Some(port) = self.backs.get(&id) {
+        if let Some(port) = self.listen_ports.get(&id) {
             arguments.push(format!("--raft-listen={}:{port}", Ipv4Addr::LOCALHOST));
         }
         if let Some(http) = self.http_address(id) {
@@ -319,7 +319,7 @@ impl LocalCluster {
     }
 
     fn keep_port(&mut self, bound: TcpSocket) {
-        if KEPT {
+        if KEEP_PORTS_BOUND {
             self.ports.push(bound);
         }
     }
@@ -329,11 +329,11 @@ impl LocalCluster {
         let output = OpenOptions::new().create(true).append(true).open(self.node_output(id))?;
         let mut arguments = self.serve_arguments(id);
         arguments.push("--stop-with-stdin".to_owned());
-        let guest = self.guests.contains(&id);
-        if guest || !self.file.begun {
+        let is_joining = self.joining.contains(&id);
+        if is_joining || !self.file.begun {
             arguments.push("--create".to_owned());
         }
-        if guest {
+        if is_joining {
             arguments.push("--join".to_owned());
         }
         let child = Command::new(&self.options.program)
@@ -369,8 +369,8 @@ impl LocalCluster {
                 }
             };
             let output = self.node_output(id);
-            let said = last_lines(&output).unwrap_or_default();
-            return Err(io::Error::other(format!("{problem}; {}:\n{said}", output.display())));
+            let tail = last_lines(&output).unwrap_or_default();
+            return Err(io::Error::other(format!("{problem}; {}:\n{tail}", output.display())));
         }
     }
 }

@@ -54,9 +54,9 @@ fn with_causes(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(source) = cause {
-        let said = source.to_string();
-        if !text.contains(&said) {
-            text.extend([": ", &said]);
+        let message = source.to_string();
+        if !text.contains(&message) {
+            text.extend([": ", &message]);
         }
         cause = source.source();
     }
@@ -64,7 +64,7 @@ fn with_causes(error: &dyn std::error::Error) -> String {
 }
 
 /// Prints a line. A closed standard output is ignored, so that it does not abort the command.
-fn tell(line: impl std::fmt::Display) {
+fn print_line(line: impl std::fmt::Display) {
     let mut out = io::stdout().lock();
     let _ = writeln!(out, "{line}").and_then(|()| out.flush());
 }
@@ -81,23 +81,23 @@ fn cluster(args: &ClusterArgs) -> Result<(), Failure> {
     let stop = stop::StopSignals::new()?;
     settings::typed::directory(&args.dir).map_err(|why| format!("--dir: {why}"))?;
     let mut cluster = LocalCluster::open(&args.dir, args.nodes, node_options()?)?;
-    cluster.moved().iter().for_each(tell);
+    cluster.moved().iter().for_each(print_line);
     cluster.start_all()?;
     announce(&cluster, args);
     runtime.block_on(async {
         let mut stopped = std::pin::pin!(stop.wait());
-        let mut look = tokio::time::interval(Duration::from_millis(200));
+        let mut poll = tokio::time::interval(Duration::from_millis(200));
         loop {
             tokio::select! {
                 () = &mut stopped => return Ok(()),
-                _ = look.tick() => report_ended(&mut cluster)?,
+                _ = poll.tick() => report_ended(&mut cluster)?,
             }
             if cluster.running_count() == 0 {
                 return Err(Failure::from("all nodes have exited"));
             }
         }
     })?;
-    tell("stopping");
+    print_line("stopping");
     cluster.stop_all()?;
     Ok(())
 }
@@ -107,18 +107,18 @@ fn announce(cluster: &LocalCluster, args: &ClusterArgs) {
     for (id, member) in cluster.members().iter() {
         let address = member.client();
         let process = cluster.process_id(id).unwrap_or(0);
-        tell(format!("node {id}: {address}, process {process}"));
+        print_line(format!("node {id}: {address}, process {process}"));
         list.push(address.to_string());
         if let Some(http) = cluster.http_address(id) {
-            tell(format!("  http://{http}/status, /metrics and /healthz"));
+            print_line(format!("  http://{http}/status, /metrics and /healthz"));
         }
         if id == 1 {
-            tell(format!("  redis-cli -c -p {}", member.client_port));
+            print_line(format!("  redis-cli -c -p {}", member.client_port));
         }
     }
     let program = shell::program();
-    tell(format!("  {program} client --connect {} SET greeting hello", list.join(",")));
-    tell(format!("data in {}; Ctrl-C stops the nodes", args.dir.display()));
+    print_line(format!("  {program} client --connect {} SET greeting hello", list.join(",")));
+    print_line(format!("data in {}; Ctrl-C stops the nodes", args.dir.display()));
 }
 
 /// Reports nodes that have exited and prints the command to restart each. Does not restart them.
@@ -127,8 +127,8 @@ fn report_ended(cluster: &mut LocalCluster) -> io::Result<()> {
         let arguments: Vec<String> =
             cluster.serve_arguments(id).iter().map(|word| shell::quoted(word)).collect();
         let output = cluster.node_output(id);
-        tell(format!("node {id} exited ({status}); its output is in {}", output.display()));
-        tell(format!("  to restart it: {} {}", shell::program(), arguments.join(" ")));
+        print_line(format!("node {id} exited ({status}); its output is in {}", output.display()));
+        print_line(format!("  to restart it: {} {}", shell::program(), arguments.join(" ")));
     }
     Ok(())
 }
@@ -175,15 +175,18 @@ mod tests {
     }
 
     #[test]
-    fn a_cause_is_said_once_whether_or_not_the_error_says_it_itself() {
+    fn each_cause_of_an_error_is_printed_once() {
         let chain = |texts: [&'static str; 3]| {
             texts
                 .into_iter()
                 .rev()
                 .fold(None, |source, text| Some(Box::new(Chain { text, source })))
         };
-        let said = |texts| with_causes(&*chain(texts).unwrap());
-        assert_eq!(said(["the log: no room", "no room", "no room"]), "the log: no room");
-        assert_eq!(said(["cannot start", "the log", "no room"]), "cannot start: the log: no room");
+        let message = |texts| with_causes(&*chain(texts).unwrap());
+        assert_eq!(message(["the log: no room", "no room", "no room"]), "the log: no room");
+        assert_eq!(
+            message(["cannot start", "the log", "no room"]),
+            "cannot start: the log: no room"
+        );
     }
 }

@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_list_is_written_as_it_was_read() {
+    fn a_member_list_round_trips() {
         let text = "1=127.0.0.1:7001@17001,2=[::1]:7002@17002";
         let members: Members = text.parse().unwrap();
         assert_eq!(members.to_string(), text);
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_list_is_refused_with_the_part_that_is_wrong() {
+    fn an_invalid_list_is_rejected_with_the_offending_part() {
         for bad in ["", "1", "1=127.0.0.1:1", "x=127.0.0.1:1@2", "1=127.0.0.1:1@2,", "1=h:1@2"] {
             assert!(bad.parse::<Members>().is_err(), "{bad}");
         }

@@ -51,15 +51,15 @@ impl Scrape {
     /// # Errors
     /// Fails if a recorder is already installed.
     pub fn install() -> Result<Self, String> {
-        let say = |error: &dyn std::fmt::Display| format!("metrics: {error}");
+        let describe_error = |error: &dyn std::fmt::Display| format!("metrics: {error}");
         let fsync = Matcher::Full("raft_wal_fsync_duration_seconds".to_owned());
         let others = Matcher::Suffix("_duration_seconds".to_owned());
         let handle = PrometheusBuilder::new()
             .set_buckets_for_metric(fsync, &hardlog::metrics::FSYNC_BUCKETS)
             .and_then(|builder| builder.set_buckets_for_metric(others, &REQUEST_BUCKETS))
-            .map_err(|error| say(&error))?
+            .map_err(|error| describe_error(&error))?
             .install_recorder()
-            .map_err(|error| say(&error))?;
+            .map_err(|error| describe_error(&error))?;
         describe();
         hardlog::metrics::describe();
         hardlog_raft::metrics::describe();
@@ -67,9 +67,9 @@ impl Scrape {
     }
 
     /// Renders the current value of all metrics.
-    pub(crate) fn text(&self, figures: &Figures) -> String {
+    pub(crate) fn text(&self, stats: &Stats) -> String {
         let process = Process::read();
-        figures.set(process.as_ref());
+        stats.set(process.as_ref());
         let mut text = self.handle.render();
         if let Some(process) = process {
             // Written directly, because counters of the `metrics` crate cannot be fractional.
@@ -100,7 +100,7 @@ pub(crate) struct Meters {
     /// Connections received.
     pub(crate) connections: AtomicU64,
     /// Connections rejected because of `max-clients`.
-    pub(crate) turned_away: AtomicU64,
+    pub(crate) rejected: AtomicU64,
     /// Requests received.
     pub(crate) commands: AtomicU64,
     writes: Histogram,
@@ -115,7 +115,7 @@ impl Meters {
     pub(crate) fn new() -> Self {
         Self {
             connections: AtomicU64::new(0),
-            turned_away: AtomicU64::new(0),
+            rejected: AtomicU64::new(0),
             commands: AtomicU64::new(0),
             writes: histogram!("kv_request_duration_seconds", "kind" => "write"),
             reads: histogram!("kv_request_duration_seconds", "kind" => "read"),
@@ -151,7 +151,7 @@ impl Meters {
 }
 
 /// Values that are sampled only on demand.
-pub(crate) struct Figures {
+pub(crate) struct Stats {
     pub(crate) status: Status,
     pub(crate) damage: Damage,
     pub(crate) progress: Progress,
@@ -167,7 +167,7 @@ pub(crate) struct Figures {
     pub(crate) memory: u64,
 }
 
-impl Figures {
+impl Stats {
     #[expect(clippy::cast_precision_loss, reason = "a metric is a float; indexes stay below 2^53")]
     fn set(&self, process: Option<&Process>) {
         let status = &self.status;
@@ -299,7 +299,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_is_read_in_kilobytes_whatever_a_page_is() {
+    fn resident_size_is_parsed_from_kilobytes() {
         let status = "Name:\tkv\nVmHWM:\t    9000 kB\nVmRSS:\t    5432 kB\nThreads:\t9\n";
         assert_eq!(resident(status), Some(5432 * 1024));
         assert_eq!(resident("Name:\tkv\n"), None);

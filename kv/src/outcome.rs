@@ -175,14 +175,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_outcome_comes_back(outcome in outcome()) {
+        fn outcomes_round_trip(outcome in outcome()) {
             let bytes = outcome.encode();
             prop_assert_eq!(bytes.len(), outcome.encoded_len());
             prop_assert_eq!(Outcome::decode(bytes), Ok(outcome));
         }
 
         #[test]
-        fn any_bytes_are_the_bytes_of_their_outcome_or_refused(bytes in vec(0_u8..12, 0..24)) {
+        fn arbitrary_bytes_round_trip_or_are_rejected(bytes in vec(0_u8..12, 0..24)) {
             let bytes = Bytes::from(bytes);
             if let Ok(outcome) = Outcome::decode(bytes.clone()) {
                 prop_assert_eq!(outcome.encode(), bytes);

@@ -32,8 +32,8 @@ const REPEAT_AFTER: Duration = Duration::from_secs(60);
 const REMEMBERED_MAX: usize = 256;
 
 enum Line {
-    Said(String),
-    Noticed(String),
+    Stdout(String),
+    Stderr(String),
     /// Acknowledged once all earlier lines are written.
     Flush(SyncSender<()>),
 }
@@ -56,8 +56,8 @@ impl Output {
     }
 
     /// Prints a line on standard output.
-    pub(crate) fn say(&self, text: impl fmt::Display) {
-        let _ = self.lines.try_send(Line::Said(signed(self.id, &text.to_string())));
+    pub(crate) fn print(&self, text: impl fmt::Display) {
+        let _ = self.lines.try_send(Line::Stdout(with_prefix(self.id, &text.to_string())));
     }
 
     /// Waits up to one second for the queued lines to be written.
@@ -70,7 +70,7 @@ impl Output {
 }
 
 /// Formats a line with the prefix `node ID: `.
-fn signed(id: u64, text: &str) -> String {
+fn with_prefix(id: u64, text: &str) -> String {
     let own = format!("node {id}");
     // Omit the prefix if the message already starts with this node's name.
     let named = text.strip_prefix(&own).is_some_and(|rest| rest.starts_with(' '));
@@ -81,11 +81,11 @@ fn write(lines: &Receiver<Line>) {
     for line in lines {
         // Write errors cannot be reported anywhere and must not stop the node.
         let _ = match line {
-            Line::Said(text) => {
+            Line::Stdout(text) => {
                 let mut out = io::stdout().lock();
                 out.write_all(text.as_bytes()).and_then(|()| out.flush())
             }
-            Line::Noticed(text) => io::stderr().write_all(text.as_bytes()),
+            Line::Stderr(text) => io::stderr().write_all(text.as_bytes()),
             Line::Flush(done) => {
                 let _ = done.send(());
                 Ok(())
@@ -117,8 +117,8 @@ impl Subscriber for Notices {
         event.record(&mut notice);
         let text = notice.text(event.metadata().level());
         let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
-        if recent.is_news(&text, Instant::now()) {
-            let _ = self.lines.try_send(Line::Noticed(signed(self.id, &text)));
+        if recent.should_print(&text, Instant::now()) {
+            let _ = self.lines.try_send(Line::Stderr(with_prefix(self.id, &text)));
         }
     }
 
@@ -182,7 +182,7 @@ struct Recent(HashMap<String, Instant>);
 
 impl Recent {
     /// Returns whether to print `text`, which is suppressed if it was printed in the last minute.
-    fn is_news(&mut self, text: &str, now: Instant) -> bool {
+    fn should_print(&mut self, text: &str, now: Instant) -> bool {
         if self.0.get(text).is_some_and(|last| now.duration_since(*last) < REPEAT_AFTER) {
             return false;
         }
@@ -190,11 +190,11 @@ impl Recent {
             self.0.retain(|_, last| now.duration_since(*last) < REPEAT_AFTER);
         }
         // Drop the event if too many distinct ones were printed in the last minute.
-        let room = self.0.len() < REMEMBERED_MAX;
-        if room {
+        let has_capacity = self.0.len() < REMEMBERED_MAX;
+        if has_capacity {
             self.0.insert(text.to_owned(), now);
         }
-        room
+        has_capacity
     }
 }
 
@@ -203,18 +203,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_notice_is_repeated_after_a_minute_and_a_flood_ends() {
+    fn repeated_events_and_floods_are_rate_limited() {
         let (mut recent, begun) = (Recent::default(), Instant::now());
         let at = |seconds| begun + Duration::from_secs(seconds);
-        assert!(recent.is_news("a", at(0)) && recent.is_news("b", at(1)));
-        assert!(!recent.is_news("a", at(59)) && recent.is_news("a", at(60)));
-        let printed = (0..10_000).filter(|n| recent.is_news(&n.to_string(), at(60))).count();
+        assert!(recent.should_print("a", at(0)) && recent.should_print("b", at(1)));
+        assert!(!recent.should_print("a", at(59)) && recent.should_print("a", at(60)));
+        let printed = (0..10_000).filter(|n| recent.should_print(&n.to_string(), at(60))).count();
         assert!(printed < REMEMBERED_MAX && recent.0.len() == REMEMBERED_MAX);
-        assert!(recent.is_news("c", at(121)), "events are printed again after the flood");
+        assert!(recent.should_print("c", at(121)), "events are printed again after the flood");
     }
 
     #[test]
-    fn an_event_becomes_one_line_that_says_who_and_why() {
+    fn an_event_is_one_line_with_the_node_and_the_error() {
         let (lines, written) = sync_channel(10);
         let notices = Notices { id: 7, lines, recent: Mutex::default() };
         tracing::subscriber::with_default(notices, || {
@@ -226,8 +226,8 @@ mod tests {
         let lines: Vec<String> = written
             .try_iter()
             .map(|line| match line {
-                Line::Noticed(text) => text,
-                Line::Said(_) | Line::Flush(_) => panic!("expected an event"),
+                Line::Stderr(text) => text,
+                Line::Stdout(_) | Line::Flush(_) => panic!("expected an event"),
             })
             .collect();
         assert_eq!(

@@ -25,14 +25,14 @@ use crate::{query::Query, replica::Kind, resp::Reply};
 pub(crate) struct Ticket(u64);
 
 #[derive(Debug)]
-enum Place {
+enum ReplySlot {
     Waiting {
         bytes: usize,
     },
     /// A read that has passed its check and is evaluated at the front of the queue.
     Permitted {
         bytes: usize,
-        question: Question,
+        request: ReadRequest,
     },
     Ready(Reply),
     Aborted,
@@ -45,18 +45,18 @@ pub(crate) enum Next {
     /// An EXEC that was aborted because a watched key changed.
     Aborted,
     /// A read to evaluate now. Evaluating lazily keeps large replies from piling up in memory.
-    Ask(Question),
+    Ask(ReadRequest),
 }
 
 /// A read of the store.
 #[derive(Debug, PartialEq)]
-pub(crate) enum Question {
+pub(crate) enum ReadRequest {
     Query(Query),
     /// Records the current values of keys for WATCH.
     Watch(Vec<Bytes>),
 }
 
-impl Question {
+impl ReadRequest {
     /// Returns whether the read names no key. As in Redis, any node serves such a read.
     pub(crate) fn is_keyless(&self) -> bool {
         matches!(self, Self::Query(Query::DbSize | Query::Scan(_)))
@@ -75,7 +75,7 @@ impl Question {
 #[derive(Debug)]
 pub(crate) struct Pipeline {
     base: u64,
-    places: VecDeque<Place>,
+    slots: VecDeque<ReplySlot>,
     waiting: usize,
     bytes: usize,
     ready: usize,
@@ -84,7 +84,7 @@ pub(crate) struct Pipeline {
 
 impl Pipeline {
     pub(crate) fn new() -> Self {
-        Self { base: 0, places: VecDeque::new(), waiting: 0, bytes: 0, ready: 0, kind: Kind::Read }
+        Self { base: 0, slots: VecDeque::new(), waiting: 0, bytes: 0, ready: 0, kind: Kind::Read }
     }
 
     /// Returns whether a command of this kind may start now.
@@ -98,64 +98,64 @@ impl Pipeline {
         self.kind = kind;
         self.waiting += 1;
         self.bytes += bytes;
-        let ticket = Ticket(self.base + self.places.len() as u64);
-        self.places.push_back(Place::Waiting { bytes });
+        let ticket = Ticket(self.base + self.slots.len() as u64);
+        self.slots.push_back(ReplySlot::Waiting { bytes });
         ticket
     }
 
     /// Appends a reply that is already available.
     pub(crate) fn push(&mut self, reply: Reply) {
         self.ready += reply.weight();
-        self.places.push_back(Place::Ready(reply));
+        self.slots.push_back(ReplySlot::Ready(reply));
     }
 
     /// Stores the reply for `ticket`. Each ticket is filled once.
     pub(crate) fn fill(&mut self, ticket: Ticket, reply: Reply) {
         self.ready += reply.weight();
-        let bytes = self.put(ticket, |_| Place::Ready(reply));
+        let bytes = self.put(ticket, |_| ReplySlot::Ready(reply));
         self.waiting -= 1;
         self.bytes -= bytes;
     }
 
     /// Marks the EXEC with this ticket as aborted.
     pub(crate) fn abort(&mut self, ticket: Ticket) {
-        let bytes = self.put(ticket, |_| Place::Aborted);
+        let bytes = self.put(ticket, |_| ReplySlot::Aborted);
         self.waiting -= 1;
         self.bytes -= bytes;
     }
 
     /// Marks the read with this ticket as ready to evaluate.
-    pub(crate) fn permit(&mut self, ticket: Ticket, question: Question) {
-        self.put(ticket, |bytes| Place::Permitted { bytes, question });
+    pub(crate) fn permit(&mut self, ticket: Ticket, request: ReadRequest) {
+        self.put(ticket, |bytes| ReplySlot::Permitted { bytes, request });
     }
 
-    fn put(&mut self, ticket: Ticket, place: impl FnOnce(usize) -> Place) -> usize {
+    fn put(&mut self, ticket: Ticket, new_slot: impl FnOnce(usize) -> ReplySlot) -> usize {
         let at = usize::try_from(ticket.0 - self.base).expect("the slot index fits in usize");
-        let there = self.places.get_mut(at).expect("an unanswered slot is still queued");
-        let Place::Waiting { bytes } = *there else {
+        let slot = self.slots.get_mut(at).expect("an unanswered slot is still queued");
+        let ReplySlot::Waiting { bytes } = *slot else {
             panic!("request {} of a connection was answered twice", ticket.0);
         };
-        *there = place(bytes);
+        *slot = new_slot(bytes);
         bytes
     }
 
     /// Removes the front item, unless it is still waiting.
     pub(crate) fn pop(&mut self) -> Option<Next> {
-        if matches!(self.places.front(), Some(Place::Waiting { .. })) {
+        if matches!(self.slots.front(), Some(ReplySlot::Waiting { .. })) {
             return None;
         }
-        let next = match self.places.pop_front()? {
-            Place::Ready(reply) => {
+        let next = match self.slots.pop_front()? {
+            ReplySlot::Ready(reply) => {
                 self.ready -= reply.weight();
                 Next::Reply(reply)
             }
-            Place::Permitted { bytes, question } => {
+            ReplySlot::Permitted { bytes, request } => {
                 self.waiting -= 1;
                 self.bytes -= bytes;
-                Next::Ask(question)
+                Next::Ask(request)
             }
-            Place::Aborted => Next::Aborted,
-            Place::Waiting { .. } => unreachable!("the front slot is not waiting"),
+            ReplySlot::Aborted => Next::Aborted,
+            ReplySlot::Waiting { .. } => unreachable!("the front slot is not waiting"),
         };
         self.base += 1;
         Some(next)
@@ -163,7 +163,7 @@ impl Pipeline {
 
     /// Returns the number of pending replies, whether ready or not.
     pub(crate) fn len(&self) -> usize {
-        self.places.len()
+        self.slots.len()
     }
 
     /// Returns the number of unanswered requests.
@@ -206,13 +206,13 @@ mod tests {
     }
 
     #[test]
-    fn a_read_that_is_permitted_counts_until_it_is_asked() {
+    fn a_permitted_read_blocks_writes_until_it_is_evaluated() {
         let mut pipeline = Pipeline::new();
         let read = pipeline.begin(Kind::Read, 7);
-        pipeline.permit(read, Question::Query(Query::DbSize));
+        pipeline.permit(read, ReadRequest::Query(Query::DbSize));
         assert!(!pipeline.admits(Kind::Write));
         assert_eq!((pipeline.waiting(), pipeline.bytes()), (1, 7));
-        assert_eq!(pipeline.pop(), Some(Next::Ask(Question::Query(Query::DbSize))));
+        assert_eq!(pipeline.pop(), Some(Next::Ask(ReadRequest::Query(Query::DbSize))));
         assert!(pipeline.admits(Kind::Write) && pipeline.bytes() == 0);
     }
 

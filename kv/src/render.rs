@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_person_sees_types_and_quotes() {
+    fn terminal_output_has_types_and_quotes() {
         for (reply, shown) in [
             (Reply::OK, "OK\n"),
             (Reply::text("a\"\n\0"), "\"a\\\"\\n\\x00\"\n"),
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_sees_the_bytes() {
+    fn pipe_output_is_raw() {
         let reply = Reply::Array(vec![Reply::Bulk(vec![b'a', 0xff].into()), Reply::Null]);
         assert_eq!(for_program(&reply), b"a\xff\n\n");
         let reply = Reply::Map(vec![(Reply::text("a"), Reply::Integer(1))]);

@@ -16,14 +16,15 @@ pub(crate) struct Replace<'a> {
     /// its log may have lost a vote.
     pub(crate) known_by: Option<u64>,
     /// Whether the node keeps running to serve repair data to its peers.
-    pub(crate) gives: bool,
+    pub(crate) serves_repairs: bool,
 }
 
 impl fmt::Display for Replace<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let NodeSettings { id, cluster, peers, .. } = self.settings;
         let (new, program) = (unused(peers), shell::program());
-        let rest = if self.gives { " and only serves repair data to its peers" } else { "" };
+        let rest =
+            if self.serves_repairs { " and only serves repair data to its peers" } else { "" };
         match self.known_by {
             Some(by) => writeln!(
                 f,
@@ -44,7 +45,7 @@ impl fmt::Display for Replace<'_> {
         writeln!(
             f,
             "  {program} serve --id {new} --dir DIR --create --join --cluster {cluster:x}{} \\",
-            self.alike()
+            self.shared_flags()
         )?;
         writeln!(f, "      --peers {peers},{new}=NEW")?;
         writeln!(
@@ -57,7 +58,7 @@ impl fmt::Display for Replace<'_> {
         let client = format!("{program} client --connect {}", others.join(","));
         writeln!(f, "  {client} RAFT ADD {new} NEW")?;
         write!(f, "  {client} RAFT REMOVE {id}")?;
-        if self.gives {
+        if self.serves_repairs {
             write!(f, "\nThen stop node {id}.")?;
         }
         write!(f, "\nIf a majority of the nodes is permanently lost, see: {program} rescue --help")
@@ -66,7 +67,7 @@ impl fmt::Display for Replace<'_> {
 
 impl Replace<'_> {
     /// Returns the flags that the new node must share with this one.
-    fn alike(&self) -> String {
+    fn shared_flags(&self) -> String {
         let NodeSettings { insecure, segment_bytes, tls, .. } = self.settings;
         let mut words = String::new();
         if *insecure {
@@ -96,7 +97,7 @@ mod tests {
     use crate::settings::{Settings, gather};
 
     #[test]
-    fn the_new_node_gets_what_all_nodes_have_alike() {
+    fn the_replacement_command_includes_the_shared_settings() {
         let set = [
             ("ID", "2"),
             ("DIR", "d"),
@@ -109,12 +110,12 @@ mod tests {
         ];
         let set = set.map(|(name, value)| (format!("HARDLOG_KV_{name}").into(), value.into()));
         let settings = &gather(Settings::default(), None, set.into_iter()).unwrap();
-        let said = Replace { settings, known_by: None, gives: true }.to_string();
+        let text = Replace { settings, known_by: None, serves_repairs: true }.to_string();
         let parts = [
             " --cluster 2a --segment 8 \\\n      --tls-authority a.pem --tls-certificate FILE \
              --tls-key FILE \\\n      --peers 1=127.0.0.1:1@2,2=127.0.0.1:3@4,3=NEW\n",
             " client --connect 127.0.0.1:1 RAFT REMOVE 2\n",
         ];
-        assert!(parts.iter().all(|part| said.contains(part)), "{said}");
+        assert!(parts.iter().all(|part| text.contains(part)), "{text}");
     }
 }

@@ -9,7 +9,7 @@
 //! any node acknowledged before the read was requested.
 
 #[cfg(test)]
-pub(crate) mod alone;
+pub(crate) mod fake;
 pub mod raft;
 
 use std::{fmt, net::SocketAddr, time::Duration};
@@ -260,7 +260,7 @@ pub struct Damage {
 
 impl Damage {
     /// Returns whether the node participates in Raft and has state that it can serve.
-    pub(crate) fn takes_part(&self) -> bool {
+    pub(crate) fn participates(&self) -> bool {
         !matches!(self.standing, Standing::Patient | Standing::Replace)
     }
 }

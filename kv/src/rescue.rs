@@ -3,7 +3,7 @@
 use hardlog::{Log, Options, options::OnDamage};
 use hardlog_raft::rescue::Rescue;
 
-use crate::{Failure, args::RescueArgs, settings, shell, tell};
+use crate::{Failure, args::RescueArgs, print_line, settings, shell};
 
 /// Prints what would be kept and lost, and applies the change if `--yes` is given.
 pub(crate) fn run(args: &RescueArgs) -> Result<(), Failure> {
@@ -14,26 +14,31 @@ pub(crate) fn run(args: &RescueArgs) -> Result<(), Failure> {
     let rescue = Rescue::of(&log)?;
     let Rescue { id, cluster, ref others, last, .. } = rescue;
     let last = last.map_or(0, |last| last.index);
-    tell(format!(
+    print_line(format!(
         "node {id} of cluster {cluster:x} will become a single-node cluster, with its log up to \
          entry {last}."
     ));
     if !others.is_empty() {
         let others: Vec<_> = others.iter().map(u64::to_string).collect();
         let others = others.join(", ");
-        tell(format!("Data that exists only on the other members (nodes {others}) is lost."));
-        tell(
+        print_line(format!("Data that exists only on the other members (nodes {others}) is lost."));
+        print_line(
             "Never restart those nodes with their existing data: they could elect a second leader.",
         );
     }
     if !args.yes {
-        tell("Nothing was changed. Back up the directory, then run again with --yes.");
+        print_line("Nothing was changed. Back up the directory, then run again with --yes.");
         return Ok(());
     }
     rescue.carry_out(&mut log)?;
     log.close()?;
-    tell(format!("Done. Start node {id} as before. Then start new nodes with --create --join,"));
-    tell("empty directories and ids that were never used, and add them one at a time:");
-    tell(format!("  {} client --connect HOST:PORT RAFT ADD ID IP:PORT@RAFTPORT", shell::program()));
+    print_line(format!(
+        "Done. Start node {id} as before. Then start new nodes with --create --join,"
+    ));
+    print_line("empty directories and ids that were never used, and add them one at a time:");
+    print_line(format!(
+        "  {} client --connect HOST:PORT RAFT ADD ID IP:PORT@RAFTPORT",
+        shell::program()
+    ));
     Ok(())
 }

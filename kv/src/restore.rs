@@ -10,7 +10,7 @@ use hardlog::{Options, fs::Dir};
 use hardlog_raft::rescue::{Restore, RestoreError};
 use serde_json::Value;
 
-use crate::{Failure, args::RestoreArgs, settings, shell, tell};
+use crate::{Failure, args::RestoreArgs, print_line, settings, shell};
 
 /// The largest manifest that is read, in bytes.
 const MANIFEST_MAX: u64 = 64 << 20;
@@ -24,9 +24,9 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<(), Failure> {
     let (program, dir) = (shell::program(), shell::quoted(&args.dir.display().to_string()));
     let (original, index) = (restore.source_cluster(), restore.index());
     let other = if id == 2 { 1 } else { 2 };
-    tell(format!(
-        "Restored cluster {original:x} as of index {index} into {dir}: node {id} of the new cluster \
-         {cluster:x}.\n\
+    print_line(format!(
+        "Restored cluster {original:x} as of index {index} into {dir}: node {id} of the new \
+         cluster {cluster:x}.\n\
          Start it; ADDRESS is its IP:PORT@RAFTPORT:\n  \
          {program} serve --id {id} --dir {dir} --cluster {cluster:x} --peers {id}=ADDRESS\n\
          Then add each further node, with an empty directory; NEW is its IP:PORT@RAFTPORT:\n  \

@@ -41,13 +41,13 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The interval at which the node is checked for failure.
-const FAILURE_LOOK: Duration = Duration::from_millis(200);
+const FAILURE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// File descriptors reserved for the log, peer connections and HTTP.
-const FILES_KEPT: usize = 256;
+const FILES_RESERVED: usize = 256;
 
 /// The number of consecutive polls after which a wait for the same entry is reported.
-const WAITS_TOLD: u32 = 25;
+const POLLS_BEFORE_REPORT: u32 = 25;
 
 /// Runs the node.
 pub(crate) fn run(args: ServeArgs) -> Result<(), Failure> {
@@ -80,23 +80,23 @@ fn serve(
     let node = Node::builder(config).contacts(contacts).healing(healing).policy(settings.policy);
     let node = node.start(store).map_err(|why| explained(why, &settings))?;
     if node.handle().status().standing == Standing::Whole {
-        output.say(node.recovery_report());
+        output.print(node.recovery_report());
     }
     let monitoring = match settings.http {
         Some(address) => Some(runtime.block_on(listener("HTTP", address))?),
         None => None,
     };
     if let Some(listener) = &monitoring {
-        output.say(format!("http on {}", listener.local_addr()?));
+        output.print(format!("http on {}", listener.local_addr()?));
     }
     // Flush first, so that the recovery report is in the output once the port accepts connections.
     output.flush();
     let listener = runtime.block_on(listener("clients", settings.listen))?;
-    output.say(format!("listening on {}", listener.local_addr()?));
+    output.print(format!("listening on {}", listener.local_addr()?));
 
     let mut replica = RaftReplica::new(node.handle());
     if broken_reads {
-        output.say("READS ARE DELIBERATELY BROKEN: they do not confirm leadership");
+        output.print("READS ARE DELIBERATELY BROKEN: they do not confirm leadership");
         replica = replica.with_broken_reads();
     }
     let server = Arc::new(server(&settings, Arc::new(replica), view, output));
@@ -115,17 +115,17 @@ fn serve(
         }
     })?;
     // Dropping the `run` future closed the listener, so no new clients arrive.
-    output.say(format!("stopping: {why}"));
+    output.print(format!("stopping: {why}"));
     if node.handle().status().role == RoleName::Leader {
-        output.say(runtime.block_on(server.give_way(hand_over(&node.handle()))));
+        output.print(runtime.block_on(server.give_way(hand_over(&node.handle()))));
     }
     if !runtime.block_on(server.drain(settings.stop_timeout)) {
-        output.say("some clients did not get their replies within stop-timeout");
+        output.print("some clients did not get their replies within stop-timeout");
     }
     // Shut down the connections first, so that they send no requests to a stopped node.
     runtime.shutdown_background();
     node.shutdown()?;
-    output.say("stopped");
+    output.print("stopped");
     Ok(())
 }
 
@@ -133,10 +133,10 @@ fn serve(
 fn explained(error: hardlog_raft::Error, settings: &NodeSettings) -> Failure {
     match error {
         hardlog_raft::Error::Disowned { by } => {
-            Replace { settings, known_by: Some(by), gives: false }.to_string().into()
+            Replace { settings, known_by: Some(by), serves_repairs: false }.to_string().into()
         }
         hardlog_raft::Error::VoteInDoubt => {
-            Replace { settings, known_by: None, gives: false }.to_string().into()
+            Replace { settings, known_by: None, serves_repairs: false }.to_string().into()
         }
         hardlog_raft::Error::Log(hardlog::Error::NotALog { .. }) => {
             format!("{error}; use --create, but only for the very first start of a node").into()
@@ -152,16 +152,16 @@ fn server(
     view: View,
     output: &Output,
 ) -> Server {
-    let room = u32::try_from(settings.unsaved_bytes_max() >> 10).unwrap_or(u32::MAX);
+    let write_kib = u32::try_from(settings.unsaved_bytes_max() >> 10).unwrap_or(u32::MAX);
     let clients_max = open_files_permit(settings.clients_max);
     if clients_max < settings.clients_max {
-        output.say(format!(
+        output.print(format!(
             "max-clients reduced to {clients_max} by the open file limit (ulimit -n)"
         ));
     }
     let server = Server::new(settings.id, replica, view, settings.peers.clone(), clients_max);
     server
-        .with_write_room(room)
+        .with_write_room(write_kib)
         .with_command_limit(settings.command_bytes_max())
         .with_bounds(settings.bounds)
 }
@@ -191,32 +191,32 @@ async fn hand_over(node: &Handle) -> String {
 /// Completes with the reason when the node has failed. The process should then exit, because it
 /// could only reject clients. Until then, reports conditions that need an operator.
 async fn failure(node: Handle, settings: &NodeSettings, output: &Output) -> String {
-    let mut look = tokio::time::interval(FAILURE_LOOK);
-    let (mut told, mut waits) = (false, None);
+    let mut poll = tokio::time::interval(FAILURE_POLL_INTERVAL);
+    let (mut reported, mut waits) = (false, None);
     loop {
-        look.tick().await;
+        poll.tick().await;
         let status = node.status();
         // The entry that no peer can supply, and for how many polls that has been the case.
         waits = status.waits_for.map(|entry| match waits {
-            Some((before, looks)) if before == entry => (entry, looks + 1),
+            Some((before, polls)) if before == entry => (entry, polls + 1),
             _ => (entry, 0),
         });
-        if let Some((entry, WAITS_TOLD)) = waits {
-            output.say(format!(
+        if let Some((entry, POLLS_BEFORE_REPORT)) = waits {
+            output.print(format!(
                 "waiting for entry {entry}, which no reachable peer has: start the nodes that are \
                  down"
             ));
         }
-        let gives = status.error.is_none();
-        let replace = Replace { settings, known_by: status.disowned_by, gives };
+        let serves_repairs = status.error.is_none();
+        let replace = Replace { settings, known_by: status.disowned_by, serves_repairs };
         match status.error {
             Some(_) if status.disowned_by.is_some() => return replace.to_string(),
             Some(why) => return why,
             None => {}
         }
         // Keep running, because peers may need this node's data for their repairs.
-        if status.standing == Standing::Replace && !std::mem::replace(&mut told, true) {
-            output.say(replace);
+        if status.standing == Standing::Replace && !std::mem::replace(&mut reported, true) {
+            output.print(replace);
         }
     }
 }
@@ -261,7 +261,7 @@ fn node_config(settings: &NodeSettings, output: &Output) -> Result<NodeConfig, F
 /// Lowers the client limit so that file descriptors remain for the log. Without them it could not
 /// create a segment, and the node would stop.
 fn open_files_permit(wanted: usize) -> usize {
-    open_files_max().map_or(wanted, |most| wanted.min(most.saturating_sub(FILES_KEPT).max(1)))
+    open_files_max().map_or(wanted, |most| wanted.min(most.saturating_sub(FILES_RESERVED).max(1)))
 }
 
 /// Returns the process's limit on open files, if there is one.
@@ -289,7 +289,7 @@ fn tracer(settings: &NodeSettings, output: &Output) -> Result<Tracer, Failure> {
     let nodes = settings.peers.iter().map(|(id, _)| id).collect();
     let (tracer, at) = Tracer::to_new_file(path, &Header::of_process("kv", nodes))
         .map_err(|why| format!("trace: {}: {why}", path.display()))?;
-    output.say(format!("writing a trace to {}", at.display()));
+    output.print(format!("writing a trace to {}", at.display()));
     Ok(tracer)
 }
 

@@ -19,12 +19,12 @@ use tokio::{
 
 pub use crate::shared::{Bounds, STALL_MAX};
 use crate::{
-    connection, members::Members, replica::Replica, resp::Reply, room::Room, shared::Shared,
-    store::View,
+    budget::MemoryBudget, connection, members::Members, replica::Replica, resp::Reply,
+    shared::Shared, store::View,
 };
 
 /// The interval at which leader changes are detected.
-const LEADER_LOOK: Duration = Duration::from_millis(100);
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The client-facing side of a node.
 #[derive(Debug)]
@@ -52,8 +52,8 @@ impl Server {
     #[must_use]
     pub fn with_write_room(mut self, kib: u32) -> Self {
         if let Some(shared) = Arc::get_mut(&mut self.shared) {
-            shared.gate = Arc::new(Semaphore::new(kib as usize));
-            shared.gate_kib = kib;
+            shared.write_permits = Arc::new(Semaphore::new(kib as usize));
+            shared.write_permits_max = kib;
         }
         self
     }
@@ -72,7 +72,7 @@ impl Server {
     #[must_use]
     pub fn with_bounds(mut self, bounds: Bounds) -> Self {
         if let Some(shared) = Arc::get_mut(&mut self.shared) {
-            shared.room = Room::new(bounds.client_memory);
+            shared.budget = MemoryBudget::new(bounds.client_memory);
             shared.stall_max = bounds.stall_max;
             shared.data_max = bounds.data_max;
         }
@@ -85,10 +85,10 @@ impl Server {
 
     /// Updates the leader change metric for as long as it is polled.
     pub async fn watch_leader(&self) {
-        let mut look = tokio::time::interval(LEADER_LOOK);
+        let mut poll = tokio::time::interval(LEADER_POLL_INTERVAL);
         let mut last = None;
         loop {
-            look.tick().await;
+            poll.tick().await;
             let status = self.shared.replica.status();
             let now = status.leader.map(|leader| (status.term, leader));
             if now.is_some() && now != last {
@@ -122,7 +122,7 @@ impl Server {
                     tokio::spawn(serve(Arc::clone(&self.shared), id, socket, permit));
                 }
                 None => {
-                    self.shared.meters.turned_away.fetch_add(1, Ordering::Relaxed);
+                    self.shared.meters.rejected.fetch_add(1, Ordering::Relaxed);
                     refuse(socket);
                 }
             }
@@ -140,9 +140,9 @@ fn refuse(mut socket: TcpStream) {
     tokio::spawn(async move {
         let mut text = bytes::BytesMut::new();
         Reply::error("ERR max number of clients reached").encode(Default::default(), &mut text);
-        let said = socket.write_all(&text);
+        let write = socket.write_all(&text);
         // Give up if the error reply cannot be sent.
-        let _ = tokio::time::timeout(Duration::from_secs(1), said).await;
+        let _ = tokio::time::timeout(Duration::from_secs(1), write).await;
     });
 }
 

@@ -53,18 +53,18 @@ pub(crate) struct Settings {
     #[arg(long, value_parser = typed::hexadecimal)]
     cluster: Option<u64>,
     /// Create a log if DIR has none. Use only for the very first start of a node
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = typed::truth)]
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = typed::boolean)]
     create: Option<bool>,
     /// With a new log, wait for RAFT ADD instead of forming a cluster. Use when adding a node to a
     /// running cluster
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = typed::truth)]
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = typed::boolean)]
     join: Option<bool>,
     /// Do not vote until this node has caught up. Use for the first start after a repair that
     /// dropped entries; the state is stored in the log
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = typed::truth)]
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = typed::boolean)]
     abstain: Option<bool>,
     /// Repair this node's log from its peers. If false, a damaged log is an error [default: true]
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = typed::truth)]
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = typed::boolean)]
     heal: Option<bool>,
     /// Maximum number of connected clients [default: 1024]
     #[arg(long, value_parser = typed::count)]
@@ -101,7 +101,7 @@ pub(crate) struct Settings {
     maybe_lost_grace: Option<Duration>,
     /// Transfer leadership away from a node whose disk is much slower than the others' [default:
     /// true]
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = typed::truth)]
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = typed::boolean)]
     slow_leader_transfer: Option<bool>,
     /// Segment size in MiB. Use the same value on every node, and never reduce it. Commands are
     /// limited to a quarter of it, and to 16 MiB [default: 64]
@@ -135,7 +135,7 @@ pub(crate) struct Settings {
     #[arg(long, value_name = "FILE")]
     trace: Option<PathBuf>,
     /// Allow non-loopback addresses. Traffic is unencrypted, except between nodes that use TLS
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = typed::truth)]
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = typed::boolean)]
     insecure: Option<bool>,
 }
 
@@ -182,7 +182,7 @@ pub(crate) struct TlsFiles {
 /// A parser for only the settings, used for values from the environment and the file.
 #[derive(Debug, Parser)]
 #[command(no_binary_name = true, disable_help_flag = true, disable_version_flag = true)]
-struct Alone {
+struct SettingsParser {
     #[command(flatten)]
     settings: Settings,
 }
@@ -283,10 +283,7 @@ impl Settings {
         let policy = self.policy();
         let missing = |name: &str| {
             let variable = name.to_uppercase();
-            format!(
-                "{name} is not set: use --{name}, HARDLOG_KV_{variable}, or {name} in the \
-                 settings file"
-            )
+            format!("{name} is not set: use --{name}, HARDLOG_KV_{variable} or the config file")
         };
         let id = self.id.ok_or_else(|| missing("id"))?;
         let hosts = self.peers.ok_or_else(|| missing("peers"))?;
@@ -334,9 +331,7 @@ impl Settings {
                     Some(TlsFiles { authority, certificate, key })
                 }
                 _ => {
-                    return Err(
-                        "set all of tls-authority, tls-certificate and tls-key, or none".into()
-                    );
+                    return Err("set all of tls-authority, tls-certificate and tls-key".into());
                 }
             },
             trace: self.trace,
@@ -346,8 +341,7 @@ impl Settings {
         };
         let beyond = |address: SocketAddr| !address.ip().is_loopback() && !settings.insecure;
         if beyond(settings.listen) || settings.http.is_some_and(beyond) {
-            let why = "a non-loopback client or HTTP address needs --insecure, because those \
-                connections are not encrypted";
+            let why = "non-loopback client and HTTP addresses are unencrypted and need --insecure";
             return Err(why.into());
         }
         Ok(settings)
@@ -359,15 +353,17 @@ fn parse(name: &str, value: &str) -> Result<Settings, String> {
     // Reject other characters, so that a name cannot be parsed as a different argument.
     if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'-') {
         let usual = name.to_lowercase().replace('_', "-");
-        let known = Alone::command().get_arguments().any(|known| known.get_long() == Some(&usual));
+        let known =
+            SettingsParser::command().get_arguments().any(|known| known.get_long() == Some(&usual));
         let hint = if known { format!("; did you mean {usual}?") } else { String::new() };
         return Err(format!("unknown setting {name:?}{hint}"));
     }
-    let parsed = Alone::try_parse_from([format!("--{name}={value}")]).map_err(|error| {
-        let text = error.to_string();
-        let first = text.lines().next().unwrap_or_default();
-        first.strip_prefix("error: ").unwrap_or(first).to_owned()
-    })?;
+    let parsed =
+        SettingsParser::try_parse_from([format!("--{name}={value}")]).map_err(|error| {
+            let text = error.to_string();
+            let first = text.lines().next().unwrap_or_default();
+            first.strip_prefix("error: ").unwrap_or(first).to_owned()
+        })?;
     Ok(parsed.settings)
 }
 

@@ -10,11 +10,11 @@ use std::{
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use crate::{
+    budget::MemoryBudget,
     limits::{CLIENT_MEMORY, COMMAND_MAX, WRITES_KIB_MAX},
     members::Members,
-    meters::{Figures, Meters},
+    meters::{Meters, Stats},
     replica::Replica,
-    room::Room,
     store::View,
 };
 
@@ -66,11 +66,11 @@ pub(crate) struct Shared {
     pub(crate) clients_max: usize,
     clients: Arc<Semaphore>,
     /// The write semaphore, with one permit per KiB of writes in flight.
-    pub(crate) gate: Arc<Semaphore>,
+    pub(crate) write_permits: Arc<Semaphore>,
     /// The total number of write permits.
-    pub(crate) gate_kib: u32,
+    pub(crate) write_permits_max: u32,
     /// The memory budget for clients.
-    pub(crate) room: Arc<Room>,
+    pub(crate) budget: Arc<MemoryBudget>,
     /// See [`Bounds::stall_max`].
     pub(crate) stall_max: Duration,
     /// See [`Bounds::data_max`].
@@ -106,9 +106,9 @@ impl Shared {
             started: Instant::now(),
             clients_max,
             clients: Arc::new(Semaphore::new(clients_max)),
-            gate: Arc::new(Semaphore::new(WRITES_KIB_MAX as usize)),
-            gate_kib: WRITES_KIB_MAX,
-            room: Room::new(CLIENT_MEMORY),
+            write_permits: Arc::new(Semaphore::new(WRITES_KIB_MAX as usize)),
+            write_permits_max: WRITES_KIB_MAX,
+            budget: MemoryBudget::new(CLIENT_MEMORY),
             stall_max: STALL_MAX,
             data_max: u64::MAX,
             command_max: COMMAND_MAX as u64,
@@ -128,7 +128,7 @@ impl Shared {
     }
 
     /// Waits until no client is connected.
-    pub(crate) async fn are_gone(&self) {
+    pub(crate) async fn wait_for_no_clients(&self) {
         let all = u32::try_from(self.clients_max).unwrap_or(u32::MAX);
         // This fails only if the semaphore is closed, which never happens.
         let _ = self.clients.acquire_many(all).await;
@@ -160,24 +160,14 @@ impl Shared {
     }
 
     /// Samples the values for monitoring.
-    pub(crate) fn figures(&self) -> Figures {
+    pub(crate) fn stats(&self) -> Stats {
         let (keys, bytes, memory) = {
             let keyspace = self.view.read();
             (keyspace.len(), keyspace.bytes(), keyspace.memory_bytes())
         };
-        let (clients, client_memory) = (self.connected(), self.room.used());
+        let (clients, client_memory) = (self.connected(), self.budget.used());
         let (status, damage) = (self.replica.status(), self.replica.damage());
         let (progress, disk_hangs) = (self.replica.progress(), self.replica.health().disk_hangs);
-        Figures {
-            progress,
-            disk_hangs,
-            status,
-            damage,
-            clients,
-            client_memory,
-            keys,
-            bytes,
-            memory,
-        }
+        Stats { progress, disk_hangs, status, damage, clients, client_memory, keys, bytes, memory }
     }
 }

@@ -30,7 +30,7 @@ mod tests {
 
     #[cfg(unix)]
     #[test]
-    fn a_shell_hands_over_what_was_quoted() {
+    fn quoted_arguments_pass_through_a_shell_unchanged() {
         for word in ["", "plain/path-1", "two words", "it's", "$HOME", "a;b", "\"", "ü"] {
             let script = format!("printf %s {}", quoted(word));
             let shell = std::process::Command::new("sh").args(["-c", &script]).output().unwrap();

@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_or_open_tag_is_no_tag() {
+    fn an_empty_or_unclosed_tag_is_ignored() {
         assert_eq!(slot(b"foo{}{bar}"), crc16(b"foo{}{bar}") % SLOT_COUNT);
         assert_eq!(slot(b"foo{bar"), crc16(b"foo{bar") % SLOT_COUNT);
     }

@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_that_its_leader_does_not_hear_is_dead_and_no_client_is_sent_there() {
+    fn an_unreachable_follower_is_dead_and_not_offered_to_clients() {
         let peer = |id, matched, active| Peer { id, votes: true, matched, active };
         let expected = [(1, Health::Online), (2, Health::Dead), (3, Health::Online)];
         let leads = status(1, Some(1));
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn while_nobody_leads_the_last_leader_is_the_master_and_in_doubt() {
+    fn without_a_leader_the_last_one_is_a_doubtful_master() {
         let topology = seen(&status(1, None), &[], Some(3));
         let expected = [(3, Health::Doubtful), (1, Health::Online), (2, Health::Online)];
         assert_eq!(health(&topology), expected);

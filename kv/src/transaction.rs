@@ -34,7 +34,7 @@ pub(crate) struct Transaction {
     /// Hash slot of the first step that has one.
     slot: Option<u16>,
     answers: Answers,
-    spoilt: bool,
+    aborted: bool,
 }
 
 /// Precomputed replies to the commands that are not part of the entry.
@@ -47,13 +47,13 @@ pub(crate) struct Answers {
 
 impl Transaction {
     /// Queues a command and returns QUEUED or an error.
-    pub(crate) fn gather(&mut self, command: Command) -> Reply {
+    pub(crate) fn queue(&mut self, command: Command) -> Reply {
         let (step, slot) = match command {
             Command::Write { op, slot } => (Step::Do(op), slot),
             Command::Read { query, slot } if query.is_transactional() => (Step::Ask(query), slot),
             Command::Multi => return Reply::error("ERR MULTI calls can not be nested"),
             Command::Watch { .. } => return Reply::error("ERR WATCH inside MULTI is not allowed"),
-            _ => return self.spoil("ERR this command is not allowed in a transaction"),
+            _ => return self.abort("ERR this command is not allowed in a transaction"),
         };
         step.put(&mut self.steps);
         self.count += 1;
@@ -70,17 +70,17 @@ impl Transaction {
 
     fn queued(&mut self) -> Reply {
         if self.count + self.answers.given.len() > STEPS_MAX {
-            return self.spoil("ERR more than 65536 commands in a transaction");
+            return self.abort("ERR more than 65536 commands in a transaction");
         }
         if EXEC_HEADER_LEN + self.held() > COMMAND_MAX {
-            return self.spoil("ERR transaction longer than 16 MiB");
+            return self.abort("ERR transaction longer than 16 MiB");
         }
         Reply::Simple(Bytes::from_static(b"QUEUED"))
     }
 
     /// Marks the transaction as aborted, because one of its commands was rejected.
     pub(crate) fn refused(&mut self) {
-        self.spoilt = true;
+        self.aborted = true;
         (self.steps, self.answers) = (BytesMut::new(), Answers::default());
     }
 
@@ -92,13 +92,13 @@ impl Transaction {
     /// Returns the entry to propose, the slot of its first key and the precomputed replies. Returns
     /// the final reply as `Err` if there is nothing to propose.
     pub(crate) fn finish(self, watched: Watched) -> Result<(Bytes, u16, Answers), Reply> {
-        if self.spoilt {
+        if self.aborted {
             return Err(Reply::error(
                 "EXECABORT Transaction discarded because of previous errors.",
             ));
         }
         if self.count == 0 {
-            return Err(self.answers.among(Vec::new()));
+            return Err(self.answers.merge(Vec::new()));
         }
         let len = EXEC_HEADER_LEN + watched.bytes + self.steps.len();
         if len > COMMAND_MAX {
@@ -110,7 +110,7 @@ impl Transaction {
         Ok((entry.freeze(), self.slot.unwrap_or(0), self.answers))
     }
 
-    fn spoil(&mut self, why: &str) -> Reply {
+    fn abort(&mut self, why: &str) -> Reply {
         self.refused();
         Reply::error(why)
     }
@@ -123,7 +123,7 @@ impl Answers {
     }
 
     /// Merges these replies with those of the steps, in command order, to form the EXEC reply.
-    pub(crate) fn among(self, steps: Vec<Reply>) -> Reply {
+    pub(crate) fn merge(self, steps: Vec<Reply>) -> Reply {
         let mut all = Vec::with_capacity(self.given.len() + steps.len());
         let mut given = self.given.into_iter().peekable();
         for (before, step) in steps.into_iter().enumerate() {

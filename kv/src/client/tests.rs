@@ -74,7 +74,7 @@ fn an_unknown_outcome_is_handed_to_the_caller() {
 
 /// An unrelated program has taken over a node's port, and accepts connections but never replies.
 #[test]
-fn a_write_is_not_sent_to_a_program_that_is_no_node() {
+fn a_write_is_not_sent_to_a_server_that_ignores_ping() {
     let mute = TcpListener::bind("127.0.0.1:0").unwrap();
     let (leader, leading) = server(vec!["+OK\r\n".into()]);
     let nodes = vec![mute.local_addr().unwrap(), leader];
@@ -87,7 +87,7 @@ fn a_write_is_not_sent_to_a_program_that_is_no_node() {
 }
 
 #[test]
-fn when_nobody_listens_patience_ends() {
+fn a_call_times_out_if_no_node_is_listening() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     drop(listener);
@@ -97,7 +97,7 @@ fn when_nobody_listens_patience_ends() {
 }
 
 #[test]
-fn a_redirection_that_makes_no_sense_is_handed_to_the_caller() {
+fn a_malformed_redirect_is_returned_to_the_caller() {
     let (address, _) = server(vec!["-MOVED 1 nowhere\r\n".into()]);
     let reply = client(address).call(&["GET", "n"]).unwrap();
     assert_eq!(reply, Reply::error("MOVED 1 nowhere"));

@@ -17,7 +17,7 @@ fn topology() -> Topology {
 }
 
 #[test]
-fn slots_leave_out_a_replica_that_is_not_heard() {
+fn slots_omit_a_dead_replica() {
     let Reply::Array(range) = slots(&topology()) else { panic!("a range is a list") };
     let named = |node: &Reply| match node {
         Reply::Array(words) => (words[0].clone(), words[1].clone()),
@@ -29,7 +29,7 @@ fn slots_leave_out_a_replica_that_is_not_heard() {
 }
 
 #[test]
-fn shards_mark_a_replica_that_is_not_heard() {
+fn shards_mark_a_dead_replica() {
     let Reply::Map(shard) = shard(&topology()) else { panic!("a shard is a map") };
     let Reply::Array(nodes) = &shard[1].1 else { panic!("its nodes are a list") };
     let health = |node: &Reply| match node {

@@ -9,7 +9,8 @@ use crate::{
     resp::{Reply, integer},
 };
 
-/// `INFO | LEADER | PEERS | SNAPSHOT | ADD id IP:PORT@RAFTPORT [LEARNER] | REMOVE id [FORCE] | TRANSFER [id]`.
+/// `INFO | LEADER | PEERS | SNAPSHOT | ADD id IP:PORT@RAFTPORT [LEARNER] | REMOVE id [FORCE] |
+/// TRANSFER [id]`.
 pub(super) fn raft(arguments: &[Bytes]) -> Result<Command, Reply> {
     let (name, rest) = arguments.split_first().ok_or_else(syntax)?;
     let ask = |raft| Ok(Command::Local(Local::Raft(raft)));
@@ -30,8 +31,7 @@ pub(super) fn raft(arguments: &[Bytes]) -> Result<Command, Reply> {
         _ => {
             return Err(Reply::error(
                 "ERR RAFT supports only INFO, LEADER, PEERS, SNAPSHOT, ADD id IP:PORT@RAFTPORT \
-                 [LEARNER], \
-                 REMOVE id [FORCE], TRANSFER [id] and ENDGRACE",
+                 [LEARNER], REMOVE id [FORCE], TRANSFER [id] and ENDGRACE",
             ));
         }
     };

@@ -124,14 +124,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_table_is_in_order_and_each_name_is_there_once() {
+    fn the_table_is_sorted_and_has_no_duplicates() {
         assert!(COMMANDS.windows(2).all(|pair| pair[0].name < pair[1].name));
         assert_eq!(find(b"GET").map(|entry| entry.name), Some("GET"));
         assert_eq!(find(b"get"), None);
     }
 
     #[test]
-    fn the_number_of_words_is_exact_or_a_least_one() {
+    fn arity_is_exact_or_a_minimum() {
         let (get, del) = (find(b"GET").unwrap(), find(b"DEL").unwrap());
         assert!(get.fits(2) && !get.fits(1) && !get.fits(3));
         assert!(del.fits(2) && del.fits(9) && !del.fits(1));

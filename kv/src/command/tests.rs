@@ -113,7 +113,7 @@ fn conditional_writes_become_one_kind_of_op() {
 }
 
 #[test]
-fn what_is_not_known_is_refused_and_never_half_done() {
+fn unsupported_commands_and_invalid_options_are_rejected() {
     assert_eq!(refused(&["FLUSHALL"]), "ERR unknown command 'FLUSHALL'");
     for option in ["EX", "px", "EXAT", "PXAT", "KEEPTTL"] {
         assert!(refused(&["SET", "k", "v", option, "10"]).contains("do not expire"), "{option}");

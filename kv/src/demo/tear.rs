@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_torn_write_is_dropped_by_the_next_open_and_harms_nothing_before_it() {
+    fn open_drops_the_torn_write_and_keeps_earlier_entries() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("log");
         let mut log = Log::create(&path, Options::new().background(false)).unwrap();

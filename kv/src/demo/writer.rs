@@ -19,7 +19,7 @@ pub(super) struct Outcome {
     /// Writes that returned OK.
     pub(super) acknowledged: BTreeMap<String, String>,
     /// Writes that got no reply, or an UNKNOWN reply.
-    pub(super) unsure: BTreeMap<String, String>,
+    pub(super) unknown: BTreeMap<String, String>,
     /// The longest time between two acknowledgements.
     pub(super) longest_pause: Duration,
 }
@@ -73,7 +73,7 @@ fn write(mut client: Client, name: &str, stopped: &AtomicBool) -> io::Result<Out
                 return Err(io::Error::other(format!("SET {key} was refused: {text}")));
             }
             Ok(_) | Err(_) => {
-                outcome.unsure.insert(key, value);
+                outcome.unknown.insert(key, value);
             }
         }
     }

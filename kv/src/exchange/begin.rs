@@ -8,8 +8,8 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::{
     Exchange,
-    entry::{full, transaction_of},
-    event::{Answer, Asked, Event, Task},
+    entry::{full, transaction_task},
+    event::{Event, EventGuard, PendingRead, Task},
 };
 use crate::{
     command::Local,
@@ -49,7 +49,7 @@ impl Exchange {
                 match transaction.finish(watched) {
                     Ok(_) if self.shared.is_full() => self.pipeline.push(full()),
                     Ok((entry, slot, answers)) => {
-                        return self.begin(transaction_of(entry, slot, answers));
+                        return self.begin(transaction_task(entry, slot, answers));
                     }
                     Err(reply) => self.pipeline.push(reply),
                 }
@@ -58,9 +58,14 @@ impl Exchange {
                 self.watched = Watched::default();
                 self.pipeline.push(Reply::OK);
             }
-            Task::Read { question, slot } => {
-                let ticket = self.pipeline.begin(Kind::Read, question.len());
-                self.run.push(Asked { ticket, question, slot, since: Instant::now() });
+            Task::Read { request, slot } => {
+                let ticket = self.pipeline.begin(Kind::Read, request.len());
+                self.started_reads.push(PendingRead {
+                    ticket,
+                    request,
+                    slot,
+                    since: Instant::now(),
+                });
             }
             Task::Order { order, forced } => {
                 let done = self.begin_order();
@@ -82,10 +87,11 @@ impl Exchange {
     /// Starts a write, or returns it if there are not enough write permits.
     fn begin_write(&mut self, entry: Bytes, slot: u16, exec: Option<Answers>) -> Option<Task> {
         let permits = u32::try_from(entry.len().div_ceil(1024)).unwrap_or(u32::MAX);
-        let permits = permits.min(self.shared.gate_kib);
+        let permits = permits.min(self.shared.write_permits_max);
         let permit = self.permit.take();
-        let permit =
-            permit.or_else(|| Arc::clone(&self.shared.gate).try_acquire_many_owned(permits).ok());
+        let permit = permit.or_else(|| {
+            Arc::clone(&self.shared.write_permits).try_acquire_many_owned(permits).ok()
+        });
         let Some(permit) = permit else {
             self.permits_wanted = permits;
             return Some(Task::Write { entry, slot, exec });
@@ -95,11 +101,11 @@ impl Exchange {
         let ticket = self.pipeline.begin(Kind::Write, bytes);
         let result = Err(Refusal::Unknown);
         let since = Instant::now();
-        let under_way = Some((permit, self.shared.meters.proposed()));
-        let event = Event::Written { ticket, slot, exec, since, result, share: None };
-        let mut answer = self.answer(event, under_way);
-        let room = Arc::clone(&self.shared.room);
-        let done = Box::new(move |outcome| answer.written(outcome, &room));
+        let in_flight = Some((permit, self.shared.meters.proposed()));
+        let event = Event::Written { ticket, slot, exec, since, result, reservation: None };
+        let mut answer = self.answer(event, in_flight);
+        let budget = Arc::clone(&self.shared.budget);
+        let done = Box::new(move |outcome| answer.written(outcome, &budget));
         self.writes.push(Proposal { entry, done });
         None
     }
@@ -130,8 +136,8 @@ impl Exchange {
     pub(super) fn answer(
         &self,
         event: Event,
-        under_way: Option<(OwnedSemaphorePermit, Pending)>,
-    ) -> Answer {
-        Answer::new(&self.events, event, under_way)
+        in_flight: Option<(OwnedSemaphorePermit, Pending)>,
+    ) -> EventGuard {
+        EventGuard::new(&self.events, event, in_flight)
     }
 }

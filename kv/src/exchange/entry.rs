@@ -29,7 +29,7 @@ pub(super) fn full() -> Reply {
 
 /// Returns an error reply, usually a redirect, if a data command in a transaction reached a node
 /// that is not the leader. Replying immediately lets the client switch nodes before EXEC.
-pub(super) fn elsewhere(command: &Command, shared: &Shared) -> Option<Reply> {
+pub(super) fn redirect(command: &Command, shared: &Shared) -> Option<Reply> {
     let (Command::Write { slot, .. } | Command::Read { slot, .. }) = command else { return None };
     let status = shared.replica.status();
     let refusal = Refusal::NotLeader { leader: status.leader };
@@ -38,16 +38,16 @@ pub(super) fn elsewhere(command: &Command, shared: &Shared) -> Option<Reply> {
 }
 
 /// Creates the task for a write outside a session.
-pub(super) fn plain(op: Bytes, slot: u16) -> Task {
+pub(super) fn write_task(op: Bytes, slot: u16) -> Task {
     Task::Write { entry: Request::Plain(op).encode(), slot, exec: None }
 }
 
 /// Creates the task for a transaction. Transactions do not use sessions.
-pub(super) fn transaction_of(steps: Bytes, slot: u16, answers: Answers) -> Task {
+pub(super) fn transaction_task(steps: Bytes, slot: u16, answers: Answers) -> Task {
     Task::Write { entry: Request::Plain(steps).encode(), slot, exec: Some(answers) }
 }
 
-pub(super) fn within(session: command::Session) -> Task {
+pub(super) fn session_task(session: command::Session) -> Task {
     let (request, slot) = match session {
         command::Session::Open => (Request::Open, 0),
         command::Session::Close { client } => (Request::Close { client }, 0),

@@ -9,12 +9,12 @@ use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, mpsc::UnboundedSender};
 
 use crate::{
+    budget::{MemoryBudget, Reservation},
     command::Local,
     limits::SMALL_REPLY_MAX,
     meters::Pending,
-    pipeline::{Question, Ticket},
+    pipeline::{ReadRequest, Ticket},
     replica::{Order, OrderRefusal, Refusal},
-    room::{Room, Share},
     transaction::{Answers, Transaction},
 };
 
@@ -29,7 +29,7 @@ pub(super) enum Task {
         exec: Option<Answers>,
     },
     Read {
-        question: Question,
+        request: ReadRequest,
         slot: u16,
     },
     /// EXEC, with the queued commands.
@@ -51,7 +51,7 @@ impl Task {
     pub(super) fn held(&self) -> usize {
         match self {
             Self::Write { entry, exec, .. } => entry.len() + exec.as_ref().map_or(0, Answers::held),
-            Self::Read { question, .. } => question.len(),
+            Self::Read { request, .. } => request.len(),
             Self::Exec(transaction) => transaction.held(),
             Self::Unwatch | Self::EndGrace | Self::Local(_) | Self::Order { .. } => 0,
         }
@@ -60,9 +60,9 @@ impl Task {
 
 /// A read that is waiting for the replica's read check.
 #[derive(Debug)]
-pub(crate) struct Asked {
+pub(crate) struct PendingRead {
     pub(super) ticket: Ticket,
-    pub(super) question: Question,
+    pub(super) request: ReadRequest,
     pub(super) slot: u16,
     pub(super) since: Instant,
 }
@@ -77,33 +77,33 @@ pub(crate) enum Event {
         since: Instant,
         result: Result<Bytes, Refusal>,
         /// The memory reservation for a large reply.
-        share: Option<Share>,
+        reservation: Option<Reservation>,
     },
     Ordered {
         ticket: Ticket,
         result: Result<u64, OrderRefusal>,
     },
     Readable {
-        asked: Vec<Asked>,
+        reads: Vec<PendingRead>,
         result: Result<(), Refusal>,
     },
 }
 
 /// A guard that sends its event when dropped, whether or not the callback was called.
-pub(super) struct Answer {
+pub(super) struct EventGuard {
     events: UnboundedSender<Event>,
     event: Option<Event>,
     /// The write's permits and its count in the pending gauge, released on drop.
-    _under_way: Option<(OwnedSemaphorePermit, Pending)>,
+    _in_flight: Option<(OwnedSemaphorePermit, Pending)>,
 }
 
-impl Answer {
+impl EventGuard {
     pub(super) fn new(
         events: &UnboundedSender<Event>,
         event: Event,
-        under_way: Option<(OwnedSemaphorePermit, Pending)>,
+        in_flight: Option<(OwnedSemaphorePermit, Pending)>,
     ) -> Self {
-        Self { events: events.clone(), event: Some(event), _under_way: under_way }
+        Self { events: events.clone(), event: Some(event), _in_flight: in_flight }
     }
 
     /// Returns the event, so that the callback can store its result.
@@ -113,14 +113,14 @@ impl Answer {
 
     /// Stores the result of a write. A large reply needs a memory reservation until the connection
     /// receives it, because one client may have many such writes in flight.
-    pub(super) fn written(&mut self, outcome: Result<Bytes, Refusal>, room: &Arc<Room>) {
-        let Some(Event::Written { result, share, .. }) = &mut self.event else { return };
+    pub(super) fn written(&mut self, outcome: Result<Bytes, Refusal>, budget: &Arc<MemoryBudget>) {
+        let Some(Event::Written { result, reservation, .. }) = &mut self.event else { return };
         *result = outcome;
         let len = result.as_ref().map_or(0, Bytes::len);
         if len > SMALL_REPLY_MAX {
-            let mut held = Share::of(room);
+            let mut held = Reservation::of(budget);
             if held.resize(len) {
-                *share = Some(held);
+                *reservation = Some(held);
             } else {
                 *result = Err(Refusal::NotKept);
             }
@@ -128,7 +128,7 @@ impl Answer {
     }
 }
 
-impl Drop for Answer {
+impl Drop for EventGuard {
     fn drop(&mut self) {
         if let Some(event) = self.event.take() {
             // Sending fails only if the connection has closed, and then the event is not needed.

@@ -6,24 +6,24 @@
 
 use super::{
     Exchange,
-    event::{Asked, Event},
+    event::{Event, PendingRead},
 };
 use crate::{
     limits::{CLIENT_FREE, SMALL_REPLY_MAX},
-    pipeline::Question,
+    pipeline::ReadRequest,
     replica::{Kind, Refusal},
     resp::Reply,
 };
 
 impl Exchange {
     /// Requests one read check for all started reads.
-    pub(super) fn ask(&mut self) {
-        if self.run.is_empty() {
+    pub(super) fn submit_reads(&mut self) {
+        if self.started_reads.is_empty() {
             return;
         }
-        let asked = std::mem::take(&mut self.run);
+        let reads = std::mem::take(&mut self.started_reads);
         let mut answer =
-            self.answer(Event::Readable { asked, result: Err(Refusal::Unknown) }, None);
+            self.answer(Event::Readable { reads, result: Err(Refusal::Unknown) }, None);
         self.shared.replica.read(Box::new(move |permission| {
             if let Some(Event::Readable { result, .. }) = answer.event() {
                 *result = permission;
@@ -36,13 +36,13 @@ impl Exchange {
     ///
     /// If the check failed, a non-leader still serves possibly stale data after READONLY, and for
     /// commands without keys. A node that does not participate in Raft serves no reads.
-    pub(super) fn read(&mut self, asked: Vec<Asked>, result: Result<(), Refusal>) {
-        let takes_part = result.is_ok() || self.shared.replica.damage().takes_part();
-        for Asked { ticket, question, slot, since } in asked {
+    pub(super) fn read(&mut self, reads: Vec<PendingRead>, result: Result<(), Refusal>) {
+        let participates = result.is_ok() || self.shared.replica.damage().participates();
+        for PendingRead { ticket, request, slot, since } in reads {
             let stale = match result {
-                _ if !takes_part => false,
-                Err(Refusal::NotLeader { .. }) => self.session.read_only || question.is_keyless(),
-                Err(Refusal::Unknown) => question.is_keyless(),
+                _ if !participates => false,
+                Err(Refusal::NotLeader { .. }) => self.session.read_only || request.is_keyless(),
+                Err(Refusal::Unknown) => request.is_keyless(),
                 _ => false,
             };
             self.shared.meters.answered(Kind::Read, since.elapsed(), result.is_ok() || stale);
@@ -51,20 +51,20 @@ impl Exchange {
                     let reply = self.refuse(refusal, Kind::Read, slot);
                     self.pipeline.fill(ticket, reply);
                 }
-                _ => self.pipeline.permit(ticket, question),
+                _ => self.pipeline.permit(ticket, request),
             }
         }
     }
 
     /// Evaluates a permitted read that has reached the front of the pipeline.
-    pub(super) fn look(&mut self, question: Question) -> Reply {
+    pub(super) fn evaluate(&mut self, request: ReadRequest) -> Reply {
         let keyspace = self.shared.view.read();
         if keyspace.is_loading() {
             return Reply::error("TRYAGAIN this node is loading a snapshot; nothing was done");
         }
-        let reply = match question {
-            Question::Query(query) => keyspace.answer(&query).reply(),
-            Question::Watch(keys) => {
+        let reply = match request {
+            ReadRequest::Query(query) => keyspace.answer(&query).reply(),
+            ReadRequest::Watch(keys) => {
                 for key in keys {
                     let value = keyspace.get(&key);
                     self.watched.add(key, value);
@@ -74,8 +74,8 @@ impl Exchange {
         };
         drop(keyspace);
         let weight = reply.weight();
-        let more = (self.holdings() + weight).saturating_sub(CLIENT_FREE);
-        if weight > SMALL_REPLY_MAX && !self.share.resize(more) {
+        let more = (self.memory_used() + weight).saturating_sub(CLIENT_FREE);
+        if weight > SMALL_REPLY_MAX && !self.reservation.resize(more) {
             return Reply::error(
                 "TRYAGAIN unread replies have reached client-memory; nothing was done",
             );

@@ -1,11 +1,11 @@
 use super::*;
 use crate::{
-    replica::{Damage, Health, Progress, Refusal, Replica, alone::Alone},
+    replica::{Damage, Health, Progress, Refusal, Replica, fake::FakeReplica},
     server::Server,
 };
 
-fn node() -> (Arc<Alone>, Server) {
-    let replica = Arc::new(Alone::default());
+fn node() -> (Arc<FakeReplica>, Server) {
+    let replica = Arc::new(FakeReplica::default());
     let members = "1=127.0.0.1:7001@1,2=127.0.0.1:7002@2".parse().unwrap();
     let view = replica.view();
     let server = Server::new(1, Arc::clone(&replica) as Arc<dyn Replica>, view, members, 10);
@@ -13,43 +13,47 @@ fn node() -> (Arc<Alone>, Server) {
 }
 
 #[test]
-fn a_node_is_ill_while_its_disk_or_its_thread_hangs_even_if_a_leader_is_known() {
+fn a_stalled_disk_or_thread_is_unhealthy_even_with_a_leader() {
     let (replica, server) = node();
     let shared = server.shared();
-    let ill = || illness(&shared).unwrap_or("healthy");
-    assert_eq!(ill(), "healthy");
-    replica.ail(Health { disk_hangs: true, silent: Duration::ZERO });
-    assert!(ill().contains("disk"), "{}", ill());
+    let problem = || why_unhealthy(&shared).unwrap_or("healthy");
+    assert_eq!(problem(), "healthy");
+    replica.set_health(Health { disk_hangs: true, silent: Duration::ZERO });
+    assert!(problem().contains("disk"), "{}", problem());
     assert!(status(&shared).contains("\"healthy\":false"));
-    replica.ail(Health { disk_hangs: false, silent: SILENT_MAX + Duration::from_millis(1) });
-    assert!(ill().contains("thread"), "{}", ill());
-    replica.ail(Health { disk_hangs: false, silent: Duration::from_secs(1) });
-    assert_eq!(ill(), "healthy", "a tick may last a second");
+    replica.set_health(Health { disk_hangs: false, silent: SILENT_MAX + Duration::from_millis(1) });
+    assert!(problem().contains("thread"), "{}", problem());
+    replica.set_health(Health { disk_hangs: false, silent: Duration::from_secs(1) });
+    assert_eq!(problem(), "healthy", "a tick may last a second");
 }
 
 #[test]
-fn a_node_that_is_to_be_replaced_says_why() {
+fn a_damaged_node_reports_why_it_is_unhealthy() {
     let (replica, server) = node();
-    let ill = || illness(&server.shared()).unwrap_or("healthy");
-    replica.harm(Damage { standing: Standing::Patient, ..Damage::default() });
-    assert!(ill().contains("repairing its log"), "{}", ill());
-    replica.harm(Damage { standing: Standing::Replace, ..Damage::default() });
-    assert!(ill().contains("lost a vote"), "{}", ill());
-    replica.harm(Damage { standing: Standing::Replace, refused_by: Some(2), ..Damage::default() });
-    assert!(ill().contains("rolled back"), "{}", ill());
+    let problem = || why_unhealthy(&server.shared()).unwrap_or("healthy");
+    replica.set_damage(Damage { standing: Standing::Patient, ..Damage::default() });
+    assert!(problem().contains("repairing its log"), "{}", problem());
+    replica.set_damage(Damage { standing: Standing::Replace, ..Damage::default() });
+    assert!(problem().contains("lost a vote"), "{}", problem());
+    replica.set_damage(Damage {
+        standing: Standing::Replace,
+        refused_by: Some(2),
+        ..Damage::default()
+    });
+    assert!(problem().contains("rolled back"), "{}", problem());
 }
 
 #[test]
-fn a_node_is_ill_while_nobody_is_known_to_lead_and_while_it_stops() {
+fn a_node_is_unhealthy_without_a_leader_and_while_stopping() {
     let (replica, server) = node();
     let shared = server.shared();
     replica.refuse(Refusal::NotLeader { leader: Some(2) });
-    assert_eq!(illness(&shared), None, "another node is the leader");
+    assert_eq!(why_unhealthy(&shared), None, "another node is the leader");
     replica.refuse(Refusal::NotLeader { leader: None });
-    assert!(illness(&shared).is_some_and(|why| why.contains("no leader")));
+    assert!(why_unhealthy(&shared).is_some_and(|why| why.contains("no leader")));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
     assert!(runtime.block_on(server.drain(Duration::from_secs(1))));
-    assert!(illness(&shared).is_some_and(|why| why.contains("stopping")));
+    assert!(why_unhealthy(&shared).is_some_and(|why| why.contains("stopping")));
 }
 
 #[test]

@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_file_is_read_as_it_was_written_and_nothing_else_is() {
+    fn the_file_round_trips_and_malformed_files_are_rejected() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(load(dir.path()).unwrap(), None);
         let members: Members = "1=127.0.0.1:1@2,2=127.0.0.1:3@4".parse().unwrap();
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn two_clusters_have_two_numbers() {
+    fn fresh_cluster_ids_differ() {
         assert_ne!(fresh_id(), fresh_id());
     }
 }

@@ -9,7 +9,7 @@ use std::{
 
 use tokio::net::TcpSocket;
 
-use super::{KEPT, POLL_PAUSE, file::ClusterFile};
+use super::{KEEP_PORTS_BOUND, POLL_PAUSE, file::ClusterFile};
 use crate::members::{Member, Members};
 
 /// How long to wait for a port that is in use, most likely by an exiting node of the last run.
@@ -54,7 +54,7 @@ pub(super) fn reserve(wanted: Option<&ClusterFile>, count: usize) -> io::Result<
         };
         let to = bound.local_addr()?.port();
         moved.extend(wanted.filter(|from| *from != to).map(|from| Moved { id, whom, from, to }));
-        if KEPT {
+        if KEEP_PORTS_BOUND {
             kept.push(bound);
         }
         Ok(to)

@@ -24,9 +24,9 @@ use std::{
 use hardlog_raft::transport::PassingHello;
 
 /// The maximum bytes forwarded at a time.
-const PIECE_MAX: usize = 64 << 10;
+const CHUNK_MAX: usize = 64 << 10;
 /// The interval at which waiting threads check for rule changes and shutdown.
-const LOOK: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A fault that is applied to one direction of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -147,22 +147,22 @@ fn accept(shared: &Arc<Shared>, listener: &TcpListener, to: u64, port: u16) {
             Ok((socket, _)) => {
                 let shared = Arc::clone(shared);
                 // An error just closes the connection, and the nodes reconnect.
-                thread::spawn(move || drop(carry(&shared, socket, to, port)));
+                thread::spawn(move || drop(forward(&shared, socket, to, port)));
             }
-            Err(_) => thread::sleep(LOOK),
+            Err(_) => thread::sleep(POLL_INTERVAL),
         }
     }
 }
 
 /// Forwards one connection in both directions until it closes.
-fn carry(shared: &Arc<Shared>, mut near: TcpStream, to: u64, port: u16) -> io::Result<()> {
+fn forward(shared: &Arc<Shared>, mut near: TcpStream, to: u64, port: u16) -> io::Result<()> {
     near.set_nonblocking(false)?;
     near.set_read_timeout(Some(Duration::from_secs(2)))?;
     let PassingHello { bytes: hello, from, .. } = PassingHello::read(&mut near)?;
     let mut far = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
     for socket in [&near, &far] {
         socket.set_nodelay(true)?;
-        socket.set_read_timeout(Some(LOOK))?;
+        socket.set_read_timeout(Some(POLL_INTERVAL))?;
     }
     let (back_from, back_to) = (far.try_clone()?, near.try_clone()?);
     let back = Arc::clone(shared);
@@ -177,14 +177,14 @@ fn carry(shared: &Arc<Shared>, mut near: TcpStream, to: u64, port: u16) -> io::R
 }
 
 fn pump(shared: &Shared, mut from: TcpStream, mut to: TcpStream, link: (u64, u64)) {
-    let mut piece = vec![0; PIECE_MAX];
+    let mut chunk = vec![0; CHUNK_MAX];
     loop {
         if shared.has_ended() || shared.rule(link.0, link.1) == Some(Rule::Cut) {
             break;
         }
-        match from.read(&mut piece) {
+        match from.read(&mut chunk) {
             Ok(0) => break,
-            Ok(len) if pass(shared, piece.get(..len).unwrap_or_default(), &mut to, link) => {}
+            Ok(len) if pass(shared, chunk.get(..len).unwrap_or_default(), &mut to, link) => {}
             Ok(_) => break,
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {}
             Err(_) => break,
@@ -197,12 +197,12 @@ fn pump(shared: &Shared, mut from: TcpStream, mut to: TcpStream, link: (u64, u64
 }
 
 /// Forwards a chunk according to the link's rule. Returns false if the connection must close.
-fn pass(shared: &Shared, piece: &[u8], to: &mut TcpStream, (from, target): (u64, u64)) -> bool {
+fn pass(shared: &Shared, chunk: &[u8], to: &mut TcpStream, (from, target): (u64, u64)) -> bool {
     while shared.rule(from, target) == Some(Rule::Hold) {
         if shared.has_ended() {
             return false;
         }
-        thread::sleep(LOOK);
+        thread::sleep(POLL_INTERVAL);
     }
     match shared.rule(from, target) {
         Some(Rule::Cut) => return false,
@@ -210,13 +210,13 @@ fn pass(shared: &Shared, piece: &[u8], to: &mut TcpStream, (from, target): (u64,
         Some(Rule::Tear) => {
             let torn = shared.torn.fetch_add(1, Ordering::Relaxed);
             if torn % 4 == 3 {
-                let part = piece.len() * usize::try_from(torn % 97).unwrap_or(0) / 97;
+                let part = chunk.len() * usize::try_from(torn % 97).unwrap_or(0) / 97;
                 // Ignore errors, because the connection is about to close.
-                let _ = to.write_all(piece.get(..part).unwrap_or_default());
+                let _ = to.write_all(chunk.get(..part).unwrap_or_default());
                 return false;
             }
         }
         Some(Rule::Hold) | None => {}
     }
-    to.write_all(piece).is_ok()
+    to.write_all(chunk).is_ok()
 }

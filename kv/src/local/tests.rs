@@ -20,7 +20,7 @@ fn ports_are_kept_between_starts_and_differ() {
 }
 
 #[test]
-fn a_reserved_port_can_be_listened_on_and_is_given_to_nobody() {
+fn a_reserved_port_can_be_listened_on_but_is_not_free() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = LocalCluster::open(dir.path(), 1, options()).unwrap();
     let address = cluster.addresses()[0];
@@ -67,7 +67,7 @@ fn a_cluster_of_another_size_is_refused() {
 }
 
 #[test]
-fn a_node_that_ends_at_once_is_reported_with_what_it_said() {
+fn a_node_that_exits_at_startup_is_reported_with_its_output() {
     let dir = tempfile::tempdir().unwrap();
     let options = NodeOptions { program: "cat".into(), arguments: Vec::new() };
     let mut cluster = LocalCluster::open(dir.path(), 1, options).unwrap();
@@ -78,7 +78,7 @@ fn a_node_that_ends_at_once_is_reported_with_what_it_said() {
 }
 
 #[test]
-fn the_arguments_of_a_node_say_who_it_is() {
+fn node_arguments_include_the_id_and_peers() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = LocalCluster::open(dir.path(), 2, options()).unwrap();
     let arguments = cluster.serve_arguments(2);

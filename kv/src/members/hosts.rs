@@ -16,9 +16,9 @@ use std::{
 use super::{Member, Members, MembersError};
 
 /// How long to retry resolving this node's name at startup.
-const OWN_PATIENCE: Duration = Duration::from_secs(30);
+const OWN_RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to wait for the names of peers to resolve.
-const PATIENCE: Duration = Duration::from_secs(1);
+const PEER_RESOLVE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between attempts to resolve this node's name.
 const PAUSE: Duration = Duration::from_millis(500);
 
@@ -116,14 +116,14 @@ impl Hosts {
             }
         }
         drop(sender);
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + PEER_RESOLVE_TIMEOUT;
         let left = || deadline.saturating_duration_since(Instant::now());
         while let Ok((id, found)) = answers.recv_timeout(left()) {
             if let (Some(member), Some(ip)) = (members.get_mut(&id), found) {
                 member.ip = ip;
             }
         }
-        let deadline = Instant::now() + OWN_PATIENCE;
+        let deadline = Instant::now() + OWN_RESOLVE_TIMEOUT;
         while let Some((host, member)) = self.get(own).zip(members.get_mut(&own))
             && host.ip().is_none()
             && !member.is_placed()
@@ -205,7 +205,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_and_addresses_are_written_as_they_were_read() {
+    fn names_and_addresses_round_trip() {
         let text = "1=localhost:7001@17001,2=[::1]:7002@17002,3=kv-2.kv.default.svc:7001@17001";
         let hosts: Hosts = text.parse().unwrap();
         assert_eq!(hosts.to_string(), text);
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_host_is_refused() {
+    fn invalid_hosts_are_rejected() {
         for bad in ["", ",", "1=h", "1=h:1", "1=:1@2", "1=1.2.3:1@2", "1=a b:1@2", "1=::1:1@2"] {
             assert!(bad.parse::<Hosts>().is_err(), "{bad}");
         }
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_is_looked_up_and_stays_a_name_for_the_connections() {
+    fn names_are_resolved_and_also_passed_to_the_transport() {
         let hosts: Hosts = "1=here:1@2,2=nowhere:3@4,3=127.0.0.9:5@6".parse().unwrap();
         let names = |host: &Host| (host.name == "here").then_some(Ipv4Addr::LOCALHOST.into());
         let members = hosts.look_up_by(1, names).unwrap();

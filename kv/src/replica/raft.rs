@@ -62,7 +62,8 @@ impl Replica for RaftReplica {
         let members = cluster.membership.members().iter();
         // An address that a member has announced overrides the one in the log.
         let members = members.map(|(id, member)| (id, cluster.moved.get(id).unwrap_or(member)));
-        let members = members.filter_map(|(id, member)| Some((*id, place(*id, member, known)?)));
+        let members =
+            members.filter_map(|(id, member)| Some((*id, addresses_of(*id, member, known)?)));
         // A joining node has no membership until the leader's first message.
         Members::new(members).unwrap_or_else(|| known.clone())
     }
@@ -107,7 +108,7 @@ impl Replica for RaftReplica {
             Order::Remove { id } => {
                 // Only the leader knows which nodes are missing data. Other nodes redirect to it.
                 let leads = self.handle.status().role == RoleName::Leader;
-                if let Some(why) = needed(id, &self.handle.cluster()).filter(|_| leads) {
+                if let Some(why) = removal_blocker(id, &self.handle.cluster()).filter(|_| leads) {
                     return done(Err(OrderRefusal::Senseless(why)));
                 }
                 Change::Remove { id }
@@ -189,7 +190,7 @@ impl Replica for RaftReplica {
 }
 
 /// Returns a node's addresses from the membership, falling back to the configured ones.
-fn place(id: u64, member: &hardlog_raft::Member, known: &Members) -> Option<Member> {
+fn addresses_of(id: u64, member: &hardlog_raft::Member, known: &Members) -> Option<Member> {
     let about = std::str::from_utf8(&member.about).ok();
     let client: Option<SocketAddr> = about.and_then(|about| about.parse().ok());
     match (client, member.address) {
@@ -201,7 +202,7 @@ fn place(id: u64, member: &hardlog_raft::Member, known: &Members) -> Option<Memb
 }
 
 /// Returns the reason why node `id` should not be removed yet, if any.
-fn needed(id: u64, cluster: &Cluster) -> Option<String> {
+fn removal_blocker(id: u64, cluster: &Cluster) -> Option<String> {
     let other = cluster.lacking.iter().find(|other| **other != id)?;
     cluster.membership.contains(id).then(|| {
         format!(
@@ -275,18 +276,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_stays_while_another_one_may_need_it() {
+    fn removal_is_blocked_while_another_node_is_missing_data() {
         let mut cluster = Cluster::default();
         cluster.membership =
             Membership::of((1..=3).map(|id| (id, hardlog_raft::Member::default())));
-        assert_eq!(needed(3, &cluster), None);
+        assert_eq!(removal_blocker(3, &cluster), None);
         cluster.lacking = [2].into();
-        let why = needed(3, &cluster).unwrap();
+        let why = removal_blocker(3, &cluster).unwrap();
         assert!(
             why.starts_with("node 2 is missing data") && why.contains("RAFT REMOVE 3 FORCE"),
             "{why}"
         );
-        assert_eq!(needed(2, &cluster), None, "no other node is missing data");
-        assert_eq!(needed(4, &cluster), None, "node 4 is not a member");
+        assert_eq!(removal_blocker(2, &cluster), None, "no other node is missing data");
+        assert_eq!(removal_blocker(4, &cluster), None, "node 4 is not a member");
     }
 }

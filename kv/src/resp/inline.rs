@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn quotes_hold_a_word_together_and_a_backslash_means_what_it_means_to_redis() {
+    fn quotes_and_escapes_follow_redis() {
         for (line, expected) in [
             (r#"set k "a b""#, vec![&b"set"[..], b"k", b"a b"]),
             (r#"  "" ''  x  "#, vec![b"", b"", b"x"]),

@@ -125,7 +125,7 @@ fn the_longest_value_and_the_longest_array_are_taken() {
 }
 
 #[test]
-fn a_claimed_length_asks_for_little_room() {
+fn a_claimed_length_reserves_at_most_one_mebibyte() {
     let (mut decoder, mut buffer) = (Decoder::new(), BytesMut::new());
     assert_eq!(decoder.wanted(0), 16 << 10);
     buffer.extend_from_slice(format!("*1\r\n${VALUE_MAX}\r\n").as_bytes());
@@ -194,7 +194,7 @@ fn flat(reply: Reply) -> Reply {
 
 proptest! {
     #[test]
-    fn requests_are_the_same_however_they_are_cut(
+    fn fragmentation_does_not_change_requests(
         requests in vec(vec(argument(), 1..5), 0..5),
         at in vec(any::<prop::sample::Index>(), 0..8),
     ) {
@@ -211,7 +211,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_taken_or_refused_however_they_are_cut(
+    fn fragmentation_does_not_change_the_result_for_arbitrary_bytes(
         bytes in noise(), at in vec(any::<prop::sample::Index>(), 0..8),
     ) {
         prop_assert_eq!(decode(cut(&bytes, &at)), decode([&bytes]));
@@ -233,7 +233,7 @@ proptest! {
     }
 
     #[test]
-    fn a_reply_that_is_cut_short_is_an_end_and_never_another_reply(
+    fn a_truncated_reply_is_an_unexpected_eof(
         reply in reply(), at in any::<prop::sample::Index>(),
     ) {
         let mut bytes = BytesMut::new();
@@ -251,7 +251,7 @@ proptest! {
 }
 
 #[test]
-fn a_null_array_is_one_in_version_2_alone() {
+fn only_resp2_has_a_distinct_null_array() {
     for (protocol, expected) in [(Protocol::Resp2, "*-1\r\n"), (Protocol::Resp3, "_\r\n")] {
         let mut bytes = BytesMut::new();
         reply::put_null_array(protocol, &mut bytes);

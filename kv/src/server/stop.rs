@@ -18,12 +18,12 @@ use super::Server;
 use crate::shared::Phase;
 
 /// How long to wait for writes in flight before transferring leadership.
-const UNDER_WAY: Duration = Duration::from_millis(500);
+const WRITES_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long to wait for the new leader, and then for clients to follow the redirect.
-const FAREWELL: Duration = Duration::from_millis(250);
+const REDIRECT_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The interval at which to poll for the new leader.
-const LOOK: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 impl Server {
     /// Pauses requests while `hand_over` transfers leadership, and then redirects clients to the
@@ -32,14 +32,16 @@ impl Server {
         let shared = &self.shared;
         shared.enter(Phase::HandingOver);
         // Acquiring all write permits waits for the writes in flight and blocks new ones.
-        let writes = timeout(UNDER_WAY, shared.gate.acquire_many(shared.gate_kib)).await;
+        let writes =
+            timeout(WRITES_TIMEOUT, shared.write_permits.acquire_many(shared.write_permits_max))
+                .await;
         let handed = hand_over.await;
-        let another_leads = timeout(FAREWELL, self.another_leads()).await;
+        let another_leads = timeout(REDIRECT_TIMEOUT, self.another_leads()).await;
         drop(writes);
         shared.enter(Phase::Leaving);
         if another_leads == Ok(true) {
             // `drain` closes any connections that remain.
-            let _ = timeout(FAREWELL, shared.are_gone()).await;
+            let _ = timeout(REDIRECT_TIMEOUT, shared.wait_for_no_clients()).await;
         }
         handed
     }
@@ -51,7 +53,7 @@ impl Server {
             if let Some(leader) = self.shared.replica.status().leader {
                 return leader != self.shared.id;
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -60,6 +62,6 @@ impl Server {
     /// clients connect.
     pub async fn drain(&self, patience: Duration) -> bool {
         self.shared.enter(Phase::Stopping);
-        timeout(patience, self.shared.are_gone()).await.is_ok()
+        timeout(patience, self.shared.wait_for_no_clients()).await.is_ok()
     }
 }

@@ -8,7 +8,7 @@ use std::{
 use super::*;
 use crate::{
     limits::VALUE_MAX,
-    replica::{Refusal, alone::Alone},
+    replica::{Refusal, fake::FakeReplica},
 };
 
 /// A server that stops when this is dropped.
@@ -26,7 +26,7 @@ fn start_within(clients_max: usize, bounds: Bounds) -> Running {
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
     let address = listener.local_addr().unwrap();
-    let replica = Arc::new(Alone::default());
+    let replica = Arc::new(FakeReplica::default());
     let view = replica.view();
     let members = format!("1={address}@1").parse().unwrap();
     let server = Server::new(1, replica, view, members, clients_max).with_bounds(bounds);
@@ -76,7 +76,7 @@ fn the_largest_value_goes_in_and_out_and_a_larger_one_ends_the_connection() {
 }
 
 #[test]
-fn a_client_beyond_the_limit_is_told_and_one_that_leaves_makes_room() {
+fn clients_beyond_the_limit_are_rejected_until_one_disconnects() {
     let running = start(1);
     let mut first = connect(&running);
     first.write_all(b"PING\r\n").unwrap();
@@ -97,7 +97,7 @@ fn a_client_beyond_the_limit_is_told_and_one_that_leaves_makes_room() {
 }
 
 #[test]
-fn a_client_that_does_not_move_is_let_go_and_one_that_is_idle_is_not() {
+fn stalled_clients_are_disconnected_but_idle_ones_are_not() {
     let stall_max = Duration::from_millis(400);
     let running = start_within(10, Bounds { stall_max, ..Bounds::default() });
     let mut idle = connect(&running);
@@ -130,12 +130,12 @@ fn a_client_that_does_not_move_is_let_go_and_one_that_is_idle_is_not() {
 /// would lose its connection without learning the new leader. If it were rejected, the client would
 /// see an error.
 #[test]
-fn a_client_that_asks_while_the_leadership_moves_is_sent_to_the_new_leader() {
+fn a_request_during_a_leadership_transfer_is_redirected() {
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
     let address = listener.local_addr().unwrap();
-    let replica = Arc::new(Alone::default());
+    let replica = Arc::new(FakeReplica::default());
     let members = format!("1={address}@1,2=127.0.0.1:7002@2").parse().unwrap();
     let server =
         Server::new(1, Arc::clone(&replica) as Arc<dyn Replica>, replica.view(), members, 9);

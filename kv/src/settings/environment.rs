@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn variables_that_kubernetes_makes_for_services_are_no_settings() {
+    fn kubernetes_service_variables_are_ignored() {
         for service in ["HARDLOG_KV", "HARDLOG_KV_HTTP", "HARDLOG_KV_NODE_1", "REDIS"] {
             let found = read(of_service(service).into_iter());
             assert_eq!(found, Ok((Settings::default(), None)), "{service}");
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_kubernetes_makes_with_another_value_is_an_error_as_any_unknown_one() {
+    fn a_kubernetes_style_name_with_another_value_is_an_unknown_setting() {
         for (name, value) in [
             ("HARDLOG_KV_PORT", "6379"),
             ("HARDLOG_KV_SERVICE_HOST", "db"),

@@ -49,12 +49,12 @@ fn settings(text: &str) -> Result<Settings, String> {
 fn value_text(name: &str, value: &DeValue<'_>) -> Result<String, String> {
     match value {
         DeValue::String(text) => Ok(text.clone().into_owned()),
-        DeValue::Boolean(truth) => Ok(truth.to_string()),
+        DeValue::Boolean(boolean) => Ok(boolean.to_string()),
         DeValue::Integer(number) => {
             let decimal = i64::from_str_radix(number.as_str(), number.radix())
                 .map_err(|error| format!("{name} = {number}: {error}"))?;
             if name == "cluster" && number.radix() != 10 {
-                return Err(two_readings(&number.to_string(), decimal));
+                return Err(ambiguous_cluster_id(&number.to_string(), decimal));
             }
             Ok(decimal.to_string())
         }
@@ -71,7 +71,7 @@ fn value_text(name: &str, value: &DeValue<'_>) -> Result<String, String> {
 /// Explains why a value such as `cluster = 0x2a` is rejected. TOML parses it as 42, and earlier
 /// versions then read those digits as hexadecimal. Existing logs may have that id, so neither
 /// interpretation is safe.
-fn two_readings(written: &str, decimal: i64) -> String {
+fn ambiguous_cluster_id(written: &str, decimal: i64) -> String {
     let digits = written.get(2..).unwrap_or_default();
     let meant = if written.starts_with("0x") { digits.to_owned() } else { format!("{decimal:x}") };
     format!(
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn quotes_and_blanks_that_only_look_plain_are_named() {
+    fn curly_quotes_and_non_breaking_spaces_get_a_hint() {
         for line in ["dir = “data”", "dir\u{a0}= \"data\""] {
             let error = saved(line.as_bytes()).unwrap_err();
             assert!(error.contains("curly quotes or non-breaking"), "{error}");
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_no_text_are_refused_with_their_line() {
+    fn invalid_encodings_and_oversized_files_are_rejected() {
         let error = saved(b"tick = 20\ndir = \"gr\xf6\xdfe\"\n").unwrap_err();
         assert!(error.contains("line 2") && error.contains("UTF-8"), "{error}");
         assert!(saved(b"\xff\xfet\0i").is_err());
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_number_that_has_two_readings_is_refused_with_both() {
+    fn an_ambiguous_cluster_id_is_rejected_with_both_interpretations() {
         for (line, new, old) in [
             ("cluster = 0x2a", "\"2a\"", "\"42\""),
             ("cluster = 0b101010", "\"2a\"", "\"42\""),

@@ -3,7 +3,7 @@ use super::*;
 const PEERS: &str = "1=127.0.0.1:1@2,2=127.0.0.1:3@4";
 
 fn flags(arguments: &[&str]) -> Settings {
-    Alone::try_parse_from(arguments).unwrap().settings
+    SettingsParser::try_parse_from(arguments).unwrap().settings
 }
 
 fn environment(pairs: &[(&str, &str)]) -> Vec<(OsString, OsString)> {
@@ -21,7 +21,7 @@ fn with(file: &str, variables: &[(&str, &str)], more: &[&str]) -> Result<NodeSet
 }
 
 #[test]
-fn a_flag_counts_before_the_environment_and_that_before_the_file() {
+fn flags_override_the_environment_which_overrides_the_file() {
     let file = "max-clients = 1\ntick = 10\nkeep-behind = 7\n";
     let variables = [("HARDLOG_KV_MAX_CLIENTS", "2"), ("HARDLOG_KV_TICK", "20"), ("HOME", "x")];
     let settings = with(file, &variables, &["--max-clients=3"]).unwrap();
@@ -38,7 +38,7 @@ fn a_flag_counts_before_the_environment_and_that_before_the_file() {
 }
 
 #[test]
-fn everything_may_stand_in_the_file_and_the_environment_may_name_it() {
+fn all_settings_can_come_from_a_file_named_in_the_environment() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("node.toml");
     let file = format!(
@@ -59,7 +59,7 @@ fn everything_may_stand_in_the_file_and_the_environment_may_name_it() {
 }
 
 #[test]
-fn an_unknown_name_is_an_error_wherever_it_stands() {
+fn an_unknown_name_is_an_error_in_every_source() {
     for name in ["max_clients", "nonsense", "config", "stop-with-stdin", "help", "x y", "Tick", ""]
     {
         let error = with(&format!("{name:?} = \"1\"\n"), &[], &[]).unwrap_err();
@@ -67,11 +67,11 @@ fn an_unknown_name_is_an_error_wherever_it_stands() {
     }
     let error = with("", &[("HARDLOG_KV_NONSENSE", "1")], &[]).unwrap_err();
     assert!(error.contains("environment") && error.contains("--nonsense"), "{error}");
-    assert!(Alone::try_parse_from(["--nonsense=1"]).is_err());
+    assert!(SettingsParser::try_parse_from(["--nonsense=1"]).is_err());
 }
 
 #[test]
-fn a_value_that_makes_no_sense_is_an_error_with_its_place() {
+fn an_invalid_value_is_reported_with_its_source() {
     for (line, part) in [
         ("tick = 0", "--tick"),
         ("tick = \"fast\"", "--tick"),
@@ -92,7 +92,7 @@ fn a_value_that_makes_no_sense_is_an_error_with_its_place() {
 }
 
 #[test]
-fn what_is_missing_or_does_not_fit_is_said() {
+fn missing_and_inconsistent_settings_are_reported() {
     let none = || Vec::new().into_iter();
     let error = |arguments: &[&str]| gather(flags(arguments), None, none()).unwrap_err();
     assert!(error(&[]).contains("id is not set"));
@@ -112,7 +112,7 @@ fn what_is_missing_or_does_not_fit_is_said() {
 }
 
 #[test]
-fn whatever_the_log_must_take_at_once_fits_half_a_file_of_it() {
+fn the_write_limits_fit_in_one_batch_for_every_segment_size() {
     for segment in [4, 5, 63, 64, 65, 1024] {
         let settings = with("", &[], &[&format!("--segment={segment}")]).unwrap();
         let command = settings.command_bytes_max();
@@ -124,7 +124,7 @@ fn whatever_the_log_must_take_at_once_fits_half_a_file_of_it() {
 }
 
 #[test]
-fn values_are_taken_as_people_type_them() {
+fn values_may_have_units_and_whitespace() {
     let typed = [
         (
             "peers = \"1=127.0.0.1:1@2, 2=127.0.0.1:3@4,\"",
@@ -168,7 +168,7 @@ fn a_node_may_be_named_and_is_looked_up() {
 }
 
 #[test]
-fn what_cannot_be_understood_is_refused_with_the_form_that_can() {
+fn errors_show_the_expected_form() {
     for (line, form) in [
         ("segment = \"512KB\"", "64MB"),
         ("segment = \"64 apples\"", "64MB"),
@@ -190,7 +190,7 @@ fn what_cannot_be_understood_is_refused_with_the_form_that_can() {
 }
 
 #[test]
-fn quotes_that_docker_hands_over_are_taken_off_but_never_from_the_directory_of_a_log() {
+fn quotes_in_variables_are_stripped_except_from_the_log_directory() {
     let quoted = [("HARDLOG_KV_TICK", "\"20\""), ("HARDLOG_KV_TRACE", "'/t/trace'")];
     let settings = with("", &quoted, &[]).unwrap();
     assert_eq!(settings.tick, Duration::from_millis(20));
@@ -220,7 +220,7 @@ fn quotes_that_docker_hands_over_are_taken_off_but_never_from_the_directory_of_a
 #[test]
 fn the_manual_names_every_setting() {
     let page = include_str!("../../../docs/kv-reference.md");
-    for setting in Alone::command().get_arguments().filter_map(clap::Arg::get_long) {
+    for setting in SettingsParser::command().get_arguments().filter_map(clap::Arg::get_long) {
         assert!(page.contains(&format!("`{setting}`")), "kv-reference.md omits {setting}");
     }
 }

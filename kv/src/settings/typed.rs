@@ -27,14 +27,14 @@ fn without_quotes(text: &str) -> Option<&str> {
 pub(super) fn mebibytes(
     range: RangeInclusive<u64>,
 ) -> impl Fn(&str) -> Result<u64, String> + Clone + Send + Sync + 'static {
-    move |text| within(measured(text, "m", bytes), &range, "MiB", "64, 64MB or 1GB")
+    move |text| within(with_unit(text, "m", bytes), &range, "MiB", "64, 64MB or 1GB")
 }
 
 /// Seconds: `60`, `60s` and `1min` are the same.
 pub(super) fn seconds(
     range: RangeInclusive<u64>,
 ) -> impl Fn(&str) -> Result<u64, String> + Clone + Send + Sync + 'static {
-    move |text| within(measured(text, "s", milliseconds_in), &range, "seconds", "60, 60s or 1min")
+    move |text| within(with_unit(text, "s", milliseconds_in), &range, "seconds", "60, 60s or 1min")
 }
 
 /// Seconds, or `unlimited` for [`Duration::MAX`].
@@ -51,24 +51,24 @@ pub(super) fn grace(text: &str) -> Result<Duration, String> {
 pub(super) fn milliseconds(
     range: RangeInclusive<u64>,
 ) -> impl Fn(&str) -> Result<u64, String> + Clone + Send + Sync + 'static {
-    move |text| within(measured(text, "ms", milliseconds_in), &range, "milliseconds", "40 or 40ms")
+    move |text| within(with_unit(text, "ms", milliseconds_in), &range, "milliseconds", "40 or 40ms")
 }
 
 /// Parses a percentage, with or without `%`.
 pub(super) fn percent(text: &str) -> Result<u32, String> {
-    let number = measured(text, "%", |unit| (unit == "%").then_some(1));
+    let number = with_unit(text, "%", |unit| (unit == "%").then_some(1));
     let percent = within(number, &(0..=50), "percent", "5 or 5%")?;
     u32::try_from(percent).map_err(|error| error.to_string())
 }
 
 /// Parses an unsigned integer without a unit.
 pub(crate) fn count(text: &str) -> Result<u64, String> {
-    measured(text, "", |unit| unit.is_empty().then_some(1))
+    with_unit(text, "", |unit| unit.is_empty().then_some(1))
         .ok_or_else(|| "expected a whole number, such as 4096".to_owned())
 }
 
 /// Parses a boolean in any common spelling.
-pub(super) fn truth(text: &str) -> Result<bool, String> {
+pub(super) fn boolean(text: &str) -> Result<bool, String> {
     match bare(text).to_ascii_lowercase().as_str() {
         "true" | "yes" | "on" | "1" | "y" | "t" => Ok(true),
         "false" | "no" | "off" | "0" | "n" | "f" => Ok(false),
@@ -131,7 +131,7 @@ pub(crate) fn directory(dir: &Path) -> Result<(), String> {
 
 /// Parses a number with an optional unit and converts it exactly to the unit `own`, which is also
 /// the default. `size` returns a unit's size in base units.
-fn measured(text: &str, own: &str, size: fn(&str) -> Option<u64>) -> Option<u64> {
+fn with_unit(text: &str, own: &str, size: fn(&str) -> Option<u64>) -> Option<u64> {
     let text = bare(text);
     let end = text.find(|c: char| !c.is_ascii_digit() && c != '_').unwrap_or(text.len());
     let (digits, unit) = text.split_at(end);

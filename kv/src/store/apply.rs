@@ -73,7 +73,7 @@ fn holds(value: Option<&Bytes>, when: &When) -> bool {
 /// Runs the steps in order. A result that would exceed the reply limit is replaced by an error, but
 /// its step still takes effect.
 fn exec(keyspace: &mut Keyspace, steps: Vec<Step>) -> Outcome {
-    let mut room = TRANSACTION_REPLY_MAX;
+    let mut remaining = TRANSACTION_REPLY_MAX;
     let mut outcomes = Vec::with_capacity(steps.len());
     for step in steps {
         let outcome = match step {
@@ -81,8 +81,8 @@ fn exec(keyspace: &mut Keyspace, steps: Vec<Step>) -> Outcome {
             Step::Ask(query) => keyspace.answer(&query),
         };
         let len = outcome.encoded_len();
-        let fits = len <= room;
-        room -= if fits { len } else { 0 };
+        let fits = len <= remaining;
+        remaining -= if fits { len } else { 0 };
         outcomes.push(if fits { outcome } else { Outcome::ReplyTooLong });
     }
     Outcome::List(outcomes)

@@ -132,17 +132,17 @@ impl Keyspace {
         let first_shard = usize::try_from(from >> (u32::BITS - SHARD_BITS)).unwrap_or(0);
         let (mut keys, mut bytes) = (Vec::new(), 0);
         for shard in self.shards.iter().skip(first_shard) {
-            let mut placed: Vec<_> = shard.keys().map(|key| (place_of(key), key)).collect();
-            placed.retain(|(place, _)| *place >= from);
-            placed.sort_unstable();
+            let mut ordered: Vec<_> = shard.keys().map(|key| (position_of(key), key)).collect();
+            ordered.retain(|(position, _)| *position >= from);
+            ordered.sort_unstable();
             let mut last = None;
-            for (place, key) in placed {
-                if (keys.len() >= count.max(1) || bytes >= bytes_max) && last != Some(place) {
-                    return (u64::from(place), keys);
+            for (position, key) in ordered {
+                if (keys.len() >= count.max(1) || bytes >= bytes_max) && last != Some(position) {
+                    return (u64::from(position), keys);
                 }
                 bytes += key.len();
                 keys.push(key.clone());
-                last = Some(place);
+                last = Some(position);
             }
         }
         (0, keys)
@@ -159,6 +159,6 @@ fn shard_of(key: &[u8]) -> usize {
 }
 
 /// Returns a key's position in the order of [`Keyspace::scan`], with its shard in the high bits.
-fn place_of(key: &[u8]) -> u32 {
+fn position_of(key: &[u8]) -> u32 {
     crc32fast::hash(key).rotate_right(SHARD_BITS)
 }

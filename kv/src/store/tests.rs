@@ -50,7 +50,7 @@ fn a_set_is_read_back_and_counted_once() {
 }
 
 #[test]
-fn a_del_counts_only_what_was_there() {
+fn del_counts_only_existing_keys() {
     let mut store = Store::new();
     store.apply(&[set("a", "1"), set("b", "2")]);
     let done = store.apply(&[del(&["a", "a", "b", "c"]), del(&["a"])]);
@@ -60,7 +60,7 @@ fn a_del_counts_only_what_was_there() {
 }
 
 #[test]
-fn an_incr_counts_from_zero_and_refuses_what_is_no_number() {
+fn incr_starts_at_zero_and_rejects_non_integers() {
     let mut store = Store::new();
     let commands = [incr("n"), incr("n"), set("x", "1.5"), incr("x"), set("y", "01"), incr("y")];
     let done = store.apply(&commands);
@@ -90,7 +90,7 @@ fn adding_stops_at_both_ends_of_the_range() {
 }
 
 #[test]
-fn a_condition_decides_and_the_answer_is_as_asked() {
+fn conditional_writes_honor_their_condition_and_reply_mode() {
     let mut store = Store::new();
     let equal = |text: &'static str| When::Equal(text.into());
     let old = |text: &'static str| Outcome::Value(text.into());
@@ -184,7 +184,7 @@ fn scan(store: &Store, count: usize) -> (Vec<Bytes>, usize) {
 }
 
 #[test]
-fn a_scan_meets_every_key_once_in_steps_of_about_count() {
+fn a_scan_returns_every_key_once_in_pages_of_about_count() {
     let mut store = Store::new();
     assert_eq!(scan(&store, 10), (vec![], 1));
     let names: Vec<String> = (0..5000).map(|n| format!("key-{n}")).collect();
@@ -203,7 +203,7 @@ fn a_scan_meets_every_key_once_in_steps_of_about_count() {
 }
 
 #[test]
-fn a_scan_goes_on_after_a_snapshot_while_keys_come_and_go() {
+fn a_cursor_survives_snapshots_and_concurrent_writes() {
     let mut store = Store::new();
     let stay: Vec<String> = (0..2000).map(|n| format!("stay-{n}")).collect();
     store.apply(&stay.iter().map(|name| set(name, "v")).collect::<Vec<_>>());
@@ -229,7 +229,7 @@ fn a_scan_goes_on_after_a_snapshot_while_keys_come_and_go() {
 }
 
 #[test]
-fn an_unreadable_command_changes_nothing_and_says_so() {
+fn an_undecodable_command_is_reported_and_has_no_effect() {
     let mut store = Store::new();
     store.apply(&[set("a", "1")]);
     let before = snapshot(&store);
@@ -254,7 +254,7 @@ fn a_frozen_view_does_not_see_later_writes() {
 }
 
 #[test]
-fn a_snapshot_cut_at_any_length_or_with_more_is_refused_and_changes_nothing() {
+fn a_truncated_or_extended_snapshot_is_rejected_without_effect() {
     let mut store = Store::new();
     store.apply(&[set("a", "1"), set("bb", "22")]);
     let bytes = snapshot(&store);

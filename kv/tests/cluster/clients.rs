@@ -2,7 +2,7 @@
 
 use hardlog_kv::{client::Connection, resp::Reply};
 
-use crate::harness::{TestCluster, has, info, redis_cli, said, until, write_surely};
+use crate::harness::{TestCluster, has, info, printed, redis_cli, until, write_with_retry};
 
 #[test]
 fn redis_cli_speaks_to_the_leader() {
@@ -11,7 +11,7 @@ fn redis_cli_speaks_to_the_leader() {
     }
     let cluster = TestCluster::start();
     let leader = cluster.address(cluster.leader());
-    let ask = |words: &[&str]| said(&redis_cli(leader, words, ""));
+    let ask = |words: &[&str]| printed(&redis_cli(leader, words, ""));
     for (words, answer) in [
         (&["PING"][..], "PONG"),
         (&["SET", "greeting", "hello world"], "OK"),
@@ -49,7 +49,7 @@ fn redis_cli_speaks_to_the_leader() {
         (&["CLUSTER", "KEYSLOT", "foo"], "12182"),
     ] {
         let input = if words[0] == "-x" { "from a pipe" } else { "" };
-        assert_eq!(said(&redis_cli(leader, words, input)), answer, "{words:?}");
+        assert_eq!(printed(&redis_cli(leader, words, input)), answer, "{words:?}");
     }
     assert_eq!(ask(&["GET", "in"]), "from a pipe");
     let hello = ask(&["-3", "HELLO", "3"]);
@@ -68,13 +68,13 @@ fn redis_cli_speaks_to_the_leader() {
     }
     // Several commands on one connection, as a script would send them.
     let script = "SET n 41\nINCR n\nGET n\n";
-    assert_eq!(said(&redis_cli(leader, &[], script)), "OK\n42\n42");
+    assert_eq!(printed(&redis_cli(leader, &[], script)), "OK\n42\n42");
     let script = "MULTI\nINCR n\nGET n\nEXEC\n";
-    assert_eq!(said(&redis_cli(leader, &[], script)), "OK\nQUEUED\nQUEUED\n43\n43");
+    assert_eq!(printed(&redis_cli(leader, &[], script)), "OK\nQUEUED\nQUEUED\n43\n43");
 }
 
 #[test]
-fn redis_cli_asks_about_the_cluster_and_gives_orders() {
+fn redis_cli_runs_cluster_and_raft_commands() {
     if !has("redis-cli") {
         return;
     }
@@ -82,7 +82,7 @@ fn redis_cli_asks_about_the_cluster_and_gives_orders() {
     let (old, places) = (cluster.leader(), cluster.nodes.members());
     let leader = cluster.address(old);
     let follower = cluster.address(1 + old % 3);
-    let ask = |address, words: &[&str]| said(&redis_cli(address, words, ""));
+    let ask = |address, words: &[&str]| printed(&redis_cli(address, words, ""));
     assert_eq!(ask(leader, &["SET", "foo", "1"]), "OK");
     cluster.settle();
     // Cluster-aware clients see one shard with all slots, with the leader listed first.
@@ -111,10 +111,10 @@ fn redis_cli_asks_about_the_cluster_and_gives_orders() {
     }
     // A follower serves reads from its local state only after READONLY.
     assert_eq!(ask(follower, &["GET", "foo"]), format!("MOVED 12182 {leader}"));
-    assert_eq!(said(&redis_cli(follower, &[], "READONLY\nGET foo\n")), "OK\n1");
+    assert_eq!(printed(&redis_cli(follower, &[], "READONLY\nGET foo\n")), "OK\n1");
     // A transaction succeeds if its watched key is unchanged.
     let script = "WATCH foo\nMULTI\nINCR foo\nEXEC\nGET foo\n";
-    assert_eq!(said(&redis_cli(leader, &[], script)), "OK\nOK\nQUEUED\n2\n2");
+    assert_eq!(printed(&redis_cli(leader, &[], script)), "OK\nOK\nQUEUED\n2\n2");
     assert_eq!(ask(leader, &["RAFT", "SNAPSHOT"]), "OK");
     until("a snapshot", || (info(leader, "snapshot")? != "0").then_some(()));
     let new = 1 + old % 3;
@@ -159,22 +159,22 @@ fn redis_cli_follows_the_leader_from_each_node() {
     let leader = cluster.address(cluster.leader());
     for (id, member) in cluster.nodes.members().iter() {
         let (key, value) = (format!("key-{id}"), format!("value-{id}"));
-        let plain = said(&redis_cli(member.client(), &["GET", "foo"], ""));
+        let plain = printed(&redis_cli(member.client(), &["GET", "foo"], ""));
         if member.client() == leader {
             assert_eq!(plain, "");
         } else {
             assert_eq!(plain, format!("MOVED 12182 {leader}"));
         }
         let set = redis_cli(member.client(), &["-c", "SET", &key, &value], "");
-        assert_eq!(said(&set), "OK");
+        assert_eq!(printed(&set), "OK");
         let get = redis_cli(member.client(), &["-c", "GET", &key], "");
-        assert_eq!(said(&get), value);
+        assert_eq!(printed(&get), value);
     }
-    assert_eq!(said(&redis_cli(leader, &["DBSIZE"], "")), "3");
+    assert_eq!(printed(&redis_cli(leader, &["DBSIZE"], "")), "3");
 }
 
 #[test]
-fn our_client_follows_the_leader_and_followers_answer_what_is_theirs() {
+fn followers_redirect_everything_except_readonly_reads() {
     let cluster = TestCluster::start();
     let leader = cluster.leader();
     let mut client = cluster.client();
@@ -199,7 +199,7 @@ fn values_of_every_size_come_back_as_they_were() {
     let mut client = cluster.client();
     for len in [0, 1, 4095, 4096, 1 << 20, 8 << 20] {
         let value: Vec<u8> = (0..len).map(|n: usize| (n % 251).to_le_bytes()[0]).collect();
-        write_surely(&mut client, &[b"SET", &b"k"[..], &value]);
+        write_with_retry(&mut client, &[b"SET", &b"k"[..], &value]);
         assert_eq!(client.call(&["GET", "k"]).unwrap(), Reply::Bulk(value.into()), "{len}");
     }
 }
@@ -210,6 +210,6 @@ fn the_longest_request_is_one_entry_of_the_log() {
     let mut client = cluster.client();
     let (half, nearly) = (vec![b'a'; 8 << 20], vec![b'b'; (8 << 20) - 200]);
     let words = [b"MSET", &b"x"[..], &half, b"y", &nearly];
-    write_surely(&mut client, &words);
+    write_with_retry(&mut client, &words);
     assert_eq!(client.call(&["GET", "y"]).unwrap(), Reply::Bulk(nearly.into()));
 }

@@ -12,7 +12,7 @@ use hardlog_kv::{
     resp::Reply,
 };
 
-use crate::harness::{PATIENCE, TestCluster, has, info, redis_cli, said, until};
+use crate::harness::{TIMEOUT, TestCluster, has, info, printed, redis_cli, until};
 
 const KILLS: usize = 10;
 
@@ -37,7 +37,7 @@ fn write_with_redis_cli(addresses: &[SocketAddr], stop: &AtomicBool) -> Writes {
         let (key, value) = (format!("redis-{n}"), format!("value-{n}"));
         let address = addresses[n % addresses.len()];
         let output = redis_cli(address, &["-c", "SET", &key, &value], "");
-        if said(&output) == "OK" {
+        if printed(&output) == "OK" {
             acknowledged.insert(key, value);
         }
     }
@@ -50,7 +50,7 @@ fn write_with_client(
     addresses: &[SocketAddr],
     stop: &AtomicBool,
 ) -> (Writes, std::ops::RangeInclusive<i64>) {
-    let mut client = Client::new(addresses.to_vec(), PATIENCE);
+    let mut client = Client::new(addresses.to_vec(), TIMEOUT);
     let (mut acknowledged, mut counted, mut unsure) = (Writes::new(), 0, 0);
     for n in 0.. {
         if stop.load(Ordering::Relaxed) {
@@ -162,8 +162,8 @@ fn values(cluster: &TestCluster, id: u64, keys: &[String]) -> Reply {
 }
 
 #[test]
-fn a_node_that_missed_what_was_trimmed_gets_a_snapshot_and_all_start_again_from_theirs() {
-    // The leader may retain the log for a follower that has only just died, up to the catch-up size.
+fn a_lagging_node_gets_a_snapshot_and_all_nodes_restart_from_snapshots() {
+    // The leader may retain the log for a follower that has just died, up to the catch-up size.
     let settings = ["--snapshot-every=1", "--keep-behind=10", "--catch-up-size=1"];
     let mut cluster = TestCluster::start_with(&settings);
     let late = (1..=3).find(|id| *id != cluster.leader()).unwrap();

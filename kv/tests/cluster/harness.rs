@@ -16,7 +16,7 @@ use hardlog_kv::{
 use tempfile::TempDir;
 
 /// The timeout for anything that the cluster does automatically.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The program under test.
 pub(crate) const PROGRAM: &str = env!("CARGO_BIN_EXE_hardlog-kv");
@@ -56,7 +56,7 @@ impl TestCluster {
     }
 
     pub(crate) fn client(&self) -> Client {
-        Client::new(self.nodes.addresses(), PATIENCE)
+        Client::new(self.nodes.addresses(), TIMEOUT)
     }
 
     pub(crate) fn address(&self, id: u64) -> SocketAddr {
@@ -101,7 +101,7 @@ impl TestCluster {
 
 /// Sends an idempotent write, retrying while its outcome is unknown. On a busy machine, the leader
 /// can change at any time.
-pub(crate) fn write_surely(client: &mut Client, words: &[impl AsRef<[u8]>]) {
+pub(crate) fn write_with_retry(client: &mut Client, words: &[impl AsRef<[u8]>]) {
     until("a write that is acknowledged", || match client.call(words).unwrap() {
         Reply::Error(text) if text.starts_with(b"UNKNOWN") => None,
         reply => {
@@ -112,10 +112,10 @@ pub(crate) fn write_surely(client: &mut Client, words: &[impl AsRef<[u8]>]) {
 }
 
 /// Polls until the closure returns a value, and panics on timeout.
-pub(crate) fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + PATIENCE;
+pub(crate) fn until<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        if let Some(seen) = look() {
+        if let Some(seen) = poll() {
             return seen;
         }
         assert!(Instant::now() < deadline, "timed out waiting for {what}");
@@ -167,6 +167,6 @@ pub(crate) fn redis_cli(address: SocketAddr, arguments: &[&str], input: &str) ->
 }
 
 /// Returns a process's standard output without trailing whitespace.
-pub(crate) fn said(output: &Output) -> String {
+pub(crate) fn printed(output: &Output) -> String {
     String::from_utf8(output.stdout.clone()).unwrap().trim_end().to_owned()
 }

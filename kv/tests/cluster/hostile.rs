@@ -10,7 +10,7 @@ use std::{
 use hardlog_kv::{client::Connection, resp::Reply};
 
 use crate::{
-    harness::{PATIENCE, TestCluster, info, until, write_surely},
+    harness::{TIMEOUT, TestCluster, info, until, write_with_retry},
     monitor::{get, http_address, metric},
     rng::Rng,
 };
@@ -20,24 +20,24 @@ const SERVED: Duration = Duration::from_secs(2);
 
 fn connect(address: SocketAddr) -> TcpStream {
     let socket = TcpStream::connect(address).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
-    socket.set_write_timeout(Some(PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+    socket.set_write_timeout(Some(TIMEOUT)).unwrap();
     socket
 }
 
 /// Sends as much of `attack` as the server accepts, and reads until the connection closes.
-fn last_words(address: SocketAddr, attack: &[u8]) -> String {
+fn send_and_read_to_end(address: SocketAddr, attack: &[u8]) -> String {
     let mut socket = connect(address);
     // The server may close the connection before everything is sent.
     let _ = socket.write_all(attack);
-    let mut said = Vec::new();
-    match socket.read_to_end(&mut said) {
+    let mut printed = Vec::new();
+    match socket.read_to_end(&mut printed) {
         Ok(_) => {}
         // Closing a socket with unread input resets the connection.
         Err(error) if error.kind() == ErrorKind::ConnectionReset => {}
         Err(error) => panic!("{error}: the server did not close the connection"),
     }
-    String::from_utf8_lossy(&said).into_owned()
+    String::from_utf8_lossy(&printed).into_owned()
 }
 
 /// A normal client, with the node's memory use and term from before the bad input.
@@ -90,7 +90,7 @@ impl Honest {
 }
 
 #[test]
-fn what_is_no_request_is_refused_and_ends_its_connection_alone() {
+fn a_malformed_request_closes_only_its_own_connection() {
     let cluster = TestCluster::start();
     let mut honest = Honest::new(&cluster);
     let set = "*3\r\n$3\r\nSET\r\n$1\r\nk\r\n";
@@ -106,12 +106,12 @@ fn what_is_no_request_is_refused_and_ends_its_connection_alone() {
         ("*2\r\n$3\r\nGETxx".to_owned(), "bulk string does not match its length"),
         ("POST / HTTP/1.1\r\nHost: x\r\n\r\n".to_owned(), "this is not an HTTP server"),
     ] {
-        let said = last_words(honest.address, attack.as_bytes());
+        let printed = send_and_read_to_end(honest.address, attack.as_bytes());
         let shown = &attack[..attack.len().min(40)];
         // A reset caused by unread input may discard the reply.
-        let lost = attack.len() > 1000 && said.is_empty();
-        let refused = said.starts_with("-ERR Protocol error: ") && said.contains(refusal);
-        assert!(lost || refused, "{shown:?}: {said:?}");
+        let lost = attack.len() > 1000 && printed.is_empty();
+        let refused = printed.starts_with("-ERR Protocol error: ") && printed.contains(refusal);
+        assert!(lost || refused, "{shown:?}: {printed:?}");
         honest.is_served();
     }
     honest.memory_within(24.0);
@@ -119,7 +119,7 @@ fn what_is_no_request_is_refused_and_ends_its_connection_alone() {
 }
 
 #[test]
-fn garbage_from_many_connections_harms_nobody() {
+fn garbage_from_many_connections_does_not_affect_other_clients() {
     let cluster = TestCluster::start();
     let mut honest = Honest::new(&cluster);
     // Shuffled protocol fragments reach deeper into the parser than random bytes.
@@ -160,10 +160,10 @@ fn garbage_from_many_connections_harms_nobody() {
 }
 
 #[test]
-fn clients_that_do_not_read_or_do_not_finish_hold_little_and_are_let_go() {
+fn stalled_clients_use_bounded_memory_and_are_disconnected() {
     let bounds = ["--client-memory=16", "--client-timeout=2"];
     let cluster = TestCluster::start_with(&bounds);
-    write_surely(&mut cluster.client(), &["SET", "large", &"v".repeat(1 << 20)]);
+    write_with_retry(&mut cluster.client(), &["SET", "large", &"v".repeat(1 << 20)]);
     let mut honest = Honest::new(&cluster);
     // Both kinds of client far exceed the memory budget: 40 GiB of unread replies, and 320 MiB of
     // incomplete values.
@@ -195,16 +195,16 @@ fn clients_that_do_not_read_or_do_not_finish_hold_little_and_are_let_go() {
 }
 
 #[test]
-fn more_connections_than_are_allowed_are_told_so_and_the_others_go_on() {
+fn excess_connections_are_rejected_without_affecting_other_clients() {
     let cluster = TestCluster::start_with(&["--max-clients=50"]);
     let mut honest = Honest::new(&cluster);
     honest.is_alone();
     let crowd: Vec<_> = (0..100).map(|_| connect(honest.address)).collect();
     honest.is_served();
     for _ in 0..100 {
-        let mut said = String::new();
-        connect(honest.address).read_to_string(&mut said).unwrap();
-        assert!(said.contains("max number of clients reached"), "{said}");
+        let mut printed = String::new();
+        connect(honest.address).read_to_string(&mut printed).unwrap();
+        assert!(printed.contains("max number of clients reached"), "{printed}");
     }
     drop(crowd);
     until("a new connection to be accepted", || {
@@ -216,7 +216,7 @@ fn more_connections_than_are_allowed_are_told_so_and_the_others_go_on() {
 }
 
 #[test]
-fn monitoring_answers_beside_those_that_never_end_their_request() {
+fn monitoring_responds_despite_incomplete_and_malformed_requests() {
     let cluster = TestCluster::start();
     let mut honest = Honest::new(&cluster);
     let mut slow: Vec<_> = (0..200).map(|_| connect(honest.http)).collect();
@@ -238,22 +238,22 @@ fn monitoring_answers_beside_those_that_never_end_their_request() {
         let mut socket = connect(honest.http);
         let _ = socket.write_all(&attack);
         let _ = socket.shutdown(Shutdown::Write);
-        let mut said = Vec::new();
-        let _ = socket.read_to_end(&mut said);
-        let said = String::from_utf8_lossy(&said);
-        let code = said.split(' ').nth(1).map_or(0, |code| code.parse::<u16>().unwrap());
+        let mut printed = Vec::new();
+        let _ = socket.read_to_end(&mut printed);
+        let printed = String::from_utf8_lossy(&printed);
+        let code = printed.split(' ').nth(1).map_or(0, |code| code.parse::<u16>().unwrap());
         let shown = String::from_utf8_lossy(&attack[..attack.len().min(40)]).into_owned();
-        assert!(code == 0 || (least..=most).contains(&code), "{shown:?}: {said}");
+        assert!(code == 0 || (least..=most).contains(&code), "{shown:?}: {printed}");
         assert_eq!(get(honest.http, "GET", "/healthz").0, 200);
     }
     // A request that is valid except for its length.
     let head = b"GET /healthz HTTP/1.1\r\nHost: x\r\nConnection: close\r\nA: ";
     let mut long = connect(honest.http);
     let _ = long.write_all(&[&head[..], &vec![b'x'; 1 << 20], b"\r\n\r\n"].concat());
-    let mut said = Vec::new();
-    let _ = long.read_to_end(&mut said);
+    let mut printed = Vec::new();
+    let _ = long.read_to_end(&mut printed);
     // A reset caused by unread input may discard the reply.
-    assert!(said.is_empty() || said.starts_with(b"HTTP/1.1 431"), "{said:?}");
+    assert!(printed.is_empty() || printed.starts_with(b"HTTP/1.1 431"), "{printed:?}");
     honest.memory_within(16.0);
     honest.undisturbed();
     drop(slow);

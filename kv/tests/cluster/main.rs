@@ -33,7 +33,7 @@ mod program;
 
 // Simulates a full disk with a file size limit.
 #[cfg(target_os = "linux")]
-mod room;
+mod full_disk;
 
 // Reads the memory of a process from /proc.
 #[cfg(target_os = "linux")]

@@ -11,7 +11,7 @@ use hardlog_kv::{
     resp::Reply,
 };
 
-use crate::harness::{PATIENCE, PROGRAM, TestCluster, info, until, write_surely};
+use crate::harness::{PROGRAM, TIMEOUT, TestCluster, info, until, write_with_retry};
 
 /// A node started outside the `LocalCluster`, which is killed on drop.
 pub(crate) struct Extra(pub(crate) Child);
@@ -33,7 +33,7 @@ fn order(cluster: &TestCluster, words: &[&str]) {
 }
 
 /// Returns a node's field from the leader's RAFT PEERS.
-fn told(cluster: &TestCluster, id: u64, name: &str) -> Option<String> {
+fn peer_field(cluster: &TestCluster, id: u64, name: &str) -> Option<String> {
     let mut node = Connection::open(cluster.address(cluster.leader())).ok()?;
     let Ok(Reply::Array(peers)) = node.call(&["RAFT", "PEERS"]) else { return None };
     let of = |peer: &Reply, name: &str| {
@@ -50,7 +50,7 @@ fn told(cluster: &TestCluster, id: u64, name: &str) -> Option<String> {
 }
 
 fn role(cluster: &TestCluster, id: u64) -> Option<String> {
-    told(cluster, id, "role")
+    peer_field(cluster, id, "role")
 }
 
 /// Returns a port that was free a moment ago. Nothing else should request it by number.
@@ -59,7 +59,7 @@ pub(crate) fn free() -> u16 {
 }
 
 #[test]
-fn leadership_goes_where_an_operator_wants_it() {
+fn raft_transfer_moves_leadership_to_the_named_node() {
     let cluster = TestCluster::start();
     let old = cluster.leader();
     let new = (1..=3).find(|id| *id != old).unwrap();
@@ -115,7 +115,7 @@ fn a_node_is_added_catches_up_votes_and_clients_find_it_and_one_is_removed() {
         let mut other = Connection::open(cluster.address(1)).ok()?;
         (other.call(&["GET", "foo"]).ok()? == moved).then_some(())
     });
-    let mut client = Client::new(vec![cluster.address(1)], PATIENCE);
+    let mut client = Client::new(vec![cluster.address(1)], TIMEOUT);
     assert_eq!(client.call(&["SET", "foo", "1"]).unwrap(), Reply::OK);
     assert_eq!(client.address(), Some(address));
     // The leader removes itself, and its successor has all data.
@@ -153,7 +153,7 @@ fn clients_find_a_node_that_moved_and_an_operator_can_move_one_by_hand() {
     let child = Command::new(PROGRAM).args(arguments).stdout(Stdio::null()).spawn().unwrap();
     let moved = Extra(child);
     until("the leader to learn the new address", || {
-        (told(&cluster, id, "client")? == address.to_string()).then_some(())
+        (peer_field(&cluster, id, "client")? == address.to_string()).then_some(())
     });
     order(&cluster, &["RAFT", "TRANSFER", &id.to_string()]);
     let redirect = Reply::error(format!("MOVED 12182 {address}"));
@@ -165,7 +165,7 @@ fn clients_find_a_node_that_moved_and_an_operator_can_move_one_by_hand() {
     let by_hand = format!("127.0.0.1:{}@{}", free(), free());
     order(&cluster, &["RAFT", "ADD", &id.to_string(), &by_hand]);
     until("the address to be updated", || {
-        (told(&cluster, id, "client").as_deref() == by_hand.split('@').next()).then_some(())
+        (peer_field(&cluster, id, "client").as_deref() == by_hand.split('@').next()).then_some(())
     });
 }
 
@@ -201,10 +201,10 @@ fn a_removal_that_leaves_no_live_majority_needs_force() {
         let expected = format!("no live majority, because node {down} is down");
         String::from_utf8_lossy(&why).contains(&expected).then_some(())
     });
-    write_surely(&mut client, &["SET", "still", "available"]);
+    write_with_retry(&mut client, &["SET", "still", "available"]);
     // The change cannot commit until the node that is down has returned.
     let forced = client.call(&["RAFT", "REMOVE", &id, "FORCE"]).unwrap();
     assert!(matches!(&forced, Reply::Error(why) if why.starts_with(b"UNKNOWN")), "{forced:?}");
     cluster.nodes.start(down).unwrap();
-    write_surely(&mut cluster.client(), &["SET", "again", "available"]);
+    write_with_retry(&mut cluster.client(), &["SET", "again", "available"]);
 }

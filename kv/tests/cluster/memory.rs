@@ -2,7 +2,7 @@
 
 use hardlog_kv::client::Connection;
 
-use crate::harness::{TestCluster, info, until, write_surely};
+use crate::harness::{TestCluster, info, until, write_with_retry};
 
 const STATE_MIB: u64 = 32;
 
@@ -28,14 +28,17 @@ fn installing_a_snapshot_reuses_the_memory_of_the_old_state() {
     let (mut client, value) = (cluster.client(), "v".repeat(8 << 10));
     for mib in 0..STATE_MIB {
         let pairs = (0..128).flat_map(|n| [format!("{mib}-{n}"), value.clone()]);
-        write_surely(&mut client, &["MSET".into()].into_iter().chain(pairs).collect::<Vec<_>>());
+        write_with_retry(
+            &mut client,
+            &["MSET".into()].into_iter().chain(pairs).collect::<Vec<_>>(),
+        );
     }
     cluster.settle();
     snapshot(&cluster, 3);
     // After a restart the leader retains no entries for node 3.
     cluster.nodes.stop_all().unwrap();
     (1..=2).for_each(|id| cluster.nodes.start(id).unwrap());
-    write_surely(&mut cluster.client(), &["SET", "missed", "v"]);
+    write_with_retry(&mut cluster.client(), &["SET", "missed", "v"]);
     (1..=2).for_each(|id| snapshot(&cluster, id));
     cluster.nodes.stop_all().unwrap();
 

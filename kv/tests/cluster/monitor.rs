@@ -5,7 +5,7 @@ use std::{
     net::{SocketAddr, TcpStream},
 };
 
-use crate::harness::{PATIENCE, TestCluster};
+use crate::harness::{TIMEOUT, TestCluster};
 
 pub(crate) fn http_address(cluster: &TestCluster, id: u64) -> SocketAddr {
     cluster.nodes.http_address(id).unwrap()
@@ -14,7 +14,7 @@ pub(crate) fn http_address(cluster: &TestCluster, id: u64) -> SocketAddr {
 /// Sends a request and returns the status code and body.
 pub(crate) fn get(address: SocketAddr, method: &str, path: &str) -> (u16, String) {
     let mut socket = TcpStream::connect(address).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     let request = format!("{method} {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
     socket.write_all(request.as_bytes()).unwrap();
     let mut text = String::new();

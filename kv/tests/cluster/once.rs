@@ -84,7 +84,7 @@ fn a_counter_in_sessions_is_exact_while_leaders_are_killed() {
         serial
     };
     let total: u64 = std::thread::scope(|scope| {
-        let patience = crate::harness::PATIENCE;
+        let patience = crate::harness::TIMEOUT;
         let counting: Vec<_> = (0..3).map(|_| scope.spawn(move || count(patience))).collect();
         for _ in 0..3 {
             std::thread::sleep(Duration::from_millis(300));

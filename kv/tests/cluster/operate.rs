@@ -16,12 +16,12 @@ use hardlog_kv::{
 };
 
 use crate::{
-    harness::{PATIENCE, PROGRAM, TestCluster, info, until, write_surely},
+    harness::{PROGRAM, TIMEOUT, TestCluster, info, until, write_with_retry},
     monitor::{get, http_address, metric},
 };
 
 #[test]
-fn http_says_how_a_node_stands() {
+fn http_reports_status_health_and_metrics() {
     let mut cluster = TestCluster::start();
     let leader = cluster.leader();
     let mut client = cluster.client();
@@ -52,7 +52,7 @@ fn http_says_how_a_node_stands() {
     assert_eq!(get(http, "GET", "/nonsense").0, 404);
     assert_eq!(get(http, "POST", "/status").0, 405);
     let mut long = TcpStream::connect(http).unwrap();
-    long.set_read_timeout(Some(PATIENCE)).unwrap();
+    long.set_read_timeout(Some(TIMEOUT)).unwrap();
     // The server may close the connection before everything is sent.
     let _ = long.write_all(&[&b"GET /"[..], &vec![b'x'; 100_000]].concat());
     let mut answer = Vec::new();
@@ -68,7 +68,7 @@ fn http_says_how_a_node_stands() {
 }
 
 #[test]
-fn a_node_whose_output_was_closed_stops_in_order() {
+fn a_node_whose_output_was_closed_stops_gracefully() {
     let dir = tempfile::tempdir().unwrap();
     let options = NodeOptions { program: PROGRAM.into(), arguments: Vec::new() };
     let cluster = LocalCluster::open(dir.path(), 1, options).unwrap();
@@ -79,34 +79,34 @@ fn a_node_whose_output_was_closed_stops_in_order() {
     };
     // Reads the output until the node is listening, and then closes the pipe.
     let listen = |child: &mut Child| {
-        let mut said = String::new();
+        let mut printed = String::new();
         let mut out = BufReader::new(child.stdout.take().unwrap());
-        while !said.contains("listening") {
-            assert_ne!(out.read_line(&mut said).unwrap(), 0, "the process exited: {said}");
+        while !printed.contains("listening") {
+            assert_ne!(out.read_line(&mut printed).unwrap(), 0, "the process exited: {printed}");
         }
-        said
+        printed
     };
     let stop = |child: Child| {
         let id = child.id().to_string();
         assert!(Command::new("kill").args(["-TERM", &id]).status().unwrap().success());
         let output = child.wait_with_output().unwrap();
-        let said = String::from_utf8(output.stderr).unwrap();
-        assert!(output.status.success(), "{said}");
-        said
+        let printed = String::from_utf8(output.stderr).unwrap();
+        assert!(output.status.success(), "{printed}");
+        printed
     };
     let mut first = start(&["--create"]);
     listen(&mut first);
-    let mut client = Client::new(cluster.addresses(), PATIENCE);
+    let mut client = Client::new(cluster.addresses(), TIMEOUT);
     assert_eq!(client.call(&["SET", "k", "v"]).unwrap(), Reply::OK);
     // A connection to the Raft port that is not from a node is rejected and logged.
     let raft = cluster.members().get(1).unwrap().raft();
     let mut stranger = TcpStream::connect(raft).unwrap();
     stranger.write_all(&[b'x'; 100]).unwrap();
     let _ = stranger.read_to_end(&mut Vec::new());
-    let said = stop(first);
+    let printed = stop(first);
     assert!(
-        said.contains("node 1: warning: a connection is refused: not a node of Raft"),
-        "{said}"
+        printed.contains("node 1: warning: rejected a peer connection: not a hardlog Raft node"),
+        "{printed}"
     );
     let mut second = start(&[]);
     let report = listen(&mut second);
@@ -115,23 +115,23 @@ fn a_node_whose_output_was_closed_stops_in_order() {
 }
 
 #[test]
-fn an_error_says_its_cause_once() {
+fn a_startup_error_prints_its_cause_once() {
     let dir = tempfile::tempdir().unwrap();
     let mut serve = Command::new(PROGRAM);
     serve.args(["serve", "--id=1", "--peers=1=127.0.0.1:0@0", "--dir"]).arg(dir.path().join("n"));
-    let said = String::from_utf8(serve.output().unwrap().stderr).unwrap();
-    assert_eq!(said.matches("holds no log").count(), 1, "{said}");
-    assert!(said.contains("--create"), "{said}");
+    let printed = String::from_utf8(serve.output().unwrap().stderr).unwrap();
+    assert_eq!(printed.matches("holds no log").count(), 1, "{printed}");
+    assert!(printed.contains("--create"), "{printed}");
 }
 
 #[test]
-fn a_node_that_is_told_to_stop_answers_what_is_under_way_and_closes_its_log() {
+fn a_stopping_node_answers_requests_in_flight_and_closes_its_log() {
     let mut cluster = TestCluster::start();
     let leader = cluster.leader();
     let mut idle = Connection::open(cluster.address(leader)).unwrap();
     assert_eq!(idle.call(&["PING"]).unwrap(), Reply::Simple("PONG".into()));
     let mut socket = TcpStream::connect(cluster.address(leader)).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     let pipeline: String = (0..20_000).map(|n| format!("SET k{n} v\r\n")).collect();
     let mut writer = socket.try_clone().unwrap();
     let writing = std::thread::spawn(move || drop(writer.write_all(pipeline.as_bytes())));
@@ -152,22 +152,22 @@ fn a_node_that_is_told_to_stop_answers_what_is_under_way_and_closes_its_log() {
     assert!(idle.call(&["PING"]).is_err());
     let (_, status) = until("the node to exit", || cluster.nodes.take_ended().unwrap().pop());
     assert!(status.success(), "{status}");
-    let said = std::fs::read_to_string(cluster.nodes.node_output(leader)).unwrap();
-    assert!(said.ends_with("stopped\n") && !said.contains("did not get"), "{said}");
-    assert!(said.contains("transferred leadership to node "), "{said}");
+    let printed = std::fs::read_to_string(cluster.nodes.node_output(leader)).unwrap();
+    assert!(printed.ends_with("stopped\n") && !printed.contains("did not get"), "{printed}");
+    assert!(printed.contains("transferred leadership to node "), "{printed}");
     // The new leader has the last acknowledged write.
     let mut client = cluster.client();
     let last = format!("k{}", answered - 1);
     assert_eq!(client.call(&["GET", &last]).unwrap(), Reply::text("v"));
     // The log was closed properly, so the next start reports a clean end.
     cluster.nodes.start(leader).unwrap();
-    let said = std::fs::read_to_string(cluster.nodes.node_output(leader)).unwrap();
-    let report = said.rsplit_once("stopped\n").unwrap().1;
+    let printed = std::fs::read_to_string(cluster.nodes.node_output(leader)).unwrap();
+    let report = printed.rsplit_once("stopped\n").unwrap().1;
     assert!(report.to_lowercase().contains("clean"), "{report}");
 }
 
 #[test]
-fn settings_come_from_a_file_and_a_wrong_name_ends_the_start() {
+fn an_unknown_or_missing_setting_prevents_startup() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("node.toml");
     std::fs::write(&file, "id = 1\nmax-client = 3\n").unwrap();
@@ -177,16 +177,16 @@ fn settings_come_from_a_file_and_a_wrong_name_ends_the_start() {
         let output = output.unwrap();
         (output.status.code(), String::from_utf8(output.stderr).unwrap())
     };
-    let (code, said) = start(&[]);
+    let (code, printed) = start(&[]);
     assert!(
-        code == Some(1) && said.contains("node.toml: ") && said.contains("max-client"),
-        "{said}"
+        code == Some(1) && printed.contains("node.toml: ") && printed.contains("max-client"),
+        "{printed}"
     );
     std::fs::write(&file, "id = 1\n").unwrap();
-    let (code, said) = start(&[("HARDLOG_KV_NONSENSE", "1")]);
-    assert!(code == Some(1) && said.contains("--nonsense"), "{said}");
-    let (code, said) = start(&[]);
-    assert!(code == Some(1) && said.contains("peers is not set"), "{said}");
+    let (code, printed) = start(&[("HARDLOG_KV_NONSENSE", "1")]);
+    assert!(code == Some(1) && printed.contains("--nonsense"), "{printed}");
+    let (code, printed) = start(&[]);
+    assert!(code == Some(1) && printed.contains("peers is not set"), "{printed}");
 }
 
 /// Returns the total size of the files under a directory.
@@ -221,12 +221,11 @@ fn under_steady_load_the_directory_and_the_memory_stay_bounded() {
         client.call(&long).unwrap(),
         Reply::error(
             "ERR the command does not fit a log entry: the limit is 1048576 bytes (a quarter of \
-             the \
-             segment setting, at most 16 MiB)"
+             the segment setting, at most 16 MiB)"
         )
     );
     while written < WRITTEN {
-        write_surely(&mut client, &words);
+        write_with_retry(&mut client, &words);
         written += 8 * (64 << 10);
         largest = (1..=3).map(|id| size(&cluster.nodes.node_dir(id))).max().unwrap().max(largest);
         if written >= WRITTEN / 2 && halfway.is_none() {
@@ -257,8 +256,11 @@ fn a_client_that_asks_and_never_reads_does_not_keep_a_node_from_stopping() {
     let begun = Instant::now();
     let (_, status) = until("the node to exit", || cluster.nodes.take_ended().unwrap().pop());
     assert!(status.success() && begun.elapsed() < Duration::from_secs(8), "{status}");
-    let said = std::fs::read_to_string(cluster.nodes.node_output(leader)).unwrap();
-    assert!(said.contains("some clients did not get their replies within stop-timeout"), "{said}");
+    let printed = std::fs::read_to_string(cluster.nodes.node_output(leader)).unwrap();
+    assert!(
+        printed.contains("some clients did not get their replies within stop-timeout"),
+        "{printed}"
+    );
 }
 
 /// Copies a directory recursively.
@@ -275,15 +277,15 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[test]
-fn a_node_whose_directory_was_put_back_says_how_to_replace_it() {
+fn a_rolled_back_node_prints_how_to_replace_it() {
     let mut cluster = TestCluster::start();
-    write_surely(&mut cluster.client(), &["SET", "a", "1"]);
+    write_with_retry(&mut cluster.client(), &["SET", "a", "1"]);
     cluster.settle();
     cluster.nodes.kill(1).unwrap();
     let (dir, kept) = (cluster.nodes.node_dir(1), cluster.nodes.node_dir(1).with_extension("kept"));
     copy(&dir, &kept);
     cluster.nodes.start(1).unwrap();
-    write_surely(&mut cluster.client(), &["SET", "a", "2"]);
+    write_with_retry(&mut cluster.client(), &["SET", "a", "2"]);
     cluster.settle();
     // Give the peers time to learn the node's new incarnation.
     std::thread::sleep(Duration::from_millis(300));
@@ -296,17 +298,20 @@ fn a_node_whose_directory_was_put_back_says_how_to_replace_it() {
         std::fs::write(cluster.nodes.node_output(1), "").unwrap();
         // The node may exit before it listens.
         let _ended = cluster.nodes.start(1);
-        let said = until(way, || {
-            let said = std::fs::read_to_string(cluster.nodes.node_output(1)).ok()?;
-            said.contains("RAFT REMOVE 1").then_some(said)
+        let printed = until(way, || {
+            let printed = std::fs::read_to_string(cluster.nodes.node_output(1)).ok()?;
+            printed.contains("RAFT REMOVE 1").then_some(printed)
         });
         assert!(
-            said.contains("node 1 runs on an empty disk or an older copy of its disk"),
-            "{said}"
+            printed.contains("node 1 runs on an empty disk or an older copy of its disk"),
+            "{printed}"
         );
-        assert!(said.contains("hardlog-kv serve --id 4 --dir DIR --create --join"), "{said}");
-        assert!(said.contains(&format!("--peers {},4=NEW", cluster.nodes.members())), "{said}");
-        assert!(said.contains("RAFT ADD 4 NEW"), "{said}");
+        assert!(printed.contains("hardlog-kv serve --id 4 --dir DIR --create --join"), "{printed}");
+        assert!(
+            printed.contains(&format!("--peers {},4=NEW", cluster.nodes.members())),
+            "{printed}"
+        );
+        assert!(printed.contains("RAFT ADD 4 NEW"), "{printed}");
         cluster.nodes.kill(1).unwrap();
     }
 }

@@ -10,7 +10,7 @@ use hardlog::{
 use hardlog_kv::{client::Connection, resp::Reply};
 
 use crate::{
-    harness::{TestCluster, info, until, write_surely},
+    harness::{TestCluster, info, until, write_with_retry},
     monitor::{get, http_address, metric},
 };
 
@@ -32,7 +32,7 @@ fn tear(dir: &Path) {
 
 fn after_power_cut(grace: &str) -> TestCluster {
     let mut cluster = TestCluster::start_with(&["--segment=4", "--maybe-lost-grace", grace]);
-    write_surely(&mut cluster.client(), &["SET", "key", "acknowledged"]);
+    write_with_retry(&mut cluster.client(), &["SET", "key", "acknowledged"]);
     (1..=3).for_each(|id| cluster.nodes.kill(id).unwrap());
     (1..=3).for_each(|id| tear(&cluster.nodes.node_dir(id)));
     cluster

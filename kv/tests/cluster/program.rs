@@ -18,7 +18,7 @@ struct Running {
     /// `HOST:PORT` of each node.
     nodes: Vec<String>,
     /// Its output up to the point at which all nodes were running.
-    said: String,
+    printed: String,
 }
 
 impl Running {
@@ -30,11 +30,11 @@ impl Running {
             .spawn()
             .unwrap();
         let out = BufReader::new(child.stdout.take().unwrap());
-        let mut running = Self { child, out, nodes: Vec::new(), said: String::new() };
+        let mut running = Self { child, out, nodes: Vec::new(), printed: String::new() };
         loop {
             let mut line = String::new();
             assert_ne!(running.out.read_line(&mut line).unwrap(), 0, "the process exited");
-            running.said.push_str(&line);
+            running.printed.push_str(&line);
             if let Some((_, rest)) = line.split_once(": ")
                 && line.starts_with("node ")
             {
@@ -83,7 +83,7 @@ fn text(output: &Output) -> String {
 }
 
 #[test]
-fn a_cluster_stops_with_ctrl_c_and_goes_on_with_its_data() {
+fn a_cluster_stops_on_ctrl_c_and_restarts_with_its_data() {
     let dir = tempfile::tempdir().unwrap();
     let mut first = Running::start(dir.path());
     let set = first.client(&["SET", "greeting", "hello"]);
@@ -94,10 +94,10 @@ fn a_cluster_stops_with_ctrl_c_and_goes_on_with_its_data() {
     let mut rest = String::new();
     std::io::Read::read_to_string(&mut first.out, &mut rest).unwrap();
     assert_eq!(rest, "stopping\n");
-    let said = std::fs::read_to_string(dir.path().join("node-1.out")).unwrap();
+    let printed = std::fs::read_to_string(dir.path().join("node-1.out")).unwrap();
     // All nodes stop together, so the leader may report a failed transfer between these two lines.
-    assert!(said.contains("node 1: stopping: standard input was closed\n"), "{said}");
-    assert!(said.ends_with("node 1: stopped\n"), "{said}");
+    assert!(printed.contains("node 1: stopping: standard input was closed\n"), "{printed}");
+    assert!(printed.ends_with("node 1: stopped\n"), "{printed}");
 
     let second = Running::start(dir.path());
     assert_eq!(second.nodes, first.nodes);
@@ -109,7 +109,7 @@ fn a_cluster_stops_with_ctrl_c_and_goes_on_with_its_data() {
 /// Regression test: a second start overwrote the ports in the cluster file, which left the nodes
 /// unable to reach each other.
 #[test]
-fn a_second_start_is_refused_and_harms_nothing() {
+fn a_second_start_is_rejected_and_changes_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let mut first = Running::start(dir.path());
     assert_eq!(text(&first.client(&["SET", "greeting", "hello"])), "OK\n");
@@ -149,7 +149,7 @@ fn ports_that_other_programs_took_are_named_and_replaced_and_the_data_is_there()
     let second = Running::start(dir.path());
     for address in taken {
         let named = format!("port {} of node ", address.port());
-        assert!(second.said.contains(&named), "{named:?} is not in\n{}", second.said);
+        assert!(second.printed.contains(&named), "{named:?} is not in\n{}", second.printed);
     }
     assert_eq!(text(&second.client(&["GET", "greeting"])), "hello\n");
 }
@@ -158,13 +158,13 @@ fn ports_that_other_programs_took_are_named_and_replaced_and_the_data_is_there()
 fn a_command_that_is_printed_works_as_printed() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = Running::start(dir.path());
-    let command = cluster.said.lines().find(|line| line.contains(" client --connect ")).unwrap();
+    let command = cluster.printed.lines().find(|line| line.contains(" client --connect ")).unwrap();
     let shell = Command::new("sh").args(["-c", command]).output().unwrap();
     assert_eq!(text(&shell), "OK\n", "{command}");
 }
 
 #[test]
-fn a_cluster_whose_output_was_closed_stops_its_nodes_in_order() {
+fn a_cluster_whose_output_was_closed_stops_its_nodes_gracefully() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = Command::new(PROGRAM);
     let mut child =
@@ -176,8 +176,8 @@ fn a_cluster_whose_output_was_closed_stops_its_nodes_in_order() {
     assert!(Command::new("kill").args(["-TERM", &id]).status().unwrap().success());
     assert!(child.wait().unwrap().success());
     for id in 1..=3 {
-        let said = std::fs::read_to_string(dir.path().join(format!("node-{id}.out"))).unwrap();
-        assert!(said.ends_with(&format!("node {id}: stopped\n")), "{said}");
+        let printed = std::fs::read_to_string(dir.path().join(format!("node-{id}.out"))).unwrap();
+        assert!(printed.ends_with(&format!("node {id}: stopped\n")), "{printed}");
     }
 }
 
@@ -211,7 +211,7 @@ fn a_node_that_is_killed_is_reported_and_not_restarted() {
 }
 
 #[test]
-fn the_client_s_exit_code_tells_a_refusal_and_an_absence() {
+fn the_client_exits_with_1_on_an_error_reply_or_an_unreachable_cluster() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = Running::start(dir.path());
     let refused = cluster.client(&["NONSENSE"]);
@@ -230,13 +230,13 @@ fn the_client_s_exit_code_tells_a_refusal_and_an_absence() {
 }
 
 #[test]
-fn the_demonstration_ends_well() {
+fn the_demo_completes_every_step() {
     // Use a relative path, as a user would.
     let here = tempfile::tempdir().unwrap();
     let mut demo = Command::new(PROGRAM);
     let output = demo.args(["demo", "--dir", "shown"]).current_dir(&here).output().unwrap();
-    let said = text(&output);
-    assert!(output.status.success(), "{said}{}", String::from_utf8_lossy(&output.stderr));
+    let printed = text(&output);
+    assert!(output.status.success(), "{printed}{}", String::from_utf8_lossy(&output.stderr));
     for step in [
         "killed with SIGKILL",
         "simulated a torn write: 700 bytes",
@@ -249,14 +249,14 @@ fn the_demonstration_ends_well() {
         "has all",
         "all nodes stopped",
     ] {
-        assert!(said.contains(step), "{step:?} is not in\n{said}");
+        assert!(printed.contains(step), "{step:?} is not in\n{printed}");
     }
     // Any node may have been the damaged leader, and its old segment may still hold the corrupt
     // bytes.
-    let (_, verdicts) = said.split_once("all nodes stopped").unwrap();
+    let (_, verdicts) = printed.split_once("all nodes stopped").unwrap();
     for node in ["| node 1: ", "| node 2: ", "| node 3: "] {
         let verdict = verdicts.lines().find(|line| line.contains(node)).unwrap_or_default();
         let heals = verdict.contains(", 0 errors");
-        assert!(verdict.contains("CLEAN") || heals, "{node:?} in\n{said}");
+        assert!(verdict.contains("CLEAN") || heals, "{node:?} in\n{printed}");
     }
 }

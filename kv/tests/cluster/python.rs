@@ -61,8 +61,8 @@ fn a_cluster_client_in_python_connects_while_there_is_no_leader() {
                   print('connected')";
     let output =
         Command::new(PYTHON).args(["-c", script, &address.port().to_string()]).output().unwrap();
-    let said = String::from_utf8_lossy(&output.stdout);
-    assert_eq!(said, "connected\n", "{}", String::from_utf8_lossy(&output.stderr));
+    let printed = String::from_utf8_lossy(&output.stdout);
+    assert_eq!(printed, "connected\n", "{}", String::from_utf8_lossy(&output.stderr));
 }
 
 #[test]

@@ -65,7 +65,7 @@ impl Replica for Own {
 }
 
 #[test]
-fn a_program_of_the_release_still_compiles_and_gets_every_order() {
+fn a_replica_written_for_0_1_0_compiles_and_receives_every_command() {
     let own = Arc::new(Own::default());
     for words in ["RAFT REMOVE 2", "RAFT REMOVE 3 FORCE", "RAFT TRANSFER"] {
         let words = words.split(' ').map(|word| word.as_bytes().to_vec().into()).collect();

@@ -26,7 +26,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 /// Flips a bit of the entry that holds `text`.
-fn rot(dir: &Path, text: &str) {
+fn corrupt(dir: &Path, text: &str) {
     let mut found = None;
     inspect::dump(&DiskFs::new(dir), &DumpOptions::default(), &mut |row| {
         if let Row::Entry(entry) = row
@@ -46,7 +46,7 @@ fn rot(dir: &Path, text: &str) {
 }
 
 #[test]
-fn a_node_whose_disk_was_put_back_stays_up_and_gives_the_only_sound_copy() {
+fn a_rolled_back_node_stays_up_and_serves_the_only_intact_copy() {
     let mut cluster = TestCluster::start();
     let mut client = cluster.client();
     for n in 0..9 {
@@ -67,7 +67,7 @@ fn a_node_whose_disk_was_put_back_stays_up_and_gives_the_only_sound_copy() {
     fs::remove_dir_all(&dir).unwrap();
     copy(&kept, &dir);
     for id in 2..=3 {
-        rot(&cluster.nodes.node_dir(id), "the value of 5");
+        corrupt(&cluster.nodes.node_dir(id), "the value of 5");
     }
     cluster.nodes.start_all().unwrap();
 
@@ -91,9 +91,9 @@ fn a_node_whose_disk_was_put_back_stays_up_and_gives_the_only_sound_copy() {
         assert!(matches!(&old, Reply::Error(why) if why.starts_with(b"CLUSTERDOWN")), "{old:?}");
     };
     is_replaced(&cluster);
-    let said = fs::read_to_string(cluster.nodes.node_output(1)).unwrap();
+    let printed = fs::read_to_string(cluster.nodes.node_output(1)).unwrap();
     for part in ["older copy of its disk", "serve --id 4", "RAFT ADD 4 NEW", "RAFT REMOVE 1\n"] {
-        assert!(said.contains(part), "{part:?} is not in\n{said}");
+        assert!(printed.contains(part), "{part:?} is not in\n{printed}");
     }
     // The node does not count toward a majority, even after a restart.
     for id in 1..=3 {

@@ -7,7 +7,7 @@ use hardlog_kv::{client::Client, resp::Reply};
 use crate::harness::TestCluster;
 
 #[test]
-fn one_node_goes_on_alone_once_a_person_says_so() {
+fn rescue_creates_a_single_node_cluster_only_with_yes() {
     let mut cluster = TestCluster::start();
     assert_eq!(cluster.client().call(&["SET", "key", "value"]).unwrap(), Reply::OK);
     cluster.settle();

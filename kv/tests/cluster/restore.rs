@@ -12,7 +12,7 @@ use hardlog_kv::{client::Client, resp::Reply};
 use serde_json::json;
 
 use crate::{
-    harness::{PATIENCE, PROGRAM, TestCluster, info, until, write_surely},
+    harness::{PROGRAM, TIMEOUT, TestCluster, info, until, write_with_retry},
     members::{Extra, free},
 };
 
@@ -47,11 +47,11 @@ fn serve(root: &Path, arguments: &str) -> Extra {
 fn a_deleted_key_is_restored_into_a_new_cluster_that_can_grow() {
     let (cluster, root) = (TestCluster::start(), tempfile::tempdir().unwrap());
     let (root, mut original) = (root.path(), cluster.client());
-    write_surely(&mut original, &["SET", "precious", "v"]);
+    write_with_retry(&mut original, &["SET", "precious", "v"]);
     cluster.settle();
     let before = info(cluster.address(cluster.leader()), "applied").unwrap();
     original.call(&["DEL", "precious"]).unwrap();
-    write_surely(&mut original, &["SET", "later", "v"]);
+    write_with_retry(&mut original, &["SET", "later", "v"]);
     cluster.settle();
     let files = backup(&cluster.nodes.node_dir(2), &root.join("backup"));
 
@@ -65,7 +65,7 @@ fn a_deleted_key_is_restored_into_a_new_cluster_that_can_grow() {
     let [one, two] = addresses.map(|address| format!("{address}@{}", free()));
     let _first = serve(root, &format!("--id=1 --dir=1 --peers=1={one}"));
     let _second = serve(root, &format!("--id=2 --dir=2 --create --join --peers=1={one},2={two}"));
-    let mut restored = Client::new(vec![addresses[0]], PATIENCE);
+    let mut restored = Client::new(vec![addresses[0]], TIMEOUT);
     let both = |client: &mut Client| client.call(&["MGET", "precious", "later"]).unwrap();
     assert_eq!(both(&mut restored), Reply::Array(vec![Reply::text("v"), Reply::Null]));
     until("the second node to get the data", || {

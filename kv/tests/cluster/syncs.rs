@@ -11,14 +11,14 @@ use std::{
 };
 
 use crate::{
-    harness::{PATIENCE, TestCluster, until},
+    harness::{TIMEOUT, TestCluster, until},
     monitor::{http_address, metric},
 };
 
 fn connect(address: SocketAddr) -> TcpStream {
     let socket = TcpStream::connect(address).unwrap();
     socket.set_nodelay(true).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     socket
 }
 
@@ -35,7 +35,7 @@ fn pipeline(count: usize, value: &str) -> String {
 }
 
 #[test]
-fn what_comes_in_one_read_is_one_batch_and_one_sync() {
+fn a_pipeline_received_in_one_read_is_one_batch_and_one_sync() {
     let cluster = TestCluster::start();
     let leader = cluster.leader();
     let http = http_address(&cluster, leader);

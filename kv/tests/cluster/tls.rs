@@ -45,7 +45,7 @@ fn a_cluster_over_tls_serves_and_survives_its_leader() {
 }
 
 #[test]
-fn certificates_that_are_not_there_are_said_at_the_start() {
+fn missing_certificates_are_reported_at_startup() {
     let dir = tempfile::tempdir().unwrap();
     let node = dir.path().join("node");
     let out = Command::new(PROGRAM)
@@ -54,13 +54,13 @@ fn certificates_that_are_not_there_are_said_at_the_start() {
         .args(files(dir.path()))
         .output()
         .unwrap();
-    let said = String::from_utf8(out.stderr).unwrap();
-    assert!(!out.status.success() && said.contains("ca.pem"), "{said}");
+    let printed = String::from_utf8(out.stderr).unwrap();
+    assert!(!out.status.success() && printed.contains("ca.pem"), "{printed}");
     assert!(!node.exists(), "the directory must not be created");
 }
 
 #[test]
-fn a_certificate_for_another_node_ends_the_start() {
+fn a_certificate_for_another_node_prevents_startup() {
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("cluster"), "cluster 000000000000002a\n").unwrap();
     certify(dir.path());
@@ -71,8 +71,8 @@ fn a_certificate_for_another_node_ends_the_start() {
         .args(files(dir.path()))
         .output()
         .unwrap();
-    let said = String::from_utf8(out.stderr).unwrap();
-    assert!(!out.status.success() && said.contains("node.pem is for node-1."), "{said}");
-    assert!(said.contains("not for node-4.cluster-000000000000002a.hardlog"), "{said}");
+    let printed = String::from_utf8(out.stderr).unwrap();
+    assert!(!out.status.success() && printed.contains("node.pem is for node-1."), "{printed}");
+    assert!(printed.contains("not for node-4.cluster-000000000000002a.hardlog"), "{printed}");
     assert!(!node.exists(), "the directory must not be created");
 }

@@ -9,7 +9,7 @@ use std::{
 
 use hardlog_raft::trace::{Reader, What};
 
-use crate::harness::{TestCluster, until, write_surely};
+use crate::harness::{TestCluster, until, write_with_retry};
 
 #[test]
 fn every_process_writes_a_trace_and_messages_are_found_at_both_ends() {
@@ -17,7 +17,7 @@ fn every_process_writes_a_trace_and_messages_are_found_at_both_ends() {
     let path = dir.path().join("trace");
     let cluster = TestCluster::start_with(&["--trace", path.to_str().unwrap()]);
     let mut client = cluster.client();
-    (0..20).for_each(|i| write_surely(&mut client, &["SET", "key", &i.to_string()]));
+    (0..20).for_each(|i| write_with_retry(&mut client, &["SET", "key", &i.to_string()]));
     let paths = ["trace", "trace.2", "trace.3"].map(|name| dir.path().join(name));
     let expected = [
         "ask-vote", "vote", "role", "send", "recv", "commit", "apply", "members", "write", "sync",

@@ -61,21 +61,21 @@ fn op() -> impl Strategy<Value = Op> {
 
 proptest! {
     #[test]
-    fn what_was_encoded_is_decoded(op in op()) {
+    fn ops_round_trip(op in op()) {
         let bytes = op.encode();
         prop_assert_eq!(bytes.len(), op.encoded_len());
         prop_assert_eq!(Op::decode(bytes), Ok(op));
     }
 
     #[test]
-    fn an_op_that_is_cut_or_has_more_is_refused(op in op(), at in any::<prop::sample::Index>()) {
+    fn truncated_or_extended_ops_are_rejected(op in op(), at in any::<prop::sample::Index>()) {
         let bytes = op.encode();
         prop_assert!(Op::decode(bytes.slice(..at.index(bytes.len()))).is_err());
         prop_assert!(Op::decode([&bytes[..], b"x"].concat().into()).is_err());
     }
 
     #[test]
-    fn any_bytes_are_decoded_to_the_same_bytes_or_refused(kind in 0..40_u8, bytes in vec(0..3_u8, 0..40)) {
+    fn arbitrary_bytes_round_trip_or_are_rejected(kind in 0..40_u8, bytes in vec(0..3_u8, 0..40)) {
         let bytes = Bytes::from([&[kind], &bytes[..]].concat());
         if let Ok(op) = Op::decode(bytes.clone()) {
             prop_assert_eq!(op.encode(), bytes);
@@ -84,7 +84,7 @@ proptest! {
 }
 
 #[test]
-fn a_length_beyond_the_limit_is_refused_before_it_is_believed() {
+fn an_excessive_length_is_rejected_before_allocating() {
     for kind in [DEL, MSET, EXEC, EXEC_IF] {
         let mut huge = vec![kind];
         huge.extend(u32::MAX.to_le_bytes());

@@ -6,56 +6,60 @@ const NO_LEADER: Refusal = Refusal::NotLeader { leader: None };
 const FOLLOWS: Refusal = Refusal::NotLeader { leader: Some(2) };
 
 /// Returns the ports in CLUSTER SLOTS, starting with the master's.
-fn ports(talk: &mut Talk) -> Vec<u16> {
-    let said = talk.say("CLUSTER SLOTS\r\n");
-    assert!(said.starts_with("*1\r\n*4\r\n:0\r\n:16383\r\n"), "{said}");
-    let numbers = said.lines().filter_map(|line| line.strip_prefix(':')?.parse().ok());
+fn ports(client: &mut TestClient) -> Vec<u16> {
+    let output = client.send("CLUSTER SLOTS\r\n");
+    assert!(output.starts_with("*1\r\n*4\r\n:0\r\n:16383\r\n"), "{output}");
+    let numbers = output.lines().filter_map(|line| line.strip_prefix(':')?.parse().ok());
     numbers.filter(|port| (7000..8000).contains(port)).collect()
 }
 
 #[test]
 fn the_last_leader_stays_listed_until_there_is_another() {
-    let mut talk = Talk::new();
-    talk.replica.refuse(FOLLOWS);
-    assert_eq!(ports(&mut talk), [7002, 7001]);
-    talk.replica.refuse(NO_LEADER);
-    assert_eq!(ports(&mut talk), [7002, 7001]);
-    let nodes = talk.say("CLUSTER NODES\r\n");
+    let mut client = TestClient::new();
+    client.replica.refuse(FOLLOWS);
+    assert_eq!(ports(&mut client), [7002, 7001]);
+    client.replica.refuse(NO_LEADER);
+    assert_eq!(ports(&mut client), [7002, 7001]);
+    let nodes = client.send("CLUSTER NODES\r\n");
     assert!(nodes.contains("7002@2 master,fail? - 0 0 7 disconnected 0-16383\n"), "{nodes}");
-    assert!(talk.say("CLUSTER INFO\r\n").contains("cluster_state:fail\r\n"));
-    assert!(talk.say("GET foo\r\n").starts_with("-CLUSTERDOWN "));
-    talk.replica.refuse(Refusal::NotLeader { leader: Some(1) });
-    assert_eq!(ports(&mut talk), [7001, 7002]);
+    assert!(client.send("CLUSTER INFO\r\n").contains("cluster_state:fail\r\n"));
+    assert!(client.send("GET foo\r\n").starts_with("-CLUSTERDOWN "));
+    client.replica.refuse(Refusal::NotLeader { leader: Some(1) });
+    assert_eq!(ports(&mut client), [7001, 7002]);
 }
 
 #[test]
 fn a_node_that_never_knew_a_leader_lists_itself() {
-    let mut talk = Talk::new();
-    talk.replica.refuse(NO_LEADER);
-    assert_eq!(ports(&mut talk), [7001, 7002]);
-    let nodes = talk.say("CLUSTER NODES\r\n");
+    let mut client = TestClient::new();
+    client.replica.refuse(NO_LEADER);
+    assert_eq!(ports(&mut client), [7001, 7002]);
+    let nodes = client.send("CLUSTER NODES\r\n");
     assert!(nodes.contains("7001@1 myself,master - 0 0 7 connected 0-16383\n"), "{nodes}");
 }
 
 #[test]
 fn a_command_without_a_key_is_answered_by_the_node_that_is_asked() {
-    let mut talk = Talk::new();
-    talk.say("SET foo 1\r\n");
+    let mut client = TestClient::new();
+    client.send("SET foo 1\r\n");
     for refusal in [FOLLOWS, NO_LEADER, Refusal::Unknown] {
-        talk.replica.refuse(refusal);
-        assert_eq!(talk.say("DBSIZE\r\n"), ":1\r\n", "{refusal:?}");
-        assert_eq!(talk.say("SCAN 0\r\n"), "*2\r\n$1\r\n0\r\n*1\r\n$3\r\nfoo\r\n", "{refusal:?}");
-        assert!(talk.say("GET foo\r\n").starts_with('-'), "{refusal:?}");
+        client.replica.refuse(refusal);
+        assert_eq!(client.send("DBSIZE\r\n"), ":1\r\n", "{refusal:?}");
+        assert_eq!(
+            client.send("SCAN 0\r\n"),
+            "*2\r\n$1\r\n0\r\n*1\r\n$3\r\nfoo\r\n",
+            "{refusal:?}"
+        );
+        assert!(client.send("GET foo\r\n").starts_with('-'), "{refusal:?}");
     }
     // A stopping node serves no reads.
-    talk.replica.refuse(Refusal::Stopped);
-    assert!(talk.say("DBSIZE\r\n").starts_with("-CLUSTERDOWN "));
+    client.replica.refuse(Refusal::Stopped);
+    assert!(client.send("DBSIZE\r\n").starts_with("-CLUSTERDOWN "));
 }
 
 #[test]
-fn info_names_the_role_as_redis_does_and_raft_s_beside_it() {
-    let mut talk = Talk::new();
-    let leads = talk.say("INFO replication\r\n");
+fn info_reports_both_the_redis_role_and_the_raft_role() {
+    let mut client = TestClient::new();
+    let leads = client.send("INFO replication\r\n");
     for line in [
         "# Replication\r\nrole:master\r\nconnected_slaves:1\r\n",
         "slave0:ip=127.0.0.1,port=7002,state=online,offset=7,lag=0\r\n",
@@ -63,8 +67,8 @@ fn info_names_the_role_as_redis_does_and_raft_s_beside_it() {
     ] {
         assert!(leads.contains(line), "{line:?} is not in {leads}");
     }
-    talk.replica.refuse(FOLLOWS);
-    let follows = talk.say("INFO replication\r\n");
+    client.replica.refuse(FOLLOWS);
+    let follows = client.send("INFO replication\r\n");
     for line in [
         "# Replication\r\nrole:slave\r\nmaster_host:127.0.0.1\r\nmaster_port:7002\r\n",
         "master_link_status:up\r\n",
@@ -73,17 +77,17 @@ fn info_names_the_role_as_redis_does_and_raft_s_beside_it() {
         assert!(follows.contains(line), "{line:?} is not in {follows}");
     }
     // RAFT INFO need not be compatible with Redis, so it reports the Raft role.
-    assert!(talk.say("RAFT INFO\r\n").contains("# Replication\r\nrole:follower\r\n"));
-    talk.replica.refuse(NO_LEADER);
-    let waits = talk.say("INFO replication\r\n");
+    assert!(client.send("RAFT INFO\r\n").contains("# Replication\r\nrole:follower\r\n"));
+    client.replica.refuse(NO_LEADER);
+    let waits = client.send("INFO replication\r\n");
     assert!(waits.contains("master_port:7002\r\nmaster_link_status:down\r\n"), "{waits}");
 }
 
 #[test]
 fn info_has_what_redis_cli_shows_with_stat() {
-    let mut talk = Talk::new();
-    talk.say("SET a 12\r\n");
-    let info = talk.say("INFO\r\n");
+    let mut client = TestClient::new();
+    client.send("SET a 12\r\n");
+    let info = client.send("INFO\r\n");
     // Search as redis-cli does: use the first substring match.
     let shown = |name: &str| {
         let rest = &info[info.find(name)? + name.len() + 1..];

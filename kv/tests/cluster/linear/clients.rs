@@ -35,7 +35,7 @@ pub(super) mod exchange {
 
     use super::super::model::{Op, Outcome};
 
-    const PATIENCE: Duration = Duration::from_secs(1);
+    const TIMEOUT: Duration = Duration::from_secs(1);
 
     pub(crate) struct Socket(BufReader<TcpStream>);
 
@@ -43,7 +43,7 @@ pub(super) mod exchange {
         pub(crate) fn open(address: SocketAddr) -> io::Result<Self> {
             let socket = TcpStream::connect_timeout(&address, Duration::from_millis(300))?;
             socket.set_nodelay(true)?;
-            socket.set_read_timeout(Some(PATIENCE))?;
+            socket.set_read_timeout(Some(TIMEOUT))?;
             Ok(Self(BufReader::new(socket)))
         }
 

@@ -18,7 +18,7 @@ use hardlog_kv::{client::Connection, resp::Reply};
 
 use super::{StopAtEnd, Workers, equal_states, option};
 use crate::{
-    harness::{TestCluster, info, until, write_surely},
+    harness::{TestCluster, info, until, write_with_retry},
     rng::Rng,
 };
 
@@ -105,7 +105,7 @@ fn fill(cluster: &TestCluster) {
     let mut client = cluster.client();
     for n in 0..160 {
         let value = format!("{n:08} ").repeat(8000);
-        write_surely(&mut client, &["SET", &format!("large-{}", n % 16), &value]);
+        write_with_retry(&mut client, &["SET", &format!("large-{}", n % 16), &value]);
     }
     cluster.settle();
     for (id, member) in cluster.nodes.members().iter() {
@@ -124,18 +124,18 @@ fn errors(dir: &Path) -> Vec<Finding> {
 }
 
 /// Waits until all nodes are healthy. The scrubber finds damage in unread data within seconds.
-fn whole(cluster: &TestCluster) {
+fn await_healthy(cluster: &TestCluster) {
     for (id, _) in cluster.nodes.members().iter() {
         until("the node to become healthy", || {
-            let whole = info(cluster.address(id), "standing")? == "whole";
-            (whole && errors(&cluster.nodes.node_dir(id)).is_empty()).then_some(())
+            let healthy = info(cluster.address(id), "standing")? == "whole";
+            (healthy && errors(&cluster.nodes.node_dir(id)).is_empty()).then_some(())
         });
     }
     cluster.settle();
 }
 
 #[test]
-fn what_rots_on_any_disk_is_healed_while_clients_see_nothing_of_it() {
+fn corruption_on_any_node_is_repaired_without_violating_linearizability() {
     let (rounds, seed) = (option("HARDLOG_HEAL_ROUNDS", 1), option("HARDLOG_SEED", 1));
     let mut cluster = TestCluster::start_with(&["--tick=20", "--segment=4"]);
     fill(&cluster);
@@ -151,7 +151,7 @@ fn what_rots_on_any_disk_is_healed_while_clients_see_nothing_of_it() {
                 let what = damage(&cluster.nodes.node_dir(id), kind, id - 1, &mut rng);
                 println!("node {id} lost {what}");
                 cluster.nodes.start(id).unwrap();
-                whole(&cluster);
+                await_healthy(&cluster);
             }
             (1..=3).for_each(|id| cluster.nodes.kill(id).unwrap());
             for id in 1..=3 {
@@ -163,7 +163,7 @@ fn what_rots_on_any_disk_is_healed_while_clients_see_nothing_of_it() {
             // Interrupt node 3 while it is fetching its snapshot.
             cluster.nodes.kill(3).unwrap();
             cluster.nodes.start(3).unwrap();
-            whole(&cluster);
+            await_healthy(&cluster);
             std::thread::sleep(Duration::from_millis(500));
         }
         drop(end);

@@ -72,7 +72,7 @@ fn equal_states(cluster: &TestCluster, keys: &[String]) {
 }
 
 #[test]
-fn what_clients_see_is_linearizable_while_nodes_are_killed_stopped_and_cut_off() {
+fn histories_are_linearizable_under_kills_pauses_and_partitions() {
     let (seconds, seed) = (option("HARDLOG_LINEAR_SECONDS", SECONDS), option("HARDLOG_SEED", 1));
     let small = ["--tick=20", "--snapshot-every=1", "--keep-behind=200", "--segment=4"];
     let (mut cluster, proxy) = behind_a_proxy(&small);
@@ -173,7 +173,7 @@ impl Drop for Continue<'_> {
 }
 
 #[test]
-fn a_read_that_a_deposed_leader_serves_by_itself_is_found() {
+fn the_checker_detects_a_stale_read_from_a_deposed_leader() {
     let (cluster, proxy) = behind_a_proxy(&["--tick=20", "--break-reads-for-tests"]);
     let found = (0..10).find(|round| {
         let history = read_at_a_deposed_leader(&cluster, &proxy, &format!("key-{round}"));
@@ -184,7 +184,7 @@ fn a_read_that_a_deposed_leader_serves_by_itself_is_found() {
 }
 
 #[test]
-fn the_same_without_the_bug_is_linearizable() {
+fn a_correct_deposed_leader_serves_no_stale_read() {
     let (cluster, proxy) = behind_a_proxy(&["--tick=20"]);
     for round in 0..2 {
         read_at_a_deposed_leader(&cluster, &proxy, &format!("key-{round}")).check();
@@ -204,7 +204,7 @@ fn a_leader_cut_off_from_the_others_answers_no_read_until_it_is_back() {
     assert!(why.starts_with(b"CLUSTERDOWN") || why.starts_with(b"TRYAGAIN"), "{reply:?}");
     // The majority elects a new leader and keeps accepting writes.
     let others = (1..=3).filter(|id| *id != leader).map(|id| cluster.address(id)).collect();
-    let mut client = hardlog_kv::client::Client::new(others, crate::harness::PATIENCE);
+    let mut client = hardlog_kv::client::Client::new(others, crate::harness::TIMEOUT);
     assert_eq!(client.call(&["SET", "foo", "2"]).unwrap(), Reply::OK);
     let ill = until("the node to report unhealthy", || {
         let (code, why) = crate::monitor::healthz(&cluster, leader);

@@ -168,7 +168,7 @@ fn history(operations: &[(u64, Option<u64>, Op)]) -> History {
 }
 
 #[test]
-fn the_checker_accepts_what_has_an_order_and_nothing_else() {
+fn the_checker_accepts_exactly_the_linearizable_histories() {
     let holds = |operations: &[_]| history(operations).violation().is_none();
     let wrote = (0, Some(10), Op::Write(7));
     let read = |found| Op::Read(found);

@@ -17,7 +17,7 @@ use hardlog::{
 
 /// Where a bit was flipped.
 #[derive(Debug)]
-pub(super) struct Rotten {
+pub(super) struct Corruption {
     /// The entry's index.
     pub(super) index: u64,
     /// The segment's file name.
@@ -27,7 +27,7 @@ pub(super) struct Rotten {
 }
 
 /// Flips a bit of the entry that holds `text`.
-pub(super) fn rot(dir: &Path, text: &str) -> io::Result<Rotten> {
+pub(super) fn corrupt(dir: &Path, text: &str) -> io::Result<Corruption> {
     let mut found = None;
     let has = |payload: &[u8]| payload.windows(text.len()).any(|some| some == text.as_bytes());
     inspect::dump(&DiskFs::new(dir), &DumpOptions::default(), &mut |row| match row {
@@ -51,5 +51,5 @@ pub(super) fn rot(dir: &Path, text: &str) -> io::Result<Rotten> {
     open.seek(SeekFrom::Start(offset))?;
     // DURABILITY: no sync, because nothing depends on the injected corruption being durable.
     open.write_all(&[bytes[at] ^ 1])?;
-    Ok(Rotten { index, file, offset })
+    Ok(Corruption { index, file, offset })
 }

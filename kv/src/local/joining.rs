@@ -29,7 +29,7 @@ impl LocalCluster {
         if self.file.http_ports.len() + 1 == self.file.members.len() {
             self.file.http_ports.push(http_port);
         }
-        self.guests.insert(id);
+        self.joining.insert(id);
         Ok(id)
     }
 
@@ -38,7 +38,7 @@ impl LocalCluster {
     /// # Errors
     /// Fails if the cluster file cannot be written.
     pub fn keep(&mut self, id: u64) -> io::Result<()> {
-        if self.guests.remove(&id) {
+        if self.joining.remove(&id) {
             file::save(&self.dir, &self.file)?;
         }
         Ok(())
@@ -49,7 +49,7 @@ impl LocalCluster {
     /// # Errors
     /// Fails if the process cannot be killed or the directory cannot be deleted.
     pub fn send_away(&mut self, id: u64) -> io::Result<()> {
-        if !self.guests.remove(&id) {
+        if !self.joining.remove(&id) {
             return Ok(());
         }
         self.kill(id)?;

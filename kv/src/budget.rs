@@ -1,9 +1,9 @@
 //! The memory budget that all clients share.
 //!
 //! Connections buffer incomplete requests, unanswered requests and unsent replies. Beyond
-//! [`crate::limits::CLIENT_FREE`] bytes, a connection needs a [`Share`] from the [`Room`]. A
-//! reservation fails immediately instead of waiting, so a client that never releases its memory
-//! cannot block others.
+//! [`crate::limits::CLIENT_FREE`] bytes, a connection needs a [`Reservation`] from the
+//! [`MemoryBudget`]. A reservation fails immediately instead of waiting, so a client that never
+//! releases its memory cannot block others.
 //!
 //! INVARIANT: `used` is the sum of all reservations and never exceeds `max`.
 
@@ -14,12 +14,12 @@ use std::sync::{
 
 /// A memory budget in bytes.
 #[derive(Debug)]
-pub(crate) struct Room {
+pub(crate) struct MemoryBudget {
     used: AtomicUsize,
     max: usize,
 }
 
-impl Room {
+impl MemoryBudget {
     pub(crate) fn new(max: usize) -> Arc<Self> {
         Arc::new(Self { used: AtomicUsize::new(0), max })
     }
@@ -32,26 +32,26 @@ impl Room {
 
 /// A part of the budget, released on drop.
 #[derive(Debug)]
-pub(crate) struct Share {
-    room: Arc<Room>,
+pub(crate) struct Reservation {
+    budget: Arc<MemoryBudget>,
     bytes: usize,
 }
 
-impl Share {
+impl Reservation {
     /// Creates an empty reservation.
-    pub(crate) fn of(room: &Arc<Room>) -> Self {
-        Self { room: Arc::clone(room), bytes: 0 }
+    pub(crate) fn of(budget: &Arc<MemoryBudget>) -> Self {
+        Self { budget: Arc::clone(budget), bytes: 0 }
     }
 
     /// Resizes the reservation. Returns false and changes nothing if that would exceed the budget.
     #[must_use]
     pub(crate) fn resize(&mut self, bytes: usize) -> bool {
         if let Some(less) = self.bytes.checked_sub(bytes) {
-            self.room.used.fetch_sub(less, Ordering::Relaxed);
+            self.budget.used.fetch_sub(less, Ordering::Relaxed);
         } else {
-            let (more, max) = (bytes - self.bytes, self.room.max);
+            let (more, max) = (bytes - self.bytes, self.budget.max);
             let grow = |used: usize| used.checked_add(more).filter(|used| *used <= max);
-            if self.room.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, grow).is_err() {
+            if self.budget.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, grow).is_err() {
                 return false;
             }
         }
@@ -60,9 +60,9 @@ impl Share {
     }
 }
 
-impl Drop for Share {
+impl Drop for Reservation {
     fn drop(&mut self) {
-        self.room.used.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.budget.used.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 
@@ -71,16 +71,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shares_together_never_exceed_the_room_and_come_back() {
-        let room = Room::new(100);
-        let (mut one, mut other) = (Share::of(&room), Share::of(&room));
+    fn reservations_never_exceed_the_budget_and_are_released_on_drop() {
+        let budget = MemoryBudget::new(100);
+        let (mut one, mut other) = (Reservation::of(&budget), Reservation::of(&budget));
         assert!(one.resize(60) && !other.resize(41) && other.resize(40));
         assert!(!one.resize(61) && !one.resize(usize::MAX) && one.resize(60));
-        assert_eq!(room.used(), 100);
+        assert_eq!(budget.used(), 100);
         assert!(one.resize(10) && other.resize(90));
         drop(one);
-        assert_eq!(room.used(), 90);
+        assert_eq!(budget.used(), 90);
         drop(other);
-        assert_eq!(room.used(), 0);
+        assert_eq!(budget.used(), 0);
     }
 }

@@ -7,7 +7,7 @@ use std::{
 
 use hardlog::{fs::disk::DiskFs, inspect, layout::segment_name};
 
-use crate::harness::{PROGRAM, TestCluster, info, skipped, until, write_surely};
+use crate::harness::{PROGRAM, TestCluster, info, skipped, until, write_with_retry};
 
 /// A node process that is killed on drop.
 struct Node(Child);
@@ -21,14 +21,14 @@ impl Drop for Node {
 }
 
 #[test]
-fn a_node_waits_for_room_to_mend_its_log() {
+fn a_repair_waits_for_disk_space() {
     if Command::new("prlimit").arg("--version").output().is_err() {
         return skipped("prlimit (util-linux has it)");
     }
     let mut cluster = TestCluster::start_with(&["--segment=4"]);
     let mut client = cluster.client();
     for n in 0..60 {
-        write_surely(
+        write_with_retry(
             &mut client,
             &["SET", &format!("key-{n}"), &format!("{n:08} ").repeat(20_000)],
         );
@@ -49,12 +49,12 @@ fn a_node_waits_for_room_to_mend_its_log() {
     let mut node = Node(node.unwrap());
     until("the full-disk message", || {
         assert!(node.0.try_wait().unwrap().is_none(), "{}", fs::read_to_string(&output).unwrap());
-        fs::read_to_string(&output).unwrap().contains("waits for room").then_some(())
+        fs::read_to_string(&output).unwrap().contains("waiting for space").then_some(())
     });
     assert_eq!(info(cluster.address(2), "standing").as_deref(), Some("patient"));
     let process = node.0.id().to_string();
     let more = Command::new("prlimit").args(["--pid", &process, "--fsize=unlimited:"]).status();
     assert!(more.unwrap().success());
     until("the repair", || (info(cluster.address(2), "standing")? == "whole").then_some(()));
-    write_surely(&mut cluster.client(), &["SET", "end", "1"]);
+    write_with_retry(&mut cluster.client(), &["SET", "end", "1"]);
 }

@@ -42,11 +42,11 @@ struct State {
     progress: Progress,
 }
 
-pub(crate) struct Alone {
+pub(crate) struct FakeReplica {
     state: Mutex<State>,
 }
 
-impl Default for Alone {
+impl Default for FakeReplica {
     fn default() -> Self {
         let store = Store::new();
         let state = State {
@@ -70,18 +70,18 @@ impl Default for Alone {
     }
 }
 
-impl Alone {
+impl FakeReplica {
     pub(crate) fn view(&self) -> View {
         self.state.lock().unwrap().view.clone()
     }
 
     /// Sets the health to report.
-    pub(crate) fn ail(&self, health: Health) {
+    pub(crate) fn set_health(&self, health: Health) {
         self.state.lock().unwrap().health = health;
     }
 
     /// Sets the recovery state to report.
-    pub(crate) fn harm(&self, damage: Damage) {
+    pub(crate) fn set_damage(&self, damage: Damage) {
         self.state.lock().unwrap().damage = damage;
     }
 
@@ -111,7 +111,7 @@ impl Alone {
         self.state.lock().unwrap().snapshots
     }
 
-    /// Holds all further reads and writes until [`Alone::release`].
+    /// Holds all further reads and writes until [`FakeReplica::release`].
     pub(crate) fn hold(&self) {
         self.state.lock().unwrap().holding = true;
     }
@@ -119,7 +119,7 @@ impl Alone {
     /// Completes the held calls in order. Later calls are held again.
     pub(crate) fn release(&self) {
         let held = std::mem::take(&mut self.state.lock().unwrap().held);
-        held.into_iter().for_each(|call| self.carry_out(call));
+        held.into_iter().for_each(|call| self.execute(call));
     }
 
     /// Drops the held calls without running their callbacks.
@@ -151,17 +151,17 @@ impl Alone {
         }
     }
 
-    fn come(&self, call: Call) {
+    fn submit(&self, call: Call) {
         let mut state = self.state.lock().unwrap();
         if state.holding {
             state.held.push(call);
         } else {
             drop(state);
-            self.carry_out(call);
+            self.execute(call);
         }
     }
 
-    fn carry_out(&self, call: Call) {
+    fn execute(&self, call: Call) {
         let mut state = self.state.lock().unwrap();
         match (call, state.refusal) {
             (Call::Write(_, done), Some(refusal)) => done(Err(refusal)),
@@ -177,17 +177,17 @@ impl Alone {
     }
 }
 
-impl Replica for Alone {
+impl Replica for FakeReplica {
     fn propose(&self, proposals: Vec<Proposal>) {
         self.state.lock().unwrap().propose_calls += 1;
         for Proposal { entry, done } in proposals {
-            self.come(Call::Write(entry, done));
+            self.submit(Call::Write(entry, done));
         }
     }
 
     fn read(&self, done: ReadDone) {
         self.state.lock().unwrap().read_calls += 1;
-        self.come(Call::Read(done));
+        self.submit(Call::Read(done));
     }
 
     fn health(&self) -> Health {
