@@ -52,16 +52,27 @@ pub(crate) struct GapAttribution {
     affected: BTreeMap<GroupNumber, LostRange>,
     /// The groups known not to have written in any unattributed gap.
     unaffected: BTreeSet<GroupNumber>,
+    /// The number of gaps in earlier segments.
+    earlier_gap_count: usize,
+    /// An unattributed gap in the previous segment's State, and the groups whose rows survived it.
+    earlier_rows: Option<(LostRange, BTreeSet<GroupNumber>)>,
 }
 
 impl GapAttribution {
     /// Starts a new segment.
     pub(crate) fn begin_segment(&mut self) {
-        self.rows.clear();
+        // A segment can be sealed before its first marker. The next State then lists the groups.
+        self.earlier_rows = self.lost_rows().zip(Some(std::mem::take(&mut self.rows)));
+        self.earlier_gap_count = self.gaps.len();
     }
 
     /// Records a State row, which holds the sequence number of the group's last write.
     pub(crate) fn observe_row(&mut self, number: GroupNumber, last_write: u64) {
+        if let Some((gap, rows)) = &self.earlier_rows
+            && !rows.contains(&number)
+        {
+            self.affected.entry(number).or_insert(*gap);
+        }
         match self.last_write.get(&number) {
             Some(&known) if known != last_write => self.mark_affected(number, known),
             // An unknown group was created inside a gap, unless this is the first State read.
@@ -83,9 +94,10 @@ impl GapAttribution {
         }
     }
 
-    /// Returns the first unattributed gap that covers part of a State.
+    /// Returns the first unattributed gap that covers part of this segment's State.
     fn lost_rows(&self) -> Option<LostRange> {
-        self.gaps[self.attributed..].iter().find(|gap| gap.prev_seq.is_none()).copied()
+        let gaps = &self.gaps[self.attributed.max(self.earlier_gap_count)..];
+        gaps.iter().find(|gap| gap.prev_seq.is_none()).copied()
     }
 
     /// Records a gap at the current position.
