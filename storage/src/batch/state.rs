@@ -11,7 +11,10 @@ use crate::{
     },
     entry::{EntryId, Index, Term},
     error::Result,
-    hard_state::HardState,
+    hard_state::{
+        HardState,
+        slots::{ABSTAIN_SLOT, FIRST_MEMBERS_SLOT, VOTE_IN_DOUBT},
+    },
 };
 
 /// The contents of a State section. See "State" in `docs/format.md`.
@@ -69,6 +72,17 @@ impl LogState {
     pub(crate) fn mark_tail_lost(&mut self) {
         let low = self.first_uncommitted();
         self.maybe_lost = Some(self.maybe_lost.map_or(low, |older| older.min(low)));
+    }
+
+    /// Records in a `hardlog-raft` log that a vote may have been lost, so that the node never votes
+    /// again. Logs of other applications lack the identifying slots and are left unchanged.
+    pub(crate) fn mark_vote_in_doubt(&mut self) {
+        let class = |key| self.slots.get(&key).map(|slot| slot.class);
+        let is_raft = class(FIRST_MEMBERS_SLOT) == Some(Class::Ordered);
+        if is_raft && class(ABSTAIN_SLOT).is_none_or(|class| class == Class::Promise) {
+            let value = VOTE_IN_DOUBT.into();
+            self.set_slot(ABSTAIN_SLOT, Slot { class: Class::Promise, value });
+        }
     }
 
     /// Applies a change that the caller has validated.

@@ -31,9 +31,9 @@ use bytes::Bytes;
 
 use crate::{
     batch::{
-        BadPayload,
+        BadPayload, PAGE,
         change::Change,
-        groups::{GroupNumber, changes::GroupChanges},
+        groups::{GroupNumber, changes::GroupChanges, state_bytes_of},
         state::LogState,
         vectored::CachedBytes,
     },
@@ -59,7 +59,7 @@ use crate::{
         replay::ReplayState,
         report::RecoveryReport,
     },
-    options::{OnDamage, Options},
+    options::{OnDamage, Options, SEGMENT_SIZE_MIN},
     read::batch_cache::{BatchCache, CachedBatch, DurablePoint},
     segment::{
         Segment,
@@ -154,7 +154,7 @@ pub(crate) fn open(fs: Arc<dyn Fs>, mut options: Options, needs_group0: bool) ->
         return Err(Error::NotALog { path: fs.root().to_path_buf() });
     }
     let lock = lock(&*fs)?;
-    let diagnosis = match diagnose(&fs, &options) {
+    let mut diagnosis = match diagnose(&fs, &options) {
         Err(Error::Io { source, .. }) if is_unreadable(&source) => {
             tracing::warn!(error = %source, "failed to read part of the log; retrying");
             diagnose_again(&fs, &options)?
@@ -165,6 +165,15 @@ pub(crate) fn open(fs: Arc<dyn Fs>, mut options: Options, needs_group0: bool) ->
         diagnosis.newest.check_group0(&*fs)?;
     }
     options.on_damage = diagnosis.on_damage;
+    let state_len: u64 = diagnosis.newest.versions().map(|log| state_bytes_of(&log.state)).sum();
+    if diagnosis.next_group.is_some() && 2 * state_len > options.segment_size {
+        // The groups were added with larger segments. Their State would leave no room for entries.
+        options.segment_size = (2 * state_len + SEGMENT_SIZE_MIN).next_multiple_of(PAGE);
+        tracing::warn!(
+            options.segment_size,
+            "raised segment_size to fit the metadata of all groups"
+        );
+    }
     let (wal, mut report) = commit(fs, options, diagnosis)?;
     report.took = started.elapsed();
     if report.vote_maybe_lost() {
@@ -286,13 +295,7 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
     let is_loaded = is_small || may_be_standby(fs, &outline, found.len);
     let base_pos = if is_loaded { 0 } else { proven };
     let (base, tail, mut newest) = replay_all(&segment, builders, &outline, base_pos)?;
-    let WalkEnd { seq, verdict, length, .. } = outline.ending;
-    // Truncation can remove batches of any group, however long it was idle.
-    let lost_from = if length == LengthVerdict::Truncated { 0 } else { seq.saturating_add(1) };
-    newest.apply_hard_states(
-        &outline.hard_states,
-        (verdict == Verdict::Unproven).then_some(lost_from),
-    );
+    apply_ending(&mut newest, &outline);
     let snapshots = &inventory.snapshots;
     let mark = newest.group0.state.mark;
     let lost = mark.filter(|m| !snapshots.contains_key(&(m.id.index, m.id.term)));
@@ -341,6 +344,21 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
         quarantined,
         report,
     })
+}
+
+/// Applies the newest hard states, and records what the end of the newest segment may have lost.
+fn apply_ending(newest: &mut ReplayState, outline: &SegmentOutline) {
+    let WalkEnd { seq, verdict, length, .. } = outline.ending;
+    // Truncation can remove batches of any group, however long it was idle.
+    let lost_from = if length == LengthVerdict::Truncated { 0 } else { seq.saturating_add(1) };
+    newest.apply_hard_states(
+        &outline.hard_states,
+        (verdict == Verdict::Unproven).then_some(lost_from),
+    );
+    if length == LengthVerdict::Truncated {
+        // The new State holds the flag, so no crash can hide the truncation from a Raft node.
+        newest.group0.state.mark_vote_in_doubt();
+    }
 }
 
 /// Fails if the directory contains segments of another log, which must not be deleted as obsolete.

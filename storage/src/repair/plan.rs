@@ -15,7 +15,6 @@ use crate::{
     entry::{EntryId, Index},
     error::{Error, Result},
     fs::{Dir, Fs},
-    hard_state::slots::{ABSTAIN_SLOT, FIRST_MEMBERS_SLOT, VOTE_IN_DOUBT},
     inspect::{
         Code, Finding, Inventory, Outcome, Severity, Trouble, VerifyOptions, VerifyReport, look,
         verify,
@@ -359,8 +358,8 @@ impl RepairPlanner<'_> {
         state.maybe_lost = all.into_iter().flatten().min().map(|low| low.max(first));
         self.plan.unproven = unproven;
         (self.plan.vows_doubtful, self.plan.slots_doubtful) = (hard_state_lost, slots);
-        if ours.hidden.vote {
-            mark_vote_in_doubt(&mut state);
+        if ours.hidden.vote || self.report.findings.iter().any(|f| f.code == Code::W107) {
+            state.mark_vote_in_doubt();
         }
         for (key, value) in self.mode.peer_slots.unwrap_or_default() {
             state.set_slot(*key, Slot { class: Class::Promise, value: value.clone() });
@@ -512,18 +511,6 @@ impl RepairPlanner<'_> {
         let intact = replaced.map(|part| part.end);
         let fetched = write.sources.iter().filter(|s| s.theirs).map(|s| s.last - s.first + 1);
         intact.sum::<u64>() + fetched.sum::<u64>().saturating_mul(64)
-    }
-}
-
-/// Records in a `hardlog-raft` log that a vote may have been lost, so that the node never votes
-/// again. Logs of other applications lack the identifying slots and are left unchanged.
-fn mark_vote_in_doubt(state: &mut LogState) {
-    let slot = |key| state.slots.get(&key).map(|slot| slot.class);
-    let is_raft = slot(FIRST_MEMBERS_SLOT) == Some(Class::Ordered);
-    let is_free = slot(ABSTAIN_SLOT).is_none_or(|class| class == Class::Promise);
-    if is_raft && is_free {
-        let value = Bytes::from_static(VOTE_IN_DOUBT);
-        state.set_slot(ABSTAIN_SLOT, Slot { class: Class::Promise, value });
     }
 }
 

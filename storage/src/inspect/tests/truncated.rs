@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use crate::{
-    Groups, Log, Options,
+    Class, Groups, Log, Options,
     fs::{
         Dir,
         sim::{Model, Rng, SimFs},
     },
+    hard_state::slots::{ABSTAIN_SLOT, FIRST_MEMBERS_SLOT, VOTE_IN_DOUBT},
     inspect::{Code, VerifyOptions, verify},
     layout::segment_name,
 };
@@ -47,6 +48,26 @@ fn a_segment_cut_in_the_middle_opens_and_reports_that_a_vote_may_be_lost() {
             let cut = fs.kill_image();
             cut.truncate_file(Dir::Root, &segment_name(1 + u64::from(many)), len);
             assert!(warns(cut), "cut at {len}");
+        }
+    }
+}
+
+#[test]
+fn a_raft_node_with_a_truncated_segment_is_barred_from_voting_by_the_open_itself() {
+    for is_raft in [false, true] {
+        let fs = SimFs::new(1);
+        let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
+        if is_raft {
+            log.save_meta(FIRST_MEMBERS_SLOT, Class::Ordered, b"members").unwrap();
+        }
+        for term in 1..=31 {
+            log.save_vote(term, 1).unwrap();
+        }
+        log.close().unwrap();
+        fs.truncate_file(Dir::Root, &segment_name(1), 70_001);
+        for _ in 0..2 {
+            let (log, _) = Log::open_on(Arc::new(fs.clone()), options()).unwrap();
+            assert_eq!(log.meta(ABSTAIN_SLOT).as_deref(), is_raft.then_some(VOTE_IN_DOUBT));
         }
     }
 }
