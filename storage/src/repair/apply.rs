@@ -231,6 +231,9 @@ pub(crate) fn write_segments(
         }
         if let Some(from) = write.truncate.filter(|_| names.is_empty()) {
             writer.truncate(from)?;
+        } else if groups.is_some() && !write.copies_group0 {
+            // Older segments may hold entries whose truncation was lost with a corrupt batch.
+            writer.reset(&initial)?;
         }
         for source in write.sources.iter().filter(|source| source.last >= next) {
             let rest = Source { first: source.first.max(next), ..*source };

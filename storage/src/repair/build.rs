@@ -10,6 +10,7 @@ use crate::{
     batch::{
         Op, encode,
         groups::{GroupNumber, seq_distance, write::relink},
+        state::LogState,
     },
     entry::{Entry, Index, LogId},
     error::{Error, Result},
@@ -88,6 +89,11 @@ impl<'a> SegmentWriter<'a> {
     /// Writes a truncation that drops the earlier segments' entries from index `from` on.
     pub(crate) fn truncate(&mut self, from: Index) -> Result<()> {
         self.write(&[Op::TruncateFrom(from)])
+    }
+
+    /// Writes a reset that drops all entries of the earlier segments. `state` is an empty log.
+    pub(crate) fn reset(&mut self, state: &LogState) -> Result<()> {
+        self.write(&[Op::Reset { first: state.first, prev: state.prev }])
     }
 
     /// Appends an entry. In a multi-group store, it belongs to group 0.

@@ -228,6 +228,10 @@ impl Ledger {
         if let Some(range) = self.ranges.last_mut() {
             range.last = range.last.min(from.saturating_sub(1));
         }
+        if self.state.prev.is_none() {
+            // Without a State, the first index was only inferred from the first append.
+            self.state.first = self.state.first.min(from);
+        }
         let from = from.max(self.state.first);
         let last = from.checked_sub(1).and_then(|index| self.id(index));
         self.state.apply(&Change::Truncate(from), last);
@@ -391,8 +395,13 @@ impl Ledger {
 
     /// Returns the first index that is corrupt, missing or suspect, or `next` if there is none.
     pub(crate) fn first_unusable(&self) -> Index {
-        let bad = self.ranges.iter().find(|range| !range.is_intact());
-        let bad = bad.map_or(self.state.next, |range| range.first);
+        let mut bad = self.state.first;
+        for range in &self.ranges {
+            if range.first > bad || !range.is_intact() {
+                break;
+            }
+            bad = range.last + 1;
+        }
         self.suspects.iter().fold(bad, |low, suspect| low.min(suspect.low))
     }
 }

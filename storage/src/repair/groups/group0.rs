@@ -17,7 +17,7 @@ use crate::{
         },
         hard_state::GroupHardState,
     },
-    error::Result,
+    error::{Reason, Result},
     fs::Fs,
     group::index::load::read_prefix,
     inspect::{chain::indexed_end, prefetch::ScannedSegment},
@@ -143,7 +143,13 @@ impl Group0Salvager {
                 let Some(row) = stated.rows.into_iter().find(|row| row.number == 0) else { return };
                 self.compare(row.last_write_seq);
                 let ledger = &mut self.found.ledger;
-                let _ = ledger.reconcile(&row.state);
+                // An open that found the group's row corrupt could only guess its index range.
+                let is_guessed = row
+                    .corruption
+                    .is_some_and(|c| c.reason == Reason::State && c.segment != segment);
+                if !is_guessed || ledger.start_unknown {
+                    let _ = ledger.reconcile(&row.state);
+                }
                 if row.corruption.is_some() {
                     // An earlier open recorded the corruption. The row holds the state before it.
                     ledger.add_gap();
