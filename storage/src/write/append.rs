@@ -225,8 +225,7 @@ impl Wal {
         if !wait {
             writer.tasks.request_room(room, (active, need));
             self.wake.now();
-            let failed = writer.tasks.rotation_error.take_if(|(failed, _)| *failed == need);
-            return Err(failed.map_or(Error::WouldBlock, |(_, e)| e));
+            return Err(writer.tasks.rotation_errors.remove(&need).unwrap_or(Error::WouldBlock));
         }
         drop(writer);
         match room {

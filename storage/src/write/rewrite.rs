@@ -156,7 +156,10 @@ impl Wal {
         if !is_due || self.take_lost(from).is_empty() {
             return Ok(0);
         }
-        quarantine::quarantine_segments(&*self.fs, &BTreeSet::from([from]))?;
+        // A quarantined file would keep the space that a full disk has just spent on rewriting it.
+        if !is_full {
+            quarantine::quarantine_segments(&*self.fs, &BTreeSet::from([from]))?;
+        }
         let rewritten = self.rewrite_some(from, || self.take_lost(from))?;
         tracing::error!(segment = from, count = rewritten, "abandoned unreadable entry payloads");
         Ok(rewritten)

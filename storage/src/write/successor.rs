@@ -390,7 +390,8 @@ impl Wal {
             writer.groups.record_new_segment(shared, seq);
             writer.retention.oldest = shared.oldest_segment;
         }
-        (writer.tasks.has_released, writer.tasks.rotation_error) = (false, None);
+        writer.tasks.has_released = false;
+        writer.tasks.rotation_errors.clear();
         writer.tasks.is_exhausted &= writer.full.is_some();
         self.delete_obsolete(writer);
     }

@@ -1,6 +1,9 @@
 //! The tasks that the writer leaves to the background worker, and when to wake the worker.
 
-use std::sync::Arc;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use crate::{
     batch::groups::GroupNumber,
@@ -57,8 +60,8 @@ pub(crate) struct PendingTasks {
     pub(super) has_released: bool,
     /// A full-disk pass found nothing more to reclaim, and no entries were dropped since.
     pub(super) is_exhausted: bool,
-    /// Why the rotation that `try_write` asked for has failed. The next such call returns it.
-    pub(super) rotation_error: Option<(SpaceClass, Error)>,
+    /// Why a rotation that `try_write` asked for has failed. The next write of its class returns it.
+    pub(super) rotation_errors: BTreeMap<SpaceClass, Error>,
     /// The segment and group that were rewritten last.
     pub(super) last_rewritten: Option<(SegmentId, GroupNumber)>,
     /// A segment whose rewrite is blocked by unreadable entries.
@@ -66,7 +69,8 @@ pub(crate) struct PendingTasks {
     /// `try_write` found the write window full, so the worker should sync.
     sync: bool,
     /// `try_write` found this segment full or unwritable, so the worker should rotate.
-    rotate: Option<(SegmentId, SpaceClass)>,
+    /// Each class has its own request, because a full disk allows only some of them.
+    rotate: BTreeSet<(SegmentId, SpaceClass)>,
     /// The number of writes so far, from which the worker detects an idle log.
     writes: u64,
     /// The write offset and the number of writes when the writer last woke the worker.
@@ -81,13 +85,13 @@ impl PendingTasks {
 
     /// Asks the worker to make room. `full` is the active segment and the class of the write.
     pub(crate) fn request_room(&mut self, room: Room, full: (SegmentId, SpaceClass)) {
-        self.sync = room == Room::AfterSync;
-        self.rotate = (room == Room::InSuccessor).then_some(full);
+        self.sync |= room == Room::AfterSync;
+        self.rotate.extend((room == Room::InSuccessor).then_some(full));
     }
 
-    /// Takes the pending requests for a sync and a rotation.
-    pub(crate) fn take_due(&mut self) -> (bool, Option<(SegmentId, SpaceClass)>) {
-        (std::mem::take(&mut self.sync), self.rotate.take())
+    /// Takes the pending requests for a sync and for rotations.
+    pub(crate) fn take_due(&mut self) -> (bool, BTreeSet<(SegmentId, SpaceClass)>) {
+        (std::mem::take(&mut self.sync), std::mem::take(&mut self.rotate))
     }
 
     pub(crate) const fn writes(&self) -> u64 {

@@ -90,10 +90,10 @@ impl Wal {
         if sync {
             self.sync()?;
         }
-        if let Some((segment, need)) = rotate
-            && let Err(e) = self.rotate_if_active(segment, need)
-        {
-            self.writer().tasks.rotation_error = Some((need, e));
+        for (segment, need) in rotate {
+            if let Err(e) = self.rotate_if_active(segment, need) {
+                self.writer().tasks.rotation_errors.insert(need, e);
+            }
         }
         Ok(())
     }

@@ -9,7 +9,7 @@ use crate::{
     Batch, Class, Entry, Error, Groups, Log, Options,
     directory::BALLAST,
     fs::{
-        Dir, Fs,
+        Access, Dir, Fs,
         sim::{Call, Model, Rng, SimFs},
     },
     write::worker::WorkerState,
@@ -196,17 +196,59 @@ fn a_kill_after_a_large_batch_needs_no_space_for_a_copy() {
 }
 
 #[test]
-fn a_tail_whose_writeback_failed_is_not_declared_durable() {
-    let mut store = Store::create(SINGLE);
-    (0..100).for_each(|_| append(&mut store.logs[0]).unwrap());
-    let (fs, name) =
-        (store.fs.kill_image(), crate::layout::segment_name(store.logs[0].incarnation()));
-    fs.fail_writeback(Dir::Root, &name);
-    fs.set_capacity(Some(fs.used()));
-    // The first open consumes the error. The second one sees only clean pages.
-    for _ in 0..2 {
-        let (log, report) = Log::open_on(Arc::new(fs.clone()), store.options.clone()).unwrap();
-        assert!(report.read_only.is_some() && log.durable() < log.written(), "{report}");
+fn a_tail_whose_writeback_failed_is_written_again_in_place() {
+    for is_error_consumed in [false, true] {
+        let mut store = Store::create(SINGLE);
+        (0..100).for_each(|_| append(&mut store.logs[0]).unwrap());
+        let (fs, name) =
+            (store.fs.kill_image(), crate::layout::segment_name(store.logs[0].incarnation()));
+        fs.fail_writeback(Dir::Root, &name);
+        if is_error_consumed {
+            // The open then sees only clean pages, and its sync succeeds without writing them.
+            fs.open(Dir::Root, &name, Access::ReadWrite).unwrap().sync().unwrap_err();
+        }
+        fs.set_capacity(Some(fs.used()));
+        let store = Store::open(fs, store.options);
+        for image in store.fs.crash_images(Model::Strict, 5, &mut Rng::new(1)) {
+            let store = Store::open(image.fs, store.options.clone());
+            assert_eq!(store.logs[0].next_log_index(), 101);
+            store.assert_intact();
+        }
+    }
+}
+
+#[test]
+fn a_corrupt_entry_does_not_prevent_reclamation() {
+    let mut store = Store::create(20);
+    (0..300).for_each(|_| append(&mut store.logs[0]).unwrap());
+    let (oldest, text) = (store.groups.list()[0].oldest.unwrap(), payload(&store.logs[0], 90));
+    let (store, name) = (store.fill(20), crate::layout::segment_name(oldest));
+    let bytes = store.fs.read_file(Dir::Root, &name).unwrap();
+    let offset = bytes.windows(text.len()).position(|window| window == text).unwrap();
+    store.fs.flip_bit(Dir::Root, &name, offset as u64, 0);
+    let mut store = store.restart();
+    store.release_most();
+    (0..25).for_each(|_| store.logs[0].reclaim().unwrap());
+    append(&mut store.logs[0]).unwrap();
+    assert!(matches!(store.logs[0].at(90), Err(Error::Faulty { .. })));
+}
+
+#[test]
+fn appends_that_retry_try_write_do_not_starve_a_vote() {
+    let Store { fs, options, .. } = Store::create(20).fill(3);
+    let mut store = Store::open(fs.kill_image(), options.background(true).manual_worker(true));
+    let (voter, others) = store.logs.split_at_mut(1);
+    for term in 2..100 {
+        let mut vote = Batch::new();
+        vote.save_hard_state(voter[0].hard_state().with_vote(term, 1));
+        let has_voted = (0..5).any(|_| {
+            let result = voter[0].try_write(&vote);
+            let entry = Entry::new(others[0].next_log_index(), 1, vec![7; 4000]);
+            let _ = others[0].try_write(Batch::new().append([entry]));
+            voter[0].run_worker(Duration::from_millis(100));
+            result.is_ok()
+        });
+        assert!(has_voted, "term {term}");
     }
 }
 

@@ -2,7 +2,8 @@
 //!
 //! A successful sync alone is no proof. If an earlier process saw a writeback fail, the page cache
 //! can hold clean pages that never reached the device. So the tail is synced and then compared with
-//! a direct read. If the file system has no direct reads, the same bytes are written again instead.
+//! a direct read. If it differs, or if the file system has no direct reads, it is written again from
+//! memory.
 
 use std::io::{self, ErrorKind};
 
@@ -34,23 +35,35 @@ impl Wal {
         let position = |offset: u64| usize::try_from(offset - start).map_err(io::Error::other);
         let file = self.fs.open(Dir::Root, &segment_name(segment.id()), Access::ReadWrite)?;
         let mut tail = vec![0; position(point.end.next_multiple_of(block))?];
-        // DURABILITY: the successor will record that the tail is durable.
-        file.sync()?;
-        let is_direct = read_from_device(&*file, &mut tail, start)?;
-        for batch in &next.tail {
-            if tail[position(batch.offset)?..position(batch.end)?] != *batch.bytes.contiguous() {
-                let cause = format!("the batch at offset {} is not on the device", batch.offset);
-                return Err(io::Error::new(ErrorKind::InvalidData, cause));
-            }
-        }
-        if !is_direct {
-            write_full(
-                &*file,
-                &tail[position(next.sealed_at.end)?..position(point.end)?],
-                next.sealed_at.end,
-            )?;
-            // DURABILITY: as above. A torn write is harmless, because no byte changes.
+        let is_on_device = |tail: &mut [u8]| -> io::Result<bool> {
+            // DURABILITY: the successor will record that the tail is durable.
             file.sync()?;
+            read_direct(&*file, tail, start)?;
+            for batch in &next.tail {
+                let found = &tail[position(batch.offset)?..position(batch.end)?];
+                if *found != *batch.bytes.contiguous() {
+                    return Ok(false);
+                }
+            }
+            Ok(true)
+        };
+        if !is_on_device(&mut tail).unwrap_or(false) {
+            // Markers are only in the page cache. The reader tolerates it if they are lost.
+            let _ = read_full(&*file, &mut tail, start);
+            for batch in &next.tail {
+                let range = position(batch.offset)?..position(batch.end)?;
+                tail[range].copy_from_slice(&batch.bytes.contiguous());
+            }
+            // A torn write is harmless, because it changes no byte of an intact batch.
+            let range = position(next.sealed_at.end)?..position(point.end)?;
+            write_full(&*file, &tail[range], next.sealed_at.end)?;
+            match is_on_device(&mut tail) {
+                Ok(true) => {}
+                // The sync has covered pages that this process wrote, so it is proof enough.
+                Err(e) if e.kind() == ErrorKind::Unsupported => {}
+                Ok(false) => return Err(io::Error::other("the device does not keep the tail")),
+                Err(e) => return Err(e),
+            }
         }
         Ok(Handover {
             sealed_at: point,
@@ -60,12 +73,9 @@ impl Wal {
     }
 }
 
-/// Fills `buf` up to the end of the file. Returns false if it had to read through the page cache.
-fn read_from_device(file: &dyn File, buf: &mut [u8], start: u64) -> io::Result<bool> {
+/// Fills `buf` up to the end of the file, bypassing the page cache.
+fn read_direct(file: &dyn File, buf: &mut [u8], start: u64) -> io::Result<()> {
     const CHUNK: usize = 1 << 20;
     let mut chunks = buf.chunks_mut(CHUNK).zip((start..).step_by(CHUNK));
-    match chunks.try_for_each(|(chunk, offset)| file.read_direct(chunk, offset).map(drop)) {
-        Err(e) if e.kind() == ErrorKind::Unsupported => read_full(file, buf, start).map(|_| false),
-        read => read.map(|()| true),
-    }
+    chunks.try_for_each(|(chunk, offset)| file.read_direct(chunk, offset).map(drop))
 }
