@@ -19,6 +19,7 @@ fn the_store_matches_the_model_under_all_features_and_faults() {
     let events = [
         "power cuts",
         "calls failed on a faulty disk",
+        "elections on a full disk",
         "recoveries from a full disk",
         "incremental backups restored",
         "redundant data corrupted",

@@ -143,11 +143,86 @@ fn the_worker_stops_rewriting_segments_that_are_full_of_live_data() {
     for log in &mut logs {
         log.append_commands(1, [vec![7; 4000]]).unwrap();
     }
-    let idle = || (0..200).for_each(|_| logs[0].run_worker(Duration::from_secs(1)));
+    assert_becomes_idle(&fs, &logs[0]);
+}
+
+#[test]
+fn a_store_whose_state_exceeds_the_segment_size_is_not_rewritten_forever() {
+    let fs = SimFs::new(1);
+    let groups = Groups::create_on(Arc::new(fs.clone()), options().segment_size(1 << 20)).unwrap();
+    groups.add_all(0..1000).unwrap();
+    groups.close().unwrap();
+    let options = options().background(true).manual_worker(true);
+    let mut log = Groups::open_on(Arc::new(fs.clone()), options).unwrap().0.get(0).unwrap();
+    for _ in 0..20 {
+        log.append_commands(1, [vec![7; 4000]]).unwrap();
+    }
+    assert_becomes_idle(&fs, &log);
+}
+
+fn assert_becomes_idle(fs: &SimFs, log: &Log) {
+    let idle = || (0..200).for_each(|_| log.run_worker(Duration::from_secs(1)));
     idle();
     let calls = fs.ops();
     idle();
     assert_eq!(fs.ops(), calls);
+}
+
+/// The open sealed the segment before its first marker, which lists the groups. The next open then
+/// could not tell whose rows were lost, and stopped all groups.
+#[test]
+fn a_corrupt_state_page_stops_the_same_groups_at_every_open() {
+    let fs = SimFs::new(1);
+    let groups = Groups::create_on(Arc::new(fs.clone()), options()).unwrap();
+    let mut logs = groups.add_all(0..60).unwrap();
+    for log in &mut logs {
+        log.append_commands(1, ["x"]).unwrap();
+    }
+    logs[0].rotate_now().unwrap();
+    logs[0].append_commands(1, ["unproven"]).unwrap();
+    let fs = fs.kill_image();
+    let newest = evidence::segments(&fs).pop().unwrap();
+    let last_page = newest.heads.iter().rfind(|header| header.state).unwrap();
+    fs.flip_bit(Dir::Root, &newest.name, last_page.at as u64 + 50, 0);
+    let corrupt = || {
+        let groups = open_groups(&fs).list().into_iter();
+        groups.filter(|group| group.damage.is_some()).map(|group| group.key).collect::<Vec<_>>()
+    };
+    let first = corrupt();
+    assert!(!first.is_empty() && !first.contains(&0), "{first:?}");
+    assert_eq!((corrupt(), corrupt()), (first.clone(), first));
+}
+
+/// The repair took the first append for the start of the log, and dropped the entries that a later
+/// leader wrote below it.
+#[test]
+fn a_repair_without_a_state_keeps_entries_below_the_first_append() {
+    let (fs, mut log) = create();
+    log.append_commands(1, ["old"; 3]).unwrap();
+    log.rotate_now().unwrap();
+    log.append_commands(1, ["old"]).unwrap();
+    log.truncate_from(1).unwrap();
+    log.append_commands(2, ["new"; 5]).unwrap();
+    log.close().unwrap();
+    fs.remove_file(Dir::Root, &segment_name(1));
+    fs.flip_bit(Dir::Root, &segment_name(2), STATE_OFFSET + 50, 0);
+    repair(&fs, &Ask::default()).unwrap();
+    assert_eq!(open(&fs).at(1).unwrap().payload, "new");
+}
+
+/// The open recorded a guessed index range for the corrupt log, and the repair believed it.
+#[test]
+fn a_repair_keeps_the_committed_entries_of_a_default_log_whose_row_was_lost() {
+    let fs = store_with_one_group();
+    let mut log = open(&fs);
+    log.append_commands(1, [vec![7; 5000]]).unwrap();
+    log.save_commit(2).unwrap();
+    log.close().unwrap();
+    let newest = evidence::segments(&fs).pop().unwrap();
+    fs.flip_bit(Dir::Root, &newest.name, STATE_OFFSET + 50, 0);
+    assert!(matches!(open_groups(&fs).own(), Err(Error::Corrupt(_))));
+    repair(&fs, &Ask::default()).unwrap();
+    assert_eq!(open(&fs).at(2).unwrap().payload, vec![7; 5000]);
 }
 
 /// The open did not read the segment with the last entry before the copied trim, so it wrote a State

@@ -66,8 +66,11 @@ pub(super) enum Step {
 impl Step {
     /// Whether the step may run while a backup is in progress.
     pub(super) const fn keeps_store_open(self) -> bool {
-        use Step::{ArmCrash, Backup, ClearFaults, Corrupt, RecoverSpace, Restart};
-        !matches!(self, ClearFaults | RecoverSpace | Restart | ArmCrash | Backup | Corrupt)
+        use Step::{ArmCrash, Backup, ClearFaults, Corrupt, FillDisk, RecoverSpace, Restart};
+        !matches!(
+            self,
+            FillDisk | ClearFaults | RecoverSpace | Restart | ArmCrash | Backup | Corrupt
+        )
     }
 }
 

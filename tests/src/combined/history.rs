@@ -107,7 +107,9 @@ fn compare(states: &[State], found: &Recovered, loss: Tolerance) -> Check {
     for (key, view) in found {
         let mut versions = states.iter().filter_map(|state| state.get(key)).peekable();
         let Some(&model) = versions.peek() else {
-            ensure!(loss == Tolerance::Votes, "the removed group {key:?} exists");
+            // The model forgets a group once it is corrupt.
+            let is_corrupt = view.is_none() && loss > Tolerance::Nothing;
+            ensure!(is_corrupt || loss == Tolerance::Votes, "the removed group {key:?} exists");
             continue;
         };
         let Some(view) = view else {
@@ -132,10 +134,12 @@ fn compare(states: &[State], found: &Recovered, loss: Tolerance) -> Check {
 
 /// Whether `found` has all of the model's entries below the index that it reports as lost.
 fn reports_its_losses(found: &View, model: &View) -> bool {
-    let Some(lost) = found.lost else {
-        // A repair may fall back to an older snapshot.
-        return View { mark: model.mark, ..found.clone() }.shows(model);
-    };
+    // A repair may fall back to an older snapshot, and may trim entries that the snapshot covers.
+    let mut model = View { mark: found.mark, ..model.clone() };
+    if found.first > model.first && found.mark.is_some_and(|m| found.first <= m.id.index + 1) {
+        model.apply(&Op::Trim(found.first));
+    }
+    let Some(lost) = found.lost else { return found.shows(&model) };
     model.entries.iter().take_while(|(id, _)| id.index < lost).all(|(id, payload)| {
         entry(found, id.index).is_some_and(|(found_id, found)| {
             found_id == id && (found.is_none() || payload.is_none() || found == payload)

@@ -60,7 +60,9 @@ impl World {
             // The crash campaign covers the images in which a failed writeback destroyed a sector.
             let images = self.disk.fs.crash_images(model, 12, &mut self.dice.0);
             let images = images.filter(|image| image.harmed.is_none()).map(|image| image.fs);
-            self.dice.pick(&images.collect::<Vec<_>>())
+            let image = self.dice.pick(&images.collect::<Vec<_>>());
+            self.make_room_for_undeleted_files(&image);
+            image
         } else {
             self.disk.fs.kill_image()
         };
@@ -145,9 +147,9 @@ impl World {
         }
         self.session = Some(Session::new(store));
         for key in found.iter().filter(|(_, view)| view.is_none()).filter_map(|(key, _)| *key) {
-            self.count("corrupt groups removed");
-            self.set_capacity(None);
-            self.remove_group(key)?;
+            if self.dice.one_in(2) && self.remove_group(key)? {
+                self.count("corrupt groups removed");
+            }
         }
         Ok(())
     }

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use hardlog::fs::{Dir, Fs};
+use hardlog::fs::{Dir, Fs, sim::SimFs};
 
-use super::{Check, history::Tolerance, world::World};
-use crate::view::Op;
+use super::{Check, history::Tolerance, restart::Stop, workload, world::World};
+use crate::view::{Op, View};
 
 impl World {
     pub(super) fn set_capacity(&mut self, capacity: Option<u64>) {
@@ -14,12 +14,51 @@ impl World {
     }
 
     /// Shrinks the disk so that little or nothing is free.
-    pub(super) fn fill_disk(&mut self) {
+    pub(super) fn fill_disk(&mut self) -> Check {
         // A failing call can cost the store its ballast, and it needs free space to replace that.
         if self.disk.capacity.is_none() && !self.disk.is_faulty {
             let free = self.dice.pick(&[0, 0, 4096, 20 << 10, 3 * self.config.segment_size]);
+            // The restart ends holds and iterators, which limit the use of the ballast.
+            let checks_votes = self.dice.one_in(4) && self.disk.loss == Tolerance::Nothing;
+            if checks_votes {
+                self.restart()?;
+            }
             self.set_capacity(Some(self.disk.fs.used() + free));
+            if checks_votes {
+                self.vote_four_times()?;
+            }
         }
+        Ok(())
+    }
+
+    /// Every group can vote four times on a full disk, across restarts.
+    fn vote_four_times(&mut self) -> Check {
+        for round in 1..=4 {
+            for key in self.keys() {
+                let view = self.view(key);
+                let vote = workload::vote(&mut self.dice, &view);
+                ensure!(self.write(key, vec![vote])?, "vote {round} of group {key:?} was refused");
+            }
+            if self.dice.one_in(2) {
+                self.stop(Stop::Kill)?;
+                self.open()?;
+            }
+        }
+        self.count("elections on a full disk");
+        Ok(())
+    }
+
+    /// Grows the disk of a crash image by the files whose deletion the power cut has undone. A real
+    /// file system does not reuse their blocks before the deletion is durable, but this one does.
+    pub(super) fn make_room_for_undeleted_files(&mut self, image: &SimFs) {
+        let Some(capacity) = &mut self.disk.capacity else { return };
+        for dir in Dir::ALL {
+            let live = self.disk.fs.names(dir);
+            let files = image.list(dir).into_iter().flatten();
+            let undeleted = files.filter(|file| !live.contains(&file.name));
+            *capacity += undeleted.map(|file| file.len.next_multiple_of(4096)).sum::<u64>();
+        }
+        image.set_capacity(Some(*capacity));
     }
 
     pub(super) fn reclaim(&mut self) -> Check {
@@ -52,7 +91,7 @@ impl World {
         Ok(())
     }
 
-    /// Trims or removes all groups except for a few small entries. That must work on a full disk,
+    /// Trims or removes all groups except for a tenth of the data. That must work on a full disk,
     /// the files must be deleted, and appends must resume if the disk is not tiny.
     pub(super) fn recover_space(&mut self) -> Check {
         (self.session().hold, self.session().iterator) = (None, None);
@@ -60,12 +99,14 @@ impl World {
         if self.disk.loss > Tolerance::Nothing {
             return Ok(());
         }
-        let size = self.features.segment_size_max();
-        let limit = 5 * size + (128 << 10);
-        if self.release_and_reclaim(size)? > limit && !self.as_groups {
+        // Only groups can keep old entries, because a single log cannot rewrite them.
+        let live: u64 = self.keys().into_iter().map(|key| live_bytes(&self.view(key))).sum();
+        let (size, kept) = (self.features.segment_size_max(), live / 10);
+        let limit = 5 * size + (128 << 10) + if self.as_groups { 10 * kept } else { 0 };
+        if self.release_and_reclaim(kept)? > limit && !self.as_groups {
             // After a truncation, a single log frees its files only at a trim in a later segment.
             self.fill_segment()?;
-            self.release_and_reclaim(size)?;
+            self.release_and_reclaim(0)?;
         }
         let (segments, others) = (self.bytes_in(Dir::Root)?, self.bytes_in(Dir::Snapshots)?);
         ensure!(segments <= limit, "{segments} bytes remain: {:?}", self.disk.fs.names(Dir::Root));
@@ -79,8 +120,8 @@ impl World {
     }
 
     /// Returns the bytes that segments and index files still use.
-    fn release_and_reclaim(&mut self, segment_size: u64) -> Check<u64> {
-        self.release_most(segment_size)?;
+    fn release_and_reclaim(&mut self, kept: u64) -> Check<u64> {
+        self.release_most(kept)?;
         if !self.config.has_worker || self.dice.one_in(2) {
             // The first call may rewrite entries to a segment that only the second one can free.
             for _ in 0..2 {
@@ -108,14 +149,11 @@ impl World {
         Err("the worker of an idle store keeps writing".to_owned())
     }
 
-    fn release_most(&mut self, segment_size: u64) -> Check {
-        let mut budget = if self.as_groups { segment_size / 32 } else { 0 };
+    /// Trims or removes groups until at most `budget` bytes are live.
+    fn release_most(&mut self, mut budget: u64) -> Check {
         for key in self.keys() {
             let view = self.view(key);
-            let lens =
-                view.entries.iter().map(|(_, payload)| payload.as_ref().map_or(0, |p| p.len()));
-            let live: u64 = lens.map(|len| len as u64 + 64).sum();
-            // The format of a single log cannot hold rewritten entries.
+            let live = live_bytes(&view);
             if live == 0 || key.is_some() && live <= budget {
                 budget -= live;
                 continue;
@@ -133,4 +171,9 @@ impl World {
         let files = self.disk.fs.list(dir).map_err(|e| e.to_string())?;
         Ok(files.iter().map(|file| file.len.next_multiple_of(4096)).sum())
     }
+}
+
+fn live_bytes(view: &View) -> u64 {
+    let lens = view.entries.iter().map(|(_, payload)| payload.as_ref().map_or(0, |p| p.len()));
+    lens.map(|len| len as u64 + 64).sum()
 }

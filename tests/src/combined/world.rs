@@ -138,7 +138,7 @@ impl World {
             Step::Idle => self.idle()?,
             Step::Scrub => self.store().own().scrub_now(),
             Step::Fail => self.inject_fault(),
-            Step::FillDisk => self.fill_disk(),
+            Step::FillDisk => self.fill_disk()?,
             Step::ClearFaults => self.clear_faults()?,
             Step::RecoverSpace => self.recover_space()?,
             Step::Restart => self.restart()?,
