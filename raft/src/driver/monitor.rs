@@ -87,7 +87,7 @@ impl Driver {
         let ticks_max = self.core.config().election_ticks_max.saturating_mul(LAG_TIMEOUTS_MAX);
         let is_short = monitor.round_ticks <= ticks_max.saturating_add(self.core.sync_allowance());
         monitor.caught_up &= is_short;
-        if monitor.board.applied() >= *monitor.target_index.get_or_insert(commit) {
+        if monitor.status_cell.applied() >= *monitor.target_index.get_or_insert(commit) {
             (monitor.target_index, monitor.round_ticks) = (Some(commit), 0);
             monitor.caught_up = is_short;
         }
