@@ -95,7 +95,11 @@ impl Usage {
     /// Whether the segments occupy more than `times` their usual limit.
     pub(super) fn exceeds_limit(&self, times: u64) -> bool {
         let (files, live) = self.totals();
-        files > times * (SPACE_FACTOR * live + 2 * self.capacity_of(self.segment_size))
+        let (size, needed) = (self.segment_size, &self.segments[self.dead_count()..]);
+        let on_disk: u64 = needed.iter().map(|segment| segment.len.max(size)).sum();
+        // The second condition ensures that rewriting makes the files smaller.
+        on_disk > times * (SPACE_FACTOR * live + 2 * size)
+            && files > (SPACE_FACTOR - 1) * live + 2 * self.capacity_of(size)
     }
 
     /// The segment to rewrite while the disk has room.
