@@ -1,20 +1,20 @@
-//! The example from the README. Each run appends to the same log.
+//! The example in the README. Run it with `--init` the first time.
 
-#![expect(clippy::print_stdout, reason = "an example shows what it does")]
+#![expect(clippy::print_stdout, reason = "an example")]
 
 use hardlog::{Log, Options};
 
 fn main() -> hardlog::Result<()> {
-    // Opens the log, or begins one, and says what it has found.
-    let (mut log, report) = Log::open("data/log", Options::new().create_if_missing(true))?;
+    // Create the log only on a node's first start. A missing log must otherwise be an error.
+    if std::env::args().any(|arg| arg == "--init") {
+        Log::create("data/log", Options::new())?.close()?;
+    }
+    let (mut log, report) = Log::open("data/log", Options::new())?;
     println!("{report}");
 
-    let next = log.next_log_index();
-    log.save_vote(1, 1)?; // in term 1, for node 1
-    let ticket = log.append_commands(1, ["set x 1", "set y 2"])?; // visible, not durable yet
-    log.syncer().wait(ticket)?; // durable, and all before it; many threads share one sync
-
-    let reader = log.reader(); // for any number of threads
-    assert_eq!(reader.at(next + 1)?.payload, "set y 2");
+    log.save_vote(1, 1)?; // term 1, node 1
+    let ticket = log.append_commands(1, ["set x 1", "set y 2"])?; // visible, but not durable yet
+    log.syncer().wait(ticket)?; // durable; concurrent waiters share one sync
+    assert_eq!(log.at(log.next_log_index() - 1)?.payload, "set y 2");
     log.close()
 }

@@ -23,6 +23,7 @@ fn the_example_of_the_readme_can_be_run_again() {
     let home = tempfile::tempdir().expect("a directory");
     for run in 1..=3 {
         let example = Command::new(env!("CARGO_BIN_EXE_first"))
+            .args((run == 1).then_some("--init"))
             .current_dir(home.path())
             .output()
             .expect("starts");
