@@ -67,9 +67,7 @@ fn a_removed_node_is_refused_even_if_it_is_a_configured_peer() {
             std::thread::sleep(std::time::Duration::from_millis(300));
             let refused = others().filter(|other| {
                 let last = cluster.handle(*other).refusals().last;
-                last.is_some_and(|(_, why)| {
-                    why.contains(&format!("rejected node {id}: it is not"))
-                })
+                last.is_some_and(|(_, why)| why.contains(&format!("rejected node {id}: it is not")))
             });
             refused.count() == 2
         });
