@@ -54,14 +54,15 @@ struct Samples {
 }
 
 pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
+    let limit = Duration::try_from_secs_f64(args.seconds.clamp(0.05, 600.0))
+        .map_err(|_| Failure::Usage("--seconds must be a number".to_owned()))?;
     let fs = DiskFs::new(&args.dir);
     let failed = |e: io::Error| Failure::Io(format!("bench {}: {e}", args.dir.display()));
     let names = fs.list(Dir::Root).map_err(failed)?;
     let dir = if names.iter().any(|found| found.name == "tmp") { Dir::Tmp } else { Dir::Root };
     let name = format!("wal-tool-bench-{}", std::process::id());
-    let file = fs.create(dir, &name).map_err(failed)?;
-    let limit = Duration::from_secs_f64(args.seconds.clamp(0.05, 600.0));
-    let place = CleanupGuard::new(&fs.root().join(dir.name()).join(&name));
+    let path = fs.root().join(dir.name()).join(&name);
+    let (place, file) = CleanupGuard::create(&path, || fs.create(dir, &name)).map_err(failed)?;
     out.spinner("measuring");
     let samples = measure(&*file, limit);
     out.clear_progress();

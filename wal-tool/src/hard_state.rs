@@ -1,7 +1,8 @@
 //! Describes a log's term, vote and commit index.
 //!
 //! The openraft adapter leaves the engine's hard state empty. It stores the vote in a metadata
-//! slot, encoded with the application's codec and node id type, and the committed id in another slot.
+//! slot, encoded with the application's codec and node id type, and the committed id in another
+//! slot.
 
 use hardlog::{Class, HardState, Index, inspect::Summary};
 use serde_json::{Value, json};

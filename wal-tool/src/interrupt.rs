@@ -15,7 +15,7 @@
 
 use std::{
     fs,
-    io::{IsTerminal, Write, stderr},
+    io::{self, IsTerminal, Write, stderr},
     path::{Path, PathBuf},
     process,
     sync::{Mutex, MutexGuard, PoisonError},
@@ -138,9 +138,17 @@ pub(crate) fn was_requested() -> bool {
 pub(crate) struct CleanupGuard(PathBuf);
 
 impl CleanupGuard {
-    pub(crate) fn new(path: &Path) -> Self {
-        state().cleanup.push(path.to_path_buf());
-        Self(path.to_path_buf())
+    /// Calls `create`, which creates `path`, and registers the path under the same mutex. An
+    /// interrupt therefore removes the new path, but never one that already existed.
+    pub(crate) fn create<T>(
+        path: &Path,
+        create: impl FnOnce() -> io::Result<T>,
+    ) -> io::Result<(Self, T)> {
+        let mut state = state();
+        let created = create()?;
+        state.cleanup.push(path.to_path_buf());
+        drop(state);
+        Ok((Self(path.to_path_buf()), created))
     }
 
     /// Calls `name`, which renames the output into place, and unregisters the path under the same

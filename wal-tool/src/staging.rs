@@ -96,21 +96,17 @@ impl StagedDir {
             Err(e) => return Err(Failure::Io(format!("list {}: {e}", place.display()))),
         };
         let partial = if in_place { place.join(".partial") } else { partial(place) };
-        if let Err(e) = make_dir(&partial) {
-            let text = match e.kind() {
-                io::ErrorKind::AlreadyExists => {
-                    let partial = partial.display();
-                    return Err(Failure::Refused(format!(
-                        "{partial} already exists: another command is running or was interrupted; \
-                         if none is running, remove it"
-                    )));
-                }
-                _ => format!("create {}: {e}", partial.display()),
-            };
-            return Err(Failure::Io(text));
-        }
-        let cleanup = Some(CleanupGuard::new(&partial));
-        Ok(Self { place: place.to_path_buf(), partial, in_place, cleanup })
+        let (cleanup, ()) = CleanupGuard::create(&partial, || make_dir(&partial)).map_err(|e| {
+            let partial = partial.display();
+            match e.kind() {
+                io::ErrorKind::AlreadyExists => Failure::Refused(format!(
+                    "{partial} already exists: another command is running or was interrupted; if \
+                     none is running, remove it"
+                )),
+                _ => Failure::Io(format!("create {partial}: {e}")),
+            }
+        })?;
+        Ok(Self { place: place.to_path_buf(), partial, in_place, cleanup: Some(cleanup) })
     }
 
     /// Returns the staging directory, in which the caller writes its files.
@@ -231,11 +227,10 @@ impl StagedFile {
             return Err(Failure::Refused(text));
         }
         let partial = partial(place);
-        let file = fs::File::create_new(&partial);
-        let file = file.map_err(|e| Failure::Io(format!("create {}: {e}", partial.display())))?;
-        let cleanup = Some(CleanupGuard::new(&partial));
+        let (cleanup, file) = CleanupGuard::create(&partial, || fs::File::create_new(&partial))
+            .map_err(|e| Failure::Io(format!("create {}: {e}", partial.display())))?;
         let to = BufWriter::with_capacity(Self::BUFFER, file);
-        Ok(Self { place: place.to_path_buf(), partial, to, cleanup })
+        Ok(Self { place: place.to_path_buf(), partial, to, cleanup: Some(cleanup) })
     }
 
     /// Syncs the file and renames it into place.

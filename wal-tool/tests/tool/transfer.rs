@@ -168,6 +168,7 @@ fn bench_disk_reports_a_verdict_and_leaves_no_files() {
     assert_eq!(fs::read_dir(home).expect("listed").count(), 1);
     assert_eq!(code(&tool(home, "verify healthy")), 0);
     assert_eq!(code(&tool(home, "bench-disk nowhere")), 4);
+    assert_eq!(code(&tool(home, "bench-disk . --seconds NaN")), 2);
     // An in-memory file system is recognised.
     match tempfile::tempdir_in("/dev/shm") {
         Ok(memory) => {
