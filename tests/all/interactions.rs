@@ -225,8 +225,8 @@ fn a_repair_keeps_the_committed_entries_of_a_default_log_whose_row_was_lost() {
     assert_eq!(open(&fs).at(2).unwrap().payload, vec![7; 5000]);
 }
 
-/// The open did not read the segment with the last entry before the copied trim, so it wrote a State
-/// without that entry, which the next open rejected.
+/// The open did not read the segment with the last entry before the copied trim, so it wrote a
+/// State without that entry, which the next open rejected.
 #[test]
 fn a_trim_that_an_open_copies_leaves_a_valid_state() {
     let (fs, mut log) = create();

@@ -1,9 +1,9 @@
 //! The variant with real threads on a real file system.
 //!
 //! Each group has a writer thread, more threads wait for syncs, and one thread takes backups.
-//! Calls are delayed at random, and with some seeds they fail. A session ends by closing or dropping
-//! the store while waiters and callbacks are pending. All of them must complete, no thread may
-//! modify the directory after the lock is released, and the next open must match each history.
+//! Calls are delayed at random, and with some seeds they fail. A session ends by closing or
+//! dropping the store while waiters and callbacks are pending. All of them must complete, no thread
+//! may modify the directory after the lock is released, and the next open must match each history.
 
 use std::{
     collections::BTreeMap,
