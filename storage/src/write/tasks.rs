@@ -60,7 +60,7 @@ pub(crate) struct PendingTasks {
     pub(super) has_released: bool,
     /// A full-disk pass found nothing more to reclaim, and no entries were dropped since.
     pub(super) is_exhausted: bool,
-    /// Why a rotation that `try_write` asked for has failed. The next write of its class returns it.
+    /// The error of a rotation that `try_write` requested. The next write of its class returns it.
     pub(super) rotation_errors: BTreeMap<SpaceClass, Error>,
     /// The segment and group that were rewritten last.
     pub(super) last_rewritten: Option<(SegmentId, GroupNumber)>,

@@ -132,6 +132,8 @@ impl Inode {
                 self.pending.remove(&sector);
             }
             self.durable.set_page(page, &self.live);
+            // Writing a page again replaces whatever a failed writeback left in its sectors.
+            self.at_risk.retain(|sector| sector / SECTORS != page);
             // The durable length covers every page written back, even after an earlier failure.
             self.durable.len = self.durable.len.max(self.live.len.min((page + 1) * PAGE));
         }

@@ -2,8 +2,8 @@
 //!
 //! A successful sync alone is no proof. If an earlier process saw a writeback fail, the page cache
 //! can hold clean pages that never reached the device. So the tail is synced and then compared with
-//! a direct read. If it differs, or if the file system has no direct reads, it is written again from
-//! memory.
+//! a direct read. If it differs, or if the file system has no direct reads, it is written again
+//! from memory.
 
 use std::io::{self, ErrorKind};
 

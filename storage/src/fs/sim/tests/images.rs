@@ -288,6 +288,25 @@ fn a_failed_sync_may_corrupt_any_sector_of_its_pages_and_no_other() {
 }
 
 #[test]
+fn a_page_is_safe_again_only_after_it_was_rewritten_and_synced() {
+    let sim = new_disk();
+    let file = durable(&sim, "f", &vec![b'a'; 2 * 4096]);
+    file.write_at(&vec![b'b'; 2 * 4096], 0).unwrap();
+    sim.fail_writeback(Dir::Root, "f");
+    file.sync().unwrap_err();
+    let harmed_pages = || {
+        let mut rng = Rng::new(1);
+        let images = sim.crash_images(Model::Strict, 1000, &mut rng);
+        images.filter_map(|image| Some(image.harmed?.sector / 8)).collect::<BTreeSet<u64>>()
+    };
+    file.sync().unwrap();
+    file.write_at(&sector(b'c'), 0).unwrap();
+    assert_eq!(harmed_pages(), BTreeSet::from([0, 1]));
+    file.sync().unwrap();
+    assert_eq!(harmed_pages(), BTreeSet::from([1]));
+}
+
+#[test]
 fn a_failed_writeback_is_reported_to_one_sync_once() {
     let sim = new_disk();
     let file = durable(&sim, "f", &sector(b'a'));
