@@ -7,7 +7,7 @@ use super::SalvagedGroups;
 use crate::{
     batch::state::LogState,
     error::Result,
-    inspect::{Condition, GroupSummary, VerifyReport},
+    inspect::{Code, Finding, Severity, VerifyReport},
     repair::{
         cursor,
         plan::{RepairPlanner, SegmentSpec},
@@ -26,12 +26,9 @@ impl SalvagedGroups {
         has_replica: bool,
     ) -> bool {
         let has_unusable = ours.ledger.first_unusable() < ours.ledger.state.next;
-        // This covers what the salvage does not read, such as the marked snapshot.
-        let is_corrupt =
-            |log: &GroupSummary| log.number == 0 && log.condition == Condition::Corrupt;
         self.is_refused
             || self.is_group0_corrupt(ours)
-            || report.groups.iter().any(is_corrupt)
+            || has_error_in_group0(report)
             || (has_replica && has_unusable)
     }
 
@@ -39,6 +36,25 @@ impl SalvagedGroups {
         ours.ledger.is_broken()
             || self.groups.get(&0).is_none_or(|group0| group0.corruption.is_some())
     }
+}
+
+/// Returns whether verification found that group 0 has lost more than payloads. This covers what
+/// the salvage does not read, such as the marked snapshot.
+///
+/// The group's `Condition` cannot decide this. It includes errors of unknown ownership anywhere in
+/// the store, which rewriting group 0 does not remove.
+fn has_error_in_group0(report: &VerifyReport) -> bool {
+    let oldest = report.groups.iter().find(|log| log.number == 0).and_then(|log| log.oldest);
+    let is_in_needed_segment = |finding: &Finding| {
+        let segment = report.segments.iter().find(|segment| segment.file == finding.file);
+        segment.zip(oldest).is_some_and(|(segment, oldest)| oldest <= segment.id)
+    };
+    let errors = report.findings.iter().filter(|finding| finding.severity == Severity::Error);
+    errors.filter(|finding| finding.code != Code::W202).any(|finding| match finding.numbers[..] {
+        // A lost file is already attributed to the groups that had entries in it.
+        [] => finding.offset > 0 && is_in_needed_segment(finding),
+        _ => finding.numbers.contains(&0),
+    })
 }
 
 impl RepairPlanner<'_> {
