@@ -340,7 +340,7 @@ impl Analyzer<'_> {
             return;
         };
         let path = segment_path(self.fs, named.id);
-        let gone = self.report.findings.iter_mut().filter(|f| f.file == path && is_of_file(f));
+        let gone = self.report.findings.iter_mut().filter(|f| f.file == path && f.is_lost_file());
         gone.for_each(|finding| finding.affects_entries(number, (from, last)));
     }
 
@@ -379,8 +379,8 @@ impl Analyzer<'_> {
         if errors().any(|finding| finding.numbers.contains(&number)) {
             return;
         }
-        if errors().any(is_of_file) {
-            let gone = self.report.findings.iter_mut().filter(|finding| is_of_file(finding));
+        if errors().any(Finding::is_lost_file) {
+            let gone = self.report.findings.iter_mut().filter(|finding| finding.is_lost_file());
             return gone.for_each(|finding| finding.affects_entries(number, indexes));
         }
         let path = segment_path(self.fs, self.headers.newest);
@@ -526,12 +526,6 @@ impl Analyzer<'_> {
         });
         self.report
     }
-}
-
-/// Returns whether the finding reports a segment file as missing or unusable.
-fn is_of_file(finding: &Finding) -> bool {
-    let gone = [Code::W301, Code::W302, Code::W303, Code::W304];
-    finding.severity == Severity::Error && gone.contains(&finding.code)
 }
 
 /// Returns whether the segment's header names `id` as its predecessor.

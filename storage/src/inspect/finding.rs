@@ -155,6 +155,12 @@ impl Finding {
         self.code == Code::W105 && self.detail == NOT_ZERO
     }
 
+    /// Returns whether this finding is an error about a missing or unusable segment file.
+    pub(crate) fn is_lost_file(&self) -> bool {
+        let gone = [Code::W301, Code::W302, Code::W303, Code::W304];
+        self.severity == Severity::Error && gone.contains(&self.code)
+    }
+
     /// Returns a finding for a durable region that holds no valid batch.
     pub(crate) fn gap(file: impl Into<PathBuf>, gap: &Gap) -> Self {
         let (code, detail) = match gap.cause {

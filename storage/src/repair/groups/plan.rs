@@ -50,9 +50,10 @@ fn has_error_in_group0(report: &VerifyReport) -> bool {
         segment.zip(oldest).is_some_and(|(segment, oldest)| oldest <= segment.id)
     };
     let errors = report.findings.iter().filter(|finding| finding.severity == Severity::Error);
-    errors.filter(|finding| finding.code != Code::W202).any(|finding| match finding.numbers[..] {
-        // A lost file is already attributed to the groups that had entries in it.
-        [] => finding.offset > 0 && is_in_needed_segment(finding),
+    // The salvage itself detects whether group 0 depends on a lost segment.
+    let mut errors = errors.filter(|finding| finding.code != Code::W202 && !finding.is_lost_file());
+    errors.any(|finding| match finding.numbers[..] {
+        [] => is_in_needed_segment(finding),
         _ => finding.numbers.contains(&0),
     })
 }
