@@ -260,3 +260,19 @@ fn assert_survives_restarts(fs: &SimFs, log: &Log) {
         assert_eq!(View::of(&open(&fs)).unwrap(), expected);
     }
 }
+
+/// The worker stopped before its next round, and verification reported a missing index file.
+#[test]
+fn a_log_that_is_dropped_right_after_a_rotation_has_all_index_files() {
+    let fs = SimFs::new(1);
+    let options = options().background(true);
+    drop(Log::create_on(Arc::new(fs.clone()), options.clone()).unwrap());
+    for _ in 0..20 {
+        let (mut log, _) = Log::open_on(Arc::new(fs.clone()), options.clone()).unwrap();
+        log.append_commands(1, ["entry"]).unwrap();
+        log.rotate_now().unwrap();
+        let index = segment_name(log.incarnation() - 1).replace(".wal", ".idx");
+        drop(log);
+        assert!(fs.names(Dir::Root).contains(&index), "{index} is missing");
+    }
+}

@@ -49,6 +49,11 @@ pub(crate) fn run(wal: &Weak<Wal>) {
     {
         wal.run_tasks(&mut state, Instant::now());
     }
+    // Otherwise the next open would have to scan these segments. The directory is still locked.
+    if let Some(wal) = wal.upgrade() {
+        wal.finish_rotations();
+        wal.write_pending_indexes();
+    }
 }
 
 /// Logs a failed task. The next round retries it.
