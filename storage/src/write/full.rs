@@ -218,6 +218,10 @@ impl Wal {
             writer.file_pool.ballast.shrink_pool(target);
         }
         self.restock_standby(writer, writer.state_len)?;
+        // Restocking ignores other errors. On a full disk, entries would then take the space.
+        if writer.full.is_some() && writer.file_pool.ballast.standby_count() < 2 {
+            return Err(self.no_room("the reserve in tmp/ could not be created again; retry"));
+        }
         writer.retry_without_file_pool(|writer| writer.file_pool.ballast.restock_pool(target))
     }
 

@@ -10,12 +10,13 @@ use crate::{
     directory::BALLAST,
     fs::{
         Access, Dir, Fs,
-        sim::{Call, Model, Rng, SimFs},
+        sim::{Call, Effect, Fault, Model, Rng, SimFs, When},
     },
     write::worker::WorkerState,
 };
 
 const SINGLE: u64 = 0;
+const EMFILE: i32 = 24;
 
 /// A directory on a simulated disk. `logs` holds all groups, or the single log.
 struct Store {
@@ -215,6 +216,17 @@ fn a_tail_whose_writeback_failed_is_written_again_in_place() {
             store.assert_intact();
         }
     }
+}
+
+#[test]
+fn appends_do_not_resume_while_a_standby_file_cannot_be_created() {
+    let mut store = Store::create(SINGLE).fill(2).restart();
+    let when = When::Kind(Call::Create, store.fs.count(Call::Create));
+    store.fs.inject(Fault { when, effect: Effect::Fail(EMFILE), lasting: true });
+    store.fs.set_capacity(None);
+    assert!(matches!(append(&mut store.logs[0]), Err(Error::Full { .. })));
+    store.fs.clear_faults();
+    store.assert_recovers();
 }
 
 #[test]
