@@ -210,6 +210,30 @@ fn a_repair_without_a_state_keeps_entries_below_the_first_append() {
     assert_eq!(open(&fs).at(1).unwrap().payload, "new");
 }
 
+/// The repair took the first append for the start of the log, and ignored the rewritten entries.
+#[test]
+fn a_repair_without_a_state_keeps_rewritten_entries() {
+    for appends in 0..2 {
+        let fs = store_with_one_group();
+        let groups = open_groups(&fs);
+        let mut log = groups.own().unwrap();
+        log.rotate_now().unwrap();
+        (0..appends).for_each(|_| drop(log.append_commands(1, ["later"]).unwrap()));
+        (0..3).for_each(|_| groups.carry_now().unwrap());
+        drop(log);
+        groups.close().unwrap();
+        let mut segments = evidence::segments(&fs);
+        let newest = segments.pop().unwrap();
+        segments.iter().for_each(|older| fs.remove_file(Dir::Root, &older.name));
+        fs.flip_bit(Dir::Root, &newest.name, STATE_OFFSET + 50, 0);
+        assert!(matches!(open_groups(&fs).own(), Err(Error::Corrupt(_))));
+        repair(&fs, &Ask::default()).unwrap();
+        let log = open(&fs);
+        assert_eq!(log.at(1).unwrap().payload, "default");
+        assert_eq!(log.next_log_index(), 2 + appends);
+    }
+}
+
 /// The open recorded a guessed index range for the corrupt log, and the repair believed it.
 #[test]
 fn a_repair_keeps_the_committed_entries_of_a_default_log_whose_row_was_lost() {

@@ -271,6 +271,9 @@ impl Ledger {
 
     /// Records that entries were rewritten to a new location, which supersedes the old one.
     pub(crate) fn record_rewrite(&mut self, run: &AppendedRun, segment: SegmentId, offset: u64) {
+        if self.state.prev.is_none() {
+            self.extend_to_cover(run);
+        }
         let LogState { first, next, .. } = self.state;
         let (from, to) = (run.first.index.max(first), run.last().index.min(next.saturating_sub(1)));
         if from <= to && first < next {
@@ -282,6 +285,24 @@ impl Ledger {
                 location: EntryLocation { segment, offset, origin: Origin::Rewrite },
             };
             self.put(EntryRange { first: from, last: to, status });
+        }
+    }
+
+    /// Widens an index range that no State has confirmed. Only live entries are rewritten, so the
+    /// log must have held `run`.
+    fn extend_to_cover(&mut self, run: &AppendedRun) {
+        let (from, last) = (run.first.index, run.last());
+        if std::mem::take(&mut self.start_unknown) {
+            (self.state.first, self.state.next, self.lost) = (from, from, true);
+        }
+        if from < self.state.first {
+            let (first, last) = (from, self.state.first - 1);
+            self.ranges.insert(0, EntryRange { first, last, status: EntryStatus::Missing });
+            self.state.first = from;
+        }
+        if self.lost && last.index >= self.state.next {
+            self.move_end_to(last.index.saturating_add(1));
+            self.state.last = Some(last);
         }
     }
 
