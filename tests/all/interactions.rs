@@ -234,6 +234,28 @@ fn a_repair_without_a_state_keeps_rewritten_entries() {
     }
 }
 
+/// The log began after its snapshot but did not mark it, so the state machine could not be rebuilt.
+#[test]
+fn a_repair_without_a_state_marks_the_snapshot_before_the_log() {
+    let (fs, mut log) = create();
+    log.append_commands(1, ["old"; 3]).unwrap();
+    let mut snapshot = log.snapshots().begin(EntryId::new(3, 1), b"").unwrap();
+    snapshot.write_all(b"state").unwrap();
+    log.mark_snapshot(snapshot.commit().unwrap()).unwrap();
+    log.trim_before(4).unwrap();
+    log.rotate_now().unwrap();
+    log.append_commands(1, ["new"]).unwrap();
+    log.close().unwrap();
+    let mut segments = evidence::segments(&fs);
+    let newest = segments.pop().unwrap();
+    segments.iter().for_each(|older| fs.remove_file(Dir::Root, &older.name));
+    fs.flip_bit(Dir::Root, &newest.name, STATE_OFFSET + 50, 0);
+    repair(&fs, &Ask::default()).unwrap();
+    let log = open(&fs);
+    assert_eq!(log.snapshot_mark().map(|mark| mark.id), Some(EntryId::new(3, 1)));
+    assert_eq!(log.at(4).unwrap().payload, "new");
+}
+
 /// The open recorded a guessed index range for the corrupt log, and the repair believed it.
 #[test]
 fn a_repair_keeps_the_committed_entries_of_a_default_log_whose_row_was_lost() {

@@ -19,7 +19,7 @@ impl<'a> RepairPlanner<'a> {
         state: &mut LogState,
         theirs: Option<&Salvage>,
     ) -> Result<Option<EntryId>, RepairError> {
-        let Some(mark) = state.mark else { return Ok(None) };
+        let Some(mark) = state.mark else { return self.restore_lost_mark(state).map(|()| None) };
         let name = snapshot_name(mark.id.index, mark.id.term);
         if !self.is_truncated(mark.id) {
             if self.own_snapshots().any(|file| file.sound && file.name == name) {
@@ -52,6 +52,21 @@ impl<'a> RepairPlanner<'a> {
             ));
         }
         Ok(None)
+    }
+
+    /// Marks the snapshot that ends just before the log, if the mark was lost with the only State.
+    fn restore_lost_mark(&mut self, state: &mut LogState) -> Result<(), RepairError> {
+        let first = self.local.ledger.id(state.first).filter(|_| state.prev.is_none());
+        let Some(first) = first else { return Ok(()) };
+        let precedes = |id: &EntryId| id.index < first.index && id.term <= first.term;
+        let mut usable = self.replayable_snapshots(first.index).filter(precedes);
+        let Some(id) = usable.find(|id| !self.is_truncated(*id)) else { return Ok(()) };
+        drop(usable);
+        let name = snapshot_name(id.index, id.term);
+        let reader = SnapshotReader::open(self.fs, self.local.log_id, &name)?;
+        (state.mark, state.prev) = (Some(reader.mark()), Some(reader.id()));
+        self.plan.steps.push(Step::FallBack(Some(reader.id())));
+        Ok(())
     }
 
     /// Refuses to truncate after `last` if the state as of that entry cannot be rebuilt.
