@@ -218,7 +218,9 @@ fn a_repair_without_a_state_keeps_rewritten_entries() {
         let groups = open_groups(&fs);
         let mut log = groups.own().unwrap();
         log.rotate_now().unwrap();
-        (0..appends).for_each(|_| drop(log.append_commands(1, ["later"]).unwrap()));
+        for _ in 0..appends {
+            log.append_commands(1, ["later"]).unwrap();
+        }
         (0..3).for_each(|_| groups.carry_now().unwrap());
         drop(log);
         groups.close().unwrap();

@@ -20,6 +20,8 @@ use crate::{
 pub(crate) enum Release {
     /// A single log now starts at this index. With groups, State names the oldest segment instead.
     Trim(Index),
+    /// A single log was empty while this segment was active, so it needs no older one.
+    Empty(SegmentId),
     /// A group has marked this snapshot.
     Mark(GroupNumber, EntryId),
     /// A group was removed.
@@ -57,14 +59,16 @@ impl Retention {
     pub(crate) fn trim_frees_segment(&self, chain: &[Arc<Segment>]) -> bool {
         let first = self.unproven.iter().rev().find_map(|(_, release)| match release {
             Release::Trim(first) => Some(*first),
-            Release::Mark(..) | Release::Removal(_) => None,
+            Release::Empty(_) | Release::Mark(..) | Release::Removal(_) => None,
         });
         first.is_some_and(|first| oldest(chain, first) > self.oldest)
     }
 
     /// Whether a mark or a removal is not proven durable.
     pub(crate) fn has_unproven_snapshots(&self) -> bool {
-        self.unproven.iter().any(|(_, release)| !matches!(release, Release::Trim(_)))
+        self.unproven
+            .iter()
+            .any(|(_, release)| matches!(release, Release::Mark(..) | Release::Removal(_)))
     }
 
     /// Applies the releases up to the sequence number `proven`. Returns whether there were any.
@@ -77,6 +81,7 @@ impl Retention {
         for (_, release) in self.unproven.drain(..count) {
             match release {
                 Release::Trim(to) => first = Some(to),
+                Release::Empty(active) => self.oldest = self.oldest.max(active),
                 Release::Mark(number, id) => _ = self.snapshots.insert(number, Some(id)),
                 Release::Removal(number) => _ = self.snapshots.insert(number, None),
             }

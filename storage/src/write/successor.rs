@@ -383,7 +383,14 @@ impl Wal {
         let seq = writer.stream.offsets().seq();
         if shared.is_none() && writer.full.is_some() {
             // An earlier trim may have emptied the segment that was active then.
-            writer.retention.record(seq, Release::Trim(self.group0.version().state.first));
+            let LogState { first, next, .. } = self.group0.version().state;
+            // A trim does not account for a copied truncation, and no later trim would follow.
+            let release = if first == next {
+                Release::Empty(writer.stream.active().id())
+            } else {
+                Release::Trim(first)
+            };
+            writer.retention.record(seq, release);
         }
         writer.retention.prove(seq, writer.stream.chain());
         if let Some(shared) = shared {

@@ -230,6 +230,13 @@ fn appends_do_not_resume_while_a_standby_file_cannot_be_created() {
 }
 
 #[test]
+fn truncating_all_entries_frees_their_segments() {
+    let mut store = Store::create(SINGLE).fill(5).restart();
+    store.logs[0].truncate_from(1).unwrap();
+    store.assert_recovers();
+}
+
+#[test]
 fn a_corrupt_entry_does_not_prevent_reclamation() {
     let mut store = Store::create(20);
     (0..300).for_each(|_| append(&mut store.logs[0]).unwrap());
