@@ -204,7 +204,8 @@ fn dump_to(
         let (low, high) = options.indexes.map_or((0, Index::MAX), |given| given.into_inner());
         options.indexes = Some(low.max(from)..=high);
     }
-    let whole_files: Vec<_> = report.findings.iter().filter(|f| is_of_file(f)).cloned().collect();
+    let whole_files: Vec<_> =
+        report.findings.iter().filter(|f| f.is_lost_file()).cloned().collect();
     let mut whole_files = whole_files.into_iter().peekable();
     let (mut damage, mut troubles) = (Vec::new(), Vec::new());
     let mut flow = ControlFlow::Continue(());
@@ -238,12 +239,6 @@ fn dump_to(
     report.findings = new.collect();
     report.findings.extend(known);
     Ok((report, position.filter(|_| flow.is_continue())))
-}
-
-/// Returns whether the finding concerns a whole segment file, so that no segment walk yields it.
-fn is_of_file(finding: &Finding) -> bool {
-    let codes = [Code::W301, Code::W302, Code::W303, Code::W304];
-    finding.severity == Severity::Error && codes.contains(&finding.code)
 }
 
 /// Returns the segments that may hold the selected rows, oldest first.
