@@ -49,7 +49,7 @@ impl Harness {
 
     fn run(&self, steps: u64, seed: u64) {
         let output = self.start(steps, seed).output().unwrap();
-        assert!(output.status.success(), "{}", said(&output));
+        assert!(output.status.success(), "{}", stderr_of(&output));
     }
 
     /// Returns the exit code and the output of `ack check` on `dir`.
@@ -58,7 +58,7 @@ impl Harness {
         command.arg("check").arg(dir).arg("--acks").arg(&self.acks);
         let output = command.output().unwrap();
         let acked_lines = String::from_utf8_lossy(&output.stdout).into_owned();
-        (output.status.code().unwrap_or(-1), acked_lines + &said(&output))
+        (output.status.code().unwrap_or(-1), acked_lines + &stderr_of(&output))
     }
 
     fn check(&self) -> (i32, String) {
@@ -70,10 +70,10 @@ impl Harness {
         let copy = self.dir.with_extension("checked");
         let _ = fs::remove_dir_all(&copy);
         copy_dir(&self.dir, &copy);
-        let (code, said) = self.check_in(&copy);
-        assert_eq!(code, 0, "{when}: {said}");
-        let step = said.strip_prefix("holds: step ").and_then(|rest| rest.split(',').next());
-        step.and_then(|step| step.parse().ok()).unwrap_or_else(|| panic!("{said}"))
+        let (code, printed) = self.check_in(&copy);
+        assert_eq!(code, 0, "{when}: {printed}");
+        let step = printed.strip_prefix("holds: step ").and_then(|rest| rest.split(',').next());
+        step.and_then(|step| step.parse().ok()).unwrap_or_else(|| panic!("{printed}"))
     }
 
     fn lines(&self) -> usize {
@@ -99,10 +99,10 @@ impl Harness {
     }
 }
 
-fn said(output: &Output) -> String {
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(!said.contains("panicked"), "{said}");
-    said
+fn stderr_of(output: &Output) -> String {
+    let printed = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert!(!printed.contains("panicked"), "{printed}");
+    printed
 }
 
 /// Returns the offset of the last step's slot value in the newest segment, if that step is after
@@ -137,7 +137,7 @@ fn acknowledged_writes_survive_kills_and_torn_writes() {
         sleep(Duration::from_millis(rng.next_u64() % 100));
         child.kill().unwrap();
         let output = child.wait_with_output().unwrap();
-        assert!(output.status.code().is_none(), "exited before the kill: {}", said(&output));
+        assert!(output.status.code().is_none(), "exited before the kill: {}", stderr_of(&output));
         let acked = step + (harness.lines() - before) as u64;
         if let Some(path) = harness.segments().pop().filter(|_| rounds % 2 == 1) {
             let end = harness.end_of(&path);
@@ -195,9 +195,9 @@ fn check_ignores_a_partial_last_line() {
     append("append 99999 te");
     harness.assert_consistent("with half a line");
     append("rm 9\n");
-    let (code, said) = harness.check();
-    assert_eq!(code, 1, "{said}");
-    assert!(said.contains("append 99999"), "{said}");
+    let (code, printed) = harness.check();
+    assert_eq!(code, 1, "{printed}");
+    assert!(printed.contains("append 99999"), "{printed}");
 }
 
 #[test]
@@ -229,10 +229,10 @@ fn damage_to_durable_data_is_reported_as_corruption() {
     let harmed = bytes[middle..middle + 3000].iter_mut().filter(|b| **b != 0);
     harmed.for_each(|b| *b ^= 0x55);
     fs::write(&path, bytes).unwrap();
-    let (code, said) = harness.check();
-    assert_eq!(code, 10, "{said}");
+    let (code, printed) = harness.check();
+    assert_eq!(code, 10, "{printed}");
     let output = harness.start(10, 1).output().unwrap();
-    assert_eq!(output.status.code(), Some(10), "{}", self::said(&output));
+    assert_eq!(output.status.code(), Some(10), "{}", stderr_of(&output));
 }
 
 /// The corruption is detected in `std::io::Read`, which cannot return a `hardlog::Error` directly.
@@ -248,9 +248,9 @@ fn a_damaged_snapshot_is_reported_as_corruption() {
     let middle = bytes.len() / 2;
     bytes[middle] ^= 0x10;
     fs::write(&path, bytes).unwrap();
-    let (code, said) = harness.check();
-    assert_eq!(code, 10, "{said}");
-    assert!(said.contains("the snapshot is damaged"), "{said}");
+    let (code, printed) = harness.check();
+    assert_eq!(code, 10, "{printed}");
+    assert!(printed.contains("the snapshot is damaged"), "{printed}");
 }
 
 #[test]
@@ -275,14 +275,14 @@ fn disk_and_output_errors_are_reported_without_a_panic() {
     let harness = Harness::new("failures");
     fs::write(&harness.dir, "a file where the directory should be").unwrap();
     let output = harness.start(10, 1).output().unwrap();
-    assert!(!output.status.success() && !said(&output).is_empty());
+    assert!(!output.status.success() && !stderr_of(&output).is_empty());
     fs::remove_file(&harness.dir).unwrap();
     if let Ok(full) = File::options().write(true).open("/dev/full") {
         let output = harness.start(10, 1).stdout(full).output().unwrap();
-        assert!(!output.status.success() && !said(&output).is_empty());
+        assert!(!output.status.success() && !stderr_of(&output).is_empty());
     }
     let output = Command::new(ACK).arg("run").arg(&harness.dir).output().unwrap();
-    assert_eq!(output.status.code(), Some(2), "{}", said(&output));
+    assert_eq!(output.status.code(), Some(2), "{}", stderr_of(&output));
     harness.run(10, 1);
     harness.assert_consistent("after the failures");
 }

@@ -114,8 +114,8 @@ fn read_by_python(script: &str, dir: &Path) -> Option<String> {
     let script = hardlog_tests::repository().join("tests/fixtures").join(script);
     match Command::new("python3").arg("-B").arg(script).arg(dir).output() {
         Ok(output) => {
-            let said = String::from_utf8_lossy(&output.stderr);
-            assert!(output.status.success(), "{}: {said}", dir.display());
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            assert!(output.status.success(), "{}: {stderr}", dir.display());
             Some(String::from_utf8(output.stdout).unwrap())
         }
         Err(e) => {

@@ -129,8 +129,8 @@ fn a_failed_writeback_damages_no_hard_state_or_sealed_data() {
 #[test]
 fn hard_state_and_its_marker_are_in_separate_large_blocks() {
     for history in ["vsvsef", "MsMsbf"] {
-        let look = |said| {
-            let block = Some((8192, said));
+        let look = |reported| {
+            let block = Some((8192, reported));
             explore(history, &Opts { every: true, limit: 60, block, ..Opts::default() })
         };
         let broken = look(4096).found.map(|found| found.broken).unwrap_or_default();

@@ -27,8 +27,8 @@ fn the_example_of_the_readme_can_be_run_again() {
             .current_dir(home.path())
             .output()
             .expect("starts");
-        let said = String::from_utf8_lossy(&example.stderr);
-        assert!(example.status.success(), "run {run}: {said}");
+        let stderr = String::from_utf8_lossy(&example.stderr);
+        assert!(example.status.success(), "run {run}: {stderr}");
     }
     let (log, _) = hardlog::Log::open(home.path().join("data/log"), hardlog::Options::new())
         .expect("the log is there");

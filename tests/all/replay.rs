@@ -124,14 +124,14 @@ fn the_engine_and_the_model_agree_on_what_a_kill_and_a_full_loss_leave() {
     let mut histories = all(2, &letters);
     histories.extend(random(200, 8, 3).into_iter().filter(|h| !h.contains('x')));
     histories.extend(KNOWN.iter().map(|h| (*h).to_owned()).filter(|h| !h.contains('x')));
-    let Some(said) = emitted(&histories) else { return };
-    assert!(said.len() > 1_000, "the model emitted only {} outcomes", said.len());
+    let Some(modelled) = emitted(&histories) else { return };
+    assert!(modelled.len() > 1_000, "the model emitted only {} outcomes", modelled.len());
 
     let (mut compared, mut differences) = (0, Vec::new());
     for history in &histories {
         let ours: BTreeMap<String, String> = outcomes(history).into_iter().collect();
         let from = format!("{history} ");
-        let theirs = said.range(from.clone()..).take_while(|(key, _)| key.starts_with(&from));
+        let theirs = modelled.range(from.clone()..).take_while(|(key, _)| key.starts_with(&from));
         let theirs: BTreeMap<&String, &String> = theirs.collect();
         if ours.len() != theirs.len() && !history.contains('W') {
             differences.push(format!("{history}: {} outcomes, and {}", ours.len(), theirs.len()));

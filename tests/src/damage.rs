@@ -412,31 +412,34 @@ impl SampleLog {
             Some(Err(Error::Corrupt(_))) => false,
             other => return (Outcome::Silent, format!("snapshot: {other:?}")),
         };
-        let said = format!("shows {}; {report}", view.brief());
+        let description = format!("shows {}; {report}", view.brief());
         if view.shows(whole) && view.vows == whole.vows {
             return match (view.refused(), sound) {
-                (0, true) => (Outcome::Equal, said),
-                (0, false) => (Outcome::SnapshotRefused, said),
+                (0, true) => (Outcome::Equal, description),
+                (0, false) => (Outcome::SnapshotRefused, description),
                 _ => heal(&mut log, &view, whole).map_or_else(
-                    |what| (Outcome::Silent, format!("{what}; {said}")),
-                    |()| (Outcome::EntryRefused, said.clone()),
+                    |what| (Outcome::Silent, format!("{what}; {description}")),
+                    |()| (Outcome::EntryRefused, description.clone()),
                 ),
             };
         }
         let Some(at) = self.states.iter().rposition(|state| view.shows(state)) else {
-            return (Outcome::Silent, format!("recovered a state that was never written: {said}"));
+            return (
+                Outcome::Silent,
+                format!("recovered a state that was never written: {description}"),
+            );
         };
         let low = (self.states[at].commit + 1).max(view.first);
         if report.verdict == Some(Verdict::Unproven) && report.maybe_lost.is_some_and(|l| l <= low)
         {
-            return (Outcome::Unproven, said);
+            return (Outcome::Unproven, description);
         }
         match *damage {
-            Damage::Old(file, _) if file == self.last() => (Outcome::RolledBack, said),
+            Damage::Old(file, _) if file == self.last() => (Outcome::RolledBack, description),
             Damage::Cut(file, len) if file == self.last() && len.is_multiple_of(PAGE) => {
-                (Outcome::RolledBack, said)
+                (Outcome::RolledBack, description)
             }
-            _ => (Outcome::Silent, said),
+            _ => (Outcome::Silent, description),
         }
     }
 }

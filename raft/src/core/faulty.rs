@@ -192,7 +192,7 @@ impl<L: LogView> Core<L> {
         if alone || !(lacks || ahead) || leader.stuck_ticks <= self.config.election_ticks_max {
             return true;
         }
-        self.become_follower(self.term, None, "it lacks an entry that nobody gives it");
+        self.become_follower(self.term, None, "no peer can repair its faulty entry");
         if !lacks {
             self.pause();
         }

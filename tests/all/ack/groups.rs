@@ -11,7 +11,7 @@ use std::{
 
 use hardlog::fs::sim::Rng;
 
-use super::{Harness, copy_dir, said};
+use super::{Harness, copy_dir, stderr_of};
 
 const GROUPS: usize = 1000;
 
@@ -42,14 +42,14 @@ fn acknowledged_group_writes_survive_kills() {
         sleep(Duration::from_millis(rng.next_u64() % 500));
         child.kill().unwrap();
         let output = child.wait_with_output().unwrap();
-        assert!(output.status.code().is_none(), "exited before the kill: {}", said(&output));
+        assert!(output.status.code().is_none(), "exited before the kill: {}", stderr_of(&output));
         rounds += 1;
-        let (code, said) =
+        let (code, printed) =
             if before == 0 && harness.lines() == 0 { continue } else { harness.check() };
-        assert_eq!(code, 0, "round {rounds}: {said}");
+        assert_eq!(code, 0, "round {rounds}: {printed}");
         let lines = fs::read_to_string(&harness.acks).unwrap();
         removed = lines.lines().filter(|line| line.ends_with(" remove")).count();
-        println!("round {rounds}: {}, {removed} removed", said.trim_end());
+        println!("round {rounds}: {}, {removed} removed", printed.trim_end());
     }
 }
 
@@ -58,7 +58,7 @@ fn check_detects_a_lost_or_resurrected_group() {
     let harness = Harness::new("groups-lie");
     let run = |steps| {
         let output = start(&harness, steps, 5).output().unwrap();
-        assert!(output.status.success(), "{}", said(&output));
+        assert!(output.status.success(), "{}", stderr_of(&output));
     };
     run(100);
     let copy = harness.dir.with_extension("copy");
@@ -72,12 +72,12 @@ fn check_detects_a_lost_or_resurrected_group() {
     assert_eq!(harness.check().0, 0, "{}", harness.check().1);
     for false_ack in ["g3 append 99999 term 3\n", "g6 begin 999\n", "g2 begin 1\n", "g2 remove\n"] {
         fs::write(&harness.acks, format!("{acked_lines}{false_ack}")).unwrap();
-        let (code, said) = harness.check();
-        assert!(code == 1 && said.contains(&false_ack[..2]), "{false_ack}: {code}, {said}");
+        let (code, printed) = harness.check();
+        assert!(code == 1 && printed.contains(&false_ack[..2]), "{false_ack}: {code}, {printed}");
     }
     fs::write(&harness.acks, &acked_lines).unwrap();
-    let (code, said) = harness.check_in(&copy);
-    assert!(code == 1 && said.starts_with('g'), "{code}: {said}");
+    let (code, printed) = harness.check_in(&copy);
+    assert!(code == 1 && printed.starts_with('g'), "{code}: {printed}");
     let other = Harness::new("no-groups");
     other.run(10, 1);
     assert_eq!(start(&other, 10, 5).output().unwrap().status.code(), Some(1));

@@ -4,7 +4,7 @@ use std::{fs, process::Command, thread::sleep, time::Duration};
 
 use hardlog::fs::sim::Rng;
 
-use super::{Harness, said};
+use super::{Harness, stderr_of};
 
 fn start(harness: &Harness, steps: u64) -> Command {
     let mut command = harness.start(steps, 11);
@@ -22,10 +22,10 @@ fn acknowledged_commits_survive_kills() {
         sleep(Duration::from_millis(50 + rng.next_u64() % 250));
         child.kill().unwrap();
         let output = child.wait_with_output().unwrap();
-        assert!(output.status.code().is_none(), "exited before the kill: {}", said(&output));
+        assert!(output.status.code().is_none(), "exited before the kill: {}", stderr_of(&output));
         if harness.lines() > 0 {
-            let (code, said) = harness.check();
-            assert_eq!(code, 0, "round {round}: {said}");
+            let (code, printed) = harness.check();
+            assert_eq!(code, 0, "round {round}: {printed}");
         }
     }
     let lines = fs::read_to_string(&harness.acks).unwrap();
@@ -38,14 +38,14 @@ fn acknowledged_commits_survive_kills() {
 fn a_missing_entry_and_a_log_of_another_mode_are_detected() {
     let harness = Harness::new("threads-lie");
     let output = start(&harness, 100).output().unwrap();
-    assert!(output.status.success(), "{}", said(&output));
+    assert!(output.status.success(), "{}", stderr_of(&output));
     let acked_lines = fs::read_to_string(&harness.acks).unwrap();
     assert_eq!(acked_lines.lines().filter(|line| line.starts_with("commit ")).count(), 100);
     assert_eq!(harness.check().0, 0);
     for false_ack in ["commit 101 thread 1 number 99\n", "commit 3 thread 9 number 1\n"] {
         fs::write(&harness.acks, format!("{acked_lines}{false_ack}")).unwrap();
-        let (code, said) = harness.check();
-        assert!(code == 1 && said.contains(false_ack.trim_end()), "{code}: {said}");
+        let (code, printed) = harness.check();
+        assert!(code == 1 && printed.contains(false_ack.trim_end()), "{code}: {printed}");
     }
     let other = Harness::new("no-threads");
     other.run(10, 1);

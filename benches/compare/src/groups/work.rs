@@ -271,8 +271,8 @@ pub fn opens(plan: &Plan<'_>) -> Result<Vec<Sheet>> {
             let (process, line) = child(&[OPEN, kind.name, &words[0], &words[1]], &copy)?;
             kill(process)?;
             fs::remove_dir_all(&copy)?;
-            let said: Vec<f64> = line.split_whitespace().flat_map(str::parse).collect();
-            let [nanos, kib] = said[..] else {
+            let numbers: Vec<f64> = line.split_whitespace().flat_map(str::parse).collect();
+            let [nanos, kib] = numbers[..] else {
                 return Err(format!("unexpected output from the child process: {line:?}").into());
             };
             ratios.push(nanos / 1e6);

@@ -234,8 +234,8 @@ fn a_node_started_on_a_full_disk_acknowledges_nothing_until_space_is_free() {
     for _ in 0..100 {
         rig.round();
         let binds = |body: &Body| !matches!(body, Body::PreVoteReply { .. } | Body::PreVote { .. });
-        let said = rig.wire.iter().find(|m| m.from == follower && binds(&m.body));
-        assert!(said.is_none(), "{said:?}");
+        let sent = rig.wire.iter().find(|m| m.from == follower && binds(&m.body));
+        assert!(sent.is_none(), "{sent:?}");
     }
     let machine = rig.machine(follower);
     assert!(machine.failed.is_none() && machine.core().disk_hangs(), "{:?}", machine.failed);

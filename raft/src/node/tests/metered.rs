@@ -134,8 +134,8 @@ fn a_running_cluster_reports_exactly_the_listed_metrics() {
     ];
     until("every metric was reported", || {
         let seen = seen.lock().unwrap();
-        let said = |name: &String| seen.values.get(name).is_some_and(|value| *value > 0.0);
-        expected.iter().all(|name| quiet.contains(&name.as_str()) || said(name))
+        let is_reported = |name: &String| seen.values.get(name).is_some_and(|value| *value > 0.0);
+        expected.iter().all(|name| quiet.contains(&name.as_str()) || is_reported(name))
     });
     // Take a copy, because other tests in this process keep recording metrics.
     let labels = seen.lock().unwrap().labels.clone();

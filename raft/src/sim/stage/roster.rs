@@ -75,8 +75,8 @@ impl Stage {
     pub(in crate::sim) fn retire_rejected(&mut self) {
         for id in self.ids() {
             let Some(host) = self.hosts.get(&id).filter(|host| host.lost_state) else { continue };
-            let nobody_left = !self.is_detectable(id);
-            if !host.retired && (host.noticed || nobody_left) {
+            let is_undetectable = !self.is_detectable(id);
+            if !host.retired && (host.noticed || is_undetectable) {
                 self.retire(id, "its disk was wiped or rolled back");
             }
         }
