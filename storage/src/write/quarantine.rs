@@ -1,9 +1,11 @@
-//! Preserves damaged segments in `quarantine/`, so that the engine can delete them from the log.
+//! Preserves damaged files in `quarantine/`, so that they can be deleted from the log.
 //!
-//! Used by `open::commit`, and by `rewrite` before it abandons unreadable entries.
+//! Used by `open::commit`, by `rewrite` before it abandons unreadable entries, and by `repair`.
 //!
 //! INVARIANT: the quarantined file is durable before State records a group as corrupt, because the
 //! original can be deleted from then on.
+//! INVARIANT: a copy gets its final name only after it is synced, and an existing file with the
+//! same contents is accepted. An interrupted call can therefore be repeated.
 
 use std::{
     collections::BTreeSet,
@@ -12,99 +14,97 @@ use std::{
 
 use crate::{
     error::{Error, Result},
-    fs::{Access, Dir, Fs, read_full, write_full},
+    fs::{Access, Dir, File, Fs, read_full, write_full},
     layout::{SegmentId, segment_name},
-    segment::header::BATCHES_OFFSET,
 };
 
-/// The limit on quarantined files with the same segment name.
+/// The limit on quarantined files with the same original name.
 const MAX: u32 = 1000;
-/// The size of each read while copying.
+/// The size of each read while copying or comparing.
 const CHUNK: usize = 1 << 20;
 /// The size of each read when retrying a chunk that failed.
 const PAGE: usize = 4096;
 
-/// Hard-links each segment into `quarantine/`, or copies it if linking fails.
+/// Durably quarantines segments.
 ///
 /// # Errors
-/// `Io`, `Full`: nothing was changed outside `quarantine/` and `tmp/`.
+/// `Io`, `Full`: nothing was changed outside `quarantine/`.
 pub(crate) fn quarantine_segments(fs: &dyn Fs, segments: &BTreeSet<SegmentId>) -> Result<()> {
     if segments.is_empty() {
         return Ok(());
     }
-    let dir = || fs.root().join(Dir::Quarantine.name());
     fs.make_dirs().map_err(|e| Error::io("make directories in", fs.root(), e))?;
     for &id in segments {
-        let name = segment_name(id);
-        quarantine_one(fs, &name)
-            .map_err(|e| Error::io("quarantine a segment as", dir().join(&name), e))?;
+        quarantine_file(fs, Dir::Root, &segment_name(id))?;
     }
+    let path = fs.root().join(Dir::Quarantine.name());
     // DURABILITY: the new names, before State records the corruption and releases the originals.
-    fs.sync_dir(Dir::Quarantine).map_err(|e| Error::io("sync", dir(), e))
+    fs.sync_dir(Dir::Quarantine).map_err(|e| Error::io("sync", path, e))
 }
 
-fn quarantine_one(fs: &dyn Fs, name: &str) -> io::Result<()> {
-    let mut kept = name.to_owned();
-    for number in 2..MAX {
-        match fs.open(Dir::Quarantine, &kept, Access::Read) {
-            Err(e) if e.kind() == ErrorKind::NotFound => {
-                return fs
-                    .link((Dir::Root, name), (Dir::Quarantine, &kept))
-                    .or_else(|_| copy(fs, name, &kept));
-            }
-            // An interrupted open has already quarantined this file.
-            Ok(_) if headers(fs, Dir::Quarantine, &kept)? == headers(fs, Dir::Root, name)? => {
-                return Ok(());
-            }
-            Ok(_) => kept = format!("{name}.{number}"),
+/// Hard-links a file into `quarantine/`, or copies it if linking fails. Returns its name there,
+/// which has a numeric suffix if a different file has the original name. The caller must sync the
+/// directory.
+///
+/// # Errors
+/// As [`quarantine_segments`].
+pub(crate) fn quarantine_file(fs: &dyn Fs, dir: Dir, name: &str) -> Result<String> {
+    let path = || fs.root().join(Dir::Quarantine.name()).join(name);
+    link_or_copy(fs, dir, name).map_err(|e| Error::io("quarantine a file as", path(), e))
+}
+
+fn link_or_copy(fs: &dyn Fs, dir: Dir, name: &str) -> io::Result<String> {
+    let original = || fs.open(dir, name, Access::Read);
+    let suffixed = (2..MAX).map(|number| format!("{name}.{number}"));
+    for target in std::iter::once(name.to_owned()).chain(suffixed) {
+        match fs.open(Dir::Quarantine, &target, Access::Read) {
+            Ok(existing) if !have_same_contents(&*existing, &*original()?)? => continue,
+            Ok(_) => {}
+            Err(e) if e.kind() == ErrorKind::NotFound => fs
+                .link((dir, name), (Dir::Quarantine, &target))
+                .or_else(|_| copy(fs, &*original()?, &target))?,
             Err(e) => return Err(e),
         }
+        return Ok(target);
     }
     Err(ErrorKind::AlreadyExists.into())
 }
 
-/// Reads the segment headers, whose random salt identifies the file.
-fn headers(fs: &dyn Fs, dir: Dir, name: &str) -> io::Result<Vec<u8>> {
-    let mut headers = vec![0; usize::try_from(BATCHES_OFFSET).unwrap_or_default()];
-    let read = read_full(&*fs.open(dir, name, Access::Read)?, &mut headers, 0)?;
-    headers.truncate(read);
-    Ok(headers)
+fn have_same_contents(a: &dyn File, b: &dyn File) -> io::Result<bool> {
+    let len = a.len()?;
+    let is_equal = |at| read_chunk(a, at, len) == read_chunk(b, at, len);
+    Ok(len == b.len()? && (0..len).step_by(CHUNK).all(is_equal))
 }
 
 /// Copies a file, if `quarantine/` is on another disk or the file system has no hard links.
-fn copy(fs: &dyn Fs, name: &str, kept: &str) -> io::Result<()> {
-    let part = format!("{kept}.part");
+fn copy(fs: &dyn Fs, from: &dyn File, target: &str) -> io::Result<()> {
+    let (part, len) = (format!("{target}.part"), from.len()?);
     match fs.unlink(Dir::Quarantine, &part) {
         Err(e) if e.kind() != ErrorKind::NotFound => return Err(e),
         _ => {}
     }
-    let copied = copy_bytes(fs, name, &part)
-        .and_then(|()| fs.rename((Dir::Quarantine, &part), (Dir::Quarantine, kept)));
-    if copied.is_err() {
-        let _ = fs.unlink(Dir::Quarantine, &part);
-    }
+    let copied = fs.create(Dir::Quarantine, &part).and_then(|to| {
+        for at in (0..len).step_by(CHUNK) {
+            write_full(&*to, &read_chunk(from, at, len), at)?;
+        }
+        // DURABILITY: the contents, before the copy gets its final name.
+        to.sync()
+    });
     copied
+        .and_then(|()| fs.rename((Dir::Quarantine, &part), (Dir::Quarantine, target)))
+        .inspect_err(|_| drop(fs.unlink(Dir::Quarantine, &part)))
 }
 
-fn copy_bytes(fs: &dyn Fs, name: &str, part: &str) -> io::Result<()> {
-    let from = fs.open(Dir::Root, name, Access::Read)?;
-    let to = fs.create(Dir::Quarantine, part)?;
-    let (len, mut buf) = (from.len()?, vec![0; CHUNK]);
-    let mut at = 0;
-    while at < len {
-        let piece = usize::try_from(len - at).unwrap_or(CHUNK).min(CHUNK);
-        if read_full(&*from, &mut buf[..piece], at).is_err() {
-            // Unreadable pages are copied as zeros.
-            for (page, into) in (at..).step_by(PAGE).zip(buf[..piece].chunks_mut(PAGE)) {
-                into.fill(0);
-                let _ = read_full(&*from, into, page);
-            }
+/// Reads the chunk at offset `at` of a file of `len` bytes. Unreadable pages read as zeros.
+fn read_chunk(file: &dyn File, at: u64, len: u64) -> Vec<u8> {
+    let mut chunk = vec![0; usize::try_from(len - at).unwrap_or(CHUNK).min(CHUNK)];
+    if read_full(file, &mut chunk, at).is_err() {
+        for (offset, page) in (at..).step_by(PAGE).zip(chunk.chunks_mut(PAGE)) {
+            page.fill(0);
+            let _ = read_full(file, page, offset);
         }
-        write_full(&*to, &buf[..piece], at)?;
-        at += piece as u64;
     }
-    // DURABILITY: the contents, before the copy gets its final name.
-    to.sync()
+    chunk
 }
 
 #[cfg(test)]
