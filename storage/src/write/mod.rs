@@ -37,21 +37,29 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, Once, PoisonError},
 };
 
-use self::{full::DiskFull, registry::GroupRegistry, tasks::PendingTasks, wake::Wake};
+use self::{
+    full::DiskFull,
+    registry::GroupRegistry,
+    successor::create::{CreatedSegment, SegmentFactory},
+    tasks::PendingTasks,
+    wake::Wake,
+};
 use crate::{
-    batch::groups::state_bytes_of,
+    batch::{groups::state_bytes_of, state::LogState},
     entry::LogId,
+    error::Result,
     fs::Fs,
-    group::{GroupList, retention::Retention},
+    group::{GroupList, Version, retention::Retention},
     options::Options,
     read::{
-        batch_cache::BatchCache,
+        batch_cache::{BatchCache, DurablePoint},
         published::{PublishedLog, ReadShared},
     },
     snapshot::SnapshotStore,
     stream::{
         Stream,
         file_pool::{FilePool, TrimmedFile},
+        offsets::WriteOffsets,
         watermark::Watermark,
     },
 };
@@ -104,6 +112,23 @@ pub(crate) struct Wal {
 pub(crate) struct SyncGuard<'a>(#[expect(dead_code, reason = "held")] MutexGuard<'a, ()>);
 
 impl Wal {
+    /// Writes the first segment of a new log in an empty, locked directory.
+    pub(crate) fn create(fs: Arc<dyn Fs>, options: Options, log_id: LogId) -> Result<Self> {
+        let state = LogState::new(options.first_index);
+        let factory = SegmentFactory { fs: &*fs, options: &options, log_id };
+        let CreatedSegment { segment, state_end, .. } = factory.create_first(&state)?;
+        let version = Arc::new(Version::empty(state.first, Arc::clone(&segment)));
+        let base = DurablePoint { end: state_end, seq: 0 };
+        let cache = BatchCache::new(segment.id(), base, Vec::new(), true);
+        let offsets = WriteOffsets::new(fs.block(), 0, segment.header.initial_synced_len);
+        let stream = Stream::new(&options, vec![segment], offsets);
+        let wal = Self::new((fs, options), log_id, stream, (GroupList::single(version), cache));
+        let _ = wal.snapshots.remove_unfinished();
+        // The log also works without ballast, and restocks it later.
+        let _ = wal.restock(&mut wal.writer());
+        Ok(wal)
+    }
+
     /// Assembles the engine from a recovered stream and its groups.
     pub(crate) fn new(
         (fs, options): (Arc<dyn Fs>, Options),

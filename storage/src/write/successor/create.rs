@@ -125,6 +125,29 @@ pub(crate) struct SegmentFactory<'a> {
 }
 
 impl SegmentFactory<'_> {
+    /// Creates the first segment of a new directory, whose default log has the given state.
+    pub(crate) fn create_first(&self, state: &LogState) -> Result<CreatedSegment> {
+        let group0 = GroupSeed {
+            number: 0,
+            key: 0,
+            corruption: None,
+            last_write_seqs: (0, 0),
+            state,
+            newest: state,
+        };
+        let plan = SuccessorPlan {
+            id: 1,
+            predecessor: None,
+            groups: vec![group0],
+            shared: None,
+            seq: 0,
+            tail: &[],
+            batch_max_min: 0,
+        };
+        self.create(&plan, None, None)
+            .map_err(|(CreateError::BeforeRename(e) | CreateError::AfterRename(e))| e)
+    }
+
     /// Writes, syncs and renames the segment that `plan` describes. `room` overrides the space to
     /// preallocate after its marker, for a full disk.
     pub(crate) fn create(
