@@ -21,6 +21,7 @@ use crate::{
         BATCH_HEADER_LEN, BatchHeader, HeaderParams, PAGE,
         change::changes_of_batch,
         groups::{
+            GroupNumber,
             changes::decode_changes,
             read::{bad_payloads as group_bad_payloads, verify_bodies as verify_group_bodies},
             rows,
@@ -34,8 +35,7 @@ use crate::{
     group::index::{
         SegmentIndex,
         build::EntryIndexBuilder,
-        file::{check, encode},
-        groups::{GroupListing, decode_prefix, prefix_len},
+        file::{GroupListing, IndexFile, SegmentIdentity, encode_file, prefix_len},
     },
     inspect::{DumpOptions, Live, VerifyOptions, Window, diff, dump, verify},
     layout::{segment_name, snapshot_name},
@@ -52,6 +52,18 @@ use crate::{
 const POSITION: (u64, u64) = (0x5EED, 8416);
 /// The maximum number of entries read from one log.
 const READ_MAX: usize = 256;
+/// The header of the segment that a fuzzed index file describes.
+const HEADER: SegmentHeader = SegmentHeader {
+    log_id: LogId([0; 16]),
+    id: 1,
+    salt: 0,
+    created: 0,
+    batch_max: 0,
+    predecessor: None,
+    initial_synced_len: 0,
+    recycled: false,
+    groups: false,
+};
 
 /// Decodes `data` as a batch.
 pub fn batch(data: &[u8]) {
@@ -135,38 +147,26 @@ fn read(log: &Log) -> (u64, u64) {
 /// Decodes `data` as an index file.
 pub fn index(data: &[u8]) {
     let mut bytes = data.to_vec();
-    if let Some(content) = bytes.len().checked_sub(4).filter(|_| fixes_checksums(data)) {
-        let crc = crc32fast::hash(&bytes[..content]);
-        LE::write_u32(&mut bytes[content..], crc);
+    let Some(end) = prefix_len(&bytes, bytes.len() as u64) else { return };
+    if fixes_checksums(data) {
+        let crc = crc32fast::hash(&bytes[..end - 4]);
+        LE::write_u32(&mut bytes[end - 4..end], crc);
     }
-    if let Some(prefix) = prefix_len(&bytes, bytes.len() as u64) {
-        return check_group_index(&mut bytes, prefix, fixes_checksums(data));
-    }
-    let decode = |bytes: &[u8]| check(bytes).map(|checked| checked.segment_index());
-    let Some((identity, contents)) = decode(&bytes) else { return };
-    let encoded = encode(&identity, &contents);
-    assert_eq!(
-        decode(&encoded),
-        Some((identity, contents.clone())),
-        "the index did not round-trip"
-    );
-    check_lookups(contents, bytes.len());
+    let Some((identity, groups)) = decode_index(&bytes) else { return };
+    let header = SegmentHeader { groups: bytes[8] != 1, ..HEADER };
+    let decoded = decode_index(&encode_file(&header, &identity, &groups));
+    assert_eq!(decoded, Some((identity, groups.clone())), "the index did not round-trip");
+    groups.into_iter().for_each(|(_, contents)| check_lookups(contents, bytes.len()));
 }
 
-/// Decodes a multi-group index file whose prefix ends at `end`.
-fn check_group_index(bytes: &mut [u8], end: usize, fix_crc: bool) {
-    if let Some(crc) = end.checked_sub(4).filter(|_| fix_crc) {
-        let sum = crc32fast::hash(&bytes[..crc]);
-        LE::write_u32(&mut bytes[crc..end], sum);
-    }
-    let Some(found) = decode_prefix(&bytes[..end], bytes.len() as u64) else { return };
-    for GroupListing { index: contents, rows, .. } in found.groups {
-        let at = |offset| usize::try_from(offset).unwrap_or(usize::MAX);
-        let row_bytes = &bytes[at(rows.byte_range().start)..at(rows.byte_range().end)];
-        if let Some(rows) = rows.read(row_bytes) {
-            check_lookups(SegmentIndex { rows, ..contents }, bytes.len());
-        }
-    }
+/// Decodes a whole index file, omitting the groups whose rows are invalid.
+fn decode_index(bytes: &[u8]) -> Option<(SegmentIdentity, Vec<(GroupNumber, SegmentIndex)>)> {
+    let len = bytes.len() as u64;
+    let file = IndexFile::decode(&bytes[..prefix_len(bytes, len)?], len)?;
+    let with_rows = |GroupListing { number, index, rows }| {
+        Some((number, SegmentIndex { rows: rows.read_from_file(bytes)?, ..index }))
+    };
+    Some((file.identity, file.groups.into_iter().filter_map(with_rows).collect()))
 }
 
 /// Builds an entry index from a decoded index file of `len` bytes and checks lookups in it.
@@ -194,20 +194,9 @@ fn segments() -> Option<[Arc<Segment>; 2]> {
     let sim = SimFs::new(1);
     sim.make_dirs().ok()?;
     let file = sim.create(Dir::Tmp, "x").ok()?;
-    let header = SegmentHeader {
-        log_id: LogId::default(),
-        id: 1,
-        salt: 0,
-        created: 0,
-        batch_max: 0,
-        predecessor: None,
-        initial_synced_len: 0,
-        recycled: false,
-        groups: false,
-    };
     let segment = |id| {
         let named = (Arc::clone(&file), "x".into());
-        Arc::new(Segment::new(SegmentHeader { id, ..header }, named, 0, 0))
+        Arc::new(Segment::new(SegmentHeader { id, ..HEADER }, named, 0, 0))
     };
     Some([segment(1), segment(2)])
 }

@@ -9,10 +9,10 @@
 //!
 //! A row points to one batch and covers the file up to the next row. Readers scan that range.
 //!
-//! The write path updates the index and `read` queries it. `file` and `groups` encode the `.idx`
-//! files, and `lazy_rows` loads the rows of sealed segments on first use. An [`EntryIndex`] is
-//! cheap to clone, and a clone is an immutable snapshot, so a reader can keep one version of the
-//! log while the writer continues.
+//! The write path updates the index and `read` queries it. `file` encodes the `.idx` files, and
+//! `lazy_rows` loads the rows of sealed segments on first use. An [`EntryIndex`] is cheap to clone,
+//! and a clone is an immutable snapshot, so a reader can keep one version of the log while the
+//! writer continues.
 //!
 //! INVARIANT: no truncation occurs within the range of a row, so the first batch in that range that
 //! contains an index holds the live entry. Truncation is copy-on-write.
@@ -215,6 +215,14 @@ pub(crate) struct SegmentIndex {
     pub(crate) refills: Vec<(Index, u32)>,
     /// Entries that were rewritten into this segment from older ones.
     pub(crate) rewritten: Vec<RewrittenRun>,
+}
+
+impl SegmentIndex {
+    /// Returns whether the segment leaves the group's index unchanged.
+    pub(crate) fn is_empty(&self) -> bool {
+        let Self { rows, refills, rewritten, lowest_truncation, .. } = self;
+        rows.is_empty() && refills.is_empty() && rewritten.is_empty() && lowest_truncation.is_none()
+    }
 }
 
 /// The locations and IDs of all live entries of a log. A clone is an immutable snapshot.

@@ -1,24 +1,108 @@
-//! Encodes and decodes the `.idx` file of a sealed segment in a single-log store. Does no I/O.
+//! Encodes and decodes the `.idx` file of a sealed segment. Does no I/O; `load` reads the files.
+//!
+//! Every index file starts with a *prefix* that ends in a checksum and is verified on open. The
+//! rows of each group are read later, on first use. `v1` has the byte layout for segments of a
+//! single log, and `v2` for segments with groups. Both decode to the same [`IndexFile`].
 //!
 //! An index file is only a cache. If it is missing, corrupt or belongs to another segment, the
 //! segment is scanned instead. It is used only if it matches the segment's header and the sealed
 //! length recorded by the successor. See "Index file" in docs/format.md.
 
+mod v1;
+mod v2;
+
+use std::ops::Range;
+
 use byteorder::{ByteOrder, LittleEndian as LE};
+use crc32fast::Hasher;
 
 use super::{IndexRow, SegmentIndex, TermRun};
 use crate::{
+    batch::groups::GroupNumber,
     entry::{Index, LogId},
     layout::SegmentId,
     segment::header::SegmentHeader,
 };
 
-pub(super) const INDEX_MAGIC: [u8; 8] = *b"hlindex\n";
-const VERSION: u32 = 1;
-/// Length of the fixed part that precedes the tables.
-pub(crate) const FIXED_LEN: usize = 112;
+pub(crate) use self::v1::encode;
+
+const MAGIC: [u8; 8] = *b"hlindex\n";
+/// The position of the [`SegmentIdentity`], which is the same in both versions.
+const IDENTITY: Range<usize> = 16..64;
+/// The number of bytes that [`prefix_len`] needs from the start of a file.
+pub(super) const START_LEN: usize = v1::FIXED_LEN;
 /// Maximum length of an index file. Larger files are ignored.
-pub(super) const INDEX_FILE_MAX: u64 = 256 << 20;
+const FILE_MAX: u64 = 256 << 20;
+const CRC_LEN: usize = 4;
+/// The encoded length of a row or a refill.
+const ROW_LEN: usize = 16;
+/// The encoded length of a term run.
+const RUN_LEN: usize = 24;
+
+/// The verified contents of an index file, except for the rows.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct IndexFile {
+    pub(crate) identity: SegmentIdentity,
+    /// Highest offset of any row, or 0 if there are no rows.
+    pub(crate) last: u64,
+    /// Sorted by group number. The file of a single log lists only group 0.
+    pub(crate) groups: Vec<GroupListing>,
+}
+
+impl IndexFile {
+    /// Verifies and decodes the `prefix` of a file of `len` bytes.
+    pub(crate) fn decode(prefix: &[u8], len: u64) -> Option<Self> {
+        let (content, crc) = prefix.split_at_checked(prefix_len(prefix, len)? - CRC_LEN)?;
+        let crc = u32::from_le_bytes(crc.try_into().ok()?);
+        let identity = SegmentIdentity::decode(&content[IDENTITY])?;
+        match LE::read_u32(&content[8..12]) {
+            v1::VERSION => v1::decode(identity, content, crc),
+            _ => v2::decode(identity, content, crc, len),
+        }
+    }
+
+    /// Returns whether the file can replace a scan of the segment `identity`.
+    pub(crate) fn describes(&self, identity: &SegmentIdentity) -> bool {
+        self.identity == *identity && self.groups.first().is_some_and(|group| group.number == 0)
+    }
+}
+
+/// Returns the prefix length of a file of `len` bytes that begins with `start`, or `None` if it
+/// cannot be an index file. Call this before allocating a buffer for the prefix.
+pub(crate) fn prefix_len(start: &[u8], len: u64) -> Option<usize> {
+    let version = start.strip_prefix(&MAGIC)?.first_chunk()?;
+    let prefix = match u32::from_le_bytes(*version) {
+        v1::VERSION => v1::file_len(start).filter(|&expected| expected == len)?,
+        v2::VERSION => v2::prefix_len(start)?,
+        _ => return None,
+    };
+    usize::try_from(prefix).ok().filter(|_| prefix <= len && len <= FILE_MAX)
+}
+
+/// Encodes a complete index file in the version that belongs to the segment's `header`. `groups`
+/// must be sorted by group number.
+pub(crate) fn encode_file(
+    header: &SegmentHeader,
+    identity: &SegmentIdentity,
+    groups: &[(GroupNumber, SegmentIndex)],
+) -> Vec<u8> {
+    match groups {
+        [(_, only), ..] if !header.groups => v1::encode(identity, only),
+        _ => v2::encode(identity, groups),
+    }
+}
+
+/// Replaces the segment identity in an encoded file. Returns `None` if its prefix is invalid.
+pub(super) fn set_identity(bytes: &mut [u8], identity: &SegmentIdentity) -> Option<()> {
+    let len = bytes.len() as u64;
+    let end = prefix_len(bytes, len)?;
+    let prefix = &mut bytes[..end];
+    IndexFile::decode(prefix, len)?;
+    let (content, crc) = prefix.split_at_mut(end - CRC_LEN);
+    content[IDENTITY].copy_from_slice(&identity.encode());
+    LE::write_u32(crc, crc32fast::hash(content));
+    Some(())
+}
 
 /// Identifies the segment that an index file describes, and the point at which it was sealed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,7 +117,7 @@ pub(crate) struct SegmentIdentity {
 
 impl SegmentIdentity {
     /// Returns the identity of a segment that was sealed at offset `end`, after batch `last_seq`.
-    pub(crate) const fn of(header: &SegmentHeader, (end, last_seq): (u64, u64)) -> Self {
+    pub(crate) const fn new(header: &SegmentHeader, end: u64, last_seq: u64) -> Self {
         Self { log_id: header.log_id, id: header.id, salt: header.salt, end, last_seq }
     }
 
@@ -42,196 +126,189 @@ impl SegmentIdentity {
     pub(crate) const fn damaged(self) -> Self {
         Self { last_seq: 0, ..self }
     }
+
+    fn encode(&self) -> Vec<u8> {
+        let mut out = self.log_id.0.to_vec();
+        u64s(&mut out, &[self.id, self.salt, self.end, self.last_seq]);
+        out
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let (log_id, words) = bytes.split_first_chunk()?;
+        let [id, salt, end, last_seq] = read_u64s(words);
+        Some(Self { log_id: LogId(*log_id), id, salt, end, last_seq })
+    }
 }
 
-/// Encodes a complete index file.
-pub(crate) fn encode(identity: &SegmentIdentity, segment_index: &SegmentIndex) -> Vec<u8> {
-    let (rows, runs, refills) = (&segment_index.rows, &segment_index.runs, &segment_index.refills);
-    let mut out =
-        Vec::with_capacity(FIXED_LEN + 16 * rows.len() + 24 * runs.len() + 16 * refills.len() + 4);
-    out.extend_from_slice(&INDEX_MAGIC);
-    u32s(&mut out, &[VERSION, 0]);
-    out.extend_from_slice(&identity.log_id.0);
-    u64s(
-        &mut out,
-        &[identity.id, identity.salt, identity.end, identity.last_seq, segment_index.next],
-    );
-    u64s(
-        &mut out,
-        &[
-            u64::from(segment_index.lowest_truncation.is_some()),
-            segment_index.lowest_truncation.unwrap_or(0),
-        ],
-    );
-    let count = |len: usize| u64::try_from(len).expect("a usize fits 64 bits");
-    u64s(&mut out, &[count(rows.len()), count(runs.len()), count(refills.len())]);
-    write_tables(&mut out, segment_index);
-    let crc = crc32fast::hash(&out);
-    u32s(&mut out, &[crc]);
+/// The part of an index file that describes one group with changes in the segment.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct GroupListing {
+    pub(crate) number: GroupNumber,
+    /// Everything but the rows.
+    pub(crate) index: SegmentIndex,
+    pub(crate) rows: RowsInfo,
+}
+
+/// A summary of a group's rows, and their position in the index file.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct RowsInfo {
+    /// The rows cover `first..next`, which is empty if there are no rows.
+    pub(crate) first: Index,
+    pub(crate) next: Index,
+    /// Total payload size of the rows that were not partly truncated.
+    pub(crate) bytes: u64,
+    at: u32,
+    count: u32,
+    /// The CRC before and after the encoded rows. Version 1 has no separate checksum for them, so
+    /// these are two intermediate values of the file's checksum.
+    crc_before: u32,
+    crc_after: u32,
+}
+
+impl RowsInfo {
+    /// Summarizes `rows`, which end before the index `next`, without a position in a file.
+    pub(crate) fn of(rows: impl IntoIterator<Item = IndexRow>, next: Index) -> Self {
+        let mut rows = rows.into_iter().peekable();
+        let first = rows.peek().map_or(next, |row| row.first);
+        let bytes = rows.filter_map(|row| row.payload_bytes()).sum();
+        Self { first, next, bytes, ..Self::default() }
+    }
+
+    pub(crate) fn byte_range(&self) -> Range<u64> {
+        self.at.into()..u64::from(self.at) + ROW_LEN as u64 * u64::from(self.count)
+    }
+
+    /// Decodes the rows from the bytes at [`Self::byte_range`]. Returns `None` if they are invalid.
+    pub(crate) fn read(&self, bytes: &[u8]) -> Option<Vec<IndexRow>> {
+        let is_valid = bytes.len() == ROW_LEN * self.count as usize
+            && extend_crc(self.crc_before, bytes) == self.crc_after
+            && decode_rows(bytes).next().map_or(self.next, |row| row.first) == self.first
+            && are_ordered(bytes, self.next);
+        is_valid.then(|| decode_rows(bytes).collect())
+    }
+
+    /// Like [`Self::read`], given the whole index file.
+    pub(crate) fn read_from_file(&self, file: &[u8]) -> Option<Vec<IndexRow>> {
+        let end = usize::try_from(self.byte_range().end).ok()?;
+        self.read(file.get(self.at as usize..end)?)
+    }
+}
+
+/// Encodes the first 64 bytes of a file. `count` is the field that follows the version.
+fn encode_start(version: u32, count: u32, identity: &SegmentIdentity) -> Vec<u8> {
+    let mut out = MAGIC.to_vec();
+    u32s(&mut out, &[version, count]);
+    out.extend(identity.encode());
     out
 }
 
-/// Appends the tables of rows, term runs and refills to `out`.
-pub(super) fn write_tables(out: &mut Vec<u8>, segment_index: &SegmentIndex) {
-    for row in &segment_index.rows {
+fn encode_rows(out: &mut Vec<u8>, rows: &[IndexRow]) {
+    out.reserve(ROW_LEN * rows.len());
+    for row in rows {
         u64s(out, &[row.first]);
         u32s(out, &[row.offset, row.bytes]);
     }
-    for run in &segment_index.runs {
+}
+
+fn decode_rows(bytes: &[u8]) -> impl DoubleEndedIterator<Item = IndexRow> {
+    bytes.as_chunks::<ROW_LEN>().0.iter().map(|bytes| IndexRow {
+        first: LE::read_u64(&bytes[..8]),
+        offset: LE::read_u32(&bytes[8..12]),
+        bytes: LE::read_u32(&bytes[12..]),
+    })
+}
+
+/// Returns whether encoded rows increase strictly, as binary search requires, and precede `next`.
+fn are_ordered(rows: &[u8], next: Index) -> bool {
+    decode_rows(rows).is_sorted_by(|a, b| a.first < b.first && a.offset < b.offset)
+        && decode_rows(rows).next_back().is_none_or(|last| last.first < next)
+}
+
+fn encode_runs_and_refills(out: &mut Vec<u8>, index: &SegmentIndex) {
+    for run in &index.runs {
         u64s(out, &[run.first, run.term, run.tag]);
     }
-    for &(index, offset) in &segment_index.refills {
+    for &(index, offset) in &index.refills {
         u64s(out, &[index]);
         u32s(out, &[offset, 0]);
     }
 }
 
-/// Returns whether a file of `len` bytes that starts with `prefix` could be an index file. Call
-/// this before allocating a buffer for it.
-pub(crate) fn is_plausible(prefix: &[u8], len: u64) -> bool {
-    let Some(fixed) = prefix.get(..FIXED_LEN).filter(|_| len <= INDEX_FILE_MAX) else {
-        return false;
+/// Takes the given numbers of term runs and refills from `bytes`. Fails unless the runs are sorted.
+fn decode_runs_and_refills(bytes: &mut &[u8], runs: u64, refills: u64) -> Option<SegmentIndex> {
+    let run = |bytes: &[u8]| {
+        let [first, term, tag] = read_u64s(bytes);
+        TermRun { first, term, tag }
     };
-    let count = |at: usize, each: u64| LE::read_u64(&fixed[at..at + 8]).checked_mul(each);
-    let tables = [count(88, 16), count(96, 24), count(104, 16)];
-    let sum = tables.into_iter().try_fold(FIXED_LEN as u64 + 4, |sum, one| sum.checked_add(one?));
-    fixed[..8] == INDEX_MAGIC && sum == Some(len)
+    let runs: Vec<_> = take_table(bytes, runs, RUN_LEN)?.chunks(RUN_LEN).map(run).collect();
+    let refills = decode_rows(take_table(bytes, refills, ROW_LEN)?);
+    let refills = refills.map(|row| (row.first, row.offset)).collect();
+    let is_ordered = runs.is_sorted_by(|a, b| a.first < b.first);
+    is_ordered.then(|| SegmentIndex { runs, refills, ..SegmentIndex::default() })
 }
 
-/// An index file with a valid checksum, consistent lengths, and sorted rows and runs.
-#[derive(Clone, Copy, Debug)]
+/// Splits a table of `count` items of `item_len` bytes off the front of `bytes`.
+fn take_table<'a>(bytes: &mut &'a [u8], count: u64, item_len: usize) -> Option<&'a [u8]> {
+    bytes.split_off(..usize::try_from(count).ok()?.checked_mul(item_len)?)
+}
+
+/// Returns the CRC of earlier data with the checksum `crc`, followed by `bytes`.
+fn extend_crc(crc: u32, bytes: &[u8]) -> u32 {
+    let mut hasher = Hasher::new_with_initial(crc);
+    hasher.update(bytes);
+    hasher.finalize()
+}
+
+fn append_crc(out: &mut Vec<u8>) {
+    out.extend(crc32fast::hash(out).to_le_bytes());
+}
+
+/// Reads the first `N` words of `bytes`.
+fn read_u64s<const N: usize>(bytes: &[u8]) -> [u64; N] {
+    std::array::from_fn(|i| LE::read_u64(&bytes[8 * i..]))
+}
+
+fn u32s(out: &mut Vec<u8>, values: &[u32]) {
+    values.iter().for_each(|value| out.extend_from_slice(&value.to_le_bytes()));
+}
+
+fn u64s(out: &mut Vec<u8>, values: &[u64]) {
+    values.iter().for_each(|value| out.extend_from_slice(&value.to_le_bytes()));
+}
+
+// BEGIN SHIM: the previous interface, until its callers have moved.
+impl SegmentIdentity {
+    pub(crate) const fn of(header: &SegmentHeader, (end, last_seq): (u64, u64)) -> Self {
+        Self::new(header, end, last_seq)
+    }
+}
+impl RowsInfo {
+    pub(crate) fn of_log((first, next): (Index, Index), bytes: u64) -> Self {
+        Self { first, next, bytes, ..Self::default() }
+    }
+}
+pub(crate) use v2::encode as encode_v2;
 pub(crate) struct VerifiedIndexFile<'a> {
     pub(crate) identity: SegmentIdentity,
-    next: Index,
-    lowest_truncation: Option<Index>,
-    tables: IndexTables<'a>,
+    pub(super) file: IndexFile,
+    pub(super) bytes: &'a [u8],
 }
-
-/// The tables of an index file. Untrusted until [`IndexTables::is_ordered`] has accepted them.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct IndexTables<'a> {
-    rows: &'a [[u8; 16]],
-    runs: &'a [[u8; 24]],
-    refills: &'a [[u8; 16]],
-}
-
-/// Verifies a complete index file.
-pub(crate) fn check(bytes: &[u8]) -> Option<VerifiedIndexFile<'_>> {
-    let (content, crc) = bytes.split_at_checked(bytes.len().checked_sub(4)?)?;
-    let fixed = content.get(..FIXED_LEN)?;
-    if fixed[..8] != INDEX_MAGIC
-        || LE::read_u32(crc) != crc32fast::hash(content)
-        || LE::read_u32(&fixed[8..12]) != VERSION
-    {
-        return None;
-    }
-    let mut log_id = LogId([0; 16]);
-    log_id.0.copy_from_slice(&fixed[16..32]);
-    let mut words = [0; 10];
-    LE::read_u64_into(&fixed[32..112], &mut words);
-    let [id, salt, end, last_seq, next, cut_present, cut, rows, runs, refills] = words;
-    let tables = IndexTables::split(&content[FIXED_LEN..], [rows, runs, refills])?;
-    let checked = VerifiedIndexFile {
-        identity: SegmentIdentity { log_id, id, salt, end, last_seq },
-        next,
-        lowest_truncation: (cut_present == 1).then_some(cut),
-        tables,
-    };
-    tables.is_ordered(next).then_some(checked)
-}
-
 impl VerifiedIndexFile<'_> {
-    /// Decodes the whole file.
-    pub(crate) fn segment_index(&self) -> (SegmentIdentity, SegmentIndex) {
-        (self.identity, SegmentIndex { rows: self.rows(), ..self.without_rows() })
-    }
-
-    /// Decodes everything except the rows, which make up most of the file.
     pub(crate) fn without_rows(&self) -> SegmentIndex {
-        self.tables.without_rows(self.next, self.lowest_truncation)
+        self.file.groups[0].index.clone()
     }
-
     pub(crate) fn rows(&self) -> Vec<IndexRow> {
-        self.tables.rows()
+        self.file.groups[0].rows.read_from_file(self.bytes).unwrap_or_default()
     }
-
-    /// Returns the half-open range of indexes that the rows cover, or `None` if there are no rows.
     pub(crate) fn entries(&self) -> Option<(Index, Index)> {
-        self.tables.first().map(|first| (first, self.next))
+        let RowsInfo { first, next, .. } = self.file.groups[0].rows;
+        (first < next).then_some((first, next))
     }
-
-    /// Returns the offset of the last row.
     pub(crate) fn last_offset(&self) -> Option<u64> {
-        self.tables.rows.last().map(|last| row(last).offset.into())
+        self.entries().map(|_| self.file.last)
     }
 }
+// END SHIM
 
-impl<'a> IndexTables<'a> {
-    /// Splits `bytes` into tables with the given counts. Fails unless they fill it exactly.
-    pub(super) fn split(bytes: &'a [u8], [rows, runs, refills]: [u64; 3]) -> Option<Self> {
-        let len = |count: u64, each: usize| usize::try_from(count).ok()?.checked_mul(each);
-        let (rows, bytes) = bytes.split_at_checked(len(rows, 16)?)?;
-        let (runs, bytes) = bytes.split_at_checked(len(runs, 24)?)?;
-        (bytes.len() == len(refills, 16)?).then_some(Self {
-            rows: rows.as_chunks::<16>().0,
-            runs: runs.as_chunks::<24>().0,
-            refills: bytes.as_chunks::<16>().0,
-        })
-    }
-
-    /// The first index of the first row.
-    pub(super) fn first(&self) -> Option<Index> {
-        self.rows.first().map(|first| row(first).first)
-    }
-
-    pub(super) fn rows(&self) -> Vec<IndexRow> {
-        self.rows.iter().map(row).collect()
-    }
-
-    pub(super) fn without_rows(
-        &self,
-        next: Index,
-        lowest_truncation: Option<Index>,
-    ) -> SegmentIndex {
-        SegmentIndex {
-            rows: Vec::new(),
-            runs: self.runs.iter().map(run).collect(),
-            next,
-            lowest_truncation,
-            refills: self.refills.iter().map(|r| (row(r).first, row(r).offset)).collect(),
-            rewritten: Vec::new(),
-        }
-    }
-
-    /// Returns whether rows and runs are strictly increasing, as binary search requires.
-    pub(super) fn is_ordered(&self, next: Index) -> bool {
-        let (rows, runs) = (self.rows.iter().map(row), self.runs.iter().map(run));
-        rows.is_sorted_by(|a, b| a.first < b.first && a.offset < b.offset)
-            && runs.is_sorted_by(|a, b| a.first < b.first)
-            && self.rows.last().is_none_or(|last| row(last).first < next)
-    }
-}
-
-fn row(bytes: &[u8; 16]) -> IndexRow {
-    IndexRow {
-        first: LE::read_u64(&bytes[..8]),
-        offset: LE::read_u32(&bytes[8..12]),
-        bytes: LE::read_u32(&bytes[12..]),
-    }
-}
-
-fn run(bytes: &[u8; 24]) -> TermRun {
-    TermRun {
-        first: LE::read_u64(&bytes[..8]),
-        term: LE::read_u64(&bytes[8..16]),
-        tag: LE::read_u64(&bytes[16..]),
-    }
-}
-
-pub(super) fn u32s(out: &mut Vec<u8>, values: &[u32]) {
-    values.iter().for_each(|value| out.extend_from_slice(&value.to_le_bytes()));
-}
-
-pub(super) fn u64s(out: &mut Vec<u8>, values: &[u64]) {
-    values.iter().for_each(|value| out.extend_from_slice(&value.to_le_bytes()));
-}
+#[cfg(test)]
+pub(super) mod tests;

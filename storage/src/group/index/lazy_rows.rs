@@ -15,7 +15,7 @@ use std::{
     sync::{Arc, Mutex, OnceLock, PoisonError},
 };
 
-use super::{Index, IndexRow, groups::RowsInfo};
+use super::{Index, IndexRow, file::RowsInfo};
 use crate::{batch::groups::GroupNumber, error::Result};
 
 /// Loads index rows of one segment.
@@ -47,10 +47,9 @@ impl LazyRows {
 
     /// Wraps rows that end before the index `next`. Returns `None` if `rows` is empty.
     pub(crate) fn in_memory(rows: Vec<IndexRow>, next: Index) -> Option<Arc<Self>> {
-        let first = rows.first()?.first;
-        let bytes = rows.iter().filter_map(IndexRow::payload_bytes).sum();
-        let rows = rows.into_boxed_slice().into();
-        let (info, loading) = (RowsInfo::of_log((first, next), bytes), Mutex::new(()));
+        rows.first()?;
+        let info = RowsInfo::of(rows.iter().copied(), next);
+        let (loading, rows) = (Mutex::new(()), rows.into_boxed_slice().into());
         Some(Arc::new(Self { info, number: 0, loading, rows, load: None }))
     }
 

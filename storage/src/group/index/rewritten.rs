@@ -9,7 +9,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::{EntryIndex, IndexRow, SealedSpan, TermRun, groups::RowsInfo};
+use super::{EntryIndex, IndexRow, SealedSpan, TermRun, file::RowsInfo};
 use crate::{
     batch::{RUN_OVERHEAD_MAX, change::AppendedRun},
     entry::{EntryId, Index},

@@ -6,8 +6,7 @@ use proptest::prelude::*;
 
 use super::{
     build::EntryIndexBuilder,
-    file::{SegmentIdentity, check, encode},
-    groups::RowsInfo,
+    file::{self, RowsInfo, SegmentIdentity, encode},
     lazy_rows::LoadRows,
     *,
 };
@@ -20,7 +19,8 @@ use crate::{
 };
 
 fn decode(bytes: &[u8]) -> Option<(SegmentIdentity, SegmentIndex)> {
-    check(bytes).map(|checked| checked.segment_index())
+    let (identity, mut groups) = file::tests::decode(bytes)?;
+    Some((identity, groups.pop()?.1?))
 }
 
 #[derive(Clone, Debug)]
@@ -208,8 +208,7 @@ fn from_disk(parts: &[SealedPart], active: &Arc<Segment>) -> EntryIndex {
     let mut map = EntryIndexBuilder::default();
     for (segment, summary) in parts.iter().rev() {
         let lazy_rows = summary.rows.first().map(|row| {
-            let (rows, info) =
-                (summary.rows.clone(), RowsInfo::of_log((row.first, summary.next), 0));
+            let (rows, info) = (summary.rows.clone(), RowsInfo::of([*row], summary.next));
             Arc::new(LazyRows::new(0, info, Arc::new(Disk(move || Ok(rows.clone())))))
         });
         map.add(segment, SegmentIndex { rows: Vec::new(), ..summary.clone() }, lazy_rows);
@@ -433,7 +432,11 @@ fn a_failed_row_load_is_retried() {
             Ok(vec![IndexRow { first: 1, offset: 9000, bytes: 9 }])
         }
     };
-    let lazy_rows = Arc::new(LazyRows::new(0, RowsInfo::of_log((1, 9), 0), Arc::new(Disk(load))));
+    let lazy_rows = Arc::new(LazyRows::new(
+        0,
+        RowsInfo::of([IndexRow::truncated(1, 9000)], 9),
+        Arc::new(Disk(load)),
+    ));
     let mut map = EntryIndexBuilder::default();
     map.add(&segment(1), SegmentIndex { next: 9, ..SegmentIndex::default() }, Some(lazy_rows));
     let map = map.build(segment(2));
