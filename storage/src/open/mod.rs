@@ -34,7 +34,6 @@ use crate::{
         BadPayload, PAGE,
         change::Change,
         groups::{GroupNumber, changes::GroupChanges, state_bytes_of},
-        state::LogState,
         vectored::CachedBytes,
     },
     directory::{Inventory, is_log, lock, occupied},
@@ -42,11 +41,8 @@ use crate::{
     error::{Error, Evidence, Reason, Result},
     fs::{Dir, Fs, LockState, disk::is_unreadable, reread::Reread},
     group::{
-        GroupList, Version,
-        index::{
-            EntryIndex,
-            load::{read_index, read_prefix},
-        },
+        Version,
+        index::load::{read_index, read_prefix},
     },
     layout::SegmentId,
     metrics,
@@ -60,7 +56,7 @@ use crate::{
         report::RecoveryReport,
     },
     options::{OnDamage, Options, SEGMENT_SIZE_MIN},
-    read::batch_cache::{BatchCache, CachedBatch, DurablePoint},
+    read::batch_cache::{CachedBatch, DurablePoint},
     segment::{
         Segment,
         file::SegmentFile,
@@ -71,14 +67,10 @@ use crate::{
         verdict::{Row, Verdict},
         walk::WalkEnd,
     },
-    stream::{Stream, ballast::Ballast, offsets::WriteOffsets},
+    stream::ballast::Ballast,
     write::{
         Wal,
-        successor::{
-            create::{CreateError, GroupSeed, SegmentFactory, SuccessorPlan},
-            replace_max,
-            standby::ENTRIES_DIVISOR,
-        },
+        successor::{replace_max, standby::ENTRIES_DIVISOR},
     },
 };
 
@@ -104,38 +96,8 @@ pub(crate) fn create(fs: Arc<dyn Fs>, options: Options) -> Result<Opened> {
         let random = fs.random().map_err(|e| Error::io("generate a log ID for", &root, e))?;
         half.copy_from_slice(&random.to_le_bytes());
     }
-    let factory = SegmentFactory { fs: &*fs, options: &options, log_id };
-    let state = LogState::new(options.first_index);
-    let plan = SuccessorPlan {
-        id: 1,
-        predecessor: None,
-        groups: vec![GroupSeed {
-            number: 0,
-            key: 0,
-            corruption: None,
-            last_write_seqs: (0, 0),
-            state: &state,
-            newest: &state,
-        }],
-        shared: None,
-        seq: 0,
-        tail: &[],
-        batch_max_min: 0,
-    };
-    let created = factory.create(&plan, None, None).map_err(|failure| match failure {
-        CreateError::BeforeRename(e) | CreateError::AfterRename(e) => e,
-    })?;
-    let index = EntryIndex::new(Arc::clone(&created.segment));
-    let version = Arc::new(Version { state, index, seq: 0 });
-    let state = DurablePoint { end: created.state_end, seq: 0 };
-    let cache = BatchCache::new(created.segment.id(), state, Vec::new(), true);
-    let offsets = WriteOffsets::new(fs.block(), 0, created.segment.header.initial_synced_len);
-    let stream = Stream::new(&options, vec![created.segment], offsets);
-    let window = (version.state.first, version.state.next);
-    let wal = Wal::new((fs, options), log_id, stream, (GroupList::single(version), cache));
-    let _ = wal.snapshots.remove_unfinished();
-    // The log also works without ballast, and restocks it later.
-    let _ = wal.restock(&mut wal.writer());
+    let window = (options.first_index, options.first_index);
+    let wal = Wal::create(fs, options, log_id)?;
     let report = RecoveryReport {
         log_id,
         incarnation: 1,
