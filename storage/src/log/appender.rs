@@ -1,9 +1,10 @@
 //! Appends from many threads, with group commit.
 //!
-//! `stream::write_queue` collects concurrent entries into write groups, and `write` writes them.
+//! Entries wait in the same queue as syncs (`stream::watermark`), whose leader writes them.
 
 use std::{
     io,
+    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     sync::{Arc, Weak},
 };
 
@@ -15,7 +16,7 @@ use crate::{
     entry::{Entry, EntryId, Term},
     error::{Error, Result},
     read::published::PublishedLog,
-    stream::write_queue::WriteQueue,
+    stream::watermark::{EntryWriter, WrittenEntries},
     write::Wal,
 };
 
@@ -68,7 +69,7 @@ use crate::{
 ///
 /// # Errors
 ///
-/// `Ok` always means durable. If a write or sync fails, the whole write group gets the error.
+/// `Ok` always means durable. If a write fails, the whole write group gets the error.
 ///
 /// | event | result of `commit` |
 /// |---|---|
@@ -89,8 +90,6 @@ struct AppenderInner {
     /// Alive as long as the log's handle exists.
     owner: Weak<()>,
     term: Term,
-    /// The outcome of a write group is the id of its first entry.
-    queue: WriteQueue<Entry, EntryId>,
 }
 
 impl Log {
@@ -99,10 +98,9 @@ impl Log {
     pub fn appender(&self) -> Appender {
         let last = self.last_id().map_or(0, |id| id.term);
         let term = self.hard_state().term.max(last);
-        let queue = WriteQueue::new(self.batch_max() - RUN_OVERHEAD_MAX);
         let (wal, log) = (Arc::clone(self.wal()), Arc::clone(&self.reader.published));
         let owner = Arc::downgrade(&self.owner);
-        Appender(Arc::new(AppenderInner { wal, log, owner, term, queue }))
+        Appender(Arc::new(AppenderInner { wal, log, owner, term }))
     }
 }
 
@@ -113,19 +111,14 @@ impl Appender {
     /// `TooLarge` if the entry exceeds the batch limit, or `Invalid` if the log is in a later term;
     /// nothing was written. After `Full`, `Io` or `Poisoned`, the entry may or may not survive.
     pub fn commit(&self, payload: impl Into<Bytes>) -> Result<EntryId> {
-        let AppenderInner { wal, log, owner, term, queue } = &*self.0;
+        let AppenderInner { wal, term, .. } = &*self.0;
         let entry = Entry::new(0, *term, payload); // the index is assigned at write time
-        let size = entry_len(&entry);
-        let (len, max) = (RUN_OVERHEAD_MAX + size, wal.options.batch_max);
+        let (len, max) = (RUN_OVERHEAD_MAX + entry_len(&entry), wal.options.batch_max);
         if len > max {
             return Err(Error::TooLarge { len, max });
         }
-        let (group, position) =
-            queue.join((entry, size), |entries| write(wal, (log, owner), entries));
-        match group.outcome() {
-            Ok(first) => Ok(EntryId { index: first.index + position as u64, ..*first }),
-            Err(e) => Err(copy_error(e)),
-        }
+        let index = wal.watermark.commit(&self.0, entry, &|| poison_on_panic(wal, || wal.sync()));
+        index.map(|index| EntryId::new(index, *term)).map_err(|e| copy_error(&e))
     }
 
     /// The term of its entries.
@@ -135,30 +128,28 @@ impl Appender {
     }
 }
 
-/// Writes and syncs a write group. Returns the id of its first entry.
-fn write(
-    wal: &Wal,
-    to: (&Arc<PublishedLog>, &Weak<()>),
-    mut entries: Vec<Entry>,
-) -> Result<EntryId> {
-    let guard = PoisonOnPanic(wal);
-    let written = wal.write_next(to, &mut entries).and_then(|seq| match wal.sync() {
-        // The log was closed concurrently, and its final sync covered this write.
-        Err(_) if wal.watermark.durable() >= seq => Ok(()),
-        synced => synced,
-    });
-    std::mem::forget(guard);
-    written.map(|()| entries[0].id)
+impl EntryWriter for AppenderInner {
+    fn len_of(&self, entry: &Entry) -> u64 {
+        entry_len(entry)
+    }
+
+    fn len_max(&self) -> u64 {
+        self.wal.options.batch_max - RUN_OVERHEAD_MAX
+    }
+
+    fn write(&self, mut entries: Vec<Entry>) -> Result<WrittenEntries> {
+        let Self { wal, log, owner, .. } = self;
+        let seq = poison_on_panic(wal, || wal.write_next((log, owner), &mut entries))?;
+        Ok(WrittenEntries { seq, first_index: entries[0].id.index })
+    }
 }
 
-/// Poisons the log if the writing thread panics, because the state of the write is then unknown.
-struct PoisonOnPanic<'a>(&'a Wal);
-
-impl Drop for PoisonOnPanic<'_> {
-    fn drop(&mut self) {
-        let mut writer = self.0.writer();
-        self.0.poison(&mut writer, "a thread panicked during a write".to_owned());
-    }
+/// Poisons the log if `operation` panics, because the state of the write is then unknown.
+fn poison_on_panic<T>(wal: &Wal, operation: impl FnOnce() -> T) -> T {
+    catch_unwind(AssertUnwindSafe(operation)).unwrap_or_else(|panic| {
+        wal.poison(&mut wal.writer(), "a thread panicked during a write".to_owned());
+        resume_unwind(panic)
+    })
 }
 
 /// Copies an error for one member of a write group.

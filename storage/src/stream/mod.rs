@@ -9,9 +9,9 @@ pub(crate) mod ballast;
 pub(crate) mod buffer;
 pub(crate) mod file_pool;
 pub(crate) mod offsets;
+mod primitives;
 pub(crate) mod stall;
 pub(crate) mod watermark;
-pub(crate) mod write_queue;
 
 use std::{io::ErrorKind, sync::Arc};
 

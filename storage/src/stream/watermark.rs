@@ -1,232 +1,182 @@
-//! Group commit for syncs: the durable watermark, and the threads and callbacks that wait for it.
+//! Group commit: the durable watermark, and the queue of threads that wait for the next sync.
 //!
 //! ```text
-//!   wait(7) ─ leads ──▶ fdatasync ──▶ durable = 7 ─▶ hands off, then wakes its own group
-//!   wait(8) ─ first waiter, sleeps ───────────────────▲ leads ──▶ fdatasync ──▶ durable = 9 …
-//!   wait(9) ─ sleeps ──────────────────────────────────────────────────────────▲
+//!   wait(7)   ─ leads ─▶ fdatasync ─▶ durable = 7 ─▶ hands off, then wakes its own group
+//!   wait(8)   ─ first member, sleeps ─────────────────▲ leads ─▶ write(a, b) ─▶ fdatasync …
+//!   commit(a) ─ sleeps ─────────────────────────────────────────────────────────────────────▲
+//!   commit(b) ─ sleeps ─────────────────────────────────────────────────────────────────────▲
 //! ```
 //!
-//! The first waiter becomes the leader and syncs on its own thread. Threads that arrive meanwhile
-//! form a group that shares the next sync. The leader hands off before it wakes its own group, so
-//! that the disk does not idle during the wakeups. The next leader briefly waits for the woken
-//! threads to return, if they have done so recently; see [`CommitDelay`].
+//! Threads that arrive during a sync form the next *group*. A member either waits for a batch that
+//! it has already written ([`Watermark::wait`]), or brings an entry ([`Watermark::commit`]). The
+//! group's *leader* writes those entries (`write_group`) and syncs once, on its own thread. It
+//! hands off before it wakes its group, so that the disk does not idle during the wakeups.
 //!
-//! With 16 or more waiters, a handoff leaves the disk idle until the next leader is scheduled. A
-//! dedicated flusher thread then leads: it starts each sync immediately, and the first waiter of
-//! each group wakes the others.
+//! A thread that arrives when the group is due leads it immediately. That thread is already
+//! running, whereas waking another one on busy cores would leave the disk idle. The group's first
+//! member stands by and leads if no other thread does. A group is due when no sync is running and
+//! the `commit_delay` is over. Under contention, the `sync_thread` leads instead of the members.
 //!
-//! INVARIANT: a waiter returns Ok only after the durable watermark has reached its ticket.
-//! INVARIANT: while there are waiters, there is a leader, or the first waiter is about to lead.
-//! INVARIANT: callbacks run once each, in ticket order, outside all locks.
+//! INVARIANT: a member returns Ok only after the durable watermark has reached its batch.
+//! INVARIANT: while there are members, there is a leader, or the first member is about to lead.
+//! INVARIANT: groups are led one at a time, once each. All members wake even if the leader panics.
+//! INVARIANT: a leader's write and sync never wait in this queue, and neither does a thread that
+//! holds a lock which they need.
+
+mod commit_delay;
+mod sync_thread;
+mod write_group;
 
 use std::{
     collections::VecDeque,
-    panic::{AssertUnwindSafe, catch_unwind},
+    sync::{Arc, PoisonError},
     time::Instant,
 };
 
-use prim::{
-    Arc, AtomicBool, AtomicU8, AtomicU64, Condvar, Mutex, MutexGuard, Ordering, Thread, pause,
-    thread,
+pub(crate) use self::write_group::{EntryWriter, WrittenEntries};
+use self::{
+    commit_delay::CommitDelay,
+    sync_thread::{QueuedCallback, ThreadState},
+    write_group::{WriteGroups, WriteResults},
 };
-
+use super::primitives::{
+    AtomicBool, AtomicU8, AtomicU64, Condvar, Mutex, MutexGuard, OnceLock, Ordering, Thread,
+    has_passed, park_until, thread,
+};
 use crate::{
+    entry::Entry,
     error::{Error, Result},
-    stream::write_queue::{CommitDelay, WriteGroup},
 };
 
-/// Synchronization primitives, which loom replaces in model checks.
-#[cfg(not(loom))]
-mod prim {
-    use std::time::Instant;
-    pub(super) use std::{
-        sync::{
-            Arc, Condvar, Mutex, MutexGuard,
-            atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering},
-        },
-        thread::{self, Thread},
-    };
+/// The sync thread takes over when this many threads wait for written batches, and leads while
+/// there are at least [`TAKEOVER_KEEP_MIN`].
+const TAKEOVER_MIN: usize = if cfg!(loom) { 2 } else { 16 };
+const TAKEOVER_KEEP_MIN: usize = 2;
 
-    /// Sleeps until `until`, ignoring wakeups.
-    pub(super) fn pause(until: Instant) {
-        while let Some(left) = until.checked_duration_since(Instant::now()).filter(|l| !l.is_zero())
-        {
-            thread::park_timeout(left);
-        }
-    }
-}
-#[cfg(loom)]
-mod prim {
-    pub(super) use loom::{
-        sync::{
-            Arc, Condvar, Mutex, MutexGuard,
-            atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering},
-        },
-        thread::{self, Thread},
-    };
-
-    /// loom has no clock, so the pause may end at any point.
-    pub(super) fn pause(_until: std::time::Instant) {
-        thread::yield_now();
-    }
-}
-
-/// The flusher takes over at this many waiters, and leads while there are at least
-/// [`FLUSHER_KEEP_MIN`].
-const FLUSHER_WAITERS_MIN: usize = if cfg!(loom) { 2 } else { 16 };
-const FLUSHER_KEEP_MIN: usize = 2;
-
-/// Signals to a group's first waiter: none yet, lead the sync, or wake the other waiters.
-const NOTHING: u8 = 0;
+/// Signals to a group's first member: none yet, lead the group, or wake the other members.
+const NO_SIGNAL: u8 = 0;
 const LEAD: u8 = 1;
 const WAKE: u8 = 2;
 
-type Callback = Box<dyn FnOnce(Result<()>) + Send>;
+/// Makes everything written so far durable, and advances the watermark.
+type SyncFn<'a> = &'a dyn Fn() -> Result<()>;
 
-/// The durable watermark and its waiters.
+/// The durable watermark and the threads and callbacks that wait for it.
 pub(crate) struct Watermark {
     durable: AtomicU64,
-    queue: Mutex<SyncQueue>,
-    /// Wakes the callback thread.
-    work: Condvar,
-    /// Wakes the flusher.
-    flusher_wake: Condvar,
-    /// There were enough waiters for a flusher, but none is running.
-    needs_flusher: AtomicBool,
+    queue: Mutex<CommitQueue>,
+    /// Wakes the sync thread.
+    thread_wake: Condvar,
+    /// The sync thread would have taken over, but it is not running.
+    needs_thread: AtomicBool,
 }
 
-struct SyncQueue {
-    /// A leader is running a sync.
+#[derive(Default)]
+struct CommitQueue {
+    /// A group is being written and synced.
     is_led: bool,
-    next: PendingSync,
-    /// The waiters that the next sync is delayed for.
-    expected: CommitDelay,
-    flusher: FlusherState,
-    callbacks: VecDeque<(u64, Callback)>,
-    /// A callback thread was requested and has not exited.
-    has_callback_thread: bool,
+    next: CommitGroup,
+    delay: CommitDelay,
+    thread: ThreadState,
+    /// In ticket order.
+    callbacks: VecDeque<QueuedCallback>,
     /// A thread is running a callback, so no other thread may start the next one.
     is_in_callback: bool,
+    /// Why no further write will become durable.
     failed: Option<String>,
     closed: bool,
 }
 
-/// The state of the flusher thread.
-#[derive(Default, PartialEq, Eq)]
-enum FlusherState {
-    #[default]
-    Missing,
-    Idle,
-    Leads,
-}
-
-/// The group of waiters for a sync that has not started.
+/// The threads that share one sync.
 #[derive(Default)]
-struct PendingSync {
-    group: Arc<SyncOutcome>,
+struct CommitGroup {
+    progress: Arc<GroupProgress>,
     first: Option<Thread>,
-    count: usize,
+    size: usize,
+    /// The members that have written their batch themselves.
+    ticket_waiters: usize,
+    /// The entries of the other members.
+    writes: WriteGroups,
 }
 
-/// The state that the waiters of one sync share.
+/// The state that the members of a group read without the queue's lock.
 #[derive(Default)]
-struct SyncOutcome {
-    /// The signal to the first waiter.
+struct GroupProgress {
+    /// The signal to the first member.
     signal: AtomicU8,
-    ended: WriteGroup<()>,
-}
-
-impl SyncQueue {
-    fn new() -> Self {
-        Self {
-            is_led: false,
-            next: PendingSync::default(),
-            expected: CommitDelay::new(),
-            flusher: FlusherState::default(),
-            callbacks: VecDeque::new(),
-            has_callback_thread: false,
-            is_in_callback: false,
-            failed: None,
-            closed: false,
-        }
-    }
-
-    /// Whether the next sync can start without delay.
-    fn is_due(&self) -> bool {
-        !self.is_led && self.expected.is_complete(self.next.count)
-    }
-
-    /// Starts a sync for all current waiters.
-    fn begin(&mut self) -> RunningSync {
-        self.is_led = true;
-        self.expected.record_start(self.next.count);
-        RunningSync { waiters: std::mem::take(&mut self.next), begun: Instant::now() }
-    }
-
-    /// Gives up leadership and signals the next group's first waiter, if there is one.
-    fn free(&mut self, ended: &RunningSync) {
-        self.expected.record_end(ended.waiters.count, self.next.count, ended.begun.elapsed());
-        self.is_led = false;
-        self.next.signal(LEAD);
-    }
-}
-
-/// The waiters and start time of a running sync.
-struct RunningSync {
-    waiters: PendingSync,
-    begun: Instant,
-}
-
-impl PendingSync {
-    /// Adds the calling thread. Returns the shared state and whether it is the first waiter.
-    fn join(&mut self) -> (Arc<SyncOutcome>, bool) {
-        let is_first = self.first.is_none();
-        self.first.get_or_insert_with(thread::current);
-        self.count += 1;
-        (Arc::clone(&self.group), is_first)
-    }
-
-    /// Signals the first waiter, if there is one.
-    fn signal(&self, what: u8) {
-        if let Some(first) = &self.first {
-            self.group.signal.store(what, Ordering::Release);
-            first.unpark();
-        }
-    }
-}
-
-impl SyncOutcome {
-    /// Blocks the first waiter until it is signaled, and returns the signal.
-    fn wait_for_signal(&self) -> u8 {
-        loop {
-            match self.signal.load(Ordering::Acquire) {
-                NOTHING => thread::park(),
-                what => return what,
-            }
-        }
-    }
+    /// Set before `ended`.
+    written: std::sync::OnceLock<WriteResults>,
+    /// Setting this wakes all members with one system call.
+    ended: OnceLock<()>,
 }
 
 impl Watermark {
     pub(crate) fn new(durable: u64) -> Self {
         Self {
             durable: AtomicU64::new(durable),
-            queue: Mutex::new(SyncQueue::new()),
-            work: Condvar::new(),
-            flusher_wake: Condvar::new(),
-            needs_flusher: AtomicBool::new(false),
+            queue: Mutex::default(),
+            thread_wake: Condvar::new(),
+            needs_thread: AtomicBool::new(false),
         }
     }
 
-    /// Highest sequence that is durable.
+    /// The highest sequence number that is durable.
     pub(crate) fn durable(&self) -> u64 {
         self.durable.load(Ordering::Acquire)
     }
 
-    /// Advances the watermark to `seq`. The leader wakes the waiters.
+    /// Advances the watermark to `seq`. The leader wakes the waiting threads.
     pub(crate) fn advance(&self, seq: u64) {
         // A successor may report a sequence number that is already durable.
         self.durable.fetch_max(seq, Ordering::AcqRel);
+    }
+
+    /// Blocks until `ticket` is durable. Only the leader gets the error of a failed sync; the other
+    /// members retry, because the cause may be temporary.
+    pub(crate) fn wait(&self, ticket: u64, sync: SyncFn<'_>) -> Result<()> {
+        while self.durable() < ticket {
+            let mut queue = self.lock();
+            if let Some(result) = self.outcome(&queue, ticket) {
+                return result;
+            }
+            queue.next.ticket_waiters += 1;
+            let progress = Arc::clone(&queue.next.progress);
+            let led = self.join(queue, &progress, sync);
+            self.unless_durable(ticket, led)?;
+        }
+        Ok(())
+    }
+
+    /// Has the next leader pass `entry` to `writer`, and blocks until it is durable. Returns its
+    /// index. The error of a failed write is shared by all entries of that write.
+    pub(crate) fn commit(
+        &self,
+        writer: &Arc<impl EntryWriter>,
+        entry: Entry,
+        sync: SyncFn<'_>,
+    ) -> Result<u64, Arc<Error>> {
+        let mut queue = self.lock();
+        let position = queue.next.writes.add(writer, entry);
+        let progress = Arc::clone(&queue.next.progress);
+        let led = self.join(queue, &progress, sync);
+        let results = progress.written.get().expect("the group has ended");
+        let WrittenEntries { seq, first_index } = results.starting_at(position)?;
+        self.unless_durable(seq, led)?;
+        self.wait(seq, sync)?;
+        Ok(first_index)
+    }
+
+    /// Whether a sync is about to start that gains from keeping batches buffered. A single write
+    /// group does not, because it takes one write call in any case.
+    pub(crate) fn is_awaited(&self) -> bool {
+        let queue = self.lock();
+        queue.next.ticket_waiters > 0 || queue.next.writes.len() > 1
+    }
+
+    /// The number of threads in the next group.
+    #[cfg(all(test, not(loom)))]
+    pub(crate) fn waiting(&self) -> usize {
+        self.lock().next.size
     }
 
     /// Records that no further write will become durable.
@@ -234,270 +184,184 @@ impl Watermark {
         self.lock().failed.get_or_insert_with(|| why.to_owned());
     }
 
-    /// Blocks until `ticket` is durable; `sync` makes everything written so far durable.
-    pub(crate) fn wait(&self, ticket: u64, sync: &dyn Fn() -> Result<()>) -> Result<()> {
-        while self.durable() < ticket {
-            let mut queue = self.lock();
-            if let Some(result) = self.outcome(&queue, ticket) {
-                return result;
-            }
-            let (group, is_first) = queue.next.join();
-            let led = if queue.is_due() {
-                let led = queue.begin();
-                drop(queue);
-                self.lead(led, sync)
-            } else {
-                let is_free = !queue.is_led;
-                drop(queue);
-                self.wait_for_group(&group, (is_first, is_free), sync)
-            };
-            // A failure is irrelevant if this ticket became durable anyway.
-            if let Err(e) = led
-                && self.durable() < ticket
-            {
-                return Err(e);
-            }
-        }
-        Ok(())
+    /// Closes the queue. Waiters and callbacks whose tickets are not durable fail.
+    pub(crate) fn close(&self) {
+        self.fail("the log was closed");
+        self.lock().closed = true;
+        self.thread_wake.notify_one();
     }
 
-    /// Waits for a group's sync. The first waiter leads it unless another thread does.
-    fn wait_for_group(
-        &self,
-        group: &Arc<SyncOutcome>,
-        (is_first, is_free): (bool, bool),
-        sync: &dyn Fn() -> Result<()>,
+    /// Adds the calling thread to the next group, whose state is `progress`, and blocks until that
+    /// group has ended. Returns the result of the sync if this thread led it, and otherwise Ok.
+    fn join<'a>(
+        &'a self,
+        mut queue: MutexGuard<'a, CommitQueue>,
+        progress: &Arc<GroupProgress>,
+        sync: SyncFn<'_>,
     ) -> Result<()> {
-        if is_first && !is_free && group.wait_for_signal() == WAKE {
-            group.ended.end(Ok(()));
-        } else if is_first {
-            let mut queue = self.lock();
-            let is_next = |queue: &SyncQueue| Arc::ptr_eq(&queue.next.group, group);
-            if is_next(&queue) && !queue.is_due() {
-                let until = queue.expected.until;
-                drop(queue);
-                pause(until);
-                queue = self.lock();
-            }
-            if is_next(&queue) {
-                let led = queue.begin();
-                drop(queue);
-                return self.lead(led, sync);
-            }
+        queue.next.size += 1;
+        queue.next.first.get_or_insert_with(thread::current);
+        if queue.is_due() {
+            return self.lead(queue, LeaderRole::Member, sync);
         }
-        let _ = group.ended.outcome();
+        if queue.next.size > 1 {
+            drop(queue);
+        } else if let Some(queue) = self.stand_by(queue, progress) {
+            return self.lead(queue, LeaderRole::Member, sync);
+        }
+        progress.ended.wait();
         Ok(())
     }
 
-    /// Runs a sync, hands off leadership and wakes the group.
-    fn lead(&self, led: RunningSync, sync: &dyn Fn() -> Result<()>) -> Result<()> {
-        let lead = SyncLeader { watermark: self, led };
+    /// Blocks a group's first member until the group is due, and returns the locked queue. Returns
+    /// `None` if another thread has become the group's leader.
+    fn stand_by<'a>(
+        &'a self,
+        mut queue: MutexGuard<'a, CommitQueue>,
+        progress: &Arc<GroupProgress>,
+    ) -> Option<MutexGuard<'a, CommitQueue>> {
+        let signal = || progress.signal.load(Ordering::Acquire);
+        let is_next = |queue: &CommitQueue| Arc::ptr_eq(&queue.next.progress, progress);
+        if queue.is_led {
+            drop(queue);
+            while signal() == NO_SIGNAL {
+                thread::park();
+            }
+            if signal() == WAKE {
+                progress.wake_members();
+                return None;
+            }
+            queue = self.lock();
+        }
+        if is_next(&queue) && !queue.is_due() {
+            let deadline = queue.delay.deadline();
+            drop(queue);
+            park_until(deadline, || signal() == WAKE);
+            queue = self.lock();
+        }
+        is_next(&queue).then_some(queue)
+    }
+
+    /// Writes and syncs the next group, then hands off leadership and wakes the members.
+    fn lead(
+        &self,
+        mut queue: MutexGuard<'_, CommitQueue>,
+        role: LeaderRole,
+        sync: SyncFn<'_>,
+    ) -> Result<()> {
+        queue.is_led = true;
+        let group = std::mem::take(&mut queue.next);
+        queue.delay.record_start(group.size);
+        drop(queue);
+        let (begun, written) = (Instant::now(), WriteResults::default());
+        let mut leader = Leader { watermark: self, role, group, begun, written, is_synced: false };
+        leader.group.writes.write(&mut leader.written);
         let result = sync();
-        drop(lead);
+        leader.is_synced = result.is_ok();
         result
     }
 
-    /// Hands leadership to the flusher if there are many waiters, and otherwise to a waiter.
-    fn hand_off(&self, ended: &RunningSync) {
-        let mut queue = self.lock();
-        if queue.next.count >= FLUSHER_WAITERS_MIN {
-            match queue.flusher {
-                FlusherState::Idle => {
-                    queue.flusher = FlusherState::Leads;
-                    drop(queue);
-                    return self.flusher_wake.notify_one();
-                }
-                FlusherState::Missing => self.needs_flusher.store(true, Ordering::Relaxed),
-                FlusherState::Leads => {}
-            }
-        }
-        queue.free(ended);
-    }
-
-    /// Whether a thread is waiting for the next sync, which will therefore start soon.
-    pub(crate) fn is_awaited(&self) -> bool {
-        self.lock().next.count > 0
-    }
-
-    /// Whether a thread should be started for [`Self::run_flusher`].
-    pub(crate) fn needs_flusher(&self) -> bool {
-        self.needs_flusher.load(Ordering::Relaxed)
-    }
-
-    /// The flusher thread: leads whenever there are many waiters, until the log is closed.
-    pub(crate) fn run_flusher(&self, sync: &dyn Fn() -> Result<()>) {
-        let mut queue = self.lock();
-        queue.flusher = FlusherState::Idle;
-        self.needs_flusher.store(false, Ordering::Relaxed);
-        loop {
-            if queue.flusher == FlusherState::Leads {
-                queue.expected.reset();
-                let led = queue.begin();
-                drop(queue);
-                let mut lead = FlusherLeader { watermark: self, led, succeeded: None };
-                lead.succeeded = Some(sync().is_ok());
-                drop(lead);
-                queue = self.lock();
-            } else if queue.closed {
-                // A sync that is still running must hand off to a waiter, not to this thread.
-                queue.flusher = FlusherState::Missing;
-                return;
-            } else {
-                queue = self
-                    .flusher_wake
-                    .wait(queue)
-                    .unwrap_or_else(std::sync::PoisonError::into_inner);
-            }
-        }
+    /// Drops the error of a sync if `ticket` became durable anyway.
+    fn unless_durable(&self, ticket: u64, synced: Result<()>) -> Result<()> {
+        synced.or_else(|e| if self.durable() < ticket { Err(e) } else { Ok(()) })
     }
 
     /// The result for `ticket`, or `None` if it is still pending.
-    fn outcome(&self, queue: &SyncQueue, ticket: u64) -> Option<Result<()>> {
+    fn outcome(&self, queue: &CommitQueue, ticket: u64) -> Option<Result<()>> {
         if self.durable() >= ticket {
             return Some(Ok(()));
         }
         queue.failed.as_ref().map(|why| Err(Error::Poisoned { why: why.clone() }))
     }
 
-    /// Queues a callback after all callbacks with a lower or equal ticket.
-    ///
-    /// Returns true if no callback thread is running. The caller then starts one that runs
-    /// [`Self::run_callback_thread`], or calls [`Self::cancel_callback_thread`].
-    pub(crate) fn notify(&self, ticket: u64, callback: Callback) -> bool {
-        let mut queue = self.lock();
-        let at = queue.callbacks.partition_point(|(other, _)| *other <= ticket);
-        queue.callbacks.insert(at, (ticket, callback));
-        let needs_thread = !std::mem::replace(&mut queue.has_callback_thread, true);
-        drop(queue);
-        self.work.notify_all();
-        needs_thread
-    }
-
-    /// Records that the callback thread could not be started.
-    #[cfg(not(loom))]
-    pub(crate) fn cancel_callback_thread(&self) {
-        self.lock().has_callback_thread = false;
-    }
-
-    /// Whether [`Self::close`] was called.
-    #[cfg(not(loom))]
-    pub(crate) fn is_closed(&self) -> bool {
-        self.lock().closed
-    }
-
-    /// Runs every callback whose outcome is known. Returns at once if another thread is doing so.
-    pub(crate) fn run_callbacks(&self) {
-        let mut queue = self.lock();
-        while !queue.is_in_callback
-            && let Some(&(ticket, _)) = queue.callbacks.front()
-            && let Some(result) = self.outcome(&queue, ticket)
-        {
-            queue = self.run_first_callback(queue, result);
-        }
-    }
-
-    /// Runs the first callback with the queue unlocked.
-    fn run_first_callback<'a>(
-        &'a self,
-        mut queue: MutexGuard<'a, SyncQueue>,
-        result: Result<()>,
-    ) -> MutexGuard<'a, SyncQueue> {
-        let Some((_, callback)) = queue.callbacks.pop_front() else { return queue };
-        queue.is_in_callback = true;
-        drop(queue);
-        // The panic hook reports a panic. The callbacks of other groups must still run.
-        drop(catch_unwind(AssertUnwindSafe(|| callback(result))));
-        let mut queue = self.lock();
-        queue.is_in_callback = false;
-        queue
-    }
-
-    /// The callback thread: syncs whenever a callback is waiting. Exits once the log is closed and
-    /// the queue is empty.
-    pub(crate) fn run_callback_thread(&self, sync: &dyn Fn() -> Result<()>) {
-        loop {
-            let mut queue = self.lock();
-            let Some(&(ticket, _)) = queue.callbacks.front() else {
-                if queue.closed {
-                    queue.has_callback_thread = false;
-                    return;
-                }
-                drop(self.work.wait(queue).unwrap_or_else(std::sync::PoisonError::into_inner));
-                continue;
-            };
-            drop(queue);
-            if let Err(e) = self.wait(ticket, sync) {
-                // The error may be temporary, such as a full disk, so the next callback retries.
-                self.fail_first_callback(ticket, e);
-            }
-            self.run_callbacks();
-        }
-    }
-
-    /// Passes a sync error to the first callback, unless its outcome has become known meanwhile.
-    fn fail_first_callback(&self, ticket: u64, error: Error) {
-        let queue = self.lock();
-        let is_first = queue.callbacks.front().is_some_and(|(front, _)| *front == ticket);
-        if is_first && !queue.is_in_callback && self.outcome(&queue, ticket).is_none() {
-            drop(self.run_first_callback(queue, Err(error)));
-        }
-    }
-
-    /// Closes the queue. Waiters and callbacks whose tickets are not durable fail.
-    pub(crate) fn close(&self) {
-        let mut queue = self.lock();
-        queue.closed = true;
-        queue.failed.get_or_insert_with(|| "the log was closed".to_owned());
-        drop(queue);
-        self.work.notify_all();
-        self.flusher_wake.notify_all();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, SyncQueue> {
-        self.queue.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
-    }
-}
-
-/// A waiter's leadership. Dropping it hands off, even after a panic.
-struct SyncLeader<'a> {
-    watermark: &'a Watermark,
-    led: RunningSync,
-}
-
-impl Drop for SyncLeader<'_> {
-    fn drop(&mut self) {
-        self.watermark.hand_off(&self.led);
-        self.led.waiters.group.ended.end(Ok(()));
-        // The first waiter may be another thread, which is still parked.
-        self.led.waiters.signal(WAKE);
-    }
-}
-
-/// The flusher's leadership for one sync. Dropping it keeps the lead or hands it to a waiter.
-struct FlusherLeader<'a> {
-    watermark: &'a Watermark,
-    led: RunningSync,
-    /// Whether the sync succeeded; `None` if it panicked.
-    succeeded: Option<bool>,
-}
-
-impl Drop for FlusherLeader<'_> {
-    fn drop(&mut self) {
-        let mut queue = self.watermark.lock();
-        // After an error, the waiters retry the sync themselves to get their own result.
-        if self.succeeded != Some(true) || queue.next.count < FLUSHER_KEEP_MIN {
-            queue.flusher =
-                if self.succeeded.is_some() { FlusherState::Idle } else { FlusherState::Missing };
-            queue.free(&self.led);
-        }
-        drop(queue);
-        self.led.waiters.signal(WAKE);
+    fn lock(&self) -> MutexGuard<'_, CommitQueue> {
+        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl std::fmt::Debug for Watermark {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Watermark").field("durable", &self.durable()).finish_non_exhaustive()
+    }
+}
+
+impl CommitQueue {
+    /// Whether the next group can start now.
+    fn is_due(&self) -> bool {
+        !self.is_led && self.delay.is_over(self.next.size)
+    }
+}
+
+impl GroupProgress {
+    fn wake_members(&self) {
+        // Both the leader and the first member may get here.
+        let _ = self.ended.set(());
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LeaderRole {
+    Member,
+    SyncThread,
+}
+
+/// The leadership of one group. Dropping it ends the group, even after a panic.
+struct Leader<'a> {
+    watermark: &'a Watermark,
+    role: LeaderRole,
+    group: CommitGroup,
+    begun: Instant,
+    written: WriteResults,
+    is_synced: bool,
+}
+
+impl Leader<'_> {
+    /// Passes leadership to the sync thread under contention, and otherwise to the next group.
+    fn hand_off(&self) {
+        let mut queue = self.watermark.lock();
+        let waiters = queue.next.ticket_waiters;
+        match (self.role, queue.thread) {
+            // After an error, the members retry the sync themselves to get their own result.
+            (LeaderRole::SyncThread, _)
+                if waiters >= TAKEOVER_KEEP_MIN && self.is_synced && queue.callbacks.is_empty() =>
+            {
+                return;
+            }
+            (LeaderRole::SyncThread, _) => queue.thread = ThreadState::Busy,
+            (LeaderRole::Member, ThreadState::Idle) if waiters >= TAKEOVER_MIN => {
+                queue.thread = ThreadState::Leading;
+                drop(queue);
+                return self.watermark.thread_wake.notify_one();
+            }
+            (LeaderRole::Member, ThreadState::Missing) if waiters >= TAKEOVER_MIN => {
+                self.watermark.needs_thread.store(true, Ordering::Relaxed);
+            }
+            (LeaderRole::Member, _) => {}
+        }
+        let waiting = queue.next.size;
+        queue.delay.record_end(self.group.size, waiting, self.begun.elapsed());
+        queue.is_led = false;
+        // Store the signal under the lock, so that it cannot overwrite a later `WAKE`. Unpark the
+        // thread afterwards, so that it does not block on the lock at once.
+        let Some(first) = queue.next.first.clone() else { return };
+        queue.next.progress.signal.store(LEAD, Ordering::Release);
+        drop(queue);
+        first.unpark();
+    }
+}
+
+impl Drop for Leader<'_> {
+    fn drop(&mut self) {
+        self.group.progress.written.get_or_init(|| std::mem::take(&mut self.written));
+        self.hand_off();
+        // The sync thread leaves this to the first member, in order to start the next sync sooner.
+        if self.role == LeaderRole::Member {
+            self.group.progress.wake_members();
+        }
+        if let Some(first) = &self.group.first {
+            self.group.progress.signal.store(WAKE, Ordering::Release);
+            first.unpark();
+        }
     }
 }
 

@@ -1,14 +1,14 @@
-//! Model checks of group commit (`storage/src/stream/watermark.rs` and `write_queue.rs`). loom
-//! explores the interleavings of a few threads and the values that relaxed loads can return.
+//! Model checks of group commit (`storage/src/stream/watermark.rs`). loom explores the
+//! interleavings of a few threads and the values that relaxed loads can return.
 //!
-//! The two source files are compiled here with loom's primitives and a minimal error type. The
+//! The module is compiled here with loom's primitives and minimal entry and error types. The
 //! tests check that:
 //!
 //! - a waiter returns Ok only after its ticket is durable;
 //! - no thread blocks forever (loom reports deadlocks);
 //! - a failure reaches every affected waiter;
 //! - callbacks run once each, in order, and succeed only after durability;
-//! - each item of a write group is written once, by one thread at a time.
+//! - each entry of a write group is written once, by one thread at a time.
 //!
 //! Run them with `cargo test -p hardlog-loom`. With more than two threads, the search is limited to
 //! two preemptions.
@@ -16,11 +16,16 @@
 #[cfg(test)]
 #[path = "../../../storage/src/stream"]
 mod stream {
+    use crate::primitives;
     pub(crate) mod watermark;
-    pub(crate) mod write_queue;
 }
 
-/// The part of the crate's error type that the two modules use.
+#[cfg(test)]
+mod entry {
+    pub(crate) type Entry = u64;
+}
+
+/// The part of the crate's error type that the module uses.
 #[cfg(test)]
 mod error {
     #[derive(Debug)]
@@ -31,13 +36,15 @@ mod error {
         /// A temporarily full disk.
         Full,
     }
-    pub(crate) type Result<T> = std::result::Result<T, Error>;
+    pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
 }
 
 #[cfg(test)]
-mod watermark;
+mod commit;
 #[cfg(test)]
-mod write_queue;
+mod primitives;
+#[cfg(test)]
+mod watermark;
 
 /// Runs `history` in every interleaving, optionally with a limit on preemptions.
 #[cfg(test)]

@@ -14,17 +14,17 @@ use crate::{
     stream::watermark::Watermark,
 };
 
-struct Disk {
-    watermark: Watermark,
+pub(crate) struct Disk {
+    pub(crate) watermark: Watermark,
     written: AtomicU64,
     /// The batches on the device. The watermark must never exceed this.
-    durable: AtomicU64,
+    pub(crate) durable: AtomicU64,
     /// Serializes syncs, as in the log. Holds how many more succeed, and what happens after that.
-    lane: Mutex<(u64, Then)>,
+    sync_lock: Mutex<(u64, AfterGoodSyncs)>,
 }
 
 #[derive(Clone, Copy)]
-enum Then {
+pub(crate) enum AfterGoodSyncs {
     /// The device fails permanently.
     Fail,
     /// The disk is full for one sync and then recovers.
@@ -32,36 +32,36 @@ enum Then {
 }
 
 impl Disk {
-    fn new(good: u64, then: Then) -> Arc<Self> {
+    pub(crate) fn new(good: u64, then: AfterGoodSyncs) -> Arc<Self> {
         Arc::new(Self {
             watermark: Watermark::new(0),
             written: AtomicU64::new(0),
             durable: AtomicU64::new(0),
-            lane: Mutex::new((good, then)),
+            sync_lock: Mutex::new((good, then)),
         })
     }
 
-    fn good() -> Arc<Self> {
-        Self::new(u64::MAX, Then::Fail)
+    pub(crate) fn good() -> Arc<Self> {
+        Self::new(u64::MAX, AfterGoodSyncs::Fail)
     }
 
-    fn write(&self) -> u64 {
+    pub(crate) fn write(&self) -> u64 {
         self.written.fetch_add(1, Ordering::AcqRel) + 1
     }
 
-    fn sync(&self) -> Result<()> {
-        let mut lane = self.lane.lock().unwrap();
+    pub(crate) fn sync(&self) -> Result<()> {
+        let mut sync_lock = self.sync_lock.lock().unwrap();
         let seq = self.written.load(Ordering::Acquire);
-        match *lane {
-            (0, Then::Fail) => {
+        match *sync_lock {
+            (0, AfterGoodSyncs::Fail) => {
                 self.watermark.fail("broken");
                 return Err(Error::Poisoned { why: "broken".to_owned() });
             }
-            (0, Then::Full) => {
-                *lane = (u64::MAX, Then::Fail);
+            (0, AfterGoodSyncs::Full) => {
+                *sync_lock = (u64::MAX, AfterGoodSyncs::Fail);
                 return Err(Error::Full);
             }
-            (good, then) => *lane = (good - 1, then),
+            (good, then) => *sync_lock = (good - 1, then),
         }
         self.durable.fetch_max(seq, Ordering::AcqRel);
         self.watermark.advance(seq);
@@ -69,7 +69,7 @@ impl Disk {
     }
 
     /// Writes and waits, and checks that Ok means durable.
-    fn write_and_wait(&self) -> Result<()> {
+    pub(crate) fn write_and_wait(&self) -> Result<()> {
         let ticket = self.write();
         let result = self.watermark.wait(ticket, &|| self.sync());
         if result.is_ok() {
@@ -114,7 +114,7 @@ fn leadership_is_handed_off_among_three_waiters() {
 fn a_failure_reaches_every_waiter_that_is_not_durable() {
     for good in [0, 1] {
         explore(Some(2), move || {
-            let disk = Disk::new(good, Then::Fail);
+            let disk = Disk::new(good, AfterGoodSyncs::Fail);
             let results = all_write_and_wait(&disk, 2);
             let failed = results.iter().filter(|result| result.is_err()).count();
             let durable = disk.durable.load(Ordering::Acquire);
@@ -126,7 +126,7 @@ fn a_failure_reaches_every_waiter_that_is_not_durable() {
 #[test]
 fn a_full_disk_fails_at_most_one_waiter() {
     explore(Some(2), || {
-        let disk = Disk::new(0, Then::Full);
+        let disk = Disk::new(0, AfterGoodSyncs::Full);
         let results = all_write_and_wait(&disk, 2);
         let full = results.iter().filter(|result| matches!(result, Err(Error::Full))).count();
         let ok = results.iter().filter(|result| result.is_ok()).count();
@@ -146,40 +146,43 @@ fn a_direct_sync_also_serves_the_waiters() {
     });
 }
 
-/// Starts the flusher, which takes over at two waiters under loom.
-fn help(disk: &Arc<Disk>) -> thread::JoinHandle<()> {
+/// Starts the sync thread, which takes over at two waiters under loom.
+fn start_sync_thread(disk: &Arc<Disk>) -> thread::JoinHandle<()> {
+    assert!(disk.watermark.notify(0, Box::new(drop)), "the first callback claims the thread");
     let disk = Arc::clone(disk);
-    thread::spawn(move || disk.watermark.run_flusher(&|| disk.sync()))
+    thread::spawn(move || disk.watermark.run_thread(&|| disk.sync()))
 }
 
 #[test]
-fn the_flusher_leads_under_contention_and_exits_on_close() {
+fn the_sync_thread_leads_under_contention_and_exits_on_close() {
     explore(Some(2), || {
         let disk = Disk::good();
-        let helper = help(&disk);
+        let sync_thread = start_sync_thread(&disk);
         assert!(all_write_and_wait(&disk, 2).iter().all(Result::is_ok));
         assert!(!disk.watermark.is_awaited());
         disk.watermark.close();
-        helper.join().unwrap();
-        assert!(!disk.watermark.needs_flusher());
+        sync_thread.join().unwrap();
+        assert!(!disk.watermark.claim_thread_if_contended());
     });
 }
 
 #[test]
-fn a_failed_sync_of_the_flusher_reaches_every_waiter_that_is_not_durable() {
-    for then in [Then::Fail, Then::Full] {
+fn a_failed_sync_of_the_sync_thread_reaches_every_waiter_that_is_not_durable() {
+    for then in [AfterGoodSyncs::Fail, AfterGoodSyncs::Full] {
         explore(Some(2), move || {
             let disk = Disk::new(1, then);
-            let helper = help(&disk);
+            let sync_thread = start_sync_thread(&disk);
             let results = all_write_and_wait(&disk, 2);
             let failed = results.iter().filter(|result| result.is_err()).count() as u64;
             let durable = disk.durable.load(Ordering::Acquire);
             match then {
-                Then::Fail => assert_eq!(failed, 3 - durable, "{results:?}, {durable} durable"),
-                Then::Full => assert!(failed <= 1, "{results:?}"),
+                AfterGoodSyncs::Fail => {
+                    assert_eq!(failed, 3 - durable, "{results:?}, {durable} durable")
+                }
+                AfterGoodSyncs::Full => assert!(failed <= 1, "{results:?}"),
             }
             disk.watermark.close();
-            helper.join().unwrap();
+            sync_thread.join().unwrap();
         });
     }
 }
@@ -216,21 +219,16 @@ fn notify(disk: &Arc<Disk>, calls: &Calls) -> u64 {
     ticket
 }
 
-fn serve(disk: &Arc<Disk>) -> thread::JoinHandle<()> {
-    let disk = Arc::clone(disk);
-    thread::spawn(move || disk.watermark.run_callback_thread(&|| disk.sync()))
-}
-
 #[test]
 fn callbacks_run_in_order_once_and_after_durability() {
     explore(Some(2), || {
         let (disk, calls) = (Disk::good(), Calls::default());
-        let server = serve(&disk);
+        let sync_thread = start_sync_thread(&disk);
         notify(&disk, &calls);
         let last = notify(&disk, &calls);
         disk.watermark.wait(last, &|| disk.sync()).unwrap();
         disk.watermark.close();
-        server.join().unwrap();
+        sync_thread.join().unwrap();
         assert_eq!(*calls.lock().unwrap(), [(1, true), (2, true)]);
     });
 }
@@ -239,12 +237,12 @@ fn callbacks_run_in_order_once_and_after_durability() {
 fn each_callback_runs_once_when_the_disk_fails_or_the_log_is_closed() {
     for good in [0, 1] {
         explore(Some(2), move || {
-            let (disk, calls) = (Disk::new(good, Then::Fail), Calls::default());
-            let server = serve(&disk);
+            let (disk, calls) = (Disk::new(good, AfterGoodSyncs::Fail), Calls::default());
+            let sync_thread = start_sync_thread(&disk);
             notify(&disk, &calls);
             notify(&disk, &calls);
             disk.watermark.close();
-            server.join().unwrap();
+            sync_thread.join().unwrap();
             let calls = calls.lock().unwrap();
             let tickets: Vec<u64> = calls.iter().map(|call| call.0).collect();
             assert_eq!(tickets, [1, 2]);
@@ -255,21 +253,42 @@ fn each_callback_runs_once_when_the_disk_fails_or_the_log_is_closed() {
 #[test]
 fn a_full_disk_fails_one_callback_but_not_the_next() {
     explore(Some(2), || {
-        let (disk, calls) = (Disk::new(0, Then::Full), Calls::default());
-        let server = serve(&disk);
+        let (disk, calls) = (Disk::new(0, AfterGoodSyncs::Full), Calls::default());
+        let sync_thread = start_sync_thread(&disk);
         notify(&disk, &calls);
         let last = notify(&disk, &calls);
-        // Either this thread or the callback thread hits the full disk. The second wait succeeds.
+        // Either this thread or the sync thread hits the full disk. The second wait succeeds.
         let mine = disk.watermark.wait(last, &|| disk.sync());
         if mine.is_err() {
             disk.watermark.wait(last, &|| disk.sync()).unwrap();
         }
         disk.watermark.close();
-        server.join().unwrap();
+        sync_thread.join().unwrap();
         let calls = calls.lock().unwrap();
         let tickets: Vec<u64> = calls.iter().map(|call| call.0).collect();
         assert_eq!(tickets, [1, 2]);
         let failed = calls.iter().filter(|call| !call.1).count() + usize::from(mine.is_err());
         assert!(failed <= 1, "{calls:?}");
+    });
+}
+
+#[test]
+fn a_callback_runs_while_the_sync_thread_takes_over() {
+    explore(Some(1), || {
+        let (disk, calls) = (Disk::good(), Calls::default());
+        let sync_thread = start_sync_thread(&disk);
+        let spawn = |_| {
+            let disk = Arc::clone(&disk);
+            thread::spawn(move || disk.write_and_wait().unwrap())
+        };
+        let waiters = [(); 2].map(spawn);
+        let ticket = notify(&disk, &calls);
+        disk.write_and_wait().unwrap();
+        for waiter in waiters {
+            waiter.join().unwrap();
+        }
+        disk.watermark.close();
+        sync_thread.join().unwrap();
+        assert_eq!(*calls.lock().unwrap(), [(ticket, true)]);
     });
 }

@@ -1,6 +1,6 @@
 use std::{
     collections::BTreeMap,
-    sync::{Mutex, PoisonError},
+    sync::{Mutex, PoisonError, mpsc},
     thread,
 };
 
@@ -20,20 +20,26 @@ fn log_on(fs: &SimFs) -> Log {
     Log::create_on(Arc::new(fs.clone()), options()).expect("creates")
 }
 
-/// Commits one entry and blocks its sync until `others` more entries are queued. Returns the first
-/// commit's result, followed by the others.
-fn two_write_groups(fs: &SimFs, appender: &Appender, others: usize) -> Vec<Result<EntryId>> {
+/// Blocks the next sync until `others` threads are queued. The channel reports its start.
+fn hold_first_sync(fs: &SimFs, appender: &Appender, others: usize) -> mpsc::Receiver<()> {
     let (held, once) = (appender.clone(), Mutex::new(false));
-    let (begun, has_begun) = std::sync::mpsc::channel();
+    let (begun, has_begun) = mpsc::channel();
     fs.on_step(move |_, step| {
         let mut once = once.lock().unwrap_or_else(PoisonError::into_inner);
         if step.call == Call::Sync && !std::mem::replace(&mut *once, true) {
-            begun.send(()).expect("somebody waits");
-            while held.0.queue.waiting() < others {
+            begun.send(()).expect("the test is waiting");
+            while held.0.wal.watermark.waiting() < others {
                 thread::yield_now();
             }
         }
     });
+    has_begun
+}
+
+/// Commits one entry and blocks its sync until `others` more entries are queued. Returns the first
+/// commit's result, followed by the others.
+fn two_write_groups(fs: &SimFs, appender: &Appender, others: usize) -> Vec<Result<EntryId>> {
+    let has_begun = hold_first_sync(fs, appender, others);
     let results = thread::scope(|scope| {
         let first = scope.spawn(|| appender.commit("first"));
         has_begun.recv().expect("the first group is being synced");
@@ -69,6 +75,35 @@ fn queued_commits_share_one_write_and_one_sync_and_survive_a_power_cut() {
 }
 
 #[test]
+fn appenders_and_ticket_waiters_share_one_write_and_one_sync() {
+    let fs = SimFs::new(10);
+    let mut log = log_on(&fs);
+    let deposed = log.appender();
+    log.save_term(1).expect("a new term");
+    let (appenders, syncer) = ([log.appender(), log.appender(), deposed], log.syncer());
+    appenders[0].commit("warm").expect("a healthy disk");
+    let before = (fs.count(Call::Write), fs.count(Call::Sync));
+    let has_begun = hold_first_sync(&fs, &appenders[0], 7);
+    thread::scope(|scope| {
+        scope.spawn(|| appenders[0].commit("first").expect("a healthy disk"));
+        has_begun.recv().expect("the first group is being synced");
+        let ticket = log.save_meta(1, crate::Class::Promise, b"").expect("writes");
+        scope.spawn(move || syncer.wait(ticket).expect("a healthy disk"));
+        for (n, appender) in appenders.iter().cycle().take(6).enumerate() {
+            let reader = log.reader();
+            scope.spawn(move || match appender.commit(format!("{n}")) {
+                Ok(id) => assert_eq!(reader.at(id.index).expect("there").payload, format!("{n}")),
+                Err(e) => assert!(appender.term() == 0 && matches!(e, Error::Invalid(_)), "{e}"),
+            });
+        }
+    });
+    fs.clear_hook();
+    assert_eq!((fs.count(Call::Write) - before.0, fs.count(Call::Sync) - before.1), (2, 2));
+    assert_eq!((log.next_log_index(), log.durable()), (7, log.written()));
+    assert_eq!(log.written().sequence(), 6, "one batch for each appender's two entries");
+}
+
+#[test]
 fn commit_returns_the_id_of_the_callers_entry() {
     let dir = tempfile::tempdir().expect("a directory");
     // Small segments force rotations, while the owner writes and trims concurrently.
@@ -88,7 +123,7 @@ fn commit_returns_the_id_of_the_callers_entry() {
         };
         let running: Vec<_> = (0..threads).map(|thread| scope.spawn(work(thread))).collect();
         while running.iter().any(|thread| !thread.is_finished()) {
-            log.save_meta(1, crate::Class::Promise, b"beside them").expect("writes");
+            log.save_meta(1, crate::Class::Promise, b"concurrent").expect("writes");
             log.trim_before(log.next_log_index().saturating_sub(200)).expect("trims");
         }
         for thread in running {
@@ -210,7 +245,7 @@ fn a_panic_during_a_write_poisons_the_log_and_wakes_all_waiters() {
     let held = appender.clone();
     fs.on_step(move |_, step| {
         if step.call == Call::Write {
-            while held.0.queue.waiting() < 3 {
+            while held.0.wal.watermark.waiting() < 3 {
                 thread::yield_now();
             }
             panic!("on purpose");
@@ -233,33 +268,33 @@ fn a_panic_during_a_write_poisons_the_log_and_wakes_all_waiters() {
 
 #[test]
 fn closing_during_commits_ends_cleanly_and_keeps_all_acknowledged_entries() {
-    for round in 0..20 {
+    for delay_ms in 0..20 {
         let dir = tempfile::tempdir().expect("a directory");
         let log = Log::create(dir.path(), Options::new().segment_size(1 << 20)).expect("creates");
         let appender = log.appender();
         let work = |thread: u64| {
             let appender = appender.clone();
             move || {
-                let mut told = Vec::new();
+                let mut acked = Vec::new();
                 loop {
-                    let payload = format!("{thread} {}", told.len());
+                    let payload = format!("{thread} {}", acked.len());
                     match appender.commit(payload.clone()) {
-                        Ok(id) => told.push((id, payload)),
-                        Err(Error::Poisoned { why }) if why.contains("closed") => return told,
+                        Ok(id) => acked.push((id, payload)),
+                        Err(Error::Poisoned { why }) if why.contains("closed") => return acked,
                         Err(e) => panic!("{e}"),
                     }
                 }
             }
         };
         let running: Vec<_> = (0..4).map(|thread| thread::spawn(work(thread))).collect();
-        thread::sleep(std::time::Duration::from_millis(round));
+        thread::sleep(std::time::Duration::from_millis(delay_ms));
         log.close().expect("closes");
-        let told = running.into_iter().flat_map(|thread| thread.join().expect("no panic"));
-        let told: Vec<_> = told.collect();
+        let acked = running.into_iter().flat_map(|thread| thread.join().expect("no panic"));
+        let acked: Vec<_> = acked.collect();
         let (log, report) = Log::open(dir.path(), Options::new()).expect("opens");
         assert_eq!((report.maybe_lost, report.verdict), (None, Some(Verdict::CleanEnd)));
-        assert_eq!(log.next_log_index(), told.len() as u64 + 1, "nothing came after the close");
-        for (id, payload) in told {
+        assert_eq!(log.next_log_index(), acked.len() as u64 + 1, "nothing came after the close");
+        for (id, payload) in acked {
             assert_eq!(log.at(id.index).expect("readable").payload, payload);
         }
     }

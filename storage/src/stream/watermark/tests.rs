@@ -1,10 +1,10 @@
-//! Hand-offs between waiters and the flusher thread. Each test forces its interleaving.
+//! Handoffs between waiters and the sync thread. Each test forces its interleaving.
 
-use std::{sync::Arc, thread};
+use std::{sync::mpsc, thread};
 
 use super::*;
 
-/// Blocks the first sync until [`FLUSHER_WAITERS_MIN`] more threads are waiting and `meanwhile` has
+/// Blocks the first sync until [`TAKEOVER_MIN`] more threads are waiting and `meanwhile` has
 /// run. Returns the results of those threads and the number of syncs that they ran themselves.
 fn contend(watermark: &Watermark, meanwhile: &dyn Fn()) -> (Vec<Result<()>>, u64) {
     let syncs = AtomicU64::new(0);
@@ -17,8 +17,8 @@ fn contend(watermark: &Watermark, meanwhile: &dyn Fn()) -> (Vec<Result<()>>, u64
         let waiters = Mutex::new(Vec::new());
         let first_sync = || {
             let waiter = |_| scope.spawn(|| watermark.wait(2, &sync));
-            waiters.lock().unwrap().extend((0..FLUSHER_WAITERS_MIN).map(waiter));
-            wait_until(|| watermark.lock().next.count == FLUSHER_WAITERS_MIN);
+            waiters.lock().unwrap().extend((0..TAKEOVER_MIN).map(waiter));
+            wait_until(|| watermark.waiting() == TAKEOVER_MIN);
             meanwhile();
             watermark.advance(1);
             Ok(())
@@ -35,55 +35,73 @@ fn wait_until(condition: impl Fn() -> bool) {
     }
 }
 
-/// Starts the flusher. The thread returns the number of syncs that it ran.
-fn start_flusher(watermark: &Arc<Watermark>, sync: fn(&Watermark)) -> thread::JoinHandle<u64> {
+/// Starts the sync thread, which returns the number of syncs that it ran.
+fn start_sync_thread(watermark: &Arc<Watermark>, sync: fn(&Watermark)) -> thread::JoinHandle<u64> {
+    assert!(watermark.notify(0, Box::new(drop)));
     let shared = Arc::clone(watermark);
-    let flusher = thread::spawn(move || {
+    let sync_thread = thread::spawn(move || {
         let syncs = AtomicU64::new(0);
-        shared.run_flusher(&|| {
+        shared.run_thread(&|| {
             syncs.fetch_add(1, Ordering::Relaxed);
             sync(&shared);
             Ok(())
         });
         syncs.into_inner()
     });
-    wait_until(|| watermark.lock().flusher == FlusherState::Idle);
-    flusher
+    wait_until(|| watermark.lock().thread == ThreadState::Idle);
+    sync_thread
 }
 
 #[test]
-fn contention_requests_a_flusher_and_the_waiters_share_one_sync() {
+fn contention_requests_the_sync_thread_and_the_waiters_share_one_sync() {
     let watermark = Watermark::new(0);
-    let (results, syncs) = contend(&watermark, &|| assert!(!watermark.needs_flusher()));
-    assert!(results.iter().all(Result::is_ok) && watermark.needs_flusher());
+    let (results, syncs) = contend(&watermark, &|| assert!(!watermark.claim_thread_if_contended()));
+    assert!(results.iter().all(Result::is_ok) && watermark.claim_thread_if_contended());
+    assert!(!watermark.claim_thread_if_contended(), "only one caller starts the thread");
     assert_eq!(syncs, 1);
 }
 
 #[test]
-fn under_contention_the_flusher_runs_one_sync_for_all_waiters() {
+fn under_contention_the_sync_thread_runs_one_sync_for_all_waiters() {
     let watermark = Arc::new(Watermark::new(0));
-    let flusher = start_flusher(&watermark, |watermark| watermark.advance(2));
+    let sync_thread = start_sync_thread(&watermark, |watermark| watermark.advance(2));
     let (results, syncs) = contend(&watermark, &|| {});
     watermark.close();
     assert!(results.iter().all(Result::is_ok));
-    assert_eq!((flusher.join().unwrap(), syncs), (1, 0));
+    assert_eq!((sync_thread.join().unwrap(), syncs), (1, 0));
 }
 
 #[test]
-fn waiters_sync_themselves_after_the_flusher_panics() {
+fn waiters_sync_themselves_after_the_sync_thread_panics() {
     let watermark = Arc::new(Watermark::new(0));
-    let flusher = start_flusher(&watermark, |_| std::panic::resume_unwind(Box::new(())));
+    let sync_thread = start_sync_thread(&watermark, |_| std::panic::resume_unwind(Box::new(())));
     let (results, _) = contend(&watermark, &|| {});
-    assert!(results.iter().all(Result::is_ok) && flusher.join().is_err());
+    assert!(results.iter().all(Result::is_ok));
+    assert_eq!(sync_thread.join().unwrap(), 1);
+    assert!(watermark.notify(2, Box::new(drop)), "a callback starts another thread");
 }
 
 #[test]
-fn waiters_return_if_the_flusher_exits_during_a_sync() {
+fn waiters_return_if_the_sync_thread_exits_during_a_sync() {
     let watermark = Arc::new(Watermark::new(0));
-    let flusher = start_flusher(&watermark, |_| {});
+    let sync_thread = start_sync_thread(&watermark, |_| {});
     let (results, _) = contend(&watermark, &|| {
         watermark.close();
-        wait_until(|| flusher.is_finished());
+        wait_until(|| sync_thread.is_finished());
     });
-    assert_eq!((results.len(), flusher.join().unwrap()), (FLUSHER_WAITERS_MIN, 0));
+    assert_eq!((results.len(), sync_thread.join().unwrap()), (TAKEOVER_MIN, 0));
+}
+
+#[test]
+fn a_slow_callback_does_not_delay_waiters() {
+    let watermark = Arc::new(Watermark::new(0));
+    let sync_thread = start_sync_thread(&watermark, |watermark| watermark.advance(2));
+    let (release, released) = mpsc::channel();
+    watermark.notify(0, Box::new(move |_| released.recv().unwrap()));
+    wait_until(|| watermark.lock().is_in_callback);
+    let (results, syncs) = contend(&watermark, &|| {});
+    release.send(()).unwrap();
+    watermark.close();
+    assert!(results.iter().all(Result::is_ok));
+    assert_eq!((sync_thread.join().unwrap(), syncs), (0, 1));
 }

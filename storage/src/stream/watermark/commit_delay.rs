@@ -1,0 +1,98 @@
+//! Delays a group briefly for the threads that the previous group has just woken.
+//!
+//! Woken threads often return right away. If the next group started without them, the threads would
+//! split into two halves that each wait for the other's sync.
+
+use std::time::{Duration, Instant};
+
+use super::has_passed;
+
+/// The shortest delay. The operating system does not sleep for much less anyway.
+const DELAY_MIN: Duration = Duration::from_micros(50);
+/// Limits the backoff, so that one group in 64 is still delayed.
+const MISSES_MAX: u32 = 6;
+
+/// Delays a group until the expected threads have joined: the members of the previous group, and
+/// those that were already waiting when it ended.
+///
+/// The delay is at most a quarter of the previous group's duration, or [`DELAY_MIN`] if that is
+/// longer. It backs off exponentially if the threads do not return in time.
+pub(super) struct CommitDelay {
+    expected: usize,
+    deadline: Instant,
+    /// How many of the expected threads were already waiting.
+    already_waiting: usize,
+    /// Consecutive delays that too few threads joined.
+    misses: u32,
+    groups_since_delay: u32,
+}
+
+impl Default for CommitDelay {
+    fn default() -> Self {
+        let deadline = Instant::now();
+        Self { expected: 0, deadline, already_waiting: 0, misses: 0, groups_since_delay: 0 }
+    }
+}
+
+impl CommitDelay {
+    pub(super) const fn deadline(&self) -> Instant {
+        self.deadline
+    }
+
+    /// Whether a group of `size` need not wait any longer.
+    pub(super) fn is_over(&self, size: usize) -> bool {
+        size >= self.expected || has_passed(self.deadline)
+    }
+
+    /// Records that a group of `size` ended after `took`, with `waiting` threads in the next one.
+    pub(super) fn record_end(&mut self, size: usize, waiting: usize, took: Duration) {
+        self.groups_since_delay += 1;
+        if self.groups_since_delay >= 1 << self.misses {
+            self.groups_since_delay = 0;
+            (self.expected, self.already_waiting) = (size + waiting, waiting);
+            self.deadline = Instant::now() + (took / 4).max(DELAY_MIN);
+        }
+    }
+
+    /// Records that the next group starts with `size` members, which ends the delay.
+    pub(super) fn record_start(&mut self, size: usize) {
+        let expected = std::mem::take(&mut self.expected);
+        if expected > 0 {
+            let enough = (size - self.already_waiting) * 2 >= expected - self.already_waiting;
+            self.misses = if enough { 0 } else { (self.misses + 1).min(MISSES_MAX) };
+        }
+    }
+}
+
+#[cfg(all(test, not(loom)))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_commit_delay_backs_off_if_threads_do_not_return() {
+        let mut delay = CommitDelay::default();
+        let mut delayed_groups = |returning: usize| {
+            let is_delayed = |_: &u32| {
+                delay.record_end(4, 4, Duration::from_millis(8));
+                let is_delayed = delay.expected > 0;
+                delay.record_start(4 + returning);
+                is_delayed
+            };
+            (0..640).filter(is_delayed).count()
+        };
+        assert_eq!(delayed_groups(4), 640, "all threads return each time");
+        assert!(delayed_groups(1) < 20);
+        assert!(delayed_groups(2) > 570, "half of them are enough");
+    }
+
+    #[test]
+    fn a_single_thread_is_never_delayed() {
+        let mut delay = CommitDelay::default();
+        for _ in 0..10 {
+            assert!(delay.is_over(1));
+            delay.record_start(1);
+            delay.record_end(1, 0, Duration::from_secs(3600));
+        }
+        assert!(!delay.is_over(0));
+    }
+}

@@ -1,0 +1,173 @@
+//! The sync thread, which syncs on behalf of callbacks and leads groups under contention.
+//!
+//! It is started on demand. For callbacks, it waits in the queue like any other member.
+//!
+//! When 16 or more threads wait for batches that they have written, each handoff leaves the disk
+//! idle until the next leader is scheduled. The sync thread then takes over and starts each sync
+//! immediately. Members that bring an entry do not count: they need no other lock to return to the
+//! queue, so one of them soon arrives and leads.
+//!
+//! INVARIANT: callbacks run once each, in ticket order, outside all locks.
+//! INVARIANT: the thread does not hold the leadership while it runs a callback, so a slow callback
+//! never delays a waiting thread.
+
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::PoisonError,
+};
+
+use super::{CommitQueue, LeaderRole, MutexGuard, Ordering, SyncFn, Watermark};
+use crate::error::{Error, Result};
+
+type Callback = Box<dyn FnOnce(Result<()>) + Send>;
+
+pub(super) struct QueuedCallback {
+    ticket: u64,
+    callback: Callback,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum ThreadState {
+    #[default]
+    Missing,
+    /// Starting, or serving callbacks.
+    Busy,
+    /// Asleep, and available to take over.
+    Idle,
+    Leading,
+}
+
+impl Watermark {
+    /// Queues a callback after all callbacks with a lower or equal ticket.
+    ///
+    /// Returns true if the sync thread is not running. The caller then starts a thread that calls
+    /// [`Self::run_thread`], or calls [`Self::cancel_thread`].
+    pub(crate) fn notify(&self, ticket: u64, callback: Callback) -> bool {
+        let mut queue = self.lock();
+        let at = queue.callbacks.partition_point(|queued| queued.ticket <= ticket);
+        queue.callbacks.insert(at, QueuedCallback { ticket, callback });
+        if queue.thread == ThreadState::Idle {
+            queue.thread = ThreadState::Busy;
+            drop(queue);
+            self.thread_wake.notify_one();
+            return false;
+        }
+        self.claim_thread(&mut queue)
+    }
+
+    /// Returns true if contention calls for the sync thread and it is not running. The caller then
+    /// proceeds as after [`Self::notify`].
+    pub(crate) fn claim_thread_if_contended(&self) -> bool {
+        self.needs_thread.load(Ordering::Relaxed) && self.claim_thread(&mut self.lock())
+    }
+
+    fn claim_thread(&self, queue: &mut CommitQueue) -> bool {
+        let is_missing = queue.thread == ThreadState::Missing;
+        if is_missing {
+            queue.thread = ThreadState::Busy;
+            self.needs_thread.store(false, Ordering::Relaxed);
+        }
+        is_missing
+    }
+
+    /// Records that the sync thread could not be started, or has panicked.
+    pub(crate) fn cancel_thread(&self) {
+        self.lock().thread = ThreadState::Missing;
+    }
+
+    /// The body of the sync thread. Returns once the log is closed and all callbacks have run.
+    pub(crate) fn run_thread(&self, sync: SyncFn<'_>) {
+        // The panic hook reports a panic. The next callback starts another thread.
+        if catch_unwind(AssertUnwindSafe(|| self.serve(sync))).is_err() {
+            self.cancel_thread();
+        }
+    }
+
+    fn serve(&self, sync: SyncFn<'_>) {
+        loop {
+            let mut queue = self.lock();
+            if queue.thread == ThreadState::Leading {
+                // After an error, the members retry the sync.
+                let _ = self.lead(queue, LeaderRole::SyncThread, sync);
+            } else if let Some(&QueuedCallback { ticket, .. }) = queue.callbacks.front() {
+                drop(queue);
+                if let Err(e) = self.wait(ticket, sync) {
+                    // The error may be temporary, such as a full disk, so the next one retries.
+                    self.fail_first_callback(ticket, e);
+                }
+                self.run_callbacks();
+            } else if queue.closed {
+                // A sync that is still running must hand off to a member, not to this thread.
+                queue.thread = ThreadState::Missing;
+                return;
+            } else {
+                queue.thread = ThreadState::Idle;
+                drop(self.thread_wake.wait(queue).unwrap_or_else(PoisonError::into_inner));
+            }
+        }
+    }
+
+    /// Whether [`Self::close`] was called.
+    #[cfg(not(loom))]
+    pub(crate) fn is_closed(&self) -> bool {
+        self.lock().closed
+    }
+
+    /// Runs every callback whose outcome is known. Returns at once if another thread is doing so.
+    pub(crate) fn run_callbacks(&self) {
+        let mut queue = self.lock();
+        while !queue.is_in_callback
+            && let Some(first) = queue.callbacks.front()
+            && let Some(result) = self.outcome(&queue, first.ticket)
+        {
+            queue = self.run_first_callback(queue, result);
+        }
+    }
+
+    /// Passes a sync error to the first callback, unless its outcome has become known meanwhile.
+    fn fail_first_callback(&self, ticket: u64, error: Error) {
+        let queue = self.lock();
+        let is_first = queue.callbacks.front().is_some_and(|first| first.ticket == ticket);
+        if is_first && !queue.is_in_callback && self.outcome(&queue, ticket).is_none() {
+            drop(self.run_first_callback(queue, Err(error)));
+        }
+    }
+
+    /// Runs the first callback with the queue unlocked.
+    fn run_first_callback<'a>(
+        &'a self,
+        mut queue: MutexGuard<'a, CommitQueue>,
+        result: Result<()>,
+    ) -> MutexGuard<'a, CommitQueue> {
+        let Some(first) = queue.callbacks.pop_front() else { return queue };
+        queue.is_in_callback = true;
+        drop(queue);
+        // The panic hook reports a panic. The callbacks of other groups must still run.
+        drop(catch_unwind(AssertUnwindSafe(|| (first.callback)(result))));
+        let mut queue = self.lock();
+        queue.is_in_callback = false;
+        queue
+    }
+}
+
+/// The names that `Syncer` still calls.
+#[cfg(not(loom))]
+impl Watermark {
+    pub(crate) fn needs_flusher(&self) -> bool {
+        self.needs_thread.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn run_flusher(&self, sync: SyncFn<'_>) {
+        if self.claim_thread_if_contended() {
+            self.run_thread(sync);
+        }
+    }
+
+    pub(crate) fn run_callback_thread(&self, sync: SyncFn<'_>) {
+        self.run_thread(sync);
+    }
+
+    pub(crate) fn cancel_callback_thread(&self) {
+        self.cancel_thread();
+    }
+}
