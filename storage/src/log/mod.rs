@@ -9,14 +9,15 @@ mod future;
 pub(crate) mod groups;
 mod monitor;
 mod raft;
+mod syncer;
 mod test_hooks;
 
 use std::{borrow::Cow, ops::Range, path::Path, sync::Arc};
 
 use bytes::Bytes;
 
-use self::engine::{Engine, spawn};
-pub use self::{appender::Appender, future::Durable};
+use self::engine::Engine;
+pub use self::{appender::Appender, future::Durable, syncer::Syncer};
 use crate::{
     batch::{Batch, Class, Op, SnapshotMark, groups::GroupNumber, split_to_fit},
     entry::{Entry, EntryId, Index, Lack, LogId, Term},
@@ -476,79 +477,6 @@ fn checked(fs: &dyn Fs, options: Options) -> Result<Options> {
     let options = options.checked()?;
     fs.check_sync(options.weak_sync).map_err(|e| Error::io("sync", fs.root(), e))?;
     Ok(options)
-}
-
-/// Lets any thread wait for durability. Concurrent waiters share one fdatasync.
-#[derive(Clone, Debug)]
-pub struct Syncer {
-    wal: Arc<Wal>,
-}
-
-impl Syncer {
-    /// Blocks until the write is durable.
-    ///
-    /// # Errors
-    /// `Io`, `Full`, `Poisoned`: whether the write survives is unknown.
-    pub fn wait(&self, ticket: Ticket) -> Result<()> {
-        if self.wal.watermark.needs_flusher() && self.wal.options.has_threads() {
-            self.wal.flusher.call_once(|| {
-                let wal = Arc::clone(&self.wal);
-                // Not joined: it exits once the log is closed.
-                drop(spawn("hardlog-crowd", move || wal.watermark.run_flusher(&|| wal.sync())));
-            });
-        }
-        self.wal.watermark.wait(ticket.0, &|| self.wal.sync())
-    }
-
-    /// Makes all earlier writes durable, syncing on the calling thread.
-    ///
-    /// # Errors
-    /// As [`Syncer::wait`].
-    pub fn sync(&self) -> Result<()> {
-        let result = self.wal.sync();
-        if !self.wal.options.has_threads() {
-            self.wal.watermark.run_callbacks();
-            // A syncer can outlive the directory lock.
-            let _ = self.wal.snapshots.permit().run(|| {
-                self.wal.mark_damaged();
-                Ok(())
-            });
-        }
-        result
-    }
-
-    /// The durable watermark.
-    #[must_use]
-    pub fn durable(&self) -> Ticket {
-        Ticket(self.wal.watermark.durable())
-    }
-
-    /// Calls `callback` once the write is durable or has failed. Callbacks run once each, in ticket
-    /// order, on a background thread (without `Options::background`: in the next [`Syncer::sync`],
-    /// or as soon as the log is closed). They must not call into the log.
-    ///
-    /// A callback also runs if it is registered after the log was closed. A panic in one callback
-    /// does not affect the others.
-    pub fn notify(&self, ticket: Ticket, callback: impl FnOnce(Result<()>) + Send + 'static) {
-        let watermark = &self.wal.watermark;
-        let needs_thread = watermark.notify(ticket.0, Box::new(callback));
-        if !self.wal.options.has_threads() {
-            if watermark.is_closed() {
-                watermark.run_callbacks();
-            }
-        } else if needs_thread {
-            let wal = Arc::clone(&self.wal);
-            // Not joined: it exits once the log is closed and the last callback has run.
-            if spawn("hardlog-sync", move || wal.watermark.run_callback_thread(&|| wal.sync()))
-                .is_none()
-            {
-                watermark.cancel_callback_thread();
-                // A sync error that stops the log reaches the callbacks through the watermark.
-                let _ = self.wal.sync();
-                watermark.run_callbacks();
-            }
-        }
-    }
 }
 
 #[cfg(test)]

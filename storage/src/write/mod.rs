@@ -34,7 +34,7 @@ pub(crate) mod worker;
 
 use std::{
     path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, Once, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 use self::{
@@ -103,7 +103,6 @@ pub(crate) struct Wal {
     pub(crate) watermark: Watermark,
     pub(crate) wake: Wake,
     pub(crate) scrub_wake: Wake,
-    pub(crate) flusher: Once,
     /// Files are not deleted while a clone of this exists; see [`Wal::hold`].
     holds: Arc<()>,
 }
@@ -168,7 +167,6 @@ impl Wal {
             group0: published,
             wake: Wake::default(),
             scrub_wake: Wake::default(),
-            flusher: Once::new(),
             holds: Arc::default(),
         }
     }

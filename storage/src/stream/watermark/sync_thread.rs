@@ -149,25 +149,3 @@ impl Watermark {
         queue
     }
 }
-
-/// The names that `Syncer` still calls.
-#[cfg(not(loom))]
-impl Watermark {
-    pub(crate) fn needs_flusher(&self) -> bool {
-        self.needs_thread.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn run_flusher(&self, sync: SyncFn<'_>) {
-        if self.claim_thread_if_contended() {
-            self.run_thread(sync);
-        }
-    }
-
-    pub(crate) fn run_callback_thread(&self, sync: SyncFn<'_>) {
-        self.run_thread(sync);
-    }
-
-    pub(crate) fn cancel_callback_thread(&self) {
-        self.cancel_thread();
-    }
-}

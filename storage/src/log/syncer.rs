@@ -1,0 +1,80 @@
+//! Waits for durability from any thread, by blocking or with a callback.
+//!
+//! `stream::watermark` queues the waiters and decides which thread syncs.
+
+use std::sync::Arc;
+
+use super::{Ticket, engine::spawn};
+use crate::{error::Result, write::Wal};
+
+/// Lets any thread wait for durability. Concurrent waiters share one fdatasync.
+#[derive(Clone, Debug)]
+pub struct Syncer {
+    pub(super) wal: Arc<Wal>,
+}
+
+impl Syncer {
+    /// Blocks until the write is durable.
+    ///
+    /// # Errors
+    /// `Io`, `Full`, `Poisoned`: whether the write survives is unknown.
+    pub fn wait(&self, ticket: Ticket) -> Result<()> {
+        if self.wal.watermark.claim_thread_if_contended() && self.wal.options.has_threads() {
+            self.start_sync_thread();
+        }
+        self.wal.watermark.wait(ticket.0, &|| self.wal.sync())
+    }
+
+    /// Makes all earlier writes durable, syncing on the calling thread.
+    ///
+    /// # Errors
+    /// As [`Syncer::wait`].
+    pub fn sync(&self) -> Result<()> {
+        let result = self.wal.sync();
+        if !self.wal.options.has_threads() {
+            self.wal.watermark.run_callbacks();
+            // A syncer can outlive the directory lock.
+            let _ = self.wal.snapshots.permit().run(|| {
+                self.wal.mark_damaged();
+                Ok(())
+            });
+        }
+        result
+    }
+
+    /// The durable watermark.
+    #[must_use]
+    pub fn durable(&self) -> Ticket {
+        Ticket(self.wal.watermark.durable())
+    }
+
+    /// Calls `callback` once the write is durable or has failed. Callbacks run once each, in ticket
+    /// order, on a background thread (without `Options::background`: in the next [`Syncer::sync`],
+    /// or as soon as the log is closed). They must not call into the log.
+    ///
+    /// A callback also runs if it is registered after the log was closed. A panic in one callback
+    /// does not affect the others.
+    pub fn notify(&self, ticket: Ticket, callback: impl FnOnce(Result<()>) + Send + 'static) {
+        let watermark = &self.wal.watermark;
+        let needs_thread = watermark.notify(ticket.0, Box::new(callback));
+        if !self.wal.options.has_threads() {
+            if watermark.is_closed() {
+                watermark.run_callbacks();
+            }
+        } else if needs_thread {
+            self.start_sync_thread();
+        }
+    }
+
+    /// Starts the sync thread. If that fails, serves the queued callbacks on the calling thread.
+    fn start_sync_thread(&self) {
+        let wal = Arc::clone(&self.wal);
+        // Not joined: it exits once the log is closed and the last callback has run.
+        if spawn("hardlog-sync", move || wal.watermark.run_thread(&|| wal.sync())).is_none() {
+            self.wal.watermark.cancel_thread();
+            // A sync error that stops the log reaches the callbacks through the watermark.
+            let _ = self.wal.sync();
+            self.wal.watermark.run_callbacks();
+        }
+    }
+}
