@@ -18,17 +18,8 @@ use byteorder::{ByteOrder, LittleEndian as LE};
 use crate::{
     EntryId, Error, Groups, Log, OnDamage, Options,
     batch::{
-        BATCH_HEADER_LEN, BatchHeader, HeaderParams, PAGE,
-        change::changes_of_batch,
-        groups::{
-            GroupNumber,
-            changes::decode_changes,
-            read::{bad_payloads as group_bad_payloads, verify_bodies as verify_group_bodies},
-            rows,
-        },
+        BATCH_HEADER_LEN, BatchHeader, Format, HeaderParams, PAGE, groups::GroupNumber, is_state,
         seal,
-        state::decode_state,
-        verify_bodies,
     },
     entry::LogId,
     fs::{Dir, Fs, sim::SimFs},
@@ -39,7 +30,7 @@ use crate::{
     },
     inspect::{DumpOptions, Live, VerifyOptions, Window, diff, dump, verify},
     layout::{segment_name, snapshot_name},
-    read::lookup::{SegmentSlice, find, find_refill},
+    read::lookup::Region,
     repair::{Ask, plan},
     segment::{
         Segment,
@@ -79,18 +70,22 @@ pub fn batch(data: &[u8]) {
     {
         return;
     }
-    let intact = verify_bodies(&batch_header, &bytes).is_ok();
-    let changes = changes_of_batch(&batch_header, &bytes);
-    let state = decode_state(&batch_header, &bytes);
-    assert!(!intact || (changes.is_ok() && state.is_ok()), "a verified batch failed to decode");
-    assert!(!intact || batch_header.len() <= bytes.len(), "a verified batch exceeds the input");
-    // Decode the same bytes in the multi-group format.
-    let _ = (verify_group_bodies(&batch_header, &bytes), group_bad_payloads(&batch_header, &bytes));
-    let _ = (decode_changes(&batch_header, &bytes), rows::decode(&batch_header, &bytes));
-    for index in [0, 1, u64::MAX - 1] {
-        let slice = SegmentSlice { bytes: &bytes, base: offset, salt, group: None };
-        let _ = find(slice, offset, index);
-        let _ = find_refill(slice, offset, index);
+    for format in [Format::SingleLog, Format::Groups] {
+        let intact = format.verify_bodies(&batch_header, &bytes).is_ok();
+        assert!(!intact || batch_header.len() <= bytes.len(), "a verified batch exceeds the input");
+        let changes = format.changes(&batch_header, &bytes);
+        let state = format.state(&batch_header, &bytes);
+        // The multi-group format also has rules for the combination of sections.
+        if intact && format == Format::SingleLog {
+            let decodes = changes.is_ok()
+                && state.is_ok() == is_state(&bytes[BATCH_HEADER_LEN..batch_header.metadata_len()]);
+            assert!(decodes, "a verified batch failed to decode");
+        }
+        let _ = format.bad_bodies(&batch_header, &bytes);
+        let region = Region { bytes: bytes.clone().into(), base: offset, salt, format, group: 0 };
+        for index in [0, 1, u64::MAX - 1] {
+            let _ = (region.find(offset, index), region.find_refill(offset, index));
+        }
     }
 }
 

@@ -6,9 +6,8 @@
 use std::{ops::Deref, slice};
 
 use crate::{
-    batch::{BatchHeader, DecodeError, Op, Section, Sections, Slot, SnapshotMark},
+    batch::{Op, Slot, SnapshotMark},
     entry::{Entry, EntryId, Index},
-    error::Result,
     hard_state::HardState,
 };
 
@@ -109,35 +108,6 @@ pub(crate) fn changes_of_ops(ops: &[Op<'_>]) -> Changes {
     changes
 }
 
-/// Decodes the changes of a complete, verified batch. A State section yields no change.
-///
-/// # Errors
-/// `DecodeError::Malformed` if a section violates the format.
-pub(crate) fn changes_of_batch(header: &BatchHeader, bytes: &[u8]) -> Result<Changes, DecodeError> {
-    let mut changes = Changes::default();
-    for section in Sections::of(header, bytes) {
-        if let Some(change) = change_of(&section?, bytes)? {
-            changes.push(change);
-        }
-    }
-    Ok(changes)
-}
-
-/// Converts one section of the batch `bytes` to a change. State and unknown sections have none.
-pub(super) fn change_of(
-    section: &Section<'_>,
-    bytes: &[u8],
-) -> Result<Option<Change>, DecodeError> {
-    Ok(Some(match section {
-        Section::Entries(run) => Change::Entries(run.appended()),
-        Section::HardState(hs) => Change::HardState(*hs),
-        Section::Meta(slot) => Change::Meta(slot.key, slot.value(bytes)?),
-        Section::TruncateFrom(from) => Change::Truncate(*from),
-        Section::TrimBefore(first, prev) => Change::Trim(*first, *prev),
-        Section::Reset(first, prev) => Change::Reset(*first, *prev),
-        Section::SnapshotMark(mark) => Change::Mark(*mark),
-        Section::Refill { id, .. } => Change::Refill(*id),
-        Section::AcknowledgeLoss => Change::AcknowledgeLoss,
-        Section::State(_) | Section::Unknown => return Ok(None),
-    }))
-}
+// BEGIN SHIM
+pub(crate) use super::format::changes_of_batch;
+// END SHIM

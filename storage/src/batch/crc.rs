@@ -5,6 +5,7 @@
 
 use std::sync::LazyLock;
 
+use byteorder::{ByteOrder, LittleEndian as LE};
 use crc32fast::Hasher;
 
 static FRESH: LazyLock<Hasher> = LazyLock::new(Hasher::new);
@@ -21,4 +22,23 @@ pub(crate) fn hash(bytes: &[u8]) -> u32 {
     let mut sum = new_hasher();
     sum.update(bytes);
     sum.finalize()
+}
+
+/// Computes the CRC of `salt`, `offset` and `rest`. For a batch, `rest` runs from byte 8 to the end
+/// of the sections.
+pub(super) fn header_crc(salt: u64, offset: u64, rest: &[u8]) -> u32 {
+    const SEED: usize = 16;
+    let mut buf = [0; 256];
+    LE::write_u64(&mut buf[..8], salt);
+    LE::write_u64(&mut buf[8..SEED], offset);
+    // Most headers are short, so hash them in one call. A separate call for the 16-byte seed costs
+    // as much as hashing 100 bytes.
+    if let Some(tail) = buf.get_mut(SEED..SEED + rest.len()) {
+        tail.copy_from_slice(rest);
+        return hash(&buf[..SEED + rest.len()]);
+    }
+    let mut hasher = new_hasher();
+    hasher.update(&buf[..SEED]);
+    hasher.update(rest);
+    hasher.finalize()
 }

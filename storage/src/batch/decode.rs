@@ -1,4 +1,4 @@
-//! Decodes batches from untrusted bytes.
+//! Decodes batch headers and the sections that both formats have, from untrusted bytes.
 //!
 //! No field is trusted before its checksum is verified. Every length is checked against its limit
 //! and the available bytes, and no unchecked length determines an allocation.
@@ -7,11 +7,14 @@ use byteorder::{ByteOrder, LittleEndian as LE};
 use bytes::Bytes;
 
 use super::{
-    BATCH_HEADER_LEN, Class, MARKER, META_LEN_MAX, META_SLOTS_MAX, SECTION_HEADER_LEN, Slot,
-    SnapshotMark, crc, encode, kind, magic_at, pad8,
+    BATCH_HEADER_LEN, Class, MARKER, META_LEN_MAX, META_SLOTS_MAX, Slot, SnapshotMark, crc, kind,
+    magic_at, pad8,
 };
 use crate::{
-    batch::{change::AppendedRun, groups::GroupNumber, state::LogState},
+    batch::{
+        change::{AppendedRun, Change},
+        state::LogState,
+    },
     entry::{EntryId, INDEX_MAX, Index, Term},
     hard_state::HardState,
 };
@@ -59,12 +62,12 @@ impl BatchHeader {
 
     /// Returns the length of the header and the sections.
     pub(crate) const fn metadata_len(&self) -> usize {
-        in_memory(BATCH_HEADER_LEN as u64 + self.sections_len as u64)
+        saturating_usize(BATCH_HEADER_LEN as u64 + self.sections_len as u64)
     }
 
     /// Returns the length of the header, the sections and the bodies.
     pub(crate) const fn content_len(&self) -> usize {
-        in_memory(BATCH_HEADER_LEN as u64 + self.sections_len as u64 + self.body_len as u64)
+        saturating_usize(BATCH_HEADER_LEN as u64 + self.sections_len as u64 + self.body_len as u64)
     }
 
     /// Returns the length of the batch, including padding.
@@ -84,7 +87,7 @@ impl BatchHeader {
     /// Returns the stored and the computed header CRC, or `None` if the sections are truncated.
     pub(crate) fn checksums(&self, bytes: &[u8], salt: u64, offset: u64) -> Option<(u32, u32)> {
         let rest = bytes.get(8..self.metadata_len())?;
-        Some((LE::read_u32(&bytes[4..8]), encode::header_crc(salt, offset, rest)))
+        Some((LE::read_u32(&bytes[4..8]), crc::header_crc(salt, offset, rest)))
     }
 
     /// Checks that no unknown flag is set and that `durable` is less than `seq`. They may be equal
@@ -99,7 +102,7 @@ impl BatchHeader {
 /// Converts an untrusted length to `usize`. On a 32-bit target it saturates at the largest value
 /// that [`pad8`] accepts, which exceeds the length of any valid batch.
 #[expect(clippy::cast_possible_truncation, reason = "the range is checked first")]
-const fn in_memory(len: u64) -> usize {
+const fn saturating_usize(len: u64) -> usize {
     const MAX: usize = usize::MAX & !7;
     if len > MAX as u64 { MAX } else { len as usize }
 }
@@ -171,7 +174,7 @@ impl EntryRun<'_> {
     }
 
     /// Returns the total payload length, or `None` if the end offsets ever decrease.
-    fn bodies_len(&self) -> Option<u32> {
+    pub(super) fn bodies_len(&self) -> Option<u32> {
         let rows = self.table.as_chunks::<8>().0;
         let end = |row: &[u8; 8]| LE::read_u32(&row[..4]);
         // Every entry read runs this. Without an early exit, the compiler can vectorize it.
@@ -196,9 +199,34 @@ impl SlotLocation {
         let value = bytes.get(self.body.clone()).ok_or(DecodeError::Malformed)?;
         Ok(Slot { class: self.class, value: Bytes::copy_from_slice(value) })
     }
+
+    /// Returns whether the value in the complete batch `bytes` matches its CRC.
+    pub(super) fn is_valid(&self, bytes: &[u8]) -> bool {
+        bytes.get(self.body.clone()).map(crc::hash) == Some(self.crc)
+    }
 }
 
-/// One section of a batch.
+/// The content of a State section.
+#[derive(Clone, Debug)]
+pub(crate) struct StateSection {
+    /// The log state without its metadata slots.
+    pub(super) state: LogState,
+    pub(super) slots: Vec<SlotLocation>,
+    /// The words that only the multi-group format uses.
+    pub(super) extra: [u64; 4],
+}
+
+impl StateSection {
+    /// Returns the log state with the slot values from the complete batch `bytes`.
+    pub(super) fn with_slots(mut self, bytes: &[u8]) -> Result<LogState, DecodeError> {
+        for slot in self.slots {
+            self.state.set_slot(slot.key, slot.value(bytes)?);
+        }
+        Ok(self.state)
+    }
+}
+
+/// A section of a kind that both formats have.
 #[derive(Clone, Debug)]
 pub(crate) enum Section<'a> {
     Entries(EntryRun<'a>),
@@ -213,8 +241,7 @@ pub(crate) enum Section<'a> {
         crc: u32,
         body: std::ops::Range<usize>,
     },
-    /// The log state without its metadata slots, and the locations of those slots.
-    State(Box<(LogState, Vec<SlotLocation>)>),
+    State(Box<StateSection>),
     AcknowledgeLoss,
     /// A section of an unknown kind that is marked as skippable.
     Unknown,
@@ -227,77 +254,26 @@ impl Section<'_> {
             Self::Entries(run) => run.bodies_len()? as usize,
             Self::Meta(slot) => slot.body.len(),
             Self::Refill { body, .. } => body.len(),
-            Self::State(state) => state.1.iter().map(|slot| slot.body.len()).sum(),
+            Self::State(state) => state.slots.iter().map(|slot| slot.body.len()).sum(),
             _ => 0,
         })
     }
-}
 
-/// An iterator over the sections of a single-log batch whose header CRC has been verified.
-///
-/// If a section violates the format, it yields `Err(DecodeError::Malformed)` once and ends.
-#[derive(Clone, Debug)]
-pub(crate) struct Sections<'a> {
-    sections: &'a [u8],
-    /// The offset of the next body from the start of the batch.
-    body: usize,
-    /// The offset at which the bodies end.
-    end: usize,
-}
-
-impl<'a> Sections<'a> {
-    /// Creates the iterator. `bytes` must start with the header and include all sections.
-    pub(crate) fn of(header: &BatchHeader, bytes: &'a [u8]) -> Self {
-        let sections = bytes.get(BATCH_HEADER_LEN..header.metadata_len()).unwrap_or_default();
-        Self { sections, body: header.metadata_len(), end: header.content_len() }
-    }
-
-    /// Returns whether all sections have been yielded and account for all body bytes.
-    const fn is_done(&self) -> bool {
-        self.sections.is_empty() && self.body == self.end
-    }
-
-    /// Returns the length of the sections that have not been yielded.
-    pub(crate) const fn remaining_len(&self) -> usize {
-        self.sections.len()
-    }
-
-    fn step(&mut self) -> Option<Section<'a>> {
-        let (kind, owner, content, rest) = split(self.sections)?;
-        if owner != 0 {
-            return None;
-        }
-        let section = parse(kind, content, self.body)?;
-        self.sections = rest;
-        self.body = self.body.checked_add(section.body_len()?)?;
-        (self.body <= self.end).then_some(section)
-    }
-}
-
-impl<'a> Iterator for Sections<'a> {
-    type Item = Result<Section<'a>, DecodeError>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        if self.sections.is_empty() {
-            let is_complete = self.body == self.end;
-            self.end = self.body;
-            return (!is_complete).then_some(Err(DecodeError::Malformed));
-        }
-        Some(self.step().ok_or_else(|| {
-            self.sections = &[];
-            self.end = self.body;
-            DecodeError::Malformed
+    /// Converts a section of the batch `bytes` to a change. State and unknown sections have none.
+    pub(super) fn change(&self, bytes: &[u8]) -> Result<Option<Change>, DecodeError> {
+        Ok(Some(match self {
+            Self::Entries(run) => Change::Entries(run.appended()),
+            Self::HardState(hs) => Change::HardState(*hs),
+            Self::Meta(slot) => Change::Meta(slot.key, slot.value(bytes)?),
+            Self::TruncateFrom(from) => Change::Truncate(*from),
+            Self::TrimBefore(first, prev) => Change::Trim(*first, *prev),
+            Self::Reset(first, prev) => Change::Reset(*first, *prev),
+            Self::SnapshotMark(mark) => Change::Mark(*mark),
+            Self::Refill { id, .. } => Change::Refill(*id),
+            Self::AcknowledgeLoss => Change::AcknowledgeLoss,
+            Self::State(_) | Self::Unknown => return Ok(None),
         }))
     }
-}
-
-/// Splits off the first section. Returns its kind, the group and link fields of its header as one
-/// `u64`, its content, and the remaining sections.
-pub(super) fn split(sections: &[u8]) -> Option<(u16, u64, &[u8], &[u8])> {
-    let (header, rest) = sections.split_at_checked(SECTION_HEADER_LEN)?;
-    let (kind, flags) = (LE::read_u16(&header[0..2]), LE::read_u16(&header[2..4]));
-    let (content, rest) = rest.split_at_checked(LE::read_u32(&header[4..8]) as usize)?;
-    (flags == 0).then_some((kind, LE::read_u64(&header[8..16]), content, rest))
 }
 
 /// Parses the content of a section whose bodies start at offset `body` in the batch.
@@ -308,8 +284,10 @@ pub(super) fn parse(kind: u16, content: &[u8], body: usize) -> Option<Section<'_
         kind::HARD_STATE => Section::HardState(at.hard_state()?),
         kind::META => Section::Meta(at.slot(body)?),
         kind::TRUNCATE_FROM => Section::TruncateFrom(at.index()?),
-        kind::TRIM_BEFORE => at.start().map(|(first, prev)| Section::TrimBefore(first, prev))?,
-        kind::RESET => at.start().map(|(first, prev)| Section::Reset(first, prev))?,
+        kind::TRIM_BEFORE => {
+            at.log_start().map(|(first, prev)| Section::TrimBefore(first, prev))?
+        }
+        kind::RESET => at.log_start().map(|(first, prev)| Section::Reset(first, prev))?,
         kind::SNAPSHOT_MARK => Section::SnapshotMark(at.mark()?),
         kind::REFILL => {
             let (id, crc, len) = (at.id()?, at.u32()?, at.u32()? as usize);
@@ -376,11 +354,11 @@ impl<'a> FieldReader<'a> {
         Some(HardState { term, vote: self.flag()?.then_some(vote), commit })
     }
 
-    fn start(&mut self) -> Option<(Index, Option<EntryId>)> {
+    fn log_start(&mut self) -> Option<(Index, Option<EntryId>)> {
         // `first` may be `u64::MAX`, because an empty log can start one past the largest index.
         let (first, has_prev) = (self.u64()?, self.flag()?);
         let (term, tag) = (self.u64()?, self.u64()?);
-        Some((first, before(first, has_prev, term, tag)?))
+        Some((first, id_before(first, has_prev, term, tag)?))
     }
 
     fn mark(&mut self) -> Option<SnapshotMark> {
@@ -399,19 +377,19 @@ impl<'a> FieldReader<'a> {
         fits.then_some(SlotLocation { key, class, crc, body: body..body.checked_add(len)? })
     }
 
-    fn state(&mut self, body: usize) -> Option<(LogState, Vec<SlotLocation>)> {
+    fn state(&mut self, body: usize) -> Option<StateSection> {
         let present = self.u64().filter(|&bits| bits < 1 << 5)?;
         let has = |bit: u32| present >> bit & 1 == 1;
         let first = self.u64()?;
         let next = self.u64().filter(|&next| next >= first)?;
-        let prev = before(first, has(0), self.u64()?, self.u64()?)?;
+        let prev = id_before(first, has(0), self.u64()?, self.u64()?)?;
         // Earlier releases could record a last entry for a corrupt group that has no entries.
-        let last = before(next, has(1) && first < next, self.u64()?, self.u64()?)?;
+        let last = id_before(next, has(1) && first < next, self.u64()?, self.u64()?)?;
         let (term, vote, commit): (Term, u64, Index) = (self.u64()?, self.u64()?, self.u64()?);
         let hard_state = HardState { term, vote: has(2).then_some(vote), commit };
         let mark = self.mark()?;
         let maybe_lost = self.u64()?;
-        self.take(32)?;
+        let extra = [self.u64()?, self.u64()?, self.u64()?, self.u64()?];
         let (count, pad) = (self.u32()?, self.u32()?);
         if count as usize > META_SLOTS_MAX || pad != 0 {
             return None;
@@ -434,102 +412,16 @@ impl<'a> FieldReader<'a> {
             maybe_lost,
             ..LogState::default()
         };
-        Some((state, slots))
+        Some(StateSection { state, slots, extra })
     }
 }
 
 /// Returns the id of the entry before `first`, if `present`. The outer `None` means invalid input:
 /// an id is present although `first` is 0.
 #[expect(clippy::option_option, reason = "distinguishes an absent id from invalid input")]
-fn before(first: Index, present: bool, term: Term, tag: u64) -> Option<Option<EntryId>> {
+fn id_before(first: Index, present: bool, term: Term, tag: u64) -> Option<Option<EntryId>> {
     if !present {
         return Some(None);
     }
     Some(Some(EntryId { index: first.checked_sub(1)?, term, tag }))
-}
-
-/// A payload that does not match the CRC recorded in its section.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct BadPayload {
-    /// The group that the entry belongs to.
-    pub(crate) number: GroupNumber,
-    pub(crate) id: EntryId,
-    pub(crate) stored: u32,
-    pub(crate) computed: u32,
-}
-
-/// Returns the payloads that fail their CRC, and whether all metadata slot values pass theirs.
-/// `bytes` is the complete batch, and its header CRC must have been verified.
-///
-/// # Errors
-/// `DecodeError::Malformed` if a section violates the format.
-pub(crate) fn bad_payloads(
-    header: &BatchHeader,
-    bytes: &[u8],
-) -> Result<(Vec<BadPayload>, bool), DecodeError> {
-    let (mut bad, mut others) = (Vec::new(), true);
-    for section in Sections::of(header, bytes) {
-        others &= check_bodies(&section?, bytes, &mut |payload| bad.push(payload));
-    }
-    Ok((bad, others))
-}
-
-/// Calls `bad` for each corrupt payload of a section. Returns whether its slot values are valid.
-pub(super) fn check_bodies(
-    section: &Section<'_>,
-    bytes: &[u8],
-    bad: &mut impl FnMut(BadPayload),
-) -> bool {
-    let sum = |body: &std::ops::Range<usize>| bytes.get(body.clone()).map(crc::hash);
-    let is_slot_valid = |slot: &SlotLocation| sum(&slot.body) == Some(slot.crc);
-    let mut check = |id, (body, stored)| {
-        let computed = sum(&body);
-        if computed != Some(stored) {
-            bad(BadPayload { number: 0, id, stored, computed: computed.unwrap_or(0) });
-        }
-    };
-    match section {
-        Section::Entries(run) => (0..run.count)
-            .for_each(|i| check(run.id(run.first.index + Index::from(i)), run.payload(i))),
-        Section::Refill { id, crc, body } => check(*id, (body.clone(), *crc)),
-        Section::Meta(slot) => return is_slot_valid(slot),
-        Section::State(state) => return state.1.iter().all(is_slot_valid),
-        Section::HardState(_)
-        | Section::TruncateFrom(_)
-        | Section::TrimBefore(..)
-        | Section::Reset(..)
-        | Section::SnapshotMark(_)
-        | Section::AcknowledgeLoss
-        | Section::Unknown => {}
-    }
-    true
-}
-
-/// Verifies all bodies and the padding of a batch, with the preconditions of [`bad_payloads`].
-///
-/// If the batch consists of a single run of entries, as most do, that run is returned so that the
-/// caller does not have to parse the batch again.
-pub(crate) fn verify_bodies(
-    header: &BatchHeader,
-    bytes: &[u8],
-) -> Result<Option<AppendedRun>, DecodeError> {
-    let mut sections = Sections::of(header, bytes);
-    let first = sections.next().transpose()?;
-    let only = match first {
-        Some(Section::Entries(run)) if sections.is_done() => Some(run),
-        _ => None,
-    };
-    let is_valid = if let Some(run) = &only {
-        run.are_payloads_valid(bytes)
-    } else {
-        let (bad, others) = bad_payloads(header, bytes)?;
-        bad.is_empty() && others
-    };
-    // The padding was written as zeros together with the batch, so it is verified too.
-    let padding = bytes.get(header.content_len()..header.len()).is_some_and(is_zero);
-    if is_valid && padding {
-        Ok(only.map(|run| run.appended()))
-    } else {
-        Err(DecodeError::BodyChecksum)
-    }
 }

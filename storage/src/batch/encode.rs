@@ -8,18 +8,15 @@ use super::{
     SnapshotMark, crc,
     end_mark::END_TRAILER_LEN,
     kind, magic_at, pad8, padded_end,
-    vectored::{EncodedBatch, is_large_payload},
+    vectored::{EncodedBatch, LARGE_BATCH_LEN, is_large_payload},
 };
 use crate::{
-    batch::state::LogState,
+    batch::{groups::NewGroup, state::LogState},
     entry::{Entry, EntryId},
     error::{Error, Result},
     hard_state::HardState,
 };
 
-/// A batch of at least this length bypasses the write buffer, and a payload of at least this length
-/// is referenced instead of copied.
-pub(crate) const LARGE_BATCH_LEN: usize = 16 << 10;
 /// The length of an Entries section without its table.
 const RUN_LEN: u64 = SECTION_HEADER_LEN as u64 + 32;
 /// An upper bound for the length of a batch's header and padding.
@@ -44,7 +41,7 @@ pub(crate) fn encode(ops: &[Op<'_>], max: u64) -> Result<Vec<u8>> {
 /// As [`encode`].
 pub(crate) fn encode_vectored(ops: &[Op<'_>], max: u64) -> Result<EncodedBatch> {
     let len = ops.iter().map(op_len).sum();
-    encode_with((len, max), ops.iter().flat_map(bodies), |out| ops.iter().for_each(|op| out.op(op)))
+    encode_with(len, max, ops.iter().flat_map(bodies), |out| ops.iter().for_each(|op| out.op(op)))
 }
 
 /// Builds a batch from the sections that `write` emits and from `bodies`, `len` bytes in total.
@@ -52,7 +49,8 @@ pub(crate) fn encode_vectored(ops: &[Op<'_>], max: u64) -> Result<EncodedBatch> 
 /// # Errors
 /// As [`encode`].
 pub(super) fn encode_with<'a>(
-    (len, max): (u64, u64),
+    len: u64,
+    max: u64,
     bodies: impl Iterator<Item = &'a Bytes> + Clone,
     write: impl FnOnce(&mut Encoder),
 ) -> Result<EncodedBatch> {
@@ -131,27 +129,8 @@ pub(crate) fn seal(buf: &mut [u8], seal: HeaderParams) {
     LE::write_u64(&mut buf[24..32], durable);
     LE::write_u64(&mut buf[32..40], if marker { MARKER } else { 0 });
     let sections_len = LE::read_u32(&buf[8..12]) as usize;
-    let crc = header_crc(salt, offset, &buf[8..BATCH_HEADER_LEN + sections_len]);
+    let crc = crc::header_crc(salt, offset, &buf[8..BATCH_HEADER_LEN + sections_len]);
     LE::write_u32(&mut buf[4..8], crc);
-}
-
-/// Computes the CRC of `salt`, `offset` and `rest`. For a batch, `rest` runs from byte 8 to the end
-/// of the sections.
-pub(super) fn header_crc(salt: u64, offset: u64, rest: &[u8]) -> u32 {
-    const SEED: usize = 16;
-    let mut buf = [0; 256];
-    LE::write_u64(&mut buf[..8], salt);
-    LE::write_u64(&mut buf[8..SEED], offset);
-    // Most headers are short, so hash them in one call. A separate call for the 16-byte seed costs
-    // as much as hashing 100 bytes.
-    if let Some(tail) = buf.get_mut(SEED..SEED + rest.len()) {
-        tail.copy_from_slice(rest);
-        return crc::hash(&buf[..SEED + rest.len()]);
-    }
-    let mut hasher = crc::new_hasher();
-    hasher.update(&buf[..SEED]);
-    hasher.update(rest);
-    hasher.finalize()
 }
 
 /// Returns the number of bytes that an op adds to a batch.
@@ -245,18 +224,16 @@ impl Encoder {
 
     #[inline]
     pub(super) fn section(&mut self, kind: u16, len: usize) {
-        self.u32(kind.into()); // and no flags
+        self.u32(kind.into()); // The upper half is the flags, which are 0.
         self.len(len);
-        self.u64s([self.group.into()]); // and reserved
+        self.u64s([self.group.into()]); // The upper half is the link, which is set later.
     }
 
     // Inlined because it is on the path of every append.
     #[inline(always)]
     pub(super) fn op(&mut self, op: &Op<'_>) {
         match op {
-            Op::Entries(entries) => entries
-                .chunk_by(|a, b| (a.id.term, a.id.tag) == (b.id.term, b.id.tag))
-                .for_each(|run| self.entries(kind::ENTRIES, run)),
+            Op::Entries(entries) => self.entries(kind::ENTRIES, entries),
             Op::HardState(hs) => self.hard_state(hs),
             Op::Meta { key, class, value } => {
                 self.section(kind::META, 24);
@@ -266,8 +243,8 @@ impl Encoder {
                 self.section(kind::TRUNCATE_FROM, 8);
                 self.u64s([*from]);
             }
-            Op::TrimBefore { first, prev } => self.start(kind::TRIM_BEFORE, *first, *prev),
-            Op::Reset { first, prev } => self.start(kind::RESET, *first, *prev),
+            Op::TrimBefore { first, prev } => self.log_start(kind::TRIM_BEFORE, *first, *prev),
+            Op::Reset { first, prev } => self.log_start(kind::RESET, *first, *prev),
             Op::SnapshotMark(mark) => {
                 self.section(kind::SNAPSHOT_MARK, 40);
                 self.mark(mark);
@@ -282,6 +259,11 @@ impl Encoder {
         }
     }
 
+    pub(super) fn create(&mut self, NewGroup { key, first }: NewGroup) {
+        self.section(kind::CREATE, 16);
+        self.u64s([key, first]);
+    }
+
     /// Writes the same sections as [`hard_state_ops`] would produce.
     pub(super) fn hard_state_sections(&mut self, state: &LogState) {
         self.hard_state(&state.hard_state);
@@ -291,9 +273,15 @@ impl Encoder {
         }
     }
 
-    /// Writes a section for consecutive entries with the same term and tag.
+    /// Writes one section for each run of entries with the same term and tag.
     #[inline(always)]
-    pub(super) fn entries(&mut self, kind: u16, run: &[Entry]) {
+    pub(super) fn entries(&mut self, kind: u16, entries: &[Entry]) {
+        let runs = entries.chunk_by(|a, b| (a.id.term, a.id.tag) == (b.id.term, b.id.tag));
+        runs.for_each(|run| self.run(kind, run));
+    }
+
+    #[inline(always)]
+    fn run(&mut self, kind: u16, run: &[Entry]) {
         let first = run[0].id;
         self.section(kind, 32 + 8 * run.len());
         self.id(&first);
@@ -314,7 +302,7 @@ impl Encoder {
         self.u64s([hs.term, hs.vote.unwrap_or(0), hs.commit, hs.vote.is_some().into()]);
     }
 
-    fn start(&mut self, kind: u16, first: u64, prev: Option<EntryId>) {
+    fn log_start(&mut self, kind: u16, first: u64, prev: Option<EntryId>) {
         self.section(kind, 32);
         let EntryId { term, tag, .. } = prev.unwrap_or_default();
         self.u64s([first, prev.is_some().into(), term, tag]);
@@ -339,8 +327,8 @@ impl Encoder {
         self.u32(0);
     }
 
-    /// Writes a State section. `more` fills the 32 bytes that only the multi-group format uses.
-    pub(super) fn state(&mut self, state: &LogState, more: [u64; 4]) {
+    /// Writes a State section. `extra` fills the 32 bytes that only the multi-group format uses.
+    pub(super) fn state(&mut self, state: &LogState, extra: [u64; 4]) {
         self.section(kind::STATE, 168 + 24 * state.slots.len());
         let present = u64::from(state.prev.is_some())
             | u64::from(state.last.is_some()) << 1
@@ -353,7 +341,7 @@ impl Encoder {
         self.u64s([term, vote.unwrap_or(0), commit]);
         self.mark(&state.mark.unwrap_or_default());
         self.u64s([state.maybe_lost.unwrap_or(0)]);
-        self.u64s(more);
+        self.u64s(extra);
         self.len(state.slots.len());
         self.u32(0);
         for (&key, slot) in &*state.slots {

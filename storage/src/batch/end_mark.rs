@@ -12,7 +12,7 @@
 
 use byteorder::{ByteOrder, LittleEndian as LE};
 
-use super::{BATCH_HEADER_LEN, PAGE, encode::header_crc, magic_at};
+use super::{BATCH_HEADER_LEN, PAGE, crc::header_crc, magic_at};
 
 /// The encoded length of an end mark.
 pub(crate) const END_MARK_LEN: usize = 24;

@@ -25,8 +25,10 @@ pub(crate) mod crc;
 mod decode;
 mod encode;
 pub(crate) mod end_mark;
+mod format;
 pub(crate) mod groups;
 pub(crate) mod hard_state;
+mod sections;
 pub(crate) mod state;
 pub(crate) mod validate;
 pub(crate) mod vectored;
@@ -36,13 +38,21 @@ use std::borrow::Cow;
 use bytes::Bytes;
 
 pub(crate) use decode::{
-    BadPayload, BatchHeader, DecodeError, EntryRun, Section, Sections, bad_payloads, is_rewrite,
-    is_state, is_zero, verify_bodies,
+    BatchHeader, DecodeError, EntryRun, Section, is_rewrite, is_state, is_zero,
 };
 pub(crate) use encode::{
-    LARGE_BATCH_LEN, RUN_OVERHEAD_MAX, encode, encode_state, encode_vectored, entry_len,
-    hard_state_ops, pad_to_block, seal, split_to_fit,
+    RUN_OVERHEAD_MAX, encode, encode_state, encode_vectored, entry_len, hard_state_ops,
+    pad_to_block, seal, split_to_fit,
 };
+pub(crate) use format::decode_state_lossy;
+pub(crate) use sections::{
+    BadBodies, BadPayload, GroupSection, GroupSections, PlainAppend, SectionBody,
+};
+pub(crate) use vectored::LARGE_BATCH_LEN;
+
+// BEGIN SHIM
+pub(crate) use format::{Sections, bad_payloads, verify_bodies};
+// END SHIM
 
 use crate::{
     entry::{Entry, EntryId, Index},
@@ -88,6 +98,22 @@ pub(crate) mod kind {
     pub(crate) const SKIPPABLE: u16 = 1 << 15;
     /// Zeros that extend a marker to a block boundary.
     pub(crate) const FILLER: u16 = SKIPPABLE | 1;
+}
+
+/// The format of a segment's batches. `sections` and `format` implement its methods.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Format {
+    /// The format of a directory to which no group was ever added.
+    SingleLog,
+    /// Each section names its group; see [`groups`].
+    Groups,
+}
+
+impl Format {
+    /// Returns the format of a segment, given the `groups` flag of its header.
+    pub(crate) const fn of(groups: bool) -> Self {
+        if groups { Self::Groups } else { Self::SingleLog }
+    }
 }
 
 /// Selects how a metadata slot is recovered after a crash.

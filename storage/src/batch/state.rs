@@ -6,11 +6,8 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{
-    batch::{
-        BatchHeader, Class, DecodeError, Section, Sections, Slot, SnapshotMark, change::Change,
-    },
+    batch::{Class, Slot, SnapshotMark, change::Change},
     entry::{EntryId, Index, Term},
-    error::Result,
     hard_state::{
         HardState,
         slots::{ABSTAIN_SLOT, FIRST_MEMBERS_SLOT, VOTE_IN_DOUBT},
@@ -144,33 +141,6 @@ impl LogState {
     }
 }
 
-/// Decodes a State batch with a valid header, omitting slots whose values fail their CRC.
-pub(crate) fn decode_state_lossy(header: &BatchHeader, bytes: &[u8]) -> Option<LogState> {
-    let Section::State(decoded) = Sections::of(header, bytes).next()?.ok()? else { return None };
-    let (mut state, slots) = *decoded;
-    for slot in slots {
-        let value = slot.value(bytes).ok();
-        if let Some(value) = value.filter(|found| crc32fast::hash(&found.value) == slot.crc) {
-            state.set_slot(slot.key, value);
-        }
-    }
-    Some(state)
-}
-
-/// Decodes a single-log State batch. Returns `None` if the first section is not State.
-///
-/// # Errors
-/// `DecodeError::Malformed` if the section violates the format or a slot value is out of bounds.
-pub(crate) fn decode_state(
-    header: &BatchHeader,
-    bytes: &[u8],
-) -> Result<Option<LogState>, DecodeError> {
-    let Some(Section::State(decoded)) = Sections::of(header, bytes).next().transpose()? else {
-        return Ok(None);
-    };
-    let (mut state, slots) = *decoded;
-    for slot in slots {
-        state.set_slot(slot.key, slot.value(bytes)?);
-    }
-    Ok(Some(state))
-}
+// BEGIN SHIM
+pub(crate) use super::{decode_state_lossy, format::decode_state};
+// END SHIM

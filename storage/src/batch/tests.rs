@@ -6,12 +6,9 @@ use byteorder::{ByteOrder, LittleEndian as LE};
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use super::*;
+use super::{Format::SingleLog, *};
 use crate::{
-    batch::{
-        change::{changes_of_batch, changes_of_ops},
-        state::{LogState, decode_state},
-    },
+    batch::{change::changes_of_ops, state::LogState},
     entry::INDEX_MAX,
     error::Error,
 };
@@ -72,8 +69,9 @@ fn one_of_each() -> Vec<Op<'static>> {
 
 fn payloads(header: &BatchHeader, bytes: &[u8]) -> Vec<(EntryId, Vec<u8>)> {
     let mut found = Vec::new();
-    for section in Sections::of(header, bytes) {
-        match section.expect("well-formed") {
+    for section in SingleLog.sections(header, bytes) {
+        let SectionBody::Log(section) = section.expect("well-formed").body else { continue };
+        match section {
             Section::Entries(run) => found.extend((0..run.count).map(|i| {
                 let (body, crc) = run.payload(i);
                 assert_eq!(crc32fast::hash(&bytes[body.clone()]), crc);
@@ -100,8 +98,11 @@ fn round_trip(ops: &[Op<'_>]) {
     let header = read(&bytes).expect("valid");
     assert_eq!((header.len(), bytes.len() % 8), (bytes.len(), 0));
     assert_eq!((header.seq, header.durable, header.is_marker()), (9, 8, false));
-    assert!(verify_bodies(&header, &bytes).is_ok());
-    assert_eq!(*changes_of_batch(&header, &bytes).expect("decodes"), *changes_of_ops(ops));
+    assert!(SingleLog.verify_bodies(&header, &bytes).is_ok());
+    assert_eq!(
+        *SingleLog.changes(&header, &bytes).expect("decodes").group0_changes(),
+        *changes_of_ops(ops)
+    );
     assert_eq!(payloads(&header, &bytes), payloads_of_ops(ops));
 }
 
@@ -135,8 +136,8 @@ fn state_round_trips_with_boundary_values() {
         seal(&mut bytes, HeaderParams { durable: 9, ..PARAMS });
         let header = read(&bytes).expect("valid: durable may equal the sequence in State");
         assert!(is_state(&bytes[BATCH_HEADER_LEN..]));
-        assert!(verify_bodies(&header, &bytes).is_ok());
-        assert_eq!(decode_state(&header, &bytes).expect("decodes"), Some(state));
+        assert!(SingleLog.verify_bodies(&header, &bytes).is_ok());
+        assert_eq!(SingleLog.state(&header, &bytes).expect("decodes").into_group(0), Some(state));
     }
 }
 
@@ -160,7 +161,7 @@ fn every_bit_flip_in_a_batch_is_detected() {
                     "bit {bit} of the header was not checked"
                 );
                 assert_eq!(
-                    verify_bodies(&parsed, &corrupt),
+                    SingleLog.verify_bodies(&parsed, &corrupt),
                     Err(DecodeError::BodyChecksum),
                     "bit {bit}"
                 );
@@ -190,7 +191,7 @@ fn overflowing_lengths_are_rejected() {
         assert!(
             header.metadata_len() <= header.content_len() && header.content_len() <= header.len()
         );
-        assert!(verify_bodies(&header, &bytes).is_err());
+        assert!(SingleLog.verify_bodies(&header, &bytes).is_err());
     }
     LE::write_u32(&mut bytes[12..16], bodies);
     assert!(read(&bytes).is_some(), "valid with the original lengths");
@@ -238,7 +239,7 @@ fn error_after(ops: &[Op<'_>], at: usize, modify: impl FnOnce(&mut [u8])) -> Opt
     modify(&mut bytes[at..]);
     seal(&mut bytes, PARAMS);
     let header = BatchHeader::peek(&bytes, PARAMS.salt, PARAMS.offset)?;
-    verify_bodies(&header, &bytes).err()
+    SingleLog.verify_bodies(&header, &bytes).err()
 }
 
 #[test]
@@ -328,8 +329,9 @@ fn padding_a_marker_to_a_block_preserves_its_contents() {
             assert!(bytes.len() as u64 <= len, "{at}: more than one block longer");
             seal(&mut bytes, HeaderParams { marker: true, ..PARAMS });
             let header = read(&bytes).expect("valid");
-            assert!(verify_bodies(&header, &bytes).is_ok());
-            let changes = changes_of_batch(&header, &bytes).expect("decodes");
+            assert!(SingleLog.verify_bodies(&header, &bytes).is_ok());
+            let changes = SingleLog.changes(&header, &bytes).expect("decodes");
+            let changes = changes.group0_changes();
             assert_eq!(*changes, *changes_of_ops(&hard_state_ops(&state)));
         }
     }
@@ -374,9 +376,9 @@ proptest! {
         lens in (0..700u32, 0..700u32),
     ) {
         let (header, bytes) = with_sections(bytes, &kinds, lens);
-        let _ = verify_bodies(&header, &bytes);
-        let _ = changes_of_batch(&header, &bytes);
-        let _ = decode_state(&header, &bytes);
-        prop_assert!(Sections::of(&header, &bytes).count() <= bytes.len() / SECTION_HEADER_LEN + 1);
+        let _ = SingleLog.verify_bodies(&header, &bytes);
+        let _ = SingleLog.changes(&header, &bytes);
+        let _ = SingleLog.state(&header, &bytes);
+        prop_assert!(SingleLog.sections(&header, &bytes).count() <= bytes.len() / SECTION_HEADER_LEN + 1);
     }
 }

@@ -7,8 +7,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 
-use super::LARGE_BATCH_LEN;
-
+/// A batch of at least this length bypasses the write buffer, and a payload of at least this length
+/// is referenced instead of copied.
+pub(crate) const LARGE_BATCH_LEN: usize = 16 << 10;
 /// The maximum number of referenced payloads per batch. Each adds two slices, and a vectored write
 /// accepts at most 1024.
 const LARGE_PAYLOADS_MAX: usize = 256;

@@ -106,15 +106,9 @@ pub(crate) struct RowLocation<'a> {
 }
 
 impl RowLocation<'_> {
-    /// Returns the offset range and the highest sequence number to search in the batch cache, for a
-    /// reader whose version has the sequence number `seq`.
-    pub(crate) fn in_memory(&self, seq: u64) -> ((u64, u64), u64) {
-        let from = u64::from(self.row.offset);
-        if self.is_rewritten {
-            // A rewrite does not advance the group's sequence number, so `seq` is no bound.
-            return ((from, from + 1), u64::MAX);
-        }
-        ((from, self.end.map_or(u64::MAX, u64::from)), seq)
+    /// Returns the length of the row in the file, or `usize::MAX` for the last row.
+    pub(crate) fn span(&self) -> usize {
+        self.end.map_or(usize::MAX, |end| (end - self.row.offset) as usize)
     }
 }
 

@@ -5,11 +5,11 @@
 //! until it is durable and ends within the file system blocks that are entirely durable.
 //! `Options::recent_max` limits the size of the remaining batches.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{collections::VecDeque, ops::Range, sync::Arc};
 
 use crate::{
     batch::{groups::GroupNumber, vectored::CachedBytes},
-    group::Version,
+    group::{Version, index::RowLocation},
     layout::SegmentId,
 };
 
@@ -209,35 +209,62 @@ impl BatchCache {
             .then(|| (self.base, self.active_batches().cloned().collect()))
     }
 
-    /// Switches to the segment `next`, whose State ends at `base`. The old segment's batches from
-    /// offset `end` on are replaced by `copied`, their copies in the new segment.
+    // BEGIN SHIM
     pub(crate) fn switch_segment(
         &mut self,
         end: u64,
-        (next, base): (SegmentId, DurablePoint),
+        to: (SegmentId, DurablePoint),
         copied: Vec<CachedBatch>,
     ) {
-        while self.batches.back().is_some_and(|k| k.segment == self.active && k.offset >= end) {
+        self.rotate(end, to.0, to.1, copied);
+    }
+    // END SHIM
+
+    /// Switches to the segment `next`, whose State ends at `base`. The old segment's batches from
+    /// offset `end` on are replaced by `copied`, their copies in the new segment.
+    pub(crate) fn rotate(
+        &mut self,
+        end: u64,
+        next: SegmentId,
+        base: DurablePoint,
+        copied: Vec<CachedBatch>,
+    ) {
+        while self.batches.back().is_some_and(|b| b.segment == self.active && b.offset >= end) {
             self.bytes -= self.batches.pop_back().as_ref().map_or(0, weight);
         }
         (self.active, self.base, self.is_complete) = (next, base, true);
         copied.into_iter().for_each(|batch| self.push(batch));
     }
 
-    /// Returns the first result of `visit` for the batches of `segment` that start in
-    /// `offset..end`. Batches after sequence number `seq` are ignored, because they are newer than
-    /// the reader's version.
+    /// Like [`Self::find`], for the batches of an index row.
+    pub(crate) fn find_in_row<T>(
+        &self,
+        location: &RowLocation<'_>,
+        seq: u64,
+        visit: impl FnMut(&CachedBatch) -> Option<T>,
+    ) -> Option<T> {
+        let (segment, start) = (location.segment.id(), u64::from(location.row.offset));
+        if location.is_rewritten {
+            // A rewrite does not advance the group's sequence number, so `seq` is no bound.
+            return self.find(segment, start..start + 1, u64::MAX, visit);
+        }
+        self.find(segment, start..location.end.map_or(u64::MAX, u64::from), seq, visit)
+    }
+
+    /// Returns the first result of `visit` for the batches of `segment` that start in `offsets`.
+    /// Batches after sequence number `seq` are ignored, because they are newer than the reader's
+    /// version.
     pub(crate) fn find<T>(
         &self,
         segment: SegmentId,
-        (offset, end): (u64, u64),
+        offsets: Range<u64>,
         seq: u64,
         mut visit: impl FnMut(&CachedBatch) -> Option<T>,
     ) -> Option<T> {
-        let at = self.batches.partition_point(|k| (k.segment, k.offset) < (segment, offset));
+        let at = self.batches.partition_point(|b| (b.segment, b.offset) < (segment, offsets.start));
         self.batches
             .range(at..)
-            .take_while(|k| k.segment == segment && k.offset < end && k.seq <= seq)
+            .take_while(|b| b.segment == segment && b.offset < offsets.end && b.seq <= seq)
             .find_map(&mut visit)
     }
 }

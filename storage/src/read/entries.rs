@@ -9,14 +9,15 @@
 
 use std::sync::Arc;
 
-use super::{FIRST_STRIDE, PROBE_LEN, Region, STRIDE, check_in_range, id_in, missing_entry, span};
+use super::{FIRST_STRIDE, PROBE_LEN, STRIDE, check_in_range, id_in, missing_entry};
 use crate::{
     batch::crc,
     entry::{Entry, EntryId, Index},
     error::{Reason, Result},
     group::{Version, index::RowLocation},
     read::{
-        lookup::{Lookup, RunLocation, find},
+        fetch::{ReadLens, corrupt_entry},
+        lookup::{Lookup, Region, RunLocation},
         published::PublishedLog,
     },
     segment::Segment,
@@ -111,7 +112,7 @@ impl RunCursor {
         offset: u64,
         index: Index,
     ) -> Option<Self> {
-        match find(region.as_slice(location.segment), offset, index) {
+        match region.find(offset, index) {
             Lookup::Run(run) => Self::new(location, region, &run),
             _ => None,
         }
@@ -123,7 +124,7 @@ impl RunCursor {
         if index >= self.row_next {
             return false;
         }
-        match find(self.region.as_slice(&self.segment), self.position.after, index) {
+        match self.region.find(self.position.after, index) {
             Lookup::Run(run) if run.end <= self.region.end() => {
                 self.position = RunPosition::of(&run, &self.region, self.row_next);
                 true
@@ -192,8 +193,8 @@ impl Entries {
     fn try_step(&mut self) -> Result<Entry> {
         let index = self.next;
         check_in_range(&self.version, index)?;
-        if let Some((segment, offset)) = self.version.index.refill_location(index) {
-            return self.published.read_refill(&self.version, (segment, offset), index);
+        if self.version.index.refill_location(index).is_some() {
+            return self.published.try_read(&self.version, index);
         }
         let here = |run: &mut RunCursor| index < run.position.next || run.follow(index);
         if !self.run.as_mut().is_some_and(here) {
@@ -206,47 +207,41 @@ impl Entries {
             return Ok(entry);
         }
         let offset = run.region.base + run.start as u64;
-        Err(self.published.damage(&run.segment, offset, index, Reason::Payload))
+        Err(corrupt_entry(&run.segment, offset, index, Reason::Payload))
     }
 
     /// Finds the run that contains the next entry and loads its whole batch.
     fn locate(&self) -> Result<RunCursor> {
-        let (index, number) = (self.next, self.published.number);
-        let Some(location) = self.version.index.find(index, self.version.state.next)? else {
-            return Err(missing_entry(&self.published, index));
-        };
+        let index = self.next;
+        let location = self.published.locate(&self.version, index)?;
         let segment = location.segment;
-        let from = u64::from(location.row.offset);
         if let Some(map) = segment.mapped() {
-            let region = Region { bytes: map.clone(), base: 0, number };
-            if let Some(cursor) = RunCursor::find(&location, &region, from, index) {
+            let region = self.published.region(segment, map.clone(), 0);
+            if let Some(cursor) =
+                RunCursor::find(&location, &region, location.row.offset.into(), index)
+            {
                 return Ok(cursor);
             }
         }
-        let (between, seq) = location.in_memory(self.version.seq);
-        let recent = self.published.shared.recent().find(segment.id(), between, seq, |batch| {
-            let (bytes, base) = (batch.bytes.prefix(), batch.offset);
-            let mut region = Region { bytes, base, number };
-            let Lookup::Run(run) = find(region.as_slice(segment), batch.offset, index) else {
-                return None;
-            };
-            RunCursor::new(&location, &region, &run).or_else(|| {
-                // Make only the batch that contains the entry contiguous.
-                region.bytes = batch.bytes.contiguous();
-                RunCursor::find(&location, &region, batch.offset, index)
-            })
-        });
-        match recent {
-            Some(cursor) => Ok(cursor),
-            None => self.locate_on_disk(&location, index),
-        }
+        let cached =
+            self.published.shared.recent().find_in_row(&location, self.version.seq, |batch| {
+                let region = self.published.region(segment, batch.bytes.prefix(), batch.offset);
+                let Lookup::Run(run) = region.find(batch.offset, index) else { return None };
+                RunCursor::new(&location, &region, &run).or_else(|| {
+                    // Make only the batch that contains the entry contiguous.
+                    let region =
+                        self.published.region(segment, batch.bytes.contiguous(), batch.offset);
+                    RunCursor::new(&location, &region, &run)
+                })
+            });
+        cached.map_or_else(|| self.locate_on_disk(&location, index), Ok)
     }
 
     /// Returns the size of the next read, limited to what the caller can still consume.
     fn stride(&self, location: &RowLocation<'_>) -> usize {
         let most = if self.run.is_some() { STRIDE } else { FIRST_STRIDE };
         let budget = usize::try_from(self.budget).unwrap_or(usize::MAX).saturating_add(PROBE_LEN);
-        let rest = if self.end <= location.next { span(location) } else { usize::MAX };
+        let rest = if self.end <= location.next { location.span() } else { usize::MAX };
         most.min(budget).min(rest)
     }
 
@@ -256,12 +251,11 @@ impl Entries {
         // The previous read may already cover this row.
         if let Some(run) = &self.run
             && run.segment.id() == segment.id()
-            && run.region.base <= from
             && let Some(cursor) = RunCursor::find(location, &run.region, from, index)
         {
             return Ok(cursor);
         }
-        let lens = (self.stride(location), STRIDE);
+        let lens = ReadLens { first: self.stride(location), later: STRIDE };
         self.published
             .on_disk(location, lens, index, |region, run| RunCursor::new(location, region, run))
     }

@@ -13,6 +13,8 @@
 //! INVARIANT: an entry is faulty as long as the index points to the corrupt copy. A refill, a
 //! truncation or a rewrite changes its location, and a new read then decides.
 
+mod detect;
+
 use std::{
     collections::BTreeMap,
     sync::{
@@ -22,16 +24,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::published::PublishedLog;
 use crate::{
-    batch::{BATCH_HEADER_LEN, BatchHeader},
-    entry::{Entry, Index, Lack},
-    error::{Error, Reason, Result},
+    entry::{Index, Lack},
+    error::Error,
     fs::reread::{self, FAILURES_MAX},
-    group::Version,
     layout::SegmentId,
-    metrics,
-    options::OnDamage,
 };
 
 /// After logging corruption, further findings are collected for this long and logged together.
@@ -265,141 +262,6 @@ impl FaultyEntries {
     fn make_retries_due(&self) {
         self.state().failures.values_mut().for_each(|failures| failures.last = None);
     }
-}
-
-impl PublishedLog {
-    /// Returns the live entries that are known to be faulty.
-    pub(crate) fn faulty_entries(&self) -> Vec<Lack> {
-        if self.faulty.is_empty() {
-            return Vec::new();
-        }
-        let entries: Vec<FaultyEntry> = self.faulty.state().entries.values().copied().collect();
-        let version = self.version();
-        entries
-            .iter()
-            .filter(|faulty| self.is_still_faulty(&version, faulty))
-            .map(|faulty| faulty.lack)
-            .collect()
-    }
-
-    /// Reads the entry at `index` and returns its record if it is faulty.
-    pub(crate) fn faulty_entry(&self, index: Index) -> Option<Lack> {
-        let version = self.version();
-        let inside = (version.state.first..version.state.next).contains(&index);
-        if !inside || self.read(&version, index).is_ok() {
-            return None;
-        }
-        self.faulty.get(index).map(|faulty| faulty.lack)
-    }
-
-    /// Retries the failed reads that are due.
-    pub(crate) fn retry_failed_reads(&self, now: Instant) {
-        for index in self.faulty.due_for_retry(now) {
-            let version = self.version();
-            let inside = (version.state.first..version.state.next).contains(&index);
-            if !inside || self.read(&version, index).is_ok() {
-                self.faulty.state().failures.remove(&index);
-            }
-        }
-    }
-
-    /// Retries failed reads, pausing with `wait`, until each has succeeded or its entry is faulty.
-    pub(crate) fn resolve_failed_reads(&self, wait: impl Fn(Duration)) {
-        for _ in 1..FAILURES_MAX {
-            if self.faulty.is_empty() || self.faulty.state().failures.is_empty() {
-                return;
-            }
-            wait(reread::RETRY_PAUSE);
-            self.faulty.make_retries_due();
-            self.retry_failed_reads(Instant::now());
-        }
-    }
-
-    /// Returns whether the entry is still faulty, and removes its record if not.
-    fn is_still_faulty(&self, version: &Version, faulty: &FaultyEntry) -> bool {
-        let id = faulty.lack.id;
-        let inside = (version.state.first..version.state.next).contains(&id.index);
-        let is_still_faulty = inside
-            && version.index.id(id.index) == Some(id)
-            && (faulty.source == source_of(version, id.index)
-                || self.read(version, id.index).is_err());
-        if !is_still_faulty {
-            self.faulty.remove(faulty);
-        }
-        is_still_faulty
-    }
-
-    /// Handles a failed read of `index` and records the entry if it is faulty. An I/O error may
-    /// have come from neighboring bytes, so this first retries with the smallest possible reads.
-    pub(super) fn handle_read_error(
-        &self,
-        version: &Version,
-        index: Index,
-        e: Error,
-    ) -> Result<Entry> {
-        let e = match e {
-            e @ Error::Io { .. } => match self.read_narrow(version, index) {
-                Ok(entry) => return Ok(entry),
-                Err(_) => e,
-            },
-            e => e,
-        };
-        let Some(id) = version.index.id(index) else { return Err(e) };
-        let source = source_of(version, index);
-        let reason = match &e {
-            Error::Corrupt(damage) => Some(damage.reason),
-            _ => None,
-        };
-        let is_bad = match &e {
-            Error::Io { .. } => {
-                let is_known =
-                    |faulty: FaultyEntry| faulty.lack.id == id && faulty.source == source;
-                self.faulty.get(index).is_some_and(is_known)
-                    || self.faulty.record_failure(index, Instant::now())
-            }
-            _ => matches!(reason, Some(Reason::Payload | Reason::BatchHead)),
-        };
-        if !is_bad {
-            return Err(e);
-        }
-        let lack = Lack { id, checksum: self.recorded_checksum(version, index) };
-        if self.faulty.record(FaultyEntry { lack, source }, reason == Some(Reason::Payload)) {
-            metrics::damaged(1);
-            self.faulty.queue_warning(index, &e);
-        }
-        Err(match self.shared.on_damage {
-            OnDamage::Faulty => Error::Faulty { id },
-            OnDamage::Refuse => e,
-        })
-    }
-
-    /// Returns the payload checksum of `index`, if its batch header is valid.
-    fn recorded_checksum(&self, version: &Version, index: Index) -> Option<u32> {
-        if let Some((segment, offset)) = version.index.refill_location(index) {
-            return self.find_refill(version, (segment, offset), index).ok().map(|(at, _)| at.crc);
-        }
-        let location = version.index.find(index, version.state.next).ok()??;
-        let salt = location.segment.header.salt;
-        let found =
-            self.on_disk(&location, (BATCH_HEADER_LEN, BATCH_HEADER_LEN), index, |region, run| {
-                let bytes = region.bytes.get(usize::try_from(run.batch - region.base).ok()?..)?;
-                let header = BatchHeader::peek(bytes, salt, run.batch)?;
-                let is_valid =
-                    header.is_crc_valid(bytes.get(..header.metadata_len())?, salt, run.batch);
-                Some(is_valid.then(|| run.payload(index).crc))
-            });
-        found.ok().flatten()
-    }
-}
-
-/// Returns the location of the live copy of `index`.
-fn source_of(version: &Version, index: Index) -> Option<PayloadSource> {
-    if let Some((segment, offset)) = version.index.refill_location(index) {
-        return Some(PayloadSource { segment: segment.id(), offset, refill: true });
-    }
-    let location = version.index.find(index, version.state.next).ok()??;
-    let (segment, offset) = (location.segment.id(), location.row.offset);
-    Some(PayloadSource { segment, offset, refill: false })
 }
 
 #[cfg(test)]

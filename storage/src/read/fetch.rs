@@ -7,9 +7,9 @@ use std::{ops::Range, sync::Arc};
 
 use bytes::Bytes;
 
-use super::{PROBE_LEN, Region, STRIDE, missing_entry, segment_slice, span};
+use super::{PROBE_LEN, STRIDE, missing_entry};
 use crate::{
-    batch::{BATCH_HEADER_LEN, BatchHeader, crc},
+    batch::{BATCH_HEADER_LEN, BatchHeader, Format, crc},
     entry::{Entry, Index},
     error::{Error, Evidence, Reason, Result},
     fs::read_full,
@@ -17,9 +17,7 @@ use crate::{
     read::{
         batch_cache::CachedBatch,
         location_cache::CachedLocation,
-        lookup::{
-            Lookup, PayloadRef, RunLocation, SegmentSlice, find, find_past_damage, find_refill,
-        },
+        lookup::{Lookup, PayloadRef, Region, RunLocation},
         published::PublishedLog,
     },
     segment::Segment,
@@ -28,17 +26,31 @@ use crate::{
 /// For a large batch, the number of locations to cache around the entry that was read.
 const CACHED_NEIGHBORS: u64 = 64;
 
-/// Returns the file range `range` from `bytes`, which start at the file offset `base`.
-fn slice(bytes: &Bytes, base: u64, range: &Range<u64>) -> Option<Bytes> {
-    let from = usize::try_from(range.start.checked_sub(base)?).ok()?;
-    let to = usize::try_from(range.end.checked_sub(base)?).ok()?;
-    (from <= to && to <= bytes.len()).then(|| bytes.slice(from..to))
+/// The sizes of the reads that search a row.
+#[derive(Clone, Copy)]
+pub(super) struct ReadLens {
+    pub(super) first: usize,
+    /// The minimum size of a read that continues the search.
+    pub(super) later: usize,
 }
 
-/// Returns a large payload that a cached batch holds in a separate buffer.
-fn large_payload(batch: &CachedBatch, payload: &PayloadRef) -> Option<Bytes> {
-    let from = usize::try_from(payload.range.start.checked_sub(batch.offset)?).ok()?;
-    batch.bytes.payload(from, usize::try_from(payload.range.end - payload.range.start).ok()?)
+impl ReadLens {
+    /// Reads nothing but batch headers and their sections.
+    pub(super) const HEADERS: Self = Self { first: BATCH_HEADER_LEN, later: BATCH_HEADER_LEN };
+}
+
+impl PayloadRef {
+    /// Attaches the payload if `region` contains it.
+    fn in_region(self, region: &Region) -> Self {
+        Self { bytes: region.get(&self.range).map(|bytes| region.bytes.slice_ref(bytes)), ..self }
+    }
+
+    /// Attaches the payload from the cached batch that contains it.
+    fn in_batch(self, batch: &CachedBatch) -> Self {
+        let at = |offset: u64| usize::try_from(offset - batch.offset).unwrap_or(usize::MAX);
+        let (from, to) = (at(self.range.start), at(self.range.end));
+        Self { bytes: batch.bytes.payload(from, to - from), ..self }
+    }
 }
 
 impl PublishedLog {
@@ -79,99 +91,75 @@ impl PublishedLog {
         self.try_read(version, index).or_else(|e| self.handle_read_error(version, index, e))
     }
 
-    fn try_read(&self, version: &Version, index: Index) -> Result<Entry> {
+    /// Like [`Self::read`], but does not record or retry a failure.
+    pub(super) fn try_read(&self, version: &Version, index: Index) -> Result<Entry> {
         if let Some((segment, offset)) = version.index.refill_location(index) {
-            return self.read_refill(version, (segment, offset), index);
+            return self.read_payload(segment, self.find_refill(version, segment, offset, index)?);
         }
-        let Some(location) = version.index.find(index, version.state.next)? else {
-            return Err(missing_entry(self, index));
+        let location = self.locate(version, index)?;
+        let payload = match self.in_memory(&location, index, version.seq) {
+            Some(payload) => payload,
+            None => {
+                // One read for small batches, two for large ones.
+                let lens = ReadLens { first: location.span().min(PROBE_LEN), later: PROBE_LEN };
+                self.on_disk(&location, lens, index, |region, run| {
+                    self.cache_locations(region, &location, run, index);
+                    Some(run.payload(index).in_region(region))
+                })?
+            }
         };
-        let (payload, bytes) = match self.in_memory(&location, index, version.seq) {
-            Some(found) => found,
-            // One read for small batches, two for large ones.
-            None => self.on_disk(
-                &location,
-                (span(&location).min(PROBE_LEN), PROBE_LEN),
-                index,
-                |region, run| {
-                    Some(self.payload_in_run(&location, (&region.bytes, region.base), run, index))
-                },
-            )?,
-        };
-        match bytes {
-            None => self.read_payload(location.segment, &payload),
-            bytes => self.checked(location.segment, &payload, bytes),
-        }
+        self.read_payload(location.segment, payload)
+    }
+
+    /// Returns the index row of `index`, which must be live in `version`.
+    pub(super) fn locate<'a>(&self, version: &'a Version, index: Index) -> Result<RowLocation<'a>> {
+        version.index.find(index, version.state.next)?.ok_or_else(|| missing_entry(self, index))
     }
 
     /// Like [`Self::try_read`], but reads as few unrelated bytes as possible.
     pub(super) fn read_narrow(&self, version: &Version, index: Index) -> Result<Entry> {
-        let location = version.index.find(index, version.state.next)?;
-        let location = location.filter(|_| version.index.refill_location(index).is_none());
-        let Some(location) = location else { return self.try_read(version, index) };
-        let least = (BATCH_HEADER_LEN, BATCH_HEADER_LEN);
-        let payload = self.on_disk(&location, least, index, |_, run| Some(run.payload(index)))?;
-        self.read_payload(location.segment, &payload)
+        if version.index.refill_location(index).is_some() {
+            return self.try_read(version, index);
+        }
+        let location = self.locate(version, index)?;
+        let payload =
+            self.on_disk(&location, ReadLens::HEADERS, index, |_, run| Some(run.payload(index)))?;
+        self.read_payload(location.segment, payload)
     }
 
     /// Looks for the entry in the segment's memory map or in the batch cache.
-    fn in_memory(
-        &self,
-        location: &RowLocation<'_>,
-        index: Index,
-        seq: u64,
-    ) -> Option<(PayloadRef, Option<Bytes>)> {
+    fn in_memory(&self, location: &RowLocation<'_>, index: Index, seq: u64) -> Option<PayloadRef> {
         let segment = location.segment;
-        let search = |bytes: &Bytes, base, offset| {
-            let view = segment_slice(segment, self.number, (bytes, base));
-            let Lookup::Run(run) = find(view, offset, index) else { return None };
-            Some(self.payload_in_run(location, (bytes, base), &run, index))
+        let search = |region: &Region, offset| {
+            let Lookup::Run(run) = region.find(offset, index) else { return None };
+            self.cache_locations(region, location, &run, index);
+            Some(run.payload(index))
         };
-        let from = u64::from(location.row.offset);
         if let Some(map) = segment.mapped() {
-            return search(map, 0, from);
+            let region = self.region(segment, map.clone(), 0);
+            return Some(search(&region, location.row.offset.into())?.in_region(&region));
         }
-        let (between, seq) = location.in_memory(seq);
         // The search needs only the batch headers, so large payloads are not copied.
-        let search = |batch: &CachedBatch| {
-            let (payload, bytes) = search(&batch.bytes.prefix(), batch.offset, batch.offset)?;
-            let bytes = bytes.or_else(|| large_payload(batch, &payload));
-            Some((payload, bytes))
-        };
-        self.shared.recent().find(segment.id(), between, seq, search)
-    }
-
-    /// Returns the location of the payload of `index` in `run`, and the payload itself if it lies
-    /// within `bytes`, which start at the file offset `base`. Also fills the location cache.
-    fn payload_in_run(
-        &self,
-        location: &RowLocation<'_>,
-        (bytes, base): (&Bytes, u64),
-        run: &RunLocation<'_>,
-        index: Index,
-    ) -> (PayloadRef, Option<Bytes>) {
-        let view = segment_slice(location.segment, self.number, (bytes, base));
-        self.cache_locations(view, location, run, index);
-        let payload = run.payload(index);
-        let bytes = slice(bytes, base, &payload.range);
-        (payload, bytes)
+        self.shared.recent().find_in_row(location, seq, |batch| {
+            let region = self.region(segment, batch.bytes.prefix(), batch.offset);
+            Some(search(&region, batch.offset)?.in_batch(batch))
+        })
     }
 
     /// Reads a row from disk until it finds the run that contains `index`, and passes it to `take`.
-    /// If `take` returns `None`, retries with the whole batch. The first read has `len` bytes, and
-    /// later ones at least `least`.
+    /// If `take` returns `None`, retries with the whole batch.
     pub(super) fn on_disk<T>(
         &self,
         location: &RowLocation<'_>,
-        (mut len, least): (usize, usize),
+        lens: ReadLens,
         index: Index,
         take: impl Fn(&Region, &RunLocation<'_>) -> Option<T>,
     ) -> Result<T> {
-        let (segment, mut offset) = (location.segment, u64::from(location.row.offset));
-        let mut has_searched = false;
+        let (segment, row) = (location.segment, u64::from(location.row.offset));
+        let (mut offset, mut len, mut has_searched) = (row, lens.first, false);
         loop {
-            let region = self.region(segment, offset, len)?;
-            let (at, need) = match find(region.as_slice(segment), offset, index) {
+            let region = self.read_region(segment, offset, len)?;
+            let (at, need) = match region.find(offset, index) {
                 Lookup::Run(run) => match take(&region, &run) {
                     Some(taken) => return Ok(taken),
                     None => (run.batch, usize::try_from(run.end - run.batch).unwrap_or(STRIDE)),
@@ -180,29 +168,26 @@ impl PublishedLog {
                 Lookup::BadHeader { offset } => (offset, 0),
             };
             if need > len || need > 0 && at != offset {
-                (offset, len) = (at, need.max(least));
+                (offset, len) = (at, need.max(lens.later));
                 continue;
             }
-            // A header is invalid, or a corrupt length has led past the end of the data.
-            let found = if has_searched { None } else { self.past_damage(location, index)? };
-            let lost = || self.damage(segment, at, index, Reason::BatchHead);
-            (offset, len, has_searched) = (found.ok_or_else(lost)?, least, true);
+            // A header is invalid, or a corrupt length has led past the end of the data. Search the
+            // row once more, skipping corrupt markers and the batches of other groups.
+            let mut found = None;
+            if !has_searched {
+                let region = self.read_region(segment, row, location.span().min(STRIDE))?;
+                found = region.find_past_damage(row, index);
+            }
+            let lost = || corrupt_entry(segment, at, index, Reason::BatchHead);
+            (offset, len, has_searched) = (found.ok_or_else(lost)?, lens.later, true);
         }
-    }
-
-    /// Searches the row for the batch of `index`, skipping corrupt markers and other groups'
-    /// batches.
-    fn past_damage(&self, location: &RowLocation<'_>, index: Index) -> Result<Option<u64>> {
-        let row = u64::from(location.row.offset);
-        let region = self.region(location.segment, row, span(location).min(STRIDE))?;
-        Ok(find_past_damage(region.as_slice(location.segment), row, index))
     }
 
     /// Caches locations: those around `index` for a large batch, or the whole row for small
     /// batches.
     fn cache_locations(
         &self,
-        view: SegmentSlice<'_>,
+        region: &Region,
         location: &RowLocation<'_>,
         run: &RunLocation<'_>,
         index: Index,
@@ -210,17 +195,14 @@ impl PublishedLog {
         if !location.sealed || location.is_rewritten {
             return;
         }
-        if span(location) > PROBE_LEN {
+        if location.span() > PROBE_LEN {
             let first = (index / CACHED_NEIGHBORS * CACHED_NEIGHBORS).max(location.row.first);
-            return self.cache_run(
-                location,
-                run,
-                first..(first | (CACHED_NEIGHBORS - 1)).saturating_add(1),
-            );
+            let end = (first | (CACHED_NEIGHBORS - 1)).saturating_add(1);
+            return self.cache_run(location, run, first..end);
         }
         let (mut offset, mut next) = (u64::from(location.row.offset), location.row.first);
         while next < location.next {
-            let Lookup::Run(run) = find(view, offset, next) else { return };
+            let Lookup::Run(run) = region.find(offset, next) else { return };
             if !run.is_only_run || run.run.first.index != next {
                 return;
             }
@@ -244,7 +226,14 @@ impl PublishedLog {
         self.locations.put(location.segment.id(), locations);
     }
 
-    fn region(&self, segment: &Segment, base: u64, len: usize) -> Result<Region> {
+    /// Wraps the `bytes` at offset `base` of a segment, for a search for this group's entries.
+    pub(super) fn region(&self, segment: &Segment, bytes: Bytes, base: u64) -> Region {
+        let (salt, format) = (segment.header.salt, Format::of(segment.header.groups));
+        Region { bytes, base, salt, format, group: self.number }
+    }
+
+    /// Reads up to `len` bytes at offset `base` of a segment.
+    fn read_region(&self, segment: &Segment, base: u64, len: usize) -> Result<Region> {
         let max = segment
             .header
             .read_len_max()
@@ -262,93 +251,54 @@ impl PublishedLog {
         let read = read_full(&*segment.file, &mut bytes, base)
             .map_err(|e| Error::io("read", &segment.path, e))?;
         bytes.truncate(read);
-        Ok(Region { bytes: bytes.into(), base, number: self.number })
+        Ok(self.region(segment, bytes.into(), base))
     }
 
-    fn read_payload(&self, segment: &Segment, payload: &PayloadRef) -> Result<Entry> {
-        let len = usize::try_from(payload.range.end - payload.range.start).unwrap_or(usize::MAX);
-        let region = self.region(segment, payload.range.start, len)?;
-        self.checked(segment, payload, slice(&region.bytes, region.base, &payload.range))
-    }
-
-    pub(super) fn read_refill(
-        &self,
-        version: &Version,
-        (segment, offset): (&Segment, u32),
-        index: Index,
-    ) -> Result<Entry> {
-        match self.find_refill(version, (segment, offset), index)? {
-            (payload, None) => self.read_payload(segment, &payload),
-            (payload, bytes) => self.checked(segment, &payload, bytes),
+    /// Returns the entry if its payload is complete and matches the checksum. The payload is read
+    /// from `segment` unless it is already in memory.
+    pub(super) fn read_payload(&self, segment: &Segment, payload: PayloadRef) -> Result<Entry> {
+        let PayloadRef { id, range, crc, bytes } = payload;
+        let len = usize::try_from(range.end - range.start).unwrap_or(usize::MAX);
+        let payload = match bytes {
+            Some(bytes) => bytes,
+            None => self.read_region(segment, range.start, len)?.bytes,
+        };
+        if payload.len() != len || crc::hash(&payload) != crc {
+            return Err(corrupt_entry(segment, range.start, id.index, Reason::Payload));
         }
+        Ok(Entry { id, payload })
     }
 
-    /// Returns the location of the payload that refills `index` in the batch at `offset`, and the
-    /// payload itself if it was read along with the header.
+    /// Finds the payload that refills `index` in the batch at `offset`.
     pub(super) fn find_refill(
         &self,
         version: &Version,
-        (segment, offset): (&Segment, u32),
+        segment: &Segment,
+        offset: u32,
         index: Index,
-    ) -> Result<(PayloadRef, Option<Bytes>)> {
-        let (salt, offset) = (segment.header.salt, u64::from(offset));
-        let search = |bytes: &Bytes, base| {
-            let payload =
-                find_refill(segment_slice(segment, self.number, (bytes, base)), offset, index)?;
-            let bytes = slice(bytes, base, &payload.range);
-            Some((payload, bytes))
-        };
-        let here = (offset, offset + 1);
+    ) -> Result<PayloadRef> {
+        let offset = u64::from(offset);
         // The batch may not have been written to the file yet.
-        let recent = self.shared.recent().find(segment.id(), here, version.seq, |batch| {
-            let (payload, bytes) = search(&batch.bytes.prefix(), batch.offset)?;
-            let bytes = bytes.or_else(|| large_payload(batch, &payload));
-            Some((payload, bytes))
-        });
-        if let Some(found) = recent {
-            return Ok(found);
+        let cached =
+            self.shared.recent().find(segment.id(), offset..offset + 1, version.seq, |batch| {
+                let region = self.region(segment, batch.bytes.prefix(), offset);
+                Some(region.find_refill(offset, index)?.in_batch(batch))
+            });
+        if let Some(payload) = cached {
+            return Ok(payload);
         }
-        let mut len = PROBE_LEN;
-        loop {
-            let region = self.region(segment, offset, len)?;
-            if let Some(found) = search(&region.bytes, region.base) {
-                return Ok(found);
-            }
-            let header = region
-                .bytes
-                .get(..BATCH_HEADER_LEN)
-                .and_then(|b| BatchHeader::peek(b, salt, offset));
-            match header.map(|header| header.metadata_len()).filter(|need| *need > len) {
-                Some(need) if region.bytes.len() == len => len = need,
-                _ => return Err(self.damage(segment, offset, index, Reason::BatchHead)),
-            }
+        let mut region = self.read_region(segment, offset, PROBE_LEN)?;
+        let header = BatchHeader::peek(&region.bytes, region.salt, offset);
+        if let Some(header) = header.filter(|header| header.metadata_len() > PROBE_LEN) {
+            region = self.read_region(segment, offset, header.metadata_len())?;
         }
+        let payload = region.find_refill(offset, index).map(|payload| payload.in_region(&region));
+        payload.ok_or_else(|| corrupt_entry(segment, offset, index, Reason::BatchHead))
     }
+}
 
-    /// Returns the entry if its payload is complete and matches the checksum.
-    fn checked(
-        &self,
-        segment: &Segment,
-        payload: &PayloadRef,
-        bytes: Option<Bytes>,
-    ) -> Result<Entry> {
-        match bytes.filter(|bytes| crc::hash(bytes) == payload.crc) {
-            Some(bytes) => Ok(Entry { id: payload.id, payload: bytes }),
-            None => {
-                let (offset, index) = (payload.range.start, payload.id.index);
-                Err(self.damage(segment, offset, index, Reason::Payload))
-            }
-        }
-    }
-
-    pub(super) fn damage(
-        &self,
-        segment: &Segment,
-        offset: u64,
-        index: Index,
-        reason: Reason,
-    ) -> Error {
-        Error::corrupt(&segment.path, offset, reason, Evidence::Sealed)
-            .with_entries(Some((index, index)))
-    }
+/// Returns the error for corruption at `offset` that makes the entry `index` unreadable.
+pub(super) fn corrupt_entry(segment: &Segment, offset: u64, index: Index, reason: Reason) -> Error {
+    Error::corrupt(&segment.path, offset, reason, Evidence::Sealed)
+        .with_entries(Some((index, index)))
 }

@@ -52,7 +52,7 @@ struct Line {
     /// 0 in an unused line, because segment IDs start at 1.
     segment: AtomicU32,
     /// Index / 4.
-    group: AtomicU64,
+    key: AtomicU64,
     cells: [Cell; 4],
 }
 
@@ -82,12 +82,12 @@ impl LocationCache {
 
     /// Returns the cached location of the payload of `index` in `segment`.
     pub(crate) fn get(&self, segment: SegmentId, index: Index) -> Option<CachedLocation> {
-        let group = index / ENTRIES_PER_LINE;
-        let at = self.line_of(group)?;
+        let key = index / ENTRIES_PER_LINE;
+        let at = self.line_of(key)?;
         let line = self.chunks.get(at / LINES_PER_CHUNK)?.get()?.get(at % LINES_PER_CHUNK)?;
         let version = line.version.load(Acquire);
         let known =
-            u64::from(line.segment.load(Relaxed)) == segment && line.group.load(Relaxed) == group;
+            u64::from(line.segment.load(Relaxed)) == segment && line.key.load(Relaxed) == key;
         let cell = &line.cells[cell_of(index)];
         let location = CachedLocation {
             start: cell.start.load(Relaxed),
@@ -110,16 +110,16 @@ impl LocationCache {
         let Ok(segment) = u32::try_from(segment) else { return };
         let mut locations = locations.into_iter().peekable();
         while let Some(&(index, _)) = locations.peek() {
-            let group = index / ENTRIES_PER_LINE;
-            let Some(line) = self.line_of(group).and_then(|at| self.get_or_allocate(at)) else {
+            let key = index / ENTRIES_PER_LINE;
+            let Some(line) = self.line_of(key).and_then(|at| self.get_or_allocate(at)) else {
                 return;
             };
             let is_locked = line.try_lock();
             if is_locked {
-                line.claim(segment, group);
+                line.claim(segment, key);
             }
             while let Some((index, location)) =
-                locations.next_if(|(index, _)| index / ENTRIES_PER_LINE == group)
+                locations.next_if(|(index, _)| index / ENTRIES_PER_LINE == key)
             {
                 if is_locked {
                     line.cells[cell_of(index)].set(location);
@@ -131,9 +131,9 @@ impl LocationCache {
         }
     }
 
-    fn line_of(&self, group: u64) -> Option<usize> {
+    fn line_of(&self, key: u64) -> Option<usize> {
         let mask = self.lines.checked_sub(1)? as u64;
-        usize::try_from(group & mask).ok()
+        usize::try_from(key & mask).ok()
     }
 
     fn get_or_allocate(&self, at: usize) -> Option<&Line> {
@@ -156,13 +156,13 @@ impl Line {
         is_locked
     }
 
-    /// Assigns the line to `group` of `segment`, clearing it if it held other entries.
-    fn claim(&self, segment: u32, group: u64) {
-        if self.segment.load(Relaxed) == segment && self.group.load(Relaxed) == group {
+    /// Assigns the line to `key` of `segment`, clearing it if it held other entries.
+    fn claim(&self, segment: u32, key: u64) {
+        if self.segment.load(Relaxed) == segment && self.key.load(Relaxed) == key {
             return;
         }
         self.segment.store(segment, Relaxed);
-        self.group.store(group, Relaxed);
+        self.key.store(key, Relaxed);
         self.cells.iter().for_each(|cell| cell.len.store(UNKNOWN, Relaxed));
     }
 }

@@ -24,13 +24,12 @@ use std::{ops::Range, sync::Arc};
 use bytes::Bytes;
 
 use crate::{
-    batch::{Class, SnapshotMark, groups::GroupNumber},
+    batch::{Class, SnapshotMark},
     entry::{Entry, EntryId, Index, Lack, Term},
     error::{Error, Evidence, Reason, Result},
-    group::{Version, index::RowLocation},
+    group::Version,
     hard_state::HardState,
-    read::{lookup::SegmentSlice, published::PublishedLog},
-    segment::{Segment, header::SegmentHeader},
+    read::published::PublishedLog,
 };
 
 pub use entries::Entries;
@@ -248,40 +247,6 @@ fn id_in(published: &PublishedLog, version: &Version, index: Index) -> Result<En
 fn missing_entry(published: &PublishedLog, index: Index) -> Error {
     Error::corrupt(&published.shared.root, 0, Reason::Entries, Evidence::Chain)
         .with_entries(Some((index, index)))
-}
-
-/// An owned range of a segment file in memory.
-#[derive(Clone, Debug)]
-struct Region {
-    bytes: Bytes,
-    base: u64,
-    /// The group to search for.
-    number: GroupNumber,
-}
-
-impl Region {
-    fn as_slice<'a>(&'a self, segment: &Segment) -> SegmentSlice<'a> {
-        segment_slice(segment, self.number, (&self.bytes, self.base))
-    }
-
-    fn end(&self) -> u64 {
-        self.base + self.bytes.len() as u64
-    }
-}
-
-/// Wraps the bytes at offset `base` of a segment, for a search for entries of group `number`.
-fn segment_slice<'a>(
-    segment: &Segment,
-    number: GroupNumber,
-    (bytes, base): (&'a [u8], u64),
-) -> SegmentSlice<'a> {
-    let SegmentHeader { salt, groups, .. } = segment.header;
-    SegmentSlice { bytes, base, salt, group: groups.then_some(number) }
-}
-
-/// Returns the length of a row in the file, or `usize::MAX` for the last row.
-fn span(location: &RowLocation<'_>) -> usize {
-    location.end.map_or(usize::MAX, |end| (end - location.row.offset) as usize)
 }
 
 #[cfg(test)]

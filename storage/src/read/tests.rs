@@ -212,16 +212,12 @@ fn entries_after_a_corrupt_marker_are_readable() {
 /// Counts the cached batches that still keep their large payloads in the caller's buffers.
 fn vectored_count(log: &Log) -> usize {
     let (reader, mut count) = (log.reader(), 0);
-    let _ = reader.published.shared.recent().find(
-        log.incarnation(),
-        (0, u64::MAX),
-        u64::MAX,
-        |batch| {
+    let _ =
+        reader.published.shared.recent().find(log.incarnation(), 0..u64::MAX, u64::MAX, |batch| {
             let CachedBytes::Vectored(_, pieces) = &batch.bytes else { return None };
             count += usize::from(pieces.lock().unwrap().len() > 1);
             None::<()>
-        },
-    );
+        });
     count
 }
 

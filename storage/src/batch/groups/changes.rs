@@ -7,13 +7,12 @@ use std::slice;
 
 use super::{
     GroupNumber, NewGroup,
-    read::{GroupSection, GroupSections, SectionBody},
     summary::{self, MarkerSummary},
 };
 use crate::{
     batch::{
-        BatchHeader, DecodeError, Section,
-        change::{AppendedRun, Change, Changes, change_of},
+        BatchHeader, DecodeError, GroupSection, GroupSections, Section, SectionBody,
+        change::{AppendedRun, Change, Changes},
         hard_state::GroupHardState,
     },
     entry::EntryId,
@@ -125,8 +124,7 @@ pub(crate) fn decode_changes(
         return summary::decode(header, bytes)
             .map(|summary| GroupChanges::Marker(Box::new(summary)));
     }
-    let (mut groups, mut rewritten): (Vec<GroupChange>, Vec<RewriteRecord>) =
-        (Vec::new(), Vec::new());
+    let (mut groups, mut rewritten) = (Vec::<GroupChange>::new(), Vec::new());
     for section in GroupSections::of(header, bytes) {
         let GroupSection { number, link, body } = section?;
         match body {
@@ -136,9 +134,10 @@ pub(crate) fn decode_changes(
             SectionBody::RewriteLost(id, crc) => {
                 rewritten.push(RewriteRecord::Lost(number, id, crc));
             }
-            SectionBody::StateRow(..) | SectionBody::Summary(_) => {
-                return Err(DecodeError::Malformed);
-            }
+            SectionBody::Summary(_) => return Err(DecodeError::Malformed),
+            // BEGIN SHIM
+            SectionBody::StateRow(()) => {}
+            // END SHIM
             SectionBody::Log(Section::Unknown) => {}
             SectionBody::Log(_) | SectionBody::Create(_) | SectionBody::Destroy => {
                 if groups.last().is_none_or(|last| last.number != number) {
@@ -149,20 +148,20 @@ pub(crate) fn decode_changes(
             }
         }
     }
-    match (groups.pop(), rewritten.is_empty()) {
-        (Some(one), true) if groups.is_empty() => Ok(GroupChanges::One(one)),
-        (Some(last), true) => {
-            groups.push(last);
-            // The sections of one group must be contiguous.
-            let mut numbers: Vec<GroupNumber> = groups.iter().map(|group| group.number).collect();
-            numbers.sort_unstable();
-            let is_unique = numbers.is_sorted_by(|a, b| a < b);
-            if is_unique { Ok(GroupChanges::Many(groups)) } else { Err(DecodeError::Malformed) }
-        }
-        (None, true) => Ok(GroupChanges::Many(Vec::new())),
-        (None, false) => Ok(GroupChanges::Rewritten(rewritten)),
-        (Some(_), false) => Err(DecodeError::Malformed),
+    if !rewritten.is_empty() {
+        let is_alone = groups.is_empty();
+        return is_alone
+            .then_some(GroupChanges::Rewritten(rewritten))
+            .ok_or(DecodeError::Malformed);
     }
+    if groups.len() == 1 {
+        return Ok(GroupChanges::One(groups.remove(0)));
+    }
+    // The sections of one group must be contiguous.
+    let mut numbers: Vec<GroupNumber> = groups.iter().map(|group| group.number).collect();
+    numbers.sort_unstable();
+    let is_unique = numbers.is_sorted_by(|a, b| a < b);
+    is_unique.then_some(GroupChanges::Many(groups)).ok_or(DecodeError::Malformed)
 }
 
 impl GroupChange {
@@ -178,7 +177,7 @@ impl GroupChange {
             }
             SectionBody::Destroy if self.number > 0 => self.is_destroyed = true,
             SectionBody::Log(section) => {
-                let change = change_of(section, bytes)?;
+                let change = section.change(bytes)?;
                 self.changes.push(change.ok_or(DecodeError::Malformed)?);
             }
             _ => return Err(DecodeError::Malformed),

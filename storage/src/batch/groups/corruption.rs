@@ -52,11 +52,11 @@ impl GroupCorruption {
         }
     }
 
-    pub(super) fn decode([segment, more]: [u64; 2]) -> Option<Self> {
-        let code = usize::try_from(more >> 32).unwrap_or(usize::MAX);
+    pub(super) fn decode([segment, cause]: [u64; 2]) -> Option<Self> {
+        let code = usize::try_from(cause >> 32).unwrap_or(usize::MAX);
         let reason = code.checked_sub(1).and_then(|code| REASONS.get(code)).copied();
         let reason = reason.unwrap_or(Reason::BatchHead);
-        (segment > 0).then_some(Self { segment, offset: more & u64::from(u32::MAX), reason })
+        (segment > 0).then_some(Self { segment, offset: cause & u64::from(u32::MAX), reason })
     }
 }
 

@@ -7,15 +7,11 @@
 //! A later row for a group replaces an earlier one. This allows a writer to encode rows before the
 //! previous segment is sealed, and then repeat only the rows of groups that wrote in the meantime.
 
-use byteorder::{ByteOrder, LittleEndian as LE};
-
-use super::{
-    GroupNumber, SharedState,
-    corruption::GroupCorruption,
-    read::{GroupSection, GroupSections, SectionBody},
-    summary,
+use super::{GroupNumber, SharedState, corruption::GroupCorruption, summary};
+use crate::batch::{
+    BatchHeader, DecodeError, GroupSection, GroupSections, Section, SectionBody, encode::Encoder,
+    state::LogState,
 };
-use crate::batch::{BatchHeader, DecodeError, Section, encode::Encoder, state::LogState};
 
 /// A State batch ends once it reaches this length, so one bad page affects at most about 40 groups.
 const BATCH_LEN: usize = 4 << 10;
@@ -32,6 +28,22 @@ pub(crate) struct StateRow<S> {
     pub(crate) state: S,
 }
 
+/// The contents of one State batch.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct DecodedState {
+    /// The rows in this batch. A single log has one, for group 0.
+    pub(crate) rows: Vec<StateRow<LogState>>,
+    /// The shared state, which is present only in the last batch of State.
+    pub(crate) shared: Option<SharedState>,
+}
+
+impl DecodedState {
+    /// Returns the state of the group `number`, if this batch has a row for it.
+    pub(crate) fn into_group(self, number: GroupNumber) -> Option<LogState> {
+        self.rows.into_iter().find(|row| row.number == number).map(|row| row.state)
+    }
+}
+
 /// Encodes `rows`, followed by `shared`, as batches whose headers the caller must still seal.
 pub(crate) fn encode<'a>(
     rows: impl IntoIterator<Item = StateRow<&'a LogState>>,
@@ -45,9 +57,9 @@ pub(crate) fn encode<'a>(
         while len < BATCH_LEN
             && let Some(StateRow { number, key, last_write_seq, corruption, state }) = rows.next()
         {
-            let [segment, more] = GroupCorruption::encode(corruption);
+            let [segment, cause] = GroupCorruption::encode(corruption);
             out.group = number;
-            out.state(state, [key, last_write_seq, segment, more]);
+            out.state(state, [key, last_write_seq, segment, cause]);
             len += 184 + state.slots.values().map(|slot| 24 + slot.value.len()).sum::<usize>();
             states.push(state);
         }
@@ -64,40 +76,37 @@ pub(crate) fn encode<'a>(
 ///
 /// # Errors
 /// `DecodeError::Malformed` if a section violates the format.
-pub(crate) fn decode(
+pub(crate) fn decode_state(
     header: &BatchHeader,
     bytes: &[u8],
-) -> Result<(Vec<StateRow<LogState>>, Option<SharedState>), DecodeError> {
-    let (mut rows, mut shared) = (Vec::new(), None);
-    for item in GroupSections::of(header, bytes) {
-        let (number, decoded, more) = match item? {
-            GroupSection {
-                number,
-                link: 0,
-                body: SectionBody::StateRow(Section::State(decoded), more),
-            } if shared.is_none() => (number, decoded, more),
-            GroupSection { number: 0, link: 0, body: SectionBody::Summary(content) }
-                if shared.is_none() =>
-            {
-                shared = Some(summary::decode_shared(content).ok_or(DecodeError::Malformed)?);
-                continue;
+) -> Result<DecodedState, DecodeError> {
+    let mut decoded = DecodedState::default();
+    for section in GroupSections::of(header, bytes) {
+        let (GroupSection { number, link: 0, body }, None) = (section?, decoded.shared) else {
+            return Err(DecodeError::Malformed);
+        };
+        match body {
+            SectionBody::Log(Section::State(section)) => {
+                let [key, last_write_seq, segment, cause] = section.extra;
+                let corruption = GroupCorruption::decode([segment, cause]);
+                let state = section.with_slots(bytes)?;
+                decoded.rows.push(StateRow { number, key, last_write_seq, corruption, state });
+            }
+            SectionBody::Summary(content) if number == 0 => {
+                let shared = summary::decode_shared(content);
+                decoded.shared = Some(shared.ok_or(DecodeError::Malformed)?);
             }
             _ => return Err(DecodeError::Malformed),
-        };
-        let (mut state, slots) = *decoded;
-        for slot in slots {
-            state.set_slot(slot.key, slot.value(bytes)?);
         }
-        let mut words = [0; 4];
-        LE::read_u64_into(more, &mut words);
-        let [key, last_write_seq, segment, more]: [u64; 4] = words;
-        rows.push(StateRow {
-            number,
-            key,
-            last_write_seq,
-            corruption: GroupCorruption::decode([segment, more]),
-            state,
-        });
     }
-    Ok((rows, shared))
+    Ok(decoded)
 }
+
+// BEGIN SHIM
+pub(crate) fn decode(
+    h: &BatchHeader,
+    b: &[u8],
+) -> Result<(Vec<StateRow<LogState>>, Option<SharedState>), DecodeError> {
+    decode_state(h, b).map(|decoded| (decoded.rows, decoded.shared))
+}
+// END SHIM

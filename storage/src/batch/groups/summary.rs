@@ -9,12 +9,9 @@
 
 use byteorder::{ByteOrder, LittleEndian as LE};
 
-use super::{
-    GroupNumber, NewGroup, SharedState,
-    read::{GroupSection, GroupSections, SectionBody},
-};
+use super::{GroupNumber, NewGroup, SharedState};
 use crate::batch::{
-    BatchHeader, DecodeError, Section, change::change_of, encode::Encoder,
+    BatchHeader, DecodeError, GroupSection, GroupSections, Section, SectionBody, encode::Encoder,
     hard_state::GroupHardState, kind, state::LogState,
 };
 
@@ -34,21 +31,20 @@ pub(crate) struct MarkerSummary<P> {
 }
 
 /// The length of a Summary section's content before its list of writers.
-const FIXED: usize = 24;
+const FIXED_LEN: usize = 24;
 
 /// Encodes a marker whose header the caller must still seal.
 pub(crate) fn encode(summary: &MarkerSummary<&LogState>) -> Vec<u8> {
     let MarkerSummary { since, shared, writers, created, destroyed, hard_states } = summary;
     let mut out = Encoder::with_capacity(512 + 8 * writers.len() + 96 * hard_states.len());
-    fixed(&mut out, *since, *shared, writers.len());
+    encode_fixed(&mut out, *since, *shared, writers.len());
     for &(number, distance) in writers {
         out.u32(number);
         out.u32(distance);
     }
-    for &(number, NewGroup { key, first }) in created {
+    for &(number, created) in created {
         out.group = number;
-        out.section(kind::CREATE, 16);
-        out.u64s([key, first]);
+        out.create(created);
     }
     for &number in destroyed {
         out.group = number;
@@ -91,7 +87,7 @@ pub(crate) fn decode(
                 }
                 let (_, hard_state) =
                     summary.hard_states.last_mut().expect("pushed above if it was missing");
-                hard_state.apply(change_of(&section, bytes)?.as_slice());
+                hard_state.apply(section.change(bytes)?.as_slice());
             }
             SectionBody::Log(Section::Unknown) => {}
             _ => return Err(DecodeError::Malformed),
@@ -103,7 +99,7 @@ pub(crate) fn decode(
 /// Writes the Summary that ends State. It lists no writers, because the rows already record them.
 pub(super) fn encode_shared(out: &mut Encoder, shared: SharedState) {
     out.group = 0;
-    fixed(out, None, shared, 0);
+    encode_fixed(out, None, shared, 0);
 }
 
 /// Decodes the Summary that ends State.
@@ -112,15 +108,15 @@ pub(super) fn decode_shared(content: &[u8]) -> Option<SharedState> {
     (summary.since.is_none() && summary.writers.is_empty()).then_some(summary.shared)
 }
 
-fn fixed(out: &mut Encoder, since: Option<u64>, shared: SharedState, count: usize) {
-    out.section(kind::SUMMARY, FIXED + 8 * count);
+fn encode_fixed(out: &mut Encoder, since: Option<u64>, shared: SharedState, count: usize) {
+    out.section(kind::SUMMARY, FIXED_LEN + 8 * count);
     out.u64s([since.unwrap_or(0), shared.oldest_segment]);
     out.u32(shared.next_group);
     out.u32(since.is_none().into());
 }
 
 fn parse(content: &[u8]) -> Option<MarkerSummary<GroupHardState>> {
-    let (fixed, list) = content.split_at_checked(FIXED)?;
+    let (fixed, list) = content.split_at_checked(FIXED_LEN)?;
     let (since, all) = (LE::read_u64(&fixed[..8]), LE::read_u32(&fixed[20..]));
     let (rows, rest) = list.as_chunks::<8>();
     if !rest.is_empty() || all > 1 || (all == 1 && since != 0) {

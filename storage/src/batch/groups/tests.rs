@@ -10,7 +10,6 @@ use super::{
     GroupNumber, NewGroup, SharedState,
     changes::{GroupChange, GroupChanges, RewriteRecord, decode_changes},
     corruption::GroupCorruption,
-    read::{GroupSections, PlainAppend, SectionBody, bad_payloads, verify_bodies},
     rows::{self, StateRow},
     seq_distance,
     summary::{self, MarkerSummary},
@@ -18,8 +17,9 @@ use super::{
 };
 use crate::{
     batch::{
-        self, BATCH_HEADER_LEN, BatchHeader, Class, DecodeError, HeaderParams, Op,
-        SECTION_HEADER_LEN, Slot,
+        self, BATCH_HEADER_LEN, BadBodies, BatchHeader, Class, DecodeError,
+        Format::{Groups, SingleLog},
+        GroupSections, HeaderParams, Op, PlainAppend, SECTION_HEADER_LEN, SectionBody, Slot,
         change::{AppendedRun, changes_of_ops},
         encode,
         hard_state::GroupHardState,
@@ -69,7 +69,7 @@ fn multi_group_batch_round_trips() {
     let mut bytes = encode_groups(&parts, MAX).expect("fits").into_vec();
     relink(&mut bytes, |number| if number == u32::MAX { 0 } else { number * 10 });
     let header = checked(&mut bytes);
-    assert_eq!(verify_bodies(&header, &bytes), Ok(None));
+    assert_eq!(Groups.verify_bodies(&header, &bytes), Ok(None));
     let change = |number, link, ops: &[Op<'_>]| GroupChange {
         number,
         link,
@@ -83,7 +83,7 @@ fn multi_group_batch_round_trips() {
     ];
     assert_eq!(decode_changes(&header, &bytes), Ok(GroupChanges::Many(expected)));
     // The single-log decoder rejects the batch.
-    assert_eq!(batch::verify_bodies(&header, &bytes), Err(DecodeError::Malformed));
+    assert_eq!(SingleLog.verify_bodies(&header, &bytes), Err(DecodeError::Malformed));
 }
 
 #[test]
@@ -106,15 +106,15 @@ fn verification_returns_a_plain_append_in_decoded_form() {
     let header = checked(&mut bytes);
     let run = AppendedRun { first: EntryId::new(3, 1), count: 2, bytes: 4 };
     assert_eq!(
-        verify_bodies(&header, &bytes),
+        Groups.verify_bodies(&header, &bytes),
         Ok(Some(PlainAppend { number: 6, link: u32::MAX, run }))
     );
     let body = header.metadata_len();
     bytes[body] ^= 1;
-    let (bad, slots) = bad_payloads(&header, &bytes).expect("decodes");
+    let BadBodies { payloads: bad, slots } = Groups.bad_bodies(&header, &bytes).expect("decodes");
     assert!(matches!(bad[..], [bad] if (bad.number, bad.id.index) == (6, 3)), "{bad:?}");
     assert!(slots.is_empty());
-    assert_eq!(verify_bodies(&header, &bytes), Err(DecodeError::BodyChecksum));
+    assert_eq!(Groups.verify_bodies(&header, &bytes), Err(DecodeError::BodyChecksum));
     assert!(matches!(encode_groups(&[part(6, &ops)], 90), Err(Error::TooLarge { max: 90, .. })));
 }
 
@@ -130,7 +130,7 @@ fn rewritten_and_lost_entries_round_trip() {
     ];
     let mut bytes = encode_rewrite(&items, MAX).expect("fits").into_vec();
     let header = checked(&mut bytes);
-    assert_eq!(verify_bodies(&header, &bytes), Ok(None), "nothing was appended");
+    assert_eq!(Groups.verify_bodies(&header, &bytes), Ok(None), "nothing was appended");
     let run =
         |index, term, count, bytes| AppendedRun { first: EntryId::new(index, term), count, bytes };
     let expected = vec![
@@ -184,13 +184,13 @@ fn state_rows_round_trip_in_batches_of_bounded_length() {
     let (mut found, mut shared_states) = (Vec::new(), Vec::new());
     for bytes in &mut batches {
         let header = checked(bytes);
-        assert_eq!(verify_bodies(&header, bytes), Ok(None));
+        assert_eq!(Groups.verify_bodies(&header, bytes), Ok(None));
         assert_eq!(
             decode_changes(&header, bytes),
             Err(DecodeError::Malformed),
             "State is rejected"
         );
-        let (rows, shared) = rows::decode(&header, bytes).expect("decodes");
+        let rows::DecodedState { rows, shared } = Groups.state(&header, bytes).expect("decodes");
         found.extend(rows);
         shared_states.extend(shared);
     }
@@ -224,7 +224,7 @@ fn marker_round_trips_writers_and_hard_states() {
         let marker = summary_of(since, &states);
         let mut bytes = summary::encode(&marker);
         let header = checked(&mut bytes);
-        assert_eq!(verify_bodies(&header, &bytes), Ok(None));
+        assert_eq!(Groups.verify_bodies(&header, &bytes), Ok(None));
         let hard_states =
             marker.hard_states.iter().map(|(number, state)| (*number, GroupHardState::of(state)));
         let expected = MarkerSummary {
@@ -319,7 +319,7 @@ proptest! {
         let mut bytes = encode_groups(&group_ops, MAX).expect("fits").into_vec();
         relink(&mut bytes, |number| parts[&number].0);
         let header = checked(&mut bytes);
-        prop_assert!(verify_bodies(&header, &bytes).is_ok());
+        prop_assert!(Groups.verify_bodies(&header, &bytes).is_ok());
         let expected = both().map(|((&number, (link, is_destroyed, _)), ops)| GroupChange {
             number,
             link: *link,
@@ -339,9 +339,9 @@ proptest! {
         lens in (0..700u32, 0..700u32),
     ) {
         let (header, bytes) = with_sections(bytes, &kinds, lens);
-        let _ = verify_bodies(&header, &bytes);
+        let _ = Groups.verify_bodies(&header, &bytes);
         let _ = decode_changes(&header, &bytes);
-        let _ = rows::decode(&header, &bytes);
+        let _ = Groups.state(&header, &bytes);
         let _ = summary::decode(&header, &bytes);
         let count = GroupSections::of(&header, &bytes).count();
         prop_assert!(count <= bytes.len() / SECTION_HEADER_LEN + 1);

@@ -53,13 +53,10 @@ pub(crate) fn encode_groups(parts: &[GroupOps<'_>], max: u64) -> Result<EncodedB
         created + part.ops.iter().map(op_len).sum::<u64>() + destroyed
     };
     let bodies = parts.iter().flat_map(|part| part.ops).flat_map(bodies);
-    encode_with((parts.iter().map(len).sum(), max), bodies, |out| {
+    encode_with(parts.iter().map(len).sum(), max, bodies, |out| {
         for part in parts {
             out.group = part.number;
-            if let Some(NewGroup { key, first }) = part.created {
-                out.section(kind::CREATE, 16);
-                out.u64s([key, first]);
-            }
+            part.created.into_iter().for_each(|created| out.create(created));
             part.ops.iter().for_each(|op| out.op(op));
             if part.is_destroyed {
                 out.section(kind::DESTROY, 0);
@@ -78,14 +75,12 @@ pub(crate) fn encode_rewrite(items: &[RewriteOp<'_>], max: u64) -> Result<Encode
         RewriteOp::Lost(..) => SECTION_HEADER_LEN as u64 + 32,
     };
     let bodies = items.iter().flat_map(RewriteOp::entries).map(|entry| &entry.payload);
-    encode_with((items.iter().map(len).sum(), max), bodies, |out| {
+    encode_with(items.iter().map(len).sum(), max, bodies, |out| {
         for item in items {
             match *item {
                 RewriteOp::Entries(number, entries) => {
                     out.group = number;
-                    entries
-                        .chunk_by(|a, b| (a.id.term, a.id.tag) == (b.id.term, b.id.tag))
-                        .for_each(|run| out.entries(kind::REWRITE, run));
+                    out.entries(kind::REWRITE, entries);
                 }
                 RewriteOp::Lost(number, id, crc) => {
                     out.group = number;

@@ -9,7 +9,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::{EntryIndex, IndexRow, SealedSpan, TermRun, file::RowsInfo};
+use super::{EntryIndex, IndexRow, SealedSpan, TermRun};
 use crate::{
     batch::{RUN_OVERHEAD_MAX, change::AppendedRun},
     entry::{EntryId, Index},
@@ -120,8 +120,9 @@ impl RewrittenRuns {
 impl SealedSpan {
     /// Estimates the payload size of `count` entries of this span.
     fn bytes_of(&self, count: u64) -> u64 {
-        let RowsInfo { first, next, bytes, .. } = self.rows.info;
-        let part = u128::from(count) * u128::from(bytes) / u128::from(next - first).max(1);
+        let info = &self.rows.info;
+        let total = u128::from(info.next - info.first).max(1);
+        let part = u128::from(count) * u128::from(info.bytes) / total;
         u64::try_from(part).unwrap_or(u64::MAX)
     }
 }

@@ -2,7 +2,7 @@ use std::sync::Arc;
 
 use super::*;
 use crate::{
-    EntryId, Log, Options,
+    Entry, EntryId, Log, OnDamage, Options,
     error::Misfit,
     fs::{
         Dir,

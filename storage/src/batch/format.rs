@@ -1,0 +1,106 @@
+//! Decodes whole batches. A single log decodes as a directory whose only group is group 0, so
+//! callers handle both formats with the same code.
+
+use super::{
+    Format,
+    change::Changes,
+    decode::{BatchHeader, DecodeError, Section, StateSection},
+    groups::{
+        SharedState,
+        changes::{GroupChanges, decode_changes},
+        rows::{self, DecodedState, StateRow},
+    },
+    sections::SectionBody,
+    state::LogState,
+};
+
+/// In these methods, `bytes` is a complete, verified batch. They return `DecodeError::Malformed` if
+/// a section violates the format.
+impl Format {
+    /// Decodes the changes of a batch or marker.
+    pub(crate) fn changes(
+        self,
+        header: &BatchHeader,
+        bytes: &[u8],
+    ) -> Result<GroupChanges, DecodeError> {
+        if self == Self::Groups {
+            return decode_changes(header, bytes);
+        }
+        let mut changes = Changes::default();
+        for section in self.sections(header, bytes) {
+            if let SectionBody::Log(section) = section?.body
+                && let Some(change) = section.change(bytes)?
+            {
+                changes.push(change);
+            }
+        }
+        Ok(GroupChanges::for_group0(changes))
+    }
+
+    /// Decodes a State batch. Any other batch is `DecodeError::Malformed`.
+    pub(crate) fn state(
+        self,
+        header: &BatchHeader,
+        bytes: &[u8],
+    ) -> Result<DecodedState, DecodeError> {
+        if self == Self::Groups {
+            return rows::decode_state(header, bytes);
+        }
+        let section = single_log_state(header, bytes).ok_or(DecodeError::Malformed)?;
+        let state = section.with_slots(bytes)?;
+        let row = StateRow { last_write_seq: header.seq, state, ..StateRow::default() };
+        Ok(DecodedState { rows: vec![row], shared: Some(SharedState::default()) })
+    }
+}
+
+/// Decodes a single-log State batch with a valid header, omitting slots whose values fail their
+/// CRC.
+pub(crate) fn decode_state_lossy(header: &BatchHeader, bytes: &[u8]) -> Option<LogState> {
+    let mut section = single_log_state(header, bytes)?;
+    section.slots.retain(|slot| slot.is_valid(bytes));
+    section.with_slots(bytes).ok()
+}
+
+fn single_log_state(header: &BatchHeader, bytes: &[u8]) -> Option<StateSection> {
+    match Format::SingleLog.sections(header, bytes).next()?.ok()?.body {
+        SectionBody::Log(Section::State(section)) => Some(*section),
+        _ => None,
+    }
+}
+
+// BEGIN SHIM: the previous interface, until its callers have moved.
+pub(crate) fn changes_of_batch(h: &BatchHeader, b: &[u8]) -> Result<Changes, DecodeError> {
+    let GroupChanges::One(one) = Format::SingleLog.changes(h, b)? else {
+        return Err(DecodeError::Malformed);
+    };
+    Ok(one.changes)
+}
+pub(crate) fn decode_state(h: &BatchHeader, b: &[u8]) -> Result<Option<LogState>, DecodeError> {
+    Format::SingleLog.sections(h, b).next().transpose()?;
+    single_log_state(h, b).map(|section| section.with_slots(b)).transpose()
+}
+pub(crate) fn bad_payloads(
+    h: &BatchHeader,
+    b: &[u8],
+) -> Result<(Vec<super::BadPayload>, bool), DecodeError> {
+    Format::SingleLog.bad_bodies(h, b).map(|bad| (bad.payloads, bad.slots.is_empty()))
+}
+pub(crate) fn verify_bodies(
+    h: &BatchHeader,
+    b: &[u8],
+) -> Result<Option<super::change::AppendedRun>, DecodeError> {
+    Ok(Format::SingleLog.verify_bodies(h, b)?.map(|append| append.run))
+}
+pub(crate) struct Sections;
+impl Sections {
+    pub(crate) fn of<'a>(
+        h: &BatchHeader,
+        b: &'a [u8],
+    ) -> impl Iterator<Item = Result<Section<'a>, DecodeError>> + use<'a> {
+        Format::SingleLog.sections(h, b).map(|section| match section?.body {
+            SectionBody::Log(section) => Ok(section),
+            _ => Err(DecodeError::Malformed),
+        })
+    }
+}
+// END SHIM

@@ -1,0 +1,242 @@
+//! Iterates over the sections of a batch and verifies their bodies, in either format.
+//!
+//! The single-log format is a subset of the multi-group format: every section belongs to group 0,
+//! has link 0, and is of a kind that [`Section`] lists.
+
+use std::ops::Range;
+
+use byteorder::{ByteOrder, LittleEndian as LE};
+
+use super::{
+    BATCH_HEADER_LEN, Format, SECTION_HEADER_LEN,
+    change::AppendedRun,
+    crc,
+    decode::{BatchHeader, DecodeError, EntryRun, FieldReader, Section, is_zero, parse},
+    groups::{GroupNumber, NewGroup},
+    kind,
+};
+use crate::entry::{EntryId, Index};
+
+/// In these methods, `bytes` must start with the batch's `header`, whose CRC has been verified.
+impl Format {
+    /// Returns the sections of a batch. The bodies need not be present.
+    pub(crate) fn sections<'a>(self, header: &BatchHeader, bytes: &'a [u8]) -> GroupSections<'a> {
+        let sections = bytes.get(BATCH_HEADER_LEN..header.metadata_len()).unwrap_or_default();
+        let (body, end) = (header.metadata_len(), header.content_len());
+        GroupSections { format: self, sections, body, end }
+    }
+
+    /// Verifies all bodies and the padding of a complete batch. A [`PlainAppend`] is returned in
+    /// decoded form so that the caller does not have to parse it again.
+    ///
+    /// # Errors
+    /// `DecodeError::BodyChecksum` if verification fails; otherwise as for [`Self::bad_bodies`].
+    pub(crate) fn verify_bodies(
+        self,
+        header: &BatchHeader,
+        bytes: &[u8],
+    ) -> Result<Option<PlainAppend>, DecodeError> {
+        let mut sections = self.sections(header, bytes);
+        let (append, is_valid) = match sections.next().transpose()? {
+            Some(GroupSection { number, link, body: SectionBody::Log(Section::Entries(run)) })
+                if sections.is_done() =>
+            {
+                let append = PlainAppend { number, link, run: run.appended() };
+                (Some(append), run.are_payloads_valid(bytes))
+            }
+            _ => (None, self.bad_bodies(header, bytes)? == BadBodies::default()),
+        };
+        // The padding was written as zeros together with the batch, so it is verified too.
+        let padding = bytes.get(header.content_len()..header.len()).is_some_and(is_zero);
+        if is_valid && padding { Ok(append) } else { Err(DecodeError::BodyChecksum) }
+    }
+
+    /// Returns the bodies of a complete batch that fail their CRC.
+    ///
+    /// # Errors
+    /// `DecodeError::Malformed` if a section violates the format.
+    pub(crate) fn bad_bodies(
+        self,
+        header: &BatchHeader,
+        bytes: &[u8],
+    ) -> Result<BadBodies, DecodeError> {
+        let mut bad = BadBodies::default();
+        for section in self.sections(header, bytes) {
+            let GroupSection { number, body, .. } = section?;
+            let mut check = |id, range: Range<usize>, stored| {
+                let computed = bytes.get(range).map(crc::hash);
+                if computed != Some(stored) {
+                    let computed = computed.unwrap_or(0);
+                    bad.payloads.push(BadPayload { number, id, stored, computed });
+                }
+            };
+            match body {
+                SectionBody::Log(Section::Entries(run)) | SectionBody::Rewrite(run) => {
+                    for i in 0..run.count {
+                        let (range, stored) = run.payload(i);
+                        check(run.id(run.first.index + Index::from(i)), range, stored);
+                    }
+                }
+                SectionBody::Log(Section::Refill { id, crc, body }) => check(id, body, crc),
+                SectionBody::Log(Section::Meta(slot)) if !slot.is_valid(bytes) => {
+                    bad.slots.push(number);
+                }
+                SectionBody::Log(Section::State(state))
+                    if !state.slots.iter().all(|slot| slot.is_valid(bytes)) =>
+                {
+                    bad.slots.push(number);
+                }
+                _ => {}
+            }
+        }
+        Ok(bad)
+    }
+
+    /// Returns whether the reader accepts the sections of an encoded batch.
+    ///
+    /// A batch with a valid checksum that the reader rejects makes the whole directory unreadable,
+    /// so the writer must refuse it first.
+    pub(crate) fn is_decodable(self, bytes: &[u8]) -> bool {
+        let is_valid = |header| self.sections(&header, bytes).all(|section| section.is_ok());
+        BatchHeader::peek_any(bytes).is_some_and(is_valid)
+    }
+}
+
+/// A section and the group that it belongs to.
+#[derive(Clone, Debug)]
+pub(crate) struct GroupSection<'a> {
+    pub(crate) number: GroupNumber,
+    pub(crate) link: u32,
+    pub(crate) body: SectionBody<'a>,
+}
+
+/// The decoded content of a section.
+#[derive(Clone, Debug)]
+pub(crate) enum SectionBody<'a> {
+    /// A kind that the single-log format also has.
+    Log(Section<'a>),
+    // BEGIN SHIM
+    StateRow(()),
+    // END SHIM
+    Create(NewGroup),
+    Destroy,
+    Rewrite(EntryRun<'a>),
+    RewriteLost(EntryId, Option<u32>),
+    /// The unparsed content of a Summary, which starts a marker and ends State.
+    Summary(&'a [u8]),
+}
+
+/// An iterator over the sections of a batch.
+///
+/// If a section violates the format, it yields `Err(DecodeError::Malformed)` once and ends.
+#[derive(Clone, Debug)]
+pub(crate) struct GroupSections<'a> {
+    format: Format,
+    sections: &'a [u8],
+    /// The offset of the next body from the start of the batch.
+    body: usize,
+    /// The offset at which the bodies end.
+    end: usize,
+}
+
+impl<'a> GroupSections<'a> {
+    /// Returns the sections of a batch in the multi-group format.
+    pub(crate) fn of(header: &BatchHeader, bytes: &'a [u8]) -> Self {
+        Format::Groups.sections(header, bytes)
+    }
+
+    /// Returns the length of the sections that have not been yielded.
+    pub(crate) const fn remaining_len(&self) -> usize {
+        self.sections.len()
+    }
+
+    /// Returns whether all sections have been yielded and account for all body bytes.
+    const fn is_done(&self) -> bool {
+        self.sections.is_empty() && self.body == self.end
+    }
+
+    fn step(&mut self) -> Option<GroupSection<'a>> {
+        let (header, rest) = self.sections.split_first_chunk::<SECTION_HEADER_LEN>()?;
+        let (kind, flags) = (LE::read_u16(&header[0..2]), LE::read_u16(&header[2..4]));
+        let (content, rest) = rest.split_at_checked(LE::read_u32(&header[4..8]) as usize)?;
+        let (number, link) = (LE::read_u32(&header[8..12]), LE::read_u32(&header[12..16]));
+        let is_group_kind = matches!(kind, kind::CREATE..=kind::SUMMARY);
+        let needs_groups = is_group_kind || number != 0 || link != 0;
+        if flags != 0 || (needs_groups && self.format == Format::SingleLog) {
+            return None;
+        }
+        let body = if is_group_kind {
+            SectionBody::parse_group_kind(kind, content, self.body)?
+        } else {
+            SectionBody::Log(parse(kind, content, self.body)?)
+        };
+        let len = match &body {
+            SectionBody::Log(section) => section.body_len()?,
+            SectionBody::Rewrite(run) => run.bodies_len()? as usize,
+            _ => 0,
+        };
+        self.sections = rest;
+        self.body = self.body.checked_add(len)?;
+        (self.body <= self.end).then_some(GroupSection { number, link, body })
+    }
+}
+
+impl<'a> Iterator for GroupSections<'a> {
+    type Item = Result<GroupSection<'a>, DecodeError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        if self.is_done() {
+            return None;
+        }
+        Some(self.step().ok_or_else(|| {
+            (self.sections, self.end) = (&[], self.body);
+            DecodeError::Malformed
+        }))
+    }
+}
+
+impl<'a> SectionBody<'a> {
+    /// Parses a section of a kind that only the multi-group format has.
+    fn parse_group_kind(kind: u16, content: &'a [u8], body: usize) -> Option<Self> {
+        let mut at = FieldReader::of(content);
+        let parsed = match kind {
+            kind::CREATE => Self::Create(NewGroup { key: at.u64()?, first: at.u64()? }),
+            kind::DESTROY => Self::Destroy,
+            kind::REWRITE => Self::Rewrite(at.run(body)?),
+            kind::REWRITE_LOST => {
+                let (id, crc, known) = (at.id()?, at.u32()?, at.u32()?);
+                let is_valid = known == 1 || (known == 0 && crc == 0);
+                is_valid.then_some(Self::RewriteLost(id, (known == 1).then_some(crc)))?
+            }
+            kind::SUMMARY => return Some(Self::Summary(content)),
+            _ => return None,
+        };
+        at.is_done().then_some(parsed)
+    }
+}
+
+/// A batch that only appends one run of entries to one group, as most batches do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct PlainAppend {
+    pub(crate) number: GroupNumber,
+    pub(crate) link: u32,
+    pub(crate) run: AppendedRun,
+}
+
+/// The corrupt bodies of a batch whose header is valid.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct BadBodies {
+    pub(crate) payloads: Vec<BadPayload>,
+    /// The groups with a slot value that fails its CRC.
+    pub(crate) slots: Vec<GroupNumber>,
+}
+
+/// A payload that does not match the CRC recorded in its section.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct BadPayload {
+    /// The group that the entry belongs to.
+    pub(crate) number: GroupNumber,
+    pub(crate) id: EntryId,
+    pub(crate) stored: u32,
+    pub(crate) computed: u32,
+}
