@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_figure_on_its_target_passes_and_one_beyond_does_not() {
+    fn a_figure_equal_to_its_target_passes_and_a_worse_one_fails() {
         let figure = |value, target| Figure {
             name: "x".into(),
             engine: time(1.1),

@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_a_message_do_not_change_unnoticed() {
+    fn the_message_encoding_is_stable() {
         let message = &messages()[8];
         let expected = [
             1, 0, 0, 0, 0, 0, 0, 0, // from
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claimed_length_allocates_nothing() {
+    fn a_length_prefix_larger_than_the_input_causes_no_allocation() {
         let mut bytes = encoded(&messages()[4]);
         // The count of entries, then the length of the first payload.
         for at in [52, 84] {

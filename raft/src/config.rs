@@ -256,7 +256,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_profiles_are_valid_and_differ_as_the_suites_expect() {
+    fn production_and_classic_configs_are_valid_and_classic_disables_the_extensions() {
         assert_eq!(Config::production().check(), Ok(()));
         assert_eq!(Config::classic().check(), Ok(()));
         let classic = Config::classic();

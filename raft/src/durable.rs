@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_promise_opens_only_when_its_save_is_covered() {
+    fn a_deferred_reply_is_released_only_when_its_save_is_durable() {
         let mut ledger = Ledger::new();
         ledger.written(1, 10);
         ledger.written(2, 12);

@@ -71,7 +71,7 @@ fn the_code_map_names_files_that_exist() {
 }
 
 #[test]
-fn a_broken_link_is_noticed() {
+fn a_broken_link_is_detected() {
     let root = hardlog_tests::repository();
     let found = |text| broken(Path::new("kv/README.md"), text, &root).len();
     assert_eq!(found("[a](../README.md) [b](../README.md#example) [c](#here)\n# Here\n"), 0);

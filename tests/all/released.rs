@@ -136,7 +136,7 @@ impl FrozenSnapshot for Frozen {
 }
 
 #[test]
-fn a_service_of_the_first_release_goes_on_after_a_restart() {
+fn a_service_of_the_first_release_continues_after_a_restart() {
     let dir = tempfile::tempdir().expect("a directory");
     for wanted in ["5", "10"] {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");

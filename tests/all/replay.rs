@@ -76,13 +76,13 @@ fn regression_histories_survive_corruption_and_interrupted_recoveries() {
 }
 
 #[test]
-fn long_histories_hold_at_every_step() {
+fn long_histories_recover_correctly_at_every_step() {
     let seed = 7;
     hold(&random(300, 9, seed), Check { every: true, seed, ..Check::default() }, 10_000);
 }
 
 #[test]
-fn long_histories_hold_on_a_journaling_file_system() {
+fn long_histories_recover_correctly_on_a_journaling_file_system() {
     let (seed, model) = (8, Model::Journal);
     hold(&random(100, 9, seed), Check { every: true, seed, model, ..Check::default() }, 3_000);
 }

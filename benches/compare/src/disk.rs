@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_copy_takes_as_much_as_what_was_copied() {
+    fn a_copied_directory_has_the_same_contents_and_disk_usage() {
         let dir = tempfile::tempdir().unwrap();
         let (from, to) = (dir.path().join("from"), dir.path().join("to"));
         fs::create_dir_all(from.join("below")).unwrap();

@@ -228,7 +228,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shape_survives_the_command_line_and_never_has_an_empty_batch() {
+    fn a_shape_round_trips_through_arguments_and_never_has_an_empty_batch() {
         for entry in [0, 1, 256, 64 << 10, 16 << 20] {
             let shape = Shape { size: 1 << 20, entry, segment: 64 << 20 };
             let words = shape.words();

@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_cannot_be_meant_is_not_run() {
+    fn invalid_arguments_are_rejected_and_valid_ones_are_parsed() {
         for words in [&[][..], &["a", "b"], &["a", "--rounds", "2"], &["a", "--size", "5"], &["-h"]]
         {
             assert!(parse(words).is_none(), "{words:?}");

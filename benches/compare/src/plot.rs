@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_plot_is_written_and_one_of_nothing_is_an_error() {
+    fn a_plot_is_written_and_an_empty_plot_is_an_error() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("plot.svg");
         let labels = Labels { title: "open", below: "bytes of the log", beside: "ms" };
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn a_legend_has_its_part_of_the_height() {
+    fn the_y_axis_leaves_room_for_the_legend() {
         let (low, high) = roomy((1.3, 10.0 / 1.3), 3);
         let of_points = (10.0_f64 / low).ln() / (high / low).ln();
         assert!((low - 1.0).abs() < 1e-9 && (of_points - 0.77).abs() < 1e-9, "{of_points}");

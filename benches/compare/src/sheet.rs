@@ -112,14 +112,14 @@ mod tests {
     }
 
     #[test]
-    fn a_row_shows_the_median_round_and_both_ends() {
+    fn a_row_shows_the_median_minimum_and_maximum() {
         let text = sheet().markdown();
         assert!(text.contains("| a | 1 ms | **3.00** | 1.50 – 900 |"), "{text}");
         assert!(text.contains("| b | 1 ms | – | – |"), "{text}");
     }
 
     #[test]
-    fn the_summary_has_a_column_for_everybody_who_appears_anywhere() {
+    fn the_summary_has_a_column_for_every_store_in_any_table() {
         let mut other = sheet();
         other.rows.remove(0);
         let text = summary(&[sheet(), other]);

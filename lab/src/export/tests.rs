@@ -96,7 +96,7 @@ fn a_trace_without_events_is_still_json() {
 /// The output must match `(?<host>\S*) (?<clock>{.*})\n(?<event>.*)` and contain valid vector
 /// clocks: a host counts its own events, and learns other hosts' counts only from messages.
 #[test]
-fn shiviz_reads_it_and_its_clocks_are_consistent() {
+fn the_shiviz_export_parses_and_has_consistent_vector_clocks() {
     let text = exported(Shiviz::default());
     let lines: Vec<&str> = text.lines().collect();
     assert_eq!(lines.len() % 2, 0);

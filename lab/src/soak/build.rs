@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_checkout_there_is_advice() {
+    fn the_error_for_a_missing_checkout_suggests_a_next_step() {
         let Err(Failure::Invalid(why)) = build(Kind::Sim, None) else { panic!("nothing to build") };
         assert!(why.contains("`cargo build -p hardlog-raft --release --bin sim`"), "{why}");
         assert!(why.contains("--binary"), "{why}");

@@ -163,7 +163,7 @@ fn a_torn_journal_resumes_only_with_the_same_target() {
 }
 
 #[test]
-fn junit_has_a_case_for_each_seed_that_failed_and_json_says_how_to_replay_it() {
+fn reports_have_a_junit_case_and_a_json_replay_command_per_failed_seed() {
     let target = target(&["--", "do", "{seed}"]).unwrap();
     let mut tally = Tally::new(&target.names());
     tally.add(&run(0, 1, 0.5, None));

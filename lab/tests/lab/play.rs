@@ -59,7 +59,7 @@ fn the_same_lines_and_seed_give_the_same_run() {
 }
 
 #[test]
-fn the_numbers_of_raft_consensus_work() {
+fn the_menu_numbers_of_raft_consensus_are_accepted_as_commands() {
     let text = played(
         "1 3\n2 x 1\n3 x\n4 1\n5 1\n6 2\n7 2\n9\n11\n12 1\n3 x\nexpect 4 role follower\n8\n1 5\n10\nbogus\n",
     );
@@ -78,7 +78,7 @@ fn the_numbers_of_raft_consensus_work() {
 
 /// Each invalid line produces one error message, and the session continues.
 #[test]
-fn bad_input_is_an_error_message_and_nothing_else() {
+fn invalid_input_only_prints_an_error() {
     let lines: [&[u8]; 24] = [
         b"set a 1",
         b"crash 1",

@@ -66,7 +66,7 @@ fn ask(child: &mut Child, from: &mut BufReader<ChildStdout>, line: &str, wanted:
 }
 
 #[test]
-fn processes_are_killed_torn_cut_off_and_removed_and_come_back() {
+fn real_nodes_recover_from_kills_torn_writes_partitions_and_removal() {
     let Some(server) = server() else { return };
     let dir = TempDir::new().unwrap();
     let mut child = begin(&server, dir.path(), &["--dir", "cluster"]);

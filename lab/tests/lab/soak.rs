@@ -235,7 +235,7 @@ fn ctrl_c_prints_a_summary_and_resume_repeats_the_interrupted_run() {
 }
 
 #[test]
-fn a_second_ctrl_c_ends_it_at_once_and_leaves_no_run() {
+fn a_second_ctrl_c_exits_immediately_and_leaves_no_child_process() {
     let sandbox = Sandbox::new();
     let hang = "sleep 1000 & echo $! > pid; wait";
     let words = ["-n", "1", "--", "sh", "-c", hang];

@@ -210,7 +210,7 @@ const PROBE: &str = "(() => {
 })()";
 
 #[test]
-fn the_canvas_shows_what_happened() {
+fn the_canvas_draws_the_events_of_the_trace() {
     let Some(mut browser) = Browser::start() else { return };
     let dir = TempDir::new().unwrap();
     browser.open(&page(&dir, "small", SMALL), "");
@@ -247,7 +247,7 @@ fn the_canvas_shows_what_happened() {
 }
 
 #[test]
-fn a_hundred_thousand_events_stay_smooth() {
+fn the_page_stays_responsive_with_a_hundred_thousand_events() {
     let Some(mut browser) = Browser::start() else { return };
     let dir = TempDir::new().unwrap();
     let page = page(&dir, "long", &TraceBuilder::trace(100_000));

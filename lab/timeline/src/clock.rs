@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_of_day_has_its_parts_and_up_to_six_places() {
+    fn a_time_of_day_is_parsed_to_microseconds() {
         assert_eq!(time_of_day("00:00:01.5"), Some(1_500_000));
         assert_eq!(time_of_day("12:00:00.000123456"), Some(43_200_000_123));
         for bad in ["", "1:2:3", "12:00", "24:00:00", "12:60:00", "12:00:00.x", "12:00:00:00"] {
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn moments_are_read_with_and_without_units() {
+    fn times_are_parsed_with_and_without_units() {
         let since = |text| match Moment::parse(text) {
             Ok(Moment::Since(micros)) => micros,
             other => panic!("{text}: {other:?}"),
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn seconds_have_six_places() {
+    fn seconds_are_formatted_with_six_decimal_places() {
         assert_eq!(seconds(12_000_034), "12.000034");
     }
 }

@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn the_hashes_are_those_of_the_files() {
+    fn the_hash_constants_match_the_script_and_the_stylesheet() {
         assert_eq!(hash(""), "47DEQpj8HBSa+/TImW+5JCeuQeRkm5NMpJWZG3hSuFU=");
         assert_eq!(hash("abc"), "ungWv48Bz+pBQUDeXa4iI7ADYaOWF3qctBD/YfIAFa0=");
         let (script, style) = (hash(&script()), hash(STYLE));
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_in_a_row_can_end_the_element_that_holds_it() {
+    fn row_text_cannot_close_its_html_element() {
         let hostile = "</script><script>alert(1)</script><!-- & \u{2028} ]]>";
         let mut row = Row::wide(1, "note", hostile.to_owned());
         row.fields.insert(hostile.to_owned(), json!([hostile, { "e": "</script>" }]));

@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lease_counts_from_the_sending_and_ends_before_the_shortest_election_timeout() {
+    fn a_lease_starts_at_the_heartbeat_and_ends_before_the_shortest_election_timeout() {
         let config = Config { lease_drift_percent: Some(10), ..Config::production() };
         assert_eq!(ticks(&config), 11, "14 ticks less a tenth, less one");
         let mut lease = Lease::default();

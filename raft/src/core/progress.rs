@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn replication_runs_ahead_up_to_both_limits() {
+    fn pipelining_stops_at_the_request_limit_and_the_byte_limit() {
         let mut peer = replicating();
         assert!(!peer.may_send(4, LIMITS), "nothing new");
         peer.sent(5, 10);
@@ -329,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn matched_moves_only_by_what_was_answered() {
+    fn the_match_index_advances_only_on_an_acknowledgement() {
         let mut peer = replicating();
         peer.sent(9, 10);
         assert_eq!((peer.matched, peer.next), (4, 10));

@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_reset_nothing_counts_until_its_own_save_is_durable() {
+    fn after_a_reset_no_entry_is_durable_until_the_reset_is() {
         let mut saves = saves();
         saves.accepted(HardState::default(), 9);
         saves.reset();
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unsynced_recovered_log_counts_once_it_is_durable() {
+    fn recovered_entries_are_not_durable_until_they_are_synced() {
         let mut saves = saves();
         let number = saves.found_undurable();
         assert_eq!((saves.durable_index(), saves.oldest_age()), (0, 0));
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn the_age_counts_from_the_moment_there_was_something_to_write() {
+    fn the_age_of_a_save_includes_the_ticks_before_it_was_written() {
         let mut saves = saves();
         saves.tick(false);
         assert_eq!(saves.oldest_age(), 0);

@@ -117,13 +117,13 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_of_each_size() {
+    fn the_quorum_is_a_majority_for_each_number_of_voters() {
         let sizes: Vec<_> = (1..=7).map(|n| voters(n).majority()).collect();
         assert_eq!(sizes, [1, 2, 2, 3, 3, 4, 4]);
     }
 
     #[test]
-    fn the_agreed_value_is_the_median_from_below_whatever_the_order() {
+    fn the_agreed_value_is_the_highest_that_a_majority_has_reached() {
         for values in [[5, 1, 9], [9, 5, 1], [1, 9, 5], [5, 9, 1]] {
             assert_eq!(voters(3).agreed(|id| values[id as usize - 1]), 5);
         }
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_vote_is_won_lost_or_open() {
+    fn an_election_is_won_lost_or_undecided() {
         let three = voters(3);
         let tally = |a: [Option<bool>; 3]| three.tally(|id| a[id as usize - 1]);
         assert_eq!(tally([Some(true), None, None]), Tally::Open);
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn two_sets_decide_only_together() {
+    fn a_joint_quorum_needs_a_majority_of_both_voter_sets() {
         let (old, new): (Voters, Voters) = ((1..=3).collect(), (3..=5).collect());
         let tally = |yes: &[NodeId], no: &[NodeId]| {
             let answer = |id| {

@@ -17,7 +17,7 @@ fn learner(id: NodeId) -> Change {
 }
 
 #[test]
-fn section_6_a_joint_membership_needs_both_majorities_and_is_left_for_the_new_one() {
+fn section_6_a_joint_membership_needs_both_majorities_and_leads_to_the_new_one() {
     let three = voters(&[1, 2, 3]);
     let five = three.after(&learner(4)).unwrap().after(&learner(5)).unwrap();
     let joint = five.after(&Change::Voters { ids: ids(&[3, 4, 5]) }).unwrap();

@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn a_goal_has_priority_and_goes_only_to_its_peer() {
+    fn a_repair_goal_has_priority_and_is_sent_only_to_its_designated_peer() {
         let (peers, faulty) = (BTreeSet::from([2, 3]), faulty([5]));
         let end =
             RepairGoal { request: RepairRequest::End { term: 4, last: 9 }, only_peer: Some(3) };

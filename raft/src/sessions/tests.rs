@@ -84,7 +84,7 @@ fn reply(text: &str) -> Answer {
 }
 
 #[test]
-fn dissertation_6_3_a_command_that_is_sent_again_gets_its_reply_and_is_not_applied_again() {
+fn dissertation_6_3_a_retried_command_gets_the_stored_reply_and_is_not_reapplied() {
     let mut rig = Rig::new(Limits::default());
     let (a, b) = (rig.open(), rig.open());
     assert_eq!(rig.one(command(a, 1, "x")), reply("x#1"));
@@ -138,7 +138,7 @@ fn replies_that_the_client_has_acknowledged_are_evicted() {
 }
 
 #[test]
-fn the_state_does_not_depend_on_how_the_log_is_cut_into_batches() {
+fn the_state_does_not_depend_on_batch_boundaries() {
     let limits = Limits { sessions_max: 3, replies_max: 2, reply_bytes_max: 3 };
     let mut seed = 7_u64;
     let mut below = |n: u64| {

@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn subscribers_see_the_fields_of_the_file() {
+    fn tracing_subscribers_receive_the_same_fields_as_a_trace_file() {
         let page = include_str!("../../../docs/trace.md");
         let lines = page.lines().filter(|line| line.starts_with('{'));
         let mut lines: Vec<_> = lines.collect();

@@ -11,7 +11,7 @@ use hardlog_raft::sim::{
 
 /// Set `HARDLOG_CLUSTERS=N` to run more seeds.
 #[test]
-fn clusters_under_faults_keep_every_rule() {
+fn simulated_clusters_preserve_all_invariants_under_faults() {
     let clusters = std::env::var("HARDLOG_CLUSTERS");
     let clusters = clusters.map_or(1000, |text| text.parse().expect("a number"));
     assert!(clusters >= 1000, "the coverage checks need at least 1000 clusters");
@@ -38,7 +38,7 @@ fn clusters_under_faults_keep_every_rule() {
 }
 
 #[test]
-fn the_same_seed_gives_the_same_run_and_another_seed_another() {
+fn runs_are_deterministic_and_differ_by_seed() {
     let ask = Ask::default();
     let mut traces = Vec::new();
     for seed in 100..120 {
@@ -57,7 +57,7 @@ fn the_same_seed_gives_the_same_run_and_another_seed_another() {
 }
 
 #[test]
-fn seeds_that_once_failed_keep_every_rule() {
+fn regression_seeds_preserve_all_invariants() {
     // 2222: a disk was rolled back to a copy that was full, and the rollback was undetectable.
     // 11015: peers were killed before they had persisted their record of the newer node.
     // 47699: acknowledged entries were durable, but no longer in the log when the reply was sent.

@@ -69,7 +69,7 @@ fn operation(client: u64, called: u64, returned: Option<u64>, op: Op) -> Operati
 }
 
 #[test]
-fn the_checker_accepts_what_is_linearizable_and_nothing_else() {
+fn the_checker_accepts_only_linearizable_histories() {
     let write = |value| Op::Write { key: 1, value };
     let read = |found| Op::Read { key: 1, found };
     let wrote = operation(1, 0, Some(10), write(7));
@@ -101,7 +101,7 @@ fn client_histories_are_linearizable() {
 }
 
 #[test]
-fn reads_that_a_deposed_leader_serves_by_itself_are_found() {
+fn the_checker_detects_stale_reads_from_a_deposed_leader() {
     let ask = Ask { wrong: Some(Wrong::LocalReads), ..Ask::default() };
     let found = (0..300).find(|seed| !is_linearizable(&run(*seed, &ask).history));
     let seed = found.expect("a stale read within 300 seeds");

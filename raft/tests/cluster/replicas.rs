@@ -125,7 +125,7 @@ fn ends_of_terms(all: &[SimFs]) -> Vec<(u64, u64, u64)> {
 }
 
 #[test]
-fn a_forged_entry_is_named_with_its_terms_and_what_it_breaks() {
+fn diff_reports_a_forged_entry_with_its_terms_and_the_violated_property() {
     let mut forgeries = 0;
     for seed in 0..150 {
         let mut all: Vec<SimFs> =

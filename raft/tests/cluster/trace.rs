@@ -21,7 +21,7 @@ fn traced(seed: u64) -> (Outcome, Vec<Event>) {
 }
 
 #[test]
-fn the_same_seed_gives_the_same_trace_and_the_trace_changes_nothing() {
+fn traces_are_deterministic_and_tracing_does_not_affect_the_run() {
     for seed in 500..504 {
         let (first, events) = traced(seed);
         assert!(events.len() > 100, "{} events", events.len());
@@ -71,7 +71,7 @@ fn every_received_or_lost_message_was_sent_earlier() {
 }
 
 #[test]
-fn commits_and_applies_only_rise_until_the_node_starts_again() {
+fn commit_and_applied_indexes_never_decrease_between_restarts() {
     let mut seen = 0;
     for seed in SEEDS {
         let (_, events) = traced(seed);
@@ -163,7 +163,7 @@ fn a_violation_is_traced_with_its_rule_number() {
 }
 
 #[test]
-fn a_trace_that_is_off_costs_a_comparison_for_each_event() {
+fn a_disabled_tracer_costs_one_comparison_per_event() {
     // Check that no event is built. The time limit is about a thousand times the expected cost, so
     // it fails only if a disabled tracer does real work.
     let (off, mut built) = (Tracer::off(), 0_u64);

@@ -18,16 +18,16 @@ fn is_noticed(wrong: Wrong, within: u64, rules: &[u8]) {
 }
 
 #[test]
-fn clock_drift_beyond_the_lease_bound_is_noticed() {
+fn simulator_detects_clock_drift_beyond_the_lease_bound() {
     is_noticed(Wrong::Drift, 1000, &[12]);
 }
 
 #[test]
-fn accepting_a_node_that_lost_its_hard_state_is_noticed() {
+fn simulator_detects_accepting_a_node_that_lost_its_hard_state() {
     is_noticed(Wrong::Identity, 200, &[1, 3, 5, 6, 9]);
 }
 
 #[test]
-fn a_command_that_is_sent_again_and_applied_again_is_noticed() {
+fn simulator_detects_a_retried_command_that_is_applied_twice() {
     is_noticed(Wrong::Retries, 50, &[13]);
 }

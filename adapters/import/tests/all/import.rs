@@ -42,7 +42,7 @@ fn written(dir: &Path) -> BTreeMap<u64, Vec<Entry>> {
 }
 
 #[test]
-fn every_group_becomes_a_log_from_which_raft_starts() {
+fn every_group_is_imported_as_a_log_that_raft_rs_can_start_from() {
     let dir = tempfile::tempdir().unwrap();
     let (from, to) = (dir.path().join("engine"), dir.path().join("logs"));
     let expected = written(&from);

@@ -95,7 +95,7 @@ fn a_preallocated_empty_last_file_is_accepted() {
 }
 
 #[test]
-fn an_engine_that_is_encrypted_is_refused_by_name() {
+fn an_encrypted_engine_is_refused_with_the_name_of_the_file() {
     let dir = tempfile::tempdir().unwrap();
     let from = dir.path().join("engine");
     written(&from);

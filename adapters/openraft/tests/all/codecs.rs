@@ -73,7 +73,7 @@ fn message_pack_stores_common_serde_shapes() {
 }
 
 #[test]
-fn bincode_rejects_them_before_they_are_written() {
+fn bincode_rejects_unsupported_serde_shapes_before_they_are_written() {
     for command in commands() {
         let disk = SimFs::new(1);
         assert!(LogStore::<C>::check(&command).is_err());

@@ -199,7 +199,7 @@ fn a_vote_is_given_once_a_term_and_commit_stays_within_the_log() {
 }
 
 #[test]
-fn entries_and_their_commit_come_in_one_ready() {
+fn one_ready_can_append_entries_and_commit_them() {
     let mut storage = three_entries();
     let (entries, hs) = ([entry(6, 6), entry(7, 6)], hard_state(6, 3, 7));
     let update = Update { entries: &entries, hard_state: Some(&hs), ..Update::default() };

@@ -336,7 +336,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_group_keeps_its_newest_entries_and_a_laggard_all() {
+    fn groups_are_trimmed_to_their_newest_entries_except_lagging_groups() {
         for kind in ALL {
             let dir = tempfile::tempdir().unwrap();
             let mut logs = Logs::create(kind, dir.path(), 3, 3 * 10 * LEN as u64).unwrap();

@@ -24,7 +24,7 @@ fn check(kind: &Kind, store: &dyn Store, first: u64, last: u64) {
 }
 
 #[test]
-fn what_was_appended_is_there_after_a_close_and_an_open() {
+fn appended_entries_survive_a_close_and_reopen() {
     for kind in ALL {
         let dir = tempfile::tempdir().unwrap();
         let store = (kind.open)(dir.path()).unwrap();
@@ -64,7 +64,7 @@ fn both_ends_can_be_trimmed() {
 }
 
 #[test]
-fn threads_that_commit_at_once_get_an_index_each() {
+fn concurrent_commits_get_distinct_indexes() {
     for kind in ALL.iter().filter(|kind| kind.name != "raft-engine") {
         let dir = tempfile::tempdir().unwrap();
         let store = (kind.open)(dir.path()).unwrap();

@@ -63,7 +63,7 @@ fn nodes_logs_files_and_events_are_on_the_screen_while_time_passes() {
 }
 
 #[test]
-fn it_fits_any_terminal() {
+fn the_screen_fits_any_terminal_size() {
     let (mut session, mut screen) = begin();
     type_line(&mut screen, &mut session, "create 9");
     for size in [(1, 1), (2, 2), (20, 5), (300, 3), (3, 300), (80, 24), (200, 50)] {

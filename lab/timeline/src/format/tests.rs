@@ -18,7 +18,7 @@ fn only(text: &'static str) -> Row {
 }
 
 #[test]
-fn a_line_of_the_students_helpers_has_time_topic_server_and_term() {
+fn an_mit_debug_line_is_parsed_into_time_topic_server_and_term() {
     let row = only("000123 VOTE S0 asks S1 for its vote (T:3)");
     assert_eq!((row.place, &*row.topic, row.clock.as_str()), (Place::Node(0), "VOTE", "000123"));
     assert_eq!((row.micros, row.term), (Some(12_300), Some(3)));
@@ -187,7 +187,7 @@ fn leading_test_output_does_not_determine_the_format() {
 }
 
 #[test]
-fn the_objects_of_go_test_are_unwrapped() {
+fn go_test_json_output_is_unwrapped() {
     let (reading, rows) = rows(concat!(
         r#"{"Time":"2026-01-31T12:00:00Z","Action":"run","Package":"raft","Test":"TestX"}"#,
         "\n",

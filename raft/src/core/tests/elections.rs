@@ -18,7 +18,7 @@ fn term(term: u64) -> HardState {
 }
 
 #[test]
-fn a_leader_emerges_and_stays_under_both_profiles() {
+fn a_stable_leader_is_elected_with_the_classic_and_production_configs() {
     for config in [Config::classic(), Config::production()] {
         for seed in 0..20 {
             let mut net = Net::new(5, config.clone(), seed);
@@ -32,7 +32,7 @@ fn a_leader_emerges_and_stays_under_both_profiles() {
 }
 
 #[test]
-fn a_lone_voter_elects_itself_once_its_vote_is_durable() {
+fn a_sole_voter_elects_itself_once_its_vote_is_durable() {
     let mut net = Net::new(1, Config::production(), 1);
     net.core(1).campaign();
     net.collect(1);
@@ -318,7 +318,7 @@ fn messages_with_a_term_above_the_maximum_are_ignored() {
 }
 
 #[test]
-fn a_node_that_comes_back_from_a_partition_does_not_depose_the_leader() {
+fn with_pre_vote_a_node_that_rejoins_does_not_depose_the_leader() {
     let mut net = Net::new(3, Config::production(), 1);
     net.elect(1);
     net.isolate(3);
@@ -428,7 +428,7 @@ fn abandoning_unsaved_changes_is_like_a_restart() {
 }
 
 #[test]
-fn a_node_with_a_full_disk_leaves_elections_to_others_for_a_while_and_votes() {
+fn a_node_with_a_full_disk_delays_its_own_campaign_but_still_votes() {
     let mut net = Net::new(3, classic(), 1);
     net.core(1).abandon_unsaved("its disk is full");
     net.isolate(1);

@@ -154,7 +154,7 @@ fn leader_with_faulty_entry(committed: bool) -> Net {
 }
 
 #[test]
-fn a_leader_wants_a_snapshot_to_replace_an_applied_entry_that_it_cannot_send() {
+fn a_leader_requests_a_snapshot_if_a_follower_needs_an_applied_faulty_entry() {
     let mut net = leader_with_faulty_entry(true);
     assert!(!net.core(1).wants_snapshot());
     net.tick(40);

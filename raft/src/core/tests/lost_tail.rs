@@ -30,7 +30,7 @@ fn votes(net: &mut Net, term: u64, last: (u64, u64)) -> bool {
 }
 
 #[test]
-fn it_votes_only_for_a_log_of_a_later_term_than_the_loss() {
+fn a_node_with_a_lost_tail_votes_only_for_a_log_of_a_later_term() {
     assert!(!votes(&mut net(), 3, (1, 1)), "this log may lack acknowledged entries");
     assert!(!votes(&mut net(), 3, (9, 2)), "and so may this one");
     assert!(votes(&mut net(), 4, (3, 3)));
@@ -40,7 +40,7 @@ fn it_votes_only_for_a_log_of_a_later_term_than_the_loss() {
 }
 
 #[test]
-fn it_does_not_campaign_and_elections_wait_for_a_node_with_the_lost_entries() {
+fn a_node_with_a_lost_tail_does_not_campaign_and_waits_for_a_node_with_the_entries() {
     let mut net = net();
     net.isolate(2);
     net.tick(300);
@@ -51,7 +51,7 @@ fn it_does_not_campaign_and_elections_wait_for_a_node_with_the_lost_entries() {
 }
 
 #[test]
-fn it_recovers_once_its_log_matches_up_to_the_leaders_last_index() {
+fn a_node_with_a_lost_tail_recovers_once_it_matches_the_leaders_last_index() {
     let mut net = net();
     net.elect(2);
     let term = net.core(2).term();
@@ -75,7 +75,7 @@ fn it_recovers_once_its_log_matches_up_to_the_leaders_last_index() {
 }
 
 #[test]
-fn the_leader_lowers_the_match_index_to_what_it_still_holds() {
+fn the_leader_lowers_the_match_index_of_a_follower_that_reports_a_lost_tail() {
     let mut net = net();
     net.elect(2);
     net.isolate(3);
@@ -91,7 +91,7 @@ fn the_leader_lowers_the_match_index_to_what_it_still_holds() {
 }
 
 #[test]
-fn it_does_not_lead_though_it_knows_of_no_other_voter() {
+fn a_node_with_a_lost_tail_does_not_lead_even_if_it_knows_no_other_voter() {
     let mut net = Net::new(1, Config::production(), 1);
     net.core(1).set_tail_lost(Some(1));
     net.tick(300);
@@ -103,7 +103,7 @@ fn it_does_not_lead_though_it_knows_of_no_other_voter() {
 
 /// The lost tail had replaced an entry, so the old entry is visible again.
 #[test]
-fn it_does_not_commit_an_entry_that_the_lost_tail_had_replaced() {
+fn a_node_does_not_commit_an_entry_that_its_lost_tail_had_replaced() {
     for asks in [true, false] {
         let mut net = Net::new(3, Config::production(), 1);
         for (id, terms) in [(1, &[1, 1][..]), (2, &[1, 2]), (3, &[1])] {
@@ -136,7 +136,7 @@ fn it_does_not_commit_an_entry_that_the_lost_tail_had_replaced() {
 }
 
 #[test]
-fn it_does_not_become_the_only_voter_before_it_has_recovered() {
+fn a_node_with_a_lost_tail_does_not_become_the_only_voter() {
     let mut net = Net::new(2, Config::production(), 1);
     net.elect(2);
     net.propose(2, "x");

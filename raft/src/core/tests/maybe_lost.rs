@@ -27,7 +27,7 @@ fn votes_for_node_3(net: &mut Net) -> bool {
 }
 
 #[test]
-fn a_report_counts_only_if_it_is_no_newer_and_its_sender_left_the_old_term() {
+fn a_log_report_permits_a_vote_only_if_it_is_no_newer_and_from_a_later_term() {
     for (state, counts) in [(report(2, 2), false), (report(3, 3), false), (report(3, 2), true)] {
         let mut net = restarted(3, None);
         assert!(!votes_for_node_3(&mut net));

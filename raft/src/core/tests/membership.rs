@@ -107,7 +107,7 @@ fn abandoning_unsaved_changes_does_not_restore_a_superseded_configuration() {
 }
 
 #[test]
-fn dissertation_4_1_no_change_before_an_entry_of_the_own_term_is_committed() {
+fn dissertation_4_1_a_leader_commits_in_its_term_before_changing_the_membership() {
     let mut net = led(4, Config::classic());
     net.elect(2);
     net.settle();
@@ -119,7 +119,7 @@ fn dissertation_4_1_no_change_before_an_entry_of_the_own_term_is_committed() {
 }
 
 #[test]
-fn dissertation_4_1_the_flaw_of_2015_two_disjoint_majorities_cannot_come_about() {
+fn dissertation_4_1_changes_by_successive_leaders_cannot_create_disjoint_majorities() {
     // Node 1 removes a voter while it is partitioned. Node 2, unaware of that, removes another.
     // Unless node 2 first commits an entry of its own term, {1, 4} and {2, 3} could both be
     // majorities.
@@ -142,7 +142,7 @@ fn dissertation_4_1_the_flaw_of_2015_two_disjoint_majorities_cannot_come_about()
 }
 
 #[test]
-fn one_change_at_a_time() {
+fn only_one_membership_change_is_in_progress_at_a_time() {
     let mut net = led(3, Config::production());
     net.join();
     change(&mut net, &add(4)).unwrap();
@@ -153,7 +153,7 @@ fn one_change_at_a_time() {
 }
 
 #[test]
-fn dissertation_4_2_1_a_new_server_learns_catches_up_and_then_votes() {
+fn dissertation_4_2_1_a_new_server_catches_up_as_a_learner_before_it_votes() {
     let mut net = led(3, Config::production());
     for i in 0..30 {
         net.propose(1, ["a", "b", "c"][i % 3]);
@@ -252,7 +252,7 @@ fn dissertation_4_2_2_a_server_that_is_not_in_its_newest_configuration_still_cam
 }
 
 #[test]
-fn dissertation_4_2_3_a_removed_server_does_not_disturb_under_either_profile() {
+fn dissertation_4_2_3_a_removed_server_does_not_disrupt_the_cluster() {
     for config in [Config::classic(), Config::production()] {
         let mut net = led(4, config);
         net.isolate(4);
@@ -289,7 +289,7 @@ fn an_election_uses_a_later_term_than_a_removed_server() {
 }
 
 #[test]
-fn dissertation_4_2_2_a_learner_whose_vote_is_needed_elsewhere_leads_if_nobody_else_can() {
+fn dissertation_4_2_2_a_learner_unaware_of_its_promotion_leads_if_no_voter_can_win() {
     // Node 1 promoted node 4, which does not know that: a later leader, now gone, sent it a
     // different entry. Node 1 needs the vote of node 4, whose log is more up-to-date, and node 3
     // needs that of node 1. Seed 29508 of the simulator had no leader for a minute.
@@ -405,7 +405,7 @@ fn updating_an_address_changes_nothing_else() {
 }
 
 #[test]
-fn section_6_a_joint_configuration_needs_both_majorities_and_is_left_by_itself() {
+fn section_6_a_joint_configuration_needs_both_majorities_and_ends_automatically() {
     let mut net = led(3, Config::production());
     for _ in 0..2 {
         let id = net.join();
@@ -433,7 +433,7 @@ fn section_6_a_joint_configuration_needs_both_majorities_and_is_left_by_itself()
 }
 
 #[test]
-fn section_6_a_new_leader_leaves_the_joint_configuration_of_the_old_one() {
+fn section_6_a_new_leader_completes_the_joint_change_of_its_predecessor() {
     let mut net = led(3, Config::production());
     let ids = [2, 3].into();
     change(&mut net, &Change::Voters { ids }).unwrap();
@@ -457,7 +457,7 @@ fn section_6_a_new_leader_leaves_the_joint_configuration_of_the_old_one() {
 }
 
 #[test]
-fn section_7_a_snapshot_brings_the_configuration() {
+fn section_7_installing_a_snapshot_installs_its_configuration() {
     let mut net = led(3, Config::production());
     net.isolate(3);
     net.join();

@@ -52,7 +52,7 @@ fn a_leader_that_was_replaced_answers_no_read() {
 }
 
 #[test]
-fn a_confirmation_from_before_the_read_does_not_count() {
+fn a_reply_to_an_earlier_heartbeat_does_not_confirm_a_read() {
     let mut net = led();
     net.core(1).read(1).unwrap();
     net.collect(1);
@@ -84,7 +84,7 @@ fn a_new_leader_answers_no_read_before_an_entry_of_its_own_term_is_committed() {
 }
 
 #[test]
-fn a_lost_confirmation_is_asked_for_again_with_the_next_heartbeat() {
+fn a_lost_read_confirmation_is_requested_again_with_the_next_heartbeat() {
     let mut net = led();
     net.core(1).read(7).unwrap();
     net.collect(1);
@@ -104,7 +104,7 @@ fn leased() -> Net {
 }
 
 #[test]
-fn dissertation_6_4_1_a_lease_answers_reads_without_asking_and_ends_before_an_election_can() {
+fn dissertation_6_4_1_a_lease_serves_reads_locally_and_expires_before_any_election() {
     let mut net = leased();
     let leader = net.leaders()[0].0;
     net.isolate(leader);
@@ -148,7 +148,7 @@ fn dissertation_6_4_1_no_lease_without_a_drift_bound_or_after_missed_ticks_or_a_
 }
 
 #[test]
-fn dissertation_6_4_1_a_voter_that_restarts_keeps_the_lease_that_it_may_have_given() {
+fn dissertation_6_4_1_a_restarted_voter_denies_votes_until_any_lease_has_expired() {
     let mut net = leased();
     let leader = net.leaders()[0].0;
     let (voter, candidate) = (1 + leader % 3, 1 + (leader + 1) % 3);

@@ -46,7 +46,7 @@ fn append(prev: (u64, u64), terms: &[u64], commit: u64) -> Body {
 }
 
 #[test]
-fn the_first_command_gets_index_1_in_the_classic_profile_and_2_in_production() {
+fn the_first_command_gets_index_1_in_the_classic_config_and_2_in_production() {
     for (config, index) in [(Config::classic(), 1), (Config::production(), 2)] {
         let mut net = Net::new(3, config, 1);
         net.elect(1);
@@ -61,7 +61,7 @@ fn the_first_command_gets_index_1_in_the_classic_profile_and_2_in_production() {
 }
 
 #[test]
-fn proposals_that_come_together_share_one_request_to_each_follower_and_one_save() {
+fn concurrent_proposals_share_one_save_and_one_request_per_follower() {
     let mut net = Net::new(3, classic(), 1);
     net.elect(1);
     net.propose(1, "a");
@@ -94,7 +94,7 @@ fn the_leader_replicates_before_its_own_sync_and_counts_itself_only_after_it() {
 }
 
 #[test]
-fn a_majority_without_the_leaders_disk_commits() {
+fn a_majority_of_followers_commits_an_entry_before_the_leaders_sync() {
     let mut net = Net::new(3, classic(), 1);
     net.elect(1);
     net.hung.push(1);
@@ -116,7 +116,7 @@ fn an_acknowledgement_waits_for_the_disk() {
 }
 
 #[test]
-fn a_followers_answers_to_requests_that_do_not_fit_5_3() {
+fn a_follower_accepts_matching_appends_and_reports_conflicts_5_3() {
     let rejected = |prev, conflict_term, conflict_index| {
         Some(AppendReply::Rejected { prev, conflict_term, conflict_index })
     };
@@ -167,7 +167,7 @@ fn a_committed_entry_is_never_replaced() {
 }
 
 #[test]
-fn entries_that_do_not_follow_each_other_are_ignored() {
+fn an_append_with_inconsistent_indexes_or_terms_is_ignored() {
     let hole = Body::Append {
         prev: EntryId::new(0, 0),
         entries: vec![Entry::new(1, 1, Bytes::new()), Entry::new(3, 1, Bytes::new())],
@@ -209,7 +209,7 @@ fn figure_7() {
 }
 
 #[test]
-fn back_up_skips_a_term_at_a_time_5_3() {
+fn log_backtracking_skips_a_term_at_a_time_5_3() {
     // (the leader's terms, the follower's terms, the most rejections until the logs match)
     let cases: &[(&[u64], &[u64], usize)] = &[
         (&[1, 1, 1, 1, 1, 1], &[1], 1),
@@ -295,7 +295,7 @@ fn figure_8() {
 }
 
 #[test]
-fn figure_8_e_an_entry_of_the_own_term_commits_all_before_it() {
+fn figure_8_e_committing_an_entry_of_the_current_term_commits_all_earlier_entries() {
     let mut net = Net::with_logs(classic(), &[&[1, 2], &[1, 2], &[1], &[1], &[1, 3]]);
     net.core(1).term = 3;
     net.isolate(5);
@@ -311,7 +311,7 @@ fn figure_8_e_an_entry_of_the_own_term_commits_all_before_it() {
 }
 
 #[test]
-fn the_no_op_of_the_production_profile_commits_what_older_leaders_left() {
+fn a_new_leaders_no_op_commits_the_entries_of_earlier_terms() {
     let mut net = Net::with_logs(Config::production(), &[&[1, 2], &[1, 2], &[1]]);
     net.elect(1);
     net.tick(5);
@@ -320,7 +320,7 @@ fn the_no_op_of_the_production_profile_commits_what_older_leaders_left() {
 }
 
 #[test]
-fn a_leader_cut_off_drops_its_uncommitted_entries_when_it_returns() {
+fn an_isolated_leader_drops_its_uncommitted_entries_when_it_rejoins() {
     let mut net = Net::new(3, classic(), 1);
     net.elect(1);
     net.propose(1, "a");
@@ -341,7 +341,7 @@ fn a_leader_cut_off_drops_its_uncommitted_entries_when_it_returns() {
 }
 
 #[test]
-fn limits_refuse_instead_of_queueing() {
+fn proposals_that_exceed_a_limit_are_refused_instead_of_queued() {
     let small = Config { command_bytes_max: 4, uncommitted_bytes_max: 130, ..classic() };
     let mut net = Net::new(3, small, 1);
     let bytes = |text: &'static str| Bytes::from_static(text.as_bytes());
@@ -358,7 +358,7 @@ fn limits_refuse_instead_of_queueing() {
 }
 
 #[test]
-fn a_follower_whose_log_does_not_keep_up_takes_no_more_and_catches_up_later() {
+fn a_follower_with_too_many_unwritten_bytes_ignores_appends_and_catches_up_later() {
     let config = Config { unsaved_bytes_max: 80, ..classic() };
     let mut net = Net::new(3, config, 1);
     let request = |i: u64| append((i, u64::from(i > 0)), &[1], 0);
@@ -373,7 +373,7 @@ fn a_follower_whose_log_does_not_keep_up_takes_no_more_and_catches_up_later() {
 }
 
 #[test]
-fn a_long_log_goes_out_in_bounded_requests() {
+fn a_long_log_is_replicated_in_requests_of_bounded_size() {
     let config = Config { append_bytes_max: 100, inflight_max: 3, ..classic() };
     let long: Vec<u64> = vec![1; 40];
     let mut net = Net::with_logs(config, &[&long, &[], &[]]);

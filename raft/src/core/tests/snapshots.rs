@@ -71,7 +71,7 @@ fn an_installed_snapshot_is_acknowledged_only_when_it_is_durable() {
 }
 
 #[test]
-fn what_follows_the_snapshot_stays_if_the_log_holds_its_last_entry() {
+fn entries_after_a_snapshot_are_kept_if_the_log_holds_the_snapshots_last_entry() {
     let logs: &[(&[u64], Install, &[u64])] = &[
         (&[1, 1, 2, 2], Install::Superfluous, &[1, 1, 2, 2]),
         (&[1, 1, 1, 1], Install::Replace, &[]),
@@ -91,7 +91,7 @@ fn what_follows_the_snapshot_stays_if_the_log_holds_its_last_entry() {
 }
 
 #[test]
-fn a_snapshot_of_what_is_committed_already_is_answered_at_once() {
+fn a_snapshot_older_than_the_commit_index_is_not_installed() {
     let mut net = Net::new(3, Config::classic(), 1);
     let disk = Memory { prev: EntryId::new(10, 1), ..memory(&[]) };
     net.start(1, disk);
@@ -122,7 +122,7 @@ fn a_request_before_the_first_index_is_answered_with_the_first_index() {
 }
 
 #[test]
-fn a_lost_request_whose_entries_are_trimmed_meanwhile_ends_in_a_snapshot() {
+fn a_snapshot_is_sent_if_the_entries_of_a_lost_request_have_been_trimmed() {
     let mut net = Net::new(3, Config::classic(), 1);
     net.elect(1);
     net.propose(1, "a");

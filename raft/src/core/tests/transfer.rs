@@ -18,7 +18,7 @@ fn led(config: Config) -> Net {
 }
 
 #[test]
-fn dissertation_3_10_a_follower_that_has_everything_leads_at_once() {
+fn dissertation_3_10_an_up_to_date_target_becomes_leader_immediately() {
     for config in [Config::classic(), Config::production()] {
         let mut net = led(config);
         assert_eq!(net.core(1).transfer_leadership(Some(3)), Ok(3));
@@ -75,7 +75,7 @@ fn a_lost_timeout_now_is_resent() {
 }
 
 #[test]
-fn a_vote_request_that_is_lost_costs_a_transfer_no_election_timeout() {
+fn a_lost_vote_request_does_not_delay_a_transfer_by_an_election_timeout() {
     let mut net = led(Config::production());
     net.core(1).transfer_leadership(Some(3)).unwrap();
     net.cut = vec![(3, 1), (3, 2)];
@@ -118,7 +118,7 @@ fn an_unresponsive_voter_is_not_the_default_target() {
 }
 
 #[test]
-fn only_another_voter_can_be_handed_the_leadership() {
+fn the_target_of_a_transfer_must_be_another_voter() {
     let mut net = led(Config::production());
     let id = net.join();
     let learner = Change::AddLearner { id, member: Member::default(), promote: false };

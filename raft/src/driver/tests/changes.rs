@@ -79,7 +79,7 @@ impl Run {
 }
 
 #[test]
-fn memberships_survive_power_cuts_with_the_entries_that_they_came_with() {
+fn after_a_power_cut_the_membership_matches_the_recovered_entries() {
     let (mut changed, mut transferred, mut cuts) = (0, 0, 0);
     for seed in 301..351 {
         println!("seed {seed}");

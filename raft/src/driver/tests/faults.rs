@@ -61,7 +61,7 @@ fn an_oversized_batch_deposes_the_leader_but_stops_no_node() {
 }
 
 #[test]
-fn a_node_whose_disk_fails_stops_and_answers_nobody() {
+fn a_node_whose_disk_fails_stops_and_sends_no_replies() {
     let (mut rig, leader) = led();
     let disk = rig.machine(leader).disk.clone();
     let now = When::Kind(Call::Sync, disk.count(Call::Sync));
@@ -126,7 +126,7 @@ fn a_leader_with_a_stalled_disk_steps_down() {
 }
 
 #[test]
-fn an_installed_snapshot_reaches_the_machine_only_after_its_mark_is_durable() {
+fn the_state_machine_restores_a_snapshot_only_after_its_mark_is_durable() {
     let mut rig = Rig::new(3, 5, 400);
     rig.settle("first");
     let leader = rig.leader().expect("a leader");
@@ -246,7 +246,7 @@ fn a_node_started_on_a_full_disk_acknowledges_nothing_until_space_is_free() {
 }
 
 #[test]
-fn a_node_whose_loss_was_accepted_has_no_vote_until_a_later_term_has_committed() {
+fn after_an_accepted_loss_a_node_abstains_until_an_entry_of_a_later_term_commits() {
     let (mut rig, leader) = led();
     let (follower, third) = (1 + leader % 3, 1 + (leader + 1) % 3);
     let disk = rig.machine(follower).disk.kill_image();

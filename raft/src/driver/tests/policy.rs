@@ -8,7 +8,7 @@ use super::rig::{REPLACED, Rig};
 use crate::message::{Body, NodeId};
 
 #[test]
-fn the_snapshot_interval_grows_with_the_snapshot_only_if_the_policy_says_so() {
+fn the_snapshot_interval_scales_with_snapshot_size_only_if_the_policy_enables_it() {
     let snapshots = |factor| {
         let mut rig = Rig::new(1, 1, 500);
         rig.policy.snapshot_size_factor = factor;

@@ -9,7 +9,7 @@ use super::{
 use crate::{Config, Error, Healing, Node, NodeConfig, NodeId, ProposeError, Standing};
 
 #[test]
-fn a_new_leader_takes_over_and_the_old_one_comes_back() {
+fn a_new_leader_is_elected_and_the_old_one_rejoins() {
     let mut cluster = Cluster::start(3);
     let mut written: Vec<String> = Vec::new();
     for round in 0..4 {
@@ -30,7 +30,7 @@ fn a_new_leader_takes_over_and_the_old_one_comes_back() {
 }
 
 #[test]
-fn all_are_killed_at_once_and_nothing_that_was_answered_is_lost() {
+fn acknowledged_writes_survive_killing_all_nodes_at_once() {
     let mut cluster = Cluster::start(3);
     let mut written = Vec::new();
     for round in 0..3 {
@@ -80,7 +80,7 @@ fn a_shutdown_leaves_a_clean_log() {
 }
 
 #[test]
-fn terms_and_incarnations_only_rise() {
+fn terms_and_incarnations_never_decrease() {
     let mut cluster = Cluster::start(3);
     cluster.write("x");
     let seen = |cluster: &Cluster| -> Vec<(u64, u64)> {
@@ -99,7 +99,7 @@ fn terms_and_incarnations_only_rise() {
 }
 
 #[test]
-fn the_classic_profile_loses_nothing_either() {
+fn acknowledged_writes_survive_with_the_classic_config() {
     let mut cluster = Cluster::with(3, Config::classic(), 1 << 30);
     assert!(cluster.write("a").starts_with("000000001 "), "the first command gets index 1");
     let leader = cluster.leader();
@@ -125,7 +125,7 @@ fn with_a_wiped_node() -> (Cluster, NodeId, NodeId) {
 }
 
 #[test]
-fn a_wiped_node_is_not_let_in() {
+fn peers_reject_a_wiped_node() {
     let (cluster, leader, victim) = with_a_wiped_node();
     for i in 0..10 {
         cluster.write(&format!("{i}"));

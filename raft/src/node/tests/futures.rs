@@ -85,7 +85,7 @@ fn a_membership_change_is_visible_when_it_is_acknowledged() {
 }
 
 #[test]
-fn a_subscriber_sees_the_next_leader_and_the_end_of_its_node() {
+fn a_subscriber_sees_the_next_leader_and_the_shutdown_of_its_node() {
     let mut cluster = Cluster::start(3);
     let old = cluster.leader();
     let follower = 1 + old % 3;

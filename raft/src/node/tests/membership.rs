@@ -111,7 +111,7 @@ fn not_a_voter(id: NodeId) -> crate::core::ChangeError {
 }
 
 #[test]
-fn a_snapshot_is_taken_when_it_is_asked_for_and_by_count_of_entries() {
+fn a_snapshot_is_taken_on_request_and_after_a_number_of_entries() {
     let cluster = Cluster::start(1);
     cluster.write("x");
     let node = cluster.handle(1);

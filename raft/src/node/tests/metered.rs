@@ -90,7 +90,7 @@ impl Recorder for All {
 }
 
 #[test]
-fn the_names_are_those_of_the_fixture_and_each_is_documented() {
+fn metric_names_match_the_fixture_and_are_documented() {
     let mut lines = String::new();
     for (name, kind, label, _) in NAMES {
         let labels = if label.is_empty() { String::new() } else { format!("{{{label}}}") };

@@ -53,7 +53,7 @@ fn a_rescued_node_continues_alone_and_new_nodes_join_it() {
 }
 
 #[test]
-fn a_log_without_an_owner_is_not_changed() {
+fn a_rescue_rejects_a_log_without_a_node_id() {
     let dir = tempfile::tempdir().unwrap();
     let log = Log::create(dir.path().join("log"), hardlog::Options::new()).unwrap();
     assert!(matches!(Rescue::of(&log), Err(Error::Nameless)));

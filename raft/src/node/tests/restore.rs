@@ -59,7 +59,7 @@ fn restored(cluster: &Cluster, restore: &Restore) -> Vec<String> {
 }
 
 #[test]
-fn an_index_before_the_snapshot_is_replayed_from_the_log_if_that_reaches_back() {
+fn a_restore_to_an_index_before_the_snapshot_replays_the_log_if_it_has_the_entries() {
     let mut cluster = Cluster::start(1);
     cluster.shutdown(1);
     let node = NodeConfig { keep_behind: 100, ..cluster.config(1) };
@@ -79,7 +79,7 @@ fn an_index_before_the_snapshot_is_replayed_from_the_log_if_that_reaches_back() 
 }
 
 #[test]
-fn a_restore_refuses_what_the_backup_cannot_provide() {
+fn a_restore_fails_if_the_backup_lacks_the_required_data() {
     let mut cluster = Cluster::start(1);
     let first = write(&cluster, "first");
     snapshot(&cluster, first);

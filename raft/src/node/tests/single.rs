@@ -68,7 +68,7 @@ fn a_used_log_without_a_node_id_is_refused() {
 }
 
 #[test]
-fn a_vote_that_a_repair_may_have_lost_keeps_a_node_out_unless_it_is_alone() {
+fn only_a_sole_voter_starts_after_a_repair_that_may_have_lost_a_vote() {
     for mut cluster in [alone(), Cluster::start(3)] {
         cluster.write("x");
         cluster.agree();
@@ -89,7 +89,7 @@ fn a_vote_that_a_repair_may_have_lost_keeps_a_node_out_unless_it_is_alone() {
 }
 
 #[test]
-fn a_node_that_is_no_peer_or_has_a_bad_configuration_does_not_start() {
+fn a_node_with_an_unlisted_id_or_an_invalid_configuration_does_not_start() {
     let cluster = alone();
     let config = NodeConfig { id: 4, dir: cluster.dir(4), ..cluster.config(1) };
     let refused = Node::start(config, Journal::default()).unwrap_err();
@@ -125,7 +125,7 @@ fn limits_that_exceed_one_batch_are_refused_at_start_up() {
 }
 
 #[test]
-fn an_address_beyond_loopback_is_refused() {
+fn a_node_does_not_start_with_an_insecure_non_loopback_address() {
     let cluster = alone();
     let mut config = cluster.config(1);
     config.dir = cluster.dir(6);
@@ -136,7 +136,7 @@ fn an_address_beyond_loopback_is_refused() {
 }
 
 #[test]
-fn a_command_that_is_too_large_is_refused_and_the_largest_is_taken() {
+fn a_command_of_the_maximum_size_is_accepted_and_a_larger_one_is_refused() {
     let mut cluster = alone();
     cluster.kill(1);
     cluster.config.command_bytes_max = 1000;
@@ -147,7 +147,7 @@ fn a_command_that_is_too_large_is_refused_and_the_largest_is_taken() {
 }
 
 #[test]
-fn a_machine_that_panics_stops_its_node_and_the_status_says_so() {
+fn a_state_machine_panic_stops_the_node_and_appears_in_its_status() {
     let cluster = alone();
     cluster.write("a");
     let answer = propose(&cluster.handle(1), "panic");
@@ -195,7 +195,7 @@ fn entries_by_batch(dir: &std::path::Path) -> Vec<u64> {
 }
 
 #[test]
-fn commands_that_are_proposed_together_are_one_batch_and_are_answered_one_by_one() {
+fn commands_proposed_together_share_a_batch_and_get_separate_replies() {
     let mut cluster = alone();
     cluster.write("first");
     let (sender, answers) = std::sync::mpsc::channel();

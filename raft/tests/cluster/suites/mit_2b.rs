@@ -244,7 +244,7 @@ fn test_count_2b() {
 }
 
 #[test]
-fn several_agreements_can_be_under_way_at_once() {
+fn several_commands_can_be_replicated_concurrently() {
     mit(3, 4, |c| {
         let ones = (0..5).map(|value| One::new(c, &command(value), 3, true)).collect();
         all_of(c, ones);

@@ -114,7 +114,7 @@ fn report_failure<T: Simulated>(
 }
 
 #[test]
-fn seeds_are_a_range() {
+fn the_seed_setting_is_parsed_as_a_range() {
     assert_eq!(range("3..17"), Some(3..17));
     for wrong in ["", "3", "3..", "..4", "a..b", "3...4"] {
         assert_eq!(range(wrong), None, "{wrong:?}");

@@ -358,7 +358,7 @@ fn test_snapshot_size_3b() {
 
 /// Without sessions, lost responses cause commands to be applied twice, which the checker detects.
 #[test]
-fn without_sessions_the_mixes_do_not_pass() {
+fn without_sessions_the_workloads_apply_a_command_twice() {
     let config = Config::classic();
     let is_right = |seed| {
         let config = config.clone();

@@ -82,7 +82,7 @@ fn merged(cluster: &Path) -> io::Result<Vec<u8>> {
 }
 
 #[test]
-fn traces_of_processes_become_one_in_the_order_of_their_times() {
+fn the_traces_of_all_processes_are_merged_by_timestamp() {
     use hardlog_raft::trace::{Tracer, What};
     let dir = tempfile::tempdir().expect("a directory");
     let tracer = |name: &str| {
