@@ -10,9 +10,9 @@ use hardlog::{Log, Options, ReadMode};
 use hardlog_benches::{
     data::{Content, Dice, PAYLOAD, entries, fill, link},
     group::LogGroup,
-    life::Trimmer,
     raw::RawFile,
     turn::Turn,
+    workload::Trimmer,
 };
 use tempfile::TempDir;
 
@@ -131,11 +131,11 @@ fn reads(c: &mut Criterion) {
     let mut group = c.benchmark_group("read");
     let options = Options::new().read_mode(ReadMode::Positioned).scrub_rate(0);
     let (log, _) = Log::open(dir.path().join("log"), options).expect("the log should be readable");
-    let (reader, mut dice) = (log.reader(), Dice(5));
+    let (reader, mut rng) = (log.reader(), Dice(5));
     group.throughput(Throughput::Elements(1));
     group.bench_function("random at 256 B, by position", |b| {
         b.iter(|| {
-            reader.at(1 + dice.roll() % content.entries()).expect("the entry should be readable")
+            reader.at(1 + rng.roll() % content.entries()).expect("the entry should be readable")
         });
     });
     group.throughput(Throughput::Elements(content.entries()));

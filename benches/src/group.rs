@@ -5,7 +5,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use hardlog::{Appender, Entry, Log, Result, Syncer};
 
-use crate::life::Trimmer;
+use crate::workload::Trimmer;
 
 /// The number of entries between checks for a segment rotation, which triggers a trim.
 const TRIM_CHECK_INTERVAL: u64 = 1024;

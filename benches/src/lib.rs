@@ -16,7 +16,6 @@ compile_error!("the benchmarks require Unix, because the raw baseline uses Unix 
 pub mod data;
 pub mod device;
 pub mod group;
-pub mod life;
 pub mod measure;
 pub mod process;
 pub mod queue;
@@ -25,3 +24,4 @@ pub mod shape;
 pub mod stats;
 pub mod table;
 pub mod turn;
+pub mod workload;

@@ -24,7 +24,7 @@ pub(crate) struct Layout {
     time: usize,
     column: usize,
     /// The width available to a row that spans all node columns.
-    whole: usize,
+    full_width: usize,
 }
 
 impl Layout {
@@ -33,7 +33,7 @@ impl Layout {
         let count = places.len().max(1);
         let available = width.saturating_sub(time + count * 3);
         let column = (available / count).max(COLUMN_MIN);
-        Self { places, time, column, whole: count * (column + 3) - 3 }
+        Self { places, time, column, full_width: count * (column + 3) - 3 }
     }
 
     pub(crate) fn places(&self) -> &[Place] {
@@ -57,12 +57,12 @@ impl Layout {
     /// Formats a row as one or more lines.
     pub(crate) fn lines(&self, row: &Row, depth: Depth, colour: Option<Rgb>) -> Vec<String> {
         let at = self.places.iter().position(|place| *place == row.place);
-        let width = if at.is_some() { self.column } else { self.whole };
+        let width = if at.is_some() { self.column } else { self.full_width };
         let words = visible(&row.text);
         if &*row.kind == "test" {
             // Mark the start of a test with a horizontal rule.
             let text = format!("{} ━━ {words} ", "━".repeat(self.time.saturating_sub(1)));
-            let rest = (self.time + 3 + self.whole).saturating_sub(text.width());
+            let rest = (self.time + 3 + self.full_width).saturating_sub(text.width());
             let mut line = String::new();
             depth.paint(&mut line, colour, true, &(text + &"━".repeat(rest)));
             return vec![line];

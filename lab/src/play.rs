@@ -3,8 +3,8 @@
 //! ```text
 //!   terminal (prompt  ─┐
 //!     or full screen)  │
-//!   standard input ────┼─▶ command ─▶ game ─▶ world ─┬─▶ simulated: time, network and disks
-//!   lesson ────────────┘                │            └─▶ real: one process per node
+//!   standard input ────┼─▶ command ─▶ interpreter ─▶ world ─┬─▶ simulated: time, network, disks
+//!   lesson ────────────┘                │                   └─▶ real: one process per node
 //!                                       └─▶ show: prints the node table
 //! ```
 //! An invalid or failed command prints an error, and the session continues. If the commands come
@@ -12,7 +12,7 @@
 
 mod command;
 mod editor;
-mod game;
+mod interpreter;
 pub(crate) mod lesson;
 mod real;
 mod screen;
@@ -27,7 +27,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use self::game::{Backend, Game, Outcome};
+use self::interpreter::{Backend, Interpreter, Outcome};
 use crate::{Failure, lines::Lines, row::visible, timeline};
 
 /// The arguments of `raft-lab play`.
@@ -66,11 +66,11 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let mut session = Session::new(backend(args)?, args.output.clone());
     if args.tui {
         screen::play(&mut session)?;
-        return session.game.end().map_err(Failure::Invalid);
+        return session.interpreter.end().map_err(Failure::Invalid);
     }
     if io::stdin().is_terminal() {
         editor::play(&mut session, args.history.as_deref())?;
-        return session.game.end().map_err(Failure::Invalid);
+        return session.interpreter.end().map_err(Failure::Invalid);
     }
     let mut lines = Lines::open(Path::new("-"), false)?;
     while let Some(line) = lines.next(|| Ok(()))? {
@@ -106,7 +106,7 @@ fn backend(args: &Args) -> Result<Backend, Failure> {
 
 /// Executes command lines, prints their results and counts errors.
 struct Session {
-    game: Game,
+    interpreter: Interpreter,
     output: PathBuf,
     /// The number of commands that failed.
     errors: u64,
@@ -114,7 +114,7 @@ struct Session {
 
 impl Session {
     fn new(backend: Backend, output: PathBuf) -> Self {
-        Self { game: Game::new(backend), output, errors: 0 }
+        Self { interpreter: Interpreter::new(backend), output, errors: 0 }
     }
 
     /// Executes one line and writes its output to `to`. Returns `false` after `stop`.
@@ -125,7 +125,8 @@ impl Session {
             Ok((text, None)) => (Ok(text), false),
             Err(why) => (Err(why), false),
         };
-        let outcome = text.and_then(command::parse).and_then(|command| self.game.run(command));
+        let outcome =
+            text.and_then(command::parse).and_then(|command| self.interpreter.run(command));
         let output = match outcome {
             Ok(Outcome::Stop) => return Ok(false),
             Ok(Outcome::Done(output)) => Ok(output),
@@ -152,7 +153,7 @@ impl Session {
     /// Writes the raw trace if the path ends in `.ndjson`, and the HTML timeline otherwise.
     fn write(&self, path: Option<String>) -> Result<String, String> {
         let path = path.map_or_else(|| self.output.clone(), PathBuf::from);
-        let trace = self.game.trace()?;
+        let trace = self.interpreter.trace()?;
         if path.extension().is_some_and(|extension| extension == "ndjson") {
             fs::write(&path, trace).map_err(|error| format!("{}: {error}", path.display()))?;
         } else {
@@ -164,7 +165,7 @@ impl Session {
 
     /// Shuts the cluster down. Returns an error if any command failed.
     fn end(mut self) -> Result<(), Failure> {
-        self.game.end().map_err(Failure::Invalid)?;
+        self.interpreter.end().map_err(Failure::Invalid)?;
         match self.errors {
             0 => Ok(()),
             1 => Err(Failure::Unsuccessful("1 command failed".to_owned())),

@@ -3,7 +3,7 @@
 //! ```text
 //!   target (suites, the simulator, a command) ─▶ build (cargo)
 //!      └─▶ pool (all cores) ─▶ job (one process: timeout, output, kill)
-//!              └─▶ tally ─▶ board (live table) · artifacts (of failed runs) · report
+//!              └─▶ tally ─▶ progress (live table) · artifacts (of failed runs) · report
 //!              └─▶ journal (one line per run, read by --resume)
 //!              └─▶ guard (a watchdog process that kills the runs if the soak is killed)
 //! ```
@@ -13,12 +13,12 @@
 //! This module has no knowledge of Raft. It judges a run by its exit status and output.
 
 mod artifacts;
-mod board;
 mod build;
 pub(crate) mod guard;
 mod job;
 mod journal;
 mod pool;
+mod progress;
 mod report;
 mod tally;
 mod target;
@@ -40,10 +40,10 @@ use std::{
 use signal_hook::consts::{SIGINT, SIGTERM};
 
 use self::{
-    board::Board,
     guard::Guard,
     journal::Journal,
     pool::{Limits, Pool},
+    progress::Progress,
     tally::Tally,
     target::Target,
     text::{duration, seeds},
@@ -158,10 +158,10 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     };
     let began = Instant::now();
     let done = before.into_iter().map(|run| (run.test, run.seed)).collect();
-    let board = Board::new();
+    let progress = Progress::new();
     let guard = Guard::start()?;
     let pool = Pool { target: &target, out: &out, limits, seeds, done, stop: &stop, guard: &guard };
-    let (tally, end) = pool.run(journal, tally, board)?;
+    let (tally, end) = pool.run(journal, tally, progress)?;
     let result = report::Result { target: &target, tally: &tally, end, seconds: began.elapsed() };
     print(&result.summary())?;
     if let Some(path) = &args.junit {

@@ -84,8 +84,8 @@ impl Boot {
     /// Fails if the log may have lost a vote, unless this node is the only voter.
     pub(crate) fn check_vote(&self, log: &Log, id: NodeId) -> Result<(), Error> {
         let alone = |c: &Configuration| c.membership.voters().iter().eq([id]);
-        let doubtful = vote_in_doubt(log) && !self.configurations.iter().all(alone);
-        if doubtful { Err(Error::VoteInDoubt) } else { Ok(()) }
+        let may_vote_twice = vote_in_doubt(log) && !self.configurations.iter().all(alone);
+        if may_vote_twice { Err(Error::VoteInDoubt) } else { Ok(()) }
     }
 
     /// Fails if the log has an unapplied faulty entry and no other member could supply it. A sole

@@ -113,7 +113,9 @@ mod tests {
 
     fn encoded(message: &Message) -> Vec<u8> {
         let mut bytes = Vec::new();
-        Bincode::new(4096).encode(message, &mut bytes).expect("below the limit");
+        Bincode::new(4096)
+            .encode(message, &mut bytes)
+            .expect("the message should be within the size limit");
         bytes
     }
 
@@ -121,7 +123,10 @@ mod tests {
     fn every_message_round_trips() {
         for message in messages() {
             let bytes = encoded(&message);
-            assert_eq!(Bincode::new(4096).decode(&bytes).expect("a message"), message);
+            assert_eq!(
+                Bincode::new(4096).decode(&bytes).expect("the message should decode"),
+                message
+            );
         }
     }
 

@@ -385,10 +385,12 @@ impl Driver {
                     Install::Superfluous => self.adopt_repair_snapshot(mark, out),
                 }
             }
-            Report::RepairRequest { from, ask } => {
-                out.repair_responses.push((from, self.on_repair_request(from, &ask)))
+            Report::RepairRequest { from, request } => {
+                out.repair_responses.push((from, self.on_repair_request(from, &request)))
             }
-            Report::RepairResponse { from, give } => self.on_repair_response(from, give, out),
+            Report::RepairResponse { from, response } => {
+                self.on_repair_response(from, response, out)
+            }
             Report::PeerSeen { peer, log_id, incarnation } => {
                 // A copy of the peer, started elsewhere, may have reported a higher incarnation.
                 let known = self.seen_peers.get(&peer).filter(|(known, _)| *known == log_id);

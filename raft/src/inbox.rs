@@ -286,7 +286,10 @@ mod tests {
         (0..3).for_each(|_| propose(&inbox, 1));
         let started = Instant::now();
         drop(inbox.take(soon(), true));
-        assert!(started.elapsed() >= Duration::from_millis(30), "it was woken for them");
+        assert!(
+            started.elapsed() >= Duration::from_millis(30),
+            "the inbox was woken for the proposals"
+        );
         assert!(inbox.proposals(true).is_empty());
         propose(&inbox, 1);
         drop(inbox.take(started + Duration::from_secs(60), false));
@@ -329,7 +332,7 @@ mod tests {
         drop(inbox.take(Instant::now(), true));
         let (sender, answers) = std::sync::mpsc::channel();
         let call = Call::new(&Arc::new(AtomicUsize::new(0)), move |answer| {
-            sender.send(answer).expect("it is awaited");
+            sender.send(answer).expect("the receiver should still exist");
         });
         inbox.propose(vec![0].into(), call);
         assert!(answers.try_recv().is_err());

@@ -155,8 +155,8 @@ impl RollbackCounters {
     pub(crate) fn exchange_for(&self, peer: NodeId) -> CounterExchange {
         let state = self.lock();
         // Never send the floor, which may have just been raised and not yet be durable.
-        let sure = !state.in_doubt && state.own(peer) > state.floor;
-        let own = if sure { state.own(peer) } else { 0 };
+        let is_certain = !state.in_doubt && state.own(peer) > state.floor;
+        let own = if is_certain { state.own(peer) } else { 0 };
         CounterExchange { heard: state.rows.get(&peer).map_or(0, |row| row.heard), own }
     }
 
@@ -352,7 +352,8 @@ mod tests {
     }
 
     fn save(counters: &RollbackCounters) -> Bytes {
-        let value = counters.unsaved(&Membership::default()).expect("something new");
+        let value =
+            counters.unsaved(&Membership::default()).expect("there should be unsaved counters");
         counters.saved();
         assert_eq!(counters.unsaved(&Membership::default()), None);
         value
@@ -369,8 +370,8 @@ mod tests {
         let second = counters.connected(2);
         assert!(counters.raise());
         let new = save(&counters);
-        assert_eq!(counters.exchange_for(2).own, 0, "it is not durable");
-        assert!(!counters.raise(), "one at a time");
+        assert_eq!(counters.exchange_for(2).own, 0, "the counter is not durable");
+        assert!(!counters.raise(), "only one increment is pending at a time");
         let sent = counters.durable();
         let [(2, number)] = sent[..] else { panic!("{sent:?}") };
         assert_eq!(counters.exchange_for(2).own, number);

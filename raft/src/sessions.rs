@@ -2,8 +2,9 @@
 //!
 //! A client whose leader fails cannot tell whether its command took effect, so it retries.
 //! [`Sessions`] wraps a [`StateMachine`] and is one itself. It stores each client's recent serial
-//! numbers with their replies, and answers a retry with the stored reply. The inner state machine
-//! sees each command once.
+//! numbers with their replies, and returns the stored reply for a retry. The inner state machine
+//! sees each command once. Each result is encoded as an [`Answer`], which holds either the inner
+//! state machine's reply or a status of the session layer.
 //!
 //! ```text
 //!   Request::Open ─────────────────────▶ the entry's index becomes the client's id
@@ -15,7 +16,7 @@
 //! leadership. All nodes therefore refuse the same commands and evict the same data.
 //!
 //! INVARIANT: a command is never applied if its session is gone or its serial is older than the
-//! stored ones. The answer reports this, and the client must find out by other means whether an
+//! stored ones. The [`Answer`] reports this, and the client must find out by other means whether an
 //! earlier attempt was applied.
 //!
 //! Clients use [`Session`], which encodes requests and turns refusals into errors.

@@ -1,9 +1,9 @@
 //! A deterministic simulator that runs a cluster on one thread, in virtual time, from one seed.
 //!
 //! ```text
-//!   campaign ─▶ play ─▶ clients, faults ─▶ stage ─▶ machine: core, driver, log, applier
-//!                                            │         │
-//!                                         network   fs::sim (one disk per node)
+//!   campaign ─▶ play ─▶ clients, faults ─▶ cluster ─▶ process: core, driver, log, applier
+//!                                            │           │
+//!                                         network     fs::sim (one disk per node)
 //!                                            └──▶ watch: checks the rules after every event
 //! ```
 //! The nodes run the production code without its threads and sockets. Only time, the network and
@@ -11,12 +11,14 @@
 //!
 //! The simulator uses these terms:
 //!
-//! - The *stage* is the cluster and its event queue.
+//! - A *plan* is the configuration, workload and set of fault kinds that a seed selects.
 //! - A *host* is a node's disk and the other state that outlives a restart.
-//! - A *machine* is the node process that runs on a host.
+//! - A *process* is the node while it runs on a host. Its *generation* identifies that one start.
 //! - A *round* is one iteration of that process's Raft thread.
 //! - A *rule* is a numbered invariant (see [`watch`]), and a *breach* is a violation of one.
 //! - A *retired* node has been shut down permanently.
+//! - A *reliable* node is running or will restart, and has lost neither votes nor entries.
+//! - An *incident* is a scripted sequence of faults with an expected outcome.
 //!
 //! The module exists for this crate's tests and for fault injection tools such as raft-lab. Its
 //! interface is not stable, and programs that do not use it do not link it.
@@ -24,11 +26,13 @@
 //! It does not simulate races between threads (a model checker covers those), the wire encoding
 //! (the transport has its own tests) or clock jumps (nodes do not depend on the wall clock).
 
+pub mod artifacts;
 pub mod campaign;
 pub mod client;
+pub mod cluster;
+mod durability;
 mod faults;
 pub mod lab;
-mod machine;
 mod memberships;
 mod mirror;
 pub mod network;
@@ -36,15 +40,17 @@ mod null_machine;
 mod operator;
 pub mod plan;
 pub mod play;
+mod process;
 mod register_machine;
-pub mod remains;
-mod shadow;
-pub mod stage;
 mod trace;
 mod trace_events;
 pub mod watch;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
+
+// The names that these modules have in release 0.1.0.
+#[doc(hidden)]
+pub use self::{artifacts as remains, cluster as stage};
 
 /// Virtual time, in microseconds.
 pub type Micros = u64;

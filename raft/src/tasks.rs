@@ -64,9 +64,9 @@ pub(crate) enum Report {
     /// A peer has seen this node with a different or newer log.
     RejectedByPeer { by: NodeId },
     /// A peer sent a repair request that only the driver can answer.
-    RepairRequest { from: NodeId, ask: RepairRequest },
+    RepairRequest { from: NodeId, request: RepairRequest },
     /// A peer answered one of this node's repair requests.
-    RepairResponse { from: NodeId, give: RepairResponse },
+    RepairResponse { from: NodeId, response: RepairResponse },
     /// A fatal error.
     Failed(Error),
 }

@@ -110,8 +110,8 @@ fn stderr_of(output: &Output) -> String {
 /// length, because earlier bytes cannot be torn.
 fn unacknowledged(segment: &[u8], acked: u64, seed: u64) -> Option<usize> {
     let number = |at: usize| u64::from_le_bytes(segment[at..at + 8].try_into().unwrap());
-    let born_end = usize::try_from(number(120)).unwrap();
-    let all = (born_end..segment.len() - 16).filter(|&at| number(at + 8) == seed);
+    let initial_synced_len = usize::try_from(number(120)).unwrap();
+    let all = (initial_synced_len..segment.len() - 16).filter(|&at| number(at + 8) == seed);
     let last = all.max_by_key(|&at| number(at))?;
     (number(last) > acked).then_some(last)
 }

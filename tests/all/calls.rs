@@ -74,14 +74,14 @@ fn appended(log: &mut Log, len: usize) -> hardlog::Result<()> {
 }
 
 /// Uses segments whose reserved space holds a vote and a trim, each with its marker.
-fn roomy() -> Options {
+fn with_reserved_space() -> Options {
     options().segment_size(128 << 10)
 }
 
 /// Returns a log that was appended to until the disk was full.
 fn full() -> (SimFs, Log) {
     let fs = SimFs::new(5);
-    let mut log = Log::create_on(Arc::new(fs.clone()), roomy()).unwrap();
+    let mut log = Log::create_on(Arc::new(fs.clone()), with_reserved_space()).unwrap();
     fs.set_capacity(Some(512 << 10));
     loop {
         match appended(&mut log, 3000) {
@@ -116,7 +116,7 @@ fn a_full_disk_leaves_the_log_readable_able_to_vote_and_to_trim() {
     // The trim freed whole segments, so appends succeed again.
     appended(&mut log, 3000).unwrap();
     drop(log);
-    let (log, report) = Log::open_on(Arc::new(fs), roomy()).unwrap();
+    let (log, report) = Log::open_on(Arc::new(fs), with_reserved_space()).unwrap();
     assert_eq!((log.hard_state(), log.first_log_index()), (vote, last), "{report}");
     all_there(&log);
 }
@@ -131,7 +131,7 @@ fn appends_resume_without_a_reopen_once_space_is_available() {
     assert_eq!(log.next_log_index(), before + 1);
     all_there(&log);
     log.close().unwrap();
-    let (log, report) = Log::open_on(Arc::new(fs), roomy()).unwrap();
+    let (log, report) = Log::open_on(Arc::new(fs), with_reserved_space()).unwrap();
     assert!(report.is_clean(), "{report}");
     assert_eq!(log.next_log_index(), before + 1);
 }
@@ -147,7 +147,7 @@ fn a_log_votes_and_trims_after_restarts_on_a_full_disk() {
     let mut vote = HardState::default();
     // These votes would exhaust the reserved space if it were not replenished.
     for term in 2..60 {
-        let (mut log, report) = Log::open_on(Arc::new(fs.clone()), roomy()).unwrap();
+        let (mut log, report) = Log::open_on(Arc::new(fs.clone()), with_reserved_space()).unwrap();
         assert_eq!((report.read_only, log.hard_state()), (None, vote));
         vote = HardState { term, vote: Some(3), commit: 0 };
         log.save_hard_state(vote).unwrap();
@@ -158,12 +158,12 @@ fn a_log_votes_and_trims_after_restarts_on_a_full_disk() {
         );
         all_there(&log);
     }
-    let (mut log, _) = Log::open_on(Arc::new(fs.clone()), roomy()).unwrap();
+    let (mut log, _) = Log::open_on(Arc::new(fs.clone()), with_reserved_space()).unwrap();
     log.trim_prefix(next - 1).unwrap();
     log.reclaim().unwrap();
     appended(&mut log, 3000).unwrap();
     drop(log);
-    let (log, _) = Log::open_on(Arc::new(fs), roomy()).unwrap();
+    let (log, _) = Log::open_on(Arc::new(fs), with_reserved_space()).unwrap();
     let window = (log.first_log_index(), log.next_log_index());
     assert_eq!((log.hard_state(), window), (vote, (next - 1, next + 1)));
     all_there(&log);
@@ -184,7 +184,7 @@ fn a_full_disk_allows_many_votes_and_then_a_trim() {
     log.reclaim().unwrap();
     appended(&mut log, 3000).unwrap();
     log.close().unwrap();
-    assert!(Log::open_on(Arc::new(fs), roomy()).unwrap().1.is_clean());
+    assert!(Log::open_on(Arc::new(fs), with_reserved_space()).unwrap().1.is_clean());
 }
 
 /// The ballast is missing if an older version wrote the log, or if another program deleted it.
@@ -198,7 +198,7 @@ fn a_log_without_ballast_is_read_only_until_space_is_available() {
         fs.names(dir).iter().filter(spare).for_each(|name| fs.remove_file(dir, name));
     }
     fs.set_capacity(Some(0));
-    let (mut log, report) = Log::open_on(Arc::new(fs.clone()), roomy()).unwrap();
+    let (mut log, report) = Log::open_on(Arc::new(fs.clone()), with_reserved_space()).unwrap();
     assert!(report.read_only.is_some(), "{report}");
     assert_eq!(log.next_log_index(), next);
     all_there(&log);
@@ -212,7 +212,7 @@ fn a_log_without_ballast_is_read_only_until_space_is_available() {
     appended(&mut log, 3000).unwrap();
     all_there(&log);
     drop(log);
-    let (log, _) = Log::open_on(Arc::new(fs), roomy()).unwrap();
+    let (log, _) = Log::open_on(Arc::new(fs), with_reserved_space()).unwrap();
     assert_eq!((log.hard_state(), log.next_log_index()), (vote, next + 1));
 }
 
@@ -228,7 +228,7 @@ fn index_files_are_deleted_to_allow_a_trim_on_a_full_disk() {
         fs.write_file(Dir::Root, name, &[0; 32 << 10]);
     }
     fs.set_capacity(Some(fs.used()));
-    let (mut log, report) = Log::open_on(Arc::new(fs), roomy()).unwrap();
+    let (mut log, report) = Log::open_on(Arc::new(fs), with_reserved_space()).unwrap();
     // The space suffices for one standby file, which an open must leave to the trim.
     assert!(report.removed.iter().any(|name| name.ends_with(".idx")), "{report}");
     log.trim_prefix(next - 1).unwrap();

@@ -36,7 +36,7 @@ fn several_segments() -> SimFs {
 }
 
 /// Adds a corrupt snapshot file, which a recovery quarantines.
-fn with_something_bad() -> SimFs {
+fn with_corrupt_snapshot() -> SimFs {
     let fs = several_segments();
     fs.write_file(Dir::Snapshots, &hardlog::layout::snapshot_name(2, 2), &[1; 300]);
     fs
@@ -47,9 +47,11 @@ fn wrap_fs(skip: Skip) -> impl Fn(&SimFs) -> SyncSkippingFs {
 }
 
 fn assert_coverage(what: &str, seen: CopyStats) {
-    let CopyStats { cuts, states, whole, refused } = seen;
-    println!("{what}: {cuts} interruptions, {states} states: {whole} complete, {refused} rejected");
-    assert!(whole > 20 && refused > 100, "{what}: {seen:?}");
+    let CopyStats { cuts, states, complete, refused } = seen;
+    println!(
+        "{what}: {cuts} interruptions, {states} states: {complete} complete, {refused} rejected"
+    );
+    assert!(complete > 20 && refused > 100, "{what}: {seen:?}");
 }
 
 #[test]
@@ -71,7 +73,7 @@ fn an_interrupted_backup_never_opens_as_a_shorter_log() {
 
 #[test]
 fn an_interrupted_recovery_is_rejected_or_complete() {
-    let from = with_something_bad();
+    let from = with_corrupt_snapshot();
     assert_coverage("recover", interrupt_recovery(&from, &wrap_fs(Skip::Nothing)).unwrap());
     for skip in [
         Skip::File("0000", ".wal"),

@@ -16,7 +16,8 @@ fn length() -> (u64, u64) {
 }
 
 pub(super) fn env(name: &str, default: u64) -> u64 {
-    std::env::var(name).map_or(default, |text| text.parse().expect("a number"))
+    std::env::var(name)
+        .map_or(default, |text| text.parse().expect("the environment variable should be a number"))
 }
 
 fn shown(result: &Result) -> String {

@@ -20,7 +20,7 @@ struct Harness {
     groups: Option<Groups>,
     logs: BTreeMap<u64, (Log, Possible)>,
     /// Groups whose addition or removal failed, and which therefore may or may not exist.
-    unsure: BTreeMap<u64, Possible>,
+    indeterminate: BTreeMap<u64, Possible>,
     errors: u64,
 }
 
@@ -29,7 +29,7 @@ impl Harness {
         let fs = SimFs::new(1);
         let groups = Some(Groups::create_on(Arc::new(fs.clone()), options()).unwrap());
         fault.into_iter().for_each(|fault| fs.inject(fault));
-        Self { fs, groups, logs: BTreeMap::new(), unsure: BTreeMap::new(), errors: 0 }
+        Self { fs, groups, logs: BTreeMap::new(), indeterminate: BTreeMap::new(), errors: 0 }
     }
 
     /// Records an error, which must be one that a failing disk can cause.
@@ -75,13 +75,13 @@ impl Harness {
         match self.record_error(added) {
             Some(logs) => {
                 for (&key, log) in keys.iter().zip(logs) {
-                    self.unsure.remove(&key);
+                    self.indeterminate.remove(&key);
                     self.logs.insert(key, (log, vec![View::new(1)]));
                 }
             }
             None => {
                 for key in keys {
-                    self.unsure.entry(key).or_default().push(View::new(1));
+                    self.indeterminate.entry(key).or_default().push(View::new(1));
                 }
             }
         }
@@ -90,7 +90,7 @@ impl Harness {
     /// Whether the group exists after a failed addition or removal. If so, tracks it again.
     fn is_there(&mut self, key: u64) -> bool {
         let Ok(log) = self.groups.as_ref().unwrap().get(key) else { return false };
-        let possible = self.unsure.remove(&key).unwrap();
+        let possible = self.indeterminate.remove(&key).unwrap();
         self.logs.insert(key, (log, possible));
         true
     }
@@ -100,7 +100,7 @@ impl Harness {
         drop(log);
         let removed = self.groups.as_ref().unwrap().remove(key);
         if self.record_error(removed).is_none() {
-            self.unsure.insert(key, possible);
+            self.indeterminate.insert(key, possible);
         }
     }
 
@@ -184,7 +184,8 @@ impl Harness {
             assert!(possible.contains(found), "group {key} is {found:?}, not one of {possible:?}");
         }
         for (key, found) in found.iter().filter(|(key, _)| !wanted.contains_key(key)) {
-            let possible = self.unsure.get(key).unwrap_or_else(|| panic!("group {key} reappeared"));
+            let possible =
+                self.indeterminate.get(key).unwrap_or_else(|| panic!("group {key} reappeared"));
             assert!(possible.contains(found), "group {key} is {found:?}, not one of {possible:?}");
         }
     }

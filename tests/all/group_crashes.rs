@@ -17,14 +17,14 @@ fn history(seed: u64, watched: usize) -> (Store, u64) {
         }
         for step in 0..14 {
             store.step().unwrap();
-            let ledger = store.ledger.lock().unwrap();
-            assert!(ledger.broken.is_none(), "seed {seed}, {round}, {step}: {:?}", ledger.broken);
+            let oracle = store.oracle.lock().unwrap();
+            assert!(oracle.broken.is_none(), "seed {seed}, {round}, {step}: {:?}", oracle.broken);
         }
         if round < 2 {
             store = store.cut().unwrap();
         }
     }
-    let checked = store.ledger.lock().unwrap().checked;
+    let checked = store.oracle.lock().unwrap().checked;
     (store, checked)
 }
 

@@ -61,14 +61,14 @@ fn assert_complete(log: &Log, next: u64) {
 
 /// A directory with a closed log.
 struct LogDir {
-    home: tempfile::TempDir,
+    temp_dir: tempfile::TempDir,
 }
 
 impl LogDir {
     /// Creates several segments and two snapshots. Copies of the trimmed segments are in the
     /// sibling directory `trimmed/`.
     fn new() -> Self {
-        let place = Self { home: tempfile::tempdir().unwrap() };
+        let place = Self { temp_dir: tempfile::tempdir().unwrap() };
         let mut log = Log::create(place.at(""), options()).unwrap();
         log.save_hard_state(HardState { term: 1, vote: Some(1), commit: 0 }).unwrap();
         append(&mut log, NEXT - 1);
@@ -86,13 +86,13 @@ impl LogDir {
     }
 
     fn copy(&self) -> Self {
-        let copy = Self { home: tempfile::tempdir().unwrap() };
-        copy_dir(self.home.path(), copy.home.path());
+        let copy = Self { temp_dir: tempfile::tempdir().unwrap() };
+        copy_dir(self.temp_dir.path(), copy.temp_dir.path());
         copy
     }
 
     fn at(&self, name: &str) -> PathBuf {
-        self.home.path().join("log").join(name)
+        self.temp_dir.path().join("log").join(name)
     }
 
     fn segments(&self) -> Vec<String> {
@@ -339,8 +339,8 @@ fn an_open_fails_and_names_a_missing_or_foreign_required_file() {
 /// A service that created a new log here would forget its vote.
 #[test]
 fn create_fails_if_the_directory_has_compressed_segments() {
-    let home = tempfile::tempdir().unwrap();
-    let dir = home.path().join("log");
+    let temp_dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir.path().join("log");
     Log::create(&dir, options()).unwrap().close().unwrap();
     for name in names_of(&dir).iter().filter(|name| name.contains('.')) {
         compress(&dir.join(name));
@@ -355,11 +355,11 @@ fn create_fails_if_the_directory_has_compressed_segments() {
 #[test]
 fn a_log_with_read_only_files_opens_for_its_owner() {
     const NOBODY: u32 = 65534;
-    let home = tempfile::tempdir().unwrap();
-    let (ack, theirs) = (home.path().join("ack"), home.path().join("theirs"));
+    let temp_dir = tempfile::tempdir().unwrap();
+    let (ack, theirs) = (temp_dir.path().join("ack"), temp_dir.path().join("theirs"));
     fs::copy(env!("CARGO_BIN_EXE_ack"), &ack).unwrap();
     fs::create_dir(&theirs).unwrap();
-    fs::set_permissions(home.path(), Permissions::from_mode(0o755)).unwrap();
+    fs::set_permissions(temp_dir.path(), Permissions::from_mode(0o755)).unwrap();
     let is_root = fs::metadata(&theirs).unwrap().uid() == 0;
     if is_root && chown(&theirs, Some(NOBODY), Some(NOBODY)).is_err() {
         return hardlog_tests::skipped("read-only files", "cannot switch to another user");

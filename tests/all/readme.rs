@@ -20,18 +20,18 @@ fn the_readme_shows_the_example_that_is_tested() {
 
 #[test]
 fn the_example_of_the_readme_can_be_run_again() {
-    let home = tempfile::tempdir().expect("a directory");
+    let temp_dir = tempfile::tempdir().expect("a temporary directory should be created");
     for run in 1..=3 {
         let example = Command::new(env!("CARGO_BIN_EXE_first"))
             .args((run == 1).then_some("--init"))
-            .current_dir(home.path())
+            .current_dir(temp_dir.path())
             .output()
-            .expect("starts");
+            .expect("the example should start");
         let stderr = String::from_utf8_lossy(&example.stderr);
         assert!(example.status.success(), "run {run}: {stderr}");
     }
-    let (log, _) = hardlog::Log::open(home.path().join("data/log"), hardlog::Options::new())
-        .expect("the log is there");
+    let (log, _) = hardlog::Log::open(temp_dir.path().join("data/log"), hardlog::Options::new())
+        .expect("the example should have created the log");
     assert_eq!(log.last_log_index(), Some(6));
 }
 
@@ -92,13 +92,21 @@ fn pages(root: &Path) -> Vec<PathBuf> {
 fn paths(root: &Path) -> Vec<PathBuf> {
     let (mut found, mut dirs) = (Vec::new(), vec![root.to_owned()]);
     while let Some(dir) = dirs.pop() {
-        for entry in fs::read_dir(dir).expect("a directory") {
-            let path = entry.expect("an entry").path();
-            let name = path.file_name().expect("a name").to_string_lossy().into_owned();
+        for entry in fs::read_dir(dir).expect("the directory should be readable") {
+            let path = entry.expect("the directory entry should be readable").path();
+            let name = path
+                .file_name()
+                .expect("the path should have a file name")
+                .to_string_lossy()
+                .into_owned();
             if name.starts_with('.') || ["target", "node_modules"].contains(&&*name) {
                 continue;
             }
-            found.push(path.strip_prefix(root).expect("below the root").to_owned());
+            found.push(
+                path.strip_prefix(root)
+                    .expect("the path should be inside the repository")
+                    .to_owned(),
+            );
             if path.is_dir() {
                 dirs.push(path);
             }
@@ -108,7 +116,7 @@ fn paths(root: &Path) -> Vec<PathBuf> {
 }
 
 fn text(root: &Path, page: &Path) -> String {
-    fs::read_to_string(root.join(page)).expect("a page")
+    fs::read_to_string(root.join(page)).expect("the page should be readable")
 }
 
 /// The lines outside of code blocks.
@@ -134,7 +142,7 @@ fn target<'a>(page: &Path, link: &'a str) -> (PathBuf, &'a str) {
     if file.is_empty() {
         return (page.to_owned(), heading);
     }
-    let mut path = page.parent().expect("a directory").to_owned();
+    let mut path = page.parent().expect("the page should have a parent directory").to_owned();
     for part in Path::new(file).components() {
         match part {
             Component::ParentDir => drop(path.pop()),
@@ -152,7 +160,7 @@ fn anchor(heading: &str) -> String {
 }
 
 fn broken(page: &Path, own: &str, root: &Path) -> Vec<String> {
-    let mut complaints = Vec::new();
+    let mut problems = Vec::new();
     for link in links(own) {
         let (file, heading) = target(page, link);
         let other = match file == page {
@@ -165,8 +173,8 @@ fn broken(page: &Path, own: &str, root: &Path) -> Vec<String> {
             None => false,
         };
         if !there {
-            complaints.push(format!("{}: broken link {link}", page.display()));
+            problems.push(format!("{}: broken link {link}", page.display()));
         }
     }
-    complaints
+    problems
 }

@@ -25,7 +25,7 @@ use hardlog_raft::{
 
 #[test]
 fn a_program_of_the_first_release_keeps_its_log() -> Result<()> {
-    let dir = tempfile::tempdir().expect("a directory");
+    let dir = tempfile::tempdir().expect("a temporary directory should be created");
     let dir = dir.path().join("log");
     let options = Options::new()
         .segment_size(1 << 20)
@@ -54,15 +54,17 @@ fn a_program_of_the_first_release_keeps_its_log() -> Result<()> {
         .meta(8, Class::Ordered, "other");
     let ticket = log.try_write(&batch).or_else(|_| log.write(&batch))?;
     let syncer: Syncer = log.syncer();
-    let (told, heard) = mpsc::channel();
-    syncer.notify(ticket, move |result| told.send(result.is_ok()).expect("somebody waits"));
+    let (sender, receiver) = mpsc::channel();
+    syncer.notify(ticket, move |result| {
+        sender.send(result.is_ok()).expect("the receiver should still exist")
+    });
     syncer.wait(ticket)?;
-    assert!(heard.recv().expect("it is called") && log.durable() >= ticket);
+    assert!(receiver.recv().expect("the callback should run") && log.durable() >= ticket);
 
     let store: SnapshotStore = log.snapshots();
     let id: EntryId = log.id_at(3)?;
     let mut writer = store.begin(id, b"about it")?;
-    writer.write_all(b"the state").expect("is written");
+    writer.write_all(b"the state").expect("the snapshot write should succeed");
     let mark: SnapshotMark = writer.commit()?;
     let mut batch = Batch::new();
     log.write(batch.snapshot_mark(mark).trim_before(3))?;
@@ -84,7 +86,7 @@ fn a_program_of_the_first_release_keeps_its_log() -> Result<()> {
     assert_eq!((term, log.hard_state().vote), (2, Some(3)));
     assert_eq!((log.meta(7), log.meta(8)), (Some("slot".into()), Some("other".into())));
     let mut state = String::new();
-    log.snapshots().open(id)?.read_to_string(&mut state).expect("is whole");
+    log.snapshots().open(id)?.read_to_string(&mut state).expect("the snapshot should be readable");
     assert_eq!((state.as_str(), log.snapshot_mark()), ("the state", Some(mark)));
     log.close()?;
     tools(&dir);
@@ -96,10 +98,10 @@ fn tools(dir: &Path) {
     use hardlog::{inspect, repair};
 
     let fs = Arc::new(DiskFs::new(dir));
-    let plan = repair::plan(&*fs, &repair::Ask::default()).expect("it can be read");
+    let plan = repair::plan(&*fs, &repair::Ask::default()).expect("the log should be readable");
     assert_eq!(plan.loss, None);
     let report = inspect::verify(&*fs, inspect::VerifyOptions::default(), &mut |_| {})
-        .expect("it can be read");
+        .expect("the log should be readable");
     assert!(matches!(report.outcome(), inspect::Outcome::Clean | inspect::Outcome::Heals));
 }
 
@@ -137,10 +139,10 @@ impl FrozenSnapshot for Frozen {
 
 #[test]
 fn a_service_of_the_first_release_continues_after_a_restart() {
-    let dir = tempfile::tempdir().expect("a directory");
+    let dir = tempfile::tempdir().expect("a temporary directory should be created");
     for wanted in ["5", "10"] {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-        let address = listener.local_addr().expect("it has one");
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a loopback port should be free");
+        let address = listener.local_addr().expect("the listener should have an address");
         let config = NodeConfig {
             id: 1,
             cluster: 42,
@@ -154,20 +156,20 @@ fn a_service_of_the_first_release_continues_after_a_restart() {
             tracer: Tracer::off(),
             security: None,
         };
-        let node = Node::start(config, Sum(0)).expect("it starts");
+        let node = Node::start(config, Sum(0)).expect("the node should start");
         let handle: Handle = node.handle();
         let answer = loop {
-            let (told, heard) = mpsc::channel();
+            let (sender, receiver) = mpsc::channel();
             handle.propose(Bytes::from_static(b"12345"), move |result| {
-                told.send(result).expect("somebody waits");
+                sender.send(result).expect("the receiver should still exist");
             });
-            match heard.recv().expect("it is called") {
+            match receiver.recv().expect("the callback should run") {
                 Err(ProposeError::NotLeader { .. }) => std::thread::sleep(Duration::from_millis(5)),
-                answer => break answer.expect("it is committed"),
+                answer => break answer.expect("the command should be committed"),
             }
         };
         assert_eq!(answer, wanted);
         assert_eq!(handle.status().role, RoleName::Leader);
-        node.shutdown().expect("it stops");
+        node.shutdown().expect("the node should shut down cleanly");
     }
 }

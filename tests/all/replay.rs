@@ -43,7 +43,8 @@ fn random(count: usize, len: usize, seed: u64) -> Vec<String> {
 /// Checks all histories on two threads, and requires at least `states_min` checked states.
 fn hold(histories: &[String], check: Check, states_min: u64) {
     let half = histories.len() / 2;
-    let run = |part: &[String]| part.iter().map(|history| judged(history, check)).sum::<u64>();
+    let run =
+        |part: &[String]| part.iter().map(|history| count_checked(history, check)).sum::<u64>();
     let states = std::thread::scope(|scope| {
         let (one, two) = histories.split_at(half);
         let other = scope.spawn(move || run(one));
@@ -53,7 +54,7 @@ fn hold(histories: &[String], check: Check, states_min: u64) {
     assert!(states >= states_min, "only {states} states");
 }
 
-fn judged(history: &str, check: Check) -> u64 {
+fn count_checked(history: &str, check: Check) -> u64 {
     let stats = explore(history, check);
     if let Some(found) = stats.found {
         panic!(
@@ -107,7 +108,7 @@ fn omitting_any_sync_loses_data() {
         let stats = explore(history, Check { omitted: Some(point), ..check });
         let found = stats.found.unwrap_or_else(|| panic!("{point:?}: {} states", stats.states));
         println!("{point:?}, {history}, {} states: {}", stats.states, found.broken);
-        assert!(judged(history, check) > 0);
+        assert!(count_checked(history, check) > 0);
     }
 }
 
@@ -115,7 +116,7 @@ fn omitting_any_sync_loses_data() {
 /// terms, commit index, snapshot mark, hard state, slots and `maybe_lost`.
 ///
 /// They are compared after SIGKILL and after a power cut that loses all unsynced data. Partial
-/// losses are not compared, because the two layouts have different sector boundaries; the ledger
+/// losses are not compared, because the two layouts have different sector boundaries; the oracle
 /// checks those states and the payloads. `x` is excluded because its outcome is random. Either side
 /// skips `W` if its segment is nearly full, which depends on the layout.
 #[test]
@@ -131,16 +132,21 @@ fn the_engine_and_the_model_agree_on_what_a_kill_and_a_full_loss_leave() {
     for history in &histories {
         let ours: BTreeMap<String, String> = outcomes(history).into_iter().collect();
         let from = format!("{history} ");
-        let theirs = modelled.range(from.clone()..).take_while(|(key, _)| key.starts_with(&from));
-        let theirs: BTreeMap<&String, &String> = theirs.collect();
-        if ours.len() != theirs.len() && !history.contains('W') {
-            differences.push(format!("{history}: {} outcomes, and {}", ours.len(), theirs.len()));
+        let from_model =
+            modelled.range(from.clone()..).take_while(|(key, _)| key.starts_with(&from));
+        let from_model: BTreeMap<&String, &String> = from_model.collect();
+        if ours.len() != from_model.len() && !history.contains('W') {
+            differences.push(format!(
+                "{history}: {} outcomes, and {}",
+                ours.len(),
+                from_model.len()
+            ));
         }
         for (key, ours) in &ours {
-            let Some(theirs) = theirs.get(key) else { continue };
+            let Some(from_model) = from_model.get(key) else { continue };
             compared += 1;
-            if ours != *theirs {
-                differences.push(format!("{key}\n    engine {ours}\n    model  {theirs}"));
+            if ours != *from_model {
+                differences.push(format!("{key}\n    engine {ours}\n    model  {from_model}"));
             }
         }
     }

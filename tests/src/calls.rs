@@ -3,7 +3,7 @@
 //!
 //! In each run, nothing may panic, every error must be one that a failing disk can cause, and
 //! readers must still see what was written. After the fault is cleared, a power cut or SIGKILL must
-//! lose nothing that was acknowledged, as checked by the crash test's [`Ledger`]. If the fault was
+//! lose nothing that was acknowledged, as checked by the crash test's [`Oracle`]. If the fault was
 //! a full disk, the log must accept writes again without being reopened, unless it was poisoned.
 
 use std::{
@@ -24,7 +24,7 @@ use hardlog::{
 use crate::{
     crash::{
         explore::message,
-        ledger::{Ledger, RecoveredDisk},
+        oracle::{Oracle, RecoveredDisk},
         world::options,
     },
     evidence::is_recycled,
@@ -61,7 +61,7 @@ struct Harness {
     options: Options,
     log: Option<Log>,
     view: View,
-    ledger: Ledger,
+    oracle: Oracle,
     run: Run,
 }
 
@@ -102,8 +102,8 @@ impl Harness {
     fn new(fs: SimFs, mode: Mode) -> Self {
         let reuse_files = usize::from(mode == Mode::Recycled) * 2;
         let options = options().gather_always(mode == Mode::Buffered).reuse_files(reuse_files);
-        let (view, ledger, run) = (View::new(1), Ledger::default(), Run::default());
-        Self { fs, mode, options, log: None, view, ledger, run }
+        let (view, oracle, run) = (View::new(1), Oracle::default(), Run::default());
+        Self { fs, mode, options, log: None, view, oracle, run }
     }
 
     /// Performs every kind of write, including a rotation of a full segment and three recoveries.
@@ -187,20 +187,20 @@ impl Harness {
         let mut after = self.view.clone();
         ops.iter().for_each(|op| after.apply(op));
         let seq = log.written().sequence() + 1;
-        self.ledger.wrote(&after, ops, seq);
+        self.oracle.wrote(&after, ops, seq);
         match log.write(&batch_of(ops)) {
             Ok(_) => {
                 self.view = after;
-                self.ledger.settle();
+                self.oracle.settle();
                 Ok(())
             }
             Err(e) => {
                 match e {
-                    Error::Poisoned { .. } => self.ledger.refused(seq),
-                    _ => self.ledger.failed(seq),
+                    Error::Poisoned { .. } => self.oracle.refused(seq),
+                    _ => self.oracle.failed(seq),
                 }
                 if log.halted().is_none() {
-                    self.ledger.settle();
+                    self.oracle.settle();
                 }
                 self.record_error(&e)?;
                 self.readable()
@@ -243,11 +243,11 @@ impl Harness {
         let Some(log) = &self.log else { return Ok(()) };
         let result = log.sync();
         let all = log.durable() == log.written();
-        self.ledger.acknowledge();
+        self.oracle.acknowledge();
         match result {
             Ok(()) if all => {
                 if log.halted().is_none() {
-                    self.ledger.settle();
+                    self.oracle.settle();
                 }
                 Ok(())
             }
@@ -278,7 +278,7 @@ impl Harness {
     }
 
     fn done(&mut self, result: hardlog::Result<()>) -> Result<(), String> {
-        self.ledger.acknowledge();
+        self.oracle.acknowledge();
         match result {
             Ok(()) => Ok(()),
             Err(e) => {
@@ -321,7 +321,7 @@ impl Harness {
         let Some(log) = self.log.take() else { return Ok(()) };
         if close {
             let closed = log.close();
-            self.ledger.acknowledge();
+            self.oracle.acknowledge();
             closed.or_else(|e| self.record_error(&e))?;
         } else {
             drop(log);
@@ -332,8 +332,9 @@ impl Harness {
                 // If the fault makes reads fail, leave the check to the crash images at the end.
                 let view = View::single(&log)?;
                 if view.refused() == 0 {
-                    let scene = RecoveredDisk { fault: None, undamaged: &found, found: &found };
-                    self.ledger.judge(&view, &report, &scene)?;
+                    let disk_state =
+                        RecoveredDisk { fault: None, undamaged: &found, found: &found };
+                    self.oracle.check_recovery(&view, &report, &disk_state)?;
                 }
                 self.rebase(log)
             }
@@ -349,7 +350,7 @@ impl Harness {
                 let opened = Log::open_on(Arc::new(self.fs.clone()), self.options.clone());
                 let (log, report) =
                     opened.map_err(|e| format!("open failed without a fault: {e}"))?;
-                self.judge(&log, &report, &found)?;
+                self.check_recovery(&log, &report, &found)?;
                 self.rebase(log)
             }
         }
@@ -362,7 +363,7 @@ impl Harness {
         // Reads may fail too. A payload that is unreadable now matches any payload later.
         self.view = seen;
         let seq = log.durable().sequence();
-        self.ledger.rebase(self.view.clone(), seq, log.syncer());
+        self.oracle.rebase(self.view.clone(), seq, log.syncer());
         self.log = Some(log);
         Ok(())
     }
@@ -390,15 +391,15 @@ impl Harness {
         Err(format!("after an error readers see {}, not {}", seen.brief(), self.view.brief()))
     }
 
-    fn judge(
+    fn check_recovery(
         &self,
         log: &Log,
         report: &hardlog::RecoveryReport,
         found: &SimFs,
     ) -> Result<(), String> {
         let view = View::of(log)?;
-        let scene = RecoveredDisk { fault: None, undamaged: found, found };
-        self.ledger.judge(&view, report, &scene)?;
+        let disk_state = RecoveredDisk { fault: None, undamaged: found, found };
+        self.oracle.check_recovery(&view, report, &disk_state)?;
         match view.mark.map(|mark| log.snapshots().verify(mark.id)) {
             Some(Err(e)) => Err(format!("the marked snapshot: {e}")),
             _ => Ok(()),
@@ -417,7 +418,8 @@ impl Harness {
             let found = fs.kill_image();
             let opened = Log::open_on(Arc::new(fs), self.options.clone());
             let (log, report) = opened.map_err(|e| format!("{what}: open failed: {e}"))?;
-            self.judge(&log, &report, &found).map_err(|broken| format!("{what}: {broken}"))?;
+            self.check_recovery(&log, &report, &found)
+                .map_err(|broken| format!("{what}: {broken}"))?;
             self.run.checked += 1;
         }
         let before = self.view.clone();

@@ -37,7 +37,7 @@ pub struct CopyStats {
     /// Crash states checked.
     pub states: u64,
     /// States that held the complete log.
-    pub whole: u64,
+    pub complete: u64,
     /// States that failed to open or held no log.
     pub refused: u64,
 }
@@ -131,11 +131,11 @@ fn interrupt(
         let crashed = to.crash_images(Model::Strict, STATES, &mut rng).map(|image| image.fs);
         for image in std::iter::once(to.kill_image()).chain(crashed) {
             seen.states += 1;
-            let whole = look(&image).map_err(|e| format!("call {cut} of {ended}: {e}"))?;
-            if cut == ended && !whole {
+            let complete = look(&image).map_err(|e| format!("call {cut} of {ended}: {e}"))?;
+            if cut == ended && !complete {
                 return Err("a finished copy is incomplete after a crash".to_owned());
             }
-            *(if whole { &mut seen.whole } else { &mut seen.refused }) += 1;
+            *(if complete { &mut seen.complete } else { &mut seen.refused }) += 1;
         }
     }
     Ok(seen)

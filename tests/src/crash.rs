@@ -6,12 +6,12 @@
 //! caller was told, and checks that a second open gives the same result.
 //!
 //! - [`world`] implements the operations. Most letters match those of `tests/model/model.py`.
-//! - [`ledger`] records what was written and acknowledged, and checks each recovery.
+//! - [`oracle`] records what was written and acknowledged, and checks each recovery.
 //! - [`explore`] checks the crash states of one history.
 //! - [`search`] runs all short histories and random longer ones, and shrinks a failing one.
 
 mod corruption;
 pub mod explore;
-pub mod ledger;
+pub mod oracle;
 pub mod search;
 pub mod world;

@@ -360,19 +360,20 @@ impl SampleLog {
     pub fn run_all(&self, damages: &[Damage], on_damage: OnDamage) -> Table {
         let (next, table) = (AtomicUsize::new(0), Mutex::new(Table::default()));
         let work = || {
-            let mut mine = Table::default();
+            let mut local_table = Table::default();
             while let Some(damage) = damages.get(next.fetch_add(1, Ordering::Relaxed)) {
                 let (outcome, why) = self.outcome(damage, on_damage);
-                if matches!(outcome, Outcome::Silent | Outcome::Panic) && mine.bad.len() < 20 {
-                    mine.bad.push(format!("{damage:?} {outcome}: {why}"));
+                if matches!(outcome, Outcome::Silent | Outcome::Panic) && local_table.bad.len() < 20
+                {
+                    local_table.bad.push(format!("{damage:?} {outcome}: {why}"));
                 }
-                *mine.counts.entry((damage.kind(), outcome)).or_default() += 1;
+                *local_table.counts.entry((damage.kind(), outcome)).or_default() += 1;
             }
             let mut table = table.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-            for (row, count) in mine.counts {
+            for (row, count) in local_table.counts {
                 *table.counts.entry(row).or_default() += count;
             }
-            table.bad.append(&mut mine.bad);
+            table.bad.append(&mut local_table.bad);
         };
         thread::scope(|scope| {
             let threads = thread::available_parallelism().map_or(1, usize::from);
@@ -405,7 +406,7 @@ impl SampleLog {
             Ok(view) => view,
             Err(what) => return (Outcome::Silent, what),
         };
-        let Some(whole) = self.states.last() else { return (Outcome::Silent, String::new()) };
+        let Some(undamaged) = self.states.last() else { return (Outcome::Silent, String::new()) };
         let snapshot = log.snapshot_mark().map(|mark| log.snapshots().verify(mark.id));
         let sound = match snapshot {
             Some(Ok(_)) => true,
@@ -413,11 +414,11 @@ impl SampleLog {
             other => return (Outcome::Silent, format!("snapshot: {other:?}")),
         };
         let description = format!("shows {}; {report}", view.brief());
-        if view.shows(whole) && view.vows == whole.vows {
+        if view.shows(undamaged) && view.vows == undamaged.vows {
             return match (view.refused(), sound) {
                 (0, true) => (Outcome::Equal, description),
                 (0, false) => (Outcome::SnapshotRefused, description),
-                _ => heal(&mut log, &view, whole).map_or_else(
+                _ => refill(&mut log, &view, undamaged).map_or_else(
                     |what| (Outcome::Silent, format!("{what}; {description}")),
                     |()| (Outcome::EntryRefused, description.clone()),
                 ),
@@ -445,8 +446,9 @@ impl SampleLog {
 }
 
 /// Refills the entries that the log reports as faulty, and checks that it is then complete.
-fn heal(log: &mut Log, view: &View, whole: &View) -> Result<(), String> {
-    let faulty = view.entries.iter().zip(&whole.entries).filter(|((_, bytes), _)| bytes.is_none());
+fn refill(log: &mut Log, view: &View, undamaged: &View) -> Result<(), String> {
+    let faulty =
+        view.entries.iter().zip(&undamaged.entries).filter(|((_, bytes), _)| bytes.is_none());
     for ((id, _), (_, bytes)) in faulty {
         match log.at(id.index) {
             Err(Error::Faulty { .. }) => {
@@ -458,10 +460,10 @@ fn heal(log: &mut Log, view: &View, whole: &View) -> Result<(), String> {
             other => return Err(format!("at({}) is {other:?}", id.index)),
         }
     }
-    let healed = View::of(log)?;
-    if healed == *whole {
+    let refilled = View::of(log)?;
+    if refilled == *undamaged {
         Ok(())
     } else {
-        Err(format!("after the refill the log holds {}", healed.brief()))
+        Err(format!("after the refill the log holds {}", refilled.brief()))
     }
 }

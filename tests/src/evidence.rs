@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use hardlog::fs::{Dir, sim::SimFs};
 
 const BATCHES_AT: usize = 8192;
-const HEADER_LEN: usize = 132;
-const HEAD_LEN: usize = 40;
+const SEGMENT_HEADER_LEN: usize = 132;
+const BATCH_HEADER_LEN: usize = 40;
 const MAGIC: u32 = 0x4C47_4F48;
 const SECTION_LEN: usize = 16;
 const KIND_STATE: u16 = 9;
@@ -43,7 +43,7 @@ pub struct Segment {
     /// The last sequence number that was durable when this segment was renamed into the log.
     pub pred_seq: u64,
     /// The initial synced length: the bytes that were synced before the rename.
-    pub born_end: u64,
+    pub initial_synced_len: u64,
     /// All valid batch headers, including those past the end of valid data.
     pub heads: Vec<Head>,
 }
@@ -77,7 +77,7 @@ pub fn segments(fs: &SimFs) -> Vec<Segment> {
 
 fn header(bytes: &[u8]) -> Option<&[u8]> {
     [0, 4096].into_iter().find_map(|at| {
-        let copy = bytes.get(at..at + HEADER_LEN)?;
+        let copy = bytes.get(at..at + SEGMENT_HEADER_LEN)?;
         let valid = copy.starts_with(b"hardlog\n")
             && u32_at(copy, 128)? == crc32fast::hash(copy.get(..128)?);
         valid.then_some(copy)
@@ -87,12 +87,12 @@ fn header(bytes: &[u8]) -> Option<&[u8]> {
 fn segment(bytes: &[u8], name: String) -> Option<Segment> {
     let header = header(bytes)?;
     let salt = u64_at(header, 64)?;
-    let mut heads = Vec::new();
+    let mut headers = Vec::new();
     for at in (BATCHES_AT..bytes.len()).step_by(8) {
-        heads.extend(head(bytes, salt, at));
+        headers.extend(head(bytes, salt, at));
     }
-    let (pred_seq, born_end) = (u64_at(header, 112)?, u64_at(header, 120)?);
-    Some(Segment { name, pred_seq, born_end, heads })
+    let (pred_seq, initial_synced_len) = (u64_at(header, 112)?, u64_at(header, 120)?);
+    Some(Segment { name, pred_seq, initial_synced_len, heads: headers })
 }
 
 fn head(bytes: &[u8], salt: u64, at: usize) -> Option<Head> {
@@ -106,12 +106,12 @@ fn head(bytes: &[u8], salt: u64, at: usize) -> Option<Head> {
     let mut crc = crc32fast::Hasher::new();
     crc.update(&salt.to_le_bytes());
     crc.update(&(at as u64).to_le_bytes());
-    crc.update(bytes.get(at + 8..at + HEAD_LEN + sections)?);
+    crc.update(bytes.get(at + 8..at + BATCH_HEADER_LEN + sections)?);
     if crc.finalize() != u32_at(bytes, at + 4)? {
         return None;
     }
     let (mut kind, mut groups) = (None, BTreeMap::new());
-    let (mut section, end) = (at + HEAD_LEN, at + HEAD_LEN + sections);
+    let (mut section, end) = (at + BATCH_HEADER_LEN, at + BATCH_HEADER_LEN + sections);
     while section < end {
         let word = u32_at(bytes, section)?;
         kind = kind.or(Some(word));
@@ -128,7 +128,7 @@ fn head(bytes: &[u8], salt: u64, at: usize) -> Option<Head> {
     }
     Some(Head {
         at,
-        end: at + (HEAD_LEN + sections + body).next_multiple_of(8),
+        end: at + (BATCH_HEADER_LEN + sections + body).next_multiple_of(8),
         seq: u64_at(bytes, at + 16)?,
         durable: u64_at(bytes, at + 24)?,
         marker: u64_at(bytes, at + 32)? & 1 == 1,
@@ -151,8 +151,8 @@ pub struct AffectedGroups {
 /// The groups of the batches that touch the bytes `from..to` of a segment.
 #[must_use]
 pub fn affected(segments: &[Segment], name: &str, (from, to): (usize, usize)) -> AffectedGroups {
-    let heads = || segments.iter().flat_map(|segment| &segment.heads);
-    let named = heads().flat_map(|head| &head.groups);
+    let headers = || segments.iter().flat_map(|segment| &segment.heads);
+    let named = headers().flat_map(|head| &head.groups);
     let keys: BTreeMap<u32, u64> =
         named.filter_map(|(number, key)| Some((*number, (*key)?))).collect();
     let mut found = AffectedGroups::default();
@@ -171,8 +171,8 @@ pub fn affected(segments: &[Segment], name: &str, (from, to): (usize, usize)) ->
 /// The highest sequence number that any valid header on the disk records as durable.
 #[must_use]
 pub fn proven(fs: &SimFs) -> u64 {
-    let stated = |s: Segment| s.heads.iter().map(|h| h.durable).chain([s.pred_seq]).max();
-    segments(fs).into_iter().filter_map(stated).max().unwrap_or(0)
+    let durable_seq = |s: Segment| s.heads.iter().map(|h| h.durable).chain([s.pred_seq]).max();
+    segments(fs).into_iter().filter_map(durable_seq).max().unwrap_or(0)
 }
 
 /// End of the last batch or marker of the newest segment.

@@ -51,7 +51,7 @@ struct State {
 
 /// Records what was written and acknowledged.
 #[derive(Debug, Default)]
-pub struct Ledger {
+pub struct Oracle {
     /// The states since the last open, oldest first.
     states: Vec<State>,
     syncer: Option<Syncer>,
@@ -68,7 +68,7 @@ pub struct Store {
     groups: Groups,
     logs: BTreeMap<Key, Log>,
     /// The expected states.
-    pub ledger: Arc<Mutex<Ledger>>,
+    pub oracle: Arc<Mutex<Oracle>>,
     rng: Rng,
 }
 
@@ -124,26 +124,26 @@ impl Store {
         let syncer = logs[&None].syncer();
         let seq = syncer.durable().sequence();
         let states = vec![State { seq, logs: found, touched: BTreeMap::new() }];
-        let ledger = Ledger { states, syncer: Some(syncer), ..Ledger::default() };
+        let oracle = Oracle { states, syncer: Some(syncer), ..Oracle::default() };
         let rng = Rng::new(seed ^ 0x9E37);
-        Ok(Self { fs, groups, logs, ledger: Arc::new(Mutex::new(ledger)), rng })
+        Ok(Self { fs, groups, logs, oracle: Arc::new(Mutex::new(oracle)), rng })
     }
 
     /// After each later call that modifies the disk, checks up to `limit` power-cut states and the
     /// state after SIGKILL.
     pub fn watch(&self, limit: usize) {
-        let (ledger, mut rng) = (Arc::clone(&self.ledger), Rng::new(7));
+        let (oracle, mut rng) = (Arc::clone(&self.oracle), Rng::new(7));
         self.fs.on_step(move |fs, _| {
-            let mut ledger = lock(&ledger);
+            let mut oracle = lock(&oracle);
             let images = fs.crash_images(Model::Strict, limit, &mut rng);
             let cut = images.filter(|image| image.harmed.is_none()).map(|image| image.fs);
             for disk in cut.chain([fs.kill_image()]) {
-                if ledger.broken.is_some() {
+                if oracle.broken.is_some() {
                     return;
                 }
-                ledger.checked += 1;
-                ledger.broken =
-                    ledger.check_disk(&disk, DiskDamage::None, &AffectedGroups::default()).err();
+                oracle.checked += 1;
+                oracle.broken =
+                    oracle.check_disk(&disk, DiskDamage::None, &AffectedGroups::default()).err();
             }
         });
     }
@@ -159,21 +159,21 @@ impl Store {
             images.filter(|image| image.harmed.is_none()).map(|image| image.fs).collect();
         let disk = disks.swap_remove(self.rng.below(disks.len()));
         let (groups, _) = Groups::open_on(Arc::new(disk.clone()), options())?;
-        let checked = lock(&self.ledger).checked;
+        let checked = lock(&self.oracle).checked;
         let store = Self::of(disk, groups, self.rng.next_u64())?;
-        lock(&store.ledger).checked = checked;
+        lock(&store.oracle).checked = checked;
         Ok(store)
     }
 
     fn newest(&self) -> BTreeMap<Key, View> {
-        lock(&self.ledger).states.last().map(|state| state.logs.clone()).unwrap_or_default()
+        lock(&self.oracle).states.last().map(|state| state.logs.clone()).unwrap_or_default()
     }
 
     /// Records the state that the next batch will produce.
     fn expect(&self, logs: BTreeMap<Key, View>, touched: BTreeMap<Key, Index>) {
-        let mut ledger = lock(&self.ledger);
-        let seq = ledger.states.last().map_or(0, |state| state.seq) + 1;
-        ledger.states.push(State { seq, logs, touched });
+        let mut oracle = lock(&self.oracle);
+        let seq = oracle.states.last().map_or(0, |state| state.seq) + 1;
+        oracle.states.push(State { seq, logs, touched });
     }
 
     /// Runs a random operation.
@@ -284,7 +284,7 @@ impl Store {
         let files: Vec<&String> = names.iter().filter(|name| name.ends_with(".wal")).collect();
         let (mut counts, segments) = (BTreeMap::new(), segments(&base));
         let mut look = |how: String, disk: SimFs, damage, affected: &AffectedGroups| {
-            let outcome = lock(&self.ledger).check_disk(&disk, damage, affected);
+            let outcome = lock(&self.oracle).check_disk(&disk, damage, affected);
             let outcome = outcome.map_err(|what| format!("{how}: {what}"))?;
             *counts.entry(outcome).or_default() += 1;
             Ok::<(), Violation>(())
@@ -369,7 +369,7 @@ fn stay_corrupt(disk: &SimFs, corrupt: &BTreeSet<Key>) -> std::result::Result<()
     if own_alone { Ok(()) } else { Err(format!("a removed group is still corrupt ({report})")) }
 }
 
-impl Ledger {
+impl Oracle {
     /// Opens and checks a disk. Only the groups in `concerned` may be affected by the damage.
     fn check_disk(
         &self,
@@ -393,7 +393,7 @@ impl Ledger {
         if let Some(key) = corrupt.iter().chain(refuses).find(|key| !affected.keys.contains(key)) {
             return Err(format!("group {key:?} is reported as damaged but was not hit ({report})"));
         }
-        let outcome = self.judge((&found, &corrupt), &report, damage)?;
+        let outcome = self.check_recovery((&found, &corrupt), &report, damage)?;
         if corrupt.is_empty() {
             return Ok(outcome);
         }
@@ -402,7 +402,7 @@ impl Ledger {
         Ok("corrupt")
     }
 
-    fn judge(
+    fn check_recovery(
         &self,
         (found, corrupt): (&BTreeMap<Key, View>, &BTreeSet<Key>),
         report: &RecoveryReport,
@@ -459,9 +459,7 @@ impl Ledger {
             let reported = found.get(key).map(|log| log.lost);
             if reported.is_some_and(|reported| reported.is_none_or(|reported| reported > *lowest)) {
                 let reported = reported.flatten();
-                return Err(format!(
-                    "group {key:?} lost {lowest} and maybe_lost says {reported:?}"
-                ));
+                return Err(format!("group {key:?} lost {lowest} and maybe_lost is {reported:?}"));
             }
         }
         Ok("loss reported")

@@ -1,10 +1,12 @@
 //! Repairs each kind of damage from [`crate::damage`] with data from a peer.
 //!
 //! The damaged log is examined as a starting node would examine it, and the missing data comes from
-//! a healthy log with the same entries. Afterwards all entries must be intact. The log may be
-//! shorter only if it reports a possibly or certainly lost end, or if its newest segment was rolled
-//! back undetectably. A log that may have lost a vote is not repaired. `all/repair.rs` runs these
-//! checks.
+//! a healthy log with the same entries. Afterwards all entries must be intact.
+//!
+//! The repaired log may lack its last entries in two cases only. Either it reports the loss through
+//! `maybe_lost`, or the damage left its newest segment identical to an earlier version of itself,
+//! which no recovery can detect. A log that may have lost a vote is not repaired, and is only
+//! checked for serving correct entries. `all/repair.rs` runs these checks.
 
 use std::{io::Read, sync::Arc};
 
@@ -34,26 +36,32 @@ struct Peer {
 pub fn heal(sample: &SampleLog, damages: &[Damage]) -> hardlog::Result<Table> {
     let (log, _) = Log::open_on(Arc::new(SampleLog::seeded(77)?.fs()), options())?;
     let peer = Peer { log: log.reader(), snapshots: log.snapshots() };
-    Ok(each(damages, &|damage| Ok((healed(sample, damage, &peer)?, 0))))
+    Ok(each(damages, &|damage| Ok((repair_from_peer(sample, damage, &peer)?, 0))))
 }
 
-fn healed(sample: &SampleLog, damage: &Damage, peer: &Peer) -> Result<RepairOutcome, String> {
+/// Applies `damage` to the sample log, repairs the log from `peer`, and classifies the result.
+fn repair_from_peer(
+    sample: &SampleLog,
+    damage: &Damage,
+    peer: &Peer,
+) -> Result<RepairOutcome, String> {
     let fs = sample.damaged(damage);
     let examined = Log::examine_on(Arc::new(fs.clone()), Arc::new(SimFs::new(5)), options());
-    let (log, lost_end) = match examined {
+    let (log, tail_lost) = match examined {
         Ok(Examined::Open(log, _)) => (log, false),
-        Ok(Examined::Patient(patient)) if patient.vote_in_doubt() => {
-            let reader = patient.reader().map_err(|e| format!("no reader: {e}"))?;
+        Ok(Examined::Patient(damaged)) if damaged.vote_in_doubt() => {
+            // A vote may be lost, so the node must be replaced instead of repaired.
+            let reader = damaged.reader().map_err(|e| format!("no reader: {e}"))?;
             return serves_only_valid_entries(&reader, sample.whole())
                 .map(|()| RepairOutcome::Doubtful);
         }
-        Ok(Examined::Patient(mut patient)) => {
-            let reader = patient.reader().map_err(|e| format!("no reader: {e}"))?;
+        Ok(Examined::Patient(mut damaged)) => {
+            let reader = damaged.reader().map_err(|e| format!("no reader: {e}"))?;
             serves_only_valid_entries(&reader, sample.whole())?;
-            serve(&mut patient, peer)?;
-            let lost_end = patient.lost_end();
-            let mended = patient.mend(&[]).map_err(|e| format!("repair failed: {e}"))?;
-            (mended.0, lost_end)
+            serve(&mut damaged, peer)?;
+            let tail_lost = damaged.lost_end();
+            let repaired = damaged.mend(&[]).map_err(|e| format!("repair failed: {e}"))?;
+            (repaired.0, tail_lost)
         }
         Ok(other) => return Err(format!("{other:?}")),
         // The damage cannot be repaired automatically and needs an operator.
@@ -62,7 +70,7 @@ fn healed(sample: &SampleLog, damage: &Damage, peer: &Peer) -> Result<RepairOutc
     };
     let log = refilled(log, peer)?;
     let found = View::of(&log)?;
-    compare(sample.whole(), &found, lost_end)
+    compare(sample.whole(), &found, tail_lost)
         .map_err(|what| format!("{what}: {}", found.brief()))
         .or_else(|what| allow_rollback(sample, damage, what).map(|(outcome, _)| outcome))
 }
@@ -71,38 +79,38 @@ fn healed(sample: &SampleLog, damage: &Damage, peer: &Peer) -> Result<RepairOutc
 fn refilled(mut log: Log, peer: &Peer) -> Result<Log, String> {
     // Read every entry, as a scrub does, because an open does not scan indexed segments.
     (log.first_log_index()..log.next_log_index()).for_each(|index| drop(log.at(index)));
-    for lack in log.lacks() {
-        let entry = peer.log.at(lack.id.index).map_err(|e| e.to_string())?;
-        log.refill(&entry).map_err(|e| format!("{lack:?}: {e}"))?;
+    for faulty in log.lacks() {
+        let entry = peer.log.at(faulty.id.index).map_err(|e| e.to_string())?;
+        log.refill(&entry).map_err(|e| format!("{faulty:?}: {e}"))?;
     }
     Ok(log)
 }
 
 /// Supplies the data that a damaged log requests, three entries at a time.
-fn serve(patient: &mut Patient, peer: &Peer) -> Result<(), String> {
+fn serve(damaged: &mut Patient, peer: &Peer) -> Result<(), String> {
     let text = |e: Error| e.to_string();
-    while let Some(want) = patient.wants() {
+    while let Some(want) = damaged.wants() {
         match want {
             Want::Between { from, anchor } => {
                 if peer.log.id_at(anchor.index).ok() != Some(anchor) {
                     return Err(format!("the peer does not have the requested data: {want:?}"));
                 }
-                let given = peer.log.entries(from..anchor.index.min(from + 3), u64::MAX);
-                let given = given.collect::<Result<Vec<_>, _>>().map_err(text)?;
-                patient.take(&given).map_err(text)?;
+                let entries = peer.log.entries(from..anchor.index.min(from + 3), u64::MAX);
+                let entries = entries.collect::<Result<Vec<_>, _>>().map_err(text)?;
+                damaged.take(&entries).map_err(text)?;
             }
-            Want::Entry(lack) => {
-                let entry = peer.log.at(lack.id.index).map_err(text)?;
-                patient.take(&[entry]).map_err(text)?;
+            Want::Entry(faulty) => {
+                let entry = peer.log.at(faulty.id.index).map_err(text)?;
+                damaged.take(&[entry]).map_err(text)?;
             }
             Want::Snapshot { .. } => {
                 let mark = peer.log.snapshot_mark().ok_or("no snapshot")?;
                 let mut snapshot = peer.snapshots.open(mark.id).map_err(text)?;
                 let mut bytes = Vec::new();
                 snapshot.read_to_end(&mut bytes).map_err(|e| e.to_string())?;
-                let mut receiver = patient.receive(snapshot.offer()).map_err(text)?;
+                let mut receiver = damaged.receive(snapshot.offer()).map_err(text)?;
                 receiver.write_chunk(0, &bytes).map_err(text)?;
-                patient.install(receiver).map_err(text)?;
+                damaged.install(receiver).map_err(text)?;
             }
             other => return Err(format!("{other:?}")),
         }
@@ -111,35 +119,40 @@ fn serve(patient: &mut Patient, peer: &Peer) -> Result<(), String> {
 }
 
 /// Checks that a damaged log serves only entries of the undamaged log, and no replaced ones.
-fn serves_only_valid_entries(reader: &LogReader, whole: &View) -> Result<(), String> {
+fn serves_only_valid_entries(reader: &LogReader, undamaged: &View) -> Result<(), String> {
     for index in reader.first_log_index()..reader.next_log_index() {
         let Ok(entry) = reader.at(index) else { continue };
-        let at = index.checked_sub(whole.first).and_then(|at| usize::try_from(at).ok());
-        let known = at.and_then(|at| whole.entries.get(at));
+        let at = index.checked_sub(undamaged.first).and_then(|at| usize::try_from(at).ok());
+        let known = at.and_then(|at| undamaged.entries.get(at));
         // Trimmed entries may still be readable.
-        if index >= whole.first && known != Some(&(entry.id, Some(entry.payload.clone()))) {
+        if index >= undamaged.first && known != Some(&(entry.id, Some(entry.payload.clone()))) {
             return Err(format!("the damaged log served a wrong entry {:?}", entry.id));
         }
     }
     Ok(())
 }
 
-fn compare(whole: &View, found: &View, lost_end: bool) -> Result<RepairOutcome, String> {
-    if found.first != whole.first || found.prev != whole.prev || found.next() > whole.next() {
+/// Compares the repaired log with the undamaged one. `tail_lost` tells whether the repair reported
+/// that entries with unknown ids may be missing at the end of the log.
+fn compare(undamaged: &View, found: &View, tail_lost: bool) -> Result<RepairOutcome, String> {
+    if found.first != undamaged.first
+        || found.prev != undamaged.prev
+        || found.next() > undamaged.next()
+    {
         return Err("the index range differs".to_owned());
     }
-    if found.entries[..] != whole.entries[..found.entries.len()] {
+    if found.entries[..] != undamaged.entries[..found.entries.len()] {
         return Err("the entries differ".to_owned());
     }
-    let is_whole = found.next() == whole.next();
+    let has_all_entries = found.next() == undamaged.next();
     let reports_loss = found.lost.is_some_and(|lost| lost <= found.next());
-    if !is_whole && !reports_loss {
+    if !has_all_entries && !reports_loss {
         return Err("entries are missing without being reported".to_owned());
     }
-    if found.vows != whole.vows && !reports_loss {
+    if found.vows != undamaged.vows && !reports_loss {
         return Err("the hard state differs".to_owned());
     }
-    Ok(match (lost_end, reports_loss) {
+    Ok(match (tail_lost, reports_loss) {
         (true, _) => RepairOutcome::Lost,
         (false, true) => RepairOutcome::Unproven,
         (false, false) => RepairOutcome::Complete,

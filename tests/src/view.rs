@@ -243,9 +243,9 @@ impl View {
 
 /// Checks that an iterator agrees with single reads, up to the first unreadable entry.
 fn iterate(log: &Log, entries: &[(EntryId, Option<Bytes>)]) -> Result<(), String> {
-    let whole = entries.iter().take_while(|(_, payload)| payload.is_some());
+    let intact = entries.iter().take_while(|(_, payload)| payload.is_some());
     let mut iteration = log.entries(log.first_log_index()..log.next_log_index(), u64::MAX);
-    for (id, payload) in whole {
+    for (id, payload) in intact {
         match iteration.next() {
             Some(Ok(entry)) if entry.id == *id && Some(&entry.payload) == payload.as_ref() => {}
             other => return Err(format!("iteration shows {other:?}, at() shows {id:?}")),

@@ -158,10 +158,11 @@ impl<N: Ord + Clone + Debug, P: Ord + Clone + Debug + Default> Recovery<N, P> {
     /// Evaluates the reports. `configs` holds the voters: two sets in a joint configuration.
     /// Returns true if the grace period ended and lowered the target.
     pub fn poll(&mut self, configs: &[BTreeSet<N>], now: Instant) -> bool {
-        let horizon = self.poll_count.saturating_sub(self.silence_max);
+        let oldest_recent_poll = self.poll_count.saturating_sub(self.silence_max);
         self.poll_count += 1;
         let peers: BTreeSet<&N> = configs.iter().flatten().filter(|id| **id != self.id).collect();
-        let recent = |id: &N| self.reports.get(id).filter(|report| report.seen_at >= horizon);
+        let recent =
+            |id: &N| self.reports.get(id).filter(|report| report.seen_at >= oldest_recent_poll);
         self.absent = peers.iter().copied().filter(|id| recent(id).is_none()).cloned().collect();
         let reachable = || peers.iter().filter_map(|id| recent(id));
         let newest = reachable().map(|report| report.last.clone()).max().unwrap_or_default();
@@ -176,7 +177,7 @@ impl<N: Ord + Clone + Debug, P: Ord + Clone + Debug + Default> Recovery<N, P> {
         let has_majority = configs.iter().filter(|voters| !voters.is_empty()).all(|voters| {
             voters.iter().filter(|id| !self.absent.contains(id)).count() > voters.len() / 2
         });
-        if !has_majority || self.leader_seen_at.is_some_and(|at| at >= horizon) {
+        if !has_majority || self.leader_seen_at.is_some_and(|at| at >= oldest_recent_poll) {
             self.grace_started = None;
             return false;
         }

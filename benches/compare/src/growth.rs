@@ -124,7 +124,7 @@ pub fn look_child(shape: Shape, dir: &Path) -> Result<()> {
     let (mut log, _) = Log::open(dir, shape.options())?;
     let open = millis(started);
     let grown = grown_since(before);
-    let read = median((0..3).map(|_| read_whole(&last)).collect::<Result<_>>()?);
+    let read = median((0..3).map(|_| time_file_read(&last)).collect::<Result<_>>()?);
     let at = reads(&log, shape)?;
     let (append, raw) = appends(&mut log, shape, dir)?;
     let started = Instant::now();
@@ -141,7 +141,7 @@ fn last_segment(dir: &Path) -> Result<PathBuf> {
 }
 
 /// Returns the milliseconds needed to read the entire file.
-fn read_whole(path: &Path) -> Result<f64> {
+fn time_file_read(path: &Path) -> Result<f64> {
     let (file, mut buf, mut at) = (fs::File::open(path)?, vec![0; 256 << 10], 0);
     let started = Instant::now();
     while let n @ 1.. = file.read_at(&mut buf, at)? {
@@ -156,11 +156,11 @@ fn millis(since: Instant) -> f64 {
 
 /// Returns the nanoseconds per random read, from the median of 100 samples.
 fn reads(log: &Log, shape: Shape) -> Result<f64> {
-    let (mut dice, reader) = (Dice(3), log.reader());
+    let (mut rng, reader) = (Dice(3), log.reader());
     let each = if shape.entry > 64 << 10 { 5 } else { 50 };
     let mut took = Samples::default();
     for _ in 0..100 {
-        let places: Vec<u64> = (0..each).map(|_| 1 + dice.roll() % shape.entries()).collect();
+        let places: Vec<u64> = (0..each).map(|_| 1 + rng.roll() % shape.entries()).collect();
         took.time(|| places.iter().try_for_each(|index| reader.at(*index).map(drop)))?;
     }
     Ok(took.percentile(0.5) / f64::from(each))

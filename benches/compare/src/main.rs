@@ -8,7 +8,7 @@ use std::{
 };
 
 use compare::{
-    sheet::{Sheet, summary},
+    sheet::{ResultTable, summary},
     store::{self, ALL, Result},
     work::{Plan, buffered, sealed, threads, writes},
 };
@@ -33,7 +33,7 @@ On Linux, sled's flush uses sync_file_range, which does not flush the disk's wri
 synced results therefore reflect a weaker guarantee than those of the other stores.";
 
 /// A workload: its `--only` name and the function that runs it.
-type Work = (&'static str, fn(&Plan) -> Result<Vec<Sheet>>);
+type Work = (&'static str, fn(&Plan) -> Result<Vec<ResultTable>>);
 
 const WORKS: [Work; 5] = [
     ("growing", writes::growing),

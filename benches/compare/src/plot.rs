@@ -36,7 +36,7 @@ const COLOURS: [RGBColor; 4] =
 pub fn write(path: &Path, labels: Labels, lines: &[Line]) -> Result<()> {
     let points = || lines.iter().flat_map(|line| &line.points).copied();
     let x = range(points().map(|p| p.0))?;
-    let y = roomy(range(points().map(|p| p.1))?, lines.len());
+    let y = with_legend_space(range(points().map(|p| p.1))?, lines.len());
     let root = SVGBackend::new(path, (760, 420)).into_drawing_area();
     root.fill(&WHITE)?;
     let mut chart = ChartBuilder::on(&root)
@@ -77,7 +77,7 @@ fn range(values: impl Iterator<Item = f64> + Clone) -> Result<(f64, f64)> {
 
 /// Widens a y range to leave a margin below the points and space above for a legend of `lines`
 /// rows.
-fn roomy((low, high): (f64, f64), lines: usize) -> (f64, f64) {
+fn with_legend_space((low, high): (f64, f64), lines: usize) -> (f64, f64) {
     let (low, high) = (low / 1.3, high * 1.3);
     #[expect(clippy::cast_precision_loss, reason = "four lines at most")]
     let share = (0.08 + 0.05 * lines as f64).min(0.5);
@@ -111,7 +111,7 @@ mod tests {
 
     #[test]
     fn the_y_axis_leaves_room_for_the_legend() {
-        let (low, high) = roomy((1.3, 10.0 / 1.3), 3);
+        let (low, high) = with_legend_space((1.3, 10.0 / 1.3), 3);
         let of_points = (10.0_f64 / low).ln() / (high / low).ln();
         assert!((low - 1.0).abs() < 1e-9 && (of_points - 0.77).abs() < 1e-9, "{of_points}");
     }

@@ -1,4 +1,5 @@
-//! Result tables: one [`Sheet`] per workload with a row per contender, and a summary of all sheets.
+//! Result tables: one [`ResultTable`] per workload with a row per contender, and a summary of all
+//! tables.
 
 use std::fmt::Write;
 
@@ -9,7 +10,7 @@ use hardlog_benches::stats::median;
 pub struct Row {
     /// The contender's name.
     pub name: &'static str,
-    /// The formatted values for the columns in [`Sheet::heads`].
+    /// The formatted values for the columns in [`ResultTable::heads`].
     pub cells: Vec<String>,
     /// The compared value for each round. Empty if the contender cannot run the workload.
     pub ratios: Vec<f64>,
@@ -17,7 +18,7 @@ pub struct Row {
 
 /// The result table of one workload.
 #[derive(Clone, Debug)]
-pub struct Sheet {
+pub struct ResultTable {
     /// The workload's name.
     pub name: String,
     /// The column headings for [`Row::cells`].
@@ -44,8 +45,8 @@ fn figure(value: f64) -> String {
     }
 }
 
-impl Sheet {
-    /// Formats the sheet as Markdown.
+impl ResultTable {
+    /// Formats the table as Markdown.
     #[must_use]
     pub fn markdown(&self) -> String {
         let mut out = format!("### {}\n\n| |", self.name);
@@ -75,7 +76,7 @@ impl Sheet {
 
 /// Formats a summary table with one row per workload and one column per contender.
 #[must_use]
-pub fn summary(sheets: &[Sheet]) -> String {
+pub fn summary(sheets: &[ResultTable]) -> String {
     let mut names: Vec<&str> = Vec::new();
     for row in sheets.iter().flat_map(|sheet| &sheet.rows) {
         if !names.contains(&row.name) {
@@ -101,9 +102,9 @@ pub fn summary(sheets: &[Sheet]) -> String {
 mod tests {
     use super::*;
 
-    fn sheet() -> Sheet {
+    fn sheet() -> ResultTable {
         let row = |name, ratios| Row { name, cells: vec!["1 ms".into()], ratios };
-        Sheet {
+        ResultTable {
             name: "append".into(),
             heads: &["p50"],
             ratio: "time ÷ raw",

@@ -68,9 +68,9 @@ impl Plan {
 
 /// Returns a random order of the contenders for one round. With a fixed order, each contender would
 /// always inherit the pending disk work of the same predecessor.
-fn shuffled(contenders: usize, dice: &mut Dice) -> Vec<usize> {
+fn shuffled(contenders: usize, rng: &mut Dice) -> Vec<usize> {
     let mut order: Vec<usize> = (0..contenders).collect();
-    order.sort_by_cached_key(|_| dice.roll());
+    order.sort_by_cached_key(|_| rng.roll());
     order
 }
 

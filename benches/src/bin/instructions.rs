@@ -271,10 +271,10 @@ fn at(dir: &Path, runs: u64, mapped: bool) {
     }
     let reader = log.reader();
     // Warm up: the first read of an entry looks up and caches its location.
-    let mut dice = Dice(2);
+    let mut rng = Dice(2);
     (1..=READ).for_each(|index| read(&reader, index));
     for _ in 0..runs * READ {
-        read(&reader, 1 + dice.roll() % READ);
+        read(&reader, 1 + rng.roll() % READ);
     }
 }
 

@@ -10,11 +10,11 @@ use hardlog::Result;
 
 use super::Plan;
 use crate::{
-    life::{append, just_opened},
     shape::Shape,
     stats::median,
     table::{Figure, Target},
     turn::rest,
+    workload::{append, just_opened},
 };
 
 const EACH: Shape = Shape { count: 256, len: 256 };

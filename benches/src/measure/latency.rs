@@ -9,11 +9,11 @@ use hardlog::{Log, Options, Result};
 
 use super::Plan;
 use crate::{
-    life::{append, just_opened, steady},
     raw::RawFile,
     shape::Shape,
     stats::{Samples, over_rounds},
     table::{Figure, Target, time},
+    workload::{append, just_opened, steady},
 };
 
 const SMALL: Shape = Shape { count: 1, len: 128 };
@@ -25,7 +25,7 @@ pub fn latency(plan: &Plan) -> Vec<Figure> {
     vec![figure(plan, "growing", just_opened), figure(plan, "steady", steady)]
 }
 
-fn figure(plan: &Plan, life: &str, make: impl Fn(&Path, &Options) -> Result<Log>) -> Figure {
+fn figure(plan: &Plan, workload: &str, make: impl Fn(&Path, &Options) -> Result<Log>) -> Figure {
     let dir = plan.scratch();
     let mut log =
         make(&dir.path().join("log"), &plan.options).expect("benchmark I/O should succeed");
@@ -34,7 +34,7 @@ fn figure(plan: &Plan, life: &str, make: impl Fn(&Path, &Options) -> Result<Log>
     let (ours, bare): (Vec<_>, Vec<_>) = rounds.unzip();
     let (ours, bare) = (over_rounds(&ours, 0.5), over_rounds(&bare, 0.5));
     Figure {
-        name: format!("{life}, {SMALL} + sync in turns of one: p50"),
+        name: format!("{workload}, {SMALL} + sync in turns of one: p50"),
         engine: time(ours),
         raw: time(bare),
         value: ours / bare,

@@ -14,12 +14,12 @@ use hardlog::{Log, Options};
 use super::Plan;
 use crate::{
     data::{self, Content, child, kill, link, say_and_wait, segments},
-    life::filled,
     process::{grown_since, memory},
     raw::RawFile,
     shape::Shape,
     stats::median,
     table::{Figure, Target, time},
+    workload::filled,
 };
 
 /// Internal flag: the child opens the log in the directory given as its last argument.
@@ -66,11 +66,11 @@ pub fn open_child(dir: &Path) {
     let (log, report) = Log::open(dir, Options::new()).expect("the log should open");
     let took = started.elapsed().saturating_sub(run_queue_time().saturating_sub(waited));
     let grown = grown_since(before);
-    let mut reads: Vec<f64> = (0..3).map(|_| read_whole(&last).as_secs_f64() * 1e9).collect();
+    let mut reads: Vec<f64> = (0..3).map(|_| time_file_read(&last).as_secs_f64() * 1e9).collect();
     reads.sort_unstable_by(f64::total_cmp);
-    let window = report.window.1 - report.window.0;
-    let syncs = bare_syncs(dir).as_secs_f64() * 1e9;
-    say_and_wait(&format!("{} {} {grown} {window} {syncs}", took.as_nanos(), reads[1]));
+    let entry_count = report.window.1 - report.window.0;
+    let syncs = raw_syncs(dir).as_secs_f64() * 1e9;
+    say_and_wait(&format!("{} {} {grown} {entry_count} {syncs}", took.as_nanos(), reads[1]));
     drop(log);
 }
 
@@ -81,9 +81,9 @@ fn run_queue_time() -> Duration {
     Duration::from_nanos(nanos.unwrap_or(0))
 }
 
-fn read_whole(path: &Path) -> Duration {
+fn time_file_read(path: &Path) -> Duration {
     use std::os::unix::fs::FileExt;
-    let file = fs::File::open(path).expect("a segment that was just opened");
+    let file = fs::File::open(path).expect("the segment should be readable");
     let mut buf = vec![0; 256 << 10];
     let (started, mut at) = (Instant::now(), 0);
     while let Ok(n @ 1..) = file.read_at(&mut buf, at) {
@@ -94,8 +94,8 @@ fn read_whole(path: &Path) -> Duration {
 
 /// Times the syncs that any open requires: of the directory as it was found, of a new 1 MiB segment
 /// file, and of the directory again after the rename.
-fn bare_syncs(dir: &Path) -> Duration {
-    let root = fs::File::open(dir).expect("the log's directory");
+fn raw_syncs(dir: &Path) -> Duration {
+    let root = fs::File::open(dir).expect("the log's directory should open");
     let (started, waited) = (Instant::now(), run_queue_time());
     root.sync_all().expect("benchmark I/O should succeed");
     let made =
@@ -137,12 +137,12 @@ fn open_once(log: &Path, scratch: &Path, entries: u64) -> OpenSample {
     kill(process).expect("killing the child should succeed");
     fs::remove_dir_all(&copy).expect("the copy can be removed");
     let words: Vec<f64> = line.split_whitespace().filter_map(|w| w.parse().ok()).collect();
-    let &[nanos, read, kib, window, syncs] = words.as_slice() else {
+    let &[nanos, read, kib, entry_count, syncs] = words.as_slice() else {
         panic!("unexpected output from the child process: {line:?}")
     };
     #[expect(clippy::cast_precision_loss, reason = "entry counts are far below 2^53")]
     let expected = entries as f64;
-    assert!((window - expected).abs() < 0.5, "{window} of {expected} entries were found");
+    assert!((entry_count - expected).abs() < 0.5, "{entry_count} of {expected} entries were found");
     OpenSample { nanos, read, kib, syncs }
 }
 

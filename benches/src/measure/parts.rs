@@ -9,12 +9,12 @@ use hardlog::{Log, Result};
 
 use super::Plan;
 use crate::{
-    life::{Trimmer, append, steady},
     raw::RawFile,
     shape::Shape,
     stats::{Samples, median, over_rounds},
     table::{Figure, Target, time},
     turn::rest,
+    workload::{Trimmer, append, steady},
 };
 
 /// The timings of each phase of the writes in one turn.

@@ -87,7 +87,7 @@ fn at(
     // A conservative count of the entries in the first 64 MiB segment, allowing for its reserved
     // space and for batch headers.
     let one = (60 << 20) / (PAYLOAD as u64 + 16 + 96 / content.batch as u64);
-    let mut bare = Bare::new(&segment, mode);
+    let mut bare = RawRead::new(&segment, mode);
     let label = if mode == ReadMode::Mapped { "mapped" } else { "positioned" };
     let mut figures = Vec::new();
     for (range, where_) in [(one, "a sealed segment"), (content.entries(), "the whole log")] {
@@ -119,12 +119,12 @@ fn at(
 }
 
 /// The read baseline: a `pread` of one payload, or a checksum of one payload in memory.
-enum Bare {
+enum RawRead {
     File(fs::File, Box<[u8; PAYLOAD]>, u64),
     Memory(Vec<u8>),
 }
 
-impl Bare {
+impl RawRead {
     fn new(segment: &Path, mode: ReadMode) -> Self {
         match mode {
             ReadMode::Mapped => {
@@ -160,14 +160,14 @@ impl Bare {
 #[expect(clippy::cast_precision_loss, reason = "a small constant")]
 fn at_round(
     reader: &LogReader,
-    bare: &mut Bare,
+    bare: &mut RawRead,
     (range, seed): (u64, u64),
     turns: usize,
 ) -> (f64, f64) {
-    let mut dice = Dice(seed);
+    let mut rng = Dice(seed);
     let mut took = (Samples::default(), Samples::default());
     for _ in 0..turns {
-        let places: Vec<u64> = (0..TURN).map(|_| dice.roll()).collect();
+        let places: Vec<u64> = (0..TURN).map(|_| rng.roll()).collect();
         took.0.time(|| {
             for place in &places {
                 let entry = reader.at(1 + place % range).expect("the entry should be readable");

@@ -4,12 +4,12 @@ use super::{Plan, in_turns};
 use crate::{
     data::{Dice, PAYLOAD},
     group::LogGroup,
-    life::steady,
     queue::Queue,
     raw::RawFile,
     shape::Shape,
     table::{Figure, Target, time},
     turn::{Turn, median_ratio, middle},
+    workload::steady,
 };
 
 const EACH: Shape = Shape { count: 1, len: PAYLOAD };

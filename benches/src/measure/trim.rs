@@ -62,7 +62,7 @@ fn once(plan: &Plan, log: &Path, content: Content) -> [f64; 3] {
     engine.trim_prefix(content.entries() / 2).expect("benchmark I/O should succeed");
     let call = started.elapsed();
     engine.reclaim().expect("benchmark I/O should succeed");
-    let whole = started.elapsed();
+    let total = started.elapsed();
     let gone = before - segments(&ours).expect("the log should be readable").len();
     assert!(gone > 0, "the trim removed no file");
 
@@ -80,5 +80,5 @@ fn once(plan: &Plan, log: &Path, content: Content) -> [f64; 3] {
         let _ = fs::remove_file(path.with_extension("idx"));
     }
     let limit = started.elapsed();
-    [call, whole, limit].map(|took| took.as_secs_f64() * 1e9)
+    [call, total, limit].map(|took| took.as_secs_f64() * 1e9)
 }

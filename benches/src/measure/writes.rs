@@ -5,11 +5,11 @@ use hardlog::{Entry, Log, Result};
 
 use super::{Plan, in_turns};
 use crate::{
-    life::{Trimmer, append, just_opened, steady},
     raw::RawFile,
     shape::Shape,
     table::{Figure, Target, time},
     turn::{Turn, median_ratio, middle},
+    workload::{Trimmer, append, just_opened, steady},
 };
 
 /// Returns the targets for `shape`: growing throughput, steady throughput, steady p99 latency and
@@ -84,12 +84,12 @@ fn against_raw(
 }
 
 fn to_figures(
-    life: &str,
+    workload: &str,
     shape: Shape,
     [ours, raw]: &[Vec<Turn>; 2],
     [rate, p99, device]: [Target; 3],
 ) -> Vec<Figure> {
-    let name = |what: &str| format!("{life}, {shape} + sync: {what}");
+    let name = |what: &str| format!("{workload}, {shape} + sync: {what}");
     let percentile = |what, part: f64, target| Figure {
         name: name(what),
         engine: time(middle(ours, |turn| turn.samples.percentile(part))),

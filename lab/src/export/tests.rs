@@ -46,9 +46,9 @@ fn exported(mut export: impl Export) -> String {
 /// Checks the fields that the trace event format requires for each event type.
 #[test]
 fn chrome_export_follows_the_trace_event_format() {
-    let whole: Value = serde_json::from_str(&exported(Chrome::default())).unwrap();
-    assert_eq!(whole["displayTimeUnit"], "ms");
-    let events = whole["traceEvents"].as_array().unwrap();
+    let document: Value = serde_json::from_str(&exported(Chrome::default())).unwrap();
+    assert_eq!(document["displayTimeUnit"], "ms");
+    let events = document["traceEvents"].as_array().unwrap();
     let (mut begun, mut kinds) = (BTreeSet::new(), BTreeMap::<&str, u32>::new());
     for event in events {
         let kind = event["ph"].as_str().unwrap();
@@ -89,8 +89,8 @@ fn chrome_export_follows_the_trace_event_format() {
 fn a_trace_without_events_is_still_json() {
     let mut bytes = Vec::new();
     Chrome::default().end(&mut bytes).unwrap();
-    let whole: Value = serde_json::from_slice(&bytes).unwrap();
-    assert_eq!(whole["traceEvents"], serde_json::json!([]));
+    let document: Value = serde_json::from_slice(&bytes).unwrap();
+    assert_eq!(document["traceEvents"], serde_json::json!([]));
 }
 
 /// The output must match `(?<host>\S*) (?<clock>{.*})\n(?<event>.*)` and contain valid vector

@@ -1,4 +1,4 @@
-//! Parses one line of `play` input into a [`Command`], which `game` executes.
+//! Parses one line of `play` input into a [`Command`], which `interpreter` executes.
 //!
 //! An invalid line produces an error that describes the expected input. The numbers 1 to 12 are
 //! aliases for the commands that have those numbers in the raft-consensus project's menu.

@@ -59,8 +59,8 @@ pub(super) fn complete(line: &str, nodes: &[String]) -> (usize, Vec<String>) {
 
 /// Returns all valid ways to refer to a node: numbers, assigned names and `leader`.
 pub(super) fn nodes(session: &Session) -> Vec<String> {
-    let numbers = (1..=session.game.size()).map(|node| node.to_string());
-    numbers.chain(session.game.names().cloned()).chain(["leader".to_owned()]).collect()
+    let numbers = (1..=session.interpreter.size()).map(|node| node.to_string());
+    numbers.chain(session.interpreter.names().cloned()).chain(["leader".to_owned()]).collect()
 }
 
 /// Runs the prompt until `stop`, Ctrl-C or Ctrl-D.

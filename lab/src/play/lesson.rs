@@ -8,7 +8,7 @@ use std::{
     path::PathBuf,
 };
 
-use super::{Session, game::Backend};
+use super::{Session, interpreter::Backend};
 use crate::Failure;
 
 /// The available lessons.

@@ -2,7 +2,7 @@
 //! files.
 //!
 //! ```text
-//!   keys ─▶ Screen ─▶ game           draw: Screen state ─▶ terminal cells
+//!   keys ─▶ Screen ─▶ interpreter    draw: Screen state ─▶ terminal cells
 //! ```
 //!
 //! In the simulator, virtual time advances at an adjustable multiple of wall-clock time and can be
@@ -76,7 +76,7 @@ struct EventRow {
 /// Runs the interface until `stop`, Ctrl-C or Ctrl-D.
 pub(super) fn play(session: &mut Session) -> Result<(), Failure> {
     let depth = Depth::of(When::Auto, io::stdout().is_terminal());
-    let mut screen = Screen::new(session.game.is_real(), depth);
+    let mut screen = Screen::new(session.interpreter.is_real(), depth);
     // This also installs a panic hook that restores the terminal.
     let mut terminal = ratatui::try_init()?;
     let ended = (|| {
@@ -120,9 +120,9 @@ impl Screen {
 
     /// Advances the simulation for `wall` elapsed time, and refreshes the node state if it is due.
     pub(super) fn pass(&mut self, wall: Duration, session: &mut Session) {
-        if self.runs && !self.real && session.game.size() > 0 {
+        if self.runs && !self.real && session.interpreter.size() > 0 {
             let wall = u64::try_from(wall.min(10 * FRAME).as_micros()).unwrap_or(0);
-            if let Err(why) = session.game.pass(wall * self.percent() / 100) {
+            if let Err(why) = session.interpreter.pass(wall * self.percent() / 100) {
                 self.runs = false;
                 self.print(&why);
             }
@@ -139,9 +139,9 @@ impl Screen {
 
     /// Fetches the current node state and new events.
     pub(super) fn refresh(&mut self, session: &mut Session) {
-        self.views = session.game.views();
-        self.micros = session.game.micros();
-        for bytes in session.game.new_events().split(|byte| *byte == b'\n') {
+        self.views = session.interpreter.views();
+        self.micros = session.interpreter.micros();
+        for bytes in session.interpreter.new_events().split(|byte| *byte == b'\n') {
             let line = Line { number: 0, bytes: bytes.to_vec(), len: bytes.len() as u64 };
             if let Ok(Some(row)) = self.reading.row(&line) {
                 self.take(row);

@@ -52,7 +52,7 @@ pub(super) fn table(micros: u64, views: &[View], all: bool) -> String {
                 view.applied,
             )
         };
-        let _ = writeln!(text, "  {}", remarks(view, if all { usize::MAX } else { DETAIL_MAX }));
+        let _ = writeln!(text, "  {}", notes(view, if all { usize::MAX } else { DETAIL_MAX }));
     }
     text
 }
@@ -63,7 +63,7 @@ pub(super) fn seconds(micros: u64) -> f64 {
 }
 
 /// Formats the verdict of the last recovery, the snapshot index and any current faults.
-pub(super) fn remarks(view: &View, detail_max: usize) -> String {
+pub(super) fn notes(view: &View, detail_max: usize) -> String {
     let (verdict, detail) = &view.verdict;
     let mut text = verdict.clone();
     if let Some(detail) = detail {
@@ -74,7 +74,7 @@ pub(super) fn remarks(view: &View, detail_max: usize) -> String {
     if view.snapshot > 0 {
         let _ = write!(text, " · snapshot at {}", view.snapshot);
     }
-    for word in &view.remarks {
+    for word in &view.notes {
         let _ = write!(text, " · {word}");
     }
     text

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use hardlog_raft::{
     Config,
-    sim::lab::{Compaction, Lab, Seed, hands::Sight},
+    sim::lab::{Compaction, Lab, Seed, control::NodeStatus},
     trace::{Header, Recording, Tracer, What},
 };
 
@@ -54,7 +54,7 @@ impl World for Simulated {
     }
 
     fn views(&mut self, _entries: bool) -> Vec<View> {
-        self.sights().into_iter().map(View::from).collect()
+        self.statuses().into_iter().map(View::from).collect()
     }
 
     fn leader(&mut self) -> Option<usize> {
@@ -95,10 +95,10 @@ impl World for Simulated {
     }
 
     fn apply(&mut self, action: Action, node: usize) -> Result<String, String> {
-        let sight = self.lab.sight(node).ok_or("no such node")?;
+        let status = self.lab.sight(node).ok_or("no such node")?;
         let name = node + 1;
         let up = self.lab.is_up(node);
-        if sight.retired && action != Action::Remove {
+        if status.retired && action != Action::Remove {
             return Err(format!("node {name}'s disk is permanently unusable; add a new node"));
         }
         match action {
@@ -164,9 +164,9 @@ impl World for Simulated {
     }
 
     fn new_events(&mut self) -> Vec<u8> {
-        let news = self.recording.bytes_behind(self.events_offset);
-        self.events_offset += news.len();
-        news
+        let events = self.recording.bytes_behind(self.events_offset);
+        self.events_offset += events.len();
+        events
     }
 
     fn end(self: Box<Self>) -> Result<(), String> {
@@ -197,7 +197,7 @@ impl Simulated {
         Ok(simulated)
     }
 
-    fn sights(&self) -> Vec<Sight> {
+    fn statuses(&self) -> Vec<NodeStatus> {
         (0..self.lab.size()).filter_map(|server| self.lab.sight(server)).collect()
     }
 
@@ -222,7 +222,7 @@ impl Simulated {
     fn wait_for_leader(&mut self) -> Result<(), String> {
         let known = |cluster: &mut Self| {
             let leader = cluster.lab.leader();
-            let all = cluster.sights().iter().all(|sight| sight.leader == leader);
+            let all = cluster.statuses().iter().all(|status| status.leader == leader);
             leader.filter(|_| all)
         };
         // A timeout is not an error: the node table shows whether there is a leader.
@@ -322,27 +322,27 @@ impl Simulated {
     }
 }
 
-impl From<Sight> for View {
-    fn from(sight: Sight) -> Self {
-        let remarks = [
-            (!sight.connected).then_some("disconnected"),
-            sight.hangs.then_some("disk hangs"),
-            sight.full.then_some("disk full"),
-            (!sight.durable).then_some("unsynced writes"),
-            sight.retired.then_some("permanently failed"),
+impl From<NodeStatus> for View {
+    fn from(status: NodeStatus) -> Self {
+        let notes = [
+            (!status.connected).then_some("disconnected"),
+            status.hangs.then_some("disk hangs"),
+            status.full.then_some("disk full"),
+            (!status.durable).then_some("unsynced writes"),
+            status.retired.then_some("permanently failed"),
         ];
         Self {
-            part: sight.part,
-            term: sight.term,
-            window: sight.window,
-            commit: sight.commit,
-            applied: sight.applied,
-            durable: Some(sight.durable_to),
-            snapshot: sight.snapshot,
-            entries: sight.entries,
-            files: sight.files.into_iter().map(|(file, len)| (file, Some(len))).collect(),
-            verdict: sight.verdict,
-            remarks: remarks.into_iter().flatten().map(str::to_owned).collect(),
+            part: status.part,
+            term: status.term,
+            window: status.window,
+            commit: status.commit,
+            applied: status.applied,
+            durable: Some(status.durable_to),
+            snapshot: status.snapshot,
+            entries: status.entries,
+            files: status.files.into_iter().map(|(file, len)| (file, Some(len))).collect(),
+            verdict: status.verdict,
+            notes: notes.into_iter().flatten().map(str::to_owned).collect(),
         }
     }
 }

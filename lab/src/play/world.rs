@@ -1,10 +1,10 @@
 //! The [`World`] trait: the interface to a cluster, whether simulated or made of real processes.
 //!
 //! ```text
-//!   game ─▶ World ─┬─▶ simulated: real nodes in one process, simulated time, network and disks
-//!                  └─▶ real: one process per node, on this machine
+//!   interpreter ─▶ World ─┬─▶ simulated: real nodes in one process, simulated time and I/O
+//!                         └─▶ real: one process per node, on this machine
 //! ```
-//! `game` calls this interface, and `show` and `screen` display the returned [`View`]s. Node
+//! `interpreter` calls this interface, and `show` and `screen` display the returned [`View`]s. Node
 //! indexes start at 0 here, but at 1 in all user input and output.
 //!
 //! INVARIANT: if an implementation does not support an operation, its error names one that does.
@@ -52,7 +52,7 @@ pub(super) struct View {
     /// The recovery verdict of the last start, and optional details.
     pub(super) verdict: (String, Option<String>),
     /// Descriptions of the faults that currently affect the node.
-    pub(super) remarks: Vec<String>,
+    pub(super) notes: Vec<String>,
 }
 
 impl View {
@@ -69,7 +69,7 @@ impl View {
             entries: Vec::new(),
             files: Vec::new(),
             verdict,
-            remarks: Vec::new(),
+            notes: Vec::new(),
         }
     }
 }

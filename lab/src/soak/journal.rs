@@ -67,10 +67,10 @@ impl Journal {
         }
         file.read_to_string(&mut text)?;
         // Truncate an incomplete last line.
-        let whole = text.rfind('\n').map_or(0, |at| at + 1);
-        file.set_len(whole as u64)?;
-        io::Seek::seek(&mut file, io::SeekFrom::Start(whole as u64))?;
-        let mut lines = text.get(..whole).unwrap_or_default().lines();
+        let complete_len = text.rfind('\n').map_or(0, |at| at + 1);
+        file.set_len(complete_len as u64)?;
+        io::Seek::seek(&mut file, io::SeekFrom::Start(complete_len as u64))?;
+        let mut lines = text.get(..complete_len).unwrap_or_default().lines();
         let head: Option<Value> = lines.next().and_then(|line| serde_json::from_str(line).ok());
         let head = head.filter(|head| head["soak"] == FORMAT);
         let head = head.ok_or_else(|| wrong("not a soak journal, or an unsupported version"))?;

@@ -20,10 +20,10 @@ use std::{
 use super::{
     End,
     artifacts::Scratch,
-    board::Board,
     guard::Guard,
     job::{self, Bounds},
     journal::Journal,
+    progress::Progress,
     tally::{Run, Tally},
     target::Target,
 };
@@ -60,7 +60,7 @@ struct Shared {
     next: Option<(u64, usize)>,
     tally: Tally,
     journal: Journal,
-    board: Board,
+    progress: Progress,
     end: Option<End>,
     error: Option<io::Error>,
 }
@@ -78,10 +78,10 @@ impl Pool<'_> {
         &self,
         journal: Journal,
         tally: Tally,
-        board: Board,
+        progress: Progress,
     ) -> Result<(Tally, End), Failure> {
         let next = Some((self.seeds.start, 0));
-        let shared = Shared { next, tally, journal, board, end: None, error: None };
+        let shared = Shared { next, tally, journal, progress, end: None, error: None };
         let shared = Mutex::new(shared);
         let over = AtomicBool::new(false);
         thread::scope(|scope| {
@@ -111,11 +111,11 @@ impl Pool<'_> {
         while !over.load(Ordering::Relaxed) {
             {
                 let shared = &mut *lock(shared);
-                shared.board.show(&shared.tally, self.all());
+                shared.progress.show(&shared.tally, self.all());
             }
             thread::sleep(Duration::from_millis(50));
         }
-        lock(shared).board.clear();
+        lock(shared).progress.clear();
     }
 
     /// Returns the total number of runs, including those completed before a resume.
@@ -197,7 +197,7 @@ impl Pool<'_> {
                 "FAILED {name}, seed {seed}, after {seconds:.2} s: {why}\n  replay: {replay}\n  \
                  kept: {kept}"
             );
-            shared.board.report(&words);
+            shared.progress.report(&words);
         }
         Ok(())
     }

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::{
     End,
-    board::table,
+    progress::table,
     tally::{Score, Tally},
     target::Target,
     text::seconds,
@@ -71,7 +71,7 @@ impl Result<'_> {
             End::Stopped => "stopped",
         };
         let tests: Vec<Value> = self.tally.scores.iter().enumerate().map(test).collect();
-        let whole = json!({
+        let document = json!({
             "soak": "raft-lab.soak/1",
             "target": self.target.describe(),
             "end": end,
@@ -80,7 +80,7 @@ impl Result<'_> {
             "failed": self.tally.failed(),
             "tests": tests,
         });
-        format!("{whole:#}\n")
+        format!("{document:#}\n")
     }
 
     /// Formats the JUnit report. Each test has one case for all its passing runs, if there are any,

@@ -4,8 +4,8 @@ use std::{collections::BTreeMap, fs, time::Duration};
 
 use super::{
     End,
-    board::table,
     journal::Journal,
+    progress::table,
     report::{self, escaped},
     tally::{Run, Score, Tally},
     target::Target,
@@ -43,8 +43,8 @@ fn seeds_and_durations_are_parsed_and_formatted() {
     for wrong in ["", "m", "-3s", "ten", "1e300h", "NaN"] {
         assert!(duration(wrong).is_err(), "{wrong:?}");
     }
-    let told: Vec<String> = [0.0012, 0.5, 99.9, 119.9, 7200.0].map(seconds).into();
-    assert_eq!(told, ["1 ms", "0.50 s", "99.90 s", "2 min 00 s", "2.0 h"]);
+    let formatted: Vec<String> = [0.0012, 0.5, 99.9, 119.9, 7200.0].map(seconds).into();
+    assert_eq!(formatted, ["1 ms", "0.50 s", "99.90 s", "2 min 00 s", "2.0 h"]);
 }
 
 #[test]

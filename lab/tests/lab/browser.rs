@@ -30,7 +30,7 @@ pub(crate) struct Browser {
     id: u64,
     /// Script exceptions and errors logged to the console.
     pub(crate) errors: Vec<String>,
-    _home: TempDir,
+    _temp_dir: TempDir,
 }
 
 impl Drop for Browser {
@@ -61,8 +61,8 @@ impl Browser {
             eprintln!("SKIPPED: no Chromium on this machine");
             return None;
         };
-        let home = TempDir::new().unwrap();
-        let path = |name: &str| home.path().join(name);
+        let temp_dir = TempDir::new().unwrap();
+        let path = |name: &str| temp_dir.path().join(name);
         for pipe in ["in", "out"] {
             assert!(Command::new("mkfifo").arg(path(pipe)).status().unwrap().success());
         }
@@ -76,7 +76,7 @@ impl Browser {
             .args(["--remote-debugging-pipe", "--no-first-run", "--disable-extensions"])
             .args(["--disable-background-networking", "--window-size=1400,860"])
             .arg(format!("--user-data-dir={}", path("profile").display()))
-            .env("HOME", home.path())
+            .env("HOME", temp_dir.path())
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
@@ -92,7 +92,7 @@ impl Browser {
             }
         });
         let (session, errors) = (String::new(), Vec::new());
-        let mut browser = Self { child, to, from, session, id: 0, errors, _home: home };
+        let mut browser = Self { child, to, from, session, id: 0, errors, _temp_dir: temp_dir };
         let target = browser.call("Target.createTarget", json!({ "url": "about:blank" }));
         let attach = json!({ "targetId": target["targetId"], "flatten": true });
         let attached = browser.call("Target.attachToTarget", attach);

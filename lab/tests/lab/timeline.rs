@@ -56,7 +56,11 @@ fn steps(browser: &mut Browser) {
     browser.key("ArrowDown");
     assert_eq!(browser.eval("lab.node"), 0, "the first node is in focus");
     browser.key("ArrowRight");
-    assert_eq!(browser.eval("lab.model.rows[lab.cursor.event].n"), 1, "only its events now");
+    assert_eq!(
+        browser.eval("lab.model.rows[lab.cursor.event].n"),
+        1,
+        "only the focused node's events are shown"
+    );
     browser.key("Escape");
     browser.key("+");
     let shown = browser.eval("lab.painter.to - lab.painter.from").as_f64().unwrap();
@@ -81,9 +85,13 @@ fn searches(browser: &mut Browser) {
     browser.key("Escape");
     let at = browser.eval("lab.cursor.event");
     browser.key("n");
-    assert_ne!(browser.eval("lab.cursor.event"), at, "the next hit");
+    assert_ne!(browser.eval("lab.cursor.event"), at, "the next search result is selected");
     browser.key("m");
-    assert_eq!(browser.eval("lab.model.rows[lab.cursor.event].e"), "send", "its other end");
+    assert_eq!(
+        browser.eval("lab.model.rows[lab.cursor.event].e"),
+        "send",
+        "the other end of the message is selected"
+    );
 }
 
 /// The table view shows the same events, with a row count for screen readers.
@@ -129,9 +137,13 @@ fn themes(browser: &mut Browser, page: &Path) {
     }
     browser.key("d");
     assert_eq!(browser.text("document.documentElement.dataset.theme"), "dark");
-    let ground =
+    let background =
         "[...lab.painter.context.getImageData(lab.painter.width - 3, 2, 1, 1).data].slice(0, 3)";
-    assert_eq!(browser.eval(ground), serde_json::json!([19, 21, 24]), "it is drawn in dark");
+    assert_eq!(
+        browser.eval(background),
+        serde_json::json!([19, 21, 24]),
+        "the canvas uses the dark theme"
+    );
     browser.key("d");
 }
 
@@ -293,8 +305,8 @@ fn the_page_stays_responsive_with_a_hundred_thousand_events() {
 fn a_malicious_trace_cannot_run_scripts() {
     let Some(mut browser) = Browser::start() else { return };
     let dir = TempDir::new().unwrap();
-    let evil = "</script><script>window.owned=1</script><img src=x onerror=window.owned=1>";
-    let escaped = evil.replace('"', "\\\"");
+    let malicious = "</script><script>window.owned=1</script><img src=x onerror=window.owned=1>";
+    let escaped = malicious.replace('"', "\\\"");
     let trace = format!(
         "{{\"trace\":\"hardlog.trace/1\",\"source\":\"{escaped}\",\"nodes\":[1],\"clock\":\"{escaped}\"}}\n\
          {{\"t\":1,\"n\":1,\"q\":1,\"e\":\"{escaped}\",\"{escaped}\":\"{escaped}\",\"__proto__\":{{\"x\":1}}}}\n\
@@ -307,7 +319,7 @@ fn a_malicious_trace_cannot_run_scripts() {
          {{\"t\":3,\"n\":0,\"q\":3,\"e\":\"mark\",\"what\":\"test\",\"text\":\"{escaped}\"}}\n\
          {{\"t\":4,\"n\":0,\"q\":4,\"e\":\"fault\",\"what\":\"{escaped}\",\"nodes\":[1,\"{escaped}\"]}}\n\
          {{\"t\":5,\"n\":0,\"q\":5,\"e\":\"violation\",\"rule\":\"{escaped}\",\"text\":\"{escaped}\"}}\n\
-         {evil}\n"
+         {malicious}\n"
     );
     let page = page(&dir, "evil", &trace);
     browser.open(&page, "");
@@ -316,7 +328,7 @@ fn a_malicious_trace_cannot_run_scripts() {
     }
     browser.eval("lab.search('script')");
     browser.key("t");
-    browser.open(&page, &format!("#t=1&tab={evil}&n={evil}"));
+    browser.open(&page, &format!("#t=1&tab={malicious}&n={malicious}"));
     assert_eq!(browser.eval("typeof window.owned"), "undefined");
     assert_eq!(browser.eval("document.querySelectorAll('img').length"), 0);
     assert_eq!(browser.eval("document.scripts.length"), 3);
@@ -343,7 +355,7 @@ fn foreign_logs_become_tables_with_their_tests() {
     let shown = browser.text("document.querySelector('#events').innerText");
     assert!(shown.contains("FAIL TestPutThenGet") && !shown.contains("Disconnect 1"), "{shown}");
     browser.key("t");
-    assert_eq!(browser.eval("lab.painter.stats.lanes"), 3, "and lanes by role");
+    assert_eq!(browser.eval("lab.painter.stats.lanes"), 3, "the drawing has three lanes");
     for name in ["students.log", "raft-consensus.log"] {
         browser.open(&page_of(&dir, &sample(name)), "");
         assert_eq!(browser.eval("document.querySelectorAll('#events th').length"), 4, "{name}");

@@ -17,10 +17,10 @@ use std::{
 };
 
 use hardlog_raft::sim::{
+    artifacts,
     campaign::{Campaign, Sum, run_caught},
     plan::Bug,
     play::{Ask, Outcome, Wrong},
-    remains,
 };
 
 const USAGE: &str =
@@ -200,7 +200,7 @@ fn report(args: &Args, outcome: &Outcome) -> ExitCode {
 }
 
 fn write_out(dir: &Path, outcome: &Outcome) -> std::io::Result<String> {
-    let summary = remains::write(dir, &outcome.events, &outcome.disks)?;
+    let summary = artifacts::write(dir, &outcome.events, &outcome.disks)?;
     let mut text = fs::File::create(dir.join("trace.txt"))?;
     for line in &outcome.lines {
         writeln!(text, "{line}")?;

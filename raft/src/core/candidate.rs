@@ -107,9 +107,9 @@ impl<L: LogView> Core<L> {
     }
 
     /// Records that a voter was already in a later term when it received the vote request.
-    pub(super) fn record_outpaced(&mut self) {
+    pub(super) fn record_stale_election(&mut self) {
         if matches!(self.role, Role::Candidate(_)) {
-            self.outpaced = self.outpaced.saturating_add(1).min(DOUBLINGS_MAX);
+            self.stale_elections = self.stale_elections.saturating_add(1).min(DOUBLINGS_MAX);
         }
     }
 
@@ -122,7 +122,7 @@ impl<L: LogView> Core<L> {
             return self.term.checked_add(1).filter(|term| *term <= TERM_MAX);
         }
         let highest_seen = self.term.max(self.ignored_term);
-        let steps = [1_u64 << self.outpaced, 1].into_iter();
+        let steps = [1_u64 << self.stale_elections, 1].into_iter();
         steps.filter_map(|step| highest_seen.checked_add(step)).find(|term| *term <= TERM_MAX)
     }
 

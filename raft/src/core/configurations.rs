@@ -20,7 +20,7 @@ pub(super) struct Configurations {
 impl Configurations {
     /// Starts from the configurations recovered from the log. There must be at least one.
     pub(super) fn new(stack: Vec<Configuration>) -> Self {
-        assert!(!stack.is_empty(), "a node without even an empty configuration");
+        assert!(!stack.is_empty(), "a node must have at least one configuration");
         Self { written: stack.clone(), stack }
     }
 
@@ -103,7 +103,7 @@ mod tests {
         stack.committed(5);
         assert_eq!((stack.uncommitted(), stack.newest().index), (0, 5));
         stack.truncated(1);
-        assert_eq!(stack.newest().index, 5, "what is committed is never dropped");
+        assert_eq!(stack.newest().index, 5, "a committed configuration is never dropped");
     }
 
     #[test]

@@ -101,7 +101,7 @@ impl<L: LogView> Core<L> {
         }));
         self.track_removed_peers();
         self.leader = Some(self.id);
-        (self.outpaced, self.asked_to_vote) = (0, false);
+        (self.stale_elections, self.asked_to_vote) = (0, false);
         self.slow_disk.reset_backoff();
         self.election_elapsed = 0;
         self.record_role("a majority votes for it");
@@ -161,9 +161,9 @@ impl<L: LogView> Core<L> {
             leader.lease.sent(leader.reads.round, self.ticks, &self.config);
         }
         let round = leader.reads.round;
-        let beats: Vec<_> =
+        let heartbeats: Vec<_> =
             leader.peers.iter().map(|(id, peer)| (*id, self.commit.min(peer.matched))).collect();
-        for (peer, commit) in beats {
+        for (peer, commit) in heartbeats {
             self.send(peer, Body::Heartbeat { commit, round });
         }
     }

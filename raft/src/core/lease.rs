@@ -54,12 +54,12 @@ mod tests {
     #[test]
     fn a_lease_starts_at_the_heartbeat_and_ends_before_the_shortest_election_timeout() {
         let config = Config { lease_drift_percent: Some(10), ..Config::production() };
-        assert_eq!(ticks(&config), 11, "14 ticks less a tenth, less one");
+        assert_eq!(ticks(&config), 11, "14 ticks, minus 10% for drift, minus one tick");
         let mut lease = Lease::default();
         assert!(!lease.is_valid(0, 0, &config), "nothing was sent");
         lease.sent(1, 100, &config);
         lease.sent(2, 103, &config);
-        assert!(!lease.is_valid(0, 104, &config), "nobody answered");
+        assert!(!lease.is_valid(0, 104, &config), "no follower has replied");
         assert!(lease.is_valid(1, 110, &config) && !lease.is_valid(1, 111, &config));
         assert!(lease.is_valid(2, 113, &config) && !lease.is_valid(2, 114, &config));
         lease.expire();

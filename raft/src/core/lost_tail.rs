@@ -78,8 +78,8 @@ impl<L: LogView> Core<L> {
 
     /// Whether this node may vote for a candidate whose log ends at `last`.
     pub(super) fn may_vote_for(&self, last: EntryId) -> bool {
-        let blind = self.config.has(Mutation::VoteAfterLoss);
-        let knows = self.lost_tail.since.is_none_or(|since| last.term > since || blind);
+        let ignores_loss = self.config.has(Mutation::VoteAfterLoss);
+        let knows = self.lost_tail.since.is_none_or(|since| last.term > since || ignores_loss);
         knows && self.is_up_to_date(last)
     }
 

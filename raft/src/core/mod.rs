@@ -115,7 +115,7 @@ pub struct Core<L> {
     /// nodes may have adopted that term, so this node's next election uses a later one.
     ignored_term: Term,
     /// Consecutive elections in which a voter was already in a later term.
-    outpaced: u32,
+    stale_elections: u32,
     /// This learner received a vote request from a candidate with an outdated log.
     asked_to_vote: bool,
     rng: Rng,
@@ -189,7 +189,7 @@ impl<L: LogView> Core<L> {
             election_timeout: 0,
             pause_ticks: 0,
             ignored_term: 0,
-            outpaced: 0,
+            stale_elections: 0,
             asked_to_vote: false,
             abstains: false,
             rng: Rng::new(identity.seed),
@@ -273,7 +273,7 @@ impl<L: LogView> Core<L> {
                 }
                 ref body => {
                     if matches!(body, Body::VoteReply { granted: false }) {
-                        self.record_outpaced();
+                        self.record_stale_election();
                     }
                     let leader = body.is_from_leader().then_some(from);
                     self.become_follower(term, leader, "a later term");
@@ -511,7 +511,7 @@ impl<L: LogView> Core<L> {
             self.restart_election_timer();
         }
         if leader.is_some() {
-            (self.outpaced, self.asked_to_vote) = (0, false);
+            (self.stale_elections, self.asked_to_vote) = (0, false);
             self.slow_disk.reset_backoff();
             self.restart_election_timer();
         }

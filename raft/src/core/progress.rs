@@ -302,10 +302,10 @@ mod tests {
     #[test]
     fn a_probe_sends_one_request_and_waits_for_an_answer_or_a_heartbeat() {
         let mut peer = Peer::new(5);
-        assert!(peer.may_send(4, LIMITS), "an empty request finds out where the logs meet");
+        assert!(peer.may_send(4, LIMITS), "an empty request probes for the last matching entry");
         peer.sent(4, 0);
         assert!(!peer.may_send(4, LIMITS));
-        assert_eq!(peer.next, 5, "a probe does not move on by itself");
+        assert_eq!(peer.next, 5, "a probe does not advance the next index");
         assert!(!peer.on_heartbeat_reply());
         assert!(peer.may_send(4, LIMITS));
     }
@@ -313,7 +313,7 @@ mod tests {
     #[test]
     fn pipelining_stops_at_the_request_limit_and_the_byte_limit() {
         let mut peer = replicating();
-        assert!(!peer.may_send(4, LIMITS), "nothing new");
+        assert!(!peer.may_send(4, LIMITS), "there are no new entries to send");
         peer.sent(5, 10);
         assert!(peer.may_send(6, LIMITS));
         peer.sent(6, 10);
@@ -343,12 +343,12 @@ mod tests {
     fn a_stale_rejection_is_ignored() {
         let mut peer = Peer::new(9);
         assert!(peer.is_fresh_rejection(8));
-        assert!(!peer.is_fresh_rejection(6), "not what was asked last");
+        assert!(!peer.is_fresh_rejection(6), "the rejection is not for the latest request");
         peer.accepted(8, 1);
-        assert!(!peer.is_fresh_rejection(8), "already matched");
+        assert!(!peer.is_fresh_rejection(8), "the rejected index has already matched");
         assert!(peer.is_fresh_rejection(9));
         peer.probe_from(3);
-        assert_eq!(peer.next, 9, "never to what is matched");
+        assert_eq!(peer.next, 9, "the next index stays above the match index");
     }
 
     #[test]
@@ -398,9 +398,13 @@ mod tests {
         assert!(tick(120, 140, true), "the second one took two ticks");
         assert!(tick(140, 140, true));
         assert!(tick(140, 140, false) && tick(140, 140, false));
-        assert!(!tick(140, 140, false), "it is silent");
+        assert!(!tick(140, 140, false), "the new server does not respond");
         assert!(tick(140, 140, true));
         let lags: Vec<_> = (0..6).map(|_| tick(140, 200, true)).collect();
-        assert_eq!(lags, [true, true, true, true, false, false], "it falls behind");
+        assert_eq!(
+            lags,
+            [true, true, true, true, false, false],
+            "the new server falls further behind"
+        );
     }
 }

@@ -45,9 +45,10 @@ impl<L: LogView> Core<L> {
         if leader.transfer.is_some() {
             return Err(Refused::Transferring);
         }
-        let settled = leader.committed_in_term || self.config.has(Mutation::ChangeBeforeOwnCommit);
-        let settled = settled && self.configurations.uncommitted() == 0;
-        if !settled || self.membership().is_joint() {
+        let may_change =
+            leader.committed_in_term || self.config.has(Mutation::ChangeBeforeOwnCommit);
+        let may_change = may_change && self.configurations.uncommitted() == 0;
+        if !may_change || self.membership().is_joint() {
             return Err(Refused::ChangeUnderWay);
         }
         let next = self.membership().after(change).map_err(Refused::Change)?;

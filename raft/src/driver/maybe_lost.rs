@@ -54,9 +54,9 @@ impl Driver {
         }
         let peers = self.rollback_guard.counters.connected_peers();
         if let Some(leader) = self.core.leader().filter(|leader| peers.contains(leader)) {
-            let ask =
+            let request =
                 RepairRequest::End { term: self.core.term(), last: self.core.trusted_index() };
-            out.repair_requests.push((leader, ask));
+            out.repair_requests.push((leader, request));
             self.last_index_retry_ticks = self.core.config().election_ticks_max;
         }
     }

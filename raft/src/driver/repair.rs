@@ -196,9 +196,9 @@ impl Driver {
         if (self.core.tail_lost_term().is_some() || self.core.needs_leader_last())
             && let Some(leader) = self.core.leader()
         {
-            let ask =
+            let request =
                 RepairRequest::End { term: self.core.term(), last: self.core.trusted_index() };
-            goals.push(RepairGoal { request: ask, only_peer: Some(leader) });
+            goals.push(RepairGoal { request, only_peer: Some(leader) });
         }
         if let Some(Fetch { reaches, id, offset }) = state.fetch {
             goals.push(RepairGoal {
@@ -216,18 +216,18 @@ impl Driver {
     pub(super) fn on_repair_response(
         &mut self,
         from: NodeId,
-        give: RepairResponse,
+        response: RepairResponse,
         out: &mut Output,
     ) {
         let Some(state) = &mut self.repair else {
-            if let RepairData::End { term, last } = give.given {
+            if let RepairData::End { term, last } = response.given {
                 self.core.on_leader_last_index(term, last);
             }
             return;
         };
-        let Some((_, give)) = state.client.on_response(from, give) else { return };
+        let Some((_, response)) = state.client.on_response(from, response) else { return };
         state.answered = true;
-        match give.given {
+        match response.given {
             RepairData::Entries { entries, without } => {
                 let taken = entries.iter().filter(|entry| self.core.refill(entry)).count();
                 if taken > 0 {
@@ -253,9 +253,9 @@ impl Driver {
     pub(super) fn on_repair_request(
         &mut self,
         from: NodeId,
-        ask: &RepairRequest,
+        request: &RepairRequest,
     ) -> RepairResponse {
-        let end = match *ask {
+        let end = match *request {
             RepairRequest::End { term, last } => {
                 self.core.answer_last_index_request(from, term, last)
             }

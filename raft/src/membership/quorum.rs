@@ -153,7 +153,7 @@ mod tests {
             joint_tally(&new, &old, answer)
         };
         assert_eq!(tally(&[1, 2], &[]), Tally::Open, "the old majority alone decides nothing");
-        assert_eq!(tally(&[4, 5], &[]), Tally::Open, "nor does the new one");
+        assert_eq!(tally(&[4, 5], &[]), Tally::Open, "the new majority alone decides nothing");
         assert_eq!(tally(&[1, 2, 4, 5], &[]), Tally::Won);
         assert_eq!(tally(&[3, 1, 4], &[]), Tally::Won, "node 3 counts in both");
         assert_eq!(tally(&[1, 2, 3, 4], &[]), Tally::Won);

@@ -48,8 +48,8 @@ fn invalid_changes_are_refused() {
     assert_eq!(refused(&joint, Change::Remove { id: 3 }), ChangeError::Joint);
     let about = Bytes::from(vec![b'x'; ABOUT_MAX + 1]);
     let member = Member { address: None, about };
-    let loud = Change::AddLearner { id: 4, member, promote: false };
-    assert_eq!(refused(&three, loud), ChangeError::Limits);
+    let oversized = Change::AddLearner { id: 4, member, promote: false };
+    assert_eq!(refused(&three, oversized), ChangeError::Limits);
 }
 
 #[test]
@@ -80,23 +80,23 @@ fn invalid_encodings_are_rejected() {
     for len in 0..good.len() {
         assert_eq!(Membership::decode(&good[..len]), None, "{len}");
     }
-    let unsound = |edit: &dyn Fn(&mut Membership)| {
+    let is_rejected = |edit: &dyn Fn(&mut Membership)| {
         let mut membership = voters(&[1, 2]);
         edit(&mut membership);
         !membership.is_sound()
             && Membership::decode(&encode_small(&membership, ENCODED_MAX).unwrap()).is_none()
     };
-    assert!(unsound(&|m| m.voters.insert(3)), "a voter that is not a member");
+    assert!(is_rejected(&|m| m.voters.insert(3)), "a voter that is not a member");
     assert!(
-        unsound(&|m| assert!(m.learners.insert(1, true).is_none())),
+        is_rejected(&|m| assert!(m.learners.insert(1, true).is_none())),
         "a voter that is also a learner"
     );
-    assert!(unsound(&|m| m.voters.remove(1)), "a member that is neither voter nor learner");
+    assert!(is_rejected(&|m| m.voters.remove(1)), "a member that is neither voter nor learner");
     assert!(
-        unsound(&|m| assert!(m.learners.insert(3, true).is_none())),
+        is_rejected(&|m| assert!(m.learners.insert(3, true).is_none())),
         "a learner that is not a member"
     );
-    assert!(unsound(&|m| {
+    assert!(is_rejected(&|m| {
         m.members.insert(0, Member::default());
         m.voters.insert(0);
     }));

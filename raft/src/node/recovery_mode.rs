@@ -180,7 +180,7 @@ impl RecoveryMode {
         let mut answer = None;
         for report in input.reports {
             match report {
-                Report::RepairResponse { from, give: response } => {
+                Report::RepairResponse { from, response } => {
                     let found = self.client.on_response(from, response);
                     answer = found.map(|(request, response)| (from, request, response)).or(answer);
                 }

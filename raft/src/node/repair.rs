@@ -110,7 +110,7 @@ impl RepairService {
         }
         let (sender, answer) = sync_channel(1);
         self.waiting().insert(from, sender);
-        self.inbox.report(Report::RepairRequest { from, ask: request });
+        self.inbox.report(Report::RepairRequest { from, request });
         answer
             .recv_timeout(RESPONSE_TIMEOUT)
             .unwrap_or(RepairResponse { commit: 0, given: RepairData::Nothing })

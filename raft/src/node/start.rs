@@ -288,19 +288,19 @@ impl NodeContext {
     ) -> Result<Transport, Error> {
         let settings = settings(&self.config, info);
         let inbox = || Arc::clone(&self.handle.inbox);
-        let (news, alarm, notices, answers) = (inbox(), inbox(), inbox(), inbox());
+        let (peer_reports, alarm, notices, answers) = (inbox(), inbox(), inbox(), inbox());
         let repair_service = Arc::clone(repair_service);
         let own_member = self.contacts.member(&self.config, self.config.id);
         let context = PeerContext {
             seen_peers: boot::decode_seen_peers(&info.seen_peers)?,
             on_peer_seen: Box::new(move |peer, log_id, incarnation| {
-                news.report(Report::PeerSeen { peer, log_id, incarnation });
+                peer_reports.report(Report::PeerSeen { peer, log_id, incarnation });
             }),
             on_rejected: Box::new(move |by| alarm.report(Report::RejectedByPeer { by })),
             on_notice: Box::new(move |from, notice| notices.notice(from, notice)),
             on_repair_request: Box::new(move |from, request| repair_service.answer(from, request)),
             on_repair_response: Arc::new(move |from, response| {
-                answers.report(Report::RepairResponse { from, give: response })
+                answers.report(Report::RepairResponse { from, response })
             }),
             knows_all_members: deliver.is_some(),
             own_member: Some(own_member).filter(|own| own.address.is_some()),

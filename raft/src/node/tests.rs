@@ -1,11 +1,11 @@
 //! Tests of complete nodes with real logs, in one process on loopback. Dropping a node kills it.
 
 mod cluster;
+mod copies;
 mod crashes;
-mod drills;
 mod futures;
 mod membership;
-mod metered;
+mod metric_names;
 mod moved;
 mod repair;
 mod rescue;

@@ -254,12 +254,12 @@ mod tests {
         );
         assert!(client.on_response(2, entries(vec![], vec![(5, Unavailable::Never)])).is_some());
         assert_eq!(client.next_requests(&peers, &faulty[..1], &[]), []);
-        assert_eq!(client.waits_for(), Some(EntryId::new(5, 1)), "no peer has it");
+        assert_eq!(client.waits_for(), Some(EntryId::new(5, 1)), "no peer has the entry");
         wait(&mut client, SECOND);
         assert_eq!(
             client.next_requests(&peers, &faulty[..1], &[]).len(),
             1,
-            "a peer may have it now"
+            "a peer may have the entry now"
         );
     }
 
@@ -340,7 +340,7 @@ mod tests {
         let both = [(2, RepairRequest::Entries(faulty.clone())), (3, end.request)];
         assert_eq!(client.next_requests(&peers, &faulty, &goals), both);
         client.on_response(3, RepairResponse { commit: 0, given: RepairData::Nothing });
-        assert_eq!(client.next_requests(&peers, &faulty, &goals), [], "it is not the leader");
+        assert_eq!(client.next_requests(&peers, &faulty, &goals), [], "the node is not the leader");
         let range = RepairGoal {
             request: RepairRequest::Between { from: 1, anchor: EntryId::new(9, 1) },
             only_peer: None,

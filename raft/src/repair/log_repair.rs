@@ -331,7 +331,11 @@ mod tests {
         let other = EntryId::new(11, 2);
         let mut fixture = Fixture::offered(&dir, 9);
         fixture.answer(10, without(11, Unavailable::Other(other)));
-        assert_eq!(fixture.request(), between(4, 6), "from the beginning");
+        assert_eq!(
+            fixture.request(),
+            between(4, 6),
+            "the request starts at the beginning of the gap"
+        );
         let mut fixture = Fixture::offered(&tempfile::tempdir().unwrap(), 10);
         assert_eq!(fixture.answer(11, without(11, Unavailable::Other(other))), between(10, 11));
         assert_eq!(fixture.request(), RepairRequest::Between { from: 2, anchor: other });

@@ -72,18 +72,18 @@ impl RepairRequest {
 
     /// Returns `None` if the bytes are malformed, or encode a request that no correct node sends.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        decode_small(bytes, REQUEST_BYTES_MAX.into()).filter(Self::is_sane)
+        decode_small(bytes, REQUEST_BYTES_MAX.into()).filter(Self::is_valid)
     }
 
-    fn is_sane(&self) -> bool {
+    fn is_valid(&self) -> bool {
         match self {
             Self::Entries(wanted) => {
                 let rises = wanted.is_sorted_by(|a, b| a.id.index < b.id.index);
-                rises && wanted.len() <= ENTRIES_MAX && wanted.iter().all(|w| is_sane(w.id))
+                rises && wanted.len() <= ENTRIES_MAX && wanted.iter().all(|w| is_valid(w.id))
             }
-            Self::Between { from, anchor } => *from < anchor.index && is_sane(*anchor),
+            Self::Between { from, anchor } => *from < anchor.index && is_valid(*anchor),
             Self::Snapshot { reaches, id, offset: _ } => {
-                *reaches <= TERM_MAX && id.is_none_or(is_sane)
+                *reaches <= TERM_MAX && id.is_none_or(is_valid)
             }
             Self::End { term, last } => (*term).max(*last) <= TERM_MAX,
         }
@@ -109,7 +109,7 @@ impl RepairRequest {
             (Self::Snapshot { reaches, id, offset }, RepairData::Snapshot(chunk)) => {
                 let offer = &chunk.offer;
                 let end = chunk.offset.checked_add(chunk.data.len() as u64);
-                is_sane(offer.id)
+                is_valid(offer.id)
                     && id.map_or(offer.id.index >= *reaches, |id| id == offer.id)
                     && chunk.offset == *offset
                     && end.is_some_and(|end| end <= offer.len)
@@ -152,11 +152,11 @@ fn are_reasons(without: &[(Index, Unavailable)], asked: impl Fn(Index) -> bool) 
         Unavailable::Never | Unavailable::Damaged | Unavailable::Trimmed(None) => None,
     });
     let rises = without.is_sorted_by(|a, b| a.0 < b.0);
-    rises && without.iter().all(|(index, _)| asked(*index)) && ids.into_iter().all(is_sane)
+    rises && without.iter().all(|(index, _)| asked(*index)) && ids.into_iter().all(is_valid)
 }
 
 /// Correct nodes stay far below this bound, which keeps arithmetic from overflowing.
-fn is_sane(id: EntryId) -> bool {
+fn is_valid(id: EntryId) -> bool {
     id.index.max(id.term) <= TERM_MAX
 }
 
@@ -190,7 +190,7 @@ mod tests {
             assert_eq!(
                 (bytes[0], RepairRequest::decode(&bytes)),
                 (kind, Some(request)),
-                "kinds keep numbers"
+                "the tag of each kind must not change"
             );
         }
         let offer = SnapshotOffer { id, meta: Bytes::new(), len: 9, crc: Some(4) };

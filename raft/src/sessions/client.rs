@@ -1,4 +1,8 @@
-//! The client side of sessions: numbers and encodes commands, and decodes their answers.
+//! The client side of sessions: numbers and encodes commands, and decodes their results.
+//!
+//! A *reply* is the bytes that the application's state machine returns for a command. An [`Answer`]
+//! is the envelope that the session layer returns for every request. It holds a reply, confirms an
+//! open or a close, or gives the reason why the command was not applied.
 
 use bytes::Bytes;
 
@@ -14,7 +18,7 @@ pub struct Session {
     next_serial: u64,
 }
 
-/// Why a session request has no reply.
+/// The reason why a session request failed or did not return the state machine's reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SessionError {
@@ -34,7 +38,7 @@ pub enum SessionError {
     /// The proposed bytes were not an encoded [`Request`]. Nothing was applied.
     #[error("command not applied: it is not a session request; build it with Session::command")]
     Malformed,
-    /// The answer does not belong to this kind of request.
+    /// The result is not an encoded [`Answer`], or is the wrong variant for this kind of request.
     #[error("unexpected answer to a session request; is the state machine wrapped in Sessions?")]
     UnexpectedAnswer,
 }
@@ -100,7 +104,7 @@ impl Answer {
     /// Extracts the state machine's reply from the raw result of [`Handle::propose`].
     ///
     /// # Errors
-    /// Every answer other than [`Answer::Reply`].
+    /// Returns a [`SessionError`] unless `bytes` encodes an [`Answer::Reply`].
     pub fn decode_reply(bytes: &Bytes) -> Result<Bytes, SessionError> {
         match Self::decode(bytes) {
             Ok(Self::Reply(reply)) => Ok(reply),

@@ -88,7 +88,11 @@ fn dissertation_6_3_a_retried_command_gets_the_stored_reply_and_is_not_reapplied
     let mut rig = Rig::new(Limits::default());
     let (a, b) = (rig.open(), rig.open());
     assert_eq!(rig.one(command(a, 1, "x")), reply("x#1"));
-    assert_eq!(rig.one(command(b, 1, "y")), reply("y#2"), "another client's first");
+    assert_eq!(
+        rig.one(command(b, 1, "y")),
+        reply("y#2"),
+        "the same serial from another client is a new command"
+    );
     assert_eq!(rig.one(command(a, 1, "x")), reply("x#1"));
     assert_eq!(rig.one(command(a, 3, "z")), reply("z#3"), "serials may overtake each other");
     assert_eq!(rig.one(command(a, 2, "w")), reply("w#4"));
@@ -116,7 +120,11 @@ fn commands_of_evicted_sessions_and_stale_serials_are_refused() {
     assert_eq!(rig.one(command(a, 1, "x")), Answer::Stale, "two replies are kept");
     assert_eq!(rig.one(command(a, 3, "x")), reply("x#3"));
     rig.open();
-    assert_eq!(rig.one(command(b, 1, "y")), Answer::NoSession, "it was silent the longest");
+    assert_eq!(
+        rig.one(command(b, 1, "y")),
+        Answer::NoSession,
+        "the least recently used session is evicted"
+    );
     assert_eq!(rig.one(command(a, 4, "large")), reply("large#4"));
     assert_eq!(rig.one(command(a, 4, "large")), Answer::NotKept);
     rig.one(Request::Close { client: a });

@@ -29,7 +29,8 @@ pub enum Request {
     },
 }
 
-/// The result of a [`Request`].
+/// The result of a [`Request`]: an envelope that holds either the state machine's reply or a status
+/// from the session layer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
     /// The state machine's reply, from this attempt or the first one.

@@ -20,10 +20,11 @@ use bytes::Bytes;
 use hardlog::{Index, fs::sim::Rng};
 
 use super::{
-    Micros, lock,
+    Micros,
+    cluster::SimCluster,
+    lock,
     network::{between, chance},
     register_machine::{self, Registers},
-    stage::Stage,
     watch::{Breach, breach},
 };
 use crate::{
@@ -139,7 +140,7 @@ type Answers = Arc<Mutex<ReceivedReplies>>;
 
 /// The client workload.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Habits {
+pub struct Workload {
     /// The number of concurrent clients.
     pub clients: u64,
     /// The number of registers.
@@ -161,9 +162,13 @@ pub struct Habits {
     pub local_reads: bool,
 }
 
+/// The name of [`Workload`] in release 0.1.0.
+#[doc(hidden)]
+pub type Habits = Workload;
+
 /// All clients.
 pub(super) struct Clients {
-    habits: Habits,
+    habits: Workload,
     clients: Vec<Client>,
     answers: Answers,
     names: u64,
@@ -177,7 +182,7 @@ pub(super) struct Clients {
 }
 
 impl Clients {
-    pub(super) fn new(habits: Habits) -> Self {
+    pub(super) fn new(habits: Workload) -> Self {
         let client = |name| Client {
             name,
             node: 1,
@@ -207,21 +212,21 @@ impl Clients {
     /// Lets each client that is due poll for its reply or start an operation.
     pub(super) fn act(
         &mut self,
-        stage: &mut Stage,
+        cluster: &mut SimCluster,
         node_registers: &BTreeMap<NodeId, Arc<Mutex<Registers>>>,
     ) {
-        let now = stage.now();
+        let now = cluster.now();
         if let Some(breach) = lock(&self.answers).breach.take() {
-            stage.record_check(Err(breach));
+            cluster.record_check(Err(breach));
         }
         for at in 0..self.clients.len() {
             if self.clients[at].next_at > now {
                 continue;
             }
-            self.clients[at].next_at = now + between(&mut stage.rng, self.habits.pause);
+            self.clients[at].next_at = now + between(&mut cluster.rng, self.habits.pause);
             match self.clients[at].waiting {
-                Some(waiting) => self.poll_reply(at, waiting, stage, node_registers),
-                None => self.begin(at, stage, node_registers),
+                Some(waiting) => self.poll_reply(at, waiting, cluster, node_registers),
+                None => self.begin(at, cluster, node_registers),
             }
         }
     }
@@ -238,18 +243,18 @@ impl Clients {
     fn begin(
         &mut self,
         at: usize,
-        stage: &mut Stage,
+        cluster: &mut SimCluster,
         node_registers: &BTreeMap<NodeId, Arc<Mutex<Registers>>>,
     ) {
-        let called = stage.now();
+        let called = cluster.now();
         self.numbers += 1;
         let number = self.numbers;
-        let key = key(&mut stage.rng, self.habits.keys);
-        let reads = stage.rng.next_u64() % 100 < self.habits.reads;
-        let padding = stage.rng.next_u64() % (self.habits.padding + 1);
+        let key = key(&mut cluster.rng, self.habits.keys);
+        let reads = cluster.rng.next_u64() % 100 < self.habits.reads;
+        let padding = cluster.rng.next_u64() % (self.habits.padding + 1);
         let client = &mut self.clients[at];
-        if stage.machine(client.node).is_none() {
-            client.node = other(stage);
+        if cluster.process(client.node).is_none() {
+            client.node = other(cluster);
             return;
         }
         let task = match (reads, self.habits.sessions && client.session.is_none()) {
@@ -261,7 +266,7 @@ impl Clients {
             }
         };
         let name = client.name;
-        stage.setting.tracer.note(0, || What::Call {
+        cluster.setting.tracer.note(0, || What::Call {
             client: name,
             serial: number,
             op: op(key, task),
@@ -269,12 +274,12 @@ impl Clients {
         let floor = self.acked.last_key_value().map_or(0, |(index, _)| *index);
         // Occasionally duplicate the request, as a network or proxy might.
         let is_write = matches!(task, Task::Write { .. });
-        let doubled = self.habits.sessions && is_write && chance(&mut stage.rng, 50);
+        let doubled = self.habits.sessions && is_write && chance(&mut cluster.rng, 50);
         let again = u32::from(doubled);
         let waiting = Waiting { number, called, sent: called, again, key, task, floor };
         client.waiting = Some(waiting);
         for _ in 0..=again {
-            self.send(at, waiting, stage, node_registers);
+            self.send(at, waiting, cluster, node_registers);
         }
         self.again += u64::from(doubled);
     }
@@ -283,17 +288,17 @@ impl Clients {
         &self,
         at: usize,
         waiting: Waiting,
-        stage: &mut Stage,
+        cluster: &mut SimCluster,
         node_registers: &BTreeMap<NodeId, Arc<Mutex<Registers>>>,
     ) {
         let (node, key) = (self.clients[at].node, waiting.key);
-        let trace_target = (stage.setting.tracer.clone(), self.clients[at].name);
-        let answer = reply_callback(&self.answers, stage.clock(), trace_target, waiting);
+        let trace_target = (cluster.setting.tracer.clone(), self.clients[at].name);
+        let answer = reply_callback(&self.answers, cluster.clock(), trace_target, waiting);
         let command = self.command(at, waiting);
-        let Some(machine) = stage.machine(node) else { return };
+        let Some(process) = cluster.process(node) else { return };
         if let Some(command) = command {
             let sessions = self.habits.sessions;
-            machine.propose(&command, move |result| {
+            process.propose(&command, move |result| {
                 answer(match result {
                     Ok(reply) if sessions => decode_session_reply(&reply),
                     Ok(reply) => Reply::Written(index_in(&reply)),
@@ -306,17 +311,17 @@ impl Clients {
                 let registers = lock(&registers);
                 Reply::Found(registers.last, registers.values.get(&key).copied())
             };
-            if self.habits.local_reads && machine.is_leader() {
+            if self.habits.local_reads && process.is_leader() {
                 return answer(find());
             }
-            machine.read(move |result| {
+            process.read(move |result| {
                 answer(match result {
                     Ok(()) => find(),
                     Err(error) => Reply::Refused(error),
                 });
             });
         }
-        stage.round_soon(node);
+        cluster.round_soon(node);
     }
 
     /// Returns the command to propose, or `None` for a read.
@@ -339,14 +344,14 @@ impl Clients {
         &mut self,
         at: usize,
         waiting: Waiting,
-        stage: &mut Stage,
+        cluster: &mut SimCluster,
         node_registers: &BTreeMap<NodeId, Arc<Mutex<Registers>>>,
     ) {
         let reply = lock(&self.answers).replies.remove(&waiting.number);
         let Some((returned, reply)) = reply else {
-            if stage.now() - waiting.sent > self.habits.patience {
-                self.clients[at].node = other(stage);
-                self.try_again(at, waiting, stage, node_registers);
+            if cluster.now() - waiting.sent > self.habits.patience {
+                self.clients[at].node = other(cluster);
+                self.try_again(at, waiting, cluster, node_registers);
             }
             return;
         };
@@ -371,19 +376,19 @@ impl Clients {
                         "stale read at time {called}: it saw index {last}, but {} had completed",
                         waiting.floor
                     );
-                    stage.record_check(breach(12, what));
+                    cluster.record_check(breach(12, what));
                 }
             }
             Reply::Forgotten => self.give_up(at, waiting),
             Reply::Refused(ProposeError::NotLeader { leader }) => {
-                let random = other(stage);
-                let known = leader.filter(|_| !stage.rng.next_u64().is_multiple_of(4));
+                let random = other(cluster);
+                let known = leader.filter(|_| !cluster.rng.next_u64().is_multiple_of(4));
                 self.clients[at].node = known.unwrap_or(random);
                 self.refused(at, waiting);
             }
             Reply::Refused(ProposeError::Unknown | ProposeError::Stopped) => {
-                self.clients[at].node = other(stage);
-                self.try_again(at, waiting, stage, node_registers);
+                self.clients[at].node = other(cluster);
+                self.try_again(at, waiting, cluster, node_registers);
             }
             Reply::Refused(ProposeError::Busy | ProposeError::TooLarge) => {
                 self.refused(at, waiting);
@@ -405,7 +410,7 @@ impl Clients {
         &mut self,
         at: usize,
         waiting: Waiting,
-        stage: &mut Stage,
+        cluster: &mut SimCluster,
         node_registers: &BTreeMap<NodeId, Arc<Mutex<Registers>>>,
     ) {
         let again = self.habits.sessions && matches!(waiting.task, Task::Write { .. });
@@ -413,9 +418,9 @@ impl Clients {
             return self.give_up(at, waiting);
         }
         self.again += 1;
-        let waiting = Waiting { sent: stage.now(), again: waiting.again + 1, ..waiting };
+        let waiting = Waiting { sent: cluster.now(), again: waiting.again + 1, ..waiting };
         self.clients[at].waiting = Some(waiting);
-        self.send(at, waiting, stage, node_registers);
+        self.send(at, waiting, cluster, node_registers);
     }
 
     fn give_up(&mut self, at: usize, waiting: Waiting) {
@@ -448,9 +453,9 @@ fn key(rng: &mut Rng, keys: u64) -> u8 {
     u8::try_from(rng.next_u64() % keys.max(1)).unwrap_or(u8::MAX)
 }
 
-fn other(stage: &mut Stage) -> NodeId {
-    let ids = stage.ids();
-    ids[stage.rng.below(ids.len())]
+fn other(cluster: &mut SimCluster) -> NodeId {
+    let ids = cluster.ids();
+    ids[cluster.rng.below(ids.len())]
 }
 
 /// Returns a callback that records a reply and its time, and checks that all replies to a write

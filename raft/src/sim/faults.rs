@@ -11,14 +11,14 @@ use hardlog::fs::{
 
 use super::{
     Micros,
+    cluster::SimCluster,
     network::{between, chance},
     plan::Kind,
-    stage::Stage,
     watch::End,
 };
 use crate::{driver::admin::AdminRequest, message::NodeId, trace::What};
 
-impl Stage {
+impl SimCluster {
     /// Injects a fault of the given kind, choosing its target at random.
     pub(super) fn inject_fault(&mut self, kind: Kind) {
         let ids = self.ids();
@@ -36,8 +36,8 @@ impl Stage {
                 self.network.clog(id, other, until);
             }
             Kind::Heal => self.network.heal(),
-            Kind::Power => self.end(id, End::PowerCut),
-            Kind::Kill => self.end(id, End::Kill),
+            Kind::Power => self.stop_process(id, End::PowerCut),
+            Kind::Kill => self.stop_process(id, End::Kill),
             Kind::Leader => self.lose_leader(&ids),
             Kind::Many => self.end_many(&ids),
             Kind::Cut => self.cut_power_soon(id),
@@ -105,8 +105,8 @@ impl Stage {
     fn lose_leader(&mut self, ids: &[NodeId]) {
         let Some(leader) = self.leader() else { return };
         match self.rng.below(6) {
-            0 | 1 => self.end(leader, End::Kill),
-            2 => self.end(leader, End::PowerCut),
+            0 | 1 => self.stop_process(leader, End::Kill),
+            2 => self.stop_process(leader, End::PowerCut),
             3 => {
                 let length = between(&mut self.rng, (500_000, 1_500_000));
                 self.pause(leader, length);
@@ -120,7 +120,7 @@ impl Stage {
         let all = chance(&mut self.rng, 500);
         for id in ids {
             if all || chance(&mut self.rng, 500) {
-                self.end(*id, end);
+                self.stop_process(*id, end);
             }
         }
     }
@@ -200,8 +200,8 @@ impl Stage {
     /// Requests a snapshot on every running node.
     fn snapshots(&mut self, ids: &[NodeId]) {
         for id in ids {
-            if let Some(machine) = self.machine(*id) {
-                let sent = machine.admin_request(AdminRequest::Snapshot);
+            if let Some(process) = self.process(*id) {
+                let sent = process.admin_request(AdminRequest::Snapshot);
                 self.after_admin_request(*id, sent);
             }
         }
@@ -211,7 +211,7 @@ impl Stage {
 
     fn damage(&mut self, id: NodeId) {
         // The remaining nodes must form a majority, so that committed data survives.
-        if !self.can_spare(Some(id), None) {
+        if !self.can_lose(Some(id), None) {
             return;
         }
         let (how, at) = (self.rng.below(6), self.rng.next_u64());
@@ -252,7 +252,7 @@ impl Stage {
 
     /// Ends all faults. Crashed nodes restart and retired nodes stay down. Nodes whose disks
     /// suffered arbitrary corruption, as opposed to repairable damage, are retired.
-    pub(super) fn end_of_faults(&mut self, calm: super::network::Weather) {
+    pub(super) fn end_of_faults(&mut self, calm: super::network::NetworkConditions) {
         self.trace.note(self.now(), &[21], || "faults stop".to_owned());
         self.setting.tracer.note(0, || What::mark("note", "faults stop"));
         let cuts = self.network.cuts();
@@ -273,10 +273,10 @@ impl Stage {
             let Some(host) = self.hosts.get_mut(&id) else { continue };
             host.hangs_until = host.hangs_until.min(now + 1);
             if host.cut_at.is_some() {
-                self.end(id, End::PowerCut);
-            } else if !host.corrupt_entries.is_empty() && host.machine.is_some() {
+                self.stop_process(id, End::PowerCut);
+            } else if !host.corrupt_entries.is_empty() && host.process.is_some() {
                 // Restart the node so that recovery finds corruption that no read has hit yet.
-                self.end(id, End::Kill);
+                self.stop_process(id, End::Kill);
             }
         }
     }

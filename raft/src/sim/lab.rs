@@ -4,9 +4,9 @@
 //! The cluster runs in virtual time. All of the simulator's rules are checked as well, and a
 //! violation causes a panic.
 
-pub mod aim;
-pub mod hands;
+pub mod control;
 mod journal;
+pub mod locate;
 
 use std::{
     collections::BTreeMap,
@@ -20,12 +20,15 @@ use bytes::Bytes;
 use hardlog::{Index, Term};
 
 pub use self::journal::Applied;
+// The names that these modules have in release 0.1.0.
 use self::journal::{Journal, SharedApplied};
+#[doc(hidden)]
+pub use self::{control as hands, locate as aim};
 use super::{
+    cluster::{Make, Setting, SimCluster},
     lock,
-    network::{Traffic, Weather, chance},
+    network::{NetworkConditions, Traffic, chance},
     play::files,
-    stage::{Make, Setting, Stage},
     watch::End,
 };
 use crate::{
@@ -41,7 +44,7 @@ use crate::{
 
 /// A simulated cluster for a test suite. Servers are numbered from 0.
 pub struct Lab {
-    stage: Stage,
+    cluster: SimCluster,
     /// The commands that each server applied. Empty if the test supplies its own state machine.
     applied_by_node: Arc<Mutex<BTreeMap<NodeId, SharedApplied>>>,
     everywhere: SharedApplied,
@@ -115,7 +118,7 @@ impl Lab {
             ..Setting::calm(size as u64)
         };
         Self {
-            stage: Stage::new(setting, seed, make),
+            cluster: SimCluster::new(setting, seed, make),
             applied_by_node: Arc::default(),
             everywhere: SharedApplied::default(),
             gaps: Arc::default(),
@@ -128,13 +131,13 @@ impl Lab {
     /// Returns the number of servers.
     #[must_use]
     pub fn size(&self) -> usize {
-        self.stage.hosts.len()
+        self.cluster.hosts.len()
     }
 
     /// Returns the virtual time in milliseconds.
     #[must_use]
     pub fn now(&self) -> u64 {
-        self.stage.now() / 1000
+        self.cluster.now() / 1000
     }
 
     /// Runs the cluster for `millis` milliseconds of virtual time.
@@ -142,21 +145,21 @@ impl Lab {
     /// # Panics
     /// Panics if a rule is violated.
     pub fn sleep(&mut self, millis: u64) {
-        self.stage.run_until(self.stage.now() + millis * 1000);
-        if let Some(breach) = &self.stage.breach {
+        self.cluster.run_until(self.cluster.now() + millis * 1000);
+        if let Some(breach) = &self.cluster.breach {
             panic!("{breach}");
         }
     }
 
     /// Returns a random number below `n`, derived from the seed.
     pub fn random(&mut self, n: u64) -> u64 {
-        self.stage.rng.next_u64() % n
+        self.cluster.rng.next_u64() % n
     }
 
     /// Returns the tracer, so that a test can add its own marks.
     #[must_use]
     pub fn tracer(&self) -> &Tracer {
-        &self.stage.setting.tracer
+        &self.cluster.setting.tracer
     }
 
     // ---- the network
@@ -167,14 +170,14 @@ impl Lab {
             self.trace_connection("connect", server);
         }
         let id = id(server);
-        self.stage.network.unplugged.retain(|unplugged| *unplugged != id);
+        self.cluster.network.disconnected.retain(|disconnected| *disconnected != id);
     }
 
     /// Disconnects a server in both directions.
     pub fn disconnect(&mut self, server: usize) {
         if self.is_connected(server) {
             self.trace_connection("disconnect", server);
-            self.stage.network.unplugged.push(id(server));
+            self.cluster.network.disconnected.push(id(server));
         }
     }
 
@@ -185,7 +188,7 @@ impl Lab {
     /// Returns whether a server is connected.
     #[must_use]
     pub fn is_connected(&self, server: usize) -> bool {
-        !self.stage.network.unplugged.contains(&id(server))
+        !self.cluster.network.disconnected.contains(&id(server))
     }
 
     /// Sets whether the network delays messages and drops a tenth of them.
@@ -202,37 +205,37 @@ impl Lab {
 
     /// Drops all messages from a server. It still receives messages.
     pub fn mute(&mut self, server: usize) {
-        let cuts = self.stage.network.cuts();
-        for other in self.stage.ids() {
-            self.stage.network.cut(id(server), other);
+        let cuts = self.cluster.network.cuts();
+        for other in self.cluster.ids() {
+            self.cluster.network.cut(id(server), other);
         }
-        self.stage.trace_links(&cuts);
+        self.cluster.trace_links(&cuts);
     }
 
     /// Partitions the network into `groups`. A server that is in no group is isolated.
     pub fn partition(&mut self, groups: &[&[usize]]) {
-        let cuts = self.stage.network.cuts();
-        self.stage.network.heal();
+        let cuts = self.cluster.network.cuts();
+        self.cluster.network.heal();
         let group = |server: usize| groups.iter().position(|group| group.contains(&server));
         for a in 0..self.size() {
             for b in (0..self.size()).filter(|b| *b != a) {
                 if group(a).is_none() || group(a) != group(b) {
-                    self.stage.network.cut(id(a), id(b));
+                    self.cluster.network.cut(id(a), id(b));
                 }
             }
         }
-        self.stage.trace_links(&cuts);
+        self.cluster.trace_links(&cuts);
     }
 
     /// Restores all links that were cut by [`Self::mute`] or [`Self::partition`].
     pub fn unmute(&mut self) {
-        let cuts = self.stage.network.cuts();
-        self.stage.network.heal();
-        self.stage.trace_links(&cuts);
+        let cuts = self.cluster.network.cuts();
+        self.cluster.network.heal();
+        self.cluster.trace_links(&cuts);
     }
 
     fn set_weather(&mut self) {
-        let mut weather = Weather::fine();
+        let mut weather = NetworkConditions::fine();
         if self.unreliable {
             weather.delay = (0, 26_000);
             weather.loss = 100;
@@ -245,54 +248,54 @@ impl Lab {
             (true, true) => "the network delays messages, drops 10% and delays replies further",
         };
         self.tracer().note(0, || What::mark("note", text));
-        self.stage.network.weather = weather;
+        self.cluster.network.weather = weather;
     }
 
     /// Returns the traffic counters.
     #[must_use]
     pub fn traffic(&self) -> &Traffic {
-        &self.stage.traffic
+        &self.cluster.traffic
     }
 
     // ---- the servers
 
     /// Stops a server with either a kill or a power cut, chosen at random.
     pub fn crash(&mut self, server: usize) {
-        let end = if chance(&mut self.stage.rng, 500) { End::Kill } else { End::PowerCut };
-        if let Some(host) = self.stage.hosts.get_mut(&id(server)) {
+        let end = if chance(&mut self.cluster.rng, 500) { End::Kill } else { End::PowerCut };
+        if let Some(host) = self.cluster.hosts.get_mut(&id(server)) {
             host.stays_down = true;
         }
-        self.stage.end(id(server), end);
+        self.cluster.stop_process(id(server), end);
     }
 
     /// Restarts a server from its disk, unless it is running.
     pub fn restart(&mut self, server: usize) {
-        if let Some(host) = self.stage.hosts.get_mut(&id(server)) {
+        if let Some(host) = self.cluster.hosts.get_mut(&id(server)) {
             host.stays_down = false;
         }
         if !self.is_up(server) {
-            self.stage.start(id(server));
+            self.cluster.start(id(server));
         }
     }
 
     /// Returns whether a server is running.
     #[must_use]
     pub fn is_up(&self, server: usize) -> bool {
-        self.stage.hosts.get(&id(server)).is_some_and(|host| host.machine.is_some())
+        self.cluster.hosts.get(&id(server)).is_some_and(|host| host.process.is_some())
     }
 
     /// Returns a running server's term, and whether it considers itself leader.
     #[must_use]
     pub fn state(&self, server: usize) -> Option<(Term, bool)> {
-        let machine = self.stage.hosts.get(&id(server))?.machine.as_ref()?;
-        Some((machine.core().term(), machine.is_leader()))
+        let process = self.cluster.hosts.get(&id(server))?.process.as_ref()?;
+        Some((process.core().term(), process.is_leader()))
     }
 
     /// Returns the term and vote in a running server's log.
     #[must_use]
     pub fn saved(&self, server: usize) -> Option<(Term, Option<usize>)> {
-        let machine = self.stage.hosts.get(&id(server))?.machine.as_ref()?;
-        let hard_state = machine.log().hard_state();
+        let process = self.cluster.hosts.get(&id(server))?.process.as_ref()?;
+        let hard_state = process.log().hard_state();
         let vote = hard_state.vote.and_then(server_of);
         Some((hard_state.term, vote))
     }
@@ -312,11 +315,11 @@ impl Lab {
         done: impl FnOnce(Result<Bytes, ProposeError>) + Send + 'static,
     ) -> Option<(Index, Term)> {
         let id = id(server);
-        let machine = self.stage.machine(id).filter(|machine| machine.is_leader())?;
-        let before = machine.core().last_id();
-        machine.propose(command, done);
-        let after = machine.core().last_id();
-        self.stage.round(id);
+        let process = self.cluster.process(id).filter(|process| process.is_leader())?;
+        let before = process.core().last_id();
+        process.propose(command, done);
+        let after = process.core().last_id();
+        self.cluster.round(id);
         let taken = (after != before).then_some((after.index, after.term));
         self.trace_submitted(command, taken);
         taken
@@ -340,7 +343,7 @@ impl Lab {
     pub fn join(&mut self) -> usize {
         self.gaps.store(true, Ordering::Relaxed);
         let server = self.size();
-        self.stage.add_node();
+        self.cluster.add_node();
         server
     }
 
@@ -357,29 +360,29 @@ impl Lab {
 
     fn change(&mut self, leader: usize, change: Change) {
         self.gaps.store(true, Ordering::Relaxed);
-        if let Some(machine) = self.stage.machine(id(leader)) {
+        if let Some(process) = self.cluster.process(id(leader)) {
             let call = Call::new(&Arc::default(), |_| {});
-            let sent = machine.admin_request(AdminRequest::Change(change, call));
-            self.stage.after_admin_request(id(leader), sent);
+            let sent = process.admin_request(AdminRequest::Change(change, call));
+            self.cluster.after_admin_request(id(leader), sent);
         }
     }
 
     /// Asks `server` to transfer leadership to `to`. The outcome appears only in the trace. Returns
     /// false if the server is down or paused.
     pub fn transfer(&mut self, server: usize, to: usize) -> bool {
-        let Some(machine) = self.stage.machine(id(server)) else { return false };
+        let Some(process) = self.cluster.process(id(server)) else { return false };
         let call = Call::new(&Arc::default(), |_| {});
-        let sent = machine.admin_request(AdminRequest::Transfer(Some(id(to)), call));
-        self.stage.after_admin_request(id(server), sent);
+        let sent = process.admin_request(AdminRequest::Transfer(Some(id(to)), call));
+        self.cluster.after_admin_request(id(server), sent);
         true
     }
 
     /// Returns the voters of the newest configuration in a server's log.
     #[must_use]
     pub fn voters(&self, server: usize) -> Vec<usize> {
-        let host = self.stage.hosts.get(&id(server));
-        let machine = host.and_then(|host| host.machine.as_ref());
-        let voters = machine.map(|machine| machine.core().membership().voters());
+        let host = self.cluster.hosts.get(&id(server));
+        let process = host.and_then(|host| host.process.as_ref());
+        let voters = process.map(|process| process.core().membership().voters());
         voters.into_iter().flat_map(Voters::iter).filter_map(server_of).collect()
     }
 
@@ -411,30 +414,30 @@ impl Lab {
     /// Returns the files on each server's disk, including unsynced writes.
     #[must_use]
     pub fn disks(&self) -> BTreeMap<NodeId, Vec<(String, Vec<u8>)>> {
-        files(&self.stage)
+        files(&self.cluster)
     }
 
     /// Returns the logical size of a server's log, term and vote in bytes, not the file size.
     #[must_use]
     pub fn state_size(&self, server: usize) -> u64 {
-        let host = self.stage.hosts.get(&id(server));
-        let machine = host.and_then(|host| host.machine.as_ref());
-        machine.map_or(0, |machine| machine.log().live_bytes() + 24)
+        let host = self.cluster.hosts.get(&id(server));
+        let process = host.and_then(|host| host.process.as_ref());
+        process.map_or(0, |process| process.log().live_bytes() + 24)
     }
 
     /// Returns the index of a server's newest snapshot, or 0 if it has none.
     #[must_use]
     pub fn snapshot(&self, server: usize) -> Index {
-        let host = self.stage.hosts.get(&id(server));
-        let mark = host.and_then(|host| host.machine.as_ref()?.log().snapshot_mark());
+        let host = self.cluster.hosts.get(&id(server));
+        let mark = host.and_then(|host| host.process.as_ref()?.log().snapshot_mark());
         mark.map_or(0, |mark| mark.id.index)
     }
 
     /// Returns the size in bytes of a server's newest snapshot, or 0 if it has none.
     #[must_use]
     pub fn snapshot_size(&self, server: usize) -> u64 {
-        let host = self.stage.hosts.get(&id(server));
-        let mark = host.and_then(|host| host.machine.as_ref()?.log().snapshot_mark());
+        let host = self.cluster.hosts.get(&id(server));
+        let mark = host.and_then(|host| host.process.as_ref()?.log().snapshot_mark());
         mark.map_or(0, |mark| mark.size)
     }
 }

@@ -60,7 +60,7 @@ impl Record {
 
 /// The digests and recent states of one node's log.
 #[derive(Debug)]
-pub(super) struct Mirror {
+pub(super) struct LogMirror {
     /// The index before the first element of `chain`.
     base: Index,
     base_digest: u64,
@@ -80,7 +80,7 @@ pub(super) enum Unreadable {
     Damaged(hardlog::Error),
 }
 
-impl Mirror {
+impl LogMirror {
     /// Mirrors a recovered log, which counts as entirely durable. `known` looks up entry digests.
     pub(super) fn of(
         log: &Log,

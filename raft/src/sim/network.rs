@@ -12,7 +12,7 @@ use crate::message::{Body, Message, NodeId};
 
 /// Network conditions. Probabilities are in thousandths.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Weather {
+pub struct NetworkConditions {
     /// The minimum and maximum delay.
     pub delay: (Micros, Micros),
     /// The probability that a message is dropped.
@@ -27,7 +27,11 @@ pub struct Weather {
     pub reply_late: u64,
 }
 
-impl Weather {
+/// The name of [`NetworkConditions`] in release 0.1.0.
+#[doc(hidden)]
+pub type Weather = NetworkConditions;
+
+impl NetworkConditions {
     /// A reliable network with short delays.
     #[must_use]
     pub fn fine() -> Self {
@@ -63,10 +67,10 @@ pub(super) struct Route {
 /// The state of all links.
 #[derive(Debug)]
 pub(super) struct Network {
-    pub(super) weather: Weather,
+    pub(super) weather: NetworkConditions,
     links: BTreeMap<(NodeId, NodeId), Link>,
     /// Nodes that can neither send nor receive.
-    pub(super) unplugged: Vec<NodeId>,
+    pub(super) disconnected: Vec<NodeId>,
 }
 
 /// Returns whether a message is a reply.
@@ -92,8 +96,8 @@ pub(super) fn between(rng: &mut Rng, (low, high): (u64, u64)) -> u64 {
 }
 
 impl Network {
-    pub(super) fn new(weather: Weather) -> Self {
-        Self { weather, links: BTreeMap::new(), unplugged: Vec::new() }
+    pub(super) fn new(weather: NetworkConditions) -> Self {
+        Self { weather, links: BTreeMap::new(), disconnected: Vec::new() }
     }
 
     pub(super) fn cut(&mut self, from: NodeId, to: NodeId) {
@@ -116,8 +120,8 @@ impl Network {
 
     /// Returns whether the link currently delivers messages.
     pub(super) fn lets_through(&self, from: NodeId, to: NodeId) -> bool {
-        let unplugged = self.unplugged.contains(&from) || self.unplugged.contains(&to);
-        !unplugged && !self.links.get(&(from, to)).is_some_and(|link| link.cut)
+        let disconnected = self.disconnected.contains(&from) || self.disconnected.contains(&to);
+        !disconnected && !self.links.get(&(from, to)).is_some_and(|link| link.cut)
     }
 
     /// Returns the arrival times of a message: none if it is lost, and two if it is duplicated.

@@ -9,7 +9,7 @@ use std::{
     sync::{Arc, atomic::AtomicUsize},
 };
 
-use super::{Micros, network::chance, plan::Kind, stage::Stage};
+use super::{Micros, cluster::SimCluster, network::chance, plan::Kind};
 use crate::{
     call::Call,
     core::{Change, Membership, Slot},
@@ -39,7 +39,7 @@ enum Intent {
     /// Add a new node, or one that was removed earlier.
     Grow,
     /// Add a node that is never started.
-    Ghost,
+    AddAbsentNode,
     /// Promote a learner to voter.
     Promote,
     Remove,
@@ -67,7 +67,7 @@ impl Operator {
     }
 
     /// Queues a membership change or a leadership transfer, depending on `kind`.
-    pub(super) fn add_intent(&mut self, kind: Kind, stage: &mut Stage) {
+    pub(super) fn add_intent(&mut self, kind: Kind, cluster: &mut SimCluster) {
         let intent = match (kind, self.churn) {
             (Kind::Transfer, _) => Intent::Transfer,
             (_, Churn::AroundFour) => Intent::AroundFour,
@@ -75,86 +75,86 @@ impl Operator {
                 Intent::Grow,
                 Intent::Grow,
                 Intent::Grow,
-                Intent::Ghost,
+                Intent::AddAbsentNode,
                 Intent::Promote,
                 Intent::Remove,
                 Intent::Remove,
                 Intent::RemoveLeader,
                 Intent::Joint,
                 Intent::Joint,
-            ][stage.rng.below(10)],
+            ][cluster.rng.below(10)],
         };
         if self.intents.len() < INTENTS_MAX {
-            self.intents.push_back((intent, stage.now() + INTENT_TIMEOUT));
-            self.next_at = stage.now();
+            self.intents.push_back((intent, cluster.now() + INTENT_TIMEOUT));
+            self.next_at = cluster.now();
         }
     }
 
     /// Attempts the oldest pending change, if an attempt is due.
-    pub(super) fn act(&mut self, stage: &mut Stage) {
-        if self.next_at > stage.now() {
+    pub(super) fn act(&mut self, cluster: &mut SimCluster) {
+        if self.next_at > cluster.now() {
             return;
         }
-        self.intents.retain(|(_, until)| *until > stage.now());
+        self.intents.retain(|(_, until)| *until > cluster.now());
         let Some((intent, _)) = self.intents.front().copied() else {
             self.next_at = Micros::MAX;
             return;
         };
-        self.next_at = stage.now() + RETRY_INTERVAL;
-        let newest = stage.leader();
-        for id in stage.ids() {
-            let leads = stage.machine(id).is_some_and(|machine| machine.is_leader());
-            if leads && self.ask(intent, id, stage) && Some(id) == newest {
+        self.next_at = cluster.now() + RETRY_INTERVAL;
+        let newest = cluster.leader();
+        for id in cluster.ids() {
+            let leads = cluster.process(id).is_some_and(|process| process.is_leader());
+            if leads && self.ask(intent, id, cluster) && Some(id) == newest {
                 self.intents.pop_front();
             }
         }
     }
 
     /// Submits a change to `leader`. Returns true if it was accepted or does not apply.
-    fn ask(&mut self, intent: Intent, leader: NodeId, stage: &mut Stage) -> bool {
-        let Some(machine) = stage.machine(leader) else { return false };
-        let membership = machine.core().membership().clone();
+    fn ask(&mut self, intent: Intent, leader: NodeId, cluster: &mut SimCluster) -> bool {
+        let Some(process) = cluster.process(leader) else { return false };
+        let membership = process.core().membership().clone();
         if intent == Intent::Transfer {
             let voters: Vec<NodeId> = membership.voters().iter().collect();
-            let to = voters[stage.rng.below(voters.len())];
-            let named = chance(&mut stage.rng, 700).then_some(to);
-            let taken = transfer(stage, leader, named);
+            let to = voters[cluster.rng.below(voters.len())];
+            let named = chance(&mut cluster.rng, 700).then_some(to);
+            let taken = transfer(cluster, leader, named);
             self.transfers += u64::from(taken);
             return taken;
         }
         // A pending change would block this one, so avoid starting a new node for it.
-        if machine.core().configurations().len() > 1 {
+        if process.core().configurations().len() > 1 {
             return false;
         }
-        let Some(what) = pick(intent, &membership, leader, stage) else { return true };
-        let taken = change(stage, leader, &membership, what);
+        let Some(what) = pick(intent, &membership, leader, cluster) else { return true };
+        let taken = change(cluster, leader, &membership, what);
         self.changes += u64::from(taken);
         taken
     }
 
     /// Performs one step of the cleanup after faults have stopped: removes a permanently lost
     /// member, or adds a replacement. Returns true once no work remains.
-    pub(super) fn replace_lost_members(&mut self, stage: &mut Stage) -> bool {
-        let Some(leader) = stage.leader() else { return false };
-        let Some(machine) = stage.machine(leader) else { return false };
-        let core = machine.core();
-        let settled = core.term_at(core.commit()) == Slot::Present(core.term());
-        let open = core.configurations().len() > 1 || !settled;
+    pub(super) fn replace_lost_members(&mut self, cluster: &mut SimCluster) -> bool {
+        let Some(leader) = cluster.leader() else { return false };
+        let Some(process) = cluster.process(leader) else { return false };
+        let core = process.core();
+        let committed_in_term = core.term_at(core.commit()) == Slot::Present(core.term());
+        let open = core.configurations().len() > 1 || !committed_in_term;
         let membership = core.membership().clone();
-        let gone = |id: &&NodeId| stage.hosts.get(*id).is_none_or(|host| host.retired);
+        let gone = |id: &&NodeId| cluster.hosts.get(*id).is_none_or(|host| host.retired);
         let gone = membership.members().keys().find(gone).copied();
-        let few = membership.members().len() < usize::try_from(stage.setting.size).unwrap_or(0);
+        let few = membership.members().len() < usize::try_from(cluster.setting.size).unwrap_or(0);
         let next = match gone {
             _ if open || membership.is_joint() => return false,
             Some(id) => Change::Remove { id },
-            None if few && stage.can_add_node() => Change::AddLearner {
-                id: stage.add_node(),
+            None if few && cluster.can_add_node() => Change::AddLearner {
+                id: cluster.add_node(),
                 member: Member::default(),
                 promote: true,
             },
             None => return membership.learners().values().all(|promote| !promote),
         };
-        self.changes += u64::from(change(stage, leader, &membership, next));
+        self.changes += u64::from(change(cluster, leader, &membership, next));
         false
     }
 }
@@ -164,34 +164,36 @@ fn pick(
     intent: Intent,
     membership: &Membership,
     leader: NodeId,
-    stage: &mut Stage,
+    cluster: &mut SimCluster,
 ) -> Option<Change> {
     let members: Vec<NodeId> = membership.members().keys().copied().collect();
     let voters: Vec<NodeId> = membership.voters().iter().collect();
-    let any = |ids: &[NodeId], stage: &mut Stage| {
-        (!ids.is_empty()).then(|| ids[stage.rng.below(ids.len())])
+    let any = |ids: &[NodeId], cluster: &mut SimCluster| {
+        (!ids.is_empty()).then(|| ids[cluster.rng.below(ids.len())])
     };
     let member = Member::default();
     Some(match intent {
         Intent::Grow => {
-            let id = newcomer(membership, stage)?;
-            Change::AddLearner { id, member, promote: chance(&mut stage.rng, 800) }
+            let id = new_node(membership, cluster)?;
+            Change::AddLearner { id, member, promote: chance(&mut cluster.rng, 800) }
         }
-        Intent::Ghost => Change::AddLearner { id: stage.ghost(), member, promote: true },
+        Intent::AddAbsentNode => {
+            Change::AddLearner { id: cluster.allocate_absent_id(), member, promote: true }
+        }
         Intent::Promote => {
             let learners: Vec<NodeId> = membership.learners().keys().copied().collect();
-            Change::Promote { id: any(&learners, stage)? }
+            Change::Promote { id: any(&learners, cluster)? }
         }
-        Intent::Remove => Change::Remove { id: any(&members, stage)? },
+        Intent::Remove => Change::Remove { id: any(&members, cluster)? },
         Intent::RemoveLeader => Change::Remove { id: leader },
         Intent::Joint => {
             let mut ids: BTreeSet<NodeId> = members.into_iter().collect();
-            ids.retain(|_| chance(&mut stage.rng, 650));
+            ids.retain(|_| chance(&mut cluster.rng, 650));
             Change::Voters { ids }
         }
-        Intent::AroundFour if voters.len() >= 4 => Change::Remove { id: any(&voters, stage)? },
+        Intent::AroundFour if voters.len() >= 4 => Change::Remove { id: any(&voters, cluster)? },
         Intent::AroundFour => {
-            let id = newcomer(membership, stage)?;
+            let id = new_node(membership, cluster)?;
             Change::AddLearner { id, member, promote: true }
         }
         Intent::Transfer => return None,
@@ -199,43 +201,45 @@ fn pick(
 }
 
 /// Returns a node to add: a reliable non-member, or else a newly started node.
-fn newcomer(membership: &Membership, stage: &mut Stage) -> Option<NodeId> {
+fn new_node(membership: &Membership, cluster: &mut SimCluster) -> Option<NodeId> {
     let back =
-        stage.ids().into_iter().find(|id| !membership.contains(*id) && stage.is_reliable(*id));
+        cluster.ids().into_iter().find(|id| !membership.contains(*id) && cluster.is_reliable(*id));
     match back {
         Some(id) => Some(id),
-        None if stage.can_add_node() => Some(stage.add_node()),
+        None if cluster.can_add_node() => Some(cluster.add_node()),
         None => None,
     }
 }
 
 /// Submits a change, unless it would leave no reliable majority. Returns whether the leader
 /// accepted it.
-fn change(stage: &mut Stage, leader: NodeId, now: &Membership, change: Change) -> bool {
+fn change(cluster: &mut SimCluster, leader: NodeId, now: &Membership, change: Change) -> bool {
     let Ok(next) = now.after(&change) else { return false };
-    if !stage.can_spare(None, Some(&next)) {
+    if !cluster.can_lose(None, Some(&next)) {
         return false;
     }
     let words = [22, leader];
-    stage.trace.note(stage.now(), &words, || format!("operator asks node {leader}: {change:?}"));
-    let Some(machine) = stage.machine(leader) else { return false };
-    let before = machine.core().last_id();
+    cluster
+        .trace
+        .note(cluster.now(), &words, || format!("operator asks node {leader}: {change:?}"));
+    let Some(process) = cluster.process(leader) else { return false };
+    let before = process.core().last_id();
     let call = Call::new(&Arc::new(AtomicUsize::new(0)), |_| {});
-    let sent = machine.admin_request(AdminRequest::ForceChange(change, call));
-    let taken = machine.core().last_id() != before;
-    stage.after_admin_request(leader, sent);
+    let sent = process.admin_request(AdminRequest::ForceChange(change, call));
+    let taken = process.core().last_id() != before;
+    cluster.after_admin_request(leader, sent);
     taken
 }
 
-fn transfer(stage: &mut Stage, leader: NodeId, to: Option<NodeId>) -> bool {
+fn transfer(cluster: &mut SimCluster, leader: NodeId, to: Option<NodeId>) -> bool {
     let words = [23, leader];
-    stage
+    cluster
         .trace
-        .note(stage.now(), &words, || format!("operator asks node {leader}: transfer to {to:?}"));
-    let Some(machine) = stage.machine(leader) else { return false };
+        .note(cluster.now(), &words, || format!("operator asks node {leader}: transfer to {to:?}"));
+    let Some(process) = cluster.process(leader) else { return false };
     let call = Call::new(&Arc::new(AtomicUsize::new(0)), |_| {});
-    let sent = machine.admin_request(AdminRequest::Transfer(to, call));
-    let taken = machine.core().transferring().is_some();
-    stage.after_admin_request(leader, sent);
+    let sent = process.admin_request(AdminRequest::Transfer(to, call));
+    let taken = process.core().transferring().is_some();
+    cluster.after_admin_request(leader, sent);
     taken
 }

@@ -14,14 +14,14 @@ use hardlog::{
     },
 };
 
-pub(super) use self::incidents::Situation;
+pub(super) use self::incidents::Incident;
 use super::{
     Micros,
-    client::Habits,
-    network::{Weather, between, chance},
+    client::Workload,
+    cluster::{NumbersBug, PatientBug, Setting},
+    network::{NetworkConditions, between, chance},
     operator::Churn,
     play::Wrong,
-    stage::{NumbersBug, PatientBug, Setting},
 };
 use crate::{
     config::{Config, Mutation, Policy},
@@ -178,7 +178,7 @@ impl Bug {
 #[derive(Clone, Debug)]
 pub(super) struct Plan {
     pub(super) setting: Setting,
-    pub(super) habits: Habits,
+    pub(super) habits: Workload,
     /// The possible faults. Each is repeated in proportion to its probability.
     pub(super) kinds: Vec<Kind>,
     /// The minimum and maximum time between two faults.
@@ -192,7 +192,7 @@ pub(super) struct Plan {
     /// Whether only a majority of the nodes keeps running after the fault phase.
     pub(super) core_only: bool,
     /// A scripted incident that replaces the random faults.
-    pub(super) situation: Option<Situation>,
+    pub(super) incident: Option<Incident>,
 }
 
 impl Plan {
@@ -218,14 +218,14 @@ impl Plan {
             churn: Churn::Any,
             sessions: chance(rng, 500).then(|| limits(rng)),
             core_only: chance(rng, 300),
-            situation: None,
+            incident: None,
         };
-        let course = match (rng.below(100), bug) {
+        let plan_kind = match (rng.below(100), bug) {
             // This bug appears in only one scenario, and rarely, so all its seeds use that one.
             (_, Some(Bug::Core(Mutation::ChangeBeforeOwnCommit))) => 10,
             (drawn, _) => drawn,
         };
-        let plan = match course {
+        let plan = match plan_kind {
             0..10 => plan.figure_8(rng),
             10..20 => plan.two_changes(rng),
             20..35 => plan.much_churn(),
@@ -249,7 +249,7 @@ impl Plan {
             plan.kinds.extend(std::iter::repeat_n(Kind::LostEnd, loss));
             plan.kinds.extend(std::iter::repeat_n(Kind::Gap, gap));
         }
-        Self { habits: Habits { sessions: plan.sessions.is_some(), ..plan.habits }, ..plan }
+        Self { habits: Workload { sessions: plan.sessions.is_some(), ..plan.habits }, ..plan }
     }
 
     /// Sets up Figure 8 of the Raft paper, which other plans rarely produce: leaders repeatedly
@@ -375,7 +375,7 @@ impl Plan {
         (self.habits.clients, self.habits.reads) = (8, 60);
         self.habits.patience = 60_000;
         self.setting.config.pre_vote = false;
-        self.setting.weather = Weather::fine();
+        self.setting.weather = NetworkConditions::fine();
         self.setting.size = 3;
         (self.setting.sync_time, self.setting.lag) = ((100, 1_000), 0);
         self.habits.pause = (1_000, 8_000);
@@ -464,16 +464,16 @@ fn config(rng: &mut Rng) -> Config {
     config
 }
 
-fn weather(rng: &mut Rng) -> Weather {
+fn weather(rng: &mut Rng) -> NetworkConditions {
     let mut rate = |max: u64| if chance(rng, 500) { 0 } else { rng.next_u64() % max };
     let (loss, reply_loss, doubled) = (rate(200), rate(200), rate(100));
     let (late, reply_late) = (rate(300), rate(100));
     let delay = [(50, 500), (500, 5_000), (1_000, 30_000)][rng.below(3)];
-    Weather { delay, loss, reply_loss, doubled, late, reply_late }
+    NetworkConditions { delay, loss, reply_loss, doubled, late, reply_late }
 }
 
-fn habits(rng: &mut Rng) -> Habits {
-    Habits {
+fn habits(rng: &mut Rng) -> Workload {
+    Workload {
         clients: 1 + rng.next_u64() % 5,
         keys: 1 + rng.next_u64() % 4,
         pause: [(1_000, 20_000), (5_000, 80_000)][rng.below(2)],

@@ -1,7 +1,7 @@
 //! Executes one run. It draws a plan, runs clients against the cluster while injecting faults, then
 //! stops the faults and checks that the cluster converges.
 
-mod situations;
+mod incidents;
 
 use std::{
     collections::BTreeMap,
@@ -16,12 +16,12 @@ use hardlog::fs::{
 use super::{
     Micros,
     client::{Clients, History},
+    cluster::SimCluster,
     lock,
-    network::{Weather, between},
+    network::{NetworkConditions, between},
     operator::Operator,
     plan::{Bug, Kind, Plan},
     register_machine::{self, AppliedHistory, LAST_VALUE, RegisterMachine, Registers},
-    stage::Stage,
     watch::{Breach, breach},
 };
 use crate::{
@@ -118,7 +118,7 @@ pub struct Tally {
     /// Power cuts that destroyed synced entries.
     pub torn_tails: u64,
     /// Scripted incidents.
-    pub situations: u64,
+    pub incidents: u64,
     /// Logs that had a gap.
     pub torn: u64,
     /// Nodes that were shut down permanently.
@@ -152,7 +152,7 @@ impl Tally {
         self.lost_ends += other.lost_ends;
         self.torn += other.torn;
         self.torn_tails += other.torn_tails;
-        self.situations += other.situations;
+        self.incidents += other.incidents;
         self.retired += other.retired;
         self.snapshots += other.snapshots;
         self.changes += other.changes;
@@ -166,8 +166,8 @@ impl Tally {
 
 type RegistersByNode = Arc<Mutex<BTreeMap<NodeId, Arc<Mutex<Registers>>>>>;
 
-struct Play {
-    stage: Stage,
+struct Run {
+    cluster: SimCluster,
     plan: Plan,
     clients: Clients,
     operator: Operator,
@@ -200,26 +200,26 @@ pub(super) fn run_into(seed: u64, ask: &Ask, recording: &mut Option<Recording>) 
     if let Some(wrong) = ask.wrong {
         plan.add_misuse(wrong);
     }
-    let mut play = Play::new(plan, seed, rng.next_u64());
-    match play.plan.situation {
-        Some(situation) => {
-            let check = play.run_situation(situation);
-            play.stage.record_check(check);
+    let mut play = Run::new(plan, seed, rng.next_u64());
+    match play.plan.incident {
+        Some(incident) => {
+            let check = play.run_incident(incident);
+            play.cluster.record_check(check);
         }
         None => play.run_faults(),
     }
     if ask.disks {
-        play.disks = files(&play.stage);
+        play.disks = files(&play.cluster);
     }
-    if play.stage.breach.is_none() {
+    if play.cluster.breach.is_none() {
         play.converge();
     }
     let outcome = play.outcome(seed);
     Outcome { events: recording.as_ref().map(Recording::bytes).unwrap_or_default(), ..outcome }
 }
 
-impl Play {
-    fn new(plan: Plan, seed: u64, stage_seed: u64) -> Self {
+impl Run {
+    fn new(plan: Plan, seed: u64, cluster_seed: u64) -> Self {
         let (node_registers, applied_history) =
             (RegistersByNode::default(), Arc::<Mutex<AppliedHistory>>::default());
         let (by_node, shared) = (Arc::clone(&node_registers), Arc::clone(&applied_history));
@@ -234,51 +234,51 @@ impl Play {
                 None => Box::new(register_machine),
             }
         });
-        let mut stage = Stage::new(plan.setting.clone(), stage_seed, make);
-        stage.trace.note(0, &[seed], || format!("seed {seed}: {plan:?}"));
+        let mut cluster = SimCluster::new(plan.setting.clone(), cluster_seed, make);
+        cluster.trace.note(0, &[seed], || format!("seed {seed}: {plan:?}"));
         let clients = Clients::new(plan.habits.clone());
         let operator = Operator::new(plan.churn);
         let (tally, disks) = (Tally::default(), Disks::new());
-        Self { stage, plan, clients, operator, node_registers, applied_history, tally, disks }
+        Self { cluster, plan, clients, operator, node_registers, applied_history, tally, disks }
     }
 
     /// Runs the clients and injects random faults for the planned duration.
     fn run_faults(&mut self) {
         let end = self.plan.length;
         let mut next_fault = self.gap();
-        while self.stage.breach.is_none() {
+        while self.cluster.breach.is_none() {
             let next = self.clients.next_at().min(self.operator.next_at).min(next_fault).min(end);
-            self.stage.run_until(next);
+            self.cluster.run_until(next);
             self.compare();
             if next >= end {
                 break;
             }
             if next >= next_fault {
                 if !self.plan.kinds.is_empty() {
-                    let kind = self.plan.kinds[self.stage.rng.below(self.plan.kinds.len())];
+                    let kind = self.plan.kinds[self.cluster.rng.below(self.plan.kinds.len())];
                     match kind {
                         Kind::Members | Kind::Transfer => {
-                            self.operator.add_intent(kind, &mut self.stage);
+                            self.operator.add_intent(kind, &mut self.cluster);
                         }
-                        other => self.stage.inject_fault(other),
+                        other => self.cluster.inject_fault(other),
                     }
                     self.tally.faults += 1;
                 }
                 next_fault = next + self.gap();
             }
-            self.operator.act(&mut self.stage);
+            self.operator.act(&mut self.cluster);
             let node_registers = lock(&self.node_registers).clone();
-            self.clients.act(&mut self.stage, &node_registers);
+            self.clients.act(&mut self.cluster, &node_registers);
         }
     }
 
     fn gap(&mut self) -> Micros {
-        between(&mut self.stage.rng, self.plan.gap)
+        between(&mut self.cluster.rng, self.plan.gap)
     }
 
     fn compare(&mut self) {
         if let Some(breach) = lock(&self.applied_history).breach.take() {
-            self.stage.record_check(Err(breach));
+            self.cluster.record_check(Err(breach));
         }
     }
 
@@ -287,25 +287,25 @@ impl Play {
         if self.plan.core_only {
             self.keep_a_majority();
         }
-        self.stage.end_of_faults(Weather::fine());
-        let end = self.stage.now() + CONVERGENCE_LIMIT;
+        self.cluster.end_of_faults(NetworkConditions::fine());
+        let end = self.cluster.now() + CONVERGENCE_LIMIT;
         let done = Arc::<std::sync::atomic::AtomicU64>::default();
         let mut asked = Micros::MAX;
-        while self.stage.breach.is_none() {
-            let next = self.stage.now() + 100_000;
-            self.stage.run_until(next);
+        while self.cluster.breach.is_none() {
+            let next = self.cluster.now() + 100_000;
+            self.cluster.run_until(next);
             self.compare();
-            self.stage.clear_repaired_entries();
+            self.cluster.clear_repaired_entries();
             self.handle_absent_nodes();
-            self.stage.retire_rejected();
+            self.cluster.retire_rejected();
             let settled =
-                self.plan.core_only || self.operator.replace_lost_members(&mut self.stage);
+                self.plan.core_only || self.operator.replace_lost_members(&mut self.cluster);
             if settled && done.load(Ordering::Relaxed) >= 2 && self.agreed() {
                 break;
             }
             if next > end {
                 let seen = self.describe();
-                self.stage.record_check(breach(19, seen));
+                self.cluster.record_check(breach(19, seen));
             }
             // Retry periodically, because the leader may have changed.
             if asked == Micros::MAX || next - asked > 3_000_000 {
@@ -322,16 +322,17 @@ impl Play {
     /// After torn tails the cluster must recover without that, because it would void the guarantee.
     fn handle_absent_nodes(&mut self) {
         let tears = self.plan.kinds.contains(&Kind::TornTail);
-        let flagged = |host: &super::stage::Host| {
-            host.machine.as_ref().map_or(!host.retired, |node| node.core().maybe_lost().is_some())
+        let flagged = |host: &super::cluster::Host| {
+            host.process.as_ref().map_or(!host.retired, |node| node.core().maybe_lost().is_some())
         };
-        let members = self.stage.checks.memberships.members_in_force();
-        if !tears || !members.iter().filter_map(|id| self.stage.hosts.get(id)).any(flagged) {
-            self.stage.retire_non_members();
+        let members = self.cluster.checks.memberships.members_in_force();
+        if !tears || !members.iter().filter_map(|id| self.cluster.hosts.get(id)).any(flagged) {
+            self.cluster.retire_non_members();
         }
-        let ids = self.stage.ids();
-        let all_report =
-            ids.iter().all(|id| self.stage.is_reliable(*id) && !self.stage.hosts[id].is_legacy);
+        let ids = self.cluster.ids();
+        let all_report = ids
+            .iter()
+            .all(|id| self.cluster.is_reliable(*id) && !self.cluster.hosts[id].is_earlier_release);
         let unlimited = self.plan.setting.policy.maybe_lost_grace.is_none();
         if unlimited && !tears && !all_report {
             ids.into_iter().for_each(|id| self.end_grace(id));
@@ -340,14 +341,14 @@ impl Play {
 
     /// Permanently stops random nodes, keeping a majority of each configuration in force.
     fn keep_a_majority(&mut self) {
-        let mut ids = self.stage.ids();
-        self.stage.rng.shuffle(&mut ids);
+        let mut ids = self.cluster.ids();
+        self.cluster.rng.shuffle(&mut ids);
         for id in ids {
-            if self.stage.can_spare(Some(id), None) || !self.stage.is_reliable(id) {
-                if let Some(host) = self.stage.hosts.get_mut(&id) {
+            if self.cluster.can_lose(Some(id), None) || !self.cluster.is_reliable(id) {
+                if let Some(host) = self.cluster.hosts.get_mut(&id) {
                     host.stays_down = true;
                 }
-                self.stage.end(id, super::watch::End::Kill);
+                self.cluster.stop_process(id, super::watch::End::Kill);
             }
         }
     }
@@ -355,30 +356,30 @@ impl Play {
     /// Submits a write and then a read. `done` reaches 2 once both have succeeded.
     fn submit_probe(&mut self, done: &Arc<std::sync::atomic::AtomicU64>) {
         let sessions = self.plan.sessions.is_some();
-        let Some(leader) = self.stage.leader() else { return };
-        let Some(machine) = self.stage.machine(leader) else { return };
+        let Some(leader) = self.cluster.leader() else { return };
+        let Some(process) = self.cluster.process(leader) else { return };
         let (wrote, read) = (Arc::clone(done), Arc::clone(done));
         let last = register_machine::encode(0, LAST_VALUE, 0);
         let last = if sessions { Request::Plain(last).encode() } else { last };
-        machine.propose(&last, move |result| {
+        process.propose(&last, move |result| {
             if result.is_ok() {
                 wrote.fetch_max(1, Ordering::Relaxed);
             }
         });
-        machine.read(move |result| {
+        process.read(move |result| {
             if result.is_ok() && read.load(Ordering::Relaxed) >= 1 {
                 read.fetch_max(2, Ordering::Relaxed);
             }
         });
-        self.stage.round_soon(leader);
+        self.cluster.round_soon(leader);
     }
 
     /// Returns whether there is one leader, no membership change is in progress, and all remaining
     /// members have identical logs and state machines.
     fn agreed(&self) -> bool {
-        let Some(leader) = self.stage.leader() else { return false };
-        let hosts = &self.stage.hosts;
-        let Some(leading) = hosts.get(&leader).and_then(|host| host.machine.as_ref()) else {
+        let Some(leader) = self.cluster.leader() else { return false };
+        let hosts = &self.cluster.hosts;
+        let Some(leading) = hosts.get(&leader).and_then(|host| host.process.as_ref()) else {
             return false;
         };
         let (core, applied) = (leading.core(), leading.applied());
@@ -391,27 +392,27 @@ impl Play {
         }
         let leader_state = leading.serialized_state();
         for (id, host) in hosts.iter().filter(|(id, _)| core.membership().contains(**id)) {
-            match &host.machine {
+            match &host.process {
                 Some(_) if host.lost_state => return false, // Not rejected yet.
-                Some(machine) => {
-                    let core = machine.core();
-                    let same = (core.last_id(), core.commit(), machine.applied()) == state;
+                Some(process) => {
+                    let core = process.core();
+                    let same = (core.last_id(), core.commit(), process.applied()) == state;
                     let leads = core.role() == RoleName::Leader;
                     // A leader that uses protocol version 3 cannot report its last index.
-                    let answers = !self.stage.hosts[&leader].is_old;
+                    let answers = !self.cluster.hosts[&leader].uses_protocol_3;
                     let bug = self.plan.setting.forgets_losses;
                     let tail_lost = host.tail_lost && answers && !bug;
-                    let status = machine.status();
-                    let flagged = status.maybe_lost.is_some() && answers && !host.is_old;
+                    let status = process.status();
+                    let flagged = status.maybe_lost.is_some() && answers && !host.uses_protocol_3;
                     if flagged || status.catching_up {
                         return false;
                     }
-                    if tail_lost || !machine.log().lacks().is_empty() {
+                    if tail_lost || !process.log().lacks().is_empty() {
                         return false;
                     }
                     if !same
                         || leads != (*id == leader)
-                        || machine.serialized_state() != leader_state
+                        || process.serialized_state() != leader_state
                     {
                         return false;
                     }
@@ -426,11 +427,11 @@ impl Play {
     fn describe(&self) -> String {
         let mut text =
             format!("the cluster did not converge within {} s:", CONVERGENCE_LIMIT / 1_000_000);
-        for (id, host) in &self.stage.hosts {
-            text += &match &host.machine {
-                Some(machine) => {
-                    let core = machine.core();
-                    let first = machine.log().first_log_index();
+        for (id, host) in &self.cluster.hosts {
+            text += &match &host.process {
+                Some(process) => {
+                    let core = process.core();
+                    let first = process.log().first_log_index();
                     format!(
                         "\n  node {id}{}: {:?} term {} log {first}..={:?} commit {} applied {} \
                          {:?} {:?} {:?}",
@@ -439,10 +440,10 @@ impl Play {
                         core.term(),
                         core.last_id(),
                         core.commit(),
-                        machine.applied(),
+                        process.applied(),
                         core.configurations(),
                         core.followers(),
-                        (core.maybe_lost(), core.election_wait(), machine.status().catching_up),
+                        (core.maybe_lost(), core.election_wait(), process.status().catching_up),
                     )
                 }
                 None => format!("\n  node {id}: down, retired {}", host.retired),
@@ -460,42 +461,42 @@ impl Play {
             if applied != Some(*value) {
                 let what =
                     format!("write {value} was acknowledged at {index}, which has {applied:?}");
-                self.stage.record_check(breach(5, what));
+                self.cluster.record_check(breach(5, what));
             }
         }
     }
 
     /// Checks that no member has faulty entries and that every log is unchanged on disk (rule 23).
     fn check_logs_intact(&mut self) {
-        if !self.plan.setting.heals || self.stage.breach.is_some() {
+        if !self.plan.setting.heals || self.cluster.breach.is_some() {
             return;
         }
-        let leader = self.stage.leader().and_then(|id| self.stage.machine(id));
+        let leader = self.cluster.leader().and_then(|id| self.cluster.process(id));
         let members = leader.map(|leader| leader.core().membership().clone()).unwrap_or_default();
-        for id in self.stage.ids() {
-            let host = self.stage.hosts.get(&id).filter(|host| !host.lost_state);
-            if let Some(machine) = host.and_then(|host| host.machine.as_ref()) {
-                let check = self.stage.checks.check_intact(id, machine, members.contains(id));
-                self.stage.record_check(check);
+        for id in self.cluster.ids() {
+            let host = self.cluster.hosts.get(&id).filter(|host| !host.lost_state);
+            if let Some(process) = host.and_then(|host| host.process.as_ref()) {
+                let check = self.cluster.checks.check_intact(id, process, members.contains(id));
+                self.cluster.record_check(check);
             }
         }
     }
 
     fn outcome(mut self, seed: u64) -> Outcome {
-        let hosts = &self.stage.hosts;
-        let marked = |host: &&super::stage::Host| {
-            host.machine.as_ref().is_some_and(|machine| machine.log().snapshot_mark().is_some())
+        let hosts = &self.cluster.hosts;
+        let marked = |host: &&super::cluster::Host| {
+            host.process.as_ref().is_some_and(|process| process.log().snapshot_mark().is_some())
         };
         let tally = Tally {
-            committed: self.stage.checks.committed(),
+            committed: self.cluster.checks.committed(),
             writes: self.clients.acked.len() as u64,
             reads: self.clients.reads_done,
-            terms: self.stage.checks.terms_led() as u64,
-            starts: self.stage.starts,
-            rotten: self.stage.rotten,
-            lost_ends: self.stage.lost_ends,
-            torn: self.stage.torn,
-            torn_tails: self.stage.torn_tails,
+            terms: self.cluster.checks.terms_led() as u64,
+            starts: self.cluster.starts,
+            rotten: self.cluster.rotten,
+            lost_ends: self.cluster.lost_ends,
+            torn: self.cluster.torn,
+            torn_tails: self.cluster.torn_tails,
             retired: hosts.values().filter(|host| host.retired).count() as u64,
             snapshots: hosts.values().filter(marked).count() as u64,
             changes: self.operator.changes,
@@ -503,18 +504,18 @@ impl Play {
             wiped: hosts.values().filter(|host| host.lost_state).count() as u64,
             again: self.clients.again,
             leases: u64::from(self.plan.setting.config.lease_drift_percent.is_some()),
-            millis: self.stage.now() / 1000,
+            millis: self.cluster.now() / 1000,
             ..self.tally
         };
-        let breach = self.stage.breach.clone();
-        let disks = if breach.is_some() { files(&self.stage) } else { self.disks };
+        let breach = self.cluster.breach.clone();
+        let disks = if breach.is_some() { files(&self.cluster) } else { self.disks };
         Outcome {
             seed,
             breach,
-            trace: self.stage.trace.digest(),
+            trace: self.cluster.trace.digest(),
             history: std::mem::take(&mut self.clients.history),
             tally,
-            lines: self.stage.trace.take_lines(),
+            lines: self.cluster.trace.take_lines(),
             events: Vec::new(),
             disks,
         }
@@ -522,14 +523,14 @@ impl Play {
 }
 
 /// Returns the files on all disks, including unsynced writes.
-pub(super) fn files(stage: &Stage) -> Disks {
-    let of = |host: &super::stage::Host| {
+pub(super) fn files(cluster: &SimCluster) -> Disks {
+    let of = |host: &super::cluster::Host| {
         let mut files = files_of(&host.disk, "");
         // Put the staging log where a real node keeps it.
         files.extend(host.staging_disk().iter().flat_map(|disk| files_of(disk, "healing/")));
         files
     };
-    stage.hosts.iter().map(|(id, host)| (*id, of(host))).collect()
+    cluster.hosts.iter().map(|(id, host)| (*id, of(host))).collect()
 }
 
 fn files_of(disk: &SimFs, within: &str) -> Vec<(String, Vec<u8>)> {

@@ -3,8 +3,8 @@
 //! These functions never affect a run, and do nothing if the tracer is off.
 
 use super::{
+    cluster::SimCluster,
     plan::Kind,
-    stage::Stage,
     watch::{Breach, End},
 };
 use crate::{
@@ -15,7 +15,7 @@ use crate::{
 /// The sender and the receiver.
 type Link = (NodeId, NodeId);
 
-impl Stage {
+impl SimCluster {
     pub(super) fn trace_breach(&self, breach: &Breach) {
         let (rule, text) = (breach.rule.to_string().into(), breach.what.clone().into());
         self.setting.tracer.note(0, || What::Violation { rule, text });
@@ -56,8 +56,8 @@ impl Stage {
                 why: "node down".into(),
             });
         }
-        let Some(machine) = &host.machine else { return };
-        let (term, why) = (machine.core().term(), Some(why.into()));
+        let Some(process) = &host.process else { return };
+        let (term, why) = (process.core().term(), Some(why.into()));
         let role = Part::Down;
         self.setting.tracer.note(id, || What::Role { term, role, leader: None, why });
     }

@@ -26,10 +26,10 @@
 //! | 21 | peers reject a wiped or rolled-back disk, and no other |
 //! | 22 | faulty entries restrict what a node acknowledges and when it leads (see `core::faulty`) |
 //! | 23 | once faults stop, every entry with an intact copy is repaired to its original contents |
-//! | 24 | a scripted incident has its expected outcome (see `play::situations`) |
+//! | 24 | a scripted incident has its expected outcome (see `play::incidents`) |
 //!
-//! The checks for damaged logs are in `watch/damage.rs`. `mirror`, `shadow` and `memberships` track
-//! the state that the checks compare against.
+//! The checks for damaged logs are in `watch/damage.rs`. `mirror`, `durability` and `memberships`
+//! track the state that the checks compare against.
 
 mod damage;
 
@@ -42,11 +42,11 @@ use std::{
 use hardlog::{EntryId, HardState, Index, Term, Ticket, fs::sim::SimFs};
 
 use super::{
+    durability::DurabilityTracker,
     lock,
-    machine::Machine,
     memberships::MembershipTracker,
-    mirror::{Mirror, Record, Unreadable},
-    shadow::Shadow,
+    mirror::{LogMirror, Record, Unreadable},
+    process::NodeProcess,
 };
 use crate::{
     core::{Core, Membership, RoleName, Slot, quorum::Tally},
@@ -79,9 +79,9 @@ pub(super) fn breach<T>(rule: u8, what: impl Into<String>) -> Result<T, Breach> 
 
 /// The checker's state for one node.
 #[derive(Debug)]
-struct Watch {
-    shadow: Arc<Mutex<Shadow>>,
-    mirror: Mirror,
+struct NodeChecks {
+    durability: Arc<Mutex<DurabilityTracker>>,
+    mirror: LogMirror,
     ticket: Ticket,
     term: Term,
     commit: Index,
@@ -107,7 +107,7 @@ struct Committed {
 pub(super) struct Checks {
     /// The configurations of all nodes.
     pub(super) memberships: MembershipTracker,
-    nodes: BTreeMap<NodeId, Watch>,
+    nodes: BTreeMap<NodeId, NodeChecks>,
     /// The highest commit index that was verified to be durable on a majority.
     proved: Index,
     leaders: BTreeMap<Term, NodeId>,
@@ -119,7 +119,7 @@ pub(super) struct Checks {
     /// The nodes with a lost tail, and the term in which they lost it.
     tail_lost: BTreeMap<NodeId, Term>,
     /// The earlier contents of logs that now have a gap.
-    torn: BTreeMap<NodeId, Mirror>,
+    torn: BTreeMap<NodeId, LogMirror>,
 }
 
 /// The result of checking a recovered log.
@@ -175,24 +175,24 @@ impl Checks {
     // ---- process starts and stops
 
     /// Starts observing the disk calls of a process that is about to start.
-    pub(super) fn watch_disk(disk: &SimFs) -> Arc<Mutex<Shadow>> {
-        let shadow = Arc::new(Mutex::new(Shadow::default()));
-        let seen = Arc::clone(&shadow);
+    pub(super) fn watch_disk(disk: &SimFs) -> Arc<Mutex<DurabilityTracker>> {
+        let durability = Arc::new(Mutex::new(DurabilityTracker::default()));
+        let seen = Arc::clone(&durability);
         disk.on_step(move |_, step| lock(&seen).saw(step));
-        shadow
+        durability
     }
 
     /// Checks that a starting node recovered a state that its crash could have left.
     pub(super) fn started(
         &mut self,
         id: NodeId,
-        machine: &Machine,
-        shadow: Arc<Mutex<Shadow>>,
+        process: &NodeProcess,
+        durability: Arc<Mutex<DurabilityTracker>>,
         end: End,
     ) -> Result<Started, Breach> {
-        let log = machine.log();
+        let log = process.log();
         let entries = &self.entries;
-        let mirror = Mirror::of(log, machine.ops(), |id| known(entries, id));
+        let mirror = LogMirror::of(log, process.ops(), |id| known(entries, id));
         let before = self.nodes.get(&id);
         let maybe_corrupt = before.is_some_and(|before| before.maybe_corrupt);
         let mirror = match mirror {
@@ -201,7 +201,7 @@ impl Checks {
             Err(Unreadable::Unknown(entry)) => {
                 return breach(15, format!("node {id}'s log starts after unknown {entry:?}"));
             }
-            Err(Unreadable::Damaged(_)) if machine.had_io_fault => return Ok(Started::Failed),
+            Err(Unreadable::Damaged(_)) if process.had_io_fault => return Ok(Started::Failed),
             Err(Unreadable::Damaged(error)) => {
                 return breach(15, format!("node {id} cannot read its log after a crash: {error}"));
             }
@@ -218,9 +218,9 @@ impl Checks {
             self.check_repaired_log(id, &before, &mirror)?;
         }
         let hard_state = log.hard_state();
-        let applied = machine.applied();
-        let watch = Watch {
-            shadow,
+        let applied = process.applied();
+        let watch = NodeChecks {
+            durability,
             mirror,
             ticket: log.written(),
             term: hard_state.term,
@@ -233,16 +233,16 @@ impl Checks {
         };
         self.nodes.insert(id, watch);
         self.new_entries(id)?;
-        self.observe(id, machine)?;
+        self.observe(id, process)?;
         Ok(Started::Fine)
     }
 
     /// Records that a process has stopped, and the state that its core was about to write.
-    pub(super) fn ended(&mut self, id: NodeId, machine: &Machine) {
+    pub(super) fn ended(&mut self, id: NodeId, process: &NodeProcess) {
         if let Some(watch) = self.nodes.get_mut(&id) {
-            let ops = lock(&watch.shadow).durable_before();
+            let ops = lock(&watch.durability).durable_before();
             watch.mirror.durable(ops);
-            let core = machine.core();
+            let core = process.core();
             watch.in_flight = Some((core.hard_state(), core.last_id()));
         }
     }
@@ -251,7 +251,7 @@ impl Checks {
     /// index or snapshot mark does not count, because nothing waits for it.
     pub(super) fn waits_for_disk(&mut self, id: NodeId) -> bool {
         self.nodes.get_mut(&id).is_some_and(|watch| {
-            let ops = lock(&watch.shadow).durable_before();
+            let ops = lock(&watch.durability).durable_before();
             watch.mirror.durable(ops);
             watch.mirror.durable_record().shared < watch.mirror.last()
         })
@@ -272,18 +272,20 @@ impl Checks {
     // ---- checks after an event
 
     /// Checks a node after it has handled an event.
-    pub(super) fn observe(&mut self, id: NodeId, machine: &Machine) -> Check {
-        self.new_entries_of(id, machine)?;
-        self.check_commit_durable(id, machine.core())?;
-        self.memberships.observe(id, machine.core())?;
+    pub(super) fn observe(&mut self, id: NodeId, process: &NodeProcess) -> Check {
+        self.new_entries_of(id, process)?;
+        self.check_commit_durable(id, process.core())?;
+        self.memberships.observe(id, process.core())?;
         let Some(watch) = self.nodes.get_mut(&id) else { return Ok(()) };
-        if let Some(misdeed) = lock(&watch.shadow).misdeed.take() {
-            return breach(17, format!("node {id}: {misdeed}"));
+        if let Some(write_after_failed_sync) =
+            lock(&watch.durability).write_after_failed_sync.take()
+        {
+            return breach(17, format!("node {id}: {write_after_failed_sync}"));
         }
-        let (core, log) = (machine.core(), machine.log());
-        let (term, commit, applied) = (core.term(), core.commit(), machine.applied());
+        let (core, log) = (process.core(), process.log());
+        let (term, commit, applied) = (core.term(), core.commit(), process.applied());
         // A node that discarded writes after a disk fault is treated like a restarted one.
-        let restarted = machine.had_io_fault;
+        let restarted = process.had_io_fault;
         if term < watch.term || (!restarted && commit < watch.commit) || applied < watch.applied {
             return breach(
                 8,
@@ -298,10 +300,11 @@ impl Checks {
         let trimmed = log.first_log_index().saturating_sub(1);
         let snapshot = log.snapshot_mark().map_or(0, |mark| mark.id.index);
         let last = core.last_id().index;
-        let reaches = machine.applied_or_installed();
+        let reaches = process.applied_or_installed();
         // If the newest snapshot is unreadable, the node uses an older one and replays the log.
-        let behind = snapshot > reaches && !restarted && !watch.maybe_corrupt;
-        let ordered = trimmed <= snapshot && snapshot <= commit && commit <= last && !behind;
+        let snapshot_past_applied = snapshot > reaches && !restarted && !watch.maybe_corrupt;
+        let ordered =
+            trimmed <= snapshot && snapshot <= commit && commit <= last && !snapshot_past_applied;
         // While a full disk rejects committed entries, the state machine may be ahead of the log.
         if !ordered || (applied > commit && !restarted) {
             let all = (trimmed, snapshot, applied, commit, last);
@@ -312,7 +315,7 @@ impl Checks {
         }
         if core.role() == RoleName::Leader && watch.led < term {
             watch.led = term;
-            if let Some(entry) = damage::still_faulty(machine).find(|entry| entry.index > applied) {
+            if let Some(entry) = damage::still_faulty(process).find(|entry| entry.index > applied) {
                 return breach(22, format!("node {id} leads with unapplied faulty {entry:?}"));
             }
             self.elected(id, term)?;
@@ -402,7 +405,7 @@ impl Checks {
         let Slot::Present(term) = core.term_at(index) else { return Ok(()) };
         let mut holders = BTreeSet::new();
         for (id, watch) in &mut self.nodes {
-            let ops = lock(&watch.shadow).durable_before();
+            let ops = lock(&watch.durability).durable_before();
             if watch.in_flight.is_none() {
                 watch.mirror.durable(ops);
             }
@@ -437,7 +440,7 @@ impl Checks {
         if !promises || watch.unreadable {
             return Ok(());
         }
-        let ops = lock(&watch.shadow).durable_before();
+        let ops = lock(&watch.durability).durable_before();
         watch.mirror.durable(ops);
         let durable: Record = watch.mirror.durable_record();
         let hard_state = durable.hard_state;
@@ -457,8 +460,8 @@ impl Checks {
         if hard_state.term >= *term && voted && acked {
             return Ok(());
         }
-        let shadow = format!("{:?}", lock(&watch.shadow));
-        breach(10, format!("{message:?} was sent while only {durable:?} is durable; {shadow}"))
+        let durability = format!("{:?}", lock(&watch.durability));
+        breach(10, format!("{message:?} was sent while only {durable:?} is durable; {durability}"))
     }
 
     /// Checks that a node casts one vote per term (rule 9), and returns the message's vote, if any.
@@ -478,9 +481,9 @@ impl Checks {
 
     // ---- entries
 
-    fn new_entries_of(&mut self, id: NodeId, machine: &Machine) -> Check {
+    fn new_entries_of(&mut self, id: NodeId, process: &NodeProcess) -> Check {
         let Some(watch) = self.nodes.get_mut(&id) else { return Ok(()) };
-        let log = machine.log();
+        let log = process.log();
         let written = log.written();
         if written == watch.ticket || watch.unreadable {
             return Ok(());
@@ -492,7 +495,7 @@ impl Checks {
         let mut fresh = Vec::new();
         let caught_up = watch.mirror.catch_up(
             log,
-            machine.ops(),
+            process.ops(),
             |id| known(&entries, id),
             |id, digest| fresh.push((id, digest)),
         );
@@ -532,12 +535,12 @@ fn known(entries: &HashMap<EntryId, u64>, id: EntryId) -> Option<u64> {
 }
 
 fn index_of(index: Index) -> usize {
-    usize::try_from(index - 1).expect("a simulated log is short")
+    usize::try_from(index - 1).expect("the index of a simulated log fits in usize")
 }
 
 /// Checks that recovery found a state that the crash could have left (rule 14). The term and vote
 /// may come from a later state, because the log recovers them even if earlier batches are torn.
-fn recovered(before: &Watch, found: &Mirror, end: End) -> Result<(), String> {
+fn recovered(before: &NodeChecks, found: &LogMirror, end: End) -> Result<(), String> {
     let now = found.durable_record();
     let mut left: Vec<(HardState, EntryId)> = match end {
         End::Kill => before.mirror.records.back().map(Record::state).into_iter().collect(),

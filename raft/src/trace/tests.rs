@@ -37,7 +37,7 @@ fn the_documented_examples_round_trip() {
         assert_eq!(&serde_json::to_string(&event).unwrap(), line);
         kinds.insert(std::mem::discriminant(&event.what));
     }
-    assert_eq!(kinds.len(), 21, "an example of each kind");
+    assert_eq!(kinds.len(), 21, "the page must show an example of each event kind");
 }
 
 #[test]
@@ -105,8 +105,8 @@ fn every_prefix_of_a_trace_yields_its_complete_lines() {
     let text = [headers[0], events[0], events[1], ""].join("\n");
     for len in headers[0].len() + 1..=text.len() {
         let found = Reader::new(&text.as_bytes()[..len]).unwrap().map(Result::unwrap).count();
-        let whole = text[..len].matches('\n').count() - 1;
-        assert_eq!(found, whole, "of {len} bytes");
+        let complete_lines = text[..len].matches('\n').count() - 1;
+        assert_eq!(found, complete_lines, "of {len} bytes");
     }
 }
 

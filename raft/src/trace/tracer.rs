@@ -21,7 +21,7 @@ use crate::message::NodeId;
 #[derive(Clone, Debug)]
 pub struct Tracer {
     clock: Clock,
-    book: Option<Arc<Mutex<Book>>>,
+    shared: Option<Arc<Mutex<Shared>>>,
 }
 
 /// A [`Tracer`] that is bound to one node id.
@@ -44,13 +44,13 @@ enum Clock {
 }
 
 /// The state that clones of an enabled tracer share: the event counter and the destination.
-struct Book {
+struct Shared {
     number: u64,
     line: Vec<u8>,
-    to: To,
+    to: Destination,
 }
 
-enum To {
+enum Destination {
     Writer(Box<dyn Write + Send>),
     #[cfg(feature = "tracing")]
     Tracing,
@@ -68,13 +68,13 @@ impl Tracer {
     /// Creates a disabled tracer.
     #[must_use]
     pub fn off() -> Self {
-        Self { clock: Clock::Real(Instant::now()), book: None }
+        Self { clock: Clock::Real(Instant::now()), shared: None }
     }
 
     /// Creates a disabled tracer whose clock is set with [`Tracer::set_time`].
     #[must_use]
     pub fn off_in_virtual_time() -> Self {
-        Self { clock: Clock::Virtual(Arc::default()), book: None }
+        Self { clock: Clock::Virtual(Arc::default()), shared: None }
     }
 
     /// Creates a tracer that writes to `path`, replacing any existing file.
@@ -117,7 +117,7 @@ impl Tracer {
         line.push(b'\n');
         to.write_all(&line)?;
         to.flush()?;
-        Ok(Self::with(Clock::of(header), To::Writer(to)))
+        Ok(Self::with(Clock::of(header), Destination::Writer(to)))
     }
 
     /// Creates a tracer that records in memory.
@@ -133,18 +133,18 @@ impl Tracer {
     #[cfg(feature = "tracing")]
     #[must_use]
     pub fn to_tracing() -> Self {
-        Self::with(Clock::Real(Instant::now()), To::Tracing)
+        Self::with(Clock::Real(Instant::now()), Destination::Tracing)
     }
 
-    fn with(clock: Clock, to: To) -> Self {
-        let book = Book { number: 0, line: Vec::new(), to };
-        Self { clock, book: Some(Arc::new(Mutex::new(book))) }
+    fn with(clock: Clock, to: Destination) -> Self {
+        let shared = Shared { number: 0, line: Vec::new(), to };
+        Self { clock, shared: Some(Arc::new(Mutex::new(shared))) }
     }
 
     /// Returns whether the tracer is enabled.
     #[must_use]
     pub fn is_on(&self) -> bool {
-        self.book.is_some()
+        self.shared.is_some()
     }
 
     /// Microseconds since the trace began.
@@ -167,17 +167,17 @@ impl Tracer {
     /// tracer is enabled.
     #[inline]
     pub fn note(&self, node: NodeId, what: impl FnOnce() -> What) {
-        if let Some(book) = &self.book {
-            self.write(book, node, what());
+        if let Some(shared) = &self.shared {
+            self.write(shared, node, what());
         }
     }
 
     #[cold]
-    fn write(&self, book: &Mutex<Book>, node: NodeId, what: What) {
+    fn write(&self, shared: &Mutex<Shared>, node: NodeId, what: What) {
         // Poisoning is harmless: the next write clears any partial line that a panic left.
-        let mut book = book.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shared = shared.lock().unwrap_or_else(PoisonError::into_inner);
         let at = self.now();
-        book.write(at, node, what);
+        shared.write(at, node, what);
     }
 
     /// Returns a tracer that is bound to `node`.
@@ -227,32 +227,32 @@ fn start_instant(header: &Header) -> Instant {
     passed.and_then(|passed| now.checked_sub(passed)).unwrap_or(now)
 }
 
-impl Book {
+impl Shared {
     fn write(&mut self, at: u64, node: NodeId, what: What) {
         self.number += 1;
         let event = Event { at, node, number: self.number, what };
         let written = match &mut self.to {
-            To::Writer(to) => {
+            Destination::Writer(to) => {
                 self.line.clear();
                 let line = serde_json::to_writer(&mut self.line, &event).map_err(io::Error::from);
                 self.line.push(b'\n');
                 line.and_then(|()| to.write_all(&self.line)).and_then(|()| to.flush())
             }
             #[cfg(feature = "tracing")]
-            To::Tracing => {
+            Destination::Tracing => {
                 super::bridge::emit(&event);
                 Ok(())
             }
-            To::Nowhere => Ok(()),
+            Destination::Nowhere => Ok(()),
         };
         if let Err(error) = written {
             tracing::error!(%error, "cannot write the trace; tracing is now disabled");
-            self.to = To::Nowhere;
+            self.to = Destination::Nowhere;
         }
     }
 }
 
-impl std::fmt::Debug for Book {
+impl std::fmt::Debug for Shared {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Book").field("number", &self.number).finish_non_exhaustive()
     }

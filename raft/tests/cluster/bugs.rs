@@ -10,7 +10,8 @@ fn assert_detected(name: &str, within: u64) {
 
 /// Like `assert_detected`, but starts at seed `first`, which is close to a seed known to hit a rare bug.
 fn assert_detected_from(first: u64, name: &str, within: u64) {
-    let (_, bug) = *Bug::ALL.iter().find(|(known, _)| *known == name).expect("a bug of that name");
+    let (_, bug) =
+        *Bug::ALL.iter().find(|(known, _)| *known == name).expect("the bug name should be known");
     let campaign =
         Campaign::new(first..first + within, 1, Ask { bug: Some(bug), ..Ask::default() });
     let failed = campaign.run().failed;

@@ -4,16 +4,17 @@
 use std::path::Path;
 
 use hardlog_raft::sim::{
+    artifacts,
     campaign::{Campaign, run_caught},
     play::{Ask, run},
-    remains,
 };
 
 /// Set `HARDLOG_CLUSTERS=N` to run more seeds.
 #[test]
 fn simulated_clusters_preserve_all_invariants_under_faults() {
     let clusters = std::env::var("HARDLOG_CLUSTERS");
-    let clusters = clusters.map_or(1000, |text| text.parse().expect("a number"));
+    let clusters = clusters
+        .map_or(1000, |text| text.parse().expect("the environment variable should be a number"));
     assert!(clusters >= 1000, "the coverage checks need at least 1000 clusters");
     let campaign = Campaign::new(0..clusters, 2, Ask::default());
     let sum = campaign.run();
@@ -22,7 +23,7 @@ fn simulated_clusters_preserve_all_invariants_under_faults() {
         let seed = failed.seed;
         let again = run_caught(seed, &Ask { events: true, ..Ask::default() });
         let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("campaign/seed-{seed}"));
-        let left = remains::write(&dir, &again.events, &again.disks);
+        let left = artifacts::write(&dir, &again.events, &again.disks);
         panic!(
             "seed {seed} broke {breach}\n{}replay: \
              cargo run -p hardlog-raft --release --bin sim -- --seed {seed}",
@@ -32,7 +33,7 @@ fn simulated_clusters_preserve_all_invariants_under_faults() {
     // Check that the runs exercised enough activity and faults to be meaningful.
     let tally = sum.tally;
     assert!(tally.committed > 50_000 && tally.writes > 50_000 && tally.reads > 20_000, "{tally:?}");
-    assert!(tally.torn_tails > 100 && tally.situations > 40, "{tally:?}");
+    assert!(tally.torn_tails > 100 && tally.incidents > 40, "{tally:?}");
     assert!(tally.starts > 6_600 && tally.faults > 15_000, "{tally:?}");
     assert!(tally.terms > 2_000 && tally.snapshots > 660 && tally.retired > 100, "{tally:?}");
 }

@@ -53,7 +53,7 @@ fn is_linearizable(history: &History) -> bool {
 fn is_one_register(operations: &[Operation]) -> bool {
     let mut actions = Vec::new();
     for (number, operation) in operations.iter().enumerate() {
-        let client = usize::try_from(operation.client).expect("clients are few");
+        let client = usize::try_from(operation.client).expect("the client id should fit in usize");
         // Order calls before returns at the same instant, so that such operations are concurrent.
         actions.push(((operation.called, 0, number), client, Action::Call(operation.op)));
         let returned = operation.returned.unwrap_or(u64::MAX);
@@ -104,6 +104,6 @@ fn client_histories_are_linearizable() {
 fn the_checker_detects_stale_reads_from_a_deposed_leader() {
     let ask = Ask { wrong: Some(Wrong::LocalReads), ..Ask::default() };
     let found = (0..300).find(|seed| !is_linearizable(&run(*seed, &ask).history));
-    let seed = found.expect("a stale read within 300 seeds");
+    let seed = found.expect("one of 300 seeds should produce a stale read");
     println!("local reads: not linearizable with seed {seed}");
 }

@@ -6,8 +6,8 @@ use std::{
 };
 
 fn sources(of: &Path, found: &mut Vec<PathBuf>) {
-    for entry in fs::read_dir(of).expect("a directory") {
-        let path = entry.expect("an entry").path();
+    for entry in fs::read_dir(of).expect("the directory should be readable") {
+        let path = entry.expect("the directory entry should be readable").path();
         if path.is_dir() {
             sources(&path, found);
         } else if path.extension().is_some_and(|extension| extension == "rs") {
@@ -23,9 +23,12 @@ fn every_test_and_module_in_the_feature_tables_exists() {
     for dir in ["src", "tests", "../tests/all"] {
         sources(&root.join(dir), &mut files);
     }
-    let texts = files.iter().map(|path| fs::read_to_string(path).expect("a source"));
+    let texts = files
+        .iter()
+        .map(|path| fs::read_to_string(path).expect("the source file should be readable"));
     let text = texts.collect::<String>();
-    let readme = fs::read_to_string(root.join("../docs/raft.md")).expect("the page");
+    let readme =
+        fs::read_to_string(root.join("../docs/raft.md")).expect("the page should be readable");
     let rows = readme.lines().filter(|line| line.starts_with("| ") && line.contains('`'));
     let (mut modules, mut tests) = (0, 0);
     for name in rows.flat_map(|row| row.split('`').skip(1).step_by(2)) {

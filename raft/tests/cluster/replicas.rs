@@ -17,10 +17,13 @@ fn disks(seed: u64) -> Vec<SimFs> {
     assert_eq!(outcome.breach, None, "seed {seed}");
     let lay = |(id, files): (u64, Vec<(String, Vec<u8>)>)| {
         let fs = SimFs::new(id);
-        fs.make_dirs().expect("makes");
+        fs.make_dirs().expect("the directories should be created");
         for (path, bytes) in files.into_iter().filter(|(path, _)| path != "LOCK") {
             let (dir, name) = path.split_once('/').unwrap_or(("", &path));
-            let dir = Dir::ALL.into_iter().find(|known| known.name() == dir).expect("known");
+            let dir = Dir::ALL
+                .into_iter()
+                .find(|known| known.name() == dir)
+                .expect("the directory name should be known");
             fs.write_file(dir, name, &bytes);
         }
         fs
@@ -30,7 +33,7 @@ fn disks(seed: u64) -> Vec<SimFs> {
 
 fn compare(all: &[SimFs]) -> DiffReport {
     let all: Vec<&dyn Fs> = all.iter().map(|fs| fs as &dyn Fs).collect();
-    diff(&all).expect("logs")
+    diff(&all).expect("the logs should be comparable")
 }
 
 /// Returns whether `fs` holds a log. A node may have crashed before it created one.
@@ -73,16 +76,18 @@ fn the_directories_of_clusters_under_faults_are_consistent() {
 
 /// Returns a copy of the log in which `change` was applied to the entry at `index`.
 fn forged(fs: &SimFs, index: u64, change: impl Fn(&mut Entry)) -> SimFs {
-    let window = Window::look(fs).expect("a log");
+    let window = Window::look(fs).expect("the log should open");
     let summary = &window.report().summary;
-    let (first, _) = summary.window.expect("known");
+    let (first, _) = summary.window.expect("the index range should be known");
     let forged = SimFs::new(99);
     let options = Options::new().background(false);
-    let mut log = Log::create_on(Arc::new(forged.clone()), options).expect("creates");
-    log.reset(first, summary.prev).expect("resets");
+    let mut log =
+        Log::create_on(Arc::new(forged.clone()), options).expect("the log should be created");
+    log.reset(first, summary.prev).expect("the reset should succeed");
     // `reset` marks the entries before `first` as committed, so keep its commit index for now.
     let commit = log.hard_state().commit;
-    log.save_hard_state(HardState { commit, ..summary.hard_state }).expect("votes");
+    log.save_hard_state(HardState { commit, ..summary.hard_state })
+        .expect("the hard state should be saved");
     window
         .entries(fs, 0..=u64::MAX, &mut |row| {
             let Live::Entry(found) = row else { panic!("{row:?}") };
@@ -90,12 +95,12 @@ fn forged(fs: &SimFs, index: u64, change: impl Fn(&mut Entry)) -> SimFs {
             if entry.id.index == index {
                 change(&mut entry);
             }
-            log.append(&[entry]).expect("appends");
+            log.append(&[entry]).expect("the append should succeed");
             ControlFlow::Continue(())
         })
-        .expect("reads");
-    log.save_hard_state(summary.hard_state).expect("commits");
-    log.close().expect("closes");
+        .expect("the entries should be readable");
+    log.save_hard_state(summary.hard_state).expect("the commit index should be saved");
+    log.close().expect("the log should close");
     forged
 }
 
@@ -103,7 +108,8 @@ fn forged(fs: &SimFs, index: u64, change: impl Fn(&mut Entry)) -> SimFs {
 /// that all logs hold.
 fn ends_of_terms(all: &[SimFs]) -> Vec<(u64, u64, u64)> {
     let mut ends = Vec::new();
-    let windows: Vec<Window> = all.iter().map(|fs| Window::look(fs).expect("a log")).collect();
+    let windows: Vec<Window> =
+        all.iter().map(|fs| Window::look(fs).expect("the log should open")).collect();
     let both = |pick: fn(&Window) -> u64| windows.iter().map(pick).collect::<Vec<u64>>();
     let low = both(|window| window.span().map_or(u64::MAX, |span| span.0)).into_iter().max();
     let high = both(|window| {

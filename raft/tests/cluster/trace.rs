@@ -14,9 +14,9 @@ const SEEDS: std::ops::Range<u64> = 500..540;
 
 fn traced(seed: u64) -> (Outcome, Vec<Event>) {
     let outcome = run(seed, &Ask { events: true, text: true, ..Ask::default() });
-    let reader = Reader::new(outcome.events.as_slice()).expect("a header");
+    let reader = Reader::new(outcome.events.as_slice()).expect("the trace should have a header");
     assert_eq!(reader.header().seed, Some(seed));
-    let events = reader.map(|event| event.expect("an event")).collect();
+    let events = reader.map(|event| event.expect("the event should parse")).collect();
     (outcome, events)
 }
 
@@ -59,8 +59,8 @@ fn every_received_or_lost_message_was_sent_earlier() {
                     arrived += 1;
                 }
                 What::Lost { m, to, .. } => {
-                    let (from, meant, _) = &sent[m];
-                    assert_eq!((from, meant), (node, to), "seed {seed}");
+                    let (from, recipient, _) = &sent[m];
+                    assert_eq!((from, recipient), (node, to), "seed {seed}");
                     lost += 1;
                 }
                 _ => {}
@@ -148,12 +148,20 @@ fn every_role_change_is_traced() {
 
 #[test]
 fn a_violation_is_traced_with_its_rule_number() {
-    let (_, bug) = *Bug::ALL.iter().find(|(name, _)| *name == "ack-before-sync").expect("a bug");
+    let (_, bug) = *Bug::ALL
+        .iter()
+        .find(|(name, _)| *name == "ack-before-sync")
+        .expect("the bug name should be known");
     let runs =
         (0..10).map(|seed| run(seed, &Ask { bug: Some(bug), events: true, ..Ask::default() }));
-    let outcome = runs.into_iter().find(|outcome| outcome.breach.is_some()).expect("it is found");
-    let breach = outcome.breach.expect("that one");
-    let events = Reader::new(outcome.events.as_slice()).expect("a header").map(Result::unwrap);
+    let outcome = runs
+        .into_iter()
+        .find(|outcome| outcome.breach.is_some())
+        .expect("a seed should detect the bug");
+    let breach = outcome.breach.expect("the run should have a violation");
+    let events = Reader::new(outcome.events.as_slice())
+        .expect("the trace should have a header")
+        .map(Result::unwrap);
     let broken = |event: &Event| match &event.what {
         What::Violation { rule, text } => Some((rule.to_string(), text.to_string())),
         _ => None,
@@ -190,8 +198,8 @@ fn simulated_runs_emit_every_expected_kind_of_event() {
             if let What::Sync { us } = what {
                 synced += us;
             }
-            let line = serde_json::to_value(&what).expect("JSON");
-            kinds.insert(line["e"].as_str().expect("a kind").to_owned());
+            let line = serde_json::to_value(&what).expect("the event should serialize to JSON");
+            kinds.insert(line["e"].as_str().expect("the event should have a kind").to_owned());
         }
     }
     let expected = [

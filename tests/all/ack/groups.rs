@@ -66,8 +66,9 @@ fn check_detects_a_lost_or_resurrected_group() {
     run(1200);
     let acked_lines = fs::read_to_string(&harness.acks).unwrap();
     for kind in ["begin ", "append ", "vote ", "snapshot ", "trim-prefix ", "end", "remove"] {
-        let is_told = |line: &str| line.split_once(' ').is_some_and(|(_, of)| of.starts_with(kind));
-        assert!(acked_lines.lines().any(is_told), "no {kind}");
+        let is_printed =
+            |line: &str| line.split_once(' ').is_some_and(|(_, of)| of.starts_with(kind));
+        assert!(acked_lines.lines().any(is_printed), "no {kind}");
     }
     assert_eq!(harness.check().0, 0, "{}", harness.check().1);
     for false_ack in ["g3 append 99999 term 3\n", "g6 begin 999\n", "g2 begin 1\n", "g2 remove\n"] {

@@ -62,8 +62,8 @@ fn an_open_log_survives_harmless_changes() {
 /// The empty `snapshots/` directory is deleted, and the first snapshot recreates it.
 #[test]
 fn the_first_snapshot_recreates_a_deleted_snapshot_directory() {
-    let home = tempfile::tempdir().unwrap();
-    let dir = home.path().join("log");
+    let temp_dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir.path().join("log");
     let mut log = Log::create(&dir, options()).unwrap();
     append(&mut log, 10);
     for name in ["snapshots", "tmp", "quarantine"] {

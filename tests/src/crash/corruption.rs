@@ -5,7 +5,7 @@ use hardlog::fs::{
     sim::{Rng, SimFs},
 };
 
-use super::ledger::Fault;
+use super::oracle::Fault;
 use crate::evidence;
 
 const SECTOR: usize = 512;
@@ -28,8 +28,8 @@ pub(super) fn corrupted(
             }
         }
         let segments = evidence::segments(base);
-        let heads = segments.iter().filter(|s| s.name == *file).flat_map(|s| &s.heads);
-        picks.extend(heads.map(|head| (file, head.at / SECTOR, "bit", head.at)));
+        let headers = segments.iter().filter(|s| s.name == *file).flat_map(|s| &s.heads);
+        picks.extend(headers.map(|head| (file, head.at / SECTOR, "bit", head.at)));
         let replaced = live.replaced(Dir::Root, file).into_iter();
         let sectors = replaced.filter_map(|(sector, old)| {
             let sector = usize::try_from(sector).ok()?;

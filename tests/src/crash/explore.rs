@@ -31,7 +31,7 @@ use hardlog::{
 
 use super::{
     corruption::corrupted,
-    ledger::{Fault, Ledger, RecoveredDisk, row_of},
+    oracle::{Fault, Oracle, RecoveredDisk, row_of},
     world::{StepResult, World, lock, options},
 };
 use crate::{evidence, view::View};
@@ -132,7 +132,7 @@ pub struct Outcome {
 
 struct Checker {
     opts: Opts,
-    ledger: Arc<Mutex<Ledger>>,
+    oracle: Arc<Mutex<Oracle>>,
     checking: AtomicBool,
     inner: Mutex<Inner>,
 }
@@ -147,10 +147,10 @@ struct Inner {
 /// Runs `history` and checks its crash states.
 #[must_use]
 pub fn explore(history: &str, opts: &Opts) -> Outcome {
-    let ledger = Arc::new(Mutex::new(Ledger::default()));
+    let oracle = Arc::new(Mutex::new(Oracle::default()));
     let checker = Arc::new(Checker {
         opts: opts.clone(),
-        ledger: Arc::clone(&ledger),
+        oracle: Arc::clone(&oracle),
         checking: AtomicBool::new(history.is_empty() || opts.every),
         inner: Mutex::new(Inner {
             rng: Rng::new(opts.seed),
@@ -163,7 +163,7 @@ pub fn explore(history: &str, opts: &Opts) -> Outcome {
         let checker = Arc::clone(&checker);
         Arc::new(move |fs: &SimFs| checker.check_now(fs))
     };
-    let mut world = World::new(opts.seed, opts.model, ledger, hook);
+    let mut world = World::new(opts.seed, opts.model, oracle, hook);
     world.choose(opts.gather, opts.reuse, opts.carry);
     world.groups = opts.groups;
     if let Some((bytes, reported)) = opts.block {
@@ -224,17 +224,17 @@ impl Checker {
         if !self.checking.load(Ordering::Relaxed) || inner.found.is_some() {
             return;
         }
-        let mut ledger = lock(&self.ledger);
-        ledger.acknowledge();
-        let checked = self.check_disk(fs, &ledger, &mut inner);
+        let mut oracle = lock(&self.oracle);
+        oracle.acknowledge();
+        let checked = self.check_disk(fs, &oracle, &mut inner);
         inner.found = checked.err();
     }
 
-    fn check_disk(&self, fs: &SimFs, ledger: &Ledger, inner: &mut Inner) -> Result<(), Found> {
+    fn check_disk(&self, fs: &SimFs, oracle: &Oracle, inner: &mut Inner) -> Result<(), Found> {
         let images = fs.crash_images(self.opts.model, self.opts.limit, &mut inner.rng.clone());
         let images: Vec<Image> = images.collect();
         inner.rng.next_u64();
-        if !ledger.is_open() {
+        if !oracle.is_open() {
             return images
                 .iter()
                 .try_for_each(|image| self.check_interrupted_create(&image.fs, inner));
@@ -245,17 +245,17 @@ impl Checker {
         for image in images {
             let fault = damages_newest_segment(&image).then_some(Fault::FailedWriteback);
             let case = Case { fs: &image.fs, undamaged: None, fault: fault.as_ref() };
-            self.check(&case, ledger, inner)?;
+            self.check(&case, oracle, inner)?;
         }
         if self.opts.nested {
-            self.check_kill(fs, ledger, inner)?;
+            self.check_kill(fs, oracle, inner)?;
         }
         let Some(base) = base.filter(|_| self.opts.rot > 0) else { return Ok(()) };
         // Do not combine a full disk with corruption, which may hit the trim that freed space.
         base.set_capacity(None);
         for (bad, fault) in corrupted(&base, fs, self.opts.rot, &mut inner.rng) {
             let case = Case { fs: &bad, undamaged: Some(&base), fault: Some(&fault) };
-            self.check(&case, ledger, inner)?;
+            self.check(&case, oracle, inner)?;
         }
         Ok(())
     }
@@ -279,9 +279,9 @@ impl Checker {
     }
 
     /// Opens and checks a disk state, and then checks that a second open agrees.
-    fn check(&self, case: &Case<'_>, ledger: &Ledger, inner: &mut Inner) -> Result<(), Found> {
+    fn check(&self, case: &Case<'_>, oracle: &Oracle, inner: &mut Inner) -> Result<(), Found> {
         let Case { fs, undamaged, fault } = *case;
-        let tag = tag(fs, ledger, fault);
+        let tag = tag(fs, oracle, fault);
         if !inner.seen.insert(tag) {
             return Ok(());
         }
@@ -304,8 +304,9 @@ impl Checker {
             }
         };
         inner.tally.count(row_of(&report));
-        let scene = RecoveredDisk { fault, undamaged: undamaged.unwrap_or(&found), found: &found };
-        let view = read_and_check(&log, &report, ledger, &scene).map_err(broken)?;
+        let disk_state =
+            RecoveredDisk { fault, undamaged: undamaged.unwrap_or(&found), found: &found };
+        let view = read_and_check(&log, &report, oracle, &disk_state).map_err(broken)?;
         let live = fs.kill_image();
         drop(log);
         let cuts = std::mem::take(&mut *lock(&cuts));
@@ -323,9 +324,9 @@ impl Checker {
     }
 
     /// Checks a SIGKILL at this point, and power cuts during and after the following open.
-    fn check_kill(&self, fs: &SimFs, ledger: &Ledger, inner: &mut Inner) -> Result<(), Found> {
+    fn check_kill(&self, fs: &SimFs, oracle: &Oracle, inner: &mut Inner) -> Result<(), Found> {
         let killed = fs.kill_image();
-        let tag = tag(&killed, ledger, None) ^ 1;
+        let tag = tag(&killed, oracle, None) ^ 1;
         if !inner.seen.insert(tag) {
             return Ok(());
         }
@@ -339,10 +340,10 @@ impl Checker {
             let state = at(what);
             move |broken: String| Found { broken, state }
         };
-        let scene = RecoveredDisk { fault: None, undamaged: &undamaged, found: &undamaged };
+        let disk_state = RecoveredDisk { fault: None, undamaged: &undamaged, found: &undamaged };
         let (log, report) = opened?.map_err(|e| broken("open")(format!("open failed: {e}")))?;
         inner.tally.count(format!("kill -9: {}", row_of(&report)));
-        let view = read_and_check(&log, &report, ledger, &scene).map_err(broken("open"))?;
+        let view = read_and_check(&log, &report, oracle, &disk_state).map_err(broken("open"))?;
         let after_open = killed.crash_images(self.opts.model, 6, &mut inner.rng.clone());
         let after_open: Vec<SimFs> =
             after_open.filter(|image| image.harmed.is_none()).map(|image| image.fs).collect();
@@ -353,12 +354,12 @@ impl Checker {
         }
         for image in std::mem::take(&mut *lock(&cuts)) {
             let found = image.kill_image();
-            let scene = RecoveredDisk { fault: None, undamaged: &found, found: &found };
+            let disk_state = RecoveredDisk { fault: None, undamaged: &found, found: &found };
             let what = "open, power cut during it";
             let opened = self.open(&image)?;
             let (log, report) = opened.map_err(|e| broken(what)(format!("open failed: {e}")))?;
             inner.tally.count(format!("kill -9 and cut: {}", row_of(&report)));
-            read_and_check(&log, &report, ledger, &scene).map_err(broken(what))?;
+            read_and_check(&log, &report, oracle, &disk_state).map_err(broken(what))?;
         }
         Ok(())
     }
@@ -441,18 +442,18 @@ struct Case<'a> {
     fault: Option<&'a Fault>,
 }
 
-/// Reads the log back, checks it against the ledger, and verifies the marked snapshot.
+/// Reads the log back, checks it against the oracle, and verifies the marked snapshot.
 fn read_and_check(
     log: &Log,
     report: &RecoveryReport,
-    ledger: &Ledger,
-    scene: &RecoveredDisk<'_>,
+    oracle: &Oracle,
+    disk_state: &RecoveredDisk<'_>,
 ) -> Result<View, String> {
     let view = View::of(log)?;
     if let Some(why) = &report.read_only {
         return Err(format!("unexpectedly read-only: {why}"));
     }
-    ledger.judge(&view, report, scene)?;
+    oracle.check_recovery(&view, report, disk_state)?;
     if let Some(mark) = view.mark {
         let verified = log.snapshots().verify(mark.id);
         verified.map_err(|e| format!("the marked snapshot does not verify: {e}"))?;
@@ -489,10 +490,10 @@ fn refusal(e: &Error) -> String {
 /// Whether a sector damaged by a failed writeback may affect recovery. It must not once a later
 /// segment exists. The file may also have a name in `tmp/`, if that unlink was lost.
 fn damages_newest_segment(image: &Image) -> bool {
-    image.harmed.as_ref().is_some_and(|harm| {
+    image.harmed.as_ref().is_some_and(|damage| {
         let names = image.fs.names(Dir::Root);
-        let later = |name: &String| name.ends_with(".wal") && *name > harm.name;
-        names.contains(&harm.name) && !names.iter().any(later)
+        let later = |name: &String| name.ends_with(".wal") && *name > damage.name;
+        names.contains(&damage.name) && !names.iter().any(later)
     })
 }
 
@@ -522,9 +523,9 @@ fn check_segment_names(fs: &SimFs) -> Result<(), String> {
     Ok(())
 }
 
-fn tag(fs: &SimFs, ledger: &Ledger, fault: Option<&Fault>) -> u64 {
+fn tag(fs: &SimFs, oracle: &Oracle, fault: Option<&Fault>) -> u64 {
     let mut hasher = DefaultHasher::new();
-    (ledger.progress(), fs.digest(), fault.is_some()).hash(&mut hasher);
+    (oracle.progress(), fs.digest(), fault.is_some()).hash(&mut hasher);
     hasher.finish() << 1
 }
 
@@ -535,7 +536,7 @@ fn describe(fs: &SimFs, fault: Option<&Fault>) -> String {
         out.extend(fs.names(dir).into_iter().filter(|name| name != "LOCK"));
     }
     for segment in evidence::segments(fs) {
-        let heads: Vec<String> = segment
+        let headers: Vec<String> = segment
             .heads
             .iter()
             .map(|h| {
@@ -549,8 +550,12 @@ fn describe(fs: &SimFs, fault: Option<&Fault>) -> String {
                 format!("{kind}{}/{}@{}..{}", h.seq, h.durable, h.at, h.end)
             })
             .collect();
-        let (name, born) = (&segment.name, segment.born_end);
-        out.push(format!("{name} after {} synced {born}: {}", segment.pred_seq, heads.join(" ")));
+        let (name, initial_len) = (&segment.name, segment.initial_synced_len);
+        out.push(format!(
+            "{name} after {} synced {initial_len}: {}",
+            segment.pred_seq,
+            headers.join(" ")
+        ));
     }
     out.extend(fault.map(|fault| format!("{fault:?}")));
     out.join("; ")

@@ -1,7 +1,7 @@
 //! A log on a simulated disk, and the operations that make up a history.
 //!
 //! Most letters match those of `tests/model/model.py`, so that a history can run on both. Each
-//! operation first records its intended effect in the ledger, so that a power cut during the
+//! operation first records its intended effect in the oracle, so that a power cut during the
 //! operation can be checked. It then runs, and compares what readers see with the prediction.
 
 mod full_disk;
@@ -23,7 +23,7 @@ use hardlog::{
 
 use super::{
     explore::is_bounded,
-    ledger::{Ledger, RecoveredDisk, row_of},
+    oracle::{Oracle, RecoveredDisk, row_of},
 };
 use crate::{
     evidence,
@@ -95,7 +95,7 @@ pub struct World {
     options: Options,
     buffers: bool,
     replaces_tail: bool,
-    ledger: Arc<Mutex<Ledger>>,
+    oracle: Arc<Mutex<Oracle>>,
     hook: Hook,
     model: Model,
     rng: Rng,
@@ -115,7 +115,7 @@ pub fn options() -> Options {
 impl World {
     /// Starts with an empty disk and no log.
     #[must_use]
-    pub fn new(seed: u64, model: Model, ledger: Arc<Mutex<Ledger>>, hook: Hook) -> Self {
+    pub fn new(seed: u64, model: Model, oracle: Arc<Mutex<Oracle>>, hook: Hook) -> Self {
         Self {
             fs: SimFs::new(seed),
             groups: false,
@@ -124,7 +124,7 @@ impl World {
             options: options(),
             buffers: false,
             replaces_tail: false,
-            ledger,
+            oracle,
             hook,
             model,
             rng: Rng::new(seed ^ 0x5EED),
@@ -262,24 +262,24 @@ impl World {
         let mut after = self.view.clone();
         ops.iter().for_each(|op| after.apply(op));
         let seq = last_of(log) + 1;
-        lock(&self.ledger).wrote(&after, ops, seq);
+        lock(&self.oracle).wrote(&after, ops, seq);
         let result = log.write(&batch_of(ops));
-        let mut ledger = lock(&self.ledger);
+        let mut oracle = lock(&self.oracle);
         match result {
             Ok(ticket) if ticket.sequence() == seq => {
                 self.view = after;
-                ledger.settle();
+                oracle.settle();
                 Ok(StepResult::Done)
             }
             Ok(ticket) => Err(format!("got sequence {}, expected {seq}", ticket.sequence())),
             Err(Error::Poisoned { .. }) => {
-                ledger.refused(seq);
+                oracle.refused(seq);
                 Ok(StepResult::Unused)
             }
             Err(Error::Io { .. } | Error::Full { .. }) if self.fault_injected => {
-                ledger.failed(seq);
+                oracle.failed(seq);
                 if log.halted().is_none() {
-                    ledger.settle();
+                    oracle.settle();
                 }
                 Ok(StepResult::Done)
             }
@@ -374,12 +374,12 @@ impl World {
         let Some(log) = &self.log else { return Ok(StepResult::Unused) };
         let result = log.sync();
         self.fs.clear_faults();
-        let mut ledger = lock(&self.ledger);
-        ledger.acknowledge();
+        let mut oracle = lock(&self.oracle);
+        oracle.acknowledge();
         match result {
             Ok(()) if log.durable() >= log.written() => {
                 if log.halted().is_none() {
-                    ledger.settle();
+                    oracle.settle();
                 }
                 Ok(StepResult::Done)
             }
@@ -411,13 +411,13 @@ impl World {
         let Some(log) = &mut self.log else { return Ok(StepResult::Unused) };
         let result = log.rotate_now();
         self.fs.clear_faults();
-        let mut ledger = lock(&self.ledger);
-        ledger.acknowledge();
+        let mut oracle = lock(&self.oracle);
+        oracle.acknowledge();
         // On a full disk the log deletes its recycled files and retries, so the rotation succeeds.
         let helped = waits && result.is_ok();
         match (result, fault.filter(|(call, ..)| *call != Call::Create || !helped)) {
             (Ok(()), None) => {
-                ledger.settle();
+                oracle.settle();
                 Ok(StepResult::Done)
             }
             (Ok(()), Some(_)) => Err("a rotation succeeded although a call failed".to_owned()),
@@ -465,7 +465,7 @@ impl World {
         }
         let Some(log) = &mut self.log else { return Ok(StepResult::Unused) };
         let result = log.reclaim();
-        lock(&self.ledger).acknowledge();
+        lock(&self.oracle).acknowledge();
         match result {
             Ok(()) => Ok(StepResult::Done),
             Err(Error::Poisoned { .. }) => Ok(StepResult::Unused),
@@ -482,7 +482,7 @@ impl World {
             Err(Error::Poisoned { .. }) => false,
             Err(e) => return Err(format!("close failed: {e}")),
         };
-        lock(&self.ledger).acknowledge();
+        lock(&self.oracle).acknowledge();
         self.open(clean && !self.fault_injected)
     }
 
@@ -518,10 +518,11 @@ impl World {
             return Err(format!("an open is read-only: {why}"));
         }
         {
-            let ledger = lock(&self.ledger);
-            let scene = RecoveredDisk { fault: None, undamaged: &undamaged, found: &undamaged };
-            ledger.judge(&view, &report, &scene)?;
-            self.is_clean(&report, clean, ledger.newest())?;
+            let oracle = lock(&self.oracle);
+            let disk_state =
+                RecoveredDisk { fault: None, undamaged: &undamaged, found: &undamaged };
+            oracle.check_recovery(&view, &report, &disk_state)?;
+            self.is_clean(&report, clean, oracle.newest())?;
         }
         self.rebase(log)?;
         Ok(StepResult::Done)
@@ -549,7 +550,7 @@ impl World {
             return Err("the open left unsynced writes".to_owned());
         }
         let seq = last_of(&log);
-        lock(&self.ledger).rebase(self.view.clone(), seq, log.syncer());
+        lock(&self.oracle).rebase(self.view.clone(), seq, log.syncer());
         self.log = Some(log);
         self.fault_injected = false;
         Ok(())

@@ -11,8 +11,8 @@ use hardlog::fs::{
 };
 
 use super::{
-    ledger::{Fault, Ledger, Place, SECTOR},
     letters::{AFTER_POISON, StepResult, World, note, segments, word},
+    oracle::{Extent, Fault, Oracle, SECTOR},
     state::{Outcome, recover},
 };
 
@@ -72,7 +72,7 @@ pub struct Stats {
 /// The state of the hook that runs after each call to the disk.
 struct Watch {
     check: Check,
-    ledger: Arc<Mutex<Ledger>>,
+    oracle: Arc<Mutex<Oracle>>,
     rng: Rng,
     seen: HashSet<((usize, usize), u64)>,
     states: u64,
@@ -87,7 +87,7 @@ pub fn explore(history: &str, check: Check) -> Stats {
     let mut world = World::new(check.seed, check.omitted);
     let watch = Arc::new(Mutex::new(Watch {
         check,
-        ledger: Arc::clone(&world.ledger),
+        oracle: Arc::clone(&world.oracle),
         rng: Rng::new(check.seed),
         seen: HashSet::new(),
         states: 0,
@@ -139,8 +139,8 @@ fn attach(fs: &SimFs, watch: &Arc<Mutex<Watch>>) {
     let watch = Arc::clone(watch);
     fs.on_step(move |fs, step| {
         let mut watch = lock(&watch);
-        note(&watch.ledger, fs, step);
-        if watch.checking && lock(&watch.ledger).has_started() {
+        note(&watch.oracle, fs, step);
+        if watch.checking && lock(&watch.oracle).has_started() {
             watch.check_now(fs);
         }
     });
@@ -158,10 +158,10 @@ impl Watch {
             // Once a segment has a successor, damage from a failed writeback must not affect it.
             let counts = harmed
                 .as_ref()
-                .is_some_and(|harm| segments(&image).iter().all(|name| *name <= harm.name));
-            let fault = harmed.as_ref().filter(|_| counts).map(|harm| {
-                let start = harm.sector * SECTOR;
-                let place = Place { file: harm.name.clone(), start, end: start + SECTOR };
+                .is_some_and(|damage| segments(&image).iter().all(|name| *name <= damage.name));
+            let fault = harmed.as_ref().filter(|_| counts).map(|damage| {
+                let start = damage.sector * SECTOR;
+                let place = Extent { file: damage.name.clone(), start, end: start + SECTOR };
                 Fault::FailedWriteback { place }
             });
             self.visit(&image, fault, || format!("{harmed:?}"));
@@ -177,7 +177,7 @@ impl Watch {
 
     /// Opens and checks an image unless it was seen before, and checks that a second open agrees.
     fn visit(&mut self, image: &SimFs, fault: Option<Fault>, what: impl Fn() -> String) {
-        let key = (lock(&self.ledger).moment(), image.digest());
+        let key = (lock(&self.oracle).progress(), image.digest());
         if self.found.is_some() || !self.seen.insert(key) {
             return;
         }
@@ -190,7 +190,7 @@ impl Watch {
         }
         let outcome = recover(image, self.check.omitted);
         image.clear_hook();
-        if let Some(broken) = lock(&self.ledger).judge(&outcome, fault.as_ref()) {
+        if let Some(broken) = lock(&self.oracle).check_recovery(&outcome, fault.as_ref()) {
             self.found = Some(Found { broken, state: state() });
             return;
         }
@@ -214,7 +214,7 @@ impl Watch {
         let outcome = recover(&image, self.check.omitted);
         image.clear_hook();
         self.states += 1;
-        let mut broken = lock(&self.ledger).judge(&outcome, None);
+        let mut broken = lock(&self.oracle).check_recovery(&outcome, None);
         let mut state = "kill -9".to_owned();
         let inside = std::mem::take(&mut *lock(&steps)).into_iter().map(|image| (image, false));
         let after = image.crash_images(self.check.model, 8, &mut self.rng);
@@ -228,7 +228,7 @@ impl Watch {
                 "kill -9, power cut in or after the open ({is_after}): {}",
                 describe(&image)
             );
-            broken = lock(&self.ledger).judge(&again, None);
+            broken = lock(&self.oracle).check_recovery(&again, None);
             if is_after {
                 broken = broken.or_else(|| differ(&outcome, &again));
             }
@@ -247,7 +247,7 @@ impl Watch {
             let full = |sector: &[u8]| sector.iter().any(|byte| *byte != 0);
             for (k, sector) in (0..).zip(bytes.chunks(512)).filter(|(_, sector)| full(sector)) {
                 let start = k * SECTOR;
-                let place = Place { file: file.clone(), start, end: start + sector.len() as u64 };
+                let place = Extent { file: file.clone(), start, end: start + sector.len() as u64 };
                 self.corrupted(&base, &place, true, |bad| {
                     bad.zero(Dir::Root, &file, start..place.end)
                 });
@@ -263,10 +263,10 @@ impl Watch {
         }
     }
 
-    fn corrupted(&mut self, base: &SimFs, place: &Place, zeroed: bool, harm: impl Fn(&SimFs)) {
+    fn corrupted(&mut self, base: &SimFs, place: &Extent, zeroed: bool, damage: impl Fn(&SimFs)) {
         let bad = base.kill_image();
-        harm(&bad);
-        self.visit(&bad, Some(Fault::Rotten { place: place.clone(), zeroed }), String::new);
+        damage(&bad);
+        self.visit(&bad, Some(Fault::Corrupt { place: place.clone(), zeroed }), String::new);
     }
 }
 

@@ -14,7 +14,7 @@ use hardlog::{
 };
 
 use super::{
-    ledger::{Ledger, Place},
+    oracle::{Extent, Oracle},
     state::{HardStateView, PROMISE_SLOT, SLOT, Seen, View, options},
 };
 
@@ -28,16 +28,16 @@ const PAGE: u64 = 4096;
 /// The overhead of a batch with one entry: batch header, section header, run and entry record.
 const BATCH_FIXED: u64 = 40 + 16 + 32 + 8;
 /// The length of the zeroed batch header that ends each write.
-const ZERO_HEAD: u64 = 40;
+const ZERO_HEADER: u64 = 40;
 /// The offset of the initial synced length in a segment header.
-const BORN_END_AT: usize = 120;
+const INITIAL_SYNCED_LEN_AT: usize = 120;
 
 /// A log on a simulated disk, and its expected state.
 pub struct World {
     /// The disk since the last restart.
     pub fs: SimFs,
     /// The record of what was written and acknowledged.
-    pub(super) ledger: Arc<Mutex<Ledger>>,
+    pub(super) oracle: Arc<Mutex<Oracle>>,
     log: Option<Log>,
     view: View,
     hard_state: HardStateView,
@@ -70,7 +70,7 @@ impl World {
             omitted,
             watch: Box::new(|_| {}),
             fs: SimFs::new(seed),
-            ledger: Arc::default(),
+            oracle: Arc::default(),
             log: None,
             view: View::new(),
             hard_state: HardStateView::default(),
@@ -79,11 +79,11 @@ impl World {
             poisoned: false,
             rng: Rng::new(seed),
         };
-        let ledger = Arc::clone(&world.ledger);
+        let oracle = Arc::clone(&world.oracle);
         world.watch(move |fs| {
-            let ledger = Arc::clone(&ledger);
+            let oracle = Arc::clone(&oracle);
             fs.record_steps();
-            fs.on_step(move |fs, step| note(&ledger, fs, step));
+            fs.on_step(move |fs, step| note(&oracle, fs, step));
         });
         world
     }
@@ -160,8 +160,8 @@ impl World {
         Ok(did)
     }
 
-    pub(super) fn ledger(&self) -> MutexGuard<'_, Ledger> {
-        self.ledger.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn oracle(&self) -> MutexGuard<'_, Oracle> {
+        self.oracle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn log(&self) -> &Log {
@@ -174,7 +174,7 @@ impl World {
 
     fn on_opened(&mut self, log: Log) -> Result<()> {
         let seen = Seen::of(&log)?;
-        self.ledger().rebase(&seen, log.durable().sequence());
+        self.oracle().rebase(&seen, log.durable().sequence());
         (self.view, self.hard_state) = (seen.view, seen.hard_state);
         (self.dirty, self.poisoned) = (false, false);
         self.log = Some(log);
@@ -189,13 +189,13 @@ impl World {
         hard_state: HardStateView,
         lowest: Option<u64>,
     ) -> Result {
-        self.ledger().writes(view.clone(), &hard_state, lowest);
+        self.oracle().writes(view.clone(), &hard_state, lowest);
         (self.view, self.hard_state) = (view, hard_state);
         self.dirty = true;
         let ticket = self.log_mut().write(batch)?;
         assert_eq!(
             ticket.sequence(),
-            self.ledger().last_seq(),
+            self.oracle().last_seq(),
             "each batch takes one sequence number"
         );
         Ok(StepResult::Done)
@@ -206,8 +206,8 @@ impl World {
     /// The offset of the next batch.
     fn end(&self) -> u64 {
         let name = segments(&self.fs).pop().expect("a log has a segment");
-        let written = self.ledger().end_of(&name);
-        written.unwrap_or_else(|| born_end(&self.fs, &name))
+        let written = self.oracle().end_of(&name);
+        written.unwrap_or_else(|| initial_synced_len(&self.fs, &name))
     }
 
     /// Length of a payload with which a batch ends at `rest` modulo `unit`.
@@ -257,7 +257,9 @@ impl World {
         }
         let (term, payload) = (self.term() + 1, self.payload(24));
         let mut view = self.view.clone();
-        view.entries.truncate(usize::try_from(at - view.first).expect("a short log"));
+        view.entries.truncate(
+            usize::try_from(at - view.first).expect("the log length should fit in usize"),
+        );
         view.entries.push((term, payload.clone()));
         let mut batch = Batch::new();
         batch.truncate_from(at).append([Entry::new(at, term, payload)]);
@@ -289,7 +291,7 @@ impl World {
 
     fn meta(&mut self, promise: bool) -> Result {
         let (mut view, mut hard_state) = (self.view.clone(), self.hard_state.clone());
-        let value = format!("value {}", self.ledger().last_seq()).into_bytes();
+        let value = format!("value {}", self.oracle().last_seq()).into_bytes();
         let mut batch = Batch::new();
         if promise {
             hard_state.slot = Some(value.clone());
@@ -308,7 +310,7 @@ impl World {
             return Ok(StepResult::Nothing);
         }
         self.log().sync()?;
-        self.ledger().ack();
+        self.oracle().ack();
         self.dirty = false;
         Ok(StepResult::Done)
     }
@@ -333,7 +335,7 @@ impl World {
         self.fs.clear_faults();
         if letter == 'f' {
             result?;
-            self.ledger().ack_in_successor();
+            self.oracle().ack_in_successor();
             self.dirty = false;
             return Ok(StepResult::Done);
         }
@@ -364,23 +366,23 @@ impl World {
         let (batch, view) = self.appended(payload);
         // The first writes may be zero-filling. If the fault hits one, retry with the next write.
         for nth in 0..100 {
-            let before = self.ledger().clone();
+            let before = self.oracle().clone();
             let lowest = Some(self.view.next());
-            self.ledger().writes(view.clone(), &self.hard_state, lowest);
-            self.ledger().will_fail();
+            self.oracle().writes(view.clone(), &self.hard_state, lowest);
+            self.oracle().will_fail();
             self.inject(Call::Write, nth, Effect::DoneButFail(EIO), false);
             let result = self.log_mut().write(&batch);
             self.fs.clear_faults();
             assert!(result.is_err(), "the write must fail");
             let steps = self.fs.steps();
             let failed = steps.iter().rfind(|step| step.failed && step.call == Call::Write);
-            let failed = failed.expect("a write failed");
+            let failed = failed.expect("a write should have failed");
             if failed.offset == at {
-                self.ledger().ack_in_successor();
+                self.oracle().ack_in_successor();
                 self.dirty = false;
                 return Ok(StepResult::Done);
             }
-            *self.ledger() = before;
+            *self.oracle() = before;
         }
         panic!("the batch was not among the first 100 writes");
     }
@@ -393,7 +395,7 @@ impl World {
 
     fn rotate(&mut self) -> Result {
         self.log_mut().rotate_now()?;
-        self.ledger().ack_in_successor();
+        self.oracle().ack_in_successor();
         self.dirty = false;
         Ok(StepResult::Done)
     }
@@ -409,7 +411,7 @@ impl World {
         let result = self.log_mut().rotate_now();
         self.fs.clear_faults();
         let error = result.expect_err("the rotation must fail");
-        self.ledger().ack();
+        self.oracle().ack();
         self.dirty = false;
         if letter == 'w' { self.stopped(&error) } else { Ok(StepResult::Done) }
     }
@@ -418,8 +420,12 @@ impl World {
 
     fn trimmed(&self, first: u64) -> View {
         let mut view = self.view.clone();
-        let gone: Vec<_> =
-            view.entries.drain(..usize::try_from(first - view.first).expect("short")).collect();
+        let gone: Vec<_> = view
+            .entries
+            .drain(
+                ..usize::try_from(first - view.first).expect("the entry count should fit in usize"),
+            )
+            .collect();
         view.prev = (first - 1, gone.last().map_or(view.prev.1, |entry| entry.0));
         view.first = first;
         view
@@ -475,7 +481,7 @@ impl World {
     /// Syncs, records the trim as durable, and deletes obsolete files.
     fn reclaim(&mut self) -> Result {
         self.log_mut().reclaim()?;
-        self.ledger().ack();
+        self.oracle().ack();
         self.dirty = false;
         Ok(StepResult::Done)
     }
@@ -484,7 +490,7 @@ impl World {
 
     fn close(&mut self) -> Result {
         self.log.take().expect("the log is open between operations").close()?;
-        self.ledger().ack();
+        self.oracle().ack();
         let fs = self.fs.clone();
         self.open(fs)
     }
@@ -512,19 +518,19 @@ impl World {
     }
 }
 
-/// Records the location of a written batch or marker in the ledger.
-pub(super) fn note(ledger: &Mutex<Ledger>, fs: &SimFs, step: &Step) {
+/// Records the location of a written batch or marker in the oracle.
+pub(super) fn note(oracle: &Mutex<Oracle>, fs: &SimFs, step: &Step) {
     if step.call != Call::Write || step.dir != Dir::Root || !step.name.ends_with(".wal") {
         return;
     }
-    let (start, end) = (step.offset, (step.offset + step.len).saturating_sub(ZERO_HEAD));
+    let (start, end) = (step.offset, (step.offset + step.len).saturating_sub(ZERO_HEADER));
     let bytes = fs.read_file(Dir::Root, &step.name).unwrap_or_default();
     let range = usize::try_from(start).unwrap_or(0)..usize::try_from(end).unwrap_or(0);
     let bytes = bytes.get(range).unwrap_or_default();
     // Ignore zero-filling.
     if bytes.iter().any(|byte| *byte != 0) {
-        let place = Place { file: step.name.clone(), start, end };
-        ledger.lock().unwrap_or_else(PoisonError::into_inner).saw_write(place, bytes);
+        let place = Extent { file: step.name.clone(), start, end };
+        oracle.lock().unwrap_or_else(PoisonError::into_inner).saw_write(place, bytes);
     }
 }
 
@@ -536,9 +542,9 @@ pub(super) fn segments(fs: &SimFs) -> Vec<String> {
     names
 }
 
-fn born_end(fs: &SimFs, name: &str) -> u64 {
+fn initial_synced_len(fs: &SimFs, name: &str) -> u64 {
     let bytes = fs.read_file(Dir::Root, name).unwrap_or_default();
-    word(&bytes, BORN_END_AT)
+    word(&bytes, INITIAL_SYNCED_LEN_AT)
 }
 
 /// The 64-bit word at an offset; 0 beyond the end.

@@ -47,19 +47,24 @@ impl Cluster {
             snapshot_policy: SnapshotPolicy::Never,
             ..Config::default()
         };
-        let config = Arc::new(config.validate().expect("a valid configuration"));
+        let config = Arc::new(config.validate().expect("the configuration should be valid"));
         let nodes = Nodes::default();
         for id in 0..count {
             let machine = Arc::new(MemStateMachine::new(BlockConfig::default()));
             let network = Network(Arc::clone(&nodes));
             let node = Raft::new(id, Arc::clone(&config), network, log(id), machine);
-            let node = node.await.expect("a node");
-            nodes.lock().expect("unpoisoned").insert(id, node);
+            let node = node.await.expect("the node should start");
+            nodes.lock().expect("the mutex should not be poisoned").insert(id, node);
         }
-        let leader = nodes.lock().expect("unpoisoned")[&0].clone();
-        leader.initialize((0..count).collect::<BTreeSet<_>>()).await.expect("a new cluster");
+        let leader = nodes.lock().expect("the mutex should not be poisoned")[&0].clone();
+        leader
+            .initialize((0..count).collect::<BTreeSet<_>>())
+            .await
+            .expect("the cluster should initialize");
         let wait = leader.wait(Some(Duration::from_secs(20)));
-        wait.current_leader(0, "the first node leads").await.expect("a leader");
+        wait.current_leader(0, "the first node leads")
+            .await
+            .expect("a leader should have been elected");
         Self { nodes, leader }
     }
 
@@ -99,11 +104,17 @@ impl Cluster {
     }
 
     pub async fn stop(self) {
-        let nodes: Vec<_> = self.nodes.lock().expect("unpoisoned").values().cloned().collect();
+        let nodes: Vec<_> = self
+            .nodes
+            .lock()
+            .expect("the mutex should not be poisoned")
+            .values()
+            .cloned()
+            .collect();
         for node in nodes {
-            node.shutdown().await.expect("a clean shutdown");
+            node.shutdown().await.expect("the node should shut down cleanly");
         }
-        self.nodes.lock().expect("unpoisoned").clear();
+        self.nodes.lock().expect("the mutex should not be poisoned").clear();
     }
 }
 
@@ -124,7 +135,8 @@ impl RaftNetworkFactory<C> for Network {
 
 impl Peer {
     fn node(&self) -> Result<Node, Unreachable<C>> {
-        let node = self.nodes.lock().expect("unpoisoned").get(&self.target).cloned();
+        let node =
+            self.nodes.lock().expect("the mutex should not be poisoned").get(&self.target).cloned();
         node.ok_or_else(|| Unreachable::from_string("unknown node"))
     }
 }

@@ -21,7 +21,7 @@ const STORES: [&str; 3] = ["memory", "hardlog", "rocksdb"];
 
 /// Runs one round for one store, node count and client count.
 async fn measure(store: &str, dir: &Path, nodes: u64, clients: usize) -> Outcome {
-    let dir = tempfile::tempdir_in(dir).expect("a directory");
+    let dir = tempfile::tempdir_in(dir).expect("a temporary directory should be created");
     let path = |id: u64| dir.path().join(format!("n{id}"));
     let cluster = match store {
         "memory" => {
@@ -29,8 +29,11 @@ async fn measure(store: &str, dir: &Path, nodes: u64, clients: usize) -> Outcome
             Cluster::start(nodes, log).await
         }
         "hardlog" => {
-            let log =
-                |id| LogStore::<C>::new(Log::create(path(id), Options::new()).expect("a log"));
+            let log = |id| {
+                LogStore::<C>::new(
+                    Log::create(path(id), Options::new()).expect("the log should open"),
+                )
+            };
             Cluster::start(nodes, log).await
         }
         _ => Cluster::start(nodes, |id| rocks::RocksLog::open(&path(id))).await,
@@ -42,8 +45,10 @@ async fn measure(store: &str, dir: &Path, nodes: u64, clients: usize) -> Outcome
 
 fn main() {
     let dir = std::env::args().nth(1).unwrap_or_else(|| ".".to_owned());
-    let runtime =
-        tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("threads");
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .build()
+        .expect("the runtime should start");
     println!("| nodes | clients | store | writes/s | of memory | p50 ms | p99 ms |");
     println!("|---|---|---|---|---|---|---|");
     for (nodes, clients) in [(1, 1), (1, 64), (1, 512), (3, 1), (3, 64), (3, 512)] {

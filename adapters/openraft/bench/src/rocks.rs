@@ -31,11 +31,13 @@ impl RocksLog {
         let mut options = Options::default();
         options.create_if_missing(true);
         options.create_missing_column_families(true);
-        Self(Arc::new(DB::open_cf(&options, dir, ["meta", "logs"]).expect("a database")))
+        Self(Arc::new(
+            DB::open_cf(&options, dir, ["meta", "logs"]).expect("the database should open"),
+        ))
     }
 
     fn family(&self, name: &str) -> &ColumnFamily {
-        self.0.cf_handle(name).expect("created by open")
+        self.0.cf_handle(name).expect("the column family is created when the database is opened")
     }
 
     fn put(&self, key: &str, value: &impl Serialize) -> io::Result<()> {

@@ -72,7 +72,8 @@ pub(crate) fn options() -> Options {
 }
 
 pub(crate) fn open(disk: &SimFs) -> Log {
-    let (log, report) = Log::open_on(Arc::new(disk.clone()), options()).expect("opens");
+    let (log, report) =
+        Log::open_on(Arc::new(disk.clone()), options()).expect("the log should open");
     assert_eq!(report.maybe_lost, None, "{report}");
     log
 }

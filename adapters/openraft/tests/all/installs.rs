@@ -165,7 +165,11 @@ fn a_purge_within_the_log_is_deferred_without_delaying_appends() {
     let indexes = |entries: Vec<Entry<Older>>| entries.iter().map(|e| e.log_id.index).collect();
     let seen: Vec<u64> = indexes(now(store.try_get_log_entries(..)).unwrap());
     assert_eq!(seen, [4, 5, 6]);
-    assert_eq!(open(&disk.kill_image()).first_log_index(), 0, "no snapshot covers it");
+    assert_eq!(
+        open(&disk.kill_image()).first_log_index(),
+        0,
+        "no snapshot covers the purged entry"
+    );
     now(async { machine.get_snapshot_builder().await.build_snapshot().await.unwrap() });
     assert_eq!(open(&disk.kill_image()).first_log_index(), 4);
 }

@@ -59,7 +59,12 @@ fn state(store: &mut LogStore<C>) -> (Option<LogIdOf<C>>, Option<LogIdOf<C>>) {
 
 /// Extracts the adapter's error from the `io::Error` returned to openraft.
 fn typed<T: std::fmt::Debug>(result: io::Result<T>) -> Error {
-    *result.unwrap_err().into_inner().expect("a typed error").downcast().expect("the adapter's")
+    *result
+        .unwrap_err()
+        .into_inner()
+        .expect("the error should have a source")
+        .downcast()
+        .expect("the source should be the adapter's error type")
 }
 
 /// The states that a power cut at this moment may leave.
@@ -99,7 +104,10 @@ fn a_failed_sync_is_reported_to_the_append_callback() {
     assert!(syncer.sync().is_err());
     drop(store);
     syncer.sync().expect_err("the log is closed");
-    let error = synced.try_recv().expect("the callback ran").expect_err("not durable");
+    let error = synced
+        .try_recv()
+        .expect("the callback ran")
+        .expect_err("the callback should report the failed sync");
     assert!(error.into_inner().is_some_and(|inner| inner.is::<Error>()));
 }
 
@@ -237,7 +245,7 @@ fn the_committed_id_survives_a_restart_and_can_be_cleared() {
 }
 
 /// A log that contains the given raw payload and metadata slots.
-fn planted(entry: &[u8], slots: &[(u64, Class, &[u8])]) -> LogStore<C> {
+fn log_with_raw(entry: &[u8], slots: &[(u64, Class, &[u8])]) -> LogStore<C> {
     let mut log = open(&SimFs::new(10));
     let id = EntryId { index: 1, term: 1, tag: 1 };
     log.append(&[Stored { id, payload: entry.to_vec().into() }]).unwrap();
@@ -250,18 +258,18 @@ fn planted(entry: &[u8], slots: &[(u64, Class, &[u8])]) -> LogStore<C> {
 #[test]
 fn undecodable_bytes_cause_typed_errors() {
     let good = <Bincode as Codec<EntryOf<C>>>::encode(&entry(1, 1, 1)).unwrap();
-    assert_eq!(read(&mut planted(&good, &[])).unwrap(), [entry(1, 1, 1)]);
+    assert_eq!(read(&mut log_with_raw(&good, &[])).unwrap(), [entry(1, 1, 1)]);
     for bad in [&[][..], &[0xFF; 40], &good[..good.len() - 1], &[&good[..], &[0]].concat()] {
-        let refused = typed(read(&mut planted(bad, &[])));
+        let refused = typed(read(&mut log_with_raw(bad, &[])));
         assert!(matches!(refused, Error::Decode { what: What::Entry(1), .. }), "{refused:?}");
     }
     for other in [entry(1, 1, 2), entry(1, 2, 1), entry(2, 1, 1)] {
         let bytes = <Bincode as Codec<EntryOf<C>>>::encode(&other).unwrap();
-        let refused = typed(read(&mut planted(&bytes, &[])));
+        let refused = typed(read(&mut log_with_raw(&bytes, &[])));
         assert!(matches!(refused, Error::OtherEntry { index: 1 }), "{refused:?}");
     }
     let slots = [(1, Class::Promise, &b"no vote"[..]), (2, Class::Ordered, b"no id")];
-    let mut store = planted(&good, &slots);
+    let mut store = log_with_raw(&good, &slots);
     let vote = now(async { store.get_log_reader().await.read_vote().await });
     assert!(matches!(typed(vote), Error::Decode { what: What::Vote, .. }));
     let committed = now(store.read_committed());

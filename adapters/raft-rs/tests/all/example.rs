@@ -31,7 +31,7 @@ fn a_node_fetches_a_damaged_entry_before_it_starts() {
 #[test]
 #[ignore = "the process of a node, started by the test below"]
 fn node() {
-    let arg = |name| std::env::var(name).expect("the test below sets it");
+    let arg = |name| std::env::var(name).expect("the parent test sets this variable");
     kv::end_with_parent();
     let (dir, id) = (arg("KV_DIR"), arg("KV_ID").parse().unwrap());
     kv::node(Path::new(&dir), id, 3).unwrap();
@@ -132,7 +132,7 @@ fn the_example_stays_below_three_hundred_lines() {
 #[test]
 #[ignore = "the process of a node, started by the test below"]
 fn node_with_shards() {
-    let arg = |name| std::env::var(name).expect("the test below sets it");
+    let arg = |name| std::env::var(name).expect("the parent test sets this variable");
     shards::node::run(Path::new(&arg("SHARDS_DIR")), arg("SHARDS_ID").parse().unwrap()).unwrap();
 }
 

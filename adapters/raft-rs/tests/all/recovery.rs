@@ -62,13 +62,13 @@ impl Cluster {
 
     fn run(&mut self, ticks: usize) {
         for _ in 0..ticks {
-            let mut mail = Vec::new();
+            let mut messages = Vec::new();
             for (group, node) in self.nodes.values_mut().flat_map(|all| all.iter_mut().enumerate())
             {
                 node.tick();
-                mail.extend(save(node).into_iter().map(|message| (group, message)));
+                messages.extend(save(node).into_iter().map(|message| (group, message)));
             }
-            for (group, message) in mail {
+            for (group, message) in messages {
                 match self.nodes.get_mut(&message.to).map(|groups| &mut groups[group]) {
                     Some(node) if self.bare.contains(&message.to) => {
                         RawNode::step(node, message).unwrap()

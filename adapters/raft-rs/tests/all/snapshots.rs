@@ -35,13 +35,13 @@ fn a_snapshot_is_unavailable_until_one_is_marked() {
 
     let mut file = storage.begin_snapshot(3, &voters(&[1, 2, 3])).unwrap();
     file.write_all(b"three").unwrap();
-    assert_eq!(storage.snapshot(0, 2), unavailable(), "it is not complete");
+    assert_eq!(storage.snapshot(0, 2), unavailable(), "the snapshot is not complete");
     let mark = file.commit().unwrap();
-    assert_eq!(storage.snapshot(0, 2), unavailable(), "it is not marked");
+    assert_eq!(storage.snapshot(0, 2), unavailable(), "the snapshot is not marked");
     storage.mark_snapshot(mark).unwrap();
     assert_eq!(storage.snapshot(0, 2), Ok(snapshot(3, 3, &[1, 2, 3], "three")));
     assert_eq!(storage.snapshot(3, 2), Ok(snapshot(3, 3, &[1, 2, 3], "three")));
-    assert_eq!(storage.snapshot_wanted(), Some(4), "a follower waits for a later one");
+    assert_eq!(storage.snapshot_wanted(), Some(4), "a follower needs a later snapshot");
     assert_eq!(storage.snapshot(4, 2), unavailable());
     make(&mut storage, 5, &[1, 2], "five");
     assert_eq!(storage.snapshot_wanted(), None);
@@ -123,7 +123,7 @@ fn a_snapshot_can_be_transferred_outside_the_message() {
 
     let mut follower = open(&SimFs::new(8)).with_snapshot_data(SnapshotData::Aside);
     let update = Update { snapshot: Some(&message), ..Update::default() };
-    assert!(follower.write(update).is_err(), "the file is not there");
+    assert!(follower.write(update).is_err(), "the snapshot file is missing");
     assert_eq!(follower.last_index(), Ok(0));
     let mut file = leader.restore().unwrap().unwrap().1;
     let mut received = follower.log().snapshots().receive(file.offer()).unwrap();

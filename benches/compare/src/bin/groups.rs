@@ -10,7 +10,7 @@ use std::{
 
 use compare::{
     groups::work::{FILL, OPEN, Plan, commits, fill_child, open_child, opens, rotations, space},
-    sheet::{Sheet, summary},
+    sheet::{ResultTable, summary},
     store::Result,
 };
 
@@ -28,7 +28,7 @@ exist and have 8 GiB free. A full run takes half an hour.
   --quick                run a short smoke test
 ";
 
-type Work = fn(&Plan<'_>) -> Result<Vec<Sheet>>;
+type Work = fn(&Plan<'_>) -> Result<Vec<ResultTable>>;
 
 /// The workloads, in the order in which they run.
 const WORKS: [(&str, Work); 4] =

@@ -31,7 +31,7 @@ use super::{
 };
 use crate::{
     disk,
-    sheet::{Row, Sheet},
+    sheet::{ResultTable, Row},
     store::{Result, Sync},
 };
 
@@ -68,7 +68,7 @@ pub struct Plan<'a> {
 /// A store and the index range of each of its groups.
 struct Logs {
     store: Box<dyn Store>,
-    windows: Vec<Mutex<Window>>,
+    windows: Vec<Mutex<IndexRange>>,
     /// The number of entries that a trim retains. A group is trimmed when it has twice as many.
     keep: u64,
     /// Groups with IDs below this number are never trimmed.
@@ -77,7 +77,7 @@ struct Logs {
 }
 
 /// The half-open index range of a group's log.
-struct Window {
+struct IndexRange {
     first: u64,
     next: u64,
 }
@@ -88,7 +88,7 @@ impl Logs {
         fs::create_dir_all(&dir)?;
         Ok(Self {
             store: (kind.open)(&dir, groups)?,
-            windows: (0..groups).map(|_| Mutex::new(Window { first: 1, next: 1 })).collect(),
+            windows: (0..groups).map(|_| Mutex::new(IndexRange { first: 1, next: 1 })).collect(),
             keep: (kept / LEN as u64 / groups).max(1),
             laggards: 0,
             turns: AtomicU64::new(0),
@@ -153,7 +153,7 @@ impl Logs {
 ///
 /// # Errors
 /// Returns any store or I/O error.
-pub fn commits(plan: &Plan<'_>) -> Result<Vec<Sheet>> {
+pub fn commits(plan: &Plan<'_>) -> Result<Vec<ResultTable>> {
     let scratch = tempfile::tempdir_in(plan.dir)?;
     let queue = Queue::new(RawFile::prepared(scratch.path()));
     let (kept, filled) = if plan.quick { (1 << 20, 4 << 20) } else { (KEPT, 256 << 20) };
@@ -197,7 +197,7 @@ pub fn commits(plan: &Plan<'_>) -> Result<Vec<Sheet>> {
     Ok(sheets)
 }
 
-fn sheet(groups: u64, (threads, len): (usize, usize), turns: &[Vec<Turn>]) -> Sheet {
+fn sheet(groups: u64, (threads, len): (usize, usize), turns: &[Vec<Turn>]) -> ResultTable {
     let names = std::iter::once("raw").chain(ALL.iter().map(|kind| kind.name));
     let rows = names.zip(turns).map(|(name, ours)| {
         let at = |part| time(middle(ours, |turn| turn.samples.percentile(part)));
@@ -218,7 +218,7 @@ fn sheet(groups: u64, (threads, len): (usize, usize), turns: &[Vec<Turn>]) -> Sh
                 .collect(),
         }
     });
-    Sheet {
+    ResultTable {
         name: format!("{groups} groups, threads: {threads}, {len} B each"),
         heads: &["commits/s", "p50", "p99", "p99.9", "device bytes ÷ payload"],
         ratio: "commits ÷ raw",
@@ -256,7 +256,7 @@ pub fn open_child(name: &str, groups: u64, dir: &Path) -> Result<()> {
 ///
 /// # Errors
 /// Returns any store or I/O error.
-pub fn opens(plan: &Plan<'_>) -> Result<Vec<Sheet>> {
+pub fn opens(plan: &Plan<'_>) -> Result<Vec<ResultTable>> {
     let mib: u64 = if plan.quick { 16 } else { 1024 };
     let words = [plan.groups.to_string(), mib.to_string()];
     let mut rows = Vec::new();
@@ -282,14 +282,14 @@ pub fn opens(plan: &Plan<'_>) -> Result<Vec<Sheet>> {
         rows.push(Row { name: kind.name, cells: vec![memory], ratios });
     }
     let name = format!("{} groups, open of {mib} MiB after a kill", plan.groups);
-    Ok(vec![Sheet { name, heads: &["resident"], ratio: "ms", rows }])
+    Ok(vec![ResultTable { name, heads: &["resident"], ratio: "ms", rows }])
 }
 
 /// Measures disk usage when 1% of the groups are never trimmed.
 ///
 /// # Errors
 /// Returns any store or I/O error.
-pub fn space(plan: &Plan<'_>) -> Result<Vec<Sheet>> {
+pub fn space(plan: &Plan<'_>) -> Result<Vec<ResultTable>> {
     let (kept, step) = if plan.quick { (4 << 20, 1 << 20) } else { (512 << 20, 256 << 20) };
     let payloads = Dice(3).payloads(BATCH, LEN);
     let mut rows = Vec::new();
@@ -311,14 +311,14 @@ pub fn space(plan: &Plan<'_>) -> Result<Vec<Sheet>> {
         logs.store.close()?;
     }
     let name = format!("{} groups, 1 % of which are never trimmed", plan.groups);
-    Ok(vec![Sheet { name, heads: &["live at the end"], ratio: "disk ÷ live", rows }])
+    Ok(vec![ResultTable { name, heads: &["live at the end"], ratio: "disk ÷ live", rows }])
 }
 
 /// Measures how long a hardlog segment rotation blocks writers, with one group and with all groups.
 ///
 /// # Errors
 /// Returns any store or I/O error.
-pub fn rotations(plan: &Plan<'_>) -> Result<Vec<Sheet>> {
+pub fn rotations(plan: &Plan<'_>) -> Result<Vec<ResultTable>> {
     let count = if plan.quick { 3 } else { 50 };
     let mut rows = Vec::new();
     for (name, groups) in [("one group", 1), ("all groups", plan.groups)] {
@@ -328,7 +328,7 @@ pub fn rotations(plan: &Plan<'_>) -> Result<Vec<Sheet>> {
         rows.push(Row { name, cells: cells.into(), ratios: vec![samples.percentile(0.5) / 1e6] });
     }
     let name = format!("{} groups, rotation", plan.groups);
-    Ok(vec![Sheet { name, heads: &["median", "p99"], ratio: "ms", rows }])
+    Ok(vec![ResultTable { name, heads: &["median", "p99"], ratio: "ms", rows }])
 }
 
 #[cfg(test)]

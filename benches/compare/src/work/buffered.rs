@@ -8,7 +8,7 @@ use hardlog_benches::{data::Dice, raw::RawFile, stats::median, turn::rest};
 
 use super::{Contender, Growing, Plan, shuffled};
 use crate::{
-    sheet::{Row, Sheet},
+    sheet::{ResultTable, Row},
     store::{Kind, Result, Sync},
 };
 
@@ -19,7 +19,7 @@ const BATCH: usize = 256;
 ///
 /// # Errors
 /// Returns any store or I/O error.
-pub fn run(plan: &Plan) -> Result<Vec<Sheet>> {
+pub fn run(plan: &Plan) -> Result<Vec<ResultTable>> {
     let batches = plan.pick(16, 1024) * (1 << 20) / (BATCH * 256);
     let name = format!("{} MiB, one sync", plan.pick(16, 1024));
     plan.note(&name);
@@ -28,9 +28,9 @@ pub fn run(plan: &Plan) -> Result<Vec<Sheet>> {
     let names = ["raw, growing", "raw"].into_iter().chain(kinds.iter().map(|kind| kind.name));
     // For each contender and round: the seconds until all data is durable.
     let mut took: Vec<Vec<f64>> = vec![Vec::new(); kinds.len() + 2];
-    let mut dice = Dice(11);
+    let mut rng = Dice(11);
     for _ in 0..plan.rounds {
-        for who in shuffled(took.len(), &mut dice) {
+        for who in shuffled(took.len(), &mut rng) {
             rest();
             took[who].push(match who {
                 0 => growing(plan, &payloads, batches)?,
@@ -47,7 +47,7 @@ pub fn run(plan: &Plan) -> Result<Vec<Sheet>> {
         ratios: ours.iter().zip(&took[0]).map(|(ours, raw)| raw / ours).collect(),
     });
     let rows = rows.collect();
-    Ok(vec![Sheet { name, heads: &["MB/s"], ratio: "MB/s ÷ raw, growing", rows }])
+    Ok(vec![ResultTable { name, heads: &["MB/s"], ratio: "MB/s ÷ raw, growing", rows }])
 }
 
 fn growing(plan: &Plan, payloads: &[Bytes], batches: usize) -> Result<f64> {

@@ -23,7 +23,7 @@ use hardlog_benches::{
 use super::{Contender, Plan};
 use crate::{
     disk,
-    sheet::{Row, Sheet},
+    sheet::{ResultTable, Row},
     store::{Kind, Result, Sync, named},
 };
 
@@ -97,7 +97,7 @@ fn kind(name: &str) -> Result<Kind> {
 ///
 /// # Errors
 /// Returns any store or I/O error.
-pub fn run(plan: &Plan) -> Result<Vec<Sheet>> {
+pub fn run(plan: &Plan) -> Result<Vec<ResultTable>> {
     let mib = plan.pick(8, 1024);
     let mut all = Vec::new();
     for kind in &plan.kinds {
@@ -150,13 +150,13 @@ fn opened(kind: &Kind, mib: u64, dir: &Path, copy: &Path) -> Result<(f64, f64)> 
 
 fn reads(plan: &Plan, kind: &Kind, mib: u64, dir: &Path, figures: &mut Figures) -> Result<()> {
     let store = (kind.open)(dir)?;
-    let bare = Bare::create(&dir.with_extension("bare"))?;
+    let bare = RawRead::create(&dir.with_extension("bare"))?;
     let (range, last) = ((mib * PER_MIB / 10).max(1), mib * PER_MIB);
-    let mut dice = Dice(5);
+    let mut rng = Dice(5);
     for _ in 0..plan.rounds {
         let mut took = (Samples::default(), Samples::default());
         for _ in 0..plan.pick(20, 200) {
-            let places: Vec<u64> = (0..READS).map(|_| dice.roll()).collect();
+            let places: Vec<u64> = (0..READS).map(|_| rng.roll()).collect();
             took.0.time(|| places.iter().try_for_each(|p| store.read(1 + p % range).map(drop)))?;
             took.1.time(|| places.iter().try_for_each(|p| bare.read(*p)))?;
         }
@@ -176,9 +176,9 @@ fn reads(plan: &Plan, kind: &Kind, mib: u64, dir: &Path, figures: &mut Figures) 
 }
 
 /// The read baseline: payload-sized `pread` calls on a file in the page cache.
-struct Bare(fs::File);
+struct RawRead(fs::File);
 
-impl Bare {
+impl RawRead {
     /// The file size in bytes.
     const SIZE: u64 = 64 << 20;
 
@@ -224,19 +224,19 @@ fn nanos(since: Instant) -> f64 {
     since.elapsed().as_secs_f64() * 1e9
 }
 
-/// Selects one store's cells and per-round values for a sheet.
+/// Selects one store's cells and per-round values for a result table.
 type Pick<'a> = &'a dyn Fn(&Figures) -> (Vec<String>, Vec<f64>);
 
 /// Builds the result tables. Only random reads are reported as a ratio, because the other
 /// operations have no raw baseline that applies to all stores.
-fn sheets(mib: u64, all: &[(&'static str, Figures)]) -> Vec<Sheet> {
+fn sheets(mib: u64, all: &[(&'static str, Figures)]) -> Vec<ResultTable> {
     let middle = |values: &[f64]| median(values.to_vec());
     let sheet = |name: String, heads, ratio, row: Pick<'_>| {
         let rows = all.iter().map(|(name, figures)| {
             let (cells, ratios) = row(figures);
             Row { name, cells, ratios }
         });
-        Sheet { name, heads, ratio, rows: rows.collect() }
+        ResultTable { name, heads, ratio, rows: rows.collect() }
     };
     let ms = |values: &[f64]| values.iter().map(|nanos| nanos / 1e6).collect::<Vec<_>>();
     let memory = |values: &[f64]| vec![format!("{:.1} MiB", middle(values))];

@@ -10,7 +10,7 @@ use hardlog_benches::{
 
 use super::{Contender, Plan, shuffled};
 use crate::{
-    sheet::{Row, Sheet},
+    sheet::{ResultTable, Row},
     store::Result,
 };
 
@@ -18,11 +18,11 @@ use crate::{
 ///
 /// # Errors
 /// Returns any store or I/O error.
-pub fn run(plan: &Plan) -> Result<Vec<Sheet>> {
+pub fn run(plan: &Plan) -> Result<Vec<ResultTable>> {
     [8, 64].map(|threads| one(plan, threads)).into_iter().collect()
 }
 
-fn one(plan: &Plan, threads: usize) -> Result<Sheet> {
+fn one(plan: &Plan, threads: usize) -> Result<ResultTable> {
     let name = format!("{threads} threads, 256 B each");
     plan.note(&name);
     let scratch = plan.scratch()?;
@@ -34,9 +34,9 @@ fn one(plan: &Plan, threads: usize) -> Result<Sheet> {
         .map(|kind| Contender::create(kind, scratch.path()))
         .collect::<Result<_>>()?;
     let mut turns: Vec<Vec<Turn>> = vec![Vec::new(); stores.len() + 1];
-    let mut dice = Dice(11);
+    let mut rng = Dice(11);
     for _ in 0..plan.rounds {
-        for who in shuffled(turns.len(), &mut dice) {
+        for who in shuffled(turns.len(), &mut rng) {
             rest();
             let commit = || match who {
                 0 => queue.commit(&payload).expect("benchmark I/O should succeed"),
@@ -58,5 +58,5 @@ fn one(plan: &Plan, threads: usize) -> Result<Sheet> {
     });
     let rows = rows.collect();
     stores.into_iter().try_for_each(Contender::close)?;
-    Ok(Sheet { name, heads: &["commits/s", "p99"], ratio: "commits ÷ raw", rows })
+    Ok(ResultTable { name, heads: &["commits/s", "p99"], ratio: "commits ÷ raw", rows })
 }

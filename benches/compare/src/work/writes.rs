@@ -7,18 +7,18 @@ use bytes::Bytes;
 use hardlog_benches::{
     data::Dice,
     device::Counters,
-    life::USED,
     raw::RawFile,
     shape::Shape,
     stats::median,
     table::time,
     turn::{Turn, middle, rest},
+    workload::USED,
 };
 
 use super::{Contender, Growing, Plan, shuffled};
 use crate::{
     disk,
-    sheet::{Row, Sheet},
+    sheet::{ResultTable, Row},
     store::{Kind, Result, Sync},
 };
 
@@ -38,7 +38,7 @@ type Turns = (&'static str, Vec<(Turn, u64)>);
 ///
 /// # Errors
 /// Returns any store or I/O error.
-pub fn growing(plan: &Plan) -> Result<Vec<Sheet>> {
+pub fn growing(plan: &Plan) -> Result<Vec<ResultTable>> {
     let mut sheets = Vec::new();
     for &shape in &plan.shapes {
         let names = ["raw", "raw, growing"].into_iter().chain(plan.kinds.iter().map(|k| k.name));
@@ -62,7 +62,7 @@ pub fn growing(plan: &Plan) -> Result<Vec<Sheet>> {
             };
             Ok((turn, disk::used(dir)?))
         })?;
-        sheets.extend(told("growing", shape, &turns));
+        sheets.extend(result_tables("growing", shape, &turns));
     }
     Ok(sheets)
 }
@@ -71,7 +71,7 @@ pub fn growing(plan: &Plan) -> Result<Vec<Sheet>> {
 ///
 /// # Errors
 /// Returns any store or I/O error.
-pub fn steady(plan: &Plan) -> Result<Vec<Sheet>> {
+pub fn steady(plan: &Plan) -> Result<Vec<ResultTable>> {
     let scratch = plan.scratch()?;
     let mut file = RawFile::prepared(scratch.path());
     let mut stores = Vec::new();
@@ -94,7 +94,7 @@ pub fn steady(plan: &Plan) -> Result<Vec<Sheet>> {
             let turn = Turn::run(&dir, plan.span(), || store.append(&payloads))?;
             Ok((turn, disk::used(&dir)?))
         })?;
-        sheets.extend(told("steady", shape, &turns));
+        sheets.extend(result_tables("steady", shape, &turns));
     }
     stores.into_iter().try_for_each(|store| store.store.close())?;
     Ok(sheets)
@@ -108,10 +108,10 @@ fn in_turns(
     mut turn: impl FnMut(usize) -> Result<(Turn, u64)>,
 ) -> Result<Vec<Turns>> {
     let mut all: Vec<Turns> = names.map(|name| (name, Vec::new())).collect();
-    let mut dice = Dice(11);
+    let mut rng = Dice(11);
     for round in 1..=plan.rounds {
         plan.note(&format!("{what}, round {round} of {}", plan.rounds));
-        for who in shuffled(all.len(), &mut dice) {
+        for who in shuffled(all.len(), &mut rng) {
             rest();
             all[who].1.push(turn(who)?);
         }
@@ -168,7 +168,7 @@ impl Trimmed {
     }
 }
 
-fn told(life: &str, shape: Shape, all: &[Turns]) -> [Sheet; 2] {
+fn result_tables(workload: &str, shape: Shape, all: &[Turns]) -> [ResultTable; 2] {
     let raw = &all[0].1;
     let payload = shape.bytes() as f64;
     let rates = all.iter().map(|(name, turns)| {
@@ -199,14 +199,14 @@ fn told(life: &str, shape: Shape, all: &[Turns]) -> [Sheet; 2] {
         ratios: turns.iter().map(written).filter(|bytes| bytes.is_finite()).collect(),
     });
     [
-        Sheet {
-            name: format!("{life}, {shape} + sync"),
+        ResultTable {
+            name: format!("{workload}, {shape} + sync"),
             heads: &["writes/s", "p50", "p99", "p99.9", "on disk"],
             ratio: "writes/s ÷ raw",
             rows: rates.collect(),
         },
-        Sheet {
-            name: format!("{life}, {shape} + sync, device"),
+        ResultTable {
+            name: format!("{workload}, {shape} + sync, device"),
             heads: &[],
             ratio: "device bytes ÷ payload",
             rows: device.collect(),

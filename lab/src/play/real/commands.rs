@@ -129,10 +129,10 @@ impl World for Real {
 
     fn add(&mut self) -> Result<String, String> {
         self.request_target()?;
-        let invited = self.invite().map_err(|error| error.to_string());
+        let started = self.start_joining_node().map_err(|error| error.to_string());
         self.register_processes();
         let id = self.cluster.members().len() as u64;
-        let joined = invited.and_then(|member| {
+        let joined = started.and_then(|member| {
             self.update_proxy();
             let place = format!("{}@{}", member.client(), member.raft_port);
             self.admin_call(&["RAFT", "ADD", &id.to_string(), &place])
@@ -221,7 +221,7 @@ impl World for Real {
 
 impl Real {
     /// Starts an additional node that has not joined the cluster yet.
-    fn invite(&mut self) -> io::Result<Member> {
+    fn start_joining_node(&mut self) -> io::Result<Member> {
         let id = self.cluster.invite()?;
         let member = self.cluster.members().get(id).ok_or(io::ErrorKind::NotFound)?;
         let port = self.cluster.step_back(id)?;
@@ -247,8 +247,8 @@ impl Real {
         if !self.runs(id) {
             let refused = self.refused.get(&id).cloned();
             let verdict = refused.map_or(verdict, |words| ("refused".to_owned(), Some(words)));
-            let remarks = self.ended.get(&id).cloned().into_iter().collect();
-            return View { remarks, ..View::down(verdict) };
+            let notes = self.ended.get(&id).cloned().into_iter().collect();
+            return View { notes, ..View::down(verdict) };
         }
         let status =
             self.address(id).ok().filter(|_| !self.suspended.contains(&id)).and_then(query::info);
@@ -267,17 +267,17 @@ impl Real {
                 let mut view = last.unwrap_or_else(|| View::down(verdict));
                 let suspended = self.suspended.contains(&id);
                 let how = if suspended { "suspended" } else { "not responding" };
-                view.remarks.push(how.to_owned());
+                view.notes.push(how.to_owned());
                 return view;
             }
         };
         match members.map(|members| members.iter().find(|member| member.id == id)) {
             Some(Some(member)) if !member.votes => view.part = Part::Learner,
-            Some(None) => view.remarks.push("not a member".to_owned()),
+            Some(None) => view.notes.push("not a member".to_owned()),
             _ => {}
         }
         if self.disconnected.contains(&id) {
-            view.remarks.push("disconnected".to_owned());
+            view.notes.push("disconnected".to_owned());
         }
         self.last_views.insert(id, view.clone());
         view

@@ -14,7 +14,7 @@ use hardlog::{
     fs::disk::DiskFs,
     inspect::{self, Live, VerifyOptions, Window},
 };
-use hardlog_raft::sim::lab::aim;
+use hardlog_raft::sim::lab::locate;
 
 /// The maximum number of entries to display.
 const SHOWN: u64 = 24;
@@ -61,7 +61,7 @@ pub(super) fn entries(dir: &Path) -> Vec<(u64, u64)> {
 /// Simulates a torn write by zeroing the segment from the middle of the last batch to its end.
 pub(super) fn tear(dir: &Path) -> Result<Torn, String> {
     let fs = DiskFs::new(dir);
-    let last = aim::last_batch(&fs).map_err(|error| error.to_string())?;
+    let last = locate::last_batch(&fs).map_err(|error| error.to_string())?;
     let (segment, begin, len) = last.ok_or("the node has written nothing since its last start")?;
     let (file, offset) = (file_of(&fs, segment)?, begin + len / 2);
     zero(&file, offset).map_err(|error| format!("{}: {error}", file.display()))?;
@@ -80,7 +80,7 @@ pub(super) fn rot(dir: &Path, index: u64) -> Result<(PathBuf, u64), String> {
 
 /// Locates an entry. Returns its segment number, the offset of its batch, and its payload.
 pub(super) fn payload(dir: &Path, index: u64) -> Result<(u64, u64, Vec<u8>), String> {
-    let found = aim::payload(&DiskFs::new(dir), index).map_err(|error| error.to_string())?;
+    let found = locate::payload(&DiskFs::new(dir), index).map_err(|error| error.to_string())?;
     found.ok_or_else(|| none(index))
 }
 
@@ -97,7 +97,7 @@ pub(super) fn verdict(dir: &Path) -> String {
 }
 
 fn file_of(fs: &DiskFs, segment: u64) -> Result<PathBuf, String> {
-    let found = aim::file_of(fs, segment).map_err(|error| error.to_string())?;
+    let found = locate::file_of(fs, segment).map_err(|error| error.to_string())?;
     found.ok_or_else(|| "the segment file no longer exists".to_owned())
 }
 

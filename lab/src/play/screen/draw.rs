@@ -118,9 +118,9 @@ impl Screen {
         if each < 3 {
             spans.push(Span::raw(format!("{} files  ", view.files.len())));
         }
-        let wrong = !view.remarks.is_empty() || view.part == Part::Down;
+        let wrong = !view.notes.is_empty() || view.part == Part::Down;
         let style = if wrong { self.tint(paint::ALARM) } else { Style::new() };
-        spans.push(Span::styled(show::remarks(view, DETAIL_MAX), style));
+        spans.push(Span::styled(show::notes(view, DETAIL_MAX), style));
         Line::from(spans)
     }
 

@@ -1,7 +1,7 @@
 use ratatui::{Terminal, backend::TestBackend};
 
 use super::*;
-use crate::play::game::Backend;
+use crate::play::interpreter::Backend;
 
 fn begin() -> (Session, Screen) {
     let session = Session::new(Backend::Simulator(1), "none.html".into());
@@ -50,15 +50,19 @@ fn nodes_logs_files_and_events_are_on_the_screen_while_time_passes() {
     ] {
         assert!(picture.contains(words), "{words} in\n{picture}");
     }
-    let before = session.game.micros();
+    let before = session.interpreter.micros();
     screen.pass(FRAME, &mut session);
-    assert_eq!(session.game.micros(), before + 5000, "10% of wall-clock time");
+    assert_eq!(session.interpreter.micros(), before + 5000, "10% of wall-clock time");
     press(&mut screen, &mut session, KeyCode::Char('+'));
     screen.pass(FRAME, &mut session);
-    assert_eq!(session.game.micros(), before + 5000 + 12_500);
+    assert_eq!(session.interpreter.micros(), before + 5000 + 12_500);
     press(&mut screen, &mut session, KeyCode::Char(' '));
     screen.pass(FRAME, &mut session);
-    assert_eq!(session.game.micros(), before + 5000 + 12_500, "time must not advance while paused");
+    assert_eq!(
+        session.interpreter.micros(),
+        before + 5000 + 12_500,
+        "time must not advance while paused"
+    );
     assert!(render(&screen, (100, 30)).contains("paused"));
 }
 

@@ -2,7 +2,7 @@
 
 use hardlog::{EntryId, HardState};
 
-use super::net::{Memory, Net, memory, says};
+use super::net::{Memory, Net, memory, message_from};
 use crate::{
     config::Config,
     core::{Membership, RoleName, TERM_MAX, Violation},
@@ -55,28 +55,39 @@ fn a_vote_request_is_sent_only_after_term_and_own_vote_are_durable() {
 #[test]
 fn a_vote_is_sent_only_after_it_is_durable_and_survives_a_crash() {
     let mut net = Net::new(3, classic(), 1);
-    let ask = |from| says(from, 3, 1, Body::Vote { last: EntryId::default(), transfer: false });
-    net.core(3).step(ask(1));
+    let vote_request =
+        |from| message_from(from, 3, 1, Body::Vote { last: EntryId::default(), transfer: false });
+    net.core(3).step(vote_request(1));
     net.collect(3);
     assert!(net.wire.is_empty());
     net.sync(3, 1);
-    assert_eq!(net.wire.pop(), Some(says(3, 1, 1, Body::VoteReply { granted: true })));
+    assert_eq!(net.wire.pop(), Some(message_from(3, 1, 1, Body::VoteReply { granted: true })));
     net.crash(3);
-    net.core(3).step(ask(2));
+    net.core(3).step(vote_request(2));
     net.collect(3);
-    assert_eq!(net.wire.pop(), Some(says(3, 2, 1, Body::VoteReply { granted: false })));
-    net.core(3).step(ask(1));
+    assert_eq!(net.wire.pop(), Some(message_from(3, 2, 1, Body::VoteReply { granted: false })));
+    net.core(3).step(vote_request(1));
     net.collect(3);
-    assert_eq!(net.wire.pop(), Some(says(3, 1, 1, Body::VoteReply { granted: true })));
+    assert_eq!(net.wire.pop(), Some(message_from(3, 1, 1, Body::VoteReply { granted: true })));
 }
 
 #[test]
 fn a_vote_that_never_reached_the_disk_was_never_sent() {
     let mut net = Net::new(3, classic(), 1);
-    net.core(3).step(says(1, 3, 1, Body::Vote { last: EntryId::default(), transfer: false }));
+    net.core(3).step(message_from(
+        1,
+        3,
+        1,
+        Body::Vote { last: EntryId::default(), transfer: false },
+    ));
     net.collect(3);
     net.crash(3);
-    net.core(3).step(says(2, 3, 1, Body::Vote { last: EntryId::default(), transfer: false }));
+    net.core(3).step(message_from(
+        2,
+        3,
+        1,
+        Body::Vote { last: EntryId::default(), transfer: false },
+    ));
     net.settle();
     assert_eq!(net.node(3).disk.hard_state.vote, Some(2), "the first vote was never sent");
 }
@@ -97,10 +108,10 @@ fn election_restriction_5_4_1() {
     for (log, (index, term), granted) in cases {
         let mut net = Net::with_logs(classic(), &[&[], &[], log]);
         let last = EntryId::new(*index, *term);
-        net.core(3).step(says(1, 3, 7, Body::Vote { last, transfer: false }));
+        net.core(3).step(message_from(1, 3, 7, Body::Vote { last, transfer: false }));
         net.collect(3);
         net.sync(3, 1);
-        let reply = says(3, 1, 7, Body::VoteReply { granted: *granted });
+        let reply = message_from(3, 1, 7, Body::VoteReply { granted: *granted });
         assert_eq!(net.wire, [reply], "{log:?} asked with {last:?}");
     }
 }
@@ -111,7 +122,7 @@ fn a_node_without_the_committed_entry_is_not_elected() {
     net.core(3).campaign();
     net.settle();
     assert_eq!(net.core(3).role(), RoleName::Follower);
-    assert_eq!(net.core(1).term(), 2, "but its term is adopted");
+    assert_eq!(net.core(1).term(), 2, "the candidate's term is still adopted");
 }
 
 /// Named after a test in eliben/raft. A candidate that hears from a leader of its own term steps
@@ -122,7 +133,7 @@ fn become_follower_same_term_preserves_voted_for() {
     net.core(1).campaign();
     net.collect(1);
     net.sync(1, 1);
-    net.core(1).step(says(2, 1, 1, Body::Heartbeat { commit: 0, round: 0 }));
+    net.core(1).step(message_from(2, 1, 1, Body::Heartbeat { commit: 0, round: 0 }));
     assert_eq!(net.core(1).role(), RoleName::Follower);
     assert_eq!(net.core(1).hard_state(), HardState { term: 1, vote: Some(1), commit: 0 });
 }
@@ -140,10 +151,10 @@ fn higher_term_resets_voted_for() {
         net.core(1).campaign();
         net.collect(1);
         net.sync(1, 1);
-        net.core(1).step(says(3, 1, 2, body));
+        net.core(1).step(message_from(3, 1, 2, body));
         assert_eq!(net.core(1).hard_state(), HardState { term: 2, vote: None, commit: 0 });
-        net.core(1).step(says(2, 1, 3, Body::Vote { last, transfer: false }));
-        assert_eq!(net.core(1).hard_state().vote, Some(2), "and votes in the next");
+        net.core(1).step(message_from(2, 1, 3, Body::Vote { last, transfer: false }));
+        assert_eq!(net.core(1).hard_state().vote, Some(2), "the node votes in the next term");
     }
 }
 
@@ -151,13 +162,17 @@ fn higher_term_resets_voted_for() {
 #[test]
 fn same_term_double_vote_prevented() {
     let mut net = Net::new(5, classic(), 1);
-    let ask = |from| says(from, 3, 7, Body::Vote { last: EntryId::default(), transfer: false });
+    let vote_request =
+        |from| message_from(from, 3, 7, Body::Vote { last: EntryId::default(), transfer: false });
     for (candidate, granted) in [(1, true), (2, false), (4, false), (1, true), (5, false)] {
-        net.core(3).step(ask(candidate));
+        net.core(3).step(vote_request(candidate));
         net.collect(3);
         let count = net.node(3).unsynced.len();
         net.sync(3, count);
-        assert_eq!(net.wire.pop(), Some(says(3, candidate, 7, Body::VoteReply { granted })));
+        assert_eq!(
+            net.wire.pop(),
+            Some(message_from(3, candidate, 7, Body::VoteReply { granted }))
+        );
         assert_eq!(net.core(3).hard_state().vote, Some(1));
     }
 }
@@ -193,8 +208,8 @@ fn a_candidate_repeats_unanswered_vote_requests() {
         4,
         "each voter is asked once, however long the sync took"
     );
-    net.core(1).step(says(2, 1, 1, Body::VoteReply { granted: true }));
-    net.core(1).step(says(4, 1, 1, Body::VoteReply { granted: false }));
+    net.core(1).step(message_from(2, 1, 1, Body::VoteReply { granted: true }));
+    net.core(1).step(message_from(4, 1, 1, Body::VoteReply { granted: false }));
     assert_eq!(asked(&mut net), [3, 5]);
 }
 
@@ -207,9 +222,9 @@ fn stale_vote_replies_are_ignored() {
     net.collect(1);
     let count = net.node(1).unsynced.len();
     net.sync(1, count);
-    net.core(1).step(says(2, 1, 1, Body::VoteReply { granted: true }));
-    assert_eq!(net.core(1).role(), RoleName::Candidate, "that was for term 1");
-    net.core(1).step(says(2, 1, 2, Body::VoteReply { granted: true }));
+    net.core(1).step(message_from(2, 1, 1, Body::VoteReply { granted: true }));
+    assert_eq!(net.core(1).role(), RoleName::Candidate, "the reply was for term 1");
+    net.core(1).step(message_from(2, 1, 2, Body::VoteReply { granted: true }));
     assert_eq!(net.core(1).role(), RoleName::Leader);
 }
 
@@ -219,7 +234,7 @@ fn split_votes_resolve_by_random_timeouts() {
     net.core(1).campaign();
     net.core(2).campaign();
     net.settle();
-    assert!(net.leaders().is_empty(), "each voted for itself");
+    assert!(net.leaders().is_empty(), "each candidate voted for itself");
     net.tick(200);
     assert_eq!(net.leaders().len(), 1);
 }
@@ -243,7 +258,7 @@ fn a_candidate_catches_up_with_a_campaigning_voter_whose_clock_is_faster() {
         });
         let terms = (net.core(1).term(), net.core(2).term());
         assert!(led, "{faster} times: {terms:?}");
-        assert_eq!(net.core(2).outpaced, 0, "the next election is an ordinary one");
+        assert_eq!(net.core(2).stale_elections, 0, "the next election is an ordinary one");
         assert!(terms.0 < 1000, "terms are not wasted: {terms:?}");
     }
 }
@@ -253,7 +268,7 @@ fn a_node_at_the_maximum_term_stays_a_follower() {
     for config in [Config::classic(), Config::production()] {
         let mut net = Net::new(3, config.clone(), 1);
         net.start(1, Memory { hard_state: term(TERM_MAX - 1), ..Memory::default() });
-        net.core(1).outpaced = 6;
+        net.core(1).stale_elections = 6;
         net.elect(1);
         assert_eq!(net.core(1).term(), TERM_MAX, "the maximum term can have a leader");
         net.propose(1, "x");
@@ -265,8 +280,8 @@ fn a_node_at_the_maximum_term_stays_a_follower() {
             net.core(id).keep_notes();
             net.core(id).campaign();
             net.core(id).on_timeout_now();
-            let told = format!("{:?}", net.core(id).take_notes());
-            assert!(told.contains("there is no later term"), "{told}");
+            let notes = format!("{:?}", net.core(id).take_notes());
+            assert!(notes.contains("there is no later term"), "{notes}");
             assert_eq!((net.core(id).role(), net.core(id).term()), (RoleName::Follower, TERM_MAX));
         }
         // A node that recovers such a term from its own disk also stays a follower.
@@ -299,7 +314,7 @@ fn messages_with_a_term_above_the_maximum_are_ignored() {
             let mut net = Net::new(3, config, 1);
             net.elect(1);
             for id in 1..=3 {
-                net.core(id).step(says(id % 3 + 1, id, far, body.clone()));
+                net.core(id).step(message_from(id % 3 + 1, id, far, body.clone()));
             }
             net.tick(100);
             assert_eq!(net.leaders(), [(1, 1)], "{body:?}");
@@ -307,7 +322,7 @@ fn messages_with_a_term_above_the_maximum_are_ignored() {
     }
     // An ignored candidate with such a term does not affect the next election's term either.
     let mut net = Net::with_logs(classic(), &[&[1], &[1]]);
-    net.core(1).step(says(
+    net.core(1).step(message_from(
         7,
         1,
         u64::MAX,
@@ -361,13 +376,13 @@ fn vote_requests_are_ignored_while_the_leader_is_alive() {
     let mut net = Net::new(3, Config::production(), 1);
     net.elect(1);
     for voter in [1, 2] {
-        net.core(voter).step(says(
+        net.core(voter).step(message_from(
             3,
             voter,
             9,
             Body::Vote { last: EntryId::new(9, 9), transfer: false },
         ));
-        net.core(voter).step(says(3, voter, 9, Body::PreVote { last: EntryId::new(9, 9) }));
+        net.core(voter).step(message_from(3, voter, 9, Body::PreVote { last: EntryId::new(9, 9) }));
         assert_eq!(net.core(voter).term(), 1);
     }
     net.settle();
@@ -392,9 +407,9 @@ fn a_leader_with_a_stalled_disk_loses_its_leadership() {
 fn two_leaders_of_one_term_stop_the_node_that_sees_them() {
     let mut net = Net::new(3, classic(), 1);
     net.elect(1);
-    net.core(1).step(says(2, 1, 1, Body::Heartbeat { commit: 0, round: 0 }));
+    net.core(1).step(message_from(2, 1, 1, Body::Heartbeat { commit: 0, round: 0 }));
     assert_eq!(net.core(1).violation(), Some(Violation::TwoLeaders { from: 2, term: 1 }));
-    net.core(2).step(says(3, 2, 1, Body::Heartbeat { commit: 0, round: 0 }));
+    net.core(2).step(message_from(3, 2, 1, Body::Heartbeat { commit: 0, round: 0 }));
     assert_eq!(net.core(2).violation(), Some(Violation::TwoLeaders { from: 3, term: 1 }));
 }
 
@@ -402,7 +417,7 @@ fn two_leaders_of_one_term_stop_the_node_that_sees_them() {
 fn misaddressed_messages_and_messages_from_itself_are_ignored() {
     let mut net = Net::new(3, classic(), 1);
     for (from, to) in [(1, 1), (2, 3)] {
-        net.core(1).step(says(from, to, 9, Body::Heartbeat { commit: 0, round: 0 }));
+        net.core(1).step(message_from(from, to, 9, Body::Heartbeat { commit: 0, round: 0 }));
     }
     assert_eq!(net.core(1).term(), 0);
 }
@@ -434,7 +449,12 @@ fn a_node_with_a_full_disk_delays_its_own_campaign_but_still_votes() {
     net.isolate(1);
     net.tick(100);
     assert_eq!((net.core(1).role(), net.core(1).term()), (RoleName::Follower, 0));
-    net.core(1).step(says(2, 1, 9, Body::Vote { last: EntryId::new(9, 9), transfer: false }));
+    net.core(1).step(message_from(
+        2,
+        1,
+        9,
+        Body::Vote { last: EntryId::new(9, 9), transfer: false },
+    ));
     assert_eq!(net.core(1).hard_state().vote, Some(2));
     net.tick(400);
     assert!(net.core(1).term() > 9, "the pause ends, as the others may be down");
@@ -447,7 +467,7 @@ fn abandoning_a_truncation_lowers_the_commit_index() {
     let mut net = Net::with_logs(classic(), &[&[1, 1, 1], &[], &[]]);
     let entries = vec![hardlog::Entry::new(2, 3, "x")];
     let request = Body::Append { prev: EntryId::new(1, 1), entries, commit: 2 };
-    net.core(1).step(says(2, 1, 3, request));
+    net.core(1).step(message_from(2, 1, 3, request));
     let _ = net.core(1).ready();
     assert_eq!(net.core(1).commit(), 2);
     net.core(1).abandon_unsaved("its disk is full");
@@ -463,9 +483,14 @@ fn a_node_restores_its_state_from_disk() {
     let mut net = Net::new(3, classic(), 1);
     net.start(1, disk);
     assert_eq!((net.core(1).term(), net.core(1).commit()), (5, 2));
-    net.core(1).step(says(3, 1, 5, Body::Vote { last: EntryId::new(9, 4), transfer: false }));
+    net.core(1).step(message_from(
+        3,
+        1,
+        5,
+        Body::Vote { last: EntryId::new(9, 4), transfer: false },
+    ));
     net.collect(1);
-    assert_eq!(net.wire.pop(), Some(says(1, 3, 5, Body::VoteReply { granted: false })));
+    assert_eq!(net.wire.pop(), Some(message_from(1, 3, 5, Body::VoteReply { granted: false })));
 }
 
 #[test]
@@ -478,9 +503,9 @@ fn a_follower_with_a_stalled_disk_sends_no_replies() {
     net.core(2).leader = None;
     net.wire.clear();
     let last = EntryId::new(9, 9);
-    net.core(2).step(says(3, 2, 9, Body::PreVote { last }));
-    net.core(2).step(says(3, 2, 9, Body::Vote { last, transfer: false }));
-    net.core(2).step(says(3, 2, 9, Body::Heartbeat { commit: 0, round: 1 }));
+    net.core(2).step(message_from(3, 2, 9, Body::PreVote { last }));
+    net.core(2).step(message_from(3, 2, 9, Body::Vote { last, transfer: false }));
+    net.core(2).step(message_from(3, 2, 9, Body::Heartbeat { commit: 0, round: 1 }));
     net.core(2).want_chunk(3, last, 0);
     net.collect(2);
     assert!(net.wire.is_empty(), "{:?}", net.wire);
@@ -491,16 +516,16 @@ fn an_abstaining_node_grants_neither_votes_nor_pre_votes() {
     let mut net = Net::new(3, classic(), 1);
     net.core(3).abstain(true);
     let last = EntryId::new(9, 9);
-    net.core(3).step(says(1, 3, 9, Body::PreVote { last }));
+    net.core(3).step(message_from(1, 3, 9, Body::PreVote { last }));
     net.collect(3);
     assert!(net.wire.is_empty(), "a pre-vote gets no reply: {:?}", net.wire);
-    net.core(3).step(says(1, 3, 9, Body::Vote { last, transfer: false }));
+    net.core(3).step(message_from(1, 3, 9, Body::Vote { last, transfer: false }));
     net.collect(3);
     net.sync(3, 1);
-    assert_eq!(net.wire.pop(), Some(says(3, 1, 9, Body::VoteReply { granted: false })));
+    assert_eq!(net.wire.pop(), Some(message_from(3, 1, 9, Body::VoteReply { granted: false })));
     assert_eq!(net.core(3).hard_state(), term(9), "the term is still adopted");
     net.core(3).abstain(false);
-    net.core(3).step(says(1, 3, 9, Body::Vote { last, transfer: false }));
+    net.core(3).step(message_from(1, 3, 9, Body::Vote { last, transfer: false }));
     net.collect(3);
     assert_eq!(net.core(3).hard_state().vote, Some(1));
 }
@@ -511,10 +536,10 @@ fn the_term_increment_is_reset_once_there_is_a_leader() {
     net.core(1).campaign();
     net.collect(1);
     net.sync(1, 1);
-    net.core(1).step(says(2, 1, 5, Body::VoteReply { granted: false }));
+    net.core(1).step(message_from(2, 1, 5, Body::VoteReply { granted: false }));
     net.core(1).campaign();
     assert_eq!(net.core(1).term(), 7, "two terms further");
-    net.core(1).step(says(2, 1, 8, Body::Heartbeat { commit: 0, round: 0 }));
+    net.core(1).step(message_from(2, 1, 8, Body::Heartbeat { commit: 0, round: 0 }));
     net.core(1).campaign();
     assert_eq!(net.core(1).term(), 9, "one term further, as usual");
 }

@@ -2,7 +2,7 @@
 
 use hardlog::{Entry, EntryId, HardState};
 
-use super::net::{Net, memory, says};
+use super::net::{Net, memory, message_from};
 use crate::{
     config::Config,
     core::RoleName,
@@ -31,7 +31,7 @@ fn append(prev: u64, last: u64, commit: u64) -> Body {
 /// Node 1's replies to a request from its leader, node 2, after a sync.
 fn answers(net: &mut Net, body: Body) -> Vec<AppendReply> {
     net.wire.clear();
-    net.core(1).step(says(2, 1, 1, body));
+    net.core(1).step(message_from(2, 1, 1, body));
     net.settle_one(1);
     let replies = std::mem::take(&mut net.wire).into_iter().filter_map(|message| {
         if let Body::AppendReply(reply) = message.body { Some(reply) } else { None }
@@ -72,10 +72,10 @@ fn a_committed_faulty_entry_is_acknowledged_and_earlier_entries_are_applied() {
 fn an_acknowledgement_of_a_refill_waits_for_the_disk() {
     let mut net = net(&[1; 3], 1);
     net.corrupt(1, &[3]);
-    net.core(1).step(says(2, 1, 1, append(2, 3, 1)));
+    net.core(1).step(message_from(2, 1, 1, append(2, 3, 1)));
     net.collect(1);
     assert!(net.wire.is_empty());
-    assert!(net.node(1).log.0.borrow().faulty.is_empty(), "it is written");
+    assert!(net.node(1).log.0.borrow().faulty.is_empty(), "the refilled entry is written");
     net.sync(1, 1);
     let [answer] = &net.wire[..] else { panic!("{:?}", net.wire) };
     assert_eq!(answer.body, Body::AppendReply(AppendReply::Accepted { matched: 3 }));
@@ -87,15 +87,15 @@ fn a_node_with_an_unapplied_faulty_entry_does_not_campaign() {
     net.settle();
     net.corrupt(1, &[2]);
     net.core(1).campaign();
-    assert_ne!(net.core(1).role(), RoleName::Follower, "it has applied the entry");
+    assert_ne!(net.core(1).role(), RoleName::Follower, "the node has applied the entry");
     net.crash(1);
     net.core(1).campaign();
     assert_eq!(net.core(1).role(), RoleName::Follower);
     net.elect(2);
-    assert_eq!(net.core(1).leader(), Some(2), "it votes");
-    net.core(2).transfer_leadership(Some(1)).expect("a voter");
+    assert_eq!(net.core(1).leader(), Some(2), "the node still votes");
+    net.core(2).transfer_leadership(Some(1)).expect("the target should be a voter");
     net.settle();
-    assert_eq!(net.core(1).role(), RoleName::Follower, "it ignores the leadership transfer");
+    assert_eq!(net.core(1).role(), RoleName::Follower, "the node ignores the leadership transfer");
     net.fetch(1, &[2]);
     net.tick(10);
     assert_eq!(net.core(1).role(), RoleName::Leader, "TimeoutNow is repeated");
@@ -125,14 +125,17 @@ fn a_refill_that_does_not_match_is_rejected() {
     let mut net = net(&[1; 3], 0);
     net.corrupt(1, &[3]);
     let other = |term, text: &str| Entry::new(3, term, Payload::command(text.as_bytes()));
-    assert!(!net.core(1).refill(&other(2, "3.1")), "an entry of another term");
-    assert!(!net.core(1).refill(&other(1, "3.x")), "other bytes");
-    assert!(!net.core(1).refill(&Entry::new(2, 1, Payload::command(b"2.1"))), "it is not faulty");
+    assert!(!net.core(1).refill(&other(2, "3.1")), "an entry of another term is rejected");
+    assert!(!net.core(1).refill(&other(1, "3.x")), "a different payload is rejected");
+    assert!(
+        !net.core(1).refill(&Entry::new(2, 1, Payload::command(b"2.1"))),
+        "the entry is not faulty"
+    );
     // Before the answer comes, a leader replaces the entry.
     let new = vec![other(2, "new")];
     let prev = EntryId::new(2, 1);
-    net.core(1).step(says(2, 1, 2, Body::Append { prev, entries: new, commit: 0 }));
-    assert!(!net.core(1).refill(&other(1, "3.1")), "it was replaced");
+    net.core(1).step(message_from(2, 1, 2, Body::Append { prev, entries: new, commit: 0 }));
+    assert!(!net.core(1).refill(&other(1, "3.1")), "the entry was replaced");
     net.settle();
     assert_eq!(net.terms(1), [1, 1, 2]);
     assert!(net.core(1).refills().is_empty());

@@ -2,7 +2,7 @@
 
 use hardlog::{EntryId, HardState};
 
-use super::net::{Net, memory, says};
+use super::net::{Net, memory, message_from};
 use crate::{
     config::Config,
     core::{Change, RoleName},
@@ -23,7 +23,7 @@ fn net() -> Net {
 
 fn votes(net: &mut Net, term: u64, last: (u64, u64)) -> bool {
     let last = EntryId::new(last.0, last.1);
-    net.core(1).step(says(3, 1, term, Body::Vote { last, transfer: true }));
+    net.core(1).step(message_from(3, 1, term, Body::Vote { last, transfer: true }));
     net.settle_one(1);
     let granted = |m: &Message| matches!(m.body, Body::VoteReply { granted: true });
     std::mem::take(&mut net.wire).iter().any(granted)
@@ -32,7 +32,7 @@ fn votes(net: &mut Net, term: u64, last: (u64, u64)) -> bool {
 #[test]
 fn a_node_with_a_lost_tail_votes_only_for_a_log_of_a_later_term() {
     assert!(!votes(&mut net(), 3, (1, 1)), "this log may lack acknowledged entries");
-    assert!(!votes(&mut net(), 3, (9, 2)), "and so may this one");
+    assert!(!votes(&mut net(), 3, (9, 2)), "this log may also lack acknowledged entries");
     assert!(votes(&mut net(), 4, (3, 3)));
     let mut net = net();
     net.core(1).set_tail_lost(None);
@@ -62,14 +62,19 @@ fn a_node_with_a_lost_tail_recovers_once_it_matches_the_leaders_last_index() {
     assert_eq!(
         net.core(2).answer_last_index_request(1, term - 1, last),
         None,
-        "it does not lead that term"
+        "the node is not the leader of that term"
     );
-    assert_eq!(net.core(3).answer_last_index_request(1, term, last), None, "it is not the leader");
-    let end = net.core(2).answer_last_index_request(1, term, last).expect("it leads");
+    assert_eq!(
+        net.core(3).answer_last_index_request(1, term, last),
+        None,
+        "the node is not the leader"
+    );
+    let end =
+        net.core(2).answer_last_index_request(1, term, last).expect("node 2 should be the leader");
     net.core(1).on_leader_last_index(term, end);
     net.settle();
-    assert_eq!(net.core(1).tail_lost_term(), None, "it recovers without new entries");
-    net.core(2).transfer_leadership(Some(1)).expect("a voter");
+    assert_eq!(net.core(1).tail_lost_term(), None, "the node recovers without new entries");
+    net.core(2).transfer_leadership(Some(1)).expect("the target should be a voter");
     net.settle();
     assert_eq!(net.core(1).role(), RoleName::Leader);
 }
@@ -82,12 +87,12 @@ fn the_leader_lowers_the_match_index_of_a_follower_that_reports_a_lost_tail() {
     net.propose(2, "x");
     net.settle();
     let end = net.core(2).last_id().index;
-    assert_eq!(net.core(2).followers().expect("it leads")[&1].matched, end);
+    assert_eq!(net.core(2).followers().expect("node 2 should be the leader")[&1].matched, end);
     let term = net.core(2).term();
     assert_eq!(net.core(2).answer_last_index_request(1, term, 1), Some(end));
-    assert_eq!(net.core(2).followers().expect("it leads")[&1].matched, 1);
+    assert_eq!(net.core(2).followers().expect("node 2 should be the leader")[&1].matched, 1);
     net.settle();
-    assert_eq!(net.core(2).followers().expect("it leads")[&1].matched, end);
+    assert_eq!(net.core(2).followers().expect("node 2 should be the leader")[&1].matched, end);
 }
 
 #[test]
@@ -95,7 +100,7 @@ fn a_node_with_a_lost_tail_does_not_lead_even_if_it_knows_no_other_voter() {
     let mut net = Net::new(1, Config::production(), 1);
     net.core(1).set_tail_lost(Some(1));
     net.tick(300);
-    assert_eq!(net.leaders().len(), 0, "the entry that added others may be what it lost");
+    assert_eq!(net.leaders().len(), 0, "the lost tail may have added other voters");
     net.core(1).set_tail_lost(None);
     net.tick(60);
     assert_eq!(net.leaders().len(), 1);
@@ -119,12 +124,15 @@ fn a_node_does_not_commit_an_entry_that_its_lost_tail_had_replaced() {
         disk.hard_state = HardState { term, vote: Some(2), commit: 1 };
         net.start(1, disk);
         net.core(1).set_tail_lost(Some(term));
-        net.core(1).step(says(2, 1, term, Body::Heartbeat { commit: end, round: 0 }));
+        net.core(1).step(message_from(2, 1, term, Body::Heartbeat { commit: end, round: 0 }));
         assert_eq!(net.core(1).commit(), 1, "its entry 2 is not the leader's");
         net.tick(20);
         if asks {
             let last = net.core(1).trusted_index();
-            let end = net.core(2).answer_last_index_request(1, term, last).expect("it leads");
+            let end = net
+                .core(2)
+                .answer_last_index_request(1, term, last)
+                .expect("node 2 should be the leader");
             net.core(1).on_leader_last_index(term, end);
         }
         net.propose(2, "x");
@@ -143,11 +151,12 @@ fn a_node_with_a_lost_tail_does_not_become_the_only_voter() {
     net.settle();
     let term = net.core(2).term();
     net.core(1).set_tail_lost(Some(term));
-    net.core(2).propose_membership(&Change::Remove { id: 2 }).expect("it leads");
+    net.core(2).propose_membership(&Change::Remove { id: 2 }).expect("node 2 should be the leader");
     net.tick(20);
     assert_eq!(net.leaders(), [(2, term)], "its removal is not committed");
     let last = net.core(1).last_id().index;
-    let end = net.core(2).answer_last_index_request(1, term, last).expect("it leads");
+    let end =
+        net.core(2).answer_last_index_request(1, term, last).expect("node 2 should be the leader");
     net.core(1).on_leader_last_index(term, end);
     net.tick(100);
     assert!(matches!(net.leaders()[..], [(1, _)]), "{:?}", net.leaders());

@@ -2,7 +2,7 @@
 
 use hardlog::{EntryId, HardState};
 
-use super::net::{Net, memory, says};
+use super::net::{Net, memory, message_from};
 use crate::{config::Config, core::PeerState, message::Body};
 
 /// Node 1 restarted in term 2 with two entries, and may have lost later ones.
@@ -21,7 +21,12 @@ fn report(durable_term: u64, last_index: u64) -> PeerState {
 }
 
 fn votes_for_node_3(net: &mut Net) -> bool {
-    net.core(1).step(says(3, 1, 3, Body::Vote { last: EntryId::new(2, 1), transfer: false }));
+    net.core(1).step(message_from(
+        3,
+        1,
+        3,
+        Body::Vote { last: EntryId::new(2, 1), transfer: false },
+    ));
     net.settle_one(1);
     net.wire.drain(..).any(|message| message.body == Body::VoteReply { granted: true })
 }
@@ -60,6 +65,6 @@ fn a_sole_voter_with_maybe_lost_never_waits() {
 #[test]
 fn a_heartbeat_does_not_commit_entries_that_the_lost_write_may_have_replaced() {
     let mut net = restarted(3, None);
-    net.core(1).step(says(2, 1, 2, Body::Heartbeat { commit: 2, round: 0 }));
+    net.core(1).step(message_from(2, 1, 2, Body::Heartbeat { commit: 2, round: 0 }));
     assert_eq!(net.core(1).commit(), 1);
 }

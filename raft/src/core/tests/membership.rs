@@ -2,7 +2,7 @@
 
 use hardlog::{Entry, EntryId};
 
-use super::net::{Net, memory, says};
+use super::net::{Net, memory, message_from};
 use crate::{
     config::Config,
     core::{Change, ChangeError, Configuration, Membership, Refused, RoleName, Violation},
@@ -24,7 +24,7 @@ fn add(id: NodeId) -> Change {
 }
 
 fn change(net: &mut Net, change: &Change) -> Result<EntryId, Refused> {
-    let (leader, _) = *net.leaders().last().expect("a leader");
+    let (leader, _) = *net.leaders().last().expect("a leader should have been elected");
     net.core(leader).propose_membership(change)
 }
 
@@ -37,7 +37,11 @@ fn section_6_a_configuration_takes_effect_as_soon_as_it_is_in_the_log() {
     let mut net = led(3, Config::production());
     net.cut = vec![(1, 2), (1, 3), (2, 1), (3, 1)];
     change(&mut net, &Change::Remove { id: 3 }).unwrap();
-    assert_eq!(voters(&mut net, 1), [1, 2], "not even written, let alone committed");
+    assert_eq!(
+        voters(&mut net, 1),
+        [1, 2],
+        "the configuration applies before it is written or committed"
+    );
     net.cut = vec![(1, 3), (3, 1)];
     net.tick(5);
     assert_eq!(voters(&mut net, 2), [1, 2]);
@@ -68,7 +72,7 @@ fn a_configuration_survives_a_crash_exactly_if_its_entry_does() {
     net.collect(1);
     assert_eq!(voters(&mut net, 1), [1, 2]);
     net.crash(1);
-    assert_eq!(voters(&mut net, 1), [1, 2, 3], "it was not synced");
+    assert_eq!(voters(&mut net, 1), [1, 2, 3], "the entry was not synced");
     net.hung.clear();
     net.wire.clear();
     net.tick(60);
@@ -97,7 +101,7 @@ fn abandoning_unsaved_changes_does_not_restore_a_superseded_configuration() {
     let saves = net.node(1).unsynced.len();
     net.sync(1, saves);
     let reply = Body::AppendReply(AppendReply::Accepted { matched: entry.index });
-    net.core(1).step(says(2, 1, entry.term, reply));
+    net.core(1).step(message_from(2, 1, entry.term, reply));
     assert_eq!(net.core(1).commit(), entry.index);
     net.core(1).commit_saved(entry.index);
     net.core(1).abandon_unsaved("its disk is full");
@@ -147,7 +151,7 @@ fn only_one_membership_change_is_in_progress_at_a_time() {
     net.join();
     change(&mut net, &add(4)).unwrap();
     let second = change(&mut net, &Change::Remove { id: 3 });
-    assert_eq!(second, Err(Refused::ChangeUnderWay), "the first is not committed");
+    assert_eq!(second, Err(Refused::ChangeUnderWay), "the first change is not committed");
     net.settle();
     change(&mut net, &Change::Remove { id: 3 }).unwrap();
 }
@@ -166,7 +170,7 @@ fn dissertation_4_2_1_a_new_server_catches_up_as_a_learner_before_it_votes() {
     assert!(net.core(1).membership().is_learner(id));
     assert_eq!(voters(&mut net, 1), [1, 2, 3]);
     net.tick(5);
-    assert_eq!(voters(&mut net, 1), [1, 2, 3, 4], "it was promoted");
+    assert_eq!(voters(&mut net, 1), [1, 2, 3, 4], "the learner was promoted");
     net.tick(5);
     assert_eq!(voters(&mut net, id), [1, 2, 3, 4]);
     assert_eq!(net.commands(id), net.commands(1));
@@ -183,7 +187,7 @@ fn dissertation_4_2_1_an_unreachable_new_server_is_not_promoted_and_delays_nothi
     net.tick(100);
     assert_eq!(net.leaders(), [(1, 1)]);
     assert_eq!(net.commands(2), ["first", "x"]);
-    assert!(net.core(1).membership().is_learner(9), "it may still join");
+    assert!(net.core(1).membership().is_learner(9), "the new server may still join");
     let refused = change(&mut net, &Change::Promote { id: 9 });
     assert_eq!(refused, Err(Refused::NotCaughtUp(9)));
     let ids = [1, 9].into();
@@ -204,7 +208,7 @@ fn a_learner_is_in_no_quorum_and_does_not_campaign() {
     let entry = net.propose(1, "x");
     net.settle();
     assert!(net.core(1).commit() < entry.index, "the leader and a learner are no majority");
-    assert_eq!(net.core(id).last_id(), entry, "though the learner has it");
+    assert_eq!(net.core(id).last_id(), entry, "the learner has the entry");
     net.isolate(id);
     net.tick(300);
     assert_eq!(net.core(id).role(), RoleName::Follower);
@@ -218,7 +222,7 @@ fn dissertation_4_2_2_a_leader_that_removes_itself_does_not_count_itself_and_the
     net.cut = vec![(3, 1), (1, 3)];
     let entry = change(&mut net, &Change::Remove { id: 1 }).unwrap();
     net.settle();
-    assert_eq!(net.core(1).role(), RoleName::Leader, "it is still the leader");
+    assert_eq!(net.core(1).role(), RoleName::Leader, "the node is still the leader");
     assert!(net.core(1).commit() < entry.index, "node 2 alone is no majority of 2, 3");
     net.heal();
     net.tick(10);
@@ -261,7 +265,11 @@ fn dissertation_4_2_3_a_removed_server_does_not_disrupt_the_cluster() {
         net.heal();
         let leaders = net.leaders();
         net.tick(500);
-        assert_eq!(net.leaders(), leaders, "it was never told and campaigns for ever");
+        assert_eq!(
+            net.leaders(),
+            leaders,
+            "the removed node was not notified and keeps campaigning"
+        );
         assert_eq!(net.core(1).term(), leaders[0].1);
     }
 }
@@ -278,14 +286,14 @@ fn an_election_uses_a_later_term_than_a_removed_server() {
     let others = (1..=3).filter(|id| *id != leader);
     for id in others.clone() {
         let vote = Body::Vote { last: EntryId::default(), transfer: false };
-        net.core(id).step(says(4, id, term + 40, vote));
-        assert_eq!(net.core(id).term(), term, "it is ignored");
+        net.core(id).step(message_from(4, id, term + 40, vote));
+        assert_eq!(net.core(id).term(), term, "the removed node is ignored");
     }
     net.isolate(leader);
     net.tick(100);
     let newest = others.map(|id| net.core(id).term()).max();
     assert!(newest > Some(term + 40), "{newest:?} after {term}");
-    assert!(net.leaders().iter().any(|(id, _)| *id != leader), "and it is won");
+    assert!(net.leaders().iter().any(|(id, _)| *id != leader), "the election is won");
 }
 
 #[test]
@@ -313,7 +321,7 @@ fn dissertation_4_2_2_a_learner_unaware_of_its_promotion_leads_if_no_voter_can_w
         net.isolate(2);
         net.tick(200);
         let leaders = net.leaders();
-        assert_eq!(leaders.len(), 1, "nobody can be elected");
+        assert_eq!(leaders.len(), 1, "exactly one node must be elected");
         for command in ["x", "y"] {
             let (leader, _) = net.leaders()[0];
             net.propose(leader, command);
@@ -322,8 +330,11 @@ fn dissertation_4_2_2_a_learner_unaware_of_its_promotion_leads_if_no_voter_can_w
         assert_eq!(net.terms(1)[1], 3, "the promotion was replaced");
         assert!(net.commands(3).contains(&"x".to_owned()));
         let (leader, _) = net.leaders()[0];
-        assert!(net.core(leader).membership().is_voter(leader), "it led no longer than it had to");
-        assert_eq!(voters(&mut net, 1), [1, 2, 3, 4], "and became a voter in the end");
+        assert!(
+            net.core(leader).membership().is_voter(leader),
+            "the learner stepped down once it could"
+        );
+        assert_eq!(voters(&mut net, 1), [1, 2, 3, 4], "the learner eventually became a voter");
     }
 }
 
@@ -335,7 +346,10 @@ fn a_removed_server_is_informed_and_stops_campaigning() {
         assert!(!net.core(4).is_removed());
         net.tick(20);
         assert!(net.core(4).is_removed());
-        assert!(!net.core(1).followers().unwrap().contains_key(&4), "it is no longer tracked");
+        assert!(
+            !net.core(1).followers().unwrap().contains_key(&4),
+            "the removed node is no longer tracked"
+        );
         let term = net.core(4).term();
         net.isolate(4);
         net.tick(300);
@@ -352,14 +366,14 @@ fn a_removed_server_is_in_no_quorum_and_is_dropped_if_it_does_not_respond() {
     net.cut.extend([(1, 2), (2, 1)]);
     let removal = change(&mut net, &Change::Remove { id: 4 }).unwrap();
     net.tick(3);
-    let told = net.core(1).followers().unwrap()[&4].leaving;
-    assert_eq!(told.map(|leaving| leaving.index), Some(removal.index));
+    let leaving_state = net.core(1).followers().unwrap()[&4].leaving;
+    assert_eq!(leaving_state.map(|leaving| leaving.index), Some(removal.index));
     assert!(net.core(1).commit() >= removal.index, "1 and 3 are a majority of 1, 2, 3");
     net.cut.extend([(1, 3), (3, 1)]);
     net.cut.retain(|link| *link != (1, 4) && *link != (4, 1));
     let entry = net.propose(1, "x");
     net.tick(3);
-    assert!(net.core(1).commit() < entry.index, "though node 4 has it");
+    assert!(net.core(1).commit() < entry.index, "node 4 has the entry");
     assert_eq!(net.core(4).last_id(), entry);
     net.heal();
     net.isolate(4);
@@ -422,7 +436,7 @@ fn section_6_a_joint_configuration_needs_both_majorities_and_ends_automatically(
     assert_eq!(change(&mut net, &Change::Remove { id: 2 }), Err(Refused::ChangeUnderWay));
     net.heal();
     net.tick(20);
-    assert_eq!(voters(&mut net, 3), [3, 4, 5], "and the leader was not among them");
+    assert_eq!(voters(&mut net, 3), [3, 4, 5], "the new voters must not include the old leader");
     assert!(!net.core(3).membership().is_joint());
     net.tick(100);
     let leaders = net.leaders();
@@ -470,7 +484,10 @@ fn section_7_installing_a_snapshot_installs_its_configuration() {
     net.heal();
     net.tick(20);
     assert_eq!(voters(&mut net, 3), [1, 2, 3, 4]);
-    assert!(net.node(3).log.0.borrow().entries.is_empty(), "by a snapshot, not by entries");
+    assert!(
+        net.node(3).log.0.borrow().entries.is_empty(),
+        "the node must catch up through a snapshot"
+    );
     net.crash(3);
     assert_eq!(voters(&mut net, 3), [1, 2, 3, 4]);
 }
@@ -489,7 +506,7 @@ fn a_configuration_that_cannot_be_read_stops_the_node() {
     let mut net = Net::new(3, Config::classic(), 1);
     let entries = vec![Entry::new(1, 1, &b"\x02garbage"[..])];
     let append = Body::Append { prev: EntryId::default(), entries, commit: 0 };
-    net.core(2).step(says(1, 2, 1, append));
+    net.core(2).step(message_from(1, 2, 1, append));
     let unknown = Violation::UnknownConfiguration { from: 1, index: 1 };
     assert_eq!(net.core(2).violation(), Some(unknown));
 }
@@ -500,9 +517,9 @@ fn stored_configurations_are_bounded_whatever_a_leader_sends() {
     let payload = Payload::membership(net.core(2).membership());
     let entries: Vec<_> = (1..=9).map(|index| Entry::new(index, 1, payload.clone())).collect();
     let append = |entries, commit| Body::Append { prev: EntryId::default(), entries, commit };
-    net.core(2).step(says(1, 2, 1, append(entries.clone(), 0)));
+    net.core(2).step(message_from(1, 2, 1, append(entries.clone(), 0)));
     assert_eq!(net.core(2).last_id(), EntryId::new(2, 1), "a correct leader has one of them");
-    net.core(2).step(says(1, 2, 1, append(entries, 8)));
+    net.core(2).step(message_from(1, 2, 1, append(entries, 8)));
     assert_eq!(net.core(2).last_id(), EntryId::new(9, 1));
     assert!(net.core(2).configurations().len() <= 3);
 }

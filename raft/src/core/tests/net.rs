@@ -65,14 +65,16 @@ impl Memory {
             self.entries.clear();
         }
         if let Some(from) = save.truncate_from {
-            let keep = self.offset(from).expect("within the log");
+            let keep = self.offset(from).expect("the index should be within the log");
             assert!(keep < self.entries.len() && from > self.hard_state.commit);
             self.entries.truncate(keep);
             self.faulty.retain(|index| *index < from);
         }
         self.entries.extend(save.entries.iter().cloned());
         if let Some(next) = save.hard_state {
-            self.hard_state.check_change(&next, self.last_id().index + 1).expect("a legal change");
+            self.hard_state
+                .check_change(&next, self.last_id().index + 1)
+                .expect("the hard state change should be valid");
             self.hard_state = next;
         }
         if let Some(configurations) = &save.configurations {
@@ -257,7 +259,7 @@ impl Net {
     }
 
     pub(super) fn node(&mut self, id: NodeId) -> &mut Node {
-        self.nodes.get_mut(&id).expect("a node of the net")
+        self.nodes.get_mut(&id).expect("the node should exist")
     }
 
     pub(super) fn core(&mut self, id: NodeId) -> &mut Core<Shared> {
@@ -267,7 +269,7 @@ impl Net {
     /// Processes the core's output. Saves are written immediately but not synced.
     pub(super) fn collect(&mut self, id: NodeId) {
         loop {
-            let node = self.nodes.get_mut(&id).expect("a node of the net");
+            let node = self.nodes.get_mut(&id).expect("the node should exist");
             let ready = node.core.ready();
             let saved = ready.save.is_some();
             if let Some(save) = ready.save {
@@ -285,7 +287,8 @@ impl Net {
             }
             for (from, chunk) in ready.snapshots.chunks {
                 // Snapshots have no data here, so the first chunk completes them.
-                let configuration = Configuration::decode(&chunk.offer.meta).expect("its own");
+                let configuration = Configuration::decode(&chunk.offer.meta)
+                    .expect("the snapshot's configuration should decode");
                 let _: Install = node.core.install_snapshot(from, chunk.offer.id, configuration);
             }
             self.wire.extend(ready.send);
@@ -299,7 +302,7 @@ impl Net {
 
     /// Makes the first `count` unsynced saves durable.
     pub(super) fn sync(&mut self, id: NodeId, count: usize) {
-        let node = self.nodes.get_mut(&id).expect("a node of the net");
+        let node = self.nodes.get_mut(&id).expect("the node should exist");
         let Some((number, log)) = node.unsynced.drain(..count).next_back() else { return };
         node.disk = log;
         node.core.durable(Durable::assumed(number));
@@ -314,7 +317,7 @@ impl Net {
     }
 
     fn release(&mut self, id: NodeId, number: u64) {
-        let node = self.nodes.get_mut(&id).expect("a node of the net");
+        let node = self.nodes.get_mut(&id).expect("the node should exist");
         let oldest = node.unsynced.first().map_or(u64::MAX, |(number, _)| *number);
         let proof = Durable::assumed(number.max(oldest - 1));
         for promise in std::mem::take(&mut node.held) {
@@ -383,7 +386,9 @@ impl Net {
     }
 
     pub(super) fn propose(&mut self, id: NodeId, command: &'static str) -> EntryId {
-        self.core(id).propose(&Bytes::from_static(command.as_bytes())).expect("a leader")
+        self.core(id)
+            .propose(&Bytes::from_static(command.as_bytes()))
+            .expect("the node should be the leader")
     }
 
     pub(super) fn isolate(&mut self, id: NodeId) {
@@ -410,10 +415,13 @@ impl Net {
     /// Commands that a node applied.
     pub(super) fn commands(&mut self, id: NodeId) -> Vec<String> {
         let entries = self.node(id).applied.iter();
-        let payloads = entries.map(|entry| Payload::of(entry).expect("a known kind"));
+        let payloads =
+            entries.map(|entry| Payload::of(entry).expect("the payload kind should be known"));
         payloads
             .filter_map(|payload| match payload {
-                Payload::Command(data) => Some(String::from_utf8(data.to_vec()).expect("text")),
+                Payload::Command(data) => {
+                    Some(String::from_utf8(data.to_vec()).expect("the command should be UTF-8"))
+                }
                 Payload::NoOp | Payload::Membership(_) => None,
             })
             .collect()
@@ -426,7 +434,7 @@ impl Node {
         let mut next = self.applied.last().map_or(log.prev.index, Entry::index) + 1;
         next = next.max(log.prev.index + 1);
         for index in (next..=to).take_while(|index| !log.faulty.contains(index)) {
-            let offset = log.offset(index).expect("within the log");
+            let offset = log.offset(index).expect("the index should be within the log");
             let entry = log.entries[offset].clone();
             let durable = self.disk.entries.contains(&entry);
             assert!(durable, "entry {index} is applied before it is durable");
@@ -462,6 +470,6 @@ pub(super) fn memory(terms: &[Term]) -> Memory {
 }
 
 /// Builds a message.
-pub(super) fn says(from: NodeId, to: NodeId, term: Term, body: Body) -> Message {
+pub(super) fn message_from(from: NodeId, to: NodeId, term: Term, body: Body) -> Message {
     Message { from, to, term, body }
 }

@@ -260,7 +260,7 @@ impl Run {
             let all = node.core.configurations();
             // Skip the check while the core has unwritten changes.
             if let Some((index, membership)) = newest.filter(|_| node.core.log.is_clean()) {
-                let newest = all.last().expect("there is one");
+                let newest = all.last().expect("there is always a configuration");
                 assert_eq!((newest.index, &newest.membership), (index, &membership), "node {id}");
             }
             if node.core.role() == RoleName::Leader {

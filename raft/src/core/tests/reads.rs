@@ -142,8 +142,8 @@ fn dissertation_6_4_1_no_lease_without_a_drift_bound_or_after_missed_ticks_or_a_
     assert!(waits(&mut net, leader), "ticks were missed");
     let mut net = leased();
     let leader = net.leaders()[0].0;
-    let heir = 1 + leader % 3;
-    net.core(leader).transfer_leadership(Some(heir)).unwrap();
+    let successor = 1 + leader % 3;
+    net.core(leader).transfer_leadership(Some(successor)).unwrap();
     assert!(waits(&mut net, leader), "the target bypasses leader stickiness");
 }
 
@@ -156,10 +156,10 @@ fn dissertation_6_4_1_a_restarted_voter_denies_votes_until_any_lease_has_expired
     let last = hardlog::EntryId::new(9, 9);
     let ask = |net: &mut Net| {
         let vote = crate::message::Body::Vote { last, transfer: false };
-        net.core(voter).step(super::net::says(candidate, voter, 9, vote));
+        net.core(voter).step(super::net::message_from(candidate, voter, 9, vote));
         net.core(voter).term()
     };
-    assert!(ask(&mut net) < 9, "it may have heard the leader right before");
+    assert!(ask(&mut net) < 9, "the node may have received a heartbeat just before its restart");
     net.isolate(voter);
     net.tick(15);
     assert_eq!(ask(&mut net), 9);
@@ -174,7 +174,7 @@ fn a_pending_read_is_answered_when_the_leader_becomes_the_only_voter() {
     net.isolate(1);
     net.core(1).read(7).unwrap();
     net.collect(1);
-    assert!(net.node(1).reads.is_empty(), "a majority of two is both");
+    assert!(net.node(1).reads.is_empty(), "a majority of two voters needs both");
     net.core(1).propose_membership(&Change::Remove { id: 2 }).unwrap();
     net.collect(1);
     assert_eq!(net.node(1).reads, [ReadReady { token: 7, index: 2 }]);

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use hardlog::{Entry, EntryId};
 
-use super::net::{Net, says};
+use super::net::{Net, message_from};
 use crate::{
     config::Config,
     core::{Refused, RoleName, Violation},
@@ -19,7 +19,7 @@ fn classic() -> Config {
 fn replies(log: &[u64], term: u64, requests: &[Body]) -> (Net, Vec<AppendReply>) {
     let mut net = Net::with_logs(classic(), &[log, &[], &[]]);
     for body in requests {
-        net.core(1).step(says(2, 1, term, body.clone()));
+        net.core(1).step(message_from(2, 1, term, body.clone()));
     }
     net.collect(1);
     let count = net.node(1).unsynced.len();
@@ -87,7 +87,7 @@ fn the_leader_replicates_before_its_own_sync_and_counts_itself_only_after_it() {
     net.propose(1, "a");
     net.settle();
     assert_eq!(net.terms(2), [1]);
-    assert_eq!(net.core(1).commit(), 0, "one of three disks has it");
+    assert_eq!(net.core(1).commit(), 0, "the entry is durable on only one of three nodes");
     net.hung.clear();
     net.settle();
     assert_eq!(net.core(1).commit(), 1);
@@ -107,12 +107,12 @@ fn a_majority_of_followers_commits_an_entry_before_the_leaders_sync() {
 #[test]
 fn an_acknowledgement_waits_for_the_disk() {
     let mut net = Net::new(3, classic(), 1);
-    net.core(1).step(says(2, 1, 1, append((0, 0), &[1], 0)));
+    net.core(1).step(message_from(2, 1, 1, append((0, 0), &[1], 0)));
     net.collect(1);
     assert!(net.wire.is_empty());
     net.sync(1, 1);
     let reply = Body::AppendReply(AppendReply::Accepted { matched: 1 });
-    assert_eq!(net.wire, [says(1, 2, 1, reply)]);
+    assert_eq!(net.wire, [message_from(1, 2, 1, reply)]);
 }
 
 #[test]
@@ -137,7 +137,11 @@ fn a_stale_append_truncates_nothing() {
     let late = append((0, 0), &[1], 0);
     let (mut net, replies) = replies(&[], 1, &[append((0, 0), &[1, 1, 1], 0), late]);
     assert_eq!(net.terms(1), [1, 1, 1]);
-    assert_eq!(replies.last(), Some(&AppendReply::Accepted { matched: 1 }), "only what was sent");
+    assert_eq!(
+        replies.last(),
+        Some(&AppendReply::Accepted { matched: 1 }),
+        "only the entries that were sent are committed"
+    );
 }
 
 #[test]
@@ -163,18 +167,22 @@ fn a_committed_entry_is_never_replaced() {
     let (mut net, replies) = replies(&[], 2, &requests);
     let violation = Violation::CommittedConflict { from: 2, index: 2, commit: 2 };
     assert_eq!(net.core(1).violation(), Some(violation));
-    assert_eq!((net.terms(1), replies.len()), (vec![1, 1], 1), "and nothing is answered");
+    assert_eq!((net.terms(1), replies.len()), (vec![1, 1], 1), "no reply is sent");
 }
 
 #[test]
 fn an_append_with_inconsistent_indexes_or_terms_is_ignored() {
-    let hole = Body::Append {
+    let with_gap = Body::Append {
         prev: EntryId::new(0, 0),
         entries: vec![Entry::new(1, 1, Bytes::new()), Entry::new(3, 1, Bytes::new())],
         commit: 0,
     };
-    let requests =
-        [hole, append((0, 0), &[2, 1], 0), append((0, 0), &[5], 0), append((u64::MAX, 1), &[1], 0)];
+    let requests = [
+        with_gap,
+        append((0, 0), &[2, 1], 0),
+        append((0, 0), &[5], 0),
+        append((u64::MAX, 1), &[1], 0),
+    ];
     for request in requests {
         let (mut net, replies) = replies(&[], 2, &[request]);
         assert!(net.terms(1).is_empty() && replies.is_empty());
@@ -281,7 +289,7 @@ fn figure_8() {
     assert_eq!(net.core(1).term(), 4);
     net.tick(10);
     assert_eq!(net.terms(3), [1, 2], "(c): entry 2 of term 2 is on a majority");
-    assert_eq!(net.core(1).commit(), 0, "and not committed");
+    assert_eq!(net.core(1).commit(), 0, "the entry is not committed");
     // (d): S5 may still be elected and replace it.
     net.crash(1);
     net.heal();
@@ -363,11 +371,11 @@ fn a_follower_with_too_many_unwritten_bytes_ignores_appends_and_catches_up_later
     let mut net = Net::new(3, config, 1);
     let request = |i: u64| append((i, u64::from(i > 0)), &[1], 0);
     for i in 0..5 {
-        net.core(1).step(says(2, 1, 1, request(i)));
+        net.core(1).step(message_from(2, 1, 1, request(i)));
     }
     net.collect(1);
     assert_eq!(net.terms(1), [1, 1], "the first two exceeded the limit");
-    net.core(1).step(says(2, 1, 1, request(2)));
+    net.core(1).step(message_from(2, 1, 1, request(2)));
     net.collect(1);
     assert_eq!(net.terms(1), [1, 1, 1]);
 }
@@ -462,7 +470,11 @@ fn a_leader_that_cannot_read_a_needed_entry_steps_down() {
     assert!(net.leaders().is_empty(), "{:?}", net.leaders());
     net.tick(80);
     let leaders = net.leaders();
-    assert_eq!(leaders.iter().map(|(id, _)| *id).collect::<Vec<_>>(), [2], "node 2 can read it");
+    assert_eq!(
+        leaders.iter().map(|(id, _)| *id).collect::<Vec<_>>(),
+        [2],
+        "node 2 can read the entry"
+    );
     assert!(net.commands(3).contains(&"x".to_owned()));
 }
 
@@ -509,7 +521,7 @@ fn an_unresponsive_previous_leader_is_reported_as_silent_early() {
             break id;
         }
     };
-    assert!(net.core(leader).silent(Some(2)).is_empty(), "it had no time to answer");
+    assert!(net.core(leader).silent(Some(2)).is_empty(), "the follower has had no time to reply");
     net.tick(2 * Config::production().heartbeat_ticks + 1);
     assert_eq!(net.core(leader).silent(Some(2)).into_iter().collect::<Vec<_>>(), [2]);
     assert!(net.core(leader).silent(None).is_empty(), "other nodes get a longer timeout");

@@ -2,7 +2,7 @@
 
 use hardlog::EntryId;
 
-use super::net::{Memory, Net, memory, says};
+use super::net::{Memory, Net, memory, message_from};
 use crate::{
     config::Config,
     core::{Configuration, Install, progress::Progress},
@@ -10,7 +10,7 @@ use crate::{
 };
 
 /// Node 3 misses everything, and the others have trimmed it.
-fn behind() -> Net {
+fn net_with_lagging_follower() -> Net {
     let mut net = Net::new(3, Config::classic(), 1);
     net.elect(1);
     net.isolate(3);
@@ -26,7 +26,7 @@ fn behind() -> Net {
 
 #[test]
 fn a_follower_that_needs_trimmed_entries_gets_a_snapshot_and_then_entries() {
-    let mut net = behind();
+    let mut net = net_with_lagging_follower();
     net.heal();
     net.tick(20);
     assert_eq!(net.node(3).log.0.borrow().prev, EntryId::new(3, 1));
@@ -40,7 +40,7 @@ fn a_follower_that_needs_trimmed_entries_gets_a_snapshot_and_then_entries() {
 
 #[test]
 fn a_snapshot_that_failed_is_tried_again() {
-    let mut net = behind();
+    let mut net = net_with_lagging_follower();
     net.heal();
     net.cut.push((1, 3));
     net.tick(10);
@@ -53,7 +53,7 @@ fn a_snapshot_that_failed_is_tried_again() {
 #[test]
 fn an_installed_snapshot_is_acknowledged_only_when_it_is_durable() {
     let mut net = Net::new(3, Config::classic(), 1);
-    net.core(1).step(says(2, 1, 3, Body::Heartbeat { commit: 0, round: 0 }));
+    net.core(1).step(message_from(2, 1, 3, Body::Heartbeat { commit: 0, round: 0 }));
     net.collect(1);
     net.sync(1, 1);
     net.wire.clear();
@@ -65,7 +65,7 @@ fn an_installed_snapshot_is_acknowledged_only_when_it_is_durable() {
     assert!(net.wire.is_empty());
     net.sync(1, 1);
     let reply = Body::AppendReply(AppendReply::Accepted { matched: 9 });
-    assert_eq!(net.wire, [says(1, 2, 3, reply)]);
+    assert_eq!(net.wire, [message_from(1, 2, 3, reply)]);
     assert_eq!(net.node(1).disk.prev, EntryId::new(9, 2));
     assert_eq!((net.node(1).disk.hard_state.commit, net.core(1).commit()), (9, 9));
 }
@@ -95,7 +95,7 @@ fn a_snapshot_older_than_the_commit_index_is_not_installed() {
     let mut net = Net::new(3, Config::classic(), 1);
     let disk = Memory { prev: EntryId::new(10, 1), ..memory(&[]) };
     net.start(1, disk);
-    assert_eq!(net.core(1).commit(), 10, "what is trimmed was committed");
+    assert_eq!(net.core(1).commit(), 10, "trimmed entries are committed");
     assert_eq!(
         net.core(1).install_snapshot(2, EntryId::new(8, 1), Configuration::default()),
         Install::Superfluous
@@ -108,17 +108,17 @@ fn a_request_before_the_first_index_is_answered_with_the_first_index() {
     let mut net = Net::new(3, Config::classic(), 1);
     net.start(1, Memory { prev: EntryId::new(10, 1), ..memory(&[]) });
     let request = Body::Append { prev: EntryId::new(4, 1), entries: vec![], commit: 0 };
-    net.core(1).step(says(2, 1, 1, request));
+    net.core(1).step(message_from(2, 1, 1, request));
     net.settle();
     let (prev, conflict_index) = (4, 11);
-    net.core(1).step(says(2, 1, 1, Body::Heartbeat { commit: 0, round: 0 }));
+    net.core(1).step(message_from(2, 1, 1, Body::Heartbeat { commit: 0, round: 0 }));
     net.collect(1);
     let _ = net.wire.drain(..);
     let request = Body::Append { prev: EntryId::new(4, 1), entries: vec![], commit: 0 };
-    net.core(1).step(says(2, 1, 1, request));
+    net.core(1).step(message_from(2, 1, 1, request));
     net.collect(1);
     let reply = AppendReply::Rejected { prev, conflict_term: None, conflict_index };
-    assert_eq!(net.wire, [says(1, 2, 1, Body::AppendReply(reply))]);
+    assert_eq!(net.wire, [message_from(1, 2, 1, Body::AppendReply(reply))]);
 }
 
 #[test]
@@ -140,7 +140,7 @@ fn a_snapshot_is_sent_if_the_entries_of_a_lost_request_have_been_trimmed() {
 #[test]
 fn abandoning_an_installation_keeps_the_commit_index_that_was_written() {
     let mut net = Net::with_logs(Config::classic(), &[&[1, 1, 1], &[], &[]]);
-    net.core(1).step(says(2, 1, 1, Body::Heartbeat { commit: 2, round: 0 }));
+    net.core(1).step(message_from(2, 1, 1, Body::Heartbeat { commit: 2, round: 0 }));
     net.core(1).commit_saved(2);
     let _ = net.core(1).install_snapshot(2, EntryId::new(9, 1), Configuration::default());
     net.core(1).abandon_unsaved("its disk is full");

@@ -57,9 +57,9 @@ fn dissertation_3_10_a_transfer_is_aborted_after_an_election_timeout() {
     assert_eq!(net.core(1).transferring(), Some(3));
     net.tick(2);
     assert_eq!(net.core(1).transferring(), None);
-    net.propose(1, "goes on");
+    net.propose(1, "resumed");
     net.tick(5);
-    assert_eq!(net.commands(2), ["first", "goes on"]);
+    assert_eq!(net.commands(2), ["first", "resumed"]);
 }
 
 #[test]
@@ -124,9 +124,9 @@ fn the_target_of_a_transfer_must_be_another_voter() {
     let learner = Change::AddLearner { id, member: Member::default(), promote: false };
     net.core(1).propose_membership(&learner).unwrap();
     net.tick(10);
-    for nobody in [1, id, 9] {
-        let refused = net.core(1).transfer_leadership(Some(nobody));
-        assert_eq!(refused, Err(Refused::Change(ChangeError::NotAVoter(nobody))));
+    for invalid in [1, id, 9] {
+        let refused = net.core(1).transfer_leadership(Some(invalid));
+        assert_eq!(refused, Err(Refused::Change(ChangeError::NotAVoter(invalid))));
     }
     let follower = net.core(2).transfer_leadership(Some(3));
     assert_eq!(follower, Err(Refused::NotLeader { leader: Some(1) }));

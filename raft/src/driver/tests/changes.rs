@@ -72,7 +72,7 @@ impl Run {
             };
             self.rig.change(leader, &add);
             // A leader can change the membership only after committing an entry in its term.
-            self.rig.propose(leader, "goes on".to_owned());
+            self.rig.propose(leader, "resumed".to_owned());
         }
         panic!("not all nodes became voters again");
     }

@@ -21,7 +21,7 @@ use crate::{
 fn led() -> (Rig, u64) {
     let mut rig = Rig::new(3, 1, 1 << 30);
     rig.settle("first");
-    let leader = rig.leader().expect("a leader");
+    let leader = rig.leader().expect("a leader should have been elected");
     (rig, leader)
 }
 
@@ -40,7 +40,7 @@ fn a_leader_with_a_full_disk_steps_down_and_recovers_once_space_is_free() {
     assert!(rig.refused.lock().unwrap().contains(&ProposeError::Unknown));
     let term = rig.machine(leader).core().term();
     let saved = rig.machine(leader).driver.log().hard_state().term;
-    assert_eq!(saved, term, "it still takes part in elections");
+    assert_eq!(saved, term, "the node still takes part in elections");
     disk.set_capacity(None);
     rig.settle("room");
     rig.check();
@@ -74,7 +74,7 @@ fn a_node_whose_disk_fails_stops_and_sends_no_replies() {
     ));
     rig.propose(leader, "lost too".to_owned());
     rig.rounds(1);
-    let failed = rig.machine(leader).failed.as_ref().expect("it stopped");
+    let failed = rig.machine(leader).failed.as_ref().expect("the node should have stopped");
     assert!(matches!(failed, Error::Log(_)), "{failed}");
     rig.wire.clear();
     rig.rounds(200);
@@ -98,7 +98,7 @@ fn a_failed_sync_stops_the_node_even_without_further_writes() {
     disk.inject(Fault::from_then_on(When::Mutating(disk.ops()), Effect::Fail(EIO)));
     rig.sync(follower);
     rig.sync(follower);
-    let failed = rig.machine(follower).failed.as_ref().expect("it stopped");
+    let failed = rig.machine(follower).failed.as_ref().expect("the node should have stopped");
     assert!(matches!(failed, Error::Log(_)), "{failed}");
 }
 
@@ -129,7 +129,7 @@ fn a_leader_with_a_stalled_disk_steps_down() {
 fn the_state_machine_restores_a_snapshot_only_after_its_mark_is_durable() {
     let mut rig = Rig::new(3, 5, 400);
     rig.settle("first");
-    let leader = rig.leader().expect("a leader");
+    let leader = rig.leader().expect("a leader should have been elected");
     let follower = 1 + leader % 3;
     rig.cut = vec![follower];
     for i in 0..30 {
@@ -170,7 +170,7 @@ fn a_snapshot_that_was_being_written_while_a_newer_one_was_installed_is_not_mark
     // Regression test: the mark moved before the log's first entry, and the restart failed.
     let mut rig = Rig::new(3, 5, 400);
     rig.settle("first");
-    let leader = rig.leader().expect("a leader");
+    let leader = rig.leader().expect("a leader should have been elected");
     let follower = 1 + leader % 3;
     rig.cut = vec![follower];
     for i in 0..30 {
@@ -186,9 +186,14 @@ fn a_snapshot_that_was_being_written_while_a_newer_one_was_installed_is_not_mark
     machine
         .driver
         .report(Report::SnapshotTaken(late), &mut Output::default())
-        .expect("it is taken");
+        .expect("the driver should accept the report");
     rig.rounds(2);
-    let marked = rig.machine(follower).driver.log().snapshot_mark().expect("a mark");
+    let marked = rig
+        .machine(follower)
+        .driver
+        .log()
+        .snapshot_mark()
+        .expect("the log should have a snapshot mark");
     assert!(marked.id.index >= installed.id.index, "{marked:?} is older than {installed:?}");
     rig.kill(follower);
     rig.settle("third");
@@ -201,16 +206,17 @@ fn a_node_does_not_start_with_entries_that_are_not_durable() {
     // that its entries were durable and acknowledged them, and a power cut then lost them.
     let options = || Options::new().background(false).segment_size(64 << 10);
     let disk = SimFs::new(1);
-    let mut log = Log::create_on(Arc::new(disk.clone()), options()).expect("a log");
-    log.append(&[Entry::new(1, 1, "x")]).expect("it is written");
+    let mut log = Log::create_on(Arc::new(disk.clone()), options()).expect("the log should open");
+    log.append(&[Entry::new(1, 1, "x")]).expect("the write should succeed");
     let killed = disk.kill_image();
     killed.names(Dir::Tmp).iter().for_each(|name| killed.remove_file(Dir::Tmp, name));
     killed.set_capacity(Some(0));
-    let (log, report) = Log::open_on(Arc::new(killed.clone()), options()).expect("to be read");
+    let (log, report) =
+        Log::open_on(Arc::new(killed.clone()), options()).expect("the log should open");
     assert!(report.read_only.is_some() && log.last_log_index() == Some(1), "{report}");
     assert!(start::sync_recovered(&log).is_err(), "there is no space to make the log durable");
     killed.set_capacity(None);
-    start::sync_recovered(&log).expect("there is space now");
+    start::sync_recovered(&log).expect("the sync should succeed once space is free");
     assert_eq!(log.durable(), log.written());
 }
 
@@ -230,7 +236,7 @@ fn a_node_started_on_a_full_disk_acknowledges_nothing_until_space_is_free() {
     rig.machines.remove(&follower);
     rig.wire.retain(|message| message.from != follower && message.to != follower);
     rig.boot(follower, disk.clone());
-    assert_eq!(rig.machine(follower).core().last_id(), last, "it can be read");
+    assert_eq!(rig.machine(follower).core().last_id(), last, "the log is readable");
     for _ in 0..100 {
         rig.round();
         let binds = |body: &Body| !matches!(body, Body::PreVoteReply { .. } | Body::PreVote { .. });
@@ -251,8 +257,8 @@ fn after_an_accepted_loss_a_node_abstains_until_an_entry_of_a_later_term_commits
     let (follower, third) = (1 + leader % 3, 1 + (leader + 1) % 3);
     let disk = rig.machine(follower).disk.kill_image();
     let options = Options::new().background(false).segment_size(1 << 20);
-    let (mut log, _) = Log::open_on(Arc::new(disk.clone()), options).expect("a log");
-    boot::abstain(&mut log).expect("it is written");
+    let (mut log, _) = Log::open_on(Arc::new(disk.clone()), options).expect("the log should open");
+    boot::abstain(&mut log).expect("the write should succeed");
     drop(log);
     rig.machines.remove(&follower);
     rig.wire.clear();
@@ -272,13 +278,13 @@ fn after_an_accepted_loss_a_node_abstains_until_an_entry_of_a_later_term_commits
     assert_ne!(
         rig.machine(third).core().role(),
         RoleName::Leader,
-        "it still abstains after a restart"
+        "the node still abstains after a restart"
     );
     // The other two nodes commit an entry in a later term, after which it may vote again.
     rig.cut.clear();
     rig.settle("caught up");
     assert!(!boot::abstains(rig.machine(follower).driver.log()));
-    let leader = rig.leader().expect("a leader");
+    let leader = rig.leader().expect("a leader should have been elected");
     let other = [leader, follower, third].into_iter().find(|id| *id != leader && *id != follower);
     if leader != follower {
         rig.cut = vec![leader];
@@ -295,8 +301,8 @@ fn a_sole_voter_continues_after_an_accepted_loss() {
     rig.settle("first");
     let disk = rig.machine(1).disk.kill_image();
     let options = Options::new().background(false).segment_size(1 << 20);
-    let (mut log, _) = Log::open_on(Arc::new(disk.clone()), options).expect("a log");
-    boot::abstain(&mut log).expect("it is written");
+    let (mut log, _) = Log::open_on(Arc::new(disk.clone()), options).expect("the log should open");
+    boot::abstain(&mut log).expect("the write should succeed");
     drop(log);
     rig.machines.remove(&1);
     rig.boot(1, disk);

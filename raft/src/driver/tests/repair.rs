@@ -29,7 +29,7 @@ fn rig(snapshot_every_bytes: u64) -> Rig {
 fn corrupt(disk: &SimFs, command: &str) {
     let mut found = 0;
     for name in disk.names(Dir::Root).into_iter().filter(|name| name.ends_with(".wal")) {
-        let bytes = disk.read_file(Dir::Root, &name).expect("a file");
+        let bytes = disk.read_file(Dir::Root, &name).expect("the file should be accessible");
         let places = bytes.windows(command.len()).enumerate();
         for (at, _) in places.filter(|(_, some)| *some == command.as_bytes()) {
             disk.flip_bit(Dir::Root, &name, at as u64, 3);
@@ -48,7 +48,7 @@ fn corrupt_and_restart(rig: &mut Rig, id: NodeId, commands: &[&str]) {
 
 fn open(disk: &SimFs) -> Log {
     let options = Options::new().background(false).segment_size(1 << 20);
-    Log::open_on(Arc::new(disk.clone()), options).expect("a log").0
+    Log::open_on(Arc::new(disk.clone()), options).expect("the log should open").0
 }
 
 fn lacks(rig: &mut Rig, id: NodeId) -> Vec<Index> {
@@ -112,7 +112,7 @@ fn an_applied_entry_that_is_faulty_everywhere_is_trimmed() {
     for id in 1..=3 {
         rig.snapshot(id);
     }
-    rig.settle("behind the snapshots");
+    rig.settle("after the snapshots");
     for id in 1..=3 {
         corrupt_and_restart(&mut rig, id, &["command 9"]);
     }
@@ -147,14 +147,14 @@ fn nodes_wait_for_an_entry_that_no_reachable_peer_has() {
 #[test]
 fn a_lost_tail_is_cleared_once_the_leader_reports_its_last_index() {
     let mut rig = rig(u64::MAX);
-    let leader = rig.leader().expect("somebody leads");
+    let leader = rig.leader().expect("a leader should have been elected");
     let id = 1 + leader % 3;
     let disk = rig.machine(id).disk.kill_image();
     let mut log = open(&disk);
     let term = log.hard_state().term;
     let (slot, value) = boot::tail_lost_slot(term);
-    log.save_meta(slot, Class::Promise, &value).expect("it is written");
-    log.sync().expect("it is durable");
+    log.save_meta(slot, Class::Promise, &value).expect("the write should succeed");
+    log.sync().expect("the sync should succeed");
     drop(log);
     rig.restart(id, disk);
     assert!(rig.machine(id).driver.repair_status().tail_lost);
@@ -171,17 +171,18 @@ fn a_lost_tail_is_cleared_once_the_leader_reports_its_last_index() {
 #[test]
 fn a_power_cut_never_clears_the_lost_tail_slot_before_the_entries_are_durable() {
     let mut rig = rig(u64::MAX);
-    let id = 1 + rig.leader().expect("somebody leads") % 3;
+    let id = 1 + rig.leader().expect("a leader should have been elected") % 3;
     let disk = rig.machine(id).disk.kill_image();
-    let last = open(&disk).last_log_index().expect("an entry");
+    let last = open(&disk).last_log_index().expect("the log should have an entry");
     let fs: Arc<dyn Fs> = Arc::new(disk.clone());
     let ask = Ask { keep_to: Some(last - 3), ..Ask::default() };
     let accept = Some(last - 2..=last);
-    repair::apply(&fs, &ask, &ApplyOptions { accept, ..ApplyOptions::default() }).expect("a cut");
+    repair::apply(&fs, &ask, &ApplyOptions { accept, ..ApplyOptions::default() })
+        .expect("the repair should truncate the log");
     let mut log = open(&disk);
     let (slot, value) = boot::tail_lost_slot(log.hard_state().term);
-    log.save_meta(slot, Class::Promise, &value).expect("it is written");
-    log.close().expect("it is durable");
+    log.save_meta(slot, Class::Promise, &value).expect("the write should succeed");
+    log.close().expect("the sync should succeed");
     rig.restart(id, disk);
     let mut rng = Rng::new(7);
     while boot::tail_lost_term(rig.machine(id).driver.log()).is_some() {
@@ -189,8 +190,12 @@ fn a_power_cut_never_clears_the_lost_tail_slot_before_the_entries_are_durable() 
         let images = rig.machine(id).disk.crash_images(Model::Strict, 60, &mut rng);
         for image in images.filter(|image| image.harmed.is_none()) {
             let log = open(&image.fs);
-            let is_whole = log.last_log_index() >= Some(last);
-            assert!(is_whole || boot::tail_lost_term(&log).is_some(), "{:?}", log.last_log_index());
+            let is_complete = log.last_log_index() >= Some(last);
+            assert!(
+                is_complete || boot::tail_lost_term(&log).is_some(),
+                "{:?}",
+                log.last_log_index()
+            );
         }
     }
 }
@@ -198,7 +203,7 @@ fn a_power_cut_never_clears_the_lost_tail_slot_before_the_entries_are_durable() 
 #[test]
 fn a_power_cut_after_a_repair_preserves_the_membership_in_the_entries() {
     let mut rig = rig(u64::MAX);
-    let id = rig.leader().expect("somebody leads");
+    let id = rig.leader().expect("a leader should have been elected");
     assert!(rig.change(id, &Change::Remove { id: 1 + id % 3 }));
     rig.rounds(20);
     let newest = |rig: &mut Rig| rig.machine(id).core().configurations().last().cloned();
@@ -210,7 +215,7 @@ fn a_power_cut_after_a_repair_preserves_the_membership_in_the_entries() {
     for (slot, value) in boot::slots_after_repair(None) {
         batch.meta(slot, Class::Promise, value);
     }
-    log.write(&batch).and_then(|_| log.sync()).expect("it is written");
+    log.write(&batch).and_then(|_| log.sync()).expect("the write should succeed");
     drop(log);
     rig.restart(id, disk);
     assert_eq!(newest(&mut rig), expected);
@@ -225,9 +230,9 @@ fn a_power_cut_after_a_repair_preserves_the_membership_in_the_entries() {
 #[test]
 fn a_node_with_a_full_disk_sends_one_repair_request_per_second() {
     let mut rig = rig(u64::MAX);
-    let id = 1 + rig.leader().expect("somebody leads") % 3;
+    let id = 1 + rig.leader().expect("a leader should have been elected") % 3;
     rig.settle(&format!("large {}", "x".repeat(400 << 10)));
-    rig.settle("behind it"); // Proves that the large entry was durable.
+    rig.settle("after it"); // Proves that the large entry was durable.
     corrupt_and_restart(&mut rig, id, &["large "]);
     let disk = rig.machine(id).disk.clone();
     disk.set_capacity(Some(0));

@@ -43,12 +43,12 @@ pub(super) type History = Arc<Mutex<BTreeMap<Index, (Term, String)>>>;
 pub(super) const REPLACED: &str = "replaced ";
 
 /// A state machine that checks each command against the history.
-pub(super) struct Witness {
+pub(super) struct CheckingMachine {
     history: History,
     state: Vec<String>,
 }
 
-impl StateMachine for Witness {
+impl StateMachine for CheckingMachine {
     fn apply(&mut self, commands: &[Command]) -> Vec<Bytes> {
         let mut history = self.history.lock().unwrap();
         for command in commands {
@@ -90,13 +90,13 @@ type SnapshotJobs = Receiver<SnapshotJob>;
 pub(super) struct Machine {
     pub(super) disk: SimFs,
     pub(super) driver: Driver,
-    applier: Applier<Witness>,
+    applier: Applier<CheckingMachine>,
     transfer_worker: SnapshotTransferWorker,
     inbox: Arc<Inbox>,
     snapshot_jobs: SnapshotJobs,
     busy: Arc<AtomicBool>,
     applies: VecDeque<ApplyTask>,
-    asks: Vec<(NodeId, RepairRequest)>,
+    requests: Vec<(NodeId, RepairRequest)>,
     states: Vec<(NodeId, PeerState)>,
     /// Keeps the peers registered as connected, so that they get repair requests.
     _connected: Vec<Connected>,
@@ -162,7 +162,7 @@ impl Rig {
             .snapshot_chunk(4096)
             .on_damage(if self.repair_enabled { OnDamage::Faulty } else { OnDamage::Refuse })
             .create_if_missing(true);
-        Log::open_on(Arc::new(disk.clone()), options).expect("a log").0
+        Log::open_on(Arc::new(disk.clone()), options).expect("the log should open").0
     }
 
     fn snapshot_trigger(
@@ -184,10 +184,10 @@ impl Rig {
     pub(super) fn boot(&mut self, id: NodeId, disk: SimFs) {
         self.boots += 1;
         let mut log = self.open(&disk);
-        identity::establish(&mut log, id, 7).expect("its own log");
+        identity::establish(&mut log, id, 7).expect("the log should belong to this node");
         let first = Membership::of_voters((1..=self.size).collect());
-        let mut witness = Witness { history: Arc::clone(&self.history), state: Vec::new() };
-        let boot = Boot::load(&mut witness, &mut log, &first).expect("a snapshot, if need be");
+        let mut checker = CheckingMachine { history: Arc::clone(&self.history), state: Vec::new() };
+        let boot = Boot::load(&mut checker, &mut log, &first).expect("the state should load");
         let applied = boot.applied;
         let inbox = Arc::new(Inbox::new(1 << 30));
         let installed = Arc::default();
@@ -195,7 +195,7 @@ impl Rig {
         let (job_sender, snapshot_jobs) = channel();
         let busy: Arc<AtomicBool> = Arc::default();
         let applier = Applier {
-            machine: witness,
+            machine: checker,
             reader: log.reader(),
             store: log.snapshots(),
             status_cell: Arc::clone(&status_cell),
@@ -213,8 +213,8 @@ impl Rig {
         let identity = Identity { id, voters: (1..=self.size).collect(), seed };
         let core = boot.core(&log, identity, self.config.clone());
         let node_tracer = Tracer::off().of(id);
-        let counters =
-            Arc::new(RollbackCounters::of(&log, CounterConfig::default()).expect("counters"));
+        let counters = RollbackCounters::of(&log, CounterConfig::default());
+        let counters = Arc::new(counters.expect("the rollback counters should load"));
         if self.peers_answer {
             (1..=self.size).for_each(|peer| counters.mark_answered(peer));
         }
@@ -245,7 +245,7 @@ impl Rig {
             snapshot_jobs,
             busy,
             applies: VecDeque::new(),
-            asks: Vec::new(),
+            requests: Vec::new(),
             states: Vec::new(),
             _connected: connected,
             failed: None,
@@ -276,11 +276,11 @@ impl Rig {
     }
 
     pub(super) fn machine(&mut self, id: NodeId) -> &mut Machine {
-        self.machines.get_mut(&id).expect("a machine of the rig")
+        self.machines.get_mut(&id).expect("the node should be running")
     }
 
     pub(super) fn pump(&mut self, id: NodeId) {
-        let machine = self.machines.get_mut(&id).expect("a machine of the rig");
+        let machine = self.machines.get_mut(&id).expect("the node should be running");
         let sent = machine.pump();
         self.wire.extend(sent);
     }
@@ -385,15 +385,15 @@ impl Rig {
                     self.machine(to).driver.peer_state(id, state);
                 }
             }
-            for (to, ask) in std::mem::take(&mut self.machine(id).asks) {
+            for (to, request) in std::mem::take(&mut self.machine(id).requests) {
                 if !self.cut.contains(&id) && !self.cut.contains(&to) {
-                    let give = self.machine(to).answer(id, &ask);
+                    let response = self.machine(to).answer(id, &request);
                     self.pump(to);
-                    assert!(ask.is_answered_by(&give), "{give:?} to {ask:?}");
-                    if let RepairData::Entries { entries, .. } = &give.given {
+                    assert!(request.is_answered_by(&response), "{response:?} to {request:?}");
+                    if let RepairData::Entries { entries, .. } = &response.given {
                         self.given.extend(entries.iter().map(|entry| (id, entry.id)));
                     }
-                    self.machine(id).inbox.report(Report::RepairResponse { from: to, give });
+                    self.machine(id).inbox.report(Report::RepairResponse { from: to, response });
                     self.pump(id);
                 }
             }
@@ -477,13 +477,15 @@ impl Machine {
         self.driver.core()
     }
 
-    fn answer(&mut self, from: NodeId, ask: &RepairRequest) -> RepairResponse {
-        if !matches!(ask, RepairRequest::End { .. }) {
+    fn answer(&mut self, from: NodeId, request: &RepairRequest) -> RepairResponse {
+        if !matches!(request, RepairRequest::End { .. }) {
             let log = self.driver.log();
-            return RepairServer::new(log.reader(), log.snapshots(), 1 << 20, 64).answer(ask);
+            return RepairServer::new(log.reader(), log.snapshots(), 1 << 20, 64).answer(request);
         }
-        let (mut out, ask) = (Output::default(), ask.clone());
-        self.driver.report(Report::RepairRequest { from, ask }, &mut out).expect("no failure");
+        let (mut out, request) = (Output::default(), request.clone());
+        self.driver
+            .report(Report::RepairRequest { from, request }, &mut out)
+            .expect("the driver should accept the report");
         out.repair_responses.remove(0).1
     }
 
@@ -511,7 +513,7 @@ impl Machine {
 
     fn dispatch_output(&mut self, out: Output) -> Vec<Message> {
         self.applies.extend(out.apply);
-        self.asks.extend(out.repair_requests);
+        self.requests.extend(out.repair_requests);
         self.states.extend(out.states);
         while let Some(job) = self.applies.pop_front() {
             match self.applier.work(job) {

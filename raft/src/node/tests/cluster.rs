@@ -36,7 +36,7 @@ impl StateMachine for Journal {
         let mut journal = self.0.lock().unwrap();
         let apply = |command: &Command| {
             let text = String::from_utf8(command.data.to_vec()).unwrap();
-            assert!(text != "panic", "the machine was told to");
+            assert!(text != "panic", "the test told the state machine to panic");
             journal.push(text.clone());
             Bytes::from(format!("{:09} {text}", command.index))
         };
@@ -197,14 +197,14 @@ impl Cluster {
                 Err(ProposeError::NotLeader { .. } | ProposeError::Busy) => {}
                 Err(error) => panic!("{command}: {error}"),
             }
-            assert!(start.elapsed() < WAIT, "{command} is not taken");
+            assert!(start.elapsed() < WAIT, "{command} was not accepted");
             std::thread::sleep(Duration::from_millis(5));
         }
     }
 
     /// Waits until all running nodes have applied all entries, and compares their states.
     pub(super) fn agree(&self) {
-        until("all have applied the same", || {
+        until("all nodes have applied the same entries", || {
             let last = self.statuses().map(|status| status.last).max().unwrap();
             self.statuses().all(|s| s.applied == last && s.commit == last)
         });

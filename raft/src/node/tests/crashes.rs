@@ -26,7 +26,7 @@ fn a_new_leader_is_elected_and_the_old_one_rejoins() {
         cluster.revive(leader);
     }
     cluster.agree();
-    assert_eq!(cluster.commands(1), written, "each once, in order");
+    assert_eq!(cluster.commands(1), written, "each command must be applied once, in order");
 }
 
 #[test]
@@ -130,14 +130,14 @@ fn peers_reject_a_wiped_node() {
     for i in 0..10 {
         cluster.write(&format!("{i}"));
     }
-    assert_eq!(cluster.status(victim).last, 0, "nobody talks to it");
+    assert_eq!(cluster.status(victim).last, 0, "the peers must send nothing to the rejected node");
     assert_ne!(cluster.status(victim).leader, Some(leader));
 }
 
 #[test]
 fn a_rejected_wiped_node_stops_and_does_not_start_again() {
     let (mut cluster, _, victim) = with_a_wiped_node();
-    until("it is rejected", || cluster.status(victim).error.is_some());
+    until("the peers reject the node", || cluster.status(victim).error.is_some());
     let error = cluster.status(victim).error.unwrap();
     assert!(error.contains("join under a new id"), "{error}");
     cluster.kill(victim);
@@ -182,7 +182,7 @@ fn a_directory_that_was_rolled_back_by_one_start_is_refused() {
         fs::remove_dir_all(&dir).unwrap();
         copy(&kept, &dir);
         (1..=3).filter(|id| *id == 1 || start == 1).for_each(|id| cluster.revive(id));
-        until("it is rejected", || cluster.status(1).disowned_by.is_some());
+        until("the peers reject the node", || cluster.status(1).disowned_by.is_some());
         cluster.write(&format!("without it {start}"));
         cluster.kill(1);
     }
@@ -213,7 +213,7 @@ fn a_rolled_back_node_serves_repairs_but_does_not_participate() {
         assert_eq!(status.error, None);
         status.standing == Standing::Replace && status.disowned_by.is_some()
     };
-    until("it knows", || is_replaced(&cluster));
+    until("the node reports that it must be replaced", || is_replaced(&cluster));
     // It does not count toward a majority, even after a restart.
     let leader = cluster.leader();
     cluster.kill(5 - leader);
@@ -221,7 +221,7 @@ fn a_rolled_back_node_serves_repairs_but_does_not_participate() {
     cluster.shutdown(1);
     cluster.kill(leader);
     cluster.revive(1);
-    until("it still knows", || is_replaced(&cluster));
+    until("the node still reports that it must be replaced", || is_replaced(&cluster));
     cluster.revive(leader);
     std::thread::sleep(Duration::from_secs(2));
     assert!(cluster.statuses().all(|status| status.leader.is_none()));

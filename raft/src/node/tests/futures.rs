@@ -31,7 +31,7 @@ fn block_on<T>(future: impl Future<Output = T> + Send) -> T {
     loop {
         match future.as_mut().poll(&mut Context::from_waker(&waker)) {
             Poll::Ready(output) => return output,
-            Poll::Pending => woken.recv_timeout(WAIT).expect("a wake-up"),
+            Poll::Pending => woken.recv_timeout(WAIT).expect("the future should be woken"),
         }
     }
 }

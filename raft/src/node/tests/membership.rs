@@ -8,13 +8,13 @@ use crate::{Change, Config, Handle, Member, NodeId, OrderError, Refused};
 pub(super) fn change(handle: &Handle, change: Change) -> Result<u64, OrderError> {
     let (sender, answer) = channel();
     handle.change_membership(change, move |result| sender.send(result).unwrap());
-    answer.recv_timeout(WAIT).expect("an answer")
+    answer.recv_timeout(WAIT).expect("the request should complete")
 }
 
 fn transfer(handle: &Handle, to: NodeId) -> Result<NodeId, OrderError> {
     let (sender, answer) = channel();
     handle.transfer_leadership(Some(to), move |result| sender.send(result).unwrap());
-    answer.recv_timeout(WAIT).expect("an answer")
+    answer.recv_timeout(WAIT).expect("the request should complete")
 }
 
 #[test]
@@ -27,23 +27,23 @@ fn a_new_node_is_promoted_becomes_leader_and_the_old_leader_is_removed() {
     cluster.join(4, listener);
     let add = Change::AddLearner { id: 4, member, promote: true };
     change(&cluster.handle(first), add).unwrap();
-    until("it votes", || cluster.handle(first).cluster().membership.is_voter(4));
+    until("node 4 is a voter", || cluster.handle(first).cluster().membership.is_voter(4));
     assert_eq!(transfer(&cluster.handle(first), 9), refused(Refused::Change(not_a_voter(9))));
-    until("the transfer", || {
+    until("the leadership transfer succeeds", || {
         transfer(&cluster.handle(cluster.leader()), 4).is_ok_and(|id| id == 4)
     });
-    until("it leads", || cluster.leader() == 4);
+    until("node 4 is the leader", || cluster.leader() == 4);
     cluster.write("the new one leads");
     change(&cluster.handle(4), Change::Remove { id: first }).unwrap();
     cluster.kill(first);
     cluster.write("after");
-    until("it has applied all", || cluster.commands(4).len() == 3);
+    until("node 4 has applied all commands", || cluster.commands(4).len() == 3);
     assert_eq!(cluster.commands(4), ["before", "the new one leads", "after"]);
     // It keeps its membership after a restart, although `joining` is still set.
     cluster.kill(4);
     cluster.revive(4);
     let again = cluster.handle(4);
-    until("it remembers", || again.cluster().membership.is_voter(4));
+    until("the restarted node has the new membership", || again.cluster().membership.is_voter(4));
     assert!(!again.cluster().membership.contains(first));
     cluster.write("end");
 }
@@ -55,13 +55,13 @@ fn a_removed_node_is_refused_even_if_it_is_a_configured_peer() {
     let leader = cluster.leader();
     let id = 1 + leader % 3;
     change(&cluster.handle(leader), Change::Remove { id }).unwrap();
-    until("it knows", || cluster.status(id).removed);
+    until("the node reports its removal", || cluster.status(id).removed);
     let others = || (1..=3).filter(|other| *other != id);
     assert!(others().all(|other| !cluster.status(other).removed));
     for _ in 0..2 {
         // It returns as if it had missed its removal. The leader may briefly still be informing it,
         // and a node that has just started may not know yet, so the connection may close later.
-        until("all peers refuse it", || {
+        until("all peers refuse the removed node", || {
             cluster.kill(id);
             cluster.revive(id);
             std::thread::sleep(std::time::Duration::from_millis(300));
@@ -80,7 +80,11 @@ fn a_removed_node_is_refused_even_if_it_is_a_configured_peer() {
         others().for_each(|other| cluster.revive(other));
         cluster.write("y");
     }
-    assert_eq!(cluster.status(id).role, crate::RoleName::Follower, "it campaigns no more");
+    assert_eq!(
+        cluster.status(id).role,
+        crate::RoleName::Follower,
+        "the removed node must stop campaigning"
+    );
 }
 
 #[test]
@@ -117,13 +121,13 @@ fn a_snapshot_is_taken_on_request_and_after_a_number_of_entries() {
     let node = cluster.handle(1);
     assert_eq!(node.status().snapshot, 0);
     node.take_snapshot();
-    until("a snapshot was asked for", || node.status().snapshot > 0);
+    until("the requested snapshot is taken", || node.status().snapshot > 0);
     let config = Config { snapshot_every_entries: 5, ..Config::production() };
     let cluster = Cluster::with(1, config, 1 << 30);
     for i in 0..8 {
         cluster.write(&format!("{i}"));
     }
-    until("a snapshot is due", || cluster.handle(1).status().snapshot >= 5);
+    until("the entry count triggers a snapshot", || cluster.handle(1).status().snapshot >= 5);
 }
 
 #[test]
@@ -139,5 +143,9 @@ fn a_wiped_node_is_refused_even_after_all_peers_restart() {
     cluster.write("y");
     std::thread::sleep(std::time::Duration::from_millis(500));
     let wiped = cluster.handle(3).status();
-    assert_eq!((wiped.commit, wiped.leader), (0, None), "nobody talks to it");
+    assert_eq!(
+        (wiped.commit, wiped.leader),
+        (0, None),
+        "the peers must send nothing to the rejected node"
+    );
 }

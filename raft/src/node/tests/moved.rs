@@ -18,7 +18,7 @@ fn moves(cluster: &mut Cluster, ids: impl Iterator<Item = NodeId>) -> Vec<(NodeI
 
 fn all_know(cluster: &Cluster, id: NodeId) {
     let address = Some(cluster.peers[&id]);
-    until("all know the new address", || {
+    until("all nodes know the new address", || {
         (1..=3).all(|of| {
             let known = cluster.handle(of).cluster().membership;
             known.members().get(&id).is_some_and(|member| member.address == address)
@@ -59,7 +59,7 @@ fn a_node_with_a_wildcard_address_reports_its_new_address_after_all_nodes_moved(
     let update = Change::Update { id: 1, member: Member::at(cluster.peers[&1]) };
     // A leader other than node 1 may have stored the address by itself.
     let unchanged = Err(OrderError::Refused(Refused::Change(ChangeError::Nothing)));
-    until("the update", || {
+    until("the address update succeeds", || {
         let result = change(&cluster.handle(cluster.leader()), update.clone());
         result.is_ok() || result == unchanged
     });
@@ -110,14 +110,16 @@ fn followers_report_unresponsive_members_and_the_last_leader() {
         let cluster = cluster.handle(of).cluster();
         cluster.silent_as_of.map(|_| cluster.silent.into_iter().collect::<Vec<_>>())
     };
-    until("all live", || silent(&cluster, stays) == Some(vec![]));
+    until("no member is reported as silent", || silent(&cluster, stays) == Some(vec![]));
     cluster.kill(gone);
-    until("it is missed", || silent(&cluster, stays) == Some(vec![gone]));
+    until("the stopped node is reported as silent", || silent(&cluster, stays) == Some(vec![gone]));
     assert_eq!(silent(&cluster, leader), Some(vec![gone]));
     cluster.revive(gone);
-    until("it is back", || silent(&cluster, stays) == Some(vec![]));
+    until("the restarted node is no longer reported as silent", || {
+        silent(&cluster, stays) == Some(vec![])
+    });
     cluster.kill(gone);
     cluster.kill(leader);
-    until("nobody leads", || cluster.status(stays).leader.is_none());
+    until("the node knows no leader", || cluster.status(stays).leader.is_none());
     assert_eq!(cluster.status(stays).last_leader, Some(leader));
 }

@@ -60,7 +60,7 @@ pub(super) fn healed() -> Cluster {
     }
     (1..=3).for_each(|id| cluster.revive(id));
     cluster.write("end");
-    until("all are healthy", || cluster.statuses().all(|s| s.standing == Standing::Whole));
+    until("all nodes are healthy", || cluster.statuses().all(|s| s.standing == Standing::Whole));
     cluster.agree();
     cluster
 }
@@ -82,12 +82,12 @@ fn a_node_reports_and_awaits_an_entry_that_only_a_stopped_peer_has() {
     let mut cluster = cluster();
     (1..=2).for_each(|id: NodeId| corrupt_payload(&cluster.dir(id), "command 5."));
     (1..=2).for_each(|id| cluster.revive(id));
-    until("it is named", || {
+    until("the missing entry is reported", || {
         (1..=2).all(|id| cluster.status(id).waits_for.is_some() && cluster.status(id).lacks == 1)
     });
     assert_eq!(cluster.status(1).standing, Standing::Lacks);
     cluster.revive(3);
-    until("all are healthy", || cluster.statuses().all(|s| s.standing == Standing::Whole));
+    until("all nodes are healthy", || cluster.statuses().all(|s| s.standing == Standing::Whole));
     cluster.write("end");
     cluster.agree();
     assert_eq!(cluster.commands(1).len(), 31);
@@ -99,7 +99,7 @@ pub(super) fn with_snapshots() -> Cluster {
     cluster.healing = Healing::default();
     (0..200).for_each(|i| drop(cluster.write(&format!("command {i}."))));
     cluster.agree();
-    until("all have snapshots", || cluster.statuses().all(|status| status.first > 100));
+    until("all nodes have a snapshot", || cluster.statuses().all(|status| status.first > 100));
     cluster
 }
 
@@ -119,16 +119,16 @@ fn a_corrupt_snapshot_is_fetched_from_a_peer_even_without_a_leader() {
     let commands = cluster.commands(1);
     // One snapshot that is recent enough for all the logs.
     cluster.handle(3).take_snapshot();
-    until("it is taken", || cluster.status(3).snapshot == cluster.status(3).last);
+    until("node 3 has taken a snapshot", || cluster.status(3).snapshot == cluster.status(3).last);
     (1..=3).for_each(|id| cluster.kill(id));
     (1..=2).for_each(|id| corrupt_snapshots(&cluster.dir(id)));
     (1..=2).for_each(|id| cluster.revive(id));
-    until("both wait for it", || {
+    until("both nodes wait for the missing data", || {
         cluster.statuses().all(|status| status.standing == Standing::Patient)
     });
     assert_eq!(read(&cluster.handle(1)), Err(ProposeError::NotLeader { leader: None }));
     cluster.revive(3);
-    until("all are healthy", || cluster.statuses().all(|s| s.standing == Standing::Whole));
+    until("all nodes are healthy", || cluster.statuses().all(|s| s.standing == Standing::Whole));
     cluster.write("end");
     cluster.agree();
     assert_eq!(cluster.commands(1), [commands, vec!["end".to_owned()]].concat());
@@ -166,7 +166,7 @@ fn with_learner() -> Cluster {
     let member = Member::at(listener.local_addr().unwrap());
     cluster.join(2, listener);
     let add = Change::AddLearner { id: 2, member, promote: false };
-    until("it is added", || change(&cluster.handle(1), add.clone()).is_ok());
+    until("the new node is added", || change(&cluster.handle(1), add.clone()).is_ok());
     filled(cluster)
 }
 
@@ -199,9 +199,9 @@ fn lose_newest_header(dir: &Path) {
     fs::write(newest, bytes).unwrap();
 }
 
-fn heals_all(mut cluster: Cluster) {
+fn repairs_all(mut cluster: Cluster) {
     (1..=3).for_each(|id| cluster.revive(id));
-    until("all are healthy", || cluster.statuses().all(|s| s.standing == Standing::Whole));
+    until("all nodes are healthy", || cluster.statuses().all(|s| s.standing == Standing::Whole));
     cluster.write("end");
     cluster.agree();
     assert_eq!(cluster.commands(1).len(), LARGE + 1);
@@ -225,14 +225,14 @@ fn entries_lost_to_a_corrupt_batch_header_are_fetched_from_peers() {
         // Each node is corrupt in a different third of the log.
         corrupt_header(&dir, batches(&dir).len() * (2 * usize::try_from(id).unwrap() - 1) / 6);
     }
-    heals_all(cluster);
+    repairs_all(cluster);
 }
 
 #[test]
 fn a_missing_segment_is_fetched_from_peers() {
     let cluster = with_segments();
     fs::remove_file(&segments(&cluster.dir(2))[1]).unwrap();
-    heals_all(cluster);
+    repairs_all(cluster);
 }
 
 #[test]
@@ -248,23 +248,23 @@ fn a_node_that_may_have_lost_a_vote_only_serves_repairs() {
     });
     cluster.write("end");
     assert_eq!(cluster.status(1).standing, Standing::Replace);
-    assert_eq!(cluster.status(1).term, 0, "it has no part in any term");
+    assert_eq!(cluster.status(1).term, 0, "the node must not participate in Raft");
     cluster.shutdown(1);
 }
 
 #[test]
 fn a_snapshot_that_is_corrupted_while_its_node_runs_is_taken_again() {
     let mut cluster = with_snapshots();
-    let behind = 1 + cluster.leader() % 3;
-    cluster.kill(behind);
+    let lagging = 1 + cluster.leader() % 3;
+    cluster.kill(lagging);
     (0..200).for_each(|i| drop(cluster.write(&format!("more {i}."))));
     until("the others have trimmed that", || {
         cluster.statuses().all(|status| status.first > 300 && status.applied == status.last)
     });
-    (1..=3).filter(|id| *id != behind).for_each(|id| corrupt_snapshots(&cluster.dir(id)));
-    cluster.revive(behind);
+    (1..=3).filter(|id| *id != lagging).for_each(|id| corrupt_snapshots(&cluster.dir(id)));
+    cluster.revive(lagging);
     cluster.agree();
-    assert_eq!(cluster.commands(behind).len(), 400);
+    assert_eq!(cluster.commands(lagging).len(), 400);
 }
 
 #[test]
@@ -294,15 +294,15 @@ fn a_node_without_configured_peers_repairs_from_the_members_in_its_log() {
     cluster.peers.retain(|id, _| *id == 1);
     corrupt_payload(&cluster.dir(1), "command 5.");
     cluster.revive(1);
-    let whole = |cluster: &Cluster| {
+    let is_healthy = |cluster: &Cluster| {
         let status = cluster.status(1);
         status.standing == Standing::Whole && status.applied > LARGE as u64
     };
-    until("it has the entry again", || whole(&cluster));
+    until("the entry is repaired", || is_healthy(&cluster));
     cluster.shutdown(1);
     fs::remove_file(&segments(&cluster.dir(1))[1]).unwrap();
     cluster.revive(1);
-    until("it has the file again", || whole(&cluster));
+    until("the snapshot file is repaired", || is_healthy(&cluster));
     cluster.peers = all;
     cluster.write("end");
     cluster.agree();
@@ -313,9 +313,11 @@ fn a_leader_reports_the_members_under_repair() {
     let mut cluster = cluster();
     corrupt_payload(&cluster.dir(1), "command 5.");
     (1..=2).for_each(|id| cluster.revive(id));
-    until("node 1 asks", || cluster.handle(2).cluster().lacking == [1].into());
-    until("it is healthy", || cluster.status(1).standing == Standing::Whole);
-    until("nobody asks", || cluster.handle(2).cluster().lacking.is_empty());
+    until("the leader reports that node 1 is under repair", || {
+        cluster.handle(2).cluster().lacking == [1].into()
+    });
+    until("the repaired node is healthy", || cluster.status(1).standing == Standing::Whole);
+    until("no node needs a repair", || cluster.handle(2).cluster().lacking.is_empty());
 }
 
 #[test]
@@ -324,7 +326,7 @@ fn a_sole_voter_is_repaired_from_its_learner() {
     corrupt_payload(&cluster.dir(1), "command 5.");
     fs::remove_file(&segments(&cluster.dir(1))[1]).unwrap();
     (1..=2).for_each(|id| cluster.revive(id));
-    until("it is healthy", || cluster.status(1).standing == Standing::Whole);
+    until("the repaired node is healthy", || cluster.status(1).standing == Standing::Whole);
     cluster.write("end");
     cluster.agree();
     assert_eq!(cluster.commands(1).len(), LARGE + 1);
@@ -362,11 +364,11 @@ fn a_recovering_node_reports_an_entry_that_only_stopped_peers_have() {
     let mut cluster = with_segments();
     fs::remove_file(&segments(&cluster.dir(2))[1]).unwrap();
     cluster.revive(2);
-    until("it waits", || cluster.status(2).waits_for.is_some());
+    until("node 2 waits for data from a peer", || cluster.status(2).waits_for.is_some());
     let status = cluster.status(2);
     assert!(status.standing == Standing::Patient && status.lacks > 1, "{status:?}");
     (1..=3).filter(|id| *id != 2).for_each(|id| cluster.revive(id));
-    until("it is healthy", || cluster.status(2).standing == Standing::Whole);
+    until("the repaired node is healthy", || cluster.status(2).standing == Standing::Whole);
     assert_eq!(cluster.status(2).waits_for, None);
     cluster.write("end");
     cluster.agree();

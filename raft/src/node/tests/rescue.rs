@@ -46,7 +46,7 @@ fn a_rescued_node_continues_alone_and_new_nodes_join_it() {
     let member = Member::at(listener.local_addr().unwrap());
     cluster.join(4, listener);
     let add = Change::AddLearner { id: 4, member, promote: true };
-    until("it is added", || change(&cluster.handle(1), add.clone()).is_ok());
+    until("the new node is added", || change(&cluster.handle(1), add.clone()).is_ok());
     cluster.write("both");
     cluster.agree();
     assert_eq!(cluster.commands(4), [kept, vec!["alone".into(), "both".into()]].concat());

@@ -32,7 +32,7 @@ fn write(cluster: &Cluster, command: &str) -> Index {
 
 fn snapshot(cluster: &Cluster, index: Index) {
     cluster.handle(1).take_snapshot();
-    until("the snapshot", || cluster.status(1).snapshot >= index);
+    until("the snapshot is taken", || cluster.status(1).snapshot >= index);
 }
 
 fn online_backup(cluster: &Cluster) -> PathBuf {
@@ -54,7 +54,7 @@ fn restored(cluster: &Cluster, restore: &Restore) -> Vec<String> {
         ..cluster.config(1)
     };
     let node = Node::start(config, journal.clone()).unwrap();
-    until("it serves", || read(&node.handle()).is_ok());
+    until("the node serves reads", || read(&node.handle()).is_ok());
     journal.0.lock().unwrap().clone()
 }
 
@@ -65,11 +65,11 @@ fn a_restore_to_an_index_before_the_snapshot_replays_the_log_if_it_has_the_entri
     let node = NodeConfig { keep_behind: 100, ..cluster.config(1) };
     let node = Node::start(node, Journal::default()).unwrap();
     let handle = node.handle();
-    until("it serves", || read(&handle).is_ok());
+    until("the node serves reads", || read(&handle).is_ok());
     let write = |command| super::cluster::propose(&handle, command).unwrap()[..9].parse().unwrap();
     let (first, second): (Index, Index) = (write("first"), write("second"));
     handle.take_snapshot();
-    until("the snapshot", || handle.status().snapshot == second);
+    until("the snapshot is taken", || handle.status().snapshot == second);
     write("third");
     let backup = online_backup(&cluster);
     for (index, count) in [(Some(0), 0), (Some(first), 1), (Some(second), 2), (None, 3)] {

@@ -34,10 +34,10 @@ fn a_command_gets_its_entry_id_before_its_reply() {
         move |id| sender.send(format!("{:09} in {}", id.index, id.term)).unwrap(),
         move |result| done.send(String::from_utf8(result.unwrap().to_vec()).unwrap()).unwrap(),
     );
-    let told: Vec<String> = receiver.into_iter().collect();
+    let events: Vec<String> = receiver.into_iter().collect();
     let index = status.last + 1;
-    assert_eq!(told, [format!("{index:09} in {}", status.term), format!("{index:09} b")]);
-    assert!(first < told[1] && cluster.handle(1).log_bytes() > bytes);
+    assert_eq!(events, [format!("{index:09} in {}", status.term), format!("{index:09} b")]);
+    assert!(first < events[1] && cluster.handle(1).log_bytes() > bytes);
 }
 
 #[test]
@@ -81,7 +81,9 @@ fn only_a_sole_voter_starts_after_a_repair_that_may_have_lost_a_vote() {
         // Setting `abstain` does not clear the stronger restriction.
         config.raft.abstain = true;
         match (Node::start(config, Journal::default()), cluster.peers.len()) {
-            (Ok(node), 1) => until("it leads", || node.handle().status().commit >= 3),
+            (Ok(node), 1) => {
+                until("the node leads and commits", || node.handle().status().commit >= 3)
+            }
             (Err(Error::VoteInDoubt), 3) => {}
             (other, size) => panic!("{size} nodes: {other:?}"),
         }
@@ -98,7 +100,7 @@ fn a_node_with_an_unlisted_id_or_an_invalid_configuration_does_not_start() {
     let config = NodeConfig { raft, dir: cluster.dir(5), ..cluster.config(1) };
     let refused = Node::start(config, Journal::default()).unwrap_err();
     assert!(matches!(refused, Error::Config(_)), "{refused}");
-    assert!(!cluster.dir(4).exists() && !cluster.dir(5).exists(), "nothing was touched");
+    assert!(!cluster.dir(4).exists() && !cluster.dir(5).exists(), "no directory must be created");
 }
 
 #[test]
@@ -114,7 +116,7 @@ fn limits_that_exceed_one_batch_are_refused_at_start_up() {
         let mut config = NodeConfig { dir: cluster.dir(5), ..cluster.config(1) };
         config.listener = Some(std::net::TcpListener::bind("127.0.0.1:0").unwrap());
         config.raft = Config::production().within_batch(SEGMENT / 2);
-        assert_eq!(config.raft, fits, "it runs with them");
+        assert_eq!(config.raft, fits, "the node runs with these limits");
         grow(&mut config.raft);
         let refused = Node::start(config, Journal::default()).unwrap_err();
         assert!(
@@ -212,7 +214,7 @@ fn commands_proposed_together_share_a_batch_and_get_separate_replies() {
     assert_eq!(cluster.commands(1).len(), 201);
     cluster.shutdown(1);
     let batches = entries_by_batch(&cluster.dir(1));
-    assert_eq!(batches, [1, 1, 200], "the no-op, the first one, the rest");
+    assert_eq!(batches, [1, 1, 200], "the batches are the no-op, the first command and the rest");
 }
 
 #[test]
@@ -232,7 +234,7 @@ fn proposals_are_refused_from_the_first_that_exceeds_the_pending_limit() {
     let answers: std::collections::BTreeMap<_, _> = answers.iter().collect();
     assert_eq!(answers.len(), 200, "every call is answered");
     let taken = answers.values().filter(|answer| answer.is_ok()).count();
-    assert!((50..200).contains(&taken), "{taken} are taken");
-    assert!(answers.values().take(taken).all(Result::is_ok), "the first ones");
+    assert!((50..200).contains(&taken), "{taken} proposals were accepted");
+    assert!(answers.values().take(taken).all(Result::is_ok), "the earliest proposals are accepted");
     assert!(answers.values().skip(taken).all(|a| *a == Err(ProposeError::Busy)));
 }

@@ -20,8 +20,12 @@ fn a_log_is_compacted_and_a_restart_begins_at_the_snapshot() {
     let mut cluster = cluster();
     let mut written = write(&cluster, 0, 150);
     cluster.agree();
-    until("all took snapshots", || cluster.statuses().all(|status| status.snapshot > 0));
-    until("all trimmed", || cluster.statuses().all(|status| status.first > 1));
+    until("all nodes have taken a snapshot", || {
+        cluster.statuses().all(|status| status.snapshot > 0)
+    });
+    until("all nodes have trimmed their logs", || {
+        cluster.statuses().all(|status| status.first > 1)
+    });
     (1..=3).for_each(|id| cluster.kill(id));
     (1..=3).for_each(|id| cluster.revive(id));
     written.extend(write(&cluster, 150, 10));
@@ -38,7 +42,7 @@ fn a_follower_that_needs_trimmed_entries_gets_a_snapshot_in_chunks() {
     let follower = (1..=3).find(|id| *id != leader).unwrap();
     cluster.kill(follower);
     written.extend(write(&cluster, 5, 200));
-    until("the leader trimmed", || cluster.status(cluster.leader()).first > 100);
+    until("the leader has trimmed its log", || cluster.status(cluster.leader()).first > 100);
     cluster.revive(follower);
     written.extend(write(&cluster, 205, 5));
     cluster.agree();

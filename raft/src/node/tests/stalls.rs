@@ -27,7 +27,7 @@ fn a_blocked_leader_redirects_new_requests_and_never_proposes_them() {
     let blocked = block(&handle);
     assert!(matches!(propose(&handle, "refused"), Err(ProposeError::NotLeader { .. })));
     assert_eq!(handle.status().role, RoleName::Follower);
-    until("it names the new leader", || {
+    until("the blocked node names the new leader", || {
         let leader = Some(cluster.leader());
         read(&handle) == Err(ProposeError::NotLeader { leader }) && handle.status().leader == leader
     });

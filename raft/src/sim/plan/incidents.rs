@@ -1,4 +1,4 @@
-//! The part of a plan that concerns operational incidents: policy, torn tails and situations.
+//! The part of a plan that concerns operational incidents: policy, torn tails and scripts.
 
 use std::time::Duration;
 
@@ -7,12 +7,12 @@ use hardlog::fs::sim::Rng;
 use super::{Bug, Kind, Plan};
 use crate::{
     config::Mutation,
-    sim::{client::Habits, network::chance, operator::Churn, stage::Setting},
+    sim::{client::Workload, cluster::Setting, network::chance, operator::Churn},
 };
 
-/// An incident that `play::situations` scripts.
+/// An incident that `play::incidents` scripts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::sim) enum Situation {
+pub(in crate::sim) enum Incident {
     Blackout,
     AbsentVoter,
     SlowLeader,
@@ -23,7 +23,7 @@ pub(in crate::sim) enum Situation {
     CatchUp,
 }
 
-impl Situation {
+impl Incident {
     const ALL: [Self; 8] = [
         Self::Blackout,
         Self::AbsentVoter,
@@ -37,7 +37,7 @@ impl Situation {
 }
 
 impl Plan {
-    /// Draws the policy, and turns some plans into runs with torn tails or a situation.
+    /// Draws the policy, and turns some plans into runs with torn tails or an incident.
     pub(in crate::sim) fn add_incidents(&mut self, rng: &mut Rng, bug: Option<Bug>) {
         match (bug, rng.below(100)) {
             (Some(Bug::MaybeLostIgnored), _) => {
@@ -48,12 +48,12 @@ impl Plan {
                 self.torn_tails(rng)
             }
             (Some(Bug::NoRetention), _) => {
-                self.script(Situation::CatchUp, rng);
+                self.script(Incident::CatchUp, rng);
                 self.setting.policy.catch_up_bytes_max = Some(0);
             }
             // Waiting for all voters would mask bugs in the other election rules.
             (Some(_), _) => self.setting.policy.maybe_lost_grace = Some(Duration::ZERO),
-            (None, 12..18) => self.script(Situation::ALL[rng.below(Situation::ALL.len())], rng),
+            (None, 12..18) => self.script(Incident::ALL[rng.below(Incident::ALL.len())], rng),
             (None, _) => {
                 let policy = &mut self.setting.policy;
                 let grace = [Some(0), Some(1), Some(30), None][rng.below(4)];
@@ -78,21 +78,21 @@ impl Plan {
         (self.gap, self.length) = ((20_000, 700_000), 12_000_000);
     }
 
-    fn script(&mut self, situation: Situation, rng: &mut Rng) {
+    fn script(&mut self, incident: Incident, rng: &mut Rng) {
         let size = if chance(rng, 700) { 3 } else { 5 };
         let setting = &mut self.setting;
         *setting = Setting { heals: setting.heals, ..Setting::calm(size) };
         setting.restart_after = (10_000, 300_000);
-        let expires = situation == Situation::AbsentVoter && chance(rng, 500);
+        let expires = incident == Incident::AbsentVoter && chance(rng, 500);
         setting.policy.maybe_lost_grace = expires.then_some(Duration::from_secs(4));
-        if situation == Situation::CatchUp {
+        if incident == Incident::CatchUp {
             // The transfer, and the entries after it, each take several snapshot intervals.
             (setting.snapshot_every_bytes, setting.weather.delay) = (150, (9_000, 11_000));
             let config = &mut setting.config;
             (config.snapshot_chunk_bytes, config.append_bytes_max, config.inflight_max) =
                 (1, 140, 1);
         }
-        self.habits = Habits {
+        self.habits = Workload {
             clients: 2,
             pause: (30_000, 40_000),
             reads: 0,
@@ -102,6 +102,6 @@ impl Plan {
             ..self.habits.clone()
         };
         self.kinds.clear();
-        (self.situation, self.sessions, self.core_only) = (Some(situation), None, false);
+        (self.incident, self.sessions, self.core_only) = (Some(incident), None, false);
     }
 }

@@ -2,10 +2,10 @@
 
 use hardlog::{EntryId, Term};
 
-use super::{Check, Checks, Mirror, breach, index_of, known};
+use super::{Check, Checks, LogMirror, breach, index_of, known};
 use crate::{
     message::{AppendReply, Body, Message, NodeId},
-    sim::machine::Machine,
+    sim::process::NodeProcess,
 };
 
 impl Checks {
@@ -29,7 +29,12 @@ impl Checks {
 
     /// Checks rule 23 for a repaired log: its entries are unchanged, unless the cluster has
     /// committed different ones or the node has lost its tail.
-    pub(super) fn check_repaired_log(&self, id: NodeId, before: &Mirror, found: &Mirror) -> Check {
+    pub(super) fn check_repaired_log(
+        &self,
+        id: NodeId,
+        before: &LogMirror,
+        found: &LogMirror,
+    ) -> Check {
         let last = before.last();
         let common = last.min(self.committed());
         let replaced = common > before.base()
@@ -43,13 +48,13 @@ impl Checks {
     }
 
     /// Checks rule 22: a node acknowledges nothing at or after its first uncommitted faulty entry.
-    pub(in crate::sim) fn acknowledges(message: &Message, machine: &Machine) -> Check {
+    pub(in crate::sim) fn acknowledges(message: &Message, process: &NodeProcess) -> Check {
         let Body::AppendReply(AppendReply::Accepted { matched }) = message.body else {
             return Ok(());
         };
-        let hidden = machine.core().commit() + 1..=matched;
-        match still_faulty(machine).find(|entry| hidden.contains(&entry.index)) {
-            Some(_) if machine.had_io_fault => Ok(()),
+        let hidden = process.core().commit() + 1..=matched;
+        match still_faulty(process).find(|entry| hidden.contains(&entry.index)) {
+            Some(_) if process.had_io_fault => Ok(()),
             Some(entry) => breach(22, format!("{message:?} acknowledges faulty {entry:?}")),
             None => Ok(()),
         }
@@ -65,17 +70,17 @@ impl Checks {
     pub(in crate::sim) fn check_intact(
         &self,
         id: NodeId,
-        machine: &Machine,
+        process: &NodeProcess,
         member: bool,
     ) -> Check {
         let Some(watch) = self.nodes.get(&id).filter(|watch| !watch.unreadable) else {
             return Ok(());
         };
-        let log = machine.log();
+        let log = process.log();
         if let Some(lack) = log.lacks().first().filter(|_| member) {
             return breach(23, format!("node {id} never repaired {:?}", lack.id));
         }
-        let again = Mirror::of(log, machine.ops(), |id| known(&self.entries, id));
+        let again = LogMirror::of(log, process.ops(), |id| known(&self.entries, id));
         let digest = again.ok().and_then(|again| again.digest_at(again.last()));
         if digest == watch.mirror.digest_at(watch.mirror.last()) {
             return Ok(());
@@ -85,7 +90,7 @@ impl Checks {
 }
 
 /// Returns the entries that have been faulty since the log was opened.
-pub(super) fn still_faulty(machine: &Machine) -> impl Iterator<Item = &EntryId> {
-    let lacks = if machine.faulty_at_open.is_empty() { Vec::new() } else { machine.log().lacks() };
-    machine.faulty_at_open.iter().filter(move |id| lacks.iter().any(|lack| lack.id == **id))
+pub(super) fn still_faulty(process: &NodeProcess) -> impl Iterator<Item = &EntryId> {
+    let lacks = if process.faulty_at_open.is_empty() { Vec::new() } else { process.log().lacks() };
+    process.faulty_at_open.iter().filter(move |id| lacks.iter().any(|lack| lack.id == **id))
 }

@@ -362,8 +362,8 @@ fn start_election_missing_persist<C: Disks>(c: &mut C) {
     let other = (first + 1) % 3;
     c.disconnect(other);
     c.sleep(1200);
-    let (now, _) = c.state(other).expect("it runs");
-    assert!(now > term, "it never campaigned");
+    let (now, _) = c.state(other).expect("the server should be running");
+    assert!(now > term, "the server never campaigned");
     assert_eq!(c.saved(other), Some((now, Some(other))), "its candidacy is not on disk");
 }
 
@@ -375,10 +375,10 @@ fn become_follower_missing_persist<C: Disks>(c: &mut C) {
     c.connect(first);
     // Long enough to learn of the new term and persist it.
     c.sleep(120);
-    assert_eq!(c.state(first).expect("it runs"), (newer, false));
+    assert_eq!(c.state(first).expect("the server should be running"), (newer, false));
     c.crash(first);
     c.restart(first);
-    let (saved, _) = c.saved(first).expect("it runs");
+    let (saved, _) = c.saved(first).expect("the server should be running");
     assert!(saved >= newer, "term {saved} after it had been in {newer}");
 }
 

@@ -211,8 +211,8 @@ pub(crate) fn wait<C: Servers>(
         }
         c.sleep(pause);
         pause = (pause * 2).min(1000);
-        let rose = |server| c.state(server).is_some_and(|(now, _)| Some(now) > term);
-        if term.is_some() && servers(c).any(rose) {
+        let term_increased = |server| c.state(server).is_some_and(|(now, _)| Some(now) > term);
+        if term.is_some() && servers(c).any(term_increased) {
             return None;
         }
     }
@@ -223,5 +223,5 @@ pub(crate) fn wait<C: Servers>(
 
 /// Returns a random server among the first `n`.
 pub(crate) fn any_of<C: Servers>(c: &mut C, n: u64) -> usize {
-    usize::try_from(c.random(n)).expect("servers are few")
+    usize::try_from(c.random(n)).expect("the server number should fit in usize")
 }

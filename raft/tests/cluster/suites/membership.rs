@@ -107,7 +107,7 @@ pub(crate) fn remove_server_non_leader<C: Servers>(c: &mut C) {
     c.sleep(250);
     all_know(c, &left, 200);
     // Two servers are a majority of three, but would not be of five.
-    let other = *left.iter().find(|server| **server != leader).expect("three are left");
+    let other = *left.iter().find(|server| **server != leader).expect("a follower should remain");
     c.disconnect(other);
     submit(c, leader, 201);
     c.sleep(250);

@@ -46,8 +46,8 @@ fn snapshots<C: Servers>(c: &mut C, becomes: Victim, reliable: bool) {
             c.submit(sender, &command(value()));
         }
         // Wait for the other servers to apply them, or the victim might not need a snapshot.
-        let those_left = if becomes == Victim::Stays { 3 } else { 2 };
-        one(c, value(), those_left, true);
+        let reachable = if becomes == Victim::Stays { 3 } else { 2 };
+        one(c, value(), reachable, true);
         let sizes: Vec<u64> = servers(c).map(|server| c.state_size(server)).collect();
         assert!(sizes.iter().all(|size| *size < STATE_MAX), "{sizes:?} bytes are kept");
         match becomes {

@@ -140,7 +140,7 @@ fn election_follower_disconnect_reconnect_after_long<C: Servers>(c: &mut C) -> b
     c.disconnect(follower);
     c.sleep(1200);
     c.connect(follower);
-    let (away, _) = c.state(follower).expect("it runs");
+    let (away, _) = c.state(follower).expect("the server should be running");
     // The first server to reach a new term is the one that requested votes for it.
     let mut candidates = Vec::new();
     let back = c.now();
@@ -338,7 +338,7 @@ fn test_election_follower_disconnect_reconnect_after_long() {
     });
     assert!(
         !uses_default_seeds() || won.get() > 10,
-        "the one that was away won {} of 20",
+        "the disconnected follower won {} of 20 elections",
         won.get()
     );
 }

@@ -14,8 +14,8 @@ use std::{
 
 use hardlog_raft::{
     sim::{
+        artifacts,
         lab::{Lab, Seed},
-        remains,
     },
     trace::{Header, Tracer, What},
 };
@@ -103,7 +103,7 @@ fn report_failure<T: Simulated>(
     let failed = catch_unwind(AssertUnwindSafe(|| body(&mut cluster))).is_err();
     tracer.note(0, || What::mark(if failed { "fail" } else { "pass" }, test.clone()));
     let dir = artifact_dir(&test, number);
-    match remains::write(&dir, &recording.bytes(), &cluster.lab().disks()) {
+    match artifacts::write(&dir, &recording.bytes(), &cluster.lab().disks()) {
         Ok(summary) => eprint!("{summary}"),
         Err(error) => eprintln!("cannot save all artifacts in {}: {error}", dir.display()),
     }
@@ -134,7 +134,7 @@ fn a_seed_that_fails_leaves_its_trace_and_directories() {
             one(c, 7, 3, true);
             ran.set(ran.get() + 1);
             // Fail on the third seed, and again when it is replayed.
-            assert!(ran.get() < 3, "it fails");
+            assert!(ran.get() < 3, "the seed must fail");
             assert_eq!(c.applied(0, 1).as_deref(), Some(&command(7)[..]));
         });
     }));
@@ -142,13 +142,16 @@ fn a_seed_that_fails_leaves_its_trace_and_directories() {
     let test = "suites::seeds::a_seed_that_fails_leaves_its_trace_and_directories";
     let dir = artifact_dir(test, 2);
     assert!(dir.ends_with(format!("{}-2", test.replace("::", "-"))), "{}", dir.display());
-    let trace = fs::read_to_string(dir.join("trace.ndjson")).expect("the trace");
+    let trace =
+        fs::read_to_string(dir.join("trace.ndjson")).expect("the trace should have been saved");
     assert!(trace.contains("\"seed\":2") && trace.contains("\"what\":\"fail\""), "{trace}");
-    let page = fs::read_to_string(dir.join("timeline.html")).expect("its timeline");
+    let page =
+        fs::read_to_string(dir.join("timeline.html")).expect("the timeline should have been saved");
     assert!(page.ends_with("</html>\n") && page.contains("a_seed_that_fails_leaves"), "{page}");
     for node in 1..=3 {
-        let files = fs::read_dir(dir.join(format!("node-{node}"))).expect("its directory");
+        let files = fs::read_dir(dir.join(format!("node-{node}")))
+            .expect("the node's directory should have been saved");
         assert!(files.count() >= 2, "files of node {node}");
     }
-    fs::remove_dir_all(dir).expect("what a test wrote");
+    fs::remove_dir_all(dir).expect("the data should be as the test wrote it");
 }

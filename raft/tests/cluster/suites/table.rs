@@ -43,9 +43,9 @@ fn rows(text: &str) -> Vec<Row<'_>> {
 
 /// Returns the names of all suite tests, without the `suites::` prefix.
 fn tests_here() -> BTreeSet<String> {
-    let this = env::current_exe().expect("a test knows its own binary");
+    let this = env::current_exe().expect("the path of the test binary should be known");
     let output = Command::new(this).arg("--list").output().expect("the binary runs again");
-    let text = String::from_utf8(output.stdout).expect("names are text");
+    let text = String::from_utf8(output.stdout).expect("test names should be UTF-8");
     let names = text.lines().filter_map(|line| line.strip_suffix(": test"));
     names.filter_map(|name| name.strip_prefix("suites::")).map(str::to_owned).collect()
 }
@@ -59,7 +59,7 @@ fn is_in_the_package(place: &str) -> bool {
 }
 
 /// Returns the discrepancies between the table and the existing tests.
-fn complaints(rows: &[Row<'_>], here: &BTreeSet<String>, real: &BTreeSet<&str>) -> Vec<String> {
+fn problems(rows: &[Row<'_>], here: &BTreeSet<String>, real: &BTreeSet<&str>) -> Vec<String> {
     let mut found = Vec::new();
     let mut named = BTreeMap::<&str, u32>::new();
     for row in rows {
@@ -99,11 +99,11 @@ fn complaints(rows: &[Row<'_>], here: &BTreeSet<String>, real: &BTreeSet<&str>) 
 #[test]
 fn the_table_matches_the_existing_tests() {
     let readme = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/raft-suites.md");
-    let text = fs::read_to_string(readme).expect("the repository has it");
+    let text = fs::read_to_string(readme).expect("the page should be readable");
     let rows = rows(&text);
     let real: BTreeSet<&str> = real::names().collect();
-    let complaints = complaints(&rows, &tests_here(), &real);
-    assert!(complaints.is_empty(), "{complaints:#?}");
+    let problems = problems(&rows, &tests_here(), &real);
+    assert!(problems.is_empty(), "{problems:#?}");
     for (suite, count) in [("MIT 2", 28), ("MIT 3", 23), ("MIT 4", 8), ("raft-consensus", 23)] {
         assert_eq!(rows.iter().filter(|row| row.suite.starts_with(suite)).count(), count);
     }
@@ -123,7 +123,7 @@ fn an_inaccurate_table_is_rejected() {
     let here = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
     let real = BTreeSet::from(["ReElection"]);
     let one: BTreeSet<String> = here(&["a::test_one"]);
-    assert_eq!(complaints(&[row("a::test_one", "yes")], &one, &real), Vec::<String>::new());
+    assert_eq!(problems(&[row("a::test_one", "yes")], &one, &real), Vec::<String>::new());
     for (rows, here) in [
         (vec![row("a::test_two", "yes")], one.clone()),
         (vec![row("a::test_one", "")], one.clone()),
@@ -133,7 +133,7 @@ fn an_inaccurate_table_is_rejected() {
         (vec![Row { virtual_time: "", ..row("a::test_one", "yes") }], one),
         (Vec::new(), BTreeSet::new()),
     ] {
-        assert!(!complaints(&rows, &here, &real).is_empty(), "{rows:?}");
+        assert!(!problems(&rows, &here, &real).is_empty(), "{rows:?}");
     }
     assert!(is_in_the_package("core::tests::elections::same_term_double_vote_prevented"));
     assert!(!is_in_the_package("core::tests::elections::no_such_test"));

@@ -132,7 +132,8 @@ impl Cluster {
 
     async fn write_everywhere(&self, line: &str) {
         for group in 0..usize::try_from(self.group_count).unwrap() {
-            eventually("a leader commits", async || self.try_write(group, line).await).await;
+            eventually("a leader commits the write", async || self.try_write(group, line).await)
+                .await;
         }
         self.expect_everywhere(line).await;
     }
@@ -143,7 +144,7 @@ impl Cluster {
             let is_applied = notes.read().unwrap().0.iter().any(|note| note == line);
             is_applied && node.recovery().is_none() && log.maybe_lost().is_none()
         };
-        eventually("all catch up", async || {
+        eventually("all nodes catch up", async || {
             self.running.lock().unwrap().values().flatten().all(is_done)
         })
         .await;

@@ -363,7 +363,7 @@ impl KvCluster {
             (true, Ok(Answer::Reply(reply))) => reply,
             (true, other) => panic!("unexpected {other:?} for a live session"),
         };
-        let reply = Reply::decode(&bytes).expect("a reply of this service");
+        let reply = Reply::decode(&bytes).expect("the reply should decode");
         let (command, began) = clerk.task.take().expect("a waiting clerk has a task");
         let duplicate = proposed_at.is_some_and(|proposed_at| proposed_at != reply.index);
         let done = Done { clerk: answered.clerk, began, ended: now, command, reply, duplicate };

@@ -33,18 +33,19 @@ fn get_some(c: &mut KvCluster, clerk: usize, n: u64) {
 fn add_clerk_in_random_order(c: &mut KvCluster) -> usize {
     let mut servers: Vec<usize> = (0..3).collect();
     for at in (1..3).rev() {
-        let other = usize::try_from(c.lab.random(at + 1)).expect("servers are few");
-        servers.swap(usize::try_from(at).expect("servers are few"), other);
+        let other =
+            usize::try_from(c.lab.random(at + 1)).expect("the server number should fit in usize");
+        servers.swap(usize::try_from(at).expect("the server number should fit in usize"), other);
     }
     c.add_clerk(servers)
 }
 
 fn setup_harness(c: &mut KvCluster) {
     c.pass(80);
-    assert!((0..3).all(|server| c.lab.is_up(server)), "all run");
+    assert!((0..3).all(|server| c.lab.is_up(server)), "all servers must be running");
     let leader = c.await_leader();
     c.pass(200);
-    assert_eq!(c.leader(), Some(leader), "and agree on a leader");
+    assert_eq!(c.leader(), Some(leader), "all servers must agree on a leader");
 }
 
 fn client_request_before_consensus(c: &mut KvCluster) {
@@ -248,7 +249,7 @@ fn append_linearizable_after_delay(c: &mut KvCluster) {
     check_get(c, clerk, "foo", "barbaz");
     c.delay_next_answer(leader, 1000);
     let done = c.call(clerk, append("foo", "mira"));
-    assert!(done.duplicate, "it was sent twice");
+    assert!(done.duplicate, "the command was sent twice");
     assert_eq!(done.reply.previous.as_deref(), Some("barbaz"));
     c.pass(100);
     check_get(c, clerk, "foo", "barbazmira");
@@ -261,8 +262,8 @@ fn append_linearizable_after_crash(c: &mut KvCluster) {
     c.call(clerk, put("foo", "bar"));
     c.crash_before_next_answer(leader);
     let done = c.call(clerk, append("foo", "mira"));
-    assert!(!c.lab.is_up(leader), "it crashed");
-    assert!(done.duplicate, "it was sent twice");
+    assert!(!c.lab.is_up(leader), "the server must have crashed");
+    assert!(done.duplicate, "the command was sent twice");
     check_get(c, clerk, "foo", "barmira");
 }
 

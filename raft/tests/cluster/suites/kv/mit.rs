@@ -271,7 +271,7 @@ fn snapshot_rpc(c: &mut KvCluster) {
     let some = c.add_clerk([0, 2]);
     c.call(some, put("c", "C"));
     c.call(some, put("d", "D"));
-    assert!(c.lab.traffic().snapshots > chunks, "it caught up without a snapshot");
+    assert!(c.lab.traffic().snapshots > chunks, "the server caught up without a snapshot");
     for (key, value) in [("a", "A"), ("b", "B"), ("1", "1"), ("49", "49")] {
         assert_eq!(c.call(some, get(key)).reply.previous.as_deref(), Some(value));
     }

@@ -68,7 +68,9 @@ pub(super) fn cas(key: &str, expected: &str, value: &str) -> Command {
 }
 
 fn push(to: &mut Vec<u8>, text: &str) {
-    to.extend_from_slice(&u32::try_from(text.len()).expect("a short text").to_le_bytes());
+    to.extend_from_slice(
+        &u32::try_from(text.len()).expect("the text length should fit in u32").to_le_bytes(),
+    );
     to.extend_from_slice(text.as_bytes());
 }
 
@@ -130,7 +132,8 @@ pub(super) struct Store(BTreeMap<String, String>);
 impl StateMachine for Store {
     fn apply(&mut self, entries: &[Entry]) -> Vec<Bytes> {
         let apply = |entry: &Entry| {
-            let command = Command::decode(&entry.data).expect("a command of this test");
+            let command =
+                Command::decode(&entry.data).expect("the entry should hold a test command");
             let previous = self.0.get(&command.key).cloned();
             if let Some(value) = command.op.apply(previous.as_ref()) {
                 self.0.insert(command.key, value);

@@ -17,7 +17,7 @@ use std::{
 
 use hardlog_raft::{
     NodeId,
-    sim::{play::Disks, remains},
+    sim::{artifacts, play::Disks},
     trace::{Event, Header, Reader},
 };
 
@@ -36,7 +36,7 @@ pub(super) fn keep(cluster: &Path, to: &Path) -> io::Result<String> {
             disks.insert(id, files);
         }
     }
-    remains::write(to, &merged(cluster)?, &disks)
+    artifacts::write(to, &merged(cluster)?, &disks)
 }
 
 /// Reads all files under `dir` recursively, with their relative paths.
@@ -84,10 +84,10 @@ fn merged(cluster: &Path) -> io::Result<Vec<u8>> {
 #[test]
 fn the_traces_of_all_processes_are_merged_by_timestamp() {
     use hardlog_raft::trace::{Tracer, What};
-    let dir = tempfile::tempdir().expect("a directory");
+    let dir = tempfile::tempdir().expect("a temporary directory should be created");
     let tracer = |name: &str| {
         let header = Header::of_process("suite", vec![1, 2]);
-        Tracer::to_file(dir.path().join(name), &header).expect("a file")
+        Tracer::to_file(dir.path().join(name), &header).expect("the file should be accessible")
     };
     let commit = |index| move || What::Commit { index, term: 1 };
     let (own, first) = (tracer(OWN_TRACE), tracer("1.ndjson"));
@@ -101,15 +101,21 @@ fn the_traces_of_all_processes_are_merged_by_timestamp() {
     own.note(2, commit(2));
     pause();
     again.note(1, commit(3));
-    fs::write(dir.path().join("2.ndjson"), "{\"trace\":\"hard").expect("a file");
-    fs::create_dir_all(dir.path().join("2/sub")).expect("a directory");
-    fs::write(dir.path().join("2/sub/file"), "bytes").expect("a file");
+    fs::write(dir.path().join("2.ndjson"), "{\"trace\":\"hard")
+        .expect("the file should be accessible");
+    fs::create_dir_all(dir.path().join("2/sub")).expect("the directory should be created");
+    fs::write(dir.path().join("2/sub/file"), "bytes").expect("the file should be accessible");
     let to = dir.path().join("kept");
-    keep(dir.path(), &to).expect("it is kept");
-    assert_eq!(fs::read(to.join("node-2/sub/file")).expect("a file"), b"bytes");
+    keep(dir.path(), &to).expect("the artifacts should be saved");
+    assert_eq!(
+        fs::read(to.join("node-2/sub/file")).expect("the file should be accessible"),
+        b"bytes"
+    );
     assert!(to.join("timeline.html").exists());
-    let trace = fs::read(to.join("trace.ndjson")).expect("the trace");
-    let events = Reader::new(trace.as_slice()).expect("a header").map(|event| event.expect("one"));
+    let trace = fs::read(to.join("trace.ndjson")).expect("the trace should have been saved");
+    let events = Reader::new(trace.as_slice())
+        .expect("the trace should have a header")
+        .map(|event| event.expect("the event should parse"));
     let events: Vec<Event> = events.collect();
     assert!(events.is_sorted_by_key(|event| event.at), "{events:?}");
     let numbers: Vec<u64> = events.iter().map(|event| event.number).collect();

@@ -157,7 +157,7 @@ struct Watch {
 
 impl Watch {
     fn start(dir: &Path) -> Self {
-        let mut file = File::create(dir.join("watch")).expect("a file in an own directory");
+        let mut file = File::create(dir.join("watch")).expect("the file should be created");
         let stop = Arc::<AtomicBool>::default();
         let stopped = Arc::clone(&stop);
         let thread = thread::spawn(move || {
@@ -171,7 +171,7 @@ impl Watch {
                 if round % 10 == 0 {
                     let began = Instant::now();
                     let synced = file.write_all(b".").and_then(|()| file.sync_data());
-                    synced.expect("a disk that works");
+                    synced.expect("the sync should succeed");
                     longest = longest.max(began.elapsed());
                 }
             }

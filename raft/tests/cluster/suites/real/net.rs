@@ -52,7 +52,7 @@ struct Shared {
 }
 
 struct State {
-    unplugged: BTreeSet<NodeId>,
+    disconnected: BTreeSet<NodeId>,
     muted: BTreeSet<NodeId>,
     unreliable: bool,
     reordering: bool,
@@ -103,7 +103,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl Net {
     pub(super) fn new(scale: u32, seed: u64) -> Self {
         let state = State {
-            unplugged: BTreeSet::new(),
+            disconnected: BTreeSet::new(),
             muted: BTreeSet::new(),
             unreliable: false,
             reordering: false,
@@ -149,15 +149,15 @@ impl Net {
     }
 
     pub(super) fn connect(&self, node: NodeId) {
-        lock(&self.shared.state).unplugged.remove(&node);
+        lock(&self.shared.state).disconnected.remove(&node);
     }
 
     pub(super) fn disconnect(&self, node: NodeId) {
-        lock(&self.shared.state).unplugged.insert(node);
+        lock(&self.shared.state).disconnected.insert(node);
     }
 
     pub(super) fn is_connected(&self, node: NodeId) -> bool {
-        !lock(&self.shared.state).unplugged.contains(&node)
+        !lock(&self.shared.state).disconnected.contains(&node)
     }
 
     pub(super) fn mute(&self, node: NodeId) {
@@ -190,8 +190,8 @@ impl Drop for Net {
 
 impl State {
     fn lets_through(&self, (from, to): (NodeId, NodeId)) -> bool {
-        let unplugged = self.unplugged.contains(&from) || self.unplugged.contains(&to);
-        !unplugged && !self.muted.contains(&from)
+        let disconnected = self.disconnected.contains(&from) || self.disconnected.contains(&to);
+        !disconnected && !self.muted.contains(&from)
     }
 
     fn count(&mut self, message: &Message, bytes: usize) {
@@ -256,9 +256,9 @@ impl Shared {
             let _gone = (back_from.shutdown(Shutdown::Both), back_to.shutdown(Shutdown::Both));
         });
         let closer = sink.try_clone()?;
-        let greeted = answer.pass_greeting(&mut source, &mut sink);
+        let forwarded = answer.pass_greeting(&mut source, &mut sink);
         let ended =
-            greeted.and_then(|()| self.frames(&mut source, link, &Arc::new(Mutex::new(sink))));
+            forwarded.and_then(|()| self.frames(&mut source, link, &Arc::new(Mutex::new(sink))));
         let _gone = (source.shutdown(Shutdown::Both), closer.shutdown(Shutdown::Both));
         ended
     }

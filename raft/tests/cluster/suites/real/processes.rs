@@ -422,7 +422,7 @@ impl Servers for Processes {
 
     fn join(&mut self) -> usize {
         self.checker.gaps.store(true, Ordering::Relaxed);
-        let proxy = self.net.proxy().expect("a port is free");
+        let proxy = self.net.proxy().expect("a loopback port should be free");
         self.addresses.insert(id(self.servers.len()), proxy);
         self.add_server(true).expect("a new server starts")
     }

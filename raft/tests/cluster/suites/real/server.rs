@@ -259,9 +259,8 @@ fn submit(handle: &Handle, command: Bytes) -> String {
 #[ignore = "the real-time suites start this server as a separate process"]
 fn a_server_runs_until_it_is_killed() {
     let Ok(server_args) = env::var(SERVER_ARGS) else { return };
-    let server_args =
-        ServerArgs::decode(&server_args).expect("a line that another process of this test wrote");
-    let dir = env::var_os(DIR).expect("a directory").into();
+    let server_args = ServerArgs::decode(&server_args).expect("the server arguments should decode");
+    let dir = env::var_os(DIR).expect("the directory variable should be set").into();
     // The test has exited or the node failed to start. In the latter case, the test reports it.
     if let Err(error) = serve(&server_args, dir) {
         eprintln!("server {}: {error}", server_args.id);

@@ -61,8 +61,10 @@ impl FrozenSnapshot for Nothing {
 }
 
 fn config(id: NodeId, dir: &std::path::Path, listeners: &[TcpListener]) -> NodeConfig {
-    let address = |listener: &TcpListener| listener.local_addr().expect("it listens");
-    let own = usize::try_from(id - 1).expect("a small id");
+    let address = |listener: &TcpListener| {
+        listener.local_addr().expect("the listener should have an address")
+    };
+    let own = usize::try_from(id - 1).expect("the node id should fit in usize");
     NodeConfig {
         id,
         cluster: 7,
@@ -87,7 +89,7 @@ fn call(server: &Handle, number: u64) -> Result<u64, ProposeError> {
         Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => panic!("no answer"),
         Ok(answer) => answer?,
     };
-    Ok(u64::from_le_bytes(*bytes.first_chunk().expect("eight bytes")))
+    Ok(u64::from_le_bytes(*bytes.first_chunk().expect("the reply should have eight bytes")))
 }
 
 /// Tries each server until the leader responds.
@@ -108,8 +110,8 @@ fn ask(servers: &[Handle], number: u64) -> u64 {
 
 #[test]
 fn test_server_client() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let bind = |_| TcpListener::bind("127.0.0.1:0").expect("a port is free");
+    let dir = tempfile::tempdir().expect("a temporary directory should be created");
+    let bind = |_| TcpListener::bind("127.0.0.1:0").expect("a loopback port should be free");
     let listeners: Vec<TcpListener> = (0..5).map(bind).collect();
     let results: BTreeMap<NodeId, Answers> = (1..=5).map(|id| (id, Answers::default())).collect();
     let start = |(id, results): (&NodeId, &Answers)| {
@@ -133,6 +135,6 @@ fn test_server_client() {
         }
     }
     for node in nodes {
-        node.shutdown().expect("a clean shutdown");
+        node.shutdown().expect("the node should shut down cleanly");
     }
 }

@@ -2,13 +2,13 @@
 //!
 //! ```text
 //!   tick · message · sync · round · worker job · start      (each with a time and a node)
-//!                 └──▶ Machine ──▶ messages ──▶ Checks ──▶ Network ──▶ queue
+//!                 └──▶ NodeProcess ──▶ messages ──▶ Checks ──▶ Network ──▶ queue
 //! ```
-//! `play` and `lab` drive the stage, and add faults and clients.
+//! `play` and `lab` drive the cluster, and add faults and clients.
 //!
 //! Each node is a `Host` with a disk and at most one running process. After a process has handled
-//! an event, `Stage::after` checks for a scheduled power cut, verifies the rules, handles a process
-//! that has failed, and schedules pending syncs and worker jobs.
+//! an event, `SimCluster::after` checks for a scheduled power cut, verifies the rules, handles a
+//! process that has failed, and schedules pending syncs and worker jobs.
 
 mod copies;
 mod events;
@@ -16,9 +16,9 @@ mod handshake;
 mod host;
 mod log_repair;
 mod loss;
+mod nodes;
 mod peer_states;
 mod repair;
-mod roster;
 mod rot;
 #[cfg(test)]
 mod tests;
@@ -42,8 +42,8 @@ use self::events::{Event, Scheduled, Sent};
 pub(super) use self::host::Host;
 use super::{
     Micros,
-    machine::Worker,
-    network::{Network, Traffic, Weather, between, chance, is_reply},
+    network::{Network, NetworkConditions, Traffic, between, chance, is_reply},
+    process::Worker,
     trace::Trace,
     watch::{Breach, Check, Checks, End},
 };
@@ -89,7 +89,7 @@ pub struct Setting {
     /// A planted bug in the rollback counters, if any.
     pub numbers_bug: Option<NumbersBug>,
     /// The network conditions.
-    pub weather: Weather,
+    pub weather: NetworkConditions,
     /// The minimum and maximum duration of a sync.
     pub sync_time: (Micros, Micros),
     /// The maximum scheduling delay of a thread, or 0 for none.
@@ -144,7 +144,7 @@ impl Setting {
             patient_bug: None,
             numbers_every: 500,
             numbers_bug: None,
-            weather: Weather::fine(),
+            weather: NetworkConditions::fine(),
             sync_time: (100, 2000),
             lag: 0,
             model: Model::Strict,
@@ -169,7 +169,7 @@ impl Setting {
 pub type Make = Box<dyn FnMut(NodeId) -> Box<dyn StateMachine>>;
 
 /// The simulated cluster: its hosts, network, invariant checker and event queue.
-pub(super) struct Stage {
+pub(super) struct SimCluster {
     pub(super) setting: Setting,
     pub(super) hosts: BTreeMap<NodeId, Host>,
     pub(super) network: Network,
@@ -190,7 +190,7 @@ pub(super) struct Stage {
     /// The number of messages sent.
     sent: u64,
     /// The number of ids allocated to nodes that are never started.
-    pub(super) ghosts: u64,
+    pub(super) absent_ids: u64,
     /// The first rule violation. Once it is set, no further events run.
     pub(super) breach: Option<Breach>,
     make: Make,
@@ -201,9 +201,9 @@ pub(super) struct Stage {
     codec: Bincode,
 }
 
-impl Stage {
+impl SimCluster {
     pub(super) fn new(setting: Setting, seed: u64, make: Make) -> Self {
-        let mut stage = Self {
+        let mut cluster = Self {
             hosts: BTreeMap::new(),
             network: Network::new(setting.weather.clone()),
             checks: Checks::new(Membership::of_voters((1..=setting.size).collect())),
@@ -216,7 +216,7 @@ impl Stage {
             torn: 0,
             torn_tails: 0,
             sent: 0,
-            ghosts: 0,
+            absent_ids: 0,
             breach: None,
             make,
             queue: BinaryHeap::new(),
@@ -226,10 +226,10 @@ impl Stage {
             codec: Bincode::new(u32::MAX.into()),
             setting,
         };
-        for _ in 0..stage.setting.size {
-            stage.add_node();
+        for _ in 0..cluster.setting.size {
+            cluster.add_node();
         }
-        stage
+        cluster
     }
 
     /// Returns the virtual time since the start of the run.
@@ -318,8 +318,8 @@ impl Stage {
 
     /// Checks an acknowledgement against rule 22.
     fn acknowledges(&self, message: &Message) -> Check {
-        let machine = self.hosts.get(&message.from).and_then(|host| host.machine.as_ref());
-        machine.map_or(Ok(()), |machine| Checks::acknowledges(message, machine))
+        let process = self.hosts.get(&message.from).and_then(|host| host.process.as_ref());
+        process.map_or(Ok(()), |process| Checks::acknowledges(message, process))
     }
 
     /// Traces a message that is not delivered.
@@ -348,8 +348,8 @@ impl Stage {
         // Record the new configuration now. A fault injected before the node's next round must
         // leave a majority of the new members intact too.
         let host = self.hosts.get(&id).filter(|host| !host.lost_state);
-        if let Some(machine) = host.and_then(|host| host.machine.as_ref()) {
-            let check = self.checks.memberships.observe(id, machine.core());
+        if let Some(process) = host.and_then(|host| host.process.as_ref()) {
+            let check = self.checks.memberships.observe(id, process.core());
             self.record_check(check);
         }
         self.send(sent);
@@ -360,28 +360,28 @@ impl Stage {
 
     fn after(&mut self, id: NodeId) {
         let Some(host) = self.hosts.get_mut(&id) else { return };
-        let Some(machine) = &host.machine else { return };
-        if host.cut_at.is_some_and(|at| machine.ops() >= at) {
-            self.end(id, End::PowerCut);
+        let Some(process) = &host.process else { return };
+        if host.cut_at.is_some_and(|at| process.ops() >= at) {
+            self.stop_process(id, End::PowerCut);
             return;
         }
         let check = match host.lost_state {
-            false => self.checks.observe(id, machine),
+            false => self.checks.observe(id, process),
             true => Ok(()),
         };
         let tail_lost = host.tail_lost;
-        let core = machine.core();
+        let core = process.core();
         let words = [
             id,
             core.term(),
             core.commit(),
             core.last_id().index,
             core.last_id().term,
-            machine.applied(),
-            machine.ops(),
+            process.applied(),
+            process.ops(),
             core.role() as u64,
         ];
-        let failed = machine.failed().map(ToString::to_string);
+        let failed = process.failed().map(ToString::to_string);
         self.trace.note(self.now, &words, || {
             let [_, term, commit, last, last_term, applied, ops, _] = words;
             let role = core.role();
@@ -412,13 +412,13 @@ impl Stage {
             return self.record_check(super::watch::breach(20, what));
         }
         let how = if chance(&mut self.rng, 500) { End::Kill } else { End::PowerCut };
-        self.end(id, how);
+        self.stop_process(id, how);
     }
 
     fn plan_sync(&mut self, id: NodeId) {
         let time = between(&mut self.rng, self.setting.sync_time);
         let Some(host) = self.hosts.get_mut(&id) else { return };
-        let wants = host.machine.as_ref().is_some_and(super::machine::Machine::wants_sync);
+        let wants = host.process.as_ref().is_some_and(super::process::NodeProcess::wants_sync);
         if wants && !host.syncing {
             host.syncing = true;
             let at = (self.now + time * host.slowness + host.sync_delay).max(host.hangs_until);
@@ -431,7 +431,7 @@ impl Stage {
         for worker in Worker::ALL {
             let lag = self.setting.lag;
             let Some(host) = self.hosts.get_mut(&id) else { return };
-            let due = host.machine.as_ref().is_some_and(|machine| machine.has_work(worker));
+            let due = host.process.as_ref().is_some_and(|process| process.has_work(worker));
             if due && !host.working.contains(&worker) {
                 host.working.push(worker);
                 let generation = host.generation;
@@ -444,25 +444,25 @@ impl Stage {
     /// Checks rule 6. Call it after each input, before the next can change the configuration.
     fn check_commit_durable(&mut self, id: NodeId) {
         let Some(host) = self.hosts.get(&id).filter(|host| !host.lost_state) else { return };
-        let Some(machine) = &host.machine else { return };
-        let check = self.checks.check_commit_durable(id, machine.core());
+        let Some(process) = &host.process else { return };
+        let check = self.checks.check_commit_durable(id, process.core());
         self.record_check(check);
     }
 
     /// Returns a node's process, unless it is down, paused or excluded for having lost its state.
-    pub(super) fn machine(&mut self, id: NodeId) -> Option<&mut super::machine::Machine> {
+    pub(super) fn process(&mut self, id: NodeId) -> Option<&mut super::process::NodeProcess> {
         let checks = self.setting.identity_checks;
         let counts = |host: &&mut Host| !(host.paused || host.lost_state && checks);
-        self.hosts.get_mut(&id).filter(counts)?.machine.as_mut()
+        self.hosts.get_mut(&id).filter(counts)?.process.as_mut()
     }
 
     /// Returns the leader with the highest term.
     pub(super) fn leader(&self) -> Option<NodeId> {
         let counts = |host: &Host| !(host.lost_state && self.setting.identity_checks);
         let hosts = self.hosts.iter().filter(|(_, host)| counts(host));
-        let machines = hosts.filter_map(|(id, host)| Some((id, host.machine.as_ref()?)));
-        let leaders = machines.filter(|(_, machine)| machine.is_leader());
-        leaders.max_by_key(|(_, machine)| machine.core().term()).map(|(id, _)| *id)
+        let processes = hosts.filter_map(|(id, host)| Some((id, host.process.as_ref()?)));
+        let leaders = processes.filter(|(_, process)| process.is_leader());
+        leaders.max_by_key(|(_, process)| process.core().term()).map(|(id, _)| *id)
     }
 
     /// Creates the state machine for a node.

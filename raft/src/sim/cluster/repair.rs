@@ -5,18 +5,18 @@
 
 use hardlog::EntryId;
 
-use super::{PatientBug, Stage, events::Event};
+use super::{PatientBug, SimCluster, events::Event};
 use crate::{
     config::Mutation,
     message::NodeId,
     repair::{RepairRequest, RepairResponse},
     sim::{
-        machine::Process,
         network::{between, chance},
+        process::ProcessId,
     },
 };
 
-impl Stage {
+impl SimCluster {
     /// Sends a node's repair requests.
     pub(super) fn send_repair_requests(
         &mut self,
@@ -24,11 +24,12 @@ impl Stage {
         repair_requests: Vec<(NodeId, RepairRequest)>,
     ) {
         let Some(generation) = self.hosts.get(&id).map(|host| host.generation) else { return };
-        for (to, ask) in repair_requests {
-            self.trace
-                .note(self.now, &[id, to, 25], || format!("{id} -> {to} repair request: {ask:?}"));
+        for (to, request) in repair_requests {
+            self.trace.note(self.now, &[id, to, 25], || {
+                format!("{id} -> {to} repair request: {request:?}")
+            });
             if let Some(at) = self.repair_arrival(id, to) {
-                self.plan(at, Event::RepairRequest((id, generation), to, Box::new(ask)));
+                self.plan(at, Event::RepairRequest((id, generation), to, Box::new(request)));
             }
         }
     }
@@ -44,19 +45,24 @@ impl Stage {
     }
 
     /// Delivers a repair request, altering it first if a planted bug calls for that.
-    pub(super) fn deliver_repair_request(&mut self, by: Process, id: NodeId, ask: &RepairRequest) {
+    pub(super) fn deliver_repair_request(
+        &mut self,
+        by: ProcessId,
+        id: NodeId,
+        request: &RepairRequest,
+    ) {
         let is_admitted = self.is_recovering(by.0) || self.ensure_connected(by, id);
         if !is_admitted || !self.are_linked(by.0, id) {
             return;
         }
-        let any_stretch = self.setting.patient_bug == Some(PatientBug::AnyStretch);
+        let skips_anchor_check = self.setting.patient_bug == Some(PatientBug::AnyStretch);
         let any_entry = self.setting.config.has(Mutation::RefilledByIndex);
-        let Some(machine) = self.machine(id) else { return };
-        let mut ask = ask.clone();
-        let log = machine.log();
+        let Some(process) = self.process(id) else { return };
+        let mut request = request.clone();
+        let log = process.log();
         let own = |id: &mut EntryId| *id = log.id_at(id.index).unwrap_or(*id);
-        match &mut ask {
-            RepairRequest::Between { anchor, .. } if any_stretch => {
+        match &mut request {
+            RepairRequest::Between { anchor, .. } if skips_anchor_check => {
                 // Anchor the request at the server's own entry, or its last one.
                 anchor.index = anchor.index.min(log.next_log_index().saturating_sub(1));
                 own(anchor);
@@ -67,7 +73,7 @@ impl Stage {
             }),
             _ => {}
         }
-        machine.on_repair_request(by, &ask);
+        process.on_repair_request(by, &request);
         self.round_soon(id);
     }
 
@@ -75,11 +81,11 @@ impl Stage {
     pub(super) fn send_repair_responses(
         &mut self,
         id: NodeId,
-        repair_responses: Vec<(Process, RepairResponse)>,
+        repair_responses: Vec<(ProcessId, RepairResponse)>,
     ) {
-        for (to, give) in repair_responses {
+        for (to, response) in repair_responses {
             if let Some(at) = self.repair_arrival(id, to.0) {
-                self.plan(at, Event::RepairResponse(id, to, Box::new(give)));
+                self.plan(at, Event::RepairResponse(id, to, Box::new(response)));
             }
         }
     }
@@ -88,18 +94,18 @@ impl Stage {
     pub(super) fn deliver_repair_response(
         &mut self,
         from: NodeId,
-        (id, generation): Process,
-        give: RepairResponse,
+        (id, generation): ProcessId,
+        response: RepairResponse,
     ) {
         self.trace.note(self.now, &[from, id, 30], || {
-            format!("{from} -> {id} repair response: {give:?}")
+            format!("{from} -> {id} repair response: {response:?}")
         });
         let there =
             self.hosts.get(&id).is_some_and(|host| host.generation == generation && !host.paused);
         if there && self.is_recovering(id) {
-            self.on_log_repair_response(id, from, give);
-        } else if let Some(machine) = self.machine(id).filter(|_| there) {
-            machine.take(from, give);
+            self.on_log_repair_response(id, from, response);
+        } else if let Some(process) = self.process(id).filter(|_| there) {
+            process.take(from, response);
             self.round_soon(id);
         }
     }

@@ -7,7 +7,7 @@
 //! that knew a newer state of that disk must reject it, and no other node may be rejected (rule
 //! 21).
 
-use super::{Host, Stage};
+use super::{Host, SimCluster};
 use crate::{
     message::NodeId,
     sim::{lock, watch::breach},
@@ -22,7 +22,11 @@ pub(super) struct Rejection {
 }
 
 /// Connects `one` to `other`, exchanging hellos and rollback counters as a real connection does.
-pub(super) fn shake_hands(one: &Handshaker, other: &Handshaker, version: u16) -> Option<Rejection> {
+pub(super) fn perform_handshake(
+    one: &Handshaker,
+    other: &Handshaker,
+    version: u16,
+) -> Option<Rejection> {
     for (known, peer) in [(one, other.id), (other, one.id)] {
         lock(&known.peers).insert(peer);
     }
@@ -49,7 +53,7 @@ pub(super) fn shake_hands(one: &Handshaker, other: &Handshaker, version: u16) ->
     }
 }
 
-impl Stage {
+impl SimCluster {
     /// Returns whether messages are delivered in both directions.
     pub(super) fn are_linked(&self, one: NodeId, other: NodeId) -> bool {
         self.network.lets_through(one, other) && self.network.lets_through(other, one)
@@ -74,41 +78,41 @@ impl Stage {
         to: NodeId,
     ) -> bool {
         let (Some(a), Some(b)) = (self.hosts.get(&from), self.hosts.get(&to)) else { return false };
-        if let Some(known) = b.met.get(&(from, generation)) {
+        if let Some(known) = b.handshakes.get(&(from, generation)) {
             return *known;
         }
-        let (Some(one), Some(other)) = (&a.machine, &b.machine) else { return false };
+        let (Some(one), Some(other)) = (&a.process, &b.process) else { return false };
         // A stopped or paused process cannot complete a handshake.
         if a.generation != generation || a.paused || b.paused {
             return false;
         }
-        let version = if a.is_old || b.is_old { VERSION_3 } else { VERSION };
+        let version = if a.uses_protocol_3 || b.uses_protocol_3 { VERSION_3 } else { VERSION };
         let (one, other) = (&one.handshaker, &other.handshaker);
-        let refused = shake_hands(one, other, version);
-        let welcome = refused.is_none() || !self.setting.identity_checks;
+        let refused = perform_handshake(one, other, version);
+        let accepted = refused.is_none() || !self.setting.identity_checks;
         let connected = (one.counters.connected(to), other.counters.connected(from));
         let other_generation = b.generation;
         let both =
             [(to, (from, generation), connected.1), (from, (to, other_generation), connected.0)];
         for (id, key, connected) in both {
             if let Some(host) = self.hosts.get_mut(&id) {
-                host.met.insert(key, welcome);
-                if welcome && version >= VERSION {
+                host.handshakes.insert(key, accepted);
+                if accepted && version >= VERSION {
                     host.connected.insert(key.0, connected);
                 }
             }
         }
-        if let Some(Rejection { who, by, verdict }) = refused.filter(|_| !welcome) {
+        if let Some(Rejection { who, by, verdict }) = refused.filter(|_| !accepted) {
             // A real node learns of the rejection at the latest when it initiates a connection.
-            let machine = self.hosts.get(&who).and_then(|host| host.machine.as_ref());
-            machine.into_iter().for_each(|machine| (machine.handshaker.on_rejected)(by));
+            let process = self.hosts.get(&who).and_then(|host| host.process.as_ref());
+            process.into_iter().for_each(|process| (process.handshaker.on_rejected)(by));
             self.on_peer_rejected(who, verdict);
         }
-        if self.setting.identity_checks && welcome {
+        if self.setting.identity_checks && accepted {
             self.check_admitted(from, to);
             self.check_admitted(to, from);
         }
-        welcome
+        accepted
     }
 
     /// Delivers a new rollback counter to a peer, if the peer is reachable.
@@ -116,8 +120,8 @@ impl Stage {
         let Some(generation) = self.hosts.get(&from).map(|host| host.generation) else { return };
         if self.are_linked(from, to) && self.ensure_connected((from, generation), to) {
             let receiver = self.hosts.get(&to).filter(|host| !host.paused);
-            if let Some(machine) = receiver.and_then(|host| host.machine.as_ref()) {
-                machine.handshaker.counters.on_peer_counter(from, number);
+            if let Some(process) = receiver.and_then(|host| host.process.as_ref()) {
+                process.handshaker.counters.on_peer_counter(from, number);
             }
         }
     }
@@ -125,7 +129,7 @@ impl Stage {
     /// Returns whether a running, undamaged peer can still detect that this node lost its state.
     pub(super) fn is_detectable(&self, id: NodeId) -> bool {
         let Some(host) = self.hosts.get(&id) else { return false };
-        let counts = |other: &Host| other.machine.is_some() && !other.damaged;
+        let counts = |other: &Host| other.process.is_some() && !other.damaged;
         host.known_by.iter().any(|other| self.hosts.get(other).is_some_and(counts))
     }
 
@@ -142,7 +146,7 @@ impl Stage {
         self.trace.note(self.now, &words, || format!("node {who} is rejected: {verdict:?}"));
         let Some(host) = self.hosts.get_mut(&who) else { return };
         if host.lost_state {
-            host.noticed = true;
+            host.rejected_by_peer = true;
         } else if !host.damaged {
             self.record_check(breach(21, format!("healthy node {who} was rejected: {verdict:?}")));
         }

@@ -2,7 +2,7 @@
 
 use hardlog::fs::sim::SimFs;
 
-use super::{Host, Stage};
+use super::{Host, SimCluster};
 use crate::{
     core::Membership,
     message::NodeId,
@@ -12,9 +12,9 @@ use crate::{
 /// The maximum number of nodes that join in one run.
 const JOINERS_MAX: usize = 6;
 /// Ids above this belong to nodes that are never started.
-const GHOSTS: NodeId = 1000;
+const ABSENT_ID_BASE: NodeId = 1000;
 
-impl Stage {
+impl SimCluster {
     /// Starts a new node with an empty disk and an unused id.
     pub(in crate::sim) fn add_node(&mut self) -> NodeId {
         let id = self.hosts.keys().next_back().map_or(1, |last| last + 1);
@@ -27,10 +27,10 @@ impl Stage {
             _ => between(&mut self.rng, self.setting.rates),
         };
         let joining = id > self.setting.size;
-        let is_old = chance(&mut self.rng, self.setting.old_nodes);
+        let uses_protocol_3 = chance(&mut self.rng, self.setting.old_nodes);
         let mut host = Host::new(disk, tick * rate / 1000, joining);
-        host.is_old = is_old;
-        host.is_legacy = is_old || chance(&mut self.rng, self.setting.old_nodes);
+        host.uses_protocol_3 = uses_protocol_3;
+        host.is_earlier_release = uses_protocol_3 || chance(&mut self.rng, self.setting.old_nodes);
         self.hosts.insert(id, host);
         self.start(id);
         id
@@ -42,9 +42,9 @@ impl Stage {
     }
 
     /// Allocates the id of a node that is never started.
-    pub(in crate::sim) fn ghost(&mut self) -> NodeId {
-        self.ghosts += 1;
-        GHOSTS + self.ghosts
+    pub(in crate::sim) fn allocate_absent_id(&mut self) -> NodeId {
+        self.absent_ids += 1;
+        ABSENT_ID_BASE + self.absent_ids
     }
 
     /// Returns whether a node is running or will restart, and has kept its votes and its log.
@@ -59,11 +59,7 @@ impl Stage {
 
     /// Returns whether the reliable nodes other than `lost` form a quorum of every configuration in
     /// force and of `next`, and hold an intact copy of every corrupted entry.
-    pub(in crate::sim) fn can_spare(
-        &self,
-        lost: Option<NodeId>,
-        next: Option<&Membership>,
-    ) -> bool {
+    pub(in crate::sim) fn can_lose(&self, lost: Option<NodeId>, next: Option<&Membership>) -> bool {
         let there = |id| Some(id) != lost && self.is_reliable(id);
         let may_catch_up = |id| self.hosts.get(&id).is_some_and(|host| !host.retired);
         self.checks.memberships.can_decide(next, &there, &may_catch_up)
@@ -76,7 +72,7 @@ impl Stage {
         for id in self.ids() {
             let Some(host) = self.hosts.get(&id).filter(|host| host.lost_state) else { continue };
             let is_undetectable = !self.is_detectable(id);
-            if !host.retired && (host.noticed || is_undetectable) {
+            if !host.retired && (host.rejected_by_peer || is_undetectable) {
                 self.retire(id, "its disk was wiped or rolled back");
             }
         }

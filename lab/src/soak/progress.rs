@@ -23,7 +23,7 @@ const REDRAW_INTERVAL: Duration = Duration::from_millis(250);
 const LINE: Duration = Duration::from_secs(10);
 
 /// The state of the progress display.
-pub(super) struct Board {
+pub(super) struct Progress {
     terminal: bool,
     colour: bool,
     began: Instant,
@@ -32,7 +32,7 @@ pub(super) struct Board {
     lines: usize,
 }
 
-impl Board {
+impl Progress {
     pub(super) fn new() -> Self {
         let terminal = io::stderr().is_terminal();
         let colour = terminal && env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());

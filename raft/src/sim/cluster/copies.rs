@@ -8,16 +8,16 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use hardlog::{Log, fs::sim::SimFs};
 
-use super::{Host, Stage, handshake::shake_hands};
+use super::{Host, SimCluster, handshake::perform_handshake};
 use crate::{
     boot,
     membership::Configuration,
     message::NodeId,
     rollback::{CounterConfig, RollbackCounters},
     sim::{
-        machine::{Machine, NodeParams},
         network::chance,
         null_machine::NullStateMachine,
+        process::{NodeParams, NodeProcess},
         watch::End,
     },
     trace::{Tracer, What},
@@ -27,23 +27,23 @@ use crate::{
 /// The number of ticks for which a clone runs.
 const CLONE_TICKS: u32 = 60;
 
-impl Stage {
+impl SimCluster {
     /// Returns the running, undamaged peers of `id` whose fully synced log satisfies `knows`.
     fn peers_matching(&self, id: NodeId, knows: impl Fn(NodeId, &Log) -> bool) -> BTreeSet<NodeId> {
         let others = self.hosts.iter().filter(|(other, host)| **other != id && !host.damaged);
-        let running = others.filter_map(|(other, host)| Some((*other, host.machine.as_ref()?)));
-        let sure = running.filter(|(_, machine)| !machine.wants_sync());
-        sure.filter(|(other, machine)| knows(*other, machine.log())).map(|(id, _)| id).collect()
+        let running = others.filter_map(|(other, host)| Some((*other, host.process.as_ref()?)));
+        let synced = running.filter(|(_, process)| !process.wants_sync());
+        synced.filter(|(other, process)| knows(*other, process.log())).map(|(id, _)| id).collect()
     }
 
     /// Replaces a node's disk with an empty one and restarts it as a new node. Does so only if a
     /// peer has recorded the old disk, because the wipe is otherwise undetectable. Returns whether
     /// it did.
     pub(in crate::sim) fn wipe(&mut self, id: NodeId) -> bool {
-        let Some(machine) = self.hosts.get(&id).and_then(|host| host.machine.as_ref()) else {
+        let Some(process) = self.hosts.get(&id).and_then(|host| host.process.as_ref()) else {
             return false;
         };
-        let own = machine.log().log_id();
+        let own = process.log().log_id();
         let seen =
             |log: &Log| boot::seen_peers(log).is_ok_and(|s| s.get(&id).is_some_and(|s| s.0 == own));
         let known_by = self.peers_matching(id, |_, log| seen(log));
@@ -73,7 +73,7 @@ impl Stage {
             return true;
         }
         if chance(&mut self.rng, 500) {
-            self.end(id, End::Kill);
+            self.stop_process(id, End::Kill);
         }
         if let Some(host) = self.hosts.get_mut(&id) {
             host.backup = Some(backup);
@@ -104,8 +104,9 @@ impl Stage {
         self.peers_matching(id, |other, log| {
             let counters = RollbackCounters::of(log, CounterConfig::default());
             let heard = counters.map_or(0, |counters| counters.exchange_for(id).heard);
-            let both_speak = !self.hosts[&id].is_old && !self.hosts[&other].is_old;
-            both_speak && heard > old.exchange_for(other).own
+            let both_exchange_counters =
+                !self.hosts[&id].uses_protocol_3 && !self.hosts[&other].uses_protocol_3;
+            both_exchange_counters && heard > old.exchange_for(other).own
         })
     }
 
@@ -116,10 +117,10 @@ impl Stage {
         known_by: BTreeSet<NodeId>,
         what: &'static str,
     ) -> bool {
-        if known_by.is_empty() || !self.can_spare(Some(id), None) {
+        if known_by.is_empty() || !self.can_lose(Some(id), None) {
             return false;
         }
-        self.end(id, End::Kill);
+        self.stop_process(id, End::Kill);
         let Some(host) = self.hosts.get_mut(&id) else { return false };
         (host.disk, host.initialized) = (disk, what != "wiped");
         (host.lost_state, host.damaged) = (true, true);
@@ -135,13 +136,13 @@ impl Stage {
     pub(in crate::sim) fn start_clone(&mut self, id: NodeId) {
         let seed = self.rng.next_u64();
         let fresh = chance(&mut self.rng, 500);
-        let healthy = |host: &&Host| can_be_copied(host) && !host.damaged && !host.is_old;
+        let healthy = |host: &&Host| can_be_copied(host) && !host.damaged && !host.uses_protocol_3;
         let Some(host) = self.hosts.get(&id).filter(healthy) else { return };
         let disk = match &host.backup {
             Some(backup) if !fresh => backup.kill_image(),
             _ => copy(&host.disk),
         };
-        let started = Machine::start(NodeParams {
+        let started = NodeProcess::start(NodeParams {
             id,
             voters: Vec::new(),
             config: self.setting.config.clone(),
@@ -149,7 +150,7 @@ impl Stage {
             heals: false,
             policy: self.setting.policy,
             disk,
-            machine: Box::new(NullStateMachine),
+            state_machine: Box::new(NullStateMachine),
             seed,
             snapshot_every_bytes: u64::MAX,
             keep_behind: 0,
@@ -157,7 +158,7 @@ impl Stage {
             node_tracer: Tracer::off().of(id),
         });
         let Ok((mut clone, _)) = started else { return };
-        // The clone of a sole voter elects itself, and cannot be told from the original.
+        // The clone of a sole voter elects itself, and looks the same as the original.
         let alone = |c: &Configuration| c.membership.voters().iter().eq([id]);
         if clone.core().configurations().iter().any(alone) {
             return;
@@ -166,21 +167,21 @@ impl Stage {
         self.setting.tracer.note(0, || What::fault("copy-started", [id]));
         let mut connected = Vec::new();
         for (other, host) in &self.hosts {
-            let Some(machine) = host.machine.as_ref().filter(|_| !host.paused) else { continue };
-            if *other == id || host.is_old || !self.are_linked(id, *other) {
+            let Some(process) = host.process.as_ref().filter(|_| !host.paused) else { continue };
+            if *other == id || host.uses_protocol_3 || !self.are_linked(id, *other) {
                 continue;
             }
-            if shake_hands(&clone.handshaker, &machine.handshaker, VERSION).is_some() {
+            if perform_handshake(&clone.handshaker, &process.handshaker, VERSION).is_some() {
                 return; // The peer rejects the outdated clone, which stops.
             }
             connected.push(clone.handshaker.counters.connected(*other));
         }
         for _ in 0..CLONE_TICKS {
-            let _unheard = (clone.tick(), clone.round());
+            let _discarded = (clone.tick(), clone.round());
             clone.sync();
             for (to, number) in clone.take_counters() {
-                if let Some(machine) = self.hosts.get(&to).and_then(|host| host.machine.as_ref()) {
-                    machine.handshaker.counters.on_peer_counter(id, number);
+                if let Some(process) = self.hosts.get(&to).and_then(|host| host.process.as_ref()) {
+                    process.handshaker.counters.on_peer_counter(id, number);
                 }
             }
         }
@@ -190,7 +191,7 @@ impl Stage {
 /// Returns whether a node is running and fully synced. Otherwise a copy could be newer than the
 /// state that the next power cut leaves.
 fn can_be_copied(host: &Host) -> bool {
-    host.machine.as_ref().is_some_and(|machine| !machine.wants_sync())
+    host.process.as_ref().is_some_and(|process| !process.wants_sync())
 }
 
 /// Copies a disk without its capacity limit, because a log on a full disk would open read-only.

@@ -12,21 +12,22 @@ use hardlog::{
     repair::{self, ApplyOptions, Ask},
 };
 
-use super::Stage;
+use super::SimCluster;
 use crate::{boot, message::NodeId, sim::watch::End, trace::What};
 
-impl Stage {
+impl SimCluster {
     /// Removes entries from the end of a node's log, and restarts the node.
     pub(in crate::sim) fn lose_end(&mut self, id: NodeId) {
-        if !self.setting.heals || !self.can_spare(Some(id), None) {
+        if !self.setting.heals || !self.can_lose(Some(id), None) {
             return;
         }
         let Some(host) = self.hosts.get(&id) else { return };
-        let settled = host.machine.as_ref().filter(|machine| !machine.wants_sync());
-        let Some(machine) = settled.filter(|_| !host.is_old && !host.disk_had_faults()) else {
+        let synced = host.process.as_ref().filter(|process| !process.wants_sync());
+        let Some(process) = synced.filter(|_| !host.uses_protocol_3 && !host.disk_had_faults())
+        else {
             return;
         };
-        let log = machine.log();
+        let log = process.log();
         let marked = log.snapshot_mark().map_or(0, |mark| mark.id.index);
         let (first, next) = (log.first_log_index().max(marked + 1), log.next_log_index());
         if first >= next || !host.corrupt_entries.is_empty() {
@@ -35,7 +36,7 @@ impl Stage {
         let cut = first + self.rng.next_u64() % (next - first);
         let disk = host.disk.kill_image();
         let Some(term) = cut_off(&disk, &self.setting.options, cut) else { return };
-        self.end(id, End::Kill);
+        self.stop_process(id, End::Kill);
         let Some(host) = self.hosts.get_mut(&id) else { return };
         (host.disk, host.tail_lost, host.knows_loss) = (disk, true, false);
         self.lost_ends += 1;
@@ -48,9 +49,9 @@ impl Stage {
     /// Clears a node's lost-tail state once the node has durably recorded that it caught up.
     pub(super) fn note_tail_caught_up(&mut self, id: NodeId) {
         let Some(host) = self.hosts.get_mut(&id).filter(|host| host.tail_lost) else { return };
-        let settled = host.machine.as_ref().filter(|machine| !machine.wants_sync());
-        let settled = settled.filter(|_| !self.setting.forgets_losses);
-        if settled.is_some_and(|machine| boot::tail_lost_term(machine.log()).is_none()) {
+        let synced = host.process.as_ref().filter(|process| !process.wants_sync());
+        let synced = synced.filter(|_| !self.setting.forgets_losses);
+        if synced.is_some_and(|process| boot::tail_lost_term(process.log()).is_none()) {
             host.tail_lost = false;
             self.checks.lost_end(id, None);
         }

@@ -11,7 +11,7 @@ use hardlog::{
 };
 
 use super::{
-    Stage,
+    SimCluster,
     events::{Event, Sent},
     log_repair::PendingRepair,
     loss,
@@ -23,8 +23,8 @@ use crate::{
     rollback::Connected,
     sim::{
         Micros,
-        machine::{Machine, NodeParams, Worker},
         network::{between, chance},
+        process::{NodeParams, NodeProcess, Worker},
         watch::{Checks, End, Started, breach},
     },
     trace::What,
@@ -37,7 +37,7 @@ const NOTICE_TICKS: u64 = 3;
 
 /// A node's disk, its process if one is running, and its fault state.
 pub(in crate::sim) struct Host {
-    pub(in crate::sim) machine: Option<Machine>,
+    pub(in crate::sim) process: Option<NodeProcess>,
     pub(in crate::sim) disk: SimFs,
     /// Incremented at each start and stop, so that events for an earlier process are ignored.
     pub(in crate::sim) generation: u64,
@@ -48,7 +48,7 @@ pub(in crate::sim) struct Host {
     pub(in crate::sim) late_ticks: u32,
     pub(in crate::sim) backlog: Vec<(Sent, Message)>,
     /// The processes with which a handshake was made, and whether it succeeded.
-    pub(super) met: BTreeMap<(NodeId, u64), bool>,
+    pub(super) handshakes: BTreeMap<(NodeId, u64), bool>,
     /// The connected peers that can receive rollback counters.
     pub(super) connected: BTreeMap<NodeId, Connected>,
     pub(in crate::sim) round_planned: bool,
@@ -70,12 +70,13 @@ pub(in crate::sim) struct Host {
     pub(in crate::sim) cut_at: Option<u64>,
     /// Whether a log was created on this disk, so that the next start must find it.
     pub(super) initialized: bool,
-    how_it_ended: End,
+    last_stop: End,
     /// Whether an I/O fault has been injected since the last crash.
     pub(in crate::sim) faulted: bool,
     /// Whether the disk was corrupted arbitrarily. If its log fails to open, the node is retired.
     pub(in crate::sim) damaged: bool,
-    /// The entries whose payloads were corrupted, until a later process finds them repaired.
+    /// The entries whose payloads were corrupted. An entry is removed once the node has restarted
+    /// and no longer reports it as faulty.
     pub(in crate::sim) corrupt_entries: BTreeSet<EntryId>,
     /// The generation of the process that was running when they were corrupted.
     pub(super) corrupted_in: u64,
@@ -85,20 +86,21 @@ pub(in crate::sim) struct Host {
     pub(super) knows_loss: bool,
     /// The disk of the staging log, present while the node's log has a gap.
     pub(super) staging: Option<SimFs>,
-    /// The repair in progress while the node is in recovery mode and has no `machine`.
+    /// The repair in progress while the node is in recovery mode and has no `process`.
     pub(super) pending_repair: Option<PendingRepair>,
     /// Whether the disk was wiped or rolled back, so that votes and acknowledgements may be lost.
     pub(in crate::sim) lost_state: bool,
     /// The peers that knew a newer state of the disk at that time, and so must reject it.
     pub(super) known_by: BTreeSet<NodeId>,
     /// Whether a peer has rejected the wiped or rolled-back disk.
-    pub(in crate::sim) noticed: bool,
+    pub(in crate::sim) rejected_by_peer: bool,
     /// An earlier copy of the disk.
     pub(in crate::sim) backup: Option<SimFs>,
-    /// It uses protocol version 3, as release 0.1.0 does, until it is upgraded.
-    pub(in crate::sim) is_old: bool,
-    /// It runs either earlier release: it votes despite `maybe_lost` and exchanges no peer states.
-    pub(in crate::sim) is_legacy: bool,
+    /// Whether the node uses protocol version 3, which has no repair from peers, until its upgrade.
+    pub(in crate::sim) uses_protocol_3: bool,
+    /// Whether the node behaves like either earlier release: it votes despite `maybe_lost` and
+    /// exchanges no peer states.
+    pub(in crate::sim) is_earlier_release: bool,
     /// Whether the node started without a membership, to be added later.
     pub(super) joining: bool,
     /// Whether the node has been shut down permanently.
@@ -114,7 +116,7 @@ pub(in crate::sim) struct Host {
 impl Host {
     pub(super) fn new(disk: SimFs, tick: Micros, joining: bool) -> Self {
         Self {
-            machine: None,
+            process: None,
             disk,
             generation: 0,
             tick,
@@ -122,7 +124,7 @@ impl Host {
             paused: false,
             late_ticks: 0,
             backlog: Vec::new(),
-            met: BTreeMap::new(),
+            handshakes: BTreeMap::new(),
             connected: BTreeMap::new(),
             round_planned: false,
             round_missed: false,
@@ -135,7 +137,7 @@ impl Host {
             torn_tails: Vec::new(),
             cut_at: None,
             initialized: false,
-            how_it_ended: End::Kill,
+            last_stop: End::Kill,
             faulted: false,
             damaged: false,
             corrupt_entries: BTreeSet::new(),
@@ -146,10 +148,10 @@ impl Host {
             knows_loss: false,
             lost_state: false,
             known_by: BTreeSet::new(),
-            noticed: false,
+            rejected_by_peer: false,
             backup: None,
-            is_old: false,
-            is_legacy: false,
+            uses_protocol_3: false,
+            is_earlier_release: false,
             joining,
             retired: false,
             stays_down: false,
@@ -170,19 +172,19 @@ impl Host {
     /// Records that an I/O fault was injected into the disk.
     pub(in crate::sim) fn mark_faulted(&mut self) {
         self.faulted = true;
-        if let Some(machine) = &mut self.machine {
-            machine.had_io_fault = true;
+        if let Some(process) = &mut self.process {
+            process.had_io_fault = true;
         }
     }
 
     /// Resets all per-process state, and returns the process if one was running.
-    fn clear_process(&mut self) -> Option<Machine> {
+    fn clear_process(&mut self) -> Option<NodeProcess> {
         self.generation += 1;
         self.pending_repair = None;
         self.paused = false;
         self.late_ticks = 0;
         self.backlog.clear();
-        self.met.clear();
+        self.handshakes.clear();
         self.connected.clear();
         self.round_planned = false;
         self.round_missed = false;
@@ -190,13 +192,13 @@ impl Host {
         self.working.clear();
         self.hangs_since = None;
         self.cut_at = None;
-        self.machine.take()
+        self.process.take()
     }
 }
 
-impl Stage {
+impl SimCluster {
     /// Stops a process, and schedules its restart after a random delay.
-    pub(in crate::sim) fn end(&mut self, id: NodeId, end: End) {
+    pub(in crate::sim) fn stop_process(&mut self, id: NodeId, end: End) {
         let wait = between(&mut self.rng, self.setting.restart_after);
         self.end_for(id, end, wait);
     }
@@ -206,13 +208,13 @@ impl Stage {
         self.trace_end(id, end);
         self.drop_connections(id);
         let Some(host) = self.hosts.get_mut(&id) else { return };
-        if let Some(machine) = host.clear_process() {
-            self.checks.ended(id, &machine);
-            host.how_it_ended = end;
+        if let Some(process) = host.clear_process() {
+            self.checks.ended(id, &process);
+            host.last_stop = end;
             // Dropping the process tells pending callers that their outcome is unknown.
-            drop(machine);
+            drop(process);
         } else if end == End::PowerCut {
-            host.how_it_ended = end;
+            host.last_stop = end;
         }
         host.full = false;
         let (damaged, setting) = (host.damaged, &self.setting);
@@ -242,7 +244,7 @@ impl Stage {
         if !self.is_ready(id) {
             return;
         }
-        let machine = self.make(id);
+        let state_machine = self.make(id);
         let seed = self.rng.next_u64();
         let forgets = self.setting.forgets_losses;
         if self.hosts.get(&id).is_some_and(|host| host.initialized && !host.damaged) {
@@ -259,16 +261,16 @@ impl Stage {
         host.generation += 1;
         host.maybe_upgrade(&mut self.rng);
         self.starts += 1;
-        let shadow = Checks::watch_disk(&host.disk);
-        let started = Machine::start(NodeParams {
+        let durability = Checks::watch_disk(&host.disk);
+        let started = NodeProcess::start(NodeParams {
             id,
             voters,
             config: self.setting.config.clone(),
             policy: host.policy(self.setting.policy),
             options: self.setting.options.clone().create_if_missing(!host.initialized),
-            heals: self.setting.heals && !host.is_old,
+            heals: self.setting.heals && !host.uses_protocol_3,
             disk: host.disk.clone(),
-            machine,
+            state_machine,
             seed,
             snapshot_every_bytes: self.setting.snapshot_every_bytes,
             keep_behind: self.setting.keep_behind,
@@ -276,24 +278,24 @@ impl Stage {
             node_tracer: self.setting.tracer.of(id),
         });
         match started {
-            Ok((machine, _)) if host.cut_at.is_some_and(|at| machine.ops() >= at) => {
-                drop(machine);
+            Ok((process, _)) if host.cut_at.is_some_and(|at| process.ops() >= at) => {
+                drop(process);
                 host.initialized = true;
-                self.end(id, End::PowerCut);
+                self.stop_process(id, End::PowerCut);
             }
-            Ok((mut machine, report)) => {
-                machine.had_io_fault = host.faulted;
+            Ok((mut process, report)) => {
+                process.had_io_fault = host.faulted;
                 self.trace.note(self.now, &[id, 10], || format!("node {id} starts: {report}"));
                 host.initialized = true;
                 if let What::Recover { verdict, detail, .. } = What::recovered(&report) {
                     host.verdict = (verdict.into_owned(), detail.map(Into::into));
                 }
-                let end = host.how_it_ended;
+                let end = host.last_stop;
                 let check = match host.lost_state {
-                    false => self.checks.started(id, &machine, shadow, end),
+                    false => self.checks.started(id, &process, durability, end),
                     true => Ok(Started::Fine),
                 };
-                host.machine = Some(machine);
+                host.process = Some(process);
                 let (generation, tick) = (host.generation, host.tick);
                 let first = 1 + self.rng.next_u64() % tick;
                 self.plan(self.now + first, Event::Tick(id, generation));
@@ -301,7 +303,7 @@ impl Stage {
                 match check {
                     Ok(Started::Fine) => self.after(id),
                     Ok(Started::Lost) => self.retire(id, "it lost durable state"),
-                    Ok(Started::Failed) => self.end(id, End::Kill),
+                    Ok(Started::Failed) => self.stop_process(id, End::Kill),
                     Err(breach) => self.record_check(Err(breach)),
                 }
             }
@@ -317,13 +319,13 @@ impl Stage {
         host.verdict = ("refused".to_owned(), Some(text.clone()));
         let power = host.cut_at.is_some_and(|at| host.disk.ops() >= at);
         if power {
-            return self.end(id, End::PowerCut);
+            return self.stop_process(id, End::PowerCut);
         }
         if host.damaged {
             return self.retire(id, &text);
         }
         if host.faulted || matches!(error, Error::Log(LogError::Full { .. })) {
-            return self.end(id, End::Kill);
+            return self.stop_process(id, End::Kill);
         }
         self.record_check(breach(15, text));
     }
@@ -354,7 +356,7 @@ impl Stage {
         again.cut_at(self.rng.next_u64() % calls.max(1));
         drop(read_log_state(&again, &options));
         // After a kill, the expected state includes unsynced data that a power cut could lose.
-        let left = if host.how_it_ended == End::Kill || chance(&mut self.rng, 500) {
+        let left = if host.last_stop == End::Kill || chance(&mut self.rng, 500) {
             again.kill_image()
         } else {
             crash_image(&again, false, &self.setting, &mut self.rng)
@@ -372,7 +374,7 @@ impl Stage {
         let (now, max) = (self.now, self.setting.config.disk_ticks_max);
         let Some(host) = self.hosts.get_mut(&id) else { return };
         let hangs = host.syncing && host.hangs_until > now;
-        let leads = host.machine.as_ref().filter(|machine| machine.is_leader());
+        let leads = host.process.as_ref().filter(|process| process.is_leader());
         let waits = leads.filter(|_| self.checks.waits_for_disk(id));
         let Some(durable) = waits.filter(|_| hangs && max > 0).map(|m| m.log().durable()) else {
             host.hangs_since = None;
@@ -384,7 +386,7 @@ impl Stage {
             _ => (host.ticks, durable),
         };
         host.hangs_since = Some((since, durable));
-        let max = host.machine.as_ref().map_or(max, |machine| machine.core().stall_ticks_max());
+        let max = host.process.as_ref().map_or(max, |process| process.core().stall_ticks_max());
         if host.ticks - since > u64::from(max) + NOTICE_TICKS {
             self.record_check(breach(18, format!("node {id} still leads with a stalled disk")));
         }
@@ -394,7 +396,7 @@ impl Stage {
     pub(in crate::sim) fn pause(&mut self, id: NodeId, length: Micros) {
         let now = self.now;
         let Some(host) = self.hosts.get_mut(&id) else { return };
-        if host.machine.is_some() && !host.paused {
+        if host.process.is_some() && !host.paused {
             host.paused = true;
             let generation = host.generation;
             self.trace.note(now, &[id, 13, length], || format!("node {id} is paused"));

@@ -36,14 +36,14 @@ pub(super) enum Backend {
 }
 
 /// The state of a `play` session: the current cluster, the pace and the assigned node names.
-pub(super) struct Game {
+pub(super) struct Interpreter {
     backend: Backend,
     world: Option<Box<dyn World>>,
     pace: u64,
     names: BTreeMap<String, usize>,
 }
 
-impl Game {
+impl Interpreter {
     pub(super) fn new(backend: Backend) -> Self {
         let pace = match backend {
             Backend::Simulator(_) => SIMULATED_PACE,

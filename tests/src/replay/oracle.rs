@@ -1,4 +1,5 @@
-//! Records what was written and acknowledged, independently of the engine, to check recoveries.
+//! The test oracle: records what was written and acknowledged, independently of the engine, and
+//! checks recoveries against that record.
 //!
 //! This is a port of the model's `Ledger`. It tracks the state after each batch since the last
 //! open, which of those states were acknowledged, the location of each batch, and the records on
@@ -17,13 +18,13 @@ const WATERMARK_WITHIN: u64 = 104;
 
 /// A byte range of a segment file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct Extent {
     pub(super) file: String,
     pub(super) start: u64,
     pub(super) end: u64,
 }
 
-impl Place {
+impl Extent {
     fn overlaps(&self, other: &Self) -> bool {
         self.file == other.file && self.start < other.end && other.start < self.end
     }
@@ -33,14 +34,14 @@ impl Place {
 #[derive(Clone, Debug)]
 pub(super) enum Fault {
     /// A failed writeback damaged this sector of the newest segment.
-    FailedWriteback { place: Place },
+    FailedWriteback { place: Extent },
     /// This sector is corrupt: all zeros if `zeroed`, otherwise with flipped bits.
-    Rotten { place: Place, zeroed: bool },
+    Corrupt { place: Extent, zeroed: bool },
 }
 
 /// The log's state after one batch.
 #[derive(Clone, Debug)]
-struct Stage {
+struct BatchState {
     view: View,
     /// Lowest index that the batch touched.
     lowest: Option<u64>,
@@ -50,14 +51,14 @@ struct Stage {
 /// A record on disk that all batches up to `durable` were synced. `place` is `None` if no single
 /// corrupt sector can destroy the record.
 #[derive(Clone, Debug)]
-struct Statement {
+struct Proof {
     durable: u64,
-    place: Option<Place>,
+    place: Option<Extent>,
 }
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Ledger {
-    stages: Vec<Stage>,
+pub(super) struct Oracle {
+    states: Vec<BatchState>,
     acked: usize,
     hard_state: Vec<HardStateView>,
     hard_state_acked: usize,
@@ -66,20 +67,20 @@ pub(super) struct Ledger {
     /// The sequence number of the batch being written, and whether it changes the hard state.
     writing: Option<(u64, bool)>,
     /// The location and bytes of each batch.
-    places: BTreeMap<u64, (Place, Vec<u8>)>,
-    hard_state_markers: Vec<Place>,
-    last_write: Option<Place>,
-    proof: Vec<Statement>,
-    unsynced: Vec<Statement>,
+    places: BTreeMap<u64, (Extent, Vec<u8>)>,
+    hard_state_markers: Vec<Extent>,
+    last_write: Option<Extent>,
+    proof: Vec<Proof>,
+    unsynced: Vec<Proof>,
 }
 
-impl Ledger {
+impl Oracle {
     /// Restarts the record from the result of an open, which is acknowledged and proven durable.
     pub(super) fn rebase(&mut self, seen: &Seen, seq: u64) {
         *self = Self {
-            stages: vec![Stage { view: seen.view.clone(), lowest: None, seq }],
+            states: vec![BatchState { view: seen.view.clone(), lowest: None, seq }],
             hard_state: vec![seen.hard_state.clone()],
-            proof: vec![Statement { durable: seq, place: None }],
+            proof: vec![Proof { durable: seq, place: None }],
             ..Self::default()
         };
     }
@@ -87,7 +88,7 @@ impl Ledger {
     /// Records a batch that is about to be written.
     pub(super) fn writes(&mut self, view: View, hard_state: &HardStateView, lowest: Option<u64>) {
         let seq = self.last_seq() + 1;
-        self.stages.push(Stage { view, lowest, seq });
+        self.states.push(BatchState { view, lowest, seq });
         let changes_hard_state = self.hard_state.last() != Some(hard_state);
         if changes_hard_state {
             self.hard_state.push(hard_state.clone());
@@ -101,39 +102,40 @@ impl Ledger {
     }
 
     pub(super) fn last_seq(&self) -> u64 {
-        self.stages.last().map_or(0, |stage| stage.seq)
+        self.states.last().map_or(0, |state| state.seq)
     }
 
     pub(super) fn has_started(&self) -> bool {
-        !self.stages.is_empty()
+        !self.states.is_empty()
     }
 
     /// Distinguishes identical disk states that must be checked against different records.
-    pub(super) fn moment(&self) -> (usize, usize) {
-        (self.acked, self.stages.len())
+    pub(super) fn progress(&self) -> (usize, usize) {
+        (self.acked, self.states.len())
     }
 
     /// Records a write to the active segment. It holds either a marker, or one batch and the marker
     /// that a hard state change requires.
-    pub(super) fn saw_write(&mut self, place: Place, bytes: &[u8]) {
+    pub(super) fn saw_write(&mut self, place: Extent, bytes: &[u8]) {
         const PAGE: u64 = 4096;
-        let durable = self.stages.get(self.acked).map_or(0, |stage| stage.seq);
+        let durable = self.states.get(self.acked).map_or(0, |state| state.seq);
         self.last_write = Some(place.clone());
         let Some((seq, changes_hard_state)) = self.writing.take() else {
-            self.unsynced.push(Statement { durable, place: Some(place) });
+            self.unsynced.push(Proof { durable, place: Some(place) });
             return;
         };
         let mut batch = place.clone();
         if changes_hard_state {
             // The marker is the last part of the write, and is page-aligned.
             batch.end = (place.end.saturating_sub(1) / PAGE * PAGE).max(place.start);
-            let marker = Place { start: batch.end, ..place.clone() };
+            let marker = Extent { start: batch.end, ..place.clone() };
             self.hard_state_markers.push(marker.clone());
-            self.unsynced.push(Statement { durable, place: Some(marker) });
+            self.unsynced.push(Proof { durable, place: Some(marker) });
         }
-        let head = Place { end: batch.end.min(batch.start + WATERMARK_WITHIN), ..batch.clone() };
-        self.unsynced.push(Statement { durable, place: Some(head) });
-        let len = usize::try_from(batch.end - batch.start).expect("within a segment");
+        let header = Extent { end: batch.end.min(batch.start + WATERMARK_WITHIN), ..batch.clone() };
+        self.unsynced.push(Proof { durable, place: Some(header) });
+        let len =
+            usize::try_from(batch.end - batch.start).expect("the batch length should fit in usize");
         self.places.insert(seq, (batch, bytes.get(..len).unwrap_or_default().to_vec()));
     }
 
@@ -146,10 +148,10 @@ impl Ledger {
     pub(super) fn ack(&mut self) {
         if self.unknown {
             // The failed batch is past the old segment's sealed length.
-            self.stages.pop();
+            self.states.pop();
             self.unknown = false;
         }
-        self.acked = self.stages.len() - 1;
+        self.acked = self.states.len() - 1;
         self.hard_state_acked = self.hard_state.len() - 1;
         self.proof.append(&mut self.unsynced);
         self.writing = None;
@@ -158,20 +160,24 @@ impl Ledger {
     /// Like `ack`, after a rotation. No single corrupt sector can destroy the new segment's proof.
     pub(super) fn ack_in_successor(&mut self) {
         self.ack();
-        self.proof.push(Statement { durable: self.last_seq(), place: None });
+        self.proof.push(Proof { durable: self.last_seq(), place: None });
     }
 
     /// Returns the guarantee, if any, that `outcome` violates on a disk with this fault.
-    pub(super) fn judge(&self, outcome: &Outcome, fault: Option<&Fault>) -> Option<String> {
+    pub(super) fn check_recovery(
+        &self,
+        outcome: &Outcome,
+        fault: Option<&Fault>,
+    ) -> Option<String> {
         let row = outcome.row();
         let seen = match &outcome.seen {
             Ok(seen) => seen,
             Err(e) => {
-                let fine = fault.is_some() && !is_missing(e) && is_typed(e);
-                return (!fine).then(|| format!("open failed: {e}"));
+                let is_allowed = fault.is_some() && !is_missing(e) && is_typed(e);
+                return (!is_allowed).then(|| format!("open failed: {e}"));
             }
         };
-        let Some(at) = self.stages.iter().rposition(|stage| stage.view == seen.view) else {
+        let Some(at) = self.states.iter().rposition(|state| state.view == seen.view) else {
             return Some(format!(
                 "recovered a state that was never written ({row}): {:?}",
                 seen.view
@@ -183,9 +189,9 @@ impl Ledger {
         {
             return Some(format!("the hard state was rolled back ({row}): {:?}", seen.hard_state));
         }
-        let lost = self.stages.get(at + 1..=self.acked).unwrap_or_default();
+        let lost = self.states.get(at + 1..=self.acked).unwrap_or_default();
         let first = lost.first()?;
-        let seqs: Vec<u64> = lost.iter().map(|stage| stage.seq).collect();
+        let seqs: Vec<u64> = lost.iter().map(|state| state.seq).collect();
         let what = format!("acknowledged batches {seqs:?} lost");
         let Some(fault) = fault else { return Some(format!("{what} ({row})")) };
 
@@ -194,10 +200,10 @@ impl Ledger {
             return Some(format!("{what}, though the disk proves {proof} durable ({row})"));
         }
         if outcome.is_unproven() {
-            let low = lost.iter().filter_map(|stage| stage.lowest).min()?;
-            let honest = seen.maybe_lost.is_some_and(|index| index <= low);
+            let low = lost.iter().filter_map(|state| state.lowest).min()?;
+            let is_reported = seen.maybe_lost.is_some_and(|index| index <= low);
             let reported = seen.maybe_lost;
-            return (!honest)
+            return (!is_reported)
                 .then(|| format!("{what} from {low} on, but maybe_lost is {reported:?}"));
         }
         (!self.is_undetectable_loss(lost, fault)).then(|| format!("{what} silently ({row})"))
@@ -205,22 +211,21 @@ impl Ledger {
 
     /// The highest sequence number that is recorded as durable outside the damaged range.
     fn proof_left(&self, fault: &Fault) -> u64 {
-        let (Fault::Rotten { place: bad, .. } | Fault::FailedWriteback { place: bad }) = fault;
-        let harmed = |statement: &Statement| {
-            statement.place.as_ref().is_some_and(|stated| stated.overlaps(bad))
-        };
-        self.proof.iter().filter(|s| !harmed(s)).map(|s| s.durable).max().unwrap_or(0)
+        let (Fault::Corrupt { place: bad, .. } | Fault::FailedWriteback { place: bad }) = fault;
+        let is_damaged =
+            |record: &Proof| record.place.as_ref().is_some_and(|place| place.overlaps(bad));
+        self.proof.iter().filter(|s| !is_damaged(s)).map(|s| s.durable).max().unwrap_or(0)
     }
 
     /// Whether the loss leaves no evidence: all non-zero bytes of the lost final batches were in
     /// one zeroed sector, which held no required marker.
-    fn is_undetectable_loss(&self, lost: &[Stage], fault: &Fault) -> bool {
-        let Fault::Rotten { place: rot, zeroed: true } = fault else { return false };
+    fn is_undetectable_loss(&self, lost: &[BatchState], fault: &Fault) -> bool {
+        let Fault::Corrupt { place: rot, zeroed: true } = fault else { return false };
         if self.hard_state_markers.iter().any(|marker| marker.overlaps(rot)) {
             return false;
         }
-        lost.iter().all(|stage| {
-            self.places.get(&stage.seq).is_some_and(|(place, bytes)| {
+        lost.iter().all(|state| {
+            self.places.get(&state.seq).is_some_and(|(place, bytes)| {
                 let outside = (place.start..).zip(bytes).filter(|(at, _)| !rot.contains(*at));
                 place.file == rot.file && outside.into_iter().all(|(_, byte)| *byte == 0)
             })
@@ -228,7 +233,7 @@ impl Ledger {
     }
 }
 
-impl Place {
+impl Extent {
     fn contains(&self, offset: u64) -> bool {
         (self.start..self.end).contains(&offset)
     }

@@ -8,7 +8,7 @@ use std::{
     sync::{Arc, mpsc::channel},
 };
 
-use super::Play;
+use super::Run;
 use crate::{
     call::Call,
     core::{Change, Refused},
@@ -17,7 +17,7 @@ use crate::{
     sim::{
         Micros, lock,
         network::{between, chance},
-        plan::Situation,
+        plan::Incident,
         watch::{Check, End, breach},
     },
 };
@@ -28,30 +28,30 @@ fn expect(holds: bool, otherwise: impl Into<String>) -> Check {
     if holds { Ok(()) } else { breach(24, otherwise) }
 }
 
-impl Play {
-    pub(super) fn run_situation(&mut self, situation: Situation) -> Check {
+impl Run {
+    pub(super) fn run_incident(&mut self, incident: Incident) -> Check {
         self.serves_within(5 * SECOND, "after the start")?;
         self.pass(SECOND / 2);
-        let Some(leader) = self.stage.leader() else {
+        let Some(leader) = self.cluster.leader() else {
             return breach(24, "the first leader stepped down");
         };
-        self.tally.situations += 1;
-        match situation {
-            Situation::Blackout => self.blackout(),
-            Situation::AbsentVoter => self.absent_voter(leader),
-            Situation::SlowLeader => self.slow_leader(leader),
-            Situation::SlowDisks => self.slow_disks(leader),
-            Situation::StalledLeader => self.stalled_leader(leader),
-            Situation::OneWayPartition => self.one_way_partition(leader),
-            Situation::WrongRemoval => self.wrong_removal(leader),
-            Situation::CatchUp => self.catch_up(leader),
+        self.tally.incidents += 1;
+        match incident {
+            Incident::Blackout => self.blackout(),
+            Incident::AbsentVoter => self.absent_voter(leader),
+            Incident::SlowLeader => self.slow_leader(leader),
+            Incident::SlowDisks => self.slow_disks(leader),
+            Incident::StalledLeader => self.stalled_leader(leader),
+            Incident::OneWayPartition => self.one_way_partition(leader),
+            Incident::WrongRemoval => self.wrong_removal(leader),
+            Incident::CatchUp => self.catch_up(leader),
         }
     }
 
     fn blackout(&mut self) -> Check {
         for _ in 0..3 {
-            self.stage.ids().into_iter().for_each(|id| self.stage.cut_power_and_flag(id));
-            let uptime = between(&mut self.stage.rng, (SECOND / 5, SECOND));
+            self.cluster.ids().into_iter().for_each(|id| self.cluster.cut_power_and_flag(id));
+            let uptime = between(&mut self.cluster.rng, (SECOND / 5, SECOND));
             self.pass(uptime);
         }
         self.serves_within(5 * SECOND, "although all nodes returned after a power cut")
@@ -60,11 +60,11 @@ impl Play {
     fn absent_voter(&mut self, absent: NodeId) -> Check {
         let others = self.others(absent);
         self.stop(absent);
-        others.iter().for_each(|id| self.stage.cut_power_and_flag(*id));
+        others.iter().for_each(|id| self.cluster.cut_power_and_flag(*id));
         self.pass(3 * SECOND);
-        expect(self.stage.leader().is_none(), "a leader was elected during the grace period")?;
+        expect(self.cluster.leader().is_none(), "a leader was elected during the grace period")?;
         for id in &others {
-            let wait = self.stage.machine(*id).and_then(|machine| machine.status().election_wait);
+            let wait = self.cluster.process(*id).and_then(|process| process.status().election_wait);
             let names_it = wait.as_ref().is_some_and(|wait| wait.voters.iter().eq([&absent]));
             expect(names_it, format!("node {id} reports {wait:?} while node {absent} is away"))?;
         }
@@ -72,34 +72,34 @@ impl Play {
             self.end_grace(others[0]);
         }
         self.serves_within(6 * SECOND, "after the grace period")?;
-        let mut machines = self.stage.hosts.values().filter_map(|host| host.machine.as_ref());
-        expect(machines.any(|node| node.status().at_risk_from.is_some()), "no risk was reported")
+        let mut processes = self.cluster.hosts.values().filter_map(|host| host.process.as_ref());
+        expect(processes.any(|node| node.status().at_risk_from.is_some()), "no risk was reported")
     }
 
     fn slow_leader(&mut self, leader: NodeId) -> Check {
         let healthy = self.pass(2 * SECOND);
         // A delay of a few ticks is too short for a transfer, but must not cost throughput either.
-        let is_mild = chance(&mut self.stage.rng, 400);
+        let is_mild = chance(&mut self.cluster.rng, 400);
         let range = if is_mild { (SECOND / 40, SECOND / 20) } else { (SECOND / 5, SECOND) };
-        let delay = between(&mut self.stage.rng, range);
+        let delay = between(&mut self.cluster.rng, range);
         self.delay_syncs(&[leader], delay);
         let at_once = self.pass(2 * SECOND);
         self.pass(7 * SECOND);
-        expect(is_mild || self.stage.leader() != Some(leader), "the slow leader still leads")?;
+        expect(is_mild || self.cluster.leader() != Some(leader), "the slow leader still leads")?;
         let later = self.pass(2 * SECOND);
         let recovered = at_once.min(later) * 10 >= healthy * 8;
         expect(recovered, format!("{at_once}, then {later} writes, against {healthy} before"))
     }
 
     fn slow_disks(&mut self, leader: NodeId) -> Check {
-        let terms = self.stage.checks.terms_led();
-        let delay = between(&mut self.stage.rng, (SECOND / 4, SECOND));
-        self.delay_syncs(&self.stage.ids(), delay);
+        let terms = self.cluster.checks.terms_led();
+        let delay = between(&mut self.cluster.rng, (SECOND / 4, SECOND));
+        self.delay_syncs(&self.cluster.ids(), delay);
         expect(self.pass(10 * SECOND) > 0, "no write completed on slow disks")?;
-        expect(self.stage.checks.terms_led() == terms, "leadership moved between equal disks")?;
+        expect(self.cluster.checks.terms_led() == terms, "leadership moved between equal disks")?;
         self.stop(leader);
         let others = self.others(leader);
-        if chance(&mut self.stage.rng, 500) {
+        if chance(&mut self.cluster.rng, 500) {
             // A fast candidate cannot measure its voters' syncs, so it has to back off.
             self.delay_syncs(&others[..1], 0);
         } else {
@@ -110,27 +110,27 @@ impl Play {
     }
 
     fn stalled_leader(&mut self, leader: NodeId) -> Check {
-        let until = self.stage.now() + 10 * SECOND;
-        self.stage.hosts.entry(leader).and_modify(|host| host.hangs_until = until);
+        let until = self.cluster.now() + 10 * SECOND;
+        self.cluster.hosts.entry(leader).and_modify(|host| host.hangs_until = until);
         self.pass(2 * SECOND);
-        let leads = self.stage.machine(leader).is_some_and(|machine| machine.is_leader());
+        let leads = self.cluster.process(leader).is_some_and(|process| process.is_leader());
         expect(!leads, "a leader with a stalled disk did not step down")?;
         self.serves_within(5 * SECOND, "while the old leader's disk is stalled")
     }
 
     fn one_way_partition(&mut self, leader: NodeId) -> Check {
-        let id = if chance(&mut self.stage.rng, 500) { leader } else { self.others(leader)[0] };
-        let inbound = chance(&mut self.stage.rng, 500);
+        let id = if chance(&mut self.cluster.rng, 500) { leader } else { self.others(leader)[0] };
+        let inbound = chance(&mut self.cluster.rng, 500);
         for other in self.others(id) {
             let (from, to) = if inbound { (other, id) } else { (id, other) };
-            self.stage.network.cut(from, to);
+            self.cluster.network.cut(from, to);
         }
         self.pass(2 * SECOND);
         self.serves_within(5 * SECOND, "during a one-way partition")?;
-        let committed = self.stage.checks.committed();
-        self.stage.network.heal();
+        let committed = self.cluster.checks.committed();
+        self.cluster.network.heal();
         self.pass(SECOND);
-        let is_back = self.stage.machine(id).is_some_and(|node| node.applied() >= committed);
+        let is_back = self.cluster.process(id).is_some_and(|node| node.applied() >= committed);
         expect(is_back, format!("node {id} did not catch up after the partition"))
     }
 
@@ -139,13 +139,13 @@ impl Play {
         let (dead, live) = others.split_at(others.len() / 2);
         dead.iter().for_each(|id| self.stop(*id));
         // Often too short for the leader to have noticed.
-        let downtime = between(&mut self.stage.rng, (5_000, SECOND));
+        let downtime = between(&mut self.cluster.rng, (5_000, SECOND));
         self.pass(downtime);
         let ids = BTreeSet::from([leader, dead[0]]);
-        let mistakes =
+        let unsafe_changes =
             [Change::Remove { id: live[0] }, Change::Remove { id: leader }, Change::Voters { ids }];
-        let mistake = mistakes[self.stage.rng.below(mistakes.len())].clone();
-        let answer = self.request(leader, mistake);
+        let unsafe_change = unsafe_changes[self.cluster.rng.below(unsafe_changes.len())].clone();
+        let answer = self.request(leader, unsafe_change);
         let refused = answer == Some(Err(Refused::NotCaughtUp(dead[0])));
         expect(refused, format!("a change without a live majority returned {answer:?}"))?;
         let answer = self.request(leader, Change::Remove { id: dead[0] });
@@ -154,13 +154,13 @@ impl Play {
 
     fn catch_up(&mut self, leader: NodeId) -> Check {
         let id = self.others(leader)[0];
-        self.stage.end_for(id, End::Kill, 2 * SECOND);
+        self.cluster.end_for(id, End::Kill, 2 * SECOND);
         self.pass(3 * SECOND / 2);
-        let missed = self.stage.checks.committed();
+        let missed = self.cluster.checks.committed();
         let mut installed = BTreeSet::new();
         for _ in 0..500 {
             self.pass(SECOND / 100);
-            let Some(node) = self.stage.machine(id) else { continue };
+            let Some(node) = self.cluster.process(id) else { continue };
             installed.extend(Some(node.installed()).filter(|index| *index > 0));
             let is_ready = node.core().leader().is_some() && !node.status().catching_up;
             expect(!is_ready || node.applied() >= missed, "a node is ready while far behind")?;
@@ -172,12 +172,12 @@ impl Play {
 
     /// Runs the clients for a while, and returns the number of acknowledged writes.
     fn pass(&mut self, length: Micros) -> usize {
-        let (end, before) = (self.stage.now() + length, self.clients.acked.len());
-        while self.stage.now() < end && self.stage.breach.is_none() {
-            self.stage.run_until(self.clients.next_at().min(end));
+        let (end, before) = (self.cluster.now() + length, self.clients.acked.len());
+        while self.cluster.now() < end && self.cluster.breach.is_none() {
+            self.cluster.run_until(self.clients.next_at().min(end));
             self.compare();
             let node_registers = lock(&self.node_registers).clone();
-            self.clients.act(&mut self.stage, &node_registers);
+            self.clients.act(&mut self.cluster, &node_registers);
         }
         self.clients.acked.len() - before
     }
@@ -189,18 +189,18 @@ impl Play {
     }
 
     fn others(&self, id: NodeId) -> Vec<NodeId> {
-        self.stage.ids().into_iter().filter(|other| *other != id).collect()
+        self.cluster.ids().into_iter().filter(|other| *other != id).collect()
     }
 
     /// Kills a node for the rest of the run.
     fn stop(&mut self, id: NodeId) {
-        self.stage.hosts.entry(id).and_modify(|host| host.stays_down = true);
-        self.stage.end(id, End::Kill);
+        self.cluster.hosts.entry(id).and_modify(|host| host.stays_down = true);
+        self.cluster.stop_process(id, End::Kill);
     }
 
     fn delay_syncs(&mut self, ids: &[NodeId], delay: Micros) {
         for id in ids {
-            self.stage.hosts.entry(*id).and_modify(|host| host.sync_delay = delay);
+            self.cluster.hosts.entry(*id).and_modify(|host| host.sync_delay = delay);
         }
     }
 
@@ -209,17 +209,17 @@ impl Play {
         let call = Call::new(&Arc::default(), move |answer| {
             let _too_late = sender.send(answer);
         });
-        let sent = self.stage.machine(leader)?.admin_request(AdminRequest::Change(change, call));
-        self.stage.after_admin_request(leader, sent);
+        let sent = self.cluster.process(leader)?.admin_request(AdminRequest::Change(change, call));
+        self.cluster.after_admin_request(leader, sent);
         self.pass(3 * SECOND / 2);
         Some(answers.try_recv().ok()?.ok()?.map(|_index| ()))
     }
 
     pub(super) fn end_grace(&mut self, id: NodeId) {
-        if let Some(machine) = self.stage.machine(id) {
+        if let Some(process) = self.cluster.process(id) {
             let sent =
-                machine.admin_request(AdminRequest::EndGrace(Call::new(&Arc::default(), |_| {})));
-            self.stage.after_admin_request(id, sent);
+                process.admin_request(AdminRequest::EndGrace(Call::new(&Arc::default(), |_| {})));
+            self.cluster.after_admin_request(id, sent);
         }
     }
 }

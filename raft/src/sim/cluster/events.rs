@@ -2,15 +2,15 @@
 
 use std::cmp::Ordering;
 
-use super::{Host, Stage};
+use super::{Host, SimCluster};
 use crate::{
     core::PeerState,
     message::{Message, NodeId},
     repair::{RepairRequest, RepairResponse},
     sim::{
         Micros,
-        machine::{Machine, Process, Worker},
         network::chance,
+        process::{NodeProcess, ProcessId, Worker},
     },
     trace::{self, What},
 };
@@ -31,11 +31,11 @@ pub(super) enum Event {
     /// A tick of a node in recovery mode.
     RepairTick(NodeId, u64),
     /// A repair request from a process reaches a node.
-    RepairRequest(Process, NodeId, Box<RepairRequest>),
+    RepairRequest(ProcessId, NodeId, Box<RepairRequest>),
     /// A repair response from a node reaches a process.
-    RepairResponse(NodeId, Process, Box<RepairResponse>),
+    RepairResponse(NodeId, ProcessId, Box<RepairResponse>),
     /// The state of a process reaches a node.
-    State(Process, NodeId, Box<PeerState>),
+    State(ProcessId, NodeId, Box<PeerState>),
 }
 
 /// The trace number of a message in flight, and the generation of its sender.
@@ -73,7 +73,7 @@ impl Ord for Scheduled {
     }
 }
 
-impl Stage {
+impl SimCluster {
     pub(super) fn dispatch(&mut self, event: Event) {
         match event {
             Event::Deliver(message, sent) => self.deliver(*message, sent),
@@ -90,15 +90,17 @@ impl Stage {
                 if self
                     .hosts
                     .get(&id)
-                    .is_some_and(|s| s.generation == generation && s.machine.is_none())
+                    .is_some_and(|s| s.generation == generation && s.process.is_none())
                 {
                     self.start(id);
                 }
             }
             Event::Resume(id, generation) => self.resume(id, generation),
             Event::RepairTick(id, generation) => self.tick_repair(id, generation),
-            Event::RepairRequest(by, id, ask) => self.deliver_repair_request(by, id, &ask),
-            Event::RepairResponse(from, to, give) => self.deliver_repair_response(from, to, *give),
+            Event::RepairRequest(by, id, request) => self.deliver_repair_request(by, id, &request),
+            Event::RepairResponse(from, to, response) => {
+                self.deliver_repair_response(from, to, *response)
+            }
             Event::State(from, to, state) => self.deliver_state(from, to, *state),
         }
     }
@@ -107,7 +109,7 @@ impl Stage {
     fn host(&mut self, id: NodeId, generation: u64) -> Option<&mut Host> {
         self.hosts
             .get_mut(&id)
-            .filter(|host| host.generation == generation && host.machine.is_some())
+            .filter(|host| host.generation == generation && host.process.is_some())
     }
 
     fn deliver(&mut self, message: Message, sent: Sent) {
@@ -130,7 +132,7 @@ impl Stage {
         if self.ensure_connected((from, sent.generation), to) {
             return self.step(sent.number, message);
         }
-        let down = self.hosts.get(&to).is_none_or(|host| host.machine.is_none());
+        let down = self.hosts.get(&to).is_none_or(|host| host.process.is_none());
         self.lost(sent.number, &message, if down { "node down" } else { "refused" });
     }
 
@@ -142,11 +144,11 @@ impl Stage {
             self.record_check(vote.map(|_| ()));
         }
         let Some(host) = self.hosts.get_mut(&to) else { return };
-        if host.machine.as_ref().is_some_and(Machine::has_write_backlog) {
+        if host.process.as_ref().is_some_and(NodeProcess::has_write_backlog) {
             self.round(to);
         }
         let host = self.hosts.get_mut(&to);
-        let Some(machine) = host.and_then(|host| host.machine.as_mut()) else {
+        let Some(process) = host.and_then(|host| host.process.as_mut()) else {
             return self.lost(m, &message, "node down");
         };
         self.setting.tracer.note(to, || trace::received(m, &message));
@@ -154,7 +156,7 @@ impl Stage {
         self.trace.note(now, &words, || {
             format!("{from} -> {to} in {}: {:?}", message.term, message.body)
         });
-        machine.step(message);
+        process.step(message);
         self.check_commit_durable(to);
     }
 
@@ -164,9 +166,9 @@ impl Stage {
         let next = now + host.tick;
         if host.paused {
             host.late_ticks += 1;
-        } else if let Some(machine) = &mut host.machine {
+        } else if let Some(process) = &mut host.process {
             host.ticks += 1;
-            let sent = machine.tick();
+            let sent = process.tick();
             self.check_commit_durable(id);
             self.send(sent);
             self.round(id);
@@ -184,8 +186,8 @@ impl Stage {
             return;
         }
         host.syncing = false;
-        if let Some(machine) = &mut host.machine {
-            machine.sync();
+        if let Some(process) = &mut host.process {
+            process.sync();
         }
         if host.paused {
             host.round_missed = true;
@@ -201,8 +203,8 @@ impl Stage {
             host.round_missed = true;
             return;
         }
-        let Some(machine) = &mut host.machine else { return };
-        if machine.work(worker) {
+        let Some(process) = &mut host.process else { return };
+        if process.work(worker) {
             self.round_soon(id);
         } else {
             self.after(id);
@@ -227,13 +229,13 @@ impl Stage {
         }
         for _ in 0..late.min(LATE_TICKS_MAX) {
             let Some(host) = self.host(id, generation) else { return };
-            let sent = host.machine.as_mut().map(Machine::tick).unwrap_or_default();
+            let sent = host.process.as_mut().map(NodeProcess::tick).unwrap_or_default();
             self.check_commit_durable(id);
             self.send(sent);
         }
         let Some(host) = self.host(id, generation) else { return };
-        if let Some(machine) = host.machine.as_mut().filter(|_| late > LATE_TICKS_MAX) {
-            machine.time_was_lost();
+        if let Some(process) = host.process.as_mut().filter(|_| late > LATE_TICKS_MAX) {
+            process.time_was_lost();
         }
         self.round(id);
     }
@@ -242,14 +244,14 @@ impl Stage {
 
     /// Runs a round of a node's Raft thread now, and sends its output.
     pub(in crate::sim) fn round(&mut self, id: NodeId) {
-        let Some(machine) = self.hosts.get_mut(&id).and_then(|host| host.machine.as_mut()) else {
+        let Some(process) = self.hosts.get_mut(&id).and_then(|host| host.process.as_mut()) else {
             return;
         };
-        let sent = machine.round();
+        let sent = process.round();
         let (counters, repair_requests, repair_responses) = (
-            machine.take_counters(),
-            machine.take_repair_requests(),
-            machine.take_repair_responses(),
+            process.take_counters(),
+            process.take_repair_requests(),
+            process.take_repair_responses(),
         );
         self.send(sent);
         self.send_repair_requests(id, repair_requests);

@@ -41,7 +41,7 @@ impl CounterFn for One {
         self.add(f64::from(u32::try_from(value).unwrap_or(u32::MAX)));
     }
     fn absolute(&self, _: u64) {
-        unreachable!("nobody counts like that");
+        unreachable!("no metric sets a counter to an absolute value");
     }
 }
 
@@ -96,7 +96,11 @@ fn metric_names_match_the_fixture_and_are_documented() {
         let labels = if label.is_empty() { String::new() } else { format!("{{{label}}}") };
         writeln!(lines, "{name}{labels} {}", format!("{kind:?}").to_lowercase()).unwrap();
     }
-    assert_eq!(lines, include_str!("../../../metrics.txt"), "names are API");
+    assert_eq!(
+        lines,
+        include_str!("../../../metrics.txt"),
+        "metric names are part of the public interface"
+    );
     let page = include_str!("../../metrics.rs");
     for line in lines.lines() {
         let name = line.split(' ').next().unwrap();
@@ -111,13 +115,13 @@ fn a_running_cluster_reports_exactly_the_listed_metrics() {
     let config = Config { snapshot_chunk_bytes: 512, ..Config::production() };
     let mut cluster = Cluster::with(3, config, 1000);
     cluster.write("x");
-    let behind = 1 + cluster.leader() % 3;
-    cluster.kill(behind);
+    let lagging = 1 + cluster.leader() % 3;
+    cluster.kill(lagging);
     (0..100).for_each(|i| drop(cluster.write(&format!("command number {i}"))));
-    until("the leader trimmed", || cluster.status(cluster.leader()).first > 50);
+    until("the leader has trimmed its log", || cluster.status(cluster.leader()).first > 50);
     let address = cluster.peers[&cluster.leader()];
     TcpStream::connect(address).unwrap().write_all(&[b'G'; 70]).unwrap();
-    cluster.revive(behind);
+    cluster.revive(lagging);
     cluster.write("y");
     cluster.agree();
     drop(repair::healed());

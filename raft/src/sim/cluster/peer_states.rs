@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use hardlog::fs::sim::Rng;
 
-use super::{Host, Stage, events::Event};
+use super::{Host, SimCluster, events::Event};
 use crate::{
     config::Policy,
     core::PeerState,
     message::NodeId,
     sim::{
-        machine::Process,
         network::{Route, chance},
+        process::ProcessId,
     },
 };
 
@@ -23,8 +23,8 @@ const UPGRADES: u64 = 300;
 
 impl Host {
     pub(super) fn maybe_upgrade(&mut self, rng: &mut Rng) {
-        if self.is_legacy && chance(rng, UPGRADES) {
-            (self.is_old, self.is_legacy) = (false, false);
+        if self.is_earlier_release && chance(rng, UPGRADES) {
+            (self.uses_protocol_3, self.is_earlier_release) = (false, false);
         }
     }
 
@@ -35,16 +35,16 @@ impl Host {
             slow_leader_transfer: false,
             ..Policy::default()
         };
-        if self.is_legacy { legacy } else { upgraded }
+        if self.is_earlier_release { legacy } else { upgraded }
     }
 }
 
-impl Stage {
+impl SimCluster {
     pub(super) fn send_states(&mut self, from: NodeId) {
         let Some(host) = self.hosts.get_mut(&from) else { return };
-        let Some(machine) = &mut host.machine else { return };
-        let (states, generation) = (machine.take_states(), host.generation);
-        if host.is_legacy || host.lost_state && self.setting.identity_checks {
+        let Some(process) = &mut host.process else { return };
+        let (states, generation) = (process.take_states(), host.generation);
+        if host.is_earlier_release || host.lost_state && self.setting.identity_checks {
             return;
         }
         for (to, state) in states {
@@ -56,9 +56,9 @@ impl Stage {
         }
     }
 
-    pub(super) fn deliver_state(&mut self, sender: Process, to: NodeId, state: PeerState) {
+    pub(super) fn deliver_state(&mut self, sender: ProcessId, to: NodeId, state: PeerState) {
         let (from, _) = sender;
-        let understands = self.hosts.get(&to).is_some_and(|host| !host.is_legacy);
+        let understands = self.hosts.get(&to).is_some_and(|host| !host.is_earlier_release);
         if !understands
             || !self.network.lets_through(from, to)
             || !self.ensure_connected(sender, to)
@@ -66,8 +66,8 @@ impl Stage {
             return;
         }
         self.trace.note(self.now, &[from, to, 31], || format!("{from} -> {to}: {state:?}"));
-        if let Some(machine) = self.machine(to) {
-            machine.peer_state(from, state);
+        if let Some(process) = self.process(to) {
+            process.peer_state(from, state);
             self.round_soon(to);
         }
     }

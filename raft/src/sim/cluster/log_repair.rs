@@ -13,13 +13,13 @@ use hardlog::{
     repair::{Examined, Patient},
 };
 
-use super::{PatientBug, Stage, events::Event};
+use super::{PatientBug, SimCluster, events::Event};
 use crate::{
     boot,
     message::NodeId,
     repair::{LogRepair, RepairClient, RepairGoal, RepairResponse},
     sim::{
-        machine::REPAIR_RATE,
+        process::REPAIR_RATE,
         watch::{End, breach},
     },
     trace::What,
@@ -37,26 +37,26 @@ const END_BYTES: u64 = 4096;
 
 /// A log that cannot be opened, and the progress of its repair.
 pub(in crate::sim) struct PendingRepair {
-    patient: Box<Patient>,
+    damaged_log: Box<Patient>,
     progress: LogRepair,
     client: RepairClient,
 }
 
-impl Stage {
+impl SimCluster {
     /// Creates a gap in a node's log, and restarts the node.
     pub(in crate::sim) fn tear(&mut self, id: NodeId) {
-        let old = self.hosts.values().any(|host| host.is_old);
-        if !self.setting.heals || old || !self.can_spare(Some(id), None) {
+        let old = self.hosts.values().any(|host| host.uses_protocol_3);
+        if !self.setting.heals || old || !self.can_lose(Some(id), None) {
             return;
         }
         let Some(host) = self.hosts.get(&id).filter(|host| host.corrupt_entries.is_empty()) else {
             return;
         };
-        let settled = host.machine.as_ref().filter(|machine| !machine.wants_sync());
-        let Some(machine) = settled.filter(|_| !host.disk_had_faults() && !host.full) else {
+        let synced = host.process.as_ref().filter(|process| !process.wants_sync());
+        let Some(process) = synced.filter(|_| !host.disk_had_faults() && !host.full) else {
             return;
         };
-        let last = machine.log().last_id().map_or(0, |id| id.index);
+        let last = process.log().last_id().map_or(0, |id| id.index);
         if last > self.checks.committed() + OPEN_MAX {
             return;
         }
@@ -68,7 +68,7 @@ impl Stage {
             leaves_gap.then_some((disk, choice))
         });
         let Some((disk, choice)) = torn else { return };
-        self.end(id, End::Kill);
+        self.stop_process(id, End::Kill);
         let staging = SimFs::new(choice);
         let Some(host) = self.hosts.get_mut(&id) else { return };
         (host.disk, host.staging) = (disk, Some(staging));
@@ -85,10 +85,10 @@ impl Stage {
         let Some(staging) = host.staging.as_ref().map(SimFs::kill_image) else { return true };
         host.staging = Some(staging.clone());
         match examine(&host.disk, &staging, &self.setting.options) {
-            Ok(Examined::Patient(patient)) => {
+            Ok(Examined::Patient(damaged_log)) => {
                 let (progress, client) = (LogRepair::default(), RepairClient::new(REPAIR_RATE));
                 host.generation += 1;
-                host.pending_repair = Some(PendingRepair { patient, progress, client });
+                host.pending_repair = Some(PendingRepair { damaged_log, progress, client });
                 let generation = host.generation;
                 self.plan(self.now, Event::RepairTick(id, generation));
                 false
@@ -107,7 +107,7 @@ impl Stage {
                 self.trace.note(self.now, &[id, 28], || {
                     format!("node {id} cannot examine its log: {error}")
                 });
-                self.end(id, End::PowerCut);
+                self.stop_process(id, End::PowerCut);
                 false
             }
             Err(error) => {
@@ -137,7 +137,7 @@ impl Stage {
         let can_serve = |other: &NodeId| {
             let host = &self.hosts[other];
             *other != id
-                && host.machine.is_some()
+                && host.process.is_some()
                 && !host.lost_state
                 && self.are_linked(id, *other)
         };
@@ -147,13 +147,13 @@ impl Stage {
         else {
             return;
         };
-        let Some(want) = pending_repair.patient.wants() else { return self.finish_repair(id) };
+        let Some(want) = pending_repair.damaged_log.wants() else { return self.finish_repair(id) };
         match pending_repair.progress.next_request(&want) {
-            Ok(ask) => {
+            Ok(request) => {
                 let requests = pending_repair.client.next_requests(
                     &peers,
                     &[],
-                    &[RepairGoal { request: ask, only_peer: None }],
+                    &[RepairGoal { request, only_peer: None }],
                 );
                 self.send_repair_requests(id, requests);
             }
@@ -166,22 +166,26 @@ impl Stage {
         &mut self,
         id: NodeId,
         from: NodeId,
-        give: RepairResponse,
+        response: RepairResponse,
     ) {
         let Some(host) = self.hosts.get_mut(&id) else { return };
         let Some(pending_repair) = &mut host.pending_repair else { return };
-        let Some((ask, mut give)) = pending_repair.client.on_response(from, give) else { return };
+        let Some((request, mut response)) = pending_repair.client.on_response(from, response)
+        else {
+            return;
+        };
         if self.setting.patient_bug == Some(PatientBug::UncommittedCut) {
-            give.commit = Index::MAX;
+            response.commit = Index::MAX;
         }
-        if let Err(error) =
-            pending_repair.progress.on_response(&mut pending_repair.patient, (from, &ask, give))
+        if let Err(error) = pending_repair
+            .progress
+            .on_response(&mut pending_repair.damaged_log, (from, &request, response))
         {
             if !host.disk_had_faults() && host.cut_at.is_none() {
-                let text = format!("node {id} cannot store the response to {ask:?}: {error}");
+                let text = format!("node {id} cannot store the response to {request:?}: {error}");
                 return self.record_check(breach(23, text));
             }
-            return self.end(id, End::PowerCut);
+            return self.stop_process(id, End::PowerCut);
         }
         self.advance_repair(id);
     }
@@ -189,15 +193,15 @@ impl Stage {
     /// Repairs the log with the fetched data, and starts the node.
     fn finish_repair(&mut self, id: NodeId) {
         let Some(host) = self.hosts.get_mut(&id) else { return };
-        let Some(PendingRepair { patient, progress, .. }) = host.pending_repair.take() else {
+        let Some(PendingRepair { damaged_log, progress, .. }) = host.pending_repair.take() else {
             return;
         };
-        let lost = patient.lost_end().then(|| patient.hard_state().term);
+        let lost = damaged_log.lost_end().then(|| damaged_log.hard_state().term);
         let mut slots = boot::slots_after_repair(lost);
         if self.setting.patient_bug == Some(PatientBug::SlotsBelieved) {
             slots = lost.map(boot::tail_lost_slot).into_iter().collect();
         }
-        match patient.mend(&slots) {
+        match damaged_log.mend(&slots) {
             Ok((log, _)) if !progress.is_applied_to(&log) => {
                 self.record_check(breach(
                     23,
@@ -214,7 +218,7 @@ impl Stage {
                 self.start(id);
             }
             Err(_) if host.disk_had_faults() || host.cut_at.is_some() => {
-                self.end(id, End::PowerCut);
+                self.stop_process(id, End::PowerCut);
             }
             Err(error) => {
                 self.record_check(breach(
@@ -258,7 +262,7 @@ fn damage(disk: &SimFs, choice: u64) -> bool {
 /// Returns whether the log needs a repair from peers and has not lost its vote.
 fn has_gap(disk: &SimFs, options: &Options) -> bool {
     let found = examine(&disk.kill_image(), &SimFs::new(0), options);
-    matches!(found, Ok(Examined::Patient(patient)) if !patient.vote_in_doubt())
+    matches!(found, Ok(Examined::Patient(damaged_log)) if !damaged_log.vote_in_doubt())
 }
 
 fn examine(disk: &SimFs, staging: &SimFs, options: &Options) -> hardlog::Result<Examined> {

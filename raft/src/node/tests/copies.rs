@@ -80,7 +80,7 @@ fn a_single_copy_does_not_dial_the_original() {
     let mut cluster = Cluster::start(3);
     let original = Original::replace(&mut cluster);
     start_copies(&mut cluster, 1, 1);
-    until("it campaigns", || cluster.status(1).role != crate::RoleName::Follower);
+    until("node 1 campaigns", || cluster.status(1).role != crate::RoleName::Follower);
     original.assert_hidden_from_clients(&cluster, 1);
     original.assert_not_contacted();
 }
@@ -93,7 +93,7 @@ fn a_single_copy_with_a_wildcard_address_does_not_dial_the_original() {
     cluster.peers.insert(1, ([0, 0, 0, 0], listener.local_addr().unwrap().port()).into());
     cluster.config.insecure = true;
     cluster.move_to(1, listener);
-    until("it campaigns", || cluster.status(1).role != crate::RoleName::Follower);
+    until("node 1 campaigns", || cluster.status(1).role != crate::RoleName::Follower);
     original.assert_hidden_from_clients(&cluster, 1);
     original.assert_not_contacted();
 }
@@ -112,7 +112,7 @@ fn a_founder_with_a_wildcard_address_still_dials_the_members_that_it_added() {
     other.set_nonblocking(true).unwrap();
     while other.accept().is_ok() {}
     cluster.move_to(1, own);
-    until("it dials the learner", || other.accept().is_ok());
+    until("the node dials the learner", || other.accept().is_ok());
 }
 
 #[test]
@@ -129,7 +129,7 @@ fn a_copy_that_restarts_after_only_some_addresses_were_replaced_stays_isolated()
     log.write(&batch).unwrap();
     log.close().unwrap();
     cluster.revive(1);
-    until("it campaigns", || cluster.status(1).role != crate::RoleName::Follower);
+    until("node 1 campaigns", || cluster.status(1).role != crate::RoleName::Follower);
     original.assert_not_contacted();
 }
 
@@ -153,7 +153,9 @@ fn a_relocated_cluster_can_replace_its_absent_member_and_then_trusts_its_log_aga
     let member = Member::at(listener.local_addr().unwrap());
     cluster.join(4, listener);
     for step in [Change::AddLearner { id: 4, member, promote: false }, Change::Remove { id: 3 }] {
-        until("the change", || change(&cluster.handle(cluster.leader()), step.clone()).is_ok());
+        until("the membership change succeeds", || {
+            change(&cluster.handle(cluster.leader()), step.clone()).is_ok()
+        });
         cluster.agree();
     }
     original.assert_not_contacted();

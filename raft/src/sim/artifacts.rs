@@ -51,16 +51,23 @@ mod tests {
 
     #[test]
     fn writes_trace_timeline_and_node_directories() {
-        let dir = tempfile::tempdir().expect("a directory");
+        let dir = tempfile::tempdir().expect("a temporary directory should be created");
         let (tracer, recording) = Tracer::to_memory(&Header::of_run("sim", 9, vec![1, 2]));
         tracer.note(0, || What::mark("fail", "the reason"));
         let files = vec![("a.log".to_owned(), vec![1]), ("snap/b".to_owned(), vec![2, 3])];
         let at = dir.path().join("made/here");
         let summary = write(&at, &recording.bytes(), &Disks::from([(2, files)]))
-            .expect("write the artifacts");
-        assert_eq!(fs::read(at.join("trace.ndjson")).expect("the trace"), recording.bytes());
-        assert_eq!(fs::read(at.join("node-2/snap/b")).expect("a file"), [2, 3]);
-        let page = fs::read_to_string(at.join("timeline.html")).expect("the page");
+            .expect("the artifacts should be written");
+        assert_eq!(
+            fs::read(at.join("trace.ndjson")).expect("the trace should have been saved"),
+            recording.bytes()
+        );
+        assert_eq!(
+            fs::read(at.join("node-2/snap/b")).expect("the file should be accessible"),
+            [2, 3]
+        );
+        let page =
+            fs::read_to_string(at.join("timeline.html")).expect("the page should be readable");
         assert!(page.contains("the reason") && page.contains("seed 9"), "{page}");
         assert!(summary.contains("/timeline.html\n") && summary.contains("node 2: "), "{summary}");
     }

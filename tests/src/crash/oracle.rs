@@ -1,4 +1,4 @@
-//! Records what was written and acknowledged, and checks recoveries against that record.
+//! The test oracle: records what was written and acknowledged, and checks recoveries against that.
 //!
 //! This is a port of `Ledger.judge` in `tests/model/model.py`, with two differences. The proof of
 //! durability is read from the damaged disk itself ([`crate::evidence`]), and states are predicted
@@ -55,7 +55,7 @@ pub struct RecoveredDisk<'a> {
 
 /// The states that a recovery may show, and which of them were acknowledged.
 #[derive(Debug, Default)]
-pub struct Ledger {
+pub struct Oracle {
     hist: Vec<State>,
     vows: Vec<(HardStateView, u64, bool)>,
     /// Sequence numbers of the batches that changed the hard state.
@@ -64,7 +64,7 @@ pub struct Ledger {
     acked: u64,
 }
 
-impl Ledger {
+impl Oracle {
     /// Restarts the record from the result of an open, which counts as acknowledged.
     pub fn rebase(&mut self, view: View, seq: u64, syncer: Syncer) {
         self.vows = vec![(view.vows.clone(), seq, false)];
@@ -100,7 +100,7 @@ impl Ledger {
     pub fn refused(&mut self, seq: u64) {
         self.hist.pop();
         self.vows
-            .pop_if(|vow| vow.1 == seq && self.hard_state_seqs.pop_if(|s| *s == seq).is_some());
+            .pop_if(|state| state.1 == seq && self.hard_state_seqs.pop_if(|s| *s == seq).is_some());
     }
 
     /// Discards failed writes once a successor is durable: they are past the sealed length.
@@ -132,11 +132,11 @@ impl Ledger {
     ///
     /// # Errors
     /// A description of the violated guarantee.
-    pub fn judge(
+    pub fn check_recovery(
         &self,
         view: &View,
         report: &RecoveryReport,
-        scene: &RecoveredDisk<'_>,
+        disk_state: &RecoveredDisk<'_>,
     ) -> Result<(), String> {
         let row = row_of(report);
         let fits = |state: &&State| view.shows(&state.view);
@@ -149,7 +149,7 @@ impl Ledger {
             ));
         };
         self.check_hard_state(view).map_err(|what| format!("{what} ({row})"))?;
-        if view.refused() > 0 && scene.fault.is_none() {
+        if view.refused() > 0 && disk_state.fault.is_none() {
             return Err(format!("a crash made entries unreadable ({row}): {}", view.brief()));
         }
         let kept = |state: &&State| match (state.view.lost, view.lost) {
@@ -167,7 +167,7 @@ impl Ledger {
         if lost.is_empty() {
             return Ok(());
         }
-        self.check_loss(&lost, view, report, scene)
+        self.check_loss(&lost, view, report, disk_state)
     }
 
     fn check_hard_state(&self, view: &View) -> Result<(), String> {
@@ -187,13 +187,13 @@ impl Ledger {
         lost: &[&State],
         view: &View,
         report: &RecoveryReport,
-        scene: &RecoveredDisk<'_>,
+        disk_state: &RecoveredDisk<'_>,
     ) -> Result<(), String> {
         let row = row_of(report);
         let seqs: Vec<u64> = lost.iter().map(|state| state.seq).collect();
         let what = format!("acknowledged batches {seqs:?} are lost");
-        let Some(fault) = scene.fault else { return Err(format!("{what} ({row})")) };
-        let proven = evidence::proven(scene.found);
+        let Some(fault) = disk_state.fault else { return Err(format!("{what} ({row})")) };
+        let proven = evidence::proven(disk_state.found);
         if seqs.iter().any(|seq| *seq <= proven) {
             return Err(format!("{what}, though the disk proves {proven} durable ({row})"));
         }
@@ -202,12 +202,12 @@ impl Ledger {
             let reported = view.lost;
             return match low {
                 Some(low) if reported.is_none_or(|reported| reported > low) => {
-                    Err(format!("{what} from index {low} on, but maybe_lost says {reported:?}"))
+                    Err(format!("{what} from index {low} on, but maybe_lost is {reported:?}"))
                 }
                 _ => Ok(()),
             };
         }
-        if self.is_undetectable_loss(&seqs, fault, scene.undamaged) {
+        if self.is_undetectable_loss(&seqs, fault, disk_state.undamaged) {
             return Ok(());
         }
         Err(format!("{what} silently ({row})"))

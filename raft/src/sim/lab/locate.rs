@@ -1,6 +1,6 @@
 //! Locates targets for injected corruption: a log's last batch, an entry's payload and their files.
 //!
-//! `hands` uses this on simulated disks, and raft-lab on real files. The functions only read, and
+//! `control` uses this on simulated disks, and raft-lab on real files. The functions only read, and
 //! require that no process is writing to the log.
 
 use std::{ops::ControlFlow, path::PathBuf};

@@ -18,7 +18,7 @@ type Key = (Dir, String);
 
 /// The unsynced and failed disk calls of one process.
 #[derive(Debug, Default)]
-pub(super) struct Shadow {
+pub(super) struct DurabilityTracker {
     /// For each segment with unsynced writes, the call number of the first one.
     pending: BTreeMap<Key, u64>,
     /// The call number of the first segment rename since the last directory sync.
@@ -27,10 +27,10 @@ pub(super) struct Shadow {
     failed: BTreeSet<Key>,
     sync_failed: BTreeSet<Key>,
     /// A description of a write to a file whose sync had failed.
-    pub(super) misdeed: Option<String>,
+    pub(super) write_after_failed_sync: Option<String>,
 }
 
-impl Shadow {
+impl DurabilityTracker {
     /// Returns a call number before which all changes to segments are durable.
     pub(super) fn durable_before(&self) -> u64 {
         let named = self.pending.iter().filter(|((dir, _), _)| *dir == Dir::Root);
@@ -69,7 +69,8 @@ impl Shadow {
 
     fn written(&mut self, step: &Step, key: Key) {
         if self.sync_failed.contains(&key) {
-            self.misdeed = Some(format!("{step}, after a sync of that file had failed"));
+            self.write_after_failed_sync =
+                Some(format!("{step}, after a sync of that file had failed"));
         }
         if step.failed {
             self.failed.insert(key);
@@ -123,51 +124,55 @@ mod tests {
 
     #[test]
     fn a_write_is_durable_after_a_sync_of_its_file_and_of_its_name() {
-        let mut shadow = Shadow::default();
-        shadow.saw(&step(3, Call::Write, Dir::Tmp, false));
-        assert_eq!(shadow.durable_before(), u64::MAX, "recovery does not depend on files in tmp/");
-        shadow.saw(&step(4, Call::Sync, Dir::Tmp, false));
-        shadow.saw(&step(5, Call::Rename, Dir::Root, false));
-        assert_eq!(shadow.durable_before(), 5);
-        shadow.saw(&step(6, Call::SyncDir, Dir::Snapshots, false));
-        assert_eq!(shadow.durable_before(), 5);
-        shadow.saw(&step(7, Call::SyncDir, Dir::Root, false));
-        assert_eq!(shadow.durable_before(), u64::MAX);
-        shadow.saw(&step(8, Call::Write, Dir::Root, false));
-        assert_eq!(shadow.durable_before(), 8);
-        shadow.saw(&step(9, Call::Sync, Dir::Root, true));
-        assert_eq!(shadow.durable_before(), 8, "a failed sync proves nothing");
-        assert_eq!(shadow.misdeed, None);
+        let mut durability = DurabilityTracker::default();
+        durability.saw(&step(3, Call::Write, Dir::Tmp, false));
+        assert_eq!(
+            durability.durable_before(),
+            u64::MAX,
+            "recovery does not depend on files in tmp/"
+        );
+        durability.saw(&step(4, Call::Sync, Dir::Tmp, false));
+        durability.saw(&step(5, Call::Rename, Dir::Root, false));
+        assert_eq!(durability.durable_before(), 5);
+        durability.saw(&step(6, Call::SyncDir, Dir::Snapshots, false));
+        assert_eq!(durability.durable_before(), 5);
+        durability.saw(&step(7, Call::SyncDir, Dir::Root, false));
+        assert_eq!(durability.durable_before(), u64::MAX);
+        durability.saw(&step(8, Call::Write, Dir::Root, false));
+        assert_eq!(durability.durable_before(), 8);
+        durability.saw(&step(9, Call::Sync, Dir::Root, true));
+        assert_eq!(durability.durable_before(), 8, "a failed sync proves nothing");
+        assert_eq!(durability.write_after_failed_sync, None);
     }
 
     #[test]
     fn recycling_a_segment_does_not_affect_durability() {
-        let mut shadow = Shadow::default();
+        let mut durability = DurabilityTracker::default();
         let mut rename = step(3, Call::Rename, Dir::Tmp, false);
         rename.name = "spare-of-1.wal".to_owned();
-        shadow.saw(&rename);
-        assert_eq!(shadow.durable_before(), u64::MAX);
+        durability.saw(&rename);
+        assert_eq!(durability.durable_before(), u64::MAX);
     }
 
     #[test]
     fn a_write_after_a_failed_sync_is_reported() {
-        let mut shadow = Shadow::default();
-        shadow.saw(&step(3, Call::Sync, Dir::Root, true));
-        shadow.saw(&step(4, Call::Write, Dir::Root, false));
-        assert!(shadow.misdeed.is_some());
+        let mut durability = DurabilityTracker::default();
+        durability.saw(&step(3, Call::Sync, Dir::Root, true));
+        durability.saw(&step(4, Call::Write, Dir::Root, false));
+        assert!(durability.write_after_failed_sync.is_some());
     }
 
     #[test]
     fn a_failed_segment_is_superseded_once_its_successors_name_is_durable() {
-        let mut shadow = Shadow::default();
-        shadow.saw(&step(3, Call::Write, Dir::Root, false));
-        shadow.saw(&step(4, Call::Sync, Dir::Root, true));
+        let mut durability = DurabilityTracker::default();
+        durability.saw(&step(3, Call::Write, Dir::Root, false));
+        durability.saw(&step(4, Call::Sync, Dir::Root, true));
         let mut rename = step(5, Call::Rename, Dir::Root, false);
         rename.name = "2.wal".to_owned();
-        shadow.saw(&rename);
-        assert_eq!(shadow.durable_before(), 3);
-        shadow.saw(&step(6, Call::SyncDir, Dir::Root, false));
-        assert_eq!(shadow.durable_before(), u64::MAX);
+        durability.saw(&rename);
+        assert_eq!(durability.durable_before(), 3);
+        durability.saw(&step(6, Call::SyncDir, Dir::Root, false));
+        assert_eq!(durability.durable_before(), u64::MAX);
     }
 
     #[test]
@@ -178,13 +183,13 @@ mod tests {
             step
         };
         for (full, durable) in [(true, u64::MAX), (false, 3)] {
-            let mut shadow = Shadow::default();
-            shadow.saw(&step(3, Call::Write, Dir::Root, false));
-            shadow.saw(&next(4, Call::Write, Dir::Tmp, full));
-            shadow.saw(&next(5, Call::Rename, Dir::Root, false));
-            assert_eq!(shadow.durable_before(), 3);
-            shadow.saw(&step(6, Call::SyncDir, Dir::Root, false));
-            assert_eq!(shadow.durable_before(), durable, "full: {full}");
+            let mut durability = DurabilityTracker::default();
+            durability.saw(&step(3, Call::Write, Dir::Root, false));
+            durability.saw(&next(4, Call::Write, Dir::Tmp, full));
+            durability.saw(&next(5, Call::Rename, Dir::Root, false));
+            assert_eq!(durability.durable_before(), 3);
+            durability.saw(&step(6, Call::SyncDir, Dir::Root, false));
+            assert_eq!(durability.durable_before(), durable, "full: {full}");
         }
     }
 }

@@ -13,7 +13,7 @@ use hardlog::{
     inspect,
 };
 
-use super::{Lab, aim, id};
+use super::{Lab, id, locate};
 use crate::{
     call::ProposeError,
     core::Slot,
@@ -30,7 +30,7 @@ const FOR_EVER: Micros = Micros::MAX / 4;
 
 /// The observable status of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Sight {
+pub struct NodeStatus {
     /// The node's role.
     pub part: Part,
     /// The current term.
@@ -69,6 +69,10 @@ pub struct Sight {
     pub retired: bool,
 }
 
+/// The name of [`NodeStatus`] in release 0.1.0.
+#[doc(hidden)]
+pub type Sight = NodeStatus;
+
 /// The result of [`Lab::tear`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Torn {
@@ -78,20 +82,20 @@ pub struct Torn {
     pub was_durable: bool,
 }
 
-/// The maximum number of entries in a [`Sight`].
+/// The maximum number of entries in a [`NodeStatus`].
 const SHOWN: u64 = 24;
 
 impl Lab {
     /// Runs the cluster for `micros`, or until a rule is violated, and returns the violation.
     pub fn pass(&mut self, micros: Micros) -> Option<&Breach> {
-        self.stage.run_until(self.stage.now().saturating_add(micros));
-        self.stage.breach.as_ref()
+        self.cluster.run_until(self.cluster.now().saturating_add(micros));
+        self.cluster.breach.as_ref()
     }
 
     /// Returns the virtual time in microseconds.
     #[must_use]
     pub fn micros(&self) -> Micros {
-        self.stage.now()
+        self.cluster.now()
     }
 
     /// Proposes a command to a server, which calls `done` with the result. Returns false if the
@@ -102,9 +106,9 @@ impl Lab {
         command: &Bytes,
         done: impl FnOnce(Result<Bytes, ProposeError>) + Send + 'static,
     ) -> bool {
-        let Some(machine) = self.stage.machine(id(server)) else { return false };
-        machine.propose(command, done);
-        self.stage.round(id(server));
+        let Some(process) = self.cluster.process(id(server)) else { return false };
+        process.propose(command, done);
+        self.cluster.round(id(server));
         true
     }
 
@@ -115,16 +119,16 @@ impl Lab {
         server: usize,
         done: impl FnOnce(Result<(), ProposeError>) + Send + 'static,
     ) -> bool {
-        let Some(machine) = self.stage.machine(id(server)) else { return false };
-        machine.read(done);
-        self.stage.round(id(server));
+        let Some(process) = self.cluster.process(id(server)) else { return false };
+        process.read(done);
+        self.cluster.round(id(server));
         true
     }
 
     /// Returns the leader with the highest term.
     #[must_use]
     pub fn leader(&self) -> Option<usize> {
-        self.stage.leader().and_then(super::server_of)
+        self.cluster.leader().and_then(super::server_of)
     }
 
     /// Makes a server start an election now, unless it is the leader. If it knows a leader, it
@@ -132,26 +136,26 @@ impl Lab {
     /// Returns false if the server is down or paused.
     pub fn campaign(&mut self, server: usize) -> bool {
         let to = id(server);
-        let timeout_ticks = self.stage.setting.config.election_ticks_max;
-        let Some(machine) = self.stage.machine(to) else { return false };
-        if machine.is_leader() {
+        let timeout_ticks = self.cluster.setting.config.election_ticks_max;
+        let Some(process) = self.cluster.process(to) else { return false };
+        if process.is_leader() {
             return true;
         }
-        let term = machine.core().term();
-        if let Some(from) = machine.core().leader() {
-            machine.step(Message { from, to, term, body: Body::TimeoutNow });
-            self.stage.round(to);
+        let term = process.core().term();
+        if let Some(from) = process.core().leader() {
+            process.step(Message { from, to, term, body: Body::TimeoutNow });
+            self.cluster.round(to);
             return true;
         }
-        let before = (machine.core().role(), term);
+        let before = (process.core().role(), term);
         for _ in 0..=timeout_ticks {
-            let Some(machine) = self.stage.machine(to) else { return false };
-            if (machine.core().role(), machine.core().term()) != before {
+            let Some(process) = self.cluster.process(to) else { return false };
+            if (process.core().role(), process.core().term()) != before {
                 break;
             }
-            let sent = machine.tick();
-            self.stage.send(sent);
-            self.stage.round(to);
+            let sent = process.tick();
+            self.cluster.send(sent);
+            self.cluster.round(to);
         }
         true
     }
@@ -159,17 +163,17 @@ impl Lab {
     /// Kills a server's process. Its unsynced writes survive in the page cache.
     pub fn kill(&mut self, server: usize) {
         self.stays_down(server);
-        self.stage.end(id(server), End::Kill);
+        self.cluster.stop_process(id(server), End::Kill);
     }
 
     /// Cuts a server's power. Its unsynced writes may be lost.
     pub fn power_cut(&mut self, server: usize) {
         self.stays_down(server);
-        self.stage.end(id(server), End::PowerCut);
+        self.cluster.stop_process(id(server), End::PowerCut);
     }
 
     fn stays_down(&mut self, server: usize) {
-        if let Some(host) = self.stage.hosts.get_mut(&id(server)) {
+        if let Some(host) = self.cluster.hosts.get_mut(&id(server)) {
             host.stays_down = true;
         }
     }
@@ -179,20 +183,20 @@ impl Lab {
     /// Simulates a power cut during the last write, by zeroing the second half of that batch and
     /// everything after it. Returns `None` if there is no such batch.
     pub fn tear(&mut self, server: usize) -> Option<Torn> {
-        let host = self.stage.hosts.get(&id(server)).filter(|host| !host.retired)?;
+        let host = self.cluster.hosts.get(&id(server)).filter(|host| !host.retired)?;
         let disk = host.disk.kill_image();
         let (file, offset, len) = last_batch(&disk)?;
-        let up = host.machine.as_ref();
-        let was_durable = up.is_none_or(|machine| !machine.wants_sync());
+        let up = host.process.as_ref();
+        let was_durable = up.is_none_or(|process| !process.wants_sync());
         let size = disk.read_file(Dir::Root, &file)?.len() as u64;
         disk.settle();
         disk.zero(Dir::Root, &file, offset + len / 2..size);
         self.power_cut(server);
         if was_durable {
             // The disk has lost durable data, so the node's earlier state is no valid baseline.
-            self.stage.checks.forget(id(server));
+            self.cluster.checks.forget(id(server));
         }
-        if let Some(host) = self.stage.hosts.get_mut(&id(server)) {
+        if let Some(host) = self.cluster.hosts.get_mut(&id(server)) {
             host.disk = disk;
         }
         let detail = if was_durable { "a write that was durable" } else { "its last write" };
@@ -202,27 +206,27 @@ impl Lab {
 
     /// Enables repair from peers on the servers that start from now on.
     pub fn heal_damage(&mut self) {
-        self.stage.setting.heals = true;
+        self.cluster.setting.heals = true;
     }
 
     /// Flips one bit of an entry's payload on disk. Returns false if the server's log has no such
     /// entry or the payload is empty.
     pub fn rot(&mut self, server: usize, index: Index) -> bool {
-        let Some(host) = self.stage.hosts.get_mut(&id(server)) else { return false };
+        let Some(host) = self.cluster.hosts.get_mut(&id(server)) else { return false };
         let Some((file, offset)) = payload_of(&host.disk.kill_image(), index) else {
             return false;
         };
         host.disk.flip_bit(Dir::Root, &file, offset, 3);
         host.damaged = true;
         host.mark_faulted();
-        self.stage.checks.mark_corrupted(id(server));
+        self.cluster.checks.mark_corrupted(id(server));
         self.trace_disk_fault("rot", server, Some(format!("entry {index}")));
         true
     }
 
     /// Makes a server's disk full until [`Self::mend`] is called.
     pub fn fill(&mut self, server: usize) {
-        let Some(host) = self.stage.hosts.get_mut(&id(server)) else { return };
+        let Some(host) = self.cluster.hosts.get_mut(&id(server)) else { return };
         let next = When::Kind(Call::Write, host.disk.count(Call::Write));
         // Writes to preallocated space fail too, as on a thinly provisioned volume.
         host.disk.set_capacity(Some(0));
@@ -234,24 +238,24 @@ impl Lab {
 
     /// Stalls all syncs on a server's disk until [`Self::mend`] is called.
     pub fn hang(&mut self, server: usize) {
-        let until = self.stage.now().saturating_add(FOR_EVER);
-        let Some(host) = self.stage.hosts.get_mut(&id(server)) else { return };
+        let until = self.cluster.now().saturating_add(FOR_EVER);
+        let Some(host) = self.cluster.hosts.get_mut(&id(server)) else { return };
         host.hangs_until = until;
         self.trace_disk_fault("disk-hang", server, None);
     }
 
     /// Ends a full or stalled disk. It does not repair corruption.
     pub fn mend(&mut self, server: usize) {
-        let now = self.stage.now();
-        self.stage.mend(id(server));
-        let Some(host) = self.stage.hosts.get_mut(&id(server)) else { return };
+        let now = self.cluster.now();
+        self.cluster.mend(id(server));
+        let Some(host) = self.cluster.hosts.get_mut(&id(server)) else { return };
         host.full = false;
         if host.hangs_until > now {
             host.hangs_until = now;
             host.syncing = false;
         }
         self.trace_disk_fault("mend", server, None);
-        self.stage.round(id(server));
+        self.cluster.round(id(server));
     }
 
     fn trace_disk_fault(&self, what: &'static str, server: usize, detail: Option<String>) {
@@ -264,12 +268,12 @@ impl Lab {
 
     /// Returns the status of a server.
     #[must_use]
-    pub fn sight(&self, server: usize) -> Option<Sight> {
-        let host = self.stage.hosts.get(&id(server))?;
+    pub fn sight(&self, server: usize) -> Option<NodeStatus> {
+        let host = self.cluster.hosts.get(&id(server))?;
         let files = inspect::look(&host.disk.kill_image());
         let files: Vec<(u64, u64)> =
             files.map_or_else(|_| Vec::new(), |files| files.segments.into_iter().collect());
-        let mut sight = Sight {
+        let mut status = NodeStatus {
             part: Part::Down,
             term: 0,
             leader: None,
@@ -285,12 +289,12 @@ impl Lab {
             bytes: 0,
             verdict: host.verdict.clone(),
             connected: self.is_connected(server),
-            hangs: host.hangs_until > self.stage.now(),
+            hangs: host.hangs_until > self.cluster.now(),
             full: host.full,
             retired: host.retired,
         };
-        let Some(machine) = &host.machine else { return Some(sight) };
-        let (core, log) = (machine.core(), machine.log());
+        let Some(process) = &host.process else { return Some(status) };
+        let (core, log) = (process.core(), process.log());
         let votes = core.membership().is_voter(id(server));
         let (first, last) = (log.first_log_index(), core.last_id().index);
         let shown = first.max((last + 1).saturating_sub(SHOWN))..=last;
@@ -298,30 +302,30 @@ impl Lab {
             Slot::Present(term) => Some((index, term)),
             Slot::Trimmed | Slot::Beyond | Slot::Faulty => None,
         };
-        sight.part = Part::of(core.role(), votes);
-        sight.term = core.term();
-        sight.leader = core.leader().and_then(super::server_of);
-        sight.window = (first, last);
-        sight.commit = core.commit();
-        sight.applied = machine.applied();
-        sight.snapshot = self.snapshot(server);
-        sight.durable = !machine.wants_sync() && core.last_id().index < log.next_log_index();
-        sight.durable_to = core.durable_index();
-        sight.entries = shown.filter_map(term).collect();
-        sight.bytes = log.live_bytes();
-        Some(sight)
+        status.part = Part::of(core.role(), votes);
+        status.term = core.term();
+        status.leader = core.leader().and_then(super::server_of);
+        status.window = (first, last);
+        status.commit = core.commit();
+        status.applied = process.applied();
+        status.snapshot = self.snapshot(server);
+        status.durable = !process.wants_sync() && core.last_id().index < log.next_log_index();
+        status.durable_to = core.durable_index();
+        status.entries = shown.filter_map(term).collect();
+        status.bytes = log.live_bytes();
+        Some(status)
     }
 }
 
-/// Like [`aim::last_batch`], but returns the file name instead of the segment number.
+/// Like [`locate::last_batch`], but returns the file name instead of the segment number.
 fn last_batch(disk: &SimFs) -> Option<(String, u64, u64)> {
-    let (segment, offset, len) = aim::last_batch(disk).ok()??;
+    let (segment, offset, len) = locate::last_batch(disk).ok()??;
     Some((file_of(disk, segment)?, offset, len))
 }
 
 /// Returns the file and the offset at which an entry's payload starts.
 fn payload_of(disk: &SimFs, index: Index) -> Option<(String, u64)> {
-    let (segment, offset, payload) = aim::payload(disk, index).ok()??;
+    let (segment, offset, payload) = locate::payload(disk, index).ok()??;
     let file = file_of(disk, segment)?;
     let bytes = disk.read_file(Dir::Root, &file)?;
     let rest = bytes.get(usize::try_from(offset).ok()?..)?;
@@ -330,5 +334,5 @@ fn payload_of(disk: &SimFs, index: Index) -> Option<(String, u64)> {
 }
 
 fn file_of(disk: &SimFs, segment: u64) -> Option<String> {
-    Some(aim::file_of(disk, segment).ok()??.file_name()?.to_str()?.to_owned())
+    Some(locate::file_of(disk, segment).ok()??.file_name()?.to_str()?.to_owned())
 }

@@ -10,7 +10,7 @@ use hardlog::{
     Class, EntryId, Index, Log, Options, fs::sim::SimFs, hard_state::slots::MAYBE_LOST_SLOT,
 };
 
-use super::{Stage, loss};
+use super::{SimCluster, loss};
 use crate::{
     boot,
     core::Membership,
@@ -33,7 +33,7 @@ pub(super) struct TornTail {
     membership: Membership,
 }
 
-impl Stage {
+impl SimCluster {
     /// Tears the log of one node and often kills the leader, or tears as many logs as possible.
     pub(in crate::sim) fn tear_tails(&mut self, id: NodeId) {
         if chance(&mut self.rng, 400) {
@@ -54,7 +54,7 @@ impl Stage {
 
     /// A power cut that loses nothing durable, but always leaves `maybe_lost`.
     pub(in crate::sim) fn cut_power_and_flag(&mut self, id: NodeId) {
-        self.end(id, End::PowerCut);
+        self.stop_process(id, End::PowerCut);
         let Some(host) = self.hosts.get_mut(&id) else { return };
         if let Some(disk) = flagged(&host.disk, &self.setting.options) {
             host.disk = disk;
@@ -63,9 +63,9 @@ impl Stage {
 
     fn tear_tail(&mut self, id: NodeId) -> Option<()> {
         let host = self.hosts.get(&id).filter(|host| host.cut_at.is_none())?;
-        let machine = host.machine.as_ref()?;
-        let (log, newest) = (machine.log(), machine.core().configurations().last()?);
-        let last = log.last_id().filter(|last| *last == machine.core().last_id())?;
+        let process = host.process.as_ref()?;
+        let (log, newest) = (process.log(), process.core().configurations().last()?);
+        let last = log.last_id().filter(|last| *last == process.core().last_id())?;
         let kept = log.snapshot_mark().map_or(0, |mark| mark.id.index).max(newest.index).max(1);
         let from = (kept + 1).max(last.index.saturating_sub(self.rng.next_u64() % LOST_MAX));
         let committed = log.id_at(last.index.min(self.checks.proved())).ok()?;
@@ -77,7 +77,7 @@ impl Stage {
         let torn = loss::truncate(&disk, &self.setting.options, from)?;
         let only_entries = torn.metas() == log.metas() && torn.maybe_lost().is_some();
         torn.close().ok().filter(|()| only_entries)?;
-        self.end(id, End::Kill);
+        self.stop_process(id, End::Kill);
         let host = self.hosts.get_mut(&id)?;
         host.disk = disk.kill_image();
         host.torn_tails.push(tail);
@@ -105,8 +105,8 @@ impl Stage {
         let Some(host) = self.hosts.get_mut(&id).filter(|host| !host.torn_tails.is_empty()) else {
             return;
         };
-        let synced = host.machine.as_ref().filter(|machine| !machine.wants_sync());
-        if synced.is_some_and(|machine| boot::maybe_lost(machine.log()).is_none()) {
+        let synced = host.process.as_ref().filter(|process| !process.wants_sync());
+        if synced.is_some_and(|process| boot::maybe_lost(process.log()).is_none()) {
             host.torn_tails.clear();
             self.checks.lost_end(id, None);
         }

@@ -1,8 +1,13 @@
 //! Corrupts entry payloads (bit rot) on any number of nodes, but never the last intact copy.
 //!
-//! An entry stays in `Host::corrupt_entries` until a later process finds it repaired. Until then a
-//! reliable member must keep an intact copy, so every fault or change that damages, removes or
-//! stops a node permanently consults `Stage::all_repairable` first.
+//! The simulator lists each corrupted entry in `Host::corrupt_entries`. It removes the entry only
+//! after the node has restarted and no longer reports it as faulty, because the process that was
+//! running during the fault may never have read the corrupt bytes.
+//!
+//! While an entry is listed, another member must keep an intact copy, and that member must be
+//! *reliable*: it is running or will restart, and has lost neither votes nor entries. Every fault
+//! or membership change that damages, removes or permanently stops a node therefore calls
+//! `SimCluster::all_repairable` first.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -12,7 +17,7 @@ use hardlog::{
     fs::{Dir, sim::SimFs},
 };
 
-use super::{Host, Stage};
+use super::{Host, SimCluster};
 use crate::{
     core::Membership,
     message::NodeId,
@@ -26,22 +31,22 @@ const ENTRIES_MAX: usize = 4;
 /// The minimum payload length. A shorter payload could match unrelated bytes in a file.
 const BYTES_MIN: usize = 10;
 
-impl Stage {
+impl SimCluster {
     /// Corrupts some payloads on node `id` or on all nodes, and usually restarts the affected ones.
     pub(in crate::sim) fn rot(&mut self, id: NodeId) {
         let ids = if chance(&mut self.rng, 400) { self.ids() } else { vec![id] };
-        let end = chance(&mut self.rng, 700);
+        let restart = chance(&mut self.rng, 700);
         for id in ids {
-            if self.rot_entries(id) && end {
-                self.end(id, End::Kill);
+            if self.rot_entries(id) && restart {
+                self.stop_process(id, End::Kill);
             }
         }
     }
 
     fn rot_entries(&mut self, id: NodeId) -> bool {
         let Some(host) = self.hosts.get(&id).filter(|host| can_rot(host)) else { return false };
-        let Some(machine) = &host.machine else { return false };
-        let (log, disk) = (machine.log(), host.disk.clone());
+        let Some(process) = &host.process else { return false };
+        let (log, disk) = (process.log(), host.disk.clone());
         let (first, last) = (log.first_log_index(), log.last_id());
         let count = usize::try_from(log.next_log_index() - first).unwrap_or(0);
         // Often target the last entries, which may be uncommitted.
@@ -100,7 +105,7 @@ impl Stage {
             in_force.into_iter().chain(next).map(Membership::leave_joint).collect();
         self.hosts.iter().any(|(other, host)| {
             let stays = *other != id && Some(*other) != lost && self.is_reliable(*other);
-            let can_serve = !host.is_old && !host.corrupt_entries.contains(&entry);
+            let can_serve = !host.uses_protocol_3 && !host.corrupt_entries.contains(&entry);
             stays
                 && can_serve
                 && self.checks.holds(*other, entry)
@@ -125,10 +130,10 @@ impl Stage {
     pub(in crate::sim) fn clear_repaired_entries(&mut self) {
         for host in self.hosts.values_mut().filter(|host| !host.corrupt_entries.is_empty()) {
             let (corrupted_in, generation) = (host.corrupted_in, host.generation);
-            let settled = host.machine.as_ref().filter(|machine| !machine.wants_sync());
-            if let Some(machine) = settled.filter(|_| corrupted_in != generation) {
-                let lacks = machine.log().lacks();
-                host.corrupt_entries.retain(|id| lacks.iter().any(|lack| lack.id == *id));
+            let synced = host.process.as_ref().filter(|process| !process.wants_sync());
+            if let Some(process) = synced.filter(|_| corrupted_in != generation) {
+                let faulty = process.log().lacks();
+                host.corrupt_entries.retain(|id| faulty.iter().any(|faulty| faulty.id == *id));
             }
         }
     }
@@ -136,8 +141,8 @@ impl Stage {
 
 /// Returns whether a node supports repair and has a fully synced disk without other faults.
 fn can_rot(host: &Host) -> bool {
-    let settled = host.machine.as_ref().is_some_and(|machine| !machine.wants_sync());
-    settled && !host.is_old && !host.disk_had_faults() && !host.retired && !host.full
+    let synced = host.process.as_ref().is_some_and(|process| !process.wants_sync());
+    synced && !host.uses_protocol_3 && !host.disk_had_faults() && !host.retired && !host.full
 }
 
 /// Returns the file, offset and length of every copy of the payloads. A batch may have been written
@@ -172,10 +177,10 @@ fn has_only_faulty(
         .filter(|name| name.ends_with(".idx"))
         .for_each(|name| image.remove_file(Dir::Root, &name));
     let Ok((log, report)) = Log::open_on(Arc::new(image), options) else { return false };
-    let mut window = log.first_log_index()..log.next_log_index();
+    let mut range = log.first_log_index()..log.next_log_index();
     let is_known = |index| match log.at(index) {
         Err(Error::Faulty { id }) => entries.contains(&id),
         read => read.is_ok(),
     };
-    log.last_id() == last && report.maybe_lost.is_none() && window.all(is_known)
+    log.last_id() == last && report.maybe_lost.is_none() && range.all(is_known)
 }

@@ -1,8 +1,8 @@
 //! A node process without threads: the production core, driver, log, applier and snapshot transfer
 //! worker on a simulated disk.
 //!
-//! A real node runs these on four threads. Here `stage` calls each unit of work explicitly: a round
-//! of the Raft thread, an apply task, a transfer task or the writing of a snapshot.
+//! A real node runs these on four threads. Here `cluster` calls each unit of work explicitly: a
+//! round of the Raft thread, an apply task, a transfer task or the writing of a snapshot.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -48,7 +48,7 @@ pub(super) const REPAIR_RATE: repair::RepairRate =
     repair::RepairRate { ticks_per_second: 10, bytes_per_second: 1 << 20 };
 
 /// A node id and a generation, which together identify one process.
-pub(super) type Process = (NodeId, u64);
+pub(super) type ProcessId = (NodeId, u64);
 
 /// The parameters with which a process starts.
 pub(super) struct NodeParams {
@@ -61,7 +61,7 @@ pub(super) struct NodeParams {
     /// Whether the node repairs its log from peers.
     pub(super) heals: bool,
     pub(super) disk: SimFs,
-    pub(super) machine: Box<dyn StateMachine>,
+    pub(super) state_machine: Box<dyn StateMachine>,
     pub(super) seed: u64,
     pub(super) snapshot_every_bytes: u64,
     pub(super) keep_behind: u64,
@@ -77,7 +77,7 @@ struct PeerOutbox {
     /// This node's state, with the peers to send it to.
     states: Vec<(NodeId, PeerState)>,
     /// Repair responses, with their receivers.
-    repair_responses: Vec<(Process, RepairResponse)>,
+    repair_responses: Vec<(ProcessId, RepairResponse)>,
     /// For each peer, the generation of the process that sent its latest request.
     requesters: BTreeMap<NodeId, u64>,
 }
@@ -95,7 +95,7 @@ impl Worker {
 }
 
 /// A running node process.
-pub(super) struct Machine {
+pub(super) struct NodeProcess {
     disk: SimFs,
     config: Config,
     driver: Driver,
@@ -124,7 +124,7 @@ pub(super) struct Machine {
     failed: Option<Error>,
 }
 
-impl Machine {
+impl NodeProcess {
     /// Opens the log and starts the node, as a real process does.
     pub(super) fn start(params: NodeParams) -> Result<(Self, RecoveryReport), Error> {
         let NodeParams { id, config, policy, disk, .. } = params;
@@ -132,9 +132,9 @@ impl Machine {
         params.node_tracer.note(|| What::recovered(&report));
         start::sync_recovered(&log)?;
         identity::establish(&mut log, id, CLUSTER)?;
-        let mut machine = params.machine;
+        let mut state_machine = params.state_machine;
         let first = Membership::of_voters(params.voters.iter().copied().collect());
-        let boot = Boot::load(&mut machine, &mut log, &first)?;
+        let boot = Boot::load(&mut state_machine, &mut log, &first)?;
         boot.check_faulty_entries(&log, id, Path::new(""))?;
         let faulty_at_open = log.lacks().iter().map(|lack| lack.id).collect();
         let applied = boot.applied;
@@ -144,7 +144,7 @@ impl Machine {
         let (trigger, jobs) = snapshot_trigger(params.snapshot_every_bytes, &config, policy);
         let busy = Arc::clone(&trigger.busy);
         let applier = Applier {
-            machine,
+            machine: state_machine,
             reader: log.reader(),
             store: log.snapshots(),
             status_cell: Arc::clone(&status_cell),
@@ -175,7 +175,7 @@ impl Machine {
             repair_rate: params.heals.then_some(REPAIR_RATE),
             policy,
         });
-        let machine = Self {
+        let process = Self {
             disk,
             config,
             driver,
@@ -196,7 +196,7 @@ impl Machine {
             had_io_fault: false,
             failed: None,
         };
-        Ok((machine, report))
+        Ok((process, report))
     }
 
     // ---- accessors
@@ -324,10 +324,10 @@ impl Machine {
         self.counters.extend(out.counters);
         self.outbox.repair_requests.extend(out.repair_requests);
         self.outbox.states.extend(out.states);
-        let process = |to| (to, self.outbox.requesters.get(&to).copied().unwrap_or(0));
-        self.outbox
-            .repair_responses
-            .extend(out.repair_responses.into_iter().map(|(to, give)| (process(to), give)));
+        let requester = |to| (to, self.outbox.requesters.get(&to).copied().unwrap_or(0));
+        self.outbox.repair_responses.extend(
+            out.repair_responses.into_iter().map(|(to, response)| (requester(to), response)),
+        );
         out.send
     }
 
@@ -359,26 +359,27 @@ impl Machine {
     }
 
     /// Takes the outgoing repair responses.
-    pub(super) fn take_repair_responses(&mut self) -> Vec<(Process, RepairResponse)> {
+    pub(super) fn take_repair_responses(&mut self) -> Vec<(ProcessId, RepairResponse)> {
         std::mem::take(&mut self.outbox.repair_responses)
     }
 
     /// Serves a repair request. The driver answers last-index requests in its next round.
-    pub(super) fn on_repair_request(&mut self, by: Process, ask: &RepairRequest) {
+    pub(super) fn on_repair_request(&mut self, by: ProcessId, request: &RepairRequest) {
         let (from, generation) = by;
         self.outbox.requesters.insert(from, generation);
-        if matches!(ask, RepairRequest::End { .. }) {
-            return self.inbox.report(Report::RepairRequest { from, ask: ask.clone() });
+        if matches!(request, RepairRequest::End { .. }) {
+            return self.inbox.report(Report::RepairRequest { from, request: request.clone() });
         }
         let (log, config) = (self.driver.log(), &self.config);
         let (entries, chunk) = (config.append_bytes_max, config.snapshot_chunk_bytes);
-        let give = RepairServer::new(log.reader(), log.snapshots(), entries, chunk).answer(ask);
-        self.outbox.repair_responses.push((by, give));
+        let response =
+            RepairServer::new(log.reader(), log.snapshots(), entries, chunk).answer(request);
+        self.outbox.repair_responses.push((by, response));
     }
 
     /// Passes a peer's repair response to the driver.
-    pub(super) fn take(&mut self, from: NodeId, give: RepairResponse) {
-        self.inbox.report(Report::RepairResponse { from, give });
+    pub(super) fn take(&mut self, from: NodeId, response: RepairResponse) {
+        self.inbox.report(Report::RepairResponse { from, response });
     }
 
     // ---- background threads
