@@ -8,7 +8,8 @@ fn assert_detected(name: &str, within: u64) {
     assert_detected_from(0, name, within);
 }
 
-/// Like `assert_detected`, but starts at seed `first`, which is close to a seed known to hit a rare bug.
+/// Like `assert_detected`, but starts at seed `first`, which is close to a seed known to hit a
+/// rare bug.
 fn assert_detected_from(first: u64, name: &str, within: u64) {
     let (_, bug) =
         *Bug::ALL.iter().find(|(known, _)| *known == name).expect("the bug name should be known");
