@@ -11,7 +11,7 @@
 //!
 //! The current snapshot is the newest one that is *marked*, that is, recorded in the log with a
 //! [`SnapshotMark`]. The log deletes older ones once a crash can no longer lose that mark. The
-//! store treats payloads as opaque, caches no list of files and takes no directory lock.
+//! store treats payloads as opaque and takes no directory lock.
 //!
 //! INVARIANT: a file with its final name is complete, was synced before the rename, and is never
 //! modified.
@@ -19,6 +19,7 @@
 //! INVARIANT: file names are formatted from the group, index and term. They never include a string
 //! from a peer or a file.
 
+mod files;
 pub(crate) mod format;
 mod reader;
 mod receiver;
@@ -26,17 +27,11 @@ mod receiver;
 mod tests;
 mod writer;
 
-use std::{
-    io,
-    path::PathBuf,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
-};
+use std::{io, path::PathBuf, sync::Arc};
 
 use bytes::Bytes;
 
+use self::files::{Listing, SnapshotFiles, SnapshotName};
 pub use self::{
     format::SNAPSHOT_META_MAX,
     reader::SnapshotReader,
@@ -46,39 +41,25 @@ pub use self::{
 use crate::{
     batch::{SnapshotMark, groups::GroupNumber},
     directory::{self, WritePermit},
-    entry::{EntryId, Index, LogId, Term},
+    entry::{EntryId, Index, LogId},
     error::{Error, Evidence, Reason, Result},
-    fs::{Dir, File, Found, Fs, Kind, SyncPoint},
+    fs::{Dir, Found, Fs, Kind, SyncPoint},
     group::retention::ObsoleteSnapshots,
-    layout::{self, Classified, classify},
+    layout::{Classified, classify},
     options::Options,
 };
-
-/// The number of temporary names to try before creating a file fails.
-const NAME_TRIES: u32 = 1000;
 
 /// The snapshots of one log. The store is cheap to clone and can be used from any thread.
 ///
 /// After the log is closed or dropped, its store can still read snapshots but cannot modify them.
 #[derive(Clone, Debug)]
 pub struct SnapshotStore {
-    inner: Arc<StoreInner>,
-}
-
-#[derive(Debug)]
-pub(crate) struct StoreInner {
-    fs: Arc<dyn Fs>,
+    files: Arc<SnapshotFiles>,
     log_id: LogId,
     group: GroupNumber,
     chunk_size: u32,
     omit_sync: Option<SyncPoint>,
-    /// The number to use in the name of the next unfinished file.
-    next_part: AtomicU64,
-    permit: WritePermit,
 }
-
-/// The group, index and term from a snapshot's file name, and the file's length.
-type SnapshotName = (GroupNumber, Index, Term, u64);
 
 /// A description of one snapshot file.
 #[derive(Clone, Debug)]
@@ -103,16 +84,22 @@ impl SnapshotStore {
     /// Creates a store for the log `log_id` in `fs`. The log's directories must already exist.
     #[must_use]
     pub fn new(fs: Arc<dyn Fs>, log_id: LogId, options: &Options) -> Self {
-        let (chunk_size, omit_sync) = (options.snapshot_chunk, options.omit_sync);
-        let chunk_size = chunk_size.clamp(format::CHUNK_MIN, format::CHUNK_MAX);
-        let (next_part, permit) = (AtomicU64::new(0), WritePermit::default());
-        let inner = StoreInner { fs, log_id, group: 0, chunk_size, omit_sync, next_part, permit };
-        Self { inner: Arc::new(inner) }
+        Self::with_files(SnapshotFiles::new(fs, false), log_id, options)
+    }
+
+    /// Like [`Self::new`], for the holder of the directory lock, which alone changes the files.
+    pub(crate) fn for_owner(fs: Arc<dyn Fs>, log_id: LogId, options: &Options) -> Self {
+        Self::with_files(SnapshotFiles::new(fs, true), log_id, options)
+    }
+
+    fn with_files(files: SnapshotFiles, log_id: LogId, options: &Options) -> Self {
+        let chunk_size = options.snapshot_chunk.clamp(format::CHUNK_MIN, format::CHUNK_MAX);
+        Self { files: Arc::new(files), log_id, group: 0, chunk_size, omit_sync: options.omit_sync }
     }
 
     /// The permit that this store shares with its clones, group stores and writers.
     pub(crate) fn permit(&self) -> &WritePermit {
-        &self.inner.permit
+        &self.files.permit
     }
 
     /// Returns the store for the group with internal number `group`. Call this on the store of
@@ -122,18 +109,7 @@ impl SnapshotStore {
         if group == 0 {
             return self.clone();
         }
-        let StoreInner { fs, log_id, chunk_size, omit_sync, .. } = &*self.inner;
-        Self {
-            inner: Arc::new(StoreInner {
-                fs: Arc::clone(fs),
-                log_id: log_id.of_group(group),
-                group,
-                chunk_size: *chunk_size,
-                omit_sync: *omit_sync,
-                next_part: AtomicU64::new(0),
-                permit: self.permit().clone(),
-            }),
-        }
+        Self { log_id: self.log_id.of_group(group), group, ..self.clone() }
     }
 
     /// Starts writing a snapshot that covers all entries up to and including `id`. `meta` is stored
@@ -143,7 +119,7 @@ impl SnapshotStore {
     /// `TooLarge` if `meta` is too long, `Invalid` if the index exceeds `INDEX_MAX`, and `Io` or
     /// `Full` if the file cannot be written.
     pub fn begin(&self, id: EntryId, meta: &[u8]) -> Result<SnapshotWriter> {
-        SnapshotWriter::begin(self.inner.clone(), id, meta)
+        SnapshotWriter::begin(self.clone(), id, meta)
     }
 
     /// Starts receiving a snapshot from a peer. The resulting file has this log's id.
@@ -152,7 +128,7 @@ impl SnapshotStore {
     /// As for [`SnapshotStore::begin`]. Also returns `Full`, without writing anything, if the
     /// offered length exceeds the free disk space.
     pub fn receive(&self, offer: SnapshotOffer) -> Result<SnapshotReceiver> {
-        let fs = &self.inner.fs;
+        let fs = &self.files.fs;
         let path = || fs.root().join(Dir::Snapshots.name());
         let free = match fs.free_space_in(Dir::Snapshots) {
             // The directory was deleted externally. Creating the first file recreates it.
@@ -175,12 +151,12 @@ impl SnapshotStore {
     /// `Io` of kind `NotFound` if the snapshot does not exist; `Corrupt` if it is damaged, is
     /// truncated or belongs to another log; `NewerFormat` if a newer version wrote it.
     pub fn open(&self, id: EntryId) -> Result<SnapshotReader> {
-        let reader = self.open_named(id.index, id.term)?;
+        let reader = self.open_named(self.name(id))?;
         if reader.id() == id {
             return Ok(reader);
         }
         // The index and term match but the tag does not, so this is a different snapshot.
-        let path = self.inner.path(&self.inner.name(id.index, id.term));
+        let path = self.path(self.name(id));
         Err(Error::Io { op: "open", path, source: io::ErrorKind::NotFound.into() })
     }
 
@@ -197,17 +173,21 @@ impl SnapshotStore {
     /// Lists all snapshot files, oldest first, including unmarked and damaged ones. Verifies their
     /// headers, metadata and trailers, but not their chunks.
     ///
+    /// The cost does not depend on the number of groups, because an open log keeps the file names
+    /// in memory once its groups have 64 snapshots in total. A file that another program adds may
+    /// then stay unlisted until the log is reopened.
+    ///
     /// # Errors
     /// `Io` if the directory cannot be listed. An error in one file is reported in
     /// [`SnapshotInfo::damage`].
     pub fn list(&self) -> Result<Vec<SnapshotInfo>> {
-        let rows = self.names()?.into_iter().filter_map(|(index, term, file_len)| {
-            match self.open_named(index, term) {
+        let rows = self.listing()?.into_iter().filter_map(|(name, file_len)| {
+            match self.open_named(name) {
                 Ok(reader) => Some(reader.info()),
                 // The file was deleted after the directory was listed.
                 Err(e) if e.is_not_found() => None,
                 Err(e) => Some(SnapshotInfo {
-                    id: EntryId::new(index, term),
+                    id: EntryId::new(name.index, name.term),
                     meta: Bytes::new(),
                     len: 0,
                     file_len,
@@ -235,16 +215,16 @@ impl SnapshotStore {
         let marked_error = match self.verify(marked) {
             Ok(info) => return Ok(info),
             Err(e) if e.is_not_found() => {
-                let path = self.inner.path(&self.inner.name(marked.index, marked.term));
+                let path = self.path(self.name(marked));
                 Error::corrupt(path, 0, Reason::MissingSnapshot, Evidence::Marked)
             }
             Err(e) => e,
         };
-        for (index, term, _) in self.names()?.into_iter().rev() {
+        for name in self.listing()?.into_keys().rev() {
             // INVARIANT: indexes are at most u64::MAX - 1.
-            let older = index < marked.index && log_first <= index.saturating_add(1);
+            let older = name.index < marked.index && log_first <= name.index.saturating_add(1);
             let verified = older.then(|| {
-                let mut reader = self.open_named(index, term)?;
+                let mut reader = self.open_named(name)?;
                 reader.verify().map(|()| reader.info())
             });
             if let Some(Ok(info)) = verified {
@@ -265,7 +245,7 @@ impl SnapshotStore {
     /// # Errors
     /// `Io`. Some files may already have been deleted.
     pub fn remove_older(&self, newest_marked: EntryId, kept: usize) -> Result<usize> {
-        self.remove_obsolete(&[(self.inner.group, Some(newest_marked))].into(), kept)
+        self.remove_obsolete(&[(self.group, Some(newest_marked))].into(), kept)
     }
 
     /// [`SnapshotStore::remove_older`] for several groups, with one directory listing.
@@ -277,23 +257,23 @@ impl SnapshotStore {
         obsolete: &ObsoleteSnapshots,
         kept: usize,
     ) -> Result<usize> {
+        let select = |all: &Listing, group, marked: Option<EntryId>| {
+            let mut names: Vec<_> =
+                all.range(SnapshotName::all_of(group)).map(|(n, _)| *n).collect();
+            // Without a mark, the group was removed.
+            if let Some(marked) = marked {
+                let older = names.partition_point(|name| *name < SnapshotName::new(group, marked));
+                names.truncate(older.saturating_sub(kept.saturating_sub(1)));
+            }
+            names
+        };
+        let by_group: Vec<_> = self.files.with_listing(|all| {
+            obsolete.iter().map(|(&group, &marked)| select(all, group, marked)).collect()
+        })?;
         let mut removed = Ok(0);
-        for of_group in self.inner.names()?.chunk_by(|(a, ..), (b, ..)| a == b) {
-            let count = match obsolete.get(&of_group[0].0) {
-                Some(Some(newest)) => {
-                    let is_older =
-                        |(_, i, term, _): &&SnapshotName| (*i, *term) < (newest.index, newest.term);
-                    let older = of_group.iter().take_while(is_older).count();
-                    older.saturating_sub(kept.saturating_sub(1))
-                }
-                Some(None) => of_group.len(),
-                None => 0,
-            };
-            let mut names = of_group[..count]
-                .iter()
-                .map(|(group, index, term, _)| layout::group_snapshot_name(*group, *index, *term));
-            let result = names.try_for_each(|name| self.inner.remove(&name));
-            removed = result.and(removed).map(|sum| sum + count);
+        for names in by_group {
+            let result = names.iter().try_for_each(|&name| self.files.remove(name));
+            removed = result.and(removed).map(|sum| sum + names.len());
         }
         removed
     }
@@ -305,7 +285,7 @@ impl SnapshotStore {
     /// of an active writer.
     #[must_use]
     pub fn remove_unfinished(&self) -> Vec<String> {
-        let found = directory::list(&*self.inner.fs, Dir::Snapshots).unwrap_or_else(|e| {
+        let found = directory::list(&*self.files.fs, Dir::Snapshots).unwrap_or_else(|e| {
             tracing::warn!(error = %e, "cannot list snapshots; skipping cleanup of partial files");
             Vec::new()
         });
@@ -315,7 +295,7 @@ impl SnapshotStore {
             if !unfinished || kind == Kind::Directory {
                 continue;
             }
-            match self.inner.remove(&name) {
+            match self.files.unlink(&name) {
                 Ok(()) => removed.push(format!("{}/{name}", Dir::Snapshots.name())),
                 Err(e) => {
                     tracing::warn!(name, error = %e, "cannot delete partial snapshot; skipping");
@@ -325,74 +305,28 @@ impl SnapshotStore {
         removed
     }
 
-    /// Returns the index, term and file length of this group's snapshots, oldest first.
-    fn names(&self) -> Result<Vec<(Index, Term, u64)>> {
-        let names =
-            self.inner.names()?.into_iter().filter(|(group, ..)| *group == self.inner.group);
-        Ok(names.map(|(_, index, term, len)| (index, term, len)).collect())
+    /// Returns this group's snapshot files.
+    fn listing(&self) -> Result<Listing> {
+        self.files.with_listing(|all| {
+            all.range(SnapshotName::all_of(self.group)).map(|(name, len)| (*name, *len)).collect()
+        })
     }
 
     /// Opens a snapshot by name. It is corrupt if its header has a different index or term.
-    fn open_named(&self, index: Index, term: Term) -> Result<SnapshotReader> {
-        let name = self.inner.name(index, term);
-        let reader = SnapshotReader::open(&*self.inner.fs, self.inner.log_id, &name)?;
-        let id = reader.id();
-        if (id.index, id.term) != (index, term) {
-            return Err(reader::damage(self.inner.path(&name), 56, Reason::Snapshot));
+    fn open_named(&self, name: SnapshotName) -> Result<SnapshotReader> {
+        let reader = SnapshotReader::open(&*self.files.fs, self.log_id, &name.file_name())?;
+        if self.name(reader.id()) != name {
+            return Err(reader::damage(self.path(name), 56, Reason::Snapshot));
         }
         Ok(reader)
     }
-}
 
-impl StoreInner {
-    fn name(&self, index: Index, term: Term) -> String {
-        layout::group_snapshot_name(self.group, index, term)
-    }
-
-    /// Lists the snapshot files of all groups, sorted by group, index and term.
-    fn names(&self) -> Result<Vec<SnapshotName>> {
-        let files = directory::list(&*self.fs, Dir::Snapshots)?.into_iter();
-        let files = files.filter(|found| found.kind != Kind::Directory);
-        let named = |Found { name, len, .. }: Found| {
-            layout::snapshot_of(&name).map(|(group, index, term)| (group, index, term, len))
-        };
-        let mut names: Vec<SnapshotName> = files.filter_map(named).collect();
-        names.sort_unstable();
-        Ok(names)
-    }
-
-    /// Deletes an obsolete or unfinished snapshot file. A missing file is not an error.
-    fn remove(&self, name: &str) -> Result<()> {
-        // DURABILITY: no directory sync. If the file reappears after a power loss, it is still
-        // obsolete and the next cleanup deletes it.
-        match self.permit.run(|| self.fs.unlink(Dir::Snapshots, name)) {
-            Err(e) if e.kind() != io::ErrorKind::NotFound => {
-                Err(Error::io("unlink", self.path(name), e))
-            }
-            _ => Ok(()),
-        }
+    const fn name(&self, id: EntryId) -> SnapshotName {
+        SnapshotName::new(self.group, id)
     }
 
     /// Returns the path of a snapshot file, for error messages.
-    fn path(&self, name: &str) -> PathBuf {
-        self.fs.root().join(Dir::Snapshots.name()).join(name)
-    }
-
-    /// Creates a file with an unused temporary name. It is in `snapshots/` so that the final rename
-    /// does not cross file systems.
-    fn create(&self, id: EntryId) -> Result<(Arc<dyn File>, String)> {
-        let snapshot = self.name(id.index, id.term);
-        let mut tries = 0;
-        loop {
-            let number = self.next_part.fetch_add(1, Ordering::Relaxed);
-            let name = layout::unfinished_name(&snapshot, number);
-            tries += 1;
-            match self.permit.run(|| self.fs.create(Dir::Snapshots, &name)) {
-                Ok(file) => return Ok((file, name)),
-                // The name belongs to a leftover file or another store's writer. Try the next one.
-                Err(e) if e.kind() == io::ErrorKind::AlreadyExists && tries < NAME_TRIES => {}
-                Err(e) => return Err(Error::io("create", self.path(&name), e)),
-            }
-        }
+    fn path(&self, name: SnapshotName) -> PathBuf {
+        self.files.path(&name.file_name())
     }
 }

@@ -13,7 +13,7 @@ use proptest::prelude::*;
 
 use self::mem::MemFs;
 use super::*;
-use crate::error::Misfit;
+use crate::{error::Misfit, layout};
 
 pub(super) const LOG: LogId = LogId(*b"0123456789abcdef");
 /// The chunk size in these tests.

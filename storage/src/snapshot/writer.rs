@@ -16,7 +16,8 @@ use std::{
 use crc32fast::Hasher;
 
 use super::{
-    StoreInner,
+    SnapshotStore,
+    files::SnapshotFiles,
     format::{CHUNK_HEADER_LEN, SNAPSHOT_META_MAX, SnapshotHeader, Trailer, chunk_header},
 };
 use crate::{
@@ -26,14 +27,18 @@ use crate::{
     fs::{Dir, File, SyncPoint, write_full},
 };
 
-/// Writes the payload of a snapshot; see [`SnapshotStore::begin`](super::SnapshotStore::begin).
+/// Writeback is started for each range of this many bytes as soon as it is complete. If the commit
+/// flushed a large file at once, the log's syncs would wait for all of it.
+const WRITEBACK_STEP: u64 = 1 << 20;
+
+/// Writes the payload of a snapshot; see [`SnapshotStore::begin`].
 ///
 /// Use [`Write`] to supply the payload. After one write error, all later writes fail. `flush` does
 /// nothing; only [`SnapshotWriter::commit`] makes the data durable. Dropping the writer without
 /// calling `commit` deletes the partial file.
 #[derive(Debug)]
 pub struct SnapshotWriter {
-    store: Arc<StoreInner>,
+    store: SnapshotStore,
     file: Arc<dyn File>,
     unfinished: String,
     id: EntryId,
@@ -54,7 +59,7 @@ pub struct SnapshotWriter {
 }
 
 impl SnapshotWriter {
-    pub(super) fn begin(store: Arc<StoreInner>, id: EntryId, meta: &[u8]) -> Result<Self> {
+    pub(super) fn begin(store: SnapshotStore, id: EntryId, meta: &[u8]) -> Result<Self> {
         if id.index > INDEX_MAX {
             return Err(Error::Invalid(Misfit::IndexSpace));
         }
@@ -63,7 +68,8 @@ impl SnapshotWriter {
             let (len, max) = (meta.len() as u64, SNAPSHOT_META_MAX as u64);
             return Err(Error::TooLarge { len, max });
         };
-        let salt = store.fs.random().map_err(|e| Error::io("random", store.fs.root(), e))?;
+        let salt =
+            store.files.fs.random().map_err(|e| Error::io("random", store.files.fs.root(), e))?;
         let header = SnapshotHeader {
             log_id: store.log_id,
             id,
@@ -74,7 +80,7 @@ impl SnapshotWriter {
         };
         let (raw, header_crc) = header.encode();
         let front = [&raw, meta].concat();
-        let (file, unfinished) = store.create(id)?;
+        let (file, unfinished) = store.files.create(store.name(id))?;
         let chunk_size = store.chunk_size as usize;
         let mut writer = Self {
             store,
@@ -150,13 +156,17 @@ impl SnapshotWriter {
         // DURABILITY: sync the contents before the rename. Otherwise a power loss could leave an
         // incomplete file under the name of a snapshot that the log depends on.
         if self.store.omit_sync != Some(SyncPoint::Snapshot) {
-            self.store.permit.run(|| self.file.sync()).map_err(|e| Error::io("sync", &path, e))?;
+            self.store
+                .files
+                .permit
+                .run(|| self.file.sync())
+                .map_err(|e| Error::io("sync", &path, e))?;
         }
-        let name = self.store.name(self.id.index, self.id.term);
-        let StoreInner { fs, permit, .. } = &*self.store;
-        let named = self.store.path(&name);
-        permit
-            .run(|| fs.rename((Dir::Snapshots, &self.unfinished), (Dir::Snapshots, &name)))
+        let (files, name) = (&self.store.files, self.store.name(self.id));
+        let SnapshotFiles { fs, permit, .. } = &**files;
+        let named = self.store.path(name);
+        files
+            .rename(&self.unfinished, name, self.offset)
             .map_err(|e| Error::io("rename", &named, e))?;
         self.renamed = true;
         // DURABILITY: the rename must be durable before the caller writes the mark to the log.
@@ -175,7 +185,7 @@ impl SnapshotWriter {
 
     /// Returns the path of the temporary file, for error messages.
     pub(super) fn path(&self) -> PathBuf {
-        self.store.path(&self.unfinished)
+        self.store.files.path(&self.unfinished)
     }
 
     /// Writes the chunk in `buf`, which must not be empty, and resets the buffer.
@@ -204,9 +214,18 @@ impl SnapshotWriter {
 
     /// Appends `bytes` to the file, and records any error in `failed`.
     fn put(&mut self, bytes: &[u8]) -> io::Result<()> {
-        let done = self.store.permit.run(|| write_full(&*self.file, bytes, self.offset));
+        let end = self.offset + bytes.len() as u64;
+        let [from, to] = [self.offset, end].map(|offset| offset - offset % WRITEBACK_STEP);
+        let done = self.store.files.permit.run(|| {
+            write_full(&*self.file, bytes, self.offset)?;
+            if from < to {
+                // DURABILITY: only a hint. The sync in `commit` makes the data durable.
+                self.file.write_back(from, to - from);
+            }
+            Ok(())
+        });
         match &done {
-            Ok(()) => self.offset += bytes.len() as u64,
+            Ok(()) => self.offset = end,
             Err(e) => self.failed = Some(format!("write {}: {e}", self.unfinished)),
         }
         done
@@ -239,7 +258,7 @@ impl Drop for SnapshotWriter {
         if !self.renamed {
             // DURABILITY: no directory sync. If the unlink fails or a power loss undoes it, the
             // next open of the log deletes the file.
-            let _ = self.store.remove(&self.unfinished);
+            let _ = self.store.files.unlink(&self.unfinished);
         }
     }
 }

@@ -1,7 +1,10 @@
 //! Tests snapshots of several groups in one directory.
 
 use super::*;
-use crate::{Groups, Log, fs::sim::SimFs};
+use crate::{
+    Groups, Log,
+    fs::sim::{Call, EIO, Effect, Fault, SimFs, When},
+};
 
 const ID: EntryId = EntryId { index: 40, term: 5, tag: 0 };
 
@@ -51,7 +54,7 @@ fn take(log: &mut Log, index: Index) {
 }
 
 fn indexes(log: &Log) -> Vec<Index> {
-    log.snapshots().list().unwrap().iter().map(|info| info.id.index).collect()
+    listed(&log.snapshots())
 }
 
 #[test]
@@ -85,4 +88,60 @@ fn rotation_deletes_old_snapshots_and_those_of_removed_groups() {
     let left = groups.get(7).unwrap();
     let marked = left.snapshot_mark().unwrap().id;
     assert_eq!(left.snapshots().usable(marked, 1).unwrap().id.index, 4);
+}
+
+/// Returns the store of a directory's owner, in which each of `count` groups has one snapshot.
+fn store_of_many_groups(disk: &SimFs, count: u32) -> SnapshotStore {
+    disk.make_dirs().unwrap();
+    let owner = SnapshotStore::for_owner(Arc::new(disk.clone()), LOG, &Options::new());
+    for group in 0..count {
+        put(&owner.of_group(group), ID, b"state");
+    }
+    owner
+}
+
+fn listed(store: &SnapshotStore) -> Vec<Index> {
+    store.list().unwrap().iter().map(|info| info.id.index).collect()
+}
+
+#[test]
+fn the_owner_lists_a_large_directory_only_once() {
+    let disk = SimFs::new(2);
+    let owner = store_of_many_groups(&disk, 100);
+    for store in (0..100).map(|group| owner.of_group(group)) {
+        assert_eq!(listed(&store), [40]);
+        put(&store, EntryId::new(41, 5), b"state");
+        assert_eq!(listed(&store), [40, 41]);
+        assert_eq!(store.remove_older(EntryId::new(41, 5), 1).unwrap(), 1);
+        assert_eq!(store.remove_older(EntryId::new(41, 5), 1).unwrap(), 0);
+        assert_eq!(listed(&store), [41]);
+    }
+    assert_eq!((disk.count(Call::List), disk.names(Dir::Snapshots).len()), (1, 100));
+}
+
+#[test]
+fn a_large_directory_is_listed_correctly_after_a_failed_rename_or_unlink() {
+    let disk = SimFs::new(3);
+    let store = store_of_many_groups(&disk, 100).of_group(7);
+    let fail_next =
+        |call, effect| disk.inject(Fault::once(When::Kind(call, disk.count(call)), effect));
+    assert_eq!(listed(&store), [40]);
+    fail_next(Call::Rename, Effect::DoneButFail(EIO));
+    store.begin(EntryId::new(41, 5), b"").unwrap().commit().unwrap_err();
+    assert_eq!(listed(&store), [40, 41]);
+    fail_next(Call::Unlink, Effect::Fail(EIO));
+    store.remove_older(EntryId::new(41, 5), 1).unwrap_err();
+    assert_eq!(listed(&store), [40, 41]);
+}
+
+#[test]
+fn a_store_that_does_not_own_a_large_directory_sees_new_snapshots() {
+    let disk = SimFs::new(4);
+    let closed = store_of_many_groups(&disk, 100);
+    let reader = SnapshotStore::new(Arc::new(disk.clone()), LOG, &Options::new());
+    assert_eq!((listed(&closed), listed(&reader)), (vec![40], vec![40]));
+    closed.permit().revoke();
+    let next_owner = SnapshotStore::for_owner(Arc::new(disk), LOG, &Options::new());
+    put(&next_owner, EntryId::new(41, 5), b"state");
+    assert_eq!((listed(&closed), listed(&reader)), (vec![40, 41], vec![40, 41]));
 }

@@ -4,6 +4,7 @@ use std::{
     any::Any,
     collections::BTreeMap,
     io,
+    ops::Range,
     path::Path,
     sync::{Arc, Mutex, MutexGuard},
     time::Duration,
@@ -40,6 +41,7 @@ struct State {
     calls: usize,
     fail: Option<(usize, io::ErrorKind)>,
     random: u64,
+    written_back: Vec<Range<u64>>,
 }
 
 #[derive(Debug)]
@@ -80,6 +82,11 @@ impl MemFs {
 
     pub(crate) fn calls(&self) -> usize {
         self.state.lock().unwrap().calls
+    }
+
+    /// Returns the ranges that were passed to `write_back`, in order.
+    pub(crate) fn written_back(&self) -> Vec<Range<u64>> {
+        self.state.lock().unwrap().written_back.clone()
     }
 
     /// Returns the file system as it would be after `crash`.
@@ -216,6 +223,10 @@ impl File for MemFile {
         let mut bytes = self.bytes.lock().unwrap();
         bytes.1 = bytes.0.clone();
         Ok(())
+    }
+    fn write_back(&self, offset: u64, len: u64) {
+        assert!(offset + len <= self.bytes.lock().unwrap().0.len() as u64, "not written yet");
+        self.fs.lock().unwrap().written_back.push(offset..offset + len);
     }
     fn len(&self) -> io::Result<u64> {
         drop(call(&self.fs)?);

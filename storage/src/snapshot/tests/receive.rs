@@ -113,3 +113,16 @@ fn a_failed_write_ends_the_receiver() {
     drop(receiver);
     assert_eq!(fs.names(Dir::Snapshots), [""; 0]);
 }
+
+#[test]
+fn written_and_received_snapshots_are_written_back_in_steps_before_the_commit() {
+    const MIB: u64 = 1 << 20;
+    let (bytes, steps) = (vec![7; 7 << 19], [0..MIB, MIB..2 * MIB, 2 * MIB..3 * MIB]);
+    let (here, there) = (MemFs::new(), MemFs::new());
+    let mut writer = store(&here).begin(ID, b"").unwrap();
+    writer.write_all(&bytes).unwrap();
+    assert_eq!(here.written_back(), steps);
+    let mut receiver = store(&there).receive(offer(&bytes)).unwrap();
+    receiver.write_chunk(0, &bytes).unwrap();
+    assert_eq!(there.written_back(), steps);
+}

@@ -1,0 +1,159 @@
+//! Creates, renames, deletes and lists the files in `snapshots/`, for the stores of all groups.
+//!
+//! All groups share the directory, so a listing takes time in proportion to their number. The
+//! process that holds the directory lock therefore keeps the names of a large directory in memory.
+//! A small one is listed each time, which also shows the changes that other programs have made.
+//!
+//! INVARIANT: the names in memory include every snapshot that this process has committed and not
+//! deleted. They may include a file that is gone.
+
+use std::{
+    collections::BTreeMap,
+    io::{self, ErrorKind},
+    ops::RangeInclusive,
+    path::PathBuf,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+use crate::{
+    batch::groups::GroupNumber,
+    directory::{self, WritePermit},
+    entry::{EntryId, Index, Term},
+    error::{Error, Result},
+    fs::{Dir, File, Found, Fs, Kind},
+    layout,
+};
+
+/// The number of temporary names to try before creating a file fails.
+const NAME_TRIES: u32 = 1000;
+/// The names are kept in memory once a listing has found this many snapshots.
+const CACHED_MIN: usize = 64;
+
+/// The parts of a snapshot's file name. A group's snapshots sort from oldest to newest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct SnapshotName {
+    pub(super) group: GroupNumber,
+    pub(super) index: Index,
+    pub(super) term: Term,
+}
+
+impl SnapshotName {
+    pub(super) const fn new(group: GroupNumber, id: EntryId) -> Self {
+        Self { group, index: id.index, term: id.term }
+    }
+
+    pub(super) fn file_name(self) -> String {
+        layout::group_snapshot_name(self.group, self.index, self.term)
+    }
+
+    /// All names of one group.
+    pub(super) const fn all_of(group: GroupNumber) -> RangeInclusive<Self> {
+        Self { group, index: 0, term: 0 }..=Self { group, index: Index::MAX, term: Term::MAX }
+    }
+}
+
+/// Snapshot files and their lengths.
+pub(super) type Listing = BTreeMap<SnapshotName, u64>;
+
+/// The `snapshots/` directory.
+#[derive(Debug)]
+pub(super) struct SnapshotFiles {
+    pub(super) fs: Arc<dyn Fs>,
+    pub(super) permit: WritePermit,
+    /// Whether this process holds the directory lock until `permit` is revoked.
+    is_owner: bool,
+    cached: Mutex<Option<Listing>>,
+    /// The number to use in the name of the next unfinished file.
+    next_part: AtomicU64,
+}
+
+impl SnapshotFiles {
+    pub(super) fn new(fs: Arc<dyn Fs>, is_owner: bool) -> Self {
+        let (permit, cached, next_part) = Default::default();
+        Self { fs, permit, is_owner, cached, next_part }
+    }
+
+    /// Returns the path of a file, for error messages.
+    pub(super) fn path(&self, name: &str) -> PathBuf {
+        self.fs.root().join(Dir::Snapshots.name()).join(name)
+    }
+
+    /// Calls `select` with the snapshot files of all groups. It must not call this object.
+    pub(super) fn with_listing<T>(&self, select: impl FnOnce(&Listing) -> T) -> Result<T> {
+        let may_cache = self.is_owner && self.permit.run(|| Ok(())).is_ok();
+        // Hold the lock while listing, so that a concurrent commit adds its name afterwards.
+        let mut cached = self.cached();
+        let listing = match cached.take().filter(|_| may_cache) {
+            Some(listing) => listing,
+            None => self.list()?,
+        };
+        let selected = select(&listing);
+        *cached = (may_cache && listing.len() >= CACHED_MIN).then_some(listing);
+        Ok(selected)
+    }
+
+    fn list(&self) -> Result<Listing> {
+        let parse = |Found { name, kind, len }: Found| {
+            let (group, index, term) = layout::snapshot_of(&name)?;
+            (kind != Kind::Directory).then_some((SnapshotName { group, index, term }, len))
+        };
+        Ok(directory::list(&*self.fs, Dir::Snapshots)?.into_iter().filter_map(parse).collect())
+    }
+
+    /// Creates a file with an unused temporary name. It is in `snapshots/` so that the final rename
+    /// does not cross file systems.
+    pub(super) fn create(&self, snapshot: SnapshotName) -> Result<(Arc<dyn File>, String)> {
+        let mut tries = 0;
+        loop {
+            let number = self.next_part.fetch_add(1, Ordering::Relaxed);
+            let name = layout::unfinished_name(&snapshot.file_name(), number);
+            tries += 1;
+            match self.permit.run(|| self.fs.create(Dir::Snapshots, &name)) {
+                Ok(file) => return Ok((file, name)),
+                // The name belongs to a leftover file or another store's writer. Try the next one.
+                Err(e) if e.kind() == ErrorKind::AlreadyExists && tries < NAME_TRIES => {}
+                Err(e) => return Err(Error::io("create", self.path(&name), e)),
+            }
+        }
+    }
+
+    /// Gives a complete file of `len` bytes its final name.
+    pub(super) fn rename(&self, unfinished: &str, to: SnapshotName, len: u64) -> io::Result<()> {
+        let name = to.file_name();
+        let rename = || self.fs.rename((Dir::Snapshots, unfinished), (Dir::Snapshots, &name));
+        // After an error the file may have either name, so the next call lists the directory.
+        self.permit.run(rename).inspect_err(|_| *self.cached() = None)?;
+        if let Some(listing) = &mut *self.cached() {
+            listing.insert(to, len);
+        }
+        Ok(())
+    }
+
+    /// Deletes an obsolete snapshot.
+    pub(super) fn remove(&self, name: SnapshotName) -> Result<()> {
+        // Forget the name first, because a writer may commit it again right after the unlink.
+        if let Some(listing) = &mut *self.cached() {
+            listing.remove(&name);
+        }
+        self.unlink(&name.file_name()).inspect_err(|_| *self.cached() = None)
+    }
+
+    /// Deletes a file. A missing file is not an error.
+    pub(super) fn unlink(&self, name: &str) -> Result<()> {
+        // DURABILITY: no directory sync. If the file reappears after a power loss, it is still
+        // obsolete or unfinished, and the next cleanup deletes it.
+        match self.permit.run(|| self.fs.unlink(Dir::Snapshots, name)) {
+            Err(e) if e.kind() != ErrorKind::NotFound => {
+                Err(Error::io("unlink", self.path(name), e))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn cached(&self) -> MutexGuard<'_, Option<Listing>> {
+        self.cached.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
