@@ -205,3 +205,35 @@ fn an_incremental_backup_holds_all_groups_and_links_unchanged_files() {
     let log = copy.get(6).expect("the group exists");
     log.snapshots().verify(EntryId::new(101, 1)).expect("its snapshot");
 }
+
+/// Returns the file system calls of a full and of an incremental backup of `count` groups.
+fn calls_of_backups(count: u64) -> [u64; 2] {
+    let [from, full, incremental] = [1, 2, 3].map(SimFs::new);
+    let options = Options::new().segment_size(1 << 20).background(false);
+    let groups = Groups::create_on(Arc::new(from.clone()), options).expect("create the store");
+    for mut log in groups.add_all(0..count).expect("add the groups") {
+        log.append(&[Entry::new(1, 1, "entry")]).expect("append");
+        let snapshot = log.snapshots().begin(EntryId::new(1, 1), b"").expect("begin a snapshot");
+        log.mark_snapshot(snapshot.commit().expect("commit it")).expect("mark it");
+    }
+    groups.get(0).expect("get a group").sync().expect("sync");
+    let calls = || from.calls() + full.calls() + incremental.calls();
+    let at_start = calls();
+    let files = backup(&from, &full, &mut |_| {}).expect("full backup").files;
+    let after_full = calls();
+    let link = |dir, name: &str| {
+        incremental.write_file(dir, name, &full.read_file(dir, name).expect("the file exists"));
+        Ok(())
+    };
+    let earlier = Some(Earlier { fs: &full, files: &files, link: &link });
+    let second = backup_since(&from, &incremental, earlier, &mut |_| {}).expect("second backup");
+    assert!(second.shared as u64 >= count, "all snapshots are linked");
+    [after_full - at_start, calls() - after_full]
+}
+
+#[test]
+fn the_calls_of_a_backup_are_linear_in_the_number_of_groups() {
+    for (few, many) in calls_of_backups(20).into_iter().zip(calls_of_backups(160)) {
+        assert!(many <= 8 * few, "{few} calls for 20 groups, {many} for 160");
+    }
+}
