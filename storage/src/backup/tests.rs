@@ -16,22 +16,22 @@ fn options() -> Options {
 }
 
 fn written(fs: &SimFs) -> Log {
-    let mut log = Log::create_on(Arc::new(fs.clone()), options()).expect("creates");
-    log.save_hard_state(HardState { term: 1, vote: Some(1), commit: 0 }).expect("votes");
+    let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
+    log.save_hard_state(HardState { term: 1, vote: Some(1), commit: 0 }).unwrap();
     for at in 1..200 {
-        log.append(&[Entry::new(at, 1, format!("{at:0>500}"))]).expect("appends");
+        log.append(&[Entry::new(at, 1, format!("{at:0>500}"))]).unwrap();
     }
-    let mut snapshot = log.snapshots().begin(EntryId::new(20, 1), b"m").expect("begins");
-    snapshot.write_all(&[7; 9000]).expect("writes");
-    let mark = snapshot.commit().expect("commits");
-    log.mark_snapshot(mark).expect("marks");
-    log.trim_prefix(21).expect("trims");
-    log.sync().expect("syncs");
+    let mut snapshot = log.snapshots().begin(EntryId::new(20, 1), b"m").unwrap();
+    snapshot.write_all(&[7; 9000]).unwrap();
+    let mark = snapshot.commit().unwrap();
+    log.mark_snapshot(mark).unwrap();
+    log.trim_prefix(21).unwrap();
+    log.sync().unwrap();
     log
 }
 
 fn clean(fs: &SimFs) -> VerifyReport {
-    let report = verify(fs, VerifyOptions::new(), &mut |_| {}).expect("a log");
+    let report = verify(fs, VerifyOptions::new(), &mut |_| {}).unwrap();
     assert_eq!(report.outcome(), Outcome::Clean, "{:?}", report.findings);
     report
 }
@@ -39,13 +39,13 @@ fn clean(fs: &SimFs) -> VerifyReport {
 #[test]
 fn a_backup_of_a_closed_log_is_byte_identical() {
     let (from, to) = (SimFs::new(1), SimFs::new(2));
-    written(&from).close().expect("closes");
+    written(&from).close().unwrap();
     let mut calls = 0;
-    let copied = backup(&from, &to, &mut |_| calls += 1).expect("copies");
+    let copied = backup(&from, &to, &mut |_| calls += 1).unwrap();
     assert_eq!(copied.files.len(), calls);
     for file in &copied.files {
-        let bytes = from.read_file(file.dir, &file.name).expect("exists");
-        assert_eq!(to.read_file(file.dir, &file.name).expect("exists"), bytes, "{}", file.name);
+        let bytes = from.read_file(file.dir, &file.name).unwrap();
+        assert_eq!(to.read_file(file.dir, &file.name).unwrap(), bytes, "{}", file.name);
         assert_eq!((bytes.len() as u64, crc32fast::hash(&bytes)), (file.len, file.crc));
     }
     assert_eq!(clean(&to).summary.window, Some((21, 200)));
@@ -57,44 +57,44 @@ fn a_backup_of_a_closed_log_is_byte_identical() {
 fn a_backup_omits_stale_bytes_of_recycled_segments_and_preserves_an_unproven_tail() {
     let from = SimFs::new(1);
     let options = options().reuse_files(2);
-    let mut log = Log::create_on(Arc::new(from.clone()), options).expect("creates");
+    let mut log = Log::create_on(Arc::new(from.clone()), options).unwrap();
     let put = |log: &mut Log, text: &str, count: u64| {
         for _ in 0..count {
             let next = log.next_log_index();
-            log.append(&[Entry::new(next, 1, format!("{text:0>500}"))]).expect("appends");
+            log.append(&[Entry::new(next, 1, format!("{text:0>500}"))]).unwrap();
         }
     };
     put(&mut log, "TRIMMED", 150);
-    log.rotate_now().expect("rotates");
+    log.rotate_now().unwrap();
     put(&mut log, "kept", 1);
-    log.trim_prefix(151).expect("trims");
-    log.reclaim().expect("reclaims");
-    log.rotate_now().expect("rotates");
-    log.rotate_now().expect("rotates");
+    log.trim_prefix(151).unwrap();
+    log.reclaim().unwrap();
+    log.rotate_now().unwrap();
+    log.rotate_now().unwrap();
     put(&mut log, "kept", 10);
-    log.rotate_now().expect("rotates");
+    log.rotate_now().unwrap();
     put(&mut log, "kept", 10);
-    log.close().expect("closes");
+    log.close().unwrap();
     let holds = |fs: &SimFs| {
         let names = fs.names(Dir::Root).into_iter().filter(|name| name.ends_with(".wal"));
         let old = |name: &String| {
-            let bytes = fs.read_file(Dir::Root, name).expect("exists");
+            let bytes = fs.read_file(Dir::Root, name).unwrap();
             bytes.windows(7).any(|window| window == b"TRIMMED")
         };
         names.filter(old).count()
     };
     assert_eq!(holds(&from), 2, "a sealed one and the newest");
     let to = SimFs::new(2);
-    backup(&from, &to, &mut |_| {}).expect("copies");
+    backup(&from, &to, &mut |_| {}).unwrap();
     assert_eq!((holds(&to), clean(&to).summary.window), (0, Some((151, 172))));
 
     // Without its end mark the tail is unproven, and it must be unproven in the copy too.
     let newest = clean(&from).segments.into_iter().find(|s| s.role == Role::Active);
-    let (name, end) = newest.map(|s| (segment_name(s.id), s.end)).expect("exists");
+    let (name, end) = newest.map(|s| (segment_name(s.id), s.end)).unwrap();
     from.zero(Dir::Root, &name, end + 40..end + 64);
     let to = SimFs::new(3);
-    backup(&from, &to, &mut |_| {}).expect("copies");
-    let report = verify(&to, VerifyOptions::new(), &mut |_| {}).expect("a log");
+    backup(&from, &to, &mut |_| {}).unwrap();
+    let report = verify(&to, VerifyOptions::new(), &mut |_| {}).unwrap();
     assert!(report.findings.iter().any(|finding| finding.code == Code::W101));
 }
 
@@ -103,25 +103,25 @@ fn a_backup_of_an_open_log_opens_with_all_entries() {
     let (from, to) = (SimFs::new(3), SimFs::new(4));
     let mut log = written(&from);
     for at in 200..230 {
-        log.append(&[Entry::new(at, 1, "more")]).expect("appends");
+        log.append(&[Entry::new(at, 1, "more")]).unwrap();
     }
-    backup(&from, &to, &mut |_| {}).expect("copies");
-    let span = Window::look(&to).expect("a log").span();
+    backup(&from, &to, &mut |_| {}).unwrap();
+    let span = Window::look(&to).unwrap().span();
     assert_eq!(span, Some((21, 229)));
-    let report = verify(&to, VerifyOptions::new(), &mut |_| {}).expect("a log");
+    let report = verify(&to, VerifyOptions::new(), &mut |_| {}).unwrap();
     // Segments that the trim has not yet deleted are obsolete in the copy as well.
     assert!(report.outcome().code() <= 1, "{:?}", report.findings);
     drop(log);
-    let (log, report) = Log::open_on(Arc::new(to), options()).expect("opens");
+    let (log, report) = Log::open_on(Arc::new(to), options()).unwrap();
     assert_eq!((log.first_log_index(), log.next_log_index()), (21, 230), "{report}");
 }
 
 #[test]
 fn a_backup_interrupted_by_a_power_cut_returns_an_error() {
     let from = SimFs::new(5);
-    written(&from).close().expect("closes");
+    written(&from).close().unwrap();
     let complete = SimFs::new(6);
-    backup(&from, &complete, &mut |_| {}).expect("copies");
+    backup(&from, &complete, &mut |_| {}).unwrap();
     for cut in (0..complete.ops()).step_by(7) {
         let to = SimFs::new(6);
         to.cut_at(cut);
@@ -134,26 +134,26 @@ fn a_backup_interrupted_by_a_power_cut_returns_an_error() {
 fn snapshots_on_another_file_system_are_backed_up() {
     let (from, to, back) = (SimFs::new(7), SimFs::new(8), SimFs::new(9));
     from.mount(Dir::Snapshots, None);
-    written(&from).close().expect("closes");
+    written(&from).close().unwrap();
     assert_eq!(from.names(Dir::Snapshots).len(), 1);
-    backup(&from, &to, &mut |_| {}).expect("copies");
+    backup(&from, &to, &mut |_| {}).unwrap();
     back.mount(Dir::Snapshots, None);
-    backup(&to, &back, &mut |_| {}).expect("copies");
+    backup(&to, &back, &mut |_| {}).unwrap();
     for copy in [to, back] {
         let name = snapshot_name(20, 1);
-        let read = |fs: &SimFs| fs.read_file(Dir::Snapshots, &name).expect("exists");
+        let read = |fs: &SimFs| fs.read_file(Dir::Snapshots, &name).unwrap();
         assert!(read(&copy) == read(&from));
         assert_eq!(clean(&copy).summary.window, Some((21, 200)));
-        let (log, _) = Log::open_on(Arc::new(copy), options()).expect("opens");
-        log.snapshots().verify(EntryId::new(20, 1)).expect("intact");
+        let (log, _) = Log::open_on(Arc::new(copy), options()).unwrap();
+        log.snapshots().verify(EntryId::new(20, 1)).unwrap();
     }
 }
 
 #[test]
 fn a_target_inside_the_log_is_refused_and_not_created() {
-    let home = tempfile::tempdir().expect("a directory");
+    let home = tempfile::tempdir().unwrap();
     let log = home.path().join("log");
-    Log::create(&log, options()).expect("creates").close().expect("closes");
+    Log::create(&log, options()).unwrap().close().unwrap();
     let backup_to = |place: &str| {
         backup(&DiskFs::new(&log), &DiskFs::new(home.path().join(place)), &mut |_| {})
     };
@@ -161,32 +161,32 @@ fn a_target_inside_the_log_is_refused_and_not_created() {
     assert!(refused.contains("log/kept: the target is inside the log"), "{refused}");
     assert!(!log.join("kept").exists());
     for beside in ["log.kept", "log/../kept"] {
-        backup_to(beside).expect("copies");
+        backup_to(beside).unwrap();
     }
 }
 
 #[test]
 fn an_incremental_backup_holds_all_groups_and_links_unchanged_files() {
     let from = SimFs::new(1);
-    let groups = Groups::create_on(Arc::new(from.clone()), options()).expect("creates");
-    let mut logs = groups.add_all([5, 6]).expect("adds");
+    let groups = Groups::create_on(Arc::new(from.clone()), options()).unwrap();
+    let mut logs = groups.add_all([5, 6]).unwrap();
     let mut put = |count: u64| {
         for _ in 0..count {
             for log in &mut logs {
                 let next = log.next_log_index();
-                log.append(&[Entry::new(next, 1, format!("{next:0>500}"))]).expect("appends");
+                log.append(&[Entry::new(next, 1, format!("{next:0>500}"))]).unwrap();
             }
         }
-        logs[0].sync().expect("syncs");
-        let mut snapshot = logs[1].snapshots().begin(EntryId::new(count, 1), b"m").expect("begins");
-        snapshot.write_all(&[7; 900]).expect("writes");
-        let mark = snapshot.commit().expect("commits");
-        logs[1].mark_snapshot(mark).expect("marks");
+        logs[0].sync().unwrap();
+        let mut snapshot = logs[1].snapshots().begin(EntryId::new(count, 1), b"m").unwrap();
+        snapshot.write_all(&[7; 900]).unwrap();
+        let mark = snapshot.commit().unwrap();
+        logs[1].mark_snapshot(mark).unwrap();
         logs[1].next_log_index()
     };
     put(100);
     let first = SimFs::new(2);
-    let copied = backup(&from, &first, &mut |_| {}).expect("copies");
+    let copied = backup(&from, &first, &mut |_| {}).unwrap();
     let next = put(101);
     let second = SimFs::new(3);
     let link = |dir: Dir, name: &str| {
@@ -195,15 +195,15 @@ fn an_incremental_backup_holds_all_groups_and_links_unchanged_files() {
         Ok(())
     };
     let earlier = Earlier { fs: &first, files: &copied.files, link: &link };
-    let again = backup_since(&from, &second, Some(earlier), &mut |_| {}).expect("copies");
+    let again = backup_since(&from, &second, Some(earlier), &mut |_| {}).unwrap();
     assert!(again.shared > 2 && again.shared < again.files.len(), "{again:?}");
     clean(&second);
-    let (copy, _) = Groups::open_on(Arc::new(second), options()).expect("opens");
+    let (copy, _) = Groups::open_on(Arc::new(second), options()).unwrap();
     for key in [5, 6] {
         assert_eq!(copy.get(key).expect("the group exists").next_log_index(), next);
     }
     let log = copy.get(6).expect("the group exists");
-    log.snapshots().verify(EntryId::new(101, 1)).expect("its snapshot");
+    log.snapshots().verify(EntryId::new(101, 1)).unwrap();
 }
 
 /// Returns the file system calls of a full and of an incremental backup of `count` groups.

@@ -58,7 +58,7 @@ use self::linux as system;
 use self::{
     dirs::Dirs,
     file::{Disk, DiskFile},
-    lock::Lock,
+    lock::DirLock,
 };
 use super::{Access, Dir, File, Found, Fs, Kind, LockState, check_name, holder_for_people};
 use crate::batch::{BLOCK_MAX, PAGE};
@@ -209,7 +209,7 @@ impl Fs for DiskFs {
     }
 
     fn lock(&self) -> io::Result<Box<dyn Any + Send + Sync>> {
-        Ok(Box::new(Lock::take(self.dirs())?))
+        Ok(Box::new(DirLock::take(self.dirs())?))
     }
 
     fn pin(&self) -> io::Result<Box<dyn Any + Send + Sync>> {

@@ -1,13 +1,39 @@
-//! Parses and formats the holder's description in `LOCK`.
-//!
-//! Used by [`disk`](super::disk). Does no I/O.
+//! Writes, reads and formats the holder's description in `LOCK`, for both backends.
+
+use std::{
+    io,
+    time::{SystemTime, UNIX_EPOCH},
+};
+
+/// Name of the lock file.
+pub(super) const LOCK: &str = "LOCK";
+/// Maximum number of bytes read from `LOCK`.
+pub(super) const HOLDER_LEN_MAX: usize = 256;
+/// The description of a holder that has written none.
+pub(super) const UNIDENTIFIED: &str = "an unidentified process";
+
+/// Describes this process, which runs on `host`, as of now.
+pub(super) fn describe(host: &str) -> String {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+    format!("process {} on {host}, since {since} (seconds after 1970, UTC)", std::process::id())
+}
+
+/// Returns the text that `read_start` reads from the start of `LOCK`, unless it is blank.
+pub(super) fn read(read_start: impl FnOnce(&mut [u8]) -> io::Result<usize>) -> Option<String> {
+    let mut bytes = [0; HOLDER_LEN_MAX];
+    let len = read_start(&mut bytes).ok()?;
+    let text = String::from_utf8_lossy(bytes.get(..len)?).into_owned();
+    (!text.trim().is_empty()).then_some(text)
+}
 
 /// Formats the holder text of a [`LockState`](super::LockState) for display, for example `process
 /// 12 on host, since 2023-11-14 22:13:20 UTC`. Unrecognized text is returned unchanged.
 #[must_use]
 pub fn holder_for_people(text: &str) -> String {
-    match portrait(text) {
-        Some(who) => format!("process {} on {}, since {}", who.pid, who.host, date(who.since)),
+    match parse(text) {
+        Some(holder) => {
+            format!("process {} on {}, since {}", holder.pid, holder.host, date(holder.since))
+        }
         None => text.to_owned(),
     }
 }
@@ -31,7 +57,7 @@ fn date(seconds: u64) -> String {
 
 /// The parsed description of a lock's holder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Portrait<'a> {
+pub(super) struct LockHolder<'a> {
     pub(super) pid: u32,
     pub(super) host: &'a str,
     /// The Unix time at which the lock was acquired.
@@ -39,11 +65,11 @@ pub(super) struct Portrait<'a> {
 }
 
 /// Parses `process 12 on host, since 1700000000 (…)`.
-pub(super) fn portrait(text: &str) -> Option<Portrait<'_>> {
+pub(super) fn parse(text: &str) -> Option<LockHolder<'_>> {
     let (pid, rest) = text.strip_prefix("process ")?.split_once(" on ")?;
     let (host, rest) = rest.rsplit_once(", since ")?;
     let since = rest.split(' ').next()?;
-    Some(Portrait { pid: pid.parse().ok()?, host, since: since.parse().ok()? })
+    Some(LockHolder { pid: pid.parse().ok()?, host, since: since.parse().ok()? })
 }
 
 #[cfg(test)]
@@ -53,10 +79,10 @@ mod tests {
     #[test]
     fn a_holder_is_parsed_for_any_host_name() {
         let text = "process 12 on a, since b, since 1700000000 (seconds after 1970, UTC)";
-        let read = Portrait { pid: 12, host: "a, since b", since: 1_700_000_000 };
-        assert_eq!(portrait(text), Some(read));
+        let parsed = LockHolder { pid: 12, host: "a, since b", since: 1_700_000_000 };
+        assert_eq!(parse(text), Some(parsed));
         for bad in ["", "process", "process x on h, since 1", "process 1 on h", "xxxxxxxx"] {
-            assert_eq!(portrait(bad), None, "{bad}");
+            assert_eq!(parse(bad), None, "{bad}");
         }
     }
 

@@ -7,13 +7,31 @@
 //! A page that becomes unreadable later, or an external truncation of the file, still kills the
 //! process with `SIGBUS`. Files are therefore mapped only with `ReadMode::Mapped`.
 
-use std::{fs::File, io, sync::Arc};
+use std::{
+    fs::File,
+    io,
+    sync::{
+        Arc,
+        atomic::{Ordering, fence},
+    },
+};
 
 use bytes::Bytes;
 use memmap2::Mmap;
 
 /// Shared by a file handle and its mappings. The reference count shows whether a mapping remains.
-pub(super) type Maps = Arc<()>;
+#[derive(Clone, Debug, Default)]
+pub(super) struct Maps(Arc<()>);
+
+impl Maps {
+    /// Returns whether no mapping remains.
+    pub(super) fn is_empty(&self) -> bool {
+        let is_empty = Arc::strong_count(&self.0) == 1;
+        // Orders all reads through a dropped mapping before the caller's writes.
+        fence(Ordering::Acquire);
+        is_empty
+    }
+}
 
 /// A mapping and its reference. The field order ensures that it is unmapped before the count drops.
 struct Mapped {

@@ -425,9 +425,21 @@ fn check_name(name: &str) -> io::Result<()> {
 
 /// Fills `buf` from `offset`, stopping early only at the end of the file. Returns the length read.
 pub(crate) fn read_full(file: &dyn File, buf: &mut [u8], offset: u64) -> io::Result<usize> {
+    read_until_eof(buf, offset, |rest, at| file.read_at(rest, at))
+}
+
+/// Repeats `read` until `buf` is full or a read returns nothing.
+///
+/// A read may stop short before an unreadable sector, and only the next read reports the error.
+/// Treating the short read as the end of the file would mistake corruption for a torn write.
+fn read_until_eof(
+    buf: &mut [u8],
+    offset: u64,
+    read: impl Fn(&mut [u8], u64) -> io::Result<usize>,
+) -> io::Result<usize> {
     let mut done = 0;
     while let Some(rest) = buf.get_mut(done..).filter(|rest| !rest.is_empty()) {
-        match file.read_at(rest, offset + done as u64)? {
+        match read(rest, offset.saturating_add(done as u64))? {
             0 => break,
             n => done += n,
         }

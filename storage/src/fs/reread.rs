@@ -8,7 +8,7 @@
 use std::{
     any::Any,
     collections::{BTreeMap, BTreeSet},
-    io::{self, IoSlice},
+    io,
     ops::Range,
     path::Path,
     sync::{
@@ -44,25 +44,25 @@ struct Unreadable {
 
 /// Wraps a file system to retry unreadable sectors. See the module documentation.
 #[derive(Clone, Debug)]
-pub(crate) struct Reread(Arc<Shared>);
+pub(crate) struct Reread(Arc<RereadShared>);
 
 #[derive(Debug)]
-struct Shared {
+struct RereadShared {
     fs: Arc<dyn Fs>,
     waits: AtomicU32,
     /// The file name and the error of the first lost sector.
     first: Mutex<Option<(String, io::Error)>>,
-    lost: Mutex<BTreeMap<(Dir, String), Arc<Lost>>>,
+    lost: Mutex<BTreeMap<(Dir, String), Arc<LostSectors>>>,
 }
 
 /// The numbers of the lost sectors of one file.
 #[derive(Debug, Default)]
-struct Lost(Mutex<BTreeSet<u64>>);
+struct LostSectors(Mutex<BTreeSet<u64>>);
 
 impl Reread {
     pub(crate) fn new(fs: Arc<dyn Fs>) -> Self {
         let (waits, first, lost) = (AtomicU32::new(PAUSES_MAX), Mutex::default(), Mutex::default());
-        Self(Arc::new(Shared { fs, waits, first, lost }))
+        Self(Arc::new(RereadShared { fs, waits, first, lost }))
     }
 
     /// Takes the file name and the error of the first lost sector. The error includes the offset.
@@ -77,7 +77,7 @@ impl Reread {
     }
 }
 
-impl Shared {
+impl RereadShared {
     /// Pauses before a retry. Returns false, without pausing, if the limit has been reached.
     fn wait(&self) -> bool {
         let left = self.waits.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok();
@@ -87,7 +87,7 @@ impl Shared {
         left
     }
 
-    fn lost(&self, dir: Dir, name: &str) -> Arc<Lost> {
+    fn lost(&self, dir: Dir, name: &str) -> Arc<LostSectors> {
         let mut files = self.lost.lock().unwrap_or_else(PoisonError::into_inner);
         Arc::clone(files.entry((dir, name.to_owned())).or_default())
     }
@@ -99,7 +99,7 @@ impl Shared {
     }
 }
 
-impl Lost {
+impl LostSectors {
     fn sectors(&self) -> MutexGuard<'_, BTreeSet<u64>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -114,39 +114,50 @@ impl Lost {
     }
 }
 
+/// A file that was opened for reading.
 #[derive(Debug)]
 struct RereadFile {
     file: Arc<dyn File>,
     name: String,
-    lost: Arc<Lost>,
-    shared: Arc<Shared>,
+    lost: Arc<LostSectors>,
+    shared: Arc<RereadShared>,
 }
 
 /// An unreadable range and its error.
-type Failed = (Range<u64>, io::Error);
+struct FailedRead {
+    range: Range<u64>,
+    source: io::Error,
+}
 
 /// A buffer and the file offset of its first byte.
-struct Target<'a>(&'a mut [u8], u64);
+struct ReadBuffer<'a> {
+    buf: &'a mut [u8],
+    offset: u64,
+}
 
-impl Target<'_> {
+impl ReadBuffer<'_> {
     fn part(&mut self, range: &Range<u64>) -> &mut [u8] {
-        let at = |offset: u64| usize::try_from(offset - self.1).unwrap_or(usize::MAX);
+        let at = |offset: u64| usize::try_from(offset - self.offset).unwrap_or(usize::MAX);
         let (from, to) = (at(range.start), at(range.end));
-        &mut self.0[from..to]
+        &mut self.buf[from..to]
     }
 }
 
 impl RereadFile {
     /// Reads `range`. Returns `Some` if it is unreadable.
-    fn try_read(&self, to: &mut Target<'_>, range: Range<u64>) -> io::Result<Option<Failed>> {
+    fn try_read(
+        &self,
+        to: &mut ReadBuffer<'_>,
+        range: Range<u64>,
+    ) -> io::Result<Option<FailedRead>> {
         match read_full(&*self.file, to.part(&range), range.start) {
-            Err(e) if is_unreadable(&e) => Ok(Some((range, e))),
+            Err(source) if is_unreadable(&source) => Ok(Some(FailedRead { range, source })),
             read => read.map(|_| None),
         }
     }
 
     /// Reads the readable sectors of a page and returns the ranges that failed.
-    fn page(&self, to: &mut Target<'_>, page: Range<u64>) -> io::Result<Vec<Failed>> {
+    fn page(&self, to: &mut ReadBuffer<'_>, page: Range<u64>) -> io::Result<Vec<FailedRead>> {
         let is_known = self.lost.touches(&page);
         if !is_known && self.try_read(to, page.clone())?.is_none() {
             return Ok(Vec::new());
@@ -161,15 +172,19 @@ impl RereadFile {
             // A failed read can take seconds. If the first two sectors fail, assume that the kernel
             // reads whole pages and skip the rest.
             if at == 1 && failed.len() == 2 && !is_known {
-                return Ok(failed.pop().map(|(_, e)| (page, e)).into_iter().collect());
+                return Ok(failed
+                    .pop()
+                    .map(|read| FailedRead { range: page, ..read })
+                    .into_iter()
+                    .collect());
             }
         }
         Ok(failed)
     }
 
-    fn mark_lost(&self, to: &mut Target<'_>, failed: Vec<Failed>) {
-        let bytes: u64 = failed.iter().map(|(range, _)| range.end - range.start).sum();
-        for (range, _) in &failed {
+    fn mark_lost(&self, to: &mut ReadBuffer<'_>, failed: Vec<FailedRead>) {
+        let bytes: u64 = failed.iter().map(|read| read.range.end - read.range.start).sum();
+        for FailedRead { range, .. } in &failed {
             to.part(range).fill(LOST);
             self.lost.sectors().extend(range.start / SECTOR..range.end.div_ceil(SECTOR));
         }
@@ -182,9 +197,9 @@ impl RereadFile {
 }
 
 /// Returns the error of the first failed range, with its offset.
-fn first_error(failed: Vec<Failed>) -> Option<io::Error> {
-    let (sector, source) = failed.into_iter().next()?;
-    Some(io::Error::new(source.kind(), Unreadable { offset: sector.start, source }))
+fn first_error(failed: Vec<FailedRead>) -> Option<io::Error> {
+    let FailedRead { range, source } = failed.into_iter().next()?;
+    Some(io::Error::new(source.kind(), Unreadable { offset: range.start, source }))
 }
 
 /// Splits `range` at the multiples of `size`.
@@ -207,14 +222,14 @@ impl File for RereadFile {
         if range.is_empty() {
             return Ok(0);
         }
-        let (mut to, mut failed) = (Target(buf, offset), Vec::new());
+        let (mut to, mut failed) = (ReadBuffer { buf, offset }, Vec::new());
         for page in split_aligned(&range, PAGE) {
             failed.extend(self.page(&mut to, page)?);
         }
         let mut attempts = 1;
         while !failed.is_empty() && attempts < FAILURES_MAX && self.shared.wait() {
             attempts += 1;
-            let again = failed.into_iter().map(|(range, _)| self.try_read(&mut to, range));
+            let again = failed.into_iter().map(|read| self.try_read(&mut to, read.range));
             failed = again.filter_map(Result::transpose).collect::<io::Result<_>>()?;
         }
         if attempts == FAILURES_MAX {
@@ -229,16 +244,8 @@ impl File for RereadFile {
         self.file.write_at(buf, offset)
     }
 
-    fn write_pieces_at(&self, pieces: &[IoSlice<'_>], offset: u64) -> io::Result<usize> {
-        self.file.write_pieces_at(pieces, offset)
-    }
-
     fn sync(&self) -> io::Result<()> {
         self.file.sync()
-    }
-
-    fn write_back(&self, offset: u64, len: u64) {
-        self.file.write_back(offset, len);
     }
 
     fn len(&self) -> io::Result<u64> {

@@ -71,12 +71,10 @@ pub use self::{
     fault::{Call, EDQUOT, EIO, EMFILE, ENOSPC, EROFS, Effect, Fault, Step, When, is_power_off},
     rng::Rng,
 };
-use super::{Access, Dir, Errno, File, Found, Fs, Kind, check_name};
+use super::{Access, Dir, Errno, File, Found, Fs, Kind, check_name, holder::LOCK};
 
 /// The free space reported by a disk with unlimited capacity, in bytes.
 const UNBOUNDED: u64 = 1 << 40;
-/// Name of the lock file.
-const LOCK: &str = "LOCK";
 /// The Unix time at which the simulated clock starts.
 const EPOCH_SECS: u64 = 1_700_000_000;
 
@@ -86,10 +84,10 @@ type Hook = Box<dyn FnMut(&SimFs, &Step) + Send>;
 /// A simulated disk. Clones are handles of the same disk.
 #[derive(Clone)]
 pub struct SimFs {
-    shared: Arc<Shared>,
+    shared: Arc<SimShared>,
 }
 
-struct Shared {
+struct SimShared {
     state: Mutex<State>,
     /// Held during each mutating call and its hook, so that the hook sees the disk exactly as the
     /// call left it.
@@ -109,7 +107,7 @@ impl SimFs {
 
     fn with(state: State) -> Self {
         let state = Mutex::new(state);
-        let shared = Shared {
+        let shared = SimShared {
             state,
             hook: Mutex::new(None),
             hook_thread: Mutex::new(None),
@@ -360,8 +358,8 @@ impl Fs for SimFs {
 
     fn create(&self, dir: Dir, name: &str) -> io::Result<Arc<dyn File>> {
         check_name(name)?;
-        self.step(on(Call::Create, dir, name), |state, effect| {
-            let ino = plain(effect, || state.create(dir, name))?;
+        self.step(step_on(Call::Create, dir, name), |state, effect| {
+            let ino = run_with_fault(effect, || state.create(dir, name))?;
             Ok(SimFile::open(self, state, ino, Access::ReadWrite))
         })
     }
@@ -369,32 +367,32 @@ impl Fs for SimFs {
     fn rename(&self, from: (Dir, &str), to: (Dir, &str)) -> io::Result<()> {
         check_name(from.1)?;
         check_name(to.1)?;
-        self.step(on(Call::Rename, to.0, to.1), |state, effect| {
-            plain(effect, || state.rename(from, to))
+        self.step(step_on(Call::Rename, to.0, to.1), |state, effect| {
+            run_with_fault(effect, || state.rename(from, to))
         })
     }
 
     fn link(&self, from: (Dir, &str), to: (Dir, &str)) -> io::Result<()> {
         check_name(from.1)?;
         check_name(to.1)?;
-        self.step(on(Call::Create, to.0, to.1), |state, effect| {
-            plain(effect, || state.link(from, to))
+        self.step(step_on(Call::Create, to.0, to.1), |state, effect| {
+            run_with_fault(effect, || state.link(from, to))
         })
     }
 
     fn unlink(&self, dir: Dir, name: &str) -> io::Result<()> {
         check_name(name)?;
-        self.step(on(Call::Unlink, dir, name), |state, effect| {
-            plain(effect, || state.unlink(dir, name))
+        self.step(step_on(Call::Unlink, dir, name), |state, effect| {
+            run_with_fault(effect, || state.unlink(dir, name))
         })
     }
 
     fn sync_dir(&self, dir: Dir) -> io::Result<()> {
-        self.step(on(Call::SyncDir, dir, ""), |state, effect| {
+        self.step(step_on(Call::SyncDir, dir, ""), |state, effect| {
             state.may_sync()?;
             match effect {
                 Some(Effect::Lie) => state.check_dirs_exist(),
-                other => plain(other, || state.sync_dir(dir)),
+                other => run_with_fault(other, || state.sync_dir(dir)),
             }
         })
     }
@@ -419,7 +417,7 @@ impl Fs for SimFs {
             state.lock = Some(state.locks_taken);
             Ok(state.locks_taken)
         })?;
-        Ok(Box::new(Lock { fs: self.clone(), token }))
+        Ok(Box::new(SimLock { fs: self.clone(), token }))
     }
 
     fn pin(&self) -> io::Result<Box<dyn Any + Send + Sync>> {
@@ -465,12 +463,12 @@ impl Fs for SimFs {
 }
 
 /// The lock of a simulated disk, held until dropped.
-struct Lock {
+struct SimLock {
     fs: SimFs,
     token: u64,
 }
 
-impl Drop for Lock {
+impl Drop for SimLock {
     fn drop(&mut self) {
         let mut state = self.fs.state();
         if state.lock == Some(self.token) {
@@ -501,12 +499,12 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn on(call: Call, dir: Dir, name: &str) -> Step {
+fn step_on(call: Call, dir: Dir, name: &str) -> Step {
     Step { number: 0, call, dir, name: name.to_owned(), offset: 0, len: 0, failed: false }
 }
 
 /// Runs a call for which faults can only cause an error, before or after it takes effect.
-fn plain<T>(effect: Option<Effect>, run: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+fn run_with_fault<T>(effect: Option<Effect>, run: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     match effect {
         None | Some(Effect::Short(_) | Effect::Lie) => run(),
         Some(Effect::Fail(errno) | Effect::Torn(_, errno)) => {

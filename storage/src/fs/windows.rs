@@ -41,17 +41,17 @@ use windows_sys::Win32::{
 
 #[cfg(feature = "sim")]
 pub(super) use self::errno::Errno;
-use self::{file::DiskFile, lock::Lock};
+use self::{file::DiskFile, lock::DirLock};
 use super::{Access, Dir, File, Found, Fs, Kind, LockState, check_name, holder_for_people};
 
 /// How long a rename is retried. The log cannot continue without it.
-const RENAME_PATIENCE: Duration = Duration::from_secs(10);
+const RENAME_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a deletion is retried. If it fails, the file remains until the next open.
-const UNLINK_PATIENCE: Duration = Duration::from_secs(2);
+const UNLINK_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longest pause between two attempts.
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 /// Waits of at least this duration are logged.
-const WAIT_TOLD: Duration = Duration::from_millis(100);
+const LOGGED_WAIT_MIN: Duration = Duration::from_millis(100);
 
 /// Returns whether a read error means that the device cannot read the requested sectors.
 pub(crate) fn is_unreadable(error: &io::Error) -> bool {
@@ -66,7 +66,7 @@ pub struct DiskFs {
     /// The path as given, for messages.
     given: PathBuf,
     /// The absolute path, which is independent of later changes to the working directory.
-    root: PathBuf,
+    absolute_root: PathBuf,
     /// Serializes probes for pins, which would otherwise mistake each other for a pin.
     pin_probe: Mutex<()>,
 }
@@ -77,23 +77,23 @@ impl DiskFs {
     pub fn new(root: impl Into<PathBuf>) -> Self {
         let given = root.into();
         // Only an empty path cannot be made absolute. Every later call then fails.
-        let root = absolute(&given).unwrap_or_default();
-        Self { given, root, pin_probe: Mutex::default() }
+        let absolute_root = absolute(&given).unwrap_or_default();
+        Self { given, absolute_root, pin_probe: Mutex::default() }
     }
 
     /// Returns the path of a directory, after checking its type.
     fn dir(&self, dir: Dir) -> io::Result<PathBuf> {
         if dir == Dir::Root {
-            return Ok(self.root.clone());
+            return Ok(self.absolute_root.clone());
         }
-        let path = self.root.join(dir.name());
+        let path = self.absolute_root.join(dir.name());
         let found = fs::symlink_metadata(&path)?;
         let wrong = match fs::metadata(&path) {
             _ if found.is_dir() => return Ok(path),
             _ if dir == Dir::Tmp => {
                 "is a link or a file: replace it with a plain directory, which the log will empty"
             }
-            Ok(behind) if behind.is_dir() => return Ok(path),
+            Ok(target) if target.is_dir() => return Ok(path),
             Err(_) if found.is_symlink() => "is a dangling link: check that its disk is mounted",
             _ => "is neither a directory nor a link to one",
         };
@@ -117,23 +117,26 @@ impl Fs for DiskFs {
     }
 
     fn make_dirs(&self) -> io::Result<()> {
-        let missing: Vec<&Path> = self.root.ancestors().take_while(|path| !path.exists()).collect();
+        let missing: Vec<&Path> =
+            self.absolute_root.ancestors().take_while(|path| !path.exists()).collect();
         for path in missing.iter().rev() {
             make_dir(path)?;
         }
-        let mut made = false;
+        let mut created = false;
         for dir in Dir::ALL.into_iter().filter(|dir| *dir != Dir::Root) {
-            made |= make_dir(&self.root.join(dir.name()))?;
+            created |= make_dir(&self.absolute_root.join(dir.name()))?;
             // Fails if something other than a directory has this name.
             self.dir(dir)?;
         }
-        if made {
+        if created {
             // DURABILITY: a file is durable only if the entry of its subdirectory is.
             self.sync_dir(Dir::Root)?;
         }
         // DURABILITY: sync the entries of the root and of each new ancestor, bottom up. Sync that
         // of an existing root too, because its creator may have crashed before this point.
-        for path in missing.iter().copied().chain(missing.is_empty().then_some(&*self.root)) {
+        for path in
+            missing.iter().copied().chain(missing.is_empty().then_some(&*self.absolute_root))
+        {
             sync_parent(path, !missing.is_empty())?;
         }
         Ok(())
@@ -178,9 +181,9 @@ impl Fs for DiskFs {
 
     fn rename(&self, from: (Dir, &str), to: (Dir, &str)) -> io::Result<()> {
         let (from, to) = (self.path(from.0, from.1)?, self.path(to.0, to.1)?);
-        patiently(&from, RENAME_PATIENCE, || {
+        retry_while_held(&from, RENAME_TIMEOUT, || {
             fs::symlink_metadata(&from)?;
-            no_directory(&to)?;
+            reject_directory(&to)?;
             fs::rename(&from, &to)
         })
     }
@@ -191,8 +194,8 @@ impl Fs for DiskFs {
 
     fn unlink(&self, dir: Dir, name: &str) -> io::Result<()> {
         let path = self.path(dir, name)?;
-        patiently(&path, UNLINK_PATIENCE, || {
-            no_directory(&path)?;
+        retry_while_held(&path, UNLINK_TIMEOUT, || {
+            reject_directory(&path)?;
             fs::remove_file(&path)
         })
     }
@@ -205,24 +208,24 @@ impl Fs for DiskFs {
 
     fn lock(&self) -> io::Result<Box<dyn Any + Send + Sync>> {
         let dirs = Dir::ALL.into_iter().filter_map(|dir| self.dir(dir).ok());
-        Ok(Box::new(Lock::take(&self.root, dirs)?))
+        Ok(Box::new(DirLock::take(&self.absolute_root, dirs)?))
     }
 
     fn pin(&self) -> io::Result<Box<dyn Any + Send + Sync>> {
-        Ok(Box::new(pin::take(&self.root)?))
+        Ok(Box::new(pin::take(&self.absolute_root)?))
     }
 
     fn is_pinned(&self) -> bool {
         let _probing = self.pin_probe.lock().unwrap_or_else(PoisonError::into_inner);
-        pin::is_taken(&self.root)
+        pin::is_taken(&self.absolute_root)
     }
 
     fn lock_holder(&self) -> Option<String> {
-        lock::text(&self.root).map(|text| holder_for_people(&text))
+        lock::text(&self.absolute_root).map(|text| holder_for_people(&text))
     }
 
     fn lock_state(&self) -> LockState {
-        lock::state(&self.root)
+        lock::state(&self.absolute_root)
     }
 
     fn free_space(&self) -> io::Result<u64> {
@@ -252,7 +255,7 @@ fn make_dir(path: &Path) -> io::Result<bool> {
 }
 
 /// Fails with `IsADirectory` if `path` is a directory. Windows would report "access denied".
-fn no_directory(path: &Path) -> io::Result<()> {
+fn reject_directory(path: &Path) -> io::Result<()> {
     match fs::symlink_metadata(path) {
         Ok(found) if found.is_dir() => Err(ErrorKind::IsADirectory.into()),
         _ => Ok(()),
@@ -264,14 +267,14 @@ fn open_dir(path: &Path) -> io::Result<fs::File> {
     fs::OpenOptions::new().write(true).custom_flags(FILE_FLAG_BACKUP_SEMANTICS).open(path)
 }
 
-/// Syncs the parent directory of `path`, which must exist. `made` is true if this process created
-/// `path`.
-fn sync_parent(path: &Path, made: bool) -> io::Result<()> {
+/// Syncs the parent directory of `path`, which must exist. `created` is true if this process
+/// created `path`.
+fn sync_parent(path: &Path, created: bool) -> io::Result<()> {
     // Resolve links to find the real parent. Some RAM disks do not support that.
     let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_path_buf());
     let Some(parent) = path.parent() else { return Ok(()) }; // a drive's root has no parent
     match open_dir(parent) {
-        Err(error) if error.kind() == ErrorKind::PermissionDenied && !made => {
+        Err(error) if error.kind() == ErrorKind::PermissionDenied && !created => {
             // DURABILITY: skipped for lack of permission. An administrator created the log
             // directory inside one that this user cannot write.
             tracing::warn!(path = %parent.display(), "parent is not writable; sync skipped");
@@ -282,18 +285,18 @@ fn sync_parent(path: &Path, made: bool) -> io::Result<()> {
     }
 }
 
-/// Retries `call` for up to `patience` while another program holds `path` open.
-fn patiently(
+/// Retries `call` for up to `timeout` while another program holds `path` open.
+fn retry_while_held(
     path: &Path,
-    patience: Duration,
+    timeout: Duration,
     mut call: impl FnMut() -> io::Result<()>,
 ) -> io::Result<()> {
     let (start, mut pause) = (Instant::now(), Duration::from_millis(1));
     loop {
         let result = call();
         let waited = start.elapsed();
-        if !result.as_ref().is_err_and(is_held) || waited >= patience {
-            if waited >= WAIT_TOLD {
+        if !result.as_ref().is_err_and(is_held) || waited >= timeout {
+            if waited >= LOGGED_WAIT_MIN {
                 let (path, ms) = (path.display(), waited.as_millis());
                 tracing::warn!(%path, ms, "file was held open, possibly by a virus scanner");
             }

@@ -21,8 +21,8 @@ pub struct Durable(Arc<Mutex<FutureState>>);
 
 #[derive(Debug)]
 enum FutureState {
-    Open(Option<Waker>),
-    Settled(Result<()>),
+    Pending(Option<Waker>),
+    Ready(Result<()>),
     Taken,
 }
 
@@ -38,11 +38,11 @@ impl Syncer {
     /// # Panics
     /// The future panics if it is polled after it has resolved.
     pub fn wait_async(&self, ticket: Ticket) -> Durable {
-        let state = Arc::new(Mutex::new(FutureState::Open(None)));
+        let state = Arc::new(Mutex::new(FutureState::Pending(None)));
         let shared = Arc::clone(&state);
         self.notify(ticket, move |result| {
-            let before = std::mem::replace(&mut *lock(&shared), FutureState::Settled(result));
-            if let FutureState::Open(Some(task)) = before {
+            let before = std::mem::replace(&mut *lock(&shared), FutureState::Ready(result));
+            if let FutureState::Pending(Some(task)) = before {
                 task.wake();
             }
         });
@@ -56,9 +56,9 @@ impl Future for Durable {
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<()>> {
         let mut state = lock(&self.0);
         match std::mem::replace(&mut *state, FutureState::Taken) {
-            FutureState::Settled(result) => Poll::Ready(result),
-            FutureState::Open(_) => {
-                *state = FutureState::Open(Some(context.waker().clone()));
+            FutureState::Ready(result) => Poll::Ready(result),
+            FutureState::Pending(_) => {
+                *state = FutureState::Pending(Some(context.waker().clone()));
                 Poll::Pending
             }
             FutureState::Taken => panic!("a future of the log was polled after it had resolved"),
@@ -107,13 +107,13 @@ mod tests {
     #[test]
     fn a_write_that_is_awaited_survives_a_power_cut() {
         let fs = SimFs::new(1);
-        let mut log = Log::create_on(Arc::new(fs.clone()), Options::new()).expect("creates");
-        let ticket = log.append(&[Entry::new(1, 1, "kept")]).expect("appends");
-        block_on(log.syncer().wait_async(ticket)).expect("durable");
+        let mut log = Log::create_on(Arc::new(fs.clone()), Options::new()).unwrap();
+        let ticket = log.append(&[Entry::new(1, 1, "kept")]).unwrap();
+        block_on(log.syncer().wait_async(ticket)).unwrap();
         assert!(log.durable() >= ticket);
         for image in fs.crash_images(Model::Strict, 20, &mut Rng::new(1)) {
-            let (after, _) = Log::open_on(Arc::new(image.fs), Options::new()).expect("opens");
-            assert_eq!(after.at(1).expect("there").payload, "kept");
+            let (after, _) = Log::open_on(Arc::new(image.fs), Options::new()).unwrap();
+            assert_eq!(after.at(1).unwrap().payload, "kept");
         }
     }
 
@@ -121,12 +121,12 @@ mod tests {
     fn without_background_threads_it_resolves_in_the_next_sync() {
         let fs = SimFs::new(2);
         let options = Options::new().background(false);
-        let mut log = Log::create_on(Arc::new(fs.clone()), options).expect("creates");
-        let ticket = log.append(&[Entry::new(1, 1, "a")]).expect("appends");
-        let mut waits = pin!(log.syncer().wait_async(ticket));
+        let mut log = Log::create_on(Arc::new(fs.clone()), options).unwrap();
+        let ticket = log.append(&[Entry::new(1, 1, "a")]).unwrap();
+        let mut future = pin!(log.syncer().wait_async(ticket));
         let mut context = Context::from_waker(Waker::noop());
-        assert!(waits.as_mut().poll(&mut context).is_pending());
-        log.syncer().sync().expect("syncs");
-        assert!(matches!(waits.as_mut().poll(&mut context), Poll::Ready(Ok(()))));
+        assert!(future.as_mut().poll(&mut context).is_pending());
+        log.syncer().sync().unwrap();
+        assert!(matches!(future.as_mut().poll(&mut context), Poll::Ready(Ok(()))));
     }
 }

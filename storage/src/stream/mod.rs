@@ -298,7 +298,7 @@ impl Stream {
             last = at + marker.len() as u64;
             marked = Some(last);
         }
-        self.write_or_buffer(&mut bytes, offset, (last, seq))?;
+        self.write_or_buffer(&mut bytes, offset, last, seq)?;
         self.offsets.record_batch(end);
         if let Some(end) = marked {
             self.offsets.record_marker(end);
@@ -343,7 +343,7 @@ impl Stream {
             return Ok(false);
         }
         // DURABILITY: no sync here: the marker only adds evidence about what is durable already.
-        self.write_or_buffer(&mut marker.into(), offset, (end, seq))?;
+        self.write_or_buffer(&mut marker.into(), offset, end, seq)?;
         self.offsets.record_marker(end);
         Ok(true)
     }
@@ -354,7 +354,8 @@ impl Stream {
         &mut self,
         bytes: &mut EncodedBatch,
         offset: u64,
-        (end, seq): (u64, u64),
+        end: u64,
+        seq: u64,
     ) -> Result<()> {
         self.offsets.mark_dirty(offset);
         let segment = self.active();

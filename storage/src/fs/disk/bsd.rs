@@ -9,7 +9,7 @@ use rustix::{
     io::Errno,
 };
 
-use crate::fs::holder::Portrait;
+use crate::fs::holder::LockHolder;
 
 /// No record lock is needed, because a query for record locks also reports a `flock`.
 pub(super) const SET_LOCK: Option<libc::c_int> = None;
@@ -18,7 +18,7 @@ pub(super) const GET_LOCK: libc::c_int = libc::F_GETLK;
 
 /// Returns whether [`GET_LOCK`] reports every `flock` in this directory. True on local file
 /// systems.
-pub(super) fn shows_each_flock(dir: &fs::File) -> bool {
+pub(super) fn reports_flocks(dir: &fs::File) -> bool {
     fstatfs(dir).is_ok_and(|stat| stat.f_flags & libc::MNT_LOCAL != 0)
 }
 
@@ -28,7 +28,7 @@ pub(super) fn flock_holder(_root: &fs::File, _name: &str) -> Option<u32> {
 }
 
 /// Always `None`, because `/proc` may not be mounted.
-pub(super) fn lives(_who: &Portrait<'_>) -> Option<bool> {
+pub(super) fn is_running(_holder: &LockHolder<'_>) -> Option<bool> {
     None
 }
 
@@ -69,10 +69,10 @@ pub(super) fn free_space(dir: &fs::File) -> io::Result<u64> {
 }
 
 /// Returns whether two directories are on different mounts, which rules out renames between them.
-pub(super) fn is_apart(from: &fs::File, to: &fs::File) -> bool {
+pub(super) fn is_cross_mount(from: &fs::File, to: &fs::File) -> bool {
     let disk = |dir| rustix::fs::fstat(dir).map(|stat| stat.st_dev).ok();
     disk(from) != disk(to)
 }
 
 /// Does nothing, because no flag to disable copy-on-write is known on FreeBSD.
-pub(super) fn write_in_place(_tmp: &fs::File) {}
+pub(super) fn disable_copy_on_write(_tmp: &fs::File) {}

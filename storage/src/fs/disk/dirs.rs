@@ -46,11 +46,11 @@ pub(super) struct Dirs {
     /// Serializes probes for pins, which would otherwise mistake each other for a pin.
     pub(super) pin_probe: Mutex<()>,
     /// Indexed like [`Dir::ALL`]. The element for the root is unused.
-    subs: [Sub; Dir::ALL.len()],
+    subs: [Subdir; Dir::ALL.len()],
 }
 
 #[derive(Debug, Default)]
-struct Sub {
+struct Subdir {
     /// The device on which the subdirectory was first seen.
     disk: OnceLock<Dev>,
     /// Its handle, kept while it has unsynced changes.
@@ -117,12 +117,12 @@ impl Dirs {
             self.get(dir)?;
         }
         let tmp = self.get(Dir::Tmp)?;
-        if system::is_apart(&tmp, &*self.get(Dir::Root)?) {
+        if system::is_cross_mount(&tmp, &*self.get(Dir::Root)?) {
             let message = "tmp/ is a separate mount, so files cannot be renamed from it into the \
                         log directory: replace it with a plain directory";
             return Err(io::Error::new(ErrorKind::CrossesDevices, message));
         }
-        system::write_in_place(&tmp);
+        system::disable_copy_on_write(&tmp);
         Ok(created)
     }
 

@@ -27,7 +27,7 @@ use std::{
     },
     sync::{
         Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, Weak,
-        atomic::{AtomicBool, Ordering, fence},
+        atomic::{AtomicBool, Ordering},
     },
 };
 
@@ -38,7 +38,7 @@ use rustix::{
 };
 
 use super::{dirs::Dirs, system};
-use crate::fs::{Access, Dir, File, map};
+use crate::fs::{Access, Dir, File, map, read_until_eof};
 
 /// Capacity of a log's descriptor cache. Random reads over 2 GiB of segments never reopen a file.
 /// The cache drains when the log is not read.
@@ -84,7 +84,7 @@ impl Disk {
     }
 
     /// Reopens an evicted file and checks its identity.
-    fn reopen(&self, origin: &Origin, access: Access) -> io::Result<fs::File> {
+    fn reopen(&self, origin: &ReopenInfo, access: Access) -> io::Result<fs::File> {
         let file = match open(&self.dirs, origin.dir, &origin.name, access) {
             Err(error) if is_out_of_descriptors(&error) => {
                 self.retain(|handle| !handle.close(true));
@@ -92,7 +92,7 @@ impl Disk {
             }
             other => other?,
         };
-        if Identity::of(&rustix::fs::fstat(&file)?).is(&origin.identity) {
+        if FileIdentity::of(&rustix::fs::fstat(&file)?).is(&origin.identity) {
             return Ok(file);
         }
         let what = "the file was replaced after it was opened";
@@ -115,26 +115,26 @@ struct Handle {
     /// `None` while the file is evicted.
     file: RwLock<Option<fs::File>>,
     /// Where to reopen the file. Set only after [`File::rest`].
-    origin: Mutex<Option<Origin>>,
+    origin: Mutex<Option<ReopenInfo>>,
     /// Whether the file was used since the last eviction pass.
     used: AtomicBool,
 }
 
 #[derive(Debug)]
-struct Origin {
+struct ReopenInfo {
     dir: Dir,
     name: String,
-    identity: Identity,
+    identity: FileIdentity,
 }
 
 /// The attributes that identify a file.
 #[derive(Debug, PartialEq, Eq)]
-struct Identity {
+struct FileIdentity {
     inode: (i128, i128),
     len_and_time: (i128, i128, i128),
 }
 
-impl Identity {
+impl FileIdentity {
     fn of(stat: &Stat) -> Self {
         let time = (i128::from(stat.st_mtime), i128::from(stat.st_mtime_nsec));
         Self {
@@ -149,9 +149,9 @@ impl Identity {
 }
 
 /// A guard that keeps the file open.
-struct Opened<'a>(RwLockReadGuard<'a, Option<fs::File>>);
+struct OpenGuard<'a>(RwLockReadGuard<'a, Option<fs::File>>);
 
-impl Deref for Opened<'_> {
+impl Deref for OpenGuard<'_> {
     type Target = fs::File;
 
     fn deref(&self) -> &fs::File {
@@ -164,7 +164,7 @@ impl Handle {
         self.file.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn origin(&self) -> MutexGuard<'_, Option<Origin>> {
+    fn origin(&self) -> MutexGuard<'_, Option<ReopenInfo>> {
         self.origin.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -191,7 +191,7 @@ impl DiskFile {
         Self { disk: Arc::clone(disk), handle, maps: map::Maps::default() }
     }
 
-    fn open(&self) -> io::Result<Opened<'_>> {
+    fn open(&self) -> io::Result<OpenGuard<'_>> {
         loop {
             // Load first, to avoid writing to a cache line that all readers share.
             if !self.handle.used.load(Ordering::Relaxed) {
@@ -199,7 +199,7 @@ impl DiskFile {
             }
             let file = self.handle.file();
             if file.is_some() {
-                return Ok(Opened(file));
+                return Ok(OpenGuard(file));
             }
             drop(file);
             if self.reopen(self.handle.origin().as_ref())? {
@@ -210,7 +210,7 @@ impl DiskFile {
 
     /// Reopens the file if it is closed, and returns whether it was. The caller holds the `origin`
     /// lock.
-    fn reopen(&self, origin: Option<&Origin>) -> io::Result<bool> {
+    fn reopen(&self, origin: Option<&ReopenInfo>) -> io::Result<bool> {
         let Some(origin) = origin.filter(|_| self.handle.file().is_none()) else {
             return Ok(false);
         };
@@ -223,17 +223,7 @@ impl DiskFile {
 impl File for DiskFile {
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
         let file = self.open()?;
-        // A read may stop short before an unreadable sector, and only the next read reports the
-        // error. Treating the short read as the end of the file would mistake corruption for a torn
-        // write.
-        let mut done = 0;
-        while let Some(rest) = buf.get_mut(done..).filter(|rest| !rest.is_empty()) {
-            match retry_on_eintr(|| file.read_at(rest, offset.saturating_add(done as u64)))? {
-                0 => break,
-                len => done += len,
-            }
-        }
-        Ok(done)
+        read_until_eof(buf, offset, |rest, at| retry_on_eintr(|| file.read_at(rest, at)))
     }
 
     fn write_at(&self, buf: &[u8], offset: u64) -> io::Result<usize> {
@@ -295,10 +285,7 @@ impl File for DiskFile {
     }
 
     fn is_sole(&self) -> io::Result<bool> {
-        let unmapped = Arc::strong_count(&self.maps) == 1;
-        // Orders all reads through a dropped mapping before the caller's writes.
-        fence(Ordering::Acquire);
-        Ok(unmapped && rustix::fs::fstat(&*self.open()?)?.st_nlink == 1)
+        Ok(self.maps.is_empty() && rustix::fs::fstat(&*self.open()?)?.st_nlink == 1)
     }
 
     fn written(&self) -> io::Result<Option<u64>> {
@@ -310,7 +297,8 @@ impl File for DiskFile {
             let mut origin = self.handle.origin();
             let known = self.handle.file().as_ref().and_then(|file| rustix::fs::fstat(file).ok());
             let Some(stat) = known.filter(|_| origin.is_none()) else { return };
-            *origin = Some(Origin { dir, name: name.to_owned(), identity: Identity::of(&stat) });
+            *origin =
+                Some(ReopenInfo { dir, name: name.to_owned(), identity: FileIdentity::of(&stat) });
         }
         self.disk.opened(&self.handle);
     }

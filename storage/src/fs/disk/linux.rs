@@ -12,7 +12,7 @@ use rustix::{
     io::Errno,
 };
 
-pub(super) use super::proc::{flock_holder, lives};
+pub(super) use super::proc::{flock_holder, is_running};
 
 /// The `fcntl` command that sets an open file description lock.
 pub(super) const SET_LOCK: Option<libc::c_int> = Some(libc::F_OFD_SETLK);
@@ -20,7 +20,7 @@ pub(super) const SET_LOCK: Option<libc::c_int> = Some(libc::F_OFD_SETLK);
 pub(super) const GET_LOCK: libc::c_int = libc::F_OFD_GETLK;
 
 /// Returns whether [`GET_LOCK`] reports every `flock` in this directory. Never true on Linux.
-pub(super) fn shows_each_flock(_dir: &fs::File) -> bool {
+pub(super) fn reports_flocks(_dir: &fs::File) -> bool {
     false
 }
 
@@ -100,7 +100,7 @@ pub(super) fn free_space(dir: &fs::File) -> io::Result<u64> {
 }
 
 /// Returns whether two directories are on different mounts, which rules out renames between them.
-pub(super) fn is_apart(from: &fs::File, to: &fs::File) -> bool {
+pub(super) fn is_cross_mount(from: &fs::File, to: &fs::File) -> bool {
     // Renaming `.` always fails, but the kernel compares the mounts first.
     rustix::fs::renameat(from, ".", to, ".") == Err(Errno::XDEV)
 }
@@ -108,7 +108,7 @@ pub(super) fn is_apart(from: &fs::File, to: &fs::File) -> bool {
 /// On btrfs, disables copy-on-write for new files in `tmp`. Otherwise every overwrite needs new
 /// space, and a vote could not be saved on a full disk. This also disables btrfs checksums, but the
 /// log has its own.
-pub(super) fn write_in_place(tmp: &fs::File) {
+pub(super) fn disable_copy_on_write(tmp: &fs::File) {
     const BTRFS: u64 = 0x9123_683E;
     if fstatfs(tmp).is_ok_and(|stat| u64::try_from(stat.f_type) == Ok(BTRFS))
         && let Ok(flags) = ioctl_getflags(tmp)

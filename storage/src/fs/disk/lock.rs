@@ -20,7 +20,6 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
-    time::{SystemTime, UNIX_EPOCH},
 };
 
 // `flock` also excludes a second handle in the same process. The methods are called by path,
@@ -37,17 +36,16 @@ use super::{
     file::{nofollow_error, open, regular},
     record, system,
 };
-use crate::fs::{Access, Dir, LockState, holder};
+use crate::fs::{
+    Access, Dir, LockState,
+    holder::{self, LOCK, UNIDENTIFIED},
+};
 
-/// Name of the lock file.
-const LOCK: &str = "LOCK";
 /// Suffix of the text in `LOCK` if the holder also has a record lock. It is trimmed before display.
 const RECORDED: &str = " \n";
-/// Maximum number of bytes read from `LOCK`.
-pub(super) const HOLDER_LEN_MAX: usize = 256;
 
 /// The log's lock, held until dropped.
-pub(super) struct Lock {
+pub(super) struct DirLock {
     pub(super) root: Arc<fs::File>,
     /// Whether the lock is held through this root handle, on which a second `flock` would succeed.
     taken: Arc<AtomicBool>,
@@ -57,7 +55,7 @@ pub(super) struct Lock {
     pub(super) process: u32,
 }
 
-impl Lock {
+impl DirLock {
     /// # Errors
     /// `WouldBlock` if the lock is already held.
     pub(super) fn take(dirs: &Dirs) -> io::Result<Self> {
@@ -81,7 +79,7 @@ impl Lock {
     }
 }
 
-impl Drop for Lock {
+impl Drop for DirLock {
     fn drop(&mut self) {
         if std::process::id() != self.process {
             return;
@@ -119,23 +117,19 @@ pub(super) fn text(dirs: &Dirs) -> Option<String> {
 }
 
 fn read(file: &fs::File) -> Option<String> {
-    let mut text = vec![0; HOLDER_LEN_MAX];
-    let len = file.read_at(&mut text, 0).ok()?;
-    text.truncate(len);
-    let text = String::from_utf8_lossy(&text).into_owned();
-    (!text.trim().is_empty()).then_some(text)
+    holder::read(|buf| file.read_at(buf, 0))
 }
 
 /// Returns the state of the lock without acquiring it.
 pub(super) fn state(dirs: &Dirs) -> LockState {
     let root = dirs.get(Dir::Root).ok();
     let flocked = root.as_ref().and_then(|root| system::flock_holder(root, LOCK));
-    classify(dirs, flocked, root.is_some_and(|root| system::shows_each_flock(&root)))
+    classify(dirs, flocked, root.is_some_and(|root| system::reports_flocks(&root)))
 }
 
 /// Implements [`state`]. `flocked` is the `flock` holder according to the kernel's lock table.
-/// `shown` is true if a record lock query reports every `flock`.
-pub(super) fn classify(dirs: &Dirs, flocked: Option<u32>, shown: bool) -> LockState {
+/// `is_flock_visible` is true if a record lock query reports every `flock`.
+pub(super) fn classify(dirs: &Dirs, flocked: Option<u32>, is_flock_visible: bool) -> LockState {
     let file = open(dirs, Dir::Root, LOCK, Access::Read).ok();
     let text = file.as_ref().and_then(read);
     let recorded = file.as_ref().is_some_and(record::is_taken);
@@ -144,14 +138,14 @@ pub(super) fn classify(dirs: &Dirs, flocked: Option<u32>, shown: bool) -> LockSt
         (Some(_), Some(text)) => LockState::Held(trimmed(text)),
         (Some(pid), None) => LockState::Held(format!("process {pid}")),
         (None, Some(text)) if recorded => LockState::Held(trimmed(text)),
-        (None, None) if recorded => LockState::Held("an unidentified process".to_owned()),
+        (None, None) if recorded => LockState::Held(UNIDENTIFIED.to_owned()),
         (None, None) => LockState::Free,
         (None, Some(text)) => {
             // The text is written after locking and cleared before unlocking, so reread it to
             // detect a race.
             let now = file.as_ref().and_then(read);
             match now {
-                Some(now) if now == text && shown => LockState::Stale(trimmed(text)),
+                Some(now) if now == text && is_flock_visible => LockState::Stale(trimmed(text)),
                 Some(now) if now == text => {
                     classify_by_holder(trimmed(text), now.ends_with(RECORDED))
                 }
@@ -166,11 +160,11 @@ pub(super) fn classify(dirs: &Dirs, flocked: Option<u32>, shown: bool) -> LockSt
 /// that took a record lock must be dead. Locks held on another host may be invisible.
 fn classify_by_holder(text: String, recorded: bool) -> LockState {
     let here = rustix::system::uname();
-    let Some(holder_info) = holder::portrait(&text) else { return LockState::Unknown(text) };
-    if holder_info.host != here.nodename().to_string_lossy() {
+    let Some(holder) = holder::parse(&text) else { return LockState::Unknown(text) };
+    if holder.host != here.nodename().to_string_lossy() {
         return LockState::Unknown(text);
     }
-    match if recorded { Some(false) } else { system::lives(&holder_info) } {
+    match if recorded { Some(false) } else { system::is_running(&holder) } {
         Some(true) => LockState::Held(text),
         Some(false) => LockState::Stale(text),
         None => LockState::Unknown(text),
@@ -179,12 +173,6 @@ fn classify_by_holder(text: String, recorded: bool) -> LockState {
 
 /// Returns the description of this process to write to `LOCK`.
 pub(super) fn describe_self(recorded: bool) -> String {
-    let system = rustix::system::uname();
-    let host = system.nodename().to_string_lossy();
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     let end = if recorded { RECORDED } else { "\n" };
-    format!(
-        "process {} on {host}, since {since} (seconds after 1970, UTC){end}",
-        std::process::id()
-    )
+    holder::describe(&rustix::system::uname().nodename().to_string_lossy()) + end
 }

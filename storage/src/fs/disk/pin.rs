@@ -16,9 +16,9 @@ use super::dirs::Dirs;
 use crate::fs::Dir;
 
 /// A lock on `tmp/`, held until dropped.
-pub(super) struct Guard(Arc<File>);
+pub(super) struct PinGuard(Arc<File>);
 
-impl Drop for Guard {
+impl Drop for PinGuard {
     fn drop(&mut self) {
         // Closing is not enough: a child process shares the descriptor until it calls exec.
         let _ = Flock::unlock(&*self.0);
@@ -26,16 +26,16 @@ impl Drop for Guard {
 }
 
 /// Takes a pin. Fails with `WouldBlock` during a probe.
-pub(super) fn take(dirs: &Dirs) -> io::Result<Guard> {
+pub(super) fn take(dirs: &Dirs) -> io::Result<PinGuard> {
     let dir = dirs.get(Dir::Tmp)?;
     Flock::try_lock_shared(&*dir)?;
-    Ok(Guard(dir))
+    Ok(PinGuard(dir))
 }
 
 /// Returns whether any process holds a pin, or false if the probe fails.
 pub(super) fn is_taken(dirs: &Dirs) -> bool {
     let _probing = dirs.pin_probe.lock().unwrap_or_else(PoisonError::into_inner);
     let Ok(dir) = dirs.get(Dir::Tmp) else { return false };
-    let probe = Flock::try_lock_exclusive(&*dir).map(|()| drop(Guard(dir)));
+    let probe = Flock::try_lock_exclusive(&*dir).map(|()| drop(PinGuard(dir)));
     probe.is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
 }

@@ -6,7 +6,7 @@ use std::{fs, path::Path};
 
 use rustix::fs::{AtFlags, statat};
 
-use crate::fs::holder::Portrait;
+use crate::fs::holder::LockHolder;
 
 /// Tolerated difference between the wall clock and process start times.
 const CLOCK_SLACK_SECS: u64 = 10;
@@ -17,18 +17,20 @@ const CLOCK_SLACK_SECS: u64 = 10;
 pub(super) fn flock_holder(root: &fs::File, name: &str) -> Option<u32> {
     let stat = statat(root, name, AtFlags::SYMLINK_NOFOLLOW).ok()?;
     let table = fs::read_to_string("/proc/locks").unwrap_or_default();
-    let device = (rustix::fs::major(stat.st_dev), rustix::fs::minor(stat.st_dev));
-    holder_in(&table, device, stat.st_ino)
+    let (major, minor) = (rustix::fs::major(stat.st_dev), rustix::fs::minor(stat.st_dev));
+    holder_in(&table, major, minor, stat.st_ino)
 }
 
 /// Returns whether the lock's holder is still running, or `None` if that cannot be determined.
-pub(super) fn lives(who: &Portrait<'_>) -> Option<bool> {
+pub(super) fn is_running(holder: &LockHolder<'_>) -> Option<bool> {
     let read = |path: &str| fs::read_to_string(path).ok();
-    let started = read(&format!("/proc/{}/stat", who.pid))
+    let started = read(&format!("/proc/{}/stat", holder.pid))
         .filter(|process| !has_exited(process))
         .map(|process| started(&process, &read("/proc/stat").unwrap_or_default()));
     match started {
-        Some(Some(started)) if started <= who.since.saturating_add(CLOCK_SLACK_SECS) => Some(true),
+        Some(Some(started)) if started <= holder.since.saturating_add(CLOCK_SLACK_SECS) => {
+            Some(true)
+        }
         Some(None) => Some(true),
         // The process is gone, or its ID was reused by one that started after the lock was taken.
         _ => sees_all_processes().then_some(false),
@@ -47,7 +49,7 @@ pub(super) fn sees_all_processes() -> bool {
 
 /// Finds the `flock` holder of a file in the text of `/proc/locks`, whose lines look like `1: FLOCK
 /// ADVISORY  WRITE 1234 fe:00:4711 0 EOF`. Lines of waiters have an extra `->`.
-fn holder_in(table: &str, (major, minor): (u32, u32), inode: u64) -> Option<u32> {
+fn holder_in(table: &str, major: u32, minor: u32, inode: u64) -> Option<u32> {
     let wanted = format!("{major:02x}:{minor:02x}:{inode}");
     table.lines().find_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
@@ -84,9 +86,9 @@ mod tests {
         let table = "1: POSIX  ADVISORY  WRITE 7 fe:00:5 0 EOF\n\
                      2: FLOCK  ADVISORY  WRITE 8 fe:00:5 0 EOF\n\
                      2: -> FLOCK  ADVISORY  WRITE 9 fe:00:6 0 EOF\nrubbish\n";
-        assert_eq!(holder_in(table, (0xfe, 0), 5), Some(8));
-        assert_eq!(holder_in(table, (0xfe, 0), 6), None);
-        assert_eq!(holder_in(table, (0xfe, 1), 5), None);
+        assert_eq!(holder_in(table, 0xfe, 0, 5), Some(8));
+        assert_eq!(holder_in(table, 0xfe, 0, 6), None);
+        assert_eq!(holder_in(table, 0xfe, 1, 5), None);
     }
 
     #[test]

@@ -11,39 +11,39 @@ use super::system::{GET_LOCK, SET_LOCK};
 
 /// Acquires the lock. Returns false if that fails or the platform does not use it.
 pub(super) fn take(file: &File) -> bool {
-    SET_LOCK.is_some_and(|command| call(file, command, Kind::Exclusive).is_some())
+    SET_LOCK.is_some_and(|command| call(file, command, LockType::Exclusive).is_some())
 }
 
 /// Releases the lock, even if a child process still shares the descriptor.
 pub(super) fn release(file: &File) {
-    SET_LOCK.map(|command| call(file, command, Kind::None));
+    SET_LOCK.map(|command| call(file, command, LockType::None));
 }
 
 /// Returns whether the file is locked through another handle.
 pub(super) fn is_taken(file: &File) -> bool {
-    call(file, GET_LOCK, Kind::Exclusive) == Some(Kind::Exclusive)
+    call(file, GET_LOCK, LockType::Exclusive) == Some(LockType::Exclusive)
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Kind {
+enum LockType {
     Exclusive,
     None,
 }
 
 /// Sets or queries the lock. Returns the lock type that `fcntl` leaves in its argument.
 #[expect(unsafe_code, reason = "this call has no safe wrapper; see the SAFETY comments")]
-fn call(file: &File, command: libc::c_int, kind: Kind) -> Option<Kind> {
+fn call(file: &File, command: libc::c_int, kind: LockType) -> Option<LockType> {
     let free = narrow(libc::F_UNLCK)?;
     // SAFETY: the struct contains only integers, for which zero is valid. A struct literal would
     // have to name fields that differ between platforms.
     let mut lock: libc::flock = unsafe { std::mem::zeroed() };
     // A start and length of zero cover the whole file.
     lock.l_whence = narrow(libc::SEEK_SET)?;
-    lock.l_type = if kind == Kind::None { free } else { narrow(libc::F_WRLCK)? };
+    lock.l_type = if kind == LockType::None { free } else { narrow(libc::F_WRLCK)? };
     // SAFETY: the descriptor stays open while `file` is borrowed. `lock` has the type that these
     // commands expect and outlives the call, which does not retain the pointer.
     let result = unsafe { libc::fcntl(file.as_raw_fd(), command, &raw mut lock) };
-    let answer = if lock.l_type == free { Kind::None } else { Kind::Exclusive };
+    let answer = if lock.l_type == free { LockType::None } else { LockType::Exclusive };
     (result == 0).then_some(answer)
 }
 

@@ -6,10 +6,9 @@ use bytes::Bytes;
 
 use super::{
     file::{allocate, nofollow_error, regular, retry_on_eintr},
-    lock::HOLDER_LEN_MAX,
     *,
 };
-use crate::fs::write_full;
+use crate::fs::{holder::HOLDER_LEN_MAX, write_full};
 
 #[cfg(target_os = "linux")]
 mod linux;
@@ -234,7 +233,7 @@ fn the_lock_is_exclusive_and_its_text_is_cleared_on_release() {
 }
 
 /// Duplicates the lock's descriptors, as a child process does between fork and exec.
-fn copies(lock: &Lock) -> (fs::File, fs::File) {
+fn copies(lock: &DirLock) -> (fs::File, fs::File) {
     (lock.file.as_ref().unwrap().try_clone().unwrap(), lock.root.try_clone().unwrap())
 }
 
@@ -254,7 +253,7 @@ fn a_child_that_still_has_copies_of_the_handles_keeps_nothing_locked() {
 fn a_child_that_drops_its_copy_releases_nothing() {
     let (dir, disk) = new_disk();
     let other = DiskFs::new(dir.path().join("log"));
-    let mut lock = disk.lock().unwrap().downcast::<Lock>().unwrap();
+    let mut lock = disk.lock().unwrap().downcast::<DirLock>().unwrap();
     let _parent = copies(&lock);
     lock.process += 1;
     drop(lock);

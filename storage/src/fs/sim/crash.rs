@@ -27,7 +27,7 @@ use super::{
     content::SECTOR,
     inode::Inode,
     rng::Rng,
-    state::{Change, Ino, Names, State},
+    state::{DirChange, Ino, Names, State},
     variants::{Choice, Variants},
 };
 use crate::fs::Dir;
@@ -215,7 +215,7 @@ impl Pick {
 /// Returns the distinct namespaces, from no surviving change to all of them.
 fn namespaces(state: &State, model: Model, limit: usize, rng: &mut Rng) -> Vec<Namespace> {
     let mut base = state.durable_names.clone();
-    let mut pending: Vec<&Change> = Vec::new();
+    let mut pending: Vec<&DirChange> = Vec::new();
     for change in &state.changes {
         match model {
             Model::Journal if state.is_committed(change) => change.apply(&mut base),
@@ -254,7 +254,7 @@ fn namespaces(state: &State, model: Model, limit: usize, rng: &mut Rng) -> Vec<N
 
 /// Chooses which directory changes survive: all combinations if there are few, otherwise boundary
 /// cases and random ones. The first mask keeps none and the last keeps all.
-fn masks(pending: &[&Change], limit: usize, rng: &mut Rng) -> Vec<(Vec<bool>, Selection)> {
+fn masks(pending: &[&DirChange], limit: usize, rng: &mut Rng) -> Vec<(Vec<bool>, Selection)> {
     let n = pending.len();
     if n < 16 && 1 << n <= limit.max(1) {
         let subset = |bits: u32| (0..n).map(|i| bits >> i & 1 == 1).collect();
@@ -274,16 +274,19 @@ fn masks(pending: &[&Change], limit: usize, rng: &mut Rng) -> Vec<(Vec<bool>, Se
 
 /// Like [`masks`], for the journal model. On each disk, the changes up to some call survive, and
 /// the parts of one call survive together.
-fn prefixes(pending: &[&Change], disk: impl Fn(&Change) -> Dir) -> Vec<(Vec<bool>, Selection)> {
+fn prefixes(
+    pending: &[&DirChange],
+    disk: impl Fn(&DirChange) -> Dir,
+) -> Vec<(Vec<bool>, Selection)> {
     let disks: BTreeSet<Dir> = pending.iter().map(|change| disk(change)).collect();
     let mut masks = vec![vec![false; pending.len()]];
     for one in disks {
-        let here = |change: &&Change| disk(change) == one;
+        let here = |change: &&DirChange| disk(change) == one;
         let calls = pending.iter().copied().filter(here).map(|change| change.call + 1);
         let ends: Vec<u64> = std::iter::once(0).chain(calls).collect();
         let extended = |mask: &Vec<bool>, end: u64| {
             let kept =
-                |(kept, change): (&bool, &&Change)| *kept || here(change) && change.call < end;
+                |(kept, change): (&bool, &&DirChange)| *kept || here(change) && change.call < end;
             mask.iter().zip(pending).map(kept).collect()
         };
         masks = masks.iter().flat_map(|m| ends.iter().map(move |end| extended(m, *end))).collect();

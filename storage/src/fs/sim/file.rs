@@ -13,8 +13,9 @@ use super::{
     Call, Effect, SimFs, Step,
     content::SECTOR,
     inode::Inode,
-    lock, on, plain,
+    lock, run_with_fault,
     state::{Ino, Key, State},
+    step_on,
 };
 use crate::fs::{Access, Dir, Errno, File};
 
@@ -77,15 +78,16 @@ impl SimFile {
     /// Runs a mutating call on this file.
     fn step<T>(
         &self,
-        (call, offset, len): (Call, u64, u64),
+        call: Call,
+        len: u64,
         run: impl FnOnce(&mut State, Option<Effect>) -> io::Result<T>,
     ) -> io::Result<T> {
-        self.fs.step(self.new_step(call, offset, len), run)
+        self.fs.step(self.new_step(call, 0, len), run)
     }
 
     fn new_step(&self, call: Call, offset: u64, len: u64) -> Step {
         let (dir, name) = self.fs.state().label(self.ino);
-        Step { offset, len, ..on(call, dir, &name) }
+        Step { offset, len, ..step_on(call, dir, &name) }
     }
 
     fn writable(&self, end: Option<u64>) -> io::Result<()> {
@@ -129,14 +131,14 @@ impl File for SimFile {
                 Err(io::Error::from_raw_os_error(errno))
             }
             Some(Effect::Lie) => self.writable(Some(offset)).map(|()| buf.len()),
-            other => plain(other, || self.write(state, buf, offset)),
+            other => run_with_fault(other, || self.write(state, buf, offset)),
         };
         let is_short = |written: &io::Result<usize>| !matches!(written, Ok(n) if *n == buf.len());
         self.fs.step_with(self.new_step(Call::Write, offset, buf.len() as u64), write, is_short)
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.step((Call::Sync, 0, 0), |state, effect| {
+        self.step(Call::Sync, 0, |state, effect| {
             state.may_sync()?;
             let block = state.block();
             let inode = state.inode_mut(self.ino);
@@ -148,7 +150,7 @@ impl File for SimFile {
             if effect == Some(Effect::Lie) {
                 return Ok(());
             }
-            plain(effect, || {
+            run_with_fault(effect, || {
                 inode.sync();
                 if std::mem::take(&mut inode.unreported) { Err(Errno::IO.into()) } else { Ok(()) }
             })
@@ -161,8 +163,8 @@ impl File for SimFile {
 
     fn allocate(&self, len: u64) -> io::Result<()> {
         self.hold()?;
-        self.step((Call::Allocate, 0, len), |state, effect| {
-            plain(effect, || {
+        self.step(Call::Allocate, len, |state, effect| {
+            run_with_fault(effect, || {
                 if len == 0 {
                     return Ok(());
                 }
@@ -180,8 +182,8 @@ impl File for SimFile {
 
     fn truncate(&self, len: u64) -> io::Result<()> {
         self.hold()?;
-        self.step((Call::Allocate, 0, len), |state, effect| {
-            plain(effect, || {
+        self.step(Call::Allocate, len, |state, effect| {
+            run_with_fault(effect, || {
                 self.writable(Some(len)).map(|()| state.inode_mut(self.ino).truncate(len))
             })
         })

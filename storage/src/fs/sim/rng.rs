@@ -28,7 +28,7 @@ impl Rng {
     /// If `n` is 0.
     pub fn below(&mut self, n: usize) -> usize {
         assert!(n > 0, "there is no number below 0");
-        usize::try_from(self.next_u64() % n as u64).expect("below a usize")
+        usize::try_from(self.next_u64() % n as u64).expect("the remainder is less than `n`")
     }
 
     /// Shuffles the slice.

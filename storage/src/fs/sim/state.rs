@@ -40,7 +40,7 @@ const TMP_CHANGES_MAX: usize = 2;
 
 /// The change that one call made to the entries of one directory.
 #[derive(Clone, Debug)]
-pub(super) struct Change {
+pub(super) struct DirChange {
     /// The number of the call among those that changed directory entries.
     pub(super) call: u64,
     /// The directory that changed.
@@ -49,7 +49,7 @@ pub(super) struct Change {
     pub(super) names: Vec<(Arc<str>, Option<Ino>)>,
 }
 
-impl Change {
+impl DirChange {
     pub(super) fn apply(&self, names: &mut Names) {
         for (name, ino) in &self.names {
             let key = (self.dir, Arc::clone(name));
@@ -68,7 +68,7 @@ pub(super) struct State {
     pub(super) made: bool,
     pub(super) names: Names,
     pub(super) durable_names: Names,
-    pub(super) changes: Vec<Change>,
+    pub(super) changes: Vec<DirChange>,
     /// Subdirectories on separate disks, with the capacity in bytes if it is limited.
     pub(super) mounts: BTreeMap<Dir, Option<u64>>,
     /// For each disk: under the journal model, changes by calls before this number are durable.
@@ -182,7 +182,7 @@ impl State {
     }
 
     /// Returns whether the journal of its disk has committed `change`.
-    pub(super) fn is_committed(&self, change: &Change) -> bool {
+    pub(super) fn is_committed(&self, change: &DirChange) -> bool {
         self.committed.get(&self.disk(change.dir)).is_some_and(|end| change.call < *end)
     }
 
@@ -234,7 +234,7 @@ impl State {
             return Err(Errno::EXIST.into());
         }
         let ino = self.add(Inode::default());
-        self.change(vec![Change { call: 0, dir, names: vec![(name.into(), Some(ino))] }]);
+        self.change(vec![DirChange { call: 0, dir, names: vec![(name.into(), Some(ino))] }]);
         Ok(ino)
     }
 
@@ -249,11 +249,11 @@ impl State {
         }
         let (removal, addition) = ((from.1.into(), None), (to.1.into(), Some(ino)));
         self.change(if from.0 == to.0 {
-            vec![Change { call: 0, dir: to.0, names: vec![removal, addition] }]
+            vec![DirChange { call: 0, dir: to.0, names: vec![removal, addition] }]
         } else {
             vec![
-                Change { call: 0, dir: to.0, names: vec![addition] },
-                Change { call: 0, dir: from.0, names: vec![removal] },
+                DirChange { call: 0, dir: to.0, names: vec![addition] },
+                DirChange { call: 0, dir: from.0, names: vec![removal] },
             ]
         });
         Ok(())
@@ -266,7 +266,7 @@ impl State {
         if self.names.contains_key(&(to.0, to.1.into())) || is_dir(to.0, to.1) {
             return Err(Errno::EXIST.into());
         }
-        self.change(vec![Change { call: 0, dir: to.0, names: vec![(to.1.into(), Some(ino))] }]);
+        self.change(vec![DirChange { call: 0, dir: to.0, names: vec![(to.1.into(), Some(ino))] }]);
         Ok(())
     }
 
@@ -275,7 +275,7 @@ impl State {
             return Err(Errno::ISDIR.into());
         }
         self.lookup(dir, name)?;
-        self.change(vec![Change { call: 0, dir, names: vec![(name.into(), None)] }]);
+        self.change(vec![DirChange { call: 0, dir, names: vec![(name.into(), None)] }]);
         Ok(())
     }
 
@@ -333,7 +333,7 @@ impl State {
             }
         }
         self.changes.retain(|change| !change.names.is_empty());
-        let settled = Change { call: 0, dir, names: vec![(name.into(), ino)] };
+        let settled = DirChange { call: 0, dir, names: vec![(name.into(), ino)] };
         settled.apply(&mut self.names);
         settled.apply(&mut self.durable_names);
         if let Some(ino) = ino {
@@ -350,7 +350,7 @@ impl State {
     }
 
     /// Applies the changes of one call and records them as pending.
-    fn change(&mut self, parts: Vec<Change>) {
+    fn change(&mut self, parts: Vec<DirChange>) {
         for mut part in parts {
             part.call = self.calls_on_names;
             part.apply(&mut self.names);
@@ -365,7 +365,7 @@ impl State {
         while self.changes.iter().filter(|change| change.dir == Dir::Tmp).count() > TMP_CHANGES_MAX
         {
             let oldest = self.changes.iter().position(|change| change.dir == Dir::Tmp);
-            let oldest = self.changes.remove(oldest.expect("counted above"));
+            let oldest = self.changes.remove(oldest.expect("`tmp/` has pending changes"));
             oldest.apply(&mut self.durable_names);
         }
         self.collect();

@@ -11,10 +11,7 @@ use std::{
     io::ErrorKind,
     os::windows::fs::{FileExt, MetadataExt, OpenOptionsExt},
     path::Path,
-    sync::{
-        Arc, OnceLock,
-        atomic::{Ordering, fence},
-    },
+    sync::OnceLock,
 };
 
 use bytes::Bytes;
@@ -24,7 +21,7 @@ use windows_sys::Win32::{
 };
 
 use super::system;
-use crate::fs::{Access, File, map};
+use crate::fs::{Access, File, map, read_until_eof};
 
 /// An open file.
 #[derive(Debug)]
@@ -75,17 +72,7 @@ impl DiskFile {
 impl File for DiskFile {
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
         let file = self.reader();
-        // A read may stop short before an unreadable sector, and only the next read reports the
-        // error. Treating the short read as the end of the file would mistake corruption for a torn
-        // write.
-        let mut done = 0;
-        while let Some(rest) = buf.get_mut(done..).filter(|rest| !rest.is_empty()) {
-            match file.seek_read(rest, offset.saturating_add(done as u64))? {
-                0 => break,
-                len => done += len,
-            }
-        }
-        Ok(done)
+        read_until_eof(buf, offset, |rest, at| file.seek_read(rest, at))
     }
 
     fn write_at(&self, buf: &[u8], offset: u64) -> io::Result<usize> {
@@ -120,10 +107,7 @@ impl File for DiskFile {
     }
 
     fn is_sole(&self) -> io::Result<bool> {
-        let unmapped = Arc::strong_count(&self.maps) == 1;
-        // Orders all reads through a dropped mapping before the caller's writes.
-        fence(Ordering::Acquire);
-        Ok(unmapped && system::links(&self.first)? == 1)
+        Ok(self.maps.is_empty() && system::links(&self.first)? == 1)
     }
 }
 

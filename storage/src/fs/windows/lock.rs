@@ -1,6 +1,6 @@
 //! The log's lock on Windows: acquired by the writer and queried by read-only tools.
 //!
-//! The system calls are in [`system`], and [`holder`](crate::fs::holder) parses the holder's text.
+//! The system calls are in [`system`], and [`holder`] parses the holder's text.
 //!
 //! The lock covers one byte of `LOCK`, far past the text that describes the holder, because other
 //! processes cannot read locked bytes. A query briefly takes a shared lock on that byte, so
@@ -16,7 +16,7 @@ use std::{
     os::windows::fs::{FileExt, OpenOptionsExt},
     path::{Path, PathBuf},
     process, thread,
-    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
+    time::{Duration, Instant},
 };
 
 use windows_sys::Win32::Storage::FileSystem::{
@@ -25,27 +25,26 @@ use windows_sys::Win32::Storage::FileSystem::{
 
 use super::{
     file::{open, regular},
-    system::{LockByte, Share, try_lock, unlock},
+    system::{LockByte, LockMode, try_lock, unlock},
 };
-use crate::fs::{Access, LockState, holder};
+use crate::fs::{
+    Access, LockState,
+    holder::{self, LOCK, UNIDENTIFIED},
+};
 
-/// Name of the lock file.
-pub(super) const LOCK: &str = "LOCK";
-/// Maximum number of bytes read from `LOCK`.
-pub(super) const HOLDER_LEN_MAX: usize = 256;
 /// How long to retry if another process holds the lock.
-const PATIENCE: Duration = Duration::from_secs(1);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(10);
 /// Share mode that lets other processes read and write, but not delete or rename.
-const KEPT: u32 = FILE_SHARE_READ | FILE_SHARE_WRITE;
+const SHARE_NO_DELETE: u32 = FILE_SHARE_READ | FILE_SHARE_WRITE;
 
 /// The log's lock, held until dropped.
-pub(super) struct Lock {
+pub(super) struct DirLock {
     file: fs::File,
     _dirs: Vec<fs::File>,
 }
 
-impl Lock {
+impl DirLock {
     /// Acquires the lock in `root` and keeps the log's directories `dirs` open.
     ///
     /// # Errors
@@ -54,25 +53,25 @@ impl Lock {
         let file = open_lock(&root.join(LOCK))
             .map_err(|error| io::Error::new(error.kind(), format!("{LOCK}: {error}")))?;
         let start = Instant::now();
-        while !try_lock(&file, LockByte::Writer, Share::Nobody)? {
-            if start.elapsed() >= PATIENCE || read(&file).is_some_and(|text| is_own(&text)) {
+        while !try_lock(&file, LockByte::Writer, LockMode::Exclusive)? {
+            if start.elapsed() >= LOCK_TIMEOUT || read(&file).is_some_and(|text| is_own(&text)) {
                 return Err(ErrorKind::WouldBlock.into());
             }
             thread::sleep(PAUSE);
         }
         // DURABILITY: not synced, and errors such as a full disk are ignored. The text is only
         // informational; Windows enforces the lock.
-        let _ = file.set_len(0).and_then(|()| file.seek_write(self_portrait().as_bytes(), 0));
-        let kept = |path| {
+        let _ = file.set_len(0).and_then(|()| file.seek_write(describe_self().as_bytes(), 0));
+        let keep_open = |path| {
             let mut options = fs::OpenOptions::new();
-            options.read(true).share_mode(KEPT).custom_flags(FILE_FLAG_BACKUP_SEMANTICS);
+            options.read(true).share_mode(SHARE_NO_DELETE).custom_flags(FILE_FLAG_BACKUP_SEMANTICS);
             options.open(path).ok()
         };
-        Ok(Self { file, _dirs: dirs.filter_map(kept).collect() })
+        Ok(Self { file, _dirs: dirs.filter_map(keep_open).collect() })
     }
 }
 
-impl Drop for Lock {
+impl Drop for DirLock {
     fn drop(&mut self) {
         // Clear the text before unlocking, so that a clean exit leaves no stale holder.
         let _ = self.file.set_len(0);
@@ -84,17 +83,17 @@ impl Drop for Lock {
 /// Opens `LOCK` for writing if possible. Falls back to reading on a read-only file system, or if
 /// the file was restored from a backup without write permission.
 fn open_lock(path: &Path) -> io::Result<fs::File> {
-    let with = |writes: bool| {
+    let try_open = |writes: bool| {
         let mut options = fs::OpenOptions::new();
-        options.read(true).write(writes).create(writes).share_mode(KEPT);
+        options.read(true).write(writes).create(writes).share_mode(SHARE_NO_DELETE);
         options.custom_flags(FILE_FLAG_OPEN_REPARSE_POINT).open(path)
     };
-    match with(true) {
+    match try_open(true) {
         Err(error) => match error.kind() {
             ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => {
                 // Gives a more specific error if it is not a regular file.
                 open(path, Access::Read)?;
-                with(false).map_err(|_| error)
+                try_open(false).map_err(|_| error)
             }
             _ => Err(error),
         },
@@ -109,10 +108,7 @@ pub(super) fn text(root: &Path) -> Option<String> {
 }
 
 fn read(file: &fs::File) -> Option<String> {
-    let mut text = vec![0; HOLDER_LEN_MAX];
-    let len = file.seek_read(&mut text, 0).ok()?;
-    let text = String::from_utf8_lossy(text.get(..len)?).trim().to_owned();
-    (!text.is_empty()).then_some(text)
+    holder::read(|buf| file.seek_read(buf, 0)).map(|text| text.trim().to_owned())
 }
 
 /// Returns the state of the lock.
@@ -122,23 +118,21 @@ pub(super) fn state(root: &Path) -> LockState {
         Err(error) => return LockState::Unknown(format!("{LOCK} cannot be read: {error}")),
         Ok(file) => file,
     };
-    match try_lock(&file, LockByte::Writer, Share::Lookers) {
+    match try_lock(&file, LockByte::Writer, LockMode::Shared) {
         Ok(true) => {
             // No writer can acquire the lock now, and a clean release clears the text first.
             let text = read(&file);
             let _ = unlock(&file, LockByte::Writer);
             text.map_or(LockState::Free, LockState::Stale)
         }
-        Ok(false) => {
-            LockState::Held(read(&file).unwrap_or_else(|| "an unidentified process".to_owned()))
-        }
+        Ok(false) => LockState::Held(read(&file).unwrap_or_else(|| UNIDENTIFIED.to_owned())),
         Err(error) => LockState::Unknown(read(&file).unwrap_or_else(|| format!("{LOCK}: {error}"))),
     }
 }
 
 /// Returns whether the text describes this process, in which case waiting is pointless.
 fn is_own(text: &str) -> bool {
-    holder::portrait(text).is_some_and(|who| who.pid == process::id() && who.host == host())
+    holder::parse(text).is_some_and(|holder| holder.pid == process::id() && holder.host == host())
 }
 
 fn host() -> String {
@@ -147,8 +141,6 @@ fn host() -> String {
 }
 
 /// Returns the description of this process to write to `LOCK`.
-pub(super) fn self_portrait() -> String {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-    let (pid, host) = (process::id(), host());
-    format!("process {pid} on {host}, since {since} (seconds after 1970, UTC)\n")
+pub(super) fn describe_self() -> String {
+    holder::describe(&host()) + "\n"
 }

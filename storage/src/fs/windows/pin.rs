@@ -11,15 +11,14 @@ use std::{
 
 use super::{
     file::open,
-    lock::LOCK,
-    system::{LockByte, Share, try_lock, unlock},
+    system::{LockByte, LockMode, try_lock, unlock},
 };
-use crate::fs::Access;
+use crate::fs::{Access, holder::LOCK};
 
 /// A lock on the pin byte, held until dropped.
-pub(super) struct Guard(File);
+pub(super) struct PinGuard(File);
 
-impl Drop for Guard {
+impl Drop for PinGuard {
     fn drop(&mut self) {
         // Closing the file also unlocks it, but only after an unspecified delay.
         let _ = unlock(&self.0, LockByte::Pin);
@@ -27,19 +26,19 @@ impl Drop for Guard {
 }
 
 /// Takes a pin. Fails with `WouldBlock` during a probe.
-pub(super) fn take(root: &Path) -> io::Result<Guard> {
-    lock(root, Share::Lookers)
+pub(super) fn take(root: &Path) -> io::Result<PinGuard> {
+    lock(root, LockMode::Shared)
 }
 
 /// Returns whether any process holds a pin, or false if the probe fails.
 pub(super) fn is_taken(root: &Path) -> bool {
-    lock(root, Share::Nobody).is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
+    lock(root, LockMode::Exclusive).is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
 }
 
-fn lock(root: &Path, share: Share) -> io::Result<Guard> {
+fn lock(root: &Path, mode: LockMode) -> io::Result<PinGuard> {
     let file = open(&root.join(LOCK), Access::Read)?;
-    if try_lock(&file, LockByte::Pin, share)? {
-        Ok(Guard(file))
+    if try_lock(&file, LockByte::Pin, mode)? {
+        Ok(PinGuard(file))
     } else {
         Err(ErrorKind::WouldBlock.into())
     }

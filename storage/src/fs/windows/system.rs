@@ -36,23 +36,23 @@ pub(super) enum LockByte {
 
 /// Whether a lock is exclusive or shared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Share {
-    /// Exclusive. Used to open a log and to probe for pins.
-    Nobody,
-    /// Shared. Used to query the writer's lock and to take a pin.
-    Lookers,
+pub(super) enum LockMode {
+    /// Used to open a log and to probe for pins.
+    Exclusive,
+    /// Used to query the writer's lock and to take a pin.
+    Shared,
 }
 
 /// Tries to lock the byte. Returns false if a conflicting lock is held.
-pub(super) fn try_lock(file: &File, byte: LockByte, share: Share) -> io::Result<bool> {
-    let flags = match share {
-        Share::Nobody => LOCKFILE_FAIL_IMMEDIATELY | LOCKFILE_EXCLUSIVE_LOCK,
-        Share::Lookers => LOCKFILE_FAIL_IMMEDIATELY,
+pub(super) fn try_lock(file: &File, byte: LockByte, mode: LockMode) -> io::Result<bool> {
+    let flags = match mode {
+        LockMode::Exclusive => LOCKFILE_FAIL_IMMEDIATELY | LOCKFILE_EXCLUSIVE_LOCK,
+        LockMode::Shared => LOCKFILE_FAIL_IMMEDIATELY,
     };
-    let mut place = place(byte);
+    let mut overlapped = overlapped(byte);
     // SAFETY: the handle stays open while `file` is borrowed. std opens files for synchronous I/O,
-    // so `place` outlives the operation.
-    let done = unsafe { LockFileEx(file.as_raw_handle(), flags, 0, 1, 0, &raw mut place) };
+    // so `overlapped` outlives the operation.
+    let done = unsafe { LockFileEx(file.as_raw_handle(), flags, 0, 1, 0, &raw mut overlapped) };
     match succeeded(done) {
         Ok(()) => Ok(true),
         Err(error) if is(&error, ERROR_LOCK_VIOLATION) || is(&error, ERROR_IO_PENDING) => Ok(false),
@@ -62,12 +62,12 @@ pub(super) fn try_lock(file: &File, byte: LockByte, share: Share) -> io::Result<
 
 /// Unlocks the byte.
 pub(super) fn unlock(file: &File, byte: LockByte) -> io::Result<()> {
-    let mut place = place(byte);
+    let mut overlapped = overlapped(byte);
     // SAFETY: as in `try_lock`.
-    succeeded(unsafe { UnlockFileEx(file.as_raw_handle(), 0, 1, 0, &raw mut place) })
+    succeeded(unsafe { UnlockFileEx(file.as_raw_handle(), 0, 1, 0, &raw mut overlapped) })
 }
 
-fn place(byte: LockByte) -> OVERLAPPED {
+fn overlapped(byte: LockByte) -> OVERLAPPED {
     let at = OVERLAPPED_0_0 { Offset: byte as u32, OffsetHigh: 0 };
     OVERLAPPED { Anonymous: OVERLAPPED_0 { Anonymous: at }, ..OVERLAPPED::default() }
 }

@@ -5,12 +5,10 @@ use std::{
     process::{self, Command},
 };
 
-use super::{
-    lock::{HOLDER_LEN_MAX, self_portrait},
-    *,
-};
+use super::{lock::describe_self, *};
+use crate::fs::holder::HOLDER_LEN_MAX;
 
-fn made() -> (tempfile::TempDir, DiskFs) {
+fn new_log_dir() -> (tempfile::TempDir, DiskFs) {
     let dir = tempfile::tempdir().unwrap();
     let disk = DiskFs::new(dir.path().join("log"));
     disk.make_dirs().unwrap();
@@ -36,7 +34,7 @@ fn a_missing_directory_is_no_error_before_it_is_used() {
 fn a_relative_root_is_made_absolute_and_shown_as_it_was_given() {
     let disk = DiskFs::new("some/log");
     assert_eq!(disk.root(), Path::new("some/log"));
-    assert!(disk.root.is_absolute() && disk.root.ends_with("some/log"));
+    assert!(disk.absolute_root.is_absolute() && disk.absolute_root.ends_with("some/log"));
     assert!(DiskFs::new("").make_dirs().is_err());
 }
 
@@ -55,7 +53,7 @@ fn a_path_longer_than_windows_old_limit_works() {
 
 #[test]
 fn names_that_escape_the_directory_are_rejected() {
-    let (_dir, disk) = made();
+    let (_dir, disk) = new_log_dir();
     let bad = ["", ".", "..", "a/b", r"a\b", r"C:\a", "C:a", "a:stream", "a\0b", "a?", "a.", "a "];
     for name in bad {
         let errors = [
@@ -82,7 +80,7 @@ fn linked(made: io::Result<()>, path: &Path) -> bool {
 
 #[test]
 fn links_and_directories_are_listed_and_never_opened() {
-    let (dir, disk) = made();
+    let (dir, disk) = new_log_dir();
     fs::write(dir.path().join("target"), b"x").unwrap();
     let mut names = vec!["tmp"];
     let link = dir.path().join("log/link");
@@ -139,7 +137,7 @@ fn an_invalid_subdirectory_is_described_in_the_error() {
 
 #[test]
 fn the_lock_is_exclusive_and_its_text_is_cleared_on_release() {
-    let (dir, disk) = made();
+    let (dir, disk) = new_log_dir();
     let path = dir.path().join("log");
     let other = DiskFs::new(&path);
     assert_eq!(disk.lock_holder(), None);
@@ -151,7 +149,7 @@ fn the_lock_is_exclusive_and_its_text_is_cleared_on_release() {
     }
     let text = other.lock_holder().unwrap();
     assert!(text.starts_with(&format!("process {} on ", process::id())), "{text}");
-    assert_eq!(other.lock_state(), LockState::Held(self_portrait().trim().to_owned()));
+    assert_eq!(other.lock_state(), LockState::Held(describe_self().trim().to_owned()));
     assert!(fs::remove_file(path.join("LOCK")).is_err(), "the lock holder has it open");
     assert!(fs::rename(&path, dir.path().join("moved")).is_err(), "the lock holder has it open");
     drop(lock);
@@ -162,7 +160,7 @@ fn the_lock_is_exclusive_and_its_text_is_cleared_on_release() {
 /// Covers the text that a killed process leaves, and an unrelated file named `LOCK`.
 #[test]
 fn a_lock_file_without_a_lock_is_stale_and_read_only_up_to_the_limit() {
-    let (dir, disk) = made();
+    let (dir, disk) = new_log_dir();
     let text = "process 1 on a, since 1700000000 (seconds after 1970, UTC)";
     fs::write(dir.path().join("log/LOCK"), text).unwrap();
     assert_eq!(disk.lock_state(), LockState::Stale(text.to_owned()));
@@ -174,7 +172,7 @@ fn a_lock_file_without_a_lock_is_stale_and_read_only_up_to_the_limit() {
 /// A query must not make a concurrent attempt to acquire the lock fail.
 #[test]
 fn querying_the_lock_does_not_block_acquiring_it() {
-    let (dir, disk) = made();
+    let (dir, disk) = new_log_dir();
     let other = DiskFs::new(dir.path().join("log"));
     thread::scope(|scope| {
         let looks = scope.spawn(|| (0..2_000).map(|_| other.lock_state()).collect::<Vec<_>>());
@@ -197,7 +195,7 @@ fn holds_a_lock_until_it_is_killed() {
 
 #[test]
 fn the_lock_of_a_killed_process_is_taken() {
-    let (dir, disk) = made();
+    let (dir, disk) = new_log_dir();
     let mut child = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", "fs::windows::tests::holds_a_lock_until_it_is_killed"])
         .env("HARDLOG_TEST_LOCK", dir.path().join("log"))
@@ -218,7 +216,7 @@ fn the_lock_of_a_killed_process_is_taken() {
 /// A virus scanner opens new files in a mode that blocks renames and deletions.
 #[test]
 fn rename_and_unlink_wait_for_a_file_that_is_briefly_held_open() {
-    let (dir, disk) = made();
+    let (dir, disk) = new_log_dir();
     let hold = |name: &str| {
         let mut options = fs::OpenOptions::new();
         let held =
@@ -242,13 +240,13 @@ fn rename_and_unlink_wait_for_a_file_that_is_briefly_held_open() {
 fn retries_are_limited_and_other_errors_are_returned_at_once() {
     let held = || io::Error::from_raw_os_error(ERROR_SHARING_VIOLATION.cast_signed());
     let mut calls = 0;
-    let result = patiently(Path::new("a"), Duration::from_millis(20), || {
+    let result = retry_while_held(Path::new("a"), Duration::from_millis(20), || {
         calls += 1;
         Err(held())
     });
     assert!(is_held(&result.unwrap_err()) && calls > 1);
     calls = 0;
-    let result = patiently(Path::new("a"), Duration::from_secs(20), || {
+    let result = retry_while_held(Path::new("a"), Duration::from_secs(20), || {
         calls += 1;
         Err(ErrorKind::NotFound.into())
     });

@@ -80,7 +80,7 @@ fn options() -> Options {
 
 fn append(log: &mut Log) {
     let index = log.next_log_index();
-    log.append(&[Entry::new(index, 1, format!("payload {index}"))]).expect("appends");
+    log.append(&[Entry::new(index, 1, format!("payload {index}"))]).unwrap();
 }
 
 impl Rig {
@@ -88,7 +88,7 @@ impl Rig {
     /// set, `meanwhile` must not write to the disk.
     fn new(quiet: bool, meanwhile: impl Fn(&mut Option<Log>) + Send + 'static) -> Self {
         let fs = SimFs::new(5);
-        let mut log = Log::create_on(Arc::new(fs.clone()), options()).expect("creates");
+        let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
         append(&mut log);
         let (reader, syncer) = (log.reader(), log.syncer());
         let log = Arc::new(Mutex::new(Some(log)));
@@ -96,7 +96,7 @@ impl Rig {
         fs.on_step(move |fs, step| {
             if step.call == Call::Sync && std::mem::take(&mut due) {
                 let before = fs.count(Call::Write);
-                meanwhile(&mut inner.lock().expect("alone"));
+                meanwhile(&mut inner.lock().unwrap());
                 assert!(!quiet || fs.count(Call::Write) == before, "written during a sync");
             }
         });
@@ -104,40 +104,40 @@ impl Rig {
     }
 
     fn with<T>(&self, f: impl FnOnce(&mut Log) -> T) -> T {
-        f(self.log.lock().expect("alone").as_mut().expect("not closed"))
+        f(self.log.lock().unwrap().as_mut().unwrap())
     }
 
     /// Checks that the entries up to `last` survive a power cut.
     fn survives(self, last: u64) {
         self.fs.clear_hook();
         self.fs.clear_faults();
-        self.syncer.sync().expect("syncs");
-        drop(self.log.lock().expect("alone").take());
+        self.syncer.sync().unwrap();
+        drop(self.log.lock().unwrap().take());
         let mut images = self.fs.crash_images(
             crate::fs::sim::Model::Strict,
             1,
             &mut crate::fs::sim::Rng::new(1),
         );
-        let image = images.next().expect("one at least").fs;
-        let (log, _) = Log::open_on(Arc::new(image), options()).expect("opens");
+        let image = images.next().unwrap().fs;
+        let (log, _) = Log::open_on(Arc::new(image), options()).unwrap();
         assert_eq!(log.last_log_index(), Some(last));
         for index in 1..=last {
-            assert_eq!(log.at(index).expect("readable").payload, format!("payload {index}"));
+            assert_eq!(log.at(index).unwrap().payload, format!("payload {index}"));
         }
     }
 }
 
 fn three(log: &mut Option<Log>) {
-    let log = log.as_mut().expect("open");
+    let log = log.as_mut().unwrap();
     (0..3).for_each(|_| append(log));
-    assert_eq!(log.at(4).expect("visible at once").payload, "payload 4");
+    assert_eq!(log.at(4).expect("a buffered batch is readable").payload, "payload 4");
 }
 
 #[test]
 fn batches_during_a_sync_are_visible_at_once_and_written_in_one_call_after_it() {
     let rig = Rig::new(true, three);
     let before = rig.fs.count(Call::Write);
-    rig.syncer.sync().expect("syncs");
+    rig.syncer.sync().unwrap();
     assert_eq!(rig.fs.count(Call::Write), before + 1);
     assert_eq!(rig.syncer.durable().sequence(), 1, "the sync had begun before the others came");
     rig.with(append);
@@ -151,12 +151,12 @@ fn a_large_batch_flushes_the_buffer_during_a_sync() {
     let rig = Rig::new(false, |log| {
         three(log);
         let large = Entry::new(5, 1, vec![7; LARGE_BATCH_LEN]);
-        log.as_mut().expect("open").append(&[large]).expect("appends");
+        log.as_mut().unwrap().append(&[large]).unwrap();
     });
     let before = rig.fs.count(Call::Write);
-    rig.syncer.sync().expect("syncs");
+    rig.syncer.sync().unwrap();
     assert_eq!(rig.fs.count(Call::Write), before + 1, "one call for all four");
-    assert_eq!(rig.reader.at(5).expect("there").payload.len(), LARGE_BATCH_LEN);
+    assert_eq!(rig.reader.at(5).unwrap().payload.len(), LARGE_BATCH_LEN);
 }
 
 #[test]
@@ -189,8 +189,8 @@ fn dropping_a_log_during_a_sync_flushes_the_buffer() {
         let log = log.take();
         started.send(std::thread::spawn(move || drop(log))).expect("the test is waiting");
     });
-    rig.syncer.sync().expect("the sync itself is good");
-    dropper.recv().expect("the sync ran the hook").join().expect("drops");
-    let (log, _) = Log::open_on(Arc::new(rig.fs.kill_image()), options()).expect("opens");
+    rig.syncer.sync().expect("only the flush after the sync fails");
+    dropper.recv().expect("the sync ran the hook").join().unwrap();
+    let (log, _) = Log::open_on(Arc::new(rig.fs.kill_image()), options()).unwrap();
     assert_eq!(log.last_log_index(), Some(4));
 }

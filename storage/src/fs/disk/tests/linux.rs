@@ -11,7 +11,7 @@ fn other_mounts_are_detected_and_an_unsyncable_parent_is_tolerated() {
     let (_dir, disk) = new_disk();
     let proc = rustix::fs::open("/proc", DIR_FLAGS, Mode::empty()).unwrap().into();
     let [root, tmp] = [Dir::Root, Dir::Tmp].map(|dir| disk.dirs().get(dir).unwrap());
-    assert!(system::is_apart(&tmp, &proc) && !system::is_apart(&tmp, &root));
+    assert!(system::is_cross_mount(&tmp, &proc) && !system::is_cross_mount(&tmp, &root));
     assert_eq!(rustix::fs::fsync(&proc), Err(Errno::INVAL));
     disk.dirs().sync_parent(Path::new("/proc/self"), false).unwrap();
     assert!(
