@@ -28,6 +28,8 @@ mod file;
 #[cfg(target_os = "linux")]
 mod linux;
 mod lock;
+#[cfg(not(target_os = "linux"))]
+mod non_linux;
 mod pin;
 #[cfg(target_os = "linux")]
 mod proc;

@@ -9,27 +9,12 @@ use rustix::{
     io::Errno,
 };
 
-use crate::fs::holder::LockHolder;
-
-/// No record lock is needed, because a query for record locks also reports a `flock`.
-pub(super) const SET_LOCK: Option<libc::c_int> = None;
-/// The `fcntl` command that queries locks.
-pub(super) const GET_LOCK: libc::c_int = libc::F_GETLK;
+pub(super) use super::non_linux::*;
 
 /// Returns whether [`GET_LOCK`] reports every `flock` in this directory. True on local file
 /// systems.
 pub(super) fn reports_flocks(dir: &fs::File) -> bool {
     fstatfs(dir).is_ok_and(|stat| stat.f_flags & libc::MNT_LOCAL != 0)
-}
-
-/// Always `None`, because FreeBSD has no lock table to read.
-pub(super) fn flock_holder(_root: &fs::File, _name: &str) -> Option<u32> {
-    None
-}
-
-/// Always `None`, because `/proc` may not be mounted.
-pub(super) fn is_running(_holder: &LockHolder<'_>) -> Option<bool> {
-    None
 }
 
 /// Makes the contents and length of a file durable.
@@ -54,25 +39,8 @@ pub(super) fn reserve(file: &fs::File, _before: u64, len: u64) -> io::Result<()>
     Ok(rustix::fs::fallocate(file, FallocateFlags::empty(), 0, len)?)
 }
 
-/// Does nothing: the next sync does all of the work.
-pub(super) fn write_back(_file: &fs::File, _offset: u64, _len: u64) {}
-
-/// Always `None`, so recovery never adopts an existing preallocated file.
-pub(super) fn written(_file: &fs::File) -> io::Result<Option<u64>> {
-    Ok(None)
-}
-
 /// Returns the bytes available to this process on the file system of `dir`.
 pub(super) fn free_space(dir: &fs::File) -> io::Result<u64> {
     let stat = fstatvfs(dir)?;
     Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
 }
-
-/// Returns whether two directories are on different mounts, which rules out renames between them.
-pub(super) fn is_cross_mount(from: &fs::File, to: &fs::File) -> bool {
-    let disk = |dir| rustix::fs::fstat(dir).map(|stat| stat.st_dev).ok();
-    disk(from) != disk(to)
-}
-
-/// Does nothing, because no flag to disable copy-on-write is known on FreeBSD.
-pub(super) fn disable_copy_on_write(_tmp: &fs::File) {}

@@ -1,0 +1,37 @@
+//! The platform functions that are the same on macOS and FreeBSD. `apple` and `bsd` re-export them.
+
+use std::{fs, io};
+
+use crate::fs::holder::LockHolder;
+
+/// No record lock is needed, because a query for record locks also reports a `flock`.
+pub(super) const SET_LOCK: Option<libc::c_int> = None;
+/// The `fcntl` command that queries locks.
+pub(super) const GET_LOCK: libc::c_int = libc::F_GETLK;
+
+/// Always `None`, because there is no lock table to read.
+pub(super) fn flock_holder(_root: &fs::File, _name: &str) -> Option<u32> {
+    None
+}
+
+/// Always `None`, because `/proc` is missing on macOS and optional on FreeBSD.
+pub(super) fn is_running(_holder: &LockHolder<'_>) -> Option<bool> {
+    None
+}
+
+/// Does nothing: the next sync does all of the work.
+pub(super) fn write_back(_file: &fs::File, _offset: u64, _len: u64) {}
+
+/// Always `None`, so recovery never adopts an existing preallocated file.
+pub(super) fn written(_file: &fs::File) -> io::Result<Option<u64>> {
+    Ok(None)
+}
+
+/// Returns whether two directories are on different mounts, which rules out renames between them.
+pub(super) fn is_cross_mount(from: &fs::File, to: &fs::File) -> bool {
+    let device = |dir| rustix::fs::fstat(dir).map(|stat| stat.st_dev).ok();
+    device(from) != device(to)
+}
+
+/// Does nothing, because no flag to disable copy-on-write is known on these systems.
+pub(super) fn disable_copy_on_write(_tmp: &fs::File) {}
