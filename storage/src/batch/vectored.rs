@@ -7,6 +7,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 
+use super::end_mark::END_TRAILER_LEN;
+
 /// A batch of at least this length bypasses the write buffer, and a payload of at least this length
 /// is referenced instead of copied.
 pub(crate) const LARGE_BATCH_LEN: usize = 16 << 10;
@@ -114,6 +116,11 @@ impl EncodedBatch {
     pub(crate) fn into_cached(mut self, len: usize) -> CachedBytes {
         if self.large.is_empty() {
             self.rest.truncate(len);
+            // A marker in the same write grows the buffer by a page or more, but the cache accounts
+            // only for `len`. The spare capacity of a plain batch is not worth a reallocation.
+            if self.rest.capacity() > len + len / 4 + END_TRAILER_LEN {
+                self.rest.shrink_to_fit();
+            }
             return CachedBytes::Contiguous(self.rest.into());
         }
         let rest = Bytes::from(self.rest);
