@@ -72,8 +72,8 @@ impl Entry {
 
     /// Returns a copy of the entry that owns its payload.
     ///
-    /// A payload returned by the log keeps its whole read buffer or mapped segment alive. Detach
-    /// entries that you keep for a long time.
+    /// A payload returned by the log can keep neighboring entries or a mapped segment in memory.
+    /// Detach entries that you keep for a long time.
     #[must_use]
     pub fn detach(&self) -> Self {
         Self { id: self.id, payload: Bytes::copy_from_slice(&self.payload) }

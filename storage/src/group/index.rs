@@ -22,6 +22,7 @@ pub(crate) mod file;
 pub(crate) mod groups;
 pub(crate) mod lazy_rows;
 pub(crate) mod load;
+pub(crate) mod read_len;
 pub(crate) mod rewritten;
 
 use std::{

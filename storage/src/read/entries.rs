@@ -7,17 +7,19 @@
 //! tight loop, which lets the CPU overlap their checksums. It cannot do that when they are
 //! interleaved with reference count updates.
 
-use std::sync::Arc;
+use std::{ops::Range, sync::Arc};
+
+use bytes::Bytes;
 
 use super::{FIRST_STRIDE, PROBE_LEN, STRIDE, check_in_range, id_in, missing_entry};
 use crate::{
     batch::crc,
     entry::{Entry, EntryId, Index},
-    error::{Reason, Result},
+    error::Result,
     group::{Version, index::RowLocation},
     read::{
-        fetch::{ReadLens, corrupt_entry},
-        lookup::{Lookup, Region, RunLocation},
+        fetch::ReadLens,
+        lookup::{Lookup, PayloadRef, Region, RunLocation},
         published::PublishedLog,
     },
     segment::Segment,
@@ -51,7 +53,8 @@ impl Entries {
     }
 }
 
-/// The iterator's position in a run of entries whose batch is entirely in memory.
+/// The iterator's position in a run of entries. The region holds the whole batch, unless most of
+/// that belongs to other groups.
 #[derive(Debug)]
 pub(super) struct RunCursor {
     segment: Arc<Segment>,
@@ -63,6 +66,8 @@ pub(super) struct RunCursor {
     verified: Index,
     /// Offset in the region of the next payload to return.
     start: usize,
+    /// Whether payloads are copied, because the region consists mostly of unrelated data.
+    copies: bool,
 }
 
 /// The layout of a run within a region.
@@ -93,29 +98,32 @@ impl RunPosition {
 }
 
 impl RunCursor {
-    /// Creates a cursor for `run`, or returns `None` if its batch extends past `region`.
-    fn new(location: &RowLocation<'_>, region: &Region, run: &RunLocation<'_>) -> Option<Self> {
-        (run.end <= region.end()).then(|| Self {
+    fn new(
+        location: &RowLocation<'_>,
+        region: &Region,
+        run: &RunLocation<'_>,
+        copies: bool,
+    ) -> Self {
+        Self {
             segment: Arc::clone(location.segment),
             position: RunPosition::of(run, region, location.next),
             region: region.clone(),
             row_next: location.next,
             verified: 0,
             start: 0,
-        })
+            copies,
+        }
     }
 
-    /// Like [`Self::new`], after searching from `offset` for the run that contains `index`.
+    /// Searches the row for the run that contains `index`. Its whole batch must be in `region`.
     fn find(
         location: &RowLocation<'_>,
         region: &Region,
-        offset: u64,
         index: Index,
+        copies: bool,
     ) -> Option<Self> {
-        match region.find(offset, index) {
-            Lookup::Run(run) => Self::new(location, region, &run),
-            _ => None,
-        }
+        let run = region.find_complete(location.row.offset.into(), index)?;
+        Some(Self::new(location, region, &run, copies))
     }
 
     /// Advances to the run that contains `index`. Returns false if it is not in this row and
@@ -124,13 +132,9 @@ impl RunCursor {
         if index >= self.row_next {
             return false;
         }
-        match self.region.find(self.position.after, index) {
-            Lookup::Run(run) if run.end <= self.region.end() => {
-                self.position = RunPosition::of(&run, &self.region, self.row_next);
-                true
-            }
-            _ => false,
-        }
+        let Some(run) = self.region.find_complete(self.position.after, index) else { return false };
+        self.position = RunPosition::of(&run, &self.region, self.row_next);
+        true
     }
 
     /// Returns the end offset in the region and the CRC of the payload of `index`.
@@ -179,8 +183,22 @@ impl RunCursor {
             return None;
         }
         let (end, _) = self.row(index)?;
-        let payload = self.region.bytes.slice(std::mem::replace(&mut self.start, end)..end);
+        let range = std::mem::replace(&mut self.start, end)..end;
+        let payload = if self.copies { self.copy(range) } else { self.region.bytes.slice(range) };
         Some(Entry { id: EntryId { index, ..self.position.first }, payload })
+    }
+
+    // Not inlined, so that a scan without copies stays a tight loop.
+    #[cold]
+    fn copy(&self, range: Range<usize>) -> Bytes {
+        Bytes::copy_from_slice(&self.region.bytes[range])
+    }
+
+    /// Returns the location of the payload of `index` in the file.
+    fn payload(&self, index: Index) -> Option<PayloadRef> {
+        let (start, (end, crc)) = (self.start_of(index)?, self.row(index)?);
+        let range = self.region.base + start as u64..self.region.base + end as u64;
+        Some(PayloadRef { id: EntryId { index, ..self.position.first }, range, crc, bytes: None })
     }
 }
 
@@ -206,58 +224,54 @@ impl Entries {
         if let Some(entry) = run.take(index) {
             return Ok(entry);
         }
-        let offset = run.region.base + run.start as u64;
-        Err(corrupt_entry(&run.segment, offset, index, Reason::Payload))
+        // The payload is outside the region or corrupt. A read of its own decides.
+        let payload = run.payload(index).ok_or_else(|| missing_entry(&self.published, index))?;
+        self.published.read_payload(&run.segment, payload)
     }
 
-    /// Finds the run that contains the next entry and loads its whole batch.
+    /// Finds the run that contains the next entry.
     fn locate(&self) -> Result<RunCursor> {
         let index = self.next;
         let location = self.published.locate(&self.version, index)?;
         let segment = location.segment;
         if let Some(map) = segment.mapped() {
             let region = self.published.region(segment, map.clone(), 0);
-            if let Some(cursor) =
-                RunCursor::find(&location, &region, location.row.offset.into(), index)
-            {
+            if let Some(cursor) = RunCursor::find(&location, &region, index, false) {
                 return Ok(cursor);
             }
         }
         let cached =
             self.published.shared.recent().find_in_row(&location, self.version.seq, |batch| {
-                let region = self.published.region(segment, batch.bytes.prefix(), batch.offset);
-                let Lookup::Run(run) = region.find(batch.offset, index) else { return None };
-                RunCursor::new(&location, &region, &run).or_else(|| {
-                    // Make only the batch that contains the entry contiguous.
-                    let region =
-                        self.published.region(segment, batch.bytes.contiguous(), batch.offset);
-                    RunCursor::new(&location, &region, &run)
-                })
+                let prefix = self.published.region(segment, batch.bytes.prefix(), batch.offset);
+                let Lookup::Run(run) = prefix.find(batch.offset, index) else { return None };
+                // Make only the batch that contains the entry contiguous.
+                let region = self.published.region(segment, batch.bytes.contiguous(), batch.offset);
+                Some(RunCursor::new(&location, &region, &run, batch.bytes.len() > run.footprint()))
             });
         cached.map_or_else(|| self.locate_on_disk(&location, index), Ok)
     }
 
-    /// Returns the size of the next read, limited to what the caller can still consume.
-    fn stride(&self, location: &RowLocation<'_>) -> usize {
-        let most = if self.run.is_some() { STRIDE } else { FIRST_STRIDE };
-        let budget = usize::try_from(self.budget).unwrap_or(usize::MAX).saturating_add(PROBE_LEN);
-        let rest = if self.end <= location.next { location.span() } else { usize::MAX };
-        most.min(budget).min(rest)
-    }
-
     fn locate_on_disk(&self, location: &RowLocation<'_>, index: Index) -> Result<RunCursor> {
-        let segment = location.segment;
-        let from = u64::from(location.row.offset);
         // The previous read may already cover this row.
         if let Some(run) = &self.run
-            && run.segment.id() == segment.id()
-            && let Some(cursor) = RunCursor::find(location, &run.region, from, index)
+            && run.segment.id() == location.segment.id()
+            && let Some(cursor) = RunCursor::find(location, &run.region, index, run.copies)
         {
             return Ok(cursor);
         }
-        let lens = ReadLens { first: self.stride(location), later: STRIDE };
-        self.published
-            .on_disk(location, lens, index, |region, run| RunCursor::new(location, region, run))
+        // Read no more than the caller can still consume.
+        let budget = usize::try_from(self.budget).unwrap_or(usize::MAX).saturating_add(PROBE_LEN);
+        let max = budget.min(if self.run.is_some() { STRIDE } else { FIRST_STRIDE });
+        let ahead = self.version.index.read_ahead(location, index, self.end, max);
+        let lens = ReadLens { first: ahead.len, later: ahead.len.max(PROBE_LEN) };
+        self.published.on_disk(location, lens, index, |region, run| {
+            let footprint = ahead.footprint.max(run.footprint());
+            // If the batch is mostly data of other groups, read each payload separately instead.
+            let is_shared = (run.end - run.batch) / 2 > footprint as u64;
+            let copies = region.bytes.len() > footprint;
+            (run.end <= region.end() || is_shared)
+                .then(|| RunCursor::new(location, region, run, copies))
+        })
     }
 }
 

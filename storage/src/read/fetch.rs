@@ -9,11 +9,14 @@ use bytes::Bytes;
 
 use super::{PROBE_LEN, STRIDE, missing_entry};
 use crate::{
-    batch::{BATCH_HEADER_LEN, BatchHeader, Format, crc},
+    batch::{BATCH_HEADER_LEN, BatchHeader, Format, LARGE_BATCH_LEN, crc},
     entry::{Entry, Index},
     error::{Error, Evidence, Reason, Result},
     fs::read_full,
-    group::{Version, index::RowLocation},
+    group::{
+        Version,
+        index::{RowLocation, read_len::footprint},
+    },
     read::{
         batch_cache::CachedBatch,
         location_cache::CachedLocation,
@@ -30,7 +33,7 @@ const CACHED_NEIGHBORS: u64 = 64;
 #[derive(Clone, Copy)]
 pub(super) struct ReadLens {
     pub(super) first: usize,
-    /// The minimum size of a read that continues the search.
+    /// The minimum size of a read that continues the search at a later batch.
     pub(super) later: usize,
 }
 
@@ -50,6 +53,16 @@ impl PayloadRef {
         let at = |offset: u64| usize::try_from(offset - batch.offset).unwrap_or(usize::MAX);
         let (from, to) = (at(self.range.start), at(self.range.end));
         Self { bytes: batch.bytes.payload(from, to - from), ..self }
+    }
+
+    /// Copies the payload if `is_wasteful`, so that it does not keep a larger buffer alive.
+    fn copied_if(self, is_wasteful: bool) -> Self {
+        let copy = |bytes: Bytes| if is_wasteful { Bytes::copy_from_slice(&bytes) } else { bytes };
+        Self { bytes: self.bytes.map(copy), ..self }
+    }
+
+    fn len(&self) -> u64 {
+        self.range.end - self.range.start
     }
 }
 
@@ -101,10 +114,12 @@ impl PublishedLog {
             Some(payload) => payload,
             None => {
                 // One read for small batches, two for large ones.
-                let lens = ReadLens { first: location.span().min(PROBE_LEN), later: PROBE_LEN };
+                let lens = ReadLens { first: location.probe_len(PROBE_LEN), later: PROBE_LEN };
                 self.on_disk(&location, lens, index, |region, run| {
                     self.cache_locations(region, &location, run, index);
-                    Some(run.payload(index).in_region(region))
+                    let payload = run.payload(index).in_region(region);
+                    let is_wasteful = region.bytes.len() > footprint(1, payload.len());
+                    Some(payload.copied_if(is_wasteful))
                 })?
             }
         };
@@ -133,16 +148,21 @@ impl PublishedLog {
         let search = |region: &Region, offset| {
             let Lookup::Run(run) = region.find(offset, index) else { return None };
             self.cache_locations(region, location, &run, index);
-            Some(run.payload(index))
+            Some((run.payload(index), run.footprint()))
         };
         if let Some(map) = segment.mapped() {
             let region = self.region(segment, map.clone(), 0);
-            return Some(search(&region, location.row.offset.into())?.in_region(&region));
+            let (payload, _) = search(&region, location.row.offset.into())?;
+            return Some(payload.in_region(&region));
         }
         // The search needs only the batch headers, so large payloads are not copied.
         self.shared.recent().find_in_row(location, seq, |batch| {
             let region = self.region(segment, batch.bytes.prefix(), batch.offset);
-            Some(search(&region, batch.offset)?.in_batch(batch))
+            let (payload, footprint) = search(&region, batch.offset)?;
+            // A large payload has a buffer of its own.
+            let is_wasteful =
+                batch.bytes.len() > footprint && payload.len() < LARGE_BATCH_LEN as u64;
+            Some(payload.in_batch(batch).copied_if(is_wasteful))
         })
     }
 
@@ -168,7 +188,7 @@ impl PublishedLog {
                 Lookup::BadHeader { offset } => (offset, 0),
             };
             if need > len || need > 0 && at != offset {
-                (offset, len) = (at, need.max(lens.later));
+                (offset, len) = (at, if at == offset { need } else { need.max(lens.later) });
                 continue;
             }
             // A header is invalid, or a corrupt length has led past the end of the data. Search the
@@ -298,7 +318,7 @@ impl PublishedLog {
 }
 
 /// Returns the error for corruption at `offset` that makes the entry `index` unreadable.
-pub(super) fn corrupt_entry(segment: &Segment, offset: u64, index: Index, reason: Reason) -> Error {
+fn corrupt_entry(segment: &Segment, offset: u64, index: Index, reason: Reason) -> Error {
     Error::corrupt(&segment.path, offset, reason, Evidence::Sealed)
         .with_entries(Some((index, index)))
 }

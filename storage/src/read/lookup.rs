@@ -16,6 +16,7 @@ use crate::{
         is_zero, marker_offset,
     },
     entry::{EntryId, Index},
+    group::index::read_len::footprint,
 };
 
 /// Longer headers are verified only when the whole segment is scanned, not on every read.
@@ -75,6 +76,14 @@ impl Region {
                 Some(found) => return found,
                 None => offset += header.len() as u64,
             }
+        }
+    }
+
+    /// Like [`Self::find`], but only for a run whose whole batch is in the region.
+    pub(super) fn find_complete(&self, offset: u64, index: Index) -> Option<RunLocation<'_>> {
+        match self.find(offset, index) {
+            Lookup::Run(run) if run.end <= self.end() => Some(run),
+            _ => None,
         }
     }
 
@@ -206,6 +215,12 @@ pub(crate) struct RunLocation<'a> {
 }
 
 impl RunLocation<'_> {
+    /// Returns the [`footprint`] of the run's entries.
+    pub(super) fn footprint(&self) -> usize {
+        let run = self.run.appended();
+        footprint(run.count, run.bytes)
+    }
+
     /// Returns the ID, file range and CRC of the payload of `index`, which must be in the run.
     pub(crate) fn payload(&self, index: Index) -> PayloadRef {
         let i = u32::try_from(index - self.run.first.index).expect("an index of the run");

@@ -34,9 +34,9 @@ use crate::{
 
 pub use entries::Entries;
 
-/// Size of the first read for a single entry. Covers a row of small batches or a large header.
+/// Limit on the first read for a single entry. Covers a row of small batches or a large header.
 const PROBE_LEN: usize = 8 << 10;
-/// Size of an iterator's later reads. A read of this size is always allowed.
+/// Limit on an iterator's later reads. A read of this size is always allowed.
 const STRIDE: usize = 256 << 10;
 /// Limit on an iterator's first read, because many callers want only a few entries.
 const FIRST_STRIDE: usize = 32 << 10;
@@ -137,7 +137,8 @@ impl LogReader {
         self.published.version().state.maybe_lost
     }
 
-    /// Returns the entry at `index`. Its payload shares memory with the log; see [`Entry::detach`].
+    /// Returns the entry at `index`. Its payload may share memory with the log; see
+    /// [`Entry::detach`].
     ///
     /// # Errors
     /// `Trimmed` or `BeyondEnd` if `index` is out of range, `Faulty` or `Corrupt` if the entry is

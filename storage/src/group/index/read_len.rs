@@ -1,0 +1,106 @@
+//! Sizes reads from the index rows, so that reading one group skips the batches of the others.
+//!
+//! A row records the payload size of its entries, and the next row shows how far apart they are in
+//! the file. If the entries account for most of that distance, one large read is cheapest.
+//! Otherwise the row's batches are read on their own. These sizes are only estimates: the reader
+//! continues if a read turns out too short.
+
+use super::{EntryIndex, IndexRow, ROW_BYTES, RowLocation, row_of};
+use crate::{batch::RUN_OVERHEAD_MAX, entry::Index};
+
+/// The overhead of a typical batch, which has one run of entries and a HardState section.
+const BATCH_OVERHEAD: u64 = RUN_OVERHEAD_MAX + 48;
+/// The length of an entry's row in the table of its batch.
+const ENTRY_OVERHEAD: u64 = 8;
+
+/// Returns the *footprint* of `count` entries with `bytes` of payload: the largest buffer that
+/// still consists mostly of them. It allows for one batch per entry.
+pub(crate) fn footprint(count: u64, bytes: u64) -> usize {
+    let overhead = count.saturating_mul(BATCH_OVERHEAD + ENTRY_OVERHEAD);
+    usize::try_from(bytes.saturating_add(overhead.max(bytes))).unwrap_or(usize::MAX)
+}
+
+/// The next read of an iterator, which starts at a row.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ReadAhead {
+    pub(crate) len: usize,
+    /// The [`footprint`] of the group's entries in that range.
+    pub(crate) footprint: usize,
+}
+
+impl IndexRow {
+    fn estimated_bytes(&self) -> u64 {
+        self.payload_bytes().unwrap_or(ROW_BYTES.into())
+    }
+
+    /// Returns the footprint of the row, which ends before the index `next`.
+    fn footprint(&self, next: Index) -> usize {
+        footprint(next.saturating_sub(self.first), self.estimated_bytes())
+    }
+}
+
+impl RowLocation<'_> {
+    /// Returns the size of the first read for a single entry. `max` applies if the row is dense.
+    pub(crate) fn probe_len(&self, max: usize) -> usize {
+        if self.span() / 2 <= self.row.footprint(self.next) {
+            return self.span().min(max);
+        }
+        // A separate read of the payload pays off if the batch has several others.
+        let has_few_entries = self.next - self.row.first <= 2;
+        self.batch_len(if has_few_entries { self.row.estimated_bytes() } else { 0 })
+    }
+
+    /// Returns the length of one batch with the row's entries and `bytes` of their payloads.
+    fn batch_len(&self, bytes: u64) -> usize {
+        let table = (self.next - self.row.first).saturating_mul(ENTRY_OVERHEAD);
+        usize::try_from(table.saturating_add(BATCH_OVERHEAD + bytes)).unwrap_or(usize::MAX)
+    }
+}
+
+impl EntryIndex {
+    /// Plans a read of at most `max` bytes for the entries from `index`, whose row is at
+    /// `location`, to before `end`. It spans rows as long as it stays within twice their footprint.
+    pub(crate) fn read_ahead(
+        &self,
+        location: &RowLocation<'_>,
+        index: Index,
+        end: Index,
+        max: usize,
+    ) -> ReadAhead {
+        let plan =
+            |rows: &[IndexRow], end| Some(dense_rows(&rows[row_of(rows, index)?..], end, max));
+        let dense = if location.is_rewritten {
+            None
+        } else if location.sealed {
+            self.sealed_span(index).and_then(|span| plan(span.rows.rows().ok()?, end.min(span.hi)))
+        } else {
+            self.active_rows.with(|rows| plan(rows, end))
+        };
+        let read = dense.filter(|read| read.len > 0).unwrap_or_else(|| ReadAhead {
+            len: location.batch_len(location.row.estimated_bytes()),
+            footprint: location.row.footprint(location.next),
+        });
+        ReadAhead { len: read.len.min(max), ..read }
+    }
+}
+
+/// Returns a read of the leading `rows` that are dense. It is empty if the first one is not.
+fn dense_rows(rows: &[IndexRow], end: Index, max: usize) -> ReadAhead {
+    let mut read = ReadAhead::default();
+    for (at, row) in rows.iter().enumerate() {
+        let after = rows.get(at + 1);
+        let own = row.footprint(after.map_or(end, |after| after.first));
+        let span = match after {
+            Some(after) => (after.offset - row.offset) as usize,
+            // The length of the last row is unknown. Assume that it resembles the previous ones.
+            None if at > 0 => own,
+            None => break,
+        };
+        let (len, footprint) = (read.len.saturating_add(span), read.footprint.saturating_add(own));
+        if row.first >= end || read.len >= max || len / 2 > footprint {
+            break;
+        }
+        read = ReadAhead { len, footprint };
+    }
+    read
+}
