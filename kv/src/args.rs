@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Parser, Subcommand};
 
 use crate::{
-    settings::{Settings, typed},
+    settings::{Secret, Settings, typed},
     shell,
 };
 
@@ -69,6 +69,25 @@ pub(crate) struct ClientArgs {
     /// Seconds to wait for a leader and its reply; 0 tries one node once
     #[arg(long, default_value_t = 5.0, value_parser = seconds)]
     pub(crate) patience: f64,
+    /// User to authenticate as; changing the cluster may need admin [default: default]
+    #[arg(long, value_parser = ["default", "admin"])]
+    pub(crate) user: Option<String>,
+    /// File with that user's password. Without it, the password is taken from HARDLOG_KV_PASSWORD,
+    /// or for admin from HARDLOG_KV_ADMIN_PASSWORD
+    #[arg(long, value_name = "FILE")]
+    pub(crate) password_file: Option<Secret>,
+    /// Connect with TLS, and trust the CA certificates in this PEM file
+    #[arg(long, value_name = "FILE")]
+    pub(crate) tls_authority: Option<PathBuf>,
+    /// Client certificate in PEM format, for nodes that require one
+    #[arg(long, value_name = "FILE", requires_all = ["tls_authority", "tls_key"])]
+    pub(crate) tls_certificate: Option<PathBuf>,
+    /// Private key of that certificate, in PEM format
+    #[arg(long, value_name = "FILE", requires = "tls_certificate")]
+    pub(crate) tls_key: Option<PathBuf>,
+    /// Name that every node's certificate must have [default: the node's IP address]
+    #[arg(long, value_name = "NAME", requires = "tls_authority")]
+    pub(crate) tls_name: Option<String>,
     /// The command and its arguments, such as: SET key value
     #[arg(required = true, trailing_var_arg = true, allow_hyphen_values = true)]
     pub(crate) command: Vec<String>,

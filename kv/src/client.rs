@@ -8,15 +8,20 @@
 //! not applied. If the connection breaks after the write was sent, or the server reports an unknown
 //! outcome, the caller is told. Otherwise an INCR could silently be applied twice.
 
+mod stream;
+
 use std::{
-    io::{self, BufReader, Write},
+    io::{self, BufReader},
     net::{SocketAddr, TcpStream},
+    panic::AssertUnwindSafe,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::{command::Command, resp::Reply, slot};
+use self::stream::Stream;
+use crate::{access::Password, command::Command, resp::Reply, slot, tls::ClientTls};
 
 /// The default timeout for a reply.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -64,13 +69,72 @@ pub struct Client {
     reply_timeout: Duration,
     /// Whether `patience` also limits the wait for a reply.
     bounded: bool,
+    connector: Connector,
 }
+
+/// The TLS configuration and the credentials for new connections. The default has neither.
+#[derive(Clone, Debug, Default)]
+pub struct Connector {
+    tls: Option<Arc<AssertUnwindSafe<ClientTls>>>,
+    login: Option<(String, Password)>,
+}
+
+impl Connector {
+    /// Connects with TLS.
+    #[must_use]
+    pub fn with_tls(self, tls: ClientTls) -> Self {
+        Self { tls: Some(Arc::new(AssertUnwindSafe(tls))), ..self }
+    }
+
+    /// Authenticates each connection as `user`. A node that has no passwords is used without, so
+    /// that the client keeps working while a rolling restart introduces them.
+    #[must_use]
+    pub fn with_login(self, user: &str, password: Password) -> Self {
+        Self { login: Some((user.to_owned(), password)), ..self }
+    }
+
+    /// Connects to one node and authenticates.
+    ///
+    /// # Errors
+    /// Fails if the connection or its handshake fails, or if the node rejects the credentials.
+    pub fn open(&self, address: SocketAddr) -> io::Result<Connection> {
+        self.open_within(address, CONNECT_TIMEOUT)
+    }
+
+    fn open_within(&self, address: SocketAddr, timeout: Duration) -> io::Result<Connection> {
+        let socket = TcpStream::connect_timeout(&address, timeout)?;
+        socket.set_nodelay(true)?;
+        set_timeouts(&socket, timeout)?;
+        let stream = match &self.tls {
+            Some(tls) => Stream::Tls(AssertUnwindSafe(tls.connect(address.ip(), socket)?.into())),
+            None => Stream::Plain(socket),
+        };
+        let mut connection = Connection { address, socket: BufReader::new(stream) };
+        if let Some((user, password)) = &self.login {
+            let request = encode(&["AUTH", user, password.expose()]);
+            // The second reply comes from a release that does not know AUTH.
+            let needless = [&b"ERR AUTH"[..], b"ERR unknown command"];
+            if let Reply::Error(text) = connection.exchange_within(&request, timeout)?
+                && !needless.iter().any(|start| text.starts_with(start))
+            {
+                return Err(io::Error::other(Refused(text)));
+            }
+        }
+        set_timeouts(connection.socket.get_ref().socket(), REPLY_TIMEOUT)?;
+        Ok(connection)
+    }
+}
+
+/// A node's error reply while a connection was being set up.
+#[derive(Debug, thiserror::Error)]
+#[error("{}", String::from_utf8_lossy(.0))]
+struct Refused(Bytes);
 
 /// A connection to one node, without redirects or retries.
 #[derive(Debug)]
 pub struct Connection {
     address: SocketAddr,
-    socket: BufReader<TcpStream>,
+    socket: BufReader<Stream>,
 }
 
 impl Connection {
@@ -79,15 +143,7 @@ impl Connection {
     /// # Errors
     /// Fails if the connection is refused or not established within two seconds.
     pub fn open(address: SocketAddr) -> io::Result<Self> {
-        Self::open_within(address, CONNECT_TIMEOUT)
-    }
-
-    fn open_within(address: SocketAddr, timeout: Duration) -> io::Result<Self> {
-        let socket = TcpStream::connect_timeout(&address, timeout)?;
-        socket.set_nodelay(true)?;
-        socket.set_read_timeout(Some(REPLY_TIMEOUT))?;
-        socket.set_write_timeout(Some(REPLY_TIMEOUT))?;
-        Ok(Self { address, socket: BufReader::new(socket) })
+        Connector::default().open(address)
     }
 
     /// Sends a command and returns its reply.
@@ -104,12 +160,11 @@ impl Connection {
     /// # Errors
     /// Fails if `timeout` is zero or the socket option cannot be set.
     pub fn set_reply_timeout(&self, timeout: Duration) -> io::Result<()> {
-        self.socket.get_ref().set_read_timeout(Some(timeout))
+        self.socket.get_ref().socket().set_read_timeout(Some(timeout))
     }
 
     fn exchange_within(&mut self, request: &[u8], timeout: Duration) -> io::Result<Reply> {
-        self.set_reply_timeout(timeout)?;
-        self.socket.get_ref().set_write_timeout(Some(timeout))?;
+        set_timeouts(self.socket.get_ref().socket(), timeout)?;
         self.exchange(request).map_err(|error| match error.kind() {
             io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => {
                 io::Error::new(error.kind(), format!("no reply within {timeout:.1?}"))
@@ -119,7 +174,7 @@ impl Connection {
     }
 
     fn exchange(&mut self, request: &[u8]) -> io::Result<Reply> {
-        self.socket.get_mut().write_all(request)?;
+        self.socket.get_mut().send(request)?;
         Reply::read(&mut self.socket)
     }
 }
@@ -148,7 +203,15 @@ impl Client {
             patience,
             reply_timeout: REPLY_TIMEOUT,
             bounded: false,
+            connector: Connector::default(),
         }
+    }
+
+    /// Uses TLS or a password for every connection, including those that follow a redirect. If a
+    /// node rejects the credentials, [`Client::call`] returns its error reply without retrying.
+    #[must_use]
+    pub fn with_connector(self, connector: Connector) -> Self {
+        Self { connector, connected: None, ..self }
     }
 
     /// Sets the reply timeout, for example to detect stalled nodes sooner. The default is 30
@@ -185,7 +248,10 @@ impl Client {
                         // Retry immediately. The deadline ends a redirect loop between two nodes.
                         Ok(()) if Instant::now() < deadline => continue,
                         Ok(()) => "the nodes keep redirecting to each other".to_owned(),
-                        Err(error) => format!("{address}: {error}"),
+                        Err(error) => match denial(&error) {
+                            Some(reply) => return Ok(reply),
+                            None => format!("{address}: {error}"),
+                        },
                     }
                 }
                 Attempt::Retry(last) => last,
@@ -223,7 +289,8 @@ impl Client {
             let address = self.nodes[self.next % self.nodes.len()];
             self.next += 1;
             if let Err(error) = self.connect(address, deadline) {
-                return Ok(Attempt::Retry(format!("{address}: {error}")));
+                let retry = || Attempt::Retry(format!("{address}: {error}"));
+                return Ok(denial(&error).map_or_else(retry, Attempt::Answered));
             }
         }
         let Some(mut connected) = self.connected.take() else {
@@ -258,17 +325,28 @@ impl Client {
     /// taken over the port, and a write sent to it would have an unknown outcome.
     fn connect(&mut self, address: SocketAddr, deadline: Instant) -> io::Result<()> {
         let timeout = CONNECT_TIMEOUT.min(self.timeout(true, deadline));
-        let mut connected = Connection::open_within(address, timeout)?;
+        let mut connected = self.connector.open_within(address, timeout)?;
         match connected.exchange_within(&encode(&["PING"]), timeout)? {
             Reply::Simple(_) => {}
-            Reply::Error(text) => {
-                return Err(io::Error::other(String::from_utf8_lossy(&text).into_owned()));
-            }
+            Reply::Error(text) => return Err(io::Error::other(Refused(text))),
             _ => return Err(io::Error::other("unexpected reply to PING: not a hardlog-kv node")),
         }
         self.connected = Some(connected);
         Ok(())
     }
+}
+
+/// Returns the node's reply if a connection failed for missing or wrong credentials. A retry would
+/// fail too, and would make the node throttle this address.
+fn denial(error: &io::Error) -> Option<Reply> {
+    let Refused(text) = error.get_ref()?.downcast_ref()?;
+    let denied = text.starts_with(b"NOAUTH") || text.starts_with(b"WRONGPASS");
+    denied.then(|| Reply::Error(text.clone()))
+}
+
+fn set_timeouts(socket: &TcpStream, timeout: Duration) -> io::Result<()> {
+    socket.set_read_timeout(Some(timeout))?;
+    socket.set_write_timeout(Some(timeout))
 }
 
 /// Encodes a request in RESP.

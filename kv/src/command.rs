@@ -184,6 +184,10 @@ impl Command {
             "READONLY" => Local::ReadOnly(true),
             "READWRITE" => Local::ReadOnly(false),
             "QUIT" => Local::Quit,
+            // These have no variant, and a connection handles them before it calls this function.
+            "AUTH" | "RESET" => {
+                return Err(Reply::error("ERR this command is not allowed here"));
+            }
             "RAFT" => return operator::raft(&arguments),
             "SESSION" => return operator::session(arguments).map(Self::Session),
             "GET" | "EXISTS" | "MGET" | "DBSIZE" | "STRLEN" | "TYPE" | "SCAN" => {

@@ -5,48 +5,103 @@
 //!
 //! The task reads all available input before it proposes anything, so that a pipeline becomes one
 //! log batch and one sync. It disconnects a client that makes no progress while it has unread
-//! replies or an incomplete large request.
+//! replies or an incomplete large request, and one that does not authenticate in time.
 
 use std::{
+    future::poll_fn,
     io::{self, ErrorKind},
     pin::pin,
     sync::Arc,
+    task::Poll,
     time::Duration,
 };
 
+use bytes::BytesMut;
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    net::{
-        TcpStream,
-        tcp::{ReadHalf, WriteHalf},
-    },
-    sync::mpsc::unbounded_channel,
-    time::{Instant, sleep, timeout},
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
+    net::TcpStream,
+    sync::mpsc::{UnboundedReceiver, unbounded_channel},
+    time::{Instant, sleep, sleep_until, timeout, timeout_at},
 };
+use tokio_rustls::server::TlsStream;
 
 use crate::{
-    exchange::Exchange,
+    access::pending::Slot,
+    exchange::{Event, Exchange},
     shared::{Phase, Shared},
+    tls::ServerTls,
 };
 
 /// A read of at least this many bytes suggests that more of the pipeline is about to arrive.
 const BURST: usize = 8 << 10;
 /// How many times to yield while waiting for the rest of a pipeline.
 const YIELDS_MAX: usize = 4;
-/// How long a client may continue to send an oversized request.
+/// How long a client may continue to send a request that was refused.
 const LINGER: Duration = Duration::from_secs(5);
+/// The first byte of every TLS handshake.
+const TLS_HANDSHAKE: u8 = 0x16;
 
 /// Serves a client until it disconnects, violates the protocol, sends QUIT or stalls.
-pub(crate) async fn serve(shared: Arc<Shared>, id: i64, mut socket: TcpStream) -> io::Result<()> {
+pub(crate) async fn serve(
+    shared: Arc<Shared>,
+    id: i64,
+    mut socket: TcpStream,
+    slot: Slot,
+) -> io::Result<()> {
     socket.set_nodelay(true)?;
-    let (mut from, mut to) = socket.split();
     // The exchange bounds this channel: there is at most one event per request in flight.
-    let (sender, mut events) = unbounded_channel();
+    let (sender, events) = unbounded_channel();
+    let mut exchange = Exchange::new(Arc::clone(&shared), id, sender);
+    (exchange.session.peer, exchange.session.slot) = (socket.peer_addr().ok(), Some(slot));
+    let Some(tls) = &shared.access.tls else {
+        let (from, to) = socket.split();
+        return run(&shared, from, Writer::new(to, false), exchange, events).await;
+    };
+    // Boxed, so that connections without TLS do not carry its state.
+    Box::pin(async {
+        let deadline = Instant::now() + shared.access.timeout;
+        let (from, to) = tokio::io::split(timeout_at(deadline, handshake(tls, socket)).await??);
+        run(&shared, from, Writer::new(to, true), exchange, events).await
+    })
+    .await
+}
+
+/// Performs the TLS handshake. A client that does not use TLS gets an error reply that it can read.
+async fn handshake(tls: &ServerTls, mut socket: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+    let mut first = [0];
+    if socket.peek(&mut first).await? == 0 || first != [TLS_HANDSHAKE] {
+        socket.write_all(b"-ERR this port accepts only TLS connections\r\n").await?;
+        socket.shutdown().await?;
+        discard_input(socket).await?;
+        return Err(ErrorKind::InvalidData.into());
+    }
+    let address = socket.peer_addr()?.ip();
+    match tls.acceptor().accept(socket).into_fallible().await {
+        Ok(stream) => Ok(stream),
+        Err((error, mut socket)) => {
+            if error.kind() == ErrorKind::InvalidData {
+                tracing::warn!("the TLS handshake with a client at {address} failed: {error}");
+            }
+            // Let the client read the alert, which tells it the reason.
+            socket.shutdown().await?;
+            discard_input(socket).await?;
+            Err(error)
+        }
+    }
+}
+
+/// Exchanges requests and replies until the connection ends.
+async fn run(
+    shared: &Shared,
+    mut from: impl AsyncRead + Unpin,
+    mut to: Writer<impl AsyncWrite + Unpin>,
+    mut exchange: Exchange,
+    mut events: UnboundedReceiver<Event>,
+) -> io::Result<()> {
+    exchange.admit();
     let mut phases = shared.watch_phase();
     let stall_check_interval = shared.stall_max / 2;
     let mut watch = pin!(sleep(stall_check_interval));
-    let mut exchange = Exchange::new(shared, id, sender);
-    exchange.peer = from.peer_addr().ok();
     let mut batch = Vec::new();
     // The bytes transferred so far, and their count when the client was last seen stalled.
     let (mut moved, mut stuck_at) = (0, None);
@@ -64,13 +119,19 @@ pub(crate) async fn serve(shared: Arc<Shared>, id: i64, mut socket: TcpStream) -
             }
         }
         exchange.submit();
-        if exchange.is_finished() {
-            return close(from, to, exchange).await;
+        // The reply to a throttled AUTH is in the output, and no later request has started.
+        let throttled = exchange.session.delay.take();
+        if let Some(delay) = throttled {
+            sleep(delay).await;
         }
-        let reading = may_begin && exchange.wants_input();
+        if exchange.is_finished() && !to.unflushed {
+            return close(from, to.half, exchange).await;
+        }
+        let reading = may_begin && throttled.is_none() && exchange.wants_input();
         if reading {
             exchange.reserve_input();
         }
+        let deadline = exchange.session.deadline;
         tokio::select! {
             // This cannot fail, because `Shared` owns the sender.
             _ = phases.changed(), if !exchange.is_stopping() => {}
@@ -80,20 +141,16 @@ pub(crate) async fn serve(shared: Arc<Shared>, id: i64, mut socket: TcpStream) -
             permit = exchange.permit(), if exchange.awaits_permit() => {
                 exchange.take_permit(permit);
             }
-            read = from.read_buf(&mut exchange.input), if reading => {
+            read = read(&mut from, &mut exchange.input), if reading => {
                 burst = read?;
                 moved += burst as u64;
                 exchange.ended = burst == 0;
             }
-            written = to.write_buf(&mut exchange.output), if !exchange.output.is_empty() => {
-                let written = written?;
-                if written == 0 {
-                    return Err(ErrorKind::WriteZero.into());
-                }
-                moved += written as u64;
-            }
+            written = to.write(&mut exchange.output),
+                if to.unflushed || !exchange.output.is_empty() => moved += written? as u64,
+            () = expiry(deadline), if deadline.is_some() => return Err(ErrorKind::TimedOut.into()),
             () = &mut watch => {
-                let stuck = exchange.is_stuck().then_some(moved);
+                let stuck = (to.unflushed || exchange.is_stuck()).then_some(moved);
                 if stuck.is_some() && stuck == stuck_at {
                     return Err(ErrorKind::TimedOut.into());
                 }
@@ -104,42 +161,90 @@ pub(crate) async fn serve(shared: Arc<Shared>, id: i64, mut socket: TcpStream) -
     }
 }
 
-/// Closes the connection. Closing with unread input resets it, so the rest of an oversized request
-/// is discarded first; otherwise the client would never see the error reply.
-async fn close(
-    mut from: ReadHalf<'_>,
-    mut to: WriteHalf<'_>,
-    exchange: Exchange,
-) -> io::Result<()> {
-    let oversized = exchange.oversized;
-    drop(exchange);
-    to.shutdown().await?;
-    if oversized {
-        timeout(LINGER, tokio::io::copy(&mut from, &mut tokio::io::sink())).await??;
+/// The sending half of a connection.
+struct Writer<W> {
+    half: W,
+    /// Whether `half` may keep written bytes until it is flushed, as TLS does.
+    buffers: bool,
+    unflushed: bool,
+}
+
+impl<W: AsyncWrite + Unpin> Writer<W> {
+    fn new(half: W, buffers: bool) -> Self {
+        Self { half, buffers, unflushed: false }
     }
-    Ok(())
+
+    /// Writes part of `output` and returns its length, or flushes if `output` is empty. Cancelling
+    /// the future loses no data.
+    async fn write(&mut self, output: &mut BytesMut) -> io::Result<usize> {
+        if output.is_empty() {
+            self.half.flush().await?;
+            self.unflushed = false;
+            return Ok(0);
+        }
+        let written = self.half.write_buf(output).await?;
+        self.unflushed = self.buffers;
+        if written == 0 { Err(ErrorKind::WriteZero.into()) } else { Ok(written) }
+    }
+}
+
+/// Reads into `input`, and returns 0 at the end. A TLS client may end without notice, because a
+/// truncated request is never executed.
+async fn read(from: &mut (impl AsyncRead + Unpin), input: &mut BytesMut) -> io::Result<usize> {
+    match from.read_buf(input).await {
+        Err(error) if error.kind() == ErrorKind::UnexpectedEof => Ok(0),
+        result => result,
+    }
+}
+
+/// Waits for the deadline, if there is one. The timer is created only when this is polled.
+async fn expiry(deadline: Option<std::time::Instant>) {
+    if let Some(deadline) = deadline {
+        sleep_until(deadline.into()).await;
+    }
+}
+
+/// Closes the connection, which keeps its slot until then.
+async fn close(
+    from: impl AsyncRead + Unpin,
+    mut to: impl AsyncWrite + Unpin,
+    mut exchange: Exchange,
+) -> io::Result<()> {
+    let (lingers, _slot) = (exchange.lingers, exchange.session.slot.take());
+    drop(exchange);
+    timeout(LINGER, to.shutdown()).await??;
+    if lingers { discard_input(from).await } else { Ok(()) }
+}
+
+/// Discards input until the client closes the connection. Closing with unread input resets the
+/// connection, and the client might then never see the error reply.
+async fn discard_input(mut from: impl AsyncRead + Unpin) -> io::Result<()> {
+    timeout(LINGER, tokio::io::copy(&mut from, &mut tokio::io::sink())).await?.map(drop)
 }
 
 /// Reads and starts the requests that have arrived, yielding a few times to let more arrive, within
 /// the exchange's limits. Returns the number of bytes read.
-async fn read_available(from: &mut ReadHalf<'_>, exchange: &mut Exchange) -> io::Result<u64> {
+async fn read_available(
+    from: &mut (impl AsyncRead + Unpin),
+    exchange: &mut Exchange,
+) -> io::Result<u64> {
     let (mut taken, mut yields) = (0, 0);
-    while exchange.wants_input() && yields < YIELDS_MAX {
+    while exchange.wants_input() && !exchange.is_anonymous() && yields < YIELDS_MAX {
         exchange.reserve_input();
-        match from.try_read_buf(&mut exchange.input) {
-            Ok(0) => {
+        let attempt = poll_fn(|cx| Poll::Ready(pin!(read(from, &mut exchange.input)).poll(cx)));
+        match attempt.await? {
+            Poll::Ready(0) => {
                 exchange.ended = true;
                 break;
             }
-            Ok(read) => {
+            Poll::Ready(read) => {
                 taken += read as u64;
                 exchange.begin_all();
             }
-            Err(error) if error.kind() == ErrorKind::WouldBlock => {
+            Poll::Pending => {
                 yields += 1;
                 tokio::task::yield_now().await;
             }
-            Err(error) => return Err(error),
         }
     }
     Ok(taken)

@@ -22,10 +22,7 @@ mod entry;
 mod event;
 mod reads;
 
-use std::{
-    net::SocketAddr,
-    sync::{Arc, atomic::Ordering},
-};
+use std::sync::{Arc, atomic::Ordering};
 
 use bytes::{Bytes, BytesMut};
 use tokio::sync::{OwnedSemaphorePermit, mpsc::UnboundedSender};
@@ -36,13 +33,15 @@ use self::{
     event::{PendingRead, Task},
 };
 use crate::{
+    access::Level,
     budget::Reservation,
     command::{
         self, Command, Local,
         operator::{is_end_grace, is_forced},
     },
     limits::{
-        CLIENT_FREE, OUTPUT_MAX, PIPELINE_MAX, SMALL_REPLY_MAX, UNDER_WAY_BYTES_MAX, UNDER_WAY_MAX,
+        CLIENT_FREE, OUTPUT_MAX, PIPELINE_MAX, SMALL_REPLY_MAX, UNAUTHENTICATED_MAX,
+        UNDER_WAY_BYTES_MAX, UNDER_WAY_MAX,
     },
     pipeline::{Next, Pipeline, ReadRequest},
     raft_info,
@@ -53,10 +52,10 @@ use crate::{
     transaction::{Transaction, Watched},
 };
 
-#[derive(Debug)]
+/// The state of one connection. It has no `Debug`, because its input may hold a password.
 pub(crate) struct Exchange {
     shared: Arc<Shared>,
-    session: Session,
+    pub(crate) session: Session,
     decoder: Decoder,
     /// Received and not yet decoded.
     pub(crate) input: BytesMut,
@@ -64,10 +63,8 @@ pub(crate) struct Exchange {
     pub(crate) output: BytesMut,
     /// Whether the client has closed its side of the connection.
     pub(crate) ended: bool,
-    /// A request was refused for its size, and the client may still be sending it.
-    pub(crate) oversized: bool,
-    /// The client's address.
-    pub(crate) peer: Option<SocketAddr>,
+    /// Whether the connection was ended while the client may still be sending a request.
+    pub(crate) lingers: bool,
     pipeline: Pipeline,
     /// Reads started since the last call to the replica. They share one read check.
     started_reads: Vec<PendingRead>,
@@ -96,14 +93,13 @@ impl Exchange {
             reservation: Reservation::of(&shared.budget),
             grew: false,
             watched: Watched::default(),
+            session: Session::new(id, &shared),
             shared,
-            session: Session::new(id),
             decoder: Decoder::new(),
             input: BytesMut::new(),
             output: BytesMut::new(),
             ended: false,
-            oversized: false,
-            peer: None,
+            lingers: false,
             pipeline: Pipeline::new(),
             started_reads: Vec::new(),
             writes: Vec::new(),
@@ -112,6 +108,16 @@ impl Exchange {
             permits_wanted: 0,
             permit: None,
             events,
+        }
+    }
+
+    /// Counts a connection that needs no AUTH as a client, or queues the refusal.
+    pub(crate) fn admit(&mut self) {
+        if self.session.level > Level::Anonymous
+            && let Err(refused) = self.session.admit(&self.shared)
+        {
+            self.pipeline.push(refused);
+            self.lingers = true;
         }
     }
 
@@ -174,7 +180,14 @@ impl Exchange {
 
     /// Whether more input should be read from the client.
     pub(crate) fn wants_input(&self) -> bool {
-        !self.ended && !self.session.quit && self.held.is_none() && self.is_below_limits()
+        let backlog = self.is_anonymous() && self.input.len() > UNAUTHENTICATED_MAX;
+        let blocked = backlog || self.held.is_some() || !self.is_below_limits();
+        !self.ended && !self.session.quit && !blocked
+    }
+
+    /// Returns whether the client has yet to authenticate.
+    pub(crate) fn is_anonymous(&self) -> bool {
+        self.session.level == Level::Anonymous
     }
 
     /// Reserves a bounded amount of space in the input buffer.
@@ -239,10 +252,12 @@ impl Exchange {
     }
 
     fn is_below_limits(&self) -> bool {
-        self.pipeline.len() < PIPELINE_MAX
+        let output_max = if self.is_anonymous() { UNAUTHENTICATED_MAX } else { OUTPUT_MAX };
+        self.session.delay.is_none()
+            && self.pipeline.len() < PIPELINE_MAX
             && self.pipeline.waiting() < UNDER_WAY_MAX
             && self.pipeline.bytes() < UNDER_WAY_BYTES_MAX
-            && self.pipeline.ready() + self.output.len() < OUTPUT_MAX
+            && self.pipeline.ready() + self.output.len() < output_max
     }
 
     /// Returns the bytes of memory that the server uses for this connection.
@@ -277,18 +292,27 @@ impl Exchange {
             return Some(held);
         }
         while !self.session.quit {
-            match self.decoder.decode(&mut self.input) {
+            let decoded = match self.is_anonymous() {
+                false => self.decoder.decode(&mut self.input),
+                true if self.is_below_limits() => {
+                    self.decoder.decode_unauthenticated(&mut self.input)
+                }
+                true => break,
+            };
+            match decoded {
                 Ok(request) => {
-                    if let Some(task) = self.parse_request(request?) {
+                    if let Some(task) = self.authorize(request?) {
                         return Some(task);
                     }
                 }
                 Err(malformed) => {
                     // Earlier requests are still answered, but later input cannot be parsed.
                     self.pipeline.push(Reply::error(format!("ERR {malformed}")));
-                    self.oversized = matches!(
+                    self.lingers = matches!(
                         malformed,
-                        ProtocolError::VALUE_TOO_LONG | ProtocolError::REQUEST_TOO_LONG
+                        ProtocolError::VALUE_TOO_LONG
+                            | ProtocolError::REQUEST_TOO_LONG
+                            | ProtocolError::UNAUTHENTICATED_TOO_LONG
                     );
                     self.session.quit = true;
                 }
@@ -297,24 +321,41 @@ impl Exchange {
         None
     }
 
-    /// Converts a request to a task. Returns `None` if the request was answered immediately or
-    /// queued in a transaction.
-    fn parse_request(&mut self, request: Vec<Bytes>) -> Option<Task> {
+    /// Checks that the client may send a request, and converts it to a task. Returns `None` if the
+    /// request was answered immediately or queued in a transaction.
+    ///
+    /// INVARIANT: every request passes through here, and only after an earlier AUTH, HELLO or RESET
+    /// has been executed.
+    fn authorize(&mut self, mut request: Vec<Bytes>) -> Option<Task> {
         self.shared.meters.commands.fetch_add(1, Ordering::Relaxed);
+        if let Err(refused) = self.session.level.check(&request) {
+            self.reject(refused);
+            return None;
+        }
+        match request.as_slice() {
+            [name] if name.eq_ignore_ascii_case(b"RESET") => Some(Task::Reset),
+            [name, _, ..] if name.eq_ignore_ascii_case(b"AUTH") && self.transaction.is_none() => {
+                Some(Task::Auth(request.split_off(1)))
+            }
+            _ => self.parse_request(request),
+        }
+    }
+
+    /// Answers a request with an error, which also aborts an open transaction.
+    fn reject(&mut self, error: Reply) {
+        if let Some(transaction) = &mut self.transaction {
+            transaction.refused();
+        }
+        self.pipeline.push(error);
+    }
+
+    /// Converts a permitted request to a task, or answers or queues it.
+    fn parse_request(&mut self, request: Vec<Bytes>) -> Option<Task> {
         if self.transaction.is_none() && is_end_grace(&request) {
             return Some(Task::EndGrace);
         }
         let forced = is_forced(&request);
-        let command = match (Command::parse(request), &mut self.transaction) {
-            (Ok(command), _) => command,
-            (Err(refused), transaction) => {
-                if let Some(transaction) = transaction {
-                    transaction.refused();
-                }
-                self.pipeline.push(refused);
-                return None;
-            }
-        };
+        let command = Command::parse(request).map_err(|refused| self.reject(refused)).ok()?;
         let reply = match (command, &mut self.transaction) {
             (Command::Exec, transaction @ Some(_)) => {
                 return Some(Task::Exec(transaction.take().unwrap_or_default()));

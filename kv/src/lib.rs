@@ -11,6 +11,7 @@
 //! The crate also includes a launcher for a cluster on one machine ([`local`]), a client for use
 //! without redis-cli ([`client`]), and a failover demonstration ([`demo`]).
 
+pub mod access;
 mod budget;
 pub mod client;
 mod cluster;
@@ -37,6 +38,7 @@ mod session;
 mod shared;
 pub mod slot;
 pub mod store;
+pub mod tls;
 mod topology;
 mod transaction;
 

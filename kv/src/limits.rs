@@ -45,3 +45,10 @@ pub const PATTERN_MAX: usize = 1 << 10;
 pub const SCAN_COUNT_MAX: usize = 10_000;
 /// The total key size in bytes at which a SCAN ends its page.
 pub const SCAN_BYTES_MAX: usize = 1 << 20;
+/// The maximum length of a password in bytes.
+pub const PASSWORD_MAX: usize = 1 << 10;
+/// The maximum request size in bytes before authentication, and the bytes of unsent replies at
+/// which the server then stops reading. Such a connection stays within [`CLIENT_FREE`].
+pub const UNAUTHENTICATED_MAX: usize = 4 << 10;
+/// The number of connections beyond `max-clients` that may be waiting to authenticate.
+pub const PENDING_EXTRA: usize = 64;

@@ -46,6 +46,17 @@ const POLL_PAUSE: Duration = Duration::from_millis(10);
 /// Whether ports stay bound while nodes run. Only on Linux can a node bind such a port again.
 const KEEP_PORTS_BOUND: bool = cfg!(target_os = "linux");
 
+/// The environment variables that make a node's clients authenticate or use TLS.
+const ACCESS_VARIABLES: [&str; 7] = [
+    "HARDLOG_KV_PASSWORD",
+    "HARDLOG_KV_PASSWORD_FILE",
+    "HARDLOG_KV_ADMIN_PASSWORD",
+    "HARDLOG_KV_ADMIN_PASSWORD_FILE",
+    "HARDLOG_KV_CLIENT_TLS_CERTIFICATE",
+    "HARDLOG_KV_CLIENT_TLS_KEY",
+    "HARDLOG_KV_CLIENT_TLS_AUTHORITY",
+];
+
 /// Options for starting nodes.
 #[derive(Clone, Debug)]
 pub struct NodeOptions {
@@ -70,6 +81,8 @@ pub struct LocalCluster {
     traces: Option<PathBuf>,
     /// New nodes that have not yet been added to the membership.
     joining: BTreeSet<u64>,
+    /// Whether nodes take passwords and client TLS from this process's environment.
+    inherits_access: bool,
     /// Ports that had to be replaced.
     moved: Vec<Moved>,
     /// Bound sockets whose only purpose is to reserve the ports.
@@ -121,6 +134,7 @@ impl LocalCluster {
             listen_ports: BTreeMap::new(),
             traces: None,
             joining: BTreeSet::new(),
+            inherits_access: false,
             moved,
             ports: kept,
             _lock: lock,
@@ -152,6 +166,14 @@ impl LocalCluster {
     /// `DIR/node-ID.ndjson.2` and so on.
     pub fn set_traces(&mut self, dir: PathBuf) {
         self.traces = Some(dir);
+    }
+
+    /// Passes the variables for passwords and client TLS, such as `HARDLOG_KV_PASSWORD`, to the
+    /// nodes, and returns the names of those that are set. By default they are removed, because a
+    /// caller that connects to its own nodes would be locked out.
+    pub fn inherit_access(&mut self) -> Vec<&'static str> {
+        self.inherits_access = true;
+        ACCESS_VARIABLES.into_iter().filter(|name| std::env::var_os(name).is_some()).collect()
     }
 
     /// Returns the ports that were in use when the cluster was opened, and their replacements.
@@ -336,7 +358,13 @@ impl LocalCluster {
         if is_joining {
             arguments.push("--join".to_owned());
         }
-        let child = Command::new(&self.options.program)
+        let mut command = Command::new(&self.options.program);
+        if !self.inherits_access {
+            for name in ACCESS_VARIABLES {
+                command.env_remove(name);
+            }
+        }
+        let child = command
             .args(arguments)
             .stdin(Stdio::piped())
             .stdout(output.try_clone()?)

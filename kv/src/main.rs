@@ -4,6 +4,7 @@
 //! arguments.
 
 mod args;
+mod connector;
 mod output;
 mod replace;
 mod rescue;
@@ -82,8 +83,13 @@ fn cluster(args: &ClusterArgs) -> Result<(), Failure> {
     settings::typed::directory(&args.dir).map_err(|why| format!("--dir: {why}"))?;
     let mut cluster = LocalCluster::open(&args.dir, args.nodes, node_options()?)?;
     cluster.moved().iter().for_each(print_line);
+    let variables = cluster.inherit_access();
     cluster.start_all()?;
     announce(&cluster, args);
+    if !variables.is_empty() {
+        let names = variables.join(", ");
+        print_line(format!("the nodes use {names}: give clients the matching options"));
+    }
     runtime.block_on(async {
         let mut stopped = std::pin::pin!(stop.wait());
         let mut poll = tokio::time::interval(Duration::from_millis(200));
@@ -147,7 +153,8 @@ fn client(args: &ClientArgs) -> Result<ExitCode, Failure> {
         return Err("--connect needs at least one HOST:PORT".into());
     }
     let patience = Duration::from_secs_f64(args.patience.clamp(0.0, 3600.0));
-    let reply = Client::new(nodes, patience).with_deadline().call(&args.command)?;
+    let client = Client::new(nodes, patience).with_connector(connector::load(args)?);
+    let reply = client.with_deadline().call(&args.command)?;
     let mut out = io::stdout().lock();
     if out.is_terminal() {
         out.write_all(render::for_person(&reply).as_bytes())?;

@@ -16,6 +16,7 @@
 //! | `raft_server_standing{standing="whole"}` and so on | gauge: 1 for the current recovery state | |
 //! | `kv_request_duration_seconds{kind="write"}`, `{kind="read"}` | histogram | |
 //! | `kv_client_memory_bytes`, `kv_memory_bytes` | gauge | |
+//! | `kv_auth_failures_total` | counter | |
 //! | `kv_clients`, `kv_keys` | gauge | `etcd_debugging_mvcc_keys_total` |
 //! | `kv_bytes` | gauge | `etcd_mvcc_db_total_size_in_use_in_bytes` |
 //! | `process_cpu_seconds_total` | counter | the same |
@@ -99,7 +100,7 @@ const CPU: &str = "process_cpu_seconds_total";
 pub(crate) struct Meters {
     /// Connections received.
     pub(crate) connections: AtomicU64,
-    /// Connections rejected because of `max-clients`.
+    /// Connections rejected, or closed before they authenticated, because of `max-clients`.
     pub(crate) rejected: AtomicU64,
     /// Requests received.
     pub(crate) commands: AtomicU64,
@@ -109,6 +110,7 @@ pub(crate) struct Meters {
     writes_failed: Counter,
     reads_failed: Counter,
     leader_changes: Counter,
+    auth_failures: Counter,
 }
 
 impl Meters {
@@ -123,6 +125,7 @@ impl Meters {
             writes_failed: counter!("raft_server_proposals_failed_total"),
             reads_failed: counter!("raft_server_read_indexes_failed_total"),
             leader_changes: counter!("raft_server_leader_changes_seen_total"),
+            auth_failures: counter!("kv_auth_failures_total"),
         }
     }
 
@@ -143,6 +146,10 @@ impl Meters {
         } else {
             failed.increment(1);
         }
+    }
+
+    pub(crate) fn auth_failed(&self) {
+        self.auth_failures.increment(1);
     }
 
     pub(crate) fn leader_changed(&self) {
@@ -248,6 +255,7 @@ fn describe() {
         ),
         ("raft_server_read_indexes_failed_total", "Reads that were rejected"),
         ("raft_server_leader_changes_seen_total", "Leader changes that this node has observed"),
+        ("kv_auth_failures_total", "Authentication attempts with a wrong user or password"),
     ];
     for (name, text) in counters {
         describe_counter!(name, text);

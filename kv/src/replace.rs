@@ -55,7 +55,8 @@ impl fmt::Display for Replace<'_> {
         )?;
         let others = peers.iter().filter(|(other, _)| other != id);
         let others: Vec<_> = others.map(|(_, member)| member.client().to_string()).collect();
-        let client = format!("{program} client --connect {}", others.join(","));
+        let client =
+            format!("{program} client --connect {}{}", others.join(","), self.client_flags());
         writeln!(f, "  {client} RAFT ADD {new} NEW")?;
         write!(f, "  {client} RAFT REMOVE {id}")?;
         if self.serves_repairs {
@@ -68,7 +69,7 @@ impl fmt::Display for Replace<'_> {
 impl Replace<'_> {
     /// Returns the flags that the new node must share with this one.
     fn shared_flags(&self) -> String {
-        let NodeSettings { insecure, segment_bytes, tls, .. } = self.settings;
+        let NodeSettings { insecure, segment_bytes, tls, access, .. } = self.settings;
         let mut words = String::new();
         if *insecure {
             words.push_str(" --insecure");
@@ -82,7 +83,33 @@ impl Replace<'_> {
                 " \\\n      --tls-authority {authority} --tls-certificate FILE --tls-key FILE"
             ));
         }
+        for (set, flags) in [
+            (access.password.is_some(), "--password-file FILE"),
+            (access.admin_password.is_some(), "--admin-password-file FILE"),
+            (
+                access.client_tls_certificate.is_some(),
+                "--client-tls-certificate FILE --client-tls-key FILE",
+            ),
+            (access.client_tls_authority.is_some(), "--client-tls-authority FILE"),
+        ] {
+            if set {
+                words.extend([" \\\n      ", flags]);
+            }
+        }
         words
+    }
+
+    /// Returns the flags that `client` needs to change the membership.
+    fn client_flags(&self) -> String {
+        let access = &self.settings.access;
+        let admin = access.admin_password.is_some();
+        let flags = [
+            (admin, " --user admin"),
+            (admin || access.password.is_some(), " --password-file FILE"),
+            (access.client_tls_certificate.is_some(), " --tls-authority FILE"),
+            (access.client_tls_authority.is_some(), " --tls-certificate FILE --tls-key FILE"),
+        ];
+        flags.into_iter().filter_map(|(set, flags)| set.then_some(flags)).collect()
     }
 }
 
@@ -117,5 +144,20 @@ mod tests {
             " client --connect 127.0.0.1:1 RAFT REMOVE 2\n",
         ];
         assert!(parts.iter().all(|part| text.contains(part)), "{text}");
+    }
+
+    #[test]
+    fn the_replacement_commands_name_the_credentials_without_showing_them() {
+        let set = [
+            ("ID", "2"),
+            ("DIR", "d"),
+            ("PEERS", "1=127.0.0.1:1@2,2=127.0.0.1:3@4"),
+            ("ADMIN_PASSWORD", "s3cret"),
+        ];
+        let set = set.map(|(name, value)| (format!("HARDLOG_KV_{name}").into(), value.into()));
+        let settings = &gather(Settings::default(), None, set.into_iter()).unwrap();
+        let text = Replace { settings, known_by: None, serves_repairs: true }.to_string();
+        let parts = [" --admin-password-file FILE ", " --user admin --password-file FILE RAFT ADD"];
+        assert!(parts.iter().all(|part| text.contains(part)) && !text.contains("s3cret"), "{text}");
     }
 }

@@ -11,7 +11,9 @@ use std::{
 };
 
 use hardlog_kv::{
+    access::Access,
     http,
+    limits::PENDING_EXTRA,
     meters::Scrape,
     replica::raft::RaftReplica,
     server::Server,
@@ -71,6 +73,12 @@ fn serve(
     let end = stdin_end(stop_with_stdin)?;
     let scrape = Scrape::install()?;
 
+    // Report unusable passwords and certificates before creating any files.
+    let access = settings.access.load()?;
+    for warning in settings.exposure_warnings() {
+        tracing::warn!("{warning}");
+    }
+
     let store = Store::new();
     let view = store.view();
     let store = Sessions::new(store, sessions::Limits::default());
@@ -99,7 +107,7 @@ fn serve(
         output.print("READS ARE DELIBERATELY BROKEN: they do not confirm leadership");
         replica = replica.with_broken_reads();
     }
-    let server = Arc::new(server(&settings, Arc::new(replica), view, output));
+    let server = Arc::new(server(&settings, access, Arc::new(replica), view, output));
     let watched = Arc::clone(&server);
     runtime.spawn(async move { watched.watch_leader().await });
     if let Some(listener) = monitoring {
@@ -148,12 +156,14 @@ fn explained(error: hardlog_raft::Error, settings: &NodeSettings) -> Failure {
 /// Creates the client-facing server.
 fn server(
     settings: &NodeSettings,
+    access: Access,
     replica: Arc<RaftReplica>,
     view: View,
     output: &Output,
 ) -> Server {
     let write_kib = u32::try_from(settings.unsaved_bytes_max() >> 10).unwrap_or(u32::MAX);
-    let clients_max = open_files_permit(settings.clients_max);
+    let pending = if access.is_restricted() { PENDING_EXTRA } else { 0 };
+    let clients_max = open_files_permit(settings.clients_max, FILES_RESERVED + pending);
     if clients_max < settings.clients_max {
         output.print(format!(
             "max-clients reduced to {clients_max} by the open file limit (ulimit -n)"
@@ -164,6 +174,7 @@ fn server(
         .with_write_room(write_kib)
         .with_command_limit(settings.command_bytes_max())
         .with_bounds(settings.bounds)
+        .with_access(access)
 }
 
 /// Binds a listener, and includes the address in any error.
@@ -260,8 +271,8 @@ fn node_config(settings: &NodeSettings, output: &Output) -> Result<NodeConfig, F
 
 /// Lowers the client limit so that file descriptors remain for the log. Without them it could not
 /// create a segment, and the node would stop.
-fn open_files_permit(wanted: usize) -> usize {
-    open_files_max().map_or(wanted, |most| wanted.min(most.saturating_sub(FILES_RESERVED).max(1)))
+fn open_files_permit(wanted: usize, reserved: usize) -> usize {
+    open_files_max().map_or(wanted, |most| wanted.min(most.saturating_sub(reserved).max(1)))
 }
 
 /// Returns the process's limit on open files, if there is one.

@@ -4,6 +4,7 @@ mod stop;
 
 use std::{
     io,
+    net::SocketAddr,
     sync::{
         Arc,
         atomic::{AtomicI64, Ordering},
@@ -14,13 +15,20 @@ use std::{
 use tokio::{
     io::AsyncWriteExt,
     net::{TcpListener, TcpStream},
-    sync::{OwnedSemaphorePermit, Semaphore},
+    sync::Semaphore,
 };
 
 pub use crate::shared::{Bounds, STALL_MAX};
 use crate::{
-    budget::MemoryBudget, connection, members::Members, replica::Replica, resp::Reply,
-    shared::Shared, store::View,
+    access::{Access, pending::Slot},
+    budget::MemoryBudget,
+    connection,
+    limits::PENDING_EXTRA,
+    members::Members,
+    replica::Replica,
+    resp::Reply,
+    shared::Shared,
+    store::View,
 };
 
 /// The interval at which leader changes are detected.
@@ -79,6 +87,16 @@ impl Server {
         self
     }
 
+    /// Requires TLS or passwords. Call it before serving.
+    ///
+    /// # Panics
+    /// Panics if the server has begun to serve, because its clients would stay unauthenticated.
+    #[must_use]
+    pub fn with_access(mut self, access: Access) -> Self {
+        Arc::get_mut(&mut self.shared).expect("access is set before serving").access = access;
+        self
+    }
+
     pub(crate) fn shared(&self) -> Arc<Shared> {
         Arc::clone(&self.shared)
     }
@@ -105,8 +123,8 @@ impl Server {
     pub async fn run(&self, listener: TcpListener) -> io::Result<()> {
         let ids = AtomicI64::new(1);
         loop {
-            let socket = match listener.accept().await {
-                Ok((socket, _)) => socket,
+            let (socket, peer) = match listener.accept().await {
+                Ok(accepted) => accepted,
                 Err(error) if error.kind() == io::ErrorKind::InvalidInput => return Err(error),
                 // Transient errors: the client disconnected, or the process is out of file
                 // descriptors.
@@ -117,29 +135,37 @@ impl Server {
             };
             let id = ids.fetch_add(1, Ordering::Relaxed);
             self.shared.meters.connections.fetch_add(1, Ordering::Relaxed);
-            match self.shared.admit() {
-                Some(permit) => {
-                    tokio::spawn(serve(Arc::clone(&self.shared), id, socket, permit));
-                }
-                None => {
-                    self.shared.meters.rejected.fetch_add(1, Ordering::Relaxed);
-                    refuse(socket);
-                }
+            self.accept(id, socket, peer).await;
+        }
+    }
+
+    /// Starts a task for a new connection, or refuses it.
+    async fn accept(&self, id: i64, socket: TcpStream, peer: SocketAddr) {
+        let shared = &self.shared;
+        if shared.access.is_restricted() {
+            let limit = shared.clients_max - shared.connected() + PENDING_EXTRA;
+            if shared.pending.evict(limit).await {
+                shared.meters.rejected.fetch_add(1, Ordering::Relaxed);
             }
+            shared.pending.spawn(peer.ip(), id, |slot| serve(Arc::clone(shared), id, socket, slot));
+            return;
+        }
+        match shared.admit() {
+            Ok(slot) => drop(tokio::spawn(serve(Arc::clone(shared), id, socket, slot))),
+            Err(reply) => refuse(socket, reply),
         }
     }
 }
 
 /// Serves one connection. Errors are ignored, because they affect only that client.
-async fn serve(shared: Arc<Shared>, id: i64, socket: TcpStream, permit: OwnedSemaphorePermit) {
-    let _ = connection::serve(shared, id, socket).await;
-    drop(permit);
+async fn serve(shared: Arc<Shared>, id: i64, socket: TcpStream, slot: Slot) {
+    let _ = connection::serve(shared, id, socket, slot).await;
 }
 
-fn refuse(mut socket: TcpStream) {
+fn refuse(mut socket: TcpStream, reply: Reply) {
     tokio::spawn(async move {
         let mut text = bytes::BytesMut::new();
-        Reply::error("ERR max number of clients reached").encode(Default::default(), &mut text);
+        reply.encode(Default::default(), &mut text);
         let write = socket.write_all(&text);
         // Give up if the error reply cannot be sent.
         let _ = tokio::time::timeout(Duration::from_secs(1), write).await;

@@ -1,13 +1,19 @@
-//! Per-connection settings, and the commands that need no access to the log.
+//! Per-connection settings and authentication, and the commands that need no access to the log.
 //!
 //! Besides PING, HELLO and INFO, these include the commands that redis-cli, redis-benchmark and
 //! client libraries send when they connect. Each is supported as far as it can be answered
 //! truthfully, and rejected otherwise. This state is unrelated to the replicated sessions of the
 //! SESSION command.
 
+use std::{
+    net::{Ipv4Addr, SocketAddr},
+    time::{Duration, Instant},
+};
+
 use bytes::Bytes;
 
 use crate::{
+    access::{DEFAULT_USER, Level, pending::Slot},
     cluster,
     command::{Local, subcommand, table},
     info, raft_info,
@@ -17,7 +23,6 @@ use crate::{
 };
 
 /// The settings of one connection.
-#[derive(Debug)]
 pub(crate) struct Session {
     /// The connection id.
     id: i64,
@@ -29,12 +34,84 @@ pub(crate) struct Session {
     pub(crate) read_only: bool,
     /// Whether the connection is closing, after QUIT, an error or a shutdown request.
     pub(crate) quit: bool,
+    /// The client's address.
+    pub(crate) peer: Option<SocketAddr>,
+    /// The commands that the connection may run.
+    pub(crate) level: Level,
+    /// The time by which the connection must authenticate, or `None` if it need not.
+    pub(crate) deadline: Option<Instant>,
+    /// How long the connection must pause before it sends the reply to the latest AUTH.
+    pub(crate) delay: Option<Duration>,
+    /// The limit that the connection counts against.
+    pub(crate) slot: Option<Slot>,
 }
 
 impl Session {
-    pub(crate) fn new(id: i64) -> Self {
-        let protocol = Protocol::default();
-        Self { id, name: Bytes::new(), protocol, read_only: false, quit: false }
+    pub(crate) fn new(id: i64, shared: &Shared) -> Self {
+        let level = shared.access.initial_level();
+        Self {
+            id,
+            name: Bytes::new(),
+            protocol: Protocol::default(),
+            read_only: false,
+            quit: false,
+            peer: None,
+            level,
+            deadline: (level == Level::Anonymous).then(|| Instant::now() + shared.access.timeout),
+            delay: None,
+            slot: None,
+        }
+    }
+
+    /// Counts the connection as a client. At the client limit, ends the session and returns the
+    /// error reply.
+    pub(crate) fn admit(&mut self, shared: &Shared) -> Result<(), Reply> {
+        if !matches!(self.slot, Some(Slot::Client { .. })) {
+            self.slot = Some(shared.admit().inspect_err(|_| self.quit = true)?);
+        }
+        Ok(())
+    }
+
+    /// Executes `AUTH [user] password`.
+    pub(crate) fn auth(&mut self, arguments: &[Bytes], shared: &Shared) -> Reply {
+        let result = match arguments {
+            // As in Redis, only the form with a user name succeeds for a user without a password.
+            [_] if shared.access.password.is_none() => Err(Reply::error(
+                "ERR AUTH <password> called without any password configured for the default user",
+            )),
+            [password] => self.authenticate(DEFAULT_USER.as_bytes(), password, shared),
+            [user, password] => self.authenticate(user, password, shared),
+            _ => Err(Reply::error("ERR syntax error")),
+        };
+        result.map_or_else(|refused| refused, |()| Reply::OK)
+    }
+
+    /// Executes RESET, which restores the settings and the level of a new connection.
+    pub(crate) fn reset(&mut self, shared: &Shared) -> Reply {
+        let new = Self::new(self.id, shared);
+        // Keep a running deadline, so that RESET cannot extend it.
+        let deadline = self.deadline.or(new.deadline);
+        *self = Self { deadline, quit: self.quit, peer: self.peer, slot: self.slot.take(), ..new };
+        Reply::Simple(Bytes::from_static(b"RESET"))
+    }
+
+    /// Switches to a user. As in Redis, a failure leaves the connection at its current level.
+    fn authenticate(&mut self, user: &[u8], password: &[u8], shared: &Shared) -> Result<(), Reply> {
+        if !shared.access.has_passwords() {
+            return Err(Reply::error("ERR AUTH: this server has no passwords"));
+        }
+        let level = shared.access.verify(user, password);
+        let address = self.peer.map_or(Ipv4Addr::UNSPECIFIED.into(), |peer| peer.ip());
+        self.delay = shared.throttle.record(address, level.is_none(), Instant::now());
+        let Some(level) = level else {
+            shared.meters.auth_failed();
+            // Omit the user name, because a client may have sent its password in that position.
+            tracing::warn!("a client at {address} sent a wrong user name or password");
+            return Err(Reply::error("WRONGPASS invalid username-password pair"));
+        };
+        self.admit(shared)?;
+        (self.level, self.deadline) = (level, None);
+        Ok(())
     }
 
     /// Executes a command. HELLO changes the protocol, so earlier replies must be encoded first.
@@ -74,18 +151,29 @@ impl Session {
                 _ => return Reply::error("NOPROTO unsupported protocol version"),
             },
         };
-        let mut name = None;
+        let (mut name, mut login) = (None, None);
         while let Some((option, rest)) = options.split_first() {
             match (option.to_ascii_uppercase().as_slice(), rest) {
                 (b"SETNAME", [given, rest @ ..]) => {
                     name = Some(given.clone());
                     options = rest;
                 }
-                (b"AUTH", [_, _, ..]) => {
-                    return Reply::error("ERR AUTH: this server has no passwords");
+                (b"AUTH", [user, password, rest @ ..]) => {
+                    login = Some((user, password));
+                    options = rest;
                 }
                 _ => return Reply::error("ERR syntax error in HELLO"),
             }
+        }
+        if let Some((user, password)) = login
+            && let Err(refused) = self.authenticate(user, password, shared)
+        {
+            return refused;
+        }
+        if self.level == Level::Anonymous {
+            return Reply::error(
+                "NOAUTH send AUTH before HELLO, or use HELLO <version> AUTH <user> <password>",
+            );
         }
         if let Some(name) = name
             && let Err(refused) = self.rename(&name)

@@ -5,7 +5,9 @@
 //! = 10` are parsed as `--max-clients=10`. All sources therefore share the same names and
 //! validation, and an unknown name is always an error.
 
-mod environment;
+mod access;
+pub(crate) mod environment;
+mod exposure;
 mod file;
 pub(crate) mod typed;
 
@@ -23,6 +25,9 @@ use hardlog_kv::{
     server::Bounds,
 };
 use hardlog_raft::{NodeConfig, Policy};
+
+use self::access::AccessSettings;
+pub(crate) use self::access::Secret;
 
 /// The default segment size.
 pub(crate) const SEGMENT_BYTES: u64 = 64 << 20;
@@ -119,8 +124,8 @@ pub(crate) struct Settings {
     /// Seconds to wait for clients to receive pending replies at shutdown [default: 3]
     #[arg(long, value_parser = typed::seconds(0..=3600))]
     stop_timeout: Option<u64>,
-    /// CA certificate, in PEM format. Enables TLS between nodes; client connections stay
-    /// unencrypted
+    /// CA certificate, in PEM format. Enables TLS between nodes; for clients, see
+    /// --client-tls-certificate
     #[arg(long)]
     tls_authority: Option<PathBuf>,
     /// This node's certificate and any intermediates, in PEM format. It must be issued for
@@ -130,13 +135,19 @@ pub(crate) struct Settings {
     /// Private key of that certificate, in PEM format
     #[arg(long)]
     tls_key: Option<PathBuf>,
+    #[command(flatten)]
+    access: AccessSettings,
     /// Write a trace of this node to FILE, one JSON object per line. If FILE exists, FILE.2, FILE.3
     /// and so on are used
     #[arg(long, value_name = "FILE")]
     trace: Option<PathBuf>,
-    /// Allow non-loopback addresses. Traffic is unencrypted, except between nodes that use TLS
+    /// Allow non-loopback addresses for a client port without TLS and authentication, a Raft port
+    /// without TLS, and the monitoring port
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = typed::boolean)]
     insecure: Option<bool>,
+    /// Allow a non-loopback address for the monitoring port only
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = typed::boolean)]
+    insecure_http: Option<bool>,
 }
 
 /// A node's validated settings, with defaults applied.
@@ -169,6 +180,8 @@ pub(crate) struct NodeSettings {
     pub(crate) tls: Option<TlsFiles>,
     pub(crate) trace: Option<PathBuf>,
     pub(crate) insecure: bool,
+    pub(crate) insecure_http: bool,
+    pub(crate) access: AccessSettings,
 }
 
 /// The files for TLS between nodes.
@@ -266,6 +279,8 @@ impl Settings {
             tls_key: self.tls_key.or(other.tls_key),
             trace: self.trace.or(other.trace),
             insecure: self.insecure.or(other.insecure),
+            insecure_http: self.insecure_http.or(other.insecure_http),
+            access: self.access.or(other.access),
         }
     }
 
@@ -336,14 +351,13 @@ impl Settings {
             },
             trace: self.trace,
             insecure: self.insecure.unwrap_or(false),
+            insecure_http: self.insecure_http.unwrap_or(false),
+            access: self.access,
             hosts,
             peers,
         };
-        let beyond = |address: SocketAddr| !address.ip().is_loopback() && !settings.insecure;
-        if beyond(settings.listen) || settings.http.is_some_and(beyond) {
-            let why = "non-loopback client and HTTP addresses are unencrypted and need --insecure";
-            return Err(why.into());
-        }
+        settings.access.identity()?;
+        settings.check_exposure()?;
         Ok(settings)
     }
 }
@@ -357,6 +371,9 @@ fn parse(name: &str, value: &str) -> Result<Settings, String> {
             SettingsParser::command().get_arguments().any(|known| known.get_long() == Some(&usual));
         let hint = if known { format!("; did you mean {usual}?") } else { String::new() };
         return Err(format!("unknown setting {name:?}{hint}"));
+    }
+    if name == "password" || name == "admin-password" {
+        return Err(format!("{name} cannot be set here: put it in a file, and set {name}-file"));
     }
     let parsed =
         SettingsParser::try_parse_from([format!("--{name}={value}")]).map_err(|error| {

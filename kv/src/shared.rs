@@ -3,18 +3,24 @@
 
 use std::{
     fmt,
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
 };
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{Semaphore, watch};
 
 use crate::{
+    access::{
+        Access,
+        pending::{PendingSet, Slot},
+        throttle::Throttle,
+    },
     budget::MemoryBudget,
     limits::{CLIENT_MEMORY, COMMAND_MAX, WRITES_KIB_MAX},
     members::Members,
     meters::{Meters, Stats},
     replica::Replica,
+    resp::Reply,
     store::View,
 };
 
@@ -65,6 +71,10 @@ pub(crate) struct Shared {
     pub(crate) started: Instant,
     pub(crate) clients_max: usize,
     clients: Arc<Semaphore>,
+    pub(crate) access: Access,
+    /// The connections that are not yet clients.
+    pub(crate) pending: Arc<PendingSet>,
+    pub(crate) throttle: Throttle,
     /// The write semaphore, with one permit per KiB of writes in flight.
     pub(crate) write_permits: Arc<Semaphore>,
     /// The total number of write permits.
@@ -106,6 +116,9 @@ impl Shared {
             started: Instant::now(),
             clients_max,
             clients: Arc::new(Semaphore::new(clients_max)),
+            access: Access::default(),
+            pending: Arc::default(),
+            throttle: Throttle::new(),
             write_permits: Arc::new(Semaphore::new(WRITES_KIB_MAX as usize)),
             write_permits_max: WRITES_KIB_MAX,
             budget: MemoryBudget::new(CLIENT_MEMORY),
@@ -117,9 +130,13 @@ impl Shared {
         }
     }
 
-    /// Acquires a permit for one client, or returns `None` at the client limit.
-    pub(crate) fn admit(&self) -> Option<OwnedSemaphorePermit> {
-        Arc::clone(&self.clients).try_acquire_owned().ok()
+    /// Acquires the slot for one client. At the client limit, returns the error reply.
+    pub(crate) fn admit(&self) -> Result<Slot, Reply> {
+        let permit = Arc::clone(&self.clients).try_acquire_owned().map_err(|_| {
+            self.meters.rejected.fetch_add(1, Ordering::Relaxed);
+            Reply::error("ERR max number of clients reached")
+        })?;
+        Ok(Slot::Client { _permit: permit })
     }
 
     /// Returns the number of connected clients.

@@ -1,6 +1,6 @@
 //! Client tests against scripted servers.
 
-use std::{net::TcpListener, thread::JoinHandle};
+use std::{io::Write, net::TcpListener, thread::JoinHandle};
 
 use super::*;
 

@@ -35,8 +35,9 @@ const QUICK: &str = "readonly fast";
 const WRITE: &str = "write denyoom";
 
 /// All commands, sorted by name.
-pub(crate) const COMMANDS: [Entry; 38] = [
+pub(crate) const COMMANDS: [Entry; 40] = [
     entry("APPEND", 3, WRITE, ONE),
+    entry("AUTH", -2, "noscript loading stale fast no_auth", NONE),
     entry("CAS", 4, WRITE, ONE),
     entry("CLIENT", -2, "noscript", NONE),
     entry("CLUSTER", -2, "stale", NONE),
@@ -65,6 +66,7 @@ pub(crate) const COMMANDS: [Entry; 38] = [
     entry("RAFT", -2, "admin noscript", NONE),
     entry("READONLY", 1, "loading stale fast", NONE),
     entry("READWRITE", 1, "loading stale fast", NONE),
+    entry("RESET", 1, "noscript loading stale fast no_auth", NONE),
     entry("SCAN", -2, "readonly", NONE),
     entry("SELECT", 2, "loading stale fast", NONE),
     entry("SESSION", -2, "write", NONE),

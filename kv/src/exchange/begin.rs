@@ -20,26 +20,30 @@ use crate::{
 };
 
 impl Exchange {
-    /// Starts a task, or returns it if it must wait.
-    pub(super) fn begin(&mut self, task: Task) -> Option<Task> {
-        let may_begin = match &task {
+    /// Returns whether the earlier requests have progressed far enough for a task to start.
+    fn may_begin(&mut self, task: &Task) -> bool {
+        match task {
             // These consume the watched keys, so any earlier WATCH must have completed.
             Task::Exec(_) | Task::Unwatch => self.pipeline.waiting() == 0,
             Task::Write { .. } | Task::Order { .. } | Task::EndGrace => {
                 self.pipeline.admits(Kind::Write)
             }
             Task::Read { .. } => self.pipeline.admits(Kind::Read),
-            // These change the reply encoding or the read mode, so earlier replies must be encoded
-            // first.
-            Task::Local(Local::Hello(_) | Local::ReadOnly(_)) => {
+            // These change the reply encoding, the read mode or the user, so earlier replies must
+            // be encoded first.
+            Task::Local(Local::Hello(_) | Local::ReadOnly(_)) | Task::Auth(_) | Task::Reset => {
                 self.encode();
                 self.pipeline.len() == 0
             }
             // RAFT PEERS must see a RAFT ADD earlier in the pipeline.
             Task::Local(Local::Raft(_)) => self.pipeline.waiting() == 0,
             Task::Local(_) => true,
-        };
-        if !may_begin {
+        }
+    }
+
+    /// Starts a task, or returns it if it must wait.
+    pub(super) fn begin(&mut self, task: Task) -> Option<Task> {
+        if !self.may_begin(&task) {
             return Some(task);
         }
         match task {
@@ -69,12 +73,21 @@ impl Exchange {
             }
             Task::Order { order, forced } => {
                 let done = self.begin_order();
-                let options = OrderOptions { client: self.peer, force: forced };
+                let options = OrderOptions { client: self.session.peer, force: forced };
                 self.shared.replica.order_with(order, options, done);
             }
             Task::EndGrace => {
                 let done = self.begin_order();
                 self.shared.replica.end_grace_period(done);
+            }
+            Task::Auth(arguments) => {
+                let reply = self.session.auth(&arguments, &self.shared);
+                self.pipeline.push(reply);
+            }
+            Task::Reset => {
+                (self.transaction, self.watched) = (None, Watched::default());
+                let reply = self.session.reset(&self.shared);
+                self.pipeline.push(reply);
             }
             Task::Local(local) => {
                 let reply = self.session.answer(local, &self.shared);

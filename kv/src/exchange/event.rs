@@ -18,8 +18,7 @@ use crate::{
     transaction::{Answers, Transaction},
 };
 
-/// A parsed request that is ready to start.
-#[derive(Debug)]
+/// A parsed request that is ready to start. It has no `Debug`, because it may hold a password.
 pub(super) enum Task {
     /// A log entry to propose.
     Write {
@@ -37,6 +36,10 @@ pub(super) enum Task {
     /// Clears the watched keys.
     Unwatch,
     Local(Local),
+    /// AUTH, with its arguments.
+    Auth(Vec<Bytes>),
+    /// RESET.
+    Reset,
     /// `RAFT ENDGRACE`.
     EndGrace,
     Order {
@@ -54,6 +57,7 @@ impl Task {
             Self::Read { request, .. } => request.len(),
             Self::Exec(transaction) => transaction.held(),
             Self::Unwatch | Self::EndGrace | Self::Local(_) | Self::Order { .. } => 0,
+            Self::Auth(_) | Self::Reset => 0,
         }
     }
 }

@@ -29,6 +29,8 @@ impl ProtocolError {
     pub(crate) const VALUE_TOO_LONG: Self =
         Self("invalid bulk length: a value is limited to 8 MiB (8388608 bytes)");
     pub(crate) const REQUEST_TOO_LONG: Self = Self("request longer than 16 MiB");
+    pub(crate) const UNAUTHENTICATED_TOO_LONG: Self =
+        Self("unauthenticated request longer than 4 KiB: send AUTH first");
 }
 
 /// Parses a RESP integer: an optional minus sign followed by decimal digits.

@@ -12,7 +12,7 @@ use std::ops::Range;
 use bytes::{Bytes, BytesMut};
 
 use super::{ProtocolError, inline, integer};
-use crate::limits::{ELEMENTS_MAX, REQUEST_MAX, VALUE_MAX};
+use crate::limits::{ELEMENTS_MAX, REQUEST_MAX, UNAUTHENTICATED_MAX, VALUE_MAX};
 
 /// The parsing state of one connection.
 #[derive(Debug, Default)]
@@ -55,6 +55,27 @@ impl Decoder {
                 Some(request) => return Ok(Some(request)),
             }
         }
+    }
+
+    /// Like [`Decoder::decode`], but fails as soon as a request is known to be longer than
+    /// [`UNAUTHENTICATED_MAX`].
+    pub(crate) fn decode_unauthenticated(
+        &mut self,
+        buffer: &mut BytesMut,
+    ) -> Result<Option<Vec<Bytes>>, ProtocolError> {
+        const ARGUMENT_MIN: usize = "$0\r\n\r\n".len();
+        let buffered = buffer.len();
+        let request = self.decode(buffer)?;
+        let len = if request.is_some() {
+            buffered - buffer.len()
+        } else {
+            let later = self.missing.unwrap_or(0).saturating_sub(1) * ARGUMENT_MIN;
+            buffer.len().max(self.position + self.bulk_len.unwrap_or(0) + later)
+        };
+        if len > UNAUTHENTICATED_MAX {
+            return Err(ProtocolError::UNAUTHENTICATED_TOO_LONG);
+        }
+        Ok(request)
     }
 
     /// Returns how many additional bytes to reserve in the buffer. The hint is capped at 1 MiB, so

@@ -7,6 +7,7 @@ use std::{
 
 use super::*;
 use crate::{
+    access::Password,
     limits::VALUE_MAX,
     replica::{Refusal, fake::FakeReplica},
 };
@@ -18,10 +19,16 @@ struct Running {
 }
 
 fn start(clients_max: usize) -> Running {
-    start_within(clients_max, Bounds::default())
+    start_with(clients_max, |server| server)
 }
 
-fn start_within(clients_max: usize, bounds: Bounds) -> Running {
+fn start_with_password(clients_max: usize, timeout: Duration) -> Running {
+    let password = Some(Password::new("data").unwrap());
+    let access = Access { password, timeout, ..Access::default() };
+    start_with(clients_max, |server| server.with_access(access))
+}
+
+fn start_with(clients_max: usize, configure: impl FnOnce(Server) -> Server) -> Running {
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
@@ -29,7 +36,7 @@ fn start_within(clients_max: usize, bounds: Bounds) -> Running {
     let replica = Arc::new(FakeReplica::default());
     let view = replica.view();
     let members = format!("1={address}@1").parse().unwrap();
-    let server = Server::new(1, replica, view, members, clients_max).with_bounds(bounds);
+    let server = configure(Server::new(1, replica, view, members, clients_max));
     runtime.spawn(async move { server.run(listener).await });
     Running { _runtime: runtime, address }
 }
@@ -99,7 +106,8 @@ fn clients_beyond_the_limit_are_rejected_until_one_disconnects() {
 #[test]
 fn stalled_clients_are_disconnected_but_idle_ones_are_not() {
     let stall_max = Duration::from_millis(400);
-    let running = start_within(10, Bounds { stall_max, ..Bounds::default() });
+    let bounds = Bounds { stall_max, ..Bounds::default() };
+    let running = start_with(10, |server| server.with_bounds(bounds));
     let mut idle = connect(&running);
     idle.write_all(b"PING\r\n").unwrap();
     let mut deaf = connect(&running);
@@ -161,4 +169,50 @@ fn a_request_during_a_leadership_transfer_is_redirected() {
     }
     assert!(runtime.block_on(server.drain(Duration::from_secs(20))));
     assert_eq!(from.read(&mut [0]).unwrap(), 0);
+}
+
+fn call(mut socket: &TcpStream, request: &str) -> Reply {
+    socket.write_all(format!("{request}\r\n").as_bytes()).unwrap();
+    Reply::read(&mut BufReader::new(socket)).unwrap()
+}
+
+#[test]
+fn unauthenticated_connections_do_not_lock_out_clients() {
+    let running = start_with_password(2, Duration::from_secs(3600));
+    let first = connect(&running);
+    assert_eq!(call(&first, "AUTH data"), Reply::OK);
+    let idle: Vec<_> = (0..PENDING_EXTRA + 10).map(|_| connect(&running)).collect();
+    let second = connect(&running);
+    assert_eq!(call(&second, "AUTH data"), Reply::OK);
+    assert_eq!(call(&first, "PING"), Reply::Simple("PONG".into()));
+    for mut evicted in &idle[..10] {
+        assert_eq!(evicted.read(&mut [0]).unwrap(), 0);
+    }
+    assert_eq!(call(&idle[10], "AUTH data"), Reply::error("ERR max number of clients reached"));
+}
+
+#[test]
+fn only_connections_that_are_not_authenticated_time_out() {
+    let running = start_with_password(10, Duration::from_secs(1));
+    let (client, mut reset) = (connect(&running), connect(&running));
+    assert_eq!((call(&client, "AUTH data"), call(&reset, "AUTH data")), (Reply::OK, Reply::OK));
+    assert_eq!(call(&reset, "RESET"), Reply::Simple("RESET".into()));
+    assert_eq!(connect(&running).read(&mut [0]).unwrap(), 0);
+    assert_eq!(reset.read(&mut [0]).unwrap(), 0);
+    assert_eq!(call(&client, "PING"), Reply::Simple("PONG".into()));
+}
+
+#[test]
+fn a_throttled_pipeline_is_answered_in_full() {
+    let running = start_with_password(10, Duration::from_secs(3600));
+    let mut socket = connect(&running);
+    let requests = format!("{}{}AUTH data\r\nPING\r\n", "x\n".repeat(9000), "AUTH no\n".repeat(5));
+    socket.write_all(requests.as_bytes()).unwrap();
+    socket.shutdown(Shutdown::Write).unwrap();
+    let replies = io::read_to_string(socket).unwrap();
+    assert_eq!(
+        (replies.matches("-NOAUTH").count(), replies.matches("-WRONGPASS").count()),
+        (9000, 5)
+    );
+    assert!(replies.ends_with("+OK\r\n+PONG\r\n"));
 }

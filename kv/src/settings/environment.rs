@@ -6,7 +6,9 @@
 
 use std::{ffi::OsString, net::IpAddr, path::PathBuf};
 
-use super::{Settings, parse, typed};
+use hardlog_kv::access::Password;
+
+use super::{Secret, Settings, parse, typed};
 
 /// The prefix of all variable names.
 const PREFIX: &str = "HARDLOG_KV_";
@@ -39,10 +41,43 @@ pub(super) fn read(
             config = Some(PathBuf::from(text));
             continue;
         }
-        let found = parse(&name.to_lowercase().replace('_', "-"), text).map_err(place)?;
+        let found = setting(name, text).map_err(place)?;
+        let (old, new) = (&settings.access, &found.access);
+        if old.password.is_some() && new.password.is_some()
+            || old.admin_password.is_some() && new.admin_password.is_some()
+        {
+            let name = name.trim_end_matches("_FILE");
+            return Err(format!(
+                "environment: set only one of {PREFIX}{name} and {PREFIX}{name}_FILE"
+            ));
+        }
         settings = settings.or(found);
     }
     Ok((settings, config))
+}
+
+/// Returns a client's password from the variables that a node takes it from. Other variables are
+/// ignored.
+pub(crate) fn password(
+    variables: impl Iterator<Item = (OsString, OsString)>,
+    admin: bool,
+) -> Result<Option<Secret>, String> {
+    let name = format!("{PREFIX}{}", if admin { "ADMIN_PASSWORD" } else { "PASSWORD" });
+    let file = format!("{name}_FILE");
+    let (settings, _) = read(variables.filter(|(given, _)| *given == *name || *given == *file))?;
+    Ok(settings.access.password.or(settings.access.admin_password))
+}
+
+/// Parses one variable. Passwords bypass the flag parser, whose errors quote the value.
+fn setting(name: &str, text: &str) -> Result<Settings, String> {
+    let mut settings = Settings::default();
+    let field = match name {
+        "PASSWORD" => &mut settings.access.password,
+        "ADMIN_PASSWORD" => &mut settings.access.admin_password,
+        _ => return parse(&name.to_lowercase().replace('_', "-"), text),
+    };
+    *field = Some(Secret::Value(Password::new(text).map_err(|why| why.to_string())?));
+    Ok(settings)
 }
 
 /// Returns whether this is a Kubernetes Service variable. `name` excludes our prefix.

@@ -14,6 +14,11 @@ const FILE_MAX: u64 = 1 << 20;
 
 /// Reads a settings file.
 pub(super) fn read(path: &Path) -> Result<Settings, String> {
+    settings(&text(path)?)
+}
+
+/// Reads a text file. An error never includes the file's contents.
+pub(super) fn text(path: &Path) -> Result<String, String> {
     let mut bytes = Vec::new();
     let file = File::open(path).and_then(|file| file.take(FILE_MAX + 1).read_to_end(&mut bytes));
     match file {
@@ -21,7 +26,7 @@ pub(super) fn read(path: &Path) -> Result<Settings, String> {
         Ok(_) if bytes.len() as u64 > FILE_MAX => {
             Err(format!("the file is longer than {FILE_MAX} bytes"))
         }
-        Ok(_) => settings(&decode(&bytes)?),
+        Ok(_) => decode(&bytes),
     }
 }
 
@@ -31,7 +36,13 @@ fn settings(text: &str) -> Result<Settings, String> {
             true => "the file has curly quotes or non-breaking spaces: use ASCII instead",
             false => "strings need quotes, as in dir = \"data\"",
         };
-        format!("{}\n{hint}", error.to_string().trim_end())
+        let report = error.to_string();
+        // The report quotes the line, which may hold a password that was put there by mistake.
+        if report.to_lowercase().contains("pass") {
+            let place = report.lines().next().unwrap_or_default();
+            return format!("{place}: {}\n{hint}", error.message());
+        }
+        format!("{}\n{hint}", report.trim_end())
     })?;
     let mut settings = Settings::default();
     for (name, value) in table.get_ref() {

@@ -1,3 +1,5 @@
+mod access;
+
 use super::*;
 
 const PEERS: &str = "1=127.0.0.1:1@2,2=127.0.0.1:3@4";

@@ -4,6 +4,7 @@
 //! Tests with the built-in client always run. No process outlives its test.
 #![expect(clippy::unwrap_used, reason = "a panic fails the test")]
 
+mod auth;
 mod bench;
 mod clients;
 mod crash;

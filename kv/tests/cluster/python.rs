@@ -33,9 +33,9 @@ print(client.get("after").decode(), client.get_node_from_key("after").port, flus
 "#;
 
 /// The system's Python, because a pyenv installation would not have the distribution's packages.
-const PYTHON: &str = "/usr/bin/python3";
+pub(crate) const PYTHON: &str = "/usr/bin/python3";
 
-fn has_library() -> bool {
+pub(crate) fn has_library() -> bool {
     let probe = Command::new(PYTHON).args(["-c", "import redis.cluster"]).output();
     let found = probe.is_ok_and(|output| output.status.success());
     if !found {

@@ -109,6 +109,23 @@ impl Tls {
         Self::named(names, authority, &chain, &files::key(key)?)
     }
 
+    /// Reads the certificates in a PEM file as [`Tls::from_files`] does, for an application that
+    /// also uses TLS on its own ports.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be read or contains no certificate. The error names the file.
+    pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+        files::certificates(path)
+    }
+
+    /// Reads the private key in a PEM file as [`Tls::from_files`] does.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be read or contains no unencrypted key. The error names the file.
+    pub fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
+        files::key(path)
+    }
+
     /// Like [`Tls::from_files`], but takes DER-encoded certificates and a key.
     ///
     /// # Errors
