@@ -68,11 +68,16 @@ pub(super) fn session(mut arguments: Vec<Bytes>) -> Result<Session, Reply> {
     match (first.as_slice(), arguments.as_slice()) {
         (b"OPEN", [_]) => Ok(Session::Open),
         (b"CLOSE", [_, client]) => Ok(Session::Close { client: number(client)? }),
-        (_, [client, serial, _, ..]) => {
+        (_, [client, serial, name, ..]) => {
             let (client, serial) = (number(client)?, number(serial)?);
+            let not_a_write = || Reply::error("ERR SESSION accepts only a single write command");
+            // Parsing a nested SESSION would recurse as deeply as the client chooses.
+            if name.eq_ignore_ascii_case(b"SESSION") {
+                return Err(not_a_write());
+            }
             match Command::parse(arguments.split_off(2))? {
                 Command::Write { op, slot } => Ok(Session::Write { client, serial, op, slot }),
-                _ => Err(Reply::error("ERR SESSION accepts only a single write command")),
+                _ => Err(not_a_write()),
             }
         }
         _ => Err(Reply::error(

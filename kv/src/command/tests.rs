@@ -215,3 +215,10 @@ fn a_small_request_cannot_ask_for_an_endless_reply() {
     assert_eq!(values.len(), 64);
     assert_eq!(keyspace.answer(&Query::MGet(vec![bytes("a"); 65])), Outcome::ReplyTooLong);
 }
+
+#[test]
+fn deeply_nested_sessions_are_rejected_without_overflowing_the_stack() {
+    let words = ["SESSION", "1", "1"].repeat(20_000).into_iter().chain(["DEL", "k"]);
+    let refused = Reply::error("ERR SESSION accepts only a single write command");
+    assert_eq!(Command::parse(words.map(Bytes::from).collect()), Err(refused));
+}
