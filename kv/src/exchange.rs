@@ -29,7 +29,7 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc::UnboundedSender};
 
 pub(crate) use self::event::Event;
 use self::{
-    entry::{full, may_add, outcome_reply, redirect, session_task, write_task},
+    entry::{full, outcome_reply, redirect, session_task, write_task},
     event::{PendingRead, Task},
 };
 use crate::{
@@ -49,7 +49,7 @@ use crate::{
     resp::{Decoder, ProtocolError, Reply, reply::put_null_array},
     session::Session,
     shared::Shared,
-    transaction::{Transaction, Watched},
+    transaction::{Transaction, Watched, may_add},
 };
 
 /// The state of one connection. It has no `Debug`, because its input may hold a password.

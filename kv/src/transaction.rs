@@ -22,9 +22,14 @@ use bytes::{Bytes, BytesMut};
 use crate::{
     command::Command,
     limits::{COMMAND_MAX, STEPS_MAX},
-    op::{self, EXEC_HEADER_LEN, Step, When},
+    op::{self, EXEC_HEADER_LEN, Op, Step, When},
     resp::Reply,
 };
+
+/// Returns whether a write can increase the size of the store.
+pub(crate) fn may_add(op: &Op) -> bool {
+    !matches!(op, Op::Del { .. } | Op::GetDel { .. })
+}
 
 /// A transaction whose commands are being queued.
 #[derive(Debug, Default)]
@@ -35,6 +40,8 @@ pub(crate) struct Transaction {
     slot: Option<u16>,
     answers: Answers,
     aborted: bool,
+    /// Whether a queued write can increase the size of the store.
+    may_add: bool,
 }
 
 /// Precomputed replies to the commands that are not part of the entry.
@@ -48,6 +55,7 @@ pub(crate) struct Answers {
 impl Transaction {
     /// Queues a command and returns QUEUED or an error.
     pub(crate) fn queue(&mut self, command: Command) -> Reply {
+        self.may_add |= matches!(&command, Command::Write { op, .. } if may_add(op));
         let (step, slot) = match command {
             Command::Write { op, slot } => (Step::Do(op), slot),
             Command::Read { query, slot } if query.is_transactional() => (Step::Ask(query), slot),
@@ -87,6 +95,11 @@ impl Transaction {
     /// Returns the bytes of memory in use.
     pub(crate) fn held(&self) -> usize {
         self.steps.len() + self.answers.weight
+    }
+
+    /// Returns whether the transaction can increase the size of the store.
+    pub(crate) fn may_add(&self) -> bool {
+        self.may_add
     }
 
     /// Returns the entry to propose, the slot of its first key and the precomputed replies. Returns

@@ -50,8 +50,9 @@ impl Exchange {
             Task::Write { entry, slot, exec } => return self.begin_write(entry, slot, exec),
             Task::Exec(transaction) => {
                 let watched = std::mem::take(&mut self.watched);
+                let may_add = transaction.may_add();
                 match transaction.finish(watched) {
-                    Ok(_) if self.shared.is_full() => self.pipeline.push(full()),
+                    Ok(_) if may_add && self.shared.is_full() => self.pipeline.push(full()),
                     Ok((entry, slot, answers)) => {
                         return self.begin(transaction_task(entry, slot, answers));
                     }

@@ -9,18 +9,12 @@ use hardlog_raft::sessions::{Answer as SessionAnswer, Request};
 use super::Task;
 use crate::{
     command::{self, Command},
-    op::Op,
     outcome::Outcome,
     replica::{Kind, Refusal, Role},
     resp::Reply,
     shared::Shared,
     transaction::Answers,
 };
-
-/// Returns whether a write can increase the size of the store.
-pub(super) fn may_add(op: &Op) -> bool {
-    !matches!(op, Op::Del { .. } | Op::GetDel { .. })
-}
 
 /// The reply to a write that is rejected because the store has reached `max-data`.
 pub(super) fn full() -> Reply {

@@ -129,6 +129,15 @@ fn a_full_store_accepts_only_deletes() {
 }
 
 #[test]
+fn a_full_store_accepts_transactions_that_only_read_and_delete() {
+    let mut client = TestClient::within(Bounds { data_max: 1000, ..Bounds::default() });
+    client.send(&set("k", 1000));
+    assert!(client.send("MULTI\r\nSET a 1\r\nDEL k\r\nEXEC\r\n").contains("-OOM "));
+    let output = client.send("MULTI\r\nSTRLEN k\r\nGETDEL a\r\nDEL k\r\nEXEC\r\n");
+    assert!(output.ends_with("*3\r\n:1000\r\n$-1\r\n:1\r\n"), "{output}");
+}
+
+#[test]
 fn an_idle_connection_keeps_no_buffer_of_its_longest_request() {
     let mut client = TestClient::new();
     client.send(&set("k", 4 << 20));
