@@ -1,7 +1,7 @@
 //! Delays the replies to AUTH for addresses that have sent wrong passwords.
 //!
 //! The delay also applies to a correct password. Otherwise a client could treat a late reply as a
-//! failure and not wait for it. No address is ever refused, because legitimate clients may share it.
+//! failure and not wait for it. No address is ever refused, because real clients may share it.
 
 use std::{
     hash::{BuildHasher, RandomState},
