@@ -1,37 +1,39 @@
-//! Walks the segment chain from newest to oldest, continuing past missing or corrupt segments.
+//! Reads the segments of the chain from newest to oldest, and reports the links that are broken.
 //!
-//! Like an open, the walk follows each header's predecessor record and stops at the oldest needed
-//! segment. If a predecessor is missing or does not match, an open fails. This walk instead reports
-//! a finding and continues with the next older segment, whose sealed length is then unknown.
+//! `open::chain` decides which segments belong to the log, as it does for an open. After a lost
+//! segment, this module continues with the next older one, whose sealed length is then unknown.
 //! `prefetch` reads the segments in parallel.
 
 use std::{collections::BTreeMap, path::Path};
 
 use crate::{
-    batch::BATCH_HEADER_LEN,
+    batch::{BATCH_HEADER_LEN, PAGE},
     directory::Inventory,
-    entry::Index,
-    error::Error,
+    error::{Error, Reason},
     fs::{Access, Dir, Fs},
-    group::{index::file::SegmentIdentity, retention},
+    group::index::load::read_sealed_end,
     inspect::{
-        contribution::Contribution,
         finding::{Code, Finding, Severity, Trouble},
-        indexed::identity_of,
         prefetch::{ScanJob, ScanResult, ScannedSegment, with_prefetch},
     },
     layout::{SegmentId, index_name},
+    open::chain::{ChainWalk, Link, Mismatch, Writers},
     segment::{
         file::SegmentFile,
         header::{Predecessor, SegmentHeader},
         segment_path,
+        verdict::Verdict,
     },
 };
+
+pub(crate) use crate::group::index::load::read_sealed_end as indexed_end;
 
 /// The headers of all segment files, and the findings about them. A finding is treated as damage
 /// only if the chain needs its segment.
 #[derive(Default)]
 pub(crate) struct SegmentHeaders {
+    /// All segment files, with their lengths.
+    files: BTreeMap<SegmentId, u64>,
     pub(crate) valid: BTreeMap<SegmentId, (SegmentHeader, u64)>,
     pub(crate) findings: BTreeMap<SegmentId, Finding>,
     pub(crate) troubles: Vec<Trouble>,
@@ -40,26 +42,23 @@ pub(crate) struct SegmentHeaders {
 }
 
 impl SegmentHeaders {
-    pub(crate) fn read(fs: &dyn Fs, found: &Inventory) -> Self {
-        let newest = found.segments.keys().next_back().copied().unwrap_or(0);
-        let mut headers = Self { newest, ..Self::default() };
-        for &id in found.segments.keys() {
+    pub(crate) fn read(fs: &dyn Fs, inventory: &Inventory) -> Self {
+        let newest = inventory.segments.keys().next_back().copied().unwrap_or(0);
+        let mut headers = Self { files: inventory.segments.clone(), newest, ..Self::default() };
+        for &id in inventory.segments.keys() {
             let path = segment_path(fs, id);
             match SegmentFile::open_any(fs, id) {
                 Ok(SegmentFile { header, len, copies, .. }) => {
                     headers.valid.insert(id, (header, len));
-                    if let Some(bad) = copies.iter().position(|sound| !sound) {
-                        let offset = bad as u64 * crate::batch::PAGE;
-                        let finding = Finding::new(Code::W304, Severity::Warning, path)
-                            .at(offset, BATCH_HEADER_LEN as u64)
-                            .with_detail("one of the two copies is corrupt; the other is used");
+                    if let Some(bad) = copies.iter().position(|is_valid| !is_valid) {
+                        let detail = "one of the two copies is corrupt; the other is used";
+                        let finding = Finding::warning(Code::W304, path, detail);
+                        let finding = finding.at(bad as u64 * PAGE, BATCH_HEADER_LEN as u64);
                         headers.findings.insert(id, finding);
                     }
                 }
                 Err(Error::Corrupt(damage)) => {
-                    let finding = Finding::new(Code::W304, Severity::Error, path)
-                        .with_detail(damage.reason.to_string());
-                    headers.findings.insert(id, finding);
+                    headers.findings.insert(id, Finding::error(Code::W304, path, damage.reason));
                 }
                 // Removed since the directory was listed: if the chain needs it, it is missing.
                 Err(e) if e.is_not_found() => {}
@@ -69,27 +68,39 @@ impl SegmentHeaders {
         headers
     }
 
+    fn job(&self, id: SegmentId, sealed: Option<Predecessor>) -> Option<ScanJob> {
+        self.valid.get(&id).map(|&(header, len)| ScanJob { header, len, sealed })
+    }
+
     /// Returns the segments that the walk will request if the chain is intact, in order.
     fn expected(&self) -> Vec<ScanJob> {
-        let mut jobs = Vec::new();
-        let mut next = self.valid.keys().next_back().map(|&top| (top, None));
-        while let Some((id, sealed)) = next.take() {
-            let Some(&(header, _)) = self.valid.get(&id) else { break };
-            jobs.push(ScanJob { header, sealed });
-            next = header.predecessor.filter(|p| p.id < id).map(|p| (p.id, Some(p)));
-        }
-        jobs
+        let newest = self.valid.keys().next_back().and_then(|&id| self.job(id, None));
+        let older = |job: &ScanJob| {
+            let record = job.header.predecessor.filter(|record| record.id < job.header.id)?;
+            self.job(record.id, Some(record))
+        };
+        std::iter::successors(newest, older).collect()
     }
 }
 
 /// The state and result of a walk along the segment chain.
 pub(crate) struct ChainScan<'a> {
     fs: &'a dyn Fs,
-    headers: &'a SegmentHeaders,
+    pub(super) headers: &'a SegmentHeaders,
     /// Newest first.
     pub(crate) segments: Vec<ScannedSegment>,
+    pub(super) lost: Vec<LostBatches>,
+    /// See [`ChainWalk::foreign`].
+    pub(super) foreign: Vec<SegmentId>,
     pub(crate) findings: Vec<Finding>,
     pub(crate) troubles: Vec<Trouble>,
+}
+
+/// A segment that is lost, or whose last batches are. `analyze` decides which groups need them.
+pub(super) struct LostBatches {
+    pub(super) segment: SegmentId,
+    pub(super) finding: Finding,
+    pub(super) writers: Writers,
 }
 
 impl<'a> ChainScan<'a> {
@@ -101,178 +112,160 @@ impl<'a> ChainScan<'a> {
         (quick, threads): (bool, usize),
         read: &mut dyn FnMut(&Path, u64),
     ) -> Self {
-        let (segments, findings, troubles) = (Vec::new(), Vec::new(), Vec::new());
-        let mut chain = Self { fs, headers, segments, findings, troubles };
+        let (segments, lost, foreign, findings, troubles) = Default::default();
+        let mut chain = Self { fs, headers, segments, lost, foreign, findings, troubles };
         let jobs = headers.expected();
-        let threads = if quick { 1 } else { threads };
-        with_prefetch(fs, (&jobs, quick), threads, |ahead| chain.follow(ahead, read));
+        with_prefetch(fs, &jobs, quick, if quick { 1 } else { threads }, |prefetched| {
+            chain.follow(jobs.first().copied(), &mut |job| {
+                let result = prefetched(job);
+                read(&segment_path(fs, job.header.id), job.len);
+                result
+            });
+        });
         chain
     }
 
-    fn follow(
-        &mut self,
-        ahead: &mut dyn FnMut(ScanJob) -> ScanResult,
-        read: &mut dyn FnMut(&Path, u64),
-    ) {
-        let mut next = self.headers.valid.keys().next_back().map(|&top| (top, None));
-        let mut extent = None;
-        while let Some((id, sealed)) = next.take() {
-            let Some(&(header, len)) = self.headers.valid.get(&id) else { return };
-            let got = ahead(ScanJob { header, sealed });
-            self.findings.extend(got.finding);
-            self.troubles.extend(got.trouble);
-            let scanned = got.segment;
-            self.check_index(&scanned);
-            read(&segment_path(self.fs, id), len);
-            let extent = extent.get_or_insert_with(|| ChainExtent::of(&scanned));
-            if extent.beyond(&scanned)
-                && let Some(predecessor) = header.predecessor
-            {
-                next = self.older(&header, predecessor, &scanned);
+    fn follow(&mut self, mut next: Option<ScanJob>, scan: &mut dyn FnMut(ScanJob) -> ScanResult) {
+        let (mut walk, mut successor) = (None, 0);
+        while let Some(job) = next {
+            let (scanned, result) = scan(job);
+            if let Err(e) = result {
+                self.report_error(job.header.id, e);
             }
+            self.check_index(&scanned);
+            if let Some(record) = job.sealed {
+                self.check_end(&scanned, job.len, &Link { successor, record });
+            }
+            let walk = walk.get_or_insert_with(|| self.start_walk(&scanned));
+            let link = walk.next(&job.header, scanned.older_entries());
+            // A single file has no chain.
+            next = link.filter(|_| !self.fs.is_part()).and_then(|link| self.resolve(walk, &link));
+            successor = job.header.id;
             self.segments.push(scanned);
+        }
+        let chain = self.segments.iter().map(|scanned| scanned.header.id).collect();
+        self.foreign = walk.map(|walk| walk.foreign(&chain)).unwrap_or_default();
+    }
+
+    fn start_walk(&self, newest: &ScannedSegment) -> ChainWalk<'a> {
+        let scan = newest.scan.as_ref();
+        let shared = scan.map(|scan| scan.hard_states.shared).unwrap_or_default();
+        let group0 = scan.and_then(|scan| scan.logs.get(&0)).filter(|log| log.initial.is_some());
+        let first = group0.map(|log| log.current.first);
+        ChainWalk::new(self.fs, &self.headers.files, &newest.header, shared, first)
+    }
+
+    fn report_error(&mut self, id: SegmentId, error: Error) {
+        let path = segment_path(self.fs, id);
+        match error {
+            Error::Corrupt(damage) if damage.reason == Reason::State => {
+                let finding = Finding::error(Code::W201, path, damage.reason).for_group(0);
+                let finding = finding.with_verdict(Verdict::Corrupt, damage.evidence);
+                self.findings.push(finding.at(damage.offset, 0));
+            }
+            // The segment was deleted by a trim after its header was read.
+            e if e.is_not_found() => {}
+            e => self.troubles.push(Trouble::new(path, e)),
         }
     }
 
-    /// Validates the predecessor `named`. Returns the segment to read next and, if it is that
-    /// predecessor, its record.
-    fn older(
-        &mut self,
-        header: &SegmentHeader,
-        named: Predecessor,
-        newer: &ScannedSegment,
-    ) -> Option<(SegmentId, Option<Predecessor>)> {
-        if self.fs.is_part() {
-            return None;
-        }
-        let path = segment_path(self.fs, named.id);
-        let older = self.headers.valid.range(..header.id);
-        let same =
-            |(_, (found, _)): &(&SegmentId, &(SegmentHeader, u64))| found.log_id == header.log_id;
-        let fallback = older.rev().find(same).map(|(&id, _)| (id, None));
-        let Some(&(found, len)) = self.headers.valid.get(&named.id) else {
-            let known = self.headers.findings.contains_key(&named.id)
-                || self.headers.troubles.iter().any(|trouble| trouble.concerns(&path));
-            if !known {
-                let group0 = newer.group0().filter(|_| !header.groups);
-                let last = group0
-                    .and_then(|group0| group0.initial_range)
-                    .and_then(|(_, next)| next.checked_sub(1));
-                let finding = Finding::new(Code::W301, Severity::Error, path).with_detail(format!(
-                    "segment {} names it as its predecessor and needs it{}",
-                    header.id,
-                    last.map_or(String::new(), |last| format!(" for entries up to {last}"))
-                ));
-                self.findings.push(finding);
-            }
-            return fallback;
+    /// Returns the segment that `link` names or, if that is lost, the next older one.
+    fn resolve(&mut self, walk: &ChainWalk<'_>, link: &Link) -> Option<ScanJob> {
+        let (segment, successor) = (link.record.id, link.successor);
+        let path = segment_path(self.fs, segment);
+        let error = |code, detail: &str| {
+            Finding::error(
+                code,
+                &path,
+                format!("{detail}segment {successor} names as its predecessor"),
+            )
         };
-        if found.log_id != header.log_id {
-            let detail = format!("found log {}, expected {}", found.log_id, header.log_id);
-            self.findings.push(Finding::new(Code::W303, Severity::Error, path).with_detail(detail));
-            return fallback;
-        }
-        if found.salt != named.salt || named.id >= header.id {
-            let detail =
-                format!("not the file that segment {} names as its predecessor", header.id);
-            self.findings.push(Finding::new(Code::W302, Severity::Error, path).with_detail(detail));
-            return fallback.filter(|_| named.id < header.id);
-        }
-        if len < named.sealed_len {
+        let finding = match self.headers.job(segment, Some(link.record)) {
+            Some(job) => match walk.check(link, &job.header) {
+                Ok(()) => return Some(job),
+                Err(Mismatch::OtherSegment) => Some(error(Code::W302, "not the file that ")),
+                Err(Mismatch::ForeignLog) => Some(self.headers.foreign_log(self.fs, segment)),
+            },
+            // The file could not be read, so it may be intact.
+            None if self.headers.troubles.iter().any(|trouble| trouble.concerns(&path)) => None,
+            None => {
+                let bad_header = self.headers.findings.get(&segment).cloned();
+                bad_header.or_else(|| Some(error(Code::W301, "the file that ")))
+            }
+        };
+        let lost = |finding| LostBatches { segment, finding, writers: walk.skip(link).writers };
+        self.lost.extend(finding.map(lost));
+        self.headers.job(walk.newest_before(link)?, None)
+    }
+
+    /// Checks that a sealed segment of `len` bytes ends where its successor records.
+    fn check_end(&mut self, scanned: &ScannedSegment, len: u64, link: &Link) {
+        let Link { successor, record: Predecessor { id, sealed_len, last_seq, .. } } = *link;
+        let first_seq = scanned.header.predecessor.map_or(0, |record| record.last_seq);
+        let seq = scanned.scan.as_ref().map_or(first_seq, |scan| scan.ending.seq);
+        let mut report = |code, detail: String, offset, len| {
+            let finding = Finding::error(code, segment_path(self.fs, id), detail).at(offset, len);
+            let writers = Writers::after(self.fs, seq, link);
+            self.lost.push(LostBatches { segment: id, finding, writers });
+        };
+        if len < sealed_len {
             let detail = format!(
-                "the file has {len} bytes, but segment {} records that {} were durable",
-                header.id, named.sealed_len
+                "the file has {len} bytes, but segment {successor} records that {sealed_len} were \
+                 durable"
             );
-            let finding = Finding::new(Code::W302, Severity::Error, path);
-            self.findings.push(finding.at(len, named.sealed_len - len).with_detail(detail));
+            report(Code::W302, detail, len, sealed_len - len);
         }
-        Some((named.id, Some(named)))
+        if let Some(scan) = scanned.scan.as_ref().filter(|_| seq != last_seq)
+            && scan.findings.list.iter().all(|finding| finding.severity < Severity::Error)
+        {
+            let detail = format!(
+                "the last batch has sequence {seq} but the next segment records {last_seq}"
+            );
+            report(Code::W205, detail, scan.ending.valid_end, 0);
+        }
     }
 
     /// Checks a segment's index file. A missing or corrupt one is rebuilt by the next open.
     fn check_index(&mut self, scanned: &ScannedSegment) {
-        let id = scanned.header.id;
-        let path = self.fs.root().join(index_name(id));
-        let there = self.fs.open(Dir::Root, &index_name(id), Access::Read).is_ok();
-        let detail = match (scanned.sealed.is_some(), scanned.indexed, there) {
-            (true, true, _) | (false, _, false) => return,
-            (true, false, true) if is_flagged_damaged(self.fs, scanned) => return,
-            (true, false, true) => "it is corrupt or describes another segment",
-            (true, false, false) => "it is missing",
-            (false, ..) if id != self.headers.newest => return,
-            (false, _, true) => return self.check_sealed_top(scanned, &path),
-        };
-        let finding = Finding::new(Code::W104, Severity::Warning, path)
-            .with_detail(format!("{detail}: the next open rebuilds it from the segment"));
-        self.findings.push(finding);
-    }
-
-    /// Checks an index file of the newest segment. Only sealed segments have one, so a matching
-    /// index file shows that the successor is missing.
-    fn check_sealed_top(&mut self, scanned: &ScannedSegment, path: &Path) {
-        let id = scanned.header.id;
-        let finding = if indexed_end(self.fs, &scanned.header).is_some() {
-            let successor = segment_path(self.fs, id.saturating_add(1));
-            Finding::new(Code::W301, Severity::Error, successor).with_detail(format!(
-                "the index file {} shows that segment {id} was sealed, so a newer one existed",
-                index_name(id)
-            ))
-        } else {
-            Finding::new(Code::W104, Severity::Warning, path)
-                .with_detail("it belongs to no sealed segment and will be rebuilt or deleted")
-        };
-        self.findings.push(finding);
-    }
-}
-
-/// Returns whether the index file flags its segment as damaged, which forces a full scan.
-fn is_flagged_damaged(fs: &dyn Fs, scanned: &ScannedSegment) -> bool {
-    let sealed = scanned.sealed.map(|sealed| (sealed.sealed_len, sealed.last_seq));
-    let identity = sealed.map(|sealed| SegmentIdentity::of(&scanned.header, sealed).damaged());
-    identity.is_some() && identity_of(fs, &scanned.header) == identity
-}
-
-/// Returns the sealed length and last sequence number from the segment's index file. If no
-/// successor records them too, the successor has been lost.
-pub(crate) fn indexed_end(fs: &dyn Fs, header: &SegmentHeader) -> Option<Predecessor> {
-    let found = identity_of(fs, header)?;
-    let is_same = (found.log_id, found.salt) == (header.log_id, header.salt);
-    let SegmentIdentity { id, salt, end, last_seq, .. } = found;
-    is_same.then_some(Predecessor { id, salt, sealed_len: end, last_seq })
-}
-
-/// How far back the chain extends, under the same rules as an open.
-#[derive(Clone, Copy)]
-enum ChainExtent {
-    /// For a single log: while older segments may hold entries from this first index on. If damage
-    /// hides the first index, all segments are included.
-    Entry(Option<Index>),
-    /// For a multi-group store: back to the oldest needed segment, as recorded in the newest one.
-    Segment(SegmentId),
-}
-
-impl ChainExtent {
-    fn of(top: &ScannedSegment) -> Self {
-        let scan = top.scan.as_ref();
-        if top.header.groups {
-            return Self::Segment(scan.map_or(0, |scan| scan.hard_states.shared.oldest_segment));
+        let (id, name) = (scanned.header.id, index_name(scanned.header.id));
+        if scanned.indexed || (scanned.sealed.is_none() && id != self.headers.newest) {
+            return;
         }
-        let group0 =
-            scan.and_then(|scan| scan.logs.get(&0)).filter(|group0| group0.initial.is_some());
-        Self::Entry(group0.map(|group0| group0.current.first))
+        let exists = self.fs.open(Dir::Root, &name, Access::Read).is_ok();
+        let warning = |detail| Finding::warning(Code::W104, self.fs.root().join(&name), detail);
+        let rebuilt = |why| warning(format!("{why}: the next open rebuilds it from the segment"));
+        self.findings.push(match (scanned.sealed, read_sealed_end(self.fs, &scanned.header)) {
+            // The index file flags its segment as damaged, which forces a full scan.
+            (Some(sealed), Some(indexed)) if indexed == Predecessor { last_seq: 0, ..sealed } => return,
+            (Some(_), _) if exists => rebuilt("it is corrupt or describes another segment"),
+            (Some(_), _) => rebuilt("it is missing"),
+            // Only a sealed segment has an index file, so the successor is missing.
+            (None, Some(_)) => {
+                let detail = format!(
+                    "the index file {name} shows that segment {id} was sealed, so a newer one existed"
+                );
+                Finding::error(Code::W301, segment_path(self.fs, id.saturating_add(1)), detail)
+            }
+            (None, None) if exists => {
+                warning("it belongs to no sealed segment and will be rebuilt or deleted".to_owned())
+            }
+            (None, None) => return,
+        });
     }
+}
 
-    /// Returns whether the chain includes a segment older than this one.
-    fn beyond(self, scanned: &ScannedSegment) -> bool {
-        let group0 = scanned.group0();
-        match (self, group0.and_then(Contribution::older_end)) {
-            (Self::Segment(oldest), _) => scanned.header.id > oldest,
-            (Self::Entry(Some(first)), Some(older)) => retention::needs_older(
-                older,
-                first,
-                group0.and_then(|group0| group0.lowest_truncation),
-            ),
-            (Self::Entry(_), _) => true,
-        }
+impl SegmentHeaders {
+    /// Returns the finding for a segment that [`ChainWalk`] classifies as foreign.
+    pub(super) fn foreign_log(&self, fs: &dyn Fs, id: SegmentId) -> Finding {
+        let log_id = |found: Option<&(SegmentHeader, u64)>| {
+            found.map(|(header, _)| header.log_id).unwrap_or_default()
+        };
+        let (found, expected) =
+            (log_id(self.valid.get(&id)), log_id(self.valid.values().next_back()));
+        let detail = match found == expected {
+            true => format!("found log {found}, but at least half of the segments have another id"),
+            false => format!("found log {found}, expected {expected}"),
+        };
+        Finding::error(Code::W303, segment_path(fs, id), detail)
     }
 }

@@ -3,20 +3,22 @@
 //!
 //! Contributions come from segment scans or index files. This module does no I/O.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, ops::Range};
 
 use crate::{
     entry::{EntryId, Index},
-    group::index::rewritten::RewrittenRun,
+    group::index::{file::GroupListing, rewritten::RewrittenRun},
     inspect::{finding::Finding, report::Contents},
 };
 
 /// The changes that one segment made to one group's log.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Contribution {
-    /// The index range at the start of the segment (first index and one past the last). If read
-    /// from a multi-group index file, this is an empty range at the segment's first entry.
+    /// The index range at the start of the segment (first index and one past the last), if its
+    /// State was read.
     pub(crate) initial_range: Option<(Index, Index)>,
+    /// The first appended index according to the index file, if that replaced a scan.
+    pub(crate) first_listed: Option<Index>,
     /// The lowest index from which the segment truncates the log.
     pub(crate) lowest_truncation: Option<Index>,
     /// The next index at the end of the segment, if the scan or the index file shows it.
@@ -32,29 +34,42 @@ pub(crate) struct Contribution {
 }
 
 impl Contribution {
-    /// Returns one past the last index in older segments: 0 if the log was empty, `None` if
-    /// unknown.
-    pub(crate) fn older_end(&self) -> Option<Index> {
-        self.initial_range.map(|(first, next)| if first == next { 0 } else { next })
+    /// Converts a group's part of an index file.
+    pub(crate) fn listed(GroupListing { index, rows, .. }: GroupListing) -> Self {
+        let indexes = (rows.first < rows.next).then(|| (rows.first, rows.next - 1));
+        let (entries, bytes) = (rows.next.saturating_sub(rows.first), rows.bytes);
+        Self {
+            first_listed: indexes.map(|(first, _)| first),
+            lowest_truncation: index.lowest_truncation,
+            next: Some(index.next),
+            refills: index.refills.iter().map(|&(index, offset)| (index, offset.into())).collect(),
+            rewritten: index.rewritten,
+            contents: Contents { entries, bytes, indexes, ..Contents::default() },
+            ..Self::default()
+        }
+    }
+
+    /// Returns the index at which the segment continues the log of the older segments.
+    pub(crate) fn begins(&self) -> Option<Index> {
+        self.initial_range.map(|(_, next)| next).or(self.first_listed)
     }
 
     /// Returns the best estimate of the next index at the end of the segment.
     pub(crate) fn known_end(&self) -> Index {
         let last = self.contents.indexes.map(|(_, last)| last.saturating_add(1));
-        self.next.or(last).or(self.initial_range.map(|(_, next)| next)).unwrap_or(0)
+        self.next.or(last).or(self.begins()).unwrap_or(0)
     }
 
     /// Returns whether the segment changed none of the group's entries.
     pub(crate) fn is_empty(&self) -> bool {
-        let Self { lowest_truncation: cut, refills, rewritten, contents, bad, .. } = self;
-        let nothing = refills.is_empty() && rewritten.is_empty() && bad.is_empty();
-        nothing && cut.is_none() && contents.entries == 0
+        let Self { lowest_truncation, refills, rewritten, contents, bad, .. } = self;
+        let has_no_copies = refills.is_empty() && rewritten.is_empty() && bad.is_empty();
+        has_no_copies && lowest_truncation.is_none() && contents.entries == 0
     }
 
     /// Returns the lowest index at which this segment can hold an appended entry.
     fn low(&self) -> Option<Index> {
-        let begins = self.initial_range.map(|(_, next)| next);
-        let low = begins.or(self.contents.indexes.map(|(low, _)| low))?;
+        let low = self.begins().or(self.contents.indexes.map(|(low, _)| low))?;
         Some(low.min(self.lowest_truncation.unwrap_or(Index::MAX)))
     }
 
@@ -85,69 +100,62 @@ pub(crate) struct LiveRange {
 /// yields the contribution of each segment, newest first.
 pub(crate) fn live_ranges<'a>(
     all: impl Iterator<Item = Option<&'a Contribution>>,
-    window: (Index, Index),
+    window: Range<Index>,
 ) -> Vec<LiveRange> {
-    let mut taken = BTreeMap::new();
-    let (first, next) = window;
+    let mut covered = BTreeMap::new();
     // `clip` is the lowest index that a newer segment truncated. `begins` is the index at which the
     // next newer segment starts, and so where this segment's entries end.
-    let (mut clip, mut begins) = (next, None);
+    let (mut clip, mut begins) = (window.end, None);
     for (segment_pos, contribution) in all.enumerate() {
         let Some(contribution) = contribution else { continue };
         for &RewrittenRun { first: id, next, offset, bytes } in &contribution.rewritten {
-            let (low, high) = (id.index.max(first), next.min(clip));
-            let rewritten = Some(u64::from(offset));
-            put(
-                &mut taken,
-                LiveRange { segment_pos, rewritten, first: low, next: high, bytes: bytes.into() },
-            );
+            let (first, next) = (id.index.max(window.start), next.min(clip));
+            let (rewritten, bytes) = (Some(offset.into()), bytes.into());
+            insert(&mut covered, LiveRange { segment_pos, rewritten, first, next, bytes });
         }
-        let ends = begins.or(contribution.next).unwrap_or(next);
+        let ends = begins.or(contribution.next).unwrap_or(window.end);
         if let Some(low) = contribution.low() {
-            let (low, high) = (low.max(first), ends.min(clip));
-            let bytes = contribution.bytes_of(high.saturating_sub(low));
-            put(
-                &mut taken,
-                LiveRange { segment_pos, rewritten: None, first: low, next: high, bytes },
-            );
+            let (first, next) = (low.max(window.start), ends.min(clip));
+            let bytes = contribution.bytes_of(next.saturating_sub(first));
+            insert(&mut covered, LiveRange { segment_pos, rewritten: None, first, next, bytes });
         }
-        begins = contribution.initial_range.map(|(_, next)| next);
+        begins = contribution.begins();
         clip = clip.min(contribution.lowest_truncation.unwrap_or(Index::MAX));
     }
-    taken.into_values().collect()
+    covered.into_values().collect()
 }
 
 /// Inserts the parts of a range that no newer segment already covers.
-fn put(taken: &mut BTreeMap<Index, LiveRange>, range: LiveRange) {
+fn insert(covered: &mut BTreeMap<Index, LiveRange>, range: LiveRange) {
     let (mut from, all) = (range.first, range.next.saturating_sub(range.first).max(1));
     while from < range.next {
-        let before = taken.range(..=from).next_back().map_or(0, |(_, newer)| newer.next);
+        let before = covered.range(..=from).next_back().map_or(0, |(_, newer)| newer.next);
         if before > from {
             from = before;
             continue;
         }
-        let following = taken.range(from..).next().map_or(range.next, |(&begins, _)| begins);
+        let following = covered.range(from..).next().map_or(range.next, |(&begins, _)| begins);
         let next = following.min(range.next);
         let bytes = u128::from(range.bytes) * u128::from(next - from) / u128::from(all);
         let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
-        taken.insert(from, LiveRange { first: from, next, bytes, ..range });
+        covered.insert(from, LiveRange { first: from, next, bytes, ..range });
         from = next;
     }
 }
 
-/// Returns the first and last index of the first gap that the ranges leave in `first..next`.
+/// Returns the first and last index of the first gap that the ranges leave in `window`.
 pub(crate) fn first_missing_range(
     ranges: &[LiveRange],
-    (first, next): (Index, Index),
+    window: Range<Index>,
 ) -> Option<(Index, Index)> {
-    let mut at = first;
+    let mut at = window.start;
     for range in ranges {
         if range.first > at {
             return Some((at, range.first - 1));
         }
         at = range.next;
     }
-    (at < next).then(|| (at, next - 1))
+    (at < window.end).then(|| (at, window.end - 1))
 }
 
 #[cfg(test)]
@@ -166,11 +174,11 @@ mod tests {
         }
     }
 
-    fn moved(first: u64, next: u64) -> RewrittenRun {
+    fn rewritten(first: u64, next: u64) -> RewrittenRun {
         RewrittenRun { first: EntryId::new(first, 1), next, offset: 9000, bytes: 7 }
     }
 
-    fn found(all: &[Contribution], window: (u64, u64)) -> Vec<(usize, bool, u64, u64)> {
+    fn found(all: &[Contribution], window: Range<u64>) -> Vec<(usize, bool, u64, u64)> {
         let ranges = live_ranges(all.iter().map(Some), window);
         ranges.iter().map(|p| (p.segment_pos, p.rewritten.is_some(), p.first, p.next)).collect()
     }
@@ -178,7 +186,7 @@ mod tests {
     #[test]
     fn the_newest_copy_of_an_entry_is_the_live_one() {
         let mut newest = contribution(91, 131, None);
-        newest.rewritten = vec![moved(1, 21), moved(50, 60)];
+        newest.rewritten = vec![rewritten(1, 21), rewritten(50, 60)];
         let all = [newest, contribution(41, 91, None), contribution(1, 41, None)];
         let wanted = [
             (0, true, 5, 21),
@@ -188,24 +196,21 @@ mod tests {
             (1, false, 60, 91),
             (0, false, 91, 131),
         ];
-        assert_eq!(found(&all, (5, 131)), wanted);
-        assert_eq!(found(&all[..2], (5, 131))[0], (0, true, 5, 21));
-        let ranges = live_ranges(all[..2].iter().map(Some), (5, 131));
-        assert_eq!(first_missing_range(&ranges, (5, 131)), Some((21, 40)));
+        assert_eq!(found(&all, 5..131), wanted);
+        assert_eq!(found(&all[..2], 5..131)[0], (0, true, 5, 21));
+        let ranges = live_ranges(all[..2].iter().map(Some), 5..131);
+        assert_eq!(first_missing_range(&ranges, 5..131), Some((21, 40)));
     }
 
     #[test]
     fn truncated_entries_are_excluded_and_only_real_gaps_are_missing() {
         let all = [contribution(91, 80, Some(70)), contribution(41, 91, None)];
-        assert_eq!(found(&all, (41, 80)), [(1, false, 41, 70), (0, false, 70, 80)]);
+        assert_eq!(found(&all, 41..80), [(1, false, 41, 70), (0, false, 70, 80)]);
+        assert_eq!(first_missing_range(&live_ranges(all.iter().map(Some), 41..80), 41..80), None);
         assert_eq!(
-            first_missing_range(&live_ranges(all.iter().map(Some), (41, 80)), (41, 80)),
-            None
-        );
-        assert_eq!(
-            first_missing_range(&live_ranges(all.iter().map(Some), (41, 82)), (41, 82)),
+            first_missing_range(&live_ranges(all.iter().map(Some), 41..82), 41..82),
             Some((80, 81))
         );
-        assert_eq!(first_missing_range(&[], (7, 7)), None);
+        assert_eq!(first_missing_range(&[], 7..7), None);
     }
 }

@@ -160,7 +160,7 @@ pub fn diff_of_group(all: &[&dyn Fs], group: Option<u64>) -> Result<DiffReport> 
 struct ComparedEntry {
     id: EntryId,
     /// The length and CRC of the payload, or `None` if only the id is known.
-    sum: Option<(u64, u32)>,
+    checksum: Option<(u64, u32)>,
 }
 
 /// Sends the entries of `window` to the comparison. Returns the number of unreadable entries.
@@ -169,8 +169,8 @@ fn read(fs: &dyn Fs, window: &Window, to: &SyncSender<Vec<ComparedEntry>>) -> Re
     window.entries(fs, 0..=Index::MAX, &mut |row| {
         match row {
             Live::Entry(entry) => {
-                let sum = Some((entry.payload.len() as u64, entry.crc));
-                chunk.push(ComparedEntry { id: entry.id, sum });
+                let checksum = Some((entry.payload.len() as u64, entry.crc));
+                chunk.push(ComparedEntry { id: entry.id, checksum });
             }
             Live::Missing((first, last), _) => missing += last - first + 1,
         }
@@ -212,7 +212,7 @@ impl Comparison {
         let extras = windows.iter().map(|window| {
             let summary = &window.report().summary;
             let known = summary.prev.into_iter().chain(summary.mark.map(|mark| mark.id));
-            known.map(|id| (id.index, ComparedEntry { id, sum: None })).collect()
+            known.map(|id| (id.index, ComparedEntry { id, checksum: None })).collect()
         });
         let is_undamaged =
             |window: &Window| window.report().outcome().code() <= Outcome::Heals.code();
@@ -228,16 +228,16 @@ impl Comparison {
 
     fn run(&mut self, streams: &mut [EntryStream]) {
         loop {
-            let heads = streams.iter_mut().filter_map(|stream| stream.peek());
-            let heads = heads.map(|seen| seen.id.index);
+            let fronts = streams.iter_mut().filter_map(|stream| stream.peek());
+            let fronts = fronts.map(|entry| entry.id.index);
             let known = self.extras.iter().filter_map(|extra| extra.keys().next().copied());
-            let Some(index) = heads.chain(known).min() else { return };
+            let Some(index) = fronts.chain(known).min() else { return };
             let row: Vec<Option<ComparedEntry>> = streams
                 .iter_mut()
                 .zip(&mut self.extras)
                 .map(|(stream, extra)| {
                     let known = extra.remove(&index);
-                    stream.next_if(|seen| seen.id.index == index).or(known)
+                    stream.next_if(|entry| entry.id.index == index).or(known)
                 })
                 .collect();
             self.row(index, &row);
@@ -251,7 +251,7 @@ impl Comparison {
             present += 1;
             for (a, left) in row.iter().enumerate().take(b) {
                 if let Some(left) = left {
-                    self.pair((a, b), index, (left, right));
+                    self.pair((a, b), left, right);
                 }
             }
         }
@@ -261,16 +261,13 @@ impl Comparison {
         }
     }
 
-    fn pair(
-        &mut self,
-        replicas: (usize, usize),
-        index: Index,
-        (left, right): (&ComparedEntry, &ComparedEntry),
-    ) {
+    fn pair(&mut self, replicas: (usize, usize), left: &ComparedEntry, right: &ComparedEntry) {
+        let index = left.id.index;
         let same_id = (left.id.term, left.id.tag) == (right.id.term, right.id.tag);
-        let other_bytes = left.sum.zip(right.sum).is_some_and(|(left, right)| left != right);
+        let payloads_differ =
+            left.checksum.zip(right.checksum).is_some_and(|(left, right)| left != right);
         let are_undamaged = self.undamaged[replicas.0] && self.undamaged[replicas.1];
-        if same_id && !other_bytes {
+        if same_id && !payloads_differ {
             if let Some(difference) = self.differences.get_mut(&replicas).filter(|_| are_undamaged)
             {
                 difference.breaks.get_or_insert(Broken::Behind(index));
@@ -335,9 +332,8 @@ fn finding(
         None => format!("{terms}: one log is damaged, which may hide what replaced these entries"),
         Some(broken) => format!("{terms}; {broken}"),
     };
-    Finding::new(code, severity, file)
+    Finding::new(code, severity, file, detail)
         .entries(Some((difference.index, difference.last)), Some(right.term))
-        .with_detail(detail)
 }
 
 impl std::fmt::Display for Broken {

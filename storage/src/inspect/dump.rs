@@ -8,37 +8,35 @@
 
 mod follow;
 
-use std::{
-    ops::{ControlFlow, RangeInclusive},
-    path::Path,
-};
+use std::ops::{ControlFlow, RangeInclusive};
 
 pub use follow::follow;
 
 use crate::{
     batch::{
-        Section, SnapshotMark,
-        groups::{GroupNumber, NewGroup, read::SectionBody},
-        state::LogState,
+        Class, Section, SectionBody, SnapshotMark,
+        groups::{GroupNumber, changes::GroupChanges, rows::StateRow},
     },
     entry::{EntryId, Index, Term},
     error::Result,
     fs::Fs,
     hard_state::HardState,
     inspect::{
-        finding::{Code, Finding, Severity, Trouble},
-        group_filter::{concerns, sections},
+        finding::{Code, Finding, Trouble},
         report::{Role, SegmentReport, VerifyReport},
         verify::{VerifyOptions, verify},
     },
     layout::SegmentId,
     segment::{
         file::SegmentFile,
-        scan::{FoundBatch, ReadContext},
+        scan::FoundBatch,
         verdict::Verdict,
         walk::{BadBody, WalkEvent},
     },
 };
+
+/// The maximum number of damage rows that are added to the report.
+const DAMAGE_MAX: usize = 1000;
 
 /// Selects the rows of a dump. The default selects everything.
 #[derive(Clone, Debug, Default)]
@@ -192,8 +190,6 @@ fn dump_to(
     options: &DumpOptions,
     each: &mut dyn FnMut(Row<'_>) -> ControlFlow<()>,
 ) -> Result<(VerifyReport, Option<ResumePoint>)> {
-    /// The maximum number of damage rows that are added to the report.
-    const KEPT_MAX: usize = 1000;
     let mut position = None;
     let quick = VerifyOptions::new().quick(true).group(options.group);
     let mut report = verify(fs, quick, &mut |_| {})?;
@@ -204,45 +200,40 @@ fn dump_to(
         let (low, high) = options.indexes.map_or((0, Index::MAX), |given| given.into_inner());
         options.indexes = Some(low.max(from)..=high);
     }
-    let whole_files: Vec<_> =
-        report.findings.iter().filter(|f| f.is_lost_file()).cloned().collect();
-    let mut whole_files = whole_files.into_iter().peekable();
-    let (mut damage, mut troubles) = (Vec::new(), Vec::new());
-    let mut flow = ControlFlow::Continue(());
-    for segment in chosen(&report, &options) {
+    let mut emitter = RowEmitter { options: &options, group, each, damage: Vec::new() };
+    let mut lost_files = report.findings.iter().filter(|finding| finding.is_lost_file()).peekable();
+    let (mut flow, mut troubles) = (ControlFlow::Continue(()), Vec::new());
+    for segment in selected_segments(&report, &options) {
         while flow.is_continue()
-            && let Some(finding) = whole_files.next_if(|f| f.file <= segment.file)
+            && let Some(finding) = lost_files.next_if(|finding| finding.file <= segment.file)
         {
-            flow = each(Row::Damage(finding));
+            flow = (emitter.each)(Row::Damage(finding.clone()));
         }
         if flow.is_break() || segment.role == Role::Unreadable {
             continue;
         }
-        let live = report.lock.may_be_live();
-        let (options, id) = (&options, segment.id);
-        let mut emitter =
-            RowEmitter { options, group, segment: id, fs, each, findings: &mut damage, live };
-        match emitter.segment(segment) {
-            Ok((next, stopped)) => (flow, position) = (next, stopped),
+        match emitter.segment(fs, segment, report.lock.may_be_live()) {
+            Ok((next, stopped)) => (flow, position) = (next, Some(stopped)),
+            // The segment was deleted by a trim after the directory was listed.
+            Err(e) if e.is_not_found() => position = None,
             Err(e) => troubles.push(Trouble::new(segment.file.clone(), e)),
         }
-        damage.truncate(KEPT_MAX);
     }
-    while flow.is_continue()
-        && let Some(finding) = whole_files.next()
-    {
-        flow = each(Row::Damage(finding));
+    if flow.is_continue() {
+        flow = lost_files.try_for_each(|finding| (emitter.each)(Row::Damage(finding.clone())));
     }
+    let mut damage = emitter.damage;
+    damage.retain(|finding| !report.findings.iter().any(|known| known.is_same(finding)));
+    report.findings.splice(..0, damage);
     report.troubles.extend(troubles);
-    let known = std::mem::take(&mut report.findings);
-    let new = damage.into_iter().filter(|finding| !known.iter().any(|old| old.is_same(finding)));
-    report.findings = new.collect();
-    report.findings.extend(known);
     Ok((report, position.filter(|_| flow.is_continue())))
 }
 
 /// Returns the segments that may hold the selected rows, oldest first.
-fn chosen<'a>(report: &'a VerifyReport, options: &DumpOptions) -> Vec<&'a SegmentReport> {
+fn selected_segments<'a>(
+    report: &'a VerifyReport,
+    options: &DumpOptions,
+) -> Vec<&'a SegmentReport> {
     if let Some(id) = options.segment {
         return report.segments.iter().filter(|segment| segment.id == id).collect();
     }
@@ -258,127 +249,107 @@ fn chosen<'a>(report: &'a VerifyReport, options: &DumpOptions) -> Vec<&'a Segmen
 }
 
 /// The position after the batch with sequence number `seq`, from which a dump can continue.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct ResumePoint {
     segment: SegmentId,
     offset: u64,
     seq: u64,
 }
 
-/// Turns the events of one segment into rows.
+/// Turns the events of segment walks into rows.
 struct RowEmitter<'a, 'e> {
     options: &'a DumpOptions,
     group: GroupNumber,
-    segment: SegmentId,
-    fs: &'a dyn Fs,
-    each: &'e mut dyn FnMut(Row<'_>) -> ControlFlow<()>,
-    findings: &'e mut Vec<Finding>,
-    live: bool,
+    each: &'a mut (dyn FnMut(Row<'_>) -> ControlFlow<()> + 'e),
+    /// The first damage rows that were emitted.
+    damage: Vec<Finding>,
 }
 
 impl RowEmitter<'_, '_> {
-    fn segment(&mut self, row: &SegmentReport) -> Result<(ControlFlow<()>, Option<ResumePoint>)> {
-        let found = match SegmentFile::open_any(self.fs, row.id) {
-            // The segment was deleted by a trim after the directory was listed.
-            Err(e) if e.is_not_found() => {
-                return Ok((ControlFlow::Continue(()), None));
-            }
-            other => SegmentFile { last_seq: row.last_seq, ..other? },
-        };
-        let sealed = (row.role == Role::Sealed).then_some(row.end);
-        let context = found.read_context(sealed);
-        let mut flow = ControlFlow::Continue(());
-        let (ending, _) = found.walk(sealed, true, |event| {
-            flow = self.on_event((&found.path, &context), event);
-            flow
-        })?;
-        let stopped = ResumePoint { segment: row.id, offset: ending.valid_end, seq: ending.seq };
-        if flow.is_continue() && ending.verdict == Verdict::Unproven {
-            let severity = if self.live { Severity::Note } else { Severity::Warning };
-            let detail = if found.header.recycled && ending.dropped == 0 {
-                "the segment is recycled: stale data follows its last batch"
-            } else {
-                "no later record shows that it was durable"
-            };
-            let finding = Finding::new(Code::W101, severity, found.path)
-                .at(ending.valid_end, ending.dropped)
-                .with_verdict(ending.verdict, ending.evidence)
-                .with_detail(detail);
-            return Ok((self.damage(finding), Some(stopped)));
-        }
-        Ok((flow, Some(stopped)))
-    }
-
-    fn damage(&mut self, finding: Finding) -> ControlFlow<()> {
-        self.findings.push(finding.clone());
-        (self.each)(Row::Damage(finding))
-    }
-
-    fn on_event(
+    fn segment(
         &mut self,
-        (path, context): (&Path, &ReadContext),
-        event: WalkEvent<'_>,
-    ) -> ControlFlow<()> {
+        fs: &dyn Fs,
+        row: &SegmentReport,
+        is_live: bool,
+    ) -> Result<(ControlFlow<()>, ResumePoint)> {
+        let file = SegmentFile { last_seq: row.last_seq, ..SegmentFile::open_any(fs, row.id)? };
+        let mut flow = ControlFlow::Continue(());
+        let (ending, _) =
+            file.walk((row.role == Role::Sealed).then_some(row.end), true, |event| {
+                flow = self.on_event(&file, event);
+                flow
+            })?;
+        if flow.is_continue() && ending.verdict == Verdict::Unproven {
+            flow = self.damage(Finding::unproven_tail(&file.path, &file.header, &ending, is_live));
+        }
+        Ok((flow, ResumePoint { segment: row.id, offset: ending.valid_end, seq: ending.seq }))
+    }
+
+    fn on_event(&mut self, file: &SegmentFile, event: WalkEvent<'_>) -> ControlFlow<()> {
+        let (segment, path, group) = (file.header.id, &file.path, self.group);
         match event {
-            WalkEvent::State(at, stated) => {
-                let row = stated.rows.into_iter().find(|row| row.number == self.group);
-                let Some(row) = row else { return ControlFlow::Continue(()) };
-                self.batch(at)?;
-                self.state(at, &row.state)
-            }
-            WalkEvent::Batch(_, _, group_changes) if !concerns(&group_changes, self.group) => {
+            WalkEvent::State(at, state) => {
+                for StateRow { state, .. } in state.rows.iter().filter(|row| row.number == group) {
+                    self.batch(segment, at)?;
+                    self.change(segment, at, ChangeRow::HardState(state.hard_state))?;
+                    if let Some(mark) = state.mark {
+                        self.change(segment, at, ChangeRow::SnapshotMark(mark))?;
+                    }
+                }
                 ControlFlow::Continue(())
             }
-            WalkEvent::Batch(at, bytes, _) => {
-                self.batch(at)?;
-                self.sections(context, (at, bytes), &[])
+            WalkEvent::Batch(at, bytes, changes) if concerns(&changes, group) => {
+                self.batch(segment, at)?;
+                self.sections(file, at, bytes)
             }
-            WalkEvent::BadBody(BadBody {
-                at,
-                bytes,
-                payloads,
-                only_payloads_bad,
-                evidence,
-                ..
-            }) => {
-                let ours = payloads.iter().filter(|payload| payload.number == self.group);
-                let bad: Vec<EntryId> =
-                    ours.filter(|_| only_payloads_bad).map(|payload| payload.id).collect();
-                if only_payloads_bad && bad.is_empty() && !payloads.is_empty() {
-                    // The corrupt payloads belong to other groups.
-                    return self.sections(context, (at, bytes), &[]);
-                }
-                self.batch(at)?;
-                self.sections(context, (at, bytes), &bad)?;
-                let ends = bad.first().zip(bad.last());
-                let code = if ends.is_some() { Code::W202 } else { Code::W201 };
-                let finding = Finding::new(code, Severity::Error, path)
-                    .at(at.offset, at.end() - at.offset)
-                    .entries(ends.map(|(a, b)| (a.index, b.index)), ends.map(|(a, _)| a.term))
-                    .with_verdict(Verdict::Corrupt, evidence)
-                    .with_detail(format!("{} bad payloads", bad.len()));
-                self.damage(finding)
-            }
+            WalkEvent::Batch(..) => ControlFlow::Continue(()),
+            WalkEvent::BadBody(bad) => self.bad_body(file, &bad),
             WalkEvent::Gap(gap) => self.damage(Finding::gap(path, &gap)),
             WalkEvent::MarkersMissing { from, to, evidence } => {
-                self.damage(Finding::markers_missing(path, (from, to), evidence))
+                self.damage(Finding::markers_missing(path, from, to, evidence))
             }
             WalkEvent::NotZero { from, to } => self.damage(Finding::not_zero(path, from, to)),
         }
     }
 
-    fn batch(&mut self, at: &FoundBatch) -> ControlFlow<()> {
-        if self.options.is_filtered() {
-            return ControlFlow::Continue(());
+    fn bad_body(&mut self, file: &SegmentFile, bad: &BadBody<'_>) -> ControlFlow<()> {
+        let BadBody { at, bytes, only_payloads_bad, evidence, .. } = *bad;
+        let own = bad.payloads.iter().filter(|bad| only_payloads_bad && bad.number == self.group);
+        let ids: Vec<EntryId> = own.map(|payload| payload.id).collect();
+        if only_payloads_bad && ids.is_empty() && !bad.payloads.is_empty() {
+            // The corrupt payloads belong to other groups.
+            return self.sections(file, at, bytes);
         }
+        self.batch(file.header.id, at)?;
+        self.sections(file, at, bytes)?;
+        let ends = ids.first().zip(ids.last());
+        let code = if ends.is_some() { Code::W202 } else { Code::W201 };
+        let finding = Finding::bad_body(code, &file.path, at, evidence)
+            .entries(ends.map(|(a, b)| (a.index, b.index)), ends.map(|(a, _)| a.term));
+        self.damage(finding.with_detail(format!("{} bad payloads", ids.len())))
+    }
+
+    fn damage(&mut self, finding: Finding) -> ControlFlow<()> {
+        if self.damage.len() < DAMAGE_MAX {
+            self.damage.push(finding.clone());
+        }
+        (self.each)(Row::Damage(finding))
+    }
+
+    /// Emits a batch or change row, unless an entry filter is set.
+    fn emit_unfiltered(&mut self, row: Row<'_>) -> ControlFlow<()> {
+        if self.options.is_filtered() { ControlFlow::Continue(()) } else { (self.each)(row) }
+    }
+
+    fn batch(&mut self, segment: SegmentId, at: &FoundBatch) -> ControlFlow<()> {
         let kind = match (at.state, at.header.is_marker()) {
             (true, _) => BatchKind::State,
             (false, true) => BatchKind::Marker,
             (false, false) => BatchKind::Batch,
         };
-        (self.each)(Row::Batch(BatchRow {
+        self.emit_unfiltered(Row::Batch(BatchRow {
             kind,
-            segment: self.segment,
+            segment,
             offset: at.offset,
             len: at.end() - at.offset,
             sequence: at.header.seq,
@@ -387,77 +358,69 @@ impl RowEmitter<'_, '_> {
         }))
     }
 
-    fn change(&mut self, at: &FoundBatch, change: ChangeRow) -> ControlFlow<()> {
-        if self.options.is_filtered() {
-            return ControlFlow::Continue(());
-        }
-        (self.each)(Row::Change(self.segment, at.offset, change))
-    }
-
-    fn state(&mut self, at: &FoundBatch, state: &LogState) -> ControlFlow<()> {
-        self.change(at, ChangeRow::HardState(state.hard_state))?;
-        match state.mark {
-            Some(mark) => self.change(at, ChangeRow::SnapshotMark(mark)),
-            None => ControlFlow::Continue(()),
-        }
-    }
-
-    fn sections(
+    fn change(
         &mut self,
-        context: &ReadContext,
-        (at, bytes): (&FoundBatch, &[u8]),
-        bad: &[EntryId],
+        segment: SegmentId,
+        at: &FoundBatch,
+        change: ChangeRow,
     ) -> ControlFlow<()> {
-        for content in sections(context, self.group, (&at.header, bytes)) {
-            let section = match content {
-                SectionBody::Log(section) => section,
-                SectionBody::Create(NewGroup { first, .. }) => {
-                    self.change(at, ChangeRow::Created(first))?;
-                    continue;
-                }
-                SectionBody::Destroy => {
-                    self.change(at, ChangeRow::Destroyed)?;
-                    continue;
-                }
-                SectionBody::Rewrite(run) => {
-                    self.change(at, ChangeRow::Carried(run.first.index, run.last()))?;
-                    continue;
-                }
-                SectionBody::RewriteLost(id, _) => {
-                    self.change(at, ChangeRow::Carried(id.index, id.index))?;
-                    continue;
-                }
-                SectionBody::StateRow(..) | SectionBody::Summary(_) => continue,
-            };
-            let change = match section {
-                Section::Entries(run) => {
-                    for i in 0..run.count {
-                        let id = run.id(run.first.index + Index::from(i));
-                        let payload = bytes.get(run.payload(i).0).unwrap_or_default();
-                        if self.options.shows(&id) {
-                            let sound = !bad.contains(&id);
-                            let (segment, offset) = (self.segment, at.offset);
-                            let row = EntryRow { id, segment, offset, payload, sound };
-                            (self.each)(Row::Entry(row))?;
-                        }
+        self.emit_unfiltered(Row::Change(segment, at.offset, change))
+    }
+
+    fn sections(&mut self, file: &SegmentFile, at: &FoundBatch, bytes: &[u8]) -> ControlFlow<()> {
+        let (segment, offset) = (file.header.id, at.offset);
+        for section in file.sections_of(self.group, at, bytes) {
+            if let SectionBody::Log(Section::Entries(run)) = section {
+                for i in 0..run.count {
+                    let id = run.id(run.first.index + Index::from(i));
+                    if self.options.shows(&id) {
+                        let (body, crc) = run.payload(i);
+                        let payload = bytes.get(body).unwrap_or_default();
+                        let sound = at.is_payload_valid(payload, crc);
+                        (self.each)(Row::Entry(EntryRow { id, segment, offset, payload, sound }))?;
                     }
-                    continue;
                 }
-                Section::HardState(hs) => ChangeRow::HardState(hs),
-                Section::Meta(slot) => {
-                    ChangeRow::Meta(slot.key, slot.class == crate::Class::Promise, slot.body.len())
-                }
-                Section::TruncateFrom(from) => ChangeRow::TruncateFrom(from),
-                Section::TrimBefore(first, _) => ChangeRow::TrimBefore(first),
-                Section::Reset(first, _) => ChangeRow::Reset(first),
-                Section::SnapshotMark(mark) => ChangeRow::SnapshotMark(mark),
-                Section::Refill { id, .. } => ChangeRow::Refill(id),
-                Section::AcknowledgeLoss => ChangeRow::AcknowledgeLoss,
-                Section::State(_) => continue,
-                Section::Unknown => ChangeRow::Unknown,
-            };
-            self.change(at, change)?;
+            } else if let Some(change) = ChangeRow::of(section) {
+                self.change(segment, at, change)?;
+            }
         }
         ControlFlow::Continue(())
+    }
+}
+
+impl ChangeRow {
+    /// Converts a section. Returns `None` for entries, State rows and summaries.
+    fn of(section: SectionBody<'_>) -> Option<Self> {
+        Some(match section {
+            SectionBody::Create(created) => Self::Created(created.first),
+            SectionBody::Destroy => Self::Destroyed,
+            SectionBody::Rewrite(run) => Self::Carried(run.first.index, run.last()),
+            SectionBody::RewriteLost(id, _) => Self::Carried(id.index, id.index),
+            SectionBody::StateRow(..) | SectionBody::Summary(_) => return None,
+            SectionBody::Log(section) => match section {
+                Section::HardState(hard_state) => Self::HardState(hard_state),
+                Section::Meta(slot) => {
+                    Self::Meta(slot.key, slot.class == Class::Promise, slot.body.len())
+                }
+                Section::TruncateFrom(from) => Self::TruncateFrom(from),
+                Section::TrimBefore(first, _) => Self::TrimBefore(first),
+                Section::Reset(first, _) => Self::Reset(first),
+                Section::SnapshotMark(mark) => Self::SnapshotMark(mark),
+                Section::Refill { id, .. } => Self::Refill(id),
+                Section::AcknowledgeLoss => Self::AcknowledgeLoss,
+                Section::Unknown => Self::Unknown,
+                Section::Entries(_) | Section::State(_) => return None,
+            },
+        })
+    }
+}
+
+/// Returns whether a batch changes `group` or is a marker, which applies to all groups.
+fn concerns(changes: &GroupChanges, group: GroupNumber) -> bool {
+    match changes {
+        GroupChanges::One(change) => change.number == group,
+        GroupChanges::Many(all) => all.iter().any(|change| change.number == group),
+        GroupChanges::Rewritten(all) => all.iter().any(|record| record.number() == group),
+        GroupChanges::Marker(_) => true,
     }
 }

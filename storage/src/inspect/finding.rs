@@ -12,8 +12,10 @@ use crate::{
     entry::{Index, Term},
     error::{Error, Evidence},
     segment::{
+        header::SegmentHeader,
+        scan::FoundBatch,
         verdict::Verdict,
-        walk::{Gap, GapCause},
+        walk::{Gap, GapCause, WalkEnd},
     },
 };
 
@@ -147,7 +149,7 @@ const NOT_ZERO: &str = "non-zero bytes in padding; no live data is affected";
 impl Finding {
     /// Returns a finding for non-zero bytes in padding, which nothing depends on.
     pub(crate) fn not_zero(file: impl Into<PathBuf>, from: u64, to: u64) -> Self {
-        Self::new(Code::W105, Severity::Warning, file).at(from, to - from).with_detail(NOT_ZERO)
+        Self::warning(Code::W105, file, NOT_ZERO).at(from, to - from)
     }
 
     /// Returns whether this finding is about non-zero padding, which needs no repair.
@@ -157,45 +159,78 @@ impl Finding {
 
     /// Returns whether this finding is an error about a missing or unusable segment file.
     pub(crate) fn is_lost_file(&self) -> bool {
-        let gone = [Code::W301, Code::W302, Code::W303, Code::W304];
-        self.severity == Severity::Error && gone.contains(&self.code)
+        let codes = [Code::W301, Code::W302, Code::W303, Code::W304];
+        self.severity == Severity::Error && codes.contains(&self.code)
+    }
+
+    /// Returns whether this is an error that makes the group unusable.
+    pub(crate) fn stops_group(&self, number: GroupNumber) -> bool {
+        self.severity == Severity::Error
+            && self.code != Code::W202
+            && self.numbers.contains(&number)
+    }
+
+    /// Returns a finding for a durable batch that has a valid header but a corrupt body.
+    pub(crate) fn bad_body(
+        code: Code,
+        file: &Path,
+        batch: &FoundBatch,
+        evidence: Evidence,
+    ) -> Self {
+        let finding = Self::error(code, file, "").at(batch.offset, batch.end() - batch.offset);
+        finding.with_verdict(Verdict::Corrupt, evidence)
+    }
+
+    /// Returns a finding for the bytes after the last valid batch, which may have been durable.
+    pub(crate) fn unproven_tail(
+        file: &Path,
+        header: &SegmentHeader,
+        ending: &WalkEnd,
+        is_live: bool,
+    ) -> Self {
+        let unproven = "no later record shows that it was durable";
+        let detail = match ending.later_header_count {
+            _ if is_live => "the running process may be in the middle of a write".to_owned(),
+            0 if header.recycled => {
+                "the segment is recycled and stale data follows its last batch; no record shows \
+                 whether durable batches were lost"
+                    .to_owned()
+            }
+            0 => unproven.to_owned(),
+            count => format!("{unproven}; valid batch headers after it: {count}"),
+        };
+        let severity = if is_live { Severity::Note } else { Severity::Warning };
+        Self::new(Code::W101, severity, file, detail)
+            .at(ending.valid_end, ending.dropped)
+            .with_verdict(ending.verdict, ending.evidence)
     }
 
     /// Returns a finding for a durable region that holds no valid batch.
     pub(crate) fn gap(file: impl Into<PathBuf>, gap: &Gap) -> Self {
-        let (code, detail) = match gap.cause {
+        let error = |code, detail: &str| Self::error(code, file, detail);
+        let finding = match gap.cause {
             GapCause::Malformed => {
-                (Code::W204, "a batch has a valid checksum but malformed contents".to_owned())
+                error(Code::W204, "a batch has a valid checksum but malformed contents")
             }
-            GapCause::NoState => {
-                (Code::W204, "the segment does not begin with a State batch".to_owned())
-            }
+            GapCause::NoState => error(Code::W204, "the segment does not begin with a State batch"),
             GapCause::Sequence(found) => {
-                (Code::W205, format!("found sequence {found}, expected {}", gap.seq))
+                error(Code::W205, &format!("found sequence {found}, expected {}", gap.seq))
             }
-            GapCause::Zeros => (Code::W201, "found zeros, expected a batch".to_owned()),
-            GapCause::NoHeader => (Code::W201, "no valid batch header at this offset".to_owned()),
-            GapCause::Length(len) => (Code::W203, format!("invalid length of {len} bytes")),
+            GapCause::Zeros => error(Code::W201, "found zeros, expected a batch"),
+            GapCause::NoHeader => error(Code::W201, "no valid batch header at this offset"),
+            GapCause::Length(len) => error(Code::W203, &format!("invalid length of {len} bytes")),
             GapCause::Checksum(stored, computed) => {
-                (Code::W201, format!("stored {stored:08x} computed {computed:08x}"))
+                error(Code::W201, &format!("stored {stored:08x} computed {computed:08x}"))
             }
-            GapCause::Numbers => (Code::W201, "invalid values in the batch header".to_owned()),
+            GapCause::Numbers => error(Code::W201, "invalid values in the batch header"),
         };
-        Self::new(code, Severity::Error, file)
-            .at(gap.from, gap.to - gap.from)
-            .with_verdict(Verdict::Corrupt, gap.evidence)
-            .with_detail(detail)
+        finding.at(gap.from, gap.to - gap.from).with_verdict(Verdict::Corrupt, gap.evidence)
     }
 
     /// Returns a finding for a region in which only markers are missing.
-    pub(crate) fn markers_missing(
-        file: impl Into<PathBuf>,
-        (from, to): (u64, u64),
-        evidence: Evidence,
-    ) -> Self {
-        Self::new(Code::W102, Severity::Warning, file)
-            .at(from, to.saturating_sub(from))
-            .with_verdict(Verdict::MarkersMissing, evidence)
+    pub(crate) fn markers_missing(file: &Path, from: u64, to: u64, evidence: Evidence) -> Self {
+        let finding = Self::warning(Code::W102, file, "").at(from, to.saturating_sub(from));
+        finding.with_verdict(Verdict::MarkersMissing, evidence)
     }
 
     /// Downgrades the finding because its data has since been truncated, trimmed or refilled.
@@ -204,7 +239,12 @@ impl Finding {
     }
 
     /// Returns a finding that concerns a whole file.
-    pub(crate) fn new(code: Code, severity: Severity, file: impl Into<PathBuf>) -> Self {
+    pub(crate) fn new(
+        code: Code,
+        severity: Severity,
+        file: impl Into<PathBuf>,
+        detail: impl fmt::Display,
+    ) -> Self {
         Self {
             code,
             severity,
@@ -215,10 +255,18 @@ impl Finding {
             term: None,
             verdict: None,
             evidence: None,
-            detail: String::new(),
+            detail: detail.to_string(),
             groups: Vec::new(),
             numbers: Vec::new(),
         }
+    }
+
+    pub(crate) fn error(code: Code, file: impl Into<PathBuf>, detail: impl fmt::Display) -> Self {
+        Self::new(code, Severity::Error, file, detail)
+    }
+
+    pub(crate) fn warning(code: Code, file: impl Into<PathBuf>, detail: impl fmt::Display) -> Self {
+        Self::new(code, Severity::Warning, file, detail)
     }
 
     /// Adds an affected group.

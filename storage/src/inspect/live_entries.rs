@@ -16,29 +16,19 @@ use std::{
 };
 
 use crate::{
-    batch::{
-        EntryRun, Section,
-        groups::{GroupNumber, read::SectionBody},
-    },
+    batch::{Section, SectionBody, groups::GroupNumber},
     entry::{EntryId, Index},
     error::Result,
     fs::Fs,
     inspect::{
         contribution::{LiveRange, live_ranges},
-        finding::{Code, Finding, Severity},
-        group_filter::sections,
+        finding::{Code, Finding},
         prefetch::ScannedSegment,
         report::VerifyReport,
         verify::{VerifyOptions, verify_with_segments},
     },
     layout::SegmentId,
-    segment::{
-        file::SegmentFile,
-        header::SegmentHeader,
-        scan::{BufferedReader, FoundBatch, ReadContext, batch_at},
-        verdict::Verdict,
-        walk::{BadBody, WalkEvent},
-    },
+    segment::{file::SegmentFile, header::SegmentHeader, scan::FoundBatch, walk::WalkEvent},
 };
 
 /// The maximum number of refills that are tracked. Further refills are ignored.
@@ -76,19 +66,15 @@ pub enum Live<'a> {
     Missing((Index, Index), Option<Finding>),
 }
 
-/// A range of live entries and the segment that holds it.
+/// A segment as it was when the view was created.
 #[derive(Debug)]
-struct LiveSegment {
+struct SegmentView {
     header: SegmentHeader,
     sealed: Option<u64>,
     /// Nothing at or beyond this offset is read.
     end: u64,
-    span: (Index, Index),
     /// The segment contains truncations, which may drop entries appended in the same segment.
-    cuts: bool,
-    /// The offset of the batch to which the entries were rewritten, or `None` if they were
-    /// appended.
-    rewritten_at: Option<u64>,
+    has_truncations: bool,
 }
 
 /// The segment and offset of a refill batch.
@@ -101,7 +87,9 @@ pub struct Window {
     group: GroupNumber,
     span: Option<(Index, Index)>,
     /// Sorted by entry index.
-    parts: Vec<LiveSegment>,
+    ranges: Vec<LiveRange>,
+    /// The segments of the chain, newest first.
+    segments: Vec<SegmentView>,
     refills: BTreeMap<Index, RefillLocation>,
 }
 
@@ -125,21 +113,17 @@ impl Window {
         let logs = || segments.iter().map(|scanned| scanned.logs.get(&group));
         let window = report.summary.window.or_else(|| estimate(&segments, group));
         let mut refills = BTreeMap::new();
-        for (scanned, contribution) in segments.iter().zip(logs()).rev() {
-            for (index, offset) in
-                contribution.into_iter().flat_map(|contribution| &contribution.refills)
-            {
+        for (scanned, log) in segments.iter().zip(logs()).rev() {
+            for &(index, offset) in log.into_iter().flat_map(|log| &log.refills) {
                 if refills.len() < REFILLS_MAX {
-                    refills.insert(*index, (scanned.header.id, *offset));
+                    refills.insert(index, (scanned.header.id, offset));
                 }
             }
         }
-        let places = live_ranges(logs(), window.unwrap_or((0, Index::MAX)));
-        let parts =
-            places.iter().map(|place| LiveSegment::new(&segments[place.segment_pos], group, place));
-        let parts = parts.collect();
+        let ranges = live_ranges(logs(), window.map_or(0..Index::MAX, |(first, next)| first..next));
+        let segments = segments.iter().map(|scanned| SegmentView::new(scanned, group)).collect();
         let span = window.filter(|(first, next)| first < next).map(|(a, b)| (a, b - 1));
-        Ok(Self { report, group, span, parts, refills })
+        Ok(Self { report, group, span, ranges, segments, refills })
     }
 
     /// Returns the report of the quick verification on which this view is based.
@@ -170,10 +154,10 @@ impl Window {
         if low > high {
             return Ok(());
         }
-        let (group, refills) = (self.group, &self.refills);
-        let mut emitter = EntryEmitter { fs, group, refills, each, want: low, high, why: None };
-        for part in self.parts.iter().filter(|part| part.span.1 >= low && part.span.0 <= high) {
-            if emitter.part(part)?.is_break() {
+        let mut emitter =
+            EntryEmitter { fs, window: self, each, next: low, last: high, cause: None };
+        for range in self.ranges.iter().filter(|range| range.next > low && range.first <= high) {
+            if emitter.range(range)?.is_break() {
                 return Ok(());
             }
         }
@@ -182,263 +166,199 @@ impl Window {
     }
 }
 
-impl LiveSegment {
-    fn new(scanned: &ScannedSegment, group: GroupNumber, place: &LiveRange) -> Self {
+impl SegmentView {
+    fn new(scanned: &ScannedSegment, group: GroupNumber) -> Self {
         let sealed = scanned.sealed.map(|sealed| sealed.sealed_len);
-        let ended =
-            scanned.scan.as_ref().and_then(|scan| scan.ending).map(|ending| ending.valid_end);
-        Self {
-            header: scanned.header,
-            sealed,
-            end: sealed.or(ended).unwrap_or(u64::MAX),
-            span: (place.first, place.next - 1),
-            cuts: scanned
-                .logs
-                .get(&group)
-                .is_some_and(|contribution| contribution.lowest_truncation.is_some()),
-            rewritten_at: place.rewritten,
+        let end = sealed.or(scanned.scan.as_ref().map(|scan| scan.ending.valid_end));
+        let has_truncations =
+            scanned.logs.get(&group).is_some_and(|log| log.lowest_truncation.is_some());
+        Self { header: scanned.header, sealed, end: end.unwrap_or(u64::MAX), has_truncations }
+    }
+
+    /// Calls `each` for every batch whose entry ids are reliable, and for every other damaged
+    /// range.
+    fn walk(
+        &self,
+        file: &SegmentFile,
+        mut each: impl FnMut(Result<(&FoundBatch, &[u8]), Finding>) -> ControlFlow<()>,
+    ) -> Result<ControlFlow<()>> {
+        let mut flow = ControlFlow::Continue(());
+        file.walk(self.sealed, true, |event| {
+            flow = each(match event {
+                WalkEvent::Batch(at, ..) if at.offset >= self.end => return ControlFlow::Break(()),
+                WalkEvent::Batch(at, bytes, _) => Ok((at, bytes)),
+                WalkEvent::BadBody(bad) if bad.only_payloads_bad => Ok((bad.at, bad.bytes)),
+                WalkEvent::BadBody(bad) => {
+                    Err(Finding::bad_body(Code::W201, &file.path, bad.at, bad.evidence))
+                }
+                WalkEvent::Gap(gap) => Err(Finding::gap(&file.path, &gap)),
+                _ => return ControlFlow::Continue(()),
+            });
+            flow
+        })?;
+        Ok(flow)
+    }
+
+    /// Returns the group's truncations and resets in the segment, in file order.
+    fn truncations(&self, file: &SegmentFile, group: GroupNumber) -> Result<Vec<Truncation>> {
+        let mut all: Vec<Truncation> = Vec::new();
+        if self.has_truncations {
+            let _ = self.walk(file, |batch| {
+                let Ok((at, bytes)) = batch else { return ControlFlow::Continue(()) };
+                for (number, section) in file.sections_of(group, at, bytes).enumerate() {
+                    let from = match section {
+                        SectionBody::Log(Section::TruncateFrom(from)) => from,
+                        SectionBody::Log(Section::Reset(..)) => 0,
+                        _ => continue,
+                    };
+                    // Whatever precedes a higher truncation also precedes this one.
+                    all.truncate(all.partition_point(|earlier| earlier.from < from));
+                    all.push(Truncation { position: (at.offset, number), from });
+                }
+                ControlFlow::Continue(())
+            })?;
         }
+        Ok(all)
     }
 }
 
 /// Estimates the index range from the readable segments, for when the newest State is unreadable.
 fn estimate(segments: &[ScannedSegment], group: GroupNumber) -> Option<(Index, Index)> {
     let logs = || segments.iter().filter_map(|scanned| scanned.logs.get(&group));
-    let first = logs().filter_map(|log| log.initial_range).map(|(first, _)| first).max()?;
+    let first = logs()
+        .filter_map(|log| log.initial_range.map(|(first, _)| first).or(log.first_listed))
+        .max()?;
     let next = logs().map(|log| log.known_end()).max()?;
     Some((first, next.max(first)))
 }
 
-/// The position of a truncation (batch offset and section number), and the lowest index that it or
-/// any later truncation in the segment drops.
-type TruncationPoint = ((u64, usize), Index);
+/// A truncation that no later one in its segment undercuts.
+struct Truncation {
+    /// The offset of its batch, and its number among the group's sections there.
+    position: (u64, usize),
+    /// The lowest index that it drops.
+    from: Index,
+}
 
 struct EntryEmitter<'a, 'e> {
     fs: &'a dyn Fs,
-    group: GroupNumber,
-    refills: &'a BTreeMap<Index, RefillLocation>,
+    window: &'a Window,
     each: &'e mut dyn FnMut(Live<'_>) -> ControlFlow<()>,
-    /// The next index to emit.
-    want: Index,
-    high: Index,
+    /// The next and the last index to emit.
+    next: Index,
+    last: Index,
     /// The most recent damage, reported as the cause of the next missing range.
-    why: Option<Finding>,
+    cause: Option<Finding>,
 }
 
 impl EntryEmitter<'_, '_> {
-    fn part(&mut self, part: &LiveSegment) -> Result<ControlFlow<()>> {
-        let segment = match SegmentFile::open_any(self.fs, part.header.id) {
-            Ok(segment) if segment.header == part.header => segment,
+    fn range(&mut self, range: &LiveRange) -> Result<ControlFlow<()>> {
+        let view = &self.window.segments[range.segment_pos];
+        let file = match SegmentFile::open_any(self.fs, view.header.id) {
+            Ok(file) if file.header == view.header => file,
+            Err(e) if !e.is_not_found() => return Err(e),
             // The segment was deleted or replaced after the view was created.
-            Ok(_) => return Ok(ControlFlow::Continue(())),
-            Err(e) if e.is_not_found() => return Ok(ControlFlow::Continue(())),
-            Err(e) => return Err(e),
+            _ => return Ok(ControlFlow::Continue(())),
         };
-        if let Some(offset) = part.rewritten_at {
-            return self.emit_rewritten(&segment, part, offset);
-        }
-        let (path, context) = (&segment.path, segment.read_context(part.sealed));
-        let cuts = if part.cuts { cuts(&segment, part, self.group)? } else { Vec::new() };
-        let mut flow = ControlFlow::Continue(());
-        segment.walk(part.sealed, true, |event| {
-            let (at, bytes, bad) = match event {
-                WalkEvent::Batch(at, ..) if at.offset >= part.end => return ControlFlow::Break(()),
-                WalkEvent::Batch(at, bytes, _) => (at, bytes, Vec::new()),
-                WalkEvent::BadBody(bad) if bad.only_payloads_bad => {
-                    let ours = bad.payloads.iter().filter(|payload| payload.number == self.group);
-                    (bad.at, bad.bytes, ours.map(|payload| payload.id).collect())
+        let Some(offset) = range.rewritten else {
+            let truncations = view.truncations(&file, self.window.group)?;
+            return view.walk(&file, |batch| match batch {
+                Ok((at, bytes)) => self.batch(&file, at, bytes, range, &truncations),
+                Err(damage) => {
+                    self.cause = Some(damage);
+                    ControlFlow::Continue(())
                 }
-                WalkEvent::Gap(gap) => {
-                    self.why = Some(Finding::gap(path, &gap));
-                    return ControlFlow::Continue(());
-                }
-                WalkEvent::BadBody(BadBody { at, evidence, .. }) => {
-                    self.why = Some(
-                        Finding::new(Code::W201, Severity::Error, path)
-                            .at(at.offset, at.end() - at.offset)
-                            .with_verdict(Verdict::Corrupt, evidence),
-                    );
-                    return ControlFlow::Continue(());
-                }
-                WalkEvent::State(..)
-                | WalkEvent::MarkersMissing { .. }
-                | WalkEvent::NotZero { .. } => {
-                    return ControlFlow::Continue(());
-                }
-            };
-            flow = self.batch((part, &context), (at, bytes), &bad, &cuts);
-            flow
-        })?;
-        Ok(flow)
-    }
-
-    fn batch(
-        &mut self,
-        (part, context): (&LiveSegment, &ReadContext),
-        (at, bytes): (&FoundBatch, &[u8]),
-        bad: &[EntryId],
-        cuts: &[TruncationPoint],
-    ) -> ControlFlow<()> {
-        for (number, content) in sections(context, self.group, (&at.header, bytes)).enumerate() {
-            let SectionBody::Log(Section::Entries(run)) = content else { continue };
-            let later = cuts.partition_point(|(place, _)| *place <= (at.offset, number));
-            let dropped_from = cuts.get(later).map_or(Index::MAX, |(_, from)| *from);
-            if dropped_from > 0 {
-                self.run((part, dropped_from - 1), (at, bytes), &run, Some(bad))?;
-            }
-        }
-        ControlFlow::Continue(())
-    }
-
-    /// Emits the live entries of `run` up to index `last`. `bad` lists the corrupt payloads; if it
-    /// is `None`, the checksums are verified here.
-    fn run(
-        &mut self,
-        (part, last): (&LiveSegment, Index),
-        (at, bytes): (&FoundBatch, &[u8]),
-        run: &EntryRun<'_>,
-        bad: Option<&[EntryId]>,
-    ) -> ControlFlow<()> {
-        let from = run.first.index.max(part.span.0).max(self.want);
-        let to = run.last().min(part.span.1).min(self.high).min(last);
-        if from > to {
-            return ControlFlow::Continue(());
-        }
-        self.missing_before(from)?;
-        for index in from..=to {
-            // INVARIANT: a run holds at most 2^32 entries, and `index` is one of them.
-            let i = u32::try_from(index - run.first.index).unwrap_or(u32::MAX);
-            let (body, crc) = run.payload(i);
-            let (id, payload) = (run.id(index), bytes.get(body).unwrap_or_default());
-            let entry = LiveEntry {
-                id,
-                segment: part.header.id,
-                offset: at.offset,
-                sequence: at.header.seq,
-                crc,
-                payload,
-                sound: bad
-                    .map_or_else(|| crc32fast::hash(payload) == crc, |bad| !bad.contains(&id)),
-                refilled: false,
-            };
-            self.want = index.saturating_add(1);
-            self.entry(entry)?;
-        }
-        ControlFlow::Continue(())
-    }
-
-    /// Emits the entries of the rewrite batch at `offset`.
-    fn emit_rewritten(
-        &mut self,
-        segment: &SegmentFile,
-        part: &LiveSegment,
-        offset: u64,
-    ) -> Result<ControlFlow<()>> {
-        let context = segment.read_context(part.sealed);
-        let mut source = BufferedReader::new(&*segment.file, context.end);
-        let found = batch_at(&mut source, &context, offset).map_err(|e| segment.io(e))?;
-        let Some(at) = found else {
-            let finding = Finding::new(Code::W201, Severity::Error, &segment.path);
-            self.why = Some(
-                finding.at(offset, 0).with_detail("cannot read the batch they were rewritten to"),
-            );
+            });
+        };
+        let Some((at, bytes)) = file.read_batch(view.sealed, offset)? else {
+            let detail = "cannot read the batch they were rewritten to";
+            self.cause = Some(Finding::error(Code::W201, &file.path, detail).at(offset, 0));
             return Ok(ControlFlow::Continue(()));
         };
-        let bytes = source.get(offset, at.header.len()).map_err(|e| segment.io(e))?;
-        let mut flow = ControlFlow::Continue(());
-        for content in sections(&context, self.group, (&at.header, bytes)) {
-            if let (SectionBody::Rewrite(run), ControlFlow::Continue(())) = (content, flow) {
-                flow = self.run((part, Index::MAX), (&at, bytes), &run, None);
-            }
-        }
-        Ok(flow)
+        Ok(self.batch(&file, &at, &bytes, range, &[]))
     }
 
+    /// Emits the entries of a batch that are in `range` and that no later truncation drops.
+    fn batch(
+        &mut self,
+        file: &SegmentFile,
+        at: &FoundBatch,
+        bytes: &[u8],
+        range: &LiveRange,
+        truncations: &[Truncation],
+    ) -> ControlFlow<()> {
+        let (segment, offset, sequence) = (file.header.id, at.offset, at.header.seq);
+        for (number, section) in file.sections_of(self.window.group, at, bytes).enumerate() {
+            let ((SectionBody::Log(Section::Entries(run)), None)
+            | (SectionBody::Rewrite(run), Some(_))) = (section, range.rewritten)
+            else {
+                continue;
+            };
+            let later = truncations.partition_point(|other| other.position <= (offset, number));
+            let end = truncations.get(later).map_or(range.next, |later| later.from.min(range.next));
+            let (first, last) = (run.first.index.max(range.first), run.last().min(self.last));
+            for index in (first.max(self.next)..end).take_while(|&index| index <= last) {
+                self.missing_before(index)?;
+                // INVARIANT: a run holds at most 2^32 entries, and `index` is one of them.
+                let i = u32::try_from(index - run.first.index).unwrap_or(u32::MAX);
+                let (body, crc) = run.payload(i);
+                let (id, payload) = (run.id(index), bytes.get(body).unwrap_or_default());
+                let (sound, refilled) = (at.is_payload_valid(payload, crc), false);
+                self.next = index + 1;
+                self.entry(LiveEntry {
+                    id,
+                    segment,
+                    offset,
+                    sequence,
+                    crc,
+                    payload,
+                    sound,
+                    refilled,
+                })?;
+            }
+        }
+        ControlFlow::Continue(())
+    }
+
+    /// Emits an entry, with the payload of its refill if it has a later one that is readable.
     fn entry(&mut self, entry: LiveEntry<'_>) -> ControlFlow<()> {
-        let place = self.refills.get(&entry.id.index);
-        if let Some(&at) = place.filter(|at| **at > (entry.segment, entry.offset))
-            && let Some((sequence, crc, payload)) = refill(self.fs, self.group, at, entry.id)
+        let id = entry.id;
+        if let Some(&(segment, offset)) = self.window.refills.get(&id.index)
+            && (segment, offset) > (entry.segment, entry.offset)
+            && let Ok(file) = SegmentFile::open_any(self.fs, segment)
+            && let Ok(Some((at, bytes))) = file.read_batch(None, offset)
         {
-            let payload = payload.as_slice();
-            return (self.each)(Live::Entry(LiveEntry {
-                id: entry.id,
-                segment: at.0,
-                offset: at.1,
-                sequence,
-                crc,
-                payload,
-                sound: crc32fast::hash(payload) == crc,
-                refilled: true,
-            }));
+            let refill = |section| match section {
+                SectionBody::Log(Section::Refill { id: refilled, crc, body }) if refilled == id => {
+                    Some((crc, bytes.get(body)?))
+                }
+                _ => None,
+            };
+            let sections = file.sections_of(self.window.group, &at, &bytes);
+            if let Some((crc, payload)) = sections.filter_map(refill).last() {
+                let (sequence, sound) = (at.header.seq, at.is_payload_valid(payload, crc));
+                let entry = LiveEntry {
+                    id,
+                    segment,
+                    offset,
+                    sequence,
+                    crc,
+                    payload,
+                    sound,
+                    refilled: true,
+                };
+                return (self.each)(Live::Entry(entry));
+            }
         }
         (self.each)(Live::Entry(entry))
     }
 
     /// Emits a `Missing` row for any entries before `index` that have not been emitted.
     fn missing_before(&mut self, index: Index) -> ControlFlow<()> {
-        let want = self.want;
-        if want >= index {
+        if self.next >= index {
             return ControlFlow::Continue(());
         }
-        self.want = index;
-        (self.each)(Live::Missing((want, index - 1), self.why.take()))
+        let first = std::mem::replace(&mut self.next, index);
+        (self.each)(Live::Missing((first, index - 1), self.cause.take()))
     }
-}
-
-/// Returns the group's truncations and resets in a segment, in file order. See [`TruncationPoint`].
-fn cuts(
-    segment: &SegmentFile,
-    part: &LiveSegment,
-    group: GroupNumber,
-) -> Result<Vec<TruncationPoint>> {
-    let (mut cuts, context): (Vec<TruncationPoint>, _) =
-        (Vec::new(), segment.read_context(part.sealed));
-    segment.walk(part.sealed, true, |event| {
-        let (at, bytes) = match event {
-            WalkEvent::Batch(at, ..) if at.offset >= part.end => return ControlFlow::Break(()),
-            WalkEvent::Batch(at, bytes, _) => (at, bytes),
-            WalkEvent::BadBody(bad) if bad.only_payloads_bad => (bad.at, bad.bytes),
-            _ => return ControlFlow::Continue(()),
-        };
-        for (number, content) in sections(&context, group, (&at.header, bytes)).enumerate() {
-            match content {
-                SectionBody::Log(Section::TruncateFrom(from)) => {
-                    cuts.push(((at.offset, number), from))
-                }
-                SectionBody::Log(Section::Reset(..)) => cuts.push(((at.offset, number), 0)),
-                _ => {}
-            }
-        }
-        ControlFlow::Continue(())
-    })?;
-    let mut lowest = Index::MAX;
-    for (_, from) in cuts.iter_mut().rev() {
-        lowest = lowest.min(*from);
-        *from = lowest;
-    }
-    Ok(cuts)
-}
-
-/// Reads the refill of entry `id` from the batch at `offset`. Returns the batch's sequence number,
-/// the stored CRC and the payload.
-fn refill(
-    fs: &dyn Fs,
-    group: GroupNumber,
-    (segment, offset): RefillLocation,
-    id: EntryId,
-) -> Option<(u64, u32, Vec<u8>)> {
-    let segment = SegmentFile::open_any(fs, segment).ok()?;
-    let context = segment.read_context(None);
-    let mut source = BufferedReader::new(&*segment.file, context.end);
-    let found = batch_at(&mut source, &context, offset).ok()??;
-    let bytes = source.get(offset, found.header.len()).ok()?;
-    let bodies =
-        sections(&context, group, (&found.header, bytes)).filter_map(|content| match content {
-            SectionBody::Log(Section::Refill { id: refilled, crc, body }) if refilled == id => {
-                Some((crc, body))
-            }
-            _ => None,
-        });
-    let (crc, body) = bodies.last()?;
-    Some((found.header.seq, crc, bytes.get(body)?.to_vec()))
 }

@@ -10,18 +10,17 @@ use std::{collections::BTreeMap, sync::mpsc::sync_channel, thread};
 
 use crate::{
     batch::groups::GroupNumber,
-    error::{Error, Reason},
+    error::Result,
     fs::Fs,
+    group::index::file::{IndexFile, SegmentIdentity},
     inspect::{
         contribution::Contribution,
-        finding::{Code, Finding, Severity, Trouble},
-        indexed::{IndexFileContents, read_indexed},
         scan::{SegmentScan, scan_segment},
     },
+    open::{chain::OlderEntries, tail::reaches_sealed_end},
     segment::{
         file::SegmentFile,
         header::{Predecessor, SegmentHeader},
-        segment_path,
     },
 };
 
@@ -35,13 +34,16 @@ pub(crate) struct ScannedSegment {
     /// `None` if the index file was used instead, or if the scan failed. The per-group state in it
     /// is kept only if `sealed` is `None`.
     pub(crate) scan: Option<SegmentScan>,
+    /// Whether it has a valid index file.
     pub(crate) indexed: bool,
 }
 
 impl ScannedSegment {
-    /// Returns the segment's contribution to group 0.
-    pub(crate) fn group0(&self) -> Option<&Contribution> {
-        self.logs.get(&0)
+    /// Returns what the segment shows about the older entries of group 0, if its State was read.
+    pub(super) fn older_entries(&self) -> Option<OlderEntries> {
+        let Contribution { initial_range, lowest_truncation, .. } = *self.logs.get(&0)?;
+        let end = initial_range.map(|(first, next)| if first == next { 0 } else { next })?;
+        Some(OlderEntries { end, lowest_truncation })
     }
 }
 
@@ -49,21 +51,20 @@ impl ScannedSegment {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ScanJob {
     pub(crate) header: SegmentHeader,
+    /// The length of the file.
+    pub(crate) len: u64,
     pub(crate) sealed: Option<Predecessor>,
 }
 
-/// The result of a [`ScanJob`].
-pub(crate) struct ScanResult {
-    pub(crate) segment: ScannedSegment,
-    pub(crate) finding: Option<Finding>,
-    pub(crate) trouble: Option<Trouble>,
-}
+/// What a [`ScanJob`] found, and the error that ended it early.
+pub(crate) type ScanResult = (ScannedSegment, Result<()>);
 
 /// Calls `work` with a function that returns the result of a job, while `threads` threads process
 /// `jobs` in advance.
 pub(crate) fn with_prefetch(
     fs: &dyn Fs,
-    (jobs, quick): (&[ScanJob], bool),
+    jobs: &[ScanJob],
+    quick: bool,
     threads: usize,
     work: impl FnOnce(&mut dyn FnMut(ScanJob) -> ScanResult),
 ) {
@@ -95,58 +96,36 @@ pub(crate) fn with_prefetch(
     });
 }
 
-/// Scans one segment. If `quick`, a valid index file is used instead.
+/// Scans one segment. If `quick`, its index file is used instead whenever an open would use it.
 fn read(fs: &dyn Fs, job: ScanJob, quick: bool) -> ScanResult {
-    let ScanJob { header, sealed } = job;
-    let path = segment_path(fs, header.id);
-    let indexed = sealed.and_then(|sealed| read_indexed(fs, &header, &sealed, !quick));
-    let mut scanned = ScannedSegment {
-        header,
-        sealed,
-        logs: BTreeMap::new(),
-        scan: None,
-        indexed: indexed.is_some(),
-    };
-    let (mut finding, mut trouble) = (None, None);
-    let trusted = indexed.filter(|indexed| {
-        quick && sealed.is_some_and(|sealed| indexed.reaches_sealed_end(fs, &sealed))
+    let ScanJob { header, sealed, .. } = job;
+    let index = sealed.and_then(|sealed| {
+        let identity = SegmentIdentity::new(&header, sealed.sealed_len, sealed.last_seq);
+        // An open reads the rows only on first use, so a quick verification skips them too.
+        IndexFile::read(fs, header.id)
+            .filter(|index| index.describes(&identity) && (quick || index.are_rows_valid(fs)))
     });
-    match fill(fs, &mut scanned, trusted) {
-        Ok(()) => {}
-        Err(Error::Corrupt(damage)) if damage.reason == Reason::State => {
-            let found = Finding::new(Code::W201, Severity::Error, path)
-                .at(damage.offset, 0)
-                .with_verdict(crate::Verdict::Corrupt, damage.evidence)
-                .with_detail(damage.reason.to_string());
-            finding = Some(found);
-        }
-        // The segment was deleted by a trim after its header was read.
-        Err(e) if e.is_not_found() => {}
-        Err(e) => trouble = Some(Trouble::new(path, e)),
-    }
-    ScanResult { segment: scanned, finding, trouble }
+    let (logs, indexed) = (BTreeMap::new(), index.is_some());
+    let mut scanned = ScannedSegment { header, sealed, logs, scan: None, indexed };
+    let result = fill(fs, &mut scanned, index.filter(|_| quick));
+    (scanned, result)
 }
 
-fn fill(
-    fs: &dyn Fs,
-    scanned: &mut ScannedSegment,
-    indexed: Option<IndexFileContents>,
-) -> crate::Result<()> {
-    let segment = SegmentFile::open_any(fs, scanned.header.id)?.sealed_by(scanned.sealed);
-    let sealed = scanned.sealed.map(|sealed| sealed.sealed_len);
-    if let Some(indexed) = indexed {
-        scanned.logs = indexed.logs;
-        if !scanned.header.groups {
-            // Read State for the initial range. A multi-group store needs it only when scanning.
-            let state = segment.state(sealed)?;
-            let group0 = scanned.logs.entry(0).or_default();
-            group0.initial_range = Some((state.first, state.next));
+fn fill(fs: &dyn Fs, scanned: &mut ScannedSegment, index: Option<IndexFile>) -> Result<()> {
+    let file = SegmentFile::open_any(fs, scanned.header.id)?.sealed_by(scanned.sealed);
+    if let Some((index, sealed)) = index.zip(scanned.sealed)
+        && reaches_sealed_end(&file, index.last, &sealed)
+    {
+        let listings = index.groups.into_iter();
+        scanned.logs = listings.map(|group| (group.number, Contribution::listed(group))).collect();
+        if let Some(state) = file.retention_state(sealed.sealed_len)? {
+            scanned.logs.entry(0).or_default().initial_range = Some((state.first, state.next));
         }
         return Ok(());
     }
-    let mut scan = scan_segment(&segment, sealed)?;
+    let mut scan = scan_segment(&file, scanned.sealed.map(|sealed| sealed.sealed_len))?;
     scanned.logs = scan.contributions();
-    if sealed.is_some() {
+    if scanned.sealed.is_some() {
         // Per-group state is needed only for the newest segment, so free it.
         scan.logs.clear();
     }

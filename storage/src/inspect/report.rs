@@ -52,8 +52,13 @@ pub struct GroupSummary {
     pub bytes: u64,
     /// The oldest segment with a live entry of the group. It and all newer segments must be kept.
     pub oldest: Option<SegmentId>,
-    /// The health of the group.
+    /// The worst damage found in the group. `Whole` shows that the group is healthy only if
+    /// [`verified`](Self::verified) is set.
     pub condition: Condition,
+    /// Whether all of the group's data was read and every finding was recorded. This is false after
+    /// a quick verification, after a read error, for a single segment file, and if findings were
+    /// omitted.
+    pub verified: bool,
 }
 
 /// The health of a group's log.
@@ -317,7 +322,8 @@ impl fmt::Display for VerifyReport {
             }
             None => match self.troubles.first() {
                 Some(trouble) => write!(f, "; {trouble}"),
-                None => write!(f, ", nothing is wrong"),
+                None if self.quick => write!(f, ", a quick check found no problems"),
+                None => write!(f, ", no problems found"),
             },
         }
     }

@@ -11,7 +11,7 @@ pub(crate) mod log;
 
 use std::{collections::BTreeMap, ops::ControlFlow, path::Path};
 
-use self::log::{FindingList, GroupScan};
+use self::log::{BatchLocation, FindingList, GroupScan};
 use crate::{
     batch::{
         change::Change,
@@ -21,18 +21,17 @@ use crate::{
             changes::{GroupChange, GroupChanges, RewriteRecord},
             corruption::CorruptGroups,
             hard_states::LatestHardStates,
+            rows::DecodedState,
         },
         state::LogState,
     },
     error::Result,
     inspect::{
         contribution::Contribution,
-        finding::{Code, Finding, Severity},
+        finding::{Code, Finding},
     },
     segment::{
-        codec::DecodedState,
         file::SegmentFile,
-        verdict::Verdict,
         walk::{BadBody, Gap, WalkEnd, WalkEvent},
     },
 };
@@ -40,13 +39,12 @@ use crate::{
 /// The result of scanning one segment.
 #[derive(Debug, Default)]
 pub(crate) struct SegmentScan {
-    pub(crate) ending: Option<WalkEnd>,
+    pub(crate) ending: WalkEnd,
     /// The groups that exist and their latest hard states.
     pub(crate) hard_states: LatestHardStates,
     /// The number of batches, excluding State and markers.
     pub(crate) batches: u64,
     pub(crate) markers: u64,
-    many: bool,
     /// Each group that appears in State or in a batch. Group 0 is always present.
     pub(crate) logs: BTreeMap<GroupNumber, GroupScan>,
     pub(crate) findings: FindingList,
@@ -64,14 +62,13 @@ pub(crate) struct SegmentScan {
 /// `Io`.
 pub(crate) fn scan_segment(segment: &SegmentFile, sealed: Option<u64>) -> Result<SegmentScan> {
     let logs = BTreeMap::from([(0, GroupScan::unknown(0))]);
-    let mut scan = SegmentScan { logs, many: segment.header.groups, ..SegmentScan::default() };
+    let mut scan = SegmentScan { logs, ..SegmentScan::default() };
     scan.attribution.begin_segment();
-    let (ending, latest) = segment.walk(sealed, true, |event| {
+    (scan.ending, scan.hard_states) = segment.walk(sealed, true, |event| {
         event.report_to(segment.header.id, &mut scan.attribution);
-        scan.on_event(&segment.path, event);
+        scan.on_event(segment, event);
         ControlFlow::Continue(())
     })?;
-    (scan.ending, scan.hard_states) = (Some(ending), latest);
     Ok(scan)
 }
 
@@ -82,21 +79,22 @@ impl SegmentScan {
         all.filter(|(number, contribution)| *number == 0 || !contribution.is_empty()).collect()
     }
 
-    fn on_event(&mut self, path: &Path, event: WalkEvent<'_>) {
+    fn on_event(&mut self, segment: &SegmentFile, event: WalkEvent<'_>) {
+        let path = &segment.path;
         match event {
-            WalkEvent::State(_, stated) => self.state(stated),
-            WalkEvent::Batch(at, _, group_changes) => {
+            WalkEvent::State(_, state) => self.state(state),
+            WalkEvent::Batch(at, _, changes) => {
                 if at.header.is_marker() {
                     self.markers += 1;
                 } else {
                     self.batches += 1;
-                    self.replay((path, at.offset), &group_changes);
+                    self.replay(BatchLocation { path, offset: at.offset }, &changes);
                 }
             }
-            WalkEvent::BadBody(bad) => self.bad_body(path, bad),
+            WalkEvent::BadBody(bad) => self.bad_body(segment, bad),
             WalkEvent::Gap(gap) => self.gap(path, &gap),
             WalkEvent::MarkersMissing { from, to, evidence } => {
-                self.findings.push(Finding::markers_missing(path, (from, to), evidence));
+                self.findings.push(Finding::markers_missing(path, from, to, evidence));
             }
             WalkEvent::NotZero { from, to } => {
                 self.findings.push(Finding::not_zero(path, from, to))
@@ -104,8 +102,8 @@ impl SegmentScan {
         }
     }
 
-    fn state(&mut self, stated: DecodedState) {
-        for row in stated.rows {
+    fn state(&mut self, state: DecodedState) {
+        for row in state.rows {
             self.corrupt_groups.extend(row.corruption.map(|corruption| (row.number, corruption)));
             self.logs.insert(row.number, GroupScan::from_state(row.number, row.state));
         }
@@ -120,31 +118,31 @@ impl SegmentScan {
         self.logs.get_mut(&number)
     }
 
-    fn replay(&mut self, place: (&Path, u64), group_changes: &GroupChanges) {
+    fn replay(&mut self, batch: BatchLocation<'_>, changes: &GroupChanges) {
         let mut found = std::mem::take(&mut self.findings);
-        if let GroupChanges::Rewritten(all) = group_changes {
+        if let GroupChanges::Rewritten(all) = changes {
             for record in all {
                 let Some(log) = self.log(record.number()) else { continue };
                 match record {
-                    RewriteRecord::Entries(_, run) => log.record_rewrite(run, place.1, &mut found),
+                    RewriteRecord::Entries(_, run) => {
+                        log.record_rewrite(run, batch.offset, &mut found)
+                    }
                     RewriteRecord::Lost(_, id, _) => {
-                        let damage = Finding::new(Code::W202, Severity::Error, place.0);
-                        log.record_lost_rewrite(*id, damage.at(place.1, 0), &mut found);
+                        log.record_lost_rewrite(*id, batch, &mut found)
                     }
                 }
             }
         }
-        for GroupChange { number, created, changes, is_destroyed, .. } in group_changes.per_group()
-        {
+        for GroupChange { number, created, changes, is_destroyed, .. } in changes.per_group() {
             if let Some(created) = created {
-                let begun = || GroupScan::from_state(*number, LogState::new(created.first));
-                self.logs.entry(*number).or_insert_with(begun);
+                let empty = || GroupScan::from_state(*number, LogState::new(created.first));
+                self.logs.entry(*number).or_insert_with(empty);
             }
             // The copied tail of the previous segment can hold batches of a group destroyed since.
             let is_corrupt = self.corrupt_groups.contains_key(number);
             let Some(log) = self.log(*number) else { continue };
             if !is_corrupt {
-                log.replay(place, changes, &mut found);
+                log.replay(batch, changes, &mut found);
             }
             if *is_destroyed {
                 log.drop_bad(&mut found, |_| true);
@@ -167,54 +165,43 @@ impl SegmentScan {
         self.findings.push(finding);
     }
 
-    fn bad_body(&mut self, path: &Path, bad: BadBody<'_>) {
-        let BadBody {
-            at,
-            changes: group_changes,
-            payloads,
-            only_payloads_bad,
-            slots,
-            evidence,
-            ..
-        } = bad;
-        let damage = |code, severity| {
-            Finding::new(code, severity, path)
-                .at(at.offset, at.end() - at.offset)
-                .with_verdict(Verdict::Corrupt, evidence)
-        };
+    fn bad_body(&mut self, segment: &SegmentFile, bad: BadBody<'_>) {
+        let BadBody { at, changes, payloads, only_payloads_bad, slots, evidence, .. } = bad;
+        let (path, is_marker) = (&segment.path, at.header.is_marker());
+        let damage = |code| Finding::bad_body(code, path, at, evidence);
         if !only_payloads_bad {
-            let detail = "checksum mismatch in a metadata value";
-            let mut finding = damage(Code::W201, Severity::Error).with_detail(detail);
-            finding.numbers.clone_from(&slots);
-            if self.many && at.header.is_marker() {
+            let finding = damage(Code::W201).with_detail("checksum mismatch in a metadata value");
+            let finding = Finding { numbers: slots.clone(), ..finding };
+            let is_confined = segment.header.confines_damage();
+            if is_confined && is_marker {
                 // A marker only repeats data that is also stored elsewhere.
                 self.markers += 1;
                 return self.findings.push(finding.into_obsolete());
             }
             self.findings.push(finding);
-            let many = self.many;
-            let hit = self.logs.iter_mut().filter(|(number, _)| !many || slots.contains(number));
-            hit.for_each(|(_, log)| log.lost = true);
-            if at.state || !self.many {
-                // Only an ordinary multi-group batch is replayed. State rows follow as an event.
+            let affected = self.logs.iter_mut().filter(|(number, _)| slots.contains(number));
+            affected.for_each(|(_, log)| log.lost = true);
+            if at.state || !is_confined {
+                // The batch is replayed only for the sake of other groups. State rows follow as an
+                // event.
                 return;
             }
         }
-        self.batches += u64::from(!at.header.is_marker());
-        self.replay((path, at.offset), &group_changes);
+        self.batches += u64::from(!is_marker);
+        self.replay(BatchLocation { path, offset: at.offset }, &changes);
         if payloads.is_empty() && only_payloads_bad {
             // All payloads are valid, so the damage is in the padding, which holds no data.
-            let detail = "only the padding is damaged";
-            self.findings.push(damage(Code::W105, Severity::Warning).with_detail(detail));
+            self.findings.push(
+                damage(Code::W105).into_obsolete().with_detail("only the padding is damaged"),
+            );
         }
         for bad in payloads {
-            let change_set =
-                group_changes.per_group().iter().find(|change_set| change_set.number == bad.number);
-            let mut changes = change_set.iter().flat_map(|change_set| change_set.changes.iter());
-            let refill = changes.any(|change| matches!(change, Change::Refill(_)));
+            let own = changes.per_group().iter().filter(|group| group.number == bad.number);
+            let is_refill = own
+                .flat_map(|group| group.changes.iter())
+                .any(|change| matches!(change, Change::Refill(_)));
             if let Some(log) = self.logs.get_mut(&bad.number) {
-                let damage = damage(Code::W202, Severity::Error);
-                log.mark_bad_payloads(&bad, refill, damage, &mut self.findings);
+                log.mark_bad_payload(&bad, is_refill, damage(Code::W202), &mut self.findings);
             }
         }
     }

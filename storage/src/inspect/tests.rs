@@ -8,6 +8,7 @@ use crate::{
 };
 
 mod agreement;
+mod chain;
 mod counting;
 mod damage;
 mod diff;

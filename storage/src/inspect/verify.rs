@@ -4,7 +4,7 @@
 //! snapshot files. If the log is in use, verification is repeated when it finds errors, and only
 //! errors that appear in every pass are reported.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use crate::{
     directory::look,
@@ -15,7 +15,7 @@ use crate::{
         chain::{ChainScan, SegmentHeaders},
         finding::{Severity, Trouble},
         prefetch::ScannedSegment,
-        report::{Summary, VerifyReport},
+        report::VerifyReport,
         snapshots,
     },
 };
@@ -176,29 +176,11 @@ fn verify_once(
     };
     let headers = SegmentHeaders::read(fs, &found);
     let how = (options.quick, options.thread_count());
-    let ChainScan { segments, findings, troubles, .. } =
-        ChainScan::walk(fs, &headers, how, &mut |path, len| {
-            read(&path.file_name().unwrap_or_default().to_string_lossy(), len);
-        });
-    let live = found.lock.may_be_live();
-    let report = VerifyReport {
-        path: found.path.clone(),
-        lock: found.lock.clone(),
-        summary: Summary::default(),
-        groups: Vec::new(),
-        segments: Vec::new(),
-        snapshots: Vec::new(),
-        findings,
-        omitted: 0,
-        troubles,
-        foreign: found.foreign.clone(),
-        bytes: total,
-        quick: options.quick,
-        took: Duration::ZERO,
-    };
-    let group = options.group;
-    let mut analyzer = Analyzer { fs, live, inventory: &found, headers: &headers, group, report };
-    analyzer.analyze(&segments)?;
+    let chain = ChainScan::walk(fs, &headers, how, &mut |path, len| {
+        read(&path.file_name().unwrap_or_default().to_string_lossy(), len);
+    });
+    let mut analyzer = Analyzer::new(fs, &found, &chain, options.quick);
+    analyzer.analyze(options.group)?;
     let ends_only = options.quick && !options.whole_snapshots;
     snapshots::check(fs, &found, &mut analyzer.report, ends_only, &mut read);
     let mut report = analyzer.finish();
@@ -206,5 +188,5 @@ fn verify_once(
     if after.may_be_live() {
         report.lock = after;
     }
-    Ok((report, segments))
+    Ok((report, chain.segments))
 }

@@ -4,7 +4,7 @@
 //! of entries directly after the previous batch, and those are packed into 16 bytes each. Other
 //! batches are stored in full in a second vector.
 //!
-//! `outline` builds the list, and `open` and `chain` iterate over it.
+//! `outline` builds the list, and `open` and `sealed` iterate over it.
 
 use std::borrow::Cow;
 
@@ -67,6 +67,11 @@ struct ExpectedBatch {
 }
 
 impl BatchRecord {
+    /// Returns a record that stands for State or a gap.
+    pub(crate) const fn placeholder(offset: u64, end: u64, seq: u64) -> Self {
+        Self { offset, end, seq, marker: false, changes: None }
+    }
+
     /// Returns the changes to group 0.
     fn group0_changes(&self) -> &[Change] {
         self.changes.as_ref().map_or(&[], GroupChanges::group0_changes)
@@ -119,13 +124,8 @@ impl PackedBatch {
         let BatchPosition { offset, end, seq, marker, .. } = self.position(expected);
         let (count, bytes) = (self.count.into(), self.bytes.into());
         let run = Change::Entries(AppendedRun { first: expected.next, count, bytes });
-        BatchRecord {
-            offset,
-            end,
-            seq,
-            marker,
-            changes: Some(GroupChanges::for_group0(Changes::One(run))),
-        }
+        let changes = Some(GroupChanges::for_group0(Changes::One(run)));
+        BatchRecord { offset, end, seq, marker, changes }
     }
 }
 
@@ -181,13 +181,8 @@ impl BatchList {
             if row.count == 0 {
                 let BatchRecord { offset, end, seq, marker, ref changes } = *others.next()?;
                 expected.seq = seq;
-                return Some(BatchPosition {
-                    offset,
-                    end,
-                    seq,
-                    marker,
-                    is_batch: changes.is_some(),
-                });
+                let is_batch = changes.is_some();
+                return Some(BatchPosition { offset, end, seq, marker, is_batch });
             }
             let position = row.position(&expected);
             expected.advance_packed(row);

@@ -17,8 +17,8 @@ use crate::{
     layout::{SegmentId, index_name, segment_name},
     open::{
         Diagnosis,
-        chain::ChainSegment,
         report::{GroupReport, RecoveryReport},
+        sealed::ChainSegment,
     },
     options::{OnDamage, Options},
     read::{LogReader, batch_cache::BatchCache, published::PublishedLog},

@@ -1,19 +1,18 @@
-//! Determines which groups of a multi-group store are corrupt, and keeps what is known about them.
+//! Determines which groups are corrupt, and keeps what is known about them.
 //!
 //! ```text
 //!   gaps ─▶ find the groups that wrote there ─▶ mark them corrupt; keep their earlier state
 //!                                            ╰▶ groups unknown: the open fails
 //! ```
 //!
-//! Used by `open` and `chain`, on top of `batch::groups::attribution`. The only I/O is listing the
-//! snapshot directory.
+//! Used by `open` and `sealed`, on top of `batch::groups::attribution`. Does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    chain::{Chain, ChainBreak},
     outline::SegmentOutline,
     replay::ReplayState,
+    sealed::{Chain, LostSegment},
 };
 use crate::{
     batch::{
@@ -27,13 +26,13 @@ use crate::{
         hard_state::GroupHardState,
         state::LogState,
     },
-    directory::list,
-    entry::Index,
+    directory::Inventory,
+    entry::{EntryId, Index},
     error::{Error, Evidence, Reason, Result},
     fs::{Dir, Fs},
     group::Version,
-    layout::{SegmentId, group_snapshot_name, snapshot_name},
-    segment::{file::SegmentFile, segment_path},
+    layout::{SegmentId, snapshot_name},
+    segment::{Segment, file::SegmentFile, segment_path},
 };
 
 impl SegmentOutline {
@@ -148,55 +147,31 @@ impl GroupCorruption {
     }
 }
 
+impl Inventory {
+    /// Returns whether the directory has the group's snapshot file for the entry `id`.
+    pub(crate) fn has_snapshot(&self, number: GroupNumber, id: EntryId) -> bool {
+        match number {
+            0 => self.snapshots.contains_key(&(id.index, id.term)),
+            _ => self.group_snapshots.contains_key(&(number, id.index, id.term)),
+        }
+    }
+}
+
 impl ReplayState {
-    /// Marks the groups that depend on corrupt parts of sealed segments or are missing entries.
-    /// `end` is the end of valid data. Returns the number of corruptions that affect no live data.
-    pub(super) fn check_sealed(&mut self, chain: &Chain, end: (SegmentId, u64)) -> usize {
+    /// Marks the groups that depend on corrupt parts of sealed segments. Returns the number of
+    /// corruptions that affect no live data.
+    pub(super) fn check_sealed(&mut self, chain: &Chain) -> usize {
         let mut harmless = 0;
-        for link in &chain.links {
-            for (&number, &corruption) in &link.corrupt_groups {
-                self.mark_corrupt(corruption, |other| other == number);
-                harmless += usize::from(!self.corrupt_groups.contains_key(&number));
-            }
+        for (&number, &corruption) in
+            chain.links.iter().flat_map(|link| &link.damage.corrupt_groups)
+        {
+            self.mark_corrupt(corruption, |other| other == number);
+            harmless += usize::from(!self.corrupt_groups.contains_key(&number));
         }
-        for ChainBreak { corruption, affected_groups: affected } in &chain.breaks {
-            self.mark_corrupt(*corruption, |number| {
-                affected.as_ref().is_none_or(|affected| affected.contains(&number))
-            });
-        }
-        let mut incomplete = Vec::new();
-        for (number, Version { state, index, .. }) in self.iter() {
-            if !index.covers(state.first, state.next) {
-                incomplete.push(number);
-            }
-        }
-        for number in incomplete {
-            let (segment, offset) = end;
-            let corruption = GroupCorruption { segment, offset, reason: Reason::Entries };
-            self.corrupt_groups.entry(number).or_insert(corruption);
+        for LostSegment { corruption, writers } in &chain.lost {
+            self.mark_corrupt(*corruption, |number| writers.may_include(number));
         }
         harmless
-    }
-
-    /// Marks the groups whose marked snapshot is missing. The mark lasts only while the file is
-    /// missing.
-    pub(super) fn check_snapshots(&mut self, fs: &dyn Fs, newest: SegmentId) -> Result<()> {
-        let marks: Vec<_> = self
-            .iter()
-            .filter_map(|(number, log)| Some((number, log.state.mark?.id)))
-            .map(|(number, id)| (number, group_snapshot_name(number, id.index, id.term)))
-            .collect();
-        if marks.is_empty() {
-            return Ok(());
-        }
-        let found = list(fs, Dir::Snapshots)?;
-        let names: BTreeSet<&str> = found.iter().map(|found| &*found.name).collect();
-        for (number, _) in marks.iter().filter(|(_, name)| !names.contains(&**name)) {
-            let corruption =
-                GroupCorruption { segment: newest, offset: 0, reason: Reason::MissingSnapshot };
-            self.corrupt_groups.entry(*number).or_insert(corruption);
-        }
-        Ok(())
     }
 
     /// Marks each group selected by `is_affected` if it is missing entries or has live entries in
@@ -206,14 +181,53 @@ impl ReplayState {
         corruption: GroupCorruption,
         is_affected: impl Fn(GroupNumber) -> bool,
     ) {
-        let needs = |(number, log): (GroupNumber, &mut Version)| {
-            let Version { state, index, .. } = log;
-            let is_old = index.oldest().is_some_and(|oldest| oldest <= corruption.segment);
-            let needs = is_old || !index.covers(state.first, state.next);
-            (needs && is_affected(number)).then_some(number)
-        };
-        let affected: Vec<GroupNumber> = self.iter().filter_map(needs).collect();
-        for number in affected {
+        let affected = self.select(|number, Version { state, index, .. }| {
+            let is_old = || index.oldest().is_some_and(|oldest| oldest <= corruption.segment);
+            is_affected(number) && (is_old() || !index.covers(state.first, state.next))
+        });
+        self.mark_all(affected, corruption);
+    }
+
+    /// Marks the groups that are missing entries. `offset` is the end of valid data.
+    ///
+    /// # Errors
+    /// `Corrupt` if there is such a group and the format cannot mark it.
+    pub(super) fn check_entries(&mut self, offset: u64) -> Result<()> {
+        let incomplete = self.select(|_, log| !log.index.covers(log.state.first, log.state.next));
+        let (Segment { header, path, .. }, reason) = (&*self.segment, Reason::Entries);
+        if let Some(log) = incomplete.first().and_then(|&number| self.get(number)) {
+            let indexes = log.state.next.checked_sub(1).map(|last| (log.state.first, last));
+            let corrupt = || Error::corrupt(path, offset, reason, Evidence::Chain);
+            header.confine(|| corrupt().with_entries(indexes))?;
+        }
+        self.mark_all(incomplete, GroupCorruption { segment: header.id, offset, reason });
+        Ok(())
+    }
+
+    /// Marks the groups whose marked snapshot is missing. The mark lasts only while the file is
+    /// missing.
+    ///
+    /// # Errors
+    /// As [`Self::check_entries`].
+    pub(super) fn check_snapshots(&mut self, fs: &dyn Fs, inventory: &Inventory) -> Result<()> {
+        let affected = self.select(|number, log| {
+            log.state.mark.is_some_and(|mark| !inventory.has_snapshot(number, mark.id))
+        });
+        if !affected.is_empty() {
+            self.segment.header.confine(|| self.missing_snapshot(fs))?;
+        }
+        let (segment, reason) = (self.segment.id(), Reason::MissingSnapshot);
+        self.mark_all(affected, GroupCorruption { segment, offset: 0, reason });
+        Ok(())
+    }
+
+    fn select(&self, is_selected: impl Fn(GroupNumber, &Version) -> bool) -> Vec<GroupNumber> {
+        self.iter().filter_map(|(number, log)| is_selected(number, log).then_some(number)).collect()
+    }
+
+    /// Marks the groups as corrupt. A group that is corrupt already keeps its first cause.
+    fn mark_all(&mut self, numbers: Vec<GroupNumber>, corruption: GroupCorruption) {
+        for number in numbers {
             self.corrupt_groups.entry(number).or_insert(corruption);
         }
     }
@@ -229,7 +243,7 @@ impl ReplayState {
     }
 
     /// Returns the error for a missing marked snapshot of group 0.
-    pub(super) fn missing_snapshot(&self, fs: &dyn Fs) -> Error {
+    fn missing_snapshot(&self, fs: &dyn Fs) -> Error {
         let id = self.group0.state.mark.unwrap_or_default().id;
         let path = fs.root().join(Dir::Snapshots.name()).join(snapshot_name(id.index, id.term));
         Error::corrupt(&path, 0, Reason::MissingSnapshot, Evidence::Marked)
@@ -257,7 +271,7 @@ impl ReplayState {
         let new =
             self.corrupt_groups.iter().filter(is_new).map(|(_, corruption)| corruption.segment);
         let mut quarantined: BTreeSet<SegmentId> = new.collect();
-        if let Some(last) = chain.breaks.last() {
+        if let Some(last) = chain.lost.last() {
             let links: BTreeSet<_> = chain.links.iter().map(|l| l.segment.id()).collect();
             let oldest = outline.hard_states.shared.oldest_segment.min(last.corruption.segment);
             let before = segments.range(oldest..last.corruption.segment).map(|(&id, _)| id);

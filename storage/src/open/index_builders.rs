@@ -1,6 +1,6 @@
 //! The index builders of all groups, filled while recovery walks the segment chain backwards.
 //!
-//! `open::chain` adds the segments and `open::replay` consumes the builders. Does no I/O.
+//! `open::sealed` adds the segments and `open::replay` consumes the builders. Does no I/O.
 
 use std::sync::Arc;
 

@@ -7,7 +7,7 @@
 //!
 //! The successor starts with a State record as of the sealed length of the old segment. It then
 //! contains a copy of the batches between that point and the end of valid data, and the latest hard
-//! state. `outline` and `chain` do the reading; `commit` and `write::successor` the writing.
+//! state. `outline` and `sealed` do the reading; `commit` and `write::successor` the writing.
 //!
 //! INVARIANT: before the rename, only `LOCK` and temporary files (`tmp/`, `snapshots/*.part`) are
 //! modified, so an interrupted recovery can be repeated with the same result. On a full disk,
@@ -21,6 +21,7 @@ mod index_builders;
 pub(crate) mod outline;
 pub(crate) mod replay;
 pub(crate) mod report;
+mod sealed;
 pub(crate) mod tail;
 
 pub(crate) use self::commit::read_uncommitted;
@@ -40,30 +41,25 @@ use crate::{
     entry::{EntryId, LogId},
     error::{Error, Evidence, Reason, Result},
     fs::{Dir, Fs, LockState, disk::is_unreadable, reread::Reread},
-    group::{
-        Version,
-        index::load::{read_index, read_prefix},
-    },
+    group::{Version, index::load::read_sealed_end},
     layout::SegmentId,
     metrics,
     open::{
         batch_list::BatchRecord,
-        chain::{ChainSegment, follow_chain},
         commit::{commit, empty_tmp},
         index_builders::IndexBuilders,
         outline::{BadBatch, SegmentOutline, read_segment},
         replay::ReplayState,
         report::RecoveryReport,
+        sealed::{ChainSegment, load_chain},
     },
     options::{OnDamage, Options, SEGMENT_SIZE_MIN},
     read::batch_cache::{CachedBatch, DurablePoint},
     segment::{
         Segment,
         file::SegmentFile,
-        header::SegmentHeader,
         length::LengthVerdict,
         scan::BufferedReader,
-        segment_path,
         verdict::{Row, Verdict},
         walk::WalkEnd,
     },
@@ -222,17 +218,9 @@ fn read_newest(fs: &dyn Fs, inventory: &Inventory) -> Result<(SegmentFile, Segme
         return Err(Error::corrupt(fs.root(), 0, Reason::MissingSegment, Evidence::Chain));
     };
     let found = SegmentFile::open_any(fs, newest_id)?;
-    let header = found.header;
-    let index = if header.groups {
-        read_prefix(fs, newest_id).map(|prefix| prefix.identity)
-    } else {
-        read_index(fs, newest_id).map(|(identity, _)| identity)
-    };
-    if let Some(identity) = index
-        && (identity.log_id, identity.salt) == (header.log_id, header.salt)
-    {
-        let evidence = Evidence::IndexWithoutSuccessor;
-        return Err(Error::corrupt(found.path, identity.end, Reason::MissingSegment, evidence));
+    if let Some(sealed) = read_sealed_end(fs, &found.header) {
+        let (offset, evidence) = (sealed.sealed_len, Evidence::IndexWithoutSuccessor);
+        return Err(Error::corrupt(found.path, offset, Reason::MissingSegment, evidence));
     }
     let mut outline = read_segment(&found, None)?;
     outline.attribute_gaps(&found)?;
@@ -244,36 +232,25 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
     let inventory = inventory(fs)?;
     let (found, outline) = read_newest(fs, &inventory)?;
     let header = found.header;
-    let (chain, builders) = follow_chain(shared, &inventory.segments, &header, &outline)?;
-    check_no_foreign_segments(fs, &inventory, &header, &chain.links)?;
-
-    let file = (found.file, found.path);
-    let segment = Arc::new(Segment::new(header, file, outline.group0.state.end(), found.len));
+    let (chain, builders) = load_chain(shared, &inventory.segments, &header, &outline)?;
+    let file_len = found.len;
+    let segment = Arc::new(found.into_segment(outline.group0.state.end()));
     let is_small = is_small_and_intact(&outline, replace_max(options));
     let replaces_tail = is_small
         && outline.ending.row == Some(Row::Zeros)
         && outline.ending.verdict == Verdict::CleanEnd;
     let proven = outline.last_sealable(header.initial_synced_len, fs.block());
-    let is_loaded = is_small || may_be_standby(fs, &outline, found.len);
+    let is_loaded = is_small || may_be_standby(fs, &outline, file_len);
     let base_pos = if is_loaded { 0 } else { proven };
     let (base, tail, mut newest) = replay_all(&segment, builders, &outline, base_pos)?;
     apply_ending(&mut newest, &outline);
-    let snapshots = &inventory.snapshots;
-    let mark = newest.group0.state.mark;
-    let lost = mark.filter(|m| !snapshots.contains_key(&(m.id.index, m.id.term)));
-    let mut report = report_of(&segment, &chain.links, &outline, &newest.group0);
-    report.foreign.clone_from(&inventory.foreign);
-    report.lost_snapshot = lost.map(|mark| mark.id);
-    let mut quarantined = BTreeSet::new();
-    if header.groups {
-        report.harmless_damage = newest.check_sealed(&chain, (header.id, outline.ending.valid_end));
-        if options.needs_snapshot {
-            newest.check_snapshots(fs, header.id)?;
-        }
-        quarantined = newest.segments_to_quarantine(&outline, &chain, &inventory.segments);
-    } else if lost.is_some() && options.needs_snapshot {
-        return Err(newest.missing_snapshot(fs));
+    let mut report = report_of(&chain.links, &outline, &newest, &inventory);
+    report.harmless_damage = newest.check_sealed(&chain);
+    newest.check_entries(outline.ending.valid_end)?;
+    if options.needs_snapshot {
+        newest.check_snapshots(fs, &inventory)?;
     }
+    let quarantined = newest.segments_to_quarantine(&outline, &chain, &inventory.segments);
     let links = chain.links;
     let (mut durable, mut unproven) = (base, tail.len());
     if is_loaded {
@@ -283,10 +260,10 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
         durable = last.map_or(base, |last| DurablePoint { end: last.end, seq: last.seq });
     }
     report.batches_again = unproven;
-    // In a multi-group store, a corrupt payload in one group must not block the others.
-    let on_damage = if header.groups { OnDamage::Faulty } else { options.on_damage };
+    // A corrupt payload in one group must not block the others.
+    let on_damage = if header.confines_damage() { OnDamage::Faulty } else { options.on_damage };
     let (faulty, damaged) =
-        handle_bad_payloads(on_damage, &newest, (&segment, &outline.bad), &links, &mut report)?;
+        handle_bad_payloads(on_damage, &newest, &outline.bad, &links, &mut report)?;
     Ok(Diagnosis {
         newest_segment: segment,
         log_id: header.log_id,
@@ -294,7 +271,7 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
         inventory,
         base,
         newest,
-        next_group: header.groups.then_some(outline.hard_states.shared.next_group),
+        next_group: header.recorded(outline.hard_states.shared).map(|shared| shared.next_group),
         valid_end: DurablePoint { end: outline.ending.valid_end, seq: outline.ending.seq },
         tail,
         durable,
@@ -321,28 +298,6 @@ fn apply_ending(newest: &mut ReplayState, outline: &SegmentOutline) {
         // The new State holds the flag, so no crash can hide the truncation from a Raft node.
         newest.group0.state.mark_vote_in_doubt();
     }
-}
-
-/// Fails if the directory contains segments of another log, which must not be deleted as obsolete.
-fn check_no_foreign_segments(
-    fs: &dyn Fs,
-    found: &Inventory,
-    newest_segment: &SegmentHeader,
-    links: &[ChainSegment],
-) -> Result<()> {
-    let chain: BTreeSet<SegmentId> =
-        links.iter().map(|link| link.segment.id()).chain([newest_segment.id]).collect();
-    let outside_chain = found.segments.keys().filter(|id| !chain.contains(id));
-    let foreign = outside_chain.filter(|&&id| {
-        SegmentFile::open_any(fs, id)
-            .is_ok_and(|segment| segment.header.log_id != newest_segment.log_id)
-    });
-    let foreign: Vec<SegmentId> = foreign.copied().collect();
-    let Some(&first) = foreign.first() else { return Ok(()) };
-    // If at least half of the segments disagree with the newest one, blame the newest.
-    let ours = found.segments.len() - foreign.len();
-    let culprit = if foreign.len() >= ours { newest_segment.id } else { first };
-    Err(Error::corrupt(segment_path(fs, culprit), 0, Reason::ForeignLog, Evidence::Chain))
 }
 
 /// Returns whether the segment is intact up to the end of valid data and its batches total at most
@@ -392,14 +347,14 @@ fn replay_all(
     let (mut items, mut base) =
         (outline.batches.iter(), DurablePoint { end: outline.ending.valid_end, seq: 0 });
     for item in items.by_ref().take(base_pos + 1) {
-        replayed.replay(&item, &newest_segment.path)?;
+        replayed.replay(&item)?;
         base = DurablePoint { end: item.end, seq: item.seq };
     }
     let mut tail = Vec::new();
     let mut source = BufferedReader::new(&*newest_segment.file, outline.ending.valid_end);
     for item in items.filter(|item| item.changes.is_some()) {
         let before = replayed.versions_before(&item);
-        replayed.replay(&item, &newest_segment.path)?;
+        replayed.replay(&item)?;
         let BatchRecord { offset, end, seq, .. } = *item;
         let len = usize::try_from(end - offset).unwrap_or(usize::MAX);
         let bytes =
@@ -413,24 +368,19 @@ fn replay_all(
             // State may lack the last ID if a later trim had already released the older segments.
             version.state.last = version.index.id(next - 1);
         }
-        if !version.index.covers(first, next) && !newest_segment.header.groups {
-            let indexes = next.checked_sub(1).map(|last| (first, last));
-            let (valid_end, evidence) = (outline.ending.valid_end, Evidence::Chain);
-            let corrupt =
-                Error::corrupt(&newest_segment.path, valid_end, Reason::Entries, evidence);
-            return Err(corrupt.with_entries(indexes));
-        }
     }
     Ok((base, tail, replayed))
 }
 
 fn report_of(
-    newest_segment: &Segment,
     links: &[ChainSegment],
     outline: &SegmentOutline,
-    newest: &Version,
+    replayed: &ReplayState,
+    inventory: &Inventory,
 ) -> RecoveryReport {
-    let sealed = links.iter().flat_map(|link| &link.missing_markers);
+    let ReplayState { segment: newest_segment, group0: newest, .. } = replayed;
+    let marked = newest.state.mark.map(|mark| mark.id);
+    let sealed = links.iter().flat_map(|link| &link.damage.missing_markers);
     let missing_markers = outline.missing_markers.iter().chain(sealed);
     let WalkEnd { valid_end, row, verdict, dropped, header_count, .. } = outline.ending;
     RecoveryReport {
@@ -445,6 +395,8 @@ fn report_of(
         length: outline.ending.length,
         maybe_lost: newest.state.maybe_lost,
         window: (newest.state.first, newest.state.next),
+        lost_snapshot: marked.filter(|&id| !inventory.has_snapshot(0, id)),
+        foreign: inventory.foreign.clone(),
         missing_markers: missing_markers.cloned().collect(),
         scanned: links.iter().filter(|l| l.scanned.is_some()).map(|l| l.segment.id()).collect(),
         ..RecoveryReport::default()
@@ -456,18 +408,17 @@ fn report_of(
 fn handle_bad_payloads(
     on_damage: OnDamage,
     newest: &ReplayState,
-    (newest_segment, newest_bad): (&Arc<Segment>, &[BadBatch]),
+    newest_bad: &[BadBatch],
     links: &[ChainSegment],
     report: &mut RecoveryReport,
 ) -> Result<(BadEntries, Vec<SegmentId>)> {
     let (mut faulty, mut damaged) = (Vec::new(), Vec::new());
-    let sealed = links.iter().flat_map(|l| l.bad.iter().map(move |bad| (&l.segment, bad)));
-    for (segment, bad) in sealed.chain(newest_bad.iter().map(|bad| (newest_segment, bad))) {
+    let sealed = links.iter().flat_map(|l| l.damage.bad.iter().map(move |bad| (&l.segment, bad)));
+    for (segment, bad) in sealed.chain(newest_bad.iter().map(|bad| (&newest.segment, bad))) {
         let mut live: Vec<(GroupNumber, EntryId)> = Vec::new();
         for BadPayload { number, id, .. } in &bad.payloads {
-            if newest
-                .get(*number)
-                .map_or(Ok(false), |log| is_live_copy(log, segment, bad.offset, id))?
+            if let Some(log) = newest.get(*number)
+                && is_live_copy(log, segment, bad.offset, id)?
             {
                 live.push((*number, *id));
             }

@@ -1,33 +1,36 @@
 //! Scans one segment for recovery, up to the end of valid data or to its sealed length.
 //!
-//! The scan uses `segment::walk`. In a single-log store, a gap (a range of lost batches) fails the
-//! open. In a multi-group store, `damage` determines which groups it affects.
+//! The scan uses `segment::walk`. It records each gap (a range of lost batches), and `damage` then
+//! determines which groups the gap affects. If the format cannot confine damage to some groups, the
+//! first gap fails the open.
 
-use std::{
-    collections::BTreeMap,
-    ops::ControlFlow::{self, Break, Continue},
-};
+use std::{collections::BTreeMap, ops::ControlFlow};
 
 use crate::{
     batch::{
         BadPayload, block_start,
+        change::Change,
         groups::{
-            GroupNumber, attribution::LostRange, changes::GroupChanges, corruption::CorruptGroups,
-            hard_states::LatestHardStates, rows::StateRow,
+            GroupNumber,
+            attribution::LostRange,
+            changes::GroupChanges,
+            corruption::CorruptGroups,
+            hard_states::LatestHardStates,
+            rows::{DecodedState, StateRow},
         },
         state::LogState,
     },
+    entry::Index,
     error::{Error, Evidence, Reason, Result},
     open::{
         batch_list::{BatchList, BatchPosition, BatchRecord},
         report::MissingMarkers,
     },
     segment::{
-        codec::DecodedState,
         file::SegmentFile,
         header::BATCHES_OFFSET,
         scan::FoundBatch,
-        walk::{Gap, GapCause, WalkEnd, WalkEvent},
+        walk::{BadBody, Gap, GapCause, WalkEnd, WalkEvent},
     },
 };
 
@@ -40,7 +43,7 @@ pub(crate) struct BadBatch {
 }
 
 /// The result of scanning a segment.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct SegmentOutline {
     /// The State row of group 0, which always exists. `others` has the remaining rows.
     pub(crate) group0: StateRow<LogState>,
@@ -59,7 +62,7 @@ pub(crate) struct SegmentOutline {
     pub(crate) corrupt_groups: CorruptGroups,
 }
 
-/// The data lost in a segment of a multi-group store.
+/// The data lost in a segment, other than entry payloads.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SegmentLoss {
     pub(crate) gaps: Vec<LostRange>,
@@ -85,6 +88,20 @@ impl SegmentLoss {
 }
 
 impl SegmentOutline {
+    /// Returns group 0's first index at the end of the segment, and its lowest truncation point.
+    pub(super) fn first_index_and_truncation(&self) -> (Index, Option<Index>) {
+        let (mut first, mut lowest) = (self.group0.state.first, None);
+        for change in self.batches.group0_changes() {
+            match *change {
+                Change::Trim(to, _) => first = to,
+                Change::Reset(to, _) => (first, lowest) = (to, Some(0)),
+                Change::Truncate(from) => lowest = Some(from.min(lowest.unwrap_or(from))),
+                _ => {}
+            }
+        }
+        (first, lowest)
+    }
+
     /// Returns the position of the record at whose end the segment can be sealed. That is the last
     /// record that is proven durable and ends before the block containing the first unproven
     /// record. See "Succession" in docs/format.md.
@@ -112,115 +129,61 @@ impl SegmentOutline {
 /// Scans a segment. `sealed` is the sealed length recorded by its successor, if it has one.
 ///
 /// # Errors
-/// `Corrupt` if a durable range of a single log contains no valid batch, or if a batch with a valid
-/// checksum is malformed. `Io`.
+/// `Corrupt` if a batch with a valid checksum is malformed, or for damage that the format cannot
+/// confine to some groups. `Io`.
 pub(crate) fn read_segment(segment: &SegmentFile, sealed: Option<u64>) -> Result<SegmentOutline> {
-    let mut reader = OutlineReader {
-        segment,
-        group0: None,
-        others: BTreeMap::new(),
-        has_state: false,
-        lost: SegmentLoss::default(),
-        batches: BatchList::default(),
-        durable: 0,
-        bad: Vec::new(),
-        missing_markers: Vec::new(),
-        refused: None,
-    };
-    let (ending, hard_states) = segment.walk(sealed, false, |event| reader.take(event))?;
-    let OutlineReader {
-        group0,
-        others,
-        batches,
-        durable,
-        bad,
-        missing_markers,
-        mut lost,
-        refused,
-        ..
-    } = reader;
-    if let Some(refused) = refused {
-        return Err(refused);
+    let outline = SegmentOutline::default();
+    let mut reader = OutlineReader { segment, outline, has_group0: false, has_state: false };
+    let mut refusal = None;
+    let (ending, hard_states) = segment.walk(sealed, false, |event| {
+        let Err(e) = reader.on_event(event) else { return ControlFlow::Continue(()) };
+        refusal = Some(e);
+        ControlFlow::Break(())
+    })?;
+    refusal.map_or(Ok(()), Err)?;
+    let OutlineReader { mut outline, has_group0, .. } = reader;
+    if !has_group0 && outline.lost.gaps.is_empty() {
+        return Err(segment.corrupt_state());
     }
-    let durable = durable.max(ending.durable);
-    let evidence = Evidence::BornEnd(segment.header.initial_synced_len);
-    lost.group0_row = group0.is_none() && !lost.gaps.is_empty();
-    let group0 = group0.or_else(|| lost.group0_row.then(StateRow::default));
-    let group0 = group0
-        .ok_or_else(|| Error::corrupt(&segment.path, BATCHES_OFFSET, Reason::State, evidence))?;
+    outline.lost.group0_row = !has_group0;
     Ok(SegmentOutline {
-        group0,
-        others,
-        batches,
         ending,
-        durable,
         hard_states,
-        bad,
-        missing_markers,
-        lost,
-        corrupt_groups: CorruptGroups::new(),
+        durable: outline.durable.max(ending.durable),
+        ..outline
     })
 }
 
 struct OutlineReader<'a> {
     segment: &'a SegmentFile,
-    group0: Option<StateRow<LogState>>,
-    others: BTreeMap<GroupNumber, StateRow<LogState>>,
-    /// Whether State has been added to `batches`.
+    outline: SegmentOutline,
+    /// Whether the State row of group 0 has been read.
+    has_group0: bool,
+    /// Whether State has been added to the batch list.
     has_state: bool,
-    lost: SegmentLoss,
-    batches: BatchList,
-    durable: u64,
-    bad: Vec<BadBatch>,
-    missing_markers: Vec<MissingMarkers>,
-    /// The error that ended the scan.
-    refused: Option<Error>,
 }
 
 impl OutlineReader<'_> {
-    fn take(&mut self, event: WalkEvent<'_>) -> ControlFlow<()> {
+    fn on_event(&mut self, event: WalkEvent<'_>) -> Result<()> {
         match event {
             WalkEvent::State(at, decoded) => self.state(at, decoded),
             WalkEvent::Batch(at, _, changes) => self.add(at.offset, at, Some(changes)),
-            // The IDs of the entries are still known.
-            WalkEvent::BadBody(bad) if bad.only_payloads_bad && self.group0.is_some() => {
-                let (offset, payloads, evidence) = (bad.at.offset, bad.payloads, bad.evidence);
-                self.bad.push(BadBatch { offset, payloads, evidence });
-                self.add(offset, bad.at, Some(bad.changes));
-            }
-            // The next event reports which State rows are corrupt.
-            WalkEvent::BadBody(bad) if bad.at.state && self.segment.header.groups => {}
-            WalkEvent::BadBody(bad) if self.segment.header.groups => {
-                let (offset, payloads, evidence) = (bad.at.offset, bad.payloads, bad.evidence);
-                if !bad.at.header.is_marker() {
-                    self.lost.slots.extend(bad.slots.iter().map(|number| (*number, offset)));
-                }
-                self.bad.push(BadBatch { offset, payloads, evidence });
-                self.add(offset, bad.at, Some(bad.changes));
-            }
-            WalkEvent::BadBody(bad) => return self.refuse(bad.at.offset, None, bad.evidence),
-            WalkEvent::Gap(gap)
-                if self.segment.header.groups
-                    && !matches!(gap.cause, GapCause::Malformed | GapCause::NoState) =>
-            {
-                self.gap(&gap);
-            }
-            WalkEvent::Gap(gap) => return self.refuse(gap.from, Some(gap.cause), gap.evidence),
+            WalkEvent::BadBody(bad) => self.bad_body(bad)?,
+            WalkEvent::Gap(gap) => self.gap(&gap)?,
             WalkEvent::MarkersMissing { from, to, evidence } => {
-                let file = self.segment.path.clone();
-                self.missing_markers.push(MissingMarkers { file, from, to, evidence });
+                self.markers_missing(from, to, evidence);
             }
             WalkEvent::NotZero { .. } => {}
         }
-        Continue(())
+        Ok(())
     }
 
     fn state(&mut self, at: &FoundBatch, decoded: DecodedState) {
         for row in decoded.rows {
             if row.number == 0 {
-                self.group0 = Some(row);
+                (self.outline.group0, self.has_group0) = (row, true);
             } else {
-                self.others.insert(row.number, row);
+                self.outline.others.insert(row.number, row);
             }
         }
         // Treat all of State as one record, so that the segment is never sealed in the middle of
@@ -231,67 +194,77 @@ impl OutlineReader<'_> {
         }
     }
 
+    fn bad_body(&mut self, bad: BadBody<'_>) -> Result<()> {
+        let BadBody { at, changes, payloads, only_payloads_bad, slots, evidence, .. } = bad;
+        let (SegmentFile { header, path, .. }, offset) = (self.segment, at.offset);
+        // If only payloads are corrupt, the IDs of the entries are still known.
+        if !(only_payloads_bad && self.has_group0) {
+            header.confine(|| Error::corrupt(path, offset, self.reason(), evidence))?;
+            if at.state {
+                // The next event reports which State rows are corrupt.
+                return Ok(());
+            }
+            if !at.header.is_marker() {
+                self.outline.lost.slots.extend(slots.iter().map(|number| (*number, offset)));
+            }
+        }
+        self.outline.bad.push(BadBatch { offset, payloads, evidence });
+        self.add(offset, at, Some(changes));
+        Ok(())
+    }
+
     /// Records a gap. A placeholder without changes takes its position in the batch list.
-    fn gap(&mut self, gap: &Gap) {
-        self.lost.first.get_or_insert((self.reason(gap.cause), gap.evidence));
+    fn gap(&mut self, gap: &Gap) -> Result<()> {
+        let (SegmentFile { header, path, .. }, reason) = (self.segment, self.reason());
+        let corrupt = |reason| Error::corrupt(path, gap.from, reason, gap.evidence);
+        match gap.cause {
+            GapCause::Malformed => return Err(corrupt(Reason::Meaning)),
+            GapCause::NoState => return Err(corrupt(reason)),
+            _ => header.confine(|| corrupt(reason))?,
+        }
+        let SegmentOutline { lost, batches, .. } = &mut self.outline;
+        lost.first.get_or_insert((reason, gap.evidence));
         if !gap.in_state && gap.lost == Some(0) {
             // The gap contained only a marker.
-            let (from, to, evidence) = (gap.from, gap.to, gap.evidence);
-            let file = self.segment.path.clone();
-            return self.missing_markers.push(MissingMarkers { file, from, to, evidence });
+            self.markers_missing(gap.from, gap.to, gap.evidence);
+            return Ok(());
         }
-        self.lost.gaps.push(gap.lost_range(self.segment.header.id));
+        lost.gaps.push(gap.lost_range(header.id));
         if !gap.in_state {
-            self.lost.last = self.batches.len();
+            lost.last = batches.len();
             let seq = gap.seq.wrapping_sub(1).wrapping_add(gap.lost.unwrap_or(0));
-            let (offset, end) = (gap.from, gap.to);
-            self.batches.push(BatchRecord { offset, end, seq, marker: false, changes: None });
+            batches.push(BatchRecord::placeholder(gap.from, gap.to, seq));
         }
+        Ok(())
+    }
+
+    fn markers_missing(&mut self, from: u64, to: u64, evidence: Evidence) {
+        let file = self.segment.path.clone();
+        self.outline.missing_markers.push(MissingMarkers { file, from, to, evidence });
     }
 
     fn add(&mut self, offset: u64, at: &FoundBatch, changes: Option<GroupChanges>) {
-        let marker = at.header.is_marker();
+        let SegmentOutline { lost, batches, durable, .. } = &mut self.outline;
+        let (marker, seq) = (at.header.is_marker(), at.header.seq);
         if !std::mem::replace(&mut self.has_state, true) {
             // The last part of State is lost.
-            let (seq, end) = (self.segment.first_seq(), offset);
-            self.batches.push(BatchRecord {
-                offset: BATCHES_OFFSET,
-                end,
-                seq,
-                marker: false,
-                changes: None,
-            });
+            batches.push(BatchRecord::placeholder(
+                BATCHES_OFFSET,
+                offset,
+                self.segment.first_seq(),
+            ));
         }
-        if let Some(changes) = changes.as_ref().filter(|_| marker && !self.lost.gaps.is_empty()) {
-            self.lost.markers.push((offset, changes.clone()));
+        if let Some(changes) = changes.as_ref().filter(|_| marker && !lost.gaps.is_empty()) {
+            lost.markers.push((offset, changes.clone()));
         }
-        self.durable = self.durable.max(at.header.durable);
-        self.batches.push(BatchRecord {
-            offset,
-            end: at.end(),
-            seq: at.header.seq,
-            marker,
-            changes: changes.filter(|_| !marker),
-        });
+        *durable = at.header.durable.max(*durable);
+        let changes = changes.filter(|_| !marker);
+        batches.push(BatchRecord { offset, end: at.end(), seq, marker, changes });
     }
 
-    fn reason(&self, cause: GapCause) -> Reason {
-        match cause {
-            GapCause::Malformed => Reason::Meaning,
-            _ if self.group0.is_none() => Reason::State,
-            _ => Reason::BatchHead,
-        }
-    }
-
-    fn refuse(
-        &mut self,
-        offset: u64,
-        cause: Option<GapCause>,
-        evidence: Evidence,
-    ) -> ControlFlow<()> {
-        let reason = self.reason(cause.unwrap_or(GapCause::NoHeader));
-        self.refused = Some(Error::corrupt(&self.segment.path, offset, reason, evidence));
-        Break(())
+    /// Returns the reason to report for an unreadable batch at the current position.
+    const fn reason(&self) -> Reason {
+        if self.has_group0 { Reason::BatchHead } else { Reason::State }
     }
 }
 

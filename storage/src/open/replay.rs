@@ -4,10 +4,9 @@
 //!   State, one row per group ─▶ batches in order ─▶ latest hard state from any valid header
 //! ```
 //!
-//! `open` replays the newest segment, and `chain` replays sealed segments in isolation. Does no
-//! I/O.
+//! `open` replays the newest segment, and `sealed` replays older ones in isolation. Does no I/O.
 
-use std::{collections::BTreeMap, path::Path, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{
     batch::groups::{
@@ -120,8 +119,9 @@ impl ReplayState {
     /// Applies a batch of the segment.
     ///
     /// # Errors
-    /// `Corrupt` if a batch of a single log is inconsistent with the batches before it.
-    pub(crate) fn replay(&mut self, item: &BatchRecord, path: &Path) -> Result<()> {
+    /// `Corrupt` if the batch is inconsistent with the batches before it, and the format cannot
+    /// mark its group as corrupt.
+    pub(crate) fn replay(&mut self, item: &BatchRecord) -> Result<()> {
         let changes = match &item.changes {
             None => {
                 if !item.marker {
@@ -158,13 +158,10 @@ impl ReplayState {
                     number = group.number,
                     "replay failed: batch is inconsistent with the log"
                 );
-                if !self.segment.header.groups {
-                    return Err(Error::corrupt(path, offset, Reason::Entries, Evidence::Chain));
-                }
-                self.corrupt_groups.insert(
-                    group.number,
-                    GroupCorruption { segment, offset, reason: Reason::Entries },
-                );
+                let (Segment { header, path, .. }, reason) = (&*self.segment, Reason::Entries);
+                header.confine(|| Error::corrupt(path, offset, reason, Evidence::Chain))?;
+                let corruption = GroupCorruption { segment, offset, reason };
+                self.corrupt_groups.insert(group.number, corruption);
             }
             if group.is_destroyed {
                 self.others.remove(&group.number);
@@ -203,16 +200,16 @@ impl ReplayState {
         }
     }
 
-    /// Returns the segment's index for each group it changed, except group 0.
+    /// Returns the segment's index for group 0 and for each other group that it changed.
     pub(crate) fn segment_indexes(&self) -> impl Iterator<Item = (GroupNumber, SegmentIndex)> {
-        let all = self.others.iter().map(|(&number, other)| (number, other.version.active_index()));
-        all.filter(|(_, summary)| !summary.is_empty())
+        let all = self.iter().map(|(number, version)| (number, version.active_index()));
+        all.filter(|(number, index)| *number == 0 || !index.is_empty())
     }
 
-    /// The logs of all groups, with their numbers.
-    pub(crate) fn iter(&mut self) -> impl Iterator<Item = (GroupNumber, &mut Version)> {
-        let others = self.others.iter_mut().map(|(&number, other)| (number, &mut other.version));
-        std::iter::once((0, &mut self.group0)).chain(others)
+    /// Returns the logs of all groups, with their numbers.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (GroupNumber, &Version)> {
+        let others = self.others.iter().map(|(&number, other)| (number, &other.version));
+        std::iter::once((0, &self.group0)).chain(others)
     }
 
     pub(crate) fn versions(&mut self) -> impl Iterator<Item = &mut Version> {

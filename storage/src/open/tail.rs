@@ -4,17 +4,31 @@
 //! Its length may match too, because segments are preallocated. Only the last batches are missing:
 //! the file has zeros where the successor records durable data.
 //!
-//! `open::chain` and `inspect` run this check when an index file lets them skip the scan. It reads
+//! `open::sealed` and `inspect` run this check when an index file lets them skip the scan. It reads
 //! only the batch headers from the last index row on, which is a few KiB.
 
 use std::io;
 
 use crate::{
     batch::{BATCH_HEADER_LEN, BatchHeader, is_zero, marker_offset},
-    segment::{file::SegmentFile, header::Predecessor, scan::BufferedReader},
+    segment::{
+        file::SegmentFile,
+        header::{BATCHES_OFFSET, Predecessor},
+        scan::BufferedReader,
+    },
 };
 
-/// Returns whether the batches of `segment` give way to zeros before the length recorded in
+/// Returns whether an index file whose last row is at `last_row` (0 if it has none) can replace a
+/// scan of `segment`. Read errors are ignored, because a later read of the same bytes reports them.
+pub(crate) fn reaches_sealed_end(
+    segment: &SegmentFile,
+    last_row: u64,
+    sealed: &Predecessor,
+) -> bool {
+    !ends_early(segment, last_row.max(BATCHES_OFFSET), sealed).unwrap_or(false)
+}
+
+/// Returns whether the batches of `segment` are followed by zeros before the length recorded in
 /// `sealed`. `from` must be the offset of a batch. Other kinds of corruption return false.
 ///
 /// # Errors

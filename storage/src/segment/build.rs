@@ -12,10 +12,9 @@ use std::{path::PathBuf, sync::Arc};
 
 use crate::{
     batch::{
-        BATCH_HEADER_LEN, HeaderParams, PAGE,
+        BATCH_HEADER_LEN, Format, HeaderParams, PAGE,
         end_mark::{EndMark, untouched_from},
         marker_offset, pad_to_block, seal,
-        validate::is_decodable,
     },
     error::{Error, Result},
     fs::{Dir, File, Fs, write_full},
@@ -157,7 +156,7 @@ impl<'a> NewSegment<'a> {
     fn seal(&mut self, batch: &mut [u8], seq: u64, marker: bool) {
         let (salt, offset, durable) = (self.header.salt, self.end, self.durable);
         seal(batch, HeaderParams { salt, offset, seq, durable, marker });
-        if !is_decodable(batch, self.header.groups) {
+        if !Format::of(self.header.groups).is_decodable(batch) {
             self.undecodable.get_or_insert(offset);
         }
         let len = batch.len() as u64;

@@ -225,7 +225,7 @@ impl TailScan {
             SearchHit::Batch(at, bytes) => {
                 self.newest = self.newest.max(Some(at.header.seq));
                 self.observe_header(suspect.valid_end, at);
-                let changes = context.changes(&at.header, bytes).ok();
+                let changes = context.format.changes(&at.header, bytes).ok();
                 self.groups.extend(changes.iter().flat_map(GroupChanges::writers));
                 self.hard_state_changes.extend(
                     changes.and_then(|changes| changes.hard_state_changes(at.bodies.is_ok())),

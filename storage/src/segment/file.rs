@@ -8,16 +8,17 @@ use std::{
 };
 
 use crate::{
-    batch::state::{LogState, decode_state},
+    batch::{Format, SectionBody, groups::GroupNumber, state::LogState},
     error::{Error, Evidence, Reason, Result},
     fs::{Access, Dir, File, Fs, read_full},
     layout::{SegmentId, segment_name},
     segment::{
+        Segment,
         header::{
             BATCHES_OFFSET, FORMAT_MAJOR, FORMAT_MINOR, GROUPS, HeaderError, Predecessor,
             SegmentHeader,
         },
-        scan::{BufferedReader, ReadContext, batch_at},
+        scan::{BufferedReader, FoundBatch, ReadContext, batch_at},
         segment_path,
     },
 };
@@ -98,20 +99,60 @@ impl SegmentFile {
         ReadContext::of(&self.header, end)
     }
 
-    /// Reads only the State batch. `sealed` is as for [`Self::read_context`].
+    /// Reads the batch at `offset`. Returns `None` if its header is invalid. `sealed` is as for
+    /// [`Self::read_context`].
+    ///
+    /// # Errors
+    /// `Io`.
+    pub(crate) fn read_batch(
+        &self,
+        sealed: Option<u64>,
+        offset: u64,
+    ) -> Result<Option<(FoundBatch, Vec<u8>)>> {
+        let context = self.read_context(sealed);
+        let limit = context.end.min(offset.saturating_add(self.header.read_len_max()));
+        let mut reader = BufferedReader::new(&*self.file, limit);
+        let found = batch_at(&mut reader, &context, offset).map_err(|e| self.io(e))?;
+        let Some(at) = found else { return Ok(None) };
+        let bytes = reader.get(offset, at.header.len()).map_err(|e| self.io(e))?;
+        Ok(Some((at, bytes.to_vec())))
+    }
+
+    /// Returns the sections of one group in a batch of this segment, in order.
+    pub(crate) fn sections_of<'a>(
+        &self,
+        group: GroupNumber,
+        at: &FoundBatch,
+        bytes: &'a [u8],
+    ) -> impl Iterator<Item = SectionBody<'a>> + use<'a> {
+        let all = Format::of(self.header.groups).sections(&at.header, bytes).map_while(Result::ok);
+        all.filter(move |section| section.number == group).map(|section| section.body)
+    }
+
+    /// Reads the State of a sealed segment, if that decides which older segments the log needs.
+    /// Returns `None` for the multi-group format, which records the oldest needed segment instead.
     ///
     /// # Errors
     /// `Corrupt` if State is missing or invalid; `Io`.
-    pub(crate) fn state(&self, sealed: Option<u64>) -> Result<LogState> {
+    pub(crate) fn retention_state(&self, sealed_len: u64) -> Result<Option<LogState>> {
+        if self.header.groups {
+            return Ok(None);
+        }
+        let batch = self.read_batch(Some(sealed_len), BATCHES_OFFSET)?;
+        let batch = batch.filter(|(at, _)| at.state && at.bodies.is_ok());
+        let state = batch.and_then(|(at, bytes)| Format::SingleLog.state(&at.header, &bytes).ok());
+        state.and_then(|state| state.into_group(0)).map(Some).ok_or_else(|| self.corrupt_state())
+    }
+
+    /// Returns the error for a missing or invalid State.
+    pub(crate) fn corrupt_state(&self) -> Error {
         let evidence = Evidence::BornEnd(self.header.initial_synced_len);
-        let bad = || Error::corrupt(&self.path, BATCHES_OFFSET, Reason::State, evidence);
-        let context = self.read_context(sealed);
-        let mut reader =
-            BufferedReader::new(&*self.file, context.end.min(BATCHES_OFFSET + context.batch_max));
-        let at = batch_at(&mut reader, &context, BATCHES_OFFSET).map_err(|e| self.io(e))?;
-        let at = at.filter(|at| at.state && at.bodies.is_ok()).ok_or_else(bad)?;
-        let bytes = reader.get(BATCHES_OFFSET, at.header.len()).map_err(|e| self.io(e))?;
-        decode_state(&at.header, bytes).ok().flatten().ok_or_else(bad)
+        Error::corrupt(&self.path, BATCHES_OFFSET, Reason::State, evidence)
+    }
+
+    /// Converts the file into a segment of an open log. See [`Segment::older_end`].
+    pub(crate) fn into_segment(self, older_end: u64) -> Segment {
+        Segment::new(self.header, (self.file, self.path), older_end, self.len)
     }
 
     /// Returns the sequence number of State, which is one less than that of the next batch.
@@ -121,6 +162,13 @@ impl SegmentFile {
 
     pub(crate) fn io(&self, e: std::io::Error) -> Error {
         Error::io("read", &self.path, e)
+    }
+}
+
+impl crate::batch::groups::rows::DecodedState {
+    /// Returns the state of group 0, or the default if this batch has no row for it.
+    pub(crate) fn group0(self) -> LogState {
+        self.into_group(0).unwrap_or_default()
     }
 }
 

@@ -6,7 +6,12 @@
 
 use byteorder::{ByteOrder, LittleEndian as LE};
 
-use crate::{batch::PAGE, entry::LogId, layout::SegmentId};
+use crate::{
+    batch::{PAGE, groups::SharedState},
+    entry::LogId,
+    error::Error,
+    layout::SegmentId,
+};
 
 /// The offset of the first batch.
 pub(crate) const BATCHES_OFFSET: u64 = 8192;
@@ -81,6 +86,23 @@ impl SegmentHeader {
     /// An upper bound for the length of any batch in this segment: see [`rewrite_len_max`].
     pub(crate) const fn read_len_max(&self) -> u64 {
         rewrite_len_max(self.batch_max, self.groups)
+    }
+
+    /// Returns whether the format can mark a group as corrupt in State, which lets the other groups
+    /// open. In the single-log format, any damage beyond a payload stops the whole directory.
+    pub(crate) const fn confines_damage(&self) -> bool {
+        self.groups
+    }
+
+    /// Fails with `damage` unless the format [confines damage](Self::confines_damage). On success,
+    /// the caller must mark the affected groups as corrupt.
+    pub(crate) fn confine(&self, damage: impl FnOnce() -> Error) -> Result<(), Error> {
+        if self.confines_damage() { Ok(()) } else { Err(damage()) }
+    }
+
+    /// Returns `shared` if the format records it. The single-log codec only supplies a default.
+    pub(crate) fn recorded(&self, shared: SharedState) -> Option<SharedState> {
+        self.groups.then_some(shared)
     }
 
     /// Encodes one copy of the header.

@@ -12,8 +12,8 @@
 
 use crate::{
     batch::{
-        BATCH_HEADER_LEN, BatchHeader, PAGE, change::Change, groups::changes::GroupChanges,
-        marker_offset,
+        BATCH_HEADER_LEN, BatchHeader, PAGE, SECTION_HEADER_LEN, change::Change,
+        groups::changes::GroupChanges, marker_offset,
     },
     error::Result,
     fs::read_full,
@@ -107,10 +107,11 @@ impl LengthCheck {
 
 /// Returns whether a batch with sequence `seq` starts at `offset` and extends past the file's end.
 fn crosses_end(segment: &SegmentFile, offset: u64, seq: u64) -> Result<bool> {
-    let mut bytes = [0; BATCH_HEADER_LEN];
-    let len = read_full(&*segment.file, &mut bytes, offset).map_err(|e| segment.io(e))?;
-    Ok(BatchHeader::peek(&bytes[..len], segment.header.salt, offset).is_some_and(|header| {
+    let mut bytes = [0; BATCH_HEADER_LEN + SECTION_HEADER_LEN];
+    let read = read_full(&*segment.file, &mut bytes, offset).map_err(|e| segment.io(e))?;
+    let len_max = segment.read_context(None).len_max(&bytes[BATCH_HEADER_LEN..]);
+    Ok(BatchHeader::peek(&bytes[..read], segment.header.salt, offset).is_some_and(|header| {
         let len = header.len() as u64;
-        header.seq == seq && len <= segment.header.batch_max && offset + len > segment.len
+        header.seq == seq && len <= len_max && offset + len > segment.len
     }))
 }

@@ -16,7 +16,6 @@
 //! INVARIANT: a segment is mapped only after it is sealed and this process has read all of it.
 
 pub(crate) mod build;
-pub(crate) mod codec;
 pub(crate) mod evidence;
 pub(crate) mod file;
 pub(crate) mod header;

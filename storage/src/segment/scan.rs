@@ -17,9 +17,8 @@ use byteorder::{ByteOrder, LittleEndian as LE};
 
 use crate::{
     batch::{
-        BATCH_HEADER_LEN, BatchHeader, DecodeError,
+        BATCH_HEADER_LEN, BadBodies, BatchHeader, DecodeError, Format, PlainAppend,
         end_mark::{END_MARK_LEN, EndMark},
-        groups::read::PlainAppend,
         is_rewrite, is_state, is_zero, magic_at, marker_offset,
     },
     fs::{File, read_full},
@@ -95,6 +94,11 @@ impl FoundBatch {
     pub(crate) const fn end(&self) -> u64 {
         self.offset + self.header.len() as u64
     }
+
+    /// Returns whether one of the batch's payloads matches its stored `crc`.
+    pub(crate) fn is_payload_valid(&self, payload: &[u8], crc: u32) -> bool {
+        self.bodies.is_ok() || crc32fast::hash(payload) == crc
+    }
 }
 
 /// The parameters needed to read and validate the batches of one segment.
@@ -105,19 +109,27 @@ pub(crate) struct ReadContext {
     pub(crate) batch_max: u64,
     /// The offset at which reading stops: the file length or the sealed length.
     pub(crate) end: u64,
-    /// Whether batches use the multi-group format.
-    pub(crate) groups: bool,
+    pub(crate) format: Format,
 }
 
 impl ReadContext {
     pub(crate) const fn of(header: &SegmentHeader, end: u64) -> Self {
         let SegmentHeader { salt, batch_max, groups, .. } = *header;
-        Self { salt, batch_max, end, groups }
+        Self { salt, batch_max, end, format: Format::of(groups) }
     }
 
-    /// The length limit for a batch that starts with these `sections`.
+    /// The length limit for a batch that starts with these `sections`. Two bytes of them suffice.
     pub(crate) fn len_max(&self, sections: &[u8]) -> u64 {
-        rewrite_len_max(self.batch_max, self.groups && is_rewrite(sections))
+        rewrite_len_max(self.batch_max, self.format == Format::Groups && is_rewrite(sections))
+    }
+
+    /// See [`Format::bad_bodies`].
+    pub(crate) fn bad_bodies(
+        &self,
+        header: &BatchHeader,
+        bytes: &[u8],
+    ) -> Result<BadBodies, DecodeError> {
+        self.format.bad_bodies(header, bytes)
     }
 }
 
@@ -224,7 +236,7 @@ pub(crate) fn batch_at(
     }
     let state = is_state(&sections[BATCH_HEADER_LEN..]);
     let bytes = reader.get(offset, header.len())?;
-    let bodies = context.verify_bodies(&header, bytes);
+    let bodies = context.format.verify_bodies(&header, bytes);
     Ok(Some(FoundBatch { offset, header, state, bodies }))
 }
 

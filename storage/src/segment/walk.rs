@@ -15,7 +15,8 @@ use std::ops::ControlFlow::{self, Continue};
 
 use crate::{
     batch::{
-        BATCH_HEADER_LEN, BadPayload, BatchHeader, DecodeError, PAGE,
+        BATCH_HEADER_LEN, BadBodies, BadPayload, BatchHeader, DecodeError, PAGE, PlainAppend,
+        SECTION_HEADER_LEN,
         change::{Change, Changes},
         groups::{
             GroupNumber,
@@ -23,7 +24,7 @@ use crate::{
             changes::{GroupChange, GroupChanges},
             corruption::GroupCorruption,
             hard_states::LatestHardStates,
-            read::PlainAppend,
+            rows::DecodedState,
         },
         hard_state::GroupHardState,
         is_zero,
@@ -32,7 +33,6 @@ use crate::{
     fs::read_full,
     layout::SegmentId,
     segment::{
-        codec::{BadBodies, DecodedState},
         evidence::{Classification, SuspectPoint},
         file::SegmentFile,
         header::{BATCHES_OFFSET, HEADER_LEN},
@@ -275,7 +275,7 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
                 }
                 // A multi-group marker still records which groups wrote, so it is not skipped.
                 (_, Some((at, _)))
-                    if at.header.is_marker() && self.state_read && !self.context.groups =>
+                    if at.header.is_marker() && self.state_read && !self.segment.header.groups =>
                 {
                     let flow = self.skip_markers(here, at.end(), evidence);
                     self.marker_due = false;
@@ -360,7 +360,7 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
     fn batch(&mut self, at: &FoundBatch, bytes: &[u8]) -> ControlFlow<()> {
         if !self.state_read {
             self.marker_due = true;
-            let Ok(state) = self.context.state(&at.header, bytes) else {
+            let Ok(state) = self.context.format.state(&at.header, bytes) else {
                 self.state_read = true;
                 return self.report_invalid(at, GapCause::NoState);
             };
@@ -390,7 +390,7 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
 
     /// Decodes what a batch changes.
     fn changes(&self, at: &FoundBatch, bytes: &[u8]) -> Result<GroupChanges, DecodeError> {
-        let mut changes = self.context.changes(&at.header, bytes)?;
+        let mut changes = self.context.format.changes(&at.header, bytes)?;
         if at.end() <= self.segment.header.initial_synced_len {
             // A batch copied from the predecessor is older than `maybe_lost` in State. It must not
             // clear a loss that was detected after it was written.
@@ -401,7 +401,8 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
 
     /// Updates the live groups and hard states from a batch. Returns whether a marker must follow.
     fn track_hard_state(&mut self, at: &FoundBatch, changes: &GroupChanges) -> bool {
-        let is_copied = self.context.groups && at.end() <= self.segment.header.initial_synced_len;
+        let is_copied =
+            self.segment.header.groups && at.end() <= self.segment.header.initial_synced_len;
         if is_copied && !at.header.is_marker() {
             self.hard_states.observe_copied(changes);
             return true;
@@ -416,7 +417,7 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
         bytes: &[u8],
         slots: &[GroupNumber],
     ) -> ControlFlow<()> {
-        let Ok(mut state) = self.context.state(&at.header, bytes) else {
+        let Ok(mut state) = self.context.format.state(&at.header, bytes) else {
             return self.report_invalid(at, GapCause::NoState);
         };
         let (segment, offset) = (self.segment.header.id, at.offset);
@@ -430,30 +431,30 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
     }
 
     fn bad_body(&mut self, at: &FoundBatch, bytes: &[u8], evidence: Evidence) -> ControlFlow<()> {
-        self.state_read |= !at.state || !self.context.groups;
+        self.state_read |= !at.state || !self.segment.header.groups;
         // State contains no changes.
         let changes =
             if at.state { Ok(GroupChanges::Many(Vec::new())) } else { self.changes(at, bytes) };
-        let parts = (self.context.bad_bodies(&at.header, bytes), changes);
+        let parts = (self.context.format.bad_bodies(&at.header, bytes), changes);
         let (Ok(BadBodies { payloads, slots }), Ok(changes)) = parts else {
             return self.report_invalid(at, GapCause::Malformed);
         };
         let only_payloads_bad = slots.is_empty() && !at.state;
         // A marker's slot values are copies, so corrupt ones can be ignored.
-        let skip_slots = self.context.groups && at.header.is_marker() && !only_payloads_bad;
+        let skip_slots = self.segment.header.groups && at.header.is_marker() && !only_payloads_bad;
         let usable = if skip_slots {
             changes.clone().hard_state_changes(false)
         } else {
             Some(changes.clone())
         };
-        let needs_marker = (only_payloads_bad || self.context.groups)
+        let needs_marker = (only_payloads_bad || self.segment.header.groups)
             && !at.state
             && usable.is_some_and(|changes| self.track_hard_state(at, &changes));
         self.marker_due = at.state || needs_marker;
         let bad_groups = slots.clone();
         let bad = BadBody { at, bytes, changes, payloads, only_payloads_bad, slots, evidence };
         let flow = (self.each)(WalkEvent::BadBody(bad));
-        if flow.is_continue() && at.state && self.context.groups {
+        if flow.is_continue() && at.state && self.segment.header.groups {
             return self.bad_state(at, bytes, &bad_groups);
         }
         flow
@@ -495,22 +496,23 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
 
     /// Determines why there is no valid batch header at the given offset.
     fn diagnose_header(&self, offset: u64) -> Result<GapCause> {
-        let ReadContext { salt, batch_max, end, .. } = self.context;
+        let ReadContext { salt, end, .. } = self.context;
         let read = |len| -> Result<Vec<u8>> {
             let mut bytes = vec![0; len];
             let got = read_full(&*self.segment.file, &mut bytes, offset);
             bytes.truncate(got.map_err(|e| self.segment.io(e))?);
             Ok(bytes)
         };
-        let raw = read(BATCH_HEADER_LEN)?;
-        if is_zero(&raw) {
+        let start = read(BATCH_HEADER_LEN + SECTION_HEADER_LEN)?;
+        let (raw, sections) = start.split_at(BATCH_HEADER_LEN.min(start.len()));
+        if is_zero(raw) {
             return Ok(GapCause::Zeros);
         }
-        let Some(header) = BatchHeader::peek(&raw, salt, offset) else {
+        let Some(header) = BatchHeader::peek(raw, salt, offset) else {
             return Ok(GapCause::NoHeader);
         };
         let len = header.len() as u64;
-        if len > batch_max || len > end.saturating_sub(offset) {
+        if len > self.context.len_max(sections) || len > end.saturating_sub(offset) {
             return Ok(GapCause::Length(len));
         }
         Ok(match header.checksums(&read(header.metadata_len())?, salt, offset) {
@@ -536,6 +538,13 @@ const fn clean_end(valid_end: u64, seq: u64) -> WalkEnd {
     }
 }
 
+impl Default for WalkEnd {
+    /// The end of a walk that has read nothing.
+    fn default() -> Self {
+        clean_end(BATCHES_OFFSET, 0)
+    }
+}
+
 impl Classification {
     fn ending(&self, valid_end: u64, seq: u64) -> WalkEnd {
         let Self { row, verdict, evidence, ref tail } = *self;
@@ -553,3 +562,6 @@ impl Classification {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,13 +1,12 @@
-//! Attributes damage in a multi-group store to groups, by the same rules that an open uses to mark
-//! groups as corrupt.
+//! Attributes damage to groups, by the same rules that an open uses to mark groups as corrupt.
 
 use std::ops::ControlFlow::{Break, Continue};
 
-use super::{Analyzer, log::GroupAnalyses};
+use super::{Analyzer, log::GroupAnalysis};
 use crate::{
-    batch::groups::{GroupNumber, attribution::GapAttribution, corruption::GroupCorruption},
-    error::Result,
+    batch::groups::{GroupNumber, attribution::GapAttribution},
     inspect::{
+        chain::LostBatches,
         finding::{Code, Finding, Severity},
         prefetch::ScannedSegment,
         scan::SegmentScan,
@@ -25,91 +24,112 @@ impl Analyzer<'_> {
         newer: Option<&ScannedSegment>,
     ) -> GapAttribution {
         let mut attribution = scan.attribution.clone();
-        if let Some(newer) =
-            newer.filter(|_| scanned.sealed.is_some() && attribution.first_unattributed().is_some())
-        {
+        let is_open = scanned.sealed.is_some() && attribution.first_unattributed().is_some();
+        if let Some(ScannedSegment { header, sealed, .. }) = newer.filter(|_| is_open) {
+            attribution.begin_segment();
             // An unreadable successor is reported separately; the gap then stays unattributed.
-            let _ = self.observe_state(newer, &mut attribution);
+            let _ = SegmentFile::open_any(self.fs, header.id).and_then(|file| {
+                file.walk(sealed.map(|sealed| sealed.sealed_len), false, |event| {
+                    event.report_to(header.id, &mut attribution);
+                    if matches!(event, WalkEvent::State(..)) { Continue(()) } else { Break(()) }
+                })
+            });
         }
         attribution
     }
 
-    fn observe_state(
-        &self,
-        newer: &ScannedSegment,
-        attribution: &mut GapAttribution,
-    ) -> Result<()> {
-        let id = newer.header.id;
-        attribution.begin_segment();
-        SegmentFile::open_any(self.fs, id)?.walk(
-            newer.sealed.map(|p| p.sealed_len),
-            false,
-            |event| {
-                event.report_to(id, attribution);
-                if matches!(event, WalkEvent::State(..)) { Continue(()) } else { Break(()) }
-            },
-        )?;
-        Ok(())
-    }
-
-    /// Adds the affected groups to a gap's finding. The finding becomes obsolete if each of those
-    /// groups no longer needs the segment or is already marked corrupt.
+    /// Adds the affected groups to a finding of a scan, if it describes a gap.
     pub(super) fn attribute_gap(
         &self,
         scanned: &ScannedSegment,
-        mut finding: Finding,
-        (attribution, logs): (&GapAttribution, &GroupAnalyses),
+        finding: Finding,
+        attribution: &GapAttribution,
     ) -> Finding {
         let gap_codes = [Code::W201, Code::W203, Code::W204, Code::W205];
-        let is_gap = finding.severity == Severity::Error && gap_codes.contains(&finding.code);
-        let is_attributed =
-            attribution.first_unattributed().is_none_or(|gap| gap.from > finding.offset);
-        if !is_gap || !is_attributed || !scanned.header.groups {
+        if finding.severity != Severity::Error || !gap_codes.contains(&finding.code) {
             return finding;
         }
         let here =
             attribution.affected_groups().iter().filter(|(_, gap)| gap.from == finding.offset);
         let mut affected: Vec<GroupNumber> = here.map(|(number, _)| *number).collect();
-        if affected.is_empty() {
+        if !scanned.header.confines_damage() {
+            // A segment in that format has no other group.
+            affected = vec![0];
+        } else if attribution.first_unattributed().is_some_and(|gap| gap.from <= finding.offset) {
+            return finding;
+        } else if affected.is_empty() {
             // For corrupt slot values, the scan has already recorded the groups.
             affected.clone_from(&finding.numbers);
         }
-        let is_relevant = |number: &&GroupNumber| {
-            let log = logs.get(number);
-            log.is_some_and(|log| match scanned.sealed {
-                Some(_) => log.needs(scanned.header.id),
-                None => log.corruption.is_none(),
-            })
+        let id = scanned.header.id;
+        let is_newest = self.chain.segments.first().is_some_and(|newest| newest.header.id == id);
+        let is_stopped = |number, log: &GroupAnalysis| {
+            affected.contains(&number) && (is_newest || log.needs(id))
         };
-        let relevant: Vec<GroupNumber> = affected.iter().filter(is_relevant).copied().collect();
-        if relevant.len() != 1 || !finding.numbers.contains(&relevant[0]) {
-            finding.indexes = None;
+        match self.stopped_groups(is_stopped) {
+            numbers if numbers.is_empty() => {
+                Finding { numbers: affected, indexes: None, ..finding }.into_obsolete()
+            }
+            numbers => {
+                let is_one_group = matches!(numbers[..], [one] if finding.numbers.contains(&one));
+                Finding { numbers, indexes: finding.indexes.filter(|_| is_one_group), ..finding }
+            }
         }
-        if relevant.is_empty() {
-            finding.numbers = affected;
-            return finding.into_obsolete();
-        }
-        finding.numbers = relevant;
-        finding
     }
 
-    /// Reports a group that an earlier open marked as corrupt.
-    pub(super) fn report_corrupt_group(
-        &mut self,
-        number: GroupNumber,
-        corruption: &GroupCorruption,
-    ) {
-        let (severity, detail) = match number {
-            0 => (Severity::Error, "run wal-tool repair"),
-            _ => {
-                (Severity::Note, "remove the group, add it again, and let it join as a new member")
+    /// Returns the finding for lost batches, with the groups that need them.
+    pub(super) fn attribute_loss(&self, lost: &LostBatches) -> Finding {
+        // A rewrite does not count as a write, so a group can miss entries without having written.
+        let numbers = self.stopped_groups(|number, log| {
+            log.missing.is_some() || (lost.writers.may_include(number) && log.needs(lost.segment))
+        });
+        // An open refuses a foreign segment even if no group needs the one that it replaces.
+        let is_harmless = numbers.is_empty() && lost.finding.code != Code::W303;
+        let finding = Finding { numbers, ..lost.finding.clone() };
+        if is_harmless { finding.into_obsolete() } else { finding }
+    }
+
+    /// Returns the groups that some damage makes unusable, except those already marked as corrupt.
+    /// These are the selected groups if the format confines damage, and otherwise all of them.
+    fn stopped_groups(
+        &self,
+        is_selected: impl Fn(GroupNumber, &GroupAnalysis) -> bool,
+    ) -> Vec<GroupNumber> {
+        let usable = self.logs.iter().filter(|(_, log)| log.corruption.is_none());
+        let stopped =
+            usable.filter(|(number, log)| !self.is_multi_group() || is_selected(**number, log));
+        stopped.map(|(number, _)| *number).collect()
+    }
+
+    /// Reports a group that an earlier open marked as corrupt, or whose live entries are missing.
+    pub(super) fn check_group(&mut self, number: GroupNumber, log: &GroupAnalysis) {
+        let path = segment_path(self.fs, self.chain.headers.newest);
+        if let Some(corruption) = log.corruption {
+            let (severity, advice) = match number {
+                0 => (Severity::Error, "run wal-tool repair"),
+                _ => (
+                    Severity::Note,
+                    "remove the group, add it again, and let it join as a new member",
+                ),
+            };
+            let detail = format!(
+                "caused by damage at offset {:#x} of segment {} ({}): {advice}",
+                corruption.offset, corruption.segment, corruption.reason
+            );
+            return self.push(Finding::new(Code::W106, severity, path, detail).for_group(number));
+        }
+        // The entries may be in a segment that was not available.
+        let Some(missing) = log.missing.filter(|_| self.has_all_segments()) else { return };
+        let mut is_explained = false;
+        for cause in self.report.findings.iter_mut().filter(|finding| finding.stops_group(number)) {
+            is_explained = true;
+            if cause.is_lost_file() && cause.numbers.len() == 1 {
+                cause.indexes.get_or_insert(missing);
             }
-        };
-        let GroupCorruption { segment, offset, reason } = corruption;
-        let detail = format!(
-            "caused by damage at offset {offset:#x} of segment {segment} ({reason}): {detail}"
-        );
-        let path = segment_path(self.fs, self.headers.newest);
-        self.push(Finding::new(Code::W106, severity, path).for_group(number).with_detail(detail));
+        }
+        if !is_explained {
+            let finding = Finding::error(Code::W401, path, "no segment holds them");
+            self.push(finding.for_group(number).entries(Some(missing), None));
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! The per-group state that `analyze` keeps while it visits segments from newest to oldest.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{collections::BTreeSet, ops::Range};
 
 use crate::{
     batch::{
@@ -9,7 +9,7 @@ use crate::{
     },
     entry::{EntryId, Index, LogId},
     inspect::{
-        contribution::{Contribution, LiveRange, first_missing_range},
+        contribution::Contribution,
         report::{Condition, GroupSummary, Summary},
     },
     layout::SegmentId,
@@ -35,25 +35,15 @@ pub(super) struct GroupAnalysis {
     pub(super) rewritten: Vec<(Index, Index)>,
 }
 
-/// All groups by number, starting with group 0.
-pub(super) type GroupAnalyses = BTreeMap<GroupNumber, GroupAnalysis>;
-
 impl GroupAnalysis {
-    /// Records where the live entries are stored. `id` maps a range to its segment.
-    pub(super) fn set_live_ranges(
-        &mut self,
-        ranges: &[LiveRange],
-        id: impl Fn(&LiveRange) -> SegmentId,
-    ) {
-        self.oldest = ranges.iter().map(id).min();
-        self.missing = self.summary.window.and_then(|window| first_missing_range(ranges, window));
-        self.bytes = ranges.iter().map(|range| range.bytes).sum();
+    /// Returns the group's index range, or all indexes if damage hides it.
+    pub(super) fn window(&self) -> Range<Index> {
+        self.summary.window.map_or(0..Index::MAX, |(first, next)| first..next)
     }
 
     /// Returns whether damage in `segment` can affect the group's live entries.
     pub(super) fn needs(&self, segment: SegmentId) -> bool {
-        let needs = self.missing.is_some() || self.oldest.is_some_and(|oldest| oldest <= segment);
-        needs && self.corruption.is_none()
+        self.missing.is_some() || self.oldest.is_some_and(|oldest| oldest <= segment)
     }
 
     /// Returns whether an older segment's payload for `id` is no longer needed.
@@ -68,17 +58,17 @@ impl GroupAnalysis {
 
     /// Records a segment's truncations, refills and rewrites before older segments are visited.
     pub(super) fn apply_segment(&mut self, contribution: &Contribution) {
-        let Contribution { lowest_truncation: cut, refills, rewritten, .. } = contribution;
-        self.dropped_from = self.dropped_from.into_iter().chain(*cut).min();
+        let Contribution { lowest_truncation: lowest, refills, rewritten, .. } = contribution;
+        self.dropped_from = self.dropped_from.into_iter().chain(*lowest).min();
         self.refilled.extend(refills.iter().map(|(index, _)| *index));
-        self.rewritten.extend(rewritten.iter().map(|moved| (moved.first.index, moved.next)));
+        self.rewritten.extend(rewritten.iter().map(|run| (run.first.index, run.next)));
     }
 
     /// Converts the analysis into its public summary.
     pub(super) fn into_report(self, number: GroupNumber) -> GroupSummary {
         let Self { key, summary: log, oldest, bytes, corruption, .. } = self;
         let condition = corruption.map_or(Condition::Whole, |_| Condition::Corrupt);
-        GroupSummary { key, number, log, bytes, oldest, condition }
+        GroupSummary { key, number, log, bytes, oldest, condition, verified: false }
     }
 }
 

@@ -10,15 +10,15 @@ use std::ops::ControlFlow;
 
 use super::{DumpOptions, ResumePoint, Row, RowEmitter, dump_to};
 use crate::{
-    batch::groups::GroupNumber,
     directory::look,
     error::Result,
     fs::Fs,
-    inspect::group_filter::{bytes_concern, state},
+    layout::SegmentId,
     segment::{
         file::SegmentFile,
         header::BATCHES_OFFSET,
         scan::{Scan, ScanStep},
+        walk::WalkEvent,
     },
 };
 
@@ -38,79 +38,47 @@ pub fn follow(
     let group = report.number_of(options.group);
     // `tail` limits only the existing entries, not the new ones.
     let options = DumpOptions { tail: None, ..options.clone() };
-    loop {
-        match step(fs, (&options, group), at, each)? {
-            FollowStep::Enough => return Ok(()),
-            FollowStep::On(next) => at = next,
-            FollowStep::Nothing if wait().is_break() => return Ok(()),
-            FollowStep::Nothing => {}
+    let mut emitter = RowEmitter { options: &options, group, each, damage: Vec::new() };
+    while let ControlFlow::Continue(next) = poll(fs, &mut emitter, at)? {
+        if next == at && wait().is_break() {
+            break;
         }
+        at = next;
     }
+    Ok(())
 }
 
-enum FollowStep {
-    /// The callback asked to stop.
-    Enough,
-    /// Batches were emitted or a new segment was reached. Continue from this point.
-    On(ResumePoint),
-    Nothing,
-}
-
-fn step(
+/// Emits the batches that one segment has after `at`, and returns the point to continue from.
+fn poll(
     fs: &dyn Fs,
-    (options, group): (&DumpOptions, GroupNumber),
-    from: ResumePoint,
-    each: &mut dyn FnMut(Row<'_>) -> ControlFlow<()>,
-) -> Result<FollowStep> {
+    emitter: &mut RowEmitter<'_, '_>,
+    mut at: ResumePoint,
+) -> Result<ControlFlow<(), ResumePoint>> {
     // Check for a successor first. If one exists, it records this segment's final length.
-    let next = successor(fs, from.segment)?;
-    let segment = match SegmentFile::open_any(fs, from.segment) {
-        Ok(segment) => segment,
+    let next = successor(fs, at.segment)?;
+    let file = match SegmentFile::open_any(fs, at.segment) {
         Err(e) if e.is_not_found() => {
-            return Ok(next.map_or(FollowStep::Nothing, |next| FollowStep::On(next.at)));
+            return Ok(ControlFlow::Continue(next.map_or(at, |next| next.at)));
         }
-        Err(e) => return Err(e),
+        other => other?,
     };
-    let context = segment.read_context(next.as_ref().and_then(|next| next.sealed));
-    let mut damage = Vec::new();
-    let mut emitter = RowEmitter {
-        options,
-        group,
-        segment: from.segment,
-        fs,
-        each,
-        findings: &mut damage,
-        live: true,
-    };
-    let mut at = from;
-    let mut scan = Scan::new(&*segment.file, context, at.offset, at.seq);
-    loop {
-        let (step, bytes) = scan.next().map_err(|e| segment.io(e))?;
-        // Anything other than a valid batch is a write in progress or the end of the data.
-        let ScanStep::Batch(batch) = step else { break };
-        let mut flow = ControlFlow::Continue(());
-        if batch.state {
-            if let Some(state) = state(&context, group, (&batch.header, bytes)) {
-                flow = emitter.batch(&batch);
-                flow = if flow.is_continue() { emitter.state(&batch, &state) } else { flow };
-            }
-        } else if bytes_concern(&context, group, (&batch.header, bytes)) {
-            flow = emitter.batch(&batch);
-            if flow.is_continue() {
-                flow = emitter.sections(&context, (&batch, bytes), &[]);
-            }
-        }
-        if flow.is_break() {
-            return Ok(FollowStep::Enough);
+    let context = file.read_context(next.as_ref().and_then(|next| next.sealed));
+    let mut scan = Scan::new(&*file.file, context, at.offset, at.seq);
+    // Anything other than a valid batch is a write in progress or the end of the data.
+    while let (ScanStep::Batch(batch), bytes) = scan.next().map_err(|e| file.io(e))? {
+        let event = if batch.state {
+            context.format.state(&batch.header, bytes).map(|state| WalkEvent::State(&batch, state))
+        } else {
+            let changes = context.format.changes(&batch.header, bytes);
+            changes.map(|changes| WalkEvent::Batch(&batch, bytes, changes))
+        };
+        if event.is_ok_and(|event| emitter.on_event(&file, event).is_break()) {
+            return Ok(ControlFlow::Break(()));
         }
         at = ResumePoint { offset: batch.end(), seq: batch.header.seq, ..at };
     }
     let ended = next.filter(|next| next.sealed.is_none_or(|end| at.offset >= end));
-    Ok(match ended {
-        Some(next) => FollowStep::On(next.at),
-        None if at.offset > from.offset => FollowStep::On(at),
-        None => FollowStep::Nothing,
-    })
+    Ok(ControlFlow::Continue(ended.map_or(at, |next| next.at)))
 }
 
 /// The segment that follows the current one.
@@ -120,7 +88,7 @@ struct NextSegment {
     sealed: Option<u64>,
 }
 
-fn successor(fs: &dyn Fs, id: u64) -> Result<Option<NextSegment>> {
+fn successor(fs: &dyn Fs, id: SegmentId) -> Result<Option<NextSegment>> {
     let found = look(fs)?;
     for &newer in found.segments.range(id.saturating_add(1)..).map(|(newer, _)| newer) {
         // Skip a segment that was just deleted or is unreadable.

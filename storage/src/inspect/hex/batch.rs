@@ -5,7 +5,9 @@ use std::io;
 
 use super::{Field, FieldCollector, Good, entry_name, read, read_le};
 use crate::{
-    batch::{BATCH_HEADER_LEN, BatchHeader, SECTION_HEADER_LEN, is_zero, kind, magic_at, pad8},
+    batch::{
+        BATCH_HEADER_LEN, BatchHeader, Format, SECTION_HEADER_LEN, is_zero, kind, magic_at, pad8,
+    },
     entry::Index,
     fs::File,
     segment::scan::ReadContext,
@@ -24,7 +26,11 @@ pub(super) fn fields(
 ) -> io::Result<Vec<Field>> {
     let bytes = read(file, offset, READ_MAX)?;
     let salt = context.map(|context| context.salt);
-    let groups = context.is_some_and(|context| context.groups);
+    let link_name = if context.is_some_and(|context| context.format == Format::Groups) {
+        "link"
+    } else {
+        "reserved"
+    };
     let header = BatchHeader::peek_any(&bytes);
     let mut at = FieldCollector { bytes: &bytes, offset, out: Vec::new() };
     at.out.push(Field::title(offset, "batch"));
@@ -61,7 +67,7 @@ pub(super) fn fields(
     let mut bodies = Vec::new();
     let mut left = sections_len;
     while left >= SECTION_HEADER_LEN as u64 && at.bytes.len() >= SECTION_HEADER_LEN {
-        left = left.saturating_sub(section(&mut at, (left, groups), &mut bodies));
+        left = left.saturating_sub(section(&mut at, left, link_name, &mut bodies));
     }
     if left > 0 {
         let rest = usize::try_from(left).unwrap_or(usize::MAX);
@@ -93,11 +99,8 @@ struct Body {
 }
 
 /// Annotates one section of at most `left` bytes. Returns the number of bytes consumed.
-fn section(
-    at: &mut FieldCollector<'_>,
-    (left, groups): (u64, bool),
-    bodies: &mut Vec<Body>,
-) -> u64 {
+/// `link_name` labels the last field of its header, which only the multi-group format uses.
+fn section(at: &mut FieldCollector<'_>, left: u64, link_name: &str, bodies: &mut Vec<Body>) -> u64 {
     let begins = at.offset;
     let number = |at: &FieldCollector<'_>, from: usize, len: usize| {
         read_le(at.bytes.get(from..from + len).unwrap_or_default())
@@ -112,7 +115,7 @@ fn section(
     at.number(2, "flags");
     at.number(4, "length");
     at.number(4, "group");
-    at.number(4, if groups { "link" } else { "reserved" });
+    at.number(4, link_name);
     let len = usize::try_from(len.min(left - SECTION_HEADER_LEN as u64)).unwrap_or(usize::MAX);
     let content = at.bytes.get(..len).unwrap_or(at.bytes);
     let mut inner = FieldCollector { bytes: content, offset: at.offset, out: Vec::new() };

@@ -13,7 +13,7 @@ use crate::{
     group::index::{TermRun, rewritten::RewrittenRun},
     inspect::{
         contribution::Contribution,
-        finding::{Code, Finding, Severity},
+        finding::{Code, Finding},
         report::Contents,
     },
 };
@@ -25,6 +25,13 @@ const FINDINGS_MAX: usize = 1000;
 const RUNS_MAX: usize = 1 << 16;
 /// The maximum number of refilled entries that are tracked.
 const REFILLS_MAX: usize = 1 << 16;
+
+/// The file and offset of a batch, for findings about it.
+#[derive(Clone, Copy)]
+pub(super) struct BatchLocation<'a> {
+    pub(super) path: &'a Path,
+    pub(super) offset: u64,
+}
 
 /// A bounded list of the findings in one segment.
 #[derive(Debug, Default)]
@@ -58,7 +65,7 @@ pub(crate) struct GroupScan {
     pub(crate) current: LogState,
     contents: Contents,
     /// The lowest index from which this segment truncates the log. A reset counts as 0.
-    cut: Option<Index>,
+    lowest_truncation: Option<Index>,
     /// Each refilled entry, with the offset of the last batch that refilled it.
     refills: BTreeMap<EntryId, u64>,
     rewritten: Vec<RewrittenRun>,
@@ -87,7 +94,8 @@ impl GroupScan {
     pub(super) fn take_contribution(&mut self) -> Contribution {
         Contribution {
             initial_range: self.initial.as_ref().map(|state| (state.first, state.next)),
-            lowest_truncation: self.cut,
+            first_listed: None,
+            lowest_truncation: self.lowest_truncation,
             next: (!self.lost).then_some(self.current.next),
             refills: self.refills.iter().map(|(id, offset)| (id.index, *offset)).collect(),
             rewritten: std::mem::take(&mut self.rewritten),
@@ -105,10 +113,10 @@ impl GroupScan {
     }
 
     /// Records a corrupt payload in the batch just replayed. `damage` gives its location.
-    pub(super) fn mark_bad_payloads(
+    pub(super) fn mark_bad_payload(
         &mut self,
         bad: &BadPayload,
-        refill: bool,
+        is_refill: bool,
         damage: Finding,
         found: &mut FindingList,
     ) {
@@ -117,11 +125,11 @@ impl GroupScan {
             return;
         }
         let BadPayload { id, stored, computed, .. } = *bad;
-        let place = if refill { ", in the refilled payload" } else { "" };
+        let suffix = if is_refill { ", in the refilled payload" } else { "" };
         let finding = damage
             .for_group(self.number)
             .entries(Some((id.index, id.index)), Some(id.term))
-            .with_detail(format!("stored {stored:08x} computed {computed:08x}{place}"));
+            .with_detail(format!("stored {stored:08x} computed {computed:08x}{suffix}"));
         self.bad.push((id, finding));
     }
 
@@ -132,38 +140,40 @@ impl GroupScan {
         offset: u64,
         found: &mut FindingList,
     ) {
-        let moved = RewrittenRun::of(run, offset);
-        self.drop_bad(found, |id| (moved.first.index..moved.next).contains(&id.index));
-        self.rewritten.push(moved);
+        let copy = RewrittenRun::of(run, offset);
+        self.drop_bad(found, |id| (copy.first.index..copy.next).contains(&id.index));
+        self.rewritten.push(copy);
     }
 
     /// Records the rewrite of an entry whose payload was already unreadable.
     pub(super) fn record_lost_rewrite(
         &mut self,
         id: EntryId,
-        damage: Finding,
+        batch: BatchLocation<'_>,
         found: &mut FindingList,
     ) {
-        self.record_rewrite(&AppendedRun { first: id, count: 1, bytes: 0 }, damage.offset, found);
-        let finding =
-            damage.for_group(self.number).entries(Some((id.index, id.index)), Some(id.term));
+        self.record_rewrite(&AppendedRun { first: id, count: 1, bytes: 0 }, batch.offset, found);
         let detail = "the payload was already unreadable when the entry was rewritten";
-        self.bad.push((id, finding.with_detail(detail)));
+        let finding = Finding::error(Code::W202, batch.path, detail)
+            .at(batch.offset, 0)
+            .for_group(self.number);
+        self.bad.push((id, finding.entries(Some((id.index, id.index)), Some(id.term))));
     }
 
     /// Applies the changes of one batch and checks that they are consistent with the log so far.
     pub(super) fn replay(
         &mut self,
-        (path, offset): (&Path, u64),
+        batch: BatchLocation<'_>,
         changes: &[Change],
         found: &mut FindingList,
     ) {
         for change in changes {
             let mut before = None;
             match change {
-                Change::Entries(run) => self.entries((path, offset), run, found),
+                Change::Entries(run) => self.entries(batch, run, found),
                 Change::Truncate(from) => {
-                    self.cut = Some(self.cut.map_or(*from, |cut| cut.min(*from)));
+                    self.lowest_truncation =
+                        Some(self.lowest_truncation.unwrap_or(*from).min(*from));
                     self.drop_bad(found, |id| id.index >= *from);
                     self.truncate_rewritten(*from);
                     self.runs.truncate(self.runs.partition_point(|run| run.first < *from));
@@ -175,7 +185,7 @@ impl GroupScan {
                     before = *prev;
                 }
                 Change::Reset(..) => {
-                    self.cut = Some(0);
+                    self.lowest_truncation = Some(0);
                     self.drop_bad(found, |_| true);
                     self.truncate_rewritten(0);
                     self.runs.clear();
@@ -184,7 +194,7 @@ impl GroupScan {
                 Change::Refill(id) => {
                     self.drop_bad(found, |bad| bad == id);
                     if self.refills.len() < REFILLS_MAX {
-                        self.refills.insert(*id, offset);
+                        self.refills.insert(*id, batch.offset);
                     }
                 }
                 Change::HardState(_)
@@ -196,17 +206,12 @@ impl GroupScan {
         }
     }
 
-    fn entries(
-        &mut self,
-        (path, offset): (&Path, u64),
-        run: &AppendedRun,
-        found: &mut FindingList,
-    ) {
+    fn entries(&mut self, batch: BatchLocation<'_>, run: &AppendedRun, found: &mut FindingList) {
         let (first, last) = (run.first, run.last());
-        let inconsistency = |code| {
-            Finding::new(code, Severity::Error, path)
+        let inconsistency = |code, detail: String| {
+            Finding::error(code, batch.path, detail)
                 .for_group(self.number)
-                .at(offset, 0)
+                .at(batch.offset, 0)
                 .entries(Some((first.index, last.index)), Some(first.term))
         };
         if let Some((at, from)) = self.open_gap.take()
@@ -220,14 +225,14 @@ impl GroupScan {
             self.current.last = None;
         } else if first.index != self.current.next {
             let detail = format!("found entry {}, expected {}", first.index, self.current.next);
-            found.push(inconsistency(Code::W401).with_detail(detail));
+            found.push(inconsistency(Code::W401, detail));
         }
         let before = self.current.last_term();
         if before > first.term {
-            found.push(
-                inconsistency(Code::W402)
-                    .with_detail(format!("term {} after term {before}", first.term)),
-            );
+            found.push(inconsistency(
+                Code::W402,
+                format!("term {} after term {before}", first.term),
+            ));
         }
         let (term, tag) = (first.term, first.tag);
         if self.runs.last().is_none_or(|run| (run.term, run.tag) != (term, tag)) {
@@ -246,21 +251,25 @@ impl GroupScan {
     /// Returns the id at `index` if this segment appended it or its State names it as the last.
     fn id(&self, index: Index) -> Option<EntryId> {
         let at = self.runs.partition_point(|run| run.first <= index).checked_sub(1);
-        let begins = self.initial.as_ref().and_then(LogState::last_id);
+        let initial = self.initial.as_ref().and_then(LogState::last_id);
         at.and_then(|at| self.runs.get(at))
             .map(|run| EntryId { index, term: run.term, tag: run.tag })
-            .or_else(|| begins.filter(|id| id.index == index))
+            .or_else(|| initial.filter(|id| id.index == index))
     }
 
-    /// Reports the corrupt payloads selected by `gone` as obsolete, and stops tracking them.
-    pub(super) fn drop_bad(&mut self, found: &mut FindingList, gone: impl Fn(&EntryId) -> bool) {
-        let dead = self.bad.extract_if(.., |(id, _)| gone(id));
-        dead.for_each(|(_, finding)| found.push(finding.into_obsolete()));
+    /// Reports the corrupt payloads selected by `is_dropped` as obsolete, and stops tracking them.
+    pub(super) fn drop_bad(
+        &mut self,
+        found: &mut FindingList,
+        is_dropped: impl Fn(&EntryId) -> bool,
+    ) {
+        let dropped = self.bad.extract_if(.., |(id, _)| is_dropped(id));
+        dropped.for_each(|(_, finding)| found.push(finding.into_obsolete()));
     }
 
     fn truncate_rewritten(&mut self, from: Index) {
-        self.rewritten.retain(|moved| moved.first.index < from);
-        self.rewritten.iter_mut().for_each(|moved| moved.next = moved.next.min(from));
+        self.rewritten.retain(|copy| copy.first.index < from);
+        self.rewritten.iter_mut().for_each(|copy| copy.next = copy.next.min(from));
     }
 }
 

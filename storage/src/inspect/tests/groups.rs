@@ -6,14 +6,14 @@ use super::*;
 use crate::{Groups, fs::sim::Rng};
 
 /// The expected contents of each group by key: its first index, and each entry's term and payload.
-type Model = BTreeMap<u64, (u64, Vec<(u64, String)>)>;
+pub(super) type Model = BTreeMap<u64, (u64, Vec<(u64, String)>)>;
 
 fn payload(key: u64, index: u64, term: u64) -> String {
     format!("{key} {index} {term} {}", "x".repeat(usize::try_from(index * 7 % 300).expect("small")))
 }
 
 /// Returns a closed store after a random workload that includes rewrites, with its expected state.
-fn history(seed: u64) -> (SimFs, Model) {
+pub(super) fn history(seed: u64) -> (SimFs, Model) {
     let fs = SimFs::new(seed);
     let groups = Groups::create_on(Arc::new(fs.clone()), options()).expect("creates");
     let (mut rng, mut model) = (Rng::new(seed), Model::new());
@@ -167,7 +167,7 @@ fn a_missing_file_names_the_groups_that_it_held() {
 }
 
 /// Opens a copy of the store and returns whether each group is corrupt, or `None` if it fails.
-fn opened(fs: &SimFs) -> Option<BTreeMap<Option<u64>, bool>> {
+pub(super) fn opened(fs: &SimFs) -> Option<BTreeMap<Option<u64>, bool>> {
     let opened = Groups::open_on(Arc::new(fs.kill_image()), options());
     let (groups, report) = match opened {
         Ok(opened) => opened,

@@ -7,15 +7,10 @@ use proptest::prelude::*;
 use crate::{
     Options,
     batch::{
-        Op, Section,
+        GroupSections, Op, Section, SectionBody,
         groups::{
-            GroupNumber, NewGroup, SharedState,
-            attribution::GapAttribution,
-            read::{GroupSections, SectionBody},
-            rows::StateRow,
-            seq_distance,
-            summary::MarkerSummary,
-            write::GroupOps,
+            GroupNumber, NewGroup, SharedState, attribution::GapAttribution, rows::StateRow,
+            seq_distance, summary::MarkerSummary, write::GroupOps,
         },
         state::LogState,
     },

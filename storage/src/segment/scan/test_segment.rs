@@ -216,7 +216,7 @@ impl TestSegment {
         here
     }
 
-    fn put(&mut self, mut bytes: Vec<u8>, seq: u64, marker: bool) {
+    pub(crate) fn put(&mut self, mut bytes: Vec<u8>, seq: u64, marker: bool) {
         let (salt, offset, durable) = (self.header.salt, self.at, self.durable);
         seal(&mut bytes, HeaderParams { salt, offset, seq, durable, marker });
         let at = usize::try_from(offset).expect("small");

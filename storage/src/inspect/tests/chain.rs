@@ -1,0 +1,146 @@
+//! Verification and open agree about segments that are missing, foreign, truncated or obsolete.
+
+use std::collections::BTreeMap;
+
+use super::{
+    groups::{history, opened},
+    *,
+};
+use crate::{
+    Error, Groups,
+    error::Reason,
+    segment::header::{HEADER_LEN, Predecessor, SegmentHeader},
+};
+
+fn corrupt_groups(report: &VerifyReport) -> BTreeMap<Option<u64>, bool> {
+    report.groups.iter().map(|group| (group.key, group.condition == Condition::Corrupt)).collect()
+}
+
+fn sealed_segments(fs: &SimFs) -> Vec<SegmentReport> {
+    look_at(fs).segments.into_iter().filter(|segment| segment.role == Role::Sealed).collect()
+}
+
+fn edit_header(fs: &SimFs, id: u64, edit: impl FnOnce(&mut SegmentHeader)) {
+    let mut bytes = fs.read_file(Dir::Root, &segment_name(id)).expect("exists");
+    let mut header = SegmentHeader::decode(&bytes).expect("valid");
+    edit(&mut header);
+    for at in [0, 4096] {
+        bytes[at..at + HEADER_LEN].copy_from_slice(&header.encode());
+    }
+    fs.write_file(Dir::Root, &segment_name(id), &bytes);
+}
+
+/// Returns a store in which group 0 is the default log and key `k` wrote only to segment `k + 1`,
+/// for keys 1 to 4. The default log wrote to all of these segments.
+fn one_group_per_segment() -> SimFs {
+    let fs = SimFs::new(6);
+    let groups = Groups::create_on(Arc::new(fs.clone()), options()).expect("creates");
+    let mut logs = groups.add_all(1..=4).expect("adds");
+    let mut default_log = groups.own().expect("exists");
+    for (log, next) in logs.iter_mut().zip((1..).step_by(3)) {
+        log.append(&entries(1..4, 1)).expect("appends");
+        default_log.append(&entries(next..next + 3, 1)).expect("appends");
+        log.rotate_now().expect("rotates");
+    }
+    drop((logs, default_log));
+    groups.close().expect("closes");
+    fs
+}
+
+#[test]
+fn a_lost_segment_stops_the_same_groups_in_verify_and_open() {
+    const DAMAGE: [fn(&SimFs, &SegmentReport); 5] = [
+        |fs, segment| fs.remove_file(Dir::Root, &segment_name(segment.id)),
+        |fs, segment| fs.zero(Dir::Root, &segment_name(segment.id), 0..8192),
+        |fs, segment| edit_header(fs, segment.id, |header| header.salt ^= 1),
+        |fs, segment| fs.truncate_file(Dir::Root, &segment_name(segment.id), 8192),
+        |fs, segment| {
+            // The walk then cannot resume at the segment before the missing one.
+            fs.remove_file(Dir::Root, &segment_name(segment.id));
+            let older = index_name(segment.id - 1);
+            if fs.names(Dir::Root).contains(&older) {
+                fs.remove_file(Dir::Root, &older);
+            }
+        },
+    ];
+    let mut partly_stopped = 0;
+    for (store, good) in [one_group_per_segment(), history(1).0].into_iter().enumerate() {
+        for segment in sealed_segments(&good) {
+            for (kind, damage) in DAMAGE.iter().enumerate() {
+                let fs = good.kill_image();
+                damage(&fs, &segment);
+                let what = format!("store {store}, damage {kind} to segment {}", segment.id);
+                let (report, stopped) = (look_at(&fs), opened(&fs).expect("opens"));
+                assert_eq!(corrupt_groups(&report), stopped, "{what}: {:#?}", report.findings);
+                let count = stopped.values().filter(|is_stopped| **is_stopped).count();
+                partly_stopped += usize::from((1..stopped.len()).contains(&count));
+
+                // The open records the corruption, and must not spread it to other groups.
+                let (groups, _) = Groups::open_on(Arc::new(fs.clone()), options()).expect("opens");
+                groups.close().expect("closes");
+                let (report, stopped) = (look_at(&fs), opened(&fs).expect("opens"));
+                let findings = &report.findings;
+                assert_eq!(corrupt_groups(&report), stopped, "{what}, reopened: {findings:#?}");
+            }
+        }
+    }
+    assert!(partly_stopped > 15, "{partly_stopped}");
+}
+
+/// A repair keeps the older segments, so the chain still names the lost one.
+#[cfg(feature = "tools")]
+#[test]
+fn a_lost_segment_is_harmless_once_no_usable_group_needs_it() {
+    use crate::repair::{ApplyOptions, Ask, apply};
+    let (fs, peer) = (one_group_per_segment(), one_group_per_segment());
+    fs.remove_file(Dir::Root, &segment_name(3));
+    assert_eq!(look_at(&fs).groups[0].condition, Condition::Corrupt);
+    let ask = Ask { replica: Some(&peer), ..Ask::default() };
+    let how = ApplyOptions { options: options(), ..ApplyOptions::default() };
+    apply(&(Arc::new(fs.clone()) as Arc<dyn Fs>), &ask, &how).expect("repairs");
+
+    let report = look_at(&fs);
+    assert_eq!(report.count(Severity::Error), 0, "{:#?}", report.findings);
+    assert_eq!(report.groups[0].condition, Condition::Whole);
+    assert_eq!(report.summary.window, Some((1, 13)));
+    assert_eq!(Some(corrupt_groups(&report)), opened(&fs));
+}
+
+/// Verification used to call such a file obsolete, although an open refuses to delete it.
+#[test]
+fn a_foreign_segment_outside_the_chain_is_an_error() {
+    let fs = healthy(7);
+    let (mut log, _) = Log::open_on(Arc::new(fs.clone()), options()).expect("opens");
+    log.trim_prefix(380).expect("trims");
+    log.reclaim().expect("reclaims");
+    log.rotate_now().expect("rotates");
+    log.close().expect("closes");
+    assert!(!fs.names(Dir::Root).contains(&segment_name(1)));
+    let foreign = healthy(8).read_file(Dir::Root, &segment_name(1)).expect("exists");
+    fs.write_file(Dir::Root, &segment_name(1), &foreign);
+
+    let report = look_at(&fs);
+    assert_eq!(codes(&report), [(Code::W303, Severity::Error)]);
+    match Log::open_on(Arc::new(fs), options()) {
+        Err(Error::Corrupt(damage)) => {
+            assert_eq!(damage.reason, Reason::ForeignLog);
+            assert_eq!(damage.file, report.findings[0].file);
+        }
+        other => panic!("{:?}", other.map(|(_, report)| report)),
+    }
+}
+
+/// An open used to follow such a header forever, allocating memory at each step.
+#[test]
+fn a_segment_that_names_itself_as_its_predecessor_ends_the_walk() {
+    let fs = healthy(9);
+    let segment = &sealed_segments(&fs)[1];
+    let (sealed_len, last_seq) = (segment.end, segment.last_seq.expect("sealed"));
+    edit_header(&fs, segment.id, |header| {
+        let (id, salt) = (header.id, header.salt);
+        header.predecessor = Some(Predecessor { id, salt, sealed_len, last_seq });
+    });
+    assert!(codes(&look_at(&fs)).contains(&(Code::W302, Severity::Error)));
+    let opened = Log::open_on(Arc::new(fs), options()).map(|(_, report)| report);
+    assert!(matches!(opened, Err(Error::Corrupt(_))), "{opened:?}");
+}

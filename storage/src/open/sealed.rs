@@ -1,0 +1,249 @@
+//! Loads the sealed segments that recovery needs, each from its index file or by scanning it.
+//!
+//! `chain` decides which segments those are. This module only reads.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use crate::{
+    batch::groups::{
+        GroupNumber,
+        attribution::{GapImpact, LostRange},
+        corruption::{CorruptGroups, GroupCorruption},
+    },
+    entry::Index,
+    error::{Error, Evidence, Reason, Result},
+    fs::Fs,
+    group::index::{
+        IndexRow, SegmentIndex,
+        file::{GroupListing, IndexFile, RowsInfo, SegmentIdentity},
+        lazy_rows::{LazyRows, LoadRows},
+        load::read_rows,
+    },
+    layout::SegmentId,
+    open::{
+        chain::{ChainBreak, ChainWalk, Link, Mismatch, OlderEntries, Writers, last_write_seqs},
+        index_builders::{IndexBuilders, IndexWithRows},
+        outline::{BadBatch, SegmentOutline, read_segment},
+        replay::ReplayState,
+        report::MissingMarkers,
+        tail::reaches_sealed_end,
+    },
+    segment::{Segment, file::SegmentFile, header::SegmentHeader, segment_path},
+};
+
+/// The sealed segments that the logs need, newest first.
+#[derive(Default)]
+pub(crate) struct Chain {
+    pub(crate) links: Vec<ChainSegment>,
+    pub(crate) lost: Vec<LostSegment>,
+}
+
+/// A sealed segment of the chain.
+pub(crate) struct ChainSegment {
+    pub(crate) segment: Arc<Segment>,
+    pub(crate) identity: SegmentIdentity,
+    /// The new contents of the index file, if that was missing or invalid and the segment was
+    /// scanned.
+    pub(crate) scanned: Option<Vec<(GroupNumber, SegmentIndex)>>,
+    pub(crate) damage: SegmentDamage,
+}
+
+/// The damage that a scan found in a sealed segment.
+#[derive(Default)]
+pub(crate) struct SegmentDamage {
+    pub(crate) bad: Vec<BadBatch>,
+    pub(crate) missing_markers: Vec<MissingMarkers>,
+    /// Groups that lost data in this segment.
+    pub(crate) corrupt_groups: CorruptGroups,
+}
+
+/// A segment of the chain that is missing or entirely unusable.
+pub(crate) struct LostSegment {
+    pub(crate) corruption: GroupCorruption,
+    pub(crate) writers: Writers,
+}
+
+/// Loads the segments before `newest` and adds each to the index builders of the groups. `files`
+/// lists the segment files in the directory.
+///
+/// # Errors
+/// `Corrupt` if a file belongs to another log, or for damage that cannot be
+/// [confined](SegmentHeader::confine) to some groups. `Io`.
+pub(crate) fn load_chain(
+    fs: &Arc<dyn Fs>,
+    files: &BTreeMap<SegmentId, u64>,
+    newest: &SegmentHeader,
+    outline: &SegmentOutline,
+) -> Result<(Chain, IndexBuilders)> {
+    let (first, lowest_truncation) = outline.first_index_and_truncation();
+    let walk = ChainWalk::new(&**fs, files, newest, outline.hard_states.shared, Some(first));
+    let (mut chain, mut builders) = (Chain::default(), IndexBuilders::of(outline));
+    let (corrupt_groups, mut buf) = (outline.all_corrupt_groups(), Vec::new());
+    let older = OlderEntries { end: outline.group0.state.end(), lowest_truncation };
+    let mut next = walk.next(newest, Some(older));
+    while let Some(link) = next {
+        let sealed = SealedSegment::open(fs, &walk, link, &corrupt_groups);
+        next = match sealed.and_then(|sealed| sealed.load_index(&mut buf)) {
+            Ok((loaded, indexes)) => {
+                let segment = &loaded.segment;
+                let group0 = indexes.first().map(|(_, (index, _))| index);
+                let lowest_truncation = group0.and_then(|index| index.lowest_truncation);
+                let older = OlderEntries { end: segment.older_end, lowest_truncation };
+                let next = walk.next(&segment.header, Some(older));
+                builders.add(segment, indexes);
+                chain.links.push(loaded);
+                next
+            }
+            Err(Error::Corrupt(damage)) if damage.reason != Reason::Meaning => {
+                let (segment, offset, reason) = (link.record.id, damage.offset, damage.reason);
+                newest.confine(|| Error::Corrupt(damage))?;
+                let ChainBreak { writers, resume } = walk.skip(&link);
+                let corruption = GroupCorruption { segment, offset, reason };
+                chain.lost.push(LostSegment { corruption, writers });
+                resume
+            }
+            Err(e) => return Err(e),
+        };
+    }
+    // The files outside the chain are about to be deleted, which those of another log must not be.
+    let ids = chain.links.iter().map(|link| link.segment.id());
+    let ids: BTreeSet<SegmentId> = ids.chain([newest.id]).collect();
+    match walk.foreign(&ids).first() {
+        Some(&id) => Err(chain_error(&**fs, id, Reason::ForeignLog)),
+        None => Ok((chain, builders)),
+    }
+}
+
+fn chain_error(fs: &dyn Fs, id: SegmentId, reason: Reason) -> Error {
+    Error::corrupt(segment_path(fs, id), 0, reason, Evidence::Chain)
+}
+
+/// A sealed segment whose header matches the record in its successor.
+struct SealedSegment {
+    fs: Arc<dyn Fs>,
+    file: SegmentFile,
+    link: Link,
+    /// Groups whose corruption originates in this segment.
+    corrupt_groups: CorruptGroups,
+}
+
+/// A segment's index for each group, starting with group 0.
+type GroupIndexes = Vec<(GroupNumber, IndexWithRows)>;
+
+impl SealedSegment {
+    /// Opens the segment that `link` names. The newest segment records `corrupt_groups`.
+    fn open(
+        fs: &Arc<dyn Fs>,
+        walk: &ChainWalk<'_>,
+        link: Link,
+        corrupt_groups: &CorruptGroups,
+    ) -> Result<Arc<Self>> {
+        let id = link.record.id;
+        let missing = || chain_error(&**fs, id, Reason::MissingSegment);
+        let file = match SegmentFile::open_any(&**fs, id) {
+            Err(e) if e.is_not_found() => return Err(missing()),
+            other => other?.sealed_by(Some(link.record)),
+        };
+        walk.check(&link, &file.header).map_err(|mismatch| match mismatch {
+            Mismatch::ForeignLog => chain_error(&**fs, id, Reason::ForeignLog),
+            Mismatch::OtherSegment => missing(),
+        })?;
+        if file.len < link.record.sealed_len {
+            // The file is then read as far as it goes.
+            file.header.confine(missing)?;
+        }
+        let here = corrupt_groups.iter().filter(|(_, corruption)| corruption.segment == id);
+        let corrupt_groups = here.map(|(&number, &corruption)| (number, corruption)).collect();
+        Ok(Arc::new(Self { fs: Arc::clone(fs), file, link, corrupt_groups }))
+    }
+
+    /// Reads the index file into `buf`. Scans the segment instead if that file is unusable, or if
+    /// the segment ends early.
+    fn load_index(self: Arc<Self>, buf: &mut Vec<u8>) -> Result<(ChainSegment, GroupIndexes)> {
+        let (file, record) = (&self.file, &self.link.record);
+        let identity = SegmentIdentity::new(&file.header, record.sealed_len, record.last_seq);
+        let loaded = |older_end, scanned, damage| {
+            let segment = self.segment(older_end);
+            segment.seal(record.sealed_len, record.last_seq);
+            ChainSegment { segment, identity, scanned, damage }
+        };
+        if let Some(index) = IndexFile::read_into(&*self.fs, record.id, buf)
+            && index.describes(&identity)
+            && reaches_sealed_end(file, index.last, record)
+        {
+            let with_rows = |GroupListing { number, index, rows }| {
+                let lazy = || Arc::new(LazyRows::new(number, rows, Arc::clone(&self) as _));
+                (number, (index, (rows.first < rows.next).then(lazy)))
+            };
+            let older_end = file.retention_state(record.sealed_len)?.map_or(0, |state| state.end());
+            let indexes = index.groups.into_iter().map(with_rows).collect();
+            return Ok((loaded(older_end, None, SegmentDamage::default()), indexes));
+        }
+        let (outline, replayed) = self.scan()?;
+        let scanned: Vec<_> = replayed.segment_indexes().collect();
+        let indexes = scanned.iter().map(|(number, index)| (*number, (index.clone(), None)));
+        let indexes = indexes.collect();
+        let mut corrupt_groups = replayed.corrupt_groups;
+        corrupt_groups.retain(|_, corruption| corruption.segment == record.id);
+        let SegmentOutline { group0, bad, missing_markers, .. } = outline;
+        let damage = SegmentDamage { bad, missing_markers, corrupt_groups };
+        Ok((loaded(group0.state.end(), Some(scanned), damage), indexes))
+    }
+
+    fn segment(&self, older_end: Index) -> Arc<Segment> {
+        Arc::new(self.file.clone().into_segment(older_end))
+    }
+
+    /// Scans the segment up to its sealed length and replays it in isolation from older segments.
+    fn scan(&self) -> Result<(SegmentOutline, ReplayState)> {
+        let (file, record) = (&self.file, &self.link.record);
+        let mut outline = read_segment(file, Some(record.sealed_len))?;
+        let (from, to, seq) = (outline.ending.valid_end, record.sealed_len, outline.ending.seq);
+        if seq != record.last_seq {
+            let evidence = Evidence::SealedEnd(to);
+            file.header
+                .confine(|| Error::corrupt(&file.path, from, Reason::MissingBatch, evidence))?;
+            outline.lost.gaps.push(LostRange { segment: record.id, from, to, prev_seq: Some(seq) });
+        }
+        if outline.lost.is_any() {
+            self.mark_lost_groups(&mut outline);
+        }
+        let isolated = self.segment(outline.group0.state.end());
+        let mut replayed = ReplayState::begin(&outline, IndexBuilders::of(&outline), isolated);
+        outline.batches.iter().try_for_each(|batch| replayed.replay(&batch))?;
+        Ok((outline, replayed))
+    }
+
+    /// Marks the groups that lost batches in this segment's gaps, using the last write sequence
+    /// numbers in the successor's State.
+    fn mark_lost_groups(&self, outline: &mut SegmentOutline) {
+        let mut attribution = outline.gap_attribution();
+        if let Some(rows) = last_write_seqs(&*self.fs, self.link.successor) {
+            attribution.begin_segment();
+            rows.into_iter().for_each(|(number, seq)| attribution.observe_row(number, seq));
+            attribution.end_state();
+        }
+        let of_gap = |(number, impact)| match impact {
+            GapImpact::Unaffected => None,
+            GapImpact::Affected(gap) | GapImpact::Unknown(gap) => {
+                Some((number, GroupCorruption::of_gap(&gap)))
+            }
+        };
+        let affected = attribution.impacts().filter_map(of_gap);
+        outline.mark_corrupt(self.link.record.id, affected.chain(self.corrupt_groups.clone()));
+    }
+}
+
+impl LoadRows for SealedSegment {
+    /// Scans the segment if the index file has been deleted or corrupted since the open.
+    fn load(&self, number: GroupNumber, rows: &RowsInfo) -> Result<Vec<IndexRow>> {
+        if let Some(rows) = read_rows(&*self.fs, self.link.record.id, rows) {
+            return Ok(rows);
+        }
+        let (_, replayed) = self.scan()?;
+        Ok(replayed.get(number).map(|log| log.active_index().rows).unwrap_or_default())
+    }
+}

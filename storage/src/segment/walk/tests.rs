@@ -1,0 +1,68 @@
+//! Earlier releases wrote rewrite batches that exceed `batch_max`. Every length check must allow
+//! for them, and for no other batch.
+
+use super::*;
+use crate::{
+    batch::{
+        Op,
+        groups::write::{RewriteOp, encode_rewrite},
+    },
+    entry::Entry,
+    segment::scan::test_segment::{CountingFile, TestSegment, payload, with_groups},
+};
+
+/// Returns a segment that ends with a batch of five times `batch_max`, and that batch's offset.
+fn ending_in_oversized_batch(is_rewrite: bool) -> (TestSegment, u64) {
+    let mut segment = TestSegment::fresh();
+    segment.header.batch_max = PAGE;
+    segment.entry(1, 10);
+    let offset = segment.at;
+    let entry = |index| vec![Entry::new(index, 1, payload(index, 20_000))];
+    if is_rewrite {
+        let batch = encode_rewrite(&[RewriteOp::Entries(0, &entry(1))], 1 << 20).expect("fits");
+        segment.seq += 1;
+        segment.put(batch.into_vec(), segment.seq, false);
+    } else {
+        segment.batch(&[Op::Entries(entry(2).into())]);
+    }
+    (segment, offset)
+}
+
+fn walk(segment: &TestSegment, sealed: Option<u64>) -> (Vec<GapCause>, WalkEnd) {
+    let mut causes = Vec::new();
+    let walked = CountingFile::of(segment).file(segment.header).walk(sealed, false, |event| {
+        if let WalkEvent::Gap(gap) = event {
+            causes.push(gap.cause);
+        }
+        Continue(())
+    });
+    (causes, walked.expect("reads").0)
+}
+
+#[test]
+fn a_bad_checksum_in_an_oversized_rewrite_is_not_blamed_on_its_length() {
+    with_groups(&[|| {
+        for is_rewrite in [true, false] {
+            let (mut segment, offset) = ending_in_oversized_batch(is_rewrite);
+            segment.flip(offset + 4);
+            match walk(&segment, Some(segment.at)).0[..] {
+                [GapCause::Checksum(..)] if is_rewrite => {}
+                [GapCause::Length(_)] if !is_rewrite => {}
+                ref other => panic!("is_rewrite {is_rewrite}: {other:?}"),
+            }
+        }
+    }]);
+}
+
+#[test]
+fn a_file_that_ends_inside_an_oversized_rewrite_is_truncated() {
+    with_groups(&[|| {
+        for (is_rewrite, expected) in
+            [(true, LengthVerdict::Truncated), (false, LengthVerdict::Suspicious)]
+        {
+            let (mut segment, offset) = ending_in_oversized_batch(is_rewrite);
+            segment.bytes.truncate(usize::try_from(offset).expect("small") + 15_001);
+            assert_eq!(walk(&segment, None).1.length, expected, "is_rewrite {is_rewrite}");
+        }
+    }]);
+}
