@@ -3,30 +3,28 @@
 //! The physical side (bytes, write order and syncs) is in `stream`. Neither module depends on the
 //! other.
 
+pub(crate) mod format;
 pub(crate) mod index;
 pub(crate) mod retention;
 pub(crate) mod rules;
 
-use std::sync::Arc;
+use std::{borrow::Cow, sync::Arc};
 
 use self::{
+    format::{Format, ReplayedChange},
     index::{EntryIndex, SegmentIndex},
     rules::{can_follow, index_changes, plan, resolve_trims},
 };
 use crate::{
     batch::{
-        BatchHeader, Op,
-        change::{AppendedRun, Change, Changes, changes_of_batch, changes_of_ops},
-        encode, encode_vectored,
+        Op,
+        change::{AppendedRun, Change, Changes, changes_of_ops},
         groups::{
             GroupNumber,
-            changes::{GroupChanges, decode_changes},
             corruption::GroupCorruption,
             write::{GroupOps, encode_groups},
         },
-        hard_state_ops,
         state::LogState,
-        validate::is_decodable,
         vectored::EncodedBatch,
     },
     entry::Index,
@@ -135,8 +133,8 @@ impl PlannedBatch {
     }
 
     /// Rejects a batch that the reader could not decode.
-    pub(crate) fn validate(&mut self, groups: bool) -> Result<()> {
-        if is_decodable(self.bytes.prefix_mut(), groups) {
+    pub(crate) fn validate(&mut self, format: Format) -> Result<()> {
+        if format.is_decodable(self.bytes.prefix_mut()) {
             return Ok(());
         }
         // Planning has checked everything except the range of indexes.
@@ -149,78 +147,38 @@ impl PlannedBatch {
     }
 }
 
-/// Plans one batch for the operations of several groups. `before` holds their current versions.
+/// Validates and encodes one batch. `versions` yields the current version of each part's group.
 ///
 /// # Errors
-/// As [`Version::plan`]. One invalid operation rejects the whole batch.
-pub(crate) fn plan_groups(
+/// `Invalid` or `HardState` if any operation is not allowed in its group's version. `TooLarge` if
+/// the batch exceeds `max` bytes.
+// Inlined because every append calls this. An append to one group allocates only the bytes.
+#[inline(always)]
+pub(crate) fn plan_batch(
     parts: &[GroupOps<'_>],
-    before: &[Arc<Version>],
+    versions: impl IntoIterator<Item = Arc<Version>>,
     max: u64,
 ) -> Result<PlannedBatch> {
-    let mut all = Vec::with_capacity(parts.len());
-    let (mut effects, mut space_class) = (Vec::with_capacity(parts.len()), SpaceClass::Vote);
-    let mut needs_marker = false;
-    for (part, before) in parts.iter().zip(before) {
-        let ops = resolve_trims(part.ops, before)?;
-        let (effect, part_class) = before.compute_effect(&ops)?;
+    let (mut first, mut others, mut with_trims) = (None, Vec::new(), Vec::new());
+    let (mut space_class, mut needs_marker) = (SpaceClass::Vote, false);
+    for (at, (part, before)) in parts.iter().zip(versions).enumerate() {
+        let ops = resolve_trims(part.ops, &before)?;
+        let (effect, class) = before.compute_effect(&ops)?;
         needs_marker |= effect.changes_hard_state || part.created.is_some() || part.is_destroyed;
-        space_class =
-            space_class.max(if part.is_destroyed { SpaceClass::Reclaim } else { part_class });
-        effects.push(effect);
-        all.push((part, ops));
-    }
-    let parts: Vec<GroupOps<'_>> =
-        all.iter().map(|(part, ops)| GroupOps { ops, ..**part }).collect();
-    let bytes = encode_groups(&parts, max)?;
-    let marker = needs_marker.then(Vec::new);
-    let mut effects = effects.into_iter();
-    let effect = effects.next().expect("a batch writes to at least one group");
-    Ok(PlannedBatch { bytes, marker, space_class, effect, others: effects.collect(), growth: 0 })
-}
-
-/// Like [`plan_groups`], for the common case of a batch that writes to one group.
-///
-/// # Errors
-/// As [`plan_groups`].
-pub(crate) fn plan_single(part: GroupOps<'_>, before: &Version, max: u64) -> Result<PlannedBatch> {
-    let ops = &*resolve_trims(part.ops, before)?;
-    let (effect, space_class) = before.compute_effect(ops)?;
-    let bytes = encode_groups(&[GroupOps { ops, ..part }], max)?;
-    let marker = effect.changes_hard_state.then(Vec::new);
-    Ok(PlannedBatch { bytes, marker, space_class, effect, others: Vec::new(), growth: 0 })
-}
-
-/// A change to one group, decoded from a written batch.
-pub(crate) enum ReplayedChange {
-    Change(Changes),
-    Rewrite(AppendedRun),
-}
-
-/// Calls `visit` with each change in a written batch. `is_multi_group` selects the batch format.
-pub(crate) fn for_each_change(
-    bytes: &[u8],
-    is_multi_group: bool,
-    mut visit: impl FnMut(GroupNumber, ReplayedChange),
-) {
-    let header = BatchHeader::peek_any(bytes).expect("a batch that was written");
-    if !is_multi_group {
-        let changes = changes_of_batch(&header, bytes).expect("a batch that was planned");
-        return visit(0, ReplayedChange::Change(changes));
-    }
-    match decode_changes(&header, bytes).expect("a batch that was planned") {
-        GroupChanges::One(change) => visit(change.number, ReplayedChange::Change(change.changes)),
-        GroupChanges::Many(all) => {
-            all.into_iter()
-                .for_each(|change| visit(change.number, ReplayedChange::Change(change.changes)));
+        space_class = space_class.max(if part.is_destroyed { SpaceClass::Reclaim } else { class });
+        if let Cow::Owned(ops) = ops {
+            with_trims.push((at, ops));
         }
-        GroupChanges::Rewritten(all) => {
-            for rewrite in all {
-                visit(rewrite.number(), ReplayedChange::Rewrite(rewrite.run()));
-            }
+        match first {
+            None => first = Some(effect),
+            Some(_) => others.push(effect),
         }
-        GroupChanges::Marker(_) => {}
     }
+    let mut parts = Cow::Borrowed(parts);
+    with_trims.iter().for_each(|(at, ops)| parts.to_mut()[*at].ops = ops);
+    let (bytes, marker) = (encode_groups(&parts, max)?, needs_marker.then(Vec::new));
+    let effect = first.expect("a batch writes to at least one group");
+    Ok(PlannedBatch { bytes, marker, space_class, effect, others, growth: 0 })
 }
 
 impl Version {
@@ -229,21 +187,8 @@ impl Version {
         Self { state: LogState::new(first), index: EntryIndex::new(active), seq: 0 }
     }
 
-    /// Validates and encodes the operations of a single log.
-    ///
-    /// # Errors
-    /// `Invalid` or `HardState` if an operation is not allowed in this version. `TooLarge` if the
-    /// batch exceeds `max` bytes.
-    pub(crate) fn plan(&self, ops: &[Op<'_>], max: u64) -> Result<PlannedBatch> {
-        let ops = &*resolve_trims(ops, self)?;
-        let (effect, space_class) = self.compute_effect(ops)?;
-        let bytes = encode_vectored(ops, max)?;
-        let marker = effect.changes_hard_state.then(Vec::new);
-        Ok(PlannedBatch { bytes, marker, space_class, effect, others: Vec::new(), growth: 0 })
-    }
-
     /// Computes the effect of operations that have been through `resolve_trims`.
-    // Inlined because every append calls this. The multi-group caller is rare.
+    // Inlined because every append calls this.
     #[inline(always)]
     fn compute_effect(&self, ops: &[Op<'_>]) -> Result<(Effect, SpaceClass)> {
         let state = &self.state;
@@ -279,11 +224,6 @@ impl Version {
         let mut index = self.index.clone();
         index_changes(&mut index, &self.state, &effect.changes, offset);
         Self { state: effect.after, index, seq }
-    }
-
-    /// Encodes the hard state as the body of a marker.
-    pub(crate) fn hard_state_ops(&self) -> Result<Vec<u8>> {
-        encode(&hard_state_ops(&self.state), u64::MAX)
     }
 
     /// Returns the index of the active segment, as if it were sealed now.

@@ -139,7 +139,7 @@ impl EntryWriter for AppenderInner {
 
     fn write(&self, mut entries: Vec<Entry>) -> Result<WrittenEntries> {
         let Self { wal, log, owner, .. } = self;
-        let seq = poison_on_panic(wal, || wal.write_next((log, owner), &mut entries))?;
+        let seq = poison_on_panic(wal, || wal.write_next(log, owner, &mut entries))?;
         Ok(WrittenEntries { seq, first_index: entries[0].id.index })
     }
 }

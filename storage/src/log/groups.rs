@@ -5,6 +5,7 @@
 use std::{
     collections::BTreeSet,
     path::Path,
+    slice,
     sync::{Arc, Mutex, PoisonError},
 };
 
@@ -17,13 +18,13 @@ use crate::{
     entry::Index,
     error::{Damage, Error, GroupError, Misfit, Result},
     fs::{Fs, disk::DiskFs},
-    group::Version,
+    group::{Version, format::Format},
     layout::SegmentId,
     open::{self, Opened, report::RecoveryReport},
     options::{OnDamage, Options},
     read::published::PublishedLog,
     write::{
-        append::{GroupWrite, group_write},
+        append::{BatchWrite, group_ops},
         registry::RegisteredGroup,
     },
 };
@@ -157,25 +158,25 @@ impl Groups {
             return Ok(Vec::new());
         }
         let wal = self.engine.wal();
-        wal.enable_groups()?;
+        wal.rotator().upgrade(Format::Groups)?;
         let first = wal.options.first_index;
-        let (number, map) = {
+        let (number, active) = {
             let mut writer = wal.writer();
             let number = writer.groups.allocate_numbers(keys.len());
             let exhausted = Error::Options { what: "the group numbers are exhausted" };
             (number.ok_or(exhausted)?, writer.stream.active().clone())
         };
         let log = |number| {
-            let version = Arc::new(Version::empty(first, Arc::clone(&map)));
+            let version = Arc::new(Version::empty(first, Arc::clone(&active)));
             Arc::new(PublishedLog::new(number, Arc::clone(&wal.read_shared), version))
         };
         let logs: Vec<_> = (number..).take(keys.len()).map(log).collect();
-        let created = |(log, &key)| {
-            let (log, part) = group_write(log, &[]);
-            (log, GroupOps { created: Some(NewGroup { key, first }), ..part })
+        let created = |(log, &key): (&Arc<PublishedLog>, _)| GroupOps {
+            created: Some(NewGroup { key, first }),
+            ..group_ops(log, &[])
         };
-        let writes: Vec<GroupWrite<'_>> = logs.iter().zip(&keys).map(created).collect();
-        self.settle(&writes)?;
+        let parts: Vec<_> = logs.iter().zip(&keys).map(created).collect();
+        self.write_durably(BatchWrite { logs: &logs, parts: &parts })?;
         let handle = |(log, &key): (&Arc<PublishedLog>, _)| self.handle(key, log.number);
         logs.iter().zip(&keys).map(handle).collect()
     }
@@ -206,9 +207,10 @@ impl Groups {
         // Hold the handle, so that no other thread can acquire it meanwhile.
         let number = self.find(key)?;
         let in_use = Error::Group { key, why: GroupError::InUse };
-        let log = Log::of(&self.engine, number).ok_or(in_use)?;
-        let (published, part) = group_write(&log.reader.published, &[]);
-        self.settle(&[(published, GroupOps { is_destroyed: true, ..part })])
+        let handle = Log::of(&self.engine, number).ok_or(in_use)?;
+        let log = &handle.reader.published;
+        let parts = &[GroupOps { is_destroyed: true, ..group_ops(log, &[]) }];
+        self.write_durably(BatchWrite { logs: slice::from_ref(log), parts })
     }
 
     /// Writes batches to several groups atomically, also across a crash. The changes are visible
@@ -220,20 +222,21 @@ impl Groups {
         &self,
         parts: impl IntoIterator<Item = (&'a mut Log, &'a Batch)>,
     ) -> Result<Ticket> {
-        let parts: Vec<_> = parts.into_iter().filter(|(_, batch)| !batch.is_empty()).collect();
-        let mut writes: Vec<GroupWrite<'_>> = Vec::with_capacity(parts.len());
-        for (log, batch) in &parts {
+        let batches = parts.into_iter().filter(|(_, batch)| !batch.is_empty());
+        let (mut logs, mut parts) = (Vec::new(), Vec::new());
+        for (log, batch) in batches {
             if !Arc::ptr_eq(&log.engine, &self.engine) {
                 return Err(Error::Invalid(Misfit::OtherDirectory));
             }
             log.check_refills(&batch.ops)?;
-            writes.push(group_write(&log.reader.published, &batch.ops));
+            parts.push(group_ops(&log.reader.published, &batch.ops));
+            logs.push(Arc::clone(&log.reader.published));
         }
         let wal = self.engine.wal();
-        if writes.is_empty() {
+        if logs.is_empty() {
             return Ok(Ticket(wal.writer().stream.offsets().seq()));
         }
-        wal.write_groups(&writes, true).map(Ticket)
+        wal.write_groups(BatchWrite { logs: &logs, parts: &parts }, true).map(Ticket)
     }
 
     /// Durably clears [`Log::maybe_lost`] in all groups, normally with one batch and one sync.
@@ -251,9 +254,9 @@ impl Groups {
         // Each group needs a section header, so very many groups need several batches.
         let most = usize::try_from(wal.options.batch_max / 32).unwrap_or(usize::MAX);
         for logs in affected.chunks(most.max(1)) {
-            let writes: Vec<_> =
-                logs.iter().map(|log| group_write(log, &[Op::AcknowledgeLoss])).collect();
-            self.settle(&writes)?;
+            let parts: Vec<_> =
+                logs.iter().map(|log| group_ops(log, &[Op::AcknowledgeLoss])).collect();
+            self.write_durably(BatchWrite { logs, parts: &parts })?;
         }
         Ok(())
     }
@@ -272,24 +275,26 @@ impl Groups {
     #[doc(hidden)]
     pub fn carry_now(&self) -> Result<()> {
         let wal = self.engine.wal();
-        let oldest =
-            wal.writer().groups.logs().filter_map(|log| log.version().index.oldest()).min();
-        if let Some(oldest) = oldest {
-            while wal.try_rewrite_batch(oldest)? > 0 {}
-        }
+        let oldest = wal.writer().groups.oldest_live(SegmentId::MAX);
+        while wal.reclaimer().rewrite_readable(oldest)? > 0 {}
         Ok(())
     }
 
     /// Lists the added groups in order of creation.
     #[must_use]
     pub fn list(&self) -> Vec<GroupInfo> {
-        let root = self.engine.wal().root();
+        let root = self.engine.wal().fs.root();
         let writer = self.engine.wal().writer();
         let added = writer.groups.all().filter(|group| group.log.number != 0);
         let info = |RegisteredGroup { key, log, .. }: &RegisteredGroup| {
-            let Version { state, index: map, .. } = &*log.version();
-            let damage = writer.groups.damage(log.number, (&root, writer.stream.chain()));
-            GroupInfo { key: *key, window: (state.first, state.next), oldest: map.oldest(), damage }
+            let Version { state, index, .. } = &*log.version();
+            let damage = writer.groups.damage(log.number, root, writer.stream.chain());
+            GroupInfo {
+                key: *key,
+                window: (state.first, state.next),
+                oldest: index.oldest(),
+                damage,
+            }
         };
         added.map(info).collect()
     }
@@ -302,10 +307,10 @@ impl Groups {
     pub fn close(self) -> Result<()> {
         let wal = self.engine.wal();
         wal.mark_damaged();
-        let settled = wal.settle_durably();
+        let synced = wal.sync_with_marker();
         wal.delete_snapshots();
         wal.shut_down();
-        settled
+        synced
     }
 
     fn find(&self, key: u64) -> Result<GroupNumber> {
@@ -315,9 +320,9 @@ impl Groups {
 
     /// Fails if the group is corrupt.
     fn check(&self, number: GroupNumber) -> Result<()> {
-        let root = self.engine.wal().root();
+        let root = self.engine.wal().fs.root();
         let writer = self.engine.wal().writer();
-        let damage = writer.groups.damage(number, (&root, writer.stream.chain()));
+        let damage = writer.groups.damage(number, root, writer.stream.chain());
         damage.map_or(Ok(()), |damage| Err(Error::Corrupt(Box::new(damage))))
     }
 
@@ -333,9 +338,9 @@ impl Groups {
     }
 
     /// Writes a batch and makes it durable.
-    fn settle(&self, writes: &[GroupWrite<'_>]) -> Result<()> {
+    fn write_durably(&self, write: BatchWrite<'_>) -> Result<()> {
         let wal = self.engine.wal();
-        let seq = wal.write_groups(writes, true)?;
+        let seq = wal.write_groups(write, true)?;
         wal.watermark.wait(seq, &|| wal.sync())
     }
 }

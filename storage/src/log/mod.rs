@@ -12,7 +12,7 @@ mod raft;
 mod syncer;
 mod test_hooks;
 
-use std::{borrow::Cow, ops::Range, path::Path, sync::Arc};
+use std::{borrow::Cow, ops::Range, path::Path, sync::Arc, time::Instant};
 
 use bytes::Bytes;
 
@@ -406,7 +406,7 @@ impl Log {
     /// # Errors
     /// `Io`, `Full`, `Poisoned`.
     pub fn reclaim(&mut self) -> Result<()> {
-        self.wal().reclaim()
+        self.wal().reclaimer().reclaim(Instant::now())
     }
 
     /// Writes an idle marker now. Returns false if it does not fit. For tests.
@@ -415,8 +415,7 @@ impl Log {
     /// `Io`, `Full`.
     #[doc(hidden)]
     pub fn marker_now(&mut self) -> Result<bool> {
-        let mut writer = self.wal().writer();
-        self.wal().marker(&mut writer)
+        self.wal().writer().write_marker()
     }
 
     /// Rotates to a new segment now. For tests.
@@ -425,7 +424,7 @@ impl Log {
     /// `Io`, `Full`, `Poisoned`.
     #[doc(hidden)]
     pub fn rotate_now(&mut self) -> Result<()> {
-        self.wal().rotate(SpaceClass::Entries)
+        self.wal().rotator().rotate(SpaceClass::Entries)
     }
 
     /// Syncs, then writes and syncs a marker that proves the last batch durable, and closes the
@@ -438,7 +437,7 @@ impl Log {
         // Stop the appenders.
         drop(owner);
         engine.wal().mark_damaged();
-        engine.wal().settle_durably()?;
+        engine.wal().sync_with_marker()?;
         if Arc::strong_count(&engine) == 1 {
             engine.wal().delete_snapshots();
         }
@@ -446,27 +445,10 @@ impl Log {
     }
 }
 
-impl Wal {
-    fn settle_durably(&self) -> Result<()> {
-        self.sync()?;
-        let is_proven = {
-            let mut writer = self.writer();
-            writer.stream.check_poison()?;
-            writer.stream.offsets().synced_marker_seq() >= writer.stream.offsets().seq()
-                || !self.marker(&mut writer)?
-        };
-        // DURABILITY: the marker, so that damage to the last batch is not taken for a torn write.
-        if !is_proven {
-            self.sync()?;
-        }
-        Ok(())
-    }
-}
-
 /// Opens the directory, or creates a log if there is none and the options allow it.
-fn open_or_create(fs: Arc<dyn Fs>, options: Options, needs_own: bool) -> Result<Opened> {
+fn open_or_create(fs: Arc<dyn Fs>, options: Options, needs_group0: bool) -> Result<Opened> {
     let options = checked(&*fs, options)?;
-    match open::open(Arc::clone(&fs), options.clone(), needs_own) {
+    match open::open(Arc::clone(&fs), options.clone(), needs_group0) {
         Err(Error::NotALog { .. }) if options.create_if_missing => open::create(fs, options),
         opened => opened,
     }

@@ -6,12 +6,12 @@ use std::{
 };
 
 use super::Log;
-use crate::write::worker::WorkerState;
+use crate::write::{scrub::Scrubber, worker::Worker};
 
 /// The background worker's state and its simulated clock.
 #[derive(Debug)]
 pub(super) struct ManualWorker {
-    state: WorkerState,
+    state: Worker,
     now: Instant,
 }
 
@@ -23,17 +23,17 @@ impl Log {
         let mut worker = self.engine.manual_worker.lock().unwrap_or_else(PoisonError::into_inner);
         let ManualWorker { state, now } = worker.get_or_insert_with(|| {
             let now = Instant::now();
-            ManualWorker { state: WorkerState::new(now), now }
+            ManualWorker { state: Worker::new(now), now }
         });
         *now += elapsed;
-        self.wal().run_tasks(state, *now);
+        state.run_tasks(self.wal(), *now);
     }
 
     /// Scrubs all sealed segments on the calling thread.
     #[doc(hidden)]
     pub fn scrub_now(&self) {
         for segment in self.wal().sealed_segments() {
-            self.wal().scrub_and_report(&segment);
+            Scrubber::new(self.wal()).scrub_and_report(&segment);
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::{
     entry::EntryId,
     error::{Error, Result},
     fs::{Dir, Found, Fs, Kind, SyncPoint},
-    group::retention::Release,
+    group::{format::Format, retention::Release},
     layout::{SegmentId, index_name, segment_name},
     open::{
         Diagnosis,
@@ -24,7 +24,7 @@ use crate::{
     read::{LogReader, batch_cache::BatchCache, published::PublishedLog},
     segment::Segment,
     stream::{Stream, offsets::WriteOffsets},
-    write::{Wal, quarantine, registry::RegisteredGroup},
+    write::{Wal, WalContents, quarantine, registry::RegisteredGroup},
 };
 
 /// Unlinks the files in `tmp/`, except those for whose name and length `keep` returns true. Returns
@@ -80,27 +80,27 @@ pub(super) fn commit(
     let cache = BatchCache::new(newest_segment.id(), base, tail, is_loaded);
     // Moved, not cloned: the open may remove this segment and need its space at once.
     chain.push(newest_segment);
-    let unindexed =
-        |ChainSegment { segment, identity, scanned, .. }| Some((segment, identity, scanned?));
-    let unindexed = links.into_iter().filter_map(unindexed).collect();
     let mut stream = Stream::new(&options, chain, offsets);
     stream.mark_unwritable("the log is being opened".to_owned());
     let groups = newest.into_group_list(next_group);
-    let wal = Wal::new((fs, options), log_id, stream, (groups, cache));
-    wal.writer().tasks.unindexed = unindexed;
-    wal.record_snapshots(&inventory, next_group.unwrap_or(0));
+    let wal = Wal::new(fs, options, WalContents { log_id, stream, groups, cache });
+    for ChainSegment { segment, scanned, .. } in links {
+        scanned.into_iter().for_each(|groups| wal.indexes.enqueue(Arc::clone(&segment), groups));
+    }
+    let mut committer = Committer { wal: &wal, found: &inventory, removed: &mut report.removed };
+    committer.record_snapshots(next_group.unwrap_or(0));
     quarantine::quarantine_segments(&*wal.fs, &quarantined)?;
     // Must precede any index file write, so that the next open finds the faulty entries again.
     wal.group0.faulty.mark(damaged);
-    let result = wal.start_active_segment(replaces_tail, &inventory, &mut report.removed)?;
+    let result = committer.start_active_segment(replaces_tail)?;
     report.read_only = result.map(|e| e.to_string());
     if report.read_only.is_none() {
-        wal.remove_leftovers(&inventory, &mut report.removed);
+        committer.remove_leftovers();
         wal.delete_snapshots();
         // Without space for the ballast the log still opens, and restocks it later.
-        let _ = wal.restock(&mut wal.writer());
+        let _ = wal.writer().restock();
     }
-    let logs: Vec<Arc<PublishedLog>> = wal.writer().groups.logs().cloned().collect();
+    let logs = wal.logs();
     logs.iter().for_each(|log| log.faulty.defer_warnings());
     for (number, id) in &faulty {
         // The read records the fault and the current location of the entry.
@@ -114,8 +114,9 @@ pub(super) fn commit(
         report.faulty = wal.group0.faulty_entries().into_iter().map(|entry| entry.id).collect();
     }
     logs.iter().for_each(|log| log.faulty.warn_pending());
-    report.group_count = wal.group_count();
-    report.groups = wal.unhealthy_groups();
+    if wal.writer().format() == Format::Groups {
+        (report.group_count, report.groups) = (Some(logs.len() - 1), unhealthy_groups(&wal));
+    }
     let mut corrupt = report.groups.iter().filter_map(|group| group.damage.as_ref());
     if let Some(first) = corrupt.next() {
         tracing::error!(count = corrupt.count() + 1, %first, "groups are corrupt");
@@ -143,83 +144,74 @@ pub(crate) fn read_uncommitted(wal: &Wal, log: &Arc<PublishedLog>) {
     log.resolve_failed_reads(|pause| wal.fs.wait(pause));
 }
 
-impl Wal {
-    /// Returns the number of groups besides group 0, or `None` in a single-log store.
-    fn group_count(&self) -> Option<usize> {
-        let groups = &self.writer().groups;
-        groups.is_multi_group().then(|| groups.logs().count() - 1)
-    }
+/// Reports the groups that are corrupt, have faulty entries or may have lost their tail.
+fn unhealthy_groups(wal: &Wal) -> Vec<GroupReport> {
+    let writer = wal.writer();
+    let report = |RegisteredGroup { key, log, .. }: &RegisteredGroup| {
+        let damage = writer.groups.damage(log.number, wal.fs.root(), writer.stream.chain());
+        let maybe_lost = log.version().state.maybe_lost;
+        let faulty: Vec<EntryId> = log.faulty_entries().into_iter().map(|entry| entry.id).collect();
+        let is_healthy = damage.is_none() && maybe_lost.is_none() && faulty.is_empty();
+        let key = (log.number != 0).then_some(*key);
+        (!is_healthy).then_some(GroupReport { key, damage, maybe_lost, faulty })
+    };
+    writer.groups.all().filter_map(report).collect()
+}
 
-    /// Reports the groups that are corrupt, have faulty entries or may have lost their tail.
-    fn unhealthy_groups(&self) -> Vec<GroupReport> {
-        let (root, writer) = (self.root(), self.writer());
-        if !writer.groups.is_multi_group() {
-            return Vec::new();
-        }
-        let report = |RegisteredGroup { key, log, .. }: &RegisteredGroup| {
-            let damage = writer.groups.damage(log.number, (&root, writer.stream.chain()));
-            let maybe_lost = log.version().state.maybe_lost;
-            let faulty: Vec<EntryId> =
-                log.faulty_entries().into_iter().map(|entry| entry.id).collect();
-            let is_healthy = damage.is_none() && maybe_lost.is_none() && faulty.is_empty();
-            let key = (log.number != 0).then_some(*key);
-            (!is_healthy).then_some(GroupReport { key, damage, maybe_lost, faulty })
-        };
-        writer.groups.all().filter_map(report).collect()
-    }
+/// The changes that an open makes to the files that it has found.
+struct Committer<'a> {
+    wal: &'a Wal,
+    found: &'a Inventory,
+    /// The deleted files, for the report.
+    removed: &'a mut Vec<String>,
+}
 
+impl<'a> Committer<'a> {
     /// Creates the new active segment. Returns `Ok(Some(error))` if that is not possible now, in
     /// which case the log is read-only and the next write retries.
-    fn start_active_segment(
-        &self,
-        replaces_tail: bool,
-        found: &Inventory,
-        removed: &mut Vec<String>,
-    ) -> Result<Option<Error>> {
-        let next = || self.begin_after_open(replaces_tail);
-        let result = match self.prepare(found, removed).and_then(|()| next()) {
-            Err(Error::Full { .. }) if self.free_space_for_open(found, removed) => next(),
+    fn start_active_segment(&mut self, replaces_tail: bool) -> Result<Option<Error>> {
+        let wal = self.wal;
+        let rotate = || wal.rotator().commit_open(replaces_tail);
+        let result = match self.prepare().and_then(|()| rotate()) {
+            Err(Error::Full { .. }) if self.free_space() => rotate(),
             result => result,
         };
-        match result {
-            Ok(()) => Ok(None),
-            Err(e) => {
-                self.writer()
-                    .stream
-                    .check_poison()
-                    .map_err(|_| Error::Poisoned { why: e.to_string() })?;
-                tracing::warn!(error = %e, "failed to create a segment; the log is now read-only");
-                self.writer().stream.mark_unwritable(e.to_string());
-                Ok(Some(e))
-            }
-        }
+        let Err(e) = result else { return Ok(None) };
+        let stream = &mut wal.writer().stream;
+        stream.check_poison().map_err(|_| Error::Poisoned { why: e.to_string() })?;
+        tracing::warn!(error = %e, "failed to create a segment; the log is now read-only");
+        stream.mark_unwritable(e.to_string());
+        Ok(Some(e))
     }
 
-    fn prepare(&self, found: &Inventory, removed: &mut Vec<String>) -> Result<()> {
-        let io = |e| Error::io("make directories in", self.root(), e);
-        self.fs.make_dirs().map_err(io)?;
+    fn prepare(&mut self) -> Result<()> {
+        let io = |e| Error::io("make directories in", self.wal.fs.root(), e);
+        self.wal.fs.make_dirs().map_err(io)?;
         let mut preallocated = Vec::new();
         let keep = |name: &str, len| {
-            let writer = &mut *self.writer();
-            let is_ballast = writer.file_pool.ballast.claim(name, len);
-            let is_preallocated = !is_ballast && writer.file_pool.may_adopt(name, len);
+            let writer = &mut *self.wal.writer();
+            let is_ballast = writer.space.ballast().claim(name, len);
+            let is_preallocated = !is_ballast && writer.space.file_pool().may_adopt(name, len);
             preallocated.extend(is_preallocated.then(|| name.to_owned()));
             is_ballast || is_preallocated
         };
-        removed.extend(empty_tmp(&*self.fs, keep)?);
-        removed.extend(self.snapshots.remove_unfinished());
-        if self.options.omit_sync != Some(SyncPoint::FoundNames) {
+        self.removed.extend(empty_tmp(&*self.wal.fs, keep)?);
+        self.removed.extend(self.wal.snapshots.remove_unfinished());
+        if self.wal.options.omit_sync != Some(SyncPoint::FoundNames) {
             // DURABILITY: the listed directory entries may exist only in the page cache, but the
             // successor will record their files as durable. Also, a preallocated file in `tmp/` may
             // once have had a name in this directory.
-            self.fs.sync_dir(Dir::Root).map_err(|e| Error::io("sync", self.root(), e))?;
+            self.wal
+                .fs
+                .sync_dir(Dir::Root)
+                .map_err(|e| Error::io("sync", self.wal.fs.root(), e))?;
         }
-        removed.extend(self.writer().file_pool.adopt(preallocated));
-        for id in self.replaced(found) {
+        self.removed.extend(self.wal.writer().space.file_pool().adopt(preallocated));
+        for id in self.replaced() {
             // A crash on a full disk may have interrupted its recycling as a standby file.
             let name = segment_name(*id);
-            if self.writer().file_pool.ballast.recycle(&name, found.segments[id], None) {
-                removed.push(name);
+            if self.wal.writer().space.ballast().recycle(&name, self.found.segments[id], None) {
+                self.removed.push(name);
             }
         }
         Ok(())
@@ -227,26 +219,26 @@ impl Wal {
 
     /// Frees space on a full disk by deleting replaced segments and index files, which recovery
     /// does not need. Returns whether it deleted anything.
-    fn free_space_for_open(&self, found: &Inventory, removed: &mut Vec<String>) -> bool {
-        let count = removed.len();
-        self.remove(self.replaced(found), found.indexes.keys(), removed);
-        removed.len() > count
+    fn free_space(&mut self) -> bool {
+        let count = self.removed.len();
+        self.remove(self.replaced(), self.found.indexes.keys());
+        self.removed.len() > count
     }
 
     /// The segments that the newest one has replaced.
-    fn replaced<'a>(&self, found: &'a Inventory) -> impl Iterator<Item = &'a SegmentId> + use<'a> {
-        let header = self.writer().stream.active().header;
+    fn replaced(&self) -> impl Iterator<Item = &'a SegmentId> + use<'a> {
+        let header = self.wal.writer().stream.active().header;
         // DURABILITY: the directory entry of the newest segment is durable by now, so no segment
         // between it and its predecessor is needed.
         let before = header.predecessor.map_or(0, |p| p.id);
-        found.segments.keys().filter(move |&&id| before < id && id < header.id)
+        self.found.segments.keys().filter(move |&&id| before < id && id < header.id)
     }
 
     /// Queues the snapshots that became obsolete before this open. Numbers from `next_group` on
     /// have not been assigned. The new segment proves the releases durable.
-    fn record_snapshots(&self, found: &Inventory, next_group: GroupNumber) {
-        let writer = &mut *self.writer();
-        let numbers = found.group_snapshots.keys().map(|(number, ..)| *number);
+    fn record_snapshots(&self, next_group: GroupNumber) {
+        let writer = &mut *self.wal.writer();
+        let numbers = self.found.group_snapshots.keys().map(|(number, ..)| *number);
         let numbers: BTreeSet<GroupNumber> =
             numbers.filter(|n| *n < next_group).chain([0]).collect();
         for number in numbers {
@@ -260,24 +252,23 @@ impl Wal {
     }
 
     /// Deletes the segments and index files that are not part of the chain.
-    fn remove_leftovers(&self, inventory: &Inventory, removed: &mut Vec<String>) {
+    fn remove_leftovers(&mut self) {
         let keep: BTreeSet<SegmentId> =
-            self.writer().stream.chain().iter().map(|s| s.id()).collect();
-        let segments = inventory.segments.keys().filter(|id| !keep.contains(id));
-        let indexes = inventory.indexes.keys().filter(|id| !keep.contains(id));
-        self.remove(segments, indexes, removed);
+            self.wal.writer().stream.chain().iter().map(|s| s.id()).collect();
+        let segments = self.found.segments.keys().filter(|id| !keep.contains(id));
+        let indexes = self.found.indexes.keys().filter(|id| !keep.contains(id));
+        self.remove(segments, indexes);
     }
 
-    fn remove<'a>(
-        &self,
+    fn remove(
+        &mut self,
         segments: impl Iterator<Item = &'a SegmentId>,
         indexes: impl Iterator<Item = &'a SegmentId>,
-        removed: &mut Vec<String>,
     ) {
         for name in segments.map(|&id| segment_name(id)).chain(indexes.map(|&id| index_name(id))) {
             // DURABILITY: no directory sync. If the file reappears, the next open removes it again.
-            match self.fs.unlink(Dir::Root, &name) {
-                Ok(()) => removed.push(name),
+            match self.wal.fs.unlink(Dir::Root, &name) {
+                Ok(()) => self.removed.push(name),
                 // Already deleted before or during the creation of the new segment.
                 Err(e) if e.kind() == std::io::ErrorKind::NotFound => {}
                 Err(e) => tracing::warn!(name, error = %e, "failed to delete an obsolete file"),

@@ -28,7 +28,6 @@ use crate::{
     metrics,
     options::Options,
     segment::{Segment, build::BlankFile, header::BATCHES_OFFSET, zeros},
-    stream::ballast::Ballast,
 };
 
 /// Files in `tmp/` that may become segments.
@@ -40,8 +39,6 @@ pub(crate) struct FilePool {
     ready: Vec<BlankFile>,
     /// Files of trimmed segments, oldest first.
     waiting: Vec<TrimmedFile>,
-    /// Space for the next segment on a full disk.
-    pub(crate) ballast: Ballast,
 }
 
 /// The file of a trimmed segment.
@@ -68,7 +65,6 @@ impl TrimmedFile {
 impl FilePool {
     pub(crate) fn new(fs: &Arc<dyn Fs>, options: &Options) -> Self {
         Self {
-            ballast: Ballast::new(fs, options),
             fs: Arc::clone(fs),
             options: options.clone(),
             ready: Vec::new(),
@@ -169,6 +165,17 @@ impl FilePool {
         let deleted: Vec<String> = ready.chain(waiting).collect();
         deleted.iter().for_each(|name| remove(&*self.fs, name));
         !deleted.is_empty()
+    }
+
+    /// Runs `allocate`, and once more after deleting the pool's files if the disk is full.
+    pub(crate) fn release_if_full<T>(
+        &mut self,
+        mut allocate: impl FnMut() -> Result<T>,
+    ) -> Result<T> {
+        match allocate() {
+            Err(Error::Full { .. }) if self.release_all() => allocate(),
+            result => result,
+        }
     }
 
     /// Takes the oldest file that may be overwritten, given that `active` is the active segment.

@@ -4,65 +4,58 @@
 
 use std::{
     borrow::Cow,
+    slice,
     sync::{Arc, MutexGuard, Weak},
+    time::Instant,
 };
 
 use crate::{
     batch::{
-        Op, encode,
+        Op,
         groups::{
-            GroupNumber, IDLE_SEQS, NewGroup, seq_distance, state_bytes_of,
+            NewGroup, seq_distance, state_bytes_of,
             write::{GroupOps, relink},
         },
-        hard_state_ops,
     },
     entry::Entry,
     error::{Error, Misfit, Result},
-    group::{
-        Effect, PlannedBatch, SpaceClass, Version, plan_groups, plan_single, retention::Release,
-    },
+    group::{Effect, PlannedBatch, SpaceClass, Version, plan_batch, retention::Release},
     metrics,
     read::{
         batch_cache::{CachedBatch, ReplacedVersions},
         published::PublishedLog,
     },
     stream::{Room, WriteLen, WrittenBatch},
-    write::{Wal, Writer},
+    write::{Wal, Writer, full::SpaceRequest, registry::version_in},
 };
 
-/// The size limit of all groups' State and its marker: a sixteenth of the largest segment.
-const STATE_LEN_MAX: u64 = 64 << 20;
+/// The groups that one batch writes to.
+#[derive(Clone, Copy)]
+pub(crate) struct BatchWrite<'a> {
+    /// At least one log.
+    pub(crate) logs: &'a [Arc<PublishedLog>],
+    /// The operations on each of the logs, in the same order.
+    pub(crate) parts: &'a [GroupOps<'a>],
+}
 
-/// A group's log and the operations that a batch applies to it.
-pub(crate) type GroupWrite<'a> = (&'a Arc<PublishedLog>, GroupOps<'a>);
-
-/// The length of a write and what it needs the space for.
-pub(super) type SpaceRequest = (WriteLen, SpaceClass);
-
-/// A write that neither creates nor removes the group.
-pub(crate) fn group_write<'a>(log: &'a Arc<PublishedLog>, ops: &'a [Op<'a>]) -> GroupWrite<'a> {
-    (log, GroupOps { number: log.number, created: None, ops, is_destroyed: false })
+/// Operations that neither create nor remove the group.
+pub(crate) fn group_ops<'a>(log: &PublishedLog, ops: &'a [Op<'a>]) -> GroupOps<'a> {
+    GroupOps { number: log.number, created: None, ops, is_destroyed: false }
 }
 
 impl Wal {
     /// Writes a batch to one group and returns its sequence number. `wait` allows blocking on a
     /// sync or a rotation.
     pub(crate) fn write(&self, log: &Arc<PublishedLog>, ops: &[Op<'_>], wait: bool) -> Result<u64> {
-        let (write, max) = (group_write(log, ops), self.options.batch_max);
-        let check = |writer: &Writer| writer.stream.check_poison();
-        self.write_planned(&[write], wait, check, || match log.number {
-            0 => log.version().plan(ops, max),
-            _ => plan_single(write.1, &log.version(), max),
-        })
+        let write = BatchWrite { logs: slice::from_ref(log), parts: &[group_ops(log, ops)] };
+        self.write_groups(write, wait)
     }
 
-    /// Writes one atomic batch for several groups.
-    pub(crate) fn write_groups(&self, writes: &[GroupWrite<'_>], wait: bool) -> Result<u64> {
-        let parts: Vec<GroupOps<'_>> = writes.iter().map(|(_, part)| *part).collect();
-        let check = |writer: &Writer| writer.stream.check_poison();
-        self.write_planned(writes, wait, check, || {
-            let before: Vec<Arc<Version>> = writes.iter().map(|(log, _)| log.version()).collect();
-            plan_groups(&parts, &before, self.options.batch_max)
+    /// Like [`Self::write`], for one atomic batch to any number of groups.
+    pub(crate) fn write_groups(&self, write: BatchWrite<'_>, wait: bool) -> Result<u64> {
+        self.write_planned(write, wait, None, || {
+            let versions = write.logs.iter().map(|log| log.version());
+            plan_batch(write.parts, versions, self.options.batch_max)
         })
     }
 
@@ -71,16 +64,12 @@ impl Wal {
     /// may call this concurrently with the log's owner.
     pub(crate) fn write_next(
         &self,
-        (log, owner): (&Arc<PublishedLog>, &Weak<()>),
+        log: &Arc<PublishedLog>,
+        owner: &Weak<()>,
         entries: &mut [Entry],
     ) -> Result<u64> {
-        let check = |writer: &Writer| {
-            if owner.strong_count() == 0 {
-                return Err(Error::Poisoned { why: "the log was closed".to_owned() });
-            }
-            writer.stream.check_poison()
-        };
-        self.write_planned(&[group_write(log, &[])], true, check, || {
+        let write = BatchWrite { logs: slice::from_ref(log), parts: &[group_ops(log, &[])] };
+        self.write_planned(write, true, Some(owner), || {
             let version = log.version();
             let state = &version.state;
             let (before, next) = (state.hard_state.term.max(state.last_term()), state.next);
@@ -91,20 +80,18 @@ impl Wal {
             for (index, entry) in (next..).zip(&mut *entries) {
                 entry.id.index = index;
             }
-            let (ops, max) = ([Op::Entries(Cow::Borrowed(&*entries))], self.options.batch_max);
-            match log.number {
-                0 => version.plan(&ops, max),
-                _ => plan_single(group_write(log, &ops).1, &version, max),
-            }
+            let ops = [Op::Entries(Cow::Borrowed(&*entries))];
+            plan_batch(&[group_ops(log, &ops)], [version], self.options.batch_max)
         })
     }
 
-    /// Writes the batch that `plan` builds from the groups' current versions, unless `check` fails.
+    /// Writes the batch that `plan` builds from the groups' current versions. Fails if the handle
+    /// `owner` has been dropped.
     fn write_planned(
         &self,
-        writes: &[GroupWrite<'_>],
+        write: BatchWrite<'_>,
         wait: bool,
-        check: impl Fn(&Writer) -> Result<()>,
+        owner: Option<&Weak<()>>,
         mut plan: impl FnMut() -> Result<PlannedBatch>,
     ) -> Result<u64> {
         // Without a background worker, no other thread would make room.
@@ -112,69 +99,34 @@ impl Wal {
         // Encode and checksum outside the writer lock. The plan is validated below.
         let mut planned = plan();
         let writer = self.with_room(wait, |writer| {
-            check(writer)?;
-            if !planned.as_ref().is_ok_and(|draft| is_newest(writes, draft)) {
-                // Another thread has written to one of the groups since.
+            if owner.is_some_and(|owner| owner.strong_count() == 0) {
+                return Err(Error::Poisoned { why: "the log was closed".to_owned() });
+            }
+            if !planned.as_ref().is_ok_and(|batch| write.is_unchanged_since(batch)) {
                 planned = plan();
             }
-            let Ok(draft) = &mut planned else { return Ok(None) };
-            if !draft.is_plain_append() {
-                draft.validate(writer.groups.is_multi_group())?;
-                self.make_state_fit(writer, writes, draft)?;
-            }
-            if writer.groups.is_multi_group() {
-                writer.plan_marker(writes, draft);
-            } else if let Some(marker) = &mut draft.marker {
-                *marker = encode(&hard_state_ops(&draft.effect.after), u64::MAX)?;
-            }
-            let (batch, marker) = (draft.bytes.len(), draft.marker.as_ref().map(Vec::len));
-            Ok(Some((WriteLen { batch, marker }, draft.space_class)))
+            planned.as_mut().ok().map(|batch| writer.prepare(write, batch)).transpose()
         })?;
-        let draft = planned?;
+        let batch = planned?;
         let mut writer = writer.expect("a valid plan has been given room");
-        match self.put(&mut writer, writes, draft) {
+        match self.append(&mut writer, write, batch) {
             Ok((seq, evicted)) => {
                 drop(writer);
                 drop(evicted);
                 Ok(seq)
             }
             Err(e) => {
-                let left = writer.stream.active().id();
+                let failed = writer.stream.active().id();
                 drop(writer);
                 // Try to continue in a new segment. The batch may or may not survive a crash.
-                if wait && let Err(next) = self.rotate_if_active(left, SpaceClass::Reclaim) {
+                if wait
+                    && let Err(next) = self.rotator().rotate_if_active(failed, SpaceClass::Reclaim)
+                {
                     tracing::warn!(error = %next, "failed to rotate after a write error");
                 }
                 Err(e)
             }
         }
-    }
-
-    /// Checks that the State after a batch fits in a segment and in the standby files.
-    fn make_state_fit(
-        &self,
-        writer: &mut Writer,
-        writes: &[GroupWrite<'_>],
-        draft: &mut PlannedBatch,
-    ) -> Result<()> {
-        let growth = |((log, part), effect): (&GroupWrite<'_>, &Effect)| {
-            let before =
-                if part.created.is_some() { 0 } else { state_bytes_of(&log.version().state) };
-            let after = if part.is_destroyed { 0 } else { state_bytes_of(&effect.after) };
-            after.cast_signed() - before.cast_signed()
-        };
-        draft.growth = writes.iter().zip(draft.effects()).map(growth).sum();
-        if draft.growth <= 0 {
-            return Ok(());
-        }
-        let len = writer.state_len.saturating_add_signed(draft.growth);
-        if writer.groups.is_multi_group() && len > STATE_LEN_MAX.min(self.options.segment_size / 2)
-        {
-            let what = "the combined metadata of all groups would exceed half a segment or 64 MiB";
-            return Err(Error::Options { what });
-        }
-        let adds_groups = writes.iter().any(|(_, part)| part.created.is_some());
-        self.reserve_state(writer, len, adds_groups)
     }
 
     /// Returns the locked writer once there is room for a batch. `request` reports the space that
@@ -189,25 +141,26 @@ impl Wal {
         wait: bool,
         mut request: impl FnMut(&mut Writer) -> Result<Option<SpaceRequest>>,
     ) -> Result<Option<MutexGuard<'_, Writer>>> {
-        let mut has_reclaimed = false;
+        // Without a background worker, the write that needs the space reclaims it.
+        let mut may_reclaim = !self.options.background;
         loop {
             let mut writer = self.writer();
-            let Some((len, need)) = request(&mut writer)? else { return Ok(None) };
-            let room = match self.admit(&mut writer, len, need) {
+            writer.stream.check_poison()?;
+            let Some(request) = request(&mut writer)? else { return Ok(None) };
+            let Writer { space, stream, .. } = &mut *writer;
+            let room = match space.admit(stream, request) {
                 Ok(Room::Here) => return Ok(Some(writer)),
                 room => room,
             };
-            match self.make_room(writer, room, need, wait) {
-                // Without a background worker, the write that needs the space reclaims it.
-                Err(Error::Full { .. })
-                    if need == SpaceClass::Entries
-                        && !self.options.background
-                        && !has_reclaimed =>
-                {
-                    has_reclaimed = true;
-                    self.reclaim_if_released();
+            match self.make_room(writer, room, request.class, wait) {
+                Err(Error::Full { .. }) if request.class == SpaceClass::Entries && may_reclaim => {
+                    may_reclaim = false;
+                    let is_exhausted = self.writer().space.is_exhausted();
+                    if !is_exhausted && let Err(e) = self.reclaimer().reclaim(Instant::now()) {
+                        tracing::debug!(error = %e, "failed to reclaim space for a write");
+                    }
                 }
-                made => made?,
+                result => result?,
             }
         }
     }
@@ -218,73 +171,77 @@ impl Wal {
         &self,
         mut writer: MutexGuard<'_, Writer>,
         room: Result<Room>,
-        need: SpaceClass,
+        class: SpaceClass,
         wait: bool,
     ) -> Result<()> {
         let (room, active) = (room?, writer.stream.active().id());
         if !wait {
-            writer.tasks.request_room(room, (active, need));
-            self.wake.now();
-            return Err(writer.tasks.rotation_errors.remove(&need).unwrap_or(Error::WouldBlock));
+            self.worker_wake.now();
+            return Err(writer.tasks.request_room(room, active, class));
         }
         drop(writer);
         match room {
             Room::Here => {}
             Room::AfterSync => self.sync()?,
-            Room::AfterReclaim => drop(self.reclaiming()),
-            Room::InSuccessor => self.rotate_if_active(active, need)?,
+            Room::AfterReclaim => drop(self.reclaimer()),
+            Room::InSuccessor => self.rotator().rotate_if_active(active, class)?,
+        }
+        Ok(())
+    }
+
+    /// Runs the sync or rotation that [`Self::make_room`] has left to the worker.
+    pub(super) fn make_requested_room(&self) -> Result<()> {
+        let requests = self.writer().tasks.take_requests();
+        if requests.sync {
+            self.sync()?;
+        }
+        for (segment, class) in requests.rotations {
+            let result = self.rotator().rotate_if_active(segment, class);
+            if let Err(e) = result {
+                self.writer().tasks.record_failure(class, e);
+            }
         }
         Ok(())
     }
 
     /// Appends and publishes a batch. Returns its sequence number and any batch evicted from the
     /// cache, which the caller drops after releasing the lock.
-    fn put(
+    fn append(
         &self,
         writer: &mut Writer,
-        writes: &[GroupWrite<'_>],
-        draft: PlannedBatch,
+        write: BatchWrite<'_>,
+        batch: PlannedBatch,
     ) -> Result<(u64, Option<CachedBatch>)> {
-        let PlannedBatch { mut bytes, marker, effect, others, growth, .. } = draft;
+        let PlannedBatch { mut bytes, marker, effect, others, growth, .. } = batch;
         let (len, is_marked) = (bytes.len(), marker.is_some());
-        if writer.groups.is_multi_group() {
-            let seq = writer.stream.offsets().seq() + 1;
-            let effects = std::iter::once(&effect).chain(&others);
-            // The batch's sections are in the same order.
-            let mut parts = writes.iter().zip(effects).peekable();
-            relink(bytes.prefix_mut(), |number| {
-                while parts.next_if(|((log, _), _)| log.number != number).is_some() {}
-                match parts.peek().expect("every section belongs to a written group").1.before {
-                    // This is the group's first batch.
-                    0 => 0,
-                    wrote => seq_distance(seq, wrote),
-                }
-            });
+        if writer.format().records_writers() {
+            write.link(bytes.prefix_mut(), writer.stream.offsets().seq() + 1);
         }
         let WrittenBatch { segment, offset, end, seq, bytes } =
             writer.stream.append(bytes, marker)?;
-        writer.state_len = writer.state_len.saturating_add_signed(growth);
-        let (first, rest) = writes.split_first().expect("a batch has at least one group");
-        let before = writer.log_before(first);
-        let mut replaced = ReplacedVersions::one(first.0.number, Arc::clone(&before));
-        rest.iter().for_each(|write| replaced.and(write.0.number, writer.log_before(write)));
-        let cached = CachedBatch { segment, offset, end, seq, bytes, before: replaced };
+        writer.space.record_state_growth(growth);
+        let first = writer.version_before(write, 0);
+        let mut before = ReplacedVersions::one(write.logs[0].number, Arc::clone(&first));
+        for (at, log) in write.logs.iter().enumerate().skip(1) {
+            before.and(log.number, writer.version_before(write, at));
+        }
+        let cached = CachedBatch { segment, offset, end, seq, bytes, before };
         let evicted = self.read_shared.cache_batch(cached, writer.stream.offsets().stable_end());
-        writer.apply_effect(first, &before, effect, (seq, offset));
-        for (write, effect) in rest.iter().zip(others) {
-            writer.apply_effect(write, &write.0.version(), effect, (seq, offset));
+        writer.publish(write.group(0), &first, effect, offset);
+        for (at, effect) in (1..).zip(others) {
+            writer.publish(write.group(at), &write.logs[at].version(), effect, offset);
         }
+        let Writer { stream, groups, retention, space, tasks } = writer;
         if is_marked {
-            writer.groups.record_marker(seq);
+            groups.record_marker(seq);
         }
-        let may_free = writer.retention.unproven() == Some(seq) && !writer.groups.is_multi_group();
+        let frees_segment = retention.unproven() == Some(seq) && retention.has_unproven_segments();
         // While syncs are large, the next file is not preallocated.
-        let has_spare = writer.file_pool.is_ready() || writer.stream.has_large_syncs();
-        let at = writer.stream.offsets().end();
-        if writer.tasks.record_write(at, has_spare) || may_free {
-            self.wake.now();
+        let has_next_file = space.file_pool().is_ready() || stream.has_large_syncs();
+        if tasks.record_write(stream.offsets().end(), has_next_file) || frees_segment {
+            self.worker_wake.now();
             if !self.options.background {
-                self.top_up_pool(writer);
+                space.top_up_pool(stream);
             }
         }
         metrics::batch_written(len);
@@ -292,105 +249,109 @@ impl Wal {
     }
 }
 
-/// Whether none of the groups has changed since the batch was planned.
-fn is_newest(writes: &[GroupWrite<'_>], draft: &PlannedBatch) -> bool {
-    writes.iter().zip(draft.effects()).all(|((log, _), effect)| log.seq() == effect.before)
+/// One group of a [`BatchWrite`].
+#[derive(Clone, Copy)]
+struct GroupWrite<'a> {
+    log: &'a Arc<PublishedLog>,
+    part: &'a GroupOps<'a>,
+}
+
+impl<'a> BatchWrite<'a> {
+    const fn group(self, at: usize) -> GroupWrite<'a> {
+        GroupWrite { log: &self.logs[at], part: &self.parts[at] }
+    }
+
+    /// Whether no other thread has written to one of the groups since `batch` was planned.
+    fn is_unchanged_since(self, batch: &PlannedBatch) -> bool {
+        self.logs.iter().zip(batch.effects()).all(|(log, effect)| log.seq() == effect.before)
+    }
+
+    /// The bytes by which `batch` makes State and its marker grow.
+    fn state_growth(self, batch: &PlannedBatch) -> i64 {
+        let growth = |(at, effect): (usize, &Effect)| {
+            let GroupWrite { log, part } = self.group(at);
+            let before =
+                if part.created.is_some() { 0 } else { state_bytes_of(&log.version().state) };
+            let after = if part.is_destroyed { 0 } else { state_bytes_of(&effect.after) };
+            after.cast_signed() - before.cast_signed()
+        };
+        batch.effects().enumerate().map(growth).sum()
+    }
+
+    /// Links each section of the encoded batch `seq` to its group's previous batch.
+    fn link(self, bytes: &mut [u8], seq: u64) {
+        // The batch's sections are in the same order as the logs.
+        let mut logs = self.logs.iter().peekable();
+        relink(bytes, |number| {
+            while logs.next_if(|log| log.number != number).is_some() {}
+            match logs.peek().expect("every section belongs to a written group").seq() {
+                // This is the group's first batch.
+                0 => 0,
+                previous => seq_distance(seq, previous),
+            }
+        });
+    }
 }
 
 impl Writer {
-    /// In a multi-group directory, builds the marker that follows a batch, if one is due.
-    fn plan_marker(&mut self, writes: &[GroupWrite<'_>], draft: &mut PlannedBatch) {
-        let offsets = self.stream.offsets();
-        let (seq, is_due) = (offsets.seq() + 1, self.groups.is_marker_due(offsets.end()));
-        if draft.marker.is_some()
-            || is_due
-            || writes.iter().any(|(log, _)| seq_distance(seq, log.seq()) >= IDLE_SEQS)
-        {
-            let parts = writes.iter().map(|(_, part)| part);
-            let batch: Vec<_> = parts.zip(draft.effects()).collect();
-            draft.marker = Some(self.groups.marker(seq, &batch));
+    /// Does the part of planning that needs the writer lock, and returns the space to admit.
+    #[inline(always)]
+    fn prepare(&mut self, write: BatchWrite<'_>, batch: &mut PlannedBatch) -> Result<SpaceRequest> {
+        let format = self.format();
+        if !batch.is_plain_append() {
+            batch.validate(format)?;
+            batch.growth = write.state_growth(batch);
+            let adds_groups = write.parts.iter().any(|part| part.created.is_some());
+            self.space.reserve_state(&mut self.stream, batch.growth, adds_groups)?;
         }
+        let offsets = self.stream.offsets();
+        if batch.marker.is_some()
+            || format.records_writers() && self.groups.is_marker_due(write.logs, offsets)
+        {
+            let changes: Vec<_> = write.parts.iter().zip(batch.effects()).collect();
+            let (seq, oldest) = (offsets.seq() + 1, self.retention.oldest());
+            batch.marker = Some(self.groups.encode_marker(format, seq, oldest, &changes));
+        }
+        let len =
+            WriteLen { batch: batch.bytes.len(), marker: batch.marker.as_ref().map(Vec::len) };
+        Ok(SpaceRequest { len, class: batch.space_class })
     }
 
-    /// A group's version before the batch.
+    /// The version of the group at position `at` before the batch.
     #[inline(always)]
-    fn log_before(&self, (log, part): &GroupWrite<'_>) -> Arc<Version> {
+    fn version_before(&self, write: BatchWrite<'_>, at: usize) -> Arc<Version> {
+        let (GroupWrite { log, part }, active) = (write.group(at), self.stream.active());
         if let Some(NewGroup { first, .. }) = part.created {
             // A rotation may have happened since the new group's log was constructed.
-            log.publish(Arc::new(Version::empty(first, Arc::clone(self.stream.active()))));
+            log.publish(Arc::new(Version::empty(first, Arc::clone(active))));
         }
-        self.current_version(log)
+        version_in(log, active)
     }
 
-    /// The newest version of a log, advanced to the active segment.
-    #[inline(always)]
-    pub(super) fn current_version(&self, log: &PublishedLog) -> Arc<Version> {
-        let version = log.version();
-        if version.is_active(self.stream.active()) {
-            version
-        } else {
-            self.advance_group(log, &version)
-        }
-    }
-
-    /// Advances a group that has not written since a rotation to the active segment.
-    #[cold]
-    fn advance_group(&self, log: &PublishedLog, version: &Version) -> Arc<Version> {
-        let next = Arc::new(version.in_successor(self.stream.active()));
-        log.publish(Arc::clone(&next));
-        next
-    }
-
-    /// Advances up to `count` groups, starting at `from`. Returns the next group's number, if any.
-    pub(super) fn advance_groups(&self, from: GroupNumber, count: usize) -> Option<GroupNumber> {
-        let mut logs = self.groups.logs_from(from);
-        logs.by_ref().take(count).for_each(|log| drop(self.current_version(log)));
-        logs.next().map(|log| log.number)
-    }
-
-    /// Publishes a group's version after the batch that was written with `seq` at `offset`.
+    /// Publishes a group's version after the last batch, which was written at `offset`.
     // Inlined because it is on the hot path of every append.
     #[inline(always)]
-    fn apply_effect(
-        &mut self,
-        &(log, GroupOps { created, is_destroyed, .. }): &GroupWrite<'_>,
-        before: &Version,
-        effect: Effect,
-        (seq, offset): (u64, u64),
-    ) {
+    fn publish(&mut self, group: GroupWrite<'_>, before: &Version, effect: Effect, offset: u64) {
+        let (GroupWrite { log, part }, seq) = (group, self.stream.offsets().seq());
+        let mut drops_entries = part.is_destroyed;
         if !effect.is_plain_append() {
-            self.record_releases(log.number, before, &effect, seq);
+            drops_entries |= effect.drops_entries();
+            if let Some(mark) = effect.after.mark.filter(|mark| Some(*mark) != before.state.mark) {
+                self.retention.record(seq, Release::Mark(log.number, mark.id));
+            }
         }
-        let after = Arc::new(before.after(effect, seq, offset));
         self.groups.record_write(log.number, before);
-        log.publish(after);
-        if let Some(created) = created {
+        log.publish(Arc::new(before.after(effect, seq, offset)));
+        if let Some(created) = part.created {
             self.groups.add(log, created);
         }
-        if is_destroyed {
+        if part.is_destroyed {
             self.groups.remove(log.number);
             self.retention.record(seq, Release::Removal(log.number));
-            self.tasks.released();
         }
-    }
-
-    /// Records what the batch `seq` does to a group that can make files obsolete.
-    fn record_releases(
-        &mut self,
-        number: GroupNumber,
-        before: &Version,
-        effect: &Effect,
-        seq: u64,
-    ) {
-        let (before, after) = (&before.state, &effect.after);
-        if effect.drops_entries() {
-            self.tasks.released();
-        }
-        if after.first != before.first && !self.groups.is_multi_group() {
-            self.retention.record(seq, Release::Trim(after.first));
-        }
-        if let Some(mark) = after.mark.filter(|mark| Some(*mark) != before.mark) {
-            self.retention.record(seq, Release::Mark(number, mark.id));
+        if drops_entries {
+            self.record_garbage();
+            self.space.record_garbage();
         }
     }
 }

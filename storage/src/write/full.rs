@@ -1,6 +1,6 @@
 //! Admission control on a full disk: which write may use which part of the ballast.
 //!
-//! | need | may use |
+//! | Write | May use |
 //! |---|---|
 //! | new entries | no ballast; they wait until all of it is restocked |
 //! | rewrites | the rewrite pool, while both standby files are available |
@@ -11,153 +11,201 @@
 //! INVARIANT: while a standby file is missing, the active segment holds only as many batches as fit
 //! in the other one, and all of them stay in memory. A successor can therefore always replace it.
 
-use std::io::{self, ErrorKind};
+use std::{
+    io::{self, ErrorKind},
+    sync::Arc,
+};
 
 use crate::{
     batch::PAGE,
     error::{Error, Result},
-    group::SpaceClass,
-    stream::{Growth, Room, WriteLen, stall::IoSlot},
-    write::{Wal, Writer, usage::pool_target},
+    fs::Fs,
+    group::{SpaceClass, format::Format},
+    options::Options,
+    read::published::ReadShared,
+    stream::{
+        Growth, Room, Stream, WriteLen, ballast::Ballast, file_pool::FilePool, stall::IoSlot,
+    },
+    write::wake::Wake,
 };
 
-/// The writer's state while the disk is full.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct DiskFull {
-    /// The active segment was created on the full disk, so a successor would offer no more room.
-    pub(super) has_rotated: bool,
-    /// Bytes of batches in the active segment, if that takes the place of a missing standby file.
-    pub(super) standby_used: Option<u64>,
-    /// During a reclamation pass: the bytes that other writes may still take from its space.
-    pub(super) pass_allowance: Option<u64>,
+/// The files in `tmp/` that hold space for the log, and the rules for using them. The writer lock
+/// protects it.
+#[derive(Debug)]
+pub(crate) struct SpaceReserve {
+    fs: Arc<dyn Fs>,
+    options: Options,
+    read_shared: Arc<ReadShared>,
+    worker_wake: Arc<Wake>,
+    ballast: Ballast,
+    /// Files for future segments. They are deleted first when the disk is full.
+    file_pool: FilePool,
+    /// Bytes of the next State and its marker.
+    state_len: u64,
+    /// Set from a failed allocation until entries can be written again.
+    full: Option<DiskFull>,
 }
 
-impl Writer {
-    pub(super) fn standby_used(&self) -> Option<u64> {
-        self.full?.standby_used
-    }
+#[derive(Clone, Copy, Debug, Default)]
+struct DiskFull {
+    /// The active segment was created on the full disk, so a successor would offer no more room.
+    has_rotated: bool,
+    /// Bytes of batches in the active segment, if that takes the place of a missing standby file.
+    standby_used: Option<u64>,
+    /// During a reclamation pass: the bytes that other writes may still take from its space.
+    pass_allowance: Option<u64>,
+    /// A pass found nothing more to reclaim, and no entries were dropped since.
+    is_exhausted: bool,
+}
 
-    /// Runs `allocate`, and once more without the preallocated segments if the disk is full.
-    fn retry_without_file_pool<T>(
-        &mut self,
-        allocate: impl Fn(&mut Self) -> Result<T>,
-    ) -> Result<T> {
-        match allocate(self) {
-            Err(Error::Full { .. }) if self.file_pool.release_all() => allocate(self),
-            result => result,
+/// The length of a write and what it needs the space for.
+#[derive(Clone, Copy)]
+pub(super) struct SpaceRequest {
+    pub(super) len: WriteLen,
+    pub(super) class: SpaceClass,
+}
+
+impl SpaceReserve {
+    /// Creates no file yet.
+    pub(super) fn new(
+        fs: &Arc<dyn Fs>,
+        options: &Options,
+        read_shared: &Arc<ReadShared>,
+        worker_wake: &Arc<Wake>,
+    ) -> Self {
+        Self {
+            fs: Arc::clone(fs),
+            options: options.clone(),
+            read_shared: Arc::clone(read_shared),
+            worker_wake: Arc::clone(worker_wake),
+            ballast: Ballast::new(fs, options),
+            file_pool: FilePool::new(fs, options),
+            state_len: 0,
+            full: None,
         }
     }
-}
 
-impl Wal {
+    pub(crate) const fn file_pool(&mut self) -> &mut FilePool {
+        &mut self.file_pool
+    }
+
+    pub(crate) const fn ballast(&mut self) -> &mut Ballast {
+        &mut self.ballast
+    }
+
+    pub(super) const fn is_full(&self) -> bool {
+        self.full.is_some()
+    }
+
+    /// An upper bound for the headers, State and first marker of the next segment.
+    pub(super) fn segment_overhead(&self) -> u64 {
+        self.ballast.segment_overhead(self.state_len)
+    }
+
+    pub(super) fn no_room(&self, cause: &'static str) -> Error {
+        Error::io("write to", self.fs.root(), io::Error::new(ErrorKind::StorageFull, cause))
+    }
+
+    // ---- admission
+
     /// Decides whether a write fits in the active segment, or what has to happen first.
     ///
     /// # Errors
     /// `Full` or `Io`; nothing was written.
     #[inline(always)]
-    pub(super) fn admit(
-        &self,
-        writer: &mut Writer,
-        len: WriteLen,
-        need: SpaceClass,
-    ) -> Result<Room> {
-        if writer.full.is_none() {
-            let keep_free = if need >= SpaceClass::Rewrite { self.options.reserve() } else { 0 };
-            match writer.stream.room(len, keep_free) {
+    pub(super) fn admit(&mut self, stream: &mut Stream, request: SpaceRequest) -> Result<Room> {
+        if self.full.is_none() {
+            let has_entries = request.class >= SpaceClass::Rewrite;
+            match stream.room(request.len, if has_entries { self.options.reserve() } else { 0 }) {
                 Err(Error::Full { .. }) => {}
                 room => return room,
             }
         }
-        self.admit_on_full_disk(writer, len, need)
+        self.admit_on_full_disk(stream, request)
     }
 
     #[cold]
-    fn admit_on_full_disk(
-        &self,
-        writer: &mut Writer,
-        len: WriteLen,
-        need: SpaceClass,
-    ) -> Result<Room> {
-        let _io = self.read_shared.pending_io.begin(IoSlot::Writer);
-        let is_in_pass = self.set_full(writer).pass_allowance.is_some();
-        match need {
+    fn admit_on_full_disk(&mut self, stream: &mut Stream, request: SpaceRequest) -> Result<Room> {
+        let pending_io = Arc::clone(&stream.pending_io);
+        let _io = pending_io.begin(IoSlot::Writer);
+        let is_in_pass = self.set_full(stream).pass_allowance.is_some();
+        match request.class {
             SpaceClass::Vote | SpaceClass::Trim | SpaceClass::Reclaim => {
-                self.admit_metadata(writer, len, need)
+                self.admit_metadata(stream, request)
             }
-            SpaceClass::Rewrite if is_in_pass => self.admit_rewrite(writer, len),
+            SpaceClass::Rewrite if is_in_pass => self.admit_rewrite(stream, request.len),
             SpaceClass::Entries if is_in_pass => {
                 Err(self.no_room("space is being reclaimed; retry"))
             }
-            SpaceClass::Rewrite | SpaceClass::Entries => self.admit_entries(writer, len),
+            SpaceClass::Rewrite | SpaceClass::Entries => self.admit_entries(stream, request.len),
         }
     }
 
     /// Leaves the full-disk state if the ballast and a whole segment can be allocated.
-    fn admit_entries(&self, writer: &mut Writer, len: WriteLen) -> Result<Room> {
-        self.restock(writer)?;
-        let room = writer.retry_without_file_pool(|writer| {
-            if writer.stream.halted().is_none() {
-                writer.stream.active().reserve(self.options.segment_size, 0)?;
+    fn admit_entries(&mut self, stream: &mut Stream, len: WriteLen) -> Result<Room> {
+        self.restock(stream)?;
+        let room = self.file_pool.release_if_full(|| {
+            if stream.halted().is_none() {
+                stream.active().reserve(self.options.segment_size, 0)?;
             }
-            writer.stream.room(len, self.options.reserve())
+            stream.room(len, self.options.reserve())
         })?;
         if room == Room::Here {
-            self.clear_full(writer);
+            self.clear_full(stream);
         }
         Ok(room)
     }
 
-    fn admit_rewrite(&self, writer: &mut Writer, len: WriteLen) -> Result<Room> {
-        if !self.complete_standby(writer) {
+    fn admit_rewrite(&mut self, stream: &mut Stream, len: WriteLen) -> Result<Room> {
+        if !self.complete_standby(stream) {
             return Err(
                 self.no_room("the reserve for rewrites is used up; trim the oldest entries")
             );
         }
         loop {
-            match writer.retry_without_file_pool(|writer| writer.stream.room(len, 0)) {
-                Err(Error::Full { .. }) if writer.file_pool.ballast.draw_from_pool() => {}
+            match self.file_pool.release_if_full(|| stream.room(len, 0)) {
+                Err(Error::Full { .. }) if self.ballast.draw_from_pool() => {}
                 room => return room,
             }
         }
     }
 
-    fn admit_metadata(&self, writer: &mut Writer, len: WriteLen, need: SpaceClass) -> Result<Room> {
-        let capacity = writer.file_pool.ballast.batch_capacity(writer.state_len);
-        let share = match need {
+    fn admit_metadata(&mut self, stream: &mut Stream, request: SpaceRequest) -> Result<Room> {
+        let (SpaceRequest { len, class }, capacity) = (request, self.standby_capacity());
+        let share = match class {
             SpaceClass::Vote => capacity / 2,
             SpaceClass::Trim => capacity / 4 * 3,
             SpaceClass::Reclaim | SpaceClass::Rewrite | SpaceClass::Entries => capacity,
         };
-        if writer.standby_used().is_some_and(|used| used + len.batch as u64 > share) {
+        if self.standby_used().is_some_and(|used| used + len.batch as u64 > share) {
             // Space may have been freed meanwhile.
-            let _ = self.restock_standby(writer, writer.state_len);
-            if need == SpaceClass::Reclaim {
-                self.complete_standby(writer);
+            let _ = self.restock_standby(stream, self.state_len);
+            if class == SpaceClass::Reclaim {
+                self.complete_standby(stream);
             }
-            if writer.standby_used().is_some() {
+            if self.is_using_standby() {
                 return Err(self.no_room(
                     "the reserve for this kind of write is used up; trim at least half of a log, \
                      remove a group or free disk space",
                 ));
             }
         }
-        let full = *self.set_full(writer);
+        let full = *self.set_full(stream);
         if full.pass_allowance == Some(0) {
             return Ok(Room::AfterReclaim);
         }
         // Trims must fit even while a hold or a reader prevents the segment's replacement.
-        let protects_trims = need == SpaceClass::Vote && writer.stream.growth == Growth::Fixed;
+        let protects_trims = class == SpaceClass::Vote && stream.growth == Growth::Fixed;
         let keep_free = if protects_trims { capacity / 4 } else { 0 };
-        let room = match writer.retry_without_file_pool(|writer| writer.stream.room(len, keep_free))
-        {
-            Err(Error::Full { .. }) if writer.stream.has_writes() || !full.has_rotated => {
+        let room = match self.file_pool.release_if_full(|| stream.room(len, keep_free)) {
+            Err(Error::Full { .. }) if stream.has_writes() || !full.has_rotated => {
                 Room::InSuccessor
             }
             room => room?,
         };
         if room == Room::Here {
             let marker = len.marker.map_or(0, |len| len as u64 + self.fs.block());
-            let (full, batch) = (self.set_full(writer), len.batch as u64);
+            let (full, batch) = (self.set_full(stream), len.batch as u64);
             full.standby_used = full.standby_used.map(|used| used + batch);
             full.pass_allowance =
                 full.pass_allowance.map(|left| left.saturating_sub(batch + marker));
@@ -165,107 +213,246 @@ impl Wal {
         Ok(room)
     }
 
-    pub(super) fn no_room(&self, cause: &'static str) -> Error {
-        Error::io("write to", self.root(), io::Error::new(ErrorKind::StorageFull, cause))
+    /// Checks that State still fits in a segment after it grows by `growth` bytes, and grows the
+    /// standby files to hold it.
+    pub(super) fn reserve_state(
+        &mut self,
+        stream: &mut Stream,
+        growth: i64,
+        adds_groups: bool,
+    ) -> Result<()> {
+        if growth <= 0 {
+            return Ok(());
+        }
+        let len = self.state_len.saturating_add_signed(growth);
+        if len > Format::of(&stream.active().header).state_len_max(self.options.segment_size) {
+            let what = "the combined metadata of all groups would exceed half a segment or 64 MiB";
+            return Err(Error::Options { what });
+        }
+        let Err(e) = self.restock_standby(stream, len) else { return Ok(()) };
+        // A metadata slot may hold a vote, so it may grow while that leaves enough room for trims.
+        let fits = self.ballast.batch_capacity(len) >= len + self.standby_used().unwrap_or(0);
+        if fits && !adds_groups { Ok(()) } else { Err(e) }
     }
 
-    /// Enters the full-disk state.
-    pub(super) fn set_full<'a>(&self, writer: &'a mut Writer) -> &'a mut DiskFull {
-        writer.full.get_or_insert_with(|| {
-            writer.stream.growth = Growth::AsNeeded;
-            self.wake.now();
+    pub(super) const fn record_state_growth(&mut self, growth: i64) {
+        self.state_len = self.state_len.saturating_add_signed(growth);
+    }
+
+    // ---- rotation
+
+    /// Decides whether a successor for a write of this class may be created in free space.
+    ///
+    /// # Errors
+    /// `Full` if it needs a standby file.
+    pub(super) fn admit_new_file(&mut self, stream: &mut Stream, class: SpaceClass) -> Result<()> {
+        if !self.options.background {
+            self.ballast.audit();
+        }
+        // The standby files have the first claim on any free space.
+        match self.restock_standby(stream, self.state_len) {
+            Err(e) if !self.has_both_standby_files() => Err(e),
+            _ if self.is_full() && class != SpaceClass::Entries => {
+                Err(self.no_room("the disk is full; trim or free disk space"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Enters the full-disk state. Returns true unless a standby file is the active segment.
+    pub(super) fn record_failed_allocation(&mut self, stream: &mut Stream) -> bool {
+        !self.set_full(stream).has_rotated
+    }
+
+    /// Restocks the ballast after a rotation. If the successor is a standby file, `standby_used` is
+    /// the bytes of batches in it. `sealed_end` is the end of the data in the old segment, if the
+    /// rest of that file may be freed.
+    pub(super) fn record_rotation(
+        &mut self,
+        stream: &mut Stream,
+        standby_used: Option<u64>,
+        sealed_end: Option<u64>,
+    ) {
+        if let Some(full) = &mut self.full {
+            full.has_rotated = standby_used.is_some();
+        }
+        self.set_standby_used(stream, standby_used);
+        if self.restock(stream).is_ok() {
+            return;
+        }
+        self.set_full(stream);
+        // Return the unused space to a depleted pool. Otherwise each restart during a reclamation
+        // pass would waste the rest of a standby file.
+        if let (Some(end), [.., sealed, _]) = (sealed_end, stream.chain())
+            && self.ballast.pool_len() < self.pool_target(stream)
+        {
+            let len = (end + PAGE).next_multiple_of(self.fs.block());
+            self.ballast.owe_pool(sealed.release_tail(&*self.fs, len).unwrap_or(0));
+            let _ = self.restock(stream);
+        }
+    }
+
+    // ---- reclamation passes
+
+    /// Refuses entries and limits other writes until [`Self::end_pass`].
+    pub(super) fn begin_pass(&mut self, stream: &mut Stream) {
+        let allowance = self.options.segment_size / 16;
+        let full = self.set_full(stream);
+        (full.pass_allowance, full.is_exhausted) = (Some(allowance), true);
+    }
+
+    /// Ends a pass. `is_complete` is true if it found nothing more that is worth reclaiming.
+    pub(super) fn end_pass(&mut self, stream: &mut Stream, is_complete: bool) {
+        let full = self.set_full(stream);
+        full.pass_allowance = None;
+        full.is_exhausted &= is_complete;
+        self.resume_if_room(stream);
+    }
+
+    /// Whether the disk is full and another pass would be futile.
+    pub(super) fn is_exhausted(&self) -> bool {
+        self.full.is_some_and(|full| full.is_exhausted)
+    }
+
+    /// Records that entries were dropped, so that another pass may free a segment.
+    pub(super) const fn record_garbage(&mut self) {
+        if let Some(full) = &mut self.full {
+            full.is_exhausted = false;
+        }
+    }
+
+    /// Whether the ballast is complete and the disk has room for `count` more segments.
+    pub(super) fn has_free_segments(&mut self, stream: &mut Stream, count: u64) -> bool {
+        self.restock(stream).is_ok() && self.ballast.can_allocate(count * self.options.segment_size)
+    }
+
+    /// Leaves the full-disk state if space has become available.
+    fn resume_if_room(&mut self, stream: &mut Stream) {
+        let is_waiting = self.full.is_some_and(|full| full.pass_allowance.is_none());
+        if is_waiting && self.has_free_segments(stream, 1) {
+            self.clear_full(stream);
+        }
+    }
+
+    fn set_full(&mut self, stream: &mut Stream) -> &mut DiskFull {
+        self.full.get_or_insert_with(|| {
+            stream.growth = Growth::AsNeeded;
+            self.worker_wake.now();
             DiskFull::default()
         })
     }
 
-    pub(super) fn clear_full(&self, writer: &mut Writer) {
-        self.set_standby_used(writer, None);
-        (writer.full, writer.stream.growth) = (None, Growth::WholeSegment);
+    fn clear_full(&mut self, stream: &mut Stream) {
+        self.set_standby_used(stream, None);
+        (self.full, stream.growth) = (None, Growth::WholeSegment);
     }
 
-    /// Sets [`DiskFull::standby_used`] and the modes that depend on it.
-    pub(super) fn set_standby_used(&self, writer: &mut Writer, used: Option<u64>) {
-        let Some(full) = &mut writer.full else { return };
-        full.standby_used = used;
-        self.read_shared.recent().keeps_active = used.is_some();
-        let is_standby =
-            writer.stream.active().preallocated_len() >= writer.file_pool.ballast.standby_len();
-        let is_fixed = used.is_some() && is_standby;
-        writer.stream.growth = if is_fixed { Growth::Fixed } else { Growth::AsNeeded };
-    }
-
-    /// Grows the standby files before a batch increases the size of State to `state_len`.
-    pub(super) fn reserve_state(
-        &self,
-        writer: &mut Writer,
-        state_len: u64,
-        adds_groups: bool,
-    ) -> Result<()> {
-        let Err(e) = self.restock_standby(writer, state_len) else { return Ok(()) };
-        // A metadata slot may hold a vote, so it may grow while that leaves enough room for trims.
-        let capacity = writer.file_pool.ballast.batch_capacity(state_len);
-        let fits = capacity >= state_len + writer.standby_used().unwrap_or(0);
-        if fits && !adds_groups { Ok(()) } else { Err(e) }
-    }
+    // ---- the ballast
 
     /// Restores all of the ballast.
     ///
     /// # Errors
     /// `Full`.
-    pub(crate) fn restock(&self, writer: &mut Writer) -> Result<()> {
-        let target = pool_target(writer, self.options.segment_size);
-        if writer.full.is_some() {
-            writer.file_pool.ballast.shrink_pool(target);
+    pub(super) fn restock(&mut self, stream: &mut Stream) -> Result<()> {
+        let target = self.pool_target(stream);
+        if self.is_full() {
+            self.ballast.shrink_pool(target);
         }
-        self.restock_standby(writer, writer.state_len)?;
+        self.restock_standby(stream, self.state_len)?;
         // Restocking ignores other errors. On a full disk, entries would then take the space.
-        if writer.full.is_some() && writer.file_pool.ballast.standby_count() < 2 {
+        if self.is_full() && !self.has_both_standby_files() {
             return Err(self.no_room("the reserve in tmp/ could not be created again; retry"));
         }
-        writer.retry_without_file_pool(|writer| writer.file_pool.ballast.restock_pool(target))
+        self.file_pool.release_if_full(|| self.ballast.restock_pool(target))
+    }
+
+    /// Repairs ballast files that another program has changed, and notices newly freed space.
+    pub(super) fn audit(&mut self, stream: &mut Stream) -> Result<()> {
+        self.ballast.audit();
+        if !self.is_full() {
+            return self.restock(stream);
+        }
+        self.resume_if_room(stream);
+        Ok(())
     }
 
     /// Grows the rewrite pool along with the data in the active segment.
-    pub(super) fn top_up_pool(&self, writer: &mut Writer) {
-        if writer.full.is_none() {
-            let _io = self.read_shared.pending_io.begin(IoSlot::Writer);
-            let target = pool_target(writer, self.options.segment_size);
+    pub(super) fn top_up_pool(&mut self, stream: &Stream) {
+        if !self.is_full() {
+            let _io = stream.pending_io.begin(IoSlot::Writer);
             // If this fails, entries may still fill the space that the segment has allocated.
-            let _ = writer.file_pool.ballast.restock_pool(target);
+            let _ = self.ballast.restock_pool(self.pool_target(stream));
         }
     }
 
-    pub(super) fn restock_standby(&self, writer: &mut Writer, state_len: u64) -> Result<()> {
-        let _io = self.read_shared.pending_io.begin(IoSlot::Writer);
-        let restocked = writer
-            .retry_without_file_pool(|writer| writer.file_pool.ballast.restock_standby(state_len));
-        if writer.file_pool.ballast.standby_count() == 2 {
-            self.set_standby_used(writer, None);
+    /// The size of the rewrite pool: the most space that rewriting the segments in order can need
+    /// at any point, assuming that everything in them is live.
+    fn pool_target(&self, stream: &Stream) -> u64 {
+        if !Format::of(&stream.active().header).can_rewrite() {
+            return 0;
+        }
+        let (segment_size, overhead) = (self.options.segment_size, self.segment_overhead());
+        let capacity = segment_size.saturating_sub(overhead).max(segment_size / 4);
+        let (mut written, mut freed, mut peak) = (0_u64, 0, 0);
+        for segment in stream.chain() {
+            // Stay ahead of the writer in the active segment.
+            let active_end = || (2 * stream.offsets().end()).min(segment_size);
+            let end = segment.sealed().map_or_else(active_end, |(end, _)| end);
+            written += end.saturating_sub(segment.header.initial_synced_len.min(overhead));
+            peak =
+                peak.max((written + written.div_ceil(capacity) * overhead).saturating_sub(freed));
+            freed += segment.disk_len();
+        }
+        // A pass first replaces the standby file in use. The rest covers restarts and votes.
+        let margin = self.ballast.standby_len() + 4 * overhead + peak / 8;
+        (peak + margin).next_multiple_of((segment_size / 16).next_multiple_of(PAGE))
+    }
+
+    /// The bytes of batches that one standby file can pass on to the other.
+    pub(super) fn standby_capacity(&self) -> u64 {
+        self.ballast.batch_capacity(self.state_len)
+    }
+
+    pub(super) fn has_both_standby_files(&self) -> bool {
+        self.ballast.standby_count() == 2
+    }
+
+    /// Whether the active segment takes the place of a missing standby file.
+    pub(super) fn is_using_standby(&self) -> bool {
+        self.standby_used().is_some()
+    }
+
+    fn standby_used(&self) -> Option<u64> {
+        self.full?.standby_used
+    }
+
+    /// Sets [`DiskFull::standby_used`] and the modes that depend on it.
+    fn set_standby_used(&mut self, stream: &mut Stream, used: Option<u64>) {
+        let Some(full) = &mut self.full else { return };
+        full.standby_used = used;
+        self.read_shared.recent().keeps_active = used.is_some();
+        let is_standby = stream.active().preallocated_len() >= self.ballast.standby_len();
+        stream.growth = if used.is_some() && is_standby { Growth::Fixed } else { Growth::AsNeeded };
+    }
+
+    fn restock_standby(&mut self, stream: &mut Stream, state_len: u64) -> Result<()> {
+        let io = stream.pending_io.begin(IoSlot::Writer);
+        let restocked = self.file_pool.release_if_full(|| self.ballast.restock_standby(state_len));
+        drop(io);
+        if self.has_both_standby_files() {
+            self.set_standby_used(stream, None);
         }
         restocked
     }
 
     /// Recreates missing standby files, from the pool if necessary. Returns whether both exist.
-    pub(super) fn complete_standby(&self, writer: &mut Writer) -> bool {
-        let is_complete = |writer: &Writer| writer.file_pool.ballast.standby_count() == 2;
-        while !is_complete(writer)
-            && self.restock_standby(writer, writer.state_len).is_err()
-            && !is_complete(writer)
-            && writer.file_pool.ballast.draw_from_pool()
+    pub(super) fn complete_standby(&mut self, stream: &mut Stream) -> bool {
+        while !self.has_both_standby_files()
+            && self.restock_standby(stream, self.state_len).is_err()
+            && !self.has_both_standby_files()
+            && self.ballast.draw_from_pool()
         {}
-        is_complete(writer)
-    }
-
-    /// Returns the unused tail of the segment that was just sealed to a depleted pool. Otherwise
-    /// each restart during a reclamation pass would waste the rest of a standby file.
-    pub(super) fn release_sealed_tail(&self, writer: &mut Writer, written: u64) {
-        let [.., sealed, _] = writer.stream.chain() else { return };
-        let is_short =
-            writer.file_pool.ballast.pool_len() < pool_target(writer, self.options.segment_size);
-        if is_short && !self.is_held() {
-            let len = (written + PAGE).next_multiple_of(self.fs.block());
-            writer.file_pool.ballast.owe_pool(sealed.release_tail(&*self.fs, len).unwrap_or(0));
-        }
+        self.has_both_standby_files()
     }
 }
 

@@ -1,80 +1,100 @@
 //! Writes the index files of sealed segments.
 
+use std::sync::{Arc, Mutex};
+
 use crate::{
     batch::groups::GroupNumber,
-    fs::{Dir, write_full},
-    group::index::{
-        SegmentIndex,
-        file::{SegmentIdentity, encode as encode_index},
-        groups,
-        load::{read_index, read_with_identity},
+    fs::{Dir, Fs, write_full},
+    group::{
+        Version,
+        index::{
+            SegmentIndex,
+            file::{SegmentIdentity, encode as encode_index},
+            groups,
+            load::{read_index, read_with_identity},
+        },
     },
-    layout::index_name,
+    layout::{SegmentId, index_name},
+    read::published::PublishedLog,
     segment::Segment,
-    write::{Wal, Writer},
+    write::lock,
 };
 
-impl Wal {
-    /// Like [`Self::write_indexes`], without holding the writer lock.
-    pub(super) fn write_pending_indexes(&self) {
-        let queue = std::mem::take(&mut self.writer().tasks.unindexed);
-        for (segment, identity, summaries) in queue {
-            self.write_index(segment.id(), &self.index_of(&segment, identity, &summaries));
-            // The segment may have been deleted before its index file existed.
-            if !self.writer().stream.chain().iter().any(|kept| kept.id() == segment.id()) {
-                let _ = self.fs.unlink(Dir::Root, &index_name(segment.id()));
-            }
+/// Queues and writes index files. It needs none of the engine's locks.
+#[derive(Debug)]
+pub(crate) struct IndexWriter {
+    fs: Arc<dyn Fs>,
+    /// Its list of faulty entries records which segments are damaged.
+    group0: Arc<PublishedLog>,
+    queue: Mutex<Vec<PendingIndex>>,
+}
+
+/// A sealed segment, and the index of each group that wrote to it, starting with group 0.
+#[derive(Debug)]
+struct PendingIndex {
+    segment: Arc<Segment>,
+    groups: Vec<(GroupNumber, SegmentIndex)>,
+}
+
+/// The outcome of a rotation, from which the old segment's index can be computed later.
+#[derive(Debug)]
+pub(super) struct Rotation {
+    /// The sealed segment, or `None` if the successor replaced it.
+    pub(super) sealed: Option<Arc<Segment>>,
+    /// All groups' versions at the sealed length.
+    pub(super) versions: Vec<(GroupNumber, Arc<Version>)>,
+}
+
+impl IndexWriter {
+    pub(super) fn new(fs: &Arc<dyn Fs>, group0: &Arc<PublishedLog>) -> Self {
+        Self { fs: Arc::clone(fs), group0: Arc::clone(group0), queue: Mutex::default() }
+    }
+
+    /// Queues the index file of a sealed segment.
+    pub(crate) fn enqueue(&self, segment: Arc<Segment>, groups: Vec<(GroupNumber, SegmentIndex)>) {
+        lock(&self.queue).push(PendingIndex { segment, groups });
+    }
+
+    /// Queues the index files of the segments that `rotations` have sealed.
+    pub(super) fn enqueue_sealed(&self, rotations: Vec<Rotation>) {
+        for Rotation { sealed, versions } in rotations {
+            let Some(segment) = sealed else { continue };
+            let groups = versions.iter().map(|(number, log)| (*number, log.sealed_index(&segment)));
+            let groups =
+                groups.filter(|(number, index)| *number == 0 || !index.is_empty()).collect();
+            self.enqueue(segment, groups);
         }
     }
 
-    /// Writes the index files of all segments sealed since the last time.
-    pub(crate) fn write_indexes(&self, writer: &mut Writer) {
-        for (segment, identity, summaries) in std::mem::take(&mut writer.tasks.unindexed) {
-            self.write_index(segment.id(), &self.index_of(&segment, identity, &summaries));
-        }
+    /// Forgets the segments before `oldest`, which are about to be deleted.
+    pub(super) fn discard_before(&self, oldest: SegmentId) {
+        lock(&self.queue).retain(|pending| pending.segment.id() >= oldest);
     }
 
-    fn index_of(
-        &self,
-        segment: &Segment,
-        identity: SegmentIdentity,
-        summaries: &[(GroupNumber, SegmentIndex)],
-    ) -> Vec<u8> {
-        let identity = self.with_damage_flag(identity);
-        match summaries {
-            [(_, own), ..] if !segment.header.groups => encode_index(&identity, own),
-            _ => groups::encode(&identity, summaries),
+    /// Writes all queued index files.
+    pub(super) fn write_pending(&self) {
+        let queue = std::mem::take(&mut *lock(&self.queue));
+        for PendingIndex { segment, groups } in queue {
+            let Some(identity) = self.identity(&segment) else { continue };
+            let bytes = match &groups[..] {
+                [(_, group0), ..] if !segment.header.groups => encode_index(&identity, group0),
+                _ => groups::encode(&identity, &groups),
+            };
+            self.write(&segment, &bytes);
         }
-    }
-
-    /// Flags `identity` as damaged if the segment is known to have faulty entries.
-    fn with_damage_flag(&self, identity: SegmentIdentity) -> SegmentIdentity {
-        if self.group0.faulty.is_marked(identity.id) { identity.damaged() } else { identity }
-    }
-
-    /// Re-encodes the index file of a sealed segment with its current damage flag.
-    fn reencode_index(&self, segment: &Segment) -> Option<Vec<u8>> {
-        // The existing file may already be flagged.
-        let identity =
-            self.with_damage_flag(SegmentIdentity::of(&segment.header, segment.sealed()?));
-        if segment.header.groups {
-            return read_with_identity(&*self.fs, segment.id(), &identity);
-        }
-        let (_, summary) = read_index(&*self.fs, segment.id())?;
-        Some(encode_index(&identity, &summary))
     }
 
     /// Flags the index files of segments with damaged payloads, so that the next open scans those
     /// segments. The flag stays after a refill; that open finds out which entries are still faulty.
-    pub(crate) fn mark_damaged(&self) {
+    pub(super) fn flag_damaged(&self, sealed_segments: impl FnOnce() -> Vec<Arc<Segment>>) {
         let unwritten = self.group0.faulty.unwritten_marks();
         if unwritten.is_empty() {
             return;
         }
-        for segment in self.sealed_segments().iter().filter(|s| unwritten.contains(&s.id())) {
+        for segment in sealed_segments().iter().filter(|s| unwritten.contains(&s.id())) {
             let (id, is_scanned) = (segment.id(), self.group0.faulty.is_marked(segment.id()));
-            if let Some(index) = self.reencode_index(segment) {
-                self.write_index(id, &index);
+            if let Some(bytes) = self.reencode(segment) {
+                self.write(segment, &bytes);
                 // DURABILITY: otherwise a power cut could restore the old index file, which
                 // describes the segment as intact.
                 if let Err(e) = self.fs.sync_dir(Dir::Root) {
@@ -86,20 +106,38 @@ impl Wal {
         }
     }
 
-    fn write_index(&self, id: u64, bytes: &[u8]) {
-        let name = index_name(id);
-        let written = (|| {
-            let _ = self.fs.unlink(Dir::Tmp, &name);
-            let file = self.fs.create(Dir::Tmp, &name)?;
+    /// The identity of a sealed segment, flagged as damaged if it is known to have faulty entries.
+    fn identity(&self, segment: &Segment) -> Option<SegmentIdentity> {
+        let identity = SegmentIdentity::of(&segment.header, segment.sealed()?);
+        Some(if self.group0.faulty.is_marked(identity.id) { identity.damaged() } else { identity })
+    }
+
+    /// Re-encodes the index file of a sealed segment with its current damage flag.
+    fn reencode(&self, segment: &Segment) -> Option<Vec<u8>> {
+        let identity = self.identity(segment)?;
+        if segment.header.groups {
+            return read_with_identity(&*self.fs, segment.id(), &identity);
+        }
+        let (_, index) = read_index(&*self.fs, segment.id())?;
+        Some(encode_index(&identity, &index))
+    }
+
+    fn write(&self, segment: &Segment, bytes: &[u8]) {
+        let name = index_name(segment.id());
+        let _ = self.fs.unlink(Dir::Tmp, &name);
+        let written = self.fs.create(Dir::Tmp, &name).and_then(|file| {
             write_full(&*file, bytes, 0)?;
             // DURABILITY: not needed for correctness, because a torn or missing index is rebuilt
             // from the segment. The sync saves the next open that scan.
             file.sync()?;
             self.fs.rename((Dir::Tmp, &name), (Dir::Root, &name))
-        })();
+        });
         if let Err(e) = written {
             let _ = self.fs.unlink(Dir::Tmp, &name);
-            tracing::debug!(segment = id, error = %e, "failed to write an index file");
+            tracing::debug!(segment = segment.id(), error = %e, "failed to write an index file");
+        } else if segment.is_unlinked() {
+            // The segment was deleted before its index file existed.
+            let _ = self.fs.unlink(Dir::Root, &name);
         }
     }
 }

@@ -6,22 +6,36 @@
 //!                  ╰─ no room: successor  ╰─ sync: one fdatasync ──▶ durable watermark
 //! ```
 //!
-//! `append`, `sync` and `successor` implement the three main flows. `log` calls them, and so does
-//! the background `worker`.
+//! [`Wal`] holds the locks and implements the two foreground operations, `append` and `sync`. Each
+//! other job is a type that owns its state:
 //!
-//! INVARIANT (lock order): `reclaiming`, `sync_lock`, `writer`, then the batch cache or a published
-//! log. Batches are synced outside the writer lock, except during a rotation. A sync's coverage is
-//! captured before it starts.
+//! | Type | Job | Exists |
+//! |---|---|---|
+//! | [`GroupRegistry`] | The groups, and the contents of markers | Under the writer lock |
+//! | [`SpaceReserve`] | The ballast, and admission on a full disk | Under the writer lock |
+//! | [`PendingTasks`] | Requests to the background worker | Under the writer lock |
+//! | [`Rotator`] | Switching to a new segment | While it holds the sync and writer locks |
+//! | [`Reclaimer`] | Making segments obsolete | While it holds the `rewriter` lock |
+//! | [`Rewriter`] | Copying live entries out of old segments | Under the `rewriter` lock |
+//! | [`Deleter`] | Deleting obsolete files | with its own lock |
+//! | [`IndexWriter`] | Index files | with its own lock |
+//! | `Worker`, `Preallocator`, `Scrubber` | Background tasks | On their threads |
+//!
+//! A single log is a store with one group. [`Format`] describes what differs on disk.
+//!
+//! INVARIANT (lock order): `rewriter`, `sync_lock`, `writer`, then one of the batch cache, a
+//! published log, or the queue of the deleter or index writer. Batches are synced outside the
+//! writer lock, except during a rotation. A sync's coverage is captured before it starts.
 //! INVARIANT: after a failed write or sync, the active segment is never written again. The log
 //! continues in a successor with a copy of all data not proven durable, or it is poisoned.
 
 pub(crate) mod append;
 mod delete;
 mod full;
-mod index_files;
+pub(crate) mod index_files;
 mod preallocate;
 pub(crate) mod quarantine;
-mod reclaim;
+pub(crate) mod reclaim;
 pub(crate) mod registry;
 mod rewrite;
 pub(crate) mod scrub;
@@ -32,15 +46,19 @@ mod usage;
 pub(crate) mod wake;
 pub(crate) mod worker;
 
-use std::{
-    path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use self::{
-    full::DiskFull,
+    delete::Deleter,
+    full::SpaceReserve,
+    index_files::IndexWriter,
+    reclaim::Reclaimer,
     registry::GroupRegistry,
-    successor::create::{CreatedSegment, SegmentFactory},
+    rewrite::Rewriter,
+    successor::{
+        Rotator,
+        create::{CreatedSegment, SegmentFactory},
+    },
     tasks::PendingTasks,
     wake::Wake,
 };
@@ -49,41 +67,16 @@ use crate::{
     entry::LogId,
     error::Result,
     fs::Fs,
-    group::{GroupList, Version, retention::Retention},
+    group::{GroupList, Version, format::Format, retention::Retention},
     options::Options,
     read::{
         batch_cache::{BatchCache, DurablePoint},
         published::{PublishedLog, ReadShared},
     },
+    segment::Segment,
     snapshot::SnapshotStore,
-    stream::{
-        Stream,
-        file_pool::{FilePool, TrimmedFile},
-        offsets::WriteOffsets,
-        watermark::Watermark,
-    },
+    stream::{Stream, offsets::WriteOffsets, watermark::Watermark},
 };
-
-/// The state that the writer lock protects.
-#[derive(Debug)]
-pub(crate) struct Writer {
-    pub(crate) stream: Stream,
-    pub(crate) groups: GroupRegistry,
-    pub(crate) retention: Retention,
-    pub(crate) file_pool: FilePool,
-    pub(crate) tasks: PendingTasks,
-    /// Bytes of the next State and its marker.
-    state_len: u64,
-    /// Set from a failed allocation until entries can be written again.
-    full: Option<DiskFull>,
-}
-
-impl Writer {
-    /// Takes a trimmed segment's file that may be overwritten now.
-    pub(crate) fn take_recyclable(&mut self) -> Option<TrimmedFile> {
-        self.file_pool.take_recyclable(self.stream.active().id())
-    }
-}
 
 /// The engine under [`Log`](crate::Log), shared by its handles and threads.
 #[derive(Debug)]
@@ -92,8 +85,8 @@ pub(crate) struct Wal {
     pub(crate) options: Options,
     pub(crate) log_id: LogId,
     pub(crate) snapshots: SnapshotStore,
-    /// Held while a thread rewrites entries or deletes files to reclaim space.
-    reclaiming: Mutex<()>,
+    /// Locked while a thread rewrites entries or deletes files to reclaim space.
+    rewriter: Mutex<Rewriter>,
     sync_lock: Mutex<()>,
     writer: Mutex<Writer>,
     /// The caches and other read state that all groups share.
@@ -101,14 +94,29 @@ pub(crate) struct Wal {
     /// The default log, which every directory has.
     pub(crate) group0: Arc<PublishedLog>,
     pub(crate) watermark: Watermark,
-    pub(crate) wake: Wake,
-    pub(crate) scrub_wake: Wake,
-    /// Files are not deleted while a clone of this exists; see [`Wal::hold`].
-    holds: Arc<()>,
+    pub(crate) indexes: Arc<IndexWriter>,
+    deleter: Deleter,
+    worker_wake: Arc<Wake>,
+    scrub_wake: Wake,
 }
 
-/// The sync lock, held during each fdatasync of batches and each rotation.
-pub(crate) struct SyncGuard<'a>(#[expect(dead_code, reason = "held")] MutexGuard<'a, ()>);
+/// The state that the writer lock protects.
+#[derive(Debug)]
+pub(crate) struct Writer {
+    pub(crate) stream: Stream,
+    pub(crate) groups: GroupRegistry,
+    pub(crate) retention: Retention,
+    pub(crate) space: SpaceReserve,
+    tasks: PendingTasks,
+}
+
+/// The contents of a directory that was created or recovered.
+pub(crate) struct WalContents {
+    pub(crate) log_id: LogId,
+    pub(crate) stream: Stream,
+    pub(crate) groups: GroupList,
+    pub(crate) cache: BatchCache,
+}
 
 impl Wal {
     /// Writes the first segment of a new log in an empty, locked directory.
@@ -116,90 +124,142 @@ impl Wal {
         let state = LogState::new(options.first_index);
         let factory = SegmentFactory { fs: &*fs, options: &options, log_id };
         let CreatedSegment { segment, state_end, .. } = factory.create_first(&state)?;
-        let version = Arc::new(Version::empty(state.first, Arc::clone(&segment)));
+        let groups = GroupList::single(Arc::new(Version::empty(state.first, Arc::clone(&segment))));
         let base = DurablePoint { end: state_end, seq: 0 };
         let cache = BatchCache::new(segment.id(), base, Vec::new(), true);
         let offsets = WriteOffsets::new(fs.block(), 0, segment.header.initial_synced_len);
         let stream = Stream::new(&options, vec![segment], offsets);
-        let wal = Self::new((fs, options), log_id, stream, (GroupList::single(version), cache));
+        let wal = Self::new(fs, options, WalContents { log_id, stream, groups, cache });
         let _ = wal.snapshots.remove_unfinished();
         // The log also works without ballast, and restocks it later.
-        let _ = wal.restock(&mut wal.writer());
+        let _ = wal.writer().restock();
         Ok(wal)
     }
 
-    /// Assembles the engine from a recovered stream and its groups.
-    pub(crate) fn new(
-        (fs, options): (Arc<dyn Fs>, Options),
-        log_id: LogId,
-        stream: Stream,
-        (groups, recent): (GroupList, BatchCache),
-    ) -> Self {
-        let snapshots = SnapshotStore::new(Arc::clone(&fs), log_id, &options);
-        let root = fs.root().to_path_buf();
-        let mut read_shared = ReadShared::new(root, &options, recent);
+    pub(crate) fn new(fs: Arc<dyn Fs>, options: Options, contents: WalContents) -> Self {
+        let WalContents { log_id, stream, groups, cache } = contents;
+        let snapshots = SnapshotStore::for_owner(Arc::clone(&fs), log_id, &options);
+        let mut read_shared = ReadShared::new(fs.root().to_path_buf(), &options, cache);
         read_shared.pending_io = Arc::clone(&stream.pending_io);
-        let read_shared = Arc::new(read_shared);
-        let oldest = stream.chain()[0].id();
-        let registry = GroupRegistry::new(groups, &read_shared, oldest);
-        let published = Arc::clone(registry.group0());
+        let (read_shared, worker_wake) = (Arc::new(read_shared), Arc::default());
+        let groups = GroupRegistry::new(groups, &read_shared);
+        let group0 = Arc::clone(groups.group0());
+        let indexes = Arc::new(IndexWriter::new(&fs, &group0));
         let durable = stream.offsets().durable();
-        let state_len = registry.logs().map(|log| state_bytes_of(&log.version().state)).sum();
-        let writer = Writer {
-            stream,
-            groups: registry,
-            retention: Retention::new(oldest),
-            file_pool: FilePool::new(&fs, &options),
-            tasks: PendingTasks::default(),
-            state_len,
-            full: None,
-        };
+        let mut space = SpaceReserve::new(&fs, &options, &read_shared, &worker_wake);
+        let state_len: u64 = groups.logs().map(|log| state_bytes_of(&log.version().state)).sum();
+        space.record_state_growth(state_len.cast_signed());
+        let retention = Retention::new(stream.chain()[0].id());
+        let tasks = PendingTasks::default();
         Self {
+            deleter: Deleter::new(&fs, &read_shared, &indexes),
             snapshots,
             watermark: Watermark::new(durable),
             fs,
             options,
             log_id,
-            reclaiming: Mutex::new(()),
+            rewriter: Mutex::default(),
             sync_lock: Mutex::new(()),
-            writer: Mutex::new(writer),
+            writer: Mutex::new(Writer { stream, groups, retention, space, tasks }),
             read_shared,
-            group0: published,
-            wake: Wake::default(),
+            group0,
+            indexes,
+            worker_wake,
             scrub_wake: Wake::default(),
-            holds: Arc::default(),
         }
     }
 
-    fn reclaiming(&self) -> MutexGuard<'_, ()> {
-        self.reclaiming.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(crate) fn sync_lock(&self) -> SyncGuard<'_> {
-        SyncGuard(self.sync_lock.lock().unwrap_or_else(PoisonError::into_inner))
+    /// Takes the sync lock, which is held during each fdatasync of batches and each rotation.
+    fn sync_lock(&self) -> MutexGuard<'_, ()> {
+        lock(&self.sync_lock)
     }
 
     pub(crate) fn writer(&self) -> MutexGuard<'_, Writer> {
-        self.writer.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.writer)
+    }
+
+    /// Waits for a running sync or rotation, and takes the locks for a rotation.
+    pub(crate) fn rotator(&self) -> Rotator<'_> {
+        Rotator::new(self, self.sync_lock(), self.writer())
+    }
+
+    /// Waits for a running reclamation, and takes the lock for another one.
+    pub(crate) fn reclaimer(&self) -> Reclaimer<'_> {
+        Reclaimer::new(self, lock(&self.rewriter))
+    }
+
+    /// The logs of all groups, in the order of their numbers.
+    pub(crate) fn logs(&self) -> Vec<Arc<PublishedLog>> {
+        self.writer().groups.logs().cloned().collect()
+    }
+
+    /// All sealed segments, oldest first.
+    pub(crate) fn sealed_segments(&self) -> Vec<Arc<Segment>> {
+        let writer = self.writer();
+        writer.stream.chain().iter().filter(|segment| segment.sealed().is_some()).cloned().collect()
+    }
+
+    /// Flags the index files of segments in which faulty entries were found.
+    pub(crate) fn mark_damaged(&self) {
+        self.indexes.flag_damaged(|| self.sealed_segments());
+    }
+
+    #[cfg(test)]
+    pub(crate) fn scrub(&self, segment: &Segment, rate: u64) -> Result<()> {
+        scrub::Scrubber::new(self).scrub(segment, rate)
     }
 
     /// Defers the deletion of segments and snapshots until the result is dropped.
     pub(crate) fn hold(&self) -> Arc<()> {
         // Segments are deleted under the writer lock, and the newest snapshot is never deleted.
         let _writer = self.writer();
-        Arc::clone(&self.holds)
+        self.deleter.hold()
     }
 
-    fn is_held(&self) -> bool {
-        Arc::strong_count(&self.holds) > 1
+    /// Deletes obsolete segments, and obsolete snapshots unless the background worker does that.
+    fn delete_obsolete(&self, writer: &mut Writer) {
+        self.deleter.delete_segments(writer);
+        if !self.options.background {
+            let obsolete = self.deleter.take_snapshots(writer);
+            writer.retention.retry_snapshots(delete::unlink_snapshots(
+                &self.snapshots,
+                &self.options,
+                obsolete,
+            ));
+        }
+    }
+
+    /// Deletes obsolete snapshots without holding the writer lock.
+    pub(crate) fn delete_snapshots(&self) {
+        let obsolete = self.deleter.take_snapshots(&mut self.writer());
+        let failed = delete::unlink_snapshots(&self.snapshots, &self.options, obsolete);
+        self.writer().retention.retry_snapshots(failed);
+    }
+
+    /// Moves all groups to the active segment after rotations, and queues the index files. With
+    /// many groups this is too slow to do during the rotation.
+    fn finish_rotations(&self) {
+        /// Groups that are moved while the writer lock is held once.
+        const STEP: usize = 64;
+        let rotations = self.writer().tasks.take_rotations();
+        if rotations.is_empty() {
+            return;
+        }
+        let mut from = Some(0);
+        while let Some(number) = from {
+            let writer = self.writer();
+            from = writer.groups.advance(number, STEP, writer.stream.active());
+        }
+        drop(self.read_shared.recent().take_versions());
+        self.indexes.enqueue_sealed(rotations);
     }
 
     /// Stops all writes and syncs, and completes the remaining waiters and callbacks.
     pub(crate) fn shut_down(&self) {
-        self.wake.stop();
+        self.worker_wake.stop();
         self.scrub_wake.stop();
         {
-            let _reclaiming = self.reclaiming();
+            let _reclaimer = self.reclaimer();
             // Wait for a running sync: if it fails, it creates a segment, and that must not happen
             // after the directory lock is released.
             let (_sync_guard, mut writer) = (self.sync_lock(), self.writer());
@@ -213,9 +273,27 @@ impl Wal {
             self.watermark.run_callbacks();
         }
     }
+}
 
-    /// The directory's path, for messages.
-    pub(crate) fn root(&self) -> PathBuf {
-        self.fs.root().to_path_buf()
+impl Writer {
+    /// The format of the active segment.
+    pub(crate) fn format(&self) -> Format {
+        Format::of(&self.stream.active().header)
     }
+
+    /// See [`SpaceReserve::restock`].
+    pub(crate) fn restock(&mut self) -> Result<()> {
+        self.space.restock(&mut self.stream)
+    }
+
+    /// Records that the last batch dropped or rewrote entries.
+    fn record_garbage(&mut self) {
+        let oldest_live = || self.groups.oldest_live(self.stream.active().id());
+        self.retention.record_garbage(self.stream.offsets().seq(), self.format(), oldest_live);
+    }
+}
+
+/// Locks a mutex even if a thread has panicked while holding it.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -4,18 +4,26 @@
 //!   usage: choose a segment ─▶ rewrite its live entries ─▶ prove the release durable ─▶ delete
 //! ```
 //!
-//! The two formats differ only in the proof. A single log needs a marker after its trim. With
-//! groups, the State of a new segment names the oldest segment that is still needed. The format of
-//! a single log cannot hold rewritten entries, so `usage` never chooses one of its live segments.
+//! The proof is a marker or, if State records the oldest segment, a new segment. `group::retention`
+//! knows which of them is due.
 
-use std::time::{Duration, Instant};
+use std::{
+    sync::MutexGuard,
+    time::{Duration, Instant},
+};
 
 use crate::{
     error::{Error, Result},
     fs::SyncPoint,
     group::SpaceClass,
     layout::SegmentId,
-    write::{Wal, Writer},
+    stream::Stream,
+    write::{
+        Wal, Writer,
+        full::SpaceReserve,
+        rewrite::{Rewriter, has_live_entries},
+        usage::Usage,
+    },
 };
 
 /// The worker measures the segments at least this often, plus [`SCAN_PER_GROUP`] for each group.
@@ -64,16 +72,25 @@ impl Pacer {
     }
 }
 
-impl Wal {
+/// The right to reclaim space, which one thread has at a time. It takes the other locks as needed.
+pub(crate) struct Reclaimer<'a> {
+    wal: &'a Wal,
+    rewriter: MutexGuard<'a, Rewriter>,
+}
+
+impl<'a> Reclaimer<'a> {
+    pub(super) const fn new(wal: &'a Wal, rewriter: MutexGuard<'a, Rewriter>) -> Self {
+        Self { wal, rewriter }
+    }
+
     /// Makes all trims, marks and removals durable and deletes the files that they have released.
-    pub(crate) fn reclaim(&self) -> Result<()> {
+    pub(crate) fn reclaim(mut self, now: Instant) -> Result<()> {
         let _span = tracing::debug_span!("reclaim").entered();
-        let (_reclaiming, now) = (self.reclaiming(), Instant::now());
-        self.writer().stream.check_poison()?;
-        let rewritten = if self.options.background { Ok(()) } else { self.rewrite_due(now) };
-        let proven = self.prove_releases(self.writer_has_room() && self.rotation_frees(1));
-        self.delete_snapshots();
-        if !self.writer_has_room() {
+        self.wal.writer().stream.check_poison()?;
+        let rewritten = if self.wal.options.background { Ok(()) } else { self.rewrite_due(now) };
+        let proven = self.prove_releases(!self.is_full() && self.rotation_frees(1));
+        self.wal.delete_snapshots();
+        if self.is_full() {
             self.run_full_disk_pass(now)?;
         }
         match rewritten {
@@ -82,40 +99,36 @@ impl Wal {
         }
     }
 
-    /// Reclaims on behalf of a write that found the disk full, unless that is known to be futile.
-    pub(super) fn reclaim_if_released(&self) {
-        let is_exhausted = self.writer().tasks.is_exhausted;
-        if !is_exhausted && let Err(e) = self.reclaim() {
-            tracing::debug!(error = %e, "failed to reclaim space for a write");
-        }
+    /// See [`Rewriter::rewrite_readable`]. For tests.
+    pub(crate) fn rewrite_readable(&mut self, from: SegmentId) -> Result<u64> {
+        self.rewriter.rewrite_readable(self.wal, from)
     }
 
     /// One round of the background worker's reclamation.
-    pub(super) fn reclaim_in_background(&self, pacer: &mut Pacer, now: Instant) -> Result<()> {
-        let _reclaiming = self.reclaiming();
-        let size = self.options.segment_size;
-        let mut writer = self.writer();
-        self.delete_segments(&mut writer);
-        let Writer { stream, groups, retention, tasks, full, .. } = &*writer;
+    pub(super) fn reclaim_paced(mut self, pacer: &mut Pacer, now: Instant) -> Result<()> {
+        let size = self.wal.options.segment_size;
+        let mut writer = self.wal.writer();
+        self.wal.deleter.delete_segments(&mut writer);
+        let Writer { stream, groups, retention, space, .. } = &mut *writer;
         let end = stream.offsets().end();
         let position = stream.active().id().wrapping_mul(size).wrapping_add(end);
         let interval = SCAN_INTERVAL + SCAN_PER_GROUP * groups.count();
         let is_scan_due = pacer.advance(WriterPosition { position, at: now }, size, interval);
         // Deleting snapshots lists their directory, which is slow with many groups.
         let checks_snapshots = pacer.last_snapshot_check.is_none_or(|last| now - last >= interval);
-        let needs_proof = retention.trim_frees_segment(stream.chain())
+        let needs_proof = retention.has_unproven_segments()
             || checks_snapshots && retention.has_unproven_snapshots();
-        let needs_pass = full.is_some() && is_scan_due && !tasks.is_exhausted;
-        let may_rewrite = full.is_none() && groups.is_multi_group() && stream.chain().len() > 1;
+        let needs_pass = space.is_full() && is_scan_due && !space.is_exhausted();
+        let may_rewrite = !space.is_full() && stream.chain().len() > 1;
         if is_scan_due {
-            self.top_up_pool(&mut writer);
+            space.top_up_pool(stream);
         }
         drop(writer);
 
         let mut result = if needs_proof { self.prove_releases(false) } else { Ok(()) };
         if checks_snapshots {
             pacer.last_snapshot_check = Some(now);
-            self.delete_snapshots();
+            self.wal.delete_snapshots();
         }
         if needs_pass {
             result = result.and(self.run_full_disk_pass(now));
@@ -127,53 +140,49 @@ impl Wal {
         result
     }
 
-    fn writer_has_room(&self) -> bool {
-        self.writer().full.is_none()
+    fn is_full(&self) -> bool {
+        self.wal.writer().space.is_full()
     }
 
     /// Whether the State of a new segment would make at least `count` segments obsolete.
     fn rotation_frees(&self, count: usize) -> bool {
-        let is_possible = {
-            let writer = self.writer();
-            writer.groups.is_multi_group() && writer.tasks.has_released
-        };
-        is_possible && self.usage().dead_count() >= count
+        let is_possible = self.wal.writer().retention.awaits_rotation();
+        is_possible && Usage::measure(self.wal).dead_count() >= count
     }
 
     /// Proves all releases durable, with a new segment if `rotates` and else with a marker.
     fn prove_releases(&self, rotates: bool) -> Result<()> {
-        let omitted = self.options.omit_sync;
+        let omitted = self.wal.options.omit_sync;
         if omitted != Some(SyncPoint::Trim) {
             // DURABILITY: the trims, marks and removals themselves.
-            self.sync()?;
+            self.wal.sync()?;
         }
-        let mut writer = self.writer();
+        let mut writer = self.wal.writer();
         if matches!(omitted, Some(SyncPoint::Trim | SyncPoint::TrimMarker)) {
-            let Writer { retention, stream, .. } = &mut *writer;
-            retention.prove(stream.offsets().seq(), stream.chain());
+            writer.retention.prove(u64::MAX);
         }
-        self.delete_segments(&mut writer);
+        self.wal.deleter.delete_segments(&mut writer);
         let unproven = writer.retention.unproven();
         let needs_marker = unproven.is_some_and(|seq| seq > writer.stream.offsets().marker_seq());
         // If no marker fits, the State of a new segment serves as the proof.
-        let rotates = rotates || needs_marker && !self.marker(&mut writer)?;
+        let rotates = rotates || needs_marker && !writer.write_marker()?;
         drop(writer);
         match (rotates, unproven) {
-            (true, _) => self.rotate(SpaceClass::Reclaim),
+            (true, _) => self.wal.rotator().rotate(SpaceClass::Reclaim),
             // DURABILITY: the marker, before the files are deleted.
-            (false, Some(_)) => self.sync(),
+            (false, Some(_)) => self.wal.sync(),
             (false, None) => Ok(()),
         }
     }
 
     /// Rewrites as much as the budget allows, and rotates once `dead_min` segments are dead.
-    fn rewrite_paced(&self, pacer: &mut Pacer, dead_min: usize, now: Instant) -> Result<()> {
+    fn rewrite_paced(&mut self, pacer: &mut Pacer, dead_min: usize, now: Instant) -> Result<()> {
         let mut rewritten = Ok(());
-        while rewritten.is_ok() && !self.wake.is_stopped() {
+        while rewritten.is_ok() && !self.wal.worker_wake.is_stopped() {
             let source = if let Some(source) = pacer.source {
                 source
             } else {
-                let usage = self.usage();
+                let usage = Usage::measure(self.wal);
                 match usage.due() {
                     Some(source) => source,
                     None if usage.dead_count() < dead_min => return Ok(()),
@@ -184,7 +193,7 @@ impl Wal {
             if pacer.budget <= 0 {
                 return Ok(());
             }
-            match self.rewrite_batch(source, now) {
+            match self.rewriter.rewrite_batch(self.wal, source, now) {
                 Ok(0) | Err(Error::Full { .. }) if !was_started => {
                     // The remaining entries are unreadable, or they do not fit.
                     pacer.source = None;
@@ -202,37 +211,32 @@ impl Wal {
     }
 
     /// Rewrites every segment that is due, without pacing.
-    fn rewrite_due(&self, now: Instant) -> Result<()> {
-        let newest = self.writer().stream.active().id();
-        while self.writer_has_room()
-            && let Some(source) = self.usage().due().filter(|source| *source < newest)
+    fn rewrite_due(&mut self, now: Instant) -> Result<()> {
+        let newest = self.wal.writer().stream.active().id();
+        while !self.is_full()
+            && let Some(source) = Usage::measure(self.wal).due().filter(|source| *source < newest)
             && self.rewrite_segment(source, now)?
         {}
         Ok(())
     }
 
     /// Rewrites the live entries of a sealed segment. Returns false if some of them remain.
-    fn rewrite_segment(&self, source: SegmentId, now: Instant) -> Result<bool> {
-        while !self.wake.is_stopped() && self.rewrite_batch(source, now)? > 0 {}
-        Ok(!self.has_live_entries(source))
+    fn rewrite_segment(&mut self, source: SegmentId, now: Instant) -> Result<bool> {
+        while !self.wal.worker_wake.is_stopped()
+            && self.rewriter.rewrite_batch(self.wal, source, now)? > 0
+        {}
+        Ok(!has_live_entries(self.wal, source))
     }
 
     /// Frees segments using the ballast until entries fit again or nothing is left to gain.
-    fn run_full_disk_pass(&self, now: Instant) -> Result<()> {
-        if self.is_held() {
+    fn run_full_disk_pass(&mut self, now: Instant) -> Result<()> {
+        if self.wal.deleter.is_held() {
             return Ok(());
         }
-        self.finish_rotations();
-        {
-            let mut writer = self.writer();
-            writer.tasks.is_exhausted = true;
-            self.set_full(&mut writer).pass_allowance = Some(self.options.segment_size / 16);
-        }
+        self.wal.finish_rotations();
+        self.with_space(SpaceReserve::begin_pass);
         let is_done = self.free_segments(now);
-        let mut writer = self.writer();
-        self.set_full(&mut writer).pass_allowance = None;
-        writer.tasks.is_exhausted &= matches!(is_done, Ok(true));
-        self.resume_if_room(&mut writer);
+        self.with_space(|space, stream| space.end_pass(stream, matches!(is_done, Ok(true))));
         match is_done {
             // The trims are durable. Later trims, or a reader that closes a file, may still help.
             Err(Error::Full { .. }) => Ok(()),
@@ -241,20 +245,22 @@ impl Wal {
     }
 
     /// Returns true if nothing more is worth reclaiming, and false if the pass stopped earlier.
-    fn free_segments(&self, now: Instant) -> Result<bool> {
-        let newest = self.writer().stream.active().id();
+    fn free_segments(&mut self, now: Instant) -> Result<bool> {
+        let newest = self.wal.writer().stream.active().id();
         self.free_dead_segments()?;
         let mut last = None;
         let is_done = loop {
-            let due = self.usage().due_on_full_disk();
+            let due = Usage::measure(self.wal).due_on_full_disk();
             let Some(source) = due.filter(|due| due.id <= newest && Some(due.id) > last) else {
                 break true;
             };
-            if self.is_held() || self.has_free_segments(&mut self.writer(), 2) {
+            if self.wal.deleter.is_held()
+                || self.with_space(|space, stream| space.has_free_segments(stream, 2))
+            {
                 break false;
             }
             // Seal the source if it is the active segment.
-            self.rotate_if_active(source.id, SpaceClass::Reclaim)?;
+            self.wal.rotator().rotate_if_active(source.id, SpaceClass::Reclaim)?;
             match self.rewrite_segment(source.id, now) {
                 Ok(true) => last = Some(source.id),
                 Ok(false) => break false,
@@ -268,28 +274,19 @@ impl Wal {
 
     /// Deletes the sealed segments before the first live entry. Returns whether there were any.
     fn free_dead_segments(&self) -> Result<bool> {
-        let oldest = self.writer().retention.oldest;
+        let oldest = self.wal.writer().retention.oldest();
         // The segment that the first rotation seals may be dead as well.
         for _ in 0..2 {
-            if self.usage().dead_count() > 0 && !self.is_held() {
-                self.rotate(SpaceClass::Reclaim)?;
+            if Usage::measure(self.wal).dead_count() > 0 && !self.wal.deleter.is_held() {
+                self.wal.rotator().rotate(SpaceClass::Reclaim)?;
             }
         }
-        Ok(self.writer().retention.oldest > oldest)
+        Ok(self.wal.writer().retention.oldest() > oldest)
     }
 
-    /// Whether the ballast is complete and the disk has room for `count` more segments.
-    fn has_free_segments(&self, writer: &mut Writer, count: u64) -> bool {
-        self.restock(writer).is_ok()
-            && writer.file_pool.ballast.can_allocate(count * self.options.segment_size)
-    }
-
-    /// Leaves the full-disk state if space has become available.
-    pub(super) fn resume_if_room(&self, writer: &mut Writer) {
-        let is_waiting = writer.full.is_some_and(|full| full.pass_allowance.is_none());
-        if is_waiting && self.has_free_segments(writer, 1) {
-            self.clear_full(writer);
-        }
+    fn with_space<T>(&self, call: impl FnOnce(&mut SpaceReserve, &mut Stream) -> T) -> T {
+        let Writer { space, stream, .. } = &mut *self.wal.writer();
+        call(space, stream)
     }
 }
 

@@ -5,8 +5,7 @@
 //!                        ╰─▶ links in batches, lists in markers, rows in State
 //! ```
 //!
-//! A single log consists of group 0 only, and its files contain no group metadata. The writer lock
-//! protects the registry.
+//! A single log consists of group 0 only. The writer lock protects the registry.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,18 +15,16 @@ use std::{
 
 use crate::{
     batch::groups::{
-        GroupNumber, NewGroup, SharedState,
-        corruption::GroupCorruption,
-        seq_distance,
-        summary::{MarkerSummary, encode},
-        write::GroupOps,
+        GroupNumber, IDLE_SEQS, NewGroup, SharedState, corruption::GroupCorruption, seq_distance,
+        summary::MarkerSummary, write::GroupOps,
     },
     error::{Damage, Evidence, Reason},
     fs::Dir,
-    group::{Effect, GroupEntry, GroupList, Version},
+    group::{Effect, GroupEntry, GroupList, Version, format::Format},
     layout::{SegmentId, group_snapshot_name, segment_name},
     read::published::{PublishedLog, ReadShared},
     segment::Segment,
+    stream::offsets::WriteOffsets,
 };
 
 /// Held by a log's handle. No second handle can be acquired while it exists.
@@ -50,10 +47,8 @@ pub(crate) struct GroupRegistry {
     registered: BTreeMap<GroupNumber, RegisteredGroup>,
     /// The numbers of the added groups, by key.
     keys: BTreeMap<u64, GroupNumber>,
-    /// The next group number, or `None` for a single log.
-    next: Option<GroupNumber>,
-    /// The oldest segment that is still needed, as recorded in the newest State and its marker.
-    oldest: SegmentId,
+    /// The next group number.
+    next: GroupNumber,
     /// Sequence of the last marker, and the groups that wrote since.
     marker: u64,
     writers: Vec<GroupNumber>,
@@ -62,7 +57,7 @@ pub(crate) struct GroupRegistry {
 }
 
 impl GroupRegistry {
-    pub(super) fn new(list: GroupList, read_shared: &Arc<ReadShared>, oldest: SegmentId) -> Self {
+    pub(super) fn new(list: GroupList, read_shared: &Arc<ReadShared>) -> Self {
         let GroupList { groups, next } = list;
         let registered =
             groups.into_iter().map(|GroupEntry { number, key, corruption, version }| {
@@ -74,22 +69,12 @@ impl GroupRegistry {
         let keys = added.map(|(&number, registered)| (registered.key, number)).collect();
         // A repair by an earlier release may have recorded a number that is in use.
         let unused = registered.keys().next_back().map_or(1, |last| last.saturating_add(1));
-        let next = next.map(|next| next.max(unused));
-        Self { registered, keys, next, oldest, marker: 0, writers: Vec::new(), marked_at: None }
-    }
-
-    /// Whether the directory uses the multi-group format.
-    pub(crate) const fn is_multi_group(&self) -> bool {
-        self.next.is_some()
-    }
-
-    /// Sets whether the next segment uses the multi-group format.
-    pub(super) const fn enable_groups(&mut self, many: bool) {
-        self.next = if many { Some(1) } else { None };
+        let next = next.unwrap_or(0).max(unused);
+        Self { registered, keys, next, marker: 0, writers: Vec::new(), marked_at: None }
     }
 
     /// The number of groups, including group 0.
-    pub(super) fn count(&self) -> u32 {
+    pub(crate) fn count(&self) -> u32 {
         u32::try_from(self.registered.len()).unwrap_or(u32::MAX)
     }
 
@@ -112,7 +97,8 @@ impl GroupRegistry {
     pub(crate) fn damage(
         &self,
         number: GroupNumber,
-        (root, chain): (&Path, &[Arc<Segment>]),
+        root: &Path,
+        chain: &[Arc<Segment>],
     ) -> Option<Damage> {
         let RegisteredGroup { key, log, corruption, .. } = self.registered.get(&number)?;
         let GroupCorruption { segment, offset, reason } = (*corruption)?;
@@ -167,14 +153,43 @@ impl GroupRegistry {
 
     /// Allocates `count` consecutive group numbers and returns the first, or `None` if exhausted.
     pub(crate) fn allocate_numbers(&mut self, count: usize) -> Option<GroupNumber> {
-        let first = self.next?;
-        self.next = Some(first.checked_add(GroupNumber::try_from(count).ok()?)?);
+        let first = self.next;
+        self.next = first.checked_add(GroupNumber::try_from(count).ok()?)?;
         Some(first)
+    }
+
+    /// Advances up to `count` groups, starting at `from`, to the `active` segment. Returns the next
+    /// group's number, if any.
+    pub(super) fn advance(
+        &self,
+        from: GroupNumber,
+        count: usize,
+        active: &Arc<Segment>,
+    ) -> Option<GroupNumber> {
+        let mut logs = self.logs_from(from);
+        logs.by_ref().take(count).for_each(|log| drop(version_in(log, active)));
+        logs.next().map(|log| log.number)
+    }
+
+    /// The oldest sealed segment with a live entry, or `limit` if that is older or there is none.
+    pub(crate) fn oldest_live(&self, limit: SegmentId) -> SegmentId {
+        self.logs().filter_map(|log| log.version().index.oldest()).fold(limit, SegmentId::min)
+    }
+
+    /// What State and markers record about the directory, given the oldest segment that it needs.
+    pub(super) const fn shared_state(&self, oldest: SegmentId) -> SharedState {
+        SharedState { next_group: self.next, oldest_segment: oldest }
     }
 
     /// Encodes the marker after batch `seq`. `batch` holds that batch's changes if they have not
     /// been applied yet, and is empty otherwise.
-    pub(super) fn marker(&self, seq: u64, batch: &[(&GroupOps<'_>, &Effect)]) -> Vec<u8> {
+    pub(super) fn encode_marker(
+        &self,
+        format: Format,
+        seq: u64,
+        oldest: SegmentId,
+        batch: &[(&GroupOps<'_>, &Effect)],
+    ) -> Vec<u8> {
         let now: BTreeSet<GroupNumber> = batch.iter().map(|(part, _)| part.number).collect();
         let before = self.writers.iter().filter(|number| !now.contains(number));
         let before = before.filter_map(|number| {
@@ -183,18 +198,17 @@ impl GroupRegistry {
         let parts = || batch.iter().map(|(part, _)| *part);
         let hard_states =
             batch.iter().filter(|(part, effect)| effect.changes_hard_state && !part.is_destroyed);
-        encode(&MarkerSummary {
+        let summary = MarkerSummary {
             since: Some(self.marker),
-            shared: self.shared(),
+            shared: self.shared_state(oldest),
             writers: before.chain(now.iter().map(|&number| (number, 0))).collect(),
             created: parts().filter_map(|part| Some((part.number, part.created?))).collect(),
             destroyed: parts().filter(|part| part.is_destroyed).map(|part| part.number).collect(),
             hard_states: hard_states.map(|(part, effect)| (part.number, &effect.after)).collect(),
-        })
-    }
-
-    fn shared(&self) -> SharedState {
-        SharedState { next_group: self.next.unwrap_or_default(), oldest_segment: self.oldest }
+        };
+        let group0 = self.group0().version();
+        let changed = batch.iter().find(|(part, _)| part.number == 0);
+        format.encode_marker(&summary, changed.map_or(&group0.state, |(_, effect)| &effect.after))
     }
 
     /// Records that a marker was written after batch `seq`.
@@ -204,18 +218,24 @@ impl GroupRegistry {
         self.marked_at = None;
     }
 
-    /// Whether the batch at offset `end` needs a marker because 1 MiB was written since the last
-    /// one. If a page is damaged later, the marker identifies the groups that wrote to it.
-    pub(super) fn is_marker_due(&mut self, end: u64) -> bool {
+    /// Whether the next batch, which writes to `logs`, needs a marker because one of them was idle
+    /// or because 1 MiB was written since the last marker. If a page is damaged later, the marker
+    /// identifies the groups that wrote to it.
+    pub(super) fn is_marker_due(
+        &mut self,
+        logs: &[Arc<PublishedLog>],
+        offsets: &WriteOffsets,
+    ) -> bool {
         const MARKER_INTERVAL: u64 = 1 << 20;
-        let from = *self.marked_at.get_or_insert(end);
+        let from = *self.marked_at.get_or_insert(offsets.end());
         // A lower offset is in a new segment, which starts with a marker.
-        end.saturating_sub(from) >= MARKER_INTERVAL
+        offsets.end().saturating_sub(from) >= MARKER_INTERVAL
+            || logs.iter().any(|log| seq_distance(offsets.seq() + 1, log.seq()) >= IDLE_SEQS)
     }
 
     /// Records that a group wrote a batch. `before` is its previous version.
     pub(super) fn record_write(&mut self, number: GroupNumber, before: &Version) {
-        if self.is_multi_group() && before.seq <= self.marker {
+        if before.seq <= self.marker {
             self.writers.push(number);
         }
     }
@@ -235,18 +255,16 @@ impl GroupRegistry {
             self.keys.remove(&gone.key);
         }
     }
+}
 
-    /// What the next State records for all groups. It retains the segments from `kept` on even if
-    /// they hold no live entry. None for a single log.
-    pub(super) fn next_shared(&self, kept: SegmentId) -> Option<SharedState> {
-        let logs = self.logs().filter_map(|log| log.version().index.oldest());
-        let oldest = logs.fold(kept, SegmentId::min);
-        Some(SharedState { next_group: self.next?, oldest_segment: oldest })
+/// The newest version of a log. If the group has not written since a rotation, this first advances
+/// it to the `active` segment. The caller holds the writer lock.
+#[inline(always)]
+pub(super) fn version_in(log: &PublishedLog, active: &Arc<Segment>) -> Arc<Version> {
+    let mut version = log.version();
+    if !version.is_active(active) {
+        version = Arc::new(version.in_successor(active));
+        log.publish(Arc::clone(&version));
     }
-
-    /// Records a new segment whose State contains `shared` and whose marker follows batch `seq`.
-    pub(super) fn record_new_segment(&mut self, shared: SharedState, seq: u64) {
-        self.oldest = shared.oldest_segment;
-        self.record_marker(seq);
-    }
+    version
 }

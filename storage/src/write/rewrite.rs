@@ -8,6 +8,7 @@
 
 use std::{
     collections::BTreeSet,
+    ops::Range,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -20,7 +21,7 @@ use crate::{
             write::{RewriteOp, encode_rewrite},
         },
     },
-    entry::{Entry, EntryId, Lack},
+    entry::{Entry, Index, Lack},
     error::Result,
     group::{SpaceClass, Version},
     layout::SegmentId,
@@ -30,7 +31,7 @@ use crate::{
         published::PublishedLog,
     },
     stream::{WriteLen, WrittenBatch},
-    write::{Wal, Writer, quarantine},
+    write::{Wal, full::SpaceRequest, quarantine, registry::version_in, usage::Usage},
 };
 
 /// The most bytes that one batch rewrites, unless a single entry is larger.
@@ -40,28 +41,20 @@ const BATCH: u64 = 64 << 10;
 const TRIES: u32 = 10;
 const PAUSE: Duration = Duration::from_secs(60);
 
+/// The progress of rewriting.
+#[derive(Debug, Default)]
+pub(super) struct Rewriter {
+    /// The segment and group that were rewritten last.
+    last_rewritten: Option<(SegmentId, GroupNumber)>,
+    unreadable: Option<UnreadableSegment>,
+}
+
 /// The attempts to rewrite a segment whose remaining live entries are unreadable.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct UnreadableSegment {
+struct UnreadableSegment {
     segment: SegmentId,
     tries: u32,
     last: Instant,
-}
-
-impl UnreadableSegment {
-    /// Counts another attempt, unless the previous one was less than `pause` ago.
-    fn next_attempt(
-        before: Option<Self>,
-        segment: SegmentId,
-        pause: Duration,
-        now: Instant,
-    ) -> Self {
-        match before.filter(|before| before.segment == segment) {
-            None => Self { segment, tries: 1, last: now },
-            Some(before) if now - before.last < pause => before,
-            Some(Self { tries, .. }) => Self { segment, tries: tries + 1, last: now },
-        }
-    }
 }
 
 /// One group's part of a rewrite batch.
@@ -78,7 +71,7 @@ enum RewriteContent {
 }
 
 impl RewriteItem {
-    fn item(&self) -> RewriteOp<'_> {
+    fn op(&self) -> RewriteOp<'_> {
         let number = self.log.number;
         match &self.content {
             RewriteContent::Entries(entries) => RewriteOp::Entries(number, entries),
@@ -100,187 +93,193 @@ impl RewriteItem {
             RewriteContent::Entries(entries) => {
                 entries.chunk_by(|a, b| kind(a) == kind(b)).map(run).collect()
             }
-            RewriteContent::Lost(lack) => vec![AppendedRun { first: lack.id, count: 1, bytes: 0 }],
-        }
-    }
-
-    fn ends(&self) -> (EntryId, EntryId) {
-        match &self.content {
-            RewriteContent::Entries(entries) => (entries[0].id, entries[entries.len() - 1].id),
-            RewriteContent::Lost(lack) => (lack.id, lack.id),
+            RewriteContent::Lost(faulty) => {
+                vec![AppendedRun { first: faulty.id, count: 1, bytes: 0 }]
+            }
         }
     }
 
     /// Whether all of the entries are still live in `segment`.
     fn is_live_in(&self, segment: SegmentId) -> bool {
-        let Version { state, index: map, .. } = &*self.log.version();
-        let (first, last) = self.ends();
-        let held = map.first_live_range(segment, state.first);
-        held.is_some_and(|(from, next)| from == first.index && last.index < next)
+        let (first, count) = match &self.content {
+            RewriteContent::Entries(entries) => (entries[0].id.index, entries.len() as u64),
+            RewriteContent::Lost(faulty) => (faulty.id.index, 1),
+        };
+        let live = first_live_range(&self.log, segment);
+        live.is_some_and(|live| live.start == first && first + count <= live.end)
     }
 }
 
-impl Wal {
+impl Rewriter {
     /// Rewrites one batch of a sealed segment's live entries. Returns about how many bytes it
     /// wrote, and 0 if no readable entry is left.
     ///
     /// # Errors
     /// `Full`, `Io`, `Poisoned`.
-    pub(crate) fn try_rewrite_batch(&self, from: SegmentId) -> Result<u64> {
-        self.rewrite_some(from, || self.take(from))
+    pub(super) fn rewrite_readable(&mut self, wal: &Wal, from: SegmentId) -> Result<u64> {
+        write_items(wal, from, || {
+            // Resume at the group that was rewritten last.
+            let last = self.last_rewritten.filter(|(segment, _)| *segment == from);
+            let first = last.map_or(0, |(_, number)| number);
+            let mut items = read_items(wal, from, first);
+            if items.is_empty() && first > 0 {
+                items = read_items(wal, from, 0);
+            }
+            self.last_rewritten = items.last().map(|item| (from, item.log.number));
+            items
+        })
     }
 
-    /// Like [`Self::try_rewrite_batch`], but eventually abandons unreadable payloads.
-    pub(super) fn rewrite_batch(&self, from: SegmentId, now: Instant) -> Result<u64> {
-        match self.try_rewrite_batch(from)? {
-            0 if self.has_live_entries(from) => self.abandon_unreadable(from, now),
+    /// Like [`Self::rewrite_readable`], but eventually abandons unreadable payloads.
+    pub(super) fn rewrite_batch(
+        &mut self,
+        wal: &Wal,
+        from: SegmentId,
+        now: Instant,
+    ) -> Result<u64> {
+        match self.rewrite_readable(wal, from)? {
+            0 if has_live_entries(wal, from) => self.abandon_unreadable(wal, from, now),
             len => Ok(len),
         }
     }
 
-    pub(super) fn has_live_entries(&self, segment: SegmentId) -> bool {
-        self.live_ranges(segment, 0).next().is_some()
-    }
-
     /// Rewrites each group's first unreadable entry without its payload, once reading has failed
     /// [`TRIES`] times and the disk is full or the segments occupy twice their limit.
-    fn abandon_unreadable(&self, from: SegmentId, now: Instant) -> Result<u64> {
-        let (tries, is_full) = {
-            // Without a background worker, every call to `reclaim` counts as an attempt.
-            let pause = if self.options.background { PAUSE } else { Duration::ZERO };
-            let Writer { tasks, full, .. } = &mut *self.writer();
-            let attempts = UnreadableSegment::next_attempt(tasks.unreadable, from, pause, now);
-            (tasks.unreadable.insert(attempts).tries, full.is_some())
+    fn abandon_unreadable(&mut self, wal: &Wal, from: SegmentId, now: Instant) -> Result<u64> {
+        // Without a background worker, every call to `reclaim` counts as an attempt.
+        let pause = if wal.options.background { PAUSE } else { Duration::ZERO };
+        let attempts = match self.unreadable.filter(|before| before.segment == from) {
+            None => UnreadableSegment { segment: from, tries: 1, last: now },
+            Some(before) if now - before.last < pause => before,
+            Some(before) => UnreadableSegment { tries: before.tries + 1, last: now, ..before },
         };
-        let is_due = tries >= TRIES && (is_full || self.usage().exceeds_limit(2));
-        if !is_due || self.take_lost(from).is_empty() {
+        self.unreadable = Some(attempts);
+        let is_full = wal.writer().space.is_full();
+        let is_due = attempts.tries >= TRIES && (is_full || Usage::measure(wal).exceeds_limit(2));
+        if !is_due || faulty_items(wal, from).is_empty() {
             return Ok(0);
         }
         // A quarantined file would keep the space that a full disk has just spent on rewriting it.
         if !is_full {
-            quarantine::quarantine_segments(&*self.fs, &BTreeSet::from([from]))?;
+            quarantine::quarantine_segments(&*wal.fs, &BTreeSet::from([from]))?;
         }
-        let rewritten = self.rewrite_some(from, || self.take_lost(from))?;
+        let rewritten = write_items(wal, from, || faulty_items(wal, from))?;
         tracing::error!(segment = from, count = rewritten, "abandoned unreadable entry payloads");
         Ok(rewritten)
     }
+}
 
-    /// Writes one batch with the items that `take` reads from the sealed segment `from`.
-    fn rewrite_some(&self, from: SegmentId, take: impl Fn() -> Vec<RewriteItem>) -> Result<u64> {
-        loop {
-            let taken = take();
-            if taken.is_empty() {
-                return Ok(0);
+/// Whether a sealed segment has entries that remain to be rewritten.
+pub(super) fn has_live_entries(wal: &Wal, segment: SegmentId) -> bool {
+    live_ranges(wal, segment, 0).next().is_some()
+}
+
+/// Writes one batch with the items that `read` returns from the sealed segment `from`.
+fn write_items(
+    wal: &Wal,
+    from: SegmentId,
+    mut read: impl FnMut() -> Vec<RewriteItem>,
+) -> Result<u64> {
+    loop {
+        let items = read();
+        if items.is_empty() {
+            return Ok(0);
+        }
+        let ops: Vec<_> = items.iter().map(RewriteItem::op).collect();
+        // If the batch exceeds the active segment's limit, admission starts a suitable segment.
+        let bytes = encode_rewrite(&ops, u64::MAX)?;
+        let len = WriteLen { batch: bytes.len(), marker: None };
+        let writer = wal.with_room(true, |_| {
+            let is_live = items.iter().all(|item| item.is_live_in(from));
+            Ok(is_live.then_some(SpaceRequest { len, class: SpaceClass::Rewrite }))
+        })?;
+        // Some entries were trimmed, truncated or refilled after they were read.
+        let Some(mut writer) = writer else { continue };
+        let mut before = ReplacedVersions::default();
+        for RewriteItem { log, .. } in &items {
+            before.and(log.number, version_in(log, writer.stream.active()));
+        }
+        let WrittenBatch { segment, offset, end, seq, bytes } =
+            writer.stream.append(bytes, None)?;
+        let cached = CachedBatch { segment, offset, end, seq, bytes, before };
+        drop(wal.read_shared.cache_batch(cached, writer.stream.offsets().stable_end()));
+        let mut rewritten = 0;
+        for item in &items {
+            let mut after = Version::clone(&item.log.version());
+            for run in item.runs() {
+                after.record_rewrite(&run, offset);
+                rewritten += run.bytes + run.count;
             }
-            let items: Vec<_> = taken.iter().map(RewriteItem::item).collect();
-            // If the batch exceeds the active segment's limit, admission starts a suitable segment.
-            let bytes = encode_rewrite(&items, u64::MAX)?;
-            let writer = self.with_room(true, |writer| {
-                writer.stream.check_poison()?;
-                let is_live = taken.iter().all(|taken| taken.is_live_in(from));
-                Ok(is_live.then_some((
-                    WriteLen { batch: bytes.len(), marker: None },
-                    SpaceClass::Rewrite,
-                )))
-            })?;
-            // Some entries were trimmed, truncated or refilled after they were read.
-            let Some(mut writer) = writer else { continue };
-            let mut before = ReplacedVersions::default();
-            for RewriteItem { log, .. } in &taken {
-                before.and(log.number, writer.current_version(log));
-            }
-            let WrittenBatch { segment, offset, end, seq, bytes } =
-                writer.stream.append(bytes, None)?;
-            let cached = CachedBatch { segment, offset, end, seq, bytes, before };
-            drop(self.read_shared.cache_batch(cached, writer.stream.offsets().stable_end()));
-            let mut rewritten = 0;
-            for taken in &taken {
-                let mut after = Version::clone(&taken.log.version());
-                for run in taken.runs() {
-                    after.record_rewrite(&run, offset);
-                    rewritten += run.bytes + run.count;
-                }
-                taken.log.publish(Arc::new(after));
-            }
-            writer.tasks.has_released = true;
-            return Ok(rewritten);
+            item.log.publish(Arc::new(after));
+        }
+        writer.record_garbage();
+        return Ok(rewritten);
+    }
+}
+
+fn first_live_range(log: &PublishedLog, segment: SegmentId) -> Option<Range<Index>> {
+    let Version { state, index, .. } = &*log.version();
+    index.first_live_range(segment, state.first).map(|(first, next)| first..next)
+}
+
+/// The groups from number `first` on that have live entries in a sealed segment, each with its
+/// first live index range there. Empty if the format cannot hold rewritten entries.
+fn live_ranges(
+    wal: &Wal,
+    from: SegmentId,
+    first: GroupNumber,
+) -> impl Iterator<Item = (Arc<PublishedLog>, Range<Index>)> {
+    /// The number of groups that are collected while the writer lock is held once.
+    const STEP: usize = 256;
+    let mut next = wal.writer().format().can_rewrite().then_some(first);
+    let next_step = move || {
+        let groups = &wal.writer().groups;
+        let mut logs = groups.logs_from(next?);
+        let chunk: Vec<_> = logs.by_ref().take(STEP).cloned().collect();
+        next = logs.next().map(|log| log.number);
+        Some(chunk)
+    };
+    let logs = std::iter::from_fn(next_step).flatten();
+    logs.filter_map(move |log| first_live_range(&log, from).map(|live| (log, live)))
+}
+
+/// Reads one batch of a segment's live entries, starting at the group `first`. An entry whose
+/// payload was abandoned earlier is passed on without a payload.
+fn read_items(wal: &Wal, from: SegmentId, first: GroupNumber) -> Vec<RewriteItem> {
+    let (mut items, mut left) = (Vec::new(), BATCH.min(wal.options.segment_size / 16));
+    for (log, Range { start, end }) in live_ranges(wal, from, first) {
+        let reader = LogReader { published: Arc::clone(&log) };
+        // An unreadable entry retains this segment and all later ones until it is abandoned.
+        // The count is limited too, because empty entries do not use up the byte limit.
+        let end = end.min(start.saturating_add(BATCH / 8));
+        let entries: Vec<Entry> = reader.entries(start..end, left).map_while(Result::ok).collect();
+        let read: u64 = entries.iter().map(|entry| entry.payload.len() as u64 + 64).sum();
+        if read > left + BATCH && !items.is_empty() {
+            // A large entry gets a batch of its own.
+            break;
+        }
+        if !entries.is_empty() {
+            items.push(RewriteItem { log, content: RewriteContent::Entries(entries) });
+        } else if log.version().index.is_payload_lost(start)
+            && let Some(faulty) = log.faulty_entry(start)
+        {
+            items.push(RewriteItem { log, content: RewriteContent::Lost(faulty) });
+        }
+        left = left.saturating_sub(read);
+        if left == 0 {
+            break;
         }
     }
+    items
+}
 
-    /// The groups from number `first` on that have live entries in a sealed segment, each with its
-    /// first live index range there. Empty for a single log, which is never rewritten.
-    fn live_ranges(
-        &self,
-        from: SegmentId,
-        first: GroupNumber,
-    ) -> impl Iterator<Item = (Arc<PublishedLog>, (u64, u64))> {
-        /// The number of groups that are collected while the writer lock is held once.
-        const STEP: usize = 256;
-        let mut next = self.writer().groups.is_multi_group().then_some(first);
-        let next_step = move || {
-            let groups = &self.writer().groups;
-            let mut logs = groups.logs_from(next?);
-            let chunk: Vec<_> = logs.by_ref().take(STEP).cloned().collect();
-            next = logs.next().map(|log| log.number);
-            Some(chunk)
-        };
-        std::iter::from_fn(next_step).flatten().filter_map(move |log| {
-            let version = log.version();
-            let held = version.index.first_live_range(from, version.state.first)?;
-            Some((log, held))
-        })
-    }
-
-    /// Reads one batch of a segment's live entries, resuming at the group that was rewritten last.
-    /// An entry whose payload was abandoned earlier is passed on without a payload.
-    fn take(&self, from: SegmentId) -> Vec<RewriteItem> {
-        let last = self.writer().tasks.last_rewritten.filter(|(segment, _)| *segment == from);
-        let first = last.map_or(0, |(_, number)| number);
-        let mut taken = self.take_following(from, first);
-        if taken.is_empty() && first > 0 {
-            taken = self.take_following(from, 0);
-        }
-        self.writer().tasks.last_rewritten = taken.last().map(|taken| (from, taken.log.number));
-        taken
-    }
-
-    fn take_following(&self, from: SegmentId, first: GroupNumber) -> Vec<RewriteItem> {
-        let (mut taken, mut left) = (Vec::new(), BATCH.min(self.options.segment_size / 16));
-        for (log, (first, next)) in self.live_ranges(from, first) {
-            let reader = LogReader { published: Arc::clone(&log) };
-            // An unreadable entry retains this segment and all later ones until it is abandoned.
-            // The count is limited too, because empty entries do not use up the byte limit.
-            let next = next.min(first.saturating_add(BATCH / 8));
-            let entries: Vec<Entry> =
-                reader.entries(first..next, left).map_while(Result::ok).collect();
-            let read: u64 = entries.iter().map(|entry| entry.payload.len() as u64 + 64).sum();
-            if read > left + BATCH && !taken.is_empty() {
-                // A large entry gets a batch of its own.
-                break;
-            }
-            if !entries.is_empty() {
-                taken.push(RewriteItem { log, content: RewriteContent::Entries(entries) });
-            } else if log.version().index.is_payload_lost(first)
-                && let Some(lack) = log.faulty_entry(first)
-            {
-                taken.push(RewriteItem { log, content: RewriteContent::Lost(lack) });
-            }
-            left = left.saturating_sub(read);
-            if left == 0 {
-                break;
-            }
-        }
-        taken
-    }
-
-    /// Each group's first live entry in a segment, if that entry is known to be faulty.
-    fn take_lost(&self, from: SegmentId) -> Vec<RewriteItem> {
-        let lost = |(log, (first, _)): (Arc<PublishedLog>, _)| {
-            let content = RewriteContent::Lost(log.faulty_entry(first)?);
-            Some(RewriteItem { log, content })
-        };
-        self.live_ranges(from, 0).filter_map(lost).collect()
-    }
+/// Each group's first live entry in a segment, if that entry is known to be faulty.
+fn faulty_items(wal: &Wal, from: SegmentId) -> Vec<RewriteItem> {
+    let items = live_ranges(wal, from, 0).filter_map(|(log, live)| {
+        let content = RewriteContent::Lost(log.faulty_entry(live.start)?);
+        Some(RewriteItem { log, content })
+    });
+    items.collect()
 }
 
 #[cfg(test)]

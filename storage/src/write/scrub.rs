@@ -6,6 +6,7 @@
 //! so that an existing bad sector causes an error rather than SIGBUS.
 
 use std::{
+    collections::BTreeMap,
     sync::{Arc, Weak},
     time::{Duration, Instant},
 };
@@ -14,15 +15,16 @@ use crate::{
     batch::{BATCH_HEADER_LEN, BadPayload, BatchHeader},
     error::{Error, Evidence, Reason, Result},
     fs::read_full,
+    layout::SegmentId,
     metrics,
-    options::ReadMode,
+    options::{Options, ReadMode},
     read::published::PublishedLog,
     segment::{
         Segment,
         header::BATCHES_OFFSET,
         scan::{Scan, ScanStep},
     },
-    write::Wal,
+    write::{Wal, wake::Wake},
 };
 
 /// The interval between checks for work.
@@ -30,62 +32,50 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// Each segment is scrubbed again after this interval.
 const RESCRUB_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
-/// When a segment was last scrubbed.
-struct ScrubRecord {
-    id: u64,
-    at: Instant,
-}
-
 /// The scrubber's thread.
 pub(crate) fn run(wal: &Weak<Wal>) {
-    let mut seen: Vec<ScrubRecord> = Vec::new();
+    let mut scrubbed_at: BTreeMap<SegmentId, Instant> = BTreeMap::new();
     let started = Instant::now();
-    loop {
-        let Some(wal) = wal.upgrade() else { return };
-        if wal.scrub_wake.is_stopped() {
-            return;
-        }
+    while let Some(wal) = wal.upgrade().filter(|wal| !wal.scrub_wake.is_stopped()) {
         wal.fs.close_idle();
-        let logs = wal.logs();
-        logs.iter().for_each(|log| log.retry_failed_reads(Instant::now()));
-        logs.iter().for_each(|log| log.faulty.warn_if_due());
-        let suspects: Vec<_> = logs.iter().flat_map(|log| log.faulty.take_suspects()).collect();
-        seen.retain(|s| !suspects.contains(&s.id));
-        let sealed = wal.sealed_segments();
-        seen.retain(|s| sealed.iter().any(|segment| segment.id() == s.id));
-        let due = sealed.iter().find(|segment| {
-            seen.iter()
-                .find(|s| s.id == segment.id())
-                .is_none_or(|s| s.at.elapsed() > RESCRUB_INTERVAL)
-        });
-        let oldest = seen.iter().map(|s| s.at.elapsed()).max();
-        let age = if due.is_some() { Some(started.elapsed()) } else { oldest };
-        metrics::oldest_unverified(age.unwrap_or_default());
-        let due = due.filter(|_| wal.options.scrub_rate > 0).cloned();
-        // Release the segments, so that trimmed ones can be recycled.
-        drop(sealed);
-        if let Some(segment) = due {
-            seen.retain(|s| s.id != segment.id());
-            wal.scrub_and_report(&segment);
-            seen.push(ScrubRecord { id: segment.id(), at: Instant::now() });
-            continue;
+        for log in wal.logs() {
+            log.retry_failed_reads(Instant::now());
+            log.faulty.warn_if_due();
+            log.faulty.take_suspects().iter().for_each(|id| _ = scrubbed_at.remove(id));
         }
-        if !wal.scrub_wake.wait(PAUSE) {
-            return;
+        let sealed = wal.sealed_segments();
+        scrubbed_at.retain(|id, _| sealed.iter().any(|segment| segment.id() == *id));
+        // This releases the other segments, so that trimmed ones can be recycled.
+        let due = sealed.into_iter().find(|segment| {
+            scrubbed_at.get(&segment.id()).is_none_or(|at| at.elapsed() > RESCRUB_INTERVAL)
+        });
+        let oldest = if due.is_some() { Some(&started) } else { scrubbed_at.values().min() };
+        metrics::oldest_unverified(oldest.map(Instant::elapsed).unwrap_or_default());
+        if let Some(segment) = due.filter(|_| wal.options.scrub_rate > 0) {
+            Scrubber::new(&wal).scrub_and_report(&segment);
+            scrubbed_at.insert(segment.id(), Instant::now());
+        } else {
+            wal.scrub_wake.wait(PAUSE);
         }
     }
 }
 
-impl Wal {
-    /// All sealed segments, oldest first.
-    pub(crate) fn sealed_segments(&self) -> Vec<Arc<Segment>> {
-        let writer = self.writer();
-        writer.stream.chain().iter().filter(|segment| segment.sealed().is_some()).cloned().collect()
+/// Verifies sealed segments for the groups that existed when it was created. It takes none of the
+/// engine's locks.
+pub(crate) struct Scrubber<'a> {
+    logs: Vec<Arc<PublishedLog>>,
+    options: &'a Options,
+    wake: &'a Wake,
+}
+
+impl<'a> Scrubber<'a> {
+    pub(crate) fn new(wal: &'a Wal) -> Self {
+        Self { logs: wal.logs(), options: &wal.options, wake: &wal.scrub_wake }
     }
 
     /// Scrubs a sealed segment, and reports the faulty entries to their groups.
     pub(crate) fn scrub_and_report(&self, segment: &Segment) {
-        let logs = self.logs();
+        let logs = &self.logs;
         logs.iter().for_each(|log| log.faulty.defer_warnings());
         if let Err(e) = self.scrub(segment, self.options.scrub_rate) {
             segment.mark_suspect();
@@ -94,11 +84,6 @@ impl Wal {
         }
         logs.iter().for_each(|log| log.faulty.warn_pending());
         logs.iter().for_each(|log| log.faulty.scrubbed(segment.id()));
-    }
-
-    /// The logs of all groups.
-    fn logs(&self) -> Vec<Arc<PublishedLog>> {
-        self.writer().groups.logs().cloned().collect()
     }
 
     /// Verifies a sealed segment at `rate` bytes per second. Damaged entries are read individually,
@@ -142,10 +127,10 @@ impl Wal {
                 metrics::scrubbed(read);
                 counted = scan.offset;
                 let due = Duration::from_secs_f64(ratio(scan.offset, rate));
-                while started.elapsed() < due && !self.scrub_wake.is_stopped() {
-                    self.scrub_wake.wait(due.saturating_sub(started.elapsed()));
+                while started.elapsed() < due && !self.wake.is_stopped() {
+                    self.wake.wait(due.saturating_sub(started.elapsed()));
                 }
-                if self.scrub_wake.is_stopped() {
+                if self.wake.is_stopped() {
                     return Ok(());
                 }
             }
@@ -163,11 +148,11 @@ impl Wal {
 
     /// Reads the live entries among a batch's damaged payloads, which records them as faulty.
     fn record_faulty(&self, bad: &[BadPayload]) {
-        for log in self.logs() {
+        for log in &self.logs {
             let version = log.version();
-            let window = version.state.first..version.state.next;
-            let own = bad.iter().filter(|bad| bad.number == log.number).map(|bad| bad.id);
-            for id in own.filter(|id| window.contains(&id.index)) {
+            let live = version.state.first..version.state.next;
+            let ids = bad.iter().filter(|bad| bad.number == log.number).map(|bad| bad.id);
+            for id in ids.filter(|id| live.contains(&id.index)) {
                 if version.index.id(id.index) == Some(id) {
                     let _ = log.read(&version, id.index);
                 }
@@ -178,11 +163,11 @@ impl Wal {
     /// Finds the next batch after the damage at `offset` that any group's index refers to. Returns
     /// its offset and the preceding sequence number. The skipped entries are read individually.
     fn next_row(&self, segment: &Segment, offset: u64) -> Option<(u64, u64)> {
-        self.logs().iter().filter_map(|log| next_row(log, segment, offset)).min()
+        self.logs.iter().filter_map(|log| next_row(log, segment, offset)).min()
     }
 }
 
-/// Like [`Wal::next_row`], for one group.
+/// Like [`Scrubber::next_row`], for one group.
 fn next_row(log: &PublishedLog, segment: &Segment, offset: u64) -> Option<(u64, u64)> {
     let version = log.version();
     let (mut at, hi) = version.index.span(segment.id(), version.state.first)?;

@@ -16,68 +16,29 @@
 //! INVARIANT: a failure before the rename leaves the old segment unchanged. Once the rename has
 //! been issued, whatever its result, the old segment is never written again.
 
-pub(crate) mod create;
+pub(super) mod create;
+mod handover;
 pub(crate) mod standby;
 mod verify;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::sync::{Arc, MutexGuard};
 
-use self::create::{CreateError, CreatedSegment, GroupSeed, SegmentFactory, SuccessorPlan};
+use self::{
+    create::{CreateError, CreatedSegment, SegmentFactory, SuccessorPlan},
+    handover::{GroupVersions, Handover, replay_tail},
+};
 use crate::{
-    batch::{
-        groups::{GroupNumber, SharedState, corruption::GroupCorruption},
-        hard_state::GroupHardState,
-        state::LogState,
-    },
     error::{Error, Result},
-    fs::{Access, Dir, SyncPoint},
-    group::{
-        ReplayedChange, SpaceClass, Version, for_each_change, index::file::SegmentIdentity,
-        retention::Release,
-    },
+    fs::{Access, Dir, Fs, SyncPoint},
+    group::{SpaceClass, format::Format},
     layout::{SegmentId, segment_name},
     metrics,
     options::Options,
-    read::batch_cache::{CachedBatch, DurablePoint, ReplacedVersions},
-    segment::{
-        Segment,
-        header::{Predecessor, SegmentHeader},
-        segment_path,
-    },
-    stream::{WrittenBatch, stall::IoSlot},
-    write::{SyncGuard, Wal, Writer, registry::RegisteredGroup, tasks::Rotation},
+    read::batch_cache::DurablePoint,
+    segment::{Segment, build::BlankFile},
+    stream::stall::IoSlot,
+    write::{Wal, Writer, index_files::Rotation},
 };
-
-/// The point at which a successor takes over, and the predecessor that its header refers to.
-pub(crate) struct Handover {
-    pub(crate) sealed_at: DurablePoint,
-    /// The batches after `sealed_at`, which the successor copies.
-    pub(crate) tail: Vec<CachedBatch>,
-    pub(crate) predecessor: Option<Predecessor>,
-}
-
-impl Handover {
-    /// Whether the successor follows `old`, as opposed to replacing it.
-    fn has_predecessor(&self, old: &Segment) -> bool {
-        self.predecessor.is_some_and(|pred| pred.id == old.id())
-    }
-
-    fn tail_len(&self) -> u64 {
-        self.tail.iter().map(|cached| cached.bytes.len() as u64).sum()
-    }
-
-    /// The versions at the sealed length, for the groups that wrote in the tail.
-    fn at_sealed_len(&self) -> BTreeMap<GroupNumber, Arc<Version>> {
-        let mut first = BTreeMap::new();
-        for (number, version) in self.tail.iter().flat_map(|cached| cached.before.all()) {
-            first.entry(*number).or_insert_with(|| Arc::clone(version));
-        }
-        first
-    }
-}
 
 /// The most bytes of batches that an open copies in order to replace the newest segment.
 pub(crate) fn replace_max(options: &Options) -> u64 {
@@ -85,427 +46,274 @@ pub(crate) fn replace_max(options: &Options) -> u64 {
     if options.carry { options.reserve().min(96 << 10) } else { 0 }
 }
 
-impl Wal {
-    fn factory(&self) -> SegmentFactory<'_> {
-        SegmentFactory { fs: &*self.fs, options: &self.options, log_id: self.log_id }
+/// Creates successors. It holds the sync lock and the writer lock, so nothing else writes or syncs.
+pub(crate) struct Rotator<'a> {
+    wal: &'a Wal,
+    writer: MutexGuard<'a, Writer>,
+    _sync_guard: MutexGuard<'a, ()>,
+    /// The successor's format.
+    format: Format,
+}
+
+/// A successor that is durable under its final name, but not in use yet.
+struct Successor {
+    created: CreatedSegment,
+    groups: Vec<GroupVersions>,
+    /// The oldest segment that is needed with it.
+    oldest: SegmentId,
+}
+
+impl<'a> Rotator<'a> {
+    pub(super) fn new(
+        wal: &'a Wal,
+        sync_guard: MutexGuard<'a, ()>,
+        writer: MutexGuard<'a, Writer>,
+    ) -> Self {
+        Self { wal, format: writer.format(), writer, _sync_guard: sync_guard }
     }
 
-    /// Switches to a new segment.
-    pub(crate) fn rotate(&self, need: SpaceClass) -> Result<()> {
-        self.rotate_from(&self.sync_lock(), &mut self.writer(), need)
-    }
-
-    /// Rotates if `left` is still active, so that concurrent callers create only one segment.
-    pub(super) fn rotate_if_active(&self, left: SegmentId, need: SpaceClass) -> Result<()> {
-        let (sync_guard, mut writer) = (self.sync_lock(), self.writer());
-        if writer.stream.active().id() != left {
-            return Ok(());
-        }
-        self.rotate_from(&sync_guard, &mut writer, need)
-    }
-
-    /// Switches to the multi-group format by rotating to a segment in that format.
-    ///
-    /// # Errors
-    /// As [`Self::rotate`]. The directory then remains a single log.
-    pub(crate) fn enable_groups(&self) -> Result<()> {
-        let (sync_guard, mut writer) = (self.sync_lock(), self.writer());
-        if writer.groups.is_multi_group() {
-            return Ok(());
-        }
-        writer.groups.enable_groups(true);
-        let created = self.rotate_from(&sync_guard, &mut writer, SpaceClass::Vote);
-        if !writer.stream.active().header.groups {
-            writer.groups.enable_groups(false);
-        }
-        created
-    }
-
-    fn rotate_from(
-        &self,
-        sync_guard: &SyncGuard<'_>,
-        writer: &mut Writer,
-        need: SpaceClass,
-    ) -> Result<()> {
-        let _span = tracing::debug_span!("rotate", from = writer.stream.active().id()).entered();
-        writer.stream.check_poison()?;
-        if writer.stream.halted().is_some() {
-            return self.switch_to_successor(writer, self.after_failure(writer), need);
+    /// Switches to a new segment, for a write of the given class.
+    pub(crate) fn rotate(mut self, class: SpaceClass) -> Result<()> {
+        let _span = tracing::debug_span!("rotate", from = self.active().id()).entered();
+        let stream = &mut self.writer.stream;
+        stream.check_poison()?;
+        if stream.halted().is_some() {
+            return self.switch(self.after_failure(), class);
         }
         let started = std::time::Instant::now();
-        if writer.stream.flush().is_err() {
-            return self.replace_failed_segment(sync_guard, writer);
+        if stream.flush().is_err() {
+            return self.replace_failed_segment();
         }
-        if writer.stream.offsets().is_dirty() {
+        if stream.offsets().is_dirty() {
             // DURABILITY: the successor's header will record that this whole segment is durable.
-            if let Err(e) = self.sync_file(writer.stream.active(), SyncPoint::Seal) {
-                return self.sync_failed(sync_guard, writer, &e);
+            if let Err(e) = self.wal.sync_file(stream.active(), SyncPoint::Seal) {
+                return self.recover_from_failed_sync(&e);
             }
-            let covered = writer.stream.offsets().sync_coverage();
-            drop(self.synced(writer, covered));
+            let covered = stream.offsets().sync_coverage();
+            drop(self.wal.synced(&mut self.writer, covered));
         }
-        if self.is_removed(writer) {
-            return self.restore(writer);
+        if self.is_removed() {
+            return self.restore();
         }
-        let offsets = writer.stream.offsets();
-        let point = DurablePoint { end: offsets.end(), seq: offsets.seq() };
-        let predecessor = predecessor_of(&writer.stream.active().header, point);
-        let next = Handover { sealed_at: point, tail: Vec::new(), predecessor };
-        self.switch_to_successor(writer, next, need)?;
+        let offsets = self.writer.stream.offsets();
+        let end = DurablePoint { end: offsets.end(), seq: offsets.seq() };
+        self.switch(Handover::sealing(self.active(), end, Vec::new()), class)?;
         metrics::rotated(started.elapsed());
         Ok(())
     }
 
-    /// Switches to a new segment after a failed write or sync, copying the tail from memory. The
-    /// caller holds the sync lock.
-    pub(crate) fn replace_failed_segment(
-        &self,
-        _sync_guard: &SyncGuard<'_>,
-        writer: &mut Writer,
-    ) -> Result<()> {
-        self.switch_to_successor(writer, self.after_failure(writer), SpaceClass::Reclaim)
+    /// Rotates if `segment` is still active, so that concurrent callers create only one successor.
+    pub(super) fn rotate_if_active(self, segment: SegmentId, class: SpaceClass) -> Result<()> {
+        if self.active().id() == segment { self.rotate(class) } else { Ok(()) }
     }
 
-    /// A successor that copies every batch which a failed writeback may have damaged.
-    fn after_failure(&self, writer: &Writer) -> Handover {
-        writer.stream.active().mark_suspect();
-        let (point, tail) = self.read_shared.recent().since(writer.stream.offsets().sealable_end());
-        Handover {
-            sealed_at: point,
-            tail,
-            predecessor: predecessor_of(&writer.stream.active().header, point),
+    /// Rotates to a segment in the given format, unless the active one has it.
+    ///
+    /// # Errors
+    /// `Full`, `Io`, `Poisoned`. The directory then keeps its format.
+    pub(crate) fn upgrade(self, format: Format) -> Result<()> {
+        if self.format == format {
+            Ok(())
+        } else {
+            Self { format, ..self }.rotate(SpaceClass::Vote)
         }
-    }
-
-    /// A successor that replaces the active segment and copies all of its batches. None if they
-    /// exceed `max` bytes or are not all in memory.
-    fn replacement(&self, writer: &Writer, max: u64) -> Option<Handover> {
-        let (point, tail) = self.read_shared.recent().all(max)?;
-        Some(Handover {
-            sealed_at: point,
-            tail,
-            predecessor: writer.stream.active().header.predecessor,
-        })
     }
 
     /// Creates the segment that commits an open. If `replaces`, it replaces the newest segment, so
     /// that restarts do not accumulate small files.
-    pub(crate) fn begin_after_open(&self, replaces: bool) -> Result<()> {
-        let (_sync_guard, mut writer) = (self.sync_lock(), self.writer());
-        let next = replaces.then(|| self.replacement(&writer, u64::MAX)).flatten();
-        let next = next.unwrap_or_else(|| self.after_failure(&writer));
-        self.switch_to_successor(&mut writer, next, SpaceClass::Vote)
+    pub(crate) fn commit_open(mut self, replaces: bool) -> Result<()> {
+        let replacement = replaces.then(|| self.replacement(u64::MAX)).flatten();
+        self.switch(replacement.unwrap_or_else(|| self.after_failure()), SpaceClass::Vote)
     }
 
-    /// Whether another program has deleted the active segment's file. Its contents would be lost
-    /// when the process exits, even though syncs succeed.
-    fn is_removed(&self, writer: &Writer) -> bool {
-        let name = segment_name(writer.stream.active().id());
-        self.fs.open(Dir::Root, &name, Access::Read).is_err_and(|e| is_missing(&e))
+    /// Switches to a new segment after a failed write or sync, copying the tail from memory.
+    pub(super) fn replace_failed_segment(&mut self) -> Result<()> {
+        self.switch(self.after_failure(), SpaceClass::Reclaim)
+    }
+
+    /// Replaces the active segment after a failed sync, or poisons the log if that fails too.
+    pub(super) fn recover_from_failed_sync(mut self, e: &Error) -> Result<()> {
+        tracing::error!(error = %e, segment = self.active().id(), "sync failed");
+        metrics::sync_failed();
+        self.writer.stream.mark_unwritable(e.to_string());
+        self.replace_failed_segment()
+            .inspect_err(|next| self.wal.poison(&mut self.writer, format!("{e}; then {next}")))
+    }
+
+    /// Restores the active segment if another program has deleted its file.
+    pub(super) fn restore_if_removed(self) -> Result<()> {
+        let is_removed = self.writer.stream.halted().is_none() && self.is_removed();
+        if is_removed { self.restore() } else { Ok(()) }
+    }
+
+    fn active(&self) -> &Arc<Segment> {
+        self.writer.stream.active()
+    }
+
+    fn is_removed(&self) -> bool {
+        is_removed(&*self.wal.fs, self.active().id())
     }
 
     /// Replaces a deleted active segment if all of its batches are in memory, or poisons the log.
-    fn restore(&self, writer: &mut Writer) -> Result<()> {
-        let path = segment_path(&*self.fs, writer.stream.active().id());
-        if let Some(next) = self.replacement(writer, u64::MAX) {
-            let path = path.display();
+    fn restore(mut self) -> Result<()> {
+        let path = self.active().path.display().to_string();
+        if let Some(replacement) = self.replacement(u64::MAX) {
             tracing::error!(%path, "active segment was deleted externally; rewriting it from memory");
-            return self.switch_to_successor(writer, next, SpaceClass::Reclaim);
+            return self.switch(replacement, SpaceClass::Reclaim);
         }
-        let why = format!("{} was deleted externally and its contents are lost", path.display());
-        self.poison(writer, why.clone());
+        let why = format!("{path} was deleted externally and its contents are lost");
+        self.wal.poison(&mut self.writer, why.clone());
         Err(Error::Poisoned { why })
     }
 
-    /// Checks that the active segment's file still exists, and restores it if not.
-    pub(crate) fn check_name(&self) -> Result<()> {
-        if !self.is_removed(&self.writer()) {
-            return Ok(());
-        }
-        let _sync_guard = self.sync_lock();
-        let mut writer = self.writer();
-        let removed = writer.stream.halted().is_none() && self.is_removed(&writer);
-        if removed { self.restore(&mut writer) } else { Ok(()) }
+    /// A handover that copies every batch which a failed writeback may have damaged.
+    fn after_failure(&self) -> Handover {
+        self.active().mark_suspect();
+        let limit = self.writer.stream.offsets().sealable_end();
+        let (sealed_at, tail) = self.wal.read_shared.recent().since(limit);
+        Handover::sealing(self.active(), sealed_at, tail)
+    }
+
+    /// A handover that replaces the active segment and copies all of its batches. None if they
+    /// exceed `max` bytes or are not all in memory.
+    fn replacement(&self, max: u64) -> Option<Handover> {
+        let (sealed_at, tail) = self.wal.read_shared.recent().all(max)?;
+        Some(Handover { sealed_at, tail, predecessor: self.active().header.predecessor })
     }
 
     /// Creates the successor and switches to it.
-    fn switch_to_successor(
-        &self,
-        writer: &mut Writer,
-        next: Handover,
-        need: SpaceClass,
-    ) -> Result<()> {
-        let _io = self.read_shared.pending_io.begin(IoSlot::Writer);
-        if !self.options.background {
-            writer.file_pool.ballast.audit();
-        }
-        // The standby files have the first claim on any free space.
-        let restocked = self.restock_standby(writer, writer.state_len);
-        let lacks_standby = restocked.is_err() && writer.file_pool.ballast.standby_count() < 2;
-        let made = match restocked {
-            Err(e) if lacks_standby => Err(CreateError::BeforeRename(e)),
-            _ if writer.full.is_some() && need != SpaceClass::Entries => {
-                Err(CreateError::BeforeRename(
-                    self.no_room("the disk is full; trim or free disk space"),
-                ))
-            }
-            _ => self.begin_in_free_space(writer, &next),
-        };
-        let is_full = matches!(made, Err(CreateError::BeforeRename(Error::Full { .. })));
-        let made = match made {
-            Err(CreateError::BeforeRename(full)) if is_full => {
-                self.begin_in_standby(writer, next, need, full)
-            }
-            made => made.map(|(logs, created)| (next, logs, created)),
-        };
-        let (next, logs, created) = made.map_err(|failure| match failure {
+    fn switch(&mut self, mut handover: Handover, class: SpaceClass) -> Result<()> {
+        let wal = self.wal;
+        let _io = wal.read_shared.pending_io.begin(IoSlot::Writer);
+        let Writer { space, stream, .. } = &mut *self.writer;
+        let admitted = space.admit_new_file(stream, class).map_err(CreateError::BeforeRename);
+        let (successor, is_standby) =
+            match admitted.and_then(|()| self.create_in_free_space(&handover)) {
+                Err(CreateError::BeforeRename(full @ Error::Full { .. })) => {
+                    (self.create_in_standby(&mut handover, class, full), true)
+                }
+                successor => (successor, false),
+            };
+        let successor = successor.map_err(|failure| match failure {
             CreateError::BeforeRename(e) => e,
             CreateError::AfterRename(e) => {
-                self.poison(writer, e.to_string());
+                wal.poison(&mut self.writer, e.to_string());
                 e
             }
         })?;
-        let (copied, written) = (next.tail_len(), writer.stream.offsets().end());
-        let seals = next.has_predecessor(writer.stream.active());
-        self.adopt(writer, next, logs, created);
-        if let Some(full) = &mut writer.full {
-            full.has_rotated = is_full;
+        let written = self.writer.stream.offsets().end();
+        let may_shrink = handover.seals(self.active()) && !wal.deleter.is_held();
+        self.adopt(&handover, successor);
+        let Writer { space, stream, .. } = &mut *self.writer;
+        let standby_used = is_standby.then(|| handover.tail_len());
+        space.record_rotation(stream, standby_used, may_shrink.then_some(written));
+        if !wal.options.background {
+            wal.indexes.write_pending();
         }
-        self.set_standby_used(writer, is_full.then_some(copied));
-        if self.restock(writer).is_err() {
-            self.set_full(writer);
-            if seals {
-                self.release_sealed_tail(writer, written);
-                let _ = self.restock(writer);
-            }
-        }
-        if !self.options.background {
-            self.write_indexes(writer);
-        }
-        self.wake.now();
+        wal.worker_wake.now();
         Ok(())
     }
 
     /// Creates the successor in a preallocated, recycled or new file.
-    fn begin_in_free_space(
-        &self,
-        writer: &mut Writer,
-        next: &Handover,
-    ) -> Result<(SuccessorLogs, CreatedSegment), CreateError> {
-        let logs = SuccessorLogs::of(writer, next);
-        let plan = logs.plan(writer, next);
-        let mut made =
-            self.factory().create(&plan, writer.file_pool.take(writer.stream.active().id()), None);
-        if matches!(&made, Err(CreateError::BeforeRename(e)) if e.is_not_found()) {
+    fn create_in_free_space(&mut self, handover: &Handover) -> Result<Successor, CreateError> {
+        let active = self.active().id();
+        let blank = self.writer.space.file_pool().take(active);
+        let mut successor = self.create(handover, blank, None);
+        if matches!(&successor, Err(CreateError::BeforeRename(e)) if e.is_not_found()) {
             // Another program has deleted the preallocated file.
-            made = self.factory().create(&plan, None, None);
+            successor = self.create(handover, None, None);
         }
-        if matches!(&made, Err(CreateError::BeforeRename(Error::Full { .. })))
-            && writer.file_pool.release_all()
+        if matches!(&successor, Err(CreateError::BeforeRename(Error::Full { .. })))
+            && self.writer.space.file_pool().release_all()
         {
-            made = self.factory().create(&plan, None, None);
+            successor = self.create(handover, None, None);
         }
-        made.map(|created| (logs, created))
+        successor
     }
 
-    /// Switches the writer and the readers to a successor that is durable under its final name.
-    fn adopt(
+    /// Writes the successor; see [`SegmentFactory::create`] for `blank` and `room`.
+    fn create(
         &self,
-        writer: &mut Writer,
-        next: Handover,
-        logs: SuccessorLogs,
-        created: CreatedSegment,
-    ) {
-        let point = (next.sealed_at.end, next.sealed_at.seq);
-        let old = Arc::clone(writer.stream.active());
-        let segment = created.segment;
-        let is_multi_group = segment.header.groups;
-        writer.stream.switch_segment(point, Arc::clone(&segment));
-        // Replay the tail for the groups that wrote in it. Other groups advance lazily.
-        let replayed = logs.at_seal.iter().map(|(&number, (at_seal, state))| {
-            (number, Version { state: state.clone(), ..at_seal.in_successor(&segment) })
-        });
-        let mut replayed: BTreeMap<GroupNumber, Version> = replayed.collect();
-        let state = DurablePoint { end: created.state_end, seq: next.sealed_at.seq };
-        let mut tail = Vec::with_capacity(created.copied.len());
-        // For a corrupt group, only rewritten entries are replayed.
-        let corrupt = logs
-            .newest
-            .iter()
-            .filter(|log| log.corruption.is_some_and(|corruption| corruption.is_permanent()));
-        let corrupt: BTreeSet<GroupNumber> = corrupt.map(|log| log.number).collect();
-        for WrittenBatch { segment, offset, end, seq, bytes } in created.copied {
-            let mut replaced = ReplacedVersions::default();
-            for_each_change(&bytes.contiguous(), is_multi_group, |number, change| {
-                let applies =
-                    matches!(change, ReplayedChange::Rewrite(_)) || !corrupt.contains(&number);
-                // Groups that have since been removed are skipped.
-                if let Some(last) = replayed.get_mut(&number).filter(|_| applies) {
-                    let after = last.after_copy(&change, seq, offset);
-                    replaced.and(number, Arc::new(std::mem::replace(last, after)));
-                }
-            });
-            tail.push(CachedBatch { segment, offset, end, seq, bytes, before: replaced });
+        handover: &Handover,
+        blank: Option<BlankFile>,
+        room: Option<u64>,
+    ) -> Result<Successor, CreateError> {
+        let (Wal { fs, options, log_id, .. }, writer) = (self.wal, &*self.writer);
+        let id = self.active().id() + 1;
+        // A repair falls back on the predecessor, so it is kept even without live entries. On a
+        // full disk, a replacement releases it: the replaced segment cannot be sealed to take that
+        // role.
+        let needs_space = writer.space.is_full() && !handover.seals(self.active());
+        let kept = handover.predecessor.map(|predecessor| predecessor.id);
+        let kept = kept.filter(|&id| id >= writer.retention.oldest() && !needs_space);
+        let oldest = writer.groups.oldest_live(kept.unwrap_or(id));
+        let groups = handover.versions(&writer.groups);
+        let plan = SuccessorPlan {
+            id,
+            format: self.format,
+            predecessor: handover.predecessor,
+            at_seal: groups.iter().map(|group| group.row(&group.at_seal)).collect(),
+            newest: groups.iter().map(|group| group.row(&group.newest)).collect(),
+            shared: writer.groups.shared_state(oldest),
+            seq: handover.sealed_at.seq,
+            tail: &handover.tail,
+            batch_max_min: writer.stream.batch_max_min(),
+        };
+        let factory = SegmentFactory { fs: &**fs, options, log_id: *log_id };
+        Ok(Successor { created: factory.create(&plan, blank, room)?, groups, oldest })
+    }
+
+    /// Switches the writer and the readers to the successor, and deletes the obsolete files.
+    fn adopt(&mut self, handover: &Handover, successor: Successor) {
+        let Successor { created, groups, oldest } = successor;
+        let CreatedSegment { segment, state_end, copied } = created;
+        let DurablePoint { end, seq } = handover.sealed_at;
+        let (wal, old) = (self.wal, Arc::clone(self.active()));
+        self.writer.stream.switch_segment((end, seq), Arc::clone(&segment));
+        let (tail, versions) = replay_tail(&groups, &segment, copied);
+        let base = DurablePoint { end: state_end, seq };
+        wal.read_shared.recent().switch_segment(end, (segment.id(), base), tail);
+        // The groups that did not write in the tail advance lazily.
+        versions.into_iter().for_each(|(log, version)| log.publish(Arc::new(version)));
+        let last_seq = self.writer.stream.offsets().seq();
+        wal.watermark.advance(last_seq);
+        let sealed = handover.seals(&old).then(|| Arc::clone(&old));
+        if sealed.is_none() {
+            self.retire(&old);
         }
-        self.read_shared.recent().switch_segment(next.sealed_at.end, (segment.id(), state), tail);
-        for (number, last) in replayed {
-            let Some(log) = writer.groups.log(number) else { continue };
-            // Only the entries' locations change, so keep the newest state.
-            let state = log.version().state.clone();
-            log.publish(Arc::new(Version { state, ..last }));
-        }
-        let seq = writer.stream.offsets().seq();
-        self.watermark.advance(seq);
-        let old_one = next
-            .has_predecessor(&old)
-            .then(|| (Arc::clone(&old), SegmentIdentity::of(&old.header, point)));
-        if old_one.is_none() {
-            self.retire(writer, &old);
-        }
-        writer.tasks.rotations.push(Rotation { old: old_one, logs: logs.into_at_seal() });
-        if !(is_multi_group && self.options.background) || writer.full.is_some() {
+        let writer = &mut *self.writer;
+        let versions = groups.into_iter().map(|group| (group.log.number, group.at_seal)).collect();
+        writer.tasks.record_rotation(Rotation { sealed, versions });
+        if writer.groups.count() == 1 || !wal.options.background || writer.space.is_full() {
             // This is cheap, or there is no worker, or the old files must be closed right away.
-            writer.advance_groups(0, usize::MAX);
-            if is_multi_group {
-                drop(self.read_shared.recent().take_versions());
-            }
-            let rotations = std::mem::take(&mut writer.tasks.rotations);
-            writer
-                .tasks
-                .unindexed
-                .extend(rotations.into_iter().filter_map(Rotation::into_pending_index));
+            writer.groups.advance(0, usize::MAX, &segment);
+            wal.indexes.enqueue_sealed(writer.tasks.take_rotations());
         }
-        self.release_files(writer, created.shared);
+        writer.groups.record_marker(last_seq);
+        writer.retention.record_rotation(oldest);
+        wal.delete_obsolete(writer);
     }
 
-    /// Deletes the files that the new State has made obsolete. `shared` is its record for groups.
-    fn release_files(&self, writer: &mut Writer, shared: Option<SharedState>) {
-        let seq = writer.stream.offsets().seq();
-        if shared.is_none() && writer.full.is_some() {
-            // An earlier trim may have emptied the segment that was active then.
-            let LogState { first, next, .. } = self.group0.version().state;
-            // A trim does not account for a copied truncation, and no later trim would follow.
-            let release = if first == next {
-                Release::Empty(writer.stream.active().id())
-            } else {
-                Release::Trim(first)
-            };
-            writer.retention.record(seq, release);
-        }
-        writer.retention.prove(seq, writer.stream.chain());
-        if let Some(shared) = shared {
-            writer.groups.record_new_segment(shared, seq);
-            writer.retention.oldest = shared.oldest_segment;
-        }
-        writer.tasks.has_released = false;
-        writer.tasks.rotation_errors.clear();
-        writer.tasks.is_exhausted &= writer.full.is_some();
-        self.delete_obsolete(writer);
-    }
-
-    /// Recycles a replaced segment as a standby file, or queues it for deletion.
-    fn retire(&self, writer: &mut Writer, old: &Arc<Segment>) {
-        writer.stream.remove_replaced(old.id());
+    /// Recycles a replaced segment as a standby file, or deletes it.
+    fn retire(&mut self, old: &Arc<Segment>) {
+        let Writer { stream, space, .. } = &mut *self.writer;
+        stream.remove_replaced(old.id());
         let name = segment_name(old.id());
         // DURABILITY: no directory sync: if the name reappears, the chain skips it and the next
         // open deletes it.
         let is_gone = old.mark_unlinked().is_ok()
-            && (writer.full.is_some()
-                && writer.file_pool.ballast.recycle(&name, old.disk_len(), Some(old))
-                || self.fs.unlink(Dir::Root, &name).is_ok());
+            && (space.is_full() && space.ballast().recycle(&name, old.disk_len(), Some(old))
+                || self.wal.fs.unlink(Dir::Root, &name).is_ok());
         if !is_gone {
             old.mark_suspect();
-            writer.tasks.undeleted.push(Arc::clone(old));
+            self.wal.deleter.enqueue(Arc::clone(old));
         }
     }
 }
 
-/// The groups' logs, from which a successor's State is built.
-pub(super) struct SuccessorLogs {
-    /// All existing groups, in order of their numbers.
-    newest: Vec<CurrentLog>,
-    /// For groups that wrote in the tail: the version at the sealed length, and its state combined
-    /// with the newest hard state.
-    at_seal: BTreeMap<GroupNumber, (Arc<Version>, LogState)>,
-}
-
-/// A group's newest version.
-struct CurrentLog {
-    number: GroupNumber,
-    key: u64,
-    corruption: Option<GroupCorruption>,
-    log: Arc<Version>,
-}
-
-impl SuccessorLogs {
-    fn of(writer: &Writer, next: &Handover) -> Self {
-        let newest = |RegisteredGroup { key, log, corruption, .. }: &RegisteredGroup| CurrentLog {
-            number: log.number,
-            key: *key,
-            corruption: *corruption,
-            log: log.version(),
-        };
-        let newest: Vec<CurrentLog> = writer.groups.all().map(newest).collect();
-        let at_seal = next.at_sealed_len().into_iter().filter_map(|(number, at_seal)| {
-            let at = newest.binary_search_by_key(&number, |newest| newest.number).ok()?;
-            let newest = &newest[at].log.state;
-            let mut state = LogState { maybe_lost: newest.maybe_lost, ..at_seal.state.clone() };
-            GroupHardState::of(newest).copy_to(&mut state);
-            Some((number, (at_seal, state)))
-        });
-        Self { at_seal: at_seal.collect(), newest }
-    }
-
-    fn plan<'a>(&'a self, writer: &Writer, next: &'a Handover) -> SuccessorPlan<'a> {
-        let seed = |&CurrentLog { number, key, corruption, ref log }: &'a CurrentLog| {
-            let at_seal = self.at_seal.get(&number);
-            GroupSeed {
-                number,
-                key,
-                corruption,
-                last_write_seqs: (at_seal.map_or(log.seq, |(at_seal, _)| at_seal.seq), log.seq),
-                state: at_seal.map_or(&log.state, |(_, state)| state),
-                newest: &log.state,
-            }
-        };
-        let id = writer.stream.active().id() + 1;
-        // A repair falls back on the predecessor, so it is kept even without live entries. On a
-        // full disk, a replacement releases it: the replaced segment cannot be sealed to take that
-        // role.
-        let needs_space = writer.full.is_some() && !next.has_predecessor(writer.stream.active());
-        let predecessor =
-            next.predecessor.filter(|pred| pred.id >= writer.retention.oldest && !needs_space);
-        SuccessorPlan {
-            id,
-            predecessor: next.predecessor,
-            groups: self.newest.iter().map(seed).collect(),
-            shared: writer.groups.next_shared(predecessor.map_or(id, |pred| pred.id)),
-            seq: next.sealed_at.seq,
-            tail: &next.tail,
-            batch_max_min: writer.stream.batch_max_min(),
-        }
-    }
-
-    /// All groups' versions at the sealed length.
-    fn into_at_seal(mut self) -> Vec<(GroupNumber, Arc<Version>)> {
-        let log = |CurrentLog { number, log, .. }| {
-            let at_seal = self.at_seal.remove(&number);
-            (number, at_seal.map_or(log, |(at_seal, _)| at_seal))
-        };
-        self.newest.into_iter().map(log).collect()
-    }
-}
-
-fn is_missing(e: &std::io::Error) -> bool {
-    e.kind() == std::io::ErrorKind::NotFound
-}
-
-/// The predecessor record for the segment with `header`, sealed at `point`.
-fn predecessor_of(header: &SegmentHeader, point: DurablePoint) -> Option<Predecessor> {
-    Some(Predecessor {
-        id: header.id,
-        salt: header.salt,
-        sealed_len: point.end,
-        last_seq: point.seq,
-    })
+/// Whether a segment's file is missing. If another program deletes the active segment, its contents
+/// are lost when the process exits, even though syncs succeed.
+pub(super) fn is_removed(fs: &dyn Fs, id: SegmentId) -> bool {
+    let file = fs.open(Dir::Root, &segment_name(id), Access::Read);
+    file.is_err_and(|e| e.kind() == std::io::ErrorKind::NotFound)
 }

@@ -9,7 +9,7 @@ use crate::{
     read::batch_cache::CachedBatch,
     segment::Segment,
     stream::{Unwritable, offsets::SyncCoverage, stall::IoSlot},
-    write::{SyncGuard, Wal, Writer},
+    write::{Wal, Writer, successor::Rotator},
 };
 
 impl Wal {
@@ -25,7 +25,9 @@ impl Wal {
             match writer.stream.begin_sync() {
                 Ok(Some(begun)) => begun,
                 Ok(None) => return Ok(()),
-                Err(Unwritable) => return self.replace_failed_segment(&sync_guard, &mut writer),
+                Err(Unwritable) => {
+                    return Rotator::new(self, sync_guard, writer).replace_failed_segment();
+                }
             }
         };
         let started = std::time::Instant::now();
@@ -36,7 +38,7 @@ impl Wal {
         let mut writer = self.writer();
         let evicted = match result {
             Ok(()) => self.synced(&mut writer, covered),
-            Err(e) => return self.sync_failed(&sync_guard, &mut writer, &e),
+            Err(e) => return Rotator::new(self, sync_guard, writer).recover_from_failed_sync(&e),
         };
         // If there are waiters, the next sync starts immediately and flushes the buffer.
         if !self.watermark.is_awaited()
@@ -45,43 +47,38 @@ impl Wal {
             // This sync succeeded. The buffered batches are copied to a successor, now or by the
             // next sync.
             tracing::warn!(error = %e, "failed to write buffered batches; rotating");
-            let _ = self.replace_failed_segment(&sync_guard, &mut writer);
+            let _ = Rotator::new(self, sync_guard, writer).replace_failed_segment();
+            return Ok(());
         }
         drop(writer);
         drop(evicted);
         Ok(())
     }
 
+    /// Like [`Self::sync`], and then writes and syncs a marker that proves the last batch durable.
+    pub(crate) fn sync_with_marker(&self) -> Result<()> {
+        self.sync()?;
+        let mut writer = self.writer();
+        writer.stream.check_poison()?;
+        let offsets = writer.stream.offsets();
+        if offsets.synced_marker_seq() >= offsets.seq() || !writer.write_marker()? {
+            return Ok(());
+        }
+        drop(writer);
+        // DURABILITY: the marker, so that damage to the last batch is not taken for a torn write.
+        self.sync()
+    }
+
     /// Records a successful sync. Returns the batches evicted from the cache, which the caller
     /// drops after releasing the lock.
-    pub(crate) fn synced(&self, writer: &mut Writer, covered: SyncCoverage) -> Vec<CachedBatch> {
+    pub(super) fn synced(&self, writer: &mut Writer, covered: SyncCoverage) -> Vec<CachedBatch> {
         writer.stream.synced(covered);
         let evicted = self.read_shared.evict(writer.stream.offsets().stable_end());
         self.watermark.advance(covered.seq);
-        if writer
-            .retention
-            .prove(writer.stream.offsets().synced_marker_seq(), writer.stream.chain())
-        {
+        if writer.retention.prove(writer.stream.offsets().synced_marker_seq()) {
             self.delete_obsolete(writer);
         }
         evicted
-    }
-
-    /// Replaces the active segment after a failed sync, or poisons the log if that fails too.
-    pub(crate) fn sync_failed(
-        &self,
-        sync_guard: &SyncGuard<'_>,
-        writer: &mut Writer,
-        e: &Error,
-    ) -> Result<()> {
-        tracing::error!(error = %e, segment = writer.stream.active().id(), "sync failed");
-        metrics::sync_failed();
-        writer.stream.mark_unwritable(e.to_string());
-        if let Err(next) = self.replace_failed_segment(sync_guard, writer) {
-            self.poison(writer, format!("{e}; then {next}"));
-            return Err(next);
-        }
-        Ok(())
     }
 
     pub(crate) fn poison(&self, writer: &mut Writer, why: String) {
@@ -91,7 +88,7 @@ impl Wal {
     }
 
     /// Calls fdatasync, unless a crash test omits this sync point.
-    pub(crate) fn sync_file(&self, segment: &Segment, point: SyncPoint) -> Result<()> {
+    pub(super) fn sync_file(&self, segment: &Segment, point: SyncPoint) -> Result<()> {
         if self.options.omit_sync == Some(point) {
             return Ok(());
         }
@@ -99,17 +96,17 @@ impl Wal {
         // DURABILITY: each caller documents the guarantee that relies on this call.
         segment.file.sync().map_err(|e| Error::io("sync", &segment.path, e))
     }
+}
 
+impl Writer {
     /// Writes a marker with the durable sequence number, without a sync. False if it does not fit.
-    pub(crate) fn marker(&self, writer: &mut Writer) -> Result<bool> {
-        if !writer.groups.is_multi_group() {
-            return writer.stream.marker(self.group0.version().hard_state_ops()?);
+    pub(crate) fn write_marker(&mut self) -> Result<bool> {
+        let seq = self.stream.offsets().seq();
+        let marker = self.groups.encode_marker(self.format(), seq, self.retention.oldest(), &[]);
+        let is_written = self.stream.marker(marker)?;
+        if is_written {
+            self.groups.record_marker(seq);
         }
-        let seq = writer.stream.offsets().seq();
-        let written = writer.stream.marker(writer.groups.marker(seq, &[]))?;
-        if written {
-            writer.groups.record_marker(seq);
-        }
-        Ok(written)
+        Ok(is_written)
     }
 }

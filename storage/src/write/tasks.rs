@@ -1,21 +1,14 @@
 //! The tasks that the writer leaves to the background worker, and when to wake the worker.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    batch::groups::GroupNumber,
-    error::Error,
-    group::{
-        SpaceClass, Version,
-        index::{SegmentIndex, file::SegmentIdentity},
-    },
+    error::{Error, Result},
+    group::SpaceClass,
     layout::SegmentId,
-    segment::{FILL_STEP, Segment},
+    segment::FILL_STEP,
     stream::Room,
-    write::rewrite::UnreadableSegment,
+    write::index_files::Rotation,
 };
 
 /// While the next file is being prepared, the worker is woken every [`FILL_STEP`] bytes, but only
@@ -24,53 +17,24 @@ const STEP_WRITES: u64 = 16;
 /// The worker is woken at least once per this many written bytes.
 const STRIDE: u64 = 1 << 20;
 
-/// A sealed segment and the contents of its index file, for each group that wrote to it.
-pub(crate) type PendingIndex = (Arc<Segment>, SegmentIdentity, Vec<(GroupNumber, SegmentIndex)>);
-
-/// A rotation whose follow-up work is done off the write path.
-#[derive(Debug)]
-pub(crate) struct Rotation {
-    /// The sealed segment, or `None` if the successor replaced it.
-    pub(super) old: Option<(Arc<Segment>, SegmentIdentity)>,
-    /// All groups' versions at the sealed length.
-    pub(super) logs: Vec<(GroupNumber, Arc<Version>)>,
-}
-
-impl Rotation {
-    /// The contents of the sealed segment's index file. None if the segment was replaced.
-    pub(super) fn into_pending_index(self) -> Option<PendingIndex> {
-        let (segment, identity) = self.old?;
-        let summaries = self.logs.iter().map(|(number, log)| (*number, log.sealed_index(&segment)));
-        let has_data = |(number, summary): &(_, SegmentIndex)| *number == 0 || !summary.is_empty();
-        let summaries = summaries.filter(has_data).collect();
-        Some((segment, identity, summaries))
-    }
-}
-
-/// Work for the background worker.
+/// What `try_write` could not wait for.
 #[derive(Debug, Default)]
-pub(crate) struct PendingTasks {
-    /// Segments whose index file is not written yet.
-    pub(crate) unindexed: Vec<PendingIndex>,
-    /// Rotations whose follow-up work is pending.
-    pub(super) rotations: Vec<Rotation>,
-    /// Obsolete segments whose deletion is pending or has failed, oldest first.
-    pub(super) undeleted: Vec<Arc<Segment>>,
-    /// Entries were dropped or rewritten since the last rotation.
-    pub(super) has_released: bool,
-    /// A full-disk pass found nothing more to reclaim, and no entries were dropped since.
-    pub(super) is_exhausted: bool,
-    /// The error of a rotation that `try_write` requested. The next write of its class returns it.
-    pub(super) rotation_errors: BTreeMap<SpaceClass, Error>,
-    /// The segment and group that were rewritten last.
-    pub(super) last_rewritten: Option<(SegmentId, GroupNumber)>,
-    /// A segment whose rewrite is blocked by unreadable entries.
-    pub(super) unreadable: Option<UnreadableSegment>,
-    /// `try_write` found the write window full, so the worker should sync.
-    sync: bool,
-    /// `try_write` found this segment full or unwritable, so the worker should rotate.
-    /// Each class has its own request, because a full disk allows only some of them.
-    rotate: BTreeSet<(SegmentId, SpaceClass)>,
+pub(super) struct RoomRequests {
+    /// The write window is full.
+    pub(super) sync: bool,
+    /// The segments that were found full or unwritable. Each class has its own request, because a
+    /// full disk allows only some of them.
+    pub(super) rotations: BTreeSet<(SegmentId, SpaceClass)>,
+}
+
+/// Work for the background worker. The writer lock protects it.
+#[derive(Debug, Default)]
+pub(super) struct PendingTasks {
+    /// Rotations after which the groups have not been moved to the new segment.
+    rotations: Vec<Rotation>,
+    requests: RoomRequests,
+    /// The error of a request. The next `try_write` of its class that needs room returns it.
+    failures: BTreeMap<SpaceClass, Error>,
     /// The number of writes so far, from which the worker detects an idle log.
     writes: u64,
     /// The write offset and the number of writes when the writer last woke the worker.
@@ -78,38 +42,63 @@ pub(crate) struct PendingTasks {
 }
 
 impl PendingTasks {
-    /// Records that entries were dropped or rewritten, so that a segment may have become obsolete.
-    pub(super) const fn released(&mut self) {
-        (self.has_released, self.is_exhausted) = (true, false);
+    /// Asks the worker to make room in or after the `active` segment. Returns the error for the
+    /// caller of `try_write`.
+    pub(super) fn request_room(
+        &mut self,
+        room: Room,
+        active: SegmentId,
+        class: SpaceClass,
+    ) -> Error {
+        self.requests.sync |= room == Room::AfterSync;
+        self.requests.rotations.extend((room == Room::InSuccessor).then_some((active, class)));
+        self.failures.remove(&class).unwrap_or(Error::WouldBlock)
     }
 
-    /// Asks the worker to make room. `full` is the active segment and the class of the write.
-    pub(crate) fn request_room(&mut self, room: Room, full: (SegmentId, SpaceClass)) {
-        self.sync |= room == Room::AfterSync;
-        self.rotate.extend((room == Room::InSuccessor).then_some(full));
+    pub(super) fn take_requests(&mut self) -> RoomRequests {
+        std::mem::take(&mut self.requests)
     }
 
-    /// Takes the pending requests for a sync and for rotations.
-    pub(crate) fn take_due(&mut self) -> (bool, BTreeSet<(SegmentId, SpaceClass)>) {
-        (std::mem::take(&mut self.sync), std::mem::take(&mut self.rotate))
+    pub(super) fn record_failure(&mut self, class: SpaceClass, error: Error) {
+        self.failures.insert(class, error);
     }
 
-    pub(crate) const fn writes(&self) -> u64 {
+    pub(super) fn record_rotation(&mut self, rotation: Rotation) {
+        self.rotations.push(rotation);
+        self.failures.clear();
+    }
+
+    pub(super) const fn has_rotations(&self) -> bool {
+        !self.rotations.is_empty()
+    }
+
+    pub(super) fn take_rotations(&mut self) -> Vec<Rotation> {
+        std::mem::take(&mut self.rotations)
+    }
+
+    pub(super) const fn writes(&self) -> u64 {
         self.writes
     }
 
     /// Counts a write that ends at offset `at`. Returns whether to wake the worker.
-    pub(crate) fn record_write(&mut self, at: u64, has_spare: bool) -> bool {
+    pub(super) fn record_write(&mut self, at: u64, has_next_file: bool) -> bool {
         self.writes += 1;
         let (offset, writes) = self.last_wake;
         let many = self.writes - writes >= STEP_WRITES;
-        let step = if !has_spare && many { FILL_STEP } else { STRIDE };
+        let step = if !has_next_file && many { FILL_STEP } else { STRIDE };
         // A lower offset means that the log has rotated.
-        let due = at.checked_sub(offset).is_none_or(|far| far >= step);
+        let due = at.checked_sub(offset).is_none_or(|written| written >= step);
         if due {
             self.last_wake = (at, self.writes);
         }
         due
+    }
+}
+
+/// Logs a failed background task. The worker's next round retries it.
+pub(super) fn report(task: &str, result: Result<()>) {
+    if let Err(e) = result {
+        tracing::debug!(task, error = %e, "a background task failed; retrying later");
     }
 }
 
@@ -120,9 +109,9 @@ mod tests {
     #[test]
     fn the_worker_is_woken_more_often_while_the_next_file_is_not_ready() {
         let mut tasks = PendingTasks::default();
-        let mut go = |at: u64, writes: u64, has_spare| {
+        let mut go = |at: u64, writes: u64, has_next_file| {
             tasks.writes += writes - 1;
-            tasks.record_write(at, has_spare)
+            tasks.record_write(at, has_next_file)
         };
         let at = 2 * STRIDE;
         assert!(go(at, 1, false), "far enough for anything");

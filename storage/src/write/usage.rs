@@ -3,12 +3,7 @@
 //! Segments can only be deleted oldest first. To free a mostly dead segment, the log must therefore
 //! also rewrite the live entries of all older ones.
 
-use crate::{
-    batch::PAGE,
-    group::Version,
-    layout::SegmentId,
-    write::{Wal, Writer},
-};
+use crate::{group::Version, layout::SegmentId, write::Wal};
 
 /// Segments may occupy this multiple of the live data, plus two segments, before a rewrite.
 const SPACE_FACTOR: u64 = 4;
@@ -33,23 +28,23 @@ pub(super) struct Usage {
     /// The headers, State and first marker of a new segment.
     overhead: u64,
     standby_len: u64,
-    /// The format of a single log cannot hold rewritten entries.
+    /// If not, only a segment without live entries can be freed.
     can_rewrite: bool,
 }
 
-impl Wal {
+impl Usage {
     /// Measures all groups. This takes milliseconds with many groups, so it runs without the lock.
-    pub(super) fn usage(&self) -> Usage {
-        let writer = self.writer();
+    pub(super) fn measure(wal: &Wal) -> Self {
+        let mut writer = wal.writer();
         let logs: Vec<_> = writer.groups.logs().cloned().collect();
-        let chain = writer.stream.chain().iter().filter(|s| s.id() >= writer.retention.oldest);
+        let chain = writer.stream.chain().iter().filter(|s| s.id() >= writer.retention.oldest());
         let segments = chain.map(|s| SegmentUsage { id: s.id(), len: s.disk_len(), live: 0 });
-        let mut usage = Usage {
+        let mut usage = Self {
             segments: segments.collect(),
-            segment_size: self.options.segment_size,
-            overhead: writer.file_pool.ballast.segment_overhead(writer.state_len),
-            standby_len: writer.file_pool.ballast.standby_len(),
-            can_rewrite: writer.groups.is_multi_group(),
+            segment_size: wal.options.segment_size,
+            overhead: writer.space.segment_overhead(),
+            standby_len: writer.space.ballast().standby_len(),
+            can_rewrite: writer.format().can_rewrite(),
         };
         if let Some(active) = usage.segments.last_mut() {
             // Its preallocated space is not garbage.
@@ -57,8 +52,8 @@ impl Wal {
         }
         drop(writer);
         for log in logs {
-            let Version { state, index: map, .. } = &*log.version();
-            map.live_bytes(state.first, state.next, |id, bytes| {
+            let Version { state, index, .. } = &*log.version();
+            index.live_bytes(state.first, state.next, |id, bytes| {
                 if let Ok(at) = usage.segments.binary_search_by_key(&id, |segment| segment.id) {
                     let segment = &mut usage.segments[at];
                     segment.live = segment.live.saturating_add(bytes).min(segment.len);
@@ -67,9 +62,7 @@ impl Wal {
         }
         usage
     }
-}
 
-impl Usage {
     fn sealed(&self) -> &[SegmentUsage] {
         self.segments.split_last().map_or(&[], |(_, sealed)| sealed)
     }
@@ -125,27 +118,4 @@ impl Usage {
         });
         needed.first().copied().filter(|_| pays)
     }
-}
-
-/// The size of the rewrite pool: the most space that rewriting the segments in order can need at
-/// any point, assuming that everything in them is live.
-pub(super) fn pool_target(writer: &Writer, segment_size: u64) -> u64 {
-    if !writer.groups.is_multi_group() {
-        return 0;
-    }
-    let ballast = &writer.file_pool.ballast;
-    let overhead = ballast.segment_overhead(writer.state_len);
-    let capacity = segment_size.saturating_sub(overhead).max(segment_size / 4);
-    let (mut written, mut freed, mut peak) = (0_u64, 0, 0);
-    for segment in writer.stream.chain() {
-        // Stay ahead of the writer in the active segment.
-        let active_end = || (2 * writer.stream.offsets().end()).min(segment_size);
-        let end = segment.sealed().map_or_else(active_end, |(end, _)| end);
-        written += end.saturating_sub(segment.header.initial_synced_len.min(overhead));
-        peak = peak.max((written + written.div_ceil(capacity) * overhead).saturating_sub(freed));
-        freed += segment.disk_len();
-    }
-    // A pass first replaces the standby file in use. The rest covers restarts and concurrent votes.
-    let margin = ballast.standby_len() + 4 * overhead + peak / 8;
-    (peak + margin).next_multiple_of((segment_size / 16).next_multiple_of(PAGE))
 }

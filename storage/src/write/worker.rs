@@ -10,8 +10,10 @@ use std::{
 
 use crate::{
     error::Result,
-    segment::build::BlankFile,
-    write::{Wal, reclaim::Pacer},
+    write::{
+        Wal, Writer, preallocate::Preallocator, reclaim::Pacer, successor::is_removed,
+        tasks::report,
+    },
 };
 
 /// How often the ballast files are checked.
@@ -19,135 +21,78 @@ const AUDIT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The worker's state between rounds.
 #[derive(Debug)]
-pub(crate) struct WorkerState {
+pub(crate) struct Worker {
     /// The number of writes so far, and when the worker first saw that number.
     writes: u64,
     written_at: Instant,
     audited_at: Instant,
-    /// A partly zero-filled file for the next segment.
-    next_file: Option<BlankFile>,
+    preallocator: Preallocator,
     pacer: Pacer,
-}
-
-impl WorkerState {
-    pub(crate) fn new(now: Instant) -> Self {
-        Self {
-            writes: 0,
-            written_at: now,
-            audited_at: now,
-            next_file: None,
-            pacer: Pacer::default(),
-        }
-    }
 }
 
 /// The worker's thread.
 pub(crate) fn run(wal: &Weak<Wal>) {
-    let mut state = WorkerState::new(Instant::now());
+    let mut worker = Worker::new(Instant::now());
     while let Some(wal) = wal.upgrade()
-        && wal.wake.wait(wal.options.idle_marker.min(Duration::from_millis(100)))
+        && wal.worker_wake.wait(wal.options.idle_marker.min(Duration::from_millis(100)))
     {
-        wal.run_tasks(&mut state, Instant::now());
+        worker.run_tasks(&wal, Instant::now());
     }
     // Otherwise the next open would have to scan these segments. The directory is still locked.
     if let Some(wal) = wal.upgrade() {
         wal.finish_rotations();
-        wal.write_pending_indexes();
+        wal.indexes.write_pending();
     }
 }
 
-/// Logs a failed task. The next round retries it.
-pub(super) fn report(task: &str, result: Result<()>) {
-    if let Err(e) = result {
-        tracing::debug!(task, error = %e, "a background task failed; retrying later");
+impl Worker {
+    pub(crate) fn new(now: Instant) -> Self {
+        let (preallocator, pacer) = Default::default();
+        Self { writes: 0, written_at: now, audited_at: now, preallocator, pacer }
     }
-}
 
-impl Wal {
     /// Runs each task once. Reads no clock, so that tests can drive it.
-    pub(crate) fn run_tasks(&self, state: &mut WorkerState, now: Instant) {
-        report("unblock try_write", self.unblock_writers());
+    pub(crate) fn run_tasks(&mut self, wal: &Wal, now: Instant) {
+        report("unblock try_write", wal.make_requested_room());
         {
-            let writer = self.writer();
+            let writer = wal.writer();
             if writer.stream.check_poison().is_err() {
                 return;
             }
-            if writer.tasks.writes() != state.writes {
-                (state.writes, state.written_at) = (writer.tasks.writes(), now);
+            if writer.tasks.writes() != self.writes {
+                (self.writes, self.written_at) = (writer.tasks.writes(), now);
             }
         }
-        let is_idle = now - state.written_at >= self.options.idle_marker;
-        report("sync or write an idle marker", self.sync_or_mark(is_idle));
-        self.finish_rotations();
-        if now - state.audited_at >= AUDIT_INTERVAL {
-            state.audited_at = now;
-            report("restock the ballast", self.audit_ballast());
+        let is_idle = now - self.written_at >= wal.options.idle_marker;
+        report("sync or write an idle marker", sync_or_mark(wal, is_idle));
+        wal.finish_rotations();
+        if now - self.audited_at >= AUDIT_INTERVAL {
+            self.audited_at = now;
+            let Writer { space, stream, .. } = &mut *wal.writer();
+            report("restock the ballast", space.audit(stream));
         }
-        self.preallocate(&mut state.next_file, is_idle.then_some(state.writes));
-        self.write_pending_indexes();
-        self.mark_damaged();
-        report("reclaim space", self.reclaim_in_background(&mut state.pacer, now));
+        self.preallocator.run(wal, is_idle.then_some(self.writes));
+        wal.indexes.write_pending();
+        wal.mark_damaged();
+        report("reclaim space", wal.reclaimer().reclaim_paced(&mut self.pacer, now));
     }
+}
 
-    /// Runs the sync or rotation that `try_write` could not wait for.
-    pub(super) fn unblock_writers(&self) -> Result<()> {
-        let (sync, rotate) = self.writer().tasks.take_due();
-        if sync {
-            self.sync()?;
-        }
-        for (segment, need) in rotate {
-            if let Err(e) = self.rotate_if_active(segment, need) {
-                self.writer().tasks.rotation_errors.insert(need, e);
-            }
-        }
+/// Syncs if the write window is half full. Otherwise, if the log is idle, writes a marker and
+/// checks that the active segment's file still exists.
+fn sync_or_mark(wal: &Wal, is_idle: bool) -> Result<()> {
+    let mut writer = wal.writer();
+    let (offsets, active) = (writer.stream.offsets(), writer.stream.active().id());
+    if writer.stream.halted().is_some() {
         Ok(())
-    }
-
-    /// Syncs if the write window is half full, or else writes a marker if the log is idle.
-    fn sync_or_mark(&self, is_idle: bool) -> Result<()> {
-        let mut writer = self.writer();
-        let offsets = writer.stream.offsets();
-        if writer.stream.halted().is_some() {
-            Ok(())
-        } else if offsets.unsynced() > self.options.write_window / 2 {
-            drop(writer);
-            self.sync()
-        } else if is_idle && offsets.durable() > offsets.marker_seq() {
-            self.marker(&mut writer)?;
-            drop(writer);
-            self.check_name()
-        } else {
-            Ok(())
-        }
-    }
-
-    fn audit_ballast(&self) -> Result<()> {
-        let mut writer = self.writer();
-        writer.file_pool.ballast.audit();
-        if writer.full.is_some() {
-            self.resume_if_room(&mut writer);
-            return Ok(());
-        }
-        self.restock(&mut writer)
-    }
-
-    /// Moves all groups to the active segment after rotations, and queues the index files. With
-    /// many groups this is too slow to do during the rotation.
-    pub(super) fn finish_rotations(&self) {
-        /// Groups that are moved while the writer lock is held once.
-        const STEP: usize = 64;
-        let rotations = std::mem::take(&mut self.writer().tasks.rotations);
-        if rotations.is_empty() {
-            return;
-        }
-        let mut from = Some(0);
-        while let Some(number) = from {
-            from = self.writer().advance_groups(number, STEP);
-        }
-        drop(self.read_shared.recent().take_versions());
-        for rotation in rotations {
-            let sealed = rotation.into_pending_index();
-            self.writer().tasks.unindexed.extend(sealed);
-        }
+    } else if offsets.unsynced() > wal.options.write_window / 2 {
+        drop(writer);
+        wal.sync()
+    } else if is_idle && offsets.durable() > offsets.marker_seq() {
+        writer.write_marker()?;
+        drop(writer);
+        if is_removed(&*wal.fs, active) { wal.rotator().restore_if_removed() } else { Ok(()) }
+    } else {
+        Ok(())
     }
 }

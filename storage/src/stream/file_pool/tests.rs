@@ -359,8 +359,8 @@ fn the_next_segment_after_a_trim_uses_the_trimmed_file() {
     trim(&mut log);
     let started = std::time::Instant::now();
     let is_ready = || {
-        let writer = log.wal().writer();
-        writer.file_pool.is_ready() && waiting(&fs).len() == 1
+        let mut writer = log.wal().writer();
+        writer.space.file_pool().is_ready() && waiting(&fs).len() == 1
     };
     while !is_ready() {
         assert!(started.elapsed().as_secs() < 20, "{:?}", fs.names(Dir::Tmp));

@@ -12,7 +12,7 @@ use crate::{
         Access, Dir, Fs,
         sim::{Call, Effect, Fault, Model, Rng, SimFs, When},
     },
-    write::worker::WorkerState,
+    write::worker::Worker,
 };
 
 const SINGLE: u64 = 0;
@@ -302,9 +302,9 @@ fn the_worker_reclaims_although_preallocation_fails() {
         let mut store = Store::create(count).fill(5);
         store.release_most();
         let (wal, start) = (store.groups.engine.wal(), Instant::now());
-        let mut state = WorkerState::new(start);
+        let mut worker = Worker::new(start);
         for second in 1..4 {
-            wal.run_tasks(&mut state, start + Duration::from_secs(second));
+            worker.run_tasks(wal, start + Duration::from_secs(second));
         }
         assert!(store.fs.free_space().unwrap() >= 2 * store.options.segment_size);
     }

@@ -26,17 +26,17 @@ fn fill_to(log: &mut Log, offset: u64) {
 #[test]
 fn the_next_file_is_filled_in_step_with_the_writer_and_synced_once() {
     let (fs, mut log) = made();
-    let mut partial = None;
+    let mut preallocator = Preallocator::default();
     fill_to(&mut log, MIB);
     let writes = fs.count(Call::Write);
-    log.wal().prepare_next_file(&mut partial, false).expect("prepares");
+    preallocator.prepare_next_file(log.wal(), false).expect("prepares");
     assert_eq!(fs.count(Call::Write), writes, "too early");
     let (mut rounds, mut syncs, mut at) = (0, 0, 21 * MIB / 16);
-    while !log.wal().writer().file_pool.is_ready() {
+    while !log.wal().writer().space.file_pool().is_ready() {
         fill_to(&mut log, at);
         at += FILL_STEP;
         let before = (fs.count(Call::Write), fs.count(Call::Sync));
-        log.wal().prepare_next_file(&mut partial, false).expect("prepares");
+        preallocator.prepare_next_file(log.wal(), false).expect("prepares");
         let steps = fs.count(Call::Write) - before.0;
         assert!(steps <= 4, "{steps} steps in round {rounds}");
         syncs += fs.count(Call::Sync) - before.1;
@@ -55,16 +55,16 @@ fn a_late_preallocation_syncs_after_every_256_kib() {
     let (fs, mut log) = made();
     fill_to(&mut log, 5 * MIB / 2);
     let (writes, syncs) = (fs.count(Call::Write), fs.count(Call::Sync));
-    let due = log.wal().next_file_due(false).expect("half of it");
-    let mut late = None;
-    log.wal().prepare_next_file(&mut late, false).expect("prepares");
-    let to = late.as_ref().expect("half of it").len;
+    let due = next_file_due(log.wal(), false).expect("half of it");
+    let mut late = Preallocator::default();
+    late.prepare_next_file(log.wal(), false).expect("prepares");
+    let to = late.partial.as_ref().expect("half of it").len;
     assert!((5 * MIB / 2..3 * MIB).contains(&to), "{to}");
     assert_eq!(fs.count(Call::Write) - writes, due.div_ceil(FILL_STEP));
     assert_eq!(fs.count(Call::Sync) - syncs, due / FILL_LEN);
     // Once the writer is idle, the rest is filled in one go.
-    log.wal().prepare_next_file(&mut late, true).expect("prepares");
-    assert!(log.wal().writer().file_pool.is_ready() && late.is_none());
+    late.prepare_next_file(log.wal(), true).expect("prepares");
+    assert!(log.wal().writer().space.file_pool().is_ready() && late.partial.is_none());
     assert_eq!(fs.count(Call::Sync) - syncs, due / FILL_LEN + (4 * MIB - to).div_ceil(FILL_LEN));
 }
 

@@ -12,7 +12,7 @@ use crate::{
         sim::{Call, EIO, Effect, Fault, SimFs, When},
     },
     layout::segment_name,
-    write::worker::WorkerState,
+    write::worker::Worker,
 };
 
 fn create() -> (SimFs, Groups) {
@@ -27,9 +27,9 @@ fn snapshot(log: &mut Log, index: u64) {
 
 fn run_worker(groups: &Groups) {
     let start = Instant::now();
-    let mut state = WorkerState::new(start);
+    let mut worker = Worker::new(start);
     for second in 0..4 {
-        groups.engine.wal().run_tasks(&mut state, start + Duration::from_secs(second));
+        worker.run_tasks(groups.engine.wal(), start + Duration::from_secs(second));
     }
 }
 
@@ -98,6 +98,40 @@ fn a_log_emptied_by_a_trim_and_a_truncation_pins_no_segment() {
         quiet.truncate_from(2).unwrap();
         churn(&mut groups.add(2).unwrap());
         assert!(!fs.names(Dir::Root).contains(&segment));
+    }
+}
+
+#[test]
+fn a_truncation_releases_the_segments_of_a_single_log() {
+    // Each change leaves the log without live entries in a sealed segment.
+    let changes: [fn(&mut Log); 3] = [
+        |log| _ = log.truncate_from(1).unwrap(),
+        |log| _ = log.reset(3, None).unwrap(),
+        |log| {
+            log.truncate_from(3).unwrap();
+            log.append_commands(1, ["new 3", "new 4"]).unwrap();
+            log.trim_before(4).unwrap();
+        },
+    ];
+    for change in changes {
+        let (fs, groups) = create();
+        let mut log = groups.own().unwrap();
+        for _ in 0..4 {
+            log.append_commands(1, ["x", "y"]).unwrap();
+            log.rotate_now().unwrap();
+        }
+        change(&mut log);
+        run_worker(&groups);
+        assert_eq!(fs.names(Dir::Root).iter().filter(|name| name.ends_with(".wal")).count(), 1);
+        let (reopened, report) =
+            Log::open_on(Arc::new(fs.kill_image()), Options::new().background(false)).unwrap();
+        assert!(report.is_clean(), "{report}");
+        let entries = |log: &Log| {
+            (log.first_log_index()..log.next_log_index())
+                .map(|at| log.at(at).unwrap())
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(entries(&reopened), entries(&log));
     }
 }
 

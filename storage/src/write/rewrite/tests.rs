@@ -48,7 +48,7 @@ fn a_segment_whose_entries_were_rewritten_or_dropped_is_not_retained() {
     let old = a.incarnation();
     a.rotate_now().expect("rotates");
     // One rewrite batch takes only a part of the segment's entries.
-    assert!(groups.engine.wal().try_rewrite_batch(old).expect("carries") > 0);
+    assert!(groups.engine.wal().reclaimer().rewrite_readable(old).expect("rewrites") > 0);
     let oldest = |groups: &Groups, at: usize| groups.list()[at].oldest;
     assert_eq!(oldest(&groups, 0), None, "all are in the active segment");
     a.rotate_now().expect("rotates");
@@ -62,7 +62,7 @@ fn a_segment_whose_entries_were_rewritten_or_dropped_is_not_retained() {
     b.truncate_from(60).expect("truncates");
     while oldest(&groups, 1) == Some(old) {
         assert!(
-            groups.engine.wal().try_rewrite_batch(old).expect("carries") > 0,
+            groups.engine.wal().reclaimer().rewrite_readable(old).expect("rewrites") > 0,
             "no entry is live there"
         );
     }
@@ -72,15 +72,15 @@ fn a_segment_whose_entries_were_rewritten_or_dropped_is_not_retained() {
 fn the_trimmed_part_of_a_rewritten_run_retains_no_segment() {
     let (_, groups, [mut a, _]) = two();
     append(&mut a, 9, 10);
-    let carry = |a: &mut Log| {
+    let rewrite = |a: &mut Log| {
         let old = a.incarnation();
         a.rotate_now().expect("rotates");
-        assert!(groups.engine.wal().try_rewrite_batch(old).expect("carries") > 0);
+        assert!(groups.engine.wal().reclaimer().rewrite_readable(old).expect("rewrites") > 0);
         assert_eq!(groups.list()[0].oldest, None, "all are in the active segment");
     };
-    carry(&mut a);
+    rewrite(&mut a);
     a.trim_before(5).expect("trims");
-    carry(&mut a);
+    rewrite(&mut a);
 }
 
 #[test]
@@ -111,7 +111,7 @@ fn an_entry_that_stays_unreadable_is_rewritten_without_its_payload() {
     };
     check(&late);
     late.refill(&Entry::new(2, 1, "bad")).expect("fits");
-    assert_eq!(late.at(2).expect("is whole").payload, "bad");
+    assert_eq!(late.at(2).expect("is intact").payload, "bad");
 }
 
 #[test]
@@ -135,7 +135,7 @@ fn many_groups_can_vote_trim_and_be_removed_after_restarts_on_a_full_disk() {
     let open = || Groups::open_on(Arc::clone(&fs) as Arc<dyn Fs>, options()).map(|found| found.0);
     let groups = Groups::create_on(Arc::clone(&fs) as Arc<dyn Fs>, options()).expect("creates");
     drop(groups.add_all(0..600).expect("adds"));
-    let mut busy = groups.get(7).expect("lives");
+    let mut busy = groups.get(7).expect("exists");
     append(&mut busy, 400, 4000);
     fs.set_capacity(Some(fs.used()));
     let fill = |log: &mut Log| -> Result<()> {
@@ -147,21 +147,21 @@ fn many_groups_can_vote_trim_and_be_removed_after_restarts_on_a_full_disk() {
     drop((busy, groups));
     for term in 2..8 {
         let groups = open().expect("opens");
-        let mut log = groups.get(term).expect("lives");
+        let mut log = groups.get(term).expect("exists");
         log.save_vote(term, 1).expect("votes");
         log.sync().expect("syncs");
         drop(log);
         groups.remove(100 + term).expect("removes");
-        let mut busy = groups.get(7).expect("lives");
+        let mut busy = groups.get(7).expect("exists");
         assert!(matches!(fill(&mut busy), Err(Error::Full { .. })));
     }
     let groups = open().expect("opens");
-    let mut busy = groups.get(7).expect("lives");
+    let mut busy = groups.get(7).expect("exists");
     busy.trim_before(busy.next_log_index()).expect("trims");
     busy.reclaim().expect("reclaims");
     append(&mut busy, 20, 4000);
     busy.sync().expect("syncs");
-    assert_eq!(groups.get(3).expect("lives").hard_state().term, 3);
+    assert_eq!(groups.get(3).expect("exists").hard_state().term, 3);
     assert_eq!(groups.list().len(), 594);
 }
 
@@ -173,7 +173,7 @@ fn no_state_outgrows_its_segment() {
     assert!(matches!(refused, Some(Error::Options { .. })), "{refused:?}");
     let count = groups.list().len();
     assert!((100..140).contains(&count), "{count}");
-    let mut log = groups.get(10).expect("lives");
+    let mut log = groups.get(10).expect("exists");
     let refused =
         (0..16).find_map(|key| log.save_meta(key, crate::Class::Promise, &[1; 4096]).err());
     assert!(matches!(refused, Some(Error::Options { .. })), "{refused:?}");

@@ -4,84 +4,73 @@
 //! file in turn. Restarts and votes therefore never exhaust the files. If the active segment cannot
 //! be replaced, only a write that reclaims space may take the last one.
 
-use crate::{
-    error::Error,
-    group::SpaceClass,
-    stream::ballast::TRIM_BLOCKS,
-    write::{
-        Wal, Writer,
-        successor::{
-            Handover, SuccessorLogs,
-            create::{CreateError, CreatedSegment},
-        },
-    },
-};
+use super::{Rotator, Successor, create::CreateError, handover::Handover, verify::verify_in_place};
+use crate::{error::Error, group::SpaceClass, stream::ballast::TRIM_BLOCKS, write::Writer};
 
 /// Batches that may hold entries are copied to a standby file up to this fraction of its capacity.
 pub(crate) const ENTRIES_DIVISOR: u64 = 8;
 
-impl Wal {
-    /// Creates the successor `next`, or an equivalent one that needs less space. Returns the error
-    /// `full` if `need` may not use the ballast.
-    pub(super) fn begin_in_standby(
-        &self,
-        writer: &mut Writer,
-        next: Handover,
-        need: SpaceClass,
+impl Rotator<'_> {
+    /// Creates the successor, after changing `handover` to an equivalent one if that needs less
+    /// space. Returns the error `full` if a write of this class may not use the ballast.
+    pub(super) fn create_in_standby(
+        &mut self,
+        handover: &mut Handover,
+        class: SpaceClass,
         full: Error,
-    ) -> Result<(Handover, SuccessorLogs, CreatedSegment), CreateError> {
-        let is_first = !self.set_full(writer).has_rotated;
-        if need == SpaceClass::Entries {
+    ) -> Result<Successor, CreateError> {
+        let Writer { space, stream, .. } = &mut *self.writer;
+        let is_first = space.record_failed_allocation(stream);
+        if class == SpaceClass::Entries {
             return Err(CreateError::BeforeRename(full));
         }
-        let capacity = writer.file_pool.ballast.batch_capacity(writer.state_len);
-        let next = self.cheapest_handover(writer, next, capacity);
-        let replaces = !next.has_predecessor(writer.stream.active());
-        let is_writable = writer.stream.halted().is_none();
-        if !replaces && is_writable && writer.standby_used().is_some() && self.is_held() {
+        let capacity = space.standby_capacity();
+        self.minimize_copy(handover, capacity);
+        let Writer { space, stream, .. } = &mut *self.writer;
+        let replaces = !handover.seals(stream.active());
+        let is_writable = stream.halted().is_none();
+        if !replaces && is_writable && space.is_using_standby() && self.wal.deleter.is_held() {
             let cause = "a hold keeps the log from reusing its reserve; drop the hold";
-            return Err(CreateError::BeforeRename(self.no_room(cause)));
+            return Err(CreateError::BeforeRename(space.no_room(cause)));
         }
-        let may_take = next.tail_len() <= capacity
-            && (replaces || self.complete_standby(writer) || need == SpaceClass::Reclaim);
-        let blank = if may_take { writer.file_pool.ballast.take_standby() } else { None };
-        let logs = SuccessorLogs::of(writer, &next);
+        let may_take = handover.tail_len() <= capacity
+            && (replaces || space.complete_standby(stream) || class == SpaceClass::Reclaim);
+        let blank = if may_take { space.ballast().take_standby() } else { None };
         // Without a standby file, a minimal segment may still fit in the remaining free space.
-        let room = Some(TRIM_BLOCKS * self.fs.block());
-        let created =
-            self.factory().create(&logs.plan(writer, &next), blank, room).inspect_err(|_| {
-                // The failed file was deleted. Reserve its space before another process takes it.
-                let _ = self.restock(writer);
-            })?;
+        let room = Some(TRIM_BLOCKS * self.wal.fs.block());
+        let successor = self.create(handover, blank, room).inspect_err(|_| {
+            // The failed file was deleted. Reserve its space before another process takes it.
+            let _ = self.writer.restock();
+        })?;
         if is_first {
             tracing::warn!(error = %full, "the disk is full; only votes and trims are accepted");
         }
-        Ok((next, logs, created))
+        Ok(successor)
     }
 
     /// Chooses whether to replace the active segment, copy its tail, or leave the tail in place.
-    fn cheapest_handover(&self, writer: &Writer, next: Handover, capacity: u64) -> Handover {
+    fn minimize_copy(&self, handover: &mut Handover, capacity: u64) {
         let small = capacity / ENTRIES_DIVISOR;
-        let limit = if writer.file_pool.ballast.standby_count() < 2 { capacity } else { small };
-        if !self.is_held()
-            && let Some(replacement) = self.replacement(writer, limit)
+        let limit = if self.writer.space.has_both_standby_files() { small } else { capacity };
+        if !self.wal.deleter.is_held()
+            && let Some(replacement) = self.replacement(limit)
         {
-            return replacement;
+            *handover = replacement;
+            return;
         }
-        if self.is_removed(writer) {
-            return next;
+        if self.is_removed() {
+            return;
         }
-        let next = if next.has_predecessor(writer.stream.active()) {
-            next
-        } else {
-            self.after_failure(writer)
-        };
-        if next.tail_len() <= small {
-            return next;
+        if !handover.seals(self.active()) {
+            *handover = self.after_failure();
         }
-        self.verify_in_place(writer.stream.active(), &next).unwrap_or_else(|e| {
-            tracing::warn!(error = %e, "failed to verify the log's tail; it needs space for a copy");
-            next
-        })
+        if handover.tail_len() > small {
+            match verify_in_place(&*self.wal.fs, self.active(), handover) {
+                Ok(verified) => *handover = verified,
+                Err(e) => {
+                    tracing::warn!(error = %e, "failed to verify the log's tail; it needs space for a copy");
+                }
+            }
+        }
     }
 }

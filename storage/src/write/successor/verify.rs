@@ -9,68 +9,59 @@ use std::io::{self, ErrorKind};
 
 use crate::{
     batch::block_start,
-    fs::{Access, Dir, File, read_full, write_full},
+    fs::{Access, Dir, File, Fs, read_full, write_full},
     layout::segment_name,
     read::batch_cache::DurablePoint,
     segment::Segment,
-    write::{
-        Wal,
-        successor::{Handover, predecessor_of},
-    },
+    write::successor::handover::Handover,
 };
 
-impl Wal {
-    /// Returns a successor that seals `segment` after the batches that `next` would have copied.
-    pub(super) fn verify_in_place(
-        &self,
-        segment: &Segment,
-        next: &Handover,
-    ) -> io::Result<Handover> {
-        let point = next
-            .tail
-            .last()
-            .map_or(next.sealed_at, |last| DurablePoint { end: last.end, seq: last.seq });
-        let block = self.fs.block();
-        let start = block_start(next.sealed_at.end, block);
-        let position = |offset: u64| usize::try_from(offset - start).map_err(io::Error::other);
-        let file = self.fs.open(Dir::Root, &segment_name(segment.id()), Access::ReadWrite)?;
-        let mut tail = vec![0; position(point.end.next_multiple_of(block))?];
-        let is_on_device = |tail: &mut [u8]| -> io::Result<bool> {
-            // DURABILITY: the successor will record that the tail is durable.
-            file.sync()?;
-            read_direct(&*file, tail, start)?;
-            for batch in &next.tail {
-                let found = &tail[position(batch.offset)?..position(batch.end)?];
-                if *found != *batch.bytes.contiguous() {
-                    return Ok(false);
-                }
-            }
-            Ok(true)
-        };
-        if !is_on_device(&mut tail).unwrap_or(false) {
-            // Markers are only in the page cache. The reader tolerates it if they are lost.
-            let _ = read_full(&*file, &mut tail, start);
-            for batch in &next.tail {
-                let range = position(batch.offset)?..position(batch.end)?;
-                tail[range].copy_from_slice(&batch.bytes.contiguous());
-            }
-            // A torn write is harmless, because it changes no byte of an intact batch.
-            let range = position(next.sealed_at.end)?..position(point.end)?;
-            write_full(&*file, &tail[range], next.sealed_at.end)?;
-            match is_on_device(&mut tail) {
-                Ok(true) => {}
-                // The sync has covered pages that this process wrote, so it is proof enough.
-                Err(e) if e.kind() == ErrorKind::Unsupported => {}
-                Ok(false) => return Err(io::Error::other("the device does not keep the tail")),
-                Err(e) => return Err(e),
+/// Returns a handover that seals `segment` after the batches that `next` would have copied.
+pub(super) fn verify_in_place(
+    fs: &dyn Fs,
+    segment: &Segment,
+    next: &Handover,
+) -> io::Result<Handover> {
+    let point = next
+        .tail
+        .last()
+        .map_or(next.sealed_at, |last| DurablePoint { end: last.end, seq: last.seq });
+    let block = fs.block();
+    let start = block_start(next.sealed_at.end, block);
+    let position = |offset: u64| usize::try_from(offset - start).map_err(io::Error::other);
+    let file = fs.open(Dir::Root, &segment_name(segment.id()), Access::ReadWrite)?;
+    let mut tail = vec![0; position(point.end.next_multiple_of(block))?];
+    let is_on_device = |tail: &mut [u8]| -> io::Result<bool> {
+        // DURABILITY: the successor will record that the tail is durable.
+        file.sync()?;
+        read_direct(&*file, tail, start)?;
+        for batch in &next.tail {
+            let found = &tail[position(batch.offset)?..position(batch.end)?];
+            if *found != *batch.bytes.contiguous() {
+                return Ok(false);
             }
         }
-        Ok(Handover {
-            sealed_at: point,
-            tail: Vec::new(),
-            predecessor: predecessor_of(&segment.header, point),
-        })
+        Ok(true)
+    };
+    if !is_on_device(&mut tail).unwrap_or(false) {
+        // Markers are only in the page cache. The reader tolerates it if they are lost.
+        let _ = read_full(&*file, &mut tail, start);
+        for batch in &next.tail {
+            let range = position(batch.offset)?..position(batch.end)?;
+            tail[range].copy_from_slice(&batch.bytes.contiguous());
+        }
+        // A torn write is harmless, because it changes no byte of an intact batch.
+        let range = position(next.sealed_at.end)?..position(point.end)?;
+        write_full(&*file, &tail[range], next.sealed_at.end)?;
+        match is_on_device(&mut tail) {
+            Ok(true) => {}
+            // The sync has covered pages that this process wrote, so it is proof enough.
+            Err(e) if e.kind() == ErrorKind::Unsupported => {}
+            Ok(false) => return Err(io::Error::other("the device does not keep the tail")),
+            Err(e) => return Err(e),
+        }
     }
+    Ok(Handover::sealing(segment, point, Vec::new()))
 }
 
 /// Fills `buf` up to the end of the file, bypassing the page cache.

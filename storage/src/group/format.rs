@@ -1,0 +1,130 @@
+//! The two disk formats, as the write path sees them.
+//!
+//! A single log is a store whose only group is group 0. Its format predates groups and stores less.
+//! This file states each difference once, so that the write path does not test which kind of
+//! directory it has. Batches need no encoder of their own: the sections of group 0 are the same in
+//! both formats, apart from the links.
+
+use crate::{
+    batch::{
+        BatchHeader,
+        change::{AppendedRun, Changes, changes_of_batch},
+        encode, encode_state,
+        groups::{
+            GroupNumber, SharedState,
+            changes::{GroupChanges, decode_changes},
+            rows::{self, StateRow},
+            summary::{self, MarkerSummary},
+        },
+        hard_state_ops,
+        state::LogState,
+        validate::is_decodable,
+    },
+    segment::header::SegmentHeader,
+};
+
+/// The format of a segment's contents.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Format {
+    /// Only group 0, and no metadata about groups.
+    SingleLog,
+    Groups,
+}
+
+/// A change to one group, decoded from a written batch.
+pub(crate) enum ReplayedChange {
+    Change(Changes),
+    Rewrite(AppendedRun),
+}
+
+impl Format {
+    pub(crate) const fn of(header: &SegmentHeader) -> Self {
+        if header.groups { Self::Groups } else { Self::SingleLog }
+    }
+
+    /// Whether a batch can hold entries that were rewritten from an older segment.
+    pub(crate) fn can_rewrite(self) -> bool {
+        self == Self::Groups
+    }
+
+    /// Whether State names the oldest segment that an open reads, so that only a new segment can
+    /// release older ones. Otherwise an open derives that segment from the trims and truncations.
+    pub(crate) fn records_oldest_segment(self) -> bool {
+        self == Self::Groups
+    }
+
+    /// Whether batches and markers record when each group last wrote, so that recovery can tell
+    /// which groups a gap affects.
+    pub(crate) fn records_writers(self) -> bool {
+        self == Self::Groups
+    }
+
+    /// The size limit of State and its marker. The limits on slots bound that of a single log.
+    pub(crate) fn state_len_max(self, segment_size: u64) -> u64 {
+        match self {
+            Self::SingleLog => u64::MAX,
+            Self::Groups => (segment_size / 2).min(64 << 20),
+        }
+    }
+
+    /// The lowest batch limit in a segment header. It leaves room for State and for markers.
+    pub(crate) const fn batch_max_min(self) -> u64 {
+        match self {
+            Self::SingleLog => 128 << 10,
+            Self::Groups => 4 << 20,
+        }
+    }
+
+    /// Whether the reader accepts the sections of an encoded batch.
+    pub(crate) fn is_decodable(self, batch: &[u8]) -> bool {
+        is_decodable(batch, self == Self::Groups)
+    }
+
+    /// Encodes State as one or more batches. `groups` starts with group 0.
+    pub(crate) fn encode_state(
+        self,
+        groups: &[StateRow<&LogState>],
+        shared: SharedState,
+    ) -> Vec<Vec<u8>> {
+        match self {
+            Self::SingleLog => vec![encode_state(groups[0].state)],
+            Self::Groups => rows::encode(groups.iter().cloned(), shared),
+        }
+    }
+
+    /// Encodes a marker. That of a single log always repeats the hard state of `group0`.
+    pub(crate) fn encode_marker(
+        self,
+        summary: &MarkerSummary<&LogState>,
+        group0: &LogState,
+    ) -> Vec<u8> {
+        match self {
+            Self::SingleLog => encode(&hard_state_ops(group0), u64::MAX).expect("has no limit"),
+            Self::Groups => summary::encode(summary),
+        }
+    }
+
+    /// Calls `visit` with each change in a batch that the log has written or replayed.
+    pub(crate) fn for_each_change(
+        self,
+        bytes: &[u8],
+        mut visit: impl FnMut(GroupNumber, ReplayedChange),
+    ) {
+        let header = BatchHeader::peek_any(bytes).expect("a batch that was written");
+        let changes = match self {
+            Self::SingleLog => changes_of_batch(&header, bytes).map(GroupChanges::for_group0),
+            Self::Groups => decode_changes(&header, bytes),
+        };
+        match changes.expect("a batch that was planned") {
+            GroupChanges::One(one) => visit(one.number, ReplayedChange::Change(one.changes)),
+            GroupChanges::Many(all) => {
+                all.into_iter()
+                    .for_each(|one| visit(one.number, ReplayedChange::Change(one.changes)));
+            }
+            GroupChanges::Rewritten(all) => {
+                all.iter().for_each(|one| visit(one.number(), ReplayedChange::Rewrite(one.run())));
+            }
+            GroupChanges::Marker(_) => {}
+        }
+    }
+}

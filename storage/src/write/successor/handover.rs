@@ -1,0 +1,121 @@
+//! What a successor takes over from the active segment: the tail, and each group's state before it.
+//! This module does no I/O.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use crate::{
+    batch::{
+        groups::{corruption::GroupCorruption, rows::StateRow},
+        hard_state::GroupHardState,
+        state::LogState,
+    },
+    group::{
+        Version,
+        format::{Format, ReplayedChange},
+    },
+    read::{
+        batch_cache::{CachedBatch, DurablePoint, ReplacedVersions},
+        published::PublishedLog,
+    },
+    segment::{Segment, header::Predecessor},
+    stream::WrittenBatch,
+    write::registry::{GroupRegistry, RegisteredGroup},
+};
+
+/// The point at which a successor takes over, and the predecessor that its header refers to.
+pub(super) struct Handover {
+    pub(super) sealed_at: DurablePoint,
+    /// The batches after `sealed_at`, which the successor copies.
+    pub(super) tail: Vec<CachedBatch>,
+    pub(super) predecessor: Option<Predecessor>,
+}
+
+/// One group's log before and after the tail.
+pub(super) struct GroupVersions {
+    pub(super) log: Arc<PublishedLog>,
+    key: u64,
+    corruption: Option<GroupCorruption>,
+    /// The version at the sealed length, combined with the newest hard state. It is the same object
+    /// as `newest` if the group did not write in the tail.
+    pub(super) at_seal: Arc<Version>,
+    pub(super) newest: Arc<Version>,
+}
+
+impl Handover {
+    /// A handover that seals `old` at the given point.
+    pub(super) fn sealing(old: &Segment, sealed_at: DurablePoint, tail: Vec<CachedBatch>) -> Self {
+        let DurablePoint { end: sealed_len, seq: last_seq } = sealed_at;
+        let predecessor = Predecessor { id: old.id(), salt: old.header.salt, sealed_len, last_seq };
+        Self { sealed_at, tail, predecessor: Some(predecessor) }
+    }
+
+    /// Whether the successor follows `old`, as opposed to replacing it.
+    pub(super) fn seals(&self, old: &Segment) -> bool {
+        self.predecessor.is_some_and(|predecessor| predecessor.id == old.id())
+    }
+
+    pub(super) fn tail_len(&self) -> u64 {
+        self.tail.iter().map(|cached| cached.bytes.len() as u64).sum()
+    }
+
+    /// The versions of all existing groups, in order of their numbers.
+    pub(super) fn versions(&self, groups: &GroupRegistry) -> Vec<GroupVersions> {
+        let mut before_tail = BTreeMap::new();
+        for (number, version) in self.tail.iter().flat_map(|cached| cached.before.all()) {
+            before_tail.entry(*number).or_insert(version);
+        }
+        let versions = |&RegisteredGroup { key, ref log, corruption, .. }: &RegisteredGroup| {
+            let newest = log.version();
+            let at_seal = before_tail.get(&log.number).map(|before| {
+                let mut at_seal = Version::clone(before);
+                at_seal.state.maybe_lost = newest.state.maybe_lost;
+                GroupHardState::of(&newest.state).copy_to(&mut at_seal.state);
+                Arc::new(at_seal)
+            });
+            let at_seal = at_seal.unwrap_or_else(|| Arc::clone(&newest));
+            GroupVersions { log: Arc::clone(log), key, corruption, at_seal, newest }
+        };
+        groups.all().map(versions).collect()
+    }
+}
+
+impl GroupVersions {
+    /// The group's State as of `version`.
+    pub(super) fn row<'a>(&self, version: &'a Version) -> StateRow<&'a LogState> {
+        let (number, key, corruption) = (self.log.number, self.key, self.corruption);
+        StateRow { number, key, last_write_seq: version.seq, corruption, state: &version.state }
+    }
+}
+
+/// Indexes the tail that was `copied` to `successor`. Returns the batches for the cache, and the
+/// new version of each group that wrote in the tail.
+pub(super) fn replay_tail<'a>(
+    groups: &'a [GroupVersions],
+    successor: &Arc<Segment>,
+    copied: Vec<WrittenBatch>,
+) -> (Vec<CachedBatch>, Vec<(&'a PublishedLog, Version)>) {
+    let writers = groups.iter().filter(|group| !Arc::ptr_eq(&group.at_seal, &group.newest));
+    let mut replayed: BTreeMap<_, _> = writers
+        .map(|group| (group.log.number, (group, group.at_seal.in_successor(successor))))
+        .collect();
+    let mut tail = Vec::with_capacity(copied.len());
+    for WrittenBatch { segment, offset, end, seq, bytes } in copied {
+        let mut before = ReplacedVersions::default();
+        Format::of(&successor.header).for_each_change(&bytes.contiguous(), |number, change| {
+            // Groups that have since been removed are skipped.
+            let Some((group, version)) = replayed.get_mut(&number) else { return };
+            // For a corrupt group, only rewritten entries are replayed.
+            let is_corrupt = group.corruption.is_some_and(|corruption| corruption.is_permanent());
+            if !is_corrupt || matches!(change, ReplayedChange::Rewrite(_)) {
+                let after = version.after_copy(&change, seq, offset);
+                before.and(number, Arc::new(std::mem::replace(version, after)));
+            }
+        });
+        tail.push(CachedBatch { segment, offset, end, seq, bytes, before });
+    }
+    // Only the entries' locations change, so keep the newest state.
+    let versions = replayed.into_values().map(|(group, version)| {
+        (&*group.log, Version { state: group.newest.state.clone(), ..version })
+    });
+    (tail, versions.collect())
+}
