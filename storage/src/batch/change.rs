@@ -3,10 +3,8 @@
 //! A caller's ops and a batch read from a file convert to the same [`Change`] values, so writes and
 //! recovery share the validation in `group::rules`. This module does no I/O.
 
-use std::{ops::Deref, slice};
-
 use crate::{
-    batch::{Op, Slot, SnapshotMark},
+    batch::{Op, Slot, SnapshotMark, one_or_many::OneOrMany},
     entry::{Entry, EntryId, Index},
     hard_state::HardState,
 };
@@ -40,39 +38,8 @@ pub(crate) enum Change {
     AcknowledgeLoss,
 }
 
-/// The changes of one batch, in order. `One` avoids an allocation for the common plain append.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Changes {
-    One(Change),
-    Many(Vec<Change>),
-}
-
-impl Default for Changes {
-    fn default() -> Self {
-        Self::Many(Vec::new())
-    }
-}
-
-impl Changes {
-    pub(super) fn push(&mut self, change: Change) {
-        match self {
-            Self::Many(list) if list.is_empty() => *self = Self::One(change),
-            Self::Many(list) => list.push(change),
-            Self::One(first) => *self = Self::Many(vec![first.clone(), change]),
-        }
-    }
-}
-
-impl Deref for Changes {
-    type Target = [Change];
-
-    fn deref(&self) -> &[Change] {
-        match self {
-            Self::One(change) => slice::from_ref(change),
-            Self::Many(changes) => changes,
-        }
-    }
-}
+/// The changes of one batch, in order.
+pub(crate) type Changes = OneOrMany<Change>;
 
 /// Converts a caller's ops to changes.
 pub(crate) fn changes_of_ops(ops: &[Op<'_>]) -> Changes {

@@ -344,9 +344,9 @@ impl<'a> FieldReader<'a> {
     pub(super) fn run(&mut self, body: usize) -> Option<EntryRun<'a>> {
         let (first, count, codec) = (self.id()?, self.u32()?, self.u32()?);
         let table = self.take((count as usize).checked_mul(8)?)?;
-        let fits =
+        let is_valid =
             count > 0 && codec == 0 && first.index.checked_add(u64::from(count) - 1)? <= INDEX_MAX;
-        fits.then_some(EntryRun { first, count, table, body })
+        is_valid.then_some(EntryRun { first, count, table, body })
     }
 
     fn hard_state(&mut self) -> Option<HardState> {
@@ -373,8 +373,8 @@ impl<'a> FieldReader<'a> {
             1 => Class::Promise,
             _ => return None,
         };
-        let fits = self.u32()? == 0 && len <= META_LEN_MAX;
-        fits.then_some(SlotLocation { key, class, crc, body: body..body.checked_add(len)? })
+        let is_valid = self.u32()? == 0 && len <= META_LEN_MAX;
+        is_valid.then_some(SlotLocation { key, class, crc, body: body..body.checked_add(len)? })
     }
 
     fn state(&mut self, body: usize) -> Option<StateSection> {

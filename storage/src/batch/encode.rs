@@ -20,9 +20,11 @@ use crate::{
 /// The length of an Entries section without its table.
 const RUN_LEN: u64 = SECTION_HEADER_LEN as u64 + 32;
 /// An upper bound for the length of a batch's header and padding.
-const FIXED: u64 = BATCH_HEADER_LEN as u64 + 8;
+const BATCH_OVERHEAD_MAX: u64 = BATCH_HEADER_LEN as u64 + 8;
 /// The maximum overhead of a batch that holds one run of entries, in addition to [`entry_len`].
-pub(crate) const RUN_OVERHEAD_MAX: u64 = FIXED + RUN_LEN;
+pub(crate) const RUN_OVERHEAD_MAX: u64 = BATCH_OVERHEAD_MAX + RUN_LEN;
+/// The reason that a length within a batch fits in 32 bits.
+const WITHIN_LIMIT: &str = "the length of a batch is limited to less than 4 GiB";
 
 /// Encodes `ops` as a batch. [`seal`] completes the header once the file offset is known.
 ///
@@ -58,8 +60,12 @@ pub(super) fn encode_with<'a>(
     if len > max {
         return Err(Error::TooLarge { len, max });
     }
-    let len = usize::try_from(len).expect("bounded by max");
-    let page = if len >= LARGE_BATCH_LEN { usize::try_from(PAGE).expect("4096") } else { 0 };
+    let len = usize::try_from(len).expect("a batch within the limit fits in memory");
+    let page = if len >= LARGE_BATCH_LEN {
+        usize::try_from(PAGE).expect("a page fits in memory")
+    } else {
+        0
+    };
     let referenced_len: usize =
         bodies.clone().filter(|body| is_large_payload(body)).map(Bytes::len).sum();
     let mut out = Encoder::with_capacity(len - referenced_len + END_TRAILER_LEN + page);
@@ -105,19 +111,20 @@ pub(crate) fn hard_state_ops(state: &LogState) -> Vec<Op<'static>> {
 /// Adds a Filler section so that a marker written at offset `at` ends at [`padded_end`].
 pub(crate) fn pad_to_block(marker: &mut Vec<u8>, at: u64, block: u64) {
     let len = marker.len() as u64;
-    let more = usize::try_from(padded_end(at, len, block) - at - len).expect("less than a block");
-    if more == 0 {
+    let padding = usize::try_from(padded_end(at, len, block) - at - len)
+        .expect("the padding is shorter than a block");
+    if padding == 0 {
         return;
     }
-    let u32_of = |len: usize| u32::try_from(len).expect("less than a block");
-    let mut filler = vec![0; more];
+    let u32_of = |len: usize| u32::try_from(len).expect("the padding is shorter than a block");
+    let mut filler = vec![0; padding];
     LE::write_u16(&mut filler[..2], kind::FILLER);
-    LE::write_u32(&mut filler[4..8], u32_of(more - SECTION_HEADER_LEN));
+    LE::write_u32(&mut filler[4..8], u32_of(padding - SECTION_HEADER_LEN));
     // The Filler goes after the other sections and before the bodies.
     let sections = LE::read_u32(&marker[8..12]);
     let insert_at = BATCH_HEADER_LEN + sections as usize;
     marker.splice(insert_at..insert_at, filler);
-    LE::write_u32(&mut marker[8..12], sections + u32_of(more));
+    LE::write_u32(&mut marker[8..12], sections + u32_of(padding));
 }
 
 /// Completes the header of an encoded batch for one file offset. Calling it again prepares the
@@ -152,9 +159,9 @@ pub(super) fn op_len(op: &Op<'_>) -> u64 {
 pub(super) fn entry_lens(entries: &[Entry]) -> impl Iterator<Item = u64> {
     let mut run = None;
     entries.iter().map(move |entry| {
-        let here = Some((entry.id.term, entry.id.tag));
-        let section = if run == here { 0 } else { RUN_LEN };
-        run = here;
+        let term_and_tag = Some((entry.id.term, entry.id.tag));
+        let section = if run == term_and_tag { 0 } else { RUN_LEN };
+        run = term_and_tag;
         section + entry_len(entry)
     })
 }
@@ -175,7 +182,7 @@ pub(crate) fn split_to_fit(entries: &[Entry], max: u64) -> Result<impl Iterator<
     }
     let mut rest = entries;
     Ok(std::iter::from_fn(move || {
-        let mut len = FIXED;
+        let mut len = BATCH_OVERHEAD_MAX;
         let fits = |entry: &u64| {
             len += entry;
             len <= max
@@ -207,9 +214,8 @@ impl Encoder {
         let end = out.len();
         bodies.for_each(|body| out.payload(body));
         let (sections, body) = (end - BATCH_HEADER_LEN, out.len() - end);
-        let fits = "bounded by the limit of a batch";
-        LE::write_u32(&mut out.prefix_mut()[8..12], u32::try_from(sections).expect(fits));
-        LE::write_u32(&mut out.prefix_mut()[12..16], u32::try_from(body).expect(fits));
+        LE::write_u32(&mut out.prefix_mut()[8..12], u32::try_from(sections).expect(WITHIN_LIMIT));
+        LE::write_u32(&mut out.prefix_mut()[12..16], u32::try_from(body).expect(WITHIN_LIMIT));
         out.fill_to(pad8(out.len()));
         out
     }
@@ -292,7 +298,7 @@ impl Encoder {
         let (rows, _) = self.buf[table..].as_chunks_mut::<8>();
         for (entry, row) in run.iter().zip(rows) {
             end += entry.payload.len();
-            LE::write_u32(&mut row[..4], u32::try_from(end).expect("bounded by the limit"));
+            LE::write_u32(&mut row[..4], u32::try_from(end).expect(WITHIN_LIMIT));
             LE::write_u32(&mut row[4..], crc::hash(&entry.payload));
         }
     }
@@ -350,6 +356,6 @@ impl Encoder {
     }
 
     fn len(&mut self, len: usize) {
-        self.u32(u32::try_from(len).expect("bounded by the limit of a batch"));
+        self.u32(u32::try_from(len).expect(WITHIN_LIMIT));
     }
 }

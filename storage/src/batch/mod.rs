@@ -28,6 +28,7 @@ pub(crate) mod end_mark;
 mod format;
 pub(crate) mod groups;
 pub(crate) mod hard_state;
+pub(crate) mod one_or_many;
 mod sections;
 pub(crate) mod state;
 pub(crate) mod validate;

@@ -18,7 +18,7 @@ const PARAMS: HeaderParams =
     HeaderParams { salt: 77, offset: 8416, seq: 9, durable: 8, marker: false };
 
 fn sealed(ops: &[Op<'_>]) -> Vec<u8> {
-    let mut bytes = encode(ops, MAX).expect("fits");
+    let mut bytes = encode(ops, MAX).unwrap();
     seal(&mut bytes, PARAMS);
     bytes
 }
@@ -70,7 +70,7 @@ fn one_of_each() -> Vec<Op<'static>> {
 fn payloads(header: &BatchHeader, bytes: &[u8]) -> Vec<(EntryId, Vec<u8>)> {
     let mut found = Vec::new();
     for section in SingleLog.sections(header, bytes) {
-        let SectionBody::Log(section) = section.expect("well-formed").body else { continue };
+        let SectionBody::Log(section) = section.unwrap().body else { continue };
         match section {
             Section::Entries(run) => found.extend((0..run.count).map(|i| {
                 let (body, crc) = run.payload(i);
@@ -95,14 +95,11 @@ fn payloads_of_ops(ops: &[Op<'_>]) -> Vec<(EntryId, Vec<u8>)> {
 
 fn round_trip(ops: &[Op<'_>]) {
     let bytes = sealed(ops);
-    let header = read(&bytes).expect("valid");
+    let header = read(&bytes).unwrap();
     assert_eq!((header.len(), bytes.len() % 8), (bytes.len(), 0));
     assert_eq!((header.seq, header.durable, header.is_marker()), (9, 8, false));
     assert!(SingleLog.verify_bodies(&header, &bytes).is_ok());
-    assert_eq!(
-        *SingleLog.changes(&header, &bytes).expect("decodes").group0_changes(),
-        *changes_of_ops(ops)
-    );
+    assert_eq!(*SingleLog.changes(&header, &bytes).unwrap().group0_changes(), *changes_of_ops(ops));
     assert_eq!(payloads(&header, &bytes), payloads_of_ops(ops));
 }
 
@@ -137,7 +134,7 @@ fn state_round_trips_with_boundary_values() {
         let header = read(&bytes).expect("valid: durable may equal the sequence in State");
         assert!(is_state(&bytes[BATCH_HEADER_LEN..]));
         assert!(SingleLog.verify_bodies(&header, &bytes).is_ok());
-        assert_eq!(SingleLog.state(&header, &bytes).expect("decodes").into_group(0), Some(state));
+        assert_eq!(SingleLog.state(&header, &bytes).unwrap().into_group(0), Some(state));
     }
 }
 
@@ -147,7 +144,7 @@ fn every_bit_flip_in_a_batch_is_detected() {
         Op::Meta { key: 1, class: Class::Ordered, value: Bytes::from_static(b"value") },
         Op::Entries(Cow::Owned(vec![Entry::new(1, 1, "payload"), Entry::new(2, 1, "")])),
     ]);
-    let header = read(&bytes).expect("valid");
+    let header = read(&bytes).unwrap();
     let len = header.metadata_len() + header.body_len as usize;
     assert!(len < bytes.len(), "this batch has padding, which is checked too");
     for bit in 0..bytes.len() * 8 {
@@ -186,7 +183,7 @@ fn overflowing_lengths_are_rejected() {
     for (sections, bodies) in [(u32::MAX, u32::MAX), (u32::MAX - 46, 6), (sections, u32::MAX)] {
         LE::write_u32(&mut bytes[8..12], sections);
         LE::write_u32(&mut bytes[12..16], bodies);
-        let header = BatchHeader::peek_any(&bytes).expect("a complete header");
+        let header = BatchHeader::peek_any(&bytes).unwrap();
         assert!(header.len() as u64 >= u64::from(u32::MAX - 7), "the length wrapped around");
         assert!(
             header.metadata_len() <= header.content_len() && header.content_len() <= header.len()
@@ -224,7 +221,7 @@ fn size_limit_is_exact() {
 
 #[test]
 fn durable_may_equal_the_sequence_in_a_marker_but_not_in_a_batch() {
-    let mut bytes = encode(&[Op::AcknowledgeLoss], MAX).expect("fits");
+    let mut bytes = encode(&[Op::AcknowledgeLoss], MAX).unwrap();
     let mut valid = |durable, marker| {
         seal(&mut bytes, HeaderParams { durable, marker, ..PARAMS });
         read(&bytes).is_some()
@@ -317,7 +314,7 @@ fn padding_a_marker_to_a_block_preserves_its_contents() {
             let value = Bytes::from(vec![9; META_LEN_MAX]);
             Arc::make_mut(&mut state.slots).insert(key, Slot { class: Class::Promise, value });
         }
-        let plain = encode(&hard_state_ops(&state), MAX).expect("fits");
+        let plain = encode(&hard_state_ops(&state), MAX).unwrap();
         for at in (8192..8192 + BLOCK_MAX).step_by(4096) {
             let mut bytes = plain.clone();
             pad_to_block(&mut bytes, at, block);
@@ -328,9 +325,9 @@ fn padding_a_marker_to_a_block_preserves_its_contents() {
             let len = plain.len() as u64 + SECTION_HEADER_LEN as u64 + block;
             assert!(bytes.len() as u64 <= len, "{at}: more than one block longer");
             seal(&mut bytes, HeaderParams { marker: true, ..PARAMS });
-            let header = read(&bytes).expect("valid");
+            let header = read(&bytes).unwrap();
             assert!(SingleLog.verify_bodies(&header, &bytes).is_ok());
-            let changes = SingleLog.changes(&header, &bytes).expect("decodes");
+            let changes = SingleLog.changes(&header, &bytes).unwrap();
             let changes = changes.group0_changes();
             assert_eq!(*changes, *changes_of_ops(&hard_state_ops(&state)));
         }
@@ -353,7 +350,7 @@ pub(super) fn with_sections(
     }
     LE::write_u32(&mut bytes[8..12], lens.0);
     LE::write_u32(&mut bytes[12..16], lens.1);
-    (BatchHeader::peek_any(&bytes).expect("40 bytes"), bytes)
+    (BatchHeader::peek_any(&bytes).unwrap(), bytes)
 }
 
 proptest! {
@@ -364,7 +361,7 @@ proptest! {
     ) {
         let entries = runs.iter().enumerate().map(|(i, &(term, tag, len))| Entry {
             id: id(first + i as u64, term, tag),
-            payload: Bytes::from(vec![u8::try_from(i).expect("at most 40"); len]),
+            payload: Bytes::from(vec![u8::try_from(i).unwrap(); len]),
         });
         round_trip(&[Op::Entries(Cow::Owned(entries.collect()))]);
     }

@@ -3,7 +3,7 @@
 //! `stream` writes the slices with one vectored write, and `read::batch_cache` keeps them for
 //! readers.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -69,8 +69,8 @@ impl EncodedBatch {
     /// # Panics
     /// If it is already longer than `len`.
     pub(crate) fn fill_to(&mut self, len: usize) {
-        let more = len.checked_sub(self.len).expect("padding cannot shorten a batch");
-        self.rest.resize(self.rest.len() + more, 0);
+        let padding = len.checked_sub(self.len).expect("padding cannot shorten a batch");
+        self.rest.resize(self.rest.len() + padding, 0);
         self.len = len;
     }
 
@@ -89,8 +89,8 @@ impl EncodedBatch {
             return self.rest;
         }
         let mut all = Vec::with_capacity(self.len);
-        self.with_slices(&[], |pieces| {
-            pieces.iter().for_each(|piece| all.extend_from_slice(piece))
+        self.with_slices(&[], |slices| {
+            slices.iter().for_each(|slice| all.extend_from_slice(slice))
         });
         all
     }
@@ -100,15 +100,15 @@ impl EncodedBatch {
         if before.is_empty() && self.large.is_empty() {
             return write(&[&self.rest]);
         }
-        let mut pieces = Vec::with_capacity(2 * self.large.len() + 2);
-        pieces.push(before);
+        let mut slices = Vec::with_capacity(2 * self.large.len() + 2);
+        slices.push(before);
         let mut from = 0;
         for (at, payload) in &self.large {
-            pieces.extend([&self.rest[from..*at], payload]);
+            slices.extend([&self.rest[from..*at], payload]);
             from = *at;
         }
-        pieces.push(&self.rest[from..]);
-        write(&pieces)
+        slices.push(&self.rest[from..]);
+        write(&slices)
     }
 
     /// Converts the first `len` bytes to the form that the batch cache stores.
@@ -124,15 +124,15 @@ impl EncodedBatch {
             return CachedBytes::Contiguous(self.rest.into());
         }
         let rest = Bytes::from(self.rest);
-        let mut pieces = Vec::with_capacity(2 * self.large.len() + 1);
+        let mut slices = Vec::with_capacity(2 * self.large.len() + 1);
         let (mut from, mut left) = (0, len);
         for (at, payload) in self.large {
             left -= at - from + payload.len();
-            pieces.extend([rest.slice(from..at), payload]);
+            slices.extend([rest.slice(from..at), payload]);
             from = at;
         }
-        pieces.push(rest.slice(from..from + left));
-        CachedBytes::Vectored(len, Arc::new(Mutex::new(pieces)))
+        slices.push(rest.slice(from..from + left));
+        CachedBytes::Vectored(len, slices.into())
     }
 }
 
@@ -140,8 +140,8 @@ impl EncodedBatch {
 #[derive(Clone, Debug)]
 pub(crate) enum CachedBytes {
     Contiguous(Bytes),
-    /// The total length and the slices. [`Self::contiguous`] concatenates them on first use.
-    Vectored(usize, Arc<Mutex<Vec<Bytes>>>),
+    /// The total length and the slices.
+    Vectored(usize, Arc<[Bytes]>),
 }
 
 impl CachedBytes {
@@ -154,44 +154,32 @@ impl CachedBytes {
 
     /// Returns the first slice, which includes at least the header and the sections.
     pub(crate) fn prefix(&self) -> Bytes {
-        match self {
-            Self::Contiguous(bytes) => bytes.clone(),
-            Self::Vectored(_, pieces) => {
-                pieces.lock().unwrap_or_else(PoisonError::into_inner)[0].clone()
-            }
-        }
+        self.slices()[0].clone()
     }
 
     /// Returns the `len` bytes at offset `from`, or `None` if no single slice contains them.
     pub(crate) fn payload(&self, mut from: usize, len: usize) -> Option<Bytes> {
-        let of = |piece: &Bytes, from| {
-            let to = usize::checked_add(from, len).filter(|to| *to <= piece.len())?;
-            Some(piece.slice(from..to))
-        };
-        match self {
-            Self::Contiguous(bytes) => of(bytes, from),
-            Self::Vectored(_, pieces) => {
-                let pieces = pieces.lock().unwrap_or_else(PoisonError::into_inner);
-                pieces.iter().find_map(|piece| {
-                    let found = of(piece, from);
-                    from = from.checked_sub(piece.len()).unwrap_or(usize::MAX);
-                    found
-                })
+        for slice in self.slices() {
+            if from.checked_add(len)? <= slice.len() {
+                return Some(slice.slice(from..from + len));
             }
+            from = from.checked_sub(slice.len())?;
+        }
+        None
+    }
+
+    /// Returns the complete batch, including padding. This copies it unless it has only one slice.
+    pub(crate) fn contiguous(&self) -> Bytes {
+        match self.slices() {
+            [bytes] => bytes.clone(),
+            slices => slices.concat().into(),
         }
     }
 
-    /// Returns the complete batch, including padding, as one buffer.
-    pub(crate) fn contiguous(&self) -> Bytes {
+    fn slices(&self) -> &[Bytes] {
         match self {
-            Self::Contiguous(bytes) => bytes.clone(),
-            Self::Vectored(_, pieces) => {
-                let mut pieces = pieces.lock().unwrap_or_else(PoisonError::into_inner);
-                if pieces.len() > 1 {
-                    *pieces = vec![pieces.concat().into()];
-                }
-                pieces[0].clone()
-            }
+            Self::Contiguous(bytes) => std::slice::from_ref(bytes),
+            Self::Vectored(_, slices) => slices,
         }
     }
 }
@@ -200,8 +188,8 @@ impl CachedBytes {
 mod tests {
     use super::*;
 
-    fn all(batch: &EncodedBatch) -> Vec<u8> {
-        batch.with_slices(&[], |pieces| pieces.iter().flat_map(|piece| piece.to_vec()).collect())
+    fn concatenated(batch: &EncodedBatch) -> Vec<u8> {
+        batch.with_slices(&[], |slices| slices.iter().flat_map(|slice| slice.to_vec()).collect())
     }
 
     #[test]
@@ -216,8 +204,8 @@ mod tests {
         }
         copy.resize(copy.len() + 7, 0);
         batch.fill_to(copy.len());
-        assert_eq!((batch.len(), batch.with_slices(&[], |pieces| pieces.len())), (copy.len(), 8));
-        assert_eq!(all(&batch), copy);
+        assert_eq!((batch.len(), batch.with_slices(&[], |slices| slices.len())), (copy.len(), 8));
+        assert_eq!(concatenated(&batch), copy);
         let payload = batch.large[0].1.as_ptr();
         assert_eq!(payload, large.as_ptr(), "not copied");
 
@@ -235,9 +223,7 @@ mod tests {
             large.as_ptr(),
             "not copied"
         );
-        let whole = cached.clone().contiguous();
-        assert_eq!(whole, copy[..copy.len() - 3]);
-        assert_eq!(whole.as_ptr(), cached.contiguous().as_ptr(), "concatenated only once");
+        assert_eq!(cached.contiguous(), copy[..copy.len() - 3]);
     }
 
     #[test]
@@ -245,15 +231,15 @@ mod tests {
         let large = Bytes::from(vec![3; LARGE_BATCH_LEN]);
         let mut batch = EncodedBatch::default();
         (0..2 * LARGE_PAYLOADS_MAX).for_each(|_| batch.payload(&large));
-        assert!(batch.with_slices(&[], |pieces| pieces.len()) <= 1024);
-        assert_eq!(all(&batch), vec![3; 2 * LARGE_PAYLOADS_MAX * LARGE_BATCH_LEN]);
+        assert!(batch.with_slices(&[], |slices| slices.len()) <= 1024);
+        assert_eq!(concatenated(&batch), vec![3; 2 * LARGE_PAYLOADS_MAX * LARGE_BATCH_LEN]);
     }
 
     #[test]
     fn small_payloads_produce_one_slice() {
         let mut batch = EncodedBatch::from(vec![1, 2]);
         batch.payload(&Bytes::from_static(&[3]));
-        assert_eq!(batch.with_slices(&[], |pieces| pieces.len()), 1);
+        assert_eq!(batch.with_slices(&[], |slices| slices.len()), 1);
         assert_eq!(batch.into_cached(2).contiguous(), [1, 2][..]);
     }
 }

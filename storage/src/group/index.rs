@@ -128,19 +128,19 @@ impl ActiveRows {
         f(rows.get(..self.len).unwrap_or(&rows))
     }
 
-    /// Appends `row` if `begins` returns true for the last row, and otherwise adds its payload size
-    /// to the last row. Returns whether `row` was appended.
-    fn add(&mut self, row: IndexRow, begins: impl FnOnce(Option<&IndexRow>) -> bool) -> bool {
+    /// Appends `row` if `starts_row` returns true for the last row, and otherwise adds its payload
+    /// size to the last row. Returns whether `row` was appended.
+    fn add(&mut self, row: IndexRow, starts_row: impl FnOnce(Option<&IndexRow>) -> bool) -> bool {
         let mut rows = self.rows.write().unwrap_or_else(PoisonError::into_inner);
-        let begins = begins(rows.get(..self.len).unwrap_or(&rows).last());
+        let starts_row = starts_row(rows.get(..self.len).unwrap_or(&rows).last());
         self.lo.get_or_insert(row.first);
-        if begins {
+        if starts_row {
             rows.push(row);
             self.len = rows.len();
         } else if let Some(last) = rows.last_mut().filter(|last| last.bytes != BYTES_UNKNOWN) {
             last.bytes = last.bytes.saturating_add(row.bytes);
         }
-        begins
+        starts_row
     }
 
     /// Returns a copy without the entries from `from` on. Older versions keep the original.
@@ -170,7 +170,7 @@ fn row_of(rows: &[IndexRow], index: Index) -> Option<usize> {
     let before = |at: usize| rows[at].first <= index;
     let part = u128::from(index.min(last).checked_sub(first)?) * (rows.len() as u128 - 1);
     let guess = part.checked_div(u128::from(last - first)).unwrap_or(0);
-    let guess = usize::try_from(guess).expect("at most the last row");
+    let guess = usize::try_from(guess).expect("the guess is at most the last row");
     // Find `lo` at or before the index, and `hi` after it or at the end.
     let (mut lo, mut hi, mut step) = (guess, guess, 1);
     while !before(lo) {
@@ -260,21 +260,21 @@ impl EntryIndex {
         }
     }
 
-    /// Creates the index of a damaged log. `held` lists the readable rows, each with its end index,
-    /// and `runs` the known IDs. Nothing is ever written to `active`.
+    /// Creates the index of a damaged log. `readable` lists the readable rows, each with its end
+    /// index, and `runs` the known IDs. Nothing is ever written to `active`.
     pub(crate) fn from_salvaged(
-        held: Vec<(Arc<Segment>, IndexRow, Index)>,
+        readable: Vec<(Arc<Segment>, IndexRow, Index)>,
         runs: Vec<TermRun>,
         refills: BTreeMap<Index, (Arc<Segment>, u32)>,
         active: Arc<Segment>,
     ) -> Self {
-        let spans = held.into_iter().filter_map(|(segment, row, hi)| {
+        let spans = readable.into_iter().filter_map(|(segment, row, hi)| {
             Some(SealedSpan { segment, hi, rows: LazyRows::in_memory(vec![row], hi)? })
         });
-        let mut map = Self::new(active);
-        map.sealed = Arc::new(spans.collect());
-        (map.runs, map.refills) = (Arc::new(runs), Arc::new(refills));
-        map
+        let mut index = Self::new(active);
+        index.sealed = Arc::new(spans.collect());
+        (index.runs, index.refills) = (Arc::new(runs), Arc::new(refills));
+        index
     }
 
     /// Returns whether every entry in `first..next` has a location.
@@ -384,8 +384,9 @@ impl EntryIndex {
         if let Some(run) = runs.first_mut() {
             run.first = run.first.max(lo);
         }
-        let here = self.refills.iter().filter(|(_, place)| place.0.id() == self.active.id());
-        let refills = here.map(|(&index, &(_, offset))| (index, offset)).collect();
+        let in_active =
+            self.refills.iter().filter(|(_, location)| location.0.id() == self.active.id());
+        let refills = in_active.map(|(&index, &(_, offset))| (index, offset)).collect();
         let rewritten = self.rewritten.in_segment(self.active.id()).copied().collect();
         SegmentIndex {
             rows,
@@ -418,8 +419,7 @@ impl EntryIndex {
     /// Records that the batch at `offset` of the active segment appended `entries`.
     pub(crate) fn append(&mut self, entries: &AppendedRun, offset: u64) {
         let AppendedRun { first, bytes, .. } = *entries;
-        let offset =
-            u32::try_from(offset).expect("a segment is at most 1 GiB plus one preallocation");
+        let offset = narrow_offset(offset);
         // A batch that truncated some of its own entries stays in its current row.
         let is_same_batch =
             self.last_append.is_some_and(|(at, first)| at == offset && first.is_some());
@@ -427,7 +427,11 @@ impl EntryIndex {
             self.last_append = Some((offset, Some(first.index)));
         }
         let row_due = self.row_due && !is_same_batch;
-        let row = IndexRow { first: first.index, offset, bytes: capped(bytes) };
+        let row = IndexRow {
+            first: first.index,
+            offset,
+            bytes: bytes.try_into().unwrap_or(BYTES_UNKNOWN),
+        };
         let started_row = self.active_rows.add(row, |last| {
             last.is_none_or(|row| {
                 (row_due && row.offset < offset) || offset - row.offset >= ROW_BYTES
@@ -445,7 +449,8 @@ impl EntryIndex {
 
     /// Removes all entries from `from` on.
     pub(crate) fn truncate(&mut self, from: Index) {
-        self.lowest_truncation = Some(self.lowest_truncation.map_or(from, |cut| cut.min(from)));
+        self.lowest_truncation =
+            Some(self.lowest_truncation.map_or(from, |lowest| lowest.min(from)));
         self.row_due = true;
         if let Some((at, first)) = &mut self.last_append {
             self.stale = Some(*at);
@@ -505,10 +510,9 @@ impl EntryIndex {
 
     /// Records that the batch at `offset` of the active segment refilled the entry `index`.
     pub(crate) fn refill(&mut self, index: Index, offset: u64) {
-        let offset =
-            u32::try_from(offset).expect("a segment is at most 1 GiB plus one preallocation");
-        let place = (Arc::clone(&self.active), offset);
-        Arc::make_mut(&mut self.refills).insert(index, place);
+        let offset = narrow_offset(offset);
+        let location = (Arc::clone(&self.active), offset);
+        Arc::make_mut(&mut self.refills).insert(index, location);
     }
 
     /// Returns the file ranges of the entries `first..next`, in index order.
@@ -527,8 +531,9 @@ impl EntryIndex {
     }
 }
 
-fn capped(bytes: u64) -> u32 {
-    u32::try_from(bytes).unwrap_or(BYTES_UNKNOWN)
+/// Converts a segment offset to the 32 bits that the index stores.
+fn narrow_offset(offset: u64) -> u32 {
+    u32::try_from(offset).expect("a segment is at most 1 GiB plus one preallocation")
 }
 
 #[cfg(test)]

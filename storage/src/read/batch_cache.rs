@@ -8,7 +8,7 @@
 use std::{collections::VecDeque, ops::Range, sync::Arc};
 
 use crate::{
-    batch::{groups::GroupNumber, vectored::CachedBytes},
+    batch::{groups::GroupNumber, one_or_many::OneOrMany, vectored::CachedBytes},
     group::{Version, index::RowLocation},
     layout::SegmentId,
 };
@@ -37,17 +37,7 @@ pub(crate) struct CachedBatch {
 ///
 /// A group's log as of some offset is the version replaced by the group's first batch after that
 /// offset. If there is no such batch, it is the current version.
-#[derive(Clone, Debug)]
-pub(crate) enum ReplacedVersions {
-    One((GroupNumber, Arc<Version>)),
-    Many(Vec<(GroupNumber, Arc<Version>)>),
-}
-
-impl Default for ReplacedVersions {
-    fn default() -> Self {
-        Self::Many(Vec::new())
-    }
-}
+pub(crate) type ReplacedVersions = OneOrMany<(GroupNumber, Arc<Version>)>;
 
 impl ReplacedVersions {
     pub(crate) const fn one(number: GroupNumber, version: Arc<Version>) -> Self {
@@ -57,25 +47,11 @@ impl ReplacedVersions {
     /// Adds another group's previous version. For a group that the batch creates, pass an empty
     /// log.
     pub(crate) fn and(&mut self, number: GroupNumber, version: Arc<Version>) {
-        match self {
-            Self::Many(all) if all.is_empty() => *self = Self::one(number, version),
-            Self::Many(all) => all.push((number, version)),
-            Self::One(first) => *self = Self::Many(vec![first.clone(), (number, version)]),
-        }
+        self.push((number, version));
     }
 
     pub(crate) fn all(&self) -> &[(GroupNumber, Arc<Version>)] {
-        match self {
-            Self::One(one) => std::slice::from_ref(one),
-            Self::Many(all) => all,
-        }
-    }
-
-    fn all_mut(&mut self) -> &mut [(GroupNumber, Arc<Version>)] {
-        match self {
-            Self::One(one) => std::slice::from_mut(one),
-            Self::Many(all) => all,
-        }
+        self
     }
 }
 
@@ -142,7 +118,7 @@ impl BatchCache {
     pub(crate) fn take_versions(&mut self) -> Vec<ReplacedVersions> {
         let mut evicted = Vec::new();
         let old = self.batches.iter_mut().take_while(|batch| batch.segment < self.active);
-        for batch in old.filter(|batch| !batch.before.all().is_empty()) {
+        for batch in old.filter(|batch| !batch.before.is_empty()) {
             self.bytes -= weight(batch);
             evicted.push(std::mem::take(&mut batch.before));
             self.bytes += weight(batch);
@@ -154,7 +130,7 @@ impl BatchCache {
     /// deleted. Their entries were trimmed, truncated or rewritten by a cached or older batch.
     pub(crate) fn release_before(&mut self, oldest: SegmentId) {
         let here = self.batches.iter_mut().rev().take_while(|batch| batch.segment >= self.active);
-        for (_, before) in here.flat_map(|batch| batch.before.all_mut()) {
+        for (_, before) in here.flat_map(|batch| batch.before.iter_mut()) {
             if before.index.oldest().is_some_and(|held| held < oldest) {
                 Arc::make_mut(before).index.release_before(oldest);
             }
@@ -271,5 +247,5 @@ impl BatchCache {
 
 /// Estimates the memory use of a batch, including the versions that it replaced.
 fn weight(batch: &CachedBatch) -> u64 {
-    batch.bytes.len() as u64 + 512 * batch.before.all().len().max(1) as u64
+    batch.bytes.len() as u64 + 512 * batch.before.len().max(1) as u64
 }

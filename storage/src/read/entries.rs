@@ -13,7 +13,7 @@ use bytes::Bytes;
 
 use super::{FIRST_STRIDE, PROBE_LEN, STRIDE, check_in_range, id_in, missing_entry};
 use crate::{
-    batch::crc,
+    batch::{crc, vectored::CachedBytes},
     entry::{Entry, EntryId, Index},
     error::Result,
     group::{Version, index::RowLocation},
@@ -53,8 +53,8 @@ impl Entries {
     }
 }
 
-/// The iterator's position in a run of entries. The region holds the whole batch, unless most of
-/// that belongs to other groups.
+/// The iterator's position in a run of entries. The region holds at least the header and sections
+/// of its batch. Payloads outside the region are fetched one at a time.
 #[derive(Debug)]
 pub(super) struct RunCursor {
     segment: Arc<Segment>,
@@ -68,6 +68,8 @@ pub(super) struct RunCursor {
     start: usize,
     /// Whether payloads are copied, because the region consists mostly of unrelated data.
     copies: bool,
+    /// The batch, if the region is its first slice in the batch cache.
+    cached: Option<CachedBytes>,
 }
 
 /// The layout of a run within a region.
@@ -86,7 +88,8 @@ struct RunPosition {
 
 impl RunPosition {
     fn of(run: &RunLocation<'_>, region: &Region, row_next: Index) -> Self {
-        let batch_start = usize::try_from(run.batch - region.base).expect("within the region");
+        let batch_start =
+            usize::try_from(run.batch - region.base).expect("the batch starts in the region");
         Self {
             first: run.run.first,
             table: batch_start + run.table,
@@ -112,6 +115,7 @@ impl RunCursor {
             verified: 0,
             start: 0,
             copies,
+            cached: None,
         }
     }
 
@@ -194,11 +198,13 @@ impl RunCursor {
         Bytes::copy_from_slice(&self.region.bytes[range])
     }
 
-    /// Returns the location of the payload of `index` in the file.
+    /// Returns the location of the payload of `index`, and the payload itself if it is cached.
     fn payload(&self, index: Index) -> Option<PayloadRef> {
         let (start, (end, crc)) = (self.start_of(index)?, self.row(index)?);
         let range = self.region.base + start as u64..self.region.base + end as u64;
-        Some(PayloadRef { id: EntryId { index, ..self.position.first }, range, crc, bytes: None })
+        let id = EntryId { index, ..self.position.first };
+        let bytes = self.cached.as_ref().and_then(|batch| batch.payload(start, end - start));
+        Some(PayloadRef { id, range, crc, bytes }.copied_if(self.copies))
     }
 }
 
@@ -214,8 +220,8 @@ impl Entries {
         if self.version.index.refill_location(index).is_some() {
             return self.published.try_read(&self.version, index);
         }
-        let here = |run: &mut RunCursor| index < run.position.next || run.follow(index);
-        if !self.run.as_mut().is_some_and(here) {
+        let has_index = |run: &mut RunCursor| index < run.position.next || run.follow(index);
+        if !self.run.as_mut().is_some_and(has_index) {
             self.run = Some(self.locate()?);
         }
         let end = self.version.index.next_refill(index).min(self.end);
@@ -224,7 +230,7 @@ impl Entries {
         if let Some(entry) = run.take(index) {
             return Ok(entry);
         }
-        // The payload is outside the region or corrupt. A read of its own decides.
+        // The payload is outside the region or corrupt. Fetch and verify it separately.
         let payload = run.payload(index).ok_or_else(|| missing_entry(&self.published, index))?;
         self.published.read_payload(&run.segment, payload)
     }
@@ -242,11 +248,11 @@ impl Entries {
         }
         let cached =
             self.published.shared.recent().find_in_row(&location, self.version.seq, |batch| {
-                let prefix = self.published.region(segment, batch.bytes.prefix(), batch.offset);
-                let Lookup::Run(run) = prefix.find(batch.offset, index) else { return None };
-                // Make only the batch that contains the entry contiguous.
-                let region = self.published.region(segment, batch.bytes.contiguous(), batch.offset);
-                Some(RunCursor::new(&location, &region, &run, batch.bytes.len() > run.footprint()))
+                let region = self.published.region(segment, batch.bytes.prefix(), batch.offset);
+                let Lookup::Run(run) = region.find(batch.offset, index) else { return None };
+                let copies = batch.bytes.len() > run.footprint();
+                let cursor = RunCursor::new(&location, &region, &run, copies);
+                Some(RunCursor { cached: Some(batch.bytes.clone()), ..cursor })
             });
         cached.map_or_else(|| self.locate_on_disk(&location, index), Ok)
     }

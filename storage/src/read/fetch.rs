@@ -55,9 +55,11 @@ impl PayloadRef {
         Self { bytes: batch.bytes.payload(from, to - from), ..self }
     }
 
-    /// Copies the payload if `is_wasteful`, so that it does not keep a larger buffer alive.
-    fn copied_if(self, is_wasteful: bool) -> Self {
-        let copy = |bytes: Bytes| if is_wasteful { Bytes::copy_from_slice(&bytes) } else { bytes };
+    /// Copies the payload if `is_wasteful`, so that it does not keep a larger buffer alive. Large
+    /// payloads are not copied, because they normally have a buffer of their own.
+    pub(super) fn copied_if(self, is_wasteful: bool) -> Self {
+        let copies = is_wasteful && self.len() < LARGE_BATCH_LEN as u64;
+        let copy = |bytes: Bytes| if copies { Bytes::copy_from_slice(&bytes) } else { bytes };
         Self { bytes: self.bytes.map(copy), ..self }
     }
 
@@ -159,9 +161,7 @@ impl PublishedLog {
         self.shared.recent().find_in_row(location, seq, |batch| {
             let region = self.region(segment, batch.bytes.prefix(), batch.offset);
             let (payload, footprint) = search(&region, batch.offset)?;
-            // A large payload has a buffer of its own.
-            let is_wasteful =
-                batch.bytes.len() > footprint && payload.len() < LARGE_BATCH_LEN as u64;
+            let is_wasteful = batch.bytes.len() > footprint;
             Some(payload.in_batch(batch).copied_if(is_wasteful))
         })
     }

@@ -223,7 +223,7 @@ impl RunLocation<'_> {
 
     /// Returns the ID, file range and CRC of the payload of `index`, which must be in the run.
     pub(crate) fn payload(&self, index: Index) -> PayloadRef {
-        let i = u32::try_from(index - self.run.first.index).expect("an index of the run");
+        let i = u32::try_from(index - self.run.first.index).expect("the index is in the run");
         let (range, crc) = self.run.payload(i);
         let range = self.batch + range.start as u64..self.batch + range.end as u64;
         PayloadRef { id: self.run.id(index), range, crc, bytes: None }

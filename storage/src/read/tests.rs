@@ -7,17 +7,13 @@ use std::{
 };
 
 use super::*;
-use crate::{
-    Log, OnDamage, Options, ReadMode,
-    batch::{BatchHeader, vectored::CachedBytes},
-    log::Ticket,
-};
+use crate::{Batch, Groups, Log, OnDamage, Options, ReadMode, batch::BatchHeader, log::Ticket};
 
 /// Number of entries in the sealed segment.
 const COUNT: u64 = 100;
 
 /// Creates a log whose sealed first segment has batches of one and of ten entries.
-fn sealed(dir: &Path, on_damage: OnDamage) -> Log {
+fn sealed_log(dir: &Path, on_damage: OnDamage) -> Log {
     let options = Options::new().segment_size(64 << 10).background(false);
     let options = options.read_mode(ReadMode::Positioned).on_damage(on_damage);
     let mut log = Log::create(dir.join("log"), options.clone()).unwrap();
@@ -25,7 +21,7 @@ fn sealed(dir: &Path, on_damage: OnDamage) -> Log {
     while next <= COUNT {
         let count = if next > 50 { 10 } else { 1 };
         let entries: Vec<Entry> =
-            (next..next + count).map(|i| Entry::new(i, 1, bytes(i))).collect();
+            (next..next + count).map(|i| Entry::new(i, 1, payload(i))).collect();
         let _: Ticket = log.append(&entries).unwrap();
         next += count;
     }
@@ -35,20 +31,25 @@ fn sealed(dir: &Path, on_damage: OnDamage) -> Log {
     Log::open(dir.join("log"), options).unwrap().0
 }
 
-fn bytes(index: Index) -> Vec<u8> {
+fn payload(index: Index) -> Vec<u8> {
     index.to_le_bytes().repeat(20)
 }
 
-/// Flips a bit in the payload of `index`, in the file.
+/// Flips a bit in the payload `payload(index)`, in the segment file that contains it.
 fn corrupt(dir: &Path, index: Index) {
-    let path = dir.join("log/00000000000000000001.wal");
-    let (content, payload) = (std::fs::read(&path).unwrap(), bytes(index));
-    let at = content.windows(payload.len()).position(|window| window == payload).unwrap();
-    put(&path, at, payload[0] ^ 1);
+    let wanted = payload(index);
+    let find = |file: std::io::Result<std::fs::DirEntry>| {
+        let path =
+            Some(file.ok()?.path()).filter(|path| path.extension() == Some("wal".as_ref()))?;
+        let content = std::fs::read(&path).ok()?;
+        Some((content.windows(wanted.len()).position(|window| window == wanted)?, path))
+    };
+    let (at, path) = std::fs::read_dir(dir.join("log")).unwrap().find_map(find).unwrap();
+    write_byte(&path, at, wanted[0] ^ 1);
 }
 
 /// Replaces one byte of a file.
-fn put(path: &Path, at: usize, byte: u8) {
+fn write_byte(path: &Path, at: usize, byte: u8) {
     let mut file = OpenOptions::new().write(true).open(path).unwrap();
     file.seek(SeekFrom::Start(at as u64)).unwrap();
     file.write_all(&[byte]).unwrap();
@@ -58,8 +59,8 @@ fn put(path: &Path, at: usize, byte: u8) {
 fn a_read_with_a_cached_location_still_verifies_the_checksum() {
     for index in [7, 64] {
         let dir = tempfile::tempdir().unwrap();
-        let log = sealed(dir.path(), OnDamage::Faulty);
-        assert_eq!(log.at(index).unwrap().payload, bytes(index));
+        let log = sealed_log(dir.path(), OnDamage::Faulty);
+        assert_eq!(log.at(index).unwrap().payload, payload(index));
         assert!(
             log.reader().published.locations.get(1, index).is_some(),
             "cached by the first read"
@@ -67,20 +68,20 @@ fn a_read_with_a_cached_location_still_verifies_the_checksum() {
         assert_eq!(log.at(index).unwrap().id, EntryId::new(index, 1));
         corrupt(dir.path(), index);
         assert!(matches!(log.at(index), Err(Error::Faulty { id }) if id.index == index));
-        assert_eq!(log.at(index + 1).unwrap().payload, bytes(index + 1));
+        assert_eq!(log.at(index + 1).unwrap().payload, payload(index + 1));
     }
 }
 
 #[test]
 fn locations_are_cached_per_row_and_only_for_sealed_segments() {
     let dir = tempfile::tempdir().unwrap();
-    let mut log = sealed(dir.path(), OnDamage::Refuse);
+    let mut log = sealed_log(dir.path(), OnDamage::Refuse);
     log.append(&[Entry::new(COUNT + 1, 2, "new")]).unwrap();
     assert_eq!(log.at(COUNT + 1).unwrap().payload, "new");
     log.at(1).unwrap();
     let locations = &log.reader().published.locations;
     assert!(locations.get(1, 5).is_some(), "in the row that was read");
-    assert!(locations.get(1, 95).is_none(), "in another");
+    assert!(locations.get(1, 95).is_none(), "in another row");
     assert!((1..3).all(|segment| locations.get(segment, COUNT + 1).is_none()), "not sealed");
 }
 
@@ -88,11 +89,11 @@ fn locations_are_cached_per_row_and_only_for_sealed_segments() {
 fn an_iterator_yields_the_entries_before_the_corruption_then_one_error() {
     for index in [1, 7, 33, 64, 100] {
         let dir = tempfile::tempdir().unwrap();
-        let log = sealed(dir.path(), OnDamage::Faulty);
+        let log = sealed_log(dir.path(), OnDamage::Faulty);
         corrupt(dir.path(), index);
         let mut entries = log.entries(1..u64::MAX, u64::MAX);
         for before in 1..index {
-            assert_eq!(entries.next().unwrap().unwrap().payload, bytes(before));
+            assert_eq!(entries.next().unwrap().unwrap().payload, payload(before));
         }
         let error = entries.next().unwrap();
         assert!(matches!(error, Err(Error::Faulty { id }) if id.index == index), "{error:?}");
@@ -103,8 +104,8 @@ fn an_iterator_yields_the_entries_before_the_corruption_then_one_error() {
 #[test]
 fn the_byte_limit_applies_to_entries_verified_ahead() {
     let dir = tempfile::tempdir().unwrap();
-    let log = sealed(dir.path(), OnDamage::Refuse);
-    let len = bytes(1).len() as u64;
+    let log = sealed_log(dir.path(), OnDamage::Refuse);
+    let len = payload(1).len() as u64;
     for (budget, count) in [(0, 1), (len, 1), (3 * len, 3), (4 * len - 1, 3), (70 * len, 70)] {
         let indexes = log.entries(51..u64::MAX, budget).map(|entry| entry.unwrap().id.index);
         let expected: Vec<Index> = (51..=COUNT).take(count).collect();
@@ -118,7 +119,7 @@ fn the_byte_limit_applies_to_entries_verified_ahead() {
 fn damage_index(dir: &Path, how: &str) {
     let path = dir.join("log/00000000000000000001.idx");
     match how {
-        "gone" => std::fs::remove_file(&path).unwrap(),
+        "deleted" => std::fs::remove_file(&path).unwrap(),
         "empty" => std::fs::write(&path, []).unwrap(),
         _ => {
             let mut content = std::fs::read(&path).unwrap();
@@ -131,14 +132,14 @@ fn damage_index(dir: &Path, how: &str) {
 
 #[test]
 fn rows_whose_index_file_was_lost_since_the_open_come_from_the_segment() {
-    for how in ["gone", "empty", "corrupt"] {
+    for how in ["deleted", "empty", "corrupt"] {
         for by_iterator in [false, true] {
             let dir = tempfile::tempdir().unwrap();
-            let log = sealed(dir.path(), OnDamage::Refuse);
+            let log = sealed_log(dir.path(), OnDamage::Refuse);
             damage_index(dir.path(), how);
             if !by_iterator {
-                assert_eq!(log.at(7).unwrap().payload, bytes(7), "{how}");
-                assert_eq!(log.at(64).unwrap().payload, bytes(64), "{how}");
+                assert_eq!(log.at(7).unwrap().payload, payload(7), "{how}");
+                assert_eq!(log.at(64).unwrap().payload, payload(64), "{how}");
             }
             let all: Vec<Entry> =
                 log.entries(1..u64::MAX, u64::MAX).collect::<Result<_>>().unwrap();
@@ -151,21 +152,21 @@ fn rows_whose_index_file_was_lost_since_the_open_come_from_the_segment() {
 #[test]
 fn corruption_is_reported_if_both_the_index_file_and_the_segment_are_unusable() {
     let dir = tempfile::tempdir().unwrap();
-    let log = sealed(dir.path(), OnDamage::Refuse);
-    damage_index(dir.path(), "gone");
+    let log = sealed_log(dir.path(), OnDamage::Refuse);
+    damage_index(dir.path(), "deleted");
     // The entry table precedes the payloads, so this invalidates the batch header.
     let path = dir.path().join("log/00000000000000000001.wal");
     let content = std::fs::read(&path).unwrap();
-    let payload = content.windows(160).position(|window| window == bytes(30)).unwrap();
-    put(&path, payload - 1, content[payload - 1] ^ 1);
-    let named = |e: Error| match e {
+    let at = content.windows(160).position(|window| window == payload(30)).unwrap();
+    write_byte(&path, at - 1, content[at - 1] ^ 1);
+    let file_and_reason = |e: Error| match e {
         Error::Corrupt(damage) => (damage.file, damage.reason),
         other => panic!("{other}"),
     };
     let expected = (path, Reason::BatchHead);
-    assert_eq!(named(log.at(7).unwrap_err()), expected);
+    assert_eq!(file_and_reason(log.at(7).unwrap_err()), expected);
     let mut entries = log.entries(1..u64::MAX, u64::MAX);
-    assert_eq!(named(entries.next().unwrap().unwrap_err()), expected);
+    assert_eq!(file_and_reason(entries.next().unwrap().unwrap_err()), expected);
     assert!(entries.next().is_none());
     assert_eq!(log.id_at(7).unwrap(), EntryId::new(7, 1), "ids need no rows");
     assert!(log.live_bytes() >= COUNT * 16);
@@ -173,16 +174,16 @@ fn corruption_is_reported_if_both_the_index_file_and_the_segment_are_unusable() 
 
 #[test]
 fn entries_after_a_corrupt_marker_are_readable() {
-    const ROUNDS: u64 = 5;
+    const VOTES: u64 = 5;
     let dir = tempfile::tempdir().unwrap();
     let options = Options::new().segment_size(256 << 10).background(false);
     let mut log = Log::create(dir.path().join("log"), options.clone()).unwrap();
     // The short entries share a row, with the marker of a vote between them.
-    for round in 0..ROUNDS {
-        log.append(&[Entry::new(3 * round + 1, 1, vec![0; 4400])]).unwrap();
-        log.append(&[Entry::new(3 * round + 2, 1, "before")]).unwrap();
-        log.save_vote(round + 1, 1).unwrap();
-        log.append(&[Entry::new(3 * round + 3, 1, "behind")]).unwrap();
+    for vote in 0..VOTES {
+        log.append(&[Entry::new(3 * vote + 1, 1, vec![0; 4400])]).unwrap();
+        log.append(&[Entry::new(3 * vote + 2, 1, "before")]).unwrap();
+        log.save_vote(vote + 1, 1).unwrap();
+        log.append(&[Entry::new(3 * vote + 3, 1, "after")]).unwrap();
     }
     log.rotate_now().unwrap();
     log.close().unwrap();
@@ -192,49 +193,65 @@ fn entries_after_a_corrupt_marker_are_readable() {
     let is_marker =
         |at: &usize| BatchHeader::peek_any(&intact[*at..]).is_some_and(|header| header.is_marker());
     let markers: Vec<usize> = (16384..intact.len()).step_by(4096).filter(is_marker).collect();
-    assert_eq!(markers.len() as u64, ROUNDS);
+    assert_eq!(markers.len() as u64, VOTES);
     for at in markers {
         // Corrupt its first word, then its length.
         for byte in [at, at + 8] {
-            put(&path, byte, intact[byte] ^ 1);
+            write_byte(&path, byte, intact[byte] ^ 1);
             let (log, _) = Log::open(dir.path().join("log"), options.clone()).unwrap();
-            let all = 1..3 * ROUNDS + 1;
+            let all = 1..3 * VOTES + 1;
             for index in all.clone() {
                 assert_eq!(log.at(index).unwrap().id.index, index, "marker at {at}");
             }
             let read = log.entries(all.clone(), u64::MAX).map(|entry| entry.unwrap().id.index);
             assert_eq!(read.collect::<Vec<_>>(), all.collect::<Vec<_>>());
-            put(&path, byte, intact[byte]);
+            write_byte(&path, byte, intact[byte]);
         }
     }
 }
 
-/// Counts the cached batches that still keep their large payloads in the caller's buffers.
-fn vectored_count(log: &Log) -> usize {
-    let (reader, mut count) = (log.reader(), 0);
-    let _ =
-        reader.published.shared.recent().find(log.incarnation(), 0..u64::MAX, u64::MAX, |batch| {
-            let CachedBytes::Vectored(_, pieces) = &batch.bytes else { return None };
-            count += usize::from(pieces.lock().unwrap().len() > 1);
-            None::<()>
-        });
-    count
+#[test]
+fn large_cached_payloads_are_returned_without_a_copy() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut log = Log::create(dir.path().join("log"), Options::new().background(false)).unwrap();
+    let lens = [10, 50_000, 0, 20, 50_000, 50_000, 30, 50_000];
+    let entry = |(index, len)| Entry::new(index, 1, vec![u8::try_from(index).unwrap(); len]);
+    let entries: Vec<Entry> = (1..).zip(lens).map(entry).collect();
+    entries.chunks(7).for_each(|batch| _ = log.append(batch).unwrap());
+    let by_index: Vec<Entry> = (1..=8).map(|index| log.at(index).unwrap()).collect();
+    let by_iterator: Vec<Entry> = log.entries(1..9, u64::MAX).map(Result::unwrap).collect();
+    for found in [by_index, by_iterator] {
+        assert_eq!(found, entries);
+        for (found, entry) in found.iter().zip(&entries).filter(|(e, _)| e.payload.len() > 100) {
+            assert_eq!(found.payload.as_ptr(), entry.payload.as_ptr(), "entry {}", entry.index());
+        }
+    }
 }
 
 #[test]
-fn only_an_iterator_makes_a_large_batch_contiguous() {
+fn payloads_in_a_batch_of_many_groups_are_verified() {
     let dir = tempfile::tempdir().unwrap();
-    let mut log = Log::create(dir.path().join("log"), Options::new().background(false)).unwrap();
-    let entry = |index| Entry::new(index, 1, vec![u8::try_from(index).unwrap(); 50_000]);
-    let entries: Vec<Entry> = (1..=8).map(entry).collect();
-    for entry in &entries {
-        log.append(std::slice::from_ref(entry)).unwrap();
+    let options = Options::new().background(false).on_damage(OnDamage::Faulty);
+    let groups = Groups::create(dir.path().join("log"), options.clone()).unwrap();
+    let mut logs = groups.add_all(0..20).unwrap();
+    // The payloads of the group `key` are unique, so that the test can find one in the file.
+    let entries = |key: u64| (1..=5).map(move |i| Entry::new(i, 1, payload(100 * key + i)));
+    let batches: Vec<Batch> =
+        (0..20).map(|key| Batch::new().append(entries(key)).clone()).collect();
+    groups.write(logs.iter_mut().zip(&batches)).unwrap();
+    logs[0].rotate_now().unwrap();
+    drop(logs);
+    groups.close().unwrap();
+    let (groups, _) = Groups::open(dir.path().join("log"), options).unwrap();
+    corrupt(dir.path(), 1203);
+    for key in 0..20 {
+        let log = groups.get(key).unwrap();
+        let found: Vec<_> = log.entries(1..6, u64::MAX).map(Result::ok).collect();
+        let mut expected: Vec<_> = entries(key).map(Some).collect();
+        if key == 12 {
+            expected.splice(2.., [None]);
+            assert!(matches!(log.at(3), Err(Error::Faulty { id }) if id.index == 3));
+        }
+        assert_eq!(found, expected, "group {key}");
     }
-    for entry in &entries {
-        let found = log.at(entry.id.index).unwrap();
-        assert_eq!((&found, found.payload.as_ptr()), (entry, entry.payload.as_ptr()));
-    }
-    assert_eq!(vectored_count(&log), 8);
-    assert_eq!(log.entries(7..8, u64::MAX).map(Result::unwrap).collect::<Vec<_>>(), [entry(7)]);
-    assert_eq!(vectored_count(&log), 7);
 }

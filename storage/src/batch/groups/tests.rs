@@ -39,7 +39,7 @@ const PARAMS: HeaderParams =
 /// Seals the batch, asserts that its header is valid, and returns the header.
 fn checked(bytes: &mut [u8]) -> BatchHeader {
     seal(bytes, PARAMS);
-    let header = BatchHeader::peek(bytes, PARAMS.salt, PARAMS.offset).expect("valid magic");
+    let header = BatchHeader::peek(bytes, PARAMS.salt, PARAMS.offset).unwrap();
     assert!(header.is_crc_valid(bytes, PARAMS.salt, PARAMS.offset));
     assert_eq!((header.len(), bytes.len() % 8), (bytes.len(), 0));
     header
@@ -66,7 +66,7 @@ fn multi_group_batch_round_trips() {
         GroupOps { created, ..part(u32::MAX, &right) },
         GroupOps { is_destroyed: true, ..part(2, &[]) },
     ];
-    let mut bytes = encode_groups(&parts, MAX).expect("fits").into_vec();
+    let mut bytes = encode_groups(&parts, MAX).unwrap().into_vec();
     relink(&mut bytes, |number| if number == u32::MAX { 0 } else { number * 10 });
     let header = checked(&mut bytes);
     assert_eq!(Groups.verify_bodies(&header, &bytes), Ok(None));
@@ -89,8 +89,8 @@ fn multi_group_batch_round_trips() {
 #[test]
 fn group_0_is_encoded_like_a_single_log() {
     let ops = [append(1, &["x", "y"]), Op::AcknowledgeLoss];
-    let mut multi = encode_groups(&[part(0, &ops)], MAX).expect("fits").into_vec();
-    let single = encode(&ops, MAX).expect("fits");
+    let mut multi = encode_groups(&[part(0, &ops)], MAX).unwrap().into_vec();
+    let single = encode(&ops, MAX).unwrap();
     assert_eq!(multi, single);
     relink(&mut multi, |_| 5);
     let links = [BATCH_HEADER_LEN + 12, BATCH_HEADER_LEN + SECTION_HEADER_LEN + 32 + 16 + 12];
@@ -101,7 +101,7 @@ fn group_0_is_encoded_like_a_single_log() {
 #[test]
 fn verification_returns_a_plain_append_in_decoded_form() {
     let ops = [append(3, &["abc", "d"])];
-    let mut bytes = encode_groups(&[part(6, &ops)], MAX).expect("fits").into_vec();
+    let mut bytes = encode_groups(&[part(6, &ops)], MAX).unwrap().into_vec();
     relink(&mut bytes, |_| seq_distance(u64::MAX, 1));
     let header = checked(&mut bytes);
     let run = AppendedRun { first: EntryId::new(3, 1), count: 2, bytes: 4 };
@@ -111,7 +111,7 @@ fn verification_returns_a_plain_append_in_decoded_form() {
     );
     let body = header.metadata_len();
     bytes[body] ^= 1;
-    let BadBodies { payloads: bad, slots } = Groups.bad_bodies(&header, &bytes).expect("decodes");
+    let BadBodies { payloads: bad, slots } = Groups.bad_bodies(&header, &bytes).unwrap();
     assert!(matches!(bad[..], [bad] if (bad.number, bad.id.index) == (6, 3)), "{bad:?}");
     assert!(slots.is_empty());
     assert_eq!(Groups.verify_bodies(&header, &bytes), Err(DecodeError::BodyChecksum));
@@ -128,7 +128,7 @@ fn rewritten_and_lost_entries_round_trip() {
         RewriteOp::Lost(9, lost, None),
         RewriteOp::Entries(9, &entries[..1]),
     ];
-    let mut bytes = encode_rewrite(&items, MAX).expect("fits").into_vec();
+    let mut bytes = encode_rewrite(&items, MAX).unwrap().into_vec();
     let header = checked(&mut bytes);
     assert_eq!(Groups.verify_bodies(&header, &bytes), Ok(None), "nothing was appended");
     let run =
@@ -141,12 +141,11 @@ fn rewritten_and_lost_entries_round_trip() {
         RewriteRecord::Entries(9, run(4, 1, 1, 4)),
     ];
     assert_eq!(decode_changes(&header, &bytes), Ok(GroupChanges::Rewritten(expected)));
-    let payloads = GroupSections::of(&header, &bytes).filter_map(|decoded| {
-        match decoded.expect("decodes").body {
+    let payloads =
+        GroupSections::of(&header, &bytes).filter_map(|decoded| match decoded.unwrap().body {
             SectionBody::Rewrite(run) => Some(bytes[run.payload(run.count - 1).0].to_vec()),
             _ => None,
-        }
-    });
+        });
     assert_eq!(payloads.collect::<Vec<_>>(), [&b"five"[..], b"six", b"four"]);
 }
 
@@ -190,7 +189,7 @@ fn state_rows_round_trip_in_batches_of_bounded_length() {
             Err(DecodeError::Malformed),
             "State is rejected"
         );
-        let rows::DecodedState { rows, shared } = Groups.state(&header, bytes).expect("decodes");
+        let rows::DecodedState { rows, shared } = Groups.state(&header, bytes).unwrap();
         found.extend(rows);
         shared_states.extend(shared);
     }
@@ -271,7 +270,7 @@ fn invalid_section_combinations_are_malformed() {
     let ops = [append(1, &["x"]), Op::TruncateFrom(1)];
     let created = Some(NewGroup { key: 1, first: 1 });
     let parts = [GroupOps { created, ..part(4, &ops) }, part(5, &ops)];
-    let bytes = encode_groups(&parts, MAX).expect("fits").into_vec();
+    let bytes = encode_groups(&parts, MAX).unwrap().into_vec();
     // The offsets of group 4's Create, Entries and TruncateFrom, then of group 5's first section.
     let create = BATCH_HEADER_LEN;
     let entries = create + SECTION_HEADER_LEN + 16;
@@ -291,7 +290,7 @@ fn invalid_section_combinations_are_malformed() {
     assert_eq!(decode_modified(&bytes, fifth, 0x7fff), malformed, "an unknown kind");
     assert_eq!(decode_modified(&bytes, create + 4, 15), malformed, "truncated content");
     let last = [GroupOps { is_destroyed: true, ..part(4, &[]) }, part(4, &ops)];
-    let mut bytes = encode_groups(&last, MAX).expect("fits").into_vec();
+    let mut bytes = encode_groups(&last, MAX).unwrap().into_vec();
     let header = checked(&mut bytes);
     assert_eq!(decode_changes(&header, &bytes), malformed, "changed after it was destroyed");
 }
@@ -316,7 +315,7 @@ proptest! {
         let group_ops: Vec<GroupOps<'_>> = both().map(|((&number, (_, is_destroyed, _)), ops)| {
             GroupOps { is_destroyed: *is_destroyed, ..part(number, ops) }
         }).collect();
-        let mut bytes = encode_groups(&group_ops, MAX).expect("fits").into_vec();
+        let mut bytes = encode_groups(&group_ops, MAX).unwrap().into_vec();
         relink(&mut bytes, |number| parts[&number].0);
         let header = checked(&mut bytes);
         prop_assert!(Groups.verify_bodies(&header, &bytes).is_ok());
@@ -327,7 +326,7 @@ proptest! {
             changes: changes_of_ops(ops),
             is_destroyed: *is_destroyed,
         });
-        let decoded = decode_changes(&header, &bytes).expect("decodes");
+        let decoded = decode_changes(&header, &bytes).unwrap();
         prop_assert_eq!(decoded.per_group(), expected.collect::<Vec<_>>());
         prop_assert_eq!(matches!(decoded, GroupChanges::One(_)), parts.len() == 1);
     }

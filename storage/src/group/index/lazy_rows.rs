@@ -66,7 +66,7 @@ impl LazyRows {
             let rows = loader.load(self.number, &self.info)?;
             let _ = self.rows.set(rows.into());
         }
-        Ok(self.rows.get().expect("loaded by now"))
+        Ok(self.rows.get().expect("rows without a loader are set from the start"))
     }
 }
 

@@ -9,7 +9,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::{EntryIndex, IndexRow, SealedSpan, TermRun};
+use super::{EntryIndex, IndexRow, SealedSpan, TermRun, narrow_offset};
 use crate::{
     batch::{RUN_OVERHEAD_MAX, change::AppendedRun},
     entry::{EntryId, Index},
@@ -31,8 +31,7 @@ pub(crate) struct RewrittenRun {
 
 impl RewrittenRun {
     pub(crate) fn of(run: &AppendedRun, offset: u64) -> Self {
-        let offset =
-            u32::try_from(offset).expect("a segment is at most 1 GiB plus one preallocation");
+        let offset = narrow_offset(offset);
         let bytes = u32::try_from(run.bytes).unwrap_or(u32::MAX);
         Self { first: run.first, next: run.last().index + 1, offset, bytes }
     }

@@ -24,7 +24,7 @@ fn decode(bytes: &[u8]) -> Option<(SegmentIdentity, SegmentIndex)> {
 }
 
 #[derive(Clone, Debug)]
-enum Act {
+enum Operation {
     Append {
         count: u64,
         term: u64,
@@ -40,26 +40,26 @@ enum Act {
 
 #[derive(Clone, Debug)]
 enum Event {
-    Batch { acts: Vec<Act>, len: u32 },
+    Batch { operations: Vec<Operation>, len: u32 },
     Rotate,
 }
 
-fn act() -> impl Strategy<Value = Act> {
+fn operation() -> impl Strategy<Value = Operation> {
     prop_oneof![
         8 => (1..6u64, 0..2u64, 0..2u64)
-            .prop_map(|(count, term, tag)| Act::Append { count, term, tag }),
-        3 => any::<u8>().prop_map(Act::Truncate),
-        2 => any::<u8>().prop_map(Act::Trim),
-        1 => (0..5u64).prop_map(Act::TrimBeyond),
-        1 => (0..60u64).prop_map(Act::Reset),
-        2 => any::<u8>().prop_map(Act::Refill),
+            .prop_map(|(count, term, tag)| Operation::Append { count, term, tag }),
+        3 => any::<u8>().prop_map(Operation::Truncate),
+        2 => any::<u8>().prop_map(Operation::Trim),
+        1 => (0..5u64).prop_map(Operation::TrimBeyond),
+        1 => (0..60u64).prop_map(Operation::Reset),
+        2 => any::<u8>().prop_map(Operation::Refill),
     ]
 }
 
 fn event() -> impl Strategy<Value = Event> {
     prop_oneof![
-        7 => (prop::collection::vec(act(), 1..4), prop_oneof![40..400u32, 3000..6000u32])
-            .prop_map(|(acts, len)| Event::Batch { acts, len }),
+        7 => (prop::collection::vec(operation(), 1..4), prop_oneof![40..400u32, 3000..6000u32])
+            .prop_map(|(operations, len)| Event::Batch { operations, len }),
         1 => Just(Event::Rotate),
     ]
 }
@@ -68,7 +68,7 @@ fn event() -> impl Strategy<Value = Event> {
 type Location = (u64, u64);
 
 #[derive(Clone, Debug, Default)]
-struct Model {
+struct IndexModel {
     first: u64,
     next: u64,
     term: u64,
@@ -78,47 +78,47 @@ struct Model {
     written: BTreeMap<Location, Vec<std::ops::Range<u64>>>,
 }
 
-impl Model {
-    fn share(&self, share: u8) -> u64 {
-        self.first + (self.next - self.first) * u64::from(share) / 256
+impl IndexModel {
+    fn index_at(&self, fraction: u8) -> u64 {
+        self.first + (self.next - self.first) * u64::from(fraction) / 256
     }
 
-    /// Applies `act` and returns the change that a batch at `here` would record for it.
-    fn act(&mut self, act: &Act, here: Location) -> Option<Change> {
-        Some(match *act {
-            Act::Append { count, term, tag } => {
+    /// Applies `operation` and returns the change that a batch at `location` would record for it.
+    fn operation(&mut self, operation: &Operation, location: Location) -> Option<Change> {
+        Some(match *operation {
+            Operation::Append { count, term, tag } => {
                 self.term += term;
                 let first = EntryId { index: self.next, term: self.term, tag };
                 for index in self.next..self.next + count {
-                    self.entries.insert(index, (here, EntryId { index, ..first }));
+                    self.entries.insert(index, (location, EntryId { index, ..first }));
                 }
-                self.written.entry(here).or_default().push(self.next..self.next + count);
+                self.written.entry(location).or_default().push(self.next..self.next + count);
                 self.next += count;
                 Change::Entries(AppendedRun { first, count, bytes: count * 10 })
             }
-            Act::Truncate(share) => {
-                let from = self.share(share);
-                self.cut(from);
+            Operation::Truncate(fraction) => {
+                let from = self.index_at(fraction);
+                self.truncate(from);
                 self.next = from;
                 Change::Truncate(from)
             }
-            Act::Trim(share) => self.trim(self.share(share)),
-            Act::TrimBeyond(by) => self.trim(self.next + by),
-            Act::Reset(to) => {
-                self.cut(0);
+            Operation::Trim(fraction) => self.trim(self.index_at(fraction)),
+            Operation::TrimBeyond(by) => self.trim(self.next + by),
+            Operation::Reset(to) => {
+                self.truncate(0);
                 (self.first, self.next) = (to, to);
                 Change::Reset(to, None)
             }
-            Act::Refill(share) => {
-                let index = self.share(share);
+            Operation::Refill(fraction) => {
+                let index = self.index_at(fraction);
                 let (_, id) = *self.entries.get(&index)?;
-                self.refills.insert(index, here);
+                self.refills.insert(index, location);
                 Change::Refill(id)
             }
         })
     }
 
-    fn cut(&mut self, from: u64) {
+    fn truncate(&mut self, from: u64) {
         drop(self.entries.split_off(&from));
         drop(self.refills.split_off(&from));
     }
@@ -131,13 +131,16 @@ impl Model {
         Change::Trim(to, None)
     }
 
-    fn check(&self, map: &EntryIndex, what: &str) {
-        assert!(map.covers(self.first, self.next), "{what}: a gap in {self:?}");
+    fn check(&self, entry_index: &EntryIndex, case: &str) {
+        assert!(entry_index.covers(self.first, self.next), "{case}: a gap in {self:?}");
         for (&index, &((segment, offset), id)) in &self.entries {
-            assert_eq!(map.id(index), Some(id), "{what}: id of {index}");
-            let location = map.find(index, self.next).unwrap().expect("a live entry");
-            assert_eq!(location.segment.id(), segment, "{what}: segment of {index}");
-            assert!(location.row.first <= index && index < location.next, "{what}: row of {index}");
+            assert_eq!(entry_index.id(index), Some(id), "{case}: id of {index}");
+            let location = entry_index
+                .find(index, self.next)
+                .unwrap()
+                .expect("every live entry has a location");
+            assert_eq!(location.segment.id(), segment, "{case}: segment of {index}");
+            assert!(location.row.first <= index && index < location.next, "{case}: row of {index}");
             // Readers use the first batch in the row that contains the index.
             let from = (segment, u64::from(location.row.offset));
             let to = (segment, location.end.map_or(u64::MAX, u64::from));
@@ -146,21 +149,22 @@ impl Model {
             assert_eq!(
                 first.map(|(place, _)| place.1),
                 Some(offset),
-                "{what}: location of {index}"
+                "{case}: location of {index}"
             );
-            let refill =
-                map.refill_location(index).map(|(segment, at)| (segment.id(), u64::from(at)));
-            assert_eq!(refill, self.refills.get(&index).copied(), "{what}: refill of {index}");
+            let refill = entry_index
+                .refill_location(index)
+                .map(|(segment, at)| (segment.id(), u64::from(at)));
+            assert_eq!(refill, self.refills.get(&index).copied(), "{case}: refill of {index}");
         }
-        let locations = map.row_locations(self.first, self.next).unwrap();
+        let locations = entry_index.row_locations(self.first, self.next).unwrap();
         // The last row of an older version may have grown since.
         for RowLocation { row, next, .. } in locations.iter().filter(|s| s.sealed) {
             let known = row.payload_bytes().is_none_or(|bytes| bytes == (next - row.first) * 10);
-            assert!(known, "{what}: {row:?} up to {next}");
+            assert!(known, "{case}: {row:?} up to {next}");
         }
         let ends: Vec<u64> = locations.iter().map(|s| s.next).collect();
-        assert!(ends.is_sorted_by(|a, b| a < b), "{what}: {ends:?}");
-        assert_eq!(ends.last().copied().unwrap_or(self.first), self.next, "{what}");
+        assert!(ends.is_sorted_by(|a, b| a < b), "{case}: {ends:?}");
+        assert_eq!(ends.last().copied().unwrap_or(self.first), self.next, "{case}");
     }
 }
 
@@ -186,125 +190,138 @@ fn identity(segment: &Segment) -> SegmentIdentity {
 }
 
 /// A sealed segment and its index.
-type SealedPart = (Arc<Segment>, SegmentIndex);
+type SealedSegment = (Arc<Segment>, SegmentIndex);
 
 /// Loads rows by calling a closure.
-struct Disk<F>(F);
+struct ClosureLoader<F>(F);
 
-impl<F: Fn() -> Result<Vec<IndexRow>> + Send + Sync> LoadRows for Disk<F> {
+impl<F: Fn() -> Result<Vec<IndexRow>> + Send + Sync> LoadRows for ClosureLoader<F> {
     fn load(&self, _: u32, _: &RowsInfo) -> Result<Vec<IndexRow>> {
         self.0()
     }
 }
 
-fn from_sealed(parts: &[SealedPart], active: &Arc<Segment>) -> EntryIndex {
-    let mut map = EntryIndexBuilder::default();
-    parts.iter().rev().for_each(|(segment, summary)| map.add(segment, summary.clone(), None));
-    map.build(Arc::clone(active))
+fn from_sealed(sealed: &[SealedSegment], active: &Arc<Segment>) -> EntryIndex {
+    let mut entry_index = EntryIndexBuilder::default();
+    sealed
+        .iter()
+        .rev()
+        .for_each(|(segment, segment_index)| entry_index.add(segment, segment_index.clone(), None));
+    entry_index.build(Arc::clone(active))
 }
 
 /// Builds the index as recovery does, with rows that are loaded on first use.
-fn from_disk(parts: &[SealedPart], active: &Arc<Segment>) -> EntryIndex {
-    let mut map = EntryIndexBuilder::default();
-    for (segment, summary) in parts.iter().rev() {
-        let lazy_rows = summary.rows.first().map(|row| {
-            let (rows, info) = (summary.rows.clone(), RowsInfo::of([*row], summary.next));
-            Arc::new(LazyRows::new(0, info, Arc::new(Disk(move || Ok(rows.clone())))))
+fn from_disk(sealed: &[SealedSegment], active: &Arc<Segment>) -> EntryIndex {
+    let mut entry_index = EntryIndexBuilder::default();
+    for (segment, segment_index) in sealed.iter().rev() {
+        let lazy_rows = segment_index.rows.first().map(|row| {
+            let (rows, info) =
+                (segment_index.rows.clone(), RowsInfo::of([*row], segment_index.next));
+            Arc::new(LazyRows::new(0, info, Arc::new(ClosureLoader(move || Ok(rows.clone())))))
         });
-        map.add(segment, SegmentIndex { rows: Vec::new(), ..summary.clone() }, lazy_rows);
+        entry_index.add(
+            segment,
+            SegmentIndex { rows: Vec::new(), ..segment_index.clone() },
+            lazy_rows,
+        );
     }
-    map.build(Arc::clone(active))
+    entry_index.build(Arc::clone(active))
 }
 
 /// Applies the events to the index and the model, and compares them after each event. At each
 /// rotation, also checks indexes rebuilt from the sealed segments.
-fn play(events: &[Event]) {
-    let mut map = EntryIndex::new(segment(1));
-    let mut model = Model { first: 1, next: 1, ..Model::default() };
-    let mut parts: Vec<SealedPart> = Vec::new();
+fn run_events(events: &[Event]) {
+    let mut entry_index = EntryIndex::new(segment(1));
+    let mut model = IndexModel { first: 1, next: 1, ..IndexModel::default() };
+    let mut sealed: Vec<SealedSegment> = Vec::new();
     let mut offset = 8416;
     for event in events {
         match event {
-            Event::Batch { acts, len } => {
-                let here = (map.active.id(), offset);
+            Event::Batch { operations, len } => {
+                let location = (entry_index.active.id(), offset);
                 let before = LogState { first: model.first, next: model.next, ..LogState::new(0) };
-                let old = (map.clone(), model.clone());
-                let steps: Vec<Change> =
-                    acts.iter().filter_map(|act| model.act(act, here)).collect();
-                index_changes(&mut map, &before, &steps, offset);
+                let old = (entry_index.clone(), model.clone());
+                let changes: Vec<Change> = operations
+                    .iter()
+                    .filter_map(|operation| model.operation(operation, location))
+                    .collect();
+                index_changes(&mut entry_index, &before, &changes, offset);
                 offset += u64::from(*len);
                 old.1.check(&old.0, "an older version");
             }
             Event::Rotate => {
-                let old = Arc::clone(&map.active);
-                let summary = map.active_index(model.next);
-                let bytes = encode(&identity(&old), &summary);
-                assert_eq!(decode(&bytes), Some((identity(&old), summary.clone())));
+                let old = Arc::clone(&entry_index.active);
+                let segment_index = entry_index.active_index(model.next);
+                let bytes = encode(&identity(&old), &segment_index);
+                assert_eq!(decode(&bytes), Some((identity(&old), segment_index.clone())));
                 let next = segment(old.id() + 1);
                 let id = old.id();
-                parts.push((old, summary));
-                map.rotate(model.next, Arc::clone(&next));
+                sealed.push((old, segment_index));
+                entry_index.rotate(model.next, Arc::clone(&next));
                 offset = 8416;
-                let rebuilt = from_sealed(&parts, &next);
+                let rebuilt = from_sealed(&sealed, &next);
                 model.check(&rebuilt, "from index files");
-                let rebuilt = from_disk(&parts, &next);
+                let rebuilt = from_disk(&sealed, &next);
                 model.check(&rebuilt, "with rows on disk");
                 if id.is_multiple_of(2) {
                     // Let later truncations hit rows that are not loaded yet.
-                    map = from_disk(&parts, &map.active);
+                    entry_index = from_disk(&sealed, &entry_index.active);
                 }
             }
         }
-        model.check(&map, "live");
+        model.check(&entry_index, "live");
     }
 }
 
 #[test]
 fn entries_that_one_batch_truncates_and_appends_again_are_found() {
     let again = vec![
-        Act::Append { count: 3, term: 1, tag: 0 },
-        Act::Truncate(128),
-        Act::Append { count: 4, term: 1, tag: 0 },
+        Operation::Append { count: 3, term: 1, tag: 0 },
+        Operation::Truncate(128),
+        Operation::Append { count: 4, term: 1, tag: 0 },
     ];
-    let plain = vec![Act::Append { count: 5, term: 0, tag: 0 }];
-    let batch = |acts: &Vec<Act>| Event::Batch { acts: acts.clone(), len: 100 };
-    play(&[batch(&plain), batch(&again), batch(&plain), Event::Rotate, batch(&again)]);
+    let plain = vec![Operation::Append { count: 5, term: 0, tag: 0 }];
+    let batch =
+        |operations: &Vec<Operation>| Event::Batch { operations: operations.clone(), len: 100 };
+    run_events(&[batch(&plain), batch(&again), batch(&plain), Event::Rotate, batch(&again)]);
 }
 
 /// Regression test: the next batch joined a row that contained dropped entries, so a read of entry
 /// 5 returned the dropped one.
 #[test]
 fn a_batch_that_drops_its_own_entries_ends_its_row() {
-    let append = |count| Act::Append { count, term: 0, tag: 0 };
-    let batch = |acts: &[Act]| Event::Batch { acts: acts.to_vec(), len: 40 };
-    let drops = [append(3), Act::Truncate(0), append(1)];
-    play(&[batch(&[append(4)]), batch(&drops), batch(&[append(4)]), Event::Rotate]);
-    let drops = [append(3), Act::TrimBeyond(9), Act::Reset(5), append(1)];
-    play(&[batch(&[append(4)]), batch(&drops), batch(&[append(4)]), Event::Rotate]);
+    let append = |count| Operation::Append { count, term: 0, tag: 0 };
+    let batch =
+        |operations: &[Operation]| Event::Batch { operations: operations.to_vec(), len: 40 };
+    let drops = [append(3), Operation::Truncate(0), append(1)];
+    run_events(&[batch(&[append(4)]), batch(&drops), batch(&[append(4)]), Event::Rotate]);
+    let drops = [append(3), Operation::TrimBeyond(9), Operation::Reset(5), append(1)];
+    run_events(&[batch(&[append(4)]), batch(&drops), batch(&[append(4)]), Event::Rotate]);
 }
 
-/// Regression test: the third action started a new row, so the row of entry 2 ended before its
+/// Regression test: the third operation started a new row, so the row of entry 2 ended before its
 /// batch. Payload corruption in that batch was then reported as harmless.
 #[test]
 fn a_batch_that_drops_some_of_its_own_entries_stays_in_its_row() {
-    let first = vec![Act::Append { count: 1, term: 0, tag: 0 }];
+    let first = vec![Operation::Append { count: 1, term: 0, tag: 0 }];
     let second = vec![
-        Act::Append { count: 2, term: 0, tag: 0 },
-        Act::Truncate(171),
-        Act::Append { count: 1, term: 0, tag: 0 },
+        Operation::Append { count: 2, term: 0, tag: 0 },
+        Operation::Truncate(171),
+        Operation::Append { count: 1, term: 0, tag: 0 },
     ];
-    let batch = |acts: &Vec<Act>| Event::Batch { acts: acts.clone(), len: 40 };
-    play(&[batch(&first), batch(&second), batch(&first), Event::Rotate]);
+    let batch =
+        |operations: &Vec<Operation>| Event::Batch { operations: operations.clone(), len: 40 };
+    run_events(&[batch(&first), batch(&second), batch(&first), Event::Rotate]);
 }
 
 #[test]
 fn rows_are_at_least_a_page_apart() {
-    let mut map = EntryIndex::new(segment(1));
+    let mut entry_index = EntryIndex::new(segment(1));
     for i in 0..1000u64 {
         let first = EntryId::new(1 + i, 1);
-        map.append(&AppendedRun { first, count: 1, bytes: 10 }, 8416 + i * 100);
+        entry_index.append(&AppendedRun { first, count: 1, bytes: 10 }, 8416 + i * 100);
     }
-    let rows = map.active_index(1001).rows;
+    let rows = entry_index.active_index(1001).rows;
     assert_eq!(rows.len(), 1000 / 41 + 1);
     let bytes: u64 = rows.iter().map(|row| row.payload_bytes().expect("known")).sum();
     assert_eq!(bytes, 10_000);
@@ -313,7 +330,7 @@ fn rows_are_at_least_a_page_apart() {
 fn sample() -> (SegmentIdentity, SegmentIndex) {
     let row = |first, offset| IndexRow { first, offset, bytes: 9 };
     let run = |first, term| TermRun { first, term, tag: 3 };
-    let summary = SegmentIndex {
+    let segment_index = SegmentIndex {
         rows: vec![row(5, 8416), row(9, 16_000)],
         runs: vec![run(5, 1), run(8, 4)],
         next: 12,
@@ -322,14 +339,14 @@ fn sample() -> (SegmentIdentity, SegmentIndex) {
         rewritten: Vec::new(),
     };
     let log_id = LogId(*b"0123456789abcdef");
-    (SegmentIdentity { log_id, id: 3, salt: u64::MAX, end: 24_000, last_seq: 40 }, summary)
+    (SegmentIdentity { log_id, id: 3, salt: u64::MAX, end: 24_000, last_seq: 40 }, segment_index)
 }
 
 #[test]
 fn an_index_file_with_any_bit_flipped_or_any_part_missing_is_ignored() {
-    let (identity, summary) = sample();
-    let good = encode(&identity, &summary);
-    assert_eq!(decode(&good), Some((identity, summary)));
+    let (identity, segment_index) = sample();
+    let good = encode(&identity, &segment_index);
+    assert_eq!(decode(&good), Some((identity, segment_index)));
     for bit in 0..good.len() * 8 {
         let mut modified = good.clone();
         modified[bit / 8] ^= 1 << (bit % 8);
@@ -344,8 +361,8 @@ fn an_index_file_with_any_bit_flipped_or_any_part_missing_is_ignored() {
 
 /// Overwrites one field, recomputes the checksum and decodes the file.
 fn modified(at: usize, value: u64) -> Option<(SegmentIdentity, SegmentIndex)> {
-    let (identity, summary) = sample();
-    let mut bytes = encode(&identity, &summary);
+    let (identity, segment_index) = sample();
+    let mut bytes = encode(&identity, &segment_index);
     bytes[at..at + 8].copy_from_slice(&value.to_le_bytes());
     let content = bytes.len() - 4;
     let crc = crc32fast::hash(&bytes[..content]);
@@ -356,7 +373,7 @@ fn modified(at: usize, value: u64) -> Option<(SegmentIdentity, SegmentIndex)> {
 #[test]
 fn invalid_counts_and_ordering_are_rejected_despite_a_valid_checksum() {
     assert!(modified(80, 4).is_some(), "the original value is accepted");
-    for (at, value, what) in [
+    for (at, value, case) in [
         (8, 2, "another version"),
         (88, 3, "more rows than there are"),
         (88, u64::MAX, "the most rows"),
@@ -368,7 +385,7 @@ fn invalid_counts_and_ordering_are_rejected_despite_a_valid_checksum() {
         (64, 9, "a row beyond the end"),
         (144, 8, "runs that are not sorted"),
     ] {
-        assert_eq!(modified(at, value), None, "{what}");
+        assert_eq!(modified(at, value), None, "{case}");
     }
 }
 
@@ -377,7 +394,7 @@ proptest! {
 
     #[test]
     fn the_index_agrees_with_a_naive_model(events in prop::collection::vec(event(), 1..40)) {
-        play(&events);
+        run_events(&events);
     }
 
     #[test]
@@ -402,8 +419,8 @@ proptest! {
 fn row_search_works_for_unevenly_spaced_rows() {
     for shape in [[1, 1, 1], [1, 50, 3], [900, 1, 1], [1, 1, 4000]] {
         for count in 1..40usize {
-            let steps = shape.iter().cycle().take(count);
-            let firsts = steps.scan(10, |at, step| {
+            let changes = shape.iter().cycle().take(count);
+            let firsts = changes.scan(10, |at, step| {
                 let first = *at;
                 *at += step;
                 Some(first)
@@ -435,15 +452,19 @@ fn a_failed_row_load_is_retried() {
     let lazy_rows = Arc::new(LazyRows::new(
         0,
         RowsInfo::of([IndexRow::truncated(1, 9000)], 9),
-        Arc::new(Disk(load)),
+        Arc::new(ClosureLoader(load)),
     ));
-    let mut map = EntryIndexBuilder::default();
-    map.add(&segment(1), SegmentIndex { next: 9, ..SegmentIndex::default() }, Some(lazy_rows));
-    let map = map.build(segment(2));
-    assert!(map.covers(1, 9), "known without rows");
-    assert_eq!(map.sealed_at(3).map(|segment| segment.id()), Some(1), "without rows, too");
-    assert!(matches!(map.find(3, 9), Err(Error::Io { .. })));
-    assert!(matches!(map.row_locations(1, 9), Err(Error::Io { .. })));
+    let mut entry_index = EntryIndexBuilder::default();
+    entry_index.add(
+        &segment(1),
+        SegmentIndex { next: 9, ..SegmentIndex::default() },
+        Some(lazy_rows),
+    );
+    let entry_index = entry_index.build(segment(2));
+    assert!(entry_index.covers(1, 9), "known without rows");
+    assert_eq!(entry_index.sealed_at(3).map(|segment| segment.id()), Some(1), "without rows, too");
+    assert!(matches!(entry_index.find(3, 9), Err(Error::Io { .. })));
+    assert!(matches!(entry_index.row_locations(1, 9), Err(Error::Io { .. })));
     broken.store(false, std::sync::atomic::Ordering::Relaxed);
-    assert_eq!(map.find(3, 9).unwrap().map(|found| found.row.offset), Some(9000));
+    assert_eq!(entry_index.find(3, 9).unwrap().map(|found| found.row.offset), Some(9000));
 }

@@ -32,7 +32,7 @@ fn lack(index: Index) -> Lack {
 }
 
 /// Creates a closed log with one sealed segment and its index file.
-fn sealed() -> SimFs {
+fn sealed_log() -> SimFs {
     let fs = SimFs::new(1);
     let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
     for index in 1..=COUNT {
@@ -58,7 +58,7 @@ fn corrupt(fs: &SimFs, index: Index) {
 
 #[test]
 fn a_faulty_entry_is_found_by_a_read_and_by_every_open_until_it_is_refilled() {
-    let fs = sealed();
+    let fs = sealed_log();
     corrupt(&fs, 7);
     let (log, faulty) = open(&fs);
     assert_eq!((faulty, log.lacks()), (vec![], vec![]), "recovery trusts the index file");
@@ -89,7 +89,7 @@ fn a_faulty_entry_is_found_by_a_read_and_by_every_open_until_it_is_refilled() {
 
 #[test]
 fn an_entry_stays_faulty_until_its_refill_is_durable() {
-    let fs = sealed();
+    let fs = sealed_log();
     corrupt(&fs, 7);
     let (log, _) = open(&fs);
     log.at(7).unwrap_err();
@@ -129,7 +129,7 @@ fn an_entry_stays_faulty_until_its_refill_is_durable() {
 
 #[test]
 fn truncating_or_trimming_a_faulty_entry_clears_it() {
-    let fs = sealed();
+    let fs = sealed_log();
     [20, 30, 35].iter().for_each(|&index| corrupt(&fs, index));
     let (mut log, _) = open(&fs);
     assert!([20, 30, 35].iter().all(|&index| log.at(index).is_err()));
@@ -144,13 +144,13 @@ fn truncating_or_trimming_a_faulty_entry_clears_it() {
 }
 
 #[test]
-fn an_unreadable_sector_is_damage_at_the_third_failure_and_its_neighbours_are_read() {
-    let fs = sealed();
+fn an_unreadable_sector_is_faulty_at_the_third_failure_and_its_neighbors_are_read() {
+    let fs = sealed_log();
     let (log, _) = open(&fs);
     let sector = payload_offset(&fs, 7) / 512 + 1;
     fs.make_unreadable(Dir::Root, SEALED, sector);
-    let neighbours: Vec<Entry> = log.entries(1..7, u64::MAX).map(Result::unwrap).collect();
-    assert_eq!(neighbours, (1..7).map(entry).collect::<Vec<_>>());
+    let neighbors: Vec<Entry> = log.entries(1..7, u64::MAX).map(Result::unwrap).collect();
+    assert_eq!(neighbors, (1..7).map(entry).collect::<Vec<_>>());
     for _ in 0..5 {
         assert!(matches!(log.at(7), Err(Error::Io { .. })), "immediate retries count once");
     }
@@ -188,7 +188,7 @@ fn read_failures_count_per_entry_and_once_per_retry_interval() {
 #[test]
 fn the_scrubber_finds_corrupt_payloads_corrupt_headers_and_unreadable_sectors() {
     for (bad_header, bad_sector) in [(false, false), (true, false), (false, true), (true, true)] {
-        let fs = sealed();
+        let fs = sealed_log();
         let (log, _) = open(&fs);
         [3, 4, 38].iter().for_each(|&index| corrupt(&fs, index));
         if bad_header {
@@ -214,7 +214,7 @@ fn the_scrubber_finds_corrupt_payloads_corrupt_headers_and_unreadable_sectors() 
 
 #[test]
 fn recovery_finds_every_faulty_entry_after_the_commit_index() {
-    let fs = sealed();
+    let fs = sealed_log();
     let (mut log, _) = open(&fs);
     log.save_commit(30).unwrap();
     log.close().unwrap();
@@ -228,7 +228,7 @@ fn recovery_finds_every_faulty_entry_after_the_commit_index() {
 
 #[test]
 fn a_refill_can_share_a_batch_but_must_match_the_checksum() {
-    let fs = sealed();
+    let fs = sealed_log();
     corrupt(&fs, 7);
     let (mut log, _) = open(&fs);
     for index in [7, 8] {
@@ -257,7 +257,7 @@ fn a_refill_can_share_a_batch_but_must_match_the_checksum() {
 #[test]
 fn a_segment_with_a_corrupt_payload_and_a_corrupt_header_still_opens() {
     for reads in [[7, 12], [12, 7]] {
-        let fs = sealed();
+        let fs = sealed_log();
         let (mut log, _) = open(&fs);
         corrupt(&fs, 7);
         fs.flip_bit(Dir::Root, SEALED, payload_offset(&fs, 12) - 1, 0);
@@ -279,7 +279,7 @@ fn a_segment_with_a_corrupt_payload_and_a_corrupt_header_still_opens() {
 fn a_corrupt_header_whose_entries_were_refilled_needs_no_manual_repair() {
     use crate::inspect::{Outcome, VerifyOptions, verify};
 
-    let fs = sealed();
+    let fs = sealed_log();
     let (mut log, _) = open(&fs);
     fs.flip_bit(Dir::Root, SEALED, payload_offset(&fs, 12) - 1, 0);
     let outcome = || verify(&fs, VerifyOptions::new(), &mut |_| {}).unwrap().outcome();
@@ -300,9 +300,9 @@ fn a_corrupt_header_whose_entries_were_refilled_needs_no_manual_repair() {
 
 /// Counts the errors that are logged.
 #[derive(Clone, Default)]
-struct Errors(Arc<std::sync::atomic::AtomicU64>);
+struct ErrorCounter(Arc<std::sync::atomic::AtomicU64>);
 
-impl tracing::Subscriber for Errors {
+impl tracing::Subscriber for ErrorCounter {
     fn enabled(&self, _: &tracing::Metadata<'_>) -> bool {
         true
     }
@@ -327,21 +327,21 @@ impl tracing::Subscriber for Errors {
 
 #[test]
 fn many_faulty_entries_are_logged_in_one_message() {
-    let errors = Errors::default();
+    let errors = ErrorCounter::default();
     // With only one dispatcher, `tracing` would decide whether a callsite is enabled on the first
     // thread that reaches it, which may belong to another test.
-    let _another = tracing::Dispatch::new(Errors::default());
-    let lines = || errors.0.swap(0, Ordering::Relaxed);
+    let _another = tracing::Dispatch::new(ErrorCounter::default());
+    let take_count = || errors.0.swap(0, Ordering::Relaxed);
     tracing::subscriber::with_default(errors.clone(), || {
-        let fs = sealed();
+        let fs = sealed_log();
         let (log, _) = open(&fs);
         (1..=COUNT).for_each(|index| corrupt(&fs, index));
         (1..=COUNT).for_each(|index| assert!(log.at(index).is_err()));
-        assert_eq!((lines(), log.lacks().len() as u64), (1, COUNT), "reads");
+        assert_eq!((take_count(), log.lacks().len() as u64), (1, COUNT), "the findings of reads");
         log.reader().published.faulty.warn_pending();
-        assert_eq!(lines(), 1, "and the rest");
+        assert_eq!(take_count(), 1, "the deferred findings");
         log.close().unwrap();
         let (_, faulty) = open(&fs);
-        assert_eq!((lines(), faulty.len() as u64), (1, COUNT), "an open");
+        assert_eq!((take_count(), faulty.len() as u64), (1, COUNT), "the findings of an open");
     });
 }

@@ -10,18 +10,18 @@ use crate::{
 
 /// One record of a segment.
 #[derive(Clone, Debug)]
-enum Item {
+enum Record {
     Row(GroupNumber, u64),
     Batch(u64, GroupChanges),
     Marker(u64, GroupChanges),
 }
 
 /// A model of an undamaged segment and its writer.
-struct History {
+struct SegmentModel {
     rng: Rng,
-    items: Vec<Item>,
+    records: Vec<Record>,
     /// The sequence number of each live group's last write.
-    alive: BTreeMap<GroupNumber, u64>,
+    last_writes: BTreeMap<GroupNumber, u64>,
     seq: u64,
     next: GroupNumber,
     /// The sequence number of the previous marker. The next two fields list changes since then.
@@ -30,16 +30,19 @@ struct History {
     destroyed: Vec<GroupNumber>,
 }
 
-impl History {
+impl SegmentModel {
     fn new(seed: u64) -> Self {
         let mut rng = Rng::new(seed);
-        let next = 1 + u32::try_from(rng.below(6)).expect("small");
-        let alive: BTreeMap<GroupNumber, u64> =
+        let next = 1 + u32::try_from(rng.below(6)).unwrap();
+        let last_writes: BTreeMap<GroupNumber, u64> =
             (0..next).map(|n| (n, rng.below(10) as u64)).collect();
-        let items =
-            alive.iter().map(|(&number, &last_write)| Item::Row(number, last_write)).collect();
+        let records = last_writes
+            .iter()
+            .map(|(&number, &last_write)| Record::Row(number, last_write))
+            .collect();
         let (created, destroyed) = (Vec::new(), Vec::new());
-        let mut new = Self { rng, items, alive, seq: 9, next, since: 0, created, destroyed };
+        let mut new =
+            Self { rng, records, last_writes, seq: 9, next, since: 0, created, destroyed };
         // Batches copied from the predecessor, then the initial marker, which lists all groups.
         for _ in 0..new.rng.below(3) {
             new.write(false);
@@ -56,17 +59,17 @@ impl History {
         self.seq += 1;
         let seq = self.seq;
         let action = self.rng.below(10);
-        let mut numbers: Vec<GroupNumber> = self.alive.keys().copied().collect();
+        let mut numbers: Vec<GroupNumber> = self.last_writes.keys().copied().collect();
         self.rng.shuffle(&mut numbers);
         numbers.truncate(1 + self.rng.below(3) / 2);
         numbers.sort_unstable();
         let mut all: Vec<GroupChange> = Vec::new();
         for &number in &numbers {
-            let last_write = self.alive.insert(number, seq).unwrap_or_default();
+            let last_write = self.last_writes.insert(number, seq).unwrap_or_default();
             let link = if last_write == 0 { 0 } else { seq_distance(seq, last_write) };
             let is_destroyed = action == 0 && is_marked && number != 0;
             if is_destroyed {
-                self.alive.remove(&number);
+                self.last_writes.remove(&number);
                 self.created.retain(|created| *created != number);
                 self.destroyed.push(number);
             }
@@ -75,11 +78,11 @@ impl History {
         if action == 1 {
             let created = Some(Box::new(NewGroup { key: 7, first: 1 }));
             all.push(GroupChange { number: self.next, created, ..GroupChange::default() });
-            self.alive.insert(self.next, seq);
+            self.last_writes.insert(self.next, seq);
             self.created.push(self.next);
             self.next += 1;
         }
-        self.items.push(Item::Batch(seq, GroupChanges::Many(all)));
+        self.records.push(Record::Batch(seq, GroupChanges::Many(all)));
         if is_marked && (action < 4 || self.rng.below(5) == 0) {
             self.marker(false);
         }
@@ -87,11 +90,11 @@ impl History {
 
     fn marker(&mut self, all: bool) {
         let (seq, since) = (self.seq, self.since);
-        let writers = self.alive.iter().filter(|(_, last_write)| all || **last_write > since);
+        let writers = self.last_writes.iter().filter(|(_, last_write)| all || **last_write > since);
         let writers =
             writers.map(|(&number, &last_write)| (number, seq_distance(seq, last_write))).collect();
         let added: Vec<GroupNumber> =
-            self.alive.keys().copied().filter(|number| *number > 0).collect();
+            self.last_writes.keys().copied().filter(|number| *number > 0).collect();
         let created = std::mem::take(&mut self.created);
         let created = if all { added } else { created };
         let summary = MarkerSummary {
@@ -102,19 +105,19 @@ impl History {
             destroyed: std::mem::take(&mut self.destroyed),
             hard_states: Vec::new(),
         };
-        self.items.push(Item::Marker(seq, GroupChanges::Marker(Box::new(summary))));
+        self.records.push(Record::Marker(seq, GroupChanges::Marker(Box::new(summary))));
         self.since = seq;
     }
 }
 
-/// Runs the attribution with the items `from..to` replaced by a gap.
-fn attribute(items: &[Item], (from, to): (usize, usize)) -> GapAttribution {
+/// Runs the attribution with the records `from..to` replaced by a gap.
+fn attribute(records: &[Record], from: usize, to: usize) -> GapAttribution {
     let mut attribution = GapAttribution::default();
     attribution.begin_segment();
     let (mut before, mut state_ended) = (None, false);
     let lost = |before| LostRange { segment: 1, from: 0, to: 1, prev_seq: before };
-    for (at, item) in items.iter().enumerate() {
-        let is_row = matches!(item, Item::Row(..));
+    for (at, record) in records.iter().enumerate() {
+        let is_row = matches!(record, Record::Row(..));
         if !is_row && !std::mem::replace(&mut state_ended, true) {
             attribution.end_state();
         }
@@ -124,12 +127,12 @@ fn attribute(items: &[Item], (from, to): (usize, usize)) -> GapAttribution {
         if (from..to).contains(&at) {
             continue;
         }
-        match item {
-            Item::Row(number, last_write) => {
+        match record {
+            Record::Row(number, last_write) => {
                 attribution.observe_row(*number, *last_write);
                 before = Some(9);
             }
-            Item::Batch(seq, changes) | Item::Marker(seq, changes) => {
+            Record::Batch(seq, changes) | Record::Marker(seq, changes) => {
                 attribution.observe(*seq, changes);
                 before = Some(*seq);
             }
@@ -142,41 +145,41 @@ fn attribute(items: &[Item], (from, to): (usize, usize)) -> GapAttribution {
 fn exactly_the_groups_that_lost_data_are_reported() {
     let (mut attributed, mut unattributed) = (0, 0);
     for seed in 0..20_000 {
-        let mut history = History::new(seed);
-        let items = std::mem::take(&mut history.items);
-        let from = history.rng.below(items.len());
-        let to = (from + 1 + history.rng.below(4)).min(items.len());
-        let lost = &items[from..to];
-        let writers = lost.iter().flat_map(|item| match item {
-            Item::Row(number, _) => vec![*number],
-            Item::Batch(_, changes) => {
+        let mut model = SegmentModel::new(seed);
+        let records = std::mem::take(&mut model.records);
+        let from = model.rng.below(records.len());
+        let to = (from + 1 + model.rng.below(4)).min(records.len());
+        let lost = &records[from..to];
+        let writers = lost.iter().flat_map(|record| match record {
+            Record::Row(number, _) => vec![*number],
+            Record::Batch(_, changes) => {
                 changes.per_group().iter().map(|group| group.number).collect()
             }
-            Item::Marker(..) => Vec::new(),
+            Record::Marker(..) => Vec::new(),
         });
         let expected: BTreeSet<GroupNumber> =
-            writers.filter(|number| history.alive.contains_key(number)).collect();
-        let attribution = attribute(&items, (from, to));
-        let is_marker = |item: &Item| matches!(item, Item::Marker(..));
+            writers.filter(|number| model.last_writes.contains_key(number)).collect();
+        let attribution = attribute(&records, from, to);
+        let is_marker = |record: &Record| matches!(record, Record::Marker(..));
         if attribution.first_unattributed().is_some() {
             unattributed += 1;
             // A marker starts a new page, so a later marker always attributes a one-page gap.
             let one_page = !lost[1..].iter().any(is_marker);
-            let is_followed = items[to..].iter().any(is_marker);
+            let is_followed = records[to..].iter().any(is_marker);
             let only_markers = lost.iter().all(is_marker);
             assert!(
                 !one_page || !is_followed || only_markers,
-                "seed {seed}: {from}..{to} {items:#?}"
+                "seed {seed}: {from}..{to} {records:#?}"
             );
             let is_reported =
                 |number: &GroupNumber| attribution.impact_on(*number) != GapImpact::Unaffected;
-            assert!(expected.iter().all(is_reported), "seed {seed}: {from}..{to} {items:#?}");
+            assert!(expected.iter().all(is_reported), "seed {seed}: {from}..{to} {records:#?}");
             continue;
         }
         attributed += 1;
         let affected: BTreeSet<GroupNumber> =
             attribution.affected_groups().keys().copied().collect();
-        assert_eq!(affected, expected, "seed {seed}: {from}..{to} of {items:#?}");
+        assert_eq!(affected, expected, "seed {seed}: {from}..{to} of {records:#?}");
     }
     assert!(attributed > 5_000, "{attributed} gaps attributed, {unattributed} unattributed");
 }

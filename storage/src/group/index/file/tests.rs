@@ -7,27 +7,27 @@ const SEGMENT: SegmentIdentity =
     SegmentIdentity { log_id: LogId([7; 16]), id: 1, salt: 2, end: 3, last_seq: 4 };
 
 /// Builds group indexes with the given numbers of rows, runs and refills.
-fn summaries(groups: &[(u32, [u8; 3], bool)]) -> Vec<(GroupNumber, SegmentIndex)> {
-    let summary = |&(number, [rows, runs, refills], is_cut): &(u32, [u8; 3], bool)| {
+fn group_indexes(groups: &[(u32, [u8; 3], bool)]) -> Vec<(GroupNumber, SegmentIndex)> {
+    let index = |&(number, [rows, runs, refills], is_truncated): &(u32, [u8; 3], bool)| {
         let row = |i: u8| IndexRow { first: i.into(), offset: 9000 + u32::from(i), bytes: 5 };
         let run = |i: u8| TermRun { first: i.into(), term: number.into(), tag: 0 };
-        let summary = SegmentIndex {
+        let index = SegmentIndex {
             rows: (0..rows).map(row).collect(),
             runs: (0..runs).map(run).collect(),
             next: 300,
-            lowest_truncation: is_cut.then_some(number.into()),
+            lowest_truncation: is_truncated.then_some(number.into()),
             refills: (0..refills).map(|i| (i.into(), 77)).collect(),
             rewritten: (0..refills)
                 .map(|i| v2::decode_rewritten_run(&[i / 2 + 1; 40]))
-                .map(in_order)
+                .map(with_one_entry)
                 .collect(),
         };
-        (number, summary)
+        (number, index)
     };
-    groups.iter().map(summary).collect()
+    groups.iter().map(index).collect()
 }
 
-fn in_order(rewritten_run: RewrittenRun) -> RewrittenRun {
+fn with_one_entry(rewritten_run: RewrittenRun) -> RewrittenRun {
     RewrittenRun { next: rewritten_run.first.index + 1, ..rewritten_run }
 }
 
@@ -41,18 +41,18 @@ type DecodedGroups = Vec<(GroupNumber, Option<SegmentIndex>)>;
 pub(crate) fn decode(bytes: &[u8]) -> Option<(SegmentIdentity, DecodedGroups)> {
     let len = bytes.len() as u64;
     let found = IndexFile::decode(&bytes[..prefix_len(bytes, len)?], len)?;
-    let whole = |GroupListing { number, index, rows }| {
+    let with_rows = |GroupListing { number, index, rows }| {
         (number, rows.read_from_file(bytes).map(|rows| SegmentIndex { rows, ..index }))
     };
-    Some((found.identity, found.groups.into_iter().map(whole).collect()))
+    Some((found.identity, found.groups.into_iter().map(with_rows).collect()))
 }
 
 #[test]
 fn the_identity_of_an_encoded_file_can_be_replaced() {
-    let groups = summaries(&[(0, [3, 1, 0], false), (5, [2, 2, 1], true)]);
+    let groups = group_indexes(&[(0, [3, 1, 0], false), (5, [2, 2, 1], true)]);
     let mut bytes = bytes_of(&groups);
-    let before = decode(&bytes).expect("an index");
-    set_identity(&mut bytes, &SEGMENT.damaged()).expect("an index");
+    let before = decode(&bytes).unwrap();
+    set_identity(&mut bytes, &SEGMENT.damaged()).unwrap();
     assert_eq!(decode(&bytes), Some((SEGMENT.damaged(), before.1)));
     bytes[100] ^= 1;
     assert_eq!(set_identity(&mut bytes, &SEGMENT), None);
@@ -60,11 +60,11 @@ fn the_identity_of_an_encoded_file_can_be_replaced() {
 
 #[test]
 fn the_rows_of_a_single_log_are_verified_again_when_they_are_loaded() {
-    let (_, index) = summaries(&[(0, [3, 1, 0], true)]).remove(0);
+    let (_, index) = group_indexes(&[(0, [3, 1, 0], true)]).remove(0);
     let mut bytes = v1::encode(&SEGMENT, &index);
-    let rows = IndexFile::decode(&bytes, bytes.len() as u64).expect("an index").groups[0].rows;
+    let rows = IndexFile::decode(&bytes, bytes.len() as u64).unwrap().groups[0].rows;
     // The damage flag may be set between the open and the first use of the rows.
-    set_identity(&mut bytes, &SEGMENT.damaged()).expect("an index");
+    set_identity(&mut bytes, &SEGMENT.damaged()).unwrap();
     assert_eq!(bytes, v1::encode(&SEGMENT.damaged(), &index));
     assert_eq!(rows.read_from_file(&bytes), Some(index.rows));
     for at in v1::FIXED_LEN..v1::FIXED_LEN + 3 * ROW_LEN {
@@ -76,19 +76,20 @@ fn the_rows_of_a_single_log_are_verified_again_when_they_are_loaded() {
 
 #[test]
 fn corrupt_rows_of_one_group_do_not_affect_other_groups() {
-    let groups = summaries(&[(0, [3, 1, 0], false), (5, [2, 2, 1], true), (9, [1, 1, 0], false)]);
+    let groups =
+        group_indexes(&[(0, [3, 1, 0], false), (5, [2, 2, 1], true), (9, [1, 1, 0], false)]);
     let good = bytes_of(&groups);
-    let table = prefix_len(&good, good.len() as u64).expect("an index");
+    let prefix = prefix_len(&good, good.len() as u64).unwrap();
     for at in 0..good.len() {
         let mut corrupted = good.clone();
         corrupted[at] ^= 1;
         let found = decode(&corrupted);
-        assert_eq!(found.is_none(), at < table, "byte {at}");
+        assert_eq!(found.is_none(), at < prefix, "byte {at}");
         let lost = found.iter().flat_map(|(_, groups)| groups).filter(|group| group.1.is_none());
-        assert_eq!(lost.count(), usize::from(at >= table), "byte {at}");
+        assert_eq!(lost.count(), usize::from(at >= prefix), "byte {at}");
     }
     for len in 0..good.len() {
-        assert_eq!(decode(&good[..len]), None, "cut to {len}");
+        assert_eq!(decode(&good[..len]), None, "truncated to {len}");
     }
 }
 
@@ -98,8 +99,8 @@ proptest! {
         groups in prop::collection::btree_map(any::<u32>(), (any::<[u8; 3]>(), any::<bool>()), 0..9),
     ) {
         let groups: Vec<_> = groups.into_iter().map(|(n, (counts, cut))| (n, counts, cut)).collect();
-        let groups = summaries(&groups);
-        let wanted = groups.iter().map(|(n, summary)| (*n, Some(summary.clone()))).collect();
+        let groups = group_indexes(&groups);
+        let wanted = groups.iter().map(|(n, index)| (*n, Some(index.clone()))).collect();
         prop_assert_eq!(decode(&bytes_of(&groups)), Some((SEGMENT, wanted)));
     }
 
@@ -109,7 +110,7 @@ proptest! {
     ) {
         let mut bytes = bytes_of(&[]);
         bytes.truncate(v2::FIXED_LEN);
-        LE::write_u32(&mut bytes[12..16], u32::try_from(words.len() / 20).expect("few"));
+        LE::write_u32(&mut bytes[12..16], u32::try_from(words.len() / 20).unwrap());
         u32s(&mut bytes, &words);
         let prefix = bytes.len() as u64 + 4;
         LE::write_u64(&mut bytes[72..80], prefix);

@@ -1,0 +1,49 @@
+//! A list that stores a single item without an allocation.
+
+use std::{
+    ops::{Deref, DerefMut},
+    slice,
+};
+
+/// A list that usually has exactly one item, such as the changes of a batch.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum OneOrMany<T> {
+    One(T),
+    Many(Vec<T>),
+}
+
+impl<T> Default for OneOrMany<T> {
+    fn default() -> Self {
+        Self::Many(Vec::new())
+    }
+}
+
+impl<T: Clone> OneOrMany<T> {
+    pub(crate) fn push(&mut self, item: T) {
+        match self {
+            Self::Many(items) if items.is_empty() => *self = Self::One(item),
+            Self::Many(items) => items.push(item),
+            Self::One(first) => *self = Self::Many(vec![first.clone(), item]),
+        }
+    }
+}
+
+impl<T> Deref for OneOrMany<T> {
+    type Target = [T];
+
+    fn deref(&self) -> &[T] {
+        match self {
+            Self::One(item) => slice::from_ref(item),
+            Self::Many(items) => items,
+        }
+    }
+}
+
+impl<T> DerefMut for OneOrMany<T> {
+    fn deref_mut(&mut self) -> &mut [T] {
+        match self {
+            Self::One(item) => slice::from_mut(item),
+            Self::Many(items) => items,
+        }
+    }
+}
