@@ -142,10 +142,10 @@ impl Log {
     /// ```
     /// # use hardlog::{Entry, Log, LogReader};
     /// /// Restores this log's faulty entries from another node's log.
-    /// fn heal(log: &mut Log, peer: &LogReader) -> hardlog::Result<()> {
-    ///     for lack in log.lacks() {
-    ///         let entry = peer.at(lack.id.index)?;
-    ///         if lack.fits(&entry) {
+    /// fn repair_from(log: &mut Log, peer: &LogReader) -> hardlog::Result<()> {
+    ///     for faulty in log.lacks() {
+    ///         let entry = peer.at(faulty.id.index)?;
+    ///         if faulty.fits(&entry) {
     ///             log.refill(&entry)?;
     ///         }
     ///     }
@@ -159,8 +159,8 @@ impl Log {
     pub fn refill(&mut self, entry: &Entry) -> Result<Ticket> {
         let index = entry.id.index;
         match self.reader.published.faulty_entry(index) {
-            Some(lack) if lack.fits(entry) => self.put(&[Op::Refill(entry.clone())]),
-            Some(lack) if lack.id == entry.id => Err(Error::Invalid(Misfit::OtherBytes(index))),
+            Some(faulty) if faulty.fits(entry) => self.put(&[Op::Refill(entry.clone())]),
+            Some(faulty) if faulty.id == entry.id => Err(Error::Invalid(Misfit::OtherBytes(index))),
             _ => Err(Error::Invalid(Misfit::NotFaulty(index))),
         }
     }
@@ -170,12 +170,12 @@ impl Log {
         for op in ops {
             let Op::Refill(entry) = op else { continue };
             let index = entry.id.index;
-            let lack = self.reader.published.faulty_entry(index);
-            let is_other = match lack {
-                Some(lack) => lack.id == entry.id && !lack.fits(entry),
+            let faulty = self.reader.published.faulty_entry(index);
+            let differs = match faulty {
+                Some(faulty) => faulty.id == entry.id && !faulty.fits(entry),
                 None => self.at(index).is_ok_and(|found| found.id == entry.id && found != *entry),
             };
-            if is_other {
+            if differs {
                 return Err(Error::Invalid(Misfit::OtherBytes(index)));
             }
         }
@@ -192,23 +192,23 @@ mod tests {
 
     fn log() -> Log {
         let options = Options::new().segment_size(64 << 10).background(false);
-        let mut log = Log::create_on(Arc::new(SimFs::new(1)), options).expect("creates");
-        log.append_commands(1, ["a", "b", "c"]).expect("appends");
+        let mut log = Log::create_on(Arc::new(SimFs::new(1)), options).unwrap();
+        log.append_commands(1, ["a", "b", "c"]).unwrap();
         log
     }
 
     fn ids(log: &Log) -> Vec<(Index, Term)> {
-        let window = log.first_log_index()..log.next_log_index();
-        window.map(|index| (index, log.term_at(index).expect("in the window"))).collect()
+        let indexes = log.first_log_index()..log.next_log_index();
+        indexes.map(|index| (index, log.term_at(index).unwrap())).collect()
     }
 
-    fn sent(ids: &[(Index, Term)]) -> Vec<Entry> {
+    fn entries_with_ids(ids: &[(Index, Term)]) -> Vec<Entry> {
         ids.iter().map(|(index, term)| Entry::new(*index, *term, "sent")).collect()
     }
 
     #[test]
     fn a_follower_keeps_matching_entries_and_replaces_conflicting_ones() {
-        for (from_leader, wanted) in [
+        for (from_leader, expected) in [
             // No new entries. A delayed request must not truncate later entries.
             (&[][..], &[(1, 1), (2, 1), (3, 1)][..]),
             (&[(1, 1), (2, 1)], &[(1, 1), (2, 1), (3, 1)]),
@@ -217,38 +217,38 @@ mod tests {
             (&[(2, 2)], &[(1, 1), (2, 2)]),
         ] {
             let mut log = log();
-            let batch = log.reconcile(sent(from_leader));
-            assert_eq!(batch.is_empty(), wanted == [(1, 1), (2, 1), (3, 1)], "{from_leader:?}");
-            log.write(&batch).expect("fits");
-            assert_eq!(ids(&log), wanted, "{from_leader:?}");
+            let batch = log.reconcile(entries_with_ids(from_leader));
+            assert_eq!(batch.is_empty(), expected == [(1, 1), (2, 1), (3, 1)], "{from_leader:?}");
+            log.write(&batch).unwrap();
+            assert_eq!(ids(&log), expected, "{from_leader:?}");
         }
     }
 
     #[test]
-    fn trimmed_entries_agree_committed_ones_stay_and_a_gap_is_refused() {
+    fn reconcile_skips_trimmed_entries_and_rejects_gaps_and_committed_conflicts() {
         let mut log = log();
-        log.trim_before(3).expect("trims");
-        log.write(&log.reconcile(sent(&[(1, 1), (2, 1), (3, 1), (4, 1)]))).expect("fits");
+        log.trim_before(3).unwrap();
+        log.write(&log.reconcile(entries_with_ids(&[(1, 1), (2, 1), (3, 1), (4, 1)]))).unwrap();
         assert_eq!(ids(&log), [(3, 1), (4, 1)]);
-        let gap = log.write(&log.reconcile(sent(&[(6, 1)])));
+        let gap = log.write(&log.reconcile(entries_with_ids(&[(6, 1)])));
         assert!(matches!(gap, Err(Error::Invalid(Misfit::Gap { found: 6, expected: 5 }))));
-        log.save_commit(3).expect("is there");
-        let committed = log.write(&log.reconcile(sent(&[(3, 2)])));
+        log.save_commit(3).unwrap();
+        let committed = log.write(&log.reconcile(entries_with_ids(&[(3, 2)])));
         assert!(matches!(committed, Err(Error::Invalid(Misfit::Committed { from: 3, commit: 3 }))));
         assert_eq!(ids(&log), [(3, 1), (4, 1)]);
     }
 
     #[test]
-    fn a_vote_keeps_the_commit_index_and_is_given_once_a_term() {
+    fn a_vote_keeps_the_commit_index_and_cannot_change_within_a_term() {
         let mut log = log();
-        log.save_commit(2).expect("is there");
-        log.save_vote(4, 7).expect("the first of the term");
+        log.save_commit(2).unwrap();
+        log.save_vote(4, 7).unwrap();
         assert_eq!(log.hard_state(), HardState { term: 4, vote: Some(7), commit: 2 });
-        log.save_term(4).expect("changes nothing");
+        log.save_term(4).unwrap();
         assert_eq!(log.hard_state().vote, Some(7));
         let other = log.save_vote(4, 8);
         assert!(matches!(other, Err(Error::HardState(HardStateError::VoteChanged))));
-        log.save_term(5).expect("goes on");
+        log.save_term(5).unwrap();
         assert_eq!(log.hard_state(), HardState { term: 5, vote: None, commit: 2 });
         let back = log.save_term(4);
         assert!(matches!(back, Err(Error::HardState(HardStateError::TermRegressed))));

@@ -55,44 +55,27 @@ pub(super) fn commit(
     found: Diagnosis,
 ) -> Result<(Wal, RecoveryReport)> {
     let mut report = found.report;
-    let Diagnosis {
-        newest_segment,
-        log_id,
-        links,
-        inventory,
-        base,
-        newest,
-        next_group,
-        valid_end,
-        tail,
-        durable,
-        is_loaded,
-        replaces_tail,
-        faulty,
-        damaged,
-        quarantined,
-        ..
-    } = found;
+    let Diagnosis { log_id, links, inventory, next_group, valid_end, durable, faulty, .. } = found;
     let mut chain: Vec<Arc<Segment>> =
         links.iter().rev().map(|link| Arc::clone(&link.segment)).collect();
     let offsets = WriteOffsets::new(fs.block(), durable.seq, durable.end)
         .with_unsynced(valid_end.seq, valid_end.end);
-    let cache = BatchCache::new(newest_segment.id(), base, tail, is_loaded);
+    let cache = BatchCache::new(found.newest_segment.id(), found.base, found.tail, found.is_loaded);
     // Moved, not cloned: the open may remove this segment and need its space at once.
-    chain.push(newest_segment);
+    chain.push(found.newest_segment);
     let mut stream = Stream::new(&options, chain, offsets);
     stream.mark_unwritable("the log is being opened".to_owned());
-    let groups = newest.into_group_list(next_group);
+    let groups = found.newest.into_group_list(next_group);
     let wal = Wal::new(fs, options, WalContents { log_id, stream, groups, cache });
     for ChainSegment { segment, scanned, .. } in links {
         scanned.into_iter().for_each(|groups| wal.indexes.enqueue(Arc::clone(&segment), groups));
     }
     let mut committer = Committer { wal: &wal, found: &inventory, removed: &mut report.removed };
     committer.record_snapshots(next_group.unwrap_or(0));
-    quarantine::quarantine_segments(&*wal.fs, &quarantined)?;
+    quarantine::quarantine_segments(&*wal.fs, &found.quarantined)?;
     // Must precede any index file write, so that the next open finds the faulty entries again.
-    wal.group0.faulty.mark(damaged);
-    let result = committer.start_active_segment(replaces_tail)?;
+    wal.group0.faulty.mark(found.damaged);
+    let result = committer.start_active_segment(found.replaces_tail)?;
     report.read_only = result.map(|e| e.to_string());
     if report.read_only.is_none() {
         committer.remove_leftovers();

@@ -18,7 +18,7 @@
 //! INVARIANT: the headers are zeroed first, so that another process that has the file open can
 //! detect the reuse (see `backup`).
 
-use std::sync::Arc;
+use std::{io, sync::Arc};
 
 use crate::{
     directory::BALLAST,
@@ -214,7 +214,7 @@ pub(crate) fn reuse(
     mut next: impl FnMut() -> Option<TrimmedFile>,
 ) -> Option<BlankFile> {
     while let Some(TrimmedFile { name, segment, .. }) = next() {
-        match recycle_segment(fs, &name, segment) {
+        match recycle_segment(&name, segment) {
             Ok(Some(blank)) => return Some(blank),
             Ok(None) => {}
             Err(e) => tracing::debug!(name, error = %e, "failed to recycle a trimmed file"),
@@ -227,38 +227,28 @@ pub(crate) fn reuse(
 /// Recycles a file that an earlier process left in `tmp/`. Returns `None` if its written length is
 /// unknown or it has a second name: after a power cut during a rename, that name may be the newest
 /// segment.
-fn recycle_leftover(fs: &dyn Fs, name: &str) -> Result<Option<BlankFile>> {
-    let wrap = |e| Error::io("reuse", fs.root().join(Dir::Tmp.name()).join(name), e);
-    let file = fs.open(Dir::Tmp, name, Access::ReadWrite).map_err(wrap)?;
-    if !file.is_sole().map_err(wrap)? {
-        return Ok(None);
-    }
-    let Some(len) = file.written().map_err(wrap)?.filter(|len| *len > BATCHES_OFFSET) else {
-        return Ok(None);
-    };
-    clear_headers(&*file).map_err(wrap)?;
-    Ok(Some(BlankFile { name: name.to_owned(), file, len, recycled: true, page_checksums: None }))
-}
-
-/// Zeroes the headers, so that a process that opened the file under its old name detects the reuse.
-fn clear_headers(file: &dyn File) -> std::io::Result<()> {
-    write_full(file, zeros(usize::try_from(BATCHES_OFFSET).expect("8192")), 0)
+fn recycle_leftover(fs: &dyn Fs, name: &str) -> io::Result<Option<BlankFile>> {
+    let file = fs.open(Dir::Tmp, name, Access::ReadWrite)?;
+    let len = file.written()?.filter(|len| *len > BATCHES_OFFSET);
+    len.map_or(Ok(None), |len| clear_headers(name, file, len))
 }
 
 /// Recycles the file of `segment`. Returns `None` if it still has a reader or a second name.
-fn recycle_segment(fs: &dyn Fs, name: &str, segment: Arc<Segment>) -> Result<Option<BlankFile>> {
-    let id = segment.id();
+fn recycle_segment(name: &str, segment: Arc<Segment>) -> io::Result<Option<BlankFile>> {
     let Some(segment) = Arc::into_inner(segment) else { return Ok(None) };
-    let wrap = |e| Error::io("reuse", fs.root().join(Dir::Tmp.name()).join(name), e);
-    let len = segment.preallocated_len();
-    let file = segment.into_file();
-    if Arc::strong_count(&file) > 1 || !file.is_sole().map_err(wrap)? {
-        tracing::debug!(segment = id, "a trimmed file has another name or a reader");
+    let (len, file) = (segment.preallocated_len(), segment.into_file());
+    let blank = if Arc::strong_count(&file) > 1 { None } else { clear_headers(name, file, len)? };
+    Ok(blank.inspect(|_| metrics::file_reused()))
+}
+
+/// Zeroes the headers, so that a process that opened the file under its old name detects the reuse.
+/// Returns `None` if the file is mapped or has a second name.
+fn clear_headers(name: &str, file: Arc<dyn File>, len: u64) -> io::Result<Option<BlankFile>> {
+    if !file.is_sole()? {
+        tracing::debug!(name, "cannot recycle a file that has another name or a reader");
         return Ok(None);
     }
-    clear_headers(&*file).map_err(wrap)?;
-    metrics::file_reused();
-    tracing::debug!(segment = id, "recycled the file of a trimmed segment");
+    write_full(&*file, zeros(usize::try_from(BATCHES_OFFSET).expect("two pages")), 0)?;
     Ok(Some(BlankFile { name: name.to_owned(), file, len, recycled: true, page_checksums: None }))
 }
 

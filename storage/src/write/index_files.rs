@@ -9,9 +9,8 @@ use crate::{
         Version,
         index::{
             SegmentIndex,
-            file::{SegmentIdentity, encode as encode_index},
-            groups,
-            load::{read_index, read_with_identity},
+            file::{SegmentIdentity, encode_file},
+            load::read_with_identity,
         },
     },
     layout::{SegmentId, index_name},
@@ -76,11 +75,7 @@ impl IndexWriter {
         let queue = std::mem::take(&mut *lock(&self.queue));
         for PendingIndex { segment, groups } in queue {
             let Some(identity) = self.identity(&segment) else { continue };
-            let bytes = match &groups[..] {
-                [(_, group0), ..] if !segment.header.groups => encode_index(&identity, group0),
-                _ => groups::encode(&identity, &groups),
-            };
-            self.write(&segment, &bytes);
+            self.write(&segment, &encode_file(&segment.header, &identity, &groups));
         }
     }
 
@@ -93,7 +88,9 @@ impl IndexWriter {
         }
         for segment in sealed_segments().iter().filter(|s| unwritten.contains(&s.id())) {
             let (id, is_scanned) = (segment.id(), self.group0.faulty.is_marked(segment.id()));
-            if let Some(bytes) = self.reencode(segment) {
+            if let Some(identity) = self.identity(segment)
+                && let Some(bytes) = read_with_identity(&*self.fs, id, &identity)
+            {
                 self.write(segment, &bytes);
                 // DURABILITY: otherwise a power cut could restore the old index file, which
                 // describes the segment as intact.
@@ -108,18 +105,9 @@ impl IndexWriter {
 
     /// The identity of a sealed segment, flagged as damaged if it is known to have faulty entries.
     fn identity(&self, segment: &Segment) -> Option<SegmentIdentity> {
-        let identity = SegmentIdentity::of(&segment.header, segment.sealed()?);
+        let (end, last_seq) = segment.sealed()?;
+        let identity = SegmentIdentity::new(&segment.header, end, last_seq);
         Some(if self.group0.faulty.is_marked(identity.id) { identity.damaged() } else { identity })
-    }
-
-    /// Re-encodes the index file of a sealed segment with its current damage flag.
-    fn reencode(&self, segment: &Segment) -> Option<Vec<u8>> {
-        let identity = self.identity(segment)?;
-        if segment.header.groups {
-            return read_with_identity(&*self.fs, segment.id(), &identity);
-        }
-        let (_, index) = read_index(&*self.fs, segment.id())?;
-        Some(encode_index(&identity, &index))
     }
 
     fn write(&self, segment: &Segment, bytes: &[u8]) {

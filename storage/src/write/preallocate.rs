@@ -86,10 +86,10 @@ impl Preallocator {
             .partial
             .insert(blank)
             .read_page_checksums(&*wal.fs, |read| keep_reading(wal, read));
-        self.finish_step(wal, read)
+        self.finish_or_discard(wal, read)
     }
 
-    /// Zero-fills the file for the next rotation in step with the writer. It starts when three
+    /// Zero-fills the file for the next rotation at the pace of the writer. It starts when three
     /// eighths of the active segment are used, and finishes at seven eighths or when the log is
     /// idle. Dirty pages delay the writer's next sync, so each step is small and is written back
     /// immediately.
@@ -119,11 +119,11 @@ impl Preallocator {
         }
         let path = || wal.fs.root().join(Dir::Tmp.name()).join(&next.name);
         let result = result.map_err(|e| Error::io("prepare", path(), e));
-        self.finish_step(wal, result)
+        self.finish_or_discard(wal, result)
     }
 
-    /// Deletes the partial file if a step on it failed, and adds it to the pool if it is complete.
-    fn finish_step(&mut self, wal: &Wal, result: Result<()>) -> Result<()> {
+    /// Deletes the partial file if work on it failed, and adds it to the pool if it is complete.
+    fn finish_or_discard(&mut self, wal: &Wal, result: Result<()>) -> Result<()> {
         result.inspect_err(|_| self.discard(&*wal.fs))?;
         if let Some(complete) = self.partial.take_if(|file| file.len >= wal.options.segment_size) {
             wal.writer().space.file_pool().put(complete);

@@ -115,21 +115,21 @@ mod tests {
     #[test]
     fn a_quarantined_file_is_linked_or_copied_once() {
         let fs = SimFs::new(1);
-        fs.make_dirs().expect("makes them");
+        fs.make_dirs().unwrap();
         let bytes: Vec<u8> = (0..3 << 20).map(|i: u32| (i % 251) as u8).collect();
         fs.write_file(Dir::Root, &segment_name(7), &bytes);
         for count in [1, 1] {
-            quarantine_segments(&fs, &[7].into()).expect("keeps it");
+            quarantine_segments(&fs, &[7].into()).unwrap();
             assert_eq!(fs.names(Dir::Quarantine).len(), count, "once is enough");
         }
         // A different file with the same name, and a link call that fails.
         let other = vec![9; 9000];
-        fs.unlink(Dir::Root, &segment_name(7)).expect("removes");
+        fs.unlink(Dir::Root, &segment_name(7)).unwrap();
         fs.write_file(Dir::Root, &segment_name(7), &other);
         let when = When::Kind(Call::Create, fs.count(Call::Create));
         fs.inject(Fault { when, effect: Effect::Fail(EIO), lasting: false });
-        quarantine_segments(&fs, &[7].into()).expect("copies it");
-        let kept = |name: &str| fs.read_file(Dir::Quarantine, name).expect("is there");
+        quarantine_segments(&fs, &[7].into()).unwrap();
+        let kept = |name: &str| fs.read_file(Dir::Quarantine, name).unwrap();
         assert!(kept(&segment_name(7)) == bytes);
         assert!(kept(&format!("{}.2", segment_name(7))) == other);
     }
@@ -138,13 +138,13 @@ mod tests {
     fn a_quarantined_file_survives_every_power_cut() {
         for is_linked in [true, false] {
             let fs = SimFs::new(1);
-            fs.make_dirs().expect("makes them");
+            fs.make_dirs().unwrap();
             fs.write_file(Dir::Root, &segment_name(7), &[7; 9000]);
             if !is_linked {
                 let when = When::Kind(Call::Create, fs.count(Call::Create));
                 fs.inject(Fault { when, effect: Effect::Fail(EIO), lasting: false });
             }
-            quarantine_segments(&fs, &[7].into()).expect("keeps it");
+            quarantine_segments(&fs, &[7].into()).unwrap();
             for image in fs.crash_images(Model::Strict, 1000, &mut Rng::new(1)) {
                 let kept = image.fs.read_file(Dir::Quarantine, &segment_name(7));
                 assert_eq!(kept.as_deref(), Some(&[7; 9000][..]), "linked: {is_linked}");

@@ -87,7 +87,10 @@ impl<'a> Reclaimer<'a> {
     pub(crate) fn reclaim(mut self, now: Instant) -> Result<()> {
         let _span = tracing::debug_span!("reclaim").entered();
         self.wal.writer().stream.check_poison()?;
-        let rewritten = if self.wal.options.background { Ok(()) } else { self.rewrite_due(now) };
+        // Without a worker, this call rewrites, but no more than the segments now hold.
+        let len: u64 = self.wal.sealed_segments().iter().map(|segment| segment.disk_len()).sum();
+        let budget = if self.wal.options.background { 0 } else { len.cast_signed() };
+        let rewritten = self.rewrite(&mut Pacer { budget, ..Pacer::default() }, now);
         let proven = self.prove_releases(!self.is_full() && self.rotation_frees(1));
         self.wal.delete_snapshots();
         if self.is_full() {
@@ -133,9 +136,11 @@ impl<'a> Reclaimer<'a> {
         if needs_pass {
             result = result.and(self.run_full_disk_pass(now));
         } else if may_rewrite && (is_scan_due || pacer.source.is_some()) {
+            result = result.and(self.rewrite(pacer, now));
             // A rotation must free two segments, or one if the active segment is half full.
-            let dead_min = if end > size / 2 { 1 } else { 2 };
-            result = result.and(self.rewrite_paced(pacer, dead_min, now));
+            if pacer.source.is_none() && self.rotation_frees(if end > size / 2 { 1 } else { 2 }) {
+                result = result.and(self.prove_releases(true));
+            }
         }
         result
     }
@@ -175,48 +180,21 @@ impl<'a> Reclaimer<'a> {
         }
     }
 
-    /// Rewrites as much as the budget allows, and rotates once `dead_min` segments are dead.
-    fn rewrite_paced(&mut self, pacer: &mut Pacer, dead_min: usize, now: Instant) -> Result<()> {
-        let mut rewritten = Ok(());
-        while rewritten.is_ok() && !self.wal.worker_wake.is_stopped() {
-            let source = if let Some(source) = pacer.source {
-                source
-            } else {
-                let usage = Usage::measure(self.wal);
-                match usage.due() {
-                    Some(source) => source,
-                    None if usage.dead_count() < dead_min => return Ok(()),
-                    None => break,
+    /// Rewrites the segments that are due, as far as the pacer's budget allows.
+    fn rewrite(&mut self, pacer: &mut Pacer, now: Instant) -> Result<()> {
+        while pacer.budget > 0 && !self.wal.worker_wake.is_stopped() && !self.is_full() {
+            let started = pacer.source.take();
+            let Some(source) = started.or_else(|| Usage::measure(self.wal).due()) else { break };
+            match self.rewriter.rewrite_batch(self.wal, source, now)? {
+                // The remaining entries are unreadable.
+                0 if started.is_none() || has_live_entries(self.wal, source) => break,
+                0 => {}
+                len => {
+                    (pacer.source, pacer.budget) =
+                        (Some(source), pacer.budget.saturating_sub_unsigned(len))
                 }
-            };
-            let was_started = pacer.source.replace(source).is_some();
-            if pacer.budget <= 0 {
-                return Ok(());
-            }
-            match self.rewriter.rewrite_batch(self.wal, source, now) {
-                Ok(0) | Err(Error::Full { .. }) if !was_started => {
-                    // The remaining entries are unreadable, or they do not fit.
-                    pacer.source = None;
-                    break;
-                }
-                Ok(0) => pacer.source = None,
-                Ok(len) => pacer.budget = pacer.budget.saturating_sub_unsigned(len),
-                Err(e) => (pacer.source, rewritten) = (None, Err(e)),
             }
         }
-        if self.rotation_frees(dead_min) {
-            self.prove_releases(true)?;
-        }
-        rewritten
-    }
-
-    /// Rewrites every segment that is due, without pacing.
-    fn rewrite_due(&mut self, now: Instant) -> Result<()> {
-        let newest = self.wal.writer().stream.active().id();
-        while !self.is_full()
-            && let Some(source) = Usage::measure(self.wal).due().filter(|source| *source < newest)
-            && self.rewrite_segment(source, now)?
-        {}
         Ok(())
     }
 

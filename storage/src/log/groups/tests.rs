@@ -16,13 +16,13 @@ fn options() -> Options {
     Options::new().segment_size(64 << 10).background(false)
 }
 
-fn fresh() -> (Arc<SimFs>, Groups) {
+fn create() -> (Arc<SimFs>, Groups) {
     let fs = Arc::new(SimFs::new(1));
-    let groups = Groups::create_on(Arc::clone(&fs) as Arc<dyn Fs>, options()).expect("creates");
+    let groups = Groups::create_on(Arc::clone(&fs) as Arc<dyn Fs>, options()).unwrap();
     (fs, groups)
 }
 
-fn why<T>(result: Result<T>) -> GroupError {
+fn group_error<T>(result: Result<T>) -> GroupError {
     match result.map(drop) {
         Err(Error::Group { why, .. }) => why,
         other => panic!("{other:?}"),
@@ -31,38 +31,38 @@ fn why<T>(result: Result<T>) -> GroupError {
 
 #[test]
 fn a_key_has_one_group_and_a_group_has_one_handle() {
-    let (_, groups) = fresh();
-    assert_eq!(why(groups.get(7)), GroupError::Unknown);
-    let seven = groups.add(7).expect("adds");
-    assert_eq!(why(groups.add(7)), GroupError::Exists);
-    assert_eq!(why(groups.add_all([8, 9, 8])), GroupError::Exists);
-    assert_eq!(why(groups.get(8)), GroupError::Unknown, "all or none");
-    assert_eq!(why(groups.get(7)), GroupError::InUse);
-    assert_eq!(why(groups.remove(7)), GroupError::InUse);
+    let (_, groups) = create();
+    assert_eq!(group_error(groups.get(7)), GroupError::Unknown);
+    let seven = groups.add(7).unwrap();
+    assert_eq!(group_error(groups.add(7)), GroupError::Exists);
+    assert_eq!(group_error(groups.add_all([8, 9, 8])), GroupError::Exists);
+    assert_eq!(group_error(groups.get(8)), GroupError::Unknown, "all or none");
+    assert_eq!(group_error(groups.get(7)), GroupError::InUse);
+    assert_eq!(group_error(groups.remove(7)), GroupError::InUse);
     drop(seven);
     assert!(groups.get(7).is_ok());
-    groups.remove(7).expect("has no handle");
-    assert_eq!(why(groups.remove(7)), GroupError::Unknown);
-    let own = groups.own().expect("always exists");
-    assert_eq!(why(groups.own()), GroupError::InUse);
+    groups.remove(7).unwrap();
+    assert_eq!(group_error(groups.remove(7)), GroupError::Unknown);
+    let own = groups.own().unwrap();
+    assert_eq!(group_error(groups.own()), GroupError::InUse);
     drop(own);
     assert!(groups.own().is_ok());
 }
 
 #[test]
 fn the_report_of_an_open_counts_groups() {
-    let (fs, groups) = fresh();
-    drop(groups.add_all([7, 8]).expect("adds"));
+    let (fs, groups) = create();
+    drop(groups.add_all([7, 8]).unwrap());
     let said = || {
-        let (_, report) = Groups::open_on(fs.clone(), options()).expect("opens");
-        let line = report.to_string().lines().next().expect("one line at least").to_owned();
-        line.split(", incarnation").next().expect("a part").split_once(": ").unwrap().1.to_owned()
+        let (_, report) = Groups::open_on(fs.clone(), options()).unwrap();
+        let line = report.to_string().lines().next().unwrap().to_owned();
+        line.split(", incarnation").next().unwrap().split_once(": ").unwrap().1.to_owned()
     };
     drop(groups);
     assert_eq!(said(), "2 groups");
-    let (mut log, _) = Log::open_on(fs.clone(), options()).expect("opens");
-    log.append_commands(1, ["a"]).expect("appends");
-    log.close().expect("closes");
+    let (mut log, _) = Log::open_on(fs.clone(), options()).unwrap();
+    log.append_commands(1, ["a"]).unwrap();
+    log.close().unwrap();
     assert_eq!(said(), "2 groups, entries 1..=1 in the log without a key");
 }
 
@@ -74,39 +74,39 @@ fn segments(fs: &SimFs) -> usize {
 fn fill(log: &mut Log, files: u64) {
     let until = log.incarnation() + files;
     while log.incarnation() < until {
-        log.append_commands(1, [vec![7; 4000]]).expect("appends");
+        log.append_commands(1, [vec![7; 4000]]).unwrap();
     }
 }
 
 #[test]
 fn only_the_first_group_rotates_to_the_multi_group_format() {
-    let (_, groups) = fresh();
+    let (_, groups) = create();
     let says_groups = || groups.engine.wal().writer().stream.active().header.groups;
-    let mut own = groups.own().expect("always exists");
-    own.append_commands(1, ["a"]).expect("appends");
-    own.rotate_now().expect("rotates");
+    let mut own = groups.own().unwrap();
+    own.append_commands(1, ["a"]).unwrap();
+    own.rotate_now().unwrap();
     assert_eq!((own.incarnation(), says_groups()), (2, false));
-    assert!(groups.add_all([]).expect("nothing to do").is_empty() && !says_groups());
-    let seven = groups.add(7).expect("adds");
+    assert!(groups.add_all([]).unwrap().is_empty() && !says_groups());
+    let seven = groups.add(7).unwrap();
     assert_eq!((own.incarnation(), says_groups()), (3, true));
-    drop((seven, groups.add(8).expect("adds")));
+    drop((seven, groups.add(8).unwrap()));
     assert_eq!(own.incarnation(), 3, "the file has room for others");
-    groups.remove(7).expect("has no handle");
-    groups.remove(8).expect("has no handle");
-    own.rotate_now().expect("rotates");
+    groups.remove(7).unwrap();
+    groups.remove(8).unwrap();
+    own.rotate_now().unwrap();
     assert!(says_groups(), "older files may name groups");
 }
 
 #[test]
 fn a_recreated_group_is_empty_and_has_a_new_log_id() {
-    let (_, groups) = fresh();
-    let mut log = groups.add(7).expect("adds");
-    log.append_commands(1, ["old"]).expect("appends");
-    log.save_vote(3, 1).expect("votes");
+    let (_, groups) = create();
+    let mut log = groups.add(7).unwrap();
+    log.append_commands(1, ["old"]).unwrap();
+    log.save_vote(3, 1).unwrap();
     let (id, reader) = (log.log_id(), log.reader());
-    assert_ne!(id, groups.own().expect("always exists").log_id());
+    assert_ne!(id, groups.own().unwrap().log_id());
     drop(log);
-    groups.remove(7).expect("has no handle");
+    groups.remove(7).unwrap();
     let log = groups.add(7).expect("the key is free");
     assert_eq!((log.last_id(), log.hard_state()), (None, HardState::default()));
     assert_ne!(log.log_id(), id);
@@ -115,8 +115,8 @@ fn a_recreated_group_is_empty_and_has_a_new_log_id() {
 
 #[test]
 fn a_multi_group_batch_that_is_invalid_for_one_log_changes_none() {
-    let (_, groups) = fresh();
-    let [mut a, mut b] = <[Log; 2]>::try_from(groups.add_all([1, 2]).expect("adds")).unwrap();
+    let (_, groups) = create();
+    let [mut a, mut b] = <[Log; 2]>::try_from(groups.add_all([1, 2]).unwrap()).unwrap();
     let entry = |index, text: &'static str| {
         let mut batch = Batch::new();
         batch.append([Entry::new(index, 1, text)]);
@@ -125,88 +125,87 @@ fn a_multi_group_batch_that_is_invalid_for_one_log_changes_none() {
     let refused = groups.write([(&mut a, &entry(1, "a")), (&mut b, &entry(2, "b"))]);
     assert!(matches!(refused, Err(Error::Invalid(Misfit::Gap { .. }))), "{refused:?}");
     assert_eq!((a.last_id(), b.last_id()), (None, None));
-    groups.write([(&mut a, &entry(1, "a")), (&mut b, &entry(1, "b"))]).expect("fits");
-    a.rotate_now().expect("rotates");
+    groups.write([(&mut a, &entry(1, "a")), (&mut b, &entry(1, "b"))]).unwrap();
+    a.rotate_now().unwrap();
     assert_eq!(
         (&a.at(1).unwrap().payload[..], &b.at(1).unwrap().payload[..]),
         (&b"a"[..], &b"b"[..])
     );
-    let (_, others) = fresh();
-    let mut stranger = others.own().expect("always exists");
+    let (_, others) = create();
+    let mut stranger = others.own().unwrap();
     let refused = groups.write([(&mut a, &entry(2, "a")), (&mut stranger, &entry(1, "b"))]);
     assert!(matches!(refused, Err(Error::Invalid(Misfit::OtherDirectory))), "{refused:?}");
 }
 
 /// Creates a group that wrote once, and one that keeps writing and trimming.
-fn late_and_busy(groups: &Groups) -> [Log; 2] {
-    let [mut late, mut busy] = <[Log; 2]>::try_from(groups.add_all([1, 2]).expect("adds")).unwrap();
-    late.append_commands(1, ["a", "b"]).expect("appends");
+fn lagging_and_busy(groups: &Groups) -> [Log; 2] {
+    let [mut late, mut busy] = <[Log; 2]>::try_from(groups.add_all([1, 2]).unwrap()).unwrap();
+    late.append_commands(1, ["a", "b"]).unwrap();
     fill(&mut busy, 5);
-    busy.trim_before(busy.next_log_index()).expect("trims");
+    busy.trim_before(busy.next_log_index()).unwrap();
     [late, busy]
 }
 
 #[test]
 fn a_lagging_group_retains_no_old_segments() {
-    let (fs, groups) = fresh();
-    let [mut late, mut busy] = late_and_busy(&groups);
+    let (fs, groups) = create();
+    let [mut late, mut busy] = lagging_and_busy(&groups);
     let oldest = groups.list()[0].oldest;
-    busy.reclaim().expect("reclaims");
+    busy.reclaim().unwrap();
     assert_eq!(segments(&fs), 2, "the newest, and the one before it");
     assert!(groups.list()[0].oldest > oldest);
     let newest = late.incarnation();
-    late.reclaim().expect("has nothing to do");
+    late.reclaim().unwrap();
     assert_eq!(late.incarnation(), newest);
-    late.append_commands(1, ["c"]).expect("appends");
-    let all =
-        |log: &Log| log.entries(1..9, 99).map(|e| e.expect("is there").payload).collect::<Vec<_>>();
+    late.append_commands(1, ["c"]).unwrap();
+    let all = |log: &Log| log.entries(1..9, 99).map(|e| e.unwrap().payload).collect::<Vec<_>>();
     assert_eq!(all(&late), ["a", "b", "c"]);
-    late.sync().expect("syncs");
+    late.sync().unwrap();
     drop((late, busy, groups));
-    let (groups, report) = Groups::open_on(Arc::new(fs.kill_image()), options()).expect("opens");
+    let (groups, report) = Groups::open_on(Arc::new(fs.kill_image()), options()).unwrap();
     assert!(report.is_clean(), "{report}");
-    let late = groups.get(1).expect("lives");
+    let late = groups.get(1).unwrap();
     assert_eq!(all(&late), ["a", "b", "c"]);
-    assert_eq!(late.at(2).expect("is there").payload, "b");
+    assert_eq!(late.at(2).unwrap().payload, "b");
 }
 
 #[test]
 fn an_entry_that_cannot_be_read_keeps_its_file_until_it_is_trimmed() {
-    let (fs, groups) = fresh();
-    let [mut late, mut busy] = late_and_busy(&groups);
-    busy.sync().expect("syncs");
-    let oldest = groups.list()[0].oldest.expect("is sealed");
+    let (fs, groups) = create();
+    let [mut late, mut busy] = lagging_and_busy(&groups);
+    busy.sync().unwrap();
+    let oldest = groups.list()[0].oldest.unwrap();
     let name = segment_name(oldest);
-    let bytes = fs.read_file(Dir::Root, &name).expect("is there");
+    let bytes = fs.read_file(Dir::Root, &name).unwrap();
     // The two payloads are adjacent.
-    let at = bytes.windows(2).position(|pair| pair == b"ab").expect("holds them");
+    let at = bytes.windows(2).position(|pair| pair == b"ab").unwrap();
     fs.flip_bit(Dir::Root, &name, at as u64 + 1, 0);
     groups.engine.wal().read_shared.recent().clear();
-    busy.reclaim().expect("reclaims");
+    busy.reclaim().unwrap();
     assert_eq!(groups.list()[0].oldest, Some(oldest), "one is rewritten, one is faulty");
-    assert_eq!(late.at(1).expect("was carried").payload, "a");
+    assert_eq!(late.at(1).unwrap().payload, "a");
     assert!(late.at(2).is_err());
-    late.trim_before(3).expect("trims");
-    late.reclaim().expect("reclaims");
+    late.trim_before(3).unwrap();
+    late.reclaim().unwrap();
     assert_eq!(segments(&fs), 2);
 }
 
 #[test]
 fn disk_usage_is_a_bounded_multiple_of_the_live_data() {
-    let (fs, groups) = fresh();
-    let mut logs = groups.add_all(0..10).expect("adds");
+    let (fs, groups) = create();
+    let mut logs = groups.add_all(0..10).unwrap();
     let entry = vec![7; 1000];
     // Nine of ten groups keep their first 20 entries, the last one its newest 20.
     for log in &mut logs {
-        log.append_commands(1, vec![entry.clone(); 10]).expect("appends");
-        log.append_commands(1, vec![entry.clone(); 10]).expect("appends");
+        log.append_commands(1, vec![entry.clone(); 10]).unwrap();
+        log.append_commands(1, vec![entry.clone(); 10]).unwrap();
     }
     let (live, size) = (10 * 20 * 1000, 64 << 10);
     let busy = &mut logs[9];
     for _ in 0..600 {
-        busy.append_commands(1, [entry.clone()]).expect("appends");
-        busy.trim_before(busy.next_log_index() - 20).expect("trims");
-        busy.reclaim().expect("reclaims");
+        busy.append_commands(1, [entry.clone()]).unwrap();
+        busy.trim_before(busy.next_log_index() - 20).unwrap();
+        busy.reclaim().unwrap();
         let files = segments(&fs) as u64 * size;
         assert!(files <= 5 * live + 4 * size, "{files}");
     }
@@ -224,17 +223,17 @@ fn disk_usage_is_a_bounded_multiple_of_the_live_data() {
 #[test]
 fn a_write_by_a_long_idle_group_is_followed_by_a_marker() {
     let options = options().segment_size(64 << 20).recent_max(1 << 20);
-    let groups = Groups::create_on(Arc::new(SimFs::new(1)), options).expect("creates");
-    let [mut late, mut busy] = <[Log; 2]>::try_from(groups.add_all([1, 2]).expect("adds")).unwrap();
+    let groups = Groups::create_on(Arc::new(SimFs::new(1)), options).unwrap();
+    let [mut late, mut busy] = <[Log; 2]>::try_from(groups.add_all([1, 2]).unwrap()).unwrap();
     let step = |log: &mut Log| {
         let end = || groups.engine.wal().writer().stream.offsets().end();
         let before = end();
-        log.append_commands(1, ["a"]).expect("appends");
+        log.append_commands(1, ["a"]).unwrap();
         end() - before
     };
     let (alone, silent) = (step(&mut late), u64::from(IDLE_SEQS));
     for _ in 1..silent {
-        busy.append_commands(1, ["a"]).expect("appends");
+        busy.append_commands(1, ["a"]).unwrap();
     }
     assert!(step(&mut late) > alone, "a marker follows it");
     assert_eq!(step(&mut late), alone);
@@ -244,29 +243,29 @@ fn a_write_by_a_long_idle_group_is_followed_by_a_marker() {
 fn a_busy_store_writes_a_marker_every_mebibyte() {
     let options = options().segment_size(64 << 20);
     let fs = Arc::new(SimFs::new(1));
-    let groups = Groups::create_on(Arc::clone(&fs) as _, options.clone()).expect("creates");
-    let [mut hit, mut busy] = <[Log; 2]>::try_from(groups.add_all([1, 2]).expect("adds")).unwrap();
-    hit.append_commands(1, ["bad"]).expect("appends");
+    let groups = Groups::create_on(Arc::clone(&fs) as _, options.clone()).unwrap();
+    let [mut hit, mut busy] = <[Log; 2]>::try_from(groups.add_all([1, 2]).unwrap()).unwrap();
+    hit.append_commands(1, ["bad"]).unwrap();
     let (name, at) = {
         let writer = groups.engine.wal().writer();
         (segment_name(writer.stream.active().id()), writer.stream.offsets().end() - 40)
     };
     for _ in 0..300 {
-        busy.append_commands(1, [vec![7; 4000]]).expect("appends");
-        busy.sync().expect("syncs");
+        busy.append_commands(1, [vec![7; 4000]]).unwrap();
+        busy.sync().unwrap();
     }
     drop((hit, busy, groups));
     // The header of the first batch.
     fs.garble(Dir::Root, &name, at - 40..at, 3);
-    let (groups, _) = Groups::open_on(Arc::new(fs.kill_image()), options).expect("opens");
+    let (groups, _) = Groups::open_on(Arc::new(fs.kill_image()), options).unwrap();
     assert!(matches!(groups.get(1), Err(Error::Corrupt(_))));
-    assert_eq!(groups.get(2).expect("works").next_log_index(), 301);
+    assert_eq!(groups.get(2).unwrap().next_log_index(), 301);
 }
 
 #[test]
 fn a_trim_of_any_group_frees_space_on_a_full_disk() {
-    let (fs, groups) = fresh();
-    let [mut a, mut b] = <[Log; 2]>::try_from(groups.add_all([1, 2]).expect("adds")).unwrap();
+    let (fs, groups) = create();
+    let [mut a, mut b] = <[Log; 2]>::try_from(groups.add_all([1, 2]).unwrap()).unwrap();
     fs.set_capacity(Some(fs.used() + (200 << 10)));
     let full = loop {
         if let Err(e) = a.append_commands(1, [vec![7; 4000]]) {
@@ -274,32 +273,32 @@ fn a_trim_of_any_group_frees_space_on_a_full_disk() {
         }
     };
     assert!(matches!(full, Error::Full { .. }), "{full}");
-    b.save_vote(4, 1).expect("votes still work");
-    b.sync().expect("syncs");
+    b.save_vote(4, 1).unwrap();
+    b.sync().unwrap();
     assert!(matches!(b.append_commands(4, [vec![7; 4000]]), Err(Error::Full { .. })));
-    a.trim_before(a.next_log_index()).expect("trims");
-    a.reclaim().expect("reclaims");
-    b.append_commands(4, [vec![7; 4000]]).expect("has room");
-    b.sync().expect("syncs");
+    a.trim_before(a.next_log_index()).unwrap();
+    a.reclaim().unwrap();
+    b.append_commands(4, [vec![7; 4000]]).unwrap();
+    b.sync().unwrap();
 }
 
 #[test]
 fn threads_write_to_separate_groups_and_share_syncs() {
     let fs = Arc::new(SimFs::new(1));
     let groups = Groups::create_on(Arc::clone(&fs) as _, options().background(true)).unwrap();
-    let logs = groups.add_all(0..8).expect("adds");
+    let logs = groups.add_all(0..8).unwrap();
     std::thread::scope(|scope| {
         for (key, mut log) in (0_u64..).zip(logs) {
             scope.spawn(move || {
                 for n in 1..=50_u64 {
-                    let ticket = log.append_commands(1, [format!("{key} {n}")]).expect("appends");
-                    log.syncer().wait(ticket).expect("syncs");
+                    let ticket = log.append_commands(1, [format!("{key} {n}")]).unwrap();
+                    log.syncer().wait(ticket).unwrap();
                     if n == 30 {
-                        log.trim_before(20).expect("trims");
+                        log.trim_before(20).unwrap();
                     }
                 }
                 let appender = log.appender();
-                assert_eq!(appender.commit(format!("{key} 51")).expect("commits").index, 51);
+                assert_eq!(appender.commit(format!("{key} 51")).unwrap().index, 51);
                 drop(log);
                 let closed = appender.commit("late");
                 assert!(matches!(closed, Err(Error::Poisoned { .. })), "{closed:?}");
@@ -307,16 +306,15 @@ fn threads_write_to_separate_groups_and_share_syncs() {
         }
     });
     for key in 0..8 {
-        let log = groups.get(key).expect("has no handle");
-        let found: Vec<_> =
-            log.entries(20..99, u64::MAX).map(|e| e.expect("is there").payload).collect();
+        let log = groups.get(key).unwrap();
+        let found: Vec<_> = log.entries(20..99, u64::MAX).map(|e| e.unwrap().payload).collect();
         let wanted: Vec<_> = (20..=51).map(|n| format!("{key} {n}")).collect();
         assert_eq!(found, wanted);
     }
-    let mut left = groups.get(1).expect("has no handle");
-    groups.close().expect("closes");
+    let mut left = groups.get(1).unwrap();
+    groups.close().unwrap();
     assert!(matches!(left.append_commands(1, ["late"]), Err(Error::Poisoned { .. })));
-    assert_eq!(left.at(20).expect("reads still work").payload, "1 20");
+    assert_eq!(left.at(20).unwrap().payload, "1 20");
 }
 
 /// Regression test: every thread that found the segment full created another one.
@@ -324,18 +322,18 @@ fn threads_write_to_separate_groups_and_share_syncs() {
 fn threads_that_find_a_segment_full_together_rotate_once() {
     let begun = |threads: u64| {
         let fs = Arc::new(SimFs::new(1));
-        let groups = Groups::create_on(fs, options()).expect("creates");
-        let logs = groups.add_all(0..threads).expect("adds");
+        let groups = Groups::create_on(fs, options()).unwrap();
+        let logs = groups.add_all(0..threads).unwrap();
         std::thread::scope(|scope| {
             for mut log in logs {
                 scope.spawn(move || {
                     for _ in 0..960 / threads {
-                        log.append_commands(1, [vec![7; 1000]]).expect("appends");
+                        log.append_commands(1, [vec![7; 1000]]).unwrap();
                     }
                 });
             }
         });
-        groups.own().expect("always exists").incarnation()
+        groups.own().unwrap().incarnation()
     };
     let (alone, together) = (begun(1), begun(16));
     assert!(alone > 10 && together <= alone + alone / 4, "{together} files instead of {alone}");

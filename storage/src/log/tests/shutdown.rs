@@ -50,7 +50,7 @@ fn a_sync_that_fails_during_drop_changes_nothing_after_the_lock_is_released() {
 }
 
 #[test]
-fn snapshot_handles_of_a_dropped_log_leave_the_next_owner_alone() {
+fn snapshot_handles_of_a_dropped_log_cannot_modify_the_reopened_directory() {
     let (fs, log) = create(false);
     let (stale_store, id) = (log.snapshots(), EntryId::new(5, 1));
     let stale_writer = stale_store.begin(id, b"").unwrap();

@@ -20,8 +20,8 @@ fn options() -> Options {
     Options::new().segment_size(64 << 10).background(false).reuse_files(2)
 }
 
-fn made(fs: &SimFs, options: Options) -> Log {
-    Log::create_on(Arc::new(fs.clone()), options).expect("creates")
+fn create(fs: &SimFs, options: Options) -> Log {
+    Log::create_on(Arc::new(fs.clone()), options).unwrap()
 }
 
 /// Appends until the log has rotated.
@@ -29,75 +29,74 @@ fn fill(log: &mut Log) {
     let before = log.incarnation();
     while log.incarnation() == before {
         let next = log.next_log_index();
-        log.append(&[Entry::new(next, 1, vec![b'a' + (next % 26) as u8; 3000])]).expect("appends");
-        log.sync().expect("syncs");
+        log.append(&[Entry::new(next, 1, vec![b'a' + (next % 26) as u8; 3000])]).unwrap();
+        log.sync().unwrap();
     }
 }
 
 fn trim(log: &mut Log) {
-    let last = log.last_log_index().expect("entries");
-    log.trim_prefix(last).expect("trims");
-    log.reclaim().expect("reclaims");
+    let last = log.last_log_index().unwrap();
+    log.trim_prefix(last).unwrap();
+    log.reclaim().unwrap();
 }
 
 fn header(fs: &SimFs, id: u64) -> SegmentHeader {
-    SegmentHeader::decode(&fs.read_file(Dir::Root, &segment_name(id)).expect("there"))
-        .expect("valid")
+    SegmentHeader::decode(&fs.read_file(Dir::Root, &segment_name(id)).unwrap()).unwrap()
 }
 
-fn waiting(fs: &SimFs) -> Vec<String> {
+fn pool_files(fs: &SimFs) -> Vec<String> {
     let mut names = fs.names(Dir::Tmp);
     names.retain(|name| name.starts_with("spare-of-"));
     names
 }
 
-fn all_there(log: &Log) {
+fn assert_readable(log: &Log) {
     for index in log.first_log_index()..log.next_log_index() {
         let wanted = vec![b'a' + (index % 26) as u8; 3000];
-        assert_eq!(log.at(index).expect("readable").payload, wanted, "entry {index}");
+        assert_eq!(log.at(index).unwrap().payload, wanted, "entry {index}");
     }
 }
 
 /// A log with some entries whose active segment is a recycled file.
-fn reused(fs: &SimFs) -> Log {
-    let mut log = made(fs, options());
+fn log_in_recycled_file(fs: &SimFs) -> Log {
+    let mut log = create(fs, options());
     fill(&mut log);
     fill(&mut log);
     trim(&mut log);
-    log.rotate_now().expect("rotates");
-    log.rotate_now().expect("rotates");
+    log.rotate_now().unwrap();
+    log.rotate_now().unwrap();
     assert!(header(fs, log.incarnation()).recycled, "segment {}", log.incarnation());
     let next = log.next_log_index();
-    log.append(&[Entry::new(next, 1, vec![b'a' + (next % 26) as u8; 3000])]).expect("appends");
-    log.sync().expect("syncs");
+    log.append(&[Entry::new(next, 1, vec![b'a' + (next % 26) as u8; 3000])]).unwrap();
+    log.sync().unwrap();
     log
 }
 
 #[test]
 fn a_trimmed_file_becomes_a_segment_again_and_only_after_a_rotation() {
     let fs = SimFs::new(1);
-    let mut log = made(&fs, options());
+    let mut log = create(&fs, options());
     fill(&mut log);
     fill(&mut log);
     trim(&mut log);
-    assert_eq!(waiting(&fs), [1, 2].map(|id| format!("spare-of-{}", segment_name(id))));
+    assert_eq!(pool_files(&fs), [1, 2].map(|id| format!("spare-of-{}", segment_name(id))));
     assert!(!fs.names(Dir::Root).contains(&segment_name(1)));
     // This rotation makes the rename durable, so it cannot use the file yet.
-    log.rotate_now().expect("rotates");
+    log.rotate_now().unwrap();
     assert!(!header(&fs, 4).recycled);
-    log.rotate_now().expect("rotates");
-    assert!(header(&fs, 5).recycled && waiting(&fs).len() == 1);
-    all_there(&log);
+    log.rotate_now().unwrap();
+    assert!(header(&fs, 5).recycled && pool_files(&fs).len() == 1);
+    assert_readable(&log);
 }
 
 #[test]
 fn no_file_is_kept_if_recycling_is_disabled() {
     let fs = SimFs::new(1);
-    let mut log = made(&fs, options().reuse_files(0));
+    let mut log = create(&fs, options().reuse_files(0));
     fill(&mut log);
     fill(&mut log);
     trim(&mut log);
-    assert!(waiting(&fs).is_empty());
+    assert!(pool_files(&fs).is_empty());
     assert!(matches!(
         Log::create_on(Arc::new(SimFs::new(2)), options().reuse_files(65)),
         Err(Error::Options { .. })
@@ -107,31 +106,31 @@ fn no_file_is_kept_if_recycling_is_disabled() {
 #[test]
 fn the_pool_never_exceeds_its_limit() {
     let fs = SimFs::new(1);
-    let mut log = made(&fs, options());
+    let mut log = create(&fs, options());
     for _ in 0..5 {
         fill(&mut log);
     }
     trim(&mut log);
-    assert_eq!(waiting(&fs).len(), 2);
+    assert_eq!(pool_files(&fs).len(), 2);
 }
 
 #[test]
-fn a_file_with_a_second_name_is_left_to_its_owner() {
+fn a_file_with_a_second_name_is_not_recycled() {
     let fs = SimFs::new(1);
-    let mut log = made(&fs, options());
+    let mut log = create(&fs, options());
     fill(&mut log);
     fill(&mut log);
-    fs.link((Dir::Root, &segment_name(1)), (Dir::Quarantine, "copy")).expect("links");
-    let before = fs.read_file(Dir::Quarantine, "copy").expect("there");
+    fs.link((Dir::Root, &segment_name(1)), (Dir::Quarantine, "copy")).unwrap();
+    let before = fs.read_file(Dir::Quarantine, "copy").unwrap();
     trim(&mut log);
     // Only the file of segment 2 is available.
     let used = (0..4).filter(|_| {
-        log.rotate_now().expect("rotates");
+        log.rotate_now().unwrap();
         header(&fs, log.incarnation()).recycled
     });
     assert_eq!(used.count(), 1);
-    assert!(waiting(&fs).is_empty());
-    assert!(fs.read_file(Dir::Quarantine, "copy").expect("there") == before);
+    assert!(pool_files(&fs).is_empty());
+    assert!(fs.read_file(Dir::Quarantine, "copy").unwrap() == before);
 }
 
 /// The ways in which a reader can hold a trimmed segment.
@@ -150,36 +149,36 @@ enum Held {
 #[test]
 fn a_file_with_a_reader_is_not_overwritten() {
     for held in [Held::Nothing, Held::Payload, Held::Iterator] {
-        let dir = tempfile::tempdir().expect("a directory");
+        let dir = tempfile::tempdir().unwrap();
         let disk = Arc::new(DiskFs::new(dir.path().join("log")));
         let options = options().read_mode(crate::ReadMode::Mapped).recent_max(4096);
-        let mut log = Log::create_on(Arc::<DiskFs>::clone(&disk), options).expect("creates");
+        let mut log = Log::create_on(Arc::<DiskFs>::clone(&disk), options).unwrap();
         fill(&mut log);
         fill(&mut log);
         let wal = Arc::clone(log.wal());
         let oldest = wal.sealed_segments().remove(0);
         assert!(oldest.id() == 1);
-        wal.scrub(&oldest, u64::MAX).expect("scrubs");
+        wal.scrub(&oldest, u64::MAX).unwrap();
         assert!(oldest.mapped().is_some());
         drop((oldest, wal));
-        let payload = (held == Held::Payload).then(|| log.at(3).expect("readable").payload);
+        let payload = (held == Held::Payload).then(|| log.at(3).unwrap().payload);
         let entries = (held == Held::Iterator).then(|| log.entries(3..5, u64::MAX));
         // The log does not know about this handle, so the test can watch the file through it.
-        let file = disk.open(Dir::Root, &segment_name(1), Access::Read).expect("opens");
+        let file = disk.open(Dir::Root, &segment_name(1), Access::Read).unwrap();
         let bytes = || {
             let mut bytes = vec![0; 64 << 10];
-            assert_eq!(file.read_at(&mut bytes, 0).expect("reads"), bytes.len());
+            assert_eq!(file.read_at(&mut bytes, 0).unwrap(), bytes.len());
             bytes
         };
         let before = bytes();
         trim(&mut log);
         for _ in 0..4 {
-            log.rotate_now().expect("rotates");
+            log.rotate_now().unwrap();
         }
         assert_eq!(bytes() == before, held != Held::Nothing, "{held:?}");
         assert!(payload.is_none_or(|payload| payload == vec![b'd'; 3000]));
         for (entry, byte) in entries.into_iter().flatten().zip(*b"de") {
-            assert_eq!(entry.expect("readable").payload, vec![byte; 3000]);
+            assert_eq!(entry.unwrap().payload, vec![byte; 3000]);
         }
     }
 }
@@ -187,30 +186,30 @@ fn a_file_with_a_reader_is_not_overwritten() {
 #[test]
 fn a_file_in_which_a_sync_failed_is_not_reused() {
     let fs = SimFs::new(1);
-    let mut log = made(&fs, options());
+    let mut log = create(&fs, options());
     fs.inject(Fault::once(When::Kind(Call::Sync, fs.count(Call::Sync)), Effect::Fail(EIO)));
     let next = log.next_log_index();
-    log.append(&[Entry::new(next, 1, vec![b'a' + (next % 26) as u8; 3000])]).expect("appends");
+    log.append(&[Entry::new(next, 1, vec![b'a' + (next % 26) as u8; 3000])]).unwrap();
     log.sync().expect("continues in a successor");
     fill(&mut log);
     trim(&mut log);
-    assert_eq!(waiting(&fs), [format!("spare-of-{}", segment_name(2))], "not segment 1");
+    assert_eq!(pool_files(&fs), [format!("spare-of-{}", segment_name(2))], "not segment 1");
 }
 
 #[test]
 fn the_end_is_clean_after_a_kill_and_after_a_close() {
     for close in [false, true] {
         let fs = SimFs::new(1);
-        let log = reused(&fs);
+        let log = log_in_recycled_file(&fs);
         let (first, next) = (log.first_log_index(), log.next_log_index());
         if close {
-            log.close().expect("closes");
+            log.close().unwrap();
         } else {
             drop(log);
         }
-        let (log, report) = Log::open_on(Arc::new(fs.clone()), options()).expect("opens");
+        let (log, report) = Log::open_on(Arc::new(fs.clone()), options()).unwrap();
         assert_eq!((log.first_log_index(), log.next_log_index()), (first, next), "{report}");
-        all_there(&log);
+        assert_readable(&log);
         assert!(report.reused_file || close);
         assert!(report.is_clean() && report.verdict == Some(Verdict::CleanEnd), "{report}");
     }
@@ -220,55 +219,55 @@ fn the_end_is_clean_after_a_kill_and_after_a_close() {
 fn an_open_recycles_a_file_that_was_left_in_tmp() {
     for reuse_files in [0, 2] {
         let fs = SimFs::new(1);
-        let mut log = made(&fs, options());
+        let mut log = create(&fs, options());
         fill(&mut log);
         fill(&mut log);
         trim(&mut log);
         let next = log.next_log_index();
         drop(log);
-        assert_eq!(waiting(&fs).len(), 2);
+        assert_eq!(pool_files(&fs).len(), 2);
         let options = options().reuse_files(reuse_files);
-        let (log, report) = Log::open_on(Arc::new(fs.clone()), options.clone()).expect("opens");
+        let (log, report) = Log::open_on(Arc::new(fs.clone()), options.clone()).unwrap();
         // The first became the segment, the second will be the next.
         assert_eq!(header(&fs, log.incarnation()).recycled, reuse_files > 0, "{report}");
-        assert_eq!(waiting(&fs).len(), usize::from(reuse_files > 0));
+        assert_eq!(pool_files(&fs).len(), usize::from(reuse_files > 0));
         assert!(report.is_clean() && log.next_log_index() == next, "{report}");
-        all_there(&log);
+        assert_readable(&log);
         drop(log);
-        let (log, report) = Log::open_on(Arc::new(fs), options).expect("opens again");
+        let (log, report) = Log::open_on(Arc::new(fs), options).unwrap();
         assert!(report.is_clean() && log.next_log_index() == next, "{report}");
-        all_there(&log);
+        assert_readable(&log);
     }
 }
 
 /// After a power cut during a rename, the newest segment may still have its name in `tmp/` too.
 #[test]
-fn an_open_leaves_a_file_with_a_second_name_alone() {
+fn an_open_does_not_recycle_a_file_with_a_second_name() {
     let fs = SimFs::new(1);
-    let mut log = made(&fs, options());
+    let mut log = create(&fs, options());
     fill(&mut log);
     let (newest, next) = (segment_name(log.incarnation()), log.next_log_index());
     drop(log);
-    fs.link((Dir::Root, &newest), (Dir::Tmp, "spare-of-x")).expect("links");
-    let before = fs.read_file(Dir::Root, &newest).expect("there");
-    let (log, report) = Log::open_on(Arc::new(fs.clone()), options()).expect("opens");
+    fs.link((Dir::Root, &newest), (Dir::Tmp, "spare-of-x")).unwrap();
+    let before = fs.read_file(Dir::Root, &newest).unwrap();
+    let (log, report) = Log::open_on(Arc::new(fs.clone()), options()).unwrap();
     assert!(report.removed.contains(&"tmp/spare-of-x".to_owned()), "{report}");
     assert!(fs.read_file(Dir::Root, &newest).is_none_or(|bytes| bytes == before));
     assert_eq!(log.next_log_index(), next);
-    all_there(&log);
+    assert_readable(&log);
 }
 
 /// Data after a hole means that the file's written length is unknown.
 #[test]
-fn an_open_takes_no_file_with_a_hole() {
+fn an_open_does_not_recycle_a_sparse_file() {
     let fs = SimFs::new(1);
-    drop(made(&fs, options()));
+    drop(create(&fs, options()));
     for (name, from) in [("spare-1.wal", 0), ("spare-2.wal", 32 << 10)] {
-        let file = fs.create(Dir::Tmp, name).expect("creates");
-        file.allocate(64 << 10).expect("room");
-        file.write_at(&[7; 16 << 10], from).expect("writes");
+        let file = fs.create(Dir::Tmp, name).unwrap();
+        file.allocate(64 << 10).unwrap();
+        file.write_at(&[7; 16 << 10], from).unwrap();
     }
-    let (_log, report) = Log::open_on(Arc::new(fs.clone()), options()).expect("opens");
+    let (_log, report) = Log::open_on(Arc::new(fs.clone()), options()).unwrap();
     assert!(report.removed.contains(&"tmp/spare-2.wal".to_owned()), "{report}");
     assert!(report.reused_file || header(&fs, 2).recycled);
 }
@@ -276,28 +275,28 @@ fn an_open_takes_no_file_with_a_hole() {
 #[test]
 fn a_close_on_a_full_disk_still_closes() {
     let fs = SimFs::new(1);
-    let log = reused(&fs);
+    let log = log_in_recycled_file(&fs);
     let next = log.next_log_index();
     fs.set_capacity(Some(0));
-    log.close().expect("closes");
+    log.close().unwrap();
     fs.set_capacity(None);
-    let (log, report) = Log::open_on(Arc::new(fs.clone()), options()).expect("opens");
+    let (log, report) = Log::open_on(Arc::new(fs.clone()), options()).unwrap();
     assert!(log.next_log_index() == next && report.is_clean(), "{report}");
 }
 
 #[test]
 fn tools_report_that_a_file_was_recycled() {
     let fs = SimFs::new(1);
-    drop(reused(&fs));
+    drop(log_in_recycled_file(&fs));
     let is_reported = || {
-        let report = verify(&fs, VerifyOptions::new(), &mut |_| {}).expect("looks");
+        let report = verify(&fs, VerifyOptions::new(), &mut |_| {}).unwrap();
         report.findings.iter().any(|finding| finding.detail.contains("is recycled"))
     };
     assert!(!is_reported(), "a clean end is not reported");
     // Without its end mark, the end of the data cannot be verified.
-    let (_, report) = Log::open_on(Arc::new(fs.kill_image()), options()).expect("opens");
-    let (path, end) = report.end.expect("an end");
-    let name = path.file_name().and_then(|name| name.to_str()).expect("a name");
+    let (_, report) = Log::open_on(Arc::new(fs.kill_image()), options()).unwrap();
+    let (path, end) = report.end.unwrap();
+    let name = path.file_name().and_then(|name| name.to_str()).unwrap();
     fs.zero(Dir::Root, name, end + 40..end + 64);
     assert!(is_reported());
 }
@@ -305,46 +304,46 @@ fn tools_report_that_a_file_was_recycled() {
 #[test]
 fn a_full_disk_empties_the_pool() {
     let fs = SimFs::new(1);
-    let mut log = made(&fs, options());
+    let mut log = create(&fs, options());
     fill(&mut log);
     fill(&mut log);
     trim(&mut log);
-    assert_eq!(waiting(&fs).len(), 2);
+    assert_eq!(pool_files(&fs).len(), 2);
     fs.set_capacity(Some(fs.used()));
     // They cannot be recycled yet, because a crash could restore their old names.
-    log.rotate_now().expect("finds room");
-    assert!(waiting(&fs).is_empty() && !header(&fs, log.incarnation()).recycled);
-    all_there(&log);
+    log.rotate_now().unwrap();
+    assert!(pool_files(&fs).is_empty() && !header(&fs, log.incarnation()).recycled);
+    assert_readable(&log);
 }
 
 /// The end mark after the last batch of the newest segment.
 fn end_mark(fs: &SimFs, log: &Log) -> EndMark {
     let header = header(fs, log.incarnation());
     let end = log.wal().writer().stream.offsets().end() + BATCH_HEADER_LEN as u64;
-    let bytes = fs.read_file(Dir::Root, &segment_name(header.id)).expect("there");
-    let at = usize::try_from(end).expect("small");
-    EndMark::decode(&bytes[at..], header.salt, end).expect("a mark")
+    let bytes = fs.read_file(Dir::Root, &segment_name(header.id)).unwrap();
+    let at = usize::try_from(end).unwrap();
+    EndMark::decode(&bytes[at..], header.salt, end).unwrap()
 }
 
 #[test]
 fn end_marks_include_the_checksum_of_the_stale_pages() {
     for summed in [false, true] {
         let fs = SimFs::new(1);
-        let mut log = made(&fs, options().sum_files(summed));
+        let mut log = create(&fs, options().sum_files(summed));
         fill(&mut log);
         fill(&mut log);
         trim(&mut log);
-        log.rotate_now().expect("rotates");
-        log.rotate_now().expect("rotates");
+        log.rotate_now().unwrap();
+        log.rotate_now().unwrap();
         assert_eq!(end_mark(&fs, &log).tail_checksum != 0, summed, "the initial end mark");
         let next = log.next_log_index();
-        log.append(&[Entry::new(next, 1, vec![b'a' + (next % 26) as u8; 3000])]).expect("appends");
+        log.append(&[Entry::new(next, 1, vec![b'a' + (next % 26) as u8; 3000])]).unwrap();
         assert_eq!(end_mark(&fs, &log).tail_checksum != 0, summed);
         // The checksum detects a change to one stale byte.
         let name = segment_name(log.incarnation());
         let killed = fs.kill_image();
         killed.flip_bit(Dir::Root, &name, 60_000, 1);
-        let (_, report) = Log::open_on(Arc::new(killed), options()).expect("opens");
+        let (_, report) = Log::open_on(Arc::new(killed), options()).unwrap();
         assert_eq!(report.is_clean(), !summed, "{report}");
     }
 }
@@ -354,30 +353,30 @@ fn end_marks_include_the_checksum_of_the_stale_pages() {
 fn the_next_segment_after_a_trim_uses_the_trimmed_file() {
     let fs = SimFs::new(1);
     let options = options().background(true).reuse_files(1);
-    let mut log = made(&fs, options.clone());
+    let mut log = create(&fs, options.clone());
     fill(&mut log);
     trim(&mut log);
     let started = std::time::Instant::now();
     let is_ready = || {
         let mut writer = log.wal().writer();
-        writer.space.file_pool().is_ready() && waiting(&fs).len() == 1
+        writer.space.file_pool().is_ready() && pool_files(&fs).len() == 1
     };
     while !is_ready() {
         assert!(started.elapsed().as_secs() < 20, "{:?}", fs.names(Dir::Tmp));
         std::thread::sleep(std::time::Duration::from_millis(5));
     }
-    log.rotate_now().expect("rotates");
+    log.rotate_now().unwrap();
     assert!(header(&fs, log.incarnation()).recycled && end_mark(&fs, &log).tail_checksum != 0);
     let next = log.next_log_index();
     drop(log);
-    let (log, report) = Log::open_on(Arc::new(fs), options).expect("opens");
+    let (log, report) = Log::open_on(Arc::new(fs), options).unwrap();
     assert!(report.is_clean() && log.next_log_index() == next, "{report}");
 }
 
 #[test]
 fn a_segment_is_not_recycled_while_a_backup_needs_it() {
     let fs = SimFs::new(1);
-    let mut log = made(&fs, options());
+    let mut log = create(&fs, options());
     fill(&mut log);
     fill(&mut log);
     let (source, target) = (fs.clone(), SimFs::new(2));
@@ -388,58 +387,58 @@ fn a_segment_is_not_recycled_while_a_backup_needs_it() {
         // The newest segment was copied, and the older ones are pinned.
         if let Some(mut log) = log.take() {
             trim(&mut log);
-            log.rotate_now().expect("rotates");
-            log.rotate_now().expect("rotates");
+            log.rotate_now().unwrap();
+            log.rotate_now().unwrap();
             drop(log);
         }
     });
-    let copied = copied.expect("copies");
+    let copied = copied.unwrap();
     assert_eq!(seen.len(), copied.files.len(), "the backup started over: {seen:?}");
-    let (copy, _) = Log::open_on(Arc::new(target), options()).expect("opens");
-    all_there(&copy);
+    let (copy, _) = Log::open_on(Arc::new(target), options()).unwrap();
+    assert_readable(&copy);
 }
 
 /// With the background worker running, reads stay correct under continuous writes and trims.
 #[test]
 fn a_continuously_trimmed_log_recycles_its_files() {
-    let dir = tempfile::tempdir().expect("a directory");
+    let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("log");
     let options = Options::new().segment_size(4 << 20).recent_max(64 << 10).reuse_files(1);
     let options = options.scrub_rate(1 << 30);
-    let mut log = Log::create(&path, options.clone()).expect("creates");
+    let mut log = Log::create(&path, options.clone()).unwrap();
     let (mut used, mut next) = (0, 1);
     while used < 3 && next < 4000 {
         let before = log.incarnation();
         while log.incarnation() == before {
             let payload = vec![b'a' + (next % 26) as u8; 30_000];
-            log.append(&[Entry::new(next, 1, payload)]).expect("appends");
+            log.append(&[Entry::new(next, 1, payload)]).unwrap();
             next += 1;
             if next % 20 == 0 {
-                log.sync().expect("syncs");
-                log.trim_prefix(next.saturating_sub(60)).expect("trims");
+                log.sync().unwrap();
+                log.trim_prefix(next.saturating_sub(60)).unwrap();
                 for index in (log.first_log_index()..next).step_by(7) {
                     let wanted = vec![b'a' + (index % 26) as u8; 30_000];
-                    assert!(log.at(index).expect("readable").payload == wanted, "entry {index}");
+                    assert!(log.at(index).unwrap().payload == wanted, "entry {index}");
                 }
                 std::thread::yield_now();
             }
         }
         let disk = DiskFs::new(&path);
         let newest = segment_name(log.incarnation());
-        let file = disk.open(Dir::Root, &newest, Access::Read).expect("opens");
+        let file = disk.open(Dir::Root, &newest, Access::Read).unwrap();
         let mut front = vec![0; 8192];
-        file.read_at(&mut front, 0).expect("reads");
-        used += usize::from(SegmentHeader::decode(&front).expect("valid").recycled);
+        file.read_at(&mut front, 0).unwrap();
+        used += usize::from(SegmentHeader::decode(&front).unwrap().recycled);
     }
     assert!(used >= 3, "{used} files were used again");
     let first = log.first_log_index();
-    log.close().expect("closes");
-    let (log, report) = Log::open(&path, options).expect("opens");
+    log.close().unwrap();
+    let (log, report) = Log::open(&path, options).unwrap();
     assert!(report.is_clean(), "{report}");
     assert_eq!((log.first_log_index(), log.next_log_index()), (first, next));
     for index in first..next {
         let wanted = vec![b'a' + (index % 26) as u8; 30_000];
-        assert!(log.at(index).expect("readable").payload == wanted, "entry {index}");
+        assert!(log.at(index).unwrap().payload == wanted, "entry {index}");
     }
 }
 
@@ -448,21 +447,21 @@ fn a_continuously_trimmed_log_recycles_its_files() {
 #[test]
 fn a_file_recycled_after_a_failed_sync_is_a_valid_segment() {
     let fs = SimFs::new(1);
-    let mut log = made(&fs, options());
+    let mut log = create(&fs, options());
     fill(&mut log);
     fill(&mut log);
     trim(&mut log);
-    log.rotate_now().expect("rotates");
+    log.rotate_now().unwrap();
     for _ in 0..5 {
         let next = log.next_log_index();
-        log.append(&[Entry::new(next, 1, vec![b'a' + (next % 26) as u8; 3000])]).expect("appends");
+        log.append(&[Entry::new(next, 1, vec![b'a' + (next % 26) as u8; 3000])]).unwrap();
     }
     fs.inject(Fault::once(When::Kind(Call::Sync, fs.count(Call::Sync)), Effect::Fail(EIO)));
     log.sync().expect("continues in a successor");
     assert!(header(&fs, log.incarnation()).recycled);
     let next = log.next_log_index();
     drop(log);
-    let (log, report) = Log::open_on(Arc::new(fs), options()).expect("opens");
+    let (log, report) = Log::open_on(Arc::new(fs), options()).unwrap();
     assert_eq!(log.next_log_index(), next, "{report}");
-    all_there(&log);
+    assert_readable(&log);
 }

@@ -7,10 +7,10 @@ use crate::{
 const MIB: u64 = 1 << 20;
 
 /// A log without background threads, on a disk that counts calls.
-fn made() -> (SimFs, Log) {
+fn create() -> (SimFs, Log) {
     let fs = SimFs::new(3);
     let options = Options::new().segment_size(4 * MIB).background(false);
-    let log = Log::create_on(Arc::new(fs.clone()), options).expect("creates");
+    let log = Log::create_on(Arc::new(fs.clone()), options).unwrap();
     (fs, log)
 }
 
@@ -18,27 +18,27 @@ fn made() -> (SimFs, Log) {
 fn fill_to(log: &mut Log, offset: u64) {
     while log.wal().writer().stream.offsets().end() < offset {
         let index = log.next_log_index();
-        log.append(&[Entry::new(index, 1, vec![7; 16 << 10])]).expect("appends");
-        log.sync().expect("syncs");
+        log.append(&[Entry::new(index, 1, vec![7; 16 << 10])]).unwrap();
+        log.sync().unwrap();
     }
 }
 
 #[test]
-fn the_next_file_is_filled_in_step_with_the_writer_and_synced_once() {
-    let (fs, mut log) = made();
+fn the_next_file_is_filled_at_the_pace_of_the_writer_and_synced_once() {
+    let (fs, mut log) = create();
     let mut preallocator = Preallocator::default();
     fill_to(&mut log, MIB);
     let writes = fs.count(Call::Write);
-    preallocator.prepare_next_file(log.wal(), false).expect("prepares");
+    preallocator.prepare_next_file(log.wal(), false).unwrap();
     assert_eq!(fs.count(Call::Write), writes, "too early");
     let (mut rounds, mut syncs, mut at) = (0, 0, 21 * MIB / 16);
     while !log.wal().writer().space.file_pool().is_ready() {
         fill_to(&mut log, at);
         at += FILL_STEP;
         let before = (fs.count(Call::Write), fs.count(Call::Sync));
-        preallocator.prepare_next_file(log.wal(), false).expect("prepares");
-        let steps = fs.count(Call::Write) - before.0;
-        assert!(steps <= 4, "{steps} steps in round {rounds}");
+        preallocator.prepare_next_file(log.wal(), false).unwrap();
+        let fills = fs.count(Call::Write) - before.0;
+        assert!(fills <= 4, "{fills} zero-fill writes in round {rounds}");
         syncs += fs.count(Call::Sync) - before.1;
         rounds += 1;
     }
@@ -52,18 +52,18 @@ fn the_next_file_is_filled_in_step_with_the_writer_and_synced_once() {
 
 #[test]
 fn a_late_preallocation_syncs_after_every_256_kib() {
-    let (fs, mut log) = made();
+    let (fs, mut log) = create();
     fill_to(&mut log, 5 * MIB / 2);
     let (writes, syncs) = (fs.count(Call::Write), fs.count(Call::Sync));
-    let due = next_file_due(log.wal(), false).expect("half of it");
+    let due = next_file_due(log.wal(), false).unwrap();
     let mut late = Preallocator::default();
-    late.prepare_next_file(log.wal(), false).expect("prepares");
-    let to = late.partial.as_ref().expect("half of it").len;
+    late.prepare_next_file(log.wal(), false).unwrap();
+    let to = late.partial.as_ref().unwrap().len;
     assert!((5 * MIB / 2..3 * MIB).contains(&to), "{to}");
     assert_eq!(fs.count(Call::Write) - writes, due.div_ceil(FILL_STEP));
     assert_eq!(fs.count(Call::Sync) - syncs, due / FILL_LEN);
     // Once the writer is idle, the rest is filled in one go.
-    late.prepare_next_file(log.wal(), true).expect("prepares");
+    late.prepare_next_file(log.wal(), true).unwrap();
     assert!(log.wal().writer().space.file_pool().is_ready() && late.partial.is_none());
     assert_eq!(fs.count(Call::Sync) - syncs, due / FILL_LEN + (4 * MIB - to).div_ceil(FILL_LEN));
 }
@@ -82,8 +82,8 @@ fn the_fill_step_grows_with_the_backlog() {
 
 #[test]
 fn the_first_batches_after_an_open_use_preallocated_space() {
-    let (fs, mut log) = made();
+    let (fs, mut log) = create();
     let writes = fs.count(Call::Write);
-    log.append(&[Entry::new(1, 1, vec![7; 32 << 10])]).expect("appends");
+    log.append(&[Entry::new(1, 1, vec![7; 32 << 10])]).unwrap();
     assert_eq!(fs.count(Call::Write), writes + 1, "nothing but the batch");
 }

@@ -16,23 +16,23 @@ fn options() -> Options {
     Options::new().segment_size(64 << 10).background(false)
 }
 
-fn two() -> (Arc<SimFs>, Groups, [Log; 2]) {
+fn create_two_groups() -> (Arc<SimFs>, Groups, [Log; 2]) {
     let fs = Arc::new(SimFs::new(1));
-    let groups = Groups::create_on(Arc::clone(&fs) as Arc<dyn Fs>, options()).expect("creates");
-    let logs = groups.add_all([1, 2]).expect("adds").try_into().expect("two");
+    let groups = Groups::create_on(Arc::clone(&fs) as Arc<dyn Fs>, options()).unwrap();
+    let logs = groups.add_all([1, 2]).unwrap().try_into().unwrap();
     (fs, groups, logs)
 }
 
 fn append(log: &mut Log, count: usize, len: usize) {
-    log.append_commands(1, vec![vec![7; len]; count]).expect("appends");
+    log.append_commands(1, vec![vec![7; len]; count]).unwrap();
 }
 
 /// Appends and trims until the given number of segments has been created, without reclaiming.
-fn pass(log: &mut Log, files: u64) {
+fn churn(log: &mut Log, files: u64) {
     let until = log.incarnation() + files;
     while log.incarnation() < until {
         append(log, 1, 4000);
-        log.trim_before(log.next_log_index()).expect("trims");
+        log.trim_before(log.next_log_index()).unwrap();
     }
 }
 
@@ -42,27 +42,27 @@ fn segments(fs: &SimFs) -> usize {
 
 #[test]
 fn a_segment_whose_entries_were_rewritten_or_dropped_is_not_retained() {
-    let (fs, groups, [mut a, mut b]) = two();
+    let (fs, groups, [mut a, mut b]) = create_two_groups();
     append(&mut a, 5, 10);
     append(&mut b, 40, 1000);
     let old = a.incarnation();
-    a.rotate_now().expect("rotates");
+    a.rotate_now().unwrap();
     // One rewrite batch takes only a part of the segment's entries.
-    assert!(groups.engine.wal().reclaimer().rewrite_readable(old).expect("rewrites") > 0);
+    assert!(groups.engine.wal().reclaimer().rewrite_readable(old).unwrap() > 0);
     let oldest = |groups: &Groups, at: usize| groups.list()[at].oldest;
     assert_eq!(oldest(&groups, 0), None, "all are in the active segment");
-    a.rotate_now().expect("rotates");
-    let (reopened, report) = Groups::open_on(Arc::new(fs.kill_image()), options()).expect("opens");
+    a.rotate_now().unwrap();
+    let (reopened, report) = Groups::open_on(Arc::new(fs.kill_image()), options()).unwrap();
     assert!(report.is_clean() && oldest(&reopened, 0) > Some(old), "{report}");
     // Truncate the entries that were not rewritten.
-    let (_, groups, [_, mut b]) = two();
+    let (_, groups, [_, mut b]) = create_two_groups();
     append(&mut b, 60, 800);
     let old = b.incarnation();
-    b.rotate_now().expect("rotates");
-    b.truncate_from(60).expect("truncates");
+    b.rotate_now().unwrap();
+    b.truncate_from(60).unwrap();
     while oldest(&groups, 1) == Some(old) {
         assert!(
-            groups.engine.wal().reclaimer().rewrite_readable(old).expect("rewrites") > 0,
+            groups.engine.wal().reclaimer().rewrite_readable(old).unwrap() > 0,
             "no entry is live there"
         );
     }
@@ -70,38 +70,38 @@ fn a_segment_whose_entries_were_rewritten_or_dropped_is_not_retained() {
 
 #[test]
 fn the_trimmed_part_of_a_rewritten_run_retains_no_segment() {
-    let (_, groups, [mut a, _]) = two();
+    let (_, groups, [mut a, _]) = create_two_groups();
     append(&mut a, 9, 10);
     let rewrite = |a: &mut Log| {
         let old = a.incarnation();
-        a.rotate_now().expect("rotates");
-        assert!(groups.engine.wal().reclaimer().rewrite_readable(old).expect("rewrites") > 0);
+        a.rotate_now().unwrap();
+        assert!(groups.engine.wal().reclaimer().rewrite_readable(old).unwrap() > 0);
         assert_eq!(groups.list()[0].oldest, None, "all are in the active segment");
     };
     rewrite(&mut a);
-    a.trim_before(5).expect("trims");
+    a.trim_before(5).unwrap();
     rewrite(&mut a);
 }
 
 #[test]
 fn an_entry_that_stays_unreadable_is_rewritten_without_its_payload() {
-    let (fs, groups, [mut late, mut busy]) = two();
+    let (fs, groups, [mut late, mut busy]) = create_two_groups();
     append(&mut late, 1, 99);
-    late.append_commands(1, ["bad"]).expect("appends");
+    late.append_commands(1, ["bad"]).unwrap();
     append(&mut late, 1, 99);
     let old = late.incarnation();
-    pass(&mut busy, 9);
-    busy.sync().expect("syncs");
+    churn(&mut busy, 9);
+    busy.sync().unwrap();
     let name = segment_name(old);
-    let bytes = fs.read_file(Dir::Root, &name).expect("is there");
-    let at = bytes.windows(3).position(|bytes| bytes == b"bad").expect("holds it");
+    let bytes = fs.read_file(Dir::Root, &name).unwrap();
+    let at = bytes.windows(3).position(|bytes| bytes == b"bad").unwrap();
     fs.flip_bit(Dir::Root, &name, at as u64, 0);
     groups.engine.wal().read_shared.recent().clear();
     for _ in 1..TRIES {
-        busy.reclaim().expect("reclaims");
+        busy.reclaim().unwrap();
         assert_eq!(groups.list()[0].oldest, Some(old), "it may be read again");
     }
-    busy.reclaim().expect("reclaims");
+    busy.reclaim().unwrap();
     assert_eq!(segments(&fs), 2);
     assert!(fs.names(Dir::Quarantine).contains(&name));
     let check = |late: &Log| {
@@ -110,21 +110,21 @@ fn an_entry_that_stays_unreadable_is_rewritten_without_its_payload() {
         assert_eq!(late.lacks().len(), 1);
     };
     check(&late);
-    late.refill(&Entry::new(2, 1, "bad")).expect("fits");
-    assert_eq!(late.at(2).expect("is intact").payload, "bad");
+    late.refill(&Entry::new(2, 1, "bad")).unwrap();
+    assert_eq!(late.at(2).unwrap().payload, "bad");
 }
 
 #[test]
 fn a_hold_defers_the_deletion_of_files() {
-    let (fs, groups, [_, mut busy]) = two();
+    let (fs, groups, [_, mut busy]) = create_two_groups();
     let hold = groups.hold();
-    pass(&mut busy, 5);
-    busy.reclaim().expect("reclaims");
+    churn(&mut busy, 5);
+    busy.reclaim().unwrap();
     assert!(segments(&fs) >= 7);
     drop(hold);
-    busy.trim_before(busy.next_log_index()).expect("trims");
-    pass(&mut busy, 1);
-    busy.reclaim().expect("reclaims");
+    busy.trim_before(busy.next_log_index()).unwrap();
+    churn(&mut busy, 1);
+    busy.reclaim().unwrap();
     assert_eq!(segments(&fs), 2);
 }
 
@@ -133,9 +133,9 @@ fn many_groups_can_vote_trim_and_be_removed_after_restarts_on_a_full_disk() {
     let options = || options().segment_size(512 << 10);
     let fs = Arc::new(SimFs::new(1));
     let open = || Groups::open_on(Arc::clone(&fs) as Arc<dyn Fs>, options()).map(|found| found.0);
-    let groups = Groups::create_on(Arc::clone(&fs) as Arc<dyn Fs>, options()).expect("creates");
-    drop(groups.add_all(0..600).expect("adds"));
-    let mut busy = groups.get(7).expect("exists");
+    let groups = Groups::create_on(Arc::clone(&fs) as Arc<dyn Fs>, options()).unwrap();
+    drop(groups.add_all(0..600).unwrap());
+    let mut busy = groups.get(7).unwrap();
     append(&mut busy, 400, 4000);
     fs.set_capacity(Some(fs.used()));
     let fill = |log: &mut Log| -> Result<()> {
@@ -146,37 +146,37 @@ fn many_groups_can_vote_trim_and_be_removed_after_restarts_on_a_full_disk() {
     assert!(matches!(fill(&mut busy), Err(Error::Full { .. })));
     drop((busy, groups));
     for term in 2..8 {
-        let groups = open().expect("opens");
-        let mut log = groups.get(term).expect("exists");
-        log.save_vote(term, 1).expect("votes");
-        log.sync().expect("syncs");
+        let groups = open().unwrap();
+        let mut log = groups.get(term).unwrap();
+        log.save_vote(term, 1).unwrap();
+        log.sync().unwrap();
         drop(log);
-        groups.remove(100 + term).expect("removes");
-        let mut busy = groups.get(7).expect("exists");
+        groups.remove(100 + term).unwrap();
+        let mut busy = groups.get(7).unwrap();
         assert!(matches!(fill(&mut busy), Err(Error::Full { .. })));
     }
-    let groups = open().expect("opens");
-    let mut busy = groups.get(7).expect("exists");
-    busy.trim_before(busy.next_log_index()).expect("trims");
-    busy.reclaim().expect("reclaims");
+    let groups = open().unwrap();
+    let mut busy = groups.get(7).unwrap();
+    busy.trim_before(busy.next_log_index()).unwrap();
+    busy.reclaim().unwrap();
     append(&mut busy, 20, 4000);
-    busy.sync().expect("syncs");
-    assert_eq!(groups.get(3).expect("exists").hard_state().term, 3);
+    busy.sync().unwrap();
+    assert_eq!(groups.get(3).unwrap().hard_state().term, 3);
     assert_eq!(groups.list().len(), 594);
 }
 
 #[test]
 fn no_state_outgrows_its_segment() {
-    let (_, groups, _) = two();
+    let (_, groups, _) = create_two_groups();
     let refused =
         (0..).map(|key| groups.add_all(100 * key + 10..100 * key + 110)).find_map(Result::err);
     assert!(matches!(refused, Some(Error::Options { .. })), "{refused:?}");
     let count = groups.list().len();
     assert!((100..140).contains(&count), "{count}");
-    let mut log = groups.get(10).expect("exists");
+    let mut log = groups.get(10).unwrap();
     let refused =
         (0..16).find_map(|key| log.save_meta(key, crate::Class::Promise, &[1; 4096]).err());
     assert!(matches!(refused, Some(Error::Options { .. })), "{refused:?}");
-    log.save_vote(2, 1).expect("votes");
-    log.rotate_now().expect("rotates");
+    log.save_vote(2, 1).unwrap();
+    log.rotate_now().unwrap();
 }

@@ -6,16 +6,16 @@ use crate::{SnapshotMark, error::Reason, layout::index_name};
 /// Opens the directory as a process kill would leave it.
 fn reopen(fs: &SimFs) -> (Arc<SimFs>, Groups, RecoveryReport) {
     let fs = Arc::new(fs.kill_image());
-    let (groups, report) = Groups::open_on(Arc::clone(&fs) as _, options()).expect("opens");
+    let (groups, report) = Groups::open_on(Arc::clone(&fs) as _, options()).unwrap();
     (fs, groups, report)
 }
 
 /// Flips a bit in the first occurrence of these bytes in a segment.
 fn flip(fs: &SimFs, segment: u64, text: &str) {
     let name = segment_name(segment);
-    let bytes = fs.read_file(Dir::Root, &name).expect("is there");
+    let bytes = fs.read_file(Dir::Root, &name).unwrap();
     let at = bytes.windows(text.len()).position(|found| found == text.as_bytes());
-    fs.flip_bit(Dir::Root, &name, at.expect("holds it") as u64, 0);
+    fs.flip_bit(Dir::Root, &name, at.unwrap() as u64, 0);
 }
 
 fn reason(refused: Result<Log>) -> Reason {
@@ -27,41 +27,40 @@ fn reason(refused: Result<Log>) -> Reason {
 
 /// Creates two groups. Both write to the first multi-group segment, and the second to two more.
 fn early_and_late(groups: &Groups) -> (u64, [Log; 2]) {
-    let [mut early, mut late] =
-        <[Log; 2]>::try_from(groups.add_all([1, 2]).expect("adds")).unwrap();
+    let [mut early, mut late] = <[Log; 2]>::try_from(groups.add_all([1, 2]).unwrap()).unwrap();
     let segment = early.incarnation();
-    early.append_commands(1, ["early"]).expect("appends");
-    late.rotate_now().expect("rotates");
-    late.append_commands(1, ["late"]).expect("appends");
-    late.rotate_now().expect("rotates");
-    late.append_commands(1, ["last"]).expect("appends");
-    late.sync().expect("syncs");
+    early.append_commands(1, ["early"]).unwrap();
+    late.rotate_now().unwrap();
+    late.append_commands(1, ["late"]).unwrap();
+    late.rotate_now().unwrap();
+    late.append_commands(1, ["last"]).unwrap();
+    late.sync().unwrap();
     (segment, [early, late])
 }
 
 #[test]
 fn getting_a_group_finds_its_faulty_entries() {
-    let (fs, groups) = fresh();
-    let mut log = groups.add(7).expect("adds");
-    log.append_commands(1, ["one", "two", "three"]).expect("appends");
-    log.save_commit(1).expect("saves");
+    let (fs, groups) = create();
+    let mut log = groups.add(7).unwrap();
+    log.append_commands(1, ["one", "two", "three"]).unwrap();
+    log.save_commit(1).unwrap();
     let segment = log.incarnation();
-    log.rotate_now().expect("rotates");
+    log.rotate_now().unwrap();
     drop((log, groups));
     flip(&fs, segment, "three");
     let (_, groups, report) = reopen(&fs);
     assert!(report.is_clean(), "open does not read sealed files: {report}");
-    let log = groups.get(7).expect("works");
+    let log = groups.get(7).unwrap();
     assert_eq!(log.lacks().iter().map(|lack| lack.id.index).collect::<Vec<_>>(), [3]);
     assert!(matches!(log.at(3), Err(Error::Faulty { .. })));
 }
 
 #[test]
 fn one_batch_acknowledges_the_losses_of_all_groups() {
-    let (fs, groups) = fresh();
-    let mut logs = groups.add_all([1, 2, 3]).expect("adds");
-    logs[0].append_commands(1, ["a"]).expect("appends");
-    logs[1].append_commands(1, [vec![7; 2000]]).expect("appends");
+    let (fs, groups) = create();
+    let mut logs = groups.add_all([1, 2, 3]).unwrap();
+    logs[0].append_commands(1, ["a"]).unwrap();
+    logs[1].append_commands(1, [vec![7; 2000]]).unwrap();
     let segment = logs[0].incarnation();
     drop((logs, groups));
     // No marker proves the last batch durable.
@@ -69,11 +68,11 @@ fn one_batch_acknowledges_the_losses_of_all_groups() {
     let (fs, groups, report) = reopen(&fs);
     let told: Vec<_> = report.groups.iter().map(|group| (group.key, group.maybe_lost)).collect();
     assert_eq!(told.len(), 4, "all groups wrote recently: {report}");
-    let mut log = groups.get(2).expect("works");
+    let mut log = groups.get(2).unwrap();
     assert!(log.maybe_lost().is_some());
-    log.append_commands(1, ["again"]).expect("appends");
-    groups.acknowledge_loss().expect("writes");
-    assert_eq!((log.maybe_lost(), groups.own().expect("is there").maybe_lost()), (None, None));
+    log.append_commands(1, ["again"]).unwrap();
+    groups.acknowledge_loss().unwrap();
+    assert_eq!((log.maybe_lost(), groups.own().unwrap().maybe_lost()), (None, None));
     drop((log, groups));
     let (_, _, report) = reopen(&fs);
     assert!(report.is_clean(), "{report}");
@@ -81,62 +80,62 @@ fn one_batch_acknowledges_the_losses_of_all_groups() {
 
 #[test]
 fn a_missing_snapshot_stops_its_group_as_long_as_it_is_missing() {
-    let (fs, groups) = fresh();
-    let mut logs = groups.add_all([1, 2]).expect("adds");
-    logs[0].append_commands(1, ["a", "b"]).expect("appends");
-    let id = logs[0].last_id().expect("there are some");
-    let mark: SnapshotMark = logs[0].snapshots().begin(id, b"").expect("begins").commit().unwrap();
-    logs[0].mark_snapshot(mark).expect("marks");
-    logs[0].sync().expect("syncs");
+    let (fs, groups) = create();
+    let mut logs = groups.add_all([1, 2]).unwrap();
+    logs[0].append_commands(1, ["a", "b"]).unwrap();
+    let id = logs[0].last_id().unwrap();
+    let mark: SnapshotMark = logs[0].snapshots().begin(id, b"").unwrap().commit().unwrap();
+    logs[0].mark_snapshot(mark).unwrap();
+    logs[0].sync().unwrap();
     drop((logs, groups));
     let name = fs.names(Dir::Snapshots).remove(0);
-    let bytes = fs.read_file(Dir::Snapshots, &name).expect("is there");
-    fs.unlink(Dir::Snapshots, &name).expect("removes");
+    let bytes = fs.read_file(Dir::Snapshots, &name).unwrap();
+    fs.unlink(Dir::Snapshots, &name).unwrap();
     let (fs, groups, _) = reopen(&fs);
     assert_eq!(reason(groups.get(1)), Reason::MissingSnapshot);
-    groups.get(2).expect("works").rotate_now().expect("rotates");
+    groups.get(2).unwrap().rotate_now().unwrap();
     drop(groups);
     fs.write_file(Dir::Snapshots, &name, &bytes);
     let (_, groups, report) = reopen(&fs);
     assert!(report.is_clean(), "{report}");
-    assert_eq!(groups.get(1).expect("works again").at(2).expect("is there").payload, "b");
+    assert_eq!(groups.get(1).unwrap().at(2).unwrap().payload, "b");
 }
 
 #[test]
 fn a_missing_segment_stops_the_groups_that_wrote_there() {
-    let (fs, groups) = fresh();
+    let (fs, groups) = create();
     let (segment, logs) = early_and_late(&groups);
     drop((logs, groups));
-    fs.unlink(Dir::Root, &segment_name(segment + 1)).expect("removes");
+    fs.unlink(Dir::Root, &segment_name(segment + 1)).unwrap();
     let (fs, groups, report) = reopen(&fs);
     assert_eq!(reason(groups.get(2)), Reason::MissingSegment, "{report}");
-    assert_eq!(groups.get(1).expect("works").at(1).expect("is there").payload, "early");
+    assert_eq!(groups.get(1).unwrap().at(1).unwrap().payload, "early");
     drop(groups);
     let (_, groups, _) = reopen(&fs);
     assert_eq!(reason(groups.get(2)), Reason::MissingSegment);
-    assert_eq!(groups.get(1).expect("works").at(1).expect("is there").payload, "early");
-    groups.remove(2).expect("removes");
+    assert_eq!(groups.get(1).unwrap().at(1).unwrap().payload, "early");
+    groups.remove(2).unwrap();
     assert_eq!(groups.add(2).expect("its key is free").last_id(), None);
 }
 
 #[test]
 fn a_gap_in_a_sealed_segment_stops_the_groups_that_need_its_batches() {
     for trims in [false, true] {
-        let (fs, groups) = fresh();
+        let (fs, groups) = create();
         let (segment, [early, mut late]) = early_and_late(&groups);
         if trims {
-            late.trim_before(3).expect("trims");
+            late.trim_before(3).unwrap();
         }
-        late.sync().expect("syncs");
+        late.sync().unwrap();
         drop((early, late, groups));
         let name = segment_name(segment + 1);
-        let bytes = fs.read_file(Dir::Root, &name).expect("is there");
-        let at = bytes.windows(4).position(|found| found == b"late").expect("holds it");
+        let bytes = fs.read_file(Dir::Root, &name).unwrap();
+        let at = bytes.windows(4).position(|found| found == b"late").unwrap();
         // Damage the batch header, not the payload.
         fs.flip_bit(Dir::Root, &name, at as u64 - 20, 0);
         let _ = fs.unlink(Dir::Root, &index_name(segment + 1));
         let (fs, groups, report) = reopen(&fs);
-        assert_eq!(groups.get(1).expect("works").at(1).expect("is there").payload, "early");
+        assert_eq!(groups.get(1).unwrap().at(1).unwrap().payload, "early");
         if trims {
             assert!(report.harmless_damage == 1 && report.is_clean(), "{report}");
             assert_eq!(groups.get(2).expect("has trimmed past the gap").first_log_index(), 3);
