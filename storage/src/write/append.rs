@@ -231,7 +231,8 @@ impl Wal {
         for (at, effect) in (1..).zip(others) {
             writer.publish(write.group(at), &write.logs[at].version(), effect, offset);
         }
-        let Writer { stream, groups, retention, space, tasks } = writer;
+        let Writer { stream, groups, retention, space, tasks, last_written } = writer;
+        *last_written = segment;
         if is_marked {
             groups.record_marker(seq);
         }

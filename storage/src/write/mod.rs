@@ -68,6 +68,7 @@ use crate::{
     error::Result,
     fs::Fs,
     group::{GroupList, Version, format::Format, retention::Retention},
+    layout::SegmentId,
     options::Options,
     read::{
         batch_cache::{BatchCache, DurablePoint},
@@ -108,6 +109,8 @@ pub(crate) struct Writer {
     pub(crate) retention: Retention,
     pub(crate) space: SpaceReserve,
     tasks: PendingTasks,
+    /// The segment with the application's last batch, or the newest one that the open found.
+    last_written: SegmentId,
 }
 
 /// The contents of a directory that was created or recovered.
@@ -150,7 +153,7 @@ impl Wal {
         let state_len: u64 = groups.logs().map(|log| state_bytes_of(&log.version().state)).sum();
         space.record_state_growth(state_len.cast_signed());
         let retention = Retention::new(stream.chain()[0].id());
-        let tasks = PendingTasks::default();
+        let (tasks, last_written) = (PendingTasks::default(), stream.active().id());
         Self {
             deleter: Deleter::new(&fs, &read_shared, &indexes),
             snapshots,
@@ -160,7 +163,7 @@ impl Wal {
             log_id,
             rewriter: Mutex::default(),
             sync_lock: Mutex::new(()),
-            writer: Mutex::new(Writer { stream, groups, retention, space, tasks }),
+            writer: Mutex::new(Writer { stream, groups, retention, space, tasks, last_written }),
             read_shared,
             group0,
             indexes,

@@ -2,6 +2,9 @@
 //!
 //! Segments can only be deleted oldest first. To free a mostly dead segment, the log must therefore
 //! also rewrite the live entries of all older ones.
+//!
+//! INVARIANT: while the disk has room, no segment is rewritten that is newer than the application's
+//! last write. An idle store therefore stops rewriting, however little of a segment entries can use.
 
 use crate::{group::Version, layout::SegmentId, write::Wal};
 
@@ -30,6 +33,7 @@ pub(super) struct Usage {
     standby_len: u64,
     /// If not, only a segment without live entries can be freed.
     can_rewrite: bool,
+    last_written: SegmentId,
 }
 
 impl Usage {
@@ -45,6 +49,7 @@ impl Usage {
             overhead: writer.space.segment_overhead(),
             standby_len: writer.space.ballast().standby_len(),
             can_rewrite: writer.format().can_rewrite(),
+            last_written: writer.last_written,
         };
         if let Some(active) = usage.segments.last_mut() {
             // Its preallocated space is not garbage.
@@ -72,36 +77,27 @@ impl Usage {
         self.sealed().iter().take_while(|segment| segment.live == 0).count()
     }
 
-    /// The part of a segment of `len` bytes that entries can use. Counting the overhead as garbage
-    /// would make the worker rewrite a store with a large State forever.
-    fn capacity_of(&self, len: u64) -> u64 {
-        len.saturating_sub(self.overhead).max(len / 8)
-    }
-
-    /// The capacity of the segments from the first live entry on, and their sealed live bytes.
+    /// The size of the segments from the first live entry on, and their sealed live bytes.
     fn totals(&self) -> (u64, u64) {
         let needed = &self.segments[self.dead_count()..];
-        let files = needed.iter().map(|s| self.capacity_of(s.len.max(self.segment_size))).sum();
-        (files, self.sealed().iter().map(|segment| segment.live).sum())
+        let on_disk = needed.iter().map(|segment| segment.len.max(self.segment_size)).sum();
+        (on_disk, self.sealed().iter().map(|segment| segment.live).sum())
     }
 
     /// Whether the segments occupy more than `times` their usual limit.
     pub(super) fn exceeds_limit(&self, times: u64) -> bool {
-        let (files, live) = self.totals();
-        let (size, needed) = (self.segment_size, &self.segments[self.dead_count()..]);
-        let on_disk: u64 = needed.iter().map(|segment| segment.len.max(size)).sum();
-        // The second condition ensures that rewriting makes the files smaller.
-        on_disk > times * (SPACE_FACTOR * live + 2 * size)
-            && files > (SPACE_FACTOR - 1) * live + 2 * self.capacity_of(size)
+        let (on_disk, live) = self.totals();
+        on_disk > times * (SPACE_FACTOR * live + 2 * self.segment_size)
     }
 
     /// The segment to rewrite while the disk has room.
     pub(super) fn due(&self) -> Option<SegmentId> {
-        let oldest = self.sealed().get(self.dead_count()).filter(|_| self.can_rewrite)?;
-        let ((files, live), size) = (self.totals(), self.capacity_of(self.segment_size));
-        let is_cheap = oldest.live <= size / CHEAP_DIVISOR && files > live + 2 * size;
-        let is_small = files + self.dead_count() as u64 * size <= 3 * size;
-        (!is_small && (is_cheap || self.exceeds_limit(1))).then_some(oldest.id)
+        let oldest = self.sealed().get(self.dead_count())?;
+        let ((on_disk, live), size) = (self.totals(), self.segment_size);
+        let is_cheap = oldest.live <= size / CHEAP_DIVISOR && on_disk > live + 2 * size;
+        let is_small = on_disk + self.dead_count() as u64 * size <= 3 * size;
+        let is_allowed = self.can_rewrite && oldest.id <= self.last_written;
+        (is_allowed && !is_small && (is_cheap || self.exceeds_limit(1))).then_some(oldest.id)
     }
 
     /// The segment to empty next on a full disk. It is the oldest one after the dead segments, if

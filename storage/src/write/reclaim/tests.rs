@@ -6,7 +6,7 @@ use std::{
 };
 
 use crate::{
-    EntryId, Groups, Log, Options,
+    Class, EntryId, Groups, Log, Options,
     fs::{
         Dir, Fs,
         sim::{Call, EIO, Effect, Fault, SimFs, When},
@@ -82,6 +82,27 @@ fn the_worker_rewrites_the_smallest_segments() {
     run_worker(&groups);
     assert!(!fs.names(Dir::Root).contains(&segment));
     assert_eq!(quiet.at(1).unwrap().payload, "x");
+}
+
+#[test]
+fn the_worker_of_an_idle_store_stops_rewriting() {
+    let (fs, groups) = create();
+    let mut log = groups.add(1).unwrap();
+    // State now fills most of each segment, so rewriting cannot make the store any denser.
+    for slot in 0..2 {
+        log.save_meta(slot, Class::Promise, &[7; 3500]).unwrap();
+    }
+    for _ in 0..20 {
+        log.append_commands(1, [vec![7; 900]]).unwrap();
+        log.rotate_now().unwrap();
+    }
+    let is_quiet = |_| {
+        let calls = fs.count(Call::Write);
+        run_worker(&groups);
+        fs.count(Call::Write) == calls
+    };
+    assert!((0..20).any(is_quiet), "the worker is still writing");
+    assert!((1..=20).all(|index| log.at(index).is_ok()));
 }
 
 #[test]
