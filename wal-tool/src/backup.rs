@@ -69,8 +69,8 @@ pub(crate) fn run_backup(args: &BackupArgs, out: &mut Out) -> CommandResult {
             let files = files(&read_manifest(&since.join(MANIFEST))?);
             let old = since.join(FILES);
             let link = |dir: Dir, name: &str| {
-                let place = |root: &Path| root.join(dir.name()).join(name);
-                fs::hard_link(place(&old), place(&to))
+                let path_in = |root: &Path| root.join(dir.name()).join(name);
+                fs::hard_link(path_in(&old), path_in(&to))
             };
             let fs = DiskFs::new(&old);
             let earlier = Earlier { fs: &fs, files: &files, link: &link };
@@ -120,10 +120,10 @@ fn with_progress(
     copy: impl FnOnce(&mut dyn FnMut(&CopiedFile)) -> hardlog::Result<Backup>,
 ) -> Result<Backup, Failure> {
     let mut done = 0;
-    out.step((done, total), "");
+    out.step(done, total, "");
     let backup = copy(&mut |file| {
         done = total.min(done + file.len);
-        out.step((done, total), &file.name);
+        out.step(done, total, &file.name);
     });
     out.clear_progress();
     Ok(backup?)

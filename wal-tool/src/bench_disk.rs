@@ -62,18 +62,18 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
     let dir = if names.iter().any(|found| found.name == "tmp") { Dir::Tmp } else { Dir::Root };
     let name = format!("wal-tool-bench-{}", std::process::id());
     let path = fs.root().join(dir.name()).join(&name);
-    let (place, file) = CleanupGuard::create(&path, || fs.create(dir, &name)).map_err(failed)?;
+    let (cleanup, file) = CleanupGuard::create(&path, || fs.create(dir, &name)).map_err(failed)?;
     out.spinner("measuring");
     let samples = measure(&*file, limit);
     out.clear_progress();
     fs.unlink(dir, &name).map_err(failed)?;
-    drop(place);
+    drop(cleanup);
     let samples = samples.map_err(failed)?;
     let times = Percentiles::of(&samples);
     let mount = Mount::of(&args.dir);
-    let verdict = Verdict::of(&times, &mount);
+    let verdict = DiskVerdict::of(&times, &mount);
     if out.human() {
-        human(&samples, (&times, &mount), &verdict, out)?;
+        human(&samples, &times, &mount, &verdict, out)?;
     } else {
         let known = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
         out.object(&json!({
@@ -149,8 +149,8 @@ fn measure(file: &dyn File, limit: Duration) -> io::Result<Samples> {
 
 /// Returns a percentile of the sorted samples, using the nearest-rank method.
 fn at(sorted: &[Duration], percent: usize) -> Duration {
-    let place = (sorted.len() * percent).div_ceil(100).saturating_sub(1);
-    sorted.get(place).copied().unwrap_or_default()
+    let rank = (sorted.len() * percent).div_ceil(100).saturating_sub(1);
+    sorted.get(rank).copied().unwrap_or_default()
 }
 
 fn micros(time: Duration) -> u64 {
@@ -171,7 +171,7 @@ fn histogram(sorted: &[Duration]) -> Vec<(u64, u64)> {
 }
 
 /// An assessment of the measurements.
-struct Verdict {
+struct DiskVerdict {
     word: &'static str,
     style: Style,
     message: String,
@@ -179,7 +179,7 @@ struct Verdict {
     election: Option<Duration>,
 }
 
-impl Verdict {
+impl DiskVerdict {
     fn of(times: &Percentiles, mount: &Mount) -> Self {
         let sync = format_duration(times.sync);
         if mount.is_memory() || times.sync < NO_SYNC {
@@ -260,8 +260,9 @@ fn format_duration(time: Duration) -> String {
 
 fn human(
     samples: &Samples,
-    (times, mount): (&Percentiles, &Mount),
-    verdict: &Verdict,
+    times: &Percentiles,
+    mount: &Mount,
+    verdict: &DiskVerdict,
     out: &mut Out,
 ) -> io::Result<()> {
     let rows = histogram(&samples.both);
@@ -322,7 +323,7 @@ mod tests {
     fn the_verdict_depends_on_p99_and_median_sync_latency() {
         let disk = on("ext4", false);
         let of = |p99, sync| {
-            let verdict = Verdict::of(&times(p99, sync), &disk);
+            let verdict = DiskVerdict::of(&times(p99, sync), &disk);
             (verdict.word, verdict.election)
         };
         assert_eq!(of(20, 3), ("no sync", None));
@@ -333,20 +334,22 @@ mod tests {
 
     #[test]
     fn memory_remote_and_implausibly_fast_rotational_disks_are_flagged() {
-        let memory = Verdict::of(&times(20_000, 3000), &on("tmpfs", false));
+        let memory = DiskVerdict::of(&times(20_000, 3000), &on("tmpfs", false));
         assert_eq!(
             (memory.word, memory.message.contains("tmpfs, an in-memory")),
             ("no sync", true)
         );
         let message = |sync, rotating| {
-            let verdict = Verdict::of(&times(9000, sync), &on("ext4", rotating));
+            let verdict = DiskVerdict::of(&times(9000, sync), &on("ext4", rotating));
             verdict.message.contains("a rotational disk")
         };
         assert_eq!(
             [message(300, true), message(8000, true), message(300, false)],
             [true, false, false]
         );
-        assert!(Verdict::of(&times(9000, 300), &on("nfs4", false)).message.contains("the server"));
+        assert!(
+            DiskVerdict::of(&times(9000, 300), &on("nfs4", false)).message.contains("the server")
+        );
     }
 
     #[test]

@@ -61,7 +61,7 @@ pub(crate) struct Args {
 
 /// The files added to the archive, and the reasons for any omissions.
 #[derive(Default)]
-struct Contents {
+struct BundleListing {
     files: Vec<(String, u64)>,
     left_out: Vec<String>,
 }
@@ -72,17 +72,17 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
     let report = inspect::verify(&disk, options, &mut |at| out.progress(at))?;
     out.clear_progress();
     let name = name(&args.dir);
-    let place = args.output.clone().unwrap_or_else(|| format!("{name}.bundle.tar").into());
-    let mut file = StagedFile::new(&place)?;
+    let output = args.output.clone().unwrap_or_else(|| format!("{name}.bundle.tar").into());
+    let mut file = StagedFile::new(&output)?;
     let mut tar = tar::Writer::new(&mut file, &name, disk.now());
-    let mut list = Contents::default();
+    let mut list = BundleListing::default();
     out.spinner("bundling");
-    add_reports(args, &report, (&mut tar, &mut list))?;
+    add_reports(args, &report, &mut tar, &mut list)?;
     if args.redact {
         list.left_out.push("hex and log: --redact".to_owned());
     } else {
-        add_hex_dumps(args, &report, (&mut tar, &mut list))?;
-        files(args, (&disk, &report), (&mut tar, &mut list))?;
+        add_hex_dumps(args, &report, &mut tar, &mut list)?;
+        files(args, &disk, &report, &mut tar, &mut list)?;
     }
     let code = report.outcome().code();
     let listed = |(name, len): &(String, u64)| json!({ "name": name, "len": len });
@@ -91,7 +91,7 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
         "exit": code,
         "verdict": report.outcome().name().to_lowercase(),
         "dir": args.dir.display().to_string(),
-        "file": place.display().to_string(),
+        "file": output.display().to_string(),
         "version": env!("CARGO_PKG_VERSION"),
         "redacted": args.redact,
         "files": list.files.iter().map(listed).collect::<Vec<_>>(),
@@ -104,13 +104,13 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
     file.commit()?;
     if out.human() {
         let count = number::count(list.files.len() as u64 + 2, "file");
-        out.line(&format!("{count}, {} in {}", number::size(bytes), place.display()))?;
+        out.line(&format!("{count}, {} in {}", number::size(bytes), output.display()))?;
         out.paragraph("  ", privacy_note(args.redact))?;
         for what in &list.left_out {
             out.paragraph("  ", &format!("omitted: {what}"))?;
         }
-        let look = format!("tar xf {}", next::shell_quote(&place));
-        out.next(&[look, format!("less {}/README.txt", next::shell_quote(Path::new(&name)))])?;
+        let unpack = format!("tar xf {}", next::shell_quote(&output));
+        out.next(&[unpack, format!("less {}/README.txt", next::shell_quote(Path::new(&name)))])?;
     } else {
         manifest["bytes"] = json!(bytes);
         out.object(&manifest)?;
@@ -156,13 +156,12 @@ fn readme(args: &Args, manifest: &Value) -> String {
     text
 }
 
-type Archive<'a, 'b> = (&'a mut tar::Writer<'b>, &'a mut Contents);
-
 /// Runs the read-only commands and adds their output to the archive.
 fn add_reports(
     args: &Args,
     report: &VerifyReport,
-    (tar, list): Archive<'_, '_>,
+    tar: &mut tar::Writer<'_>,
+    list: &mut BundleListing,
 ) -> Result<(), Failure> {
     let (dir, selector) = (&args.dir, GroupSelector::default());
     let mut capture = |name: &str,
@@ -190,14 +189,14 @@ fn add_reports(
     let (human, json, rows) = (Format::Human, Format::Json, Format::Ndjson);
     capture("verify.txt", human, &mut |out| verify::show(report, dir, out))?;
     capture("verify.json", json, &mut |out| verify::show(report, dir, out))?;
-    capture("status.json", json, &mut |out| status::run((dir, selector), out))?;
+    capture("status.json", json, &mut |out| status::run(dir, selector, out))?;
     let segments = ls::Args { dir: dir.clone(), snapshots: false, quick: true, selector };
     capture("ls.txt", human, &mut |out| ls::run(&segments, out))?;
     if !report.groups.is_empty() {
         let all = groups::Args { dir: dir.clone(), damaged: false };
         capture("groups.json", json, &mut |out| groups::run(&all, out))?;
     }
-    capture("snapshots.json", json, &mut |out| snapshot::list((dir, selector), out))?;
+    capture("snapshots.json", json, &mut |out| snapshot::list(dir, selector, out))?;
     let all = stats::Args { dir: dir.clone(), selector };
     capture("stats.json", json, &mut |out| stats::run(&all, out))?;
     let last = dump::Args::last_entries(dir, TAIL, !args.redact);
@@ -217,7 +216,8 @@ fn without_holder(text: &[u8]) -> Vec<u8> {
 fn add_hex_dumps(
     args: &Args,
     report: &VerifyReport,
-    (tar, list): Archive<'_, '_>,
+    tar: &mut tar::Writer<'_>,
+    list: &mut BundleListing,
 ) -> Result<(), Failure> {
     let bad = report.findings.iter().filter(|finding| finding.severity > Severity::Note);
     let mut bad: Vec<(u64, u64)> = bad
@@ -233,7 +233,7 @@ fn add_hex_dumps(
             .push(format!("hex dumps of {} more damaged regions", bad.len() - HEX_DUMPS_MAX));
     }
     for (id, offset) in bad.into_iter().take(HEX_DUMPS_MAX) {
-        let of = hex::Args { dir: args.dir.clone(), place: (id, Some(offset)) };
+        let of = hex::Args { dir: args.dir.clone(), location: (id, Some(offset)) };
         let mut out = Out::in_memory(Format::Human);
         let name = format!("hex/{id}@{offset:#x}.txt");
         if let Err(failure) = hex::run(&of, &mut out) {
@@ -253,8 +253,10 @@ fn add_hex_dumps(
 /// Adds the log's files up to `--files-max`: damaged files first, then from newest to oldest.
 fn files(
     args: &Args,
-    (disk, report): (&DiskFs, &VerifyReport),
-    (tar, list): Archive<'_, '_>,
+    disk: &DiskFs,
+    report: &VerifyReport,
+    tar: &mut tar::Writer<'_>,
+    list: &mut BundleListing,
 ) -> Result<(), Failure> {
     let mut remaining = args.files_max;
     let mut all: Vec<(Dir, String)> = Vec::new();
@@ -286,7 +288,7 @@ fn files(
             continue;
         }
         remaining -= len;
-        copy(&*file, (&kept, len), tar)?;
+        copy(&*file, &kept, len, tar)?;
         list.files.push((kept, len));
     }
     Ok(())
@@ -294,11 +296,7 @@ fn files(
 
 /// Copies exactly `len` bytes, as the tar header requires. Pads with zeros if the file has shrunk
 /// or a read fails.
-fn copy(
-    file: &dyn File,
-    (name, len): (&str, u64),
-    tar: &mut tar::Writer<'_>,
-) -> Result<(), Failure> {
+fn copy(file: &dyn File, name: &str, len: u64, tar: &mut tar::Writer<'_>) -> Result<(), Failure> {
     let mut body = tar.begin(name, len)?;
     let mut piece = vec![0; CHUNK_LEN];
     let mut offset = 0;

@@ -14,7 +14,7 @@ use std::{
 use hardlog::{
     Error,
     fs::{Dir, Fs, disk::DiskFs},
-    inspect::{self, DumpOptions, Inventory, Row},
+    inspect::{self, DumpOptions, DumpRow, Inventory},
     layout::{index_name, segment_name, snapshot_name},
 };
 use serde_json::json;
@@ -39,14 +39,14 @@ pub(crate) struct Args {
     pub(crate) dir: PathBuf,
     /// Kind of damage.
     #[arg(long, value_enum)]
-    pub(crate) kind: Kind,
+    pub(crate) kind: DamageKind,
     /// Random seed that selects the location of the damage.
     #[arg(long, value_parser = number, default_value = "0", value_name = "N")]
     pub(crate) seed: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(crate) enum Kind {
+pub(crate) enum DamageKind {
     /// Flip one bit in a segment.
     Bit,
     /// Zero a 512-byte block in a segment.
@@ -68,7 +68,7 @@ pub(crate) enum Kind {
 }
 
 /// The location and description of the injected damage. `what` is also a JSON value.
-struct Damage {
+struct InjectedDamage {
     file: PathBuf,
     offset: u64,
     len: u64,
@@ -95,12 +95,12 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
     let name =
         injected.file.strip_prefix(&args.dir).unwrap_or(&injected.file).display().to_string();
     if out.format == Format::Human {
-        let place = if injected.len > 0 {
+        let location = if injected.len > 0 {
             format!(" at offset {:#x}, {} bytes", injected.offset, injected.len)
         } else {
             String::new()
         };
-        out.line(&format!("{name}: {}{place}", injected.what))?;
+        out.line(&format!("{name}: {}{location}", injected.what))?;
         out.line(&format!("  next: {}", next::verify(&args.dir)))?;
     } else {
         out.object(&json!({
@@ -137,26 +137,30 @@ impl SplitMix64 {
     }
 }
 
-fn damage(args: &Args, disk: &DiskFs, found: &Inventory) -> Result<Damage, Failure> {
+fn damage(args: &Args, disk: &DiskFs, found: &Inventory) -> Result<InjectedDamage, Failure> {
     let mut random = SplitMix64(args.seed);
     let nothing = || Failure::Usage("the log has no target for this kind of damage".to_owned());
     let segments: Vec<(String, u64)> =
         found.segments.iter().map(|(&id, &len)| (segment_name(id), len)).collect();
     let root = &args.dir;
     match args.kind {
-        Kind::Bit | Kind::Block | Kind::Cut | Kind::Missing | Kind::Header => {
+        DamageKind::Bit
+        | DamageKind::Block
+        | DamageKind::Cut
+        | DamageKind::Missing
+        | DamageKind::Header => {
             let (name, len) = random.pick(&segments).ok_or_else(nothing)?;
             let at = random.below(len);
             let file = root.join(name);
-            damage_segment(args.kind, file, (at, len))
+            damage_segment(args.kind, file, at, len)
         }
-        Kind::Index => {
+        DamageKind::Index => {
             let names: Vec<String> = found.indexes.keys().map(|&id| index_name(id)).collect();
             let file = root.join(random.pick(&names).ok_or_else(nothing)?);
             let len = length(&file)?;
             flip(file, random.below(len), "one bit of an index file is flipped")
         }
-        Kind::Snapshot => {
+        DamageKind::Snapshot => {
             let all = found.snapshots.keys();
             let names: Vec<String> = all.map(|&(index, term)| snapshot_name(index, term)).collect();
             let name = random.pick(&names).ok_or_else(nothing)?;
@@ -164,14 +168,14 @@ fn damage(args: &Args, disk: &DiskFs, found: &Inventory) -> Result<Damage, Failu
             let len = length(&file)?;
             flip(file, random.below(len), "one bit of a snapshot is flipped")
         }
-        Kind::Head => {
+        DamageKind::Head => {
             let places = batches(disk)?;
             let (segment, offset) = random.pick(&places).ok_or_else(nothing)?;
             // Target the sequence number, which the header checksum always covers.
             let at = offset + 16 + random.below(8);
             flip(root.join(segment_name(segment)), at, "one bit of the head of a batch is flipped")
         }
-        Kind::Payload => {
+        DamageKind::Payload => {
             let places = payloads(disk)?;
             let (segment, offset, payload) = random.pick(&places).ok_or_else(nothing)?;
             let file = root.join(segment_name(segment));
@@ -183,24 +187,29 @@ fn damage(args: &Args, disk: &DiskFs, found: &Inventory) -> Result<Damage, Failu
 }
 
 /// Injects the kinds of damage that do not require parsing the segment.
-fn damage_segment(kind: Kind, file: PathBuf, (at, len): (u64, u64)) -> Result<Damage, Failure> {
+fn damage_segment(
+    kind: DamageKind,
+    file: PathBuf,
+    at: u64,
+    len: u64,
+) -> Result<InjectedDamage, Failure> {
     let (offset, bytes, what) = match kind {
-        Kind::Missing => {
+        DamageKind::Missing => {
             fs::remove_file(&file).map_err(|e| failed("remove", &file, e))?;
             (0, 0, "the file is removed")
         }
-        Kind::Cut => {
+        DamageKind::Cut => {
             let open = OpenOptions::new().write(true).open(&file);
             open.and_then(|open| open.set_len(at)).map_err(|e| failed("truncate", &file, e))?;
             (at, len - at, "the file is cut")
         }
-        Kind::Header => {
+        DamageKind::Header => {
             for copy in [0, 4096] {
                 write(&file, copy, &[0; 136])?;
             }
             (0, 4096 + 136, "both copies of the header are zeros")
         }
-        Kind::Block => {
+        DamageKind::Block => {
             let from = at / BLOCK * BLOCK;
             let bytes = BLOCK.min(len - from);
             write(&file, from, &vec![0; usize::try_from(bytes).unwrap_or(0)])?;
@@ -208,7 +217,7 @@ fn damage_segment(kind: Kind, file: PathBuf, (at, len): (u64, u64)) -> Result<Da
         }
         _ => return flip(file, at, "one bit is flipped"),
     };
-    Ok(Damage { file, offset, len: bytes, what })
+    Ok(InjectedDamage { file, offset, len: bytes, what })
 }
 
 fn write(file: &Path, offset: u64, bytes: &[u8]) -> Result<(), Failure> {
@@ -220,7 +229,7 @@ fn write(file: &Path, offset: u64, bytes: &[u8]) -> Result<(), Failure> {
     Ok(written.map_err(|e| failed("write to", file, e))?)
 }
 
-fn flip(file: PathBuf, offset: u64, what: &'static str) -> Result<Damage, Failure> {
+fn flip(file: PathBuf, offset: u64, what: &'static str) -> Result<InjectedDamage, Failure> {
     let mut byte = [0];
     let open = fs::File::open(&file);
     open.and_then(|mut open| {
@@ -229,7 +238,7 @@ fn flip(file: PathBuf, offset: u64, what: &'static str) -> Result<Damage, Failur
     })
     .map_err(|e| failed("read", &file, e))?;
     write(&file, offset, &[byte[0] ^ 0x10])?;
-    Ok(Damage { file, offset, len: 1, what })
+    Ok(InjectedDamage { file, offset, len: 1, what })
 }
 
 fn length(file: &Path) -> Result<u64, Failure> {
@@ -240,7 +249,7 @@ fn length(file: &Path) -> Result<u64, Failure> {
 fn batches(disk: &DiskFs) -> Result<Vec<(u64, u64)>, Failure> {
     let mut places = Vec::new();
     inspect::dump(disk, &DumpOptions::default(), &mut |row| {
-        if let Row::Batch(batch) = row {
+        if let DumpRow::Batch(batch) = row {
             places.push((batch.segment, batch.offset));
         }
         bounded(places.len())
@@ -252,7 +261,7 @@ fn batches(disk: &DiskFs) -> Result<Vec<(u64, u64)>, Failure> {
 fn payloads(disk: &DiskFs) -> Result<Vec<(u64, u64, Vec<u8>)>, Failure> {
     let mut places = Vec::new();
     inspect::dump(disk, &DumpOptions::default(), &mut |row| {
-        if let Row::Entry(entry) = row
+        if let DumpRow::Entry(entry) = row
             && (8..4096).contains(&entry.payload.len())
         {
             places.push((entry.segment, entry.offset, entry.payload.to_vec()));

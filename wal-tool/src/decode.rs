@@ -79,8 +79,8 @@ fn describe(op: &Op) -> String {
 }
 
 fn shortened(text: &str) -> String {
-    let cut: String = text.chars().take(SHOWN_MAX * LIST_MAX).collect();
-    if cut.len() < text.len() { format!("{cut}…") } else { cut }
+    let prefix: String = text.chars().take(SHOWN_MAX * LIST_MAX).collect();
+    if prefix.len() < text.len() { format!("{prefix}…") } else { prefix }
 }
 
 fn list<T>(all: &[T], one: impl Fn(&T) -> String) -> String {

@@ -12,7 +12,7 @@ use std::{
 use clap::ValueEnum;
 use hardlog::{
     fs::Fs,
-    inspect::{self, BatchKind, BatchRow, ChangeRow, DumpOptions, EntryRow, Row},
+    inspect::{self, BatchKind, BatchRow, ChangeRow, DumpOptions, DumpRow, EntryRow},
 };
 use serde_json::{Value as Json, json};
 
@@ -48,7 +48,7 @@ pub(crate) struct Args {
     pub(crate) tail: Option<u64>,
     /// Only rows of these kinds.
     #[arg(long, value_enum, value_delimiter = ',', value_name = "KIND")]
-    pub(crate) kind: Vec<Kind>,
+    pub(crate) kind: Vec<RowKind>,
     /// Show new entries as they are written, until Ctrl-C. Not with --format json.
     #[arg(long)]
     pub(crate) follow: bool,
@@ -86,7 +86,7 @@ impl Args {
 
 /// A kind of row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Kind {
+pub(crate) enum RowKind {
     Entry,
     HardState,
     Meta,
@@ -98,12 +98,12 @@ pub(crate) enum Kind {
     Damage,
 }
 
-impl Kind {
-    fn of(row: &Row<'_>) -> Option<Self> {
+impl RowKind {
+    fn of(row: &DumpRow<'_>) -> Option<Self> {
         Some(match row {
-            Row::Entry(_) => Self::Entry,
-            Row::Damage(_) => Self::Damage,
-            Row::Change(_, _, change) => match change {
+            DumpRow::Entry(_) => Self::Entry,
+            DumpRow::Damage(_) => Self::Damage,
+            DumpRow::Change(_, _, change) => match change {
                 ChangeRow::HardState(_) => Self::HardState,
                 ChangeRow::Meta(..) => Self::Meta,
                 ChangeRow::TruncateFrom(_) => Self::Truncate,
@@ -173,7 +173,7 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
         other => other?,
     };
     let code = report.outcome().code();
-    close(args, out, (rows, code))?;
+    close(args, out, rows, code)?;
     if rows == 0 || (entries == 0 && args.indexes.is_some() && args.kind.is_empty()) {
         out.clear_progress();
         let hint =
@@ -194,7 +194,7 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
 
 /// Explains why no entry was printed, and which entries the log contains.
 fn no_rows_message(args: &Args, window: Option<(u64, u64)>) -> String {
-    let holds = match window {
+    let contents = match window {
         Some((first, next)) if first < next => {
             format!("the log holds {}", number::span((first, next - 1)))
         }
@@ -217,10 +217,10 @@ fn no_rows_message(args: &Args, window: Option<(u64, u64)>) -> String {
         }
         None => "nothing to show".to_owned(),
     };
-    format!("{requested}: {holds}")
+    format!("{requested}: {contents}")
 }
 
-fn close(args: &Args, out: &mut Out, (rows, code): (u64, u8)) -> io::Result<()> {
+fn close(args: &Args, out: &mut Out, rows: u64, code: u8) -> io::Result<()> {
     let summary = json!({
         "schema": "wal-tool.dump/1",
         "exit": code,
@@ -278,7 +278,7 @@ impl Printer<'_> {
         /// Polling interval while the log is idle.
         const PAUSE: Duration = Duration::from_millis(100);
         let printer = RefCell::new(&mut self);
-        let each = &mut |row: Row<'_>| printer.borrow_mut().row(&row);
+        let each = &mut |row: DumpRow<'_>| printer.borrow_mut().row(&row);
         inspect::follow(fs, options, each, &mut || {
             let mut printer = printer.borrow_mut();
             if let Err(e) = printer.out.finish() {
@@ -291,7 +291,7 @@ impl Printer<'_> {
         self.failed.map_or(Ok(exit::CLEAN), |e| Err(Failure::Output(e)))
     }
 
-    fn row(&mut self, row: &Row<'_>) -> ControlFlow<()> {
+    fn row(&mut self, row: &DumpRow<'_>) -> ControlFlow<()> {
         match self.print(row) {
             Ok(()) => ControlFlow::Continue(()),
             Err(e) => {
@@ -301,28 +301,29 @@ impl Printer<'_> {
         }
     }
 
-    fn print(&mut self, row: &Row<'_>) -> io::Result<()> {
-        if let Row::Batch(batch) = row {
+    fn print(&mut self, row: &DumpRow<'_>) -> io::Result<()> {
+        if let DumpRow::Batch(batch) = row {
             self.kind = batch.kind;
         }
         let requested = self.args.batches || self.args.segment.is_some();
         let hidden = match row {
-            Row::Batch(_) => !self.args.batches,
+            DumpRow::Batch(_) => !self.args.batches,
             // State batches and markers only repeat earlier changes, so hide them by default.
-            Row::Change(..) => !requested && self.kind != BatchKind::Batch,
+            DumpRow::Change(..) => !requested && self.kind != BatchKind::Batch,
             _ => false,
         };
         let kinds = &self.args.kind;
-        let other = !kinds.is_empty() && !Kind::of(row).is_some_and(|kind| kinds.contains(&kind));
+        let other =
+            !kinds.is_empty() && !RowKind::of(row).is_some_and(|kind| kinds.contains(&kind));
         if hidden || other {
             return Ok(());
         }
         self.rows += 1;
-        self.entries += u64::from(matches!(row, Row::Entry(_)));
+        self.entries += u64::from(matches!(row, DumpRow::Entry(_)));
         if self.rows == 1 && self.out.format == Format::Json {
             open(self.args, self.out)?;
         }
-        if let (Row::Entry(entry), Format::Json | Format::Ndjson) = (row, self.out.format) {
+        if let (DumpRow::Entry(entry), Format::Json | Format::Ndjson) = (row, self.out.format) {
             return self.entry_json(entry);
         }
         match self.out.format {
@@ -339,9 +340,9 @@ impl Printer<'_> {
         }
     }
 
-    fn human(&mut self, row: &Row<'_>) -> io::Result<()> {
+    fn human(&mut self, row: &DumpRow<'_>) -> io::Result<()> {
         match row {
-            Row::Batch(batch) => {
+            DumpRow::Batch(batch) => {
                 let BatchRow { kind, segment, offset, len, sequence, durable, sound, .. } = *batch;
                 let bad = if sound { "" } else { "  BAD BODY" };
                 let text = format!(
@@ -354,13 +355,13 @@ impl Printer<'_> {
                 let text = self.out.styled(Style::Quiet, &text);
                 self.out.line(&text)
             }
-            Row::Change(segment, offset, change) => {
+            DumpRow::Change(segment, offset, change) => {
                 let text =
                     format!("{:>12}  {segment}@{offset:#08x}  {}", "·", describe_change(change));
                 self.out.line(&text)
             }
-            Row::Entry(entry) => self.entry(entry),
-            Row::Damage(finding) => verify::print(finding, &self.args.dir, self.out),
+            DumpRow::Entry(entry) => self.entry(entry),
+            DumpRow::Damage(finding) => verify::print(finding, &self.args.dir, self.out),
             _ => Ok(()),
         }
     }
@@ -515,9 +516,9 @@ fn describe_change(change: &ChangeRow) -> String {
     }
 }
 
-fn as_json(row: &Row<'_>, dir: &Path) -> Json {
+fn as_json(row: &DumpRow<'_>, dir: &Path) -> Json {
     match row {
-        Row::Batch(batch) => json!({
+        DumpRow::Batch(batch) => json!({
             "row": batch.kind.name(),
             "segment": batch.segment,
             "offset": batch.offset,
@@ -526,7 +527,7 @@ fn as_json(row: &Row<'_>, dir: &Path) -> Json {
             "durable": batch.durable,
             "sound": batch.sound,
         }),
-        Row::Change(segment, offset, change) => {
+        DumpRow::Change(segment, offset, change) => {
             let mut object = change_json(change);
             if let Some(fields) = object.as_object_mut() {
                 fields.insert("segment".to_owned(), json!(segment));
@@ -535,7 +536,7 @@ fn as_json(row: &Row<'_>, dir: &Path) -> Json {
             object
         }
         // Entries are formatted by `Printer::entry_json`.
-        Row::Damage(finding) => {
+        DumpRow::Damage(finding) => {
             let mut object = json::finding(finding, dir);
             if let Some(fields) = object.as_object_mut() {
                 fields.insert("row".to_owned(), json!("damage"));

@@ -69,9 +69,9 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
         Some(file) => Box::new(file),
         None => Box::new(out.writer()),
     };
-    let mut lines = Lines::new(to);
+    let mut lines = LineWriter::new(to);
     lines.object(&header(&report.summary))?;
-    let mut damaged = !snapshot((&args.dir, args.selector), report, &mut lines)?;
+    let mut damaged = !snapshot(&args.dir, args.selector, report, &mut lines)?;
     let (mut entries, mut failed) = (0_u64, None);
     window.entries(&fs, 0..=u64::MAX, &mut |row| {
         let written = match row {
@@ -141,9 +141,10 @@ fn header(summary: &Summary) -> Value {
 
 /// Writes the marked snapshot, if there is one. Returns `false` if it cannot be read completely.
 fn snapshot(
-    (dir, selector): (&Path, GroupSelector),
+    dir: &Path,
+    selector: GroupSelector,
     report: &VerifyReport,
-    lines: &mut Lines<'_>,
+    lines: &mut LineWriter<'_>,
 ) -> Result<bool, Failure> {
     let Some((mark, store)) = report.summary.mark.zip(store(dir, selector, report)) else {
         return Ok(true);
@@ -169,14 +170,14 @@ fn snapshot(
 }
 
 /// Buffers the lines of an export and maintains their checksum.
-pub(crate) struct Lines<'a> {
+pub(crate) struct LineWriter<'a> {
     to: Box<dyn Write + 'a>,
     line: Vec<u8>,
     sum: Hasher,
     written: u64,
 }
 
-impl<'a> Lines<'a> {
+impl<'a> LineWriter<'a> {
     pub(crate) fn new(to: Box<dyn Write + 'a>) -> Self {
         Self { to, line: Vec::with_capacity(BUFFER), sum: Hasher::new(), written: 0 }
     }

@@ -50,7 +50,7 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
     let mut ended = Ok(DAMAGED);
     window.entries(source.fs(), index..=index, &mut |row| {
         ended = match row {
-            Live::Entry(entry) => entry_found(args, (&window, entry), out),
+            Live::Entry(entry) => entry_found(args, &window, entry, out),
             Live::Missing(_, why) => missing(args, why, out).map(|()| DAMAGED),
             _ => Ok(DAMAGED),
         }
@@ -79,7 +79,8 @@ fn out_of_range_message(index: u64, window: &Window) -> String {
 
 fn entry_found(
     args: &Args,
-    (window, entry): (&Window, LiveEntry<'_>),
+    window: &Window,
+    entry: LiveEntry<'_>,
     out: &mut Out,
 ) -> io::Result<u8> {
     let code = if entry.sound { CLEAN } else { DAMAGED };

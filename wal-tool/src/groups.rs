@@ -148,7 +148,7 @@ fn names(keys: &[Option<u64>]) -> String {
 
 /// Names the groups that a finding affects. Returns `None` if they are unknown or the directory has
 /// a single log.
-pub(crate) fn touched(keys: &[Option<u64>]) -> Option<String> {
+pub(crate) fn describe_affected(keys: &[Option<u64>]) -> Option<String> {
     let named = names(keys);
     match keys {
         [] => None,
@@ -161,15 +161,17 @@ pub(crate) fn touched(keys: &[Option<u64>]) -> Option<String> {
 /// Returns whether the inspected log is the unused default log of a multi-group directory.
 pub(crate) fn is_unused(report: &VerifyReport) -> bool {
     let log = &report.summary;
-    let is_own = report.groups.first().is_some_and(|own| own.log.log_id == log.log_id);
+    let is_default_log =
+        report.groups.first().is_some_and(|group0| group0.log.log_id == log.log_id);
     let is_empty = log.window.is_some_and(|(first, next)| first == next);
-    is_own && is_empty && log.hard_state.term == 0 && log.mark.is_none() && log.slots == 0
+    is_default_log && is_empty && log.hard_state.term == 0 && log.mark.is_none() && log.slots == 0
 }
 
 /// Suggests `--group` if the default log is unused but some groups have entries.
 pub(crate) fn hint(report: &VerifyReport, dir: &Path) -> Option<String> {
-    let holds = |group: &&GroupSummary| group.log.window.is_some_and(|(first, next)| first < next);
-    let count = report.added().filter(holds).count() as u64;
+    let has_entries =
+        |group: &&GroupSummary| group.log.window.is_some_and(|(first, next)| first < next);
+    let count = report.added().filter(has_entries).count() as u64;
     (is_unused(report) && count > 0).then(|| {
         let (groups, have) =
             (number::count(count, "group"), if count == 1 { "has" } else { "have" });

@@ -20,12 +20,12 @@ pub(crate) struct Args {
     /// The log's directory, or a single segment file.
     pub(crate) dir: PathBuf,
     /// `7` shows the header of segment 7; `7@0x2000` shows the batch at or around that offset.
-    #[arg(value_parser = place, value_name = "SEGMENT[@OFFSET]")]
-    pub(crate) place: (u64, Option<u64>),
+    #[arg(value_parser = location, value_name = "SEGMENT[@OFFSET]")]
+    pub(crate) location: (u64, Option<u64>),
 }
 
 /// Parses `7`, `7@8192` or `7@0x2000`.
-fn place(text: &str) -> Result<(u64, Option<u64>), String> {
+fn location(text: &str) -> Result<(u64, Option<u64>), String> {
     let number = |text: &str| {
         let parsed = match text.strip_prefix("0x") {
             Some(digits) => u64::from_str_radix(digits, 16),
@@ -41,7 +41,7 @@ fn place(text: &str) -> Result<(u64, Option<u64>), String> {
 
 pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
     let source = Source::open(&args.dir)?;
-    let (segment, offset) = args.place;
+    let (segment, offset) = args.location;
     let found = inspect::look(source.fs())?;
     if !found.segments.contains_key(&segment) {
         let dir = args.dir.display();
@@ -144,11 +144,11 @@ mod tests {
 
     #[test]
     fn locations_are_parsed_in_the_printed_format() {
-        assert_eq!(place("7"), Ok((7, None)));
-        assert_eq!(place("7@0x2000"), Ok((7, Some(8192))));
-        assert_eq!(place("7@8192"), Ok((7, Some(8192))));
+        assert_eq!(location("7"), Ok((7, None)));
+        assert_eq!(location("7@0x2000"), Ok((7, Some(8192))));
+        assert_eq!(location("7@8192"), Ok((7, Some(8192))));
         for bad in ["", "x", "7@", "7@0xg", "@5"] {
-            assert!(place(bad).is_err(), "{bad}");
+            assert!(location(bad).is_err(), "{bad}");
         }
     }
 }

@@ -161,14 +161,15 @@ fn snapshot(
     id: Option<EntryId>,
 ) -> Result<SnapshotMark, Failure> {
     let id = id.ok_or_else(|| lines.invalid("the header does not refer to this snapshot"))?;
-    Ok(pieces(lines, row, (&log.snapshots(), id))?.commit()?)
+    Ok(pieces(lines, row, &log.snapshots(), id)?.commit()?)
 }
 
 /// Copies the payload of the snapshot described by `row` into an uncommitted snapshot file.
 pub(crate) fn pieces(
     lines: &mut Lines<'_>,
     row: &Value,
-    (store, id): (&SnapshotStore, EntryId),
+    store: &SnapshotStore,
+    id: EntryId,
 ) -> Result<SnapshotWriter, Failure> {
     let meta = row["meta"].as_str().and_then(number::decode_base64);
     let meta = meta.ok_or_else(|| lines.invalid("the snapshot has no valid base64 metadata"))?;

@@ -99,9 +99,10 @@ fn on_signal(signal: i32) {
         // Retry, because the main thread may still be adding files to the directory.
         let mut tries = 0..100;
         while fs::symlink_metadata(path).is_ok() && tries.next().is_some() {
-            let gone = if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
+            let removed =
+                if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) };
             // Ignore errors: a leftover file is recognisable by its name.
-            drop(gone);
+            drop(removed);
         }
     }
     report("interrupted");

@@ -7,7 +7,7 @@ use hardlog::{
     EntryId, Verdict,
     fs::LockState,
     inspect::{
-        Contents, Finding, GroupSummary, SegmentReport, SnapshotReport, Summary, Trouble,
+        Contents, Finding, GroupSummary, ReadFailure, SegmentReport, SnapshotReport, Summary,
         VerifyReport,
     },
 };
@@ -170,9 +170,9 @@ pub(crate) fn finding(finding: &Finding, dir: &Path) -> Value {
     object
 }
 
-fn trouble(trouble: &Trouble) -> Value {
+fn trouble(trouble: &ReadFailure) -> Value {
     let kind = match trouble {
-        Trouble::NewerFormat { .. } => "newer format",
+        ReadFailure::NewerFormat { .. } => "newer format",
         _ => "i/o",
     };
     json!({ "kind": kind, "message": trouble.to_string() })

@@ -84,10 +84,10 @@ fn listed<'a>(report: &'a VerifyReport, args: &Args) -> impl Iterator<Item = &'a
 
 fn segments(report: &VerifyReport, args: &Args, out: &mut Out) -> io::Result<()> {
     use Align::{Left, Right};
-    let many = !report.groups.is_empty() && args.selector.key.is_none();
+    let all_groups = !report.groups.is_empty() && args.selector.key.is_none();
     let mut columns = vec![("segment", Right), ("", Left)];
     // Index and term ranges are meaningless across groups, so show a group count instead.
-    columns.extend(if many {
+    columns.extend(if all_groups {
         vec![("groups", Right)]
     } else {
         vec![("entries", Left), ("terms", Left)]
@@ -95,12 +95,12 @@ fn segments(report: &VerifyReport, args: &Args, out: &mut Out) -> io::Result<()>
     columns.extend([("batches", Right), ("count", Right), ("bytes", Right), ("live", Right)]);
     let mut table = Table::new(&columns);
     for segment in &report.segments {
-        table.row(row(segment, many));
+        table.row(row(segment, all_groups));
     }
     print(&table, out)?;
-    let live: u64 = report.segments.iter().map(|segment| live_count(segment, many)).sum();
+    let live: u64 = report.segments.iter().map(|segment| live_count(segment, all_groups)).sum();
     // Live entries can be counted only if the log's index range is known.
-    let live = Some(live).filter(|_| many || report.summary.window.is_some());
+    let live = Some(live).filter(|_| all_groups || report.summary.window.is_some());
     let unknown = || "an unknown number of live entries".to_owned();
     out.line(&format!(
         "{}, {}, {}; {}",
@@ -112,8 +112,12 @@ fn segments(report: &VerifyReport, args: &Args, out: &mut Out) -> io::Result<()>
 }
 
 /// Returns the number of live entries in a segment, over all groups if `many` is set.
-fn live_count(segment: &SegmentReport, many: bool) -> u64 {
-    if many { segment.needed.1 } else { segment.live.map_or(0, |(first, last)| last - first + 1) }
+fn live_count(segment: &SegmentReport, all_groups: bool) -> u64 {
+    if all_groups {
+        segment.needed.1
+    } else {
+        segment.live.map_or(0, |(first, last)| last - first + 1)
+    }
 }
 
 /// Suggests further commands if the log is damaged or unreadable.
@@ -125,21 +129,21 @@ fn next_command(report: &VerifyReport, args: &Args, out: &mut Out) -> io::Result
     out.next(&commands)
 }
 
-fn row(segment: &SegmentReport, many: bool) -> Vec<String> {
+fn row(segment: &SegmentReport, all_groups: bool) -> Vec<String> {
     let contents = segment.contents;
     let unknown = || "?".to_owned();
     let number = |value: Option<u64>| value.map_or_else(unknown, number::grouped);
-    let live = live_count(segment, many);
+    let live = live_count(segment, all_groups);
     let share = contents.map_or_else(unknown, |contents| match contents.entries {
         0 => "-".to_owned(),
         // Cap at 100%, because `live` includes rewritten entries and `all` does not.
         all => format!("{} %", (u128::from(live) * 100 / u128::from(all)).min(100)),
     });
     let mut cells = vec![segment.id.to_string(), segment.role.name().to_owned()];
-    if many {
+    if all_groups {
         cells.push(number::grouped(segment.needed.0 as u64));
     } else {
-        cells.push(crate::verify::holds(segment));
+        cells.push(crate::verify::describe_entries(segment));
         cells.push(contents.map_or_else(unknown, |c| c.terms.map_or("-".to_owned(), number::span)));
     }
     cells.push(number(contents.map(|c| c.batches)));
@@ -150,13 +154,13 @@ fn row(segment: &SegmentReport, many: bool) -> Vec<String> {
 
 fn snapshots(report: &VerifyReport, args: &Args, out: &mut Out) -> io::Result<()> {
     use Align::{Left, Right};
-    let many = !report.groups.is_empty();
-    let mut columns = if many { vec![("group", Right)] } else { Vec::new() };
+    let all_groups = !report.groups.is_empty();
+    let mut columns = if all_groups { vec![("group", Right)] } else { Vec::new() };
     columns.extend([("entry", Right), ("term", Right), ("file", Right), ("payload", Right)]);
     columns.push(("", Left));
     let mut table = Table::new(&columns);
     for snapshot in listed(report, args) {
-        let mut cells = if many { vec![groups::name(snapshot.group)] } else { Vec::new() };
+        let mut cells = if all_groups { vec![groups::name(snapshot.group)] } else { Vec::new() };
         cells.extend([
             number::grouped(snapshot.id.index),
             number::grouped(snapshot.id.term),

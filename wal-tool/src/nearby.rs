@@ -33,7 +33,7 @@ const LISTED_MAX: usize = 20;
 
 /// Runs `status`. If `dir` is not a log, lists the logs below it instead.
 pub(crate) fn status((dir, selector): (&Path, GroupSelector), out: &mut Out) -> CommandResult {
-    let ended = status::run((dir, selector), out);
+    let ended = status::run(dir, selector, out);
     let Err(Failure::Log(Error::NotALog { .. })) = &ended else { return ended };
     let logs = if out.human() { below(dir) } else { Vec::new() };
     if logs.is_empty() {

@@ -53,13 +53,13 @@ impl Style {
 
 /// The destination of the output.
 #[derive(Debug)]
-enum Target {
+enum OutputTarget {
     Stdout(io::StdoutLock<'static>),
     /// The captured bytes and their size limit.
     Memory(Vec<u8>, usize),
 }
 
-impl Write for Target {
+impl Write for OutputTarget {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self {
             Self::Stdout(to) => to.write(bytes),
@@ -83,7 +83,7 @@ impl Write for Target {
 pub(crate) struct Out {
     pub(crate) format: Format,
     colour: bool,
-    to: BufWriter<Target>,
+    to: BufWriter<OutputTarget>,
     /// Hidden unless standard error is a terminal.
     bar: ProgressBar,
 }
@@ -100,13 +100,13 @@ impl Out {
             Colour::Never => false,
             Colour::Auto => !set("NO_COLOR") && (forced || stdout.is_terminal()),
         };
-        let to = BufWriter::with_capacity(BUFFER, Target::Stdout(stdout.lock()));
+        let to = BufWriter::with_capacity(BUFFER, OutputTarget::Stdout(stdout.lock()));
         Self { format, colour, to, bar: line(BAR) }
     }
 
     /// Creates an output that captures up to [`CAPTURED_MAX`] bytes and shows no progress.
     pub(crate) fn in_memory(format: Format) -> Self {
-        let to = BufWriter::with_capacity(BUFFER, Target::Memory(Vec::new(), CAPTURED_MAX));
+        let to = BufWriter::with_capacity(BUFFER, OutputTarget::Memory(Vec::new(), CAPTURED_MAX));
         Self { format, colour: false, to, bar: ProgressBar::hidden() }
     }
 
@@ -115,8 +115,8 @@ impl Out {
         // An overflow was already reported by the write or flush that caused it.
         let _ = self.to.flush();
         match self.to.into_parts().0 {
-            Target::Memory(captured, _) => captured,
-            Target::Stdout(_) => Vec::new(),
+            OutputTarget::Memory(captured, _) => captured,
+            OutputTarget::Stdout(_) => Vec::new(),
         }
     }
 
@@ -147,7 +147,7 @@ impl Out {
     /// Prints items separated by `between`, wrapping at 80 columns, preferably between items.
     /// `first` prefixes the first line; later lines are indented by its width plus two.
     pub(crate) fn pieces(&mut self, first: &str, between: &str, all: &[String]) -> io::Result<()> {
-        self.wrap(first, number::columns(first) + 2, (between, all, false))
+        self.wrap(first, between, all, false)
     }
 
     /// Prints suggested commands after `next:`, on one line if they fit.
@@ -157,20 +157,22 @@ impl Out {
     pub(crate) fn next(&mut self, commands: &[String]) -> io::Result<()> {
         let first = "  next: ";
         let width = COLUMNS - number::columns(first);
-        let alone = |command: &String| match command.split_once("   (") {
-            Some((alone, _)) if number::columns(command) > width => alone.to_owned(),
+        let bare = |command: &String| match command.split_once("   (") {
+            Some((bare, _)) if number::columns(command) > width => bare.to_owned(),
             _ => command.clone(),
         };
-        let commands: Vec<String> = commands.iter().map(alone).collect();
-        self.wrap(first, number::columns(first), ("   ·   ", &commands, true))
+        let commands: Vec<String> = commands.iter().map(bare).collect();
+        self.wrap(first, "   ·   ", &commands, true)
     }
 
     fn wrap(
         &mut self,
         first: &str,
-        indent: usize,
-        (between, all, whole): (&str, &[String], bool),
+        between: &str,
+        all: &[String],
+        are_commands: bool,
     ) -> io::Result<()> {
+        let indent = number::columns(first) + if are_commands { 0 } else { 2 };
         let mut line = first.to_owned();
         let mut empty = true;
         for piece in all.iter().filter(|piece| !piece.is_empty()) {
@@ -185,7 +187,7 @@ impl Out {
             }
             let width = COLUMNS.saturating_sub(indent);
             let mut lines = number::wrapped(piece, width).into_iter();
-            if number::columns(piece) > width && !whole {
+            if number::columns(piece) > width && !are_commands {
                 line.push_str(&lines.next().unwrap_or_default());
                 for next in lines {
                     self.line(line.trim_end())?;
@@ -219,16 +221,16 @@ impl Out {
 
     /// Returns whether the output goes to standard output rather than to memory.
     fn shows_progress(&self) -> bool {
-        matches!(self.to.get_ref(), Target::Stdout(_))
+        matches!(self.to.get_ref(), OutputTarget::Stdout(_))
     }
 
     /// Updates the progress bar, which is redrawn at most ten times per second.
     pub(crate) fn progress(&mut self, at: Progress<'_>) {
-        self.step((at.done, at.total), at.file);
+        self.step(at.done, at.total, at.file);
     }
 
     /// Updates the progress bar from a byte count and a file name.
-    pub(crate) fn step(&mut self, (done, total): (u64, u64), what: &str) {
+    pub(crate) fn step(&mut self, done: u64, total: u64, what: &str) {
         if !self.shows_progress() {
             return;
         }

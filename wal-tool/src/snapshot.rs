@@ -79,7 +79,7 @@ struct SnapshotArgs {
 
 pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
     match &args.what {
-        Subcommand::Ls { dir, selector } => list((dir, *selector), out),
+        Subcommand::Ls { dir, selector } => list(dir, *selector, out),
         Subcommand::Show(one) => show(one, out),
         Subcommand::Verify(one) => check(one, out),
         Subcommand::Export(args) => transfer::export(args, out),
@@ -88,7 +88,7 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
 }
 
 /// Runs `snapshot ls`.
-pub(crate) fn list((dir, selector): (&Path, GroupSelector), out: &mut Out) -> CommandResult {
+pub(crate) fn list(dir: &Path, selector: GroupSelector, out: &mut Out) -> CommandResult {
     ls::run(&ls::Args { dir: dir.to_path_buf(), snapshots: true, quick: true, selector }, out)
 }
 
@@ -99,8 +99,9 @@ pub(crate) fn store(
     report: &VerifyReport,
 ) -> Option<SnapshotStore> {
     let group = report.groups.iter().find(|group| group.key == selector.key);
-    let own = report.groups.first().map_or(&report.summary, |own| &own.log);
-    let store = SnapshotStore::new(Arc::new(DiskFs::new(dir)), own.log_id?, &Options::new());
+    let default_log = report.groups.first().map_or(&report.summary, |group| &group.log);
+    let store =
+        SnapshotStore::new(Arc::new(DiskFs::new(dir)), default_log.log_id?, &Options::new());
     Some(group.map_or(store.clone(), |group| store.of_group(group.number)))
 }
 
@@ -125,7 +126,7 @@ impl SnapshotCatalog {
 
     /// Finds the snapshot at `index`. Defaults to the marked snapshot or, if none is marked, the
     /// newest file.
-    fn find(&self, (dir, index): (&Path, Option<u64>)) -> Result<SnapshotInfo, Failure> {
+    fn find(&self, dir: &Path, index: Option<u64>) -> Result<SnapshotInfo, Failure> {
         let all = match self.store.list() {
             // A copy of a log may lack its empty subdirectories.
             Err(Error::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => Vec::new(),
@@ -176,7 +177,7 @@ impl SnapshotCatalog {
 
 fn show(args: &SnapshotArgs, out: &mut Out) -> CommandResult {
     let catalog = SnapshotCatalog::open(&args.dir, args.selector)?;
-    let info = catalog.find((&args.dir, args.index))?;
+    let info = catalog.find(&args.dir, args.index)?;
     let marked = catalog.is_marked(&info);
     let mut front = vec![0; PREVIEW_LEN];
     let preview = match info.damage.as_ref() {
@@ -281,7 +282,7 @@ fn check(args: &SnapshotArgs, out: &mut Out) -> CommandResult {
     let rows = report.snapshots.iter().filter(|row| key.is_none() || row.group == key);
     let rows: Vec<_> = rows.filter(|row| args.index.is_none_or(|i| row.id.index == i)).collect();
     if rows.is_empty() && args.index.is_some() {
-        SnapshotCatalog::open(&args.dir, args.selector)?.find((&args.dir, args.index))?;
+        SnapshotCatalog::open(&args.dir, args.selector)?.find(&args.dir, args.index)?;
     }
     let all = report.findings.iter();
     let found: Vec<_> =

@@ -35,15 +35,16 @@ pub(crate) struct Args {
     pub(crate) selector: GroupSelector,
 }
 
-pub(crate) fn run((dir, selector): (&Path, GroupSelector), out: &mut Out) -> CommandResult {
+pub(crate) fn run(dir: &Path, selector: GroupSelector, out: &mut Out) -> CommandResult {
     let source = Source::open(dir)?;
     let fs = source.fs();
     let options = VerifyOptions::new().quick(true).group(selector.key);
     let report = inspect::verify(fs, options, &mut |_| {})?;
     let found = inspect::look(fs)?;
-    let free = Free { log: fs.free_space().ok(), snapshots: fs.free_space_in(Dir::Snapshots).ok() };
+    let free =
+        FreeSpace { log: fs.free_space().ok(), snapshots: fs.free_space_in(Dir::Snapshots).ok() };
     if out.format == Format::Human {
-        human(&report, &found, &free, (dir, out))?;
+        human(&report, &found, &free, dir, out)?;
     } else {
         let mut object = json::report("wal-tool.status/1", &report, dir);
         if let Some(fields) = object.as_object_mut() {
@@ -60,12 +61,12 @@ pub(crate) fn run((dir, selector): (&Path, GroupSelector), out: &mut Out) -> Com
 }
 
 /// Free bytes on the file systems of the log and of its snapshots.
-struct Free {
+struct FreeSpace {
     log: Option<u64>,
     snapshots: Option<u64>,
 }
 
-impl Free {
+impl FreeSpace {
     /// Formats one size, or both if they differ because the snapshots are on a separate disk.
     fn text(&self) -> String {
         let size = |bytes: Option<u64>| bytes.map_or("unknown".to_owned(), number::size);
@@ -80,12 +81,13 @@ impl Free {
 fn human(
     report: &VerifyReport,
     found: &Inventory,
-    free: &Free,
-    (dir, out): (&Path, &mut Out),
+    free: &FreeSpace,
+    dir: &Path,
+    out: &mut Out,
 ) -> io::Result<()> {
     let summary = &report.summary;
-    let head = out.styled(Style::Strong, &dir.display().to_string());
-    out.line(&head)?;
+    let heading = out.styled(Style::Strong, &dir.display().to_string());
+    out.line(&heading)?;
     let id = summary.log_id.map_or("unknown".to_owned(), |id| id.to_string());
     let mut row = |name: &str, text: String| out.line(&format!("  {name:<11} {text}"));
     row("format", format!("1, log {id}"))?;
@@ -120,7 +122,7 @@ fn human(
 
 fn lock(lock: &LockState) -> String {
     match lock {
-        LockState::Free => "free: no process has the log open".to_owned(),
+        LockState::FreeSpace => "free: no process has the log open".to_owned(),
         LockState::Held(holder) => format!("live: {}", holder_for_people(holder)),
         LockState::Stale(holder) => {
             format!("stale: {}; that process has exited", holder_for_people(holder))
@@ -209,12 +211,12 @@ fn verdict(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
     }
     let outcome = report.outcome();
     let count = faulty_findings(report).count();
-    let lacks = number::count_of(count as u64, "entry", "entries");
+    let faulty = number::count_of(count as u64, "entry", "entries");
     let them = if count == 1 { "it" } else { "them" };
-    let lacks = format!("{lacks} faulty: start the node to fetch {them} from peers");
-    let heals = count > 0 && count == report.count(Severity::Error);
+    let faulty = format!("{faulty} faulty: start the node to fetch {them} from peers");
+    let is_only_faulty = count > 0 && count == report.count(Severity::Error);
     let (style, message) = match outcome {
-        Outcome::Damaged if heals => (Style::Warn, lacks.as_str()),
+        Outcome::Damaged if is_only_faulty => (Style::Warn, faulty.as_str()),
         Outcome::Clean => (Style::Good, "the log will open normally"),
         Outcome::Heals => (Style::Warn, "the next open recovers automatically"),
         Outcome::Damaged if next::may_heal(report) => {
@@ -230,7 +232,7 @@ fn verdict(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
     if !report.groups.is_empty() {
         commands.push(next::groups(dir));
     }
-    if outcome == Outcome::Damaged && !heals {
+    if outcome == Outcome::Damaged && !is_only_faulty {
         commands.push(next::repair_with_note(dir));
     }
     out.next(&commands)

@@ -79,15 +79,15 @@ pub(crate) fn show(report: &VerifyReport, dir: &Path, out: &mut Out) -> CommandR
 }
 
 fn human(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
-    let head = out.styled(Style::Strong, &title(dir));
-    out.pieces("", "  ", &[vec![head], heading(report)].concat())?;
+    let name = out.styled(Style::Strong, &title(dir));
+    out.pieces("", "  ", &[vec![name], heading(report)].concat())?;
     if report.lock.may_be_live() {
         let has = if matches!(report.lock, LockState::Held(_)) { "has" } else { "may have" };
         out.line(&format!(
             "  live: a process {has} the log open; in-flight writes are not checked"
         ))?;
     }
-    sound(report, out)?;
+    list_intact(report, out)?;
     for finding in report.findings.iter().take(FINDINGS_MAX) {
         print(finding, dir, out)?;
     }
@@ -132,28 +132,28 @@ fn heading(report: &VerifyReport) -> Vec<String> {
 }
 
 /// Lists the intact segments, three per line, and the intact snapshots.
-fn sound(report: &VerifyReport, out: &mut Out) -> io::Result<()> {
+fn list_intact(report: &VerifyReport, out: &mut Out) -> io::Result<()> {
     let bad = |segment: &SegmentReport| {
         let mut all = report.findings.iter();
         all.any(|f| f.file == segment.file && f.severity > Severity::Note)
             || report.troubles.iter().any(|trouble| trouble.concerns(&segment.file))
     };
-    let good: Vec<&SegmentReport> = report
+    let intact: Vec<&SegmentReport> = report
         .segments
         .iter()
         .filter(|segment| matches!(segment.role, Role::Active | Role::Sealed) && !bad(segment))
         .collect();
     let sign = out.styled(Style::Good, "✔");
-    let cells: Vec<String> = good
+    let cells: Vec<String> = intact
         .iter()
         .take(INTACT_MAX)
-        .map(|segment| format!("{sign} segment {}  {}", segment.id, holds(segment)))
+        .map(|segment| format!("{sign} segment {}  {}", segment.id, describe_entries(segment)))
         .collect();
     for line in cells.chunks(3) {
         out.line(&format!("  {}", line.join("   ")))?;
     }
-    if good.len() > INTACT_MAX {
-        out.line(&format!("  {sign} … and {} more", good.len() - INTACT_MAX))?;
+    if intact.len() > INTACT_MAX {
+        out.line(&format!("  {sign} … and {} more", intact.len() - INTACT_MAX))?;
     }
     let snapshots = report.snapshots.iter().filter(|s| s.sound);
     for snapshot in snapshots.take(INTACT_MAX) {
@@ -169,7 +169,7 @@ fn sound(report: &VerifyReport, out: &mut Out) -> io::Result<()> {
 }
 
 /// Describes the entries in a segment, as far as they are known.
-pub(crate) fn holds(segment: &SegmentReport) -> String {
+pub(crate) fn describe_entries(segment: &SegmentReport) -> String {
     match (segment.contents, segment.begins) {
         (Some(contents), _) => match (contents.indexes, contents.entries) {
             (Some(span), _) => number::span(span),
@@ -202,7 +202,7 @@ pub(crate) fn print(finding: &Finding, dir: &Path, out: &mut Out) -> io::Result<
         what.push_str(&format!(", {} bytes", number::grouped(finding.len)));
     }
     pieces.push(what);
-    pieces.extend(groups::touched(&finding.groups));
+    pieces.extend(groups::describe_affected(&finding.groups));
     if let Some(span) = finding.indexes {
         let noun = if span.0 == span.1 { "entry" } else { "entries" };
         let term =
@@ -240,7 +240,7 @@ fn result(report: &VerifyReport, out: &mut Out) -> io::Result<()> {
     let word = out.styled(style, outcome.name());
     let errors = report.count(Severity::Error) as u64;
     let warnings = report.count(Severity::Warning) as u64;
-    let looked = match report.quick {
+    let coverage = match report.quick {
         true => "quick check: only what an open reads",
         false if report.troubles.is_empty() => "all bytes read",
         false => "not all bytes could be read",
@@ -248,7 +248,7 @@ fn result(report: &VerifyReport, out: &mut Out) -> io::Result<()> {
     let (errors, warnings) = (number::count(errors, "error"), number::count(warnings, "warning"));
     let (size, seconds) = (number::size(report.bytes), report.took.as_secs_f64());
     let pieces =
-        [format!("{word}  {errors}, {warnings}"), format!("{size} in {seconds:.2} s ({looked})")];
+        [format!("{word}  {errors}, {warnings}"), format!("{size} in {seconds:.2} s ({coverage})")];
     out.pieces("RESULT  ", "   ", &pieces)
 }
 
@@ -258,8 +258,8 @@ fn advice(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
     if let Some((finding, (first, last))) = acknowledged.and_then(|f| Some((f, f.indexes?))) {
         let (noun, is, was) =
             if first == last { ("entry", "is", "it was") } else { ("entries", "are", "they were") };
-        let of =
-            groups::touched(&finding.groups).map_or(String::new(), |group| format!(" of {group}"));
+        let of = groups::describe_affected(&finding.groups)
+            .map_or(String::new(), |group| format!(" of {group}"));
         let what = format!("{noun} {}{of} {is}", number::span((first, last)));
         let commit = number::grouped(report.commit_of(finding));
         let message = format!("{what} at or below commit index {commit}: {was} acknowledged.");

@@ -283,7 +283,7 @@ pub enum Reason {
     #[error("the State batch is damaged")]
     State,
     /// A batch header is damaged.
-    #[error("a batch's head is damaged")]
+    #[error("a batch header is damaged")]
     BatchHead,
     /// A payload is damaged; the entry is known.
     #[error("a payload is damaged")]
@@ -295,7 +295,7 @@ pub enum Reason {
     #[error("a segment is missing")]
     MissingSegment,
     /// The entry indexes are not contiguous.
-    #[error("the entries do not follow each other")]
+    #[error("the entry indexes are not contiguous")]
     Entries,
     /// The log refers to a snapshot whose file is missing.
     #[error("a marked snapshot is missing")]
@@ -304,7 +304,7 @@ pub enum Reason {
     #[error("the snapshot is damaged")]
     Snapshot,
     /// A batch has valid checksums but malformed contents.
-    #[error("no version of this log writes such a batch")]
+    #[error("a batch has valid checksums but malformed contents")]
     Meaning,
 }
 
@@ -313,16 +313,16 @@ pub enum Reason {
 #[non_exhaustive]
 pub enum Evidence {
     /// The bytes are within the segment's initial synced length, which its header records.
-    #[error("all before offset {0:#x} was synced before the file got its name")]
+    #[error("the file was synced up to offset {0:#x} before it was added to the log")]
     BornEnd(u64),
     /// The next segment's header records that this one was durable up to this offset.
-    #[error("the successor states this file durable up to offset {0:#x}")]
+    #[error("the next segment records this file as durable up to offset {0:#x}")]
     SealedEnd(u64),
     /// An index file shows that the segment was sealed, but the next segment is missing.
-    #[error("the index file says that a successor existed, and it is gone")]
+    #[error("the index file shows that a newer segment existed")]
     IndexWithoutSuccessor,
     /// A later batch records that the damaged batch was durable.
-    #[error("the batch at offset {offset:#x} states everything up to sequence {durable} durable")]
+    #[error("the batch at offset {offset:#x} records sequence {durable} as durable")]
     LaterBatch {
         /// Offset of that batch.
         offset: u64,
@@ -330,19 +330,19 @@ pub enum Evidence {
         durable: u64,
     },
     /// The references between the segments are inconsistent.
-    #[error("the chain of segments does not fit")]
+    #[error("the segments do not match their records of each other")]
     Chain,
     /// The bytes passed verification earlier, or are in a sealed segment.
-    #[error("the bytes lie in a sealed, synced file")]
+    #[error("the bytes are in a sealed, synced file")]
     Sealed,
     /// The file has a checksum over all of its bytes.
-    #[error("the file's own checksum")]
+    #[error("the file's checksum covers all of its bytes")]
     WholeFile,
     /// The log has a mark for the snapshot, and marks are written only for durable snapshots.
-    #[error("the log marks it, which it does only once it is durable")]
+    #[error("the log marks a snapshot only after its file is durable")]
     Marked,
     /// An earlier open found the damage and recorded it in the log.
-    #[error("an open found it, and the log says so since then")]
+    #[error("an earlier open found the damage and recorded it in the log")]
     Noted,
 }
 

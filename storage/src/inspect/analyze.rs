@@ -22,7 +22,7 @@ use crate::{
     inspect::{
         chain::ChainScan,
         contribution::{Contribution, LiveRange, first_missing_range, live_ranges},
-        finding::{Code, Finding, Severity, Trouble},
+        finding::{Code, Finding, ReadFailure, Severity},
         prefetch::ScannedSegment,
         report::{Condition, Contents, Role, SegmentReport, Summary, VerifyReport},
     },
@@ -341,7 +341,7 @@ impl<'a> Analyzer<'a> {
         for name in &self.inventory.irregular {
             let file = root.join(name);
             let message = format!("{}: not a regular file", file.display());
-            self.report.troubles.push(Trouble::Io { file, message });
+            self.report.troubles.push(ReadFailure::Io { file, message });
         }
     }
 

@@ -13,7 +13,7 @@ use crate::{
     fs::{Access, Dir, Fs},
     group::index::load::read_sealed_end,
     inspect::{
-        finding::{Code, Finding, Severity, Trouble},
+        finding::{Code, Finding, ReadFailure, Severity},
         prefetch::{ScanJob, ScanResult, ScannedSegment, with_prefetch},
     },
     layout::{SegmentId, index_name},
@@ -36,7 +36,7 @@ pub(crate) struct SegmentHeaders {
     files: BTreeMap<SegmentId, u64>,
     pub(crate) valid: BTreeMap<SegmentId, (SegmentHeader, u64)>,
     pub(crate) findings: BTreeMap<SegmentId, Finding>,
-    pub(crate) troubles: Vec<Trouble>,
+    pub(crate) troubles: Vec<ReadFailure>,
     /// The id of the newest segment file, whether or not it is readable.
     pub(crate) newest: SegmentId,
 }
@@ -62,7 +62,7 @@ impl SegmentHeaders {
                 }
                 // Removed since the directory was listed: if the chain needs it, it is missing.
                 Err(e) if e.is_not_found() => {}
-                Err(e) => headers.troubles.push(Trouble::new(path, e)),
+                Err(e) => headers.troubles.push(ReadFailure::new(path, e)),
             }
         }
         headers
@@ -93,7 +93,7 @@ pub(crate) struct ChainScan<'a> {
     /// See [`ChainWalk::foreign`].
     pub(super) foreign: Vec<SegmentId>,
     pub(crate) findings: Vec<Finding>,
-    pub(crate) troubles: Vec<Trouble>,
+    pub(crate) troubles: Vec<ReadFailure>,
 }
 
 /// A segment that is lost, or whose last batches are. `analyze` decides which groups need them.
@@ -165,7 +165,7 @@ impl<'a> ChainScan<'a> {
             }
             // The segment was deleted by a trim after its header was read.
             e if e.is_not_found() => {}
-            e => self.troubles.push(Trouble::new(path, e)),
+            e => self.troubles.push(ReadFailure::new(path, e)),
         }
     }
 

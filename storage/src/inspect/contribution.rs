@@ -162,13 +162,13 @@ pub(crate) fn first_missing_range(
 mod tests {
     use super::*;
 
-    fn contribution(begins: u64, next: u64, cut: Option<u64>) -> Contribution {
+    fn contribution(begins: u64, next: u64, truncation: Option<u64>) -> Contribution {
         let contents = Contents { entries: 40, bytes: 400, ..Contents::default() };
         let begins = Some((1, begins));
         Contribution {
             initial_range: begins,
             next: Some(next),
-            lowest_truncation: cut,
+            lowest_truncation: truncation,
             contents,
             ..Contribution::default()
         }

@@ -22,7 +22,7 @@ use crate::{
     fs::Fs,
     hard_state::HardState,
     inspect::{
-        finding::{Code, Finding, Trouble},
+        finding::{Code, Finding, ReadFailure},
         report::{Role, SegmentReport, VerifyReport},
         verify::{VerifyOptions, verify},
     },
@@ -142,7 +142,7 @@ pub enum ChangeRow {
 /// One row of a dump.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
-pub enum Row<'a> {
+pub enum DumpRow<'a> {
     /// A batch.
     Batch(BatchRow),
     /// A change: the segment, the offset of its batch, and the change itself.
@@ -179,7 +179,7 @@ pub struct EntryRow<'a> {
 pub fn dump(
     fs: &dyn Fs,
     options: &DumpOptions,
-    each: &mut dyn FnMut(Row<'_>) -> ControlFlow<()>,
+    each: &mut dyn FnMut(DumpRow<'_>) -> ControlFlow<()>,
 ) -> Result<VerifyReport> {
     dump_to(fs, options, each).map(|(report, _)| report)
 }
@@ -188,7 +188,7 @@ pub fn dump(
 fn dump_to(
     fs: &dyn Fs,
     options: &DumpOptions,
-    each: &mut dyn FnMut(Row<'_>) -> ControlFlow<()>,
+    each: &mut dyn FnMut(DumpRow<'_>) -> ControlFlow<()>,
 ) -> Result<(VerifyReport, Option<ResumePoint>)> {
     let mut position = None;
     let quick = VerifyOptions::new().quick(true).group(options.group);
@@ -207,7 +207,7 @@ fn dump_to(
         while flow.is_continue()
             && let Some(finding) = lost_files.next_if(|finding| finding.file <= segment.file)
         {
-            flow = (emitter.each)(Row::Damage(finding.clone()));
+            flow = (emitter.each)(DumpRow::Damage(finding.clone()));
         }
         if flow.is_break() || segment.role == Role::Unreadable {
             continue;
@@ -216,11 +216,11 @@ fn dump_to(
             Ok((next, stopped)) => (flow, position) = (next, Some(stopped)),
             // The segment was deleted by a trim after the directory was listed.
             Err(e) if e.is_not_found() => position = None,
-            Err(e) => troubles.push(Trouble::new(segment.file.clone(), e)),
+            Err(e) => troubles.push(ReadFailure::new(segment.file.clone(), e)),
         }
     }
     if flow.is_continue() {
-        flow = lost_files.try_for_each(|finding| (emitter.each)(Row::Damage(finding.clone())));
+        flow = lost_files.try_for_each(|finding| (emitter.each)(DumpRow::Damage(finding.clone())));
     }
     let mut damage = emitter.damage;
     damage.retain(|finding| !report.findings.iter().any(|known| known.is_same(finding)));
@@ -260,7 +260,7 @@ struct ResumePoint {
 struct RowEmitter<'a, 'e> {
     options: &'a DumpOptions,
     group: GroupNumber,
-    each: &'a mut (dyn FnMut(Row<'_>) -> ControlFlow<()> + 'e),
+    each: &'a mut (dyn FnMut(DumpRow<'_>) -> ControlFlow<()> + 'e),
     /// The first damage rows that were emitted.
     damage: Vec<Finding>,
 }
@@ -333,11 +333,11 @@ impl RowEmitter<'_, '_> {
         if self.damage.len() < DAMAGE_MAX {
             self.damage.push(finding.clone());
         }
-        (self.each)(Row::Damage(finding))
+        (self.each)(DumpRow::Damage(finding))
     }
 
     /// Emits a batch or change row, unless an entry filter is set.
-    fn emit_unfiltered(&mut self, row: Row<'_>) -> ControlFlow<()> {
+    fn emit_unfiltered(&mut self, row: DumpRow<'_>) -> ControlFlow<()> {
         if self.options.is_filtered() { ControlFlow::Continue(()) } else { (self.each)(row) }
     }
 
@@ -347,7 +347,7 @@ impl RowEmitter<'_, '_> {
             (false, true) => BatchKind::Marker,
             (false, false) => BatchKind::Batch,
         };
-        self.emit_unfiltered(Row::Batch(BatchRow {
+        self.emit_unfiltered(DumpRow::Batch(BatchRow {
             kind,
             segment,
             offset: at.offset,
@@ -364,7 +364,7 @@ impl RowEmitter<'_, '_> {
         at: &FoundBatch,
         change: ChangeRow,
     ) -> ControlFlow<()> {
-        self.emit_unfiltered(Row::Change(segment, at.offset, change))
+        self.emit_unfiltered(DumpRow::Change(segment, at.offset, change))
     }
 
     fn sections(&mut self, file: &SegmentFile, at: &FoundBatch, bytes: &[u8]) -> ControlFlow<()> {
@@ -377,7 +377,13 @@ impl RowEmitter<'_, '_> {
                         let (body, crc) = run.payload(i);
                         let payload = bytes.get(body).unwrap_or_default();
                         let sound = at.is_payload_valid(payload, crc);
-                        (self.each)(Row::Entry(EntryRow { id, segment, offset, payload, sound }))?;
+                        (self.each)(DumpRow::Entry(EntryRow {
+                            id,
+                            segment,
+                            offset,
+                            payload,
+                            sound,
+                        }))?;
                     }
                 }
             } else if let Some(change) = ChangeRow::of(section) {

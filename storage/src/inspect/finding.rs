@@ -49,26 +49,26 @@ macro_rules! codes {
 codes! {
     W101 "unproven tail": "A torn write, or a corrupt last batch not known to be durable.";
     W102 "marker missing": "Only a marker is missing; the batches after it are intact.";
-    W103 "leftover": "A stale temporary file or an obsolete file.";
-    W104 "index file": "An index file is missing or corrupt and will be rebuilt.";
-    W105 "damage that no longer counts": "Damage to padding or to obsolete data.";
+    W103 "obsolete file": "A stale temporary file or an obsolete file.";
+    W104 "unusable index file": "An index file is missing or corrupt and will be rebuilt.";
+    W105 "harmless damage": "Damage to padding or to data that no usable group needs.";
     W106 "corrupt group": "An open marked a group as corrupt, which lasts until its removal.";
-    W201 "head CRC": "The header of a durable batch fails its checksum.";
+    W201 "batch header CRC": "The header of a durable batch fails its checksum.";
     W202 "payload CRC": "A durable payload fails its checksum; the entry's id is known.";
     W203 "length out of bounds": "A batch length exceeds the file or the batch size limit.";
-    W204 "unknown section": "A batch has a valid checksum but malformed contents.";
+    W204 "malformed batch": "A batch has a valid checksum but malformed contents.";
     W205 "sequence gap": "A valid batch has an unexpected sequence number.";
     W301 "missing segment": "A segment that the log needs is missing.";
     W302 "predecessor mismatch": "A segment does not match its successor's record of it.";
     W303 "foreign log id": "The file belongs to another log.";
-    W304 "segment header": "A copy of a segment header is corrupt, or the copies differ.";
+    W304 "corrupt segment header": "A copy of a segment header is corrupt, or the copies differ.";
     W401 "index gap": "Entry indexes are not consecutive.";
-    W402 "term goes back": "An entry has a lower term than the one before it.";
+    W402 "decreasing term": "An entry has a lower term than the one before it.";
     W403 "commit past the end": "The commit index lies beyond the last entry.";
     W404 "hard state older than an entry": "The term of the hard state is below an entry's.";
     W501 "snapshot CRC": "A snapshot file fails its checksum.";
-    W502 "mark without file": "The file of the marked snapshot is missing.";
-    W503 "no trailer": "A snapshot file is truncated and has no valid trailer.";
+    W502 "missing snapshot": "The file of the marked snapshot is missing.";
+    W503 "truncated snapshot": "A snapshot file is truncated and has no valid trailer.";
     W504 "gap between snapshot and log": "Entries between the snapshot and the log are missing.";
     W601 "replicas differ below commit": "Replicas differ at an index that both committed.";
     W602 "replicas differ above commit": "Replicas differ at an index not committed by both.";
@@ -136,7 +136,7 @@ pub struct Finding {
     pub evidence: Option<Evidence>,
     /// A human-readable description of this instance. The wording may change between releases.
     pub detail: String,
-    /// The keys of the affected groups in a multi-group store, if known. `None` stands for the
+    /// The keys of the affected groups in a multi-group store, if known. `None` means the
     /// default log (group 0).
     pub groups: Vec<Option<u64>>,
     /// The numbers of the affected groups. Unlike `groups`, this is also set for a single log.
@@ -338,7 +338,7 @@ impl fmt::Display for Finding {
 /// An error that prevented a file from being inspected.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
-pub enum Trouble {
+pub enum ReadFailure {
     /// An I/O error. The rest of the file was not inspected.
     Io {
         /// The affected file or directory.
@@ -357,7 +357,7 @@ pub enum Trouble {
     },
 }
 
-impl Trouble {
+impl ReadFailure {
     /// Converts an error that occurred while reading `file`.
     pub(crate) fn new(file: PathBuf, error: Error) -> Self {
         match error {
@@ -376,7 +376,7 @@ impl Trouble {
     }
 }
 
-impl fmt::Display for Trouble {
+impl fmt::Display for ReadFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Io { message, .. } => f.write_str(message),

@@ -109,7 +109,7 @@ pub fn hex(fs: &dyn Fs, segment: SegmentId, offset: Option<u64>) -> Result<Vec<F
 fn header(copy: &[u8], base: u64) -> Vec<Field> {
     let mut at = FieldCollector { bytes: copy, offset: base, out: Vec::new() };
     at.out.push(Field::title(base, format!("segment header, copy {}", base / PAGE + 1)));
-    let sound = copy.get(..HEADER_LEN).map(|copy| crc32fast::hash(&copy[..128]));
+    let computed = copy.get(..HEADER_LEN).map(|copy| crc32fast::hash(&copy[..128]));
     let magic = copy.get(..8) == Some(&SEGMENT_MAGIC);
     at.raw(8, "magic", if magic { Good::Yes } else { Good::No });
     at.number(2, "format major");
@@ -126,10 +126,10 @@ fn header(copy: &[u8], base: u64) -> Vec<Field> {
     at.number(8, "batch_max");
     at.number(8, "predecessor: segment id");
     at.secret(8, "predecessor: salt");
-    at.place(8, "predecessor: P");
+    at.offset_field(8, "predecessor: P");
     at.number(8, "predecessor: sequence");
-    at.place(8, "born_end");
-    at.crc("CRC of bytes 0..128", sound);
+    at.offset_field(8, "born_end");
+    at.crc("CRC of bytes 0..128", computed);
     at.number(4, "reserved");
     at.out
 }
@@ -149,11 +149,11 @@ impl<'a> FieldCollector<'a> {
         front
     }
 
-    fn push(&mut self, len: usize, name: &str, says: impl FnOnce(&[u8]) -> (String, Good)) {
+    fn push(&mut self, len: usize, name: &str, describe: impl FnOnce(&[u8]) -> (String, Good)) {
         let offset = self.offset;
         let bytes = self.take(len);
         let (says, good) =
-            if bytes.len() < len { ("cut off".to_owned(), Good::No) } else { says(bytes) };
+            if bytes.len() < len { ("cut off".to_owned(), Good::No) } else { describe(bytes) };
         let shown = bytes.get(..16).unwrap_or(bytes).to_vec();
         let name = name.to_owned();
         self.out.push(Field { offset, len: bytes.len() as u64, bytes: shown, name, says, good });
@@ -179,7 +179,7 @@ impl<'a> FieldCollector<'a> {
         value
     }
 
-    fn place(&mut self, len: usize, name: &str) -> u64 {
+    fn offset_field(&mut self, len: usize, name: &str) -> u64 {
         let value = read_le(self.bytes.get(..len).unwrap_or_default());
         self.push(len, name, |_| (format!("{value:#x}"), Good::Unknown));
         value
@@ -207,8 +207,8 @@ fn read_le(bytes: &[u8]) -> u64 {
 
 /// Reads up to `len` bytes at `offset`, stopping at the end of the file.
 fn read(file: &dyn File, offset: u64, len: usize) -> std::io::Result<Vec<u8>> {
-    let there = file.len()?.saturating_sub(offset);
-    let mut bytes = vec![0; usize::try_from(there).unwrap_or(usize::MAX).min(len)];
+    let available = file.len()?.saturating_sub(offset);
+    let mut bytes = vec![0; usize::try_from(available).unwrap_or(usize::MAX).min(len)];
     let got = read_full(file, &mut bytes, offset)?;
     bytes.truncate(got);
     Ok(bytes)

@@ -41,10 +41,14 @@ mod verify;
 
 pub use crate::directory::{Inventory, look};
 
+// The names under which these types were released.
+#[doc(hidden)]
+pub use self::{dump::DumpRow as Row, finding::ReadFailure as Trouble};
+
 pub use self::{
     diff::{Broken, DiffReport, Difference, REPLICAS_MAX, Replica, diff, diff_of_group},
-    dump::{BatchKind, BatchRow, ChangeRow, DumpOptions, EntryRow, Row, dump, follow},
-    finding::{Code, Finding, Severity, Trouble},
+    dump::{BatchKind, BatchRow, ChangeRow, DumpOptions, DumpRow, EntryRow, dump, follow},
+    finding::{Code, Finding, ReadFailure, Severity},
     hex::{Field, Good, hex},
     live_entries::{Live, LiveEntry, Window},
     report::{

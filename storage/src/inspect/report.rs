@@ -10,7 +10,7 @@ use crate::{
     entry::{EntryId, Index, LogId, Term},
     fs::LockState,
     hard_state::HardState,
-    inspect::finding::{Finding, Severity, Trouble},
+    inspect::finding::{Finding, ReadFailure, Severity},
     layout::SegmentId,
 };
 
@@ -237,7 +237,7 @@ pub struct VerifyReport {
     /// The number of findings that were dropped because there were too many.
     pub omitted: u64,
     /// The files that could not be read.
-    pub troubles: Vec<Trouble>,
+    pub troubles: Vec<ReadFailure>,
     /// The names of files in the directory that do not belong to the log.
     pub foreign: Vec<String>,
     /// The total size of the log's files, in bytes.
@@ -252,7 +252,7 @@ impl VerifyReport {
     /// Returns the overall result.
     #[must_use]
     pub fn outcome(&self) -> Outcome {
-        let newer = |trouble: &Trouble| matches!(trouble, Trouble::NewerFormat { .. });
+        let newer = |trouble: &ReadFailure| matches!(trouble, ReadFailure::NewerFormat { .. });
         if self.troubles.iter().any(newer) {
             Outcome::NewerFormat
         } else if self.count(Severity::Error) > 0 {

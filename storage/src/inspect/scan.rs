@@ -196,8 +196,8 @@ impl SegmentScan {
             );
         }
         for bad in payloads {
-            let own = changes.per_group().iter().filter(|group| group.number == bad.number);
-            let is_refill = own
+            let sections = changes.per_group().iter().filter(|group| group.number == bad.number);
+            let is_refill = sections
                 .flat_map(|group| group.changes.iter())
                 .any(|change| matches!(change, Change::Refill(_)));
             if let Some(log) = self.logs.get_mut(&bad.number) {

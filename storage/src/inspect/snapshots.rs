@@ -7,7 +7,7 @@ use crate::{
     error::{Damage, Error, Reason},
     fs::{Dir, Fs},
     inspect::{
-        finding::{Code, Finding, Severity, Trouble},
+        finding::{Code, Finding, ReadFailure, Severity},
         report::{SnapshotReport, VerifyReport},
     },
     layout::group_snapshot_name,
@@ -82,7 +82,7 @@ fn check_file(
         }
         // The file was deleted after the directory was listed.
         Err(e) if e.is_not_found() && !file.marked => {}
-        Err(e) => report.troubles.push(Trouble::new(path, e)),
+        Err(e) => report.troubles.push(ReadFailure::new(path, e)),
     }
 }
 

@@ -10,7 +10,7 @@ use crate::{
     error::Result,
     fs::Fs,
     inspect::{
-        dump::{BatchKind, ChangeRow, DumpOptions, Row, dump},
+        dump::{BatchKind, ChangeRow, DumpOptions, DumpRow, dump},
         report::VerifyReport,
     },
 };
@@ -95,12 +95,12 @@ pub fn stats_of_group(fs: &dyn Fs, group: Option<u64>) -> Result<(Stats, VerifyR
     let options = DumpOptions { group, ..DumpOptions::default() };
     let report = dump(fs, &options, &mut |row| {
         match row {
-            Row::Batch(batch) => {
+            DumpRow::Batch(batch) => {
                 kind = batch.kind;
                 stats.kinds.entry(batch.kind.name()).or_default().add(batch.len);
             }
             // Changes in State and markers only repeat earlier batches, so they are not counted.
-            Row::Change(_, _, change) if kind == BatchKind::Batch => {
+            DumpRow::Change(_, _, change) if kind == BatchKind::Batch => {
                 let drops = match change {
                     ChangeRow::TruncateFrom(from) => Some(from),
                     ChangeRow::Reset(first) => Some(first),
@@ -112,15 +112,15 @@ pub fn stats_of_group(fs: &dyn Fs, group: Option<u64>) -> Result<(Stats, VerifyR
                 }
                 stats.kinds.entry(change.name()).or_default().add(0);
             }
-            Row::Change(..) => {}
-            Row::Entry(entry) => {
+            DumpRow::Change(..) => {}
+            DumpRow::Entry(entry) => {
                 let len = entry.payload.len() as u64;
                 stats.kinds.entry("entry").or_default().add(len);
                 stats.sizes.entry(u64::BITS - len.leading_zeros()).or_default().add(len);
                 stats.term(entry.id.term, len);
                 next = Some(entry.id.index.saturating_add(1));
             }
-            Row::Damage(_) => stats.damage += 1,
+            DumpRow::Damage(_) => stats.damage += 1,
         }
         ControlFlow::Continue(())
     })?;
@@ -146,7 +146,7 @@ impl VerifyReport {
     pub fn freed_by_trim(&self, first: Index) -> (usize, u64) {
         // Find the newest segment that starts at or before `first`. All older ones would be freed.
         let newest = self.segments.iter().rposition(|s| s.begins.is_some_and(|b| b <= first));
-        let gone = &self.segments[..newest.unwrap_or(0)];
-        (gone.len(), gone.iter().map(|segment| segment.len).sum())
+        let freed = &self.segments[..newest.unwrap_or(0)];
+        (freed.len(), freed.iter().map(|segment| segment.len).sum())
     }
 }

@@ -40,7 +40,7 @@ fn healthy(seed: u64) -> SimFs {
     fs
 }
 
-fn look_at(fs: &dyn Fs) -> VerifyReport {
+fn verify_fully(fs: &dyn Fs) -> VerifyReport {
     verify(fs, VerifyOptions::new(), &mut |_| {}).expect("a log")
 }
 
@@ -78,7 +78,7 @@ fn a_healthy_log_is_clean_and_its_rows_add_up() {
 fn quick_verification_agrees_with_full_and_scans_only_the_newest_segment() {
     let fs = healthy(2);
     let quick = verify(&fs, VerifyOptions::new().quick(true), &mut |_| {}).expect("a log");
-    let full = look_at(&fs);
+    let full = verify_fully(&fs);
     assert_eq!(quick.outcome(), Outcome::Clean, "{quick}");
     assert_eq!(quick.summary.window, full.summary.window);
     assert_eq!(quick.summary.hard_state, full.summary.hard_state);
@@ -91,12 +91,12 @@ fn the_lock_is_reported_as_held_only_while_the_log_is_open() {
     let fs = SimFs::new(3);
     let mut log = Log::create_on(Arc::new(fs.clone()), options()).expect("creates");
     log.append(&entries(1..4, 1)).expect("appends");
-    let report = look_at(&fs);
+    let report = verify_fully(&fs);
     assert!(matches!(report.lock, LockState::Held(_)), "{:?}", report.lock);
     assert_eq!(report.outcome(), Outcome::Clean, "{:?}", report.findings);
     assert_eq!(report.summary.window, Some((1, 4)));
     drop(log);
-    assert_eq!(look_at(&fs).lock, LockState::Free);
+    assert_eq!(verify_fully(&fs).lock, LockState::Free);
 }
 
 #[test]

@@ -13,7 +13,7 @@ use crate::{
     inspect::{
         analyze::Analyzer,
         chain::{ChainScan, SegmentHeaders},
-        finding::{Severity, Trouble},
+        finding::{ReadFailure, Severity},
         prefetch::ScannedSegment,
         report::VerifyReport,
         snapshots,
@@ -156,7 +156,7 @@ fn confirmed(before: &VerifyReport, mut again: VerifyReport) -> VerifyReport {
             || before.findings.iter().any(|older| older.is_same(finding))
     });
     again.troubles.retain(|trouble| {
-        let (Trouble::Io { file, .. } | Trouble::NewerFormat { file, .. }) = trouble;
+        let (ReadFailure::Io { file, .. } | ReadFailure::NewerFormat { file, .. }) = trouble;
         before.troubles.iter().any(|older| older.concerns(file))
     });
     again

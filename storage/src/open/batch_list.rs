@@ -48,7 +48,7 @@ pub(crate) struct BatchList {
     expected: ExpectedBatch,
 }
 
-/// A plain append that matches the prediction. A `count` of 0 stands for the next of `others`.
+/// A plain append that matches the prediction. A `count` of 0 refers to the next of `others`.
 #[derive(Clone, Copy, Debug)]
 struct PackedBatch {
     offset: u32,
@@ -67,7 +67,7 @@ struct ExpectedBatch {
 }
 
 impl BatchRecord {
-    /// Returns a record that stands for State or a gap.
+    /// Returns the record for State or a gap.
     pub(crate) const fn placeholder(offset: u64, end: u64, seq: u64) -> Self {
         Self { offset, end, seq, marker: false, changes: None }
     }

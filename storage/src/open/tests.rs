@@ -124,7 +124,7 @@ fn replacing_the_newest_segment_preserves_its_changes() {
     log.trim_tail(30).expect("truncates");
     log.append(&[Entry::new(30, 2, "another")]).expect("appends");
     log.trim_prefix(10).expect("trims");
-    log.save_meta(3, Class::Promise, b"vow").expect("saves");
+    log.save_meta(3, Class::Promise, b"promise").expect("saves");
     log.save_meta(4, Class::Ordered, b"slot").expect("saves");
     drop(log);
     for _ in 0..3 {
@@ -132,7 +132,7 @@ fn replacing_the_newest_segment_preserves_its_changes() {
         assert_eq!((log.first_log_index(), log.next_log_index()), (10, 31), "{report}");
         assert_eq!(log.at(29).expect("there"), entries[28]);
         assert_eq!(log.at(30).expect("there"), Entry::new(30, 2, "another"));
-        assert_eq!((log.meta(3), log.meta(4)), (Some("vow".into()), Some("slot".into())));
+        assert_eq!((log.meta(3), log.meta(4)), (Some("promise".into()), Some("slot".into())));
         assert_eq!(segments(&fs), before);
     }
 }

@@ -47,7 +47,7 @@ impl SegmentFile {
     pub(crate) fn open(fs: &dyn Fs, id: SegmentId) -> Result<Self> {
         let found = Self::open_any(fs, id)?;
         if found.header.groups {
-            return Err(newer(&found.path, (FORMAT_MAJOR, FORMAT_MINOR), GROUPS));
+            return Err(newer(&found.path, FORMAT_MAJOR, FORMAT_MINOR, GROUPS));
         }
         Ok(found)
     }
@@ -70,7 +70,7 @@ impl SegmentFile {
         let header = SegmentHeader::decode(&front[..read]).map_err(|bad| match bad {
             HeaderError::Both => corrupt(Reason::Header, Evidence::BornEnd(BATCHES_OFFSET)),
             HeaderError::Differ => corrupt(Reason::HeaderCopiesDiffer, Evidence::Chain),
-            HeaderError::Newer { major, minor, incompat } => newer(&path, (major, minor), incompat),
+            HeaderError::Newer { major, minor, incompat } => newer(&path, major, minor, incompat),
         })?;
         if header.id != id {
             return Err(corrupt(Reason::Header, Evidence::Chain));
@@ -173,7 +173,7 @@ impl crate::batch::groups::rows::DecodedState {
 }
 
 /// Returns the error for a segment whose version or features this reader does not support.
-fn newer(path: &Path, (major, minor): (u16, u16), features: u64) -> Error {
+fn newer(path: &Path, major: u16, minor: u16, features: u64) -> Error {
     Error::NewerFormat {
         path: path.to_path_buf(),
         found: format!("{major}.{minor} (features {features:#x})"),

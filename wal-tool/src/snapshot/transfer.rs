@@ -69,7 +69,7 @@ pub(super) struct ImportArgs {
 
 pub(super) fn export(args: &ExportArgs, out: &mut Out) -> CommandResult {
     let catalog = SnapshotCatalog::open(&args.dir, args.selector)?;
-    let info = catalog.find((&args.dir, args.index))?;
+    let info = catalog.find(&args.dir, args.index)?;
     let mut reader = catalog.store.open(info.id)?;
     match args.output {
         Some(_) => out.spinner("exporting"),
@@ -91,7 +91,7 @@ pub(super) fn export(args: &ExportArgs, out: &mut Out) -> CommandResult {
         to.flush()?;
         drop(to);
     } else {
-        lines(&mut reader, export::Lines::new(to))?;
+        lines(&mut reader, export::LineWriter::new(to))?;
     }
     if let Some(file) = file {
         file.commit()?;
@@ -99,7 +99,7 @@ pub(super) fn export(args: &ExportArgs, out: &mut Out) -> CommandResult {
     Ok(CLEAN)
 }
 
-fn lines(reader: &mut SnapshotReader, mut lines: export::Lines<'_>) -> Result<(), Failure> {
+fn lines(reader: &mut SnapshotReader, mut lines: export::LineWriter<'_>) -> Result<(), Failure> {
     lines.object(&json!({
         "schema": "wal-tool.snapshot.export/1",
         "row": "header",
@@ -304,7 +304,7 @@ fn copy(
     if row["row"] != "snapshot" {
         return Err(lines.invalid("the snapshot is missing"));
     }
-    let writer = import::pieces(lines, &row, (store, id))?;
+    let writer = import::pieces(lines, &row, store, id)?;
     let end: Value = lines.next()?;
     lines.check_end(&end, None)?;
     Ok(writer.commit()?)

@@ -293,7 +293,7 @@ pub(crate) fn many_corrupt() -> SimFs {
     let mut options_of = inspect::DumpOptions::default();
     options_of.group = Some(7);
     inspect::dump(&disk, &options_of, &mut |row| {
-        if let inspect::Row::Entry(entry) = row {
+        if let inspect::DumpRow::Entry(entry) = row {
             last = Some((entry.segment, entry.offset));
         }
         std::ops::ControlFlow::Continue(())

@@ -8,7 +8,7 @@
 
 use std::ops::ControlFlow;
 
-use super::{DumpOptions, ResumePoint, Row, RowEmitter, dump_to};
+use super::{DumpOptions, DumpRow, ResumePoint, RowEmitter, dump_to};
 use crate::{
     directory::look,
     error::Result,
@@ -30,7 +30,7 @@ use crate::{
 pub fn follow(
     fs: &dyn Fs,
     options: &DumpOptions,
-    each: &mut dyn FnMut(Row<'_>) -> ControlFlow<()>,
+    each: &mut dyn FnMut(DumpRow<'_>) -> ControlFlow<()>,
     wait: &mut dyn FnMut() -> ControlFlow<()>,
 ) -> Result<()> {
     let (report, position) = dump_to(fs, options, each)?;

@@ -73,7 +73,7 @@ pub(super) fn fields(
         let rest = usize::try_from(left).unwrap_or(usize::MAX);
         at.push(rest, "no section", |_| (String::new(), Good::No));
     }
-    for Body { name, len, crc } in bodies {
+    for DeclaredBody { name, len, crc } in bodies {
         let len = usize::try_from(len).unwrap_or(usize::MAX);
         at.push(len, &name, |bytes| {
             let found = crc32fast::hash(bytes);
@@ -92,7 +92,7 @@ pub(super) fn fields(
 }
 
 /// A payload or slot value declared by a section.
-struct Body {
+struct DeclaredBody {
     name: String,
     len: u64,
     crc: u32,
@@ -100,7 +100,12 @@ struct Body {
 
 /// Annotates one section of at most `left` bytes. Returns the number of bytes consumed.
 /// `link_name` labels the last field of its header, which only the multi-group format uses.
-fn section(at: &mut FieldCollector<'_>, left: u64, link_name: &str, bodies: &mut Vec<Body>) -> u64 {
+fn section(
+    at: &mut FieldCollector<'_>,
+    left: u64,
+    link_name: &str,
+    bodies: &mut Vec<DeclaredBody>,
+) -> u64 {
     let begins = at.offset;
     let number = |at: &FieldCollector<'_>, from: usize, len: usize| {
         read_le(at.bytes.get(from..from + len).unwrap_or_default())
@@ -151,7 +156,7 @@ fn kind_name(kind: u16) -> &'static str {
     }
 }
 
-fn contents(at: &mut FieldCollector<'_>, kind: u16, bodies: &mut Vec<Body>) {
+fn contents(at: &mut FieldCollector<'_>, kind: u16, bodies: &mut Vec<DeclaredBody>) {
     match kind {
         kind::ENTRIES | kind::REWRITE => entries(at, bodies),
         kind::CREATE => {
@@ -182,7 +187,11 @@ fn contents(at: &mut FieldCollector<'_>, kind: u16, bodies: &mut Vec<Body>) {
             let crc = at.number(4, "CRC");
             let len = at.number(4, "length");
             let crc = u32::try_from(crc).unwrap_or(0);
-            bodies.push(Body { name: format!("{}, its bytes", entry_name(index)), len, crc });
+            bodies.push(DeclaredBody {
+                name: format!("{}, its bytes", entry_name(index)),
+                len,
+                crc,
+            });
         }
         kind::STATE => state(at, bodies),
         _ => {}
@@ -217,16 +226,16 @@ fn mark(at: &mut FieldCollector<'_>) {
     at.number(4, "reserved");
 }
 
-fn slot(at: &mut FieldCollector<'_>, bodies: &mut Vec<Body>) {
+fn slot(at: &mut FieldCollector<'_>, bodies: &mut Vec<DeclaredBody>) {
     let key = at.number(8, "key");
     at.number(4, "class (1 is a promise)");
     let crc = u32::try_from(at.number(4, "CRC")).unwrap_or(0);
     let len = at.number(4, "length");
     at.number(4, "reserved");
-    bodies.push(Body { name: format!("slot {key}, its value"), len, crc });
+    bodies.push(DeclaredBody { name: format!("slot {key}, its value"), len, crc });
 }
 
-fn entries(at: &mut FieldCollector<'_>, bodies: &mut Vec<Body>) {
+fn entries(at: &mut FieldCollector<'_>, bodies: &mut Vec<DeclaredBody>) {
     let first = id(at);
     let count = at.number(4, "count");
     at.number(4, "codec");
@@ -240,12 +249,12 @@ fn entries(at: &mut FieldCollector<'_>, bodies: &mut Vec<Body>) {
         let crc = u32::try_from(read_le(at.bytes.get(..4).unwrap_or_default())).unwrap_or(0);
         at.push(4, &format!("{name}: CRC"), |_| (format!("{crc:08x}"), Good::Unknown));
         let len = end.saturating_sub(begins);
-        bodies.push(Body { name: format!("{name}, its bytes"), len, crc });
+        bodies.push(DeclaredBody { name: format!("{name}, its bytes"), len, crc });
         begins = end;
     }
 }
 
-fn state(at: &mut FieldCollector<'_>, bodies: &mut Vec<Body>) {
+fn state(at: &mut FieldCollector<'_>, bodies: &mut Vec<DeclaredBody>) {
     for name in [
         "present, bits",
         "first index",

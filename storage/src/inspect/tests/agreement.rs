@@ -12,7 +12,7 @@ fn open(fs: &SimFs) -> crate::Result<RecoveryReport> {
 
 /// Asserts that verification and open agree. Returns the outcome and whether the log opens.
 fn compare(fs: &SimFs, what: &str) -> (Outcome, bool) {
-    let report = look_at(fs);
+    let report = verify_fully(fs);
     let quick = verify(fs, VerifyOptions::new().quick(true), &mut |_| {}).expect("a log");
     let outcome = report.outcome();
     let opened = open(&fs.kill_image());
@@ -144,7 +144,7 @@ fn verify_and_open_report_the_same_missing_markers() {
     }
     let mut markers = Vec::new();
     dump(&good, &DumpOptions::default(), &mut |row| {
-        if let Row::Batch(batch) = row
+        if let DumpRow::Batch(batch) = row
             && batch.kind == BatchKind::Marker
         {
             markers.push((batch.segment, batch.offset, batch.len));
@@ -152,9 +152,9 @@ fn verify_and_open_report_the_same_missing_markers() {
         std::ops::ControlFlow::Continue(())
     })
     .expect("dumps");
-    let top = markers.last().expect("many").0;
+    let newest = markers.last().expect("many").0;
     let mut told = [0; 2];
-    let chosen = |(at, marker): &(usize, (u64, u64, u64))| at % 3 == 0 || marker.0 == top;
+    let chosen = |(at, marker): &(usize, (u64, u64, u64))| at % 3 == 0 || marker.0 == newest;
     for (_, (segment, offset, len)) in markers.into_iter().enumerate().filter(chosen) {
         let fs = good.kill_image();
         fs.zero(Dir::Root, &segment_name(segment), offset..offset + len);
@@ -163,7 +163,7 @@ fn verify_and_open_report_the_same_missing_markers() {
         let report = open(&fs.kill_image());
         let missing = report.map(|report| report.missing_markers).unwrap_or_default();
         assert!(missing.iter().all(|m| m.file.ends_with(segment_name(segment))), "{what}");
-        told[usize::from(segment == top)] += missing.len();
+        told[usize::from(segment == newest)] += missing.len();
     }
     assert!(told.iter().all(|count| *count > 3), "{told:?}");
 }

@@ -17,7 +17,7 @@ fn corrupt_groups(report: &VerifyReport) -> BTreeMap<Option<u64>, bool> {
 }
 
 fn sealed_segments(fs: &SimFs) -> Vec<SegmentReport> {
-    look_at(fs).segments.into_iter().filter(|segment| segment.role == Role::Sealed).collect()
+    verify_fully(fs).segments.into_iter().filter(|segment| segment.role == Role::Sealed).collect()
 }
 
 fn edit_header(fs: &SimFs, id: u64, edit: impl FnOnce(&mut SegmentHeader)) {
@@ -30,8 +30,8 @@ fn edit_header(fs: &SimFs, id: u64, edit: impl FnOnce(&mut SegmentHeader)) {
     fs.write_file(Dir::Root, &segment_name(id), &bytes);
 }
 
-/// Returns a store in which group 0 is the default log and key `k` wrote only to segment `k + 1`,
-/// for keys 1 to 4. The default log wrote to all of these segments.
+/// Returns a store in which the group with key `k` wrote only to segment `k + 1`, for keys 1 to 4.
+/// The default log wrote to all of these segments.
 fn one_group_per_segment() -> SimFs {
     let fs = SimFs::new(6);
     let groups = Groups::create_on(Arc::new(fs.clone()), options()).expect("creates");
@@ -70,7 +70,7 @@ fn a_lost_segment_stops_the_same_groups_in_verify_and_open() {
                 let fs = good.kill_image();
                 damage(&fs, &segment);
                 let what = format!("store {store}, damage {kind} to segment {}", segment.id);
-                let (report, stopped) = (look_at(&fs), opened(&fs).expect("opens"));
+                let (report, stopped) = (verify_fully(&fs), opened(&fs).expect("opens"));
                 assert_eq!(corrupt_groups(&report), stopped, "{what}: {:#?}", report.findings);
                 let count = stopped.values().filter(|is_stopped| **is_stopped).count();
                 partly_stopped += usize::from((1..stopped.len()).contains(&count));
@@ -78,7 +78,7 @@ fn a_lost_segment_stops_the_same_groups_in_verify_and_open() {
                 // The open records the corruption, and must not spread it to other groups.
                 let (groups, _) = Groups::open_on(Arc::new(fs.clone()), options()).expect("opens");
                 groups.close().expect("closes");
-                let (report, stopped) = (look_at(&fs), opened(&fs).expect("opens"));
+                let (report, stopped) = (verify_fully(&fs), opened(&fs).expect("opens"));
                 let findings = &report.findings;
                 assert_eq!(corrupt_groups(&report), stopped, "{what}, reopened: {findings:#?}");
             }
@@ -94,12 +94,12 @@ fn a_lost_segment_is_harmless_once_no_usable_group_needs_it() {
     use crate::repair::{ApplyOptions, Ask, apply};
     let (fs, peer) = (one_group_per_segment(), one_group_per_segment());
     fs.remove_file(Dir::Root, &segment_name(3));
-    assert_eq!(look_at(&fs).groups[0].condition, Condition::Corrupt);
+    assert_eq!(verify_fully(&fs).groups[0].condition, Condition::Corrupt);
     let ask = Ask { replica: Some(&peer), ..Ask::default() };
     let how = ApplyOptions { options: options(), ..ApplyOptions::default() };
     apply(&(Arc::new(fs.clone()) as Arc<dyn Fs>), &ask, &how).expect("repairs");
 
-    let report = look_at(&fs);
+    let report = verify_fully(&fs);
     assert_eq!(report.count(Severity::Error), 0, "{:#?}", report.findings);
     assert_eq!(report.groups[0].condition, Condition::Whole);
     assert_eq!(report.summary.window, Some((1, 13)));
@@ -119,7 +119,7 @@ fn a_foreign_segment_outside_the_chain_is_an_error() {
     let foreign = healthy(8).read_file(Dir::Root, &segment_name(1)).expect("exists");
     fs.write_file(Dir::Root, &segment_name(1), &foreign);
 
-    let report = look_at(&fs);
+    let report = verify_fully(&fs);
     assert_eq!(codes(&report), [(Code::W303, Severity::Error)]);
     match Log::open_on(Arc::new(fs), options()) {
         Err(Error::Corrupt(damage)) => {
@@ -140,7 +140,7 @@ fn a_segment_that_names_itself_as_its_predecessor_ends_the_walk() {
         let (id, salt) = (header.id, header.salt);
         header.predecessor = Some(Predecessor { id, salt, sealed_len, last_seq });
     });
-    assert!(codes(&look_at(&fs)).contains(&(Code::W302, Severity::Error)));
+    assert!(codes(&verify_fully(&fs)).contains(&(Code::W302, Severity::Error)));
     let opened = Log::open_on(Arc::new(fs), options()).map(|(_, report)| report);
     assert!(matches!(opened, Err(Error::Corrupt(_))), "{opened:?}");
 }

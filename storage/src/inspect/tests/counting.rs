@@ -35,7 +35,7 @@ fn corrupt_payload(fs: &SimFs, index: u64) {
 fn finding_for(fs: &SimFs, index: u64) -> (Code, Severity) {
     let fs = fs.kill_image();
     corrupt_payload(&fs, index);
-    let report = look_at(&fs);
+    let report = verify_fully(&fs);
     let about = |finding: &&Finding| finding.indexes == Some((index, index));
     let found: Vec<&Finding> = report.findings.iter().filter(about).collect();
     assert_eq!(found.len(), 1, "{:?}", report.findings);
@@ -79,12 +79,12 @@ fn a_corrupt_payload_is_an_error_only_if_the_entry_is_live() {
 fn a_corrupt_payload_is_only_a_warning_after_a_refill() {
     let fs = written(|log| append(log, 1..21, 1));
     corrupt_payload(&fs, 7);
-    assert_eq!(codes(&look_at(&fs)), [LIVE]);
+    assert_eq!(codes(&verify_fully(&fs)), [LIVE]);
     let faulty = options().on_damage(OnDamage::Faulty);
     let (mut log, _) = Log::open_on(Arc::new(fs.clone()), faulty).expect("opens");
     log.refill(&entries(7..8, 1)[0]).expect("refills");
     log.close().expect("closes");
-    let report = look_at(&fs);
+    let report = verify_fully(&fs);
     assert_eq!(report.outcome(), Outcome::Heals, "{:?}", report.findings);
     assert!(codes(&report).contains(&DROPPED), "{:?}", report.findings);
 }
@@ -99,7 +99,7 @@ fn the_entry_at_the_commit_index_was_acknowledged_and_the_next_one_was_not() {
     for (index, acknowledged) in [(11, 1), (12, 1), (13, 0)] {
         let fs = fs.kill_image();
         corrupt_payload(&fs, index);
-        assert_eq!(look_at(&fs).acknowledged().count(), acknowledged, "{index}");
+        assert_eq!(verify_fully(&fs).acknowledged().count(), acknowledged, "{index}");
     }
 }
 
@@ -121,7 +121,7 @@ fn a_corrupt_snapshot_is_an_error_if_marked_and_a_warning_otherwise() {
         let fs = fs.kill_image();
         // The damage is in the payload, so only a full verification finds it.
         fs.flip_bit(Dir::Snapshots, &snapshot_name(index, 1), 1500, 0);
-        let report = look_at(&fs);
+        let report = verify_fully(&fs);
         let bad: Vec<Severity> = report
             .findings
             .iter()
@@ -134,7 +134,7 @@ fn a_corrupt_snapshot_is_an_error_if_marked_and_a_warning_otherwise() {
     }
     let fs = fs.kill_image();
     fs.remove_file(Dir::Snapshots, &snapshot_name(10, 1));
-    assert!(codes(&look_at(&fs)).contains(&(Code::W502, Severity::Error)));
+    assert!(codes(&verify_fully(&fs)).contains(&(Code::W502, Severity::Error)));
 }
 
 #[test]
@@ -152,7 +152,7 @@ fn files_outside_the_chain_are_reported_as_obsolete() {
     let bytes = old.read_file(Dir::Root, &segment_name(1)).expect("exists");
     fs.write_file(Dir::Root, &segment_name(1), &bytes);
     fs.write_file(Dir::Root, &index_name(77), b"of nothing");
-    let report = look_at(&fs);
+    let report = verify_fully(&fs);
     let left = |name: String| {
         report.findings.iter().any(|finding| {
             finding.code == Code::W103
@@ -172,7 +172,7 @@ fn files_outside_the_chain_are_reported_as_obsolete() {
 fn shown(fs: &SimFs, options: &DumpOptions) -> Vec<u64> {
     let mut indexes = Vec::new();
     dump(fs, options, &mut |row| {
-        if let Row::Entry(entry) = row {
+        if let DumpRow::Entry(entry) = row {
             indexes.push(entry.id.index);
         }
         ControlFlow::Continue(())
@@ -202,8 +202,8 @@ fn a_dump_applies_its_filters_and_reports_the_damage_it_finds() {
     let (mut bad, mut rows) = (Vec::new(), 0);
     let report = dump(&fs, &DumpOptions::default(), &mut |row| {
         match row {
-            Row::Entry(entry) if !entry.sound => bad.push(entry.id.index),
-            Row::Damage(_) => rows += 1,
+            DumpRow::Entry(entry) if !entry.sound => bad.push(entry.id.index),
+            DumpRow::Damage(_) => rows += 1,
             _ => {}
         }
         ControlFlow::Continue(())

@@ -27,13 +27,13 @@ fn opens(fs: &SimFs) -> Result<(), String> {
 fn a_corrupt_payload_names_its_entry_and_the_scan_continues() {
     let fs = healthy(10);
     let sealed = segments(&fs)[1];
-    let report = look_at(&fs);
+    let report = verify_fully(&fs);
     let (first, _) = report.segments[1].contents.expect("read").indexes.expect("entries");
     let index = first + 2;
     let at = find(&fs, sealed, format!("{index:0>300}").as_bytes(), 8192);
     flip(&fs, sealed, at + 7);
 
-    let report = look_at(&fs);
+    let report = verify_fully(&fs);
     assert_eq!(report.outcome(), Outcome::Damaged, "{report}");
     assert_eq!(codes(&report), [(Code::W202, Severity::Error)]);
     let finding = &report.findings[0];
@@ -50,14 +50,14 @@ fn a_corrupt_payload_names_its_entry_and_the_scan_continues() {
 fn a_corrupt_batch_header_names_the_lost_entries() {
     let fs = healthy(11);
     let sealed = segments(&fs)[1];
-    let report = look_at(&fs);
+    let report = verify_fully(&fs);
     let (first, _) = report.segments[1].contents.expect("read").indexes.expect("entries");
     // The second batch of the segment, which holds five entries.
     let body = find(&fs, sealed, format!("{:0>300}", first + 5).as_bytes(), 8192);
     let head = body - (40 + 16 + 32 + 5 * 8);
     flip(&fs, sealed, head + 17);
 
-    let report = look_at(&fs);
+    let report = verify_fully(&fs);
     assert_eq!(codes(&report), [(Code::W201, Severity::Error)], "{:?}", report.findings);
     let finding = &report.findings[0];
     assert_eq!(finding.offset, head);
@@ -79,7 +79,7 @@ fn a_torn_last_batch_is_no_damage_and_the_open_agrees() {
     let at = find(&fs, id, format!("{:0>300}", 8).as_bytes(), 8192);
     fs.zero(Dir::Root, &segment_name(id), at..at + 512);
 
-    let report = look_at(&fs);
+    let report = verify_fully(&fs);
     assert_eq!(codes(&report), [(Code::W101, Severity::Warning)], "{:?}", report.findings);
     assert_eq!(report.outcome(), Outcome::Heals);
     assert_eq!(report.summary.window, Some((1, 6)));
@@ -94,7 +94,7 @@ fn a_missing_segment_is_reported_and_older_segments_are_still_read() {
     let fs = healthy(13);
     let all = segments(&fs);
     fs.remove_file(Dir::Root, &segment_name(all[1]));
-    let report = look_at(&fs);
+    let report = verify_fully(&fs);
     assert!(codes(&report).contains(&(Code::W301, Severity::Error)), "{:?}", report.findings);
     let missing = report.findings.iter().find(|f| f.code == Code::W301).expect("found");
     assert_eq!(missing.file_name(), segment_name(all[1]));
@@ -108,7 +108,7 @@ fn a_missing_newest_segment_is_detected_by_its_predecessors_index_file() {
     let fs = healthy(14);
     let all = segments(&fs);
     fs.remove_file(Dir::Root, &segment_name(*all.last().expect("some")));
-    let report = look_at(&fs);
+    let report = verify_fully(&fs);
     assert!(codes(&report).contains(&(Code::W301, Severity::Error)), "{:?}", report.findings);
     assert!(opens(&fs).is_err());
 }
@@ -119,7 +119,7 @@ fn a_bad_or_missing_index_file_heals() {
     let all = segments(&fs);
     fs.flip_bit(Dir::Root, &index_name(all[0]), 40, 1);
     fs.remove_file(Dir::Root, &index_name(all[1]));
-    let report = look_at(&fs);
+    let report = verify_fully(&fs);
     let expected = [(Code::W104, Severity::Warning), (Code::W104, Severity::Warning)];
     assert_eq!(codes(&report), expected, "{:?}", report.findings);
     assert_eq!(report.outcome(), Outcome::Heals);
@@ -131,12 +131,12 @@ fn foreign_files_are_listed_and_temporary_files_are_deleted_on_open() {
     let fs = healthy(16);
     fs.write_file(Dir::Root, "notes.txt", b"remember the milk");
     fs.write_file(Dir::Tmp, "0-half.snap", b"half");
-    let report = look_at(&fs);
+    let report = verify_fully(&fs);
     assert_eq!(report.foreign, ["notes.txt"]);
     assert_eq!(codes(&report), [(Code::W103, Severity::Warning)]);
     assert_eq!(report.outcome(), Outcome::Heals);
     opens(&fs).expect("opens");
-    assert_eq!(look_at(&fs).count(Severity::Warning), 0);
+    assert_eq!(verify_fully(&fs).count(Severity::Warning), 0);
 }
 
 #[test]
@@ -150,7 +150,7 @@ fn a_newer_format_is_named_and_not_called_damage() {
         bytes[at + 128..at + 132].copy_from_slice(&crc.to_le_bytes());
     }
     fs.write_file(Dir::Root, &last, &bytes);
-    let report = look_at(&fs);
+    let report = verify_fully(&fs);
     assert_eq!(report.outcome(), Outcome::NewerFormat, "{report}");
     assert_eq!(report.outcome().code(), 7);
 }
@@ -160,10 +160,10 @@ fn one_bad_copy_of_a_header_is_a_warning_and_two_are_damage() {
     let fs = healthy(18);
     let id = *segments(&fs).last().expect("some");
     flip(&fs, id, 60);
-    assert_eq!(codes(&look_at(&fs)), [(Code::W304, Severity::Warning)]);
+    assert_eq!(codes(&verify_fully(&fs)), [(Code::W304, Severity::Warning)]);
     opens(&fs.kill_image()).expect("the other copy is used");
     flip(&fs, id, 4096 + 60);
-    let report = look_at(&fs);
+    let report = verify_fully(&fs);
     assert!(codes(&report).contains(&(Code::W304, Severity::Error)), "{:?}", report.findings);
     assert!(report.segments[0].contents.is_some(), "older segments are still read");
     assert!(opens(&fs).is_err());
@@ -174,7 +174,7 @@ fn a_corrupt_state_batch_is_an_error_and_later_batches_are_still_read() {
     let fs = healthy(19);
     let id = *segments(&fs).last().expect("some");
     flip(&fs, id, BATCHES_OFFSET + 20);
-    let report = look_at(&fs);
+    let report = verify_fully(&fs);
     assert_eq!(report.outcome(), Outcome::Damaged, "{report}");
     assert_eq!(report.summary.window, None);
     assert!(report.segments.last().expect("some").contents.expect("read").markers > 0);
@@ -186,7 +186,7 @@ fn an_unreadable_sector_is_reported_as_an_io_error() {
     let fs = healthy(20);
     let name = segment_name(segments(&fs)[0]);
     fs.make_unreadable(Dir::Root, &name, 20_000 / 512);
-    let report = look_at(&fs);
+    let report = verify_fully(&fs);
     assert_eq!(report.outcome(), Outcome::Unreadable, "{:?}", report.findings);
     assert_eq!(report.outcome().code(), 4);
     assert_eq!(report.troubles.len(), 1);
@@ -206,13 +206,13 @@ fn non_zero_padding_is_a_warning() {
         let zeros = bytes.iter().skip(usize::try_from(offset).expect("small")).take(100);
         assert!(zeros.copied().all(|byte| byte == 0), "{offset}");
         flip(&fs, top, offset);
-        let report = look_at(&fs);
+        let report = verify_fully(&fs);
         assert_eq!(codes(&report), [(Code::W105, Severity::Warning)], "{offset}");
         assert_eq!((report.findings[0].offset, report.findings[0].len), (offset, 1));
         assert_eq!(report.outcome(), Outcome::Heals);
         flip(&fs, top, offset);
     }
-    assert_eq!(look_at(&fs).outcome(), Outcome::Clean);
+    assert_eq!(verify_fully(&fs).outcome(), Outcome::Clean);
     flip(&fs, top, behind_state);
     opens(&fs).expect("open ignores padding");
 }

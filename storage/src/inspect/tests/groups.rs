@@ -6,17 +6,17 @@ use super::*;
 use crate::{Groups, fs::sim::Rng};
 
 /// The expected contents of each group by key: its first index, and each entry's term and payload.
-pub(super) type Model = BTreeMap<u64, (u64, Vec<(u64, String)>)>;
+pub(super) type ExpectedGroups = BTreeMap<u64, (u64, Vec<(u64, String)>)>;
 
 fn payload(key: u64, index: u64, term: u64) -> String {
     format!("{key} {index} {term} {}", "x".repeat(usize::try_from(index * 7 % 300).expect("small")))
 }
 
 /// Returns a closed store after a random workload that includes rewrites, with its expected state.
-pub(super) fn history(seed: u64) -> (SimFs, Model) {
+pub(super) fn history(seed: u64) -> (SimFs, ExpectedGroups) {
     let fs = SimFs::new(seed);
     let groups = Groups::create_on(Arc::new(fs.clone()), options()).expect("creates");
-    let (mut rng, mut model) = (Rng::new(seed), Model::new());
+    let (mut rng, mut model) = (Rng::new(seed), ExpectedGroups::new());
     let mut logs = BTreeMap::new();
     for key in [7, 0, 900, 8] {
         logs.insert(key, groups.add(key).expect("adds"));
@@ -25,19 +25,19 @@ pub(super) fn history(seed: u64) -> (SimFs, Model) {
     for round in 1..500_u64 {
         // Group 8 writes only at the start, so its entries pin old segments.
         let key = [7, 0, 900, if round < 40 { 8 } else { 7 }][rng.below(4)];
-        let (log, (first, held)) =
+        let (log, (first, stored)) =
             (logs.get_mut(&key).expect("the group exists"), model.get_mut(&key).expect("too"));
-        let next = *first + held.len() as u64;
+        let next = *first + stored.len() as u64;
         match rng.below(24) {
             0 => {
-                let from = next - (held.len() as u64).min(3);
+                let from = next - (stored.len() as u64).min(3);
                 log.truncate_from(from).expect("truncates");
-                held.truncate(usize::try_from(from - *first).expect("small"));
+                stored.truncate(usize::try_from(from - *first).expect("small"));
             }
             1 if key != 8 => {
-                let to = next - (held.len() as u64).min(5);
+                let to = next - (stored.len() as u64).min(5);
                 log.trim_prefix(to).expect("trims");
-                held.drain(..usize::try_from(to - *first).expect("small"));
+                stored.drain(..usize::try_from(to - *first).expect("small"));
                 *first = to;
             }
             2 => {
@@ -49,7 +49,7 @@ pub(super) fn history(seed: u64) -> (SimFs, Model) {
                 let term = 1 + round / 100;
                 let text = payload(key, next, term);
                 log.append(&[Entry::new(next, term, text.clone())]).expect("appends");
-                held.push((term, text));
+                stored.push((term, text));
             }
         }
         if round % 9 == 0 {
@@ -64,28 +64,28 @@ pub(super) fn history(seed: u64) -> (SimFs, Model) {
 fn window(fs: &SimFs, key: u64) -> (u64, Vec<(u64, String)>) {
     let window = Window::of_group(fs, Some(key)).expect("a group");
     let (first, _) = window.report().summary.window.expect("known");
-    let mut held = Vec::new();
+    let mut stored = Vec::new();
     window
         .entries(fs, 0..=u64::MAX, &mut |row| {
             let Live::Entry(entry) = row else { panic!("group {key}: {row:?}") };
             assert!(
-                entry.sound && entry.id.index == first + held.len() as u64,
+                entry.sound && entry.id.index == first + stored.len() as u64,
                 "group {key}: {entry:?}"
             );
-            held.push((entry.id.term, String::from_utf8_lossy(entry.payload).into_owned()));
+            stored.push((entry.id.term, String::from_utf8_lossy(entry.payload).into_owned()));
             ControlFlow::Continue(())
         })
         .expect("reads");
-    (first, held)
+    (first, stored)
 }
 
 #[test]
 fn every_group_is_healthy_and_holds_the_written_entries() {
-    let mut gone = 0;
+    let mut reclaimed = 0;
     for seed in 0..12 {
         let (fs, model) = history(seed);
         let (full, quick) =
-            (look_at(&fs), verify(&fs, VerifyOptions::new().quick(true), &mut |_| {}));
+            (verify_fully(&fs), verify(&fs, VerifyOptions::new().quick(true), &mut |_| {}));
         let quick = quick.expect("a log");
         for report in [&full, &quick] {
             assert_eq!(
@@ -98,27 +98,27 @@ fn every_group_is_healthy_and_holds_the_written_entries() {
             let windows = report.added().map(|group| (group.key.expect("added"), group.log.window));
             let wanted = model
                 .iter()
-                .map(|(&key, (first, held))| (key, Some((*first, first + held.len() as u64))));
+                .map(|(&key, (first, stored))| (key, Some((*first, first + stored.len() as u64))));
             assert_eq!(windows.collect::<BTreeMap<_, _>>(), wanted.collect(), "seed {seed}");
         }
-        for (&key, held) in &model {
-            assert_eq!(&window(&fs, key), held, "seed {seed}, group {key}");
+        for (&key, stored) in &model {
+            assert_eq!(&window(&fs, key), stored, "seed {seed}, group {key}");
         }
         let oldest = full.segments.first().expect("some").id;
         let needed = full.groups.iter().filter_map(|group| group.oldest).min();
         assert!(needed >= Some(oldest), "live entries are in existing segments");
-        gone += u64::from(oldest > 1);
+        reclaimed += u64::from(oldest > 1);
         let (groups, _) = Groups::open_on(Arc::new(fs.clone()), options()).expect("opens");
         assert_eq!(groups.list().len(), model.len());
     }
-    assert!(gone > 3, "segments were deleted in only {gone} histories");
+    assert!(reclaimed > 3, "segments were deleted in only {reclaimed} histories");
 }
 
 #[test]
 fn a_corrupt_payload_affects_only_its_group() {
     let (good, model) = history(3);
-    let (_, held) = &model[&900];
-    let needle = &held.last().expect("some").1;
+    let (_, stored) = &model[&900];
+    let needle = &stored.last().expect("some").1;
     let mut places = good.names(Dir::Root).into_iter().filter_map(|name| {
         let bytes = good.read_file(Dir::Root, &name)?;
         let at = bytes.windows(needle.len()).rposition(|window| window == needle.as_bytes())?;
@@ -126,14 +126,14 @@ fn a_corrupt_payload_affects_only_its_group() {
     });
     let (name, at) = places.next_back().expect("the payload is in a segment");
     good.flip_bit(Dir::Root, &name, at, 3);
-    let report = look_at(&good);
+    let report = verify_fully(&good);
     assert_eq!(report.outcome(), Outcome::Damaged);
     let errors: Vec<_> = report.findings.iter().filter(|f| f.severity == Severity::Error).collect();
     assert_eq!(errors.len(), 1, "{errors:#?}");
     assert_eq!((errors[0].code, &*errors[0].groups), (Code::W202, &[Some(900)][..]));
     for group in &report.groups {
-        let lacks = group.key == Some(900);
-        assert_eq!(group.condition, if lacks { Condition::Lacking } else { Condition::Whole });
+        let is_faulty = group.key == Some(900);
+        assert_eq!(group.condition, if is_faulty { Condition::Lacking } else { Condition::Whole });
     }
 }
 
@@ -151,13 +151,13 @@ fn a_missing_file_names_the_groups_that_it_held() {
     }
     drop(logs);
     groups.close().expect("closes");
-    let report = look_at(&fs);
+    let report = verify_fully(&fs);
     assert_eq!(report.outcome(), Outcome::Clean, "{:#?}", report.findings);
-    let held =
+    let stored =
         report.groups.iter().find(|group| group.key == Some(2)).and_then(|group| group.oldest);
-    fs.remove_file(Dir::Root, &segment_name(held.expect("it has entries")));
-    fs.remove_file(Dir::Root, &index_name(held.expect("it has entries")));
-    let report = look_at(&fs);
+    fs.remove_file(Dir::Root, &segment_name(stored.expect("it has entries")));
+    fs.remove_file(Dir::Root, &index_name(stored.expect("it has entries")));
+    let report = verify_fully(&fs);
     let missing =
         report.findings.iter().find(|finding| finding.code == Code::W301).expect("missing");
     assert_eq!(missing.groups, [Some(2)], "{:#?}", report.findings);
@@ -174,9 +174,10 @@ pub(super) fn opened(fs: &SimFs) -> Option<BTreeMap<Option<u64>, bool>> {
         Err(crate::Error::Corrupt(_)) => return None,
         Err(e) => panic!("{e}"),
     };
-    let own = report.groups.iter().any(|group| group.key.is_none() && group.damage.is_some());
+    let default_log =
+        report.groups.iter().any(|group| group.key.is_none() && group.damage.is_some());
     let list = groups.list().into_iter().map(|group| (Some(group.key), group.damage.is_some()));
-    Some(list.chain([(None, own)]).collect())
+    Some(list.chain([(None, default_log)]).collect())
 }
 
 /// Damages a random file and returns a description of the damage.
@@ -203,24 +204,26 @@ fn damage_randomly(fs: &SimFs, round: u64) -> String {
 #[test]
 fn verify_and_open_agree_on_which_groups_are_corrupt() {
     let rounds = std::env::var("HARDLOG_ROUNDS").map_or(60, |n| n.parse().expect("a number"));
-    let (mut stopped, mut refused, mut well) = (0, 0, 0);
+    let (mut stopped, mut refused, mut healthy) = (0, 0, 0);
     let good: Vec<SimFs> = (0..4).map(|seed| history(seed).0).collect();
     for round in 0..rounds {
         let fs = good[usize::try_from(round % 4).expect("small")].kill_image();
         let what = damage_randomly(&fs, round);
         let report = verify(&fs, VerifyOptions::new().quick(true), &mut |_| {}).expect("a log");
-        let told = || format!("{what}: {report}\n{:#?}", report.findings);
+        let details = || format!("{what}: {report}\n{:#?}", report.findings);
         let Some(opened) = opened(&fs) else {
             refused += 1;
-            assert_eq!(report.outcome(), Outcome::Damaged, "an open refuses all: {}", told());
+            assert_eq!(report.outcome(), Outcome::Damaged, "an open refuses all: {}", details());
             continue;
         };
         let corrupt = report.groups.iter().map(|g| (g.key, g.condition == Condition::Corrupt));
-        assert_eq!(corrupt.collect::<BTreeMap<_, _>>(), opened, "{}", told());
-        *if opened.values().any(|stopped| *stopped) { &mut stopped } else { &mut well } += 1;
+        assert_eq!(corrupt.collect::<BTreeMap<_, _>>(), opened, "{}", details());
+        *if opened.values().any(|stopped| *stopped) { &mut stopped } else { &mut healthy } += 1;
     }
-    println!("{rounds} rounds: {well} healthy, {stopped} with corrupt groups, {refused} refused");
-    assert!(stopped > rounds / 20 && well > rounds / 4, "{stopped} and {well} of {rounds}");
+    println!(
+        "{rounds} rounds: {healthy} healthy, {stopped} with corrupt groups, {refused} refused"
+    );
+    assert!(stopped > rounds / 20 && healthy > rounds / 4, "{stopped} and {healthy} of {rounds}");
 }
 
 /// Once an open has marked the group corrupt, the store no longer verifies as damaged.
@@ -242,7 +245,7 @@ fn a_group_already_marked_corrupt_is_reported_as_a_note() {
     let mut last = None;
     let of = DumpOptions { group: Some(7), ..DumpOptions::default() };
     dump(&fs, &of, &mut |row| {
-        if let Row::Entry(entry) = row {
+        if let DumpRow::Entry(entry) = row {
             last = Some((entry.segment, entry.offset));
         }
         ControlFlow::Continue(())
@@ -250,13 +253,13 @@ fn a_group_already_marked_corrupt_is_reported_as_a_note() {
     .expect("dumps");
     let (segment, offset) = last.expect("entries");
     fs.flip_bit(Dir::Root, &segment_name(segment), offset + 9, 1);
-    let found = look_at(&fs);
+    let found = verify_fully(&fs);
     assert_eq!(found.outcome(), Outcome::Damaged, "{:#?}", found.findings);
     let errors = found.findings.iter().filter(|finding| finding.severity == Severity::Error);
     assert!(errors.clone().all(|finding| finding.groups == [Some(7)]), "{:#?}", found.findings);
     assert!(errors.count() > 0);
     groups(&fs).close().expect("closes");
-    let found = look_at(&fs);
+    let found = verify_fully(&fs);
     assert!(found.outcome().code() <= 1, "{:#?}", found.findings);
     let note = found.findings.iter().find(|finding| finding.code == Code::W106).expect("a note");
     assert_eq!((note.severity, &*note.groups), (Severity::Note, &[Some(7)][..]));
@@ -271,17 +274,17 @@ fn a_dump_shows_one_group_and_an_unknown_key_is_refused() {
     let options = DumpOptions { group: Some(8), ..DumpOptions::default() };
     let report = dump(&fs, &options, &mut |row| {
         match row {
-            Row::Entry(entry) => {
+            DumpRow::Entry(entry) => {
                 assert!(entry.payload.starts_with(b"8 "), "{entry:?}");
                 shown += 1;
             }
-            Row::Damage(finding) => panic!("{finding}"),
+            DumpRow::Damage(finding) => panic!("{finding}"),
             _ => {}
         }
         ControlFlow::Continue(())
     });
-    let (first, held) = &model[&8];
-    assert_eq!(report.expect("dumps").summary.window, Some((*first, first + held.len() as u64)));
+    let (first, stored) = &model[&8];
+    assert_eq!(report.expect("dumps").summary.window, Some((*first, first + stored.len() as u64)));
     // The segments that held the original appends may have been deleted after a rewrite.
     assert!(shown <= 60, "{shown}");
     let unknown = verify(&fs, VerifyOptions::new().group(Some(5)), &mut |_| {});

@@ -83,7 +83,7 @@ fn a_window_matches_the_opened_log_after_random_operations() {
 fn a_corrupt_payload_is_flagged_until_it_is_refilled() {
     let fs = healthy(90);
     let whole = opened(&fs);
-    let report = look_at(&fs);
+    let report = verify_fully(&fs);
     let id = report.segments[1].id;
     let index = report.segments[1].live.expect("it holds entries").0 + 3;
     let bytes = fs.read_file(Dir::Root, &segment_name(id)).expect("exists");
@@ -103,7 +103,7 @@ fn a_corrupt_payload_is_flagged_until_it_is_refilled() {
 #[test]
 fn only_the_entries_of_a_missing_segment_are_reported_missing() {
     let fs = healthy(91);
-    let report = look_at(&fs);
+    let report = verify_fully(&fs);
     let gone = &report.segments[1];
     fs.remove_file(Dir::Root, &segment_name(gone.id));
     let (entries, missing) = rows(&fs);

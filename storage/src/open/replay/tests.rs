@@ -34,14 +34,14 @@ const LEN: usize = 256 << 10;
 
 /// The model of a group's log: a plain list of entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Log {
+struct ModelLog {
     key: u64,
     first: u64,
     entries: Vec<Entry>,
     hard: HardState,
 }
 
-impl Log {
+impl ModelLog {
     fn new(key: u64, first: u64) -> Self {
         Self { key, first, entries: Vec::new(), hard: HardState::default() }
     }
@@ -59,10 +59,10 @@ impl Log {
 }
 
 /// A minimal writer. All segments except the last are on the simulated disk.
-struct Store {
+struct ModelStore {
     fs: SimFs,
     segment: TestSegment,
-    logs: BTreeMap<GroupNumber, Log>,
+    logs: BTreeMap<GroupNumber, ModelLog>,
     /// The segment of each entry.
     locations: BTreeMap<(GroupNumber, u64), u64>,
     next: GroupNumber,
@@ -74,18 +74,18 @@ struct Store {
 
 /// One operation on a group.
 #[derive(Clone, Copy, Debug)]
-enum Step {
+enum GroupStep {
     Append(u8),
     Truncate(u8),
     Trim(u8),
     Vote,
 }
 
-impl Store {
+impl ModelStore {
     fn new() -> Self {
         let fs = SimFs::new(1);
         fs.make_dirs().expect("makes them");
-        let logs = BTreeMap::from([(0, Log::new(0, 1))]);
+        let logs = BTreeMap::from([(0, ModelLog::new(0, 1))]);
         let mut store = Self {
             fs,
             segment: TestSegment::fresh(),
@@ -108,7 +108,7 @@ impl Store {
         let before = predecessor.map_or(id, |p| p.id);
         self.oldest =
             locations.map(|(_, segment)| *segment).min().map_or(before, |o| o.min(before));
-        let states: Vec<LogState> = self.logs.values().map(Log::state).collect();
+        let states: Vec<LogState> = self.logs.values().map(ModelLog::state).collect();
         let mut rows = Vec::new();
         for ((&number, log), state) in self.logs.iter().zip(&states) {
             let wrote = self.segment.last_write_seqs.get(&number).copied().unwrap_or(0);
@@ -143,7 +143,7 @@ impl Store {
     fn marker(&mut self, all: bool) -> u64 {
         let states: Vec<(GroupNumber, LogState)> =
             self.logs.iter().map(|(&number, log)| (number, log.state())).collect();
-        let created = |(&number, log): (&GroupNumber, &Log)| {
+        let created = |(&number, log): (&GroupNumber, &ModelLog)| {
             (number, NewGroup { key: log.key, first: log.first })
         };
         let seq = self.segment.seq;
@@ -173,7 +173,7 @@ impl Store {
             ops: &[],
             is_destroyed: false,
         }]);
-        self.logs.insert(number, Log::new(key, first));
+        self.logs.insert(number, ModelLog::new(key, first));
         self.created.push((number, created));
         self.marker(false);
         number
@@ -193,13 +193,13 @@ impl Store {
     }
 
     /// Writes the steps as one batch. Each step must be for a different group.
-    fn write(&mut self, steps: &[(GroupNumber, Step)]) -> u64 {
+    fn write(&mut self, steps: &[(GroupNumber, GroupStep)]) -> u64 {
         let (mut ops, mut votes) = (Vec::new(), false);
         for &(number, step) in steps {
             let log = self.logs.get_mut(&number).expect("the group exists");
             let (len, next) = (log.entries.len() as u64, log.next());
             ops.push(match step {
-                Step::Append(count) => {
+                GroupStep::Append(count) => {
                     let entry = |index| {
                         let payload = format!("{number}:{index}:{}", self.segment.seq).repeat(9);
                         Entry::new(index, log.hard.term, payload)
@@ -210,26 +210,26 @@ impl Store {
                     self.locations.extend(entries.iter().map(|e| ((number, e.id.index), segment)));
                     Op::Entries(entries.into())
                 }
-                Step::Truncate(from) => {
+                GroupStep::Truncate(from) => {
                     let keep = usize::from(from) % (log.entries.len() + 1);
                     log.entries.truncate(keep);
                     Op::TruncateFrom(log.next())
                 }
-                Step::Trim(to) => {
+                GroupStep::Trim(to) => {
                     let count = u64::from(to) % (len + 1);
                     let gone = log.entries.drain(..usize::try_from(count).expect("small"));
                     let prev = gone.last().map(|entry| entry.id);
                     log.first += count;
                     Op::TrimBefore { first: log.first, prev }
                 }
-                Step::Vote => {
+                GroupStep::Vote => {
                     let term = log.hard.term + 1;
                     (log.hard, votes) = (HardState { term, vote: Some(9), commit: 0 }, true);
                     Op::HardState(log.hard)
                 }
             });
         }
-        let part = |(step, op): (&(GroupNumber, Step), _)| GroupOps {
+        let part = |(step, op): (&(GroupNumber, GroupStep), _)| GroupOps {
             number: step.0,
             created: None,
             ops: std::slice::from_ref(op),
@@ -251,14 +251,14 @@ impl Store {
 }
 
 /// Returns the recovered logs, reading each entry from the location in the index.
-fn found(opened: &Diagnosis) -> BTreeMap<GroupNumber, Log> {
+fn found(opened: &Diagnosis) -> BTreeMap<GroupNumber, ModelLog> {
     let group0 = (0, 0, &opened.newest.group0);
     let others = opened.newest.others.iter().map(|(&n, other)| (n, other.key, &other.version));
     let log = |(number, key, version): (GroupNumber, u64, &Version)| {
         let LogState { first, next, hard_state: hard, last, .. } = version.state;
         let entries: Vec<Entry> = (first..next).map(|index| read(version, number, index)).collect();
         assert_eq!(last, entries.last().map(|entry| entry.id), "of group {number}");
-        (number, Log { key, first, entries, hard })
+        (number, ModelLog { key, first, entries, hard })
     };
     std::iter::once(group0).chain(others).map(log).collect()
 }
@@ -283,7 +283,7 @@ fn read(version: &Version, number: GroupNumber, index: u64) -> Entry {
         };
         for section in GroupSections::of(&at.header, bytes) {
             let section = section.expect("known");
-            let SectionBody::Log(Section::Entries(run)) = section.body else { continue };
+            let SectionBody::ModelLog(Section::Entries(run)) = section.body else { continue };
             if section.number == number && (run.first.index..=run.last()).contains(&index) {
                 let i = u32::try_from(index - run.first.index).expect("small");
                 let id = run.id(index);
@@ -296,15 +296,15 @@ fn read(version: &Version, number: GroupNumber, index: u64) -> Entry {
 
 #[test]
 fn recovery_restores_every_group() {
-    let mut store = Store::new();
+    let mut store = ModelStore::new();
     let (a, b) = (store.add(70, 1), store.add(u64::MAX, 100));
-    store.write(&[(0, Step::Append(2)), (a, Step::Append(3)), (b, Step::Vote)]);
-    store.write(&[(b, Step::Append(4))]);
+    store.write(&[(0, GroupStep::Append(2)), (a, GroupStep::Append(3)), (b, GroupStep::Vote)]);
+    store.write(&[(b, GroupStep::Append(4))]);
     store.rotate();
-    store.write(&[(a, Step::Truncate(1)), (b, Step::Trim(2))]);
+    store.write(&[(a, GroupStep::Truncate(1)), (b, GroupStep::Trim(2))]);
     let c = store.add(7, 0);
-    store.write(&[(c, Step::Append(1))]);
-    store.write(&[(a, Step::Append(2))]);
+    store.write(&[(c, GroupStep::Append(1))]);
+    store.write(&[(a, GroupStep::Append(2))]);
     store.remove(b);
     let opened = store.open().expect("opens");
     assert_eq!(found(&opened), store.logs);
@@ -316,20 +316,20 @@ fn recovery_restores_every_group() {
     assert_eq!(store.logs.keys().copied().collect::<Vec<_>>(), [0, a, c]);
 }
 
-fn steps() -> impl Strategy<Value = Step> {
+fn steps() -> impl Strategy<Value = GroupStep> {
     prop_oneof![
-        4 => (1..5u8).prop_map(Step::Append),
-        1 => any::<u8>().prop_map(Step::Truncate),
-        1 => any::<u8>().prop_map(Step::Trim),
-        1 => Just(Step::Vote),
+        4 => (1..5u8).prop_map(GroupStep::Append),
+        1 => any::<u8>().prop_map(GroupStep::Truncate),
+        1 => any::<u8>().prop_map(GroupStep::Trim),
+        1 => Just(GroupStep::Vote),
     ]
 }
 
 /// An action code and its steps. 0 adds a group, 1 removes one, 2 rotates and 3 writes a marker.
 /// Any other code writes a batch for up to three groups.
-type Action = (u8, Vec<(u8, Step)>);
+type Action = (u8, Vec<(u8, GroupStep)>);
 
-fn perform(store: &mut Store, (what, steps): &Action) {
+fn perform(store: &mut ModelStore, (what, steps): &Action) {
     let numbers: Vec<GroupNumber> = store.logs.keys().copied().collect();
     match what {
         0 => drop(store.add(store.next.into(), 1)),
@@ -337,8 +337,9 @@ fn perform(store: &mut Store, (what, steps): &Action) {
         2 => store.rotate(),
         3 => drop(store.marker(false)),
         _ => {
-            let pick = |(at, step): &(u8, Step)| (numbers[usize::from(*at) % numbers.len()], *step);
-            let steps: BTreeMap<GroupNumber, Step> = steps.iter().map(pick).collect();
+            let pick =
+                |(at, step): &(u8, GroupStep)| (numbers[usize::from(*at) % numbers.len()], *step);
+            let steps: BTreeMap<GroupNumber, GroupStep> = steps.iter().map(pick).collect();
             store.write(&steps.into_iter().collect::<Vec<_>>());
         }
     }
@@ -351,7 +352,7 @@ fn actions() -> impl Strategy<Value = Vec<Action>> {
 proptest! {
     #[test]
     fn recovery_agrees_with_the_model_for_any_history(actions in actions()) {
-        let mut store = Store::new();
+        let mut store = ModelStore::new();
         actions.iter().for_each(|action| perform(&mut store, action));
         let opened = store.open().expect("opens");
         prop_assert_eq!(found(&opened), store.logs);
@@ -360,7 +361,7 @@ proptest! {
 }
 
 /// Returns the affected groups as the inspection tools compute them, without recovery.
-fn affected_groups(store: &Store) -> Vec<GroupNumber> {
+fn affected_groups(store: &ModelStore) -> Vec<GroupNumber> {
     let fs: &dyn Fs = &store.fs;
     let segment = SegmentFile::open_any(fs, store.segment.header.id).expect("opens");
     let mut attribution = GapAttribution::default();
@@ -376,16 +377,16 @@ fn affected_groups(store: &Store) -> Vec<GroupNumber> {
 
 #[test]
 fn a_gap_corrupts_only_the_groups_that_wrote_in_it() {
-    let mut store = Store::new();
+    let mut store = ModelStore::new();
     let (a, b, c) = (store.add(70, 1), store.add(71, 1), store.add(72, 1));
-    store.write(&[(a, Step::Append(3)), (b, Step::Append(3)), (c, Step::Append(1))]);
+    store.write(&[(a, GroupStep::Append(3)), (b, GroupStep::Append(3)), (c, GroupStep::Append(1))]);
     let before = store.logs.clone();
-    let bad = store.write(&[(a, Step::Append(2)), (c, Step::Vote)]);
-    let after = store.write(&[(b, Step::Append(1))]);
-    store.write(&[(a, Step::Append(1))]);
+    let bad = store.write(&[(a, GroupStep::Append(2)), (c, GroupStep::Vote)]);
+    let after = store.write(&[(b, GroupStep::Append(1))]);
+    store.write(&[(a, GroupStep::Append(1))]);
     store.segment.durable = store.segment.seq;
     store.marker(false);
-    store.write(&[(b, Step::Append(1))]);
+    store.write(&[(b, GroupStep::Append(1))]);
     store.segment.zero(bad, after);
     let opened = store.open().expect("opens");
     assert_eq!(opened.newest.corrupt_groups.keys().copied().collect::<Vec<_>>(), [a, c]);
@@ -399,13 +400,13 @@ fn a_gap_corrupts_only_the_groups_that_wrote_in_it() {
 
 #[test]
 fn a_corrupt_state_page_corrupts_only_the_groups_listed_in_it() {
-    let mut store = Store::new();
+    let mut store = ModelStore::new();
     let mut all: Vec<GroupNumber> = (0..30).map(|key| store.add(key, 1)).collect();
     store.rotate();
     all.extend((30..60).map(|key| store.add(key, 1)));
-    store.write(&all[..9].iter().map(|&n| (n, Step::Append(2))).collect::<Vec<_>>());
+    store.write(&all[..9].iter().map(|&n| (n, GroupStep::Append(2))).collect::<Vec<_>>());
     store.rotate();
-    store.write(&[(all[59], Step::Append(1))]);
+    store.write(&[(all[59], GroupStep::Append(1))]);
     // In the second batch of State.
     store.segment.flip(BATCHES_OFFSET + 6000);
     let opened = store.open().expect("opens");
