@@ -193,7 +193,7 @@ fn add_reports(
     let segments = ls::Args { dir: dir.clone(), snapshots: false, quick: true, selector };
     capture("ls.txt", human, &mut |out| ls::run(&segments, out))?;
     if !report.groups.is_empty() {
-        let all = groups::Args { dir: dir.clone(), damaged: false };
+        let all = groups::Args { dir: dir.clone(), damaged: false, quick: false };
         capture("groups.json", json, &mut |out| groups::run(&all, out))?;
     }
     capture("snapshots.json", json, &mut |out| snapshot::list(dir, selector, out))?;

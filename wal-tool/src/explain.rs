@@ -153,8 +153,8 @@ fn recoverable(code: Code) -> Explanation {
              cannot be removed; fix it with wal-tool repair DIR.",
         ),
         _ => page(
-            "The damage affects only padding, or entries that have since been trimmed, truncated \
-             or refilled.",
+            "The damage affects only padding, entries that have since been trimmed, truncated or \
+             refilled, or a segment that no usable group needs.",
             "None for the log, but the disk has lost data.",
             "The log needs no repair. Check the disk (smartctl, dmesg) before it loses more data.",
         ),

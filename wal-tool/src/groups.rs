@@ -1,5 +1,5 @@
-//! `groups`: lists the groups in a multi-group directory. It uses a quick verification, which also
-//! works while the directory is being written.
+//! `groups`: lists the groups in a multi-group directory. It verifies the whole directory, because
+//! an intact index file hides damage in its segment. That also works while it is being written.
 //!
 //! This module also formats group names and hints for the other commands. The *default log* is the
 //! one that every directory has (group number 0); it has no key.
@@ -33,11 +33,16 @@ pub(crate) struct Args {
     /// List only damaged groups.
     #[arg(long)]
     pub(crate) damaged: bool,
+    /// Read only what an open reads. A group in which that finds no damage is shown as unchecked.
+    #[arg(long, conflicts_with = "damaged")]
+    pub(crate) quick: bool,
 }
 
 pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
     let source = Source::open(&args.dir)?;
-    let report = inspect::verify(source.fs(), VerifyOptions::new().quick(true), &mut |_| {})?;
+    let options = VerifyOptions::new().quick(args.quick);
+    let report = inspect::verify(source.fs(), options, &mut |at| out.progress(at))?;
+    out.clear_progress();
     let code = report.outcome().code();
     let shown = |group: &&GroupSummary| !args.damaged || group.condition != Condition::Whole;
     let rows: Vec<&GroupSummary> = report.groups.iter().filter(shown).collect();
@@ -84,9 +89,11 @@ fn human(
         ("oldest file", Right),
         ("", Left),
     ]);
-    // Hide the default log if the application does not use it.
-    let unused = is_unused(report);
-    for group in rows.iter().filter(|group| group.key.is_some() || !unused) {
+    // Hide the default log if it is undamaged and the application does not use it.
+    let is_hidden = |group: &GroupSummary| {
+        group.key.is_none() && group.condition == Condition::Whole && is_unused(report)
+    };
+    for group in rows.iter().filter(|group| !is_hidden(group)) {
         let log = &group.log;
         table.row(vec![
             name(group.key),
@@ -99,7 +106,7 @@ fn human(
             log.last.map_or("-".to_owned(), |last| number::grouped(last.term)),
             number::size(group.bytes),
             group.oldest.map_or("-".to_owned(), |id| id.to_string()),
-            group.condition.name().to_owned(),
+            health(group).to_owned(),
         ]);
     }
     crate::ls::print(&table, out)?;
@@ -125,15 +132,33 @@ pub(crate) fn name(key: Option<u64>) -> String {
     key.map_or("default log".to_owned(), |key| key.to_string())
 }
 
+/// Returns whether no damage was found in a group, but some of its data may not have been read.
+pub(crate) fn is_unchecked(group: &GroupSummary) -> bool {
+    group.condition == Condition::Whole && !group.verified
+}
+
+/// Describes a group's health in text output.
+fn health(group: &GroupSummary) -> &'static str {
+    match group.condition {
+        Condition::Whole if is_unchecked(group) => "unchecked",
+        Condition::Whole => "healthy",
+        Condition::Lacking => "faulty",
+        Condition::Corrupt => "corrupt",
+    }
+}
+
 /// Summarises the groups, for example `3 groups; 1 corrupt: 7`.
 pub(crate) fn counted(report: &VerifyReport) -> String {
     let mut text = number::count(report.added().count() as u64, "group");
-    for condition in [Condition::Lacking, Condition::Corrupt] {
-        let bad = report.groups.iter().filter(|group| group.condition == condition);
-        let bad: Vec<Option<u64>> = bad.map(|group| group.key).collect();
-        if !bad.is_empty() {
-            let count = number::grouped(bad.len() as u64);
-            text.push_str(&format!("; {count} {}: {}", condition.name(), names(&bad)));
+    if report.groups.iter().any(is_unchecked) {
+        text.push_str(", not fully checked");
+    }
+    for word in ["faulty", "corrupt"] {
+        let damaged = report.groups.iter().filter(|group| health(group) == word);
+        let keys: Vec<Option<u64>> = damaged.map(|group| group.key).collect();
+        if !keys.is_empty() {
+            let count = number::grouped(keys.len() as u64);
+            text.push_str(&format!("; {count} {word}: {}", names(&keys)));
         }
     }
     text

@@ -13,7 +13,7 @@ use hardlog::{
 };
 use serde_json::{Value, json};
 
-use crate::next;
+use crate::{groups, next};
 
 /// Adds a `schema` field to `object`.
 pub(crate) fn tagged(schema: &str, object: Value) -> Value {
@@ -59,7 +59,7 @@ pub(crate) fn group(group: &GroupSummary) -> Value {
         "log": summary(&group.log),
         "bytes": group.bytes,
         "oldest": group.oldest,
-        "condition": group.condition.name(),
+        "condition": if groups::is_unchecked(group) { "unchecked" } else { group.condition.name() },
     })
 }
 

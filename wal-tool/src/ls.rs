@@ -23,7 +23,8 @@ pub(crate) struct Args {
     /// List snapshots instead of segments.
     #[arg(long)]
     pub(crate) snapshots: bool,
-    /// Do not read every segment; omit the terms and the batch and entry counts.
+    /// Do not read sealed segments or snapshot payloads. This omits the terms and the batch and
+    /// entry counts, and misses damage there.
     #[arg(long)]
     pub(crate) quick: bool,
     #[command(flatten)]
@@ -33,6 +34,7 @@ pub(crate) struct Args {
 pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
     let source = Source::open(&args.dir)?;
     let options = VerifyOptions::new().quick(args.quick || args.snapshots).group(args.selector.key);
+    let options = options.whole_snapshots(!args.quick);
     let report = inspect::verify(source.fs(), options, &mut |at| out.progress(at))?;
     out.clear_progress();
     let code = report.outcome().code();
@@ -49,6 +51,7 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
         "exit": code,
         "verdict": report.outcome().name().to_lowercase(),
         "dir": args.dir.display().to_string(),
+        "quick": args.quick,
         "first": report.summary.window.map(|(first, _)| first),
         "next": report.summary.window.map(|(_, next)| next),
         "rows": rows.len(),
@@ -103,11 +106,12 @@ fn segments(report: &VerifyReport, args: &Args, out: &mut Out) -> io::Result<()>
     let live = Some(live).filter(|_| all_groups || report.summary.window.is_some());
     let unknown = || "an unknown number of live entries".to_owned();
     out.line(&format!(
-        "{}, {}, {}; {}",
+        "{}, {}, {}; {}{}",
         number::count(report.segments.len() as u64, "segment"),
         number::size(report.segments.iter().map(|segment| segment.len).sum()),
         live.map_or_else(unknown, |live| number::count_of(live, "live entry", "live entries")),
         report.outcome().name().to_lowercase(),
+        if args.quick { " (quick check)" } else { "" },
     ))
 }
 
@@ -171,7 +175,8 @@ fn snapshots(report: &VerifyReport, args: &Args, out: &mut Out) -> io::Result<()
         table.row(cells);
     }
     print(&table, out)?;
-    out.line(&number::count(listed(report, args).count() as u64, "snapshot"))
+    let count = number::count(listed(report, args).count() as u64, "snapshot");
+    out.line(&format!("{count}{}", if args.quick { " (payloads not checked)" } else { "" }))
 }
 
 /// Describes a snapshot's condition and whether the log depends on it.

@@ -122,7 +122,7 @@ fn human(
 
 fn lock(lock: &LockState) -> String {
     match lock {
-        LockState::FreeSpace => "free: no process has the log open".to_owned(),
+        LockState::Free => "free: no process has the log open".to_owned(),
         LockState::Held(holder) => format!("live: {}", holder_for_people(holder)),
         LockState::Stale(holder) => {
             format!("stale: {}; that process has exited", holder_for_people(holder))

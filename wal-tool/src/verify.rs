@@ -131,7 +131,8 @@ fn heading(report: &VerifyReport) -> Vec<String> {
     message
 }
 
-/// Lists the intact segments, three per line, and the intact snapshots.
+/// Lists the intact segments, three per line, and the intact snapshots. Only a file that was read
+/// in full gets a check mark.
 fn list_intact(report: &VerifyReport, out: &mut Out) -> io::Result<()> {
     let bad = |segment: &SegmentReport| {
         let mut all = report.findings.iter();
@@ -144,14 +145,20 @@ fn list_intact(report: &VerifyReport, out: &mut Out) -> io::Result<()> {
         .filter(|segment| matches!(segment.role, Role::Active | Role::Sealed) && !bad(segment))
         .collect();
     let sign = out.styled(Style::Good, "✔");
+    let unread = out.styled(Style::Quiet, "·");
     let cells: Vec<String> = intact
         .iter()
         .take(INTACT_MAX)
-        .map(|segment| format!("{sign} segment {}  {}", segment.id, describe_entries(segment)))
+        .map(|segment| {
+            let sign = if segment.contents.is_some() { &sign } else { &unread };
+            format!("{sign} segment {}  {}", segment.id, describe_entries(segment))
+        })
         .collect();
     for line in cells.chunks(3) {
         out.line(&format!("  {}", line.join("   ")))?;
     }
+    // A quick check reads neither the other segments nor the snapshots in full.
+    let sign = if report.quick { unread } else { sign };
     if intact.len() > INTACT_MAX {
         out.line(&format!("  {sign} … and {} more", intact.len() - INTACT_MAX))?;
     }

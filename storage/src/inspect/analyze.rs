@@ -390,46 +390,52 @@ impl<'a> Analyzer<'a> {
         self.inventory.segments.iter().map(row).collect()
     }
 
-    /// Fills in each finding's group keys and each group's condition, and sorts the findings. If
-    /// there are too many, the most severe are kept.
+    /// Returns the report of this pass. [`conclude`] completes it.
     pub(super) fn finish(mut self) -> VerifyReport {
         if !self.is_multi_group() {
             self.report.groups.clear();
         }
         let verified = !self.report.quick && self.report.omitted == 0 && self.has_all_segments();
-        let VerifyReport { findings, groups, omitted, .. } = &mut self.report;
-        let mut unattributed = Condition::Whole;
-        for finding in findings.iter_mut() {
-            if self.is_live && finding.code == Code::W104 {
-                finding.severity = Severity::Note;
-            }
-            let condition = match (finding.severity, finding.code) {
-                (Severity::Error, Code::W202) => Condition::Lacking,
-                (Severity::Error, _) => Condition::Corrupt,
-                _ => Condition::Whole,
-            };
-            for number in &finding.numbers {
-                if let Ok(at) = groups.binary_search_by_key(number, |group| group.number) {
-                    groups[at].condition = groups[at].condition.max(condition);
-                    finding.groups.push(groups[at].key);
-                }
-            }
-            if finding.numbers.is_empty() {
-                unattributed = unattributed.max(condition);
-            }
+        self.report.groups.iter_mut().for_each(|group| group.verified = verified);
+        // A running process writes index files in the background.
+        for finding in
+            self.report.findings.iter_mut().filter(|f| self.is_live && f.code == Code::W104)
+        {
+            finding.severity = Severity::Note;
         }
-        for group in groups {
-            // A finding that is not attributed to a group may affect any of them.
-            (group.condition, group.verified) = (group.condition.max(unattributed), verified);
-        }
-        if findings.len() > FINDINGS_MAX {
-            findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
-            *omitted += (findings.len() - FINDINGS_MAX) as u64;
-            findings.truncate(FINDINGS_MAX);
-        }
-        findings.sort_by(|a, b| {
-            (&a.file, a.offset, a.code, a.indexes).cmp(&(&b.file, b.offset, b.code, b.indexes))
-        });
         self.report
     }
+}
+
+/// Derives each group's condition from the confirmed findings, fills in their group keys, and sorts
+/// them. If there are too many, the most severe are kept.
+pub(super) fn conclude(report: &mut VerifyReport) {
+    let VerifyReport { findings, groups, omitted, .. } = report;
+    let mut unattributed = Condition::Whole;
+    for finding in findings.iter_mut() {
+        let condition = match (finding.severity, finding.code) {
+            (Severity::Error, Code::W202) => Condition::Lacking,
+            (Severity::Error, _) => Condition::Corrupt,
+            _ => Condition::Whole,
+        };
+        for number in &finding.numbers {
+            if let Ok(at) = groups.binary_search_by_key(number, |group| group.number) {
+                groups[at].condition = groups[at].condition.max(condition);
+                finding.groups.push(groups[at].key);
+            }
+        }
+        if finding.numbers.is_empty() {
+            unattributed = unattributed.max(condition);
+        }
+    }
+    // A finding that is not attributed to a group may affect any of them.
+    groups.iter_mut().for_each(|group| group.condition = group.condition.max(unattributed));
+    if findings.len() > FINDINGS_MAX {
+        findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
+        *omitted += (findings.len() - FINDINGS_MAX) as u64;
+        findings.truncate(FINDINGS_MAX);
+    }
+    findings.sort_by(|a, b| {
+        (&a.file, a.offset, a.code, a.indexes).cmp(&(&b.file, b.offset, b.code, b.indexes))
+    });
 }

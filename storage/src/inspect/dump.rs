@@ -223,7 +223,9 @@ fn dump_to(
         flow = lost_files.try_for_each(|finding| (emitter.each)(DumpRow::Damage(finding.clone())));
     }
     let mut damage = emitter.damage;
-    damage.retain(|finding| !report.findings.iter().any(|known| known.is_same(finding)));
+    damage.retain(|finding| {
+        !report.findings.iter().any(|known| known.identity() == finding.identity())
+    });
     report.findings.splice(..0, damage);
     report.troubles.extend(troubles);
     Ok((report, position.filter(|_| flow.is_continue())))

@@ -311,9 +311,9 @@ impl Finding {
         self.file.file_name().unwrap_or_default().to_string_lossy().into_owned()
     }
 
-    /// Returns whether two verification passes found the same problem.
-    pub(crate) fn is_same(&self, other: &Self) -> bool {
-        (self.code, self.offset, &self.file) == (other.code, other.offset, &other.file)
+    /// Returns a value that is equal for the same problem found in two passes.
+    pub(crate) fn identity(&self) -> (Code, u64, &Path) {
+        (self.code, self.offset, &self.file)
     }
 }
 

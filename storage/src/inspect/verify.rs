@@ -1,19 +1,19 @@
 //! Verifies a log: reads its files and combines the results into one report.
 //!
 //! `chain` and `scan` read the segments, `analyze` combines the results, and `snapshots` checks the
-//! snapshot files. If the log is in use, verification is repeated when it finds errors, and only
-//! errors that appear in every pass are reported.
+//! snapshot files. If the log is in use, verification is repeated when it finds problems, and only
+//! those that appear in every pass are reported.
 
-use std::time::Instant;
+use std::{collections::BTreeSet, time::Instant};
 
 use crate::{
     directory::look,
     error::Result,
     fs::Fs,
     inspect::{
-        analyze::Analyzer,
+        analyze::{Analyzer, conclude},
         chain::{ChainScan, SegmentHeaders},
-        finding::{ReadFailure, Severity},
+        finding::{Finding, ReadFailure, Severity},
         prefetch::ScannedSegment,
         report::VerifyReport,
         snapshots,
@@ -133,14 +133,17 @@ pub(crate) fn verify_with_segments(
 ) -> Result<(VerifyReport, Vec<ScannedSegment>)> {
     let started = Instant::now();
     let (mut report, mut segments) = verify_once(fs, options, progress)?;
-    for _ in 1..PASSES_MAX {
-        if !report.lock.may_be_live() || !has_errors(&report) {
+    for pass in 1..PASSES_MAX {
+        // A segment that is trimmed during a pass can look like harmless damage, but only once.
+        let has_warnings = pass == 1 && report.count(Severity::Warning) > 0;
+        if !report.lock.may_be_live() || !(has_warnings || has_errors(&report)) {
             break;
         }
         // The writer creates, extends and deletes files during a pass, so errors must be confirmed.
         let (again, seen) = verify_once(fs, options, progress)?;
         (report, segments) = (confirmed(&report, again), seen);
     }
+    conclude(&mut report);
     report.took = started.elapsed();
     Ok((report, segments))
 }
@@ -149,11 +152,11 @@ fn has_errors(report: &VerifyReport) -> bool {
     report.count(Severity::Error) > 0 || !report.troubles.is_empty()
 }
 
-/// Returns the report `again` without the errors that are absent from `before`.
+/// Returns the report `again` without the warnings and errors that are absent from `before`.
 fn confirmed(before: &VerifyReport, mut again: VerifyReport) -> VerifyReport {
+    let known: BTreeSet<_> = before.findings.iter().map(Finding::identity).collect();
     again.findings.retain(|finding| {
-        finding.severity < Severity::Error
-            || before.findings.iter().any(|older| older.is_same(finding))
+        finding.severity == Severity::Note || known.contains(&finding.identity())
     });
     again.troubles.retain(|trouble| {
         let (ReadFailure::Io { file, .. } | ReadFailure::NewerFormat { file, .. }) = trouble;

@@ -44,7 +44,6 @@ pub(crate) struct Chain {
 /// A sealed segment of the chain.
 pub(crate) struct ChainSegment {
     pub(crate) segment: Arc<Segment>,
-    pub(crate) identity: SegmentIdentity,
     /// The new contents of the index file, if that was missing or invalid and the segment was
     /// scanned.
     pub(crate) scanned: Option<Vec<(GroupNumber, SegmentIndex)>>,
@@ -168,7 +167,7 @@ impl SealedSegment {
         let loaded = |older_end, scanned, damage| {
             let segment = self.segment(older_end);
             segment.seal(record.sealed_len, record.last_seq);
-            ChainSegment { segment, identity, scanned, damage }
+            ChainSegment { segment, scanned, damage }
         };
         if let Some(index) = IndexFile::read_into(&*self.fs, record.id, buf)
             && index.describes(&identity)

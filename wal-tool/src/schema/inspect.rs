@@ -117,7 +117,7 @@ fn group() -> Fields {
         ("log", part("log")),
         ("bytes", count()),
         ("oldest", or_null(count())),
-        ("condition", one_of(&["whole", "lacking", "corrupt"])),
+        ("condition", one_of(&["whole", "lacking", "corrupt", "unchecked"])),
     ]
 }
 
@@ -212,6 +212,7 @@ pub(super) fn finding() -> Fields {
 fn ls() -> Fields {
     with_exit_and_dir(vec![
         ("verdict", verdict()),
+        ("quick", boolean()),
         ("first", or_null(count())),
         ("next", or_null(count())),
         ("rows", count()),

@@ -1,6 +1,7 @@
 //! Commands on multi-group directories.
 
 use std::{
+    collections::BTreeMap,
     fs,
     path::Path,
     sync::atomic::{AtomicBool, AtomicU64, Ordering},
@@ -91,6 +92,74 @@ fn findings_name_the_affected_groups_and_all_groups_are_listed() {
     assert_eq!(keys, [&Value::Null, &7.into(), &12.into(), &40.into()]);
 }
 
+/// Returns the condition of each added group that `groups` lists.
+fn conditions(home: &Path, arguments: &str) -> BTreeMap<u64, String> {
+    let listed = json(home, &format!("groups {arguments}"));
+    let row = |row: &Value| Some((row["key"].as_u64()?, row["condition"].as_str()?.to_owned()));
+    listed["groups"].as_array().expect("a list").iter().filter_map(row).collect()
+}
+
+/// The segment's index file is intact, so an open and a quick check do not notice the page.
+#[test]
+fn a_zeroed_page_in_a_sealed_segment_shows_in_exactly_the_groups_that_wrote_to_it() {
+    let home = tempfile::tempdir().expect("a directory");
+    let (home, dir) = (home.path(), home.path().join("store"));
+    let options = || Options::new().segment_size(256 << 10).background(false);
+    let groups = Groups::create(&dir, options()).expect("creates");
+    let mut logs = groups.add_all(1..=40).expect("adds");
+    for index in 1..=20 {
+        for log in &mut logs {
+            log.append(&[Entry::new(index, 1, vec![7; 500])]).expect("appends");
+        }
+        logs[0].sync().expect("syncs");
+    }
+    drop(logs);
+    groups.close().expect("closes");
+    assert!(conditions(home, "store").values().all(|condition| condition == "whole"));
+    assert!(conditions(home, "store --damaged").is_empty());
+
+    let segment = dir.join(hardlog::layout::segment_name(2));
+    let mut bytes = fs::read(&segment).expect("reads");
+    bytes[20 * 4096..21 * 4096].fill(0);
+    fs::write(&segment, bytes).expect("writes");
+    let (damaged, all) = (conditions(home, "store --damaged"), conditions(home, "store"));
+    assert_eq!(code(&tool(home, "groups store --damaged")), 3);
+    let table = text(&tool(home, "groups store").stdout);
+    assert_eq!(table.matches("healthy").count(), 40 - damaged.len(), "{table}");
+
+    let quick = conditions(home, "store --quick");
+    assert!(quick.len() == 40 && quick.values().all(|condition| condition == "unchecked"));
+    for (command, caveat) in [
+        ("groups store --quick", "not fully checked"),
+        ("status store", "not fully checked"),
+        ("ls store --quick", "(quick check)"),
+        ("verify store --quick", "· segment 2"),
+    ] {
+        let printed = text(&tool(home, command).stdout);
+        assert!(printed.contains(caveat) && !printed.contains("healthy"), "{command}: {printed}");
+    }
+    assert_eq!(code(&tool(home, "groups store --quick --damaged")), 2);
+
+    let (groups, _) = Groups::open(&dir, options()).expect("opens");
+    let is_readable = |key| {
+        let log = groups.get(key).expect("the open found no damage");
+        log.entries(1..21, u64::MAX).all(|entry| entry.is_ok())
+    };
+    let unreadable: Vec<u64> = (1..=40).filter(|&key| !is_readable(key)).collect();
+    assert!((2..12).contains(&unreadable.len()), "{unreadable:?}");
+    assert_eq!(damaged.into_keys().collect::<Vec<_>>(), unreadable);
+    assert!(all.iter().all(|(key, condition)| (condition == "whole") != unreadable.contains(key)));
+}
+
+#[test]
+fn listing_snapshots_reads_their_payloads_unless_it_is_quick() {
+    let home = set_up();
+    assert_eq!(json(home.path(), "ls rotten --snapshots")["snapshots"][0]["sound"], false);
+    assert_eq!(json(home.path(), "ls rotten --snapshots --quick")["quick"], true);
+    let printed = text(&tool(home.path(), "snapshot ls rotten").stdout);
+    assert!(printed.contains("payloads not checked"), "{printed}");
+}
+
 #[test]
 fn a_single_segment_of_a_multi_group_directory_can_be_inspected() {
     let home = set_up();
@@ -128,7 +197,7 @@ fn a_busy_directory_is_never_reported_as_damaged() {
         while written.load(Ordering::Relaxed) < 300 {
             for command in commands {
                 let looked = tool(home.path(), command);
-                if code(&looked) > 0 {
+                if code(&looked) > 0 || text(&looked.stdout).contains(" corrupt: ") {
                     wrong.push(format!("{command}: {looked:?}"));
                 }
             }

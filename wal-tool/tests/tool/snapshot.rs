@@ -25,7 +25,7 @@ fn the_files_are_listed_shown_and_verified() {
     logs::write_to(&logs::healthy(), &home.join("n1"));
     logs::write_to(&logs::bad_snapshot(), &home.join("bad"));
     logs::write_to(&logs::missing_snapshot(), &home.join("gone"));
-    assert_eq!(tool(home, "snapshot ls n1").stdout, tool(home, "ls n1 --snapshots").stdout);
+    assert_eq!(tool(home, "snapshot ls n1").stdout, tool(home, "ls n1 --snapshots --quick").stdout);
     let shown = text(&tool(home, "snapshot show n1").stdout);
     for word in ["up to 100 (term 5)", "9.7 KiB", "required by the log", "\"****"] {
         assert!(shown.contains(word), "{word}: {shown}");

@@ -95,6 +95,7 @@ fn every_group_is_healthy_and_holds_the_written_entries() {
                 report.findings
             );
             assert!(report.groups.iter().all(|group| group.condition == Condition::Whole));
+            assert!(report.groups.iter().all(|group| group.verified != report.quick));
             let windows = report.added().map(|group| (group.key.expect("added"), group.log.window));
             let wanted = model
                 .iter()
