@@ -5,31 +5,19 @@
 //! directory it has. Batches need no encoder of their own: the sections of group 0 are the same in
 //! both formats, apart from the links.
 
-use crate::{
-    batch::{
-        BatchHeader,
-        change::{AppendedRun, Changes, changes_of_batch},
-        encode, encode_state,
-        groups::{
-            GroupNumber, SharedState,
-            changes::{GroupChanges, decode_changes},
-            rows::{self, StateRow},
-            summary::{self, MarkerSummary},
-        },
-        hard_state_ops,
-        state::LogState,
-        validate::is_decodable,
+use crate::batch::{
+    BatchHeader, Format,
+    change::{AppendedRun, Changes},
+    encode, encode_state,
+    groups::{
+        GroupNumber, SharedState,
+        changes::GroupChanges,
+        rows::{self, StateRow},
+        summary::{self, MarkerSummary},
     },
-    segment::header::SegmentHeader,
+    hard_state_ops,
+    state::LogState,
 };
-
-/// The format of a segment's contents.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Format {
-    /// Only group 0, and no metadata about groups.
-    SingleLog,
-    Groups,
-}
 
 /// A change to one group, decoded from a written batch.
 pub(crate) enum ReplayedChange {
@@ -38,10 +26,6 @@ pub(crate) enum ReplayedChange {
 }
 
 impl Format {
-    pub(crate) const fn of(header: &SegmentHeader) -> Self {
-        if header.groups { Self::Groups } else { Self::SingleLog }
-    }
-
     /// Whether a batch can hold entries that were rewritten from an older segment.
     pub(crate) fn can_rewrite(self) -> bool {
         self == Self::Groups
@@ -75,11 +59,6 @@ impl Format {
         }
     }
 
-    /// Whether the reader accepts the sections of an encoded batch.
-    pub(crate) fn is_decodable(self, batch: &[u8]) -> bool {
-        is_decodable(batch, self == Self::Groups)
-    }
-
     /// Encodes State as one or more batches. `groups` starts with group 0.
     pub(crate) fn encode_state(
         self,
@@ -111,11 +90,7 @@ impl Format {
         mut visit: impl FnMut(GroupNumber, ReplayedChange),
     ) {
         let header = BatchHeader::peek_any(bytes).expect("a batch that was written");
-        let changes = match self {
-            Self::SingleLog => changes_of_batch(&header, bytes).map(GroupChanges::for_group0),
-            Self::Groups => decode_changes(&header, bytes),
-        };
-        match changes.expect("a batch that was planned") {
+        match self.changes(&header, bytes).expect("a batch that was planned") {
             GroupChanges::One(one) => visit(one.number, ReplayedChange::Change(one.changes)),
             GroupChanges::Many(all) => {
                 all.into_iter()

@@ -11,13 +11,13 @@ pub(crate) mod rules;
 use std::{borrow::Cow, sync::Arc};
 
 use self::{
-    format::{Format, ReplayedChange},
+    format::ReplayedChange,
     index::{EntryIndex, SegmentIndex},
     rules::{can_follow, index_changes, plan, resolve_trims},
 };
 use crate::{
     batch::{
-        Op,
+        Format, Op,
         change::{AppendedRun, Change, Changes, changes_of_ops},
         groups::{
             GroupNumber,

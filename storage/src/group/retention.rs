@@ -10,9 +10,8 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::{
-    batch::groups::GroupNumber,
+    batch::{Format, groups::GroupNumber},
     entry::{EntryId, Index},
-    group::format::Format,
     layout::SegmentId,
 };
 

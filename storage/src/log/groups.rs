@@ -12,13 +12,13 @@ use std::{
 use super::{Log, Ticket, checked, engine::Engine, open_or_create};
 use crate::{
     batch::{
-        Batch, Op,
+        Batch, Format, Op,
         groups::{GroupNumber, NewGroup, write::GroupOps},
     },
     entry::Index,
     error::{Damage, Error, GroupError, Misfit, Result},
     fs::{Fs, disk::DiskFs},
-    group::{Version, format::Format},
+    group::Version,
     layout::SegmentId,
     open::{self, Opened, report::RecoveryReport},
     options::{OnDamage, Options},

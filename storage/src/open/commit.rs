@@ -8,12 +8,12 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use crate::{
-    batch::groups::GroupNumber,
+    batch::{Format, groups::GroupNumber},
     directory::{Inventory, list},
     entry::EntryId,
     error::{Error, Result},
     fs::{Dir, Found, Fs, Kind, SyncPoint},
-    group::{format::Format, retention::Release},
+    group::retention::Release,
     layout::{SegmentId, index_name, segment_name},
     open::{
         Diagnosis,

@@ -435,12 +435,11 @@ impl Stream {
     }
 
     /// Seals the active segment and switches to `next`, which is durable under its final name.
-    /// `sealed` holds the sealed length and the last sequence number within it. `next` contains
-    /// copies of all later batches.
-    pub(crate) fn switch_segment(&mut self, sealed: (u64, u64), next: Arc<Segment>) {
+    /// `last_seq` is the last batch within `sealed_len`, and `next` contains all later ones.
+    pub(crate) fn switch_segment(&mut self, sealed_len: u64, last_seq: u64, next: Arc<Segment>) {
         // The successor already has the buffered batches, from the batch cache.
         self.buffer.clear();
-        self.active().seal(sealed.0, sealed.1);
+        self.active().seal(sealed_len, last_seq);
         self.offsets = WriteOffsets::new(
             self.offsets.block(),
             self.offsets.seq(),

@@ -17,10 +17,10 @@ use std::{
 };
 
 use crate::{
-    batch::PAGE,
+    batch::{Format, PAGE},
     error::{Error, Result},
     fs::Fs,
-    group::{SpaceClass, format::Format},
+    group::SpaceClass,
     options::Options,
     read::published::ReadShared,
     stream::{
@@ -225,7 +225,8 @@ impl SpaceReserve {
             return Ok(());
         }
         let len = self.state_len.saturating_add_signed(growth);
-        if len > Format::of(&stream.active().header).state_len_max(self.options.segment_size) {
+        if len > Format::of(stream.active().header.groups).state_len_max(self.options.segment_size)
+        {
             let what = "the combined metadata of all groups would exceed half a segment or 64 MiB";
             return Err(Error::Options { what });
         }
@@ -388,7 +389,7 @@ impl SpaceReserve {
     /// The size of the rewrite pool: the most space that rewriting the segments in order can need
     /// at any point, assuming that everything in them is live.
     fn pool_target(&self, stream: &Stream) -> u64 {
-        if !Format::of(&stream.active().header).can_rewrite() {
+        if !Format::of(stream.active().header.groups).can_rewrite() {
             return 0;
         }
         let (segment_size, overhead) = (self.options.segment_size, self.segment_overhead());

@@ -63,11 +63,11 @@ use self::{
     wake::Wake,
 };
 use crate::{
-    batch::{groups::state_bytes_of, state::LogState},
+    batch::{Format, groups::state_bytes_of, state::LogState},
     entry::LogId,
     error::Result,
     fs::Fs,
-    group::{GroupList, Version, format::Format, retention::Retention},
+    group::{GroupList, Version, retention::Retention},
     layout::SegmentId,
     options::Options,
     read::{
@@ -281,7 +281,7 @@ impl Wal {
 impl Writer {
     /// The format of the active segment.
     pub(crate) fn format(&self) -> Format {
-        Format::of(&self.stream.active().header)
+        Format::of(self.stream.active().header.groups)
     }
 
     /// See [`SpaceReserve::restock`].

@@ -14,13 +14,16 @@ use std::{
 };
 
 use crate::{
-    batch::groups::{
-        GroupNumber, IDLE_SEQS, NewGroup, SharedState, corruption::GroupCorruption, seq_distance,
-        summary::MarkerSummary, write::GroupOps,
+    batch::{
+        Format,
+        groups::{
+            GroupNumber, IDLE_SEQS, NewGroup, SharedState, corruption::GroupCorruption,
+            seq_distance, summary::MarkerSummary, write::GroupOps,
+        },
     },
     error::{Damage, Evidence, Reason},
     fs::Dir,
-    group::{Effect, GroupEntry, GroupList, Version, format::Format},
+    group::{Effect, GroupEntry, GroupList, Version},
     layout::{SegmentId, group_snapshot_name, segment_name},
     read::published::{PublishedLog, ReadShared},
     segment::Segment,

@@ -28,9 +28,10 @@ use self::{
     handover::{GroupVersions, Handover, replay_tail},
 };
 use crate::{
+    batch::Format,
     error::{Error, Result},
     fs::{Access, Dir, Fs, SyncPoint},
-    group::{SpaceClass, format::Format},
+    group::SpaceClass,
     layout::{SegmentId, segment_name},
     metrics,
     options::Options,
@@ -269,10 +270,10 @@ impl<'a> Rotator<'a> {
         let CreatedSegment { segment, state_end, copied } = created;
         let DurablePoint { end, seq } = handover.sealed_at;
         let (wal, old) = (self.wal, Arc::clone(self.active()));
-        self.writer.stream.switch_segment((end, seq), Arc::clone(&segment));
+        self.writer.stream.switch_segment(end, seq, Arc::clone(&segment));
         let (tail, versions) = replay_tail(&groups, &segment, copied);
         let base = DurablePoint { end: state_end, seq };
-        wal.read_shared.recent().switch_segment(end, (segment.id(), base), tail);
+        wal.read_shared.recent().rotate(end, segment.id(), base, tail);
         // The groups that did not write in the tail advance lazily.
         versions.into_iter().for_each(|(log, version)| log.publish(Arc::new(version)));
         let last_seq = self.writer.stream.offsets().seq();

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::is_removed;
 use crate::{
     batch::{
-        BLOCK_MAX, PAGE,
+        BLOCK_MAX, Format, PAGE,
         groups::{NewGroup, SharedState, rows::StateRow, seq_distance, summary::MarkerSummary},
         state::LogState,
         vectored::CachedBytes,
@@ -18,7 +18,6 @@ use crate::{
     entry::LogId,
     error::{Error, Result},
     fs::{Dir, Fs, SyncPoint},
-    group::format::Format,
     layout::{SegmentId, segment_name},
     options::Options,
     read::batch_cache::CachedBatch,
