@@ -26,27 +26,21 @@ pub(crate) const RUN_OVERHEAD_MAX: u64 = BATCH_OVERHEAD_MAX + RUN_LEN;
 /// The reason that a length within a batch fits in 32 bits.
 const WITHIN_LIMIT: &str = "the length of a batch is limited to less than 4 GiB";
 
-/// Encodes `ops` as a batch. [`seal`] completes the header once the file offset is known.
+/// Encodes `ops` for group 0. [`seal`] completes the header once the file offset is known.
 ///
 /// # Errors
 /// `TooLarge` if the batch would be longer than `max` bytes.
 pub(crate) fn encode(ops: &[Op<'_>], max: u64) -> Result<Vec<u8>> {
-    encode_vectored(ops, max).map(EncodedBatch::into_vec)
-}
-
-/// Like [`encode`], but references large payloads instead of copying them.
-///
-/// The buffer has spare capacity for the bytes written after the batch: a zero header, an end mark
-/// and, if the batch is at least [`LARGE_BATCH_LEN`] long, the rest of a page.
-///
-/// # Errors
-/// As [`encode`].
-pub(crate) fn encode_vectored(ops: &[Op<'_>], max: u64) -> Result<EncodedBatch> {
-    let len = ops.iter().map(op_len).sum();
-    encode_with(len, max, ops.iter().flat_map(bodies), |out| ops.iter().for_each(|op| out.op(op)))
+    let (len, bodies) = (ops.iter().map(op_len).sum(), ops.iter().flat_map(bodies));
+    encode_with(len, max, bodies, |out| ops.iter().for_each(|op| out.op(op)))
+        .map(EncodedBatch::into_vec)
 }
 
 /// Builds a batch from the sections that `write` emits and from `bodies`, `len` bytes in total.
+///
+/// Large payloads are referenced instead of copied. The buffer has spare capacity for the bytes
+/// written after the batch: a zero header, an end mark and, if the batch is at least
+/// [`LARGE_BATCH_LEN`] long, the rest of a page.
 ///
 /// # Errors
 /// As [`encode`].

@@ -13,6 +13,10 @@
 //! and `log` applies them. This module does no I/O, reads no clock, and never allocates from an
 //! unchecked length. See "Batch" in `docs/format.md`.
 //!
+//! There are two [formats](Format). They share the header, the sections that change a log
+//! (`encode`, `decode`) and the parser (`sections`). `groups` adds the rest of the multi-group
+//! format.
+//!
 //! INVARIANT: the header CRC covers the header and the sections, and is seeded with the segment's
 //! salt and the batch's offset, so a batch is valid at exactly one offset of one file. Each body
 //! has its own CRC in its section, so the entry that a corrupt payload belongs to is still known.
@@ -42,8 +46,8 @@ pub(crate) use decode::{
     BatchHeader, DecodeError, EntryRun, Section, is_rewrite, is_state, is_zero,
 };
 pub(crate) use encode::{
-    RUN_OVERHEAD_MAX, encode, encode_state, encode_vectored, entry_len, hard_state_ops,
-    pad_to_block, seal, split_to_fit,
+    RUN_OVERHEAD_MAX, encode, encode_state, entry_len, hard_state_ops, pad_to_block, seal,
+    split_to_fit,
 };
 pub(crate) use format::decode_state_lossy;
 pub(crate) use sections::{

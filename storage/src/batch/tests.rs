@@ -376,6 +376,7 @@ proptest! {
         let _ = SingleLog.verify_bodies(&header, &bytes);
         let _ = SingleLog.changes(&header, &bytes);
         let _ = SingleLog.state(&header, &bytes);
-        prop_assert!(SingleLog.sections(&header, &bytes).count() <= bytes.len() / SECTION_HEADER_LEN + 1);
+        let count = SingleLog.sections(&header, &bytes).count();
+        prop_assert!(count <= bytes.len() / SECTION_HEADER_LEN + 1);
     }
 }

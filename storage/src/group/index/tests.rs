@@ -390,7 +390,11 @@ fn invalid_counts_and_ordering_are_rejected_despite_a_valid_checksum() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 300, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: 300,
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    })]
 
     #[test]
     fn the_index_agrees_with_a_naive_model(events in prop::collection::vec(event(), 1..40)) {

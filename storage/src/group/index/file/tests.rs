@@ -96,9 +96,10 @@ fn corrupt_rows_of_one_group_do_not_affect_other_groups() {
 proptest! {
     #[test]
     fn arbitrary_groups_round_trip(
-        groups in prop::collection::btree_map(any::<u32>(), (any::<[u8; 3]>(), any::<bool>()), 0..9),
+        groups in prop::collection::btree_map(any::<u32>(), any::<([u8; 3], bool)>(), 0..9),
     ) {
-        let groups: Vec<_> = groups.into_iter().map(|(n, (counts, cut))| (n, counts, cut)).collect();
+        let flatten = |(number, (counts, is_truncated))| (number, counts, is_truncated);
+        let groups: Vec<_> = groups.into_iter().map(flatten).collect();
         let groups = group_indexes(&groups);
         let wanted = groups.iter().map(|(n, index)| (*n, Some(index.clone()))).collect();
         prop_assert_eq!(decode(&bytes_of(&groups)), Some((SEGMENT, wanted)));
