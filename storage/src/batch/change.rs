@@ -74,7 +74,3 @@ pub(crate) fn changes_of_ops(ops: &[Op<'_>]) -> Changes {
     }
     changes
 }
-
-// BEGIN SHIM
-pub(crate) use super::format::changes_of_batch;
-// END SHIM

@@ -35,7 +35,6 @@ pub(crate) mod hard_state;
 pub(crate) mod one_or_many;
 mod sections;
 pub(crate) mod state;
-pub(crate) mod validate;
 pub(crate) mod vectored;
 
 use std::borrow::Cow;
@@ -54,10 +53,6 @@ pub(crate) use sections::{
     BadBodies, BadPayload, GroupSection, GroupSections, PlainAppend, SectionBody,
 };
 pub(crate) use vectored::LARGE_BATCH_LEN;
-
-// BEGIN SHIM
-pub(crate) use format::{Sections, bad_payloads, verify_bodies};
-// END SHIM
 
 use crate::{
     entry::{Entry, EntryId, Index},

@@ -115,9 +115,6 @@ pub(crate) struct GroupSection<'a> {
 pub(crate) enum SectionBody<'a> {
     /// A kind that the single-log format also has.
     Log(Section<'a>),
-    // BEGIN SHIM
-    StateRow(()),
-    // END SHIM
     Create(NewGroup),
     Destroy,
     Rewrite(EntryRun<'a>),

@@ -142,5 +142,5 @@ impl LogState {
 }
 
 // BEGIN SHIM
-pub(crate) use super::{decode_state_lossy, format::decode_state};
+pub(crate) use super::decode_state_lossy;
 // END SHIM

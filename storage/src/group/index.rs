@@ -19,7 +19,6 @@
 
 pub(crate) mod build;
 pub(crate) mod file;
-pub(crate) mod groups;
 pub(crate) mod lazy_rows;
 pub(crate) mod load;
 pub(crate) mod read_len;

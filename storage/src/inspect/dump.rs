@@ -404,7 +404,7 @@ impl ChangeRow {
             SectionBody::Destroy => Self::Destroyed,
             SectionBody::Rewrite(run) => Self::Carried(run.first.index, run.last()),
             SectionBody::RewriteLost(id, _) => Self::Carried(id.index, id.index),
-            SectionBody::StateRow(..) | SectionBody::Summary(_) => return None,
+            SectionBody::Summary(_) => return None,
             SectionBody::Log(section) => match section {
                 Section::HardState(hard_state) => Self::HardState(hard_state),
                 Section::Meta(slot) => {

@@ -185,17 +185,6 @@ impl BatchCache {
             .then(|| (self.base, self.active_batches().cloned().collect()))
     }
 
-    // BEGIN SHIM
-    pub(crate) fn switch_segment(
-        &mut self,
-        end: u64,
-        to: (SegmentId, DurablePoint),
-        copied: Vec<CachedBatch>,
-    ) {
-        self.rotate(end, to.0, to.1, copied);
-    }
-    // END SHIM
-
     /// Switches to the segment `next`, whose State ends at `base`. The old segment's batches from
     /// offset `end` on are replaced by `copied`, their copies in the new segment.
     pub(crate) fn rotate(

@@ -135,9 +135,6 @@ pub(crate) fn decode_changes(
                 rewritten.push(RewriteRecord::Lost(number, id, crc));
             }
             SectionBody::Summary(_) => return Err(DecodeError::Malformed),
-            // BEGIN SHIM
-            SectionBody::StateRow(()) => {}
-            // END SHIM
             SectionBody::Log(Section::Unknown) => {}
             SectionBody::Log(_) | SectionBody::Create(_) | SectionBody::Destroy => {
                 if groups.last().is_none_or(|last| last.number != number) {

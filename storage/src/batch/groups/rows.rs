@@ -101,12 +101,3 @@ pub(crate) fn decode_state(
     }
     Ok(decoded)
 }
-
-// BEGIN SHIM
-pub(crate) fn decode(
-    h: &BatchHeader,
-    b: &[u8],
-) -> Result<(Vec<StateRow<LogState>>, Option<SharedState>), DecodeError> {
-    decode_state(h, b).map(|decoded| (decoded.rows, decoded.shared))
-}
-// END SHIM

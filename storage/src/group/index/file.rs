@@ -24,6 +24,7 @@ use crate::{
     segment::header::SegmentHeader,
 };
 
+#[cfg(test)]
 pub(crate) use self::v1::encode;
 
 const MAGIC: [u8; 8] = *b"hlindex\n";
@@ -275,40 +276,6 @@ fn u32s(out: &mut Vec<u8>, values: &[u32]) {
 fn u64s(out: &mut Vec<u8>, values: &[u64]) {
     values.iter().for_each(|value| out.extend_from_slice(&value.to_le_bytes()));
 }
-
-// BEGIN SHIM: the previous interface, until its callers have moved.
-impl SegmentIdentity {
-    pub(crate) const fn of(header: &SegmentHeader, (end, last_seq): (u64, u64)) -> Self {
-        Self::new(header, end, last_seq)
-    }
-}
-impl RowsInfo {
-    pub(crate) fn of_log((first, next): (Index, Index), bytes: u64) -> Self {
-        Self { first, next, bytes, ..Self::default() }
-    }
-}
-pub(crate) use v2::encode as encode_v2;
-pub(crate) struct VerifiedIndexFile<'a> {
-    pub(crate) identity: SegmentIdentity,
-    pub(super) file: IndexFile,
-    pub(super) bytes: &'a [u8],
-}
-impl VerifiedIndexFile<'_> {
-    pub(crate) fn without_rows(&self) -> SegmentIndex {
-        self.file.groups[0].index.clone()
-    }
-    pub(crate) fn rows(&self) -> Vec<IndexRow> {
-        self.file.groups[0].rows.read_from_file(self.bytes).unwrap_or_default()
-    }
-    pub(crate) fn entries(&self) -> Option<(Index, Index)> {
-        let RowsInfo { first, next, .. } = self.file.groups[0].rows;
-        (first < next).then_some((first, next))
-    }
-    pub(crate) fn last_offset(&self) -> Option<u64> {
-        self.entries().map(|_| self.file.last)
-    }
-}
-// END SHIM
 
 #[cfg(test)]
 pub(super) mod tests;

@@ -96,20 +96,6 @@ impl IndexReader {
 }
 
 // BEGIN SHIM: the previous interface, until its callers have moved.
-use super::{SegmentIndex, file::VerifiedIndexFile};
-pub(crate) fn read_index(fs: &dyn Fs, id: SegmentId) -> Option<(SegmentIdentity, SegmentIndex)> {
-    let mut buf = Vec::new();
-    let file = read_index_into(fs, id, &mut buf)?;
-    Some((file.identity, SegmentIndex { rows: file.rows(), ..file.without_rows() }))
-}
-pub(crate) fn read_index_into<'a>(
-    fs: &dyn Fs,
-    id: SegmentId,
-    buf: &'a mut Vec<u8>,
-) -> Option<VerifiedIndexFile<'a>> {
-    let file = IndexFile::read_into(fs, id, buf).filter(|_| buf[8] == 1)?;
-    Some(VerifiedIndexFile { identity: file.identity, file, bytes: buf })
-}
 pub(crate) fn read_prefix(fs: &dyn Fs, id: SegmentId) -> Option<IndexFile> {
     IndexFile::read(fs, id)
 }

@@ -23,7 +23,7 @@ const LISTING_LEN: usize = 60;
 const REWRITTEN_RUN_LEN: usize = 40;
 
 /// Encodes a complete version 2 file. `groups` must be sorted by group number.
-pub(crate) fn encode(
+pub(super) fn encode(
     identity: &SegmentIdentity,
     groups: &[(GroupNumber, SegmentIndex)],
 ) -> Vec<u8> {
