@@ -234,15 +234,17 @@ impl<'a> ChainScan<'a> {
         let exists = self.fs.open(Dir::Root, &name, Access::Read).is_ok();
         let warning = |detail| Finding::warning(Code::W104, self.fs.root().join(&name), detail);
         let rebuilt = |why| warning(format!("{why}: the next open rebuilds it from the segment"));
-        self.findings.push(match (scanned.sealed, read_sealed_end(self.fs, &scanned.header)) {
+        let flagged = scanned.sealed.map(|sealed| Predecessor { last_seq: 0, ..sealed });
+        let finding = match (scanned.sealed, read_sealed_end(self.fs, &scanned.header)) {
             // The index file flags its segment as damaged, which forces a full scan.
-            (Some(sealed), Some(indexed)) if indexed == Predecessor { last_seq: 0, ..sealed } => return,
+            (Some(_), indexed) if indexed == flagged => return,
             (Some(_), _) if exists => rebuilt("it is corrupt or describes another segment"),
             (Some(_), _) => rebuilt("it is missing"),
             // Only a sealed segment has an index file, so the successor is missing.
             (None, Some(_)) => {
                 let detail = format!(
-                    "the index file {name} shows that segment {id} was sealed, so a newer one existed"
+                    "the index file {name} shows that segment {id} was sealed, so a newer one \
+                     existed"
                 );
                 Finding::error(Code::W301, segment_path(self.fs, id.saturating_add(1)), detail)
             }
@@ -250,7 +252,8 @@ impl<'a> ChainScan<'a> {
                 warning("it belongs to no sealed segment and will be rebuilt or deleted".to_owned())
             }
             (None, None) => return,
-        });
+        };
+        self.findings.push(finding);
     }
 }
 

@@ -154,8 +154,15 @@ impl Window {
         if low > high {
             return Ok(());
         }
-        let mut emitter =
-            EntryEmitter { fs, window: self, each, next: low, last: high, cause: None };
+        let mut emitter = EntryEmitter {
+            fs,
+            window: self,
+            each,
+            next: low,
+            last: high,
+            cause: None,
+            truncations: Vec::new(),
+        };
         for range in self.ranges.iter().filter(|range| range.next > low && range.first <= high) {
             if emitter.range(range)?.is_break() {
                 return Ok(());
@@ -249,6 +256,8 @@ struct EntryEmitter<'a, 'e> {
     last: Index,
     /// The most recent damage, reported as the cause of the next missing range.
     cause: Option<Finding>,
+    /// The truncations that apply to the range being read.
+    truncations: Vec<Truncation>,
 }
 
 impl EntryEmitter<'_, '_> {
@@ -261,9 +270,9 @@ impl EntryEmitter<'_, '_> {
             _ => return Ok(ControlFlow::Continue(())),
         };
         let Some(offset) = range.rewritten else {
-            let truncations = view.truncations(&file, self.window.group)?;
+            self.truncations = view.truncations(&file, self.window.group)?;
             return view.walk(&file, |batch| match batch {
-                Ok((at, bytes)) => self.batch(&file, at, bytes, range, &truncations),
+                Ok((at, bytes)) => self.batch(&file, at, bytes, range),
                 Err(damage) => {
                     self.cause = Some(damage);
                     ControlFlow::Continue(())
@@ -275,7 +284,8 @@ impl EntryEmitter<'_, '_> {
             self.cause = Some(Finding::error(Code::W201, &file.path, detail).at(offset, 0));
             return Ok(ControlFlow::Continue(()));
         };
-        Ok(self.batch(&file, &at, &bytes, range, &[]))
+        self.truncations.clear();
+        Ok(self.batch(&file, &at, &bytes, range))
     }
 
     /// Emits the entries of a batch that are in `range` and that no later truncation drops.
@@ -285,7 +295,6 @@ impl EntryEmitter<'_, '_> {
         at: &FoundBatch,
         bytes: &[u8],
         range: &LiveRange,
-        truncations: &[Truncation],
     ) -> ControlFlow<()> {
         let (segment, offset, sequence) = (file.header.id, at.offset, at.header.seq);
         for (number, section) in file.sections_of(self.window.group, at, bytes).enumerate() {
@@ -294,8 +303,10 @@ impl EntryEmitter<'_, '_> {
             else {
                 continue;
             };
-            let later = truncations.partition_point(|other| other.position <= (offset, number));
-            let end = truncations.get(later).map_or(range.next, |later| later.from.min(range.next));
+            let later =
+                self.truncations.partition_point(|other| other.position <= (offset, number));
+            let end =
+                self.truncations.get(later).map_or(range.next, |later| later.from.min(range.next));
             let (first, last) = (run.first.index.max(range.first), run.last().min(self.last));
             for index in (first.max(self.next)..end).take_while(|&index| index <= last) {
                 self.missing_before(index)?;
