@@ -13,8 +13,8 @@ use hardlog::inspect::{self, Condition, GroupSummary, VerifyOptions, VerifyRepor
 use serde_json::{Value, json};
 
 use crate::{
-    args::{Format, GroupSelector},
-    exit::{self, CommandResult, Failure},
+    args::Format,
+    exit::{self, CommandResult},
     json, next, number,
     out::Out,
     source::Source,
@@ -117,14 +117,6 @@ fn human(
         commands.push(format!("{} --group {key}", next::status(dir)));
     }
     out.next(&commands)
-}
-
-/// Rejects `--group` for a command that can modify only the default log.
-pub(crate) fn reject_group(selector: GroupSelector, command: &str) -> Result<(), Failure> {
-    let Some(key) = selector.key else { return Ok(()) };
-    Err(Failure::Refused(format!(
-        "{command} cannot modify group {key}; use the application that owns the group instead"
-    )))
 }
 
 /// Returns a group's display name: its key, or `default log`.

@@ -12,7 +12,7 @@ use hardlog::{
 use serde_json::json;
 
 use crate::{
-    args::Format,
+    args::{Format, GroupSelector},
     exit::{self, CommandResult},
     number,
     out::{Out, Style},
@@ -31,6 +31,8 @@ pub(crate) struct Args {
     /// The log directory of a healthy peer from which to copy lost entries.
     #[arg(long, value_name = "DIR")]
     pub(crate) from_replica: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) selector: GroupSelector,
 }
 
 pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
@@ -40,7 +42,7 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
     let peer = args.from_replica.as_ref().map(|dir| repair::rereading(Arc::new(DiskFs::new(dir))));
     let ask = Ask { replica: peer.as_deref(), ..Ask::default() };
     out.spinner("recovering");
-    let recovered = repair::recover(&*from, &to, &ask, &Options::default());
+    let recovered = ask.for_group(args.selector.key).recover(&*from, &to, &Options::default());
     out.clear_progress();
     let recovered = recovered?;
     drop(to);

@@ -8,6 +8,7 @@
 //! from the environment.
 
 use std::{
+    collections::BTreeMap,
     fs, io,
     io::{BufRead, IsTerminal, Write},
     ops::RangeInclusive,
@@ -19,12 +20,12 @@ use hardlog::{
     Options,
     fs::{Dir, Fs, disk::DiskFs},
     inspect::Severity,
-    repair::{self, Applied, ApplyOptions, Ask, Fate, GroupPlan, Loss, Plan},
+    repair::{self, Applied, ApplyOptions, Ask, Fate, GroupPlan, Loss, Plan, RepairRequest},
 };
 use serde_json::{Value, json};
 
 use crate::{
-    args::{Format, indexes},
+    args::{Format, GroupSelector, indexes},
     exit::{self, CommandResult, Failure},
     interrupt, json, next, number,
     out::{COLUMNS, Out, Style},
@@ -43,12 +44,14 @@ const KEYS_MAX: usize = 12;
 pub(crate) struct Args {
     /// The log's directory.
     pub(crate) dir: PathBuf,
-    /// The log directory of a healthy peer or backup from which to copy lost entries. In a
-    /// multi-group directory, this applies only to the default log.
+    /// The log directory of a healthy peer or backup from which to copy lost entries. Without
+    /// --group, every damaged group is restored if the replica can supply all that it lost.
     #[arg(long, value_name = "DIR")]
     pub(crate) from_replica: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) apply: Apply,
+    #[command(flatten)]
+    pub(crate) selector: GroupSelector,
 }
 
 /// Options shared by the commands that apply a plan.
@@ -74,64 +77,75 @@ pub(crate) struct Apply {
 pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
     let peer = args.from_replica.as_ref().map(|dir| repair::rereading(Arc::new(DiskFs::new(dir))));
     let ask = Ask { replica: peer.as_deref(), ..Ask::default() };
-    let mut command = format!("{} repair {}", next::program(), next::shell_quote(&args.dir));
-    if let Some(dir) = &args.from_replica {
-        command.push_str(&format!(" --from-replica {}", next::shell_quote(dir)));
-    }
-    plan_or_apply((&args.dir, &command), &ask, &args.apply, out)
+    let replica = args.from_replica.as_ref().map(|dir| next::shell_quote(dir));
+    let options = replica.map_or_else(String::new, |dir| format!(" --from-replica {dir}"));
+    PlanCommand::new("repair", &args.dir, args.selector, &options).run(ask, &args.apply, out)
 }
 
-/// Shows or applies the plan. `command` is the command line to suggest for applying it.
-pub(crate) fn plan_or_apply(
-    (dir, command): (&Path, &str),
-    ask: &Ask<'_>,
-    how: &Apply,
-    out: &mut Out,
-) -> CommandResult {
-    let disk = repair::rereading(Arc::new(DiskFs::new(dir)));
-    // Validate the backup path before prompting.
-    how.backup.as_deref().map_or(Ok(()), outside)?;
-    if !how.apply {
-        let plan = planned(&*disk, ask, out)?;
-        show(&plan, (dir, command), out)?;
-        return Ok(plan.outcome.code());
+/// An invocation of `repair`, `trim` or `truncate`.
+pub(crate) struct PlanCommand<'a> {
+    dir: &'a Path,
+    group: Option<u64>,
+    /// The command line to suggest for applying the plan.
+    line: String,
+}
+
+impl<'a> PlanCommand<'a> {
+    /// `options` are the command's own options as typed, each preceded by a space.
+    pub(crate) fn new(name: &str, dir: &'a Path, selector: GroupSelector, options: &str) -> Self {
+        let group = selector.key.map_or_else(String::new, |key| format!(" --group {key}"));
+        let line = format!("{} {name} {}{group}{options}", next::program(), next::shell_quote(dir));
+        Self { dir, group: selector.key, line }
     }
-    let digest = match &how.plan_digest {
-        Some(digest) => digest.clone(),
-        None => {
-            require_terminal(out)?;
-            let plan = planned(&*disk, ask, out)?;
-            show(&plan, (dir, command), out)?;
-            out.finish()?;
-            confirm(&plan, how)?;
-            plan.digest
+
+    /// Shows or applies the plan.
+    pub(crate) fn run(&self, ask: Ask<'_>, how: &Apply, out: &mut Out) -> CommandResult {
+        let (dir, request) = (self.dir, ask.for_group(self.group));
+        let disk = repair::rereading(Arc::new(DiskFs::new(dir)));
+        // Validate the backup path before prompting.
+        how.backup.as_deref().map_or(Ok(()), outside)?;
+        if !how.apply {
+            let plan = planned(&*disk, request, out)?;
+            show(&plan, self, out)?;
+            return Ok(plan.outcome.code());
         }
-    };
-    let place = how.backup.clone().unwrap_or_else(|| default_backup_path(dir, &digest));
-    let backup = DiskFs::new(&place);
-    let link = |sub: Dir, name: &str| {
-        let path = |root: &Path| root.join(sub.name()).join(name);
-        fs::hard_link(path(dir), path(&place))
-    };
-    let accept = how.accept_loss.clone();
-    let options = ApplyOptions {
-        digest: Some(&digest),
-        accept,
-        backup: Some(&backup),
-        link: Some(&link),
-        options: Options::default(),
-    };
-    out.spinner("backup, repair, verification");
-    let applied = interrupt::deferred(|| repair::apply(&disk, ask, &options));
-    out.clear_progress();
-    let applied = applied?;
-    print_applied(&applied, (dir, &place), out)?;
-    Ok(applied.report.outcome().code())
+        let digest = match &how.plan_digest {
+            Some(digest) => digest.clone(),
+            None => {
+                require_terminal(out)?;
+                let plan = planned(&*disk, request, out)?;
+                show(&plan, self, out)?;
+                out.finish()?;
+                confirm(&plan, how)?;
+                plan.digest
+            }
+        };
+        let place = how.backup.clone().unwrap_or_else(|| default_backup_path(dir, &digest));
+        let backup = DiskFs::new(&place);
+        let link = |sub: Dir, name: &str| {
+            let path = |root: &Path| root.join(sub.name()).join(name);
+            fs::hard_link(path(dir), path(&place))
+        };
+        let accept = how.accept_loss.clone();
+        let options = ApplyOptions {
+            digest: Some(&digest),
+            accept,
+            backup: Some(&backup),
+            link: Some(&link),
+            options: Options::default(),
+        };
+        out.spinner("backup, repair, verification");
+        let applied = interrupt::deferred(|| request.apply(&disk, &options));
+        out.clear_progress();
+        let applied = applied?;
+        print_applied(&applied, dir, &place, out)?;
+        Ok(applied.report.outcome().code())
+    }
 }
 
-fn planned(disk: &dyn Fs, ask: &Ask<'_>, out: &mut Out) -> Result<Plan, Failure> {
+fn planned(disk: &dyn Fs, request: RepairRequest<'_>, out: &mut Out) -> Result<Plan, Failure> {
     out.spinner("making a plan");
-    let plan = repair::plan(disk, ask);
+    let plan = request.plan(disk);
     out.clear_progress();
     Ok(plan?)
 }
@@ -176,14 +190,15 @@ fn confirm(plan: &Plan, how: &Apply) -> Result<(), Failure> {
     Err(Failure::Refused("cancelled; nothing was changed".to_owned()))
 }
 
-fn show(plan: &Plan, what: (&Path, &str), out: &mut Out) -> io::Result<()> {
+fn show(plan: &Plan, command: &PlanCommand<'_>, out: &mut Out) -> io::Result<()> {
     match out.format {
-        Format::Human => human(plan, what, out),
-        Format::Json | Format::Ndjson => out.object(&object(plan, what.0)),
+        Format::Human => human(plan, command, out),
+        Format::Json | Format::Ndjson => out.object(&object(plan, command.dir)),
     }
 }
 
-fn human(plan: &Plan, (dir, command): (&Path, &str), out: &mut Out) -> io::Result<()> {
+fn human(plan: &Plan, command: &PlanCommand<'_>, out: &mut Out) -> io::Result<()> {
+    let dir = command.dir;
     let title = dir
         .file_name()
         .map_or_else(|| dir.display().to_string(), |name| name.to_string_lossy().into_owned());
@@ -209,14 +224,14 @@ fn human(plan: &Plan, (dir, command): (&Path, &str), out: &mut Out) -> io::Resul
     }
     if plan.is_empty() {
         groups(plan, out)?;
-        out.line("  nothing to do")?;
+        out.line(&format!("  {}", describe_empty(plan)))?;
         return ways_out(plan, out);
     }
     losses(plan, out)?;
     ways_out(plan, out)?;
     if plan.hopeless.is_none() {
         let mut next = vec![
-            command.to_owned(),
+            command.line.clone(),
             "--apply".to_owned(),
             format!("--plan-digest {}", plan.digest),
         ];
@@ -227,6 +242,18 @@ fn human(plan: &Plan, (dir, command): (&Path, &str), out: &mut Out) -> io::Resul
         }
     }
     Ok(())
+}
+
+/// Describes a plan without steps.
+fn describe_empty(plan: &Plan) -> String {
+    let damaged = plan.groups.iter().filter(|group| group.obstacle.is_some()).count();
+    match damaged {
+        0 if plan.findings.iter().all(|f| f.severity < Severity::Error) => "nothing to do".into(),
+        0 => "this plan changes nothing; the damage listed above remains".into(),
+        n => {
+            format!("this plan changes nothing; {} still damaged", number::count(n as u64, "group"))
+        }
+    }
 }
 
 fn ways_out(plan: &Plan, out: &mut Out) -> io::Result<()> {
@@ -242,7 +269,11 @@ fn losses(plan: &Plan, out: &mut Out) -> io::Result<()> {
         Some((first, _)) => format!("empty, next {}", number::grouped(first)),
         None => "unknown".to_owned(),
     };
-    let log = if plan.groups.is_empty() { "log" } else { "default log" };
+    let log = match plan.group {
+        Some(key) => format!("group {key}: log"),
+        None if plan.groups.is_empty() => "log".to_owned(),
+        None => "default log".to_owned(),
+    };
     if plan.hopeless.is_none() {
         out.line(&format!("  {log} {} becomes {}", window(plan.before), window(plan.after)))?;
     }
@@ -273,36 +304,43 @@ fn losses(plan: &Plan, out: &mut Out) -> io::Result<()> {
     groups(plan, out)
 }
 
+/// Returns the label, if any, and the description of the plan's effect on a group.
+fn describe_group(group: &GroupPlan) -> (Option<&'static str>, String) {
+    const MAYBE_LOST: &str = "these logs report maybe_lost until the loss is acknowledged";
+    match (group.fate, group.obstacle) {
+        (Fate::Kept, None) if group.rebuilt => (None, "rebuilt; no data is lost".to_owned()),
+        (Fate::Kept, None) => (None, "no data is lost".to_owned()),
+        (_, None) if group.rebuilt => (None, format!("rebuilt; {MAYBE_LOST}")),
+        (_, None) => (
+            Some("MAYBE LOST"),
+            format!(
+                "all readable entries are kept, but the last ones may be missing; {MAYBE_LOST}"
+            ),
+        ),
+        (Fate::Corrupt, Some(why)) => {
+            (Some("CORRUPT"), format!("these logs cannot be opened; {why}"))
+        }
+        (_, Some(why)) => (Some("DAMAGED"), format!("some data is unreadable; {why}")),
+    }
+}
+
 /// Prints the plan's effect on the groups, with one paragraph for each outcome.
 fn groups(plan: &Plan, out: &mut Out) -> io::Result<()> {
-    let kinds = [
-        (
-            Fate::Corrupt,
-            Some("CORRUPT"),
-            "batches were lost or a vote may have been lost; these logs cannot be opened",
-        ),
-        (
-            Fate::Doubtful,
-            Some("MAYBE LOST"),
-            "all readable entries are kept, but the last ones may be missing; these logs report \
-             maybe_lost until the loss is acknowledged",
-        ),
-        (Fate::Kept, None, "no data is lost"),
-    ];
-    for (fate, word, message) in kinds {
-        let of: Vec<&GroupPlan> = plan.groups.iter().filter(|group| group.fate == fate).collect();
-        if of.is_empty() {
-            continue;
-        }
+    let mut outcomes: BTreeMap<_, Vec<&GroupPlan>> = BTreeMap::new();
+    for group in &plan.groups {
+        outcomes.entry((group.obstacle, group.rebuilt, group.fate)).or_default().push(group);
+    }
+    for of in outcomes.values().rev() {
+        let (word, message) = describe_group(of[0]);
         let mut keys: Vec<(u64, u64)> = Vec::new();
-        for group in &of {
+        for group in of {
             match keys.last_mut() {
                 Some((_, last)) if last.checked_add(1) == Some(group.key) => *last = group.key,
                 _ => keys.push((group.key, group.key)),
             }
         }
         // List every affected group; abbreviate only the unaffected ones.
-        let shown = if word.is_some() { keys.len() } else { KEYS_MAX };
+        let shown = if word.is_some() || of[0].rebuilt { keys.len() } else { KEYS_MAX };
         // Print keys without digit grouping, so that they can be pasted.
         let span = |&(first, last): &(u64, u64)| {
             if first == last { first.to_string() } else { format!("{first}..{last}") }
@@ -349,11 +387,7 @@ fn paragraph(sign: &str, text: &str, out: &mut Out) -> io::Result<()> {
     Ok(())
 }
 
-fn print_applied(
-    applied: &Applied,
-    (dir, backup): (&Path, &Path),
-    out: &mut Out,
-) -> io::Result<()> {
+fn print_applied(applied: &Applied, dir: &Path, backup: &Path, out: &mut Out) -> io::Result<()> {
     let Applied { plan, report, .. } = applied;
     if out.format != Format::Human {
         let mut object = object(plan, dir);
@@ -365,7 +399,7 @@ fn print_applied(
         return out.object(&object);
     }
     if plan.is_empty() {
-        return out.line("nothing to do");
+        return out.line(&describe_empty(plan));
     }
     for (number, step) in plan.steps.iter().enumerate() {
         paragraph(&format!("  {}. ", number + 1), &step.to_string(), out)?;
@@ -393,7 +427,13 @@ fn object(plan: &Plan, dir: &Path) -> Value {
     };
     let group = |group: &GroupPlan| {
         let range = window(Some(group.window));
-        json!({ "key": group.key, "fate": fate(group.fate), "window": range })
+        json!({
+            "key": group.key,
+            "fate": fate(group.fate),
+            "window": range,
+            "rebuilt": group.rebuilt,
+            "obstacle": group.obstacle.map(|obstacle| obstacle.to_string()),
+        })
     };
     let mut object = json!({
         "schema": "wal-tool.plan/1",
@@ -419,6 +459,7 @@ fn object(plan: &Plan, dir: &Path) -> Value {
     });
     if !plan.groups.is_empty() {
         object["groups"] = plan.groups.iter().map(group).collect();
+        object["group"] = json!(plan.group);
     }
     object
 }

@@ -7,9 +7,8 @@ use hardlog::repair::Ask;
 use crate::{
     args::{GroupSelector, number},
     exit::{self, CommandResult},
-    groups, next,
     out::Out,
-    repair::{Apply, plan_or_apply},
+    repair::{Apply, PlanCommand},
 };
 
 /// Arguments of `trim`.
@@ -28,9 +27,7 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
-    groups::reject_group(args.selector, "trim")?;
     let ask = Ask { keep_from: Some(args.before), ..Ask::default() };
-    let (program, dir) = (next::program(), next::shell_quote(&args.dir));
-    let words = format!("{program} trim {dir} --before {}", args.before);
-    plan_or_apply((&args.dir, &words), &ask, &args.apply, out)
+    let options = format!(" --before {}", args.before);
+    PlanCommand::new("trim", &args.dir, args.selector, &options).run(ask, &args.apply, out)
 }

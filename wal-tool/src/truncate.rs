@@ -7,9 +7,8 @@ use hardlog::repair::Ask;
 use crate::{
     args::{GroupSelector, number},
     exit::{self, CommandResult},
-    groups, next,
     out::Out,
-    repair::{Apply, plan_or_apply},
+    repair::{Apply, PlanCommand},
 };
 
 /// Arguments of `truncate`.
@@ -28,9 +27,7 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
-    groups::reject_group(args.selector, "truncate")?;
     let ask = Ask { keep_to: Some(args.after), ..Ask::default() };
-    let (program, dir) = (next::program(), next::shell_quote(&args.dir));
-    let words = format!("{program} truncate {dir} --after {}", args.after);
-    plan_or_apply((&args.dir, &words), &ask, &args.apply, out)
+    let options = format!(" --after {}", args.after);
+    PlanCommand::new("truncate", &args.dir, args.selector, &options).run(ask, &args.apply, out)
 }

@@ -53,10 +53,15 @@ impl Format {
     }
 }
 
-/// Decodes a single-log State batch with a valid header, omitting slots whose values fail their
-/// CRC.
-pub(crate) fn decode_state_lossy(header: &BatchHeader, bytes: &[u8]) -> Option<LogState> {
-    let mut section = single_log_state(header, bytes)?;
+/// Decodes one group's row of a State batch with a valid header, in either format. Omits the slots
+/// whose values fail their CRC.
+pub(crate) fn decode_state_lossy(
+    header: &BatchHeader,
+    bytes: &[u8],
+    group: u32,
+) -> Option<LogState> {
+    let row = Format::Groups.sections(header, bytes).flatten().find(|row| row.number == group)?;
+    let SectionBody::Log(Section::State(mut section)) = row.body else { return None };
     section.slots.retain(|slot| slot.is_valid(bytes));
     section.with_slots(bytes).ok()
 }

@@ -26,8 +26,6 @@ use crate::{
     },
 };
 
-pub(crate) use crate::group::index::load::read_sealed_end as indexed_end;
-
 /// The headers of all segment files, and the findings about them. A finding is treated as damage
 /// only if the chain needs its segment.
 #[derive(Default)]

@@ -7,7 +7,6 @@ use crate::{
     error::{Evidence, Reason},
     fs::{Dir, Fs, sim::SimFs},
     layout::{Classified, classify, segment_name},
-    segment::file::SegmentFile,
 };
 
 fn options() -> Options {
@@ -185,18 +184,6 @@ fn a_sealed_segment_without_its_successor_is_refused_where_the_index_file_proves
             assert_eq!(damage.reason, Reason::MissingSegment);
             assert_eq!(damage.evidence, Evidence::IndexWithoutSuccessor);
         }
-        other => panic!("not refused: {other:?}"),
-    }
-}
-
-/// Code that expects a single log would misread the sections of other groups.
-#[test]
-fn single_log_readers_reject_a_multi_group_segment() {
-    let fs = SimFs::new(7);
-    let groups = Groups::create_on(on(&fs), options()).expect("creates");
-    groups.add(5).expect("adds");
-    match SegmentFile::open(&fs, newest(&fs)) {
-        Err(Error::NewerFormat { found, .. }) => assert!(found.contains("features 0x1"), "{found}"),
         other => panic!("not refused: {other:?}"),
     }
 }

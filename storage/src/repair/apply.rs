@@ -12,25 +12,27 @@ use std::{
 
 use crate::{
     backup::copy::path,
-    batch::{SnapshotMark, encode, encode_state, hard_state_ops},
+    batch::{Op, groups::GroupNumber},
     directory::{self, look},
     entry::Index,
     error::{Error, Result},
     fs::{Dir, Fs},
     inspect::{VerifyOptions, VerifyReport, verify},
-    layout::{segment_name, snapshot_name},
-    log::{Log, groups::Groups},
+    layout::{segment_name, snapshot_of},
+    log::groups::Groups,
     open::report::RecoveryReport,
     options::Options,
     repair::{
-        Ask, Plan, Refusal, RepairError,
-        backup::{Linker, backup, check_free_space, quarantine_file},
-        build::{InitialState, SegmentWriter},
+        Ask, Plan, Refusal, RepairError, RepairRequest, Step,
+        backup::{Linker, backup, check_free_space, quarantine_with_note},
+        build::SegmentWriter,
+        copy::copy_other_groups,
         cursor,
-        plan::{RepairWork, SegmentSpec, plan},
-        replica::Source,
+        plan::{LogPlan, RepairWork, SegmentSpec},
+        salvage::LogSource,
     },
-    snapshot::{SnapshotReader, SnapshotStore},
+    segment::header::SegmentHeader,
+    snapshot::SnapshotStore,
 };
 
 /// How many bytes of a snapshot are copied in one step.
@@ -76,7 +78,7 @@ pub struct Applied {
     pub report: VerifyReport,
 }
 
-/// Plans a repair and executes it under the directory lock.
+/// Plans a repair and executes it under the directory lock. [`Ask::for_group`] selects a group.
 ///
 /// # Errors
 /// `Refused` if a safety check fails, in which case the log is unchanged. `Locked` if a process has
@@ -86,17 +88,42 @@ pub fn apply(
     ask: &Ask<'_>,
     how: &ApplyOptions<'_>,
 ) -> Result<Applied, RepairError> {
-    // Probe the lock first, to fail before the slow planning if the log is in use.
-    drop(directory::lock(&**fs)?);
-    let plan = plan(&**fs, ask)?;
-    check_preconditions(&plan, how)?;
-    let lock = directory::lock(&**fs)?;
-    let found = look(&**fs)?;
-    let Some(work) = plan.work.as_deref().filter(|_| !plan.is_empty()) else {
-        drop(lock);
+    ask.for_group(None).apply(fs, how)
+}
+
+impl RepairRequest<'_> {
+    /// Like [`apply()`], for the selected group.
+    ///
+    /// # Errors
+    /// As [`apply()`]; `Group` if the group does not exist.
+    pub fn apply(&self, fs: &Arc<dyn Fs>, how: &ApplyOptions<'_>) -> Result<Applied, RepairError> {
+        // Probe the lock first, to fail before the slow planning if the log is in use.
+        drop(directory::lock(&**fs)?);
+        let plan = self.plan(&**fs)?;
+        check_preconditions(&plan, how)?;
+        execute(fs, &self.ask, &plan, how)?;
+        let opened = plan.work.as_ref().map(|_| open_once(fs, &how.options)).transpose()?;
         let report = verify(&**fs, VerifyOptions::new(), &mut |_| {})?;
-        return Ok(Applied { plan, opened: None, report });
-    };
+        Ok(Applied { plan, opened, report })
+    }
+}
+
+/// Opens and closes a directory of either format, which runs normal recovery.
+pub(crate) fn open_once(fs: &Arc<dyn Fs>, options: &Options) -> Result<RecoveryReport> {
+    let (groups, report) = Groups::open_on(Arc::clone(fs), options.clone().background(false))?;
+    groups.close().map(|()| report)
+}
+
+/// Takes the directory lock and executes all steps except the final open.
+pub(crate) fn execute(
+    fs: &Arc<dyn Fs>,
+    ask: &Ask<'_>,
+    plan: &Plan,
+    how: &ApplyOptions<'_>,
+) -> Result<(), RepairError> {
+    let _lock = directory::lock(&**fs)?;
+    let Some(work) = &plan.work else { return Ok(()) };
+    let found = look(&**fs)?;
     // Planning ran without the lock. An open in the meantime would have created a new segment.
     if found.segments.keys().next_back() != work.newest.as_ref() {
         let given = plan.digest.clone();
@@ -104,37 +131,14 @@ pub fn apply(
     }
     check_free_space(&**fs, plan.bytes)?;
     if let Some(to) = how.backup {
-        backup(&**fs, to, (&found, how.link))?;
+        backup(&**fs, to, &found, how.link)?;
     }
-    execute(fs, ask, (&plan, work), &how.options)?;
-    drop(lock);
-    let options = how.options.clone().background(false);
-    let opened = if work.local.groups.is_some() {
-        let (groups, opened) = Groups::open_on(Arc::clone(fs), options)?;
-        groups.close()?;
-        opened
-    } else {
-        let (log, opened) = Log::open_on(Arc::clone(fs), options)?;
-        log.close()?;
-        opened
-    };
-    let report = verify(&**fs, VerifyOptions::new(), &mut |_| {})?;
-    Ok(Applied { plan, opened: Some(opened), report })
-}
-
-/// Executes all steps except the final open. The caller must hold the directory lock.
-pub(crate) fn execute(
-    fs: &Arc<dyn Fs>,
-    ask: &Ask<'_>,
-    (plan, work): (&Plan, &RepairWork),
-    options: &Options,
-) -> Result<()> {
     fs.make_dirs().map_err(|e| Error::io("make directories in", fs.root(), e))?;
     let Some(write) = &work.write else { return Ok(()) };
-    quarantine(&**fs, plan, work)?;
-    let mark = fetch_snapshot(fs, ask, work, options)?;
-    write_segments((&**fs, &**fs), ask, (work, write), mark, u64::MAX)?;
-    remove(&**fs, work)
+    quarantine(&**fs, plan)?;
+    let rebuild = Rebuild { work, from: &**fs, replica: ask.replica, to: fs };
+    rebuild.run(write.clone(), &how.options, u64::MAX)?;
+    Ok(remove(&**fs, plan)?)
 }
 
 /// Checks that the digest matches, that repair is possible and that any loss was accepted.
@@ -161,15 +165,29 @@ fn check_preconditions(plan: &Plan, how: &ApplyOptions<'_>) -> Result<(), Refusa
     }
 }
 
+impl Plan {
+    /// Returns the names of the files to quarantine.
+    pub(crate) fn quarantined(&self) -> impl Iterator<Item = &String> {
+        self.steps
+            .iter()
+            .filter_map(|step| if let Step::Quarantine(name) = step { Some(name) } else { None })
+    }
+}
+
+/// Returns the directory of a file that a step names.
+pub(crate) fn dir_of(name: &str) -> Dir {
+    if snapshot_of(name).is_some() { Dir::Snapshots } else { Dir::Root }
+}
+
 /// Preserves damaged files in `quarantine/` before they are removed from the log.
-fn quarantine(fs: &dyn Fs, plan: &Plan, work: &RepairWork) -> Result<()> {
-    for (dir, name) in &work.quarantine {
+fn quarantine(fs: &dyn Fs, plan: &Plan) -> Result<()> {
+    for name in plan.quarantined() {
         let mut note = format!("{name}: quarantined by repair plan {}\n", plan.digest);
         let about = plan.findings.iter().filter(|finding| finding.file_name() == *name);
         about.for_each(|finding| note.push_str(&format!("{finding}\n")));
-        quarantine_file(fs, *dir, name, &note)?;
+        quarantine_with_note(fs, dir_of(name), name, &note)?;
     }
-    if work.quarantine.is_empty() {
+    if plan.quarantined().next().is_none() {
         return Ok(());
     }
     // DURABILITY: the quarantined names must be durable before the originals are removed.
@@ -177,86 +195,106 @@ fn quarantine(fs: &dyn Fs, plan: &Plan, work: &RepairWork) -> Result<()> {
     fs.sync_dir(Dir::Quarantine).map_err(|e| Error::io("sync", path, e))
 }
 
-/// Copies the lost snapshot's contents from the replica into a new snapshot file of this log.
-pub(crate) fn fetch_snapshot(
-    fs: &Arc<dyn Fs>,
-    ask: &Ask<'_>,
-    work: &RepairWork,
-    options: &Options,
-) -> Result<Option<SnapshotMark>> {
-    let Some(((id, theirs), peer)) = work.fetch.zip(work.replica.as_ref()).zip(ask.replica) else {
-        return Ok(None);
-    };
-    let name = snapshot_name(id.index, id.term);
-    let mut reader = SnapshotReader::open(peer, theirs.log_id, &name)?;
-    let store = SnapshotStore::new(Arc::clone(fs), work.local.log_id, options);
-    let mut writer = store.begin(id, reader.meta())?;
-    let mut buf = vec![0; CHUNK];
-    let mut position = 0;
-    loop {
-        let read = reader.read_at(&mut buf, position)?;
-        if read == 0 {
-            return writer.commit().map(Some);
-        }
-        // A write error is reported by `commit`.
-        let _ = std::io::Write::write_all(&mut writer, &buf[..read]);
-        position += read as u64;
-    }
+/// Writes the planned logs into the directory `to`, which is `from` for a repair in place.
+pub(crate) struct Rebuild<'a> {
+    pub(crate) work: &'a RepairWork,
+    pub(crate) from: &'a dyn Fs,
+    pub(crate) replica: Option<&'a dyn Fs>,
+    pub(crate) to: &'a Arc<dyn Fs>,
 }
 
-/// Writes the planned entries to `to` in segments of about `size` bytes, then renames the segments
-/// into place, newest first.
-pub(crate) fn write_segments(
-    (from, to): (&dyn Fs, &dyn Fs),
-    ask: &Ask<'_>,
-    (work, write): (&RepairWork, &SegmentSpec),
-    mark: Option<SnapshotMark>,
-    size: u64,
-) -> Result<()> {
-    let mut state = write.state.clone();
-    state.mark = mark.or(state.mark);
-    let (mut id, mut predecessor, mut next) = (write.id, write.predecessor, state.first);
-    let mut names = Vec::new();
-    let last = write.sources.last().map(|source| source.last);
-    while names.is_empty() || last.is_some_and(|last| next <= last) {
-        let initial = state.clone();
-        let log = (work.local.log_id, work.batch_max());
-        let groups = work.local.groups.as_deref();
-        let single_log =
-            || InitialState { state: vec![encode_state(&initial)], last_write_seqs: None };
-        let all = groups.map_or_else(single_log, |groups| groups.initial_state(id, &initial));
-        let mut writer = SegmentWriter::begin(to, log, (id, predecessor), all)?;
-        if let Some(groups) = groups {
-            groups.copy(from, &mut writer, write.copies_group0)?;
+impl Rebuild<'_> {
+    /// Fetches the snapshots, writes the entries in segments of about `size` bytes, and renames the
+    /// segments into place. Only a single log may be split into several segments.
+    pub(crate) fn run(&self, mut spec: SegmentSpec, options: &Options, size: u64) -> Result<()> {
+        let (local, is_multi_group) = (&self.work.local, spec.shared.is_some());
+        let number = |log: &LogPlan| if is_multi_group { log.number } else { 0 };
+        // A group that is recovered as a single log keeps the id that its snapshots carry.
+        let log_id = local.log_id.of_group(if is_multi_group { 0 } else { spec.logs[0].number });
+        let snapshots = SnapshotStore::new(Arc::clone(self.to), log_id, options);
+        for log in &mut spec.logs {
+            self.fetch_snapshot(log, &snapshots.of_group(number(log)))?;
         }
-        if let Some(from) = write.truncate.filter(|_| names.is_empty()) {
-            writer.truncate(from)?;
-        } else if groups.is_some() && !write.copies_group0 {
-            // Older segments may hold entries whose truncation was lost with a corrupt batch.
-            writer.reset(&initial)?;
+        let stores = self.work.replica.iter().chain([local]);
+        let limits = stores.flat_map(|store| &store.segments).map(|old| old.header.batch_max);
+        let batch_max = limits.fold(128 << 10, u64::max);
+        let mut names = Vec::new();
+        while names.is_empty() || spec.logs.iter().any(|log| !log.sources.is_empty()) {
+            let (id, predecessor, groups) = (spec.id, spec.predecessor, is_multi_group);
+            let header = local.newest().header;
+            let header = SegmentHeader { log_id, id, batch_max, predecessor, groups, ..header };
+            let mut writer = SegmentWriter::begin(&**self.to, header, spec.initial_state(local))?;
+            if is_multi_group {
+                copy_other_groups(self.from, local, &spec.logs, &mut writer)?;
+            }
+            for log in &mut spec.logs {
+                if let Some(from) = log.truncation() {
+                    writer.write(number(log), Op::TruncateFrom(from))?;
+                } else if is_multi_group {
+                    // Older segments may hold entries whose truncation was lost in a corrupt batch.
+                    let (first, prev) = (log.state.first, log.state.prev);
+                    writer.write(log.number, Op::Reset { first, prev })?;
+                }
+                self.write_entries(&mut writer, number(log), log, size)?;
+            }
+            (spec.predecessor, spec.id) = (Some(writer.finish()?), id + 1);
+            names.push(segment_name(id));
         }
-        for source in write.sources.iter().filter(|source| source.last >= next) {
-            let rest = Source { first: source.first.max(next), ..*source };
-            work.read(from, ask, &rest, &mut |entry| {
+        rename_segments(&**self.to, &names)
+    }
+
+    fn in_replica(&self, log: &LogPlan) -> Option<LogSource<'_>> {
+        self.work.replica.as_ref()?.find(self.replica?, log.key)
+    }
+
+    /// Copies the contents of a lost snapshot from the replica into a new file, and marks that.
+    fn fetch_snapshot(&self, log: &mut LogPlan, store: &SnapshotStore) -> Result<()> {
+        let Some(((id, _), theirs)) = log.fetched_snapshot().zip(self.in_replica(log)) else {
+            return Ok(());
+        };
+        let mut reader = theirs.open_snapshot(id)?;
+        let mut writer = store.begin(id, reader.meta())?;
+        let (mut buf, mut position) = (vec![0; CHUNK], 0);
+        while let read @ 1.. = reader.read_at(&mut buf, position)? {
+            // A write error is reported by `commit`.
+            let _ = std::io::Write::write_all(&mut writer, &buf[..read]);
+            position += read as u64;
+        }
+        log.state.mark = Some(writer.commit()?);
+        Ok(())
+    }
+
+    /// Writes the remaining entries of `log` to the group `number`, until the segment exceeds
+    /// `size`. Updates `log` so that the next segment can continue.
+    fn write_entries(
+        &self,
+        writer: &mut SegmentWriter<'_>,
+        number: GroupNumber,
+        log: &mut LogPlan,
+        size: u64,
+    ) -> Result<()> {
+        let store = &self.work.local;
+        let ours = LogSource { fs: self.from, store, log: &store.logs[&log.number] };
+        let (theirs, state) = (self.in_replica(log), &mut log.state);
+        state.next = log.write_from;
+        for source in &log.sources {
+            cursor::read(source.log(ours, theirs), source.first..=source.last, &mut |entry| {
                 (state.next, state.last) = (entry.id.index + 1, Some(entry.id));
-                writer.entry(entry)?;
-                Ok(if writer.len() > size {
-                    ControlFlow::Break(())
-                } else {
-                    ControlFlow::Continue(())
-                })
+                writer.append(number, entry)?;
+                let is_full = writer.len() > size;
+                Ok(if is_full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
             })?;
             if writer.len() > size {
                 break;
             }
         }
-        predecessor = Some(writer.finish(|seq, last_writes| match groups {
-            None => encode(&hard_state_ops(&initial), u64::MAX),
-            Some(groups) => Ok(groups.marker(id, &initial, (seq, last_writes))),
-        })?);
-        names.push(segment_name(id));
-        (next, id) = (state.next, id + 1);
+        log.skip_to(log.state.next);
+        writer.flush(number)
     }
+}
+
+/// Moves new segments from `tmp/` into the log, newest first.
+fn rename_segments(to: &dyn Fs, names: &[String]) -> Result<()> {
     for (at, name) in names.iter().rev().enumerate() {
         let path = to.root().join(name);
         to.rename((Dir::Tmp, name), (Dir::Root, name))
@@ -271,34 +309,13 @@ pub(crate) fn write_segments(
     Ok(())
 }
 
-impl RepairWork {
-    fn batch_max(&self) -> u64 {
-        let theirs = self.replica.as_ref().map_or(0, |theirs| theirs.batch_max);
-        self.local.batch_max.max(theirs).max(128 << 10)
-    }
-
-    /// Reads the entries of `source` from the local log or the replica.
-    fn read(
-        &self,
-        fs: &dyn Fs,
-        ask: &Ask<'_>,
-        source: &Source,
-        each: cursor::EntryVisitor<'_>,
-    ) -> Result<()> {
-        let range = (source.first, source.last);
-        match (source.theirs, self.replica.as_ref().zip(ask.replica)) {
-            (true, Some((theirs, peer))) => cursor::read((peer, theirs), range, each),
-            _ => cursor::read((fs, &self.local), range, each),
-        }
-    }
-}
-
 /// Deletes the replaced files. The damaged ones are already in quarantine.
-fn remove(fs: &dyn Fs, work: &RepairWork) -> Result<()> {
-    for (dir, name) in &work.remove {
-        match fs.unlink(*dir, name) {
+fn remove(fs: &dyn Fs, plan: &Plan) -> Result<()> {
+    for step in &plan.steps {
+        let Step::Remove(name) = step else { continue };
+        match fs.unlink(dir_of(name), name) {
             Err(e) if e.kind() != ErrorKind::NotFound => {
-                return Err(Error::io("remove", path((fs, *dir, name)), e));
+                return Err(Error::io("remove", path((fs, dir_of(name), name)), e));
             }
             _ => {}
         }

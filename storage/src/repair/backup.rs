@@ -15,6 +15,7 @@ use crate::{
     fs::{Dir, Fs, write_full},
     layout::segment_name,
     repair::{Refusal, RepairError},
+    write::quarantine::quarantine_file,
 };
 
 /// Hard-links a file of the log into the backup. If it returns an error, the file is copied.
@@ -25,7 +26,8 @@ pub type Linker<'a> = &'a dyn Fn(Dir, &str) -> io::Result<()>;
 pub(crate) fn backup(
     from: &dyn Fs,
     to: &dyn Fs,
-    (found, link): (&Inventory, Option<Linker<'_>>),
+    found: &Inventory,
+    link: Option<Linker<'_>>,
 ) -> Result<(), RepairError> {
     to.make_dirs().map_err(|e| Error::io("make directories in", to.root(), e))?;
     let mut parts = files_in_copy_order(found);
@@ -64,26 +66,10 @@ pub(crate) fn check_free_space(fs: &dyn Fs, needed: u64) -> Result<(), RepairErr
     Ok(())
 }
 
-/// Links or copies a file into `quarantine/` and writes `note` next to it. If a different file
-/// already has the name, a numeric suffix is added. The caller must sync the directory.
-pub(crate) fn quarantine_file(fs: &dyn Fs, dir: Dir, name: &str, note: &str) -> Result<()> {
-    /// The limit on numeric suffixes for one name.
-    const MAX: u32 = 1000;
-    let mut kept = name.to_owned();
-    for number in 2..MAX {
-        if !exists((fs, Dir::Quarantine, &kept))? {
-            let linked = fs.link((dir, name), (Dir::Quarantine, &kept));
-            if linked.is_err() {
-                copy((fs, dir, name), (fs, Dir::Quarantine, &kept), None)?;
-            }
-            break;
-        }
-        if have_same_contents((fs, dir, name), (fs, Dir::Quarantine, &kept))? {
-            break;
-        }
-        kept = format!("{name}.{number}");
-    }
-    let beside = format!("{kept}.note");
+/// Preserves a file in `quarantine/` and writes `note` next to it. The caller must sync the
+/// directory.
+pub(crate) fn quarantine_with_note(fs: &dyn Fs, dir: Dir, name: &str, note: &str) -> Result<()> {
+    let beside = format!("{}.note", quarantine_file(fs, dir, name)?);
     let beside = (fs, Dir::Quarantine, beside.as_str());
     if exists(beside)? {
         return Ok(());

@@ -1,5 +1,9 @@
 //! Writes the segment that replaces damaged ones during a repair.
 //!
+//! ```text
+//!   State │ batches of the other groups │ for each rebuilt log: truncation, entries │ marker
+//! ```
+//!
 //! The format is that of any other segment (see `segment::build`), and the file is synced before it
 //! is renamed into place. Batches are either built here from entries or copied from an old segment.
 //! Holds one batch and one write buffer in memory.
@@ -8,14 +12,21 @@ use std::collections::BTreeMap;
 
 use crate::{
     batch::{
-        Op, encode,
-        groups::{GroupNumber, seq_distance, write::relink},
+        Op, encode, encode_state,
+        groups::{
+            GroupNumber, NewGroup, SharedState,
+            rows::{self, StateRow},
+            seq_distance,
+            summary::{self, MarkerSummary},
+            write::{GroupOps, encode_groups, relink},
+        },
+        hard_state_ops,
         state::LogState,
     },
-    entry::{Entry, Index, LogId},
+    entry::Entry,
     error::{Error, Result},
     fs::{Dir, Fs},
-    layout::{SegmentId, segment_name},
+    layout::segment_name,
     segment::{
         build::{BlankFile, BuiltSegment, NewSegment},
         header::{Predecessor, SegmentHeader},
@@ -34,106 +45,99 @@ const OVERHEAD: u64 = 128;
 const WRITE_BUFFER_LEN: usize = 256 << 10;
 
 /// The State with which a new segment starts.
+#[derive(Clone, Debug)]
 pub(crate) struct InitialState {
-    /// The encoded State batches: the index range at the predecessor's sealed length, with the
-    /// final hard state and slots.
-    pub(crate) state: Vec<Vec<u8>>,
-    /// The sequence number of each group's last batch in earlier segments. `None` for a single log.
-    pub(crate) last_write_seqs: Option<BTreeMap<GroupNumber, u64>>,
+    /// Each group's index range at the predecessor's sealed length, with its final hard state.
+    /// Sorted by number, starting with group 0.
+    pub(crate) rows: Vec<StateRow<LogState>>,
+    /// `None` selects the single-log format.
+    pub(crate) shared: Option<SharedState>,
 }
 
 /// Writes a segment in `tmp/`. The caller renames it after [`SegmentWriter::finish`] has synced it.
 pub(crate) struct SegmentWriter<'a> {
     new: NewSegment<'a>,
-    last_writes: Option<BTreeMap<GroupNumber, u64>>,
+    initial: InitialState,
+    /// The sequence number of each group's last batch, or `None` if later batches are lost.
+    last_writes: BTreeMap<GroupNumber, Option<u64>>,
     /// Batches that have been assigned an offset but not yet written. They start at offset `at`.
     ready: Vec<u8>,
     at: u64,
-    batch: Vec<Entry>,
-    bytes: u64,
+    /// Entries of one group that are not encoded yet, and their estimated length.
+    entries: Vec<Entry>,
+    entries_len: u64,
 }
 
 impl<'a> SegmentWriter<'a> {
+    /// Creates the file and writes its State. The salt in `header` is replaced by a random one.
     pub(crate) fn begin(
         fs: &'a dyn Fs,
-        (log_id, batch_max): (LogId, u64),
-        (id, predecessor): (SegmentId, Option<Predecessor>),
-        InitialState { state, last_write_seqs: last_writes }: InitialState,
+        mut header: SegmentHeader,
+        initial: InitialState,
     ) -> Result<Self> {
-        let name = segment_name(id);
+        let name = segment_name(header.id);
         let path = fs.root().join(Dir::Tmp.name()).join(&name);
         let blank = BlankFile::create(fs, name)?;
-        let salt = fs.random().map_err(|e| Error::io("generate a salt for", &path, e))?;
-        let header = SegmentHeader {
-            log_id,
-            id,
-            salt,
-            created: 0,
-            batch_max,
-            predecessor,
-            initial_synced_len: 0,
-            recycled: false,
-            groups: last_writes.is_some(),
+        header.salt = fs.random().map_err(|e| Error::io("generate a salt for", &path, e))?;
+        let rows = initial.rows.iter().map(|row| {
+            let StateRow { number, key, last_write_seq, corruption, ref state } = *row;
+            StateRow { number, key, last_write_seq, corruption, state }
+        });
+        let mut state = match initial.shared {
+            Some(shared) => rows::encode(rows, shared),
+            None => rows.map(|row| encode_state(row.state)).collect(),
         };
-        let seq = predecessor.map_or(0, |p| p.last_seq);
-        let mut state = state.into_iter();
-        let begins = (seq, state.next().expect("State has at least one batch"));
-        let new = NewSegment::begin(fs, (&blank, path), header, begins)?;
-        let at = new.end();
-        let (ready, batch) = (Vec::new(), Vec::new());
-        let mut writer = Self { new, last_writes, ready, at, batch, bytes: 0 };
-        state.try_for_each(|batch| writer.place(&batch, seq))?;
+        let seq = header.predecessor.map_or(0, |p| p.last_seq);
+        let new = NewSegment::begin(fs, (&blank, path), header, (seq, state.remove(0)))?;
+        let last_writes = initial.rows.iter().map(|row| (row.number, Some(row.last_write_seq)));
+        let (last_writes, at) = (last_writes.collect(), new.end());
+        let (ready, entries) = (Vec::new(), Vec::new());
+        let mut writer = Self { new, initial, last_writes, ready, at, entries, entries_len: 0 };
+        state.iter().try_for_each(|batch| writer.place(batch, seq))?;
         Ok(writer)
     }
 
-    /// Writes a truncation that drops the earlier segments' entries from index `from` on.
-    pub(crate) fn truncate(&mut self, from: Index) -> Result<()> {
-        self.write(&[Op::TruncateFrom(from)])
-    }
-
-    /// Writes a reset that drops all entries of the earlier segments. `state` is an empty log.
-    pub(crate) fn reset(&mut self, state: &LogState) -> Result<()> {
-        self.write(&[Op::Reset { first: state.first, prev: state.prev }])
-    }
-
-    /// Appends an entry. In a multi-group store, it belongs to group 0.
-    pub(crate) fn entry(&mut self, entry: Entry) -> Result<()> {
+    /// Appends an entry to a group. Call [`Self::flush`] after the group's last entry.
+    pub(crate) fn append(&mut self, number: GroupNumber, entry: Entry) -> Result<()> {
         let len = entry.payload.len() as u64 + OVERHEAD;
-        let full = self.bytes + len > BATCH_BYTES || self.batch.len() >= BATCH_ENTRIES;
-        if full {
-            self.flush()?;
+        if self.entries_len + len > BATCH_BYTES || self.entries.len() >= BATCH_ENTRIES {
+            self.flush(number)?;
         }
-        self.bytes += len;
-        self.batch.push(entry);
+        self.entries_len += len;
+        self.entries.push(entry);
         Ok(())
     }
 
-    fn flush(&mut self) -> Result<()> {
-        if self.batch.is_empty() {
-            return Ok(());
-        }
-        let batch = std::mem::take(&mut self.batch);
-        self.bytes = 0;
-        self.write(&[Op::Entries(batch.into())])
+    /// Writes the buffered entries as one batch of the group `number`.
+    pub(crate) fn flush(&mut self, number: GroupNumber) -> Result<()> {
+        let entries = std::mem::take(&mut self.entries);
+        self.entries_len = 0;
+        if entries.is_empty() { Ok(()) } else { self.write(number, Op::Entries(entries.into())) }
     }
 
-    fn write(&mut self, ops: &[Op<'_>]) -> Result<()> {
-        self.copy(encode(ops, SEGMENT_MAX / 2)?, &[0])
+    /// Writes a batch with one operation on the group `number`.
+    pub(crate) fn write(&mut self, number: GroupNumber, op: Op<'_>) -> Result<()> {
+        let ops = GroupOps { number, created: None, ops: &[op], is_destroyed: false };
+        self.copy(encode_groups(&[ops], SEGMENT_MAX / 2)?.into_vec(), &[number])
+    }
+
+    /// Makes the next batch of a group link to a batch that does not exist. This preserves the
+    /// position at which the group lost data, for a later repair.
+    pub(crate) fn break_link(&mut self, number: GroupNumber) {
+        self.last_writes.insert(number, None);
     }
 
     /// Appends an encoded batch under the next sequence number. `groups` lists the groups that
     /// wrote it, and is empty for a batch of rewritten entries.
     pub(crate) fn copy(&mut self, mut batch: Vec<u8>, groups: &[GroupNumber]) -> Result<()> {
         let seq = self.new.seq() + 1;
-        if let Some(last_writes) = &mut self.last_writes {
-            if !groups.is_empty() {
-                relink(&mut batch, |number| match last_writes.get(&number) {
-                    None | Some(0) => 0,
-                    Some(&last) => seq_distance(seq, last),
-                });
-            }
-            last_writes.extend(groups.iter().map(|&number| (number, seq)));
+        if self.initial.shared.is_some() && !groups.is_empty() {
+            relink(&mut batch, |number| match self.last_writes.get(&number) {
+                None | Some(Some(0)) => 0,
+                Some(last) => last.map_or(u32::MAX, |last| seq_distance(seq, last)),
+            });
         }
+        self.last_writes.extend(groups.iter().map(|&number| (number, Some(seq))));
         self.place(&batch, seq)
     }
 
@@ -157,24 +161,35 @@ impl<'a> SegmentWriter<'a> {
 
     /// Returns the length so far, including entries that are not yet encoded.
     pub(crate) fn len(&self) -> u64 {
-        self.new.end() + self.bytes
+        self.new.end() + self.entries_len
     }
 
-    /// Writes the final marker and syncs the file. `marker` receives the sequence number of the
-    /// last batch and that of each group's last batch. Returns the record that a successor would
-    /// store about this segment.
-    pub(crate) fn finish(
-        mut self,
-        marker: impl FnOnce(u64, &BTreeMap<GroupNumber, u64>) -> Result<Vec<u8>>,
-    ) -> Result<Predecessor> {
-        self.flush()?;
+    /// Writes the final marker and syncs the file. Returns the record that a successor would store
+    /// about this segment.
+    pub(crate) fn finish(mut self) -> Result<Predecessor> {
         self.write_ready()?;
-        let last_seq = self.new.seq();
-        let marker = marker(last_seq, &self.last_writes.unwrap_or_default())?;
+        let (last_seq, marker) = (self.new.seq(), self.encode_marker()?);
         let BuiltSegment { header, file, path, .. } = self.new.finish(marker, |end| end)?;
         // DURABILITY: the initial synced length must be durable before the file is renamed.
         file.sync().map_err(|e| Error::io("sync", path, e))?;
         let SegmentHeader { id, salt, initial_synced_len: end, .. } = header;
         Ok(Predecessor { id, salt, sealed_len: end, last_seq })
+    }
+
+    fn encode_marker(&self) -> Result<Vec<u8>> {
+        let InitialState { rows, shared } = &self.initial;
+        let Some(shared) = *shared else {
+            return encode(&hard_state_ops(&rows[0].state), u64::MAX);
+        };
+        let distance = |last: Option<u64>| seq_distance(self.new.seq(), last.unwrap_or(0));
+        let created = |row: &StateRow<LogState>| NewGroup { key: row.key, first: row.state.first };
+        Ok(summary::encode(&MarkerSummary {
+            since: None,
+            shared,
+            writers: self.last_writes.iter().map(|(&n, &last)| (n, distance(last))).collect(),
+            created: rows[1..].iter().map(|row| (row.number, created(row))).collect(),
+            destroyed: Vec::new(),
+            hard_states: rows.iter().map(|row| (row.number, &row.state)).collect(),
+        }))
     }
 }

@@ -1,21 +1,21 @@
-//! Reads the entries of a salvaged log in index order and verifies their checksums. In a
-//! multi-group store, it reads group 0. Holds one batch and one read buffer in memory.
+//! Reads the entries of a salvaged log in index order and verifies their checksums. Holds one
+//! batch and one read buffer in memory.
 
-use std::ops::{ControlFlow, Range};
+use std::ops::{ControlFlow, Range, RangeInclusive};
 
 use bytes::Bytes;
 
 use crate::{
     batch::{
-        BATCH_HEADER_LEN, BatchHeader, Section,
-        groups::read::{GroupSection, GroupSections, SectionBody},
+        BATCH_HEADER_LEN, BatchHeader, GroupSection, GroupSections, Section, SectionBody,
+        groups::GroupNumber,
     },
     entry::{Entry, EntryId, Index},
     error::{Error, Evidence, Reason, Result},
-    fs::{Fs, read_full},
+    fs::read_full,
     repair::{
-        ledger::{EntryLocation, EntryRange, EntryStatus, Origin},
-        salvage::Salvage,
+        ledger::{EntryRange, EntryStatus, Origin},
+        salvage::LogSource,
     },
     segment::{
         file::SegmentFile,
@@ -26,23 +26,20 @@ use crate::{
 /// A callback that receives each entry and returns whether to continue.
 pub(crate) type EntryVisitor<'a> = &'a mut dyn FnMut(Entry) -> Result<ControlFlow<()>>;
 
-/// Calls `each` for the entries in `first..=last`, in order, until it breaks. The caller must
+/// Calls `each` for the entries in `indexes`, in order, until it breaks. The caller must
 /// request only entries that the ledger lists as intact.
 ///
 /// # Errors
 /// `Io`; `Corrupt` if an entry is not intact or can no longer be read; any error from `each`.
 pub(crate) fn read(
-    (fs, log): (&dyn Fs, &Salvage),
-    (first, last): (Index, Index),
+    source: LogSource<'_>,
+    indexes: RangeInclusive<Index>,
     each: EntryVisitor<'_>,
 ) -> Result<()> {
-    for range in log.ledger.ranges.iter().filter(|p| p.first <= last && p.last >= first) {
-        let wanted = (range.first.max(first), range.last.min(last));
-        let EntryStatus::Intact { location, .. } = range.status else {
-            let path = fs.root();
-            return Err(Error::corrupt(path, 0, Reason::Payload, Evidence::Chain));
-        };
-        if read_range((fs, log), (range, location), wanted, each)?.is_break() {
+    let (first, last) = indexes.into_inner();
+    for range in source.log.ledger.ranges.iter().filter(|p| p.first <= last && p.last >= first) {
+        let (first, last) = (range.first.max(first), range.last.min(last));
+        if read_range(source, EntryRange { first, last, ..*range }, each)?.is_break() {
             break;
         }
     }
@@ -50,13 +47,17 @@ pub(crate) fn read(
 }
 
 fn read_range(
-    (fs, log): (&dyn Fs, &Salvage),
-    (range, location): (&EntryRange, EntryLocation),
-    (mut next, last): (Index, Index),
+    source: LogSource<'_>,
+    range: EntryRange,
     each: EntryVisitor<'_>,
 ) -> Result<ControlFlow<()>> {
-    let segment = SegmentFile::open_any(fs, location.segment)?;
-    let context = segment.read_context(Some(log.end_of(location.segment)));
+    let EntryRange { first: mut next, last, status: EntryStatus::Intact { location, .. } } = range
+    else {
+        return Err(Error::corrupt(source.fs.root(), 0, Reason::Payload, Evidence::Chain));
+    };
+    let segment = SegmentFile::open_any(source.fs, location.segment)?;
+    let end = source.store.segment(location.segment).and_then(|found| found.sealed_len);
+    let context = segment.read_context(end.or(Some(u64::MAX)));
     let lost = |offset, reason| Error::corrupt(&segment.path, offset, reason, Evidence::Chain);
     let mut header = [0; BATCH_HEADER_LEN];
     read_full(&*segment.file, &mut header, location.offset).map_err(|e| segment.io(e))?;
@@ -70,13 +71,14 @@ fn read_range(
         let (ScanStep::Batch(at) | ScanStep::BadBody(at)) = step else {
             return Err(lost(here, Reason::BatchHead));
         };
-        let batch = Bytes::copy_from_slice(bytes);
-        scan.skip_to(at.end(), at.header.seq);
+        // Most batches of a multi-group segment hold no wanted entry and need no copy.
+        let mut copy = None;
         while next <= last
             && let Some(id) = range.status.id(next)
-            && let Some((body, crc)) = find(&at.header, &batch, id, location.origin)
+            && let Some((body, crc)) =
+                find(&at.header, bytes, source.log.number, id, location.origin)
         {
-            let payload = batch.slice(body);
+            let payload = copy.get_or_insert_with(|| Bytes::copy_from_slice(bytes)).slice(body);
             if crc32fast::hash(&payload) != crc {
                 return Err(lost(at.offset, Reason::Payload));
             }
@@ -85,6 +87,7 @@ fn read_range(
             }
             next += 1;
         }
+        scan.skip_to(at.end(), at.header.seq);
         if location.origin != Origin::Append && next <= last {
             return Err(lost(at.offset, Reason::BatchHead));
         }
@@ -96,15 +99,17 @@ fn read_range(
 /// the entry, the last one wins.
 fn find(
     header: &BatchHeader,
-    batch: &Bytes,
+    batch: &[u8],
+    group: GroupNumber,
     wanted: EntryId,
     origin: Origin,
 ) -> Option<(Range<usize>, u32)> {
     let mut found = None;
     // The multi-group decoder also reads single-log batches, as sections of group 0.
     for section in GroupSections::of(header, batch) {
-        let GroupSection { number: 0, body: content, .. } = section.ok()? else { continue };
+        let GroupSection { number, body: content, .. } = section.ok()?;
         let run = match (content, origin) {
+            _ if number != group => continue,
             (SectionBody::Log(Section::Entries(run)), Origin::Append)
             | (SectionBody::Rewrite(run), Origin::Rewrite) => run,
             (SectionBody::Log(Section::Refill { id, crc, body }), Origin::Refill)

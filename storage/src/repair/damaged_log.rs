@@ -29,15 +29,14 @@ use crate::{
     options::{OnDamage, Options},
     read::LogReader,
     repair::{
-        Ask, Refusal, RepairError,
+        ApplyOptions, Ask, Refusal, RepairError,
         apply::execute,
-        backup::check_free_space,
         cursor,
-        ledger::{EntryStatus, Ledger},
+        ledger::Ledger,
         peer_entries::{Want, accept, accept_entry, accept_snapshot, anchor, next_want, truncate},
-        plan::{PlanMode, plan_for},
+        plan::PlanMode,
         reader::reader,
-        salvage::{Salvage, salvage},
+        salvage::{LogSource, Salvage, salvage},
     },
     snapshot::{SnapshotOffer, SnapshotReceiver, SnapshotStore},
 };
@@ -120,13 +119,13 @@ impl Log {
                 let names = look(&*fs)?;
                 let found = salvage(&*fs, &names)?;
                 // Repair from peers does not support multi-group stores; `wal-tool repair` does.
-                let Some(found) = found.filter(|found| found.groups.is_none()) else {
+                let Some(found) = found.filter(|found| found.shared.is_none()) else {
                     return Err(why);
                 };
                 let found = found.readable()?;
                 let newest = names.segments.keys().chain(names.indexes.keys()).max();
                 let newest = newest.copied().unwrap_or(0);
-                let ours = found.ledger.clone();
+                let ours = found.group0().ledger.clone();
                 let mut patient = Patient {
                     disk,
                     fs,
@@ -173,20 +172,23 @@ impl Patient {
     /// index could cover entries that the lost batches replaced.
     #[must_use]
     pub fn hard_state(&self) -> HardState {
-        HardState { commit: self.found.safe_commit(), ..self.found.ledger.state.hard_state }
+        HardState {
+            commit: self.found.group0().safe_commit(),
+            ..self.found.group0().ledger.state.hard_state
+        }
     }
 
     /// Returns the value of a metadata slot. Unless its class is `Promise`, it may be out of date.
     #[must_use]
     pub fn meta(&self, key: u64) -> Option<Bytes> {
-        self.found.ledger.state.slots.get(&key).map(|slot| slot.value.clone())
+        self.found.group0().ledger.state.slots.get(&key).map(|slot| slot.value.clone())
     }
 
     /// Returns whether a newer vote may have been lost. If so, the log cannot be repaired from
     /// peers, but it can still serve its intact entries.
     #[must_use]
     pub fn vote_in_doubt(&self) -> bool {
-        self.found.hidden.vote
+        self.found.group0().hidden.vote
     }
 
     /// Returns whether the log may have lost entries at its end whose ids are unknown. The node may
@@ -195,17 +197,13 @@ impl Patient {
     pub fn lost_end(&self) -> bool {
         let last =
             self.ours.state.next.checked_sub(1).filter(|last| *last >= self.ours.state.first);
-        let is_held = |last| {
-            let known = self.ours.range_at(last).map(|range| range.status);
-            !self.ours.may_be_replaced(last) && !matches!(known, None | Some(EntryStatus::Missing))
-        };
         let is_staged = |last| self.staged.as_ref().is_some_and(|log| log.next_log_index() > last);
         // The damage may also have destroyed an unproven tail. A commit index past the end shows
         // that committed entries were lost earlier.
-        let committed = self.found.commit_seen;
+        let committed = self.found.group0().commit_seen;
         let is_short = committed >= self.ours.state.next && !is_staged(committed);
-        let is_open = self.ours.lost || self.found.unproven.is_some() || is_short;
-        is_open || last.is_some_and(|last| !is_held(last) && !is_staged(last))
+        let is_open = self.ours.lost || self.found.group0().unproven.is_some() || is_short;
+        is_open || last.is_some_and(|last| self.ours.certain_id(last).is_none() && !is_staged(last))
     }
 
     /// Returns what to request from peers next. `None` means that nothing more can be requested,
@@ -235,19 +233,19 @@ impl Patient {
     /// [`Patient::install`] compares the ids itself.
     #[must_use]
     pub fn behind_gap(&self, index: Index) -> Option<EntryId> {
-        let held = self.ours.id(index).filter(|_| !self.ours.may_be_replaced(index));
+        let held = self.ours.certain_id(index);
         let is_gap = index >= self.ours.state.first && held.is_none();
         is_gap.then(|| anchor(&self.ours, index)).flatten()
     }
 
     /// Checks whether the snapshot that the log needs is usable, and sets `lacks_snapshot`.
     fn check_snapshot(&mut self) {
-        let state = &self.found.ledger.state;
+        let state = &self.found.group0().ledger.state;
         let is_needed = state.first > 1 || state.prev.is_some();
         let is_usable = |id| self.snapshots().usable(id, state.first).is_ok();
         let is_lost = match state.mark {
             Some(mark) => !is_usable(mark.id),
-            None => self.found.is_stateless,
+            None => self.found.group0().is_stateless,
         };
         self.lacks_snapshot = is_needed && is_lost;
     }
@@ -278,7 +276,7 @@ impl Patient {
         let next = self.staged.as_ref().map_or(0, Log::next_log_index);
         if let Some(committed) = self.committed.take_if(|id| id.index < next) {
             self.staging_log(next)?.save_commit(committed.index)?;
-        } else if self.is_intact(next) {
+        } else if self.ours.is_usable(next) {
             // Stage the anchor too, because it confirms the entries before it.
             self.stage_local_entries(next + 1)?;
         }
@@ -304,8 +302,9 @@ impl Patient {
     /// Drops the uncommitted and unusable entries, and makes `committed` the anchor. A peer that
     /// holds it can supply all entries before it.
     fn roll_back_for(&mut self, committed: EntryId) {
-        self.ours = self.found.ledger.clone();
-        let sure = self.found.safe_commit().saturating_add(1).min(self.ours.first_unusable());
+        self.ours = self.found.group0().ledger.clone();
+        let sure =
+            self.found.group0().safe_commit().saturating_add(1).min(self.ours.first_unusable());
         truncate(&mut self.ours, sure);
         self.committed = Some(committed);
     }
@@ -379,24 +378,18 @@ impl Patient {
         let replica = staged.is_some().then_some(&*staging);
         staged.map_or(Ok(()), Log::close)?;
         let ask = Ask { replica, ..Ask::default() };
-        let plan =
-            plan_for(&*fs, &ask, PlanMode { rewrite_all: false, peer_slots: Some(promises) })?;
+        let plan = ask
+            .for_group(None)
+            .plan_with(&*fs, PlanMode { rewrite_all: false, peer_slots: Some(promises) })?;
         if let Some(why) = &plan.hopeless {
             return refuse(why);
         }
         if plan.loss.is_some() && !loses_end {
             return refuse("cannot repair from peers: entries would be lost");
         }
-        let lock = directory::lock(&*fs)?;
-        if let Some(work) = &plan.work {
-            if look(&*fs)?.segments.keys().next_back() != work.newest.as_ref() {
-                return refuse("another process opened the log during the repair; try again");
-            }
-            check_free_space(&*fs, plan.bytes)?;
-            execute(&fs, &ask, (&plan, work), &options)?;
-        }
-        drop(lock);
-        let opened = Log::open_on(disk, options)?;
+        let how = ApplyOptions { options, ..ApplyOptions::default() };
+        execute(&fs, &ask, &plan, &how)?;
+        let opened = Log::open_on(disk, how.options)?;
         clear(&*staging)?;
         Ok(opened)
     }
@@ -417,7 +410,7 @@ impl Patient {
                 }
                 self.staged = Some(log);
                 if let Some(theirs) = salvage(&*self.staging, &look(&*self.staging)?)? {
-                    accept(&mut self.ours, &theirs.readable()?.ledger);
+                    accept(&mut self.ours, &theirs.readable()?.group0().ledger);
                 }
                 Ok(())
             }
@@ -437,11 +430,10 @@ impl Patient {
     /// Identifies the damaged log state by the id and salt of its newest segment. These change with
     /// every successful open, and therefore with every repair.
     fn damage_id(&self) -> [u8; 16] {
-        let header = self.found.segments.last().map(|part| part.header);
-        let (id, salt) = header.map_or((0, 0), |header| (header.id, header.salt));
+        let header = self.found.newest().header;
         let mut name = [0; 16];
-        name[..8].copy_from_slice(&id.to_le_bytes());
-        name[8..].copy_from_slice(&salt.to_le_bytes());
+        name[..8].copy_from_slice(&header.id.to_le_bytes());
+        name[8..].copy_from_slice(&header.salt.to_le_bytes());
         name
     }
 
@@ -465,10 +457,10 @@ impl Patient {
     /// Copies intact entries from the damaged log until the staging log's next index is `to`.
     fn stage_local_entries(&mut self, to: Index) -> Result<()> {
         let Some(log) = &mut self.staged else { return Ok(()) };
+        let source = LogSource { fs: &*self.fs, store: &self.found, log: self.found.group0() };
         while log.next_log_index() < to {
             let (mut entries, mut bytes) = (Vec::new(), 0);
-            let range = (log.next_log_index(), to - 1);
-            cursor::read((&*self.fs, &self.found), range, &mut |entry| {
+            cursor::read(source, log.next_log_index()..=to - 1, &mut |entry| {
                 bytes += entry.payload.len() as u64;
                 entries.push(entry);
                 Ok(if bytes < CHUNK {
@@ -480,12 +472,6 @@ impl Patient {
             log.append(&entries)?;
         }
         Ok(())
-    }
-
-    /// Returns whether the damaged log's entry at `index` is intact and not suspect.
-    fn is_intact(&self, index: Index) -> bool {
-        let range = self.ours.range_at(index);
-        range.is_some_and(super::ledger::EntryRange::is_intact) && !self.ours.may_be_replaced(index)
     }
 
     /// Returns the term of the entry before `index`, or 0 if it is unknown.

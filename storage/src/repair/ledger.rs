@@ -50,8 +50,8 @@ pub(crate) enum Origin {
 pub(crate) enum EntryStatus {
     /// The ids are known and the payloads are readable.
     Intact { term: Term, tag: u64, location: EntryLocation },
-    /// A single entry whose id and checksum are known, but whose payload is corrupt.
-    BadPayload { term: Term, tag: u64, crc: u32 },
+    /// A single entry whose payload is corrupt. Its id is known, and usually its checksum.
+    BadPayload { term: Term, tag: u64, crc: Option<u32> },
     /// The entries existed, but nothing else is known about them.
     Missing,
 }
@@ -103,6 +103,8 @@ pub(crate) struct Ledger {
     start_new_range: bool,
     /// The commit index just before the first gap, if there was a gap.
     pub(crate) before_gap: Option<Index>,
+    /// The lowest index from which the log was truncated after a gap.
+    pub(crate) replaced_from: Option<Index>,
 }
 
 impl Ledger {
@@ -112,9 +114,9 @@ impl Ledger {
     }
 
     /// Makes this an empty log with a lost tail. Used if neither a State nor an entry survives.
-    pub(crate) fn reset_as_lost(&mut self) {
+    pub(crate) fn reset_as_lost(&mut self, first: Index) {
         (self.start_unknown, self.lost) = (false, true);
-        (self.state.first, self.state.next) = (1, 1);
+        (self.state.first, self.state.next) = (first, first);
     }
 
     /// Returns the range that contains `index`.
@@ -127,8 +129,23 @@ impl Ledger {
         self.range_at(index)?.status.id(index)
     }
 
+    /// Returns the id of the entry at `index`, unless a lost batch may have replaced that entry.
+    pub(crate) fn certain_id(&self, index: Index) -> Option<EntryId> {
+        self.id(index).filter(|_| !self.may_be_replaced(index))
+    }
+
+    /// Returns whether the entry at `index` is intact and not suspect.
+    pub(crate) fn is_usable(&self, index: Index) -> bool {
+        self.range_at(index).is_some_and(EntryRange::is_intact) && !self.may_be_replaced(index)
+    }
+
     /// Applies the changes of one batch. Returns false if they are inconsistent with the ledger.
-    pub(crate) fn replay(&mut self, changes: &[Change], segment: SegmentId, offset: u64) -> bool {
+    pub(crate) fn replay<'a>(
+        &mut self,
+        changes: impl IntoIterator<Item = &'a Change>,
+        segment: SegmentId,
+        offset: u64,
+    ) -> bool {
         let mut fits = true;
         for change in changes {
             let mut before = None;
@@ -152,6 +169,7 @@ impl Ledger {
                 Change::Reset(..) => {
                     self.ranges.clear();
                     self.suspects.clear();
+                    self.replaced_from = self.before_gap.map(|_| 0);
                     (self.lost, self.start_unknown) = (false, false);
                 }
                 Change::Refill(id) => {
@@ -168,7 +186,7 @@ impl Ledger {
     }
 
     /// Marks the payload of an appended or refilled entry as corrupt.
-    pub(crate) fn mark_bad_payload(&mut self, id: EntryId, crc: u32) {
+    pub(crate) fn mark_bad_payload(&mut self, id: EntryId, crc: Option<u32>) {
         let _ = self.replace(id, EntryStatus::BadPayload { term: id.term, tag: id.tag, crc });
     }
 
@@ -223,6 +241,9 @@ impl Ledger {
         self.start_new_range = true;
         if from >= self.state.next {
             return;
+        }
+        if self.before_gap.is_some() {
+            self.replaced_from = Some(self.replaced_from.map_or(from, |lowest| lowest.min(from)));
         }
         self.ranges.retain(|range| range.first < from);
         if let Some(range) = self.ranges.last_mut() {
@@ -344,6 +365,15 @@ impl Ledger {
         self.confirm_term(id.term);
     }
 
+    /// Records that `run` was rewritten after a gap. Only live entries are rewritten.
+    pub(crate) fn confirm_rewritten(&mut self, run: &AppendedRun) {
+        let rewritten = run.first.index..=run.last().index;
+        for suspect in self.suspects.iter_mut().filter(|suspect| rewritten.contains(&suspect.low)) {
+            suspect.low = rewritten.end() + 1;
+        }
+        self.prune_suspects();
+    }
+
     /// Records that a later hard state or entry has this term, which confirms the term's entries.
     pub(crate) fn confirm_term(&mut self, term: Term) {
         if term == 0 {
@@ -391,10 +421,14 @@ impl Ledger {
         fits
     }
 
-    /// Returns whether the damage goes beyond corrupt payloads of individual entries.
-    pub(crate) fn is_broken(&self) -> bool {
-        let misses = |range: &EntryRange| matches!(range.status, EntryStatus::Missing);
-        self.lost || !self.suspects.is_empty() || self.ranges.iter().any(misses)
+    /// Returns whether the log has entries of which not even the id is known.
+    pub(crate) fn has_missing(&self) -> bool {
+        self.ranges.iter().any(|range| range.status == EntryStatus::Missing)
+    }
+
+    /// Returns whether lost batches may have appended or replaced entries unnoticed.
+    pub(crate) fn is_uncertain(&self) -> bool {
+        self.lost || !self.suspects.is_empty()
     }
 
     /// Returns whether a lost batch may have replaced the entry at `index`.

@@ -13,6 +13,10 @@
 //! the only commit point, so an interrupted repair can be planned and run again. Intact older
 //! segments stay in place as predecessors of the new one.
 //!
+//! In a multi-group store, a repair rebuilds the default log or the group that [`Ask::for_group`]
+//! selects. Without a selection, it also restores every other damaged group that the replica can
+//! supply without loss. All remaining groups stay as they are.
+//!
 //! `wal-tool` uses this module, and so can a service that repairs its log in process.
 //!
 //! INVARIANT: planning takes no lock and writes nothing. The same directory yields the same plan.
@@ -28,9 +32,9 @@
 mod apply;
 mod backup;
 mod build;
+mod copy;
 mod cursor;
 mod damaged_log;
-mod groups;
 mod ledger;
 mod peer_entries;
 mod plan;
@@ -45,7 +49,7 @@ use crate::{
     entry::{EntryId, Index, LogId},
     error::Error,
     fs::{Fs, LockState, reread::Reread},
-    inspect::{Finding, Outcome, Trouble},
+    inspect::{Finding, Outcome, ReadFailure},
     layout::SegmentId,
 };
 
@@ -53,7 +57,6 @@ pub use self::{
     apply::{Applied, ApplyOptions, apply},
     backup::Linker,
     damaged_log::{Examined, Patient},
-    groups::{Fate, GroupPlan},
     peer_entries::Want,
     plan::plan,
     recover::{Recovered, recover},
@@ -77,10 +80,24 @@ pub struct Ask<'a> {
     pub keep_from: Option<Index>,
 }
 
-impl Ask<'_> {
+impl<'a> Ask<'a> {
+    /// Directs this request at the group with this key, and leaves all other groups as they are.
+    /// With `None`, the request is the same as for [`plan()`], [`apply()`] and [`recover()`].
+    #[must_use]
+    pub const fn for_group(&self, key: Option<u64>) -> RepairRequest<'a> {
+        RepairRequest { ask: *self, group: key }
+    }
+
     const fn is_manual_edit(&self) -> bool {
         self.keep_to.is_some() || self.keep_from.is_some()
     }
+}
+
+/// A repair request for one group. [`Ask::for_group`] creates it.
+#[derive(Clone, Copy, Debug)]
+pub struct RepairRequest<'a> {
+    ask: Ask<'a>,
+    group: Option<u64>,
 }
 
 /// A range of entries that a plan drops, or that is already lost.
@@ -122,7 +139,7 @@ pub enum Step {
     Quarantine(String),
     /// Copy a snapshot from the replica. The fields are its last entry and its payload length.
     FetchSnapshot(EntryId, u64),
-    /// Mark this older snapshot as the current one, or clear the mark if `None`.
+    /// Mark this snapshot as the current one, or clear the mark if `None`.
     FallBack(Option<EntryId>),
     /// Write a new segment. The fields are its id, its predecessor, and the first and last index of
     /// the entries written to it.
@@ -136,6 +153,9 @@ pub enum Step {
     Remove(String),
     /// Open and close the log, which runs normal recovery.
     Open,
+    /// Rebuild the log of the group with this key. The steps that directly follow and that concern
+    /// entries or snapshots apply to that group.
+    RebuildGroup(u64),
 }
 
 impl fmt::Display for Step {
@@ -148,11 +168,7 @@ impl fmt::Display for Step {
                 id.index, id.term
             ),
             Self::FallBack(Some(id)) => {
-                write!(
-                    f,
-                    "fall back to the older snapshot of entry {} (term {})",
-                    id.index, id.term
-                )
+                write!(f, "use the snapshot of entry {} (term {})", id.index, id.term)
             }
             Self::FallBack(None) => {
                 f.write_str("use no snapshot: the log is replayed from its first entry")
@@ -180,8 +196,68 @@ impl fmt::Display for Step {
             Self::Fetch(first, last) => write!(f, "copy entries {first}..{last} from the replica"),
             Self::Remove(name) => write!(f, "remove {name}"),
             Self::Open => f.write_str("open the log once, and close it"),
+            Self::RebuildGroup(key) => write!(f, "rebuild the log of group {key}"),
         }
     }
+}
+
+/// The result of a repair for an added group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Fate {
+    /// The group loses nothing. Entries that are already unreadable stay so, unless it is rebuilt.
+    Kept,
+    /// The group can be opened, but its last batches may be lost. Its log reports that until the
+    /// application acknowledges the loss.
+    Doubtful,
+    /// The group lost batches or its snapshot, or may have lost a vote. It cannot be opened.
+    Corrupt,
+}
+
+/// The part of a repair plan that describes one added group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct GroupPlan {
+    /// The key by which the application identifies the group.
+    pub key: u64,
+    /// The result of the repair for the group.
+    pub fate: Fate,
+    /// The first index of its log and one past the last, as far as they are known.
+    pub window: (Index, Index),
+    /// Whether the repair writes the group's log anew.
+    pub rebuilt: bool,
+    /// Why the group stays damaged, or `None` if it has no damage after the repair.
+    pub obstacle: Option<Obstacle>,
+}
+
+/// The reason why a repair leaves a damaged group as it is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
+#[non_exhaustive]
+pub enum Obstacle {
+    /// The request names no replica, or concerns only another log.
+    #[error("this plan does not repair them")]
+    NotRequested,
+    /// The replica has no group with this key.
+    #[error("the replica has no group with the same key")]
+    NotInReplica,
+    /// The replica holds a different entry at this index.
+    #[error("the replica has a different entry {0}")]
+    ReplicaConflicts(Index),
+    /// Neither log has a usable entry at this index.
+    #[error("the replica cannot supply entry {0}")]
+    EntriesLost(Index),
+    /// Neither log has the snapshot that the group needs.
+    #[error("the replica cannot supply the lost snapshot")]
+    SnapshotLost,
+    /// A newer term, vote or `Class::Promise` slot may have been lost.
+    #[error("a vote may have been lost, and no replica can supply it")]
+    VoteMayBeLost,
+    /// No record of the group's first index, snapshot mark and metadata survives.
+    #[error("the first index and the metadata are lost, and no replica can supply them")]
+    StateLost,
+    /// The new segment has no room left for the group.
+    #[error("the new segment is full; run the repair again")]
+    SegmentFull,
 }
 
 /// What a repair would do and what it would lose. A plan is valid until the directory changes.
@@ -190,6 +266,8 @@ impl fmt::Display for Step {
 pub struct Plan {
     /// The id of the log, or `None` if no segment header is readable.
     pub log_id: Option<LogId>,
+    /// The key of the selected group, or `None` for the default log.
+    pub group: Option<u64>,
     /// Whether a process has the log open.
     pub lock: LockState,
     /// The outcome of verifying the log before the repair.
@@ -197,7 +275,7 @@ pub struct Plan {
     /// The problems that verification found.
     pub findings: Vec<Finding>,
     /// The files that could not be read.
-    pub troubles: Vec<Trouble>,
+    pub troubles: Vec<ReadFailure>,
     /// The index range before the repair (first index and one past the last), if known.
     pub before: Option<(Index, Index)>,
     /// The index range after the repair.
@@ -220,7 +298,7 @@ pub struct Plan {
     /// A newer value of a metadata slot may have been lost.
     pub slots_doubtful: bool,
     /// The result for each added group, ordered by key. The other fields that describe entries and
-    /// hard state refer to the default log (group 0).
+    /// hard state refer to the log that [`Plan::group`] names.
     pub groups: Vec<GroupPlan>,
     /// The steps in execution order. Empty if there is nothing to do.
     pub steps: Vec<Step>,
@@ -234,7 +312,8 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Returns whether the log needs no repair.
+    /// Returns whether applying the plan would change nothing. Added groups may still be damaged;
+    /// see [`GroupPlan::obstacle`].
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.steps.is_empty() && self.hopeless.is_none()
@@ -249,23 +328,25 @@ impl Plan {
     /// Returns the operator's options, safest first. Empty if nothing is lost.
     #[must_use]
     pub fn ways_out(&self) -> Vec<&'static str> {
-        let corrupt = self.groups.iter().any(|group| group.fate == Fate::Corrupt);
-        let group = corrupt.then_some(
-            "each corrupt group: remove it, add it again under its key, and let it join its peers \
-             as a new member; under its old identity it must not vote",
-        );
-        if self.loss.is_none() && self.hopeless.is_none() && !self.vows_doubtful {
-            return group.into_iter().collect();
+        let mut ways = Vec::new();
+        if self.groups.iter().any(|group| group.obstacle.is_some()) {
+            ways.push(
+                "restore the damaged groups from a healthy replica: wal-tool repair DIR \
+                 --from-replica OTHER; add --group KEY to see what repairing one group would lose",
+            );
         }
-        let mut ways: Vec<&str> = group.into_iter().collect();
-        ways.push(if self.groups.is_empty() {
-            "copy the lost data from a healthy replica: --from-replica DIR; entries are \
-             checked by index, term and checksum"
-        } else {
-            "copy the lost data of the default log from a healthy replica: --from-replica \
-             DIR; this does not repair added groups"
-        });
+        if self.groups.iter().any(|group| group.fate == Fate::Corrupt) {
+            ways.push(
+                "each corrupt group: remove it, add it again under its key, and let it join its \
+                 peers as a new member; under its old identity it must not vote",
+            );
+        }
+        if self.loss.is_none() && self.hopeless.is_none() && !self.vows_doubtful {
+            return ways;
+        }
         ways.extend([
+            "copy the lost data from a healthy replica: --from-replica DIR; entries are checked by \
+             index, term and checksum",
             "rebuild the node under a new id: remove it from the cluster, empty the directory, \
              add it again",
         ]);

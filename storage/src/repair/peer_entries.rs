@@ -47,7 +47,7 @@ pub(crate) fn next_want(ours: &Ledger, from: Index) -> Option<Want> {
         match ours.range_at(at).map(|range| range.status) {
             Some(EntryStatus::Intact { .. }) if is_sure => at = ours.same_status_until(at) + 1,
             Some(EntryStatus::BadPayload { crc, .. }) if is_sure => {
-                return ours.id(at).map(|id| Want::Entry(Lack::new(id, Some(crc))));
+                return ours.id(at).map(|id| Want::Entry(Lack::new(id, crc)));
             }
             _ => return anchor(ours, at).map(|anchor| Want::Between { from: at, anchor }),
         }
@@ -58,7 +58,7 @@ pub(crate) fn next_want(ours: &Ledger, from: Index) -> Option<Want> {
 /// Returns the first entry at or after `at` whose id is known and cannot have been replaced.
 pub(crate) fn anchor(ours: &Ledger, mut at: Index) -> Option<EntryId> {
     while at < ours.state.next {
-        if let Some(id) = ours.id(at).filter(|_| !ours.may_be_replaced(at)) {
+        if let Some(id) = ours.certain_id(at) {
             return Some(id);
         }
         at = ours.same_status_until(at) + 1;
@@ -91,7 +91,7 @@ pub(crate) fn accept_snapshot(ours: &mut Ledger, mark: SnapshotMark) {
 /// Truncates `ours` at `id.index` if it holds a different entry there. This is safe because a peer
 /// supplies a conflicting entry only if that entry is committed.
 pub(crate) fn accept_entry(ours: &mut Ledger, id: EntryId) {
-    if ours.id(id.index).is_some_and(|own| own != id) && !ours.may_be_replaced(id.index) {
+    if ours.certain_id(id.index).is_some_and(|own| own != id) {
         truncate(ours, id.index);
     }
 }

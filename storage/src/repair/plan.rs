@@ -1,35 +1,42 @@
-//! Builds a repair plan from the verification findings and the salvaged log: the steps, the entries
-//! lost, and a digest.
+//! Builds a repair plan from the verification findings and the salvaged directory: the steps, the
+//! entries lost, and a digest.
 //!
-//! Planning only reads. Every decision that depends on the directory contents is made here, so that
-//! `apply` only has to execute the plan.
+//! `groups` finds the damaged groups, `log` plans each log that is rebuilt, and `segment` plans the
+//! one segment that holds them all. Planning only reads. Every decision that depends on the
+//! directory contents is made here, so that `apply` only has to execute the plan.
+//!
+//! INVARIANT: only the selected log can lose an entry or be opened with a possibly lost vote,
+//! because the plan reports both for that log alone. Any other group is either restored from the
+//! replica without such a loss or left as it is.
 
-mod snapshot;
+mod groups;
+mod log;
+mod segment;
 
-use std::collections::BTreeSet;
+use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
+use self::{groups::DamagedGroups, log::LogPlanner};
+pub(crate) use self::{log::LogPlan, segment::SegmentSpec};
 use crate::{
-    batch::{Class, Slot, state::LogState},
-    entry::{EntryId, Index},
-    error::{Error, Result},
-    fs::{Dir, Fs},
+    error::{Error, GroupError, Result},
+    fs::Fs,
     inspect::{
-        Code, Finding, Inventory, Outcome, Severity, Trouble, VerifyOptions, VerifyReport, look,
-        verify,
+        Code, Finding, Inventory, Outcome, ReadFailure, Severity, VerifyOptions, VerifyReport,
+        look, verify,
     },
-    layout::{SegmentId, index_name, segment_name, snapshot_name},
+    layout::{SegmentId, index_name, segment_name},
     repair::{
-        Ask, Fate, GroupPlan, Loss, Plan, Refusal, RepairError, Step,
+        Ask, Fate, Obstacle, Plan, Refusal, RepairError, RepairRequest, Step,
         build::SEGMENT_MAX,
-        ledger::{EntryStatus, Ledger},
-        peer_entries::accept,
-        replica::{MergedEntries, Source, merge},
-        salvage::{Salvage, SalvagedSegment, salvage},
+        cursor,
+        salvage::{LogSource, Salvage, salvage},
     },
-    segment::header::Predecessor,
 };
+
+/// The estimated length of an entry in a segment, apart from its payload.
+const ENTRY_OVERHEAD: u64 = 64;
 
 /// The internal details that `apply` needs in addition to the public fields of the plan.
 #[derive(Clone, Debug, Default)]
@@ -38,41 +45,14 @@ pub(crate) struct RepairWork {
     pub(crate) replica: Option<Salvage>,
     /// The segment to write, or `None` if opening the log is enough to repair it.
     pub(crate) write: Option<SegmentSpec>,
-    /// The snapshot to copy from the replica.
-    pub(crate) fetch: Option<EntryId>,
-    pub(crate) quarantine: Vec<(Dir, String)>,
-    pub(crate) remove: Vec<(Dir, String)>,
     /// The newest segment at planning time, used to detect a concurrent open.
     pub(crate) newest: Option<SegmentId>,
-}
-
-/// Describes the segment that the repair writes.
-#[derive(Clone, Debug)]
-pub(crate) struct SegmentSpec {
-    pub(crate) id: SegmentId,
-    pub(crate) predecessor: Option<Predecessor>,
-    pub(crate) state: LogState,
-    /// If set, the new segment truncates the retained segments' entries from this index on.
-    pub(crate) truncate: Option<Index>,
-    pub(crate) sources: Vec<Source>,
-    /// In a multi-group store: copy the batches of group 0 like those of any other group.
-    pub(crate) copies_group0: bool,
-}
-
-/// Plans the repair of the log in `fs`, or the trim or truncation requested in `ask`. Takes no lock
-/// and writes nothing.
-///
-/// # Errors
-/// `NotALog`; `Io`. `Refused` if the replica conflicts with the log, or if a trim or truncation is
-/// invalid or is requested on a damaged log.
-pub fn plan(fs: &dyn Fs, ask: &Ask<'_>) -> Result<Plan, RepairError> {
-    plan_for(fs, ask, PlanMode::default())
 }
 
 /// Planning options for `recover` and for repair from peers.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct PlanMode<'a> {
-    /// Rewrite every entry, whether or not the log is damaged.
+    /// Write every entry of the selected log as a single log, whether or not it is damaged.
     pub(crate) rewrite_all: bool,
     /// Set for repair from peers. The replica is then the staging log, which holds entries fetched
     /// for this specific damage and wins any conflict. The given slots are written to the new
@@ -80,483 +60,384 @@ pub(crate) struct PlanMode<'a> {
     pub(crate) peer_slots: Option<&'a [(u64, Bytes)]>,
 }
 
-/// Like [`plan`], with the additional options in [`PlanMode`].
-pub(crate) fn plan_for(fs: &dyn Fs, ask: &Ask<'_>, how: PlanMode<'_>) -> Result<Plan, RepairError> {
-    let report = verify(fs, VerifyOptions::new(), &mut |_| {})?;
-    let found = look(fs)?;
-    let mut ours = salvage(fs, &found)?;
-    if report.troubles.is_empty() {
-        ours = ours.map(Salvage::readable).transpose()?;
+/// Plans the repair of the directory `fs`, or the trim or truncation of its default log that `ask`
+/// requests. Takes no lock and writes nothing. [`Ask::for_group`] selects another group.
+///
+/// # Errors
+/// `NotALog`; `Io`. `Refused` if the replica conflicts with the log, or if a trim or truncation is
+/// invalid or is requested on a damaged log.
+pub fn plan(fs: &dyn Fs, ask: &Ask<'_>) -> Result<Plan, RepairError> {
+    ask.for_group(None).plan(fs)
+}
+
+impl RepairRequest<'_> {
+    /// Like [`plan()`], for the selected group.
+    ///
+    /// # Errors
+    /// As [`plan()`]; `Group` if the group does not exist.
+    pub fn plan(&self, fs: &dyn Fs) -> Result<Plan, RepairError> {
+        self.plan_with(fs, PlanMode::default())
     }
-    let mut plan = empty_plan(&report, ours.as_ref());
-    let groups = ours.as_ref().and_then(|ours| ours.groups.as_deref());
-    plan.groups = groups.map(|groups| groups.plans(&report)).unwrap_or_default();
-    if groups.is_some() && how.rewrite_all {
-        let why = "cannot recover a multi-group store into a new directory; use `repair`, which \
-                   backs it up and repairs it in place";
-        return Err(Refusal::Hopeless(why.to_owned()).into());
-    }
-    let is_manual_edit = ask.is_manual_edit();
-    plan.hopeless = unrepairable_reason(&report, ours.as_ref(), is_manual_edit)?;
-    let as_is = !is_manual_edit && !how.rewrite_all;
-    let idle = report.troubles.is_empty() && report.omitted == 0;
-    let idle = idle && report.findings.iter().all(Finding::is_not_zero);
-    let nothing_to_do = (report.outcome() == Outcome::Clean || idle) && as_is;
-    let by_opening = |f: &Finding| {
-        f.severity == Severity::Note || f.is_not_zero() || matches!(f.code, Code::W103 | Code::W104)
-    };
-    if let Some(ours) = ours.filter(|_| plan.hopeless.is_none() && !nothing_to_do) {
-        let (report, found) = (&report, &found);
-        let opens = match &ours.groups {
-            None => report.findings.iter().all(by_opening),
-            Some(groups) => !groups.needs_repair(&ours, report, ask.replica.is_some()),
-        };
-        if opens && as_is {
-            plan.unproven = ours.unproven.filter(|_| ours.groups.is_some());
-            if ours.groups.as_ref().is_none_or(|groups| groups.open_changes_state(report)) {
-                plan.steps.push(Step::Open);
+
+    pub(crate) fn plan_with(&self, fs: &dyn Fs, mode: PlanMode<'_>) -> Result<Plan, RepairError> {
+        let report = &verify(fs, VerifyOptions::new(), &mut |_| {})?;
+        let inventory = &look(fs)?;
+        let mut plan = Plan::unchanged(report, self.group)?;
+        match salvage(fs, inventory)? {
+            Some(local) => {
+                let local = if plan.hopeless.is_none() { local.readable()? } else { local };
+                let unknown =
+                    Error::Group { key: self.group.unwrap_or(0), why: GroupError::Unknown };
+                let selected = local.find(fs, self.group).ok_or(unknown)?;
+                let damaged = match local.shared {
+                    Some(_) => DamagedGroups::of(fs, &local, report),
+                    None => DamagedGroups::default(),
+                };
+                let planner = Planner { ask: self.ask, mode, report, inventory, selected, damaged };
+                if let Some(work) = planner.run(&mut plan)? {
+                    let newest = inventory.segments.keys().next_back().copied();
+                    plan.work = Some(Box::new(RepairWork { local, newest, ..work }));
+                }
             }
-            let newest = found.segments.keys().next_back().copied();
-            plan.work = Some(Box::new(RepairWork { local: ours, newest, ..RepairWork::default() }));
-        } else {
-            let mut planner = RepairPlanner {
-                fs,
-                request: ask,
-                report,
-                inventory: found,
-                local: ours,
-                plan,
-                mode: how,
-            };
-            planner.rewrite()?;
-            plan = planner.plan;
+            None => {
+                let why =
+                    "no segment has a readable header, so no data in this log can be validated";
+                plan.hopeless.get_or_insert(why.to_owned());
+            }
         }
-    }
-    plan.vows_doubtful |= report.findings.iter().any(|finding| finding.code == Code::W107);
-    plan.compute_digest(&found);
-    Ok(plan)
-}
-
-fn empty_plan(report: &VerifyReport, ours: Option<&Salvage>) -> Plan {
-    let window = ours.map(|ours| (ours.ledger.state.first, ours.ledger.state.next));
-    Plan {
-        log_id: ours.map(|ours| ours.log_id),
-        lock: report.lock.clone(),
-        outcome: report.outcome(),
-        findings: report.findings.clone(),
-        troubles: report.troubles.clone(),
-        before: window,
-        after: window,
-        commit: ours.map_or(0, |ours| ours.commit_seen),
-        loss: None,
-        trimmed: None,
-        unproven: None,
-        maybe_lost: ours.and_then(|ours| ours.ledger.state.maybe_lost),
-        vows_doubtful: false,
-        slots_doubtful: false,
-        groups: Vec::new(),
-        steps: Vec::new(),
-        hopeless: None,
-        bytes: 0,
-        digest: String::new(),
-        work: None,
+        plan.vows_doubtful |= report.findings.iter().any(|finding| finding.code == Code::W107);
+        plan.compute_digest(inventory);
+        Ok(plan)
     }
 }
 
-/// Returns the reason why repair is impossible, if there is one.
-fn unrepairable_reason(
-    report: &VerifyReport,
-    ours: Option<&Salvage>,
-    is_manual_edit: bool,
-) -> Result<Option<String>, RepairError> {
-    if let Some(trouble) = report.troubles.first() {
-        if let Trouble::NewerFormat { file, found, supported } = trouble {
-            let (path, found, supported) = (file.clone(), found.clone(), supported.clone());
-            return Err(Error::NewerFormat { path, found, supported }.into());
-        }
-        return Ok(Some(format!("cannot read the whole log: {trouble}")));
-    }
-    if ours.is_none() {
-        let why = "no segment has a readable header, so no data in this log can be validated";
-        return Ok(Some(why.to_owned()));
-    }
-    if is_manual_edit && report.count(Severity::Error) > 0 {
-        let why = "the log is damaged: repair it first, then trim or truncate it";
-        return Err(Refusal::Hopeless(why.to_owned()).into());
-    }
-    Ok(None)
-}
-
-pub(super) struct RepairPlanner<'a> {
-    pub(super) fs: &'a dyn Fs,
-    request: &'a Ask<'a>,
+/// The inputs from which a [`Plan`] is made.
+struct Planner<'a> {
+    ask: Ask<'a>,
+    mode: PlanMode<'a>,
     report: &'a VerifyReport,
     inventory: &'a Inventory,
-    pub(super) local: Salvage,
-    pub(super) plan: Plan,
-    mode: PlanMode<'a>,
+    /// The log that the plan's top-level fields describe.
+    selected: LogSource<'a>,
+    /// Empty for a single log.
+    damaged: DamagedGroups,
 }
 
-impl RepairPlanner<'_> {
-    fn rewrite(&mut self) -> Result<(), RepairError> {
-        let theirs = self.replica()?;
-        if let Some(write) = self.copy_groups(self.request.is_manual_edit() || theirs.is_some()) {
-            self.finish(write, theirs, None);
-            return Ok(());
+impl Planner<'_> {
+    /// Fills in `plan`. Returns the work to do, if any, without the salvaged directory.
+    fn run(&self, plan: &mut Plan) -> Result<Option<RepairWork>, RepairError> {
+        let LogSource { store, log, .. } = self.selected;
+        let state = &log.ledger.state;
+        (plan.log_id, plan.commit) = (Some(store.log_id), log.commit_seen);
+        (plan.before, plan.maybe_lost) = (Some((state.first, state.next)), state.maybe_lost);
+        (plan.after, plan.unproven) = (plan.before, store.shared.and(log.unproven));
+        plan.groups = store.logs.values().filter_map(|log| self.damaged.unchanged(log)).collect();
+        plan.groups.sort_unstable_by_key(|group| group.key);
+        if self.is_foreign(store.newest().header.id) {
+            let why = "the newest segment belongs to another log than most others: move the files \
+                       of the other log out of the directory";
+            plan.hopeless = Some(why.to_owned());
         }
-        let mut staged_end = 0;
-        if let Some(theirs) = theirs.as_ref().filter(|_| self.mode.peer_slots.is_some()) {
-            accept(&mut self.local.ledger, &theirs.ledger);
-            staged_end = theirs.ledger.state.next;
+        if plan.hopeless.is_some() {
+            return Ok(None);
         }
-        let ledger = &self.local.ledger;
-        let commit = ledger.state.hard_state.commit;
-        let known = ledger.state.next.max(if ledger.lost { 0 } else { commit.saturating_add(1) });
-        let end = if staged_end == 0 { known } else { ledger.state.next.max(staged_end) };
-        let first_unusable = ledger.first_unusable();
-        let mut merged = match (&theirs, self.request.replica) {
-            (Some(theirs), Some(peer)) => merge((&self.local, self.fs), (theirs, peer), end)?,
-            _ => MergedEntries { end: first_unusable, ..MergedEntries::default() },
+        let rebuilds_selected = self.must_rebuild_selected()?;
+        let is_whole_store = log.number == 0 && !self.ask.is_manual_edit();
+        let restores_others = is_whole_store && plan.groups.iter().any(|g| g.obstacle.is_some());
+        let replica = match self.ask.replica.filter(|_| rebuilds_selected || restores_others) {
+            Some(fs) => Some(read_replica(fs)?),
+            None => None,
         };
-        if self.mode.peer_slots.is_some() {
-            // Each entry from a peer was already confirmed by an anchor (Log Matching).
-            merged.unproven = ledger.lost.then_some(merged.end);
-        }
-        let cut = self.cut(&merged, end)?;
-        let first = self.first(cut)?;
-        let mut state = self.state((first, cut), &merged, theirs.as_ref());
-        let fetch = self.choose_snapshot(&mut state, theirs.as_ref())?;
-        if self.plan.hopeless.is_some() {
-            return Ok(());
-        }
-        let mut sources =
-            vec![Source { first, last: first_unusable.min(cut).saturating_sub(1), theirs: false }];
-        sources.retain(|source| source.first <= source.last && first_unusable > first);
-        sources.extend(merged.sources.iter().filter(|source| source.first < cut).copied());
-        for source in &mut sources {
-            source.last = source.last.min(cut.saturating_sub(1));
-        }
-        self.plan.after = Some((first, cut.max(first)));
-        self.plan.maybe_lost = state.maybe_lost;
-        let write = match self.local.groups {
-            None => self.write(state, sources, cut),
-            Some(_) => self.write_with_groups(state, sources)?,
-        };
-        self.finish(write, theirs, fetch);
-        Ok(())
-    }
-
-    fn replica(&self) -> Result<Option<Salvage>, RepairError> {
-        let Some(peer) = self.request.replica else { return Ok(None) };
-        match salvage(peer, &look(peer)?)? {
-            Some(theirs) => Ok(Some(theirs.readable()?)),
-            None => {
-                Err(Refusal::Hopeless("the replica has no readable segment header".into()).into())
+        let mut logs = Vec::new();
+        if rebuilds_selected {
+            let rebuilt = self.plan_log(self.selected, replica.as_ref())?;
+            (plan.loss, plan.trimmed) = (rebuilt.loss, rebuilt.trimmed);
+            (plan.vows_doubtful, plan.slots_doubtful) = (rebuilt.vows_doubtful, log.slots_doubtful);
+            (plan.unproven, plan.hopeless) = (rebuilt.unproven, rebuilt.hopeless.clone());
+            if plan.hopeless.is_some() {
+                return Ok(None);
             }
+            plan.after = Some((rebuilt.state.first, rebuilt.state.next));
+            plan.maybe_lost = rebuilt.state.maybe_lost;
+            plan.bytes = self.estimate_len(&rebuilt, replica.as_ref())?;
+            plan.record_group(log.key, Ok(&rebuilt));
+            logs.push(rebuilt);
         }
+        if let Some(replica) = replica.as_ref().filter(|_| is_whole_store) {
+            logs.extend(self.restore_groups(plan, replica)?);
+        }
+        let has_foreign = self.inventory.segments.keys().any(|id| self.is_foreign(*id));
+        if logs.is_empty()
+            && !(store.shared.is_some() && (store.has_unattributed_gap || has_foreign))
+        {
+            plan.steps.extend(self.is_open_needed().then_some(Step::Open));
+            return Ok((!plan.is_empty()).then(RepairWork::default));
+        }
+        let write = self.plan_segment(plan, logs);
+        self.plan_steps(plan, &write);
+        Ok(Some(RepairWork { replica, write: Some(write), ..RepairWork::default() }))
     }
 
-    /// Returns one past the last index to keep, and records the resulting loss in the plan.
-    fn cut(&mut self, merged: &MergedEntries, end: Index) -> Result<Index, RepairError> {
-        let ledger = &self.local.ledger;
-        let (first, next) = (ledger.state.first, ledger.state.next);
-        let mut cut = merged.end.max(first);
-        if let Some(to) = self.request.keep_to {
-            self.check_reachable(to)?;
-            if to.saturating_add(1) < first || to >= next {
-                let last = next.saturating_sub(1);
-                let why = format!("entry {to} is not in the log, which holds {first}..{last}");
-                return Err(Refusal::Hopeless(why).into());
-            }
-            cut = cut.min(to + 1);
-        }
-        let lost_end = ledger.lost && self.request.replica.is_none();
-        if cut < end || lost_end {
-            self.plan.loss = Some(Loss {
-                first: cut,
-                last: if ledger.lost { None } else { Some(end - 1) },
-                complete: count_intact(ledger, cut, Index::MAX),
-                committed: self
-                    .plan
-                    .commit
-                    .saturating_add(1)
-                    .min(if ledger.lost { Index::MAX } else { end })
-                    .saturating_sub(cut),
-            });
-        }
-        Ok(cut)
-    }
-
-    /// Returns the first index to keep, and records any requested trim in the plan.
-    fn first(&mut self, cut: Index) -> Result<Index, RepairError> {
-        let ledger = &self.local.ledger;
-        let first = ledger.state.first;
-        let Some(from) = self.request.keep_from else { return Ok(first) };
-        let trim_limit =
-            ledger.state.mark.map_or(Index::MAX, |mark| mark.id.index.saturating_add(1));
-        let why = if from < first || from > cut {
-            format!(
-                "entry {from} is not in the log, which holds {first}..{}",
-                cut.saturating_sub(1)
-            )
-        } else if from > trim_limit {
-            format!(
-                "the newest snapshot ends with entry {}: later entries are still needed",
-                trim_limit - 1
-            )
+    /// Returns whether the selected log must be written anew, because an open cannot repair it or
+    /// because the caller requests that.
+    fn must_rebuild_selected(&self) -> Result<bool, Refusal> {
+        let (LogSource { store, log, .. }, report) = (self.selected, self.report);
+        let refuse = |why: &str| Err(Refusal::Hopeless(why.to_owned()));
+        let (is_damaged, is_repairable) = if store.shared.is_some() {
+            let is_damaged = self.damaged.contains(log);
+            // A corrupt payload does not stop a group, so it never justifies dropping entries.
+            let is_repairable = self.ask.replica.is_some() || self.damaged.is_broken(log);
+            (is_damaged || store.has_unattributed_gap, is_damaged && is_repairable)
         } else {
-            if from > first {
-                self.plan.trimmed = Some(Loss {
-                    first,
-                    last: Some(from - 1),
-                    complete: count_intact(ledger, first, from - 1),
-                    committed: self.plan.commit.saturating_add(1).min(from).saturating_sub(first),
-                });
-            }
-            return Ok(from);
-        };
-        Err(Refusal::Hopeless(why).into())
-    }
-
-    /// Computes the state of the repaired log: index range, hard state, slots and `maybe_lost`.
-    fn state(
-        &mut self,
-        (first, cut): (Index, Index),
-        merged: &MergedEntries,
-        theirs: Option<&Salvage>,
-    ) -> LogState {
-        let ours = &self.local;
-        let mut state = ours.ledger.state.clone();
-        if first > state.first {
-            state.prev = first.checked_sub(1).and_then(|index| ours.ledger.id(index));
-        }
-        (state.first, state.next) = (first, cut.max(first));
-        let hs = &mut state.hard_state;
-        hs.commit = hs.commit.min(state.next.saturating_sub(1));
-        let taken =
-            |index| merged.sources.iter().any(|s| s.theirs && (s.first..=s.last).contains(&index));
-        let last = state.next.checked_sub(1).and_then(|index| match theirs {
-            Some(theirs) if taken(index) => theirs.ledger.id(index),
-            _ => ours.ledger.id(index),
-        });
-        let (mut hard_state_lost, slots) = (ours.hidden.any, ours.slots_doubtful);
-        if let Some(last) = last.filter(|last| hs.term > 0 && last.term > hs.term) {
-            // A node that holds an entry of some term must have seen that term.
-            (hs.term, hs.vote) = (last.term, None);
-            hard_state_lost = true;
-        }
-        let lost = self.plan.loss.map(|loss| loss.first);
-        let unproven = [ours.unproven, merged.unproven].into_iter().flatten().min();
-        // A lost State may have recorded an earlier `maybe_lost`.
-        let may_be_unrecorded = if self.mode.peer_slots.is_some() {
-            ours.is_stateless
-        } else {
-            hard_state_lost || slots
-        };
-        let unrecorded = may_be_unrecorded.then(|| hs.commit.saturating_add(1).max(first));
-        let all = [state.maybe_lost, lost, unproven, unrecorded];
-        state.maybe_lost = all.into_iter().flatten().min().map(|low| low.max(first));
-        self.plan.unproven = unproven;
-        (self.plan.vows_doubtful, self.plan.slots_doubtful) = (hard_state_lost, slots);
-        if ours.hidden.vote || self.report.findings.iter().any(|f| f.code == Code::W107) {
-            state.mark_vote_in_doubt();
-        }
-        for (key, value) in self.mode.peer_slots.unwrap_or_default() {
-            state.set_slot(*key, Slot { class: Class::Promise, value: value.clone() });
-        }
-        state
-    }
-
-    /// Plans the new segment. It follows the newest intact segment that still holds live entries.
-    fn write(&self, mut state: LogState, mut sources: Vec<Source>, cut: Index) -> SegmentSpec {
-        let (first, next) = (state.first, state.next);
-        // The chain still requires the predecessor of its oldest readable segment, even if those
-        // entries have since been refilled elsewhere. If that file is damaged, keep no segment.
-        let oldest = self.local.segments.first().and_then(|part| part.header.predecessor);
-        let is_bad = |f: &Finding| {
-            f.severity == Severity::Error
-                && oldest.is_some_and(|before| f.file_name() == segment_name(before.id))
-        };
-        let is_broken = self.report.findings.iter().any(is_bad);
-        let retainable = self.local.segments.iter().filter(|_| !is_broken);
-        let retainable = retainable.take_while(|part| part.is_intact && part.sealed.is_some());
-        let kept =
-            retainable.filter(|part| part.after.next > first && part.after.last.is_some()).last();
-        let id = self.new_id();
-        let kept = kept
-            .map(|part| (part, self.kept_to(part, &sources, cut)))
-            .filter(|(_, to)| *to > first && next > first && !self.mode.rewrite_all);
-        let Some((part, to)) = kept else {
-            (state.next, state.last) = (first, None);
-            let top = self.local.segments.last();
-            let predecessor = top.map(|top| Predecessor {
-                id: top.header.id,
-                salt: top.header.salt,
-                sealed_len: self.local.valid_end,
-                last_seq: self.local.last_seq,
-            });
-            return SegmentSpec {
-                id,
-                predecessor,
-                state,
-                truncate: None,
-                sources,
-                copies_group0: false,
+            let is_fixed_by_open = |f: &Finding| {
+                f.severity == Severity::Note
+                    || f.is_not_zero()
+                    || matches!(f.code, Code::W103 | Code::W104)
             };
+            (report.count(Severity::Error) > 0, !report.findings.iter().all(is_fixed_by_open))
         };
-        (state.next, state.last) = (part.after.next, part.after.last);
-        sources.retain(|source| source.last >= to);
-        if let Some(source) = sources.first_mut() {
-            source.first = source.first.max(to);
+        if self.mode.rewrite_all && store.shared.is_some() && log.number == 0 {
+            return refuse(
+                "cannot recover a whole multi-group store into a new directory; select one group \
+                 with --group KEY, or use `repair`, which backs the store up and repairs it in place",
+            );
         }
-        let truncate = (to < part.after.next).then_some(to);
-        SegmentSpec { id, predecessor: part.sealed, state, truncate, sources, copies_group0: false }
-    }
-
-    /// Returns the id of the new segment.
-    pub(super) fn new_id(&self) -> SegmentId {
-        let names = self.inventory.segments.keys().chain(self.inventory.indexes.keys());
-        let newest = names.max().copied().unwrap_or(0);
-        // Skip the id that a lost newest segment may have had.
-        newest.saturating_add(1 + u64::from(self.plan.vows_doubtful))
-    }
-
-    /// Returns one past the last index that can stay in `part` and the segments before it.
-    fn kept_to(&self, part: &SalvagedSegment, sources: &[Source], cut: Index) -> Index {
-        let id = part.header.id;
-        let elsewhere = self.local.ledger.ranges.iter().find(|range| match range.status {
-            EntryStatus::Intact { location, .. } => location.segment > id,
-            EntryStatus::BadPayload { .. } | EntryStatus::Missing => true,
-        });
-        let fetched = sources.iter().find(|source| source.theirs).map(|source| source.first);
-        let moved = elsewhere.map_or(cut, |range| range.first);
-        part.after.next.min(cut).min(moved).min(fetched.unwrap_or(cut))
-    }
-
-    fn finish(&mut self, write: SegmentSpec, theirs: Option<Salvage>, fetch: Option<EntryId>) {
-        let groups = self.local.groups.as_deref();
-        let is_kept = !write.state.is_empty() || groups.is_some();
-        let kept: BTreeSet<SegmentId> = match &write.predecessor {
-            Some(kept) if is_kept => self
-                .local
-                .segments
-                .iter()
-                .map(|p| p.header.id)
-                .filter(|id| *id <= kept.id)
-                .collect(),
-            _ => BTreeSet::new(),
-        };
-        let chain: BTreeSet<SegmentId> = self.local.segments.iter().map(|p| p.header.id).collect();
-        let oldest = chain.first().copied().unwrap_or(0);
-        // In a multi-group store, the next open decides which older segments are still needed.
-        let last = groups.and(write.predecessor).map_or(0, |last| last.id);
-        let gone = |id: &&SegmentId| !kept.contains(*id) && **id >= oldest && **id > last;
-        let mut remove: Vec<(Dir, String)> = Vec::new();
-        for &id in self.inventory.segments.keys().filter(gone) {
-            remove.push((Dir::Root, segment_name(id)));
+        if self.ask.is_manual_edit() && is_damaged {
+            return refuse("the log is damaged: repair it first, then trim or truncate it");
         }
-        let indexes = self.inventory.indexes.keys().filter(gone);
-        remove.extend(indexes.map(|&id| (Dir::Root, index_name(id))));
-        let unusable =
-            self.own_snapshots().filter(|file| !file.sound || self.is_truncated(file.id));
-        remove.extend(unusable.map(|file| (Dir::Snapshots, file.name.clone())));
-        let is_corrupt = |group: &GroupPlan| group.fate == Fate::Corrupt;
-        let dropped = self.plan.loss.is_some() || self.plan.groups.iter().any(is_corrupt);
-        let is_bad = |(dir, name): &(Dir, String)| {
-            let named = |f: &Finding| f.file_name() == *name && f.severity > Severity::Note;
-            let derived = name.ends_with(".idx");
-            !derived
-                && (dropped || *dir == Dir::Snapshots || self.report.findings.iter().any(named))
+        Ok(is_repairable || self.ask.is_manual_edit() || self.mode.rewrite_all)
+    }
+
+    /// Returns whether a segment file belongs to another log, which makes every open fail.
+    fn is_foreign(&self, id: SegmentId) -> bool {
+        self.report
+            .findings
+            .iter()
+            .any(|f| f.code == Code::W303 && f.file_name() == segment_name(id))
+    }
+
+    /// Returns whether an open would repair something or newly mark a group as corrupt.
+    fn is_open_needed(&self) -> bool {
+        let Self { report, damaged, .. } = self;
+        if self.selected.store.shared.is_none() {
+            let is_idle = report.omitted == 0 && report.findings.iter().all(Finding::is_not_zero);
+            return !is_idle && report.outcome() != Outcome::Clean;
+        }
+        let is_fixed_by_open = |f: &Finding| {
+            f.severity == Severity::Warning
+                && matches!(f.code, Code::W101 | Code::W103 | Code::W104)
         };
-        let quarantine: Vec<_> = remove.iter().filter(|file| is_bad(file)).cloned().collect();
-        let fetched = fetch.map(|id| snapshot_name(id.index, id.term));
-        // A fetched snapshot is renamed over the corrupt file, so that name must not be removed.
-        remove.retain(|(dir, name)| *dir != Dir::Snapshots || fetched.as_ref() != Some(name));
-        let steps = &mut self.plan.steps;
-        let front = quarantine.iter().map(|(_, name)| Step::Quarantine(name.clone()));
-        steps.splice(0..0, front);
-        for source in write.sources.iter().filter(|source| source.theirs) {
-            match steps.last_mut() {
-                Some(Step::Fetch(_, last)) if *last + 1 == source.first => *last = source.last,
-                _ => steps.push(Step::Fetch(source.first, source.last)),
+        report.findings.iter().any(is_fixed_by_open) || !damaged.unrecorded.is_empty()
+    }
+
+    /// Returns the replica's log of the group with this key.
+    fn in_replica<'r>(
+        &'r self,
+        replica: Option<&'r Salvage>,
+        key: Option<u64>,
+    ) -> Option<LogSource<'r>> {
+        replica?.find(self.ask.replica?, key)
+    }
+
+    fn plan_log(
+        &self,
+        ours: LogSource<'_>,
+        replica: Option<&Salvage>,
+    ) -> Result<LogPlan, RepairError> {
+        let (theirs, peer_slots) = (self.in_replica(replica, ours.log.key), self.mode.peer_slots);
+        LogPlanner { ours, theirs, ask: self.ask, report: self.report, peer_slots }.plan()
+    }
+
+    /// Plans each damaged added group that the replica can restore without any loss, and records
+    /// the obstacle for the others.
+    fn restore_groups(
+        &self,
+        plan: &mut Plan,
+        replica: &Salvage,
+    ) -> Result<Vec<LogPlan>, RepairError> {
+        let store = self.selected.store;
+        let mut restored = Vec::new();
+        for log in store.logs.values().filter(|log| log.number != 0 && self.damaged.contains(log)) {
+            let is_in_replica = self.in_replica(Some(replica), log.key).is_some();
+            let mut result = match self.plan_log(LogSource { log, ..self.selected }, Some(replica))
+            {
+                Err(RepairError::Refused(Refusal::ReplicaConflicts { index, .. })) => {
+                    Err(Obstacle::ReplicaConflicts(index))
+                }
+                Err(e) => return Err(e),
+                Ok(rebuilt) if rebuilt.vows_doubtful => Err(Obstacle::VoteMayBeLost),
+                Ok(_) if !log.has_state => Err(Obstacle::StateLost),
+                Ok(_) if !is_in_replica => Err(Obstacle::NotInReplica),
+                Ok(rebuilt) if rebuilt.hopeless.is_some() => Err(Obstacle::SnapshotLost),
+                Ok(rebuilt) if rebuilt.loss.is_some() || rebuilt.state.next <= log.commit_seen => {
+                    Err(Obstacle::EntriesLost(rebuilt.state.next))
+                }
+                Ok(rebuilt) => Ok(rebuilt),
+            };
+            let len = result.as_ref().map_or(Ok(0), |log| self.estimate_len(log, Some(replica)))?;
+            if plan.bytes + store.newest().end + len > SEGMENT_MAX {
+                result = result.and(Err(Obstacle::SegmentFull));
+            } else {
+                plan.bytes += len;
+            }
+            plan.record_group(log.key, result.as_ref().map_err(|obstacle| *obstacle));
+            restored.extend(result);
+        }
+        Ok(restored)
+    }
+
+    /// Estimates the bytes that rebuilding a log writes, beyond those of the replaced segments.
+    fn estimate_len(&self, rebuilt: &LogPlan, replica: Option<&Salvage>) -> Result<u64> {
+        let store = self.selected.store;
+        let ours = LogSource { log: &store.logs[&rebuilt.number], ..self.selected };
+        let theirs = self.in_replica(replica, rebuilt.key);
+        let mut len = rebuilt.fetched_snapshot().map_or(0, |(_, len)| len);
+        for source in &rebuilt.sources {
+            if store.shared.is_some() {
+                cursor::read(source.log(ours, theirs), source.first..=source.last, &mut |entry| {
+                    len += entry.payload.len() as u64 + ENTRY_OVERHEAD;
+                    Ok(ControlFlow::Continue(()))
+                })?;
+            } else if source.theirs {
+                len += (source.last - source.first + 1).saturating_mul(ENTRY_OVERHEAD);
             }
         }
-        let ends = write.sources.first().zip(write.sources.last()).map(|(a, b)| (a.first, b.last));
-        let after = write.predecessor.filter(|_| is_kept).map(|p| p.id);
-        steps.push(match groups {
-            None => Step::Write(write.id, after, ends),
-            Some(groups) => Step::WriteGroups(write.id, after, groups.groups.len() as u64 - 1),
-        });
-        steps.extend(remove.iter().map(|(_, name)| Step::Remove(name.clone())));
-        steps.push(Step::Open);
-        self.plan.bytes += self.bytes_of(&write, &kept);
-        if self.plan.bytes > SEGMENT_MAX && !self.mode.rewrite_all {
-            self.plan.hopeless = Some(format!(
+        Ok(len)
+    }
+
+    fn plan_segment(&self, plan: &mut Plan, mut logs: Vec<LogPlan>) -> SegmentSpec {
+        let store = self.selected.store;
+        let names = self.inventory.segments.keys().chain(self.inventory.indexes.keys());
+        // Skip the id that a lost newest segment may have had.
+        let step = 1 + u64::from(plan.vows_doubtful || store.is_newest_lost);
+        let id = names.max().map_or(0, |newest| *newest).saturating_add(step);
+        let write = match store.shared {
+            _ if self.mode.rewrite_all => SegmentSpec::replacing_all(id, store, logs.remove(0)),
+            None => SegmentSpec::after_intact(id, store, logs.remove(0), &self.report.findings),
+            Some(_) => SegmentSpec::replacing_newest(id, store, logs),
+        };
+        let replaced = store.segments.iter().filter(|segment| Some(segment.header.id) > write.kept);
+        plan.bytes += replaced.map(|segment| segment.end).sum::<u64>();
+        if plan.bytes > SEGMENT_MAX && !self.mode.rewrite_all {
+            plan.hopeless = Some(format!(
                 "{} bytes do not fit in one segment: recover the log into a new directory",
-                self.plan.bytes
+                plan.bytes
             ));
         }
-        let ours = self.local.clone();
-        let write = Some(write);
-        let newest = self.inventory.segments.keys().next_back().copied();
-        let work =
-            RepairWork { local: ours, replica: theirs, write, fetch, quarantine, remove, newest };
-        self.plan.work = Some(Box::new(work));
+        write
     }
 
-    /// Estimates the size of the new segment: the valid data of the segments it replaces (not their
-    /// file lengths), plus 64 bytes for each fetched entry.
-    fn bytes_of(&self, write: &SegmentSpec, kept: &BTreeSet<SegmentId>) -> u64 {
-        let replaced = self.local.segments.iter().filter(|part| !kept.contains(&part.header.id));
-        let intact = replaced.map(|part| part.end);
-        let fetched = write.sources.iter().filter(|s| s.theirs).map(|s| s.last - s.first + 1);
-        intact.sum::<u64>() + fetched.sum::<u64>().saturating_mul(64)
+    /// Lists the steps, which include the files to quarantine and to remove.
+    fn plan_steps(&self, plan: &mut Plan, write: &SegmentSpec) {
+        let Inventory { segments, indexes, .. } = self.inventory;
+        let oldest = self.selected.store.segments.first().map_or(0, |oldest| oldest.header.id);
+        let is_replaced =
+            |id: &SegmentId| (*id >= oldest && Some(*id) > write.kept) || self.is_foreign(*id);
+        let drops_data = plan.loss.is_some() || plan.groups.iter().any(|g| g.fate == Fate::Corrupt);
+        let is_preserved = |id: &SegmentId| {
+            let name = segment_name(*id);
+            let findings = self.report.findings.iter().filter(|f| f.file_name() == name);
+            let severity = findings.map(|finding| finding.severity).max();
+            if is_replaced(id) {
+                return drops_data || severity > Some(Severity::Note);
+            }
+            // The store reclaims a damaged segment once no group needs it.
+            write.shared.is_some() && severity == Some(Severity::Error)
+        };
+        let steps = &mut plan.steps;
+        let preserved = segments.keys().copied().filter(is_preserved).map(segment_name);
+        let snapshots = write.logs.iter().flat_map(|log| log.unusable_snapshots.clone());
+        steps.extend(preserved.chain(snapshots).map(Step::Quarantine));
+        write.logs.iter().for_each(|log| steps.extend(log.steps()));
+        steps.push(match write.shared {
+            None => Step::Write(write.id, write.kept, write.logs[0].written()),
+            Some(_) => Step::WriteGroups(write.id, write.kept, plan.groups.len() as u64),
+        });
+        let segments = segments.keys().copied().filter(is_replaced).map(segment_name);
+        let indexes = indexes.keys().copied().filter(is_replaced).map(index_name);
+        let snapshots = write.logs.iter().flat_map(LogPlan::removed_snapshots);
+        steps.extend(segments.chain(indexes).chain(snapshots).map(Step::Remove));
+        steps.push(Step::Open);
     }
 }
 
-/// Counts the intact entries in `first..=last`.
-fn count_intact(ledger: &Ledger, first: Index, last: Index) -> u64 {
-    let intact = ledger.ranges.iter().filter(|range| range.is_intact());
-    intact.map(|intact| (intact.last.min(last) + 1).saturating_sub(intact.first.max(first))).sum()
+fn read_replica(fs: &dyn Fs) -> Result<Salvage, RepairError> {
+    let unreadable = || Refusal::Hopeless("the replica has no readable segment header".into());
+    Ok(salvage(fs, &look(fs)?)?.ok_or_else(unreadable)?.readable()?)
 }
 
 impl Plan {
+    /// Returns a plan that reports the findings and changes nothing.
+    fn unchanged(report: &VerifyReport, group: Option<u64>) -> Result<Self> {
+        if let Some(ReadFailure::NewerFormat { file, found, supported }) = report.troubles.first() {
+            let (path, found, supported) = (file.clone(), found.clone(), supported.clone());
+            return Err(Error::NewerFormat { path, found, supported });
+        }
+        Ok(Self {
+            log_id: None,
+            group,
+            lock: report.lock.clone(),
+            outcome: report.outcome(),
+            findings: report.findings.clone(),
+            troubles: report.troubles.clone(),
+            before: None,
+            after: None,
+            commit: 0,
+            loss: None,
+            trimmed: None,
+            unproven: None,
+            maybe_lost: None,
+            vows_doubtful: false,
+            slots_doubtful: false,
+            groups: Vec::new(),
+            steps: Vec::new(),
+            hopeless: report.troubles.first().map(|e| format!("cannot read the whole log: {e}")),
+            bytes: 0,
+            digest: String::new(),
+            work: None,
+        })
+    }
+
+    /// Records that an added group is rebuilt, or why it is not.
+    fn record_group(&mut self, key: Option<u64>, result: Result<&LogPlan, Obstacle>) {
+        let at = self.groups.binary_search_by_key(&key, |group| Some(group.key));
+        let Some(group) = at.ok().map(|at| &mut self.groups[at]) else { return };
+        (group.rebuilt, group.obstacle) = (result.is_ok(), result.err());
+        if let Ok(LogPlan { state, .. }) = result {
+            group.fate = if state.maybe_lost.is_some() { Fate::Doubtful } else { Fate::Kept };
+            group.window = (state.first, state.next);
+        }
+    }
+
     /// Computes the digest from the plan's contents and the ids and lengths of the input files.
     fn compute_digest(&mut self, found: &Inventory) {
-        let mut hash = Fnv::default();
+        // An FNV-1a hash of `Debug` output. It identifies a plan and is not cryptographic.
+        let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
+        let mut add = |value: &dyn std::fmt::Debug| {
+            for byte in format!("{value:?};").bytes() {
+                hash = (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
+            }
+        };
         let Self { log_id, before, after, commit, loss, trimmed, unproven, maybe_lost, .. } = self;
-        hash.add(&(log_id, before, after, commit, loss, trimmed, unproven, maybe_lost));
-        hash.add(&(self.vows_doubtful, self.slots_doubtful, &self.steps, &self.hopeless));
+        add(&(log_id, before, after, commit, loss, trimmed, unproven, maybe_lost));
+        add(&(self.vows_doubtful, self.slots_doubtful, &self.steps, &self.hopeless));
         if !self.groups.is_empty() {
-            hash.add(&self.groups);
+            add(&(&self.groups, &found.group_snapshots));
         }
-        hash.add(&(&found.segments, &found.snapshots));
+        add(&(&found.segments, &found.snapshots));
         for finding in &self.findings {
             let Finding { code, offset, len, indexes, detail, .. } = finding;
-            hash.add(&(code, finding.file_name(), offset, len, indexes, detail));
+            add(&(code, finding.file_name(), offset, len, indexes, detail));
         }
         if let Some(work) = &self.work {
-            hash.add(&work.replica.as_ref().map(|theirs| theirs.log_id));
-            let write = work.write.as_ref();
-            hash.add(&write.map(|write| (write.id, write.truncate, &write.sources, &write.state)));
+            add(&work.replica.as_ref().map(|theirs| theirs.log_id));
+            match &work.write {
+                Some(SegmentSpec { id, logs, .. }) => logs
+                    .iter()
+                    .for_each(|log| add(&Some((id, log.truncation(), &log.sources, &log.state)))),
+                None => add(&work.write),
+            }
         }
-        self.digest = format!("{:016x}", hash.0);
-    }
-}
-
-/// An FNV-1a hash of `Debug` output. It identifies a plan and is not cryptographically secure.
-struct Fnv(u64);
-
-impl Default for Fnv {
-    fn default() -> Self {
-        Self(0xcbf2_9ce4_8422_2325)
-    }
-}
-
-impl Fnv {
-    fn add(&mut self, value: &impl std::fmt::Debug) {
-        for byte in format!("{value:?};").bytes() {
-            self.0 = (self.0 ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
-        }
+        self.digest = format!("{hash:016x}");
     }
 }

@@ -30,23 +30,22 @@ use crate::{
     segment::{Segment, file::SegmentFile},
 };
 
-/// Returns a reader over the intact entries of `log`, which was salvaged from `fs`.
-pub(crate) fn reader(fs: &dyn Fs, log: &Salvage, options: &Options) -> Result<LogReader> {
+/// Returns a reader over the intact entries of the single log `store`, which was salvaged from `fs`.
+pub(crate) fn reader(fs: &dyn Fs, store: &Salvage, options: &Options) -> Result<LogReader> {
     let mut segments: BTreeMap<SegmentId, Arc<Segment>> = BTreeMap::new();
     let mut open = |id: SegmentId| -> Result<Arc<Segment>> {
         let slot = match segments.entry(id) {
             Slot::Occupied(known) => return Ok(Arc::clone(known.get())),
             Slot::Vacant(slot) => slot,
         };
-        let SegmentFile { file, path, header, len, .. } = SegmentFile::open(fs, id)?;
+        let SegmentFile { file, path, header, len, .. } = SegmentFile::open_any(fs, id)?;
         let segment = Segment::new(header, (file, path), 0, len);
-        let part = log.segments.iter().find(|part| part.header.id == id);
-        if let Some(sealed) = part.and_then(|part| part.sealed) {
+        if let Some(sealed) = store.segment(id).and_then(|found| found.sealed) {
             segment.seal(sealed.sealed_len, sealed.last_seq);
         }
         Ok(Arc::clone(slot.insert(Arc::new(segment))))
     };
-    let ledger = &log.ledger;
+    let ledger = &store.group0().ledger;
     let (mut held, mut runs, mut refills) = (Vec::new(), Vec::new(), BTreeMap::new());
     let mut at = ledger.state.first;
     while at < ledger.state.next {
@@ -71,12 +70,12 @@ pub(crate) fn reader(fs: &dyn Fs, log: &Salvage, options: &Options) -> Result<Lo
         }
         at = last + 1;
     }
-    let top = open(log.segments.last().map_or(0, |part| part.header.id))?;
+    let top = open(store.newest().header.id)?;
     let id = top.id();
     let map = EntryIndex::from_salvaged(held, runs, refills, top);
     let mut state = ledger.state.clone();
-    state.hard_state.commit = log.safe_commit();
-    let version = Arc::new(Version { state, index: map, seq: log.last_seq });
+    state.hard_state.commit = store.group0().safe_commit();
+    let version = Arc::new(Version { state, index: map, seq: store.last_seq });
     let base = DurablePoint { end: 0, seq: 0 };
     let recent = BatchCache::new(id, base, Vec::new(), false);
     let options = options.clone().on_damage(OnDamage::Faulty);

@@ -1,5 +1,6 @@
 //! Salvages a log into a new directory, copying entries up to the first unusable one. The source is
-//! only read. `plan` selects the entries and `build` writes the segments.
+//! only read. One group of a multi-group store becomes a single log.
+//! `plan` selects the entries and `build` writes the segments.
 //!
 //! INVARIANT: the new segments are renamed into place from newest to oldest. An interrupted
 //! recovery therefore leaves a directory that fails to open and cannot pass for a shorter log.
@@ -8,18 +9,17 @@ use std::sync::Arc;
 
 use crate::{
     backup::copy::{copy, open},
-    directory::{self, look},
+    directory,
     error::Error,
     fs::{Dir, Fs},
     inspect::{VerifyOptions, VerifyReport, verify},
-    layout::snapshot_name,
-    log::Log,
+    layout::{snapshot_name, snapshot_of},
     options::Options,
     repair::{
-        Ask, Plan, Refusal, RepairError,
-        apply::{fetch_snapshot, write_segments},
+        Ask, Plan, Refusal, RepairError, RepairRequest,
+        apply::{Rebuild, dir_of, open_once},
         backup::check_free_space,
-        plan::{PlanMode, plan_for},
+        plan::PlanMode,
     },
 };
 
@@ -36,7 +36,8 @@ pub struct Recovered {
 }
 
 /// Salvages the log in `from` into the empty directory `to`. The source is neither locked nor
-/// modified. The new log has the same log id.
+/// modified. The new log has the same log id. A multi-group store can only be recovered one group
+/// at a time, through [`Ask::for_group`].
 ///
 /// # Errors
 /// `Refused` if nothing can be salvaged, the target has too little space, or `to` is not empty;
@@ -47,47 +48,64 @@ pub fn recover(
     ask: &Ask<'_>,
     options: &Options,
 ) -> Result<Recovered, RepairError> {
-    let plan = plan_for(from, ask, PlanMode { rewrite_all: true, peer_slots: None })?;
-    if let Some(why) = &plan.hopeless {
-        return Err(Refusal::Hopeless(why.clone()).into());
-    }
-    let Some((work, write)) =
-        plan.work.as_deref().and_then(|work| Some((work, work.write.as_ref()?)))
-    else {
-        return Err(Refusal::Hopeless("there is nothing to salvage".to_owned()).into());
-    };
-    to.make_dirs().map_err(|e| Error::io("make directories in", to.root(), e))?;
-    let lock = directory::lock(&**to)?;
-    if let Some(found) = directory::occupied(&**to)? {
-        return Err(Refusal::PlaceTaken(format!("{} ({found})", to.root().display())).into());
-    }
-    let mut quarantine_len = 0_u64;
-    for (dir, name) in &work.quarantine {
-        quarantine_len = quarantine_len.saturating_add(open((from, *dir, name))?.1);
-    }
-    let snapshots = look(from)?.snapshots.values().sum();
-    check_free_space(&**to, plan.bytes.saturating_add(quarantine_len).saturating_add(snapshots))?;
-    let mut quarantined = Vec::new();
-    for (dir, name) in &work.quarantine {
-        copy((from, *dir, name), (&**to, Dir::Quarantine, name), None)?;
-        quarantined.push(name.clone());
-    }
-    let report = verify(from, VerifyOptions::new().quick(true), &mut |_| {})?;
-    for snapshot in report.snapshots.iter().filter(|s| s.sound) {
-        let name = snapshot_name(snapshot.id.index, snapshot.id.term);
-        if !work.quarantine.iter().any(|(_, bad)| *bad == name) {
-            copy((from, Dir::Snapshots, &name), (&**to, Dir::Snapshots, &name), None)?;
+    ask.for_group(None).recover(from, to, options)
+}
+
+impl RepairRequest<'_> {
+    /// Like [`recover()`], for the selected group, which becomes a single log.
+    ///
+    /// # Errors
+    /// As [`recover()`]; `Group` if the group does not exist.
+    pub fn recover(
+        &self,
+        from: &dyn Fs,
+        to: &Arc<dyn Fs>,
+        options: &Options,
+    ) -> Result<Recovered, RepairError> {
+        let plan = self.plan_with(from, PlanMode { rewrite_all: true, peer_slots: None })?;
+        if let Some(why) = &plan.hopeless {
+            return Err(Refusal::Hopeless(why.clone()).into());
         }
+        let Some((work, write)) =
+            plan.work.as_deref().and_then(|work| Some((work, work.write.as_ref()?)))
+        else {
+            return Err(Refusal::Hopeless("there is nothing to salvage".to_owned()).into());
+        };
+        to.make_dirs().map_err(|e| Error::io("make directories in", to.root(), e))?;
+        let lock = directory::lock(&**to)?;
+        if let Some(found) = directory::occupied(&**to)? {
+            return Err(Refusal::PlaceTaken(format!("{} ({found})", to.root().display())).into());
+        }
+        let mut snapshots = verify(from, VerifyOptions::new().quick(true), &mut |_| {})?.snapshots;
+        snapshots.retain(|file| {
+            let log = &write.logs[0];
+            snapshot_of(&file.name).is_some_and(|(number, ..)| number == log.number)
+                && file.sound
+                && !log.unusable_snapshots.contains(&file.name)
+        });
+        let quarantined: Vec<String> = plan.quarantined().cloned().collect();
+        let mut needed =
+            snapshots.iter().map(|file| file.file_len).fold(plan.bytes, u64::saturating_add);
+        for name in &quarantined {
+            needed = needed.saturating_add(open((from, dir_of(name), name))?.1);
+        }
+        check_free_space(&**to, needed)?;
+        for name in &quarantined {
+            copy((from, dir_of(name), name), (&**to, Dir::Quarantine, name), None)?;
+        }
+        for file in &snapshots {
+            let name = snapshot_name(file.id.index, file.id.term);
+            copy((from, Dir::Snapshots, &file.name), (&**to, Dir::Snapshots, &name), None)?;
+        }
+        for dir in [Dir::Quarantine, Dir::Snapshots] {
+            // DURABILITY: snapshots must be durable before the segments that need them are visible.
+            to.sync_dir(dir).map_err(|e| Error::io("sync", to.root().join(dir.name()), e))?;
+        }
+        let rebuild = Rebuild { work, from, replica: self.ask.replica, to };
+        rebuild.run(write.clone(), options, options.segment_size)?;
+        drop(lock);
+        open_once(to, options)?;
+        let report = verify(&**to, VerifyOptions::new(), &mut |_| {})?;
+        Ok(Recovered { plan, report, quarantined })
     }
-    let mark = fetch_snapshot(to, ask, work, options)?;
-    for dir in [Dir::Quarantine, Dir::Snapshots] {
-        // DURABILITY: snapshots must be durable before the segments that need them are visible.
-        to.sync_dir(dir).map_err(|e| Error::io("sync", to.root().join(dir.name()), e))?;
-    }
-    write_segments((from, &**to), ask, (work, write), mark, options.segment_size)?;
-    drop(lock);
-    let (log, _) = Log::open_on(Arc::clone(to), options.clone().background(false))?;
-    log.close()?;
-    let report = verify(&**to, VerifyOptions::new(), &mut |_| {})?;
-    Ok(Recovered { plan, report, quarantined })
 }

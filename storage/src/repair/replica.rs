@@ -9,16 +9,15 @@
 //! it, or if both logs hold the same later entry (Raft's Log Matching property). Otherwise it is
 //! still copied, but reported as unproven.
 
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, RangeInclusive};
 
 use crate::{
     entry::{EntryId, Index},
     error::Result,
-    fs::Fs,
     repair::{
         Refusal, RepairError, cursor,
-        ledger::{EntryRange, EntryStatus, Ledger},
-        salvage::Salvage,
+        ledger::{EntryStatus, Ledger},
+        salvage::LogSource,
     },
 };
 
@@ -26,9 +25,6 @@ use crate::{
 const NEIGHBOURS: u64 = 64;
 /// How many checksums are compared in one step, to bound memory use.
 const COMPARE_STEP: u64 = 1 << 16;
-
-/// A salvaged log and the file system that holds it.
-type LogSource<'a> = (&'a Salvage, &'a dyn Fs);
 
 /// An inclusive range of entries and the log to copy them from.
 ///
@@ -39,6 +35,17 @@ pub(crate) struct Source {
     pub(crate) last: Index,
     /// The entries come from the replica rather than the local log.
     pub(crate) theirs: bool,
+}
+
+impl Source {
+    /// Returns the log that holds the entries.
+    pub(crate) fn log<'a>(
+        &self,
+        ours: LogSource<'a>,
+        theirs: Option<LogSource<'a>>,
+    ) -> LogSource<'a> {
+        theirs.filter(|_| self.theirs).unwrap_or(ours)
+    }
 }
 
 /// The result of merging the local log with the replica.
@@ -53,33 +60,36 @@ pub(crate) struct MergedEntries {
 }
 
 /// Fills the unusable ranges of `ours` from the replica, up to `known_end`. If the end of the local
-/// log is lost, continues as far as the replica is intact.
+/// log is lost, continues as far as the replica is intact and the local log can have reached.
 pub(crate) fn merge(
-    (ours, fs): LogSource<'_>,
-    (theirs, peer): LogSource<'_>,
+    local: LogSource<'_>,
+    replica: LogSource<'_>,
     known_end: Index,
 ) -> Result<MergedEntries, RepairError> {
-    let first_unusable = ours.ledger.first_unusable();
-    check_ids(&ours.ledger, &theirs.ledger)?;
-    check_checksums(ours, (theirs, peer), fs)?;
-    let trusted = theirs.ledger.first_unusable();
-    let limit = if ours.ledger.lost { known_end.max(trusted) } else { known_end };
+    let (ours, theirs) = (&local.log.ledger, &replica.log.ledger);
+    let first_unusable = ours.first_unusable();
+    check_agreement(local, replica)?;
+    let trusted = theirs.first_unusable();
+    // A log never held an entry of a later term than its own. Term 0 means that the application
+    // stores its hard state elsewhere.
+    let term = Some(ours.state.hard_state.term).filter(|term| *term > 0 && !local.log.hidden.vote);
+    let is_later = |id: EntryId| term.is_some_and(|term| id.term > term);
+    let mut ids = theirs.ranges.iter().filter_map(|range| range.status.id(range.first));
+    let reachable = ids.find(|id| is_later(*id)).map_or(trusted, |id| id.index.min(trusted));
+    let limit = if ours.lost { known_end.max(reachable) } else { known_end };
     let mut merged = MergedEntries { end: first_unusable, ..MergedEntries::default() };
     let mut at = first_unusable;
     while at < limit {
-        let own = ours
-            .ledger
-            .range_at(at)
-            .filter(|own| own.is_intact() && !ours.ledger.may_be_replaced(at));
-        let other = theirs.ledger.range_at(at).filter(|other| other.is_intact() && at < trusted);
+        let own = ours.range_at(at).filter(|_| ours.is_usable(at));
+        let other = theirs.range_at(at).filter(|other| other.is_intact() && at < trusted);
         let source = match (own, other) {
             (Some(range), _) => {
                 // A suspect range may start in the middle of this range.
-                let last = ours.ledger.same_status_until(at).min(range.last);
+                let last = ours.same_status_until(at).min(range.last);
                 Source { first: at, last, theirs: false }
             }
             (None, Some(range)) => {
-                let last = ours.ledger.same_status_until(at).min(range.last).min(trusted - 1);
+                let last = ours.same_status_until(at).min(range.last).min(trusted - 1);
                 Source { first: at, last: last.min(limit - 1), theirs: true }
             }
             (None, None) => break,
@@ -94,78 +104,60 @@ pub(crate) fn merge(
 
 /// Returns the first index that neither the replica's commit index nor Log Matching confirms, among
 /// the copied entries and, if the local tail is lost, the indexes after them.
-fn unproven(ours: &Salvage, theirs: &Salvage, merged: &MergedEntries) -> Option<Index> {
-    let committed = theirs.ledger.state.hard_state.commit;
+fn unproven(ours: &Ledger, theirs: &Ledger, merged: &MergedEntries) -> Option<Index> {
+    let committed = theirs.state.hard_state.commit;
     let matched = merged.sources.iter().rev().find(|source| !source.theirs).and_then(|source| {
-        let last = source.last.min(theirs.ledger.state.next.checked_sub(1)?);
-        (last >= source.first && theirs.ledger.id(last) == ours.ledger.id(last)).then_some(last)
+        let last = source.last.min(theirs.state.next.checked_sub(1)?);
+        (last >= source.first && theirs.id(last) == ours.id(last)).then_some(last)
     });
     let confirmed = matched.map_or(committed, |last| last.max(committed));
-    let of_theirs =
-        |source: &&Source| source.theirs && source.last > confirmed && !ours.has_header_for(source);
+    let of_theirs = |source: &&Source| {
+        source.theirs && source.last > confirmed && !has_header_for(ours, source)
+    };
     let taken = merged.sources.iter().find(of_theirs).map(|source| source.first.max(confirmed + 1));
-    let beyond = ours.ledger.lost.then(|| merged.end.min(confirmed.saturating_add(1)));
+    let beyond = ours.lost.then(|| merged.end.min(confirmed.saturating_add(1)));
     taken.into_iter().chain(beyond).min()
 }
 
-impl Salvage {
-    /// Returns whether a local batch header records the id and checksum of the entry in `source`.
-    fn has_header_for(&self, source: &Source) -> bool {
-        let index = source.first;
-        let range = self.ledger.range_at(index);
-        let is_bad =
-            range.is_some_and(|range| matches!(range.status, EntryStatus::BadPayload { .. }));
-        index == source.last && is_bad && !self.ledger.may_be_replaced(index)
-    }
+/// Returns whether a local batch header records the id of the only entry in `source`.
+fn has_header_for(ours: &Ledger, source: &Source) -> bool {
+    source.first == source.last && ours.certain_id(source.first).is_some()
 }
 
-/// Checks that the logs agree on the id of every entry that both know.
-fn check_ids(ours: &Ledger, theirs: &Ledger) -> Result<(), Refusal> {
+/// Checks that the logs agree on the id of every entry that both know, and on payload checksums
+/// from shortly before the first unusable entry. For a corrupt local payload, the checksum in its
+/// batch header is compared.
+fn check_agreement(local: LogSource<'_>, replica: LogSource<'_>) -> Result<(), RepairError> {
+    let (ours, theirs) = (&local.log.ledger, &replica.log.ledger);
+    let checked_from = ours.first_unusable().saturating_sub(NEIGHBOURS);
+    let conflict = |index, [ours, theirs]: [String; 2]| {
+        Err(Refusal::ReplicaConflicts { index, ours, theirs }.into())
+    };
     for range in &ours.ranges {
         let mut at = range.first;
         while at <= range.last {
-            let last = theirs.same_status_until(at).min(ours.same_status_until(at));
-            let known = !ours.may_be_replaced(at) && !theirs.may_be_replaced(at);
-            if let Some((own, other)) = ours.id(at).zip(theirs.id(at)).filter(|_| known)
-                && own != other
-            {
-                let describe = |id: EntryId| format!("of term {}", id.term);
-                let (ours, theirs) = (describe(own), describe(other));
-                return Err(Refusal::ReplicaConflicts { index: at, ours, theirs });
-            }
-            at = last.min(range.last) + 1;
-        }
-    }
-    Ok(())
-}
-
-/// Checks that the logs agree on payload checksums, from shortly before the first unusable entry.
-/// For a corrupt local payload, the checksum in its batch header is compared.
-fn check_checksums(
-    ours: &Salvage,
-    (theirs, peer): LogSource<'_>,
-    fs: &dyn Fs,
-) -> Result<(), RepairError> {
-    let from = ours.ledger.first_unusable().saturating_sub(NEIGHBOURS);
-    for range in ours.ledger.ranges.iter().filter(|range| range.last >= from) {
-        let mut at = range.first.max(from);
-        while at <= range.last {
-            let last = theirs.ledger.same_status_until(at).min(ours.ledger.same_status_until(at));
-            let last = last.min(range.last).min(at.saturating_add(COMPARE_STEP));
-            let there = theirs.ledger.range_at(at).is_some_and(EntryRange::is_intact);
-            if there && !ours.ledger.may_be_replaced(at) && !theirs.ledger.may_be_replaced(at) {
-                let own = match range.status {
-                    EntryStatus::BadPayload { crc, .. } => vec![crc],
-                    EntryStatus::Intact { .. } => checksums((ours, fs), (at, last))?,
-                    EntryStatus::Missing => Vec::new(),
-                };
-                let others = checksums((theirs, peer), (at, last))?;
-                if let Some(i) = own.iter().zip(&others).position(|(a, b)| a != b) {
-                    let describe = |crc: u32| format!("of checksum {crc:08x}");
-                    let (ours, theirs) = (describe(own[i]), describe(others[i]));
-                    let index = at + i as u64;
-                    return Err(Refusal::ReplicaConflicts { index, ours, theirs }.into());
+            let step_end =
+                if at < checked_from { checked_from - 1 } else { at.saturating_add(COMPARE_STEP) };
+            let last = theirs.same_status_until(at).min(ours.same_status_until(at)).min(step_end);
+            match ours.certain_id(at).zip(theirs.certain_id(at)) {
+                Some((own, other)) if own != other => {
+                    return conflict(at, [own, other].map(|id| format!("of term {}", id.term)));
                 }
+                Some(_) if at >= checked_from && theirs.is_usable(at) => {
+                    let own = match range.status {
+                        EntryStatus::BadPayload { crc, .. } => Vec::from_iter(crc),
+                        _ => checksums(local, at..=last)?,
+                    };
+                    let mut pairs =
+                        (at..=last).zip(own.into_iter().zip(checksums(replica, at..=last)?));
+                    if let Some((index, (own, other))) = pairs.find(|(_, (a, b))| a != b) {
+                        return conflict(
+                            index,
+                            [own, other].map(|crc| format!("of checksum {crc:08x}")),
+                        );
+                    }
+                }
+                _ => {}
             }
             at = last + 1;
         }
@@ -174,9 +166,9 @@ fn check_checksums(
 }
 
 /// Computes the payload checksums of the entries in the inclusive `range`.
-fn checksums((log, fs): LogSource<'_>, range: (Index, Index)) -> Result<Vec<u32>> {
+fn checksums(log: LogSource<'_>, range: RangeInclusive<Index>) -> Result<Vec<u32>> {
     let mut crcs = Vec::new();
-    cursor::read((fs, log), range, &mut |entry| {
+    cursor::read(log, range, &mut |entry| {
         crcs.push(crc32fast::hash(&entry.payload));
         Ok(ControlFlow::Continue(()))
     })?;

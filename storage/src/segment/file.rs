@@ -15,8 +15,7 @@ use crate::{
     segment::{
         Segment,
         header::{
-            BATCHES_OFFSET, FORMAT_MAJOR, FORMAT_MINOR, GROUPS, HeaderError, Predecessor,
-            SegmentHeader,
+            BATCHES_OFFSET, FORMAT_MAJOR, FORMAT_MINOR, HeaderError, Predecessor, SegmentHeader,
         },
         scan::{BufferedReader, FoundBatch, ReadContext, batch_at},
         segment_path,
@@ -40,18 +39,6 @@ pub(crate) struct SegmentFile {
 }
 
 impl SegmentFile {
-    /// Opens segment `id` and reads its header. Rejects the multi-group format as `NewerFormat`.
-    ///
-    /// # Errors
-    /// `NewerFormat`, `Corrupt`, `Io`.
-    pub(crate) fn open(fs: &dyn Fs, id: SegmentId) -> Result<Self> {
-        let found = Self::open_any(fs, id)?;
-        if found.header.groups {
-            return Err(newer(&found.path, FORMAT_MAJOR, FORMAT_MINOR, GROUPS));
-        }
-        Ok(found)
-    }
-
     /// Opens segment `id` in either format and reads its header.
     ///
     /// # Errors
@@ -162,13 +149,6 @@ impl SegmentFile {
 
     pub(crate) fn io(&self, e: std::io::Error) -> Error {
         Error::io("read", &self.path, e)
-    }
-}
-
-impl crate::batch::groups::rows::DecodedState {
-    /// Returns the state of group 0, or the default if this batch has no row for it.
-    pub(crate) fn group0(self) -> LogState {
-        self.into_group(0).unwrap_or_default()
     }
 }
 

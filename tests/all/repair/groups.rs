@@ -20,7 +20,7 @@ fn an_undamaged_directory_needs_no_repair() {
 }
 
 /// Whether `HARDLOG_EVERY_BIT` asks for all cases instead of a sample.
-fn every() -> bool {
+pub(super) fn every() -> bool {
     std::env::var_os("HARDLOG_EVERY_BIT").is_some()
 }
 
@@ -60,7 +60,9 @@ fn an_interrupted_repair_of_groups_can_be_repeated() {
     }
     for damage in damages {
         let limit = if every() { 12 } else { 1 };
-        let states = store.interrupt(&damage, limit).unwrap_or_else(|e| panic!("{damage:?}: {e}"));
+        let states = store
+            .interrupt(&damage, Ask::default(), limit)
+            .unwrap_or_else(|e| panic!("{damage:?}: {e}"));
         println!("{damage:?}: {states} states");
         assert!(states > 20, "{damage:?}: {states} states");
     }
@@ -87,7 +89,8 @@ fn a_replica_restores_the_default_log() {
 #[test]
 fn the_default_log_is_repaired_after_an_open_marked_it_corrupt() {
     let store = Store::new().unwrap();
-    let (alone, helped) = (store.noted().unwrap(), store.noted().unwrap());
+    let (alone, helped) =
+        (store.with_corrupt_default_log().unwrap(), store.with_corrupt_default_log().unwrap());
     let (planned, _) = repair(&alone, &Ask::default()).unwrap();
     assert!(planned.loss.is_some(), "{:?}", planned.steps);
     let again = plan(&alone, &Ask::default()).unwrap();

@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// A group's key, or `None` for the default log.
-type Key = Option<u64>;
+pub type Key = Option<u64>;
 
 const SECTOR: u64 = 512;
 
@@ -40,7 +40,7 @@ pub enum Damage {
 
 impl Damage {
     /// Returns a copy of `fs` with this damage.
-    fn done_to(&self, fs: &SimFs) -> SimFs {
+    fn applied_to(&self, fs: &SimFs) -> SimFs {
         let fs = fs.kill_image();
         let sector = |at: u64| at..at + SECTOR;
         match self {
@@ -219,7 +219,7 @@ impl Store {
 
     /// Returns the directory after an open has recorded that the default log is corrupt.
     #[must_use]
-    pub fn noted(&self) -> Option<SimFs> {
+    pub fn with_corrupt_default_log(&self) -> Option<SimFs> {
         let newest = self.newest();
         let sectors = (0..).step_by(512).take(64).map(|at| Damage::Zero(newest.clone(), at));
         let mut opened = sectors.filter_map(|damage| {
@@ -246,7 +246,7 @@ impl Store {
     /// The directory after `damage`.
     #[must_use]
     pub fn damaged(&self, damage: &Damage) -> SimFs {
-        damage.done_to(&self.fs)
+        damage.applied_to(&self.fs)
     }
 
     /// Repairs the directory after `damage`, and compares each group with its original contents.
@@ -261,21 +261,22 @@ impl Store {
         if fs.digest() != before {
             return Err("planning modified the directory".to_owned());
         }
-        let says = |what: String| format!("{what}\n  {:?}\n  {:?}", planned.steps, planned.groups);
+        let with_plan =
+            |what: String| format!("{what}\n  {:?}\n  {:?}", planned.steps, planned.groups);
         if let Some(why) = &planned.hopeless {
-            return Err(says(format!("unrepairable: {why}")));
+            return Err(with_plan(format!("unrepairable: {why}")));
         }
         if !planned.is_empty() {
             let shared: Arc<dyn Fs> = Arc::new(fs.clone());
             apply(&shared, &Ask::default(), &accepting(&planned))
-                .map_err(|e| says(e.to_string()))?;
+                .map_err(|e| with_plan(e.to_string()))?;
             let again =
-                plan(&fs, &Ask::default()).map_err(|e| says(format!("second plan: {e}")))?;
+                plan(&fs, &Ask::default()).map_err(|e| with_plan(format!("second plan: {e}")))?;
             if !again.is_empty() {
-                return Err(says(format!("second repair: {:?}", again.steps)));
+                return Err(with_plan(format!("second repair: {:?}", again.steps)));
             }
         }
-        self.compare(&fs, &planned).map_err(says)
+        self.compare(&fs, &planned).map_err(with_plan)
     }
 
     /// Checks each group against its planned fate.
@@ -288,14 +289,14 @@ impl Store {
             let (log, fate) = match key {
                 None => (groups.own(), default_log_fate(planned)),
                 Some(key) => {
-                    let said = fate(*key).ok_or_else(|| format!("the plan omits group {key}"))?;
-                    (groups.get(*key), said.fate)
+                    let group = fate(*key).ok_or_else(|| format!("the plan omits group {key}"))?;
+                    (groups.get(*key), group.fate)
                 }
             };
             let outcome = match (log, fate) {
                 (Err(Error::Corrupt(_)), Fate::Corrupt) if key.is_some() => RepairOutcome::Doubtful,
                 (Ok(log), fate) => {
-                    check_fate(was, &View::of(&log)?, (fate, planned, key.is_none()))
+                    check_fate(was, &View::of(&log)?, fate, key.is_none() && planned.vows_doubtful)
                         .map_err(|what| format!("group {key:?}, {fate:?}: {what}\n{report}"))?
                 }
                 (Err(e), fate) => return Err(format!("group {key:?}, {fate:?}: {e}\n{report}")),
@@ -311,8 +312,7 @@ impl Store {
     ///
     /// # Errors
     /// If a repair fails or gives a different result.
-    pub fn interrupt(&self, damage: &Damage, limit: usize) -> Result<u64, String> {
-        let ask = Ask::default();
+    pub fn interrupt(&self, damage: &Damage, ask: Ask<'_>, limit: usize) -> Result<u64, String> {
         let whole = self.damaged(damage);
         let begun = whole.ops();
         let planned = plan(&whole, &ask).map_err(|e| e.to_string())?;
@@ -356,7 +356,10 @@ impl Store {
 }
 
 /// Reads back all groups, with `None` for a corrupt one.
-fn shown(fs: &SimFs) -> Result<BTreeMap<Key, Option<View>>, String> {
+///
+/// # Errors
+/// If the directory does not open, or a read fails for another reason than damage.
+pub fn shown(fs: &SimFs) -> Result<BTreeMap<Key, Option<View>>, String> {
     let opened = Groups::open_on(Arc::new(fs.clone()), options());
     let (groups, _) = opened.map_err(|e| format!("does not open: {e}"))?;
     let keys = groups.list().into_iter().map(|info| Some(info.key));
@@ -372,17 +375,18 @@ fn shown(fs: &SimFs) -> Result<BTreeMap<Key, Option<View>>, String> {
 /// The planned fate of the default log.
 fn default_log_fate(planned: &Plan) -> Fate {
     let is_whole = planned.loss.is_none() && planned.unproven.is_none() && !planned.vows_doubtful;
-    if is_whole { Fate::Kept } else { Fate::Doubtful }
+    if is_whole && planned.maybe_lost.is_none() { Fate::Kept } else { Fate::Doubtful }
 }
 
 /// Checks a log against its planned fate.
 fn check_fate(
     was: &View,
     found: &View,
-    (fate, planned, is_own): (Fate, &Plan, bool),
+    fate: Fate,
+    may_lose_vote: bool,
 ) -> Result<RepairOutcome, String> {
     let brief = || format!("{} was {}", found.brief(), was.brief());
-    if found.vows != was.vows && !(is_own && planned.vows_doubtful) {
+    if found.vows != was.vows && !may_lose_vote {
         return Err(format!(
             "the hard state differs: {:?} {:?}: {}",
             found.vows,

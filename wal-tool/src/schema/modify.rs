@@ -39,6 +39,8 @@ pub(super) fn parts() -> Vec<Definition> {
                 ("key", count()),
                 ("fate", one_of(&["kept", "maybe lost", "corrupt"])),
                 ("window", part("window")),
+                ("rebuilt", super::boolean()),
+                ("obstacle", or_null(text())),
             ]),
         ),
         ("bar", object(vec![("below_us", count()), ("count", count())])),
@@ -98,6 +100,7 @@ fn plan() -> Fields {
         ("findings", list(part("a.finding"))),
         // Present only for multi-group directories.
         ("groups?", list(part("a.group-plan"))),
+        ("group?", or_null(count())),
     ])
 }
 

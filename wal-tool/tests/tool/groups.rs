@@ -71,11 +71,6 @@ fn commands_use_the_default_log_and_suggest_the_group_option() {
     assert_ne!(code(&unknown), 0);
     let single = tool(home.path(), "groups single");
     assert!(text(&single.stdout).contains("a single log"), "{single:?}");
-    for command in ["trim many --before 5 --group 7", "truncate many --after 5 --group 7"] {
-        let refused = tool(home.path(), command);
-        assert_eq!(code(&refused), 6, "{refused:?}");
-        assert!(text(&refused.stderr).contains("group 7"), "{refused:?}");
-    }
 }
 
 #[test]

@@ -298,3 +298,44 @@ fn repair_of_a_multi_group_directory_reports_the_corrupt_group() {
     let recovered = tool(home.path(), "recover n1 --output new");
     assert_eq!(code(&recovered), 6, "{recovered:?}");
 }
+
+/// Plans `command`, and applies that plan with its loss accepted. Returns the result as JSON.
+fn apply_planned(home: &std::path::Path, command: &str) -> serde_json::Value {
+    let json = |arguments: &str| {
+        let output = tool(home, &format!("{command} {arguments} --json"));
+        serde_json::from_slice::<serde_json::Value>(&output.stdout)
+            .unwrap_or_else(|e| panic!("{command}: {e} {output:?}"))
+    };
+    let plan = json("");
+    let digest = plan["digest"].as_str().expect("a plan has a digest");
+    let loss = plan["accept_loss"].as_str().map(|range| format!("--accept-loss {range}"));
+    json(&format!("--apply --plan-digest {digest} {}", loss.unwrap_or_default()))
+}
+
+#[test]
+fn each_modifying_command_works_on_a_group() {
+    let temporary = tempfile::tempdir().expect("a directory");
+    let home = temporary.path();
+    crate::directories::write_to(&crate::directories::many(), &home.join("peer"));
+    crate::directories::write_to(&crate::directories::many_damaged(), &home.join("store"));
+    let export = |arguments: &str| text(&tool(home, &format!("export {arguments}")).stdout);
+    let plan = text(&tool(home, "repair store").stdout);
+    assert!(plan.contains("1 group still damaged") && !plan.contains("nothing to do"), "{plan}");
+    assert_eq!(code(&tool(home, "trim store --group 12 --before 201")), 6, "it is damaged");
+    let truncated = apply_planned(home, "truncate store --group 7 --after 250");
+    assert_eq!((&truncated["group"], &truncated["after"]["next"]), (&7.into(), &251.into()));
+    let trimmed = apply_planned(home, "trim store --group 7 --before 100");
+    assert_eq!(trimmed["after"]["first"], 100);
+    for (index, exists) in [(99, false), (100, true), (250, true), (251, false)] {
+        assert_eq!(code(&tool(home, &format!("get store {index} --group 7"))) == 0, exists);
+    }
+    assert_eq!(code(&tool(home, "recover store --output all")), 6);
+    let recovered = tool(home, "recover store --group 12 --from-replica peer --output alone");
+    assert_eq!(code(&recovered), 0, "{recovered:?}");
+    assert_eq!(export("alone"), export("peer --group 12"));
+    let repaired = apply_planned(home, "repair store --from-replica peer");
+    assert_eq!((&repaired["groups"][1]["rebuilt"], &repaired["loss"]), (&true.into(), &().into()));
+    for key in [12, 40] {
+        assert_eq!(export(&format!("store --group {key}")), export(&format!("peer --group {key}")));
+    }
+}

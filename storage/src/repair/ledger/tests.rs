@@ -103,7 +103,7 @@ fn a_bad_payload_is_named_and_a_refill_replaces_it() {
     let mut ledger = Ledger::unknown();
     assert!(ledger.reconcile(&LogState::new(1)));
     assert!(ledger.replay(&[run(1, 5, 1)], 1, 8192));
-    ledger.mark_bad_payload(EntryId::new(3, 1), 77);
+    ledger.mark_bad_payload(EntryId::new(3, 1), Some(77));
     assert_eq!((ledger.first_unusable(), ledger.ranges.len()), (3, 3));
     assert!(!ledger.replay(&[Change::Refill(EntryId::new(3, 2))], 1, 9000), "another term");
     assert!(ledger.replay(&[Change::Refill(EntryId::new(3, 1))], 1, 9000));

@@ -1,44 +1,60 @@
-//! Copies batches from the segment being replaced into the new segment, omitting the sections of
-//! unwanted groups. Holds one batch in memory at a time.
+//! Copies the batches of the newest multi-group segment into the segment that replaces it, omitting
+//! the sections of the groups that are rebuilt or destroyed. Holds one batch in memory at a time.
+//!
+//! INVARIANT: a corrupt group keeps its readable batches, and its links still show where it lost
+//! data, so that it can be repaired later.
 
-use std::ops::{ControlFlow, Range};
+use std::{
+    collections::BTreeMap,
+    ops::{ControlFlow, Range},
+};
 
 use byteorder::{ByteOrder, LittleEndian as LE};
 
 use crate::{
     batch::{
-        BATCH_HEADER_LEN, BatchHeader, Section,
-        groups::{
-            GroupNumber,
-            read::{GroupSection, GroupSections, SectionBody},
-        },
+        BATCH_HEADER_LEN, BatchHeader, GroupSection, GroupSections, Section, SectionBody,
+        groups::{GroupNumber, changes::GroupChange, seq_distance},
         pad8,
     },
     error::Result,
-    repair::build::SegmentWriter,
+    fs::Fs,
+    repair::{build::SegmentWriter, plan::LogPlan, salvage::Salvage},
     segment::{file::SegmentFile, walk::WalkEvent},
 };
 
-/// Copies the readable batches of `segment`, up to the length `sealed` if that is known. Only the
-/// sections of groups for which `wanted` returns true are kept.
+/// Copies the readable batches of the newest segment of `store`, except those of `rebuilt` groups.
 ///
 /// A corrupt payload is copied with its original checksum. The entry stays faulty and can still be
 /// repaired from a peer.
-pub(super) fn copy(
-    (segment, sealed): (&SegmentFile, Option<u64>),
+pub(super) fn copy_other_groups(
+    fs: &dyn Fs,
+    store: &Salvage,
+    rebuilt: &[LogPlan],
     writer: &mut SegmentWriter<'_>,
-    wanted: impl Fn(GroupNumber) -> bool,
 ) -> Result<()> {
-    let mut copied = Ok(());
-    segment.walk(sealed, true, |event| {
-        let bytes = match event {
-            WalkEvent::Batch(at, bytes, _) if !at.header.is_marker() => bytes,
-            WalkEvent::BadBody(bad) if bad.only_payloads_bad && !bad.at.header.is_marker() => {
-                bad.bytes
-            }
+    // The groups to copy, each with the old sequence number of its last copied batch.
+    let mut last_writes: BTreeMap<GroupNumber, u64> =
+        store.logs.iter().map(|(&number, log)| (number, log.initial_write_seq)).collect();
+    rebuilt.iter().for_each(|log| _ = last_writes.remove(&log.number));
+    let (newest, mut copied) = (store.newest(), Ok(()));
+    SegmentFile::open_any(fs, newest.header.id)?.walk(newest.sealed_len, true, |event| {
+        let (at, bytes, changes, bad_slots) = match event {
+            WalkEvent::Batch(at, bytes, changes) => (at, bytes, changes, Vec::new()),
+            WalkEvent::BadBody(bad) if !bad.at.state => (bad.at, bad.bytes, bad.changes, bad.slots),
             _ => return ControlFlow::Continue(()),
         };
-        if let Some((batch, groups)) = pick(bytes, &wanted) {
+        for GroupChange { number, link, .. } in changes.per_group() {
+            let Some(last) = last_writes.get_mut(number) else { continue };
+            let seq = at.header.seq;
+            let follows = *link == 0 || *link == seq_distance(seq, seq.min(*last));
+            if (!follows || bad_slots.contains(number)) && store.logs[number].corruption.is_some() {
+                writer.break_link(*number);
+            }
+            *last = seq;
+        }
+        let wanted = |number| last_writes.contains_key(&number) && !bad_slots.contains(&number);
+        if let Some((batch, groups)) = pick(bytes, wanted).filter(|_| !at.header.is_marker()) {
             copied = writer.copy(batch, &groups);
         }
         if copied.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }

@@ -1,0 +1,214 @@
+//! Plans the new contents of one group's log: the entries to keep and to fetch, the state, and the
+//! snapshot. The rules are the same for a single log and for each group of a multi-group store.
+
+mod snapshot;
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+
+use crate::{
+    batch::{Class, Slot, groups::GroupNumber, state::LogState},
+    entry::{EntryId, Index},
+    inspect::{Code, VerifyReport},
+    layout::snapshot_of,
+    repair::{
+        Ask, Loss, Refusal, RepairError, Step,
+        ledger::Ledger,
+        peer_entries::accept,
+        replica::{MergedEntries, Source, merge},
+        salvage::LogSource,
+    },
+};
+
+/// The planned contents of one log. The fields that [`Plan`](crate::repair::Plan) also has mean the
+/// same there.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct LogPlan {
+    pub(crate) number: GroupNumber,
+    pub(crate) key: Option<u64>,
+    /// The state after the repair.
+    pub(crate) state: LogState,
+    /// The index of the first entry to write. Earlier entries stay in older segments.
+    pub(crate) write_from: Index,
+    /// The entries to write, in order.
+    pub(crate) sources: Vec<Source>,
+    /// The snapshot files that are corrupt or cover dropped entries.
+    pub(crate) unusable_snapshots: Vec<String>,
+    /// The step that changes the snapshot, if any.
+    pub(crate) snapshot_step: Option<Step>,
+    pub(crate) loss: Option<Loss>,
+    pub(crate) trimmed: Option<Loss>,
+    pub(crate) unproven: Option<Index>,
+    pub(crate) vows_doubtful: bool,
+    pub(crate) hopeless: Option<String>,
+}
+
+impl LogPlan {
+    /// Returns the steps that concern only this log.
+    pub(super) fn steps(&self) -> impl Iterator<Item = Step> {
+        let runs = self.sources.chunk_by(|a, b| a.theirs == b.theirs).filter(|run| run[0].theirs);
+        let fetches = runs.map(|run| Step::Fetch(run[0].first, run[run.len() - 1].last));
+        self.key
+            .map(Step::RebuildGroup)
+            .into_iter()
+            .chain(self.snapshot_step.clone())
+            .chain(fetches)
+    }
+
+    /// Returns the first and last index of the entries to write.
+    pub(super) fn written(&self) -> Option<(Index, Index)> {
+        Some((self.sources.first()?.first, self.sources.last()?.last))
+    }
+
+    /// Returns the snapshot to copy from the replica, and its payload length.
+    pub(crate) const fn fetched_snapshot(&self) -> Option<(EntryId, u64)> {
+        if let Some(Step::FetchSnapshot(id, len)) = self.snapshot_step {
+            Some((id, len))
+        } else {
+            None
+        }
+    }
+
+    /// Returns the snapshot files to remove. A fetched snapshot is renamed over the corrupt file,
+    /// so that name must stay.
+    pub(super) fn removed_snapshots(&self) -> impl Iterator<Item = String> {
+        let fetched = self.fetched_snapshot().map(|(id, _)| (self.number, id.index, id.term));
+        self.unusable_snapshots.iter().filter(move |name| snapshot_of(name) != fetched).cloned()
+    }
+}
+
+/// The inputs from which a [`LogPlan`] is made.
+pub(super) struct LogPlanner<'a> {
+    pub(super) ours: LogSource<'a>,
+    /// The same group in the replica, if there is one.
+    pub(super) theirs: Option<LogSource<'a>>,
+    pub(super) ask: Ask<'a>,
+    pub(super) report: &'a VerifyReport,
+    /// See [`PlanMode::peer_slots`](super::PlanMode::peer_slots).
+    pub(super) peer_slots: Option<&'a [(u64, Bytes)]>,
+}
+
+impl LogPlanner<'_> {
+    /// # Errors
+    /// `Refused` if the replica conflicts with the log, or a trim or truncation is invalid; `Io`.
+    pub(super) fn plan(self) -> Result<LogPlan, RepairError> {
+        let (mut log, mut staged_end) = (Cow::Borrowed(self.ours.log), None);
+        if let Some(staged) = self.theirs.filter(|_| self.peer_slots.is_some()) {
+            accept(&mut log.to_mut().ledger, &staged.log.ledger);
+            staged_end = Some(staged.log.ledger.state.next);
+        }
+        let Ledger { state, lost, .. } = &log.ledger;
+        let committed_end = if *lost { 0 } else { state.hard_state.commit.saturating_add(1) };
+        let end = state.next.max(staged_end.unwrap_or(committed_end));
+        LogPlanner { ours: LogSource { log: &log, ..self.ours }, ..self }.plan_up_to(end)
+    }
+
+    /// Plans a log that is known to have had entries up to, but excluding, the index `end`.
+    fn plan_up_to(&self, end: Index) -> Result<LogPlan, RepairError> {
+        let (log, ledger) = (self.ours.log, &self.ours.log.ledger);
+        let first_unusable = ledger.first_unusable();
+        let mut merged = match self.theirs {
+            Some(theirs) => merge(self.ours, theirs, end)?,
+            None => MergedEntries { end: first_unusable, ..MergedEntries::default() },
+        };
+        if self.peer_slots.is_some() {
+            // Each entry from a peer was already confirmed by an anchor (Log Matching).
+            merged.unproven = ledger.lost.then_some(merged.end);
+        }
+        let next = self.next_index(&merged)?;
+        let first = self.first_index(next)?;
+        let mut plan = LogPlan { number: log.number, key: log.key, ..LogPlan::default() };
+        if next < end || (ledger.lost && self.theirs.is_none()) {
+            plan.loss = Some(self.loss(next, (!ledger.lost).then(|| end - 1)));
+        }
+        plan.trimmed =
+            (first > ledger.state.first).then(|| self.loss(ledger.state.first, Some(first - 1)));
+        plan.unproven = log.unproven.into_iter().chain(merged.unproven).min();
+        let intact =
+            first_unusable.checked_sub(1).map(|last| Source { first, last, theirs: false });
+        let sources = intact.into_iter().chain(merged.sources).filter(|source| source.first < next);
+        let sources = sources.map(|source| Source { last: source.last.min(next - 1), ..source });
+        plan.sources = sources.filter(|source| source.first <= source.last).collect();
+        plan.state = LogState { first, next, ..ledger.state.clone() };
+        self.update_state(&mut plan);
+        self.choose_snapshot(&mut plan)?;
+        Ok(plan)
+    }
+
+    /// Returns one past the last index to keep.
+    fn next_index(&self, merged: &MergedEntries) -> Result<Index, Refusal> {
+        let LogState { first, next, .. } = self.ours.log.ledger.state;
+        let usable_end = merged.end.max(first);
+        let Some(to) = self.ask.keep_to else { return Ok(usable_end) };
+        self.check_reachable(to)?;
+        if to.saturating_add(1) < first || to >= next {
+            return Err(not_in_log(to, first, next));
+        }
+        Ok(usable_end.min(to + 1))
+    }
+
+    /// Returns the first index to keep in a log that ends before `next`.
+    fn first_index(&self, next: Index) -> Result<Index, Refusal> {
+        let LogState { first, mark, .. } = self.ours.log.ledger.state;
+        let Some(from) = self.ask.keep_from else { return Ok(first) };
+        if from < first || from > next {
+            return Err(not_in_log(from, first, next));
+        }
+        match mark.map(|mark| mark.id.index).filter(|last| from > last.saturating_add(1)) {
+            Some(last) => Err(Refusal::Hopeless(format!(
+                "the newest snapshot ends with entry {last}: later entries are still needed"
+            ))),
+            None => Ok(from),
+        }
+    }
+
+    /// Describes the loss of the entries `first..=last`. `None` stands for an unknown end.
+    fn loss(&self, first: Index, last: Option<Index>) -> Loss {
+        let log = self.ours.log;
+        let count = |from: Index, to: Index| {
+            to.min(last.unwrap_or(Index::MAX)).saturating_add(1).saturating_sub(from.max(first))
+        };
+        let intact = log.ledger.ranges.iter().filter(|range| range.is_intact());
+        let complete = intact.map(|range| count(range.first, range.last)).sum();
+        Loss { first, last, complete, committed: count(0, log.commit_seen) }
+    }
+
+    /// Adapts `prev`, the hard state, the slots and `maybe_lost` to the new index range. The hard
+    /// state is never taken from the replica.
+    fn update_state(&self, plan: &mut LogPlan) {
+        let (ours, state) = (self.ours.log, &mut plan.state);
+        if plan.trimmed.is_some() {
+            state.prev = ours.ledger.id(state.first - 1);
+        }
+        let hs = &mut state.hard_state;
+        hs.commit = hs.commit.min(state.next.saturating_sub(1));
+        let fetched = self.theirs.filter(|_| plan.sources.last().is_some_and(|last| last.theirs));
+        let holder = &fetched.unwrap_or(self.ours).log.ledger;
+        let last = state.next.checked_sub(1).and_then(|index| holder.id(index));
+        plan.vows_doubtful = ours.hidden.any;
+        if let Some(last) = last.filter(|last| hs.term > 0 && last.term > hs.term) {
+            // A node that holds an entry of some term must have seen that term.
+            (hs.term, hs.vote, plan.vows_doubtful) = (last.term, None, true);
+        }
+        // A lost State may have recorded an earlier `maybe_lost`.
+        let may_be_unrecorded = match self.peer_slots {
+            Some(_) => ours.is_stateless,
+            None => plan.vows_doubtful || ours.slots_doubtful,
+        };
+        let unrecorded = may_be_unrecorded.then(|| hs.commit.saturating_add(1));
+        let all = [state.maybe_lost, plan.loss.map(|loss| loss.first), plan.unproven, unrecorded];
+        state.maybe_lost = all.into_iter().flatten().min().map(|low| low.max(state.first));
+        if ours.hidden.vote || self.report.findings.iter().any(|f| f.code == Code::W107) {
+            state.mark_vote_in_doubt();
+        }
+        for (key, value) in self.peer_slots.unwrap_or_default() {
+            state.set_slot(*key, Slot { class: Class::Promise, value: value.clone() });
+        }
+    }
+}
+
+fn not_in_log(index: Index, first: Index, next: Index) -> Refusal {
+    let last = next.saturating_sub(1);
+    Refusal::Hopeless(format!("entry {index} is not in the log, which holds {first}..{last}"))
+}

@@ -1,0 +1,111 @@
+//! Chooses the snapshot that a repaired or truncated log marks.
+//!
+//! The marked snapshot is replaced if its file is corrupt, or if it covers entries that the
+//! operator asked to drop: the state machine would otherwise start from the later state.
+
+use super::{LogPlan, LogPlanner};
+use crate::{
+    batch::state::LogState,
+    entry::{EntryId, Index},
+    error::Result,
+    inspect::SnapshotReport,
+    layout::snapshot_of,
+    repair::{Refusal, Step},
+};
+
+impl LogPlanner<'_> {
+    /// Updates the mark in `plan`, and lists the snapshots to fetch and to remove.
+    pub(super) fn choose_snapshot(&self, plan: &mut LogPlan) -> Result<()> {
+        let unusable = self.snapshots().filter(|file| !file.sound || self.is_truncated(file.id));
+        plan.unusable_snapshots = unusable.map(|file| file.name.clone()).collect();
+        let Some(mark) = plan.state.mark else { return self.restore_lost_mark(plan) };
+        if !self.is_truncated(mark.id) {
+            let name = self.ours.snapshot_name(mark.id);
+            if self.snapshots().any(|file| file.sound && file.name == name) {
+                return Ok(());
+            }
+            if let Some(Ok(mut reader)) = self.theirs.map(|theirs| theirs.open_snapshot(mark.id))
+                && reader.verify().is_ok()
+            {
+                plan.snapshot_step = Some(Step::FetchSnapshot(mark.id, reader.len()));
+                return Ok(());
+            }
+        }
+        let usable = self.replayable_snapshots(plan.state.first);
+        let older = usable.filter(|id| id.index < mark.id.index && !self.is_truncated(*id)).last();
+        if older.is_some() || is_untrimmed(&plan.state) {
+            return self.mark(plan, older);
+        }
+        plan.hopeless = Some(format!(
+            "the snapshot of entry {} is lost and the entries it covers were trimmed, \
+             so the state machine cannot be rebuilt; only a replica can help",
+            mark.id.index
+        ));
+        Ok(())
+    }
+
+    /// Makes `id` the current snapshot, or clears the mark if it is `None`.
+    fn mark(&self, plan: &mut LogPlan, id: Option<EntryId>) -> Result<()> {
+        let reader = id.map(|id| self.ours.open_snapshot(id)).transpose()?;
+        plan.state.mark = reader.map(|reader| reader.mark());
+        plan.snapshot_step = Some(Step::FallBack(id));
+        Ok(())
+    }
+
+    /// Marks the snapshot that ends just before the log, if the mark was lost with the only State.
+    fn restore_lost_mark(&self, plan: &mut LogPlan) -> Result<()> {
+        let first = self.ours.log.ledger.id(plan.state.first).filter(|_| plan.state.prev.is_none());
+        let Some(first) = first else { return Ok(()) };
+        let precedes = |id: &EntryId| id.index < first.index && id.term <= first.term;
+        let mut usable = self.replayable_snapshots(first.index).filter(precedes);
+        plan.state.prev = usable.find(|id| !self.is_truncated(*id));
+        plan.state.prev.map_or(Ok(()), |id| self.mark(plan, Some(id)))
+    }
+
+    /// Refuses to truncate after `last` if the state as of that entry cannot be rebuilt.
+    pub(super) fn check_reachable(&self, last: Index) -> Result<(), Refusal> {
+        let state = &self.ours.log.ledger.state;
+        let first = self.ask.keep_from.map_or(state.first, |first| first.max(state.first));
+        let earliest = match state.mark.filter(|_| first > state.first || !is_untrimmed(state)) {
+            Some(mark) => {
+                self.replayable_snapshots(first).map(|id| id.index).fold(mark.id.index, Index::min)
+            }
+            None => state.first.saturating_sub(1),
+        };
+        if last >= earliest {
+            return Ok(());
+        }
+        Err(Refusal::Hopeless(format!(
+            "cannot truncate after entry {last}: the log starts at entry {first}, and no snapshot \
+             can rebuild the state as of entry {last}; the earliest reachable index is {earliest}; \
+             to go further back, restore an older backup"
+        )))
+    }
+
+    /// Returns whether the operator asked to drop the entry `id`.
+    fn is_truncated(&self, id: EntryId) -> bool {
+        self.ask.keep_to.is_some_and(|last| id.index > last)
+    }
+
+    /// The group's snapshot files, oldest first.
+    fn snapshots(&self) -> impl Iterator<Item = &SnapshotReport> {
+        let group = |file: &SnapshotReport| snapshot_of(&file.name).map(|(number, ..)| number);
+        self.report.snapshots.iter().filter(move |file| group(file) == Some(self.ours.log.number))
+    }
+
+    /// The intact snapshots on top of which a log that starts at `first` can be replayed.
+    fn replayable_snapshots(&self, first: Index) -> impl Iterator<Item = EntryId> {
+        let ledger = &self.ours.log.ledger;
+        let intact = self.snapshots().filter(|file| file.sound).map(|file| file.id);
+        intact.filter(move |id| {
+            let prev = ledger.state.prev.filter(|prev| prev.index == id.index);
+            let in_log = prev.or_else(|| ledger.id(id.index));
+            id.index.saturating_add(1) >= first && in_log.is_none_or(|entry| entry.term == id.term)
+        })
+    }
+}
+
+/// Returns whether the log still holds its very first entry, so that it needs no snapshot.
+const fn is_untrimmed(state: &LogState) -> bool {
+    state.prev.is_none() && state.first <= 1
+}

@@ -1,0 +1,155 @@
+//! Plans the segment that a repair writes, and decides which older segments stay.
+//!
+//! A single log opens only if its whole chain is intact, so the new segment follows the last intact
+//! one and replaces all later ones. In a multi-group store, damage stops only the groups that need
+//! the damaged segment. The new segment therefore replaces just the newest one, and holds all
+//! entries of the rebuilt groups, which then no longer need any older segment.
+
+use super::log::LogPlan;
+use crate::{
+    batch::{
+        groups::{SharedState, rows::StateRow},
+        hard_state::GroupHardState,
+        state::LogState,
+    },
+    entry::{EntryId, Index},
+    inspect::{Finding, Severity},
+    layout::{SegmentId, segment_name},
+    repair::{
+        build::InitialState,
+        ledger::EntryStatus,
+        salvage::{Salvage, SalvagedLog},
+    },
+    segment::header::Predecessor,
+};
+
+/// Describes the segment that the repair writes.
+#[derive(Clone, Debug)]
+pub(crate) struct SegmentSpec {
+    pub(crate) id: SegmentId,
+    pub(crate) predecessor: Option<Predecessor>,
+    /// The newest older segment that stays in the chain.
+    pub(crate) kept: Option<SegmentId>,
+    /// `None` selects the single-log format.
+    pub(crate) shared: Option<SharedState>,
+    /// The logs to rebuild. Their state describes the index range at the predecessor.
+    pub(crate) logs: Vec<LogPlan>,
+}
+
+impl SegmentSpec {
+    /// Plans a single-log segment that replaces all others.
+    pub(super) fn replacing_all(id: SegmentId, store: &Salvage, mut log: LogPlan) -> Self {
+        log.start_after(0, None);
+        let newest = store.newest();
+        let predecessor = Some(Predecessor {
+            id: newest.header.id,
+            salt: newest.header.salt,
+            sealed_len: newest.end.max(newest.header.initial_synced_len),
+            last_seq: store.last_seq,
+        });
+        Self { id, predecessor, kept: None, shared: None, logs: vec![log] }
+    }
+
+    /// Plans a single-log segment that follows the newest intact segment with live entries.
+    pub(super) fn after_intact(
+        id: SegmentId,
+        store: &Salvage,
+        mut log: LogPlan,
+        findings: &[Finding],
+    ) -> Self {
+        let LogState { first, next, .. } = log.state;
+        // The chain still requires the predecessor of its oldest readable segment, even if those
+        // entries have since been refilled elsewhere. If that file is damaged, keep no segment.
+        let oldest = store.segments.first().and_then(|segment| segment.header.predecessor);
+        let is_broken = findings.iter().any(|finding| {
+            finding.severity == Severity::Error
+                && oldest.is_some_and(|before| finding.file_name() == segment_name(before.id))
+        });
+        let intact = store.segments.iter().take_while(|segment| segment.is_intact && !is_broken);
+        let sealed = intact.map_while(|segment| Some((segment.sealed?, segment.last)));
+        let live =
+            sealed.filter_map(|(kept, last)| Some((kept, last.filter(|l| l.index >= first)?)));
+        let Some((kept, last)) = live.last() else { return Self::replacing_all(id, store, log) };
+        let moved = store.group0().ledger.ranges.iter().find(|range| match range.status {
+            EntryStatus::Intact { location, .. } => location.segment > kept.id,
+            EntryStatus::BadPayload { .. } | EntryStatus::Missing => true,
+        });
+        let fetched = log.sources.iter().find(|source| source.theirs).map(|source| source.first);
+        // One past the last index that can stay in the older segments.
+        let ends = [moved.map(|range| range.first), fetched, Some(last.index + 1)];
+        let kept_end = ends.into_iter().flatten().fold(next, Index::min);
+        if kept_end <= first {
+            return Self::replacing_all(id, store, log);
+        }
+        log.start_after(last.index + 1, Some(last));
+        log.skip_to(kept_end);
+        Self { id, predecessor: Some(kept), kept: Some(kept.id), shared: None, logs: vec![log] }
+    }
+
+    /// Plans a multi-group segment that replaces the newest one.
+    pub(super) fn replacing_newest(id: SegmentId, store: &Salvage, mut logs: Vec<LogPlan>) -> Self {
+        for log in &mut logs {
+            let initial = &store.logs[&log.number].initial;
+            log.start_after(initial.next, initial.last);
+        }
+        let predecessor = store.newest().header.predecessor;
+        let kept = predecessor.map(|before| before.id);
+        // Without a predecessor, no older segment is needed.
+        let shared = store.shared.map(|shared| SharedState {
+            oldest_segment: shared.oldest_segment.min(kept.unwrap_or(id)),
+            ..shared
+        });
+        Self { id, predecessor, kept, shared, logs }
+    }
+
+    /// Returns the segment's State.
+    pub(crate) fn initial_state(&self, store: &Salvage) -> InitialState {
+        let mut rows: Vec<_> = match self.shared {
+            Some(_) => store.logs.values().map(unchanged_row).collect(),
+            None => vec![StateRow::default()],
+        };
+        for log in &self.logs {
+            // The only row of a single log is that of group 0, whichever group it was made from.
+            let at = rows.binary_search_by_key(&log.number, |row| row.number).unwrap_or(0);
+            (rows[at].state, rows[at].corruption) = (log.state.clone(), None);
+        }
+        InitialState { rows, shared: self.shared }
+    }
+}
+
+/// Returns the State row of a group whose batches are copied: its state at the predecessor, with
+/// the latest hard state and `maybe_lost`.
+fn unchanged_row(log: &SalvagedLog) -> StateRow<LogState> {
+    let mut state = LogState { maybe_lost: log.ledger.state.maybe_lost, ..log.initial.clone() };
+    GroupHardState::of(&log.ledger.state).copy_to(&mut state);
+    if log.hidden.vote {
+        state.mark_vote_in_doubt();
+    }
+    let SalvagedLog { number, key, initial_write_seq: last_write_seq, corruption, .. } = *log;
+    StateRow { number, key: key.unwrap_or(0), last_write_seq, corruption, state }
+}
+
+impl LogPlan {
+    /// Makes the state describe older segments whose entries end before `next`. The entries that
+    /// the repair writes start at the log's first index.
+    fn start_after(&mut self, next: Index, last: Option<EntryId>) {
+        let first = self.state.first;
+        (self.state.next, self.state.last) =
+            if next > first { (next, last) } else { (first, None) };
+        self.write_from = first;
+    }
+
+    /// Returns the index from which the older segments' entries must be dropped, if they have any.
+    pub(crate) fn truncation(&self) -> Option<Index> {
+        (self.write_from < self.state.next).then_some(self.write_from)
+    }
+
+    /// Omits the entries before `index` from those that remain to be written.
+    pub(crate) fn skip_to(&mut self, index: Index) {
+        self.write_from = index;
+        self.sources.retain(|source| source.last >= index);
+        if let Some(source) = self.sources.first_mut() {
+            source.first = source.first.max(index);
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! What the salvage knows about one group, and the effect of each record on it. Does no I/O.
+
+use crate::{
+    batch::{
+        PAGE,
+        change::Change,
+        groups::{
+            GroupNumber, NewGroup, corruption::GroupCorruption, rows::StateRow, seq_distance,
+        },
+        state::LogState,
+    },
+    error::Reason,
+    layout::SegmentId,
+    repair::ledger::Ledger,
+    segment::{header::BATCHES_OFFSET, walk::Gap},
+};
+
+/// The salvaged log of one group.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SalvagedLog {
+    pub(crate) number: GroupNumber,
+    /// `None` for group 0, and during the replay for a group whose key is not known yet.
+    pub(crate) key: Option<u64>,
+    /// The entries and the final state, including the latest hard state.
+    pub(crate) ledger: Ledger,
+    /// The state at the start of the newest segment.
+    pub(crate) initial: LogState,
+    /// The sequence number of the group's last batch before the newest segment.
+    pub(crate) initial_write_seq: u64,
+    /// The sequence number of the group's last batch, or `None` before the group's first record.
+    pub(super) last_write_seq: Option<u64>,
+    /// A trustworthy State row or Create was read. If not, the first index is only inferred.
+    pub(crate) has_state: bool,
+    /// The newest State of a single log is unreadable. It may have recorded a loss of entries.
+    pub(crate) is_stateless: bool,
+    /// Which parts of the hard state may have been lost.
+    pub(crate) hidden: HiddenHardState,
+    /// Lost batches or an unreadable State may have held newer metadata slot values.
+    pub(crate) slots_doubtful: bool,
+    /// The highest commit index in any valid record.
+    pub(crate) commit_seen: u64,
+    /// Set if the tail is unproven: entries from this index on may have been lost.
+    pub(crate) unproven: Option<u64>,
+    /// Why the group cannot be opened, according to State or to damage in the newest segment.
+    pub(crate) corruption: Option<GroupCorruption>,
+    /// An earlier open or repair recorded the group as corrupt in State.
+    pub(crate) is_marked_corrupt: bool,
+    /// The newest segment in which the group lost a batch.
+    pub(crate) lost_in: Option<SegmentId>,
+}
+
+/// The hard state updates that damage in the newest segment may hide. Damage in older segments
+/// hides none, because the newest segment's State repeats the hard state.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct HiddenHardState {
+    /// A newer term or vote may be lost.
+    pub(crate) vote: bool,
+    /// Some newer hard state may be lost: the term, the vote or a `Class::Promise` slot.
+    pub(crate) any: bool,
+}
+
+impl HiddenHardState {
+    pub(super) const ALL: Self = Self { vote: true, any: true };
+
+    /// Returns whether `gap` can have destroyed both copies of a hard state update.
+    ///
+    /// A batch that changes the hard state and the marker that repeats it are written together but
+    /// never share a page. Damage confined to one page therefore destroys at most one of the two.
+    pub(super) fn may_be_in(gap: &Gap) -> bool {
+        // Without a later valid header, the extent is unknown: the file may have been truncated.
+        let last = gap.next_seq.map_or(u64::MAX, |_| gap.to.saturating_sub(1).max(gap.from));
+        gap.in_state || gap.from == BATCHES_OFFSET || gap.from / PAGE != last / PAGE
+    }
+
+    /// Clears the flags that a later single-log batch resolves. A marker repeats the entire hard
+    /// state; a hard state section repeats only the term and vote.
+    pub(super) fn observe(&mut self, changes: &[Change], is_marker: bool) {
+        if is_marker {
+            *self = Self::default();
+        } else if changes.iter().any(|change| matches!(change, Change::HardState(_))) {
+            self.vote = false;
+        }
+    }
+}
+
+impl SalvagedLog {
+    /// Returns a log about which nothing is known yet.
+    pub(super) fn unknown(number: GroupNumber) -> Self {
+        Self { number, ledger: Ledger::unknown(), initial: LogState::new(1), ..Self::default() }
+    }
+
+    /// Applies a Create section. In a full marker (`is_listing`), it shows only that the group
+    /// exists. Anywhere else, the group starts with an empty log.
+    pub(super) fn create(&mut self, created: NewGroup, is_listing: bool) {
+        self.key = Some(created.key);
+        if self.ledger.start_unknown {
+            self.initial = LogState::new(created.first);
+            if !is_listing {
+                let _ = self.ledger.reconcile(&self.initial);
+                (self.last_write_seq, self.has_state) = (Some(0), true);
+            }
+        }
+    }
+
+    /// Applies a State row. Returns false if it contradicts the batches before it.
+    pub(super) fn apply_row(&mut self, row: StateRow<LogState>, gap: Option<SegmentId>) -> bool {
+        let StateRow { number, key, last_write_seq, corruption, state } = row;
+        self.key = (number != 0).then_some(key);
+        (self.corruption, self.is_marked_corrupt) = (corruption, corruption.is_some());
+        self.commit_seen = self.commit_seen.max(state.hard_state.commit);
+        // An open stops replaying a corrupt group at the damage, and guesses the index range if the
+        // row itself was lost. Its later rows repeat that state, so the batches may be newer.
+        let is_stale = corruption.is_some()
+            && self.last_write_seq.is_some_and(|known| known >= last_write_seq);
+        let mut fits = true;
+        if !is_stale {
+            if self.last_write_seq.replace(last_write_seq).is_some_and(|s| s != last_write_seq) {
+                self.add_gap(gap);
+            }
+            fits = self.ledger.reconcile(&state);
+            self.has_state |= corruption.is_none_or(|found| found.reason != Reason::State);
+        }
+        (self.initial, self.initial_write_seq) = (state, last_write_seq);
+        fits
+    }
+
+    /// Checks a record with sequence number `seq` that places the group's previous batch `distance`
+    /// earlier. If that is not the last batch read, a batch was lost in the segment `gap`.
+    pub(super) fn check_link(&mut self, seq: u64, distance: u32, gap: Option<SegmentId>) {
+        if self.last_write_seq.is_some_and(|known| seq_distance(seq, known.min(seq)) == distance) {
+            return;
+        }
+        if self.last_write_seq.replace(seq.saturating_sub(distance.into())).is_some() {
+            self.add_gap(gap);
+        }
+    }
+
+    /// Records that the group lost batches at the current position.
+    pub(super) fn add_gap(&mut self, segment: Option<SegmentId>) {
+        self.ledger.add_gap();
+        self.slots_doubtful = true;
+        self.lost_in = self.lost_in.max(segment);
+    }
+
+    /// Restores `prev`, the id of the entry before the first, if the State that recorded it is
+    /// lost. If the snapshot covers the first entry, that entry is trimmed and becomes `prev`.
+    pub(super) fn find_prev(&mut self) {
+        let LogState { first, prev, mark, .. } = self.ledger.state;
+        let Some(mark) = mark.filter(|_| first > 1 && prev.is_none()) else { return };
+        if mark.id.index == first - 1 {
+            self.ledger.state.prev = Some(mark.id);
+        } else if mark.id.index >= first
+            && let Some(id) = self.ledger.certain_id(first)
+        {
+            let _ = self.ledger.replay(&[Change::Trim(first + 1, Some(id))], 0, 0);
+        }
+    }
+
+    /// Returns a commit index that covers no entry that a lost batch may have replaced.
+    pub(crate) fn safe_commit(&self) -> u64 {
+        self.ledger.before_gap.unwrap_or(self.ledger.state.hard_state.commit)
+    }
+}

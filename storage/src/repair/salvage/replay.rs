@@ -1,0 +1,415 @@
+//! Replays a segment chain into the logs of a [`Salvage`], continuing past damage.
+//!
+//! The two formats differ in how they show who owned a lost batch. In a single-log segment, it was
+//! group 0. In a multi-group segment, each record of a group refers to the group's previous batch,
+//! so the group's next record reveals the loss. For a gap that no such record follows,
+//! [`GapAttribution`] decides which groups it may affect.
+//!
+//! INVARIANT: a group's hard state counts as known only if no lost batch can have changed it.
+
+use std::{collections::BTreeSet, ops::ControlFlow, sync::Arc};
+
+use super::{
+    Salvage, SalvagedSegment,
+    group::{HiddenHardState, SalvagedLog},
+};
+use crate::{
+    batch::{
+        BadPayload,
+        change::Change,
+        decode_state_lossy,
+        groups::{
+            GroupNumber,
+            attribution::{GapAttribution, GapImpact, LostRange},
+            changes::{GroupChange, GroupChanges, RewriteRecord},
+            corruption::GroupCorruption,
+            hard_states::LatestHardStates,
+            rows::StateRow,
+        },
+        state::LogState,
+    },
+    error::{Reason, Result},
+    fs::Fs,
+    group::index::load::read_sealed_end,
+    inspect::prefetch::ScannedSegment,
+    layout::SegmentId,
+    segment::{
+        file::SegmentFile,
+        header::{BATCHES_OFFSET, SegmentHeader},
+        length::LengthVerdict,
+        scan::FoundBatch,
+        verdict::Verdict,
+        walk::{BadBody, Gap, WalkEnd, WalkEvent},
+    },
+};
+
+/// How many group numbers to skip if a segment is lost. Groups may have been added in that segment,
+/// and their numbers must not be reused.
+const NUMBERS_LOST: GroupNumber = 1 << 24;
+
+/// Replays `chain`, which lists the segments newest first, into `found`.
+pub(super) fn replay(fs: &dyn Fs, found: &mut Salvage, chain: &[ScannedSegment]) -> Result<()> {
+    found.logs.insert(0, SalvagedLog::unknown(0));
+    let (mut is_joined, mut last_gap) = (false, None);
+    for (position, scanned) in chain.iter().enumerate().rev() {
+        let header = scanned.header;
+        let previous = found.segments.last().map(|segment| segment.header.id);
+        let missing = header.predecessor.map(|named| named.id).filter(|id| Some(*id) != previous);
+        let mut replay = SegmentReplay {
+            found,
+            header,
+            last_gap: missing.or(last_gap),
+            is_joined,
+            is_intact: true,
+            has_state: None,
+            hidden: HiddenHardState::default(),
+            hiding_gap: None,
+            attribution: GapAttribution::default(),
+        };
+        is_joined = replay.run(fs, scanned, position == 0)?;
+        last_gap = replay.last_gap;
+    }
+    Ok(())
+}
+
+/// The replay of one segment.
+struct SegmentReplay<'a> {
+    found: &'a mut Salvage,
+    header: SegmentHeader,
+    /// The segment of the most recent gap.
+    last_gap: Option<SegmentId>,
+    /// The previous segment was read up to the sealed length that this segment records.
+    is_joined: bool,
+    /// No damage has been found in this segment so far.
+    is_intact: bool,
+    /// Whether this segment's State is readable, or `None` if that is not known yet.
+    has_state: Option<bool>,
+    /// For a single log, the hard state updates that damage in this segment may hide.
+    hidden: HiddenHardState,
+    /// The start offset of the last gap that may hide a hard state update.
+    hiding_gap: Option<u64>,
+    attribution: GapAttribution,
+}
+
+impl SegmentReplay<'_> {
+    /// Replays the segment. Returns whether it was read up to its sealed length.
+    fn run(&mut self, fs: &dyn Fs, scanned: &ScannedSegment, is_last: bool) -> Result<bool> {
+        let header = self.header;
+        // Only a sealed segment has an index file, so the last segment then had a successor.
+        let indexed =
+            read_sealed_end(fs, &header).filter(|_| is_last && !self.found.is_newest_lost);
+        self.found.is_newest_lost |= indexed.is_some();
+        let sealed = scanned.sealed.or(indexed);
+        let sealed_len = sealed.map(|sealed| sealed.sealed_len);
+        let segment = SegmentFile::open_any(fs, header.id)?.sealed_by(sealed);
+        for log in self.found.logs.values_mut() {
+            log.ledger.end_range();
+            if let Some(seq) = log.last_write_seq.filter(|_| is_last) {
+                // These stand in for the group's State row if that is lost.
+                (log.initial, log.initial_write_seq) = (log.ledger.state.clone(), seq);
+            }
+        }
+        let (ending, latest) = segment.walk(sealed_len, true, |event| {
+            event.report_to(header.id, &mut self.attribution);
+            self.on_event(event);
+            ControlFlow::Continue(())
+        })?;
+        let is_complete = ending.verdict != Verdict::Corrupt
+            && sealed.is_some_and(|s| ending.seq == s.last_seq && segment.len >= s.sealed_len);
+        let is_active = is_last && !self.found.is_newest_lost;
+        let is_end_known =
+            if is_last { is_active && ending.verdict != Verdict::Corrupt } else { is_complete };
+        if !is_end_known {
+            self.lose_batches();
+        }
+        // Drop destroyed groups, unless the damage hides which groups exist.
+        if self.attribution.first_unattributed().is_none_or(|gap| gap.prev_seq.is_some()) {
+            self.found.logs.retain(|number, _| *number == 0 || latest.others.contains_key(number));
+        }
+        if is_last {
+            self.finish(&ending, &latest);
+        }
+        let found = &mut *self.found;
+        found.last_seq = found.last_seq.max(ending.seq);
+        let follows = found.segments.last().is_none_or(|before| before.sealed.is_some());
+        let is_intact =
+            self.is_intact && self.has_state == Some(true) && segment.copies == [true; 2];
+        found.segments.push(SalvagedSegment {
+            header,
+            sealed: scanned.sealed,
+            sealed_len,
+            is_intact: is_intact && follows,
+            end: ending.valid_end,
+            last: found.group0().ledger.state.last,
+        });
+        Ok(is_complete)
+    }
+
+    fn log(&mut self, number: GroupNumber) -> &mut SalvagedLog {
+        self.found.logs.entry(number).or_insert_with(|| SalvagedLog::unknown(number))
+    }
+
+    fn on_event(&mut self, event: WalkEvent<'_>) {
+        match event {
+            WalkEvent::State(_, stated) => {
+                // `damaged_state` has already applied the rows of a batch with corrupt slots.
+                let id = self.header.id;
+                let is_valid = |row: &StateRow<_>| row.corruption.is_none_or(|c| c.segment != id);
+                stated.rows.into_iter().filter(is_valid).for_each(|row| self.row(row));
+            }
+            WalkEvent::Batch(at, _, changes) => self.batch(at, &changes, &[]),
+            WalkEvent::BadBody(bad) if bad.at.state => self.damaged_state(&bad),
+            WalkEvent::BadBody(bad) => {
+                self.is_intact = false;
+                self.batch(bad.at, &bad.changes, &bad.slots);
+                for BadPayload { number, id, stored, .. } in bad.payloads {
+                    self.log(number).ledger.mark_bad_payload(id, Some(stored));
+                }
+            }
+            WalkEvent::Gap(gap) => self.gap(&gap),
+            WalkEvent::MarkersMissing { .. } => self.skip_bytes(),
+            WalkEvent::NotZero { .. } => {}
+        }
+    }
+
+    fn row(&mut self, row: StateRow<LogState>) {
+        self.has_state = Some(true);
+        let (gap, has_links) = (self.last_gap, self.header.groups);
+        let log = self.log(row.number);
+        // Without links, every gap has already been recorded.
+        log.last_write_seq = log.last_write_seq.filter(|_| has_links);
+        let has_all_slots = has_links && row.corruption.is_none();
+        let fits = log.apply_row(row, gap);
+        log.slots_doubtful &= !has_all_slots;
+        self.is_intact &= fits;
+    }
+
+    /// Applies the rows of a State batch that have corrupt slot values. The header checksum covers
+    /// all their other fields. A corrupt slot keeps its value from the previous segment.
+    fn damaged_state(&mut self, bad: &BadBody<'_>) {
+        self.is_intact = false;
+        // A single log's State gets no other event, even if only its padding is corrupt.
+        for &number in if self.header.groups { &bad.slots[..] } else { &[0] } {
+            let Some(mut state) = decode_state_lossy(&bad.at.header, bad.bytes, number) else {
+                continue;
+            };
+            let log = self.log(number);
+            for (&key, slot) in log.ledger.state.slots.iter() {
+                Arc::make_mut(&mut state.slots).entry(key).or_insert_with(|| slot.clone());
+            }
+            log.commit_seen = log.commit_seen.max(state.hard_state.commit);
+            if !log.is_marked_corrupt {
+                let _ = log.ledger.reconcile(&state);
+            }
+            (log.initial, log.has_state) = (state, true);
+            self.lose_slot(number, bad.at);
+            (self.has_state, self.hidden.any) = (Some(true), true);
+        }
+    }
+
+    /// Records that the batch `at` holds a corrupt slot value of a group.
+    fn lose_slot(&mut self, number: GroupNumber, at: &FoundBatch) {
+        let (segment, offset, reason) = (self.header.id, at.offset, Reason::Payload);
+        let corruption = self.header.groups.then_some(GroupCorruption { segment, offset, reason });
+        let log = self.log(number);
+        (log.slots_doubtful, log.corruption) = (true, log.corruption.or(corruption));
+    }
+
+    /// Applies a batch or marker. `bad_slots` lists the groups whose slot values in it are corrupt.
+    fn batch(&mut self, at: &FoundBatch, all: &GroupChanges, bad_slots: &[GroupNumber]) {
+        self.expect_no_state();
+        let (segment, seq, gap) = (self.header.id, at.header.seq, self.last_gap);
+        if let GroupChanges::Marker(summary) = all {
+            for &(number, created) in &summary.created {
+                self.log(number).create(created, summary.since.is_none());
+            }
+            for &(number, distance) in &summary.writers {
+                self.log(number).check_link(seq, distance, gap);
+            }
+            for (number, hard_state) in &summary.hard_states {
+                let term = hard_state.term_and_vote.map_or(0, |(term, _)| term);
+                self.log(*number).ledger.confirm_term(term);
+            }
+        }
+        if let GroupChanges::Rewritten(records) = all {
+            records.iter().for_each(|record| self.rewrite(record, at.offset));
+        }
+        for GroupChange { number, link, created, changes, .. } in all.per_group() {
+            let has_bad_slot = bad_slots.contains(number);
+            // Slot values may be corrupt, but the header checksum covers all other changes.
+            let is_valid = |change: &&Change| !has_bad_slot || !matches!(change, Change::Meta(..));
+            self.hidden.observe(changes, at.header.is_marker() && !has_bad_slot);
+            let log = self.log(*number);
+            if at.header.is_marker() {
+                for change in changes.iter() {
+                    let Change::HardState(hard_state) = change else { continue };
+                    log.ledger.confirm_term(hard_state.term);
+                    // A marker's commit index is not applied, but still shows what was committed.
+                    log.commit_seen = log.commit_seen.max(hard_state.commit);
+                }
+                continue;
+            }
+            created.iter().for_each(|created| log.create(**created, false));
+            if *link != 0 {
+                log.check_link(seq, *link, gap);
+            }
+            log.last_write_seq = Some(seq);
+            let fits = log.ledger.replay(changes.iter().filter(is_valid), segment, at.offset);
+            log.commit_seen = log.commit_seen.max(log.ledger.state.hard_state.commit);
+            self.is_intact &= fits;
+            if has_bad_slot {
+                self.lose_slot(*number, at);
+            }
+        }
+    }
+
+    fn rewrite(&mut self, record: &RewriteRecord, offset: u64) {
+        let (segment, mut run) = (self.header.id, record.run());
+        let SalvagedLog { ledger, is_marked_corrupt, .. } = self.log(record.number());
+        // The worker rewrites the entries that a corrupt group had before the damage, even those
+        // that the group replaced after it.
+        if let Some(replaced) = ledger.replaced_from.filter(|_| *is_marked_corrupt) {
+            run.count = run.count.min(replaced.saturating_sub(run.first.index));
+        }
+        match *record {
+            _ if run.count == 0 => return,
+            RewriteRecord::Entries(..) => ledger.record_rewrite(&run, segment, offset),
+            RewriteRecord::Lost(_, id, crc) => ledger.mark_bad_payload(id, crc),
+        }
+        if !*is_marked_corrupt {
+            ledger.confirm_rewritten(&run);
+        }
+    }
+
+    fn gap(&mut self, gap: &Gap) {
+        self.skip_bytes();
+        self.last_gap = Some(self.header.id);
+        if HiddenHardState::may_be_in(gap) {
+            (self.hidden, self.hiding_gap) = (HiddenHardState::ALL, Some(gap.from));
+        }
+        if gap.from == BATCHES_OFFSET {
+            self.expect_no_state();
+        }
+        if gap.lost != Some(0) {
+            self.lose_batches();
+        }
+    }
+
+    /// Records unreadable bytes. No range of entries may span them.
+    fn skip_bytes(&mut self) {
+        self.is_intact = false;
+        self.found.logs.values_mut().for_each(|log| log.ledger.end_range());
+    }
+
+    /// Records that batches were lost at the current position.
+    fn lose_batches(&mut self) {
+        let segment = Some(self.header.id);
+        (self.is_intact, self.last_gap) = (false, segment);
+        if !self.header.groups {
+            self.log(0).add_gap(segment);
+        }
+    }
+
+    /// Handles the absence of a single log's State, if none has been read by now. The log keeps its
+    /// state from the end of the previous segment, or else starts at the first entry found.
+    fn expect_no_state(&mut self) {
+        if self.has_state.is_some() || self.header.groups {
+            return;
+        }
+        self.has_state = Some(false);
+        if !self.found.segments.is_empty() || self.header.predecessor.is_some() {
+            self.hidden = HiddenHardState::ALL;
+            self.log(0).slots_doubtful |= !self.is_joined;
+        }
+    }
+
+    /// Determines each group's final hard state and losses after the newest segment has been read.
+    fn finish(&mut self, ending: &WalkEnd, latest: &LatestHardStates) {
+        let SegmentHeader { id: segment, groups: has_groups, predecessor, .. } = self.header;
+        let mut shared = latest.shared;
+        if self.found.is_newest_lost {
+            let (from, prev_seq) = (ending.valid_end, Some(ending.seq));
+            self.attribution.add_gap(LostRange { segment, from, to: u64::MAX, prev_seq });
+            (self.hidden, self.hiding_gap) = (HiddenHardState::ALL, Some(from));
+        }
+        if self.found.is_newest_lost || shared.next_group == 0 {
+            shared.next_group = shared.next_group.saturating_add(NUMBERS_LOST);
+        }
+        for (&number, live) in &latest.others {
+            // A group that appears only after the end of valid data has an empty log.
+            let log = self.log(number);
+            log.create(live.created, log.key.is_some() || log.last_write_seq.is_some());
+        }
+        let mut logs = std::mem::take(&mut self.found.logs);
+        logs.retain(|number, log| *number == 0 || log.key.is_some());
+        let older = self.found.segments.iter().map(|older| older.header.predecessor);
+        let chain = older.chain([predecessor]).flatten().map(|named| named.id).collect();
+        for (number, log) in &mut logs {
+            if log.ledger.start_unknown {
+                log.ledger.reset_as_lost(log.initial.first);
+            }
+            let mut is_unproven = ending.verdict == Verdict::Unproven;
+            if has_groups {
+                is_unproven |= self.attribute_damage(log, &chain);
+            } else {
+                (log.hidden, log.is_stateless) = (self.hidden, self.has_state != Some(true));
+                is_unproven &= !self.found.is_newest_lost;
+            }
+            if ending.length == LengthVerdict::Truncated {
+                log.hidden = HiddenHardState::ALL;
+            }
+            let state = &mut log.ledger.state;
+            if is_unproven {
+                state.mark_tail_lost();
+                log.unproven = Some(state.first_uncommitted());
+            }
+            // Hard state from an older segment must never override that of the newest segment.
+            let other = latest.others.get(number).map(|live| &live.hard_state);
+            let newest = if *number == 0 { Some(&latest.group0) } else { other };
+            newest.into_iter().for_each(|newest| newest.copy_to(state));
+            if has_groups {
+                let term = state.hard_state.term.max(state.last_term());
+                log.ledger.confirm_term(term);
+            }
+        }
+        (self.found.logs, self.found.shared) = (logs, has_groups.then_some(shared));
+        self.found.has_unattributed_gap = self.attribution.first_unattributed().is_some();
+    }
+
+    /// Decides whether a group of a multi-group store is corrupt, and whether its hard state is
+    /// known. `chain` lists the predecessors that the segments name. Returns whether the group may
+    /// have written in an unattributed gap.
+    fn attribute_damage(&self, log: &mut SalvagedLog, chain: &BTreeSet<SegmentId>) -> bool {
+        // If a later marker attributes a gap, it also repeats the hard state.
+        let unattributed = self.attribution.first_unattributed();
+        let may_hide_vote = unattributed.is_some_and(|gap| self.hiding_gap >= Some(gap.from));
+        let impact = self.attribution.impact_on(log.number);
+        // An open stopped replaying a group that it marked, so its last batches may be gone.
+        let mut is_end_lost = log.is_marked_corrupt;
+        match impact {
+            GapImpact::Affected(gap) | GapImpact::Unknown(gap) if may_hide_vote => {
+                (log.corruption, is_end_lost) = (Some(GroupCorruption::of_gap(&gap)), true);
+            }
+            GapImpact::Affected(LostRange { segment, from: offset, .. }) => {
+                let reason = if log.has_state { Reason::MissingBatch } else { Reason::State };
+                log.corruption.get_or_insert(GroupCorruption { segment, offset, reason });
+                is_end_lost |= unattributed.is_some();
+            }
+            GapImpact::Unknown(_) | GapImpact::Unaffected => {}
+        }
+        if is_end_lost {
+            log.add_gap(None);
+        }
+        if let Some(GroupCorruption { segment, reason, .. }) = log.corruption {
+            // A repair records a possibly lost vote with one of these reasons, and removes the
+            // segment from the chain. An open marks a group only if it knows the vote, and keeps
+            // the segment. Once that has been reclaimed, the two cases look the same.
+            let may_be_vote = matches!(reason, Reason::BatchHead | Reason::State | Reason::Meaning);
+            let is_attributed = segment == self.header.id && !is_end_lost;
+            let vote = may_be_vote && !is_attributed && !chain.contains(&segment);
+            log.hidden = HiddenHardState { vote, any: vote || reason == Reason::Payload };
+            log.slots_doubtful = true;
+        }
+        matches!(impact, GapImpact::Unknown(_))
+    }
+}
