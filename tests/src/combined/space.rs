@@ -103,11 +103,7 @@ impl World {
         let live: u64 = self.keys().into_iter().map(|key| live_bytes(&self.view(key))).sum();
         let (size, kept) = (self.features.segment_size_max(), live / 10);
         let limit = 5 * size + (128 << 10) + if self.as_groups { 10 * kept } else { 0 };
-        if self.release_and_reclaim(kept)? > limit && !self.as_groups {
-            // After a truncation, a single log frees its files only at a trim in a later segment.
-            self.fill_segment()?;
-            self.release_and_reclaim(0)?;
-        }
+        self.release_and_reclaim(kept)?;
         let (segments, others) = (self.bytes_in(Dir::Root)?, self.bytes_in(Dir::Snapshots)?);
         ensure!(segments <= limit, "{segments} bytes remain: {:?}", self.disk.fs.names(Dir::Root));
         let Some(capacity) = self.disk.capacity else { return Ok(()) };
@@ -119,8 +115,7 @@ impl World {
         Ok(())
     }
 
-    /// Returns the bytes that segments and index files still use.
-    fn release_and_reclaim(&mut self, kept: u64) -> Check<u64> {
+    fn release_and_reclaim(&mut self, kept: u64) -> Check {
         self.release_most(kept)?;
         if !self.config.has_worker || self.dice.one_in(2) {
             // The first call may rewrite entries to a segment that only the second one can free.
@@ -130,7 +125,7 @@ impl World {
             }
         }
         (0..40).for_each(|_| self.run_worker());
-        self.bytes_in(Dir::Root)
+        Ok(())
     }
 
     /// Runs the worker until it has nothing left to do. An idle store must not write forever.
