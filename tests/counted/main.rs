@@ -6,6 +6,7 @@
 //! This is a separate test binary because it replaces the global allocator.
 
 mod groups;
+#[cfg(test)]
 mod interleaved;
 
 use std::sync::Arc;

@@ -15,7 +15,6 @@ pub(crate) mod attribution;
 pub(crate) mod changes;
 pub(crate) mod corruption;
 pub(crate) mod hard_states;
-pub(crate) mod read;
 pub(crate) mod rows;
 pub(crate) mod summary;
 pub(crate) mod write;

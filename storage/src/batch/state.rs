@@ -140,7 +140,3 @@ impl LogState {
                 || self.promise_slots().eq(other.promise_slots()))
     }
 }
-
-// BEGIN SHIM
-pub(crate) use super::decode_state_lossy;
-// END SHIM

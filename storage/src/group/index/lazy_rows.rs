@@ -2,7 +2,7 @@
 //!
 //! Opening verifies the index file of each sealed segment but does not keep the rows. They make up
 //! most of the file, most segments are not read soon, and the page faults for that much new memory
-//! cost more than the verification. `open::chain` implements the loading.
+//! cost more than the verification. `open::sealed` implements the loading.
 //!
 //! Concurrent readers of a segment wait for the first one to load the rows. If loading fails, the
 //! next reader tries again.

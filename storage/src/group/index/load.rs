@@ -94,9 +94,3 @@ impl IndexReader {
         self.read(0..self.len, &mut bytes).map(|()| bytes)
     }
 }
-
-// BEGIN SHIM: the previous interface, until its callers have moved.
-pub(crate) fn read_prefix(fs: &dyn Fs, id: SegmentId) -> Option<IndexFile> {
-    IndexFile::read(fs, id)
-}
-// END SHIM
