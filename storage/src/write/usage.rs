@@ -77,25 +77,35 @@ impl Usage {
         self.sealed().iter().take_while(|segment| segment.live == 0).count()
     }
 
-    /// The size of the segments from the first live entry on, and their sealed live bytes.
+    /// The part of a segment of `len` bytes that entries can use. A rewrite cannot free the rest,
+    /// so counting it as garbage would rewrite a store with a large State after every write.
+    fn capacity_of(&self, len: u64) -> u64 {
+        len.saturating_sub(self.overhead).max(len / 8)
+    }
+
+    /// The capacity of the segments from the first live entry on, and their sealed live bytes.
     fn totals(&self) -> (u64, u64) {
         let needed = &self.segments[self.dead_count()..];
-        let on_disk = needed.iter().map(|segment| segment.len.max(self.segment_size)).sum();
-        (on_disk, self.sealed().iter().map(|segment| segment.live).sum())
+        let capacity = needed.iter().map(|s| self.capacity_of(s.len.max(self.segment_size))).sum();
+        (capacity, self.sealed().iter().map(|segment| segment.live).sum())
     }
 
     /// Whether the segments occupy more than `times` their usual limit.
     pub(super) fn exceeds_limit(&self, times: u64) -> bool {
-        let (on_disk, live) = self.totals();
-        on_disk > times * (SPACE_FACTOR * live + 2 * self.segment_size)
+        let (capacity, live) = self.totals();
+        let (size, needed) = (self.segment_size, &self.segments[self.dead_count()..]);
+        let on_disk: u64 = needed.iter().map(|segment| segment.len.max(size)).sum();
+        // The second condition ensures that rewriting makes the files smaller.
+        on_disk > times * (SPACE_FACTOR * live + 2 * size)
+            && capacity > (SPACE_FACTOR - 1) * live + 2 * self.capacity_of(size)
     }
 
     /// The segment to rewrite while the disk has room.
     pub(super) fn due(&self) -> Option<SegmentId> {
         let oldest = self.sealed().get(self.dead_count())?;
-        let ((on_disk, live), size) = (self.totals(), self.segment_size);
-        let is_cheap = oldest.live <= size / CHEAP_DIVISOR && on_disk > live + 2 * size;
-        let is_small = on_disk + self.dead_count() as u64 * size <= 3 * size;
+        let ((capacity, live), size) = (self.totals(), self.capacity_of(self.segment_size));
+        let is_cheap = oldest.live <= size / CHEAP_DIVISOR && capacity > live + 2 * size;
+        let is_small = capacity + self.dead_count() as u64 * size <= 3 * size;
         let is_allowed = self.can_rewrite && oldest.id <= self.last_written;
         (is_allowed && !is_small && (is_cheap || self.exceeds_limit(1))).then_some(oldest.id)
     }
