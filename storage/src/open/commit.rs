@@ -200,12 +200,23 @@ impl<'a> Committer<'a> {
         Ok(())
     }
 
-    /// Frees space on a full disk by deleting replaced segments and index files, which recovery
-    /// does not need. Returns whether it deleted anything.
+    /// Frees what recovery does not need on a full disk: replaced segments, index files and the
+    /// unused ends of sealed segments. Returns whether it freed anything.
     fn free_space(&mut self) -> bool {
+        // DURABILITY: the name of the newest segment, which holds the only other copy of the batches
+        // that are dropped here. `prepare` may have failed before its sync.
+        if self.wal.fs.sync_dir(Dir::Root).is_err() {
+            return false;
+        }
         let count = self.removed.len();
         self.remove(self.replaced(), self.found.indexes.keys());
-        self.removed.len() > count
+        // A failed sync during a hold can leave both standby files in the chain, nearly empty.
+        let (fs, chain) = (&*self.wal.fs, self.wal.writer().stream.chain().to_vec());
+        let released = chain.iter().filter_map(|segment| {
+            let (sealed_len, _) = segment.sealed()?;
+            segment.release_tail(fs, sealed_len).ok()
+        });
+        released.sum::<u64>() > 0 || self.removed.len() > count
     }
 
     /// The segments that the newest one has replaced.

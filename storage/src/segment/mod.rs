@@ -37,6 +37,7 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
+    batch::PAGE,
     error::{Error, Result},
     fs::{Access, Dir, File, Fs, write_full},
     layout::{SegmentId, segment_name},
@@ -216,8 +217,10 @@ impl Segment {
         self.preallocated_len().max(self.allocated.load(Ordering::Relaxed))
     }
 
-    /// Frees the preallocated space of a sealed segment from `len` on. Returns the bytes freed.
-    pub(crate) fn release_tail(&self, fs: &dyn Fs, len: u64) -> std::io::Result<u64> {
+    /// Frees the preallocated space of a sealed segment whose data ends at `end`, except for one
+    /// page. Returns the bytes freed.
+    pub(crate) fn release_tail(&self, fs: &dyn Fs, end: u64) -> std::io::Result<u64> {
+        let len = (end + PAGE).next_multiple_of(fs.block());
         let _filling = self.filling.lock().unwrap_or_else(PoisonError::into_inner);
         let unused = self.disk_len().saturating_sub(len);
         let file = fs.open(Dir::Root, &segment_name(self.id()), Access::ReadWrite)?;

@@ -287,8 +287,7 @@ impl SpaceReserve {
         if let (Some(end), [.., sealed, _]) = (sealed_end, stream.chain())
             && self.ballast.pool_len() < self.pool_target(stream)
         {
-            let len = (end + PAGE).next_multiple_of(self.fs.block());
-            self.ballast.owe_pool(sealed.release_tail(&*self.fs, len).unwrap_or(0));
+            self.ballast.owe_pool(sealed.release_tail(&*self.fs, end).unwrap_or(0));
             let _ = self.restock(stream);
         }
     }

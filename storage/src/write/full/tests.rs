@@ -16,6 +16,7 @@ use crate::{
 };
 
 const SINGLE: u64 = 0;
+const EIO: i32 = 5;
 const EMFILE: i32 = 24;
 
 /// A directory on a simulated disk. `logs` holds all groups, or the single log.
@@ -226,6 +227,21 @@ fn appends_do_not_resume_while_a_standby_file_cannot_be_created() {
     store.fs.set_capacity(None);
     assert!(matches!(append(&mut store.logs[0]), Err(Error::Full { .. })));
     store.fs.clear_faults();
+    store.assert_recovers();
+}
+
+#[test]
+fn an_open_recovers_the_space_of_standby_files_that_were_sealed_during_a_hold() {
+    let mut store = Store::create(SINGLE).fill(4).restart();
+    let hold = store.groups.hold();
+    let when = When::Kind(Call::Sync, store.fs.count(Call::Sync));
+    store.fs.inject(Fault { when, effect: Effect::Fail(EIO), lasting: false });
+    store.logs[0].save_vote(2, 1).unwrap();
+    store.logs[0].sync().unwrap();
+    assert!(!store.fs.names(Dir::Tmp).iter().any(|name| BALLAST.contains(&name.as_str())));
+    let mut store = store.restart();
+    drop(hold);
+    store.release_most();
     store.assert_recovers();
 }
 
