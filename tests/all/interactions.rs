@@ -204,7 +204,7 @@ fn a_repair_without_a_state_keeps_entries_below_the_first_append() {
     log.truncate_from(1).unwrap();
     log.append_commands(2, ["new"; 5]).unwrap();
     log.close().unwrap();
-    fs.remove_file(Dir::Root, &segment_name(1));
+    assert!(!fs.names(Dir::Root).contains(&segment_name(1)), "the truncation frees this segment");
     fs.flip_bit(Dir::Root, &segment_name(2), STATE_OFFSET + 50, 0);
     repair(&fs, &Ask::default()).unwrap();
     assert_eq!(open(&fs).at(1).unwrap().payload, "new");

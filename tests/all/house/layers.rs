@@ -71,7 +71,10 @@ impl Imports {
         let root = all.iter().find(|file| file.path == "storage/src/lib.rs");
         let exports = root.map_or_else(Vec::new, |root| paths(root, "pub use "));
         let named = engine().map(|(path, file)| {
-            let named = paths(file, "crate::").into_iter().map(|name| {
+            let parent = path.rsplit_once("::").map_or("", |(parent, _)| parent);
+            let relative =
+                paths(file, "super::").into_iter().map(|name| format!("{parent}::{name}"));
+            let named = paths(file, "crate::").into_iter().chain(relative).map(|name| {
                 // Resolve re-exports: `crate::Entry` is `crate::entry::Entry`.
                 let export = exports.iter().find(|export| {
                     let (_, last) = export.rsplit_once("::").unwrap_or_default();
@@ -84,7 +87,8 @@ impl Imports {
                 }
                 module.to_owned()
             });
-            (path, named.collect())
+            let named = named.collect();
+            (path, named)
         });
         Self { named: named.collect(), files }
     }
