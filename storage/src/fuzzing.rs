@@ -190,8 +190,8 @@ fn segments() -> Option<[Arc<Segment>; 2]> {
     sim.make_dirs().ok()?;
     let file = sim.create(Dir::Tmp, "x").ok()?;
     let segment = |id| {
-        let named = (Arc::clone(&file), "x".into());
-        Arc::new(Segment::new(SegmentHeader { id, ..HEADER }, named, 0, 0))
+        let header = SegmentHeader { id, ..HEADER };
+        Arc::new(Segment::new(header, Arc::clone(&file), "x".into(), 0, 0))
     };
     Some([segment(1), segment(2)])
 }

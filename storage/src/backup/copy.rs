@@ -17,12 +17,23 @@ use crate::{
 const CHUNK: usize = 1 << 20;
 const PAGE: u64 = 4096;
 
-/// A file system, a directory in it, and a file name.
-pub(crate) type FileLocation<'a> = (&'a dyn Fs, Dir, &'a str);
+/// A file in a log directory or a backup.
+#[derive(Clone, Copy)]
+pub(crate) struct FileLocation<'a> {
+    pub(crate) fs: &'a dyn Fs,
+    pub(crate) dir: Dir,
+    pub(crate) name: &'a str,
+}
+
+impl<'a> FileLocation<'a> {
+    pub(crate) const fn new(fs: &'a dyn Fs, dir: Dir, name: &'a str) -> Self {
+        Self { fs, dir, name }
+    }
+}
 
 /// Returns the full path, for error messages.
-pub(crate) fn path((fs, dir, name): FileLocation<'_>) -> PathBuf {
-    fs.root().join(dir.name()).join(name)
+pub(crate) fn path(at: FileLocation<'_>) -> PathBuf {
+    at.fs.root().join(at.dir.name()).join(at.name)
 }
 
 /// Opens a file for reading and returns it with its length.
@@ -30,7 +41,7 @@ pub(crate) fn path((fs, dir, name): FileLocation<'_>) -> PathBuf {
 /// # Errors
 /// `Io`.
 pub(crate) fn open(at: FileLocation<'_>) -> Result<(Arc<dyn File>, u64)> {
-    let (fs, dir, name) = at;
+    let FileLocation { fs, dir, name } = at;
     let file = fs.open(dir, name, Access::Read).map_err(|e| Error::io("open", path(at), e))?;
     let len = file.len().map_err(|e| Error::io("stat", path(at), e))?;
     Ok((file, len))
@@ -119,7 +130,7 @@ pub(crate) fn write_atomically(
     at: FileLocation<'_>,
     fill: &mut dyn FnMut(&dyn File) -> Result<()>,
 ) -> Result<()> {
-    let (fs, dir, name) = at;
+    let FileLocation { fs, dir, name } = at;
     let wrap = |e| Error::io("write", path(at), e);
     let (in_dir, unfinished) = unfinished(dir, name);
     // DURABILITY: no directory sync, because nothing depends on the temporary name.

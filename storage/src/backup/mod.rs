@@ -24,7 +24,10 @@ use std::{
     time::Duration,
 };
 
-use self::transfer::{BackupAttempt, LinkableFiles, copy_checked};
+use self::{
+    copy::FileLocation,
+    transfer::{BackupAttempt, LinkableFiles, copy_checked},
+};
 use crate::{
     directory::{Inventory, look},
     error::{Error, Result},
@@ -187,7 +190,11 @@ pub fn restore(
     let mut files = Vec::new();
     copy_in_order(to, files_in_copy_order(&look(from)?), |parts| -> Result<()> {
         for (dir, name, _) in parts {
-            let copied = copy_checked((from, dir, &name), (to, dir, &name), None)?;
+            let copied = copy_checked(
+                FileLocation::new(from, dir, &name),
+                FileLocation::new(to, dir, &name),
+                None,
+            )?;
             let file = CopiedFile::new(dir, name, copied.len, copied.crc);
             progress(&file);
             files.push(file);
@@ -236,7 +243,7 @@ fn discard(to: &dyn Fs, files: &[CopiedFile]) -> Result<()> {
     let (newest, rest) = files.split_at(files.len().min(1));
     for part in [rest, newest] {
         for CopiedFile { dir, name, .. } in part {
-            let failed = |e| Error::io("unlink", copy::path((to, *dir, name)), e);
+            let failed = |e| Error::io("unlink", copy::path(FileLocation::new(to, *dir, name)), e);
             to.unlink(*dir, name).map_err(failed)?;
         }
         // DURABILITY: older segments must not outlive the newest, or they would form a shorter log.

@@ -86,7 +86,7 @@ impl BackupAttempt<'_> {
 
     fn segment(&mut self, segment: &SegmentReport, source: &VerifyReport) -> Result<()> {
         let name = segment_name(segment.id);
-        let at = (self.from, Dir::Root, name.as_str());
+        let at = FileLocation::new(self.from, Dir::Root, name.as_str());
         let (file, _) = open(at)?;
         let headers = read_prefix(&*file, at)?;
         let is_recycled = SegmentHeader::decode(&headers).is_ok_and(|header| header.recycled);
@@ -117,7 +117,8 @@ impl BackupAttempt<'_> {
 
     /// Links or copies one file, up to the offset `end` if one is given.
     fn file(&mut self, dir: Dir, name: &str, end: Option<u64>) -> Result<()> {
-        let (from, to) = ((self.from, dir, name), (self.to, dir, name));
+        let (from, to) =
+            (FileLocation::new(self.from, dir, name), FileLocation::new(self.to, dir, name));
         let linked = self.linkable.and_then(|earlier| earlier.link(from));
         self.linked_count += usize::from(linked.is_some());
         let CopyResult { len, crc } = linked.map_or_else(|| copy_checked(from, to, end), Ok)?;
@@ -163,9 +164,9 @@ impl<'a> LinkableFiles<'a> {
 
     /// Links the earlier copy of `source` into the new backup, if that copy is still intact.
     fn link(&self, source: FileLocation<'_>) -> Option<CopyResult> {
-        let (_, dir, name) = source;
+        let FileLocation { dir, name, .. } = source;
         let recorded = *self.files.get(&(dir, name))?;
-        let old = (self.earlier.fs, dir, name);
+        let old = FileLocation::new(self.earlier.fs, dir, name);
         // Segments and snapshots start with a random salt, which identifies the file.
         let prefix = |at| read_prefix(&*open(at).ok()?.0, at).ok();
         if prefix(old)? != prefix(source)? {

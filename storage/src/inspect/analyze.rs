@@ -274,9 +274,9 @@ impl<'a> Analyzer<'a> {
         let (segments, rows) = (&self.chain.segments, &mut self.report.segments);
         for (&number, log) in &mut self.logs {
             let all = segments.iter().map(|scanned| scanned.logs.get(&number));
-            let ranges = live_ranges(all, log.window());
+            let ranges = live_ranges(all, log.index_range());
             log.missing =
-                log.summary.window.and_then(|_| first_missing_range(&ranges, log.window()));
+                log.summary.window.and_then(|_| first_missing_range(&ranges, log.index_range()));
             let mut previous = None;
             for &LiveRange { segment_pos, first, next, bytes, .. } in &ranges {
                 let id = segments[segment_pos].header.id;

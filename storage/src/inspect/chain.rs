@@ -107,7 +107,8 @@ impl<'a> ChainScan<'a> {
     pub(crate) fn walk(
         fs: &'a dyn Fs,
         headers: &'a SegmentHeaders,
-        (quick, threads): (bool, usize),
+        quick: bool,
+        threads: usize,
         read: &mut dyn FnMut(&Path, u64),
     ) -> Self {
         let (segments, lost, foreign, findings, troubles) = Default::default();

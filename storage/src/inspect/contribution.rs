@@ -96,26 +96,26 @@ pub(crate) struct LiveRange {
     pub(crate) bytes: u64,
 }
 
-/// Locates the entries in the index range `window` and returns their ranges in index order. `all`
+/// Locates the entries in the index range `live` and returns their ranges in index order. `all`
 /// yields the contribution of each segment, newest first.
 pub(crate) fn live_ranges<'a>(
     all: impl Iterator<Item = Option<&'a Contribution>>,
-    window: Range<Index>,
+    live: Range<Index>,
 ) -> Vec<LiveRange> {
     let mut covered = BTreeMap::new();
     // `clip` is the lowest index that a newer segment truncated. `begins` is the index at which the
     // next newer segment starts, and so where this segment's entries end.
-    let (mut clip, mut begins) = (window.end, None);
+    let (mut clip, mut begins) = (live.end, None);
     for (segment_pos, contribution) in all.enumerate() {
         let Some(contribution) = contribution else { continue };
         for &RewrittenRun { first: id, next, offset, bytes } in &contribution.rewritten {
-            let (first, next) = (id.index.max(window.start), next.min(clip));
+            let (first, next) = (id.index.max(live.start), next.min(clip));
             let (rewritten, bytes) = (Some(offset.into()), bytes.into());
             insert(&mut covered, LiveRange { segment_pos, rewritten, first, next, bytes });
         }
-        let ends = begins.or(contribution.next).unwrap_or(window.end);
+        let ends = begins.or(contribution.next).unwrap_or(live.end);
         if let Some(low) = contribution.low() {
-            let (first, next) = (low.max(window.start), ends.min(clip));
+            let (first, next) = (low.max(live.start), ends.min(clip));
             let bytes = contribution.bytes_of(next.saturating_sub(first));
             insert(&mut covered, LiveRange { segment_pos, rewritten: None, first, next, bytes });
         }
@@ -143,19 +143,19 @@ fn insert(covered: &mut BTreeMap<Index, LiveRange>, range: LiveRange) {
     }
 }
 
-/// Returns the first and last index of the first gap that the ranges leave in `window`.
+/// Returns the first and last index of the first gap that the ranges leave in `live`.
 pub(crate) fn first_missing_range(
     ranges: &[LiveRange],
-    window: Range<Index>,
+    live: Range<Index>,
 ) -> Option<(Index, Index)> {
-    let mut at = window.start;
+    let mut at = live.start;
     for range in ranges {
         if range.first > at {
             return Some((at, range.first - 1));
         }
         at = range.next;
     }
-    (at < window.end).then(|| (at, window.end - 1))
+    (at < live.end).then(|| (at, live.end - 1))
 }
 
 #[cfg(test)]
@@ -178,8 +178,8 @@ mod tests {
         RewrittenRun { first: EntryId::new(first, 1), next, offset: 9000, bytes: 7 }
     }
 
-    fn found(all: &[Contribution], window: Range<u64>) -> Vec<(usize, bool, u64, u64)> {
-        let ranges = live_ranges(all.iter().map(Some), window);
+    fn found(all: &[Contribution], live: Range<u64>) -> Vec<(usize, bool, u64, u64)> {
+        let ranges = live_ranges(all.iter().map(Some), live);
         ranges.iter().map(|p| (p.segment_pos, p.rewritten.is_some(), p.first, p.next)).collect()
     }
 

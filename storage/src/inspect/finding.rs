@@ -277,9 +277,9 @@ impl Finding {
 
     /// Records the affected entries of a group. If several groups are affected, `indexes` is
     /// cleared, because it can describe only one.
-    pub(crate) fn affects_entries(&mut self, number: GroupNumber, indexes: (Index, Index)) {
+    pub(crate) fn affects_entries(&mut self, number: GroupNumber, first: Index, last: Index) {
         let others = self.numbers.iter().any(|other| *other != number);
-        self.indexes = Some(indexes).filter(|_| !others);
+        self.indexes = (!others).then_some((first, last));
         if !self.numbers.contains(&number) {
             self.numbers.push(number);
         }

@@ -178,8 +178,8 @@ fn verify_once(
         progress(Progress { file, done, total });
     };
     let headers = SegmentHeaders::read(fs, &found);
-    let how = (options.quick, options.thread_count());
-    let chain = ChainScan::walk(fs, &headers, how, &mut |path, len| {
+    let threads = options.thread_count();
+    let chain = ChainScan::walk(fs, &headers, options.quick, threads, &mut |path, len| {
         read(&path.file_name().unwrap_or_default().to_string_lossy(), len);
     });
     let mut analyzer = Analyzer::new(fs, &found, &chain, options.quick);

@@ -11,7 +11,7 @@ use std::{
 };
 
 use crate::{
-    backup::copy::path,
+    backup::copy::{FileLocation, path},
     batch::{Op, groups::GroupNumber},
     directory::{self, look},
     entry::Index,
@@ -315,7 +315,11 @@ fn remove(fs: &dyn Fs, plan: &Plan) -> Result<()> {
         let Step::Remove(name) = step else { continue };
         match fs.unlink(dir_of(name), name) {
             Err(e) if e.kind() != ErrorKind::NotFound => {
-                return Err(Error::io("remove", path((fs, dir_of(name), name)), e));
+                return Err(Error::io(
+                    "remove",
+                    path(FileLocation::new(fs, dir_of(name), name)),
+                    e,
+                ));
             }
             _ => {}
         }

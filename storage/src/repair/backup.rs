@@ -7,7 +7,7 @@ use std::io;
 
 use crate::{
     backup::{
-        copy::{copy, exists, have_same_contents, path, write_atomically},
+        copy::{FileLocation, copy, exists, have_same_contents, path, write_atomically},
         copy_in_order, files_in_copy_order,
     },
     directory::Inventory,
@@ -33,10 +33,13 @@ pub(crate) fn backup(
     let mut parts = files_in_copy_order(found);
     for part in &mut parts {
         for (dir, name, len) in std::mem::take(part) {
-            if !exists((to, dir, &name))? {
+            if !exists(FileLocation::new(to, dir, &name))? {
                 part.push((dir, name, len));
-            } else if !have_same_contents((from, dir, &name), (to, dir, &name))? {
-                let place = path((to, dir, &name)).display().to_string();
+            } else if !have_same_contents(
+                FileLocation::new(from, dir, &name),
+                FileLocation::new(to, dir, &name),
+            )? {
+                let place = path(FileLocation::new(to, dir, &name)).display().to_string();
                 return Err(Refusal::PlaceTaken(place).into());
             }
         }
@@ -49,7 +52,7 @@ pub(crate) fn backup(
         });
         check_free_space(to, part.iter().map(|(_, _, len)| len).sum())?;
         for (dir, name, _) in part {
-            copy((from, dir, &name), (to, dir, &name), None)?;
+            copy(FileLocation::new(from, dir, &name), FileLocation::new(to, dir, &name), None)?;
         }
         Ok(())
     })
@@ -70,7 +73,7 @@ pub(crate) fn check_free_space(fs: &dyn Fs, needed: u64) -> Result<(), RepairErr
 /// directory.
 pub(crate) fn quarantine_with_note(fs: &dyn Fs, dir: Dir, name: &str, note: &str) -> Result<()> {
     let beside = format!("{}.note", quarantine_file(fs, dir, name)?);
-    let beside = (fs, Dir::Quarantine, beside.as_str());
+    let beside = FileLocation::new(fs, Dir::Quarantine, beside.as_str());
     if exists(beside)? {
         return Ok(());
     }

@@ -28,7 +28,7 @@ use crate::{
     fs::{Dir, Fs},
     layout::segment_name,
     segment::{
-        build::{BlankFile, BuiltSegment, NewSegment},
+        build::{BlankFile, BuiltSegment, FirstBatch, NewSegment},
         header::{Predecessor, SegmentHeader},
     },
 };
@@ -88,7 +88,8 @@ impl<'a> SegmentWriter<'a> {
             None => rows.map(|row| encode_state(row.state)).collect(),
         };
         let seq = header.predecessor.map_or(0, |p| p.last_seq);
-        let new = NewSegment::begin(fs, (&blank, path), header, (seq, state.remove(0)))?;
+        let first = FirstBatch { seq, state: state.remove(0) };
+        let new = NewSegment::begin(fs, &blank, path, header, first)?;
         let last_writes = initial.rows.iter().map(|row| (row.number, Some(row.last_write_seq)));
         let (last_writes, at) = (last_writes.collect(), new.end());
         let (ready, entries) = (Vec::new(), Vec::new());

@@ -39,7 +39,7 @@ pub(crate) fn reader(fs: &dyn Fs, store: &Salvage, options: &Options) -> Result<
             Slot::Vacant(slot) => slot,
         };
         let SegmentFile { file, path, header, len, .. } = SegmentFile::open_any(fs, id)?;
-        let segment = Segment::new(header, (file, path), 0, len);
+        let segment = Segment::new(header, file, path, 0, len);
         if let Some(sealed) = store.segment(id).and_then(|found| found.sealed) {
             segment.seal(sealed.sealed_len, sealed.last_seq);
         }

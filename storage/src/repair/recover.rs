@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use crate::{
-    backup::copy::{copy, open},
+    backup::copy::{FileLocation, copy, open},
     directory,
     error::Error,
     fs::{Dir, Fs},
@@ -87,15 +87,23 @@ impl RepairRequest<'_> {
         let mut needed =
             snapshots.iter().map(|file| file.file_len).fold(plan.bytes, u64::saturating_add);
         for name in &quarantined {
-            needed = needed.saturating_add(open((from, dir_of(name), name))?.1);
+            needed = needed.saturating_add(open(FileLocation::new(from, dir_of(name), name))?.1);
         }
         check_free_space(&**to, needed)?;
         for name in &quarantined {
-            copy((from, dir_of(name), name), (&**to, Dir::Quarantine, name), None)?;
+            copy(
+                FileLocation::new(from, dir_of(name), name),
+                FileLocation::new(&**to, Dir::Quarantine, name),
+                None,
+            )?;
         }
         for file in &snapshots {
             let name = snapshot_name(file.id.index, file.id.term);
-            copy((from, Dir::Snapshots, &file.name), (&**to, Dir::Snapshots, &name), None)?;
+            copy(
+                FileLocation::new(from, Dir::Snapshots, &file.name),
+                FileLocation::new(&**to, Dir::Snapshots, &name),
+                None,
+            )?;
         }
         for dir in [Dir::Quarantine, Dir::Snapshots] {
             // DURABILITY: snapshots must be durable before the segments that need them are visible.

@@ -93,7 +93,7 @@ pub(crate) fn salvage(fs: &dyn Fs, names: &Inventory) -> Result<Option<Salvage>>
         newest.remove();
     }
     let Some((top, _)) = headers.valid.values().next_back() else { return Ok(None) };
-    let mut chain = ChainScan::walk(fs, &headers, (true, 1), &mut |_, _| {});
+    let mut chain = ChainScan::walk(fs, &headers, true, 1, &mut |_, _| {});
     let trouble = headers.troubles.first().or(chain.troubles.first()).cloned();
     // If a predecessor is missing, the walk tries any older file, even one that was replaced.
     chain.segments.dedup_by(|older, newer| {

@@ -106,18 +106,28 @@ pub(crate) struct BuiltSegment {
     pub(crate) preallocated_len: u64,
 }
 
+/// The batch that starts a segment.
+pub(crate) struct FirstBatch {
+    /// The sequence number of the predecessor's last sealed batch.
+    pub(crate) seq: u64,
+    /// The encoded State, or its first page.
+    pub(crate) state: Vec<u8>,
+}
+
 impl<'a> NewSegment<'a> {
-    /// Starts the segment by writing the encoded `state`. `seq` is the sequence number of the
-    /// predecessor's last sealed batch. [`Self::finish`] sets the remaining fields of `header`.
+    /// Starts the segment by writing its State. [`Self::finish`] sets the remaining fields of
+    /// `header`.
     ///
     /// # Errors
     /// `Io` or `Full`, as for every method that writes.
     pub(crate) fn begin(
         fs: &'a dyn Fs,
-        (blank, path): (&BlankFile, PathBuf),
+        blank: &BlankFile,
+        path: PathBuf,
         header: SegmentHeader,
-        (seq, mut state): (u64, Vec<u8>),
+        first: FirstBatch,
     ) -> Result<Self> {
+        let FirstBatch { seq, mut state } = first;
         let (file, len, page_checksums) =
             (Arc::clone(&blank.file), blank.len, blank.page_checksums.clone());
         let header = SegmentHeader { recycled: blank.recycled, ..header };

@@ -139,7 +139,7 @@ impl SegmentFile {
 
     /// Converts the file into a segment of an open log. See [`Segment::older_end`].
     pub(crate) fn into_segment(self, older_end: u64) -> Segment {
-        Segment::new(self.header, (self.file, self.path), older_end, self.len)
+        Segment::new(self.header, self.file, self.path, older_end, self.len)
     }
 
     /// Returns the sequence number of State, which is one less than that of the next batch.

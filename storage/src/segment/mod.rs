@@ -79,7 +79,8 @@ impl Segment {
     /// Creates a segment with the given `older_end` and preallocated length.
     pub(crate) fn new(
         header: SegmentHeader,
-        (file, path): (Arc<dyn File>, PathBuf),
+        file: Arc<dyn File>,
+        path: PathBuf,
         older_end: u64,
         preallocated_len: u64,
     ) -> Self {

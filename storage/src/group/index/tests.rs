@@ -180,8 +180,7 @@ fn segment(id: u64) -> Arc<Segment> {
         recycled: false,
         groups: false,
     };
-    let file = (Arc::new(CountingFile::default()) as _, PathBuf::new());
-    Arc::new(Segment::new(header, file, 0, 0))
+    Arc::new(Segment::new(header, Arc::new(CountingFile::default()), PathBuf::new(), 0, 0))
 }
 
 fn identity(segment: &Segment) -> SegmentIdentity {

@@ -37,7 +37,7 @@ pub(super) struct GroupAnalysis {
 
 impl GroupAnalysis {
     /// Returns the group's index range, or all indexes if damage hides it.
-    pub(super) fn window(&self) -> Range<Index> {
+    pub(super) fn index_range(&self) -> Range<Index> {
         self.summary.window.map_or(0..Index::MAX, |(first, next)| first..next)
     }
 

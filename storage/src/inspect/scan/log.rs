@@ -218,7 +218,7 @@ impl GroupScan {
             && first.index > from
             && let Some(finding) = found.list.get_mut(at)
         {
-            finding.affects_entries(self.number, (from, first.index - 1));
+            finding.affects_entries(self.number, from, first.index - 1);
         }
         if std::mem::take(&mut self.lost) {
             self.current.next = first.index;

@@ -23,7 +23,7 @@ use crate::{
     read::batch_cache::CachedBatch,
     segment::{
         FILL_STEP, Segment,
-        build::{BlankFile, BuiltSegment, NewSegment},
+        build::{BlankFile, BuiltSegment, FirstBatch, NewSegment},
         header::{Predecessor, SegmentHeader},
         segment_path,
     },
@@ -179,8 +179,9 @@ impl SegmentFactory<'_> {
             groups: plan.format == Format::Groups,
         };
         let mut batches = plan.format.encode_state(&plan.at_seal, plan.shared).into_iter();
-        let first = (plan.seq, batches.next().expect("State has at least one batch"));
-        let mut new = NewSegment::begin(self.fs, (blank, path), header, first)?;
+        let state = batches.next().expect("State has at least one batch");
+        let first = FirstBatch { seq: plan.seq, state };
+        let mut new = NewSegment::begin(self.fs, blank, path, header, first)?;
         let (mut bytes, mut at) = (Vec::new(), new.end());
         while let Some(mut batch) = batches.next() {
             new.assign_offset(&mut batch, plan.seq);
@@ -225,7 +226,7 @@ impl SegmentFactory<'_> {
         let marker = plan.marker(new.seq());
         let BuiltSegment { header, file, path, preallocated_len } = new.finish(marker, room)?;
         let mut segment =
-            Segment::new(header, (file, path), plan.at_seal[0].state.end(), preallocated_len);
+            Segment::new(header, file, path, plan.at_seal[0].state.end(), preallocated_len);
         segment.created_by_process = true;
         if let Some(sums) = &blank.page_checksums {
             let _ = segment.page_checksums.set(Arc::clone(sums));
