@@ -192,7 +192,7 @@ impl Harness {
 }
 
 fn more(view: &View, key: u64, count: u64, len: usize) -> Vec<Entry> {
-    let (next, term) = (view.next(), view.vows.hard.0);
+    let (next, term) = (view.next(), view.hard_state.hard.0);
     let payload = |index| format!("{key} {index} ").repeat(1 + len / 4);
     (next..next + count).map(|index| Entry::new(index, term, payload(index))).collect()
 }

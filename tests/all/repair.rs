@@ -158,7 +158,7 @@ fn recover_keeps_the_same_data_as_a_repair_in_place() {
     let sample = SampleLog::new().unwrap();
     let healthy = recovered(&sample.fs(), None).unwrap();
     assert!(healthy.shows(sample.whole()), "{}", healthy.brief());
-    assert_eq!((&healthy.vows, healthy.refused()), (&sample.whole().vows, 0));
+    assert_eq!((&healthy.hard_state, healthy.refused()), (&sample.whole().hard_state, 0));
     for (what, damage) in sorts(&sample) {
         let fs = sample.damaged(&damage);
         let before = fs.digest();
@@ -167,7 +167,8 @@ fn recover_keeps_the_same_data_as_a_repair_in_place() {
         repair(&fs, &Ask::default()).unwrap_or_else(|e| panic!("{what}: {e}"));
         let here = view(&fs).unwrap();
         assert_eq!(there.entries, here.entries, "{what}");
-        let of = |v: &View| (v.first, v.prev, v.commit, v.lost, v.vows.clone(), v.slot.clone());
+        let of =
+            |v: &View| (v.first, v.prev, v.commit, v.lost, v.hard_state.clone(), v.slot.clone());
         assert_eq!(of(&there), of(&here), "{what}");
     }
 }

@@ -385,7 +385,7 @@ impl Harness {
     fn readable(&self) -> Result<(), String> {
         let Some(log) = &self.log else { return Ok(()) };
         let seen = View::single(log)?;
-        if seen.shows(&self.view) && seen.vows == self.view.vows {
+        if seen.shows(&self.view) && seen.hard_state == self.view.hard_state {
             return Ok(());
         }
         Err(format!("after an error readers see {}, not {}", seen.brief(), self.view.brief()))

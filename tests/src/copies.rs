@@ -158,7 +158,7 @@ fn view(fs: &SimFs) -> Result<Option<View>, String> {
 /// Returns whether `image` holds a usable log, and fails if that log differs from `wanted`.
 fn same(image: &SimFs, wanted: &View) -> Result<bool, String> {
     let Some(found) = view(image)? else { return Ok(false) };
-    let of = |view: &View| (view.first, view.prev, view.slot.clone(), view.vows.clone());
+    let of = |view: &View| (view.first, view.prev, view.slot.clone(), view.hard_state.clone());
     let snapshot = |view: &View| view.mark.map(|mark| mark.id);
     if found.entries == wanted.entries
         && of(&found) == of(wanted)

@@ -414,7 +414,7 @@ impl SampleLog {
             other => return (Outcome::Silent, format!("snapshot: {other:?}")),
         };
         let description = format!("shows {}; {report}", view.brief());
-        if view.shows(undamaged) && view.vows == undamaged.vows {
+        if view.shows(undamaged) && view.hard_state == undamaged.hard_state {
             return match (view.refused(), sound) {
                 (0, true) => (Outcome::Equal, description),
                 (0, false) => (Outcome::SnapshotRefused, description),

@@ -425,7 +425,7 @@ impl Oracle {
         let keys = keys.into_iter().chain(found.keys());
         for key in keys.filter(|key| !corrupt.contains(key)) {
             let is_legal = |state: &State| match (found.get(key), state.logs.get(key)) {
-                (Some(found), Some(log)) => found.vows == log.vows,
+                (Some(found), Some(log)) => found.hard_state == log.hard_state,
                 (found, log) => found.is_none() && log.is_none(),
             };
             // The term and the promise slot may come from different batches.
@@ -433,8 +433,8 @@ impl Oracle {
                 let has = |is: &dyn Fn(&View) -> bool| {
                     legal.iter().filter_map(|state| state.logs.get(key)).any(is)
                 };
-                has(&|log| log.vows.hard == found.vows.hard)
-                    && has(&|log| log.vows.slot == found.vows.slot)
+                has(&|log| log.hard_state.hard == found.hard_state.hard)
+                    && has(&|log| log.hard_state.slot == found.hard_state.slot)
             };
             if !legal.iter().any(is_legal) && !found.get(key).is_some_and(is_mixed) {
                 return Err(format!(

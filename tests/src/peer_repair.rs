@@ -149,7 +149,7 @@ fn compare(undamaged: &View, found: &View, tail_lost: bool) -> Result<RepairOutc
     if !has_all_entries && !reports_loss {
         return Err("entries are missing without being reported".to_owned());
     }
-    if found.vows != undamaged.vows && !reports_loss {
+    if found.hard_state != undamaged.hard_state && !reports_loss {
         return Err("the hard state differs".to_owned());
     }
     Ok(match (tail_lost, reports_loss) {

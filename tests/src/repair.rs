@@ -223,7 +223,7 @@ fn check_retry(fs: &SimFs, ask: &Ask<'_>, wanted: &View) -> Result<(), String> {
     let of = |view: &View| {
         let mark = view.mark.map(|mark| mark.id);
         let state = (view.first, view.prev, view.commit, view.lost);
-        (state, view.slot.clone(), mark, view.vows.clone())
+        (state, view.slot.clone(), mark, view.hard_state.clone())
     };
     let same = found.entries == wanted.entries && of(&found) == of(wanted);
     if same && is_whole(&applied.report) {
@@ -346,8 +346,8 @@ fn compare(
         return Err("entries that were never written".to_owned());
     }
     let doubtful = planned.vows_doubtful || planned.unproven.is_some();
-    if found.vows != whole.vows && !doubtful {
-        return Err(format!("the hard state differs: {:?}", found.vows));
+    if found.hard_state != whole.hard_state && !doubtful {
+        return Err(format!("the hard state differs: {:?}", found.hard_state));
     }
     let state = (found.first, found.prev, &found.slot, found.mark.map(|mark| mark.id));
     let was = (whole.first, whole.prev, &whole.slot, whole.mark.map(|mark| mark.id));

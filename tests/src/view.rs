@@ -94,7 +94,7 @@ pub struct View {
     /// Newest snapshot mark.
     pub mark: Option<SnapshotMark>,
     /// The hard state.
-    pub vows: HardStateView,
+    pub hard_state: HardStateView,
     /// The value of `maybe_lost`.
     pub lost: Option<Index>,
 }
@@ -124,7 +124,11 @@ impl View {
     /// Term, vote and commit.
     #[must_use]
     pub fn hard_state(&self) -> HardState {
-        HardState { term: self.vows.hard.0, vote: self.vows.hard.1, commit: self.commit }
+        HardState {
+            term: self.hard_state.hard.0,
+            vote: self.hard_state.hard.1,
+            commit: self.commit,
+        }
     }
 
     /// Applies the expected effect of `op`.
@@ -134,10 +138,10 @@ impl View {
                 self.entries.extend(entries.iter().map(|e| (e.id, Some(e.payload.clone()))));
             }
             Op::Hard(hs) => {
-                self.vows.hard = (hs.term, hs.vote);
+                self.hard_state.hard = (hs.term, hs.vote);
                 self.commit = hs.commit;
             }
-            Op::Meta(Class::Promise, value) => self.vows.slot = Some(value.clone()),
+            Op::Meta(Class::Promise, value) => self.hard_state.slot = Some(value.clone()),
             Op::Meta(Class::Ordered, value) => self.slot = Some(value.clone()),
             Op::Truncate(from) => self.entries.retain(|(id, _)| id.index < *from),
             Op::Trim(to) => {
@@ -196,7 +200,7 @@ impl View {
             commit: hs.commit,
             slot: log.meta(ORDERED_SLOT),
             mark: log.snapshot_mark(),
-            vows: HardStateView { hard: (hs.term, hs.vote), slot: log.meta(PROMISE_SLOT) },
+            hard_state: HardStateView { hard: (hs.term, hs.vote), slot: log.meta(PROMISE_SLOT) },
             lost: log.maybe_lost(),
         })
     }
@@ -231,12 +235,12 @@ impl View {
             .collect();
         let Self { first, prev, commit, mark, lost, .. } = self;
         format!(
-            "first {first} prev {:?} [{}] commit {commit} slot {:?} mark {:?} vows {:?} lost {lost:?}",
+            "first {first} prev {:?} [{}] commit {commit} slot {:?} mark {:?} hard state {:?} lost {lost:?}",
             prev.map(|id| (id.index, id.term)),
             entries.join(" "),
             self.slot,
             mark.map(|m| m.id.index),
-            self.vows
+            self.hard_state
         )
     }
 }

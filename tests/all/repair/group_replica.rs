@@ -73,9 +73,11 @@ fn check_restored(
         let is_as_planned = match (found, group.obstacle) {
             (None, Some(Obstacle::VoteMayBeLost)) => group.fate == Fate::Corrupt,
             // The damage looked like a torn write, which the log reports.
-            (Some(found), None) if !group.rebuilt && found.lost.is_some() => found.vows == was.vows,
+            (Some(found), None) if !group.rebuilt && found.lost.is_some() => {
+                found.hard_state == was.hard_state
+            }
             (Some(found), None) => {
-                (&found.entries, &found.vows) == (&was.entries, &was.vows)
+                (&found.entries, &found.hard_state) == (&was.entries, &was.hard_state)
                     && found.lost.is_some() == (group.fate == Fate::Doubtful)
             }
             _ => false,
@@ -311,7 +313,10 @@ fn trimming_or_truncating_a_group_leaves_all_others_as_they_were() {
             assert_eq!(after, before, "{lost} {is_recorded}");
             let (mut old, new) = (old.unwrap(), new.unwrap());
             old.entries.retain(|(id, _)| kept.contains(&id.index));
-            assert_eq!((new.entries, new.vows, new.mark), (old.entries, old.vows, old.mark));
+            assert_eq!(
+                (new.entries, new.hard_state, new.mark),
+                (old.entries, old.hard_state, old.mark)
+            );
             run(&fs, from_replica(&peer).for_group(None)).unwrap();
             assert_complete(&fs, 8, 20);
         }
@@ -331,7 +336,10 @@ fn a_recovered_group_becomes_a_single_log() {
         assert!(recovered.report.groups.is_empty() && recovered.report.snapshots.len() == 1);
         let found = view(&to).unwrap();
         assert_eq!(found.entries, was.entries[..count]);
-        assert_eq!((&found.vows, found.mark, found.prev), (&was.vows, was.mark, was.prev));
+        assert_eq!(
+            (&found.hard_state, found.mark, found.prev),
+            (&was.hard_state, was.mark, was.prev)
+        );
     }
     assert_eq!(fs.digest(), digest, "the source is only read");
 }

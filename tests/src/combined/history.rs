@@ -116,8 +116,8 @@ fn compare(states: &[State], found: &Recovered, loss: Tolerance) -> Check {
             ensure!(loss > Tolerance::Nothing, "group {key:?} is corrupt");
             continue;
         };
-        let has_votes = versions.clone().any(|model| model.vows.hard == view.vows.hard)
-            && versions.any(|model| model.vows.slot == view.vows.slot);
+        let has_votes = versions.clone().any(|model| model.hard_state.hard == view.hard_state.hard)
+            && versions.any(|model| model.hard_state.slot == view.hard_state.slot);
         let has_entries = match loss {
             Tolerance::Nothing => view.shows(model) && view.refused() == 0,
             Tolerance::Entries | Tolerance::Votes => reports_its_losses(view, model),
@@ -173,7 +173,7 @@ pub(super) fn summary(view: &View) -> String {
         view.refused(),
         view.prev.map(|id| (id.index, id.term)),
         view.hard_state(),
-        [len(&view.slot), len(&view.vows.slot)],
+        [len(&view.slot), len(&view.hard_state.slot)],
         view.mark.map(|mark| mark.id.index),
         view.lost
     )

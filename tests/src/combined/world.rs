@@ -251,7 +251,7 @@ impl World {
         let found = read_log(key, self.store().log(key), loss)?;
         ensure!(
             found.shows(&model)
-                && found.vows == model.vows
+                && found.hard_state == model.hard_state
                 && (found.refused() == 0 || loss > Tolerance::Nothing),
             "group {key:?} has {} instead of {}",
             summary(&found),

@@ -57,7 +57,7 @@ pub struct RecoveredDisk<'a> {
 #[derive(Debug, Default)]
 pub struct Oracle {
     hist: Vec<State>,
-    vows: Vec<(HardStateView, u64, bool)>,
+    hard_state: Vec<(HardStateView, u64, bool)>,
     /// Sequence numbers of the batches that changed the hard state.
     hard_state_seqs: Vec<u64>,
     syncer: Option<Syncer>,
@@ -67,7 +67,7 @@ pub struct Oracle {
 impl Oracle {
     /// Restarts the record from the result of an open, which counts as acknowledged.
     pub fn rebase(&mut self, view: View, seq: u64, syncer: Syncer) {
-        self.vows = vec![(view.vows.clone(), seq, false)];
+        self.hard_state = vec![(view.hard_state.clone(), seq, false)];
         self.hist = vec![State { view, lowest: None, seq, unknown: false }];
         self.hard_state_seqs.clear();
         self.syncer = Some(syncer);
@@ -82,8 +82,8 @@ impl Oracle {
 
     /// Records a batch that is about to be written.
     pub fn wrote(&mut self, view: &View, ops: &[Op], seq: u64) {
-        if self.hist.last().is_some_and(|last| last.view.vows != view.vows) {
-            self.vows.push((view.vows.clone(), seq, false));
+        if self.hist.last().is_some_and(|last| last.view.hard_state != view.hard_state) {
+            self.hard_state.push((view.hard_state.clone(), seq, false));
             self.hard_state_seqs.push(seq);
         }
         let lowest = ops.iter().filter_map(Op::lowest).min();
@@ -93,20 +93,20 @@ impl Oracle {
     /// Records that the write failed, so its batch may or may not survive.
     pub fn failed(&mut self, seq: u64) {
         self.hist.iter_mut().filter(|s| s.seq == seq).for_each(|s| s.unknown = true);
-        self.vows.iter_mut().filter(|v| v.1 == seq).for_each(|v| v.2 = true);
+        self.hard_state.iter_mut().filter(|v| v.1 == seq).for_each(|v| v.2 = true);
     }
 
     /// Records that the write was rejected, so its batch cannot survive. Earlier failed ones can.
     pub fn refused(&mut self, seq: u64) {
         self.hist.pop();
-        self.vows
+        self.hard_state
             .pop_if(|state| state.1 == seq && self.hard_state_seqs.pop_if(|s| *s == seq).is_some());
     }
 
     /// Discards failed writes once a successor is durable: they are past the sealed length.
     pub fn settle(&mut self) {
         self.hist.retain(|state| !state.unknown);
-        self.vows.retain(|vow| !vow.2);
+        self.hard_state.retain(|saved| !saved.2);
     }
 
     /// Reads the log's durable watermark. This takes no lock, so a disk hook may call it.
@@ -171,13 +171,13 @@ impl Oracle {
     }
 
     fn check_hard_state(&self, view: &View) -> Result<(), String> {
-        let acked = self.vows.iter().rposition(|v| v.1 <= self.acked && !v.2).unwrap_or(0);
-        let legal = &self.vows[acked..];
-        if !legal.iter().any(|(vows, ..)| vows.hard == view.vows.hard) {
-            return Err(format!("the vote was forgotten: {:?}", view.vows));
+        let acked = self.hard_state.iter().rposition(|v| v.1 <= self.acked && !v.2).unwrap_or(0);
+        let legal = &self.hard_state[acked..];
+        if !legal.iter().any(|(state, ..)| state.hard == view.hard_state.hard) {
+            return Err(format!("the vote was forgotten: {:?}", view.hard_state));
         }
-        if !legal.iter().any(|(vows, ..)| vows.slot == view.vows.slot) {
-            return Err(format!("the promise slot was forgotten: {:?}", view.vows));
+        if !legal.iter().any(|(state, ..)| state.slot == view.hard_state.slot) {
+            return Err(format!("the promise slot was forgotten: {:?}", view.hard_state));
         }
         Ok(())
     }

@@ -293,7 +293,7 @@ impl World {
     }
 
     fn append_three(&mut self) -> Result<StepResult, Violation> {
-        let (at, term) = (self.view.next(), self.view.vows.hard.0.max(self.last_term()));
+        let (at, term) = (self.view.next(), self.view.hard_state.hard.0.max(self.last_term()));
         let payloads = [Bytes::new(), self.payload(300), self.payload(9)];
         let entries = (at..).zip(payloads).map(|(i, p)| Entry::new(i, term, p));
         self.write(&[Op::Entries(entries.collect())])
@@ -331,7 +331,7 @@ impl World {
     }
 
     fn next_vote(&mut self) -> HardState {
-        let term = self.view.vows.hard.0.max(self.last_term()) + 1;
+        let term = self.view.hard_state.hard.0.max(self.last_term()) + 1;
         let vote = Some(1 + self.rng.below(3) as u64);
         HardState { term, vote, commit: self.view.commit }
     }
@@ -451,11 +451,12 @@ impl World {
     }
 
     fn install(&mut self) -> Result<StepResult, Violation> {
-        let term = self.view.vows.hard.0.max(self.last_term()).max(1);
+        let term = self.view.hard_state.hard.0.max(self.last_term()).max(1);
         let id = EntryId::new(self.view.next() + 2, term);
         let Some(mark) = self.snapshot(id)? else { return Ok(StepResult::Unused) };
         let hs = HardState { term, commit: id.index, ..self.view.hard_state() };
-        let hs = if hs.term > self.view.vows.hard.0 { HardState { vote: None, ..hs } } else { hs };
+        let hs =
+            if hs.term > self.view.hard_state.hard.0 { HardState { vote: None, ..hs } } else { hs };
         self.write_and_reclaim(&[Op::Reset(id.index + 1, Some(id)), Op::Hard(hs), Op::Mark(mark)])
     }
 

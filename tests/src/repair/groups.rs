@@ -93,14 +93,14 @@ impl SampleWriter {
 
     fn append(&self, key: Key, len: usize) -> Op {
         let (next, term) =
-            self.logs.get(&key).map_or((1, 1), |(_, view)| (view.next(), view.vows.hard.0));
+            self.logs.get(&key).map_or((1, 1), |(_, view)| (view.next(), view.hard_state.hard.0));
         let payload = format!("{key:?} {next} ").repeat(len.div_ceil(8));
         Op::Entries(vec![Entry::new(next, term, payload)])
     }
 
     fn vote(&self, key: Key) -> Op {
         let (term, commit) =
-            self.logs.get(&key).map_or((0, 0), |(_, view)| (view.vows.hard.0, view.commit));
+            self.logs.get(&key).map_or((0, 0), |(_, view)| (view.hard_state.hard.0, view.commit));
         Op::Hard(HardState { term: term + 1, vote: Some(7), commit })
     }
 }
@@ -386,11 +386,11 @@ fn check_fate(
     may_lose_vote: bool,
 ) -> Result<RepairOutcome, String> {
     let brief = || format!("{} was {}", found.brief(), was.brief());
-    if found.vows != was.vows && !may_lose_vote {
+    if found.hard_state != was.hard_state && !may_lose_vote {
         return Err(format!(
             "the hard state differs: {:?} {:?}: {}",
-            found.vows,
-            was.vows,
+            found.hard_state,
+            was.hard_state,
             brief()
         ));
     }

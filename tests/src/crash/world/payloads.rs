@@ -16,7 +16,7 @@ impl World {
     }
 
     pub(super) fn entry_of(&self, payload: Bytes) -> Op {
-        let term = self.view.vows.hard.0.max(self.last_term());
+        let term = self.view.hard_state.hard.0.max(self.last_term());
         Op::Entries(vec![Entry::new(self.view.next(), term, payload)])
     }
 
