@@ -308,7 +308,7 @@ impl Groups {
         let wal = self.engine.wal();
         wal.mark_damaged();
         let synced = wal.sync_with_marker();
-        wal.delete_snapshots();
+        wal.delete_obsolete();
         wal.shut_down();
         synced
     }

@@ -343,12 +343,16 @@ impl Log {
         self.put(&batch.ops)
     }
 
-    /// Like [`Log::write`], but does not wait for a sync or a rotation, unless
-    /// [`Options::background`] is off.
+    /// Like [`Log::write`], but does not wait while any thread syncs, renames, deletes or
+    /// preallocates a file, unless [`Options::background`] is off.
+    ///
+    /// It can still block in the `write` call of its own batch or another thread's. It also waits
+    /// for attempts to allocate space if the disk is full, or if the groups' metadata has outgrown
+    /// the space that is reserved for a full disk.
     ///
     /// # Errors
-    /// As [`Log::write`]. After `WouldBlock`, nothing was written; the background worker is making
-    /// room, so retry later.
+    /// As [`Log::write`]. After `WouldBlock`, nothing was written; another thread is making room or
+    /// maintaining the files, so retry later.
     pub fn try_write(&mut self, batch: &Batch) -> Result<Ticket> {
         if batch.is_empty() {
             return Ok(self.written());
@@ -415,7 +419,7 @@ impl Log {
     /// `Io`, `Full`.
     #[doc(hidden)]
     pub fn marker_now(&mut self) -> Result<bool> {
-        self.wal().writer().write_marker()
+        self.wal().write_marker()
     }
 
     /// Rotates to a new segment now. For tests.
@@ -439,7 +443,7 @@ impl Log {
         engine.wal().mark_damaged();
         engine.wal().sync_with_marker()?;
         if Arc::strong_count(&engine) == 1 {
-            engine.wal().delete_snapshots();
+            engine.wal().delete_obsolete();
         }
         Ok(())
     }

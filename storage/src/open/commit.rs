@@ -79,7 +79,7 @@ pub(super) fn commit(
     report.read_only = result.map(|e| e.to_string());
     if report.read_only.is_none() {
         committer.remove_leftovers();
-        wal.delete_snapshots();
+        wal.delete_obsolete();
         // Without space for the ballast the log still opens, and restocks it later.
         let _ = wal.writer().restock();
     }

@@ -82,7 +82,17 @@ pub(crate) enum Room {
     AfterSync,
     /// After the running reclamation pass.
     AfterReclaim,
+    /// After more of the active segment is preallocated.
+    AfterExtension(Extension),
     InSuccessor,
+}
+
+/// Space that a write needs in the active segment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Extension {
+    end: u64,
+    /// How much to zero-fill at a time, or `None` if the space only has to be allocated.
+    zero_step: Option<u64>,
 }
 
 /// How the active segment's file is extended when a write reaches its end.
@@ -197,23 +207,42 @@ impl Stream {
         ahead(self.offsets.end().saturating_sub(self.active().header.initial_synced_len))
     }
 
-    /// Whether a write fits in the active segment and leaves `keep_free` bytes after it. Prepares
-    /// that much space.
+    /// Like [`Self::check_room`], but extends the segment if the write needs that.
     ///
     /// # Errors
     /// `Full` or `Io`; nothing was written.
-    #[inline(always)]
     pub(crate) fn room(&mut self, len: WriteLen, keep_free: u64) -> Result<Room> {
+        match self.check_room(len, keep_free) {
+            Room::AfterExtension(Extension { end, zero_step }) => {
+                self.extend(end, zero_step).map(|()| Room::Here)
+            }
+            room => Ok(room),
+        }
+    }
+
+    /// Extends the segment if that needs no I/O, because its file is allocated and either needs no
+    /// zero-filling or `may_skip_zeros`. The caller ensures that no other thread is extending it.
+    pub(crate) fn extend_without_io(&self, extension: Extension, may_skip_zeros: bool) -> bool {
+        let Extension { end, zero_step } = extension;
+        let len = end.next_multiple_of(PAGE).max(self.options.segment_size);
+        (may_skip_zeros || zero_step.is_none())
+            && self.active().disk_len() >= len
+            && self.extend(end, None).is_ok()
+    }
+
+    /// Whether a write fits in the active segment and leaves `keep_free` bytes after it.
+    #[inline(always)]
+    pub(crate) fn check_room(&mut self, len: WriteLen, keep_free: u64) -> Room {
         let WriteLen { batch, marker } = len;
         if self.halt.is_some() {
-            return Ok(Room::InSuccessor);
+            return Room::InSuccessor;
         }
         // A rewritten entry may predate the current options, and a marker may name many groups.
         let longest =
             marker.map_or(0, |len| len as u64 + self.offsets.block() + PAGE).max(batch as u64);
         if longest > self.active().header.batch_max {
             self.batch_max_min = self.batch_max_min.max(longest);
-            return Ok(Room::InSuccessor);
+            return Room::InSuccessor;
         }
         let at = self.offsets.end();
         let end = at + batch as u64;
@@ -221,19 +250,17 @@ impl Stream {
         let end = self.written_to(marker.map_or(end, marked));
         let unsynced = self.offsets.unsynced();
         if unsynced > 0 && unsynced + (end - at) > self.options.write_window {
-            return Ok(Room::AfterSync);
+            return Room::AfterSync;
         }
         let needed = end + keep_free;
         if needed > self.active().preallocated_len() {
             if needed > self.options.segment_size && self.has_writes() {
-                return Ok(Room::InSuccessor);
+                return Room::InSuccessor;
             }
-            self.extend(
-                needed,
-                (!self.would_have_large_syncs(end - at)).then(|| self.zero_fill_len()),
-            )?;
+            let zero_step = (!self.would_have_large_syncs(end - at)).then(|| self.zero_fill_len());
+            return Room::AfterExtension(Extension { end: needed, zero_step });
         }
-        Ok(Room::Here)
+        Room::Here
     }
 
     /// Whether anything was written to the active segment after it was created.
@@ -450,9 +477,9 @@ impl Stream {
         (self.halt, self.syncing) = (None, false);
     }
 
-    /// Removes and returns the segments before position `oldest` in the chain.
-    pub(crate) fn drop_before(&mut self, oldest: usize) -> Vec<Arc<Segment>> {
-        self.chain.drain(..oldest).collect()
+    /// Removes and returns the oldest segment, which must be sealed.
+    pub(crate) fn pop_oldest(&mut self) -> Arc<Segment> {
+        self.chain.remove(0)
     }
 
     /// Removes a segment that its successor has replaced.

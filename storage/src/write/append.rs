@@ -44,8 +44,8 @@ pub(crate) fn group_ops<'a>(log: &PublishedLog, ops: &'a [Op<'a>]) -> GroupOps<'
 }
 
 impl Wal {
-    /// Writes a batch to one group and returns its sequence number. `wait` allows blocking on a
-    /// sync or a rotation.
+    /// Writes a batch to one group and returns its sequence number. Unless `wait` is set, this
+    /// returns `WouldBlock` instead of waiting for a sync, a rotation or preallocation.
     pub(crate) fn write(&self, log: &Arc<PublishedLog>, ops: &[Op<'_>], wait: bool) -> Result<u64> {
         let write = BatchWrite { logs: slice::from_ref(log), parts: &[group_ops(log, ops)] };
         self.write_groups(write, wait)
@@ -141,24 +141,22 @@ impl Wal {
         wait: bool,
         mut request: impl FnMut(&mut Writer) -> Result<Option<SpaceRequest>>,
     ) -> Result<Option<MutexGuard<'_, Writer>>> {
-        // Without a background worker, the write that needs the space reclaims it.
-        let mut may_reclaim = !self.options.background;
+        let mut may_reclaim = true;
         loop {
-            let mut writer = self.writer();
+            let mut writer = if wait { self.writer() } else { self.try_writer()? };
             writer.stream.check_poison()?;
             let Some(request) = request(&mut writer)? else { return Ok(None) };
             let Writer { space, stream, .. } = &mut *writer;
-            let room = match space.admit(stream, request) {
+            let room = match space.admit(stream, request, wait) {
                 Ok(Room::Here) => return Ok(Some(writer)),
                 room => room,
             };
-            match self.make_room(writer, room, request.class, wait) {
-                Err(Error::Full { .. }) if request.class == SpaceClass::Entries && may_reclaim => {
+            match self.make_room(writer, room, request, wait) {
+                Err(full @ Error::Full { .. })
+                    if request.class == SpaceClass::Entries && may_reclaim =>
+                {
                     may_reclaim = false;
-                    let is_exhausted = self.writer().space.is_exhausted();
-                    if !is_exhausted && let Err(e) = self.reclaimer().reclaim(Instant::now()) {
-                        tracing::debug!(error = %e, "failed to reclaim space for a write");
-                    }
+                    self.reclaim_for_write(full, wait)?;
                 }
                 result => result?,
             }
@@ -171,35 +169,63 @@ impl Wal {
         &self,
         mut writer: MutexGuard<'_, Writer>,
         room: Result<Room>,
-        class: SpaceClass,
+        request: SpaceRequest,
         wait: bool,
     ) -> Result<()> {
         let (room, active) = (room?, writer.stream.active().id());
         if !wait {
             self.worker_wake.now();
-            return Err(writer.tasks.request_room(room, active, class));
+            return Err(writer.tasks.request_room(room, active, request));
         }
         drop(writer);
         match room {
             Room::Here => {}
             Room::AfterSync => self.sync()?,
             Room::AfterReclaim => drop(self.reclaimer()),
-            Room::InSuccessor => self.rotator().rotate_if_active(active, class)?,
+            Room::AfterExtension(_) => {
+                self.with_space(|space, stream| space.extend_for(stream, request))?
+            }
+            Room::InSuccessor => self.rotator().rotate_if_active(active, request.class)?,
         }
         Ok(())
     }
 
-    /// Runs the sync or rotation that [`Self::make_room`] has left to the worker.
+    /// Frees space for a write that failed with the error `full`. Returns `Ok` if the write should
+    /// be retried.
+    #[cold]
+    fn reclaim_for_write(&self, full: Error, wait: bool) -> Result<()> {
+        if !self.options.background {
+            let is_exhausted = self.writer().space.is_exhausted();
+            if !is_exhausted && let Err(e) = self.reclaimer().reclaim(Instant::now()) {
+                tracing::debug!(error = %e, "failed to reclaim space for a write");
+            }
+            return Ok(());
+        }
+        // The worker's pace of deletion must not make a write fail.
+        match self.has_deletable_segment() {
+            false => return Err(full),
+            true if wait => self.delete_segments(|_| true),
+            true => return Err(Error::WouldBlock),
+        }
+        Ok(())
+    }
+
+    /// Runs what [`Self::make_room`] has left to the worker.
     pub(super) fn make_requested_room(&self) -> Result<()> {
         let requests = self.writer().tasks.take_requests();
         if requests.sync {
             self.sync()?;
         }
-        for (segment, class) in requests.rotations {
-            let result = self.rotator().rotate_if_active(segment, class);
+        let record = |class, result: Result<()>| {
             if let Err(e) = result {
                 self.writer().tasks.record_failure(class, e);
             }
+        };
+        for (segment, class) in requests.rotations {
+            record(class, self.rotator().rotate_if_active(segment, class));
+        }
+        for (class, request) in requests.extensions {
+            record(class, self.with_space(|space, stream| space.extend_for(stream, request)));
         }
         Ok(())
     }

@@ -1,9 +1,13 @@
 //! Deletes the segments, index files and snapshots that `group::retention` has declared obsolete.
 //!
+//! Obsolete segments stay in the chain until they are deleted. A large file takes long to unlink,
+//! so the background worker does that without the writer lock.
+//!
 //! A deletion that fails, or that a hold or a backup defers, is retried later.
 
 use std::{
     io::ErrorKind,
+    ops::DerefMut,
     sync::{Arc, Mutex},
 };
 
@@ -26,8 +30,8 @@ pub(super) struct Deleter {
     fs: Arc<dyn Fs>,
     read_shared: Arc<ReadShared>,
     indexes: Arc<IndexWriter>,
-    /// Segments that have left the chain and whose files still exist, oldest first.
-    queue: Mutex<Vec<Arc<Segment>>>,
+    /// Segments that have left the chain but could not be deleted. Locked during each deletion.
+    failed: Mutex<Vec<Arc<Segment>>>,
     /// Files are not deleted while a clone of this exists.
     holds: Arc<()>,
 }
@@ -39,11 +43,12 @@ impl Deleter {
         indexes: &Arc<IndexWriter>,
     ) -> Self {
         let (fs, read_shared, indexes) = (fs.clone(), read_shared.clone(), indexes.clone());
-        Self { fs, read_shared, indexes, queue: Mutex::default(), holds: Arc::default() }
+        Self { fs, read_shared, indexes, failed: Mutex::default(), holds: Arc::default() }
     }
 
-    /// Defers all deletions until the result is dropped.
+    /// Waits for a running deletion, and defers all others until the result is dropped.
     pub(super) fn hold(&self) -> Arc<()> {
+        let _deleting = lock(&self.failed);
         Arc::clone(&self.holds)
     }
 
@@ -52,52 +57,61 @@ impl Deleter {
     }
 
     /// Whether obsolete files must stay for now. A full disk overrides a backup, but not a hold.
-    fn is_deferred(&self, writer: &Writer) -> bool {
-        self.is_held() || !writer.space.is_full() && self.fs.is_pinned()
+    pub(super) fn is_deferred(&self, is_full: bool) -> bool {
+        self.is_held() || !is_full && self.fs.is_pinned()
     }
 
-    /// Adds a segment that is no longer in the chain to the next deletion.
-    pub(super) fn enqueue(&self, segment: Arc<Segment>) {
-        lock(&self.queue).push(segment);
+    /// Takes a segment that has left the chain and that the caller failed to delete.
+    pub(super) fn retry_later(&self, segment: Arc<Segment>) {
+        lock(&self.failed).push(segment);
     }
 
-    /// Removes the obsolete segments from the chain, and deletes or recycles their files.
-    pub(super) fn delete_segments(&self, writer: &mut Writer) {
-        let oldest = writer.retention.oldest();
-        let count = writer.stream.chain().partition_point(|segment| segment.id() < oldest);
-        if count == 0 && lock(&self.queue).is_empty() || self.is_deferred(writer) {
-            return;
+    pub(super) fn retry_failed(&self, is_full: bool) {
+        let mut failed = lock(&self.failed);
+        if !failed.is_empty() && !self.is_deferred(is_full) {
+            failed.retain(|segment| self.unlink(segment, false).is_err());
         }
+    }
+
+    /// Deletes all obsolete segments under the writer lock.
+    pub(super) fn delete_all(&self, writer: &mut Writer) {
         let _io = self.read_shared.pending_io.begin(IoSlot::Writer);
-        // Space is freed only when a file is closed, so drop the versions that refer to the files.
-        self.indexes.discard_before(oldest);
-        if count > 0 {
-            self.read_shared.recent().release_before(oldest);
-        }
-        if !writer.tasks.has_rotations() {
-            drop(self.read_shared.recent().take_versions());
-        }
-        let mut segments = std::mem::take(&mut *lock(&self.queue));
-        let retried = segments.len();
-        segments.extend(writer.stream.drop_before(count));
-        for (at, segment) in segments.into_iter().enumerate() {
-            if let Err(e) = self.delete_segment(writer, &segment) {
-                if at >= retried {
-                    tracing::warn!(error = %e, "failed to delete an obsolete segment; retrying later");
-                }
-                self.enqueue(segment);
-            }
-        }
+        self.retry_failed(writer.space.is_full());
+        while self.delete_next(&mut *writer).is_some() {}
     }
 
-    fn delete_segment(&self, writer: &mut Writer, segment: &Arc<Segment>) -> Result<()> {
+    /// Removes the oldest segment from the chain if it is obsolete, and recycles or deletes its
+    /// file. Drops `writer` before it unlinks the segment. Returns the segment's length.
+    pub(super) fn delete_next(&self, mut writer: impl DerefMut<Target = Writer>) -> Option<u64> {
+        let mut failed = lock(&self.failed);
+        if !has_obsolete(&writer) || self.is_deferred(writer.space.is_full()) {
+            return None;
+        }
+        let Writer { space, stream, retention, tasks, .. } = &mut *writer;
+        // Space is freed only when a file is closed, so drop the versions that refer to the file.
+        self.indexes.discard_before(retention.oldest());
+        self.read_shared.recent().release_before(retention.oldest());
+        let versions = (!tasks.has_rotations()).then(|| self.read_shared.recent().take_versions());
+        let segment = stream.pop_oldest();
+        let is_recycled = !space.is_full()
+            && segment.mark_unlinked().is_ok()
+            && space.file_pool().recycle(&segment, stream.active().id());
+        drop(writer);
+        drop(versions);
+        let len = segment.disk_len();
+        if let Err(e) = self.unlink(&segment, is_recycled) {
+            tracing::warn!(error = %e, "failed to delete an obsolete segment; retrying later");
+            failed.push(segment);
+        }
+        Some(len)
+    }
+
+    /// Unlinks a segment's index file, and the segment itself unless it was moved for recycling.
+    fn unlink(&self, segment: &Segment, is_recycled: bool) -> Result<()> {
         match segment.mark_unlinked() {
             Err(e) if !e.is_not_found() => return Err(e),
             _ => {}
         }
-        let Writer { space, stream, .. } = writer;
-        let is_recycled =
-            !space.is_full() && space.file_pool().recycle(segment, stream.active().id());
         // DURABILITY: no directory sync: if the name reappears, the next open finds that the chain
         // does not include it and deletes it again.
         if !is_recycled
@@ -112,11 +126,16 @@ impl Deleter {
 
     /// Takes the snapshots that may be deleted now.
     pub(super) fn take_snapshots(&self, writer: &mut Writer) -> ObsoleteSnapshots {
-        if !writer.retention.has_obsolete_snapshots() || self.is_deferred(writer) {
+        if !writer.retention.has_obsolete_snapshots() || self.is_deferred(writer.space.is_full()) {
             return ObsoleteSnapshots::new();
         }
         writer.retention.take_snapshots()
     }
+}
+
+/// Whether the chain starts with an obsolete segment.
+pub(super) fn has_obsolete(writer: &Writer) -> bool {
+    writer.stream.chain()[0].id() < writer.retention.oldest()
 }
 
 /// Deletes obsolete snapshots. Returns the deletions to retry.

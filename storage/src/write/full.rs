@@ -44,6 +44,8 @@ pub(crate) struct SpaceReserve {
     state_len: u64,
     /// Set from a failed allocation until entries can be written again.
     full: Option<DiskFull>,
+    /// The background worker is zero-filling the active segment, so extending it would wait.
+    is_filling: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -59,7 +61,7 @@ struct DiskFull {
 }
 
 /// The length of a write and what it needs the space for.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 pub(super) struct SpaceRequest {
     pub(super) len: WriteLen,
     pub(super) class: SpaceClass,
@@ -82,6 +84,7 @@ impl SpaceReserve {
             file_pool: FilePool::new(fs, options),
             state_len: 0,
             full: None,
+            is_filling: false,
         }
     }
 
@@ -108,20 +111,52 @@ impl SpaceReserve {
 
     // ---- admission
 
-    /// Decides whether a write fits in the active segment, or what has to happen first.
+    /// Decides whether a write fits in the active segment, or what has to happen first. This does
+    /// no I/O unless the disk is full. A caller that cannot `wait` may get space without zeros.
     ///
     /// # Errors
     /// `Full` or `Io`; nothing was written.
     #[inline(always)]
-    pub(super) fn admit(&mut self, stream: &mut Stream, request: SpaceRequest) -> Result<Room> {
-        if self.full.is_none() {
-            let has_entries = request.class >= SpaceClass::Rewrite;
-            match stream.room(request.len, if has_entries { self.options.reserve() } else { 0 }) {
-                Err(Error::Full { .. }) => {}
-                room => return room,
+    pub(super) fn admit(
+        &mut self,
+        stream: &mut Stream,
+        request: SpaceRequest,
+        wait: bool,
+    ) -> Result<Room> {
+        if self.full.is_some() {
+            return self.admit_on_full_disk(stream, request);
+        }
+        Ok(match stream.check_room(request.len, self.keep_free(request.class)) {
+            Room::AfterExtension(extension)
+                if !self.is_filling && stream.extend_without_io(extension, !wait) =>
+            {
+                Room::Here
+            }
+            room => room,
+        })
+    }
+
+    /// Extends the active segment for a write, or enters the full-disk state.
+    ///
+    /// # Errors
+    /// `Io`.
+    pub(super) fn extend_for(&mut self, stream: &mut Stream, request: SpaceRequest) -> Result<()> {
+        if !self.is_full() {
+            match stream.room(request.len, self.keep_free(request.class)) {
+                Err(Error::Full { .. }) => _ = self.set_full(stream),
+                room => _ = room?,
             }
         }
-        self.admit_on_full_disk(stream, request)
+        Ok(())
+    }
+
+    pub(super) const fn set_filling(&mut self, is_filling: bool) {
+        self.is_filling = is_filling;
+    }
+
+    /// The bytes at the end of a segment that a write of this class may not use.
+    fn keep_free(&self, class: SpaceClass) -> u64 {
+        if class >= SpaceClass::Rewrite { self.options.reserve() } else { 0 }
     }
 
     #[cold]
@@ -374,6 +409,11 @@ impl SpaceReserve {
         }
         self.resume_if_room(stream);
         Ok(())
+    }
+
+    /// Whether [`Self::top_up_pool`] has anything to do.
+    pub(super) fn is_pool_short(&self, stream: &Stream) -> bool {
+        !self.is_full() && self.ballast.pool_len() < self.pool_target(stream)
     }
 
     /// Grows the rewrite pool along with the data in the active segment.

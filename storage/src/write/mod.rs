@@ -23,9 +23,12 @@
 //!
 //! A single log is a store with one group. [`Format`] describes what differs on disk.
 //!
-//! INVARIANT (lock order): `rewriter`, `sync_lock`, `writer`, then one of the batch cache, a
-//! published log, or the queue of the deleter or index writer. Batches are synced outside the
-//! writer lock, except during a rotation. A sync's coverage is captured before it starts.
+//! INVARIANT (lock order): `rewriter`, `sync_lock`, `slow_io`, `writer`, the deleter, then one of
+//! the batch cache, a published log or the index writer. Batches are synced outside the writer
+//! lock, except during a rotation. A sync's coverage is captured before it starts.
+//! INVARIANT: a thread that syncs, renames, deletes or preallocates under the writer lock holds it
+//! as a [`SlowWriter`], so that `try_write` does not wait for it. The exceptions are admission on a
+//! full disk, and growing the standby files for a larger State.
 //! INVARIANT: after a failed write or sync, the active segment is never written again. The log
 //! continues in a successor with a copy of all data not proven durable, or it is poisoned.
 
@@ -42,11 +45,16 @@ pub(crate) mod scrub;
 pub(crate) mod successor;
 mod sync;
 mod tasks;
+#[cfg(test)]
+mod tests;
 mod usage;
 pub(crate) mod wake;
 pub(crate) mod worker;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::{
+    ops::{Deref, DerefMut},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard, TryLockError},
+};
 
 use self::{
     delete::Deleter,
@@ -65,7 +73,7 @@ use self::{
 use crate::{
     batch::{Format, groups::state_bytes_of, state::LogState},
     entry::LogId,
-    error::Result,
+    error::{Error, Result},
     fs::Fs,
     group::{GroupList, Version, retention::Retention},
     layout::SegmentId,
@@ -89,6 +97,8 @@ pub(crate) struct Wal {
     /// Locked while a thread rewrites entries or deletes files to reclaim space.
     rewriter: Mutex<Rewriter>,
     sync_lock: Mutex<()>,
+    /// Held exclusively by a [`SlowWriter`], and shared by `try_write` until it has `writer`.
+    slow_io: RwLock<()>,
     writer: Mutex<Writer>,
     /// The caches and other read state that all groups share.
     pub(crate) read_shared: Arc<ReadShared>,
@@ -111,6 +121,12 @@ pub(crate) struct Writer {
     tasks: PendingTasks,
     /// The segment with the application's last batch, or the newest one that the open found.
     last_written: SegmentId,
+}
+
+/// The writer lock, held for I/O that may be slow. `try_write` returns `WouldBlock` meanwhile.
+struct SlowWriter<'a> {
+    writer: MutexGuard<'a, Writer>,
+    _slow_io: RwLockWriteGuard<'a, ()>,
 }
 
 /// The contents of a directory that was created or recovered.
@@ -163,6 +179,7 @@ impl Wal {
             log_id,
             rewriter: Mutex::default(),
             sync_lock: Mutex::new(()),
+            slow_io: RwLock::new(()),
             writer: Mutex::new(Writer { stream, groups, retention, space, tasks, last_written }),
             read_shared,
             group0,
@@ -181,9 +198,28 @@ impl Wal {
         lock(&self.writer)
     }
 
+    fn slow_writer(&self) -> SlowWriter<'_> {
+        let slow_io = self.slow_io.write().unwrap_or_else(PoisonError::into_inner);
+        SlowWriter { writer: self.writer(), _slow_io: slow_io }
+    }
+
+    /// Takes the writer lock, or fails with `WouldBlock` if a [`SlowWriter`] has or awaits it.
+    fn try_writer(&self) -> Result<MutexGuard<'_, Writer>> {
+        match self.slow_io.try_read() {
+            Err(TryLockError::WouldBlock) => Err(Error::WouldBlock),
+            _no_slow_io => Ok(self.writer()),
+        }
+    }
+
+    /// Runs a call that may allocate or free disk space.
+    fn with_space<T>(&self, call: impl FnOnce(&mut SpaceReserve, &mut Stream) -> T) -> T {
+        let Writer { space, stream, .. } = &mut *self.slow_writer();
+        call(space, stream)
+    }
+
     /// Waits for a running sync or rotation, and takes the locks for a rotation.
     pub(crate) fn rotator(&self) -> Rotator<'_> {
-        Rotator::new(self, self.sync_lock(), self.writer())
+        Rotator::new(self, self.sync_lock())
     }
 
     /// Waits for a running reclamation, and takes the lock for another one.
@@ -214,26 +250,53 @@ impl Wal {
 
     /// Defers the deletion of segments and snapshots until the result is dropped.
     pub(crate) fn hold(&self) -> Arc<()> {
-        // Segments are deleted under the writer lock, and the newest snapshot is never deleted.
-        let _writer = self.writer();
+        // A rotation may be replacing a segment. The newest snapshot is never deleted.
+        let _writer = self.slow_writer();
         self.deleter.hold()
     }
 
-    /// Deletes obsolete segments, and obsolete snapshots unless the background worker does that.
-    fn delete_obsolete(&self, writer: &mut Writer) {
-        self.deleter.delete_segments(writer);
-        if !self.options.background {
-            let obsolete = self.deleter.take_snapshots(writer);
-            writer.retention.retry_snapshots(delete::unlink_snapshots(
-                &self.snapshots,
-                &self.options,
-                obsolete,
-            ));
+    /// Has the background worker delete the files that have become obsolete, or deletes them if
+    /// there is no worker.
+    fn schedule_deletion(&self, writer: &mut Writer) {
+        if self.options.background {
+            return self.worker_wake.now();
+        }
+        self.deleter.delete_all(writer);
+        let obsolete = self.deleter.take_snapshots(writer);
+        let failed = delete::unlink_snapshots(&self.snapshots, &self.options, obsolete);
+        writer.retention.retry_snapshots(failed);
+    }
+
+    fn has_deletable_segment(&self) -> bool {
+        let has_obsolete = delete::has_obsolete(&self.writer());
+        has_obsolete && !self.deleter.is_deferred(self.is_full())
+    }
+
+    /// Deletes obsolete segments without holding the writer lock. `continues` is called with 0, and
+    /// then with the length of each deleted segment, until it returns false.
+    fn delete_segments(&self, mut continues: impl FnMut(u64) -> bool) {
+        self.deleter.retry_failed(self.is_full());
+        let mut len = 0;
+        while continues(len)
+            && self.has_deletable_segment()
+            && let Some(deleted) = self.deleter.delete_next(self.slow_writer())
+        {
+            len = deleted;
         }
     }
 
+    fn is_full(&self) -> bool {
+        self.writer().space.is_full()
+    }
+
+    /// Deletes all obsolete segments and snapshots now.
+    pub(crate) fn delete_obsolete(&self) {
+        self.delete_segments(|_| true);
+        self.delete_snapshots();
+    }
+
     /// Deletes obsolete snapshots without holding the writer lock.
-    pub(crate) fn delete_snapshots(&self) {
+    fn delete_snapshots(&self) {
         let obsolete = self.deleter.take_snapshots(&mut self.writer());
         let failed = delete::unlink_snapshots(&self.snapshots, &self.options, obsolete);
         self.writer().retention.retry_snapshots(failed);
@@ -253,7 +316,9 @@ impl Wal {
             let writer = self.writer();
             from = writer.groups.advance(number, STEP, writer.stream.active());
         }
-        drop(self.read_shared.recent().take_versions());
+        // Dropping these may close a deleted file, which is slow, so release the cache first.
+        let versions = self.read_shared.recent().take_versions();
+        drop(versions);
         self.indexes.enqueue_sealed(rotations);
     }
 
@@ -293,6 +358,20 @@ impl Writer {
     fn record_garbage(&mut self) {
         let oldest_live = || self.groups.oldest_live(self.stream.active().id());
         self.retention.record_garbage(self.stream.offsets().seq(), self.format(), oldest_live);
+    }
+}
+
+impl Deref for SlowWriter<'_> {
+    type Target = Writer;
+
+    fn deref(&self) -> &Writer {
+        &self.writer
+    }
+}
+
+impl DerefMut for SlowWriter<'_> {
+    fn deref_mut(&mut self) -> &mut Writer {
+        &mut self.writer
     }
 }
 

@@ -156,16 +156,18 @@ fn next_file_due(wal: &Wal, idle: bool) -> Option<u64> {
 /// Zero-fills the active segment ahead of the writer.
 fn fill_ahead(wal: &Wal) -> Result<()> {
     loop {
-        let (segment, offset, ahead) = {
-            let stream = &wal.writer().stream;
-            (Arc::clone(stream.active()), stream.offsets().end(), stream.zero_fill_len())
-        };
+        let mut writer = wal.writer();
+        let (segment, ahead) = (Arc::clone(writer.stream.active()), writer.stream.zero_fill_len());
         let (size, from) = (wal.options.segment_size, segment.preallocated_len());
-        if from >= size.min(offset + ahead) || wal.worker_wake.is_stopped() {
+        if from >= size.min(writer.stream.offsets().end() + ahead) || wal.worker_wake.is_stopped() {
             return Ok(());
         }
+        writer.space.set_filling(true);
+        drop(writer);
         // Steps grow with the segment, so that fewer syncs have to flush zeros.
-        segment.fill_step(size, (ahead / 4).max(FILL_STEP))?;
+        let filled = segment.fill_step(size, (ahead / 4).max(FILL_STEP));
+        wal.writer().space.set_filling(false);
+        filled?;
         // DURABILITY: only a hint that shortens the next sync of batches.
         segment.file.write_back(from, segment.preallocated_len() - from);
     }

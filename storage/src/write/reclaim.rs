@@ -17,7 +17,6 @@ use crate::{
     fs::SyncPoint,
     group::SpaceClass,
     layout::SegmentId,
-    stream::Stream,
     write::{
         Wal, Writer,
         full::SpaceReserve,
@@ -31,6 +30,11 @@ const SCAN_INTERVAL: Duration = Duration::from_millis(200);
 const SCAN_PER_GROUP: Duration = Duration::from_micros(50);
 /// Bytes per second that the worker rewrites while the application is idle.
 const IDLE_RATE: u64 = 1 << 20;
+/// Bytes per second that the worker deletes, in addition to twice what the application writes. A
+/// sync waits for the file system to free the blocks of all files that were unlinked before it.
+const DELETION_RATE: u64 = 256 << 20;
+/// The worker stops deleting when it is this far ahead of that rate.
+const DELETION_BURST: u64 = 16 << 20;
 
 /// The writer's position, in bytes over all segments, at a point in time.
 #[derive(Clone, Copy, Debug)]
@@ -49,6 +53,8 @@ pub(super) struct Pacer {
     budget: i64,
     /// The segment that is being rewritten.
     source: Option<SegmentId>,
+    /// Bytes by which deletion is ahead of its rate.
+    deletion_debt: u64,
 }
 
 impl Pacer {
@@ -56,8 +62,11 @@ impl Pacer {
     fn advance(&mut self, now: WriterPosition, segment_size: u64, interval: Duration) -> bool {
         let written = |since: WriterPosition| now.position.saturating_sub(since.position);
         if let Some(last) = self.last_round.replace(now) {
-            let idle_ms = u64::try_from((now.at - last.at).as_millis()).unwrap_or(u64::MAX);
-            let earned = written(last).max(idle_ms.saturating_mul(IDLE_RATE) / 1000);
+            let elapsed_ms = u64::try_from((now.at - last.at).as_millis()).unwrap_or(u64::MAX);
+            let repaid = (elapsed_ms.saturating_mul(DELETION_RATE) / 1000)
+                .saturating_add(written(last).saturating_mul(2));
+            self.deletion_debt = self.deletion_debt.saturating_sub(repaid);
+            let earned = written(last).max(elapsed_ms.saturating_mul(IDLE_RATE) / 1000);
             self.budget =
                 self.budget.saturating_add_unsigned(earned).min(segment_size.cast_signed());
         }
@@ -91,9 +100,9 @@ impl<'a> Reclaimer<'a> {
         let len: u64 = self.wal.sealed_segments().iter().map(|segment| segment.disk_len()).sum();
         let budget = if self.wal.options.background { 0 } else { len.cast_signed() };
         let rewritten = self.rewrite(&mut Pacer { budget, ..Pacer::default() }, now);
-        let proven = self.prove_releases(!self.is_full() && self.rotation_frees(1));
-        self.wal.delete_snapshots();
-        if self.is_full() {
+        let proven = self.prove_releases(!self.wal.is_full() && self.rotation_frees(1));
+        self.wal.delete_obsolete();
+        if self.wal.is_full() {
             self.run_full_disk_pass(now)?;
         }
         match rewritten {
@@ -110,9 +119,8 @@ impl<'a> Reclaimer<'a> {
     /// One round of the background worker's reclamation.
     pub(super) fn reclaim_paced(mut self, pacer: &mut Pacer, now: Instant) -> Result<()> {
         let size = self.wal.options.segment_size;
-        let mut writer = self.wal.writer();
-        self.wal.deleter.delete_segments(&mut writer);
-        let Writer { stream, groups, retention, space, .. } = &mut *writer;
+        let writer = self.wal.writer();
+        let Writer { stream, groups, retention, space, .. } = &*writer;
         let end = stream.offsets().end();
         let position = stream.active().id().wrapping_mul(size).wrapping_add(end);
         let interval = SCAN_INTERVAL + SCAN_PER_GROUP * groups.count();
@@ -123,16 +131,22 @@ impl<'a> Reclaimer<'a> {
             || checks_snapshots && retention.has_unproven_snapshots();
         let needs_pass = space.is_full() && is_scan_due && !space.is_exhausted();
         let may_rewrite = !space.is_full() && stream.chain().len() > 1;
-        if is_scan_due {
-            space.top_up_pool(stream);
-        }
+        let needs_top_up = is_scan_due && space.is_pool_short(stream);
         drop(writer);
 
+        if needs_top_up {
+            self.wal.with_space(|space, stream| space.top_up_pool(stream));
+        }
         let mut result = if needs_proof { self.prove_releases(false) } else { Ok(()) };
         if checks_snapshots {
             pacer.last_snapshot_check = Some(now);
             self.wal.delete_snapshots();
         }
+        self.wal.delete_segments(|len| {
+            pacer.deletion_debt += len;
+            (pacer.deletion_debt < DELETION_BURST || self.wal.is_full())
+                && !self.wal.worker_wake.is_stopped()
+        });
         if needs_pass {
             result = result.and(self.run_full_disk_pass(now));
         } else if may_rewrite && (is_scan_due || pacer.source.is_some()) {
@@ -143,10 +157,6 @@ impl<'a> Reclaimer<'a> {
             }
         }
         result
-    }
-
-    fn is_full(&self) -> bool {
-        self.wal.writer().space.is_full()
     }
 
     /// Whether the State of a new segment would make at least `count` segments obsolete.
@@ -166,12 +176,11 @@ impl<'a> Reclaimer<'a> {
         if matches!(omitted, Some(SyncPoint::Trim | SyncPoint::TrimMarker)) {
             writer.retention.prove(u64::MAX);
         }
-        self.wal.deleter.delete_segments(&mut writer);
         let unproven = writer.retention.unproven();
         let needs_marker = unproven.is_some_and(|seq| seq > writer.stream.offsets().marker_seq());
-        // If no marker fits, the State of a new segment serves as the proof.
-        let rotates = rotates || needs_marker && !writer.write_marker()?;
         drop(writer);
+        // If no marker fits, the State of a new segment serves as the proof.
+        let rotates = rotates || needs_marker && !self.wal.write_marker()?;
         match (rotates, unproven) {
             (true, _) => self.wal.rotator().rotate(SpaceClass::Reclaim),
             // DURABILITY: the marker, before the files are deleted.
@@ -182,7 +191,7 @@ impl<'a> Reclaimer<'a> {
 
     /// Rewrites the segments that are due, as far as the pacer's budget allows.
     fn rewrite(&mut self, pacer: &mut Pacer, now: Instant) -> Result<()> {
-        while pacer.budget > 0 && !self.wal.worker_wake.is_stopped() && !self.is_full() {
+        while pacer.budget > 0 && !self.wal.worker_wake.is_stopped() && !self.wal.is_full() {
             let started = pacer.source.take();
             let Some(source) = started.or_else(|| Usage::measure(self.wal).due()) else { break };
             match self.rewriter.rewrite_batch(self.wal, source, now)? {
@@ -212,9 +221,9 @@ impl<'a> Reclaimer<'a> {
             return Ok(());
         }
         self.wal.finish_rotations();
-        self.with_space(SpaceReserve::begin_pass);
+        self.wal.with_space(SpaceReserve::begin_pass);
         let is_done = self.free_segments(now);
-        self.with_space(|space, stream| space.end_pass(stream, matches!(is_done, Ok(true))));
+        self.wal.with_space(|space, stream| space.end_pass(stream, matches!(is_done, Ok(true))));
         match is_done {
             // The trims are durable. Later trims, or a reader that closes a file, may still help.
             Err(Error::Full { .. }) => Ok(()),
@@ -233,7 +242,7 @@ impl<'a> Reclaimer<'a> {
                 break true;
             };
             if self.wal.deleter.is_held()
-                || self.with_space(|space, stream| space.has_free_segments(stream, 2))
+                || self.wal.with_space(|space, stream| space.has_free_segments(stream, 2))
             {
                 break false;
             }
@@ -260,11 +269,6 @@ impl<'a> Reclaimer<'a> {
             }
         }
         Ok(self.wal.writer().retention.oldest() > oldest)
-    }
-
-    fn with_space<T>(&self, call: impl FnOnce(&mut SpaceReserve, &mut Stream) -> T) -> T {
-        let Writer { space, stream, .. } = &mut *self.wal.writer();
-        call(space, stream)
     }
 }
 

@@ -38,7 +38,7 @@ use crate::{
     read::batch_cache::DurablePoint,
     segment::{Segment, build::BlankFile},
     stream::stall::IoSlot,
-    write::{Wal, Writer, index_files::Rotation},
+    write::{SlowWriter, Wal, Writer, index_files::Rotation},
 };
 
 /// The most bytes of batches that an open copies in order to replace the newest segment.
@@ -50,7 +50,7 @@ pub(crate) fn replace_max(options: &Options) -> u64 {
 /// Creates successors. It holds the sync lock and the writer lock, so nothing else writes or syncs.
 pub(crate) struct Rotator<'a> {
     wal: &'a Wal,
-    writer: MutexGuard<'a, Writer>,
+    writer: SlowWriter<'a>,
     _sync_guard: MutexGuard<'a, ()>,
     /// The successor's format.
     format: Format,
@@ -65,11 +65,8 @@ struct Successor {
 }
 
 impl<'a> Rotator<'a> {
-    pub(super) fn new(
-        wal: &'a Wal,
-        sync_guard: MutexGuard<'a, ()>,
-        writer: MutexGuard<'a, Writer>,
-    ) -> Self {
+    pub(super) fn new(wal: &'a Wal, sync_guard: MutexGuard<'a, ()>) -> Self {
+        let writer = wal.slow_writer();
         Self { wal, format: writer.format(), writer, _sync_guard: sync_guard }
     }
 
@@ -129,6 +126,7 @@ impl<'a> Rotator<'a> {
 
     /// Switches to a new segment after a failed write or sync, copying the tail from memory.
     pub(super) fn replace_failed_segment(&mut self) -> Result<()> {
+        self.writer.stream.check_poison()?;
         self.switch(self.after_failure(), SpaceClass::Reclaim)
     }
 
@@ -186,6 +184,7 @@ impl<'a> Rotator<'a> {
     fn switch(&mut self, mut handover: Handover, class: SpaceClass) -> Result<()> {
         let wal = self.wal;
         let _io = wal.read_shared.pending_io.begin(IoSlot::Writer);
+        self.delete_if_full();
         let Writer { space, stream, .. } = &mut *self.writer;
         let admitted = space.admit_new_file(stream, class).map_err(CreateError::BeforeRename);
         let (successor, is_standby) =
@@ -292,7 +291,15 @@ impl<'a> Rotator<'a> {
         }
         writer.groups.record_marker(last_seq);
         writer.retention.record_rotation(oldest);
-        wal.delete_obsolete(writer);
+        wal.schedule_deletion(writer);
+        self.delete_if_full();
+    }
+
+    /// On a full disk, the successor and the ballast cannot wait for the worker to free space.
+    fn delete_if_full(&mut self) {
+        if self.writer.space.is_full() {
+            self.wal.deleter.delete_all(&mut self.writer);
+        }
     }
 
     /// Recycles a replaced segment as a standby file, or deletes it.
@@ -307,7 +314,7 @@ impl<'a> Rotator<'a> {
                 || self.wal.fs.unlink(Dir::Root, &name).is_ok());
         if !is_gone {
             old.mark_suspect();
-            self.wal.deleter.enqueue(Arc::clone(old));
+            self.wal.deleter.retry_later(Arc::clone(old));
         }
     }
 }

@@ -19,27 +19,26 @@ impl Wal {
     /// `Poisoned`, `Io`, `Full`: the unsynced writes may or may not survive.
     pub(crate) fn sync(&self) -> Result<()> {
         let sync_guard = self.sync_lock();
-        let (segment, covered) = {
+        let begun = {
             let mut writer = self.writer();
             writer.stream.check_poison()?;
-            match writer.stream.begin_sync() {
-                Ok(Some(begun)) => begun,
-                Ok(None) => return Ok(()),
-                Err(Unwritable) => {
-                    return Rotator::new(self, sync_guard, writer).replace_failed_segment();
-                }
-            }
+            writer.stream.begin_sync()
+        };
+        let (segment, covered) = match begun {
+            Ok(Some(begun)) => begun,
+            Ok(None) => return Ok(()),
+            Err(Unwritable) => return Rotator::new(self, sync_guard).replace_failed_segment(),
         };
         let started = std::time::Instant::now();
         // DURABILITY: every acknowledged batch relies on this fdatasync. Its coverage was captured
         // above and includes only completed writes.
         let result = self.sync_file(&segment, SyncPoint::Batches);
         metrics::fsync(started.elapsed());
+        if let Err(e) = result {
+            return Rotator::new(self, sync_guard).recover_from_failed_sync(&e);
+        }
         let mut writer = self.writer();
-        let evicted = match result {
-            Ok(()) => self.synced(&mut writer, covered),
-            Err(e) => return Rotator::new(self, sync_guard, writer).recover_from_failed_sync(&e),
-        };
+        let evicted = self.synced(&mut writer, covered);
         // If there are waiters, the next sync starts immediately and flushes the buffer.
         if !self.watermark.is_awaited()
             && let Err(e) = writer.stream.end_syncs()
@@ -47,7 +46,8 @@ impl Wal {
             // This sync succeeded. The buffered batches are copied to a successor, now or by the
             // next sync.
             tracing::warn!(error = %e, "failed to write buffered batches; rotating");
-            let _ = Rotator::new(self, sync_guard, writer).replace_failed_segment();
+            drop(writer);
+            let _ = Rotator::new(self, sync_guard).replace_failed_segment();
             return Ok(());
         }
         drop(writer);
@@ -58,7 +58,7 @@ impl Wal {
     /// Like [`Self::sync`], and then writes and syncs a marker that proves the last batch durable.
     pub(crate) fn sync_with_marker(&self) -> Result<()> {
         self.sync()?;
-        let mut writer = self.writer();
+        let mut writer = self.slow_writer();
         writer.stream.check_poison()?;
         let offsets = writer.stream.offsets();
         if offsets.synced_marker_seq() >= offsets.seq() || !writer.write_marker()? {
@@ -69,6 +69,12 @@ impl Wal {
         self.sync()
     }
 
+    /// Writes a marker with the durable sequence number, without a sync. False if it does not fit.
+    pub(crate) fn write_marker(&self) -> Result<bool> {
+        // The segment may have to be extended for it.
+        self.slow_writer().write_marker()
+    }
+
     /// Records a successful sync. Returns the batches evicted from the cache, which the caller
     /// drops after releasing the lock.
     pub(super) fn synced(&self, writer: &mut Writer, covered: SyncCoverage) -> Vec<CachedBatch> {
@@ -76,7 +82,7 @@ impl Wal {
         let evicted = self.read_shared.evict(writer.stream.offsets().stable_end());
         self.watermark.advance(covered.seq);
         if writer.retention.prove(writer.stream.offsets().synced_marker_seq()) {
-            self.delete_obsolete(writer);
+            self.schedule_deletion(writer);
         }
         evicted
     }
@@ -99,8 +105,7 @@ impl Wal {
 }
 
 impl Writer {
-    /// Writes a marker with the durable sequence number, without a sync. False if it does not fit.
-    pub(crate) fn write_marker(&mut self) -> Result<bool> {
+    fn write_marker(&mut self) -> Result<bool> {
         let seq = self.stream.offsets().seq();
         let marker = self.groups.encode_marker(self.format(), seq, self.retention.oldest(), &[]);
         let is_written = self.stream.marker(marker)?;

@@ -8,7 +8,7 @@ use crate::{
     layout::SegmentId,
     segment::FILL_STEP,
     stream::Room,
-    write::index_files::Rotation,
+    write::{full::SpaceRequest, index_files::Rotation},
 };
 
 /// While the next file is being prepared, the worker is woken every [`FILL_STEP`] bytes, but only
@@ -25,6 +25,8 @@ pub(super) struct RoomRequests {
     /// The segments that were found full or unwritable. Each class has its own request, because a
     /// full disk allows only some of them.
     pub(super) rotations: BTreeSet<(SegmentId, SpaceClass)>,
+    /// The last write of each class for which the active segment must be extended.
+    pub(super) extensions: BTreeMap<SpaceClass, SpaceRequest>,
 }
 
 /// Work for the background worker. The writer lock protects it.
@@ -48,10 +50,15 @@ impl PendingTasks {
         &mut self,
         room: Room,
         active: SegmentId,
-        class: SpaceClass,
+        request: SpaceRequest,
     ) -> Error {
-        self.requests.sync |= room == Room::AfterSync;
-        self.requests.rotations.extend((room == Room::InSuccessor).then_some((active, class)));
+        let class = request.class;
+        match room {
+            Room::Here | Room::AfterReclaim => {}
+            Room::AfterSync => self.requests.sync = true,
+            Room::AfterExtension(_) => _ = self.requests.extensions.insert(class, request),
+            Room::InSuccessor => _ = self.requests.rotations.insert((active, class)),
+        }
         self.failures.remove(&class).unwrap_or(Error::WouldBlock)
     }
 

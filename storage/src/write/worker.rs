@@ -11,7 +11,7 @@ use std::{
 use crate::{
     error::Result,
     write::{
-        Wal, Writer, preallocate::Preallocator, reclaim::Pacer, successor::is_removed,
+        Wal, full::SpaceReserve, preallocate::Preallocator, reclaim::Pacer, successor::is_removed,
         tasks::report,
     },
 };
@@ -68,8 +68,7 @@ impl Worker {
         wal.finish_rotations();
         if now - self.audited_at >= AUDIT_INTERVAL {
             self.audited_at = now;
-            let Writer { space, stream, .. } = &mut *wal.writer();
-            report("restock the ballast", space.audit(stream));
+            report("restock the ballast", wal.with_space(SpaceReserve::audit));
         }
         self.preallocator.run(wal, is_idle.then_some(self.writes));
         wal.indexes.write_pending();
@@ -81,7 +80,7 @@ impl Worker {
 /// Syncs if the write window is half full. Otherwise, if the log is idle, writes a marker and
 /// checks that the active segment's file still exists.
 fn sync_or_mark(wal: &Wal, is_idle: bool) -> Result<()> {
-    let mut writer = wal.writer();
+    let writer = wal.writer();
     let (offsets, active) = (writer.stream.offsets(), writer.stream.active().id());
     if writer.stream.halted().is_some() {
         Ok(())
@@ -89,8 +88,8 @@ fn sync_or_mark(wal: &Wal, is_idle: bool) -> Result<()> {
         drop(writer);
         wal.sync()
     } else if is_idle && offsets.durable() > offsets.marker_seq() {
-        writer.write_marker()?;
         drop(writer);
+        wal.write_marker()?;
         if is_removed(&*wal.fs, active) { wal.rotator().restore_if_removed() } else { Ok(()) }
     } else {
         Ok(())

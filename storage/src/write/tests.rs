@@ -1,0 +1,153 @@
+//! Slow file system calls must not delay `try_write` or readers.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, mpsc::channel},
+    time::Duration,
+};
+
+use crate::{
+    Batch, Entry, Error, Groups, Log, Options,
+    fs::{
+        Dir, Fs,
+        sim::{Call, SimFs, Step},
+    },
+    segment::FILL_STEP,
+};
+
+const ROUND: Duration = Duration::from_millis(100);
+
+fn options(segment_size: u64) -> Options {
+    Options::new().segment_size(segment_size).manual_worker(true).reuse_files(1)
+}
+
+fn try_append(log: &mut Log, len: usize) -> crate::Result<()> {
+    let entry = Entry::new(log.next_log_index(), 1, vec![7; len]);
+    log.try_write(Batch::new().append([entry])).map(drop)
+}
+
+fn segment_count(fs: &SimFs) -> usize {
+    fs.names(Dir::Root).iter().filter(|name| name.ends_with(".wal")).count()
+}
+
+/// Whether a call is something other than the write of a small batch or marker.
+fn is_slow(step: &Step) -> bool {
+    step.call != Call::Write || step.dir != Dir::Root || step.len >= FILL_STEP / 2
+}
+
+/// One group rotates, syncs and trims while the worker runs. Another group writes and reads from
+/// inside each slow call, on the same thread, so it deadlocks if it waits for that call.
+fn write_during_slow_calls() -> BTreeMap<String, [u32; 2]> {
+    let fs = SimFs::new(1);
+    let groups = Groups::create_on(Arc::new(fs.clone()), options(512 << 10)).unwrap();
+    let (mut busy, mut probe) = (groups.add(1).unwrap(), groups.add(2).unwrap());
+    probe.append_commands(1, ["first"]).unwrap();
+    let outcomes = Arc::new(Mutex::new(BTreeMap::<String, [u32; 2]>::new()));
+    let recorded = Arc::clone(&outcomes);
+    fs.on_step(move |_, step| {
+        if is_slow(step) {
+            let result = try_append(&mut probe, 10);
+            assert!(matches!(result, Ok(()) | Err(Error::WouldBlock)), "{step}: {result:?}");
+            assert!(probe.at(1).is_ok() && probe.at(probe.next_log_index() - 1).is_ok());
+            let is_segment = step.dir == Dir::Root && step.name.ends_with(".wal");
+            let kind = format!("{:?}{}", step.call, if is_segment { " segment" } else { "" });
+            recorded.lock().unwrap().entry(kind).or_default()[usize::from(result.is_ok())] += 1;
+        }
+    });
+    for count in 1..=1600 {
+        busy.append_commands(1, [vec![7; 3000]]).unwrap();
+        if count % 4 == 0 {
+            busy.sync().unwrap();
+        }
+        if count % 700 == 0 {
+            busy.trim_before(count).unwrap();
+        }
+        // For long stretches the worker does not run, so that the writer has to preallocate.
+        if count % 20 == 0 && count / 200 % 2 == 1 {
+            busy.run_worker(ROUND);
+        }
+    }
+    fs.clear_hook();
+    std::mem::take(&mut outcomes.lock().unwrap())
+}
+
+#[test]
+fn try_write_and_reads_return_while_any_slow_call_is_suspended() {
+    let (done, result) = channel();
+    std::thread::spawn(move || done.send(write_during_slow_calls()));
+    let outcomes = result.recv_timeout(Duration::from_secs(300)).expect("a call waited or failed");
+    for kind in ["Create", "Allocate", "Write", "Write segment", "Sync", "SyncDir", "Unlink"] {
+        assert!(outcomes.contains_key(kind), "{kind} was never suspended: {outcomes:?}");
+    }
+    assert!(outcomes.keys().any(|kind| kind.starts_with("Rename")), "{outcomes:?}");
+    assert!(outcomes["Sync segment"][1] > 0, "writes continue during a sync: {outcomes:?}");
+    let [blocked, written] = outcomes["Unlink segment"];
+    assert!(blocked == 0 && written > 0, "writes continue during a deletion: {outcomes:?}");
+}
+
+#[test]
+fn try_write_makes_no_slow_call_and_succeeds_after_the_worker_has_run() {
+    for len in [3000, 100_000] {
+        let fs = SimFs::new(1);
+        let mut log = Log::create_on(Arc::new(fs.clone()), options(512 << 10)).unwrap();
+        while log.incarnation() < 4 {
+            let is_written = (0..3).any(|_| {
+                let calls = fs.ops();
+                let result = try_append(&mut log, len);
+                assert_eq!(fs.ops() - calls, u64::from(result.is_ok()), "only the batch's write");
+                if result.is_err() {
+                    assert!(matches!(result, Err(Error::WouldBlock)), "{result:?}");
+                    log.run_worker(ROUND);
+                }
+                result.is_ok()
+            });
+            assert!(is_written);
+        }
+    }
+}
+
+/// A log with six sealed segments of 16 MiB, all of which are obsolete.
+fn trimmed_log() -> (SimFs, Log) {
+    let fs = SimFs::new(1);
+    let mut log = Log::create_on(Arc::new(fs.clone()), options(16 << 20).reuse_files(0)).unwrap();
+    for _ in 0..6 {
+        // This exceeds the initial space, so the whole segment is allocated.
+        log.append_commands(1, [vec![7; 100_000]]).unwrap();
+        log.rotate_now().unwrap();
+    }
+    log.trim_before(log.next_log_index()).unwrap();
+    log.sync().unwrap();
+    log.marker_now().unwrap();
+    log.sync().unwrap();
+    assert_eq!(segment_count(&fs), 7, "a sync deletes nothing");
+    (fs, log)
+}
+
+#[test]
+fn the_worker_deletes_at_a_limited_pace_and_reclaim_deletes_everything() {
+    let (fs, mut log) = trimmed_log();
+    (0..3).for_each(|_| log.run_worker(Duration::ZERO));
+    assert_eq!(segment_count(&fs), 6);
+    log.run_worker(ROUND);
+    assert_eq!(segment_count(&fs), 5);
+    log.reclaim().unwrap();
+    assert_eq!(segment_count(&fs), 1);
+}
+
+#[test]
+fn pending_deletions_do_not_make_a_write_fail_on_a_full_disk() {
+    let (fs, mut log) = trimmed_log();
+    fs.set_capacity(Some(fs.used()));
+    log.append_commands(1, [vec![7; 100_000]]).unwrap();
+    assert_eq!(segment_count(&fs), 1);
+
+    let (fs, mut log) = trimmed_log();
+    fs.set_capacity(Some(fs.used()));
+    assert!(matches!(try_append(&mut log, 100_000), Err(Error::WouldBlock)));
+    log.run_worker(Duration::ZERO);
+    assert!(segment_count(&fs) <= 2 && fs.free_space().unwrap() > 64 << 20);
+    // The first attempt to extend the segment failed, so the worker needs another round.
+    assert!(matches!(try_append(&mut log, 100_000), Err(Error::WouldBlock)));
+    log.run_worker(Duration::ZERO);
+    try_append(&mut log, 100_000).unwrap();
+}
