@@ -26,7 +26,11 @@ pub(super) fn run(wal: &Wal, wake: &Wake) {
         }
         if age >= threshold {
             let log = wal.fs.root().display();
-            tracing::warn!(%log, ?age, "a write or sync is stalled and blocks commits; check the disk");
+            tracing::warn!(
+                %log,
+                ?age,
+                "a write or sync is stalled and blocks commits; check the disk"
+            );
             threshold = 2 * age;
         } else if age < STALL {
             threshold = STALL;

@@ -95,7 +95,11 @@ impl IndexWriter {
                 // DURABILITY: otherwise a power cut could restore the old index file, which
                 // describes the segment as intact.
                 if let Err(e) = self.fs.sync_dir(Dir::Root) {
-                    tracing::warn!(segment = id, error = %e, "failed to sync a damage flag; retrying");
+                    tracing::warn!(
+                        segment = id,
+                        error = %e,
+                        "failed to sync a damage flag; retrying"
+                    );
                     continue;
                 }
             }

@@ -157,7 +157,10 @@ impl<'a> Rotator<'a> {
     fn restore(mut self) -> Result<()> {
         let path = self.active().path.display().to_string();
         if let Some(replacement) = self.replacement(u64::MAX) {
-            tracing::error!(%path, "active segment was deleted externally; rewriting it from memory");
+            tracing::error!(
+                %path,
+                "active segment was deleted externally; rewriting it from memory"
+            );
             return self.switch(replacement, SpaceClass::Reclaim);
         }
         let why = format!("{path} was deleted externally and its contents are lost");

@@ -4,7 +4,7 @@
 //! also rewrite the live entries of all older ones.
 //!
 //! INVARIANT: while the disk has room, no segment is rewritten that is newer than the application's
-//! last write. An idle store therefore stops rewriting, however little of a segment entries can use.
+//! last write. An idle store therefore stops rewriting, even if State fills most of each segment.
 
 use crate::{group::Version, layout::SegmentId, write::Wal};
 

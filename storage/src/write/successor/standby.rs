@@ -68,7 +68,7 @@ impl Rotator<'_> {
             match verify_in_place(&*self.wal.fs, self.active(), handover) {
                 Ok(verified) => *handover = verified,
                 Err(e) => {
-                    tracing::warn!(error = %e, "failed to verify the log's tail; it needs space for a copy");
+                    tracing::warn!(error = %e, "failed to verify the log's tail; copying it");
                 }
             }
         }
