@@ -2,7 +2,8 @@
 //!
 //! All groups share the directory, so a listing takes time in proportion to their number. The
 //! process that holds the directory lock therefore keeps the names of a large directory in memory.
-//! A small one is listed each time, which also shows the changes that other programs have made.
+//! A small one is listed each time, which also shows the changes that other programs have made. A
+//! large one is listed again once a file turns out to contradict the names in memory.
 //!
 //! INVARIANT: the names in memory include every snapshot that this process has committed and not
 //! deleted. They may include a file that is gone.
@@ -23,7 +24,7 @@ use crate::{
     directory::{self, WritePermit},
     entry::{EntryId, Index, Term},
     error::{Error, Result},
-    fs::{Dir, File, Found, Fs, Kind},
+    fs::{Access, Dir, File, Found, Fs, Kind},
     layout,
 };
 
@@ -95,6 +96,31 @@ impl SnapshotFiles {
         Ok(selected)
     }
 
+    /// Discards the names in memory, so that the next listing reads the directory.
+    pub(super) fn invalidate(&self) {
+        *self.cached() = None;
+    }
+
+    /// Records that the file `name` exists.
+    pub(super) fn record_found(&self, name: SnapshotName) {
+        self.cached().take_if(|listing| !listing.contains_key(&name));
+    }
+
+    /// Discards the names in memory if one of a group's files is gone.
+    pub(super) fn check_group(&self, group: GroupNumber) {
+        let names = |all: &Listing| -> Vec<String> {
+            all.range(SnapshotName::all_of(group)).map(|(name, _)| name.file_name()).collect()
+        };
+        let names = self.cached().as_ref().map(names).unwrap_or_default();
+        let is_gone = |name: &String| {
+            let file = self.fs.open(Dir::Snapshots, name, Access::Read);
+            file.is_err_and(|e| e.kind() == ErrorKind::NotFound)
+        };
+        if names.iter().any(is_gone) {
+            self.invalidate();
+        }
+    }
+
     fn list(&self) -> Result<Listing> {
         let parse = |Found { name, kind, len }: Found| {
             let (group, index, term) = layout::snapshot_of(&name)?;
@@ -125,7 +151,7 @@ impl SnapshotFiles {
         let name = to.file_name();
         let rename = || self.fs.rename((Dir::Snapshots, unfinished), (Dir::Snapshots, &name));
         // After an error the file may have either name, so the next call lists the directory.
-        self.permit.run(rename).inspect_err(|_| *self.cached() = None)?;
+        self.permit.run(rename).inspect_err(|_| self.invalidate())?;
         if let Some(listing) = &mut *self.cached() {
             listing.insert(to, len);
         }
@@ -138,7 +164,7 @@ impl SnapshotFiles {
         if let Some(listing) = &mut *self.cached() {
             listing.remove(&name);
         }
-        self.unlink(&name.file_name()).inspect_err(|_| *self.cached() = None)
+        self.unlink(&name.file_name()).inspect_err(|_| self.invalidate())
     }
 
     /// Deletes a file. A missing file is not an error.

@@ -175,7 +175,7 @@ impl SnapshotStore {
     ///
     /// The cost does not depend on the number of groups, because an open log keeps the file names
     /// in memory once its groups have 64 snapshots in total. A file that another program adds may
-    /// then stay unlisted until the log is reopened.
+    /// then stay unlisted until that file or the log is opened.
     ///
     /// # Errors
     /// `Io` if the directory cannot be listed. An error in one file is reported in
@@ -220,6 +220,8 @@ impl SnapshotStore {
             }
             Err(e) => e,
         };
+        // An operator may have restored an older snapshot.
+        self.files.invalidate();
         for name in self.listing()?.into_keys().rev() {
             // INVARIANT: indexes are at most u64::MAX - 1.
             let older = name.index < marked.index && log_first <= name.index.saturating_add(1);
@@ -257,6 +259,8 @@ impl SnapshotStore {
         obsolete: &ObsoleteSnapshots,
         kept: usize,
     ) -> Result<usize> {
+        // A file that another program has deleted must not count as one of those kept.
+        obsolete.keys().for_each(|&group| self.files.check_group(group));
         let select = |all: &Listing, group, marked: Option<EntryId>| {
             let mut names: Vec<_> =
                 all.range(SnapshotName::all_of(group)).map(|(n, _)| *n).collect();
@@ -315,6 +319,7 @@ impl SnapshotStore {
     /// Opens a snapshot by name. It is corrupt if its header has a different index or term.
     fn open_named(&self, name: SnapshotName) -> Result<SnapshotReader> {
         let reader = SnapshotReader::open(&*self.files.fs, self.log_id, &name.file_name())?;
+        self.files.record_found(name);
         if self.name(reader.id()) != name {
             return Err(reader::damage(self.path(name), 56, Reason::Snapshot));
         }

@@ -145,3 +145,40 @@ fn a_store_that_does_not_own_a_large_directory_sees_new_snapshots() {
     put(&next_owner, EntryId::new(41, 5), b"state");
     assert_eq!((listed(&closed), listed(&reader)), (vec![40, 41], vec![40, 41]));
 }
+
+#[test]
+fn a_snapshot_that_another_program_has_deleted_does_not_count_as_kept() {
+    let disk = SimFs::new(5);
+    let store = store_of_many_groups(&disk, 100).of_group(7);
+    put(&store, EntryId::new(41, 5), b"state");
+    assert_eq!(listed(&store), [40, 41]);
+    disk.remove_file(Dir::Snapshots, &layout::group_snapshot_name(7, 41, 5));
+    put(&store, EntryId::new(42, 5), b"state");
+    store.remove_older(EntryId::new(42, 5), 2).unwrap();
+    assert_eq!(listed(&store), [40, 42]);
+}
+
+/// Returns a group's store, after another program has restored its only snapshot, [`ID`].
+fn store_with_restored_snapshot() -> SnapshotStore {
+    let disk = SimFs::new(6);
+    let store = store_of_many_groups(&disk, 100).of_group(7);
+    let name = layout::group_snapshot_name(7, ID.index, ID.term);
+    let bytes = disk.read_file(Dir::Snapshots, &name).unwrap();
+    disk.remove_file(Dir::Snapshots, &name);
+    assert_eq!(listed(&store), []);
+    disk.write_file(Dir::Snapshots, &name, &bytes);
+    store
+}
+
+#[test]
+fn a_restored_snapshot_replaces_a_missing_newer_one() {
+    let store = store_with_restored_snapshot();
+    assert_eq!(store.usable(EntryId::new(41, 5), 1).unwrap().id, ID);
+}
+
+#[test]
+fn a_restored_snapshot_is_listed_once_it_has_been_opened() {
+    let store = store_with_restored_snapshot();
+    store.verify(ID).unwrap();
+    assert_eq!(listed(&store), [40]);
+}
