@@ -36,13 +36,11 @@ fn settings(text: &str) -> Result<Settings, String> {
             true => "the file has curly quotes or non-breaking spaces: use ASCII instead",
             false => "strings need quotes, as in dir = \"data\"",
         };
+        // The rest of the report quotes the line, which may hold a password: one that was put there
+        // by mistake, or that of a password file that was given as the settings file.
         let report = error.to_string();
-        // The report quotes the line, which may hold a password that was put there by mistake.
-        if report.to_lowercase().contains("pass") {
-            let place = report.lines().next().unwrap_or_default();
-            return format!("{place}: {}\n{hint}", error.message());
-        }
-        format!("{}\n{hint}", report.trim_end())
+        let place = report.lines().next().unwrap_or_default();
+        format!("{place}: {}\n{hint}", error.message())
     })?;
     let mut settings = Settings::default();
     for (name, value) in table.get_ref() {
@@ -63,7 +61,7 @@ fn value_text(name: &str, value: &DeValue<'_>) -> Result<String, String> {
         DeValue::Boolean(boolean) => Ok(boolean.to_string()),
         DeValue::Integer(number) => {
             let decimal = i64::from_str_radix(number.as_str(), number.radix())
-                .map_err(|error| format!("{name} = {number}: {error}"))?;
+                .map_err(|error| format!("{name}: {error}"))?;
             if name == "cluster" && number.radix() != 10 {
                 return Err(ambiguous_cluster_id(&number.to_string(), decimal));
             }

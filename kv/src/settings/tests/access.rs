@@ -63,6 +63,7 @@ fn a_misplaced_password_is_an_error_that_does_not_show_it() {
         (with("password = \"s3cret\"", &[], &[]).unwrap_err(), "set password-file"),
         (with("\npassword = s3cret", &[], &[]).unwrap_err(), "line 2"),
         (with("requirepass s3cret", &[], &[]).unwrap_err(), "line 1"),
+        (with("s3cret\n", &[], &[]).unwrap_err(), "line 1"),
         (variable("HARDLOG_KV_PASSWD", SECRET), "HARDLOG_KV_PASSWD"),
         (variable("HARDLOG_KV_PASSWORD", "s3cret\nmore"), "several lines"),
         (variable("HARDLOG_KV_PASSWORD", ""), "is empty"),
@@ -71,6 +72,9 @@ fn a_misplaced_password_is_an_error_that_does_not_show_it() {
     ] {
         assert!(error.contains(part) && !error.contains("s3cret"), "{error}");
     }
+    let digits = "1234567890".repeat(3);
+    let error = with(&format!("password = {digits}"), &[], &[]).unwrap_err();
+    assert!(error.contains("line 1: password") && !error.contains(&digits), "{error}");
 }
 
 #[test]
