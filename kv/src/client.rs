@@ -21,7 +21,13 @@ use std::{
 use bytes::{BufMut, Bytes, BytesMut};
 
 use self::stream::Stream;
-use crate::{access::Password, command::Command, resp::Reply, slot, tls::ClientTls};
+use crate::{
+    access::{Password, throttle},
+    command::Command,
+    resp::Reply,
+    slot,
+    tls::ClientTls,
+};
 
 /// The default timeout for a reply.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -98,10 +104,16 @@ impl Connector {
     /// # Errors
     /// Fails if the connection or its handshake fails, or if the node rejects the credentials.
     pub fn open(&self, address: SocketAddr) -> io::Result<Connection> {
-        self.open_within(address, CONNECT_TIMEOUT)
+        self.open_within(address, CONNECT_TIMEOUT, CONNECT_TIMEOUT)
     }
 
-    fn open_within(&self, address: SocketAddr, timeout: Duration) -> io::Result<Connection> {
+    /// Allows `auth_timeout` for the reply to AUTH, and `timeout` for each other step.
+    fn open_within(
+        &self,
+        address: SocketAddr,
+        timeout: Duration,
+        auth_timeout: Duration,
+    ) -> io::Result<Connection> {
         let socket = TcpStream::connect_timeout(&address, timeout)?;
         socket.set_nodelay(true)?;
         set_timeouts(&socket, timeout)?;
@@ -114,7 +126,7 @@ impl Connector {
             let request = encode(&["AUTH", user, password.expose()]);
             // The second reply comes from a release that does not know AUTH.
             let needless = [&b"ERR AUTH"[..], b"ERR unknown command"];
-            if let Reply::Error(text) = connection.exchange_within(&request, timeout)?
+            if let Reply::Error(text) = connection.exchange_within(&request, auth_timeout)?
                 && !needless.iter().any(|start| text.starts_with(start))
             {
                 return Err(io::Error::other(Refused(text)));
@@ -325,7 +337,12 @@ impl Client {
     /// taken over the port, and a write sent to it would have an unknown outcome.
     fn connect(&mut self, address: SocketAddr, deadline: Instant) -> io::Result<()> {
         let timeout = CONNECT_TIMEOUT.min(self.timeout(true, deadline));
-        let mut connected = self.connector.open_within(address, timeout)?;
+        // A node that throttles this address also delays its reply to a correct password.
+        let mut auth_timeout = timeout + throttle::DELAY;
+        if self.bounded {
+            auth_timeout = auth_timeout.min(self.timeout(false, deadline));
+        }
+        let mut connected = self.connector.open_within(address, timeout, auth_timeout)?;
         match connected.exchange_within(&encode(&["PING"]), timeout)? {
             Reply::Simple(_) => {}
             Reply::Error(text) => return Err(io::Error::other(Refused(text))),

@@ -36,7 +36,7 @@ use crate::{
 const BURST: usize = 8 << 10;
 /// How many times to yield while waiting for the rest of a pipeline.
 const YIELDS_MAX: usize = 4;
-/// How long a client may continue to send a request that was refused.
+/// How long a client may continue to send input after its last reply was written.
 const LINGER: Duration = Duration::from_secs(5);
 /// The first byte of every TLS handshake.
 const TLS_HANDSHAKE: u8 = 0x16;
@@ -125,7 +125,7 @@ async fn run(
             sleep(delay).await;
         }
         if exchange.is_finished() && !to.unflushed {
-            return close(from, to.half, exchange).await;
+            return close(from, to, exchange, phase).await;
         }
         let reading = may_begin && throttled.is_none() && exchange.wants_input();
         if reading {
@@ -207,17 +207,21 @@ async fn expiry(deadline: Option<std::time::Instant>) {
 /// Closes the connection, which keeps its slot until then.
 async fn close(
     from: impl AsyncRead + Unpin,
-    mut to: impl AsyncWrite + Unpin,
+    mut to: Writer<impl AsyncWrite + Unpin>,
     mut exchange: Exchange,
+    phase: Phase,
 ) -> io::Result<()> {
-    let (lingers, _slot) = (exchange.lingers, exchange.session.slot.take());
+    // A TLS client sends an alert when it closes its side, also after QUIT. A node that is stopping
+    // does not wait for it, because idle clients would delay the shutdown.
+    let lingers = exchange.lingers || (to.buffers && phase != Phase::Stopping);
+    let _slot = exchange.session.slot.take();
     drop(exchange);
-    timeout(LINGER, to.shutdown()).await??;
+    timeout(LINGER, to.half.shutdown()).await??;
     if lingers { discard_input(from).await } else { Ok(()) }
 }
 
 /// Discards input until the client closes the connection. Closing with unread input resets the
-/// connection, and the client might then never see the error reply.
+/// connection, and the client might then never see the last replies.
 async fn discard_input(mut from: impl AsyncRead + Unpin) -> io::Result<()> {
     timeout(LINGER, tokio::io::copy(&mut from, &mut tokio::io::sink())).await?.map(drop)
 }

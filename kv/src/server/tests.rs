@@ -7,9 +7,11 @@ use std::{
 
 use super::*;
 use crate::{
-    access::Password,
+    access::{DEFAULT_USER, Password, throttle::FAILURES_FREE},
+    client::{Client, Connector},
     limits::VALUE_MAX,
     replica::{Refusal, fake::FakeReplica},
+    tls::{ClientTls, Identity, ServerTls},
 };
 
 /// A server that stops when this is dropped.
@@ -215,4 +217,41 @@ fn a_throttled_pipeline_is_answered_in_full() {
         (9000, 5)
     );
     assert!(replies.ends_with("+OK\r\n+PONG\r\n"));
+}
+
+#[test]
+fn the_client_waits_for_a_throttled_reply_to_its_password() {
+    let running = start_with_password(10, Duration::from_secs(3600));
+    let socket = connect(&running);
+    for _ in 0..FAILURES_FREE {
+        assert_ne!(call(&socket, "AUTH wrong"), Reply::OK);
+    }
+    // Each address's share of the patience is shorter than the delay.
+    let client = Client::new(vec![running.address; 50], Duration::from_secs(20)).with_deadline();
+    let login = Connector::default().with_login(DEFAULT_USER, Password::new("data").unwrap());
+    let reply = client.with_connector(login).call(&["PING"]).unwrap();
+    assert_eq!(reply, Reply::Simple("PONG".into()));
+}
+
+#[test]
+fn a_tls_client_that_closes_its_side_after_quit_gets_all_replies() {
+    const LEN: usize = 1 << 20;
+    let dir = tempfile::tempdir().unwrap();
+    let (certificate, key) = (&dir.path().join("node.pem"), &dir.path().join("node.key"));
+    let issued = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    std::fs::write(certificate, issued.cert.pem()).unwrap();
+    std::fs::write(key, issued.signing_key.serialize_pem()).unwrap();
+    let tls = Some(ServerTls::from_files(Identity { certificate, key }, None).unwrap());
+    let running = start_with(10, |server| server.with_access(Access { tls, ..Access::default() }));
+    let tls = ClientTls::from_files(certificate, None).unwrap();
+    let mut stream = tls.connect(running.address.ip(), connect(&running)).unwrap();
+    let value = format!("${LEN}\r\n{}\r\n", "v".repeat(LEN));
+    stream.write_all(format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n{value}").as_bytes()).unwrap();
+    stream.read_exact(&mut [0; "+OK\r\n".len()]).unwrap();
+    stream.write_all(b"GET k\r\nQUIT\r\n").unwrap();
+    // Once the reply begins, the server has seen QUIT and reads no more requests.
+    stream.read_exact(&mut [0]).unwrap();
+    stream.conn.send_close_notify();
+    stream.flush().unwrap();
+    assert!(io::read_to_string(stream).unwrap() == format!("{}+OK\r\n", &value[1..]));
 }
