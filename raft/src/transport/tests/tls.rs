@@ -188,6 +188,7 @@ fn file_errors_name_the_file_and_the_problem() {
     files.write("other.key", KeyPair::generate().unwrap().serialize_pem());
     files.write("junk.pem", "nothing");
     files.write("empty.pem", "\n");
+    files.write("joined.key", pem.replace(['\r', '\n'], ""));
     files.write("der.key", files.key.serialize_der());
     files.write("locked.key", pem.replace("PRIVATE", "ENCRYPTED PRIVATE"));
     let old = "-----BEGIN RSA PRIVATE KEY-----\nProc-Type: 4,ENCRYPTED\nDEK-Info: x\n\nAAAA\n";
@@ -215,6 +216,8 @@ fn file_errors_name_the_file_and_the_problem() {
         (["ca.pem", "node.pem", "der.key"], "der.key", "is binary"),
         (["ca.pem", "node.pem", "locked.key"], "locked.key", "is encrypted"),
         (["ca.pem", "node.pem", "locked-old.key"], "locked-old.key", "is encrypted"),
+        (["ca.pem", "node.pem", "joined.key"], "joined.key", "lost its line breaks"),
+        (["ca.pem", "joined.key", "node.key"], "joined.key", "lost its line breaks"),
         (["ca.pem", "node.pem", "utf16.key"], "utf16.key", "UTF-16"),
     ] {
         let error = files.read(names).unwrap_err().to_string();

@@ -71,9 +71,15 @@ fn diagnose(bytes: &[u8], lines: &[&[u8]], wanted: Wanted) -> Option<String> {
     let encrypted =
         lines.iter().any(|line| line.starts_with(b"Proc-Type:") && line.ends_with(b"ENCRYPTED"))
             || labels.iter().any(|label| label.starts_with("ENCRYPTED"));
+    // Such a label would contain the key, and error messages quote labels.
+    let is_joined = |line: &&[u8]| line.strip_prefix(b"-----BEGIN ").is_some_and(runs_on);
     let what = match (bytes, &labels[..]) {
         _ if bytes.len() as u64 > FILE_MAX => format!("is longer than {FILE_MAX} bytes"),
         _ if bytes.trim_ascii().is_empty() => "is empty".to_owned(),
+        _ if lines.iter().any(is_joined) => {
+            "has lost its line breaks: each -----BEGIN marker must be on a line of its own"
+                .to_owned()
+        }
         _ if wanted == Wanted::Key && encrypted => "is encrypted, which is not supported: \
              `openssl pkey -in FILE -out NEW` writes an unencrypted copy"
             .to_owned(),
@@ -88,4 +94,9 @@ fn diagnose(bytes: &[u8], lines: &[&[u8]], wanted: Wanted) -> Option<String> {
         (_, labels) => format!("contains no {noun}, only: {}", labels.join(", ").to_lowercase()),
     };
     Some(what)
+}
+
+/// Whether more text follows the dashes that end a PEM label.
+fn runs_on(label: &[u8]) -> bool {
+    label.windows(6).any(|window| window.starts_with(b"-----") && window[5] != b'-')
 }
