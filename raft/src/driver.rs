@@ -266,7 +266,7 @@ impl Driver {
         // DURABILITY: closing the log syncs the peers' latest counters. If the write fails, the
         // result is no worse than if the process had been killed.
         if !last.is_empty()
-            && let Err(error) = self.log.try_write(&last)
+            && let Err(error) = self.log.write(&last)
         {
             tracing::debug!(%error, "could not write the peers' latest rollback counters");
         }
