@@ -177,7 +177,8 @@ impl EntryRun<'_> {
     pub(super) fn bodies_len(&self) -> Option<u32> {
         let rows = self.table.as_chunks::<8>().0;
         let end = |row: &[u8; 8]| LE::read_u32(&row[..4]);
-        // Every entry read runs this. Without an early exit, the compiler can vectorize it.
+        // This check runs on every read of an entry. Without an early exit, the compiler can
+        // vectorize it.
         let pairs = rows.iter().zip(rows.iter().skip(1));
         let ordered = pairs.fold(true, |ordered, (a, b)| ordered & (end(a) <= end(b)));
         ordered.then(|| rows.last().map_or(0, end))

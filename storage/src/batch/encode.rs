@@ -123,8 +123,8 @@ pub(crate) fn pad_to_block(marker: &mut Vec<u8>, at: u64, block: u64) {
 
 /// Completes the header of an encoded batch for one file offset. Calling it again prepares the
 /// batch for a different offset or file.
-pub(crate) fn seal(buf: &mut [u8], seal: HeaderParams) {
-    let HeaderParams { salt, offset, seq, durable, marker } = seal;
+pub(crate) fn seal(buf: &mut [u8], params: HeaderParams) {
+    let HeaderParams { salt, offset, seq, durable, marker } = params;
     LE::write_u32(&mut buf[0..4], magic_at(salt, offset));
     LE::write_u64(&mut buf[16..24], seq);
     LE::write_u64(&mut buf[24..32], durable);
@@ -160,7 +160,7 @@ pub(super) fn entry_lens(entries: &[Entry]) -> impl Iterator<Item = u64> {
     })
 }
 
-/// Returns the length of an entry's table row and payload.
+/// Returns the length of an entry's payload plus its 8 bytes in the run's entry table.
 pub(crate) fn entry_len(entry: &Entry) -> u64 {
     8 + entry.payload.len() as u64
 }

@@ -28,9 +28,10 @@ use crate::{
 /// A group's internal number, which is never reused. Group 0 exists in every directory.
 pub(crate) type GroupNumber = u32;
 
-/// If a group has been idle for this many sequence numbers, a marker directly follows its next
-/// batch. After a torn tail, recovery can therefore assume that a group that had been idle for
-/// longer lost nothing, unless such a marker names it.
+/// If a group has not written for this many sequence numbers, the writer puts a marker directly
+/// after the group's next batch. After a torn write at the end of the log, recovery can therefore
+/// assume that a group that had been idle for longer lost nothing, unless such a marker lists the
+/// group.
 pub(crate) const IDLE_SEQS: u32 = 100_000;
 
 /// The parameters that a group is created with.

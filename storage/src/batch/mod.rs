@@ -278,12 +278,14 @@ impl Batch {
     }
 }
 
-/// The values that [`seal`] needs to complete a batch header.
+/// The values that [`seal`] needs to complete a batch header. Sealing a batch means filling in its
+/// header and CRC; it is unrelated to sealed segments.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct HeaderParams {
     pub(crate) salt: u64,
     pub(crate) offset: u64,
     pub(crate) seq: u64,
+    /// The highest sequence number known to be durable when the batch is written.
     pub(crate) durable: u64,
     pub(crate) marker: bool,
 }

@@ -1,7 +1,7 @@
 //! Iterates over the sections of a batch and verifies their bodies, in either format.
 //!
 //! The single-log format is a subset of the multi-group format: every section belongs to group 0,
-//! has link 0, and is of a kind that [`Section`] lists.
+//! has 0 as its link (see `groups`), and is of a kind that [`Section`] lists.
 
 use std::ops::Range;
 

@@ -25,15 +25,15 @@ pub(crate) fn is_large_payload(payload: &Bytes) -> bool {
 #[derive(Debug, Default)]
 pub(crate) struct EncodedBatch {
     /// All bytes except the referenced payloads.
-    rest: Vec<u8>,
-    /// The referenced payloads in order, each with the offset in `rest` at which it belongs.
-    large: Vec<(usize, Bytes)>,
+    copied: Vec<u8>,
+    /// The referenced payloads in order, each with the offset in `copied` at which it belongs.
+    referenced: Vec<(usize, Bytes)>,
     len: usize,
 }
 
 impl From<Vec<u8>> for EncodedBatch {
-    fn from(rest: Vec<u8>) -> Self {
-        Self { len: rest.len(), rest, large: Vec::new() }
+    fn from(copied: Vec<u8>) -> Self {
+        Self { len: copied.len(), copied, referenced: Vec::new() }
     }
 }
 
@@ -46,21 +46,21 @@ impl EncodedBatch {
     /// Returns the copied bytes, which start with the header and all sections. Offsets match those
     /// in the batch only up to the first referenced payload.
     pub(crate) fn prefix_mut(&mut self) -> &mut [u8] {
-        &mut self.rest
+        &mut self.copied
     }
 
     /// Appends a copy of `bytes`.
     pub(crate) fn extend(&mut self, bytes: &[u8]) {
-        self.rest.extend_from_slice(bytes);
+        self.copied.extend_from_slice(bytes);
         self.len += bytes.len();
     }
 
     /// Appends a payload, by reference if it is large and the slice limit allows it.
     pub(crate) fn payload(&mut self, payload: &Bytes) {
-        if !is_large_payload(payload) || self.large.len() == LARGE_PAYLOADS_MAX {
+        if !is_large_payload(payload) || self.referenced.len() == LARGE_PAYLOADS_MAX {
             return self.extend(payload);
         }
-        self.large.push((self.rest.len(), payload.clone()));
+        self.referenced.push((self.copied.len(), payload.clone()));
         self.len += payload.len();
     }
 
@@ -70,7 +70,7 @@ impl EncodedBatch {
     /// If it is already longer than `len`.
     pub(crate) fn fill_to(&mut self, len: usize) {
         let padding = len.checked_sub(self.len).expect("padding cannot shorten a batch");
-        self.rest.resize(self.rest.len() + padding, 0);
+        self.copied.resize(self.copied.len() + padding, 0);
         self.len = len;
     }
 
@@ -79,14 +79,14 @@ impl EncodedBatch {
     /// # Panics
     /// If the batch references a payload.
     pub(crate) fn as_contiguous(&self) -> &[u8] {
-        assert!(self.large.is_empty(), "a batch of {} bytes is not contiguous", self.len);
-        &self.rest
+        assert!(self.referenced.is_empty(), "a batch of {} bytes is not contiguous", self.len);
+        &self.copied
     }
 
     /// Converts the batch to one buffer, copying any referenced payloads.
     pub(crate) fn into_vec(self) -> Vec<u8> {
-        if self.large.is_empty() {
-            return self.rest;
+        if self.referenced.is_empty() {
+            return self.copied;
         }
         let mut all = Vec::with_capacity(self.len);
         self.with_slices(&[], |slices| {
@@ -97,41 +97,41 @@ impl EncodedBatch {
 
     /// Calls `write` with `before` followed by the slices of the batch.
     pub(crate) fn with_slices<T>(&self, before: &[u8], write: impl FnOnce(&[&[u8]]) -> T) -> T {
-        if before.is_empty() && self.large.is_empty() {
-            return write(&[&self.rest]);
+        if before.is_empty() && self.referenced.is_empty() {
+            return write(&[&self.copied]);
         }
-        let mut slices = Vec::with_capacity(2 * self.large.len() + 2);
+        let mut slices = Vec::with_capacity(2 * self.referenced.len() + 2);
         slices.push(before);
         let mut from = 0;
-        for (at, payload) in &self.large {
-            slices.extend([&self.rest[from..*at], payload]);
+        for (at, payload) in &self.referenced {
+            slices.extend([&self.copied[from..*at], payload]);
             from = *at;
         }
-        slices.push(&self.rest[from..]);
+        slices.push(&self.copied[from..]);
         write(&slices)
     }
 
     /// Converts the first `len` bytes to the form that the batch cache stores.
     #[inline(always)]
     pub(crate) fn into_cached(mut self, len: usize) -> CachedBytes {
-        if self.large.is_empty() {
-            self.rest.truncate(len);
+        if self.referenced.is_empty() {
+            self.copied.truncate(len);
             // A marker in the same write grows the buffer by a page or more, but the cache accounts
             // only for `len`. The spare capacity of a plain batch is not worth a reallocation.
-            if self.rest.capacity() > len + len / 4 + END_TRAILER_LEN {
-                self.rest.shrink_to_fit();
+            if self.copied.capacity() > len + len / 4 + END_TRAILER_LEN {
+                self.copied.shrink_to_fit();
             }
-            return CachedBytes::Contiguous(self.rest.into());
+            return CachedBytes::Contiguous(self.copied.into());
         }
-        let rest = Bytes::from(self.rest);
-        let mut slices = Vec::with_capacity(2 * self.large.len() + 1);
+        let copied = Bytes::from(self.copied);
+        let mut slices = Vec::with_capacity(2 * self.referenced.len() + 1);
         let (mut from, mut left) = (0, len);
-        for (at, payload) in self.large {
+        for (at, payload) in self.referenced {
             left -= at - from + payload.len();
-            slices.extend([rest.slice(from..at), payload]);
+            slices.extend([copied.slice(from..at), payload]);
             from = at;
         }
-        slices.push(rest.slice(from..from + left));
+        slices.push(copied.slice(from..from + left));
         CachedBytes::Vectored(len, slices.into())
     }
 }
@@ -206,7 +206,7 @@ mod tests {
         batch.fill_to(copy.len());
         assert_eq!((batch.len(), batch.with_slices(&[], |slices| slices.len())), (copy.len(), 8));
         assert_eq!(concatenated(&batch), copy);
-        let payload = batch.large[0].1.as_ptr();
+        let payload = batch.referenced[0].1.as_ptr();
         assert_eq!(payload, large.as_ptr(), "not copied");
 
         let cached = batch.into_cached(copy.len() - 3);

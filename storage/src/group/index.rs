@@ -163,7 +163,8 @@ fn find(rows: &[IndexRow], index: Index) -> Option<(IndexRow, Option<IndexRow>)>
 /// Returns the position of the last row that starts at or before `index`.
 ///
 /// The entries of a log tend to have similar sizes, so this interpolates between the first and last
-/// row and then gallops. That costs two or three cache misses instead of a dozen.
+/// row and then searches from there in steps that double. That costs two or three cache misses
+/// instead of a dozen.
 fn row_of(rows: &[IndexRow], index: Index) -> Option<usize> {
     let (first, last) = (rows.first()?.first, rows.last()?.first);
     let before = |at: usize| rows[at].first <= index;
@@ -225,18 +226,20 @@ pub(crate) struct EntryIndex {
     pub(crate) runs: Arc<Vec<TermRun>>,
     sealed: Arc<Vec<SealedSpan>>,
     /// The segment that receives new entries. In a multi-group store it may have been sealed since.
-    /// The group catches up on its next write, or when the background worker visits it.
+    /// The group switches to the current segment on its next write, or when the background worker
+    /// visits it.
     active: Arc<Segment>,
     /// Rows of the live entries in the active segment.
     active_rows: ActiveRows,
     lowest_truncation: Option<Index>,
-    /// Set if entries were dropped since the last row started. The next append then starts a row.
+    /// Set if entries were truncated, or a gap was found, since the last row started. The next
+    /// append then starts a row.
     row_due: bool,
     /// Offset of the last batch that appended entries, and its first index if that is still live.
     last_append: Option<(u32, Option<Index>)>,
-    /// Offset of a batch containing entries that it or a later batch dropped. Its row must end with
-    /// that batch.
-    stale: Option<u32>,
+    /// Offset of the last batch that had appended entries when a truncation occurred, and that may
+    /// therefore contain truncated entries. The batch after it must start a new row.
+    stale_batch: Option<u32>,
     refills: Arc<BTreeMap<Index, (Arc<Segment>, u32)>>,
     /// Always empty in a single-log store.
     rewritten: RewrittenRuns,
@@ -253,7 +256,7 @@ impl EntryIndex {
             lowest_truncation: None,
             row_due: false,
             last_append: None,
-            stale: None,
+            stale_batch: None,
             refills: Arc::default(),
             rewritten: RewrittenRuns::default(),
         }
@@ -412,7 +415,7 @@ impl EntryIndex {
         }
         self.lowest_truncation = None;
         self.row_due = false;
-        (self.last_append, self.stale) = (None, None);
+        (self.last_append, self.stale_batch) = (None, None);
     }
 
     /// Records that the batch at `offset` of the active segment appended `entries`.
@@ -438,7 +441,7 @@ impl EntryIndex {
         });
         if started_row {
             // If this batch dropped its own entries, the next batch must start a row too.
-            self.row_due = self.stale == Some(offset);
+            self.row_due = self.stale_batch == Some(offset);
         }
         let run = TermRun { first: first.index, term: first.term, tag: first.tag };
         if self.runs.last().is_none_or(|last| (last.term, last.tag) != (run.term, run.tag)) {
@@ -452,7 +455,7 @@ impl EntryIndex {
             Some(self.lowest_truncation.map_or(from, |lowest| lowest.min(from)));
         self.row_due = true;
         if let Some((at, first)) = &mut self.last_append {
-            self.stale = Some(*at);
+            self.stale_batch = Some(*at);
             *first = first.filter(|&first| first < from);
         }
         if self.active_rows.lo.is_some() {

@@ -38,7 +38,7 @@ pub(crate) struct BatchPosition {
     pub(crate) is_batch: bool,
 }
 
-/// Batches and markers, State first.
+/// The State, batches, markers and gaps of a segment, in file order.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct BatchList {
     rows: Vec<PackedBatch>,
@@ -48,7 +48,8 @@ pub(crate) struct BatchList {
     expected: ExpectedBatch,
 }
 
-/// A plain append that matches the prediction. A `count` of 0 refers to the next of `others`.
+/// A plain append that matches the prediction. If `count` is 0, this is instead a placeholder for
+/// the next record in `BatchList::others`.
 #[derive(Clone, Copy, Debug)]
 struct PackedBatch {
     offset: u32,

@@ -10,9 +10,9 @@
 //! | Foreign | It has the id of another log. An open refuses the directory |
 //! | Obsolete | The walk does not reach it. An open deletes it |
 //!
-//! The caller reads each segment, because the two need different things from it. After a lost
-//! segment, recovery continues only where an index file records a sealed length. Inspection also
-//! reads the segments in between, so that a repair can salvage their entries.
+//! The caller reads each segment, because recovery and inspection need different things from it.
+//! After a lost segment, recovery continues only where an index file records a sealed length.
+//! Inspection also reads the segments in between, so that a repair can salvage their entries.
 //!
 //! INVARIANT: segment ids decrease strictly along a walk, so it ends whatever the headers contain.
 
@@ -42,7 +42,8 @@ pub(crate) struct ChainWalk<'a> {
     log_id: LogId,
     /// The oldest segment that recovery needs, if the format records it.
     oldest: Option<SegmentId>,
-    /// The first index of group 0, unless damage hides it. Used if there is no `oldest`.
+    /// The first index of group 0, or `None` if damage made it unreadable. Used if there is no
+    /// `oldest`.
     first: Option<Index>,
 }
 
@@ -56,7 +57,7 @@ pub(crate) struct Link {
 /// What a segment shows about the entries of group 0 in older segments.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct OlderEntries {
-    /// One past their last index, or 0 if there are none.
+    /// One past the last index of those entries, or 0 if there are none.
     pub(crate) end: Index,
     /// The lowest index from which the segment truncates the log.
     pub(crate) lowest_truncation: Option<Index>,
@@ -97,7 +98,7 @@ impl<'a> ChainWalk<'a> {
     }
 
     /// Returns the link to follow from a segment, or `None` if the log needs no older one. `older`
-    /// is `None` if damage hides it.
+    /// is `None` if damage made that information unreadable.
     pub(crate) fn next(&self, header: &SegmentHeader, older: Option<OlderEntries>) -> Option<Link> {
         let link = Link { successor: header.id, record: header.predecessor? };
         self.needs_before(header.id, older).then_some(link)
@@ -154,7 +155,8 @@ impl<'a> ChainWalk<'a> {
     }
 
     /// Returns the segments of other logs among the files that are not in `chain`, oldest first. If
-    /// they are at least half of all files, the newest file is the likely stray and comes first.
+    /// at least half of all files belong to other logs, the newest segment is probably the
+    /// misplaced file, so it is added at the front of the list.
     pub(crate) fn foreign(&self, chain: &BTreeSet<SegmentId>) -> Vec<SegmentId> {
         let is_foreign = |id: &SegmentId| {
             !chain.contains(id) && self.header(*id).is_some_and(|found| found.log_id != self.log_id)
@@ -197,7 +199,7 @@ pub(super) fn last_write_seqs(fs: &dyn Fs, id: SegmentId) -> Option<BTreeMap<Gro
     let read = SegmentFile::open_any(fs, id).ok()?.walk(None, false, |event| {
         let WalkEvent::State(_, state) = event else { return ControlFlow::Break(()) };
         rows.extend(state.rows.iter().map(|row| (row.number, row.last_write_seq)));
-        is_complete = state.shared.is_some();
+        is_complete = state.is_last_batch();
         if is_complete { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     });
     read.ok().filter(|_| is_complete).map(|_| rows)

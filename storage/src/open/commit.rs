@@ -80,7 +80,7 @@ pub(super) fn commit(
     if report.read_only.is_none() {
         committer.remove_leftovers();
         wal.delete_obsolete();
-        // Without space for the ballast the log still opens, and restocks it later.
+        // Without space for the ballast the log still opens, and recreates the ballast files later.
         let _ = wal.writer().restock();
     }
     let logs = wal.logs();
@@ -191,7 +191,8 @@ impl<'a> Committer<'a> {
         }
         self.removed.extend(self.wal.writer().space.file_pool().adopt(preallocated));
         for id in self.replaced() {
-            // A crash on a full disk may have interrupted its recycling as a standby file.
+            // A crash on a full disk may have interrupted the recycling of this replaced segment as
+            // a standby file, so try again.
             let name = segment_name(*id);
             if self.wal.writer().space.ballast().recycle(&name, self.found.segments[id], None) {
                 self.removed.push(name);
@@ -203,14 +204,15 @@ impl<'a> Committer<'a> {
     /// Frees what recovery does not need on a full disk: replaced segments, index files and the
     /// unused ends of sealed segments. Returns whether it freed anything.
     fn free_space(&mut self) -> bool {
-        // DURABILITY: the name of the newest segment, which holds the only other copy of the batches
-        // that are dropped here. `prepare` may have failed before its sync.
+        // DURABILITY: makes the name of the newest segment durable, because it holds the only other
+        // copy of the batches deleted below. `prepare` may have failed before its own sync.
         if self.wal.fs.sync_dir(Dir::Root).is_err() {
             return false;
         }
         let count = self.removed.len();
         self.remove(self.replaced(), self.found.indexes.keys());
-        // A failed sync during a hold can leave both standby files in the chain, nearly empty.
+        // If a sync fails while `Groups::hold` defers deletion, both standby files can stay in the
+        // chain as nearly empty sealed segments. Free their unused ends.
         let (fs, chain) = (&*self.wal.fs, self.wal.writer().stream.chain().to_vec());
         let released = chain.iter().filter_map(|segment| {
             let (sealed_len, _) = segment.sealed()?;
@@ -228,8 +230,10 @@ impl<'a> Committer<'a> {
         self.found.segments.keys().filter(move |&&id| before < id && id < header.id)
     }
 
-    /// Queues the snapshots that became obsolete before this open. Numbers from `next_group` on
-    /// have not been assigned. The new segment proves the releases durable.
+    /// Queues for deletion the snapshot files that a newer snapshot mark or a group removal
+    /// released before this open. They are deleted once the new segment proves those changes
+    /// durable. Files with a group number from `next_group` on are skipped, because those numbers
+    /// have not been assigned.
     fn record_snapshots(&self, next_group: GroupNumber) {
         let writer = &mut *self.wal.writer();
         let numbers = self.found.group_snapshots.keys().map(|(number, ..)| *number);

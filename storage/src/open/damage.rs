@@ -158,8 +158,8 @@ impl Inventory {
 }
 
 impl ReplayState {
-    /// Marks the groups that depend on corrupt parts of sealed segments. Returns the number of
-    /// corruptions that affect no live data.
+    /// Marks a group as corrupt if it depends on a corrupt part of a sealed segment. Returns the
+    /// number of corruptions that affect no live data.
     pub(super) fn check_sealed(&mut self, chain: &Chain) -> usize {
         let mut harmless = 0;
         for (&number, &corruption) in
@@ -174,8 +174,8 @@ impl ReplayState {
         harmless
     }
 
-    /// Marks each group selected by `is_affected` if it is missing entries or has live entries in
-    /// or before the corrupt segment. Newer segments fully describe the other groups.
+    /// Marks each group selected by `is_affected` as corrupt if it is missing entries or has live
+    /// entries in or before the corrupt segment. Newer segments fully describe the other groups.
     fn mark_corrupt(
         &mut self,
         corruption: GroupCorruption,
@@ -188,7 +188,7 @@ impl ReplayState {
         self.mark_all(affected, corruption);
     }
 
-    /// Marks the groups that are missing entries. `offset` is the end of valid data.
+    /// Marks the groups that are missing entries as corrupt. `offset` is the end of valid data.
     ///
     /// # Errors
     /// `Corrupt` if there is such a group and the format cannot mark it.
@@ -204,8 +204,8 @@ impl ReplayState {
         Ok(())
     }
 
-    /// Marks the groups whose marked snapshot is missing. The mark lasts only while the file is
-    /// missing.
+    /// Marks a group as corrupt if the file that its snapshot mark names is missing. Such a group
+    /// is corrupt only while the file is missing, because this cause is not stored in State.
     ///
     /// # Errors
     /// As [`Self::check_entries`].

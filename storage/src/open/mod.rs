@@ -125,7 +125,8 @@ pub(crate) fn open(fs: Arc<dyn Fs>, mut options: Options, needs_group0: bool) ->
     options.on_damage = diagnosis.on_damage;
     let state_len: u64 = diagnosis.newest.versions().map(|log| state_bytes_of(&log.state)).sum();
     if diagnosis.next_group.is_some() && 2 * state_len > options.segment_size {
-        // The groups were added with larger segments. Their State would leave no room for entries.
+        // The groups were added under a larger `segment_size`. With the configured size, their
+        // State would leave no room for entries.
         options.segment_size = (2 * state_len + SEGMENT_SIZE_MIN).next_multiple_of(PAGE);
         tracing::warn!(
             options.segment_size,
@@ -173,19 +174,22 @@ type BadEntries = Vec<(GroupNumber, EntryId)>;
 struct Diagnosis {
     newest_segment: Arc<Segment>,
     log_id: LogId,
+    /// The sealed segments that the logs need, newest first.
     links: Vec<ChainSegment>,
     inventory: Inventory,
     /// The point in the newest segment at which `tail` starts.
     base: DurablePoint,
+    /// The log of every group after the newest segment has been replayed.
     newest: ReplayState,
     /// The number to assign to the next group. `None` in a single-log store.
     next_group: Option<GroupNumber>,
     /// The end of valid data in the newest segment.
     valid_end: DurablePoint,
+    /// The batches of the newest segment after `base`, which the successor may have to copy.
     tail: Vec<CachedBatch>,
     /// The end of the batches that a successor need not copy.
     durable: DurablePoint,
-    /// Whether `tail` contains all batches of the newest segment.
+    /// Whether `tail` contains all batches of the newest segment, not only the unproven ones.
     is_loaded: bool,
     /// The newest segment is small and ends cleanly, so its successor replaces it.
     replaces_tail: bool,
@@ -288,14 +292,15 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
 /// Applies the newest hard states, and records what the end of the newest segment may have lost.
 fn apply_ending(newest: &mut ReplayState, outline: &SegmentOutline) {
     let WalkEnd { seq, verdict, length, .. } = outline.ending;
-    // Truncation can remove batches of any group, however long it was idle.
+    // A truncated file can have lost batches of any group, however long that group was idle.
     let lost_from = if length == LengthVerdict::Truncated { 0 } else { seq.saturating_add(1) };
     newest.apply_hard_states(
         &outline.hard_states,
         (verdict == Verdict::Unproven).then_some(lost_from),
     );
     if length == LengthVerdict::Truncated {
-        // The new State holds the flag, so no crash can hide the truncation from a Raft node.
+        // The successor's State stores this mark. A Raft node therefore learns that the file was
+        // truncated even if the process crashes before the node reads the report.
         newest.group0.state.mark_vote_in_doubt();
     }
 }

@@ -48,7 +48,7 @@ pub(crate) struct SegmentOutline {
     /// The State row of group 0, which always exists. `others` has the remaining rows.
     pub(crate) group0: StateRow<LogState>,
     pub(crate) others: BTreeMap<GroupNumber, StateRow<LogState>>,
-    /// State first.
+    /// The segment's State, batches, markers and gaps, in file order.
     pub(crate) batches: BatchList,
     pub(crate) ending: WalkEnd,
     /// Highest sequence number that any valid batch header records as durable, including headers
@@ -110,16 +110,16 @@ impl SegmentOutline {
             item.end <= initial_synced_len || (item.seq <= self.durable && !item.marker)
         };
         // Find the offset of the record after the last proven one, or else the end of valid data.
-        let (mut unproven, mut before) = (self.ending.valid_end, true);
+        let (mut unproven, mut is_previous_proven) = (self.ending.valid_end, true);
         for (at, item) in self.batches.positions().enumerate() {
             // State is always proven.
             let proven = at == 0 || is_proven(&item);
-            if !proven && before {
+            if !proven && is_previous_proven {
                 unproven = item.offset;
             } else if proven {
                 unproven = self.ending.valid_end;
             }
-            before = proven;
+            is_previous_proven = proven;
         }
         // The batches to copy must be contiguous, so never seal before a gap.
         self.batches.last_before(block_start(unproven, block)).max(self.lost.last)
@@ -134,13 +134,13 @@ impl SegmentOutline {
 pub(crate) fn read_segment(segment: &SegmentFile, sealed: Option<u64>) -> Result<SegmentOutline> {
     let outline = SegmentOutline::default();
     let mut reader = OutlineReader { segment, outline, has_group0: false, has_state: false };
-    let mut refusal = None;
+    let mut first_error = None;
     let (ending, hard_states) = segment.walk(sealed, false, |event| {
         let Err(e) = reader.on_event(event) else { return ControlFlow::Continue(()) };
-        refusal = Some(e);
+        first_error = Some(e);
         ControlFlow::Break(())
     })?;
-    refusal.map_or(Ok(()), Err)?;
+    first_error.map_or(Ok(()), Err)?;
     let OutlineReader { mut outline, has_group0, .. } = reader;
     if !has_group0 && outline.lost.gaps.is_empty() {
         return Err(segment.corrupt_state());
@@ -179,6 +179,7 @@ impl OutlineReader<'_> {
     }
 
     fn state(&mut self, at: &FoundBatch, decoded: DecodedState) {
+        let is_last_batch = decoded.is_last_batch();
         for row in decoded.rows {
             if row.number == 0 {
                 (self.outline.group0, self.has_group0) = (row, true);
@@ -188,7 +189,7 @@ impl OutlineReader<'_> {
         }
         // Treat all of State as one record, so that the segment is never sealed in the middle of
         // it.
-        if decoded.shared.is_some() {
+        if is_last_batch {
             self.has_state = true;
             self.add(BATCHES_OFFSET, at, None);
         }

@@ -62,7 +62,8 @@ impl ReplayState {
             Self { segment, group0, others, corrupt_groups: outline.all_corrupt_groups() };
         for &number in &outline.lost.rows {
             let Some(Version { state, index, .. }) = replayed.get_mut(number) else { continue };
-            // The group cannot be opened, but its remaining entries are retained.
+            // The group's State row is lost, so take its index range from the sealed segments. The
+            // group cannot be opened, but this keeps its remaining entries on disk.
             let (first, next) = index.sealed_bounds().unwrap_or((state.first, state.first));
             state.first = if number == 0 { first } else { state.first.min(next) };
             state.next = next;
@@ -185,15 +186,17 @@ impl ReplayState {
             others.map(|((&number, other), group)| (number, &mut other.version, &group.hard_state));
         let group0 = std::iter::once((0, &mut self.group0, &latest.group0));
         for (number, Version { state, seq, .. }, hard_state) in group0.chain(others) {
-            // After a longer idle period, the group's next batch would have been followed by a
-            // marker.
+            // A group that was idle for more than `IDLE_SEQS` has a marker after its next batch.
+            // Such a group can have lost a batch only if a header past the end of valid data shows
+            // that it wrote.
             let may_lose = |lost: u64| {
                 lost.saturating_sub(*seq) <= IDLE_SEQS.into()
                     || latest.wrote_after_end.contains(&number)
             };
             if lost.is_some_and(may_lose) {
-                // Do this first. A commit index from a header past the end of valid data must not
-                // narrow the reported loss, because it is unknown what else was lost.
+                // Set `maybe_lost` before the hard state is copied below. A commit index from a
+                // header past the end of valid data must not narrow the reported loss, because it
+                // is unknown what else was lost.
                 state.mark_tail_lost();
             }
             hard_state.copy_to(state);

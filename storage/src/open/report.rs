@@ -33,19 +33,20 @@ pub struct GroupReport {
     pub key: Option<u64>,
     /// Set if the group is corrupt. A corrupt group cannot be opened, only removed.
     pub damage: Option<Damage>,
-    /// Lowest index that recovery may have lost. Stays set until the loss is acknowledged.
+    /// Lowest index that recovery may have lost. Stays set until the application calls
+    /// [`Batch::acknowledge_loss`](crate::Batch::acknowledge_loss).
     pub maybe_lost: Option<Index>,
     /// Entries with corrupt payloads, which should be fetched from a peer.
     pub faulty: Vec<EntryId>,
 }
 
-/// The findings and actions of [`Log::open`](crate::Log::open).
+/// What [`Log::open`](crate::Log::open) found in the directory, and what it changed.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct RecoveryReport {
     /// The unique ID of the log.
     pub log_id: LogId,
-    /// Number of the new active segment.
+    /// A number that grows each time the log is opened. It is the id of the new active segment.
     pub incarnation: u64,
     /// The previously active segment and the end of its valid data. `None` for a new log.
     pub end: Option<(PathBuf, u64)>,
@@ -65,8 +66,8 @@ pub struct RecoveryReport {
     /// Number of valid batches that were not proven durable. Recovery copied them to the new
     /// segment, so they are durable now.
     pub batches_again: usize,
-    /// Lowest index that the lost bytes may have affected. Stays set until the loss is
-    /// acknowledged.
+    /// Lowest index that the lost bytes may have affected. Stays set until the application calls
+    /// [`Batch::acknowledge_loss`](crate::Batch::acknowledge_loss).
     pub maybe_lost: Option<Index>,
     /// The first index of the log, and one past the last.
     pub window: (Index, Index),

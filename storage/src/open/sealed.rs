@@ -44,7 +44,7 @@ pub(crate) struct Chain {
 /// A sealed segment of the chain.
 pub(crate) struct ChainSegment {
     pub(crate) segment: Arc<Segment>,
-    /// The new contents of the index file, if that was missing or invalid and the segment was
+    /// The new contents of the index file, if the file was missing or invalid and the segment was
     /// scanned.
     pub(crate) scanned: Option<Vec<(GroupNumber, SegmentIndex)>>,
     pub(crate) damage: SegmentDamage,
@@ -107,7 +107,8 @@ pub(crate) fn load_chain(
             Err(e) => return Err(e),
         };
     }
-    // The files outside the chain are about to be deleted, which those of another log must not be.
+    // The open is about to delete the segment files outside the chain. Fail if one of them belongs
+    // to another log, because that file must not be deleted.
     let ids = chain.links.iter().map(|link| link.segment.id());
     let ids: BTreeSet<SegmentId> = ids.chain([newest.id]).collect();
     match walk.foreign(&ids).first() {
@@ -133,7 +134,8 @@ struct SealedSegment {
 type GroupIndexes = Vec<(GroupNumber, IndexWithRows)>;
 
 impl SealedSegment {
-    /// Opens the segment that `link` names. The newest segment records `corrupt_groups`.
+    /// Opens the segment that `link` names. `corrupt_groups` lists the groups that the newest
+    /// segment records as corrupt.
     fn open(
         fs: &Arc<dyn Fs>,
         walk: &ChainWalk<'_>,
@@ -151,7 +153,8 @@ impl SealedSegment {
             Mismatch::OtherSegment => missing(),
         })?;
         if file.len < link.record.sealed_len {
-            // The file is then read as far as it goes.
+            // The file is shorter than its sealed length. A single log fails here; a multi-group
+            // segment is read up to the end of the file.
             file.header.confine(missing)?;
         }
         let here = corrupt_groups.iter().filter(|(_, corruption)| corruption.segment == id);

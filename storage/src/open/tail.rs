@@ -2,7 +2,7 @@
 //!
 //! If a backup tool or an operator restores an older copy of a segment, its header still matches.
 //! Its length may match too, because segments are preallocated. Only the last batches are missing:
-//! the file has zeros where the successor records durable data.
+//! the file has zeros in a range that the successor records as durable.
 //!
 //! `open::sealed` and `inspect` run this check when an index file lets them skip the scan. It reads
 //! only the batch headers from the last index row on, which is a few KiB.

@@ -66,7 +66,9 @@ pub(crate) struct BatchCache {
     base: DurablePoint,
     /// Whether all batches of the active segment are cached.
     is_complete: bool,
-    /// No batch of the active segment is evicted, because a successor will replace that segment.
+    /// If set, no batch of the active segment is evicted. The writer sets it while the active
+    /// segment is a standby file, because a successor will replace that segment and copy its
+    /// batches.
     pub(crate) keeps_active: bool,
 }
 
@@ -79,21 +81,22 @@ impl BatchCache {
         batches: Vec<CachedBatch>,
         is_complete: bool,
     ) -> Self {
-        let bytes = batches.iter().map(weight).sum();
+        let bytes = batches.iter().map(memory_use).sum();
         Self { batches: batches.into(), bytes, active, base, is_complete, keeps_active: false }
     }
 
     pub(crate) fn push(&mut self, batch: CachedBatch) {
-        self.bytes += weight(&batch);
+        self.bytes += memory_use(&batch);
         self.batches.push_back(batch);
     }
 
     /// Evicts and returns the oldest batches until at most `max` bytes remain. Only batches in
-    /// older segments, or that end at or before `safe`, can be evicted.
-    pub(crate) fn evict(&mut self, max: u64, safe: u64) -> Vec<CachedBatch> {
+    /// older segments, or that end at or before `stable_end`, can be evicted. A failed writeback
+    /// can no longer corrupt those.
+    pub(crate) fn evict(&mut self, max: u64, stable_end: u64) -> Vec<CachedBatch> {
         let mut evicted = Vec::new();
         while self.bytes > max
-            && let Some(batch) = self.pop(safe)
+            && let Some(batch) = self.pop(stable_end)
         {
             evicted.push(batch);
         }
@@ -102,8 +105,8 @@ impl BatchCache {
     }
 
     /// Like [`Self::evict`], but evicts at most one batch.
-    pub(crate) fn evict_one(&mut self, max: u64, safe: u64) -> Option<CachedBatch> {
-        let evicted = if self.is_over(max) { self.pop(safe)? } else { return None };
+    pub(crate) fn evict_one(&mut self, max: u64, stable_end: u64) -> Option<CachedBatch> {
+        let evicted = if self.is_over(max) { self.pop(stable_end)? } else { return None };
         self.advance_base(Some(&evicted));
         Some(evicted)
     }
@@ -119,19 +122,20 @@ impl BatchCache {
         let mut evicted = Vec::new();
         let old = self.batches.iter_mut().take_while(|batch| batch.segment < self.active);
         for batch in old.filter(|batch| !batch.before.is_empty()) {
-            self.bytes -= weight(batch);
+            self.bytes -= memory_use(batch);
             evicted.push(std::mem::take(&mut batch.before));
-            self.bytes += weight(batch);
+            self.bytes += memory_use(batch);
         }
         evicted
     }
 
-    /// Makes the retained versions release the segments before `oldest`, which are about to be
-    /// deleted. Their entries were trimmed, truncated or rewritten by a cached or older batch.
+    /// Removes the references to segments before `oldest` from the replaced versions that the
+    /// cached batches keep. Those segments are about to be deleted, because their entries were
+    /// trimmed, truncated or rewritten by a cached or older batch.
     pub(crate) fn release_before(&mut self, oldest: SegmentId) {
         let here = self.batches.iter_mut().rev().take_while(|batch| batch.segment >= self.active);
         for (_, before) in here.flat_map(|batch| batch.before.iter_mut()) {
-            if before.index.oldest().is_some_and(|held| held < oldest) {
+            if before.index.oldest().is_some_and(|referenced| referenced < oldest) {
                 Arc::make_mut(before).index.release_before(oldest);
             }
         }
@@ -145,12 +149,12 @@ impl BatchCache {
     }
 
     /// Removes the oldest batch, if it can be evicted.
-    fn pop(&mut self, safe: u64) -> Option<CachedBatch> {
+    fn pop(&mut self, stable_end: u64) -> Option<CachedBatch> {
         let front = self.batches.front()?;
-        if front.segment >= self.active && (front.end > safe || self.keeps_active) {
+        if front.segment >= self.active && (front.end > stable_end || self.keeps_active) {
             return None;
         }
-        self.bytes -= weight(front);
+        self.bytes -= memory_use(front);
         self.batches.pop_front()
     }
 
@@ -168,7 +172,8 @@ impl BatchCache {
     }
 
     /// Returns the end of the last batch that ends at or before `limit`, but no less than `base`,
-    /// and the batches after that point. A successor seals the segment there and copies them.
+    /// and the batches after that point. A rotation seals the segment at that point and copies
+    /// those batches to the successor.
     pub(crate) fn since(&self, limit: u64) -> (DurablePoint, Vec<CachedBatch>) {
         let last = self.active_batches().take_while(|batch| batch.end <= limit).last();
         let point = last.map_or(self.base, |last| DurablePoint { end: last.end, seq: last.seq });
@@ -195,7 +200,7 @@ impl BatchCache {
         copied: Vec<CachedBatch>,
     ) {
         while self.batches.back().is_some_and(|b| b.segment == self.active && b.offset >= end) {
-            self.bytes -= self.batches.pop_back().as_ref().map_or(0, weight);
+            self.bytes -= self.batches.pop_back().as_ref().map_or(0, memory_use);
         }
         (self.active, self.base, self.is_complete) = (next, base, true);
         copied.into_iter().for_each(|batch| self.push(batch));
@@ -235,6 +240,6 @@ impl BatchCache {
 }
 
 /// Estimates the memory use of a batch, including the versions that it replaced.
-fn weight(batch: &CachedBatch) -> u64 {
+fn memory_use(batch: &CachedBatch) -> u64 {
     batch.bytes.len() as u64 + 512 * batch.before.len().max(1) as u64
 }

@@ -37,7 +37,9 @@ pub struct Entries {
     pub(super) version: Arc<Version>,
     pub(super) next: Index,
     pub(super) end: Index,
+    /// The payload bytes that the iterator may still return.
     pub(super) budget: u64,
+    /// Whether no entry has been returned yet. The first entry may exceed `budget`.
     pub(super) first: bool,
     pub(super) run: Option<RunCursor>,
 }
@@ -143,10 +145,10 @@ impl RunCursor {
 
     /// Returns the end offset in the region and the CRC of the payload of `index`.
     #[inline]
-    fn row(&self, index: Index) -> Option<(usize, u32)> {
+    fn table_entry(&self, index: Index) -> Option<(usize, u32)> {
         let i = usize::try_from(index.checked_sub(self.position.first.index)?).ok()?;
-        let row = self.region.bytes.get(self.position.table + i * 8..)?.first_chunk::<8>()?;
-        let [a, b, c, d, crc @ ..] = *row;
+        let fields = self.region.bytes.get(self.position.table + i * 8..)?.first_chunk::<8>()?;
+        let [a, b, c, d, crc @ ..] = *fields;
         Some((
             self.position.body + u32::from_le_bytes([a, b, c, d]) as usize,
             u32::from_le_bytes(crc),
@@ -157,7 +159,7 @@ impl RunCursor {
         if index == self.position.first.index {
             Some(self.position.body)
         } else {
-            self.row(index - 1).map(|row| row.0)
+            self.table_entry(index - 1).map(|(end, _)| end)
         }
     }
 
@@ -171,9 +173,9 @@ impl RunCursor {
         let end = end.min(self.position.next).min(index.saturating_add(VERIFY_AHEAD));
         let mut from = start;
         while self.verified < end && from - start <= VERIFY_AHEAD_BYTES {
-            let Some((to, sum)) = self.row(self.verified) else { return };
+            let Some((to, stored_crc)) = self.table_entry(self.verified) else { return };
             let Some(payload) = self.region.bytes.get(from..to) else { return };
-            if crc::hash(payload) != sum {
+            if crc::hash(payload) != stored_crc {
                 return;
             }
             (from, self.verified) = (to, self.verified + 1);
@@ -186,7 +188,7 @@ impl RunCursor {
         if index >= self.verified {
             return None;
         }
-        let (end, _) = self.row(index)?;
+        let (end, _) = self.table_entry(index)?;
         let range = std::mem::replace(&mut self.start, end)..end;
         let payload = if self.copies { self.copy(range) } else { self.region.bytes.slice(range) };
         Some(Entry { id: EntryId { index, ..self.position.first }, payload })
@@ -200,7 +202,7 @@ impl RunCursor {
 
     /// Returns the location of the payload of `index`, and the payload itself if it is cached.
     fn payload(&self, index: Index) -> Option<PayloadRef> {
-        let (start, (end, crc)) = (self.start_of(index)?, self.row(index)?);
+        let (start, (end, crc)) = (self.start_of(index)?, self.table_entry(index)?);
         let range = self.region.base + start as u64..self.region.base + end as u64;
         let id = EntryId { index, ..self.position.first };
         let bytes = self.cached.as_ref().and_then(|batch| batch.payload(start, end - start));

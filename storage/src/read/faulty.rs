@@ -11,7 +11,8 @@
 //! entries again.
 //!
 //! INVARIANT: an entry is faulty as long as the index points to the corrupt copy. A refill, a
-//! truncation or a rewrite changes its location, and a new read then decides.
+//! truncation or a rewrite changes its location, and a new read then decides whether it is still
+//! faulty.
 
 mod detect;
 
@@ -31,7 +32,8 @@ use crate::{
     layout::SegmentId,
 };
 
-/// After logging corruption, further findings are collected for this long and logged together.
+/// After logging corruption, further faulty entries are collected for this long and logged
+/// together.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Minimum interval between two read failures for both to count.
 const RETRY_INTERVAL: Duration =
@@ -61,6 +63,7 @@ struct ReadFailures {
 }
 
 impl ReadFailures {
+    /// Returns whether `RETRY_INTERVAL` has passed since the last counted failure.
     fn is_due(&self, now: Instant) -> bool {
         self.last.is_none_or(|last| now.duration_since(last) >= RETRY_INTERVAL)
     }
@@ -86,7 +89,7 @@ struct FaultyState {
     pending: Option<PendingWarning>,
     /// When corruption was last logged without being deferred.
     last_warned: Option<Instant>,
-    /// Set during a search for corruption, which logs its findings at the end.
+    /// Set during a search for corruption, which logs the faulty entries that it found at the end.
     is_deferred: bool,
 }
 
@@ -197,7 +200,7 @@ impl FaultyEntries {
         self.warn_if_due();
     }
 
-    /// Logs the queued findings, unless warnings are deferred or one was logged recently.
+    /// Logs the queued faulty entries, unless warnings are deferred or one was logged recently.
     pub(crate) fn warn_if_due(&self) {
         let mut state = self.state();
         let is_due =
@@ -214,7 +217,7 @@ impl FaultyEntries {
         self.state().is_deferred = true;
     }
 
-    /// Logs all queued findings in one message.
+    /// Logs all queued faulty entries in one message.
     pub(crate) fn warn_pending(&self) {
         let pending = {
             let mut state = self.state();
@@ -249,7 +252,7 @@ impl FaultyEntries {
         failures.count >= FAILURES_MAX
     }
 
-    /// Returns the entries whose failed read is due for a retry.
+    /// Returns the entries whose last failed read was at least `RETRY_INTERVAL` ago.
     fn due_for_retry(&self, now: Instant) -> Vec<Index> {
         if self.is_empty() {
             return Vec::new();
@@ -258,7 +261,8 @@ impl FaultyEntries {
         state.failures.iter().filter(|(_, f)| f.is_due(now)).map(|(&index, _)| index).collect()
     }
 
-    /// Makes all failed reads due, after the caller has waited for the retry interval.
+    /// Allows an immediate retry of every failed read. The caller has already waited for the retry
+    /// interval.
     fn make_retries_due(&self) {
         self.state().failures.values_mut().for_each(|failures| failures.last = None);
     }

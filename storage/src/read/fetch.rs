@@ -55,8 +55,9 @@ impl PayloadRef {
         Self { bytes: batch.bytes.payload(from, to - from), ..self }
     }
 
-    /// Copies the payload if `is_wasteful`, so that it does not keep a larger buffer alive. Large
-    /// payloads are not copied, because they normally have a buffer of their own.
+    /// Copies the payload if `is_wasteful`, which means that its buffer consists mostly of other
+    /// data. The returned entry then does not keep that buffer alive. Large payloads are not
+    /// copied, because they normally have a buffer of their own.
     pub(super) fn copied_if(self, is_wasteful: bool) -> Self {
         let copies = is_wasteful && self.len() < LARGE_BATCH_LEN as u64;
         let copy = |bytes: Bytes| if copies { Bytes::copy_from_slice(&bytes) } else { bytes };
@@ -176,7 +177,7 @@ impl PublishedLog {
         take: impl Fn(&Region, &RunLocation<'_>) -> Option<T>,
     ) -> Result<T> {
         let (segment, row) = (location.segment, u64::from(location.row.offset));
-        let (mut offset, mut len, mut has_searched) = (row, lens.first, false);
+        let (mut offset, mut len, mut has_searched_past_damage) = (row, lens.first, false);
         loop {
             let region = self.read_region(segment, offset, len)?;
             let (at, need) = match region.find(offset, index) {
@@ -194,17 +195,17 @@ impl PublishedLog {
             // A header is invalid, or a corrupt length has led past the end of the data. Search the
             // row once more, skipping corrupt markers and the batches of other groups.
             let mut found = None;
-            if !has_searched {
+            if !has_searched_past_damage {
                 let region = self.read_region(segment, row, location.span().min(STRIDE))?;
                 found = region.find_past_damage(row, index);
             }
             let lost = || corrupt_entry(segment, at, index, Reason::BatchHead);
-            (offset, len, has_searched) = (found.ok_or_else(lost)?, lens.later, true);
+            (offset, len, has_searched_past_damage) = (found.ok_or_else(lost)?, lens.later, true);
         }
     }
 
-    /// Caches locations: those around `index` for a large batch, or the whole row for small
-    /// batches.
+    /// Caches payload locations after a read of `index`. If the index row is longer than
+    /// `PROBE_LEN`, it caches the neighbors of `index` in `run`, and otherwise the whole row.
     fn cache_locations(
         &self,
         region: &Region,
@@ -261,8 +262,8 @@ impl PublishedLog {
             .max(segment.header.batch_max);
         let max = usize::try_from(max).unwrap_or(usize::MAX).max(STRIDE);
         // Do not read past the sealed length. That data is not part of the log, and a failed
-        // writeback may have made it unreadable. (A version from before the failure may still point
-        // there.)
+        // writeback may have made it unreadable. A read that starts past the sealed length is not
+        // limited, because a version from before such a failure may still point there.
         let left = match segment.sealed() {
             Some((end, _)) if base < end => usize::try_from(end - base).unwrap_or(usize::MAX),
             _ => usize::MAX,

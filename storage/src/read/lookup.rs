@@ -91,7 +91,8 @@ impl Region {
     /// not contain `index`.
     ///
     /// The last matching run wins, because the batch may have truncated earlier ones. A rewritten
-    /// copy is accepted too: if it were stale, a truncation would have started another row.
+    /// copy of the entry is accepted too. Only a truncation can make such a copy stale, and a
+    /// truncation starts a new index row, so the search would have started after that copy.
     fn find_in_batch(&self, header: &BatchHeader, offset: u64, index: Index) -> Option<Lookup<'_>> {
         let (bytes, mut found, mut runs) = (self.tail(offset), None, 0);
         let mut sections = self.format.sections(header, bytes);

@@ -34,7 +34,8 @@ use crate::{
 
 pub use entries::Entries;
 
-/// Limit on the first read for a single entry. Covers a row of small batches or a large header.
+/// Limit on the first read for a single entry. It is enough for an index row of small batches, or
+/// for one large batch header with its sections.
 const PROBE_LEN: usize = 8 << 10;
 /// Limit on an iterator's later reads. A read of this size is always allowed.
 const STRIDE: usize = 256 << 10;
@@ -131,7 +132,8 @@ impl LogReader {
         self.published.version().state.mark
     }
 
-    /// Returns the lowest index that a recovery may have lost, until the loss is acknowledged.
+    /// Returns the lowest index that a recovery may have lost, until the application clears it with
+    /// [`Batch::acknowledge_loss`](crate::Batch::acknowledge_loss).
     #[must_use]
     pub fn maybe_lost(&self) -> Option<Index> {
         self.published.version().state.maybe_lost

@@ -44,25 +44,28 @@ impl ReadShared {
     }
 
     /// Makes a written batch readable. The caller publishes the new versions afterwards.
+    /// `stable_end` is the offset in the active segment up to which a failed writeback can no
+    /// longer corrupt data.
     ///
-    /// If the cache is over its limit, this evicts a batch that ends at or before `safe` and
+    /// If the cache is over its limit, this evicts a batch that ends at or before `stable_end` and
     /// returns it, so that the caller can drop it outside of any lock.
     #[inline(always)]
-    pub(crate) fn cache_batch(&self, batch: CachedBatch, safe: u64) -> Option<CachedBatch> {
+    pub(crate) fn cache_batch(&self, batch: CachedBatch, stable_end: u64) -> Option<CachedBatch> {
         let mut recent = self.recent();
         recent.push(batch);
         if !recent.is_over(self.recent_max) {
             return None;
         }
-        // The next sync evicts the rest, but do not let the excess grow beyond 1/16 until then.
-        drop(recent.evict(self.recent_max + self.recent_max / 16, safe));
-        recent.evict_one(self.recent_max, safe)
+        // A write normally evicts one batch, and the next sync evicts the remaining excess. Evict
+        // more now only if the cache exceeds its limit by more than 1/16.
+        drop(recent.evict(self.recent_max + self.recent_max / 16, stable_end));
+        recent.evict_one(self.recent_max, stable_end)
     }
 
-    /// Evicts the oldest batches over the limit that end at or before `safe`. The caller should
-    /// drop them outside of any lock.
-    pub(crate) fn evict(&self, safe: u64) -> Vec<CachedBatch> {
-        self.recent().evict(self.recent_max, safe)
+    /// Evicts the oldest batches over the size limit that end at or before `stable_end`. The caller
+    /// should drop them outside of any lock.
+    pub(crate) fn evict(&self, stable_end: u64) -> Vec<CachedBatch> {
+        self.recent().evict(self.recent_max, stable_end)
     }
 }
 

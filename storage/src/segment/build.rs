@@ -110,7 +110,7 @@ pub(crate) struct BuiltSegment {
 pub(crate) struct FirstBatch {
     /// The sequence number of the predecessor's last sealed batch.
     pub(crate) seq: u64,
-    /// The encoded State, or its first page.
+    /// The encoded State or, if State consists of several batches, the first of them.
     pub(crate) state: Vec<u8>,
 }
 
@@ -158,12 +158,13 @@ impl<'a> NewSegment<'a> {
         self.seq
     }
 
-    /// Seals a batch for the next free offset. The caller writes it later, possibly with others.
+    /// Assigns the next free offset to a batch and completes its header for that offset. The caller
+    /// writes the batch later, possibly with others.
     pub(crate) fn assign_offset(&mut self, batch: &mut [u8], seq: u64) {
-        self.seal(batch, seq, false);
+        self.complete_header(batch, seq, false);
     }
 
-    fn seal(&mut self, batch: &mut [u8], seq: u64, marker: bool) {
+    fn complete_header(&mut self, batch: &mut [u8], seq: u64, marker: bool) {
         let (salt, offset, durable) = (self.header.salt, self.end, self.durable);
         seal(batch, HeaderParams { salt, offset, seq, durable, marker });
         if !Format::of(self.header.groups).is_decodable(batch) {
@@ -190,7 +191,7 @@ impl<'a> NewSegment<'a> {
         // Padding keeps later batches out of the blocks that hold State and the segment header.
         pad_to_block(&mut marker, at, self.fs.block());
         self.end = at;
-        self.seal(&mut marker, self.seq, true);
+        self.complete_header(&mut marker, self.seq, true);
         if let Some(offset) = self.undecodable {
             let cause =
                 format!("the batch at offset {offset} would be unreadable; report this bug");

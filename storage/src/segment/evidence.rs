@@ -1,7 +1,7 @@
 //! Collects evidence of whether the bytes at the end of a segment's valid data were once durable.
 //!
-//! `walk` calls this module when a scan stops. It reads the rest of the file and passes its
-//! findings to the decision table in `verdict`. It never writes.
+//! `walk` calls this module when a scan stops. It reads the rest of the file and passes what it
+//! observes to the decision table in `verdict`. It never writes.
 
 use std::{collections::BTreeSet, ops::ControlFlow};
 
@@ -25,6 +25,7 @@ use crate::{
 /// A position at which the expected batch is missing, invalid or has corrupt bodies.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SuspectPoint {
+    /// The end of valid data: the offset at which the expected batch should start.
     pub(crate) valid_end: u64,
     /// Whether the bytes at `valid_end` are a zero header.
     pub(crate) zero_header: bool,
@@ -39,6 +40,7 @@ pub(crate) struct SuspectPoint {
 /// The verdict on a [`SuspectPoint`], and the data found after it.
 #[derive(Debug)]
 pub(crate) struct Classification {
+    /// The line of the verdict table that matched.
     pub(crate) row: Row,
     pub(crate) verdict: Verdict,
     pub(crate) evidence: Evidence,
@@ -58,12 +60,12 @@ impl SegmentFile {
         let known_durable = before_initial_synced_len || before_sealed_end;
         let tail_content =
             if known_durable { TailContent::Other(end) } else { self.tail_content(&context, at)? };
-        let known = match tail_content {
+        let known_data_end = match tail_content {
             // In a recycled file, nonzero bytes may be stale data, so they do not count as dropped.
             TailContent::Other(content) if !self.header.recycled => content,
             _ => at.valid_end,
         };
-        let mut tail = TailScan { end: known, ..TailScan::default() };
+        let mut tail = TailScan { end: known_data_end, ..TailScan::default() };
         if matches!(tail_content, TailContent::NoChecksum | TailContent::Other(_)) {
             search(&*self.file, context, at.valid_end, at.seq, |found| {
                 tail.observe(&context, at, found);
@@ -79,7 +81,7 @@ impl SegmentFile {
             // A writer only creates files of whole pages, so any other length means truncation.
             TailContent::Zeros => self.len.is_multiple_of(PAGE),
             TailContent::MatchesMark => true,
-            TailContent::NoChecksum => tail.newest.is_none_or(|seq| seq < at.seq),
+            TailContent::NoChecksum => tail.highest_seq.is_none_or(|seq| seq < at.seq),
             TailContent::Other(_) => false,
         };
         let observed = Observed {
@@ -124,8 +126,8 @@ impl SegmentFile {
     }
 
     /// Returns whether only padding and one marker appear to lie between the end of valid data and
-    /// the initial synced length. No later batch confirms this, so the walk then reports an
-    /// unproven tail.
+    /// the initial synced length. No later batch confirms that only a marker is lost, so the walk
+    /// then reports an unproven end.
     fn is_initial_marker_next(&self, at: SuspectPoint) -> Result<bool> {
         let (marker, end) = (marker_offset(at.valid_end), self.header.initial_synced_len);
         let io = |e| self.io(e);
@@ -202,7 +204,7 @@ pub(crate) struct TailScan {
     /// The number of valid batch headers.
     pub(crate) header_count: u64,
     /// The highest sequence number in a valid header or end mark.
-    newest: Option<u64>,
+    highest_seq: Option<u64>,
     /// The end offset of the last nonzero byte or of the last batch with a valid header.
     pub(crate) end: u64,
     /// The offset of the header with the highest `durable` field, and that field's value.
@@ -223,7 +225,7 @@ impl TailScan {
     fn observe(&mut self, context: &ReadContext, suspect: SuspectPoint, found: SearchHit<'_>) {
         match found {
             SearchHit::Batch(at, bytes) => {
-                self.newest = self.newest.max(Some(at.header.seq));
+                self.highest_seq = self.highest_seq.max(Some(at.header.seq));
                 self.observe_header(suspect.valid_end, at);
                 let changes = context.format.changes(&at.header, bytes).ok();
                 self.groups.extend(changes.iter().flat_map(GroupChanges::writers));
@@ -231,7 +233,7 @@ impl TailScan {
                     changes.and_then(|changes| changes.hard_state_changes(at.bodies.is_ok())),
                 );
             }
-            SearchHit::EndMark(mark) => self.newest = self.newest.max(Some(mark.seq)),
+            SearchHit::EndMark(mark) => self.highest_seq = self.highest_seq.max(Some(mark.seq)),
         }
     }
 

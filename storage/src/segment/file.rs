@@ -34,7 +34,7 @@ pub(crate) struct SegmentFile {
     pub(crate) len: u64,
     /// Whether each of the two header copies is valid. One valid copy is enough.
     pub(crate) copies: [bool; 2],
-    /// The sequence of the last batch as the successor records it, if known.
+    /// The sequence number of the last batch as the successor records it, if known.
     pub(crate) last_seq: Option<u64>,
 }
 
@@ -51,7 +51,7 @@ impl SegmentFile {
         };
         let file = fs.open(Dir::Root, &segment_name(id), Access::Read).map_err(io("open"))?;
         let len = file.len().map_err(io("read the length of"))?;
-        let mut front = vec![0; usize::try_from(BATCHES_OFFSET).expect("8192")];
+        let mut front = vec![0; usize::try_from(BATCHES_OFFSET).expect("two pages fit in usize")];
         let read = read_full(&*file, &mut front, 0).map_err(io("read"))?;
         let corrupt = |reason, evidence| Error::corrupt(&path, 0, reason, evidence);
         let header = SegmentHeader::decode(&front[..read]).map_err(|bad| match bad {
@@ -72,7 +72,8 @@ impl SegmentFile {
         })
     }
 
-    /// Adds what the successor records, which shows whether corruption at the end hit any batch.
+    /// Stores the last sequence number that the successor records for this segment. It shows
+    /// whether corruption at the end of the segment destroyed a batch or only markers.
     pub(crate) fn sealed_by(self, record: Option<Predecessor>) -> Self {
         Self { last_seq: record.map(|record| record.last_seq), ..self }
     }
@@ -116,8 +117,9 @@ impl SegmentFile {
         all.filter(move |section| section.number == group).map(|section| section.body)
     }
 
-    /// Reads the State of a sealed segment, if that decides which older segments the log needs.
-    /// Returns `None` for the multi-group format, which records the oldest needed segment instead.
+    /// Reads the State of a sealed single-log segment, whose index range decides whether the log
+    /// needs older segments. Returns `None` for the multi-group format, which records the oldest
+    /// needed segment instead.
     ///
     /// # Errors
     /// `Corrupt` if State is missing or invalid; `Io`.

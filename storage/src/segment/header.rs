@@ -63,7 +63,8 @@ pub(crate) struct SegmentHeader {
     pub(crate) groups: bool,
 }
 
-/// The longest batch of rewritten entries that a reader accepts.
+/// Returns the length limit for a batch. `groups` is true if the batch may contain rewritten
+/// entries, which only the multi-group format has. The limit is then higher than `batch_max`.
 ///
 /// Earlier releases ignored `batch_max` when they rewrote entries. Such a batch holds one entry of
 /// any valid size and some small ones, and its checksums are valid.
@@ -100,7 +101,8 @@ impl SegmentHeader {
         if self.confines_damage() { Ok(()) } else { Err(damage()) }
     }
 
-    /// Returns `shared` if the format records it. The single-log codec only supplies a default.
+    /// Returns `shared` if this segment's format stores it on disk. Returns `None` for the
+    /// single-log format, whose decoder fills in a meaningless default.
     pub(crate) fn recorded(&self, shared: SharedState) -> Option<SharedState> {
         self.groups.then_some(shared)
     }
@@ -137,14 +139,18 @@ impl SegmentHeader {
 
     /// Returns whether each header copy in `front`, the start of a file, is valid.
     pub(crate) fn valid_copies(front: &[u8]) -> [bool; 2] {
-        let second = front.get(usize::try_from(PAGE).expect("4096")..).unwrap_or_default();
+        let second = front
+            .get(usize::try_from(PAGE).expect("the page size fits in usize")..)
+            .unwrap_or_default();
         [decode_copy(front).is_ok(), decode_copy(second).is_ok()]
     }
 
     /// Decodes the header from the first [`BATCHES_OFFSET`] bytes of a file, or from all of a
     /// shorter file.
     pub(crate) fn decode(front: &[u8]) -> Result<Self, HeaderError> {
-        let second = front.get(usize::try_from(PAGE).expect("4096")..).unwrap_or_default();
+        let second = front
+            .get(usize::try_from(PAGE).expect("the page size fits in usize")..)
+            .unwrap_or_default();
         match (decode_copy(front), decode_copy(second)) {
             (Ok(a), Ok(b)) if a != b => Err(HeaderError::Differ),
             (Ok(header), _) | (_, Ok(header)) => Ok(header),

@@ -7,8 +7,13 @@
 //! - Before it writes entries, it extends the file to leave `Options::reserve` bytes after them.
 //!   The sync that makes the entries durable also makes that length durable.
 //!
-//! A crash can undo an extension that was never synced, so a file that ends inside a batch is not
-//! proof by itself.
+//! The *reserve* is that space at the end of a segment. Entries may not use it, so that votes,
+//! truncations and trims still fit on a full disk. It is an eighth of the configured segment size,
+//! at least one page and at most 1 MiB. If durable entries end within the reserve, the file was
+//! therefore longer once.
+//!
+//! A crash can undo an extension that was never synced, so a file that ends inside a batch does not
+//! by itself prove that the file was truncated.
 
 use crate::{
     batch::{
@@ -34,7 +39,7 @@ pub(crate) enum LengthVerdict {
 }
 
 impl LengthVerdict {
-    /// The warning for reports.
+    /// Returns the warning that reports print for this verdict, if any.
     pub(crate) const fn warning(self) -> Option<&'static str> {
         match self {
             Self::Plausible => None,
@@ -49,14 +54,16 @@ impl LengthVerdict {
     }
 }
 
-/// Collects the evidence while a segment is read.
+/// Records, while a segment is read, which batches of entries end close to the end of the file.
 #[derive(Default)]
 pub(super) struct LengthCheck {
-    /// The highest sequence that any batch header records as durable.
+    /// The highest sequence number that any batch header records as durable.
     durable_seq: u64,
-    /// The first batch of entries that ends within the reserve of a segment of this length.
+    /// The sequence number of the first batch of entries that ends within the reserve. The
+    /// configured segment size is not stored, so the reserve is computed from the file length.
     seq_in_reserve: Option<u64>,
-    /// The first one that ends within the last page, which is the smallest possible reserve.
+    /// The sequence number of the first batch of entries that ends less than a page before the end
+    /// of the file. One page is the smallest reserve of any configuration.
     seq_in_last_page: Option<u64>,
 }
 
@@ -69,15 +76,15 @@ impl LengthCheck {
         group_changes: &GroupChanges,
     ) {
         self.durable_seq = self.durable_seq.max(batch.header.durable);
-        let free = segment.len.saturating_sub(batch.end());
-        let in_reserve = free < (segment.len / 8).clamp(PAGE, 1 << 20);
+        let bytes_after_batch = segment.len.saturating_sub(batch.end());
+        let in_reserve = bytes_after_batch < (segment.len / 8).clamp(PAGE, 1 << 20);
         let mut changes = group_changes.per_group().iter().flat_map(|group| group.changes.iter());
         if in_reserve
             && batch.end() > segment.header.initial_synced_len
             && changes.any(|change| matches!(change, Change::Entries(_)))
         {
             self.seq_in_reserve.get_or_insert(batch.header.seq);
-            if free < PAGE {
+            if bytes_after_batch < PAGE {
                 self.seq_in_last_page.get_or_insert(batch.header.seq);
             }
         }
@@ -87,13 +94,19 @@ impl LengthCheck {
     pub(super) fn finish(&self, segment: &SegmentFile, end: SuspectPoint) -> Result<LengthVerdict> {
         let marker = marker_offset(end.valid_end);
         let lacks_header = |offset: u64| offset + BATCH_HEADER_LEN as u64 > segment.len;
+        // Whether the file ends inside the next write: there is no room for the next header, or the
+        // next batch or marker extends past the end of the file.
         let ends_in_write = lacks_header(if end.marker_due { marker } else { end.valid_end })
             || crosses_end(segment, end.valid_end, end.seq)?
             || crosses_end(segment, marker, end.seq.wrapping_sub(1))?;
-        // If a crash cut a write short, the file was about to grow, so the configured segment size
-        // and its reserve are at least those of this length.
-        let too_close = if ends_in_write { self.seq_in_reserve } else { self.seq_in_last_page };
-        let lacks_reserve = too_close.is_some_and(|seq| seq <= self.durable_seq);
+        // Choose the reserve that the writer must have left. If the file ends inside a write and a
+        // crash is the cause, the writer was extending the file. The configured segment size is
+        // then at least the file length, so the real reserve is at least the one computed from that
+        // length. Otherwise the segment size is unknown, and only one page is certain.
+        let first_seq_in_reserve =
+            if ends_in_write { self.seq_in_reserve } else { self.seq_in_last_page };
+        // If that batch was durable, so was the reserve after it, and no crash can have removed it.
+        let lacks_reserve = first_seq_in_reserve.is_some_and(|seq| seq <= self.durable_seq);
         let is_unaligned = !segment.len.is_multiple_of(PAGE);
         Ok(if lacks_reserve || is_unaligned && (ends_in_write || lacks_header(marker)) {
             LengthVerdict::Truncated
@@ -105,7 +118,8 @@ impl LengthCheck {
     }
 }
 
-/// Returns whether a batch with sequence `seq` starts at `offset` and extends past the file's end.
+/// Returns whether a batch with sequence number `seq` starts at `offset` and extends past the end
+/// of the file.
 fn crosses_end(segment: &SegmentFile, offset: u64, seq: u64) -> Result<bool> {
     let mut bytes = [0; BATCH_HEADER_LEN + SECTION_HEADER_LEN];
     let read = read_full(&*segment.file, &mut bytes, offset).map_err(|e| segment.io(e))?;

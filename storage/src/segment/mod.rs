@@ -55,7 +55,8 @@ pub(crate) struct Segment {
     pub(crate) header: SegmentHeader,
     pub(crate) file: Arc<dyn File>,
     pub(crate) path: PathBuf,
-    /// One past the last index stored in older segments according to State, or 0 if there is none.
+    /// One past group 0's last index at the start of this segment, as State records it, or 0 if
+    /// that log was empty. Older segments contain no live entry from this index on.
     pub(crate) older_end: u64,
     /// The sealed length and the last sequence number before it. Set once a successor exists.
     sealed_end: OnceLock<(u64, u64)>,
@@ -111,11 +112,11 @@ impl Segment {
         self.suspect.load(Ordering::Acquire)
     }
 
-    /// Prepares for the removal of the file's name. The scrubber stops, and the file is held
-    /// open so that other readers can continue.
+    /// Prepares for the removal of the file's name. The scrubber stops, and the file is kept open
+    /// so that other readers can continue.
     ///
     /// # Errors
-    /// `Io` if the file cannot be held open. The caller must then not remove it.
+    /// `Io` if the file cannot be kept open. The caller must then not remove it.
     pub(crate) fn mark_unlinked(&self) -> Result<()> {
         self.unlinked.store(true, Ordering::Release);
         self.file.hold().map_err(|e| Error::io("hold", &self.path, e))
@@ -225,7 +226,8 @@ impl Segment {
         let _filling = self.filling.lock().unwrap_or_else(PoisonError::into_inner);
         let unused = self.disk_len().saturating_sub(len);
         let file = fs.open(Dir::Root, &segment_name(self.id()), Access::ReadWrite)?;
-        // In a hard-linked copy of the directory, this may be the newest segment.
+        // Do not shorten a file that has another hard link. In a hard-linked copy of the directory
+        // it may be the newest segment, which could then appear to be truncated.
         if unused == 0 || !file.is_sole()? {
             return Ok(0);
         }
@@ -273,7 +275,7 @@ impl Segment {
         }
         self.preallocated_len.store(fill(from).map_err(wrap)?, Ordering::Release);
         if self.sealed().is_some() {
-            self.mark_read_only(); // sealed meanwhile
+            self.mark_read_only(); // Another thread sealed the segment during the fill.
         }
         Ok(())
     }

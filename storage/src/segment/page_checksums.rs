@@ -88,7 +88,7 @@ fn with_page(crc: u32, rest: u32) -> u32 {
 }
 
 fn page_len() -> usize {
-    usize::try_from(PAGE).expect("4096")
+    usize::try_from(PAGE).expect("the page size fits in usize")
 }
 
 #[cfg(test)]

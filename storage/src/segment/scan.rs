@@ -85,6 +85,7 @@ impl<'a> BufferedReader<'a> {
 pub(crate) struct FoundBatch {
     pub(crate) offset: u64,
     pub(crate) header: BatchHeader,
+    /// Whether the batch is part of State.
     pub(crate) state: bool,
     /// The result of verifying the bodies, with the decoded batch if it is a [`PlainAppend`].
     pub(crate) bodies: Result<Option<PlainAppend>, DecodeError>,
@@ -194,6 +195,7 @@ impl<'a> Scan<'a> {
         (self.offset, self.seq) = (offset, seq);
     }
 
+    /// Returns the step for the batch `at`, and advances past it if its bodies are valid.
     fn found(&mut self, at: FoundBatch) -> io::Result<(ScanStep, &[u8])> {
         if at.bodies.is_ok() {
             self.skip_to(at.end(), at.header.seq);
@@ -202,12 +204,14 @@ impl<'a> Scan<'a> {
         Ok((if at.bodies.is_ok() { ScanStep::Batch(at) } else { ScanStep::BadBody(at) }, bytes))
     }
 
+    /// Returns the batch at `offset` if its header is valid and it has the expected sequence
+    /// number. With `only_marker`, it must also be a marker.
     fn expected(&mut self, offset: u64, only_marker: bool) -> io::Result<Option<FoundBatch>> {
         let Some(at) = batch_at(&mut self.reader, &self.context, offset)? else { return Ok(None) };
         let reuses_seq = at.state || at.header.is_marker();
         let seq = if reuses_seq { self.seq } else { self.seq.wrapping_add(1) };
-        let fits = at.header.seq == seq && (!only_marker || at.header.is_marker());
-        Ok(fits.then_some(at))
+        let is_expected = at.header.seq == seq && (!only_marker || at.header.is_marker());
+        Ok(is_expected.then_some(at))
     }
 }
 
@@ -261,12 +265,12 @@ pub(crate) fn search(
     let mut reader = BufferedReader::new(file, context.end);
     let mut offset = from.next_multiple_of(8);
     while offset + END_MARK_LEN as u64 <= context.end {
-        let window = reader.get(offset, CHUNK.min(64 << 10))?;
-        if window.len() < END_MARK_LEN {
+        let chunk = reader.get(offset, CHUNK.min(64 << 10))?;
+        if chunk.len() < END_MARK_LEN {
             break;
         }
-        match candidate(window, context.salt, offset) {
-            None => offset += (window.len() - END_MARK_LEN + 8) as u64 & !7,
+        match candidate(chunk, context.salt, offset) {
+            None => offset += (chunk.len() - END_MARK_LEN + 8) as u64 & !7,
             Some(skip) => {
                 offset += skip as u64;
                 let batches_max = (context.end - offset) / BATCH_HEADER_LEN as u64 + 1;
@@ -293,11 +297,11 @@ pub(crate) fn search(
     Ok(())
 }
 
-/// Returns the first multiple of 8 in `window` that holds the magic of a header or an end mark.
-fn candidate(window: &[u8], salt: u64, offset: u64) -> Option<usize> {
-    let last = window.len() - END_MARK_LEN;
+/// Returns the first multiple of 8 in `chunk` that holds the magic of a header or an end mark.
+fn candidate(chunk: &[u8], salt: u64, offset: u64) -> Option<usize> {
+    let last = chunk.len() - END_MARK_LEN;
     (0..=last).step_by(8).find(|&at| {
-        let (word, magic) = (LE::read_u32(&window[at..]), magic_at(salt, offset + at as u64));
+        let (word, magic) = (LE::read_u32(&chunk[at..]), magic_at(salt, offset + at as u64));
         word == magic || word == !magic
     })
 }

@@ -1,8 +1,9 @@
 //! The decision table that classifies the end of a segment's valid data as clean, possibly torn or
 //! corrupt.
 //!
-//! A test checks that every combination of evidence matches exactly one row. See "Verdict" in
-//! `docs/format.md` for the table and its rationale.
+//! A test checks that every combination of evidence matches exactly one row of the table. In this
+//! module, "row" never means an index row or a State row. See "Verdict" in `docs/format.md` for the
+//! table and its rationale.
 
 /// The evidence about the position at which a reader did not find the expected batch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -50,8 +51,8 @@ pub enum Row {
     SealedEnd = 2,
     /// A later batch header records the missing batch as durable.
     StatedDurable = 3,
-    /// No marker was due, and nothing was written after the last batch: the rest of the file is
-    /// zero or, in a recycled file, matches the end mark.
+    /// No marker had to follow the last batch, and nothing was written after the last batch: the
+    /// rest of the file is zero or, in a recycled file, matches the end mark.
     Zeros = 4,
     /// No other row matches.
     Otherwise = 5,

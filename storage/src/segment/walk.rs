@@ -1,4 +1,5 @@
-//! Reads all batches of a segment, continues past damage, and reports each finding as an event.
+//! Reads all batches of a segment, continues past damage, and reports each batch and each damaged
+//! range as an event.
 //!
 //! ```text
 //!   │State│marker│batch│batch│▒▒▒▒▒│batch│bad body│batch│▒▒▒▒ 0000
@@ -42,7 +43,7 @@ use crate::{
     },
 };
 
-/// A finding of the walk. Events are reported in file order.
+/// A batch or a damaged range that the walk found. Events are reported in file order.
 pub(crate) enum WalkEvent<'a> {
     /// A State batch. A multi-group segment may start with several.
     State(&'a FoundBatch, DecodedState),
@@ -69,7 +70,7 @@ impl WalkEvent<'_> {
                     .rows
                     .iter()
                     .for_each(|row| attribution.observe_row(row.number, row.last_write_seq));
-                if state.shared.is_some() {
+                if state.is_last_batch() {
                     attribution.end_state();
                 }
             }
@@ -147,7 +148,8 @@ pub(crate) enum GapCause {
 pub(crate) struct WalkEnd {
     /// The end of valid data.
     pub(crate) valid_end: u64,
-    /// The row of the verdict table, or `None` if the walk ended without needing a verdict.
+    /// The rule that decided the verdict (a line of the table in `verdict`, not an index or State
+    /// row), or `None` if the walk ended without needing a verdict.
     pub(crate) row: Option<Row>,
     pub(crate) verdict: Verdict,
     pub(crate) evidence: Evidence,
@@ -191,7 +193,7 @@ impl SegmentFile {
             state_read: false,
             marker_due: false,
             length: LengthCheck::default(),
-            initial: GroupHardState::default(),
+            hard_state_in_state: GroupHardState::default(),
             hard_states,
             each,
         };
@@ -210,7 +212,7 @@ struct Walk<'a, F> {
     marker_due: bool,
     length: LengthCheck,
     /// The hard state and promise slots of group 0 in State.
-    initial: GroupHardState,
+    hard_state_in_state: GroupHardState,
     hard_states: LatestHardStates,
     each: F,
 }
@@ -227,8 +229,8 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
                 return Ok(clean_end(BATCHES_OFFSET, scan.seq));
             }
         }
-        // The last offset that was read a second time.
-        let mut reread = None;
+        // The last offset that was read a second time, so that none is read a third time.
+        let mut reread_offset = None;
         loop {
             let (here, before) = (scan.offset, scan.seq);
             let (step, bytes) = scan.next().map_err(|e| segment.io(e))?;
@@ -245,7 +247,8 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
                 {
                     return Ok(clean_end(here, before));
                 }
-                // A torn write leaves no valid header, so a newer version or a bug wrote this.
+                // The header CRC covers the sections, so no torn write can make them malformed. A
+                // newer release or a bug wrote this batch.
                 ScanStep::BadBody(at) if at.bodies == Err(DecodeError::Malformed) => {
                     self.state_read = true;
                     if self.report_invalid(&at, GapCause::Malformed).is_break() {
@@ -266,14 +269,15 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
                 (Verdict::CleanEnd | Verdict::Unproven, _) => {
                     return self.finish(point, &outcome);
                 }
-                (Verdict::Corrupt, _) if self.inspecting && reread != Some(here) => {
+                (Verdict::Corrupt, _) if self.inspecting && reread_offset != Some(here) => {
                     // The evidence of durability was written after these bytes, so a concurrent
                     // write to them has finished. If they are still invalid, they are corrupt.
-                    reread = Some(here);
+                    reread_offset = Some(here);
                     scan = Scan::new(&*segment.file, self.context, here, before);
                     continue;
                 }
-                // A multi-group marker still records which groups wrote, so it is not skipped.
+                // Skip a single-log marker with a corrupt body. A multi-group marker goes to
+                // `bad_body` below instead, because it still records which groups wrote.
                 (_, Some((at, _)))
                     if at.header.is_marker() && self.state_read && !self.segment.header.groups =>
                 {
@@ -297,11 +301,13 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
         }
     }
 
+    /// Reports that `from..to` is damaged but held only markers.
     fn skip_markers(&mut self, from: u64, to: u64, evidence: Evidence) -> ControlFlow<()> {
         if from < self.segment.header.initial_synced_len {
-            // Batches copied from the predecessor may hold an older vote than State. The initial
-            // marker would have overridden it.
-            self.hard_states.group0.merge(&self.initial);
+            // Batches copied from the predecessor may hold an older vote than State. The marker
+            // that follows those batches would have restored the newer vote, but it is lost, so
+            // apply the hard state from State again.
+            self.hard_states.group0.merge(&self.hard_state_in_state);
             self.marker_due = true;
         }
         (self.each)(WalkEvent::MarkersMissing { from, to, evidence })
@@ -357,6 +363,7 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
         }))
     }
 
+    /// Reports a valid batch: as State until all of State is read, and then as changes.
     fn batch(&mut self, at: &FoundBatch, bytes: &[u8]) -> ControlFlow<()> {
         if !self.state_read {
             self.marker_due = true;
@@ -364,9 +371,9 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
                 self.state_read = true;
                 return self.report_invalid(at, GapCause::NoState);
             };
-            self.state_read = state.shared.is_some();
+            self.state_read = state.is_last_batch();
             self.hard_states.apply_rows(&state.rows, state.shared);
-            self.initial.clone_from(&self.hard_states.group0);
+            self.hard_state_in_state.clone_from(&self.hard_states.group0);
             return (self.each)(WalkEvent::State(at, state));
         }
         if let Ok(Some(PlainAppend { number, link, run })) = at.bodies {
@@ -392,8 +399,9 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
     fn changes(&self, at: &FoundBatch, bytes: &[u8]) -> Result<GroupChanges, DecodeError> {
         let mut changes = self.context.format.changes(&at.header, bytes)?;
         if at.end() <= self.segment.header.initial_synced_len {
-            // A batch copied from the predecessor is older than `maybe_lost` in State. It must not
-            // clear a loss that was detected after it was written.
+            // This batch was copied from the predecessor, so it is older than `maybe_lost` in
+            // State. Drop its `AcknowledgeLoss` changes, which would otherwise clear a `maybe_lost`
+            // that was set after the batch was written.
             changes.remove_acknowledgements();
         }
         Ok(changes)
@@ -425,11 +433,12 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
             row.corruption =
                 row.corruption.or(Some(GroupCorruption { segment, offset, reason: Reason::State }));
         }
-        self.state_read = state.shared.is_some();
+        self.state_read = state.is_last_batch();
         self.hard_states.apply_rows(&state.rows, state.shared);
         (self.each)(WalkEvent::State(at, state))
     }
 
+    /// Reports a durable batch that has a valid header and corrupt payloads or slot values.
     fn bad_body(&mut self, at: &FoundBatch, bytes: &[u8], evidence: Evidence) -> ControlFlow<()> {
         self.state_read |= !at.state || !self.segment.header.groups;
         // State contains no changes.
@@ -546,6 +555,7 @@ impl Default for WalkEnd {
 }
 
 impl Classification {
+    /// Returns the end of a walk that stopped at `valid_end`, after the batch `seq`.
     fn ending(&self, valid_end: u64, seq: u64) -> WalkEnd {
         let Self { row, verdict, evidence, ref tail } = *self;
         WalkEnd {

@@ -7,11 +7,13 @@
 //!   the marker lists 23 for group 8        ─▶ group 8 lost batch 23
 //! ```
 //!
-//! A batch links to each of its groups' previous write, a marker lists the groups that wrote since
-//! the previous marker, and State records every group's last write. A gap is *attributed* once a
-//! later marker or State covers all of it, because the set of affected groups is then complete.
+//! For each group that it changes, a batch stores a *link*: the distance in sequence numbers to
+//! that group's previous write. A marker lists the groups that wrote since the previous marker, and
+//! State records every group's last write. A gap is *attributed* once a later marker or State
+//! covers all of it, because the set of affected groups is then complete.
 //!
-//! `open`, `inspect` and `repair` report what they read in file order, across consecutive segments.
+//! `open`, `inspect` and `repair` pass the State rows, batches and gaps that they read to a
+//! [`GapAttribution`] in file order, across consecutive segments.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -55,20 +57,21 @@ pub(crate) struct GapAttribution {
     /// The number of gaps in earlier segments.
     earlier_gap_count: usize,
     /// An unattributed gap in the previous segment's State, and the groups whose rows survived it.
-    earlier_rows: Option<(LostRange, BTreeSet<GroupNumber>)>,
+    earlier_state_gap: Option<(LostRange, BTreeSet<GroupNumber>)>,
 }
 
 impl GapAttribution {
     /// Starts a new segment.
     pub(crate) fn begin_segment(&mut self) {
-        // A segment can be sealed before its first marker. The next State then lists the groups.
-        self.earlier_rows = self.lost_rows().zip(Some(std::mem::take(&mut self.rows)));
+        // A segment can be sealed before its first marker. If part of its State is lost, only the
+        // next State then shows which groups lost their rows.
+        self.earlier_state_gap = self.gap_in_state().zip(Some(std::mem::take(&mut self.rows)));
         self.earlier_gap_count = self.gaps.len();
     }
 
     /// Records a State row, which holds the sequence number of the group's last write.
     pub(crate) fn observe_row(&mut self, number: GroupNumber, last_write: u64) {
-        if let Some((gap, rows)) = &self.earlier_rows
+        if let Some((gap, rows)) = &self.earlier_state_gap
             && !rows.contains(&number)
         {
             self.affected.entry(number).or_insert(*gap);
@@ -87,7 +90,7 @@ impl GapAttribution {
 
     /// Records the end of State. If none of it was lost, this attributes all earlier gaps.
     pub(crate) fn end_state(&mut self) {
-        if self.lost_rows().is_none() {
+        if self.gap_in_state().is_none() {
             let rows = std::mem::take(&mut self.rows);
             self.retain_groups(|number| rows.contains(&number));
             self.attribute_all();
@@ -95,7 +98,7 @@ impl GapAttribution {
     }
 
     /// Returns the first unattributed gap that covers part of this segment's State.
-    fn lost_rows(&self) -> Option<LostRange> {
+    fn gap_in_state(&self) -> Option<LostRange> {
         let gaps = &self.gaps[self.attributed.max(self.earlier_gap_count)..];
         gaps.iter().find(|gap| gap.prev_seq.is_none()).copied()
     }
@@ -137,9 +140,9 @@ impl GapAttribution {
 
     fn marker(&mut self, seq: u64, summary: &MarkerSummary<GroupHardState>) {
         let MarkerSummary { since, writers, created, destroyed, .. } = summary;
-        let lost_rows = self.lost_rows().filter(|_| since.is_none());
+        let gap_in_state = self.gap_in_state().filter(|_| since.is_none());
         for &(number, distance) in writers {
-            if let Some(gap) = lost_rows.filter(|_| !self.rows.contains(&number)) {
+            if let Some(gap) = gap_in_state.filter(|_| !self.rows.contains(&number)) {
                 self.affected.entry(number).or_insert(gap);
             }
             match self.last_write.get(&number).copied() {
@@ -190,8 +193,9 @@ impl GapAttribution {
 
     /// Records that a group lost a write later than sequence number `known`.
     fn mark_affected(&mut self, number: GroupNumber, known: u64) {
-        let may_hold = |gap: &&LostRange| gap.prev_seq.is_none_or(|before| before >= known);
-        if let Some(gap) = self.gaps[self.attributed..].iter().find(may_hold) {
+        let may_contain_write =
+            |gap: &&LostRange| gap.prev_seq.is_none_or(|before| before >= known);
+        if let Some(gap) = self.gaps[self.attributed..].iter().find(may_contain_write) {
             self.affected.entry(number).or_insert(*gap);
         }
     }

@@ -71,7 +71,7 @@ impl GroupChanges {
         Self::One(GroupChange { changes, ..GroupChange::default() })
     }
 
-    /// Removes the acknowledgements of a loss.
+    /// Removes every [`Change::AcknowledgeLoss`], the change that clears `maybe_lost`.
     pub(crate) fn remove_acknowledgements(&mut self) {
         let groups = match self {
             Self::One(group) => slice::from_mut(group),

@@ -34,8 +34,9 @@ impl GroupCorruption {
         self.reason != Reason::MissingSnapshot
     }
 
-    /// Encodes the two words of a State row. They are zero for a healthy group, and for a reason
-    /// that every open checks again.
+    /// Encodes the two words of a State row. The first is the segment, and the second has the
+    /// reason code in its upper half and the offset in its lower half. Both are zero for a healthy
+    /// group, and for a missing snapshot, which every open checks again.
     pub(super) fn encode(corruption: Option<Self>) -> [u64; 2] {
         let code = |corruption: &Self| {
             let reason = match corruption.reason {

@@ -1,7 +1,8 @@
 //! Tracks the set of live groups and their hard state while `segment::walk` reads a segment.
 //!
-//! Recovery must never revert either to an older value. They are therefore also taken from valid
-//! batch headers past the end of valid data, although the rest of those batches is discarded.
+//! Recovery must never revert the set of groups or a hard state to an older value. Both are
+//! therefore also taken from valid batch headers past the end of valid data, although the rest of
+//! those batches is discarded.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -58,11 +59,11 @@ impl LatestHardStates {
         if let GroupChanges::Marker(summary) = changes {
             self.observe_marker(summary);
         }
-        let mut is_due = false;
+        let mut needs_marker = false;
         for group in changes.per_group() {
-            is_due |= self.observe_group(group, is_marker);
+            needs_marker |= self.observe_group(group, is_marker);
         }
-        is_due
+        needs_marker
     }
 
     /// Applies a batch that was copied from the predecessor segment. Its hard state is ignored,
@@ -127,7 +128,7 @@ impl LatestHardStates {
         }
     }
 
-    /// Merges the shared state. Neither value ever decreases.
+    /// Merges the shared state. Neither `next_group` nor `oldest_segment` ever decreases.
     fn merge_shared(&mut self, newer: SharedState) {
         self.shared.next_group = self.shared.next_group.max(newer.next_group);
         self.shared.oldest_segment = self.shared.oldest_segment.max(newer.oldest_segment);

@@ -23,7 +23,7 @@ pub(crate) struct StateRow<S> {
     pub(crate) key: u64,
     /// The sequence number of the last batch that the group wrote.
     pub(crate) last_write_seq: u64,
-    /// The cause, if the group is corrupt.
+    /// Where and why the group became corrupt, or `None` if it is not corrupt.
     pub(crate) corruption: Option<GroupCorruption>,
     pub(crate) state: S,
 }
@@ -38,13 +38,20 @@ pub(crate) struct DecodedState {
 }
 
 impl DecodedState {
+    /// Returns whether this batch completes State. Only the last batch of a multi-group State has
+    /// the shared state. A single log has one State batch, which decodes with a default one.
+    pub(crate) const fn is_last_batch(&self) -> bool {
+        self.shared.is_some()
+    }
+
     /// Returns the state of the group `number`, if this batch has a row for it.
     pub(crate) fn into_group(self, number: GroupNumber) -> Option<LogState> {
         self.rows.into_iter().find(|row| row.number == number).map(|row| row.state)
     }
 }
 
-/// Encodes `rows`, followed by `shared`, as batches whose headers the caller must still seal.
+/// Encodes `rows`, followed by `shared`, as batches whose headers the caller must still complete
+/// with [`seal`](crate::batch::seal).
 pub(crate) fn encode<'a>(
     rows: impl IntoIterator<Item = StateRow<&'a LogState>>,
     shared: SharedState,

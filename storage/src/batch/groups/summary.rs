@@ -21,8 +21,9 @@ pub(crate) struct MarkerSummary<P> {
     /// The sequence number of the previous marker, or `None` if this marker lists all groups.
     pub(crate) since: Option<u64>,
     pub(crate) shared: SharedState,
-    /// The groups that wrote since then, each with the [distance](super::seq_distance) to its last
-    /// write. Distance 0 is the batch directly before the marker.
+    /// The groups that wrote since the previous marker, each with the
+    /// [distance](super::seq_distance) to its last write. Distance 0 is the batch directly before
+    /// the marker.
     pub(crate) writers: Vec<(GroupNumber, u32)>,
     pub(crate) created: Vec<(GroupNumber, NewGroup)>,
     pub(crate) destroyed: Vec<GroupNumber>,
@@ -33,7 +34,7 @@ pub(crate) struct MarkerSummary<P> {
 /// The length of a Summary section's content before its list of writers.
 const FIXED_LEN: usize = 24;
 
-/// Encodes a marker whose header the caller must still seal.
+/// Encodes a marker whose header the caller must still complete with [`seal`](crate::batch::seal).
 pub(crate) fn encode(summary: &MarkerSummary<&LogState>) -> Vec<u8> {
     let MarkerSummary { since, shared, writers, created, destroyed, hard_states } = summary;
     let mut out = Encoder::with_capacity(512 + 8 * writers.len() + 96 * hard_states.len());
@@ -96,7 +97,8 @@ pub(crate) fn decode(
     Ok(summary)
 }
 
-/// Writes the Summary that ends State. It lists no writers, because the rows already record them.
+/// Writes the Summary that ends State. It lists no writers, because each State row already records
+/// its group's last write.
 pub(super) fn encode_shared(out: &mut Encoder, shared: SharedState) {
     out.group = 0;
     encode_fixed(out, None, shared, 0);

@@ -19,7 +19,7 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct EntryIndexBuilder {
     /// Entries from this index on were truncated by a newer segment.
-    clip: Index,
+    truncated_from: Index,
     spans: Vec<SealedSpan>,
     runs: Vec<TermRun>,
     refills: BTreeMap<Index, (Arc<Segment>, u32)>,
@@ -29,7 +29,7 @@ pub(crate) struct EntryIndexBuilder {
 impl Default for EntryIndexBuilder {
     fn default() -> Self {
         let (spans, runs, rewritten) = (Vec::new(), Vec::new(), Vec::new());
-        Self { clip: Index::MAX, spans, runs, refills: BTreeMap::new(), rewritten }
+        Self { truncated_from: Index::MAX, spans, runs, refills: BTreeMap::new(), rewritten }
     }
 }
 
@@ -41,15 +41,17 @@ impl EntryIndexBuilder {
         segment_index: SegmentIndex,
         lazy_rows: Option<Arc<LazyRows>>,
     ) {
-        let clip = self.clip;
-        for &(index, offset) in segment_index.refills.iter().rev().filter(|r| r.0 < clip) {
+        let truncated_from = self.truncated_from;
+        for &(index, offset) in segment_index.refills.iter().rev().filter(|r| r.0 < truncated_from)
+        {
             self.refills.entry(index).or_insert((Arc::clone(segment), offset));
         }
-        for copy in segment_index.rewritten.iter().filter(|copy| copy.first.index < clip) {
-            let copy = RewrittenRun { next: copy.next.min(clip), ..*copy };
+        for copy in segment_index.rewritten.iter().filter(|copy| copy.first.index < truncated_from)
+        {
+            let copy = RewrittenRun { next: copy.next.min(truncated_from), ..*copy };
             self.rewritten.push((Arc::clone(segment), copy));
         }
-        let hi = segment_index.next.min(clip);
+        let hi = segment_index.next.min(truncated_from);
         let rows =
             lazy_rows.or_else(|| LazyRows::in_memory(segment_index.rows, segment_index.next));
         if let Some(rows) = rows.filter(|rows| rows.info.first < hi) {
@@ -57,7 +59,8 @@ impl EntryIndexBuilder {
             self.runs.extend(live_runs.copied());
             self.spans.push(SealedSpan { segment: Arc::clone(segment), hi, rows });
         }
-        self.clip = clip.min(segment_index.lowest_truncation.unwrap_or(Index::MAX));
+        self.truncated_from =
+            truncated_from.min(segment_index.lowest_truncation.unwrap_or(Index::MAX));
     }
 
     /// Returns the index as of the start of `active`.

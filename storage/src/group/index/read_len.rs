@@ -1,16 +1,16 @@
 //! Sizes reads from the index rows, so that reading one group skips the batches of the others.
 //!
 //! A row records the payload size of its entries, and the next row shows how far apart they are in
-//! the file. If the entries account for most of that distance, one large read is cheapest.
-//! Otherwise the row's batches are read on their own. These sizes are only estimates: the reader
-//! continues if a read turns out too short.
+//! the file. If the entries account for most of that distance, the row is *dense*, and one large
+//! read is cheapest. Otherwise the row's batches are read on their own. These sizes are only
+//! estimates: the reader continues if a read turns out too short.
 
 use super::{EntryIndex, IndexRow, ROW_BYTES, RowLocation, row_of};
 use crate::{batch::RUN_OVERHEAD_MAX, entry::Index};
 
 /// The overhead of a typical batch, which has one run of entries and a HardState section.
 const BATCH_OVERHEAD: u64 = RUN_OVERHEAD_MAX + 48;
-/// The length of an entry's row in the table of its batch.
+/// The bytes that an entry takes in the entry table of its batch.
 const ENTRY_OVERHEAD: u64 = 8;
 
 /// Returns the *footprint* of `count` entries with `bytes` of payload: the largest buffer that
@@ -45,7 +45,8 @@ impl RowLocation<'_> {
         if self.span() / 2 <= self.row.footprint(self.next) {
             return self.span().min(max);
         }
-        // A separate read of the payload pays off if the batch has several others.
+        // With one or two entries in the row, read their payloads along with the header. With more,
+        // it is cheaper to read only the header and then the one payload that is needed.
         let has_few_entries = self.next - self.row.first <= 2;
         self.batch_len(if has_few_entries { self.row.estimated_bytes() } else { 0 })
     }

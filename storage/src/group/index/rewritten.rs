@@ -219,7 +219,8 @@ impl EntryIndex {
     pub(crate) fn record_rewrite(&mut self, first: Index, run: &AppendedRun, offset: u64) {
         let copy = RewrittenRun::of(run, offset);
         self.rewritten.insert(&self.active, copy);
-        // Otherwise the trimmed remainder of an older run would keep its segment alive.
+        // The insert can leave part of an older run that lies entirely before `first`. Remove that
+        // part, because it would prevent the deletion of its segment.
         self.rewritten.trim(first);
         let EntryId { index, term, tag } = run.first;
         if self.id(index) != Some(run.first) {

@@ -1,4 +1,4 @@
-//! Decides whether a failed read makes an entry faulty, and whether an entry still is.
+//! Decides whether a failed read makes an entry faulty, and whether an entry is still faulty.
 
 use std::time::{Duration, Instant};
 
@@ -39,7 +39,7 @@ impl PublishedLog {
         check_in_range(&version, index).is_ok() && self.read(&version, index).is_err()
     }
 
-    /// Retries the failed reads that are due.
+    /// Retries each failed read whose retry interval has passed.
     pub(crate) fn retry_failed_reads(&self, now: Instant) {
         for index in self.faulty.due_for_retry(now) {
             if !self.is_unreadable(index) {
