@@ -18,8 +18,8 @@ use crate::{
     layout::{Classified, SegmentId, classify, segment_name, snapshot_of},
 };
 
-/// The files in `tmp/` that reserve space for a full disk (`stream::ballast`). Their names start
-/// with `spare-`, like those of preallocated segments.
+/// The names of the ballast files in `tmp/`: the two standby files, then the rewrite pool (see
+/// `stream::ballast`). Their names start with `spare-`, like those of preallocated segments.
 pub(crate) const BALLAST: [&str; 3] = ["spare-ballast-1", "spare-ballast-2", "spare-ballast-3"];
 
 /// The contents of a log directory. Lengths are in bytes.
@@ -156,7 +156,8 @@ pub(crate) fn lock(fs: &dyn Fs) -> Result<Box<dyn Any + Send + Sync>> {
 
 /// Permission to modify the directory, for handles that can outlive the directory lock.
 ///
-/// The engine revokes it before it releases the lock, because another owner may then open the log.
+/// The engine revokes the permit before it releases the lock, because another process may then open
+/// the log.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct WritePermit {
     is_revoked: Arc<RwLock<bool>>,

@@ -33,7 +33,7 @@ fn check(name: &str, bytes: &[u8]) {
     let (_, rest) = document
         .split_once(&format!("<!-- example: {name} -->\n"))
         .unwrap_or_else(|| panic!("docs/format.md has no example {name}"));
-    let (found, _) = rest.split_once("<!-- end -->").expect("an example ends");
+    let (found, _) = rest.split_once("<!-- end -->").expect("each example has an end comment");
     assert!(found.trim() == expected, "docs/format.md must show for {name}:\n{expected}\n");
 }
 
@@ -61,7 +61,8 @@ fn the_header_is_as_documented() {
 #[test]
 fn a_batch_of_entries_is_as_documented() {
     let entries = [Entry::new(5, 3, "set x 1"), Entry::new(6, 3, Bytes::new())];
-    let mut bytes = encode(&[Op::Entries(entries.as_slice().into())], 1 << 20).expect("fits");
+    let mut bytes = encode(&[Op::Entries(entries.as_slice().into())], 1 << 20)
+        .expect("the batch is below the limit");
     let params = HeaderParams { salt: SALT, offset: 12_376, seq: 8, durable: 7, marker: false };
     seal(&mut bytes, params);
     check("batch", &bytes);
@@ -71,11 +72,12 @@ fn a_batch_of_entries_is_as_documented() {
 fn a_marker_is_as_documented() {
     let hard_state = HardState { term: 3, vote: Some(1), commit: 4 };
     let state = LogState { hard_state, ..LogState::new(5) };
-    let mut bytes = encode(&hard_state_ops(&state), 1 << 20).expect("fits");
+    let mut bytes = encode(&hard_state_ops(&state), 1 << 20).expect("the batch is below the limit");
     let offset = marker_offset(BATCHES_OFFSET + 224);
     assert_eq!(offset, 3 * PAGE);
     seal(&mut bytes, HeaderParams { salt: SALT, offset, seq: 7, durable: 7, marker: true });
-    // The page uses the end of this marker as the initial synced length and the next batch offset.
+    // `docs/format.md` uses the end of this marker as the initial synced length and the next batch
+    // offset.
     assert_eq!(offset + bytes.len() as u64, 12_376);
     check("marker", &bytes);
 }

@@ -181,7 +181,8 @@ impl Options {
     }
 
     /// Whether a recycled file is read before use, so that end marks include a checksum of its old
-    /// contents. Crash tests cover both cases, because the background worker may not get to it.
+    /// contents. Crash tests cover both cases, because the file may be needed before the background
+    /// worker has read it.
     #[doc(hidden)]
     #[must_use]
     pub fn sum_files(mut self, sum: bool) -> Self {
@@ -212,8 +213,9 @@ impl Options {
         self.background && !self.manual_worker
     }
 
-    /// Bytes at the end of a segment that entries may not use, so that votes, truncations, trims
-    /// and snapshot marks still fit on a full disk: an eighth of the segment, at most 1 MiB.
+    /// The *segment reserve*: the bytes at the end of a segment that entries may not use, so that
+    /// votes, truncations, trims and snapshot marks still fit on a full disk: an eighth of the
+    /// segment, at most 1 MiB. It is separate from the ballast, which consists of files in `tmp/`.
     pub(crate) fn reserve(&self) -> u64 {
         (self.segment_size / 8).min(1 << 20)
     }

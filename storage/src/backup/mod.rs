@@ -160,7 +160,9 @@ pub fn backup_since(
                 {
                     explain_deletion(missing, pin_error)
                 } else {
-                    // The earlier backup may be a faithful copy of a log that was damaged then.
+                    // The damage may come from files that were linked from the earlier backup, if
+                    // the log was damaged when that backup was made. The next attempt therefore
+                    // copies every file.
                     linkable = None;
                     format!("the copy does not verify ({copy}); check the target disk")
                 }
@@ -246,7 +248,8 @@ fn discard(to: &dyn Fs, files: &[CopiedFile]) -> Result<()> {
             let failed = |e| Error::io("unlink", copy::path(FileLocation::new(to, *dir, name)), e);
             to.unlink(*dir, name).map_err(failed)?;
         }
-        // DURABILITY: older segments must not outlive the newest, or they would form a shorter log.
+        // DURABILITY: delete older segments before the newest, or they could pass for a shorter
+        // log.
         sync_all_names(to)?;
     }
     Ok(())

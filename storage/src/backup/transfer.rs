@@ -2,7 +2,7 @@
 //!
 //! The newest segment is copied first, up to the end of its valid data. That copy fixes the point
 //! in time of the backup, so the marked snapshots are read from the copy and not from the source,
-//! which may have moved on.
+//! in which the writer may have marked newer snapshots since.
 //!
 //! The writer may delete files that were obsolete before the backup pinned the log. The backup
 //! does not need those and skips them. If a needed file is gone, the attempt fails with `NotFound`.
@@ -72,15 +72,17 @@ impl BackupAttempt<'_> {
         let marked = marks.iter().filter_map(|(&group, mark)| {
             mark.map(|mark| group_snapshot_name(group, mark.id.index, mark.id.term))
         });
-        // A restored store reuses the numbers of groups that were added later. Its new groups
-        // must not inherit their snapshots.
+        // Skip the snapshots of groups that were added after the newest segment was copied. A
+        // restored directory assigns those group numbers again, and its new groups must not inherit
+        // the snapshots.
         let is_known = |name: &String| {
             copy.summary.log_id.is_none()
                 || snapshot_of(name).is_some_and(|(group, ..)| marks.contains_key(&group))
         };
         let listed = source.snapshots.iter().map(|snapshot| snapshot.name.clone());
         let names: BTreeSet<String> = listed.filter(is_known).chain(marked).collect();
-        // The source may really have lost a marked snapshot. Verification tells the cases apart.
+        // A snapshot may be missing because the writer has just deleted it, or because the source
+        // has lost it. Skip it here: the final verification detects whether it was needed.
         names.iter().try_for_each(|name| self.file_if_present(Dir::Snapshots, name))
     }
 
@@ -101,7 +103,8 @@ impl BackupAttempt<'_> {
             Role::Leftover | Role::Unreadable => false,
         };
         self.file(Dir::Root, &name, omit_tail.then_some(segment.end))?;
-        // Recycling overwrites the headers before any other byte.
+        // Detect whether the writer recycled the file during the copy. Recycling overwrites the
+        // headers before any other byte, so comparing them is enough.
         if read_prefix(&*file, at)? != headers {
             return Err(Error::io("copy", path(at), ErrorKind::NotFound.into()));
         }

@@ -406,7 +406,7 @@ pub trait File: Send + Sync + fmt::Debug {
     }
 
     /// Cancels [`File::rest`] and keeps the file open, so that it stays readable after it is
-    /// renamed or unlinked.
+    /// renamed or unlinked. This is unrelated to `Groups::hold`, which defers deletions.
     ///
     /// # Errors
     /// If the file was closed and cannot be reopened. The caller must not unlink it then.

@@ -26,7 +26,8 @@ use super::{Access, Dir, File, Found, Fs, LockState, disk::is_unreadable, read_f
 pub(crate) const FAILURES_MAX: u32 = 3;
 /// Pause between those reads.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// Limit on the total number of pauses. A disk that fails every read has no localized corruption.
+/// Limit on the total number of pauses. If that many reads fail, the whole disk is failing and not
+/// just a few sectors, so the error is returned.
 const PAUSES_MAX: u32 = 60;
 const SECTOR: u64 = 512;
 /// The kernel usually reads, and fails, a whole page at a time.

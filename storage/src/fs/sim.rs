@@ -209,7 +209,8 @@ impl SimFs {
     }
 
     /// Makes a failed writeback corrupt a whole block of `bytes` instead of a single sector, and
-    /// makes [`Fs::block`] return `reported`. A negative control can pass different values.
+    /// makes [`Fs::block`] return `reported`. A test can pass different values to show that it
+    /// detects the data loss that a wrong block size causes.
     ///
     /// # Panics
     /// If either value is not a power of two or is below 4 KiB.

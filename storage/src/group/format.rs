@@ -3,7 +3,8 @@
 //! A single log is a store whose only group is group 0. Its format predates groups and stores less.
 //! This file states each difference once, so that the write path does not test which kind of
 //! directory it has. Batches need no encoder of their own: the sections of group 0 are the same in
-//! both formats, apart from the links.
+//! both formats, apart from the links, with which the multi-group format refers to a group's
+//! previous batch.
 
 use crate::batch::{
     BatchHeader, Format,
@@ -43,7 +44,8 @@ impl Format {
         self == Self::Groups
     }
 
-    /// The size limit of State and its marker. The limits on slots bound that of a single log.
+    /// The size limit of State and its marker. A single log needs no such limit, because the limits
+    /// on metadata slots already keep its State small.
     pub(crate) fn state_len_max(self, segment_size: u64) -> u64 {
         match self {
             Self::SingleLog => u64::MAX,
@@ -71,14 +73,14 @@ impl Format {
         }
     }
 
-    /// Encodes a marker. That of a single log always repeats the hard state of `group0`.
+    /// Encodes a marker. The marker of a single log always repeats the hard state of `group0`.
     pub(crate) fn encode_marker(
         self,
         summary: &MarkerSummary<&LogState>,
         group0: &LogState,
     ) -> Vec<u8> {
         match self {
-            Self::SingleLog => encode(&hard_state_ops(group0), u64::MAX).expect("has no limit"),
+            Self::SingleLog => encode(&hard_state_ops(group0), u64::MAX).expect("no size limit"),
             Self::Groups => summary::encode(summary),
         }
     }
@@ -89,8 +91,8 @@ impl Format {
         bytes: &[u8],
         mut visit: impl FnMut(GroupNumber, ReplayedChange),
     ) {
-        let header = BatchHeader::peek_any(bytes).expect("a batch that was written");
-        match self.changes(&header, bytes).expect("a batch that was planned") {
+        let header = BatchHeader::peek_any(bytes).expect("a written batch has a valid header");
+        match self.changes(&header, bytes).expect("a written batch can be decoded") {
             GroupChanges::One(one) => visit(one.number, ReplayedChange::Change(one.changes)),
             GroupChanges::Many(all) => {
                 all.into_iter()

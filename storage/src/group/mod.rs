@@ -32,7 +32,7 @@ use crate::{
     segment::Segment,
 };
 
-/// An immutable snapshot of a group's log, as readers see it.
+/// An immutable view of a group's log, as readers see it.
 #[derive(Clone, Debug)]
 pub(crate) struct Version {
     pub(crate) state: LogState,
@@ -91,8 +91,8 @@ pub(crate) enum SpaceClass {
 /// A validated and encoded batch that has not been written. It does not depend on its file offset.
 pub(crate) struct PlannedBatch {
     pub(crate) bytes: EncodedBatch,
-    /// The marker that follows the batch, if it changes hard state. Empty until the writer fills
-    /// it.
+    /// The marker that follows the batch, if it changes hard state. Planning leaves the vector
+    /// empty, and the writer encodes the marker under its lock.
     pub(crate) marker: Option<Vec<u8>>,
     pub(crate) space_class: SpaceClass,
     pub(crate) effect: Effect,
@@ -104,7 +104,8 @@ pub(crate) struct PlannedBatch {
 
 /// The change that a batch makes to one group once it is written.
 pub(crate) struct Effect {
-    /// Sequence number of the version that the batch was planned against. It is valid for no other.
+    /// Sequence number of the version that the batch was planned against. The effect must not be
+    /// applied to any other version.
     pub(crate) before: u64,
     changes: Changes,
     pub(crate) after: LogState,
@@ -203,8 +204,11 @@ impl Version {
         Ok((Effect { before: self.seq, changes, after, changes_hard_state }, space_class))
     }
 
-    /// A trim is large if it drops half of the entries, or all of them in the oldest segment. A log
-    /// allows only a few of those, so they can have a share of the ballast to themselves.
+    /// Returns the space class of a batch that appends no entries and results in the state `after`.
+    ///
+    /// A trim is large if it drops half of the entries, or all of them in the oldest segment. Only
+    /// a few large trims are possible before the log is empty, so a share of the ballast can be set
+    /// aside for them.
     fn class_without_entries(&self, after: &LogState) -> SpaceClass {
         let state = &self.state;
         let (count, left) = (state.next - state.first, after.next - after.first);
@@ -262,7 +266,7 @@ impl Version {
         let mut after = self.clone();
         match change {
             ReplayedChange::Change(changes) => {
-                after.add(changes, seq, offset).expect("a batch that was planned in this order");
+                after.add(changes, seq, offset).expect("the batch was valid for this version");
             }
             ReplayedChange::Rewrite(run) => after.record_rewrite(run, offset),
         }

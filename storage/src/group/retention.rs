@@ -1,10 +1,14 @@
 //! Tracks which segments and snapshots are obsolete. This module does no I/O.
 //!
+//! A trim, snapshot mark or group removal *releases* the files that it makes unnecessary. *Garbage*
+//! is the data in segments that is no longer live, because it was dropped or rewritten.
+//!
 //! INVARIANT: a file becomes obsolete only once a durable marker or State records that the batch
 //! which released it is durable. Otherwise a torn write could undo that batch after the deletion.
-//! INVARIANT: an open never looks for an obsolete segment. With groups, it stops at the oldest
-//! segment that State names. In a single log it stops where [`needs_older`] is false. That is so at
-//! or after the segment of the first live entry, because each earlier entry was either trimmed or
+//! INVARIANT: an open never looks for an obsolete segment. An open follows the chain from the
+//! newest segment to older ones. With groups, it stops at the oldest segment that State names. In a
+//! single log it stops at the first segment for which [`needs_older`] is false. That happens at the
+//! latest at the segment of the first live entry, because each earlier entry was either trimmed or
 //! removed by a truncation in that segment or a later one.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -29,7 +33,7 @@ pub(crate) enum Release {
 /// For each group, the mark before which snapshots are obsolete; None if all of them are.
 pub(crate) type ObsoleteSnapshots = BTreeMap<GroupNumber, Option<EntryId>>;
 
-/// The releases that wait for a proof, and the files that are obsolete.
+/// The releases that are not proven durable yet, and the files that are obsolete.
 #[derive(Debug, Default)]
 pub(crate) struct Retention {
     /// Releases that are not proven durable, with the sequence numbers of their batches, in order.
@@ -78,8 +82,8 @@ impl Retention {
         self.unproven.back().map(|(seq, _)| *seq)
     }
 
-    /// Whether a marker would make a segment obsolete. After most trims it would not, and an extra
-    /// sync for them would only compete with the writer.
+    /// Whether writing and syncing a marker would make a segment obsolete. After most trims it
+    /// would not, and an extra sync for them would only compete with the writer.
     pub(crate) fn has_unproven_segments(&self) -> bool {
         let oldest = self.unproven.iter().rev().find_map(|(_, release)| match release {
             Release::SegmentsBefore(oldest) => Some(*oldest),
@@ -124,7 +128,8 @@ impl Retention {
     pub(crate) fn take_snapshots(&mut self) -> ObsoleteSnapshots {
         let mut obsolete = std::mem::take(&mut self.snapshots);
         for (_, release) in &self.unproven {
-            // A later batch may have marked an older snapshot.
+            // A later batch, which is not proven durable yet, may have marked an older snapshot.
+            // That snapshot must be kept.
             if let Release::Mark(number, id) = release
                 && let Some(Some(proven)) = obsolete.get_mut(number)
                 && (id.index, id.term) < (proven.index, proven.term)

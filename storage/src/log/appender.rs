@@ -1,6 +1,7 @@
 //! Appends from many threads, with group commit.
 //!
-//! Entries wait in the same queue as syncs (`stream::watermark`), whose leader writes them.
+//! Entries wait in the same queue as syncs (`stream::watermark`), and the thread that leads the
+//! next sync writes them.
 
 use std::{
     io,
@@ -87,7 +88,7 @@ pub struct Appender(Arc<AppenderInner>);
 struct AppenderInner {
     wal: Arc<Wal>,
     log: Arc<PublishedLog>,
-    /// Alive as long as the log's handle exists.
+    /// Refers to the token in the log's handle. Commits fail once that handle is closed or dropped.
     owner: Weak<()>,
     term: Term,
 }

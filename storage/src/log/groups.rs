@@ -204,7 +204,8 @@ impl Groups {
     /// group may or may not have been removed.
     pub fn remove(&self, key: u64) -> Result<()> {
         let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
-        // Hold the handle, so that no other thread can acquire it meanwhile.
+        // Acquire the group's handle, so that no other thread can open the group during its
+        // removal.
         let number = self.find(key)?;
         let in_use = Error::Group { key, why: GroupError::InUse };
         let handle = Log::of(&self.engine, number).ok_or(in_use)?;
@@ -268,7 +269,8 @@ impl Groups {
         Hold { _token: self.engine.wal().hold() }
     }
 
-    /// Rewrites the live entries of the oldest segment, so that a rotation deletes it. For tests.
+    /// Rewrites the live entries of the oldest segment, so that the next rotation makes that
+    /// segment obsolete. For tests.
     ///
     /// # Errors
     /// `Full`, `Io`, `Poisoned`.

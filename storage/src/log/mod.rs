@@ -262,8 +262,9 @@ impl Log {
     }
 
     /// The number of the active segment, which increases with every open and rotation. If a peer
-    /// has seen a higher number, the directory was rolled back. The converse does not hold, because
-    /// a restored copy can catch up.
+    /// has seen a higher number, the directory was rolled back. A rollback can still go unnoticed,
+    /// because later opens and rotations can raise a restored copy's number to the one that the
+    /// peer has seen.
     #[must_use]
     pub fn incarnation(&self) -> u64 {
         self.wal().writer().stream.active().id()
@@ -396,8 +397,9 @@ impl Log {
         Syncer { wal: Arc::clone(self.wal()) }
     }
 
-    /// The failure that currently prevents writes, if any. It clears when the next write succeeds
-    /// in creating a new segment or, if the log is poisoned, when the log is reopened.
+    /// The failure that currently prevents writes, if any. If only the active segment is
+    /// unwritable, the failure clears as soon as a write succeeds in creating a new segment. If the
+    /// log is poisoned, the failure remains until the log is reopened.
     #[must_use]
     pub fn halted(&self) -> Option<String> {
         self.wal().writer().stream.halted().map(str::to_owned)
@@ -438,7 +440,7 @@ impl Log {
     /// `Io`, `Full`, `Poisoned`.
     pub fn close(self) -> Result<()> {
         let Self { engine, owner, .. } = self;
-        // Stop the appenders.
+        // Appenders fail once the handle's token is dropped.
         drop(owner);
         engine.wal().mark_damaged();
         engine.wal().sync_with_marker()?;

@@ -20,7 +20,8 @@ pub(super) fn run(wal: &Wal, wake: &Wake) {
     metrics::oldest_pending_io(previous);
     while wake.wait(INTERVAL) {
         let age = wal.read_shared.pending_io.oldest().unwrap_or_default();
-        // An idle log must not overwrite the value of a stalled log in the same process.
+        // All logs in a process share the gauge. Set it only after a change, so that an idle log
+        // does not overwrite the value of a stalled one.
         if age != previous {
             metrics::oldest_pending_io(age);
         }

@@ -56,7 +56,7 @@ impl Log {
     /// # Ok::<(), hardlog::Error>(())
     /// ```
     ///
-    /// [`Log::write`] rejects the batch with `Invalid` if it would leave a gap or truncate a
+    /// [`Log::write`] rejects the batch with `Invalid` if it would leave an index gap or truncate a
     /// committed entry.
     #[must_use]
     pub fn reconcile(&self, entries: impl IntoIterator<Item = Entry>) -> Batch {

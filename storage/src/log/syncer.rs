@@ -33,7 +33,8 @@ impl Syncer {
         let result = self.wal.sync();
         if !self.wal.options.has_threads() {
             self.wal.watermark.run_callbacks();
-            // A syncer can outlive the directory lock.
+            // A syncer can outlive the directory lock, so it modifies files only while the permit
+            // is valid.
             let _ = self.wal.snapshots.permit().run(|| {
                 self.wal.mark_damaged();
                 Ok(())

@@ -82,7 +82,8 @@ impl SnapshotFiles {
         self.fs.root().join(Dir::Snapshots.name()).join(name)
     }
 
-    /// Calls `select` with the snapshot files of all groups. It must not call this object.
+    /// Calls `select` with the snapshot files of all groups. `select` must not call methods of this
+    /// object, because the cached listing may be locked.
     pub(super) fn with_listing<T>(&self, select: impl FnOnce(&Listing) -> T) -> Result<T> {
         let may_cache = self.is_owner && self.permit.run(|| Ok(())).is_ok();
         // Hold the lock while listing, so that a concurrent commit adds its name afterwards.

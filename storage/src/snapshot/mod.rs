@@ -202,8 +202,8 @@ impl SnapshotStore {
     /// Selects and verifies the snapshot to restore from.
     ///
     /// This is the `marked` snapshot if it is intact. Otherwise it is the newest intact older
-    /// snapshot from which the log can continue without a gap (`log_first` ≤ its index + 1). A
-    /// snapshot newer than the marked one is never selected.
+    /// snapshot from which the log can continue without an index gap (`log_first` ≤ its index + 1).
+    /// A snapshot newer than the marked one is never selected.
     ///
     /// The file is not compared with the mark's size and checksum, because a snapshot of the same
     /// entry may have replaced it just before a crash lost the new mark.
@@ -264,7 +264,7 @@ impl SnapshotStore {
         let select = |all: &Listing, group, marked: Option<EntryId>| {
             let mut names: Vec<_> =
                 all.range(SnapshotName::all_of(group)).map(|(n, _)| *n).collect();
-            // Without a mark, the group was removed.
+            // `marked` is `None` if the group was removed. None of its snapshots is kept then.
             if let Some(marked) = marked {
                 let older = names.partition_point(|name| *name < SnapshotName::new(group, marked));
                 names.truncate(older.saturating_sub(kept.saturating_sub(1)));

@@ -43,7 +43,7 @@ pub struct SnapshotReader {
     meta: Bytes,
     trailer: Trailer,
     geometry: Geometry,
-    /// The verified header and payload of chunk number `loaded`.
+    /// The verified header and payload of the chunk whose number is in `loaded`.
     buf: Vec<u8>,
     loaded: Option<u64>,
     position: u64,

@@ -71,9 +71,9 @@ impl SnapshotReceiver {
     /// overlap.
     ///
     /// # Errors
-    /// `Invalid` if the piece would leave a gap or extend past the offered length. Nothing is
-    /// written, and the receiver remains usable. After `Full` or `Io`, drop the receiver and start
-    /// again.
+    /// `Invalid` if the piece would start after the accepted bytes or extend past the offered
+    /// length. Nothing is written, and the receiver remains usable. After `Full` or `Io`, drop the
+    /// receiver and start again.
     pub fn write_chunk(&mut self, offset: u64, bytes: &[u8]) -> Result<u64> {
         let (accepted, total) = (self.accepted(), self.offer.len);
         if offset > accepted {

@@ -1,11 +1,17 @@
-//! Disk space that the log reserves in `tmp/`, so that it can recover from a full disk.
+//! The ballast: files in `tmp/` that occupy disk space, so that the log can recover from a full
+//! disk.
 //!
 //! - Two **standby files** become segments when no file can be allocated. They hold votes, trims
-//!   and group removals, never new entries. When one is used up or the process restarts, its
-//!   batches are copied to the other without their markers, and it becomes a standby file again.
-//!   No block is freed on the way, so another process cannot take the space.
+//!   and group removals, never new entries. When such a segment is full or the process restarts,
+//!   its batches are copied to the other standby file without their markers, and its own file
+//!   becomes a standby file again. No block is freed on the way, so another process cannot take the
+//!   space.
 //! - The **rewrite pool** exists only with groups. It is shrunk step by step to make room for the
 //!   live entries of old segments, and grows back as those segments are deleted.
+//!
+//! To *restock* the ballast is to create or grow these files until they have their target sizes. To
+//! *audit* it is to check the files for changes by other programs and repair them. In this module,
+//! "the pool" is the rewrite pool and not the `FilePool`.
 //!
 //! `write::full` decides which write may use the space.
 
@@ -31,7 +37,8 @@ pub(crate) const TRIM_BLOCKS: u64 = 3;
 /// A standby file holds the State of all groups once, and five times as much in batches.
 const STATE_FACTOR: u64 = 6;
 
-/// The reserved files. `state_len` below is the size of the next State and its marker.
+/// The ballast files. In the methods, `state_len` is the size of the next segment's State and its
+/// marker.
 #[derive(Debug)]
 pub(crate) struct Ballast {
     fs: Arc<dyn Fs>,
@@ -46,7 +53,7 @@ pub(crate) struct Ballast {
 }
 
 impl Ballast {
-    /// Creates no file yet.
+    /// Does no I/O. The files are created by restocking, or adopted with [`Self::claim`].
     pub(crate) fn new(fs: &Arc<dyn Fs>, options: &Options) -> Self {
         let base_len = options.reserve().max(LEN_MIN).max(BLOCKS_MIN * fs.block());
         let base_len = base_len.next_multiple_of(PAGE);
@@ -89,7 +96,8 @@ impl Ballast {
         BATCHES_OFFSET + state_len + state_len / 64 + PAGE + self.fs.block()
     }
 
-    /// The bytes of batches that one standby file can pass on to the other.
+    /// The most bytes of batches that can be copied to a standby file, leaving room for the
+    /// headers, State and one trim.
     pub(crate) fn batch_capacity(&self, state_len: u64) -> u64 {
         let fixed = self.segment_overhead(state_len) + TRIM_BLOCKS * self.fs.block();
         self.standby_len.saturating_sub(fixed)
@@ -106,13 +114,14 @@ impl Ballast {
     /// `Full`. Other failures are only logged, because they must not stop writes.
     pub(crate) fn restock_standby(&mut self, state_len: u64) -> Result<()> {
         let restocked = self.resize_standby(state_len);
-        self.only_full(restocked)
+        self.fail_only_if_full(restocked)
     }
 
     fn resize_standby(&mut self, state_len: u64) -> io::Result<()> {
         let target = self.standby_target(state_len);
         if self.standby_count() == 0 {
-            // Two small files are more useful than one large file.
+            // Start with a small size, because the disk may be nearly full, and two small files are
+            // more useful than one large file.
             let least = (self.base_len + state_len - state_len % PAGE).min(target);
             self.standby_len = self.standby_len.max(least);
         }
@@ -144,7 +153,7 @@ impl Ballast {
                 self.pool_debt -= repaid;
             }
         }
-        self.only_full(grown)
+        self.fail_only_if_full(grown)
     }
 
     pub(crate) const fn pool_len(&self) -> u64 {
@@ -164,7 +173,8 @@ impl Ballast {
         before > 0
     }
 
-    /// Lets the pool take back `len` bytes that were freed elsewhere.
+    /// Adds `len` bytes that were freed elsewhere to the pool's debt, so that the next restocking
+    /// tries to grow the pool by that much even if its target does not fit.
     pub(crate) const fn owe_pool(&mut self, len: u64) {
         self.pool_debt += len;
     }
@@ -201,7 +211,8 @@ impl Ballast {
         fits
     }
 
-    fn only_full(&self, result: io::Result<()>) -> Result<()> {
+    /// Returns the error if it means that the disk is full, and only logs any other.
+    fn fail_only_if_full(&self, result: io::Result<()>) -> Result<()> {
         let Err(e) = result else { return Ok(()) };
         // Freeing space would not lift a limit on the size of one file.
         let is_file_limit = e.kind() == io::ErrorKind::FileTooLarge;

@@ -40,7 +40,7 @@ impl WriteBuffer {
     }
 
     /// Adds a batch and its trailer at file offset `offset`. It overwrites the previous batch's
-    /// trailer, and any gap is filled with zeros.
+    /// trailer, and the buffer is padded with zeros up to `offset` if necessary.
     ///
     /// # Panics
     /// If `offset` is before the end of the buffered batches.
@@ -84,7 +84,7 @@ impl WriteBuffer {
     /// Discards the contents.
     pub(crate) fn clear(&mut self) {
         self.bytes.clear();
-        // Keep only enough capacity for a typical group of small batches.
+        // Keep only enough capacity for the small batches of a typical sync.
         self.bytes.shrink_to(LARGE_BATCH_LEN * 4);
     }
 }

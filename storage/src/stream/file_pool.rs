@@ -13,8 +13,8 @@
 //! INVARIANT: a file is overwritten only after the removal of its old name is durable. Otherwise a
 //! crash could leave a segment's name on another segment's data.
 //! INVARIANT: a file is not overwritten while this process can read it. Readers, the scrubber and
-//! the index writer hold the `Segment`, and `File::is_sole` detects mapped payloads. It also
-//! detects a second hard link, which belongs to a copy of the log.
+//! the index writer keep a reference to the `Segment`, and `File::is_sole` detects mapped payloads.
+//! It also detects a second hard link, which belongs to a copy of the log.
 //! INVARIANT: the headers are zeroed first, so that another process that has the file open can
 //! detect the reuse (see `backup`).
 
@@ -52,7 +52,7 @@ pub(crate) struct TrimmedFile {
 }
 
 impl TrimmedFile {
-    fn is_held(&self) -> bool {
+    fn has_reader(&self) -> bool {
         Arc::strong_count(&self.segment) > 1
     }
 
@@ -88,7 +88,8 @@ impl FilePool {
         is_spare && len <= self.options.segment_size && self.options.reuse_files > 0
     }
 
-    /// Adopts such files, whatever they contain. Deletes the unusable ones and returns their names.
+    /// Adopts files for which [`Self::may_adopt`] is true, whatever they contain. Deletes the
+    /// unusable ones and returns their names.
     ///
     /// DURABILITY: the caller has synced the root directory since listing them, because one of them
     /// may have had a segment's name there.
@@ -129,8 +130,11 @@ impl FilePool {
             return false;
         }
         if self.waiting.len() + self.ready.len() >= max {
-            // Evict a file that a reader still holds, because it may stay unusable indefinitely.
-            let Some(at) = self.waiting.iter().position(TrimmedFile::is_held) else { return false };
+            // The pool is full. Evict a file that a reader still uses, because it may stay unusable
+            // indefinitely.
+            let Some(at) = self.waiting.iter().position(TrimmedFile::has_reader) else {
+                return false;
+            };
             remove(&*self.fs, &self.waiting.remove(at).name);
         }
         let id = segment.id();
@@ -146,10 +150,11 @@ impl FilePool {
         true
     }
 
-    /// If no file is ready, the newest one that a directory sync would make recyclable.
+    /// The id of the newest trimmed segment whose file a directory sync would make recyclable.
+    /// Returns `None` if there is none, or if a file is ready anyway.
     pub(crate) fn wants_sync(&self, active: SegmentId) -> Option<SegmentId> {
-        let mut named = self.waiting.iter().filter(|file| !file.is_recyclable(active));
-        named.next_back().filter(|_| !self.is_ready()).map(|file| file.segment.id())
+        let mut unsynced = self.waiting.iter().filter(|file| !file.is_recyclable(active));
+        unsynced.next_back().filter(|_| !self.is_ready()).map(|file| file.segment.id())
     }
 
     /// Records a directory sync that covers the renames of the segments up to `newest`.
@@ -185,7 +190,7 @@ impl FilePool {
         let is_recyclable = |file: &TrimmedFile| {
             file.is_recyclable(active) || self.options.omit_sync == Some(SyncPoint::LostName)
         };
-        let at = self.waiting.iter().position(|file| is_recyclable(file) && !file.is_held())?;
+        let at = self.waiting.iter().position(|file| is_recyclable(file) && !file.has_reader())?;
         Some(self.waiting.remove(at))
     }
 
@@ -194,9 +199,10 @@ impl FilePool {
         let fs = Arc::clone(&self.fs);
         let ready = self.ready.pop();
         let mut blank = ready.or_else(|| reuse(&*fs, || self.take_recyclable(active)))?;
-        // The background worker computes the checksums if there is one.
-        let reads = self.options.sum_files && !self.options.background;
-        if reads
+        // End marks need the checksums of a recycled file's stale pages. If there is a background
+        // worker, it computes them instead.
+        let needs_checksums = self.options.sum_files && !self.options.background;
+        if needs_checksums
             && blank.recycled
             && let Err(e) = blank.read_page_checksums(&*fs, |_| true)
         {
@@ -225,15 +231,15 @@ pub(crate) fn reuse(
 }
 
 /// Recycles a file that an earlier process left in `tmp/`. Returns `None` if its written length is
-/// unknown or it has a second name: after a power cut during a rename, that name may be the newest
-/// segment.
+/// unknown or it has another hard link: after a power cut during a rename, that link may be the
+/// newest segment.
 fn recycle_leftover(fs: &dyn Fs, name: &str) -> io::Result<Option<BlankFile>> {
     let file = fs.open(Dir::Tmp, name, Access::ReadWrite)?;
     let len = file.written()?.filter(|len| *len > BATCHES_OFFSET);
     len.map_or(Ok(None), |len| clear_headers(name, file, len))
 }
 
-/// Recycles the file of `segment`. Returns `None` if it still has a reader or a second name.
+/// Recycles the file of `segment`. Returns `None` if it still has a reader or another hard link.
 fn recycle_segment(name: &str, segment: Arc<Segment>) -> io::Result<Option<BlankFile>> {
     let Some(segment) = Arc::into_inner(segment) else { return Ok(None) };
     let (len, file) = (segment.preallocated_len(), segment.into_file());
@@ -242,13 +248,13 @@ fn recycle_segment(name: &str, segment: Arc<Segment>) -> io::Result<Option<Blank
 }
 
 /// Zeroes the headers, so that a process that opened the file under its old name detects the reuse.
-/// Returns `None` if the file is mapped or has a second name.
+/// Returns `None` if the file is mapped or has another hard link.
 fn clear_headers(name: &str, file: Arc<dyn File>, len: u64) -> io::Result<Option<BlankFile>> {
     if !file.is_sole()? {
         tracing::debug!(name, "cannot recycle a file that has another name or a reader");
         return Ok(None);
     }
-    write_full(&*file, zeros(usize::try_from(BATCHES_OFFSET).expect("two pages")), 0)?;
+    write_full(&*file, zeros(usize::try_from(BATCHES_OFFSET).expect("two pages fit in usize")), 0)?;
     Ok(Some(BlankFile { name: name.to_owned(), file, len, recycled: true, page_checksums: None }))
 }
 

@@ -3,6 +3,13 @@
 //! This module knows nothing about terms or indexes; `group` interprets the batches, and neither
 //! module refers to the other. `write` holds the locks and creates the files.
 //!
+//! The stream is *halted* while it accepts no writes, for one of two reasons. If the active segment
+//! is *unwritable*, writes resume in a successor. If the log is *poisoned*, they resume only after
+//! it is reopened.
+//!
+//! Each write ends with a *trailer*, which the next write overwrites: a zeroed batch header and, in
+//! a recycled file, an end mark.
+//!
 //! INVARIANT: after a failed write or sync, the active segment is never written again.
 
 pub(crate) mod ballast;
@@ -58,12 +65,13 @@ pub(crate) struct Stream {
     last_sync_bytes: u64,
     /// Writeback has been started up to this offset.
     writeback_end: u64,
-    /// The least `batch_max` of future segments. Raised by a batch that exceeds the current one.
+    /// A lower bound for `batch_max` in the headers of future segments. It is raised when a batch
+    /// exceeds the active segment's limit.
     batch_max_min: u64,
     pub(crate) pending_io: Arc<PendingIo>,
 }
 
-/// Why writes are stopped.
+/// Why the stream is halted.
 #[derive(Clone, Debug)]
 enum Halt {
     /// The active segment cannot be written. The next write tries to create a successor.
@@ -78,12 +86,15 @@ pub(crate) struct Unwritable;
 /// Whether a batch can be written now, or what must happen first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Room {
+    /// The batch can be written to the active segment now.
     Here,
+    /// After a sync, because the write window is full.
     AfterSync,
-    /// After the running reclamation pass.
+    /// After the running reclamation pass on a full disk has ended.
     AfterReclaim,
     /// After more of the active segment is preallocated.
     AfterExtension(Extension),
+    /// After a rotation, because the active segment cannot take the batch.
     InSuccessor,
 }
 
@@ -102,7 +113,7 @@ pub(crate) enum Growth {
     WholeSegment,
     /// Only as far as the write requires, because the disk is full.
     AsNeeded,
-    /// Not at all, because the file must stay as long as the other standby file.
+    /// Not at all, because it is a standby file and must keep the same length as the other one.
     Fixed,
 }
 
@@ -160,12 +171,15 @@ impl Stream {
         self.chain.last().expect("a chain has a last segment")
     }
 
-    /// The failure that currently prevents writes, if any.
+    /// The failure that currently prevents writes, if any: either the active segment is unwritable
+    /// or the log is poisoned. [`Self::check_poison`] tests only for the latter.
     pub(crate) fn halted(&self) -> Option<&str> {
         let (Halt::Unwritable(why) | Halt::Poisoned(why)) = self.halt.as_ref()?;
         Some(why)
     }
 
+    /// Fails if the log is poisoned, but not if only the active segment is unwritable.
+    ///
     /// # Errors
     /// `Poisoned`.
     pub(crate) fn check_poison(&self) -> Result<()> {
@@ -237,7 +251,8 @@ impl Stream {
         if self.halt.is_some() {
             return Room::InSuccessor;
         }
-        // A rewritten entry may predate the current options, and a marker may name many groups.
+        // A write can exceed the segment's batch limit: a rewritten entry may date from a higher
+        // limit, and a marker may name many groups. It then needs a segment with a higher limit.
         let longest =
             marker.map_or(0, |len| len as u64 + self.offsets.block() + PAGE).max(batch as u64);
         if longest > self.active().header.batch_max {
@@ -270,7 +285,8 @@ impl Stream {
 
     /// Prepares the active segment up to `end`, zero-filling it in steps of `zero_step` if given.
     fn extend(&self, end: u64, zero_step: Option<u64>) -> Result<()> {
-        // A whole number of pages: any other length shows that a file was truncated.
+        // Keep the length a whole number of pages, so that recovery can take any other length as
+        // evidence that the file was truncated.
         let (segment, end) = (self.active(), end.next_multiple_of(PAGE));
         let len = match self.growth {
             Growth::WholeSegment => end.max(self.options.segment_size),
@@ -411,7 +427,7 @@ impl Stream {
         written.inspect_err(|e| self.mark_unwritable(e.to_string()))
     }
 
-    /// Writes the buffered batches, or discards them if writes are stopped.
+    /// Writes the buffered batches, or discards them if the stream is halted.
     ///
     /// # Errors
     /// `Io`: the segment is now unwritable.

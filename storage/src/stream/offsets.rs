@@ -9,7 +9,7 @@
 //!
 //! INVARIANT: the end of the durable data and the first dirty byte are tracked separately. A marker
 //! starts on a new page, so if it is the first dirty data, a failed writeback cannot damage the
-//! bytes between the two.
+//! bytes between those two offsets.
 
 use crate::batch::block_start;
 
@@ -18,14 +18,14 @@ use crate::batch::block_start;
 pub(crate) struct WriteOffsets {
     /// The unit that a failed writeback can damage; see `Fs::block`.
     block: u64,
-    /// Sequence of the last batch.
+    /// The sequence number of the last batch.
     seq: u64,
     /// End of the last batch or marker.
     end: u64,
     /// The sequence number and end offset that the last sync covered.
     durable: u64,
     durable_end: u64,
-    /// First byte written since then.
+    /// The offset of the first byte that was written since that sync.
     dirty_from: Option<u64>,
     /// The highest sequence number that a marker or State in the segment records as durable.
     marker_seq: u64,
@@ -114,7 +114,8 @@ impl WriteOffsets {
         self.dirty_from.map_or(0, |from| self.end.saturating_sub(from))
     }
 
-    /// The highest sequence number that a marker proves. Below [`Self::durable`], a marker is due.
+    /// The highest sequence number that a marker proves. If it is lower than [`Self::durable`], a
+    /// new marker would prove more batches durable.
     pub(crate) const fn marker_seq(&self) -> u64 {
         self.marker_seq
     }

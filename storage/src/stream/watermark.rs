@@ -1,25 +1,28 @@
 //! Group commit: the durable watermark, and the queue of threads that wait for the next sync.
 //!
 //! ```text
-//!   wait(7)   ─ leads ─▶ fdatasync ─▶ durable = 7 ─▶ hands off, then wakes its own group
+//!   wait(7)   ─ leads ─▶ fdatasync ─▶ durable = 7 ─▶ hands off, then wakes the members
 //!   wait(8)   ─ first member, sleeps ─────────────────▲ leads ─▶ write(a, b) ─▶ fdatasync …
 //!   commit(a) ─ sleeps ─────────────────────────────────────────────────────────────────────▲
 //!   commit(b) ─ sleeps ─────────────────────────────────────────────────────────────────────▲
 //! ```
 //!
-//! Threads that arrive during a sync form the next *group*. A member either waits for a batch that
-//! it has already written ([`Watermark::wait`]), or brings an entry ([`Watermark::commit`]). The
-//! group's *leader* writes those entries (`write_group`) and syncs once, on its own thread. It
-//! hands off before it wakes its group, so that the disk does not idle during the wakeups.
+//! Threads that arrive during a sync form the next *commit group*, which shares one sync and is
+//! unrelated to Raft groups. A member either waits for a batch that it has already written
+//! ([`Watermark::wait`]), or brings an entry ([`Watermark::commit`]). The commit group's *leader*
+//! writes those entries (`write_group`) and syncs once, on its own thread. It hands off leadership
+//! before it wakes the members, so that the disk does not idle during the wakeups.
 //!
-//! A thread that arrives when the group is due leads it immediately. That thread is already
-//! running, whereas waking another one on busy cores would leave the disk idle. The group's first
-//! member stands by and leads if no other thread does. A group is due when no sync is running and
-//! the `commit_delay` is over. Under contention, the `sync_thread` leads instead of the members.
+//! A commit group is *due*, or ready to start, when no sync is running and the `commit_delay` is
+//! over. A thread that arrives when the commit group is due leads it immediately. That thread is
+//! already running, whereas waking another one on busy cores would leave the disk idle. The first
+//! member stands by and leads if no other thread does. Under contention, the `sync_thread` leads
+//! instead of the members.
 //!
 //! INVARIANT: a member returns Ok only after the durable watermark has reached its batch.
 //! INVARIANT: while there are members, there is a leader, or the first member is about to lead.
-//! INVARIANT: groups are led one at a time, once each. All members wake even if the leader panics.
+//! INVARIANT: commit groups are led one at a time, once each. All members wake even if the leader
+//! panics.
 //! INVARIANT: a leader's write and sync never wait in this queue, and neither does a thread that
 //! holds a lock which they need.
 
@@ -53,7 +56,7 @@ use crate::{
 const TAKEOVER_MIN: usize = if cfg!(loom) { 2 } else { 16 };
 const TAKEOVER_KEEP_MIN: usize = 2;
 
-/// Signals to a group's first member: none yet, lead the group, or wake the other members.
+/// Signals to a commit group's first member: none yet, lead the group, or wake the other members.
 const NO_SIGNAL: u8 = 0;
 const LEAD: u8 = 1;
 const WAKE: u8 = 2;
@@ -73,7 +76,7 @@ pub(crate) struct Watermark {
 
 #[derive(Default)]
 struct CommitQueue {
-    /// A group is being written and synced.
+    /// A commit group is being written and synced.
     is_led: bool,
     next: CommitGroup,
     delay: CommitDelay,
@@ -99,7 +102,7 @@ struct CommitGroup {
     writes: WriteGroups,
 }
 
-/// The state that the members of a group read without the queue's lock.
+/// The state that the members of a commit group read without the queue's lock.
 #[derive(Default)]
 struct GroupProgress {
     /// The signal to the first member.
@@ -127,7 +130,7 @@ impl Watermark {
 
     /// Advances the watermark to `seq`. The leader wakes the waiting threads.
     pub(crate) fn advance(&self, seq: u64) {
-        // A successor may report a sequence number that is already durable.
+        // A rotation may report a sequence number that is already durable. Never move backward.
         self.durable.fetch_max(seq, Ordering::AcqRel);
     }
 
@@ -159,21 +162,21 @@ impl Watermark {
         let position = queue.next.writes.add(writer, entry);
         let progress = Arc::clone(&queue.next.progress);
         let led = self.join(queue, &progress, sync);
-        let results = progress.written.get().expect("the group has ended");
+        let results = progress.written.get().expect("the commit group has ended");
         let WrittenEntries { seq, first_index } = results.starting_at(position)?;
         self.unless_durable(seq, led)?;
         self.wait(seq, sync)?;
         Ok(first_index)
     }
 
-    /// Whether a sync is about to start that gains from keeping batches buffered. A single write
-    /// group does not, because it takes one write call in any case.
+    /// Whether a sync is about to start that gains from keeping batches buffered. A sync for a
+    /// single write group gains nothing, because it takes one write call in any case.
     pub(crate) fn is_awaited(&self) -> bool {
         let queue = self.lock();
         queue.next.ticket_waiters > 0 || queue.next.writes.len() > 1
     }
 
-    /// The number of threads in the next group.
+    /// The number of threads in the next commit group.
     #[cfg(all(test, not(loom)))]
     pub(crate) fn waiting(&self) -> usize {
         self.lock().next.size
@@ -191,8 +194,9 @@ impl Watermark {
         self.thread_wake.notify_one();
     }
 
-    /// Adds the calling thread to the next group, whose state is `progress`, and blocks until that
-    /// group has ended. Returns the result of the sync if this thread led it, and otherwise Ok.
+    /// Adds the calling thread to the next commit group, whose state is `progress`, and blocks
+    /// until that group has ended. Returns the result of the sync if this thread led it, and
+    /// otherwise Ok.
     fn join<'a>(
         &'a self,
         mut queue: MutexGuard<'a, CommitQueue>,
@@ -213,8 +217,8 @@ impl Watermark {
         Ok(())
     }
 
-    /// Blocks a group's first member until the group is due, and returns the locked queue. Returns
-    /// `None` if another thread has become the group's leader.
+    /// Blocks a commit group's first member until the group is due, and returns the locked queue.
+    /// Returns `None` if another thread has become its leader.
     fn stand_by<'a>(
         &'a self,
         mut queue: MutexGuard<'a, CommitQueue>,
@@ -242,7 +246,7 @@ impl Watermark {
         is_next(&queue).then_some(queue)
     }
 
-    /// Writes and syncs the next group, then hands off leadership and wakes the members.
+    /// Writes and syncs the next commit group, then hands off leadership and wakes the members.
     fn lead(
         &self,
         mut queue: MutexGuard<'_, CommitQueue>,
@@ -286,7 +290,7 @@ impl std::fmt::Debug for Watermark {
 }
 
 impl CommitQueue {
-    /// Whether the next group can start now.
+    /// Whether the next commit group can start now.
     fn is_due(&self) -> bool {
         !self.is_led && self.delay.is_over(self.next.size)
     }
@@ -305,7 +309,7 @@ enum LeaderRole {
     SyncThread,
 }
 
-/// The leadership of one group. Dropping it ends the group, even after a panic.
+/// The leadership of one commit group. Dropping it ends the group, even after a panic.
 struct Leader<'a> {
     watermark: &'a Watermark,
     role: LeaderRole,
@@ -316,12 +320,15 @@ struct Leader<'a> {
 }
 
 impl Leader<'_> {
-    /// Passes leadership to the sync thread under contention, and otherwise to the next group.
+    /// Passes leadership to the sync thread under contention, and otherwise to the next commit
+    /// group.
     fn hand_off(&self) {
         let mut queue = self.watermark.lock();
         let waiters = queue.next.ticket_waiters;
         match (self.role, queue.thread) {
-            // After an error, the members retry the sync themselves to get their own result.
+            // The sync thread keeps the leadership while contention lasts. It gives it up to run
+            // callbacks, or after an error, so that the members retry the sync and get their own
+            // result.
             (LeaderRole::SyncThread, _)
                 if waiters >= TAKEOVER_KEEP_MIN && self.is_synced && queue.callbacks.is_empty() =>
             {
@@ -354,7 +361,8 @@ impl Drop for Leader<'_> {
     fn drop(&mut self) {
         self.group.progress.written.get_or_init(|| std::mem::take(&mut self.written));
         self.hand_off();
-        // The sync thread leaves this to the first member, in order to start the next sync sooner.
+        // The sync thread leaves waking the members to the first member, in order to start the next
+        // sync sooner.
         if self.role == LeaderRole::Member {
             self.group.progress.wake_members();
         }

@@ -6,6 +6,7 @@
 //!                    ╰────────── hold, or a write ───────╯
 //! ```
 //!
+//! A *held* file stays open. A *cached* file is open too, but may be closed to save descriptors.
 //! Platform-specific calls are in `system`, and memory mapping is in [`map`].
 //!
 //! - Only files marked with [`File::rest`] are ever closed, so a log with a thousand segments needs
@@ -208,8 +209,8 @@ impl DiskFile {
         }
     }
 
-    /// Reopens the file if it is closed, and returns whether it was. The caller holds the `origin`
-    /// lock.
+    /// Reopens the file if it is closed, and returns true in that case. The caller holds the
+    /// `origin` lock.
     fn reopen(&self, origin: Option<&ReopenInfo>) -> io::Result<bool> {
         let Some(origin) = origin.filter(|_| self.handle.file().is_none()) else {
             return Ok(false);

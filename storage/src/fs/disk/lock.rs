@@ -156,8 +156,9 @@ pub(super) fn classify(dirs: &Dirs, flocked: Option<u32>, is_flock_visible: bool
     }
 }
 
-/// Determines the state from the process named in `text`, when no lock is visible. A local holder
-/// that took a record lock must be dead. Locks held on another host may be invisible.
+/// Determines the state from the process named in `text`, when no lock is visible. If a process on
+/// this host took a record lock (`recorded`), that lock would be visible while it runs, so the
+/// process must be dead. Locks held on another host may be invisible.
 fn classify_by_holder(text: String, recorded: bool) -> LockState {
     let here = rustix::system::uname();
     let Some(holder) = holder::parse(&text) else { return LockState::Unknown(text) };

@@ -121,7 +121,7 @@ impl Iterator for CrashImages {
 
 impl ExactSizeIterator for CrashImages {}
 
-/// One possible set of directory entries, and the possible contents of its files.
+/// A *namespace*: one possible set of directory entries, and the possible contents of its files.
 #[derive(Debug)]
 struct Namespace {
     names: Names,

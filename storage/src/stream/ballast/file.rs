@@ -21,8 +21,9 @@ pub(super) const SCRATCH: &str = "spare-ballast-new";
 pub(super) struct BallastFile {
     fs: Arc<dyn Fs>,
     name: &'static str,
-    /// INVARIANT: the file had one name when it was opened. Any further link is therefore a copy's
-    /// ballast, which that copy's open discards, and not a segment.
+    /// INVARIANT: the file had one hard link when it was opened. A link that appears later
+    /// therefore belongs to a hard-linked copy of the directory. There it is a ballast file, which
+    /// an open discards, and not a segment, so overwriting the file is safe.
     file: Option<Arc<dyn File>>,
     len: u64,
     /// Set if the file was a segment. Its readers must finish before it is overwritten.
@@ -46,7 +47,8 @@ impl BallastFile {
     pub(super) fn adopt(&mut self) -> io::Result<()> {
         let file = self.fs.open(Dir::Tmp, self.name, Access::ReadWrite)?;
         let len = file.len()?;
-        // After a power cut during a rename, a second name may be the newest segment.
+        // After a power cut during a rename, another hard link to the file may be the newest
+        // segment.
         if !file.is_sole()? || !len.is_multiple_of(PAGE) {
             return Err(io::Error::other("the file is linked elsewhere or truncated"));
         }

@@ -24,16 +24,22 @@ fn create(fs: &SimFs, options: Options) -> Log {
     Log::create_on(Arc::new(fs.clone()), options).unwrap()
 }
 
+/// The id of the active segment, which the log reports as its incarnation.
+fn active_id(log: &Log) -> u64 {
+    log.incarnation()
+}
+
 /// Appends until the log has rotated.
 fn fill(log: &mut Log) {
-    let before = log.incarnation();
-    while log.incarnation() == before {
+    let before = active_id(log);
+    while active_id(log) == before {
         let next = log.next_log_index();
         log.append(&[Entry::new(next, 1, vec![b'a' + (next % 26) as u8; 3000])]).unwrap();
         log.sync().unwrap();
     }
 }
 
+/// Trims all entries but the last, and recycles or deletes the obsolete segments.
 fn trim(log: &mut Log) {
     let last = log.last_log_index().unwrap();
     log.trim_prefix(last).unwrap();
@@ -65,7 +71,7 @@ fn log_in_recycled_file(fs: &SimFs) -> Log {
     trim(&mut log);
     log.rotate_now().unwrap();
     log.rotate_now().unwrap();
-    assert!(header(fs, log.incarnation()).recycled, "segment {}", log.incarnation());
+    assert!(header(fs, active_id(&log)).recycled, "segment {}", active_id(&log));
     let next = log.next_log_index();
     log.append(&[Entry::new(next, 1, vec![b'a' + (next % 26) as u8; 3000])]).unwrap();
     log.sync().unwrap();
@@ -115,7 +121,7 @@ fn the_pool_never_exceeds_its_limit() {
 }
 
 #[test]
-fn a_file_with_a_second_name_is_not_recycled() {
+fn a_file_with_another_hard_link_is_not_recycled() {
     let fs = SimFs::new(1);
     let mut log = create(&fs, options());
     fill(&mut log);
@@ -126,18 +132,18 @@ fn a_file_with_a_second_name_is_not_recycled() {
     // Only the file of segment 2 is available.
     let used = (0..4).filter(|_| {
         log.rotate_now().unwrap();
-        header(&fs, log.incarnation()).recycled
+        header(&fs, active_id(&log)).recycled
     });
     assert_eq!(used.count(), 1);
     assert!(pool_files(&fs).is_empty());
     assert!(fs.read_file(Dir::Quarantine, "copy").unwrap() == before);
 }
 
-/// The ways in which a reader can hold a trimmed segment.
+/// The kinds of reader that can still use a trimmed segment.
 #[cfg(target_pointer_width = "64")]
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Held {
-    Nothing,
+enum Reader {
+    Absent,
     /// A payload that points into a memory map.
     Payload,
     /// An iterator that has not reached the segment yet.
@@ -148,7 +154,7 @@ enum Held {
 #[cfg(target_pointer_width = "64")]
 #[test]
 fn a_file_with_a_reader_is_not_overwritten() {
-    for held in [Held::Nothing, Held::Payload, Held::Iterator] {
+    for reader in [Reader::Absent, Reader::Payload, Reader::Iterator] {
         let dir = tempfile::tempdir().unwrap();
         let disk = Arc::new(DiskFs::new(dir.path().join("log")));
         let options = options().read_mode(crate::ReadMode::Mapped).recent_max(4096);
@@ -161,8 +167,8 @@ fn a_file_with_a_reader_is_not_overwritten() {
         wal.scrub(&oldest, u64::MAX).unwrap();
         assert!(oldest.mapped().is_some());
         drop((oldest, wal));
-        let payload = (held == Held::Payload).then(|| log.at(3).unwrap().payload);
-        let entries = (held == Held::Iterator).then(|| log.entries(3..5, u64::MAX));
+        let payload = (reader == Reader::Payload).then(|| log.at(3).unwrap().payload);
+        let entries = (reader == Reader::Iterator).then(|| log.entries(3..5, u64::MAX));
         // The log does not know about this handle, so the test can watch the file through it.
         let file = disk.open(Dir::Root, &segment_name(1), Access::Read).unwrap();
         let bytes = || {
@@ -175,7 +181,7 @@ fn a_file_with_a_reader_is_not_overwritten() {
         for _ in 0..4 {
             log.rotate_now().unwrap();
         }
-        assert_eq!(bytes() == before, held != Held::Nothing, "{held:?}");
+        assert_eq!(bytes() == before, reader != Reader::Absent, "{reader:?}");
         assert!(payload.is_none_or(|payload| payload == vec![b'd'; 3000]));
         for (entry, byte) in entries.into_iter().flatten().zip(*b"de") {
             assert_eq!(entry.unwrap().payload, vec![byte; 3000]);
@@ -190,7 +196,7 @@ fn a_file_in_which_a_sync_failed_is_not_reused() {
     fs.inject(Fault::once(When::Kind(Call::Sync, fs.count(Call::Sync)), Effect::Fail(EIO)));
     let next = log.next_log_index();
     log.append(&[Entry::new(next, 1, vec![b'a' + (next % 26) as u8; 3000])]).unwrap();
-    log.sync().expect("continues in a successor");
+    log.sync().expect("the log continues in a successor");
     fill(&mut log);
     trim(&mut log);
     assert_eq!(pool_files(&fs), [format!("spare-of-{}", segment_name(2))], "not segment 1");
@@ -228,8 +234,8 @@ fn an_open_recycles_a_file_that_was_left_in_tmp() {
         assert_eq!(pool_files(&fs).len(), 2);
         let options = options().reuse_files(reuse_files);
         let (log, report) = Log::open_on(Arc::new(fs.clone()), options.clone()).unwrap();
-        // The first became the segment, the second will be the next.
-        assert_eq!(header(&fs, log.incarnation()).recycled, reuse_files > 0, "{report}");
+        // The first file became the active segment. The second stays in the pool.
+        assert_eq!(header(&fs, active_id(&log)).recycled, reuse_files > 0, "{report}");
         assert_eq!(pool_files(&fs).len(), usize::from(reuse_files > 0));
         assert!(report.is_clean() && log.next_log_index() == next, "{report}");
         assert_readable(&log);
@@ -240,13 +246,13 @@ fn an_open_recycles_a_file_that_was_left_in_tmp() {
     }
 }
 
-/// After a power cut during a rename, the newest segment may still have its name in `tmp/` too.
+/// After a power cut during a rename, the newest segment may still have a hard link in `tmp/`.
 #[test]
-fn an_open_does_not_recycle_a_file_with_a_second_name() {
+fn an_open_does_not_recycle_a_file_with_another_hard_link() {
     let fs = SimFs::new(1);
     let mut log = create(&fs, options());
     fill(&mut log);
-    let (newest, next) = (segment_name(log.incarnation()), log.next_log_index());
+    let (newest, next) = (segment_name(active_id(&log)), log.next_log_index());
     drop(log);
     fs.link((Dir::Root, &newest), (Dir::Tmp, "spare-of-x")).unwrap();
     let before = fs.read_file(Dir::Root, &newest).unwrap();
@@ -310,15 +316,16 @@ fn a_full_disk_empties_the_pool() {
     trim(&mut log);
     assert_eq!(pool_files(&fs).len(), 2);
     fs.set_capacity(Some(fs.used()));
-    // They cannot be recycled yet, because a crash could restore their old names.
+    // The pool's files cannot be recycled yet, because a crash could restore their old names. The
+    // rotation therefore deletes them to make room.
     log.rotate_now().unwrap();
-    assert!(pool_files(&fs).is_empty() && !header(&fs, log.incarnation()).recycled);
+    assert!(pool_files(&fs).is_empty() && !header(&fs, active_id(&log)).recycled);
     assert_readable(&log);
 }
 
 /// The end mark after the last batch of the newest segment.
 fn end_mark(fs: &SimFs, log: &Log) -> EndMark {
-    let header = header(fs, log.incarnation());
+    let header = header(fs, active_id(log));
     let end = log.wal().writer().stream.offsets().end() + BATCH_HEADER_LEN as u64;
     let bytes = fs.read_file(Dir::Root, &segment_name(header.id)).unwrap();
     let at = usize::try_from(end).unwrap();
@@ -327,24 +334,24 @@ fn end_mark(fs: &SimFs, log: &Log) -> EndMark {
 
 #[test]
 fn end_marks_include_the_checksum_of_the_stale_pages() {
-    for summed in [false, true] {
+    for has_checksums in [false, true] {
         let fs = SimFs::new(1);
-        let mut log = create(&fs, options().sum_files(summed));
+        let mut log = create(&fs, options().sum_files(has_checksums));
         fill(&mut log);
         fill(&mut log);
         trim(&mut log);
         log.rotate_now().unwrap();
         log.rotate_now().unwrap();
-        assert_eq!(end_mark(&fs, &log).tail_checksum != 0, summed, "the initial end mark");
+        assert_eq!(end_mark(&fs, &log).tail_checksum != 0, has_checksums, "the initial end mark");
         let next = log.next_log_index();
         log.append(&[Entry::new(next, 1, vec![b'a' + (next % 26) as u8; 3000])]).unwrap();
-        assert_eq!(end_mark(&fs, &log).tail_checksum != 0, summed);
+        assert_eq!(end_mark(&fs, &log).tail_checksum != 0, has_checksums);
         // The checksum detects a change to one stale byte.
-        let name = segment_name(log.incarnation());
+        let name = segment_name(active_id(&log));
         let killed = fs.kill_image();
         killed.flip_bit(Dir::Root, &name, 60_000, 1);
         let (_, report) = Log::open_on(Arc::new(killed), options()).unwrap();
-        assert_eq!(report.is_clean(), !summed, "{report}");
+        assert_eq!(report.is_clean(), !has_checksums, "{report}");
     }
 }
 
@@ -366,7 +373,7 @@ fn the_next_segment_after_a_trim_uses_the_trimmed_file() {
         std::thread::sleep(std::time::Duration::from_millis(5));
     }
     log.rotate_now().unwrap();
-    assert!(header(&fs, log.incarnation()).recycled && end_mark(&fs, &log).tail_checksum != 0);
+    assert!(header(&fs, active_id(&log)).recycled && end_mark(&fs, &log).tail_checksum != 0);
     let next = log.next_log_index();
     drop(log);
     let (log, report) = Log::open_on(Arc::new(fs), options).unwrap();
@@ -384,7 +391,8 @@ fn a_segment_is_not_recycled_while_a_backup_needs_it() {
     let mut seen = Vec::new();
     let copied = backup(&source, &target, &mut |file| {
         seen.push(file.name.clone());
-        // The newest segment was copied, and the older ones are pinned.
+        // At the first call, only the newest segment has been copied. The backup's pin must protect
+        // the older ones from this trim.
         if let Some(mut log) = log.take() {
             trim(&mut log);
             log.rotate_now().unwrap();
@@ -408,8 +416,8 @@ fn a_continuously_trimmed_log_recycles_its_files() {
     let mut log = Log::create(&path, options.clone()).unwrap();
     let (mut used, mut next) = (0, 1);
     while used < 3 && next < 4000 {
-        let before = log.incarnation();
-        while log.incarnation() == before {
+        let before = active_id(&log);
+        while active_id(&log) == before {
             let payload = vec![b'a' + (next % 26) as u8; 30_000];
             log.append(&[Entry::new(next, 1, payload)]).unwrap();
             next += 1;
@@ -424,7 +432,7 @@ fn a_continuously_trimmed_log_recycles_its_files() {
             }
         }
         let disk = DiskFs::new(&path);
-        let newest = segment_name(log.incarnation());
+        let newest = segment_name(active_id(&log));
         let file = disk.open(Dir::Root, &newest, Access::Read).unwrap();
         let mut front = vec![0; 8192];
         file.read_at(&mut front, 0).unwrap();
@@ -442,8 +450,8 @@ fn a_continuously_trimmed_log_recycles_its_files() {
     }
 }
 
-/// The copied tail can end at any offset. The gap between it and the marker must be zeroed, even
-/// in a file full of stale batches.
+/// The copied tail can end at any offset. The padding between it and the marker must be zeroed,
+/// even in a file full of stale batches.
 #[test]
 fn a_file_recycled_after_a_failed_sync_is_a_valid_segment() {
     let fs = SimFs::new(1);
@@ -457,8 +465,8 @@ fn a_file_recycled_after_a_failed_sync_is_a_valid_segment() {
         log.append(&[Entry::new(next, 1, vec![b'a' + (next % 26) as u8; 3000])]).unwrap();
     }
     fs.inject(Fault::once(When::Kind(Call::Sync, fs.count(Call::Sync)), Effect::Fail(EIO)));
-    log.sync().expect("continues in a successor");
-    assert!(header(&fs, log.incarnation()).recycled);
+    log.sync().expect("the log continues in a successor");
+    assert!(header(&fs, active_id(&log)).recycled);
     let next = log.next_log_index();
     drop(log);
     let (log, report) = Log::open_on(Arc::new(fs), options()).unwrap();

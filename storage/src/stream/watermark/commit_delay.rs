@@ -1,7 +1,8 @@
-//! Delays a group briefly for the threads that the previous group has just woken.
+//! Delays a commit group briefly, so that the threads that the previous one has just woken can join
+//! it.
 //!
-//! Woken threads often return right away. If the next group started without them, the threads would
-//! split into two halves that each wait for the other's sync.
+//! Woken threads often write and wait again right away. If the next commit group started without
+//! them, the threads would split into two halves that each wait for the other's sync.
 
 use std::time::{Duration, Instant};
 
@@ -9,14 +10,14 @@ use super::has_passed;
 
 /// The shortest delay. The operating system does not sleep for much less anyway.
 const DELAY_MIN: Duration = Duration::from_micros(50);
-/// Limits the backoff, so that one group in 64 is still delayed.
+/// Limits the backoff, so that one commit group in 64 is still delayed.
 const MISSES_MAX: u32 = 6;
 
-/// Delays a group until the expected threads have joined: the members of the previous group, and
-/// those that were already waiting when it ended.
+/// Delays a commit group until the expected threads have joined: the members of the previous one,
+/// and those that were already waiting when it ended.
 ///
-/// The delay is at most a quarter of the previous group's duration, or [`DELAY_MIN`] if that is
-/// longer. It backs off exponentially if the threads do not return in time.
+/// The delay is at most a quarter of the previous commit group's duration, or [`DELAY_MIN`] if that
+/// is longer. It backs off exponentially if the threads do not return in time.
 pub(super) struct CommitDelay {
     expected: usize,
     deadline: Instant,
@@ -39,12 +40,13 @@ impl CommitDelay {
         self.deadline
     }
 
-    /// Whether a group of `size` need not wait any longer.
+    /// Whether a commit group of `size` members need not wait any longer.
     pub(super) fn is_over(&self, size: usize) -> bool {
         size >= self.expected || has_passed(self.deadline)
     }
 
-    /// Records that a group of `size` ended after `took`, with `waiting` threads in the next one.
+    /// Records that a commit group of `size` members ended after `took`, with `waiting` threads in
+    /// the next one.
     pub(super) fn record_end(&mut self, size: usize, waiting: usize, took: Duration) {
         self.groups_since_delay += 1;
         if self.groups_since_delay >= 1 << self.misses {
@@ -54,7 +56,7 @@ impl CommitDelay {
         }
     }
 
-    /// Records that the next group starts with `size` members, which ends the delay.
+    /// Records that the next commit group starts with `size` members, which ends the delay.
     pub(super) fn record_start(&mut self, size: usize) {
         let expected = std::mem::take(&mut self.expected);
         if expected > 0 {

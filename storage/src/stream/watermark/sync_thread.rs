@@ -1,11 +1,11 @@
-//! The sync thread, which syncs on behalf of callbacks and leads groups under contention.
+//! The sync thread, which syncs on behalf of callbacks and leads commit groups under contention.
 //!
 //! It is started on demand. For callbacks, it waits in the queue like any other member.
 //!
 //! When 16 or more threads wait for batches that they have written, each handoff leaves the disk
 //! idle until the next leader is scheduled. The sync thread then takes over and starts each sync
-//! immediately. Members that bring an entry do not count: they need no other lock to return to the
-//! queue, so one of them soon arrives and leads.
+//! immediately. Members that bring an entry do not count toward the 16: they need no other lock to
+//! return to the queue, so one of them soon arrives and leads.
 //!
 //! INVARIANT: callbacks run once each, in ticket order, outside all locks.
 //! INVARIANT: the thread does not hold the leadership while it runs a callback, so a slow callback
@@ -28,12 +28,14 @@ pub(super) struct QueuedCallback {
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum ThreadState {
+    /// The thread is not running.
     #[default]
     Missing,
     /// Starting, or serving callbacks.
     Busy,
     /// Asleep, and available to take over.
     Idle,
+    /// Leading commit groups because of contention.
     Leading,
 }
 
@@ -92,7 +94,8 @@ impl Watermark {
             } else if let Some(&QueuedCallback { ticket, .. }) = queue.callbacks.front() {
                 drop(queue);
                 if let Err(e) = self.wait(ticket, sync) {
-                    // The error may be temporary, such as a full disk, so the next one retries.
+                    // The error may be temporary, such as a full disk, so the next callback gets
+                    // another sync.
                     self.fail_first_callback(ticket, e);
                 }
                 self.run_callbacks();
@@ -142,7 +145,7 @@ impl Watermark {
         let Some(first) = queue.callbacks.pop_front() else { return queue };
         queue.is_in_callback = true;
         drop(queue);
-        // The panic hook reports a panic. The callbacks of other groups must still run.
+        // The panic hook reports a panic. The callbacks of other Raft groups must still run.
         drop(catch_unwind(AssertUnwindSafe(|| (first.callback)(result))));
         let mut queue = self.lock();
         queue.is_in_callback = false;

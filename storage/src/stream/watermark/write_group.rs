@@ -1,4 +1,4 @@
-//! Collects the entries that members bring to a group, for the leader to write.
+//! Collects the entries that members bring to a commit group, for the leader to write.
 //!
 //! The entries of one appender form a *write group*, which becomes one batch. That saves a batch
 //! header, a turn under the writer lock and a new version of the log for every entry.
@@ -46,7 +46,7 @@ pub(super) struct QueuePosition {
     entry: usize,
 }
 
-/// The result of each write group. It ends early if the leader panicked.
+/// The result of each write group. The list is incomplete if the leader panicked.
 #[derive(Default)]
 pub(super) struct WriteResults(Vec<Result<WrittenEntries, Arc<Error>>>);
 
