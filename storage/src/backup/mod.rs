@@ -248,8 +248,7 @@ fn discard(to: &dyn Fs, files: &[CopiedFile]) -> Result<()> {
             let failed = |e| Error::io("unlink", copy::path(FileLocation::new(to, *dir, name)), e);
             to.unlink(*dir, name).map_err(failed)?;
         }
-        // DURABILITY: delete older segments before the newest, or they could pass for a shorter
-        // log.
+        // DURABILITY: delete the newest segment last, or the rest could pass for a shorter log.
         sync_all_names(to)?;
     }
     Ok(())

@@ -96,7 +96,8 @@ impl Wal {
     ) -> Result<u64> {
         // Without a background worker, no other thread would make room.
         let wait = wait || !self.options.background;
-        // Encode and checksum outside the writer lock. The plan is validated below.
+        // Encode and checksum outside the writer lock. If planning fails, or another thread writes
+        // to one of the groups meanwhile, the batch is planned again under the lock.
         let mut planned = plan();
         let writer = self.with_room(wait, |writer| {
             if owner.is_some_and(|owner| owner.strong_count() == 0) {
@@ -163,7 +164,8 @@ impl Wal {
         }
     }
 
-    /// Does what `room` asks for, or leaves it to the worker if the caller cannot `wait`.
+    /// Runs the step that must precede the write according to `room`, or leaves it to the worker if
+    /// the caller cannot `wait`.
     #[cold]
     fn make_room(
         &self,
@@ -201,7 +203,8 @@ impl Wal {
             }
             return Ok(());
         }
-        // The worker's pace of deletion must not make a write fail.
+        // The worker deletes obsolete segments at a limited rate. A write must not fail with `Full`
+        // while such a segment could still be deleted.
         match self.has_deletable_segment() {
             false => return Err(full),
             true if wait => self.delete_segments(|_| true),
@@ -263,7 +266,8 @@ impl Wal {
             groups.record_marker(seq);
         }
         let frees_segment = retention.unproven() == Some(seq) && retention.has_unproven_segments();
-        // While syncs are large, the next file is not preallocated.
+        // While syncs are large, the next file is not preallocated, so the worker need not be woken
+        // for it.
         let has_next_file = space.file_pool().is_ready() || stream.has_large_syncs();
         if tasks.record_write(stream.offsets().end(), has_next_file) || frees_segment {
             self.worker_wake.now();
@@ -321,7 +325,8 @@ impl<'a> BatchWrite<'a> {
 }
 
 impl Writer {
-    /// Does the part of planning that needs the writer lock, and returns the space to admit.
+    /// Does the part of planning that needs the writer lock, and returns the space that the batch
+    /// needs.
     #[inline(always)]
     fn prepare(&mut self, write: BatchWrite<'_>, batch: &mut PlannedBatch) -> Result<SpaceRequest> {
         let format = self.format();

@@ -56,12 +56,14 @@ impl Deleter {
         Arc::strong_count(&self.holds) > 1
     }
 
-    /// Whether obsolete files must stay for now. A full disk overrides a backup, but not a hold.
+    /// Whether obsolete files must be kept for now. A backup's pin is ignored on a full disk, but a
+    /// hold (`Groups::hold`) is not.
     pub(super) fn is_deferred(&self, is_full: bool) -> bool {
         self.is_held() || !is_full && self.fs.is_pinned()
     }
 
-    /// Takes a segment that has left the chain and that the caller failed to delete.
+    /// Queues another attempt for a segment that has left the chain and that the caller failed to
+    /// delete.
     pub(super) fn retry_later(&self, segment: Arc<Segment>) {
         lock(&self.failed).push(segment);
     }

@@ -2,11 +2,17 @@
 //!
 //! | Write | May use |
 //! |---|---|
-//! | new entries | no ballast; they wait until all of it is restocked |
+//! | new entries | no ballast; they wait until all of it is allocated again |
 //! | rewrites | the rewrite pool, while both standby files are available |
 //! | votes and opens | half of a standby file's capacity |
 //! | marks and small trims | three quarters of it |
 //! | removals and large trims | all of it |
+//!
+//! See `stream::ballast` for the files. The ballast is separate from the *segment reserve*
+//! (`Options::reserve`), the end of each segment that entries may not use. The error messages in
+//! this module call the ballast "the reserve".
+//!
+//! A *pass* is one attempt to reclaim space on a full disk (`write::reclaim`).
 //!
 //! INVARIANT: while a standby file is missing, the active segment holds only as many batches as fit
 //! in the other one, and all of them stay in memory. A successor can therefore always replace it.
@@ -29,8 +35,8 @@ use crate::{
     write::wake::Wake,
 };
 
-/// The files in `tmp/` that hold space for the log, and the rules for using them. The writer lock
-/// protects it.
+/// The ballast and the file pool, and the rules for using their space. The writer lock protects
+/// this state.
 #[derive(Debug)]
 pub(crate) struct SpaceReserve {
     fs: Arc<dyn Fs>,
@@ -52,9 +58,11 @@ pub(crate) struct SpaceReserve {
 struct DiskFull {
     /// The active segment was created on the full disk, so a successor would offer no more room.
     has_rotated: bool,
-    /// Bytes of batches in the active segment, if that takes the place of a missing standby file.
+    /// Bytes of batches in the active segment, if that segment takes the place of a missing standby
+    /// file.
     standby_used: Option<u64>,
-    /// During a reclamation pass: the bytes that other writes may still take from its space.
+    /// During a reclamation pass: the bytes that other writes may still use. The limit keeps them
+    /// from consuming the space that the pass needs.
     pass_allowance: Option<u64>,
     /// A pass found nothing more to reclaim, and no entries were dropped since.
     is_exhausted: bool,
@@ -68,7 +76,7 @@ pub(super) struct SpaceRequest {
 }
 
 impl SpaceReserve {
-    /// Creates no file yet.
+    /// Does no I/O. [`Self::restock`] creates the ballast.
     pub(super) fn new(
         fs: &Arc<dyn Fs>,
         options: &Options,
@@ -112,7 +120,8 @@ impl SpaceReserve {
     // ---- admission
 
     /// Decides whether a write fits in the active segment, or what has to happen first. This does
-    /// no I/O unless the disk is full. A caller that cannot `wait` may get space without zeros.
+    /// no I/O unless the disk is full. A caller that cannot `wait` may get space that is allocated
+    /// but not zero-filled.
     ///
     /// # Errors
     /// `Full` or `Io`; nothing was written.
@@ -154,7 +163,8 @@ impl SpaceReserve {
         self.is_filling = is_filling;
     }
 
-    /// The bytes at the end of a segment that a write of this class may not use.
+    /// The bytes at the end of a segment that a write of this class may not use: the segment
+    /// reserve for new and rewritten entries, and none for other writes.
     fn keep_free(&self, class: SpaceClass) -> u64 {
         if class >= SpaceClass::Rewrite { self.options.reserve() } else { 0 }
     }
@@ -176,7 +186,8 @@ impl SpaceReserve {
         }
     }
 
-    /// Leaves the full-disk state if the ballast and a whole segment can be allocated.
+    /// Admits entries, and leaves the full-disk state, if the ballast and a whole segment can be
+    /// allocated.
     fn admit_entries(&mut self, stream: &mut Stream, len: WriteLen) -> Result<Room> {
         self.restock(stream)?;
         let room = self.file_pool.release_if_full(|| {
@@ -191,6 +202,7 @@ impl SpaceReserve {
         Ok(room)
     }
 
+    /// Admits a rewrite during a pass, shrinking the rewrite pool until the write fits.
     fn admit_rewrite(&mut self, stream: &mut Stream, len: WriteLen) -> Result<Room> {
         if !self.complete_standby(stream) {
             return Err(
@@ -205,6 +217,7 @@ impl SpaceReserve {
         }
     }
 
+    /// Admits a write without entries, within its class's share of a standby file.
     fn admit_metadata(&mut self, stream: &mut Stream, request: SpaceRequest) -> Result<Room> {
         let (SpaceRequest { len, class }, capacity) = (request, self.standby_capacity());
         let share = match class {
@@ -213,7 +226,8 @@ impl SpaceReserve {
             SpaceClass::Reclaim | SpaceClass::Rewrite | SpaceClass::Entries => capacity,
         };
         if self.standby_used().is_some_and(|used| used + len.batch as u64 > share) {
-            // Space may have been freed meanwhile.
+            // This class has used up its share. Try to recreate the missing standby file, because
+            // space may have been freed meanwhile.
             let _ = self.restock_standby(stream, self.state_len);
             if class == SpaceClass::Reclaim {
                 self.complete_standby(stream);
@@ -266,7 +280,8 @@ impl SpaceReserve {
             return Err(Error::Options { what });
         }
         let Err(e) = self.restock_standby(stream, len) else { return Ok(()) };
-        // A metadata slot may hold a vote, so it may grow while that leaves enough room for trims.
+        // The standby files could not grow. A metadata slot may hold a vote, so State may still
+        // grow as long as that leaves enough room for trims. New groups are rejected.
         let fits = self.ballast.batch_capacity(len) >= len + self.standby_used().unwrap_or(0);
         if fits && !adds_groups { Ok(()) } else { Err(e) }
     }
@@ -317,8 +332,8 @@ impl SpaceReserve {
             return;
         }
         self.set_full(stream);
-        // Return the unused space to a depleted pool. Otherwise each restart during a reclamation
-        // pass would waste the rest of a standby file.
+        // Return the unused space of the sealed segment to a depleted rewrite pool. Otherwise each
+        // restart during a reclamation pass would waste the rest of a standby file.
         if let (Some(end), [.., sealed, _]) = (sealed_end, stream.chain())
             && self.ballast.pool_len() < self.pool_target(stream)
         {
@@ -384,7 +399,7 @@ impl SpaceReserve {
 
     // ---- the ballast
 
-    /// Restores all of the ballast.
+    /// Creates or grows the standby files and the rewrite pool to their target sizes.
     ///
     /// # Errors
     /// `Full`.
@@ -394,14 +409,16 @@ impl SpaceReserve {
             self.ballast.shrink_pool(target);
         }
         self.restock_standby(stream, self.state_len)?;
-        // Restocking ignores other errors. On a full disk, entries would then take the space.
+        // `restock_standby` only logs errors other than `Full`, so a standby file may still be
+        // missing. Fail in that case, or new entries would take the space that the file needs.
         if self.is_full() && !self.has_both_standby_files() {
             return Err(self.no_room("the reserve in tmp/ could not be created again; retry"));
         }
         self.file_pool.release_if_full(|| self.ballast.restock_pool(target))
     }
 
-    /// Repairs ballast files that another program has changed, and notices newly freed space.
+    /// Repairs ballast files that another program has changed, and restocks the ballast. On a full
+    /// disk, leaves the full-disk state if enough space has been freed.
     pub(super) fn audit(&mut self, stream: &mut Stream) -> Result<()> {
         self.ballast.audit();
         if !self.is_full() {
@@ -435,7 +452,8 @@ impl SpaceReserve {
         let capacity = segment_size.saturating_sub(overhead).max(segment_size / 4);
         let (mut written, mut freed, mut peak) = (0_u64, 0, 0);
         for segment in stream.chain() {
-            // Stay ahead of the writer in the active segment.
+            // Count the active segment's data twice, so that the pool grows before the writer needs
+            // it.
             let active_end = || (2 * stream.offsets().end()).min(segment_size);
             let end = segment.sealed().map_or_else(active_end, |(end, _)| end);
             written += end.saturating_sub(segment.header.initial_synced_len.min(overhead));
@@ -443,12 +461,13 @@ impl SpaceReserve {
                 peak.max((written + written.div_ceil(capacity) * overhead).saturating_sub(freed));
             freed += segment.disk_len();
         }
-        // A pass first replaces the standby file in use. The rest covers restarts and votes.
+        // The margin includes one standby file, because a pass first recreates the one that is in
+        // use. The rest of the margin covers restarts and votes during the pass.
         let margin = self.ballast.standby_len() + 4 * overhead + peak / 8;
         (peak + margin).next_multiple_of((segment_size / 16).next_multiple_of(PAGE))
     }
 
-    /// The bytes of batches that one standby file can pass on to the other.
+    /// The most bytes of batches that can be copied to a standby file.
     pub(super) fn standby_capacity(&self) -> u64 {
         self.ballast.batch_capacity(self.state_len)
     }
@@ -485,7 +504,8 @@ impl SpaceReserve {
         restocked
     }
 
-    /// Recreates missing standby files, from the pool if necessary. Returns whether both exist.
+    /// Recreates missing standby files, with space from the rewrite pool if necessary. Returns
+    /// whether both exist.
     pub(super) fn complete_standby(&mut self, stream: &mut Stream) -> bool {
         while !self.has_both_standby_files()
             && self.restock_standby(stream, self.state_len).is_err()

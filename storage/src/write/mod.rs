@@ -150,7 +150,7 @@ impl Wal {
         let stream = Stream::new(&options, vec![segment], offsets);
         let wal = Self::new(fs, options, WalContents { log_id, stream, groups, cache });
         let _ = wal.snapshots.remove_unfinished();
-        // The log also works without ballast, and restocks it later.
+        // The log also works without ballast, and tries again later to create it.
         let _ = wal.writer().restock();
         Ok(wal)
     }
@@ -250,7 +250,8 @@ impl Wal {
 
     /// Defers the deletion of segments and snapshots until the result is dropped.
     pub(crate) fn hold(&self) -> Arc<()> {
-        // A rotation may be replacing a segment. The newest snapshot is never deleted.
+        // Wait for a running rotation, which may replace and delete a segment. A running deletion
+        // of snapshots need not be awaited, because it never deletes the newest one.
         let _writer = self.slow_writer();
         self.deleter.hold()
     }
@@ -302,10 +303,10 @@ impl Wal {
         self.writer().retention.retry_snapshots(failed);
     }
 
-    /// Moves all groups to the active segment after rotations, and queues the index files. With
-    /// many groups this is too slow to do during the rotation.
+    /// After rotations, publishes a version of each group that refers to the new active segment,
+    /// and queues the index files. With many groups this is too slow to do during the rotation.
     fn finish_rotations(&self) {
-        /// Groups that are moved while the writer lock is held once.
+        /// The number of groups to move before the writer lock is released again.
         const STEP: usize = 64;
         let rotations = self.writer().tasks.take_rotations();
         if rotations.is_empty() {
@@ -316,7 +317,8 @@ impl Wal {
             let writer = self.writer();
             from = writer.groups.advance(number, STEP, writer.stream.active());
         }
-        // Dropping these may close a deleted file, which is slow, so release the cache first.
+        // Dropping the versions may close a deleted file, which is slow, so do it after the batch
+        // cache's lock is released.
         let versions = self.read_shared.recent().take_versions();
         drop(versions);
         self.indexes.enqueue_sealed(rotations);
@@ -349,7 +351,7 @@ impl Writer {
         Format::of(self.stream.active().header.groups)
     }
 
-    /// See [`SpaceReserve::restock`].
+    /// Creates or grows the ballast files; see [`SpaceReserve::restock`].
     pub(crate) fn restock(&mut self) -> Result<()> {
         self.space.restock(&mut self.stream)
     }

@@ -1,5 +1,7 @@
 //! The background worker's preallocation: zero-fills ahead of the writer, and prepares or recycles
 //! the file for the next segment.
+//!
+//! The *backlog* is the part of the next file that should be zero-filled by now but is not.
 
 use std::sync::Arc;
 
@@ -22,12 +24,12 @@ const FILL_LEN: u64 = 256 << 10;
 const FAR_AHEAD_LEN: u64 = 8 << 20;
 const FILL_LEN_MAX: u64 = 1 << 20;
 
-/// The next zero-fill step for a backlog of `due` bytes, and whether to sync after it. An `idle`
-/// log avoids the largest step, so that a writer that resumes is not delayed by it.
-const fn fill_amount(due: u64, idle: bool) -> (u64, bool) {
-    if due < FILL_LEN {
+/// The next zero-fill step for a backlog of this many bytes, and whether to sync after it. An
+/// `idle` log avoids the largest step, so that a writer that resumes is not delayed by it.
+const fn fill_amount(backlog: u64, idle: bool) -> (u64, bool) {
+    if backlog < FILL_LEN {
         (FILL_STEP, false)
-    } else if due < FAR_AHEAD_LEN || idle {
+    } else if backlog < FAR_AHEAD_LEN || idle {
         (FILL_LEN, true)
     } else {
         (FILL_LEN_MAX, true)
@@ -43,7 +45,7 @@ pub(super) struct Preallocator {
 
 impl Preallocator {
     /// Runs all preallocation tasks. If the log is idle, `idle_after` is the number of writes so
-    /// far.
+    /// far, from which this call detects that writes have resumed.
     pub(super) fn run(&mut self, wal: &Wal, idle_after: Option<u64>) {
         if wal.writer().space.is_full() {
             return self.discard(&*wal.fs);
@@ -94,7 +96,7 @@ impl Preallocator {
     /// idle. Dirty pages delay the writer's next sync, so each step is small and is written back
     /// immediately.
     fn prepare_next_file(&mut self, wal: &Wal, idle: bool) -> Result<()> {
-        let Some(due) = next_file_due(wal, idle) else { return Ok(()) };
+        let Some(target) = next_file_due(wal, idle) else { return Ok(()) };
         let (len, mut result) = (wal.options.segment_size, Ok(()));
         let next = match &mut self.partial {
             Some(next) => next,
@@ -106,14 +108,14 @@ impl Preallocator {
                 next
             }
         };
-        while result.is_ok() && next.len < due && !wal.worker_wake.is_stopped() {
-            let (step, is_late) = fill_amount(due - next.len, idle);
+        while result.is_ok() && next.len < target && !wal.worker_wake.is_stopped() {
+            let (step, needs_sync) = fill_amount(target - next.len, idle);
             let to = len.min(next.len + step);
             result = fill(&*next.file, next.len, to).and_then(|()| {
                 next.file.write_back(next.len, to - next.len);
                 // DURABILITY: for performance only: the zeros reach the disk before batches replace
                 // them, and a sync of batches waits for at most one step.
-                if is_late || to == len { next.file.sync() } else { Ok(()) }
+                if needs_sync || to == len { next.file.sync() } else { Ok(()) }
             });
             next.len = to;
         }
@@ -139,7 +141,7 @@ impl Preallocator {
     }
 }
 
-/// How much of the next file should be zero-filled by now, or `None` if no work is due.
+/// How much of the next file should be zero-filled by now, or `None` if there is nothing to do.
 fn next_file_due(wal: &Wal, idle: bool) -> Option<u64> {
     let Writer { space, stream, .. } = &mut *wal.writer();
     // Skip zero-filling when syncs are large: it writes every byte twice.

@@ -5,7 +5,10 @@
 //! ```
 //!
 //! The proof is a marker or, if State records the oldest segment, a new segment. `group::retention`
-//! knows which of them is due.
+//! tracks which of the two is needed.
+//!
+//! A *dead* segment is a sealed segment before the first live entry. On a full disk, reclamation
+//! runs in *passes*, which may use the ballast and during which new entries are rejected.
 
 use std::{
     sync::MutexGuard,
@@ -30,8 +33,9 @@ const SCAN_INTERVAL: Duration = Duration::from_millis(200);
 const SCAN_PER_GROUP: Duration = Duration::from_micros(50);
 /// Bytes per second that the worker rewrites while the application is idle.
 const IDLE_RATE: u64 = 1 << 20;
-/// Bytes per second that the worker deletes, in addition to twice what the application writes. A
-/// sync waits for the file system to free the blocks of all files that were unlinked before it.
+/// Bytes per second that the worker deletes, in addition to twice what the application writes. The
+/// rate is limited because a sync waits for the file system to free the blocks of all files that
+/// were unlinked before it.
 const DELETION_RATE: u64 = 256 << 20;
 /// The worker stops deleting when it is this far ahead of that rate.
 const DELETION_BURST: u64 = 16 << 20;
@@ -96,7 +100,8 @@ impl<'a> Reclaimer<'a> {
     pub(crate) fn reclaim(mut self, now: Instant) -> Result<()> {
         let _span = tracing::debug_span!("reclaim").entered();
         self.wal.writer().stream.check_poison()?;
-        // Without a worker, this call rewrites, but no more than the segments now hold.
+        // If there is a worker, leave rewriting to it. Otherwise rewrite here, but at most as many
+        // bytes as the sealed segments now occupy, so that the call ends.
         let len: u64 = self.wal.sealed_segments().iter().map(|segment| segment.disk_len()).sum();
         let budget = if self.wal.options.background { 0 } else { len.cast_signed() };
         let rewritten = self.rewrite(&mut Pacer { budget, ..Pacer::default() }, now);
@@ -151,7 +156,8 @@ impl<'a> Reclaimer<'a> {
             result = result.and(self.run_full_disk_pass(now));
         } else if may_rewrite && (is_scan_due || pacer.source.is_some()) {
             result = result.and(self.rewrite(pacer, now));
-            // A rotation must free two segments, or one if the active segment is half full.
+            // A rotation leaves the rest of the active segment unused, so rotate only if that frees
+            // two segments, or one if the active segment is half full.
             if pacer.source.is_none() && self.rotation_frees(if end > size / 2 { 1 } else { 2 }) {
                 result = result.and(self.prove_releases(true));
             }
@@ -189,7 +195,7 @@ impl<'a> Reclaimer<'a> {
         }
     }
 
-    /// Rewrites the segments that are due, as far as the pacer's budget allows.
+    /// Rewrites the segments that [`Usage::due`] selects, as far as the pacer's budget allows.
     fn rewrite(&mut self, pacer: &mut Pacer, now: Instant) -> Result<()> {
         while pacer.budget > 0 && !self.wal.worker_wake.is_stopped() && !self.wal.is_full() {
             let started = pacer.source.take();
@@ -225,7 +231,8 @@ impl<'a> Reclaimer<'a> {
         let is_done = self.free_segments(now);
         self.wal.with_space(|space, stream| space.end_pass(stream, matches!(is_done, Ok(true))));
         match is_done {
-            // The trims are durable. Later trims, or a reader that closes a file, may still help.
+            // Running out of space does not fail the call, because the trims are durable. A later
+            // pass may succeed after more trims, or after a reader closes a deleted file.
             Err(Error::Full { .. }) => Ok(()),
             is_done => is_done.map(drop),
         }

@@ -52,8 +52,9 @@ pub(crate) struct GroupRegistry {
     keys: BTreeMap<u64, GroupNumber>,
     /// The next group number.
     next: GroupNumber,
-    /// Sequence of the last marker, and the groups that wrote since.
+    /// The sequence number of the last batch before the newest marker.
     marker: u64,
+    /// The groups that have written since that marker.
     writers: Vec<GroupNumber>,
     /// The offset of the first batch after that marker.
     marked_at: Option<u64>,
@@ -221,9 +222,9 @@ impl GroupRegistry {
         self.marked_at = None;
     }
 
-    /// Whether the next batch, which writes to `logs`, needs a marker because one of them was idle
-    /// or because 1 MiB was written since the last marker. If a page is damaged later, the marker
-    /// identifies the groups that wrote to it.
+    /// Whether the next batch, which writes to `logs`, needs a marker because one of those groups
+    /// has not written for a long time or because 1 MiB was written since the last marker. If a
+    /// page is damaged later, the marker identifies the groups that wrote to it.
     pub(super) fn is_marker_due(
         &mut self,
         logs: &[Arc<PublishedLog>],
@@ -231,7 +232,8 @@ impl GroupRegistry {
     ) -> bool {
         const MARKER_INTERVAL: u64 = 1 << 20;
         let from = *self.marked_at.get_or_insert(offsets.end());
-        // A lower offset is in a new segment, which starts with a marker.
+        // If the write offset is below `from`, the log has rotated. The distance then counts as 0,
+        // because a new segment starts with a marker.
         offsets.end().saturating_sub(from) >= MARKER_INTERVAL
             || logs.iter().any(|log| seq_distance(offsets.seq() + 1, log.seq()) >= IDLE_SEQS)
     }

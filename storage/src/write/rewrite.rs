@@ -159,7 +159,8 @@ impl Rewriter {
         if !is_due || faulty_items(wal, from).is_empty() {
             return Ok(0);
         }
-        // A quarantined file would keep the space that a full disk has just spent on rewriting it.
+        // Skip the quarantine on a full disk: the quarantined file would keep occupying the space
+        // that this rewrite is meant to free.
         if !is_full {
             quarantine::quarantine_segments(&*wal.fs, &BTreeSet::from([from]))?;
         }
@@ -229,7 +230,7 @@ fn live_ranges(
     from: SegmentId,
     first: GroupNumber,
 ) -> impl Iterator<Item = (Arc<PublishedLog>, Range<Index>)> {
-    /// The number of groups that are collected while the writer lock is held once.
+    /// The number of groups to collect before the writer lock is released again.
     const STEP: usize = 256;
     let mut next = wal.writer().format().can_rewrite().then_some(first);
     let next_step = move || {

@@ -45,7 +45,8 @@ pub(crate) fn run(wal: &Weak<Wal>) {
         }
         let sealed = wal.sealed_segments();
         scrubbed_at.retain(|id, _| sealed.iter().any(|segment| segment.id() == *id));
-        // This releases the other segments, so that trimmed ones can be recycled.
+        // Consuming `sealed` drops the references to the other segments, so that trimmed ones can
+        // be recycled during the scrub.
         let due = sealed.into_iter().find(|segment| {
             scrubbed_at.get(&segment.id()).is_none_or(|at| at.elapsed() > RESCRUB_INTERVAL)
         });

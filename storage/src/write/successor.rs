@@ -1,7 +1,7 @@
 //! Switches to the next segment, the *successor*, which is built in `tmp/` and then renamed.
 //!
 //! ```text
-//!   tmp/8.wal   header ×2 │ State at the seal │ copied tail │ marker │ zeros (reserve)
+//!   tmp/8.wal   header ×2 │ State at the seal │ copied tail │ marker │ zeros (segment reserve)
 //!        │ sync ─▶ rename to 8.wal ─▶ sync the directory ─▶ ready for writes
 //! ```
 //!
@@ -60,7 +60,7 @@ pub(crate) struct Rotator<'a> {
 struct Successor {
     created: CreatedSegment,
     groups: Vec<GroupVersions>,
-    /// The oldest segment that is needed with it.
+    /// The oldest segment that the log needs once the successor is in use.
     oldest: SegmentId,
 }
 
@@ -243,9 +243,10 @@ impl<'a> Rotator<'a> {
     ) -> Result<Successor, CreateError> {
         let (Wal { fs, options, log_id, .. }, writer) = (self.wal, &*self.writer);
         let id = self.active().id() + 1;
-        // A repair falls back on the predecessor, so it is kept even without live entries. On a
-        // full disk, a replacement releases it: the replaced segment cannot be sealed to take that
-        // role.
+        // Keep the predecessor even if it has no live entries, because a repair falls back on it.
+        // The exception is a successor that replaces the active segment on a full disk. A
+        // replacement inherits the same predecessor, so keeping it would prevent its space from
+        // ever being freed.
         let needs_space = writer.space.is_full() && !handover.seals(self.active());
         let kept = handover.predecessor.map(|predecessor| predecessor.id);
         let kept = kept.filter(|&id| id >= writer.retention.oldest() && !needs_space);
@@ -276,7 +277,8 @@ impl<'a> Rotator<'a> {
         let (tail, versions) = replay_tail(&groups, &segment, copied);
         let base = DurablePoint { end: state_end, seq };
         wal.read_shared.recent().rotate(end, segment.id(), base, tail);
-        // The groups that did not write in the tail advance lazily.
+        // The groups that did not write in the tail get a version for the new segment later, at
+        // their next write or from the background worker.
         versions.into_iter().for_each(|(log, version)| log.publish(Arc::new(version)));
         let last_seq = self.writer.stream.offsets().seq();
         wal.watermark.advance(last_seq);
@@ -288,7 +290,8 @@ impl<'a> Rotator<'a> {
         let versions = groups.into_iter().map(|group| (group.log.number, group.at_seal)).collect();
         writer.tasks.record_rotation(Rotation { sealed, versions });
         if writer.groups.count() == 1 || !wal.options.background || writer.space.is_full() {
-            // This is cheap, or there is no worker, or the old files must be closed right away.
+            // Move all groups to the new segment now instead of leaving that to the worker. With
+            // one group this is cheap, and on a full disk the old files must be closed right away.
             writer.groups.advance(0, usize::MAX, &segment);
             wal.indexes.enqueue_sealed(writer.tasks.take_rotations());
         }
@@ -298,7 +301,8 @@ impl<'a> Rotator<'a> {
         self.delete_if_full();
     }
 
-    /// On a full disk, the successor and the ballast cannot wait for the worker to free space.
+    /// Deletes the obsolete segments now if the disk is full, because the successor and the ballast
+    /// cannot wait for the worker to free space.
     fn delete_if_full(&mut self) {
         if self.writer.space.is_full() {
             self.wal.deleter.delete_all(&mut self.writer);

@@ -17,7 +17,7 @@ const STEP_WRITES: u64 = 16;
 /// The worker is woken at least once per this many written bytes.
 const STRIDE: u64 = 1 << 20;
 
-/// What `try_write` could not wait for.
+/// The steps that `try_write` could not wait for, and that the worker runs instead.
 #[derive(Debug, Default)]
 pub(super) struct RoomRequests {
     /// The write window is full.
@@ -35,7 +35,8 @@ pub(super) struct PendingTasks {
     /// Rotations after which the groups have not been moved to the new segment.
     rotations: Vec<Rotation>,
     requests: RoomRequests,
-    /// The error of a request. The next `try_write` of its class that needs room returns it.
+    /// The error of a request that failed in the worker. The next `try_write` of its class that
+    /// needs room returns it.
     failures: BTreeMap<SpaceClass, Error>,
     /// The number of writes so far, from which the worker detects an idle log.
     writes: u64,
@@ -116,17 +117,17 @@ mod tests {
     #[test]
     fn the_worker_is_woken_more_often_while_the_next_file_is_not_ready() {
         let mut tasks = PendingTasks::default();
-        let mut go = |at: u64, writes: u64, has_next_file| {
+        let mut wakes = |at: u64, writes: u64, has_next_file| {
             tasks.writes += writes - 1;
             tasks.record_write(at, has_next_file)
         };
         let at = 2 * STRIDE;
-        assert!(go(at, 1, false), "far enough for anything");
-        assert!(!go(at + FILL_STEP - 8, STEP_WRITES, false) && go(at + FILL_STEP, 1, false));
+        assert!(wakes(at, 1, false), "far enough for anything");
+        assert!(!wakes(at + FILL_STEP - 8, STEP_WRITES, false) && wakes(at + FILL_STEP, 1, false));
         let at = at + 9 * FILL_STEP;
-        assert!(!go(at, STEP_WRITES - 1, false), "a few large writes");
-        assert!(go(at, 1, false));
-        assert!(go(8192, 1, false), "another segment");
-        assert!(!go(8184 + STRIDE, 1000, true) && go(8192 + STRIDE, 1, true));
+        assert!(!wakes(at, STEP_WRITES - 1, false), "a few large writes");
+        assert!(wakes(at, 1, false));
+        assert!(wakes(8192, 1, false), "another segment");
+        assert!(!wakes(8184 + STRIDE, 1000, true) && wakes(8192 + STRIDE, 1, true));
     }
 }

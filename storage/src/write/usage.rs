@@ -10,7 +10,8 @@ use crate::{group::Version, layout::SegmentId, write::Wal};
 
 /// Segments may occupy this multiple of the live data, plus two segments, before a rewrite.
 const SPACE_FACTOR: u64 = 4;
-/// A segment is rewritten earlier if at most this fraction of it is live, because that is cheap.
+/// A segment is rewritten earlier if its live data is at most its capacity divided by this number,
+/// because that is cheap.
 const CHEAP_DIVISOR: u64 = 16;
 
 /// One segment's use of the disk.
@@ -31,7 +32,8 @@ pub(super) struct Usage {
     /// The headers, State and first marker of a new segment.
     overhead: u64,
     standby_len: u64,
-    /// If not, only a segment without live entries can be freed.
+    /// Whether the format allows rewrites. If not, only a segment without live entries can be
+    /// freed.
     can_rewrite: bool,
     last_written: SegmentId,
 }
@@ -83,7 +85,8 @@ impl Usage {
         len.saturating_sub(self.overhead).max(len / 8)
     }
 
-    /// The capacity of the segments from the first live entry on, and their sealed live bytes.
+    /// The capacity of the segments from the first live entry on, and the live bytes in the sealed
+    /// ones among them.
     fn totals(&self) -> (u64, u64) {
         let needed = &self.segments[self.dead_count()..];
         let capacity = needed.iter().map(|s| self.capacity_of(s.len.max(self.segment_size))).sum();
@@ -100,7 +103,7 @@ impl Usage {
             && capacity > (SPACE_FACTOR - 1) * live + 2 * self.capacity_of(size)
     }
 
-    /// The segment to rewrite while the disk has room.
+    /// The segment to rewrite next while the disk has room, or `None` if no rewrite is worthwhile.
     pub(super) fn due(&self) -> Option<SegmentId> {
         let oldest = self.sealed().get(self.dead_count())?;
         let ((capacity, live), size) = (self.totals(), self.capacity_of(self.segment_size));
@@ -116,12 +119,12 @@ impl Usage {
         let needed = &self.segments[self.dead_count()..];
         let (mut freed, mut cost) = (0, 0);
         let mut movable = needed.iter().take_while(|segment| self.can_rewrite || segment.live == 0);
-        let pays = movable.any(|segment| {
+        let is_worthwhile = movable.any(|segment| {
             freed += segment.len.saturating_sub(self.overhead);
             cost += segment.live;
             // The last rotation of a pass may leave a standby file partly unused.
             cost <= freed / 4 * 3 && freed - cost > self.standby_len.min(self.segment_size / 2)
         });
-        needed.first().copied().filter(|_| pays)
+        needed.first().copied().filter(|_| is_worthwhile)
     }
 }

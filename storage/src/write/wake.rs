@@ -14,13 +14,14 @@ pub(crate) struct Wake {
 
 #[derive(Debug, Default)]
 struct WakeState {
-    due: bool,
+    is_woken: bool,
     stopped: bool,
 }
 
 impl Wake {
+    /// Wakes the thread. If it is not sleeping, its next wait returns immediately.
     pub(crate) fn now(&self) {
-        self.lock().due = true;
+        self.lock().is_woken = true;
         self.changed.notify_all();
     }
 
@@ -36,12 +37,12 @@ impl Wake {
     /// Sleeps until woken, for at most `pause`. Returns false once stopped.
     pub(crate) fn wait(&self, pause: Duration) -> bool {
         let state = self.lock();
-        let idle = |state: &mut WakeState| !state.due && !state.stopped;
+        let idle = |state: &mut WakeState| !state.is_woken && !state.stopped;
         let (mut state, _) = self
             .changed
             .wait_timeout_while(state, pause, idle)
             .unwrap_or_else(PoisonError::into_inner);
-        state.due = false;
+        state.is_woken = false;
         !state.stopped
     }
 

@@ -1,7 +1,12 @@
 //! The background worker: runs the tasks that no caller should have to wait for.
 //!
-//! Without `Options::background`, the calls that need a task run it. Durability depends on none of
-//! them. The tasks are independent, so that a failing one cannot keep space from being reclaimed.
+//! The worker runs in rounds, and tries each task once per round. The tasks make room for
+//! `try_write`, sync, write idle markers, maintain the ballast, preallocate files, write index
+//! files and reclaim space. A task that fails does not stop the others, so it cannot keep space
+//! from being reclaimed.
+//!
+//! If `Options::background` is off, there is no worker, and a call that depends on a task runs that
+//! task itself. Durability does not depend on any of these tasks.
 
 use std::{
     sync::Weak,
@@ -16,7 +21,8 @@ use crate::{
     },
 };
 
-/// How often the ballast files are checked.
+/// How often the worker audits the ballast: it repairs ballast files that another program has
+/// changed, and restocks (recreates or grows) those that are missing or too small.
 const AUDIT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The worker's state between rounds.
@@ -38,7 +44,9 @@ pub(crate) fn run(wal: &Weak<Wal>) {
     {
         worker.run_tasks(&wal, Instant::now());
     }
-    // Otherwise the next open would have to scan these segments. The directory is still locked.
+    // Before exiting, write the index files of recently sealed segments, so that the next open need
+    // not scan those segments. This is safe because the directory stays locked until this thread
+    // has exited.
     if let Some(wal) = wal.upgrade() {
         wal.finish_rotations();
         wal.indexes.write_pending();
@@ -77,11 +85,12 @@ impl Worker {
     }
 }
 
-/// Syncs if the write window is half full. Otherwise, if the log is idle, writes a marker and
-/// checks that the active segment's file still exists.
+/// Syncs if the write window is half full. Otherwise, if the log is idle and has durable batches
+/// that no marker records, writes a marker and checks that the active segment's file still exists.
 fn sync_or_mark(wal: &Wal, is_idle: bool) -> Result<()> {
     let writer = wal.writer();
     let (offsets, active) = (writer.stream.offsets(), writer.stream.active().id());
+    // The active segment is unwritable or the log is poisoned, so neither step is possible.
     if writer.stream.halted().is_some() {
         Ok(())
     } else if offsets.unsynced() > wal.options.write_window / 2 {

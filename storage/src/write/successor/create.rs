@@ -159,7 +159,8 @@ impl SegmentFactory<'_> {
         Ok(created)
     }
 
-    /// Writes the headers, State, the copied tail, the marker, and zeros for the reserve.
+    /// Writes the headers, State, the copied tail, the marker, and zeros for the segment reserve
+    /// (`Options::reserve`).
     fn write_contents(
         &self,
         plan: &SuccessorPlan<'_>,
@@ -217,7 +218,8 @@ impl SegmentFactory<'_> {
                 }
             }));
         }
-        // Prepare one extra step for the first batches. The background worker continues from there.
+        // Zero-fill one `FILL_STEP` beyond the segment reserve for the first batches. The
+        // background worker continues from there.
         let usual = |end: u64| {
             let reserved = end + self.options.reserve();
             reserved.max(self.options.segment_size.min(reserved + FILL_STEP))

@@ -1,13 +1,14 @@
 //! Creates a successor on a full disk, in a standby file of the ballast.
 //!
-//! The last standby file is used only to replace the active segment, which then becomes a standby
-//! file in turn. Restarts and votes therefore never exhaust the files. If the active segment cannot
-//! be replaced, only a write that reclaims space may take the last one.
+//! The last standby file is used only to replace the active segment, whose file then becomes a
+//! standby file in turn. Restarts and votes therefore never exhaust the files. If the active
+//! segment cannot be replaced, only a write that reclaims space may take the last one.
 
 use super::{Rotator, Successor, create::CreateError, handover::Handover, verify::verify_in_place};
 use crate::{error::Error, group::SpaceClass, stream::ballast::TRIM_BLOCKS, write::Writer};
 
-/// Batches that may hold entries are copied to a standby file up to this fraction of its capacity.
+/// Batches that may hold entries are copied to a standby file only if they take at most its
+/// capacity divided by this number.
 pub(crate) const ENTRIES_DIVISOR: u64 = 8;
 
 impl Rotator<'_> {
@@ -39,7 +40,8 @@ impl Rotator<'_> {
         // Without a standby file, a minimal segment may still fit in the remaining free space.
         let room = Some(TRIM_BLOCKS * self.wal.fs.block());
         let successor = self.create(handover, blank, room).inspect_err(|_| {
-            // The failed file was deleted. Reserve its space before another process takes it.
+            // The failed attempt has deleted its file. Recreate the ballast before another process
+            // takes that space.
             let _ = self.writer.restock();
         })?;
         if is_first {

@@ -44,7 +44,8 @@ pub(super) fn verify_in_place(
         Ok(true)
     };
     if !is_on_device(&mut tail).unwrap_or(false) {
-        // Markers are only in the page cache. The reader tolerates it if they are lost.
+        // The batch cache does not hold the markers between the batches, so read them from the page
+        // cache. Recovery tolerates their loss, so a read error is ignored.
         let _ = read_full(&*file, &mut tail, start);
         for batch in &next.tail {
             let range = position(batch.offset)?..position(batch.end)?;
