@@ -136,7 +136,9 @@ impl Lines<'_> {
                 break ends;
             }
         };
-        // One of these precedes every nested value, and none occurs in base64.
+        // One of the characters counted here precedes every nested JSON value, and none of them
+        // occurs in base64. Their number is therefore an upper bound on the number of nested
+        // values.
         if self.line.iter().filter(|byte| matches!(byte, b',' | b'[' | b'{')).count() > VALUES_MAX {
             return Err(self.over_limit(&format!("{VALUES_MAX} JSON values")));
         }

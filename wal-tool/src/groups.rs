@@ -1,5 +1,6 @@
 //! `groups`: lists the groups in a multi-group directory. It verifies the whole directory, because
-//! an intact index file hides damage in its segment. That also works while it is being written.
+//! an intact index file hides damage in its segment. The verification also works while a process is
+//! writing to the directory.
 //!
 //! This module also formats group names and hints for the other commands. The *default log* is the
 //! one that every directory has (group number 0); it has no key.

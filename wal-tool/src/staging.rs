@@ -156,8 +156,8 @@ fn move_up(from: &Path, to: &Path) -> io::Result<()> {
     let done = names.iter().try_for_each(|(_, name)| {
         fs::rename(from.join(name), to.join(name))?;
         moved.push(name);
-        // DURABILITY: persist the newest segment's name first. Older segments without it would look
-        // like a valid but shorter log.
+        // DURABILITY: persist the newest segment's name first. Without that segment, the older ones
+        // would look like a valid but shorter log.
         if newest == Some(name) { sync_dir(to) } else { Ok(()) }
     });
     if done.is_err() {

@@ -194,7 +194,8 @@ impl<'a> Analyzer<'a> {
             if is_unproven && !self.is_live {
                 state.mark_tail_lost();
             }
-            // Keep only corruption recorded by an earlier open. This pass reports new damage.
+            // Keep only corruption that an earlier open recorded. Damage in this segment is new,
+            // and the scan reports it as a finding of its own.
             let corruption = scan.corrupt_groups.get(&number).copied();
             log.corruption = corruption.filter(|corruption| corruption.segment != header.id);
             // A group known only from batch headers after the end of valid data is empty.
@@ -218,7 +219,7 @@ impl<'a> Analyzer<'a> {
             );
             self.push(finding(Code::W403, detail));
         }
-        // A term of 0 means that the embedder keeps its hard state elsewhere.
+        // A term of 0 means that the application keeps its hard state elsewhere.
         if let Some(last) = state.last_id().filter(|last| hs.term > 0 && last.term > hs.term) {
             let detail = format!(
                 "the hard state has term {} but entry {} has term {}",
@@ -251,7 +252,8 @@ impl<'a> Analyzer<'a> {
             return;
         };
         if scanned.sealed.is_none() {
-            // The segment between the two is lost. Add the indexes that it held to its finding.
+            // A segment between `scanned` and `newer` is lost. Add the indexes that the lost
+            // segment held to the finding that reports the loss.
             let path = newer.header.predecessor.map(|lost| segment_path(self.fs, lost.id));
             let from = contribution.known_end();
             let about = |f: &&mut Finding| path.as_ref() == Some(&f.file) && f.numbers == [number];
@@ -313,7 +315,8 @@ impl<'a> Analyzer<'a> {
                 self.push(obsolete(segment_name(id), "obsolete segment: the next open deletes it"));
             }
         }
-        // The index file of a missing but needed segment is evidence, not an obsolete file.
+        // The index file of a missing but needed segment shows that the segment existed, so it is
+        // not reported as obsolete.
         let records = segments.iter().filter_map(|scanned| scanned.header.predecessor);
         let named: BTreeSet<SegmentId> = records.map(|record| record.id).collect();
         for id in self.inventory.indexes.keys() {
@@ -407,8 +410,9 @@ impl<'a> Analyzer<'a> {
     }
 }
 
-/// Derives each group's condition from the confirmed findings, fills in their group keys, and sorts
-/// them. If there are too many, the most severe are kept.
+/// Derives each group's condition from the findings that remain after the last verification pass.
+/// Also fills in each finding's group keys, and sorts the findings. If there are too many, the most
+/// severe are kept.
 pub(super) fn conclude(report: &mut VerifyReport) {
     let VerifyReport { findings, groups, omitted, .. } = report;
     let mut unattributed = Condition::Whole;

@@ -17,7 +17,8 @@ pub(crate) struct Contribution {
     /// The index range at the start of the segment (first index and one past the last), if its
     /// State was read.
     pub(crate) initial_range: Option<(Index, Index)>,
-    /// The first appended index according to the index file, if that replaced a scan.
+    /// The first appended index according to the index file, if the index file was read instead of
+    /// the segment.
     pub(crate) first_listed: Option<Index>,
     /// The lowest index from which the segment truncates the log.
     pub(crate) lowest_truncation: Option<Index>,
@@ -103,24 +104,24 @@ pub(crate) fn live_ranges<'a>(
     live: Range<Index>,
 ) -> Vec<LiveRange> {
     let mut covered = BTreeMap::new();
-    // `clip` is the lowest index that a newer segment truncated. `begins` is the index at which the
-    // next newer segment starts, and so where this segment's entries end.
-    let (mut clip, mut begins) = (live.end, None);
+    // `truncated_from` is the lowest index that a newer segment truncated. `begins` is the index at
+    // which the next newer segment starts, and so where this segment's entries end.
+    let (mut truncated_from, mut begins) = (live.end, None);
     for (segment_pos, contribution) in all.enumerate() {
         let Some(contribution) = contribution else { continue };
         for &RewrittenRun { first: id, next, offset, bytes } in &contribution.rewritten {
-            let (first, next) = (id.index.max(live.start), next.min(clip));
+            let (first, next) = (id.index.max(live.start), next.min(truncated_from));
             let (rewritten, bytes) = (Some(offset.into()), bytes.into());
             insert(&mut covered, LiveRange { segment_pos, rewritten, first, next, bytes });
         }
         let ends = begins.or(contribution.next).unwrap_or(live.end);
         if let Some(low) = contribution.low() {
-            let (first, next) = (low.max(live.start), ends.min(clip));
+            let (first, next) = (low.max(live.start), ends.min(truncated_from));
             let bytes = contribution.bytes_of(next.saturating_sub(first));
             insert(&mut covered, LiveRange { segment_pos, rewritten: None, first, next, bytes });
         }
         begins = contribution.begins();
-        clip = clip.min(contribution.lowest_truncation.unwrap_or(Index::MAX));
+        truncated_from = truncated_from.min(contribution.lowest_truncation.unwrap_or(Index::MAX));
     }
     covered.into_values().collect()
 }
@@ -143,7 +144,7 @@ fn insert(covered: &mut BTreeMap<Index, LiveRange>, range: LiveRange) {
     }
 }
 
-/// Returns the first and last index of the first gap that the ranges leave in `live`.
+/// Returns the first and last index of the first stretch of `live` that none of `ranges` covers.
 pub(crate) fn first_missing_range(
     ranges: &[LiveRange],
     live: Range<Index>,

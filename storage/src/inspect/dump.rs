@@ -241,7 +241,8 @@ fn selected_segments<'a>(
     }
     let needed = |segment: &&SegmentReport| segment.role != Role::Leftover;
     let mut rows: Vec<&SegmentReport> = report.segments.iter().filter(needed).collect();
-    // Skip the segments before the newest one that starts at or below the lowest selected index.
+    // Find the newest segment that starts at or below the lowest selected index, and skip all
+    // segments before it.
     if let Some(low) = options.indexes.as_ref().map(|indexes| *indexes.start())
         && let Some(at) = rows.iter().rposition(|row| row.begins.is_some_and(|b| b <= low))
     {
@@ -263,7 +264,7 @@ struct RowEmitter<'a, 'e> {
     options: &'a DumpOptions,
     group: GroupNumber,
     each: &'a mut (dyn FnMut(DumpRow<'_>) -> ControlFlow<()> + 'e),
-    /// The first damage rows that were emitted.
+    /// The findings of the damage rows emitted so far, up to the limit for a report.
     damage: Vec<Finding>,
 }
 

@@ -7,7 +7,8 @@
 //! If the log is in use, the result reflects the time of that verification. Later writes are not
 //! read, and entries in a segment that is deleted in the meantime are reported as missing.
 //!
-//! INVARIANT: rows cover consecutive indexes. Unreadable entries yield a `Missing` row.
+//! INVARIANT: the yielded items cover consecutive indexes. Unreadable entries yield
+//! `Live::Missing`.
 //! INVARIANT: memory use is one batch, the truncations of one segment, and the list of refills.
 
 use std::{
@@ -218,7 +219,8 @@ impl SegmentView {
                         SectionBody::Log(Section::Reset(..)) => 0,
                         _ => continue,
                     };
-                    // Whatever precedes a higher truncation also precedes this one.
+                    // Forget earlier truncations from the same or a higher index. Every entry that
+                    // they drop was written before this truncation, which drops it too.
                     all.truncate(all.partition_point(|earlier| earlier.from < from));
                     all.push(Truncation { position: (at.offset, number), from });
                 }
@@ -239,7 +241,7 @@ fn estimate(segments: &[ScannedSegment], group: GroupNumber) -> Option<(Index, I
     Some((first, next.max(first)))
 }
 
-/// A truncation that no later one in its segment undercuts.
+/// A truncation for which no later truncation in its segment starts at the same or a lower index.
 struct Truncation {
     /// The offset of its batch, and its number among the group's sections there.
     position: (u64, usize),
@@ -364,7 +366,7 @@ impl EntryEmitter<'_, '_> {
         (self.each)(Live::Entry(entry))
     }
 
-    /// Emits a `Missing` row for any entries before `index` that have not been emitted.
+    /// Emits [`Live::Missing`] for any entries before `index` that have not been emitted.
     fn missing_before(&mut self, index: Index) -> ControlFlow<()> {
         if self.next >= index {
             return ControlFlow::Continue(());

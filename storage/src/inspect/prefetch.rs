@@ -39,7 +39,8 @@ pub(crate) struct ScannedSegment {
 }
 
 impl ScannedSegment {
-    /// Returns what the segment shows about the older entries of group 0, if its State was read.
+    /// Returns which entries of group 0 this segment expects the older segments to hold, if its
+    /// State was read.
     pub(super) fn older_entries(&self) -> Option<OlderEntries> {
         let Contribution { initial_range, lowest_truncation, .. } = *self.logs.get(&0)?;
         let end = initial_range.map(|(first, next)| if first == next { 0 } else { next })?;

@@ -138,7 +138,8 @@ impl SegmentScan {
                 let empty = || GroupScan::from_state(*number, LogState::new(created.first));
                 self.logs.entry(*number).or_insert_with(empty);
             }
-            // The copied tail of the previous segment can hold batches of a group destroyed since.
+            // A segment can start with batches copied from the end of the previous one. Those may
+            // belong to a group that has since been removed, for which `self.log` returns `None`.
             let is_corrupt = self.corrupt_groups.contains_key(number);
             let Some(log) = self.log(*number) else { continue };
             if !is_corrupt {
@@ -182,8 +183,9 @@ impl SegmentScan {
             let affected = self.logs.iter_mut().filter(|(number, _)| slots.contains(number));
             affected.for_each(|(_, log)| log.lost = true);
             if at.state || !is_confined {
-                // The batch is replayed only for the sake of other groups. State rows follow as an
-                // event.
+                // A batch with a corrupt slot value is replayed below only so that the other groups
+                // in it keep their changes. Skip the replay for a single log, which has no other
+                // groups, and for a State batch, whose rows arrive later in a `WalkEvent::State`.
                 return;
             }
         }

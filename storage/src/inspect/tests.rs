@@ -29,19 +29,21 @@ fn options() -> Options {
 /// A closed log of several segments: entries 1..=400 of terms 1 and 2, a vote, commit 390.
 fn healthy(seed: u64) -> SimFs {
     let fs = SimFs::new(seed);
-    let mut log = Log::create_on(Arc::new(fs.clone()), options()).expect("creates");
-    log.save_hard_state(HardState { term: 2, vote: Some(1), commit: 0 }).expect("votes");
+    let mut log = Log::create_on(Arc::new(fs.clone()), options()).expect("create the log");
+    log.save_hard_state(HardState { term: 2, vote: Some(1), commit: 0 })
+        .expect("save the hard state");
     for at in (1..401).step_by(5) {
-        log.append(&entries(at..at + 5, 1 + at / 200)).expect("appends");
-        log.sync().expect("syncs");
+        log.append(&entries(at..at + 5, 1 + at / 200)).expect("append the entries");
+        log.sync().expect("sync the log");
     }
-    log.save_hard_state(HardState { term: 2, vote: Some(1), commit: 390 }).expect("commits");
-    log.close().expect("closes");
+    log.save_hard_state(HardState { term: 2, vote: Some(1), commit: 390 })
+        .expect("save the hard state");
+    log.close().expect("close cleanly");
     fs
 }
 
 fn verify_fully(fs: &dyn Fs) -> VerifyReport {
-    verify(fs, VerifyOptions::new(), &mut |_| {}).expect("a log")
+    verify(fs, VerifyOptions::new(), &mut |_| {}).expect("verify the log")
 }
 
 /// Returns the code and severity of each finding, in file order.
@@ -55,7 +57,7 @@ fn a_healthy_log_is_clean_and_its_rows_add_up() {
     let before = fs.digest();
     let mut calls = Vec::new();
     let report = verify(&fs, VerifyOptions::new(), &mut |at| calls.push((at.done, at.total)))
-        .expect("a log");
+        .expect("verify the log");
     assert_eq!(report.outcome(), Outcome::Clean, "{report}\n{:?}", report.findings);
     assert_eq!(report.summary.window, Some((1, 401)));
     assert_eq!(report.summary.hard_state, HardState { term: 2, vote: Some(1), commit: 390 });
@@ -77,7 +79,7 @@ fn a_healthy_log_is_clean_and_its_rows_add_up() {
 #[test]
 fn quick_verification_agrees_with_full_and_scans_only_the_newest_segment() {
     let fs = healthy(2);
-    let quick = verify(&fs, VerifyOptions::new().quick(true), &mut |_| {}).expect("a log");
+    let quick = verify(&fs, VerifyOptions::new().quick(true), &mut |_| {}).expect("verify the log");
     let full = verify_fully(&fs);
     assert_eq!(quick.outcome(), Outcome::Clean, "{quick}");
     assert_eq!(quick.summary.window, full.summary.window);
@@ -89,8 +91,8 @@ fn quick_verification_agrees_with_full_and_scans_only_the_newest_segment() {
 #[test]
 fn the_lock_is_reported_as_held_only_while_the_log_is_open() {
     let fs = SimFs::new(3);
-    let mut log = Log::create_on(Arc::new(fs.clone()), options()).expect("creates");
-    log.append(&entries(1..4, 1)).expect("appends");
+    let mut log = Log::create_on(Arc::new(fs.clone()), options()).expect("create the log");
+    log.append(&entries(1..4, 1)).expect("append the entries");
     let report = verify_fully(&fs);
     assert!(matches!(report.lock, LockState::Held(_)), "{:?}", report.lock);
     assert_eq!(report.outcome(), Outcome::Clean, "{:?}", report.findings);
@@ -103,7 +105,7 @@ fn the_lock_is_reported_as_held_only_while_the_log_is_open() {
 fn a_directory_without_log_files_is_not_a_log() {
     let nothing = SimFs::new(4);
     assert!(matches!(look(&nothing), Err(crate::Error::NotALog { .. })));
-    nothing.make_dirs().expect("makes");
+    nothing.make_dirs().expect("create the directory");
     nothing.write_file(Dir::Root, "holiday.jpg", b"not a log");
     assert!(matches!(look(&nothing), Err(crate::Error::NotALog { .. })));
 }

@@ -134,14 +134,15 @@ pub(crate) fn verify_with_segments(
     let started = Instant::now();
     let (mut report, mut segments) = verify_once(fs, options, progress)?;
     for pass in 1..PASSES_MAX {
-        // A segment that is trimmed during a pass can look like harmless damage, but only once.
+        // A segment that the writer deletes during a pass can cause a false warning. The same
+        // warning cannot recur in the next pass, so warnings cause only one repetition.
         let has_warnings = pass == 1 && report.count(Severity::Warning) > 0;
         if !report.lock.may_be_live() || !(has_warnings || has_errors(&report)) {
             break;
         }
         // The writer creates, extends and deletes files during a pass, so errors must be confirmed.
-        let (again, seen) = verify_once(fs, options, progress)?;
-        (report, segments) = (confirmed(&report, again), seen);
+        let (again, rescanned) = verify_once(fs, options, progress)?;
+        (report, segments) = (keep_repeated_findings(&report, again), rescanned);
     }
     conclude(&mut report);
     report.took = started.elapsed();
@@ -153,7 +154,7 @@ fn has_errors(report: &VerifyReport) -> bool {
 }
 
 /// Returns the report `again` without the warnings and errors that are absent from `before`.
-fn confirmed(before: &VerifyReport, mut again: VerifyReport) -> VerifyReport {
+fn keep_repeated_findings(before: &VerifyReport, mut again: VerifyReport) -> VerifyReport {
     let known: BTreeSet<_> = before.findings.iter().map(Finding::identity).collect();
     again.findings.retain(|finding| {
         finding.severity == Severity::Note || known.contains(&finding.identity())

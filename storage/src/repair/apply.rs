@@ -247,7 +247,8 @@ impl Rebuild<'_> {
         self.work.replica.as_ref()?.find(self.replica?, log.key)
     }
 
-    /// Copies the contents of a lost snapshot from the replica into a new file, and marks that.
+    /// Copies the contents of a lost snapshot from the replica into a new file, and makes the new
+    /// file the log's current snapshot.
     fn fetch_snapshot(&self, log: &mut LogPlan, store: &SnapshotStore) -> Result<()> {
         let Some(((id, _), theirs)) = log.fetched_snapshot().zip(self.in_replica(log)) else {
             return Ok(());
@@ -300,9 +301,9 @@ fn rename_segments(to: &dyn Fs, names: &[String]) -> Result<()> {
         to.rename((Dir::Tmp, name), (Dir::Root, name))
             .map_err(|e| Error::io("rename to", &path, e))?;
         if at == 0 {
-            // DURABILITY: the newest name must be durable first. Without it the others would form a
-            // shorter log, and no old file may be deleted before it. The other names need no sync
-            // here, because the open that follows starts by syncing the directory.
+            // DURABILITY: the newest name must be durable first. Otherwise the older segments could
+            // pass for a shorter log, and no old file may be deleted until then. The other names
+            // need no sync here, because the open that follows starts by syncing the directory.
             to.sync_dir(Dir::Root).map_err(|e| Error::io("sync the directory of", path, e))?;
         }
     }

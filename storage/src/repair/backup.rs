@@ -18,7 +18,8 @@ use crate::{
     write::quarantine::quarantine_file,
 };
 
-/// Hard-links a file of the log into the backup. If it returns an error, the file is copied.
+/// Hard-links a file of the log into the backup. If the function returns an error, the file is
+/// copied instead.
 pub type Linker<'a> = &'a dyn Fn(Dir, &str) -> io::Result<()>;
 
 /// Copies all files of the log to `to`. Index files, snapshots and all segments except the newest
@@ -26,11 +27,13 @@ pub type Linker<'a> = &'a dyn Fn(Dir, &str) -> io::Result<()>;
 pub(crate) fn backup(
     from: &dyn Fs,
     to: &dyn Fs,
-    found: &Inventory,
+    inventory: &Inventory,
     link: Option<Linker<'_>>,
 ) -> Result<(), RepairError> {
     to.make_dirs().map_err(|e| Error::io("make directories in", to.root(), e))?;
-    let mut parts = files_in_copy_order(found);
+    let mut parts = files_in_copy_order(inventory);
+    // Skip the files that an interrupted backup has already copied. Refuse to overwrite a file
+    // that has the same name but other contents.
     for part in &mut parts {
         for (dir, name, len) in std::mem::take(part) {
             if !exists(FileLocation::new(to, dir, &name))? {
@@ -44,8 +47,9 @@ pub(crate) fn backup(
             }
         }
     }
-    let newest = found.segments.keys().next_back().map(|&id| segment_name(id));
+    let newest = inventory.segments.keys().next_back().map(|&id| segment_name(id));
     copy_in_order(to, parts, |mut part| {
+        // Try to hard-link each file, and keep in `part` only the files that must be copied.
         part.retain(|(dir, name, _)| {
             let link = link.filter(|_| newest.as_ref() != Some(name));
             link.is_none_or(|link| link(*dir, name).is_err())
@@ -72,12 +76,12 @@ pub(crate) fn check_free_space(fs: &dyn Fs, needed: u64) -> Result<(), RepairErr
 /// Preserves a file in `quarantine/` and writes `note` next to it. The caller must sync the
 /// directory.
 pub(crate) fn quarantine_with_note(fs: &dyn Fs, dir: Dir, name: &str, note: &str) -> Result<()> {
-    let beside = format!("{}.note", quarantine_file(fs, dir, name)?);
-    let beside = FileLocation::new(fs, Dir::Quarantine, beside.as_str());
-    if exists(beside)? {
+    let note_file = format!("{}.note", quarantine_file(fs, dir, name)?);
+    let note_file = FileLocation::new(fs, Dir::Quarantine, note_file.as_str());
+    if exists(note_file)? {
         return Ok(());
     }
-    write_atomically(beside, &mut |out| {
-        write_full(out, note.as_bytes(), 0).map_err(|e| Error::io("write", path(beside), e))
+    write_atomically(note_file, &mut |out| {
+        write_full(out, note.as_bytes(), 0).map_err(|e| Error::io("write", path(note_file), e))
     })
 }

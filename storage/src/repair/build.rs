@@ -47,8 +47,8 @@ const WRITE_BUFFER_LEN: usize = 256 << 10;
 /// The State with which a new segment starts.
 #[derive(Clone, Debug)]
 pub(crate) struct InitialState {
-    /// Each group's index range at the predecessor's sealed length, with its final hard state.
-    /// Sorted by number, starting with group 0.
+    /// Each group's index range as of the end of the predecessor segment, together with the hard
+    /// state that the group has after the repair. Sorted by number, starting with group 0.
     pub(crate) rows: Vec<StateRow<LogState>>,
     /// `None` selects the single-log format.
     pub(crate) shared: Option<SharedState>,
@@ -61,7 +61,7 @@ pub(crate) struct SegmentWriter<'a> {
     /// The sequence number of each group's last batch, or `None` if later batches are lost.
     last_writes: BTreeMap<GroupNumber, Option<u64>>,
     /// Batches that have been assigned an offset but not yet written. They start at offset `at`.
-    ready: Vec<u8>,
+    write_buffer: Vec<u8>,
     at: u64,
     /// Entries of one group that are not encoded yet, and their estimated length.
     entries: Vec<Entry>,
@@ -92,9 +92,10 @@ impl<'a> SegmentWriter<'a> {
         let new = NewSegment::begin(fs, &blank, path, header, first)?;
         let last_writes = initial.rows.iter().map(|row| (row.number, Some(row.last_write_seq)));
         let (last_writes, at) = (last_writes.collect(), new.end());
-        let (ready, entries) = (Vec::new(), Vec::new());
-        let mut writer = Self { new, initial, last_writes, ready, at, entries, entries_len: 0 };
-        state.iter().try_for_each(|batch| writer.place(batch, seq))?;
+        let (write_buffer, entries) = (Vec::new(), Vec::new());
+        let mut writer =
+            Self { new, initial, last_writes, write_buffer, at, entries, entries_len: 0 };
+        state.iter().try_for_each(|batch| writer.buffer_batch(batch, seq))?;
         Ok(writer)
     }
 
@@ -139,23 +140,27 @@ impl<'a> SegmentWriter<'a> {
             });
         }
         self.last_writes.extend(groups.iter().map(|&number| (number, Some(seq))));
-        self.place(&batch, seq)
+        self.buffer_batch(&batch, seq)
     }
 
-    fn place(&mut self, batch: &[u8], seq: u64) -> Result<()> {
+    fn buffer_batch(&mut self, batch: &[u8], seq: u64) -> Result<()> {
         let end = self.new.end() + batch.len() as u64;
         if end > SEGMENT_MAX {
             return Err(Error::TooLarge { len: end, max: SEGMENT_MAX });
         }
-        let from = self.ready.len();
-        self.ready.extend_from_slice(batch);
-        self.new.assign_offset(&mut self.ready[from..], seq);
-        if self.ready.len() < WRITE_BUFFER_LEN { Ok(()) } else { self.write_ready() }
+        let from = self.write_buffer.len();
+        self.write_buffer.extend_from_slice(batch);
+        self.new.assign_offset(&mut self.write_buffer[from..], seq);
+        if self.write_buffer.len() < WRITE_BUFFER_LEN {
+            Ok(())
+        } else {
+            self.write_buffered_batches()
+        }
     }
 
-    fn write_ready(&mut self) -> Result<()> {
-        self.new.write(&self.ready, self.at)?;
-        self.ready.clear();
+    fn write_buffered_batches(&mut self) -> Result<()> {
+        self.new.write(&self.write_buffer, self.at)?;
+        self.write_buffer.clear();
         self.at = self.new.end();
         Ok(())
     }
@@ -168,7 +173,7 @@ impl<'a> SegmentWriter<'a> {
     /// Writes the final marker and syncs the file. Returns the record that a successor would store
     /// about this segment.
     pub(crate) fn finish(mut self) -> Result<Predecessor> {
-        self.write_ready()?;
+        self.write_buffered_batches()?;
         let (last_seq, marker) = (self.new.seq(), self.encode_marker()?);
         let BuiltSegment { header, file, path, .. } = self.new.finish(marker, |end| end)?;
         // DURABILITY: the initial synced length must be durable before the file is renamed.

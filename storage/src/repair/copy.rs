@@ -1,8 +1,11 @@
 //! Copies the batches of the newest multi-group segment into the segment that replaces it, omitting
-//! the sections of the groups that are rebuilt or destroyed. Holds one batch in memory at a time.
+//! the sections of the groups that are rebuilt or destroyed. A group is *rebuilt* if the repair
+//! writes all of its entries again, from local data or a replica, instead of copying its batches.
+//! Holds one batch in memory at a time.
 //!
 //! INVARIANT: a corrupt group keeps its readable batches, and its links still show where it lost
-//! data, so that it can be repaired later.
+//! data, so that it can be repaired later. A *link* is the distance, in sequence numbers, from a
+//! group's batch to that group's previous batch.
 
 use std::{
     collections::BTreeMap,
@@ -37,7 +40,7 @@ pub(super) fn copy_other_groups(
     let mut last_writes: BTreeMap<GroupNumber, u64> =
         store.logs.iter().map(|(&number, log)| (number, log.initial_write_seq)).collect();
     rebuilt.iter().for_each(|log| _ = last_writes.remove(&log.number));
-    let (newest, mut copied) = (store.newest(), Ok(()));
+    let (newest, mut result) = (store.newest(), Ok(()));
     SegmentFile::open_any(fs, newest.header.id)?.walk(newest.sealed_len, true, |event| {
         let (at, bytes, changes, bad_slots) = match event {
             WalkEvent::Batch(at, bytes, changes) => (at, bytes, changes, Vec::new()),
@@ -47,25 +50,32 @@ pub(super) fn copy_other_groups(
         for GroupChange { number, link, .. } in changes.per_group() {
             let Some(last) = last_writes.get_mut(number) else { continue };
             let seq = at.header.seq;
-            let follows = *link == 0 || *link == seq_distance(seq, seq.min(*last));
-            if (!follows || bad_slots.contains(number)) && store.logs[number].corruption.is_some() {
+            let is_link_intact = *link == 0 || *link == seq_distance(seq, seq.min(*last));
+            if (!is_link_intact || bad_slots.contains(number))
+                && store.logs[number].corruption.is_some()
+            {
                 writer.break_link(*number);
             }
             *last = seq;
         }
         let wanted = |number| last_writes.contains_key(&number) && !bad_slots.contains(&number);
-        if let Some((batch, groups)) = pick(bytes, wanted).filter(|_| !at.header.is_marker()) {
-            copied = writer.copy(batch, &groups);
+        if let Some((batch, groups)) =
+            filter_sections(bytes, wanted).filter(|_| !at.header.is_marker())
+        {
+            result = writer.copy(batch, &groups);
         }
-        if copied.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;
-    copied
+    result
 }
 
 /// Builds a batch from the wanted sections of `bytes`, which is a complete batch with valid
 /// sections. Only the length fields of the new header are set. Returns the batch and the groups
 /// that wrote to it, or `None` if no section is wanted.
-fn pick(bytes: &[u8], wanted: impl Fn(GroupNumber) -> bool) -> Option<(Vec<u8>, Vec<GroupNumber>)> {
+fn filter_sections(
+    bytes: &[u8],
+    wanted: impl Fn(GroupNumber) -> bool,
+) -> Option<(Vec<u8>, Vec<GroupNumber>)> {
     let header = BatchHeader::peek_any(bytes)?;
     let (mut batch, mut bodies) = (vec![0; BATCH_HEADER_LEN], Vec::new());
     let mut groups: Vec<GroupNumber> = Vec::new();
@@ -73,13 +83,15 @@ fn pick(bytes: &[u8], wanted: impl Fn(GroupNumber) -> bool) -> Option<(Vec<u8>, 
     loop {
         let from = header.metadata_len() - all.remaining_len();
         let Some(Ok(GroupSection { number, body: content, .. })) = all.next() else { break };
-        // The new State holds the final `maybe_lost`, which an old acknowledgement must not clear.
+        // An `AcknowledgeLoss` section clears `maybe_lost`. The new State already holds the final
+        // value of `maybe_lost`, so replaying an old section of that kind must not clear it.
         if !wanted(number) || matches!(content, SectionBody::Log(Section::AcknowledgeLoss)) {
             continue;
         }
         batch.extend_from_slice(&bytes[from..header.metadata_len() - all.remaining_len()]);
         bodies.extend(body(&content));
-        // A rewrite does not count as a write by the group.
+        // A rewrite only moves existing entries, so it does not count as a write by the group, and
+        // the group's next batch does not link to it.
         let is_rewrite = matches!(content, SectionBody::Rewrite(_) | SectionBody::RewriteLost(..));
         if !is_rewrite && groups.last() != Some(&number) {
             groups.push(number);
@@ -88,9 +100,9 @@ fn pick(bytes: &[u8], wanted: impl Fn(GroupNumber) -> bool) -> Option<(Vec<u8>, 
     let sections = batch.len() - BATCH_HEADER_LEN;
     bodies.into_iter().for_each(|body| batch.extend_from_slice(&bytes[body]));
     let body = batch.len() - BATCH_HEADER_LEN - sections;
-    let fits = "the filtered batch is no larger than the original";
-    LE::write_u32(&mut batch[8..12], u32::try_from(sections).expect(fits));
-    LE::write_u32(&mut batch[12..16], u32::try_from(body).expect(fits));
+    let why_it_fits = "the filtered batch is no larger than the original";
+    LE::write_u32(&mut batch[8..12], u32::try_from(sections).expect(why_it_fits));
+    LE::write_u32(&mut batch[12..16], u32::try_from(body).expect(why_it_fits));
     batch.resize(pad8(batch.len()), 0);
     (sections > 0).then_some((batch, groups))
 }

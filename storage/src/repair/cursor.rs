@@ -56,31 +56,32 @@ fn read_range(
         return Err(Error::corrupt(source.fs.root(), 0, Reason::Payload, Evidence::Chain));
     };
     let segment = SegmentFile::open_any(source.fs, location.segment)?;
-    let end = source.store.segment(location.segment).and_then(|found| found.sealed_len);
+    let end = source.store.segment(location.segment).and_then(|salvaged| salvaged.sealed_len);
     let context = segment.read_context(end.or(Some(u64::MAX)));
-    let lost = |offset, reason| Error::corrupt(&segment.path, offset, reason, Evidence::Chain);
+    let corrupt = |offset, reason| Error::corrupt(&segment.path, offset, reason, Evidence::Chain);
     let mut header = [0; BATCH_HEADER_LEN];
     read_full(&*segment.file, &mut header, location.offset).map_err(|e| segment.io(e))?;
-    // Accept the first batch's sequence number as is. Only later batches must be consecutive.
+    // The scan starts in the middle of the segment, where the expected sequence number is not
+    // known. Take it from the first batch's own header. Later batches must be consecutive.
     let seq =
         BatchHeader::peek(&header, context.salt, location.offset).map_or(0, |header| header.seq);
     let mut scan = Scan::new(&*segment.file, context, location.offset, seq.wrapping_sub(1));
     while next <= last {
-        let here = scan.offset;
+        let scan_offset = scan.offset;
         let (step, bytes) = scan.next().map_err(|e| segment.io(e))?;
         let (ScanStep::Batch(at) | ScanStep::BadBody(at)) = step else {
-            return Err(lost(here, Reason::BatchHead));
+            return Err(corrupt(scan_offset, Reason::BatchHead));
         };
         // Most batches of a multi-group segment hold no wanted entry and need no copy.
         let mut copy = None;
         while next <= last
             && let Some(id) = range.status.id(next)
             && let Some((body, crc)) =
-                find(&at.header, bytes, source.log.number, id, location.origin)
+                find_payload(&at.header, bytes, source.log.number, id, location.origin)
         {
             let payload = copy.get_or_insert_with(|| Bytes::copy_from_slice(bytes)).slice(body);
             if crc32fast::hash(&payload) != crc {
-                return Err(lost(at.offset, Reason::Payload));
+                return Err(corrupt(at.offset, Reason::Payload));
             }
             if each(Entry { id, payload })?.is_break() {
                 return Ok(ControlFlow::Break(()));
@@ -88,8 +89,9 @@ fn read_range(
             next += 1;
         }
         scan.skip_to(at.end(), at.header.seq);
+        // A refilled or rewritten range is stored in one batch, so it cannot continue in the next.
         if location.origin != Origin::Append && next <= last {
-            return Err(lost(at.offset, Reason::BatchHead));
+            return Err(corrupt(at.offset, Reason::BatchHead));
         }
     }
     Ok(ControlFlow::Continue(()))
@@ -97,7 +99,7 @@ fn read_range(
 
 /// Returns the byte range and CRC of the payload of `wanted`. If several sections of the batch hold
 /// the entry, the last one wins.
-fn find(
+fn find_payload(
     header: &BatchHeader,
     batch: &[u8],
     group: GroupNumber,

@@ -6,6 +6,9 @@
 //! staging log as the replica. The staging log has its own directory and survives restarts, so a
 //! node makes progress even if it restarts often.
 //!
+//! The *anchor* is the first trusted local entry after a range of missing entries. A peer that
+//! holds the anchor also holds the missing entries; see `peer_entries`.
+//!
 //! INVARIANT: the damaged log is not modified before `mend`, whose only commit point is a rename.
 //! An interrupted `mend` is planned again, with the same result.
 //!
@@ -42,9 +45,9 @@ use crate::{
 };
 
 /// The staging log's slot that identifies the damaged log state it was created for.
-const DAMAGE: u64 = 1;
+const DAMAGE_ID_SLOT: u64 = 1;
 /// The staging log's slot for the entry that the cluster committed in place of the anchor, if any.
-const COMMITTED: u64 = 2;
+const COMMITTED_ID_SLOT: u64 = 2;
 /// How many payload bytes are copied from the damaged log in one step.
 const CHUNK: u64 = 1 << 20;
 
@@ -64,8 +67,9 @@ pub enum Examined {
 /// [`Patient::mend`]. See [`Log::examine`].
 #[derive(Debug)]
 pub struct Patient {
-    /// The log's directory. `fs` is the same directory, with unreadable sectors treated as corrupt.
+    /// The log's directory, as the caller supplied it.
     disk: Arc<dyn Fs>,
+    /// The same directory, with unreadable sectors treated as corrupt.
     fs: Arc<dyn Fs>,
     /// The directory of the staging log.
     staging: Arc<dyn Fs>,
@@ -109,7 +113,7 @@ impl Log {
         options.needs_snapshot = false;
         match Self::open_on(Arc::clone(&fs), options.clone()) {
             Ok((log, report)) => {
-                clear(&*staging)?;
+                delete_staging_log(&*staging)?;
                 Ok(Examined::Open(log, Box::new(report)))
             }
             Err(why @ Error::Corrupt(_)) => {
@@ -202,8 +206,9 @@ impl Patient {
         // that committed entries were lost earlier.
         let committed = self.found.group0().commit_seen;
         let is_short = committed >= self.ours.state.next && !is_staged(committed);
-        let is_open = self.ours.lost || self.found.group0().unproven.is_some() || is_short;
-        is_open || last.is_some_and(|last| self.ours.certain_id(last).is_none() && !is_staged(last))
+        let is_end_unknown = self.ours.lost || self.found.group0().unproven.is_some() || is_short;
+        is_end_unknown
+            || last.is_some_and(|last| self.ours.certain_id(last).is_none() && !is_staged(last))
     }
 
     /// Returns what to request from peers next. `None` means that nothing more can be requested,
@@ -233,8 +238,8 @@ impl Patient {
     /// [`Patient::install`] compares the ids itself.
     #[must_use]
     pub fn behind_gap(&self, index: Index) -> Option<EntryId> {
-        let held = self.ours.certain_id(index);
-        let is_gap = index >= self.ours.state.first && held.is_none();
+        let known_id = self.ours.certain_id(index);
+        let is_gap = index >= self.ours.state.first && known_id.is_none();
         is_gap.then(|| anchor(&self.ours, index)).flatten()
     }
 
@@ -284,16 +289,16 @@ impl Patient {
         self.staged.as_ref().map_or(Ok(()), Log::sync)
     }
 
-    /// Reports that no peer holds the requested anchor, and that a peer has *committed* this entry
-    /// in its place. The peers' entries then replace all local entries that were not committed
-    /// before the gap.
+    /// Reports that no peer holds the requested anchor (see [`Want::Between`]), and that a peer has
+    /// *committed* this entry in its place. The peers' entries then replace all local entries that
+    /// were not committed before the gap.
     ///
     /// # Errors
     /// `Io` if the entries staged for the old anchor cannot be deleted.
     pub fn replace(&mut self, committed: EntryId) -> Result<()> {
         if let Some(log) = self.staged.take() {
             drop(log);
-            clear(&*self.staging)?;
+            delete_staging_log(&*self.staging)?;
         }
         self.roll_back_for(committed);
         Ok(())
@@ -303,9 +308,9 @@ impl Patient {
     /// holds it can supply all entries before it.
     fn roll_back_for(&mut self, committed: EntryId) {
         self.ours = self.found.group0().ledger.clone();
-        let sure =
+        let first_dropped =
             self.found.group0().safe_commit().saturating_add(1).min(self.ours.first_unusable());
-        truncate(&mut self.ours, sure);
+        truncate(&mut self.ours, first_dropped);
         self.committed = Some(committed);
     }
 
@@ -373,7 +378,8 @@ impl Patient {
         }
         let loses_end = self.lost_end();
         let Self { disk, fs, staging, options, lock, staged, .. } = self;
-        // Verification assumes that a locked log has a live writer and would read it repeatedly.
+        // Release the lock before planning. Planning verifies the log, and verification would take
+        // the lock as a sign of a running writer and read the log several times.
         drop(lock);
         let replica = staged.is_some().then_some(&*staging);
         staged.map_or(Ok(()), Log::close)?;
@@ -390,22 +396,25 @@ impl Patient {
         let how = ApplyOptions { options, ..ApplyOptions::default() };
         execute(&fs, &ask, &plan, &how)?;
         let opened = Log::open_on(disk, how.options)?;
-        clear(&*staging)?;
+        delete_staging_log(&*staging)?;
         Ok(opened)
     }
 
     // ---- The staging log
 
-    /// Reopens the staging log of an earlier run, or deletes it if it belongs to other damage.
+    /// Reopens the staging log of an earlier run, or deletes it if it is unusable or was created
+    /// for an earlier state of the damaged log (see `damage_id`).
     fn resume(&mut self) -> Result<()> {
         if !directory::is_log(&*self.staging)? {
             return Ok(());
         }
         let opened = Log::open_on(Arc::clone(&self.staging), self.staging_options());
         match opened {
-            Ok((log, _)) if log.meta(DAMAGE).as_deref() == Some(&self.damage_id()) => {
+            Ok((log, _)) if log.meta(DAMAGE_ID_SLOT).as_deref() == Some(&self.damage_id()) => {
                 self.lacks_snapshot &= log.snapshot_mark().is_none();
-                if let Some(committed) = log.meta(COMMITTED).as_deref().and_then(id_of) {
+                if let Some(committed) =
+                    log.meta(COMMITTED_ID_SLOT).as_deref().and_then(decode_entry_id)
+                {
                     self.roll_back_for(committed);
                 }
                 self.staged = Some(log);
@@ -416,7 +425,7 @@ impl Patient {
             }
             Ok(_) | Err(Error::Corrupt(_) | Error::NotALog { .. }) => {
                 drop(opened);
-                clear(&*self.staging)
+                delete_staging_log(&*self.staging)
             }
             Err(e) => Err(e),
         }
@@ -443,15 +452,15 @@ impl Patient {
             let options = self.staging_options().first_index(first);
             let mut log = Log::create_on(Arc::clone(&self.staging), options)?;
             let mut batch = Batch::new();
-            batch.save_meta(DAMAGE, Class::Ordered, self.damage_id().to_vec());
+            batch.save_meta(DAMAGE_ID_SLOT, Class::Ordered, self.damage_id().to_vec());
             if let Some(id) = self.committed {
                 let id = [id.index, id.term, id.tag].map(u64::to_le_bytes);
-                batch.save_meta(COMMITTED, Class::Ordered, id.concat());
+                batch.save_meta(COMMITTED_ID_SLOT, Class::Ordered, id.concat());
             }
             log.write(&batch)?;
             self.staged = Some(log);
         }
-        Ok(self.staged.as_mut().expect("made above"))
+        Ok(self.staged.as_mut().expect("the staging log was created above"))
     }
 
     /// Copies intact entries from the damaged log until the staging log's next index is `to`.
@@ -482,8 +491,8 @@ impl Patient {
     }
 }
 
-/// Decodes the entry id stored in the slot [`COMMITTED`].
-fn id_of(bytes: &[u8]) -> Option<EntryId> {
+/// Decodes the entry id stored in the slot [`COMMITTED_ID_SLOT`].
+fn decode_entry_id(bytes: &[u8]) -> Option<EntryId> {
     let (words, []) = bytes.as_chunks() else { return None };
     let [index, term, tag] = *words else { return None };
     let [index, term, tag] = [index, term, tag].map(u64::from_le_bytes);
@@ -491,15 +500,15 @@ fn id_of(bytes: &[u8]) -> Option<EntryId> {
 }
 
 /// Deletes the files of a staging log that is no longer needed.
-fn clear(staging: &dyn Fs) -> Result<()> {
+fn delete_staging_log(staging: &dyn Fs) -> Result<()> {
     for dir in [Dir::Snapshots, Dir::Tmp, Dir::Quarantine, Dir::Root] {
         let found = match directory::list(staging, dir) {
             Err(e) if e.is_not_found() => continue,
             found => found?,
         };
         for file in found.iter().filter(|file| file.kind == crate::fs::Kind::File) {
-            // DURABILITY: no directory sync. A staging log that reappears after a crash belongs to
-            // other damage and is deleted again.
+            // DURABILITY: no directory sync. A staging log that reappears after a crash has an
+            // outdated `damage_id`, so it is deleted again.
             staging
                 .unlink(dir, &file.name)
                 .map_err(|e| Error::io("remove", staging.root().join(&file.name), e))?;

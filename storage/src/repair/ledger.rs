@@ -1,4 +1,5 @@
-//! Tracks the status of every entry while a damaged log is replayed.
+//! The *ledger* records the status of every entry (intact, corrupt payload or missing) while a
+//! damaged log is replayed.
 //!
 //! ```text
 //! 11..16 intact   17 bad payload (id and CRC known)   18..20 missing   21..22 intact
@@ -6,7 +7,7 @@
 //!
 //! `salvage` feeds the ledger batch by batch, starting at the oldest segment. There is no I/O here.
 //!
-//! INVARIANT: `ranges` is sorted and covers `first..next` without gaps or overlaps.
+//! INVARIANT: `ranges` is sorted and covers every index in `first..next` exactly once.
 //!
 //! INVARIANT: a lost batch may have truncated the entries before it. Those entries are *suspect*,
 //! and are not usable until one of the following confirms them:
@@ -28,7 +29,8 @@ use crate::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct EntryLocation {
     pub(crate) segment: SegmentId,
-    /// The offset of the batch at which reading starts. The entries follow without a gap.
+    /// The offset of the batch at which reading starts. The entries are in that batch and the
+    /// following ones, with no unreadable bytes in between.
     pub(crate) offset: u64,
     /// The kind of section that holds the payloads.
     pub(crate) origin: Origin,
@@ -101,7 +103,8 @@ pub(crate) struct Ledger {
     pub(crate) start_unknown: bool,
     /// The next append must start a new range instead of extending the last one.
     start_new_range: bool,
-    /// The commit index just before the first gap, if there was a gap.
+    /// The commit index that the log had when the replay reached the first gap, or `None` if there
+    /// was no gap.
     pub(crate) before_gap: Option<Index>,
     /// The lowest index from which the log was truncated after a gap.
     pub(crate) replaced_from: Option<Index>,
@@ -113,7 +116,8 @@ impl Ledger {
         Self { start_unknown: true, ..Self::default() }
     }
 
-    /// Makes this an empty log with a lost tail. Used if neither a State nor an entry survives.
+    /// Makes this an empty log that starts at `first` and may have lost any number of entries. Used
+    /// if neither a State nor an entry survives.
     pub(crate) fn reset_as_lost(&mut self, first: Index) {
         (self.start_unknown, self.lost) = (false, true);
         (self.state.first, self.state.next) = (first, first);
@@ -146,12 +150,12 @@ impl Ledger {
         segment: SegmentId,
         offset: u64,
     ) -> bool {
-        let mut fits = true;
+        let mut is_consistent = true;
         for change in changes {
             let mut before = None;
             match change {
                 Change::Entries(run) => {
-                    fits &=
+                    is_consistent &=
                         self.append(run, EntryLocation { segment, offset, origin: Origin::Append });
                     continue;
                 }
@@ -175,14 +179,14 @@ impl Ledger {
                 Change::Refill(id) => {
                     let location = EntryLocation { segment, offset, origin: Origin::Refill };
                     let status = EntryStatus::Intact { term: id.term, tag: id.tag, location };
-                    fits &= self.replace(*id, status);
+                    is_consistent &= self.replace(*id, status);
                 }
                 Change::HardState(hs) => self.confirm_term(hs.term),
                 Change::Meta(..) | Change::Mark(_) | Change::AcknowledgeLoss => {}
             }
             self.state.apply(change, before);
         }
-        fits
+        is_consistent
     }
 
     /// Marks the payload of an appended or refilled entry as corrupt.
@@ -192,13 +196,13 @@ impl Ledger {
 
     fn append(&mut self, run: &AppendedRun, location: EntryLocation) -> bool {
         let from = run.first.index;
-        let mut fits = true;
+        let mut is_consistent = true;
         if std::mem::take(&mut self.start_unknown) {
             (self.state.first, self.state.next) = (from, from);
         }
         if from != self.state.next {
-            fits = self.lost;
-            if !fits {
+            is_consistent = self.lost;
+            if !is_consistent {
                 self.add_gap();
             }
             self.move_end_to(from);
@@ -220,7 +224,7 @@ impl Ledger {
             }
         }
         self.state.apply(&Change::Entries(*run), None);
-        fits
+        is_consistent
     }
 
     /// Moves the end of the log to `next`. If that is higher, the entries in between are missing.
@@ -309,8 +313,9 @@ impl Ledger {
         }
     }
 
-    /// Widens an index range that no State has confirmed. Only live entries are rewritten, so the
-    /// log must have held `run`.
+    /// Widens the log's index range to include the rewritten entries `run`, if that range was only
+    /// inferred and no State has confirmed it. Only live entries are rewritten, so the log must
+    /// have held `run`.
     fn extend_to_cover(&mut self, run: &AppendedRun) {
         let (from, last) = (run.first.index, run.last());
         if std::mem::take(&mut self.start_unknown) {
@@ -365,7 +370,9 @@ impl Ledger {
         self.confirm_term(id.term);
     }
 
-    /// Records that `run` was rewritten after a gap. Only live entries are rewritten.
+    /// Records that `run` was rewritten after a gap. Only live entries are rewritten, so the lost
+    /// batches did not replace these entries. A suspect range that starts within `run` therefore
+    /// now starts after it.
     pub(crate) fn confirm_rewritten(&mut self, run: &AppendedRun) {
         let rewritten = run.first.index..=run.last().index;
         for suspect in self.suspects.iter_mut().filter(|suspect| rewritten.contains(&suspect.low)) {
@@ -397,18 +404,19 @@ impl Ledger {
     /// Reconciles the ledger with the State batch at the start of a segment, and adopts that state.
     /// Returns false if the two differ and no earlier damage explains the difference.
     pub(crate) fn reconcile(&mut self, recorded: &LogState) -> bool {
-        let mut fits = true;
-        let other = recorded.first < self.state.first || recorded.first >= self.state.next;
-        if std::mem::take(&mut self.start_unknown) || other {
-            fits = self.lost || self.ranges.is_empty();
+        let mut is_consistent = true;
+        let starts_outside_range =
+            recorded.first < self.state.first || recorded.first >= self.state.next;
+        if std::mem::take(&mut self.start_unknown) || starts_outside_range {
+            is_consistent = self.lost || self.ranges.is_empty();
             self.ranges.clear();
             self.suspects.clear();
             (self.state.first, self.state.next) = (recorded.first, recorded.first);
-            self.lost |= fits;
+            self.lost |= is_consistent;
         }
         self.trim(recorded.first);
         if recorded.next != self.state.next {
-            fits &= self.lost;
+            is_consistent &= self.lost;
             self.move_end_to(recorded.next);
         }
         if let Some(last) = recorded.last {
@@ -418,7 +426,7 @@ impl Ledger {
         self.state = recorded.clone();
         self.lost = false;
         self.prune_suspects();
-        fits
+        is_consistent
     }
 
     /// Returns whether the log has entries of which not even the id is known.
@@ -436,7 +444,9 @@ impl Ledger {
         self.suspects.iter().any(|suspect| (suspect.low..suspect.high).contains(&index))
     }
 
-    /// Returns the last index before the next boundary of an entry range or a suspect range.
+    /// Returns the last index of the stretch that starts at `at` and crosses no boundary of an
+    /// entry range or a suspect range. All of its entries have the same status, and either all or
+    /// none of them are suspect.
     pub(crate) fn same_status_until(&self, at: Index) -> Index {
         let range = self.ranges.partition_point(|range| range.last < at);
         let end = match self.ranges.get(range) {

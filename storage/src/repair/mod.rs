@@ -201,7 +201,7 @@ impl fmt::Display for Step {
     }
 }
 
-/// The result of a repair for an added group.
+/// The result of a repair for an added group, which is any group but the default log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Fate {
@@ -234,7 +234,7 @@ pub struct GroupPlan {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 #[non_exhaustive]
 pub enum Obstacle {
-    /// The request names no replica, or concerns only another log.
+    /// The request names no replica, or it selects, trims or truncates another log.
     #[error("this plan does not repair them")]
     NotRequested,
     /// The replica has no group with this key.

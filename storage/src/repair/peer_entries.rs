@@ -5,8 +5,9 @@
 //!                 ╰ request 10..12 from a peer that holds entry 13, the anchor
 //! ```
 //!
-//! The anchor is the first trusted entry after a gap. By Log Matching, any peer that holds the
-//! anchor also holds the entries that preceded it in the local log.
+//! The *anchor* is the first entry after the missing ones whose id is known and which no lost batch
+//! can have replaced. By Log Matching, any peer that holds the anchor also holds the entries that
+//! preceded it in the local log.
 //!
 //! `damaged_log` and `plan` both use these functions, because they must arrive at the same ledger.
 //! This module does no I/O.
@@ -43,10 +44,10 @@ pub enum Want {
 pub(crate) fn next_want(ours: &Ledger, from: Index) -> Option<Want> {
     let mut at = from.max(ours.state.first);
     while at < ours.state.next {
-        let is_sure = !ours.may_be_replaced(at);
+        let is_trusted = !ours.may_be_replaced(at);
         match ours.range_at(at).map(|range| range.status) {
-            Some(EntryStatus::Intact { .. }) if is_sure => at = ours.same_status_until(at) + 1,
-            Some(EntryStatus::BadPayload { crc, .. }) if is_sure => {
+            Some(EntryStatus::Intact { .. }) if is_trusted => at = ours.same_status_until(at) + 1,
+            Some(EntryStatus::BadPayload { crc, .. }) if is_trusted => {
                 return ours.id(at).map(|id| Want::Entry(Lack::new(id, crc)));
             }
             _ => return anchor(ours, at).map(|anchor| Want::Between { from: at, anchor }),

@@ -5,6 +5,9 @@
 //! one segment that holds them all. Planning only reads. Every decision that depends on the
 //! directory contents is made here, so that `apply` only has to execute the plan.
 //!
+//! The *selected log* is the group that the request names, or else the default log. A log is
+//! *rebuilt* if the repair writes its entries again, from local data or a replica.
+//!
 //! INVARIANT: only the selected log can lose an entry or be opened with a possibly lost vote,
 //! because the plan reports both for that log alone. Any other group is either restored from the
 //! replica without such a loss or left as it is.
@@ -124,7 +127,8 @@ struct Planner<'a> {
 }
 
 impl Planner<'_> {
-    /// Fills in `plan`. Returns the work to do, if any, without the salvaged directory.
+    /// Fills in `plan`. Returns the work to do, if any. The caller fills in its fields `local` and
+    /// `newest`.
     fn run(&self, plan: &mut Plan) -> Result<Option<RepairWork>, RepairError> {
         let LogSource { store, log, .. } = self.selected;
         let state = &log.ledger.state;
@@ -185,7 +189,8 @@ impl Planner<'_> {
         let refuse = |why: &str| Err(Refusal::Hopeless(why.to_owned()));
         let (is_damaged, is_repairable) = if store.shared.is_some() {
             let is_damaged = self.damaged.contains(log);
-            // A corrupt payload does not stop a group, so it never justifies dropping entries.
+            // A group with only corrupt payloads can still be opened. Without a replica, rebuilding
+            // it would drop entries needlessly, so it is left as it is.
             let is_repairable = self.ask.replica.is_some() || self.damaged.is_broken(log);
             (is_damaged || store.has_unattributed_gap, is_damaged && is_repairable)
         } else {
@@ -199,7 +204,8 @@ impl Planner<'_> {
         if self.mode.rewrite_all && store.shared.is_some() && log.number == 0 {
             return refuse(
                 "cannot recover a whole multi-group store into a new directory; select one group \
-                 with --group KEY, or use `repair`, which backs the store up and repairs it in place",
+                 with --group KEY, or use `repair`, which backs the store up and repairs it \
+                 in place",
             );
         }
         if self.ask.is_manual_edit() && is_damaged {
@@ -220,8 +226,9 @@ impl Planner<'_> {
     fn is_open_needed(&self) -> bool {
         let Self { report, damaged, .. } = self;
         if self.selected.store.shared.is_none() {
-            let is_idle = report.omitted == 0 && report.findings.iter().all(Finding::is_not_zero);
-            return !is_idle && report.outcome() != Outcome::Clean;
+            let has_nothing_to_fix =
+                report.omitted == 0 && report.findings.iter().all(Finding::is_not_zero);
+            return !has_nothing_to_fix && report.outcome() != Outcome::Clean;
         }
         let is_fixed_by_open = |f: &Finding| {
             f.severity == Severity::Warning
@@ -249,7 +256,8 @@ impl Planner<'_> {
     }
 
     /// Plans each damaged added group that the replica can restore without any loss, and records
-    /// the obstacle for the others.
+    /// for each other damaged group why it cannot be restored. An *added* group is any group but
+    /// the default log.
     fn restore_groups(
         &self,
         plan: &mut Plan,
@@ -341,7 +349,8 @@ impl Planner<'_> {
             if is_replaced(id) {
                 return drops_data || severity > Some(Severity::Note);
             }
-            // The store reclaims a damaged segment once no group needs it.
+            // This segment stays in the chain, but a multi-group store deletes it once no group
+            // needs it. If it is damaged, quarantine it now, so that it can still be inspected.
             write.shared.is_some() && severity == Some(Severity::Error)
         };
         let steps = &mut plan.steps;

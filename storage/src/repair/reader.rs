@@ -5,7 +5,7 @@
 //! have replaced.
 
 use std::{
-    collections::{BTreeMap, btree_map::Entry as Slot},
+    collections::{BTreeMap, btree_map::Entry},
     sync::Arc,
 };
 
@@ -30,55 +30,60 @@ use crate::{
     segment::{Segment, file::SegmentFile},
 };
 
-/// Returns a reader over the intact entries of the single log `store`, which was salvaged from `fs`.
+/// Returns a reader over the intact entries of a single log. `store` is the result of reading the
+/// damaged directory `fs` with `salvage`.
 pub(crate) fn reader(fs: &dyn Fs, store: &Salvage, options: &Options) -> Result<LogReader> {
     let mut segments: BTreeMap<SegmentId, Arc<Segment>> = BTreeMap::new();
-    let mut open = |id: SegmentId| -> Result<Arc<Segment>> {
-        let slot = match segments.entry(id) {
-            Slot::Occupied(known) => return Ok(Arc::clone(known.get())),
-            Slot::Vacant(slot) => slot,
+    // Opens each segment file once, however many ranges of entries it stores.
+    let mut open_segment = |id: SegmentId| -> Result<Arc<Segment>> {
+        let vacant = match segments.entry(id) {
+            Entry::Occupied(opened) => return Ok(Arc::clone(opened.get())),
+            Entry::Vacant(vacant) => vacant,
         };
         let SegmentFile { file, path, header, len, .. } = SegmentFile::open_any(fs, id)?;
         let segment = Segment::new(header, file, path, 0, len);
         if let Some(sealed) = store.segment(id).and_then(|found| found.sealed) {
             segment.seal(sealed.sealed_len, sealed.last_seq);
         }
-        Ok(Arc::clone(slot.insert(Arc::new(segment))))
+        Ok(Arc::clone(vacant.insert(Arc::new(segment))))
     };
     let ledger = &store.group0().ledger;
-    let (mut held, mut runs, mut refills) = (Vec::new(), Vec::new(), BTreeMap::new());
+    let (mut readable_rows, mut term_runs, mut refills) = (Vec::new(), Vec::new(), BTreeMap::new());
+    // Each iteration adds the entries `at..=last`, which all have the same status, to the index. An
+    // entry that a lost batch may have replaced gets neither an id nor a location.
     let mut at = ledger.state.first;
     while at < ledger.state.next {
         let last = ledger.same_status_until(at);
-        let known =
+        let trusted_status =
             ledger.range_at(at).map(|range| range.status).filter(|_| !ledger.may_be_replaced(at));
-        let id = known.and_then(|known| known.id(at));
-        runs.push(id.map_or(TermRun::unknown(at), |id| TermRun {
+        let id = trusted_status.and_then(|status| status.id(at));
+        term_runs.push(id.map_or(TermRun::unknown(at), |id| TermRun {
             first: at,
             term: id.term,
             tag: id.tag,
         }));
-        if let Some(EntryStatus::Intact { location, .. }) = known {
+        if let Some(EntryStatus::Intact { location, .. }) = trusted_status {
             // Batch offsets fit in 32 bits in any segment that can be opened.
             let offset = u32::try_from(location.offset).unwrap_or(u32::MAX);
-            let segment = open(location.segment)?;
+            let segment = open_segment(location.segment)?;
             if location.origin == Origin::Refill {
                 refills.insert(at, (segment, offset));
             } else {
-                held.push((segment, IndexRow::truncated(at, offset), last + 1));
+                readable_rows.push((segment, IndexRow::truncated(at, offset), last + 1));
             }
         }
         at = last + 1;
     }
-    let top = open(store.newest().header.id)?;
-    let id = top.id();
-    let map = EntryIndex::from_salvaged(held, runs, refills, top);
+    let newest_segment = open_segment(store.newest().header.id)?;
+    let newest_id = newest_segment.id();
+    let index = EntryIndex::from_salvaged(readable_rows, term_runs, refills, newest_segment);
     let mut state = ledger.state.clone();
     state.hard_state.commit = store.group0().safe_commit();
-    let version = Arc::new(Version { state, index: map, seq: store.last_seq });
+    let version = Arc::new(Version { state, index, seq: store.last_seq });
+    // Nothing is written to this log, so the batch cache stays empty and reads use the files.
     let base = DurablePoint { end: 0, seq: 0 };
-    let recent = BatchCache::new(id, base, Vec::new(), false);
+    let empty_cache = BatchCache::new(newest_id, base, Vec::new(), false);
     let options = options.clone().on_damage(OnDamage::Faulty);
-    let memory = Arc::new(ReadShared::new(fs.root().to_path_buf(), &options, recent));
-    Ok(LogReader { published: Arc::new(PublishedLog::new(0, memory, version)) })
+    let shared = Arc::new(ReadShared::new(fs.root().to_path_buf(), &options, empty_cache));
+    Ok(LogReader { published: Arc::new(PublishedLog::new(0, shared, version)) })
 }

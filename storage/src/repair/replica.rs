@@ -59,8 +59,9 @@ pub(crate) struct MergedEntries {
     pub(crate) unproven: Option<Index>,
 }
 
-/// Fills the unusable ranges of `ours` from the replica, up to `known_end`. If the end of the local
-/// log is lost, continues as far as the replica is intact and the local log can have reached.
+/// Chooses the ranges of `replica` that replace the unusable ranges of `local`, up to but excluding
+/// `known_end`. If the end of the local log is lost, continues past `known_end` until the replica's
+/// first unusable entry, or its first entry of a term that the local node never saw.
 pub(crate) fn merge(
     local: LogSource<'_>,
     replica: LogSource<'_>,
@@ -69,19 +70,22 @@ pub(crate) fn merge(
     let (ours, theirs) = (&local.log.ledger, &replica.log.ledger);
     let first_unusable = ours.first_unusable();
     check_agreement(local, replica)?;
-    let trusted = theirs.first_unusable();
-    // A log never held an entry of a later term than its own. Term 0 means that the application
-    // stores its hard state elsewhere.
+    let replica_usable_end = theirs.first_unusable();
+    // A log cannot have held an entry whose term is higher than the term in its hard state. Term 0
+    // means that the application stores its hard state elsewhere.
     let term = Some(ours.state.hard_state.term).filter(|term| *term > 0 && !local.log.hidden.vote);
     let is_later = |id: EntryId| term.is_some_and(|term| id.term > term);
     let mut ids = theirs.ranges.iter().filter_map(|range| range.status.id(range.first));
-    let reachable = ids.find(|id| is_later(*id)).map_or(trusted, |id| id.index.min(trusted));
-    let limit = if ours.lost { known_end.max(reachable) } else { known_end };
+    let possible_local_end = ids
+        .find(|id| is_later(*id))
+        .map_or(replica_usable_end, |id| id.index.min(replica_usable_end));
+    let limit = if ours.lost { known_end.max(possible_local_end) } else { known_end };
     let mut merged = MergedEntries { end: first_unusable, ..MergedEntries::default() };
     let mut at = first_unusable;
     while at < limit {
         let own = ours.range_at(at).filter(|_| ours.is_usable(at));
-        let other = theirs.range_at(at).filter(|other| other.is_intact() && at < trusted);
+        let other =
+            theirs.range_at(at).filter(|other| other.is_intact() && at < replica_usable_end);
         let source = match (own, other) {
             (Some(range), _) => {
                 // A suspect range may start in the middle of this range.
@@ -89,7 +93,7 @@ pub(crate) fn merge(
                 Source { first: at, last, theirs: false }
             }
             (None, Some(range)) => {
-                let last = ours.same_status_until(at).min(range.last).min(trusted - 1);
+                let last = ours.same_status_until(at).min(range.last).min(replica_usable_end - 1);
                 Source { first: at, last: last.min(limit - 1), theirs: true }
             }
             (None, None) => break,
@@ -111,12 +115,16 @@ fn unproven(ours: &Ledger, theirs: &Ledger, merged: &MergedEntries) -> Option<In
         (last >= source.first && theirs.id(last) == ours.id(last)).then_some(last)
     });
     let confirmed = matched.map_or(committed, |last| last.max(committed));
-    let of_theirs = |source: &&Source| {
+    let is_unconfirmed_copy = |source: &&Source| {
         source.theirs && source.last > confirmed && !has_header_for(ours, source)
     };
-    let taken = merged.sources.iter().find(of_theirs).map(|source| source.first.max(confirmed + 1));
-    let beyond = ours.lost.then(|| merged.end.min(confirmed.saturating_add(1)));
-    taken.into_iter().chain(beyond).min()
+    let first_unconfirmed_copy = merged
+        .sources
+        .iter()
+        .find(is_unconfirmed_copy)
+        .map(|source| source.first.max(confirmed + 1));
+    let first_unconfirmed_in_tail = ours.lost.then(|| merged.end.min(confirmed.saturating_add(1)));
+    first_unconfirmed_copy.into_iter().chain(first_unconfirmed_in_tail).min()
 }
 
 /// Returns whether a local batch header records the id of the only entry in `source`.

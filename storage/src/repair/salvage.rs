@@ -52,8 +52,8 @@ pub(crate) struct Salvage {
     pub(crate) has_unattributed_gap: bool,
     /// The highest sequence number of a valid batch.
     pub(crate) last_seq: u64,
-    /// The first read error, if any. Data that is missing because of it must not be treated as
-    /// lost.
+    /// The first read error, if any. Data that could not be read because of such an error may still
+    /// be intact, so it must not be treated as lost.
     trouble: Option<ReadFailure>,
 }
 
@@ -89,18 +89,22 @@ pub(crate) fn salvage(fs: &dyn Fs, names: &Inventory) -> Result<Option<Salvage>>
         && newest.get().0.groups
         && lacks_state(fs, *newest.key())?
     {
-        // Only the segment before it still lists the groups, as when both headers are lost.
+        // The newest segment no longer shows which groups exist; only its predecessor does. Treat
+        // the newest segment as lost, as if both copies of its header were corrupt.
         newest.remove();
     }
-    let Some((top, _)) = headers.valid.values().next_back() else { return Ok(None) };
+    let Some((newest_header, _)) = headers.valid.values().next_back() else { return Ok(None) };
     let mut chain = ChainScan::walk(fs, &headers, true, 1, &mut |_, _| {});
     let trouble = headers.troubles.first().or(chain.troubles.first()).cloned();
-    // If a predecessor is missing, the walk tries any older file, even one that was replaced.
+    // If a predecessor is missing, the walk continues with any older file, even one that has been
+    // replaced. In a multi-group store, drop such a file: its id is higher than that of the
+    // predecessor which the newer segment names, so it is not part of the chain.
     chain.segments.dedup_by(|older, newer| {
-        top.groups && newer.header.predecessor.is_some_and(|named| named.id < older.header.id)
+        newest_header.groups
+            && newer.header.predecessor.is_some_and(|named| named.id < older.header.id)
     });
-    let mut found = Salvage { log_id: top.log_id, trouble, ..Salvage::default() };
-    found.is_newest_lost = top.id != headers.newest;
+    let mut found = Salvage { log_id: newest_header.log_id, trouble, ..Salvage::default() };
+    found.is_newest_lost = newest_header.id != headers.newest;
     replay::replay(fs, &mut found, &chain.segments)?;
     found.find_snapshot(fs, names);
     found.logs.values_mut().for_each(SalvagedLog::find_prev);
@@ -113,7 +117,8 @@ fn lacks_state(fs: &dyn Fs, id: SegmentId) -> Result<bool> {
         WalkEvent::State(_, state) if state.shared.is_some() => ControlFlow::Break(()),
         _ => ControlFlow::Continue(()),
     })?;
-    // Both record the next group number, which is at least 1.
+    // The end of the State and a marker both record the next group number, which is at least 1. A
+    // value of 0 therefore means that neither was read.
     Ok(found.shared.next_group == 0)
 }
 

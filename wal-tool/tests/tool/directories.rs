@@ -31,34 +31,37 @@ pub(crate) fn healthy() -> SimFs {
 /// Builds the log of [`healthy`]. The seed determines its log id and salts.
 fn written(seed: u64) -> SimFs {
     let disk = SimFs::new(seed);
-    let mut log = Log::create_on(Arc::new(disk.clone()), options()).expect("creates");
-    log.save_hard_state(HardState { term: 5, vote: Some(1), commit: 0 }).expect("votes");
+    let mut log = Log::create_on(Arc::new(disk.clone()), options()).expect("create the log");
+    log.save_hard_state(HardState { term: 5, vote: Some(1), commit: 0 })
+        .expect("save the hard state");
     for at in (1..601).step_by(10) {
-        log.append(&entries(at..at + 10, 5 + at / 300)).expect("appends");
-        log.sync().expect("syncs");
+        log.append(&entries(at..at + 10, 5 + at / 300)).expect("append the entries");
+        log.sync().expect("sync the log");
         if at == 191 {
-            let mut snapshot = log.snapshots().begin(EntryId::new(100, 5), b"").expect("begins");
-            snapshot.write_all(&[42; 10_000]).expect("writes");
-            let mark = snapshot.commit().expect("commits");
-            log.mark_snapshot(mark).expect("marks");
-            log.trim_prefix(101).expect("trims");
-            log.sync().expect("syncs");
+            let mut snapshot =
+                log.snapshots().begin(EntryId::new(100, 5), b"").expect("begin the snapshot");
+            snapshot.write_all(&[42; 10_000]).expect("write the bytes");
+            let mark = snapshot.commit().expect("commit the snapshot");
+            log.mark_snapshot(mark).expect("mark the snapshot");
+            log.trim_prefix(101).expect("trim the log");
+            log.sync().expect("sync the log");
         }
     }
-    log.save_hard_state(HardState { term: 7, vote: Some(1), commit: 590 }).expect("commits");
-    log.reclaim().expect("reclaims");
-    log.close().expect("closes");
+    log.save_hard_state(HardState { term: 7, vote: Some(1), commit: 590 })
+        .expect("save the hard state");
+    log.reclaim().expect("reclaim space");
+    log.close().expect("close cleanly");
     disk
 }
 
 /// The segments of a log, oldest first.
 pub(crate) fn segments(disk: &SimFs) -> Vec<u64> {
-    inspect::look(disk).expect("a log").segments.into_keys().collect()
+    inspect::look(disk).expect("list the log's files").segments.into_keys().collect()
 }
 
 /// Returns the offset of an entry's payload in a segment.
 fn place(disk: &SimFs, id: u64, index: u64) -> u64 {
-    let bytes = disk.read_file(Dir::Root, &segment_name(id)).expect("there");
+    let bytes = disk.read_file(Dir::Root, &segment_name(id)).expect("the file exists");
     let needle = payload(index);
     let at = bytes.windows(needle.len()).position(|window| window == needle.as_bytes());
     at.expect("the segment holds the entry") as u64
@@ -66,7 +69,8 @@ fn place(disk: &SimFs, id: u64, index: u64) -> u64 {
 
 /// Returns the second segment and an index in the middle of it.
 fn middle(disk: &SimFs) -> (u64, u64) {
-    let report = inspect::verify(disk, inspect::VerifyOptions::new(), &mut |_| {}).expect("a log");
+    let report =
+        inspect::verify(disk, inspect::VerifyOptions::new(), &mut |_| {}).expect("verify the log");
     let segment = &report.segments[1];
     let (first, last) = segment.contents.expect("read").indexes.expect("entries");
     (segment.id, first.midpoint(last))
@@ -83,10 +87,10 @@ pub(crate) fn bad_payload() -> SimFs {
 /// Two obsolete payloads are damaged: one of a trimmed entry and one of a truncated entry.
 pub(crate) fn obsolete_damage() -> SimFs {
     let disk = healthy();
-    let (mut log, _) = Log::open_on(Arc::new(disk.clone()), options()).expect("opens");
+    let (mut log, _) = Log::open_on(Arc::new(disk.clone()), options()).expect("open the log");
     log.trim_tail(595).expect("truncates");
-    log.append(&entries(595..597, 7)).expect("appends");
-    log.close().expect("closes");
+    log.append(&entries(595..597, 7)).expect("append the entries");
+    log.close().expect("close cleanly");
     for (at, index) in [(0, 50), (4, 598)] {
         let id = segments(&disk)[at];
         disk.flip_bit(Dir::Root, &segment_name(id), place(&disk, id, index) + 9, 2);
@@ -125,12 +129,12 @@ pub(crate) fn bad_header() -> SimFs {
 /// The last batch was torn by a power cut.
 pub(crate) fn torn() -> SimFs {
     let disk = healthy();
-    let (mut log, _) = Log::open_on(Arc::new(disk.clone()), options()).expect("opens");
-    log.append(&entries(601..611, 7)).expect("appends");
-    log.sync().expect("syncs");
-    log.append(&entries(611..621, 7)).expect("appends");
+    let (mut log, _) = Log::open_on(Arc::new(disk.clone()), options()).expect("open the log");
+    log.append(&entries(601..611, 7)).expect("append the entries");
+    log.sync().expect("sync the log");
+    log.append(&entries(611..621, 7)).expect("append the entries");
     drop(log);
-    let last = *segments(&disk).last().expect("some");
+    let last = *segments(&disk).last().expect("the list is not empty");
     let at = place(&disk, last, 615);
     disk.zero(Dir::Root, &segment_name(last), at / 512 * 512..at / 512 * 512 + 1024);
     disk
@@ -184,8 +188,8 @@ pub(crate) fn cluttered() -> SimFs {
 /// The last segment has a newer format version.
 pub(crate) fn newer() -> SimFs {
     let disk = healthy();
-    let name = segment_name(*segments(&disk).last().expect("some"));
-    let mut bytes = disk.read_file(Dir::Root, &name).expect("there");
+    let name = segment_name(*segments(&disk).last().expect("the list is not empty"));
+    let mut bytes = disk.read_file(Dir::Root, &name).expect("the file exists");
     for at in [0, 4096] {
         bytes[at + 8] = 2;
         let crc = crc32(&bytes[at..at + 128]);
@@ -215,16 +219,16 @@ fn replica_of(
     bytes: impl Fn(u64) -> String,
 ) -> SimFs {
     let disk = SimFs::new(seed);
-    let mut log = Log::create_on(Arc::new(disk.clone()), options()).expect("creates");
+    let mut log = Log::create_on(Arc::new(disk.clone()), options()).expect("create the log");
     let mut next = 1;
     for &(term, last) in terms {
         let run: Vec<Entry> = (next..=last).map(|i| Entry::new(i, term, bytes(i))).collect();
-        log.append(&run).expect("appends");
+        log.append(&run).expect("append the entries");
         next = last + 1;
     }
     let term = terms.last().map_or(1, |(term, _)| *term);
-    log.save_hard_state(HardState { term, vote: Some(1), commit }).expect("commits");
-    log.close().expect("closes");
+    log.save_hard_state(HardState { term, vote: Some(1), commit }).expect("save the hard state");
+    log.close().expect("close cleanly");
     disk
 }
 
@@ -248,24 +252,25 @@ pub(crate) fn forged() -> SimFs {
 /// start.
 pub(crate) fn many() -> SimFs {
     let disk = SimFs::new(31);
-    let groups = Groups::create_on(Arc::new(disk.clone()), options()).expect("creates");
-    let mut logs = groups.add_all([7, 12, 40]).expect("adds");
-    logs[2].append(&entries(1..21, 3)).expect("appends");
+    let groups = Groups::create_on(Arc::new(disk.clone()), options()).expect("create the store");
+    let mut logs = groups.add_all([7, 12, 40]).expect("add the groups");
+    logs[2].append(&entries(1..21, 3)).expect("append the entries");
     for at in (1..301).step_by(10) {
         let vote = HardState { term: 5, vote: Some(2), commit: at };
         for log in &mut logs[..2] {
-            log.append(&entries(at..at + 10, 5)).expect("appends");
-            log.save_hard_state(vote).expect("votes");
+            log.append(&entries(at..at + 10, 5)).expect("append the entries");
+            log.save_hard_state(vote).expect("save the hard state");
         }
-        logs[1].sync().expect("syncs");
+        logs[1].sync().expect("sync the log");
     }
-    let mut snapshot = logs[1].snapshots().begin(EntryId::new(200, 5), b"").expect("begins");
-    snapshot.write_all(&[42; 10_000]).expect("writes");
-    let mark = snapshot.commit().expect("commits");
-    logs[1].mark_snapshot(mark).expect("marks");
-    logs[1].trim_prefix(201).expect("trims");
+    let mut snapshot =
+        logs[1].snapshots().begin(EntryId::new(200, 5), b"").expect("begin the snapshot");
+    snapshot.write_all(&[42; 10_000]).expect("write the bytes");
+    let mark = snapshot.commit().expect("commit the snapshot");
+    logs[1].mark_snapshot(mark).expect("mark the snapshot");
+    logs[1].trim_prefix(201).expect("trim the log");
     drop(logs);
-    groups.close().expect("closes");
+    groups.close().expect("close cleanly");
     disk
 }
 
@@ -298,11 +303,11 @@ pub(crate) fn many_corrupt() -> SimFs {
         }
         std::ops::ControlFlow::Continue(())
     })
-    .expect("dumps");
-    let (segment, offset) = last.expect("entries");
+    .expect("dump the log");
+    let (segment, offset) = last.expect("the list is not empty");
     disk.flip_bit(Dir::Root, &segment_name(segment), offset + 9, 1);
-    let (groups, _) = Groups::open_on(Arc::new(disk.clone()), options()).expect("opens");
-    groups.close().expect("closes");
+    let (groups, _) = Groups::open_on(Arc::new(disk.clone()), options()).expect("open the store");
+    groups.close().expect("close cleanly");
     disk
 }
 
@@ -310,10 +315,10 @@ pub(crate) fn many_corrupt() -> SimFs {
 pub(crate) fn write_to(disk: &SimFs, root: &Path) {
     for dir in Dir::ALL {
         let path = root.join(dir.name());
-        fs::create_dir_all(&path).expect("makes");
+        fs::create_dir_all(&path).expect("create the directory");
         for name in disk.names(dir) {
             if let Some(bytes) = disk.read_file(dir, &name) {
-                fs::write(path.join(name), bytes).expect("writes");
+                fs::write(path.join(name), bytes).expect("write the file");
             }
         }
     }

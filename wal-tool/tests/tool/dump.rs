@@ -23,12 +23,12 @@ fn rows(output: &[u8]) -> Vec<Value> {
 
 #[test]
 fn the_kind_filter_selects_exactly_the_matching_rows() {
-    let home = tempfile::tempdir().expect("a directory");
+    let home = tempfile::tempdir().expect("create a temporary directory");
     let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fixtures/v1");
     let all_kinds = fixtures.join("all-kinds/data");
     logs::write_to(&logs::bad_header(), &home.path().join("n1"));
     let mut seen = 0;
-    for dir in [all_kinds.to_str().expect("text"), "n1"] {
+    for dir in [all_kinds.to_str().expect("convert to UTF-8"), "n1"] {
         let all = rows(&tool(home.path(), &format!("dump {dir} --format ndjson")).stdout);
         let kinds = [
             "entry",
@@ -60,8 +60,8 @@ fn the_kind_filter_selects_exactly_the_matching_rows() {
 
 #[test]
 fn kv_entries_are_decoded_and_others_are_reported() {
-    let home = tempfile::tempdir().expect("a directory");
-    let mut log = Log::create(home.path().join("n1"), logs::options()).expect("creates");
+    let home = tempfile::tempdir().expect("create a temporary directory");
+    let mut log = Log::create(home.path().join("n1"), logs::options()).expect("create the log");
     let set = Op::Set { key: Bytes::from("greeting"), value: Bytes::from("hello\n") };
     let sent = Request::Command { client: 9, serial: 4, answered_below: 4, data: set.encode() };
     let payloads = [
@@ -71,9 +71,9 @@ fn kv_entries_are_decoded_and_others_are_reported() {
         Bytes::from("\u{7f}?"),
     ];
     for (index, payload) in (1..).zip(payloads) {
-        log.append(&[Entry::new(index, 1, payload)]).expect("appends");
+        log.append(&[Entry::new(index, 1, payload)]).expect("append the entries");
     }
-    log.close().expect("closes");
+    log.close().expect("close cleanly");
     let message = [
         "no-op: begins a leader's term",
         r#"SET "greeting" "hello\n""#,
@@ -86,7 +86,10 @@ fn kv_entries_are_decoded_and_others_are_reported() {
     assert_eq!((human.lines().count(), machine.len()), (4, 4), "{human}");
     for ((message, line), row) in message.iter().zip(human.lines()).zip(machine) {
         assert!(line.contains(message), "{line}");
-        assert!(row["decoded"].as_str().expect("decoded").contains(message), "{row}");
+        assert!(
+            row["decoded"].as_str().expect("the JSON value is a string").contains(message),
+            "{row}"
+        );
         assert!(
             row["base64"].is_null() && row["utf8"].is_null(),
             "the raw payload was printed too: {row}"
@@ -99,7 +102,7 @@ fn kv_entries_are_decoded_and_others_are_reported() {
 
 #[test]
 fn an_empty_result_reports_the_index_range_of_the_log() {
-    let home = tempfile::tempdir().expect("a directory");
+    let home = tempfile::tempdir().expect("create a temporary directory");
     logs::write_to(&logs::healthy(), &home.path().join("n1"));
     let cases = [
         ("dump n1 4042", "no entry 4 042: the log holds 101..600"),
@@ -123,21 +126,21 @@ fn an_empty_result_reports_the_index_range_of_the_log() {
 
 #[test]
 fn follow_prints_entries_as_they_are_written() {
-    let home = tempfile::tempdir().expect("a directory");
-    let mut log = Log::create(home.path().join("n1"), logs::options()).expect("creates");
-    log.append(&logs::entries(1..21, 1)).expect("appends");
-    log.sync().expect("syncs");
+    let home = tempfile::tempdir().expect("create a temporary directory");
+    let mut log = Log::create(home.path().join("n1"), logs::options()).expect("create the log");
+    log.append(&logs::entries(1..21, 1)).expect("append the entries");
+    log.sync().expect("sync the log");
     let mut child = Command::new(TOOL)
         .args(["dump", "n1", "--follow", "--tail", "2", "--value", "none", "--format", "ndjson"])
         .current_dir(home.path())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
-        .expect("runs");
-    let mut lines = BufReader::new(child.stdout.take().expect("piped")).lines();
+        .expect("start the process");
+    let mut lines = BufReader::new(child.stdout.take().expect("the stream is piped")).lines();
     let mut next = || -> Value {
         let line = lines.next().expect("another line").expect("read");
-        serde_json::from_str(&line).expect("JSON")
+        serde_json::from_str(&line).expect("parse the JSON")
     };
     // The second loop writes twice the segment size, so the dump must cross segments.
     let mut expected = 19;
@@ -149,9 +152,10 @@ fn follow_prints_entries_as_they_are_written() {
         }
     }
     for from in (21..421).step_by(20) {
-        log.append(&logs::entries(from..from + 20, 2)).expect("appends");
-        log.save_hard_state(HardState { term: 2, vote: None, commit: from }).expect("saves");
-        log.sync().expect("syncs");
+        log.append(&logs::entries(from..from + 20, 2)).expect("append the entries");
+        log.save_hard_state(HardState { term: 2, vote: None, commit: from })
+            .expect("save the hard state");
+        log.sync().expect("sync the log");
         while expected < from + 20 {
             let row = next();
             if row["row"] == "entry" {
@@ -162,20 +166,23 @@ fn follow_prints_entries_as_they_are_written() {
     }
     // After the pipe is closed, the next row makes the tool exit silently.
     drop(lines);
-    log.append(&logs::entries(421..422, 2)).expect("appends");
-    log.sync().expect("syncs");
+    log.append(&logs::entries(421..422, 2)).expect("append the entries");
+    log.sync().expect("sync the log");
     let mut printed = String::new();
-    child.stderr.take().expect("piped").read_to_string(&mut printed).expect("read");
-    assert_eq!((child.wait().expect("ends").code(), printed.as_str()), (Some(0), ""));
+    child.stderr.take().expect("the stream is piped").read_to_string(&mut printed).expect("read");
+    assert_eq!(
+        (child.wait().expect("wait for the process").code(), printed.as_str()),
+        (Some(0), "")
+    );
 }
 
 #[test]
 fn every_command_tolerates_a_closed_pipe() {
-    let home = tempfile::tempdir().expect("a directory");
+    let home = tempfile::tempdir().expect("create a temporary directory");
     let home = home.path();
     logs::write_to(&logs::bad_payload(), &home.join("n1"));
     logs::write_to(&logs::healthy(), &home.join("n2"));
-    fs::write(home.join("n1/.lab"), "").expect("writes");
+    fs::write(home.join("n1/.lab"), "").expect("write the file");
     let commands = [
         "status n1",
         "verify n1",
@@ -218,9 +225,9 @@ fn every_command_tolerates_a_closed_pipe() {
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()
-            .expect("runs");
+            .expect("start the process");
         drop(child.stdout.take());
-        let output = child.wait_with_output().expect("ends");
+        let output = child.wait_with_output().expect("wait for the process");
         let printed = text(&output.stderr);
         // Short output may be written before the pipe closes, in which case the command exits with
         // its usual code.
@@ -233,7 +240,7 @@ fn every_command_tolerates_a_closed_pipe() {
 
 #[test]
 fn every_command_rejects_unknown_options_with_exit_code_2() {
-    let home = tempfile::tempdir().expect("a directory");
+    let home = tempfile::tempdir().expect("create a temporary directory");
     logs::write_to(&logs::healthy(), &home.path().join("n1"));
     let commands = [
         "status",
@@ -300,7 +307,7 @@ fn every_command_rejects_unknown_options_with_exit_code_2() {
 #[cfg(target_os = "linux")]
 #[test]
 fn read_only_commands_work_on_a_read_only_mount() {
-    let home = tempfile::tempdir().expect("a directory");
+    let home = tempfile::tempdir().expect("create a temporary directory");
     logs::write_to(&logs::bad_payload(), &home.path().join("n1"));
     let script = |command: &str| {
         format!(

@@ -39,7 +39,7 @@ fn every_kind_of_damage_has_its_exit_code_and_its_finding() {
         ("foreign", logs::foreign, 3, &["W303 error"]),
         ("short", logs::short, 3, &["W302 error"]),
     ];
-    let home = tempfile::tempdir().expect("a directory");
+    let home = tempfile::tempdir().expect("create a temporary directory");
     for (name, make, exit, expected) in cases {
         logs::write_to(&make(), &home.path().join(name));
         let output = tool(home.path(), &format!("verify {name} --format ndjson"));
@@ -54,7 +54,7 @@ fn every_kind_of_damage_has_its_exit_code_and_its_finding() {
         } else {
             assert_eq!(notable, expected, "{name}: {stdout}");
         }
-        let last = stdout.lines().last().expect("a summary");
+        let last = stdout.lines().last().expect("the list is not empty");
         assert!(last.contains(&format!("\"exit\":{exit},")), "{name}: {last}");
         assert!(last.contains("\"schema\":\"wal-tool.verify/1\""), "{name}: {last}");
     }
@@ -96,9 +96,9 @@ fn format_fixtures_have_the_expected_verdicts() {
 
 #[test]
 fn usage_errors_exit_with_2_and_non_logs_with_4() {
-    let home = tempfile::tempdir().expect("a directory");
-    std::fs::write(home.path().join("file"), "x").expect("writes");
-    std::fs::create_dir(home.path().join("empty")).expect("makes");
+    let home = tempfile::tempdir().expect("create a temporary directory");
+    std::fs::write(home.path().join("file"), "x").expect("write the file");
+    std::fs::create_dir(home.path().join("empty")).expect("create the directory");
     for arguments in ["", "verify", "dump x 9..8", "--format yaml x", "explain W999", "verify a b"]
     {
         let output = tool(home.path(), arguments);
@@ -117,7 +117,7 @@ fn usage_errors_exit_with_2_and_non_logs_with_4() {
 
 #[test]
 fn a_closed_pipe_is_silent_success() {
-    let home = tempfile::tempdir().expect("a directory");
+    let home = tempfile::tempdir().expect("create a temporary directory");
     logs::write_to(&logs::bad_payload(), &home.path().join("n1"));
     for arguments in [&["dump", "n1", "--value", "hex"][..], &["dump", "n1", "--json"]] {
         let mut child = Command::new(env!("CARGO_BIN_EXE_wal-tool"))
@@ -126,16 +126,16 @@ fn a_closed_pipe_is_silent_success() {
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .spawn()
-            .expect("runs");
+            .expect("start the process");
         drop(child.stdout.take());
-        let output = child.wait_with_output().expect("ends");
+        let output = child.wait_with_output().expect("wait for the process");
         assert_eq!((code(&output), text(&output.stderr)), (0, String::new()), "{arguments:?}");
     }
 }
 
 #[test]
 fn colour_is_optional_and_does_not_change_the_text() {
-    let home = tempfile::tempdir().expect("a directory");
+    let home = tempfile::tempdir().expect("create a temporary directory");
     logs::write_to(&logs::bad_payload(), &home.path().join("n1"));
     let plain = text(&tool(home.path(), "verify n1").stdout);
     let coloured = text(&tool(home.path(), "verify n1 --color always").stdout);
@@ -153,11 +153,11 @@ fn colour_is_optional_and_does_not_change_the_text() {
 fn status_recommends_starting_the_node_for_faulty_entries() {
     let disk = logs::bad_payload();
     let options = logs::options().on_damage(OnDamage::Faulty);
-    let (log, _) = Log::open_on(Arc::new(disk.clone()), options).expect("opens");
+    let (log, _) = Log::open_on(Arc::new(disk.clone()), options).expect("open the log");
     let all = log.first_log_index()..log.next_log_index();
     assert_eq!(all.filter(|&index| log.at(index).is_err()).count(), 1);
-    log.close().expect("closes");
-    let home = tempfile::tempdir().expect("a directory");
+    log.close().expect("close cleanly");
+    let home = tempfile::tempdir().expect("create a temporary directory");
     logs::write_to(&disk, &home.path().join("n1"));
     let output = tool(home.path(), "status n1");
     let printed = text(&output.stdout);
@@ -171,26 +171,32 @@ fn status_recommends_starting_the_node_for_faulty_entries() {
 #[test]
 fn read_only_commands_need_only_read_permission_and_change_nothing() {
     use std::os::unix::fs::PermissionsExt;
-    let home = tempfile::tempdir().expect("a directory");
+    let home = tempfile::tempdir().expect("create a temporary directory");
     let dir = home.path().join("n1");
     logs::write_to(&logs::torn(), &dir);
     let file_contents = || {
         let mut all = Vec::new();
         for sub in ["", "snapshots", "tmp", "quarantine"] {
-            for entry in std::fs::read_dir(dir.join(sub)).expect("listed") {
+            for entry in std::fs::read_dir(dir.join(sub)).expect("list the directory") {
                 let entry = entry.expect("read");
-                let meta = entry.metadata().expect("known");
-                all.push((entry.path(), meta.len(), meta.modified().expect("known")));
+                let meta = entry.metadata().expect("read the file metadata");
+                all.push((
+                    entry.path(),
+                    meta.len(),
+                    meta.modified().expect("read the modification time"),
+                ));
             }
         }
         all.sort();
         all
     };
     let before = file_contents();
-    std::fs::set_permissions(&dir, std::fs::Permissions::from_mode(0o500)).expect("read-only");
+    std::fs::set_permissions(&dir, std::fs::Permissions::from_mode(0o500))
+        .expect("set the permissions");
     for command in ["status", "verify", "dump"] {
         assert_eq!(code(&tool(home.path(), &format!("{command} n1"))), 1, "{command}");
     }
-    std::fs::set_permissions(&dir, std::fs::Permissions::from_mode(0o700)).expect("as before");
+    std::fs::set_permissions(&dir, std::fs::Permissions::from_mode(0o700))
+        .expect("set the permissions");
     assert_eq!(file_contents(), before);
 }

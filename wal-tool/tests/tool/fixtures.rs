@@ -7,14 +7,14 @@ use hardlog::{Entry, Error, Log, OnDamage, Options};
 use crate::{code, text, tool};
 
 fn copy(from: &Path, to: &Path) {
-    fs::create_dir_all(to).expect("makes");
-    for entry in fs::read_dir(from).expect("listed") {
+    fs::create_dir_all(to).expect("create the directory");
+    for entry in fs::read_dir(from).expect("list the directory") {
         let entry = entry.expect("read");
         let to = to.join(entry.file_name());
         if entry.path().is_dir() {
             copy(&entry.path(), &to);
         } else {
-            fs::copy(entry.path(), &to).expect("copies");
+            fs::copy(entry.path(), &to).expect("copy the file");
         }
     }
 }
@@ -38,14 +38,15 @@ fn entries(log: &Log) -> String {
 
 #[test]
 fn logs_from_another_system_open_with_the_same_entries_and_accept_appends() {
-    let home = tempfile::tempdir().expect("a directory");
+    let home = tempfile::tempdir().expect("create a temporary directory");
     let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fixtures/v1");
     let options = || Options::new().segment_size(32 << 10).on_damage(OnDamage::Faulty);
     let mut seen = 0;
-    for fixture in fs::read_dir(fixtures).expect("listed") {
+    for fixture in fs::read_dir(fixtures).expect("list the directory") {
         let fixture = fixture.expect("read");
-        let name = fixture.file_name().into_string().expect("text");
-        let expected = fs::read_to_string(fixture.path().join("expected.txt")).expect("there");
+        let name = fixture.file_name().into_string().expect("convert to UTF-8");
+        let expected =
+            fs::read_to_string(fixture.path().join("expected.txt")).expect("read the file");
         let dir = home.path().join(&name);
         copy(&fixture.path().join("data"), &dir);
         let mut log = match Log::open(&dir, options()) {
@@ -59,8 +60,8 @@ fn logs_from_another_system_open_with_the_same_entries_and_accept_appends() {
         assert_eq!(entries(&log), expected, "{name}");
 
         let next = log.next_log_index();
-        log.append(&[Entry::new(next, 99, "from here")]).expect("appends");
-        log.close().expect("closes");
+        log.append(&[Entry::new(next, 99, "from here")]).expect("append the entries");
+        log.close().expect("close cleanly");
         let output = tool(home.path(), &format!("get {name} {next}"));
         assert_eq!(code(&output), 0, "{name}: {output:?}");
         assert!(text(&output.stdout).contains("from here"), "{name}: {output:?}");

@@ -15,14 +15,14 @@ pub(crate) struct Forge {
     salt: u64,
 }
 
-fn le(bytes: &[u8]) -> u64 {
+fn read_little_endian(bytes: &[u8]) -> u64 {
     bytes.iter().rev().fold(0, |sum, byte| sum << 8 | u64::from(*byte))
 }
 
 impl Forge {
     pub(crate) fn open(disk: &SimFs, id: u64) -> Self {
-        let bytes = disk.read_file(Dir::Root, &segment_name(id)).expect("there");
-        let salt = le(&bytes[64..72]);
+        let bytes = disk.read_file(Dir::Root, &segment_name(id)).expect("the segment exists");
+        let salt = read_little_endian(&bytes[64..72]);
         Self { id, bytes, salt }
     }
 
@@ -30,33 +30,37 @@ impl Forge {
         disk.write_file(Dir::Root, &segment_name(self.id), &self.bytes);
     }
 
-    /// Offsets of the batches, in order.
+    /// Returns the offsets of the batches, in order. A batch is recognised by its magic number,
+    /// which depends on the segment's salt and the batch's offset.
     pub(crate) fn batches(&self) -> Vec<usize> {
         let at = |offset: &usize| {
             let mixed = (self.salt ^ *offset as u64).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32;
-            le(&self.bytes[*offset..offset + 4]) == 0x4C47_4F48 ^ mixed
+            read_little_endian(&self.bytes[*offset..offset + 4]) == 0x4C47_4F48 ^ mixed
         };
         (8192..self.bytes.len() - 40).step_by(8).filter(at).collect()
     }
 
-    /// Returns the offsets of the markers, or non-markers, whose first section has this kind.
+    /// Returns the offsets of the markers, or non-markers, whose first section has this kind: 1 for
+    /// entries, 2 for a hard state.
     pub(crate) fn of_kind(&self, kind: u64, marker: bool) -> Vec<usize> {
-        let fits = |at: &usize| {
+        let is_match = |at: &usize| {
             self.number(at + 40, 2) == kind && (self.number(at + 32, 8) == 1) == marker
         };
-        self.batches().into_iter().filter(fits).collect()
+        self.batches().into_iter().filter(is_match).collect()
     }
 
+    /// Reads the little-endian integer of `len` bytes at offset `at`.
     pub(crate) fn number(&self, at: usize, len: usize) -> u64 {
-        le(&self.bytes[at..at + len])
+        read_little_endian(&self.bytes[at..at + len])
     }
 
     /// Returns the header's initial synced length: the bytes synced before the file was renamed
     /// into place.
     pub(crate) fn initial_synced_len(&self) -> usize {
-        usize::try_from(self.number(120, 8)).expect("small")
+        usize::try_from(self.number(120, 8)).expect("the value fits in usize")
     }
 
+    /// Writes `value` as a little-endian integer of `len` bytes at offset `at`.
     pub(crate) fn put(&mut self, at: usize, len: usize, value: u64) {
         self.bytes[at..at + len].copy_from_slice(&value.to_le_bytes()[..len]);
     }
@@ -66,8 +70,8 @@ impl Forge {
     }
 
     /// Recomputes the header checksum of the batch at offset `at`.
-    pub(crate) fn seal(&mut self, at: usize) {
-        let sections = usize::try_from(self.number(at + 8, 4)).expect("small");
+    pub(crate) fn update_header_crc(&mut self, at: usize) {
+        let sections = usize::try_from(self.number(at + 8, 4)).expect("the value fits in usize");
         let mut crc = crc32fast::Hasher::new();
         crc.update(&self.salt.to_le_bytes());
         crc.update(&(at as u64).to_le_bytes());

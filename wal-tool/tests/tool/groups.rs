@@ -19,7 +19,7 @@ fn json(home: &Path, arguments: &str) -> Value {
 }
 
 fn set_up() -> tempfile::TempDir {
-    let home = tempfile::tempdir().expect("a directory");
+    let home = tempfile::tempdir().expect("create a temporary directory");
     logs::write_to(&logs::many(), &home.path().join("many"));
     logs::write_to(&logs::many_damaged(), &home.path().join("rotten"));
     logs::write_to(&logs::healthy(), &home.path().join("single"));
@@ -40,7 +40,7 @@ fn commands_show_the_selected_group() {
         assert!(text(&got.stdout).contains(&format!("set key-{last} ")), "{got:?}");
         let exported = text(&run(&format!("export many --group {key}")).stdout);
         assert_eq!(exported.matches("\"row\":\"entry\"").count(), last - first + 1);
-        fs::write(home.path().join("lines"), &exported).expect("writes");
+        fs::write(home.path().join("lines"), &exported).expect("write the file");
         let imported = run(&format!("import new-{key} lines"));
         assert_eq!(code(&imported), 0, "{imported:?}");
         // The export includes the snapshot.
@@ -78,11 +78,11 @@ fn findings_name_the_affected_groups_and_all_groups_are_listed() {
     let home = set_up();
     assert_eq!(code(&tool(home.path(), "verify many")), 0);
     let found = json(home.path(), "verify rotten");
-    let all = found["findings"].as_array().expect("a list");
+    let all = found["findings"].as_array().expect("the JSON value is an array");
     assert_eq!(all.len(), 2, "{all:?}");
     assert!(all.iter().all(|finding| finding["groups"] == Value::from(vec![12])), "{all:?}");
     let groups = json(home.path(), "groups rotten");
-    let rows = groups["groups"].as_array().expect("a list");
+    let rows = groups["groups"].as_array().expect("the JSON value is an array");
     let keys: Vec<&Value> = rows.iter().map(|row| &row["key"]).collect();
     assert_eq!(keys, [&Value::Null, &7.into(), &12.into(), &40.into()]);
 }
@@ -91,32 +91,37 @@ fn findings_name_the_affected_groups_and_all_groups_are_listed() {
 fn conditions(home: &Path, arguments: &str) -> BTreeMap<u64, String> {
     let listed = json(home, &format!("groups {arguments}"));
     let row = |row: &Value| Some((row["key"].as_u64()?, row["condition"].as_str()?.to_owned()));
-    listed["groups"].as_array().expect("a list").iter().filter_map(row).collect()
+    listed["groups"]
+        .as_array()
+        .expect("the JSON value is an array")
+        .iter()
+        .filter_map(row)
+        .collect()
 }
 
 /// The segment's index file is intact, so an open and a quick check do not notice the page.
 #[test]
 fn a_zeroed_page_in_a_sealed_segment_shows_in_exactly_the_groups_that_wrote_to_it() {
-    let home = tempfile::tempdir().expect("a directory");
+    let home = tempfile::tempdir().expect("create a temporary directory");
     let (home, dir) = (home.path(), home.path().join("store"));
     let options = || Options::new().segment_size(256 << 10).background(false);
-    let groups = Groups::create(&dir, options()).expect("creates");
-    let mut logs = groups.add_all(1..=40).expect("adds");
+    let groups = Groups::create(&dir, options()).expect("create the store");
+    let mut logs = groups.add_all(1..=40).expect("add the groups");
     for index in 1..=20 {
         for log in &mut logs {
-            log.append(&[Entry::new(index, 1, vec![7; 500])]).expect("appends");
+            log.append(&[Entry::new(index, 1, vec![7; 500])]).expect("append the entries");
         }
-        logs[0].sync().expect("syncs");
+        logs[0].sync().expect("sync the log");
     }
     drop(logs);
-    groups.close().expect("closes");
+    groups.close().expect("close cleanly");
     assert!(conditions(home, "store").values().all(|condition| condition == "whole"));
     assert!(conditions(home, "store --damaged").is_empty());
 
     let segment = dir.join(hardlog::layout::segment_name(2));
-    let mut bytes = fs::read(&segment).expect("reads");
+    let mut bytes = fs::read(&segment).expect("read the file");
     bytes[20 * 4096..21 * 4096].fill(0);
-    fs::write(&segment, bytes).expect("writes");
+    fs::write(&segment, bytes).expect("write the file");
     let (damaged, all) = (conditions(home, "store --damaged"), conditions(home, "store"));
     assert_eq!(code(&tool(home, "groups store --damaged")), 3);
     let table = text(&tool(home, "groups store").stdout);
@@ -135,7 +140,7 @@ fn a_zeroed_page_in_a_sealed_segment_shows_in_exactly_the_groups_that_wrote_to_i
     }
     assert_eq!(code(&tool(home, "groups store --quick --damaged")), 2);
 
-    let (groups, _) = Groups::open(&dir, options()).expect("opens");
+    let (groups, _) = Groups::open(&dir, options()).expect("open the store");
     let is_readable = |key| {
         let log = groups.get(key).expect("the open found no damage");
         log.entries(1..21, u64::MAX).all(|entry| entry.is_ok())
@@ -159,7 +164,7 @@ fn listing_snapshots_reads_their_payloads_unless_it_is_quick() {
 fn a_single_segment_of_a_multi_group_directory_can_be_inspected() {
     let home = set_up();
     let one = format!("many/{}", hardlog::layout::segment_name(6));
-    fs::rename(home.path().join(&one), home.path().join("sent")).expect("moves");
+    fs::rename(home.path().join(&one), home.path().join("sent")).expect("rename the path");
     let verified = tool(home.path(), "verify sent");
     assert_eq!(code(&verified), 0, "{verified:?}");
     let got = tool(home.path(), "get sent 300 --group 7");
@@ -169,19 +174,19 @@ fn a_single_segment_of_a_multi_group_directory_can_be_inspected() {
 /// Segments are created and deleted while the tool reads the directory.
 #[test]
 fn a_busy_directory_is_never_reported_as_damaged() {
-    let home = tempfile::tempdir().expect("a directory");
+    let home = tempfile::tempdir().expect("create a temporary directory");
     let options = Options::new().segment_size(256 << 10);
-    let groups = Groups::create(home.path().join("busy"), options).expect("creates");
-    let mut logs = groups.add_all(1..=8).expect("adds");
+    let groups = Groups::create(home.path().join("busy"), options).expect("create the store");
+    let mut logs = groups.add_all(1..=8).expect("add the groups");
     let (written, enough) = (AtomicU64::new(1), AtomicBool::new(false));
     thread::scope(|scope| {
         scope.spawn(|| {
             while !enough.load(Ordering::Relaxed) {
                 let next = written.fetch_add(1, Ordering::Relaxed);
                 for log in &mut logs {
-                    log.append(&[Entry::new(next, 1, vec![7; 4000])]).expect("appends");
+                    log.append(&[Entry::new(next, 1, vec![7; 4000])]).expect("append the entries");
                     if next % 20 == 0 {
-                        log.trim_prefix(next - 9).expect("trims");
+                        log.trim_prefix(next - 9).expect("trim the log");
                     }
                 }
             }
@@ -196,7 +201,7 @@ fn a_busy_directory_is_never_reported_as_damaged() {
                     wrong.push(format!("{command}: {looked:?}"));
                 }
             }
-            fs::remove_dir_all(home.path().join("kept")).expect("removes");
+            fs::remove_dir_all(home.path().join("kept")).expect("remove the directory");
         }
         enough.store(true, Ordering::Relaxed);
         assert!(wrong.is_empty(), "{}", wrong.join("\n"));
@@ -205,19 +210,19 @@ fn a_busy_directory_is_never_reported_as_damaged() {
 
 #[test]
 fn groups_can_be_listed_while_the_directory_is_written() {
-    let home = tempfile::tempdir().expect("a directory");
+    let home = tempfile::tempdir().expect("create a temporary directory");
     let options = Options::new().segment_size(256 << 10);
-    let groups = Groups::create(home.path().join("live"), options).expect("creates");
-    let mut logs = groups.add_all(1..=20).expect("adds");
+    let groups = Groups::create(home.path().join("live"), options).expect("create the store");
+    let mut logs = groups.add_all(1..=20).expect("add the groups");
     for round in 1..60 {
         for log in &mut logs {
-            log.append(&[Entry::new(round, 1, vec![7; 200])]).expect("appends");
+            log.append(&[Entry::new(round, 1, vec![7; 200])]).expect("append the entries");
         }
         if round % 15 == 0 {
             let table = json(home.path(), "groups live");
-            let rows = table["groups"].as_array().expect("a list");
+            let rows = table["groups"].as_array().expect("the JSON value is an array");
             assert_eq!((rows.len(), &table["exit"]), (21, &0.into()), "{table}");
-            let last = rows.last().expect("some");
+            let last = rows.last().expect("the list is not empty");
             assert_eq!((&last["key"], &last["log"]["next"]), (&20.into(), &(round + 1).into()));
             assert_eq!(code(&tool(home.path(), "status live")), 0);
         }
@@ -234,23 +239,23 @@ fn backups_include_all_groups_and_incremental_backups_link_unchanged_files() {
     };
     run("backup many first");
     let options = || Options::new().segment_size(64 << 10);
-    let (groups, _) = Groups::open(home.path().join("many"), options()).expect("opens");
+    let (groups, _) = Groups::open(home.path().join("many"), options()).expect("open the store");
     let mut log = groups.get(40).expect("the group exists");
-    log.append(&logs::entries(21..31, 5)).expect("appends");
+    log.append(&logs::entries(21..31, 5)).expect("append the entries");
     // Take this backup while the store is open and may delete files.
     let second = json(home.path(), "backup many second --since first");
     drop(log);
-    groups.close().expect("closes");
-    let files = second["files"].as_array().expect("a list").len() as u64;
-    let shared = second["shared"].as_u64().expect("a number");
+    groups.close().expect("close cleanly");
+    let files = second["files"].as_array().expect("the JSON value is an array").len() as u64;
+    let shared = second["shared"].as_u64().expect("the JSON value is an integer");
     assert!(shared >= 4 && shared < files, "{shared} of {files}");
-    fs::remove_dir_all(home.path().join("first")).expect("removes");
+    fs::remove_dir_all(home.path().join("first")).expect("remove the directory");
     run("restore second again");
     for (key, next) in [(7, 301), (12, 301), (40, 31)] {
         assert_eq!(json(home.path(), &format!("status again --group {key}"))["log"]["next"], next);
     }
-    let (groups, _) = Groups::open(home.path().join("again"), options()).expect("opens");
+    let (groups, _) = Groups::open(home.path().join("again"), options()).expect("open the store");
     let log = groups.get(12).expect("lives");
-    let mark = log.snapshot_mark().expect("marked");
+    let mark = log.snapshot_mark().expect("the log has a snapshot mark");
     log.snapshots().verify(mark.id).expect("the snapshot was restored");
 }

@@ -14,27 +14,28 @@ use crate::{code, directories::entries, text, tool};
 
 #[test]
 fn a_live_log_is_never_reported_as_damaged() {
-    let home = tempfile::tempdir().expect("a directory");
+    let home = tempfile::tempdir().expect("create a temporary directory");
     let dir = home.path().join("n1");
     let options = Options::new().segment_size(128 << 10);
-    let mut log = Log::create(&dir, options).expect("creates");
-    log.save_hard_state(HardState { term: 3, vote: Some(1), commit: 0 }).expect("votes");
+    let mut log = Log::create(&dir, options).expect("create the log");
+    log.save_hard_state(HardState { term: 3, vote: Some(1), commit: 0 })
+        .expect("save the hard state");
     let (stop, rounds) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
     let writer = thread::spawn({
         let (stop, rounds) = (Arc::clone(&stop), Arc::clone(&rounds));
         move || {
             while !stop.load(Ordering::Relaxed) {
                 let next = log.next_log_index();
-                log.append(&entries(next..next + 7, 3)).expect("appends");
+                log.append(&entries(next..next + 7, 3)).expect("append the entries");
                 let round = rounds.fetch_add(1, Ordering::Relaxed);
                 if round.is_multiple_of(3) {
-                    log.sync().expect("syncs");
+                    log.sync().expect("sync the log");
                 }
                 if round % 50 == 49 {
                     log.trim_tail(next + 2).expect("truncates");
                 }
                 if round % 200 == 199 {
-                    log.trim_prefix(next - 400).expect("trims");
+                    log.trim_prefix(next - 400).expect("trim the log");
                 }
             }
             log

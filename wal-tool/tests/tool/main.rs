@@ -76,7 +76,7 @@ fn installed() -> Command {
 #[cfg(windows)]
 fn installed() -> Command {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let own = Path::new(TOOL).parent().expect("a directory").to_path_buf();
+    let own = Path::new(TOOL).parent().expect("the path has a parent").to_path_buf();
     let all = std::iter::once(own).chain(std::env::split_paths(&path));
     let mut command = Command::new("wal-tool");
     command.env("PATH", std::env::join_paths(all).expect("a path"));
@@ -94,7 +94,7 @@ fn run(dir: &Path, arguments: &str) -> Output {
 }
 
 fn text(bytes: &[u8]) -> String {
-    String::from_utf8(bytes.to_vec()).expect("text")
+    String::from_utf8(bytes.to_vec()).expect("convert to UTF-8")
 }
 
 fn code(output: &Output) -> i32 {

@@ -21,20 +21,21 @@ const LONG: Duration = Duration::from_secs(300);
 
 #[test]
 fn special_files_and_symlinks_are_never_opened() {
-    let home = tempfile::tempdir().expect("a directory");
+    let home = tempfile::tempdir().expect("create a temporary directory");
     let dir = home.path().join("n1");
     logs::write_to(&logs::healthy(), &dir);
-    fs::write(home.path().join("elsewhere"), vec![0; 9000]).expect("writes");
-    symlink(home.path().join("elsewhere"), dir.join(segment_name(6))).expect("links");
-    symlink("/dev/zero", dir.join(index_name(7))).expect("links");
-    symlink(&dir, dir.join("snapshots/loop")).expect("links");
-    fs::create_dir(dir.join(segment_name(8))).expect("makes");
-    let fifo = Command::new("mkfifo").arg(dir.join(segment_name(9))).status().expect("runs");
+    fs::write(home.path().join("elsewhere"), vec![0; 9000]).expect("write the file");
+    symlink(home.path().join("elsewhere"), dir.join(segment_name(6))).expect("create the symlink");
+    symlink("/dev/zero", dir.join(index_name(7))).expect("create the symlink");
+    symlink(&dir, dir.join("snapshots/loop")).expect("create the symlink");
+    fs::create_dir(dir.join(segment_name(8))).expect("create the directory");
+    let fifo =
+        Command::new("mkfifo").arg(dir.join(segment_name(9))).status().expect("run the command");
     assert!(fifo.success());
     fs::remove_file(dir.join("LOCK")).ok();
-    let lock = Command::new("mkfifo").arg(dir.join("LOCK")).status().expect("runs");
+    let lock = Command::new("mkfifo").arg(dir.join("LOCK")).status().expect("run the command");
     assert!(lock.success());
-    fs::write(dir.join("\u{fffd}name \n of nobody"), "x").expect("writes");
+    fs::write(dir.join("\u{fffd}name \n of nobody"), "x").expect("write the file");
     let start = Instant::now();
     for command in ["verify", "status", "ls", "stats", "dump", "export"] {
         let output = tool(home.path(), &format!("{command} n1"));
@@ -47,12 +48,12 @@ fn special_files_and_symlinks_are_never_opened() {
 
 #[test]
 fn empty_and_terabyte_sized_files_do_not_hang_the_tool() {
-    let home = tempfile::tempdir().expect("a directory");
+    let home = tempfile::tempdir().expect("create a temporary directory");
     let dir = home.path().join("n1");
     logs::write_to(&logs::healthy(), &dir);
-    File::create(dir.join(segment_name(6))).expect("creates");
-    File::create(dir.join(index_name(6))).expect("creates");
-    File::create(dir.join("snapshots").join(snapshot_name(500, 6))).expect("creates");
+    File::create(dir.join(segment_name(6))).expect("create the file");
+    File::create(dir.join(index_name(6))).expect("create the file");
+    File::create(dir.join("snapshots").join(snapshot_name(500, 6))).expect("create the file");
     for (name, len) in [
         (segment_name(7), 1_u64 << 40),
         (index_name(1), 1 << 28),
@@ -77,7 +78,7 @@ fn empty_and_terabyte_sized_files_do_not_hang_the_tool() {
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .output()
-            .expect("runs");
+            .expect("run the command");
         assert!([1, 3].contains(&code(&child)), "{command}: {child:?}");
     }
     assert!(start.elapsed() < LONG, "{:?}", start.elapsed());
@@ -85,7 +86,7 @@ fn empty_and_terabyte_sized_files_do_not_hang_the_tool() {
 
 #[test]
 fn a_log_with_a_truncated_newest_segment_can_be_listed() {
-    let home = tempfile::tempdir().expect("a directory");
+    let home = tempfile::tempdir().expect("create a temporary directory");
     let dir = home.path().join("n1");
     logs::write_to(&logs::healthy(), &dir);
     let newest = OpenOptions::new().write(true).open(dir.join(segment_name(5))).expect("opens");
@@ -240,16 +241,20 @@ fn read_if_file(path: &Path) -> Option<Vec<u8>> {
 
 #[test]
 fn oversized_import_lines_are_refused_within_a_memory_cap() {
-    let home = tempfile::tempdir().expect("a directory");
+    let home = tempfile::tempdir().expect("create a temporary directory");
     let home = home.path();
-    File::create(home.join("long")).expect("creates").set_len(3 << 30).expect("grows");
-    fs::write(home.join("wide"), format!("[{}0]\n", "[0],".repeat(8 << 20))).expect("writes");
+    File::create(home.join("long"))
+        .expect("create the file")
+        .set_len(3 << 30)
+        .expect("set the file length");
+    fs::write(home.join("wide"), format!("[{}0]\n", "[0],".repeat(8 << 20)))
+        .expect("write the file");
     for command in ["import", "snapshot import"] {
         for (input, limit) in [("long", "limit of 48 MiB"), ("wide", "limit of 4096 JSON values")] {
             let script = format!(r#"ulimit -v 1048576; exec "$0" {command} new {input}"#);
             let output =
                 Command::new("sh").args(["-c", &script, crate::TOOL]).current_dir(home).output();
-            let output = output.expect("runs");
+            let output = output.expect("run the command");
             assert!(code(&output) == 6 && text(&output.stderr).contains(limit), "{output:?}");
             assert!(!home.join("new").exists() && !home.join("new.partial").exists());
         }

@@ -71,28 +71,32 @@ fn the_manual_has_every_command_with_its_options_and_every_exit_code() {
 fn the_documented_commands_install_the_binary_manual_and_completions() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let guard = crate::PAGES.lock();
-    let doc = fs::read_to_string(root.join("../docs/wal-tool.md")).expect("a page");
+    let doc = fs::read_to_string(root.join("../docs/wal-tool.md")).expect("read the file");
     drop(guard);
     let block = doc.split("```").find(|block| block.contains("cargo install"));
     let lines = block.expect("an install line").trim_start_matches("sh").trim();
-    let home = tempfile::tempdir().expect("a directory");
+    let home = tempfile::tempdir().expect("create a temporary directory");
     let (prefix, programs) = (home.path().join("prefix"), home.path().join("programs"));
-    fs::create_dir(&programs).expect("makes");
+    fs::create_dir(&programs).expect("create the directory");
     let cargo = format!(
         "#!/bin/bash\nset -eu\n[ \"$*\" = \"install --locked --path wal-tool --root $PREFIX\" ]\n\
          mkdir -p \"$PREFIX/bin\"\ncp {TOOL} \"$PREFIX/bin/wal-tool\"\n"
     );
-    fs::write(programs.join("cargo"), cargo).expect("writes");
+    fs::write(programs.join("cargo"), cargo).expect("write the file");
     let chmod = Command::new("chmod").arg("755").arg(programs.join("cargo")).status();
     assert!(chmod.expect("runs").success());
-    let path = format!("{}:{}", programs.display(), std::env::var("PATH").expect("set"));
+    let path = format!(
+        "{}:{}",
+        programs.display(),
+        std::env::var("PATH").expect("the environment variable is set")
+    );
     let output = Command::new("sh")
         .args(["-euc", lines])
         .env("PATH", path)
         .env("PREFIX", &prefix)
         .current_dir(root.join(".."))
         .output()
-        .expect("runs");
+        .expect("run the command");
     assert!(output.status.success(), "{output:?}");
     let installed = |name: &str| text(&fs::read(prefix.join(name)).expect(name));
     let same = |name: &str, arguments: &str| {

@@ -6,11 +6,11 @@ use crate::{TOOL, code, directories as logs, text, tool};
 
 #[test]
 fn status_of_a_parent_directory_lists_the_logs_in_it() {
-    let home = tempfile::tempdir().expect("a directory");
+    let home = tempfile::tempdir().expect("create a temporary directory");
     let home = home.path();
     logs::write_to(&logs::healthy(), &home.join("data/node-1"));
     logs::write_to(&logs::bad_payload(), &home.join("data/node 2"));
-    fs::create_dir(home.join("data/empty")).expect("makes");
+    fs::create_dir(home.join("data/empty")).expect("create the directory");
     for arguments in ["data", "status data"] {
         let output = tool(home, arguments);
         let printed = text(&output.stdout);
@@ -38,10 +38,10 @@ fn status_of_a_parent_directory_lists_the_logs_in_it() {
 
 #[test]
 fn a_path_inside_a_log_names_that_log() {
-    let home = tempfile::tempdir().expect("a directory");
+    let home = tempfile::tempdir().expect("create a temporary directory");
     let home = home.path();
     logs::write_to(&logs::healthy(), &home.join("n1"));
-    fs::write(home.join("n1/LOCK"), "").expect("writes");
+    fs::write(home.join("n1/LOCK"), "").expect("write the file");
     let index = "n1/00000000000000000001.idx";
     assert!(home.join(index).exists());
     for inside in ["n1/LOCK", "n1/snapshots", index] {
@@ -58,7 +58,7 @@ fn a_path_inside_a_log_names_that_log() {
 /// `wal-tool` may not be in `PATH`, so suggestions must use the name by which it was invoked.
 #[test]
 fn the_suggested_command_runs_as_printed() {
-    let home = tempfile::tempdir().expect("a directory");
+    let home = tempfile::tempdir().expect("create a temporary directory");
     logs::write_to(&logs::bad_payload(), &home.path().join("n1"));
     let shell = |command: &str| {
         let run = Command::new("sh").args(["-c", command]).current_dir(home.path()).output();

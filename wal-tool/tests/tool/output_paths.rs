@@ -8,7 +8,7 @@ use crate::{code, directories as logs, text, tool};
 /// Lists all paths under `dir`, recursively.
 fn names(dir: &Path) -> Vec<String> {
     let mut found = Vec::new();
-    for entry in fs::read_dir(dir).expect("listed") {
+    for entry in fs::read_dir(dir).expect("list the directory") {
         let path = entry.expect("read").path();
         if path.is_dir() && !path.is_symlink() {
             found.extend(names(&path));
@@ -21,19 +21,19 @@ fn names(dir: &Path) -> Vec<String> {
 
 #[test]
 fn output_is_never_created_inside_a_log() {
-    let home = tempfile::tempdir().expect("a directory");
+    let home = tempfile::tempdir().expect("create a temporary directory");
     let home = home.path();
     for name in ["n1", "n2"] {
         logs::write_to(&logs::healthy(), &home.join(name));
     }
-    symlink("n1", home.join("link")).expect("links");
+    symlink("n1", home.join("link")).expect("create the symlink");
     // Simulate a log whose snapshots are on another disk.
-    fs::rename(home.join("n2/snapshots"), home.join("big")).expect("moves");
-    symlink(home.join("big"), home.join("n2/snapshots")).expect("links");
+    fs::rename(home.join("n2/snapshots"), home.join("big")).expect("rename the path");
+    symlink(home.join("big"), home.join("n2/snapshots")).expect("create the symlink");
     assert_eq!(code(&tool(home, "backup n1 kept")), 0);
-    fs::write(home.join("n1.ndjson"), tool(home, "export n1").stdout).expect("writes");
+    fs::write(home.join("n1.ndjson"), tool(home, "export n1").stdout).expect("write the file");
     let snapshot = tool(home, "snapshot export n1").stdout;
-    fs::write(home.join("snapshot.ndjson"), snapshot).expect("writes");
+    fs::write(home.join("snapshot.ndjson"), snapshot).expect("write the file");
 
     let before = names(home);
     let cases = [
@@ -72,13 +72,13 @@ fn output_is_never_created_inside_a_log() {
 #[test]
 fn an_empty_directory_is_filled_in_place() {
     use std::os::unix::fs::MetadataExt;
-    let home = tempfile::tempdir().expect("a directory");
+    let home = tempfile::tempdir().expect("create a temporary directory");
     let home = home.path();
     logs::write_to(&logs::healthy(), &home.join("n1"));
     assert_eq!(code(&tool(home, "backup n1 kept")), 0);
     let volume = home.join("volume");
-    fs::create_dir_all(volume.join("lost+found")).expect("makes");
-    let inode = || fs::metadata(&volume).expect("there").ino();
+    fs::create_dir_all(volume.join("lost+found")).expect("create the directory");
+    let inode = || fs::metadata(&volume).expect("read the file metadata").ino();
     let before = inode();
     let output = tool(home, "restore kept volume");
     assert_eq!((code(&output), inode()), (0, before), "{output:?}");
@@ -87,7 +87,7 @@ fn an_empty_directory_is_filled_in_place() {
     assert_eq!(code(&tool(home, "restore kept volume")), 6, "nothing is overwritten");
 
     let here = home.join("here");
-    fs::create_dir(&here).expect("makes");
+    fs::create_dir(&here).expect("create the directory");
     assert_eq!(code(&tool(&here, "restore ../kept .")), 0);
     assert_eq!(tool(&here, "export .").stdout, tool(home, "export n1").stdout);
     assert_eq!(code(&tool(home, "verify here")), 0);
@@ -97,22 +97,22 @@ fn an_empty_directory_is_filled_in_place() {
 #[test]
 fn a_log_with_snapshots_on_another_disk_can_be_copied_and_repaired() {
     let (home, memory) = match tempfile::tempdir_in("/dev/shm") {
-        Ok(memory) => (tempfile::tempdir().expect("a directory"), memory),
+        Ok(memory) => (tempfile::tempdir().expect("create a temporary directory"), memory),
         Err(e) => return eprintln!("skipped: no /dev/shm: {e}"),
     };
     let home = home.path();
     logs::write_to(&logs::healthy(), &home.join("n1"));
     logs::write_to(&logs::healthy(), &home.join("peer"));
     let plain = names(&home.join("n1/snapshots"));
-    let name = Path::new(&plain[0]).file_name().expect("named").to_owned();
+    let name = Path::new(&plain[0]).file_name().expect("the path has a file name").to_owned();
     for place in ["snapshots", "quarantine"] {
         let (from, to) = (home.join("n1").join(place), memory.path().join(place));
-        fs::create_dir(&to).expect("makes");
-        for entry in fs::read_dir(&from).expect("listed").flatten() {
-            fs::copy(entry.path(), to.join(entry.file_name())).expect("copies");
+        fs::create_dir(&to).expect("create the directory");
+        for entry in fs::read_dir(&from).expect("list the directory").flatten() {
+            fs::copy(entry.path(), to.join(entry.file_name())).expect("copy the file");
         }
-        fs::remove_dir_all(&from).expect("removes");
-        symlink(to, from).expect("links");
+        fs::remove_dir_all(&from).expect("remove the directory");
+        symlink(to, from).expect("create the symlink");
     }
     let export = tool(home, "export peer").stdout;
     for command in ["verify n1", "backup n1 kept", "restore kept back", "verify back"] {
@@ -122,12 +122,12 @@ fn a_log_with_snapshots_on_another_disk_can_be_copied_and_repaired() {
     assert!(tool(home, "export back").stdout == export);
 
     let snapshot = tool(home, "snapshot export n1").stdout;
-    fs::write(home.join("snapshot.ndjson"), snapshot).expect("writes");
+    fs::write(home.join("snapshot.ndjson"), snapshot).expect("write the file");
     let file = memory.path().join("snapshots").join(name);
     let corrupt = || {
-        let mut bytes = fs::read(&file).expect("read");
+        let mut bytes = fs::read(&file).expect("read the file");
         bytes[5000] ^= 1;
-        fs::write(&file, bytes).expect("writes");
+        fs::write(&file, bytes).expect("write the file");
         assert_eq!(code(&tool(home, "snapshot verify n1")), 3);
     };
     corrupt();
@@ -140,6 +140,9 @@ fn a_log_with_snapshots_on_another_disk_can_be_copied_and_repaired() {
     let command = format!("repair n1 --from-replica peer --apply --plan-digest {digest}");
     let output = tool(home, &command);
     assert_eq!(code(&output), 0, "{output:?}");
-    assert_eq!(fs::read_dir(memory.path().join("quarantine")).expect("listed").count(), 2);
+    assert_eq!(
+        fs::read_dir(memory.path().join("quarantine")).expect("list the directory").count(),
+        2
+    );
     assert!(tool(home, "export n1").stdout == export);
 }

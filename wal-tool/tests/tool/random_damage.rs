@@ -54,8 +54,8 @@ fn random_damage_to_any_file_causes_no_panic() {
     for round in 0..150 {
         let disk = good.kill_image();
         for _ in 0..=random.below(3) {
-            let (dir, name) =
-                &names[usize::try_from(random.below(names.len() as u64)).expect("few")];
+            let (dir, name) = &names[usize::try_from(random.below(names.len() as u64))
+                .expect("the value fits in usize")];
             let Some(bytes) = disk.read_file(*dir, name) else { continue };
             let len = bytes.len() as u64;
             let from = random.below(len);
@@ -75,8 +75,8 @@ fn random_damage_to_any_file_causes_no_panic() {
 #[test]
 fn truncating_the_last_segment_causes_no_panic() {
     let good = healthy();
-    let name = segment_name(*segments(&good).last().expect("some"));
-    let len = good.read_file(Dir::Root, &name).expect("there").len() as u64;
+    let name = segment_name(*segments(&good).last().expect("the list is not empty"));
+    let len = good.read_file(Dir::Root, &name).expect("the file exists").len() as u64;
     for cut in (0..len).step_by(911).chain([0, 1, 135, 4096, 8191, 8192, 8193, 8232]) {
         let disk = good.kill_image();
         disk.truncate_file(Dir::Root, &name, cut);

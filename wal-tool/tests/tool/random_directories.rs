@@ -70,7 +70,7 @@ const BASES: [fn() -> SimFs; 8] = [
 ];
 
 fn number(name: &str, default: u64) -> u64 {
-    env::var(name).map_or(default, |text| text.parse().expect("a number"))
+    env::var(name).map_or(default, |text| text.parse().expect("parse the number"))
 }
 
 #[test]
@@ -80,7 +80,7 @@ fn randomly_mutated_directories_are_inspected_safely() {
     let (mut codes, mut start) = ([0_u64; 8], Instant::now());
     for seed in seed..seed + rounds {
         let mut rng = Rng::new(seed);
-        let home = tempfile::tempdir().expect("a directory");
+        let home = tempfile::tempdir().expect("create a temporary directory");
         let dir = home.path().join("n1");
         logs::write_to(&bases[rng.below(bases.len())], &dir);
         logs::write_to(&bases[0], &home.path().join("n2"));
@@ -172,15 +172,15 @@ fn run(home: &Path, command: &str) -> Result<usize, String> {
 #[test]
 fn unreadable_files_are_reported() {
     use std::os::unix::fs::{MetadataExt, PermissionsExt};
-    let home = tempfile::tempdir().expect("a directory");
+    let home = tempfile::tempdir().expect("create a temporary directory");
     let dir = home.path().join("n1");
     logs::write_to(&logs::healthy(), &dir);
     logs::write_to(&logs::healthy(), &home.path().join("n2"));
     let mode = |path: &Path, mode| {
-        fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("changes");
+        fs::set_permissions(path, fs::Permissions::from_mode(mode)).expect("set the permissions");
     };
     mode(home.path(), 0o755);
-    let root = fs::metadata(&dir).expect("there").uid() == 0;
+    let root = fs::metadata(&dir).expect("read the file metadata").uid() == 0;
     let able = Command::new("setpriv").args(["--reuid", "65534", "true"]).output();
     if root && !able.is_ok_and(|output| output.status.success()) {
         eprintln!("SKIPPED: running as root, and setpriv is not available");
@@ -195,7 +195,7 @@ fn unreadable_files_are_reported() {
                 run.args(["--reuid", "65534", "--clear-groups", tool]);
             }
             let output = run.args(command.split_whitespace()).current_dir(home.path()).output();
-            let output = output.expect("runs");
+            let output = output.expect("run the command");
             let (code, printed) = (output.status.code(), text(&output.stderr));
             assert!(matches!(code, Some(0..=4 | 6)), "{secret}, {command}: {code:?} {printed}");
             assert!(!printed.contains("panicked"), "{secret}, {command}: {printed}");

@@ -13,7 +13,7 @@ use crate::{code, directories as logs, text, tool};
 
 /// Writes `disk` to `n1` in a new temporary directory.
 fn set_up(disk: &SimFs) -> tempfile::TempDir {
-    let home = tempfile::tempdir().expect("a directory");
+    let home = tempfile::tempdir().expect("create a temporary directory");
     logs::write_to(disk, &home.path().join("n1"));
     home
 }
@@ -22,11 +22,11 @@ fn set_up(disk: &SimFs) -> tempfile::TempDir {
 fn file_contents(dir: &Path) -> Vec<(String, Vec<u8>)> {
     let mut all = Vec::new();
     for sub in ["", "snapshots", "quarantine"] {
-        for entry in fs::read_dir(dir.join(sub)).expect("listed") {
+        for entry in fs::read_dir(dir.join(sub)).expect("list the directory") {
             let entry = entry.expect("read");
             let name = format!("{sub}/{}", entry.file_name().to_string_lossy());
-            if entry.metadata().expect("known").is_file() && name != "/LOCK" {
-                all.push((name, fs::read(entry.path()).expect("read")));
+            if entry.metadata().expect("read the file metadata").is_file() && name != "/LOCK" {
+                all.push((name, fs::read(entry.path()).expect("read the file")));
             }
         }
     }
@@ -66,19 +66,20 @@ fn a_repair_needs_the_exact_digest_and_loss_and_keeps_a_backup() {
     assert_eq!(code(&done), 0, "{done:?}");
     let after = tool(home.path(), "verify n1");
     assert_eq!(code(&after), 0, "{after:?}");
-    let (log, report) = Log::open(&dir, Options::default()).expect("opens");
-    let first: u64 = first.parse().expect("a number");
+    let (log, report) = Log::open(&dir, Options::default()).expect("open the log");
+    let first: u64 = first.parse().expect("parse the number");
     assert_eq!((log.next_log_index(), log.maybe_lost()), (first, Some(first)), "{report}");
     assert_eq!(last, "600");
-    log.close().expect("closes");
+    log.close().expect("close cleanly");
     let again = tool(home.path(), "repair n1");
     assert_eq!((code(&again), text(&again.stdout).contains("nothing to do")), (0, true));
     let twice = tool(home.path(), &command);
     assert_eq!(code(&twice), 6, "the old digest must no longer match: {twice:?}");
     // The backup contains the original log, with hard links to its sealed segments.
-    let backup = fs::read_dir(home.path()).expect("listed").map(|e| e.expect("read").path());
+    let backup =
+        fs::read_dir(home.path()).expect("list the directory").map(|e| e.expect("read").path());
     let backup = backup.into_iter().find(|p| p.to_string_lossy().contains("n1.backup-"));
-    let backup = backup.expect("a backup");
+    let backup = backup.expect("back up the log");
     assert_eq!(file_contents(&backup), before);
     let golden =
         file_contents(&dir).into_iter().filter(|(name, _)| name.starts_with("quarantine/"));
@@ -88,7 +89,8 @@ fn a_repair_needs_the_exact_digest_and_loss_and_keeps_a_backup() {
     );
     #[cfg(unix)]
     {
-        let oldest = fs::metadata(backup.join("00000000000000000001.wal")).expect("there");
+        let oldest =
+            fs::metadata(backup.join("00000000000000000001.wal")).expect("read the file metadata");
         assert!(oldest.nlink() > 1, "a sealed file is linked, not copied");
     }
 }
@@ -104,7 +106,7 @@ fn repair_from_a_replica_loses_nothing() {
     assert_eq!(code(&done), 0, "{done:?}");
     let diff = tool(home.path(), "diff n1 n2");
     assert_eq!(code(&diff), 0, "{diff:?}");
-    let (log, _) = Log::open(home.path().join("n1"), Options::default()).expect("opens");
+    let (log, _) = Log::open(home.path().join("n1"), Options::default()).expect("open the log");
     assert_eq!((log.next_log_index(), log.maybe_lost()), (601, None));
 }
 
@@ -120,7 +122,7 @@ fn recover_copies_a_healthy_log_without_changing_the_source() {
     assert_eq!(code(&diff), 0, "{diff:?}");
     let message = |dir: &str| {
         let report = text(&tool(home.path(), &format!("verify {dir} --json")).stdout);
-        let report: serde_json::Value = serde_json::from_str(&report).expect("JSON");
+        let report: serde_json::Value = serde_json::from_str(&report).expect("parse the JSON");
         let log = &report["log"];
         let keys = ["id", "first", "next", "last", "term", "vote", "commit", "slots", "mark"];
         keys.map(|key| log[key].clone())
@@ -129,10 +131,16 @@ fn recover_copies_a_healthy_log_without_changing_the_source() {
     assert_eq!(code(&tool(home.path(), "recover n1 --output new")), 6, "the output already exists");
     logs::write_to(&logs::bad_header(), &home.path().join("n3"));
     let output = tool(home.path(), "recover n3 --output rest --json");
-    let object: serde_json::Value = serde_json::from_str(&text(&output.stdout)).expect("JSON");
+    let object: serde_json::Value =
+        serde_json::from_str(&text(&output.stdout)).expect("parse the JSON");
     assert_eq!((code(&output), &object["exit"]), (3, &serde_json::json!(3)), "{object}");
     assert_eq!(code(&tool(home.path(), "verify rest")), 0);
-    assert!(fs::read_dir(home.path().join("rest/quarantine")).expect("listed").next().is_some());
+    assert!(
+        fs::read_dir(home.path().join("rest/quarantine"))
+            .expect("list the directory")
+            .next()
+            .is_some()
+    );
 }
 
 #[test]
@@ -146,12 +154,12 @@ fn truncate_and_trim_use_plans() {
     assert!(plan.contains("no entry is dropped"), "{plan}");
     let beyond = tool(home.path(), "trim n1 --before 102");
     assert_eq!(code(&beyond), 6, "entries after the newest snapshot are needed: {beyond:?}");
-    let (log, _) = Log::open(home.path().join("n1"), Options::default()).expect("opens");
+    let (log, _) = Log::open(home.path().join("n1"), Options::default()).expect("open the log");
     assert_eq!((log.first_log_index(), log.next_log_index()), (101, 596));
     let command = "truncate n1 --after 590 --apply --plan-digest 0 --accept-loss 591..595";
     let locked = tool(home.path(), command);
     assert_eq!(code(&locked), 5, "{locked:?}");
-    log.close().expect("closes");
+    log.close().expect("close cleanly");
     let damaged = set_up(&logs::bad_payload());
     assert_eq!(code(&tool(damaged.path(), "truncate n1 --after 590")), 6);
 }
@@ -167,7 +175,7 @@ fn corrupt_requires_a_lab_file_and_is_deterministic() {
         let command = format!("corrupt n1 --kind {kind} --seed 3");
         assert_eq!(code(&tool(home.path(), &command)), 6, "{kind}: there is no .lab");
         assert_eq!(file_contents(&home.path().join("n1")), before);
-        fs::write(home.path().join("n1/.lab"), "").expect("writes");
+        fs::write(home.path().join("n1/.lab"), "").expect("write the file");
         let output = tool(home.path(), &command);
         assert_eq!(code(&output), 0, "{kind}: {output:?}");
         assert_ne!(file_contents(&home.path().join("n1")), before, "{kind}");
@@ -177,11 +185,12 @@ fn corrupt_requires_a_lab_file_and_is_deterministic() {
         assert!(verdict == 3 || !certain.contains(&kind), "{kind}: {verdict}");
         // Every kind of damage yields a plan, even if it only explains why no repair is possible.
         let plan = tool(home.path(), "repair n1 --json");
-        let object: serde_json::Value = serde_json::from_str(&text(&plan.stdout)).expect("JSON");
+        let object: serde_json::Value =
+            serde_json::from_str(&text(&plan.stdout)).expect("parse the JSON");
         assert_eq!(object["schema"], "wal-tool.plan/1", "{kind}");
         assert_eq!(object["digest"].as_str().map(str::len), Some(16), "{kind}");
         let other = set_up(&logs::healthy());
-        fs::write(other.path().join("n1/.lab"), "").expect("writes");
+        fs::write(other.path().join("n1/.lab"), "").expect("write the file");
         tool(other.path(), &command);
         assert_eq!(
             file_contents(&other.path().join("n1")),
@@ -232,7 +241,8 @@ fn the_backup_of_a_repair_is_never_inside_the_log() {
     let done = tool(&dir, &command);
     assert_eq!(code(&done), 0, "{done:?}");
     let names = |dir: &Path| -> Vec<String> {
-        let found = fs::read_dir(dir).expect("listed").map(|entry| entry.expect("read"));
+        let found =
+            fs::read_dir(dir).expect("list the directory").map(|entry| entry.expect("read"));
         found.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()
     };
     assert!(names(&dir).iter().all(|name| !name.contains("backup")), "{:?}", names(&dir));
@@ -244,24 +254,26 @@ fn the_backup_of_a_repair_is_never_inside_the_log() {
 /// it.
 fn damaged_groups() -> SimFs {
     let disk = SimFs::new(3);
-    let groups = Groups::create_on(Arc::new(disk.clone()), logs::options()).expect("creates");
-    let mut logs = groups.add_all([7, 8, 9]).expect("adds");
+    let groups =
+        Groups::create_on(Arc::new(disk.clone()), logs::options()).expect("create the store");
+    let mut logs = groups.add_all([7, 8, 9]).expect("add the groups");
     for log in &mut logs {
-        log.save_hard_state(HardState { term: 5, vote: Some(1), commit: 0 }).expect("votes");
-        log.append(&logs::entries(1..20, 5)).expect("appends");
-        log.sync().expect("syncs");
+        log.save_hard_state(HardState { term: 5, vote: Some(1), commit: 0 })
+            .expect("save the hard state");
+        log.append(&logs::entries(1..20, 5)).expect("append the entries");
+        log.sync().expect("sync the log");
     }
     for index in 20..24 {
         for (log, key) in logs.iter_mut().zip(7..) {
             log.append(&[Entry::new(index, 5, format!("{key} {index} ").repeat(200))])
-                .expect("appends");
-            log.sync().expect("syncs");
+                .expect("append the entries");
+            log.sync().expect("sync the log");
         }
     }
     let disk = disk.kill_image();
     let newest = disk.names(Dir::Root).into_iter().rfind(|name| name.ends_with(".wal"));
     let newest = newest.expect("a segment");
-    let bytes = disk.read_file(Dir::Root, &newest).expect("there");
+    let bytes = disk.read_file(Dir::Root, &newest).expect("the file exists");
     let at = bytes.windows(5).position(|window| window == b"7 21 ").expect("written") as u64;
     disk.flip_bit(Dir::Root, &newest, at - 60, 1);
     disk
@@ -280,15 +292,15 @@ fn repair_of_a_multi_group_directory_reports_the_corrupt_group() {
     let command = suggested_arguments(&message);
     let done = tool(home.path(), &command);
     assert_eq!(code(&done), 0, "{done:?}");
-    let (groups, report) = Groups::open(&dir, Options::default()).expect("opens");
+    let (groups, report) = Groups::open(&dir, Options::default()).expect("open the store");
     assert!(matches!(groups.get(7), Err(Error::Corrupt(_))), "{report}");
     for key in [8, 9] {
         let log = groups.get(key).expect("an intact group");
         assert_eq!((log.next_log_index(), log.hard_state().vote), (24, Some(1)), "{report}");
     }
-    groups.remove(7).expect("removes");
+    groups.remove(7).expect("remove the group");
     groups.add(7).expect("a new member");
-    groups.close().expect("closes");
+    groups.close().expect("close cleanly");
     let after = tool(home.path(), "repair n1");
     assert_eq!(
         (code(&after), text(&after.stdout).contains("nothing to do")),
@@ -314,7 +326,7 @@ fn apply_planned(home: &std::path::Path, command: &str) -> serde_json::Value {
 
 #[test]
 fn each_modifying_command_works_on_a_group() {
-    let temporary = tempfile::tempdir().expect("a directory");
+    let temporary = tempfile::tempdir().expect("create a temporary directory");
     let home = temporary.path();
     crate::directories::write_to(&crate::directories::many(), &home.join("peer"));
     crate::directories::write_to(&crate::directories::many_damaged(), &home.join("store"));

@@ -90,7 +90,7 @@ pub(crate) fn normalized(output: &str) -> String {
 #[cfg(unix)]
 #[test]
 fn output_matches_the_golden_files() {
-    let home = tempfile::tempdir().expect("a directory");
+    let home = tempfile::tempdir().expect("create a temporary directory");
     logs::write_to(&logs::healthy(), &home.path().join("healthy"));
     logs::write_to(&logs::bad_payload(), &home.path().join("damaged"));
     logs::write_to(&logs::bad_header(), &home.path().join("bad-header"));
@@ -118,7 +118,7 @@ fn output_matches_the_golden_files() {
         }
         let path = samples.join(format!("{name}.txt"));
         if env::var_os("UPDATE_SAMPLES").is_some() {
-            fs::write(&path, &run).expect("writes");
+            fs::write(&path, &run).expect("write the file");
         }
         let golden = fs::read_to_string(&path).unwrap_or_default();
         if golden != run {
@@ -133,7 +133,7 @@ fn output_matches_the_golden_files() {
 fn documented_examples_match_the_golden_files() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let _guard = crate::PAGES.lock();
-    let page = |name| fs::read_to_string(root.join(name)).expect("a page");
+    let page = |name| fs::read_to_string(root.join(name)).expect("read the file");
     let doc = crate::PAGE_PATHS.map(page).concat();
     let sessions: Vec<&str> =
         doc.split("```").filter(|block| block.contains("$ wal-tool ")).collect();
@@ -144,7 +144,7 @@ fn documented_examples_match_the_golden_files() {
     let mut samples = Vec::new();
     for &(name, _) in SAMPLES {
         let path = root.join(format!("tests/samples/{name}.txt"));
-        samples.push(fs::read_to_string(path).expect("a sample"));
+        samples.push(fs::read_to_string(path).expect("read the file"));
     }
     for session in sessions {
         let session = session.trim_start_matches("text").trim_start();

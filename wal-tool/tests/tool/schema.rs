@@ -17,8 +17,8 @@ use crate::{TOOL, code, directories as logs, run, text};
 fn schema() -> &'static Value {
     static SCHEMA: OnceLock<Value> = OnceLock::new();
     SCHEMA.get_or_init(|| {
-        let output = Command::new(TOOL).arg("schema").output().expect("runs");
-        serde_json::from_slice(&output.stdout).expect("JSON")
+        let output = Command::new(TOOL).arg("schema").output().expect("run the command");
+        serde_json::from_slice(&output.stdout).expect("parse the JSON")
     })
 }
 
@@ -46,12 +46,12 @@ pub(crate) fn validate_output(arguments: &str, stdout: &[u8]) {
 /// Validates an object against the definition that its `schema` field names or, without that field,
 /// against the row definitions.
 fn check(object: &Value) -> Result<(), String> {
-    let defs = schema()["$defs"].as_object().expect("definitions");
+    let defs = schema()["$defs"].as_object().expect("the JSON value is an object");
     let named = |definition: &Value| match &object["schema"] {
         Value::String(_) => definition["properties"]["schema"]["const"] == object["schema"],
         _ => definition["properties"]["schema"].is_null(),
     };
-    let alone = schema()["anyOf"].as_array().expect("a list");
+    let alone = schema()["anyOf"].as_array().expect("the JSON value is an array");
     let alone = alone.iter().map(|part| {
         let name = part["$ref"].as_str().and_then(|at| at.strip_prefix("#/$defs/"));
         &defs[name.expect("a definition")]
@@ -70,14 +70,14 @@ fn check(object: &Value) -> Result<(), String> {
 /// standard JSON Schema, it rejects undeclared properties.
 fn fits(value: &Value, schema: &Value, at: &str) -> Result<(), String> {
     let wrong = |what: &str| Err(format!("{at}: {what}"));
-    for (keyword, wants) in schema.as_object().expect("a schema") {
+    for (keyword, wants) in schema.as_object().expect("the JSON value is an object") {
         match keyword.as_str() {
             "$ref" => {
                 let name = wants.as_str().and_then(|name| name.strip_prefix("#/$defs/"));
                 fits(value, &self::schema()["$defs"][name.expect("local")], at)?;
             }
             "anyOf" => {
-                let mut ways = wants.as_array().expect("a list").iter();
+                let mut ways = wants.as_array().expect("the JSON value is an array").iter();
                 let mut last = Ok(());
                 if !ways.any(|way| {
                     last = fits(value, way, at);
@@ -87,12 +87,12 @@ fn fits(value: &Value, schema: &Value, at: &str) -> Result<(), String> {
                 }
             }
             "const" if value != wants => return wrong(&format!("not {wants}")),
-            "enum" if !wants.as_array().expect("a list").contains(value) => {
+            "enum" if !wants.as_array().expect("the JSON value is an array").contains(value) => {
                 return wrong(&format!("{value} is none of {wants}"));
             }
-            "type" => is_of(value, wants.as_str().expect("one type"), at)?,
+            "type" => is_of(value, wants.as_str().expect("the JSON value is a string"), at)?,
             "minimum" if value.as_f64() < wants.as_f64() => return wrong("too small"),
-            "pattern" => pattern(value, wants.as_str().expect("text"), at)?,
+            "pattern" => pattern(value, wants.as_str().expect("the JSON value is a string"), at)?,
             "minItems"
                 if value.as_array().is_some_and(|all| (all.len() as u64) < number(wants)) =>
             {
@@ -107,10 +107,10 @@ fn fits(value: &Value, schema: &Value, at: &str) -> Result<(), String> {
                 }
             }
             "required" => {
-                let mut names = wants.as_array().expect("a list").iter();
-                if let Some(name) =
-                    names.find(|name| value.get(name.as_str().expect("text")).is_none())
-                {
+                let mut names = wants.as_array().expect("the JSON value is an array").iter();
+                if let Some(name) = names.find(|name| {
+                    value.get(name.as_str().expect("the JSON value is a string")).is_none()
+                }) {
                     return wrong(&format!("{name} is missing"));
                 }
             }
@@ -130,7 +130,7 @@ fn fits(value: &Value, schema: &Value, at: &str) -> Result<(), String> {
 }
 
 fn number(value: &Value) -> u64 {
-    value.as_u64().expect("a number")
+    value.as_u64().expect("the JSON value is an integer")
 }
 
 fn is_of(value: &Value, kind: &str, at: &str) -> Result<(), String> {
@@ -172,8 +172,8 @@ fn golden() -> Vec<Value> {
     let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests");
     let mut all = Vec::new();
     for dir in ["samples", "codes"] {
-        for entry in fs::read_dir(tests.join(dir)).expect("listed") {
-            let session = fs::read_to_string(entry.expect("read").path()).expect("text");
+        for entry in fs::read_dir(tests.join(dir)).expect("list the directory") {
+            let session = fs::read_to_string(entry.expect("read").path()).expect("read the file");
             for part in session.split("$ wal-tool ") {
                 let (first, rest) = part.split_once('\n').unwrap_or_default();
                 if !first.contains('|') && (first.contains("json") || first.starts_with("export")) {
@@ -191,10 +191,10 @@ fn golden() -> Vec<Value> {
 /// Returns variants of `object`, each with one field removed, replaced or added.
 fn mutations(object: &Value) -> Vec<Value> {
     let mut all = Vec::new();
-    let fields = object.as_object().expect("an object");
+    let fields = object.as_object().expect("the JSON value is an object");
     for name in fields.keys() {
         let mut less = object.clone();
-        less.as_object_mut().expect("an object").remove(name);
+        less.as_object_mut().expect("the JSON value is an object").remove(name);
         all.push(less);
         for other in [json!(-1), json!("?"), json!({ "x": 1 }), json!([1, 2, 3]), json!(null)] {
             let mut changed = object.clone();
@@ -249,13 +249,13 @@ fn an_independent_validator_agrees() {
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()
-        .expect("runs");
-    let mut stdin = python.stdin.take().expect("piped");
+        .expect("start the process");
+    let mut stdin = python.stdin.take().expect("the stream is piped");
     let writer = std::thread::spawn(move || stdin.write_all(input.to_string().as_bytes()));
-    let output = python.wait_with_output().expect("ends");
+    let output = python.wait_with_output().expect("wait for the process");
     writer.join().expect("joins").expect("is read");
     assert!(output.status.success(), "the schema is not valid");
-    let theirs: Vec<bool> = serde_json::from_slice(&output.stdout).expect("JSON");
+    let theirs: Vec<bool> = serde_json::from_slice(&output.stdout).expect("parse the JSON");
     assert_eq!(theirs.len(), objects.len());
     for (object, theirs) in objects.iter().zip(theirs) {
         assert_eq!(check(object).is_ok(), theirs, "{:?} {object:#}", check(object));
@@ -282,11 +282,11 @@ json.dump([validator.is_valid(one) for one in given["objects"]], sys.stdout)
 /// Covers the objects that no other test prints.
 #[test]
 fn errors_and_remaining_outputs_conform_to_the_schema() {
-    let home = tempfile::tempdir().expect("a directory");
+    let home = tempfile::tempdir().expect("create a temporary directory");
     let home = home.path();
     logs::write_to(&logs::bad_payload(), &home.join("n1"));
     logs::write_to(&logs::healthy(), &home.join("n2"));
-    fs::write(home.join("n1/.lab"), "").expect("writes");
+    fs::write(home.join("n1/.lab"), "").expect("write the file");
     let cases = [
         ("verify missing --json", 4),
         ("dump missing --json", 4),
@@ -331,11 +331,11 @@ fn errors_and_remaining_outputs_conform_to_the_schema() {
         assert_eq!(code(&output), exit, "{arguments}: {output:?}");
         assert!(!output.stdout.is_empty(), "{arguments} prints nothing");
     }
-    fs::write(home.join("log.ndjson"), run(home, "export n2").stdout).expect("writes");
+    fs::write(home.join("log.ndjson"), run(home, "export n2").stdout).expect("write the file");
     assert_eq!(code(&crate::tool(home, "import new log.ndjson --json")), 0);
     let digest = text(&run(home, "repair n1 --json").stdout);
-    let digest: Value = serde_json::from_str(&digest).expect("JSON");
-    let digest = digest["digest"].as_str().expect("a digest");
+    let digest: Value = serde_json::from_str(&digest).expect("parse the JSON");
+    let digest = digest["digest"].as_str().expect("the JSON value is a string");
     let again = format!("repair n1 --apply --plan-digest {digest} --json");
     assert_eq!(code(&crate::tool(home, &again)), 6, "the loss is not accepted");
 }
@@ -345,7 +345,7 @@ fn the_schema_of_one_object_is_self_contained() {
     let home = Path::new(".");
     for name in ["verify", "wal-tool.verify/1"] {
         let output = run(home, &format!("schema {name}"));
-        let part: Value = serde_json::from_slice(&output.stdout).expect("JSON");
+        let part: Value = serde_json::from_slice(&output.stdout).expect("parse the JSON");
         assert_eq!(part["$ref"], "#/$defs/verify");
         assert_eq!(part["$defs"]["log"], schema()["$defs"]["log"]);
         assert!(part["$defs"]["plan"].is_null(), "it includes an unrelated definition");

@@ -45,13 +45,17 @@ fn set_up(home: &Path) {
     logs::write_to(&logs::bad_payload(), &home.join("n1"));
     logs::write_to(&logs::torn(), &home.join("torn"));
     let programs = home.join("programs");
-    fs::create_dir(&programs).expect("makes");
-    std::os::unix::fs::symlink(TOOL, programs.join("wal-tool")).expect("links");
+    fs::create_dir(&programs).expect("create the directory");
+    std::os::unix::fs::symlink(TOOL, programs.join("wal-tool")).expect("create the symlink");
 }
 
 /// Runs `command` in bash and returns its combined standard output and standard error.
 fn run_in_shell(home: &Path, command: &str) -> String {
-    let path = format!("{}:{}", home.join("programs").display(), env::var("PATH").expect("set"));
+    let path = format!(
+        "{}:{}",
+        home.join("programs").display(),
+        env::var("PATH").expect("the environment variable is set")
+    );
     let output = Command::new("bash")
         .args(["-c", &format!("exec 2>&1\n{command}")])
         .current_dir(home)
@@ -91,8 +95,8 @@ fn documented_sessions_match_the_actual_output() {
 /// Replays all sessions of a page and returns the number of commands.
 fn replay_page(page: &str, jq: bool) -> usize {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(page);
-    let old = fs::read_to_string(&path).expect("a page");
-    let home = tempfile::tempdir().expect("a directory");
+    let old = fs::read_to_string(&path).expect("read the file");
+    let home = tempfile::tempdir().expect("create a temporary directory");
     set_up(home.path());
     let (mut now, mut commands) = (old.clone(), 0);
     for block in old.split("\n```").filter(|block| block.contains("\n$ ")) {
@@ -117,7 +121,7 @@ fn replay_page(page: &str, jq: bool) -> usize {
         now = now.replace(block, shown.trim_end_matches('\n'));
     }
     if env::var_os("UPDATE_SAMPLES").is_some() {
-        fs::write(&path, &now).expect("writes");
+        fs::write(&path, &now).expect("write the file");
     } else {
         assert!(now == old, "{page} is out of date; expected:\n{now}");
     }

@@ -8,11 +8,11 @@ use crate::{code, directories as logs, text, tool};
 
 #[test]
 fn a_segment_can_be_inspected_outside_its_directory() {
-    let home = tempfile::tempdir().expect("a directory");
+    let home = tempfile::tempdir().expect("create a temporary directory");
     let disk = logs::bad_payload();
     logs::write_to(&disk, &home.path().join("n1"));
     let second = home.path().join("n1").join(segment_name(2));
-    fs::copy(&second, home.path().join("evidence.bin")).expect("copies");
+    fs::copy(&second, home.path().join("evidence.bin")).expect("copy the file");
     // The damage is reported as in the directory, but the absent files are not.
     let output = tool(home.path(), "verify evidence.bin --format ndjson");
     let stdout = text(&output.stdout);
@@ -38,12 +38,12 @@ fn a_segment_can_be_inspected_outside_its_directory() {
 
 #[test]
 fn only_files_with_a_segment_name_or_magic_are_treated_as_segments() {
-    let home = tempfile::tempdir().expect("a directory");
-    fs::write(home.path().join("notes.txt"), vec![b'x'; 20_000]).expect("writes");
+    let home = tempfile::tempdir().expect("create a temporary directory");
+    fs::write(home.path().join("notes.txt"), vec![b'x'; 20_000]).expect("write the file");
     assert_eq!(code(&tool(home.path(), "verify notes.txt")), 4);
     // A file with a segment's name or magic bytes is treated as a damaged segment.
     for (name, bytes) in [(segment_name(9), "x"), ("begun".to_owned(), "hardlog\n")] {
-        fs::write(home.path().join(&name), bytes.repeat(3000)).expect("writes");
+        fs::write(home.path().join(&name), bytes.repeat(3000)).expect("write the file");
         let output = tool(home.path(), &format!("verify {name}"));
         assert_eq!(code(&output), 3, "{output:?}");
         assert!(text(&output.stdout).contains("W304"), "{output:?}");

@@ -9,18 +9,18 @@ use crate::{code, directories as logs, text, tool};
 /// Writes and marks a snapshot at `index` in the log in `dir`.
 fn take_snapshot(dir: &Path, index: u64, payload: &[u8]) {
     use std::io::Write;
-    let (mut log, _) = Log::open(dir, logs::options()).expect("opens");
+    let (mut log, _) = Log::open(dir, logs::options()).expect("open the log");
     let id = log.id_at(index).expect("there");
-    let mut writer = log.snapshots().begin(id, b"beside it").expect("begins");
-    writer.write_all(payload).expect("writes");
-    let mark = writer.commit().expect("commits");
-    log.mark_snapshot(mark).expect("marks");
-    log.close().expect("closes");
+    let mut writer = log.snapshots().begin(id, b"beside it").expect("begin the snapshot");
+    writer.write_all(payload).expect("write the bytes");
+    let mark = writer.commit().expect("commit the snapshot");
+    log.mark_snapshot(mark).expect("mark the snapshot");
+    log.close().expect("close cleanly");
 }
 
 #[test]
 fn the_files_are_listed_shown_and_verified() {
-    let home = tempfile::tempdir().expect("a directory");
+    let home = tempfile::tempdir().expect("create a temporary directory");
     let home = home.path();
     logs::write_to(&logs::healthy(), &home.join("n1"));
     logs::write_to(&logs::bad_snapshot(), &home.join("bad"));
@@ -49,7 +49,7 @@ fn the_files_are_listed_shown_and_verified() {
         assert_eq!(code(&output), exit, "{command}: {output:?}");
         assert!(text(&output.stdout).contains(word), "{command}: {output:?}");
     }
-    fs::remove_dir_all(home.join("n1/snapshots")).expect("removes");
+    fs::remove_dir_all(home.join("n1/snapshots")).expect("remove the directory");
     let printed = text(&tool(home, "snapshot show n1 100").stderr);
     assert!(printed.contains("n1 has no snapshots"), "{printed}");
     let printed = text(&tool(home, "snapshot show bad 7").stderr);
@@ -58,18 +58,19 @@ fn the_files_are_listed_shown_and_verified() {
 
 #[test]
 fn snapshot_export_and_import_round_trip() {
-    let home = tempfile::tempdir().expect("a directory");
+    let home = tempfile::tempdir().expect("create a temporary directory");
     let home = home.path();
     for (at, len) in [0, 1, 9999, 192 << 10, 700_001].into_iter().enumerate() {
         let from = format!("n{at}");
         logs::write_to(&logs::healthy(), &home.join(&from));
-        let payload: Vec<u8> = (0..len).map(|i| u8::try_from(i % 251).expect("small")).collect();
+        let payload: Vec<u8> =
+            (0..len).map(|i| u8::try_from(i % 251).expect("the value fits in u8")).collect();
         take_snapshot(&home.join(&from), 500, &payload);
         let bare = tool(home, &format!("snapshot export {from} --payload"));
         assert!((code(&bare), &bare.stdout) == (0, &payload), "{len} bytes");
         let lines = tool(home, &format!("snapshot export {from} 500"));
         assert_eq!(code(&tool(home, &format!("snapshot export {from} -o {from}.ndjson"))), 0);
-        let file = fs::read(home.join(format!("{from}.ndjson"))).expect("written");
+        let file = fs::read(home.join(format!("{from}.ndjson"))).expect("read the file");
         assert!(file == lines.stdout, "{len} bytes");
         // Import into a new log and export from there.
         let output = tool(home, &format!("snapshot import new-{from} {from}.ndjson"));
@@ -77,7 +78,8 @@ fn snapshot_export_and_import_round_trip() {
         assert_eq!(code(&tool(home, &format!("verify new-{from}"))), 0);
         let again = tool(home, &format!("snapshot export new-{from}"));
         assert!(again.stdout == lines.stdout, "{len} bytes");
-        let (log, _) = Log::open(home.join(format!("new-{from}")), Options::new()).expect("opens");
+        let (log, _) =
+            Log::open(home.join(format!("new-{from}")), Options::new()).expect("open the log");
         assert_eq!((log.first_log_index(), log.last_log_index()), (501, None));
         assert_eq!(log.prev_id(), Some(EntryId::new(500, 6)));
         assert_eq!((log.hard_state().commit, log.hard_state().vote), (500, None));
@@ -87,7 +89,7 @@ fn snapshot_export_and_import_round_trip() {
 
 #[test]
 fn a_log_accepts_only_snapshots_of_its_own_history() {
-    let home = tempfile::tempdir().expect("a directory");
+    let home = tempfile::tempdir().expect("create a temporary directory");
     let home = home.path();
     for name in ["n1", "n2", "ahead"] {
         logs::write_to(&logs::healthy(), &home.join(name));
@@ -98,11 +100,11 @@ fn a_log_accepts_only_snapshots_of_its_own_history() {
     take_snapshot(&home.join("ahead"), 595, b"state of 595");
     for name in ["n1", "n2", "ahead"] {
         let lines = tool(home, &format!("snapshot export {name}")).stdout;
-        fs::write(home.join(format!("{name}.ndjson")), lines).expect("writes");
+        fs::write(home.join(format!("{name}.ndjson")), lines).expect("write the file");
     }
-    let wrong = text(&fs::read(home.join("n2.ndjson")).expect("read"))
+    let wrong = text(&fs::read(home.join("n2.ndjson")).expect("read the file"))
         .replace("\"index\":400,\"tag\":0,\"term\":6", "\"index\":400,\"tag\":0,\"term\":5");
-    fs::write(home.join("wrong.ndjson"), wrong).expect("writes");
+    fs::write(home.join("wrong.ndjson"), wrong).expect("write the file");
     let cases = [
         // The marked snapshot is restored if it is missing or damaged.
         ("gone", "n1", 0, "replaced"),
@@ -126,17 +128,18 @@ fn a_log_accepts_only_snapshots_of_its_own_history() {
     let mark = text(&tool(home, "snapshot show n1 --json").stdout);
     assert!(mark.contains("\"index\": 400") && mark.contains("\"marked\": true"), "{mark}");
     // A log that is open is not modified.
-    let (log, _) = Log::open(home.join("n2"), Options::new().background(false)).expect("opens");
+    let (log, _) =
+        Log::open(home.join("n2"), Options::new().background(false)).expect("open the log");
     assert_eq!(code(&tool(home, "snapshot import n2 n1.ndjson")), 5);
     drop(log);
     // A truncated or modified export is rejected by both existing and new logs.
-    let whole = fs::read(home.join("n1.ndjson")).expect("read");
+    let whole = fs::read(home.join("n1.ndjson")).expect("read the file");
     let mut changed = whole.clone();
     let at = text(&whole).find("KioqKioq").expect("base64 of stars");
     changed[at + 1] = b'j';
     for (what, bytes) in [("cut", &whole[..whole.len() / 2]), ("changed", &changed)] {
-        fs::write(home.join("in"), bytes).expect("writes");
-        fs::remove_dir_all(home.join("gone/snapshots")).expect("removes");
+        fs::write(home.join("in"), bytes).expect("write the file");
+        fs::remove_dir_all(home.join("gone/snapshots")).expect("remove the directory");
         let output = tool(home, "snapshot import gone in");
         assert_eq!(code(&output), 6, "{what}: {output:?}");
         assert_eq!(code(&tool(home, "snapshot import new in")), 6, "{what}");
@@ -146,7 +149,7 @@ fn a_log_accepts_only_snapshots_of_its_own_history() {
     for (input, word) in [("n1.ndjson", "not a snapshot export"), ("in", "is truncated")] {
         let export = tool(home, "export n1").stdout;
         let export = if input == "in" { Vec::new() } else { export };
-        fs::write(home.join("in"), export).expect("writes");
+        fs::write(home.join("in"), export).expect("write the file");
         let output = tool(home, "snapshot import new in");
         assert!(code(&output) == 6 && text(&output.stderr).contains(word), "{output:?}");
     }

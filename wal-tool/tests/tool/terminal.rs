@@ -39,17 +39,20 @@ impl Terminal {
 
     pub(crate) fn with(dir: &Path, arguments: &str, change: impl FnOnce(&mut Command)) -> Self {
         let flags = OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC;
-        let master = openpt(flags).expect("a terminal");
-        grantpt(&master).expect("granted");
-        unlockpt(&master).expect("unlocked");
+        let master = openpt(flags).expect("open a pseudo-terminal");
+        grantpt(&master).expect("grant access to the terminal");
+        unlockpt(&master).expect("unlock the terminal");
         let size = Winsize { ws_row: 24, ws_col: 80, ws_xpixel: 0, ws_ypixel: 0 };
-        tcsetwinsize(&master, size).expect("sized");
-        let name = ptsname(&master, Vec::new()).expect("named").into_string().expect("text");
+        tcsetwinsize(&master, size).expect("set the terminal size");
+        let name = ptsname(&master, Vec::new())
+            .expect("get the terminal's name")
+            .into_string()
+            .expect("convert to UTF-8");
         let slave =
             || Stdio::from(OpenOptions::new().read(true).write(true).open(&name).expect("opens"));
         let mut command = Command::new("setsid");
         // Invoke the tool by name, as if it were installed.
-        let programs = Path::new(TOOL).parent().expect("a directory").display();
+        let programs = Path::new(TOOL).parent().expect("the path has a parent").display();
         let path = std::env::var("PATH").unwrap_or_default();
         command.env("PATH", format!("{programs}:{path}"));
         command.arg("--ctty").arg("wal-tool");
@@ -63,12 +66,13 @@ impl Terminal {
         let master = File::from(master);
         let shown = Arc::new(Mutex::new(Vec::new()));
         let reader = thread::spawn({
-            let (mut from, shown) = (master.try_clone().expect("cloned"), Arc::clone(&shown));
+            let (mut from, shown) =
+                (master.try_clone().expect("clone the handle"), Arc::clone(&shown));
             move || {
                 let mut buffer = [0; 4096];
                 // On Linux, the read fails with EIO once the slave side is closed.
                 while let Ok(n @ 1..) = from.read(&mut buffer) {
-                    shown.lock().expect("held").extend_from_slice(&buffer[..n]);
+                    shown.lock().expect("take the lock").extend_from_slice(&buffer[..n]);
                 }
             }
         });
@@ -76,7 +80,7 @@ impl Terminal {
     }
 
     fn screen(&self) -> String {
-        String::from_utf8_lossy(&self.shown.lock().expect("held")).into_owned()
+        String::from_utf8_lossy(&self.shown.lock().expect("take the lock")).into_owned()
     }
 
     /// Waits until `words` are on the screen.
@@ -89,25 +93,25 @@ impl Terminal {
     }
 
     pub(crate) fn type_in(&mut self, keys: &str) {
-        self.master.write_all(keys.as_bytes()).expect("typed");
+        self.master.write_all(keys.as_bytes()).expect("write the bytes");
     }
 
     /// Waits for the tool to exit, and returns its exit code and all output.
     pub(crate) fn end(mut self) -> (i32, String) {
         let start = Instant::now();
         let status = loop {
-            if let Some(status) = self.child.try_wait().expect("waited for") {
+            if let Some(status) = self.child.try_wait().expect("wait for the process") {
                 break status;
             }
             if start.elapsed() > LONG {
-                self.child.kill().expect("killed");
+                self.child.kill().expect("kill the child process");
                 panic!("the tool did not exit: {}", self.screen());
             }
             thread::sleep(Duration::from_millis(5));
         };
         self.reader.join().expect("read");
         let code = status.code().unwrap_or_else(|| panic!("killed by a signal: {status}"));
-        (code, String::from_utf8_lossy(&self.shown.lock().expect("held")).into_owned())
+        (code, String::from_utf8_lossy(&self.shown.lock().expect("take the lock")).into_owned())
     }
 }
 
@@ -128,7 +132,7 @@ fn file_contents(dir: &Path) -> Vec<(String, Vec<u8>)> {
         for entry in fs::read_dir(dir.join(sub)).into_iter().flatten() {
             let path = entry.expect("read").path();
             if path.is_file() && !path.ends_with("LOCK") {
-                all.push((path.display().to_string(), fs::read(&path).expect("read")));
+                all.push((path.display().to_string(), fs::read(&path).expect("read the file")));
             }
         }
     }
@@ -138,7 +142,7 @@ fn file_contents(dir: &Path) -> Vec<(String, Vec<u8>)> {
 
 #[test]
 fn a_plan_is_applied_only_if_the_answer_is_yes() {
-    let home = tempfile::tempdir().expect("a directory");
+    let home = tempfile::tempdir().expect("create a temporary directory");
     logs::write_to(&logs::torn(), &home.path().join("n1"));
     let before = file_contents(&home.path().join("n1"));
     for answer in ["no\n", "\n", "y\n", "\x04"] {
@@ -161,7 +165,7 @@ fn a_plan_is_applied_only_if_the_answer_is_yes() {
 
 #[test]
 fn apply_without_a_terminal_requires_a_digest() {
-    let home = tempfile::tempdir().expect("a directory");
+    let home = tempfile::tempdir().expect("create a temporary directory");
     logs::write_to(&logs::torn(), &home.path().join("n1"));
     // A terminal on standard input is not enough, because the prompt goes to standard error.
     let quiet = |command: &mut Command| {
@@ -182,7 +186,7 @@ fn apply_without_a_terminal_requires_a_digest() {
 
 #[test]
 fn a_refused_plan_is_shown_without_a_prompt() {
-    let home = tempfile::tempdir().expect("a directory");
+    let home = tempfile::tempdir().expect("create a temporary directory");
     logs::write_to(&logs::bad_payload(), &home.path().join("n1"));
     let before = file_contents(&home.path().join("n1"));
     for loss in ["", "--accept-loss 200..599", "--yes"] {
@@ -195,7 +199,7 @@ fn a_refused_plan_is_shown_without_a_prompt() {
 
 #[test]
 fn ctrl_c_at_the_prompt_changes_nothing() {
-    let home = tempfile::tempdir().expect("a directory");
+    let home = tempfile::tempdir().expect("create a temporary directory");
     logs::write_to(&logs::bad_payload(), &home.path().join("n1"));
     let before = file_contents(&home.path().join("n1"));
     let mut terminal = Terminal::new(home.path(), "repair n1 --apply --accept-loss 200..600");
@@ -204,7 +208,11 @@ fn ctrl_c_at_the_prompt_changes_nothing() {
     let (code, screen) = terminal.end();
     assert_eq!(code, 130, "{screen}");
     assert_eq!(file_contents(&home.path().join("n1")), before);
-    assert_eq!(fs::read_dir(home.path()).expect("listed").count(), 1, "a backup was started");
+    assert_eq!(
+        fs::read_dir(home.path()).expect("list the directory").count(),
+        1,
+        "a backup was started"
+    );
 }
 
 /// A second Ctrl-C aborts the repair, and running it again completes it.
@@ -212,7 +220,7 @@ fn ctrl_c_at_the_prompt_changes_nothing() {
 fn a_repair_aborted_by_a_second_ctrl_c_can_be_rerun() {
     let command = "repair n1 --apply --accept-loss 200..600 --yes";
     for at in 0..6_u64 {
-        let home = tempfile::tempdir().expect("a directory");
+        let home = tempfile::tempdir().expect("create a temporary directory");
         logs::write_to(&logs::bad_payload(), &home.path().join("n1"));
         let mut terminal = Terminal::new(home.path(), command);
         terminal.wait_for("backup, repair");
@@ -236,7 +244,7 @@ fn a_repair_aborted_by_a_second_ctrl_c_can_be_rerun() {
 fn ctrl_c_never_leaves_a_plan_partly_applied() {
     let (mut cut, mut done) = (0, 0);
     for at in 0..14_u64 {
-        let home = tempfile::tempdir().expect("a directory");
+        let home = tempfile::tempdir().expect("create a temporary directory");
         let dir = home.path().join("n1");
         logs::write_to(&logs::bad_payload(), &dir);
         let before = file_contents(&dir);
@@ -253,8 +261,11 @@ fn ctrl_c_never_leaves_a_plan_partly_applied() {
         } else {
             // Exit code 1 is allowed, because the log records that entries may be lost.
             assert!(verified <= 1 && [0, 1, 130].contains(&code), "{at}: {code}: {screen}");
-            assert!(dir.join("quarantine").read_dir().expect("listed").count() > 4, "{at}");
-            let left = fs::read_dir(dir.join("tmp")).expect("listed").flatten();
+            assert!(
+                dir.join("quarantine").read_dir().expect("list the directory").count() > 4,
+                "{at}"
+            );
+            let left = fs::read_dir(dir.join("tmp")).expect("list the directory").flatten();
             let spare = |name: &std::ffi::OsString| name.to_string_lossy().starts_with("spare-");
             assert!(left.map(|file| file.file_name()).all(|name| spare(&name)), "{at}");
             done += 1;
@@ -265,7 +276,7 @@ fn ctrl_c_never_leaves_a_plan_partly_applied() {
 
 #[test]
 fn ctrl_c_removes_partial_output() {
-    let home = tempfile::tempdir().expect("a directory");
+    let home = tempfile::tempdir().expect("create a temporary directory");
     logs::write_to(&logs::healthy(), &home.path().join("n1"));
     let lines = tool(home.path(), "export n1").stdout;
     // Start an import that blocks waiting for more input.
@@ -294,10 +305,10 @@ fn ctrl_c_removes_partial_output() {
 
 #[test]
 fn progress_is_shown_on_a_terminal_and_nowhere_else() {
-    let home = tempfile::tempdir().expect("a directory");
+    let home = tempfile::tempdir().expect("create a temporary directory");
     logs::write_to(&logs::healthy(), &home.path().join("n1"));
     let lines = tool(home.path(), "export n1").stdout;
-    fs::write(home.path().join("n1.ndjson"), lines).expect("writes");
+    fs::write(home.path().join("n1.ndjson"), lines).expect("write the file");
     let commands = [
         "verify n1 --json",
         "ls n1",
@@ -333,7 +344,7 @@ fn progress_is_shown_on_a_terminal_and_nowhere_else() {
 
 #[test]
 fn terminal_output_is_coloured_and_fits_eighty_columns() {
-    let home = tempfile::tempdir().expect("a directory");
+    let home = tempfile::tempdir().expect("create a temporary directory");
     logs::write_to(&logs::bad_payload(), &home.path().join("n1"));
     for (at, disk) in logs::cluster().iter().enumerate() {
         logs::write_to(disk, &home.path().join(format!("r{at}")));

@@ -11,7 +11,7 @@ fn write_to(home: &Path, name: &str, disk: &hardlog::fs::sim::SimFs) {
 
 #[test]
 fn export_and_import_round_trip() {
-    let home = tempfile::tempdir().expect("a directory");
+    let home = tempfile::tempdir().expect("create a temporary directory");
     let home = home.path();
     write_to(home, "healthy", &logs::healthy());
     write_to(home, "n1", &logs::cluster()[0]);
@@ -23,7 +23,7 @@ fn export_and_import_round_trip() {
     for name in all {
         let first = tool(home, &format!("export {name}"));
         assert_eq!(code(&first), 0, "{name}: {first:?}");
-        fs::write(home.join("out.ndjson"), &first.stdout).expect("writes");
+        fs::write(home.join("out.ndjson"), &first.stdout).expect("write the file");
         let imported = tool(home, &format!("import {name}-again out.ndjson --segment-size 65536"));
         assert_eq!(code(&imported), 0, "{name}: {imported:?}");
         let again = tool(home, &format!("export {name}-again"));
@@ -37,21 +37,21 @@ fn export_and_import_round_trip() {
 }
 
 fn copy_dir(from: &Path, to: &Path) {
-    fs::create_dir_all(to).expect("makes");
-    for entry in fs::read_dir(from).expect("listed") {
+    fs::create_dir_all(to).expect("create the directory");
+    for entry in fs::read_dir(from).expect("list the directory") {
         let entry = entry.expect("read");
         let target = to.join(entry.file_name());
         if entry.path().is_dir() {
             copy_dir(&entry.path(), &target);
         } else {
-            fs::copy(entry.path(), target).expect("copies");
+            fs::copy(entry.path(), target).expect("copy the file");
         }
     }
 }
 
 #[test]
 fn an_incomplete_or_modified_export_is_rejected() {
-    let home = tempfile::tempdir().expect("a directory");
+    let home = tempfile::tempdir().expect("create a temporary directory");
     let home = home.path();
     write_to(home, "healthy", &logs::healthy());
     write_to(home, "rotten", &logs::bad_payload());
@@ -75,20 +75,20 @@ fn an_incomplete_or_modified_export_is_rejected() {
         ("empty", Vec::new()),
     ];
     for (what, bytes) in cases {
-        fs::write(home.join("in"), bytes).expect("writes");
+        fs::write(home.join("in"), bytes).expect("write the file");
         let output = tool(home, "import new in");
         assert!([4, 6].contains(&code(&output)), "{what}: {output:?}");
         assert!(!home.join("new").exists() && !home.join("new.partial").exists(), "{what}");
     }
     // An existing log is not overwritten.
-    fs::write(home.join("in"), &whole).expect("writes");
+    fs::write(home.join("in"), &whole).expect("write the file");
     assert_eq!(code(&tool(home, "import healthy in")), 6);
 }
 
 /// Covers the changes that editors, mail programs and Windows make to text files.
 #[test]
 fn import_accepts_other_encodings_and_line_endings() {
-    let home = tempfile::tempdir().expect("a directory");
+    let home = tempfile::tempdir().expect("create a temporary directory");
     let home = home.path();
     write_to(home, "healthy", &logs::healthy());
     let whole = tool(home, "export healthy").stdout;
@@ -108,17 +108,17 @@ fn import_accepts_other_encodings_and_line_endings() {
         ("UTF-16, big-endian", wide(u16::to_be_bytes)),
     ];
     for (what, bytes) in cases {
-        fs::write(home.join("in"), bytes).expect("writes");
+        fs::write(home.join("in"), bytes).expect("write the file");
         let output = tool(home, "import new in --segment-size 65536");
         assert_eq!(code(&output), 0, "{what}: {output:?}");
         assert!(tool(home, "export new").stdout == whole, "{what}: the imported log differs");
-        fs::remove_dir_all(home.join("new")).expect("removes");
+        fs::remove_dir_all(home.join("new")).expect("remove the directory");
     }
 }
 
 #[test]
 fn restore_reproduces_the_files_and_rejects_a_modified_backup() {
-    let home = tempfile::tempdir().expect("a directory");
+    let home = tempfile::tempdir().expect("create a temporary directory");
     let home = home.path();
     write_to(home, "healthy", &logs::healthy());
     let output = tool(home, "backup healthy kept");
@@ -128,11 +128,14 @@ fn restore_reproduces_the_files_and_rejects_a_modified_backup() {
     assert_eq!(code(&output), 0, "{output:?}");
     let names = |dir: &str| {
         let mut names: Vec<_> = fs::read_dir(home.join(dir))
-            .expect("listed")
+            .expect("list the directory")
             .map(|entry| entry.expect("read").path())
             .filter(|path| path.is_file() && !path.ends_with("LOCK"))
             .map(|path| {
-                (path.file_name().expect("named").to_owned(), fs::read(&path).expect("read"))
+                (
+                    path.file_name().expect("the path has a file name").to_owned(),
+                    fs::read(&path).expect("read the file"),
+                )
             })
             .collect();
         names.sort();
@@ -142,12 +145,13 @@ fn restore_reproduces_the_files_and_rejects_a_modified_backup() {
     assert_eq!(names("back/snapshots"), names("healthy/snapshots"));
     assert_eq!(tool(home, "export back").stdout, tool(home, "export healthy").stdout);
 
-    let victim =
-        fs::read_dir(home.join("kept/log")).expect("listed").map(|e| e.expect("read").path());
+    let victim = fs::read_dir(home.join("kept/log"))
+        .expect("list the directory")
+        .map(|e| e.expect("read").path());
     let victim = victim.filter(|path| path.is_file()).max().expect("a file");
-    let mut bytes = fs::read(&victim).expect("read");
+    let mut bytes = fs::read(&victim).expect("read the file");
     bytes[9000] ^= 1;
-    fs::write(&victim, bytes).expect("writes");
+    fs::write(&victim, bytes).expect("write the file");
     let output = tool(home, "restore kept other");
     assert_eq!(code(&output), 3, "{output:?}");
     assert!(!home.join("other").exists() && !home.join("other.partial").exists());
@@ -155,7 +159,7 @@ fn restore_reproduces_the_files_and_rejects_a_modified_backup() {
 
 #[test]
 fn bench_disk_reports_a_verdict_and_leaves_no_files() {
-    let home = tempfile::tempdir().expect("a directory");
+    let home = tempfile::tempdir().expect("create a temporary directory");
     let home = home.path();
     write_to(home, "healthy", &logs::healthy());
     for dir in [".", "healthy"] {
@@ -165,7 +169,7 @@ fn bench_disk_reports_a_verdict_and_leaves_no_files() {
         assert!(stdout.contains("\"p99_us\":") && stdout.contains("\"verdict\":"), "{stdout}");
     }
     assert!(text(&tool(home, "bench-disk . --seconds 0.1").stdout).contains("RESULT"));
-    assert_eq!(fs::read_dir(home).expect("listed").count(), 1);
+    assert_eq!(fs::read_dir(home).expect("list the directory").count(), 1);
     assert_eq!(code(&tool(home, "verify healthy")), 0);
     assert_eq!(code(&tool(home, "bench-disk nowhere")), 4);
     assert_eq!(code(&tool(home, "bench-disk . --seconds NaN")), 2);
@@ -189,14 +193,14 @@ fn reformatted(value: &serde_json::Value) -> String {
 
 #[test]
 fn an_export_with_reordered_keys_is_imported() {
-    let home = tempfile::tempdir().expect("a directory");
+    let home = tempfile::tempdir().expect("create a temporary directory");
     let home = home.path();
     write_to(home, "healthy", &logs::healthy());
     for kind in ["", "snapshot"] {
         let export = text(&tool(home, &format!("{kind} export healthy")).stdout);
-        let rows = export.lines().map(|line| serde_json::from_str(line).expect("JSON"));
+        let rows = export.lines().map(|line| serde_json::from_str(line).expect("parse the JSON"));
         let lines: Vec<String> = rows.map(|row| reformatted(&row)).collect();
-        fs::write(home.join("in"), lines.join("\n")).expect("writes");
+        fs::write(home.join("in"), lines.join("\n")).expect("write the file");
         let output = tool(home, &format!("{kind} import new{kind} in"));
         assert_eq!(code(&output), 0, "{output:?}");
         assert_eq!(text(&tool(home, &format!("{kind} export new{kind}")).stdout), export);

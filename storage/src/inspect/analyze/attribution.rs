@@ -24,8 +24,10 @@ impl Analyzer<'_> {
         newer: Option<&ScannedSegment>,
     ) -> GapAttribution {
         let mut attribution = scan.attribution.clone();
-        let is_open = scanned.sealed.is_some() && attribution.first_unattributed().is_some();
-        if let Some(ScannedSegment { header, sealed, .. }) = newer.filter(|_| is_open) {
+        let needs_successor_state =
+            scanned.sealed.is_some() && attribution.first_unattributed().is_some();
+        if let Some(ScannedSegment { header, sealed, .. }) = newer.filter(|_| needs_successor_state)
+        {
             attribution.begin_segment();
             // An unreadable successor is reported separately; the gap then stays unattributed.
             let _ = SegmentFile::open_any(self.fs, header.id).and_then(|file| {
@@ -53,7 +55,7 @@ impl Analyzer<'_> {
             attribution.affected_groups().iter().filter(|(_, gap)| gap.from == finding.offset);
         let mut affected: Vec<GroupNumber> = here.map(|(number, _)| *number).collect();
         if !scanned.header.confines_damage() {
-            // A segment in that format has no other group.
+            // A segment in the single-log format holds only group 0.
             affected = vec![0];
         } else if attribution.first_unattributed().is_some_and(|gap| gap.from <= finding.offset) {
             return finding;
@@ -63,10 +65,10 @@ impl Analyzer<'_> {
         }
         let id = scanned.header.id;
         let is_newest = self.chain.segments.first().is_some_and(|newest| newest.header.id == id);
-        let is_stopped = |number, log: &GroupAnalysis| {
+        let is_unusable = |number, log: &GroupAnalysis| {
             affected.contains(&number) && (is_newest || log.needs(id))
         };
-        match self.stopped_groups(is_stopped) {
+        match self.unusable_groups(is_unusable) {
             numbers if numbers.is_empty() => {
                 Finding { numbers: affected, indexes: None, ..finding }.into_obsolete()
             }
@@ -79,8 +81,9 @@ impl Analyzer<'_> {
 
     /// Returns the finding for lost batches, with the groups that need them.
     pub(super) fn attribute_loss(&self, lost: &LostBatches) -> Finding {
-        // A rewrite does not count as a write, so a group can miss entries without having written.
-        let numbers = self.stopped_groups(|number, log| {
+        // `lost.writers` omits groups whose entries were only rewritten in the lost batches, so
+        // also include every group that is missing entries.
+        let numbers = self.unusable_groups(|number, log| {
             log.missing.is_some() || (lost.writers.may_include(number) && log.needs(lost.segment))
         });
         // An open refuses a foreign segment even if no group needs the one that it replaces.
@@ -90,15 +93,16 @@ impl Analyzer<'_> {
     }
 
     /// Returns the groups that some damage makes unusable, except those already marked as corrupt.
-    /// These are the selected groups if the format confines damage, and otherwise all of them.
-    fn stopped_groups(
+    /// In a multi-group directory, these are the groups for which `is_selected` returns true. In a
+    /// single log, any damage affects the only group.
+    fn unusable_groups(
         &self,
         is_selected: impl Fn(GroupNumber, &GroupAnalysis) -> bool,
     ) -> Vec<GroupNumber> {
         let usable = self.logs.iter().filter(|(_, log)| log.corruption.is_none());
-        let stopped =
+        let unusable =
             usable.filter(|(number, log)| !self.is_multi_group() || is_selected(**number, log));
-        stopped.map(|(number, _)| *number).collect()
+        unusable.map(|(number, _)| *number).collect()
     }
 
     /// Reports a group that an earlier open marked as corrupt, or whose live entries are missing.
@@ -118,7 +122,8 @@ impl Analyzer<'_> {
             );
             return self.push(Finding::new(Code::W106, severity, path, detail).for_group(number));
         }
-        // The entries may be in a segment that was not available.
+        // Report missing entries only if every segment was read. Otherwise they may be in a segment
+        // that could not be read.
         let Some(missing) = log.missing.filter(|_| self.has_all_segments()) else { return };
         let mut is_explained = false;
         for cause in self.report.findings.iter_mut().filter(|finding| finding.stops_group(number)) {

@@ -74,8 +74,8 @@ pub(crate) struct GroupScan {
     runs: Vec<TermRun>,
     /// Damage hides the next index, so the next append may start at any index.
     pub(crate) lost: bool,
-    /// The position of a gap's finding and the first index in the gap. The next append shows where
-    /// the gap ends.
+    /// For a gap that no append has followed yet: the position of its finding in the `FindingList`,
+    /// and the first entry index that may be lost in it. The next append shows the last such index.
     open_gap: Option<(usize, Index)>,
 }
 

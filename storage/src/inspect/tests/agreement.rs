@@ -13,7 +13,7 @@ fn open(fs: &SimFs) -> crate::Result<RecoveryReport> {
 /// Asserts that verification and open agree. Returns the outcome and whether the log opens.
 fn compare(fs: &SimFs, what: &str) -> (Outcome, bool) {
     let report = verify_fully(fs);
-    let quick = verify(fs, VerifyOptions::new().quick(true), &mut |_| {}).expect("a log");
+    let quick = verify(fs, VerifyOptions::new().quick(true), &mut |_| {}).expect("verify the log");
     let outcome = report.outcome();
     let opened = open(&fs.kill_image());
     let details = || format!("{what}: {report}\n{:#?}\n{opened:?}", report.findings);
@@ -103,7 +103,7 @@ fn verify_and_open_agree_under_random_corruption() {
     let mut damaged = 0;
     for round in 0..400_u64 {
         let fs = good.kill_image();
-        let name = &names[usize::try_from(round).expect("small") % names.len()];
+        let name = &names[usize::try_from(round).expect("the value fits in usize") % names.len()];
         let Some(bytes) = fs.read_file(Dir::Root, name) else { continue };
         if bytes.is_empty() {
             continue;
@@ -128,17 +128,18 @@ fn verify_and_open_agree_under_random_corruption() {
 #[test]
 fn verify_and_open_report_the_same_missing_markers() {
     let good = SimFs::new(44);
-    let mut log = Log::create_on(Arc::new(good.clone()), options()).expect("creates");
+    let mut log = Log::create_on(Arc::new(good.clone()), options()).expect("create the log");
     for term in 1..200 {
         if term == 190 {
-            log.rotate_now().expect("rotates");
+            log.rotate_now().expect("rotate the segment");
         }
-        log.save_hard_state(HardState { term, vote: Some(1), commit: 0 }).expect("votes");
+        log.save_hard_state(HardState { term, vote: Some(1), commit: 0 })
+            .expect("save the hard state");
         let next = log.next_log_index();
-        log.append(&entries(next..next + 3, term)).expect("appends");
-        log.sync().expect("syncs");
+        log.append(&entries(next..next + 3, term)).expect("append the entries");
+        log.sync().expect("sync the log");
     }
-    log.close().expect("closes");
+    log.close().expect("close cleanly");
     for name in good.names(Dir::Root).into_iter().filter(|name| name.ends_with(".idx")) {
         good.remove_file(Dir::Root, &name);
     }
@@ -151,8 +152,8 @@ fn verify_and_open_report_the_same_missing_markers() {
         }
         std::ops::ControlFlow::Continue(())
     })
-    .expect("dumps");
-    let newest = markers.last().expect("many").0;
+    .expect("dump the log");
+    let newest = markers.last().expect("the list is not empty").0;
     let mut told = [0; 2];
     let chosen = |(at, marker): &(usize, (u64, u64, u64))| at % 3 == 0 || marker.0 == newest;
     for (_, (segment, offset, len)) in markers.into_iter().enumerate().filter(chosen) {

@@ -21,8 +21,8 @@ fn sealed_segments(fs: &SimFs) -> Vec<SegmentReport> {
 }
 
 fn edit_header(fs: &SimFs, id: u64, edit: impl FnOnce(&mut SegmentHeader)) {
-    let mut bytes = fs.read_file(Dir::Root, &segment_name(id)).expect("exists");
-    let mut header = SegmentHeader::decode(&bytes).expect("valid");
+    let mut bytes = fs.read_file(Dir::Root, &segment_name(id)).expect("the file exists");
+    let mut header = SegmentHeader::decode(&bytes).expect("decode the segment header");
     edit(&mut header);
     for at in [0, 4096] {
         bytes[at..at + HEADER_LEN].copy_from_slice(&header.encode());
@@ -34,16 +34,16 @@ fn edit_header(fs: &SimFs, id: u64, edit: impl FnOnce(&mut SegmentHeader)) {
 /// The default log wrote to all of these segments.
 fn one_group_per_segment() -> SimFs {
     let fs = SimFs::new(6);
-    let groups = Groups::create_on(Arc::new(fs.clone()), options()).expect("creates");
-    let mut logs = groups.add_all(1..=4).expect("adds");
+    let groups = Groups::create_on(Arc::new(fs.clone()), options()).expect("create the store");
+    let mut logs = groups.add_all(1..=4).expect("add the groups");
     let mut default_log = groups.own().expect("exists");
     for (log, next) in logs.iter_mut().zip((1..).step_by(3)) {
-        log.append(&entries(1..4, 1)).expect("appends");
-        default_log.append(&entries(next..next + 3, 1)).expect("appends");
-        log.rotate_now().expect("rotates");
+        log.append(&entries(1..4, 1)).expect("append the entries");
+        default_log.append(&entries(next..next + 3, 1)).expect("append the entries");
+        log.rotate_now().expect("rotate the segment");
     }
     drop((logs, default_log));
-    groups.close().expect("closes");
+    groups.close().expect("close cleanly");
     fs
 }
 
@@ -76,8 +76,9 @@ fn a_lost_segment_stops_the_same_groups_in_verify_and_open() {
                 partly_stopped += usize::from((1..stopped.len()).contains(&count));
 
                 // The open records the corruption, and must not spread it to other groups.
-                let (groups, _) = Groups::open_on(Arc::new(fs.clone()), options()).expect("opens");
-                groups.close().expect("closes");
+                let (groups, _) =
+                    Groups::open_on(Arc::new(fs.clone()), options()).expect("open the store");
+                groups.close().expect("close cleanly");
                 let (report, stopped) = (verify_fully(&fs), opened(&fs).expect("opens"));
                 let findings = &report.findings;
                 assert_eq!(corrupt_groups(&report), stopped, "{what}, reopened: {findings:#?}");
@@ -97,7 +98,7 @@ fn a_lost_segment_is_harmless_once_no_usable_group_needs_it() {
     assert_eq!(verify_fully(&fs).groups[0].condition, Condition::Corrupt);
     let ask = Ask { replica: Some(&peer), ..Ask::default() };
     let how = ApplyOptions { options: options(), ..ApplyOptions::default() };
-    apply(&(Arc::new(fs.clone()) as Arc<dyn Fs>), &ask, &how).expect("repairs");
+    apply(&(Arc::new(fs.clone()) as Arc<dyn Fs>), &ask, &how).expect("apply the repair");
 
     let report = verify_fully(&fs);
     assert_eq!(report.count(Severity::Error), 0, "{:#?}", report.findings);
@@ -110,13 +111,13 @@ fn a_lost_segment_is_harmless_once_no_usable_group_needs_it() {
 #[test]
 fn a_foreign_segment_outside_the_chain_is_an_error() {
     let fs = healthy(7);
-    let (mut log, _) = Log::open_on(Arc::new(fs.clone()), options()).expect("opens");
-    log.trim_prefix(380).expect("trims");
-    log.reclaim().expect("reclaims");
-    log.rotate_now().expect("rotates");
-    log.close().expect("closes");
+    let (mut log, _) = Log::open_on(Arc::new(fs.clone()), options()).expect("open the log");
+    log.trim_prefix(380).expect("trim the log");
+    log.reclaim().expect("reclaim space");
+    log.rotate_now().expect("rotate the segment");
+    log.close().expect("close cleanly");
     assert!(!fs.names(Dir::Root).contains(&segment_name(1)));
-    let foreign = healthy(8).read_file(Dir::Root, &segment_name(1)).expect("exists");
+    let foreign = healthy(8).read_file(Dir::Root, &segment_name(1)).expect("the file exists");
     fs.write_file(Dir::Root, &segment_name(1), &foreign);
 
     let report = verify_fully(&fs);

@@ -9,23 +9,23 @@ use crate::{EntryId, OnDamage, layout::snapshot_name};
 /// Returns a closed log that `script` has written.
 fn written(script: impl FnOnce(&mut Log)) -> SimFs {
     let fs = SimFs::new(61);
-    let mut log = Log::create_on(Arc::new(fs.clone()), options()).expect("creates");
+    let mut log = Log::create_on(Arc::new(fs.clone()), options()).expect("create the log");
     script(&mut log);
-    log.close().expect("closes");
+    log.close().expect("close cleanly");
     fs
 }
 
 fn append(log: &mut Log, range: std::ops::Range<u64>, term: u64) {
     for index in range {
-        log.append(&entries(index..index + 1, term)).expect("appends");
+        log.append(&entries(index..index + 1, term)).expect("append the entries");
     }
-    log.sync().expect("syncs");
+    log.sync().expect("sync the log");
 }
 
 /// Flips a bit in the first copy of the payload of `index` in segment 1.
 fn corrupt_payload(fs: &SimFs, index: u64) {
     let name = segment_name(1);
-    let bytes = fs.read_file(Dir::Root, &name).expect("exists");
+    let bytes = fs.read_file(Dir::Root, &name).expect("the file exists");
     let needle = format!("{index:0>300}");
     let at = bytes.windows(300).position(|window| window == needle.as_bytes());
     fs.flip_bit(Dir::Root, &name, at.expect("found") as u64 + 9, 2);
@@ -58,7 +58,7 @@ fn a_corrupt_payload_is_an_error_only_if_the_entry_is_live() {
 
     let truncated_by_a_newer_segment = written(|log| {
         append(log, 1..21, 1);
-        log.rotate_now().expect("rotates");
+        log.rotate_now().expect("rotate the segment");
         log.trim_tail(15).expect("truncates");
         append(log, 15..31, 2);
     });
@@ -67,8 +67,8 @@ fn a_corrupt_payload_is_an_error_only_if_the_entry_is_live() {
 
     let trimmed_by_a_newer_segment = written(|log| {
         append(log, 1..21, 1);
-        log.rotate_now().expect("rotates");
-        log.trim_prefix(10).expect("trims");
+        log.rotate_now().expect("rotate the segment");
+        log.trim_prefix(10).expect("trim the log");
         append(log, 21..23, 1);
     });
     assert_eq!(finding_for(&trimmed_by_a_newer_segment, 10), LIVE);
@@ -81,9 +81,9 @@ fn a_corrupt_payload_is_only_a_warning_after_a_refill() {
     corrupt_payload(&fs, 7);
     assert_eq!(codes(&verify_fully(&fs)), [LIVE]);
     let faulty = options().on_damage(OnDamage::Faulty);
-    let (mut log, _) = Log::open_on(Arc::new(fs.clone()), faulty).expect("opens");
-    log.refill(&entries(7..8, 1)[0]).expect("refills");
-    log.close().expect("closes");
+    let (mut log, _) = Log::open_on(Arc::new(fs.clone()), faulty).expect("open the log");
+    log.refill(&entries(7..8, 1)[0]).expect("refill the entry");
+    log.close().expect("close cleanly");
     let report = verify_fully(&fs);
     assert_eq!(report.outcome(), Outcome::Heals, "{:?}", report.findings);
     assert!(codes(&report).contains(&DROPPED), "{:?}", report.findings);
@@ -94,7 +94,7 @@ fn the_entry_at_the_commit_index_was_acknowledged_and_the_next_one_was_not() {
     let fs = written(|log| {
         append(log, 1..21, 1);
         let committed = HardState { term: 1, vote: None, commit: 12 };
-        log.save_hard_state(committed).expect("commits");
+        log.save_hard_state(committed).expect("save the hard state");
     });
     for (index, acknowledged) in [(11, 1), (12, 1), (13, 0)] {
         let fs = fs.kill_image();
@@ -108,12 +108,13 @@ fn a_corrupt_snapshot_is_an_error_if_marked_and_a_warning_otherwise() {
     let fs = written(|log| {
         append(log, 1..21, 1);
         let snapshot = |index| {
-            let mut writer = log.snapshots().begin(EntryId::new(index, 1), b"").expect("begins");
-            writer.write_all(&[9; 3000]).expect("writes");
-            writer.commit().expect("commits")
+            let mut writer =
+                log.snapshots().begin(EntryId::new(index, 1), b"").expect("begin the snapshot");
+            writer.write_all(&[9; 3000]).expect("write the bytes");
+            writer.commit().expect("commit the snapshot")
         };
         let (older, _newer) = (snapshot(10), snapshot(15));
-        log.mark_snapshot(older).expect("marks");
+        log.mark_snapshot(older).expect("mark the snapshot");
     });
     for (index, severity, outcome) in
         [(10, Severity::Error, Outcome::Damaged), (15, Severity::Warning, Outcome::Heals)]
@@ -129,7 +130,8 @@ fn a_corrupt_snapshot_is_an_error_if_marked_and_a_warning_otherwise() {
             .map(|finding| finding.severity)
             .collect();
         assert_eq!((bad, report.outcome()), (vec![severity], outcome), "{:?}", report.findings);
-        let quick = verify(&fs, VerifyOptions::new().quick(true), &mut |_| {}).expect("a log");
+        let quick =
+            verify(&fs, VerifyOptions::new().quick(true), &mut |_| {}).expect("verify the log");
         assert_eq!(quick.outcome(), Outcome::Clean, "{:?}", quick.findings);
     }
     let fs = fs.kill_image();
@@ -141,15 +143,15 @@ fn a_corrupt_snapshot_is_an_error_if_marked_and_a_warning_otherwise() {
 fn files_outside_the_chain_are_reported_as_obsolete() {
     let fs = written(|log| {
         append(log, 1..21, 1);
-        log.rotate_now().expect("rotates");
-        log.reset(50, Some(EntryId::new(49, 2))).expect("resets");
+        log.rotate_now().expect("rotate the segment");
+        log.reset(50, Some(EntryId::new(49, 2))).expect("reset the log");
         append(log, 50..60, 2);
     });
     let old = SimFs::new(61);
-    let mut log = Log::create_on(Arc::new(old.clone()), options()).expect("creates");
+    let mut log = Log::create_on(Arc::new(old.clone()), options()).expect("create the log");
     append(&mut log, 1..3, 1);
-    log.close().expect("closes");
-    let bytes = old.read_file(Dir::Root, &segment_name(1)).expect("exists");
+    log.close().expect("close cleanly");
+    let bytes = old.read_file(Dir::Root, &segment_name(1)).expect("the file exists");
     fs.write_file(Dir::Root, &segment_name(1), &bytes);
     fs.write_file(Dir::Root, &index_name(77), b"of nothing");
     let report = verify_fully(&fs);
@@ -177,7 +179,7 @@ fn shown(fs: &SimFs, options: &DumpOptions) -> Vec<u64> {
         }
         ControlFlow::Continue(())
     })
-    .expect("a log");
+    .expect("dump the log");
     indexes
 }
 
@@ -208,15 +210,15 @@ fn a_dump_applies_its_filters_and_reports_the_damage_it_finds() {
         }
         ControlFlow::Continue(())
     })
-    .expect("a log");
+    .expect("dump the log");
     assert_eq!((bad, rows, report.outcome()), (vec![5], 1, Outcome::Damaged));
 }
 
 #[test]
 fn a_window_reports_missing_entries_in_the_middle_and_at_the_end() {
     let fs = healthy(63);
-    let ids: Vec<u64> = look(&fs).expect("a log").segments.into_keys().collect();
-    let window = Window::look(&fs).expect("a log");
+    let ids: Vec<u64> = look(&fs).expect("list the log's files").segments.into_keys().collect();
+    let window = Window::look(&fs).expect("read the live entries");
     for gone in [ids[1], ids[ids.len() - 1]] {
         let fs = fs.kill_image();
         fs.remove_file(Dir::Root, &segment_name(gone));
@@ -234,7 +236,7 @@ fn a_window_reports_missing_entries_in_the_middle_and_at_the_end() {
                 next = last + 1;
                 ControlFlow::Continue(())
             })
-            .expect("reads");
+            .expect("read the entries");
         assert_eq!(next, 401, "segment {gone}");
         assert!((1..200).contains(&missing), "{missing} entries of segment {gone}");
     }

@@ -4,12 +4,12 @@ use super::*;
 use crate::segment::{header::BATCHES_OFFSET, verdict::Verdict};
 
 fn segments(fs: &SimFs) -> Vec<u64> {
-    look(fs).expect("a log").segments.into_keys().collect()
+    look(fs).expect("list the log's files").segments.into_keys().collect()
 }
 
 /// Returns the offset of the first occurrence of `needle` in a segment, at or after `from`.
 fn find(fs: &SimFs, id: u64, needle: &[u8], from: usize) -> u64 {
-    let bytes = fs.read_file(Dir::Root, &segment_name(id)).expect("exists");
+    let bytes = fs.read_file(Dir::Root, &segment_name(id)).expect("the file exists");
     let at = bytes[from..].windows(needle.len()).position(|window| window == needle);
     (from + at.expect("found")) as u64
 }
@@ -70,12 +70,12 @@ fn a_corrupt_batch_header_names_the_lost_entries() {
 #[test]
 fn a_torn_last_batch_is_no_damage_and_the_open_agrees() {
     let fs = SimFs::new(12);
-    let mut log = Log::create_on(Arc::new(fs.clone()), options()).expect("creates");
-    log.append(&entries(1..6, 1)).expect("appends");
-    log.sync().expect("syncs");
-    log.append(&entries(6..11, 1)).expect("appends");
+    let mut log = Log::create_on(Arc::new(fs.clone()), options()).expect("create the log");
+    log.append(&entries(1..6, 1)).expect("append the entries");
+    log.sync().expect("sync the log");
+    log.append(&entries(6..11, 1)).expect("append the entries");
     drop(log);
-    let id = *segments(&fs).last().expect("one");
+    let id = *segments(&fs).last().expect("the list is not empty");
     let at = find(&fs, id, format!("{:0>300}", 8).as_bytes(), 8192);
     fs.zero(Dir::Root, &segment_name(id), at..at + 512);
 
@@ -83,10 +83,10 @@ fn a_torn_last_batch_is_no_damage_and_the_open_agrees() {
     assert_eq!(codes(&report), [(Code::W101, Severity::Warning)], "{:?}", report.findings);
     assert_eq!(report.outcome(), Outcome::Heals);
     assert_eq!(report.summary.window, Some((1, 6)));
-    let (_, opened) = Log::open_on(Arc::new(fs), options()).expect("opens");
+    let (_, opened) = Log::open_on(Arc::new(fs), options()).expect("open the log");
     assert_eq!(opened.verdict, report.findings[0].verdict);
     assert_eq!(opened.maybe_lost, report.summary.maybe_lost);
-    assert_eq!(opened.window, report.summary.window.expect("known"));
+    assert_eq!(opened.window, report.summary.window.expect("the index range is known"));
 }
 
 #[test]
@@ -107,7 +107,7 @@ fn a_missing_segment_is_reported_and_older_segments_are_still_read() {
 fn a_missing_newest_segment_is_detected_by_its_predecessors_index_file() {
     let fs = healthy(14);
     let all = segments(&fs);
-    fs.remove_file(Dir::Root, &segment_name(*all.last().expect("some")));
+    fs.remove_file(Dir::Root, &segment_name(*all.last().expect("the list is not empty")));
     let report = verify_fully(&fs);
     assert!(codes(&report).contains(&(Code::W301, Severity::Error)), "{:?}", report.findings);
     assert!(opens(&fs).is_err());
@@ -142,8 +142,8 @@ fn foreign_files_are_listed_and_temporary_files_are_deleted_on_open() {
 #[test]
 fn a_newer_format_is_named_and_not_called_damage() {
     let fs = healthy(17);
-    let last = segment_name(*segments(&fs).last().expect("some"));
-    let mut bytes = fs.read_file(Dir::Root, &last).expect("exists");
+    let last = segment_name(*segments(&fs).last().expect("the list is not empty"));
+    let mut bytes = fs.read_file(Dir::Root, &last).expect("the file exists");
     for at in [0, 4096] {
         bytes[at + 8] = 2;
         let crc = crc32fast::hash(&bytes[at..at + 128]);
@@ -158,7 +158,7 @@ fn a_newer_format_is_named_and_not_called_damage() {
 #[test]
 fn one_bad_copy_of_a_header_is_a_warning_and_two_are_damage() {
     let fs = healthy(18);
-    let id = *segments(&fs).last().expect("some");
+    let id = *segments(&fs).last().expect("the list is not empty");
     flip(&fs, id, 60);
     assert_eq!(codes(&verify_fully(&fs)), [(Code::W304, Severity::Warning)]);
     opens(&fs.kill_image()).expect("the other copy is used");
@@ -172,12 +172,14 @@ fn one_bad_copy_of_a_header_is_a_warning_and_two_are_damage() {
 #[test]
 fn a_corrupt_state_batch_is_an_error_and_later_batches_are_still_read() {
     let fs = healthy(19);
-    let id = *segments(&fs).last().expect("some");
+    let id = *segments(&fs).last().expect("the list is not empty");
     flip(&fs, id, BATCHES_OFFSET + 20);
     let report = verify_fully(&fs);
     assert_eq!(report.outcome(), Outcome::Damaged, "{report}");
     assert_eq!(report.summary.window, None);
-    assert!(report.segments.last().expect("some").contents.expect("read").markers > 0);
+    assert!(
+        report.segments.last().expect("the list is not empty").contents.expect("read").markers > 0
+    );
     assert!(opens(&fs).is_err());
 }
 
@@ -198,12 +200,13 @@ fn an_unreadable_sector_is_reported_as_an_io_error() {
 #[test]
 fn non_zero_padding_is_a_warning() {
     let fs = healthy(23);
-    let top = *segments(&fs).last().expect("one");
-    let bytes = fs.read_file(Dir::Root, &segment_name(top)).expect("exists");
+    let top = *segments(&fs).last().expect("the list is not empty");
+    let bytes = fs.read_file(Dir::Root, &segment_name(top)).expect("the file exists");
     // State ends before offset 12,288, where its marker starts.
     let behind_state = 12_288 - 100;
     for offset in [2000, 6000, behind_state] {
-        let zeros = bytes.iter().skip(usize::try_from(offset).expect("small")).take(100);
+        let zeros =
+            bytes.iter().skip(usize::try_from(offset).expect("the value fits in usize")).take(100);
         assert!(zeros.copied().all(|byte| byte == 0), "{offset}");
         flip(&fs, top, offset);
         let report = verify_fully(&fs);

@@ -10,19 +10,19 @@ fn replica(seed: u64, terms: &[u64], commit: u64) -> SimFs {
 
 fn written(seed: u64, terms: &[u64], commit: u64, bytes: impl Fn(u64, u64) -> String) -> SimFs {
     let fs = SimFs::new(seed);
-    let mut log = Log::create_on(Arc::new(fs.clone()), options()).expect("creates");
+    let mut log = Log::create_on(Arc::new(fs.clone()), options()).expect("create the log");
     for (at, &term) in (1..).zip(terms) {
-        log.append(&[Entry::new(at, term, bytes(at, term))]).expect("appends");
+        log.append(&[Entry::new(at, term, bytes(at, term))]).expect("append the entries");
     }
     let term = terms.last().copied().unwrap_or(1);
-    log.save_hard_state(HardState { term, vote: None, commit }).expect("commits");
-    log.close().expect("closes");
+    log.save_hard_state(HardState { term, vote: None, commit }).expect("save the hard state");
+    log.close().expect("close cleanly");
     fs
 }
 
 fn compare(all: &[&SimFs]) -> DiffReport {
     let all: Vec<&dyn Fs> = all.iter().map(|fs| *fs as &dyn Fs).collect();
-    diff(&all).expect("logs")
+    diff(&all).expect("compare the logs")
 }
 
 #[test]
@@ -83,13 +83,15 @@ fn a_trimmed_log_is_compared_by_the_id_before_its_first_entry() {
     let a = replica(10, &[1, 1, 2, 2, 2], 5);
     let fresh = |prev_term| {
         let fs = SimFs::new(11);
-        let mut log = Log::create_on(Arc::new(fs.clone()), options()).expect("creates");
-        log.reset(4, Some(EntryId::new(3, prev_term))).expect("resets");
+        let mut log = Log::create_on(Arc::new(fs.clone()), options()).expect("create the log");
+        log.reset(4, Some(EntryId::new(3, prev_term))).expect("reset the log");
         for at in 4..6 {
-            log.append(&[Entry::new(at, 2, format!("{at} of term 2"))]).expect("appends");
+            log.append(&[Entry::new(at, 2, format!("{at} of term 2"))])
+                .expect("append the entries");
         }
-        log.save_hard_state(HardState { term: 2, vote: None, commit: 5 }).expect("commits");
-        log.close().expect("closes");
+        log.save_hard_state(HardState { term: 2, vote: None, commit: 5 })
+            .expect("save the hard state");
+        log.close().expect("close cleanly");
         fs
     };
     assert!(compare(&[&a, &fresh(2)]).is_consistent());

@@ -9,17 +9,20 @@ use crate::{Groups, fs::sim::Rng};
 pub(super) type ExpectedGroups = BTreeMap<u64, (u64, Vec<(u64, String)>)>;
 
 fn payload(key: u64, index: u64, term: u64) -> String {
-    format!("{key} {index} {term} {}", "x".repeat(usize::try_from(index * 7 % 300).expect("small")))
+    format!(
+        "{key} {index} {term} {}",
+        "x".repeat(usize::try_from(index * 7 % 300).expect("the value fits in usize"))
+    )
 }
 
 /// Returns a closed store after a random workload that includes rewrites, with its expected state.
 pub(super) fn history(seed: u64) -> (SimFs, ExpectedGroups) {
     let fs = SimFs::new(seed);
-    let groups = Groups::create_on(Arc::new(fs.clone()), options()).expect("creates");
+    let groups = Groups::create_on(Arc::new(fs.clone()), options()).expect("create the store");
     let (mut rng, mut model) = (Rng::new(seed), ExpectedGroups::new());
     let mut logs = BTreeMap::new();
     for key in [7, 0, 900, 8] {
-        logs.insert(key, groups.add(key).expect("adds"));
+        logs.insert(key, groups.add(key).expect("add the group"));
         model.insert(key, (1, Vec::new()));
     }
     for round in 1..500_u64 {
@@ -31,39 +34,39 @@ pub(super) fn history(seed: u64) -> (SimFs, ExpectedGroups) {
         match rng.below(24) {
             0 => {
                 let from = next - (stored.len() as u64).min(3);
-                log.truncate_from(from).expect("truncates");
-                stored.truncate(usize::try_from(from - *first).expect("small"));
+                log.truncate_from(from).expect("truncate the log");
+                stored.truncate(usize::try_from(from - *first).expect("the value fits in usize"));
             }
             1 if key != 8 => {
                 let to = next - (stored.len() as u64).min(5);
-                log.trim_prefix(to).expect("trims");
-                stored.drain(..usize::try_from(to - *first).expect("small"));
+                log.trim_prefix(to).expect("trim the log");
+                stored.drain(..usize::try_from(to - *first).expect("the value fits in usize"));
                 *first = to;
             }
             2 => {
                 let voted = HardState { term: round, vote: Some(key), commit: 0 };
-                log.save_hard_state(voted).expect("votes");
+                log.save_hard_state(voted).expect("save the hard state");
             }
-            3 if round % 5 == 0 => groups.carry_now().expect("rewrites"),
+            3 if round % 5 == 0 => groups.carry_now().expect("rewrite the live entries"),
             _ => {
                 let term = 1 + round / 100;
                 let text = payload(key, next, term);
-                log.append(&[Entry::new(next, term, text.clone())]).expect("appends");
+                log.append(&[Entry::new(next, term, text.clone())]).expect("append the entries");
                 stored.push((term, text));
             }
         }
         if round % 9 == 0 {
-            log.sync().expect("syncs");
+            log.sync().expect("sync the log");
         }
     }
     drop(logs);
-    groups.close().expect("closes");
+    groups.close().expect("close cleanly");
     (fs, model)
 }
 
 fn window(fs: &SimFs, key: u64) -> (u64, Vec<(u64, String)>) {
-    let window = Window::of_group(fs, Some(key)).expect("a group");
-    let (first, _) = window.report().summary.window.expect("known");
+    let window = Window::of_group(fs, Some(key)).expect("read the live entries");
+    let (first, _) = window.report().summary.window.expect("the index range is known");
     let mut stored = Vec::new();
     window
         .entries(fs, 0..=u64::MAX, &mut |row| {
@@ -75,7 +78,7 @@ fn window(fs: &SimFs, key: u64) -> (u64, Vec<(u64, String)>) {
             stored.push((entry.id.term, String::from_utf8_lossy(entry.payload).into_owned()));
             ControlFlow::Continue(())
         })
-        .expect("reads");
+        .expect("read the entries");
     (first, stored)
 }
 
@@ -86,7 +89,7 @@ fn every_group_is_healthy_and_holds_the_written_entries() {
         let (fs, model) = history(seed);
         let (full, quick) =
             (verify_fully(&fs), verify(&fs, VerifyOptions::new().quick(true), &mut |_| {}));
-        let quick = quick.expect("a log");
+        let quick = quick.expect("verify the log");
         for report in [&full, &quick] {
             assert_eq!(
                 report.outcome(),
@@ -105,11 +108,11 @@ fn every_group_is_healthy_and_holds_the_written_entries() {
         for (&key, stored) in &model {
             assert_eq!(&window(&fs, key), stored, "seed {seed}, group {key}");
         }
-        let oldest = full.segments.first().expect("some").id;
+        let oldest = full.segments.first().expect("the list is not empty").id;
         let needed = full.groups.iter().filter_map(|group| group.oldest).min();
         assert!(needed >= Some(oldest), "live entries are in existing segments");
         reclaimed += u64::from(oldest > 1);
-        let (groups, _) = Groups::open_on(Arc::new(fs.clone()), options()).expect("opens");
+        let (groups, _) = Groups::open_on(Arc::new(fs.clone()), options()).expect("open the store");
         assert_eq!(groups.list().len(), model.len());
     }
     assert!(reclaimed > 3, "segments were deleted in only {reclaimed} histories");
@@ -119,7 +122,7 @@ fn every_group_is_healthy_and_holds_the_written_entries() {
 fn a_corrupt_payload_affects_only_its_group() {
     let (good, model) = history(3);
     let (_, stored) = &model[&900];
-    let needle = &stored.last().expect("some").1;
+    let needle = &stored.last().expect("the list is not empty").1;
     let mut places = good.names(Dir::Root).into_iter().filter_map(|name| {
         let bytes = good.read_file(Dir::Root, &name)?;
         let at = bytes.windows(needle.len()).rposition(|window| window == needle.as_bytes())?;
@@ -141,17 +144,17 @@ fn a_corrupt_payload_affects_only_its_group() {
 #[test]
 fn a_missing_file_names_the_groups_that_it_held() {
     let fs = SimFs::new(5);
-    let groups = Groups::create_on(Arc::new(fs.clone()), options()).expect("creates");
-    let mut logs = groups.add_all([1, 2, 3]).expect("adds");
+    let groups = Groups::create_on(Arc::new(fs.clone()), options()).expect("create the store");
+    let mut logs = groups.add_all([1, 2, 3]).expect("add the groups");
     for (round, key) in [(0, 0), (1, 1), (2, 0)] {
         for index in 1..4 {
             let index = index + 3 * (round / 2);
-            logs[key].append(&entries(index..index + 1, 1)).expect("appends");
+            logs[key].append(&entries(index..index + 1, 1)).expect("append the entries");
         }
-        logs[key].rotate_now().expect("rotates");
+        logs[key].rotate_now().expect("rotate the segment");
     }
     drop(logs);
-    groups.close().expect("closes");
+    groups.close().expect("close cleanly");
     let report = verify_fully(&fs);
     assert_eq!(report.outcome(), Outcome::Clean, "{:#?}", report.findings);
     let stored =
@@ -190,7 +193,7 @@ fn damage_randomly(fs: &SimFs, round: u64) -> String {
     if len == 0 {
         return String::new();
     }
-    let at = rng.below(usize::try_from(len).expect("small")) as u64;
+    let at = rng.below(usize::try_from(len).expect("the value fits in usize")) as u64;
     match round % 6 {
         0 | 1 => fs.flip_bit(Dir::Root, name, at, 5),
         2 => fs.zero(Dir::Root, name, at / 512 * 512..(at / 512 * 512 + 512).min(len)),
@@ -204,13 +207,15 @@ fn damage_randomly(fs: &SimFs, round: u64) -> String {
 /// Set `HARDLOG_ROUNDS=N` to run more rounds.
 #[test]
 fn verify_and_open_agree_on_which_groups_are_corrupt() {
-    let rounds = std::env::var("HARDLOG_ROUNDS").map_or(60, |n| n.parse().expect("a number"));
+    let rounds =
+        std::env::var("HARDLOG_ROUNDS").map_or(60, |n| n.parse().expect("parse the number"));
     let (mut stopped, mut refused, mut healthy) = (0, 0, 0);
     let good: Vec<SimFs> = (0..4).map(|seed| history(seed).0).collect();
     for round in 0..rounds {
-        let fs = good[usize::try_from(round % 4).expect("small")].kill_image();
+        let fs = good[usize::try_from(round % 4).expect("the value fits in usize")].kill_image();
         let what = damage_randomly(&fs, round);
-        let report = verify(&fs, VerifyOptions::new().quick(true), &mut |_| {}).expect("a log");
+        let report =
+            verify(&fs, VerifyOptions::new().quick(true), &mut |_| {}).expect("verify the log");
         let details = || format!("{what}: {report}\n{:#?}", report.findings);
         let Some(opened) = opened(&fs) else {
             refused += 1;
@@ -231,18 +236,19 @@ fn verify_and_open_agree_on_which_groups_are_corrupt() {
 #[test]
 fn a_group_already_marked_corrupt_is_reported_as_a_note() {
     let (fs, _) = history(3);
-    let groups = |fs: &SimFs| Groups::open_on(Arc::new(fs.clone()), options()).expect("opens").0;
+    let groups =
+        |fs: &SimFs| Groups::open_on(Arc::new(fs.clone()), options()).expect("open the store").0;
     let open = groups(&fs);
     let mut logs =
         [open.get(7).expect("the group exists"), open.get(900).expect("the group exists")];
     for round in 0..6 {
         let log = &mut logs[round % 2];
         let next = log.next_log_index();
-        log.append(&entries(next..next + 1, 99)).expect("appends");
-        log.sync().expect("syncs");
+        log.append(&entries(next..next + 1, 99)).expect("append the entries");
+        log.sync().expect("sync the log");
     }
     drop(logs);
-    open.close().expect("closes");
+    open.close().expect("close cleanly");
     let mut last = None;
     let of = DumpOptions { group: Some(7), ..DumpOptions::default() };
     dump(&fs, &of, &mut |row| {
@@ -251,15 +257,15 @@ fn a_group_already_marked_corrupt_is_reported_as_a_note() {
         }
         ControlFlow::Continue(())
     })
-    .expect("dumps");
-    let (segment, offset) = last.expect("entries");
+    .expect("dump the log");
+    let (segment, offset) = last.expect("the list is not empty");
     fs.flip_bit(Dir::Root, &segment_name(segment), offset + 9, 1);
     let found = verify_fully(&fs);
     assert_eq!(found.outcome(), Outcome::Damaged, "{:#?}", found.findings);
     let errors = found.findings.iter().filter(|finding| finding.severity == Severity::Error);
     assert!(errors.clone().all(|finding| finding.groups == [Some(7)]), "{:#?}", found.findings);
     assert!(errors.count() > 0);
-    groups(&fs).close().expect("closes");
+    groups(&fs).close().expect("close cleanly");
     let found = verify_fully(&fs);
     assert!(found.outcome().code() <= 1, "{:#?}", found.findings);
     let note = found.findings.iter().find(|finding| finding.code == Code::W106).expect("a note");

@@ -7,7 +7,7 @@ use crate::{Batch, EntryId, OnDamage, fs::sim::Rng};
 
 /// Returns the intact entries, and the ranges of corrupt or missing entries.
 fn rows(fs: &SimFs) -> (Vec<Entry>, Vec<(u64, u64)>) {
-    let window = Window::look(fs).expect("a log");
+    let window = Window::look(fs).expect("read the live entries");
     let (mut entries, mut missing) = (Vec::new(), Vec::new());
     window
         .entries(fs, 0..=u64::MAX, &mut |row| {
@@ -21,13 +21,13 @@ fn rows(fs: &SimFs) -> (Vec<Entry>, Vec<(u64, u64)>) {
             }
             ControlFlow::Continue(())
         })
-        .expect("reads");
+        .expect("read the entries");
     (entries, missing)
 }
 
 fn opened(fs: &SimFs) -> Vec<Entry> {
     let options = options().on_damage(OnDamage::Faulty);
-    let (log, _) = Log::open_on(Arc::new(fs.kill_image()), options).expect("opens");
+    let (log, _) = Log::open_on(Arc::new(fs.kill_image()), options).expect("open the log");
     let range = log.first_log_index()..log.next_log_index();
     log.entries(range, u64::MAX).map(|entry| entry.expect("reads").detach()).collect()
 }
@@ -37,7 +37,7 @@ fn a_window_matches_the_opened_log_after_random_operations() {
     for seed in 0..40 {
         let fs = SimFs::new(900 + seed);
         let small = options().segment_size(32 << 10);
-        let mut log = Log::create_on(Arc::new(fs.clone()), small.clone()).expect("creates");
+        let mut log = Log::create_on(Arc::new(fs.clone()), small.clone()).expect("create the log");
         let mut rng = Rng::new(seed);
         for term in 1..90 {
             let (first, next) = (log.first_log_index(), log.next_log_index());
@@ -56,8 +56,9 @@ fn a_window_matches_the_opened_log_after_random_operations() {
                 }
                 2 if next > first + 9 => drop(batch.trim_before(first + 8)),
                 3 => {
-                    log.close().expect("closes");
-                    log = Log::open_on(Arc::new(fs.clone()), small.clone()).expect("opens").0;
+                    log.close().expect("close cleanly");
+                    log =
+                        Log::open_on(Arc::new(fs.clone()), small.clone()).expect("open the log").0;
                     continue;
                 }
                 n => drop(batch.append(entries(next..next + 1 + n as u64, term))),
@@ -73,7 +74,7 @@ fn a_window_matches_the_opened_log_after_random_operations() {
                 assert_eq!((live, missing), (now, Vec::new()), "seed {seed}, term {term}");
             }
         }
-        log.close().expect("closes");
+        log.close().expect("close cleanly");
         let (live, missing) = rows(&fs);
         assert_eq!((live, missing), (opened(&fs), Vec::new()), "seed {seed}");
     }
@@ -86,17 +87,17 @@ fn a_corrupt_payload_is_flagged_until_it_is_refilled() {
     let report = verify_fully(&fs);
     let id = report.segments[1].id;
     let index = report.segments[1].live.expect("it holds entries").0 + 3;
-    let bytes = fs.read_file(Dir::Root, &segment_name(id)).expect("exists");
+    let bytes = fs.read_file(Dir::Root, &segment_name(id)).expect("the file exists");
     let needle = format!("{index:0>300}");
     let at = bytes.windows(300).position(|w| w == needle.as_bytes()).expect("exists");
     fs.flip_bit(Dir::Root, &segment_name(id), at as u64 + 5, 1);
     assert_eq!(rows(&fs).1, [(index, index)]);
 
     let options = options().on_damage(OnDamage::Faulty);
-    let (mut log, _) = Log::open_on(Arc::new(fs.clone()), options).expect("opens");
+    let (mut log, _) = Log::open_on(Arc::new(fs.clone()), options).expect("open the log");
     let entry = whole.iter().find(|entry| entry.id.index == index).expect("exists");
-    log.refill(entry).expect("refills");
-    log.close().expect("closes");
+    log.refill(entry).expect("refill the entry");
+    log.close().expect("close cleanly");
     assert_eq!(rows(&fs), (whole, Vec::new()));
 }
 
@@ -115,13 +116,14 @@ fn only_the_entries_of_a_missing_segment_are_reported_missing() {
 #[test]
 fn live_ranges_cover_each_index_exactly_once() {
     let fs = healthy(92);
-    let mut log = Log::open_on(Arc::new(fs.clone()), options()).expect("opens").0;
+    let mut log = Log::open_on(Arc::new(fs.clone()), options()).expect("open the log").0;
     log.trim_tail(391).expect("truncates");
-    log.append(&entries(391..420, 3)).expect("appends");
-    log.trim_prefix(30).expect("trims");
-    log.close().expect("closes");
+    log.append(&entries(391..420, 3)).expect("append the entries");
+    log.trim_prefix(30).expect("trim the log");
+    log.close().expect("close cleanly");
     for quick in [false, true] {
-        let report = verify(&fs, VerifyOptions::new().quick(quick), &mut |_| {}).expect("a log");
+        let report =
+            verify(&fs, VerifyOptions::new().quick(quick), &mut |_| {}).expect("verify the log");
         let mut want = 30;
         for (first, last) in report.segments.iter().filter_map(|segment| segment.live) {
             assert_eq!(first, want, "{:?}", report.segments);
@@ -137,7 +139,7 @@ fn the_number_of_threads_changes_nothing() {
     fs.garble(Dir::Root, &segment_name(2), 20_000..20_700, 1);
     let look = |threads| {
         let options = VerifyOptions::new().threads(threads);
-        let report = verify(&fs, options, &mut |_| {}).expect("a log");
+        let report = verify(&fs, options, &mut |_| {}).expect("verify the log");
         format!("{:?} {:?} {:?}", report.summary, report.segments, report.findings)
     };
     let one = look(1);

@@ -1,7 +1,8 @@
 //! Determines which groups of a multi-group store are damaged, and what an open would do to them.
 //!
-//! A group's `Condition` in the verification report cannot decide this. It includes errors of
-//! unknown ownership anywhere in the store, which rebuilding the group does not remove.
+//! A group's `Condition` in the verification report cannot decide this. The condition also reflects
+//! errors anywhere in the store that cannot be attributed to a group, and rebuilding the group does
+//! not remove those errors.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +20,8 @@ use crate::{
     segment::file::SegmentFile,
 };
 
-/// The damaged groups of a store. Each set includes the next one.
+/// The damaged groups of a store. `broken` is a superset of `unusable`, which is a superset of
+/// `unrecorded`.
 #[derive(Default)]
 pub(super) struct DamagedGroups {
     /// The groups that have lost more than payloads.

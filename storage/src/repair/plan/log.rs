@@ -21,8 +21,8 @@ use crate::{
     },
 };
 
-/// The planned contents of one log. The fields that [`Plan`](crate::repair::Plan) also has mean the
-/// same there.
+/// The planned contents of one log. For the undocumented fields, see the fields of the same name in
+/// [`Plan`](crate::repair::Plan).
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LogPlan {
     pub(crate) number: GroupNumber,
@@ -70,8 +70,8 @@ impl LogPlan {
         }
     }
 
-    /// Returns the snapshot files to remove. A fetched snapshot is renamed over the corrupt file,
-    /// so that name must stay.
+    /// Returns the snapshot files to remove. A snapshot fetched from the replica takes the name of
+    /// the corrupt file that it replaces, so the file with that name is not removed.
     pub(super) fn removed_snapshots(&self) -> impl Iterator<Item = String> {
         let fetched = self.fetched_snapshot().map(|(id, _)| (self.number, id.index, id.term));
         self.unusable_snapshots.iter().filter(move |name| snapshot_of(name) != fetched).cloned()
@@ -113,7 +113,8 @@ impl LogPlanner<'_> {
             None => MergedEntries { end: first_unusable, ..MergedEntries::default() },
         };
         if self.peer_slots.is_some() {
-            // Each entry from a peer was already confirmed by an anchor (Log Matching).
+            // Each entry from a peer was already confirmed by an anchor, which is a later entry
+            // that both logs hold (see `peer_entries`). Only a lost end remains unproven.
             merged.unproven = ledger.lost.then_some(merged.end);
         }
         let next = self.next_index(&merged)?;
@@ -184,8 +185,8 @@ impl LogPlanner<'_> {
         let hs = &mut state.hard_state;
         hs.commit = hs.commit.min(state.next.saturating_sub(1));
         let fetched = self.theirs.filter(|_| plan.sources.last().is_some_and(|last| last.theirs));
-        let holder = &fetched.unwrap_or(self.ours).log.ledger;
-        let last = state.next.checked_sub(1).and_then(|index| holder.id(index));
+        let last_entry_ledger = &fetched.unwrap_or(self.ours).log.ledger;
+        let last = state.next.checked_sub(1).and_then(|index| last_entry_ledger.id(index));
         plan.vows_doubtful = ours.hidden.any;
         if let Some(last) = last.filter(|last| hs.term > 0 && last.term > hs.term) {
             // A node that holds an entry of some term must have seen that term.

@@ -1,9 +1,9 @@
 //! Plans the segment that a repair writes, and decides which older segments stay.
 //!
 //! A single log opens only if its whole chain is intact, so the new segment follows the last intact
-//! one and replaces all later ones. In a multi-group store, damage stops only the groups that need
-//! the damaged segment. The new segment therefore replaces just the newest one, and holds all
-//! entries of the rebuilt groups, which then no longer need any older segment.
+//! one and replaces all later ones. In a multi-group store, damage makes unusable only the groups
+//! that need the damaged segment. The new segment therefore replaces just the newest one, and holds
+//! all entries of the rebuilt groups, which then no longer need any older segment.
 
 use super::log::LogPlan;
 use crate::{
@@ -32,7 +32,8 @@ pub(crate) struct SegmentSpec {
     pub(crate) kept: Option<SegmentId>,
     /// `None` selects the single-log format.
     pub(crate) shared: Option<SharedState>,
-    /// The logs to rebuild. Their state describes the index range at the predecessor.
+    /// The logs to rebuild. The `state` of each has the index range as of the end of the
+    /// predecessor segment, before the entries that the repair writes.
     pub(crate) logs: Vec<LogPlan>,
 }
 
@@ -117,8 +118,8 @@ impl SegmentSpec {
     }
 }
 
-/// Returns the State row of a group whose batches are copied: its state at the predecessor, with
-/// the latest hard state and `maybe_lost`.
+/// Returns the State row of a group whose batches are copied: its state at the end of the
+/// predecessor segment, with the latest hard state and `maybe_lost`.
 fn unchanged_row(log: &SalvagedLog) -> StateRow<LogState> {
     let mut state = LogState { maybe_lost: log.ledger.state.maybe_lost, ..log.initial.clone() };
     GroupHardState::of(&log.ledger.state).copy_to(&mut state);
@@ -130,8 +131,8 @@ fn unchanged_row(log: &SalvagedLog) -> StateRow<LogState> {
 }
 
 impl LogPlan {
-    /// Makes the state describe older segments whose entries end before `next`. The entries that
-    /// the repair writes start at the log's first index.
+    /// Sets `state` to the log as of the end of the older segments, whose entries end before `next`
+    /// with the entry `last`. The entries that the repair writes start at the log's first index.
     fn start_after(&mut self, next: Index, last: Option<EntryId>) {
         let first = self.state.first;
         (self.state.next, self.state.last) =

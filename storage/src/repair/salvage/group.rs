@@ -29,7 +29,8 @@ pub(crate) struct SalvagedLog {
     pub(crate) initial_write_seq: u64,
     /// The sequence number of the group's last batch, or `None` before the group's first record.
     pub(super) last_write_seq: Option<u64>,
-    /// A trustworthy State row or Create was read. If not, the first index is only inferred.
+    /// The group's row in a State, or the Create section that added the group, was read and can be
+    /// trusted. If not, the first index is only inferred.
     pub(crate) has_state: bool,
     /// The newest State of a single log is unreadable. It may have recorded a loss of entries.
     pub(crate) is_stateless: bool,
@@ -89,8 +90,9 @@ impl SalvagedLog {
         Self { number, ledger: Ledger::unknown(), initial: LogState::new(1), ..Self::default() }
     }
 
-    /// Applies a Create section. In a full marker (`is_listing`), it shows only that the group
-    /// exists. Anywhere else, the group starts with an empty log.
+    /// Applies a Create section. `is_listing` means that the section is part of a list of all
+    /// existing groups, as in a full marker. It then shows only that the group exists. Otherwise
+    /// the section added the group, which starts with an empty log.
     pub(super) fn create(&mut self, created: NewGroup, is_listing: bool) {
         self.key = Some(created.key);
         if self.ledger.start_unknown {
@@ -102,30 +104,34 @@ impl SalvagedLog {
         }
     }
 
-    /// Applies a State row. Returns false if it contradicts the batches before it.
+    /// Applies a State row. Returns false if the row contradicts the batches replayed so far. If
+    /// the row shows that the group lost a batch, the loss is attributed to the segment `gap`.
     pub(super) fn apply_row(&mut self, row: StateRow<LogState>, gap: Option<SegmentId>) -> bool {
         let StateRow { number, key, last_write_seq, corruption, state } = row;
         self.key = (number != 0).then_some(key);
         (self.corruption, self.is_marked_corrupt) = (corruption, corruption.is_some());
         self.commit_seen = self.commit_seen.max(state.hard_state.commit);
         // An open stops replaying a corrupt group at the damage, and guesses the index range if the
-        // row itself was lost. Its later rows repeat that state, so the batches may be newer.
+        // row itself was lost. The group's rows in later segments repeat the state at which that
+        // open stopped. The batches replayed here may be newer than such a row, which is then
+        // ignored.
         let is_stale = corruption.is_some()
             && self.last_write_seq.is_some_and(|known| known >= last_write_seq);
-        let mut fits = true;
+        let mut is_consistent = true;
         if !is_stale {
             if self.last_write_seq.replace(last_write_seq).is_some_and(|s| s != last_write_seq) {
                 self.add_gap(gap);
             }
-            fits = self.ledger.reconcile(&state);
+            is_consistent = self.ledger.reconcile(&state);
             self.has_state |= corruption.is_none_or(|found| found.reason != Reason::State);
         }
         (self.initial, self.initial_write_seq) = (state, last_write_seq);
-        fits
+        is_consistent
     }
 
-    /// Checks a record with sequence number `seq` that places the group's previous batch `distance`
-    /// earlier. If that is not the last batch read, a batch was lost in the segment `gap`.
+    /// Checks a link: the record with sequence number `seq` states that the group's previous batch
+    /// has the sequence number `seq - distance`. If the last batch read for this group is another
+    /// one, the group lost a batch, and the loss is attributed to the segment `gap`.
     pub(super) fn check_link(&mut self, seq: u64, distance: u32, gap: Option<SegmentId>) {
         if self.last_write_seq.is_some_and(|known| seq_distance(seq, known.min(seq)) == distance) {
             return;

@@ -1,9 +1,9 @@
 //! Replays a segment chain into the logs of a [`Salvage`], continuing past damage.
 //!
-//! The two formats differ in how they show who owned a lost batch. In a single-log segment, it was
-//! group 0. In a multi-group segment, each record of a group refers to the group's previous batch,
-//! so the group's next record reveals the loss. For a gap that no such record follows,
-//! [`GapAttribution`] decides which groups it may affect.
+//! The single-log and multi-group formats differ in how they show which group wrote a lost batch.
+//! In a single-log segment, it was group 0. In a multi-group segment, each record of a group has a
+//! *link* that identifies the group's previous batch, so the group's next record reveals the loss.
+//! For a gap that no such record follows, [`GapAttribution`] decides which groups it may affect.
 //!
 //! INVARIANT: a group's hard state counts as known only if no lost batch can have changed it.
 
@@ -45,12 +45,12 @@ use crate::{
 
 /// How many group numbers to skip if a segment is lost. Groups may have been added in that segment,
 /// and their numbers must not be reused.
-const NUMBERS_LOST: GroupNumber = 1 << 24;
+const GROUP_NUMBERS_TO_SKIP: GroupNumber = 1 << 24;
 
 /// Replays `chain`, which lists the segments newest first, into `found`.
 pub(super) fn replay(fs: &dyn Fs, found: &mut Salvage, chain: &[ScannedSegment]) -> Result<()> {
     found.logs.insert(0, SalvagedLog::unknown(0));
-    let (mut is_joined, mut last_gap) = (false, None);
+    let (mut is_predecessor_complete, mut last_gap) = (false, None);
     for (position, scanned) in chain.iter().enumerate().rev() {
         let header = scanned.header;
         let previous = found.segments.last().map(|segment| segment.header.id);
@@ -59,14 +59,14 @@ pub(super) fn replay(fs: &dyn Fs, found: &mut Salvage, chain: &[ScannedSegment])
             found,
             header,
             last_gap: missing.or(last_gap),
-            is_joined,
+            is_predecessor_complete,
             is_intact: true,
             has_state: None,
             hidden: HiddenHardState::default(),
             hiding_gap: None,
             attribution: GapAttribution::default(),
         };
-        is_joined = replay.run(fs, scanned, position == 0)?;
+        is_predecessor_complete = replay.run(fs, scanned, position == 0)?;
         last_gap = replay.last_gap;
     }
     Ok(())
@@ -79,7 +79,7 @@ struct SegmentReplay<'a> {
     /// The segment of the most recent gap.
     last_gap: Option<SegmentId>,
     /// The previous segment was read up to the sealed length that this segment records.
-    is_joined: bool,
+    is_predecessor_complete: bool,
     /// No damage has been found in this segment so far.
     is_intact: bool,
     /// Whether this segment's State is readable, or `None` if that is not known yet.
@@ -95,7 +95,8 @@ impl SegmentReplay<'_> {
     /// Replays the segment. Returns whether it was read up to its sealed length.
     fn run(&mut self, fs: &dyn Fs, scanned: &ScannedSegment, is_last: bool) -> Result<bool> {
         let header = self.header;
-        // Only a sealed segment has an index file, so the last segment then had a successor.
+        // Only a sealed segment has an index file. If the last readable segment has one, it had a
+        // successor, which is lost.
         let indexed =
             read_sealed_end(fs, &header).filter(|_| is_last && !self.found.is_newest_lost);
         self.found.is_newest_lost |= indexed.is_some();
@@ -105,7 +106,8 @@ impl SegmentReplay<'_> {
         for log in self.found.logs.values_mut() {
             log.ledger.end_range();
             if let Some(seq) = log.last_write_seq.filter(|_| is_last) {
-                // These stand in for the group's State row if that is lost.
+                // The state at the end of the previous segment replaces the group's row in this
+                // segment's State, if that row turns out to be unreadable.
                 (log.initial, log.initial_write_seq) = (log.ledger.state.clone(), seq);
             }
         }
@@ -151,11 +153,11 @@ impl SegmentReplay<'_> {
 
     fn on_event(&mut self, event: WalkEvent<'_>) {
         match event {
-            WalkEvent::State(_, stated) => {
+            WalkEvent::State(_, decoded) => {
                 // `damaged_state` has already applied the rows of a batch with corrupt slots.
                 let id = self.header.id;
                 let is_valid = |row: &StateRow<_>| row.corruption.is_none_or(|c| c.segment != id);
-                stated.rows.into_iter().filter(is_valid).for_each(|row| self.row(row));
+                decoded.rows.into_iter().filter(is_valid).for_each(|row| self.row(row));
             }
             WalkEvent::Batch(at, _, changes) => self.batch(at, &changes, &[]),
             WalkEvent::BadBody(bad) if bad.at.state => self.damaged_state(&bad),
@@ -176,19 +178,21 @@ impl SegmentReplay<'_> {
         self.has_state = Some(true);
         let (gap, has_links) = (self.last_gap, self.header.groups);
         let log = self.log(row.number);
-        // Without links, every gap has already been recorded.
+        // A single-log segment has no links, and `lose_batches` has already recorded each of its
+        // gaps. Clear the sequence number so that `apply_row` does not record one again.
         log.last_write_seq = log.last_write_seq.filter(|_| has_links);
         let has_all_slots = has_links && row.corruption.is_none();
-        let fits = log.apply_row(row, gap);
+        let is_consistent = log.apply_row(row, gap);
         log.slots_doubtful &= !has_all_slots;
-        self.is_intact &= fits;
+        self.is_intact &= is_consistent;
     }
 
     /// Applies the rows of a State batch that have corrupt slot values. The header checksum covers
     /// all their other fields. A corrupt slot keeps its value from the previous segment.
     fn damaged_state(&mut self, bad: &BadBody<'_>) {
         self.is_intact = false;
-        // A single log's State gets no other event, even if only its padding is corrupt.
+        // In a single log, the walk sends no `WalkEvent::State` for a damaged State, even if only
+        // its padding is corrupt. The row of group 0 must therefore always be applied here.
         for &number in if self.header.groups { &bad.slots[..] } else { &[0] } {
             let Some(mut state) = decode_state_lossy(&bad.at.header, bad.bytes, number) else {
                 continue;
@@ -217,7 +221,7 @@ impl SegmentReplay<'_> {
 
     /// Applies a batch or marker. `bad_slots` lists the groups whose slot values in it are corrupt.
     fn batch(&mut self, at: &FoundBatch, all: &GroupChanges, bad_slots: &[GroupNumber]) {
-        self.expect_no_state();
+        self.handle_missing_state();
         let (segment, seq, gap) = (self.header.id, at.header.seq, self.last_gap);
         if let GroupChanges::Marker(summary) = all {
             for &(number, created) in &summary.created {
@@ -254,9 +258,10 @@ impl SegmentReplay<'_> {
                 log.check_link(seq, *link, gap);
             }
             log.last_write_seq = Some(seq);
-            let fits = log.ledger.replay(changes.iter().filter(is_valid), segment, at.offset);
+            let is_consistent =
+                log.ledger.replay(changes.iter().filter(is_valid), segment, at.offset);
             log.commit_seen = log.commit_seen.max(log.ledger.state.hard_state.commit);
-            self.is_intact &= fits;
+            self.is_intact &= is_consistent;
             if has_bad_slot {
                 self.lose_slot(*number, at);
             }
@@ -266,8 +271,9 @@ impl SegmentReplay<'_> {
     fn rewrite(&mut self, record: &RewriteRecord, offset: u64) {
         let (segment, mut run) = (self.header.id, record.run());
         let SalvagedLog { ledger, is_marked_corrupt, .. } = self.log(record.number());
-        // The worker rewrites the entries that a corrupt group had before the damage, even those
-        // that the group replaced after it.
+        // The background worker rewrites the entries that a corrupt group had before the damage,
+        // even those that the group replaced in batches after the damage. Ignore the rewritten
+        // copies of the replaced entries.
         if let Some(replaced) = ledger.replaced_from.filter(|_| *is_marked_corrupt) {
             run.count = run.count.min(replaced.saturating_sub(run.first.index));
         }
@@ -288,7 +294,7 @@ impl SegmentReplay<'_> {
             (self.hidden, self.hiding_gap) = (HiddenHardState::ALL, Some(gap.from));
         }
         if gap.from == BATCHES_OFFSET {
-            self.expect_no_state();
+            self.handle_missing_state();
         }
         if gap.lost != Some(0) {
             self.lose_batches();
@@ -312,14 +318,14 @@ impl SegmentReplay<'_> {
 
     /// Handles the absence of a single log's State, if none has been read by now. The log keeps its
     /// state from the end of the previous segment, or else starts at the first entry found.
-    fn expect_no_state(&mut self) {
+    fn handle_missing_state(&mut self) {
         if self.has_state.is_some() || self.header.groups {
             return;
         }
         self.has_state = Some(false);
         if !self.found.segments.is_empty() || self.header.predecessor.is_some() {
             self.hidden = HiddenHardState::ALL;
-            self.log(0).slots_doubtful |= !self.is_joined;
+            self.log(0).slots_doubtful |= !self.is_predecessor_complete;
         }
     }
 
@@ -333,7 +339,7 @@ impl SegmentReplay<'_> {
             (self.hidden, self.hiding_gap) = (HiddenHardState::ALL, Some(from));
         }
         if self.found.is_newest_lost || shared.next_group == 0 {
-            shared.next_group = shared.next_group.saturating_add(NUMBERS_LOST);
+            shared.next_group = shared.next_group.saturating_add(GROUP_NUMBERS_TO_SKIP);
         }
         for (&number, live) in &latest.others {
             // A group that appears only after the end of valid data has an empty log.
@@ -380,11 +386,13 @@ impl SegmentReplay<'_> {
     /// known. `chain` lists the predecessors that the segments name. Returns whether the group may
     /// have written in an unattributed gap.
     fn attribute_damage(&self, log: &mut SalvagedLog, chain: &BTreeSet<SegmentId>) -> bool {
-        // If a later marker attributes a gap, it also repeats the hard state.
+        // A marker that shows which groups wrote in a gap also repeats their hard state. Only an
+        // unattributed gap can therefore hide a vote.
         let unattributed = self.attribution.first_unattributed();
         let may_hide_vote = unattributed.is_some_and(|gap| self.hiding_gap >= Some(gap.from));
         let impact = self.attribution.impact_on(log.number);
-        // An open stopped replaying a group that it marked, so its last batches may be gone.
+        // If an earlier open marked the group as corrupt, it stopped replaying the group at the
+        // damage, so the group's last batches may be gone.
         let mut is_end_lost = log.is_marked_corrupt;
         match impact {
             GapImpact::Affected(gap) | GapImpact::Unknown(gap) if may_hide_vote => {
@@ -401,9 +409,12 @@ impl SegmentReplay<'_> {
             log.add_gap(None);
         }
         if let Some(GroupCorruption { segment, reason, .. }) = log.corruption {
-            // A repair records a possibly lost vote with one of these reasons, and removes the
-            // segment from the chain. An open marks a group only if it knows the vote, and keeps
-            // the segment. Once that has been reclaimed, the two cases look the same.
+            // Both a repair and an open can mark a group as corrupt. If the vote may be lost, a
+            // repair uses one of the reasons below and removes the damaged segment from the chain.
+            // An open marks a group only if it knows the vote, and keeps the segment. A damaged
+            // segment that is still in the chain therefore shows that the vote is known. Once the
+            // segment has been reclaimed, the two cases look the same, and the vote counts as
+            // possibly lost.
             let may_be_vote = matches!(reason, Reason::BatchHead | Reason::State | Reason::Meaning);
             let is_attributed = segment == self.header.id && !is_end_lost;
             let vote = may_be_vote && !is_attributed && !chain.contains(&segment);

@@ -209,7 +209,7 @@ fn rounds(seed: u64) -> u32 {
 fn a_repaired_log_holds_its_original_entries_and_no_replaced_ones() {
     let seeds = std::env::var("HARDLOG_MENDS").ok().map(|text| {
         let (from, to) = text.split_once("..").expect("A..B");
-        from.parse().expect("a number")..to.parse().expect("a number")
+        from.parse().expect("parse the number")..to.parse().expect("parse the number")
     });
     let seeds: std::ops::Range<u64> = seeds.unwrap_or(0..400);
     let (count, mut repaired, mut failed) = (seeds.end - seeds.start, 0, Vec::new());
