@@ -4,6 +4,7 @@
 //! in every second byte of non-zero blocks (every seventh with a replica) and a few bits in
 //! all-zero blocks, and use a sample of the lengths.
 
+mod group_history;
 mod group_replica;
 mod groups;
 

@@ -72,6 +72,8 @@ fn print_result(
             "next": report.summary.window.map(|(_, next)| next),
             "loss": plan.loss.as_ref().map(Loss::range),
             "unproven": plan.unproven,
+            "vows_doubtful": plan.vows_doubtful,
+            "slots_doubtful": plan.slots_doubtful,
             "quarantined": quarantined,
             "verdict": report.outcome().name().to_lowercase(),
         }));
@@ -85,6 +87,7 @@ fn print_result(
     for name in quarantined {
         out.line(&format!("  {name}: copied unchanged to quarantine/"))?;
     }
+    crate::repair::warnings(plan, out)?;
     match &plan.loss {
         None => out.line("  all entries were recovered"),
         Some(loss) => {

@@ -285,6 +285,12 @@ fn losses(plan: &Plan, out: &mut Out) -> io::Result<()> {
     if plan.loss.is_none() && plan.trimmed.is_none() && plan.hopeless.is_none() {
         out.line("  no entry is dropped")?;
     }
+    warnings(plan, out)?;
+    groups(plan, out)
+}
+
+/// Prints what the selected log may have lost in addition to the dropped entries.
+pub(crate) fn warnings(plan: &Plan, out: &mut Out) -> io::Result<()> {
     if let Some(index) = plan.unproven {
         let text = format!(
             "unproven: entries from {} on may have been lost; no record shows that they were \
@@ -301,7 +307,7 @@ fn losses(plan: &Plan, out: &mut Out) -> io::Result<()> {
     if plan.slots_doubtful {
         out.line("  newer metadata may have been lost")?;
     }
-    groups(plan, out)
+    Ok(())
 }
 
 /// Returns the label, if any, and the description of the plan's effect on a group.

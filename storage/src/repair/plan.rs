@@ -276,7 +276,10 @@ impl Planner<'_> {
                 Ok(rebuilt) if rebuilt.vows_doubtful => Err(Obstacle::VoteMayBeLost),
                 Ok(_) if !log.has_state => Err(Obstacle::StateLost),
                 Ok(_) if !is_in_replica => Err(Obstacle::NotInReplica),
-                Ok(rebuilt) if rebuilt.hopeless.is_some() => Err(Obstacle::SnapshotLost),
+                Ok(rebuilt) if rebuilt.hopeless.is_some() || rebuilt.has_snapshot_gap() => {
+                    Err(Obstacle::SnapshotLost)
+                }
+                Ok(LogPlan { maybe_stale: Some(index), .. }) => Err(Obstacle::EntriesLost(index)),
                 Ok(rebuilt) if rebuilt.loss.is_some() || rebuilt.state.next <= log.commit_seen => {
                     Err(Obstacle::EntriesLost(rebuilt.state.next))
                 }

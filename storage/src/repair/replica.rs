@@ -57,6 +57,9 @@ pub(crate) struct MergedEntries {
     pub(crate) end: Index,
     /// The index from which nothing proves that the replica's entries are the ones that were lost.
     pub(crate) unproven: Option<Index>,
+    /// A copied entry that may be one that a later leader replaced, although local entries follow
+    /// it. Raft would not correct it, because a leader checks only the last entry of a follower.
+    pub(crate) maybe_stale: Option<Index>,
 }
 
 /// Chooses the ranges of `replica` that replace the unusable ranges of `local`, up to but excluding
@@ -103,7 +106,37 @@ pub(crate) fn merge(
     }
     merged.end = at;
     merged.unproven = unproven(ours, theirs, &merged);
+    merged.maybe_stale = check_term_order(ours, theirs, &merged.sources)?;
     Ok(merged)
+}
+
+/// Compares the last entry of each copied range with the local entry after it, which the replica
+/// may not have. Returns [`MergedEntries::maybe_stale`].
+///
+/// # Errors
+/// `ReplicaConflicts` if the copied entry has the later term.
+fn check_term_order(
+    ours: &Ledger,
+    theirs: &Ledger,
+    sources: &[Source],
+) -> Result<Option<Index>, Refusal> {
+    let mut maybe_stale = None;
+    for pair in sources.windows(2).filter(|pair| pair[0].theirs && !pair[1].theirs) {
+        let index = pair[0].last;
+        let Some((copied, next)) = theirs.id(index).zip(ours.id(index + 1)) else { continue };
+        if copied.term > next.term {
+            let ours = format!("of term {} or lower", next.term);
+            let theirs = format!("of term {}", copied.term);
+            return Err(Refusal::ReplicaConflicts { index, ours, theirs });
+        }
+        // Two entries of one term come from the same leader.
+        let is_confirmed = copied.term == next.term
+            || index <= theirs.state.hard_state.commit
+            || ours.certain_id(index).is_some()
+            || theirs.certain_id(index + 1).is_some();
+        maybe_stale = maybe_stale.or((!is_confirmed).then_some(index));
+    }
+    Ok(maybe_stale)
 }
 
 /// Returns the first index that neither the replica's commit index nor Log Matching confirms, among

@@ -21,25 +21,25 @@ use hardlog_tests::{
 
 use super::groups::every;
 
-fn shared(fs: &SimFs) -> Arc<dyn Fs> {
+pub(super) fn shared(fs: &SimFs) -> Arc<dyn Fs> {
     Arc::new(fs.clone())
 }
 
-fn open(fs: &SimFs) -> Groups {
+pub(super) fn open(fs: &SimFs) -> Groups {
     Groups::open_on(shared(fs), options()).unwrap().0
 }
 
-fn from_replica(peer: &SimFs) -> Ask<'_> {
+pub(super) fn from_replica(peer: &SimFs) -> Ask<'_> {
     Ask { replica: Some(peer), ..Ask::default() }
 }
 
 /// Plans `request` and applies it, accepting its loss.
-fn run(fs: &SimFs, request: RepairRequest<'_>) -> Result<Applied, RepairError> {
+pub(super) fn run(fs: &SimFs, request: RepairRequest<'_>) -> Result<Applied, RepairError> {
     let planned = request.plan(fs)?;
     request.apply(&shared(fs), &accepting(&planned))
 }
 
-fn obstacles(plan: &Plan) -> BTreeMap<u64, Obstacle> {
+pub(super) fn obstacles(plan: &Plan) -> BTreeMap<u64, Obstacle> {
     plan.groups.iter().filter_map(|group| Some((group.key, group.obstacle?))).collect()
 }
 
@@ -130,13 +130,13 @@ fn an_interrupted_restore_of_groups_can_be_repeated() {
     assert!(states.unwrap() > 20);
 }
 
-const KEYS: [u64; 3] = [7, 8, 9];
+pub(super) const KEYS: [u64; 3] = [7, 8, 9];
 
-fn payload(key: u64, index: u64) -> String {
+pub(super) fn payload(key: u64, index: u64) -> String {
     format!("<{key} {index}>").repeat(100)
 }
 
-fn append(log: &mut Log, key: u64, indexes: Range<u64>, term: u64) {
+pub(super) fn append(log: &mut Log, key: u64, indexes: Range<u64>, term: u64) {
     for index in indexes {
         log.append(&[Entry::new(index, term, payload(key, index))]).unwrap();
     }
@@ -144,7 +144,7 @@ fn append(log: &mut Log, key: u64, indexes: Range<u64>, term: u64) {
 
 /// A closed store in which each group has voted for `node`, has entries 1..=`last` of term 2, and
 /// has a snapshot of entry 4. The groups write in turns. Entries 1..=10 are in sealed segments.
-fn node(node: u64, keys: &[u64], last: u64) -> SimFs {
+pub(super) fn node(node: u64, keys: &[u64], last: u64) -> SimFs {
     let fs = SimFs::new(node);
     let groups = Groups::create_on(shared(&fs), options().segment_size(128 << 10)).unwrap();
     let mut logs = groups.add_all(keys.iter().copied()).unwrap();
@@ -168,7 +168,7 @@ fn node(node: u64, keys: &[u64], last: u64) -> SimFs {
 }
 
 /// Corrupts the header of the batch that holds an entry.
-fn lose_batch(fs: &SimFs, key: u64, index: u64) {
+pub(super) fn lose_batch(fs: &SimFs, key: u64, index: u64) {
     let needle = payload(key, index);
     let mut segments = evidence::segments(fs).into_iter();
     let found = segments.find_map(|segment| {

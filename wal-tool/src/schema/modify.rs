@@ -111,6 +111,8 @@ fn recovered() -> Fields {
         ("next", or_null(count())),
         ("loss", or_null(text())),
         ("unproven", or_null(count())),
+        ("vows_doubtful", super::boolean()),
+        ("slots_doubtful", super::boolean()),
         ("quarantined", list(text())),
         ("verdict", verdict()),
     ])

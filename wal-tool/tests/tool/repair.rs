@@ -351,3 +351,23 @@ fn each_modifying_command_works_on_a_group() {
         assert_eq!(export(&format!("store --group {key}")), export(&format!("peer --group {key}")));
     }
 }
+
+#[test]
+fn recover_warns_that_a_vote_may_be_lost() {
+    let temporary = tempfile::tempdir().expect("a directory");
+    let (home, disk) = (temporary.path(), crate::directories::many());
+    crate::directories::write_to(&disk, &home.join("peer"));
+    let opened = Groups::open_on(Arc::new(disk.clone()), Options::default());
+    opened.expect("opens").0.close().expect("closes");
+    let segments = disk.names(Dir::Root).into_iter().filter(|name| name.ends_with(".wal"));
+    disk.remove_file(Dir::Root, &segments.max().expect("a segment"));
+    crate::directories::write_to(&disk, &home.join("store"));
+    let recover = |rest: &str| {
+        text(&tool(home, &format!("recover store --group 7 --from-replica peer {rest}")).stdout)
+    };
+    let message = recover("--output a");
+    assert!(message.contains("a newer term or vote may have been lost"), "{message}");
+    let json: serde_json::Value =
+        serde_json::from_str(&recover("--output b --json")).expect("JSON");
+    assert_eq!(json["vows_doubtful"], true);
+}

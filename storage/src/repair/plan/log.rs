@@ -40,6 +40,8 @@ pub(crate) struct LogPlan {
     pub(crate) loss: Option<Loss>,
     pub(crate) trimmed: Option<Loss>,
     pub(crate) unproven: Option<Index>,
+    /// See [`MergedEntries::maybe_stale`].
+    pub(crate) maybe_stale: Option<Index>,
     pub(crate) vows_doubtful: bool,
     pub(crate) hopeless: Option<String>,
 }
@@ -59,6 +61,11 @@ impl LogPlan {
     /// Returns the first and last index of the entries to write.
     pub(super) fn written(&self) -> Option<(Index, Index)> {
         Some((self.sources.first()?.first, self.sources.last()?.last))
+    }
+
+    /// Returns whether entries are missing between the marked snapshot and the log.
+    pub(super) fn has_snapshot_gap(&self) -> bool {
+        self.state.mark.is_some_and(|mark| mark.id.index.saturating_add(1) < self.state.first)
     }
 
     /// Returns the snapshot to copy from the replica, and its payload length.
@@ -126,6 +133,7 @@ impl LogPlanner<'_> {
         plan.trimmed =
             (first > ledger.state.first).then(|| self.loss(ledger.state.first, Some(first - 1)));
         plan.unproven = log.unproven.into_iter().chain(merged.unproven).min();
+        plan.maybe_stale = merged.maybe_stale;
         let intact =
             first_unusable.checked_sub(1).map(|last| Source { first, last, theirs: false });
         let sources = intact.into_iter().chain(merged.sources).filter(|source| source.first < next);

@@ -7,7 +7,11 @@
 //!
 //! INVARIANT: a group's hard state counts as known only if no lost batch can have changed it.
 
-use std::{collections::BTreeSet, ops::ControlFlow, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::ControlFlow,
+    sync::Arc,
+};
 
 use super::{
     Salvage, SalvagedSegment,
@@ -234,6 +238,7 @@ impl SegmentReplay<'_> {
                 let term = hard_state.term_and_vote.map_or(0, |(term, _)| term);
                 self.log(*number).ledger.confirm_term(term);
             }
+            summary.destroyed.iter().for_each(|number| self.destroy(*number));
         }
         if let GroupChanges::Rewritten(records) = all {
             records.iter().for_each(|record| self.rewrite(record, at.offset));
@@ -265,6 +270,16 @@ impl SegmentReplay<'_> {
             if has_bad_slot {
                 self.lose_slot(*number, at);
             }
+        }
+        for group in all.per_group().iter().filter(|group| group.is_destroyed) {
+            self.destroy(group.number);
+        }
+    }
+
+    /// Forgets a destroyed group. Group 0 always exists.
+    fn destroy(&mut self, number: GroupNumber) {
+        if number != 0 {
+            self.found.logs.remove(&number);
         }
     }
 
@@ -347,7 +362,11 @@ impl SegmentReplay<'_> {
             log.create(live.created, log.key.is_some() || log.last_write_seq.is_some());
         }
         let mut logs = std::mem::take(&mut self.found.logs);
-        logs.retain(|number, log| *number == 0 || log.key.is_some());
+        // A key is added again only after its group was destroyed, even if that record is lost.
+        let by_key: BTreeMap<_, _> = logs.values().map(|log| (log.key, log.number)).collect();
+        logs.retain(|number, log| {
+            *number == 0 || (log.key.is_some() && by_key[&log.key] == *number)
+        });
         let older = self.found.segments.iter().map(|older| older.header.predecessor);
         let chain = older.chain([predecessor]).flatten().map(|named| named.id).collect();
         for (number, log) in &mut logs {

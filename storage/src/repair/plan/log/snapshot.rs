@@ -18,6 +18,9 @@ impl LogPlanner<'_> {
     pub(super) fn choose_snapshot(&self, plan: &mut LogPlan) -> Result<()> {
         let unusable = self.snapshots().filter(|file| !file.sound || self.is_truncated(file.id));
         plan.unusable_snapshots = unusable.map(|file| file.name.clone()).collect();
+        if let Some(id) = self.snapshot_before_trim(plan) {
+            return self.mark(plan, Some(id));
+        }
         let Some(mark) = plan.state.mark else { return self.restore_lost_mark(plan) };
         if !self.is_truncated(mark.id) {
             let name = self.ours.snapshot_name(mark.id);
@@ -42,6 +45,16 @@ impl LogPlanner<'_> {
             mark.id.index
         ));
         Ok(())
+    }
+
+    /// Finds the snapshot that covers the trimmed entries, if a lost batch may have marked it.
+    fn snapshot_before_trim(&self, plan: &LogPlan) -> Option<EntryId> {
+        let LogState { first, next, prev, mark, .. } = plan.state;
+        let is_uncovered = plan.has_snapshot_gap() || (mark.is_none() && prev.is_some());
+        if !is_uncovered || !self.ours.log.slots_doubtful || self.peer_slots.is_some() {
+            return None;
+        }
+        self.replayable_snapshots(first).find(|id| id.index < next)
     }
 
     /// Makes `id` the current snapshot, or clears the mark if it is `None`.
