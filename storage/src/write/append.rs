@@ -207,7 +207,13 @@ impl Wal {
         // while such a segment could still be deleted.
         match self.has_deletable_segment() {
             false => return Err(full),
-            true if wait => self.delete_segments(|_| true),
+            true if wait => {
+                // An appender can outlive the directory lock. Its retry then fails.
+                let _ = self.snapshots.permit().run(|| {
+                    self.delete_segments(|_| true);
+                    Ok(())
+                });
+            }
             true => return Err(Error::WouldBlock),
         }
         Ok(())
@@ -219,10 +225,11 @@ impl Wal {
         if requests.sync {
             self.sync()?;
         }
-        let record = |class, result: Result<()>| {
-            if let Err(e) = result {
-                self.writer().tasks.record_failure(class, e);
-            }
+        let record = |class, result: Result<()>| match result {
+            Ok(()) => {}
+            // This round of the worker frees the space, and `try_write` then asks again.
+            Err(Error::Full { .. }) if self.has_deletable_segment() => {}
+            Err(e) => self.writer().tasks.record_failure(class, e),
         };
         for (segment, class) in requests.rotations {
             record(class, self.rotator().rotate_if_active(segment, class));

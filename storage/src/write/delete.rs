@@ -85,6 +85,7 @@ impl Deleter {
     /// Removes the oldest segment from the chain if it is obsolete, and recycles or deletes its
     /// file. Drops `writer` before it unlinks the segment. Returns the segment's length.
     pub(super) fn delete_next(&self, mut writer: impl DerefMut<Target = Writer>) -> Option<u64> {
+        let io = self.read_shared.pending_io.begin(IoSlot::Writer);
         let mut failed = lock(&self.failed);
         if !has_obsolete(&writer) || self.is_deferred(writer.space.is_full()) {
             return None;
@@ -98,6 +99,7 @@ impl Deleter {
         let is_recycled = !space.is_full()
             && segment.mark_unlinked().is_ok()
             && space.file_pool().recycle(&segment, stream.active().id());
+        drop(io);
         drop(writer);
         drop(versions);
         let len = segment.disk_len();

@@ -151,3 +151,71 @@ fn pending_deletions_do_not_make_a_write_fail_on_a_full_disk() {
     log.run_worker(Duration::ZERO);
     try_append(&mut log, 100_000).unwrap();
 }
+
+/// A log with six obsolete segments that fill the disk. Its active segment is half full.
+fn full_log_with_pending_deletions() -> (SimFs, Log) {
+    let fs = SimFs::new(1);
+    let mut log = Log::create_on(Arc::new(fs.clone()), options(1 << 20)).unwrap();
+    for _ in 0..7 {
+        log.append_commands(1, [vec![7; 520_000]]).unwrap();
+    }
+    log.trim_before(7).unwrap();
+    log.sync().unwrap();
+    log.marker_now().unwrap();
+    log.sync().unwrap();
+    fs.set_capacity(Some(fs.used()));
+    (fs, log)
+}
+
+#[test]
+fn pending_deletions_do_not_make_a_requested_rotation_fail() {
+    let (_fs, mut log) = full_log_with_pending_deletions();
+    let is_written = (0..4).any(|_| {
+        let result = try_append(&mut log, 520_000);
+        assert!(matches!(result, Ok(()) | Err(Error::WouldBlock)), "{result:?}");
+        log.run_worker(ROUND);
+        result.is_ok()
+    });
+    assert!(is_written);
+}
+
+#[test]
+fn an_appender_deletes_nothing_after_the_directory_is_unlocked() {
+    let (fs, log) = full_log_with_pending_deletions();
+    fs.set_capacity(Some(0));
+    let appender = log.appender();
+    let ((deleting, is_deleting), (dropped, is_dropped)) = (channel(), channel::<()>());
+    let mut deleting = Some(deleting);
+    fs.on_step(move |_, step| {
+        if step.call == Call::Unlink
+            && step.dir == Dir::Root
+            && let Some(deleting) = deleting.take()
+        {
+            deleting.send(()).unwrap();
+            // This times out if dropping the log waits for the deletion.
+            let _ = is_dropped.recv_timeout(ROUND);
+        }
+    });
+    let commit = std::thread::spawn(move || appender.commit(vec![7; 520_000]));
+    is_deleting.recv().unwrap();
+    drop(log);
+    let calls = fs.ops();
+    drop(dropped);
+    commit.join().unwrap().unwrap_err();
+    assert_eq!(fs.ops(), calls);
+}
+
+#[test]
+fn a_rename_for_recycling_counts_as_pending_io() {
+    let (fs, log) = full_log_with_pending_deletions();
+    fs.set_capacity(None);
+    let pending_io = Arc::clone(&log.wal().read_shared.pending_io);
+    let (renamed, was_pending) = channel();
+    fs.on_step(move |_, step| {
+        if step.call == Call::Rename {
+            renamed.send(pending_io.oldest().is_some()).unwrap();
+        }
+    });
+    log.wal().delete_obsolete();
+    assert_eq!(was_pending.try_recv(), Ok(true));
+}
