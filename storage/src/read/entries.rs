@@ -7,7 +7,7 @@
 //! tight loop, which lets the CPU overlap their checksums. It cannot do that when they are
 //! interleaved with reference count updates.
 
-use std::{ops::Range, sync::Arc};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -190,14 +190,8 @@ impl RunCursor {
         }
         let (end, _) = self.table_entry(index)?;
         let range = std::mem::replace(&mut self.start, end)..end;
-        let payload = if self.copies { self.copy(range) } else { self.region.bytes.slice(range) };
+        let payload = self.region.bytes.slice(range);
         Some(Entry { id: EntryId { index, ..self.position.first }, payload })
-    }
-
-    // Not inlined, so that a scan without copies stays a tight loop.
-    #[cold]
-    fn copy(&self, range: Range<usize>) -> Bytes {
-        Bytes::copy_from_slice(&self.region.bytes[range])
     }
 
     /// Returns the location of the payload of `index`, and the payload itself if it is cached.
@@ -228,8 +222,12 @@ impl Entries {
         }
         let end = self.version.index.next_refill(index).min(self.end);
         let run = self.run.as_mut().ok_or_else(|| missing_entry(&self.published, index))?;
-        run.verify(index, end);
-        if let Some(entry) = run.take(index) {
+        // Entries that need a copy are not verified ahead, so that the fast path never copies.
+        run.verify(index, if run.copies { end.min(index + 1) } else { end });
+        if let Some(mut entry) = run.take(index) {
+            if run.copies {
+                entry.payload = Bytes::copy_from_slice(&entry.payload);
+            }
             return Ok(entry);
         }
         // The payload is outside the region or corrupt. Fetch and verify it separately.
