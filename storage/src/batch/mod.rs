@@ -48,6 +48,7 @@ pub(crate) use encode::{
     RUN_OVERHEAD_MAX, encode, encode_state, entry_len, hard_state_ops, pad_to_block, seal,
     split_to_fit,
 };
+#[cfg(feature = "tools")]
 pub(crate) use format::decode_state_lossy;
 pub(crate) use sections::{
     BadBodies, BadPayload, GroupSection, GroupSections, PlainAppend, SectionBody,
