@@ -282,8 +282,8 @@ fn healed(
     }
     twice(&fs, &ask)?;
     let found = view(&fs)?;
-    let said = || format!("{:?} loss {:?}: {}", planned.steps, planned.loss, found.brief());
-    compare(sample, &planned, &found).map_err(|what| format!("{what}; {}", said()))
+    let describe = || format!("{:?} loss {:?}: {}", planned.steps, planned.loss, found.brief());
+    compare(sample, &planned, &found).map_err(|what| format!("{what}; {}", describe()))
 }
 
 /// Whether the only findings are non-zero padding, which a repair never overwrites.

@@ -108,7 +108,7 @@ mod tests {
 
     #[test]
     fn corruption_is_recognized_through_every_wrapper() {
-        let said = damage().to_string();
+        let message = damage().to_string();
         let faulty = || Error::Faulty { id: EntryId::new(7, 2) };
         let wraps: [fn(Error) -> io::Error; 4] = [
             io::Error::from,
@@ -122,7 +122,7 @@ mod tests {
             let back = Error::from(wrapped);
             let ours = Error::behind(&back).expect("itself at least");
             assert!(matches!(ours, Error::Corrupt(_)), "{at}: {back:?}");
-            assert_eq!(ours.to_string(), said, "{at}");
+            assert_eq!(ours.to_string(), message, "{at}");
             let back = Error::from(wrap(faulty()));
             assert!(matches!(Error::behind(&back), Some(Error::Faulty { .. })), "{at}: {back:?}");
         }

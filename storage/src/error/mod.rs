@@ -453,12 +453,12 @@ mod tests {
         let files = ["data/n1/7.wal", "data/n1/snapshots/40-5.snap", "data/n1", "data/n.1"];
         for file in files {
             let damage = Error::corrupt(file, 0, Reason::MissingSegment, Evidence::Chain);
-            let said = damage.to_string();
+            let message = damage.to_string();
             let dir = if file == "data/n.1" { file } else { "data/n1" };
-            assert!(said.ends_with(&format!("next: wal-tool verify {dir}")), "{said}");
+            assert!(message.ends_with(&format!("next: wal-tool verify {dir}")), "{message}");
             // The alternate format omits the advice.
             let fact = format!("{damage:#}");
-            assert!(said.starts_with(&fact) && !fact.contains("next:"), "{fact}");
+            assert!(message.starts_with(&fact) && !fact.contains("next:"), "{fact}");
         }
     }
 }

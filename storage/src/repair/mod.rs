@@ -224,7 +224,7 @@ pub struct GroupPlan {
     pub fate: Fate,
     /// The first index of its log and one past the last, as far as they are known.
     pub window: (Index, Index),
-    /// Whether the repair writes the group's log anew.
+    /// Whether the repair writes the group's log again.
     pub rebuilt: bool,
     /// Why the group stays damaged, or `None` if it has no damage after the repair.
     pub obstacle: Option<Obstacle>,

@@ -182,7 +182,7 @@ impl Planner<'_> {
         Ok(Some(RepairWork { replica, write: Some(write), ..RepairWork::default() }))
     }
 
-    /// Returns whether the selected log must be written anew, because an open cannot repair it or
+    /// Returns whether the selected log must be written again, because an open cannot repair it or
     /// because the caller requests that.
     fn must_rebuild_selected(&self) -> Result<bool, Refusal> {
         let (LogSource { store, log, .. }, report) = (self.selected, self.report);

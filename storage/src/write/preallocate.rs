@@ -21,7 +21,7 @@ use crate::{
 const FILL_LEN: u64 = 256 << 10;
 /// From this backlog on, the step is [`FILL_LEN_MAX`], so that the file is complete before a fast
 /// writer needs it.
-const FAR_AHEAD_LEN: u64 = 8 << 20;
+const LARGE_BACKLOG: u64 = 8 << 20;
 const FILL_LEN_MAX: u64 = 1 << 20;
 
 /// The next zero-fill step for a backlog of this many bytes, and whether to sync after it. An
@@ -29,7 +29,7 @@ const FILL_LEN_MAX: u64 = 1 << 20;
 const fn fill_amount(backlog: u64, idle: bool) -> (u64, bool) {
     if backlog < FILL_LEN {
         (FILL_STEP, false)
-    } else if backlog < FAR_AHEAD_LEN || idle {
+    } else if backlog < LARGE_BACKLOG || idle {
         (FILL_LEN, true)
     } else {
         (FILL_LEN_MAX, true)
@@ -144,7 +144,7 @@ impl Preallocator {
 /// How much of the next file should be zero-filled by now, or `None` if there is nothing to do.
 fn next_file_due(wal: &Wal, idle: bool) -> Option<u64> {
     let Writer { space, stream, .. } = &mut *wal.writer();
-    // Skip zero-filling when syncs are large: it writes every byte twice.
+    // Skip zero-filling if each sync flushes many bytes: it writes every byte twice.
     if space.file_pool().is_ready() || !idle && stream.has_large_syncs() {
         return None;
     }
@@ -185,7 +185,8 @@ fn checksum_active(wal: &Wal) -> Result<()> {
     if !segment.header.recycled || segment.page_checksums.get().is_some() {
         return Ok(());
     }
-    // The writer continues meanwhile. End marks never cover the pages that it overwrites.
+    // The writer continues meanwhile. No end mark includes the checksum of a page that the writer
+    // has overwritten, so a stale value for such a page is harmless.
     let (file, from) = (&*segment.file, untouched_from(end));
     let read = |len| PageChecksums::read(file, from, len, |read| keep_reading(wal, read));
     match file.len().and_then(read) {

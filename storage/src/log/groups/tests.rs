@@ -53,17 +53,17 @@ fn a_key_has_one_group_and_a_group_has_one_handle() {
 fn the_report_of_an_open_counts_groups() {
     let (fs, groups) = create();
     drop(groups.add_all([7, 8]).unwrap());
-    let said = || {
+    let describe = || {
         let (_, report) = Groups::open_on(fs.clone(), options()).unwrap();
         let line = report.to_string().lines().next().unwrap().to_owned();
         line.split(", incarnation").next().unwrap().split_once(": ").unwrap().1.to_owned()
     };
     drop(groups);
-    assert_eq!(said(), "2 groups");
+    assert_eq!(describe(), "2 groups");
     let (mut log, _) = Log::open_on(fs.clone(), options()).unwrap();
     log.append_commands(1, ["a"]).unwrap();
     log.close().unwrap();
-    assert_eq!(said(), "2 groups, entries 1..=1 in the log without a key");
+    assert_eq!(describe(), "2 groups, entries 1..=1 in the log without a key");
 }
 
 fn segments(fs: &SimFs) -> usize {

@@ -74,10 +74,10 @@ fn the_fill_step_grows_with_the_backlog() {
         assert_eq!(fill_amount(1, idle), (FILL_STEP, false));
         assert_eq!(fill_amount(FILL_LEN - 1, idle), (FILL_STEP, false));
         assert_eq!(fill_amount(FILL_LEN, idle), (FILL_LEN, true));
-        assert_eq!(fill_amount(FAR_AHEAD_LEN - 1, idle), (FILL_LEN, true));
+        assert_eq!(fill_amount(LARGE_BACKLOG - 1, idle), (FILL_LEN, true));
     }
-    assert_eq!(fill_amount(FAR_AHEAD_LEN, false), (FILL_LEN_MAX, true));
-    assert_eq!(fill_amount(FAR_AHEAD_LEN, true), (FILL_LEN, true), "idle logs use small steps");
+    assert_eq!(fill_amount(LARGE_BACKLOG, false), (FILL_LEN_MAX, true));
+    assert_eq!(fill_amount(LARGE_BACKLOG, true), (FILL_LEN, true), "idle logs use small steps");
 }
 
 #[test]

@@ -47,8 +47,11 @@ fn an_entry_in_an_unreadable_sector_is_fetched() {
         let before = fs.digest();
         let refused = Log::open_on(Arc::new(fs.clone()), options()).err().unwrap();
         assert!(matches!(refused, Error::Io { .. }), "{refused:?}");
-        let said = refused.to_string();
-        assert!(said.contains(&name) && said.contains(&format!("offset {offset:#x}")), "{said}");
+        let message = refused.to_string();
+        assert!(
+            message.contains(&name) && message.contains(&format!("offset {offset:#x}")),
+            "{message}"
+        );
         assert_eq!(fs.digest(), before);
         for start in 0..2 {
             let Examined::Open(log, report) = examine(&fs, &SimFs::new(2)) else {
