@@ -74,7 +74,7 @@ pub struct Client {
     patience: Duration,
     reply_timeout: Duration,
     /// Whether `patience` also limits the wait for a reply.
-    bounded: bool,
+    has_deadline: bool,
     connector: Connector,
 }
 
@@ -92,8 +92,9 @@ impl Connector {
         Self { tls: Some(Arc::new(AssertUnwindSafe(tls))), ..self }
     }
 
-    /// Authenticates each connection as `user`. A node that has no passwords is used without, so
-    /// that the client keeps working while a rolling restart introduces them.
+    /// Authenticates each connection as `user`. If a node has no passwords, the client uses it
+    /// without authenticating, so that the client keeps working while a rolling restart introduces
+    /// passwords.
     #[must_use]
     pub fn with_login(self, user: &str, password: Password) -> Self {
         Self { login: Some((user.to_owned(), password)), ..self }
@@ -124,10 +125,11 @@ impl Connector {
         let mut connection = Connection { address, socket: BufReader::new(stream) };
         if let Some((user, password)) = &self.login {
             let request = encode(&["AUTH", user, password.expose()]);
-            // The second reply comes from a release that does not know AUTH.
-            let needless = [&b"ERR AUTH"[..], b"ERR unknown command"];
+            // These errors mean that the node needs no password: it has none configured, or runs a
+            // release that does not know AUTH.
+            let no_password_errors = [&b"ERR AUTH"[..], b"ERR unknown command"];
             if let Reply::Error(text) = connection.exchange_within(&request, auth_timeout)?
-                && !needless.iter().any(|start| text.starts_with(start))
+                && !no_password_errors.iter().any(|start| text.starts_with(start))
             {
                 return Err(io::Error::other(Refused(text)));
             }
@@ -214,7 +216,7 @@ impl Client {
             connected: None,
             patience,
             reply_timeout: REPLY_TIMEOUT,
-            bounded: false,
+            has_deadline: false,
             connector: Connector::default(),
         }
     }
@@ -240,7 +242,7 @@ impl Client {
     /// Has no effect if the patience is zero.
     #[must_use]
     pub fn with_deadline(self) -> Self {
-        Self { bounded: !self.patience.is_zero(), ..self }
+        Self { has_deadline: !self.patience.is_zero(), ..self }
     }
 
     /// Sends a command to the leader and returns its reply, which may be an error reply.
@@ -281,9 +283,11 @@ impl Client {
         self.connected.as_ref().map(|connected| connected.address)
     }
 
-    /// Returns the timeout for one operation on one node.
+    /// Returns the timeout for one operation on one node. With a deadline, a request that is safe
+    /// to resend (`repeatable`) gets an equal share of the patience per node, so that there is time
+    /// to try them all.
     fn timeout(&self, repeatable: bool, deadline: Instant) -> Duration {
-        if !self.bounded {
+        if !self.has_deadline {
             return self.reply_timeout;
         }
         let shares = if repeatable { self.nodes.len() } else { 1 };
@@ -339,7 +343,7 @@ impl Client {
         let timeout = CONNECT_TIMEOUT.min(self.timeout(true, deadline));
         // A node that throttles this address also delays its reply to a correct password.
         let mut auth_timeout = timeout + throttle::DELAY;
-        if self.bounded {
+        if self.has_deadline {
             auth_timeout = auth_timeout.min(self.timeout(false, deadline));
         }
         let mut connected = self.connector.open_within(address, timeout, auth_timeout)?;

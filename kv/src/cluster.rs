@@ -57,7 +57,7 @@ fn slots(topology: &Topology) -> Reply {
             Reply::Array(Vec::new()),
         ])
     };
-    let mut range = first_and_last();
+    let mut range = slot_range();
     range.push(node(&topology.master));
     range.extend(topology.living().map(node));
     Reply::Array(range)
@@ -81,12 +81,12 @@ fn shard(topology: &Topology) -> Reply {
         ])
     };
     Reply::Map(vec![
-        pair("slots", Reply::Array(first_and_last())),
+        pair("slots", Reply::Array(slot_range())),
         pair("nodes", Reply::Array(topology.nodes().map(node).collect())),
     ])
 }
 
-fn first_and_last() -> Vec<Reply> {
+fn slot_range() -> Vec<Reply> {
     vec![Reply::Integer(0), Reply::Integer(i64::from(SLOT_COUNT - 1))]
 }
 

@@ -33,7 +33,7 @@ use crate::{
 };
 
 /// A read of at least this many bytes suggests that more of the pipeline is about to arrive.
-const BURST: usize = 8 << 10;
+const LARGE_READ_BYTES: usize = 8 << 10;
 /// How many times to yield while waiting for the rest of a pipeline.
 const YIELDS_MAX: usize = 4;
 /// How long a client may continue to send input after its last reply was written.
@@ -101,11 +101,12 @@ async fn run(
     exchange.admit();
     let mut phases = shared.watch_phase();
     let stall_check_interval = shared.stall_max / 2;
-    let mut watch = pin!(sleep(stall_check_interval));
+    let mut stall_timer = pin!(sleep(stall_check_interval));
     let mut batch = Vec::new();
-    // The bytes transferred so far, and their count when the client was last seen stalled.
-    let (mut moved, mut stuck_at) = (0, None);
-    let mut burst = 0;
+    // The bytes read and written, and that count at the previous stall check if the client was
+    // stalled then. Two consecutive stalls at the same count end the connection.
+    let (mut transferred, mut previous_stall) = (0, None);
+    let mut last_read_len = 0;
     loop {
         let phase = *phases.borrow_and_update();
         if phase == Phase::Stopping {
@@ -114,8 +115,8 @@ async fn run(
         let may_begin = phase != Phase::HandingOver;
         if may_begin {
             exchange.begin_all();
-            if std::mem::take(&mut burst) >= BURST {
-                moved += read_available(&mut from, &mut exchange).await?;
+            if std::mem::take(&mut last_read_len) >= LARGE_READ_BYTES {
+                transferred += read_available(&mut from, &mut exchange).await?;
             }
         }
         exchange.submit();
@@ -142,20 +143,20 @@ async fn run(
                 exchange.take_permit(permit);
             }
             read = read(&mut from, &mut exchange.input), if reading => {
-                burst = read?;
-                moved += burst as u64;
-                exchange.ended = burst == 0;
+                last_read_len = read?;
+                transferred += last_read_len as u64;
+                exchange.ended = last_read_len == 0;
             }
             written = to.write(&mut exchange.output),
-                if to.unflushed || !exchange.output.is_empty() => moved += written? as u64,
+                if to.unflushed || !exchange.output.is_empty() => transferred += written? as u64,
             () = expiry(deadline), if deadline.is_some() => return Err(ErrorKind::TimedOut.into()),
-            () = &mut watch => {
-                let stuck = (to.unflushed || exchange.is_stuck()).then_some(moved);
-                if stuck.is_some() && stuck == stuck_at {
+            () = &mut stall_timer => {
+                let stuck = (to.unflushed || exchange.is_stuck()).then_some(transferred);
+                if stuck.is_some() && stuck == previous_stall {
                     return Err(ErrorKind::TimedOut.into());
                 }
-                stuck_at = stuck;
-                watch.as_mut().reset(Instant::now() + stall_check_interval);
+                previous_stall = stuck;
+                stall_timer.as_mut().reset(Instant::now() + stall_check_interval);
             }
         }
     }
@@ -166,6 +167,7 @@ struct Writer<W> {
     half: W,
     /// Whether `half` may keep written bytes until it is flushed, as TLS does.
     buffers: bool,
+    /// Whether `half` may hold bytes that have not reached the socket yet.
     unflushed: bool,
 }
 
@@ -188,8 +190,9 @@ impl<W: AsyncWrite + Unpin> Writer<W> {
     }
 }
 
-/// Reads into `input`, and returns 0 at the end. A TLS client may end without notice, because a
-/// truncated request is never executed.
+/// Reads into `input`, and returns 0 at the end of the stream. A TLS stream that ends without a
+/// `close_notify` alert counts as a normal end. That is safe, because a truncated request is never
+/// executed.
 async fn read(from: &mut (impl AsyncRead + Unpin), input: &mut BytesMut) -> io::Result<usize> {
     match from.read_buf(input).await {
         Err(error) if error.kind() == ErrorKind::UnexpectedEof => Ok(0),
@@ -204,7 +207,7 @@ async fn expiry(deadline: Option<std::time::Instant>) {
     }
 }
 
-/// Closes the connection, which keeps its slot until then.
+/// Closes the connection. It counts against its connection limit until this function returns.
 async fn close(
     from: impl AsyncRead + Unpin,
     mut to: Writer<impl AsyncWrite + Unpin>,
@@ -232,7 +235,7 @@ async fn read_available(
     from: &mut (impl AsyncRead + Unpin),
     exchange: &mut Exchange,
 ) -> io::Result<u64> {
-    let (mut taken, mut yields) = (0, 0);
+    let (mut bytes_read, mut yields) = (0, 0);
     while exchange.wants_input() && !exchange.is_anonymous() && yields < YIELDS_MAX {
         exchange.reserve_input();
         let attempt = poll_fn(|cx| Poll::Ready(pin!(read(from, &mut exchange.input)).poll(cx)));
@@ -242,7 +245,7 @@ async fn read_available(
                 break;
             }
             Poll::Ready(read) => {
-                taken += read as u64;
+                bytes_read += read as u64;
                 exchange.begin_all();
             }
             Poll::Pending => {
@@ -251,5 +254,5 @@ async fn read_available(
             }
         }
     }
-    Ok(taken)
+    Ok(bytes_read)
 }

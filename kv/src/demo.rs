@@ -99,7 +99,7 @@ impl Demo<'_> {
         std::thread::sleep(Duration::from_secs(1));
         let outcome = writer.stop()?;
         let count = outcome.acknowledged.len();
-        self.note(outcome);
+        self.record_outcome(outcome);
         self.print_step(&format!("{count} writes, each durable on a majority when acknowledged"))
     }
 
@@ -127,7 +127,7 @@ impl Demo<'_> {
         let outcome = writer.stop()?;
         let (acknowledged, unknown) = (outcome.acknowledged.len(), outcome.unknown.len());
         let pause = outcome.longest_pause.as_millis();
-        self.note(outcome);
+        self.record_outcome(outcome);
         self.print_step(&format!(
             "{acknowledged} writes acknowledged before and after, {unknown} without a reply, \
              {pause} ms without a leader"
@@ -236,7 +236,7 @@ impl Demo<'_> {
         Ok(())
     }
 
-    fn note(&mut self, outcome: Outcome) {
+    fn record_outcome(&mut self, outcome: Outcome) {
         self.acknowledged.extend(outcome.acknowledged);
         self.unknown.extend(outcome.unknown);
     }

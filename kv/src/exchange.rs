@@ -16,6 +16,9 @@
 //!
 //! INVARIANT: every started request gets exactly one reply. If its callback is dropped without
 //! being called, the reply reports an unknown outcome.
+//!
+//! In this module, a `slot` number is a Redis Cluster hash slot, which is needed for redirects. A
+//! `ticket` is a request's position in the [`Pipeline`], not a ticket of the log.
 
 mod begin;
 mod entry;
@@ -63,10 +66,13 @@ pub(crate) struct Exchange {
     pub(crate) output: BytesMut,
     /// Whether the client has closed its side of the connection.
     pub(crate) ended: bool,
-    /// Whether the connection was ended while the client may still be sending a request.
+    /// Whether the server is ending the connection while the client may still be sending a request.
+    /// The remaining input must then be discarded before the socket closes, or the client might not
+    /// receive the last replies.
     pub(crate) lingers: bool,
     pipeline: Pipeline,
-    /// Reads started since the last call to the replica. They share one read check.
+    /// Reads started since the last call to the replica. They share one read check, in which the
+    /// replica confirms that the local store is recent enough.
     started_reads: Vec<PendingRead>,
     /// Writes that are started but not yet proposed. They are proposed as one batch.
     writes: Vec<Proposal>,
@@ -111,7 +117,8 @@ impl Exchange {
         }
     }
 
-    /// Counts a connection that needs no AUTH as a client, or queues the refusal.
+    /// Counts a connection that needs no AUTH against `max-clients`. If that limit is reached,
+    /// queues the error reply and ends the connection.
     pub(crate) fn admit(&mut self) {
         if self.session.level > Level::Anonymous
             && let Err(refused) = self.session.admit(&self.shared)
@@ -159,6 +166,8 @@ impl Exchange {
                     Ok(answer) => outcome_reply(&answer),
                     Err(refusal) => self.refuse(refusal, Kind::Write, slot),
                 };
+                // `exec` is set for a transaction, whose null result means that a watched key had
+                // changed.
                 match (reply, exec) {
                     (Reply::Null, Some(_)) => self.pipeline.abort(ticket),
                     (Reply::Array(steps), Some(answers)) => {
@@ -180,8 +189,9 @@ impl Exchange {
 
     /// Whether more input should be read from the client.
     pub(crate) fn wants_input(&self) -> bool {
-        let backlog = self.is_anonymous() && self.input.len() > UNAUTHENTICATED_MAX;
-        let blocked = backlog || self.held.is_some() || !self.is_below_limits();
+        let unauthenticated_input_full =
+            self.is_anonymous() && self.input.len() > UNAUTHENTICATED_MAX;
+        let blocked = unauthenticated_input_full || self.held.is_some() || !self.is_below_limits();
         !self.ended && !self.session.quit && !blocked
     }
 
@@ -247,10 +257,13 @@ impl Exchange {
     /// Returns whether the connection is closing and all replies have been sent.
     pub(crate) fn is_finished(&self) -> bool {
         let closing = self.ended || self.session.quit;
-        let owes = self.pipeline.len() > 0 || self.held.is_some() || !self.output.is_empty();
-        closing && !owes
+        let has_unsent_replies =
+            self.pipeline.len() > 0 || self.held.is_some() || !self.output.is_empty();
+        closing && !has_unsent_replies
     }
 
+    /// Returns whether another request may start: no AUTH reply is being delayed, and the
+    /// unanswered requests and unsent replies are within their limits.
     fn is_below_limits(&self) -> bool {
         let output_max = if self.is_anonymous() { UNAUTHENTICATED_MAX } else { OUTPUT_MAX };
         self.session.delay.is_none()
@@ -262,11 +275,11 @@ impl Exchange {
 
     /// Returns the bytes of memory that the server uses for this connection.
     fn memory_used(&self) -> usize {
-        let begun = self.pipeline.bytes() + self.pipeline.ready();
+        let in_pipeline = self.pipeline.bytes() + self.pipeline.ready();
         let queued = self.transaction.as_ref().map_or(0, Transaction::held) + self.watched.held();
         let waiting = self.held.as_ref().map_or(0, Task::held);
         let buffers = self.input.len() + self.decoder.held() + self.output.len();
-        begun + queued + waiting + buffers
+        in_pipeline + queued + waiting + buffers
     }
 
     /// Resizes the memory reservation to the current usage. If the budget is exhausted, drops all
@@ -403,6 +416,7 @@ impl Exchange {
         None
     }
 
+    /// Returns the error reply for a request that the replica rejected.
     fn refuse(&self, refusal: Refusal, kind: Kind, slot: u16) -> Reply {
         if refusal == Refusal::TooLarge {
             return Reply::error(format!(

@@ -8,20 +8,20 @@
 pub(crate) fn matches(pattern: &[u8], text: &[u8]) -> bool {
     let (mut pattern, mut text) = (pattern, text);
     // The backtracking point: the pattern after the last `*`, and the text it was last tried on.
-    let mut again: Option<(&[u8], &[u8])> = None;
+    let mut backtrack: Option<(&[u8], &[u8])> = None;
     loop {
         if let Some((b'*', rest)) = pattern.split_first() {
-            again = Some((rest, text));
+            backtrack = Some((rest, text));
             pattern = rest;
             continue;
         }
-        match (one(pattern, text.first().copied()), text.split_first()) {
+        match (match_element(pattern, text.first().copied()), text.split_first()) {
             (None, None) => return true,
             (Some((true, rest)), Some((_, text_rest))) => (pattern, text) = (rest, text_rest),
-            _ => match again {
+            _ => match backtrack {
                 Some((after_star, tried)) if !tried.is_empty() => {
                     let tried = tried.get(1..).unwrap_or_default();
-                    again = Some((after_star, tried));
+                    backtrack = Some((after_star, tried));
                     (pattern, text) = (after_star, tried);
                 }
                 _ => return false,
@@ -32,7 +32,7 @@ pub(crate) fn matches(pattern: &[u8], text: &[u8]) -> bool {
 
 /// Matches the pattern's first element against `byte`. Returns the result and the rest of the
 /// pattern, or `None` if the pattern is empty.
-fn one(pattern: &[u8], byte: Option<u8>) -> Option<(bool, &[u8])> {
+fn match_element(pattern: &[u8], byte: Option<u8>) -> Option<(bool, &[u8])> {
     let (first, rest) = pattern.split_first()?;
     Some(match (first, rest.split_first()) {
         (b'?', _) => (byte.is_some(), rest),
@@ -108,12 +108,12 @@ mod tests {
     }
 
     /// A simple reference implementation that takes exponential time.
-    fn slow(pattern: &[u8], text: &[u8]) -> bool {
+    fn reference_matches(pattern: &[u8], text: &[u8]) -> bool {
         match pattern.split_first() {
             None => text.is_empty(),
-            Some((b'*', rest)) => (0..=text.len()).any(|n| slow(rest, &text[n..])),
-            Some(_) => match (one(pattern, text.first().copied()), text.split_first()) {
-                (Some((true, rest)), Some((_, text))) => slow(rest, text),
+            Some((b'*', rest)) => (0..=text.len()).any(|n| reference_matches(rest, &text[n..])),
+            Some(_) => match (match_element(pattern, text.first().copied()), text.split_first()) {
+                (Some((true, rest)), Some((_, text))) => reference_matches(rest, text),
                 _ => false,
             },
         }
@@ -123,7 +123,7 @@ mod tests {
         #[test]
         fn matching_agrees_with_the_reference(pattern in "[ab*?]{0,8}", text in "[abc]{0,8}") {
             let (pattern, text) = (pattern.as_bytes(), text.as_bytes());
-            prop_assert_eq!(matches(pattern, text), slow(pattern, text));
+            prop_assert_eq!(matches(pattern, text), reference_matches(pattern, text));
         }
     }
 }

@@ -39,16 +39,16 @@ use crate::{
 /// The maximum number of concurrent connections.
 const CONNECTIONS_MAX: usize = 64;
 /// The maximum size of a request's headers in bytes.
-const HEAD_MAX: usize = 16 << 10;
+const HEADER_BYTES_MAX: usize = 16 << 10;
 /// The timeout for receiving a request's headers.
-const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
+const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum lifetime of a connection.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(300);
 /// The Raft thread is considered stalled, most likely in disk I/O, if its loop has not run for this
 /// long. It normally runs every tick, which is at most one second.
 const SILENT_MAX: Duration = Duration::from_secs(3);
 /// The interval at which histogram samples are aggregated.
-const UPKEEP: Duration = Duration::from_secs(5);
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Serves monitoring for `server` for as long as it is polled.
 ///
@@ -56,7 +56,7 @@ const UPKEEP: Duration = Duration::from_secs(5);
 /// Fails only if the listener is permanently unusable.
 pub async fn run(server: &Server, listener: TcpListener, scrape: Scrape) -> io::Result<()> {
     let shared = server.shared();
-    let mut upkeep = tokio::time::interval(UPKEEP);
+    let mut upkeep = tokio::time::interval(UPKEEP_INTERVAL);
     // Open connections, oldest first.
     let mut connections = VecDeque::new();
     loop {
@@ -111,8 +111,8 @@ async fn serve_connection(
     });
     hyper::server::conn::http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(HEAD_TIMEOUT)
-        .max_buf_size(HEAD_MAX)
+        .header_read_timeout(HEADER_TIMEOUT)
+        .max_buf_size(HEADER_BYTES_MAX)
         .serve_connection(TokioIo::new(socket), service)
         .await
 }
@@ -191,6 +191,8 @@ fn why_unhealthy(shared: &Shared) -> Option<&'static str> {
     }
     let status = shared.replica.status();
     let damage = shared.replica.damage();
+    // `Patient` is a node that is recovering, and `Replace` one that may have lost a vote. Neither
+    // participates in Raft.
     match damage.standing {
         Standing::Patient if damage.waits_for.is_some() => {
             return Some(

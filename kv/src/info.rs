@@ -31,13 +31,13 @@ const SECTIONS: [&str; 8] =
     ["server", "clients", "memory", "stats", "replication", "log", "cluster", "keyspace"];
 
 /// Renders the requested sections, or all of them. As in Redis, unknown sections are ignored.
-pub(crate) fn text(asked: &[Bytes], shared: &Shared) -> String {
-    let every = |name: &Bytes| {
+pub(crate) fn text(requested: &[Bytes], shared: &Shared) -> String {
+    let means_all = |name: &Bytes| {
         [&b"all"[..], b"everything", b"default"].iter().any(|all| name.eq_ignore_ascii_case(all))
     };
-    let all = asked.is_empty() || asked.iter().any(every);
+    let all = requested.is_empty() || requested.iter().any(means_all);
     let wanted = |section: &str| {
-        all || asked.iter().any(|name| name.eq_ignore_ascii_case(section.as_bytes()))
+        all || requested.iter().any(|name| name.eq_ignore_ascii_case(section.as_bytes()))
     };
     let status = shared.replica.status();
     let mut out = String::new();
@@ -66,7 +66,7 @@ pub(crate) fn raft(shared: &Shared) -> String {
     let status = shared.replica.status();
     let mut out = format!("# Replication\r\nrole:{}\r\n", role_name(status.role));
     // Writing into a String cannot fail.
-    let _ = standing(&mut out, &status, shared);
+    let _ = raft_status(&mut out, &status, shared);
     out.push_str("\r\n");
     let _ = log(&mut out, &status);
     out
@@ -114,12 +114,12 @@ fn stats(out: &mut String, shared: &Shared) -> Result {
 }
 
 fn replication(out: &mut String, status: &Status, shared: &Shared) -> Result {
-    let leads = status.role == Role::Leader;
-    write!(out, "# Replication\r\nrole:{}\r\n", if leads { "master" } else { "slave" })?;
+    let is_leader = status.role == Role::Leader;
+    write!(out, "# Replication\r\nrole:{}\r\n", if is_leader { "master" } else { "slave" })?;
     if let Some(topology) = Topology::now(status, shared) {
-        if leads { slaves(out, &topology)? } else { master(out, status, &topology)? }
+        if is_leader { slaves(out, &topology)? } else { master(out, status, &topology)? }
     }
-    standing(out, status, shared)
+    raft_status(out, status, shared)
 }
 
 fn slaves(out: &mut String, topology: &Topology) -> Result {
@@ -150,7 +150,7 @@ fn role_name(role: Role) -> &'static str {
 }
 
 /// Writes the node's Raft status and recovery state.
-fn standing(out: &mut String, status: &Status, shared: &Shared) -> Result {
+fn raft_status(out: &mut String, status: &Status, shared: &Shared) -> Result {
     write!(out, "raft_role:{}\r\n", role_name(status.role))?;
     write!(out, "term:{}\r\nleader:{}\r\n", status.term, status.leader.unwrap_or(0))?;
     if let Some(address) = status.leader.and_then(|id| shared.members().client(id)) {

@@ -148,9 +148,10 @@ impl LocalCluster {
         self.fronts = fronts;
     }
 
-    /// Moves a node's Raft listener to a new port from its next start, and returns that port. A
-    /// proxy can then take over the advertised port ([`proxy::Proxy::stand_before`]), so that the
-    /// addresses stay the same across restarts of the cluster.
+    /// Frees a node's advertised Raft port for a proxy: from its next start, the node listens on a
+    /// new port, which is returned. The proxy can then listen on the advertised port
+    /// ([`proxy::Proxy::stand_before`]), so that the addresses stay the same across restarts of the
+    /// cluster.
     ///
     /// # Errors
     /// Fails if no port can be bound.

@@ -90,13 +90,14 @@ impl Scrape {
     }
 }
 
-const STANDINGS: [Standing; 5] =
+/// Every recovery state. `raft_server_standing` has one series for each.
+const RECOVERY_STATES: [Standing; 5] =
     [Standing::Whole, Standing::Lacks, Standing::Forgetful, Standing::Patient, Standing::Replace];
 
 const CPU: &str = "process_cpu_seconds_total";
 
-/// The server's own metrics. Handles cannot be read back and do nothing without a recorder, so the
-/// counters that INFO reports are atomics.
+/// The server's own metrics. A handle of the `metrics` crate cannot be read back, and does nothing
+/// unless a recorder is installed. The counters that INFO reports are therefore atomics.
 pub(crate) struct Meters {
     /// Connections received.
     pub(crate) connections: AtomicU64,
@@ -160,8 +161,11 @@ impl Meters {
 /// Values that are sampled only on demand.
 pub(crate) struct Stats {
     pub(crate) status: Status,
+    /// The node's recovery state and the data that it is missing.
     pub(crate) damage: Damage,
+    /// The conditions that delay the node or its cluster.
     pub(crate) progress: Progress,
+    /// Whether a disk operation has been pending for so long that the disk is considered stalled.
     pub(crate) disk_hangs: bool,
     /// The number of connected clients.
     pub(crate) clients: usize,
@@ -186,9 +190,9 @@ impl Stats {
         gauge!("raft_log_first_index").set(status.first as f64);
         gauge!("raft_log_last_index").set(status.last as f64);
         gauge!("raft_snapshot_index").set(status.snapshot as f64);
-        for standing in STANDINGS {
-            let stands = f64::from(u8::from(standing == self.damage.standing));
-            gauge!("raft_server_standing", "standing" => standing.name()).set(stands);
+        for standing in RECOVERY_STATES {
+            let is_current = f64::from(u8::from(standing == self.damage.standing));
+            gauge!("raft_server_standing", "standing" => standing.name()).set(is_current);
         }
         let progress = &self.progress;
         gauge!("raft_server_maybe_lost").set(f64::from(progress.maybe_lost.is_some()));
@@ -196,7 +200,7 @@ impl Stats {
         gauge!("raft_server_at_risk_from_index").set(progress.at_risk_from.unwrap_or(0) as f64);
         gauge!("raft_server_catching_up").set(f64::from(progress.catching_up));
         gauge!("raft_server_disk_slow").set(f64::from(progress.disk_slow));
-        // The Raft thread sets this too, but cannot while it is blocked in a write.
+        // The Raft thread also sets this gauge, but cannot do so while it is blocked in a write.
         gauge!("raft_server_disk_hangs").set(f64::from(self.disk_hangs));
         gauge!("kv_clients").set(self.clients as f64);
         gauge!("kv_client_memory_bytes").set(self.client_memory as f64);
@@ -277,7 +281,7 @@ pub(crate) struct Process {
 impl Process {
     /// The resident set size alone, which is cheaper to read.
     pub(crate) fn resident_bytes() -> Option<u64> {
-        resident(&std::fs::read_to_string("/proc/self/status").ok()?)
+        parse_resident_bytes(&std::fs::read_to_string("/proc/self/status").ok()?)
     }
 
     pub(crate) fn read() -> Option<Self> {
@@ -285,18 +289,19 @@ impl Process {
         // The command name in parentheses may contain any character, so parse from its end.
         let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
         let number = |n: usize| fields.get(n)?.parse::<u32>().ok().map(f64::from);
-        // CPU times are in ticks of `USER_HZ`, which is 100 on all common architectures.
+        // Fields 11 and 12 after the name are the user and system CPU times. They are in ticks of
+        // `USER_HZ`, which is 100 on all common architectures.
         let cpu_seconds = (number(11)? + number(12)?) / 100.0;
         let resident_bytes = Self::resident_bytes()?;
-        let open = std::fs::read_dir("/proc/self/fd").ok()?.count();
-        let open_files = f64::from(u32::try_from(open).ok()?);
+        let open_count = std::fs::read_dir("/proc/self/fd").ok()?.count();
+        let open_files = f64::from(u32::try_from(open_count).ok()?);
         Some(Self { cpu_seconds, resident_bytes, open_files })
     }
 }
 
 /// Parses the resident set size in bytes from `/proc/self/status`. `stat` is not used because it
 /// counts pages, whose size varies.
-fn resident(status: &str) -> Option<u64> {
+fn parse_resident_bytes(status: &str) -> Option<u64> {
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
     let kib: u32 = line.trim().strip_suffix("kB")?.trim_end().parse().ok()?;
     Some(u64::from(kib) * 1024)
@@ -309,7 +314,7 @@ mod tests {
     #[test]
     fn resident_size_is_parsed_from_kilobytes() {
         let status = "Name:\tkv\nVmHWM:\t    9000 kB\nVmRSS:\t    5432 kB\nThreads:\t9\n";
-        assert_eq!(resident(status), Some(5432 * 1024));
-        assert_eq!(resident("Name:\tkv\n"), None);
+        assert_eq!(parse_resident_bytes(status), Some(5432 * 1024));
+        assert_eq!(parse_resident_bytes("Name:\tkv\n"), None);
     }
 }

@@ -23,7 +23,7 @@ use tracing::{
 };
 
 /// The capacity of the queue in lines. Further lines are dropped.
-const WAITING_MAX: usize = 256;
+const QUEUED_LINES_MAX: usize = 256;
 /// How long a flush waits for the queued lines.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// Identical events are suppressed for this long.
@@ -47,11 +47,11 @@ pub(crate) struct Output {
 impl Output {
     /// Starts the writer thread and installs a global `tracing` subscriber that prints through it.
     pub(crate) fn start(id: u64) -> io::Result<Self> {
-        let (lines, to_write) = sync_channel(WAITING_MAX);
+        let (lines, to_write) = sync_channel(QUEUED_LINES_MAX);
         std::thread::Builder::new().name("output".into()).spawn(move || write(&to_write))?;
-        let notices = Notices { id, lines: lines.clone(), recent: Mutex::default() };
+        let printer = EventPrinter { id, lines: lines.clone(), recent: Mutex::default() };
         // If a subscriber is already installed, it keeps receiving the events.
-        let _ = tracing::subscriber::set_global_default(notices);
+        let _ = tracing::subscriber::set_global_default(printer);
         Ok(Self { id, lines })
     }
 
@@ -95,17 +95,18 @@ fn write(lines: &Receiver<Line>) {
 }
 
 /// Prints events of level INFO and above.
-struct Notices {
+struct EventPrinter {
     id: u64,
     lines: SyncSender<Line>,
     recent: Mutex<Recent>,
 }
 
-impl Subscriber for Notices {
+impl Subscriber for EventPrinter {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         // The recovery report already covers the log's INFO events from opening.
-        let quiet = metadata.target().starts_with("hardlog::") && *metadata.level() == Level::INFO;
-        metadata.is_event() && *metadata.level() <= Level::INFO && !quiet
+        let in_recovery_report =
+            metadata.target().starts_with("hardlog::") && *metadata.level() == Level::INFO;
+        metadata.is_event() && *metadata.level() <= Level::INFO && !in_recovery_report
     }
 
     fn max_level_hint(&self) -> Option<LevelFilter> {
@@ -113,9 +114,9 @@ impl Subscriber for Notices {
     }
 
     fn event(&self, event: &Event<'_>) {
-        let mut notice = Notice::default();
-        event.record(&mut notice);
-        let text = notice.text(event.metadata().level());
+        let mut parts = EventText::default();
+        event.record(&mut parts);
+        let text = parts.text(event.metadata().level());
         let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
         if recent.should_print(&text, Instant::now()) {
             let _ = self.lines.try_send(Line::Stderr(with_prefix(self.id, &text)));
@@ -134,13 +135,13 @@ impl Subscriber for Notices {
 
 /// The parts of a formatted event: its message, other fields and error.
 #[derive(Default)]
-struct Notice {
+struct EventText {
     message: String,
-    about: String,
+    other_fields: String,
     error: String,
 }
 
-impl Notice {
+impl EventText {
     fn text(&self, level: &Level) -> String {
         let mut text = match *level {
             Level::ERROR => "error: ".to_owned(),
@@ -148,8 +149,8 @@ impl Notice {
             _ => String::new(),
         };
         text.push_str(&self.message);
-        if !self.about.is_empty() {
-            text.extend([" (", &self.about, ")"]);
+        if !self.other_fields.is_empty() {
+            text.extend([" (", &self.other_fields, ")"]);
         }
         if !self.error.is_empty() {
             text.extend([": ", &self.error]);
@@ -159,18 +160,18 @@ impl Notice {
     }
 }
 
-impl Visit for Notice {
+impl Visit for EventText {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
         // Writing to a string does not fail.
         let _ = match field.name() {
             "message" => write!(self.message, "{value:?}"),
             "error" => write!(self.error, "{value:?}"),
-            // All channels to a peer fail for the same reason. Omitting this field deduplicates
-            // them.
+            // `lane` names one of the channels to a peer. They all fail for the same reason, so
+            // omitting the field makes their events identical, and only one is printed.
             "lane" => Ok(()),
             name => {
-                let comma = if self.about.is_empty() { "" } else { ", " };
-                write!(self.about, "{comma}{name} {value:?}")
+                let comma = if self.other_fields.is_empty() { "" } else { ", " };
+                write!(self.other_fields, "{comma}{name} {value:?}")
             }
         };
     }
@@ -216,8 +217,8 @@ mod tests {
     #[test]
     fn an_event_is_one_line_with_the_node_and_the_error() {
         let (lines, written) = sync_channel(10);
-        let notices = Notices { id: 7, lines, recent: Mutex::default() };
-        tracing::subscriber::with_default(notices, || {
+        let printer = EventPrinter { id: 7, lines, recent: Mutex::default() };
+        tracing::subscriber::with_default(printer, || {
             let error = "no\nroute";
             tracing::warn!(peer = 2, lane = ?1, %error, "a connection is refused");
             tracing::info!("the node has caught up");

@@ -12,7 +12,7 @@
 //! has space. Until then it counts as unanswered, which keeps later writes from starting.
 //!
 //! INVARIANT: `waiting` counts the slots without a reply, `bytes` sums their request sizes, and
-//! `ready` sums the weights of the stored replies. Slot `n` belongs to ticket `base + n`.
+//! `ready` sums the sizes of the stored replies. Slot `n` belongs to ticket `base + n`.
 
 use std::collections::VecDeque;
 
@@ -74,11 +74,15 @@ impl ReadRequest {
 /// The queue of pending replies.
 #[derive(Debug)]
 pub(crate) struct Pipeline {
+    /// The ticket of the front slot.
     base: u64,
     slots: VecDeque<ReplySlot>,
+    /// The number of unanswered requests.
     waiting: usize,
     bytes: usize,
+    /// The approximate memory in bytes ([`Reply::weight`]) of the replies that are ready to send.
     ready: usize,
+    /// Whether the unanswered requests are reads or writes.
     kind: Kind,
 }
 
@@ -129,6 +133,7 @@ impl Pipeline {
         self.put(ticket, |bytes| ReplySlot::Permitted { bytes, request });
     }
 
+    /// Replaces the waiting slot of `ticket`, and returns the size of its request in bytes.
     fn put(&mut self, ticket: Ticket, new_slot: impl FnOnce(usize) -> ReplySlot) -> usize {
         let at = usize::try_from(ticket.0 - self.base).expect("the slot index fits in usize");
         let slot = self.slots.get_mut(at).expect("an unanswered slot is still queued");
@@ -171,7 +176,7 @@ impl Pipeline {
         self.waiting
     }
 
-    /// Returns the total weight of the ready replies.
+    /// Returns the approximate memory in bytes of the replies that are ready to send.
     pub(crate) fn ready(&self) -> usize {
         self.ready
     }

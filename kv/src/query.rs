@@ -35,11 +35,11 @@ impl Keyspace {
                 true => b"string",
                 false => b"none",
             })),
-            Query::Scan(scan) => self.some(scan),
+            Query::Scan(scan) => self.scan_page(scan),
         }
     }
 
-    fn some(&self, scan: &Scan) -> Outcome {
+    fn scan_page(&self, scan: &Scan) -> Outcome {
         let (next, mut keys) = self.scan(scan.cursor, scan.count, SCAN_BYTES_MAX);
         if let Some(pattern) = &scan.pattern {
             keys.retain(|key| glob::matches(pattern, key));

@@ -22,7 +22,7 @@ pub(crate) struct Replace<'a> {
 impl fmt::Display for Replace<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let NodeSettings { id, cluster, peers, .. } = self.settings;
-        let (new, program) = (unused(peers), shell::program());
+        let (new, program) = (next_node_id(peers), shell::program());
         let rest =
             if self.serves_repairs { " and only serves repair data to its peers" } else { "" };
         match self.known_by {
@@ -114,7 +114,7 @@ impl Replace<'_> {
 }
 
 /// Returns an id higher than any in this node's `--peers`.
-fn unused(peers: &Members) -> u64 {
+fn next_node_id(peers: &Members) -> u64 {
     peers.iter().map(|(id, _)| id).max().unwrap_or(0) + 1
 }
 

@@ -7,6 +7,11 @@
 //! INVARIANT: a write's callback receives `Ok` only after its entry is durable on a majority and
 //! applied locally. A read's callback receives `Ok` only once the local store has every write that
 //! any node acknowledged before the read was requested.
+//!
+//! Some public names need a translation. An [`Order`] is an administrative command, and has nothing
+//! to do with ordering. [`Damage`] is the node's recovery state, which a healthy node has too.
+//! [`Progress`] lists the conditions that delay the node; it is not a follower's replication
+//! progress.
 
 #[cfg(test)]
 pub(crate) mod fake;
@@ -69,7 +74,8 @@ pub trait Replica: Send + Sync + 'static {
     fn progress(&self) -> Progress {
         Progress::default()
     }
-    /// Stops waiting for [`Progress::awaited_voters`]. The result is 1 if the node was waiting.
+    /// Ends the grace period, so that an election no longer waits for [`Progress::awaited_voters`].
+    /// `done` receives 1 if the node was waiting for them, and 0 otherwise.
     fn end_grace_period(&self, done: OrderDone) {
         done(Ok(0));
     }
@@ -90,7 +96,9 @@ pub trait Replica: Send + Sync + 'static {
     fn take_snapshot(&self);
 }
 
-/// An administrative command: a membership change or a leadership transfer.
+/// An administrative command: a membership change or a leadership transfer. The name means
+/// "instruction", not "sequence". Clients send one with `RAFT ADD`, `RAFT REMOVE` or
+/// `RAFT TRANSFER`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Order {
     /// Adds a node as a learner, and promotes it once it has caught up if `votes` is set. If the
@@ -103,8 +111,8 @@ pub enum Order {
         /// Whether the node becomes a voter.
         votes: bool,
     },
-    /// Removes a node, which may be the leader. Rejected while another node is missing data,
-    /// because this node may hold the last copy.
+    /// Removes a node, which may be the leader. Unless it is forced, the removal is rejected while
+    /// another node is missing data, because the node to remove may hold the last copy.
     Remove {
         /// The node's id.
         id: u64,
@@ -132,9 +140,10 @@ pub type OrderDone = Box<dyn FnOnce(Result<u64, OrderRefusal>) + Send>;
 /// The reason why an [`Order`] failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OrderRefusal {
-    /// It failed for a reason that also applies to writes.
+    /// The command failed for a reason that also applies to writes.
     Refused(Refusal),
-    /// It is invalid, or not possible right now. Nothing was changed.
+    /// The command is invalid, or not possible right now, for the reason in the string. Nothing was
+    /// changed.
     Senseless(String),
 }
 
@@ -223,11 +232,13 @@ pub struct Status {
 pub struct Progress {
     /// The lowest index that a torn write may have lost, until the node has caught up.
     pub maybe_lost: Option<u64>,
-    /// The voters that an election is waiting for.
+    /// The absent voters that an election is waiting for, because they may hold the only copy of
+    /// entries that a torn write has lost. This wait is the *grace period*.
     pub awaited_voters: Vec<u64>,
-    /// The rest of that wait, if it is limited and has started.
+    /// The time left in the grace period, if that period is limited and has started.
     pub grace_remaining: Option<Duration>,
-    /// The first index that was at risk in an election after the grace period.
+    /// Set if this node has voted without the awaited voters, after the grace period had ended.
+    /// Committed entries from this index on may have been lost in that election.
     pub at_risk_from: Option<u64>,
     /// Whether the node is far behind its leader.
     pub catching_up: bool,
@@ -244,17 +255,21 @@ impl Progress {
     }
 }
 
-/// A node's recovery state and the data that it is missing.
+/// A node's recovery state and the data that it is missing because its log was corrupted. The
+/// default value describes a healthy node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Damage {
-    /// The recovery state, which determines whether the node participates in Raft.
+    /// The recovery state: healthy, has faulty entries, has a lost tail, is recovering or must be
+    /// replaced. It determines whether the node participates in Raft.
     pub standing: Standing,
-    /// The number of faulty entries in the log.
+    /// The number of faulty entries in the log, that is, entries whose payload is corrupt or
+    /// unreadable.
     pub lacks: u64,
-    /// The first missing entry that no reachable peer can supply.
+    /// The index of the first missing entry that no reachable peer can supply.
     pub waits_for: Option<u64>,
-    /// The peer that rejected this node because its disk was wiped or rolled back.
+    /// The id of the peer that rejected this node because this node's disk was wiped or rolled
+    /// back.
     pub refused_by: Option<u64>,
 }
 
@@ -276,6 +291,7 @@ pub enum Kind {
 
 impl Refusal {
     /// Returns the error reply, which tells the client to redirect, retry or check the outcome.
+    /// `slot` is the Redis Cluster hash slot to name in a redirect.
     #[must_use]
     pub fn reply(self, kind: Kind, slot: u16, own_id: u64, members: &Members) -> Reply {
         match (self, kind) {

@@ -48,7 +48,8 @@ const FAILURE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// File descriptors reserved for the log, peer connections and HTTP.
 const FILES_RESERVED: usize = 256;
 
-/// The number of consecutive polls after which a wait for the same entry is reported.
+/// The node reports that it is waiting for an entry that no peer can supply once this many
+/// consecutive polls have found it waiting for the same entry.
 const POLLS_BEFORE_REPORT: u32 = 25;
 
 /// Runs the node.
@@ -86,7 +87,7 @@ fn serve(
     let config = node_config(&settings, output)?;
     let healing = if settings.heal { Healing::default() } else { Healing::off() };
     let node = Node::builder(config).contacts(contacts).healing(healing).policy(settings.policy);
-    let node = node.start(store).map_err(|why| explained(why, &settings))?;
+    let node = node.start(store).map_err(|why| with_next_step(why, &settings))?;
     if node.handle().status().standing == Standing::Whole {
         output.print(node.recovery_report());
     }
@@ -138,7 +139,7 @@ fn serve(
 }
 
 /// Adds the operator's next step to a startup error, if one is known.
-fn explained(error: hardlog_raft::Error, settings: &NodeSettings) -> Failure {
+fn with_next_step(error: hardlog_raft::Error, settings: &NodeSettings) -> Failure {
     match error {
         hardlog_raft::Error::Disowned { by } => {
             Replace { settings, known_by: Some(by), serves_repairs: false }.to_string().into()
@@ -163,7 +164,7 @@ fn server(
 ) -> Server {
     let write_kib = u32::try_from(settings.unsaved_bytes_max() >> 10).unwrap_or(u32::MAX);
     let pending = if access.is_restricted() { PENDING_EXTRA } else { 0 };
-    let clients_max = open_files_permit(settings.clients_max, FILES_RESERVED + pending);
+    let clients_max = clients_within_file_limit(settings.clients_max, FILES_RESERVED + pending);
     if clients_max < settings.clients_max {
         output.print(format!(
             "max-clients reduced to {clients_max} by the open file limit (ulimit -n)"
@@ -203,16 +204,16 @@ async fn hand_over(node: &Handle) -> String {
 /// could only reject clients. Until then, reports conditions that need an operator.
 async fn failure(node: Handle, settings: &NodeSettings, output: &Output) -> String {
     let mut poll = tokio::time::interval(FAILURE_POLL_INTERVAL);
-    let (mut reported, mut waits) = (false, None);
+    let (mut reported, mut missing_entry_wait) = (false, None);
     loop {
         poll.tick().await;
         let status = node.status();
         // The entry that no peer can supply, and for how many polls that has been the case.
-        waits = status.waits_for.map(|entry| match waits {
+        missing_entry_wait = status.waits_for.map(|entry| match missing_entry_wait {
             Some((before, polls)) if before == entry => (entry, polls + 1),
             _ => (entry, 0),
         });
-        if let Some((entry, POLLS_BEFORE_REPORT)) = waits {
+        if let Some((entry, POLLS_BEFORE_REPORT)) = missing_entry_wait {
             output.print(format!(
                 "waiting for entry {entry}, which no reachable peer has: start the nodes that are \
                  down"
@@ -271,7 +272,7 @@ fn node_config(settings: &NodeSettings, output: &Output) -> Result<NodeConfig, F
 
 /// Lowers the client limit so that file descriptors remain for the log. Without them it could not
 /// create a segment, and the node would stop.
-fn open_files_permit(wanted: usize, reserved: usize) -> usize {
+fn clients_within_file_limit(wanted: usize, reserved: usize) -> usize {
     open_files_max().map_or(wanted, |most| wanted.min(most.saturating_sub(reserved).max(1)))
 }
 
@@ -318,12 +319,13 @@ fn stdin_end(wanted: bool) -> io::Result<impl Future<Output = ()>> {
         std::thread::sleep(STOP_TIMEOUT);
         std::process::exit(1);
     };
-    let mut kept = Some(sender);
-    if wanted && let Some(sender) = kept.take() {
+    // If no thread takes the sender, the future keeps it alive and therefore never completes.
+    let mut unused_sender = Some(sender);
+    if wanted && let Some(sender) = unused_sender.take() {
         std::thread::Builder::new().name("stdin".into()).spawn(move || watch(sender))?;
     }
     Ok(async move {
         let _ = ended.await;
-        drop(kept);
+        drop(unused_sender);
     })
 }

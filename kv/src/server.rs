@@ -143,6 +143,8 @@ impl Server {
     async fn accept(&self, id: i64, socket: TcpStream, peer: SocketAddr) {
         let shared = &self.shared;
         if shared.access.is_restricted() {
+            // Pending connections may use the places that clients leave free, and `PENDING_EXTRA`
+            // more.
             let limit = shared.clients_max - shared.connected() + PENDING_EXTRA;
             if shared.pending.evict(limit).await {
                 shared.meters.rejected.fetch_add(1, Ordering::Relaxed);

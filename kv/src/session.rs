@@ -42,7 +42,7 @@ pub(crate) struct Session {
     pub(crate) deadline: Option<Instant>,
     /// How long the connection must pause before it sends the reply to the latest AUTH.
     pub(crate) delay: Option<Duration>,
-    /// The limit that the connection counts against.
+    /// The connection's place among the pending connections or within `max-clients`.
     pub(crate) slot: Option<Slot>,
 }
 
@@ -126,7 +126,7 @@ impl Session {
             Local::Info(sections) => Reply::Bulk(info::text(&sections, shared).into()),
             Local::Client(arguments) => self.client(&arguments),
             Local::Cluster(arguments) => cluster::answer(&arguments, shared),
-            Local::Command(arguments) => described(&arguments),
+            Local::Command(arguments) => command_reply(&arguments),
             Local::Config(arguments) => config(&arguments),
             Local::ReadOnly(read_only) => {
                 self.read_only = read_only;
@@ -223,7 +223,7 @@ impl Session {
 
 /// Executes COMMAND, which lists the commands and their key positions. COMMAND DOCS is empty, so
 /// redis-cli shows no hints but reports no error.
-fn described(arguments: &[Bytes]) -> Reply {
+fn command_reply(arguments: &[Bytes]) -> Reply {
     let names = arguments.get(1..).unwrap_or_default();
     match (subcommand(arguments).as_slice(), arguments.len()) {
         (_, 0) | (b"INFO", 1) => table::all(),

@@ -66,7 +66,7 @@ pub(crate) struct Shared {
     pub(crate) id: u64,
     pub(crate) replica: Arc<dyn Replica>,
     pub(crate) view: View,
-    /// The nodes that this one was started with.
+    /// The configured nodes, which this node was started with. The current membership may differ.
     pub(crate) known: Members,
     pub(crate) started: Instant,
     pub(crate) clients_max: usize,
@@ -156,7 +156,7 @@ impl Shared {
         self.replica.members(&self.known)
     }
 
-    /// Whether the store is full.
+    /// Returns whether the keys and values have reached `max-data`.
     pub(crate) fn is_full(&self) -> bool {
         self.data_max < u64::MAX && self.view.read().bytes() >= self.data_max
     }

@@ -66,8 +66,9 @@ impl Store {
         Ok(())
     }
 
-    /// As [`Store::restore`], but frees the old content first, so that the two are never in memory
-    /// together. The store is [loading](Keyspace::is_loading) meanwhile, and after an error.
+    /// Like [`Store::restore`], but frees the old contents first, so that the old and new contents
+    /// are never in memory together. The store is [loading](Keyspace::is_loading) meanwhile, and
+    /// after an error.
     pub(crate) fn install(&mut self, from: &mut dyn std::io::Read) -> std::io::Result<()> {
         let old = std::mem::replace(&mut *self.write(), Keyspace::loading());
         // Freeing a large map is slow, so the lock is released first.

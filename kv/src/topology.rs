@@ -96,11 +96,11 @@ impl Known<'_> {
         if id == self.status.id || leads {
             return Health::Online;
         }
-        let led = self.status.leader.is_none() && self.last_leader == Some(id);
+        let was_last_leader = self.status.leader.is_none() && self.last_leader == Some(id);
         // The leader tracks the liveness of all members and shares it with the followers.
         match self.peers.iter().find(|peer| peer.id == id) {
             Some(Peer { active: false, .. }) => Health::Dead,
-            _ if led => Health::Doubtful,
+            _ if was_last_leader => Health::Doubtful,
             _ => Health::Online,
         }
     }

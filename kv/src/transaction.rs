@@ -34,7 +34,9 @@ pub(crate) fn may_add(op: &Op) -> bool {
 /// A transaction whose commands are being queued.
 #[derive(Debug, Default)]
 pub(crate) struct Transaction {
+    /// The encoded steps. A *step* is a read or write that becomes part of the log entry.
     steps: BytesMut,
+    /// The number of steps.
     count: usize,
     /// Hash slot of the first step that has one.
     slot: Option<u16>,
@@ -48,7 +50,8 @@ pub(crate) struct Transaction {
 #[derive(Debug, Default)]
 pub(crate) struct Answers {
     /// Each reply, with the number of steps that precede it.
-    given: Vec<(usize, Reply)>,
+    replies: Vec<(usize, Reply)>,
+    /// The approximate memory of `replies` in bytes.
     weight: usize,
 }
 
@@ -72,12 +75,13 @@ impl Transaction {
     /// Queues the precomputed reply of a command that does not need the log.
     pub(crate) fn answered(&mut self, answer: Reply) -> Reply {
         self.answers.weight += answer.weight();
-        self.answers.given.push((self.count, answer));
+        self.answers.replies.push((self.count, answer));
         self.queued()
     }
 
+    /// Returns QUEUED, or aborts the transaction if the latest command made it exceed a limit.
     fn queued(&mut self) -> Reply {
-        if self.count + self.answers.given.len() > STEPS_MAX {
+        if self.count + self.answers.replies.len() > STEPS_MAX {
             return self.abort("ERR more than 65536 commands in a transaction");
         }
         if EXEC_HEADER_LEN + self.held() > COMMAND_MAX {
@@ -137,15 +141,15 @@ impl Answers {
 
     /// Merges these replies with those of the steps, in command order, to form the EXEC reply.
     pub(crate) fn merge(self, steps: Vec<Reply>) -> Reply {
-        let mut all = Vec::with_capacity(self.given.len() + steps.len());
-        let mut given = self.given.into_iter().peekable();
+        let mut all = Vec::with_capacity(self.replies.len() + steps.len());
+        let mut replies = self.replies.into_iter().peekable();
         for (before, step) in steps.into_iter().enumerate() {
-            while let Some((_, answer)) = given.next_if(|(place, _)| *place == before) {
+            while let Some((_, answer)) = replies.next_if(|(place, _)| *place == before) {
                 all.push(answer);
             }
             all.push(step);
         }
-        all.extend(given.map(|(_, answer)| answer));
+        all.extend(replies.map(|(_, answer)| answer));
         Reply::Array(all)
     }
 }
@@ -160,8 +164,9 @@ pub(crate) struct Watched {
 impl Watched {
     /// Records a key's value. If the key is already watched, the first value is kept.
     pub(crate) fn add(&mut self, key: Bytes, value: Option<Bytes>) {
-        const EACH: usize = 9;
-        let bytes = EACH + key.len() + value.as_ref().map_or(0, Bytes::len);
+        // An encoded condition has two 4-byte lengths and one byte for its kind.
+        const CONDITION_OVERHEAD: usize = 9;
+        let bytes = CONDITION_OVERHEAD + key.len() + value.as_ref().map_or(0, Bytes::len);
         if let std::collections::btree_map::Entry::Vacant(place) = self.found.entry(key) {
             place.insert(value);
             self.bytes += bytes;

@@ -91,12 +91,12 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let mut lines = Lines::open(&args.file, args.follow).map_err(named)?;
     let mut view = View::new(args, prescan(args)?);
     let mut reading = Reading::default();
-    let ended = pump(&mut lines, &mut reading, &mut view).map_err(|failure| match failure {
+    let ended = print_rows(&mut lines, &mut reading, &mut view).map_err(|failure| match failure {
         Failure::Invalid(why) => Failure::Invalid(format!("{}: {why}", args.file.display())),
         other => other,
     });
     if ended.is_ok() {
-        view.total(reading.tally())?;
+        view.print_summary(reading.tally())?;
     }
     // Close the pager even after an error, so that it shows the rows printed so far.
     let closed = view.screen.close();
@@ -125,7 +125,7 @@ fn prescan(args: &Args) -> Result<Reading, Failure> {
     Ok(reading)
 }
 
-fn pump(lines: &mut Lines, reading: &mut Reading, view: &mut View) -> Result<(), Failure> {
+fn print_rows(lines: &mut Lines, reading: &mut Reading, view: &mut View) -> Result<(), Failure> {
     while let Some(line) = lines.next(|| view.screen.flush())? {
         let Some(row) = reading.row(&line)? else { continue };
         if !view.row(reading, row)? {
@@ -138,6 +138,7 @@ fn pump(lines: &mut Lines, reading: &mut Reading, view: &mut View) -> Result<(),
 /// The output state.
 struct View {
     screen: Screen,
+    /// The terminal's colour support.
     depth: Depth,
     by: Option<By>,
     width: usize,
@@ -171,7 +172,7 @@ impl View {
     }
 
     /// Prints the test summary, if the log contained test results.
-    fn total(&mut self, tally: Tally) -> io::Result<()> {
+    fn print_summary(&mut self, tally: Tally) -> io::Result<()> {
         let Tally { passed, failed, skipped } = tally;
         if passed + failed + skipped == 0 || self.filter.searches() {
             return Ok(());
@@ -200,7 +201,7 @@ impl View {
         let colour = paint::colour(by, &row, node.0, node.1);
         let Selection { rows, more } = self.filter.take(row, colour);
         for (gap, row, colour) in rows {
-            self.head(reading)?;
+            self.print_heading(reading)?;
             let Some(layout) = &self.layout else { continue };
             if gap && self.shown > 0 {
                 self.screen.line(&"┄".repeat(self.width.min(40)))?;
@@ -214,7 +215,7 @@ impl View {
     }
 
     /// Prints the heading before the first row and whenever the set of columns changes.
-    fn head(&mut self, reading: &Reading) -> io::Result<()> {
+    fn print_heading(&mut self, reading: &Reading) -> io::Result<()> {
         let (nodes, world) = (self.known.nodes().union(reading.nodes()), reading.world());
         let wanted = |node: &u64| self.nodes.is_empty() || self.nodes.contains(node);
         let mut places: Vec<Place> = Vec::new();

@@ -21,7 +21,9 @@ const SEPARATOR: &str = " │ ";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Layout {
     places: Vec<Place>,
+    /// The width of the time column.
     time: usize,
+    /// The width of each other column.
     column: usize,
     /// The width available to a row that spans all node columns.
     full_width: usize,

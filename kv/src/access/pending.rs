@@ -63,6 +63,8 @@ impl PendingSet {
 }
 
 impl Tasks {
+    /// If at least `limit` connections are pending, removes the oldest connection of the address
+    /// that has the most, and returns its task.
     fn take_victim(&mut self, limit: usize) -> Option<JoinHandle<()>> {
         if self.count < limit {
             return None;
@@ -85,15 +87,13 @@ impl Tasks {
     }
 }
 
-/// The limit that a connection counts against until this is dropped.
+/// A connection's place within a connection limit, which is released on drop. It is unrelated to
+/// hash slots and to the log's metadata slots.
 pub(crate) enum Slot {
-    Pending {
-        _entry: PendingEntry,
-    },
-    /// One of `max-clients`.
-    Client {
-        _permit: OwnedSemaphorePermit,
-    },
+    /// The connection is in the [`PendingSet`].
+    Pending { _entry: PendingEntry },
+    /// The connection counts against `max-clients`.
+    Client { _permit: OwnedSemaphorePermit },
 }
 
 /// Removes a connection from the [`PendingSet`] when dropped.

@@ -38,8 +38,8 @@ pub(super) fn raft(arguments: &[Bytes]) -> Result<Command, Reply> {
     Ok(Command::Order(order))
 }
 
-/// Returns whether a request is `RAFT REMOVE id FORCE`. [`Order`] is a released, exhaustive enum,
-/// so it cannot gain a field or variant for this.
+/// Returns whether a request is `RAFT REMOVE id FORCE`. [`Order`] cannot carry the FORCE option,
+/// because adding a field or variant to that released, exhaustive enum would break its users.
 pub(crate) fn is_forced(request: &[Bytes]) -> bool {
     matches!(request, [raft, _, _, force] if raft.eq_ignore_ascii_case(b"RAFT") && is_force(force))
 }

@@ -28,54 +28,54 @@ const fn entry(
     Entry { name, arity, flags, keys }
 }
 
-const ONE: (i64, i64, i64) = (1, 1, 1);
-const ALL: (i64, i64, i64) = (1, -1, 1);
-const NONE: (i64, i64, i64) = (0, 0, 0);
-const QUICK: &str = "readonly fast";
+const ONE_KEY: (i64, i64, i64) = (1, 1, 1);
+const ALL_KEYS: (i64, i64, i64) = (1, -1, 1);
+const NO_KEYS: (i64, i64, i64) = (0, 0, 0);
+const FAST_READ: &str = "readonly fast";
 const WRITE: &str = "write denyoom";
 
 /// All commands, sorted by name.
 pub(crate) const COMMANDS: [Entry; 40] = [
-    entry("APPEND", 3, WRITE, ONE),
-    entry("AUTH", -2, "noscript loading stale fast no_auth", NONE),
-    entry("CAS", 4, WRITE, ONE),
-    entry("CLIENT", -2, "noscript", NONE),
-    entry("CLUSTER", -2, "stale", NONE),
-    entry("COMMAND", -1, "loading stale", NONE),
-    entry("CONFIG", -2, "admin noscript", NONE),
-    entry("DBSIZE", 1, QUICK, NONE),
-    entry("DECR", 2, WRITE, ONE),
-    entry("DECRBY", 3, WRITE, ONE),
-    entry("DEL", -2, "write", ALL),
-    entry("DISCARD", 1, "noscript fast", NONE),
-    entry("ECHO", 2, "fast", NONE),
-    entry("EXEC", 1, "noscript", NONE),
-    entry("EXISTS", -2, QUICK, ALL),
-    entry("GET", 2, QUICK, ONE),
-    entry("GETDEL", 2, "write fast", ONE),
-    entry("GETSET", 3, WRITE, ONE),
-    entry("HELLO", -1, "noscript loading stale fast", NONE),
-    entry("INCR", 2, WRITE, ONE),
-    entry("INCRBY", 3, WRITE, ONE),
-    entry("INFO", -1, "loading stale", NONE),
-    entry("MGET", -2, QUICK, ALL),
+    entry("APPEND", 3, WRITE, ONE_KEY),
+    entry("AUTH", -2, "noscript loading stale fast no_auth", NO_KEYS),
+    entry("CAS", 4, WRITE, ONE_KEY),
+    entry("CLIENT", -2, "noscript", NO_KEYS),
+    entry("CLUSTER", -2, "stale", NO_KEYS),
+    entry("COMMAND", -1, "loading stale", NO_KEYS),
+    entry("CONFIG", -2, "admin noscript", NO_KEYS),
+    entry("DBSIZE", 1, FAST_READ, NO_KEYS),
+    entry("DECR", 2, WRITE, ONE_KEY),
+    entry("DECRBY", 3, WRITE, ONE_KEY),
+    entry("DEL", -2, "write", ALL_KEYS),
+    entry("DISCARD", 1, "noscript fast", NO_KEYS),
+    entry("ECHO", 2, "fast", NO_KEYS),
+    entry("EXEC", 1, "noscript", NO_KEYS),
+    entry("EXISTS", -2, FAST_READ, ALL_KEYS),
+    entry("GET", 2, FAST_READ, ONE_KEY),
+    entry("GETDEL", 2, "write fast", ONE_KEY),
+    entry("GETSET", 3, WRITE, ONE_KEY),
+    entry("HELLO", -1, "noscript loading stale fast", NO_KEYS),
+    entry("INCR", 2, WRITE, ONE_KEY),
+    entry("INCRBY", 3, WRITE, ONE_KEY),
+    entry("INFO", -1, "loading stale", NO_KEYS),
+    entry("MGET", -2, FAST_READ, ALL_KEYS),
     entry("MSET", -3, WRITE, (1, -1, 2)),
-    entry("MULTI", 1, "noscript fast", NONE),
-    entry("PING", -1, "fast", NONE),
-    entry("QUIT", -1, "loading stale fast", NONE),
-    entry("RAFT", -2, "admin noscript", NONE),
-    entry("READONLY", 1, "loading stale fast", NONE),
-    entry("READWRITE", 1, "loading stale fast", NONE),
-    entry("RESET", 1, "noscript loading stale fast no_auth", NONE),
-    entry("SCAN", -2, "readonly", NONE),
-    entry("SELECT", 2, "loading stale fast", NONE),
-    entry("SESSION", -2, "write", NONE),
-    entry("SET", -3, WRITE, ONE),
-    entry("SETNX", 3, WRITE, ONE),
-    entry("STRLEN", 2, QUICK, ONE),
-    entry("TYPE", 2, QUICK, ONE),
-    entry("UNWATCH", 1, "noscript fast", NONE),
-    entry("WATCH", -2, "noscript fast", ALL),
+    entry("MULTI", 1, "noscript fast", NO_KEYS),
+    entry("PING", -1, "fast", NO_KEYS),
+    entry("QUIT", -1, "loading stale fast", NO_KEYS),
+    entry("RAFT", -2, "admin noscript", NO_KEYS),
+    entry("READONLY", 1, "loading stale fast", NO_KEYS),
+    entry("READWRITE", 1, "loading stale fast", NO_KEYS),
+    entry("RESET", 1, "noscript loading stale fast no_auth", NO_KEYS),
+    entry("SCAN", -2, "readonly", NO_KEYS),
+    entry("SELECT", 2, "loading stale fast", NO_KEYS),
+    entry("SESSION", -2, "write", NO_KEYS),
+    entry("SET", -3, WRITE, ONE_KEY),
+    entry("SETNX", 3, WRITE, ONE_KEY),
+    entry("STRLEN", 2, FAST_READ, ONE_KEY),
+    entry("TYPE", 2, FAST_READ, ONE_KEY),
+    entry("UNWATCH", 1, "noscript fast", NO_KEYS),
+    entry("WATCH", -2, "noscript fast", ALL_KEYS),
 ];
 
 /// Looks up a command by its uppercase name.

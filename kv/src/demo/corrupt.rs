@@ -29,9 +29,10 @@ pub(super) struct Corruption {
 /// Flips a bit of the entry that holds `text`.
 pub(super) fn corrupt(dir: &Path, text: &str) -> io::Result<Corruption> {
     let mut found = None;
-    let has = |payload: &[u8]| payload.windows(text.len()).any(|some| some == text.as_bytes());
+    let contains_text =
+        |payload: &[u8]| payload.windows(text.len()).any(|some| some == text.as_bytes());
     inspect::dump(&DiskFs::new(dir), &DumpOptions::default(), &mut |row| match row {
-        Row::Entry(entry) if has(entry.payload) => {
+        Row::Entry(entry) if contains_text(entry.payload) => {
             found = Some((entry.id.index, entry.segment, entry.offset));
             ControlFlow::Break(())
         }
@@ -41,15 +42,15 @@ pub(super) fn corrupt(dir: &Path, text: &str) -> io::Result<Corruption> {
     let missing = || io::Error::other(format!("no entry holds {text:?}"));
     let (index, segment, batch) = found.ok_or_else(missing)?;
     let file = segment_name(segment);
-    let mut open = File::options().read(true).write(true).open(dir.join(&file))?;
+    let mut segment_file = File::options().read(true).write(true).open(dir.join(&file))?;
     let mut bytes = Vec::new();
-    open.seek(SeekFrom::Start(batch))?;
-    Read::by_ref(&mut open).take(4 << 20).read_to_end(&mut bytes)?;
+    segment_file.seek(SeekFrom::Start(batch))?;
+    Read::by_ref(&mut segment_file).take(4 << 20).read_to_end(&mut bytes)?;
     let at = bytes.windows(text.len()).position(|some| some == text.as_bytes());
     let at = at.ok_or_else(missing)?;
     let offset = batch + at as u64;
-    open.seek(SeekFrom::Start(offset))?;
+    segment_file.seek(SeekFrom::Start(offset))?;
     // DURABILITY: no sync, because nothing depends on the injected corruption being durable.
-    open.write_all(&[bytes[at] ^ 1])?;
+    segment_file.write_all(&[bytes[at] ^ 1])?;
     Ok(Corruption { index, file, offset })
 }

@@ -100,6 +100,8 @@ impl Exchange {
 
     /// Starts a write, or returns it if there are not enough write permits.
     fn begin_write(&mut self, entry: Bytes, slot: u16, exec: Option<Answers>) -> Option<Task> {
+        // A write needs one permit per KiB. A write above the limit takes all permits and runs
+        // alone.
         let permits = u32::try_from(entry.len().div_ceil(1024)).unwrap_or(u32::MAX);
         let permits = permits.min(self.shared.write_permits_max);
         let permit = self.permit.take();
@@ -113,6 +115,7 @@ impl Exchange {
         self.permits_wanted = 0;
         let bytes = entry.len() + exec.as_ref().map_or(0, Answers::held);
         let ticket = self.pipeline.begin(Kind::Write, bytes);
+        // This result is reported if the replica drops the callback without calling it.
         let result = Err(Refusal::Unknown);
         let since = Instant::now();
         let in_flight = Some((permit, self.shared.meters.proposed()));

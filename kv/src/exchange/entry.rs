@@ -27,8 +27,8 @@ pub(super) fn redirect(command: &Command, shared: &Shared) -> Option<Reply> {
     let (Command::Write { slot, .. } | Command::Read { slot, .. }) = command else { return None };
     let status = shared.replica.status();
     let refusal = Refusal::NotLeader { leader: status.leader };
-    let leads = status.role == Role::Leader;
-    (!leads).then(|| refusal.reply(Kind::Write, *slot, shared.id, &shared.members()))
+    let is_leader = status.role == Role::Leader;
+    (!is_leader).then(|| refusal.reply(Kind::Write, *slot, shared.id, &shared.members()))
 }
 
 /// Creates the task for a write outside a session.
@@ -46,7 +46,8 @@ pub(super) fn session_task(session: command::Session) -> Task {
         command::Session::Open => (Request::Open, 0),
         command::Session::Close { client } => (Request::Close { client }, 0),
         command::Session::Write { client, serial, op, slot } => {
-            // The number of cached replies is bounded, so clients need not acknowledge them.
+            // 0 acknowledges no reply. The session layer bounds the number of replies that it
+            // caches, so clients need not tell it which ones they have received.
             let answered_below = 0;
             (Request::Command { client, serial, answered_below, data: op.encode() }, slot)
         }

@@ -50,7 +50,7 @@ pub(super) enum Task {
 }
 
 impl Task {
-    /// Returns the bytes that the task holds while it is blocked.
+    /// Returns the bytes of memory that the task uses while it waits to start.
     pub(super) fn held(&self) -> usize {
         match self {
             Self::Write { entry, exec, .. } => entry.len() + exec.as_ref().map_or(0, Answers::held),
@@ -74,6 +74,7 @@ pub(crate) struct PendingRead {
 /// A result that a replica callback sends to the connection.
 #[derive(Debug)]
 pub(crate) enum Event {
+    /// A write has been applied or has failed.
     Written {
         ticket: Ticket,
         slot: u16,
@@ -83,14 +84,10 @@ pub(crate) enum Event {
         /// The memory reservation for a large reply.
         reservation: Option<Reservation>,
     },
-    Ordered {
-        ticket: Ticket,
-        result: Result<u64, OrderRefusal>,
-    },
-    Readable {
-        reads: Vec<PendingRead>,
-        result: Result<(), Refusal>,
-    },
+    /// An administrative command has completed or failed.
+    Ordered { ticket: Ticket, result: Result<u64, OrderRefusal> },
+    /// The read check that `reads` share has passed or failed.
+    Readable { reads: Vec<PendingRead>, result: Result<(), Refusal> },
 }
 
 /// A guard that sends its event when dropped, whether or not the callback was called.
@@ -122,9 +119,9 @@ impl EventGuard {
         *result = outcome;
         let len = result.as_ref().map_or(0, Bytes::len);
         if len > SMALL_REPLY_MAX {
-            let mut held = Reservation::of(budget);
-            if held.resize(len) {
-                *reservation = Some(held);
+            let mut reserved = Reservation::of(budget);
+            if reserved.resize(len) {
+                *reservation = Some(reserved);
             } else {
                 *result = Err(Refusal::NotKept);
             }

@@ -39,15 +39,19 @@ impl Exchange {
     pub(super) fn read(&mut self, reads: Vec<PendingRead>, result: Result<(), Refusal>) {
         let participates = result.is_ok() || self.shared.replica.damage().participates();
         for PendingRead { ticket, request, slot, since } in reads {
-            let stale = match result {
+            let serves_stale = match result {
                 _ if !participates => false,
                 Err(Refusal::NotLeader { .. }) => self.session.read_only || request.is_keyless(),
                 Err(Refusal::Unknown) => request.is_keyless(),
                 _ => false,
             };
-            self.shared.meters.answered(Kind::Read, since.elapsed(), result.is_ok() || stale);
+            self.shared.meters.answered(
+                Kind::Read,
+                since.elapsed(),
+                result.is_ok() || serves_stale,
+            );
             match result {
-                Err(refusal) if !stale => {
+                Err(refusal) if !serves_stale => {
                     let reply = self.refuse(refusal, Kind::Read, slot);
                     self.pipeline.fill(ticket, reply);
                 }
@@ -73,9 +77,9 @@ impl Exchange {
             }
         };
         drop(keyspace);
-        let weight = reply.weight();
-        let more = (self.memory_used() + weight).saturating_sub(CLIENT_FREE);
-        if weight > SMALL_REPLY_MAX && !self.reservation.resize(more) {
+        let reply_bytes = reply.weight();
+        let reservation_needed = (self.memory_used() + reply_bytes).saturating_sub(CLIENT_FREE);
+        if reply_bytes > SMALL_REPLY_MAX && !self.reservation.resize(reservation_needed) {
             return Reply::error(
                 "TRYAGAIN unread replies have reached client-memory; nothing was done",
             );

@@ -91,8 +91,8 @@ fn parse(text: &str) -> Option<ClusterFile> {
             ports.collect::<Option<Vec<u16>>>()?
         }
     };
-    let whole = http_ports.is_empty() || http_ports.len() == members.len();
-    whole.then_some(ClusterFile { id, begun, members, http_ports })
+    let ports_match_nodes = http_ports.is_empty() || http_ports.len() == members.len();
+    ports_match_nodes.then_some(ClusterFile { id, begun, members, http_ports })
 }
 
 #[cfg(test)]

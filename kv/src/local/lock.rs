@@ -13,7 +13,7 @@ use hardlog::fs::{Fs, LockState, disk::DiskFs};
 use super::POLL_PAUSE;
 
 /// How long to wait for orphaned nodes. They exit within five seconds of losing their parent.
-const ORPHANS_MAX: Duration = Duration::from_secs(7);
+const ORPHAN_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// The directory lock, released on drop or when the process exits.
 #[derive(Debug)]
@@ -43,7 +43,7 @@ pub(super) fn take(dir: &Path) -> io::Result<Lock> {
 /// # Errors
 /// Returns `ResourceBusy` if the log stays locked, for example by a manually started node.
 pub(super) fn await_free(node: &Path) -> io::Result<()> {
-    let deadline = Instant::now() + ORPHANS_MAX;
+    let deadline = Instant::now() + ORPHAN_TIMEOUT;
     while node.exists() {
         let LockState::Held(holder) = DiskFs::new(node).lock_state() else { break };
         if Instant::now() > deadline {

@@ -13,7 +13,7 @@ use super::{KEEP_PORTS_BOUND, POLL_PAUSE, file::ClusterFile};
 use crate::members::{Member, Members};
 
 /// How long to wait for a port that is in use, most likely by an exiting node of the last run.
-const LINGER: Duration = Duration::from_millis(500);
+const PORT_RELEASE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A port that had to be replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,7 +45,7 @@ pub(super) struct Reserved {
 
 /// Binds the ports in `wanted`, and picks a new port for any that is in use.
 pub(super) fn reserve(wanted: Option<&ClusterFile>, count: usize) -> io::Result<Reserved> {
-    let deadline = Instant::now() + LINGER;
+    let deadline = Instant::now() + PORT_RELEASE_TIMEOUT;
     let (mut moved, mut kept) = (Vec::new(), Vec::new());
     let mut port = |id, whom, wanted: Option<u16>| -> io::Result<u16> {
         let bound = match wanted.map(|port| bind_until(port, deadline)) {

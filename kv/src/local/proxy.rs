@@ -43,6 +43,7 @@ pub enum Rule {
 
 #[derive(Debug, Default)]
 struct Shared {
+    /// The rule for each pair of sending and receiving node ids.
     rules: Mutex<BTreeMap<(u64, u64), Rule>>,
     ended: AtomicBool,
     /// Counts the chunks handled under [`Rule::Tear`], to vary where they are truncated.
@@ -73,8 +74,10 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    /// Starts forwarding from port `at` to the node that listens on `port`. If `at` is 0, the OS
-    /// chooses it. Returns the proxy's port.
+    /// Puts the proxy in front of node `node`: listens on the loopback port `at`, and forwards each
+    /// connection to the loopback port `port`, on which the node itself listens. If `at` is 0, the
+    /// OS chooses a port. Returns the port on which the proxy listens, which is the node's *front*.
+    /// Rules affect only peers that connect to the front.
     ///
     /// # Errors
     /// Fails if the port cannot be bound or the thread cannot be started.
@@ -141,6 +144,8 @@ impl Drop for Proxy {
     }
 }
 
+/// Accepts connections on the front of node `to`, and forwards each to `port`, until the proxy is
+/// dropped.
 fn accept(shared: &Arc<Shared>, listener: &TcpListener, to: u64, port: u16) {
     while !shared.has_ended() {
         match listener.accept() {
@@ -155,28 +160,30 @@ fn accept(shared: &Arc<Shared>, listener: &TcpListener, to: u64, port: u16) {
 }
 
 /// Forwards one connection in both directions until it closes.
-fn forward(shared: &Arc<Shared>, mut near: TcpStream, to: u64, port: u16) -> io::Result<()> {
-    near.set_nonblocking(false)?;
-    near.set_read_timeout(Some(Duration::from_secs(2)))?;
-    let PassingHello { bytes: hello, from, .. } = PassingHello::read(&mut near)?;
-    let mut far = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
-    for socket in [&near, &far] {
+fn forward(shared: &Arc<Shared>, mut sender: TcpStream, to: u64, port: u16) -> io::Result<()> {
+    sender.set_nonblocking(false)?;
+    sender.set_read_timeout(Some(Duration::from_secs(2)))?;
+    let PassingHello { bytes: hello, from, .. } = PassingHello::read(&mut sender)?;
+    let mut receiver = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
+    for socket in [&sender, &receiver] {
         socket.set_nodelay(true)?;
         socket.set_read_timeout(Some(POLL_INTERVAL))?;
     }
-    let (back_from, back_to) = (far.try_clone()?, near.try_clone()?);
-    let back = Arc::clone(shared);
-    thread::spawn(move || pump(&back, back_from, back_to, (to, from)));
-    if pass(shared, &hello, &mut far, (from, to)) {
-        pump(shared, near, far, (from, to));
+    let (back_from, back_to) = (receiver.try_clone()?, sender.try_clone()?);
+    let shared_for_replies = Arc::clone(shared);
+    thread::spawn(move || copy_until_closed(&shared_for_replies, back_from, back_to, (to, from)));
+    if forward_chunk(shared, &hello, &mut receiver, (from, to)) {
+        copy_until_closed(shared, sender, receiver, (from, to));
     } else {
-        near.shutdown(Shutdown::Both)?;
-        far.shutdown(Shutdown::Both)?;
+        sender.shutdown(Shutdown::Both)?;
+        receiver.shutdown(Shutdown::Both)?;
     }
     Ok(())
 }
 
-fn pump(shared: &Shared, mut from: TcpStream, mut to: TcpStream, link: (u64, u64)) {
+/// Copies one direction of a connection, and then closes both sockets. `link` holds the ids of the
+/// sending and the receiving node.
+fn copy_until_closed(shared: &Shared, mut from: TcpStream, mut to: TcpStream, link: (u64, u64)) {
     let mut chunk = vec![0; CHUNK_MAX];
     loop {
         if shared.has_ended() || shared.rule(link.0, link.1) == Some(Rule::Cut) {
@@ -184,7 +191,8 @@ fn pump(shared: &Shared, mut from: TcpStream, mut to: TcpStream, link: (u64, u64
         }
         match from.read(&mut chunk) {
             Ok(0) => break,
-            Ok(len) if pass(shared, chunk.get(..len).unwrap_or_default(), &mut to, link) => {}
+            Ok(len)
+                if forward_chunk(shared, chunk.get(..len).unwrap_or_default(), &mut to, link) => {}
             Ok(_) => break,
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {}
             Err(_) => break,
@@ -197,7 +205,12 @@ fn pump(shared: &Shared, mut from: TcpStream, mut to: TcpStream, link: (u64, u64
 }
 
 /// Forwards a chunk according to the link's rule. Returns false if the connection must close.
-fn pass(shared: &Shared, chunk: &[u8], to: &mut TcpStream, (from, target): (u64, u64)) -> bool {
+fn forward_chunk(
+    shared: &Shared,
+    chunk: &[u8],
+    to: &mut TcpStream,
+    (from, target): (u64, u64),
+) -> bool {
     while shared.rule(from, target) == Some(Rule::Hold) {
         if shared.has_ended() {
             return false;
@@ -209,6 +222,7 @@ fn pass(shared: &Shared, chunk: &[u8], to: &mut TcpStream, (from, target): (u64,
         Some(Rule::Slow(pause)) => thread::sleep(pause),
         Some(Rule::Tear) => {
             let torn = shared.torn.fetch_add(1, Ordering::Relaxed);
+            // Truncate every fourth chunk, to a fraction that varies from 0/97 to 96/97.
             if torn % 4 == 3 {
                 let part = chunk.len() * usize::try_from(torn % 97).unwrap_or(0) / 97;
                 // Ignore errors, because the connection is about to close.

@@ -75,8 +75,9 @@ impl Host {
 /// Accepts dot-separated labels of letters, digits, hyphens and underscores. An all-numeric name is
 /// rejected as a mistyped IP address.
 fn is_host_name(name: &str) -> bool {
-    let fits = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
-    let label = |label: &str| !label.is_empty() && label.len() <= 63 && label.bytes().all(fits);
+    let is_label_byte = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
+    let label =
+        |label: &str| !label.is_empty() && label.len() <= 63 && label.bytes().all(is_label_byte);
     let numeric = |label: &str| label.bytes().all(|byte| byte.is_ascii_digit());
     let labels = name.strip_suffix('.').unwrap_or(name);
     labels.len() <= 253 && labels.split('.').all(label) && !labels.split('.').all(numeric)
@@ -117,8 +118,8 @@ impl Hosts {
         }
         drop(sender);
         let deadline = Instant::now() + PEER_RESOLVE_TIMEOUT;
-        let left = || deadline.saturating_duration_since(Instant::now());
-        while let Ok((id, found)) = answers.recv_timeout(left()) {
+        let time_left = || deadline.saturating_duration_since(Instant::now());
+        while let Ok((id, found)) = answers.recv_timeout(time_left()) {
             if let (Some(member), Some(ip)) = (members.get_mut(&id), found) {
                 member.ip = ip;
             }

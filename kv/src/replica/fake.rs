@@ -111,7 +111,7 @@ impl FakeReplica {
         self.state.lock().unwrap().snapshots
     }
 
-    /// Holds all further reads and writes until [`FakeReplica::release`].
+    /// Queues all further reads and writes, without answering them, until [`FakeReplica::release`].
     pub(crate) fn hold(&self) {
         self.state.lock().unwrap().holding = true;
     }

@@ -60,7 +60,8 @@ impl Replica for RaftReplica {
     fn members(&self, known: &Members) -> Members {
         let cluster = self.handle.cluster();
         let members = cluster.membership.members().iter();
-        // An address that a member has announced overrides the one in the log.
+        // `cluster.moved` holds the addresses that members have announced. They override the
+        // addresses in the log.
         let members = members.map(|(id, member)| (id, cluster.moved.get(id).unwrap_or(member)));
         let members =
             members.filter_map(|(id, member)| Some((*id, addresses_of(*id, member, known)?)));
@@ -70,14 +71,14 @@ impl Replica for RaftReplica {
 
     fn peers(&self) -> Vec<Peer> {
         let cluster = self.handle.cluster();
-        let own = self.handle.status().id;
+        let own_id = self.handle.status().id;
         let peer = |id: u64| {
             let follower = cluster.followers.iter().find(|follower| follower.id == id);
             Peer {
                 id,
                 votes: cluster.membership.is_voter(id),
                 matched: follower.map(|follower| follower.matched),
-                active: id == own || !cluster.silent.contains(&id),
+                active: id == own_id || !cluster.silent.contains(&id),
             }
         };
         cluster.membership.members().keys().map(|id| peer(*id)).collect()
@@ -107,8 +108,9 @@ impl Replica for RaftReplica {
             Order::Remove { id } if options.force => Change::Remove { id },
             Order::Remove { id } => {
                 // Only the leader knows which nodes are missing data. Other nodes redirect to it.
-                let leads = self.handle.status().role == RoleName::Leader;
-                if let Some(why) = removal_blocker(id, &self.handle.cluster()).filter(|_| leads) {
+                let is_leader = self.handle.status().role == RoleName::Leader;
+                if let Some(why) = removal_blocker(id, &self.handle.cluster()).filter(|_| is_leader)
+                {
                     return done(Err(OrderRefusal::Senseless(why)));
                 }
                 Change::Remove { id }
@@ -189,7 +191,8 @@ impl Replica for RaftReplica {
     }
 }
 
-/// Returns a node's addresses from the membership, falling back to the configured ones.
+/// Returns a node's addresses from the membership, falling back to the configured ones in `known`.
+/// The membership stores the client address as text in `member.about`.
 fn addresses_of(id: u64, member: &hardlog_raft::Member, known: &Members) -> Option<Member> {
     let about = std::str::from_utf8(&member.about).ok();
     let client: Option<SocketAddr> = about.and_then(|about| about.parse().ok());
@@ -213,6 +216,7 @@ fn removal_blocker(id: u64, cluster: &Cluster) -> Option<String> {
     })
 }
 
+/// Converts the error of a membership change, and adds advice if a removal would lose the quorum.
 fn change_refusal(change: &Change, error: OrderError) -> OrderRefusal {
     match (change, error) {
         (Change::Remove { id }, OrderError::Refused(Refused::NotCaughtUp(absent))) => {

@@ -76,7 +76,7 @@ fn quoted<'a>(
             {
                 ((digit(*high) << 4) | digit(*low), rest)
             }
-            (b'"', [b'\\', escaped, rest @ ..]) => (meaning(*escaped), rest),
+            (b'"', [b'\\', escaped, rest @ ..]) => (unescape(*escaped), rest),
             (b'\'', [b'\\', b'\'', rest @ ..]) => (b'\'', rest),
             (_, [byte, rest @ ..]) => (*byte, rest),
             (_, []) => return Err(UNBALANCED),
@@ -86,7 +86,7 @@ fn quoted<'a>(
 }
 
 /// Returns the byte that a backslash escape represents.
-fn meaning(escaped: u8) -> u8 {
+fn unescape(escaped: u8) -> u8 {
     match escaped {
         b'n' => b'\n',
         b'r' => b'\r',

@@ -64,17 +64,18 @@ impl Reply {
     /// Returns the approximate memory use in bytes, which is at least the encoded length.
     #[must_use]
     pub fn weight(&self) -> usize {
-        const EACH: usize = 64;
-        EACH + match self {
-            Self::Simple(text) | Self::Error(text) | Self::Bulk(text) | Self::Scalar(text) => {
-                text.len()
+        const OVERHEAD_PER_REPLY: usize = 64;
+        OVERHEAD_PER_REPLY
+            + match self {
+                Self::Simple(text) | Self::Error(text) | Self::Bulk(text) | Self::Scalar(text) => {
+                    text.len()
+                }
+                Self::Integer(_) | Self::Null => 0,
+                Self::Array(items) => items.iter().map(Self::weight).sum(),
+                Self::Map(pairs) => {
+                    pairs.iter().map(|(name, value)| name.weight() + value.weight()).sum()
+                }
             }
-            Self::Integer(_) | Self::Null => 0,
-            Self::Array(items) => items.iter().map(Self::weight).sum(),
-            Self::Map(pairs) => {
-                pairs.iter().map(|(name, value)| name.weight() + value.weight()).sum()
-            }
-        }
     }
 
     /// Appends the reply to `out`.

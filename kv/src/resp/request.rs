@@ -22,7 +22,7 @@ pub struct Decoder {
     /// The arguments parsed so far, as ranges of the buffer.
     arguments: Vec<Range<usize>>,
     /// The number of arguments remaining, or `None` between requests.
-    missing: Option<usize>,
+    arguments_left: Option<usize>,
     /// The length of the argument whose header is parsed but whose data is incomplete.
     bulk_len: Option<usize>,
 }
@@ -41,8 +41,9 @@ impl Decoder {
     /// Fails if the input is malformed or exceeds a limit. The decoder cannot recover, so the
     /// connection must be closed.
     pub fn decode(&mut self, buffer: &mut BytesMut) -> Result<Option<Vec<Bytes>>, ProtocolError> {
+        // An empty vector means that parsing advanced without completing a request.
         loop {
-            let request = match (self.missing, buffer.first()) {
+            let request = match (self.arguments_left, buffer.first()) {
                 (None, None) => return Ok(None),
                 (None, Some(b'*')) => self.array_header(buffer)?.then(Vec::new),
                 (None, Some(_)) => inline::take(buffer)?,
@@ -69,8 +70,9 @@ impl Decoder {
         let len = if request.is_some() {
             buffered - buffer.len()
         } else {
-            let later = self.missing.unwrap_or(0).saturating_sub(1) * ARGUMENT_MIN;
-            buffer.len().max(self.position + self.bulk_len.unwrap_or(0) + later)
+            let later_arguments_min =
+                self.arguments_left.unwrap_or(0).saturating_sub(1) * ARGUMENT_MIN;
+            buffer.len().max(self.position + self.bulk_len.unwrap_or(0) + later_arguments_min)
         };
         if len > UNAUTHENTICATED_MAX {
             return Err(ProtocolError::UNAUTHENTICATED_TOO_LONG);
@@ -98,9 +100,9 @@ impl Decoder {
         };
         let count = buffer.get(line).and_then(|line| integer(line.get(1..)?));
         match count.map(usize::try_from) {
-            Some(Ok(count)) if count <= ELEMENTS_MAX => self.missing = Some(count),
+            Some(Ok(count)) if count <= ELEMENTS_MAX => self.arguments_left = Some(count),
             // Redis treats a negative count as an empty request.
-            Some(Err(_)) if count.is_some_and(|count| count < 0) => self.missing = Some(0),
+            Some(Err(_)) if count.is_some_and(|count| count < 0) => self.arguments_left = Some(0),
             _ => return Err(ProtocolError("invalid multibulk length")),
         }
         Ok(true)
@@ -136,7 +138,7 @@ impl Decoder {
         self.arguments.push(self.position..end);
         self.position = end + 2;
         self.bulk_len = None;
-        self.missing = self.missing.map(|missing| missing.saturating_sub(1));
+        self.arguments_left = self.arguments_left.map(|left| left.saturating_sub(1));
         Ok(true)
     }
 
@@ -166,7 +168,7 @@ impl Decoder {
     fn finish(&mut self, buffer: &mut BytesMut) -> Vec<Bytes> {
         let whole = buffer.split_to(self.position).freeze();
         self.position = 0;
-        self.missing = None;
+        self.arguments_left = None;
         std::mem::take(&mut self.arguments).into_iter().map(|at| whole.slice(at)).collect()
     }
 }

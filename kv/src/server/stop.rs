@@ -35,7 +35,7 @@ impl Server {
         let writes =
             timeout(WRITES_TIMEOUT, shared.write_permits.acquire_many(shared.write_permits_max))
                 .await;
-        let handed = hand_over.await;
+        let transfer_result = hand_over.await;
         let another_leads = timeout(REDIRECT_TIMEOUT, self.another_leads()).await;
         drop(writes);
         shared.enter(Phase::Leaving);
@@ -43,7 +43,7 @@ impl Server {
             // `drain` closes any connections that remain.
             let _ = timeout(REDIRECT_TIMEOUT, shared.wait_for_no_clients()).await;
         }
-        handed
+        transfer_result
     }
 
     /// Waits until a leader is known and returns whether it is another node. This node steps down

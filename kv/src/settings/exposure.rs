@@ -68,16 +68,19 @@ impl NodeSettings {
 
     fn raft_exposure(&self) -> Option<Exposure> {
         // Without `insecure`, the transport itself refuses to dial a remote peer.
-        let dials = self.insecure && self.peers.iter().any(|(_, peer)| is_remote(peer.raft()));
-        (self.tls.is_none() && (dials || is_remote(self.raft_listen))).then(|| Exposure {
-            description: format!(
-                "the Raft port {} has no TLS, so data is replicated unencrypted and anyone who \
+        let connects_to_remote_peer =
+            self.insecure && self.peers.iter().any(|(_, peer)| is_remote(peer.raft()));
+        (self.tls.is_none() && (connects_to_remote_peer || is_remote(self.raft_listen))).then(
+            || Exposure {
+                description: format!(
+                    "the Raft port {} has no TLS, so data is replicated unencrypted and anyone who \
                  reaches it can act as a node",
-                self.raft_listen
-            ),
-            remedy: "Set tls-authority, tls-certificate and tls-key, or use --insecure",
-            allowed: self.insecure,
-        })
+                    self.raft_listen
+                ),
+                remedy: "Set tls-authority, tls-certificate and tls-key, or use --insecure",
+                allowed: self.insecure,
+            },
+        )
     }
 
     fn http_exposure(&self) -> Option<Exposure> {

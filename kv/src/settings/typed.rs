@@ -164,6 +164,8 @@ fn milliseconds_in(unit: &str) -> Option<u64> {
     })
 }
 
+/// Returns `number` if it is in `range`. Otherwise the error names the unit `what` and gives the
+/// examples `such_as`.
 fn within(
     number: Option<u64>,
     range: &RangeInclusive<u64>,

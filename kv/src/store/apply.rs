@@ -55,8 +55,9 @@ pub(super) fn apply(keyspace: &mut Keyspace, op: Op) -> Outcome {
         }
         Op::Exec { steps } => exec(keyspace, steps),
         Op::ExecIf { conditions, steps } => {
-            let hold = conditions.iter().all(|(key, when)| holds(keyspace.get(key).as_ref(), when));
-            if hold { exec(keyspace, steps) } else { Outcome::Nothing }
+            let conditions_met =
+                conditions.iter().all(|(key, when)| holds(keyspace.get(key).as_ref(), when));
+            if conditions_met { exec(keyspace, steps) } else { Outcome::Nothing }
         }
     }
 }
@@ -94,10 +95,10 @@ fn append(keyspace: &mut Keyspace, key: &[u8], value: &[u8]) -> Outcome {
     if len > VALUE_MAX {
         return Outcome::ValueTooLong;
     }
-    let mut whole = BytesMut::with_capacity(len);
-    whole.extend_from_slice(&old);
-    whole.extend_from_slice(value);
-    keyspace.insert_own(key, whole.freeze());
+    let mut appended = BytesMut::with_capacity(len);
+    appended.extend_from_slice(&old);
+    appended.extend_from_slice(value);
+    keyspace.insert_own(key, appended.freeze());
     Outcome::Count(i64::try_from(len).unwrap_or(i64::MAX))
 }
 

@@ -12,8 +12,9 @@ use crate::{
     row::{Place, Row},
 };
 
-/// The default number of context rows for `--around`, and below it for `--first-violation`.
+/// The default number of context rows for `--around`.
 const ENTRY_CONTEXT: usize = 2;
+/// The default number of context rows for `--first-violation`.
 const VIOLATION_CONTEXT: usize = 20;
 /// The maximum number of context rows.
 const CONTEXT_MAX: usize = 10_000;
@@ -67,7 +68,8 @@ impl RowFilter {
             (Some(index), false) => Search::Entry(index),
             (None, false) => Search::All,
         };
-        let usual = if search == Search::Violation { VIOLATION_CONTEXT } else { ENTRY_CONTEXT };
+        let default_context =
+            if search == Search::Violation { VIOLATION_CONTEXT } else { ENTRY_CONTEXT };
         Self {
             only: args.only.clone(),
             skip: args.skip.clone(),
@@ -75,7 +77,7 @@ impl RowFilter {
             from: args.from.clone(),
             to: args.to.clone(),
             search,
-            context: args.context.unwrap_or(usual).min(CONTEXT_MAX),
+            context: args.context.unwrap_or(default_context).min(CONTEXT_MAX),
             begun: args.from.is_none(),
             before: VecDeque::new(),
             after: 0,
@@ -107,7 +109,7 @@ impl RowFilter {
         if !self.begun || !self.wanted(&row) {
             return Selection { rows: Vec::new(), more: true };
         }
-        self.searched(row, colour)
+        self.apply_search(row, colour)
     }
 
     /// Returns whether the row's time equals `--to`, which is inclusive.
@@ -119,19 +121,21 @@ impl RowFilter {
         }
     }
 
+    /// Returns whether the row passes the node and topic filters. Failures (`alarm`) and lines that
+    /// could not be parsed (`broken`) always pass.
     fn wanted(&self, row: &Row) -> bool {
         if row.alarm || row.broken {
             return true;
         }
         let named = |list: &[String]| list.iter().any(|name| row.is(name.trim()));
-        let here = match row.place {
+        let node_selected = match row.place {
             Place::Node(node) => self.nodes.is_empty() || self.nodes.contains(&node),
             Place::World | Place::Wide => true,
         };
-        here && (self.only.is_empty() || named(&self.only)) && !named(&self.skip)
+        node_selected && (self.only.is_empty() || named(&self.only)) && !named(&self.skip)
     }
 
-    fn searched(&mut self, row: Row, colour: Option<Rgb>) -> Selection {
+    fn apply_search(&mut self, row: Row, colour: Option<Rgb>) -> Selection {
         let hit = match self.search {
             Search::All => return Selection { rows: vec![(false, row, colour)], more: true },
             Search::Entry(index) => row.concerns(index),

@@ -29,16 +29,19 @@ const INSTANT_DURATION: u64 = 1;
 
 #[derive(Debug, Default)]
 pub(super) struct Chrome {
+    /// Whether an event has been written, and with it the start of the JSON document.
     written: bool,
     processes: BTreeSet<u64>,
-    roles: BTreeMap<u64, Open>,
+    roles: BTreeMap<u64, RoleSpan>,
+    /// The IDs of the messages that were sent and not yet received.
     in_flight: BTreeSet<u64>,
+    /// The latest event time so far, in microseconds.
     last: u64,
 }
 
 /// A node's current role, whose span is written when the role ends.
 #[derive(Debug)]
-struct Open {
+struct RoleSpan {
     since: u64,
     role: Role,
     term: Option<u64>,
@@ -53,7 +56,7 @@ impl Export for Chrome {
         };
         self.process(node, to)?;
         if let Some(role) = row.role {
-            let open = Open { since: self.last, role, term: row.term };
+            let open = RoleSpan { since: self.last, role, term: row.term };
             if let Some(before) = self.roles.insert(node, open) {
                 self.span_of(node, &before, to)?;
             }
@@ -104,7 +107,7 @@ impl Chrome {
         Ok(())
     }
 
-    fn span_of(&mut self, node: u64, open: &Open, to: &mut dyn Write) -> io::Result<()> {
+    fn span_of(&mut self, node: u64, open: &RoleSpan, to: &mut dyn Write) -> io::Result<()> {
         let term = open.term.map(|term| format!(", term {term}")).unwrap_or_default();
         let event = json!({
             "ph": "X", "cat": "role", "name": format!("{}{term}", open.role.name()),
@@ -131,21 +134,21 @@ impl Chrome {
     fn message(&mut self, node: u64, row: &Row, to: &mut dyn Write) -> io::Result<()> {
         self.span((node, MESSAGES), row, (self.last, INSTANT_DURATION), to)?;
         let Some(m) = number(row, "m") else { return Ok(()) };
-        let sends = row.kind == "send";
-        let draws = if sends {
+        let is_send = row.kind == "send";
+        let has_arrow = if is_send {
             self.in_flight.len() < MESSAGES_MAX && self.in_flight.insert(m)
         } else {
             self.in_flight.remove(&m)
         };
-        if !draws {
+        if !has_arrow {
             return Ok(());
         }
         // Use string IDs, because JavaScript loses precision for integers above 2^53.
         let mut event = json!({
-            "ph": if sends { "s" } else { "f" }, "cat": "message", "name": "message",
+            "ph": if is_send { "s" } else { "f" }, "cat": "message", "name": "message",
             "id": m.to_string(), "pid": node, "tid": MESSAGES, "ts": self.last,
         });
-        if !sends {
+        if !is_send {
             event["bp"] = json!("e");
         }
         self.event(&event, to)

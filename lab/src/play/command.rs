@@ -30,6 +30,7 @@ pub(super) enum Command {
     /// An action to apply to each of the nodes in order.
     Each(Action, Vec<String>),
     Add(Vec<String>),
+    /// Flips one bit of an entry on disk, to simulate bit rot.
     Rot {
         node: String,
         index: String,
@@ -43,6 +44,7 @@ pub(super) enum Command {
     },
     Expect(Expect),
     Wait(u64),
+    /// Sets how many microseconds the cluster runs after each fault or node command.
     Pace(u64),
     Timeout(u64),
     State,

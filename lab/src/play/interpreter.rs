@@ -39,6 +39,7 @@ pub(super) enum Backend {
 pub(super) struct Interpreter {
     backend: Backend,
     world: Option<Box<dyn World>>,
+    /// How long the cluster runs after a fault or node command, in microseconds.
     pace: u64,
     names: BTreeMap<String, usize>,
 }

@@ -58,11 +58,11 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let output = args.output.clone().unwrap_or_else(|| "lesson.html".into());
     let mut session = Session::new(Backend::Simulator(1), output);
     let mut out = io::stdout();
-    let asks = args.step && io::stdin().is_terminal();
+    let waits_for_enter = args.step && io::stdin().is_terminal();
     for line in args.lesson.script().lines() {
         let line = line.trim();
         if let Some(comment) = line.strip_prefix('#') {
-            if asks {
+            if waits_for_enter {
                 write!(out, "\n[Enter] ")?;
                 out.flush()?;
                 if io::stdin().read_line(&mut String::new())? == 0 {

@@ -51,7 +51,7 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The polling interval while waiting for a condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long to wait for a new cluster to elect a leader.
-const ELECTION: Duration = Duration::from_secs(10);
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// The Raft tick in milliseconds. The election timeout is 15 to 30 ticks.
 const TICK: u64 = 20;
 /// The segment size in MiB. It is small so that a log soon has several segments.
@@ -155,12 +155,12 @@ impl DataDir {
 impl Real {
     /// Starts a cluster, reusing any existing data, and waits for it to elect a leader.
     pub(super) fn create(create_args: CreateArgs, place: &Place) -> Result<Self, String> {
-        let asked = [
+        let simulator_options = [
             create_args.classic.then_some("classic"),
             create_args.seed.map(|_| "seed"),
             create_args.snapshot.map(|_| "snapshot"),
         ];
-        if let Some(word) = asked.into_iter().flatten().next() {
+        if let Some(word) = simulator_options.into_iter().flatten().next() {
             return Err(simulator(word, "hardlog-kv has no equivalent setting"));
         }
         let program = program(place.binary.as_deref())?;
@@ -168,17 +168,18 @@ impl Real {
             .map_err(|error| format!("cannot create the data directory: {error}"))?;
         let arguments = vec![format!("--tick={TICK}"), format!("--segment={SEGMENT}")];
         let options = NodeOptions { program, arguments };
-        let begun = || -> io::Result<_> {
+        let set_up = || -> io::Result<_> {
             let mut cluster = LocalCluster::open(&data_dir.path, create_args.size, options)?;
             let (mut proxy, traces) = (Proxy::default(), data_dir.traces()?);
             cluster.set_traces(traces.clone());
             for (id, member) in cluster.members().clone().iter() {
+                // Move the node to a new port, and let the proxy take its advertised one.
                 let port = cluster.step_back(id)?;
                 proxy.stand_before(id, port, member.raft_port)?;
             }
             Ok((cluster, proxy, traces))
         };
-        let (cluster, proxy, traces) = begun().map_err(|error| error.to_string())?;
+        let (cluster, proxy, traces) = set_up().map_err(|error| error.to_string())?;
         let nodes = (1..=create_args.size as u64).collect();
         let header = Header::of_process("play", nodes);
         let origin = header.start_unix_us.unwrap_or(0);
@@ -265,7 +266,7 @@ impl Real {
             (leader != 0 && status.iter().all(same)).then_some(())
         };
         // A timeout is not an error: the node table shows whether there is a leader.
-        let _ = self.until(ELECTION, known);
+        let _ = self.until(ELECTION_TIMEOUT, known);
     }
 
     /// Returns the leader with the highest term. If `connected_only`, ignores disconnected nodes.
@@ -363,10 +364,10 @@ impl Real {
         let ids = self.ids();
         for from in &ids {
             for to in ids.iter().filter(|to| *to != from) {
-                let apart = self.disconnected.contains(from)
+                let is_blocked = self.disconnected.contains(from)
                     || self.disconnected.contains(to)
                     || self.cuts.contains(&(*from, *to));
-                if apart {
+                if is_blocked {
                     self.proxy.set(*from, *to, Rule::Cut);
                 } else {
                     self.proxy.lift(*from, *to);

@@ -30,9 +30,9 @@ use crate::{
 
 /// The interval between frames.
 const FRAME: Duration = Duration::from_millis(50);
-/// The interval between node state refreshes in the simulator, and below it for real processes,
-/// which must be queried over the network.
+/// The interval between node state refreshes in the simulator.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
+/// The same interval for real processes. It is longer, because they are queried over the network.
 const REAL_REFRESH_INTERVAL: Duration = Duration::from_millis(400);
 /// The maximum number of output lines retained.
 const OUTPUT_LINES_MAX: usize = 500;
@@ -43,7 +43,7 @@ const HISTORY_MAX: usize = 200;
 /// The selectable simulation speeds, in percent of real time.
 const SPEEDS: [u64; 7] = [1, 5, 10, 25, 50, 100, 500];
 /// Event kinds that are hidden because they are too frequent to read.
-const NOISE: [&str; 9] =
+const HIDDEN_KINDS: [&str; 9] =
     ["send", "recv", "lost", "write", "sync", "apply", "ask-vote", "heartbeat", "timer"];
 
 /// The state of the user interface.
@@ -53,8 +53,11 @@ pub(super) struct Screen {
     /// The selected history entry, or `history.len()` if none is selected.
     at: usize,
     output: VecDeque<String>,
+    /// The index of the selected speed in `SPEEDS`.
     speed: usize,
+    /// Whether virtual time is advancing, as opposed to paused.
     runs: bool,
+    /// Whether the nodes are real processes.
     real: bool,
     views: Vec<View>,
     micros: u64,
@@ -151,7 +154,7 @@ impl Screen {
     }
 
     fn take(&mut self, row: Row) {
-        if NOISE.iter().any(|noise| row.is(noise)) {
+        if HIDDEN_KINDS.iter().any(|noise| row.is(noise)) {
             return;
         }
         let Row { clock, place, text, alarm, .. } = row;

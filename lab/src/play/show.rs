@@ -94,10 +94,10 @@ pub(super) fn logs(views: &[View]) -> String {
         {
             text.push_str("… ");
         }
-        let mut open = false;
+        let mut past_commit = false;
         for (index, term) in &view.entries {
-            if *index > view.commit && !open && view.part != Part::Down {
-                open = true;
+            if *index > view.commit && !past_commit && view.part != Part::Down {
+                past_commit = true;
                 text.push_str("| ");
             }
             let _ = write!(text, "{index}:t{term} ");

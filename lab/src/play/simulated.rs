@@ -24,11 +24,12 @@ use super::{
 const DEFAULT_TIMEOUT: u64 = 3_000_000;
 /// The polling interval while waiting for a condition, in microseconds.
 const POLL_INTERVAL: u64 = 10_000;
-/// The number of attempts that `elect` makes, and below it the microseconds allowed for each.
+/// The number of attempts that `elect` makes.
 const ELECTION_TRIES: u32 = 3;
+/// The microseconds that `elect` allows for each attempt.
 const ELECTION_TIME: u64 = 50_000;
 /// How long to wait for a new cluster to elect a leader, in microseconds.
-const ELECTION: u64 = 10_000_000;
+const FIRST_ELECTION_TIMEOUT: u64 = 10_000_000;
 /// A snapshot threshold, in bytes, that is never reached.
 const NEVER: u64 = u64::MAX / 2;
 
@@ -39,6 +40,7 @@ pub(super) struct Simulated {
     recording: Recording,
     /// The number of bytes of `recording` that `new_events` has already returned.
     events_offset: usize,
+    /// The number of the latest client request, which identifies it in the trace.
     serial: u64,
     /// The timeout for a request, in microseconds.
     timeout: u64,
@@ -79,8 +81,9 @@ impl World for Simulated {
         let node = self.request_target(node)?;
         let command = store::encode(key, value);
         let (answer, reply_to) = slot();
-        let taken = |lab: &mut Lab| lab.offer(node, &command, move |result| put(&reply_to, result));
-        let answer = self.request(format!("set {key} {value}"), taken, &answer, node)?;
+        let submit =
+            |lab: &mut Lab| lab.offer(node, &command, move |result| put(&reply_to, result));
+        let answer = self.request(format!("set {key} {value}"), submit, &answer, node)?;
         let index = String::from_utf8_lossy(&answer).into_owned();
         Ok(format!("{key} = {value}, entry {index}\n"))
     }
@@ -88,8 +91,8 @@ impl World for Simulated {
     fn get(&mut self, key: &str, node: Option<usize>) -> Result<Option<String>, String> {
         let node = self.request_target(node)?;
         let (answer, reply_to) = slot();
-        let taken = |lab: &mut Lab| lab.ask(node, move |result| put(&reply_to, result));
-        self.request(format!("get {key}"), taken, &answer, node)?;
+        let submit = |lab: &mut Lab| lab.ask(node, move |result| put(&reply_to, result));
+        self.request(format!("get {key}"), submit, &answer, node)?;
         let states = store::lock(&self.states);
         Ok(states.get(&(node as u64 + 1)).and_then(|state| state.get(key)).cloned())
     }
@@ -226,7 +229,7 @@ impl Simulated {
             leader.filter(|_| all)
         };
         // A timeout is not an error: the node table shows whether there is a leader.
-        self.until(ELECTION, known).map(drop)
+        self.until(FIRST_ELECTION_TIMEOUT, known).map(drop)
     }
 
     /// Returns `node` if it is given, and otherwise waits for a connected leader.
@@ -245,7 +248,7 @@ impl Simulated {
     fn request<T: Clone>(
         &mut self,
         op: String,
-        taken: impl FnOnce(&mut Lab) -> bool,
+        submit: impl FnOnce(&mut Lab) -> bool,
         answer: &Slot<T>,
         node: usize,
     ) -> Result<T, String> {
@@ -253,7 +256,7 @@ impl Simulated {
         let (client, serial) = (1, self.serial);
         let tracer = self.lab.tracer().clone();
         tracer.note(0, || What::Call { client, serial, op: op.into() });
-        if !taken(&mut self.lab) {
+        if !submit(&mut self.lab) {
             let result = Some("the node is down".into());
             tracer.note(0, || What::Return { client, serial, ok: false, result });
             return Err(format!("node {} is down", node + 1));

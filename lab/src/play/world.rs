@@ -17,12 +17,17 @@ pub(super) enum Action {
     Disconnect,
     Reconnect,
     Crash,
+    /// Cuts the power, so that unsynced data may be lost.
     Power,
     Restart,
     Remove,
+    /// Stops the node and damages its last write, as a power cut can.
     Tear,
+    /// Makes the node's disk full.
     Fill,
+    /// Stalls the disk's syncs, or suspends the process of a real node.
     Hang,
+    /// Undoes `Fill` and `Hang`. It does not repair corruption.
     Mend,
     Elect,
     Transfer,
@@ -79,6 +84,7 @@ impl View {
 pub(super) struct CreateArgs {
     pub(super) size: usize,
     pub(super) seed: Option<u64>,
+    /// Whether to use `Config::classic` instead of `Config::production`.
     pub(super) classic: bool,
     /// The number of log bytes between snapshots.
     pub(super) snapshot: Option<u64>,

@@ -29,7 +29,7 @@ pub(super) enum Kind {
 }
 
 /// Returns the package directory of the checkout that contains `from`.
-fn around(from: &Path) -> Option<PathBuf> {
+fn enclosing_package(from: &Path) -> Option<PathBuf> {
     from.ancestors().map(|dir| dir.join("raft")).find(|dir| is_package(dir))
 }
 
@@ -40,8 +40,8 @@ fn is_package(dir: &Path) -> bool {
 
 /// Returns the package directory, or `None` if no checkout is found.
 pub(super) fn package() -> Option<PathBuf> {
-    let here = env::current_dir().ok().and_then(|dir| around(&dir));
-    here.or_else(|| around(Path::new(env!("CARGO_MANIFEST_DIR"))))
+    let here = env::current_dir().ok().and_then(|dir| enclosing_package(&dir));
+    here.or_else(|| enclosing_package(Path::new(env!("CARGO_MANIFEST_DIR"))))
 }
 
 /// Returns the cargo arguments for `kind` and the name of the target that they build.
@@ -96,14 +96,14 @@ mod tests {
         let (root, deep) = (dir.path().join("hardlog"), dir.path().join("hardlog/lab/src"));
         fs::create_dir_all(&deep).unwrap();
         fs::create_dir_all(root.join("raft")).unwrap();
-        assert_eq!(around(&deep), None, "a directory of that name is not enough");
+        assert_eq!(enclosing_package(&deep), None, "a directory of that name is not enough");
         fs::write(root.join("raft/Cargo.toml"), "[package]\nname = \"another\"\n").unwrap();
-        assert_eq!(around(&deep), None, "a different package does not count");
+        assert_eq!(enclosing_package(&deep), None, "a different package does not count");
         let manifest = format!("[package]\nname = \"{PACKAGE}\"\n");
         fs::write(root.join("raft/Cargo.toml"), manifest).unwrap();
-        assert_eq!(around(&deep), Some(root.join("raft")));
-        assert_eq!(around(&root), Some(root.join("raft")));
-        assert_eq!(around(dir.path()), None);
+        assert_eq!(enclosing_package(&deep), Some(root.join("raft")));
+        assert_eq!(enclosing_package(&root), Some(root.join("raft")));
+        assert_eq!(enclosing_package(dir.path()), None);
         assert!(package().is_some(), "these tests run in a checkout");
     }
 

@@ -139,9 +139,9 @@ pub(super) fn tail(output: &Path) -> io::Result<String> {
 /// Returns `None` if the run passed. Otherwise extracts a reason from the output: the panic
 /// message, a simulator violation, a Go test failure or the last line, in that order.
 fn failure_reason(status: ExitStatus, process: &Process, captured: &str) -> Option<String> {
-    let silent =
+    let lacks_required_output =
         process.required_output.is_some_and(|required_output| !captured.contains(required_output));
-    if status.success() && !silent {
+    if status.success() && !lacks_required_output {
         return None;
     }
     if status.success() {
@@ -150,10 +150,11 @@ fn failure_reason(status: ExitStatus, process: &Process, captured: &str) -> Opti
     let mut lines =
         captured.lines().map(str::trim).skip_while(|line| !line.contains("panicked at"));
     let panic = lines.nth(1).filter(|line| !line.is_empty());
-    let broke = captured.lines().find(|line| line.starts_with("seed ") && line.contains(" broke "));
+    let violation =
+        captured.lines().find(|line| line.starts_with("seed ") && line.contains(" broke "));
     let go = captured.lines().map(str::trim).find(|line| line.starts_with("--- FAIL"));
     let last = captured.lines().map(str::trim).rfind(|line| !line.is_empty());
-    let words = panic.or(broke).or(go).or(last).map(|words| words.chars().take(REASON_MAX));
+    let words = panic.or(violation).or(go).or(last).map(|words| words.chars().take(REASON_MAX));
     let words = words.map(Iterator::collect::<String>).unwrap_or_default();
     Some(if words.is_empty() { status.to_string() } else { format!("{words} ({status})") })
 }

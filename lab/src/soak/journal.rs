@@ -32,7 +32,7 @@ pub(super) struct Journal {
 
 impl Journal {
     /// Creates a journal in `dir`, or opens the existing one if `resume` is set. Also returns the
-    /// is already running recorded.
+    /// runs that the journal has already recorded.
     ///
     /// # Errors
     /// Fails if a journal exists and `resume` is not set, or if the journal to resume is missing,

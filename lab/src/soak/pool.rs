@@ -57,6 +57,7 @@ pub(super) struct Pool<'a> {
 
 /// The state shared by the workers.
 struct Shared {
+    /// The `(seed, test)` pair to consider next.
     next: Option<(u64, usize)>,
     tally: Tally,
     journal: Journal,
@@ -83,7 +84,7 @@ impl Pool<'_> {
         let next = Some((self.seeds.start, 0));
         let shared = Shared { next, tally, journal, progress, end: None, error: None };
         let shared = Mutex::new(shared);
-        let over = AtomicBool::new(false);
+        let workers_done = AtomicBool::new(false);
         thread::scope(|scope| {
             let workers: Vec<_> = (0..self.limits.jobs)
                 .map(|worker| {
@@ -91,13 +92,13 @@ impl Pool<'_> {
                     scope.spawn(move || self.work(worker, shared))
                 })
                 .collect();
-            scope.spawn(|| self.watch(&shared, &over));
+            scope.spawn(|| self.watch(&shared, &workers_done));
             for worker in workers {
                 if worker.join().is_err() {
                     lock(&shared).error.get_or_insert(io::Error::other("a worker panicked"));
                 }
             }
-            over.store(true, Ordering::Relaxed);
+            workers_done.store(true, Ordering::Relaxed);
         });
         let shared = shared.into_inner().unwrap_or_else(PoisonError::into_inner);
         match shared.error {
@@ -106,9 +107,9 @@ impl Pool<'_> {
         }
     }
 
-    /// Updates the progress display until `over` is set.
-    fn watch(&self, shared: &Mutex<Shared>, over: &AtomicBool) {
-        while !over.load(Ordering::Relaxed) {
+    /// Updates the progress display until `workers_done` is set.
+    fn watch(&self, shared: &Mutex<Shared>, workers_done: &AtomicBool) {
+        while !workers_done.load(Ordering::Relaxed) {
             {
                 let shared = &mut *lock(shared);
                 shared.progress.show(&shared.tally, self.all());
@@ -130,7 +131,7 @@ impl Pool<'_> {
                 // Bind the result separately, so that the lock is released before the run starts.
                 let next = self.next(&mut lock(shared));
                 let Some(next) = next else { return Ok(()) };
-                self.one(&scratch, next, shared)?;
+                self.execute_run(&scratch, next, shared)?;
             }
         });
         if let Err(error) = worked {
@@ -140,7 +141,7 @@ impl Pool<'_> {
 
     /// Returns the next `(seed, test)` to run, or `None` if the worker should stop.
     fn next(&self, shared: &mut Shared) -> Option<(u64, usize)> {
-        let late = self.limits.until.is_some_and(|until| Instant::now() >= until);
+        let past_deadline = self.limits.until.is_some_and(|until| Instant::now() >= until);
         if self.stop.load(Ordering::Relaxed) {
             // A signal overrides any earlier reason to stop.
             shared.end = Some(End::Stopped);
@@ -155,7 +156,7 @@ impl Pool<'_> {
             if seed >= self.seeds.end {
                 return None;
             }
-            if late {
+            if past_deadline {
                 shared.end = Some(End::Time);
                 return None;
             }
@@ -168,7 +169,12 @@ impl Pool<'_> {
         }
     }
 
-    fn one(&self, scratch: &Scratch, run: (u64, usize), shared: &Mutex<Shared>) -> io::Result<()> {
+    fn execute_run(
+        &self,
+        scratch: &Scratch,
+        run: (u64, usize),
+        shared: &Mutex<Shared>,
+    ) -> io::Result<()> {
         let (seed, test) = run;
         let process = self.target.process(test, seed, &scratch.dir);
         let bounds = Bounds { timeout: self.limits.timeout, stop: self.stop, guard: self.guard };

@@ -20,7 +20,7 @@ use crate::row::visible;
 /// The interval between redraws on a terminal.
 const REDRAW_INTERVAL: Duration = Duration::from_millis(250);
 /// The interval between progress lines if standard error is not a terminal.
-const LINE: Duration = Duration::from_secs(10);
+const LINE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The state of the progress display.
 pub(super) struct Progress {
@@ -41,7 +41,7 @@ impl Progress {
 
     /// Updates the display if an update is due. `all` is the total number of runs planned.
     pub(super) fn show(&mut self, tally: &Tally, all: u64) {
-        let pause = if self.terminal { REDRAW_INTERVAL } else { LINE };
+        let pause = if self.terminal { REDRAW_INTERVAL } else { LINE_INTERVAL };
         if self.shown.unwrap_or(self.began).elapsed() < pause {
             return;
         }

@@ -21,10 +21,11 @@ pub(super) struct Score {
     /// The failure reason for each failed seed.
     pub(super) failed: BTreeMap<u64, String>,
     pub(super) running: u64,
-    /// The total run time. `mean` and `squares` (the sum of squared deviations) are the state of
-    /// Welford's online variance algorithm.
+    /// The total run time.
     pub(super) seconds: f64,
+    /// The mean run time. With `squares`, it is the state of Welford's online variance algorithm.
     mean: f64,
+    /// The sum of the squared deviations from the mean.
     squares: f64,
 }
 

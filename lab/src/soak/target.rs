@@ -105,8 +105,8 @@ impl Target {
         let tests = tests.filter(|test| test.starts_with("suites::") && test.contains("::test_"));
         let tests = tests.filter(|test| !test.starts_with("suites::real::"));
         let asked = |test: &&str| {
-            let test = plain(test);
-            names.is_empty() || names.iter().any(|name| test.contains(&plain(name)))
+            let test = normalized(test);
+            names.is_empty() || names.iter().any(|name| test.contains(&normalized(name)))
         };
         target.tests = tests.filter(asked).map(str::to_owned).collect();
         if target.tests.is_empty() {
@@ -169,7 +169,7 @@ impl Target {
             }
             Kind::Sim => &["--seed", &seed.to_string(), "--out", &out],
             Kind::Command => {
-                let replace = |word: &mut String| *word = self.filled(word, test, seed, &out);
+                let replace = |word: &mut String| *word = self.substitute(word, test, seed, &out);
                 words.iter_mut().for_each(replace);
                 vars = vec![
                     ("RAFT_LAB_SEED", seed.to_string()),
@@ -180,11 +180,15 @@ impl Target {
             }
         };
         words.extend(more.iter().map(|word| (*word).to_owned()));
-        let passed = matches!(self.kind, Kind::Suites | Kind::Real);
-        Process { words, vars, required_output: passed.then_some("test result: ok. 1 passed") }
+        let is_rust_test = matches!(self.kind, Kind::Suites | Kind::Real);
+        Process {
+            words,
+            vars,
+            required_output: is_rust_test.then_some("test result: ok. 1 passed"),
+        }
     }
 
-    fn filled(&self, word: &str, test: usize, seed: u64, out: &str) -> String {
+    fn substitute(&self, word: &str, test: usize, seed: u64, out: &str) -> String {
         let word = word.replace("{seed}", &seed.to_string());
         word.replace("{test}", self.name(test)).replace("{out}", out)
     }
@@ -211,7 +215,8 @@ impl Target {
                 format!("cargo run -p hardlog-raft --release --bin sim -- --seed {seed}")
             }
             Kind::Command => {
-                let words = self.program.iter().map(|word| self.filled(word, test, seed, "out"));
+                let words =
+                    self.program.iter().map(|word| self.substitute(word, test, seed, "out"));
                 let words: Vec<String> = words.map(|word| quoted(&word)).collect();
                 let test = quoted(name);
                 let vars = format!("RAFT_LAB_SEED={seed} RAFT_LAB_TEST={test} RAFT_LAB_OUT=out");
@@ -222,6 +227,6 @@ impl Target {
 }
 
 /// Removes underscores and case, so that `Figure8Unreliable` matches `figure_8_unreliable_2c`.
-fn plain(name: &str) -> String {
+fn normalized(name: &str) -> String {
     name.chars().filter(|c| *c != '_').flat_map(char::to_lowercase).collect()
 }

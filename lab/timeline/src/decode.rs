@@ -22,8 +22,9 @@ pub(crate) struct Decoded<R> {
     /// Decoded bytes. Those from `decoded_at` onwards have not been consumed yet.
     decoded: Vec<u8>,
     decoded_at: usize,
-    /// The first byte of an incomplete code unit, and below it a pending high surrogate.
+    /// The first byte of an incomplete code unit.
     half_unit: Option<u8>,
+    /// A high surrogate whose low surrogate has not been read yet.
     high_surrogate: Option<u16>,
     /// The number of source bytes consumed.
     consumed: u64,

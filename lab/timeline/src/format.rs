@@ -215,8 +215,8 @@ impl Reading {
 }
 
 /// Finds the first number that follows `word`, ignoring case, as in `term=3`, `T:3` or `term 3`. If
-/// `tight` is set, the separator is optional, as in `T3`.
-fn number_after(text: &str, word: &str, tight: bool) -> Option<u64> {
+/// `separator_optional` is set, `T3` matches too.
+fn number_after(text: &str, word: &str, separator_optional: bool) -> Option<u64> {
     let lower = text.to_ascii_lowercase();
     for (at, _) in lower.match_indices(&word.to_ascii_lowercase()) {
         let before = lower.get(..at)?;
@@ -225,7 +225,7 @@ fn number_after(text: &str, word: &str, tight: bool) -> Option<u64> {
         }
         let suffix = lower.get(at + word.len()..)?;
         let rest = suffix.trim_start_matches([' ', '=', ':']);
-        if rest.len() == suffix.len() && !tight {
+        if rest.len() == suffix.len() && !separator_optional {
             continue;
         }
         let digits = rest.bytes().take_while(u8::is_ascii_digit).count();

@@ -85,20 +85,23 @@ impl World for Real {
             }
             Action::Restart => return self.restart(id),
             Action::Hang => {
-                self.freeze(id)?;
+                self.suspend(id)?;
                 return Ok(format!("node {id} is suspended; `resume {id}` continues it\n"));
             }
             Action::Mend if !self.suspended.contains(&id) => {
                 return Ok(format!("node {id} is not suspended\n"));
             }
-            Action::Mend => self.thaw(id)?,
+            Action::Mend => self.resume(id)?,
             Action::Disconnect | Action::Reconnect => {
-                let away = action == Action::Disconnect;
-                let changed =
-                    if away { self.disconnected.insert(id) } else { self.disconnected.remove(&id) };
+                let disconnects = action == Action::Disconnect;
+                let changed = if disconnects {
+                    self.disconnected.insert(id)
+                } else {
+                    self.disconnected.remove(&id)
+                };
                 self.update_proxy();
                 if changed {
-                    self.record_fault(if away { "disconnect" } else { "connect" }, id, None);
+                    self.record_fault(if disconnects { "disconnect" } else { "connect" }, id, None);
                 }
             }
             Action::Tear => return self.tear(id),
@@ -303,14 +306,14 @@ impl Real {
         }
     }
 
-    fn freeze(&mut self, id: u64) -> Result<(), String> {
+    fn suspend(&mut self, id: u64) -> Result<(), String> {
         self.signal(id, Signal::STOP)?;
         self.suspended.insert(id);
         self.record_fault("hang", id, Some("its process was stopped".to_owned()));
         Ok(())
     }
 
-    fn thaw(&mut self, id: u64) -> Result<(), String> {
+    fn resume(&mut self, id: u64) -> Result<(), String> {
         self.signal(id, Signal::CONT)?;
         self.suspended.remove(&id);
         self.record_fault("mend", id, None);

@@ -17,7 +17,7 @@ use hardlog::{
 use hardlog_raft::sim::lab::locate;
 
 /// The maximum number of entries to display.
-const SHOWN: u64 = 24;
+const ENTRIES_SHOWN_MAX: u64 = 24;
 /// The size of each write when zeroing a file.
 const CHUNK_LEN: u64 = 64 << 10;
 
@@ -26,8 +26,9 @@ const CHUNK_LEN: u64 = 64 << 10;
 pub(super) struct Torn {
     /// The number of bytes of the batch that were zeroed.
     pub(super) bytes: u64,
-    /// The segment file. `offset` is where the zeroed range starts.
+    /// The segment file.
     pub(super) file: PathBuf,
+    /// The offset at which the zeroed range starts.
     pub(super) offset: u64,
     /// The verification report for the log after the damage.
     pub(super) verdict: String,
@@ -46,7 +47,7 @@ pub(super) fn entries(dir: &Path) -> Vec<(u64, u64)> {
     let mut entries = Vec::new();
     let Ok(window) = Window::look(&fs) else { return entries };
     let Some((first, last)) = window.span() else { return entries };
-    let shown = first.max((last + 1).saturating_sub(SHOWN))..=last;
+    let shown = first.max((last + 1).saturating_sub(ENTRIES_SHOWN_MAX))..=last;
     let mut each = |live: Live<'_>| {
         if let Live::Entry(entry) = live {
             entries.push((entry.id.index, entry.id.term));
@@ -74,17 +75,17 @@ pub(super) fn rot(dir: &Path, index: u64) -> Result<(PathBuf, u64), String> {
     let file = file_of(&DiskFs::new(dir), segment)?;
     let at = flip(&file, batch, &payload)
         .map_err(|error| format!("{}: {error}", file.display()))?
-        .ok_or_else(|| none(index))?;
+        .ok_or_else(|| no_entry_error(index))?;
     Ok((file, at))
 }
 
 /// Locates an entry. Returns its segment number, the offset of its batch, and its payload.
 pub(super) fn payload(dir: &Path, index: u64) -> Result<(u64, u64, Vec<u8>), String> {
     let found = locate::payload(&DiskFs::new(dir), index).map_err(|error| error.to_string())?;
-    found.ok_or_else(|| none(index))
+    found.ok_or_else(|| no_entry_error(index))
 }
 
-fn none(index: u64) -> String {
+fn no_entry_error(index: u64) -> String {
     format!("the log has no entry {index} with a payload to corrupt")
 }
 

@@ -21,7 +21,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 /// The polling interval for signals, and the delay between attempts to remove a directory.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The number of attempts to remove a directory. Removal can fail while a node still writes to it.
-const REMOVALS: u32 = 20;
+const REMOVAL_ATTEMPTS: u32 = 20;
 
 /// A shared handle to the resources to clean up on a signal.
 #[derive(Debug, Clone, Default)]
@@ -32,7 +32,7 @@ struct Resources {
     processes: Vec<u32>,
     directory: Option<PathBuf>,
     /// A hook to run before exiting, for example to restore the terminal.
-    last: Option<fn()>,
+    exit_hook: Option<fn()>,
 }
 
 impl Guard {
@@ -73,8 +73,8 @@ impl Guard {
     }
 
     /// Sets a hook to run before the program exits on a signal.
-    pub(crate) fn on_exit(&self, last: fn()) {
-        self.resources().last = Some(last);
+    pub(crate) fn on_exit(&self, exit_hook: fn()) {
+        self.resources().exit_hook = Some(exit_hook);
     }
 
     fn clear(&self) {
@@ -91,8 +91,8 @@ impl Guard {
         if let Some(directory) = resources.directory.take() {
             remove(&directory);
         }
-        if let Some(last) = resources.last.take() {
-            last();
+        if let Some(exit_hook) = resources.exit_hook.take() {
+            exit_hook();
         }
     }
 }
@@ -104,7 +104,7 @@ pub(super) fn process(number: u32) -> Option<Pid> {
 
 /// Removes a directory, with retries. If all attempts fail, the directory is left in place.
 pub(super) fn remove(directory: &Path) {
-    for _ in 0..REMOVALS {
+    for _ in 0..REMOVAL_ATTEMPTS {
         if fs::remove_dir_all(directory).is_ok() || !directory.exists() {
             return;
         }

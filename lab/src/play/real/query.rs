@@ -13,9 +13,11 @@ const QUERY_TIMEOUT: Duration = Duration::from_millis(700);
 /// The state that a node reports in `RAFT INFO`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct NodeInfo {
+    /// The Raft role.
     pub(super) part: Part,
     pub(super) term: u64,
     pub(super) leader: u64,
+    /// The first and last index of the log.
     pub(super) window: (u64, u64),
     pub(super) commit: u64,
     pub(super) applied: u64,

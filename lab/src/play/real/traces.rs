@@ -17,7 +17,7 @@ use hardlog_raft::trace::{Event, Header, Reader, What};
 const BYTES_MAX: u64 = 256 << 20;
 
 /// The range of client request serial numbers reserved for each start of a node.
-const CALLS: u64 = 1_000_000;
+const SERIALS_PER_START: u64 = 1_000_000;
 
 /// An event and its time in microseconds since the Unix epoch.
 type Timed = (u64, Event);
@@ -25,10 +25,10 @@ type Timed = (u64, Event);
 /// Merges all trace files in `dir` with `own`, the events that raft-lab itself recorded.
 pub(super) fn merged(dir: &Path, own: Vec<u8>, nodes: Vec<u64>) -> Result<Vec<u8>, String> {
     let mut events = Vec::new();
-    let mut all = own.len() as u64;
+    let mut total_bytes = own.len() as u64;
     for path in files(dir).map_err(|error| format!("{}: {error}", dir.display()))? {
-        all += fs::metadata(&path).map_or(0, |meta| meta.len());
-        if all > BYTES_MAX {
+        total_bytes += fs::metadata(&path).map_or(0, |meta| meta.len());
+        if total_bytes > BYTES_MAX {
             return Err(format!("the traces in {} exceed {BYTES_MAX} bytes", dir.display()));
         }
         let named = |why: String| format!("{}: {why}", path.display());
@@ -133,7 +133,7 @@ fn read<R: BufRead>(reader: Reader<R>, start: u64, to: &mut Vec<Timed>) -> Resul
         let mut event = event.map_err(|why| why.to_string())?;
         // Serial numbers restart at 1 with each process, but must be unique in the merged trace.
         if let What::Call { serial, .. } | What::Return { serial, .. } = &mut event.what {
-            *serial = serial.saturating_add((start - 1).saturating_mul(CALLS));
+            *serial = serial.saturating_add((start - 1).saturating_mul(SERIALS_PER_START));
         }
         to.push((begin.saturating_add(event.at), event));
     }

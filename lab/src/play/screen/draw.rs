@@ -39,16 +39,16 @@ impl Screen {
         let area = frame.area();
         let count = u16::try_from(self.views.len()).unwrap_or(u16::MAX).max(1);
         let room = area.height.saturating_sub(1 + 2 + OUTPUT_LINES + 3);
-        let each = (room / count).clamp(1, 3);
+        let lines_per_node = (room / count).clamp(1, 3);
         let [head, nodes, below, input] = Layout::vertical([
             Constraint::Length(1),
-            Constraint::Length(count.saturating_mul(each).saturating_add(2)),
+            Constraint::Length(count.saturating_mul(lines_per_node).saturating_add(2)),
             Constraint::Min(0),
             Constraint::Length(3),
         ])
         .areas(area);
         frame.render_widget(Paragraph::new(self.head()), head);
-        self.draw_nodes(frame, nodes, each);
+        self.draw_nodes(frame, nodes, lines_per_node);
         if below.width >= WIDE {
             let halves = [Constraint::Percentage(50), Constraint::Percentage(50)];
             let [left, right] = Layout::horizontal(halves).areas(below);
@@ -75,18 +75,18 @@ impl Screen {
         ])
     }
 
-    fn draw_nodes(&self, frame: &mut Frame<'_>, area: Rect, each: u16) {
+    fn draw_nodes(&self, frame: &mut Frame<'_>, area: Rect, lines_per_node: u16) {
         let width = usize::from(area.width.saturating_sub(2));
         let mut lines = Vec::new();
         if self.views.is_empty() {
             lines.push(Line::raw(" no cluster yet: `create 3`"));
         }
         for (node, view) in self.views.iter().enumerate() {
-            lines.push(self.state(node + 1, view, each));
-            if each > 1 {
+            lines.push(self.state(node + 1, view, lines_per_node));
+            if lines_per_node > 1 {
                 lines.push(self.log(view, width));
             }
-            if each > 2 {
+            if lines_per_node > 2 {
                 lines.push(files(view));
             }
         }
@@ -95,7 +95,7 @@ impl Screen {
     }
 
     /// Formats a node's role, term, index range, commit and applied indexes, and recovery verdict.
-    fn state(&self, node: usize, view: &View, each: u16) -> Line<'static> {
+    fn state(&self, node: usize, view: &View, lines_per_node: u16) -> Line<'static> {
         let role = self.role(view.part);
         let mark = match view.part {
             Part::Leader => "★",
@@ -115,11 +115,11 @@ impl Screen {
             let (commit, applied) = (view.commit, view.applied);
             spans.push(Span::raw(format!("log {log:<9} commit {commit:<5} applied {applied:<5}")));
         }
-        if each < 3 {
+        if lines_per_node < 3 {
             spans.push(Span::raw(format!("{} files  ", view.files.len())));
         }
-        let wrong = !view.notes.is_empty() || view.part == Part::Down;
-        let style = if wrong { self.tint(paint::ALARM) } else { Style::new() };
+        let has_fault = !view.notes.is_empty() || view.part == Part::Down;
+        let style = if has_fault { self.tint(paint::ALARM) } else { Style::new() };
         spans.push(Span::styled(show::notes(view, DETAIL_MAX), style));
         Line::from(spans)
     }
@@ -133,8 +133,8 @@ impl Screen {
                 Some(colour) => Style::new().fg(Color::Black).bg(colour),
                 None => Style::new().add_modifier(Modifier::REVERSED),
             };
-            let weight = if *index <= view.commit { Modifier::BOLD } else { Modifier::DIM };
-            cells.push((format!(" {index} "), style.add_modifier(weight)));
+            let emphasis = if *index <= view.commit { Modifier::BOLD } else { Modifier::DIM };
+            cells.push((format!(" {index} "), style.add_modifier(emphasis)));
             let borders =
                 [(Some(view.applied), "▸"), (Some(view.commit), "┃"), (view.durable, "╎")];
             for (at, border) in borders {
@@ -233,8 +233,8 @@ fn files(view: &View) -> Line<'static> {
     for (at, (file, len)) in view.files.iter().enumerate() {
         let size = len.map_or(String::new(), |len| format!(" {}K", len >> 10));
         let active = at + 1 == view.files.len() && view.part != Part::Down;
-        let weight = if active { Modifier::BOLD } else { Modifier::DIM };
-        spans.push(Span::styled(format!("[{file}{size}] "), Style::new().add_modifier(weight)));
+        let emphasis = if active { Modifier::BOLD } else { Modifier::DIM };
+        spans.push(Span::styled(format!("[{file}{size}] "), Style::new().add_modifier(emphasis)));
     }
     if view.files.is_empty() {
         spans.push(Span::styled("no files", Style::new().add_modifier(Modifier::DIM)));

@@ -127,8 +127,8 @@ fn server(words: &str) -> Option<u64> {
     let Some(digits) = long.or_else(|| bare.strip_prefix('S')) else { return in_brackets() };
     let end = digits.bytes().take_while(u8::is_ascii_digit).count();
     let next = digits.get(end..)?.chars().next();
-    let alone = next.is_none_or(|c| !c.is_alphanumeric());
-    digits.get(..end)?.parse().ok().filter(|_| alone)
+    let ends_word = next.is_none_or(|c| !c.is_alphanumeric());
+    digits.get(..end)?.parse().ok().filter(|_| ends_word)
 }
 
 /// Infers the logging server's new role from common phrasings.
@@ -158,14 +158,14 @@ fn role_at(words: &[&str], at: usize) -> Option<Role> {
             .find(|word| !word.ends_with("state"))
             .and_then(|word| Role::named(word));
     }
-    let turns =
+    let is_transition =
         ["becom", "became", "convert", "turn", "return", "switch", "chang", "transit", "back"]
             .iter()
             .any(|verb| word.starts_with(verb));
     // "S1 is leader" and "has 2 votes and is LEADER now", but not "refuses, since S1 is leader".
     let before = at.checked_sub(1).and_then(|before| words.get(before)).unwrap_or(&"");
     let is = word == "is" && (at <= 2 || !before.ends_with(|c: char| c.is_ascii_digit()));
-    if !turns && !is {
+    if !is_transition && !is {
         return None;
     }
     let mut following = following().skip_while(|word| FILLER_WORDS.contains(word));
