@@ -23,14 +23,15 @@ use crate::{
 };
 
 /// Size of each write in bytes, equivalent to a small batch.
-const WRITE: usize = 4096;
+const WRITE_LEN: usize = 4096;
 /// Size of the test file. Unlike a log, the benchmark wraps around to bound its disk usage.
-const FILE: u64 = 16 << 20;
+const FILE_LEN: u64 = 16 << 20;
 /// A sync faster than this cannot have reached a disk.
-const NO_SYNC: Duration = Duration::from_micros(10);
+const REAL_SYNC_MIN: Duration = Duration::from_micros(10);
 /// The p99 commit latency that Raft implementations usually recommend.
-const FIT: Duration = Duration::from_millis(10);
-const SLOW: Duration = Duration::from_millis(50);
+const SUITABLE_P99: Duration = Duration::from_millis(10);
+/// The p99 latency from which a disk is reported as unsuitable for Raft, and not just as slow.
+const USABLE_P99: Duration = Duration::from_millis(50);
 /// Half a rotation of the fastest hard disk, a lower bound on its median sync latency.
 const HALF_ROTATION: Duration = Duration::from_millis(2);
 
@@ -48,7 +49,7 @@ pub(crate) struct Args {
 /// Latency samples, sorted in ascending order.
 struct Samples {
     /// A write and its sync.
-    both: Vec<Duration>,
+    write_and_sync: Vec<Duration>,
     /// The sync alone.
     sync: Vec<Duration>,
 }
@@ -80,8 +81,8 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
             "schema": "wal-tool.bench-disk/1",
             "exit": CLEAN,
             "dir": args.dir.display().to_string(),
-            "bytes": WRITE,
-            "count": samples.both.len(),
+            "bytes": WRITE_LEN,
+            "count": samples.write_and_sync.len(),
             "p50_us": micros(times.p50),
             "p99_us": micros(times.p99),
             "max_us": micros(times.max),
@@ -92,7 +93,7 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
             "verdict": verdict.word,
             "says": verdict.message,
             "election_timeout_ms": verdict.election.map(|time| micros(time) / 1000),
-            "histogram": histogram(&samples.both)
+            "histogram": histogram(&samples.write_and_sync)
                 .into_iter()
                 .map(|(below, count)| json!({ "below_us": below, "count": count }))
                 .collect::<Vec<_>>(),
@@ -113,42 +114,42 @@ struct Percentiles {
 impl Percentiles {
     fn of(samples: &Samples) -> Self {
         Self {
-            p50: at(&samples.both, 50),
-            p99: at(&samples.both, 99),
-            max: samples.both.last().copied().unwrap_or_default(),
-            sync: at(&samples.sync, 50),
+            p50: percentile(&samples.write_and_sync, 50),
+            p99: percentile(&samples.write_and_sync, 99),
+            max: samples.write_and_sync.last().copied().unwrap_or_default(),
+            sync: percentile(&samples.sync, 50),
         }
     }
 }
 
 fn measure(file: &dyn File, limit: Duration) -> io::Result<Samples> {
-    let mut bytes = vec![0; WRITE];
+    let mut bytes = vec![0; WRITE_LEN];
     // Zero-fill the file first, as the engine does for a preallocated segment.
-    for offset in (0..FILE).step_by(WRITE) {
+    for offset in (0..FILE_LEN).step_by(WRITE_LEN) {
         file.write_at(&bytes, offset)?;
     }
     // DURABILITY: flush the zero-fill, so that each measured sync covers exactly one write.
     file.sync()?;
-    let (mut both, mut sync) = (Vec::new(), Vec::new());
+    let (mut write_and_sync, mut sync) = (Vec::new(), Vec::new());
     let (start, mut offset) = (Instant::now(), 0);
     while start.elapsed() < limit {
-        bytes.fill(u8::try_from(both.len() % 251).unwrap_or(0));
+        bytes.fill(u8::try_from(write_and_sync.len() % 251).unwrap_or(0));
         let at = Instant::now();
         file.write_at(&bytes, offset)?;
         let written = Instant::now();
         // DURABILITY: this is the sync being measured; the data has no value.
         file.sync()?;
         sync.push(written.elapsed());
-        both.push(at.elapsed());
-        offset = (offset + WRITE as u64) % FILE;
+        write_and_sync.push(at.elapsed());
+        offset = (offset + WRITE_LEN as u64) % FILE_LEN;
     }
-    both.sort_unstable();
+    write_and_sync.sort_unstable();
     sync.sort_unstable();
-    Ok(Samples { both, sync })
+    Ok(Samples { write_and_sync, sync })
 }
 
 /// Returns a percentile of the sorted samples, using the nearest-rank method.
-fn at(sorted: &[Duration], percent: usize) -> Duration {
+fn percentile(sorted: &[Duration], percent: usize) -> Duration {
     let rank = (sorted.len() * percent).div_ceil(100).saturating_sub(1);
     sorted.get(rank).copied().unwrap_or_default()
 }
@@ -172,6 +173,7 @@ fn histogram(sorted: &[Duration]) -> Vec<(u64, u64)> {
 
 /// An assessment of the measurements.
 struct DiskVerdict {
+    /// The `verdict` value in JSON output.
     word: &'static str,
     style: Style,
     message: String,
@@ -182,7 +184,7 @@ struct DiskVerdict {
 impl DiskVerdict {
     fn of(times: &Percentiles, mount: &Mount) -> Self {
         let sync = format_duration(times.sync);
-        if mount.is_memory() || times.sync < NO_SYNC {
+        if mount.is_memory() || times.sync < REAL_SYNC_MIN {
             let why = match mount.is_memory() {
                 true => format!(
                     "This is {}, an in-memory file system that a power cut erases.",
@@ -199,7 +201,7 @@ impl DiskVerdict {
             return Self { word: "no sync", style: Style::Bad, message, election: None };
         }
         let election = election(times.p99);
-        let (word, style, mut message) = if times.p99 < FIT {
+        let (word, style, mut message) = if times.p99 < SUITABLE_P99 {
             let message = format!(
                 "Suitable for Raft: 99% of commits are durable within {}. Use an election timeout \
                  of at least {}. The latency is plausible for a real disk, but no measurement can \
@@ -208,7 +210,7 @@ impl DiskVerdict {
                 format_duration(election)
             );
             ("fit", Style::Good, message)
-        } else if times.p99 < SLOW {
+        } else if times.p99 < USABLE_P99 {
             let message = format!(
                 "Usable: set an election timeout of at least {}, and keep other programs off this \
                  disk.",
@@ -265,8 +267,8 @@ fn human(
     verdict: &DiskVerdict,
     out: &mut Out,
 ) -> io::Result<()> {
-    let rows = histogram(&samples.both);
-    let most = rows.iter().map(|(_, count)| *count).max().unwrap_or(0);
+    let rows = histogram(&samples.write_and_sync);
+    let largest_count = rows.iter().map(|(_, count)| *count).max().unwrap_or(0);
     let mut table =
         Table::new(&[("below", Align::Right), ("writes", Align::Right), ("", Align::Left)]);
     let mut next = rows.first().map_or(1, |(below, _)| *below);
@@ -281,11 +283,11 @@ fn human(
             next *= 2;
         }
         let row = format_duration(Duration::from_micros(below));
-        table.row(vec![row, number::grouped(count), bar(count, most, 40)]);
+        table.row(vec![row, number::grouped(count), bar(count, largest_count, 40)]);
         next = below.saturating_mul(2);
     }
     crate::ls::print(&table, out)?;
-    let count = number::count(samples.both.len() as u64, "write");
+    let count = number::count(samples.write_and_sync.len() as u64, "write");
     let Percentiles { p50, p99, max, sync } = times;
     out.line(&format!(
         "  {count} of 4 KiB with fdatasync: p50 {}, p99 {}, slowest {}",
@@ -362,6 +364,9 @@ mod tests {
     fn the_histogram_counts_each_sample_once() {
         let times = [us(0), us(1), us(3), us(3), us(4), us(1000)];
         assert_eq!(histogram(&times), [(1, 1), (2, 1), (4, 2), (8, 1), (1024, 1)]);
-        assert_eq!((at(&times, 50), at(&times, 99), at(&[], 50)), (us(3), us(1000), us(0)));
+        assert_eq!(
+            (percentile(&times, 50), percentile(&times, 99), percentile(&[], 50)),
+            (us(3), us(1000), us(0))
+        );
     }
 }

@@ -35,7 +35,7 @@ use crate::{
 };
 
 /// Number of entries from the end of the log to include in the dump.
-const TAIL: u64 = 1000;
+const DUMPED_ENTRY_COUNT: u64 = 1000;
 /// Maximum number of damaged regions to include as hex dumps.
 const HEX_DUMPS_MAX: usize = 20;
 /// Size of the copy buffer, in bytes.
@@ -199,7 +199,7 @@ fn add_reports(
     capture("snapshots.json", json, &mut |out| snapshot::list(dir, selector, out))?;
     let all = stats::Args { dir: dir.clone(), selector };
     capture("stats.json", json, &mut |out| stats::run(&all, out))?;
-    let last = dump::Args::last_entries(dir, TAIL, !args.redact);
+    let last = dump::Args::last_entries(dir, DUMPED_ENTRY_COUNT, !args.redact);
     capture("dump.ndjson", rows, &mut |out| dump::run(&last, out))
 }
 
@@ -233,10 +233,10 @@ fn add_hex_dumps(
             .push(format!("hex dumps of {} more damaged regions", bad.len() - HEX_DUMPS_MAX));
     }
     for (id, offset) in bad.into_iter().take(HEX_DUMPS_MAX) {
-        let of = hex::Args { dir: args.dir.clone(), location: (id, Some(offset)) };
+        let hex_args = hex::Args { dir: args.dir.clone(), location: (id, Some(offset)) };
         let mut out = Out::in_memory(Format::Human);
         let name = format!("hex/{id}@{offset:#x}.txt");
-        if let Err(failure) = hex::run(&of, &mut out) {
+        if let Err(failure) = hex::run(&hex_args, &mut out) {
             // The verification report already lists missing and unreadable files.
             let (_, why) = failure.code_and_message();
             list.left_out.push(format!("{name}: {}", why.unwrap_or_default()));
@@ -263,8 +263,8 @@ fn files(
     for dir in [Dir::Root, Dir::Snapshots] {
         // The verification report already lists directories that cannot be read.
         for found in disk.list(dir).unwrap_or_default() {
-            let ours = [".wal", ".idx", ".snap"].iter().any(|end| found.name.ends_with(end));
-            if ours {
+            let is_log_file = [".wal", ".idx", ".snap"].iter().any(|end| found.name.ends_with(end));
+            if is_log_file {
                 all.push((dir, found.name));
             }
         }
@@ -272,24 +272,25 @@ fn files(
     let is_bad = |name: &str| report.findings.iter().any(|finding| finding.file_name() == *name);
     all.sort_by_key(|(_, name)| (is_bad(name), name.clone()));
     for (dir, name) in all.into_iter().rev() {
-        let kept = format!("log/{}{}{name}", dir.name(), if dir == Dir::Root { "" } else { "/" });
+        let archive_path =
+            format!("log/{}{}{name}", dir.name(), if dir == Dir::Root { "" } else { "/" });
         let opened = disk.open(dir, &name, Access::Read);
         let sized = opened.and_then(|file| file.len().map(|len| (file, len)));
         let (file, len) = match sized {
             Ok(sized) => sized,
             Err(e) => {
-                list.left_out.push(format!("{kept}: {e}"));
+                list.left_out.push(format!("{archive_path}: {e}"));
                 continue;
             }
         };
         if len > remaining {
             let size = number::size(len);
-            list.left_out.push(format!("{kept}: {size} would exceed --files-max"));
+            list.left_out.push(format!("{archive_path}: {size} would exceed --files-max"));
             continue;
         }
         remaining -= len;
-        copy(&*file, &kept, len, tar)?;
-        list.files.push((kept, len));
+        copy(&*file, &archive_path, len, tar)?;
+        list.files.push((archive_path, len));
     }
     Ok(())
 }

@@ -28,7 +28,7 @@ use crate::{
 
 /// The file that allows a directory to be damaged.
 const LAB: &str = ".lab";
-/// Size of the block that [`Kind::Block`] zeroes, in bytes.
+/// Size of the block that [`DamageKind::Block`] zeroes, in bytes.
 const BLOCK: u64 = 512;
 
 /// Arguments of `corrupt`.
@@ -139,7 +139,7 @@ impl SplitMix64 {
 
 fn damage(args: &Args, disk: &DiskFs, found: &Inventory) -> Result<InjectedDamage, Failure> {
     let mut random = SplitMix64(args.seed);
-    let nothing = || Failure::Usage("the log has no target for this kind of damage".to_owned());
+    let no_target = || Failure::Usage("the log has no target for this kind of damage".to_owned());
     let segments: Vec<(String, u64)> =
         found.segments.iter().map(|(&id, &len)| (segment_name(id), len)).collect();
     let root = &args.dir;
@@ -149,37 +149,37 @@ fn damage(args: &Args, disk: &DiskFs, found: &Inventory) -> Result<InjectedDamag
         | DamageKind::Cut
         | DamageKind::Missing
         | DamageKind::Header => {
-            let (name, len) = random.pick(&segments).ok_or_else(nothing)?;
+            let (name, len) = random.pick(&segments).ok_or_else(no_target)?;
             let at = random.below(len);
             let file = root.join(name);
             damage_segment(args.kind, file, at, len)
         }
         DamageKind::Index => {
             let names: Vec<String> = found.indexes.keys().map(|&id| index_name(id)).collect();
-            let file = root.join(random.pick(&names).ok_or_else(nothing)?);
+            let file = root.join(random.pick(&names).ok_or_else(no_target)?);
             let len = length(&file)?;
             flip(file, random.below(len), "one bit of an index file is flipped")
         }
         DamageKind::Snapshot => {
             let all = found.snapshots.keys();
             let names: Vec<String> = all.map(|&(index, term)| snapshot_name(index, term)).collect();
-            let name = random.pick(&names).ok_or_else(nothing)?;
+            let name = random.pick(&names).ok_or_else(no_target)?;
             let file = root.join(Dir::Snapshots.name()).join(name);
             let len = length(&file)?;
             flip(file, random.below(len), "one bit of a snapshot is flipped")
         }
         DamageKind::Head => {
             let places = batches(disk)?;
-            let (segment, offset) = random.pick(&places).ok_or_else(nothing)?;
+            let (segment, offset) = random.pick(&places).ok_or_else(no_target)?;
             // Target the sequence number, which the header checksum always covers.
             let at = offset + 16 + random.below(8);
             flip(root.join(segment_name(segment)), at, "one bit of the head of a batch is flipped")
         }
         DamageKind::Payload => {
             let places = payloads(disk)?;
-            let (segment, offset, payload) = random.pick(&places).ok_or_else(nothing)?;
+            let (segment, offset, payload) = random.pick(&places).ok_or_else(no_target)?;
             let file = root.join(segment_name(segment));
-            let at = find(&file, offset, &payload)?.ok_or_else(nothing)?;
+            let at = find(&file, offset, &payload)?.ok_or_else(no_target)?;
             let at = at + random.below(payload.len() as u64);
             flip(file, at, "one bit of a payload is flipped")
         }
@@ -204,6 +204,7 @@ fn damage_segment(
             (at, len - at, "the file is cut")
         }
         DamageKind::Header => {
+            // The two copies of the header start the first two pages of the segment.
             for copy in [0, 4096] {
                 write(&file, copy, &[0; 136])?;
             }
@@ -252,7 +253,7 @@ fn batches(disk: &DiskFs) -> Result<Vec<(u64, u64)>, Failure> {
         if let DumpRow::Batch(batch) = row {
             places.push((batch.segment, batch.offset));
         }
-        bounded(places.len())
+        stop_if_enough(places.len())
     })?;
     Ok(places)
 }
@@ -266,13 +267,13 @@ fn payloads(disk: &DiskFs) -> Result<Vec<(u64, u64, Vec<u8>)>, Failure> {
         {
             places.push((entry.segment, entry.offset, entry.payload.to_vec()));
         }
-        bounded(places.len())
+        stop_if_enough(places.len())
     })?;
     Ok(places)
 }
 
 /// Stops the scan once there are enough candidates, to bound time and memory.
-fn bounded(places: usize) -> ControlFlow<()> {
+fn stop_if_enough(places: usize) -> ControlFlow<()> {
     if places < 10_000 { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
 }
 

@@ -168,9 +168,10 @@ fn human(report: &DiffReport, dirs: &[PathBuf], out: &mut Out) -> io::Result<()>
     };
     let word = out.styled(style, word);
     let compared = number::count_of(report.compared, "index", "indexes");
-    let unmatched = |broken| matches!(broken, Broken::Bytes(_) | Broken::Behind(_));
+    let violates_matching = |broken| matches!(broken, Broken::Bytes(_) | Broken::Behind(_));
     let breaks = report.differences.iter().filter_map(|difference| difference.breaks);
-    let matching = if breaks.into_iter().any(unmatched) { "does not hold" } else { "holds" };
+    let matching =
+        if breaks.into_iter().any(violates_matching) { "does not hold" } else { "holds" };
     out.line(&format!("RESULT  {word}  {compared} compared; Log Matching {matching}"))?;
     next(report, dirs, out)
 }

@@ -220,6 +220,7 @@ fn no_rows_message(args: &Args, window: Option<(u64, u64)>) -> String {
     format!("{requested}: {contents}")
 }
 
+/// Ends the output: prints the summary for ndjson, or closes the object for `--format json`.
 fn close(args: &Args, out: &mut Out, rows: u64, code: u8) -> io::Result<()> {
     let summary = json!({
         "schema": "wal-tool.dump/1",
@@ -267,6 +268,7 @@ struct Printer<'a> {
     rows: u64,
     /// Number of printed rows that are entries.
     entries: u64,
+    /// The output error that stopped the dump, if any.
     failed: Option<io::Error>,
     /// Reusable buffer for formatting a line.
     line: Vec<u8>,
@@ -305,17 +307,17 @@ impl Printer<'_> {
         if let DumpRow::Batch(batch) = row {
             self.kind = batch.kind;
         }
-        let requested = self.args.batches || self.args.segment.is_some();
+        let shows_repeats = self.args.batches || self.args.segment.is_some();
         let hidden = match row {
             DumpRow::Batch(_) => !self.args.batches,
             // State batches and markers only repeat earlier changes, so hide them by default.
-            DumpRow::Change(..) => !requested && self.kind != BatchKind::Batch,
+            DumpRow::Change(..) => !shows_repeats && self.kind != BatchKind::Batch,
             _ => false,
         };
         let kinds = &self.args.kind;
-        let other =
+        let is_filtered_out =
             !kinds.is_empty() && !RowKind::of(row).is_some_and(|kind| kinds.contains(&kind));
-        if hidden || other {
+        if hidden || is_filtered_out {
             return Ok(());
         }
         self.rows += 1;

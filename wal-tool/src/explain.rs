@@ -93,6 +93,7 @@ fn objects(codes: &[Code], out: &mut Out) -> CommandResult {
     Ok(CLEAN)
 }
 
+/// Returns the explanation of a code. The first digit of the code selects its category.
 fn about(code: Code) -> Explanation {
     match code.name().as_bytes().get(1) {
         Some(b'1') => recoverable(code),

@@ -173,13 +173,13 @@ fn snapshot(
 pub(crate) struct LineWriter<'a> {
     to: Box<dyn Write + 'a>,
     line: Vec<u8>,
-    sum: Hasher,
+    checksum: Hasher,
     written: u64,
 }
 
 impl<'a> LineWriter<'a> {
     pub(crate) fn new(to: Box<dyn Write + 'a>) -> Self {
-        Self { to, line: Vec::with_capacity(BUFFER), sum: Hasher::new(), written: 0 }
+        Self { to, line: Vec::with_capacity(BUFFER), checksum: Hasher::new(), written: 0 }
     }
 
     pub(crate) fn object(&mut self, object: &Value) -> io::Result<()> {
@@ -204,7 +204,7 @@ impl<'a> LineWriter<'a> {
         if self.line.len() < threshold {
             return Ok(());
         }
-        self.sum.update(&self.line);
+        self.checksum.update(&self.line);
         self.written += self.line.len() as u64;
         self.to.write_all(&self.line)?;
         self.line.clear();
@@ -215,7 +215,7 @@ impl<'a> LineWriter<'a> {
     /// lines.
     pub(crate) fn end(mut self, schema: &str, entries: Option<u64>, code: u8) -> io::Result<()> {
         self.flush_if_full(0)?;
-        let crc = self.sum.clone().finalize();
+        let crc = self.checksum.clone().finalize();
         let mut end = json!({
             "schema": schema,
             "row": "end",

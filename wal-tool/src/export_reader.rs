@@ -94,8 +94,10 @@ pub(crate) struct Lines<'a> {
     input: Box<dyn BufRead + 'a>,
     line: Vec<u8>,
     /// Checksum of all lines before the current one.
-    sum: Hasher,
+    checksum: Hasher,
+    /// Total length of the lines that `checksum` covers.
     bytes: u64,
+    /// The number of the current line, for error messages.
     number: u64,
 }
 
@@ -109,13 +111,13 @@ impl Lines<'_> {
             let file = file.map_err(|e| Failure::Io(format!("open {}: {e}", path.display())))?;
             Box::new(BufReader::with_capacity(1 << 20, Utf16Reader::new(file)))
         };
-        Ok(Self { input, line: Vec::new(), sum: Hasher::new(), number: 0, bytes: 0 })
+        Ok(Self { input, line: Vec::new(), checksum: Hasher::new(), number: 0, bytes: 0 })
     }
 
     pub(crate) fn next(&mut self) -> Result<Value, Failure> {
-        self.sum.update(&self.line);
+        self.checksum.update(&self.line);
         self.bytes += self.line.len() as u64;
-        let ends = loop {
+        let has_newline = loop {
             self.line.clear();
             self.number += 1;
             let mut input = Read::take(&mut self.input, LINE_MAX + 1);
@@ -127,13 +129,13 @@ impl Lines<'_> {
             if read as u64 > LINE_MAX {
                 return Err(self.over_limit(&format!("{} MiB", LINE_MAX >> 20)));
             }
-            let ends = self.line.last() == Some(&b'\n');
+            let has_newline = self.line.last() == Some(&b'\n');
             self.line.truncate(self.line.trim_ascii_end().len());
             if self.line.starts_with(UTF8_BOM) {
                 self.line.drain(..UTF8_BOM.len());
             }
             if !self.line.is_empty() {
-                break ends;
+                break has_newline;
             }
         };
         // One of the characters counted here precedes every nested JSON value, and none of them
@@ -144,7 +146,7 @@ impl Lines<'_> {
         }
         let row: Value = serde_json::from_slice(&self.line).map_err(|e| {
             // Invalid JSON in an unterminated last line indicates truncation.
-            if ends {
+            if has_newline {
                 self.invalid(&e.to_string())
             } else {
                 self.invalid("the export is truncated")
@@ -189,7 +191,7 @@ impl Lines<'_> {
 
     /// Checks the checksum, byte count and entry count in the final line.
     pub(crate) fn check_end(&self, end: &Value, entries: Option<u64>) -> Result<(), Failure> {
-        let crc = format!("{:08x}", self.sum.clone().finalize());
+        let crc = format!("{:08x}", self.checksum.clone().finalize());
         if end["crc"] != crc || end["bytes"] != self.bytes || entries != end["entries"].as_u64() {
             return Err(self.invalid("checksum mismatch: the export was modified or damaged"));
         }

@@ -47,9 +47,9 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
         }
         return Err(Failure::Usage(why));
     }
-    let mut ended = Ok(DAMAGED);
+    let mut result = Ok(DAMAGED);
     window.entries(source.fs(), index..=index, &mut |row| {
-        ended = match row {
+        result = match row {
             Live::Entry(entry) => entry_found(args, &window, entry, out),
             Live::Missing(_, why) => missing(args, why, out).map(|()| DAMAGED),
             _ => Ok(DAMAGED),
@@ -57,7 +57,7 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
         .map_err(Failure::Output);
         ControlFlow::Break(())
     })?;
-    ended
+    result
 }
 
 /// Describes an index that is outside the log's range.
@@ -117,8 +117,8 @@ fn entry_found(
     let (segment, offset, sequence) = (entry.segment, entry.offset, entry.sequence);
     let sequence = number::grouped(sequence);
     row("location", format!("batch {segment}@{offset:#08x}, sequence {sequence}{refilled}"))?;
-    let below = if committed { "at or below" } else { "above" };
-    row("commit", format!("{below} the commit index {}", number::grouped(commit)))?;
+    let relation = if committed { "at or below" } else { "above" };
+    row("commit", format!("{relation} the commit index {}", number::grouped(commit)))?;
     row("length", format!("{} bytes", number::grouped(entry.payload.len() as u64)))?;
     let computed = hex(crc32fast::hash(entry.payload));
     row("CRC", format!("stored {} computed {computed}", hex(entry.crc)))?;
@@ -141,9 +141,9 @@ fn entry_found(
 
 /// Prints a labelled value wrapped at 80 columns, without adding or removing any characters.
 fn print_wrapped(name: &str, text: &str, out: &mut Out) -> io::Result<()> {
-    const FRONT: usize = 13;
-    let letters: Vec<char> = text.chars().collect();
-    for (at, line) in letters.chunks(COLUMNS - FRONT).enumerate() {
+    const LABEL_WIDTH: usize = 13;
+    let characters: Vec<char> = text.chars().collect();
+    for (at, line) in characters.chunks(COLUMNS - LABEL_WIDTH).enumerate() {
         let name = if at == 0 { name } else { "" };
         out.line(&format!("  {name:<10} {}", line.iter().collect::<String>()))?;
     }

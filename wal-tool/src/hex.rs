@@ -96,23 +96,24 @@ fn human(fields: &[Field], out: &mut Out) -> io::Result<()> {
     for field in fields {
         if field.len == 0 {
             let title = out.styled(Style::Strong, &field.name);
-            let sign = if field.good == Good::No { "✘ " } else { "" };
-            out.line(&format!("{:#08x}  {title}  {sign}{}", field.offset, field.says))?;
+            let symbol = if field.good == Good::No { "✘ " } else { "" };
+            out.line(&format!("{:#08x}  {title}  {symbol}{}", field.offset, field.says))?;
             continue;
         }
         let mut rows = field
             .bytes
             .chunks(ROW)
             .map(|row| row.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().join(" "));
-        let secret = ["··"; ROW].join(" ");
-        let first = rows.next().unwrap_or(secret);
-        let sign = match field.good {
+        // `inspect::hex` returns no bytes for a secret field, so dots are shown in their place.
+        let placeholder = ["··"; ROW].join(" ");
+        let first = rows.next().unwrap_or(placeholder);
+        let symbol = match field.good {
             Good::Yes => out.styled(Style::Good, " ✔"),
             Good::No => out.styled(Style::Bad, " ✘"),
             Good::Unknown => String::new(),
         };
         let offset = out.styled(Style::Quiet, &format!("{:#08x}", field.offset));
-        let mut message = format!("{}{sign}", field.says);
+        let mut message = format!("{}{symbol}", field.says);
         let width = COLUMNS.saturating_sub(DESCRIPTION_COLUMN);
         // Move a description that does not fit to the next line.
         let below = if number::columns(&message) > width {

@@ -36,8 +36,11 @@ static STATE: Mutex<State> =
 
 /// State shared with the signal-handling thread.
 struct State {
+    /// The partial outputs to remove if the process is interrupted.
     cleanup: Vec<PathBuf>,
+    /// Whether a plan is being applied, so that the first interrupt must wait for it.
     deferring: bool,
+    /// Whether an interrupt arrived while `deferring` was set.
     requested: bool,
 }
 

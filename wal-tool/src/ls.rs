@@ -115,7 +115,7 @@ fn segments(report: &VerifyReport, args: &Args, out: &mut Out) -> io::Result<()>
     ))
 }
 
-/// Returns the number of live entries in a segment, over all groups if `many` is set.
+/// Returns the number of live entries in a segment, over all groups if `all_groups` is set.
 fn live_count(segment: &SegmentReport, all_groups: bool) -> u64 {
     if all_groups {
         segment.needed.1
@@ -138,7 +138,7 @@ fn row(segment: &SegmentReport, all_groups: bool) -> Vec<String> {
     let unknown = || "?".to_owned();
     let number = |value: Option<u64>| value.map_or_else(unknown, number::grouped);
     let live = live_count(segment, all_groups);
-    let share = contents.map_or_else(unknown, |contents| match contents.entries {
+    let live_percent = contents.map_or_else(unknown, |contents| match contents.entries {
         0 => "-".to_owned(),
         // Cap at 100%, because `live` includes rewritten entries and `all` does not.
         all => format!("{} %", (u128::from(live) * 100 / u128::from(all)).min(100)),
@@ -152,7 +152,7 @@ fn row(segment: &SegmentReport, all_groups: bool) -> Vec<String> {
     }
     cells.push(number(contents.map(|c| c.batches)));
     cells.push(number(contents.map(|c| c.entries)));
-    cells.extend([number::size(segment.len), share]);
+    cells.extend([number::size(segment.len), live_percent]);
     cells
 }
 

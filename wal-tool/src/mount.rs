@@ -82,7 +82,7 @@ rubbish";
     #[test]
     fn the_deepest_and_most_recent_mount_is_chosen() {
         let of = |path: &str| {
-            let (mount, numbers) = find(TABLE, Path::new(path)).expect("found");
+            let (mount, numbers) = find(TABLE, Path::new(path)).expect("a mount contains the path");
             (mount.kind, mount.device, numbers)
         };
         let is = |kind: &str, device: &str, numbers: &str| {

@@ -33,11 +33,11 @@ const LISTED_MAX: usize = 20;
 
 /// Runs `status`. If `dir` is not a log, lists the logs below it instead.
 pub(crate) fn status((dir, selector): (&Path, GroupSelector), out: &mut Out) -> CommandResult {
-    let ended = status::run(dir, selector, out);
-    let Err(Failure::Log(Error::NotALog { .. })) = &ended else { return ended };
+    let result = status::run(dir, selector, out);
+    let Err(Failure::Log(Error::NotALog { .. })) = &result else { return result };
     let logs = if out.human() { below(dir) } else { Vec::new() };
     if logs.is_empty() {
-        return ended;
+        return result;
     }
     list(dir, &logs, out)?;
     // Still fail, so that a script that was given the wrong directory notices.

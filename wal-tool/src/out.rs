@@ -157,11 +157,11 @@ impl Out {
     pub(crate) fn next(&mut self, commands: &[String]) -> io::Result<()> {
         let first = "  next: ";
         let width = COLUMNS - number::columns(first);
-        let bare = |command: &String| match command.split_once("   (") {
+        let without_note = |command: &String| match command.split_once("   (") {
             Some((bare, _)) if number::columns(command) > width => bare.to_owned(),
             _ => command.clone(),
         };
-        let commands: Vec<String> = commands.iter().map(bare).collect();
+        let commands: Vec<String> = commands.iter().map(without_note).collect();
         self.wrap(first, "   ·   ", &commands, true)
     }
 
@@ -214,7 +214,7 @@ impl Out {
         }
     }
 
-    /// Returns `text` highlighted with `tone`, or unchanged if colour is disabled.
+    /// Returns `text` highlighted with `style`, or unchanged if colour is disabled.
     pub(crate) fn styled(&self, style: Style, text: &str) -> String {
         if self.colour { format!("\x1b[{}m{text}\x1b[0m", style.code()) } else { text.to_owned() }
     }

@@ -99,34 +99,35 @@ impl<'a> PlanCommand<'a> {
     }
 
     /// Shows or applies the plan.
-    pub(crate) fn run(&self, ask: Ask<'_>, how: &Apply, out: &mut Out) -> CommandResult {
+    pub(crate) fn run(&self, ask: Ask<'_>, apply_options: &Apply, out: &mut Out) -> CommandResult {
         let (dir, request) = (self.dir, ask.for_group(self.group));
         let disk = repair::rereading(Arc::new(DiskFs::new(dir)));
         // Validate the backup path before prompting.
-        how.backup.as_deref().map_or(Ok(()), outside)?;
-        if !how.apply {
+        apply_options.backup.as_deref().map_or(Ok(()), outside)?;
+        if !apply_options.apply {
             let plan = planned(&*disk, request, out)?;
             show(&plan, self, out)?;
             return Ok(plan.outcome.code());
         }
-        let digest = match &how.plan_digest {
+        let digest = match &apply_options.plan_digest {
             Some(digest) => digest.clone(),
             None => {
                 require_terminal(out)?;
                 let plan = planned(&*disk, request, out)?;
                 show(&plan, self, out)?;
                 out.finish()?;
-                confirm(&plan, how)?;
+                confirm(&plan, apply_options)?;
                 plan.digest
             }
         };
-        let place = how.backup.clone().unwrap_or_else(|| default_backup_path(dir, &digest));
+        let place =
+            apply_options.backup.clone().unwrap_or_else(|| default_backup_path(dir, &digest));
         let backup = DiskFs::new(&place);
         let link = |sub: Dir, name: &str| {
             let path = |root: &Path| root.join(sub.name()).join(name);
             fs::hard_link(path(dir), path(&place))
         };
-        let accept = how.accept_loss.clone();
+        let accept = apply_options.accept_loss.clone();
         let options = ApplyOptions {
             digest: Some(&digest),
             accept,
@@ -170,14 +171,16 @@ fn require_terminal(out: &Out) -> Result<(), Failure> {
 }
 
 /// Prompts for confirmation of the plan that was just shown.
-fn confirm(plan: &Plan, how: &Apply) -> Result<(), Failure> {
-    let accepts = match (plan.to_accept(), &how.accept_loss) {
+fn confirm(plan: &Plan, apply_options: &Apply) -> Result<(), Failure> {
+    // Whether `--accept-loss` names exactly the entries that the plan drops, if it drops any.
+    let accepts = match (plan.to_accept(), &apply_options.accept_loss) {
         (None, None) => true,
         (Some(loss), Some(range)) => loss.is(range),
         _ => false,
     };
-    // Also skip the prompt if the plan is empty, or if a safety check will reject it anyway.
-    if how.yes || plan.is_empty() || plan.hopeless.is_some() || !accepts {
+    // Skip the prompt with `--yes`, if the plan is empty, or if a safety check will reject the plan
+    // anyway.
+    if apply_options.yes || plan.is_empty() || plan.hopeless.is_some() || !accepts {
         return Ok(());
     }
     eprint!("Apply this plan? Type yes: ");
@@ -225,10 +228,10 @@ fn human(plan: &Plan, command: &PlanCommand<'_>, out: &mut Out) -> io::Result<()
     if plan.is_empty() {
         groups(plan, out)?;
         out.line(&format!("  {}", describe_empty(plan)))?;
-        return ways_out(plan, out);
+        return print_options(plan, out);
     }
     losses(plan, out)?;
-    ways_out(plan, out)?;
+    print_options(plan, out)?;
     if plan.hopeless.is_none() {
         let mut next = vec![
             command.line.clone(),
@@ -256,13 +259,15 @@ fn describe_empty(plan: &Plan) -> String {
     }
 }
 
-fn ways_out(plan: &Plan, out: &mut Out) -> io::Result<()> {
+/// Prints the numbered list of the options that the plan offers the operator.
+fn print_options(plan: &Plan, out: &mut Out) -> io::Result<()> {
     for (number, way) in plan.ways_out().into_iter().enumerate() {
         paragraph(&format!("  option {}: ", number + 1), way, out)?;
     }
     Ok(())
 }
 
+/// Prints how the plan changes the index range, and what it drops or may have lost.
 fn losses(plan: &Plan, out: &mut Out) -> io::Result<()> {
     let window = |window: Option<(u64, u64)>| match window {
         Some((first, next)) if first < next => number::span((first, next - 1)),
@@ -336,29 +341,29 @@ fn groups(plan: &Plan, out: &mut Out) -> io::Result<()> {
     for group in &plan.groups {
         outcomes.entry((group.obstacle, group.rebuilt, group.fate)).or_default().push(group);
     }
-    for of in outcomes.values().rev() {
-        let (word, message) = describe_group(of[0]);
+    for same_outcome in outcomes.values().rev() {
+        let (word, message) = describe_group(same_outcome[0]);
         let mut keys: Vec<(u64, u64)> = Vec::new();
-        for group in of {
+        for group in same_outcome {
             match keys.last_mut() {
                 Some((_, last)) if last.checked_add(1) == Some(group.key) => *last = group.key,
                 _ => keys.push((group.key, group.key)),
             }
         }
         // List every affected group; abbreviate only the unaffected ones.
-        let shown = if word.is_some() || of[0].rebuilt { keys.len() } else { KEYS_MAX };
+        let shown = if word.is_some() || same_outcome[0].rebuilt { keys.len() } else { KEYS_MAX };
         // Print keys without digit grouping, so that they can be pasted.
         let span = |&(first, last): &(u64, u64)| {
             if first == last { first.to_string() } else { format!("{first}..{last}") }
         };
         let spans: Vec<String> = keys.iter().take(shown).map(span).collect();
         let more = if keys.len() > shown { ", … (--json lists all)" } else { "" };
-        let sign = word.map_or_else(
+        let prefix = word.map_or_else(
             || "  ".to_owned(),
             |word| format!("  {}  ", out.styled(Style::Bad, word)),
         );
-        let count = number::count(of.len() as u64, "group");
-        paragraph(&sign, &format!("{count} ({}{more}): {message}", spans.join(", ")), out)?;
+        let count = number::count(same_outcome.len() as u64, "group");
+        paragraph(&prefix, &format!("{count} ({}{more}): {message}", spans.join(", ")), out)?;
     }
     Ok(())
 }
@@ -383,11 +388,11 @@ fn describe_loss(loss: &Loss) -> String {
     format!("{range}; {committed}; {} still readable", number::grouped(loss.complete))
 }
 
-/// Prints wrapped text with `sign` as the prefix of its first line.
-fn paragraph(sign: &str, text: &str, out: &mut Out) -> io::Result<()> {
-    let width = COLUMNS.saturating_sub(number::columns(sign)).min(64);
+/// Prints wrapped text with `prefix` before its first line.
+fn paragraph(prefix: &str, text: &str, out: &mut Out) -> io::Result<()> {
+    let width = COLUMNS.saturating_sub(number::columns(prefix)).min(64);
     for (at, line) in number::wrapped(text, width).into_iter().enumerate() {
-        let front = if at == 0 { sign } else { "       " };
+        let front = if at == 0 { prefix } else { "       " };
         out.line(&format!("{front}{line}"))?;
     }
     Ok(())

@@ -91,16 +91,17 @@ fn document(only: Option<&str>) -> Value {
 /// Returns the definition `name` and all definitions that it refers to, transitively.
 fn needed(name: &str, all: &Map<String, Value>) -> Map<String, Value> {
     let mut found = Map::new();
-    let mut open = vec![name.to_owned()];
-    while let Some(name) = open.pop() {
+    let mut unvisited = vec![name.to_owned()];
+    while let Some(name) = unvisited.pop() {
         let Some(object) = all.get(&name).filter(|_| !found.contains_key(&name)) else { continue };
         let text = object.to_string();
-        open.extend(all.keys().filter(|key| text.contains(&part(key).to_string())).cloned());
+        unvisited.extend(all.keys().filter(|key| text.contains(&part(key).to_string())).cloned());
         found.insert(name, object.clone());
     }
     found
 }
 
+/// The JSON Pointer by which a `$ref` refers to the definition `name`.
 fn pointer(name: &str) -> String {
     format!("#/$defs/{name}")
 }
@@ -165,13 +166,13 @@ fn verdict() -> Value {
 
 /// An object. Fields whose names end with `?` are optional.
 fn object(fields: Vec<(&str, Value)>) -> Value {
-    let must: Vec<&str> =
+    let required: Vec<&str> =
         fields.iter().map(|(name, _)| *name).filter(|name| !name.ends_with('?')).collect();
     let all: Map<String, Value> = fields
         .iter()
         .map(|(name, of)| (name.trim_end_matches('?').to_owned(), of.clone()))
         .collect();
-    json!({ "type": "object", "properties": all, "required": must })
+    json!({ "type": "object", "properties": all, "required": required })
 }
 
 /// A top-level object, which names its schema in a `schema` field.

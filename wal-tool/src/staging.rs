@@ -33,28 +33,29 @@ use crate::{exit::Failure, interrupt::CleanupGuard};
 /// A directory that some file systems create in their root.
 const LOST_AND_FOUND: &str = "lost+found";
 
-/// Fails if `place` is inside a log directory, including through symlinks or relative paths.
-pub(crate) fn outside(place: &Path) -> Result<(), Failure> {
-    let Some(log) = enclosing_log(place) else { return Ok(()) };
+/// Fails if `destination` is inside a log directory, including through symlinks or relative paths.
+pub(crate) fn outside(destination: &Path) -> Result<(), Failure> {
+    let Some(log) = enclosing_log(destination) else { return Ok(()) };
     Err(Failure::Refused(format!(
         "{} is inside the log {} and would be lost with it; choose a path outside the log",
-        place.display(),
+        destination.display(),
         log.display()
     )))
 }
 
-/// Returns the log directory that contains `place`, which need not exist yet.
-fn enclosing_log(place: &Path) -> Option<PathBuf> {
-    let given = absolute(place).ok()?;
+/// Returns the log directory that contains `destination`, which need not exist yet.
+fn enclosing_log(destination: &Path) -> Option<PathBuf> {
+    let given = absolute(destination).ok()?;
     let real = given.ancestors().find_map(|above| fs::canonicalize(above).ok());
     let real = real.into_iter().flat_map(|real| {
-        let itself = usize::from(fs::metadata(place).is_ok());
+        // If `destination` exists, the first ancestor is `destination` itself, which is skipped.
+        let itself = usize::from(fs::metadata(destination).is_ok());
         real.ancestors().skip(itself).map(Path::to_path_buf).collect::<Vec<_>>()
     });
     // Also check the unresolved path: a symlink inside a log may point elsewhere, but its target is
     // still part of the log.
-    let leads_back = given.components().any(|part| part == Component::ParentDir);
-    let given = given.ancestors().skip(1).filter(|_| !leads_back).map(Path::to_path_buf);
+    let has_parent_component = given.components().any(|part| part == Component::ParentDir);
+    let given = given.ancestors().skip(1).filter(|_| !has_parent_component).map(Path::to_path_buf);
     real.chain(given).find(|dir| has_log_files(dir))
 }
 
@@ -72,7 +73,7 @@ fn has_log_files(dir: &Path) -> bool {
 /// A directory under construction. It is removed if dropped before [`StagedDir::commit`].
 #[derive(Debug)]
 pub(crate) struct StagedDir {
-    place: PathBuf,
+    destination: PathBuf,
     partial: PathBuf,
     /// Whether the destination already exists and must be filled in place.
     in_place: bool,
@@ -80,22 +81,22 @@ pub(crate) struct StagedDir {
 }
 
 impl StagedDir {
-    /// Creates the staging directory for `place`, which must be missing or empty.
-    pub(crate) fn new(place: &Path) -> Result<Self, Failure> {
-        outside(place)?;
-        let in_place = match fs::read_dir(place) {
+    /// Creates the staging directory for `destination`, which must be missing or empty.
+    pub(crate) fn new(destination: &Path) -> Result<Self, Failure> {
+        outside(destination)?;
+        let in_place = match fs::read_dir(destination) {
             Ok(mut found) => {
                 if found.any(|name| name.is_ok_and(|name| name.file_name() != LOST_AND_FOUND)) {
                     let text =
-                        format!("{} is not empty; refusing to overwrite it", place.display());
+                        format!("{} is not empty; refusing to overwrite it", destination.display());
                     return Err(Failure::Refused(text));
                 }
                 true
             }
             Err(e) if e.kind() == io::ErrorKind::NotFound => false,
-            Err(e) => return Err(Failure::Io(format!("list {}: {e}", place.display()))),
+            Err(e) => return Err(Failure::Io(format!("list {}: {e}", destination.display()))),
         };
-        let partial = if in_place { place.join(".partial") } else { partial(place) };
+        let partial = if in_place { destination.join(".partial") } else { partial(destination) };
         let (cleanup, ()) = CleanupGuard::create(&partial, || make_dir(&partial)).map_err(|e| {
             let partial = partial.display();
             match e.kind() {
@@ -106,7 +107,12 @@ impl StagedDir {
                 _ => Failure::Io(format!("create {partial}: {e}")),
             }
         })?;
-        Ok(Self { place: place.to_path_buf(), partial, in_place, cleanup: Some(cleanup) })
+        Ok(Self {
+            destination: destination.to_path_buf(),
+            partial,
+            in_place,
+            cleanup: Some(cleanup),
+        })
     }
 
     /// Returns the staging directory, in which the caller writes its files.
@@ -116,19 +122,20 @@ impl StagedDir {
 
     /// Moves the staged files into place and makes the move durable.
     pub(crate) fn commit(mut self) -> Result<(), Failure> {
-        let failed =
-            |e: io::Error| Failure::Io(format!("move the output to {}: {e}", self.place.display()));
+        let failed = |e: io::Error| {
+            Failure::Io(format!("move the output to {}: {e}", self.destination.display()))
+        };
         // DURABILITY: the caller has synced the file contents. This sync persists their directory
         // entries, and `sync_parent` below persists the rename.
         sync_dir(&self.partial).map_err(failed)?;
         if let Some(cleanup) = self.cleanup.take() {
-            let named = cleanup.finish(|| match self.in_place {
-                true => move_up(&self.partial, &self.place),
-                false => fs::rename(&self.partial, &self.place),
+            let renamed = cleanup.finish(|| match self.in_place {
+                true => move_up(&self.partial, &self.destination),
+                false => fs::rename(&self.partial, &self.destination),
             });
-            named.inspect_err(|_| drop(fs::remove_dir_all(&self.partial))).map_err(failed)?;
+            renamed.inspect_err(|_| drop(fs::remove_dir_all(&self.partial))).map_err(failed)?;
         }
-        sync_parent(&self.place).map_err(failed)
+        sync_parent(&self.destination).map_err(failed)
     }
 }
 
@@ -162,10 +169,10 @@ fn move_up(from: &Path, to: &Path) -> io::Result<()> {
     });
     if done.is_err() {
         for name in moved.iter().rev().map(|name| to.join(name)) {
-            let gone =
+            let removed =
                 if name.is_dir() { fs::remove_dir_all(&name) } else { fs::remove_file(&name) };
             // Ignore errors: the engine refuses to open an incomplete log.
-            drop(gone);
+            drop(removed);
         }
         return done;
     }
@@ -178,11 +185,11 @@ fn is_segment(name: &OsStr) -> bool {
     matches!(classify(Dir::Root, &name.to_string_lossy()), Classified::Segment(_))
 }
 
-/// Returns the staging path next to `place`: `n1.partial` for `n1`.
-fn partial(place: &Path) -> PathBuf {
-    let mut name = place.file_name().unwrap_or(OsStr::new("")).to_os_string();
+/// Returns the staging path next to `destination`: `n1.partial` for `n1`.
+fn partial(destination: &Path) -> PathBuf {
+    let mut name = destination.file_name().unwrap_or(OsStr::new("")).to_os_string();
     name.push(".partial");
-    place.with_file_name(name)
+    destination.with_file_name(name)
 }
 
 /// Creates a directory that only its owner can access, as the engine does, because entries are
@@ -200,8 +207,8 @@ fn sync_dir(dir: &Path) -> io::Result<()> {
     DiskFs::new(dir).sync_dir(Dir::Root)
 }
 
-fn sync_parent(place: &Path) -> io::Result<()> {
-    let parent = place.parent().filter(|parent| *parent != Path::new(""));
+fn sync_parent(destination: &Path) -> io::Result<()> {
+    let parent = destination.parent().filter(|parent| *parent != Path::new(""));
     // DURABILITY: persist the rename before reporting success.
     sync_dir(parent.unwrap_or(Path::new(".")))
 }
@@ -209,7 +216,7 @@ fn sync_parent(place: &Path) -> io::Result<()> {
 /// A file under construction. It is removed if dropped before [`StagedFile::commit`].
 #[derive(Debug)]
 pub(crate) struct StagedFile {
-    place: PathBuf,
+    destination: PathBuf,
     partial: PathBuf,
     to: BufWriter<fs::File>,
     cleanup: Option<CleanupGuard>,
@@ -219,32 +226,34 @@ impl StagedFile {
     /// Size of the write buffer, in bytes.
     const BUFFER: usize = 256 << 10;
 
-    /// Creates the staging file for `place`, which must not exist.
-    pub(crate) fn new(place: &Path) -> Result<Self, Failure> {
-        outside(place)?;
-        if fs::symlink_metadata(place).is_ok() {
-            let text = format!("{} already exists; refusing to overwrite it", place.display());
+    /// Creates the staging file for `destination`, which must not exist.
+    pub(crate) fn new(destination: &Path) -> Result<Self, Failure> {
+        outside(destination)?;
+        if fs::symlink_metadata(destination).is_ok() {
+            let text =
+                format!("{} already exists; refusing to overwrite it", destination.display());
             return Err(Failure::Refused(text));
         }
-        let partial = partial(place);
+        let partial = partial(destination);
         let (cleanup, file) = CleanupGuard::create(&partial, || fs::File::create_new(&partial))
             .map_err(|e| Failure::Io(format!("create {}: {e}", partial.display())))?;
         let to = BufWriter::with_capacity(Self::BUFFER, file);
-        Ok(Self { place: place.to_path_buf(), partial, to, cleanup: Some(cleanup) })
+        Ok(Self { destination: destination.to_path_buf(), partial, to, cleanup: Some(cleanup) })
     }
 
     /// Syncs the file and renames it into place.
     pub(crate) fn commit(mut self) -> Result<(), Failure> {
-        let failed = |e: io::Error| Failure::Io(format!("write {}: {e}", self.place.display()));
+        let failed =
+            |e: io::Error| Failure::Io(format!("write {}: {e}", self.destination.display()));
         self.to.flush().map_err(failed)?;
         // DURABILITY: sync the contents before the rename, so that the final name never refers to a
         // partial file.
         self.to.get_ref().sync_all().map_err(failed)?;
         if let Some(cleanup) = self.cleanup.take() {
-            let named = cleanup.finish(|| fs::rename(&self.partial, &self.place));
-            named.inspect_err(|_| drop(fs::remove_file(&self.partial))).map_err(failed)?;
+            let renamed = cleanup.finish(|| fs::rename(&self.partial, &self.destination));
+            renamed.inspect_err(|_| drop(fs::remove_file(&self.partial))).map_err(failed)?;
         }
-        sync_parent(&self.place).map_err(failed)
+        sync_parent(&self.destination).map_err(failed)
     }
 }
 

@@ -145,10 +145,10 @@ fn human(stats: &Stats, report: &VerifyReport, out: &mut Out) -> io::Result<()> 
     }
     crate::ls::print(&terms, out)?;
     out.line("")?;
-    let most = stats.sizes.values().map(|count| count.count).max().unwrap_or(0);
+    let largest_count = stats.sizes.values().map(|count| count.count).max().unwrap_or(0);
     let mut sizes = Table::new(&[("entries below", Right), ("count", Right), ("", Left)]);
     for (bits, count) in &stats.sizes {
-        let bar = bar(count.count, most, 40);
+        let bar = bar(count.count, largest_count, 40);
         sizes.row(vec![number::size(below(*bits)), number::grouped(count.count), bar]);
     }
     crate::ls::print(&sizes, out)?;

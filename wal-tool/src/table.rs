@@ -16,8 +16,11 @@ pub(crate) struct Table {
 
 impl Table {
     pub(crate) fn new(columns: &[(&str, Align)]) -> Self {
-        let head = columns.iter().map(|(name, _)| (*name).to_owned()).collect();
-        Self { alignments: columns.iter().map(|(_, side)| *side).collect(), rows: vec![head] }
+        let header = columns.iter().map(|(name, _)| (*name).to_owned()).collect();
+        Self {
+            alignments: columns.iter().map(|(_, alignment)| *alignment).collect(),
+            rows: vec![header],
+        }
     }
 
     pub(crate) fn row(&mut self, cells: Vec<String>) {
@@ -33,10 +36,10 @@ impl Table {
         let widths: Vec<usize> = (0..self.alignments.len()).map(width).collect();
         let line = |row: &Vec<String>| {
             let mut line = String::new();
-            for ((cell, width), side) in row.iter().zip(&widths).zip(&self.alignments) {
+            for ((cell, width), alignment) in row.iter().zip(&widths).zip(&self.alignments) {
                 let pad = " ".repeat(width.saturating_sub(cell.chars().count()));
                 line.push_str("  ");
-                match side {
+                match alignment {
                     Align::Left => line.extend([cell.as_str(), &pad]),
                     Align::Right => line.extend([&pad, cell.as_str()]),
                 }
@@ -49,8 +52,8 @@ impl Table {
 
 /// Draws a bar of at most `width` characters for the fraction `part / whole`, rounded up.
 pub(crate) fn bar(part: u64, whole: u64, width: u64) -> String {
-    let signs = (u128::from(part) * u128::from(width)).div_ceil(u128::from(whole.max(1)));
-    "█".repeat(usize::try_from(signs).unwrap_or(0).min(usize::try_from(width).unwrap_or(0)))
+    let bar_len = (u128::from(part) * u128::from(width)).div_ceil(u128::from(whole.max(1)));
+    "█".repeat(usize::try_from(bar_len).unwrap_or(0).min(usize::try_from(width).unwrap_or(0)))
 }
 
 #[cfg(test)]

@@ -96,8 +96,8 @@ fn human(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
         out.line(&format!("  … and {} (--json lists more)", number::count(hidden, "finding")))?;
     }
     for trouble in &report.troubles {
-        let sign = out.styled(Style::Bad, "?");
-        out.line(&format!("  {sign} {trouble}"))?;
+        let symbol = out.styled(Style::Bad, "?");
+        out.line(&format!("  {symbol} {trouble}"))?;
     }
     if !report.foreign.is_empty() {
         let names = report.foreign.join(", ");
@@ -144,30 +144,30 @@ fn list_intact(report: &VerifyReport, out: &mut Out) -> io::Result<()> {
         .iter()
         .filter(|segment| matches!(segment.role, Role::Active | Role::Sealed) && !bad(segment))
         .collect();
-    let sign = out.styled(Style::Good, "✔");
+    let symbol = out.styled(Style::Good, "✔");
     let unread = out.styled(Style::Quiet, "·");
     let cells: Vec<String> = intact
         .iter()
         .take(INTACT_MAX)
         .map(|segment| {
-            let sign = if segment.contents.is_some() { &sign } else { &unread };
-            format!("{sign} segment {}  {}", segment.id, describe_entries(segment))
+            let symbol = if segment.contents.is_some() { &symbol } else { &unread };
+            format!("{symbol} segment {}  {}", segment.id, describe_entries(segment))
         })
         .collect();
     for line in cells.chunks(3) {
         out.line(&format!("  {}", line.join("   ")))?;
     }
     // A quick check reads neither the other segments nor the snapshots in full.
-    let sign = if report.quick { unread } else { sign };
+    let symbol = if report.quick { unread } else { symbol };
     if intact.len() > INTACT_MAX {
-        out.line(&format!("  {sign} … and {} more", intact.len() - INTACT_MAX))?;
+        out.line(&format!("  {symbol} … and {} more", intact.len() - INTACT_MAX))?;
     }
     let snapshots = report.snapshots.iter().filter(|s| s.sound);
     for snapshot in snapshots.take(INTACT_MAX) {
         let marked = if snapshot.marked { ", current" } else { "" };
         let of = snapshot.group.map_or(String::new(), |key| format!(" of group {key}"));
         out.line(&format!(
-            "  {sign} snapshot of entry {} (term {}){of}{marked}",
+            "  {symbol} snapshot of entry {} (term {}){of}{marked}",
             number::grouped(snapshot.id.index),
             snapshot.id.term
         ))?;
@@ -191,12 +191,12 @@ pub(crate) fn describe_entries(segment: &SegmentReport) -> String {
 
 /// Prints a finding: its location, code, affected entries and evidence.
 pub(crate) fn print(finding: &Finding, dir: &Path, out: &mut Out) -> io::Result<()> {
-    let (style, sign) = match finding.severity {
+    let (style, symbol) = match finding.severity {
         Severity::Error => (Style::Bad, "✘"),
         Severity::Warning => (Style::Warn, "!"),
         Severity::Note => (Style::Quiet, "·"),
     };
-    let sign = out.styled(style, sign);
+    let symbol = out.styled(style, symbol);
     let code = out.styled(Style::Strong, finding.code.name());
     let name = finding.file.strip_prefix(dir).unwrap_or(&finding.file).display().to_string();
     let name = if name.is_empty() { title(dir) } else { name };
@@ -217,7 +217,7 @@ pub(crate) fn print(finding: &Finding, dir: &Path, out: &mut Out) -> io::Result<
         pieces.push(format!("{noun} {}{term}", number::span(span)));
     }
     pieces.push(finding.detail.clone());
-    out.pieces(&format!("  {sign} "), "  ", &pieces)?;
+    out.pieces(&format!("  {symbol} "), "  ", &pieces)?;
     if let Some(proof) = proof(finding) {
         out.paragraph("      ", &format!("proof: {proof}"))?;
     }

@@ -77,6 +77,7 @@ pub struct Migration {
     staging: Staging,
     target: PathBuf,
     options: Options,
+    /// The number of calls to `start_log`. If it exceeds the length of `finished`, a copy failed.
     started_count: usize,
     finished: Vec<Copied>,
 }
@@ -185,7 +186,7 @@ impl LogCopy<'_> {
     /// Appends the next entries of the source.
     ///
     /// # Errors
-    /// `Source` if there are none or they leave a gap; `Target`.
+    /// `Source` if there are none or they leave an index gap; `Target`.
     pub fn append(&mut self, entries: &[Entry]) -> Result<()> {
         let next = self.log.next_log_index();
         let gap = entries.iter().zip(next..).find(|(entry, index)| entry.index() != *index);

@@ -4,14 +4,14 @@
 //! that covers every surviving entry it may have acknowledged. Until its own log reaches the
 //! target, it does not campaign, and it votes only for candidates that have reached the target.
 //!
-//! | source of the target | why it is sufficient |
+//! | source of the target | whether and why it covers those entries |
 //! |---|---|
-//! | the leader's last id | it has all committed entries, and all that it sent to this node |
-//! | the newest log of all voters | any intact member of a committing quorum is among them |
-//! | the newest reachable log, after the grace period | it is not: an absent voter may have more |
+//! | the leader's last id | yes: the leader has all committed entries, and all it has sent |
+//! | the newest log of all voters | yes: they include every intact member of a committing quorum |
+//! | the newest reachable log, after the grace period | no: an absent voter may have more |
 //!
-//! INVARIANT: a target never becomes invalid, so the lowest one is kept. A node under write load
-//! therefore does not chase a moving end.
+//! INVARIANT: a target never becomes invalid, so the lowest one is kept. Otherwise the target would
+//! rise with every new write in the cluster, and a node under write load might never reach it.
 //!
 //! [`Recovery`] performs no I/O and reads no clock. The adapters send the probes.
 
@@ -80,22 +80,31 @@ pub struct RecoveryStatus<N> {
 pub struct Recovery<N, P> {
     id: N,
     target: Option<P>,
-    /// How many times every voter has answered. The first round sets no target: between two of its
-    /// answers, a leader may copy an entry to the earlier responder, commit it and then lose it.
+    /// The number of completed probe rounds. A round is complete once every other voter has
+    /// answered it. The first round sets no target, because its answers arrive at different times:
+    /// after voter A has answered, a leader may copy an entry to A, commit it, and lose it before
+    /// answering itself. Neither answer would then include the entry.
     round: u64,
+    /// The latest report of each peer.
     reports: BTreeMap<N, Report<P>>,
+    /// The number of calls to `poll`. It is the clock for `seen_at` and `leader_seen_at`.
     poll_count: u64,
+    /// The number of polls without a report after which a peer is absent.
     silence_max: u64,
     leader_seen_at: Option<u64>,
     grace_period: Option<Duration>,
     grace_started: Option<Instant>,
+    /// The voters that were absent at the last poll.
     absent: Vec<N>,
 }
 
 #[derive(Debug)]
+/// What a peer has reported about its log.
 struct Report<P> {
     last: P,
+    /// The round of the probe that the report answers, or `None` if it was unsolicited.
     round: Option<u64>,
+    /// The value of `poll_count` when the peer was last heard from.
     seen_at: u64,
 }
 
@@ -136,6 +145,7 @@ impl<N: Ord + Clone + Debug, P: Ord + Clone + Debug + Default> Recovery<N, P> {
     pub fn report(&mut self, from: N, last: P, round: Option<u64>) {
         let seen_at = self.poll_count;
         match self.reports.get_mut(&from) {
+            // Keep an answer to the current round, and only record that the peer is reachable.
             Some(known) if known.round == Some(self.round) && round != known.round => {
                 known.seen_at = seen_at;
             }
@@ -166,6 +176,7 @@ impl<N: Ord + Clone + Debug, P: Ord + Clone + Debug + Default> Recovery<N, P> {
         self.absent = peers.iter().copied().filter(|id| recent(id).is_none()).cloned().collect();
         let reachable = || peers.iter().filter_map(|id| recent(id));
         let newest = reachable().map(|report| report.last.clone()).max().unwrap_or_default();
+        // If every peer has answered the current round, the round is complete.
         if reachable().filter(|report| report.round == Some(self.round)).count() == peers.len() {
             if self.round > 0 || peers.is_empty() {
                 self.lower_target(newest);
@@ -174,6 +185,7 @@ impl<N: Ord + Clone + Debug, P: Ord + Clone + Debug + Default> Recovery<N, P> {
             self.grace_started = None;
             return false;
         }
+        // The grace period runs only while a majority is reachable and no leader is known.
         let has_majority = configs.iter().filter(|voters| !voters.is_empty()).all(|voters| {
             voters.iter().filter(|id| !self.absent.contains(id)).count() > voters.len() / 2
         });

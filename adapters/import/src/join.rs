@@ -43,19 +43,20 @@ fn join_into(partial: &Path, from: &Path, to: &Path) -> Result<Vec<Group>> {
         return Err(Error::NoLogs(from.to_owned()));
     }
     // Holding every lock until the end would exhaust the file descriptors with many groups.
+    // Instead, list the files of each log now, and check at the end that the lists are unchanged.
     let dirs: Vec<_> = ids.iter().map(|id| from.join(id.to_string())).collect();
     let before = dirs.iter().map(|dir| idle_files(dir)).collect::<Result<Vec<_>>>()?;
     fs::create_dir_all(partial).map_err(|e| io_error(partial, e))?;
     let (built, source) = (partial.join("groups"), partial.join("source"));
-    let of_dir = |source| Error::Groups { path: built.clone(), source };
-    let groups = Groups::create(&built, Options::new()).map_err(of_dir)?;
+    let directory_error = |source| Error::Groups { path: built.clone(), source };
+    let groups = Groups::create(&built, Options::new()).map_err(directory_error)?;
     let (mut expected, mut imported, mut refused) = (BTreeMap::new(), Vec::new(), Vec::new());
     for id in ids {
-        let of_log = |e: hardlog::Error| Error::Log { group: id, source: e.into() };
+        let group_error = |e: hardlog::Error| Error::Log { group: id, source: e.into() };
         let dir = from.join(id.to_string());
-        backup(&DiskFs::new(&dir), &DiskFs::new(&source), &mut |_| {}).map_err(of_log)?;
+        backup(&DiskFs::new(&dir), &DiskFs::new(&source), &mut |_| {}).map_err(group_error)?;
         let (old, report) =
-            Log::open(&source, Options::new()).map_err(|e| of_log(in_dir(&dir, e)))?;
+            Log::open(&source, Options::new()).map_err(|e| group_error(in_dir(&dir, e)))?;
         if let Some(count @ 1..) = report.group_count {
             let why = format!("the directory holds {count} more groups; --logs copies single logs");
             refused.push(Refusal { group: id, why });
@@ -65,25 +66,25 @@ fn join_into(partial: &Path, from: &Path, to: &Path) -> Result<Vec<Group>> {
             );
             refused.push(Refusal { group: id, why });
         } else {
-            let mut new = groups.add(id).map_err(of_log)?;
-            copy(&old, &mut new).map_err(of_log)?;
-            expected.insert(id, digest(&old).map_err(of_log)?);
+            let mut new = groups.add(id).map_err(group_error)?;
+            copy(&old, &mut new).map_err(group_error)?;
+            expected.insert(id, digest(&old).map_err(group_error)?);
             imported.push(group(id, &old));
         }
         drop(old);
         fs::remove_dir_all(&source).map_err(|e| io_error(&source, e))?;
     }
     // DURABILITY: syncs all groups and writes a final marker.
-    groups.close().map_err(of_dir)?;
-    let (groups, _) = Groups::open(&built, Options::new()).map_err(of_dir)?;
+    groups.close().map_err(directory_error)?;
+    let (groups, _) = Groups::open(&built, Options::new()).map_err(directory_error)?;
     for (id, expected) in expected {
-        let of_log = |e: hardlog::Error| Error::Log { group: id, source: e.into() };
-        let log = groups.get(id).map_err(of_log)?;
-        if log.maybe_lost().is_some() || digest(&log).map_err(of_log)? != expected {
+        let group_error = |e: hardlog::Error| Error::Log { group: id, source: e.into() };
+        let log = groups.get(id).map_err(group_error)?;
+        if log.maybe_lost().is_some() || digest(&log).map_err(group_error)? != expected {
             return Err(Error::Differs { group: id, what: "the log".to_owned() });
         }
     }
-    groups.close().map_err(of_dir)?;
+    groups.close().map_err(directory_error)?;
     for (dir, before) in dirs.iter().zip(&before) {
         check_still_idle(dir, before)?;
     }
@@ -155,8 +156,8 @@ fn copy(old: &Log, new: &mut Log) -> hardlog::Result<()> {
 /// Hashes the contents of a log, for comparison within this process.
 fn digest(log: &Log) -> hardlog::Result<u64> {
     let mut hasher = DefaultHasher::new();
-    let window = (log.prev_id(), log.first_log_index(), log.next_log_index());
-    (window, log.hard_state()).hash(&mut hasher);
+    let index_range = (log.prev_id(), log.first_log_index(), log.next_log_index());
+    (index_range, log.hard_state()).hash(&mut hasher);
     for (key, class, value) in log.metas() {
         (key, format!("{class:?}"), value).hash(&mut hasher);
     }

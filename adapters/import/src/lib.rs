@@ -276,18 +276,19 @@ fn import_into(
         };
         copies.push(GroupCopy { members: members_of(&source, id, plan)?, found });
     }
-    let is_any = !copies.is_empty() || refused.is_empty();
-    let built = if is_any && options.together {
+    // The target is created unless every group that was found had to be skipped.
+    let should_publish = !copies.is_empty() || refused.is_empty();
+    let built = if should_publish && options.together {
         target::copy_together(&source, &copies, partial)?
     } else {
         target::copy_separately(&source, &copies, partial)?;
         partial.to_owned()
     };
     source.close()?;
-    if is_any {
+    if should_publish {
         publish(&built, &plan.to)?;
     }
-    if built != partial || !is_any {
+    if built != partial || !should_publish {
         fs::remove_dir(partial).map_err(|e| io_error(partial, e))?;
     }
     let imported = copies.into_iter().map(|copy| copy.found.group).collect();

@@ -112,8 +112,9 @@ impl Source {
         let commit = hard_state.commit;
         // If there are no entries, all were compacted, and only committed entries are compacted.
         let (first, last) = range.unwrap_or((commit.saturating_add(1), commit));
-        let committed = commit.checked_add(1).is_some_and(|next| next >= first);
-        if first == 0 || (last < first && range.is_some()) || !committed || commit > last {
+        // Whether every entry before `first` is committed.
+        let prefix_committed = commit.checked_add(1).is_some_and(|next| next >= first);
+        if first == 0 || (last < first && range.is_some()) || !prefix_committed || commit > last {
             return Err(bad(&format!(
                 "inconsistent log: entries {first} to {last} with commit {commit}"
             )));
@@ -186,9 +187,9 @@ fn before(group: &Group, known: &[Committed]) -> Result<Option<EntryId>, String>
     if index >= first || index == 0 {
         return Ok(None);
     }
-    let fits =
+    let find_for_group =
         |of: Option<u64>| known.iter().find(|known| known.group == of && known.index == index);
-    match fits(Some(id)).or_else(|| fits(None)) {
+    match find_for_group(Some(id)).or_else(|| find_for_group(None)) {
         Some(known) => Ok(Some(EntryId::new(index, known.term))),
         None => Err(format!(
             "its last committed entry, {index}, was compacted, and raft-engine does not store its \

@@ -32,12 +32,12 @@ pub(crate) struct GroupCopy {
 pub(crate) fn copy_separately(source: &Source, copies: &[GroupCopy], to: &Path) -> Result<()> {
     for group in copies {
         let id = group.found.group.id;
-        let of_log = |source: AdapterError| Error::Log { group: id, source };
+        let group_error = |source: AdapterError| Error::Log { group: id, source };
         let dir = to.join(id.to_string());
-        let log = Log::create(&dir, Options::new()).map_err(|e| of_log(e.into()))?;
+        let log = Log::create(&dir, Options::new()).map_err(|e| group_error(e.into()))?;
         // DURABILITY: closing syncs the log and writes a marker that proves the last batch durable.
-        copy(source, group, log)?.close().map_err(of_log)?;
-        let (log, _) = Log::open(&dir, Options::new()).map_err(|e| of_log(e.into()))?;
+        copy(source, group, log)?.close().map_err(group_error)?;
+        let (log, _) = Log::open(&dir, Options::new()).map_err(|e| group_error(e.into()))?;
         verify(source, group, log)?;
     }
     Ok(())
@@ -46,43 +46,43 @@ pub(crate) fn copy_separately(source: &Source, copies: &[GroupCopy], to: &Path) 
 /// Copies all groups into one directory below `to`, and verifies them. Returns that directory.
 pub(crate) fn copy_together(source: &Source, copies: &[GroupCopy], to: &Path) -> Result<PathBuf> {
     let dir = to.join("groups");
-    let of_dir = |source| Error::Groups { path: dir.clone(), source };
-    let groups = Groups::create(&dir, Options::new()).map_err(of_dir)?;
+    let directory_error = |source| Error::Groups { path: dir.clone(), source };
+    let groups = Groups::create(&dir, Options::new()).map_err(directory_error)?;
     for chunk in copies.chunks(1000) {
         let keys = chunk.iter().map(|group| group.found.group.id);
-        for (group, log) in chunk.iter().zip(groups.add_all(keys).map_err(of_dir)?) {
+        for (group, log) in chunk.iter().zip(groups.add_all(keys).map_err(directory_error)?) {
             drop(copy(source, group, log)?);
         }
     }
     // DURABILITY: syncs all groups and writes a final marker.
-    groups.close().map_err(of_dir)?;
-    let (groups, _) = Groups::open(&dir, Options::new()).map_err(of_dir)?;
+    groups.close().map_err(directory_error)?;
+    let (groups, _) = Groups::open(&dir, Options::new()).map_err(directory_error)?;
     for group in copies {
         let id = group.found.group.id;
-        let of_log = |e: hardlog::Error| Error::Log { group: id, source: e.into() };
-        verify(source, group, groups.get(id).map_err(of_log)?)?;
+        let group_error = |e: hardlog::Error| Error::Log { group: id, source: e.into() };
+        verify(source, group, groups.get(id).map_err(group_error)?)?;
     }
-    groups.close().map_err(of_dir)?;
+    groups.close().map_err(directory_error)?;
     Ok(dir)
 }
 
 /// Copies a group into a new log. The copy is durable once the log is closed.
 fn copy(source: &Source, copy: &GroupCopy, log: Log) -> Result<LogStorage> {
     let GroupCopy { found: SourceGroup { group, before }, members } = copy;
-    let of_log = |source: AdapterError| Error::Log { group: group.id, source };
-    let mut storage = LogStorage::new(log).map_err(of_log)?;
+    let group_error = |source: AdapterError| Error::Log { group: group.id, source };
+    let mut storage = LogStorage::new(log).map_err(group_error)?;
     // The id before the first entry is needed only if that is the last committed entry. Otherwise,
     // a follower that needs it receives a snapshot.
-    storage.log_mut().reset(group.first, *before).map_err(|e| of_log(e.into()))?;
+    storage.log_mut().reset(group.first, *before).map_err(|e| group_error(e.into()))?;
     source.each_chunk(group, |entries| {
-        storage.write(Update { entries, ..Update::default() }).map(drop).map_err(of_log)
+        storage.write(Update { entries, ..Update::default() }).map(drop).map_err(group_error)
     })?;
     let hard_state = Some(&group.hard_state);
-    storage.write(Update { hard_state, ..Update::default() }).map_err(of_log)?;
+    storage.write(Update { hard_state, ..Update::default() }).map_err(group_error)?;
     if let Some(members) = members {
         // Recorded before the first entry, so that no membership change in the log counts as
         // applied.
-        storage.save_conf_state(group.first - 1, members).map_err(of_log)?;
+        storage.save_conf_state(group.first - 1, members).map_err(group_error)?;
     }
     Ok(storage)
 }
@@ -90,15 +90,15 @@ fn copy(source: &Source, copy: &GroupCopy, log: Log) -> Result<LogStorage> {
 /// Compares the contents of a reopened log with the source.
 fn verify(source: &Source, copy: &GroupCopy, log: Log) -> Result<()> {
     let GroupCopy { found: SourceGroup { group, before }, members } = copy;
-    let of_log = |source: AdapterError| Error::Log { group: group.id, source };
+    let group_error = |source: AdapterError| Error::Log { group: group.id, source };
     let differs = |what: String| Error::Differs { group: group.id, what };
     if log.maybe_lost().is_some() {
         return Err(differs("the synced end of the log".to_owned()));
     }
-    let storage = LogStorage::new(log).map_err(of_log)?;
+    let storage = LogStorage::new(log).map_err(group_error)?;
     let log = storage.log();
-    let window = (log.prev_id(), log.first_log_index(), log.next_log_index());
-    if window != (*before, group.first, group.last + 1) {
+    let index_range = (log.prev_id(), log.first_log_index(), log.next_log_index());
+    if index_range != (*before, group.first, group.last + 1) {
         return Err(differs("the index range".to_owned()));
     }
     let hs = storage.log().hard_state();
@@ -107,7 +107,7 @@ fn verify(source: &Source, copy: &GroupCopy, log: Log) -> Result<()> {
     if found != (term, vote, commit) {
         return Err(differs("the hard state".to_owned()));
     }
-    if storage.conf_state().map_err(of_log)?.1 != members.clone().unwrap_or_default() {
+    if storage.conf_state().map_err(group_error)?.1 != members.clone().unwrap_or_default() {
         return Err(differs("the membership".to_owned()));
     }
     source.each_chunk(group, |expected| {

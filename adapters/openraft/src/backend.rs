@@ -40,8 +40,9 @@ use crate::{
 pub(crate) const VOTE: u64 = 1;
 /// The metadata slot of the last committed id. It is ordered with the entries.
 pub(crate) const COMMITTED: u64 = 2;
-/// The id under which `v0_10::receive` stages an unverified repeat. It sorts before every snapshot
-/// of a committed entry, so the log deletes it first.
+/// The id under which `v0_10::receive` stores a second, unverified transfer of a snapshot that
+/// already has a file. The id sorts before every snapshot of a committed entry, so the log deletes
+/// this file first.
 pub(crate) const STAGED_SNAPSHOT: EntryId = EntryId { index: 0, term: u64::MAX, tag: 0 };
 
 /// Either the blocking `Log::write` or the non-blocking `Log::try_write`.

@@ -1,7 +1,7 @@
-//! The version-independent state of a `Node`: its recovery from `maybe_lost`, and its hold on the
-//! log.
+//! The version-independent state of a `Node`: its recovery from `maybe_lost`, and the handle that
+//! keeps its log open.
 //!
-//! `v0_9::Node` and `v0_10::Node` send the probes and filter vote requests. The rule itself is in
+//! `v0_9::Node` and `v0_10::Node` send the probes and filter vote requests. The voting rule is in
 //! `hardlog_adapter_core::recovery`.
 
 use std::{
@@ -31,7 +31,8 @@ pub(crate) struct NodeState<N, L> {
     pub(crate) reader: LogReader,
     pub(crate) is_vote_lost: bool,
     recovery: Mutex<Option<Recovery<N, Option<L>>>>,
-    /// Taken by `close`. The lock makes a concurrent `close` wait for the first one.
+    /// Keeps the log open until `close` takes it. The lock makes a concurrent `close` wait for the
+    /// first one.
     owner: futures_util::lock::Mutex<Option<Arc<Backend>>>,
     backend: Weak<Backend>,
     command_len_max: u64,
@@ -117,7 +118,8 @@ impl<N: Ord + Clone + Debug, L: Ord + Clone + Debug> NodeState<N, L> {
 
     pub(crate) async fn close(&self) -> Result<(), Error> {
         let mut owner = self.owner.lock().await;
-        // The fallback resumes a close that was cancelled.
+        // If an earlier `close` was cancelled, it has already taken `owner`. The weak reference
+        // then lets this call wait for the log to be closed.
         match owner.take().or_else(|| self.backend.upgrade()) {
             Some(backend) => backend.close().await,
             None => Ok(()),

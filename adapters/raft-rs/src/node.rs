@@ -107,6 +107,7 @@ impl Node {
             return self.raw.tick();
         }
         let raft = &mut self.raw.raft;
+        // `RawNode::tick` would campaign at the election timeout. Only forget the leader instead.
         if raft.election_elapsed < raft.election_timeout() {
             raft.election_elapsed += 1;
         } else {
@@ -147,8 +148,9 @@ impl Node {
             (MessageType::MsgTimeoutNow, Some(_)) => {}
             (MessageType::MsgHeartbeat, Some(recovering)) => {
                 recovering.rule.leader_seen();
-                // A heartbeat commits without checking the log, trusting acknowledgements that this
-                // node may no longer honour. Appends still advance the commit index.
+                // raft-rs adopts the commit index of a heartbeat without checking its own log. The
+                // leader derived that index from earlier acknowledgements, whose entries this node
+                // may have lost, so ignore it. Appends still advance the commit index.
                 message.commit = message.commit.min(self.raw.raft.raft_log.committed);
                 self.raw.step(message)?;
             }
@@ -172,12 +174,13 @@ impl Node {
         let members = raft.prs().conf().to_conf_state();
         let configs = [members.voters, members.voters_outgoing].map(BTreeSet::from_iter);
         if recovering.rule.poll(&configs, Instant::now()) {
-            // An absent leader may still count on the lost entries; a new term deposes it.
+            // The grace period has ended. An absent leader may still assume that this node has the
+            // lost entries, so start a new term, which deposes that leader.
             raft.become_follower(raft.term + 1, INVALID_ID);
         }
-        let is_due = recovering.tick_count.is_multiple_of(raft.heartbeat_timeout());
+        let should_probe = recovering.tick_count.is_multiple_of(raft.heartbeat_timeout());
         recovering.tick_count += 1;
-        if !is_due {
+        if !should_probe {
             return;
         }
         let round = recovering.rule.round().to_le_bytes();
@@ -192,6 +195,7 @@ impl Node {
         }
     }
 
+    /// Answers a probe. A leader also lowers its record of how much of the log the sender has.
     fn answer(&mut self, probe: Message) {
         let mut answer = self.message(MessageType::MsgRequestPreVoteResponse, probe.from);
         let raft = &mut self.raw.raft;

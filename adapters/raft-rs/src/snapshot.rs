@@ -151,8 +151,8 @@ impl LogStorage {
 
     /// Opens the marked snapshot if it covers `request_index` and all compacted entries.
     fn newest(&self, request_index: Index) -> Result<Option<SnapshotReader>> {
-        let floor = request_index.max(self.log.first_log_index().saturating_sub(1));
-        let Some(mark) = self.log.snapshot_mark().filter(|mark| mark.id.index >= floor) else {
+        let index_min = request_index.max(self.log.first_log_index().saturating_sub(1));
+        let Some(mark) = self.log.snapshot_mark().filter(|mark| mark.id.index >= index_min) else {
             return Ok(None);
         };
         Ok(Some(self.log.snapshots().open(mark.id)?))

@@ -260,8 +260,8 @@ impl LogStorage {
         match self.log.write(&changes.batch()) {
             Err(hardlog::Error::TooLarge { .. }) if changes.entries.len() > 1 => {
                 let (head, tail) = changes.entries.split_at(changes.entries.len() / 2);
-                let floor = changes.installed.map_or(0, |installed| installed.id.index);
-                let commit = self.log.hard_state().commit.max(floor);
+                let snapshot_index = changes.installed.map_or(0, |installed| installed.id.index);
+                let commit = self.log.hard_state().commit.max(snapshot_index);
                 // Term and vote go first, because no entry may have a later term than the node.
                 let term_and_vote = changes.hard_state.map(|hs| HardState { commit, ..hs });
                 self.write_changes(&Changes {
@@ -320,8 +320,9 @@ fn new_entries<'a>(log: &Log, entries: &'a [Entry]) -> Result<(Option<Index>, &'
     };
     let new = &entries[entries.iter().take_while(is_stored).count()..];
     // If the log contains all of the entries, it must end with the last of them.
-    let cut = new.first().map_or_else(|| last.index.saturating_add(1), |entry| entry.index);
-    Ok(((cut < next).then_some(cut), new))
+    let truncate_from =
+        new.first().map_or_else(|| last.index.saturating_add(1), |entry| entry.index);
+    Ok(((truncate_from < next).then_some(truncate_from), new))
 }
 
 /// Adds a hard state that raises the commit index to `index`, if it is lower.

@@ -10,7 +10,8 @@ use super::{
 
 type Fields = Vec<(&'static str, Value)>;
 
-/// Definitions that appear only inside other objects.
+/// Definitions that appear only inside other objects. `a.NAME` is a list element. In ndjson, the
+/// same fields are printed as a top-level object, which also has a `schema` field.
 pub(super) fn parts() -> Vec<Definition> {
     vec![
         ("a.segment", object(segment())),
@@ -24,17 +25,21 @@ pub(super) fn parts() -> Vec<Definition> {
         (
             "lock",
             object(vec![
+                // "live": a process has the log open. "stale": the recorded holder has exited.
+                // "unknown": the holder is on another host or in another container.
                 ("state", one_of(&["free", "live", "stale", "unknown"])),
                 ("holder", or_null(text())),
             ]),
         ),
         ("log", log()),
         ("contents", contents()),
+        // A file that could not be read.
         ("trouble", object(vec![("kind", one_of(&["newer format", "i/o"])), ("message", text())])),
+        // The explanation of one finding code, as `explain` prints it.
         ("page", object(page())),
-        ("a.term", object(counted("term", count()))),
-        ("a.kind", object(counted("kind", text()))),
-        ("a.size", object(counted("below", count()))),
+        ("a.term", object(totals_by("term", count()))),
+        ("a.kind", object(totals_by("kind", text()))),
+        ("a.size", object(totals_by("below", count()))),
         ("a.trim", object(trim())),
     ]
 }
@@ -42,6 +47,7 @@ pub(super) fn parts() -> Vec<Definition> {
 /// Definitions of top-level objects and ndjson rows.
 pub(super) fn top_level() -> Vec<Definition> {
     let mut status = report();
+    // "lacks" counts the findings that report faulty entries.
     status.extend([("lacks", count()), ("free_bytes", or_null(count()))]);
     status.push(("quarantined", count()));
     status.push(("free_bytes_snapshots", or_null(count())));
@@ -60,7 +66,7 @@ pub(super) fn top_level() -> Vec<Definition> {
             "groups",
             with_exit_and_dir(vec![("verdict", verdict()), ("groups", list_or_count("a.group"))]),
         ),
-        named("snapshot.show", shown()),
+        named("snapshot.show", snapshot_show()),
         named(
             "snapshot.verify",
             with_exit_and_dir(vec![
@@ -77,9 +83,9 @@ pub(super) fn top_level() -> Vec<Definition> {
         ),
         named("field", field()),
         named("stats", stats()),
-        named("stats.term", counted("term", count())),
-        named("stats.kind", counted("kind", text())),
-        named("stats.size", counted("below", count())),
+        named("stats.term", totals_by("term", count())),
+        named("stats.kind", totals_by("kind", text())),
+        named("stats.size", totals_by("below", count())),
         named("stats.trim", trim()),
         named("diff", diff()),
         named("diff.replica", replica()),
@@ -102,8 +108,10 @@ fn report() -> Fields {
         ("segments", list_or_count("a.segment")),
         ("snapshots", list_or_count("a.snapshot")),
         ("findings", list_or_count("a.finding")),
+        // The number of findings that are not listed because there were too many.
         ("omitted", count()),
         ("troubles", list(part("trouble"))),
+        // The names of files in the directory that do not belong to the log.
         ("foreign", list(text())),
         // This and the other optional group fields are present only for multi-group directories.
         ("groups?", count()),
@@ -116,7 +124,10 @@ fn group() -> Fields {
         ("number", count()),
         ("log", part("log")),
         ("bytes", count()),
+        // The oldest segment that contains a live entry of the group.
         ("oldest", or_null(count())),
+        // "whole": healthy. "lacking": has faulty entries. "corrupt": cannot be opened.
+        // "unchecked": no damage was found, but not all of the group's data was read.
         ("condition", one_of(&["whole", "lacking", "corrupt", "unchecked"])),
     ]
 }
@@ -142,14 +153,20 @@ fn segment() -> Fields {
     vec![
         ("id", count()),
         ("file", text()),
+        // A "leftover" segment is obsolete, but has not been deleted yet.
         ("role", one_of(&["active", "sealed", "leftover", "unreadable"])),
         ("bytes", count()),
+        // The offset at which the valid data ends.
         ("end", count()),
+        // Seconds since the Unix epoch.
         ("created", count()),
+        // The log's next index when the segment was created.
         ("begins", or_null(count())),
+        // Whether the segment has a valid index file.
         ("indexed", boolean()),
         ("live", or_null(span())),
         ("contents", or_null(part("contents"))),
+        // The number of groups with live entries in the segment, and the number of those entries.
         ("needed?", object(vec![("groups", count()), ("entries", count())])),
     ]
 }
@@ -171,12 +188,13 @@ fn snapshot() -> Fields {
         ("bytes", count()),
         ("payload_bytes", or_null(count())),
         ("marked", boolean()),
+        // Whether the parts of the file that were read are valid.
         ("sound", boolean()),
         ("group?", count()),
     ]
 }
 
-fn shown() -> Fields {
+fn snapshot_show() -> Fields {
     with_exit_and_dir(vec![
         ("file", text()),
         ("id", part("entry-id")),
@@ -185,6 +203,7 @@ fn shown() -> Fields {
         ("payload_bytes", or_null(count())),
         ("crc", or_null(hex())),
         ("meta", base64()),
+        // The first bytes of the payload.
         ("begins", or_null(base64())),
         ("damage", or_null(text())),
     ])
@@ -202,8 +221,10 @@ pub(super) fn finding() -> Fields {
         ("indexes", or_null(span())),
         ("term", or_null(count())),
         ("verdict", or_null(one_of(&verdicts))),
+        // What shows whether the damaged bytes were durable.
         ("evidence", or_null(text())),
         ("detail", text()),
+        // Suggested commands to run next.
         ("next", list(text())),
         ("groups?", list(or_null(count()))),
     ]
@@ -242,21 +263,27 @@ fn get() -> Fields {
     ])
 }
 
+/// One field of a segment header or batch, as `hex` prints it.
 fn field() -> Fields {
     vec![
         ("offset", count()),
         ("len", count()),
         ("bytes", hex()),
         ("name", text()),
+        // The decoded value, or an explanation.
         ("says", text()),
+        // Whether the field is valid, or null if that is unknown.
         ("good", or_null(boolean())),
     ]
 }
 
-fn counted(key: &'static str, of: Value) -> Fields {
+/// A row of `stats`: the count and total size of the items that have one value of `key`.
+fn totals_by(key: &'static str, of: Value) -> Fields {
     vec![(key, of), ("count", count()), ("bytes", count())]
 }
 
+/// The segments and bytes that a trim before index "before" would free. "up_to" names what
+/// determines that index: the snapshot mark or the commit index.
 fn trim() -> Fields {
     vec![("up_to", text()), ("before", count()), ("segments", count()), ("bytes", count())]
 }
@@ -264,10 +291,13 @@ fn trim() -> Fields {
 fn stats() -> Fields {
     with_exit_and_dir(vec![
         ("terms", list_or_count("a.term")),
+        // The total for the lowest terms, if there are too many terms to list separately.
         ("older_terms", object(vec![("count", count()), ("bytes", count())])),
         ("kinds", list_or_count("a.kind")),
         ("sizes", list_or_count("a.size")),
+        // The number of entries that truncations and resets discarded.
         ("dropped", count()),
+        // The number of damaged regions.
         ("damage", count()),
         ("trims", list_or_count("a.trim")),
     ])
@@ -277,6 +307,7 @@ fn diff() -> Fields {
     vec![
         ("exit", exit_code()),
         ("verdict", one_of(&["consistent", "inconsistent"])),
+        // The index range on which all replicas agree.
         ("common", or_null(span())),
         ("compared", count()),
         ("replicas", list_or_count("a.replica")),
@@ -294,12 +325,15 @@ fn replica() -> Fields {
         ("term", count()),
         ("vote", or_null(count())),
         ("commit", count()),
+        // The number of entries by which this replica trails the most advanced one.
         ("behind", count()),
+        // The number of its entries that could not be read.
         ("missing", count()),
     ]
 }
 
 fn difference() -> Fields {
+    // The Raft property that the difference violates. "says" describes the violation in words.
     let breaks = object(vec![("what", text()), ("index", count()), ("says", text())]);
     vec![
         ("dirs", json!({ "type": "array", "items": text(), "minItems": 2, "maxItems": 2 })),

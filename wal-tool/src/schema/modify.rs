@@ -13,6 +13,7 @@ type Fields = Vec<(&'static str, Value)>;
 /// Definitions that appear only inside other objects.
 pub(super) fn parts() -> Vec<Definition> {
     vec![
+        // An index range, from "first" (inclusive) to "next" (exclusive).
         ("window", object(vec![("first", count()), ("next", count())])),
         (
             "loss",
@@ -20,7 +21,9 @@ pub(super) fn parts() -> Vec<Definition> {
                 ("first", count()),
                 ("last", or_null(count())),
                 ("range", text()),
+                // How many of the dropped entries are still intact.
                 ("complete", count()),
+                // How many of them the files record as committed. This is a lower bound.
                 ("committed", count()),
             ]),
         ),
@@ -37,12 +40,17 @@ pub(super) fn parts() -> Vec<Definition> {
             "a.group-plan",
             object(vec![
                 ("key", count()),
+                // "kept": the repair drops nothing of the group. "maybe lost": its last batches may
+                // be lost. "corrupt": it cannot be opened.
                 ("fate", one_of(&["kept", "maybe lost", "corrupt"])),
                 ("window", part("window")),
+                // Whether the repair writes the group's log again in full.
                 ("rebuilt", super::boolean()),
+                // Why the group is still damaged after the repair, if it is.
                 ("obstacle", or_null(text())),
             ]),
         ),
+        // One bucket of the latency histogram of `bench-disk`.
         ("bar", object(vec![("below_us", count()), ("count", count())])),
     ]
 }
@@ -53,6 +61,7 @@ pub(super) fn top_level() -> Vec<Definition> {
     repaired.push(("backup", or_null(text())));
     let mut backup = vec![("exit", exit_code()), ("dir", text()), ("to", text())];
     backup.extend(manifest());
+    // The number of files that were hard-linked to an earlier backup instead of copied.
     backup.push(("shared", count()));
     vec![
         named("plan", plan()),
@@ -63,6 +72,7 @@ pub(super) fn top_level() -> Vec<Definition> {
             "snapshot.import",
             with_exit_and_dir(vec![
                 ("id", part("entry-id")),
+                // The outcome of the import; see `ImportOutcome` in `snapshot/transfer.rs`.
                 ("became", one_of(&["replaced", "marked", "new log", "was there"])),
             ]),
         ),
@@ -84,6 +94,7 @@ fn plan() -> Fields {
         ("verdict", verdict()),
         ("digest", text()),
         ("steps", list(text())),
+        // The reason why the log cannot be repaired, if it cannot.
         ("hopeless", or_null(text())),
         ("before", or_null(part("window"))),
         ("after", or_null(part("window"))),
@@ -91,11 +102,16 @@ fn plan() -> Fields {
         ("loss", or_null(part("loss"))),
         ("trimmed", or_null(part("loss"))),
         ("accept_loss", or_null(text())),
+        // The index from which entries may have been lost, although no loss is proven.
         ("unproven", or_null(count())),
         ("maybe_lost", or_null(count())),
+        // Whether a newer term or vote may be lost, so that the node could vote twice.
         ("vows_doubtful", boolean()),
+        // Whether a newer value of a metadata slot may be lost.
         ("slots_doubtful", boolean()),
+        // The operator's options, which text output prints as "option 1" and so on.
         ("ways_out", list(text())),
+        // An estimate of the bytes that the repair writes, excluding the backup.
         ("bytes", count()),
         ("findings", list(part("a.finding"))),
         // Present only for multi-group directories.
@@ -157,7 +173,9 @@ fn bench() -> Fields {
         ("file_system", or_null(text())),
         ("device", or_null(text())),
         ("rotating", or_null(super::boolean())),
+        // Suitability for Raft. "no sync" means that syncs evidently do not reach a disk.
         ("verdict", one_of(&["no sync", "fit", "slow", "unfit"])),
+        // The explanation of the verdict.
         ("says", text()),
         ("election_timeout_ms", or_null(count())),
         ("histogram", list(part("bar"))),

@@ -9,13 +9,15 @@ use super::{
 
 type Fields = Vec<(&'static str, Value)>;
 
-fn is(one_of: &str) -> Value {
-    json!({ "const": one_of })
+/// The schema of a field that always contains the string `value`.
+fn constant(value: &str) -> Value {
+    json!({ "const": value })
 }
 
 /// Definitions that appear only inside other objects.
 pub(super) fn parts() -> Vec<Definition> {
     let names = ["dump.entry", "dump.batch", "dump.change", "dump.damage"];
+    // "promise" is true for a promise slot and false for an ordered slot.
     let slot = vec![("key", count()), ("promise", boolean()), ("base64", base64())];
     vec![("dump.row", any(&names.map(part))), ("slot", object(slot))]
 }
@@ -23,16 +25,16 @@ pub(super) fn parts() -> Vec<Definition> {
 /// Definitions of top-level objects. To save space, rows have no `schema` field; their `row` field
 /// identifies them.
 pub(super) fn top_level() -> Vec<Definition> {
-    let head = with_exit_and_dir(vec![
+    let dump_fields = with_exit_and_dir(vec![
         // With `--format json`, the list of rows. In the ndjson summary, the number of rows.
         ("rows", any(&[list(part("dump.row")), count()])),
         ("row_count?", count()),
         ("error?", text()),
     ]);
     let mut damage = inspect::finding();
-    damage.push(("row", is("damage")));
+    damage.push(("row", constant("damage")));
     vec![
-        named("dump", head),
+        named("dump", dump_fields),
         ("dump.entry", entry()),
         ("dump.batch", batch()),
         ("dump.damage", object(damage)),
@@ -40,21 +42,23 @@ pub(super) fn top_level() -> Vec<Definition> {
         named("export", header()),
         ("export.row", any(&export_rows())),
         named("export.end", end()),
-        named("snapshot.export", vec![("row", is("header")), ("id", part("entry-id"))]),
+        named("snapshot.export", vec![("row", constant("header")), ("id", part("entry-id"))]),
         named("snapshot.export.end", end().into_iter().filter(|f| f.0 != "entries").collect()),
     ]
 }
 
 fn entry() -> Value {
     object(vec![
-        ("row", is("entry")),
+        ("row", constant("entry")),
         ("index", count()),
         ("term", count()),
         ("tag", count()),
         ("segment", count()),
         ("offset", count()),
         ("len", count()),
+        // Whether the payload matches its checksum.
         ("sound", boolean()),
+        // At most one of these four fields is present, depending on `--value` and `--decode`.
         ("base64?", base64()),
         ("hex?", hex()),
         ("utf8?", text()),
@@ -69,7 +73,9 @@ fn batch() -> Value {
         ("offset", count()),
         ("len", count()),
         ("sequence", count()),
+        // The highest sequence number that this batch records as durable.
         ("durable", count()),
+        // Whether all payloads and slot values of the batch match their checksums.
         ("sound", boolean()),
     ])
 }
@@ -77,7 +83,7 @@ fn batch() -> Value {
 /// Rows for the changes in a batch other than appended entries.
 fn changes() -> Vec<Value> {
     let change = |row: &str, fields: Fields| {
-        let mut all = vec![("row", is(row)), ("segment", count()), ("offset", count())];
+        let mut all = vec![("row", constant(row)), ("segment", count()), ("offset", count())];
         all.extend(fields);
         object(all)
     };
@@ -92,17 +98,23 @@ fn changes() -> Vec<Value> {
         change("reset", vec![("first", count())]),
         change("snapshot mark", vec![("id", part("entry-id")), ("size", count()), ("crc", hex())]),
         change("refill", vec![("id", part("entry-id"))]),
+        // The application acknowledged the possible loss that an open reported (`maybe_lost`).
         change("loss acknowledged", vec![]),
+        // The group was added, and its log starts at index "first".
         change("created", vec![("first", count())]),
+        // The group was removed.
         change("destroyed", vec![]),
+        // These entries were rewritten here, so that an older segment can be deleted.
         change("carried", vec![("indexes", span())]),
+        // An optional section that this version does not know.
         change("unknown", vec![]),
     ]
 }
 
+/// The first row of an export: the state of the log, apart from its entries.
 fn header() -> Fields {
     vec![
-        ("row", is("header")),
+        ("row", constant("header")),
         ("first", count()),
         ("next", count()),
         ("prev", or_null(part("entry-id"))),
@@ -115,24 +127,28 @@ fn header() -> Fields {
     ]
 }
 
+/// The rows between the first and the last row of an export.
 fn export_rows() -> Vec<Value> {
     vec![
-        object(vec![("row", is("snapshot")), ("len", count()), ("meta", base64())]),
-        object(vec![("row", is("piece")), ("base64", base64())]),
+        object(vec![("row", constant("snapshot")), ("len", count()), ("meta", base64())]),
+        // One chunk of the payload of the preceding "snapshot" row. Chunks appear in order.
+        object(vec![("row", constant("piece")), ("base64", base64())]),
         object(vec![
-            ("row", is("entry")),
+            ("row", constant("entry")),
             ("index", count()),
             ("term", count()),
             ("tag", count()),
             ("base64", base64()),
         ]),
-        object(vec![("row", is("missing")), ("first", count()), ("last", count())]),
+        // An inclusive range of entries that could not be read.
+        object(vec![("row", constant("missing")), ("first", count()), ("last", count())]),
     ]
 }
 
+/// The last row of an export. "bytes" and "crc" cover all preceding lines.
 fn end() -> Fields {
     vec![
-        ("row", is("end")),
+        ("row", constant("end")),
         ("exit", exit_code()),
         ("entries", count()),
         ("bytes", count()),

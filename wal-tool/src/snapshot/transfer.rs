@@ -281,13 +281,14 @@ fn rejection_reason(log: &Log, id: EntryId) -> Option<String> {
              install the snapshot, or import it into a new directory"
         ));
     }
-    let held = log.prev_id().filter(|prev| prev.index == id.index).or(log.id_at(id.index).ok());
-    match held {
-        Some(held) if held == id => None,
-        Some(held) => Some(format!(
+    let id_in_log =
+        log.prev_id().filter(|prev| prev.index == id.index).or(log.id_at(id.index).ok());
+    match id_in_log {
+        Some(id_in_log) if id_in_log == id => None,
+        Some(id_in_log) => Some(format!(
             "entry {index} has term {} in the log but term {} in the snapshot, so their histories \
              differ",
-            number::grouped(held.term),
+            number::grouped(id_in_log.term),
             number::grouped(id.term)
         )),
         None => Some(format!("cannot match the snapshot to the log, which lacks entry {index}")),

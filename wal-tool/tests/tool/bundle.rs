@@ -36,7 +36,7 @@ fn a_bundle_contains_the_reports_and_the_log_files() {
     assert_eq!(text(&read("stats.json")), text(&tool(home, "stats n1 --json").stdout));
     for dir in ["", "snapshots"] {
         for entry in fs::read_dir(home.join("n1").join(dir)).expect("list the directory") {
-            let path = entry.expect("read").path();
+            let path = entry.expect("read the directory entry").path();
             let name = path
                 .file_name()
                 .expect("the path has a file name")
@@ -54,8 +54,13 @@ fn a_bundle_contains_the_reports_and_the_log_files() {
     assert_eq!(code(&tool(home, "bundle n1 -o small.tar --files-max 70000")), 3);
     unpacked(home, "small.tar", "small");
     let golden = fs::read_dir(home.join("small/n1/log")).expect("list the directory");
-    let golden = golden
-        .map(|entry| entry.expect("read").file_name().into_string().expect("convert to UTF-8"));
+    let golden = golden.map(|entry| {
+        entry
+            .expect("read the directory entry")
+            .file_name()
+            .into_string()
+            .expect("convert to UTF-8")
+    });
     let segments: Vec<String> = golden.filter(|name| name.ends_with(".wal")).collect();
     assert_eq!(segments, ["00000000000000000002.wal"]);
     let printed = fs::read_to_string(home.join("small/n1/bundle.json")).expect("read the file");

@@ -72,7 +72,11 @@ fn middle(disk: &SimFs) -> (u64, u64) {
     let report =
         inspect::verify(disk, inspect::VerifyOptions::new(), &mut |_| {}).expect("verify the log");
     let segment = &report.segments[1];
-    let (first, last) = segment.contents.expect("read").indexes.expect("entries");
+    let (first, last) = segment
+        .contents
+        .expect("the segment was read in full")
+        .indexes
+        .expect("the segment has entries");
     (segment.id, first.midpoint(last))
 }
 
@@ -88,7 +92,7 @@ pub(crate) fn bad_payload() -> SimFs {
 pub(crate) fn obsolete_damage() -> SimFs {
     let disk = healthy();
     let (mut log, _) = Log::open_on(Arc::new(disk.clone()), options()).expect("open the log");
-    log.trim_tail(595).expect("truncates");
+    log.trim_tail(595).expect("truncate the log");
     log.append(&entries(595..597, 7)).expect("append the entries");
     log.close().expect("close cleanly");
     for (at, index) in [(0, 50), (4, 598)] {
@@ -286,7 +290,7 @@ pub(crate) fn many_damaged() -> SimFs {
     // Groups 7 and 12 have the same payloads, and group 12 wrote last.
     let (name, at) = places.next_back().expect("the payload is in a segment");
     disk.flip_bit(Dir::Root, &name, at + 30, 1);
-    let snapshot = disk.names(Dir::Snapshots).pop().expect("there is one");
+    let snapshot = disk.names(Dir::Snapshots).pop().expect("the directory has a snapshot");
     disk.flip_bit(Dir::Snapshots, &snapshot, 5000, 1);
     disk
 }

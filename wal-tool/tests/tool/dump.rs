@@ -18,7 +18,9 @@ use crate::{TOOL, code, directories as logs, text, tool};
 
 fn rows(output: &[u8]) -> Vec<Value> {
     let all = Deserializer::from_slice(output).into_iter::<Value>();
-    all.map(|row| row.expect("JSON")).filter(|row| row["schema"].is_null()).collect()
+    all.map(|row| row.expect("each row is valid JSON"))
+        .filter(|row| row["schema"].is_null())
+        .collect()
 }
 
 #[test]
@@ -139,7 +141,7 @@ fn follow_prints_entries_as_they_are_written() {
         .expect("start the process");
     let mut lines = BufReader::new(child.stdout.take().expect("the stream is piped")).lines();
     let mut next = || -> Value {
-        let line = lines.next().expect("another line").expect("read");
+        let line = lines.next().expect("the command prints another line").expect("read the line");
         serde_json::from_str(&line).expect("parse the JSON")
     };
     // The second loop writes twice the segment size, so the dump must cross segments.
@@ -169,7 +171,12 @@ fn follow_prints_entries_as_they_are_written() {
     log.append(&logs::entries(421..422, 2)).expect("append the entries");
     log.sync().expect("sync the log");
     let mut printed = String::new();
-    child.stderr.take().expect("the stream is piped").read_to_string(&mut printed).expect("read");
+    child
+        .stderr
+        .take()
+        .expect("the stream is piped")
+        .read_to_string(&mut printed)
+        .expect("read standard error");
     assert_eq!(
         (child.wait().expect("wait for the process").code(), printed.as_str()),
         (Some(0), "")

@@ -14,7 +14,7 @@ use crate::{code, directories as logs, text, tool};
 fn findings(stdout: &str) -> Vec<String> {
     let field = |line: &str, name: &str| {
         let from = line.find(&format!("\"{name}\":\"")).expect(name) + name.len() + 4;
-        line[from..].split('"').next().expect("ends").to_owned()
+        line[from..].split('"').next().expect("split yields a first part").to_owned()
     };
     let rows = stdout.lines().filter(|line| line.contains("wal-tool.finding/1"));
     rows.map(|line| format!("{} {}", field(line, "code"), field(line, "severity"))).collect()
@@ -178,7 +178,7 @@ fn read_only_commands_need_only_read_permission_and_change_nothing() {
         let mut all = Vec::new();
         for sub in ["", "snapshots", "tmp", "quarantine"] {
             for entry in std::fs::read_dir(dir.join(sub)).expect("list the directory") {
-                let entry = entry.expect("read");
+                let entry = entry.expect("read the directory entry");
                 let meta = entry.metadata().expect("read the file metadata");
                 all.push((
                     entry.path(),

@@ -9,7 +9,7 @@ use crate::{code, text, tool};
 fn copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).expect("create the directory");
     for entry in fs::read_dir(from).expect("list the directory") {
-        let entry = entry.expect("read");
+        let entry = entry.expect("read the directory entry");
         let to = to.join(entry.file_name());
         if entry.path().is_dir() {
             copy(&entry.path(), &to);
@@ -43,7 +43,7 @@ fn logs_from_another_system_open_with_the_same_entries_and_accept_appends() {
     let options = || Options::new().segment_size(32 << 10).on_damage(OnDamage::Faulty);
     let mut seen = 0;
     for fixture in fs::read_dir(fixtures).expect("list the directory") {
-        let fixture = fixture.expect("read");
+        let fixture = fixture.expect("read the directory entry");
         let name = fixture.file_name().into_string().expect("convert to UTF-8");
         let expected =
             fs::read_to_string(fixture.path().join("expected.txt")).expect("read the file");

@@ -18,10 +18,12 @@ fn json(home: &Path, arguments: &str) -> Value {
     serde_json::from_slice(&output.stdout).unwrap_or_else(|e| panic!("{arguments}: {e} {output:?}"))
 }
 
+/// Creates three log directories: `many` has groups 7, 12 and 40; `corrupted` is the same, except
+/// that a payload and the snapshot of group 12 are damaged; `single` is a healthy single log.
 fn set_up() -> tempfile::TempDir {
     let home = tempfile::tempdir().expect("create a temporary directory");
     logs::write_to(&logs::many(), &home.path().join("many"));
-    logs::write_to(&logs::many_damaged(), &home.path().join("rotten"));
+    logs::write_to(&logs::many_damaged(), &home.path().join("corrupted"));
     logs::write_to(&logs::healthy(), &home.path().join("single"));
     home
 }
@@ -48,14 +50,14 @@ fn commands_show_the_selected_group() {
         assert_eq!(text(&same.stdout), exported, "{key}");
         assert_eq!(json(home.path(), &format!("stats many --group {key}"))["damage"], 0);
     }
-    let same = run("diff many rotten --group 7");
+    let same = run("diff many corrupted --group 7");
     assert!(text(&same.stdout).contains("CONSISTENT  300 indexes"), "{same:?}");
     let snapshots = text(&run("snapshot ls many").stdout);
     assert!(snapshots.contains("12") && snapshots.contains("1 snapshot"), "{snapshots}");
     assert_eq!(json(home.path(), "snapshot show many --group 12")["id"]["index"], 200);
     assert_eq!(code(&run("snapshot verify many --group 12")), 0);
-    assert_eq!(code(&run("snapshot verify rotten --group 12")), 3);
-    assert_eq!(code(&run("snapshot verify rotten --group 7")), 0);
+    assert_eq!(code(&run("snapshot verify corrupted --group 12")), 3);
+    assert_eq!(code(&run("snapshot verify corrupted --group 7")), 0);
 }
 
 #[test]
@@ -77,11 +79,11 @@ fn commands_use_the_default_log_and_suggest_the_group_option() {
 fn findings_name_the_affected_groups_and_all_groups_are_listed() {
     let home = set_up();
     assert_eq!(code(&tool(home.path(), "verify many")), 0);
-    let found = json(home.path(), "verify rotten");
+    let found = json(home.path(), "verify corrupted");
     let all = found["findings"].as_array().expect("the JSON value is an array");
     assert_eq!(all.len(), 2, "{all:?}");
     assert!(all.iter().all(|finding| finding["groups"] == Value::from(vec![12])), "{all:?}");
-    let groups = json(home.path(), "groups rotten");
+    let groups = json(home.path(), "groups corrupted");
     let rows = groups["groups"].as_array().expect("the JSON value is an array");
     let keys: Vec<&Value> = rows.iter().map(|row| &row["key"]).collect();
     assert_eq!(keys, [&Value::Null, &7.into(), &12.into(), &40.into()]);
@@ -99,7 +101,7 @@ fn conditions(home: &Path, arguments: &str) -> BTreeMap<u64, String> {
         .collect()
 }
 
-/// The segment's index file is intact, so an open and a quick check do not notice the page.
+/// The segment's index file is intact, so neither an open nor a quick check reads the zeroed page.
 #[test]
 fn a_zeroed_page_in_a_sealed_segment_shows_in_exactly_the_groups_that_wrote_to_it() {
     let home = tempfile::tempdir().expect("create a temporary directory");
@@ -154,9 +156,9 @@ fn a_zeroed_page_in_a_sealed_segment_shows_in_exactly_the_groups_that_wrote_to_i
 #[test]
 fn listing_snapshots_reads_their_payloads_unless_it_is_quick() {
     let home = set_up();
-    assert_eq!(json(home.path(), "ls rotten --snapshots")["snapshots"][0]["sound"], false);
-    assert_eq!(json(home.path(), "ls rotten --snapshots --quick")["quick"], true);
-    let printed = text(&tool(home.path(), "snapshot ls rotten").stdout);
+    assert_eq!(json(home.path(), "ls corrupted --snapshots")["snapshots"][0]["sound"], false);
+    assert_eq!(json(home.path(), "ls corrupted --snapshots --quick")["quick"], true);
+    let printed = text(&tool(home.path(), "snapshot ls corrupted").stdout);
     assert!(printed.contains("payloads not checked"), "{printed}");
 }
 
@@ -164,10 +166,11 @@ fn listing_snapshots_reads_their_payloads_unless_it_is_quick() {
 fn a_single_segment_of_a_multi_group_directory_can_be_inspected() {
     let home = set_up();
     let one = format!("many/{}", hardlog::layout::segment_name(6));
-    fs::rename(home.path().join(&one), home.path().join("sent")).expect("rename the path");
-    let verified = tool(home.path(), "verify sent");
+    fs::rename(home.path().join(&one), home.path().join("copied-segment"))
+        .expect("rename the path");
+    let verified = tool(home.path(), "verify copied-segment");
     assert_eq!(code(&verified), 0, "{verified:?}");
-    let got = tool(home.path(), "get sent 300 --group 7");
+    let got = tool(home.path(), "get copied-segment 300 --group 7");
     assert!(text(&got.stdout).contains("set key-300 "), "{got:?}");
 }
 
@@ -178,11 +181,11 @@ fn a_busy_directory_is_never_reported_as_damaged() {
     let options = Options::new().segment_size(256 << 10);
     let groups = Groups::create(home.path().join("busy"), options).expect("create the store");
     let mut logs = groups.add_all(1..=8).expect("add the groups");
-    let (written, enough) = (AtomicU64::new(1), AtomicBool::new(false));
+    let (next_index, should_stop) = (AtomicU64::new(1), AtomicBool::new(false));
     thread::scope(|scope| {
         scope.spawn(|| {
-            while !enough.load(Ordering::Relaxed) {
-                let next = written.fetch_add(1, Ordering::Relaxed);
+            while !should_stop.load(Ordering::Relaxed) {
+                let next = next_index.fetch_add(1, Ordering::Relaxed);
                 for log in &mut logs {
                     log.append(&[Entry::new(next, 1, vec![7; 4000])]).expect("append the entries");
                     if next % 20 == 0 {
@@ -191,20 +194,20 @@ fn a_busy_directory_is_never_reported_as_damaged() {
                 }
             }
         });
-        let commands = ["verify busy", "groups busy", "busy", "ls busy", "backup busy kept"];
-        let mut wrong = Vec::new();
-        // About eight rounds fill a segment.
-        while written.load(Ordering::Relaxed) < 300 {
+        let commands = ["verify busy", "groups busy", "busy", "ls busy", "backup busy busy-backup"];
+        let mut failures = Vec::new();
+        // A segment fills after about eight entries per group, so the loop spans many rotations.
+        while next_index.load(Ordering::Relaxed) < 300 {
             for command in commands {
-                let looked = tool(home.path(), command);
-                if code(&looked) > 0 || text(&looked.stdout).contains(" corrupt: ") {
-                    wrong.push(format!("{command}: {looked:?}"));
+                let output = tool(home.path(), command);
+                if code(&output) > 0 || text(&output.stdout).contains(" corrupt: ") {
+                    failures.push(format!("{command}: {output:?}"));
                 }
             }
-            fs::remove_dir_all(home.path().join("kept")).expect("remove the directory");
+            fs::remove_dir_all(home.path().join("busy-backup")).expect("remove the directory");
         }
-        enough.store(true, Ordering::Relaxed);
-        assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+        should_stop.store(true, Ordering::Relaxed);
+        assert!(failures.is_empty(), "{}", failures.join("\n"));
     });
 }
 
@@ -255,7 +258,7 @@ fn backups_include_all_groups_and_incremental_backups_link_unchanged_files() {
         assert_eq!(json(home.path(), &format!("status again --group {key}"))["log"]["next"], next);
     }
     let (groups, _) = Groups::open(home.path().join("again"), options()).expect("open the store");
-    let log = groups.get(12).expect("lives");
+    let log = groups.get(12).expect("the restored directory has group 12");
     let mark = log.snapshot_mark().expect("the log has a snapshot mark");
     log.snapshots().verify(mark.id).expect("the snapshot was restored");
 }

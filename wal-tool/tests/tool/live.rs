@@ -32,7 +32,7 @@ fn a_live_log_is_never_reported_as_damaged() {
                     log.sync().expect("sync the log");
                 }
                 if round % 50 == 49 {
-                    log.trim_tail(next + 2).expect("truncates");
+                    log.trim_tail(next + 2).expect("truncate the log");
                 }
                 if round % 200 == 199 {
                     log.trim_prefix(next - 400).expect("trim the log");

@@ -79,7 +79,7 @@ fn installed() -> Command {
     let own = Path::new(TOOL).parent().expect("the path has a parent").to_path_buf();
     let all = std::iter::once(own).chain(std::env::split_paths(&path));
     let mut command = Command::new("wal-tool");
-    command.env("PATH", std::env::join_paths(all).expect("a path"));
+    command.env("PATH", std::env::join_paths(all).expect("join the PATH entries"));
     command
 }
 

@@ -64,7 +64,7 @@ fn empty_and_terabyte_sized_files_do_not_hang_the_tool() {
     ] {
         let file =
             fs::OpenOptions::new().create(true).truncate(false).write(true).open(dir.join(name));
-        let Ok(()) = file.expect("opens").set_len(len) else {
+        let Ok(()) = file.expect("open the file").set_len(len) else {
             eprintln!("SKIPPED: this file system does not support a sparse file of {len} bytes");
             return;
         };
@@ -89,7 +89,8 @@ fn a_log_with_a_truncated_newest_segment_can_be_listed() {
     let home = tempfile::tempdir().expect("create a temporary directory");
     let dir = home.path().join("n1");
     logs::write_to(&logs::healthy(), &dir);
-    let newest = OpenOptions::new().write(true).open(dir.join(segment_name(5))).expect("opens");
+    let newest =
+        OpenOptions::new().write(true).open(dir.join(segment_name(5))).expect("open the file");
     newest.set_len(8300).expect("truncates within the State batch");
     let output = tool(home.path(), "ls n1");
     let printed = text(&output.stdout);

@@ -50,7 +50,7 @@ fn the_manual_has_every_command_with_its_options_and_every_exit_code() {
         let head = format!("\n.SS \"wal\\-tool {}\"\n", command.replace('-', "\\-"));
         assert!(page.contains(&head) || page.contains(head.trim_end_matches("\"\n")), "{command}");
     }
-    let (_, codes) = page.split_once(".SH \"EXIT STATUS\"").expect("exit codes");
+    let (_, codes) = page.split_once(".SH \"EXIT STATUS\"").expect("the page lists the exit codes");
     for exit in [0, 1, 2, 3, 4, 5, 6, 7, 130] {
         assert!(codes.contains(&format!("\\fB{exit}\\fR\n")), "{exit}: {codes}");
     }
@@ -84,7 +84,7 @@ fn the_documented_commands_install_the_binary_manual_and_completions() {
     );
     fs::write(programs.join("cargo"), cargo).expect("write the file");
     let chmod = Command::new("chmod").arg("755").arg(programs.join("cargo")).status();
-    assert!(chmod.expect("runs").success());
+    assert!(chmod.expect("run chmod").success());
     let path = format!(
         "{}:{}",
         programs.display(),

@@ -67,7 +67,8 @@ fn the_suggested_command_runs_as_printed() {
     let output = shell(&format!("{TOOL} verify n1"));
     let printed = text(&output.stdout);
     let next = printed.lines().find_map(|line| line.trim_start().strip_prefix("next: "));
-    let next = next.and_then(|next| next.split("   ").next()).expect("a command");
+    let next =
+        next.and_then(|next| next.split("   ").next()).expect("the output suggests a command");
     assert!(next.starts_with(TOOL), "{printed}");
     assert_eq!(code(&shell(next)), 3, "{next}");
 }

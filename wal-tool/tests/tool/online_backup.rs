@@ -31,7 +31,8 @@ fn snapshot_all(logs: &mut [Log]) {
             .expect("begin the snapshot")
             .commit()
             .expect("commit the snapshot");
-        log.write(Batch::new().mark_snapshot(mark).trim_before(id.index + 1)).expect("marks");
+        log.write(Batch::new().mark_snapshot(mark).trim_before(id.index + 1))
+            .expect("mark the snapshot and trim the log");
     }
     logs[0].reclaim().expect("reclaim space");
 }
@@ -77,7 +78,9 @@ impl Backup {
     fn state(&self) -> char {
         let stat =
             fs::read_to_string(format!("/proc/{}/stat", self.0.id())).expect("read the file");
-        stat.rsplit_once(") ").and_then(|(_, rest)| rest.chars().next()).expect("a state")
+        stat.rsplit_once(") ")
+            .and_then(|(_, rest)| rest.chars().next())
+            .expect("the stat line has a process state")
     }
 }
 

@@ -9,7 +9,7 @@ use crate::{code, directories as logs, text, tool};
 fn names(dir: &Path) -> Vec<String> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir).expect("list the directory") {
-        let path = entry.expect("read").path();
+        let path = entry.expect("read the directory entry").path();
         if path.is_dir() && !path.is_symlink() {
             found.extend(names(&path));
         }

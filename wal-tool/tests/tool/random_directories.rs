@@ -87,8 +87,8 @@ fn randomly_mutated_directories_are_inspected_safely() {
         let done: Vec<String> =
             (0..=rng.below(4)).map(|_| malformed::mutate(&dir, &mut rng)).collect();
         let what = format!("HARDLOG_ROUNDS=1 HARDLOG_SEED={seed}: {done:?}");
-        let looked = catch_unwind(AssertUnwindSafe(|| look(home.path())));
-        assert!(looked.is_ok(), "{what}: panicked");
+        let result = catch_unwind(AssertUnwindSafe(|| look(home.path())));
+        assert!(result.is_ok(), "{what}: panicked");
         // Run a random subset of the commands in each round.
         for _ in 0..7 {
             let command = COMMANDS[rng.below(COMMANDS.len())];

@@ -23,7 +23,7 @@ fn file_contents(dir: &Path) -> Vec<(String, Vec<u8>)> {
     let mut all = Vec::new();
     for sub in ["", "snapshots", "quarantine"] {
         for entry in fs::read_dir(dir.join(sub)).expect("list the directory") {
-            let entry = entry.expect("read");
+            let entry = entry.expect("read the directory entry");
             let name = format!("{sub}/{}", entry.file_name().to_string_lossy());
             if entry.metadata().expect("read the file metadata").is_file() && name != "/LOCK" {
                 all.push((name, fs::read(entry.path()).expect("read the file")));
@@ -40,7 +40,7 @@ fn suggested_arguments(plan: &str) -> String {
     let joined = plan.replace("\\\n", " ");
     let line = joined.lines().find(|line| line.contains("--apply")).expect("a command to type");
     let words: Vec<&str> = line.split_whitespace().collect();
-    words.join(" ").strip_prefix("wal-tool ").expect("a command").to_owned()
+    words.join(" ").strip_prefix("wal-tool ").expect("the command starts with wal-tool").to_owned()
 }
 
 #[test]
@@ -54,7 +54,7 @@ fn a_repair_needs_the_exact_digest_and_loss_and_keeps_a_backup() {
     assert_eq!(text(&tool(home.path(), "repair n1").stdout), message, "the plan is deterministic");
     let command = suggested_arguments(&message);
     let (without_loss, loss) = command.split_once(" --accept-loss ").expect("entries are lost");
-    let (first, last) = loss.split_once("..").expect("a range");
+    let (first, last) = loss.split_once("..").expect("the loss is an index range");
     let short = format!("{without_loss} --accept-loss {first}..599");
     let other = command.replace("--plan-digest ", "--plan-digest 0");
     for refused in ["repair n1 --apply", without_loss, &short, &other] {
@@ -76,8 +76,9 @@ fn a_repair_needs_the_exact_digest_and_loss_and_keeps_a_backup() {
     let twice = tool(home.path(), &command);
     assert_eq!(code(&twice), 6, "the old digest must no longer match: {twice:?}");
     // The backup contains the original log, with hard links to its sealed segments.
-    let backup =
-        fs::read_dir(home.path()).expect("list the directory").map(|e| e.expect("read").path());
+    let backup = fs::read_dir(home.path())
+        .expect("list the directory")
+        .map(|e| e.expect("read the directory entry").path());
     let backup = backup.into_iter().find(|p| p.to_string_lossy().contains("n1.backup-"));
     let backup = backup.expect("back up the log");
     assert_eq!(file_contents(&backup), before);
@@ -209,7 +210,7 @@ fn a_very_long_sparse_segment_is_repaired() {
     const LONG: u64 = (3 << 30) + 4096;
     let home = set_up(&logs::bad_payload());
     let newest = home.path().join("n1/00000000000000000005.wal");
-    let file = fs::OpenOptions::new().write(true).open(&newest).expect("opens");
+    let file = fs::OpenOptions::new().write(true).open(&newest).expect("open the file");
     if file.set_len(LONG).is_err() {
         eprintln!("SKIPPED: this file system does not support a sparse file of {LONG} bytes");
         return;
@@ -223,7 +224,7 @@ fn a_very_long_sparse_segment_is_repaired() {
     // The copies in the backup and in quarantine are sparse too.
     for copy in ["kept", "n1/quarantine"] {
         let found = fs::metadata(home.path().join(copy).join("00000000000000000005.wal"));
-        let found = found.expect("copied");
+        let found = found.expect("read the directory entry");
         assert_eq!(found.len(), LONG, "{copy}");
         assert!(found.blocks() * 512 < 1 << 24, "{copy}: {} blocks", found.blocks());
     }
@@ -241,8 +242,9 @@ fn the_backup_of_a_repair_is_never_inside_the_log() {
     let done = tool(&dir, &command);
     assert_eq!(code(&done), 0, "{done:?}");
     let names = |dir: &Path| -> Vec<String> {
-        let found =
-            fs::read_dir(dir).expect("list the directory").map(|entry| entry.expect("read"));
+        let found = fs::read_dir(dir)
+            .expect("list the directory")
+            .map(|entry| entry.expect("read the directory entry"));
         found.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()
     };
     assert!(names(&dir).iter().all(|name| !name.contains("backup")), "{:?}", names(&dir));
@@ -272,9 +274,12 @@ fn damaged_groups() -> SimFs {
     }
     let disk = disk.kill_image();
     let newest = disk.names(Dir::Root).into_iter().rfind(|name| name.ends_with(".wal"));
-    let newest = newest.expect("a segment");
+    let newest = newest.expect("the log has a segment");
     let bytes = disk.read_file(Dir::Root, &newest).expect("the file exists");
-    let at = bytes.windows(5).position(|window| window == b"7 21 ").expect("written") as u64;
+    let at = bytes
+        .windows(5)
+        .position(|window| window == b"7 21 ")
+        .expect("the segment contains the payload") as u64;
     disk.flip_bit(Dir::Root, &newest, at - 60, 1);
     disk
 }
@@ -354,13 +359,13 @@ fn each_modifying_command_works_on_a_group() {
 
 #[test]
 fn recover_warns_that_a_vote_may_be_lost() {
-    let temporary = tempfile::tempdir().expect("a directory");
+    let temporary = tempfile::tempdir().expect("create a temporary directory");
     let (home, disk) = (temporary.path(), crate::directories::many());
     crate::directories::write_to(&disk, &home.join("peer"));
     let opened = Groups::open_on(Arc::new(disk.clone()), Options::default());
-    opened.expect("opens").0.close().expect("closes");
+    opened.expect("open the log").0.close().expect("close cleanly");
     let segments = disk.names(Dir::Root).into_iter().filter(|name| name.ends_with(".wal"));
-    disk.remove_file(Dir::Root, &segments.max().expect("a segment"));
+    disk.remove_file(Dir::Root, &segments.max().expect("the log has a segment"));
     crate::directories::write_to(&disk, &home.join("store"));
     let recover = |rest: &str| {
         text(&tool(home, &format!("recover store --group 7 --from-replica peer {rest}")).stdout)
@@ -368,6 +373,6 @@ fn recover_warns_that_a_vote_may_be_lost() {
     let message = recover("--output a");
     assert!(message.contains("a newer term or vote may have been lost"), "{message}");
     let json: serde_json::Value =
-        serde_json::from_str(&recover("--output b --json")).expect("JSON");
+        serde_json::from_str(&recover("--output b --json")).expect("the output is valid JSON");
     assert_eq!(json["vows_doubtful"], true);
 }

@@ -54,7 +54,7 @@ fn check(object: &Value) -> Result<(), String> {
     let alone = schema()["anyOf"].as_array().expect("the JSON value is an array");
     let alone = alone.iter().map(|part| {
         let name = part["$ref"].as_str().and_then(|at| at.strip_prefix("#/$defs/"));
-        &defs[name.expect("a definition")]
+        &defs[name.expect("the reference names a definition")]
     });
     let mut why = "no definition matches".to_owned();
     for definition in alone.filter(|definition| named(definition)) {
@@ -74,7 +74,11 @@ fn fits(value: &Value, schema: &Value, at: &str) -> Result<(), String> {
         match keyword.as_str() {
             "$ref" => {
                 let name = wants.as_str().and_then(|name| name.strip_prefix("#/$defs/"));
-                fits(value, &self::schema()["$defs"][name.expect("local")], at)?;
+                fits(
+                    value,
+                    &self::schema()["$defs"][name.expect("the reference is within this schema")],
+                    at,
+                )?;
             }
             "anyOf" => {
                 let mut ways = wants.as_array().expect("the JSON value is an array").iter();
@@ -173,13 +177,14 @@ fn golden() -> Vec<Value> {
     let mut all = Vec::new();
     for dir in ["samples", "codes"] {
         for entry in fs::read_dir(tests.join(dir)).expect("list the directory") {
-            let session = fs::read_to_string(entry.expect("read").path()).expect("read the file");
+            let session = fs::read_to_string(entry.expect("read the directory entry").path())
+                .expect("read the file");
             for part in session.split("$ wal-tool ") {
                 let (first, rest) = part.split_once('\n').unwrap_or_default();
                 if !first.contains('|') && (first.contains("json") || first.starts_with("export")) {
-                    let output = rest.split("$ echo").next().expect("a part");
+                    let output = rest.split("$ echo").next().expect("split yields a first part");
                     let objects = Deserializer::from_str(output).into_iter::<Value>();
-                    all.extend(objects.map(|object| object.expect("JSON")));
+                    all.extend(objects.map(|object| object.expect("the output is valid JSON")));
                 }
             }
         }
@@ -253,7 +258,7 @@ fn an_independent_validator_agrees() {
     let mut stdin = python.stdin.take().expect("the stream is piped");
     let writer = std::thread::spawn(move || stdin.write_all(input.to_string().as_bytes()));
     let output = python.wait_with_output().expect("wait for the process");
-    writer.join().expect("joins").expect("is read");
+    writer.join().expect("join the writer thread").expect("the tool reads its input");
     assert!(output.status.success(), "the schema is not valid");
     let theirs: Vec<bool> = serde_json::from_slice(&output.stdout).expect("parse the JSON");
     assert_eq!(theirs.len(), objects.len());

@@ -100,7 +100,7 @@ fn replay_page(page: &str, jq: bool) -> usize {
     set_up(home.path());
     let (mut now, mut commands) = (old.clone(), 0);
     for block in old.split("\n```").filter(|block| block.contains("\n$ ")) {
-        let (kind, _) = block.split_once('\n').expect("a line");
+        let (kind, _) = block.split_once('\n').expect("the block has a first line");
         if !["console", "terminal"].contains(&kind) {
             continue;
         }

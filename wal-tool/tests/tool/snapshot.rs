@@ -10,7 +10,7 @@ use crate::{code, directories as logs, text, tool};
 fn take_snapshot(dir: &Path, index: u64, payload: &[u8]) {
     use std::io::Write;
     let (mut log, _) = Log::open(dir, logs::options()).expect("open the log");
-    let id = log.id_at(index).expect("there");
+    let id = log.id_at(index).expect("the log has the entry");
     let mut writer = log.snapshots().begin(id, b"beside it").expect("begin the snapshot");
     writer.write_all(payload).expect("write the bytes");
     let mark = writer.commit().expect("commit the snapshot");

@@ -48,8 +48,11 @@ impl Terminal {
             .expect("get the terminal's name")
             .into_string()
             .expect("convert to UTF-8");
-        let slave =
-            || Stdio::from(OpenOptions::new().read(true).write(true).open(&name).expect("opens"));
+        let slave = || {
+            Stdio::from(
+                OpenOptions::new().read(true).write(true).open(&name).expect("open the terminal"),
+            )
+        };
         let mut command = Command::new("setsid");
         // Invoke the tool by name, as if it were installed.
         let programs = Path::new(TOOL).parent().expect("the path has a parent").display();
@@ -109,7 +112,7 @@ impl Terminal {
             }
             thread::sleep(Duration::from_millis(5));
         };
-        self.reader.join().expect("read");
+        self.reader.join().expect("join the reader thread");
         let code = status.code().unwrap_or_else(|| panic!("killed by a signal: {status}"));
         (code, String::from_utf8_lossy(&self.shown.lock().expect("take the lock")).into_owned())
     }
@@ -130,7 +133,7 @@ fn file_contents(dir: &Path) -> Vec<(String, Vec<u8>)> {
     let mut all = Vec::new();
     for sub in ["", "snapshots", "tmp", "quarantine"] {
         for entry in fs::read_dir(dir.join(sub)).into_iter().flatten() {
-            let path = entry.expect("read").path();
+            let path = entry.expect("read the directory entry").path();
             if path.is_file() && !path.ends_with("LOCK") {
                 all.push((path.display().to_string(), fs::read(&path).expect("read the file")));
             }

@@ -39,7 +39,7 @@ fn export_and_import_round_trip() {
 fn copy_dir(from: &Path, to: &Path) {
     fs::create_dir_all(to).expect("create the directory");
     for entry in fs::read_dir(from).expect("list the directory") {
-        let entry = entry.expect("read");
+        let entry = entry.expect("read the directory entry");
         let target = to.join(entry.file_name());
         if entry.path().is_dir() {
             copy_dir(&entry.path(), &target);
@@ -54,11 +54,11 @@ fn an_incomplete_or_modified_export_is_rejected() {
     let home = tempfile::tempdir().expect("create a temporary directory");
     let home = home.path();
     write_to(home, "healthy", &logs::healthy());
-    write_to(home, "rotten", &logs::bad_payload());
+    write_to(home, "corrupted", &logs::bad_payload());
     let whole = tool(home, "export healthy").stdout;
-    let holes = tool(home, "export rotten");
-    assert_eq!(code(&holes), 3);
-    assert!(text(&holes.stdout).contains(r#"{"first":200,"last":200,"row":"missing"}"#));
+    let incomplete = tool(home, "export corrupted");
+    assert_eq!(code(&incomplete), 3);
+    assert!(text(&incomplete.stdout).contains(r#"{"first":200,"last":200,"row":"missing"}"#));
     let middle = whole.len() / 2;
     let mut flipped = whole.clone();
     let payload = text(&whole).find("c2V0IGtleS0").expect("an entry in base64");
@@ -71,7 +71,7 @@ fn an_incomplete_or_modified_export_is_rejected() {
         ("without its end", whole[..whole.len() - 30].to_vec()),
         ("changed", flipped),
         ("short of a line", swapped.concat()),
-        ("with holes", holes.stdout.clone()),
+        ("with holes", incomplete.stdout.clone()),
         ("empty", Vec::new()),
     ];
     for (what, bytes) in cases {
@@ -95,8 +95,8 @@ fn import_accepts_other_encodings_and_line_endings() {
     let printed = text(&whole);
     let crlf = printed.replace('\n', "\r\n");
     let wide = |to_bytes: fn(u16) -> [u8; 2]| {
-        let signs = "\u{feff}".encode_utf16().chain(crlf.encode_utf16());
-        signs.flat_map(to_bytes).collect::<Vec<u8>>()
+        let code_units = "\u{feff}".encode_utf16().chain(crlf.encode_utf16());
+        code_units.flat_map(to_bytes).collect::<Vec<u8>>()
     };
     let cases: [(&str, Vec<u8>); 7] = [
         ("as it was written", whole.clone()),
@@ -129,7 +129,7 @@ fn restore_reproduces_the_files_and_rejects_a_modified_backup() {
     let names = |dir: &str| {
         let mut names: Vec<_> = fs::read_dir(home.join(dir))
             .expect("list the directory")
-            .map(|entry| entry.expect("read").path())
+            .map(|entry| entry.expect("read the directory entry").path())
             .filter(|path| path.is_file() && !path.ends_with("LOCK"))
             .map(|path| {
                 (
@@ -147,8 +147,8 @@ fn restore_reproduces_the_files_and_rejects_a_modified_backup() {
 
     let victim = fs::read_dir(home.join("kept/log"))
         .expect("list the directory")
-        .map(|e| e.expect("read").path());
-    let victim = victim.filter(|path| path.is_file()).max().expect("a file");
+        .map(|e| e.expect("read the directory entry").path());
+    let victim = victim.filter(|path| path.is_file()).max().expect("the directory has a file");
     let mut bytes = fs::read(&victim).expect("read the file");
     bytes[9000] ^= 1;
     fs::write(&victim, bytes).expect("write the file");

@@ -41,7 +41,7 @@ impl PowerCut {
     pub(crate) fn during_next_append(disk: &SimFs) -> Self {
         let (sender, captured) = mpsc::channel();
         disk.on_step(move |disk, step| {
-            // Markers fill whole pages.
+            // The upper bound excludes the writes of markers, which fill whole pages.
             if step.call == Call::Write && (LARGE_LEN as u64..4000).contains(&step.len) {
                 let _ = sender.send(disk.kill_image());
             }

@@ -157,7 +157,8 @@ where
             return Ok(());
         }
         if snapshot.id() == STAGED_SNAPSHOT {
-            // An unverified repeat must not replace the installed snapshot.
+            // This file is a second, unverified transfer of the snapshot. If the snapshot is
+            // already installed, use the installed file, which unverified data must not replace.
             let installed = self.backend.current_snapshot()?.filter(|file| file.id() == id);
             snapshot = installed.unwrap_or(snapshot);
         }

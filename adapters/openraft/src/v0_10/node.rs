@@ -177,20 +177,21 @@ async fn recover<C: Config, SM: RaftStateMachine<C>>(
 ) {
     let timeout = Duration::from_millis(config.election_timeout_max);
     // Clients are kept between rounds, because each usually owns a connection.
-    let (mut clients, mut clients_of) = (Vec::new(), None);
+    let (mut clients, mut clients_membership) = (Vec::new(), None);
     while let Some(node) = node.upgrade() {
         let Inner { raft, state, start_vote } = &*node;
-        // The metrics would not do: they show no members until openraft first publishes them.
+        // Read the members from openraft's state and not from its metrics, because the metrics show
+        // no members until openraft first publishes them.
         let members =
             raft.with_raft_state(|raft| raft.membership_state.effective().membership().clone());
         let Ok(members) = members.await else { return };
-        if clients_of.as_ref() != Some(&members) {
+        if clients_membership.as_ref() != Some(&members) {
             clients.clear();
             for id in members.voter_ids().filter(|id| *id != state.id).collect::<Vec<_>>() {
                 let Some(address) = members.get_node(&id) else { continue };
                 clients.push((id.clone(), network.new_client(id, address).await));
             }
-            clients_of = Some(members.clone());
+            clients_membership = Some(members.clone());
         }
         let mut probes = Vec::new();
         for (from, client) in &mut clients {

@@ -1,5 +1,5 @@
 //! Simulates a power cut at every mutating disk call of an operation, and checks the resulting
-//! images.
+//! crash images. A crash image is a copy of the disk with contents that the power cut may leave.
 //!
 //! Writes become durable in call order. Each reopened image must therefore equal a state that the
 //! log had at or after the last durable operation. Its vote may be from a later state.
@@ -31,10 +31,11 @@ pub(crate) struct Contents {
 }
 
 impl Contents {
+    /// Whether these contents are `before` plus a prefix of the entries that `after` appended.
     fn is_between(&self, before: &Self, after: &Self) -> bool {
-        let same = |other: &Self| Self { entries: Vec::new(), ..other.clone() };
-        same(self) == same(before)
-            && same(self) == same(after)
+        let without_entries = |other: &Self| Self { entries: Vec::new(), ..other.clone() };
+        without_entries(self) == without_entries(before)
+            && without_entries(self) == without_entries(after)
             && self.entries.starts_with(&before.entries)
             && after.entries.starts_with(&self.entries)
     }
@@ -83,6 +84,7 @@ pub(crate) fn after_kill(disk: &SimFs) -> View {
     View::of(&open(&disk.kill_image()))
 }
 
+/// A simulated disk, and the states that its log may have after a power cut.
 pub(crate) struct Cuts {
     pub(crate) disk: SimFs,
     pub(crate) seed: u64,
@@ -118,26 +120,30 @@ impl Cuts {
     }
 
     /// Call this after the operation has returned. Checks the captured images, and those of a power
-    /// cut now, which must include the operation if it is `durable`. Then randomly returns a log
-    /// reopened after a power cut or a kill, or `None` to continue with the current one.
-    pub(crate) fn returned(&mut self, durable: bool, what: &str) -> Option<Log> {
+    /// cut now, which must include the operation if `must_be_durable` is set. Then randomly returns
+    /// a log reopened after a power cut or a kill, or `None` to continue with the current one.
+    /// `call_name` names the operation in failure messages.
+    pub(crate) fn returned(&mut self, must_be_durable: bool, call_name: &str) -> Option<Log> {
         self.disk.clear_hook();
         self.history.push(after_kill(&self.disk));
         let images = std::mem::take(&mut *self.images.lock().unwrap());
         for image in images {
-            self.compare(&image, what);
+            self.compare(&image, call_name);
         }
-        if durable {
+        if must_be_durable {
             self.history.drain(..self.history.len() - 1);
         }
-        let cut = self.disk.crash_images(Model::Strict, 4, &mut self.rng);
-        let cut: Vec<_> = cut.filter(|image| image.harmed.is_none()).map(|i| i.fs).collect();
-        for image in &cut {
-            self.compare(image, what);
+        let crash_images_now = self.disk.crash_images(Model::Strict, 4, &mut self.rng);
+        let crash_images_now: Vec<_> =
+            crash_images_now.filter(|image| image.harmed.is_none()).map(|i| i.fs).collect();
+        for image in &crash_images_now {
+            self.compare(image, call_name);
         }
         match self.rng.below(3) {
             0 => return None,
-            1 if durable => self.disk = cut[self.rng.below(cut.len())].kill_image(),
+            1 if must_be_durable => {
+                self.disk = crash_images_now[self.rng.below(crash_images_now.len())].kill_image()
+            }
             _ => self.disk = self.disk.kill_image(),
         }
         // Opening makes the recovered state durable.
@@ -145,7 +151,8 @@ impl Cuts {
         Some(open(&self.disk))
     }
 
-    fn compare(&mut self, image: &SimFs, what: &str) {
+    /// Opens the log in `image`, and asserts that its state is one of those in `history`.
+    fn compare(&mut self, image: &SimFs, call_name: &str) {
         let found = View::of(&open(&image.kill_image()));
         let contents = self.history.iter().position(|state| state.contents == found.contents);
         let contents = contents.or_else(|| {
@@ -156,10 +163,10 @@ impl Cuts {
                 .position(|pair| found.contents.is_between(&pair[0].contents, &pair[1].contents))
         });
         let vote = self.history.iter().rposition(|state| state.vote == found.vote);
-        let fits = contents.zip(vote).is_some_and(|(contents, vote)| contents <= vote);
+        let is_allowed = contents.zip(vote).is_some_and(|(contents, vote)| contents <= vote);
         assert!(
-            fits,
-            "seed {}: a power cut during {what} left {found:?}, expected one of {:?}",
+            is_allowed,
+            "seed {}: a power cut during {call_name} left {found:?}, expected one of {:?}",
             self.seed, self.history
         );
         self.compared += 1;

@@ -65,59 +65,72 @@ async fn the_suite_passes_with_many_groups_in_one_directory() {
     Suite::test_all(InGroups::create(&dir)).await.unwrap();
 }
 
-/// Creates a simulated disk for each case, with a power cut at every step of every call.
+/// Builds a [`PowerCutStore`] on a new simulated disk for each case of the suite.
 #[derive(Default)]
-struct Cut {
+struct PowerCutBuilder {
+    /// The random seed for the next case.
     seed: AtomicU64,
-    compared: Arc<AtomicU64>,
+    /// The number of crash images checked in all cases. The test asserts a minimum, so that it
+    /// cannot pass without checking any.
+    checked_images: Arc<AtomicU64>,
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_suite_passes_while_the_power_is_cut_in_each_step() {
-    let cut = Cut::default();
-    let compared = Arc::clone(&cut.compared);
-    Suite::test_all(cut).await.unwrap();
-    let compared = compared.load(Ordering::Relaxed);
-    assert!(compared > 2000, "only {compared} states were compared");
+async fn the_suite_passes_with_a_power_cut_at_every_disk_operation() {
+    let builder = PowerCutBuilder::default();
+    let checked_images = Arc::clone(&builder.checked_images);
+    Suite::test_all(builder).await.unwrap();
+    let checked_images = checked_images.load(Ordering::Relaxed);
+    assert!(checked_images > 2000, "only {checked_images} states were compared");
 }
 
-impl StoreBuilder<Standard, CutStore, Machine<Standard>> for Cut {
-    async fn build(&self) -> Result<((), CutStore, Machine<Standard>), StorageError<Standard>> {
+impl StoreBuilder<Standard, PowerCutStore, Machine<Standard>> for PowerCutBuilder {
+    async fn build(
+        &self,
+    ) -> Result<((), PowerCutStore, Machine<Standard>), StorageError<Standard>> {
         let seed = self.seed.fetch_add(1, Ordering::Relaxed);
         let (cuts, log) = Cuts::new(seed);
-        let store = CutStore::new(cuts, log, Arc::clone(&self.compared)).await;
-        // A separate disk, because the suite applies entries that were never in the log above.
+        let store = PowerCutStore::new(cuts, log, Arc::clone(&self.checked_images)).await;
+        // The state machine gets a separate disk, because the suite applies entries that it never
+        // appended to `store`.
         let disk = hardlog::fs::sim::SimFs::new(seed);
-        let own = LogStore::<Standard>::inline(open(&disk));
-        Ok(((), store, StateMachine::open(&own, Notes::default()).unwrap()))
+        let machine_store = LogStore::<Standard>::inline(open(&disk));
+        Ok(((), store, StateMachine::open(&machine_store, Notes::default()).unwrap()))
     }
 }
 
-/// A log store that checks power cuts during each call, and may continue on a reopened log.
-struct CutStore {
+/// A log store that simulates a power cut at every mutating disk operation of each writing call. It
+/// opens each resulting crash image (the disk contents that the power cut may leave) and checks
+/// that the log has lost nothing durable. After a call, it may continue on a reopened log.
+struct PowerCutStore {
     cuts: Cuts,
     store: Option<LogStore<Standard>>,
     /// Replaced after each reopen, because the suite expects its readers to stay valid.
     reader: Arc<Mutex<LogReader<Standard>>>,
-    compared: Arc<AtomicU64>,
+    checked_images: Arc<AtomicU64>,
 }
 
-struct CutReader(Arc<Mutex<LogReader<Standard>>>);
+/// A reader that always uses the most recently opened log.
+struct PowerCutReader(Arc<Mutex<LogReader<Standard>>>);
 
-impl CutStore {
-    async fn new(cuts: Cuts, log: Log, compared: Arc<AtomicU64>) -> Self {
+impl PowerCutStore {
+    async fn new(cuts: Cuts, log: Log, checked_images: Arc<AtomicU64>) -> Self {
         let mut store = LogStore::inline(log);
         let reader = Arc::new(Mutex::new(store.get_log_reader().await));
-        Self { cuts, store: Some(store), reader, compared }
+        Self { cuts, store: Some(store), reader, checked_images }
     }
 
-    fn store(&mut self) -> &mut LogStore<Standard> {
+    /// Starts to capture crash images, and returns the store on which to make the writing call.
+    fn start_capturing(&mut self) -> &mut LogStore<Standard> {
         self.cuts.arm();
         self.store.as_mut().unwrap()
     }
 
-    async fn returned(&mut self, durable: bool, what: &str) {
-        if let Some(log) = self.cuts.returned(durable, what) {
+    /// Checks the crash images of the call that has just returned, and switches to the reopened log
+    /// if [`Cuts::returned`] provides one. `must_be_durable` is true if the call guarantees that
+    /// its write is durable on return. `call_name` appears in failure messages.
+    async fn check_crash_images(&mut self, must_be_durable: bool, call_name: &str) {
+        if let Some(log) = self.cuts.returned(must_be_durable, call_name) {
             let mut store = LogStore::inline(log);
             *self.reader.lock().unwrap() = store.get_log_reader().await;
             self.store = Some(store);
@@ -125,13 +138,13 @@ impl CutStore {
     }
 }
 
-impl Drop for CutStore {
+impl Drop for PowerCutStore {
     fn drop(&mut self) {
-        self.compared.fetch_add(self.cuts.compared as u64, Ordering::Relaxed);
+        self.checked_images.fetch_add(self.cuts.compared as u64, Ordering::Relaxed);
     }
 }
 
-impl RaftLogReader<Standard> for CutReader {
+impl RaftLogReader<Standard> for PowerCutReader {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
@@ -146,26 +159,26 @@ impl RaftLogReader<Standard> for CutReader {
     }
 }
 
-impl RaftLogStorage<Standard> for CutStore {
-    type LogReader = CutReader;
+impl RaftLogStorage<Standard> for PowerCutStore {
+    type LogReader = PowerCutReader;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<Standard>> {
         self.store.as_mut().unwrap().get_log_state().await
     }
 
-    async fn get_log_reader(&mut self) -> CutReader {
-        CutReader(Arc::clone(&self.reader))
+    async fn get_log_reader(&mut self) -> PowerCutReader {
+        PowerCutReader(Arc::clone(&self.reader))
     }
 
     async fn save_vote(&mut self, vote: &VoteOf<Standard>) -> io::Result<()> {
-        self.store().save_vote(vote).await?;
-        self.returned(true, "save_vote").await;
+        self.start_capturing().save_vote(vote).await?;
+        self.check_crash_images(true, "save_vote").await;
         Ok(())
     }
 
     async fn save_committed(&mut self, id: Option<LogIdOf<Standard>>) -> io::Result<()> {
-        self.store().save_committed(id).await?;
-        self.returned(false, "save_committed").await;
+        self.start_capturing().save_committed(id).await?;
+        self.check_crash_images(false, "save_committed").await;
         Ok(())
     }
 
@@ -179,20 +192,20 @@ impl RaftLogStorage<Standard> for CutStore {
         I::IntoIter: OptionalSend,
     {
         // The log has no threads, so the callback has run by the time this returns.
-        self.store().append(entries, callback).await?;
-        self.returned(true, "append").await;
+        self.start_capturing().append(entries, callback).await?;
+        self.check_crash_images(true, "append").await;
         Ok(())
     }
 
     async fn truncate_after(&mut self, last: Option<LogIdOf<Standard>>) -> io::Result<()> {
-        self.store().truncate_after(last).await?;
-        self.returned(false, "truncate").await;
+        self.start_capturing().truncate_after(last).await?;
+        self.check_crash_images(false, "truncate").await;
         Ok(())
     }
 
     async fn purge(&mut self, id: LogIdOf<Standard>) -> io::Result<()> {
-        self.store().purge(id).await?;
-        self.returned(false, "purge").await;
+        self.start_capturing().purge(id).await?;
+        self.check_crash_images(false, "purge").await;
         Ok(())
     }
 }

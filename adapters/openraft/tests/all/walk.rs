@@ -1,4 +1,4 @@
-//! Random sequences of log store calls, with a power cut at every step of every call.
+//! Random sequences of log store calls, with a power cut at every mutating disk operation.
 
 use hardlog_openraft::v0_10::LogStore;
 use openraft::{
@@ -11,7 +11,8 @@ use crate::{cuts::Cuts, log::id, notes::Advanced, now};
 
 type C = Advanced;
 
-/// Runs `calls` random calls. Panics with the seed if a power cut violates a guarantee.
+/// Runs `calls` random calls, and returns the number of crash images checked. Panics with the seed
+/// if a power cut violates a guarantee.
 fn walk(seed: u64, calls: u64) -> usize {
     let (mut cuts, log) = Cuts::new(seed);
     let mut store = LogStore::<C>::inline(log);
@@ -19,44 +20,44 @@ fn walk(seed: u64, calls: u64) -> usize {
     for _ in 0..calls {
         let state = now(store.get_log_state()).unwrap();
         let next = state.last_log_id.map_or(0, |last| last.index + 1);
-        let purged = state.last_purged_log_id.map_or(0, |id| id.index + 1);
+        let first = state.last_purged_log_id.map_or(0, |id| id.index + 1);
         term += u64::from(cuts.below(4) == 0);
-        let some = 1 + cuts.below(4) as u64;
+        let count = 1 + cuts.below(4) as u64;
         let choice = cuts.below(10);
         let line = "x".repeat([3, 40, 3000, 12_000][cuts.below(4)]);
-        let entry_count = usize::try_from(next - purged).unwrap();
-        let inside = purged + cuts.below(entry_count + 1) as u64;
+        let entry_count = usize::try_from(next - first).unwrap();
+        let random_index = first + cuts.below(entry_count + 1) as u64;
         cuts.arm();
-        let (durable, what) = match choice {
+        let (must_be_durable, call_name) = match choice {
             0..=3 => {
-                let of = |index| EntryOf::<C>::new_normal(id(term, 1, index), line.clone());
-                let entries: Vec<_> = (next..next + some).map(of).collect();
+                let entry_at = |index| EntryOf::<C>::new_normal(id(term, 1, index), line.clone());
+                let entries: Vec<_> = (next..next + count).map(entry_at).collect();
                 now(store.append(entries, IOFlushed::noop())).unwrap();
                 (true, "append")
             }
             4 | 5 => {
-                now(store.save_vote(&VoteOf::<C>::new_committed(term, some))).unwrap();
+                now(store.save_vote(&VoteOf::<C>::new_committed(term, count))).unwrap();
                 (true, "save_vote")
             }
             6 => {
-                let last = inside.checked_sub(1).map(|index| id(term, 1, index));
+                let last = random_index.checked_sub(1).map(|index| id(term, 1, index));
                 now(store.truncate_after(last)).unwrap();
                 (false, "truncate")
             }
             7 => {
-                now(store.purge(id(term, 1, inside))).unwrap();
+                now(store.purge(id(term, 1, random_index))).unwrap();
                 (false, "purge")
             }
-            8 if some == 1 => {
+            8 if count == 1 => {
                 now(store.purge(id(term, 1, next + 3))).unwrap();
                 (false, "purge past the end")
             }
             _ => {
-                now(store.save_committed(Some(id(term, 1, inside)))).unwrap();
+                now(store.save_committed(Some(id(term, 1, random_index)))).unwrap();
                 (false, "save_committed")
             }
         };
-        if let Some(log) = cuts.returned(durable, what) {
+        if let Some(log) = cuts.returned(must_be_durable, call_name) {
             store = LogStore::inline(log);
         }
     }
@@ -65,6 +66,6 @@ fn walk(seed: u64, calls: u64) -> usize {
 
 #[test]
 fn acknowledged_writes_survive_power_cuts_in_random_call_sequences() {
-    let compared: usize = (0..12).map(|seed| walk(seed, 60)).sum();
-    assert!(compared > 5000, "only {compared} states were compared");
+    let checked_images: usize = (0..12).map(|seed| walk(seed, 60)).sum();
+    assert!(checked_images > 5000, "only {checked_images} states were compared");
 }
