@@ -41,7 +41,7 @@ const APPLY_BATCH_BYTES: u64 = 1 << 20;
 /// are held at once and a small command may have a large reply.
 pub(crate) const APPLY_BATCH_COMMANDS: usize = 16;
 /// The polling interval while waiting for a faulty entry or for the snapshot writer.
-const RETRY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(crate) struct Applier<S> {
     pub(crate) machine: S,
@@ -87,18 +87,18 @@ pub(crate) struct SnapshotTrigger {
 impl<S: StateMachine> Applier<S> {
     /// Runs tasks until the driver drops its sender or a task fails.
     pub(crate) fn run(mut self, jobs: &Receiver<ApplyTask>) {
-        let mut due = VecDeque::new();
+        let mut backlog = VecDeque::new();
         loop {
-            let Some(job) = due.pop_front().or_else(|| jobs.recv().ok()) else { return };
+            let Some(job) = backlog.pop_front().or_else(|| jobs.recv().ok()) else { return };
             if matches!(job, ApplyTask::Restore(_)) {
                 self.await_snapshot_writer();
             }
             match self.work(job) {
                 Ok(None) => {}
                 Ok(Some(rest)) => {
-                    due.push_front(rest);
-                    match jobs.recv_timeout(RETRY) {
-                        Ok(job) => due.push_back(job),
+                    backlog.push_front(rest);
+                    match jobs.recv_timeout(POLL_INTERVAL) {
+                        Ok(job) => backlog.push_back(job),
                         Err(RecvTimeoutError::Timeout) => {}
                         Err(RecvTimeoutError::Disconnected) => return,
                     }
@@ -117,7 +117,7 @@ impl<S: StateMachine> Applier<S> {
         let busy = &self.snapshot_trigger.busy;
         // The writer holds the other reference, unless it has panicked.
         while busy.load(Ordering::Acquire) && Arc::strong_count(busy) > 1 {
-            std::thread::sleep(RETRY);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
@@ -166,8 +166,8 @@ impl<S: StateMachine> Applier<S> {
                 Err(error) => return Err(Error::Log(error)),
             };
             let Some(last) = entries.last().map(|entry| entry.id) else { return Ok(None) };
-            for some in entries.chunks(APPLY_BATCH_COMMANDS) {
-                self.apply_batch(some, &mut waiting)?;
+            for batch in entries.chunks(APPLY_BATCH_COMMANDS) {
+                self.apply_batch(batch, &mut waiting)?;
             }
             next = last.index + 1;
             self.snapshot_if_due(last);
@@ -244,10 +244,10 @@ impl<S: StateMachine> Applier<S> {
             every_entries,
             ..
         } = &self.snapshot_trigger;
-        let many = *every_entries > 0 && entries >= every_entries;
+        let enough_entries = *every_entries > 0 && entries >= every_entries;
         let size = || self.reader.snapshot_mark().map_or(0, |mark| mark.size);
         let factor = u64::from(self.snapshot_trigger.size_factor);
-        if since >= every_bytes && *since >= size().saturating_mul(factor) || many {
+        if since >= every_bytes && *since >= size().saturating_mul(factor) || enough_entries {
             self.start_snapshot(last);
         }
     }

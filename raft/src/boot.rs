@@ -36,7 +36,7 @@ use crate::{
 const READ_BYTES: u64 = 1 << 20;
 /// The size of one record in `SEEN_SLOT`: node id, log id and incarnation.
 const SEEN_LEN: usize = 32;
-/// The number of records above which non-members are dropped from that slot.
+/// The number of records above which non-members are dropped from `SEEN_SLOT`.
 const SEEN_MAX: usize = 120;
 
 /// The log id and incarnation last seen from each peer.
@@ -64,7 +64,7 @@ impl Boot {
         first: &Membership,
     ) -> Result<Self, Error> {
         let first = Configuration { index: 0, membership: first_membership(log, first)? };
-        let mut configurations = stack(|slot| log.meta(slot))?;
+        let mut configurations = stored_configurations(|slot| log.meta(slot))?;
         if configurations.is_empty() {
             configurations.push(first.clone());
         }
@@ -117,8 +117,9 @@ impl Boot {
     }
 }
 
-/// The slots to write with a repair, whose other slots may date from before the corruption.
-/// `lost_end` is the term in which the log lost its tail, if it did.
+/// The slots to write with a repair. One flags the log as repaired, because its other slots may
+/// date from before the corruption. `lost_end` is the term in which the log lost its tail, if it
+/// did.
 pub(crate) fn slots_after_repair(lost_end: Option<Term>) -> Vec<(u64, Bytes)> {
     let repaired = (MENDED_SLOT, Bytes::from_static(&[1]));
     lost_end.map(tail_lost_slot).into_iter().chain([repaired]).collect()
@@ -159,15 +160,15 @@ fn read_configurations(
 }
 
 /// Decodes the latest committed configuration and all later ones from the metadata slots.
-fn stack(slot: impl Fn(u64) -> Option<Bytes>) -> Result<Vec<Configuration>, Error> {
+fn stored_configurations(slot: impl Fn(u64) -> Option<Bytes>) -> Result<Vec<Configuration>, Error> {
     let filled = STACK_SLOTS.iter().filter_map(|id| slot(*id)).filter(|bytes| !bytes.is_empty());
-    let stack: Option<_> = filled.map(|bytes| Configuration::decode(&bytes)).collect();
-    stack.ok_or(Error::Configuration)
+    let decoded: Option<_> = filled.map(|bytes| Configuration::decode(&bytes)).collect();
+    decoded.ok_or(Error::Configuration)
 }
 
 /// The latest membership in the metadata slots, or an empty one for a new log.
 pub(crate) fn members(slot: impl Fn(u64) -> Option<Bytes>) -> Result<Membership, Error> {
-    match (stack(&slot)?.pop(), slot(FIRST_SLOT)) {
+    match (stored_configurations(&slot)?.pop(), slot(FIRST_SLOT)) {
         (Some(newest), _) => Ok(newest.membership),
         (None, Some(first)) => Membership::decode(&first).ok_or(Error::Configuration),
         (None, None) => Ok(Membership::default()),
@@ -183,7 +184,7 @@ pub(crate) fn check_lone_voter(damaged: &Patient, id: NodeId, dir: &Path) -> Res
         (false, false) => return Ok(()),
     };
     let slot = |slot| damaged.meta(slot);
-    let known = stack(slot)?.into_iter().map(|known| known.membership);
+    let known = stored_configurations(slot)?.into_iter().map(|known| known.membership);
     let alone = |membership: Membership| membership.voters().iter().eq([id]);
     match known.chain([members(slot)?]).all(alone) {
         true => Err(Error::OnlyVoter { lost: lost.to_owned(), dir: dir.to_owned() }),
@@ -264,7 +265,7 @@ pub(crate) fn configuration_of(meta: &Bytes, index: Index) -> Result<Configurati
 /// Records that the node must not vote until it has caught up.
 pub(crate) fn abstain(log: &mut Log) -> Result<(), Error> {
     if vote_in_doubt(log) {
-        return Ok(()); // That is already the stronger restriction.
+        return Ok(()); // A node that may have lost a vote is already barred permanently.
     }
     log.save_meta(ABSTAIN_SLOT, Class::Promise, &[1]).map_err(Error::Log)?;
     // DURABILITY: sync before the node can receive a vote request, and so that later starts do not
@@ -305,17 +306,18 @@ pub(crate) fn mark_vote_in_doubt(log: &mut Log) -> Result<(), Error> {
 
 /// The lowest index that this or an earlier open may have lost, unless the node has recovered.
 pub(crate) fn maybe_lost(log: &Log) -> Option<Index> {
-    log.maybe_lost().into_iter().chain(kept_maybe_lost(log)).min()
+    log.maybe_lost().into_iter().chain(maybe_lost_in_slot(log)).min()
 }
 
-fn kept_maybe_lost(log: &Log) -> Option<Index> {
+/// The copy of `maybe_lost` that [`keep_maybe_lost`] stored, if any.
+fn maybe_lost_in_slot(log: &Log) -> Option<Index> {
     let value = log.meta(MAYBE_LOST_SLOT).filter(|value| !value.is_empty())?;
     Some(value.first_chunk().map_or(1, |index| Index::from_le_bytes(*index)))
 }
 
 /// Copies the log's `maybe_lost` to its slot, where a trim or reset in `batch` does not clear it.
 pub(crate) fn keep_maybe_lost(batch: &mut Batch, log: &Log) {
-    if let Some(index) = maybe_lost(log).filter(|index| kept_maybe_lost(log) != Some(*index)) {
+    if let Some(index) = maybe_lost(log).filter(|index| maybe_lost_in_slot(log) != Some(*index)) {
         batch.meta(MAYBE_LOST_SLOT, Class::Promise, index.to_le_bytes().to_vec());
     }
 }
@@ -323,7 +325,7 @@ pub(crate) fn keep_maybe_lost(batch: &mut Batch, log: &Log) {
 /// Clears both the log's `maybe_lost` and its copy.
 pub(crate) fn clear_maybe_lost(batch: &mut Batch, log: &Log) {
     batch.acknowledge_loss();
-    if kept_maybe_lost(log).is_some() {
+    if maybe_lost_in_slot(log).is_some() {
         batch.meta(MAYBE_LOST_SLOT, Class::Promise, Bytes::new());
     }
 }

@@ -8,6 +8,9 @@
 //!          jobs for the applier ◀──────────────────┤ apply_to, reads
 //!          messages ◀──────────────────────────────┘ send
 //! ```
+//! In the diagram, `proof` is the number of the last save that the log's durable watermark covers,
+//! and `promises` are the deferred replies.
+//!
 //! The node feeds the driver from its inbox and executes the resulting [`Output`]. The driver owns
 //! the core and the log, and never blocks: if a write would block, the save stays in the core and
 //! is retried.
@@ -117,11 +120,13 @@ pub(crate) struct Driver {
     core: Core<View>,
     log: Log,
     syncer: Syncer,
+    /// Maps each written save to its ticket, to tell which saves are durable.
     ledger: Ledger<Ticket>,
     /// Replies that wait for their saves to become durable, oldest first.
     deferred_replies: VecDeque<Promise<Message>>,
     /// This leader's proposals that have not been passed to the applier yet, in index order.
     waiting: VecDeque<PendingProposal>,
+    /// Reads that wait for the core to confirm that this node is still the leader.
     reads: BTreeMap<ReadToken, Call<()>>,
     next_read: ReadToken,
     /// Confirmed reads whose index has not been dispatched to the applier yet.
@@ -153,11 +158,14 @@ pub(crate) struct Driver {
     seen_peers_dirty: bool,
     /// The term in which the log was opened, while the node abstains.
     loss_term: Option<Term>,
-    /// The log records a loss of entries, which restricts voting until the node has caught up.
+    /// The log records a loss of entries, which restricts voting until the node has caught up. This
+    /// includes a lost tail, with which the node may still cast some votes.
     abstains: bool,
-    /// The batch that completed recovery from a lost tail. Kept until the slot is cleared.
+    /// The batch that completed recovery from a lost tail. Kept until the metadata slot that
+    /// records the loss is cleared.
     tail_recovered_at: Option<Ticket>,
     rollback_guard: RollbackGuard,
+    /// `None` if repair from peers is disabled.
     repair: Option<RepairState>,
     node_tracer: Voice,
     unsynced: Unsynced,
@@ -178,8 +186,8 @@ impl Driver {
         let log = &parts.log;
         let sizes =
             LogSizeEstimator::new(parts.retained_bytes, log.first_log_index(), log.live_bytes());
-        let found = Some(log.written()).filter(|written| log.durable() < *written);
-        let rollback_guard = RollbackGuard::new(parts.counters, found);
+        let undurable = Some(log.written()).filter(|written| log.durable() < *written);
+        let rollback_guard = RollbackGuard::new(parts.counters, undurable);
         let mut driver = Self {
             admin: PendingAdmin::default(),
             seen_peers: boot::seen_peers(&parts.log).unwrap_or_default(),
@@ -225,7 +233,7 @@ impl Driver {
             driver.core.set_faulty_entries(&[], parts.applied);
             driver.refresh_faulty_entries();
         }
-        if let Some(written) = found {
+        if let Some(written) = undurable {
             // The log had no space for a new segment. It is readable, but none of its contents may
             // be acknowledged until space is freed and a sync succeeds.
             driver.ledger.written(driver.core.found_undurable(), written);
@@ -261,12 +269,12 @@ impl Driver {
 
     /// Returns the log, so that it can be closed.
     pub(crate) fn into_log(mut self) -> Log {
-        let mut last = Batch::new();
-        self.put_counters(&mut last, false);
+        let mut batch = Batch::new();
+        self.put_counters(&mut batch, false);
         // DURABILITY: closing the log syncs the peers' latest counters. If the write fails, the
         // result is no worse than if the process had been killed.
-        if !last.is_empty()
-            && let Err(error) = self.log.write(&last)
+        if !batch.is_empty()
+            && let Err(error) = self.log.write(&batch)
         {
             tracing::debug!(%error, "could not write the peers' latest rollback counters");
         }
@@ -303,7 +311,8 @@ impl Driver {
         self.tick_monitor();
         self.replace_slow_leader();
         self.ask_leader_last(out);
-        // Peers base votes on the state, so a disk that may have been rolled back must not send it.
+        // Peers base their votes on this node's `PeerState`, so it is not sent until they have had
+        // a chance to report that this node was rolled back.
         if self.rollback_guard.is_verified() {
             out.states.extend(self.core.take_peer_states());
         }
@@ -348,7 +357,7 @@ impl Driver {
         match report {
             Report::SnapshotTaken(mark) => {
                 // A newer snapshot from the leader may have been installed meanwhile. Marking this
-                // one would then leave a gap between the snapshot and the log's first entry.
+                // one would then leave an index gap between the snapshot and the log's first entry.
                 let marked = self.log.snapshot_mark().into_iter().chain(self.unmarked_snapshot);
                 let newest = marked.map(|mark| mark.id.index).max().unwrap_or(0);
                 if mark.id.index > newest {

@@ -42,6 +42,7 @@ pub(crate) struct Input {
     proposal_bytes: usize,
     /// Whether proposals are being buffered.
     buffering: bool,
+    /// [`Inbox::wake`] was called, so the Raft thread must run even if nothing is queued.
     woken: bool,
 }
 
@@ -65,13 +66,13 @@ impl Input {
     }
 
     fn is_empty(&self) -> bool {
-        let nothing_new = self.messages.is_empty() && !self.are_due();
+        let nothing_new = self.messages.is_empty() && !self.proposals_are_ready();
         let no_requests = self.reads.is_empty() && self.admin_requests.is_empty();
         nothing_new && no_requests && self.reports.is_empty() && !self.woken
     }
 
     /// Whether there are proposals that should no longer be buffered.
-    fn are_due(&self) -> bool {
+    fn proposals_are_ready(&self) -> bool {
         let enough = !self.buffering || self.proposal_bytes >= BUFFERED_BYTES_MAX;
         enough && !self.proposals.is_empty()
     }
@@ -110,7 +111,7 @@ impl Inbox {
         }
         input.message_bytes += message.weight();
         input.messages.push(message);
-        self.announce(input);
+        self.unlock_and_notify(input);
         true
     }
 
@@ -122,7 +123,7 @@ impl Inbox {
         }
         input.proposal_bytes += data.len();
         input.proposals.push((data, call));
-        self.announce_proposals(input);
+        self.notify_if_proposals_ready(input);
     }
 
     /// Queues several proposals atomically, so that they share a batch.
@@ -133,7 +134,7 @@ impl Inbox {
         }
         input.proposal_bytes += proposals.iter().map(|(data, _)| data.len()).sum::<usize>();
         input.proposals.extend(proposals);
-        self.announce_proposals(input);
+        self.notify_if_proposals_ready(input);
     }
 
     pub(crate) fn read(&self, call: Call<()>) {
@@ -142,7 +143,7 @@ impl Inbox {
             return drop((input, call));
         }
         input.reads.push(call);
-        self.announce(input);
+        self.unlock_and_notify(input);
     }
 
     pub(crate) fn admin_request(&self, request: AdminRequest) {
@@ -151,13 +152,13 @@ impl Inbox {
             return drop((input, request));
         }
         input.admin_requests.push(request);
-        self.announce(input);
+        self.unlock_and_notify(input);
     }
 
     pub(crate) fn report(&self, report: Report) {
         let mut input = self.lock();
         input.reports.push(report);
-        self.announce(input);
+        self.unlock_and_notify(input);
     }
 
     /// Queues a notice without waking the Raft thread, which sees it by the next tick.
@@ -172,7 +173,7 @@ impl Inbox {
     pub(crate) fn wake(&self) {
         let mut input = self.lock();
         input.woken = true;
-        self.announce(input);
+        self.unlock_and_notify(input);
     }
 
     /// Removes the queued client requests, for a node that cannot serve them.
@@ -205,20 +206,20 @@ impl Inbox {
     pub(crate) fn close(&self) {
         let mut input = self.lock();
         let rest = std::mem::replace(&mut *input, Input { closed: true, ..Input::default() });
-        self.announce(input);
+        self.unlock_and_notify(input);
         self.space_available.notify_all();
         // Dropping a call runs its callback, which must not happen under the lock.
         drop(rest);
     }
 
-    fn announce(&self, input: MutexGuard<'_, Input>) {
+    fn unlock_and_notify(&self, input: MutexGuard<'_, Input>) {
         drop(input);
         self.input_ready.notify_one();
     }
 
-    fn announce_proposals(&self, input: MutexGuard<'_, Input>) {
-        if input.are_due() {
-            self.announce(input);
+    fn notify_if_proposals_ready(&self, input: MutexGuard<'_, Input>) {
+        if input.proposals_are_ready() {
+            self.unlock_and_notify(input);
         }
     }
 
@@ -226,7 +227,7 @@ impl Inbox {
     pub(crate) fn proposals(&self, buffer: bool) -> Vec<(Bytes, Call<Bytes>)> {
         let mut input = self.lock();
         input.buffering = buffer;
-        if !input.are_due() {
+        if !input.proposals_are_ready() {
             return Vec::new();
         }
         input.proposal_bytes = 0;

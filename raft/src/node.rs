@@ -226,9 +226,9 @@ impl Runner {
         let mut next_tick = Instant::now() + self.config.tick;
         let mut out = Output::default();
         loop {
-            let again = std::mem::take(&mut out.retry_soon);
+            let must_retry = std::mem::take(&mut out.retry_soon);
             let soon = Instant::now() + RETRY_DELAY;
-            let deadline = if again { next_tick.min(soon) } else { next_tick };
+            let deadline = if must_retry { next_tick.min(soon) } else { next_tick };
             let input = self.inbox.take(deadline, self.driver.is_writing());
             if input.closed {
                 return Ok(());
@@ -239,11 +239,11 @@ impl Runner {
                 self.driver.time_was_lost();
             }
             self.feed(input, &mut out)?;
-            let mut late = 0;
+            let mut due_ticks = 0;
             while Instant::now() >= next_tick {
                 next_tick += self.config.tick;
-                late += 1;
-                if late <= LATE_TICKS_MAX {
+                due_ticks += 1;
+                if due_ticks <= LATE_TICKS_MAX {
                     self.driver.tick(&mut out);
                     self.announce_membership();
                 } else {
@@ -254,14 +254,14 @@ impl Runner {
             self.driver.pump(&mut out)?;
             self.announce_membership();
             self.update_peers()?;
-            if late > 0 {
+            if due_ticks > 0 {
                 self.tick_peers_as_leader();
                 self.end_relocation();
             }
             self.dispatch_output(&mut out)?;
-            // Publish the addresses before the leader, because clients are redirected to it
-            // immediately.
-            if late > 0 || has_notices {
+            // Publish the addresses before publishing who leads, because clients are then
+            // redirected to the leader's address immediately.
+            if due_ticks > 0 || has_notices {
                 self.publish_cluster();
             }
             // After a stall the core's role is stale until it has read the inbox again.
@@ -270,7 +270,7 @@ impl Runner {
                 let core = self.driver.core();
                 self.context.handle.leaders.publish(core.term(), core.leader());
             }
-            if late > 0 {
+            if due_ticks > 0 {
                 self.status_cell.set_refusals(self.transport.refusals());
                 self.measure();
             }

@@ -68,12 +68,15 @@ pub(crate) struct RollbackCounters {
 
 #[derive(Debug)]
 struct State {
-    rows: BTreeMap<NodeId, Row>,
-    /// The own counter for every peer without a row.
+    /// The two counters for each peer. Each pair is one row of the metadata slot.
+    rows: BTreeMap<NodeId, PeerCounters>,
+    /// This node's own counter for every peer without a row. It is the highest own counter of any
+    /// evicted row, so that eviction never lowers a counter and looks like a rollback.
     floor: u64,
     /// Raised counters that are not yet durable. Only one raise is in flight at a time.
     raised: BTreeMap<NodeId, u64>,
-    /// The recovered counters are not known to be durable, so the own ones must not be sent.
+    /// The counters that were read at startup are not known to be durable, so this node must not
+    /// send its own counters yet.
     in_doubt: bool,
     /// The number of changes so far. `offered` and `saved` are its values when the slot was last
     /// encoded and last written.
@@ -86,12 +89,15 @@ struct State {
     current: BTreeSet<NodeId>,
     /// Peers that have completed the exchange since this node started.
     answered: BTreeSet<NodeId>,
+    /// The source of the random increments.
     steps: Rng,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Row {
+struct PeerCounters {
+    /// This node's own counter for the peer.
     own: u64,
+    /// The highest counter that this node has received from the peer.
     heard: u64,
 }
 
@@ -122,7 +128,12 @@ impl RollbackCounters {
         Self { checks_rollback: false, ..self }
     }
 
-    fn new(config: CounterConfig, rows: BTreeMap<NodeId, Row>, floor: u64, in_doubt: bool) -> Self {
+    fn new(
+        config: CounterConfig,
+        rows: BTreeMap<NodeId, PeerCounters>,
+        floor: u64,
+        in_doubt: bool,
+    ) -> Self {
         let state = State {
             rows,
             floor,
@@ -181,7 +192,7 @@ impl RollbackCounters {
         let mut state = self.lock();
         let known = state.rows.contains_key(&peer);
         let own = state.floor;
-        let row = state.rows.entry(peer).or_insert(Row { own, heard: 0 });
+        let row = state.rows.entry(peer).or_insert(PeerCounters { own, heard: 0 });
         if number > row.heard || !known {
             row.heard = number;
             state.changes += 1;
@@ -218,7 +229,8 @@ impl RollbackCounters {
         self.lock().current.clear();
     }
 
-    /// Raises the due counters of connected peers. Returns false if it raised none.
+    /// Raises the counter for each connected peer that has had no raise since the last vote or
+    /// acknowledgement. Returns false if it raised none.
     pub(crate) fn raise(&self) -> bool {
         let mut state = self.lock();
         if !state.raised.is_empty() || state.in_doubt {
@@ -266,7 +278,7 @@ impl RollbackCounters {
         let mut updates = std::mem::take(&mut state.raised);
         for (peer, number) in &updates {
             let heard = state.rows.get(peer).map_or(0, |row| row.heard);
-            state.rows.insert(*peer, Row { own: *number, heard });
+            state.rows.insert(*peer, PeerCounters { own: *number, heard });
         }
         if std::mem::take(&mut state.in_doubt) {
             let all = state.connected.keys().map(|peer| (*peer, state.own(*peer)));
@@ -306,7 +318,7 @@ impl State {
     }
 }
 
-fn decode(bytes: &[u8]) -> Option<(u64, BTreeMap<NodeId, Row>)> {
+fn decode(bytes: &[u8]) -> Option<(u64, BTreeMap<NodeId, PeerCounters>)> {
     if bytes.is_empty() {
         return Some((0, BTreeMap::new()));
     }
@@ -316,7 +328,7 @@ fn decode(bytes: &[u8]) -> Option<(u64, BTreeMap<NodeId, Row>)> {
     let (rows, left) = rows.as_chunks::<3>();
     let valid = rest.is_empty() && left.is_empty() && rows.len() <= PEERS_MAX;
     let row = |[peer, own, heard]: &[[u8; 8]; 3]| {
-        (number(peer), Row { own: number(own), heard: number(heard) })
+        (number(peer), PeerCounters { own: number(own), heard: number(heard) })
     };
     valid.then(|| (number(floor), rows.iter().map(row).collect()))
 }

@@ -26,11 +26,11 @@ use crate::{
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Status {
-    /// Its id.
+    /// The node's id.
     pub id: NodeId,
-    /// Its Raft role.
+    /// The node's Raft role.
     pub role: RoleName,
-    /// Its term.
+    /// The node's term.
     pub term: Term,
     /// The leader of that term, if known.
     pub leader: Option<NodeId>,
@@ -44,7 +44,7 @@ pub struct Status {
     pub first: Index,
     /// Last index of its log, including entries that are not yet written.
     pub last: Index,
-    /// How often its log was opened or rotated.
+    /// The id of the log's active segment, which grows each time the log is opened or rotated.
     pub incarnation: u64,
     /// Index of its newest marked snapshot, 0 without one.
     pub snapshot: Index,

@@ -3,8 +3,9 @@
 //! A candidate's own vote, like any other, counts only once it is durable.
 //!
 //! An election may use any term above the current one; the paper uses the next. If a voter rejects
-//! a request from a later term, that voter is campaigning too, and its clock may be so much faster
-//! that the candidate never catches up. Each such rejection therefore doubles the term increment.
+//! a request because it is already in a later term, that voter is campaigning too. Its clock may be
+//! so much faster that the candidate's term never overtakes the voter's. Each such rejection
+//! therefore doubles the candidate's term increment.
 
 use std::collections::BTreeMap;
 
@@ -48,8 +49,9 @@ impl<L: LogView> Core<L> {
     pub(super) fn has_live_leader(&self) -> bool {
         let min = self.config.election_ticks_min;
         let heard = self.leader.is_some() && self.election_elapsed < min;
-        let may_have = self.config.lease_drift_percent.is_some() && self.ticks < u64::from(min);
-        self.config.check_quorum && (heard || may_have)
+        let may_have_heard =
+            self.config.lease_drift_percent.is_some() && self.ticks < u64::from(min);
+        self.config.check_quorum && (heard || may_have_heard)
     }
 
     /// Whether this node may start an election. It may not if it is not a voter, if its disk is
@@ -65,8 +67,8 @@ impl<L: LogView> Core<L> {
             && !self.has_unapplied_faulty();
         // A leader whose removal is only in its own log must be re-elected to replicate it: the
         // others may need its vote, and their logs are too old to get it (dissertation 4.2.2).
-        let votes = self.configurations().iter().any(|c| c.membership.is_voter(self.id));
-        able && (votes || self.asked_to_vote && self.membership().is_learner(self.id))
+        let is_voter = self.configurations().iter().any(|c| c.membership.is_voter(self.id));
+        able && (is_voter || self.asked_to_vote && self.membership().is_learner(self.id))
     }
 
     /// Handles a vote request to a learner, from a candidate whose log ends at `last`.
@@ -149,11 +151,11 @@ impl<L: LogView> Core<L> {
     /// Handles a tick before the election timeout has expired.
     pub(super) fn tick_election(&mut self) {
         // The first requests are not sent until the candidate's own vote is durable.
-        let asked = match &self.role {
+        let requests_sent = match &self.role {
             Role::Candidate(candidate) => candidate.own_vote <= self.saves.durable_number(),
             _ => true,
         };
-        if asked && self.election_elapsed.is_multiple_of(self.config.heartbeat_ticks) {
+        if requests_sent && self.election_elapsed.is_multiple_of(self.config.heartbeat_ticks) {
             self.request_missing_votes();
         }
     }
@@ -194,9 +196,10 @@ impl<L: LogView> Core<L> {
     }
 
     pub(super) fn on_pre_vote_reply(&mut self, from: NodeId, term: Term, granted: bool) {
-        let about_this = term.checked_sub(u64::from(granted)) == Some(self.term);
+        // A granted reply carries the proposed term, which is one higher than the current term.
+        let is_for_this_pre_vote = term.checked_sub(u64::from(granted)) == Some(self.term);
         let Role::PreCandidate(candidate) = &mut self.role else { return };
-        if about_this {
+        if is_for_this_pre_vote {
             candidate.answers.insert(from, granted);
             self.count_pre_votes();
         }

@@ -58,6 +58,7 @@ impl FaultyEntries {
         }
     }
 
+    /// Records that all saves up to `number`, and so their refills, are durable.
     pub(super) fn durable(&mut self, number: SaveNumber) {
         while self.written.front().is_some_and(|(written, _)| *written <= number) {
             self.written.pop_front();
@@ -135,8 +136,8 @@ impl<L: LogView> Core<L> {
             return None;
         }
         let above = self.faulty.entries.range(self.commit + 1..).map(|(index, _)| *index);
-        let open = |index: &Index| !self.faulty.pending_refills.contains_key(index);
-        above.filter(open).find(|index| self.log.is_written(*index))
+        let lacks_refill = |index: &Index| !self.faulty.pending_refills.contains_key(index);
+        above.filter(lacks_refill).find(|index| self.log.is_written(*index))
     }
 
     /// The index up to which the log is durable and has no uncommitted faulty entry.
@@ -183,17 +184,19 @@ impl<L: LogView> Core<L> {
 
     /// Handles a leader's tick. Returns false if it stepped down after waiting too long for repair.
     pub(super) fn tick_faulty_leader(&mut self) -> bool {
-        let lacks = self.has_unapplied_faulty();
-        let alone = self.voters().is_empty();
+        let cannot_apply = self.has_unapplied_faulty();
+        let is_sole_voter = self.voters().is_empty();
         let Role::Leader(leader) = &mut self.role else { return false };
-        let ahead = leader.unreadable.is_some_and(|index| index > self.faulty.applied);
-        let stuck = lacks || leader.unreadable.is_some();
+        let unreadable_is_unapplied =
+            leader.unreadable.is_some_and(|index| index > self.faulty.applied);
+        let stuck = cannot_apply || leader.unreadable.is_some();
         leader.stuck_ticks = if stuck { leader.stuck_ticks.saturating_add(1) } else { 0 };
-        if alone || !(lacks || ahead) || leader.stuck_ticks <= self.config.election_ticks_max {
+        let needs_repair = cannot_apply || unreadable_is_unapplied;
+        if is_sole_voter || !needs_repair || leader.stuck_ticks <= self.config.election_ticks_max {
             return true;
         }
         self.become_follower(self.term, None, "no peer can repair its faulty entry");
-        if !lacks {
+        if !cannot_apply {
             self.pause();
         }
         false

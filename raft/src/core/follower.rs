@@ -32,14 +32,14 @@ impl<L: LogView> Core<L> {
 
     pub(super) fn on_pre_vote(&mut self, from: NodeId, term: Term, last: EntryId) {
         // A node with a stalled disk could not sync the real vote, so it must not offer one.
-        let silent = match (self.has_live_leader(), self.disk_hangs(), self.abstains) {
+        let reason_to_ignore = match (self.has_live_leader(), self.disk_hangs(), self.abstains) {
             (true, ..) => Some(LEADER_ALIVE),
             (false, true, _) => Some("its own disk hangs"),
             (false, false, true) => Some(ABSTAINS),
             (false, false, false) => None,
         };
-        if silent.is_some() {
-            self.record_vote(from, (term, true), silent);
+        if reason_to_ignore.is_some() {
+            self.record_vote(from, (term, true), reason_to_ignore);
             return;
         }
         self.on_vote_request_as_learner(last);
@@ -50,8 +50,8 @@ impl<L: LogView> Core<L> {
         let refused = if term > self.term { self.refusal_reason(last) } else { OLDER_TERM };
         self.record_vote(from, (term, true), (!granted).then_some(refused));
         // A pre-vote is not binding, so the reply need not wait for a sync.
-        let about = if granted { term } else { self.term };
-        self.send_for_term(from, about, Body::PreVoteReply { granted });
+        let reply_term = if granted { term } else { self.term };
+        self.send_for_term(from, reply_term, Body::PreVoteReply { granted });
     }
 
     /// The reason for refusing a vote to a candidate whose log ends at `last`.
@@ -60,12 +60,12 @@ impl<L: LogView> Core<L> {
     }
 
     pub(super) fn on_vote(&mut self, from: NodeId, last: EntryId) {
-        let free = match self.vote {
+        let vote_is_available = match self.vote {
             Some(vote) => vote == from,
             None => self.leader.is_none(),
         };
         self.on_vote_request_as_learner(last);
-        let granted = free && !self.abstains && self.may_vote_for(last);
+        let granted = vote_is_available && !self.abstains && self.may_vote_for(last);
         self.record_log_report(from, self.term, last);
         if granted {
             let ballot = Ballot { candidate: from, last, pre_vote: false };
@@ -79,7 +79,7 @@ impl<L: LogView> Core<L> {
                 Some(_) => self.election_elapsed = 0,
             }
         }
-        let refused = match (free, self.vote) {
+        let refused = match (vote_is_available, self.vote) {
             (true, _) => self.refusal_reason(last),
             (false, Some(_)) => "voted for another",
             (false, None) => "another leads this term",
@@ -101,7 +101,7 @@ impl<L: LogView> Core<L> {
             return;
         }
         if self.unsaved_bytes() >= self.config.unsaved_bytes_max {
-            return; // The log does not keep up; the leader will send again.
+            return; // Too much is waiting to be written; the leader will resend the entries.
         }
         if let Some(rejected) = self.conflict(prev) {
             self.send_when_durable(from, Body::AppendReply(rejected));

@@ -33,8 +33,8 @@ pub(super) struct Leader {
     /// An entry of the leader's own term is committed, so its commit index is current.
     pub(super) committed_in_term: bool,
     pub(super) transfer: Option<Transfer>,
-    /// `TimeoutNow` was sent. Its receiver can bypass leader stickiness, so leases are unsafe for
-    /// the rest of the term.
+    /// `TimeoutNow` was sent. Followers vote for its receiver even if they have just heard from
+    /// this leader, so leases are unsafe for the rest of the term.
     pub(super) sent_timeout_now: bool,
     /// The index and size of each uncommitted proposal.
     uncommitted: VecDeque<(Index, u64)>,
@@ -65,7 +65,9 @@ struct Reads {
     round: u64,
     /// The round that the reads in `asked` wait for.
     asked_round: u64,
+    /// Reads for which no round has been started yet.
     waiting: Vec<ReadToken>,
+    /// Reads whose round is in flight.
     asked: Vec<ReadToken>,
     /// Commit index when the round began.
     index: Index,
@@ -235,10 +237,10 @@ impl<L: LogView> Core<L> {
         let Some(peer) = leader.peers.get_mut(&from) else { return };
         peer.mark_active();
         match reply {
-            AppendReply::Accepted { matched } if matched > last => {} // Never sent.
+            AppendReply::Accepted { matched } if matched > last => {} // Beyond this log: ignore it.
             AppendReply::Accepted { matched } => {
-                let wrong = self.config.has(Mutation::NextTakenForMatch);
-                let matched = if wrong { matched.max(peer.next - 1) } else { matched };
+                let injected_bug = self.config.has(Mutation::NextTakenForMatch);
+                let matched = if injected_bug { matched.max(peer.next - 1) } else { matched };
                 if peer.accepted(matched, first) {
                     self.advance_commit();
                     self.send_timeout_now();
@@ -307,10 +309,10 @@ impl<L: LogView> Core<L> {
     /// The members that have not responded for the maximum election timeout. `led` is the previous
     /// leader, which has probably failed, so its first reply is due in two heartbeat intervals.
     pub fn silent(&self, led: Option<NodeId>) -> BTreeSet<NodeId> {
-        let (soon, late) = (2 * self.config.heartbeat_ticks, self.config.election_ticks_max);
+        let (short, long) = (2 * self.config.heartbeat_ticks, self.config.election_ticks_max);
         let members = self.followers().into_iter().flatten().filter(|(_, p)| p.leaving.is_none());
         let silent = members.filter(|(id, peer)| {
-            let timeout = if led == Some(**id) && !peer.has_answered() { soon } else { late };
+            let timeout = if led == Some(**id) && !peer.has_answered() { short } else { long };
             peer.quiet_ticks() > timeout
         });
         silent.map(|(id, _)| *id).collect()
@@ -330,15 +332,15 @@ impl<L: LogView> Core<L> {
     pub(super) fn advance_commit(&mut self) {
         let own = self.intact_index();
         let Role::Leader(leader) = &mut self.role else { return };
-        let held =
+        let match_index =
             |id| if id == self.id { own } else { leader.peers.get(&id).map_or(0, |p| p.matched) };
         let membership = &self.configurations.newest().membership;
         let agreed = match self.config.has(Mutation::UnsortedQuorum) {
             true => {
                 let members = membership.members();
-                members.keys().map(|id| held(*id)).nth(members.len() / 2).unwrap_or(0)
+                members.keys().map(|id| match_index(*id)).nth(members.len() / 2).unwrap_or(0)
             }
-            false => membership.agreed(held),
+            false => membership.agreed(match_index),
         };
         let own_term = self.log.term_at(agreed) == Slot::Present(self.term);
         if agreed <= self.commit || !(own_term || self.config.has(Mutation::OldTermCounted)) {

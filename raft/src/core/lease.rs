@@ -6,8 +6,9 @@
 //! require a bound on the drift in
 //! [`Config::lease_drift_percent`](crate::Config::lease_drift_percent).
 //!
-//! A leader that has sent `TimeoutNow` has no lease for the rest of its term, because the resulting
-//! election bypasses leader stickiness. A node that missed ticks has none until the next round.
+//! A leader that has sent `TimeoutNow` has no lease for the rest of its term, because in the
+//! resulting election followers vote even if they have just heard from the leader. A leader that
+//! missed ticks has no lease until the next round of heartbeats.
 
 use std::collections::VecDeque;
 

@@ -60,8 +60,9 @@ impl<L: LogView> Core<L> {
         }
     }
 
-    /// The index up to which the log is known to be what this node acknowledged. A lost tail may
-    /// have replaced entries that are now visible again, so only committed entries are trusted.
+    /// The index up to which the log is known to be what this node acknowledged. The lost writes
+    /// may have overwritten older entries, which the loss has made visible again, so a node with a
+    /// lost tail trusts only committed entries.
     pub(crate) fn trusted_index(&self) -> Index {
         match self.lost_tail.since {
             Some(_) => self.commit,
@@ -79,8 +80,9 @@ impl<L: LogView> Core<L> {
     /// Whether this node may vote for a candidate whose log ends at `last`.
     pub(super) fn may_vote_for(&self, last: EntryId) -> bool {
         let ignores_loss = self.config.has(Mutation::VoteAfterLoss);
-        let knows = self.lost_tail.since.is_none_or(|since| last.term > since || ignores_loss);
-        knows && self.is_up_to_date(last)
+        let is_safe_despite_loss =
+            self.lost_tail.since.is_none_or(|since| last.term > since || ignores_loss);
+        is_safe_despite_loss && self.is_up_to_date(last)
     }
 
     /// Returns the last index for follower `from`, which trusts its own log only up to `last`, and
@@ -95,7 +97,8 @@ impl<L: LogView> Core<L> {
         let Role::Leader(leader) = &mut self.role else { return None };
         let peer = leader.peers.get_mut(&from).filter(|_| term == self.term)?;
         peer.cap_matched(last);
-        // The reply shows whether the follower has everything, even if there are no new entries.
+        // Send an empty append after the last entry. The follower's reply shows whether it has the
+        // whole log, even if there are no new entries to send.
         self.send(from, Body::Append { prev: end, entries: Vec::new(), commit });
         Some(end.index)
     }

@@ -38,7 +38,7 @@ pub(super) struct MaybeLost {
     /// The full length of the grace period.
     grace_ticks: Option<u64>,
     reports: BTreeMap<NodeId, LogReport>,
-    handshake: Handshake,
+    progress: MatchProgress,
 }
 
 /// The end of another node's log, as that node reported it.
@@ -51,9 +51,11 @@ struct LogReport {
 
 /// Progress towards matching the log of the leader of one term.
 #[derive(Clone, Copy, Debug, Default)]
-struct Handshake {
+struct MatchProgress {
     term: Term,
+    /// The last index that the leader reported, once it has answered.
     leader_last: Option<Index>,
+    /// The index up to which this log is known to match the leader's.
     matched: Index,
 }
 
@@ -86,7 +88,7 @@ impl<L: LogView> Core<L> {
             grace_left: grace_ticks,
             grace_ticks,
             reports: BTreeMap::new(),
-            handshake: Handshake::default(),
+            progress: MatchProgress::default(),
         });
     }
 
@@ -128,7 +130,9 @@ impl<L: LogView> Core<L> {
         holders
     }
 
-    /// The last entry that `voter` reported, if the report is good enough for a vote or pre-vote.
+    /// The last entry that `voter` reported, if the report counts. A report from a later term than
+    /// the loss always counts. Any other must be recent for a pre-vote, and from at least the
+    /// current term for a vote (see the module's invariant).
     fn reported_last(&self, voter: NodeId, pre_vote: bool) -> Option<EntryId> {
         let loss = self.maybe_lost.as_ref()?;
         let report = loss.reports.get(&voter)?;
@@ -196,60 +200,62 @@ impl<L: LogView> Core<L> {
 
     /// Advances the grace period, which restarts whenever there is a leader or no majority.
     pub(super) fn tick_grace(&mut self) {
-        let runs = self.maybe_lost.is_some() && self.majority_is_leaderless();
+        let is_running = self.maybe_lost.is_some() && self.majority_is_leaderless();
         let Some(loss) = &mut self.maybe_lost else { return };
         let left = loss.grace_left.map(|ticks| ticks.saturating_sub(1));
-        loss.grace_left = if runs { left } else { loss.grace_ticks };
+        loss.grace_left = if is_running { left } else { loss.grace_ticks };
         self.recount();
     }
 
     // ---- recovery
 
-    fn handshake(&self) -> Option<Handshake> {
-        let known = self.maybe_lost.as_ref()?.handshake;
-        let fresh = Handshake { term: self.term, ..Handshake::default() };
+    /// The progress in the current term, or `None` if the node does not have `maybe_lost`.
+    fn progress(&self) -> Option<MatchProgress> {
+        let known = self.maybe_lost.as_ref()?.progress;
+        let fresh = MatchProgress { term: self.term, ..MatchProgress::default() };
         Some(if known.term == self.term { known } else { fresh })
     }
 
-    fn update_handshake(&mut self, update: impl FnOnce(&mut Handshake)) {
-        if let (Some(mut handshake), Some(loss)) = (self.handshake(), &mut self.maybe_lost) {
-            update(&mut handshake);
-            loss.handshake = handshake;
+    fn update_progress(&mut self, update: impl FnOnce(&mut MatchProgress)) {
+        if let (Some(mut progress), Some(loss)) = (self.progress(), &mut self.maybe_lost) {
+            update(&mut progress);
+            loss.progress = progress;
         }
     }
 
     /// Whether the current leader has yet to be asked for its last index.
     pub(crate) fn needs_leader_last(&self) -> bool {
-        self.handshake().is_some_and(|handshake| handshake.leader_last.is_none())
+        self.progress().is_some_and(|progress| progress.leader_last.is_none())
     }
 
     pub(super) fn record_leader_last(&mut self, last: Index) {
-        self.update_handshake(|known| known.leader_last = known.leader_last.or(Some(last)));
+        self.update_progress(|known| known.leader_last = known.leader_last.or(Some(last)));
     }
 
     pub(super) fn record_match(&mut self, matched: Index) {
-        self.update_handshake(|known| known.matched = known.matched.max(matched));
+        self.update_progress(|known| known.matched = known.matched.max(matched));
     }
 
-    /// Starts the handshake again, because entries that matched were never written.
+    /// Forgets the progress towards matching the leader's log, because entries that matched were
+    /// never written.
     pub(super) fn restart_handshake(&mut self) {
-        self.update_handshake(|known| *known = Handshake::default());
+        self.update_progress(|known| *known = MatchProgress::default());
     }
 
     /// With `maybe_lost`, the index up to which the log is known to equal the leader's. A lost
     /// write may have replaced later entries, so a heartbeat must not commit them.
     pub(super) fn verified_index(&self) -> Option<Index> {
-        self.handshake().map(|handshake| handshake.matched.max(self.commit))
+        self.progress().map(|progress| progress.matched.max(self.commit))
     }
 
-    /// Ends the state if the durable log has everything that this node may have acknowledged.
+    /// Clears `maybe_lost` if the durable log has everything that this node may have acknowledged.
     pub(super) fn check_recovered(&mut self) {
-        let (Some(loss), Some(handshake)) = (&self.maybe_lost, self.handshake()) else { return };
+        let (Some(loss), Some(progress)) = (&self.maybe_lost, self.progress()) else { return };
         let durable = self.saves.durable_index();
-        let verified = handshake.matched.max(self.commit).min(durable);
+        let verified = progress.matched.max(self.commit).min(durable);
         let target = match self.config.has(Mutation::LossClearedAtCommit) {
             true => self.leader.map(|_| self.commit),
-            false => handshake.leader_last,
+            false => progress.leader_last,
         };
         let committed = self.log.term_at(self.commit.min(durable));
         let later_term = matches!(committed, Slot::Present(term) if term > loss.term);

@@ -7,6 +7,8 @@
 //!                                │
 //!   ready(): save, messages, promises, what may be applied        saved(number)
 //! ```
+//! In the diagram, `promises` are the deferred replies, and `proof` names the last durable save.
+//!
 //! The driver owns the log and calls the core, which reads the log through a [`LogView`].
 //!
 //! The core is deterministic: it has no clock, threads or I/O, and its only randomness comes from
@@ -114,9 +116,11 @@ pub struct Core<L> {
     /// The highest term of a candidate that was ignored as a non-voter with an outdated log. Other
     /// nodes may have adopted that term, so this node's next election uses a later one.
     ignored_term: Term,
-    /// Consecutive elections in which a voter was already in a later term.
+    /// Consecutive elections in which a voter was already in a later term. Each doubles the amount
+    /// by which the next election raises the term.
     stale_elections: u32,
-    /// This learner received a vote request from a candidate with an outdated log.
+    /// This learner received a vote request from a candidate with an outdated log, which allows it
+    /// to campaign: see `on_vote_request_as_learner`.
     asked_to_vote: bool,
     rng: Rng,
     saves: Saves,
@@ -462,10 +466,10 @@ impl<L: LogView> Core<L> {
     /// next batch, unless it commits this node's removal, after which there may be no next batch.
     fn is_dirty(&self) -> bool {
         let saved = self.saves.hard_state();
-        let promises = saved.term != self.term || saved.vote != self.vote;
+        let term_or_vote_changed = saved.term != self.term || saved.vote != self.vote;
         !self.log.is_clean()
             || self.faulty.has_pending_refills()
-            || promises
+            || term_or_vote_changed
             || self.is_removed_since(saved.commit)
     }
 
@@ -504,10 +508,10 @@ impl<L: LogView> Core<L> {
             self.term = term;
             self.vote = None;
         }
-        let led = std::mem::replace(&mut self.role, Role::Follower);
+        let old_role = std::mem::replace(&mut self.role, Role::Follower);
         self.leader = leader;
-        if let Role::Leader(mut led) = led {
-            self.out.reads_lost.extend(led.take_reads());
+        if let Role::Leader(mut old_leader) = old_role {
+            self.out.reads_lost.extend(old_leader.take_reads());
             self.restart_election_timer();
         }
         if leader.is_some() {
@@ -520,7 +524,7 @@ impl<L: LogView> Core<L> {
         }
     }
 
-    /// Accepts `from` as the leader of the current term. Returns false if the term has another one.
+    /// Accepts `from` as the leader of the current term. Returns false if another node leads it.
     fn follow(&mut self, from: NodeId) -> bool {
         if self.leader.is_some_and(|leader| leader != from) {
             self.violation = Some(Violation::TwoLeaders { from, term: self.term });

@@ -22,10 +22,13 @@ const REACHABLE_TIMEOUTS: u64 = 4;
 /// What a node reports about itself. The order of the fields is part of the wire format.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PeerState {
+    /// The highest term that the sender has synced to disk.
     pub(crate) durable_term: Term,
+    /// The sender's last entry, or the default id if it has been removed from the cluster.
     pub(crate) last: EntryId,
     pub(crate) commit: Index,
     pub(crate) wants_reply: bool,
+    /// The sender is not the leader, and has not heard from one for the minimum election timeout.
     pub(crate) leaderless: bool,
     /// The sender is in direct contact with a leaderless majority of its own configuration.
     pub(crate) reaches_majority: bool,
@@ -46,6 +49,7 @@ pub(crate) struct Wait {
 pub(super) struct PeerStates {
     /// Peers that were recently without a leader. Cleared while this node has one.
     leaderless: BTreeMap<NodeId, Contact>,
+    /// Peers that have asked for this node's state and have not been sent it yet.
     replies_due: BTreeSet<NodeId>,
     grace_ended: bool,
     /// The highest commit index received since this node was last without a leader.
@@ -53,8 +57,10 @@ pub(super) struct PeerStates {
     last_leaderless_tick: u64,
 }
 
+/// What this node knows about a peer that has no leader.
 #[derive(Debug, Default)]
 struct Contact {
+    /// The tick at which this node last heard from the peer.
     tick: u64,
     /// The default for a peer that is known only from its election messages.
     state: PeerState,
@@ -81,13 +87,14 @@ impl<L: LogView> Core<L> {
             if is_ahead && self.membership().is_voter(from) {
                 self.become_follower(state.durable_term, None, "a later term");
             }
-            // A delayed override from an earlier outage must not end this grace period.
+            // Ignore a delayed message that an operator ended the grace period of an earlier term.
             state.grace_ended &= state.durable_term >= self.term || self.operator_ended_grace();
             self.peers.leaderless.insert(from, Contact { tick: self.ticks, state });
         }
     }
 
-    /// Learns from a Raft message, which is all that nodes of earlier releases send.
+    /// Infers from a Raft message whether its sender has no leader, or what the leader's commit
+    /// index is. Nodes of earlier releases send only Raft messages, and no [`PeerState`].
     pub(super) fn observe_peer(&mut self, message: &Message) {
         match &message.body {
             Body::PreVote { .. }

@@ -11,15 +11,15 @@ use hardlog::{Index, Term};
 /// The leader's state for one follower.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Peer {
-    /// Highest index up to which its durable log equals the leader's.
+    /// Highest index up to which the follower's durable log equals the leader's.
     pub matched: Index,
     /// First index to send next.
     pub next: Index,
     /// The replication mode.
     pub progress: Progress,
-    /// Whether it has responded since the last quorum check.
+    /// Whether the follower has responded since the last quorum check.
     pub active: bool,
-    /// Highest round of leadership confirmation it answered.
+    /// The highest round of heartbeats that the follower has answered, which confirms leadership.
     pub round: u64,
     /// Its progress towards being eligible for promotion to voter.
     pub catch_up: CatchUp,
@@ -119,7 +119,8 @@ impl Peer {
     }
 
     /// Counts down for a removed node, and returns whether to keep tracking the peer. Once the node
-    /// holds its removal and `commit` covers that, at most `left` ticks remain.
+    /// holds the entry that removes it and `commit` covers that entry, it is tracked for at most
+    /// `left` more ticks.
     pub(super) fn tick_leaving(&mut self, commit: Index, left: u32) -> bool {
         let Some(leaving) = &mut self.leaving else { return true };
         if self.matched >= leaving.index && commit >= leaving.index {
@@ -182,7 +183,8 @@ impl Peer {
         }
     }
 
-    /// Records that the follower's log matches up to `index`. Returns whether `matched` advanced.
+    /// Records that the follower's log matches up to `index`. `first` is the first index of the
+    /// leader's log. Returns whether `matched` advanced.
     pub(super) fn accepted(&mut self, index: Index, first: Index) -> bool {
         let advanced = index > self.matched;
         self.matched = self.matched.max(index);
@@ -222,8 +224,9 @@ impl Peer {
         }
     }
 
-    /// Handles a rejection that reports lost acknowledged entries, by resending them. Returns
-    /// false for any other rejection. A stale one is harmless: it only lowers `matched` briefly.
+    /// Handles a rejection which shows that the follower has lost entries that it acknowledged, by
+    /// resending them from `end`, the first index that it lacks. Returns false for any other
+    /// rejection. A stale rejection is harmless: it only lowers `matched` briefly.
     pub(super) fn on_entries_lost(
         &mut self,
         prev: Index,

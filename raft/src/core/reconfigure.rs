@@ -149,10 +149,10 @@ impl<L: LogView> Core<L> {
     pub(super) fn promote_learners(&mut self) {
         let Role::Leader(leader) = &self.role else { return };
         let learners = self.membership().learners();
-        let due = learners.iter().find(|(id, promote)| {
+        let ready = learners.iter().find(|(id, promote)| {
             **promote && leader.peers.get(id).is_some_and(Peer::has_caught_up)
         });
-        let Some(id) = due.map(|(id, _)| *id) else { return };
+        let Some(id) = ready.map(|(id, _)| *id) else { return };
         // A refused promotion is retried on the next tick.
         let _later = self.propose_membership(&Change::Promote { id });
     }
@@ -205,10 +205,12 @@ impl<L: LogView> Core<L> {
         let Some(first) = entries.first().map(Entry::index) else {
             return (entries, configurations);
         };
-        let open = |c: &&Configuration| c.index > commit;
+        let is_uncommitted = |c: &&Configuration| c.index > commit;
         let before = self.configurations().iter().skip(1).filter(|c| c.index < first);
-        let allowed = UNCOMMITTED_MAX.saturating_sub(before.filter(open).count());
-        if let Some(end) = configurations.iter().filter(open).nth(allowed).map(|c| c.index) {
+        let allowed = UNCOMMITTED_MAX.saturating_sub(before.filter(is_uncommitted).count());
+        if let Some(end) =
+            configurations.iter().filter(is_uncommitted).nth(allowed).map(|c| c.index)
+        {
             entries.retain(|entry| entry.index() < end);
             configurations.retain(|configuration| configuration.index < end);
         }
@@ -264,9 +266,9 @@ impl<L: LogView> Core<L> {
         let leader = self.leading().ok()?;
         let voters = leader.peers.iter().filter(|(id, _)| self.membership().is_voter(**id));
         // Prefer responsive voters: one that is down may still have the highest match index.
-        let answers = |peer: &Peer| peer.quiet_ticks() <= 2 * self.config.heartbeat_ticks;
-        let best =
-            voters.max_by_key(|(id, peer)| (answers(peer), peer.matched, std::cmp::Reverse(**id)));
+        let is_responsive = |peer: &Peer| peer.quiet_ticks() <= 2 * self.config.heartbeat_ticks;
+        let best = voters
+            .max_by_key(|(id, peer)| (is_responsive(peer), peer.matched, std::cmp::Reverse(**id)));
         best.map(|(id, _)| *id)
     }
 
@@ -281,7 +283,8 @@ impl<L: LogView> Core<L> {
         self.send_timeout_now();
     }
 
-    /// A transfer blocks proposals. It gets extra time for syncs only if followers are slow too.
+    /// Ticks after which a leadership transfer is aborted. A transfer blocks proposals, so it gets
+    /// extra time for slow syncs only if the followers' disks are slow too.
     fn transfer_ticks_max(&self) -> u32 {
         let only_leader_is_slow = self.leading().is_ok_and(|leader| leader.sampler.last_was_slow);
         let allowance = if only_leader_is_slow { 0 } else { self.sync_allowance() };
@@ -297,9 +300,10 @@ impl<L: LogView> Core<L> {
             leader.transfer = None;
             return;
         };
-        let again = self.config.heartbeat_ticks;
-        let sent = transfer.timeout_now_sent_at.is_some_and(|sent| transfer.elapsed < sent + again);
-        if sent || peer.matched < last {
+        let interval = self.config.heartbeat_ticks;
+        let sent_recently =
+            transfer.timeout_now_sent_at.is_some_and(|sent| transfer.elapsed < sent + interval);
+        if sent_recently || peer.matched < last {
             return;
         }
         transfer.timeout_now_sent_at = Some(transfer.elapsed);

@@ -18,6 +18,7 @@ pub(super) const SLOW_TICKS: u32 = 2;
 
 #[derive(Debug)]
 pub(super) struct Saves {
+    /// The number of the next save.
     next: SaveNumber,
     /// The last hard state that was written.
     hard_state: HardState,
@@ -36,11 +37,14 @@ pub(super) struct Saves {
     last_spanned_tick: bool,
 }
 
+/// A save that is written but not yet durable.
 #[derive(Debug)]
 struct Pending {
     number: SaveNumber,
+    /// The log's last index after this save, lowered by any later truncation.
     last: Index,
     term: Term,
+    /// Ticks since the save's oldest change was made.
     ticks: u32,
 }
 
@@ -150,6 +154,7 @@ impl Saves {
         self.durable_number = self.durable_number.max(number);
     }
 
+    /// Advances by one tick. `dirty` is whether the core has changes that are not written yet.
     pub(super) fn tick(&mut self, dirty: bool) {
         let waits = dirty || !self.pending.is_empty();
         self.stalled_ticks = if waits { self.stalled_ticks.saturating_add(1) } else { 0 };
@@ -173,17 +178,18 @@ impl<L: LogView> Core<L> {
     /// cannot lead a term whose entries it has discarded. The node still votes, but for a while
     /// leaves campaigning to nodes that have disk space.
     pub fn abandon_unsaved(&mut self, why: &'static str) {
-        let due = self.saves.next_number();
-        self.out.promises.retain(|promise| promise.needs() < due);
+        let abandoned = self.saves.next_number();
+        self.out.promises.retain(|promise| promise.needs() < abandoned);
         self.out.send.clear();
-        let shared = self.log.abandon().unwrap_or(0);
+        let last_unchanged = self.log.abandon().unwrap_or(0);
         self.configurations.abandon();
         self.faulty.abandon();
         self.restart_handshake();
         self.saves.truncated(self.log.last_index() + 1);
-        // After `shared`, the log no longer holds the entries that were committed.
-        self.commit = self.commit.min(shared).max(self.saves.hard_state().commit);
-        // The restored stack may include configurations that a committed one has superseded.
+        // The discarded changes began after `last_unchanged`, so the log no longer holds the
+        // committed entries after that index.
+        self.commit = self.commit.min(last_unchanged).max(self.saves.hard_state().commit);
+        // The restored list of configurations may include some that a committed one has superseded.
         self.configurations.committed(self.commit);
         self.record_event(|core| What::Recover {
             verdict: "abandoned".into(),
@@ -214,7 +220,8 @@ impl<L: LogView> Core<L> {
         self.pause_ticks = if alone { 0 } else { PAUSE_TIMEOUTS * self.config.election_ticks_max };
     }
 
-    /// Shortens the pause when its cause is about to end, since other nodes may be paused too.
+    /// Lets the node campaign again within one election timeout. Called when the cause of
+    /// [`Self::pause`] is about to end, because the other nodes may not be campaigning either.
     pub(crate) fn shorten_pause(&mut self) {
         self.pause_ticks = self.pause_ticks.min(self.config.election_ticks_max);
     }

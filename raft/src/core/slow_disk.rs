@@ -37,10 +37,13 @@ pub(super) struct SlowDisk {
     pub(super) saw_late_vote: bool,
     /// Elections in which this node voted since it last knew a leader.
     elections: u32,
+    /// When this node last answered a heartbeat without waiting for its pending saves.
     last_early_reply_tick: u64,
-    /// How often this node was found to be a slow leader. Each time doubles the evidence needed.
-    findings: u32,
-    finding: Option<SlowLeader>,
+    /// How often this node was found to be a slow leader. Each time doubles how long it must be
+    /// slow before it transfers leadership again.
+    times_found_slow: u32,
+    /// The evidence that this leader is slow, until [`Core::take_slow_leader`] returns it.
+    unreported: Option<SlowLeader>,
 }
 
 /// Compares the leader's disk with its followers', one entry at a time.
@@ -55,6 +58,7 @@ pub(super) struct Sampler {
     slow_ticks: u32,
 }
 
+/// The measurement of how long one entry takes to become durable, here and on the followers.
 #[derive(Clone, Copy, Debug)]
 struct Sample {
     index: Index,
@@ -113,7 +117,9 @@ impl<L: LogView> Core<L> {
         self.restart_election_timer();
         let state = &mut self.slow_disk;
         state.awaits_result = true;
-        // Without pre-vote, an isolated node fails elections that no longer timeout would win.
+        // Count the election toward the backoff. Without pre-vote, an isolated node keeps failing
+        // elections, and a longer timeout would not help it. In that mode an election therefore
+        // counts only if a vote has arrived too late.
         if self.config.pre_vote || std::mem::take(&mut state.saw_late_vote) {
             state.elections = state.elections.saturating_add(1);
         }
@@ -139,12 +145,13 @@ impl<L: LogView> Core<L> {
 
     // ---- followers
 
-    /// Answers a heartbeat. The reply normally follows the pending acknowledgements, because the
-    /// leader takes it as a sign that they were lost. It depends only on the term, though.
+    /// Answers a heartbeat. The reply is normally sent after the pending acknowledgements, because
+    /// a leader that gets the reply first assumes that they were lost. The reply itself needs only
+    /// the term to be durable, so during a slow sync it is sent early, at most once per tick.
     pub(super) fn answer_heartbeat(&mut self, leader: NodeId, round: u64) {
         let is_late = self.saves.oldest_age() >= self.config.heartbeat_ticks;
-        let is_due = is_late && self.slow_disk.last_early_reply_tick < self.ticks;
-        if is_due && self.term_is_durable() && !self.disk_hangs() {
+        let may_reply_early = is_late && self.slow_disk.last_early_reply_tick < self.ticks;
+        if may_reply_early && self.term_is_durable() && !self.disk_hangs() {
             self.slow_disk.last_early_reply_tick = self.ticks;
             self.send(leader, Body::HeartbeatReply { round });
         } else {
@@ -156,7 +163,7 @@ impl<L: LogView> Core<L> {
 
     /// Returns the evidence, once, after this leader was found to be slow.
     pub(crate) fn take_slow_leader(&mut self) -> Option<SlowLeader> {
-        self.slow_disk.finding.take()
+        self.slow_disk.unreported.take()
     }
 
     pub(super) fn tick_sampler(&mut self) {
@@ -185,13 +192,14 @@ impl<L: LogView> Core<L> {
             sampler.slow_samples += 1;
             sampler.slow_ticks = sampler.slow_ticks.saturating_add(sample.ticks);
             let timeouts = sampler.slow_ticks / self.config.election_ticks_max;
-            let timeouts_min = SLOW_TIMEOUTS_MIN << self.slow_disk.findings;
+            let timeouts_min = SLOW_TIMEOUTS_MIN << self.slow_disk.times_found_slow;
             if sampler.slow_samples < SLOW_SAMPLES_MIN || timeouts < timeouts_min {
                 return;
             }
             let Sample { ticks: own_ticks, quorum_ticks, .. } = sample;
-            self.slow_disk.finding = Some(SlowLeader { own_ticks, quorum_ticks, successor });
-            self.slow_disk.findings = (self.slow_disk.findings + 1).min(DOUBLINGS_MAX);
+            self.slow_disk.unreported = Some(SlowLeader { own_ticks, quorum_ticks, successor });
+            self.slow_disk.times_found_slow =
+                (self.slow_disk.times_found_slow + 1).min(DOUBLINGS_MAX);
         }
         (sampler.slow_samples, sampler.slow_ticks) = (0, 0);
     }

@@ -49,8 +49,10 @@ pub(super) struct PendingAdmin {
 struct CheckedChange {
     change: Change,
     call: AdminCall<Index>,
-    /// The commit index when the change was requested. A voter without it cannot help to commit.
+    /// The commit index when the change was requested. A voter whose log is shorter cannot help to
+    /// commit the change, so it does not count as live.
     commit: Index,
+    /// Ticks since the change was requested.
     ticks: u32,
 }
 
@@ -168,13 +170,13 @@ impl Driver {
                 self.admin.changes.push((id, call));
             } // Otherwise the call is dropped, which reports an unknown outcome.
         }
-        let Some((of, to, call)) = self.admin.transfer.take() else { return };
-        if !leads || term != of {
+        let Some((started_in, to, call)) = self.admin.transfer.take() else { return };
+        if !leads || term != started_in {
             call.answer(Ok(Ok(self.core.leader().unwrap_or(to))));
         } else if self.core.transferring().is_none() {
             call.answer(Ok(Err(Refused::GivenUp)));
         } else {
-            self.admin.transfer = Some((of, to, call));
+            self.admin.transfer = Some((started_in, to, call));
         }
     }
 }

@@ -27,7 +27,7 @@ impl Driver {
             }
         } else if self.maybe_lost_is_stored && (self.full_ticks.is_none() || !batch.is_empty()) {
             // DURABILITY: the core ends the state only after the entries that justify it are
-            // durable, so it is safe for this promise to survive without the rest of its batch.
+            // durable, so this promise slot may safely survive without the rest of its batch.
             boot::clear_maybe_lost(batch, &self.log);
         }
     }
@@ -43,7 +43,7 @@ impl Driver {
     }
 
     /// Asks the leader for its last index, once per election timeout. With repair from peers
-    /// enabled the repair client asks instead, because it allows only one open request per peer.
+    /// enabled the repair client asks instead, because a peer can have only one request in flight.
     pub(super) fn ask_leader_last(&mut self, out: &mut Output) {
         self.last_index_retry_ticks = self.last_index_retry_ticks.saturating_sub(1);
         if self.repair.is_some()

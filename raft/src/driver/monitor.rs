@@ -1,8 +1,9 @@
 //! Reports delayed elections, slow disks and replication lag, in the status and in log messages.
 //!
 //! Lag is measured in time, because no number of entries suits every workload. The node repeatedly
-//! notes the leader's commit index and measures how long it takes to apply it. It is catching up
-//! until one such round is short, and again as soon as one is not.
+//! notes the leader's commit index and measures how long it takes to apply it. Each such
+//! measurement is a round. The node counts as catching up until a round ends within the limit
+//! (`LAG_TIMEOUTS_MAX`), and again as soon as a round exceeds it.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 

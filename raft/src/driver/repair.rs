@@ -32,7 +32,8 @@ use crate::{
 
 /// Seconds without progress after which a snapshot replaces an applied faulty entry.
 const SNAPSHOT_AFTER_SECS: u64 = 10;
-/// Listing this many faulty entries takes about 100 µs. With more, the log is polled less often.
+/// Listing this many faulty entries takes about 100 µs. The log is normally polled on every tick,
+/// and one tick is skipped between polls for each multiple of this number that is faulty.
 const FAULTY_PER_TICK: usize = 1000;
 
 pub(super) struct RepairState {
@@ -42,7 +43,7 @@ pub(super) struct RepairState {
     status_cell: Arc<StatusCell>,
     /// The faulty entries, in index order.
     faulty: Vec<Lack>,
-    /// Faulty entries have been logged, and the completion of their repair has not.
+    /// A log message has reported the faulty entries, and none has reported their repair yet.
     logged: bool,
     /// Ticks until the log is polled again.
     poll_delay: usize,
@@ -56,13 +57,16 @@ pub(super) struct RepairState {
     repaired: u64,
     sources: BTreeSet<NodeId>,
     /// The download of a snapshot that covers a faulty entry.
-    fetch: Option<Fetch>,
+    fetch: Option<SnapshotFetch>,
 }
 
 #[derive(Debug)]
-struct Fetch {
+struct SnapshotFetch {
+    /// The faulty index that the snapshot must cover.
     reaches: Index,
+    /// The snapshot being downloaded, or `None` before its first chunk.
     id: Option<EntryId>,
+    /// The byte offset of the next chunk to request.
     offset: u64,
 }
 
@@ -188,8 +192,8 @@ impl Driver {
     fn send_repair_requests(&mut self, out: &mut Output) {
         let Some(state) = &mut self.repair else { return };
         // A full disk cannot store responses. One request per second detects when space is free.
-        let second = state.rate.ticks_per_second;
-        if self.full_ticks.is_some_and(|ticks| !u64::from(ticks).is_multiple_of(second)) {
+        let ticks_per_second = state.rate.ticks_per_second;
+        if self.full_ticks.is_some_and(|ticks| !u64::from(ticks).is_multiple_of(ticks_per_second)) {
             return;
         }
         let mut goals = Vec::new();
@@ -200,7 +204,7 @@ impl Driver {
                 RepairRequest::End { term: self.core.term(), last: self.core.trusted_index() };
             goals.push(RepairGoal { request, only_peer: Some(leader) });
         }
-        if let Some(Fetch { reaches, id, offset }) = state.fetch {
+        if let Some(SnapshotFetch { reaches, id, offset }) = state.fetch {
             goals.push(RepairGoal {
                 request: RepairRequest::Snapshot { reaches, id, offset },
                 only_peer: None,
@@ -268,7 +272,9 @@ impl Driver {
 
     // ---- snapshots in place of entries
 
-    /// Starts fetching a snapshot if a peer has trimmed an entry that is unapplied here.
+    /// Starts fetching a snapshot if a peer has trimmed an entry that this node has not applied,
+    /// and this log holds the last entry of the peer's snapshot. `without` lists the entries that
+    /// the peer could not supply.
     fn look_for_snapshot(&mut self, without: &[(Index, Unavailable)]) {
         let Some(state) = self.repair.as_mut().filter(|state| state.fetch.is_none()) else {
             return;
@@ -279,14 +285,14 @@ impl Driver {
         };
         let holds = |id: EntryId| self.core.term_at(id.index) == Slot::Present(id.term);
         let found = without.iter().filter_map(covers).find(|(_, id)| holds(*id));
-        state.fetch = found.map(|(reaches, _)| Fetch { reaches, id: None, offset: 0 });
+        state.fetch = found.map(|(reaches, _)| SnapshotFetch { reaches, id: None, offset: 0 });
     }
 
     fn on_snapshot_chunk_fetched(&mut self, from: NodeId, chunk: SnapshotChunk, out: &mut Output) {
         let Some(state) = &mut self.repair else { return };
         let id = chunk.offer.id;
         if self.core.term_at(id.index) != Slot::Present(id.term) {
-            state.fetch = None; // Installing it would discard the later entries.
+            state.fetch = None; // Installing this snapshot would discard the later entries.
             return;
         }
         if let Some(fetch) = &mut state.fetch {
@@ -311,8 +317,8 @@ impl Driver {
         state.fetch = None;
         let covers = |index| state.is_unapplied(index) && index <= mark.id.index;
         let marked = self.log.snapshot_mark().map_or(0, |mark| mark.id.index);
-        let lacks = state.faulty.iter().any(|wanted| covers(wanted.id.index));
-        if !lacks || marked >= mark.id.index || self.restore.is_some() {
+        let covers_faulty = state.faulty.iter().any(|wanted| covers(wanted.id.index));
+        if !covers_faulty || marked >= mark.id.index || self.restore.is_some() {
             return;
         }
         // The applier can skip the faulty entry now. The snapshot holds only committed entries, so
@@ -324,18 +330,21 @@ impl Driver {
         out.apply.push(ApplyTask::Restore(mark.id));
     }
 
-    /// Replaces applied faulty entries that no peer supplies with a snapshot. Only followers still
-    /// need those entries, and a snapshot serves them too.
+    /// If no peer supplies a faulty entry that is already applied, takes a snapshot and trims the
+    /// log past the entry. Only followers still need such an entry, and they can be sent the
+    /// snapshot instead.
     fn snapshot_past_faulty(&mut self, out: &mut Output) {
         let Some(state) = &self.repair else { return };
         let (rate, ticks) = (state.rate, state.ticks);
-        let late = state.idle >= SNAPSHOT_AFTER_SECS * rate.ticks_per_second;
+        let timed_out = state.idle >= SNAPSHOT_AFTER_SECS * rate.ticks_per_second;
         let last_faulty = state.faulty.iter().map(|wanted| wanted.id.index);
         let Some(last_faulty) = last_faulty.filter(|index| !state.is_unapplied(*index)).max()
         else {
             return;
         };
-        if !(late || self.core.wants_snapshot()) || !ticks.is_multiple_of(rate.ticks_per_second) {
+        if !(timed_out || self.core.wants_snapshot())
+            || !ticks.is_multiple_of(rate.ticks_per_second)
+        {
             return;
         }
         if self.log.snapshot_mark().is_some_and(|mark| mark.id.index >= last_faulty) {
@@ -347,8 +356,8 @@ impl Driver {
 
     /// The last faulty index at or before `index`, if any.
     pub(super) fn last_faulty(&self, index: Index) -> Option<Index> {
-        let lacks = self.repair.iter().flat_map(|state| &state.faulty);
-        lacks.map(|wanted| wanted.id.index).filter(|faulty| *faulty <= index).max()
+        let entries = self.repair.iter().flat_map(|state| &state.faulty);
+        entries.map(|wanted| wanted.id.index).filter(|faulty| *faulty <= index).max()
     }
 }
 

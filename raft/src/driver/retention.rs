@@ -16,60 +16,63 @@ use crate::{core::progress::Progress, message::NodeId, tasks::TransferTask};
 const DEFAULT_SNAPSHOT_FACTOR: u64 = 2;
 const DEFAULT_BYTES_MIN: u64 = 64 << 20;
 /// Election timeouts for which a silent follower keeps its entries, so that it can reconnect.
-const SILENT_TIMEOUTS_MAX: u32 = 20;
+const UNRESPONSIVE_TIMEOUTS_MAX: u32 = 20;
 
 #[derive(Debug, Default)]
 pub(super) struct Retention {
-    followers: BTreeMap<NodeId, Hold>,
-    /// Entries were released, and the log has not been trimmed since.
+    followers: BTreeMap<NodeId, RetainedRange>,
+    /// Some entries are no longer retained, and the log has not been trimmed since.
     trim_is_due: bool,
 }
 
+/// The entries that are kept for one follower.
 #[derive(Clone, Copy, Debug)]
-struct Hold {
+struct RetainedRange {
     /// The first entry that the follower needs.
     first_index: Index,
     /// The snapshot against which the limit was last checked.
     checked_index: Index,
+    /// The follower needs more bytes than the limit allows, so its entries are no longer kept.
     over_limit: bool,
 }
 
-impl Hold {
+impl RetainedRange {
     fn new(first_index: Index) -> Self {
         Self { first_index, checked_index: 0, over_limit: false }
     }
 }
 
 impl Retention {
-    /// A follower is being sent the snapshot at `index`. An existing hold stays, because the
+    /// A follower is being sent the snapshot at `index`. An existing range stays, because the
     /// follower may still be installing an earlier snapshot whose transfer timed out.
     pub(super) fn sends_snapshot(&mut self, to: NodeId, index: Index, log_first_index: Index) {
-        let is_usable = |hold: &Hold| !hold.over_limit && hold.first_index >= log_first_index;
+        let is_usable =
+            |range: &RetainedRange| !range.over_limit && range.first_index >= log_first_index;
         if !self.followers.get(&to).is_some_and(is_usable) {
-            self.followers.insert(to, Hold::new(index + 1));
+            self.followers.insert(to, RetainedRange::new(index + 1));
         }
     }
 
     /// The first index that must not be trimmed.
     pub(super) fn floor(&self) -> Index {
-        let holds = self.followers.values().filter(|hold| !hold.over_limit);
-        holds.map(|hold| hold.first_index).min().unwrap_or(Index::MAX)
+        let ranges = self.followers.values().filter(|range| !range.over_limit);
+        ranges.map(|range| range.first_index).min().unwrap_or(Index::MAX)
     }
 }
 
 impl Driver {
     pub(super) fn tick_retention(&mut self, out: &mut Output) {
-        self.update_holds();
+        self.update_ranges();
         self.enforce_retention_limit(out);
         if self.retention.trim_is_due {
             self.retention.trim_is_due = !self.trim_to_snapshot();
         }
     }
 
-    fn update_holds(&mut self) {
+    fn update_ranges(&mut self) {
         let (config, first) = (self.core.config(), self.log.first_log_index());
         let snapshot_index = self.log.snapshot_mark().map_or(0, |mark| mark.id.index);
-        let silent_max = config.election_ticks_max.saturating_mul(SILENT_TIMEOUTS_MAX);
+        let silent_max = config.election_ticks_max.saturating_mul(UNRESPONSIVE_TIMEOUTS_MAX);
         let mut previous = std::mem::take(&mut self.retention.followers);
         for (id, peer) in self.core.followers().into_iter().flatten() {
             let replicates = matches!(peer.progress, Progress::Replicate { .. });
@@ -80,29 +83,33 @@ impl Driver {
             let needed = peer.matched + 1;
             let responds = peer.quiet_ticks() <= 2 * config.heartbeat_ticks;
             let lags = replicates && responds && !peer.has_caught_up() && needed >= first;
-            if let Some(mut hold) = previous.remove(id).or(lags.then(|| Hold::new(needed))) {
-                hold.first_index = hold.first_index.max(needed);
-                self.retention.followers.insert(*id, hold);
+            if let Some(mut range) =
+                previous.remove(id).or(lags.then(|| RetainedRange::new(needed)))
+            {
+                range.first_index = range.first_index.max(needed);
+                self.retention.followers.insert(*id, range);
             }
         }
         self.retention.trim_is_due |= !previous.is_empty();
     }
 
-    /// Only a new snapshot adds to the retained entries, so each hold is checked once per snapshot.
+    /// Stops retaining entries for followers that need more than the limit. The limit applies to
+    /// entries that a snapshot covers, and only a new snapshot adds to those, so each follower is
+    /// checked once per snapshot.
     fn enforce_retention_limit(&mut self, out: &mut Output) {
         let Some(mark) = self.log.snapshot_mark() else { return };
         let default = mark.size.saturating_mul(DEFAULT_SNAPSHOT_FACTOR).max(DEFAULT_BYTES_MIN);
         let limit = self.policy.catch_up_bytes_max.unwrap_or(default);
         let end = mark.id.index + 1;
-        for (id, hold) in &mut self.retention.followers {
-            if hold.over_limit || hold.checked_index == mark.id.index {
+        for (id, range) in &mut self.retention.followers {
+            if range.over_limit || range.checked_index == mark.id.index {
                 continue;
             }
-            hold.checked_index = mark.id.index;
-            let bytes = self.sizes.bytes_in(hold.first_index..end, self.log.next_log_index());
+            range.checked_index = mark.id.index;
+            let bytes = self.sizes.bytes_in(range.first_index..end, self.log.next_log_index());
             let kept_anyway =
                 end.saturating_sub(self.retained_entries).max(self.sizes.keep_from(end));
-            if bytes <= limit || hold.first_index >= kept_anyway {
+            if bytes <= limit || range.first_index >= kept_anyway {
                 continue;
             }
             tracing::warn!(
@@ -111,7 +118,7 @@ impl Driver {
                  If this repeats, raise the limit, reduce the write rate, or check that node's \
                  disk and network"
             );
-            hold.over_limit = true;
+            range.over_limit = true;
             self.retention.trim_is_due = true;
             self.transfers.remove(*id);
             self.core.snapshot_failed(*id);

@@ -34,7 +34,7 @@ pub(super) struct RollbackGuard {
     participates: bool,
     /// Every peer has had a chance to report a rollback, or the wait has timed out.
     verified: bool,
-    /// Durable replies that are withheld until then.
+    /// Durable replies that are withheld until `verified` is set.
     withheld: Vec<Message>,
 }
 
@@ -92,10 +92,12 @@ impl RollbackGuard {
         if saves {
             self.counters.mark_raise_due();
         }
-        let every = self.counters.config.ticks;
-        let rested = self.raised_at.is_none_or(|at| self.ticks - at >= every);
-        // Raise once at a time, because every counter that is sent must be in a durable batch.
-        if self.participates && rested && self.written.is_none() && self.counters.raise() {
+        let interval = self.counters.config.ticks;
+        let interval_elapsed = self.raised_at.is_none_or(|at| self.ticks - at >= interval);
+        // Only one raise may be in flight, because every counter that is sent must be in a durable
+        // batch.
+        if self.participates && interval_elapsed && self.written.is_none() && self.counters.raise()
+        {
             self.raised_at = Some(self.ticks);
         }
         let value = self.counters.unsaved(membership);
@@ -105,12 +107,12 @@ impl RollbackGuard {
 
     /// Records that the batch was written. Returns whether it has counters and so needs a sync.
     pub(super) fn written(&mut self, ticket: Ticket) -> bool {
-        let held = std::mem::take(&mut self.pending);
-        if held {
+        let has_counters = std::mem::take(&mut self.pending);
+        if has_counters {
             self.counters.saved();
             self.written = Some(ticket);
         }
-        held
+        has_counters
     }
 
     /// Handles a new durable watermark. Returns the counters to send, with their receivers.

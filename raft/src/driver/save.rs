@@ -22,14 +22,14 @@ const SNAPSHOT_AGAIN_TICKS: u32 = 100;
 impl Driver {
     /// Writes the core's save, a pending snapshot mark, or both.
     pub(super) fn write(&mut self, save: Option<Save>, out: &mut Output) -> Result<(), Error> {
-        let due = save.as_ref().map(|save| save.number);
+        let save_number = save.as_ref().map(|save| save.number);
         let events = self.write_events(save.as_ref());
         let first = self.log.first_log_index();
         if let Some(save) = &save {
             self.sizes.add(&save.entries);
         }
         let refills = save.is_some() && !self.core.refilled_indexes().is_empty();
-        let entries = refills || save.as_ref().is_some_and(|save| !save.entries.is_empty());
+        let has_entries = refills || save.as_ref().is_some_and(|save| !save.entries.is_empty());
         let replaces = |save: &Save| save.truncate_from.is_some() || save.reset.is_some();
         let replaces = save.as_ref().is_some_and(replaces);
         let batch = self.batch(save);
@@ -40,26 +40,26 @@ impl Driver {
         match self.log.try_write(&batch) {
             Ok(ticket) => {
                 self.trace_written(events, ticket);
-                self.written(due, ticket);
+                self.written(save_number, ticket);
                 if replaces {
                     self.refresh_faulty_entries();
                 }
                 self.trimmed(first, ticket);
-                if entries {
+                if has_entries {
                     self.full_ticks = None;
                 }
             }
             Err(LogError::WouldBlock) => out.retry_soon = true,
             Err(error @ LogError::Full { .. }) => {
                 tracing::warn!(%error, "the disk is full; refusing entries until space is freed");
-                self.abandon_save(due, "its disk is full");
+                self.abandon_save(save_number, "its disk is full");
                 self.full_ticks.get_or_insert(0);
             }
             // This node's limits were checked at startup, so a peer with higher limits sent the
             // entries. That only hurts the sender, which will keep resending them.
             Err(error @ LogError::TooLarge { .. }) => {
                 tracing::error!(%error, "a peer's entries exceed this log's batch size limit");
-                self.abandon_save(due, "more than a batch of its log holds");
+                self.abandon_save(save_number, "more than a batch of its log holds");
             }
             Err(error) => return Err(Error::Log(error)),
         }
@@ -99,7 +99,7 @@ impl Driver {
                 self.unmarked_snapshot = None;
             }
         } else if self.due_mark().is_some() && self.core.hard_state() != self.log.hard_state() {
-            // The mark never runs ahead of the commit index.
+            // Store the commit index with the snapshot mark, so that the mark never exceeds it.
             batch.hard_state(self.core.hard_state());
         }
         if self.seen_peers_dirty {
@@ -140,8 +140,10 @@ impl Driver {
     fn has_made_up_for_loss(&self) -> bool {
         let Some(opened_in) = self.loss_term else { return false };
         // DURABILITY: a power cut may keep a promise slot but lose the entries of its batch.
-        let asked = self.tail_recovered_at.is_some_and(|ticket| self.log.durable() >= ticket);
-        asked || matches!(self.core.term_at(self.apply_to), Slot::Present(term) if term > opened_in)
+        let matches_leader =
+            self.tail_recovered_at.is_some_and(|ticket| self.log.durable() >= ticket);
+        matches_leader
+            || matches!(self.core.term_at(self.apply_to), Slot::Present(term) if term > opened_in)
     }
 
     /// Remembers `ticket`, which covers all of the core's entries, if it completes a lost tail.
@@ -211,14 +213,14 @@ impl Driver {
 
     /// Handles a trim in the batch that was just written. `first` is the previous first index.
     fn trimmed(&mut self, first: Index, ticket: Ticket) {
-        let now = self.log.first_log_index();
-        if now == first {
+        let new_first = self.log.first_log_index();
+        if new_first == first {
             return;
         }
-        self.sizes.trim(now);
+        self.sizes.trim(new_first);
         if self.full_ticks.is_some() {
             tracing::info!(
-                first = now,
+                first = new_first,
                 "the disk is full; trimmed the entries that the snapshot covers"
             );
             // DURABILITY: files are deleted only once the trim is durable; no other sync may come.
@@ -227,7 +229,9 @@ impl Driver {
         }
     }
 
-    fn written(&mut self, due: Option<SaveNumber>, ticket: Ticket) {
+    /// Updates the driver and the core after a batch was written, and requests a sync if the batch
+    /// needs one. `save_number` is the core's save in that batch, if it has one.
+    fn written(&mut self, save_number: Option<SaveNumber>, ticket: Ticket) {
         // No peer relies on the commit index or a snapshot mark being durable.
         // DURABILITY: a batch with only those is not synced, and is covered by the next sync. The
         // engine deletes no file before the mark that allows it is durable.
@@ -255,7 +259,7 @@ impl Driver {
             // rolled back. The peers' counters are in the same promise slot. Nothing else waits.
             self.request_sync(ticket);
         }
-        let Some(number) = due else {
+        let Some(number) = save_number else {
             return self.core.commit_saved(self.log.hard_state().commit);
         };
         self.ledger.written(number, ticket);
@@ -296,13 +300,13 @@ impl Driver {
     }
 
     /// Discards a save that the log rejected, as if the node had restarted just before it.
-    fn abandon_save(&mut self, due: Option<SaveNumber>, why: &'static str) {
-        let Some(due) = due else { return };
+    fn abandon_save(&mut self, save_number: Option<SaveNumber>, why: &'static str) {
+        let Some(number) = save_number else { return };
         self.core.abandon_unsaved(why);
         // The discarded changes may have made up for a loss, or replaced faulty entries.
         self.remember_loss();
         self.refresh_faulty_entries();
-        self.deferred_replies.retain(|promise| promise.needs() < due);
+        self.deferred_replies.retain(|promise| promise.needs() < number);
         self.install = None;
     }
 

@@ -1,8 +1,9 @@
 //! Estimates the size of the entries that are retained before a snapshot. A limit on their number
 //! alone would retain far too much if entries are large.
 //!
-//! Entries are counted in blocks, so the retained size may be up to one block below the limit, but
-//! never above it. The entries that the log held when it was opened form one block.
+//! Entries are counted in blocks: runs of consecutive entries, unrelated to disk blocks. The
+//! retained size may therefore be up to one block below the limit, but never above it. The entries
+//! that the log held when it was opened form one block.
 
 use std::{collections::VecDeque, ops::Range};
 
@@ -10,7 +11,7 @@ use hardlog::{Entry, Index};
 
 /// The number of blocks into which the limit is divided.
 const BLOCKS: u64 = 32;
-/// Keeps estimates accurate if the bound is very large.
+/// The largest block, which keeps estimates accurate if the limit is very large.
 const BLOCK_BYTES_MAX: u64 = 1 << 20;
 /// Bytes counted per entry in addition to its payload.
 const ENTRY_OVERHEAD: u64 = 32;

@@ -28,7 +28,9 @@ struct Transfer {
     id: EntryId,
     /// The offset that was last requested.
     offset: Option<u64>,
+    /// Ticks since the follower last requested a chunk, or since the transfer began.
     quiet_ticks: u32,
+    /// How often the snapshot has been offered since the follower last made progress.
     offers: u32,
 }
 

@@ -31,7 +31,8 @@ pub(super) enum RepairOutcome {
 }
 
 impl RecoveryMode {
-    /// Fetches all missing data and repairs the log. Records `refused_by` in the repaired log.
+    /// Fetches all missing data and repairs the log. `refused_by` is the peer, if any, that has
+    /// rejected this node as rolled back; the rejection is recorded in the repaired log.
     pub(super) fn repair_log(
         &mut self,
         mut damaged: Box<Patient>,
@@ -56,8 +57,8 @@ impl RecoveryMode {
             repair.on_response(&mut damaged, (from, &request, response)).map_err(Error::Log)?;
         }
         // The lost tail must be recorded atomically with the segment that drops it.
-        let lost = damaged.lost_end().then(|| damaged.hard_state().term);
-        let mut slots = boot::slots_after_repair(lost);
+        let tail_lost_term = damaged.lost_end().then(|| damaged.hard_state().term);
+        let mut slots = boot::slots_after_repair(tail_lost_term);
         slots.extend(refused_by.map(identity::rejected_slot));
         match damaged.mend(&slots) {
             // Participating could resurrect entries that the cluster has overwritten.
@@ -68,7 +69,7 @@ impl RecoveryMode {
             }
             Ok((log, _)) => {
                 metrics::entries_repaired(usize::try_from(repair.entries).unwrap_or(usize::MAX));
-                match lost {
+                match tail_lost_term {
                     Some(_) => tracing::info!(
                         "node {id} lost the tail of its log; it will not campaign until it has \
                          caught up with a leader"

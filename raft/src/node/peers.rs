@@ -64,10 +64,11 @@ pub(super) struct Peers {
     startup_endpoints: BTreeMap<NodeId, Vec<Endpoint>>,
     /// Whether the addresses in the log are ignored.
     relocated: bool,
-    /// The configuration with which the relocation ended, until its slot is cleared.
+    /// The index of the configuration with which the relocation ended. Kept until the metadata slot
+    /// that records the relocation is cleared.
     confirmed_at: Option<Index>,
     /// The log's last index at start-up.
-    began_at: Index,
+    last_index_at_start: Index,
     /// The configurations from which the transport's endpoints were last computed.
     configured: Vec<Configuration>,
     /// Removed members that this leader is still informing of their removal.
@@ -76,9 +77,9 @@ pub(super) struct Peers {
     were_members: BTreeSet<NodeId>,
     /// The last known endpoints of every node, including former members.
     known: BTreeMap<NodeId, Vec<Endpoint>>,
-    /// The record that each node, including this one, has announced. The flag below is set until
-    /// the transport has been updated.
+    /// The record that each node, including this one, has announced.
     announced: BTreeMap<NodeId, Member>,
+    /// The addresses to dial have changed, and the transport has not been updated yet.
     endpoints_stale: bool,
     /// The nodes whose announcement is newer than their record in the log, with the log's last
     /// index at the time of the announcement.
@@ -89,7 +90,7 @@ pub(super) struct Peers {
     previous_leader: Option<NodeId>,
     /// The members that are not responding to the leader, and when that was last updated.
     silent: Option<(BTreeSet<NodeId>, Instant)>,
-    /// Ticks since the leader last broadcast that set.
+    /// Ticks since the leader last broadcast the members in `silent`.
     ticks_since_broadcast: u32,
 }
 
@@ -106,7 +107,7 @@ impl Peers {
             startup_endpoints: contacts.endpoints(config),
             relocated,
             confirmed_at: None,
-            began_at: last,
+            last_index_at_start: last,
             configured: Vec::new(),
             leaving: BTreeSet::new(),
             were_members: first.members().keys().copied().collect(),
@@ -122,7 +123,8 @@ impl Peers {
     }
 
     /// Whether node `own` may use the addresses in its log. A joining node first replays the
-    /// configurations from before it was added, which may be those of a copy's original.
+    /// configurations from before it was added, and must not use their addresses: if the cluster is
+    /// a copy, they belong to the original cluster.
     fn trusts_log(&self, own: NodeId) -> bool {
         !self.relocated && self.were_members.contains(&own)
     }
@@ -158,11 +160,13 @@ impl Runner {
         // Discard an announcement once a later configuration has changed that member's record,
         // whether in response to it or at an operator's request.
         if let (Some(before), Some(now)) = (known.configured.first(), configurations.first()) {
-            let of = |of: &Configuration, id: &NodeId| of.membership.members().get(id).cloned();
-            known.unrecorded.retain(|id, at| of(before, id) == of(now, id) || now.index <= *at);
+            let record = |c: &Configuration, id: &NodeId| c.membership.members().get(id).cloned();
+            known
+                .unrecorded
+                .retain(|id, at| record(before, id) == record(now, id) || now.index <= *at);
         }
         known.configured = configurations.to_vec();
-        let named = |id: &NodeId| configurations.iter().any(|c| c.membership.contains(*id));
+        let is_member = |id: &NodeId| configurations.iter().any(|c| c.membership.contains(*id));
         let mut peers = known.startup_endpoints.clone();
         for configuration in configurations {
             known.were_members.extend(configuration.membership.members().keys());
@@ -172,7 +176,7 @@ impl Runner {
                 match member.address.filter(|_| trusted).map(Endpoint::At) {
                     // The start-up configuration is newer than entries that were already in the
                     // log.
-                    Some(old) if configuration.index <= known.began_at => {
+                    Some(old) if configuration.index <= known.last_index_at_start => {
                         endpoints.extend((!endpoints.contains(&old)).then_some(old));
                     }
                     Some(_) => prefer(endpoints, member.address),
@@ -184,7 +188,7 @@ impl Runner {
             prefer(peers.entry(*id).or_default(), member.address);
         }
         known.known.append(&mut peers.clone());
-        peers.retain(|id, _| named(id) || !known.were_members.contains(id));
+        peers.retain(|id, _| is_member(id) || !known.were_members.contains(id));
         let informed = leaving.iter().filter_map(|id| Some((*id, known.known.get(id)?.clone())));
         peers.extend(informed);
         known.leaving = leaving;
@@ -249,13 +253,15 @@ impl Runner {
             self.peers.relocated = false;
             self.peers.endpoints_stale = true;
         }
-        // Until the stored commit index gets there, a restart brings back an older configuration.
+        // Clear the slot only once the stored commit index has reached `confirmed_at`. Until then,
+        // a restart would bring back an older configuration with unconfirmed addresses.
         let log = self.driver.log_mut();
         let confirmed_at = &mut self.peers.confirmed_at;
         confirmed_at.take_if(|at| log.hard_state().commit >= *at && relocation::record(log, false));
     }
 
-    /// The members whose stored address is not the announced or configured one, with the latter.
+    /// The members whose stored address differs from their announced or configured one. Each is
+    /// returned with its announced record or, if there is none, its configured record.
     fn unconfirmed(&self, membership: &Membership) -> BTreeMap<NodeId, Member> {
         let unconfirmed = membership.members().iter().filter_map(|(id, stored)| {
             let configured = || self.context.contacts.member(&self.context.config, *id);
@@ -298,7 +304,7 @@ impl Runner {
     fn moved(&self) -> BTreeMap<NodeId, Member> {
         let (core, peers) = (self.driver.core(), &self.peers);
         let (own, members) = (core.id(), core.membership().members());
-        let is_there = |id: NodeId, address: SocketAddr| match id == own {
+        let is_reachable_at = |id: NodeId, address: SocketAddr| match id == own {
             true => members.len() == 1 || peers.reached_at.values().any(|at| *at == address),
             false => match self.transport.last_address(id) {
                 Some(at) => at == address,
@@ -311,7 +317,7 @@ impl Runner {
             let stored = members.get(id)?;
             let about = if announced.about.is_empty() { &stored.about } else { &announced.about };
             let member = Member { address: announced.address, about: about.clone() };
-            (member != *stored && is_there(*id, announced.address?)).then_some((*id, member))
+            (member != *stored && is_reachable_at(*id, announced.address?)).then_some((*id, member))
         });
         moved.collect()
     }

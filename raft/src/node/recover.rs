@@ -51,7 +51,9 @@ pub(super) enum OpenedLog {
 pub(super) struct LogInfo {
     pub(super) log_id: LogId,
     pub(super) incarnation: u64,
+    /// The encoded log id and incarnation of each known peer.
     pub(super) seen_peers: Bytes,
+    /// The encoded rollback counters.
     pub(super) counters: Bytes,
     /// The recovered state is not known to be durable.
     pub(super) in_doubt: bool,

@@ -67,6 +67,7 @@ impl RecoveryMode {
         self.handle.status_cell.update(|status| status.lacks = count);
     }
 
+    /// Updates the status and the metrics after one iteration of the event loop.
     fn record_iteration(&self) {
         let status_cell = &self.handle.status_cell;
         status_cell.record_iteration(false);
@@ -93,7 +94,7 @@ impl RecoveryMode {
                 return false;
             }
             self.record_iteration();
-            // Serving is safe even if peers reject this node, because they verify the data.
+            // Serving is safe even if peers reject this node, because they verify what it sends.
             let _refused = self.handle_input(input);
         }
     }
@@ -102,6 +103,7 @@ impl RecoveryMode {
     /// if the node shuts down first.
     pub(super) fn fetch_snapshot(&mut self, log: &mut Log) -> Result<bool, Error> {
         let (id, started) = (self.id(), Instant::now());
+        // The snapshot must cover at least the index just before the log's first entry.
         let reaches = log.first_log_index().saturating_sub(1);
         tracing::info!("{}", logging::faulty_snapshot(id));
         self.publish_missing(0, reaches.max(1));
@@ -204,7 +206,7 @@ impl RecoveryMode {
 fn adopt(log: &mut Log, mark: SnapshotMark, configuration: Configuration) -> Result<(), LogError> {
     let id: EntryId = mark.id;
     if log.snapshot_mark().is_some_and(|marked| marked.id.index >= id.index) {
-        return Ok(()); // Start-up falls back to it without a new mark.
+        return Ok(()); // Start-up falls back to the fetched snapshot without a new mark.
     }
     let mut batch = Batch::new();
     if log.id_at(id.index).ok() != Some(id) {

@@ -4,7 +4,7 @@
 //! dialled them, the real nodes would take it for a member that has moved. So a node is *relocated*
 //! if none of its configured addresses matches the log. A relocated node ignores stored addresses:
 //! it dials, and reports to clients, only those that are configured or announced by a connected
-//! peer. A cluster whose addresses really have all changed needs no others.
+//! peer. If all of a cluster's addresses really have changed, those are all that it needs.
 //!
 //! The leader then replaces the stored addresses, and erases those that it has no replacement for.
 //! It does so one member at a time, so after a restart some addresses could match. A metadata slot
@@ -33,13 +33,14 @@ pub(super) fn is_relocated(
         .filter_map(|(id, address)| Some(stored.members().get(id)?.address == Some(*address)))
         .collect();
     if matches.is_empty() && config.peers.len() == 1 {
-        // The only configured address is a wildcard, which matches nothing. That is unsuspicious
-        // only for a node that founded its cluster with the same configuration.
+        // The only configured address is a wildcard, which matches nothing. If the log has other
+        // members, the node therefore counts as relocated, unless it founded its cluster alone and
+        // with a wildcard address.
         let first = slot(FIRST_MEMBERS_SLOT).and_then(|bytes| Membership::decode(&bytes));
         let is_wildcard = |(id, member): (&NodeId, &Member)| (*id, member.address.is_none());
-        let founded_so = first
+        let founded_with_wildcard = first
             .is_some_and(|first| first.members().iter().map(is_wildcard).eq([(config.id, true)]));
-        return Ok(!founded_so && stored.members().keys().any(|id| *id != config.id));
+        return Ok(!founded_with_wildcard && stored.members().keys().any(|id| *id != config.id));
     }
     Ok(!matches.is_empty() && !matches.contains(&true))
 }
@@ -63,7 +64,8 @@ pub(super) fn detect(config: &NodeConfig, log: &mut Log) -> Result<bool, Error> 
     }
 }
 
-/// Brings the slot up to date without waiting. Returns whether it is.
+/// Writes `relocated` to its metadata slot, if necessary, without blocking. Returns whether the
+/// slot now holds that value.
 pub(super) fn record(log: &mut Log, relocated: bool) -> bool {
     let recorded = log.meta(RELOCATED_SLOT).is_some_and(|value| !value.is_empty());
     // The driver reports a permanent failure of the log with its own next write.

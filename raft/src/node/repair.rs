@@ -26,7 +26,8 @@ use crate::{
 
 /// How long to wait for the Raft thread's response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// A peer counts as under repair for this long after its last request. It retries more often.
+/// A peer counts as under repair for this long after its last request. A peer that still lacks data
+/// repeats a refused request after one second, which is well within this period.
 const UNDER_REPAIR_FOR: Duration = Duration::from_secs(5);
 
 /// The settings for repairing corrupt data from peers.
@@ -71,32 +72,38 @@ pub(super) struct RepairService {
     /// The peers that are waiting for a response from the Raft thread.
     waiting: Mutex<BTreeMap<NodeId, SyncSender<RepairResponse>>>,
     /// When each peer last requested entries or a snapshot.
-    asked: Mutex<BTreeMap<NodeId, Instant>>,
+    last_requests: Mutex<BTreeMap<NodeId, Instant>>,
 }
 
 impl RepairService {
     pub(super) fn new(server: RepairServer, handle: &Handle) -> Self {
         let (inbox, status_cell) = (Arc::clone(&handle.inbox), Arc::clone(&handle.status_cell));
-        let (waiting, asked) = Default::default();
-        Self { server: Mutex::new(server), inbox, status_cell, waiting, asked }
+        let (waiting, last_requests) = Default::default();
+        Self { server: Mutex::new(server), inbox, status_cell, waiting, last_requests }
     }
 
     /// The peers that have recently requested entries or a snapshot.
     pub(super) fn peers_under_repair(&self) -> BTreeSet<NodeId> {
-        let mut asked = self.asked.lock().unwrap_or_else(PoisonError::into_inner);
-        asked.retain(|_, at| at.elapsed() < UNDER_REPAIR_FOR);
-        asked.keys().copied().collect()
+        let mut last_requests = self.last_requests.lock().unwrap_or_else(PoisonError::into_inner);
+        last_requests.retain(|_, at| at.elapsed() < UNDER_REPAIR_FOR);
+        last_requests.keys().copied().collect()
     }
 
+    /// Answers a request from peer `from`. A request for the leader's last index
+    /// ([`RepairRequest::End`]) is passed to the Raft thread. All others are served from disk on
+    /// the calling thread.
     pub(super) fn answer(&self, from: NodeId, request: RepairRequest) -> RepairResponse {
         if !matches!(request, RepairRequest::End { .. }) {
-            let mut asked = self.asked.lock().unwrap_or_else(PoisonError::into_inner);
-            asked.insert(from, Instant::now());
-            drop(asked);
+            let mut last_requests =
+                self.last_requests.lock().unwrap_or_else(PoisonError::into_inner);
+            last_requests.insert(from, Instant::now());
+            drop(last_requests);
             // Poisoning is harmless: a panic can only lose the cached snapshot reader.
             let response =
                 self.server.lock().unwrap_or_else(PoisonError::into_inner).answer(&request);
-            // The snapshot is corrupt or too old, so take a new one from the state machine.
+            // This node could not supply a snapshot that covers index `reaches`, because its own is
+            // missing, corrupt or too old. If the state machine has applied that index, take a new
+            // snapshot for the peer's next request.
             if let (RepairRequest::Snapshot { reaches, id: None, .. }, RepairData::Nothing) =
                 (&request, &response.given)
                 && self.status_cell.applied() >= *reaches

@@ -58,7 +58,8 @@ pub(super) fn start<S: StateMachine>(builder: NodeBuilder, machine: S) -> Result
         return Err(Error::NotAPeer(config.id));
     }
     // A node without configured peers may still have other members in its log.
-    let repair_enabled = repair.is_on() && (config.peers.len() > 1 || names_others(&config));
+    let repair_enabled =
+        repair.is_on() && (config.peers.len() > 1 || log_has_other_members(&config));
     let (opened, report) = open(&config, repair_enabled)?;
     let handle = Handle::new(&config);
     let mut node = Node { handle: handle.clone(), report, raft: None, threads: Arc::default() };
@@ -128,7 +129,7 @@ impl NodeContext {
     /// Restores the state machine, on the thread that will apply commands to it.
     ///
     /// Allocators keep an arena per thread. If another thread built the first state, its memory
-    /// could not be reused for later states, and installing a snapshot would double the process.
+    /// could not be reused for later states, and installing a snapshot would double memory use.
     pub(super) fn boot<S: StateMachine>(
         &self,
         mut log: Log,
@@ -190,7 +191,7 @@ impl NodeContext {
     ) -> Result<Runner, Error> {
         let Handle { inbox, status_cell, .. } = self.handle.clone();
         first_status(&status_cell, &log, boot.applied);
-        // This is the only place that sets it.
+        // This is the only place that sets the handle's log reader, so `set` cannot fail.
         let _first = self.handle.log.set(log.reader());
         let listener = self.listener()?;
         let relocated = relocation::detect(&self.config, &mut log)?;
@@ -205,7 +206,7 @@ impl NodeContext {
         let installed = Arc::new(AtomicU64::new(0));
         let transfer_worker = self.spawn_transfer_worker(&log)?;
         let (applier, apply_jobs) = channel();
-        let work = Applier {
+        let worker = Applier {
             machine,
             reader: log.reader(),
             store: log.snapshots(),
@@ -217,7 +218,7 @@ impl NodeContext {
             node_tracer: self.config.tracer.of(self.config.id),
             repair_enabled: self.repair_enabled,
         };
-        self.on_apply_thread(move || work.run(&apply_jobs))?;
+        self.on_apply_thread(move || worker.run(&apply_jobs))?;
         let last = log.next_log_index().saturating_sub(1);
         Ok(Runner {
             announced: boot.configurations.last().cloned().unwrap_or_default(),
@@ -288,7 +289,7 @@ impl NodeContext {
     ) -> Result<Transport, Error> {
         let settings = settings(&self.config, info);
         let inbox = || Arc::clone(&self.handle.inbox);
-        let (peer_reports, alarm, notices, answers) = (inbox(), inbox(), inbox(), inbox());
+        let (peer_reports, rejections, notices, answers) = (inbox(), inbox(), inbox(), inbox());
         let repair_service = Arc::clone(repair_service);
         let own_member = self.contacts.member(&self.config, self.config.id);
         let context = PeerContext {
@@ -296,7 +297,7 @@ impl NodeContext {
             on_peer_seen: Box::new(move |peer, log_id, incarnation| {
                 peer_reports.report(Report::PeerSeen { peer, log_id, incarnation });
             }),
-            on_rejected: Box::new(move |by| alarm.report(Report::RejectedByPeer { by })),
+            on_rejected: Box::new(move |by| rejections.report(Report::RejectedByPeer { by })),
             on_notice: Box::new(move |from, notice| notices.notice(from, notice)),
             on_repair_request: Box::new(move |from, request| repair_service.answer(from, request)),
             on_repair_response: Arc::new(move |from, response| {
@@ -341,9 +342,9 @@ impl NodeContext {
 
     /// Starts a worker thread. A panic in it stops the node.
     fn spawn(&self, name: &'static str, work: impl FnOnce() + Send + 'static) -> Result<(), Error> {
-        let alarm = Alarm { name, inbox: Arc::clone(&self.handle.inbox) };
+        let reporter = PanicReporter { name, inbox: Arc::clone(&self.handle.inbox) };
         let run = move || {
-            let _alarm = alarm;
+            let _reporter = reporter;
             work();
         };
         let thread = thread::Builder::new().name(name.to_owned()).spawn(run);
@@ -354,7 +355,7 @@ impl NodeContext {
 }
 
 /// Whether the log has members besides this node.
-fn names_others(config: &NodeConfig) -> bool {
+fn log_has_other_members(config: &NodeConfig) -> bool {
     let quick = VerifyOptions::new().quick(true);
     // The subsequent open reports any problem with the directory.
     let Ok(report) = inspect::verify(&DiskFs::new(&config.dir), quick, &mut |_| {}) else {
@@ -402,7 +403,7 @@ pub(super) fn prepare_unless_rejected(config: &NodeConfig, log: &mut Log) -> Res
 
 /// Checks the log's batch limit and owner, and syncs the recovered state.
 fn prepare(config: &NodeConfig, log: &mut Log) -> Result<(), Error> {
-    fits(&config.raft, log.batch_max())?;
+    check_batch_limit(&config.raft, log.batch_max())?;
     match sync_recovered(log) {
         Err(Error::Log(error @ LogError::Full { .. })) => {
             tracing::warn!(%error, "the disk is full: waiting for space to participate in Raft");
@@ -418,7 +419,7 @@ fn prepare(config: &NodeConfig, log: &mut Log) -> Result<(), Error> {
 
 /// Checks that the node's largest possible write fits in one batch. A larger one would fail on
 /// every retry.
-fn fits(raft: &Config, batch_max: u64) -> Result<(), Error> {
+fn check_batch_limit(raft: &Config, batch_max: u64) -> Result<(), Error> {
     let needed = raft.batch_needed();
     if needed > batch_max { Err(Error::BatchTooSmall { needed, batch_max }) } else { Ok(()) }
 }
@@ -507,12 +508,12 @@ impl Drop for Exit {
 }
 
 /// Reports a worker thread's panic to the Raft thread.
-struct Alarm {
+struct PanicReporter {
     name: &'static str,
     inbox: Arc<Inbox>,
 }
 
-impl Drop for Alarm {
+impl Drop for PanicReporter {
     fn drop(&mut self) {
         if thread::panicking() {
             self.inbox.report(Report::Failed(Error::Panicked(self.name)));

@@ -18,8 +18,9 @@ use hardlog::{EntryId, Lack};
 use super::{ENTRIES_MAX, RepairData, RepairRequest, RepairResponse};
 use crate::message::NodeId;
 
-/// A request times out after this many seconds, and its peer can then receive another.
-const SILENT_SECONDS: u64 = 10;
+/// An unanswered request is abandoned after this many seconds, and its peer can then be sent
+/// another. Other peers are asked for the same data earlier, after one second.
+const TIMEOUT_SECS: u64 = 10;
 
 /// The rate limit for repairs.
 #[derive(Clone, Copy, Debug, Default)]
@@ -41,20 +42,27 @@ pub(crate) struct RepairGoal {
 #[derive(Debug)]
 pub(crate) struct RepairClient {
     rate: RepairRate,
+    /// The number of ticks since the client was created.
     now: u64,
-    /// The rate limiter's remaining bytes. Negative after a response that exceeded them.
+    /// The bytes that the rate limit still allows. Each tick adds to it, and each response
+    /// subtracts its size, which can make it negative. Requests are sent only while it is positive.
     allowance: i64,
     peers: BTreeMap<NodeId, Peer>,
     /// The peer that received the last request, for round-robin selection.
-    last: NodeId,
+    last_peer: NodeId,
+    /// The first faulty entry that every reachable peer has refused.
     waits_for: Option<EntryId>,
-    /// The peer that supplied the last snapshot chunk.
-    sender: Option<NodeId>,
+    /// The peer that supplied the last snapshot chunk. It is asked for the next chunk too, unless
+    /// it is unreachable, has left a request unanswered for a second, or has refused to supply the
+    /// snapshot.
+    chunk_source: Option<NodeId>,
 }
 
 #[derive(Debug, Default)]
 struct Peer {
-    open: Option<(RepairRequest, u64)>,
+    /// The request that this peer has not answered yet, and the tick at which it was sent. For one
+    /// second after that tick, no other peer is asked for the same data.
+    in_flight: Option<(RepairRequest, u64)>,
     /// The data that this peer could not supply, and the tick at which to ask it again.
     refused: BTreeMap<Subject, u64>,
 }
@@ -63,26 +71,29 @@ struct Peer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Subject {
     Entry(EntryId),
+    /// The entries of a [`RepairRequest::Between`].
     Range,
     Snapshot,
+    /// The leader's last index.
     End,
 }
 
 impl RepairClient {
     pub(crate) fn new(rate: RepairRate) -> Self {
-        let (peers, waits_for, sender) = Default::default();
-        Self { rate, now: 0, allowance: 0, peers, last: 0, waits_for, sender }
+        let (peers, waits_for, chunk_source) = Default::default();
+        Self { rate, now: 0, allowance: 0, peers, last_peer: 0, waits_for, chunk_source }
     }
 
     pub(crate) fn tick(&mut self) {
         self.now += 1;
         let bytes = i64::try_from(self.rate.bytes_per_second).unwrap_or(i64::MAX / 2);
-        let more = bytes / i64::try_from(self.rate.ticks_per_second).unwrap_or(1).max(1);
-        self.allowance = self.allowance.saturating_add(more.max(1)).min(bytes);
+        let bytes_per_tick = bytes / i64::try_from(self.rate.ticks_per_second).unwrap_or(1).max(1);
+        self.allowance = self.allowance.saturating_add(bytes_per_tick.max(1)).min(bytes);
     }
 
-    /// Returns the requests to send now. `peers` are the reachable peers, and `faulty` must be
-    /// sorted by index.
+    /// Returns the requests to send now, each with its receiver. `peers` are the reachable peers.
+    /// `faulty` are the entries to fetch, and must be sorted by index. `goals` take priority over
+    /// `faulty`.
     pub(crate) fn next_requests(
         &mut self,
         peers: &BTreeSet<NodeId>,
@@ -94,61 +105,63 @@ impl RepairClient {
         for id in peers {
             let peer = self.peers.entry(*id).or_default();
             peer.refused.retain(|_, until| *until > now);
-            peer.open
-                .take_if(|(_, since)| now - *since >= self.rate.ticks_per_second * SILENT_SECONDS);
+            peer.in_flight
+                .take_if(|(_, since)| now - *since >= self.rate.ticks_per_second * TIMEOUT_SECS);
         }
-        let fresh = |(request, since): &(RepairRequest, u64)| {
+        let if_recent = |(request, since): &(RepairRequest, u64)| {
             (now - since < self.rate.ticks_per_second).then(|| subjects(request))
         };
-        let open = self.peers.values().filter_map(|peer| peer.open.as_ref());
-        let mut asked: BTreeSet<Subject> = open.filter_map(fresh).flatten().collect();
-        let sender = self.sender.and_then(|id| Some((id, self.peers.get(&id)?)));
-        let sends = |(_, peer): &(NodeId, &Peer)| {
-            let late = peer.open.as_ref().is_some_and(|open| fresh(open).is_none());
+        let in_flight = self.peers.values().filter_map(|peer| peer.in_flight.as_ref());
+        let mut asked: BTreeSet<Subject> = in_flight.filter_map(if_recent).flatten().collect();
+        let source = self.chunk_source.and_then(|id| Some((id, self.peers.get(&id)?)));
+        let can_continue_snapshot = |(_, peer): &(NodeId, &Peer)| {
+            let late = peer.in_flight.as_ref().is_some_and(|sent| if_recent(sent).is_none());
             !late && !peer.refused.contains_key(&Subject::Snapshot)
         };
-        self.sender = sender.filter(sends).map(|(id, _)| id);
+        self.chunk_source = source.filter(can_continue_snapshot).map(|(id, _)| id);
         let mut requests = Vec::new();
-        let next = peers.range(self.last.saturating_add(1)..).chain(peers.range(..=self.last));
+        let last = self.last_peer;
+        let next = peers.range(last.saturating_add(1)..).chain(peers.range(..=last));
         for id in next.copied().collect::<Vec<_>>() {
-            let Some(peer) = self.peers.get_mut(&id).filter(|peer| peer.open.is_none()) else {
+            let Some(peer) = self.peers.get_mut(&id).filter(|peer| peer.in_flight.is_none()) else {
                 continue;
             };
             if self.allowance <= 0 {
                 break;
             }
-            let is_due =
+            let can_ask =
                 |subject: &Subject| !asked.contains(subject) && !peer.refused.contains_key(subject);
             let goal = goals.iter().find(|goal| {
                 let only = match goal.request {
-                    RepairRequest::Snapshot { id: Some(_), .. } => goal.only_peer.or(self.sender),
+                    RepairRequest::Snapshot { id: Some(_), .. } => {
+                        goal.only_peer.or(self.chunk_source)
+                    }
                     _ => goal.only_peer,
                 };
-                only.is_none_or(|only| only == id) && subjects(&goal.request).iter().all(is_due)
+                only.is_none_or(|only| only == id) && subjects(&goal.request).iter().all(can_ask)
             });
             let request = match goal {
                 Some(goal) => goal.request.clone(),
                 None => {
-                    let due = faulty.iter().filter(|wanted| is_due(&Subject::Entry(wanted.id)));
-                    RepairRequest::Entries(due.take(ENTRIES_MAX).copied().collect())
+                    let missing = faulty.iter().filter(|lack| can_ask(&Subject::Entry(lack.id)));
+                    RepairRequest::Entries(missing.take(ENTRIES_MAX).copied().collect())
                 }
             };
             if request == RepairRequest::Entries(Vec::new()) {
                 continue;
             }
             asked.extend(subjects(&request));
-            peer.open = Some((request.clone(), now));
-            self.last = id;
+            peer.in_flight = Some((request.clone(), now));
+            self.last_peer = id;
             requests.push((id, request));
         }
-        let refused = |wanted: &&Lack| {
+        let refused_by_all = |wanted: &&Lack| {
             let subject = Subject::Entry(wanted.id);
             self.peers.values().all(|peer| peer.refused.contains_key(&subject))
         };
         // Skip the scan of possibly thousands of entries if some peer has refused nothing.
-        let untried = self.peers.values().any(|peer| peer.refused.is_empty());
-        let waits_for = faulty.iter().filter(|_| !untried).find(refused);
-        self.waits_for = waits_for.map(|wanted| wanted.id);
+        let skip_scan = self.peers.values().any(|peer| peer.refused.is_empty());
+        self.waits_for = faulty.iter().filter(|_| !skip_scan).find(refused_by_all).map(|l| l.id);
         requests
     }
 
@@ -160,27 +173,29 @@ impl RepairClient {
         response: RepairResponse,
     ) -> Option<(RepairRequest, RepairResponse)> {
         let peer = self.peers.get_mut(&from)?;
-        let (request, _) = peer.open.take()?;
-        let weight = i64::try_from(response.weight()).unwrap_or(i64::MAX);
-        self.allowance = self.allowance.saturating_sub(weight);
+        let (request, _) = peer.in_flight.take()?;
+        let response_bytes = i64::try_from(response.weight()).unwrap_or(i64::MAX);
+        self.allowance = self.allowance.saturating_sub(response_bytes);
         let refused: Vec<Subject> = match &response.given {
             RepairData::Entries { entries, without }
                 if matches!(request, RepairRequest::Entries(_)) =>
             {
-                let nothing = entries.is_empty() && without.is_empty();
-                let without: BTreeSet<_> = without.iter().map(|(index, _)| *index).collect();
-                let is_without = |subject: &Subject| match subject {
-                    Subject::Entry(id) => nothing || without.contains(&id.index),
+                // `without` lists the entries that the peer cannot supply. A response that has
+                // neither entries nor such a list counts as a refusal of the whole request.
+                let refuses_all = entries.is_empty() && without.is_empty();
+                let unavailable: BTreeSet<_> = without.iter().map(|(index, _)| *index).collect();
+                let is_refused = |subject: &Subject| match subject {
+                    Subject::Entry(id) => refuses_all || unavailable.contains(&id.index),
                     _ => false,
                 };
-                subjects(&request).into_iter().filter(is_without).collect()
+                subjects(&request).into_iter().filter(is_refused).collect()
             }
             RepairData::Entries { entries, .. } if !entries.is_empty() => Vec::new(),
             RepairData::Entries { .. } | RepairData::Nothing => subjects(&request),
             RepairData::Snapshot(_) | RepairData::End { .. } => Vec::new(),
         };
         if matches!(response.given, RepairData::Snapshot(_)) {
-            self.sender = Some(from);
+            self.chunk_source = Some(from);
         }
         let until = self.now + self.rate.ticks_per_second;
         peer.refused.extend(refused.into_iter().map(|subject| (subject, until)));
@@ -275,7 +290,7 @@ mod tests {
         // Node 2 disconnects and reconnects.
         assert_eq!(client.next_requests(&BTreeSet::from([3]), &faulty, &[]), []);
         assert_eq!(client.next_requests(&peers, &faulty, &[]), [(2, half(0..256))]);
-        wait(&mut client, SECOND * SILENT_SECONDS);
+        wait(&mut client, SECOND * TIMEOUT_SECS);
         assert_eq!(client.next_requests(&peers, &faulty, &[]).len(), 2);
     }
 

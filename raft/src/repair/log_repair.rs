@@ -28,12 +28,14 @@ pub(crate) struct LogRepair {
     /// Set if a peer has trimmed the missing entries: the first missing index, and the index that a
     /// snapshot must cover instead.
     trimmed: Option<(Index, Index)>,
-    /// Set if an offered snapshot ends inside a gap: its last index, and the gap's anchor. A peer
-    /// must first confirm that the anchor follows the snapshot.
+    /// Set if an offered snapshot ends inside a gap: the snapshot's last index, and the gap's
+    /// anchor. Before the snapshot is stored, a peer must confirm that the snapshot and the anchor
+    /// belong to the same log (see `follows_snapshot`).
     unconfirmed: Option<(Index, EntryId)>,
     /// For each anchor, the highest commit index of a peer that holds it. The anchor is consistent
     /// with any snapshot that ends at or before that index.
     anchor_commits: BTreeMap<EntryId, Index>,
+    /// The snapshot that is being downloaded.
     snapshot: Option<SnapshotReceiver>,
 }
 
@@ -43,20 +45,23 @@ impl LogRepair {
         if let Some((from, anchor)) = self.unconfirmed {
             return Ok(RepairRequest::Between { from, anchor });
         }
-        let chunk_of = |reaches| {
+        let next_chunk_request = |reaches| {
             let (id, offset) =
                 self.snapshot.as_ref().map(|open| (open.offer().id, open.accepted())).unzip();
             RepairRequest::Snapshot { reaches, id, offset: offset.unwrap_or(0) }
         };
-        let covers = |index| self.trimmed.filter(|(from, _)| *from == index).map(|(_, to)| to);
+        let snapshot_needed_for =
+            |index| self.trimmed.filter(|(from, _)| *from == index).map(|(_, to)| to);
         Ok(match *want {
-            Want::Between { from, anchor } => match covers(from) {
-                Some(reaches) => chunk_of(reaches),
+            Want::Between { from, anchor } => match snapshot_needed_for(from) {
+                Some(reaches) => next_chunk_request(reaches),
                 None => RepairRequest::Between { from, anchor },
             },
-            Want::Entry(lack) if covers(lack.id.index).is_some() => chunk_of(lack.id.index),
+            Want::Entry(lack) if snapshot_needed_for(lack.id.index).is_some() => {
+                next_chunk_request(lack.id.index)
+            }
             Want::Entry(lack) => RepairRequest::Entries(vec![lack]),
-            Want::Snapshot { reaches } => chunk_of(reaches),
+            Want::Snapshot { reaches } => next_chunk_request(reaches),
             _ => return Err(Error::NotMended(format!("unsupported repair step {want:?}"))),
         })
     }
@@ -70,16 +75,16 @@ impl LogRepair {
         self.record_anchor_commit(request, &response);
         // Ignore a response to an outdated request. Another peer was faster, and the request's
         // anchor may have been replaced since.
-        let is_late = |want| self.next_request(&want).ok().as_ref() != Some(request);
-        if damaged.wants().is_none_or(is_late) {
+        let is_outdated = |want| self.next_request(&want).ok().as_ref() != Some(request);
+        if damaged.wants().is_none_or(is_outdated) {
             return Ok(());
         }
         let unconfirmed = self.unconfirmed.take();
         match response.given {
             RepairData::Entries { without, .. } if unconfirmed.is_some() => {
-                let is_joined =
+                let anchor_follows_snapshot =
                     unconfirmed.is_some_and(|(end, anchor)| self.follows_snapshot(end, anchor));
-                if !is_joined {
+                if !anchor_follows_snapshot {
                     self.trimmed = None; // Another peer may still have the entries.
                     self.on_unavailable(damaged, request, &without, response.commit)?;
                 }
@@ -127,7 +132,8 @@ impl LogRepair {
         Ok(())
     }
 
-    /// Whether the repaired log holds the fetched entries, and not older ones that they replaced.
+    /// Whether the repaired log holds the fetched entries. If not, it holds older entries at those
+    /// indexes, which the cluster has since overwritten.
     pub(crate) fn is_applied_to(&self, log: &Log) -> bool {
         let first = log.first_log_index();
         let holds = |(id, last): &(EntryId, Index)| {
@@ -195,7 +201,8 @@ impl LogRepair {
     }
 }
 
-/// Stores a snapshot chunk. Returns the receiver once the snapshot is complete.
+/// Stores a snapshot chunk. `open` is the download in progress; if there is none, or it is of
+/// another snapshot, `begin` starts a new one. Returns the receiver once the snapshot is complete.
 pub(crate) fn store_chunk(
     open: &mut Option<SnapshotReceiver>,
     chunk: &SnapshotChunk,

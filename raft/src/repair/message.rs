@@ -19,14 +19,19 @@ pub(crate) const REQUEST_BYTES_MAX: u32 = 16 << 10;
 pub(crate) enum RepairRequest {
     /// Specific entries, at most [`ENTRIES_MAX`], sorted by index.
     Entries(Vec<Lack>),
-    /// The entries from `from` up to but excluding `anchor`. Only a peer that holds the anchor may
-    /// supply them, because logs that share an entry are identical before it.
+    /// The entries from `from` up to but excluding `anchor`, which is the requester's first trusted
+    /// entry after the missing ones. Only a peer that holds the anchor may supply them, because
+    /// logs that share an entry are identical before it.
     Between { from: Index, anchor: EntryId },
-    /// A chunk at `offset` of a snapshot that covers index `reaches`. After the first chunk, `id`
-    /// identifies the snapshot.
+    /// The chunk at byte `offset` of a snapshot whose last index is at least `reaches`. In the
+    /// first request `id` is `None`, and the peer chooses the snapshot. Later requests name that
+    /// snapshot in `id`.
     Snapshot { reaches: Index, id: Option<EntryId>, offset: u64 },
-    /// The last index of the leader of `term`. After `last`, the requester's log may differ from
-    /// what it acknowledged, so the leader must disregard those acknowledgements.
+    /// Asks the leader of `term` where its log ends. A node that may have lost entries sends this,
+    /// and has recovered once its log matches the leader's up to the index in the response.
+    ///
+    /// `last` is the highest index up to which the requester trusts its own log. Later entries may
+    /// differ from those that it acknowledged, so the leader must disregard those acknowledgements.
     End { term: Term, last: Index },
 }
 
@@ -35,18 +40,20 @@ pub(crate) enum RepairRequest {
 pub(crate) struct RepairResponse {
     /// The responder's commit index.
     pub(crate) commit: Index,
+    /// The data that the responder supplies, or its reasons for supplying none.
     pub(crate) given: RepairData,
 }
 
 /// The content of a response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum RepairData {
-    /// Entries sorted by index, and the reasons why others are unavailable. A requested entry that
-    /// is in neither list did not fit, and must be requested again.
+    /// `entries` are the supplied entries, sorted by index. `without` lists the indexes that the
+    /// responder cannot supply, each with the reason. A requested entry that is in neither list did
+    /// not fit in the response, and must be requested again.
     Entries { entries: Vec<Entry>, without: Vec<(Index, Unavailable)> },
     /// A snapshot chunk.
     Snapshot(SnapshotChunk),
-    /// The last index of the leader of `term`.
+    /// The response to [`RepairRequest::End`]: the log of the leader of `term` ends at `last`.
     End { term: Term, last: Index },
     /// The responder cannot supply the data at present.
     Nothing,
@@ -57,7 +64,8 @@ pub(crate) enum RepairData {
 pub(crate) enum Unavailable {
     /// The peer has a different entry at that index.
     Other(EntryId),
-    /// The peer's log ends before that index.
+    /// The peer's log ends before that index. Despite the name this is not permanent: the peer may
+    /// receive the entry later, so it is asked again.
     Never,
     /// The peer's copy is corrupt too.
     Damaged,
@@ -78,8 +86,8 @@ impl RepairRequest {
     fn is_valid(&self) -> bool {
         match self {
             Self::Entries(wanted) => {
-                let rises = wanted.is_sorted_by(|a, b| a.id.index < b.id.index);
-                rises && wanted.len() <= ENTRIES_MAX && wanted.iter().all(|w| is_valid(w.id))
+                let is_ascending = wanted.is_sorted_by(|a, b| a.id.index < b.id.index);
+                is_ascending && wanted.len() <= ENTRIES_MAX && wanted.iter().all(|w| is_valid(w.id))
             }
             Self::Between { from, anchor } => *from < anchor.index && is_valid(*anchor),
             Self::Snapshot { reaches, id, offset: _ } => {
@@ -93,18 +101,22 @@ impl RepairRequest {
     pub(crate) fn is_answered_by(&self, response: &RepairResponse) -> bool {
         let answers = match (self, &response.given) {
             (Self::Entries(wanted), RepairData::Entries { entries, without }) => {
-                let mut left = wanted.iter();
-                let given = entries.iter().all(|entry| left.any(|wanted| wanted.fits(entry)));
+                let mut unmatched = wanted.iter();
+                let all_requested =
+                    entries.iter().all(|entry| unmatched.any(|wanted| wanted.fits(entry)));
                 let asked = |index: Index| wanted.binary_search_by_key(&index, |w| w.id.index);
-                given && are_reasons(without, |index| asked(index).is_ok())
+                all_requested && is_valid_unavailable_list(without, |index| asked(index).is_ok())
             }
             (Self::Between { from, anchor }, RepairData::Entries { entries, without }) => {
-                let follows = (*from..anchor.index).zip(entries).all(|(at, e)| e.id.index == at);
+                let is_contiguous =
+                    (*from..anchor.index).zip(entries).all(|(at, e)| e.id.index == at);
                 let terms = entries.iter().map(|entry| entry.id.term);
-                follows
+                is_contiguous
                     && entries.len() as u64 <= anchor.index - from
                     && terms.chain([anchor.term]).is_sorted()
-                    && are_reasons(without, |index| (*from..=anchor.index).contains(&index))
+                    && is_valid_unavailable_list(without, |index| {
+                        (*from..=anchor.index).contains(&index)
+                    })
             }
             (Self::Snapshot { reaches, id, offset }, RepairData::Snapshot(chunk)) => {
                 let offer = &chunk.offer;
@@ -114,8 +126,8 @@ impl RepairRequest {
                     && chunk.offset == *offset
                     && end.is_some_and(|end| end <= offer.len)
             }
-            (Self::End { term, .. }, RepairData::End { term: of, last }) => {
-                term == of && *last <= TERM_MAX
+            (Self::End { term, .. }, RepairData::End { term: leader_term, last }) => {
+                term == leader_term && *last <= TERM_MAX
             }
             (_, RepairData::Nothing) => true,
             _ => false,
@@ -134,7 +146,7 @@ impl RepairResponse {
         decode_small(bytes, bytes_max)
     }
 
-    /// The bytes that count toward the repair rate limit.
+    /// The size of the payloads or the snapshot chunk, in bytes. It counts toward the rate limit.
     pub(crate) fn weight(&self) -> u64 {
         match &self.given {
             RepairData::Entries { entries, .. } => {
@@ -146,16 +158,22 @@ impl RepairResponse {
     }
 }
 
-fn are_reasons(without: &[(Index, Unavailable)], asked: impl Fn(Index) -> bool) -> bool {
+/// Whether `without` is a valid list of unavailable entries: the indexes strictly increase, `asked`
+/// is true for each of them, and every entry id in a reason is valid.
+fn is_valid_unavailable_list(
+    without: &[(Index, Unavailable)],
+    asked: impl Fn(Index) -> bool,
+) -> bool {
     let ids = without.iter().filter_map(|(_, why)| match why {
         Unavailable::Other(id) | Unavailable::Trimmed(Some(id)) => Some(*id),
         Unavailable::Never | Unavailable::Damaged | Unavailable::Trimmed(None) => None,
     });
-    let rises = without.is_sorted_by(|a, b| a.0 < b.0);
-    rises && without.iter().all(|(index, _)| asked(*index)) && ids.into_iter().all(is_valid)
+    let is_ascending = without.is_sorted_by(|a, b| a.0 < b.0);
+    is_ascending && without.iter().all(|(index, _)| asked(*index)) && ids.into_iter().all(is_valid)
 }
 
-/// Correct nodes stay far below this bound, which keeps arithmetic from overflowing.
+/// Whether the index and term are at most `TERM_MAX`. Correct nodes stay far below this bound,
+/// which keeps arithmetic from overflowing.
 fn is_valid(id: EntryId) -> bool {
     id.index.max(id.term) <= TERM_MAX
 }

@@ -17,7 +17,7 @@ pub(crate) struct RepairServer {
     /// The maximum bytes of a snapshot in one response.
     chunk_bytes: u64,
     /// The most recently requested snapshot, kept open for its next chunk.
-    open: Option<SnapshotReader>,
+    cached_snapshot: Option<SnapshotReader>,
 }
 
 impl RepairServer {
@@ -27,14 +27,14 @@ impl RepairServer {
         entries_bytes: u64,
         chunk_bytes: u64,
     ) -> Self {
-        Self { log, snapshots, entries_bytes, chunk_bytes, open: None }
+        Self { log, snapshots, entries_bytes, chunk_bytes, cached_snapshot: None }
     }
 
-    /// Answers a request. [`RepairRequest::End`] gets [`RepairData::Nothing`], because only a
-    /// leader's driver can answer it.
+    /// Answers a request. A request for the leader's last index ([`RepairRequest::End`]) gets
+    /// [`RepairData::Nothing`], because only a leader's driver can answer it.
     pub(crate) fn answer(&mut self, request: &RepairRequest) -> RepairResponse {
-        // Read the commit index first, so that it still holds for the entries that are read
-        // afterwards.
+        // Read the commit index before the entries. Committed entries never change, so any entry up
+        // to that index that is read afterwards is the committed one.
         let commit = self.log.hard_state().commit;
         let given = match request {
             RepairRequest::Entries(wanted) => self.entries(wanted),
@@ -73,13 +73,16 @@ impl RepairServer {
         // Check the anchor and read the entries in the same version of the log, because a
         // concurrent truncation could replace them.
         let log = self.log.entries(from..anchor.index, self.entries_bytes);
-        match log.id_at(anchor.index).map_err(|error| self.why(&error)) {
+        match log.id_at(anchor.index).map_err(|error| self.unavailable_reason(&error)) {
             Ok(id) if id == anchor => {
                 for entry in log {
                     match entry {
                         Ok(entry) => entries.push(entry),
                         Err(error) => {
-                            without.push((from + entries.len() as u64, self.why(&error)));
+                            without.push((
+                                from + entries.len() as u64,
+                                self.unavailable_reason(&error),
+                            ));
                         }
                     }
                 }
@@ -95,17 +98,18 @@ impl RepairServer {
         if id != wanted.id {
             return Err(Unavailable::Other(id));
         }
-        let entry = self.log.at(id.index).map_err(|error| self.why(&error))?;
+        let entry = self.log.at(id.index).map_err(|error| self.unavailable_reason(&error))?;
         // A mismatch means that the log has just changed, or that two nodes hold different payloads
         // for one id.
         if wanted.fits(&entry) { Ok(entry) } else { Err(Unavailable::Damaged) }
     }
 
     fn id_at(&self, index: Index) -> Result<EntryId, Unavailable> {
-        self.log.id_at(index).map_err(|error| self.why(&error))
+        self.log.id_at(index).map_err(|error| self.unavailable_reason(&error))
     }
 
-    fn why(&self, error: &LogError) -> Unavailable {
+    /// Converts an error from reading the local log into the reason that is sent to the peer.
+    fn unavailable_reason(&self, error: &LogError) -> Unavailable {
         match error {
             LogError::BeyondEnd { .. } => Unavailable::Never,
             LogError::Trimmed { index, .. } => {
@@ -128,18 +132,18 @@ impl RepairServer {
         let mut data = vec![0; usize::try_from(left.min(self.chunk_bytes)).unwrap_or(0)];
         let read = snapshot.read_at(&mut data, offset)?;
         data.truncate(read);
-        self.open = Some(snapshot);
+        self.cached_snapshot = Some(snapshot);
         Ok(Some(SnapshotChunk { offer, offset, data: data.into() }))
     }
 
-    /// Opens snapshot `id` or, without one, the latest usable snapshot. Returns `None` if that does
-    /// not cover `reaches`.
+    /// Opens snapshot `id` or, without one, the latest usable snapshot. Returns `None` if there is
+    /// no snapshot, or if its last index is lower than `reaches`.
     fn snapshot(
         &mut self,
         reaches: Index,
         id: Option<EntryId>,
     ) -> Result<Option<SnapshotReader>, LogError> {
-        if let Some(open) = self.open.take_if(|open| id == Some(open.id())) {
+        if let Some(open) = self.cached_snapshot.take_if(|open| id == Some(open.id())) {
             return Ok(Some(open));
         }
         let id = match (id, self.log.snapshot_mark()) {

@@ -81,11 +81,14 @@ pub(super) fn breach<T>(rule: u8, what: impl Into<String>) -> Result<T, Breach> 
 #[derive(Debug)]
 struct NodeChecks {
     durability: Arc<Mutex<DurabilityTracker>>,
+    /// The checker's copy of the node's log, which also tracks how much of it is durable.
     mirror: LogMirror,
+    /// The log's last write when `mirror` was last updated.
     ticket: Ticket,
     term: Term,
     commit: Index,
     applied: Index,
+    /// The latest term in which this process was seen to lead, or 0.
     led: Term,
     /// The state that the core would have written next when the process stopped.
     in_flight: Option<(HardState, EntryId)>,
@@ -300,9 +303,10 @@ impl Checks {
         let trimmed = log.first_log_index().saturating_sub(1);
         let snapshot = log.snapshot_mark().map_or(0, |mark| mark.id.index);
         let last = core.last_id().index;
-        let reaches = process.applied_or_installed();
+        let applied_or_installed = process.applied_or_installed();
         // If the newest snapshot is unreadable, the node uses an older one and replays the log.
-        let snapshot_past_applied = snapshot > reaches && !restarted && !watch.maybe_corrupt;
+        let snapshot_past_applied =
+            snapshot > applied_or_installed && !restarted && !watch.maybe_corrupt;
         let ordered =
             trimmed <= snapshot && snapshot <= commit && commit <= last && !snapshot_past_applied;
         // While a full disk rejects committed entries, the state machine may be ahead of the log.
@@ -367,12 +371,12 @@ impl Checks {
     fn commits(&mut self, id: NodeId, term: Term, commit: Index) -> Check {
         let Some(watch) = self.nodes.get(&id) else { return Ok(()) };
         let mirror = &watch.mirror;
-        let reach = commit.min(mirror.last());
+        let last_committed = commit.min(mirror.last());
         if watch.unreadable {
             return Ok(());
         }
         let known = self.committed.len() as u64;
-        let both = reach.min(known);
+        let both = last_committed.min(known);
         if both > 0 && both >= mirror.base() {
             let committed = self.committed[index_of(both)].digest;
             if mirror.digest_at(both) != Some(committed) {
@@ -382,13 +386,13 @@ impl Checks {
                 );
             }
         }
-        if reach <= known {
+        if last_committed <= known {
             return Ok(());
         }
         if known < mirror.base() {
             return breach(5, format!("node {id} trimmed uncommitted entries"));
         }
-        for index in known + 1..=reach {
+        for index in known + 1..=last_committed {
             let Some(digest) = mirror.digest_at(index) else { break };
             self.committed.push(Committed { digest, by: term });
         }
@@ -434,10 +438,10 @@ impl Checks {
         let vote = self.votes_once(message)?;
         let Message { from, term, body, .. } = message;
         let Some(watch) = self.nodes.get_mut(from) else { return Ok(()) };
-        let promises = vote.is_some()
+        let is_deferred_reply = vote.is_some()
             || matches!(body, Body::VoteReply { .. })
             || matches!(body, Body::AppendReply(_) | Body::HeartbeatReply { .. });
-        if !promises || watch.unreadable {
+        if !is_deferred_reply || watch.unreadable {
             return Ok(());
         }
         let ops = lock(&watch.durability).durable_before();
@@ -472,9 +476,9 @@ impl Checks {
             Body::VoteReply { granted: true } => *to,
             _ => return Ok(None),
         };
-        let given = *self.votes.entry((*from, *term)).or_insert(vote);
-        if given != vote {
-            return breach(9, format!("node {from} votes for {given} and {vote} in {term}"));
+        let first_vote = *self.votes.entry((*from, *term)).or_insert(vote);
+        if first_vote != vote {
+            return breach(9, format!("node {from} votes for {first_vote} and {vote} in {term}"));
         }
         Ok(Some(vote))
     }

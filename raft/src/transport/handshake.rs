@@ -52,7 +52,8 @@ pub const VERSION: u16 = 4;
 /// The version of every initiator's hello, and the only one that release 0.1.0 supports.
 pub(crate) const VERSION_3: u16 = 3;
 
-/// The value of the verdict field with which an initiator signals support for version 4.
+/// The value of the verdict field with which an initiator signals support for version 4. It has
+/// nothing to do with certificates: the value only has to be one that release 0.1.0 accepts.
 pub(super) const SUPPORTS_V4: Verdict = Verdict::Certificate;
 
 const MAGIC: &[u8; 6] = b"hlraft";
@@ -71,7 +72,8 @@ pub(crate) struct Hello {
     pub(super) verdict: Verdict,
 }
 
-/// Whether a peer is accepted and, if not, why.
+/// Whether the handshake accepts a peer and, if not, why. It is unrelated to the verdict on a
+/// segment's end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Welcome = 0,

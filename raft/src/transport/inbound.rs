@@ -65,7 +65,9 @@ pub(super) struct Hooks {
 struct Connections {
     /// The listening address, to which `stop` connects in order to wake the acceptor thread.
     listener: Option<SocketAddr>,
+    /// The number of connections accepted so far, which is used to number them.
     count: u64,
+    /// The number and socket of each established connection.
     open: BTreeMap<(NodeId, Purpose), (u64, TcpStream)>,
     /// Connections that have not completed the handshake, oldest first.
     pending: VecDeque<(u64, TcpStream)>,
@@ -295,8 +297,8 @@ fn receive(
             )));
         }
         validator.check(&message).map_err(|why| frame::invalid_data(why.to_string()))?;
-        let m = || trace::message_id(peer.from, peer.incarnation, number);
-        inbound.node_tracer.note(|| trace::received(m(), &message));
+        let message_id = || trace::message_id(peer.from, peer.incarnation, number);
+        inbound.node_tracer.note(|| trace::received(message_id(), &message));
         if inbound.is_stopped() || !(inbound.hooks.deliver)(message) {
             return Ok(());
         }

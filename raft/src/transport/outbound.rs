@@ -52,8 +52,8 @@ fn run(mut sender: Sender) {
     let (mut retry, mut logged) = (RETRY_MIN, false);
     // The control channel connects even if there is nothing to send. Every node thus learns every
     // other's log id, and can reject a node that returns with a wiped disk.
-    let always = sender.link.channel == Lane::Control;
-    if always {
+    let stays_connected = sender.link.channel == Lane::Control;
+    if stays_connected {
         sender.link.outbox.wake();
     }
     while let Some(batch) = sender.link.outbox.take() {
@@ -74,7 +74,7 @@ fn run(mut sender: Sender) {
             return;
         }
         retry = (retry * 2).min(RETRY_MAX);
-        if always {
+        if stays_connected {
             link.outbox.wake();
         }
     }
@@ -83,12 +83,12 @@ fn run(mut sender: Sender) {
 /// A link and its current connection, if any.
 struct Sender {
     link: Link,
-    open: Option<Open>,
+    open: Option<OpenConnection>,
     /// Complete frames that have not been written yet.
     buffer: Vec<u8>,
 }
 
-struct Open {
+struct OpenConnection {
     to: Connection,
     prober: Prober,
     /// While this guard exists, the peer counts as able to receive rollback counters.
@@ -102,10 +102,13 @@ impl Sender {
         if !self.is_connected() && (self.link.channel == Lane::Control || !messages.is_empty()) {
             self.connect()?;
         }
-        let probed =
-            |open: &&mut Open| open.to.peer.supports_v4 && self.link.channel == Lane::Control;
-        if self.open.as_mut().filter(probed).is_some_and(|open| open.prober.start_probe()) {
-            // Written alone, so that it is never retried on a connection that expects no answer.
+        let supports_probes = |open: &&mut OpenConnection| {
+            open.to.peer.supports_v4 && self.link.channel == Lane::Control
+        };
+        if self.open.as_mut().filter(supports_probes).is_some_and(|open| open.prober.start_probe())
+        {
+            // Write the probe by itself, so that it is never retried on a new connection, whose
+            // prober would not expect an answer.
             self.append_notice(&Notice::Probe);
             let written = self.write_buffer();
             self.buffer.clear();
@@ -152,7 +155,7 @@ impl Sender {
         let _connected =
             sends_counters.then(|| dialler.handshaker.counters.connected(dialler.peer));
         let address = to.address;
-        self.open = Some(Open { to, prober: Prober::default(), _connected });
+        self.open = Some(OpenConnection { to, prober: Prober::default(), _connected });
         self.announce_addresses(address)
     }
 

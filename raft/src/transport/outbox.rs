@@ -35,8 +35,8 @@ pub(super) struct LossReporter {
 
 impl LossReporter {
     pub(super) fn record(&self, number: u64, why: &'static str) {
-        let m = || trace::message_id(self.from, self.incarnation, number);
-        self.node_tracer.note(|| What::Lost { m: m(), to: self.to, why: why.into() });
+        let message_id = || trace::message_id(self.from, self.incarnation, number);
+        self.node_tracer.note(|| What::Lost { m: message_id(), to: self.to, why: why.into() });
     }
 }
 

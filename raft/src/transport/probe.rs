@@ -1,7 +1,8 @@
 //! Detects dead connections.
 //!
 //! During a partition, writes still succeed while TCP doubles its retransmission interval. After
-//! the network heals, the connection can stay silent for as long again. Two checks replace it:
+//! the network heals, the connection can stay silent for about as long as the partition lasted. Two
+//! checks detect such a connection, so that it is replaced:
 //!
 //! - The control channel sends probes along with its traffic, and the peer answers each with one
 //!   byte. If an answer is overdue, all channels to that peer reconnect. This works on every

@@ -35,7 +35,7 @@ use crate::{
 /// A request fails if the peer sends no data for this long.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The connection is closed after this long without a request.
-const IDLE: Duration = Duration::from_secs(10);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The callback that receives repair responses.
 pub(crate) type ResponseHandler = Arc<dyn Fn(NodeId, RepairResponse) + Send + Sync>;
@@ -46,7 +46,7 @@ pub(crate) type RequestHandler = Box<dyn Fn(NodeId, RepairRequest) -> RepairResp
 /// The handle for sending requests to one peer. Dropping it stops the worker.
 #[derive(Debug)]
 pub(super) struct RequestSender {
-    open: SyncSender<RepairRequest>,
+    requests: SyncSender<RepairRequest>,
     shared: Arc<Mutex<SharedSocket>>,
 }
 
@@ -65,7 +65,7 @@ fn lock(shared: &Mutex<SharedSocket>) -> MutexGuard<'_, SharedSocket> {
 impl RequestSender {
     /// Queues a request without blocking. Drops it if another request is already queued.
     pub(super) fn send(&self, request: RepairRequest) {
-        if self.open.try_send(request).is_err() {
+        if self.requests.try_send(request).is_err() {
             tracing::debug!("dropped a repair request because another is already queued");
         }
     }
@@ -92,23 +92,23 @@ pub(super) struct RequestWorker {
 }
 
 pub(super) fn spawn(worker: RequestWorker) -> io::Result<(RequestSender, JoinHandle<()>)> {
-    let (open, requests) = sync_channel(1);
+    let (sender, requests) = sync_channel(1);
     let shared = Arc::<Mutex<SharedSocket>>::default();
     let worker_shared = Arc::clone(&shared);
     let name = format!("heal-{}", worker.dialler.peer);
     let run = move || worker.run(&requests, &worker_shared);
     let thread = thread::Builder::new().name(name).spawn(run)?;
-    Ok((RequestSender { open, shared }, thread))
+    Ok((RequestSender { requests: sender, shared }, thread))
 }
 
 impl RequestWorker {
     fn run(self, requests: &Receiver<RepairRequest>, shared: &Mutex<SharedSocket>) {
-        let (mut open, mut number) = (None, 0);
+        let (mut current, mut number) = (None, 0);
         loop {
-            let request = match requests.recv_timeout(IDLE) {
+            let request = match requests.recv_timeout(IDLE_TIMEOUT) {
                 Ok(request) => request,
                 Err(RecvTimeoutError::Timeout) => {
-                    (open, lock(shared).socket) = (None, None);
+                    (current, lock(shared).socket) = (None, None);
                     continue;
                 }
                 Err(RecvTimeoutError::Disconnected) => return,
@@ -116,8 +116,8 @@ impl RequestWorker {
             number += 1;
             let peer = self.dialler.peer;
             let response =
-                self.exchange(&mut open, shared, (number, &request)).unwrap_or_else(|error| {
-                    (open, lock(shared).socket) = (None, None);
+                self.exchange(&mut current, shared, (number, &request)).unwrap_or_else(|error| {
+                    (current, lock(shared).socket) = (None, None);
                     match error.kind() {
                         io::ErrorKind::InvalidData => self.inbound.refuse(Some(peer), &error),
                         _ => tracing::debug!(peer, %error, "repair request failed"),
@@ -133,14 +133,14 @@ impl RequestWorker {
 
     fn exchange(
         &self,
-        open: &mut Option<Connection>,
+        current: &mut Option<Connection>,
         shared: &Mutex<SharedSocket>,
         (number, request): (u64, &RepairRequest),
     ) -> io::Result<RepairResponse> {
-        if !open.as_mut().is_some_and(|open| self.dialler.is_current(open)) {
-            *open = Some(self.connect(shared)?);
+        if !current.as_mut().is_some_and(|open| self.dialler.is_current(open)) {
+            *current = Some(self.connect(shared)?);
         }
-        let Some(Connection { wire, .. }) = open else {
+        let Some(Connection { wire, .. }) = current else {
             return Err(io::ErrorKind::NotConnected.into());
         };
         write(wire, number, &request.encode().ok_or(io::ErrorKind::InvalidInput)?)?;
