@@ -5,7 +5,10 @@ use std::time::Duration;
 use hardlog::fs::{Dir, Fs, sim::SimFs};
 
 use super::{Check, history::Tolerance, restart::Stop, workload, world::World};
-use crate::view::{Op, View};
+use crate::{
+    evidence,
+    view::{Op, View},
+};
 
 impl World {
     pub(super) fn set_capacity(&mut self, capacity: Option<u64>) {
@@ -102,8 +105,8 @@ impl World {
         // Only groups can keep old entries, because a single log cannot rewrite them.
         let live: u64 = self.keys().into_iter().map(|key| live_bytes(&self.view(key))).sum();
         let (size, kept) = (self.features.segment_size_max(), live / 10);
-        let limit = 5 * size + (128 << 10) + if self.as_groups { 10 * kept } else { 0 };
         self.release_and_reclaim(kept)?;
+        let limit = 5 * size + (128 << 10) + self.space_factor() * kept;
         let (segments, others) = (self.bytes_in(Dir::Root)?, self.bytes_in(Dir::Snapshots)?);
         ensure!(segments <= limit, "{segments} bytes remain: {:?}", self.disk.fs.names(Dir::Root));
         let Some(capacity) = self.disk.capacity else { return Ok(()) };
@@ -113,6 +116,19 @@ impl World {
             self.count("recoveries from a full disk");
         }
         Ok(())
+    }
+
+    /// The disk space that the store may use for each live byte. The engine stops rewriting once
+    /// entries fill a third of the space that is available to them. With a large State, that space
+    /// can be as little as an eighth of each segment.
+    fn space_factor(&self) -> u64 {
+        if !self.as_groups {
+            return 0;
+        }
+        let newest = evidence::segments(&self.disk.fs).pop();
+        let state = newest.iter().flat_map(|segment| &segment.heads).filter(|batch| batch.state);
+        let state_len: usize = state.map(|batch| batch.end - batch.at).sum();
+        if state_len as u64 > self.config.segment_size / 8 { 30 } else { 10 }
     }
 
     fn release_and_reclaim(&mut self, kept: u64) -> Check {
