@@ -201,8 +201,8 @@ impl<'a> Committer<'a> {
         Ok(())
     }
 
-    /// Frees what recovery does not need on a full disk: replaced segments, index files and the
-    /// unused ends of sealed segments. Returns whether it freed anything.
+    /// Frees space on a full disk by deleting replaced segments and index files, which recovery
+    /// does not need. Returns whether it deleted anything.
     fn free_space(&mut self) -> bool {
         // DURABILITY: makes the name of the newest segment durable, because it holds the only other
         // copy of the batches deleted below. `prepare` may have failed before its own sync.
@@ -211,14 +211,7 @@ impl<'a> Committer<'a> {
         }
         let count = self.removed.len();
         self.remove(self.replaced(), self.found.indexes.keys());
-        // If a sync fails while `Groups::hold` defers deletion, both standby files can stay in the
-        // chain as nearly empty sealed segments. Free their unused ends.
-        let (fs, chain) = (&*self.wal.fs, self.wal.writer().stream.chain().to_vec());
-        let released = chain.iter().filter_map(|segment| {
-            let (sealed_len, _) = segment.sealed()?;
-            segment.release_tail(fs, sealed_len).ok()
-        });
-        released.sum::<u64>() > 0 || self.removed.len() > count
+        self.removed.len() > count
     }
 
     /// The segments that the newest one has replaced.

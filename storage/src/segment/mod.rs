@@ -63,6 +63,9 @@ pub(crate) struct Segment {
     preallocated_len: AtomicU64,
     /// The length that this process has allocated; 0 before the first allocation.
     allocated: AtomicU64,
+    /// Where this process stopped writing to the file. After a failure, that is past the sealed
+    /// length, and iterators that were created earlier may still read up to it.
+    pub(crate) written_end: OnceLock<u64>,
     /// Serializes changes to the preallocated space.
     filling: Mutex<()>,
     map: OnceLock<Bytes>,
@@ -93,6 +96,7 @@ impl Segment {
             sealed_end: OnceLock::new(),
             preallocated_len: AtomicU64::new(preallocated_len),
             allocated: AtomicU64::new(0),
+            written_end: OnceLock::new(),
             filling: Mutex::new(()),
             map: OnceLock::new(),
             page_checksums: OnceLock::new(),
@@ -219,9 +223,11 @@ impl Segment {
         self.preallocated_len().max(self.allocated.load(Ordering::Relaxed))
     }
 
-    /// Frees the preallocated space of a sealed segment whose data ends at `end`, except for one
-    /// page. Returns the bytes freed.
-    pub(crate) fn release_tail(&self, fs: &dyn Fs, end: u64) -> std::io::Result<u64> {
+    /// Frees the preallocated space after the data of a sealed segment, except for one page.
+    /// Returns the bytes freed.
+    pub(crate) fn release_tail(&self, fs: &dyn Fs) -> std::io::Result<u64> {
+        let Some((sealed_len, _)) = self.sealed() else { return Ok(0) };
+        let end = self.written_end.get().map_or(sealed_len, |end| sealed_len.max(*end));
         let len = (end + PAGE).next_multiple_of(fs.block());
         let _filling = self.filling.lock().unwrap_or_else(PoisonError::into_inner);
         let unused = self.disk_len().saturating_sub(len);

@@ -316,13 +316,12 @@ impl SpaceReserve {
     }
 
     /// Restocks the ballast after a rotation. If the successor is a standby file, `standby_used` is
-    /// the bytes of batches in it. `sealed_end` is the end of the data in the old segment, if the
-    /// rest of that file may be freed.
+    /// the bytes of batches in it. `may_shrink` allows freeing the unused end of the old segment.
     pub(super) fn record_rotation(
         &mut self,
         stream: &mut Stream,
         standby_used: Option<u64>,
-        sealed_end: Option<u64>,
+        may_shrink: bool,
     ) {
         if let Some(full) = &mut self.full {
             full.has_rotated = standby_used.is_some();
@@ -334,10 +333,11 @@ impl SpaceReserve {
         self.set_full(stream);
         // Return the unused space of the sealed segment to a depleted rewrite pool. Otherwise each
         // restart during a reclamation pass would waste the rest of a standby file.
-        if let (Some(end), [.., sealed, _]) = (sealed_end, stream.chain())
+        if may_shrink
+            && let [.., sealed, _] = stream.chain()
             && self.ballast.pool_len() < self.pool_target(stream)
         {
-            self.ballast.owe_pool(sealed.release_tail(&*self.fs, end).unwrap_or(0));
+            self.ballast.owe_pool(sealed.release_tail(&*self.fs).unwrap_or(0));
             let _ = self.restock(stream);
         }
     }

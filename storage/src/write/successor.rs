@@ -204,12 +204,12 @@ impl<'a> Rotator<'a> {
                 e
             }
         })?;
-        let written = self.writer.stream.offsets().end();
+        let _ = self.active().written_end.set(self.writer.stream.offsets().end());
         let may_shrink = handover.seals(self.active()) && !wal.deleter.is_held();
         self.adopt(&handover, successor);
         let Writer { space, stream, .. } = &mut *self.writer;
         let standby_used = is_standby.then(|| handover.tail_len());
-        space.record_rotation(stream, standby_used, may_shrink.then_some(written));
+        space.record_rotation(stream, standby_used, may_shrink);
         if !wal.options.background {
             wal.indexes.write_pending();
         }

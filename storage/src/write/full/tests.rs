@@ -231,18 +231,27 @@ fn appends_do_not_resume_while_a_standby_file_cannot_be_created() {
 }
 
 #[test]
-fn an_open_recovers_the_space_of_standby_files_that_were_sealed_during_a_hold() {
-    let mut store = Store::create(SINGLE).fill(4).restart();
-    let hold = store.groups.hold();
-    let when = When::Kind(Call::Sync, store.fs.count(Call::Sync));
-    store.fs.inject(Fault { when, effect: Effect::Fail(EIO), lasting: false });
-    store.logs[0].save_vote(2, 1).unwrap();
-    store.logs[0].sync().unwrap();
-    assert!(!store.fs.names(Dir::Tmp).iter().any(|name| BALLAST.contains(&name.as_str())));
-    let mut store = store.restart();
-    drop(hold);
-    store.release_most();
-    store.assert_recovers();
+fn the_space_of_standby_files_that_were_sealed_nearly_empty_is_recovered() {
+    let vote_with_failed_sync = |store: &mut Store, term| {
+        let when = When::Kind(Call::Sync, store.fs.count(Call::Sync));
+        store.fs.inject(Fault { when, effect: Effect::Fail(EIO), lasting: false });
+        store.logs[0].save_vote(term, 1).unwrap();
+        store.logs[0].sync().unwrap();
+    };
+    for restarts in [false, true] {
+        let mut store = Store::create(SINGLE).fill(4).restart();
+        // The hold makes the log seal the failed segment instead of replacing it.
+        let hold = store.groups.hold();
+        vote_with_failed_sync(&mut store, 2);
+        assert!(!store.fs.names(Dir::Tmp).iter().any(|name| BALLAST.contains(&name.as_str())));
+        if restarts {
+            store = store.restart();
+        }
+        drop(hold);
+        vote_with_failed_sync(&mut store, 3);
+        store.release_most();
+        store.assert_recovers();
+    }
 }
 
 #[test]

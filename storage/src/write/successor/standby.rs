@@ -5,7 +5,9 @@
 //! segment cannot be replaced, only a write that reclaims space may take the last one.
 
 use super::{Rotator, Successor, create::CreateError, handover::Handover, verify::verify_in_place};
-use crate::{error::Error, group::SpaceClass, stream::ballast::TRIM_BLOCKS, write::Writer};
+use crate::{
+    error::Error, fs::Dir, group::SpaceClass, stream::ballast::TRIM_BLOCKS, write::Writer,
+};
 
 /// Batches that may hold entries are copied to a standby file only if they take at most its
 /// capacity divided by this number.
@@ -26,6 +28,9 @@ impl Rotator<'_> {
             return Err(CreateError::BeforeRename(full));
         }
         let capacity = space.standby_capacity();
+        if space.ballast().standby_count() == 0 {
+            self.release_sealed_tails();
+        }
         self.minimize_copy(handover, capacity);
         let Writer { space, stream, .. } = &mut *self.writer;
         let replaces = !handover.seals(stream.active());
@@ -48,6 +53,17 @@ impl Rotator<'_> {
             tracing::warn!(error = %full, "the disk is full; only votes and trims are accepted");
         }
         Ok(successor)
+    }
+
+    /// Frees the unused ends of all sealed segments. Failing writes or syncs can force the log to
+    /// seal both standby files while they are nearly empty, and this recovers their space.
+    fn release_sealed_tails(&self) {
+        let fs = &*self.wal.fs;
+        // DURABILITY: the name of the active segment, which may hold the only other copy of the
+        // batches after its predecessor's sealed length. An open may have failed to sync it.
+        if !self.wal.deleter.is_held() && fs.sync_dir(Dir::Root).is_ok() {
+            self.writer.stream.chain().iter().for_each(|segment| _ = segment.release_tail(fs));
+        }
     }
 
     /// Chooses whether to replace the active segment, copy its tail, or leave the tail in place.
