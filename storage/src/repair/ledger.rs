@@ -138,6 +138,17 @@ impl Ledger {
         self.id(index).filter(|_| !self.may_be_replaced(index))
     }
 
+    /// Returns whether the surviving records allow that the log holds or has trimmed `id`.
+    pub(crate) fn may_have_held(&self, id: EntryId) -> bool {
+        let prev = self.state.prev.filter(|prev| prev.index == id.index);
+        let next = self.certain_id(id.index.saturating_add(1));
+        match prev.or_else(|| self.certain_id(id.index)) {
+            Some(own) => own.term == id.term,
+            None if id.index >= self.state.next => self.lost,
+            None => next.is_none_or(|next| id.term <= next.term),
+        }
+    }
+
     /// Returns whether the entry at `index` is intact and not suspect.
     pub(crate) fn is_usable(&self, index: Index) -> bool {
         self.range_at(index).is_some_and(EntryRange::is_intact) && !self.may_be_replaced(index)

@@ -160,10 +160,14 @@ impl Salvage {
 
     /// If the State that named the snapshot of a single log is lost, marks the newest intact
     /// snapshot that leaves no gap before the first entry.
+    ///
+    /// A snapshot file can exist without ever having been marked, so one that the log contradicts
+    /// is ignored. Accepting it would drop entries.
     fn find_snapshot(&mut self, fs: &dyn Fs, found: &Inventory) {
         let Some(log) = self.logs.get_mut(&0).filter(|log| log.is_stateless) else { return };
         let state = &log.ledger.state;
-        if state.mark.is_some() || state.first <= 1 {
+        let is_mark_known = state.mark.is_some() || (log.has_state && !log.slots_doubtful);
+        if is_mark_known || state.first <= 1 {
             return;
         }
         let before: Index = state.first - 1;
@@ -173,7 +177,7 @@ impl Salvage {
             let mut reader = SnapshotReader::open(fs, self.log_id, &name).ok()?;
             reader.verify().ok().map(|()| reader.mark())
         });
-        if let Some(mark) = intact.next() {
+        if let Some(mark) = intact.find(|mark| log.ledger.may_have_held(mark.id)) {
             accept_snapshot(&mut log.ledger, mark);
         }
     }
