@@ -258,6 +258,57 @@ fn a_repair_without_a_state_marks_the_snapshot_before_the_log() {
     assert_eq!(log.at(4).unwrap().payload, "new");
 }
 
+/// An interrupted installation leaves a snapshot file that the log contradicts.
+#[test]
+fn a_repair_without_a_state_ignores_a_snapshot_that_was_never_marked() {
+    for (has_predecessor, orphan) in
+        [true, false].into_iter().flat_map(|has| [(has, (5, 2)), (has, (9, 1)), (has, (3, 2))])
+    {
+        let (fs, mut log) = create();
+        log.append_commands(1, ["old"; 3]).unwrap();
+        log.trim_before(4).unwrap();
+        log.rotate_now().unwrap();
+        log.append_commands(1, ["new"; 3]).unwrap();
+        if has_predecessor {
+            log.rotate_now().unwrap();
+        }
+        log.save_term(2).unwrap();
+        let snapshot = log.snapshots().begin(EntryId::new(orphan.0, orphan.1), b"").unwrap();
+        let _unmarked = snapshot.commit().unwrap();
+        let fs = fs.kill_image();
+        let mut segments = evidence::segments(&fs);
+        let newest = segments.pop().unwrap();
+        if !has_predecessor {
+            segments.iter().for_each(|older| fs.remove_file(Dir::Root, &older.name));
+        }
+        fs.flip_bit(Dir::Root, &newest.name, STATE_OFFSET + 50, 0);
+        repair(&fs, &Ask::default()).unwrap();
+        let log = open(&fs);
+        let found = (log.first_log_index(), log.last_log_index(), log.snapshot_mark());
+        assert_eq!(found, (4, Some(6), None), "{has_predecessor} {orphan:?}");
+    }
+}
+
+/// Only the State of the segment that an open creates records what that open may have lost.
+#[test]
+fn a_repair_without_a_state_keeps_an_unacknowledged_loss() {
+    let (fs, mut log) = create();
+    log.append_commands(1, ["kept"]).unwrap();
+    log.rotate_now().unwrap();
+    log.append_commands(1, ["torn"]).unwrap();
+    let fs = fs.kill_image();
+    let newest = evidence::segments(&fs).pop().unwrap();
+    fs.flip_bit(Dir::Root, &newest.name, newest.heads.last().unwrap().at as u64, 0);
+    let mut log = open(&fs);
+    assert_eq!(log.maybe_lost(), Some(1));
+    log.save_term(2).unwrap();
+    log.close().unwrap();
+    let newest = evidence::segments(&fs).pop().unwrap();
+    fs.flip_bit(Dir::Root, &newest.name, STATE_OFFSET + 50, 0);
+    repair(&fs, &Ask::default()).unwrap();
+    assert_eq!(open(&fs).maybe_lost(), Some(1));
+}
+
 /// The open recorded a guessed index range for the corrupt log, and the repair believed it.
 #[test]
 fn a_repair_keeps_the_committed_entries_of_a_default_log_whose_row_was_lost() {

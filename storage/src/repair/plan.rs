@@ -279,7 +279,6 @@ impl Planner<'_> {
                 Ok(rebuilt) if rebuilt.hopeless.is_some() || rebuilt.has_snapshot_gap() => {
                     Err(Obstacle::SnapshotLost)
                 }
-                Ok(LogPlan { maybe_stale: Some(index), .. }) => Err(Obstacle::EntriesLost(index)),
                 Ok(rebuilt) if rebuilt.loss.is_some() || rebuilt.state.next <= log.commit_seen => {
                     Err(Obstacle::EntriesLost(rebuilt.state.next))
                 }

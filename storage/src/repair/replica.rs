@@ -59,6 +59,7 @@ pub(crate) struct MergedEntries {
     pub(crate) unproven: Option<Index>,
     /// A copied entry that may be one that a later leader replaced, although local entries follow
     /// it. Raft would not correct it, because a leader checks only the last entry of a follower.
+    /// The repaired log must therefore end before this index.
     pub(crate) maybe_stale: Option<Index>,
 }
 

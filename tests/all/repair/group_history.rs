@@ -52,6 +52,27 @@ fn a_group_is_not_restored_with_an_entry_that_a_later_leader_may_have_replaced()
 }
 
 #[test]
+fn a_selected_group_ends_before_an_entry_that_a_later_leader_may_have_replaced() {
+    let (fs, stale) = (in_term_3(1, 20), node(2, &KEYS, 15));
+    lose_batch(&fs, 8, 15);
+    let plan = run(&fs, from_replica(&stale).for_group(Some(8))).unwrap().plan;
+    assert_eq!(plan.loss.map(|loss| loss.first), Some(15));
+    assert_eq!(open(&fs).get(8).unwrap().last_log_index(), Some(14));
+}
+
+#[test]
+fn the_commit_index_does_not_cover_unconfirmed_copies() {
+    let (fs, stale) = (in_term_3(1, 20), node(2, &KEYS, 16));
+    edit(&fs, |log| _ = log.save_commit(20).unwrap());
+    lose_batch(&fs, 8, 15);
+    lose_batch(&fs, 8, 16);
+    run(&fs, from_replica(&stale).for_group(Some(8))).unwrap();
+    let log = open(&fs).get(8).unwrap();
+    assert_eq!(log.last_log_index(), Some(15));
+    assert!(log.hard_state().commit < 15, "{:?}", log.hard_state());
+}
+
+#[test]
 fn a_trimmed_group_whose_mark_is_lost_is_restored_only_with_its_snapshot() {
     let id = EntryId::new(18, 2);
     let trimmed = |node_id| {

@@ -40,8 +40,6 @@ pub(crate) struct LogPlan {
     pub(crate) loss: Option<Loss>,
     pub(crate) trimmed: Option<Loss>,
     pub(crate) unproven: Option<Index>,
-    /// See [`MergedEntries::maybe_stale`].
-    pub(crate) maybe_stale: Option<Index>,
     pub(crate) vows_doubtful: bool,
     pub(crate) hopeless: Option<String>,
 }
@@ -123,6 +121,8 @@ impl LogPlanner<'_> {
             // Each entry from a peer was already confirmed by an anchor, which is a later entry
             // that both logs hold (see `peer_entries`). Only a lost end remains unproven.
             merged.unproven = ledger.lost.then_some(merged.end);
+        } else if let Some(index) = merged.maybe_stale {
+            merged.end = index;
         }
         let next = self.next_index(&merged)?;
         let first = self.first_index(next)?;
@@ -133,7 +133,6 @@ impl LogPlanner<'_> {
         plan.trimmed =
             (first > ledger.state.first).then(|| self.loss(ledger.state.first, Some(first - 1)));
         plan.unproven = log.unproven.into_iter().chain(merged.unproven).min();
-        plan.maybe_stale = merged.maybe_stale;
         let intact =
             first_unusable.checked_sub(1).map(|last| Source { first, last, theirs: false });
         let sources = intact.into_iter().chain(merged.sources).filter(|source| source.first < next);
@@ -193,6 +192,14 @@ impl LogPlanner<'_> {
         let hs = &mut state.hard_state;
         hs.commit = hs.commit.min(state.next.saturating_sub(1));
         let fetched = self.theirs.filter(|_| plan.sources.last().is_some_and(|last| last.theirs));
+        if let Some((theirs, copied)) = fetched.zip(plan.sources.last())
+            && self.peer_slots.is_none()
+            && ours.ledger.certain_id(copied.last).is_none()
+        {
+            // The local commit index covered the lost entries, and the copies may differ from them.
+            let confirmed = theirs.log.ledger.state.hard_state.commit;
+            hs.commit = hs.commit.min(confirmed.max(copied.first.saturating_sub(1)));
+        }
         let last_entry_ledger = &fetched.unwrap_or(self.ours).log.ledger;
         let last = state.next.checked_sub(1).and_then(|index| last_entry_ledger.id(index));
         plan.vows_doubtful = ours.hidden.any;
@@ -201,10 +208,8 @@ impl LogPlanner<'_> {
             (hs.term, hs.vote, plan.vows_doubtful) = (last.term, None, true);
         }
         // A lost State may have recorded an earlier `maybe_lost`.
-        let may_be_unrecorded = match self.peer_slots {
-            Some(_) => ours.is_stateless,
-            None => plan.vows_doubtful || ours.slots_doubtful,
-        };
+        let may_be_unrecorded = ours.is_stateless
+            || (self.peer_slots.is_none() && (plan.vows_doubtful || ours.slots_doubtful));
         let unrecorded = may_be_unrecorded.then(|| hs.commit.saturating_add(1));
         let all = [state.maybe_lost, plan.loss.map(|loss| loss.first), plan.unproven, unrecorded];
         state.maybe_lost = all.into_iter().flatten().min().map(|low| low.max(state.first));
