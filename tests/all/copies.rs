@@ -106,7 +106,7 @@ fn no_sync_of_a_repair_can_be_left_out() {
     interrupt(&sample, &damage, None, &wrap_fs(Skip::Nothing)).unwrap();
     for skip in [
         Skip::File("0000", ".wal"),
-        Skip::File("copy-", ""),
+        Skip::File("", ".part"),
         Skip::Names(Dir::Quarantine, 0),
         Skip::Names(Dir::Root, 0),
     ] {

@@ -37,7 +37,7 @@ fn every_crash_state_of_short_histories_recovers_correctly() {
     for row in ["row 4, clean end", "row 5, unproven", "kill -9 and cut: row 4, clean end"] {
         assert!(result.tally.rows.get(row).is_some_and(|count| *count > 300), "{row}: {shown}");
     }
-    for reason in ["a batch's head", "a payload", "the State batch"] {
+    for reason in ["a batch header", "a payload", "the State batch"] {
         let seen = |row: &String| row.starts_with("refused") && row.contains(reason);
         assert!(result.tally.rows.keys().any(seen), "no open failed because of {reason}: {shown}");
     }

@@ -25,8 +25,8 @@ mod windows;
 /// The operating system's file system, on Windows.
 #[cfg(windows)]
 pub mod disk {
-    pub use super::windows::DiskFs;
-    pub(crate) use super::windows::is_unreadable;
+    pub use crate::fs::windows::DiskFs;
+    pub(crate) use crate::fs::windows::is_unreadable;
 }
 
 use std::{

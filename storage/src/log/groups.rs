@@ -345,6 +345,12 @@ impl Groups {
         let seq = wal.write_groups(write, true)?;
         wal.watermark.wait(seq, &|| wal.sync())
     }
+
+    /// See [`LogReader::oldest_pending_io`](crate::LogReader::oldest_pending_io).
+    #[must_use]
+    pub fn oldest_pending_io(&self) -> Option<std::time::Duration> {
+        self.engine.wal().read_shared.pending_io.oldest()
+    }
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use super::{Log, Syncer, groups::Groups};
+use super::{Log, Syncer};
 use crate::{
     metrics,
     write::{Wal, wake::Wake},
@@ -56,14 +56,6 @@ impl Syncer {
     #[must_use]
     pub fn oldest_pending_io(&self) -> Option<Duration> {
         self.wal.read_shared.pending_io.oldest()
-    }
-}
-
-impl Groups {
-    /// See [`LogReader::oldest_pending_io`](crate::LogReader::oldest_pending_io).
-    #[must_use]
-    pub fn oldest_pending_io(&self) -> Option<Duration> {
-        self.engine.wal().read_shared.pending_io.oldest()
     }
 }
 
