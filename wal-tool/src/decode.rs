@@ -1,7 +1,7 @@
 //! `--decode`: displays the application commands stored in entry payloads.
 //!
 //! hardlog-kv stores a command in one of two forms: wrapped in a session request, which identifies
-//! the client for exactly-once execution, or unwrapped, if the node does not use sessions.
+//! the client for exactly-once execution, or bare, if the node does not use sessions.
 
 use bytes::Bytes;
 use clap::ValueEnum;
@@ -54,7 +54,7 @@ fn describe_command(bytes: &Bytes) -> String {
             .map(|op| format!("{}  (session {client}, command {serial})", describe(&op))),
         Err(_) => None,
     };
-    // An unwrapped command may start with the same byte as a session request, but it is very
+    // A bare command may start with the same byte as a session request, but it is very
     // unlikely to parse as one in full.
     in_session.unwrap_or_else(|| match Op::decode(bytes.clone()) {
         Ok(op) => describe(&op),
@@ -126,7 +126,8 @@ mod tests {
         let ops = [
             Op::Set { key: bytes("x"), value: bytes("1") },
             Op::Del { keys: vec![bytes("x")] },
-            Op::Incr { key: bytes("a key of forty bytes, so that lengths fit") },
+            // INCR has the same tag byte as a session command, so it could be mistaken for one.
+            Op::Incr { key: bytes("a key that is longer than a session header") },
         ];
         for op in ops {
             let (bare, data) = (decoded(&op), op.encode());
