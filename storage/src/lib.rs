@@ -62,6 +62,8 @@
 //! |---|---|---|
 //! | `tools` | [`mod@repair`] and [`mod@backup`] | yes |
 //! | `sim` | [`fs::sim`], an in-memory disk that simulates crashes and corruption | yes |
+//! | `compression` | LZ4 compression of entries: [`Options::compression`] | no |
+//! | `encryption` | encryption at rest: [`Options::keys`]; includes `compression` | no |
 //! | `metrics` | counters, gauges and histograms through the `metrics` crate | no |
 //! | `serde` | `Serialize` and `Deserialize` for ids, entries and reports | no |
 //!
@@ -77,6 +79,7 @@ pub mod backup;
 pub mod batch;
 mod directory;
 pub mod entry;
+pub mod envelope;
 pub mod error;
 #[cfg(test)]
 mod format_examples;
@@ -102,6 +105,7 @@ mod write;
 
 pub use batch::{Batch, Class, SnapshotMark};
 pub use entry::{Entry, EntryId, Index, Lack, LogId, Term};
+pub use envelope::{KeyId, MasterKey, Mode};
 pub use error::{Error, Result};
 pub use hard_state::HardState;
 pub use log::groups::{GroupInfo, Groups, Hold};

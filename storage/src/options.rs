@@ -2,7 +2,11 @@
 
 use std::time::Duration;
 
-use crate::{error::Error, fs::SyncPoint};
+use crate::{
+    envelope::{MasterKey, Mode, Settings},
+    error::Error,
+    fs::SyncPoint,
+};
 
 /// How an open handles damaged payloads of durable entries.
 ///
@@ -61,6 +65,7 @@ pub struct Options {
     pub(crate) carry: bool,
     /// Whether an open fails if the marked snapshot is missing.
     pub(crate) needs_snapshot: bool,
+    pub(crate) envelope: Settings,
 }
 
 /// Smallest segment: the two headers and a few pages of batches.
@@ -92,6 +97,7 @@ impl Default for Options {
             sum_files: true,
             carry: true,
             needs_snapshot: true,
+            envelope: Settings::default(),
         }
     }
 }
@@ -161,6 +167,45 @@ impl Options {
         /// On such a file system, a power cut can lose acknowledged entries, votes and snapshots,
         /// and can corrupt the log. A process crash loses nothing.
         weak_sync: bool,
+    }
+
+    /// Whether new entries are compressed with LZ4; false by default. It needs the Cargo feature
+    /// `compression`. A payload is compressed if it has at least 512 bytes and shrinks by an eighth.
+    ///
+    /// A log that was created with compression or with [keys](Self::keys) can change this option at
+    /// any open. Opening a plain log with it fails with [`Error::Options`].
+    ///
+    /// Compressed lengths reveal something about the contents, even in an encrypted log. Leave
+    /// compression off if an entry mixes secrets with untrusted input.
+    #[must_use]
+    pub fn compression(mut self, compression: bool) -> Self {
+        self.envelope.compression = compression;
+        self
+    }
+
+    /// The current master key, followed by any previous ones; none by default. It needs the Cargo
+    /// feature `encryption`.
+    ///
+    /// A log that is created with a key encrypts its entries, metadata slots and snapshots. Opening
+    /// it without that key fails with [`Error::Key`], and opening an unencrypted log with a key
+    /// fails with [`Error::Options`]. To rotate keys, open the log once with the new key followed
+    /// by the old one. See `docs/encryption.md` in the repository.
+    #[must_use]
+    pub fn keys(mut self, keys: impl IntoIterator<Item = MasterKey>) -> Self {
+        self.envelope.keys = keys.into_iter().collect();
+        self
+    }
+
+    /// Returns the keys that were passed to [`Options::keys`].
+    #[must_use]
+    pub fn master_keys(&self) -> &[MasterKey] {
+        &self.envelope.keys
+    }
+
+    /// Returns the mode of a log that is created with these options.
+    #[must_use]
+    pub fn mode(&self) -> Mode {
+        self.envelope.mode()
     }
 
     /// Omits one sync, so that crash tests can show that they detect the resulting loss.

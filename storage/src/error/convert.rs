@@ -48,7 +48,8 @@ impl Error {
             | Self::TooLarge { .. }
             | Self::HardState(_)
             | Self::Invalid(_)
-            | Self::Options { .. } => ErrorKind::InvalidInput,
+            | Self::Options { .. }
+            | Self::Key { .. } => ErrorKind::InvalidInput,
             Self::Locked { .. } => ErrorKind::ResourceBusy,
             Self::Poisoned { .. } => ErrorKind::Other,
             Self::WouldBlock => ErrorKind::WouldBlock,

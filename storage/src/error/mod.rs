@@ -1,6 +1,7 @@
 //! Errors, in three families: I/O failures, corruption, and requests that cannot be met.
 
 mod convert;
+mod key;
 
 use std::{
     ffi::OsStr,
@@ -8,6 +9,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+pub use self::key::{KeyError, KeyId};
 use crate::{
     entry::{EntryId, Index},
     hard_state::HardStateError,
@@ -128,7 +130,7 @@ pub enum Error {
     /// The batch is inconsistent with the log's contents. Nothing was written.
     #[error("invalid batch: {0}")]
     Invalid(Misfit),
-    /// An option is out of range.
+    /// An option is out of range, or the directory's mode or this build cannot support it.
     #[error("{what}")]
     Options {
         /// The option and its valid range.
@@ -141,6 +143,15 @@ pub enum Error {
         key: u64,
         /// The cause.
         why: GroupError,
+    },
+    /// A master key is missing or wrong, or a key file is unusable. Nothing was changed on disk.
+    /// This is not corruption, and must not start a repair.
+    #[error("{}: {why}", path.display())]
+    Key {
+        /// The encrypted file or the key file.
+        path: PathBuf,
+        /// The cause.
+        why: KeyError,
     },
 }
 
@@ -306,6 +317,12 @@ pub enum Reason {
     /// A batch has valid checksums but malformed contents.
     #[error("a batch has valid checksums but malformed contents")]
     Meaning,
+    /// An entry or metadata slot has a valid checksum, but cannot be decrypted or decompressed.
+    #[error("an entry or slot fails authentication or decompression")]
+    Envelope,
+    /// The file is plain, compressed or encrypted, and the rest of the log is not.
+    #[error("the file's mode (plain, compressed or encrypted) differs from the log's")]
+    MixedModes,
 }
 
 /// The proof that the damaged bytes were durable, which rules out a torn write.
@@ -344,6 +361,9 @@ pub enum Evidence {
     /// An earlier open found the damage and recorded it in the log.
     #[error("an earlier open found the damage and recorded it in the log")]
     Noted,
+    /// The checksum of the stored bytes is valid, so they were written completely.
+    #[error("the checksum of the stored bytes is valid")]
+    ValidChecksum,
 }
 
 impl std::fmt::Display for Damage {

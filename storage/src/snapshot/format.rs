@@ -8,6 +8,11 @@
 //!  └────────┴────────┴──────────────┴──────────────┴─────┴─────────────────────┴─────────┘
 //! ```
 //!
+//! In an encrypted file, the metadata field holds the key block and an envelope, and each chunk is
+//! one envelope. A *closing envelope* between the last chunk and the trailer authenticates the
+//! payload's length and CRC. The header and trailer describe the stored bytes, so a file can be
+//! verified and copied without a key.
+//!
 //! See "Snapshot file" in `docs/format.md`.
 //!
 //! INVARIANT: the chunk and trailer CRCs are seeded with the header CRC, which covers a random salt
@@ -20,7 +25,13 @@
 use byteorder::{ByteOrder, LittleEndian as LE};
 use crc32fast::Hasher;
 
-use crate::entry::{EntryId, INDEX_MAX, LogId};
+use crate::{
+    entry::{EntryId, INDEX_MAX, LogId},
+    envelope::{
+        Context, ENCRYPTED, KEY_BLOCK_LEN, SEALED_OVERHEAD, SEALED_PREFIX_LEN, SUPPORTED_FEATURES,
+        SnapshotPart,
+    },
+};
 
 /// The length of the file header.
 pub(crate) const HEADER_LEN: usize = 104;
@@ -30,6 +41,10 @@ pub(crate) const CHUNK_HEADER_LEN: usize = 8;
 pub(crate) const TRAILER_LEN: usize = 36;
 /// The maximum length of a snapshot's metadata, in bytes.
 pub const SNAPSHOT_META_MAX: usize = 64 * 1024;
+/// The bytes that encryption adds to the metadata field.
+pub(crate) const META_OVERHEAD: usize = KEY_BLOCK_LEN + SEALED_OVERHEAD;
+/// The length of the closing envelope.
+const CLOSING_LEN: usize = SEALED_OVERHEAD + 12;
 /// The minimum chunk size, in bytes.
 pub(crate) const CHUNK_MIN: u32 = 4096;
 /// The maximum chunk size, in bytes.
@@ -53,10 +68,11 @@ pub(crate) struct SnapshotHeader {
     pub(crate) id: EntryId,
     /// A random value for each file. It is never printed or sent to peers.
     pub(crate) salt: u64,
-    /// The payload length of every chunk except the last.
+    /// The stored length of every chunk except the last.
     pub(crate) chunk_size: u32,
     pub(crate) meta_len: u32,
     pub(crate) meta_crc: u32,
+    pub(crate) is_encrypted: bool,
 }
 
 /// The reason that a snapshot header cannot be used.
@@ -71,6 +87,25 @@ pub(crate) enum SnapshotHeaderError {
 }
 
 impl SnapshotHeader {
+    /// Returns the associated data for one of this file's envelopes.
+    pub(crate) fn context(&self, part: SnapshotPart) -> Context {
+        Context::snapshot(self.log_id, self.id, self.salt, part)
+    }
+
+    /// Returns the number of bytes before and after the payload in a chunk's stored bytes.
+    pub(crate) const fn chunk_margins(&self) -> (usize, usize) {
+        if self.is_encrypted {
+            (SEALED_PREFIX_LEN, SEALED_OVERHEAD - SEALED_PREFIX_LEN)
+        } else {
+            (0, 0)
+        }
+    }
+
+    /// Returns the number of bytes between the last chunk and the trailer.
+    pub(crate) const fn closing_len(&self) -> usize {
+        if self.is_encrypted { CLOSING_LEN } else { 0 }
+    }
+
     /// Returns the encoded header and its CRC, which seeds the chunk and trailer CRCs.
     pub(crate) fn encode(&self) -> ([u8; HEADER_LEN], u32) {
         let mut out = [0; HEADER_LEN];
@@ -78,7 +113,8 @@ impl SnapshotHeader {
         LE::write_u16(&mut out[8..10], MAJOR);
         LE::write_u16(&mut out[10..12], MINOR);
         LE::write_u16(&mut out[12..14], CHECKSUM_CRC32);
-        // Bytes 14..16 are zero. Bytes 16..40 are feature flags, of which none are defined.
+        // Bytes 14..16 are zero. Bytes 16..40 are feature flags.
+        LE::write_u64(&mut out[24..32], if self.is_encrypted { ENCRYPTED } else { 0 });
         out[40..56].copy_from_slice(&self.log_id.0);
         let words = [self.id.index, self.id.term, self.id.tag, self.salt];
         LE::write_u64_into(&words, &mut out[56..88]);
@@ -96,7 +132,8 @@ impl SnapshotHeader {
             return Err(SnapshotHeaderError::Damaged);
         }
         let (major, minor) = (LE::read_u16(&raw[8..10]), LE::read_u16(&raw[10..12]));
-        let incompat = LE::read_u64(&raw[24..32]);
+        let features = LE::read_u64(&raw[24..32]);
+        let incompat = features & !(ENCRYPTED & SUPPORTED_FEATURES);
         if major != MAJOR || incompat != 0 || LE::read_u16(&raw[12..14]) != CHECKSUM_CRC32 {
             return Err(SnapshotHeaderError::Newer { major, minor, incompat });
         }
@@ -108,24 +145,37 @@ impl SnapshotHeader {
         let mut lens = [0; 3];
         LE::read_u32_into(&raw[88..100], &mut lens);
         let [chunk_size, meta_len, meta_crc] = lens;
+        let is_encrypted = features & ENCRYPTED != 0;
+        let meta_min = if is_encrypted { META_OVERHEAD } else { 0 };
         let is_valid = (CHUNK_MIN..=CHUNK_MAX).contains(&chunk_size)
-            && meta_len as usize <= SNAPSHOT_META_MAX
+            && (meta_min..=meta_min + SNAPSHOT_META_MAX).contains(&(meta_len as usize))
             && index <= INDEX_MAX;
         if !is_valid {
             return Err(SnapshotHeaderError::Malformed);
         }
         let id = EntryId { index, term, tag };
-        Ok((Self { log_id, id, salt, chunk_size, meta_len, meta_crc }, crc))
+        Ok((Self { log_id, id, salt, chunk_size, meta_len, meta_crc, is_encrypted }, crc))
     }
+}
+
+/// Encodes the content of the closing envelope.
+pub(crate) fn encode_closing(payload_len: u64, payload_crc: u32) -> Vec<u8> {
+    [&payload_len.to_le_bytes()[..], &payload_crc.to_le_bytes()].concat()
+}
+
+/// Decodes the content of the closing envelope into the payload's length and CRC.
+pub(crate) fn decode_closing(content: &[u8]) -> Option<(u64, u32)> {
+    let (len, crc) = content.split_first_chunk()?;
+    Some((u64::from_le_bytes(*len), u32::from_le_bytes(crc.try_into().ok()?)))
 }
 
 /// The last bytes of a snapshot file. A file without a valid trailer is incomplete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Trailer {
     pub(crate) chunk_count: u64,
-    /// The total payload length of all chunks.
+    /// The total stored length of all chunks.
     pub(crate) byte_count: u64,
-    /// The CRC of the payload.
+    /// The CRC of the chunks' stored bytes.
     pub(crate) payload_crc: u32,
     /// The CRC of all bytes before the trailer.
     pub(crate) file_crc: u32,
@@ -187,30 +237,48 @@ pub(crate) fn chunk_header(
     out
 }
 
-/// The layout of a snapshot file, computed from its header and payload length.
+/// The layout of a snapshot file, computed from its header and the stored length of its chunks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Geometry {
     /// The offset of chunk 0.
     base: u64,
     chunk_size: u64,
-    /// The payload length.
-    pub(crate) byte_count: u64,
+    /// The bytes of each chunk that are not payload.
+    chunk_overhead: u64,
+    /// The total stored length of all chunks.
+    byte_count: u64,
+    pub(crate) payload_len: u64,
     pub(crate) chunk_count: u64,
     pub(crate) file_len: u64,
 }
 
 impl Geometry {
-    /// Returns `None` if the file length would exceed `i64::MAX`.
+    /// Returns `None` if the file length would exceed `i64::MAX`, or if the last chunk is too short
+    /// to hold any payload.
     pub(crate) fn new(header: &SnapshotHeader, byte_count: u64) -> Option<Self> {
         let base = HEADER_LEN as u64 + u64::from(header.meta_len);
         let chunk_size = u64::from(header.chunk_size);
         let chunk_count = byte_count.div_ceil(chunk_size);
+        let (before, after) = header.chunk_margins();
+        let chunk_overhead = (before + after) as u64;
+        if (1..=chunk_overhead).contains(&(byte_count % chunk_size)) {
+            return None;
+        }
+        let payload_len = byte_count - chunk_count * chunk_overhead;
         let file_len = chunk_count
             .checked_mul(CHUNK_HEADER_LEN as u64)?
             .checked_add(byte_count)?
-            .checked_add(base + TRAILER_LEN as u64)?;
+            .checked_add(base + (header.closing_len() + TRAILER_LEN) as u64)?;
         let fits = i64::try_from(file_len).is_ok();
-        fits.then_some(Self { base, chunk_size, byte_count, chunk_count, file_len })
+        fits.then_some(Self {
+            base,
+            chunk_size,
+            chunk_overhead,
+            byte_count,
+            payload_len,
+            chunk_count,
+            file_len,
+        })
     }
 
     /// Returns the offset of chunk `number`, or of the trailer if `number` is past the last chunk.
@@ -221,15 +289,17 @@ impl Geometry {
         self.base + number * (self.chunk_size + CHUNK_HEADER_LEN as u64)
     }
 
-    /// Returns the payload length of chunk `number`.
+    /// Returns the stored length of chunk `number`.
     pub(crate) fn chunk_len(&self, number: u64) -> u32 {
         let rest = self.byte_count.saturating_sub(number.saturating_mul(self.chunk_size));
         u32::try_from(rest.min(self.chunk_size)).expect("a chunk is at most 16 MiB")
     }
 
-    /// Returns the chunk that holds payload byte `position`, and the byte's offset in that chunk.
+    /// Returns the chunk that holds payload byte `position`, and the byte's offset in that chunk's
+    /// payload.
     pub(crate) fn locate(&self, position: u64) -> (u64, usize) {
-        let within = position % self.chunk_size;
-        (position / self.chunk_size, usize::try_from(within).expect("a chunk is at most 16 MiB"))
+        let per_chunk = self.chunk_size - self.chunk_overhead;
+        let within = position % per_chunk;
+        (position / per_chunk, usize::try_from(within).expect("a chunk is at most 16 MiB"))
     }
 }

@@ -21,6 +21,7 @@
 
 mod files;
 pub(crate) mod format;
+mod keys;
 mod reader;
 mod receiver;
 #[cfg(test)]
@@ -42,6 +43,7 @@ use crate::{
     batch::{SnapshotMark, groups::GroupNumber},
     directory::{self, WritePermit},
     entry::{EntryId, Index, LogId},
+    envelope::{Codec, Settings},
     error::{Error, Evidence, Reason, Result},
     fs::{Dir, Found, Fs, Kind, SyncPoint},
     group::retention::ObsoleteSnapshots,
@@ -59,6 +61,9 @@ pub struct SnapshotStore {
     group: GroupNumber,
     chunk_size: u32,
     omit_sync: Option<SyncPoint>,
+    /// The directory's codec. If it is `None`, each operation finds it with `settings`.
+    codec: Option<Codec>,
+    settings: Settings,
 }
 
 /// A description of one snapshot file.
@@ -82,6 +87,8 @@ pub struct SnapshotInfo {
 
 impl SnapshotStore {
     /// Creates a store for the log `log_id` in `fs`. The log's directories must already exist.
+    ///
+    /// For an encrypted log, `options` must include its [keys](Options::keys).
     #[must_use]
     pub fn new(fs: Arc<dyn Fs>, log_id: LogId, options: &Options) -> Self {
         Self::with_files(SnapshotFiles::new(fs, false), log_id, options)
@@ -94,7 +101,16 @@ impl SnapshotStore {
 
     fn with_files(files: SnapshotFiles, log_id: LogId, options: &Options) -> Self {
         let chunk_size = options.snapshot_chunk.clamp(format::CHUNK_MIN, format::CHUNK_MAX);
-        Self { files: Arc::new(files), log_id, group: 0, chunk_size, omit_sync: options.omit_sync }
+        // Snapshots are never compressed, so that option cannot conflict with the log's mode.
+        let settings = Settings { compression: false, ..options.envelope.clone() };
+        let (files, omit_sync) = (Arc::new(files), options.omit_sync);
+        Self { files, log_id, group: 0, chunk_size, omit_sync, codec: None, settings }
+    }
+
+    /// Makes the store use the directory's `codec` instead of looking for the data key itself.
+    #[must_use]
+    pub(crate) fn with_codec(self, codec: Codec) -> Self {
+        Self { codec: Some(codec), ..self }
     }
 
     /// The permit that this store shares with its clones, group stores and writers.
@@ -119,7 +135,7 @@ impl SnapshotStore {
     /// `TooLarge` if `meta` is too long, `Invalid` if the index exceeds `INDEX_MAX`, and `Io` or
     /// `Full` if the file cannot be written.
     pub fn begin(&self, id: EntryId, meta: &[u8]) -> Result<SnapshotWriter> {
-        SnapshotWriter::begin(self.clone(), id, meta)
+        SnapshotWriter::begin(self.clone(), self.codec_for_writing()?, id, meta)
     }
 
     /// Starts receiving a snapshot from a peer. The resulting file has this log's id.
@@ -149,7 +165,8 @@ impl SnapshotStore {
     ///
     /// # Errors
     /// `Io` of kind `NotFound` if the snapshot does not exist; `Corrupt` if it is damaged, is
-    /// truncated or belongs to another log; `NewerFormat` if a newer version wrote it.
+    /// truncated or belongs to another log; `NewerFormat` if a newer version wrote it; `Key` if it is
+    /// encrypted and the store lacks the key.
     pub fn open(&self, id: EntryId) -> Result<SnapshotReader> {
         let reader = self.open_named(self.name(id))?;
         if reader.id() == id {
@@ -218,6 +235,8 @@ impl SnapshotStore {
                 let path = self.path(self.name(marked));
                 Error::corrupt(path, 0, Reason::MissingSnapshot, Evidence::Marked)
             }
+            // A missing key is not damage, so it must not select an older snapshot.
+            Err(e @ Error::Key { .. }) => return Err(e),
             Err(e) => e,
         };
         // An operator may have restored an older snapshot.
@@ -318,11 +337,13 @@ impl SnapshotStore {
 
     /// Opens a snapshot by name. It is corrupt if its header has a different index or term.
     fn open_named(&self, name: SnapshotName) -> Result<SnapshotReader> {
-        let reader = SnapshotReader::open(&*self.files.fs, self.log_id, &name.file_name())?;
+        let mut reader = SnapshotReader::open(&*self.files.fs, self.log_id, &name.file_name())?;
         self.files.record_found(name);
         if self.name(reader.id()) != name {
             return Err(reader::damage(self.path(name), 56, Reason::Snapshot));
         }
+        let codec = self.codec_for_reading(&reader, &self.path(name))?;
+        reader.unlock(&codec)?;
         Ok(reader)
     }
 

@@ -19,13 +19,14 @@ use super::{
     SnapshotInfo, SnapshotOffer,
     format::{
         CHUNK_HEADER_LEN, Geometry, HEADER_LEN, MAJOR, MINOR, SnapshotHeader, SnapshotHeaderError,
-        TRAILER_LEN, Trailer, chunk_header,
+        TRAILER_LEN, Trailer, chunk_header, decode_closing,
     },
 };
 use crate::{
     batch::SnapshotMark,
     entry::{EntryId, LogId},
-    error::{Error, Evidence, Reason, Result},
+    envelope::{Codec, Encoding, InvalidEnvelope, KEY_BLOCK_LEN, KeyBlock, Mode, SnapshotPart},
+    error::{Error, Evidence, KeyError, Reason, Result},
     fs::{Access, Dir, File, Fs, read_full},
 };
 
@@ -40,7 +41,13 @@ pub struct SnapshotReader {
     path: PathBuf,
     header: SnapshotHeader,
     header_crc: u32,
-    meta: Bytes,
+    /// The metadata field as it is stored.
+    stored_meta: Bytes,
+    /// The closing envelope. Empty if the file is not encrypted.
+    closing: Bytes,
+    encoding: Encoding,
+    /// `None` while the file is encrypted and has not been unlocked.
+    plaintext: Option<Plaintext>,
     trailer: Trailer,
     geometry: Geometry,
     /// The verified header and payload of the chunk whose number is in `loaded`.
@@ -49,8 +56,17 @@ pub struct SnapshotReader {
     position: u64,
 }
 
+/// The parts of a reader that need the key if the file is encrypted.
+#[derive(Debug)]
+struct Plaintext {
+    codec: Codec,
+    meta: Bytes,
+    payload_crc: u32,
+}
+
 impl SnapshotReader {
-    /// Opens the file `name` and verifies everything except the chunks.
+    /// Opens the file `name` and verifies its header, metadata and trailer. This needs no key, but
+    /// the metadata of an encrypted file is empty and its payload unreadable until [`Self::unlock`].
     pub(crate) fn open(fs: &dyn Fs, log_id: LogId, name: &str) -> Result<Self> {
         let path = fs.root().join(Dir::Snapshots.name()).join(name);
         let io = |op| {
@@ -77,17 +93,23 @@ impl SnapshotReader {
             return Err(damage(40, Reason::ForeignLog));
         }
 
-        // Decoding the header checked that this is at most 64 KiB.
+        // Decoding the header checked that this is at most about 64 KiB.
         let mut meta = vec![0; header.meta_len as usize];
         let got = read_full(&*file, &mut meta, HEADER_LEN as u64).map_err(io("read"))?;
         if got < meta.len() || crc32fast::hash(&meta) != header.meta_crc {
             return Err(damage(HEADER_LEN as u64, Reason::Snapshot));
         }
+        let encoding = match header.is_encrypted.then(|| KeyBlock::decode(&meta)) {
+            None => Encoding::Plain,
+            Some(Some(block)) => Encoding::Encrypted(block),
+            Some(None) => return Err(damage(HEADER_LEN as u64, Reason::Meaning)),
+        };
 
-        let mut raw = [0; TRAILER_LEN];
-        let at = file_len.saturating_sub(TRAILER_LEN as u64);
+        let mut raw = vec![0; header.closing_len() + TRAILER_LEN];
+        let at = file_len.saturating_sub(raw.len() as u64);
         let got = read_full(&*file, &mut raw, at).map_err(io("read"))?;
-        let trailer = Trailer::decode(&raw[..got], header_crc);
+        let (closing, raw) = raw[..got].split_at_checked(header.closing_len()).unwrap_or_default();
+        let trailer = Trailer::decode(raw, header_crc);
         let geometry = trailer.and_then(|t| Geometry::new(&header, t.byte_count));
         let (Some(trailer), Some(geometry)) = (trailer, geometry) else {
             return Err(damage(at, Reason::Snapshot));
@@ -95,9 +117,63 @@ impl SnapshotReader {
         if geometry.file_len != file_len || geometry.chunk_count != trailer.chunk_count {
             return Err(damage(at, Reason::Snapshot));
         }
-        let meta = Bytes::from(meta);
-        let (buf, loaded, position) = (Vec::new(), None, 0);
-        Ok(Self { file, path, header, header_crc, meta, trailer, geometry, buf, loaded, position })
+        let stored_meta = Bytes::from(meta);
+        let plaintext = (!header.is_encrypted).then(|| Plaintext {
+            codec: Codec::default(),
+            meta: stored_meta.clone(),
+            payload_crc: trailer.payload_crc,
+        });
+        let (closing, buf, loaded, position) =
+            (Bytes::copy_from_slice(closing), Vec::new(), None, 0);
+        Ok(Self {
+            file,
+            path,
+            header,
+            header_crc,
+            stored_meta,
+            closing,
+            encoding,
+            plaintext,
+            trailer,
+            geometry,
+            buf,
+            loaded,
+            position,
+        })
+    }
+
+    /// Returns `Plain`, or `Encrypted` with the file's key block.
+    pub(crate) const fn encoding(&self) -> Encoding {
+        self.encoding
+    }
+
+    /// Checks that the file fits the directory's mode. If it is encrypted, also authenticates its
+    /// metadata and length, and makes the payload readable.
+    ///
+    /// # Errors
+    /// `Corrupt`. The directory's data key is known to be right, so a failure means damage.
+    pub(crate) fn unlock(&mut self, codec: &Codec) -> Result<()> {
+        if self.header.is_encrypted != (codec.mode() == Mode::Encrypted) {
+            return Err(damage(self.path.clone(), 24, Reason::MixedModes));
+        }
+        if !self.header.is_encrypted {
+            return Ok(());
+        }
+        let meta = codec
+            .unseal(
+                self.header.context(SnapshotPart::Meta),
+                &self.stored_meta.slice(KEY_BLOCK_LEN..),
+            )
+            .map_err(|InvalidEnvelope| self.damage_at(HEADER_LEN as u64))?;
+        let closing = codec.unseal(self.header.context(SnapshotPart::Closing), &self.closing);
+        let closing = closing.ok().and_then(|content| decode_closing(&content));
+        let Some((_, payload_crc)) = closing.filter(|(len, _)| *len == self.len()) else {
+            let tail_len = (self.closing.len() + TRAILER_LEN) as u64;
+            return Err(self.damage_at(self.geometry.file_len - tail_len));
+        };
+        self.plaintext = Some(Plaintext { codec: codec.clone(), meta, payload_crc });
+        self.loaded = None;
+        Ok(())
     }
 
     /// Returns the id of the last entry that the snapshot covers.
@@ -109,13 +185,14 @@ impl SnapshotReader {
     /// Returns the metadata that was passed to `begin`.
     #[must_use]
     pub fn meta(&self) -> &Bytes {
-        &self.meta
+        static UNKNOWN: Bytes = Bytes::new();
+        self.plaintext.as_ref().map_or(&UNKNOWN, |plaintext| &plaintext.meta)
     }
 
     /// Returns the payload length in bytes.
     #[must_use]
     pub fn len(&self) -> u64 {
-        self.geometry.byte_count
+        self.geometry.payload_len
     }
 
     /// Returns whether the payload is empty.
@@ -134,33 +211,43 @@ impl SnapshotReader {
     /// Returns the description that a peer needs to start receiving this snapshot.
     #[must_use]
     pub fn offer(&self) -> SnapshotOffer {
-        let (len, crc) = (self.len(), self.trailer.payload_crc);
-        SnapshotOffer { id: self.header.id, meta: self.meta.clone(), len, crc: Some(crc) }
+        let crc = self.plaintext.as_ref().map(|plaintext| plaintext.payload_crc);
+        SnapshotOffer { id: self.header.id, meta: self.meta().clone(), len: self.len(), crc }
     }
 
     /// Reads payload bytes starting at `position`, at most to the end of that chunk. Returns the
     /// number of bytes read, which is 0 only at the end of the payload or if `buf` is empty.
     ///
     /// # Errors
-    /// `Corrupt`, with the chunk's file offset, if the chunk fails its checksum; `Io`.
+    /// `Corrupt`, with the chunk's file offset, if the chunk fails its checksum or
+    /// authentication; `Io`.
     pub fn read_at(&mut self, buf: &mut [u8], position: u64) -> Result<usize> {
+        if let (None, Some(needed)) = (&self.plaintext, self.encoding.key_id()) {
+            let why = KeyError::Missing { needed, given: Vec::new() };
+            return Err(Error::Key { path: self.path.clone(), why });
+        }
         if position >= self.len() || buf.is_empty() {
             return Ok(0);
         }
         let (number, within) = self.geometry.locate(position);
         self.load(number)?;
-        let chunk = self.buf.get(CHUNK_HEADER_LEN + within..).unwrap_or_default();
+        let (before, after) = self.header.chunk_margins();
+        let chunk = self
+            .buf
+            .get(CHUNK_HEADER_LEN + before + within..self.buf.len() - after)
+            .unwrap_or_default();
         let n = chunk.len().min(buf.len());
         buf[..n].copy_from_slice(&chunk[..n]);
         Ok(n)
     }
 
-    /// Verifies every chunk, the payload CRC and the file CRC.
+    /// Verifies every chunk, the payload CRC and the file CRC. If the file has been unlocked, this
+    /// also authenticates the chunks.
     pub(crate) fn verify(&mut self) -> Result<()> {
         let (front, _) = self.header.encode();
         let (mut payload, mut file) = (Hasher::new(), Hasher::new());
         file.update(&front);
-        file.update(&self.meta);
+        file.update(&self.stored_meta);
         for number in 0..self.geometry.chunk_count {
             self.loaded = None;
             let body = self.load(number)?.expect("a chunk that was not loaded is hashed");
@@ -168,10 +255,11 @@ impl SnapshotReader {
             file.combine(&body);
             payload.combine(&body);
         }
+        file.update(&self.closing);
         let sums = (payload.finalize(), file.finalize());
         if sums != (self.trailer.payload_crc, self.trailer.file_crc) {
             let at = self.geometry.chunk_offset(self.geometry.chunk_count);
-            return Err(damage(self.path.clone(), at, Reason::Snapshot));
+            return Err(self.damage_at(at));
         }
         Ok(())
     }
@@ -179,7 +267,7 @@ impl SnapshotReader {
     pub(super) fn info(&self) -> SnapshotInfo {
         SnapshotInfo {
             id: self.header.id,
-            meta: self.meta.clone(),
+            meta: self.meta().clone(),
             len: self.len(),
             file_len: self.geometry.file_len,
             mark: Some(self.mark()),
@@ -187,8 +275,8 @@ impl SnapshotReader {
         }
     }
 
-    /// Reads chunk `number` into `buf` and verifies it. Returns the hasher of its payload, or
-    /// `None` if the chunk was already loaded.
+    /// Reads chunk `number` into `buf` and verifies it, then decrypts it if the file has been
+    /// unlocked. Returns the hasher of its stored bytes, or `None` if the chunk was already loaded.
     fn load(&mut self, number: u64) -> Result<Option<Hasher>> {
         if self.loaded == Some(number) {
             return Ok(None);
@@ -203,10 +291,19 @@ impl SnapshotReader {
         body.update(&self.buf[CHUNK_HEADER_LEN..]);
         let header = chunk_header(self.header_crc, number, len, &body);
         if got < self.buf.len() || self.buf[..CHUNK_HEADER_LEN] != header {
-            return Err(damage(self.path.clone(), offset, Reason::Snapshot));
+            return Err(self.damage_at(offset));
+        }
+        if let Some(Plaintext { codec, .. }) = &self.plaintext {
+            let context = self.header.context(SnapshotPart::Chunk(number));
+            let opened = codec.unseal_in_place(context, &mut self.buf[CHUNK_HEADER_LEN..]);
+            opened.map_err(|InvalidEnvelope| self.damage_at(offset))?;
         }
         self.loaded = Some(number);
         Ok(Some(body))
+    }
+
+    fn damage_at(&self, offset: u64) -> Error {
+        damage(self.path.clone(), offset, Reason::Snapshot)
     }
 }
 

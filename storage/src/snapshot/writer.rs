@@ -4,6 +4,9 @@
 //!
 //! INVARIANT: memory use is one chunk, regardless of the size of the snapshot.
 //!
+//! INVARIANT: in an encrypted directory, each chunk is encrypted before it is written, so the
+//! temporary file never holds plaintext.
+//!
 //! INVARIANT: a snapshot is complete and synced before it gets its final name. A writer that fails
 //! or is dropped before that leaves at most a temporary file, which the next open deletes.
 
@@ -13,16 +16,20 @@ use std::{
     sync::Arc,
 };
 
+use bytes::Bytes;
 use crc32fast::Hasher;
 
 use super::{
     SnapshotStore,
     files::SnapshotFiles,
-    format::{CHUNK_HEADER_LEN, SNAPSHOT_META_MAX, SnapshotHeader, Trailer, chunk_header},
+    format::{
+        CHUNK_HEADER_LEN, SNAPSHOT_META_MAX, SnapshotHeader, Trailer, chunk_header, encode_closing,
+    },
 };
 use crate::{
     batch::SnapshotMark,
     entry::{EntryId, INDEX_MAX},
+    envelope::{self, Codec, SnapshotPart},
     error::{Error, Misfit, Result},
     fs::{Dir, File, SyncPoint, write_full},
 };
@@ -41,15 +48,20 @@ pub struct SnapshotWriter {
     store: SnapshotStore,
     file: Arc<dyn File>,
     unfinished: String,
-    id: EntryId,
+    codec: Codec,
+    header: SnapshotHeader,
     header_crc: u32,
-    chunk_size: usize,
-    /// Space for a chunk header, followed by the payload of the current chunk.
+    /// Space for a chunk header and any envelope prefix, then the payload of the current chunk.
     buf: Vec<u8>,
     /// The file offset at which the chunk in `buf` will be written.
     offset: u64,
     chunk_count: u64,
-    byte_count: u64,
+    /// The stored length of the chunks written so far.
+    stored_len: u64,
+    payload_len: u64,
+    /// Hashes the stored bytes of the chunks written so far.
+    stored_hasher: Hasher,
+    /// Hashes their payload, which differs from the stored bytes if the file is encrypted.
     payload_hasher: Hasher,
     file_hasher: Hasher,
     /// The message of the first write error.
@@ -59,40 +71,37 @@ pub struct SnapshotWriter {
 }
 
 impl SnapshotWriter {
-    pub(super) fn begin(store: SnapshotStore, id: EntryId, meta: &[u8]) -> Result<Self> {
+    pub(super) fn begin(
+        store: SnapshotStore,
+        codec: Codec,
+        id: EntryId,
+        meta: &[u8],
+    ) -> Result<Self> {
         if id.index > INDEX_MAX {
             return Err(Error::Invalid(Misfit::IndexSpace));
         }
-        let meta_len = u32::try_from(meta.len()).ok().filter(|_| meta.len() <= SNAPSHOT_META_MAX);
-        let Some(meta_len) = meta_len else {
+        if meta.len() > SNAPSHOT_META_MAX {
             let (len, max) = (meta.len() as u64, SNAPSHOT_META_MAX as u64);
             return Err(Error::TooLarge { len, max });
-        };
-        let salt =
-            store.files.fs.random().map_err(|e| Error::io("random", store.files.fs.root(), e))?;
-        let header = SnapshotHeader {
-            log_id: store.log_id,
-            id,
-            salt,
-            chunk_size: store.chunk_size,
-            meta_len,
-            meta_crc: crc32fast::hash(meta),
-        };
+        }
+        let (header, meta) = Self::header_and_meta(&store, &codec, id, meta)?;
         let (raw, header_crc) = header.encode();
-        let front = [&raw, meta].concat();
+        let front = [&raw[..], &meta].concat();
         let (file, unfinished) = store.files.create(store.name(id))?;
         let chunk_size = store.chunk_size as usize;
         let mut writer = Self {
             store,
             file,
             unfinished,
-            id,
+            codec,
+            header,
             header_crc,
-            chunk_size,
             buf: Vec::with_capacity(CHUNK_HEADER_LEN + chunk_size),
             offset: 0,
             chunk_count: 0,
-            byte_count: 0,
+            stored_len: 0,
+            payload_len: 0,
+            stored_hasher: Hasher::new(),
             payload_hasher: Hasher::new(),
             file_hasher: Hasher::new(),
             failed: None,
@@ -104,28 +113,60 @@ impl SnapshotWriter {
         Ok(writer)
     }
 
+    /// Builds the header and the metadata field of a new file.
+    fn header_and_meta(
+        store: &SnapshotStore,
+        codec: &Codec,
+        id: EntryId,
+        meta: &[u8],
+    ) -> Result<(SnapshotHeader, Bytes)> {
+        let (fs, key_block) = (&store.files.fs, codec.encoding().key_block());
+        let salt = match key_block {
+            // The salt ties the envelopes to this file, and `Fs::random` may repeat.
+            Some(_) => u64::from_le_bytes(envelope::random()?),
+            None => fs.random().map_err(|e| Error::io("random", fs.root(), e))?,
+        };
+        let mut header = SnapshotHeader {
+            log_id: store.log_id,
+            id,
+            salt,
+            chunk_size: store.chunk_size,
+            meta_len: 0,
+            meta_crc: 0,
+            is_encrypted: key_block.is_some(),
+        };
+        let mut field =
+            codec.seal(header.context(SnapshotPart::Meta), Bytes::copy_from_slice(meta))?;
+        if let Some(block) = key_block {
+            field = [&block.as_bytes()[..], &field].concat().into();
+        }
+        header.meta_len = u32::try_from(field.len()).expect("the caller has checked the length");
+        header.meta_crc = crc32fast::hash(&field);
+        Ok((header, field))
+    }
+
     /// Returns the id of the last entry that the snapshot covers.
     #[must_use]
     pub fn id(&self) -> EntryId {
-        self.id
+        self.header.id
     }
 
     /// Returns the number of payload bytes written so far.
     #[must_use]
     pub fn len(&self) -> u64 {
-        self.byte_count
+        self.payload_len
     }
 
     /// Returns whether no payload has been written.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.byte_count == 0
+        self.payload_len == 0
     }
 
     /// Returns the CRC-32 of the payload written so far.
     pub(super) fn payload_crc(&self) -> u32 {
         let mut crc = self.payload_hasher.clone();
-        crc.update(self.buf.get(CHUNK_HEADER_LEN..).unwrap_or_default());
+        crc.update(self.buffered());
         crc.finalize()
     }
 
@@ -142,13 +183,19 @@ impl SnapshotWriter {
         if let Some(why) = &self.failed {
             return Err(Error::Poisoned { why: why.clone() });
         }
-        if self.buf.len() > CHUNK_HEADER_LEN {
+        if !self.buffered().is_empty() {
             self.put_chunk().map_err(|e| Error::io("write", &path, e))?;
+        }
+        if self.header.is_encrypted {
+            let content = encode_closing(self.payload_len, self.payload_crc()).into();
+            let closing = self.codec.seal(self.header.context(SnapshotPart::Closing), content)?;
+            self.file_hasher.update(&closing);
+            self.put(&closing).map_err(|e| Error::io("write", &path, e))?;
         }
         let trailer = Trailer {
             chunk_count: self.chunk_count,
-            byte_count: self.byte_count,
-            payload_crc: self.payload_hasher.clone().finalize(),
+            byte_count: self.stored_len,
+            payload_crc: self.stored_hasher.clone().finalize(),
             file_crc: self.file_hasher.clone().finalize(),
         };
         let raw = trailer.encode(self.header_crc);
@@ -162,7 +209,7 @@ impl SnapshotWriter {
                 .run(|| self.file.sync())
                 .map_err(|e| Error::io("sync", &path, e))?;
         }
-        let (files, name) = (&self.store.files, self.store.name(self.id));
+        let (files, name) = (&self.store.files, self.store.name(self.id()));
         let SnapshotFiles { fs, permit, .. } = &**files;
         let named = self.store.path(name);
         files
@@ -175,7 +222,7 @@ impl SnapshotWriter {
                 .run(|| fs.sync_dir(Dir::Snapshots))
                 .map_err(|e| Error::io("sync directory of", &named, e))?;
         }
-        Ok(SnapshotMark { id: self.id, size: self.offset, crc: trailer.file_crc })
+        Ok(SnapshotMark { id: self.id(), size: self.offset, crc: trailer.file_crc })
     }
 
     /// Returns the message of the first write error, if there was one.
@@ -188,8 +235,26 @@ impl SnapshotWriter {
         self.store.files.path(&self.unfinished)
     }
 
+    /// Returns the payload of the current chunk.
+    fn buffered(&self) -> &[u8] {
+        &self.buf[CHUNK_HEADER_LEN + self.header.chunk_margins().0..]
+    }
+
+    /// Turns the payload in `buf` into an envelope.
+    fn encrypt_chunk(&mut self) -> io::Result<()> {
+        let (before, after) = self.header.chunk_margins();
+        self.payload_hasher.update(&self.buf[CHUNK_HEADER_LEN + before..]);
+        self.buf.resize(self.buf.len() + after, 0);
+        let context = self.header.context(SnapshotPart::Chunk(self.chunk_count));
+        let sealed = self.codec.seal_in_place(context, &mut self.buf[CHUNK_HEADER_LEN..]);
+        Ok(sealed.inspect_err(|e| self.failed = Some(e.to_string()))?)
+    }
+
     /// Writes the chunk in `buf`, which must not be empty, and resets the buffer.
     fn put_chunk(&mut self) -> io::Result<()> {
+        if self.header.is_encrypted {
+            self.encrypt_chunk()?;
+        }
         let mut body = Hasher::new();
         body.update(&self.buf[CHUNK_HEADER_LEN..]);
         let len = self.buf.len() - CHUNK_HEADER_LEN;
@@ -198,7 +263,11 @@ impl SnapshotWriter {
         self.buf[..CHUNK_HEADER_LEN].copy_from_slice(&header);
         self.file_hasher.update(&header);
         self.file_hasher.combine(&body);
-        self.payload_hasher.combine(&body);
+        self.stored_hasher.combine(&body);
+        if !self.header.is_encrypted {
+            self.payload_hasher.combine(&body);
+        }
+        self.stored_len += len as u64;
         self.chunk_count += 1;
         let chunk = std::mem::take(&mut self.buf);
         let result = self.put(&chunk);
@@ -209,7 +278,7 @@ impl SnapshotWriter {
 
     fn empty_buf(&mut self) {
         self.buf.clear();
-        self.buf.extend_from_slice(&[0; CHUNK_HEADER_LEN]);
+        self.buf.resize(CHUNK_HEADER_LEN + self.header.chunk_margins().0, 0);
     }
 
     /// Appends `bytes` to the file, and records any error in `failed`.
@@ -237,10 +306,11 @@ impl Write for SnapshotWriter {
         if let Some(why) = &self.failed {
             return Err(io::Error::other(why.clone()));
         }
-        let available = CHUNK_HEADER_LEN + self.chunk_size - self.buf.len();
+        let full_len = CHUNK_HEADER_LEN + self.header.chunk_size as usize;
+        let available = full_len - self.header.chunk_margins().1 - self.buf.len();
         let taken = bytes.get(..available).unwrap_or(bytes);
         self.buf.extend_from_slice(taken);
-        self.byte_count += taken.len() as u64;
+        self.payload_len += taken.len() as u64;
         if taken.len() == available {
             self.put_chunk()?;
         }

@@ -6,11 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Source, assert_none, sources};
 
 /// All layers, lowest first.
-const LAYERS: [&str; 21] = [
+const LAYERS: [&str; 22] = [
     "fs",
     "entry",
     "hard_state",
     "error",
+    "envelope",
     "options",
     "layout",
     "metrics",

@@ -1,0 +1,362 @@
+//! Converts between the payloads and the stored bytes of one directory.
+//!
+//! Encoding an entry takes two steps. [`Codec::compress`] needs no entry id, so an appender runs it
+//! in the calling thread. [`Codec::encode_entries`] builds the envelopes once the ids are known.
+
+use std::{fmt, path::Path, sync::Arc};
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+use super::{
+    Encoding, InvalidEnvelope, Mode, SUPPORTED_FEATURES, Settings,
+    compress::{compress, decompress},
+    crypto::{BlockCipher, Secret, Xaes},
+    key::{KeyBlock, take_secret},
+    seal::{
+        Context, FORMAT_LZ4, Opener, SEALED_OVERHEAD, SEALED_PREFIX_LEN, Sealer, TAG_LEN, random,
+    },
+};
+use crate::{
+    entry::{Entry, EntryId, LogId},
+    error::{Error, Result},
+};
+
+const ENVELOPE_LABEL: &str = "hardlog v1 envelope key";
+const CHECKSUM_LABEL: &str = "hardlog v1 checksum key";
+
+/// The mode and keys of one directory, shared by all its groups. It is cheap to clone.
+///
+/// The default is the codec of a plain directory, which stores all bytes unchanged.
+#[derive(Clone, Default)]
+pub(crate) struct Codec {
+    scheme: Scheme,
+    /// Whether new entries are compressed.
+    compression: bool,
+}
+
+#[derive(Clone, Default)]
+enum Scheme {
+    #[default]
+    Plain,
+    Compressed,
+    Encrypted(Arc<Keys>),
+}
+
+/// The keys derived from a data key, and that key wrapped by the current master key.
+struct Keys {
+    envelope: Xaes,
+    checksum: BlockCipher,
+    block: KeyBlock,
+}
+
+impl Codec {
+    /// Creates the codec of a new directory. An encrypted one gets a random data key.
+    ///
+    /// # Errors
+    /// `Options` if this build lacks the mode; `Io` if no random bytes are available.
+    pub(crate) fn create(settings: &Settings, log_id: LogId) -> Result<Self> {
+        if !settings.mode().is_supported() {
+            let what = "cannot compress: this build lacks hardlog's Cargo feature `compression`";
+            return Err(Error::Options { what });
+        }
+        let scheme = match settings.keys.first() {
+            Some(master) => {
+                let data_key = take_secret(&mut random()?)?;
+                Scheme::encrypted(&data_key, KeyBlock::wrap(&data_key, master, log_id)?)
+            }
+            None if settings.compression => Scheme::Compressed,
+            None => Scheme::Plain,
+        };
+        Ok(Self { scheme, compression: settings.compression })
+    }
+
+    /// Creates the codec of the directory `log_id`, whose file `path` records `encoding`.
+    ///
+    /// # Errors
+    /// `NewerFormat` if this build lacks the mode; `Options` if the mode cannot support the
+    /// settings; `Key` if no master key unwraps the data key.
+    pub(crate) fn open(
+        settings: &Settings,
+        encoding: &Encoding,
+        log_id: LogId,
+        path: &Path,
+    ) -> Result<Self> {
+        if !encoding.mode().is_supported() {
+            return Err(Error::NewerFormat {
+                path: path.into(),
+                found: format!("features {:#x} ({})", encoding.features(), encoding.mode()),
+                supported: format!("features {SUPPORTED_FEATURES:#x}"),
+            });
+        }
+        let scheme = match encoding {
+            Encoding::Encrypted(block) => {
+                let data_key = block.data_key(&settings.keys, log_id);
+                let data_key = data_key.map_err(|why| Error::Key { path: path.into(), why })?;
+                let rotated = settings.keys.first().filter(|key| key.id() != block.key_id());
+                let block =
+                    rotated.map_or(Ok(*block), |key| KeyBlock::wrap(&data_key, key, log_id));
+                Scheme::encrypted(&data_key, block?)
+            }
+            _ if !settings.keys.is_empty() => {
+                let what = "a key was given, but the log is not encrypted and its mode cannot \
+                            change; omit the key, or copy the entries to a new, encrypted log";
+                return Err(Error::Options { what });
+            }
+            Encoding::Plain if settings.compression => {
+                let what = "compression is on, but the log was created without it and its mode \
+                            cannot change; turn it off, or copy the entries to a new log";
+                return Err(Error::Options { what });
+            }
+            Encoding::Plain => Scheme::Plain,
+            Encoding::Compressed => Scheme::Compressed,
+        };
+        Ok(Self { scheme, compression: settings.compression })
+    }
+
+    #[inline]
+    pub(crate) const fn mode(&self) -> Mode {
+        match self.scheme {
+            Scheme::Plain => Mode::Plain,
+            Scheme::Compressed => Mode::Compressed,
+            Scheme::Encrypted(_) => Mode::Encrypted,
+        }
+    }
+
+    /// Returns the encoding for new files. The current master key wraps its data key.
+    pub(crate) fn encoding(&self) -> Encoding {
+        match &self.scheme {
+            Scheme::Plain => Encoding::Plain,
+            Scheme::Compressed => Encoding::Compressed,
+            Scheme::Encrypted(keys) => Encoding::Encrypted(keys.block),
+        }
+    }
+
+    /// Computes a payload's CRC, and compresses the payload if that is enabled and worthwhile.
+    pub(crate) fn compress(&self, payload: Bytes) -> Content {
+        let (plain_len, crc) = (payload.len(), crc32fast::hash(&payload));
+        match self.compression.then(|| compress(&payload)).flatten() {
+            Some(compressed) => Content { bytes: compressed.into(), is_lz4: true, plain_len, crc },
+            None => Content { bytes: payload, is_lz4: false, plain_len, crc },
+        }
+    }
+
+    /// Builds the envelopes for entries of the group `log_id`. They share one buffer and subkey.
+    ///
+    /// # Errors
+    /// `Io` if no random bytes are available.
+    pub(crate) fn encode_entries(
+        &self,
+        log_id: LogId,
+        entries: impl Iterator<Item = (EntryId, Content)>,
+    ) -> Result<Vec<Stored>> {
+        let mut sealing = match &self.scheme {
+            Scheme::Plain => {
+                let checksum = PlainChecksum::default();
+                return Ok(entries.map(|(_, c)| Stored { envelope: c.bytes, checksum }).collect());
+            }
+            Scheme::Compressed => None,
+            Scheme::Encrypted(keys) => Some((keys, Sealer::new(&keys.envelope)?)),
+        };
+        let entries: Vec<_> = entries.collect();
+        let overhead = self.mode().envelope_overhead();
+        let len = entries.iter().map(|(_, content)| overhead + content.bytes.len()).sum();
+        let mut buf = BytesMut::with_capacity(len);
+        let encode = |(id, content): (EntryId, Content)| {
+            let mut checksum = PlainChecksum::from_slice(&content.crc.to_le_bytes());
+            if let Some((keys, sealer)) = &mut sealing {
+                buf.put_slice(&[0; SEALED_PREFIX_LEN]);
+                buf.put_slice(&content.bytes);
+                buf.put_slice(&[0; TAG_LEN]);
+                let nonce = sealer.seal(Context::entry(log_id, id), content.is_lz4, &mut buf);
+                checksum.0[4..].copy_from_slice(&nonce);
+                keys.checksum.encrypt(&mut checksum.0);
+            } else {
+                buf.put_u8(if content.is_lz4 { FORMAT_LZ4 } else { 0 });
+                buf.put_slice(&content.bytes);
+            }
+            Stored { envelope: buf.split().freeze(), checksum }
+        };
+        Ok(entries.into_iter().map(encode).collect())
+    }
+
+    /// Runs both encoding steps for one entry.
+    pub(crate) fn encode_entry(&self, log_id: LogId, entry: &Entry) -> Result<Stored> {
+        let content = self.compress(entry.payload.clone());
+        let mut stored = self.encode_entries(log_id, std::iter::once((entry.id, content)))?;
+        Ok(stored.pop().expect("each entry has an envelope"))
+    }
+
+    /// Returns a decoder. Use one for all entries of a read, so that they share subkeys.
+    pub(crate) fn decoder(&self) -> Decoder<'_> {
+        Decoder { codec: self, opener: Opener::default() }
+    }
+
+    /// Returns the CRC of an entry's payload. It needs no envelope, so it works for a faulty entry.
+    /// The result reveals short payloads: keep it out of logs and error messages.
+    pub(crate) fn plain_crc(&self, PlainChecksum(mut block): PlainChecksum) -> u32 {
+        if let Scheme::Encrypted(keys) = &self.scheme {
+            keys.checksum.decrypt(&mut block);
+        }
+        u32::from_le_bytes(*block.first_chunk().expect("the block starts with the CRC"))
+    }
+
+    /// Returns the stored form of a metadata slot's value.
+    pub(crate) fn encode_slot(
+        &self,
+        log_id: LogId,
+        key: u64,
+        is_promise: bool,
+        value: &Bytes,
+    ) -> Result<Bytes> {
+        self.seal(Context::slot(log_id, key, is_promise), value.clone())
+    }
+
+    /// Authenticates and decrypts the stored form of a metadata slot's value.
+    pub(crate) fn decode_slot(
+        &self,
+        log_id: LogId,
+        key: u64,
+        is_promise: bool,
+        stored: &Bytes,
+    ) -> Result<Bytes, InvalidEnvelope> {
+        self.unseal(Context::slot(log_id, key, is_promise), stored)
+    }
+
+    /// Returns `value` in an uncompressed envelope if the directory is encrypted, or else as it is.
+    pub(crate) fn seal(&self, context: Context, value: Bytes) -> Result<Bytes> {
+        if self.mode() != Mode::Encrypted {
+            return Ok(value);
+        }
+        let mut envelope = vec![0; SEALED_OVERHEAD + value.len()];
+        envelope[SEALED_PREFIX_LEN..][..value.len()].copy_from_slice(&value);
+        self.seal_in_place(context, &mut envelope)?;
+        Ok(envelope.into())
+    }
+
+    /// Reverses [`Codec::seal`].
+    pub(crate) fn unseal(
+        &self,
+        context: Context,
+        stored: &Bytes,
+    ) -> Result<Bytes, InvalidEnvelope> {
+        let Scheme::Encrypted(keys) = &self.scheme else { return Ok(stored.clone()) };
+        let (value, is_lz4) = Opener::default().open(&keys.envelope, context, stored)?;
+        if is_lz4 { Err(InvalidEnvelope) } else { Ok(value.into()) }
+    }
+
+    /// Like [`Codec::seal`], for a value that has room for the rest of its envelope around it.
+    pub(crate) fn seal_in_place(&self, context: Context, envelope: &mut [u8]) -> Result<()> {
+        if let Scheme::Encrypted(keys) = &self.scheme {
+            Sealer::new(&keys.envelope)?.seal(context, false, envelope);
+        }
+        Ok(())
+    }
+
+    /// Reverses [`Codec::seal_in_place`].
+    pub(crate) fn unseal_in_place(
+        &self,
+        context: Context,
+        envelope: &mut [u8],
+    ) -> Result<(), InvalidEnvelope> {
+        if let Scheme::Encrypted(keys) = &self.scheme {
+            Opener::default().open_in_place(&keys.envelope, context, envelope)?;
+        }
+        Ok(())
+    }
+}
+
+impl Scheme {
+    fn encrypted(data_key: &Secret, block: KeyBlock) -> Self {
+        let envelope = Xaes::new(&data_key.derive(ENVELOPE_LABEL));
+        let checksum = BlockCipher::new(&data_key.derive(CHECKSUM_LABEL));
+        Self::Encrypted(Arc::new(Keys { envelope, checksum, block }))
+    }
+}
+
+impl fmt::Debug for Codec {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut codec = f.debug_struct("Codec");
+        codec.field("encoding", &self.encoding()).field("compression", &self.compression).finish()
+    }
+}
+
+/// Decodes entries; see [`Codec::decoder`].
+pub(crate) struct Decoder<'a> {
+    codec: &'a Codec,
+    opener: Opener,
+}
+
+impl Decoder<'_> {
+    /// Returns the payload of the entry `id` in the group `log_id`.
+    ///
+    /// The caller has verified the CRC of `envelope`, which does not cover the result of
+    /// decompression. A decompressed payload is therefore compared with `checksum`, if given.
+    pub(crate) fn entry(
+        &mut self,
+        log_id: LogId,
+        id: EntryId,
+        envelope: &Bytes,
+        checksum: Option<PlainChecksum>,
+    ) -> Result<Bytes, InvalidEnvelope> {
+        let payload = match (&self.codec.scheme, &envelope[..]) {
+            (Scheme::Plain, _) => return Ok(envelope.clone()),
+            (Scheme::Compressed, [0, ..]) => return Ok(envelope.slice(1..)),
+            (Scheme::Compressed, [FORMAT_LZ4, content @ ..]) => decompress(content)?,
+            (Scheme::Compressed, _) => return Err(InvalidEnvelope),
+            (Scheme::Encrypted(keys), envelope) => {
+                match self.opener.open(&keys.envelope, Context::entry(log_id, id), envelope)? {
+                    (content, true) => decompress(&content)?,
+                    (payload, false) => return Ok(payload.into()),
+                }
+            }
+        };
+        let differs = |checksum| self.codec.plain_crc(checksum) != crc32fast::hash(&payload);
+        if checksum.is_some_and(differs) { Err(InvalidEnvelope) } else { Ok(payload.into()) }
+    }
+}
+
+/// A payload that may be compressed, but is not yet in its envelope.
+#[derive(Clone)]
+pub(crate) struct Content {
+    bytes: Bytes,
+    is_lz4: bool,
+    plain_len: usize,
+    crc: u32,
+}
+
+impl Content {
+    /// Returns the length of the original payload.
+    pub(crate) const fn plain_len(&self) -> usize {
+        self.plain_len
+    }
+}
+
+impl fmt::Debug for Content {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Content").field("plain_len", &self.plain_len).finish_non_exhaustive()
+    }
+}
+
+/// An entry's payload as the log stores it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Stored {
+    pub(crate) envelope: Bytes,
+    pub(crate) checksum: PlainChecksum,
+}
+
+/// The CRC of an entry's original payload, which the batch header stores so that a refill can be
+/// checked after the envelope is destroyed. Only the first [`Mode::checksum_len`] bytes are used.
+///
+/// A visible CRC would reveal short payloads and confirm guesses. In an encrypted directory the
+/// value is therefore one AES block, which holds the CRC and the last 12 bytes of the nonce.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct PlainChecksum(pub(crate) [u8; 16]);
+
+impl PlainChecksum {
+    /// Extends the stored bytes, at most 16, with zeros.
+    pub(crate) fn from_slice(stored: &[u8]) -> Self {
+        let mut checksum = Self::default();
+        checksum.0[..stored.len()].copy_from_slice(stored);
+        checksum
+    }
+}

@@ -1,0 +1,66 @@
+//! Compresses single payloads with LZ4, and decompresses them within strict bounds.
+//!
+//! Compressed content is the payload's length as a `u32`, followed by one LZ4 block.
+//!
+//! INVARIANT: decompression allocates at most 255 times its input and at most 512 MiB. The current
+//! `batch_max` is no bound, because an entry may have been written with other options.
+
+use super::InvalidEnvelope;
+
+/// Shorter payloads rarely shrink, and are stored as they are.
+const COMPRESS_LEN_MIN: usize = 512;
+/// The length of the largest payload: half of the largest segment.
+const PLAIN_LEN_MAX: usize = 512 << 20;
+/// One byte of an LZ4 block produces at most this many bytes.
+const EXPANSION_MAX: usize = 255;
+const LEN_FIELD: usize = 4;
+
+/// Returns the compressed content, if compression saves at least an eighth of `payload`.
+pub(super) fn compress(payload: &[u8]) -> Option<Vec<u8>> {
+    if !(COMPRESS_LEN_MIN..=PLAIN_LEN_MAX).contains(&payload.len()) {
+        return None;
+    }
+    let mut content = lz4::compress_after(LEN_FIELD, payload)?;
+    content[..LEN_FIELD].copy_from_slice(&u32::try_from(payload.len()).ok()?.to_le_bytes());
+    (content.len() <= payload.len() - payload.len() / 8).then_some(content)
+}
+
+pub(super) fn decompress(content: &[u8]) -> Result<Vec<u8>, InvalidEnvelope> {
+    let (len, block) = content.split_first_chunk::<LEN_FIELD>().ok_or(InvalidEnvelope)?;
+    let len = u32::from_le_bytes(*len) as usize;
+    if len > PLAIN_LEN_MAX.min(block.len().saturating_mul(EXPANSION_MAX)) {
+        return Err(InvalidEnvelope);
+    }
+    let mut payload = vec![0; len];
+    let is_exact = lz4::decompress_into(block, &mut payload) == Some(len);
+    if is_exact { Ok(payload) } else { Err(InvalidEnvelope) }
+}
+
+#[cfg(feature = "compression")]
+mod lz4 {
+    use lz4_flex::block;
+
+    /// Returns `offset` zero bytes, followed by the LZ4 block for `input`.
+    pub(super) fn compress_after(offset: usize, input: &[u8]) -> Option<Vec<u8>> {
+        let mut out = vec![0; offset + block::get_maximum_output_size(input.len())];
+        let len = block::compress_into(input, &mut out[offset..]).ok()?;
+        out.truncate(offset + len);
+        Some(out)
+    }
+
+    pub(super) fn decompress_into(input: &[u8], out: &mut [u8]) -> Option<usize> {
+        block::decompress_into(input, out).ok()
+    }
+}
+
+/// A build without the feature refuses to create or open a directory that would need these.
+#[cfg(not(feature = "compression"))]
+mod lz4 {
+    pub(super) fn compress_after(_: usize, _: &[u8]) -> Option<Vec<u8>> {
+        None
+    }
+
+    pub(super) fn decompress_into(_: &[u8], _: &mut [u8]) -> Option<usize> {
+        None
+    }
+}

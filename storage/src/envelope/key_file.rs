@@ -1,0 +1,81 @@
+//! Reads a master key from a file in raw, hexadecimal or base64 form.
+//!
+//! The length selects the form, so a raw key may contain any byte, including a final newline.
+//!
+//! The file is read with `std::fs` instead of `Fs`, because it is outside the log's directory and
+//! may be a pipe or a symbolic link.
+
+use std::{
+    fs::File,
+    io::{ErrorKind, Read},
+    path::Path,
+};
+
+use super::crypto;
+use crate::error::KeyError;
+
+/// Reading stops at this many bytes, in case the path names a large file or a device.
+const READ_MAX: usize = 256;
+const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
+
+pub(super) fn read(path: &Path) -> Result<[u8; 32], KeyError> {
+    let mut file = File::open(path).map_err(KeyError::Unreadable)?;
+    let (mut buf, mut len) = ([0; READ_MAX], 0);
+    let key = loop {
+        match file.read(&mut buf[len..]) {
+            Ok(0) => break parse(&buf[..len]).ok_or(KeyError::Malformed),
+            Ok(n) if len + n == READ_MAX => break Err(KeyError::Malformed),
+            Ok(n) => len += n,
+            Err(e) if e.kind() == ErrorKind::Interrupted => {}
+            Err(e) => break Err(KeyError::Unreadable(e)),
+        }
+    };
+    crypto::erase(&mut buf);
+    key
+}
+
+pub(super) fn parse(contents: &[u8]) -> Option<[u8; 32]> {
+    let unmarked = contents.strip_prefix(BYTE_ORDER_MARK).unwrap_or(contents);
+    let text = unmarked.trim_ascii();
+    match text.len() {
+        64 => decode_digits(text, 4, |digit| char::from(digit).to_digit(16)),
+        44 => decode_digits(text.strip_suffix(b"=")?, 6, base64_digit),
+        43 => decode_digits(text, 6, base64_digit),
+        // A raw key may itself start with the bytes of a byte order mark.
+        _ => raw(contents).or_else(|| raw(unmarked)),
+    }
+}
+
+fn raw(contents: &[u8]) -> Option<[u8; 32]> {
+    let (key, rest) = contents.split_first_chunk()?;
+    matches!(rest, b"" | b"\n" | b"\r\n").then_some(*key)
+}
+
+/// Concatenates digits of `width` bits each. Bits after the 256th must be zero.
+fn decode_digits(text: &[u8], width: u32, value: fn(u8) -> Option<u32>) -> Option<[u8; 32]> {
+    let mut key = [0; 32];
+    let mut bytes = key.iter_mut();
+    let (mut pending, mut bits) = (0, 0);
+    for &digit in text {
+        pending = pending << width | value(digit)?;
+        bits += width;
+        if bits >= 8 {
+            bits -= 8;
+            *bytes.next()? = u8::try_from(pending >> bits).ok()?;
+            pending &= (1 << bits) - 1;
+        }
+    }
+    (pending == 0).then_some(key)
+}
+
+/// Accepts both the standard and the URL-safe alphabet.
+fn base64_digit(digit: u8) -> Option<u32> {
+    Some(u32::from(match digit {
+        b'A'..=b'Z' => digit - b'A',
+        b'a'..=b'z' => digit - b'a' + 26,
+        b'0'..=b'9' => digit - b'0' + 52,
+        b'+' | b'-' => 62,
+        b'/' | b'_' => 63,
+        _ => return None,
+    }))
+}
