@@ -23,6 +23,8 @@ use crate::{
 
 const ENVELOPE_LABEL: &str = "hardlog v1 envelope key";
 const CHECKSUM_LABEL: &str = "hardlog v1 checksum key";
+/// The number of plaintext checksums that are encrypted together.
+const BLOCKS_PER_CALL: usize = 64;
 
 /// The mode and keys of one directory, shared by all its groups. It is cheap to clone.
 ///
@@ -132,8 +134,11 @@ impl Codec {
     }
 
     /// Computes a payload's CRC, and compresses the payload if that is enabled and worthwhile.
+    /// In a plain directory it does neither.
+    #[inline]
     pub(crate) fn compress(&self, payload: Bytes) -> Content {
-        let (plain_len, crc) = (payload.len(), crc32fast::hash(&payload));
+        let crc = if self.mode() == Mode::Plain { 0 } else { crc32fast::hash(&payload) };
+        let plain_len = payload.len();
         match self.compression.then(|| compress(&payload)).flatten() {
             Some(compressed) => Content { bytes: compressed.into(), is_lz4: true, plain_len, crc },
             None => Content { bytes: payload, is_lz4: false, plain_len, crc },
@@ -151,8 +156,11 @@ impl Codec {
     ) -> Result<Vec<Stored>> {
         let mut sealing = match &self.scheme {
             Scheme::Plain => {
-                let checksum = PlainChecksum::default();
-                return Ok(entries.map(|(_, c)| Stored { envelope: c.bytes, checksum }).collect());
+                let unchanged = |envelope: Bytes| {
+                    let crc = crc32fast::hash(&envelope).to_le_bytes();
+                    Stored { envelope, checksum: PlainChecksum::from_slice(&crc) }
+                };
+                return Ok(entries.map(|(_, content)| unchanged(content.bytes)).collect());
             }
             Scheme::Compressed => None,
             Scheme::Encrypted(keys) => Some((keys, Sealer::new(&keys.envelope)?)),
@@ -163,20 +171,29 @@ impl Codec {
         let mut buf = BytesMut::with_capacity(len);
         let encode = |(id, content): (EntryId, Content)| {
             let mut checksum = PlainChecksum::from_slice(&content.crc.to_le_bytes());
-            if let Some((keys, sealer)) = &mut sealing {
+            if let Some((_, sealer)) = &mut sealing {
                 buf.put_slice(&[0; SEALED_PREFIX_LEN]);
                 buf.put_slice(&content.bytes);
                 buf.put_slice(&[0; TAG_LEN]);
                 let nonce = sealer.seal(Context::entry(log_id, id), content.is_lz4, &mut buf);
                 checksum.0[4..].copy_from_slice(&nonce);
-                keys.checksum.encrypt(&mut checksum.0);
             } else {
                 buf.put_u8(if content.is_lz4 { FORMAT_LZ4 } else { 0 });
                 buf.put_slice(&content.bytes);
             }
             Stored { envelope: buf.split().freeze(), checksum }
         };
-        Ok(entries.into_iter().map(encode).collect())
+        let mut stored: Vec<_> = entries.into_iter().map(encode).collect();
+        if let Some((keys, _)) = sealing {
+            // A call costs about as much as encrypting a short entry, so pass many blocks to each.
+            for run in stored.chunks_mut(BLOCKS_PER_CALL) {
+                let mut blocks = [[0; 16]; BLOCKS_PER_CALL];
+                blocks.iter_mut().zip(&*run).for_each(|(block, entry)| *block = entry.checksum.0);
+                keys.checksum.encrypt(&mut blocks[..run.len()]);
+                run.iter_mut().zip(blocks).for_each(|(entry, block)| entry.checksum.0 = block);
+            }
+        }
+        Ok(stored)
     }
 
     /// Runs both encoding steps for one entry.
@@ -187,8 +204,8 @@ impl Codec {
     }
 
     /// Returns a decoder. Use one for all entries of a read, so that they share subkeys.
-    pub(crate) fn decoder(&self) -> Decoder<'_> {
-        Decoder { codec: self, opener: Opener::default() }
+    pub(crate) fn decoder(&self) -> Decoder {
+        Decoder { codec: self.clone(), opener: Opener::default() }
     }
 
     /// Returns the CRC of an entry's payload. It needs no envelope, so it works for a faulty entry.
@@ -281,12 +298,18 @@ impl fmt::Debug for Codec {
 }
 
 /// Decodes entries; see [`Codec::decoder`].
-pub(crate) struct Decoder<'a> {
-    codec: &'a Codec,
+pub(crate) struct Decoder {
+    codec: Codec,
     opener: Opener,
 }
 
-impl Decoder<'_> {
+impl fmt::Debug for Decoder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Decoder").field("codec", &self.codec).finish_non_exhaustive()
+    }
+}
+
+impl Decoder {
     /// Returns the payload of the entry `id` in the group `log_id`.
     ///
     /// The caller has verified the CRC of `envelope`, which does not cover the result of
@@ -325,6 +348,12 @@ pub(crate) struct Content {
 }
 
 impl Content {
+    /// Returns the content's bytes. In a plain directory they are the payload.
+    #[inline]
+    pub(crate) fn into_bytes(self) -> Bytes {
+        self.bytes
+    }
+
     /// Returns the length of the original payload.
     pub(crate) const fn plain_len(&self) -> usize {
         self.plain_len

@@ -14,15 +14,34 @@ const PLAIN_LEN_MAX: usize = 512 << 20;
 /// One byte of an LZ4 block produces at most this many bytes.
 const EXPANSION_MAX: usize = 255;
 const LEN_FIELD: usize = 4;
+/// From this length on, compressing a sample costs much less than a failed attempt on the payload.
+const SAMPLED_LEN_MIN: usize = 32 << 10;
+const SAMPLE_PIECES: usize = 8;
+const SAMPLE_PIECE_LEN: usize = 192;
 
 /// Returns the compressed content, if compression saves at least an eighth of `payload`.
 pub(super) fn compress(payload: &[u8]) -> Option<Vec<u8>> {
     if !(COMPRESS_LEN_MIN..=PLAIN_LEN_MAX).contains(&payload.len()) {
         return None;
     }
+    if payload.len() >= SAMPLED_LEN_MIN && !sample_shrinks(payload) {
+        return None;
+    }
     let mut content = lz4::compress_after(LEN_FIELD, payload)?;
     content[..LEN_FIELD].copy_from_slice(&u32::try_from(payload.len()).ok()?.to_le_bytes());
     (content.len() <= payload.len() - payload.len() / 8).then_some(content)
+}
+
+/// Returns whether evenly spaced pieces of `payload` shrink at all. Encrypted or already compressed
+/// data does not. The sample can miss repetition that occurs only over long distances.
+fn sample_shrinks(payload: &[u8]) -> bool {
+    let mut sample = [[0; SAMPLE_PIECE_LEN]; SAMPLE_PIECES];
+    for (piece, part) in sample.iter_mut().zip(payload.chunks_exact(payload.len() / SAMPLE_PIECES))
+    {
+        piece.copy_from_slice(&part[part.len() / 2..][..SAMPLE_PIECE_LEN]);
+    }
+    let sample = sample.as_flattened();
+    lz4::compress_after(0, sample).is_some_and(|block| block.len() < sample.len())
 }
 
 pub(super) fn decompress(content: &[u8]) -> Result<Vec<u8>, InvalidEnvelope> {

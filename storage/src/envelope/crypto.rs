@@ -8,7 +8,7 @@
 //! erase it. `no_crypto.rs` replaces this file in a build without the feature `encryption`.
 
 use aes::{
-    Aes256, Aes256Enc,
+    Aes256, Aes256Enc, Block,
     cipher::{BlockCipherDecrypt, BlockCipherEncrypt, KeyInit},
 };
 use ring::{
@@ -57,8 +57,9 @@ impl BlockCipher {
         Self(Aes256::new(key.expose().into()))
     }
 
-    pub(super) fn encrypt(&self, block: &mut [u8; 16]) {
-        self.0.encrypt_block(block.into());
+    /// Encrypts each block on its own.
+    pub(super) fn encrypt(&self, blocks: &mut [[u8; 16]]) {
+        self.0.encrypt_blocks(Block::cast_slice_from_core_mut(blocks));
     }
 
     pub(super) fn decrypt(&self, block: &mut [u8; 16]) {
@@ -87,12 +88,13 @@ impl Xaes {
     /// Derives the AES-256-GCM key for all nonces that start with `first_half`.
     pub(super) fn subkey(&self, first_half: &[u8; 12]) -> Subkey {
         let mut key = Zeroizing::new([0; 32]);
-        for (block, counter) in key.as_chunks_mut::<16>().0.iter_mut().zip([1, 2]) {
+        let (blocks, _) = key.as_chunks_mut::<16>();
+        for (block, counter) in blocks.iter_mut().zip([1, 2]) {
             block[..4].copy_from_slice(&[0, counter, b'X', 0]);
             block[4..].copy_from_slice(first_half);
             *block = (u128::from_be_bytes(*block) ^ *self.k1).to_be_bytes();
-            self.aes.encrypt_block(block.into());
         }
+        self.aes.encrypt_blocks(Block::cast_slice_from_core_mut(blocks));
         let key = UnboundKey::new(&AES_256_GCM, &*key).expect("the key has 32 bytes");
         Subkey(LessSafeKey::new(key))
     }

@@ -32,7 +32,7 @@ impl BlockCipher {
         match key.0 {}
     }
 
-    pub(super) fn encrypt(&self, _: &mut [u8; 16]) {
+    pub(super) fn encrypt(&self, _: &mut [[u8; 16]]) {
         match self.0 {}
     }
 
