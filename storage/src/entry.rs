@@ -41,7 +41,8 @@ impl EntryId {
 pub struct Entry {
     /// The entry's id.
     pub id: EntryId,
-    /// The entry's data, which may be empty. It is stored unencrypted.
+    /// The entry's data, which may be empty. The log's [`Mode`](crate::Mode) decides how it is
+    /// stored.
     pub payload: Bytes,
 }
 
@@ -89,7 +90,8 @@ impl Entry {
 pub struct Lack {
     /// The entry's id.
     pub id: EntryId,
-    /// The stored CRC-32 of the payload, or `None` if that is damaged too.
+    /// The CRC-32 of the payload before compression and encryption, or `None` if the stored
+    /// checksum is damaged too. In an encrypted log, it reveals information about the payload.
     pub checksum: Option<u32>,
 }
 

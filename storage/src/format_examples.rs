@@ -11,6 +11,7 @@ use crate::{
         state::LogState,
     },
     entry::{Entry, LogId},
+    envelope::Encoding,
     group::index::{
         IndexRow, SegmentIndex, TermRun,
         file::{SegmentIdentity, encode as encode_index},
@@ -54,6 +55,7 @@ fn the_header_is_as_documented() {
         initial_synced_len: 12_376,
         recycled: false,
         groups: false,
+        encoding: Encoding::Plain,
     };
     check("header", &header.encode());
 }
@@ -66,6 +68,20 @@ fn a_batch_of_entries_is_as_documented() {
     let params = HeaderParams { salt: SALT, offset: 12_376, seq: 8, durable: 7, marker: false };
     seal(&mut bytes, params);
     check("batch", &bytes);
+}
+
+#[test]
+#[cfg(feature = "compression")]
+fn a_batch_in_a_compressed_directory_is_as_documented() {
+    let options = crate::Options::new().compression(true);
+    let codec = crate::envelope::Codec::create(&options.envelope, LOG_ID).expect("needs no key");
+    let entries = [Entry::new(5, 3, "set x 1"), Entry::new(6, 3, Bytes::new())];
+    let op = Op::Entries(entries.as_slice().into()).to_stored(&codec, LOG_ID);
+    let mut bytes = encode(&[op.expect("needs no random bytes")], 1 << 20)
+        .expect("the batch is below the limit");
+    let params = HeaderParams { salt: SALT, offset: 12_376, seq: 8, durable: 7, marker: false };
+    seal(&mut bytes, params);
+    check("compressed batch", &bytes);
 }
 
 #[test]

@@ -22,6 +22,7 @@ use crate::{
         seal,
     },
     entry::LogId,
+    envelope::{Encoding, Mode},
     fs::{Dir, Fs, sim::SimFs},
     group::index::{
         SegmentIndex,
@@ -54,6 +55,7 @@ const HEADER: SegmentHeader = SegmentHeader {
     initial_synced_len: 0,
     recycled: false,
     groups: false,
+    encoding: Encoding::Plain,
 };
 
 /// Decodes `data` as a batch.
@@ -71,7 +73,7 @@ pub fn batch(data: &[u8]) {
         return;
     }
     for format in [Format::SingleLog, Format::Groups] {
-        let intact = format.verify_bodies(&batch_header, &bytes).is_ok();
+        let intact = format.verify_bodies(Mode::Plain, &batch_header, &bytes).is_ok();
         assert!(!intact || batch_header.len() <= bytes.len(), "a verified batch exceeds the input");
         let changes = format.changes(&batch_header, &bytes);
         let state = format.state(&batch_header, &bytes);
@@ -81,8 +83,15 @@ pub fn batch(data: &[u8]) {
                 && state.is_ok() == is_state(&bytes[BATCH_HEADER_LEN..batch_header.metadata_len()]);
             assert!(decodes, "a verified batch failed to decode");
         }
-        let _ = format.bad_bodies(&batch_header, &bytes);
-        let region = Region { bytes: bytes.clone().into(), base: offset, salt, format, group: 0 };
+        let _ = format.bad_bodies(Mode::Plain, &batch_header, &bytes);
+        let region = Region {
+            bytes: bytes.clone().into(),
+            base: offset,
+            salt,
+            format,
+            mode: Mode::Plain,
+            group: 0,
+        };
         for index in [0, 1, u64::MAX - 1] {
             let _ = (region.find(offset, index), region.find_refill(offset, index));
         }

@@ -14,7 +14,7 @@ use crate::{
 pub(crate) struct AppendedRun {
     pub(crate) first: EntryId,
     pub(crate) count: u64,
-    /// The total length of the payloads.
+    /// The total length of the payloads as they are stored.
     pub(crate) bytes: u64,
 }
 
@@ -47,16 +47,11 @@ pub(crate) fn changes_of_ops(ops: &[Op<'_>]) -> Changes {
     for op in ops {
         let change = match op {
             Op::Entries(entries) => {
-                let is_consecutive = |a: &Entry, b: &Entry| {
-                    b.id == EntryId { index: a.id.index.wrapping_add(1), ..a.id }
-                };
-                for run in entries.chunk_by(is_consecutive) {
-                    changes.push(Change::Entries(AppendedRun {
-                        first: run[0].id,
-                        count: run.len() as u64,
-                        bytes: run.iter().map(|entry| entry.payload.len() as u64).sum(),
-                    }));
-                }
+                push_runs(&mut changes, entries);
+                continue;
+            }
+            Op::Stored(stored) => {
+                push_runs(&mut changes, stored.entries());
                 continue;
             }
             Op::HardState(hs) => Change::HardState(*hs),
@@ -68,9 +63,24 @@ pub(crate) fn changes_of_ops(ops: &[Op<'_>]) -> Changes {
             Op::Reset { first, prev } => Change::Reset(*first, *prev),
             Op::SnapshotMark(mark) => Change::Mark(*mark),
             Op::Refill(entry) => Change::Refill(entry.id),
+            Op::StoredRefill(stored) => Change::Refill(stored.entries()[0].id),
             Op::AcknowledgeLoss => Change::AcknowledgeLoss,
         };
         changes.push(change);
     }
     changes
+}
+
+// Inlined because it is on the path of every append.
+#[inline(always)]
+fn push_runs(changes: &mut Changes, entries: &[Entry]) {
+    let is_consecutive =
+        |a: &Entry, b: &Entry| b.id == EntryId { index: a.id.index.wrapping_add(1), ..a.id };
+    for run in entries.chunk_by(is_consecutive) {
+        changes.push(Change::Entries(AppendedRun {
+            first: run[0].id,
+            count: run.len() as u64,
+            bytes: run.iter().map(|entry| entry.payload.len() as u64).sum(),
+        }));
+    }
 }

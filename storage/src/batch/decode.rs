@@ -14,10 +14,15 @@ use crate::{
     batch::{
         change::{AppendedRun, Change},
         state::LogState,
+        stored::plain_checksum,
     },
     entry::{EntryId, INDEX_MAX, Index, Term},
+    envelope::{Mode, PlainChecksum},
     hard_state::HardState,
 };
+
+/// The modes, in the order of their codes in an Entries section.
+const MODES: [Mode; 3] = [Mode::Plain, Mode::Compressed, Mode::Encrypted];
 
 /// The reason that a batch with a valid header is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -130,7 +135,9 @@ pub(crate) fn is_zero(bytes: &[u8]) -> bool {
 pub(crate) struct EntryRun<'a> {
     pub(crate) first: EntryId,
     pub(crate) count: u32,
-    /// Eight bytes per entry: the payload's end offset relative to `body`, then its CRC.
+    pub(crate) mode: Mode,
+    /// Eight bytes per entry: the stored payload's end offset relative to `body`, then its CRC.
+    /// Unless the mode is plain, the plaintext checksums of all entries follow.
     pub(crate) table: &'a [u8],
     /// The offset of the first payload from the start of the batch.
     pub(crate) body: usize,
@@ -150,6 +157,13 @@ impl EntryRun<'_> {
         let (end, crc) = self.table_entry(i);
         let start = if i == 0 { 0 } else { self.table_entry(i - 1).0 };
         (self.body + start as usize..self.body + end as usize, crc)
+    }
+
+    /// Returns the plaintext checksum of the `i`th payload.
+    pub(crate) fn checksum(&self, i: u32) -> PlainChecksum {
+        let len = self.mode.checksum_len();
+        let field = &self.table[self.count as usize * 8 + i as usize * len..][..len];
+        plain_checksum(self.table_entry(i).1, field)
     }
 
     /// Returns the end offset of the `i`th payload relative to `body`, and its stored CRC.
@@ -175,7 +189,7 @@ impl EntryRun<'_> {
 
     /// Returns the total payload length, or `None` if the end offsets ever decrease.
     pub(super) fn bodies_len(&self) -> Option<u32> {
-        let rows = self.table.as_chunks::<8>().0;
+        let rows = self.table.as_chunks::<8>().0.get(..self.count as usize)?;
         let end = |row: &[u8; 8]| LE::read_u32(&row[..4]);
         // This check runs on every read of an entry. Without an early exit, the compiler can
         // vectorize it.
@@ -241,6 +255,8 @@ pub(crate) enum Section<'a> {
         id: EntryId,
         crc: u32,
         body: std::ops::Range<usize>,
+        mode: Mode,
+        checksum: PlainChecksum,
     },
     State(Box<StateSection>),
     AcknowledgeLoss,
@@ -258,6 +274,19 @@ impl Section<'_> {
             Self::State(state) => state.slots.iter().map(|slot| slot.body.len()).sum(),
             _ => 0,
         })
+    }
+
+    /// Returns whether a directory in the given mode may contain this section.
+    pub(super) fn suits(&self, mode: Mode) -> bool {
+        let fits = |slot: &SlotLocation| slot.body.len() <= META_LEN_MAX + mode.slot_overhead();
+        match self {
+            Self::Entries(EntryRun { mode: own, .. }) | Self::Refill { mode: own, .. } => {
+                *own == mode
+            }
+            Self::Meta(slot) => fits(slot),
+            Self::State(state) => state.slots.iter().all(fits),
+            _ => true,
+        }
     }
 
     /// Converts a section of the batch `bytes` to a change. State and unknown sections have none.
@@ -292,7 +321,9 @@ pub(super) fn parse(kind: u16, content: &[u8], body: usize) -> Option<Section<'_
         kind::SNAPSHOT_MARK => Section::SnapshotMark(at.mark()?),
         kind::REFILL => {
             let (id, crc, len) = (at.id()?, at.u32()?, at.u32()? as usize);
-            Section::Refill { id, crc, body: body..body.checked_add(len)? }
+            let (mode, field) = at.checksum_field()?;
+            let checksum = plain_checksum(crc, field);
+            Section::Refill { id, crc, body: body..body.checked_add(len)?, mode, checksum }
         }
         kind::STATE => Section::State(Box::new(at.state(body)?)),
         kind::ACKNOWLEDGE_LOSS => Section::AcknowledgeLoss,
@@ -344,10 +375,16 @@ impl<'a> FieldReader<'a> {
 
     pub(super) fn run(&mut self, body: usize) -> Option<EntryRun<'a>> {
         let (first, count, codec) = (self.id()?, self.u32()?, self.u32()?);
-        let table = self.take((count as usize).checked_mul(8)?)?;
-        let is_valid =
-            count > 0 && codec == 0 && first.index.checked_add(u64::from(count) - 1)? <= INDEX_MAX;
-        is_valid.then_some(EntryRun { first, count, table, body })
+        let mode = *MODES.get(codec as usize)?;
+        let table = self.take((count as usize).checked_mul(8 + mode.checksum_len())?)?;
+        let is_valid = count > 0 && first.index.checked_add(u64::from(count) - 1)? <= INDEX_MAX;
+        is_valid.then_some(EntryRun { first, count, mode, table, body })
+    }
+
+    /// Reads the plaintext checksum that ends a section. Its length identifies the mode.
+    pub(super) fn checksum_field(&mut self) -> Option<(Mode, &'a [u8])> {
+        let mode = MODES.into_iter().find(|mode| mode.checksum_len() == self.content.len())?;
+        Some((mode, std::mem::take(&mut self.content)))
     }
 
     fn hard_state(&mut self) -> Option<HardState> {
@@ -374,7 +411,7 @@ impl<'a> FieldReader<'a> {
             1 => Class::Promise,
             _ => return None,
         };
-        let is_valid = self.u32()? == 0 && len <= META_LEN_MAX;
+        let is_valid = self.u32()? == 0 && len <= META_LEN_MAX + Mode::Encrypted.slot_overhead();
         is_valid.then_some(SlotLocation { key, class, crc, body: body..body.checked_add(len)? })
     }
 

@@ -11,8 +11,13 @@ use super::{
     vectored::{EncodedBatch, LARGE_BATCH_LEN, is_large_payload},
 };
 use crate::{
-    batch::{groups::NewGroup, state::LogState},
+    batch::{
+        groups::NewGroup,
+        state::LogState,
+        stored::{Lost, StoredEntries},
+    },
     entry::{Entry, EntryId},
+    envelope::Mode,
     error::{Error, Result},
     hard_state::HardState,
 };
@@ -50,7 +55,7 @@ pub(super) fn encode_with<'a>(
     bodies: impl Iterator<Item = &'a Bytes> + Clone,
     write: impl FnOnce(&mut Encoder),
 ) -> Result<EncodedBatch> {
-    let len = (BATCH_HEADER_LEN as u64 + len).next_multiple_of(8);
+    let len = batch_len(len);
     if len > max {
         return Err(Error::TooLarge { len, max });
     }
@@ -67,11 +72,17 @@ pub(super) fn encode_with<'a>(
     Ok(out.finish(bodies))
 }
 
+/// Returns the length of a batch whose sections and bodies take `len` bytes.
+pub(super) const fn batch_len(len: u64) -> u64 {
+    (BATCH_HEADER_LEN as u64 + len).next_multiple_of(8)
+}
+
 /// Returns the bodies of an op: its entry payloads or its slot value.
 pub(super) fn bodies<'a>(op: &'a Op<'_>) -> impl Iterator<Item = &'a Bytes> + Clone {
     let (entries, one) = match op {
         Op::Entries(entries) => (&**entries, None),
         Op::Refill(entry) => (std::slice::from_ref(entry), None),
+        Op::Stored(stored) | Op::StoredRefill(stored) => (stored.entries(), None),
         Op::Meta { value, .. } => (&[][..], Some(value)),
         Op::HardState(_)
         | Op::TruncateFrom(_)
@@ -144,25 +155,32 @@ pub(super) fn op_len(op: &Op<'_>) -> u64 {
         Op::SnapshotMark(_) => 40,
         Op::Refill(entry) => 32 + entry.payload.len() as u64,
         Op::AcknowledgeLoss => 0,
+        Op::Stored(stored) => return stored_len(stored),
+        Op::StoredRefill(one) => (32 + one.checksums.len() + one.entries[0].payload.len()) as u64,
     };
     SECTION_HEADER_LEN as u64 + content
 }
 
+/// Returns the number of bytes that stored entries add to a batch.
+pub(super) fn stored_len(stored: &StoredEntries) -> u64 {
+    entry_lens(&stored.entries).sum::<u64>() + stored.checksums.len() as u64
+}
+
 /// Returns the bytes that each entry adds to a batch, including a new section if its term or tag
 /// differs from the previous entry's.
-pub(super) fn entry_lens(entries: &[Entry]) -> impl Iterator<Item = u64> {
+fn entry_lens(entries: &[Entry]) -> impl Iterator<Item = u64> {
     let mut run = None;
     entries.iter().map(move |entry| {
         let term_and_tag = Some((entry.id.term, entry.id.tag));
         let section = if run == term_and_tag { 0 } else { RUN_LEN };
         run = term_and_tag;
-        section + entry_len(entry)
+        section + entry_len(entry.payload.len())
     })
 }
 
 /// Returns the length of an entry's payload plus its 8 bytes in the run's entry table.
-pub(crate) fn entry_len(entry: &Entry) -> u64 {
-    8 + entry.payload.len() as u64
+pub(crate) const fn entry_len(payload_len: usize) -> u64 {
+    8 + payload_len as u64
 }
 
 /// Splits `entries` into slices that each fit in a batch of `max` bytes.
@@ -170,7 +188,8 @@ pub(crate) fn entry_len(entry: &Entry) -> u64 {
 /// # Errors
 /// `TooLarge` if a single entry does not fit.
 pub(crate) fn split_to_fit(entries: &[Entry], max: u64) -> Result<impl Iterator<Item = &[Entry]>> {
-    let mut single_lens = entries.iter().map(|entry| RUN_OVERHEAD_MAX + entry_len(entry));
+    let mut single_lens =
+        entries.iter().map(|entry| RUN_OVERHEAD_MAX + entry_len(entry.payload.len()));
     if let Some(len) = single_lens.find(|&len| len > max) {
         return Err(Error::TooLarge { len, max });
     }
@@ -185,6 +204,12 @@ pub(crate) fn split_to_fit(entries: &[Entry], max: u64) -> Result<impl Iterator<
         rest = after;
         (!part.is_empty()).then_some(part)
     }))
+}
+
+/// Splits entries into runs with the same term and tag.
+#[inline(always)]
+fn runs(entries: &[Entry]) -> impl Iterator<Item = &[Entry]> {
+    entries.chunk_by(|a, b| (a.id.term, a.id.tag) == (b.id.term, b.id.tag))
 }
 
 /// Appends sections to a buffer that starts with a zeroed batch header.
@@ -233,7 +258,10 @@ impl Encoder {
     #[inline(always)]
     pub(super) fn op(&mut self, op: &Op<'_>) {
         match op {
-            Op::Entries(entries) => self.entries(kind::ENTRIES, entries),
+            Op::Entries(entries) => {
+                runs(entries).for_each(|run| self.run(kind::ENTRIES, Mode::Plain, run));
+            }
+            Op::Stored(stored) => self.stored(kind::ENTRIES, stored),
             Op::HardState(hs) => self.hard_state(hs),
             Op::Meta { key, class, value } => {
                 self.section(kind::META, 24);
@@ -249,12 +277,8 @@ impl Encoder {
                 self.section(kind::SNAPSHOT_MARK, 40);
                 self.mark(mark);
             }
-            Op::Refill(entry) => {
-                self.section(kind::REFILL, 32);
-                self.id(&entry.id);
-                self.u32(crc::hash(&entry.payload));
-                self.len(entry.payload.len());
-            }
+            Op::Refill(entry) => self.refill(entry, &[]),
+            Op::StoredRefill(one) => self.refill(&one.entries[0], &one.checksums),
             Op::AcknowledgeLoss => self.section(kind::ACKNOWLEDGE_LOSS, 0),
         }
     }
@@ -274,19 +298,29 @@ impl Encoder {
     }
 
     /// Writes one section for each run of entries with the same term and tag.
-    #[inline(always)]
-    pub(super) fn entries(&mut self, kind: u16, entries: &[Entry]) {
-        let runs = entries.chunk_by(|a, b| (a.id.term, a.id.tag) == (b.id.term, b.id.tag));
-        runs.for_each(|run| self.run(kind, run));
+    #[inline(never)]
+    pub(super) fn stored(&mut self, kind: u16, stored: &StoredEntries) {
+        let mut checksums = &stored.checksums[..];
+        for run in runs(&stored.entries) {
+            self.run(kind, stored.mode, run);
+            let (own, rest) = checksums.split_at(run.len() * stored.mode.checksum_len());
+            self.buf.extend_from_slice(own);
+            checksums = rest;
+        }
     }
 
+    /// Writes the section for one run, up to its plaintext checksums.
     #[inline(always)]
-    fn run(&mut self, kind: u16, run: &[Entry]) {
+    fn run(&mut self, kind: u16, mode: Mode, run: &[Entry]) {
         let first = run[0].id;
-        self.section(kind, 32 + 8 * run.len());
+        self.section(kind, 32 + (8 + mode.checksum_len()) * run.len());
         self.id(&first);
         self.len(run.len());
-        self.u32(0); // codec: raw
+        self.u32(match mode {
+            Mode::Plain => 0,
+            Mode::Compressed => 1,
+            Mode::Encrypted => 2,
+        });
         let (table, mut end) = (self.buf.len(), 0);
         self.buf.resize(table + 8 * run.len(), 0);
         let (rows, _) = self.buf[table..].as_chunks_mut::<8>();
@@ -295,6 +329,23 @@ impl Encoder {
             LE::write_u32(&mut row[..4], u32::try_from(end).expect(WITHIN_LIMIT));
             LE::write_u32(&mut row[4..], crc::hash(&entry.payload));
         }
+    }
+
+    fn refill(&mut self, entry: &Entry, checksum: &[u8]) {
+        self.section(kind::REFILL, 32 + checksum.len());
+        self.id(&entry.id);
+        self.u32(crc::hash(&entry.payload));
+        self.len(entry.payload.len());
+        self.buf.extend_from_slice(checksum);
+    }
+
+    pub(super) fn rewrite_lost(&mut self, id: &EntryId, lost: Lost) {
+        let len = lost.mode.checksum_len();
+        self.section(kind::REWRITE_LOST, 32 + len);
+        self.id(id);
+        self.u32(lost.crc().unwrap_or(0));
+        self.u32(lost.checksum.is_some().into());
+        self.buf.extend_from_slice(&lost.checksum.unwrap_or_default().0[..len]);
     }
 
     fn hard_state(&mut self, hs: &HardState) {
@@ -315,7 +366,7 @@ impl Encoder {
         self.u32(0);
     }
 
-    pub(super) fn id(&mut self, id: &EntryId) {
+    fn id(&mut self, id: &EntryId) {
         self.u64s([id.index, id.term, id.tag]);
     }
 

@@ -35,6 +35,7 @@ pub(crate) mod hard_state;
 pub(crate) mod one_or_many;
 mod sections;
 pub(crate) mod state;
+pub(crate) mod stored;
 pub(crate) mod vectored;
 
 use std::borrow::Cow;
@@ -55,6 +56,7 @@ pub(crate) use sections::{
 };
 pub(crate) use vectored::LARGE_BATCH_LEN;
 
+use self::stored::StoredEntries;
 use crate::{
     entry::{Entry, EntryId, Index},
     hard_state::HardState,
@@ -135,6 +137,7 @@ pub enum Class {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Slot {
     pub(crate) class: Class,
+    /// The stored value, which is an envelope in an encrypted directory.
     pub(crate) value: Bytes,
 }
 
@@ -151,17 +154,34 @@ pub struct SnapshotMark {
 }
 
 /// One operation in a batch. Operations apply in order.
+///
+/// The encoder writes payloads and slot values as they are. Unless the directory is plain, a
+/// caller's operations must go through [`Op::to_stored`] first.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Op<'a> {
     Entries(Cow<'a, [Entry]>),
     HardState(HardState),
-    Meta { key: u64, class: Class, value: Bytes },
+    Meta {
+        key: u64,
+        class: Class,
+        value: Bytes,
+    },
     TruncateFrom(Index),
-    TrimBefore { first: Index, prev: Option<EntryId> },
-    Reset { first: Index, prev: Option<EntryId> },
+    TrimBefore {
+        first: Index,
+        prev: Option<EntryId>,
+    },
+    Reset {
+        first: Index,
+        prev: Option<EntryId>,
+    },
     SnapshotMark(SnapshotMark),
     Refill(Entry),
     AcknowledgeLoss,
+    /// Like `Entries`, in the stored form of any mode.
+    Stored(Box<StoredEntries>),
+    /// Like `Refill`, in the stored form of any mode. It holds exactly one entry.
+    StoredRefill(Box<StoredEntries>),
 }
 
 /// A sequence of changes that the log applies atomically and in order.

@@ -14,10 +14,15 @@ use super::{
     decode::{BatchHeader, DecodeError, EntryRun, FieldReader, Section, is_zero, parse},
     groups::{GroupNumber, NewGroup},
     kind,
+    stored::{Lost, plain_checksum},
 };
-use crate::entry::{EntryId, Index};
+use crate::{
+    entry::{EntryId, Index},
+    envelope::{Mode, PlainChecksum},
+};
 
 /// In these methods, `bytes` must start with the batch's `header`, whose CRC has been verified.
+/// `mode` is that of the batch's segment. A section of another mode violates the format.
 impl Format {
     /// Returns the sections of a batch. The bodies need not be present.
     pub(crate) fn sections<'a>(self, header: &BatchHeader, bytes: &'a [u8]) -> GroupSections<'a> {
@@ -33,18 +38,19 @@ impl Format {
     /// `DecodeError::BodyChecksum` if verification fails; otherwise as for [`Self::bad_bodies`].
     pub(crate) fn verify_bodies(
         self,
+        mode: Mode,
         header: &BatchHeader,
         bytes: &[u8],
     ) -> Result<Option<PlainAppend>, DecodeError> {
         let mut sections = self.sections(header, bytes);
         let (append, is_valid) = match sections.next().transpose()? {
             Some(GroupSection { number, link, body: SectionBody::Log(Section::Entries(run)) })
-                if sections.is_done() =>
+                if sections.is_done() && run.mode == mode =>
             {
                 let append = PlainAppend { number, link, run: run.appended() };
                 (Some(append), run.are_payloads_valid(bytes))
             }
-            _ => (None, self.bad_bodies(header, bytes)? == BadBodies::default()),
+            _ => (None, self.bad_bodies(mode, header, bytes)? == BadBodies::default()),
         };
         // The padding was written as zeros together with the batch, so it is verified too.
         let padding = bytes.get(header.content_len()..header.len()).is_some_and(is_zero);
@@ -57,27 +63,34 @@ impl Format {
     /// `DecodeError::Malformed` if a section violates the format.
     pub(crate) fn bad_bodies(
         self,
+        mode: Mode,
         header: &BatchHeader,
         bytes: &[u8],
     ) -> Result<BadBodies, DecodeError> {
         let mut bad = BadBodies::default();
         for section in self.sections(header, bytes) {
             let GroupSection { number, body, .. } = section?;
-            let mut check = |id, range: Range<usize>, stored| {
+            if !body.suits(mode) {
+                return Err(DecodeError::Malformed);
+            }
+            let mut check = |id, range: Range<usize>, stored, checksum: &dyn Fn() -> _| {
                 let computed = bytes.get(range).map(crc::hash);
                 if computed != Some(stored) {
-                    let computed = computed.unwrap_or(0);
-                    bad.payloads.push(BadPayload { number, id, stored, computed });
+                    let (computed, checksum) = (computed.unwrap_or(0), checksum());
+                    bad.payloads.push(BadPayload { number, id, stored, computed, checksum });
                 }
             };
             match body {
                 SectionBody::Log(Section::Entries(run)) | SectionBody::Rewrite(run) => {
                     for i in 0..run.count {
                         let (range, stored) = run.payload(i);
-                        check(run.id(run.first.index + Index::from(i)), range, stored);
+                        let id = run.id(run.first.index + Index::from(i));
+                        check(id, range, stored, &|| run.checksum(i));
                     }
                 }
-                SectionBody::Log(Section::Refill { id, crc, body }) => check(id, body, crc),
+                SectionBody::Log(Section::Refill { id, crc, body, checksum, .. }) => {
+                    check(id, body, crc, &|| checksum)
+                }
                 SectionBody::Log(Section::Meta(slot)) if !slot.is_valid(bytes) => {
                     bad.slots.push(number);
                 }
@@ -96,8 +109,9 @@ impl Format {
     ///
     /// A batch with a valid checksum that the reader rejects makes the whole directory unreadable,
     /// so the writer must refuse it first.
-    pub(crate) fn is_decodable(self, bytes: &[u8]) -> bool {
-        let is_valid = |header| self.sections(&header, bytes).all(|section| section.is_ok());
+    pub(crate) fn is_decodable(self, mode: Mode, bytes: &[u8]) -> bool {
+        let suits = |section: GroupSection<'_>| section.body.suits(mode);
+        let is_valid = |header| self.sections(&header, bytes).all(|found| found.is_ok_and(suits));
         BatchHeader::peek_any(bytes).is_some_and(is_valid)
     }
 }
@@ -118,7 +132,7 @@ pub(crate) enum SectionBody<'a> {
     Create(NewGroup),
     Destroy,
     Rewrite(EntryRun<'a>),
-    RewriteLost(EntryId, Option<u32>),
+    RewriteLost(EntryId, Lost),
     /// The unparsed content of a Summary, which starts a marker and ends State.
     Summary(&'a [u8]),
 }
@@ -193,6 +207,16 @@ impl<'a> Iterator for GroupSections<'a> {
 }
 
 impl<'a> SectionBody<'a> {
+    /// Returns whether a directory in the given mode may contain this section.
+    fn suits(&self, mode: Mode) -> bool {
+        match self {
+            Self::Log(section) => section.suits(mode),
+            Self::Rewrite(run) => run.mode == mode,
+            Self::RewriteLost(_, lost) => lost.mode == mode,
+            Self::Create(_) | Self::Destroy | Self::Summary(_) => true,
+        }
+    }
+
     /// Parses a section of a kind that only the multi-group format has.
     fn parse_group_kind(kind: u16, content: &'a [u8], body: usize) -> Option<Self> {
         let mut at = FieldReader::of(content);
@@ -202,8 +226,14 @@ impl<'a> SectionBody<'a> {
             kind::REWRITE => Self::Rewrite(at.run(body)?),
             kind::REWRITE_LOST => {
                 let (id, crc, known) = (at.id()?, at.u32()?, at.u32()?);
-                let is_valid = known == 1 || (known == 0 && crc == 0);
-                is_valid.then_some(Self::RewriteLost(id, (known == 1).then_some(crc)))?
+                let (mode, field) = at.checksum_field()?;
+                let is_valid = match known {
+                    0 => crc == 0 && is_zero(field),
+                    1 => crc == 0 || mode == Mode::Plain,
+                    _ => false,
+                };
+                let checksum = (known == 1).then(|| plain_checksum(crc, field));
+                is_valid.then_some(Self::RewriteLost(id, Lost { mode, checksum }))?
             }
             kind::SUMMARY => return Some(Self::Summary(content)),
             _ => return None,
@@ -236,4 +266,5 @@ pub(crate) struct BadPayload {
     pub(crate) id: EntryId,
     pub(crate) stored: u32,
     pub(crate) computed: u32,
+    pub(crate) checksum: PlainChecksum,
 }

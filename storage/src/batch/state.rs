@@ -7,7 +7,9 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{
     batch::{Class, Slot, SnapshotMark, change::Change},
-    entry::{EntryId, Index, Term},
+    entry::{EntryId, Index, LogId, Term},
+    envelope::Codec,
+    error::Result,
     hard_state::{
         HardState,
         slots::{ABSTAIN_SLOT, FIRST_MEMBERS_SLOT, VOTE_IN_DOUBT},
@@ -73,13 +75,19 @@ impl LogState {
 
     /// Records in a `hardlog-raft` log that a vote may have been lost, so that the node never votes
     /// again. Logs of other applications lack the identifying slots and are left unchanged.
-    pub(crate) fn mark_vote_in_doubt(&mut self) {
+    /// `log_id` is that of the group.
+    ///
+    /// # Errors
+    /// As [`Slot::encode`].
+    pub(crate) fn mark_vote_in_doubt(&mut self, codec: &Codec, log_id: LogId) -> Result<()> {
         let class = |key| self.slots.get(&key).map(|slot| slot.class);
         let is_raft = class(FIRST_MEMBERS_SLOT) == Some(Class::Ordered);
         if is_raft && class(ABSTAIN_SLOT).is_none_or(|class| class == Class::Promise) {
             let value = VOTE_IN_DOUBT.into();
-            self.set_slot(ABSTAIN_SLOT, Slot { class: Class::Promise, value });
+            let slot = Slot::encode(codec, log_id, ABSTAIN_SLOT, Class::Promise, &value)?;
+            self.set_slot(ABSTAIN_SLOT, slot);
         }
+        Ok(())
     }
 
     /// Applies a change that the caller has validated.

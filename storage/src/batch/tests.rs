@@ -10,6 +10,7 @@ use super::{Format::SingleLog, *};
 use crate::{
     batch::{change::changes_of_ops, state::LogState},
     entry::INDEX_MAX,
+    envelope::Mode,
     error::Error,
 };
 
@@ -98,7 +99,7 @@ fn round_trip(ops: &[Op<'_>]) {
     let header = read(&bytes).unwrap();
     assert_eq!((header.len(), bytes.len() % 8), (bytes.len(), 0));
     assert_eq!((header.seq, header.durable, header.is_marker()), (9, 8, false));
-    assert!(SingleLog.verify_bodies(&header, &bytes).is_ok());
+    assert!(SingleLog.verify_bodies(Mode::Plain, &header, &bytes).is_ok());
     assert_eq!(*SingleLog.changes(&header, &bytes).unwrap().group0_changes(), *changes_of_ops(ops));
     assert_eq!(payloads(&header, &bytes), payloads_of_ops(ops));
 }
@@ -133,7 +134,7 @@ fn state_round_trips_with_boundary_values() {
         seal(&mut bytes, HeaderParams { durable: 9, ..PARAMS });
         let header = read(&bytes).expect("valid: durable may equal the sequence in State");
         assert!(is_state(&bytes[BATCH_HEADER_LEN..]));
-        assert!(SingleLog.verify_bodies(&header, &bytes).is_ok());
+        assert!(SingleLog.verify_bodies(Mode::Plain, &header, &bytes).is_ok());
         assert_eq!(SingleLog.state(&header, &bytes).unwrap().into_group(0), Some(state));
     }
 }
@@ -158,7 +159,7 @@ fn every_bit_flip_in_a_batch_is_detected() {
                     "bit {bit} of the header was not checked"
                 );
                 assert_eq!(
-                    SingleLog.verify_bodies(&parsed, &corrupt),
+                    SingleLog.verify_bodies(Mode::Plain, &parsed, &corrupt),
                     Err(DecodeError::BodyChecksum),
                     "bit {bit}"
                 );
@@ -188,7 +189,7 @@ fn overflowing_lengths_are_rejected() {
         assert!(
             header.metadata_len() <= header.content_len() && header.content_len() <= header.len()
         );
-        assert!(SingleLog.verify_bodies(&header, &bytes).is_err());
+        assert!(SingleLog.verify_bodies(Mode::Plain, &header, &bytes).is_err());
     }
     LE::write_u32(&mut bytes[12..16], bodies);
     assert!(read(&bytes).is_some(), "valid with the original lengths");
@@ -236,7 +237,7 @@ fn error_after(ops: &[Op<'_>], at: usize, modify: impl FnOnce(&mut [u8])) -> Opt
     modify(&mut bytes[at..]);
     seal(&mut bytes, PARAMS);
     let header = BatchHeader::peek(&bytes, PARAMS.salt, PARAMS.offset)?;
-    SingleLog.verify_bodies(&header, &bytes).err()
+    SingleLog.verify_bodies(Mode::Plain, &header, &bytes).err()
 }
 
 #[test]
@@ -326,7 +327,7 @@ fn padding_a_marker_to_a_block_preserves_its_contents() {
             assert!(bytes.len() as u64 <= len, "{at}: more than one block longer");
             seal(&mut bytes, HeaderParams { marker: true, ..PARAMS });
             let header = read(&bytes).unwrap();
-            assert!(SingleLog.verify_bodies(&header, &bytes).is_ok());
+            assert!(SingleLog.verify_bodies(Mode::Plain, &header, &bytes).is_ok());
             let changes = SingleLog.changes(&header, &bytes).unwrap();
             let changes = changes.group0_changes();
             assert_eq!(*changes, *changes_of_ops(&hard_state_ops(&state)));
@@ -373,7 +374,7 @@ proptest! {
         lens in (0..700u32, 0..700u32),
     ) {
         let (header, bytes) = with_sections(bytes, &kinds, lens);
-        let _ = SingleLog.verify_bodies(&header, &bytes);
+        let _ = SingleLog.verify_bodies(Mode::Plain, &header, &bytes);
         let _ = SingleLog.changes(&header, &bytes);
         let _ = SingleLog.state(&header, &bytes);
         let count = SingleLog.sections(&header, &bytes).count();

@@ -38,7 +38,7 @@ use crate::{
         rewritten::{RewrittenRun, RewrittenRuns},
     },
     layout::SegmentId,
-    segment::Segment,
+    segment::{Segment, header::SegmentHeader},
 };
 
 /// Minimum distance between rows, in bytes of the segment.
@@ -260,6 +260,11 @@ impl EntryIndex {
             refills: Arc::default(),
             rewritten: RewrittenRuns::default(),
         }
+    }
+
+    /// Returns the header of the segment that receives new entries.
+    pub(crate) fn active_header(&self) -> &SegmentHeader {
+        &self.active.header
     }
 
     /// Creates the index of a damaged log. `readable` lists the readable rows, each with its end

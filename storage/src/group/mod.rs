@@ -28,6 +28,7 @@ use crate::{
         vectored::EncodedBatch,
     },
     entry::Index,
+    envelope::Mode,
     error::{Error, Misfit, Result},
     segment::Segment,
 };
@@ -134,8 +135,8 @@ impl PlannedBatch {
     }
 
     /// Rejects a batch that the reader could not decode.
-    pub(crate) fn validate(&mut self, format: Format) -> Result<()> {
-        if format.is_decodable(self.bytes.prefix_mut()) {
+    pub(crate) fn validate(&mut self, format: Format, mode: Mode) -> Result<()> {
+        if format.is_decodable(mode, self.bytes.prefix_mut()) {
             return Ok(());
         }
         // Planning has checked everything except the range of indexes.
@@ -196,7 +197,10 @@ impl Version {
         let changes = changes_of_ops(ops);
         let after = plan(self, &changes, true)?;
         let changes_hard_state = !after.has_same_hard_state(state);
-        let space_class = if ops.iter().any(|op| matches!(op, Op::Entries(_) | Op::Refill(_))) {
+        let has_payload = |op: &Op<'_>| {
+            matches!(op, Op::Entries(_) | Op::Refill(_) | Op::Stored(_) | Op::StoredRefill(_))
+        };
+        let space_class = if ops.iter().any(has_payload) {
             SpaceClass::Entries
         } else {
             self.class_without_entries(&after)

@@ -122,7 +122,8 @@ impl Planner<'_> {
     fn meta(&self, key: u64, slot: &Slot) -> Result<()> {
         let slots = &self.state.slots;
         let full = slots.len() >= META_SLOTS_MAX && !slots.contains_key(&key);
-        if full || slot.value.len() > META_LEN_MAX {
+        let overhead = self.entry_index.active_header().mode().slot_overhead();
+        if full || slot.value.len() > META_LEN_MAX + overhead {
             return invalid(Misfit::Slots);
         }
         if slots.get(&key).is_some_and(|old| old.class != slot.class) {

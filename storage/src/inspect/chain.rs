@@ -182,7 +182,9 @@ impl<'a> ChainScan<'a> {
         let finding = match self.headers.job(segment, Some(link.record)) {
             Some(job) => match walk.check(link, &job.header) {
                 Ok(()) => return Some(job),
-                Err(Mismatch::OtherSegment) => Some(error(Code::W302, "not the file that ")),
+                Err(Mismatch::OtherSegment | Mismatch::MixedModes) => {
+                    Some(error(Code::W302, "not the file that "))
+                }
                 Err(Mismatch::ForeignLog) => Some(self.headers.foreign_log(self.fs, segment)),
             },
             // The file could not be read, so it may be intact.

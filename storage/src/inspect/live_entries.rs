@@ -342,7 +342,9 @@ impl EntryEmitter<'_, '_> {
             && let Ok(Some((at, bytes))) = file.read_batch(None, offset)
         {
             let refill = |section| match section {
-                SectionBody::Log(Section::Refill { id: refilled, crc, body }) if refilled == id => {
+                SectionBody::Log(Section::Refill { id: refilled, crc, body, .. })
+                    if refilled == id =>
+                {
                     Some((crc, bytes.get(body)?))
                 }
                 _ => None,

@@ -14,11 +14,15 @@ use bytes::Bytes;
 use super::Log;
 use crate::{
     batch::{RUN_OVERHEAD_MAX, entry_len},
-    entry::{Entry, EntryId, Term},
+    entry::{EntryId, Term},
+    envelope::{Content, Mode},
     error::{Error, Result},
     read::published::PublishedLog,
     stream::watermark::{EntryWriter, WrittenEntries},
-    write::Wal,
+    write::{
+        Wal,
+        encode::{ALWAYS_STORABLE_LEN, Unindexed},
+    },
 };
 
 /// Appends entries from any number of threads, each of which waits until its own is durable.
@@ -113,11 +117,14 @@ impl Appender {
     /// nothing was written. After `Full`, `Io` or `Poisoned`, the entry may or may not survive.
     pub fn commit(&self, payload: impl Into<Bytes>) -> Result<EntryId> {
         let AppenderInner { wal, term, .. } = &*self.0;
-        let entry = Entry::new(0, *term, payload); // the index is assigned at write time
-        let (len, max) = (RUN_OVERHEAD_MAX + entry_len(&entry), wal.options.batch_max);
+        let payload = payload.into();
+        let (len, max) = (RUN_OVERHEAD_MAX + entry_len(payload.len()), wal.options.batch_max);
         if len > max {
             return Err(Error::TooLarge { len, max });
         }
+        // Each thread compresses its own entry. The thread that writes the group encrypts it,
+        // because the envelope is bound to the index.
+        let entry = wal.codec().compress(payload);
         let index = wal.watermark.commit(&self.0, entry, &|| poison_on_panic(wal, || wal.sync()));
         index.map(|index| EntryId::new(index, *term)).map_err(|e| copy_error(&e))
     }
@@ -130,18 +137,21 @@ impl Appender {
 }
 
 impl EntryWriter for AppenderInner {
-    fn len_of(&self, entry: &Entry) -> u64 {
-        entry_len(entry)
+    fn len_of(&self, entry: &Content) -> u64 {
+        entry_len(entry.plain_len())
     }
 
     fn len_max(&self) -> u64 {
-        self.wal.options.batch_max - RUN_OVERHEAD_MAX
+        let storable = if self.log.mode == Mode::Plain { u64::MAX } else { ALWAYS_STORABLE_LEN };
+        self.wal.options.batch_max.min(storable) - RUN_OVERHEAD_MAX
     }
 
-    fn write(&self, mut entries: Vec<Entry>) -> Result<WrittenEntries> {
-        let Self { wal, log, owner, .. } = self;
-        let seq = poison_on_panic(wal, || wal.write_next(log, owner, &mut entries))?;
-        Ok(WrittenEntries { seq, first_index: entries[0].id.index })
+    fn write(&self, entries: Vec<Content>) -> Result<WrittenEntries> {
+        let Self { wal, log, owner, term } = self;
+        let entries = Unindexed::new(log.mode, entries);
+        let (seq, first_index) =
+            poison_on_panic(wal, || wal.write_next(log, owner, *term, entries))?;
+        Ok(WrittenEntries { seq, first_index })
     }
 }
 
@@ -167,6 +177,7 @@ fn copy_error(error: &Error) -> Error {
             Error::Full { op, path: path.clone(), source: copy(source) }
         }
         Error::Invalid(misfit) => Error::Invalid(*misfit),
+        &Error::TooLarge { len, max } => Error::TooLarge { len, max },
         Error::Poisoned { why } => Error::Poisoned { why: why.clone() },
         // Writes and syncs return no other errors.
         other => Error::Poisoned { why: other.to_string() },

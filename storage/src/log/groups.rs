@@ -16,6 +16,7 @@ use crate::{
         groups::{GroupNumber, NewGroup, write::GroupOps},
     },
     entry::Index,
+    envelope::Mode,
     error::{Damage, Error, GroupError, Misfit, Result},
     fs::{Fs, disk::DiskFs},
     group::Version,
@@ -280,6 +281,12 @@ impl Groups {
         let oldest = wal.writer().groups.oldest_live(SegmentId::MAX);
         while wal.reclaimer().rewrite_readable(oldest)? > 0 {}
         Ok(())
+    }
+
+    /// How the directory stores payloads. All groups have the same mode and data key.
+    #[must_use]
+    pub fn mode(&self) -> Mode {
+        self.engine.wal().mode()
     }
 
     /// Lists the added groups in order of creation.

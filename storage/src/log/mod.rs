@@ -21,6 +21,7 @@ pub use self::{appender::Appender, future::Durable, syncer::Syncer};
 use crate::{
     batch::{Batch, Class, Op, SnapshotMark, groups::GroupNumber, split_to_fit},
     entry::{Entry, EntryId, Index, Lack, LogId, Term},
+    envelope::Mode,
     error::{Error, Result},
     fs::{Fs, disk::DiskFs},
     group::SpaceClass,
@@ -103,7 +104,8 @@ impl Log {
     /// [`Options::create_if_missing`] is set.
     ///
     /// # Errors
-    /// `NotALog`, `Locked`, `NewerFormat`, `Corrupt` (nothing was changed), `Io`, `Full`.
+    /// `NotALog`, `Locked`, `NewerFormat`, `Io`, `Full`. After `Corrupt`, `Key` or `Options`,
+    /// nothing was changed.
     pub fn open(dir: impl AsRef<Path>, options: Options) -> Result<(Self, RecoveryReport)> {
         Self::open_on(Arc::new(DiskFs::new(dir.as_ref())), options)
     }
@@ -255,7 +257,18 @@ impl Log {
         self.wal().log_id
     }
 
+    /// How the directory stores payloads. [`Mode::entry_overhead`] is the space that this adds to
+    /// each entry.
+    #[must_use]
+    pub fn mode(&self) -> Mode {
+        self.reader.mode()
+    }
+
     /// The size limit of a batch in bytes, including its metadata. An entry must fit in one batch.
+    ///
+    /// The limit applies before compression and encryption, so it admits the same batches in every
+    /// [`Mode`]. In addition, a batch and its entries' overhead must fit in 512 MiB, which matters
+    /// only if the limit is above 63 MiB.
     #[must_use]
     pub fn batch_max(&self) -> u64 {
         self.wal().options.batch_max

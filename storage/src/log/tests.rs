@@ -1,5 +1,7 @@
 use std::sync::mpsc;
 
+#[cfg(feature = "encryption")]
+mod modes;
 mod shutdown;
 
 use super::*;

@@ -24,6 +24,7 @@ use std::{
 use crate::{
     batch::groups::{GroupNumber, SharedState},
     entry::{Index, LogId},
+    envelope::Mode,
     fs::Fs,
     group::{index::load::read_sealed_end, retention::needs_older},
     layout::SegmentId,
@@ -40,6 +41,7 @@ pub(crate) struct ChainWalk<'a> {
     /// The segment files in the directory, with their lengths.
     files: &'a BTreeMap<SegmentId, u64>,
     log_id: LogId,
+    mode: Mode,
     /// The oldest segment that recovery needs, if the format records it.
     oldest: Option<SegmentId>,
     /// The first index of group 0, or `None` if damage made it unreadable. Used if there is no
@@ -70,6 +72,8 @@ pub(crate) enum Mismatch {
     ForeignLog,
     /// It has another salt, or is not older than its successor.
     OtherSegment,
+    /// It has the id of this log, but another mode.
+    MixedModes,
 }
 
 /// The consequences of a lost segment.
@@ -94,7 +98,7 @@ impl<'a> ChainWalk<'a> {
         first: Option<Index>,
     ) -> Self {
         let oldest = newest.recorded(shared).map(|shared| shared.oldest_segment);
-        Self { fs, files, log_id: newest.log_id, oldest, first }
+        Self { fs, files, log_id: newest.log_id, mode: newest.mode(), oldest, first }
     }
 
     /// Returns the link to follow from a segment, or `None` if the log needs no older one. `older`
@@ -116,6 +120,8 @@ impl<'a> ChainWalk<'a> {
     pub(crate) fn check(&self, link: &Link, found: &SegmentHeader) -> Result<(), Mismatch> {
         if found.log_id != self.log_id {
             Err(Mismatch::ForeignLog)
+        } else if found.mode() != self.mode {
+            Err(Mismatch::MixedModes)
         } else if found.salt != link.record.salt || found.id >= link.successor {
             Err(Mismatch::OtherSegment)
         } else {

@@ -66,7 +66,8 @@ pub(super) fn commit(
     let mut stream = Stream::new(&options, chain, offsets);
     stream.mark_unwritable("the log is being opened".to_owned());
     let groups = found.newest.into_group_list(next_group);
-    let wal = Wal::new(fs, options, WalContents { log_id, stream, groups, cache });
+    let wal =
+        Wal::new(fs, options, WalContents { log_id, codec: found.codec, stream, groups, cache });
     for ChainSegment { segment, scanned, .. } in links {
         scanned.into_iter().for_each(|groups| wal.indexes.enqueue(Arc::clone(&segment), groups));
     }
@@ -104,7 +105,10 @@ pub(super) fn commit(
     if let Some(first) = corrupt.next() {
         tracing::error!(count = corrupt.count() + 1, %first, "groups are corrupt");
     }
-    report.incarnation = wal.writer().stream.active().id();
+    let active = wal.writer().stream.active().header;
+    let key_id = active.encoding.key_id();
+    report.rotated_from = report.key_id.filter(|&found| Some(found) != key_id);
+    (report.incarnation, report.key_id) = (active.id, key_id);
     Ok((wal, report))
 }
 

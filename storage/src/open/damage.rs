@@ -28,6 +28,7 @@ use crate::{
     },
     directory::Inventory,
     entry::{EntryId, Index},
+    envelope::{Codec, Mode},
     error::{Error, Evidence, Reason, Result},
     fs::{Dir, Fs},
     group::Version,
@@ -201,6 +202,28 @@ impl ReplayState {
             header.confine(|| corrupt().with_entries(indexes))?;
         }
         self.mark_all(incomplete, GroupCorruption { segment: header.id, offset, reason });
+        Ok(())
+    }
+
+    /// Marks a group as corrupt if the current value of one of its slots fails authentication. An
+    /// older value is not used instead, because the slot may hold a vote. `offset` is the end of
+    /// valid data.
+    ///
+    /// # Errors
+    /// As [`Self::check_entries`].
+    pub(super) fn check_slots(&mut self, codec: &Codec, offset: u64) -> Result<()> {
+        if codec.mode() != Mode::Encrypted {
+            return Ok(());
+        }
+        let (Segment { header, path, .. }, reason) = (&*self.segment, Reason::Envelope);
+        let affected = self.select(|number, log| {
+            let log_id = header.log_id.of_group(number);
+            log.state.slots.iter().any(|(&key, slot)| slot.decode(codec, log_id, key).is_err())
+        });
+        if !affected.is_empty() {
+            header.confine(|| Error::corrupt(path, offset, reason, Evidence::ValidChecksum))?;
+        }
+        self.mark_all(affected, GroupCorruption { segment: header.id, offset, reason });
         Ok(())
     }
 

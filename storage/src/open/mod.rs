@@ -1,7 +1,7 @@
 //! Creates and opens logs. Recovery has a read-only diagnosis phase, then commits with one rename.
 //!
 //! ```text
-//!   diagnose: lock ─▶ list ─▶ scan the newest segment ─▶ walk the chain backwards ─▶ replay
+//!   diagnose: lock ─▶ list ─▶ check the key ─▶ scan the newest segment ─▶ walk the chain ─▶ replay
 //!   commit:   sync the directory ─▶ write the successor ─▶ RENAME ─▶ delete obsolete files
 //! ```
 //!
@@ -18,6 +18,7 @@ pub(crate) mod chain;
 mod commit;
 mod damage;
 mod index_builders;
+pub(crate) mod keys;
 pub(crate) mod outline;
 pub(crate) mod replay;
 pub(crate) mod report;
@@ -39,6 +40,7 @@ use crate::{
     },
     directory::{Inventory, is_log, lock, occupied},
     entry::{EntryId, LogId},
+    envelope::Codec,
     error::{Error, Evidence, Reason, Result},
     fs::{Dir, Fs, LockState, disk::is_unreadable, reread::Reread},
     group::{Version, index::load::read_sealed_end},
@@ -98,6 +100,8 @@ pub(crate) fn create(fs: Arc<dyn Fs>, options: Options) -> Result<Opened> {
         log_id,
         incarnation: 1,
         window,
+        mode: wal.mode(),
+        key_id: wal.codec().encoding().key_id(),
         took: started.elapsed(),
         ..RecoveryReport::default()
     };
@@ -174,6 +178,7 @@ type BadEntries = Vec<(GroupNumber, EntryId)>;
 struct Diagnosis {
     newest_segment: Arc<Segment>,
     log_id: LogId,
+    codec: Codec,
     /// The sealed segments that the logs need, newest first.
     links: Vec<ChainSegment>,
     inventory: Inventory,
@@ -216,26 +221,39 @@ fn inventory(fs: &dyn Fs) -> Result<Inventory> {
     Ok(found)
 }
 
-/// Reads the newest segment.
-fn read_newest(fs: &dyn Fs, inventory: &Inventory) -> Result<(SegmentFile, SegmentOutline)> {
+/// Opens the newest segment, and checks the options and keys against the directory.
+fn open_newest(
+    fs: &dyn Fs,
+    inventory: &Inventory,
+    options: &Options,
+) -> Result<(SegmentFile, Codec)> {
     let Some((&newest_id, _)) = inventory.segments.last_key_value() else {
         return Err(Error::corrupt(fs.root(), 0, Reason::MissingSegment, Evidence::Chain));
     };
-    let found = SegmentFile::open_any(fs, newest_id)?;
+    match SegmentFile::open_any(fs, newest_id) {
+        Ok(found) => keys::unlock_with(&found, options).map(|codec| (found, codec)),
+        // A caller may respond to corruption with a repair, so check the key with an older header.
+        Err(e @ Error::Corrupt(_)) => keys::unlock(fs, options, &inventory.segments).and(Err(e)),
+        Err(e) => Err(e),
+    }
+}
+
+/// Reads the newest segment.
+fn read_newest(fs: &dyn Fs, found: &SegmentFile) -> Result<SegmentOutline> {
     if let Some(sealed) = read_sealed_end(fs, &found.header) {
         let (offset, evidence) = (sealed.sealed_len, Evidence::IndexWithoutSuccessor);
-        return Err(Error::corrupt(found.path, offset, Reason::MissingSegment, evidence));
+        return Err(Error::corrupt(&found.path, offset, Reason::MissingSegment, evidence));
     }
-    let mut outline = read_segment(&found, None)?;
-    outline.attribute_gaps(&found)?;
-    Ok((found, outline))
+    let mut outline = read_segment(found, None)?;
+    outline.attribute_gaps(found)?;
+    Ok(outline)
 }
 
 fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
     let fs = &**shared;
     let inventory = inventory(fs)?;
-    let (found, outline) = read_newest(fs, &inventory)?;
-    let header = found.header;
+    let (found, codec) = open_newest(fs, &inventory, options)?;
+    let (header, outline) = (found.header, read_newest(fs, &found)?);
     let (chain, builders) = load_chain(shared, &inventory.segments, &header, &outline)?;
     let file_len = found.len;
     let segment = Arc::new(found.into_segment(outline.group0.state.end()));
@@ -247,10 +265,11 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
     let is_loaded = is_small || may_be_standby(fs, &outline, file_len);
     let base_pos = if is_loaded { 0 } else { proven };
     let (base, tail, mut newest) = replay_all(&segment, builders, &outline, base_pos)?;
-    apply_ending(&mut newest, &outline);
+    apply_ending(&mut newest, &outline, &codec)?;
     let mut report = report_of(&chain.links, &outline, &newest, &inventory);
     report.harmless_damage = newest.check_sealed(&chain);
     newest.check_entries(outline.ending.valid_end)?;
+    newest.check_slots(&codec, outline.ending.valid_end)?;
     if options.needs_snapshot {
         newest.check_snapshots(fs, &inventory)?;
     }
@@ -271,6 +290,7 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
     Ok(Diagnosis {
         newest_segment: segment,
         log_id: header.log_id,
+        codec,
         links,
         inventory,
         base,
@@ -290,7 +310,7 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
 }
 
 /// Applies the newest hard states, and records what the end of the newest segment may have lost.
-fn apply_ending(newest: &mut ReplayState, outline: &SegmentOutline) {
+fn apply_ending(newest: &mut ReplayState, outline: &SegmentOutline, codec: &Codec) -> Result<()> {
     let WalkEnd { seq, verdict, length, .. } = outline.ending;
     // A truncated file can have lost batches of any group, however long that group was idle.
     let lost_from = if length == LengthVerdict::Truncated { 0 } else { seq.saturating_add(1) };
@@ -301,8 +321,9 @@ fn apply_ending(newest: &mut ReplayState, outline: &SegmentOutline) {
     if length == LengthVerdict::Truncated {
         // The successor's State stores this mark. A Raft node therefore learns that the file was
         // truncated even if the process crashes before the node reads the report.
-        newest.group0.state.mark_vote_in_doubt();
+        newest.group0.state.mark_vote_in_doubt(codec, newest.segment.header.log_id)?;
     }
+    Ok(())
 }
 
 /// Returns whether the segment is intact up to the end of valid data and its batches total at most
@@ -391,6 +412,8 @@ fn report_of(
     RecoveryReport {
         log_id: newest_segment.header.log_id,
         incarnation: newest_segment.id(),
+        mode: newest_segment.header.mode(),
+        key_id: newest_segment.header.encoding.key_id(),
         end: Some((newest_segment.path.clone(), valid_end)),
         verdict: Some(verdict),
         row,

@@ -4,6 +4,7 @@ use std::{fmt, path::PathBuf, time::Duration};
 
 use crate::{
     entry::{EntryId, Index, LogId},
+    envelope::{KeyId, Mode},
     error::{Damage, Evidence},
     segment::{
         length::LengthVerdict,
@@ -95,6 +96,13 @@ pub struct RecoveryReport {
     pub read_only: Option<String>,
     /// Duration of the open.
     pub took: Duration,
+    /// How the directory stores payloads.
+    pub mode: Mode,
+    /// In an encrypted directory, the master key that the next open needs. After an open with a new
+    /// master key, this is still the previous one if no segment could be created (`read_only`).
+    pub key_id: Option<KeyId>,
+    /// The previous master key, if this open has replaced it with `key_id`.
+    pub rotated_from: Option<KeyId>,
     pub(crate) length: LengthVerdict,
 }
 
@@ -122,6 +130,17 @@ impl RecoveryReport {
 }
 
 impl RecoveryReport {
+    /// Describes the mode and the master key, unless the directory is plain.
+    fn fmt_mode(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.mode != Mode::Plain {
+            write!(f, "\n  {}", self.mode)?;
+        }
+        if let Some(id) = self.key_id {
+            write!(f, " with master key {id}")?;
+        }
+        self.rotated_from.map_or(Ok(()), |id| write!(f, ", rotated from master key {id}"))
+    }
+
     /// Describes how the newest segment ended.
     fn fmt_tail(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let (Some((path, offset)), Some(verdict)) = (&self.end, self.verdict) {
@@ -195,6 +214,7 @@ impl fmt::Display for RecoveryReport {
         }
         let ms = self.took.as_secs_f64() * 1e3;
         write!(f, ", incarnation {}, opened in {ms:.1} ms", self.incarnation)?;
+        self.fmt_mode(f)?;
         self.fmt_tail(f)?;
         if self.batches_again > 0 {
             let count = self.batches_again;

@@ -69,7 +69,7 @@ pub(crate) struct LostSegment {
 /// lists the segment files in the directory.
 ///
 /// # Errors
-/// `Corrupt` if a file belongs to another log, or for damage that cannot be
+/// `Corrupt` if a file belongs to another log or has another mode, or for damage that cannot be
 /// [confined](SegmentHeader::confine) to some groups. `Io`.
 pub(crate) fn load_chain(
     fs: &Arc<dyn Fs>,
@@ -96,7 +96,9 @@ pub(crate) fn load_chain(
                 chain.links.push(loaded);
                 next
             }
-            Err(Error::Corrupt(damage)) if damage.reason != Reason::Meaning => {
+            Err(Error::Corrupt(damage))
+                if !matches!(damage.reason, Reason::Meaning | Reason::MixedModes) =>
+            {
                 let (segment, offset, reason) = (link.record.id, damage.offset, damage.reason);
                 newest.confine(|| Error::Corrupt(damage))?;
                 let ChainBreak { writers, resume } = walk.skip(&link);
@@ -150,6 +152,7 @@ impl SealedSegment {
         };
         walk.check(&link, &file.header).map_err(|mismatch| match mismatch {
             Mismatch::ForeignLog => chain_error(&**fs, id, Reason::ForeignLog),
+            Mismatch::MixedModes => chain_error(&**fs, id, Reason::MixedModes),
             Mismatch::OtherSegment => missing(),
         })?;
         if file.len < link.record.sealed_len {

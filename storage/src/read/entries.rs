@@ -13,9 +13,14 @@ use bytes::Bytes;
 
 use super::{FIRST_STRIDE, PROBE_LEN, STRIDE, check_in_range, id_in, missing_entry};
 use crate::{
-    batch::{crc, vectored::CachedBytes},
+    batch::{
+        crc,
+        stored::{StoredEntry, plain_checksum},
+        vectored::CachedBytes,
+    },
     entry::{Entry, EntryId, Index},
-    error::Result,
+    envelope::{Decoder, Mode},
+    error::{Error, Result},
     group::{Version, index::RowLocation},
     read::{
         fetch::ReadLens,
@@ -42,6 +47,8 @@ pub struct Entries {
     /// Whether no entry has been returned yet. The first entry may exceed `budget`.
     pub(super) first: bool,
     pub(super) run: Option<RunCursor>,
+    /// Created for the first envelope. It keeps the key that the entries of a batch share.
+    pub(super) decoder: Option<Box<Decoder>>,
 }
 
 impl Entries {
@@ -78,6 +85,8 @@ pub(super) struct RunCursor {
 #[derive(Clone, Copy, Debug)]
 struct RunPosition {
     first: EntryId,
+    /// The number of entries, including any that are no longer live.
+    count: u32,
     /// Offset in the region of the run's entry table.
     table: usize,
     /// Offset in the region of the run's payloads.
@@ -94,6 +103,7 @@ impl RunPosition {
             usize::try_from(run.batch - region.base).expect("the batch starts in the region");
         Self {
             first: run.run.first,
+            count: run.run.count,
             table: batch_start + run.table,
             body: batch_start + run.run.body,
             next: (run.run.last() + 1).min(row_next),
@@ -200,25 +210,70 @@ impl RunCursor {
         let range = self.region.base + start as u64..self.region.base + end as u64;
         let id = EntryId { index, ..self.position.first };
         let bytes = self.cached.as_ref().and_then(|batch| batch.payload(start, end - start));
-        Some(PayloadRef { id, range, crc, bytes }.copied_if(self.copies))
+        let checksum = plain_checksum(crc, self.checksum_field(index)?);
+        Some(PayloadRef { id, range, crc, checksum, bytes })
+    }
+
+    /// Returns the plaintext checksum of `index` as it is stored. It is empty in a plain directory.
+    fn checksum_field(&self, index: Index) -> Option<&[u8]> {
+        let RunPosition { first, count, table, .. } = self.position;
+        let (i, len) =
+            (usize::try_from(index - first.index).ok()?, self.region.mode.checksum_len());
+        self.region.bytes.get(table + count as usize * 8 + i * len..)?.get(..len)
     }
 }
 
 impl Entries {
     /// Slow path: locates and verifies the next entry when none has been verified ahead.
     fn step(&mut self) -> Result<Entry> {
-        self.try_step().or_else(|e| self.published.handle_read_error(&self.version, self.next, e))
+        if self.published.mode != Mode::Plain {
+            return self.step_decoded();
+        }
+        self.try_step().or_else(|e| self.handle_error(e).map(|stored| stored.entry))
     }
 
-    fn try_step(&mut self) -> Result<Entry> {
+    /// Reads and decodes the next envelope. Envelopes are not verified ahead.
+    #[inline(never)]
+    fn step_decoded(&mut self) -> Result<Entry> {
+        let stored = self.step_stored()?;
+        let codec = &self.published.shared.codec;
+        let decoder = self.decoder.get_or_insert_with(|| Box::new(codec.decoder()));
+        self.published.decode(&self.version, stored, decoder)
+    }
+
+    /// Reads and verifies the stored form of the next entry.
+    fn step_stored(&mut self) -> Result<StoredEntry> {
+        let mut read = || match self.seek()? {
+            true => self.read_from_run(true),
+            false => self.published.try_read(&self.version, self.next),
+        };
+        read().or_else(|e| self.handle_error(e))
+    }
+
+    fn handle_error(&self, e: Error) -> Result<StoredEntry> {
+        self.published.handle_read_error(&self.version, self.next, e)
+    }
+
+    /// Moves the cursor to the run with the next entry. Returns false instead if a refill has
+    /// replaced that entry's payload.
+    #[inline(always)]
+    fn seek(&mut self) -> Result<bool> {
         let index = self.next;
         check_in_range(&self.version, index)?;
         if self.version.index.refill_location(index).is_some() {
-            return self.published.try_read(&self.version, index);
+            return Ok(false);
         }
         let has_index = |run: &mut RunCursor| index < run.position.next || run.follow(index);
         if !self.run.as_mut().is_some_and(has_index) {
             self.run = Some(self.locate()?);
+        }
+        Ok(true)
+    }
+
+    fn try_step(&mut self) -> Result<Entry> {
+        let index = self.next;
+        if !self.seek()? {
+            return self.published.try_read(&self.version, index).map(|stored| stored.entry);
         }
         let end = self.version.index.next_refill(index).min(self.end);
         let run = self.run.as_mut().ok_or_else(|| missing_entry(&self.published, index))?;
@@ -231,8 +286,50 @@ impl Entries {
             return Ok(entry);
         }
         // The payload is outside the region or corrupt. Fetch and verify it separately.
-        let payload = run.payload(index).ok_or_else(|| missing_entry(&self.published, index))?;
-        self.published.read_payload(&run.segment, payload)
+        self.read_from_run(false).map(|stored| stored.entry)
+    }
+
+    /// Reads and verifies the next entry, which is in the cursor's run. With `uses_region`, the
+    /// payload is taken from the cursor's region if it is there.
+    #[inline(never)]
+    fn read_from_run(&self, uses_region: bool) -> Result<StoredEntry> {
+        let found = self.run.as_ref().and_then(|run| Some((run, run.payload(self.next)?)));
+        let (run, payload) = found.ok_or_else(|| missing_entry(&self.published, self.next))?;
+        let in_region = uses_region && payload.bytes.is_none();
+        let payload = if in_region { payload.in_region(&run.region) } else { payload };
+        self.published.read_payload(&run.segment, payload.copied_if(run.copies))
+    }
+
+    /// Converts the iterator to one that does not decode the entries. Its byte limit then applies
+    /// to the stored payloads.
+    pub(super) fn stored(mut self) -> impl Iterator<Item = Result<StoredEntry>> {
+        std::iter::from_fn(move || {
+            let stored = (self.next < self.end).then(|| self.step_stored())?;
+            match stored {
+                Ok(stored) => self.advance(stored.entry.payload.len()).then_some(Ok(stored)),
+                Err(e) => self.fail(e),
+            }
+        })
+    }
+
+    /// Moves past the next entry, whose payload has `len` bytes. If that exceeds the budget, ends
+    /// the iteration and returns false.
+    #[inline(always)]
+    fn advance(&mut self, len: usize) -> bool {
+        if !std::mem::take(&mut self.first) && len as u64 > self.budget {
+            self.end = self.next;
+            return false;
+        }
+        self.budget = self.budget.saturating_sub(len as u64);
+        self.next += 1;
+        true
+    }
+
+    /// Ends the iteration with an error.
+    #[inline(always)]
+    const fn fail<T>(&mut self, e: Error) -> Option<Result<T>> {
+        self.end = self.next;
+        Some(Err(e))
     }
 
     /// Finds the run that contains the next entry.
@@ -292,18 +389,11 @@ impl Iterator for Entries {
         let ready = self.run.as_mut().and_then(|run| run.take(self.next));
         let entry = match ready.map_or_else(|| self.step(), Ok) {
             Ok(entry) => entry,
-            Err(e) => {
-                self.end = self.next;
-                return Some(Err(e));
-            }
+            Err(e) => return self.fail(e),
         };
-        let len = entry.payload.len() as u64;
-        if !std::mem::take(&mut self.first) && len > self.budget {
-            self.end = self.next;
+        if !self.advance(entry.payload.len()) {
             return None;
         }
-        self.budget = self.budget.saturating_sub(len);
-        self.next += 1;
         Some(Ok(entry))
     }
 }

@@ -27,6 +27,7 @@ use std::{
 
 use crate::{
     entry::{Index, Lack},
+    envelope::PlainChecksum,
     error::Error,
     fs::reread::{self, FAILURES_MAX},
     layout::SegmentId,
@@ -51,6 +52,8 @@ struct PayloadSource {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct FaultyEntry {
     lack: Lack,
+    /// The stored form of the checksum in `lack`.
+    checksum: Option<PlainChecksum>,
     source: Option<PayloadSource>,
 }
 

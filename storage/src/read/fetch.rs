@@ -9,8 +9,9 @@ use bytes::Bytes;
 
 use super::{PROBE_LEN, STRIDE, missing_entry};
 use crate::{
-    batch::{BATCH_HEADER_LEN, BatchHeader, Format, LARGE_BATCH_LEN, crc},
+    batch::{BATCH_HEADER_LEN, BatchHeader, Format, LARGE_BATCH_LEN, crc, stored::StoredEntry},
     entry::{Entry, Index},
+    envelope::Mode,
     error::{Error, Evidence, Reason, Result},
     fs::read_full,
     group::{
@@ -44,7 +45,7 @@ impl ReadLens {
 
 impl PayloadRef {
     /// Attaches the payload if `region` contains it.
-    fn in_region(self, region: &Region) -> Self {
+    pub(super) fn in_region(self, region: &Region) -> Self {
         Self { bytes: region.get(&self.range).map(|bytes| region.bytes.slice_ref(bytes)), ..self }
     }
 
@@ -104,11 +105,16 @@ impl PublishedLog {
 
     /// Reads the entry at `index`, which must be live in `version`.
     pub(crate) fn read(&self, version: &Version, index: Index) -> Result<Entry> {
-        self.try_read(version, index).or_else(|e| self.handle_read_error(version, index, e))
+        let stored =
+            self.try_read(version, index).or_else(|e| self.handle_read_error(version, index, e))?;
+        if self.mode == Mode::Plain {
+            return Ok(stored.entry);
+        }
+        self.decode(version, stored, &mut self.shared.codec.decoder())
     }
 
-    /// Like [`Self::read`], but does not record or retry a failure.
-    pub(super) fn try_read(&self, version: &Version, index: Index) -> Result<Entry> {
+    /// Like [`Self::read`], but does not decode the entry, and does not record or retry a failure.
+    pub(super) fn try_read(&self, version: &Version, index: Index) -> Result<StoredEntry> {
         if let Some((segment, offset)) = version.index.refill_location(index) {
             return self.read_payload(segment, self.find_refill(version, segment, offset, index)?);
         }
@@ -135,7 +141,7 @@ impl PublishedLog {
     }
 
     /// Like [`Self::try_read`], but reads as few unrelated bytes as possible.
-    pub(super) fn read_narrow(&self, version: &Version, index: Index) -> Result<Entry> {
+    pub(super) fn read_narrow(&self, version: &Version, index: Index) -> Result<StoredEntry> {
         if version.index.refill_location(index).is_some() {
             return self.try_read(version, index);
         }
@@ -213,7 +219,7 @@ impl PublishedLog {
         run: &RunLocation<'_>,
         index: Index,
     ) {
-        if !location.sealed || location.is_rewritten {
+        if !location.sealed || location.is_rewritten || self.mode != Mode::Plain {
             return;
         }
         if location.span() > PROBE_LEN {
@@ -250,7 +256,7 @@ impl PublishedLog {
     /// Wraps the `bytes` at offset `base` of a segment, for a search for this group's entries.
     pub(super) fn region(&self, segment: &Segment, bytes: Bytes, base: u64) -> Region {
         let (salt, format) = (segment.header.salt, Format::of(segment.header.groups));
-        Region { bytes, base, salt, format, group: self.number }
+        Region { bytes, base, salt, format, mode: self.mode, group: self.number }
     }
 
     /// Reads up to `len` bytes at offset `base` of a segment.
@@ -277,8 +283,12 @@ impl PublishedLog {
 
     /// Returns the entry if its payload is complete and matches the checksum. The payload is read
     /// from `segment` unless it is already in memory.
-    pub(super) fn read_payload(&self, segment: &Segment, payload: PayloadRef) -> Result<Entry> {
-        let PayloadRef { id, range, crc, bytes } = payload;
+    pub(super) fn read_payload(
+        &self,
+        segment: &Segment,
+        payload: PayloadRef,
+    ) -> Result<StoredEntry> {
+        let PayloadRef { id, range, crc, checksum, bytes } = payload;
         let len = usize::try_from(range.end - range.start).unwrap_or(usize::MAX);
         let payload = match bytes {
             Some(bytes) => bytes,
@@ -287,7 +297,7 @@ impl PublishedLog {
         if payload.len() != len || crc::hash(&payload) != crc {
             return Err(corrupt_entry(segment, range.start, id.index, Reason::Payload));
         }
-        Ok(Entry { id, payload })
+        Ok(StoredEntry { entry: Entry { id, payload }, checksum })
     }
 
     /// Finds the payload that refills `index` in the batch at `offset`.
@@ -308,13 +318,20 @@ impl PublishedLog {
         if let Some(payload) = cached {
             return Ok(payload);
         }
-        let mut region = self.read_region(segment, offset, PROBE_LEN)?;
-        let header = BatchHeader::peek(&region.bytes, region.salt, offset);
-        if let Some(header) = header.filter(|header| header.metadata_len() > PROBE_LEN) {
-            region = self.read_region(segment, offset, header.metadata_len())?;
-        }
+        let region = self.read_sections(segment, offset)?;
         let payload = region.find_refill(offset, index).map(|payload| payload.in_region(&region));
         payload.ok_or_else(|| corrupt_entry(segment, offset, index, Reason::BatchHead))
+    }
+
+    /// Reads at least the header and the sections of the batch at `offset`.
+    pub(super) fn read_sections(&self, segment: &Segment, offset: u64) -> Result<Region> {
+        let region = self.read_region(segment, offset, PROBE_LEN)?;
+        match BatchHeader::peek(&region.bytes, region.salt, offset) {
+            Some(header) if header.metadata_len() > PROBE_LEN => {
+                self.read_region(segment, offset, header.metadata_len())
+            }
+            _ => Ok(region),
+        }
     }
 }
 

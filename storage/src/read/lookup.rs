@@ -14,8 +14,10 @@ use crate::{
         BATCH_HEADER_LEN, BatchHeader, EntryRun, Format, GroupSection, Section, SectionBody,
         groups::{GroupNumber, seq_distance},
         is_zero, marker_offset,
+        stored::Lost,
     },
     entry::{EntryId, Index},
+    envelope::{Mode, PlainChecksum},
     group::index::read_len::footprint,
 };
 
@@ -33,6 +35,7 @@ pub(crate) struct Region {
     pub(crate) base: u64,
     pub(crate) salt: u64,
     pub(crate) format: Format,
+    pub(crate) mode: Mode,
     pub(crate) group: GroupNumber,
 }
 
@@ -115,7 +118,7 @@ impl Region {
         }
         let (run, remaining) = found?;
         let is_checked = header.metadata_len() <= CHECKED_HEADER_MAX;
-        if is_checked && !header.is_crc_valid(bytes, self.salt, offset) {
+        if run.mode != self.mode || is_checked && !header.is_crc_valid(bytes, self.salt, offset) {
             return Some(Lookup::BadHeader { offset });
         }
         let end = offset + header.len() as u64;
@@ -175,14 +178,25 @@ impl Region {
         let mut found = None;
         for section in self.format.sections(&self.verified_header(offset)?, self.tail(offset)) {
             let GroupSection { number, body, .. } = section.ok()?;
-            if let SectionBody::Log(Section::Refill { id, crc, body }) = body
-                && (number, id.index) == (self.group, index)
+            if let SectionBody::Log(Section::Refill { id, crc, body, mode, checksum }) = body
+                && (number, id.index, mode) == (self.group, index, self.mode)
             {
                 let range = offset + body.start as u64..offset + body.end as u64;
-                found = Some(PayloadRef { id, range, crc, bytes: None });
+                found = Some(PayloadRef { id, range, crc, checksum, bytes: None });
             }
         }
         found
+    }
+
+    /// Returns what the batch at `offset` records about `index`, if it rewrote that entry without
+    /// its payload.
+    pub(super) fn find_lost(&self, offset: u64, index: Index) -> Option<Lost> {
+        let sections = self.format.sections(&self.verified_header(offset)?, self.tail(offset));
+        let mut own = sections.map_while(Result::ok).filter(|found| found.number == self.group);
+        own.find_map(|section| match section.body {
+            SectionBody::RewriteLost(id, lost) if id.index == index => Some(lost),
+            _ => None,
+        })
     }
 
     /// Returns the header at `offset`, if its sections are in the region and its CRC is valid.
@@ -222,12 +236,18 @@ impl RunLocation<'_> {
         footprint(run.count, run.bytes)
     }
 
-    /// Returns the ID, file range and CRC of the payload of `index`, which must be in the run.
+    /// Returns the ID, file range and checksums of the payload of `index`, which must be in the run.
     pub(crate) fn payload(&self, index: Index) -> PayloadRef {
         let i = u32::try_from(index - self.run.first.index).expect("the index is in the run");
         let (range, crc) = self.run.payload(i);
         let range = self.batch + range.start as u64..self.batch + range.end as u64;
-        PayloadRef { id: self.run.id(index), range, crc, bytes: None }
+        PayloadRef {
+            id: self.run.id(index),
+            range,
+            crc,
+            checksum: self.run.checksum(i),
+            bytes: None,
+        }
     }
 }
 
@@ -236,7 +256,9 @@ impl RunLocation<'_> {
 pub(crate) struct PayloadRef {
     pub(crate) id: EntryId,
     pub(crate) range: Range<u64>,
+    /// The CRC of the stored bytes.
     pub(crate) crc: u32,
+    pub(crate) checksum: PlainChecksum,
     /// The payload, if it is already in memory. It has not been verified.
     pub(crate) bytes: Option<Bytes>,
 }

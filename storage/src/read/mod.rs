@@ -3,7 +3,8 @@
 //! Recent batches come from the batch cache and older ones from positioned reads. With
 //! `ReadMode::Mapped`, a sealed segment is memory-mapped once the scrubber has read all of it.
 //! `group::index` finds the file range of an entry, `lookup` finds the entry in that range, and
-//! `fetch` and `entries` read it.
+//! `fetch` and `entries` read it. In a compressed or encrypted directory, `decode` then restores the
+//! payload from its envelope.
 //!
 //! INVARIANT: the payload checksum is verified on every read, whatever the source of the bytes.
 //!
@@ -12,6 +13,7 @@
 //! files stay readable.
 
 pub(crate) mod batch_cache;
+mod decode;
 mod entries;
 pub(crate) mod faulty;
 mod fetch;
@@ -24,8 +26,9 @@ use std::{ops::Range, sync::Arc};
 use bytes::Bytes;
 
 use crate::{
-    batch::{Class, SnapshotMark},
+    batch::{Class, SnapshotMark, stored::StoredEntry},
     entry::{Entry, EntryId, Index, Lack, Term},
+    envelope::Mode,
     error::{Error, Evidence, Reason, Result},
     group::Version,
     hard_state::HardState,
@@ -75,6 +78,12 @@ impl LogReader {
         self.published.shared.pending_io.oldest()
     }
 
+    /// Returns how the directory stores payloads. The mode never changes.
+    #[must_use]
+    pub fn mode(&self) -> Mode {
+        self.published.mode
+    }
+
     /// Returns the first index of the log.
     #[must_use]
     pub fn first_log_index(&self) -> Index {
@@ -115,7 +124,7 @@ impl LogReader {
     /// Returns the value of a metadata slot.
     #[must_use]
     pub fn meta(&self, key: u64) -> Option<Bytes> {
-        self.published.version().state.slots.get(&key).map(|slot| slot.value.clone())
+        self.published.slot_value(key, self.published.version().state.slots.get(&key)?)
     }
 
     /// Returns all metadata slots, sorted by key.
@@ -123,7 +132,11 @@ impl LogReader {
     pub fn metas(&self) -> Vec<(u64, Class, Bytes)> {
         let version = self.published.version();
         let slots = version.state.slots.iter();
-        slots.map(|(&key, slot)| (key, slot.class, slot.value.clone())).collect()
+        slots
+            .filter_map(|(&key, slot)| {
+                Some((key, slot.class, self.published.slot_value(key, slot)?))
+            })
+            .collect()
     }
 
     /// Returns the most recent snapshot mark.
@@ -185,8 +198,9 @@ impl LogReader {
 
     /// Returns an iterator over the entries in `range`.
     ///
-    /// It stops at the end of the log, or before the payloads would exceed `max_bytes`. The first
-    /// entry is returned regardless of its size. Later writes do not affect the iterator.
+    /// It stops at the end of the log, or before the payloads would exceed `max_bytes`. Payloads
+    /// count with the length that they were written with, even if they are stored compressed. The
+    /// first entry is returned regardless of its size. Later writes do not affect the iterator.
     #[must_use]
     pub fn entries(&self, range: Range<Index>, max_bytes: u64) -> Entries {
         let version = self.published.version();
@@ -199,25 +213,37 @@ impl LogReader {
             budget: max_bytes,
             first: true,
             run: None,
+            decoder: None,
         }
     }
 
+    /// Like [`Self::entries`], but returns and counts the stored bytes without decoding them.
+    pub(crate) fn stored_entries(
+        &self,
+        range: Range<Index>,
+        max_bytes: u64,
+    ) -> impl Iterator<Item = Result<StoredEntry>> + use<> {
+        self.entries(range, max_bytes).stored()
+    }
+
     /// Returns the logical size of the log: its payloads, plus 16 bytes per entry and 24 for the
-    /// hard state. This is not the disk space that its files use.
+    /// hard state. A compressed payload counts with its compressed length. This is not the disk
+    /// space that the files use.
     #[must_use]
     pub fn live_bytes(&self) -> u64 {
         let version = self.published.version();
         let (first, next) = (version.state.first, version.state.next);
         let mut bytes = (next - first).saturating_mul(ENTRY_OVERHEAD) + HARD_STATE_BYTES;
-        let mut at = first;
+        let (mut at, overhead) = (first, self.mode().envelope_overhead() as u64);
         // If the index rows cannot be loaded, only the per-entry overhead is counted.
         for location in version.index.row_locations(first, next).unwrap_or_default() {
             let is_whole_row = location.row.first == at;
             let known = location.row.payload_bytes().filter(|_| is_whole_row);
-            bytes += known.unwrap_or_else(|| {
-                let cut = self.entries(at..location.next, u64::MAX);
-                cut.filter_map(Result::ok).map(|entry| entry.payload.len() as u64).sum()
+            let stored = known.unwrap_or_else(|| {
+                let cut = self.stored_entries(at..location.next, u64::MAX);
+                cut.filter_map(Result::ok).map(|stored| stored.entry.payload.len() as u64).sum()
             });
+            bytes += stored.saturating_sub((location.next - at).saturating_mul(overhead));
             at = location.next;
         }
         bytes

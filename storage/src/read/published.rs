@@ -11,6 +11,8 @@ use std::{
 
 use crate::{
     batch::groups::GroupNumber,
+    entry::LogId,
+    envelope::{Codec, Mode},
     group::Version,
     options::{OnDamage, Options},
     read::{
@@ -30,13 +32,14 @@ pub(crate) struct ReadShared {
     recent_max: u64,
     recent: Mutex<BatchCache>,
     pub(crate) pending_io: Arc<PendingIo>,
+    pub(crate) codec: Codec,
 }
 
 impl ReadShared {
-    pub(crate) fn new(root: PathBuf, options: &Options, recent: BatchCache) -> Self {
+    pub(crate) fn new(root: PathBuf, options: &Options, recent: BatchCache, codec: Codec) -> Self {
         let Options { on_damage, recent_max, .. } = *options;
         let pending_io = Arc::new(PendingIo::new());
-        Self { root, on_damage, recent_max, recent: Mutex::new(recent), pending_io }
+        Self { root, on_damage, recent_max, recent: Mutex::new(recent), pending_io, codec }
     }
 
     pub(crate) fn recent(&self) -> MutexGuard<'_, BatchCache> {
@@ -73,6 +76,10 @@ impl ReadShared {
 #[derive(Debug)]
 pub(crate) struct PublishedLog {
     pub(crate) number: GroupNumber,
+    /// The id of this group, to which its envelopes are bound.
+    pub(crate) log_id: LogId,
+    /// The mode of the codec. Reads treat a section of any other mode as corrupt.
+    pub(crate) mode: Mode,
     pub(super) shared: Arc<ReadShared>,
     newest: RwLock<Arc<Version>>,
     /// Locations of previously read entries in sealed segments.
@@ -83,12 +90,17 @@ pub(crate) struct PublishedLog {
 
 impl PublishedLog {
     pub(crate) fn new(number: GroupNumber, shared: Arc<ReadShared>, newest: Arc<Version>) -> Self {
+        let log_id = newest.index.active_header().log_id.of_group(number);
+        let mode = shared.codec.mode();
         // Only group 0 gets a location cache, so that there is one per directory. Other groups
-        // always use the index.
-        let max = if number == 0 { shared.recent_max / 2 } else { 0 };
+        // always use the index, and so do other modes, because the cache has no room for plaintext
+        // checksums.
+        let max = if number == 0 && mode == Mode::Plain { shared.recent_max / 2 } else { 0 };
         let locations = LocationCache::new(usize::try_from(max).unwrap_or(usize::MAX));
         Self {
             number,
+            log_id,
+            mode,
             shared,
             newest: RwLock::new(newest),
             locations,

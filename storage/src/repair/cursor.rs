@@ -114,7 +114,7 @@ fn find_payload(
             _ if number != group => continue,
             (SectionBody::Log(Section::Entries(run)), Origin::Append)
             | (SectionBody::Rewrite(run), Origin::Rewrite) => run,
-            (SectionBody::Log(Section::Refill { id, crc, body }), Origin::Refill)
+            (SectionBody::Log(Section::Refill { id, crc, body, .. }), Origin::Refill)
                 if id == wanted =>
             {
                 found = Some((body, crc));

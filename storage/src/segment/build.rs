@@ -167,7 +167,7 @@ impl<'a> NewSegment<'a> {
     fn complete_header(&mut self, batch: &mut [u8], seq: u64, marker: bool) {
         let (salt, offset, durable) = (self.header.salt, self.end, self.durable);
         seal(batch, HeaderParams { salt, offset, seq, durable, marker });
-        if !Format::of(self.header.groups).is_decodable(batch) {
+        if !Format::of(self.header.groups).is_decodable(self.header.mode(), batch) {
             self.undecodable.get_or_insert(offset);
         }
         let len = batch.len() as u64;

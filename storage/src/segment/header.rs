@@ -1,21 +1,23 @@
 //! Encodes and decodes the segment header.
 //!
-//! The header is stored at offsets 0 and 4096, and each copy fits in one sector. One valid copy is
-//! enough. The segment is corrupt if neither is valid or if two valid copies differ. Batches start
-//! at [`BATCHES_OFFSET`]. See "Segment header" in `docs/format.md`.
+//! The header is stored at offsets 0 and 4096. Each copy fits in one sector, together with the key
+//! block of an encrypted directory. One valid copy is enough. The segment is corrupt if neither is
+//! valid or if two valid copies differ. Batches start at [`BATCHES_OFFSET`]. See "Segment header"
+//! in `docs/format.md`.
 
 use byteorder::{ByteOrder, LittleEndian as LE};
 
 use crate::{
     batch::{PAGE, groups::SharedState},
     entry::LogId,
+    envelope::{Encoding, KEY_BLOCK_LEN, Mode, SUPPORTED_FEATURES},
     error::Error,
     layout::SegmentId,
 };
 
 /// The offset of the first batch.
 pub(crate) const BATCHES_OFFSET: u64 = 8192;
-/// The length of one header copy, including its CRC.
+/// The length of one header copy, including its CRC but without a key block.
 pub(crate) const HEADER_LEN: usize = 136;
 /// The first bytes of every segment.
 pub(crate) const SEGMENT_MAGIC: [u8; 8] = *b"hardlog\n";
@@ -24,7 +26,7 @@ pub(crate) const FORMAT_MAJOR: u16 = 1;
 /// The minor format version that this release writes. Readers accept any minor version.
 pub(crate) const FORMAT_MINOR: u16 = 0;
 /// The upper bound for `batch_max`: half of the largest configurable segment size.
-const BATCH_LEN_MAX: u64 = 512 << 20;
+pub(crate) const BATCH_LEN_MAX: u64 = 512 << 20;
 /// CRC-32/IEEE.
 const CHECKSUM_CRC32: u16 = 1;
 /// The compatible feature bit for [`SegmentHeader::recycled`].
@@ -61,6 +63,8 @@ pub(crate) struct SegmentHeader {
     pub(crate) recycled: bool,
     /// Whether batches use the multi-group format; see `batch::groups`.
     pub(crate) groups: bool,
+    /// How payloads and slot values are stored, and the wrapped data key if they are encrypted.
+    pub(crate) encoding: Encoding,
 }
 
 /// Returns the length limit for a batch. `groups` is true if the batch may contain rewritten
@@ -84,6 +88,16 @@ pub(crate) enum HeaderError {
 }
 
 impl SegmentHeader {
+    /// Returns the mode of the directory that the segment belongs to.
+    pub(crate) fn mode(&self) -> Mode {
+        self.encoding.mode()
+    }
+
+    /// Returns the length of one encoded copy, including the key block if there is one.
+    pub(crate) fn len(&self) -> usize {
+        HEADER_LEN + if self.mode() == Mode::Encrypted { KEY_BLOCK_LEN } else { 0 }
+    }
+
     /// An upper bound for the length of any batch in this segment: see [`rewrite_len_max`].
     pub(crate) const fn read_len_max(&self) -> u64 {
         rewrite_len_max(self.batch_max, self.groups)
@@ -108,15 +122,16 @@ impl SegmentHeader {
     }
 
     /// Encodes one copy of the header.
-    pub(crate) fn encode(&self) -> [u8; HEADER_LEN] {
-        let mut out = [0; HEADER_LEN];
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let mut out = vec![0; self.len()];
         out[..8].copy_from_slice(&SEGMENT_MAGIC);
         LE::write_u16(&mut out[8..10], FORMAT_MAJOR);
         LE::write_u16(&mut out[10..12], FORMAT_MINOR);
         LE::write_u16(&mut out[12..14], CHECKSUM_CRC32);
         // Bytes 32..40 are the read-only compatible features. None are defined.
         LE::write_u64(&mut out[16..24], if self.recycled { RECYCLED } else { 0 });
-        LE::write_u64(&mut out[24..32], if self.groups { GROUPS } else { 0 });
+        let groups = if self.groups { GROUPS } else { 0 };
+        LE::write_u64(&mut out[24..32], groups | self.encoding.features());
         out[40..56].copy_from_slice(&self.log_id.0);
         let pred =
             self.predecessor.unwrap_or(Predecessor { id: 0, salt: 0, sealed_len: 0, last_seq: 0 });
@@ -134,6 +149,9 @@ impl SegmentHeader {
         LE::write_u64_into(&words, &mut out[56..128]);
         let crc = crc32fast::hash(&out[..128]);
         LE::write_u32(&mut out[128..132], crc);
+        if let Some(block) = self.encoding.key_block() {
+            out[HEADER_LEN..].copy_from_slice(block.as_bytes());
+        }
         out
     }
 
@@ -162,7 +180,7 @@ impl SegmentHeader {
 }
 
 fn decode_copy(copy: &[u8]) -> Result<SegmentHeader, HeaderError> {
-    let copy = copy.get(..HEADER_LEN).ok_or(HeaderError::Both)?;
+    let (copy, after) = copy.split_at_checked(HEADER_LEN).ok_or(HeaderError::Both)?;
     if copy[..8] != SEGMENT_MAGIC || LE::read_u32(&copy[128..132]) != crc32fast::hash(&copy[..128])
     {
         return Err(HeaderError::Both);
@@ -170,10 +188,12 @@ fn decode_copy(copy: &[u8]) -> Result<SegmentHeader, HeaderError> {
     let (major, minor) = (LE::read_u16(&copy[8..10]), LE::read_u16(&copy[10..12]));
     // Opening a log writes to it, so unknown read-only compatible features are rejected too.
     let features = LE::read_u64(&copy[24..32]);
-    let incompat = features & !GROUPS | LE::read_u64(&copy[32..40]);
+    let incompat = features & !(GROUPS | SUPPORTED_FEATURES) | LE::read_u64(&copy[32..40]);
     if major != FORMAT_MAJOR || incompat != 0 || LE::read_u16(&copy[12..14]) != CHECKSUM_CRC32 {
         return Err(HeaderError::Newer { major, minor, incompat });
     }
+    let key_block = after.get(..KEY_BLOCK_LEN).unwrap_or_default();
+    let encoding = Encoding::decode(features, key_block).ok_or(HeaderError::Both)?;
     let mut log_id = LogId([0; 16]);
     log_id.0.copy_from_slice(&copy[40..56]);
     let mut words = [0; 9];
@@ -209,6 +229,7 @@ fn decode_copy(copy: &[u8]) -> Result<SegmentHeader, HeaderError> {
         initial_synced_len,
         recycled,
         groups,
+        encoding,
     })
 }
 
@@ -228,6 +249,7 @@ mod tests {
             initial_synced_len: 8200,
             recycled: false,
             groups: false,
+            encoding: Encoding::Plain,
         }
     }
 
@@ -288,10 +310,10 @@ mod tests {
         assert_eq!(SegmentHeader::decode(&copy), Err(newer));
         for (feature, refused) in [(16, false), (24, true), (32, true)] {
             let mut copy = header().encode();
-            copy[feature] = 4;
+            copy[feature] = 8;
             let crc = crc32fast::hash(&copy[..128]);
             LE::write_u32(&mut copy[128..132], crc);
-            let newer = HeaderError::Newer { major: 1, minor: 0, incompat: 4 };
+            let newer = HeaderError::Newer { major: 1, minor: 0, incompat: 8 };
             let wanted = if refused { Err(newer) } else { Ok(header()) };
             assert_eq!(SegmentHeader::decode(&copy), wanted, "features at {feature}");
         }

@@ -21,6 +21,7 @@ use crate::{
         end_mark::{END_MARK_LEN, EndMark},
         is_rewrite, is_state, is_zero, magic_at, marker_offset,
     },
+    envelope::Mode,
     fs::{File, read_full},
     segment::header::{SegmentHeader, rewrite_len_max},
 };
@@ -111,12 +112,13 @@ pub(crate) struct ReadContext {
     /// The offset at which reading stops: the file length or the sealed length.
     pub(crate) end: u64,
     pub(crate) format: Format,
+    pub(crate) mode: Mode,
 }
 
 impl ReadContext {
-    pub(crate) const fn of(header: &SegmentHeader, end: u64) -> Self {
+    pub(crate) fn of(header: &SegmentHeader, end: u64) -> Self {
         let SegmentHeader { salt, batch_max, groups, .. } = *header;
-        Self { salt, batch_max, end, format: Format::of(groups) }
+        Self { salt, batch_max, end, format: Format::of(groups), mode: header.mode() }
     }
 
     /// The length limit for a batch that starts with these `sections`. Two bytes of them suffice.
@@ -130,7 +132,7 @@ impl ReadContext {
         header: &BatchHeader,
         bytes: &[u8],
     ) -> Result<BadBodies, DecodeError> {
-        self.format.bad_bodies(header, bytes)
+        self.format.bad_bodies(self.mode, header, bytes)
     }
 }
 
@@ -240,7 +242,7 @@ pub(crate) fn batch_at(
     }
     let state = is_state(&sections[BATCH_HEADER_LEN..]);
     let bytes = reader.get(offset, header.len())?;
-    let bodies = context.format.verify_bodies(&header, bytes);
+    let bodies = context.format.verify_bodies(context.mode, &header, bytes);
     Ok(Some(FoundBatch { offset, header, state, bodies }))
 }
 

@@ -36,7 +36,7 @@ use crate::{
     segment::{
         evidence::{Classification, SuspectPoint},
         file::SegmentFile,
-        header::{BATCHES_OFFSET, HEADER_LEN},
+        header::BATCHES_OFFSET,
         length::{LengthCheck, LengthVerdict},
         scan::{FoundBatch, ReadContext, Scan, ScanEnd, ScanStep},
         verdict::{Row, Verdict},
@@ -224,8 +224,8 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
     fn run(&mut self) -> Result<WalkEnd> {
         let segment = self.segment;
         let mut scan = Scan::new(&*segment.file, self.context, BATCHES_OFFSET, segment.first_seq());
-        for (from, to) in [(HEADER_LEN as u64, PAGE), (PAGE + HEADER_LEN as u64, BATCHES_OFFSET)] {
-            if self.check_padding(from, to)?.is_break() {
+        for copy in [0, PAGE] {
+            if self.check_padding(copy + segment.header.len() as u64, copy + PAGE)?.is_break() {
                 return Ok(clean_end(BATCHES_OFFSET, scan.seq));
             }
         }
@@ -444,7 +444,7 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
         // State contains no changes.
         let changes =
             if at.state { Ok(GroupChanges::Many(Vec::new())) } else { self.changes(at, bytes) };
-        let parts = (self.context.format.bad_bodies(&at.header, bytes), changes);
+        let parts = (self.context.bad_bodies(&at.header, bytes), changes);
         let (Ok(BadBodies { payloads, slots }), Ok(changes)) = parts else {
             return self.report_invalid(at, GapCause::Malformed);
         };

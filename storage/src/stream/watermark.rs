@@ -47,7 +47,7 @@ use super::primitives::{
     has_passed, park_until, thread,
 };
 use crate::{
-    entry::Entry,
+    envelope::Content,
     error::{Error, Result},
 };
 
@@ -155,7 +155,7 @@ impl Watermark {
     pub(crate) fn commit(
         &self,
         writer: &Arc<impl EntryWriter>,
-        entry: Entry,
+        entry: Content,
         sync: SyncFn<'_>,
     ) -> Result<u64, Arc<Error>> {
         let mut queue = self.lock();

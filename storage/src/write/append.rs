@@ -3,7 +3,6 @@
 //! `group` validates and encodes the batch, and `stream` writes it. Most batches affect one group.
 
 use std::{
-    borrow::Cow,
     slice,
     sync::{Arc, MutexGuard, Weak},
     time::Instant,
@@ -17,7 +16,8 @@ use crate::{
             write::{GroupOps, relink},
         },
     },
-    entry::Entry,
+    entry::{EntryId, Index, Term},
+    envelope::Mode,
     error::{Error, Misfit, Result},
     group::{Effect, PlannedBatch, SpaceClass, Version, plan_batch, retention::Release},
     metrics,
@@ -26,7 +26,7 @@ use crate::{
         published::PublishedLog,
     },
     stream::{Room, WriteLen, WrittenBatch},
-    write::{Wal, Writer, full::SpaceRequest, registry::version_in},
+    write::{Wal, Writer, encode::Unindexed, full::SpaceRequest, registry::version_in},
 };
 
 /// The groups that one batch writes to.
@@ -53,36 +53,49 @@ impl Wal {
 
     /// Like [`Self::write`], for one atomic batch to any number of groups.
     pub(crate) fn write_groups(&self, write: BatchWrite<'_>, wait: bool) -> Result<u64> {
+        let (stored, parts): (_, Vec<_>);
+        let mut write = write;
+        if self.mode() != Mode::Plain {
+            // Encode only once. Envelopes do not depend on the version that a plan starts from.
+            stored = self.to_stored(write.parts)?;
+            parts = write
+                .parts
+                .iter()
+                .zip(&stored)
+                .map(|(part, ops)| GroupOps { ops, ..*part })
+                .collect();
+            write.parts = &parts;
+        }
         self.write_planned(write, wait, None, || {
             let versions = write.logs.iter().map(|log| log.version());
-            plan_batch(write.parts, versions, self.options.batch_max)
+            plan_batch(write.parts, versions, self.stored_len_max())
         })
     }
 
-    /// Assigns the next indexes to `entries`, which have one term, and writes them. Returns the
-    /// sequence number. Fails if the log is in a later term or its handle was dropped. Any thread
-    /// may call this concurrently with the log's owner.
+    /// Writes `entries` at the next indexes, in `term`. Returns the sequence number and the first
+    /// entry's index. Fails if the log is in a later term or its handle was dropped. Any thread may
+    /// call this concurrently with the log's owner.
     pub(crate) fn write_next(
         &self,
         log: &Arc<PublishedLog>,
         owner: &Weak<()>,
-        entries: &mut [Entry],
-    ) -> Result<u64> {
+        term: Term,
+        mut entries: Unindexed,
+    ) -> Result<(u64, Index)> {
         let write = BatchWrite { logs: slice::from_ref(log), parts: &[group_ops(log, &[])] };
-        self.write_planned(write, true, Some(owner), || {
+        let mut first = 0;
+        let seq = self.write_planned(write, true, Some(owner), || {
             let version = log.version();
             let state = &version.state;
-            let (before, next) = (state.hard_state.term.max(state.last_term()), state.next);
-            let found = entries.first().map_or(before, |entry| entry.id.term);
-            if found < before {
-                return Err(Error::Invalid(Misfit::TermWentBack { before, found }));
+            let before = state.hard_state.term.max(state.last_term());
+            if term < before {
+                return Err(Error::Invalid(Misfit::TermWentBack { before, found: term }));
             }
-            for (index, entry) in (next..).zip(&mut *entries) {
-                entry.id.index = index;
-            }
-            let ops = [Op::Entries(Cow::Borrowed(&*entries))];
-            plan_batch(&[group_ops(log, &ops)], [version], self.options.batch_max)
-        })
+            first = state.next;
+            let ops = [entries.op(self.codec(), log.log_id, EntryId::new(first, term))?];
+            plan_batch(&[group_ops(log, &ops)], [version], self.stored_len_max())
+        })?;
+        Ok((seq, first))
     }
 
     /// Writes the batch that `plan` builds from the groups' current versions. Fails if the handle
@@ -338,7 +351,7 @@ impl Writer {
     fn prepare(&mut self, write: BatchWrite<'_>, batch: &mut PlannedBatch) -> Result<SpaceRequest> {
         let format = self.format();
         if !batch.is_plain_append() {
-            batch.validate(format)?;
+            batch.validate(format, write.logs[0].mode)?;
             batch.growth = write.state_growth(batch);
             let adds_groups = write.parts.iter().any(|part| part.created.is_some());
             self.space.reserve_state(&mut self.stream, batch.growth, adds_groups)?;

@@ -1,9 +1,9 @@
 //! The write path: connects the batch stream to the groups' state and publishes it to readers.
 //!
 //! ```text
-//!   Log ──ops──▶ append ──one pwrite──▶ stream ──▶ publish a new Version
-//!                  │                      │
-//!                  ╰─ no room: successor  ╰─ sync: one fdatasync ──▶ durable watermark
+//!   Log ──ops──▶ encode ──▶ append ──one pwrite──▶ stream ──▶ publish a new Version
+//!                             │                      │
+//!                             ╰─ no room: successor  ╰─ sync: one fdatasync ──▶ durable watermark
 //! ```
 //!
 //! [`Wal`] holds the locks and implements the two foreground operations, `append` and `sync`. Each
@@ -34,6 +34,7 @@
 
 pub(crate) mod append;
 mod delete;
+pub(crate) mod encode;
 mod full;
 pub(crate) mod index_files;
 mod preallocate;
@@ -73,6 +74,7 @@ use self::{
 use crate::{
     batch::{Format, groups::state_bytes_of, state::LogState},
     entry::LogId,
+    envelope::Codec,
     error::{Error, Result},
     fs::Fs,
     group::{GroupList, Version, retention::Retention},
@@ -132,6 +134,7 @@ struct SlowWriter<'a> {
 /// The contents of a directory that was created or recovered.
 pub(crate) struct WalContents {
     pub(crate) log_id: LogId,
+    pub(crate) codec: Codec,
     pub(crate) stream: Stream,
     pub(crate) groups: GroupList,
     pub(crate) cache: BatchCache,
@@ -141,14 +144,15 @@ impl Wal {
     /// Writes the first segment of a new log in an empty, locked directory.
     pub(crate) fn create(fs: Arc<dyn Fs>, options: Options, log_id: LogId) -> Result<Self> {
         let state = LogState::new(options.first_index);
-        let factory = SegmentFactory { fs: &*fs, options: &options, log_id };
+        let codec = Codec::create(&options.envelope, log_id)?;
+        let factory = SegmentFactory { fs: &*fs, options: &options, log_id, codec: &codec };
         let CreatedSegment { segment, state_end, .. } = factory.create_first(&state)?;
         let groups = GroupList::single(Arc::new(Version::empty(state.first, Arc::clone(&segment))));
         let base = DurablePoint { end: state_end, seq: 0 };
         let cache = BatchCache::new(segment.id(), base, Vec::new(), true);
         let offsets = WriteOffsets::new(fs.block(), 0, segment.header.initial_synced_len);
         let stream = Stream::new(&options, vec![segment], offsets);
-        let wal = Self::new(fs, options, WalContents { log_id, stream, groups, cache });
+        let wal = Self::new(fs, options, WalContents { log_id, codec, stream, groups, cache });
         let _ = wal.snapshots.remove_unfinished();
         // The log also works without ballast, and tries again later to create it.
         let _ = wal.writer().restock();
@@ -156,9 +160,10 @@ impl Wal {
     }
 
     pub(crate) fn new(fs: Arc<dyn Fs>, options: Options, contents: WalContents) -> Self {
-        let WalContents { log_id, stream, groups, cache } = contents;
-        let snapshots = SnapshotStore::for_owner(Arc::clone(&fs), log_id, &options);
-        let mut read_shared = ReadShared::new(fs.root().to_path_buf(), &options, cache);
+        let WalContents { log_id, codec, stream, groups, cache } = contents;
+        let snapshots =
+            SnapshotStore::for_owner(Arc::clone(&fs), log_id, &options).with_codec(codec.clone());
+        let mut read_shared = ReadShared::new(fs.root().to_path_buf(), &options, cache, codec);
         read_shared.pending_io = Arc::clone(&stream.pending_io);
         let (read_shared, worker_wake) = (Arc::new(read_shared), Arc::default());
         let groups = GroupRegistry::new(groups, &read_shared);

@@ -5,6 +5,9 @@
 //!
 //! INVARIANT: a rewrite changes no group's log. It skips entries that were trimmed, truncated or
 //! refilled after they were read.
+//!
+//! INVARIANT: stored bytes are copied without decoding them, so a rewrite never makes an entry
+//! longer. The size of the ballast depends on that.
 
 use std::{
     collections::BTreeSet,
@@ -20,8 +23,9 @@ use crate::{
             GroupNumber,
             write::{RewriteOp, encode_rewrite},
         },
+        stored::{Lost, StoredEntries},
     },
-    entry::{Entry, Index, Lack},
+    entry::{Entry, EntryId, Index},
     error::Result,
     group::{SpaceClass, Version},
     layout::SegmentId,
@@ -65,9 +69,9 @@ struct RewriteItem {
 
 enum RewriteContent {
     /// At least one entry.
-    Entries(Vec<Entry>),
+    Entries(StoredEntries),
     /// An entry whose payload is unreadable.
-    Lost(Lack),
+    Lost(EntryId, Lost),
 }
 
 impl RewriteItem {
@@ -75,9 +79,7 @@ impl RewriteItem {
         let number = self.log.number;
         match &self.content {
             RewriteContent::Entries(entries) => RewriteOp::Entries(number, entries),
-            RewriteContent::Lost(Lack { id, checksum, .. }) => {
-                RewriteOp::Lost(number, *id, *checksum)
-            }
+            RewriteContent::Lost(id, lost) => RewriteOp::Lost(number, *id, *lost),
         }
     }
 
@@ -90,11 +92,11 @@ impl RewriteItem {
         };
         let kind = |entry: &Entry| (entry.id.term, entry.id.tag);
         match &self.content {
-            RewriteContent::Entries(entries) => {
-                entries.chunk_by(|a, b| kind(a) == kind(b)).map(run).collect()
+            RewriteContent::Entries(stored) => {
+                stored.entries().chunk_by(|a, b| kind(a) == kind(b)).map(run).collect()
             }
-            RewriteContent::Lost(faulty) => {
-                vec![AppendedRun { first: faulty.id, count: 1, bytes: 0 }]
+            RewriteContent::Lost(id, _) => {
+                vec![AppendedRun { first: *id, count: 1, bytes: 0 }]
             }
         }
     }
@@ -102,8 +104,8 @@ impl RewriteItem {
     /// Whether all of the entries are still live in `segment`.
     fn is_live_in(&self, segment: SegmentId) -> bool {
         let (first, count) = match &self.content {
-            RewriteContent::Entries(entries) => (entries[0].id.index, entries.len() as u64),
-            RewriteContent::Lost(faulty) => (faulty.id.index, 1),
+            RewriteContent::Entries(all) => (all.entries()[0].id.index, all.entries().len() as u64),
+            RewriteContent::Lost(id, _) => (id.index, 1),
         };
         let live = first_live_range(&self.log, segment);
         live.is_some_and(|live| live.start == first && first + count <= live.end)
@@ -253,18 +255,20 @@ fn read_items(wal: &Wal, from: SegmentId, first: GroupNumber) -> Vec<RewriteItem
         // An unreadable entry retains this segment and all later ones until it is abandoned.
         // The count is limited too, because empty entries do not use up the byte limit.
         let end = end.min(start.saturating_add(BATCH / 8));
-        let entries: Vec<Entry> = reader.entries(start..end, left).map_while(Result::ok).collect();
+        let mut stored = StoredEntries::new(log.mode);
+        reader.stored_entries(start..end, left).map_while(Result::ok).for_each(|e| stored.push(e));
+        let entries = stored.entries();
         let read: u64 = entries.iter().map(|entry| entry.payload.len() as u64 + 64).sum();
         if read > left + BATCH && !items.is_empty() {
             // A large entry gets a batch of its own.
             break;
         }
         if !entries.is_empty() {
-            items.push(RewriteItem { log, content: RewriteContent::Entries(entries) });
+            items.push(RewriteItem { log, content: RewriteContent::Entries(stored) });
         } else if log.version().index.is_payload_lost(start)
-            && let Some(faulty) = log.faulty_entry(start)
+            && let Some((id, lost)) = log.lost_entry(start)
         {
-            items.push(RewriteItem { log, content: RewriteContent::Lost(faulty) });
+            items.push(RewriteItem { log, content: RewriteContent::Lost(id, lost) });
         }
         left = left.saturating_sub(read);
         if left == 0 {
@@ -277,8 +281,8 @@ fn read_items(wal: &Wal, from: SegmentId, first: GroupNumber) -> Vec<RewriteItem
 /// Each group's first live entry in a segment, if that entry is known to be faulty.
 fn faulty_items(wal: &Wal, from: SegmentId) -> Vec<RewriteItem> {
     let items = live_ranges(wal, from, 0).filter_map(|(log, live)| {
-        let content = RewriteContent::Lost(log.faulty_entry(live.start)?);
-        Some(RewriteItem { log, content })
+        let (id, lost) = log.lost_entry(live.start)?;
+        Some(RewriteItem { log, content: RewriteContent::Lost(id, lost) })
     });
     items.collect()
 }

@@ -263,7 +263,8 @@ impl<'a> Rotator<'a> {
             tail: &handover.tail,
             batch_max_min: writer.stream.batch_max_min(),
         };
-        let factory = SegmentFactory { fs: &**fs, options, log_id: *log_id };
+        let factory =
+            SegmentFactory { fs: &**fs, options, log_id: *log_id, codec: self.wal.codec() };
         Ok(Successor { created: factory.create(&plan, blank, room)?, groups, oldest })
     }
 

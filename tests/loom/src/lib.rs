@@ -21,8 +21,8 @@ mod stream {
 }
 
 #[cfg(test)]
-mod entry {
-    pub(crate) type Entry = u64;
+mod envelope {
+    pub(crate) type Content = u64;
 }
 
 /// The part of the crate's error type that the module uses.

@@ -14,6 +14,7 @@ use crate::{
         BatchHeader, DecodeError, GroupSection, GroupSections, Section, SectionBody,
         change::{AppendedRun, Change, Changes},
         hard_state::GroupHardState,
+        stored::Lost,
     },
     entry::EntryId,
 };
@@ -46,8 +47,8 @@ pub(crate) struct GroupChange {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RewriteRecord {
     Entries(GroupNumber, AppendedRun),
-    /// An entry whose payload was unreadable, with the payload's CRC if known.
-    Lost(GroupNumber, EntryId, Option<u32>),
+    /// An entry whose payload was unreadable.
+    Lost(GroupNumber, EntryId, Lost),
 }
 
 impl RewriteRecord {
@@ -131,8 +132,8 @@ pub(crate) fn decode_changes(
             SectionBody::Rewrite(run) => {
                 rewritten.push(RewriteRecord::Entries(number, run.appended()));
             }
-            SectionBody::RewriteLost(id, crc) => {
-                rewritten.push(RewriteRecord::Lost(number, id, crc));
+            SectionBody::RewriteLost(id, lost) => {
+                rewritten.push(RewriteRecord::Lost(number, id, lost));
             }
             SectionBody::Summary(_) => return Err(DecodeError::Malformed),
             SectionBody::Log(Section::Unknown) => {}

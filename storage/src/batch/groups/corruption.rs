@@ -40,7 +40,10 @@ impl GroupCorruption {
     pub(super) fn encode(corruption: Option<Self>) -> [u64; 2] {
         let code = |corruption: &Self| {
             let reason = match corruption.reason {
-                Reason::HeaderCopiesDiffer | Reason::ForeignLog => Reason::Header,
+                Reason::HeaderCopiesDiffer | Reason::ForeignLog | Reason::MixedModes => {
+                    Reason::Header
+                }
+                Reason::Envelope => Reason::Payload,
                 reason => reason,
             };
             REASONS.iter().position(|known| *known == reason)

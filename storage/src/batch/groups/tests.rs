@@ -25,9 +25,11 @@ use crate::{
         hard_state::GroupHardState,
         kind, seal,
         state::LogState,
+        stored::{Lost, StoredEntries, StoredEntry, plain_checksum},
         tests::with_sections,
     },
     entry::{Entry, EntryId, INDEX_MAX},
+    envelope::{Mode, PlainChecksum},
     error::{Error, Reason},
     hard_state::HardState,
 };
@@ -69,7 +71,7 @@ fn multi_group_batch_round_trips() {
     let mut bytes = encode_groups(&parts, MAX).unwrap().into_vec();
     relink(&mut bytes, |number| if number == u32::MAX { 0 } else { number * 10 });
     let header = checked(&mut bytes);
-    assert_eq!(Groups.verify_bodies(&header, &bytes), Ok(None));
+    assert_eq!(Groups.verify_bodies(Mode::Plain, &header, &bytes), Ok(None));
     let change = |number, link, ops: &[Op<'_>]| GroupChange {
         number,
         link,
@@ -83,7 +85,7 @@ fn multi_group_batch_round_trips() {
     ];
     assert_eq!(decode_changes(&header, &bytes), Ok(GroupChanges::Many(expected)));
     // The single-log decoder rejects the batch.
-    assert_eq!(SingleLog.verify_bodies(&header, &bytes), Err(DecodeError::Malformed));
+    assert_eq!(SingleLog.verify_bodies(Mode::Plain, &header, &bytes), Err(DecodeError::Malformed));
 }
 
 #[test]
@@ -106,38 +108,93 @@ fn verification_returns_a_plain_append_in_decoded_form() {
     let header = checked(&mut bytes);
     let run = AppendedRun { first: EntryId::new(3, 1), count: 2, bytes: 4 };
     assert_eq!(
-        Groups.verify_bodies(&header, &bytes),
+        Groups.verify_bodies(Mode::Plain, &header, &bytes),
         Ok(Some(PlainAppend { number: 6, link: u32::MAX, run }))
     );
     let body = header.metadata_len();
     bytes[body] ^= 1;
-    let BadBodies { payloads: bad, slots } = Groups.bad_bodies(&header, &bytes).unwrap();
+    let BadBodies { payloads: bad, slots } =
+        Groups.bad_bodies(Mode::Plain, &header, &bytes).unwrap();
     assert!(matches!(bad[..], [bad] if (bad.number, bad.id.index) == (6, 3)), "{bad:?}");
     assert!(slots.is_empty());
-    assert_eq!(Groups.verify_bodies(&header, &bytes), Err(DecodeError::BodyChecksum));
+    assert_eq!(Groups.verify_bodies(Mode::Plain, &header, &bytes), Err(DecodeError::BodyChecksum));
     assert!(matches!(encode_groups(&[part(6, &ops)], 90), Err(Error::TooLarge { max: 90, .. })));
+}
+
+/// Returns a checksum that differs for each index.
+fn checksum(mode: Mode, index: u64) -> PlainChecksum {
+    PlainChecksum::from_slice(&index.to_le_bytes().repeat(2)[..mode.checksum_len()])
+}
+
+fn stored(mode: Mode, entries: &[Entry]) -> StoredEntries {
+    let mut stored = StoredEntries::new(mode);
+    for entry in entries {
+        stored.push(StoredEntry { entry: entry.clone(), checksum: checksum(mode, entry.index()) });
+    }
+    stored
+}
+
+#[test]
+fn plaintext_checksums_round_trip_and_are_valid_only_in_their_own_mode() {
+    let entries = [Entry::new(4, 1, "four"), Entry::new(5, 1, ""), Entry::new(6, 2, "six")];
+    for mode in [Mode::Compressed, Mode::Encrypted] {
+        let (all, one) = (stored(mode, &entries), stored(mode, &entries[..1]));
+        let lost = Lost { mode, checksum: Some(checksum(mode, 4)) };
+        let batches = [
+            (encode_groups(&[part(3, &[Op::Stored(Box::new(all.clone()))])], MAX), 4..7),
+            (encode_groups(&[part(3, &[Op::Stored(Box::new(one.clone()))])], MAX), 4..5),
+            (encode_groups(&[part(3, &[Op::StoredRefill(Box::new(one))])], MAX), 4..5),
+            (encode_rewrite(&[RewriteOp::Entries(3, &all)], MAX), 4..7),
+            (encode_rewrite(&[RewriteOp::Lost(3, entries[0].id, lost)], MAX), 4..5),
+        ];
+        for (batch, indexes) in batches {
+            let mut bytes = batch.unwrap().into_vec();
+            let header = checked(&mut bytes);
+            let found = GroupSections::of(&header, &bytes).flat_map(|s| match s.unwrap().body {
+                SectionBody::Log(batch::Section::Entries(run)) | SectionBody::Rewrite(run) => {
+                    (0..run.count).map(|i| run.checksum(i)).collect()
+                }
+                SectionBody::Log(batch::Section::Refill { checksum, .. }) => vec![checksum],
+                SectionBody::RewriteLost(_, lost) => Vec::from_iter(lost.checksum),
+                other => panic!("{other:?}"),
+            });
+            assert!(found.eq(indexes.map(|index| checksum(mode, index))), "{mode}");
+            for reader in [Mode::Plain, Mode::Compressed, Mode::Encrypted] {
+                let error = Groups.verify_bodies(reader, &header, &bytes).err();
+                assert_eq!(error, (reader != mode).then_some(DecodeError::Malformed));
+                assert_eq!(Groups.is_decodable(reader, &bytes), reader == mode);
+            }
+        }
+    }
 }
 
 #[test]
 fn rewritten_and_lost_entries_round_trip() {
     let entries = [Entry::new(4, 1, "four"), Entry::new(5, 1, "five"), Entry::new(6, 2, "six")];
     let lost = EntryId { index: INDEX_MAX, term: u64::MAX, tag: u64::MAX };
+    let (all, first) = (stored(Mode::Plain, &entries), stored(Mode::Plain, &entries[..1]));
+    let [known, unknown] =
+        [Some(plain_checksum(0, &[])), None].map(|checksum| Lost { mode: Mode::Plain, checksum });
     let items = [
-        RewriteOp::Entries(3, &entries),
-        RewriteOp::Lost(3, lost, Some(0)),
-        RewriteOp::Lost(9, lost, None),
-        RewriteOp::Entries(9, &entries[..1]),
+        RewriteOp::Entries(3, &all),
+        RewriteOp::Lost(3, lost, known),
+        RewriteOp::Lost(9, lost, unknown),
+        RewriteOp::Entries(9, &first),
     ];
     let mut bytes = encode_rewrite(&items, MAX).unwrap().into_vec();
     let header = checked(&mut bytes);
-    assert_eq!(Groups.verify_bodies(&header, &bytes), Ok(None), "nothing was appended");
+    assert_eq!(
+        Groups.verify_bodies(Mode::Plain, &header, &bytes),
+        Ok(None),
+        "nothing was appended"
+    );
     let run =
         |index, term, count, bytes| AppendedRun { first: EntryId::new(index, term), count, bytes };
     let expected = vec![
         RewriteRecord::Entries(3, run(4, 1, 2, 8)),
         RewriteRecord::Entries(3, run(6, 2, 1, 3)),
-        RewriteRecord::Lost(3, lost, Some(0)),
-        RewriteRecord::Lost(9, lost, None),
+        RewriteRecord::Lost(3, lost, known),
+        RewriteRecord::Lost(9, lost, unknown),
         RewriteRecord::Entries(9, run(4, 1, 1, 4)),
     ];
     assert_eq!(decode_changes(&header, &bytes), Ok(GroupChanges::Rewritten(expected)));
@@ -183,7 +240,7 @@ fn state_rows_round_trip_in_batches_of_bounded_length() {
     let (mut found, mut shared_states) = (Vec::new(), Vec::new());
     for bytes in &mut batches {
         let header = checked(bytes);
-        assert_eq!(Groups.verify_bodies(&header, bytes), Ok(None));
+        assert_eq!(Groups.verify_bodies(Mode::Plain, &header, bytes), Ok(None));
         assert_eq!(
             decode_changes(&header, bytes),
             Err(DecodeError::Malformed),
@@ -223,7 +280,7 @@ fn marker_round_trips_writers_and_hard_states() {
         let marker = summary_of(since, &states);
         let mut bytes = summary::encode(&marker);
         let header = checked(&mut bytes);
-        assert_eq!(Groups.verify_bodies(&header, &bytes), Ok(None));
+        assert_eq!(Groups.verify_bodies(Mode::Plain, &header, &bytes), Ok(None));
         let hard_states =
             marker.hard_states.iter().map(|(number, state)| (*number, GroupHardState::of(state)));
         let expected = MarkerSummary {
@@ -318,7 +375,7 @@ proptest! {
         let mut bytes = encode_groups(&group_ops, MAX).unwrap().into_vec();
         relink(&mut bytes, |number| parts[&number].0);
         let header = checked(&mut bytes);
-        prop_assert!(Groups.verify_bodies(&header, &bytes).is_ok());
+        prop_assert!(Groups.verify_bodies(Mode::Plain, &header, &bytes).is_ok());
         let expected = both().map(|((&number, (link, is_destroyed, _)), ops)| GroupChange {
             number,
             link: *link,
@@ -338,7 +395,7 @@ proptest! {
         lens in (0..700u32, 0..700u32),
     ) {
         let (header, bytes) = with_sections(bytes, &kinds, lens);
-        let _ = Groups.verify_bodies(&header, &bytes);
+        let _ = Groups.verify_bodies(Mode::Plain, &header, &bytes);
         let _ = decode_changes(&header, &bytes);
         let _ = Groups.state(&header, &bytes);
         let _ = summary::decode(&header, &bytes);

@@ -6,8 +6,9 @@ use super::{GroupNumber, NewGroup};
 use crate::{
     batch::{
         BATCH_HEADER_LEN, Op, SECTION_HEADER_LEN,
-        encode::{bodies, encode_with, entry_lens, op_len},
+        encode::{batch_len, bodies, encode_with, op_len, stored_len},
         kind,
+        stored::{Lost, StoredEntries},
         vectored::EncodedBatch,
     },
     entry::{Entry, EntryId},
@@ -27,15 +28,15 @@ pub(crate) struct GroupOps<'a> {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum RewriteOp<'a> {
     /// Consecutive entries.
-    Entries(GroupNumber, &'a [Entry]),
-    /// An entry whose payload is unreadable, with the payload's CRC if known.
-    Lost(GroupNumber, EntryId, Option<u32>),
+    Entries(GroupNumber, &'a StoredEntries),
+    /// An entry whose payload is unreadable.
+    Lost(GroupNumber, EntryId, Lost),
 }
 
 impl<'a> RewriteOp<'a> {
-    const fn entries(&self) -> &'a [Entry] {
+    fn entries(&self) -> &'a [Entry] {
         match *self {
-            Self::Entries(_, entries) => entries,
+            Self::Entries(_, stored) => stored.entries(),
             Self::Lost(..) => &[],
         }
     }
@@ -46,14 +47,8 @@ impl<'a> RewriteOp<'a> {
 /// # Errors
 /// `TooLarge` if the batch would be longer than `max` bytes.
 pub(crate) fn encode_groups(parts: &[GroupOps<'_>], max: u64) -> Result<EncodedBatch> {
-    const EMPTY: u64 = SECTION_HEADER_LEN as u64;
-    let len = |part: &GroupOps<'_>| {
-        let created = if part.created.is_some() { EMPTY + 16 } else { 0 };
-        let destroyed = if part.is_destroyed { EMPTY } else { 0 };
-        created + part.ops.iter().map(op_len).sum::<u64>() + destroyed
-    };
     let bodies = parts.iter().flat_map(|part| part.ops).flat_map(bodies);
-    encode_with(parts.iter().map(len).sum(), max, bodies, |out| {
+    encode_with(parts.iter().map(part_len).sum(), max, bodies, |out| {
         for part in parts {
             out.group = part.number;
             part.created.into_iter().for_each(|created| out.create(created));
@@ -65,29 +60,39 @@ pub(crate) fn encode_groups(parts: &[GroupOps<'_>], max: u64) -> Result<EncodedB
     })
 }
 
+/// Returns the length of the batch that [`encode_groups`] builds.
+pub(crate) fn encoded_len(parts: &[GroupOps<'_>]) -> u64 {
+    batch_len(parts.iter().map(part_len).sum())
+}
+
+#[inline(always)]
+fn part_len(part: &GroupOps<'_>) -> u64 {
+    const EMPTY: u64 = SECTION_HEADER_LEN as u64;
+    let created = if part.created.is_some() { EMPTY + 16 } else { 0 };
+    let destroyed = if part.is_destroyed { EMPTY } else { 0 };
+    created + part.ops.iter().map(op_len).sum::<u64>() + destroyed
+}
+
 /// Encodes a batch of rewritten entries. It changes only where those entries are stored.
 ///
 /// # Errors
 /// As [`encode_groups`].
 pub(crate) fn encode_rewrite(items: &[RewriteOp<'_>], max: u64) -> Result<EncodedBatch> {
     let len = |item: &RewriteOp<'_>| match item {
-        RewriteOp::Entries(_, entries) => entry_lens(entries).sum(),
-        RewriteOp::Lost(..) => SECTION_HEADER_LEN as u64 + 32,
+        RewriteOp::Entries(_, stored) => stored_len(stored),
+        RewriteOp::Lost(_, _, lost) => (SECTION_HEADER_LEN + 32 + lost.mode.checksum_len()) as u64,
     };
     let bodies = items.iter().flat_map(RewriteOp::entries).map(|entry| &entry.payload);
     encode_with(items.iter().map(len).sum(), max, bodies, |out| {
         for item in items {
             match *item {
-                RewriteOp::Entries(number, entries) => {
+                RewriteOp::Entries(number, stored) => {
                     out.group = number;
-                    out.entries(kind::REWRITE, entries);
+                    out.stored(kind::REWRITE, stored);
                 }
-                RewriteOp::Lost(number, id, crc) => {
+                RewriteOp::Lost(number, id, lost) => {
                     out.group = number;
-                    out.section(kind::REWRITE_LOST, 32);
-                    out.id(&id);
-                    out.u32(crc.unwrap_or(0));
-                    out.u32(crc.is_some().into());
+                    out.rewrite_lost(&id, lost);
                 }
             }
         }

@@ -53,7 +53,8 @@ impl RowLocation<'_> {
 
     /// Returns the length of one batch with the row's entries and `bytes` of their payloads.
     fn batch_len(&self, bytes: u64) -> usize {
-        let table = (self.next - self.row.first).saturating_mul(ENTRY_OVERHEAD);
+        let checksum = self.segment.header.mode().checksum_len() as u64;
+        let table = (self.next - self.row.first).saturating_mul(ENTRY_OVERHEAD + checksum);
         usize::try_from(table.saturating_add(BATCH_OVERHEAD + bytes)).unwrap_or(usize::MAX)
     }
 }

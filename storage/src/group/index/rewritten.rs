@@ -182,10 +182,8 @@ impl EntryIndex {
     ) {
         let mut add = |segment: &Segment, count: u64, payload: u64| {
             if count > 0 {
-                add(
-                    segment.id(),
-                    count.saturating_mul(8).saturating_add(payload + RUN_OVERHEAD_MAX),
-                );
+                let table = count.saturating_mul(8 + segment.header.mode().checksum_len() as u64);
+                add(segment.id(), table.saturating_add(payload + RUN_OVERHEAD_MAX));
             }
         };
         for (segment, copy) in self.rewritten.0.values() {

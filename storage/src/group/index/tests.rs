@@ -178,6 +178,7 @@ fn segment(id: u64) -> Arc<Segment> {
         predecessor: None,
         initial_synced_len: 0,
         recycled: false,
+        encoding: crate::envelope::Encoding::Plain,
         groups: false,
     };
     Arc::new(Segment::new(header, Arc::new(CountingFile::default()), PathBuf::new(), 0, 0))

@@ -6,7 +6,7 @@ use std::{
 
 use super::*;
 use crate::{
-    Batch, Options,
+    Batch, Entry, Options,
     error::Misfit,
     fs::sim::{Call, EIO, ENOSPC, Effect, Fault, Model, Rng, SimFs, When},
     segment::verdict::Verdict,
@@ -148,9 +148,7 @@ fn an_entry_may_fill_a_batch_but_not_exceed_it() {
     let fs = SimFs::new(2);
     let log = log_on(&fs);
     let appender = log.appender();
-    let len_max =
-        usize::try_from(log.batch_max() - RUN_OVERHEAD_MAX - entry_len(&Entry::new(0, 0, "")))
-            .unwrap();
+    let len_max = usize::try_from(log.batch_max() - RUN_OVERHEAD_MAX - entry_len(0)).unwrap();
     assert_eq!(appender.commit(vec![7; len_max]).unwrap().index, 1);
     let refused = appender.commit(vec![7; len_max + 1]);
     assert!(matches!(refused, Err(Error::TooLarge { .. })), "{refused:?}");

@@ -4,10 +4,12 @@ use std::time::{Duration, Instant};
 
 use super::{FaultyEntry, PayloadSource};
 use crate::{
-    entry::{Entry, Index, Lack},
+    batch::stored::{Lost, StoredEntry},
+    entry::{EntryId, Index, Lack},
+    envelope::{Mode, PlainChecksum},
     error::{Error, Reason, Result},
     fs::reread::{self, FAILURES_MAX},
-    group::Version,
+    group::{Version, index::RowLocation},
     metrics,
     options::OnDamage,
     read::{check_in_range, fetch::ReadLens, published::PublishedLog},
@@ -31,6 +33,12 @@ impl PublishedLog {
     /// Reads the entry at `index` and returns its record if it is faulty.
     pub(crate) fn faulty_entry(&self, index: Index) -> Option<Lack> {
         self.is_unreadable(index).then(|| self.faulty.get(index))?.map(|faulty| faulty.lack)
+    }
+
+    /// Like [`Self::faulty_entry`], but returns what a rewrite must record about the entry.
+    pub(crate) fn lost_entry(&self, index: Index) -> Option<(EntryId, Lost)> {
+        let faulty = self.is_unreadable(index).then(|| self.faulty.get(index))??;
+        Some((faulty.lack.id, Lost { mode: self.mode, checksum: faulty.checksum }))
     }
 
     /// Returns whether `index` is in the log and reading it fails.
@@ -80,15 +88,19 @@ impl PublishedLog {
         version: &Version,
         index: Index,
         e: Error,
-    ) -> Result<Entry> {
-        let e = match e {
-            e @ Error::Io { .. } => match self.read_narrow(version, index) {
-                Ok(entry) => return Ok(entry),
-                Err(_) => e,
-            },
-            e => e,
-        };
-        let Some(id) = version.index.id(index) else { return Err(e) };
+    ) -> Result<StoredEntry> {
+        if matches!(e, Error::Io { .. })
+            && let Ok(entry) = self.read_narrow(version, index)
+        {
+            return Ok(entry);
+        }
+        Err(self.record_fault(version, index, e))
+    }
+
+    /// Records the entry `index` as faulty if the error `e` shows that it is. Returns the error for
+    /// the caller.
+    pub(in crate::read) fn record_fault(&self, version: &Version, index: Index, e: Error) -> Error {
+        let Some(id) = version.index.id(index) else { return e };
         let source = source_of(version, index);
         let reason = match &e {
             Error::Corrupt(damage) => Some(damage.reason),
@@ -101,35 +113,53 @@ impl PublishedLog {
                 self.faulty.get(index).is_some_and(is_known)
                     || self.faulty.record_failure(index, Instant::now())
             }
-            _ => matches!(reason, Some(Reason::Payload | Reason::BatchHead)),
+            _ => matches!(reason, Some(Reason::Payload | Reason::BatchHead | Reason::Envelope)),
         };
         if !is_bad {
-            return Err(e);
+            return e;
         }
-        let lack = Lack { id, checksum: self.recorded_checksum(version, index) };
-        if self.faulty.record(FaultyEntry { lack, source }, reason == Some(Reason::Payload)) {
+        let checksum = self.recorded_checksum(version, index);
+        let lack = Lack { id, checksum: checksum.map(|sum| self.shared.codec.plain_crc(sum)) };
+        if self
+            .faulty
+            .record(FaultyEntry { lack, checksum, source }, reason == Some(Reason::Payload))
+        {
             metrics::damaged(1);
             self.faulty.queue_warning(index, &e);
         }
-        Err(match self.shared.on_damage {
+        match self.shared.on_damage {
             OnDamage::Faulty => Error::Faulty { id },
             OnDamage::Refuse => e,
-        })
+        }
     }
 
-    /// Returns the payload checksum of `index`, if its batch header is valid.
-    fn recorded_checksum(&self, version: &Version, index: Index) -> Option<u32> {
+    /// Returns the plaintext checksum of `index`, if its batch header is valid.
+    fn recorded_checksum(&self, version: &Version, index: Index) -> Option<PlainChecksum> {
         if let Some((segment, offset)) = version.index.refill_location(index) {
             return self
                 .find_refill(version, segment, offset, index)
                 .ok()
-                .map(|payload| payload.crc);
+                .map(|payload| payload.checksum);
         }
         let location = self.locate(version, index).ok()?;
         let found = self.on_disk(&location, ReadLens::HEADERS, index, |region, run| {
-            Some(region.verified_header(run.batch).map(|_| run.payload(index).crc))
+            Some(region.verified_header(run.batch).map(|_| run.payload(index).checksum))
         });
-        found.ok().flatten()
+        found.ok().flatten().or_else(|| self.lost_checksum(&location, index))
+    }
+
+    /// Returns the plaintext checksum of an envelope that a rewrite has abandoned.
+    fn lost_checksum(&self, location: &RowLocation<'_>, index: Index) -> Option<PlainChecksum> {
+        if !location.is_rewritten || self.mode == Mode::Plain {
+            return None;
+        }
+        let (segment, offset) = (location.segment, u64::from(location.row.offset));
+        // The batch may not have been written to the file yet.
+        let cached = self.shared.recent().find_in_row(location, u64::MAX, |batch| {
+            Some(self.region(segment, batch.bytes.prefix(), offset))
+        });
+        let region = cached.or_else(|| self.read_sections(segment, offset).ok())?;
+        region.find_lost(offset, index)?.checksum
     }
 }
 

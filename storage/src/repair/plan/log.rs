@@ -214,7 +214,8 @@ impl LogPlanner<'_> {
         let all = [state.maybe_lost, plan.loss.map(|loss| loss.first), plan.unproven, unrecorded];
         state.maybe_lost = all.into_iter().flatten().min().map(|low| low.max(state.first));
         if ours.hidden.vote || self.report.findings.iter().any(|f| f.code == Code::W107) {
-            state.mark_vote_in_doubt();
+            let _ = state
+                .mark_vote_in_doubt(&crate::envelope::Codec::default(), crate::LogId::default());
         }
         for (key, value) in self.peer_slots.unwrap_or_default() {
             state.set_slot(*key, Slot { class: Class::Promise, value: value.clone() });

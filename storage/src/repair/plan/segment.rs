@@ -124,7 +124,8 @@ fn unchanged_row(log: &SalvagedLog) -> StateRow<LogState> {
     let mut state = LogState { maybe_lost: log.ledger.state.maybe_lost, ..log.initial.clone() };
     GroupHardState::of(&log.ledger.state).copy_to(&mut state);
     if log.hidden.vote {
-        state.mark_vote_in_doubt();
+        let _ =
+            state.mark_vote_in_doubt(&crate::envelope::Codec::default(), crate::LogId::default());
     }
     let SalvagedLog { number, key, initial_write_seq: last_write_seq, corruption, .. } = *log;
     StateRow { number, key: key.unwrap_or(0), last_write_seq, corruption, state }

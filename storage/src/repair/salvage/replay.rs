@@ -295,7 +295,7 @@ impl SegmentReplay<'_> {
         match *record {
             _ if run.count == 0 => return,
             RewriteRecord::Entries(..) => ledger.record_rewrite(&run, segment, offset),
-            RewriteRecord::Lost(_, id, crc) => ledger.mark_bad_payload(id, crc),
+            RewriteRecord::Lost(_, id, lost) => ledger.mark_bad_payload(id, lost.crc()),
         }
         if !*is_marked_corrupt {
             ledger.confirm_rewritten(&run);

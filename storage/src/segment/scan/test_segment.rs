@@ -101,6 +101,7 @@ impl TestSegment {
             predecessor,
             initial_synced_len: 0,
             recycled: false,
+            encoding: crate::envelope::Encoding::Plain,
             groups: GROUPED.get(),
         };
         Self {

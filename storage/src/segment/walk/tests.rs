@@ -6,8 +6,10 @@ use crate::{
     batch::{
         Op,
         groups::write::{RewriteOp, encode_rewrite},
+        stored::StoredEntries,
     },
     entry::Entry,
+    envelope::Codec,
     segment::scan::test_segment::{CountingFile, TestSegment, payload, with_groups},
 };
 
@@ -19,7 +21,9 @@ fn ending_in_oversized_batch(is_rewrite: bool) -> (TestSegment, u64) {
     let offset = segment.at;
     let entry = |index| vec![Entry::new(index, 1, payload(index, 20_000))];
     if is_rewrite {
-        let batch = encode_rewrite(&[RewriteOp::Entries(0, &entry(1))], 1 << 20).expect("fits");
+        let stored = StoredEntries::encode(&Codec::default(), segment.header.log_id, &entry(1));
+        let stored = stored.expect("needs no random bytes");
+        let batch = encode_rewrite(&[RewriteOp::Entries(0, &stored)], 1 << 20).expect("fits");
         segment.seq += 1;
         segment.put(batch.into_vec(), segment.seq, false);
     } else {

@@ -6,20 +6,20 @@
 use std::sync::Arc;
 
 use crate::{
-    entry::Entry,
+    envelope::Content,
     error::{Error, Result},
 };
 
 /// The destination of a write group. Any leader may call it, on its own thread.
 pub(crate) trait EntryWriter: Send + Sync + 'static {
     /// The bytes that `entry` takes in a batch.
-    fn len_of(&self, entry: &Entry) -> u64;
+    fn len_of(&self, entry: &Content) -> u64;
 
     /// The bytes of entries that fit in one batch.
     fn len_max(&self) -> u64;
 
     /// Assigns consecutive indexes to `entries`, and writes them as one batch without syncing.
-    fn write(&self, entries: Vec<Entry>) -> Result<WrittenEntries>;
+    fn write(&self, entries: Vec<Content>) -> Result<WrittenEntries>;
 }
 
 /// Consecutive entries that were written in the batch `seq`.
@@ -35,7 +35,7 @@ pub(super) struct WriteGroups(Vec<WriteGroup>);
 
 struct WriteGroup {
     writer: Arc<dyn EntryWriter>,
-    entries: Vec<Entry>,
+    entries: Vec<Content>,
     len: u64,
 }
 
@@ -56,7 +56,7 @@ impl WriteGroups {
     }
 
     /// Adds an entry to the last write group of `writer`, or to a new one if it does not fit.
-    pub(super) fn add(&mut self, writer: &Arc<impl EntryWriter>, entry: Entry) -> QueuePosition {
+    pub(super) fn add(&mut self, writer: &Arc<impl EntryWriter>, entry: Content) -> QueuePosition {
         let len = writer.len_of(&entry);
         let is_same = |group: &WriteGroup| std::ptr::addr_eq(&*group.writer, &**writer);
         let last = self.0.iter().rposition(is_same);

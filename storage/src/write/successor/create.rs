@@ -16,6 +16,7 @@ use crate::{
         vectored::CachedBytes,
     },
     entry::LogId,
+    envelope::{Codec, Mode},
     error::{Error, Result},
     fs::{Dir, Fs, SyncPoint},
     layout::{SegmentId, segment_name},
@@ -24,7 +25,7 @@ use crate::{
     segment::{
         FILL_STEP, Segment,
         build::{BlankFile, BuiltSegment, FirstBatch, NewSegment},
-        header::{Predecessor, SegmentHeader},
+        header::{BATCH_LEN_MAX, Predecessor, SegmentHeader},
         segment_path,
     },
     stream::WrittenBatch,
@@ -91,6 +92,7 @@ pub(crate) struct SegmentFactory<'a> {
     pub(crate) fs: &'a dyn Fs,
     pub(crate) options: &'a Options,
     pub(crate) log_id: LogId,
+    pub(crate) codec: &'a Codec,
 }
 
 impl SegmentFactory<'_> {
@@ -178,6 +180,7 @@ impl SegmentFactory<'_> {
             initial_synced_len: 0,
             recycled: false,
             groups: plan.format == Format::Groups,
+            encoding: self.codec.encoding(),
         };
         let mut batches = plan.format.encode_state(&plan.at_seal, plan.shared).into_iter();
         let state = batches.next().expect("State has at least one batch");
@@ -241,7 +244,11 @@ impl SegmentFactory<'_> {
     fn batch_max(&self, plan: &SuccessorPlan<'_>) -> u64 {
         // Padding can make a marker up to one block longer.
         let padding = if self.fs.block() > PAGE { BLOCK_MAX } else { 0 };
-        self.options.batch_max.max(plan.format.batch_max_min() + padding).max(plan.batch_max_min)
+        // Envelopes do not count towards the configured limit. They more than double only a batch
+        // of very short entries, and such a batch gets a new segment with a higher limit.
+        let factor = if self.codec.mode() == Mode::Plain { 1 } else { 2 };
+        let configured = (factor * self.options.batch_max).min(BATCH_LEN_MAX);
+        configured.max(plan.format.batch_max_min() + padding).max(plan.batch_max_min)
     }
 }
 

@@ -1,0 +1,96 @@
+//! Converts a caller's operations to their stored form, before `append` plans the batch.
+//!
+//! INVARIANT: `Options::batch_max` limits the batch as a plain directory would store it. Whether a
+//! batch is too large therefore depends neither on the mode nor on how well it compresses, and a
+//! follower can store every batch that a leader with the same options can. The stored batch may be
+//! longer, up to the limit of the format.
+
+use std::borrow::Cow;
+
+use crate::{
+    batch::{
+        Op,
+        groups::write::{GroupOps, encoded_len},
+        stored::StoredEntries,
+    },
+    entry::{Entry, EntryId, LogId},
+    envelope::{Codec, Content, Mode},
+    error::{Error, Result},
+    segment::header::BATCH_LEN_MAX,
+    write::Wal,
+};
+
+/// A batch of at most this length stays within [`BATCH_LEN_MAX`] in every mode, even if all of its
+/// entries are empty and so take 8 bytes each.
+pub(crate) const ALWAYS_STORABLE_LEN: u64 = BATCH_LEN_MAX / (8 + Mode::ENTRY_OVERHEAD_MAX) * 8;
+
+impl Wal {
+    pub(crate) fn codec(&self) -> &Codec {
+        &self.read_shared.codec
+    }
+
+    pub(crate) fn mode(&self) -> Mode {
+        self.group0.mode
+    }
+
+    /// The limit for a batch whose operations are in their stored form.
+    pub(super) fn stored_len_max(&self) -> u64 {
+        if self.mode() == Mode::Plain { self.options.batch_max } else { BATCH_LEN_MAX }
+    }
+
+    /// Returns the stored form of each part's operations.
+    ///
+    /// # Errors
+    /// `TooLarge`; `Io` if the operating system provides no random bytes.
+    pub(super) fn to_stored<'a>(&self, parts: &[GroupOps<'a>]) -> Result<Vec<Vec<Op<'a>>>> {
+        let len = encoded_len(parts);
+        let overhead: u64 =
+            parts.iter().flat_map(|p| p.ops).map(|op| op.overhead(self.mode())).sum();
+        for (len, max) in [(len, self.options.batch_max), (len + overhead, BATCH_LEN_MAX)] {
+            if len > max {
+                return Err(Error::TooLarge { len, max });
+            }
+        }
+        let stored = |part: &GroupOps<'a>| {
+            let log_id = self.log_id.of_group(part.number);
+            part.ops.iter().map(|op| op.to_stored(self.codec(), log_id)).collect()
+        };
+        parts.iter().map(stored).collect()
+    }
+}
+
+/// An appender's entries, which have one term and no indexes yet.
+pub(crate) enum Unindexed {
+    Plain(Vec<Entry>),
+    Enveloped(Vec<Content>),
+}
+
+impl Unindexed {
+    pub(crate) fn new(mode: Mode, contents: Vec<Content>) -> Self {
+        if mode != Mode::Plain {
+            return Self::Enveloped(contents);
+        }
+        Self::Plain(contents.into_iter().map(|c| Entry::new(0, 0, c.into_bytes())).collect())
+    }
+
+    /// Returns the operation that appends the entries to the group `log_id`, starting at `first`.
+    /// Each call encrypts with new nonces, because a repeated call may assign other indexes.
+    ///
+    /// # Errors
+    /// `Io` if the operating system provides no random bytes.
+    pub(super) fn op(&mut self, codec: &Codec, log_id: LogId, first: EntryId) -> Result<Op<'_>> {
+        // If an index wraps around, planning rejects the batch.
+        let ids = (0..).map(move |n| EntryId { index: first.index.wrapping_add(n), ..first });
+        match self {
+            Self::Plain(entries) => {
+                entries.iter_mut().zip(ids).for_each(|(entry, id)| entry.id = id);
+                Ok(Op::Entries(Cow::Borrowed(entries)))
+            }
+            Self::Enveloped(contents) => {
+                let contents = contents.iter().cloned();
+                let stored = StoredEntries::encode_contents(codec, log_id, ids, contents)?;
+                Ok(Op::Stored(Box::new(stored)))
+            }
+        }
+    }
+}
