@@ -14,15 +14,16 @@ use std::{
 };
 
 use byteorder::{ByteOrder, LittleEndian as LE};
+use bytes::Bytes;
 
 use crate::{
-    EntryId, Error, Groups, Log, OnDamage, Options,
+    Entry, EntryId, Error, Groups, Log, OnDamage, Options,
     batch::{
         BATCH_HEADER_LEN, BatchHeader, Format, HeaderParams, PAGE, groups::GroupNumber, is_state,
         seal,
     },
     entry::LogId,
-    envelope::{Encoding, Mode},
+    envelope::{Codec, Encoding, KeyBlock, MasterKey, Mode, Settings, Stored},
     fs::{Dir, Fs, sim::SimFs},
     group::index::{
         SegmentIndex,
@@ -37,7 +38,7 @@ use crate::{
         Segment,
         header::{BATCHES_OFFSET, HEADER_LEN, SegmentHeader},
     },
-    snapshot::SnapshotStore,
+    snapshot::{SnapshotReader, SnapshotStore},
 };
 
 /// The segment salt and file offset that a fuzzed batch is decoded with.
@@ -205,6 +206,34 @@ fn segments() -> Option<[Arc<Segment>; 2]> {
     Some([segment(1), segment(2)])
 }
 
+/// Decodes `data` as an envelope, then encodes it as a payload, in each mode that the build has.
+pub fn envelope(data: &[u8]) {
+    static CODECS: OnceLock<Vec<Codec>> = OnceLock::new();
+    let (log_id, id) = (HEADER.log_id, EntryId::new(7, 2));
+    let codecs = CODECS.get_or_init(|| {
+        let keys = [Arc::default(), MasterKey::generate().into_iter().collect()];
+        let create = |keys| Codec::create(&Settings { keys, compression: true }, log_id).ok();
+        keys.into_iter().filter_map(create).collect()
+    });
+    let _ = KeyBlock::decode(data);
+    // The last byte is a flag in the other targets, so mutated inputs often have one byte too many.
+    let bytes = Bytes::copy_from_slice(data);
+    let inputs = [bytes.slice(..data.len().saturating_sub(1)), bytes];
+    for (codec, input) in codecs.iter().flat_map(|codec| inputs.iter().map(move |i| (codec, i))) {
+        let (mut decoder, is_encrypted) = (codec.decoder(), codec.mode() == Mode::Encrypted);
+        if let Ok(payload) = decoder.entry(log_id, id, input, None) {
+            assert!(!is_encrypted, "a forged entry was accepted");
+            assert!(payload.len() <= 255 * input.len(), "decompression exceeded its bound");
+        }
+        let slot = codec.decode_slot(log_id, 1, false, input);
+        assert!(!is_encrypted || slot.is_err(), "a forged slot was accepted");
+        let stored = codec.encode_entry(log_id, &Entry::with_id(id, input.clone()));
+        let Stored { envelope, checksum } = stored.expect("the system provides random bytes");
+        let decoded = decoder.entry(log_id, id, &envelope, Some(checksum));
+        assert_eq!(decoded.as_ref(), Ok(input), "the payload did not round-trip");
+    }
+}
+
 /// Verifies and reads `data` as a snapshot file.
 pub fn snapshot(data: &[u8]) {
     let mut bytes = data.to_vec();
@@ -223,6 +252,9 @@ pub fn snapshot(data: &[u8]) {
         return;
     }
     sim.write_file(Dir::Snapshots, &snapshot_name(id.index, id.term), &bytes);
+    // An encrypted file is verified without its key.
+    let _ = SnapshotReader::open(&*fs, log_id, &snapshot_name(id.index, id.term))
+        .and_then(|mut reader| reader.verify());
     let store = SnapshotStore::new(fs, log_id, &Options::new());
     let verified = store.verify(id).is_ok();
     let read = store.open(id).and_then(|mut reader| {

@@ -38,6 +38,11 @@ fn snapshot_files_of_any_bytes() {
 }
 
 #[test]
+fn envelopes_of_any_bytes() {
+    fuzz("envelope", fuzzing::envelope, 500);
+}
+
+#[test]
 fn directories_with_any_damage() {
     fuzz("directory", fuzzing::directory, 100);
 }

@@ -9,6 +9,8 @@
 //! pin: the finished copy is verified in full, and the backup starts over if the copy is damaged
 //! while the source is not. A damaged source is copied with its damage, and the result says so.
 //!
+//! Files are copied and verified as they are stored, so an encrypted log needs no key.
+//!
 //! INVARIANT: the source is never modified, and no existing file in the target is overwritten.
 //! INVARIANT: a file gets its final name in the target only after its contents are durable.
 //! INVARIANT: the name of the newest segment is durable before any other segment is copied. An

@@ -1,5 +1,7 @@
 //! Backups of logs that do not change while they are copied.
 
+#[cfg(feature = "encryption")]
+mod encrypted;
 mod online;
 
 use std::{io::Write, sync::Arc};

@@ -246,7 +246,8 @@ pub enum Misfit {
         total: u64,
     },
     /// The received snapshot does not have the announced checksum.
-    #[error("the snapshot has checksum {found:08x}, but {expected:08x} was announced")]
+    // The message omits the values, which would reveal the contents of a short encrypted snapshot.
+    #[error("the received snapshot does not have the announced checksum")]
     SnapshotCrc {
         /// CRC of the payload received.
         found: u32,

@@ -135,7 +135,7 @@ impl SnapshotStore {
     /// `TooLarge` if `meta` is too long, `Invalid` if the index exceeds `INDEX_MAX`, and `Io` or
     /// `Full` if the file cannot be written.
     pub fn begin(&self, id: EntryId, meta: &[u8]) -> Result<SnapshotWriter> {
-        SnapshotWriter::begin(self.clone(), self.codec_for_writing()?, id, meta)
+        SnapshotWriter::begin(self.clone(), id, meta)
     }
 
     /// Starts receiving a snapshot from a peer. The resulting file has this log's id.

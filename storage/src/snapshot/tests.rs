@@ -3,6 +3,8 @@
 mod choice;
 mod crash;
 mod damage;
+#[cfg(feature = "encryption")]
+mod encrypted;
 mod groups;
 mod mem;
 mod receive;

@@ -71,12 +71,7 @@ pub struct SnapshotWriter {
 }
 
 impl SnapshotWriter {
-    pub(super) fn begin(
-        store: SnapshotStore,
-        codec: Codec,
-        id: EntryId,
-        meta: &[u8],
-    ) -> Result<Self> {
+    pub(super) fn begin(store: SnapshotStore, id: EntryId, meta: &[u8]) -> Result<Self> {
         if id.index > INDEX_MAX {
             return Err(Error::Invalid(Misfit::IndexSpace));
         }
@@ -84,6 +79,7 @@ impl SnapshotWriter {
             let (len, max) = (meta.len() as u64, SNAPSHOT_META_MAX as u64);
             return Err(Error::TooLarge { len, max });
         }
+        let codec = store.codec_for_writing()?;
         let (header, meta) = Self::header_and_meta(&store, &codec, id, meta)?;
         let (raw, header_crc) = header.encode();
         let front = [&raw[..], &meta].concat();

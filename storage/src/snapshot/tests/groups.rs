@@ -93,7 +93,8 @@ fn rotation_deletes_old_snapshots_and_those_of_removed_groups() {
 /// Returns the store of a directory's owner, in which each of `count` groups has one snapshot.
 fn store_of_many_groups(disk: &SimFs, count: u32) -> SnapshotStore {
     disk.make_dirs().unwrap();
-    let owner = SnapshotStore::for_owner(Arc::new(disk.clone()), LOG, &Options::new());
+    let owner = SnapshotStore::for_owner(Arc::new(disk.clone()), LOG, &Options::new())
+        .with_codec(Codec::default());
     for group in 0..count {
         put(&owner.of_group(group), ID, b"state");
     }

@@ -1,0 +1,5 @@
+//! Fuzzes the decoder for compressed and encrypted entries.
+
+#![no_main]
+
+libfuzzer_sys::fuzz_target!(|data: &[u8]| hardlog::fuzzing::envelope(data));
