@@ -7,7 +7,8 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 
 use crate::{
     backup, bench_disk, bundle, corrupt, diff, dump, exit, explain, export, get, groups, hex,
-    import, ls, meta, recover, repair, schema, snapshot, stats, status, trim, truncate, verify,
+    import, keys::KeyFiles, ls, meta, recover, repair, schema, snapshot, stats, status, trim,
+    truncate, verify,
 };
 
 /// Inspect, verify, back up and repair a hardlog directory.
@@ -26,6 +27,8 @@ pub(crate) struct Arguments {
     pub(crate) command: Option<Command>,
     #[command(flatten)]
     pub(crate) output: Output,
+    #[command(flatten)]
+    pub(crate) keys: KeyFiles,
 }
 
 /// How results are printed.

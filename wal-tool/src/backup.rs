@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 
 use crate::{
     exit::{self, CommandResult, DAMAGED, Failure},
-    json, next, number,
+    json, keys, next, number,
     out::Out,
     staging::StagedDir,
 };
@@ -106,6 +106,7 @@ pub(crate) fn run_backup(args: &BackupArgs, out: &mut Out) -> CommandResult {
         let mut object = json::tagged("wal-tool.backup/1", manifest);
         object["schema"] = json!("wal-tool.backup/1");
         object["exit"] = json!(code);
+        keys::add_mode(&mut object, &backup.report);
         object["shared"] = json!(backup.shared);
         object["dir"] = json!(args.dir.display().to_string());
         object["to"] = json!(args.to.display().to_string());
@@ -164,7 +165,8 @@ fn write_manifest(path: &Path, manifest: &Value) -> Result<(), Failure> {
 fn print_summary(backup: &Backup, how: &str, path: &Path, out: &mut Out) -> std::io::Result<()> {
     let files = number::count(backup.files.len() as u64, "file");
     let size = number::size(backup.bytes());
-    out.line(&format!("{files}, {size} {how} {}", path.display()))
+    out.line(&format!("{files}, {size} {how} {}", path.display()))?;
+    keys::print_unchecked(&backup.report, out)
 }
 
 /// Runs `restore`.
@@ -197,14 +199,16 @@ pub(crate) fn run_restore(args: &RestoreArgs, out: &mut Out) -> CommandResult {
         out.line("  cluster runs, do not start it under its old id: add a new node instead.")?;
         out.line("  To start a new cluster from the backup, use hardlog-kv restore.")?;
     } else {
-        out.object(&json!({
+        let mut object = json!({
             "schema": "wal-tool.restore/1",
             "exit": code,
             "dir": args.dir.display().to_string(),
             "verdict": report.outcome().name().to_lowercase(),
             "files": backup.files.len(),
             "bytes": backup.bytes(),
-        }))?;
+        });
+        keys::add_mode(&mut object, report);
+        out.object(&object)?;
     }
     Ok(code)
 }

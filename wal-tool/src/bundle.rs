@@ -13,11 +13,14 @@
 //!
 //! INVARIANT: with `--redact`, the archive contains no bytes from an entry payload, a metadata
 //! slot, a snapshot or the lock file. Any file or field that could contain them is omitted
-//! entirely.
+//! entirely. That includes the key blocks of an encrypted log.
+//!
+//! INVARIANT: the command is given no master key, so it cannot decrypt.
 
 use std::path::{Path, PathBuf};
 
 use hardlog::{
+    Mode,
     fs::{Access, Dir, File, Fs, disk::DiskFs},
     inspect::{self, Severity, VerifyOptions, VerifyReport},
 };
@@ -27,7 +30,7 @@ use crate::{
     args::{Format, GroupSelector, number as parse},
     dump,
     exit::{self, CommandResult, Failure},
-    groups, hex, ls, next, number,
+    groups, hex, keys, ls, next, number,
     out::Out,
     snapshot,
     staging::StagedFile,
@@ -97,15 +100,18 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
         "files": list.files.iter().map(listed).collect::<Vec<_>>(),
         "left_out": list.left_out,
     });
+    keys::add_mode(&mut manifest, &report);
+    let note = privacy_note(args.redact, report.mode);
     tar.file("bundle.json", format!("{manifest:#}\n").as_bytes())?;
-    tar.file("README.txt", readme(args, &manifest).as_bytes())?;
+    tar.file("README.txt", readme(note, &manifest).as_bytes())?;
     let bytes = tar.end()?;
     out.clear_progress();
     file.commit()?;
     if out.human() {
         let count = number::count(list.files.len() as u64 + 2, "file");
         out.line(&format!("{count}, {} in {}", number::size(bytes), output.display()))?;
-        out.paragraph("  ", privacy_note(args.redact))?;
+        out.paragraph("  ", note)?;
+        keys::print_unchecked(&report, out)?;
         for what in &list.left_out {
             out.paragraph("  ", &format!("omitted: {what}"))?;
         }
@@ -125,8 +131,15 @@ fn name(dir: &Path) -> String {
     name.chars().filter(|c| c.is_ascii_alphanumeric() || "._-".contains(*c)).take(40).collect()
 }
 
-const fn privacy_note(redacted: bool) -> &'static str {
-    if redacted {
+fn privacy_note(redacted: bool, mode: Mode) -> &'static str {
+    if mode == Mode::Encrypted && redacted {
+        "The archive contains no payloads, metadata, snapshots, key blocks, process names or host \
+         names. It does contain indexes, terms, lengths, the id of the master key and the \
+         directory path."
+    } else if mode == Mode::Encrypted {
+        "The archive contains encrypted data and its wrapped data key. Anyone who has the master \
+         key can read it. Use --redact to omit both."
+    } else if redacted {
         "The archive contains no payloads, metadata, snapshots, process names or host names. It \
          does contain indexes, terms, lengths, checksums and the directory path. A short payload \
          can be guessed from its checksum."
@@ -136,13 +149,13 @@ const fn privacy_note(redacted: bool) -> &'static str {
     }
 }
 
-fn readme(args: &Args, manifest: &Value) -> String {
+fn readme(privacy_note: &str, manifest: &Value) -> String {
     let mut text = format!(
         "Diagnostic bundle created by wal-tool {}. Verification result: {}.\n\n",
         env!("CARGO_PKG_VERSION"),
         manifest["verdict"].as_str().unwrap_or_default()
     );
-    for line in number::wrapped(privacy_note(args.redact), 76) {
+    for line in number::wrapped(privacy_note, 76) {
         text.push_str(&line);
         text.push('\n');
     }
@@ -189,18 +202,20 @@ fn add_reports(
     let (human, json, rows) = (Format::Human, Format::Json, Format::Ndjson);
     capture("verify.txt", human, &mut |out| verify::show(report, dir, out))?;
     capture("verify.json", json, &mut |out| verify::show(report, dir, out))?;
-    capture("status.json", json, &mut |out| status::run(dir, selector, out))?;
+    capture("status.json", json, &mut |out| status::run(dir, selector, &[], out))?;
     let segments = ls::Args { dir: dir.clone(), snapshots: false, quick: true, selector };
-    capture("ls.txt", human, &mut |out| ls::run(&segments, out))?;
+    capture("ls.txt", human, &mut |out| ls::run(&segments, &[], out))?;
     if !report.groups.is_empty() {
         let all = groups::Args { dir: dir.clone(), damaged: false, quick: false };
-        capture("groups.json", json, &mut |out| groups::run(&all, out))?;
+        capture("groups.json", json, &mut |out| groups::run(&all, &[], out))?;
     }
-    capture("snapshots.json", json, &mut |out| snapshot::list(dir, selector, out))?;
+    capture("snapshots.json", json, &mut |out| snapshot::list(dir, selector, &[], out))?;
     let all = stats::Args { dir: dir.clone(), selector };
     capture("stats.json", json, &mut |out| stats::run(&all, out))?;
-    let last = dump::Args::last_entries(dir, DUMPED_ENTRY_COUNT, !args.redact);
-    capture("dump.ndjson", rows, &mut |out| dump::run(&last, out))
+    let stored = report.mode == Mode::Encrypted;
+    let last = dump::Args::last_entries(dir, DUMPED_ENTRY_COUNT, !args.redact && !stored);
+    let last = dump::Args { stored, ..last };
+    capture("dump.ndjson", rows, &mut |out| dump::run(&last, &[], out))
 }
 
 /// Removes the lock holder from a JSON report.

@@ -246,10 +246,17 @@ fn length(file: &Path) -> Result<u64, Failure> {
     Ok(fs::metadata(file).map_err(|e| failed("stat", file, e))?.len())
 }
 
+/// Selects all rows, with the payloads as they are in the files.
+fn stored_rows() -> DumpOptions {
+    let mut options = DumpOptions::default();
+    options.stored = true;
+    options
+}
+
 /// Returns the segment and offset of each batch.
 fn batches(disk: &DiskFs) -> Result<Vec<(u64, u64)>, Failure> {
     let mut places = Vec::new();
-    inspect::dump(disk, &DumpOptions::default(), &mut |row| {
+    inspect::dump(disk, &stored_rows(), &mut |row| {
         if let DumpRow::Batch(batch) = row {
             places.push((batch.segment, batch.offset));
         }
@@ -261,7 +268,7 @@ fn batches(disk: &DiskFs) -> Result<Vec<(u64, u64)>, Failure> {
 /// Returns the segment, batch offset and payload of each entry with 8 to 4095 payload bytes.
 fn payloads(disk: &DiskFs) -> Result<Vec<(u64, u64, Vec<u8>)>, Failure> {
     let mut places = Vec::new();
-    inspect::dump(disk, &DumpOptions::default(), &mut |row| {
+    inspect::dump(disk, &stored_rows(), &mut |row| {
         if let DumpRow::Entry(entry) = row
             && (8..4096).contains(&entry.payload.len())
         {

@@ -6,6 +6,7 @@ use std::{
 };
 
 use hardlog::{
+    MasterKey,
     fs::Fs,
     inspect::{self, Broken, DiffReport, Difference, Replica},
 };
@@ -31,11 +32,11 @@ pub(crate) struct Args {
     pub(crate) selector: GroupSelector,
 }
 
-pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
+pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResult {
     let sources = args.dirs.iter().map(|dir| Source::open(dir)).collect::<Result<Vec<_>, _>>()?;
     let all: Vec<&dyn Fs> = sources.iter().map(Source::fs).collect();
     out.spinner("comparing");
-    let compared = inspect::diff_of_group(&all, args.selector.key);
+    let compared = inspect::diff_with_keys(&all, args.selector.key, keys);
     out.clear_progress();
     let report = compared?;
     let code = report.outcome().code();
@@ -202,7 +203,7 @@ fn next(report: &DiffReport, dirs: &[PathBuf], out: &mut Out) -> io::Result<()> 
     let broken = report.differences.iter().find(|difference| difference.breaks.is_some());
     if let Some(difference) = broken {
         let code = if difference.committed { "W601" } else { "W602" };
-        let dir = next::shell_quote(&dirs[difference.replicas.1]);
+        let dir = next::log_arguments(&dirs[difference.replicas.1]);
         let index = difference.index;
         return out
             .line(&format!("  next: wal-tool explain {code}   ·   wal-tool get {dir} {index}"));

@@ -11,6 +11,7 @@ use std::{
 
 use clap::ValueEnum;
 use hardlog::{
+    MasterKey,
     fs::Fs,
     inspect::{self, BatchKind, BatchRow, ChangeRow, DumpOptions, DumpRow, EntryRow},
 };
@@ -61,6 +62,9 @@ pub(crate) struct Args {
     /// Payload encoding. Defaults to a short text preview, or to base64 in JSON.
     #[arg(long, value_enum)]
     pub(crate) value: Option<Value>,
+    /// Show payloads as they are stored, without decrypting or decompressing them. Needs no key.
+    #[arg(long, conflicts_with = "decode")]
+    pub(crate) stored: bool,
     #[command(flatten)]
     pub(crate) selector: GroupSelector,
 }
@@ -79,6 +83,7 @@ impl Args {
             decode: None,
             batches: false,
             value: (!payloads).then_some(Value::None),
+            stored: false,
             selector: GroupSelector::default(),
         }
     }
@@ -131,7 +136,7 @@ pub(crate) enum Value {
     Base64,
 }
 
-pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
+pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResult {
     if args.follow && out.format == Format::Json {
         return Err(Failure::Usage(
             "--follow cannot produce a single JSON object; use --format ndjson".to_owned(),
@@ -146,7 +151,7 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
     let mut options = DumpOptions::default();
     options.indexes.clone_from(&args.indexes);
     (options.term, options.segment, options.tail) = (args.term, args.segment, args.tail);
-    options.group = args.selector.key;
+    (options.group, options.keys, options.stored) = (args.selector.key, keys.to_vec(), args.stored);
 
     let mut printer = Printer {
         args,

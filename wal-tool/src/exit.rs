@@ -4,7 +4,7 @@
 
 use std::io;
 
-use hardlog::{Error, repair::RepairError};
+use hardlog::{Error, error::KeyError, repair::RepairError};
 
 /// The result of a command: an exit code, or a failure whose variant determines the exit code.
 pub(crate) type CommandResult = Result<u8, Failure>;
@@ -25,6 +25,8 @@ pub(crate) const LOCKED: u8 = 5;
 pub(crate) const REFUSED: u8 = 6;
 /// The log was written in a newer format.
 pub(crate) const NEWER: u8 = 7;
+/// The master key of an encrypted log is missing or wrong, or a key file is unusable.
+pub(crate) const KEY: u8 = 8;
 
 /// The command was interrupted by a signal.
 pub(crate) const INTERRUPTED: u8 = 130;
@@ -40,6 +42,7 @@ Exit codes:
   5    the command needs to write, but another process has the log open
   6    refused for safety; nothing was changed
   7    written by a newer version
+  8    the master key is missing or wrong; nothing was changed
   130  interrupted
 A closed pipe is not a failure.";
 
@@ -58,6 +61,8 @@ pub(crate) enum Failure {
     Damaged(String),
     /// The operation is unsafe, or its input was rejected.
     Refused(String),
+    /// The command needs a master key, and none was given.
+    Key(String),
 }
 
 impl Failure {
@@ -70,6 +75,11 @@ impl Failure {
             Self::Usage(text) => (USAGE, text.clone()),
             Self::Damaged(text) => (DAMAGED, text.clone()),
             Self::Refused(text) => (REFUSED, text.clone()),
+            Self::Key(text) => (KEY, text.clone()),
+            Self::Log(e @ Error::Key { why: KeyError::Missing { .. }, .. }) => {
+                (KEY, format!("{e} (--key-file FILE)"))
+            }
+            Self::Log(e @ Error::Key { .. }) => (KEY, e.to_string()),
             Self::Log(e @ Error::NewerFormat { .. }) => (NEWER, e.to_string()),
             Self::Log(e @ Error::Locked { .. }) => (LOCKED, e.to_string()),
             Self::Log(e @ Error::Corrupt(_)) => (DAMAGED, e.to_string()),

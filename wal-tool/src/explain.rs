@@ -190,6 +190,17 @@ fn batches(code: Code) -> Explanation {
             "Synced batches are lost. They may have contained entries, votes or truncations.",
             REMEDIES,
         ),
+        Code::W206 => page(
+            "An entry of a compressed or encrypted log matches its checksum, but cannot be \
+             authenticated or decompressed. A disk fault would also break the checksum, so the \
+             file was edited or written by faulty software.",
+            "As for W202. Opening and scrubbing the log do not notice the damage, but reading the \
+             entry fails. Whoever edited the file may also have changed the hard state, which is \
+             not authenticated.",
+            "Keep a copy and find out who could write to the directory. Then repair the log from \
+             a healthy replica (wal-tool repair DIR --from-replica PEER), or replace the node \
+             under a new id.",
+        ),
         _ => page(
             "A batch header is zeroed or does not match its checksum, and a later record shows \
              that the batch was synced.",

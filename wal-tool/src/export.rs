@@ -18,7 +18,7 @@ use std::{
 
 use crc32fast::Hasher;
 use hardlog::{
-    Class,
+    Class, MasterKey, Options,
     fs::disk::DiskFs,
     inspect::{Live, LiveEntry, Summary, VerifyReport, Window},
 };
@@ -27,7 +27,7 @@ use serde_json::{Value, json};
 use crate::{
     args::GroupSelector,
     exit::{self, CommandResult, DAMAGED, Failure},
-    groups, json, next, number,
+    groups, json, keys, next, number,
     out::Out,
     snapshot::store,
     staging::StagedFile,
@@ -47,23 +47,23 @@ pub(crate) struct Args {
     /// Write to this file, which must not exist, instead of standard output.
     #[arg(long, short, value_name = "FILE")]
     pub(crate) output: Option<PathBuf>,
+    /// Allow exporting an encrypted log. The export is NOT encrypted.
+    #[arg(long)]
+    pub(crate) plaintext: bool,
     #[command(flatten)]
     pub(crate) selector: GroupSelector,
 }
 
-pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
+pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResult {
     let fs = DiskFs::new(&args.dir);
+    let options = keys::unlock_for_export(&fs, keys, args.plaintext)?;
     match args.output {
         Some(_) => out.spinner("exporting"),
         None => out.spinner_if_redirected("exporting"),
     }
-    let window = Window::of_group(&fs, args.selector.key)?;
+    let window = Window::with_keys(&fs, args.selector.key, keys)?;
     let report = window.report();
-    if report.summary.window.is_none() {
-        let (dir, next) = (args.dir.display(), next::verify(&args.dir));
-        let text = format!("cannot export {dir}: the log's index range is unknown; run {next}");
-        return Err(Failure::Damaged(text));
-    }
+    check_header(&report.summary, &args.dir)?;
     let mut file = args.output.as_deref().map(StagedFile::new).transpose()?;
     let to: Box<dyn Write + '_> = match &mut file {
         Some(file) => Box::new(file),
@@ -71,7 +71,7 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
     };
     let mut lines = LineWriter::new(to);
     lines.object(&header(&report.summary))?;
-    let mut damaged = !snapshot(&args.dir, args.selector, report, &mut lines)?;
+    let mut damaged = !snapshot(args, &options, report, &mut lines)?;
     let (mut entries, mut failed) = (0_u64, None);
     window.entries(&fs, 0..=u64::MAX, &mut |row| {
         let written = match row {
@@ -114,6 +114,19 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
     Ok(code)
 }
 
+/// Fails if damage hides a part of the export's first row.
+fn check_header(summary: &Summary, dir: &Path) -> Result<(), Failure> {
+    let why = if summary.window.is_none() {
+        "the log's index range is unknown"
+    } else if summary.meta.len() < summary.slots {
+        "a metadata slot cannot be decrypted"
+    } else {
+        return Ok(());
+    };
+    let next = next::verify(dir);
+    Err(Failure::Damaged(format!("cannot export {}: {why}; run {next}", dir.display())))
+}
+
 fn missing((first, last): (u64, u64)) -> Value {
     json!({ "row": "missing", "first": first, "last": last })
 }
@@ -141,12 +154,13 @@ fn header(summary: &Summary) -> Value {
 
 /// Writes the marked snapshot, if there is one. Returns `false` if it cannot be read completely.
 fn snapshot(
-    dir: &Path,
-    selector: GroupSelector,
+    args: &Args,
+    options: &Options,
     report: &VerifyReport,
     lines: &mut LineWriter<'_>,
 ) -> Result<bool, Failure> {
-    let Some((mark, store)) = report.summary.mark.zip(store(dir, selector, report)) else {
+    let store = store(&args.dir, args.selector, report, options);
+    let Some((mark, store)) = report.summary.mark.zip(store) else {
         return Ok(true);
     };
     let Ok(mut reader) = store.open(mark.id) else { return Ok(false) };

@@ -2,7 +2,10 @@
 
 use std::{io, ops::ControlFlow, path::PathBuf};
 
-use hardlog::inspect::{Finding, Live, LiveEntry, Window};
+use hardlog::{
+    MasterKey,
+    inspect::{Finding, Live, LiveEntry, Window},
+};
 use serde_json::{Value as Json, json};
 
 use crate::{
@@ -35,9 +38,9 @@ pub(crate) struct Args {
     pub(crate) selector: GroupSelector,
 }
 
-pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
+pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResult {
     let source = Source::open(&args.dir)?;
-    let window = Window::of_group(source.fs(), args.selector.key)?;
+    let window = Window::with_keys(source.fs(), args.selector.key, keys)?;
     let index = args.index;
     let span = window.span();
     if !span.is_some_and(|(first, last)| (first..=last).contains(&index)) {
@@ -133,7 +136,11 @@ fn entry_found(
     }
     if !entry.sound {
         let word = out.styled(Style::Bad, "BAD");
-        out.line(&format!("  {word}        the payload does not match its checksum"))?;
+        let why = match crc32fast::hash(entry.payload) == entry.crc {
+            true => "the envelope has a valid checksum but cannot be decoded",
+            false => "the payload does not match its checksum",
+        };
+        out.line(&format!("  {word}        {why}"))?;
         out.next(&[next::verify(&args.dir), next::repair_with_note(&args.dir)])?;
     }
     Ok(code)

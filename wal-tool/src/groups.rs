@@ -10,13 +10,16 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use hardlog::inspect::{self, Condition, GroupSummary, VerifyOptions, VerifyReport};
+use hardlog::{
+    MasterKey,
+    inspect::{Condition, GroupSummary, VerifyOptions, VerifyReport},
+};
 use serde_json::{Value, json};
 
 use crate::{
     args::Format,
     exit::{self, CommandResult},
-    json, next, number,
+    json, keys, next, number,
     out::Out,
     source::Source,
     table::{Align, Table},
@@ -39,10 +42,10 @@ pub(crate) struct Args {
     pub(crate) quick: bool,
 }
 
-pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
+pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResult {
     let source = Source::open(&args.dir)?;
     let options = VerifyOptions::new().quick(args.quick);
-    let report = inspect::verify(source.fs(), options, &mut |at| out.progress(at))?;
+    let report = keys::verify(source.fs(), options, keys, &mut |at| out.progress(at))?;
     out.clear_progress();
     let code = report.outcome().code();
     let shown = |group: &&GroupSummary| !args.damaged || group.condition != Condition::Whole;
@@ -54,6 +57,7 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
         "dir": args.dir.display().to_string(),
         "groups": rows.len(),
     });
+    keys::add_mode(&mut object, &report);
     match out.format {
         Format::Human => human(&report, &rows, &args.dir, out)?,
         Format::Json => {
@@ -79,6 +83,7 @@ fn human(
     use Align::{Left, Right};
     if report.groups.is_empty() {
         out.line(&format!("{} contains a single log and no groups", dir.display()))?;
+        keys::print_unchecked(report, out)?;
         return out.next(&[next::status(dir)]);
     }
     let mut table = Table::new(&[
@@ -112,6 +117,7 @@ fn human(
     }
     crate::ls::print(&table, out)?;
     out.line(&counted(report))?;
+    keys::print_unchecked(report, out)?;
     let mut commands = vec![next::verify(dir)];
     let bad = rows.iter().find(|group| group.condition != Condition::Whole).or(rows.last());
     if let Some(key) = bad.and_then(|group| group.key) {

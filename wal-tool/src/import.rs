@@ -9,14 +9,15 @@ use std::{
 };
 
 use hardlog::{
-    Batch, Class, Entry, EntryId, HardState, Log, Options, SnapshotMark, SnapshotStore,
-    SnapshotWriter,
+    Batch, Class, Entry, EntryId, HardState, Log, MasterKey, Mode, Options, SnapshotMark,
+    SnapshotStore, SnapshotWriter,
 };
 use serde_json::{Value, json};
 
 pub(crate) use crate::export_reader::Lines;
 use crate::{
     exit::{self, CLEAN, CommandResult, Failure},
+    keys::NewLogMode,
     next, number,
     out::Out,
     staging::StagedDir,
@@ -37,12 +38,15 @@ pub(crate) struct Args {
     /// Segment size of the new log, in bytes.
     #[arg(long, value_name = "BYTES", default_value_t = 64 << 20)]
     pub(crate) segment_size: u64,
+    #[command(flatten)]
+    pub(crate) mode: NewLogMode,
 }
 
-pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
+pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResult {
+    let options = args.mode.options(keys)?.segment_size(args.segment_size);
+    let mode = options.mode();
     let mut lines = Lines::open(&args.input)?;
     let staged = StagedDir::new(&args.dir)?;
-    let options = Options::new().segment_size(args.segment_size).background(false);
     out.spinner("importing");
     let imported = import(&mut lines, staged.path(), options);
     out.clear_progress();
@@ -51,7 +55,8 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
     if out.human() {
         let entries = number::count_of(entries, "entry", "entries");
         out.line(&format!("{entries} imported into {}", args.dir.display()))?;
-        out.line("  The imported log has a new log id.")?;
+        let also = if mode == Mode::Plain { String::new() } else { format!(" is {mode} and") };
+        out.line(&format!("  The imported log{also} has a new log id."))?;
         out.line(&format!("  next: {}", next::verify(&args.dir)))?;
     } else {
         out.object(&json!({
@@ -59,6 +64,7 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
             "exit": CLEAN,
             "dir": args.dir.display().to_string(),
             "entries": entries,
+            "mode": mode.to_string(),
         }))?;
     }
     Ok(CLEAN)

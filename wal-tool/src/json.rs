@@ -13,7 +13,7 @@ use hardlog::{
 };
 use serde_json::{Value, json};
 
-use crate::{groups, next};
+use crate::{groups, keys, next};
 
 /// Adds a `schema` field to `object`.
 pub(crate) fn tagged(schema: &str, object: Value) -> Value {
@@ -48,6 +48,7 @@ pub(crate) fn report(schema: &str, report: &VerifyReport, dir: &Path) -> Value {
     if !report.groups.is_empty() {
         object["groups"] = json!(report.added().count());
     }
+    keys::add_mode(&mut object, report);
     object
 }
 

@@ -2,13 +2,16 @@
 
 use std::{io, path::PathBuf};
 
-use hardlog::inspect::{self, SegmentReport, SnapshotReport, VerifyOptions, VerifyReport};
+use hardlog::{
+    MasterKey,
+    inspect::{SegmentReport, SnapshotReport, VerifyOptions, VerifyReport},
+};
 use serde_json::{Value, json};
 
 use crate::{
     args::{Format, GroupSelector},
     exit::{self, CommandResult},
-    groups, json, next, number,
+    groups, json, keys, next, number,
     out::Out,
     source::Source,
     table::{Align, Table},
@@ -31,11 +34,11 @@ pub(crate) struct Args {
     pub(crate) selector: GroupSelector,
 }
 
-pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
+pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResult {
     let source = Source::open(&args.dir)?;
     let options = VerifyOptions::new().quick(args.quick || args.snapshots).group(args.selector.key);
     let options = options.whole_snapshots(!args.quick);
-    let report = inspect::verify(source.fs(), options, &mut |at| out.progress(at))?;
+    let report = keys::verify(source.fs(), options, keys, &mut |at| out.progress(at))?;
     out.clear_progress();
     let code = report.outcome().code();
     let rows: Vec<Value> = match args.snapshots {
@@ -56,6 +59,7 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
         "next": report.summary.window.map(|(_, next)| next),
         "rows": rows.len(),
     });
+    keys::add_mode(&mut object, &report);
     match out.format {
         Format::Human => {
             if args.snapshots {
@@ -63,6 +67,7 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
             } else {
                 segments(&report, args, out)?;
             }
+            keys::print_unchecked(&report, out)?;
             next_command(&report, args, out)?;
         }
         Format::Json => {

@@ -25,6 +25,7 @@ mod hex;
 mod import;
 mod interrupt;
 mod json;
+mod keys;
 mod ls;
 mod meta;
 mod mount;
@@ -116,6 +117,7 @@ fn fail(failure: &Failure, out: &mut Out) -> u8 {
 }
 
 fn run(arguments: Arguments, out: &mut Out) -> CommandResult {
+    let keys = || arguments.keys.load();
     match (arguments.command, arguments.dir) {
         (Some(_), Some(dir)) => {
             let dir = dir.display();
@@ -123,26 +125,28 @@ fn run(arguments: Arguments, out: &mut Out) -> CommandResult {
                 "the command must come before the directory {dir}; see wal-tool --help"
             )))
         }
-        (Some(Command::Status(args)), _) => nearby::status((&args.dir, args.selector), out),
-        (None, Some(dir)) => nearby::status((&dir, GroupSelector::default()), out),
-        (Some(Command::Groups(args)), _) => groups::run(&args, out),
-        (Some(Command::Verify(args)), _) => verify::run(&args, out),
-        (Some(Command::Ls(args)), _) => ls::run(&args, out),
-        (Some(Command::Get(args)), _) => get::run(&args, out),
+        (Some(Command::Status(args)), _) => {
+            nearby::status((&args.dir, args.selector), &keys()?, out)
+        }
+        (None, Some(dir)) => nearby::status((&dir, GroupSelector::default()), &keys()?, out),
+        (Some(Command::Groups(args)), _) => groups::run(&args, &keys()?, out),
+        (Some(Command::Verify(args)), _) => verify::run(&args, &keys()?, out),
+        (Some(Command::Ls(args)), _) => ls::run(&args, &keys()?, out),
+        (Some(Command::Get(args)), _) => get::run(&args, &keys()?, out),
         (Some(Command::Hex(args)), _) => hex::run(&args, out),
         (Some(Command::Stats(args)), _) => stats::run(&args, out),
-        (Some(Command::Diff(args)), _) => diff::run(&args, out),
-        (Some(Command::Dump(args)), _) => dump::run(&args, out),
-        (Some(Command::Export(args)), _) => export::run(&args, out),
-        (Some(Command::Import(args)), _) => import::run(&args, out),
-        (Some(Command::Snapshot(args)), _) => snapshot::run(&args, out),
+        (Some(Command::Diff(args)), _) => diff::run(&args, &keys()?, out),
+        (Some(Command::Dump(args)), _) => dump::run(&args, &keys()?, out),
+        (Some(Command::Export(args)), _) => export::run(&args, &keys()?, out),
+        (Some(Command::Import(args)), _) => import::run(&args, &keys()?, out),
+        (Some(Command::Snapshot(args)), _) => snapshot::run(&args, &keys()?, out),
         (Some(Command::Bundle(args)), _) => bundle::run(&args, out),
         (Some(Command::Backup(args)), _) => backup::run_backup(&args, out),
         (Some(Command::Restore(args)), _) => backup::run_restore(&args, out),
-        (Some(Command::Repair(args)), _) => repair::run(&args, out),
-        (Some(Command::Recover(args)), _) => recover::run(&args, out),
-        (Some(Command::Truncate(args)), _) => truncate::run(&args, out),
-        (Some(Command::Trim(args)), _) => trim::run(&args, out),
+        (Some(Command::Repair(args)), _) => repair::run(&args, &keys()?, out),
+        (Some(Command::Recover(args)), _) => recover::run(&args, &keys()?, out),
+        (Some(Command::Truncate(args)), _) => truncate::run(&args, &keys()?, out),
+        (Some(Command::Trim(args)), _) => trim::run(&args, &keys()?, out),
         (Some(Command::Corrupt(args)), _) => corrupt::run(&args, out),
         (Some(Command::BenchDisk(args)), _) => bench_disk::run(&args, out),
         (Some(Command::Explain(args)), _) => explain::run(&args.code, out),

@@ -10,7 +10,7 @@ use std::{
 };
 
 use hardlog::{
-    Error,
+    Error, MasterKey,
     fs::{Dir, disk::DiskFs},
     inspect::{self, VerifyOptions, VerifyReport},
     layout::{Classified, classify},
@@ -32,8 +32,12 @@ const DEPTH_MAX: usize = 2;
 const LISTED_MAX: usize = 20;
 
 /// Runs `status`. If `dir` is not a log, lists the logs below it instead.
-pub(crate) fn status((dir, selector): (&Path, GroupSelector), out: &mut Out) -> CommandResult {
-    let result = status::run(dir, selector, out);
+pub(crate) fn status(
+    (dir, selector): (&Path, GroupSelector),
+    keys: &[MasterKey],
+    out: &mut Out,
+) -> CommandResult {
+    let result = status::run(dir, selector, keys, out);
     let Err(Failure::Log(Error::NotALog { .. })) = &result else { return result };
     let logs = if out.human() { below(dir) } else { Vec::new() };
     if logs.is_empty() {

@@ -1,11 +1,28 @@
 //! Builds the suggested commands that are printed after `next:`, quoted so that they can be pasted
 //! into a shell.
 
-use std::path::{Path, PathBuf};
+use std::{
+    path::{Path, PathBuf},
+    sync::OnceLock,
+};
 
 use hardlog::inspect::{Code, Finding, Outcome, Severity, VerifyReport};
 
 use crate::number::columns;
+
+/// The `--key-file` options of this invocation, each preceded by a space.
+static KEY_OPTIONS: OnceLock<String> = OnceLock::new();
+
+/// Makes the suggested commands that use a key repeat these key files.
+pub(crate) fn set_key_files(files: &[PathBuf]) {
+    let option = |file: &PathBuf| format!(" --key-file {}", shell_quote(file));
+    KEY_OPTIONS.get_or_init(|| files.iter().map(option).collect());
+}
+
+/// Formats a log's directory as an argument, followed by the `--key-file` options.
+pub(crate) fn log_arguments(dir: &Path) -> String {
+    format!("{}{}", shell_quote(dir), KEY_OPTIONS.get().map_or("", String::as_str))
+}
 
 /// Returns the name by which this program was invoked. Suggestions use it because `wal-tool` may
 /// not be in `PATH`, for example after `cargo run`.
@@ -18,7 +35,7 @@ pub(crate) fn program() -> String {
 
 /// `wal-tool DIR`.
 pub(crate) fn status(dir: &Path) -> String {
-    format!("{} {}", program(), shell_quote(dir))
+    format!("{} {}", program(), log_arguments(dir))
 }
 
 /// Formats a path as one shell word, quoting it if it contains special characters.
@@ -49,17 +66,17 @@ fn quote_unix(text: String) -> String {
 
 /// `wal-tool verify DIR`.
 pub(crate) fn verify(dir: &Path) -> String {
-    format!("{} verify {}", program(), shell_quote(dir))
+    format!("{} verify {}", program(), log_arguments(dir))
 }
 
 /// `wal-tool groups DIR`.
 pub(crate) fn groups(dir: &Path) -> String {
-    format!("{} groups {}", program(), shell_quote(dir))
+    format!("{} groups {}", program(), log_arguments(dir))
 }
 
 /// `wal-tool repair DIR`, or `None` if the path is a single file, which cannot be repaired.
 pub(crate) fn repair(dir: &Path) -> Option<String> {
-    (!dir.is_file()).then(|| format!("{} repair {}", program(), shell_quote(dir)))
+    (!dir.is_file()).then(|| format!("{} repair {}", program(), log_arguments(dir)))
 }
 
 /// Like [`repair`], with a note for human readers. Empty for a single file.
@@ -93,8 +110,8 @@ pub(crate) fn broken(parts: &[String], width: usize) -> Vec<String> {
 /// Returns whether all errors are of kinds that a node may repair from its peers. With any other
 /// error, an operator should investigate before starting the node.
 pub(crate) fn may_heal(report: &VerifyReport) -> bool {
-    use Code::{W201, W202, W203, W205, W301, W304, W501, W502, W503, W504};
-    let repairable_from_peers = [W201, W202, W203, W205, W301, W304, W501, W502, W503, W504];
+    use Code::{W201, W202, W203, W205, W206, W301, W304, W501, W502, W503, W504};
+    let repairable_from_peers = [W201, W202, W203, W205, W206, W301, W304, W501, W502, W503, W504];
     let mut errors = report.findings.iter().filter(|f| f.severity == Severity::Error);
     report.outcome() == Outcome::Damaged
         && errors.all(|finding| repairable_from_peers.contains(&finding.code))

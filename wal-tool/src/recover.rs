@@ -5,8 +5,9 @@
 use std::{path::PathBuf, sync::Arc};
 
 use hardlog::{
-    Options,
+    MasterKey, Options,
     fs::{Fs, disk::DiskFs},
+    inspect,
     repair::{self, Ask, Loss, Recovered},
 };
 use serde_json::json;
@@ -35,14 +36,16 @@ pub(crate) struct Args {
     pub(crate) selector: GroupSelector,
 }
 
-pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
+pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResult {
     let from = repair::rereading(Arc::new(DiskFs::new(&args.dir)));
+    inspect::check_keys(&*from, keys)?;
     let staged = StagedDir::new(&args.output)?;
     let to: Arc<dyn Fs> = Arc::new(DiskFs::new(staged.path()));
     let peer = args.from_replica.as_ref().map(|dir| repair::rereading(Arc::new(DiskFs::new(dir))));
     let ask = Ask { replica: peer.as_deref(), ..Ask::default() };
     out.spinner("recovering");
-    let recovered = ask.for_group(args.selector.key).recover(&*from, &to, &Options::default());
+    let request = ask.for_group(args.selector.key).with_keys(keys);
+    let recovered = request.recover(&*from, &to, &Options::default());
     out.clear_progress();
     let recovered = recovered?;
     drop(to);

@@ -17,9 +17,9 @@ use std::{
 };
 
 use hardlog::{
-    Options,
+    MasterKey, Options,
     fs::{Dir, Fs, disk::DiskFs},
-    inspect::Severity,
+    inspect::{self, Severity},
     repair::{self, Applied, ApplyOptions, Ask, Fate, GroupPlan, Loss, Plan, RepairRequest},
 };
 use serde_json::{Value, json};
@@ -74,12 +74,12 @@ pub(crate) struct Apply {
     pub(crate) accept_loss: Option<RangeInclusive<u64>>,
 }
 
-pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
+pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResult {
     let peer = args.from_replica.as_ref().map(|dir| repair::rereading(Arc::new(DiskFs::new(dir))));
     let ask = Ask { replica: peer.as_deref(), ..Ask::default() };
     let replica = args.from_replica.as_ref().map(|dir| next::shell_quote(dir));
     let options = replica.map_or_else(String::new, |dir| format!(" --from-replica {dir}"));
-    PlanCommand::new("repair", &args.dir, args.selector, &options).run(ask, &args.apply, out)
+    PlanCommand::new("repair", &args.dir, args.selector, &options).run(ask, keys, &args.apply, out)
 }
 
 /// An invocation of `repair`, `trim` or `truncate`.
@@ -94,14 +94,22 @@ impl<'a> PlanCommand<'a> {
     /// `options` are the command's own options as typed, each preceded by a space.
     pub(crate) fn new(name: &str, dir: &'a Path, selector: GroupSelector, options: &str) -> Self {
         let group = selector.key.map_or_else(String::new, |key| format!(" --group {key}"));
-        let line = format!("{} {name} {}{group}{options}", next::program(), next::shell_quote(dir));
+        let line =
+            format!("{} {name} {}{group}{options}", next::program(), next::log_arguments(dir));
         Self { dir, group: selector.key, line }
     }
 
     /// Shows or applies the plan.
-    pub(crate) fn run(&self, ask: Ask<'_>, apply_options: &Apply, out: &mut Out) -> CommandResult {
-        let (dir, request) = (self.dir, ask.for_group(self.group));
+    pub(crate) fn run(
+        &self,
+        ask: Ask<'_>,
+        keys: &[MasterKey],
+        apply_options: &Apply,
+        out: &mut Out,
+    ) -> CommandResult {
+        let (dir, request) = (self.dir, ask.for_group(self.group).with_keys(keys));
         let disk = repair::rereading(Arc::new(DiskFs::new(dir)));
+        inspect::check_keys(&*disk, keys)?;
         // Validate the backup path before prompting.
         apply_options.backup.as_deref().map_or(Ok(()), outside)?;
         if !apply_options.apply {

@@ -156,7 +156,7 @@ fn any(of: &[Value]) -> Value {
 }
 
 fn exit_code() -> Value {
-    json!({ "enum": [0, 1, 2, 3, 4, 5, 6, 7, 130] })
+    json!({ "enum": [0, 1, 2, 3, 4, 5, 6, 7, 8, 130] })
 }
 
 /// The lower-case name of an `Outcome`.
@@ -187,6 +187,17 @@ fn with_exit_and_dir(fields: Vec<(&'static str, Value)>) -> Vec<(&'static str, V
     let mut all = vec![("exit", exit_code()), ("dir", text())];
     all.extend(fields);
     all
+}
+
+fn mode() -> Value {
+    one_of(&["plain", "compressed", "encrypted"])
+}
+
+/// Appends the fields that describe a compressed or encrypted directory.
+fn with_mode(mut fields: Vec<(&'static str, Value)>) -> Vec<(&'static str, Value)> {
+    // "unauthenticated" is true if an encrypted directory was read without its master key.
+    fields.extend([("mode?", mode()), ("key_id?", hex()), ("unauthenticated?", boolean())]);
+    fields
 }
 
 /// A list or, in ndjson, the number of rows that were printed on separate lines.

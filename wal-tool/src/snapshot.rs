@@ -13,7 +13,7 @@ use std::{
 };
 
 use hardlog::{
-    Error, Options,
+    Error, MasterKey, Options,
     fs::disk::DiskFs,
     inspect::{self, Finding, Severity, SnapshotReport, VerifyOptions, VerifyReport},
     layout::snapshot_name,
@@ -24,7 +24,7 @@ use serde_json::{Value, json};
 use crate::{
     args::{Format, GroupSelector, number as parse},
     exit::{self, CLEAN, CommandResult, DAMAGED, Failure},
-    json, ls, next, number,
+    json, keys, ls, next, number,
     out::{Out, Style},
     verify,
 };
@@ -77,19 +77,24 @@ struct SnapshotArgs {
     selector: GroupSelector,
 }
 
-pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
+pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResult {
     match &args.what {
-        Subcommand::Ls { dir, selector } => list(dir, *selector, out),
-        Subcommand::Show(one) => show(one, out),
-        Subcommand::Verify(one) => check(one, out),
-        Subcommand::Export(args) => transfer::export(args, out),
-        Subcommand::Import(args) => transfer::import(args, out),
+        Subcommand::Ls { dir, selector } => list(dir, *selector, keys, out),
+        Subcommand::Show(one) => show(one, keys, out),
+        Subcommand::Verify(one) => check(one, keys, out),
+        Subcommand::Export(args) => transfer::export(args, keys, out),
+        Subcommand::Import(args) => transfer::import(args, keys, out),
     }
 }
 
 /// Runs `snapshot ls`.
-pub(crate) fn list(dir: &Path, selector: GroupSelector, out: &mut Out) -> CommandResult {
-    ls::run(&ls::Args { dir: dir.to_path_buf(), snapshots: true, quick: true, selector }, out)
+pub(crate) fn list(
+    dir: &Path,
+    selector: GroupSelector,
+    keys: &[MasterKey],
+    out: &mut Out,
+) -> CommandResult {
+    ls::run(&ls::Args { dir: dir.to_path_buf(), snapshots: true, quick: true, selector }, keys, out)
 }
 
 /// Returns the snapshot store of the selected log, or `None` if the log id is unknown.
@@ -97,11 +102,11 @@ pub(crate) fn store(
     dir: &Path,
     selector: GroupSelector,
     report: &VerifyReport,
+    options: &Options,
 ) -> Option<SnapshotStore> {
     let group = report.groups.iter().find(|group| group.key == selector.key);
     let default_log = report.groups.first().map_or(&report.summary, |group| &group.log);
-    let store =
-        SnapshotStore::new(Arc::new(DiskFs::new(dir)), default_log.log_id?, &Options::new());
+    let store = SnapshotStore::new(Arc::new(DiskFs::new(dir)), default_log.log_id?, options);
     Some(group.map_or(store.clone(), |group| store.of_group(group.number)))
 }
 
@@ -113,14 +118,14 @@ struct SnapshotCatalog {
 }
 
 impl SnapshotCatalog {
-    fn open(dir: &Path, selector: GroupSelector) -> Result<Self, Failure> {
-        let options = VerifyOptions::new().quick(true).group(selector.key);
-        let report = inspect::verify(&DiskFs::new(dir), options, &mut |_| {})?;
+    fn open(dir: &Path, selector: GroupSelector, options: &Options) -> Result<Self, Failure> {
+        let quick = VerifyOptions::new().quick(true).group(selector.key);
+        let report = inspect::verify(&DiskFs::new(dir), quick, &mut |_| {})?;
         let unknown = || {
             let next = next::verify(dir);
             Failure::Damaged(format!("{}: cannot determine the log id; run {next}", dir.display()))
         };
-        let store = store(dir, selector, &report).ok_or_else(unknown)?;
+        let store = store(dir, selector, &report, options).ok_or_else(unknown)?;
         Ok(Self { selector, store, report })
     }
 
@@ -175,8 +180,9 @@ impl SnapshotCatalog {
     }
 }
 
-fn show(args: &SnapshotArgs, out: &mut Out) -> CommandResult {
-    let catalog = SnapshotCatalog::open(&args.dir, args.selector)?;
+fn show(args: &SnapshotArgs, keys: &[MasterKey], out: &mut Out) -> CommandResult {
+    let options = keys::unlock(&DiskFs::new(&args.dir), keys)?;
+    let catalog = SnapshotCatalog::open(&args.dir, args.selector, &options)?;
     let info = catalog.find(&args.dir, args.index)?;
     let marked = catalog.is_marked(&info);
     let mut front = vec![0; PREVIEW_LEN];
@@ -225,7 +231,7 @@ fn show(args: &SnapshotArgs, out: &mut Out) -> CommandResult {
             row("payload", format_preview(front, info.len))?;
             out.line(&format!(
                 "  next: wal-tool snapshot verify {}",
-                next::shell_quote(&args.dir)
+                next::log_arguments(&args.dir)
             ))?;
         }
         Err(why) => {
@@ -273,16 +279,17 @@ fn concerns(finding: &Finding, shown: &[&SnapshotReport], all: bool) -> bool {
     named || (all && name.ends_with(".snap"))
 }
 
-fn check(args: &SnapshotArgs, out: &mut Out) -> CommandResult {
+fn check(args: &SnapshotArgs, keys: &[MasterKey], out: &mut Out) -> CommandResult {
     let fs = DiskFs::new(&args.dir);
     let key = args.selector.key;
     let options = VerifyOptions::new().quick(true).whole_snapshots(true).group(key);
-    let report = inspect::verify(&fs, options, &mut |at| out.progress(at))?;
+    let report = keys::verify(&fs, options, keys, &mut |at| out.progress(at))?;
     out.clear_progress();
     let rows = report.snapshots.iter().filter(|row| key.is_none() || row.group == key);
     let rows: Vec<_> = rows.filter(|row| args.index.is_none_or(|i| row.id.index == i)).collect();
     if rows.is_empty() && args.index.is_some() {
-        SnapshotCatalog::open(&args.dir, args.selector)?.find(&args.dir, args.index)?;
+        SnapshotCatalog::open(&args.dir, args.selector, &Options::new())?
+            .find(&args.dir, args.index)?;
     }
     let all = report.findings.iter();
     let found: Vec<_> =
@@ -295,14 +302,16 @@ fn check(args: &SnapshotArgs, out: &mut Out) -> CommandResult {
     };
     if out.format != Format::Human {
         let list = |all: Vec<Value>| Value::Array(all);
-        out.object(&json!({
+        let mut object = json!({
             "schema": "wal-tool.snapshot.verify/1",
             "exit": code,
             "dir": args.dir.display().to_string(),
             "verdict": verdict.to_lowercase(),
             "snapshots": list(rows.iter().map(|row| json::snapshot(row)).collect()),
             "findings": list(found.iter().map(|f| json::finding(f, &args.dir)).collect()),
-        }))?;
+        });
+        keys::add_mode(&mut object, &report);
+        out.object(&object)?;
         return Ok(code);
     }
     for row in rows.iter().filter(|row| row.sound) {
@@ -318,6 +327,7 @@ fn check(args: &SnapshotArgs, out: &mut Out) -> CommandResult {
     let bytes = number::size(rows.iter().map(|row| row.file_len).sum());
     let count = number::count(rows.len() as u64, "snapshot");
     out.line(&format!("RESULT  {word}  {count}, {bytes} read"))?;
+    keys::print_unchecked(&report, out)?;
     if code > CLEAN {
         advice(code, &args.dir, out)?;
     }

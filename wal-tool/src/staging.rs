@@ -192,8 +192,8 @@ fn partial(destination: &Path) -> PathBuf {
     destination.with_file_name(name)
 }
 
-/// Creates a directory that only its owner can access, as the engine does, because entries are
-/// stored unencrypted. On Windows it inherits its parent's permissions.
+/// Creates a directory that only its owner can access, as the engine does, because entries may
+/// be stored unencrypted. On Windows it inherits its parent's permissions.
 fn make_dir(dir: &Path) -> io::Result<()> {
     #[cfg(unix)]
     let made =

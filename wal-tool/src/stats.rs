@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::{
     args::{Format, GroupSelector},
     exit::{self, CommandResult},
-    groups, json, number,
+    groups, json, keys, number,
     out::Out,
     source::Source,
     table::{Align, Table, bar},
@@ -36,13 +36,17 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
     let code = report.outcome().code();
     if out.format == Format::Human {
         human(&stats, &report, out)?;
+        if let Some(mode) = keys::describe_mode(&report) {
+            out.paragraph("  ", &format!("sizes count stored bytes: the log is {mode}"))?;
+        }
+        keys::print_unchecked(&report, out)?;
         if let Some(hint) = groups::hint(&report, &args.dir) {
             out.line(&format!("  {hint}"))?;
         }
         return Ok(code);
     }
     let sizes = stats.sizes.iter().map(|(bits, count)| (json!(below(*bits)), *count));
-    let summary = json!({
+    let mut summary = json!({
         "schema": "wal-tool.stats/1",
         "exit": code,
         "dir": args.dir.display().to_string(),
@@ -54,6 +58,7 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
         "damage": stats.damage,
         "trims": trims(&report).into_iter().map(|trim| trim.object()).collect::<Vec<_>>(),
     });
+    keys::add_mode(&mut summary, &report);
     if out.format == Format::Ndjson {
         for (list, name) in
             [("terms", "term"), ("kinds", "kind"), ("sizes", "size"), ("trims", "trim")]

@@ -6,17 +6,16 @@ use std::{
 };
 
 use hardlog::{
+    MasterKey,
     fs::{Dir, LockState, holder_for_people},
-    inspect::{
-        self, Code, Finding, Inventory, Outcome, Role, Severity, VerifyOptions, VerifyReport,
-    },
+    inspect::{self, Finding, Inventory, Outcome, Role, Severity, VerifyOptions, VerifyReport},
 };
 use serde_json::json;
 
 use crate::{
     args::{Format, GroupSelector},
     exit::{self, CommandResult},
-    groups, hard_state, json, next, number,
+    groups, hard_state, json, keys, next, number,
     out::{Out, Style},
     source::Source,
     verify,
@@ -35,11 +34,16 @@ pub(crate) struct Args {
     pub(crate) selector: GroupSelector,
 }
 
-pub(crate) fn run(dir: &Path, selector: GroupSelector, out: &mut Out) -> CommandResult {
+pub(crate) fn run(
+    dir: &Path,
+    selector: GroupSelector,
+    keys: &[MasterKey],
+    out: &mut Out,
+) -> CommandResult {
     let source = Source::open(dir)?;
     let fs = source.fs();
     let options = VerifyOptions::new().quick(true).group(selector.key);
-    let report = inspect::verify(fs, options, &mut |_| {})?;
+    let report = keys::verify(fs, options, keys, &mut |_| {})?;
     let found = inspect::look(fs)?;
     let free =
         FreeSpace { log: fs.free_space().ok(), snapshots: fs.free_space_in(Dir::Snapshots).ok() };
@@ -91,6 +95,9 @@ fn human(
     let id = summary.log_id.map_or("unknown".to_owned(), |id| id.to_string());
     let mut row = |name: &str, text: String| out.line(&format!("  {name:<11} {text}"));
     row("format", format!("1, log {id}"))?;
+    if let Some(mode) = keys::describe_mode(report) {
+        row("mode", mode)?;
+    }
     row("lock", lock(&report.lock))?;
     if !report.groups.is_empty() {
         row("groups", groups::counted(report))?;
@@ -194,7 +201,7 @@ fn segments(report: &VerifyReport) -> String {
 /// Returns the findings for entries with a damaged payload but a known id. A running node fetches
 /// these from its peers.
 fn faulty_findings(report: &VerifyReport) -> impl Iterator<Item = &Finding> {
-    report.findings.iter().filter(|f| f.code == Code::W202 && f.severity == Severity::Error)
+    report.findings.iter().filter(|f| f.code.is_faulty_entry() && f.severity == Severity::Error)
 }
 
 fn verdict(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
@@ -228,6 +235,7 @@ fn verdict(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
     };
     let word = out.styled(style, outcome.name());
     out.line(&format!("  {:<11} {word}: {message}", "quick check"))?;
+    keys::print_unchecked(report, out)?;
     let mut commands = vec![format!("{}   (reads every byte)", next::verify(dir))];
     if !report.groups.is_empty() {
         commands.push(next::groups(dir));

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use hardlog::repair::Ask;
+use hardlog::{MasterKey, repair::Ask};
 
 use crate::{
     args::{GroupSelector, number},
@@ -26,8 +26,8 @@ pub(crate) struct Args {
     pub(crate) selector: GroupSelector,
 }
 
-pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
+pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResult {
     let ask = Ask { keep_from: Some(args.before), ..Ask::default() };
     let options = format!(" --before {}", args.before);
-    PlanCommand::new("trim", &args.dir, args.selector, &options).run(ask, &args.apply, out)
+    PlanCommand::new("trim", &args.dir, args.selector, &options).run(ask, keys, &args.apply, out)
 }

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use hardlog::repair::Ask;
+use hardlog::{MasterKey, repair::Ask};
 
 use crate::{
     args::{GroupSelector, number},
@@ -26,8 +26,13 @@ pub(crate) struct Args {
     pub(crate) selector: GroupSelector,
 }
 
-pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
+pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResult {
     let ask = Ask { keep_to: Some(args.after), ..Ask::default() };
     let options = format!(" --after {}", args.after);
-    PlanCommand::new("truncate", &args.dir, args.selector, &options).run(ask, &args.apply, out)
+    PlanCommand::new("truncate", &args.dir, args.selector, &options).run(
+        ask,
+        keys,
+        &args.apply,
+        out,
+    )
 }

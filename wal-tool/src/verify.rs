@@ -6,19 +6,17 @@ use std::{
 };
 
 use hardlog::{
-    Verdict,
+    MasterKey, Verdict,
     error::Evidence,
     fs::LockState,
-    inspect::{
-        self, Code, Finding, Outcome, Role, SegmentReport, Severity, VerifyOptions, VerifyReport,
-    },
+    inspect::{Code, Finding, Outcome, Role, SegmentReport, Severity, VerifyOptions, VerifyReport},
 };
 use serde_json::json;
 
 use crate::{
     args::Format,
     exit::{self, CommandResult},
-    groups, hard_state, json, next, number,
+    groups, hard_state, json, keys, next, number,
     out::{Out, Style},
     source::{Source, title},
 };
@@ -40,10 +38,10 @@ pub(crate) struct Args {
     pub(crate) quick: bool,
 }
 
-pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
+pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResult {
     let source = Source::open(&args.dir)?;
     let options = VerifyOptions::new().quick(args.quick);
-    let report = inspect::verify(source.fs(), options, &mut |at| out.progress(at))?;
+    let report = keys::verify(source.fs(), options, keys, &mut |at| out.progress(at))?;
     out.clear_progress();
     show(&report, &args.dir, out)
 }
@@ -104,6 +102,7 @@ fn human(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
         out.paragraph("  ", &format!("unrelated files, ignored: {names}"))?;
     }
     result(report, out)?;
+    keys::print_unchecked(report, out)?;
     advice(report, dir, out)
 }
 
@@ -111,6 +110,7 @@ fn human(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
 fn heading(report: &VerifyReport) -> Vec<String> {
     let summary = &report.summary;
     let mut message = vec!["format 1".to_owned()];
+    message.extend(keys::describe_mode(report));
     match summary.window {
         None => message.push("index range unknown".to_owned()),
         _ if groups::is_unused(report) => {}

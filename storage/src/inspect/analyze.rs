@@ -17,6 +17,7 @@ use self::log::{GroupAnalysis, summary};
 use crate::{
     batch::{groups::GroupNumber, state::LogState},
     directory::Inventory,
+    envelope::{Codec, Mode},
     error::{Error, GroupError, Result},
     fs::{Dir, Fs},
     inspect::{
@@ -40,6 +41,7 @@ pub(super) struct Analyzer<'a> {
     fs: &'a dyn Fs,
     inventory: &'a Inventory,
     chain: &'a ChainScan<'a>,
+    codec: &'a Codec,
     /// Whether a process may be writing the log.
     is_live: bool,
     /// All groups by number. Group 0 is always present.
@@ -53,8 +55,10 @@ impl<'a> Analyzer<'a> {
         fs: &'a dyn Fs,
         inventory: &'a Inventory,
         chain: &'a ChainScan<'a>,
+        codec: &'a Codec,
         quick: bool,
     ) -> Self {
+        let encoding = chain.headers.newest_valid().map(|it| it.encoding).unwrap_or_default();
         let report = VerifyReport {
             path: inventory.path.clone(),
             lock: inventory.lock.clone(),
@@ -69,9 +73,12 @@ impl<'a> Analyzer<'a> {
             bytes: inventory.bytes(),
             quick,
             took: Duration::ZERO,
+            mode: encoding.mode(),
+            key_id: encoding.key_id(),
+            unauthenticated: encoding.mode() == Mode::Encrypted && codec.mode() == Mode::Plain,
         };
         let logs = BTreeMap::from([(0, GroupAnalysis::default())]);
-        Self { fs, inventory, chain, is_live: inventory.lock.may_be_live(), logs, report }
+        Self { fs, inventory, chain, codec, is_live: inventory.lock.may_be_live(), logs, report }
     }
 
     fn push(&mut self, finding: Finding) {
@@ -201,8 +208,16 @@ impl<'a> Analyzer<'a> {
             // A group known only from batch headers after the end of valid data is empty.
             let is_known = replayed.map_or(!scan.may_hide_groups, |log| log.initial.is_some());
             log.summary = summary(&state, is_known, log.summary.log_id);
+            let invalid_slots = match self.report.unauthenticated {
+                true => Vec::new(),
+                false => log.decode_slots(&state, self.codec),
+            };
             if is_known && log.corruption.is_none() && replayed.is_none_or(|log| !log.lost) {
                 self.check_consistency(number, &state, &path);
+                for key in invalid_slots {
+                    let detail = format!("the value of metadata slot {key} fails authentication");
+                    self.push(Finding::error(Code::W204, &path, detail).for_group(number));
+                }
             }
         }
         self.logs = logs;
@@ -418,7 +433,7 @@ pub(super) fn conclude(report: &mut VerifyReport) {
     let mut unattributed = Condition::Whole;
     for finding in findings.iter_mut() {
         let condition = match (finding.severity, finding.code) {
-            (Severity::Error, Code::W202) => Condition::Lacking,
+            (Severity::Error, code) if code.is_faulty_entry() => Condition::Lacking,
             (Severity::Error, _) => Condition::Corrupt,
             _ => Condition::Whole,
         };

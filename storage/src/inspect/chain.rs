@@ -14,7 +14,7 @@ use crate::{
     group::index::load::read_sealed_end,
     inspect::{
         finding::{Code, Finding, ReadFailure, Severity},
-        prefetch::{ScanJob, ScanResult, ScannedSegment, with_prefetch},
+        prefetch::{ScanDepth, ScanJob, ScanResult, ScannedSegment, with_prefetch},
     },
     layout::{SegmentId, index_name},
     open::chain::{ChainWalk, Link, Mismatch, Writers},
@@ -66,6 +66,11 @@ impl SegmentHeaders {
         headers
     }
 
+    /// Returns the header of the newest readable segment.
+    pub(crate) fn newest_valid(&self) -> Option<&SegmentHeader> {
+        self.valid.values().next_back().map(|(header, _)| header)
+    }
+
     fn job(&self, id: SegmentId, sealed: Option<Predecessor>) -> Option<ScanJob> {
         self.valid.get(&id).map(|&(header, len)| ScanJob { header, len, sealed })
     }
@@ -102,19 +107,20 @@ pub(super) struct LostBatches {
 }
 
 impl<'a> ChainScan<'a> {
-    /// Walks the chain from the newest segment with a valid header. If `quick`, valid index files
-    /// are trusted. Otherwise `threads` threads scan the segments. Calls `read` after each segment.
+    /// Walks the chain from the newest segment with a valid header. A full scan uses `threads`
+    /// threads. Calls `read` after each segment.
     pub(crate) fn walk(
         fs: &'a dyn Fs,
         headers: &'a SegmentHeaders,
-        quick: bool,
+        depth: ScanDepth<'_>,
         threads: usize,
         read: &mut dyn FnMut(&Path, u64),
     ) -> Self {
         let (segments, lost, foreign, findings, troubles) = Default::default();
         let mut chain = Self { fs, headers, segments, lost, foreign, findings, troubles };
         let jobs = headers.expected();
-        with_prefetch(fs, &jobs, quick, if quick { 1 } else { threads }, |prefetched| {
+        let threads = if depth.is_quick() { 1 } else { threads };
+        with_prefetch(fs, &jobs, depth, threads, |prefetched| {
             chain.follow(jobs.first().copied(), &mut |job| {
                 let result = prefetched(job);
                 read(&segment_path(fs, job.header.id), job.len);

@@ -8,7 +8,8 @@
 //! A damaged log proves less, because a gap may have held the batch that replaced earlier entries.
 //! If either log is damaged, only different payloads under the same id count as a violation.
 //!
-//! One thread per replica reads a [`Window`]. Payloads are compared by length and stored checksum.
+//! One thread per replica reads a [`Window`]. Payloads are compared by the length and checksum of
+//! their plaintext, so the replicas may have different modes and keys.
 //!
 //! INVARIANT: memory use is one `Window` and a few thousand entry ids per replica.
 
@@ -23,11 +24,12 @@ use std::{
 
 use crate::{
     entry::{EntryId, Index},
+    envelope::MasterKey,
     error::{Error, Result},
     fs::Fs,
     inspect::{
         finding::{Code, Finding, Severity},
-        live_entries::{Live, Window},
+        live_entries::{Live, Original, Window},
         report::{Outcome, VerifyReport},
     },
 };
@@ -120,7 +122,8 @@ impl DiffReport {
 /// Compares the logs in `all`, two to [`REPLICAS_MAX`] of them.
 ///
 /// # Errors
-/// `NotALog` or `Io` from any replica; `Options` if there are too few or too many replicas.
+/// `NotALog` or `Io` from any replica; `Key` if one is encrypted; `Options` if there are too few or
+/// too many replicas.
 pub fn diff(all: &[&dyn Fs]) -> Result<DiffReport> {
     diff_of_group(all, None)
 }
@@ -130,10 +133,22 @@ pub fn diff(all: &[&dyn Fs]) -> Result<DiffReport> {
 /// # Errors
 /// As [`diff`]; `Group` if a replica does not have the group.
 pub fn diff_of_group(all: &[&dyn Fs], group: Option<u64>) -> Result<DiffReport> {
+    diff_with_keys(all, group, &[])
+}
+
+/// Like [`diff_of_group`], for replicas that may be encrypted.
+///
+/// # Errors
+/// As [`diff_of_group`], but `Key` only if the master key of a replica is not in `keys`.
+pub fn diff_with_keys(
+    all: &[&dyn Fs],
+    group: Option<u64>,
+    keys: &[MasterKey],
+) -> Result<DiffReport> {
     if !(2..=REPLICAS_MAX).contains(&all.len()) {
         return Err(Error::Options { what: "two to sixteen replicas can be compared" });
     }
-    let windows = all.iter().map(|fs| Window::of_group(*fs, group));
+    let windows = all.iter().map(|fs| Window::with_keys(*fs, group, keys));
     let windows = windows.collect::<Result<Vec<Window>>>()?;
     let mut comparison = Comparison::new(&windows);
     thread::scope(|scope| {
@@ -159,8 +174,7 @@ pub fn diff_of_group(all: &[&dyn Fs], group: Option<u64>) -> Result<DiffReport> 
 #[derive(Clone, Copy, Debug)]
 struct ComparedEntry {
     id: EntryId,
-    /// The length and CRC of the payload, or `None` if only the id is known.
-    checksum: Option<(u64, u32)>,
+    payload: Original,
 }
 
 /// Sends the entries of `window` to the comparison. Returns the number of unreadable entries.
@@ -169,8 +183,8 @@ fn read(fs: &dyn Fs, window: &Window, to: &SyncSender<Vec<ComparedEntry>>) -> Re
     window.entries(fs, 0..=Index::MAX, &mut |row| {
         match row {
             Live::Entry(entry) => {
-                let checksum = Some((entry.payload.len() as u64, entry.crc));
-                chunk.push(ComparedEntry { id: entry.id, checksum });
+                missing += u64::from(entry.original.crc.is_none());
+                chunk.push(ComparedEntry { id: entry.id, payload: entry.original });
             }
             Live::Missing((first, last), _) => missing += last - first + 1,
         }
@@ -212,7 +226,7 @@ impl Comparison {
         let extras = windows.iter().map(|window| {
             let summary = &window.report().summary;
             let known = summary.prev.into_iter().chain(summary.mark.map(|mark| mark.id));
-            known.map(|id| (id.index, ComparedEntry { id, checksum: None })).collect()
+            known.map(|id| (id.index, ComparedEntry { id, payload: Original::default() })).collect()
         });
         let is_undamaged =
             |window: &Window| window.report().outcome().code() <= Outcome::Heals.code();
@@ -264,8 +278,9 @@ impl Comparison {
     fn pair(&mut self, replicas: (usize, usize), left: &ComparedEntry, right: &ComparedEntry) {
         let index = left.id.index;
         let same_id = (left.id.term, left.id.tag) == (right.id.term, right.id.tag);
-        let payloads_differ =
-            left.checksum.zip(right.checksum).is_some_and(|(left, right)| left != right);
+        let (a, b) = (left.payload, right.payload);
+        let payloads_differ = a.len.zip(b.len).is_some_and(|(a, b)| a != b)
+            || a.crc.zip(b.crc).is_some_and(|(a, b)| a != b);
         let are_undamaged = self.undamaged[replicas.0] && self.undamaged[replicas.1];
         if same_id && !payloads_differ {
             if let Some(difference) = self.differences.get_mut(&replicas).filter(|_| are_undamaged)

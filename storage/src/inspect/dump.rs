@@ -14,17 +14,19 @@ pub use follow::follow;
 
 use crate::{
     batch::{
-        Class, Section, SectionBody, SnapshotMark,
+        Class, EntryRun, Section, SectionBody, SnapshotMark,
         groups::{GroupNumber, changes::GroupChanges, rows::StateRow},
     },
     entry::{EntryId, Index, Term},
+    envelope::{Codec, MasterKey},
     error::Result,
     fs::Fs,
     hard_state::HardState,
     inspect::{
+        envelopes::GroupDecoder,
         finding::{Code, Finding, ReadFailure},
         report::{Role, SegmentReport, VerifyReport},
-        verify::{VerifyOptions, verify},
+        verify::{Verified, VerifyOptions, verify_with_segments},
     },
     layout::SegmentId,
     segment::{
@@ -52,6 +54,11 @@ pub struct DumpOptions {
     pub tail: Option<u64>,
     /// The key of the group to dump, or `None` for the default log (group 0).
     pub group: Option<u64>,
+    /// Master keys, one of which must open the log if it is encrypted.
+    pub keys: Vec<MasterKey>,
+    /// Yield payloads as they are stored, without decrypting or decompressing them. No key is
+    /// needed then.
+    pub stored: bool,
 }
 
 impl DumpOptions {
@@ -115,7 +122,8 @@ pub struct BatchRow {
 pub enum ChangeRow {
     /// Term, vote and commit.
     HardState(HardState),
-    /// A metadata slot update: the key, whether its class is `Promise`, and the value length.
+    /// A metadata slot update: the key, whether its class is `Promise`, and the length of the
+    /// stored value.
     Meta(u64, bool, usize),
     /// All entries from this index on were dropped.
     TruncateFrom(Index),
@@ -163,9 +171,10 @@ pub struct EntryRow<'a> {
     pub segment: SegmentId,
     /// Offset of its batch.
     pub offset: u64,
-    /// The payload as read from disk.
+    /// The payload. These are the stored bytes if the entry is not `sound`, or if
+    /// [`DumpOptions::stored`] is set.
     pub payload: &'a [u8],
-    /// Whether the payload matches its checksum.
+    /// Whether the payload matches its checksum and can be decoded.
     pub sound: bool,
 }
 
@@ -175,32 +184,34 @@ pub struct EntryRow<'a> {
 /// its findings, up to a limit.
 ///
 /// # Errors
-/// `NotALog`; `Io` if the directory cannot be listed. Other read errors are in the report.
+/// `NotALog`; `Key`; `Io` if the directory cannot be listed. Other read errors are in the report.
 pub fn dump(
     fs: &dyn Fs,
     options: &DumpOptions,
     each: &mut dyn FnMut(DumpRow<'_>) -> ControlFlow<()>,
 ) -> Result<VerifyReport> {
-    dump_to(fs, options, each).map(|(report, _)| report)
+    dump_to(fs, options, each).map(|(report, ..)| report)
 }
 
-/// Like [`dump`], but also returns the position where it stopped, unless `each` broke early.
+/// Like [`dump`], but also returns the position where it stopped, unless `each` broke early,
+/// and the codec that it used.
 fn dump_to(
     fs: &dyn Fs,
     options: &DumpOptions,
     each: &mut dyn FnMut(DumpRow<'_>) -> ControlFlow<()>,
-) -> Result<(VerifyReport, Option<ResumePoint>)> {
+) -> Result<(VerifyReport, Option<ResumePoint>, Codec)> {
     let mut position = None;
     let quick = VerifyOptions::new().quick(true).group(options.group);
-    let mut report = verify(fs, quick, &mut |_| {})?;
-    let group = report.number_of(options.group);
+    let keys = (!options.stored).then_some(&options.keys[..]);
+    let Verified { mut report, codec, .. } = verify_with_segments(fs, quick, keys, &mut |_| {})?;
+    let codec = if options.stored { Codec::default() } else { codec };
     let mut options = options.clone();
     if let Some((tail, (_, next))) = options.tail.zip(report.summary.window) {
         let from = next.saturating_sub(tail);
         let (low, high) = options.indexes.map_or((0, Index::MAX), |given| given.into_inner());
         options.indexes = Some(low.max(from)..=high);
     }
-    let mut emitter = RowEmitter { options: &options, group, each, damage: Vec::new() };
+    let mut emitter = RowEmitter::new(&options, &report, &codec, each);
     let mut lost_files = report.findings.iter().filter(|finding| finding.is_lost_file()).peekable();
     let (mut flow, mut troubles) = (ControlFlow::Continue(()), Vec::new());
     for segment in selected_segments(&report, &options) {
@@ -228,7 +239,7 @@ fn dump_to(
     });
     report.findings.splice(..0, damage);
     report.troubles.extend(troubles);
-    Ok((report, position.filter(|_| flow.is_continue())))
+    Ok((report, position.filter(|_| flow.is_continue()), codec))
 }
 
 /// Returns the segments that may hold the selected rows, oldest first.
@@ -263,12 +274,24 @@ struct ResumePoint {
 struct RowEmitter<'a, 'e> {
     options: &'a DumpOptions,
     group: GroupNumber,
+    decoder: Option<GroupDecoder>,
     each: &'a mut (dyn FnMut(DumpRow<'_>) -> ControlFlow<()> + 'e),
     /// The findings of the damage rows emitted so far, up to the limit for a report.
     damage: Vec<Finding>,
 }
 
-impl RowEmitter<'_, '_> {
+impl<'a, 'e> RowEmitter<'a, 'e> {
+    fn new(
+        options: &'a DumpOptions,
+        report: &VerifyReport,
+        codec: &Codec,
+        each: &'a mut (dyn FnMut(DumpRow<'_>) -> ControlFlow<()> + 'e),
+    ) -> Self {
+        let (group, decoder) =
+            (report.number_of(options.group), GroupDecoder::new(codec, report.summary.log_id));
+        Self { options, group, decoder, each, damage: Vec::new() }
+    }
+
     fn segment(
         &mut self,
         fs: &dyn Fs,
@@ -371,26 +394,46 @@ impl RowEmitter<'_, '_> {
     }
 
     fn sections(&mut self, file: &SegmentFile, at: &FoundBatch, bytes: &[u8]) -> ControlFlow<()> {
-        let (segment, offset) = (file.header.id, at.offset);
         for section in file.sections_of(self.group, at, bytes) {
             if let SectionBody::Log(Section::Entries(run)) = section {
-                for i in 0..run.count {
-                    let id = run.id(run.first.index + Index::from(i));
-                    if self.options.shows(&id) {
-                        let (body, crc) = run.payload(i);
-                        let payload = bytes.get(body).unwrap_or_default();
-                        let sound = at.is_payload_valid(payload, crc);
-                        (self.each)(DumpRow::Entry(EntryRow {
-                            id,
-                            segment,
-                            offset,
-                            payload,
-                            sound,
-                        }))?;
-                    }
-                }
+                self.entries(file, at, bytes, &run)?;
             } else if let Some(change) = ChangeRow::of(section) {
-                self.change(segment, at, change)?;
+                self.change(file.header.id, at, change)?;
+            }
+        }
+        ControlFlow::Continue(())
+    }
+
+    fn entries(
+        &mut self,
+        file: &SegmentFile,
+        at: &FoundBatch,
+        bytes: &[u8],
+        run: &EntryRun<'_>,
+    ) -> ControlFlow<()> {
+        let (segment, offset) = (file.header.id, at.offset);
+        for i in 0..run.count {
+            let id = run.id(run.first.index + Index::from(i));
+            if !self.options.shows(&id) {
+                continue;
+            }
+            let (body, crc) = run.payload(i);
+            let payload = bytes.get(body).unwrap_or_default();
+            let sound = at.is_payload_valid(payload, crc);
+            let row = EntryRow { id, segment, offset, payload, sound };
+            let Some(decoder) = self.decoder.as_mut().filter(|_| sound) else {
+                (self.each)(DumpRow::Entry(row))?;
+                continue;
+            };
+            if let Some(payload) = &decoder.decode(id, payload, run.checksum(i)) {
+                (self.each)(DumpRow::Entry(EntryRow { payload, ..row }))?;
+            } else {
+                (self.each)(DumpRow::Entry(EntryRow { sound: false, ..row }))?;
+                self.damage(Finding::invalid_envelope(
+                    &file.path,
+                    (offset, at.end() - offset),
+                    id,
+                ))?;
             }
         }
         ControlFlow::Continue(())

@@ -9,7 +9,7 @@ use std::{
 
 use crate::{
     batch::groups::GroupNumber,
-    entry::{Index, Term},
+    entry::{EntryId, Index, Term},
     error::{Error, Evidence},
     segment::{
         header::SegmentHeader,
@@ -73,9 +73,17 @@ codes! {
     W601 "replicas differ below commit": "Replicas differ at an index that both committed.";
     W602 "replicas differ above commit": "Replicas differ at an index not committed by both.";
     W107 "truncated segment": "The newest segment was truncated externally; a vote may be lost.";
+    W206 "invalid envelope": "An entry has a valid checksum but cannot be decoded.";
 }
 
 impl Code {
+    /// Returns whether this code reports an unreadable entry whose id is known, so that a peer can
+    /// supply it.
+    #[must_use]
+    pub const fn is_faulty_entry(self) -> bool {
+        matches!(self, Self::W202 | Self::W206)
+    }
+
     /// Parses a code such as `W101`, ignoring case.
     #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
@@ -166,7 +174,7 @@ impl Finding {
     /// Returns whether this is an error that makes the group unusable.
     pub(crate) fn stops_group(&self, number: GroupNumber) -> bool {
         self.severity == Severity::Error
-            && self.code != Code::W202
+            && !self.code.is_faulty_entry()
             && self.numbers.contains(&number)
     }
 
@@ -179,6 +187,13 @@ impl Finding {
     ) -> Self {
         let finding = Self::error(code, file, "").at(batch.offset, batch.end() - batch.offset);
         finding.with_verdict(Verdict::Corrupt, evidence)
+    }
+
+    /// Returns a finding for an entry that cannot be decoded, in the batch at `offset`.
+    pub(crate) fn invalid_envelope(file: &Path, (offset, len): (u64, u64), id: EntryId) -> Self {
+        let detail = "the checksum is valid, but authentication or decompression fails";
+        let finding = Self::error(Code::W206, file, detail).at(offset, len);
+        finding.entries(Some((id.index, id.index)), Some(id.term))
     }
 
     /// Returns a finding for the bytes after the last valid batch, which may have been durable.

@@ -8,13 +8,14 @@
 //! The purpose is to show damage, so no field is trusted and every length is bounded by the bytes
 //! that were read. Field names appear in JSON output and must stay stable.
 //!
-//! INVARIANT: segment salts are never included in the output.
+//! INVARIANT: segment salts and wrapped data keys are never included in the output.
 
 mod batch;
 
 use crate::{
     batch::PAGE,
     entry::Index,
+    envelope::{ENCRYPTED, KEY_BLOCK_LEN},
     error::{Error, Result},
     fs::{Access, Dir, File, Fs, read_full},
     layout::{SegmentId, segment_name},
@@ -25,6 +26,9 @@ use crate::{
         walk::WalkEvent,
     },
 };
+
+/// The description of a salt.
+const SALT: &str = "never shown: the checksums are seeded with it";
 
 /// Whether a field is valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,22 +120,33 @@ fn header(copy: &[u8], base: u64) -> Vec<Field> {
     at.number(2, "format minor");
     at.number(2, "checksum id");
     at.number(2, "reserved");
-    for name in ["features, compatible", "features, incompatible", "features, read-only"] {
-        at.number(8, name);
-    }
+    at.number(8, "features, compatible");
+    let incompatible = at.number(8, "features, incompatible");
+    at.number(8, "features, read-only");
     at.raw(16, "log id", Good::Unknown);
     at.number(8, "segment id");
-    at.secret(8, "salt");
+    at.secret(8, "salt", SALT);
     at.number(8, "created, ns since 1970");
     at.number(8, "batch_max");
     at.number(8, "predecessor: segment id");
-    at.secret(8, "predecessor: salt");
+    at.secret(8, "predecessor: salt", SALT);
     at.offset_field(8, "predecessor: P");
     at.number(8, "predecessor: sequence");
     at.offset_field(8, "born_end");
     at.crc("CRC of bytes 0..128", computed);
     at.number(4, "reserved");
+    if incompatible & ENCRYPTED != 0 {
+        key_block(&mut at);
+    }
     at.out
+}
+
+fn key_block(at: &mut FieldCollector<'_>) {
+    let computed = at.bytes.get(..KEY_BLOCK_LEN - 4).map(crc32fast::hash);
+    at.raw(8, "master key id", Good::Unknown);
+    // The nonce, the encrypted key and the authentication tag.
+    at.secret(KEY_BLOCK_LEN - 8 - 4, "wrapped data key", "never shown");
+    at.crc("CRC of the key block", computed);
 }
 
 /// Consumes fields from the front of a byte slice and collects their annotations.
@@ -164,10 +179,8 @@ impl<'a> FieldCollector<'a> {
         self.push(len, name, |_| (String::new(), good));
     }
 
-    fn secret(&mut self, len: usize, name: &str) {
-        self.push(len, name, |_| {
-            ("never shown: the checksums are seeded with it".to_owned(), Good::Unknown)
-        });
+    fn secret(&mut self, len: usize, name: &str, says: &str) {
+        self.push(len, name, |_| (says.to_owned(), Good::Unknown));
         if let Some(field) = self.out.last_mut() {
             field.bytes.clear();
         }

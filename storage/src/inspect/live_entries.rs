@@ -19,14 +19,16 @@ use std::{
 use crate::{
     batch::{Section, SectionBody, groups::GroupNumber},
     entry::{EntryId, Index},
+    envelope::{Codec, MasterKey, PlainChecksum},
     error::Result,
     fs::Fs,
     inspect::{
         contribution::{LiveRange, live_ranges},
+        envelopes::GroupDecoder,
         finding::{Code, Finding},
         prefetch::ScannedSegment,
         report::VerifyReport,
-        verify::{VerifyOptions, verify_with_segments},
+        verify::{Verified, VerifyOptions, verify_with_segments},
     },
     layout::SegmentId,
     segment::{file::SegmentFile, header::SegmentHeader, scan::FoundBatch, walk::WalkEvent},
@@ -47,14 +49,22 @@ pub struct LiveEntry<'a> {
     pub offset: u64,
     /// The sequence number of that batch.
     pub sequence: u64,
-    /// The payload checksum stored in that batch.
+    /// The checksum that the batch records for `payload`.
     pub crc: u32,
-    /// The payload as read from disk.
+    /// The payload. These are the stored bytes if the entry is not `sound`.
     pub payload: &'a [u8],
-    /// Whether the payload matches its checksum.
+    /// Whether the payload matches its checksum and can be decoded.
     pub sound: bool,
     /// Whether the payload comes from a refill, which replaced a corrupt one.
     pub refilled: bool,
+    pub(super) original: Original,
+}
+
+/// What is known about the payload that the application wrote, even if it is unreadable now.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Original {
+    pub(super) len: Option<usize>,
+    pub(super) crc: Option<u32>,
 }
 
 /// An item yielded by [`Window::entries`].
@@ -85,6 +95,7 @@ type RefillLocation = (SegmentId, u64);
 #[derive(Debug)]
 pub struct Window {
     report: VerifyReport,
+    codec: Codec,
     group: GroupNumber,
     span: Option<(Index, Index)>,
     /// Sorted by entry index.
@@ -98,7 +109,8 @@ impl Window {
     /// Creates a view of the log in `fs`, based on a quick verification.
     ///
     /// # Errors
-    /// `NotALog`; `Io` if the directory cannot be listed. Other problems are in [`Window::report`].
+    /// `NotALog`; `Io` if the directory cannot be listed. `Key` if the log is encrypted. Other
+    /// problems are in [`Window::report`].
     pub fn look(fs: &dyn Fs) -> Result<Self> {
         Self::of_group(fs, None)
     }
@@ -108,8 +120,17 @@ impl Window {
     /// # Errors
     /// As [`Window::look`]; `Group` if the group does not exist.
     pub fn of_group(fs: &dyn Fs, key: Option<u64>) -> Result<Self> {
+        Self::with_keys(fs, key, &[])
+    }
+
+    /// Like [`Window::of_group`], for a log that may be encrypted. `keys` is ignored if it is not.
+    ///
+    /// # Errors
+    /// As [`Window::of_group`], but `Key` only if the log's master key is not in `keys`.
+    pub fn with_keys(fs: &dyn Fs, key: Option<u64>, keys: &[MasterKey]) -> Result<Self> {
         let quick = VerifyOptions::new().quick(true).group(key);
-        let (report, segments) = verify_with_segments(fs, quick, &mut |_| {})?;
+        let Verified { report, segments, codec } =
+            verify_with_segments(fs, quick, Some(keys), &mut |_| {})?;
         let group = report.number_of(key);
         let logs = || segments.iter().map(|scanned| scanned.logs.get(&group));
         let window = report.summary.window.or_else(|| estimate(&segments, group));
@@ -124,7 +145,7 @@ impl Window {
         let ranges = live_ranges(logs(), window.map_or(0..Index::MAX, |(first, next)| first..next));
         let segments = segments.iter().map(|scanned| SegmentView::new(scanned, group)).collect();
         let span = window.filter(|(first, next)| first < next).map(|(a, b)| (a, b - 1));
-        Ok(Self { report, group, span, ranges, segments, refills })
+        Ok(Self { report, codec, group, span, ranges, segments, refills })
     }
 
     /// Returns the report of the quick verification on which this view is based.
@@ -158,6 +179,7 @@ impl Window {
         let mut emitter = EntryEmitter {
             fs,
             window: self,
+            decoder: GroupDecoder::new(&self.codec, self.report.summary.log_id),
             each,
             next: low,
             last: high,
@@ -252,6 +274,7 @@ struct Truncation {
 struct EntryEmitter<'a, 'e> {
     fs: &'a dyn Fs,
     window: &'a Window,
+    decoder: Option<GroupDecoder>,
     each: &'e mut dyn FnMut(Live<'_>) -> ControlFlow<()>,
     /// The next and the last index to emit.
     next: Index,
@@ -318,40 +341,7 @@ impl EntryEmitter<'_, '_> {
                 let (id, payload) = (run.id(index), bytes.get(body).unwrap_or_default());
                 let (sound, refilled) = (at.is_payload_valid(payload, crc), false);
                 self.next = index + 1;
-                self.entry(LiveEntry {
-                    id,
-                    segment,
-                    offset,
-                    sequence,
-                    crc,
-                    payload,
-                    sound,
-                    refilled,
-                })?;
-            }
-        }
-        ControlFlow::Continue(())
-    }
-
-    /// Emits an entry, with the payload of its refill if it has a later one that is readable.
-    fn entry(&mut self, entry: LiveEntry<'_>) -> ControlFlow<()> {
-        let id = entry.id;
-        if let Some(&(segment, offset)) = self.window.refills.get(&id.index)
-            && (segment, offset) > (entry.segment, entry.offset)
-            && let Ok(file) = SegmentFile::open_any(self.fs, segment)
-            && let Ok(Some((at, bytes))) = file.read_batch(None, offset)
-        {
-            let refill = |section| match section {
-                SectionBody::Log(Section::Refill { id: refilled, crc, body, .. })
-                    if refilled == id =>
-                {
-                    Some((crc, bytes.get(body)?))
-                }
-                _ => None,
-            };
-            let sections = file.sections_of(self.window.group, &at, &bytes);
-            if let Some((crc, payload)) = sections.filter_map(refill).last() {
-                let (sequence, sound) = (at.header.seq, at.is_payload_valid(payload, crc));
+                let original = Original::default();
                 let entry = LiveEntry {
                     id,
                     segment,
@@ -360,12 +350,66 @@ impl EntryEmitter<'_, '_> {
                     crc,
                     payload,
                     sound,
-                    refilled: true,
+                    refilled,
+                    original,
                 };
-                return (self.each)(Live::Entry(entry));
+                self.entry(entry, run.checksum(i))?;
             }
         }
-        (self.each)(Live::Entry(entry))
+        ControlFlow::Continue(())
+    }
+
+    /// Emits an entry, with the payload of its refill if it has a later one that is readable.
+    fn entry(&mut self, entry: LiveEntry<'_>, checksum: PlainChecksum) -> ControlFlow<()> {
+        let id = entry.id;
+        if let Some(&(segment, offset)) = self.window.refills.get(&id.index)
+            && (segment, offset) > (entry.segment, entry.offset)
+            && let Ok(file) = SegmentFile::open_any(self.fs, segment)
+            && let Ok(Some((at, bytes))) = file.read_batch(None, offset)
+        {
+            let refill =
+                |section| match section {
+                    SectionBody::Log(Section::Refill {
+                        id: refilled, crc, body, checksum, ..
+                    }) if refilled == id => Some((crc, checksum, bytes.get(body)?)),
+                    _ => None,
+                };
+            let sections = file.sections_of(self.window.group, &at, &bytes);
+            if let Some((crc, checksum, payload)) = sections.filter_map(refill).last() {
+                let (sequence, sound) = (at.header.seq, at.is_payload_valid(payload, crc));
+                let entry = LiveEntry {
+                    segment,
+                    offset,
+                    sequence,
+                    crc,
+                    payload,
+                    sound,
+                    refilled: true,
+                    ..entry
+                };
+                return self.decode(entry, checksum);
+            }
+        }
+        self.decode(entry, checksum)
+    }
+
+    /// Emits an entry whose `payload` and `crc` describe its stored bytes.
+    fn decode(&mut self, stored: LiveEntry<'_>, checksum: PlainChecksum) -> ControlFlow<()> {
+        let Some(decoder) = &mut self.decoder else {
+            let original = Original { len: Some(stored.payload.len()), crc: Some(stored.crc) };
+            return (self.each)(Live::Entry(LiveEntry { original, ..stored }));
+        };
+        let crc = self.window.codec.plain_crc(checksum);
+        let decoded = stored.sound.then(|| decoder.decode(stored.id, stored.payload, checksum));
+        (self.each)(Live::Entry(match &decoded {
+            Some(Some(payload)) => {
+                let original = Original { len: Some(payload.len()), crc: Some(crc) };
+                LiveEntry { crc, payload, original, ..stored }
+            }
+            // No disk fault explains an invalid envelope, so its checksum is not trusted either.
+            Some(None) => LiveEntry { sound: false, ..stored },
+            None => LiveEntry { original: Original { len: None, crc: Some(crc) }, ..stored },
+        }))
     }
 
     /// Emits [`Live::Missing`] for any entries before `index` that have not been emitted.

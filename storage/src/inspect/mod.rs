@@ -7,6 +7,10 @@
 //! - [`diff()`] compares several replicas entry by entry.
 //! - [`Window`] yields the live entries in index order.
 //!
+//! [`look`], [`verify()`], [`stats()`] and [`hex()`] need no key, because checksums cover the stored
+//! bytes. To authenticate or read the contents of an encrypted log, use [`verify_with_keys`],
+//! [`DumpOptions::keys`], [`diff_with_keys`] and [`Window::with_keys`].
+//!
 //! `wal-tool` is built on this module. It shares the codecs, the segment reader and the retention
 //! rules with the open path, so that the two cannot interpret the format differently.
 //!
@@ -26,6 +30,7 @@ pub(crate) mod chain;
 mod contribution;
 mod diff;
 mod dump;
+pub(crate) mod envelopes;
 mod finding;
 mod hex;
 mod live_entries;
@@ -46,8 +51,11 @@ pub use crate::directory::{Inventory, look};
 pub use self::{dump::DumpRow as Row, finding::ReadFailure as Trouble};
 
 pub use self::{
-    diff::{Broken, DiffReport, Difference, REPLICAS_MAX, Replica, diff, diff_of_group},
+    diff::{
+        Broken, DiffReport, Difference, REPLICAS_MAX, Replica, diff, diff_of_group, diff_with_keys,
+    },
     dump::{BatchKind, BatchRow, ChangeRow, DumpOptions, DumpRow, EntryRow, dump, follow},
+    envelopes::check_keys,
     finding::{Code, Finding, ReadFailure, Severity},
     hex::{Field, Good, hex},
     live_entries::{Live, LiveEntry, Window},
@@ -57,5 +65,5 @@ pub use self::{
     },
     single_file::LoneFile,
     stats::{Count, Stats, stats, stats_of_group},
-    verify::{Progress, VerifyOptions, verify},
+    verify::{Progress, VerifyOptions, verify, verify_with_keys},
 };

@@ -10,6 +10,7 @@ use std::{collections::BTreeMap, sync::mpsc::sync_channel, thread};
 
 use crate::{
     batch::groups::GroupNumber,
+    envelope::Codec,
     error::Result,
     fs::Fs,
     group::index::file::{IndexFile, SegmentIdentity},
@@ -57,6 +58,21 @@ pub(crate) struct ScanJob {
     pub(crate) sealed: Option<Predecessor>,
 }
 
+/// How much of each segment is read.
+#[derive(Clone, Copy)]
+pub(crate) enum ScanDepth<'a> {
+    /// Like an open: valid index files are trusted, and no entry is decoded.
+    Quick,
+    /// Every batch is read, and every entry is decoded with this codec.
+    Full(&'a Codec),
+}
+
+impl ScanDepth<'_> {
+    pub(super) const fn is_quick(self) -> bool {
+        matches!(self, Self::Quick)
+    }
+}
+
 /// What a [`ScanJob`] found, and the error that ended it early.
 pub(crate) type ScanResult = (ScannedSegment, Result<()>);
 
@@ -65,7 +81,7 @@ pub(crate) type ScanResult = (ScannedSegment, Result<()>);
 pub(crate) fn with_prefetch(
     fs: &dyn Fs,
     jobs: &[ScanJob],
-    quick: bool,
+    depth: ScanDepth<'_>,
     threads: usize,
     work: impl FnOnce(&mut dyn FnMut(ScanJob) -> ScanResult),
 ) {
@@ -78,7 +94,7 @@ pub(crate) fn with_prefetch(
             let (to, from) = sync_channel(0);
             scope.spawn(move || {
                 for job in jobs.iter().skip(number).step_by(threads) {
-                    if to.send(read(fs, *job, quick)).is_err() {
+                    if to.send(read(fs, *job, depth)).is_err() {
                         // `work` has returned.
                         return;
                     }
@@ -92,13 +108,14 @@ pub(crate) fn with_prefetch(
             let ready = expected.next_if(|(next, _)| **next == job);
             let got = ready.and_then(|(_, reader)| reader.recv().ok());
             // If the chain is damaged, the caller may request a job that was not predicted.
-            got.unwrap_or_else(|| read(fs, job, quick))
+            got.unwrap_or_else(|| read(fs, job, depth))
         });
     });
 }
 
-/// Scans one segment. If `quick`, its index file is used instead whenever an open would use it.
-fn read(fs: &dyn Fs, job: ScanJob, quick: bool) -> ScanResult {
+/// Scans one segment. A quick scan uses its index file instead whenever an open would.
+fn read(fs: &dyn Fs, job: ScanJob, depth: ScanDepth<'_>) -> ScanResult {
+    let quick = depth.is_quick();
     let ScanJob { header, sealed, .. } = job;
     let index = sealed.and_then(|sealed| {
         let identity = SegmentIdentity::new(&header, sealed.sealed_len, sealed.last_seq);
@@ -108,11 +125,19 @@ fn read(fs: &dyn Fs, job: ScanJob, quick: bool) -> ScanResult {
     });
     let (logs, indexed) = (BTreeMap::new(), index.is_some());
     let mut scanned = ScannedSegment { header, sealed, logs, scan: None, indexed };
-    let result = fill(fs, &mut scanned, index.filter(|_| quick));
+    let result = match depth {
+        ScanDepth::Quick => fill(fs, &mut scanned, index, &Codec::default()),
+        ScanDepth::Full(codec) => fill(fs, &mut scanned, None, codec),
+    };
     (scanned, result)
 }
 
-fn fill(fs: &dyn Fs, scanned: &mut ScannedSegment, index: Option<IndexFile>) -> Result<()> {
+fn fill(
+    fs: &dyn Fs,
+    scanned: &mut ScannedSegment,
+    index: Option<IndexFile>,
+    codec: &Codec,
+) -> Result<()> {
     let file = SegmentFile::open_any(fs, scanned.header.id)?.sealed_by(scanned.sealed);
     if let Some((index, sealed)) = index.zip(scanned.sealed)
         && reaches_sealed_end(&file, index.last, &sealed)
@@ -124,7 +149,7 @@ fn fill(fs: &dyn Fs, scanned: &mut ScannedSegment, index: Option<IndexFile>) -> 
         }
         return Ok(());
     }
-    let mut scan = scan_segment(&file, scanned.sealed.map(|sealed| sealed.sealed_len))?;
+    let mut scan = scan_segment(&file, scanned.sealed.map(|sealed| sealed.sealed_len), codec)?;
     scanned.logs = scan.contributions();
     if scanned.sealed.is_some() {
         // Per-group state is needed only for the newest segment, so free it.

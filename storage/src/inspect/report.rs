@@ -8,6 +8,7 @@ use bytes::Bytes;
 use crate::{
     batch::{Class, SnapshotMark, groups::GroupNumber},
     entry::{EntryId, Index, LogId, Term},
+    envelope::{KeyId, Mode},
     fs::LockState,
     hard_state::HardState,
     inspect::finding::{Finding, ReadFailure, Severity},
@@ -30,7 +31,8 @@ pub struct Summary {
     pub hard_state: HardState,
     /// The number of metadata slots in use.
     pub slots: usize,
-    /// The metadata slots: key, class, value.
+    /// The metadata slots: key, class, value. In an encrypted log, slots that could not be
+    /// decrypted are omitted, which without the key means all of them.
     pub meta: Vec<(u64, Class, Bytes)>,
     /// The newest snapshot mark.
     pub mark: Option<SnapshotMark>,
@@ -176,7 +178,7 @@ pub struct Contents {
     pub markers: u64,
     /// The number of entries.
     pub entries: u64,
-    /// Payload bytes of the entries.
+    /// The stored size of the entries' payloads, in bytes.
     pub bytes: u64,
 }
 
@@ -246,6 +248,13 @@ pub struct VerifyReport {
     pub quick: bool,
     /// The duration of the verification.
     pub took: Duration,
+    /// The mode of the directory, or `Plain` if no segment header is readable.
+    pub mode: Mode,
+    /// The master key that an encrypted directory needs.
+    pub key_id: Option<KeyId>,
+    /// The directory is encrypted and was read without its key. Checksums were verified, but no
+    /// entry, metadata slot or snapshot was authenticated.
+    pub unauthenticated: bool,
 }
 
 impl VerifyReport {
@@ -323,6 +332,7 @@ impl fmt::Display for VerifyReport {
             None => match self.troubles.first() {
                 Some(trouble) => write!(f, "; {trouble}"),
                 None if self.quick => write!(f, ", a quick check found no problems"),
+                None if self.unauthenticated => write!(f, ", no problems found without the key"),
                 None => write!(f, ", no problems found"),
             },
         }

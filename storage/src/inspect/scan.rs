@@ -25,9 +25,11 @@ use crate::{
         },
         state::LogState,
     },
+    envelope::Codec,
     error::Result,
     inspect::{
         contribution::Contribution,
+        envelopes::{InvalidEntry, invalid_entries},
         finding::{Code, Finding},
     },
     segment::{
@@ -56,17 +58,29 @@ pub(crate) struct SegmentScan {
     pub(crate) may_hide_groups: bool,
 }
 
-/// Scans a segment, up to the length `sealed` if its successor records one.
+/// Scans a segment, up to the length `sealed` if its successor records one. Entries are decoded
+/// with `codec`, to find invalid envelopes.
 ///
 /// # Errors
 /// `Io`.
-pub(crate) fn scan_segment(segment: &SegmentFile, sealed: Option<u64>) -> Result<SegmentScan> {
+pub(crate) fn scan_segment(
+    segment: &SegmentFile,
+    sealed: Option<u64>,
+    codec: &Codec,
+) -> Result<SegmentScan> {
     let logs = BTreeMap::from([(0, GroupScan::unknown(0))]);
     let mut scan = SegmentScan { logs, ..SegmentScan::default() };
     scan.attribution.begin_segment();
     (scan.ending, scan.hard_states) = segment.walk(sealed, true, |event| {
         event.report_to(segment.header.id, &mut scan.attribution);
+        let invalid = invalid_entries(codec, &segment.header, &event);
         scan.on_event(segment, event);
+        for InvalidEntry { number, id, batch } in invalid {
+            if let Some(log) = scan.logs.get_mut(&number) {
+                let finding = Finding::invalid_envelope(&segment.path, batch, id);
+                log.mark_faulty(id, finding, &mut scan.findings);
+            }
+        }
         ControlFlow::Continue(())
     })?;
     Ok(scan)

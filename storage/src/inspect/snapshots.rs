@@ -4,7 +4,8 @@ use crate::{
     batch::groups::GroupNumber,
     directory::Inventory,
     entry::EntryId,
-    error::{Damage, Error, Reason},
+    envelope::{Codec, Mode},
+    error::{Damage, Error, Evidence, Reason},
     fs::{Dir, Fs},
     inspect::{
         finding::{Code, Finding, ReadFailure, Severity},
@@ -14,13 +15,20 @@ use crate::{
     snapshot::{SnapshotReader, format::HEADER_LEN},
 };
 
-/// Checks all snapshot files and adds the results to `report`, which must list every group. If
-/// `quick`, only headers and trailers are read.
+/// How snapshot files are read.
+#[derive(Clone, Copy)]
+pub(crate) struct SnapshotAccess<'a> {
+    pub(crate) fs: &'a dyn Fs,
+    pub(crate) codec: &'a Codec,
+    /// Only headers and trailers are read.
+    pub(crate) quick: bool,
+}
+
+/// Checks all snapshot files and adds the results to `report`, which must list every group.
 pub(crate) fn check(
-    fs: &dyn Fs,
+    access: SnapshotAccess<'_>,
     inventory: &Inventory,
     report: &mut VerifyReport,
-    quick: bool,
     read: &mut dyn FnMut(&str, u64),
 ) {
     let group0 = inventory.snapshots.iter().map(|(&(index, term), &len)| ((0, index, term), len));
@@ -29,10 +37,11 @@ pub(crate) fn check(
         let (name, id) = (group_snapshot_name(number, index, term), EntryId::new(index, term));
         let (group, len, marked, sound) = (None, None, false, false);
         let mut file = SnapshotReport { name, group, id, file_len, len, marked, sound };
-        check_file(fs, number, &mut file, report, quick);
+        check_file(access, number, &mut file, report);
         read(&file.name, file_len);
         report.snapshots.push(file);
     }
+    let fs = access.fs;
     for group in report.groups.iter().filter(|_| !fs.is_part()) {
         let number = group.number;
         if let Some(mark) = group.log.mark.filter(|mark| !inventory.has_snapshot(number, mark.id)) {
@@ -46,11 +55,10 @@ pub(crate) fn check(
 
 /// Reads a snapshot file of the group `number`, and completes its row.
 fn check_file(
-    fs: &dyn Fs,
+    SnapshotAccess { fs, codec, quick }: SnapshotAccess<'_>,
     number: GroupNumber,
     file: &mut SnapshotReport,
     report: &mut VerifyReport,
-    quick: bool,
 ) {
     let path = fs.root().join(Dir::Snapshots.name()).join(&file.name);
     let note = |detail| Finding::new(Code::W103, Severity::Note, &path, detail);
@@ -65,6 +73,11 @@ fn check_file(
     let log_id = group.log.log_id.unwrap_or_default();
     let checked = SnapshotReader::open(fs, log_id, &file.name).and_then(|mut reader| {
         (file.id, file.len) = (reader.id(), Some(reader.len()));
+        if !report.unauthenticated {
+            reader.unlock(codec)?;
+        } else if reader.encoding().mode() != Mode::Encrypted {
+            return Err(Error::corrupt(&path, 0, Reason::MixedModes, Evidence::WholeFile));
+        }
         if quick { Ok(()) } else { reader.verify() }
     });
     file.sound = checked.is_ok();

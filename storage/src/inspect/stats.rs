@@ -24,7 +24,7 @@ const TERMS_MAX: usize = 4096;
 pub struct Count {
     /// The number of items.
     pub count: u64,
-    /// Their payload bytes or, for batches, their full encoded size.
+    /// Their stored payload bytes or, for batches, their full encoded size.
     pub bytes: u64,
 }
 
@@ -76,7 +76,7 @@ impl ChangeRow {
 }
 
 /// Computes statistics over all segments of the log. Also returns the report of the underlying
-/// [`dump`].
+/// [`dump`]. Sizes count stored bytes, so an encrypted log needs no key.
 ///
 /// # Errors
 /// As [`dump`].
@@ -92,7 +92,7 @@ pub fn stats_of_group(fs: &dyn Fs, group: Option<u64>) -> Result<(Stats, VerifyR
     let mut stats = Stats::default();
     let mut next: Option<Index> = None;
     let mut kind = BatchKind::Batch;
-    let options = DumpOptions { group, ..DumpOptions::default() };
+    let options = DumpOptions { group, stored: true, ..DumpOptions::default() };
     let report = dump(fs, &options, &mut |row| {
         match row {
             DumpRow::Batch(batch) => {

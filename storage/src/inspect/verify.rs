@@ -8,16 +8,19 @@ use std::{collections::BTreeSet, time::Instant};
 
 use crate::{
     directory::look,
+    envelope::{Codec, MasterKey, Mode},
     error::Result,
     fs::Fs,
     inspect::{
         analyze::{Analyzer, conclude},
         chain::{ChainScan, SegmentHeaders},
+        envelopes::unlock,
         finding::{Finding, ReadFailure, Severity},
-        prefetch::ScannedSegment,
+        prefetch::{ScanDepth, ScannedSegment},
         report::VerifyReport,
-        snapshots,
+        snapshots::{self, SnapshotAccess},
     },
+    options::Options,
 };
 
 /// The maximum number of passes over a log that is in use.
@@ -99,6 +102,8 @@ pub struct Progress<'a> {
 
 /// Verifies the log in `fs` without modifying it. Calls `progress` after each file.
 ///
+/// Of an encrypted log, this verifies all checksums but no envelopes; see [`verify_with_keys`].
+///
 /// ```
 /// # let dir = tempfile::tempdir().unwrap();
 /// # let path = dir.path().join("n1");
@@ -122,31 +127,56 @@ pub fn verify(
     options: VerifyOptions,
     progress: &mut dyn FnMut(Progress<'_>),
 ) -> Result<VerifyReport> {
-    verify_with_segments(fs, options, progress).map(|(report, _)| report)
+    verify_with_segments(fs, options, None, progress).map(|verified| verified.report)
 }
 
-/// Like [`verify`], but also returns the scanned segments of the chain, newest first.
+/// Like [`verify`], but also authenticates the metadata slots of an encrypted log, and the entries
+/// and snapshots that it reads in full. `keys` is ignored if the log is not encrypted.
+///
+/// # Errors
+/// As [`verify`]; `Key` if the log is encrypted with a master key that is not in `keys`.
+pub fn verify_with_keys(
+    fs: &dyn Fs,
+    options: VerifyOptions,
+    keys: &[MasterKey],
+    progress: &mut dyn FnMut(Progress<'_>),
+) -> Result<VerifyReport> {
+    verify_with_segments(fs, options, Some(keys), progress).map(|verified| verified.report)
+}
+
+/// A report, with what is needed to read the log that it describes.
+pub(crate) struct Verified {
+    pub(crate) report: VerifyReport,
+    /// The scanned segments of the chain, newest first.
+    pub(crate) segments: Vec<ScannedSegment>,
+    /// Decodes nothing if the report is [`unauthenticated`](VerifyReport::unauthenticated).
+    pub(crate) codec: Codec,
+}
+
+/// Runs [`verify_with_keys`], or [`verify`] if `keys` is `None`.
 pub(crate) fn verify_with_segments(
     fs: &dyn Fs,
     options: VerifyOptions,
+    keys: Option<&[MasterKey]>,
     progress: &mut dyn FnMut(Progress<'_>),
-) -> Result<(VerifyReport, Vec<ScannedSegment>)> {
+) -> Result<Verified> {
     let started = Instant::now();
-    let (mut report, mut segments) = verify_once(fs, options, progress)?;
+    let mut verified = verify_once(fs, options, keys, progress)?;
     for pass in 1..PASSES_MAX {
+        let report = &verified.report;
         // A segment that the writer deletes during a pass can cause a false warning. The same
         // warning cannot recur in the next pass, so warnings cause only one repetition.
         let has_warnings = pass == 1 && report.count(Severity::Warning) > 0;
-        if !report.lock.may_be_live() || !(has_warnings || has_errors(&report)) {
+        if !report.lock.may_be_live() || !(has_warnings || has_errors(report)) {
             break;
         }
         // The writer creates, extends and deletes files during a pass, so errors must be confirmed.
-        let (again, rescanned) = verify_once(fs, options, progress)?;
-        (report, segments) = (keep_repeated_findings(&report, again), rescanned);
+        let again = verify_once(fs, options, keys, progress)?;
+        verified = Verified { report: keep_repeated_findings(report, again.report), ..again };
     }
-    conclude(&mut report);
-    report.took = started.elapsed();
-    Ok((report, segments))
+    conclude(&mut verified.report);
+    verified.report.took = started.elapsed();
+    Ok(verified)
 }
 
 fn has_errors(report: &VerifyReport) -> bool {
@@ -169,8 +199,9 @@ fn keep_repeated_findings(before: &VerifyReport, mut again: VerifyReport) -> Ver
 fn verify_once(
     fs: &dyn Fs,
     options: VerifyOptions,
+    keys: Option<&[MasterKey]>,
     progress: &mut dyn FnMut(Progress<'_>),
-) -> Result<(VerifyReport, Vec<ScannedSegment>)> {
+) -> Result<Verified> {
     let found = look(fs)?;
     let total = found.bytes();
     let mut done = 0;
@@ -179,18 +210,31 @@ fn verify_once(
         progress(Progress { file, done, total });
     };
     let headers = SegmentHeaders::read(fs, &found);
+    let codec = match headers.newest_valid() {
+        Some(newest) if keys.is_some() || newest.mode() != Mode::Encrypted => {
+            unlock(fs, newest, &Options::new().keys(keys.unwrap_or_default().iter().cloned()))?
+        }
+        _ => Codec::default(),
+    };
     let threads = options.thread_count();
-    let chain = ChainScan::walk(fs, &headers, options.quick, threads, &mut |path, len| {
+    let depth = if options.quick { ScanDepth::Quick } else { ScanDepth::Full(&codec) };
+    let chain = ChainScan::walk(fs, &headers, depth, threads, &mut |path, len| {
         read(&path.file_name().unwrap_or_default().to_string_lossy(), len);
     });
-    let mut analyzer = Analyzer::new(fs, &found, &chain, options.quick);
+    let mut analyzer = Analyzer::new(fs, &found, &chain, &codec, options.quick);
     analyzer.analyze(options.group)?;
-    let ends_only = options.quick && !options.whole_snapshots;
-    snapshots::check(fs, &found, &mut analyzer.report, ends_only, &mut read);
+    let quick = options.quick && !options.whole_snapshots;
+    snapshots::check(
+        SnapshotAccess { fs, codec: &codec, quick },
+        &found,
+        &mut analyzer.report,
+        &mut read,
+    );
     let mut report = analyzer.finish();
     let after = fs.lock_state();
     if after.may_be_live() {
         report.lock = after;
     }
-    Ok((report, chain.segments))
+    let segments = chain.segments;
+    Ok(Verified { report, segments, codec })
 }

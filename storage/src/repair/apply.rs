@@ -12,12 +12,13 @@ use std::{
 
 use crate::{
     backup::copy::{FileLocation, path},
-    batch::{Op, groups::GroupNumber},
+    batch::{Op, groups::GroupNumber, stored::StoredEntry},
     directory::{self, look},
-    entry::Index,
+    entry::{Entry, Index},
+    envelope::Stored,
     error::{Error, Result},
     fs::{Dir, Fs},
-    inspect::{VerifyOptions, VerifyReport, verify},
+    inspect::{VerifyOptions, VerifyReport, envelopes::options_for, verify_with_keys},
     layout::{segment_name, snapshot_of},
     log::groups::Groups,
     open::report::RecoveryReport,
@@ -28,7 +29,7 @@ use crate::{
         build::SegmentWriter,
         copy::copy_other_groups,
         cursor,
-        plan::{LogPlan, RepairWork, SegmentSpec},
+        plan::{LogPlan, PlanMode, RepairWork, SegmentSpec},
         salvage::LogSource,
     },
     segment::header::SegmentHeader,
@@ -50,7 +51,8 @@ pub struct ApplyOptions<'a> {
     pub backup: Option<&'a dyn Fs>,
     /// Hard-links immutable files into the backup instead of copying them.
     pub link: Option<Linker<'a>>,
-    /// The options with which the log is opened after the repair.
+    /// The options with which the log is opened after the repair. Their keys must include the
+    /// master keys of an encrypted log and replica. The log keeps its mode and master key.
     pub options: Options,
 }
 
@@ -82,7 +84,7 @@ pub struct Applied {
 ///
 /// # Errors
 /// `Refused` if a safety check fails, in which case the log is unchanged. `Locked` if a process has
-/// the log open. `Io` or `Full` if the repair was interrupted; it can be run again.
+/// the log open. `Key`. `Io` or `Full` if the repair was interrupted; it can be run again.
 pub fn apply(
     fs: &Arc<dyn Fs>,
     ask: &Ask<'_>,
@@ -99,18 +101,25 @@ impl RepairRequest<'_> {
     pub fn apply(&self, fs: &Arc<dyn Fs>, how: &ApplyOptions<'_>) -> Result<Applied, RepairError> {
         // Probe the lock first, to fail before the slow planning if the log is in use.
         drop(directory::lock(&**fs)?);
-        let plan = self.plan(&**fs)?;
+        let options = &self.add_keys(&how.options);
+        let plan = self.ask.for_group(self.group).plan_with(&**fs, options, PlanMode::default())?;
         check_preconditions(&plan, how)?;
         execute(fs, &self.ask, &plan, how)?;
-        let opened = plan.work.as_ref().map(|_| open_once(fs, &how.options)).transpose()?;
-        let report = verify(&**fs, VerifyOptions::new(), &mut |_| {})?;
+        let opened = plan.work.as_ref().map(|work| open_once(fs, work, options)).transpose()?;
+        let report =
+            verify_with_keys(&**fs, VerifyOptions::new(), options.master_keys(), &mut |_| {})?;
         Ok(Applied { plan, opened, report })
     }
 }
 
-/// Opens and closes a directory of either format, which runs normal recovery.
-pub(crate) fn open_once(fs: &Arc<dyn Fs>, options: &Options) -> Result<RecoveryReport> {
-    let (groups, report) = Groups::open_on(Arc::clone(fs), options.clone().background(false))?;
+/// Opens and closes the directory that `work` has produced, which runs normal recovery.
+pub(crate) fn open_once(
+    fs: &Arc<dyn Fs>,
+    work: &RepairWork,
+    options: &Options,
+) -> Result<RecoveryReport> {
+    let options = options_for(&work.local.codec.encoding(), options).background(false);
+    let (groups, report) = Groups::open_on(Arc::clone(fs), options)?;
     groups.close().map(|()| report)
 }
 
@@ -212,6 +221,8 @@ impl Rebuild<'_> {
         // A group that is recovered as a single log keeps the id that its snapshots carry.
         let log_id = local.log_id.of_group(if is_multi_group { 0 } else { spec.logs[0].number });
         let snapshots = SnapshotStore::new(Arc::clone(self.to), log_id, options);
+        let (snapshots, encoding) =
+            (snapshots.with_codec(local.codec.clone()), local.codec.encoding());
         for log in &mut spec.logs {
             self.fetch_snapshot(log, &snapshots.of_group(number(log)))?;
         }
@@ -222,8 +233,9 @@ impl Rebuild<'_> {
         while names.is_empty() || spec.logs.iter().any(|log| !log.sources.is_empty()) {
             let (id, predecessor, groups) = (spec.id, spec.predecessor, is_multi_group);
             let header = local.newest().header;
-            let header = SegmentHeader { log_id, id, batch_max, predecessor, groups, ..header };
-            let mut writer = SegmentWriter::begin(&**self.to, header, spec.initial_state(local))?;
+            let header =
+                SegmentHeader { log_id, id, batch_max, predecessor, groups, encoding, ..header };
+            let mut writer = SegmentWriter::begin(&**self.to, header, spec.initial_state(local)?)?;
             if is_multi_group {
                 copy_other_groups(self.from, local, &spec.logs, &mut writer)?;
             }
@@ -279,12 +291,22 @@ impl Rebuild<'_> {
         let (theirs, state) = (self.in_replica(log), &mut log.state);
         state.next = log.write_from;
         for source in &log.sources {
-            cursor::read(source.log(ours, theirs), source.first..=source.last, &mut |entry| {
-                (state.next, state.last) = (entry.id.index + 1, Some(entry.id));
-                writer.append(number, entry)?;
+            let mut append = |stored: StoredEntry| {
+                let id = stored.entry.id;
+                (state.next, state.last) = (id.index + 1, Some(id));
+                writer.append(number, stored)?;
                 let is_full = writer.len() > size;
                 Ok(if is_full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
-            })?;
+            };
+            let indexes = source.first..=source.last;
+            match theirs.filter(|_| source.theirs) {
+                None => cursor::read_stored(ours, indexes, &mut append)?,
+                Some(theirs) => cursor::read(theirs, indexes, &mut |entry| {
+                    let Stored { envelope, checksum } =
+                        store.codec.encode_entry(ours.log_id(), &entry)?;
+                    append(StoredEntry { entry: Entry { payload: envelope, ..entry }, checksum })
+                })?,
+            }
             if writer.len() > size {
                 break;
             }

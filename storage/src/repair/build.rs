@@ -22,8 +22,9 @@ use crate::{
         },
         hard_state_ops,
         state::LogState,
+        stored::{StoredEntries, StoredEntry},
     },
-    entry::Entry,
+    envelope::Mode,
     error::{Error, Result},
     fs::{Dir, Fs},
     layout::segment_name,
@@ -57,14 +58,15 @@ pub(crate) struct InitialState {
 /// Writes a segment in `tmp/`. The caller renames it after [`SegmentWriter::finish`] has synced it.
 pub(crate) struct SegmentWriter<'a> {
     new: NewSegment<'a>,
+    mode: Mode,
     initial: InitialState,
     /// The sequence number of each group's last batch, or `None` if later batches are lost.
     last_writes: BTreeMap<GroupNumber, Option<u64>>,
     /// Batches that have been assigned an offset but not yet written. They start at offset `at`.
     write_buffer: Vec<u8>,
     at: u64,
-    /// Entries of one group that are not encoded yet, and their estimated length.
-    entries: Vec<Entry>,
+    /// Entries of one group that are not in a batch yet, and their estimated length.
+    entries: Vec<StoredEntry>,
     entries_len: u64,
 }
 
@@ -89,32 +91,37 @@ impl<'a> SegmentWriter<'a> {
         };
         let seq = header.predecessor.map_or(0, |p| p.last_seq);
         let first = FirstBatch { seq, state: state.remove(0) };
+        let mode = header.mode();
         let new = NewSegment::begin(fs, &blank, path, header, first)?;
         let last_writes = initial.rows.iter().map(|row| (row.number, Some(row.last_write_seq)));
         let (last_writes, at) = (last_writes.collect(), new.end());
         let (write_buffer, entries) = (Vec::new(), Vec::new());
         let mut writer =
-            Self { new, initial, last_writes, write_buffer, at, entries, entries_len: 0 };
+            Self { new, mode, initial, last_writes, write_buffer, at, entries, entries_len: 0 };
         state.iter().try_for_each(|batch| writer.buffer_batch(batch, seq))?;
         Ok(writer)
     }
 
     /// Appends an entry to a group. Call [`Self::flush`] after the group's last entry.
-    pub(crate) fn append(&mut self, number: GroupNumber, entry: Entry) -> Result<()> {
-        let len = entry.payload.len() as u64 + OVERHEAD;
+    pub(crate) fn append(&mut self, number: GroupNumber, stored: StoredEntry) -> Result<()> {
+        let len = stored.entry.payload.len() as u64 + OVERHEAD;
         if self.entries_len + len > BATCH_BYTES || self.entries.len() >= BATCH_ENTRIES {
             self.flush(number)?;
         }
         self.entries_len += len;
-        self.entries.push(entry);
+        self.entries.push(stored);
         Ok(())
     }
 
     /// Writes the buffered entries as one batch of the group `number`.
     pub(crate) fn flush(&mut self, number: GroupNumber) -> Result<()> {
-        let entries = std::mem::take(&mut self.entries);
+        if self.entries.is_empty() {
+            return Ok(());
+        }
+        let mut entries = StoredEntries::new(self.mode);
+        self.entries.drain(..).for_each(|stored| entries.push(stored));
         self.entries_len = 0;
-        if entries.is_empty() { Ok(()) } else { self.write(number, Op::Entries(entries.into())) }
+        self.write(number, Op::Stored(Box::new(entries)))
     }
 
     /// Writes a batch with one operation on the group `number`.

@@ -8,9 +8,10 @@ use bytes::Bytes;
 use crate::{
     batch::{
         BATCH_HEADER_LEN, BatchHeader, GroupSection, GroupSections, Section, SectionBody,
-        groups::GroupNumber,
+        groups::GroupNumber, stored::StoredEntry,
     },
     entry::{Entry, EntryId, Index},
+    envelope::PlainChecksum,
     error::{Error, Evidence, Reason, Result},
     fs::read_full,
     repair::{
@@ -24,7 +25,7 @@ use crate::{
 };
 
 /// A callback that receives each entry and returns whether to continue.
-pub(crate) type EntryVisitor<'a> = &'a mut dyn FnMut(Entry) -> Result<ControlFlow<()>>;
+pub(crate) type EntryVisitor<'a, T> = &'a mut dyn FnMut(T) -> Result<ControlFlow<()>>;
 
 /// Calls `each` for the entries in `indexes`, in order, until it breaks. The caller must
 /// request only entries that the ledger lists as intact.
@@ -34,7 +35,21 @@ pub(crate) type EntryVisitor<'a> = &'a mut dyn FnMut(Entry) -> Result<ControlFlo
 pub(crate) fn read(
     source: LogSource<'_>,
     indexes: RangeInclusive<Index>,
-    each: EntryVisitor<'_>,
+    each: EntryVisitor<'_, Entry>,
+) -> Result<()> {
+    let (mut decoder, log_id) = (source.store.codec.decoder(), source.log_id());
+    read_stored(source, indexes, &mut |StoredEntry { entry, checksum }| {
+        let payload = decoder.entry(log_id, entry.id, &entry.payload, Some(checksum));
+        let invalid = |_| Error::corrupt(source.fs.root(), 0, Reason::Envelope, Evidence::Chain);
+        each(Entry { id: entry.id, payload: payload.map_err(invalid)? })
+    })
+}
+
+/// Like [`read`], but yields the stored bytes without decoding them.
+pub(crate) fn read_stored(
+    source: LogSource<'_>,
+    indexes: RangeInclusive<Index>,
+    each: EntryVisitor<'_, StoredEntry>,
 ) -> Result<()> {
     let (first, last) = indexes.into_inner();
     for range in source.log.ledger.ranges.iter().filter(|p| p.first <= last && p.last >= first) {
@@ -49,7 +64,7 @@ pub(crate) fn read(
 fn read_range(
     source: LogSource<'_>,
     range: EntryRange,
-    each: EntryVisitor<'_>,
+    each: EntryVisitor<'_, StoredEntry>,
 ) -> Result<ControlFlow<()>> {
     let EntryRange { first: mut next, last, status: EntryStatus::Intact { location, .. } } = range
     else {
@@ -59,6 +74,9 @@ fn read_range(
     let end = source.store.segment(location.segment).and_then(|salvaged| salvaged.sealed_len);
     let context = segment.read_context(end.or(Some(u64::MAX)));
     let corrupt = |offset, reason| Error::corrupt(&segment.path, offset, reason, Evidence::Chain);
+    if segment.header.mode() != source.store.codec.mode() {
+        return Err(corrupt(0, Reason::MixedModes));
+    }
     let mut header = [0; BATCH_HEADER_LEN];
     read_full(&*segment.file, &mut header, location.offset).map_err(|e| segment.io(e))?;
     // The scan starts in the middle of the segment, where the expected sequence number is not
@@ -76,14 +94,14 @@ fn read_range(
         let mut copy = None;
         while next <= last
             && let Some(id) = range.status.id(next)
-            && let Some((body, crc)) =
+            && let Some(((body, crc), checksum)) =
                 find_payload(&at.header, bytes, source.log.number, id, location.origin)
         {
             let payload = copy.get_or_insert_with(|| Bytes::copy_from_slice(bytes)).slice(body);
             if crc32fast::hash(&payload) != crc {
                 return Err(corrupt(at.offset, Reason::Payload));
             }
-            if each(Entry { id, payload })?.is_break() {
+            if each(StoredEntry { entry: Entry { id, payload }, checksum })?.is_break() {
                 return Ok(ControlFlow::Break(()));
             }
             next += 1;
@@ -97,15 +115,15 @@ fn read_range(
     Ok(ControlFlow::Continue(()))
 }
 
-/// Returns the byte range and CRC of the payload of `wanted`. If several sections of the batch hold
-/// the entry, the last one wins.
+/// Returns the byte range and CRC of the stored payload of `wanted`, and its plaintext checksum. If
+/// several sections of the batch hold the entry, the last one wins.
 fn find_payload(
     header: &BatchHeader,
     batch: &[u8],
     group: GroupNumber,
     wanted: EntryId,
     origin: Origin,
-) -> Option<(Range<usize>, u32)> {
+) -> Option<((Range<usize>, u32), PlainChecksum)> {
     let mut found = None;
     // The multi-group decoder also reads single-log batches, as sections of group 0.
     for section in GroupSections::of(header, batch) {
@@ -114,10 +132,10 @@ fn find_payload(
             _ if number != group => continue,
             (SectionBody::Log(Section::Entries(run)), Origin::Append)
             | (SectionBody::Rewrite(run), Origin::Rewrite) => run,
-            (SectionBody::Log(Section::Refill { id, crc, body, .. }), Origin::Refill)
+            (SectionBody::Log(Section::Refill { id, crc, body, checksum, .. }), Origin::Refill)
                 if id == wanted =>
             {
-                found = Some((body, crc));
+                found = Some(((body, crc), checksum));
                 continue;
             }
             _ => continue,
@@ -125,8 +143,8 @@ fn find_payload(
         let i = wanted.index.checked_sub(run.first.index);
         let i = i.and_then(|i| u32::try_from(i).ok()).filter(|i| *i < run.count);
         if let Some(i) = i.filter(|_| run.id(wanted.index) == wanted) {
-            found = Some(run.payload(i));
+            found = Some((run.payload(i), run.checksum(i)));
         }
     }
-    found.filter(|(body, _)| batch.get(body.clone()).is_some())
+    found.filter(|((body, _), _)| batch.get(body.clone()).is_some())
 }

@@ -23,6 +23,7 @@ use crate::{
     Batch, Class,
     directory::{self, look},
     entry::{Entry, EntryId, Index, LogId},
+    envelope::Mode,
     error::{Error, Misfit, Result},
     fs::{Dir, Fs, disk::DiskFs, reread::Reread},
     hard_state::HardState,
@@ -94,9 +95,10 @@ impl Log {
     /// Neither does a missing snapshot; see [`RecoveryReport::lost_snapshot`].
     ///
     /// Data from peers is staged in the log's `healing` subdirectory until the repair completes.
+    /// It has the log's mode and master keys.
     ///
     /// # Errors
-    /// `NotALog`, `Locked`, `NewerFormat`, `Io`, `Full`. `Corrupt` if no segment header is
+    /// `NotALog`, `Locked`, `NewerFormat`, `Key`, `Io`, `Full`. `Corrupt` if no segment header is
     /// readable, or if a multi-group store fails to open.
     pub fn examine(dir: impl AsRef<Path>, options: Options) -> Result<Examined> {
         let staging = DiskFs::new(dir.as_ref().join(PEER_REPAIR_DIR));
@@ -121,7 +123,7 @@ impl Log {
                 let fs: Arc<dyn Fs> = Arc::new(Reread::new(fs));
                 let lock = directory::lock(&*fs)?;
                 let names = look(&*fs)?;
-                let found = salvage(&*fs, &names)?;
+                let found = salvage(&*fs, &names, &options)?;
                 // Repair from peers does not support multi-group stores; `wal-tool repair` does.
                 let Some(found) = found.filter(|found| found.shared.is_none()) else {
                     return Err(why);
@@ -185,7 +187,9 @@ impl Patient {
     /// Returns the value of a metadata slot. Unless its class is `Promise`, it may be out of date.
     #[must_use]
     pub fn meta(&self, key: u64) -> Option<Bytes> {
-        self.found.group0().ledger.state.slots.get(&key).map(|slot| slot.value.clone())
+        // The salvage has dropped the slots that cannot be decoded.
+        let slot = self.found.group0().ledger.state.slots.get(&key)?;
+        slot.decode(&self.found.codec, self.found.log_id, key).ok()
     }
 
     /// Returns whether a newer vote may have been lost. If so, the log cannot be repaired from
@@ -358,6 +362,7 @@ impl Patient {
     #[must_use]
     pub fn snapshots(&self) -> SnapshotStore {
         SnapshotStore::new(Arc::clone(&self.fs), self.found.log_id, &self.options)
+            .with_codec(self.found.codec.clone())
     }
 
     /// Replaces the damaged data with the data from peers, and opens the log. `promises` are
@@ -384,9 +389,11 @@ impl Patient {
         let replica = staged.is_some().then_some(&*staging);
         staged.map_or(Ok(()), Log::close)?;
         let ask = Ask { replica, ..Ask::default() };
-        let plan = ask
-            .for_group(None)
-            .plan_with(&*fs, PlanMode { rewrite_all: false, peer_slots: Some(promises) })?;
+        let plan = ask.for_group(None).plan_with(
+            &*fs,
+            &options,
+            PlanMode { rewrite_all: false, peer_slots: Some(promises) },
+        )?;
         if let Some(why) = &plan.hopeless {
             return refuse(why);
         }
@@ -418,12 +425,21 @@ impl Patient {
                     self.roll_back_for(committed);
                 }
                 self.staged = Some(log);
-                if let Some(theirs) = salvage(&*self.staging, &look(&*self.staging)?)? {
+                if let Some(theirs) =
+                    salvage(&*self.staging, &look(&*self.staging)?, &self.options)?
+                {
                     accept(&mut self.ours, &theirs.readable()?.group0().ledger);
                 }
                 Ok(())
             }
-            Ok(_) | Err(Error::Corrupt(_) | Error::NotALog { .. }) => {
+            // The options open the damaged log, so a staging log that they do not fit is stale.
+            Ok(_)
+            | Err(
+                Error::Corrupt(_)
+                | Error::NotALog { .. }
+                | Error::Key { .. }
+                | Error::Options { .. },
+            ) => {
                 drop(opened);
                 delete_staging_log(&*self.staging)
             }
@@ -433,7 +449,11 @@ impl Patient {
 
     /// Returns the options for the staging log, which has no background worker.
     fn staging_options(&self) -> Options {
-        self.options.clone().background(false).on_damage(OnDamage::Refuse).reuse_files(0)
+        let options = match self.found.codec.mode() {
+            Mode::Compressed => self.options.clone().compression(true),
+            Mode::Plain | Mode::Encrypted => self.options.clone(),
+        };
+        options.background(false).on_damage(OnDamage::Refuse).reuse_files(0)
     }
 
     /// Identifies the damaged log state by the id and salt of its newest segment. These change with

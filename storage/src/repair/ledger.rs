@@ -52,7 +52,8 @@ pub(crate) enum Origin {
 pub(crate) enum EntryStatus {
     /// The ids are known and the payloads are readable.
     Intact { term: Term, tag: u64, location: EntryLocation },
-    /// A single entry whose payload is corrupt. Its id is known, and usually its checksum.
+    /// A single entry whose payload is corrupt. Its id is known, and usually the CRC of its
+    /// plaintext.
     BadPayload { term: Term, tag: u64, crc: Option<u32> },
     /// The entries existed, but nothing else is known about them.
     Missing,

@@ -17,6 +17,10 @@
 //! selects. Without a selection, it also restores every other damaged group that the replica can
 //! supply without loss. All remaining groups stay as they are.
 //!
+//! A repair keeps the directory's mode and master key. It copies local entries as they are stored,
+//! and re-encodes what it takes from the replica, which may have another mode and other keys. See
+//! [`RepairRequest::with_keys`].
+//!
 //! `wal-tool` uses this module, and so can a service that repairs its log in process.
 //!
 //! INVARIANT: planning takes no lock and writes nothing. The same directory yields the same plan.
@@ -47,10 +51,12 @@ use std::{fmt, ops::RangeInclusive, sync::Arc};
 
 use crate::{
     entry::{EntryId, Index, LogId},
+    envelope::MasterKey,
     error::Error,
     fs::{Fs, LockState, reread::Reread},
     inspect::{Finding, Outcome, ReadFailure},
     layout::SegmentId,
+    options::Options,
 };
 
 pub use self::{
@@ -85,7 +91,7 @@ impl<'a> Ask<'a> {
     /// With `None`, the request is the same as for [`plan()`], [`apply()`] and [`recover()`].
     #[must_use]
     pub const fn for_group(&self, key: Option<u64>) -> RepairRequest<'a> {
-        RepairRequest { ask: *self, group: key }
+        RepairRequest { ask: *self, group: key, keys: &[] }
     }
 
     const fn is_manual_edit(&self) -> bool {
@@ -98,6 +104,21 @@ impl<'a> Ask<'a> {
 pub struct RepairRequest<'a> {
     ask: Ask<'a>,
     group: Option<u64>,
+    keys: &'a [MasterKey],
+}
+
+impl<'a> RepairRequest<'a> {
+    /// Supplies the master keys of an encrypted log and of an encrypted replica, in any order.
+    /// [`Self::apply`] and [`Self::recover`] also use the keys in their [`Options`].
+    #[must_use]
+    pub const fn with_keys(self, keys: &'a [MasterKey]) -> Self {
+        Self { keys, ..self }
+    }
+
+    /// Returns `options` with the keys of this request added.
+    fn add_keys(&self, options: &Options) -> Options {
+        options.clone().keys(options.master_keys().iter().chain(self.keys).cloned())
+    }
 }
 
 /// A range of entries that a plan drops, or that is already lost.
@@ -419,7 +440,8 @@ pub enum Refusal {
     ReplicaConflicts {
         /// Index of the entry.
         index: Index,
-        /// The term or checksum of the local entry.
+        /// The term or checksum of the local entry. Checksums are omitted if either log is
+        /// encrypted.
         ours: String,
         /// The term or checksum of the replica's entry.
         theirs: String,

@@ -16,20 +16,22 @@ mod groups;
 mod log;
 mod segment;
 
-use std::ops::ControlFlow;
+use std::{ops::ControlFlow, sync::Arc};
 
 use bytes::Bytes;
 
 use self::{groups::DamagedGroups, log::LogPlanner};
 pub(crate) use self::{log::LogPlan, segment::SegmentSpec};
 use crate::{
+    envelope::Mode,
     error::{Error, GroupError, Result},
     fs::Fs,
     inspect::{
         Code, Finding, Inventory, Outcome, ReadFailure, Severity, VerifyOptions, VerifyReport,
-        look, verify,
+        look, verify_with_keys,
     },
     layout::{SegmentId, index_name, segment_name},
+    options::Options,
     repair::{
         Ask, Fate, Obstacle, Plan, Refusal, RepairError, RepairRequest, Step,
         build::SEGMENT_MAX,
@@ -67,8 +69,9 @@ pub(crate) struct PlanMode<'a> {
 /// requests. Takes no lock and writes nothing. [`Ask::for_group`] selects another group.
 ///
 /// # Errors
-/// `NotALog`; `Io`. `Refused` if the replica conflicts with the log, or if a trim or truncation is
-/// invalid or is requested on a damaged log.
+/// `NotALog`; `Io`; `Key` if the log or the replica is encrypted, see [`RepairRequest::with_keys`].
+/// `Refused` if the replica conflicts with the log, or if a trim or truncation is invalid or is
+/// requested on a damaged log.
 pub fn plan(fs: &dyn Fs, ask: &Ask<'_>) -> Result<Plan, RepairError> {
     ask.for_group(None).plan(fs)
 }
@@ -79,14 +82,22 @@ impl RepairRequest<'_> {
     /// # Errors
     /// As [`plan()`]; `Group` if the group does not exist.
     pub fn plan(&self, fs: &dyn Fs) -> Result<Plan, RepairError> {
-        self.plan_with(fs, PlanMode::default())
+        self.plan_with(fs, &Options::new(), PlanMode::default())
     }
 
-    pub(crate) fn plan_with(&self, fs: &dyn Fs, mode: PlanMode<'_>) -> Result<Plan, RepairError> {
-        let report = &verify(fs, VerifyOptions::new(), &mut |_| {})?;
+    /// Of `options`, only the keys and the compression setting are used.
+    pub(crate) fn plan_with(
+        &self,
+        fs: &dyn Fs,
+        options: &Options,
+        mode: PlanMode<'_>,
+    ) -> Result<Plan, RepairError> {
+        let options = &self.add_keys(options);
+        let report =
+            &verify_with_keys(fs, VerifyOptions::new(), options.master_keys(), &mut |_| {})?;
         let inventory = &look(fs)?;
         let mut plan = Plan::unchanged(report, self.group)?;
-        match salvage(fs, inventory)? {
+        match salvage(fs, inventory, options)? {
             Some(local) => {
                 let local = if plan.hopeless.is_none() { local.readable()? } else { local };
                 let unknown =
@@ -96,7 +107,8 @@ impl RepairRequest<'_> {
                     Some(_) => DamagedGroups::of(fs, &local, report),
                     None => DamagedGroups::default(),
                 };
-                let planner = Planner { ask: self.ask, mode, report, inventory, selected, damaged };
+                let planner =
+                    Planner { ask: self.ask, options, mode, report, inventory, selected, damaged };
                 if let Some(work) = planner.run(&mut plan)? {
                     let newest = inventory.segments.keys().next_back().copied();
                     plan.work = Some(Box::new(RepairWork { local, newest, ..work }));
@@ -117,6 +129,7 @@ impl RepairRequest<'_> {
 /// The inputs from which a [`Plan`] is made.
 struct Planner<'a> {
     ask: Ask<'a>,
+    options: &'a Options,
     mode: PlanMode<'a>,
     report: &'a VerifyReport,
     inventory: &'a Inventory,
@@ -149,7 +162,7 @@ impl Planner<'_> {
         let is_whole_store = log.number == 0 && !self.ask.is_manual_edit();
         let restores_others = is_whole_store && plan.groups.iter().any(|g| g.obstacle.is_some());
         let replica = match self.ask.replica.filter(|_| rebuilds_selected || restores_others) {
-            Some(fs) => Some(read_replica(fs)?),
+            Some(fs) => Some(read_replica(fs, self.options)?),
             None => None,
         };
         let mut logs = Vec::new();
@@ -302,14 +315,15 @@ impl Planner<'_> {
         let ours = LogSource { log: &store.logs[&rebuilt.number], ..self.selected };
         let theirs = self.in_replica(replica, rebuilt.key);
         let mut len = rebuilt.fetched_snapshot().map_or(0, |(_, len)| len);
+        let overhead = ENTRY_OVERHEAD + store.codec.mode().entry_overhead();
         for source in &rebuilt.sources {
             if store.shared.is_some() {
                 cursor::read(source.log(ours, theirs), source.first..=source.last, &mut |entry| {
-                    len += entry.payload.len() as u64 + ENTRY_OVERHEAD;
+                    len += entry.payload.len() as u64 + overhead;
                     Ok(ControlFlow::Continue(()))
                 })?;
             } else if source.theirs {
-                len += (source.last - source.first + 1).saturating_mul(ENTRY_OVERHEAD);
+                len += (source.last - source.first + 1).saturating_mul(overhead);
             }
         }
         Ok(len)
@@ -372,9 +386,9 @@ impl Planner<'_> {
     }
 }
 
-fn read_replica(fs: &dyn Fs) -> Result<Salvage, RepairError> {
+fn read_replica(fs: &dyn Fs, options: &Options) -> Result<Salvage, RepairError> {
     let unreadable = || Refusal::Hopeless("the replica has no readable segment header".into());
-    Ok(salvage(fs, &look(fs)?)?.ok_or_else(unreadable)?.readable()?)
+    Ok(salvage(fs, &look(fs)?, options)?.ok_or_else(unreadable)?.readable()?)
 }
 
 impl Plan {
@@ -443,9 +457,15 @@ impl Plan {
         if let Some(work) = &self.work {
             add(&work.replica.as_ref().map(|theirs| theirs.log_id));
             match &work.write {
-                Some(SegmentSpec { id, logs, .. }) => logs
-                    .iter()
-                    .for_each(|log| add(&Some((id, log.truncation(), &log.sources, &log.state)))),
+                Some(SegmentSpec { id, logs, .. }) => logs.iter().for_each(|log| {
+                    let mut state = log.state.clone();
+                    if work.local.codec.mode() == Mode::Encrypted {
+                        // A slot that the plan sets is encrypted with a new nonce each time.
+                        let slots = Arc::make_mut(&mut state.slots);
+                        slots.values_mut().for_each(|slot| slot.value.clear());
+                    }
+                    add(&Some((id, log.truncation(), &log.sources, &state)));
+                }),
                 None => add(&work.write),
             }
         }

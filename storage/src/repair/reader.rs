@@ -84,11 +84,7 @@ pub(crate) fn reader(fs: &dyn Fs, store: &Salvage, options: &Options) -> Result<
     let base = DurablePoint { end: 0, seq: 0 };
     let empty_cache = BatchCache::new(newest_id, base, Vec::new(), false);
     let options = options.clone().on_damage(OnDamage::Faulty);
-    let shared = Arc::new(ReadShared::new(
-        fs.root().to_path_buf(),
-        &options,
-        empty_cache,
-        crate::envelope::Codec::default(),
-    ));
+    let (root, codec) = (fs.root().to_path_buf(), store.codec.clone());
+    let shared = Arc::new(ReadShared::new(root, &options, empty_cache, codec));
     Ok(LogReader { published: Arc::new(PublishedLog::new(0, shared, version)) })
 }

@@ -12,7 +12,7 @@ use crate::{
     directory,
     error::Error,
     fs::{Dir, Fs},
-    inspect::{VerifyOptions, VerifyReport, verify},
+    inspect::{VerifyOptions, VerifyReport, verify, verify_with_keys},
     layout::{snapshot_name, snapshot_of},
     options::Options,
     repair::{
@@ -36,12 +36,12 @@ pub struct Recovered {
 }
 
 /// Salvages the log in `from` into the empty directory `to`. The source is neither locked nor
-/// modified. The new log has the same log id. A multi-group store can only be recovered one group
-/// at a time, through [`Ask::for_group`].
+/// modified. The new log has the same log id, mode and keys. A multi-group store can only be
+/// recovered one group at a time, through [`Ask::for_group`].
 ///
 /// # Errors
 /// `Refused` if nothing can be salvaged, the target has too little space, or `to` is not empty;
-/// `Io`, `Full`.
+/// `Key` if `options` lacks the master key of an encrypted log or replica; `Io`, `Full`.
 pub fn recover(
     from: &dyn Fs,
     to: &Arc<dyn Fs>,
@@ -62,7 +62,9 @@ impl RepairRequest<'_> {
         to: &Arc<dyn Fs>,
         options: &Options,
     ) -> Result<Recovered, RepairError> {
-        let plan = self.plan_with(from, PlanMode { rewrite_all: true, peer_slots: None })?;
+        let options = &self.add_keys(options);
+        let mode = PlanMode { rewrite_all: true, peer_slots: None };
+        let plan = self.ask.for_group(self.group).plan_with(from, options, mode)?;
         if let Some(why) = &plan.hopeless {
             return Err(Refusal::Hopeless(why.clone()).into());
         }
@@ -112,8 +114,9 @@ impl RepairRequest<'_> {
         let rebuild = Rebuild { work, from, replica: self.ask.replica, to };
         rebuild.run(write.clone(), options, options.segment_size)?;
         drop(lock);
-        open_once(to, options)?;
-        let report = verify(&**to, VerifyOptions::new(), &mut |_| {})?;
+        open_once(to, work, options)?;
+        let report =
+            verify_with_keys(&**to, VerifyOptions::new(), options.master_keys(), &mut |_| {})?;
         Ok(Recovered { plan, report, quarantined })
     }
 }

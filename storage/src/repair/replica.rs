@@ -2,7 +2,7 @@
 //!
 //! The replica is rejected unless the logs agree on every entry that both hold. All such entries
 //! are compared by index, term and tag. Those in and just before the range to be rewritten are also
-//! compared by checksum.
+//! compared by the checksum of their plaintext, so the two logs may have different modes and keys.
 //!
 //! An entry with a corrupt local payload is copied only if its index, term and checksum match the
 //! local batch header. An entry that is missing entirely is trusted if the replica has committed
@@ -13,6 +13,7 @@ use std::ops::{ControlFlow, RangeInclusive};
 
 use crate::{
     entry::{EntryId, Index},
+    envelope::Mode,
     error::Result,
     repair::{
         Refusal, RepairError, cursor,
@@ -193,10 +194,13 @@ fn check_agreement(local: LogSource<'_>, replica: LogSource<'_>) -> Result<(), R
                     let mut pairs =
                         (at..=last).zip(own.into_iter().zip(checksums(replica, at..=last)?));
                     if let Some((index, (own, other))) = pairs.find(|(_, (a, b))| a != b) {
-                        return conflict(
-                            index,
-                            [own, other].map(|crc| format!("of checksum {crc:08x}")),
-                        );
+                        // A checksum would reveal a short payload of an encrypted log.
+                        let modes = [local, replica].map(|log| log.store.codec.mode());
+                        let described = match modes.contains(&Mode::Encrypted) {
+                            true => ["of another checksum", "of one checksum"].map(str::to_owned),
+                            false => [own, other].map(|crc| format!("of checksum {crc:08x}")),
+                        };
+                        return conflict(index, described);
                     }
                 }
                 _ => {}

@@ -20,13 +20,17 @@ use crate::{
     batch::groups::{GroupNumber, SharedState},
     directory::Inventory,
     entry::{EntryId, Index, LogId},
+    envelope::Codec,
     error::{Error, Result},
     fs::Fs,
     inspect::{
         ReadFailure,
         chain::{ChainScan, SegmentHeaders},
+        envelopes::unlock,
+        prefetch::ScanDepth,
     },
     layout::{SegmentId, group_snapshot_name, snapshot_name},
+    options::Options,
     repair::peer_entries::accept_snapshot,
     segment::{
         file::SegmentFile,
@@ -40,6 +44,7 @@ use crate::{
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Salvage {
     pub(crate) log_id: LogId,
+    pub(crate) codec: Codec,
     /// Oldest first, and never empty.
     pub(crate) segments: Vec<SalvagedSegment>,
     /// The live groups by number. Group 0 is always present.
@@ -82,8 +87,17 @@ pub(crate) struct LogSource<'a> {
 }
 
 /// Reads the directory `fs`. Returns `Ok(None)` if no segment has a readable header.
-pub(crate) fn salvage(fs: &dyn Fs, names: &Inventory) -> Result<Option<Salvage>> {
+///
+/// # Errors
+/// `Io`; `Key` if the directory is encrypted and `options` lacks its master key.
+pub(crate) fn salvage(
+    fs: &dyn Fs,
+    names: &Inventory,
+    options: &Options,
+) -> Result<Option<Salvage>> {
     let mut headers = SegmentHeaders::read(fs, names);
+    let Some(newest) = headers.newest_valid() else { return Ok(None) };
+    let codec = unlock(fs, newest, options)?;
     if headers.valid.len() > 1
         && let Some(newest) = headers.valid.last_entry()
         && newest.get().0.groups
@@ -94,7 +108,7 @@ pub(crate) fn salvage(fs: &dyn Fs, names: &Inventory) -> Result<Option<Salvage>>
         newest.remove();
     }
     let Some((newest_header, _)) = headers.valid.values().next_back() else { return Ok(None) };
-    let mut chain = ChainScan::walk(fs, &headers, true, 1, &mut |_, _| {});
+    let mut chain = ChainScan::walk(fs, &headers, ScanDepth::Quick, 1, &mut |_, _| {});
     let trouble = headers.troubles.first().or(chain.troubles.first()).cloned();
     // If a predecessor is missing, the walk continues with any older file, even one that has been
     // replaced. In a multi-group store, drop such a file: its id is higher than that of the
@@ -103,9 +117,13 @@ pub(crate) fn salvage(fs: &dyn Fs, names: &Inventory) -> Result<Option<Salvage>>
         newest_header.groups
             && newer.header.predecessor.is_some_and(|named| named.id < older.header.id)
     });
-    let mut found = Salvage { log_id: newest_header.log_id, trouble, ..Salvage::default() };
+    let mut found = Salvage { log_id: newest_header.log_id, codec, trouble, ..Salvage::default() };
     found.is_newest_lost = newest_header.id != headers.newest;
     replay::replay(fs, &mut found, &chain.segments)?;
+    let newest = found.newest().header.id;
+    for log in found.logs.values_mut() {
+        log.drop_invalid_slots(&found.codec, found.log_id, found.shared.map(|_| newest));
+    }
     found.find_snapshot(fs, names);
     found.logs.values_mut().for_each(SalvagedLog::find_prev);
     Ok(Some(found))
@@ -175,7 +193,7 @@ impl Salvage {
         let mut intact = candidates.filter_map(|&(index, term)| {
             let name = snapshot_name(index, term);
             let mut reader = SnapshotReader::open(fs, self.log_id, &name).ok()?;
-            reader.verify().ok().map(|()| reader.mark())
+            reader.unlock(&self.codec).and_then(|()| reader.verify()).ok().map(|()| reader.mark())
         });
         if let Some(mark) = intact.find(|mark| log.ledger.may_have_held(mark.id)) {
             accept_snapshot(&mut log.ledger, mark);
@@ -194,6 +212,7 @@ impl LogSource<'_> {
     }
 
     pub(crate) fn open_snapshot(&self, id: EntryId) -> Result<SnapshotReader> {
-        SnapshotReader::open(self.fs, self.log_id(), &self.snapshot_name(id))
+        let mut reader = SnapshotReader::open(self.fs, self.log_id(), &self.snapshot_name(id))?;
+        reader.unlock(&self.store.codec).map(|()| reader)
     }
 }

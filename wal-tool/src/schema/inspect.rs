@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::{
     Definition, base64, boolean, count, exit_code, hex, list, list_or_count, object, one_of,
-    or_null, part, span, text, top_level as named, verdict, with_exit_and_dir,
+    or_null, part, span, text, top_level as named, verdict, with_exit_and_dir, with_mode,
 };
 
 type Fields = Vec<(&'static str, Value)>;
@@ -56,33 +56,36 @@ pub(super) fn top_level() -> Vec<Definition> {
     let mut explain = vec![("exit", exit_code())];
     explain.extend(page());
     vec![
-        named("status", status),
-        named("verify", report()),
+        named("status", with_mode(status)),
+        named("verify", with_mode(report())),
         named("segment", segment()),
         named("snapshot", snapshot()),
         named("finding", finding()),
         named("group", group()),
         named(
             "groups",
-            with_exit_and_dir(vec![("verdict", verdict()), ("groups", list_or_count("a.group"))]),
+            with_mode(with_exit_and_dir(vec![
+                ("verdict", verdict()),
+                ("groups", list_or_count("a.group")),
+            ])),
         ),
         named("snapshot.show", snapshot_show()),
         named(
             "snapshot.verify",
-            with_exit_and_dir(vec![
+            with_mode(with_exit_and_dir(vec![
                 ("verdict", one_of(&["clean", "heals on open", "damaged"])),
                 ("snapshots", list(part("a.snapshot"))),
                 ("findings", list(part("a.finding"))),
-            ]),
+            ])),
         ),
-        named("ls", ls()),
+        named("ls", with_mode(ls())),
         named("get", get()),
         named(
             "hex",
             with_exit_and_dir(vec![("segment", count()), ("fields", list_or_count("a.field"))]),
         ),
         named("field", field()),
-        named("stats", stats()),
+        named("stats", with_mode(stats())),
         named("stats.term", totals_by("term", count())),
         named("stats.kind", totals_by("kind", text())),
         named("stats.size", totals_by("below", count())),

@@ -4,8 +4,8 @@
 use serde_json::Value;
 
 use super::{
-    Definition, count, exit_code, hex, list, object, one_of, or_null, part, text,
-    top_level as named, verdict, with_exit_and_dir,
+    Definition, count, exit_code, hex, list, mode, object, one_of, or_null, part, text,
+    top_level as named, verdict, with_exit_and_dir, with_mode,
 };
 
 type Fields = Vec<(&'static str, Value)>;
@@ -67,7 +67,7 @@ pub(super) fn top_level() -> Vec<Definition> {
         named("plan", plan()),
         named("repaired", repaired),
         named("recovered", recovered()),
-        named("import", with_exit_and_dir(vec![("entries", count())])),
+        named("import", with_exit_and_dir(vec![("entries", count()), ("mode", mode())])),
         named(
             "snapshot.import",
             with_exit_and_dir(vec![
@@ -77,11 +77,15 @@ pub(super) fn top_level() -> Vec<Definition> {
             ]),
         ),
         named("manifest", manifest()),
-        named("backup", backup),
-        named("bundle", bundle()),
+        named("backup", with_mode(backup)),
+        named("bundle", with_mode(bundle())),
         named(
             "restore",
-            with_exit_and_dir(vec![("verdict", verdict()), ("files", count()), ("bytes", count())]),
+            with_mode(with_exit_and_dir(vec![
+                ("verdict", verdict()),
+                ("files", count()),
+                ("bytes", count()),
+            ])),
         ),
         named("corrupt", corrupt()),
         named("bench-disk", bench()),

@@ -20,7 +20,7 @@ use std::{
 };
 
 use hardlog::{
-    Batch, EntryId, HardState, Log, Options, SnapshotMark,
+    Batch, EntryId, HardState, Log, MasterKey, Options, SnapshotMark,
     error::Error,
     fs::{Fs, disk::DiskFs},
     snapshot::{SnapshotReader, SnapshotStore},
@@ -31,7 +31,9 @@ use super::SnapshotCatalog;
 use crate::{
     args::{GroupSelector, number as parse},
     exit::{CLEAN, CommandResult, Failure},
-    export, import, json, next, number,
+    export, import, json,
+    keys::{self, NewLogMode},
+    next, number,
     out::Out,
     staging::{StagedDir, StagedFile},
 };
@@ -53,6 +55,9 @@ pub(super) struct ExportArgs {
     /// Write only the raw payload, as the application stored it.
     #[arg(long)]
     payload: bool,
+    /// Allow exporting from an encrypted log. The export is NOT encrypted.
+    #[arg(long)]
+    plaintext: bool,
     #[command(flatten)]
     selector: GroupSelector,
 }
@@ -65,10 +70,13 @@ pub(super) struct ImportArgs {
     /// The output of `snapshot export`, or `-` for standard input.
     #[arg(default_value = "-", value_name = "FILE")]
     input: PathBuf,
+    #[command(flatten)]
+    mode: NewLogMode,
 }
 
-pub(super) fn export(args: &ExportArgs, out: &mut Out) -> CommandResult {
-    let catalog = SnapshotCatalog::open(&args.dir, args.selector)?;
+pub(super) fn export(args: &ExportArgs, keys: &[MasterKey], out: &mut Out) -> CommandResult {
+    let options = keys::unlock_for_export(&DiskFs::new(&args.dir), keys, args.plaintext)?;
+    let catalog = SnapshotCatalog::open(&args.dir, args.selector, &options)?;
     let info = catalog.find(&args.dir, args.index)?;
     let mut reader = catalog.store.open(info.id)?;
     match args.output {
@@ -174,7 +182,18 @@ impl ImportOutcome {
     }
 }
 
-pub(super) fn import(args: &ImportArgs, out: &mut Out) -> CommandResult {
+pub(super) fn import(args: &ImportArgs, keys: &[MasterKey], out: &mut Out) -> CommandResult {
+    let is_new = is_empty(&args.dir);
+    let options = if is_new {
+        args.mode.options(keys)?
+    } else if args.mode.is_given() {
+        return Err(Failure::Usage(format!(
+            "cannot change the mode of {}: --mode and --compress apply only to a new log",
+            args.dir.display()
+        )));
+    } else {
+        keys::unlock(&DiskFs::new(&args.dir), keys)?
+    };
     let mut lines = import::Lines::open(&args.input)?;
     let header = lines.next()?;
     if header["schema"] != "wal-tool.snapshot.export/1" {
@@ -183,9 +202,9 @@ pub(super) fn import(args: &ImportArgs, out: &mut Out) -> CommandResult {
     let id = lines.id(&header["id"])?;
     let id = id.ok_or_else(|| lines.invalid("the header has no entry id"))?;
     out.spinner("importing");
-    let outcome = match is_empty(&args.dir) {
-        true => new(&args.dir, id, &mut lines),
-        false => import_into_log(&args.dir, id, &mut lines),
+    let outcome = match is_new {
+        true => new(&args.dir, options, id, &mut lines),
+        false => import_into_log(&args.dir, options, id, &mut lines),
     };
     out.clear_progress();
     let outcome = outcome?;
@@ -214,9 +233,14 @@ fn is_empty(dir: &Path) -> bool {
 }
 
 /// Creates a log that starts after the snapshot.
-fn new(dir: &Path, id: EntryId, lines: &mut import::Lines<'_>) -> Result<ImportOutcome, Failure> {
+fn new(
+    dir: &Path,
+    options: Options,
+    id: EntryId,
+    lines: &mut import::Lines<'_>,
+) -> Result<ImportOutcome, Failure> {
     let staged = StagedDir::new(dir)?;
-    let mut log = Log::create(staged.path(), Options::new().background(false))?;
+    let mut log = Log::create(staged.path(), options)?;
     let mark = copy(&log.snapshots(), id, lines)?;
     let hard_state = HardState { term: id.term, vote: None, commit: id.index };
     let mut batch = Batch::new();
@@ -230,11 +254,12 @@ fn new(dir: &Path, id: EntryId, lines: &mut import::Lines<'_>) -> Result<ImportO
 /// Imports the snapshot into an existing log.
 fn import_into_log(
     dir: &Path,
+    options: Options,
     id: EntryId,
     lines: &mut import::Lines<'_>,
 ) -> Result<ImportOutcome, Failure> {
     let disk = DiskFs::new(dir);
-    let catalog = SnapshotCatalog::open(dir, GroupSelector::default())?;
+    let catalog = SnapshotCatalog::open(dir, GroupSelector::default(), &options)?;
     let marked = catalog.report.summary.mark.filter(|mark| mark.id == id);
     if marked.is_some() {
         let lock = disk.lock().map_err(|e| locked(&disk, &e))?;
@@ -248,7 +273,7 @@ fn import_into_log(
         drop(lock);
         return Ok(ImportOutcome::Replaced);
     }
-    let (mut log, _) = Log::open(dir, Options::new().background(false))?;
+    let (mut log, _) = Log::open(dir, options)?;
     if let Some(why) = rejection_reason(&log, id) {
         return Err(Failure::Refused(why));
     }

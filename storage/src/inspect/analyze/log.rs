@@ -8,6 +8,7 @@ use crate::{
         state::LogState,
     },
     entry::{EntryId, Index, LogId},
+    envelope::Codec,
     inspect::{
         contribution::Contribution,
         report::{Condition, GroupSummary, Summary},
@@ -64,6 +65,18 @@ impl GroupAnalysis {
         self.rewritten.extend(rewritten.iter().map(|run| (run.first.index, run.next)));
     }
 
+    /// Adds the slot values of `state` to the summary. Returns the keys of the invalid ones.
+    pub(super) fn decode_slots(&mut self, state: &LogState, codec: &Codec) -> Vec<u64> {
+        let (log_id, mut invalid) = (self.summary.log_id.unwrap_or_default(), Vec::new());
+        for (&key, slot) in state.slots.iter() {
+            match slot.decode(codec, log_id, key) {
+                Ok(value) => self.summary.meta.push((key, slot.class, value)),
+                Err(_) => invalid.push(key),
+            }
+        }
+        invalid
+    }
+
     /// Converts the analysis into its public summary.
     pub(super) fn into_report(self, number: GroupNumber) -> GroupSummary {
         let Self { key, summary: log, oldest, bytes, corruption, .. } = self;
@@ -72,7 +85,7 @@ impl GroupAnalysis {
     }
 }
 
-/// Summarizes `state`. The index range is included only if it is `known`.
+/// Summarizes `state`, without the slot values. The index range is included only if it is `known`.
 pub(super) fn summary(state: &LogState, known: bool, log_id: Option<LogId>) -> Summary {
     Summary {
         window: known.then_some((state.first, state.next)),
@@ -80,7 +93,7 @@ pub(super) fn summary(state: &LogState, known: bool, log_id: Option<LogId>) -> S
         last: state.last_id(),
         hard_state: state.hard_state,
         slots: state.slots.len(),
-        meta: state.slots.iter().map(|(key, s)| (*key, s.class, s.value.clone())).collect(),
+        meta: Vec::new(),
         mark: state.mark,
         maybe_lost: state.maybe_lost,
         log_id,

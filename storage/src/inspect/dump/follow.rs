@@ -34,12 +34,11 @@ pub fn follow(
     each: &mut dyn FnMut(DumpRow<'_>) -> ControlFlow<()>,
     wait: &mut dyn FnMut() -> ControlFlow<()>,
 ) -> Result<()> {
-    let (report, position) = dump_to(fs, options, each)?;
+    let (report, position, codec) = dump_to(fs, options, each)?;
     let Some(mut at) = position else { return Ok(()) };
-    let group = report.number_of(options.group);
     // `tail` limits only the existing entries, not the new ones.
     let options = DumpOptions { tail: None, ..options.clone() };
-    let mut emitter = RowEmitter { options: &options, group, each, damage: Vec::new() };
+    let mut emitter = RowEmitter::new(&options, &report, &codec, each);
     while let ControlFlow::Continue(next) = poll(fs, &mut emitter, at)? {
         if next == at && wait().is_break() {
             break;

@@ -9,6 +9,7 @@ use crate::{
         BATCH_HEADER_LEN, BatchHeader, Format, SECTION_HEADER_LEN, is_zero, kind, magic_at, pad8,
     },
     entry::Index,
+    envelope::Mode,
     fs::File,
     segment::scan::ReadContext,
 };
@@ -167,6 +168,7 @@ fn contents(at: &mut FieldCollector<'_>, kind: u16, bodies: &mut Vec<DeclaredBod
             id(at);
             at.number(4, "CRC");
             at.number(4, "is the CRC known");
+            last_checksum(at);
         }
         kind::SUMMARY => summary(at),
         kind::HARD_STATE => {
@@ -186,6 +188,7 @@ fn contents(at: &mut FieldCollector<'_>, kind: u16, bodies: &mut Vec<DeclaredBod
             let index = id(at);
             let crc = at.number(4, "CRC");
             let len = at.number(4, "length");
+            last_checksum(at);
             let crc = u32::try_from(crc).unwrap_or(0);
             bodies.push(DeclaredBody {
                 name: format!("{}, its bytes", entry_name(index)),
@@ -195,6 +198,13 @@ fn contents(at: &mut FieldCollector<'_>, kind: u16, bodies: &mut Vec<DeclaredBod
         }
         kind::STATE => state(at, bodies),
         _ => {}
+    }
+}
+
+/// Annotates the plaintext checksum that ends a section of a compressed or encrypted log.
+fn last_checksum(at: &mut FieldCollector<'_>) {
+    if !at.bytes.is_empty() {
+        at.raw(at.bytes.len(), "plaintext checksum", Good::Unknown);
     }
 }
 
@@ -238,7 +248,11 @@ fn slot(at: &mut FieldCollector<'_>, bodies: &mut Vec<DeclaredBody>) {
 fn entries(at: &mut FieldCollector<'_>, bodies: &mut Vec<DeclaredBody>) {
     let first = id(at);
     let count = at.number(4, "count");
-    at.number(4, "codec");
+    let checksum_len = match at.number(4, "codec") {
+        1 => Mode::Compressed.checksum_len(),
+        2 => Mode::Encrypted.checksum_len(),
+        _ => 0,
+    };
     let mut begins = 0;
     for i in 0..count.min(ENTRIES_MAX) {
         if at.bytes.is_empty() {
@@ -251,6 +265,11 @@ fn entries(at: &mut FieldCollector<'_>, bodies: &mut Vec<DeclaredBody>) {
         let len = end.saturating_sub(begins);
         bodies.push(DeclaredBody { name: format!("{name}, its bytes"), len, crc });
         begins = end;
+    }
+    // The plaintext checksums follow the whole table, which may not have been shown in full.
+    for i in (0..count).take_while(|_| checksum_len > 0 && count <= ENTRIES_MAX) {
+        let name = entry_name(first.saturating_add(i));
+        at.raw(checksum_len, &format!("{name}: plain sum"), Good::Unknown);
     }
 }
 

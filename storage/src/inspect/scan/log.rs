@@ -120,17 +120,21 @@ impl GroupScan {
         damage: Finding,
         found: &mut FindingList,
     ) {
-        if self.bad.len() >= FINDINGS_MAX {
-            found.omitted += 1;
-            return;
-        }
         let BadPayload { id, stored, computed, .. } = *bad;
         let suffix = if is_refill { ", in the refilled payload" } else { "" };
         let finding = damage
-            .for_group(self.number)
             .entries(Some((id.index, id.index)), Some(id.term))
             .with_detail(format!("stored {stored:08x} computed {computed:08x}{suffix}"));
-        self.bad.push((id, finding));
+        self.mark_faulty(id, finding, found);
+    }
+
+    /// Records that the entry `id` in the batch just replayed cannot be read.
+    pub(super) fn mark_faulty(&mut self, id: EntryId, finding: Finding, found: &mut FindingList) {
+        if self.bad.len() < FINDINGS_MAX {
+            self.bad.push((id, finding.for_group(self.number)));
+        } else {
+            found.omitted += 1;
+        }
     }
 
     /// Records that entries were rewritten to the batch at `offset`, superseding earlier copies.

@@ -42,7 +42,7 @@ impl DamagedGroups {
         for finding in report.findings.iter().filter(|f| f.severity == Severity::Error) {
             let numbers = finding.numbers.iter().copied();
             match (finding.code, classify(Dir::Root, &finding.file_name())) {
-                (Code::W202, _) => {}
+                (code, _) if code.is_faulty_entry() => {}
                 (Code::W502, _) => found.unusable.extend(numbers),
                 (_, Classified::Segment(id)) if id < newest => {
                     let needed = |number: &GroupNumber| needs(*number, id);

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use crate::{
     batch::{Class, Slot, groups::GroupNumber, state::LogState},
     entry::{EntryId, Index},
+    error::Result,
     inspect::{Code, VerifyReport},
     layout::snapshot_of,
     repair::{
@@ -139,7 +140,7 @@ impl LogPlanner<'_> {
         let sources = sources.map(|source| Source { last: source.last.min(next - 1), ..source });
         plan.sources = sources.filter(|source| source.first <= source.last).collect();
         plan.state = LogState { first, next, ..ledger.state.clone() };
-        self.update_state(&mut plan);
+        self.update_state(&mut plan)?;
         self.choose_snapshot(&mut plan)?;
         Ok(plan)
     }
@@ -184,7 +185,8 @@ impl LogPlanner<'_> {
 
     /// Adapts `prev`, the hard state, the slots and `maybe_lost` to the new index range. The hard
     /// state is never taken from the replica.
-    fn update_state(&self, plan: &mut LogPlan) {
+    fn update_state(&self, plan: &mut LogPlan) -> Result<()> {
+        let (codec, log_id) = (&self.ours.store.codec, self.ours.log_id());
         let (ours, state) = (self.ours.log, &mut plan.state);
         if plan.trimmed.is_some() {
             state.prev = ours.ledger.id(state.first - 1);
@@ -214,12 +216,12 @@ impl LogPlanner<'_> {
         let all = [state.maybe_lost, plan.loss.map(|loss| loss.first), plan.unproven, unrecorded];
         state.maybe_lost = all.into_iter().flatten().min().map(|low| low.max(state.first));
         if ours.hidden.vote || self.report.findings.iter().any(|f| f.code == Code::W107) {
-            let _ = state
-                .mark_vote_in_doubt(&crate::envelope::Codec::default(), crate::LogId::default());
+            state.mark_vote_in_doubt(codec, log_id)?;
         }
         for (key, value) in self.peer_slots.unwrap_or_default() {
-            state.set_slot(*key, Slot { class: Class::Promise, value: value.clone() });
+            state.set_slot(*key, Slot::encode(codec, log_id, *key, Class::Promise, value)?);
         }
+        Ok(())
     }
 }
 

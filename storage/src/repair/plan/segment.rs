@@ -13,6 +13,7 @@ use crate::{
         state::LogState,
     },
     entry::{EntryId, Index},
+    error::Result,
     inspect::{Finding, Severity},
     layout::{SegmentId, segment_name},
     repair::{
@@ -104,9 +105,11 @@ impl SegmentSpec {
     }
 
     /// Returns the segment's State.
-    pub(crate) fn initial_state(&self, store: &Salvage) -> InitialState {
+    pub(crate) fn initial_state(&self, store: &Salvage) -> Result<InitialState> {
         let mut rows: Vec<_> = match self.shared {
-            Some(_) => store.logs.values().map(unchanged_row).collect(),
+            Some(_) => {
+                store.logs.values().map(|log| unchanged_row(store, log)).collect::<Result<_>>()?
+            }
             None => vec![StateRow::default()],
         };
         for log in &self.logs {
@@ -114,21 +117,20 @@ impl SegmentSpec {
             let at = rows.binary_search_by_key(&log.number, |row| row.number).unwrap_or(0);
             (rows[at].state, rows[at].corruption) = (log.state.clone(), None);
         }
-        InitialState { rows, shared: self.shared }
+        Ok(InitialState { rows, shared: self.shared })
     }
 }
 
 /// Returns the State row of a group whose batches are copied: its state at the end of the
 /// predecessor segment, with the latest hard state and `maybe_lost`.
-fn unchanged_row(log: &SalvagedLog) -> StateRow<LogState> {
+fn unchanged_row(store: &Salvage, log: &SalvagedLog) -> Result<StateRow<LogState>> {
     let mut state = LogState { maybe_lost: log.ledger.state.maybe_lost, ..log.initial.clone() };
     GroupHardState::of(&log.ledger.state).copy_to(&mut state);
     if log.hidden.vote {
-        let _ =
-            state.mark_vote_in_doubt(&crate::envelope::Codec::default(), crate::LogId::default());
+        state.mark_vote_in_doubt(&store.codec, store.log_id.of_group(log.number))?;
     }
     let SalvagedLog { number, key, initial_write_seq: last_write_seq, corruption, .. } = *log;
-    StateRow { number, key: key.unwrap_or(0), last_write_seq, corruption, state }
+    Ok(StateRow { number, key: key.unwrap_or(0), last_write_seq, corruption, state })
 }
 
 impl LogPlan {

@@ -1,14 +1,18 @@
 //! What the salvage knows about one group, and the effect of each record on it. Does no I/O.
 
+use std::sync::Arc;
+
 use crate::{
     batch::{
-        PAGE,
+        Class, PAGE,
         change::Change,
         groups::{
             GroupNumber, NewGroup, corruption::GroupCorruption, rows::StateRow, seq_distance,
         },
         state::LogState,
     },
+    entry::LogId,
+    envelope::Codec,
     error::Reason,
     layout::SegmentId,
     repair::ledger::Ledger,
@@ -146,6 +150,27 @@ impl SalvagedLog {
         self.ledger.add_gap();
         self.slots_doubtful = true;
         self.lost_in = self.lost_in.max(segment);
+    }
+
+    /// Drops the slots whose values fail authentication. `store_id` is the id of the directory.
+    /// `newest` is the newest segment of a multi-group store, in which the group is then corrupt.
+    pub(super) fn drop_invalid_slots(
+        &mut self,
+        codec: &Codec,
+        store_id: LogId,
+        newest: Option<SegmentId>,
+    ) {
+        let (log_id, slots) =
+            (store_id.of_group(self.number), Arc::clone(&self.ledger.state.slots));
+        for (key, slot) in slots.iter().filter(|(key, s)| s.decode(codec, log_id, **key).is_err()) {
+            Arc::make_mut(&mut self.ledger.state.slots).remove(key);
+            (self.slots_doubtful, self.hidden.any) = (true, true);
+            // A `Promise` slot may hold the application's vote, or a record that it was lost.
+            self.hidden.vote |= slot.class == Class::Promise;
+            let (offset, reason) = (BATCHES_OFFSET, Reason::Payload);
+            let corruption = newest.map(|segment| GroupCorruption { segment, offset, reason });
+            self.corruption = self.corruption.or(corruption);
+        }
     }
 
     /// Restores `prev`, the id of the entry before the first, if the State that recorded it is

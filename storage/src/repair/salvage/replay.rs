@@ -35,7 +35,10 @@ use crate::{
     error::{Reason, Result},
     fs::Fs,
     group::index::load::read_sealed_end,
-    inspect::prefetch::ScannedSegment,
+    inspect::{
+        envelopes::{InvalidEntry, invalid_entries},
+        prefetch::ScannedSegment,
+    },
     layout::SegmentId,
     segment::{
         file::SegmentFile,
@@ -117,7 +120,13 @@ impl SegmentReplay<'_> {
         }
         let (ending, latest) = segment.walk(sealed_len, true, |event| {
             event.report_to(header.id, &mut self.attribution);
+            let invalid = invalid_entries(&self.found.codec, &header, &event);
             self.on_event(event);
+            for InvalidEntry { number, id, .. } in invalid {
+                // No disk fault explains an invalid envelope, so its checksum is not trusted.
+                self.is_intact = false;
+                self.log(number).ledger.mark_bad_payload(id, None);
+            }
             ControlFlow::Continue(())
         })?;
         let is_complete = ending.verdict != Verdict::Corrupt
@@ -168,8 +177,9 @@ impl SegmentReplay<'_> {
             WalkEvent::BadBody(bad) => {
                 self.is_intact = false;
                 self.batch(bad.at, &bad.changes, &bad.slots);
-                for BadPayload { number, id, stored, .. } in bad.payloads {
-                    self.log(number).ledger.mark_bad_payload(id, Some(stored));
+                for BadPayload { number, id, checksum, .. } in bad.payloads {
+                    let crc = self.found.codec.plain_crc(checksum);
+                    self.log(number).ledger.mark_bad_payload(id, Some(crc));
                 }
             }
             WalkEvent::Gap(gap) => self.gap(&gap),
@@ -285,6 +295,7 @@ impl SegmentReplay<'_> {
 
     fn rewrite(&mut self, record: &RewriteRecord, offset: u64) {
         let (segment, mut run) = (self.header.id, record.run());
+        let codec = self.found.codec.clone();
         let SalvagedLog { ledger, is_marked_corrupt, .. } = self.log(record.number());
         // The background worker rewrites the entries that a corrupt group had before the damage,
         // even those that the group replaced in batches after the damage. Ignore the rewritten
@@ -295,7 +306,9 @@ impl SegmentReplay<'_> {
         match *record {
             _ if run.count == 0 => return,
             RewriteRecord::Entries(..) => ledger.record_rewrite(&run, segment, offset),
-            RewriteRecord::Lost(_, id, lost) => ledger.mark_bad_payload(id, lost.crc()),
+            RewriteRecord::Lost(_, id, lost) => {
+                ledger.mark_bad_payload(id, lost.checksum.map(|sum| codec.plain_crc(sum)))
+            }
         }
         if !*is_marked_corrupt {
             ledger.confirm_rewritten(&run);

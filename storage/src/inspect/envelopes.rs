@@ -1,0 +1,134 @@
+//! Master keys and envelopes, for tools that read a directory without opening it.
+//!
+//! A tool adopts the mode of each directory that it reads, and one set of keys may serve several
+//! directories. Unlike an open, it therefore ignores the order of the keys, and keys that a
+//! directory does not need.
+//!
+//! The default [`Codec`] decodes nothing. It stands in for that of an encrypted directory whose key
+//! was not given.
+
+use bytes::Bytes;
+
+use crate::{
+    batch::{Format, Section, SectionBody, groups::GroupNumber},
+    directory::look,
+    entry::{EntryId, Index, LogId},
+    envelope::{Codec, Decoder, Encoding, MasterKey, Mode, PlainChecksum},
+    error::Result,
+    fs::Fs,
+    options::Options,
+    segment::{file::SegmentFile, header::SegmentHeader, segment_path, walk::WalkEvent},
+};
+
+/// Checks that one of `keys` opens the log in `fs`, and returns that key. Returns `None` if the log
+/// is not encrypted, or if it has no readable segment header. Reads only segment headers.
+///
+/// # Errors
+/// `Key` if the log is encrypted with another master key; `NotALog`; `Io` if the directory cannot
+/// be listed.
+pub fn check_keys(fs: &dyn Fs, keys: &[MasterKey]) -> Result<Option<MasterKey>> {
+    let mut newest_first = look(fs)?.segments.into_keys().rev();
+    let Some(newest) = newest_first.find_map(|id| SegmentFile::open_any(fs, id).ok()) else {
+        return Ok(None);
+    };
+    unlock(fs, &newest.header, &Options::new().keys(keys.iter().cloned()))?;
+    Ok(keys.iter().find(|key| Some(key.id()) == newest.header.encoding.key_id()).cloned())
+}
+
+/// Adapts `options` to the directory that has this encoding, so that an open neither fails
+/// because of the mode nor rotates the master key. If no key matches, all are kept for the error.
+pub(crate) fn options_for(encoding: &Encoding, options: &Options) -> Options {
+    let (adapted, keys) = (options.clone(), options.master_keys());
+    match encoding.mode() {
+        Mode::Plain => adapted.keys([]).compression(false),
+        Mode::Compressed => adapted.keys([]).compression(true),
+        Mode::Encrypted => match keys.iter().find(|k| Some(k.id()) == encoding.key_id()) {
+            Some(key) => adapted.keys([key.clone()]),
+            None => adapted,
+        },
+    }
+}
+
+/// Returns the codec of the directory `fs`, whose newest readable segment has this header.
+///
+/// # Errors
+/// `Key`.
+pub(crate) fn unlock(fs: &dyn Fs, header: &SegmentHeader, options: &Options) -> Result<Codec> {
+    let (options, path) = (options_for(&header.encoding, options), segment_path(fs, header.id));
+    Codec::open(&options.envelope, &header.encoding, header.log_id, &path)
+}
+
+/// Decodes the entries of one group.
+pub(super) struct GroupDecoder {
+    decoder: Decoder,
+    log_id: LogId,
+}
+
+impl GroupDecoder {
+    /// Returns `None` if `codec` leaves payloads as they are stored.
+    pub(super) fn new(codec: &Codec, log_id: Option<LogId>) -> Option<Self> {
+        let log_id = log_id.filter(|_| codec.mode() != Mode::Plain)?;
+        Some(Self { decoder: codec.decoder(), log_id })
+    }
+
+    /// Returns the plaintext, or `None` if the envelope is invalid.
+    pub(super) fn decode(
+        &mut self,
+        id: EntryId,
+        envelope: &[u8],
+        checksum: PlainChecksum,
+    ) -> Option<Bytes> {
+        self.decoder.entry(self.log_id, id, &Bytes::copy_from_slice(envelope), Some(checksum)).ok()
+    }
+}
+
+/// An entry whose stored bytes match their CRC, but are not a valid envelope.
+pub(crate) struct InvalidEntry {
+    pub(crate) number: GroupNumber,
+    pub(crate) id: EntryId,
+    /// The offset and length of its batch.
+    pub(crate) batch: (u64, u64),
+}
+
+/// Decodes all entries in the batch that `event` reports, and returns the invalid ones.
+pub(crate) fn invalid_entries(
+    codec: &Codec,
+    header: &SegmentHeader,
+    event: &WalkEvent<'_>,
+) -> Vec<InvalidEntry> {
+    let (at, bytes) = match event {
+        _ if codec.mode() == Mode::Plain => return Vec::new(),
+        WalkEvent::Batch(at, bytes, _) => (*at, *bytes),
+        WalkEvent::BadBody(bad) => (bad.at, bad.bytes),
+        _ => return Vec::new(),
+    };
+    let (copy, mut decoder) = (Bytes::copy_from_slice(bytes), codec.decoder());
+    let mut invalid = Vec::new();
+    for section in Format::of(header.groups).sections(&at.header, bytes).map_while(Result::ok) {
+        let (number, log_id) = (section.number, header.log_id.of_group(section.number));
+        let mut check = |id, (body, crc), checksum| {
+            let Some(envelope) = bytes.get(std::ops::Range::clone(&body)) else { return };
+            if at.is_payload_valid(envelope, crc)
+                && decoder.entry(log_id, id, &copy.slice(body), Some(checksum)).is_err()
+            {
+                invalid.push(InvalidEntry { number, id, batch: (at.offset, at.end() - at.offset) });
+            }
+        };
+        match section.body {
+            SectionBody::Log(Section::Entries(run)) | SectionBody::Rewrite(run) => {
+                for i in 0..run.count {
+                    check(
+                        run.id(run.first.index + Index::from(i)),
+                        run.payload(i),
+                        run.checksum(i),
+                    );
+                }
+            }
+            SectionBody::Log(Section::Refill { id, crc, body, checksum, .. }) => {
+                check(id, (body, crc), checksum);
+            }
+            _ => {}
+        }
+    }
+    invalid
+}

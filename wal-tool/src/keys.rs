@@ -1,0 +1,145 @@
+//! Master keys on the command line, and the output that describes a directory's mode.
+//!
+//! A command can decrypt only if `main` passes it the keys. The other commands never read a key
+//! file.
+
+use std::{env, io, path::PathBuf};
+
+use clap::ValueEnum;
+use hardlog::{
+    MasterKey, Mode, Options,
+    fs::Fs,
+    inspect::{self, Progress, VerifyOptions, VerifyReport},
+};
+use serde_json::{Value, json};
+
+use crate::{exit::Failure, next, out::Out};
+
+/// The environment variable that names a key file.
+const KEY_FILE_VARIABLE: &str = "HARDLOG_KEY_FILE";
+
+/// The files that hold master keys.
+#[derive(Debug, clap::Args)]
+pub(crate) struct KeyFiles {
+    /// A file with the master key of an encrypted log: 32 bytes, raw, in hex or in base64. Repeat
+    /// it for logs with different keys. Defaults to the file that HARDLOG_KEY_FILE names.
+    #[arg(long = "key-file", value_name = "FILE", global = true)]
+    files: Vec<PathBuf>,
+}
+
+impl KeyFiles {
+    /// Reads the keys, and makes suggested commands repeat the `--key-file` options.
+    pub(crate) fn load(&self) -> Result<Vec<MasterKey>, Failure> {
+        next::set_key_files(&self.files);
+        let default = env::var_os(KEY_FILE_VARIABLE).filter(|name| !name.is_empty());
+        let default = default.map(PathBuf::from).filter(|_| self.files.is_empty());
+        self.files.iter().chain(&default).map(|file| Ok(MasterKey::from_file(file)?)).collect()
+    }
+}
+
+/// The mode of a log that an import creates.
+#[derive(Debug, clap::Args)]
+pub(crate) struct NewLogMode {
+    /// The permanent mode of the new log. Defaults to `encrypted` if a key file is given. The first
+    /// key becomes the log's master key.
+    #[arg(long, value_enum)]
+    mode: Option<ModeName>,
+    /// Compress the entries, also in an encrypted log. Without a key, the same as `--mode
+    /// compressed`.
+    #[arg(long)]
+    compress: bool,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum ModeName {
+    Plain,
+    Compressed,
+    Encrypted,
+}
+
+impl NewLogMode {
+    /// Returns whether the command line chooses a mode.
+    pub(crate) const fn is_given(&self) -> bool {
+        self.mode.is_some() || self.compress
+    }
+
+    /// Returns the options with which to create the log.
+    pub(crate) fn options(&self, keys: &[MasterKey]) -> Result<Options, Failure> {
+        let options = Options::new().background(false).compression(self.compress);
+        match self.mode {
+            Some(ModeName::Plain) if self.compress => {
+                Err(Failure::Usage("--compress cannot be combined with --mode plain".to_owned()))
+            }
+            Some(ModeName::Plain) => Ok(options),
+            Some(ModeName::Compressed) => Ok(options.compression(true)),
+            Some(ModeName::Encrypted) if keys.is_empty() => Err(Failure::Key(
+                "cannot create an encrypted log without a master key; pass --key-file FILE"
+                    .to_owned(),
+            )),
+            Some(ModeName::Encrypted) | None => Ok(options.keys(keys.first().cloned())),
+        }
+    }
+}
+
+/// Checks that `keys` can open the log in `fs`, and returns the options with which to open it.
+/// They hold only the log's current master key, so that an open does not rotate it.
+pub(crate) fn unlock(fs: &dyn Fs, keys: &[MasterKey]) -> Result<Options, Failure> {
+    Ok(Options::new().background(false).keys(inspect::check_keys(fs, keys)?))
+}
+
+/// Like [`unlock`], for an export. Refuses to decrypt unless `--plaintext` was given.
+pub(crate) fn unlock_for_export(
+    fs: &dyn Fs,
+    keys: &[MasterKey],
+    allows_plaintext: bool,
+) -> Result<Options, Failure> {
+    let options = unlock(fs, keys)?;
+    if options.mode() == Mode::Encrypted && !allows_plaintext {
+        return Err(Failure::Refused(format!(
+            "cannot export from {}: the log is encrypted, but an export is not; pass --plaintext \
+             to write the data unencrypted",
+            fs.root().display()
+        )));
+    }
+    Ok(options)
+}
+
+/// Verifies a log. Without keys, only the checksums of an encrypted log are checked.
+pub(crate) fn verify(
+    fs: &dyn Fs,
+    options: VerifyOptions,
+    keys: &[MasterKey],
+    progress: &mut dyn FnMut(Progress<'_>),
+) -> hardlog::Result<VerifyReport> {
+    match keys {
+        [] => inspect::verify(fs, options, progress),
+        _ => inspect::verify_with_keys(fs, options, keys, progress),
+    }
+}
+
+/// Describes the mode of a directory, or returns `None` if it is plain.
+pub(crate) fn describe_mode(report: &VerifyReport) -> Option<String> {
+    let key = report.key_id.map_or(String::new(), |id| format!(" with master key {id}"));
+    (report.mode != Mode::Plain).then(|| format!("{}{key}", report.mode))
+}
+
+/// Says what was not checked, if an encrypted log was read without its key.
+pub(crate) fn print_unchecked(report: &VerifyReport, out: &mut Out) -> io::Result<()> {
+    let Some(id) = report.key_id.filter(|_| report.unauthenticated) else { return Ok(()) };
+    let text = format!(
+        "not checked: entries, metadata and snapshots were not decrypted; to authenticate them, \
+         run verify with --key-file and master key {id}"
+    );
+    out.paragraph("  ", &text)
+}
+
+/// Adds the mode of a compressed or encrypted directory to a JSON object.
+pub(crate) fn add_mode(object: &mut Value, report: &VerifyReport) {
+    if report.mode != Mode::Plain {
+        object["mode"] = json!(report.mode.to_string());
+    }
+    if let Some(id) = report.key_id {
+        object["key_id"] = json!(id.to_string());
+        object["unauthenticated"] = json!(report.unauthenticated);
+    }
+}
