@@ -170,7 +170,7 @@ impl Options {
     }
 
     /// Whether new entries are compressed with LZ4; false by default. It needs the Cargo feature
-    /// `compression`. A payload is compressed if it has at least 512 bytes and shrinks by an eighth.
+    /// `compression`. A payload of at least 512 bytes is compressed if it shrinks by an eighth.
     ///
     /// A log that was created with compression or with [keys](Self::keys) can change this option at
     /// any open. Opening a plain log with it fails with [`Error::Options`].

@@ -165,8 +165,8 @@ impl SnapshotStore {
     ///
     /// # Errors
     /// `Io` of kind `NotFound` if the snapshot does not exist; `Corrupt` if it is damaged, is
-    /// truncated or belongs to another log; `NewerFormat` if a newer version wrote it; `Key` if it is
-    /// encrypted and the store lacks the key.
+    /// truncated or belongs to another log; `NewerFormat` if a newer version wrote it; `Key` if it
+    /// is encrypted and the store lacks the key.
     pub fn open(&self, id: EntryId) -> Result<SnapshotReader> {
         let reader = self.open_named(self.name(id))?;
         if reader.id() == id {

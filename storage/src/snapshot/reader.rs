@@ -66,7 +66,7 @@ struct Plaintext {
 
 impl SnapshotReader {
     /// Opens the file `name` and verifies its header, metadata and trailer. This needs no key, but
-    /// the metadata of an encrypted file is empty and its payload unreadable until [`Self::unlock`].
+    /// an encrypted file has empty metadata and an unreadable payload until [`Self::unlock`].
     pub(crate) fn open(fs: &dyn Fs, log_id: LogId, name: &str) -> Result<Self> {
         let path = fs.root().join(Dir::Snapshots.name()).join(name);
         let io = |op| {

@@ -1,4 +1,4 @@
-//! Tests encrypted snapshots. The forged files have valid CRCs, so only authentication rejects them.
+//! Tests encrypted snapshots. Forged files have valid CRCs, so only authentication rejects them.
 
 use super::*;
 use crate::{
