@@ -3,12 +3,15 @@
 mod damage;
 mod keys;
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use crate::{
     Batch, Class, Entry, Error, Groups, Log, MasterKey, Mode, OnDamage, Options, ReadMode,
     error::Misfit,
-    fs::{Dir, sim::SimFs},
+    fs::{
+        Dir,
+        sim::{Call, EIO, Effect, Fault, Image, Model, Rng, SimFs, When},
+    },
 };
 
 const CANARY: &str = "a secret that must not reach the disk";
@@ -238,4 +241,48 @@ fn recycled_and_standby_files_get_the_key_block() {
     let (log, _) = Log::open_on(fs.clone(), with_keys(&[5])).unwrap();
     assert_eq!((log.at(last.index()).unwrap(), log.meta(1)), (last, Some(vec![5].into())));
     assert!(!contains_canary(&fs));
+}
+
+/// Returns a log whose segments are 32 KiB, and a batch for it that is stored in about 110 KiB.
+fn log_and_oversized_batch() -> (Arc<SimFs>, Log, Options, Batch) {
+    let options = with_keys(&[1]).segment_size(32 << 10);
+    let (fs, mut log) = create(&options);
+    log.append(&[entry(1, 1, 100)]).unwrap();
+    log.sync().unwrap();
+    let mut batch = Batch::new();
+    batch.append((2..1700).map(|index| entry(index, 1, 1)));
+    (fs, log, options, batch)
+}
+
+#[test]
+fn a_batch_longer_than_a_segment_is_atomic_in_a_power_cut() {
+    let (fs, mut log, options, batch) = log_and_oversized_batch();
+    let mut rng = Rng::new(1);
+    let mut next_indexes = || {
+        let reopen = |image: Image| {
+            let (log, report) = Log::open_on(Arc::new(image.fs), options.clone()).unwrap();
+            assert!(!report.vote_maybe_lost() && report.faulty.is_empty(), "{report}");
+            log.next_log_index()
+        };
+        fs.crash_images(Model::Strict, 12, &mut rng).map(reopen).collect::<BTreeSet<_>>()
+    };
+    log.write(&batch).unwrap();
+    assert_eq!(next_indexes(), [2, 1700].into());
+    log.sync().unwrap();
+    log.save_vote(2, 1).unwrap();
+    assert_eq!(next_indexes(), [1700].into());
+}
+
+#[test]
+fn envelopes_are_copied_to_a_new_segment_after_a_failed_sync() {
+    let (fs, mut log, options, mut batch) = log_and_oversized_batch();
+    log.write(batch.meta(1, Class::Promise, CANARY)).unwrap();
+    let (failed, when) = (log.incarnation(), When::Kind(Call::Sync, fs.count(Call::Sync)));
+    fs.inject(Fault { when, effect: Effect::Fail(EIO), lasting: false });
+    log.sync().unwrap();
+    assert!(log.incarnation() > failed);
+    let (log, report) = Log::open_on(Arc::new(fs.kill_image()), options).unwrap();
+    assert!(report.is_clean(), "{report}");
+    assert_eq!(log.entries(1..u64::MAX, u64::MAX).map(Result::unwrap).count(), 1699);
+    assert_eq!(log.meta(1).unwrap(), CANARY);
 }

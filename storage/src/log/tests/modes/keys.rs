@@ -6,7 +6,6 @@ use super::*;
 use crate::{
     envelope::Encoding,
     error::{KeyError, Reason},
-    fs::sim::{Call, EIO, Effect, Fault, Model, Rng, When},
     hard_state::slots::{ABSTAIN_SLOT, FIRST_MEMBERS_SLOT, VOTE_IN_DOUBT},
     layout::segment_name,
     segment::{file::SegmentFile, header::SegmentHeader},
