@@ -5,6 +5,7 @@
 //! The last two are never held together.
 
 use std::{
+    collections::BTreeSet,
     path::PathBuf,
     sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard},
 };
@@ -30,13 +31,20 @@ pub(crate) struct ReadShared {
     recent_max: u64,
     recent: Mutex<BatchCache>,
     pub(crate) pending_io: Arc<PendingIo>,
+    /// The groups in which a read has ever failed. The scrubber polls only these for work.
+    failed_groups: Mutex<BTreeSet<GroupNumber>>,
 }
 
 impl ReadShared {
     pub(crate) fn new(root: PathBuf, options: &Options, recent: BatchCache) -> Self {
         let Options { on_damage, recent_max, .. } = *options;
         let pending_io = Arc::new(PendingIo::new());
-        Self { root, on_damage, recent_max, recent: Mutex::new(recent), pending_io }
+        let (recent, failed_groups) = (Mutex::new(recent), Mutex::default());
+        Self { root, on_damage, recent_max, recent, pending_io, failed_groups }
+    }
+
+    pub(crate) fn failed_groups(&self) -> MutexGuard<'_, BTreeSet<GroupNumber>> {
+        self.failed_groups.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn recent(&self) -> MutexGuard<'_, BatchCache> {

@@ -26,7 +26,7 @@ use crate::{
         published::PublishedLog,
     },
     stream::{Room, WriteLen, WrittenBatch},
-    write::{Wal, Writer, full::SpaceRequest, registry::version_in},
+    write::{Wal, Writer, full::SpaceRequest, registry::version_in, tasks::Conditions},
 };
 
 /// The groups that one batch writes to.
@@ -147,17 +147,20 @@ impl Wal {
             let mut writer = if wait { self.writer() } else { self.try_writer()? };
             writer.stream.check_poison()?;
             let Some(request) = request(&mut writer)? else { return Ok(None) };
+            if !wait && request.class == SpaceClass::Entries && self.deleter.is_freeing(&writer) {
+                return Err(Error::WouldBlock);
+            }
             let Writer { space, stream, .. } = &mut *writer;
             let room = match space.admit(stream, request, wait) {
                 Ok(Room::Here) => return Ok(Some(writer)),
                 room => room,
             };
             match self.make_room(writer, room, request, wait) {
-                Err(full @ Error::Full { .. })
-                    if request.class == SpaceClass::Entries && may_reclaim =>
+                Err(Error::Full { .. })
+                    if request.class == SpaceClass::Entries && wait && may_reclaim =>
                 {
                     may_reclaim = false;
-                    self.reclaim_for_write(full, wait)?;
+                    self.reclaim_for_write();
                 }
                 result => result?,
             }
@@ -177,7 +180,8 @@ impl Wal {
         let (room, active) = (room?, writer.stream.active().id());
         if !wait {
             self.worker_wake.now();
-            return Err(writer.tasks.request_room(room, active, request));
+            let conditions = Conditions::of(&writer, room == Room::InSuccessor);
+            return Err(writer.tasks.request_room(room, request, conditions));
         }
         drop(writer);
         match room {
@@ -192,31 +196,23 @@ impl Wal {
         Ok(())
     }
 
-    /// Frees space for a write that failed with the error `full`. Returns `Ok` if the write should
-    /// be retried.
+    /// Frees space before a write that failed with `Full` is retried.
     #[cold]
-    fn reclaim_for_write(&self, full: Error, wait: bool) -> Result<()> {
-        if !self.options.background {
-            let is_exhausted = self.writer().space.is_exhausted();
-            if !is_exhausted && let Err(e) = self.reclaimer().reclaim(Instant::now()) {
-                tracing::debug!(error = %e, "failed to reclaim space for a write");
-            }
-            return Ok(());
+    fn reclaim_for_write(&self) {
+        if self.options.background {
+            // The worker deletes at a limited rate, so delete the obsolete segments here. This also
+            // waits for a running deletion. An appender can outlive the directory lock, and its
+            // retry then fails.
+            let _ = self.snapshots.permit().run(|| {
+                self.delete_segments(|_| true);
+                Ok(())
+            });
+            return;
         }
-        // The worker deletes obsolete segments at a limited rate. A write must not fail with `Full`
-        // while such a segment could still be deleted.
-        match self.has_deletable_segment() {
-            false => return Err(full),
-            true if wait => {
-                // An appender can outlive the directory lock. Its retry then fails.
-                let _ = self.snapshots.permit().run(|| {
-                    self.delete_segments(|_| true);
-                    Ok(())
-                });
-            }
-            true => return Err(Error::WouldBlock),
+        let is_exhausted = self.writer().space.is_exhausted();
+        if !is_exhausted && let Err(e) = self.reclaimer().reclaim(Instant::now()) {
+            tracing::debug!(error = %e, "failed to reclaim space for a write");
         }
-        Ok(())
     }
 
     /// Runs what [`Self::make_room`] has left to the worker.
@@ -225,17 +221,22 @@ impl Wal {
         if requests.sync {
             self.sync()?;
         }
-        let record = |class, result: Result<()>| match result {
+        let record = |class, rotates, result: Result<()>| match result {
             Ok(()) => {}
             // This round of the worker frees the space, and `try_write` then asks again.
             Err(Error::Full { .. }) if self.has_deletable_segment() => {}
-            Err(e) => self.writer().tasks.record_failure(class, e),
+            Err(e) => {
+                let mut writer = self.writer();
+                let conditions = Conditions::of(&writer, rotates);
+                writer.tasks.record_failure(class, conditions, e);
+            }
         };
         for (segment, class) in requests.rotations {
-            record(class, self.rotator().rotate_if_active(segment, class));
+            record(class, true, self.rotator().rotate_if_active(segment, class));
         }
         for (class, request) in requests.extensions {
-            record(class, self.with_space(|space, stream| space.extend_for(stream, request)));
+            let extended = self.with_space(|space, stream| space.extend_for(stream, request));
+            record(class, false, extended);
         }
         Ok(())
     }

@@ -8,7 +8,10 @@
 use std::{
     io::ErrorKind,
     ops::DerefMut,
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use crate::{
@@ -32,6 +35,8 @@ pub(super) struct Deleter {
     indexes: Arc<IndexWriter>,
     /// Segments that have left the chain but could not be deleted. Locked during each deletion.
     failed: Mutex<Vec<Arc<Segment>>>,
+    /// A segment has left the chain, and its space is not free yet.
+    is_unlinking: AtomicBool,
     /// Files are not deleted while a clone of this exists.
     holds: Arc<()>,
 }
@@ -43,7 +48,8 @@ impl Deleter {
         indexes: &Arc<IndexWriter>,
     ) -> Self {
         let (fs, read_shared, indexes) = (fs.clone(), read_shared.clone(), indexes.clone());
-        Self { fs, read_shared, indexes, failed: Mutex::default(), holds: Arc::default() }
+        let (failed, is_unlinking, holds) = Default::default();
+        Self { fs, read_shared, indexes, failed, is_unlinking, holds }
     }
 
     /// Waits for a running deletion, and defers all others until the result is dropped.
@@ -60,6 +66,15 @@ impl Deleter {
     /// hold (`Groups::hold`) is not.
     pub(super) fn is_deferred(&self, is_full: bool) -> bool {
         self.is_held() || !is_full && self.fs.is_pinned()
+    }
+
+    /// Whether the disk is full, but a segment is being deleted or is about to be. Deletions start
+    /// under the writer lock, so a result of false stays valid while the caller holds that lock.
+    #[inline(always)]
+    pub(super) fn is_freeing(&self, writer: &Writer) -> bool {
+        writer.space.is_full()
+            && (has_obsolete(writer) && !self.is_held()
+                || self.is_unlinking.load(Ordering::Acquire))
     }
 
     /// Queues another attempt for a segment that has left the chain and that the caller failed to
@@ -99,6 +114,7 @@ impl Deleter {
         let is_recycled = !space.is_full()
             && segment.mark_unlinked().is_ok()
             && space.file_pool().recycle(&segment, stream.active().id());
+        self.is_unlinking.store(true, Ordering::Release);
         drop(io);
         drop(writer);
         drop(versions);
@@ -106,7 +122,11 @@ impl Deleter {
         if let Err(e) = self.unlink(&segment, is_recycled) {
             tracing::warn!(error = %e, "failed to delete an obsolete segment; retrying later");
             failed.push(segment);
+        } else {
+            // Closing the file frees its space.
+            drop(segment);
         }
+        self.is_unlinking.store(false, Ordering::Release);
         Some(len)
     }
 

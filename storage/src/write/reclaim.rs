@@ -36,7 +36,7 @@ const IDLE_RATE: u64 = 1 << 20;
 /// Bytes per second that the worker deletes, in addition to twice what the application writes. The
 /// rate is limited because a sync waits for the file system to free the blocks of all files that
 /// were unlinked before it.
-const DELETION_RATE: u64 = 256 << 20;
+const DELETION_RATE: u64 = 128 << 20;
 /// The worker stops deleting when it is this far ahead of that rate.
 const DELETION_BURST: u64 = 16 << 20;
 
@@ -57,6 +57,11 @@ pub(super) struct Pacer {
     budget: i64,
     /// The segment that is being rewritten.
     source: Option<SegmentId>,
+    /// The writer's position and the oldest needed segment when a scan last found nothing to
+    /// reclaim. A scan visits every group, and would find the same until one of the two changes.
+    settled_at: Option<(u64, SegmentId)>,
+    /// The rounds that have looked for segments to rewrite.
+    scan_count: u64,
     /// Bytes by which deletion is ahead of its rate.
     deletion_debt: u64,
 }
@@ -135,7 +140,8 @@ impl<'a> Reclaimer<'a> {
         let needs_proof = retention.has_unproven_segments()
             || checks_snapshots && retention.has_unproven_snapshots();
         let needs_pass = space.is_full() && is_scan_due && !space.is_exhausted();
-        let may_rewrite = !space.is_full() && stream.chain().len() > 1;
+        let state = Some((position, retention.oldest()));
+        let may_rewrite = !space.is_full() && stream.chain().len() > 1 && pacer.settled_at != state;
         let needs_top_up = is_scan_due && space.is_pool_short(stream);
         drop(writer);
 
@@ -155,10 +161,15 @@ impl<'a> Reclaimer<'a> {
         if needs_pass {
             result = result.and(self.run_full_disk_pass(now));
         } else if may_rewrite && (is_scan_due || pacer.source.is_some()) {
-            result = result.and(self.rewrite(pacer, now));
+            pacer.scan_count += 1;
+            let _span = tracing::trace_span!("scan", number = pacer.scan_count).entered();
+            let is_done = self.rewrite(pacer, now);
+            pacer.settled_at = state.filter(|_| matches!(is_done, Ok(true)));
+            result = result.and(is_done.map(drop));
             // A rotation leaves the rest of the active segment unused, so rotate only if that frees
             // two segments, or one if the active segment is half full.
             if pacer.source.is_none() && self.rotation_frees(if end > size / 2 { 1 } else { 2 }) {
+                pacer.settled_at = None;
                 result = result.and(self.prove_releases(true));
             }
         }
@@ -196,10 +207,13 @@ impl<'a> Reclaimer<'a> {
     }
 
     /// Rewrites the segments that [`Usage::due`] selects, as far as the pacer's budget allows.
-    fn rewrite(&mut self, pacer: &mut Pacer, now: Instant) -> Result<()> {
+    /// Returns true if no segment is due any more.
+    fn rewrite(&mut self, pacer: &mut Pacer, now: Instant) -> Result<bool> {
         while pacer.budget > 0 && !self.wal.worker_wake.is_stopped() && !self.wal.is_full() {
             let started = pacer.source.take();
-            let Some(source) = started.or_else(|| Usage::measure(self.wal).due()) else { break };
+            let Some(source) = started.or_else(|| Usage::measure(self.wal).due()) else {
+                return Ok(true);
+            };
             match self.rewriter.rewrite_batch(self.wal, source, now)? {
                 // The remaining entries are unreadable.
                 0 if started.is_none() || has_live_entries(self.wal, source) => break,
@@ -210,7 +224,7 @@ impl<'a> Reclaimer<'a> {
                 }
             }
         }
-        Ok(())
+        Ok(false)
     }
 
     /// Rewrites the live entries of a sealed segment. Returns false if some of them remain.

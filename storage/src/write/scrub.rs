@@ -38,7 +38,7 @@ pub(crate) fn run(wal: &Weak<Wal>) {
     let started = Instant::now();
     while let Some(wal) = wal.upgrade().filter(|wal| !wal.scrub_wake.is_stopped()) {
         wal.fs.close_idle();
-        for log in wal.logs() {
+        for log in logs_with_failed_reads(&wal) {
             log.retry_failed_reads(Instant::now());
             log.faulty.warn_if_due();
             log.faulty.take_suspects().iter().for_each(|id| _ = scrubbed_at.remove(id));
@@ -59,6 +59,15 @@ pub(crate) fn run(wal: &Weak<Wal>) {
             wal.scrub_wake.wait(PAUSE);
         }
     }
+}
+
+/// The groups that may have reads to retry, warnings to log or segments to scrub again.
+pub(super) fn logs_with_failed_reads(wal: &Wal) -> Vec<Arc<PublishedLog>> {
+    let numbers = wal.read_shared.failed_groups().clone();
+    let find = |number| {
+        wal.writer().groups.logs_from(number).next().filter(|log| log.number == number).cloned()
+    };
+    numbers.into_iter().filter_map(find).collect()
 }
 
 /// Verifies sealed segments for the groups that existed when it was created. It takes none of the

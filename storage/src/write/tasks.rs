@@ -8,12 +8,13 @@ use crate::{
     layout::SegmentId,
     segment::FILL_STEP,
     stream::Room,
-    write::{full::SpaceRequest, index_files::Rotation},
+    write::{Writer, full::SpaceRequest, index_files::Rotation},
 };
 
-/// While the next file is being prepared, the worker is woken every [`FILL_STEP`] bytes, but only
-/// after this many writes. With large writes, most syncs then have no zeros to flush.
-const STEP_WRITES: u64 = 16;
+/// While the next file is not ready, the worker is woken after this many written bytes. It then
+/// owes at most two [`FILL_STEP`]s of zeros. A longer stride makes single syncs slower, and a
+/// shorter one costs more context switches.
+const FILL_STRIDE: u64 = FILL_STEP / 2 * 3;
 /// The worker is woken at least once per this many written bytes.
 const STRIDE: u64 = 1 << 20;
 
@@ -29,6 +30,31 @@ pub(super) struct RoomRequests {
     pub(super) extensions: BTreeMap<SpaceClass, SpaceRequest>,
 }
 
+/// The conditions under which a requested step ran. Its error is outdated once any of them changes,
+/// because another thread has then completed the step or freed space for it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Conditions {
+    /// Whether the step is a rotation, as opposed to an extension.
+    rotates: bool,
+    oldest: SegmentId,
+    active: SegmentId,
+    preallocated_len: u64,
+    is_full: bool,
+}
+
+impl Conditions {
+    pub(super) fn of(writer: &Writer, rotates: bool) -> Self {
+        let Writer { stream, space, .. } = writer;
+        Self {
+            rotates,
+            oldest: stream.chain()[0].id(),
+            active: stream.active().id(),
+            preallocated_len: stream.active().preallocated_len(),
+            is_full: space.is_full(),
+        }
+    }
+}
+
 /// Work for the background worker. The writer lock protects it.
 #[derive(Debug, Default)]
 pub(super) struct PendingTasks {
@@ -36,44 +62,49 @@ pub(super) struct PendingTasks {
     rotations: Vec<Rotation>,
     requests: RoomRequests,
     /// The error of a request that failed in the worker. The next `try_write` of its class that
-    /// needs room returns it.
-    failures: BTreeMap<SpaceClass, Error>,
+    /// needs the same step under the same conditions returns it.
+    failures: BTreeMap<SpaceClass, (Conditions, Error)>,
     /// The number of writes so far, from which the worker detects an idle log.
     writes: u64,
-    /// The write offset and the number of writes when the writer last woke the worker.
-    last_wake: (u64, u64),
+    /// The write offset at which the writer last woke the worker.
+    last_wake: u64,
 }
 
 impl PendingTasks {
-    /// Asks the worker to make room in or after the `active` segment. Returns the error for the
-    /// caller of `try_write`.
+    /// Returns the error for the caller of `try_write`. Asks the worker to make room, unless that
+    /// error reports a failed attempt: the caller may give up, and would not see another failure.
     pub(super) fn request_room(
         &mut self,
         room: Room,
-        active: SegmentId,
         request: SpaceRequest,
+        now: Conditions,
     ) -> Error {
         let class = request.class;
+        if matches!(room, Room::AfterExtension(_) | Room::InSuccessor)
+            && let Some((then, error)) = self.failures.remove(&class)
+            && then == now
+        {
+            return error;
+        }
         match room {
             Room::Here | Room::AfterReclaim => {}
             Room::AfterSync => self.requests.sync = true,
             Room::AfterExtension(_) => _ = self.requests.extensions.insert(class, request),
-            Room::InSuccessor => _ = self.requests.rotations.insert((active, class)),
+            Room::InSuccessor => _ = self.requests.rotations.insert((now.active, class)),
         }
-        self.failures.remove(&class).unwrap_or(Error::WouldBlock)
+        Error::WouldBlock
     }
 
     pub(super) fn take_requests(&mut self) -> RoomRequests {
         std::mem::take(&mut self.requests)
     }
 
-    pub(super) fn record_failure(&mut self, class: SpaceClass, error: Error) {
-        self.failures.insert(class, error);
+    pub(super) fn record_failure(&mut self, class: SpaceClass, then: Conditions, error: Error) {
+        self.failures.insert(class, (then, error));
     }
 
     pub(super) fn record_rotation(&mut self, rotation: Rotation) {
         self.rotations.push(rotation);
-        self.failures.clear();
     }
 
     pub(super) const fn has_rotations(&self) -> bool {
@@ -91,13 +122,11 @@ impl PendingTasks {
     /// Counts a write that ends at offset `at`. Returns whether to wake the worker.
     pub(super) fn record_write(&mut self, at: u64, has_next_file: bool) -> bool {
         self.writes += 1;
-        let (offset, writes) = self.last_wake;
-        let many = self.writes - writes >= STEP_WRITES;
-        let step = if !has_next_file && many { FILL_STEP } else { STRIDE };
+        let step = if has_next_file { STRIDE } else { FILL_STRIDE };
         // A lower offset means that the log has rotated.
-        let due = at.checked_sub(offset).is_none_or(|written| written >= step);
+        let due = at.checked_sub(self.last_wake).is_none_or(|written| written >= step);
         if due {
-            self.last_wake = (at, self.writes);
+            self.last_wake = at;
         }
         due
     }
@@ -117,17 +146,11 @@ mod tests {
     #[test]
     fn the_worker_is_woken_more_often_while_the_next_file_is_not_ready() {
         let mut tasks = PendingTasks::default();
-        let mut wakes = |at: u64, writes: u64, has_next_file| {
-            tasks.writes += writes - 1;
-            tasks.record_write(at, has_next_file)
-        };
+        let mut wakes = |at, has_next_file| tasks.record_write(at, has_next_file);
         let at = 2 * STRIDE;
-        assert!(wakes(at, 1, false), "far enough for anything");
-        assert!(!wakes(at + FILL_STEP - 8, STEP_WRITES, false) && wakes(at + FILL_STEP, 1, false));
-        let at = at + 9 * FILL_STEP;
-        assert!(!wakes(at, STEP_WRITES - 1, false), "a few large writes");
-        assert!(wakes(at, 1, false));
-        assert!(wakes(8192, 1, false), "another segment");
-        assert!(!wakes(8184 + STRIDE, 1000, true) && wakes(8192 + STRIDE, 1, true));
+        assert!(wakes(at, false), "far enough for anything");
+        assert!(!wakes(at + FILL_STRIDE - 8, false) && wakes(at + FILL_STRIDE, false));
+        assert!(wakes(8192, false), "another segment");
+        assert!(!wakes(8184 + STRIDE, true) && wakes(8192 + STRIDE, true));
     }
 }

@@ -10,7 +10,7 @@ use crate::{
     Batch, Entry, Error, Groups, Log, Options,
     fs::{
         Dir, Fs,
-        sim::{Call, SimFs, Step},
+        sim::{Call, EIO, Effect, Fault, SimFs, Step, When},
     },
     segment::FILL_STEP,
 };
@@ -218,4 +218,99 @@ fn a_rename_for_recycling_counts_as_pending_io() {
     });
     log.wal().delete_obsolete();
     assert_eq!(was_pending.try_recv(), Ok(true));
+}
+
+/// A log on a full disk. Its only obsolete segment is large enough to end that state.
+fn full_log_with_one_pending_deletion() -> (SimFs, Groups, Log) {
+    let fs = SimFs::new(1);
+    let create = |size| options(size).reuse_files(0);
+    let mut log = Log::create_on(Arc::new(fs.clone()), create(4 << 20)).unwrap();
+    log.append_commands(1, [vec![7; 520_000]]).unwrap();
+    log.close().unwrap();
+    let (groups, _) = Groups::open_on(Arc::new(fs.clone()), create(1 << 20)).unwrap();
+    let mut log = groups.own().unwrap();
+    log.trim_before(2).unwrap();
+    log.sync().unwrap();
+    log.marker_now().unwrap();
+    log.sync().unwrap();
+    assert_eq!(segment_count(&fs), 2);
+    fs.set_capacity(Some(fs.used()));
+    assert!(matches!(try_append(&mut log, 300_000), Err(Error::WouldBlock)));
+    log.wal().make_requested_room().unwrap();
+    assert!(log.wal().is_full());
+    (fs, groups, log)
+}
+
+#[test]
+fn try_write_does_not_fail_with_full_while_the_last_obsolete_segment_is_being_unlinked() {
+    let (fs, groups, mut log) = full_log_with_one_pending_deletion();
+    let (tried, result) = channel();
+    fs.on_step(move |_, step| {
+        // The file is still open here, so its space is not free yet.
+        if step.call == Call::Unlink && step.name.ends_with(".wal") {
+            tried.send(try_append(&mut log, 300_000)).unwrap();
+        }
+    });
+    groups.engine.wal().delete_obsolete();
+    fs.clear_hook();
+    let result = result.try_recv().unwrap();
+    assert!(matches!(result, Err(Error::WouldBlock)), "{result:?}");
+}
+
+#[test]
+fn a_write_succeeds_if_the_last_deletion_ends_just_after_its_allocation_failed() {
+    let (fs, groups, mut log) = full_log_with_one_pending_deletion();
+    // The reference keeps the file open, as the thread that deletes it does.
+    let mut deleted = log.wal().sealed_segments();
+    groups.engine.wal().delete_obsolete();
+    fs.on_step(move |_, step| {
+        if step.call == Call::Allocate {
+            deleted.clear();
+        }
+    });
+    log.append_commands(1, [vec![7; 300_000]]).unwrap();
+}
+
+#[test]
+fn the_error_of_a_requested_step_is_reported_only_while_that_step_is_still_needed() {
+    let fs = SimFs::new(1);
+    let mut log = Log::create_on(Arc::new(fs.clone()), options(1 << 20)).unwrap();
+    let fail_extension = |log: &mut Log| {
+        assert!(matches!(try_append(log, 400_000), Err(Error::WouldBlock)));
+        fs.inject(Fault::from_then_on(When::Kind(Call::Allocate, 0), Effect::Fail(EIO)));
+        log.wal().make_requested_room().unwrap();
+        fs.clear_faults();
+    };
+    fail_extension(&mut log);
+    assert!(matches!(try_append(&mut log, 400_000), Err(Error::Io { .. })));
+    fail_extension(&mut log);
+    // Blocking writes extend the segment and fill it. The next `try_write` needs a rotation.
+    for _ in 0..2 {
+        log.append_commands(1, [vec![7; 400_000]]).unwrap();
+    }
+    let result = try_append(&mut log, 400_000);
+    assert!(matches!(result, Err(Error::WouldBlock)), "{result:?}");
+    log.run_worker(ROUND);
+    try_append(&mut log, 100).unwrap();
+}
+
+#[test]
+fn the_scrubber_polls_only_the_groups_in_which_a_read_has_failed() {
+    let fs = SimFs::new(1);
+    let groups = Groups::create_on(Arc::new(fs.clone()), options(1 << 20).recent_max(0)).unwrap();
+    let mut logs = groups.add_all([1, 2, 3]).unwrap();
+    for log in &mut logs {
+        log.append_commands(1, [vec![7; 10_000]]).unwrap();
+    }
+    logs[0].rotate_now().unwrap();
+    logs[0].run_worker(ROUND);
+    let polled = || super::scrub::logs_with_failed_reads(groups.engine.wal());
+    assert!(logs.iter().all(|log| log.at(1).is_ok()) && polled().is_empty());
+    fs.inject(Fault::from_then_on(When::Kind(Call::Read, 0), Effect::Fail(EIO)));
+    logs[1].at(1).unwrap_err();
+    fs.clear_faults();
+    assert_eq!(polled().iter().map(|log| log.number).collect::<Vec<_>>(), [2]);
+    drop(logs.remove(1));
+    groups.remove(2).unwrap();
+    assert!(polled().is_empty());
 }

@@ -89,6 +89,7 @@ impl PublishedLog {
             e => e,
         };
         let Some(id) = version.index.id(index) else { return Err(e) };
+        self.shared.failed_groups().insert(self.number);
         let source = source_of(version, index);
         let reason = match &e {
             Error::Corrupt(damage) => Some(damage.reason),

@@ -5,6 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use super::Pacer;
 use crate::{
     Class, EntryId, Groups, Log, Options,
     fs::{
@@ -174,4 +175,27 @@ fn deletions_resume_after_a_backup_and_after_a_failure() {
         run_worker(&groups);
         assert!(segments() <= 2 && fs.names(Dir::Snapshots).len() == 2);
     }
+}
+
+#[test]
+fn the_worker_of_an_idle_store_does_not_visit_the_groups_until_the_next_write() {
+    let (fs, groups) = create();
+    let (wal, mut log) = (groups.engine.wal(), groups.add(1).unwrap());
+    let segment = segment_name(log.incarnation());
+    while log.incarnation() < 6 {
+        log.append_commands(1, [vec![7; 4000]]).unwrap();
+    }
+    let (mut pacer, mut now) = (Pacer::default(), Instant::now());
+    let mut run_rounds = || {
+        for _ in 0..4 {
+            now += Duration::from_secs(1);
+            wal.reclaimer().reclaim_paced(&mut pacer, now).unwrap();
+        }
+        pacer.scan_count
+    };
+    assert_eq!(run_rounds(), 1);
+    assert_eq!(run_rounds(), 1);
+    log.trim_before(log.next_log_index()).unwrap();
+    assert!(run_rounds() > 1);
+    assert!(!fs.names(Dir::Root).contains(&segment));
 }
