@@ -330,6 +330,17 @@ pub trait File: Send + Sync + fmt::Debug {
         let _ = (offset, len);
     }
 
+    /// Like [`File::write_back`], but waits until the device has accepted the range, so that the
+    /// caller cannot fill the device's queue. This makes nothing durable. Does not wait by default.
+    ///
+    /// # Errors
+    /// A failed writeback. A later [`File::sync`] may not report it again, so the caller must
+    /// discard the file.
+    fn write_back_and_wait(&self, offset: u64, len: u64) -> io::Result<()> {
+        self.write_back(offset, len);
+        Ok(())
+    }
+
     /// Length in bytes.
     ///
     /// # Errors

@@ -27,9 +27,9 @@ use crate::{
     fs::{Dir, File, SyncPoint, write_full},
 };
 
-/// Writeback is started for each range of this many bytes as soon as it is complete. If the commit
-/// flushed a large file at once, the log's syncs would wait for all of it.
-const WRITEBACK_STEP: u64 = 1 << 20;
+/// The file is written back in ranges of this many bytes, one at a time. A sync of the log waits
+/// for all data that is queued for the device, so the queue must stay short.
+const WRITEBACK_STEP: u64 = 128 << 10;
 
 /// Writes the payload of a snapshot; see [`SnapshotStore::begin`].
 ///
@@ -215,12 +215,11 @@ impl SnapshotWriter {
     /// Appends `bytes` to the file, and records any error in `failed`.
     fn put(&mut self, bytes: &[u8]) -> io::Result<()> {
         let end = self.offset + bytes.len() as u64;
-        let [from, to] = [self.offset, end].map(|offset| offset - offset % WRITEBACK_STEP);
         let done = self.store.files.permit.run(|| {
             write_full(&*self.file, bytes, self.offset)?;
-            if from < to {
-                // DURABILITY: only a hint. The sync in `commit` makes the data durable.
-                self.file.write_back(from, to - from);
+            for step in self.offset / WRITEBACK_STEP..end / WRITEBACK_STEP {
+                // DURABILITY: none. The sync in `commit` makes the data durable.
+                self.file.write_back_and_wait(step * WRITEBACK_STEP, WRITEBACK_STEP)?;
             }
             Ok(())
         });

@@ -250,6 +250,10 @@ impl File for DiskFile {
         }
     }
 
+    fn write_back_and_wait(&self, offset: u64, len: u64) -> io::Result<()> {
+        system::write_back_and_wait(&*self.open()?, offset, len)
+    }
+
     fn len(&self) -> io::Result<u64> {
         Ok(self.open()?.metadata()?.len())
     }

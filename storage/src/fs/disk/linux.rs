@@ -55,16 +55,31 @@ pub(super) fn reserve(file: &fs::File, _before: u64, len: u64) -> io::Result<()>
 ///
 /// Uses only `SYNC_FILE_RANGE_WRITE`. The flags that wait would consume a writeback error that the
 /// next fdatasync must report.
-#[expect(unsafe_code, reason = "this call has no safe wrapper; see the SAFETY comment")]
 pub(super) fn write_back(file: &fs::File, offset: u64, len: u64) {
-    let (Ok(offset), Ok(len)) = (offset.try_into(), len.try_into()) else { return };
-    // DURABILITY: none. This neither flushes the drive's cache nor writes metadata. The result is
-    // ignored, because the next fdatasync reports any failure.
+    // The next fdatasync reports any failure.
+    let _ = sync_range(file, offset, len, libc::SYNC_FILE_RANGE_WRITE);
+}
+
+/// See [`File::write_back_and_wait`](crate::fs::File::write_back_and_wait).
+pub(super) fn write_back_and_wait(file: &fs::File, offset: u64, len: u64) -> io::Result<()> {
+    // Some kernels and sandboxes reject the call. Starting writeback consumes no writeback error,
+    // so its failure can be ignored, whereas a failure of the wait cannot.
+    if sync_range(file, offset, len, libc::SYNC_FILE_RANGE_WRITE).is_err() {
+        return Ok(());
+    }
+    sync_range(file, offset, len, libc::SYNC_FILE_RANGE_WAIT_AFTER)
+}
+
+#[expect(unsafe_code, reason = "this call has no safe wrapper; see the SAFETY comment")]
+fn sync_range(file: &fs::File, offset: u64, len: u64, flags: libc::c_uint) -> io::Result<()> {
+    let (Ok(offset), Ok(len)) = (offset.try_into(), len.try_into()) else {
+        return Err(Errno::INVAL.into());
+    };
+    // DURABILITY: none. This neither flushes the drive's cache nor writes metadata.
     //
     // SAFETY: no pointers are passed, and the descriptor stays open while `file` is borrowed.
-    let _ = unsafe {
-        libc::sync_file_range(file.as_raw_fd(), offset, len, libc::SYNC_FILE_RANGE_WRITE)
-    };
+    let result = unsafe { libc::sync_file_range(file.as_raw_fd(), offset, len, flags) };
+    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
 /// See [`File::written`](crate::fs::File::written). Moves the file cursor, which is otherwise

@@ -22,6 +22,11 @@ pub(super) fn is_running(_holder: &LockHolder<'_>) -> Option<bool> {
 /// Does nothing: the next sync does all of the work.
 pub(super) fn write_back(_file: &fs::File, _offset: u64, _len: u64) {}
 
+/// Does nothing, like [`write_back`].
+pub(super) fn write_back_and_wait(_file: &fs::File, _offset: u64, _len: u64) -> io::Result<()> {
+    Ok(())
+}
+
 /// Always `None`, so recovery never adopts an existing preallocated file.
 pub(super) fn written(_file: &fs::File) -> io::Result<Option<u64>> {
     Ok(None)

@@ -337,6 +337,7 @@ fn a_hint_to_write_back_changes_nothing_and_never_fails() {
     // Valid ranges, ranges past the end, and impossible ranges.
     for (offset, len) in [(0, 7), (3, 1 << 20), (1 << 40, 0), (u64::MAX, 1), (1, u64::MAX)] {
         file.write_back(offset, len);
+        file.write_back_and_wait(offset, len).unwrap();
     }
     let mut bytes = [0; 8];
     assert_eq!(file.read_at(&mut bytes, 0).unwrap(), 7);

@@ -84,7 +84,7 @@ impl MemFs {
         self.state.lock().unwrap().calls
     }
 
-    /// Returns the ranges that were passed to `write_back`, in order.
+    /// Returns the ranges that were passed to `write_back_and_wait`, in order.
     pub(crate) fn written_back(&self) -> Vec<Range<u64>> {
         self.state.lock().unwrap().written_back.clone()
     }
@@ -224,9 +224,10 @@ impl File for MemFile {
         bytes.1 = bytes.0.clone();
         Ok(())
     }
-    fn write_back(&self, offset: u64, len: u64) {
+    fn write_back_and_wait(&self, offset: u64, len: u64) -> io::Result<()> {
         assert!(offset + len <= self.bytes.lock().unwrap().0.len() as u64, "not written yet");
-        self.fs.lock().unwrap().written_back.push(offset..offset + len);
+        call(&self.fs)?.written_back.push(offset..offset + len);
+        Ok(())
     }
     fn len(&self) -> io::Result<u64> {
         drop(call(&self.fs)?);

@@ -116,8 +116,8 @@ fn a_failed_write_ends_the_receiver() {
 
 #[test]
 fn written_and_received_snapshots_are_written_back_in_steps_before_the_commit() {
-    const MIB: u64 = 1 << 20;
-    let (bytes, steps) = (vec![7; 7 << 19], [0..MIB, MIB..2 * MIB, 2 * MIB..3 * MIB]);
+    let bytes = vec![7; 7 << 19];
+    let steps: Vec<_> = (0..28).map(|step| step << 17..(step + 1) << 17).collect();
     let (here, there) = (MemFs::new(), MemFs::new());
     let mut writer = store(&here).begin(ID, b"").unwrap();
     writer.write_all(&bytes).unwrap();
@@ -125,4 +125,17 @@ fn written_and_received_snapshots_are_written_back_in_steps_before_the_commit() 
     let mut receiver = store(&there).receive(offer(&bytes)).unwrap();
     receiver.write_chunk(0, &bytes).unwrap();
     assert_eq!(there.written_back(), steps);
+}
+
+#[test]
+fn a_failed_writeback_fails_the_snapshot_although_a_later_sync_would_succeed() {
+    let fs = MemFs::new();
+    let options = crate::Options::new().snapshot_chunk(256 << 10);
+    let mut writer = SnapshotStore::new(fs.clone(), LOG, &options).begin(ID, b"").unwrap();
+    // The chunk's write succeeds, and the wait for its writeback fails.
+    fs.fail_after(1, std::io::ErrorKind::Other);
+    writer.write_all(&vec![7; 256 << 10]).unwrap_err();
+    fs.fail_after(1000, std::io::ErrorKind::Other);
+    writer.commit().unwrap_err();
+    assert_eq!(fs.names(Dir::Snapshots), [""; 0]);
 }
