@@ -40,14 +40,16 @@ use crate::{
     segment::{FILL_STEP, Segment},
 };
 
-/// The zero-filled space ahead of the writer is this much plus the bytes written to the segment.
+/// The zero-filled space ahead of the writer is this much plus a quarter of the bytes written to
+/// the segment.
 const AHEAD_MIN: u64 = 256 << 10;
 /// The upper limit of that space.
 const AHEAD_MAX: u64 = 8 << 20;
-/// From this many bytes per sync, zero-filling costs more than allocating blocks during the sync.
-const LARGE_SYNC_LEN: u64 = 256 << 10;
+/// From this many bytes per sync, zero-filling saves too little time to justify writing every byte
+/// twice.
+const LARGE_SYNC_LEN: u64 = 48 << 10;
 /// Writeback is started early whenever this many bytes have accumulated.
-const WRITEBACK_LEN: u64 = 4 << 20;
+const WRITEBACK_LEN: u64 = 2 << 20;
 
 /// The chain of segments and the writer's position in it.
 #[derive(Debug)]
@@ -61,8 +63,8 @@ pub(crate) struct Stream {
     /// An fdatasync is running outside the writer lock, or is about to. Batches are buffered.
     syncing: bool,
     buffer: WriteBuffer,
-    /// The bytes that the last sync covered.
-    last_sync_bytes: u64,
+    /// A moving average of the bytes that a sync covers.
+    mean_sync_len: u64,
     /// Writeback has been started up to this offset.
     writeback_end: u64,
     /// A lower bound for `batch_max` in the headers of future segments. It is raised when a batch
@@ -147,7 +149,7 @@ impl Stream {
             growth: Growth::WholeSegment,
             syncing: false,
             buffer: WriteBuffer::default(),
-            last_sync_bytes: 0,
+            mean_sync_len: 0,
             batch_max_min: 0,
             pending_io: Arc::new(PendingIo::new()),
         }
@@ -208,8 +210,11 @@ impl Stream {
 
     /// Like [`Self::has_large_syncs`], after writing `more` bytes.
     fn would_have_large_syncs(&self, more: u64) -> bool {
-        let threshold = LARGE_SYNC_LEN.min(self.options.segment_size / 16);
-        self.last_sync_bytes.max(self.offsets.unsynced() + more) >= threshold
+        self.mean_sync_len.max(self.offsets.unsynced() + more) >= self.large_sync_len()
+    }
+
+    fn large_sync_len(&self) -> u64 {
+        LARGE_SYNC_LEN.min(self.options.segment_size / 16)
     }
 
     /// How far to zero-fill past the last batch. It starts small, because the next sync has to
@@ -458,7 +463,10 @@ impl Stream {
             return Ok(None);
         }
         self.flush().map_err(|_| Unwritable)?;
-        (self.last_sync_bytes, self.writeback_end) = (self.offsets.unsynced(), self.offsets.end());
+        // The limit lets the average recover quickly from one very large sync.
+        let len = self.offsets.unsynced().min(8 * self.large_sync_len());
+        self.mean_sync_len = (7 * self.mean_sync_len + len) / 8;
+        self.writeback_end = self.offsets.end();
         self.syncing = true;
         Ok(Some((Arc::clone(self.active()), self.offsets.sync_coverage())))
     }
@@ -515,7 +523,7 @@ fn written_len(segment: &Segment, len: usize, offset: u64) -> usize {
 }
 
 fn ahead(written: u64) -> u64 {
-    (AHEAD_MIN + written).min(AHEAD_MAX)
+    (AHEAD_MIN + written / 4).min(AHEAD_MAX)
 }
 
 #[cfg(test)]
@@ -525,7 +533,7 @@ mod tests {
     #[test]
     fn zero_filling_grows_with_the_bytes_written() {
         assert_eq!(ahead(0), AHEAD_MIN);
-        assert_eq!(ahead(1 << 20), AHEAD_MIN + (1 << 20));
+        assert_eq!(ahead(4 << 20), AHEAD_MIN + (1 << 20));
         assert_eq!(ahead(100 << 20), AHEAD_MAX);
     }
 }

@@ -1,7 +1,8 @@
 //! The background worker's preallocation: zero-fills ahead of the writer, and prepares or recycles
 //! the file for the next segment.
 //!
-//! The *backlog* is the part of the next file that should be zero-filled by now but is not.
+//! A sync of batches also waits for the zeros that were written since the previous one. The zeros
+//! are therefore spread as evenly as possible over the writes.
 
 use std::sync::Arc;
 
@@ -10,37 +11,25 @@ use crate::{
     error::{Error, Result},
     fs::{Dir, Fs, SyncPoint},
     group::SpaceClass,
-    layout::segment_name,
+    layout::{SegmentId, segment_name},
     segment::{FILL_STEP, build::BlankFile, fill, page_checksums::PageChecksums},
     stream::file_pool::reuse,
     write::{Wal, Writer, tasks::report},
 };
 
-/// With a backlog of at least this many bytes, the worker zero-fills and syncs this much at a time.
-/// A sync of batches may have to wait for one such step.
-const FILL_LEN: u64 = 256 << 10;
-/// From this backlog on, the step is [`FILL_LEN_MAX`], so that the file is complete before a fast
-/// writer needs it.
-const LARGE_BACKLOG: u64 = 8 << 20;
-const FILL_LEN_MAX: u64 = 1 << 20;
-
-/// The next zero-fill step for a backlog of this many bytes, and whether to sync after it. An
-/// `idle` log avoids the largest step, so that a writer that resumes is not delayed by it.
-const fn fill_amount(backlog: u64, idle: bool) -> (u64, bool) {
-    if backlog < FILL_LEN {
-        (FILL_STEP, false)
-    } else if backlog < LARGE_BACKLOG || idle {
-        (FILL_LEN, true)
-    } else {
-        (FILL_LEN_MAX, true)
-    }
-}
+/// If the worker has this many bytes or more to zero-fill at once, it syncs after each such step. A
+/// sync of batches may have to wait for one of them.
+const SYNCED_STEP: u64 = 256 << 10;
 
 /// Prepares disk space before the writer needs it. It does its I/O without the writer lock.
 #[derive(Debug, Default)]
 pub(super) struct Preallocator {
     /// A partly zero-filled file for the next segment. Complete files are in the file pool.
     partial: Option<BlankFile>,
+    /// How much of that file should be zero-filled by now.
+    due_len: u64,
+    /// The active segment and its write offset when `due_len` was last updated.
+    position: (SegmentId, u64),
 }
 
 impl Preallocator {
@@ -74,8 +63,11 @@ impl Preallocator {
             }
             wal.writer().space.file_pool().synced(newest);
         }
-        let is_recycling = self.partial.as_ref().is_some_and(|partial| partial.recycled);
-        if is_recycling || wal.writer().space.file_pool().is_ready() {
+        // Complete a partial file first, unless zero-filling has stopped. The pool is then one file
+        // ahead of the trims, and needs no further zero-filling wherever in a segment they happen.
+        let is_filling = !wal.writer().stream.has_large_syncs();
+        let keeps_partial = self.partial.as_ref().is_some_and(|file| file.recycled || is_filling);
+        if keeps_partial || wal.writer().space.file_pool().is_ready() {
             return Ok(());
         }
         let next = || {
@@ -91,12 +83,10 @@ impl Preallocator {
         self.finish_or_discard(wal, read)
     }
 
-    /// Zero-fills the file for the next rotation at the pace of the writer. It starts when three
-    /// eighths of the active segment are used, and finishes at seven eighths or when the log is
-    /// idle. Dirty pages delay the writer's next sync, so each step is small and is written back
-    /// immediately.
+    /// Zero-fills the file for the next rotation as far as it is due. Dirty pages delay the
+    /// writer's next sync, so each step is small and is written back immediately.
     fn prepare_next_file(&mut self, wal: &Wal, idle: bool) -> Result<()> {
-        let Some(target) = next_file_due(wal, idle) else { return Ok(()) };
+        let Some(target) = self.advance_due_len(wal, idle) else { return Ok(()) };
         let (len, mut result) = (wal.options.segment_size, Ok(()));
         let next = match &mut self.partial {
             Some(next) => next,
@@ -109,8 +99,8 @@ impl Preallocator {
             }
         };
         while result.is_ok() && next.len < target && !wal.worker_wake.is_stopped() {
-            let (step, needs_sync) = fill_amount(target - next.len, idle);
-            let to = len.min(next.len + step);
+            let needs_sync = target - next.len >= SYNCED_STEP;
+            let to = len.min(next.len + if needs_sync { SYNCED_STEP } else { FILL_STEP });
             result = fill(&*next.file, next.len, to).and_then(|()| {
                 next.file.write_back(next.len, to - next.len);
                 // DURABILITY: for performance only: the zeros reach the disk before batches replace
@@ -122,6 +112,34 @@ impl Preallocator {
         let path = || wal.fs.root().join(Dir::Tmp.name()).join(&next.name);
         let result = result.map_err(|e| Error::io("prepare", path(), e));
         self.finish_or_discard(wal, result)
+    }
+
+    /// How much of the next file should be zero-filled by now, or `None` if there is nothing to do.
+    ///
+    /// The zeros that are missing are spread over the writes between an eighth and fifteen
+    /// sixteenths of the active segment, so a late start raises the pace but causes no burst. An
+    /// idle log completes the file at once, if three eighths of the segment are used.
+    fn advance_due_len(&mut self, wal: &Wal, idle: bool) -> Option<u64> {
+        let Writer { space, stream, .. } = &mut *wal.writer();
+        let (active, end) = (stream.active().id(), stream.offsets().end());
+        let (last_active, last_end) = std::mem::replace(&mut self.position, (active, end));
+        if self.partial.is_none() {
+            self.due_len = 0;
+        }
+        // Skip zero-filling if each sync flushes many bytes: it writes every byte twice.
+        if space.file_pool().is_ready() || !idle && stream.has_large_syncs() {
+            return None;
+        }
+        let size = wal.options.segment_size;
+        let room = size - wal.options.reserve();
+        let (start, deadline) = (room / 8, room / 16 * 15);
+        let from = if active == last_active { last_end.max(start) } else { start };
+        if idle && end >= room / 8 * 3 || end >= deadline {
+            self.due_len = size;
+        } else if end > from {
+            self.due_len += (size - self.due_len) * (end - from) / (deadline - from);
+        }
+        (self.due_len > 0).then_some(self.due_len)
     }
 
     /// Deletes the partial file if work on it failed, and adds it to the pool if it is complete.
@@ -141,20 +159,6 @@ impl Preallocator {
     }
 }
 
-/// How much of the next file should be zero-filled by now, or `None` if there is nothing to do.
-fn next_file_due(wal: &Wal, idle: bool) -> Option<u64> {
-    let Writer { space, stream, .. } = &mut *wal.writer();
-    // Skip zero-filling if each sync flushes many bytes: it writes every byte twice.
-    if space.file_pool().is_ready() || !idle && stream.has_large_syncs() {
-        return None;
-    }
-    let size = wal.options.segment_size;
-    let room = size - wal.options.reserve();
-    // A mostly empty segment needs no successor yet.
-    let used = stream.offsets().end().checked_sub(3 * room / 8)?;
-    Some(if idle { size } else { (2 * used * size / room).min(size) })
-}
-
 /// Zero-fills the active segment ahead of the writer.
 fn fill_ahead(wal: &Wal) -> Result<()> {
     loop {
@@ -166,8 +170,7 @@ fn fill_ahead(wal: &Wal) -> Result<()> {
         }
         writer.space.set_filling(true);
         drop(writer);
-        // Steps grow with the segment, so that fewer syncs have to flush zeros.
-        let filled = segment.fill_step(size, (ahead / 4).max(FILL_STEP));
+        let filled = segment.fill_step(size, (ahead / 4).clamp(FILL_STEP, 2 * FILL_STEP));
         wal.writer().space.set_filling(false);
         filled?;
         // DURABILITY: only a hint that shortens the next sync of batches.

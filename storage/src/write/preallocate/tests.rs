@@ -1,3 +1,8 @@
+use std::{
+    sync::atomic::{AtomicU64, Ordering},
+    time::Duration,
+};
+
 use super::*;
 use crate::{
     Entry, Log, Options,
@@ -23,61 +28,109 @@ fn fill_to(log: &mut Log, offset: u64) {
     }
 }
 
+/// Writes 16 KiB at a time, and runs the preallocator after every third write, until the next file
+/// is ready. Returns the most zero-fill writes in one round, and the number of syncs.
+fn fill_next_file(fs: &SimFs, log: &mut Log, preallocator: &mut Preallocator) -> (u64, u64) {
+    let (mut most, mut syncs) = (0, 0);
+    while !log.wal().writer().space.file_pool().is_ready() {
+        let end = log.wal().writer().stream.offsets().end();
+        fill_to(log, end + (48 << 10));
+        let before = (fs.count(Call::Write), fs.count(Call::Sync));
+        preallocator.prepare_next_file(log.wal(), false).unwrap();
+        most = most.max(fs.count(Call::Write) - before.0);
+        syncs += fs.count(Call::Sync) - before.1;
+    }
+    assert_eq!(log.incarnation(), 1, "the file is complete before it is needed");
+    (most, syncs)
+}
+
 #[test]
 fn the_next_file_is_filled_at_the_pace_of_the_writer_and_synced_once() {
     let (fs, mut log) = create();
     let mut preallocator = Preallocator::default();
-    fill_to(&mut log, MIB);
-    let writes = fs.count(Call::Write);
-    preallocator.prepare_next_file(log.wal(), false).unwrap();
-    assert_eq!(fs.count(Call::Write), writes, "too early");
-    let (mut rounds, mut syncs, mut at) = (0, 0, 21 * MIB / 16);
-    while !log.wal().writer().space.file_pool().is_ready() {
-        fill_to(&mut log, at);
-        at += FILL_STEP;
-        let before = (fs.count(Call::Write), fs.count(Call::Sync));
-        preallocator.prepare_next_file(log.wal(), false).unwrap();
-        let fills = fs.count(Call::Write) - before.0;
-        assert!(fills <= 4, "{fills} zero-fill writes in round {rounds}");
-        syncs += fs.count(Call::Sync) - before.1;
-        rounds += 1;
-    }
-    assert_eq!(syncs, 1);
-    assert!((24..=36).contains(&rounds), "{rounds} rounds");
-    assert!(
-        log.wal().writer().stream.offsets().end() < 4 * MIB - MIB / 4,
-        "complete before it is needed"
-    );
-}
-
-#[test]
-fn a_late_preallocation_syncs_after_every_256_kib() {
-    let (fs, mut log) = create();
-    fill_to(&mut log, 5 * MIB / 2);
-    let (writes, syncs) = (fs.count(Call::Write), fs.count(Call::Sync));
-    let due = next_file_due(log.wal(), false).unwrap();
-    let mut late = Preallocator::default();
-    late.prepare_next_file(log.wal(), false).unwrap();
-    let to = late.partial.as_ref().unwrap().len;
-    assert!((5 * MIB / 2..3 * MIB).contains(&to), "{to}");
-    assert_eq!(fs.count(Call::Write) - writes, due.div_ceil(FILL_STEP));
-    assert_eq!(fs.count(Call::Sync) - syncs, due / FILL_LEN);
-    // Once the writer is idle, the rest is filled in one go.
-    late.prepare_next_file(log.wal(), true).unwrap();
-    assert!(log.wal().writer().space.file_pool().is_ready() && late.partial.is_none());
-    assert_eq!(fs.count(Call::Sync) - syncs, due / FILL_LEN + (4 * MIB - to).div_ceil(FILL_LEN));
-}
-
-#[test]
-fn the_fill_step_grows_with_the_backlog() {
+    fill_to(&mut log, MIB / 4);
     for idle in [false, true] {
-        assert_eq!(fill_amount(1, idle), (FILL_STEP, false));
-        assert_eq!(fill_amount(FILL_LEN - 1, idle), (FILL_STEP, false));
-        assert_eq!(fill_amount(FILL_LEN, idle), (FILL_LEN, true));
-        assert_eq!(fill_amount(LARGE_BACKLOG - 1, idle), (FILL_LEN, true));
+        preallocator.prepare_next_file(log.wal(), idle).unwrap();
+        assert!(preallocator.partial.is_none(), "too early");
     }
-    assert_eq!(fill_amount(LARGE_BACKLOG, false), (FILL_LEN_MAX, true));
-    assert_eq!(fill_amount(LARGE_BACKLOG, true), (FILL_LEN, true), "idle logs use small steps");
+    assert_eq!(fill_next_file(&fs, &mut log, &mut preallocator), (2, 1));
+}
+
+#[test]
+fn a_start_after_large_syncs_raises_the_pace_without_a_burst() {
+    let (fs, mut log) = create();
+    let mut preallocator = Preallocator::default();
+    append_synced(&mut log, 64 << 10, 28);
+    preallocator.prepare_next_file(log.wal(), false).unwrap();
+    assert!(preallocator.partial.is_none());
+    assert_eq!(fill_next_file(&fs, &mut log, &mut preallocator), (3, 1));
+}
+
+#[test]
+fn an_idle_log_completes_the_next_file_and_syncs_after_every_256_kib() {
+    let (fs, mut log) = create();
+    fill_to(&mut log, 2 * MIB);
+    let (writes, syncs) = (fs.count(Call::Write), fs.count(Call::Sync));
+    Preallocator::default().prepare_next_file(log.wal(), true).unwrap();
+    assert!(log.wal().writer().space.file_pool().is_ready());
+    assert_eq!((fs.count(Call::Write) - writes, fs.count(Call::Sync) - syncs), (64, 16));
+}
+
+/// Appends and syncs `count` entries of `len` bytes.
+fn append_synced(log: &mut Log, len: usize, count: u64) {
+    for _ in 0..count {
+        log.append_commands(1, [vec![7; len]]).unwrap();
+        log.sync().unwrap();
+    }
+}
+
+/// A log whose worker is run by the test, and a counter of the bytes of zero-fill writes.
+fn create_counting_zeros() -> (Log, Arc<AtomicU64>) {
+    let (fs, zeros) = (SimFs::new(3), Arc::new(AtomicU64::new(0)));
+    let options = Options::new().segment_size(MIB).manual_worker(true);
+    let log = Log::create_on(Arc::new(fs.clone()), options).unwrap();
+    let counted = Arc::clone(&zeros);
+    fs.on_step(move |_, step| {
+        if step.call == Call::Write && step.len == FILL_STEP {
+            counted.fetch_add(step.len, Ordering::Relaxed);
+        }
+    });
+    (log, zeros)
+}
+
+#[test]
+fn syncs_of_64_kib_need_no_zero_filling_even_with_small_syncs_in_between() {
+    let (mut log, zeros) = create_counting_zeros();
+    append_synced(&mut log, 64 << 10, 32);
+    let (before, first) = (zeros.load(Ordering::Relaxed), log.incarnation());
+    for round in 0..64 {
+        append_synced(&mut log, if round % 8 == 0 { 100 } else { 64 << 10 }, 1);
+        log.run_worker(Duration::ZERO);
+    }
+    // Each rotation zero-fills the segment reserve and one step.
+    let (rotations, filled) = (log.incarnation() - first, zeros.load(Ordering::Relaxed) - before);
+    assert!(rotations >= 3 && filled <= rotations * 3 * FILL_STEP, "{rotations}, {filled}");
+}
+
+#[test]
+fn a_log_that_is_trimmed_late_in_each_segment_stops_zero_filling() {
+    let (mut log, zeros) = create_counting_zeros();
+    let mut filled = Vec::new();
+    for _ in 0..8 {
+        let (segment, first) = (log.incarnation(), log.next_log_index());
+        for count in 0.. {
+            append_synced(&mut log, 16 << 10, 1);
+            if count == 40 {
+                log.trim_before(first).unwrap();
+            }
+            log.run_worker(Duration::ZERO);
+            if log.incarnation() > segment {
+                break;
+            }
+        }
+        filled.push(zeros.swap(0, Ordering::Relaxed));
+    }
+    assert!(filled[0] > MIB && filled[4..] == [0; 4], "{filled:?}");
 }
 
 #[test]
