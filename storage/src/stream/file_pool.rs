@@ -77,6 +77,11 @@ impl FilePool {
         !self.ready.is_empty()
     }
 
+    /// Whether the pool holds fewer files than `Options::reuse_files` allows.
+    pub(crate) const fn has_room(&self) -> bool {
+        self.waiting.len() + self.ready.len() < self.options.reuse_files
+    }
+
     /// Adds a prepared file.
     pub(crate) fn put(&mut self, blank: BlankFile) {
         self.ready.push(blank);
@@ -120,16 +125,15 @@ impl FilePool {
     /// Moves a trimmed segment's file to `tmp/` for recycling. `active` is the active segment.
     /// Returns false if the caller should delete the file instead.
     pub(crate) fn recycle(&mut self, segment: &Arc<Segment>, active: SegmentId) -> bool {
-        let max = self.options.reuse_files;
         // A file of another size or from an earlier process may have unwritten blocks. A suspect
         // file, such as one whose sync failed, may have unreadable blocks.
         let fits =
             segment.created_by_process && segment.preallocated_len() <= self.options.segment_size;
         let fits = fits && !segment.is_suspect();
-        if max == 0 || !fits {
+        if self.options.reuse_files == 0 || !fits {
             return false;
         }
-        if self.waiting.len() + self.ready.len() >= max {
+        if !self.has_room() {
             // The pool is full. Evict a file that a reader still uses, because it may stay unusable
             // indefinitely.
             let Some(at) = self.waiting.iter().position(TrimmedFile::has_reader) else {

@@ -63,9 +63,12 @@ impl Preallocator {
             }
             wal.writer().space.file_pool().synced(newest);
         }
-        // Complete a partial file first, unless zero-filling has stopped. The pool is then one file
-        // ahead of the trims, and needs no further zero-filling wherever in a segment they happen.
-        let is_filling = !wal.writer().stream.has_large_syncs();
+        // Complete a partial file first, if zero-filling continues and the pool has room for it.
+        // The pool is then one file ahead of the trims, wherever in a segment they happen.
+        let is_filling = {
+            let Writer { space, stream, .. } = &mut *wal.writer();
+            !stream.has_large_syncs() && space.file_pool().has_room()
+        };
         let keeps_partial = self.partial.as_ref().is_some_and(|file| file.recycled || is_filling);
         if keeps_partial || wal.writer().space.file_pool().is_ready() {
             return Ok(());

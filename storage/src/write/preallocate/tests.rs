@@ -63,7 +63,7 @@ fn a_start_after_large_syncs_raises_the_pace_without_a_burst() {
     append_synced(&mut log, 64 << 10, 28);
     preallocator.prepare_next_file(log.wal(), false).unwrap();
     assert!(preallocator.partial.is_none());
-    assert_eq!(fill_next_file(&fs, &mut log, &mut preallocator), (3, 1));
+    assert_eq!(fill_next_file(&fs, &mut log, &mut preallocator), (2, 1));
 }
 
 #[test]

@@ -193,9 +193,9 @@ fn the_worker_of_an_idle_store_does_not_visit_the_groups_until_the_next_write() 
         }
         pacer.scan_count
     };
-    assert_eq!(run_rounds(), 1);
-    assert_eq!(run_rounds(), 1);
+    let scans = run_rounds();
+    assert_eq!(run_rounds(), scans);
     log.trim_before(log.next_log_index()).unwrap();
-    assert!(run_rounds() > 1);
+    assert!(run_rounds() > scans);
     assert!(!fs.names(Dir::Root).contains(&segment));
 }
