@@ -1,7 +1,7 @@
 //! Alternates between the log and raw disk I/O, and prints a table of ratios and their targets.
 //!
-//! `cargo bench -p hardlog-benches --bench ratios -- [--quick] [--rounds N] [--only GROUP]...
-//! [--size SIZE]... [--reuse-files N] [DIR]`
+//! `cargo bench -p hardlog-benches --bench ratios -- [--quick] [--rounds N] [--seconds S]
+//! [--only GROUP]... [--size SIZE]... [--reuse-files N] [DIR]`
 //!
 //! DIR is a directory on the file system to measure. The default is Cargo's temporary directory
 //! under `target`. A missed target does not change the exit code, because timings on a busy machine
@@ -33,6 +33,7 @@ use hardlog_benches::{
     },
     shape::SHAPES,
     table::{Figure, HEADING},
+    turn::parse_span,
 };
 
 /// A group of measurements: its `--only` name and the function that runs it.
@@ -75,7 +76,8 @@ fn main() -> ExitCode {
 fn usage() -> ExitCode {
     let sizes = SHAPES.map(|shape| shape.word()).join(", ");
     eprintln!(
-        "usage: ratios [--quick] [--rounds N] [--only GROUP]... [--size SIZE]... [--reuse-files N] [DIR]\n\
+        "usage: ratios [--quick] [--rounds N] [--seconds S] [--only GROUP]... [--size SIZE]... \
+         [--reuse-files N] [DIR]\n\
          groups: {}\nsizes (for growing, steady, parts and pieces): {sizes}",
         GROUPS.map(|(name, _)| name).join(", ")
     );
@@ -85,13 +87,14 @@ fn usage() -> ExitCode {
 fn parse(words: &[&str]) -> Option<(Plan, Vec<Group>)> {
     let dir = PathBuf::from(env!("CARGO_TARGET_TMPDIR"));
     let options = Options::new();
-    let mut plan = Plan { dir, rounds: 5, quick: false, shapes: Vec::new(), options };
+    let mut plan = Plan { dir, rounds: 5, quick: false, span: None, shapes: Vec::new(), options };
     let mut only = Vec::new();
     let mut words = words.iter();
     while let Some(&word) = words.next() {
         match word {
             "--quick" => (plan.quick, plan.rounds) = (true, 3),
-            "--rounds" => plan.rounds = words.next()?.parse().ok().filter(|&n| n >= 3)?,
+            "--rounds" => plan.rounds = words.next()?.parse().ok().filter(|&n| n > 0)?,
+            "--seconds" => plan.span = Some(parse_span(words.next()?)?),
             "--only" => {
                 let name = words.next()?;
                 only.push(*GROUPS.iter().find(|group| group.0 == *name)?);

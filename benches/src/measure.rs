@@ -17,7 +17,7 @@ use hardlog::Options;
 
 use crate::{
     shape::Shape,
-    turn::{Turn, rest},
+    turn::{Turn, rest_between},
 };
 
 /// The settings of a benchmark run.
@@ -25,10 +25,12 @@ use crate::{
 pub struct Plan {
     /// A directory on the file system to measure. The benchmark removes the files that it creates.
     pub dir: PathBuf,
-    /// The number of rounds, at least 3. Results are medians over the rounds.
+    /// The number of rounds. Results are medians over the rounds.
     pub rounds: usize,
     /// Whether to use smaller sizes and shorter runs.
     pub quick: bool,
+    /// How long each contender writes per round, if not the default.
+    pub span: Option<Duration>,
     /// The batch sizes for the single-writer measurements.
     pub shapes: Vec<Shape>,
     /// The options for the logs in the write measurements.
@@ -45,7 +47,7 @@ impl Plan {
     /// Returns how long each contender writes per round.
     #[must_use]
     pub fn span(&self) -> Duration {
-        self.pick(Duration::from_millis(400), Duration::from_secs(4))
+        self.span.unwrap_or_else(|| self.pick(Duration::from_millis(400), Duration::from_secs(4)))
     }
 
     /// Creates a temporary directory that is removed on drop.
@@ -63,7 +65,7 @@ fn in_turns<const N: usize>(plan: &Plan, mut turn: impl FnMut(usize) -> Turn) ->
     let mut all = [const { Vec::new() }; N];
     for round in 0..plan.rounds {
         for who in (0..N).map(|place| (round + place) % N) {
-            rest();
+            rest_between(plan.span());
             all[who].push(turn(who));
         }
     }

@@ -13,9 +13,22 @@ use crate::{
     stats::{Samples, median},
 };
 
+const REST: Duration = Duration::from_millis(300);
+
 /// Sleeps between turns, so that one contender's background work does not slow down the next.
 pub fn rest() {
-    thread::sleep(Duration::from_millis(300));
+    thread::sleep(REST);
+}
+
+/// Like [`rest`], but sleeps for at most a fifth of `span`, the duration of a turn.
+pub fn rest_between(span: Duration) {
+    thread::sleep(REST.min(span / 5));
+}
+
+/// Parses the duration of a turn from a positive number of seconds, such as `0.5`.
+#[must_use]
+pub fn parse_span(seconds: &str) -> Option<Duration> {
+    Duration::try_from_secs_f64(seconds.parse().ok()?).ok().filter(|span| !span.is_zero())
 }
 
 /// The measurements of one turn.

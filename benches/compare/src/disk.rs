@@ -43,6 +43,20 @@ pub fn copy(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Removes the files directly in `dir` from the page cache.
+///
+/// # Errors
+/// Returns any I/O error.
+pub fn evict(dir: &Path) -> io::Result<()> {
+    for found in fs::read_dir(dir)? {
+        let found = found?;
+        if found.file_type()?.is_file() {
+            crate::os::evict(&fs::File::open(found.path())?)?;
+        }
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -4,6 +4,7 @@
 pub mod disk;
 pub mod groups;
 pub mod growth;
+pub mod os;
 pub mod plot;
 pub mod sheet;
 pub mod store;

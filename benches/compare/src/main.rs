@@ -10,20 +10,25 @@ use std::{
 use compare::{
     sheet::{ResultTable, summary},
     store::{self, ALL, Result},
-    work::{Plan, buffered, sealed, threads, writes},
+    work::{Plan, buffered, disturbed, sealed, threads, writes},
 };
-use hardlog_benches::shape::SHAPES;
+use hardlog_benches::turn::parse_span;
 
 const USAGE: &str = "\
-usage: compare DIR [--quick] [--rounds N] [--only WORKLOAD]... [--size SIZE]... [--stores A,B,...]
+usage: compare DIR [OPTION]...
 
 Runs the same workloads on all stores and prints Markdown tables. DIR must exist; the stores are
 created in temporary directories inside it.
 
   --quick           run a short smoke test; the results are not meaningful
-  --rounds N        report medians over N rounds, at least 3 (default: 3)
-  --only WORKLOAD   growing, steady, threads, buffered or sealed; may be repeated
-  --size SIZE       128B, 4KiB, 16KiB, 64KiB, 1MiB or 64x256B, for growing and steady; repeatable
+  --rounds N        report medians over N rounds (default: 5)
+  --seconds S       let each store write for S seconds per round (default: 4)
+  --only WORKLOAD   growing, steady, threads, disturbed, buffered or sealed; may be repeated
+  --size SIZE       128B, 4KiB, 16KiB, 64KiB, 1MiB or 64x256B, for growing, steady and disturbed;
+                    may be repeated
+  --threads N       run threads with N threads (default: 8 and 64)
+  --mib N           the MiB of data in disturbed, buffered and sealed (default: 1024)
+  --plots DIR       write the latency plots of disturbed to DIR
   --stores A,B      run only these stores: hardlog, raft-engine, rocksdb, redb, fjall, sled,
                     okaywal, raft-log, sqlite
 ";
@@ -35,10 +40,11 @@ synced results therefore reflect a weaker guarantee than those of the other stor
 /// A workload: its `--only` name and the function that runs it.
 type Work = (&'static str, fn(&Plan) -> Result<Vec<ResultTable>>);
 
-const WORKS: [Work; 5] = [
+const WORKS: [Work; 6] = [
     ("growing", writes::growing),
     ("steady", writes::steady),
     ("threads", threads::run),
+    ("disturbed", disturbed::run),
     ("buffered", buffered::run),
     ("sealed", sealed::run),
 ];
@@ -78,7 +84,11 @@ fn parse(words: &[&str]) -> Option<(Plan, Vec<Work>)> {
     let (mut dir, mut only) = (None, Vec::new());
     let mut plan = Plan {
         dir: PathBuf::new(),
-        rounds: 3,
+        rounds: 5,
+        span: None,
+        mib: None,
+        threads: None,
+        plots: None,
         quick: false,
         shapes: Vec::new(),
         kinds: ALL.to_vec(),
@@ -87,7 +97,11 @@ fn parse(words: &[&str]) -> Option<(Plan, Vec<Work>)> {
     while let Some(word) = words.next() {
         match *word {
             "--quick" => plan.quick = true,
-            "--rounds" => plan.rounds = words.next()?.parse().ok().filter(|n| *n >= 3)?,
+            "--rounds" => plan.rounds = words.next()?.parse().ok().filter(|n| *n > 0)?,
+            "--seconds" => plan.span = Some(parse_span(words.next()?)?),
+            "--mib" => plan.mib = Some(words.next()?.parse().ok().filter(|n| *n > 0)?),
+            "--threads" => plan.threads = Some(words.next()?.parse().ok().filter(|n| *n > 0)?),
+            "--plots" => plan.plots = Some(words.next()?.into()),
             "--only" => {
                 let name = words.next()?;
                 only.push(*WORKS.iter().find(|work| work.0 == *name)?);
@@ -102,9 +116,6 @@ fn parse(words: &[&str]) -> Option<(Plan, Vec<Work>)> {
         }
     }
     plan.dir = dir?;
-    if plan.shapes.is_empty() {
-        plan.shapes = SHAPES.to_vec();
-    }
     Some((plan, if only.is_empty() { WORKS.to_vec() } else { only }))
 }
 
@@ -129,8 +140,16 @@ mod tests {
 
     #[test]
     fn invalid_arguments_are_rejected_and_valid_ones_are_parsed() {
-        for words in [&[][..], &["a", "b"], &["a", "--rounds", "2"], &["a", "--size", "5"], &["-h"]]
-        {
+        for words in [
+            &[][..],
+            &["a", "b"],
+            &["a", "--rounds", "0"],
+            &["a", "--seconds", "0"],
+            &["a", "--seconds", "-1"],
+            &["a", "--mib", "0"],
+            &["a", "--size", "5"],
+            &["-h"],
+        ] {
             assert!(parse(words).is_none(), "{words:?}");
         }
         let (plan, works) = parse(&["d", "--stores", "redb,hardlog", "--only", "steady"]).unwrap();

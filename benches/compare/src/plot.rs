@@ -6,6 +6,8 @@ use plotters::prelude::*;
 
 use crate::store::Result;
 
+pub mod timeline;
+
 /// One line of a plot.
 #[derive(Clone, Debug)]
 pub struct Line {

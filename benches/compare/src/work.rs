@@ -2,8 +2,8 @@
 //! file.
 //!
 //! In the write workloads, every contender runs once per round so that all see similar machine
-//! conditions, and each ratio uses the raw baseline of the same round. There are at least three
-//! rounds. Tables show the median, minimum and maximum.
+//! conditions, and each ratio uses the raw baseline of the same round. Tables show the median,
+//! minimum and maximum over the rounds.
 
 use std::{
     fs::{File, OpenOptions},
@@ -19,6 +19,7 @@ use hardlog_benches::{data::Dice, shape::Shape};
 use crate::store::{Kind, Result, Store, Sync};
 
 pub mod buffered;
+pub mod disturbed;
 pub mod sealed;
 pub mod threads;
 pub mod writes;
@@ -32,8 +33,16 @@ pub struct Plan {
     pub rounds: usize,
     /// Whether to use small sizes, as a smoke test.
     pub quick: bool,
-    /// The batch sizes for the single-writer workloads.
+    /// How long each contender writes per round, if not the default.
+    pub span: Option<Duration>,
+    /// The size of the large logs and snapshots in MiB, if not the default.
+    pub mib: Option<u64>,
+    /// The batch sizes for the single-writer workloads. If empty, each workload has its default.
     pub shapes: Vec<Shape>,
+    /// The number of threads for group commit, if not the default.
+    pub threads: Option<usize>,
+    /// The directory that receives plots.
+    pub plots: Option<PathBuf>,
     /// The stores to compare.
     pub kinds: Vec<Kind>,
 }
@@ -48,7 +57,24 @@ impl Plan {
     /// Returns how long each contender writes per round.
     #[must_use]
     pub fn span(&self) -> Duration {
-        self.pick(Duration::from_millis(100), Duration::from_secs(4))
+        self.span.unwrap_or_else(|| self.pick(Duration::from_millis(100), Duration::from_secs(4)))
+    }
+
+    /// Returns the size of the large logs and snapshots in MiB.
+    #[must_use]
+    pub fn mib(&self) -> u64 {
+        self.mib.unwrap_or_else(|| self.pick(16, 1024))
+    }
+
+    /// Returns the selected batch shapes, or `default` if none was selected.
+    #[must_use]
+    pub fn shapes_or<'a>(&'a self, default: &'a [Shape]) -> &'a [Shape] {
+        if self.shapes.is_empty() { default } else { &self.shapes }
+    }
+
+    /// Waits for a quarter of a turn, so that a store can finish its background work after a fill.
+    pub fn settle(&self) {
+        std::thread::sleep(self.span() / 4);
     }
 
     /// Creates a temporary directory that is removed on drop.

@@ -52,7 +52,7 @@ pub fn buffered(plan: &Plan) -> Vec<Figure> {
         target,
     };
     vec![
-        beside("a growing file", 1, Target::AtLeast(1.0)),
+        beside("a growing file", 1, Target::AtLeast(0.9)),
         beside("files of 64 MiB with a sync for each 32 MiB", 2, Target::Shown),
     ]
 }

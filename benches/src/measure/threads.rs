@@ -42,7 +42,17 @@ pub fn threads(plan: &Plan) -> Vec<Figure> {
 }
 
 fn to_figures(name: &str, ours: &[Turn], raw: &[Turn], target: Target) -> Vec<Figure> {
-    let p99 = |turn: &Turn| turn.samples.percentile(0.99);
+    let percentile = |what: &str, part: f64| {
+        let at = |turn: &Turn| turn.samples.percentile(part);
+        Figure {
+            name: format!("{name}: {what}"),
+            engine: time(middle(ours, at)),
+            raw: time(middle(raw, at)),
+            value: median_ratio(ours, raw, at),
+            unit: "×",
+            target: Target::Shown,
+        }
+    };
     vec![
         Figure {
             name: format!("{name}: commits"),
@@ -52,13 +62,7 @@ fn to_figures(name: &str, ours: &[Turn], raw: &[Turn], target: Target) -> Vec<Fi
             unit: "×",
             target,
         },
-        Figure {
-            name: format!("{name}: p99"),
-            engine: time(middle(ours, p99)),
-            raw: time(middle(raw, p99)),
-            value: median_ratio(ours, raw, p99),
-            unit: "×",
-            target: Target::Shown,
-        },
+        percentile("p99", 0.99),
+        percentile("p99.9", 0.999),
     ]
 }

@@ -117,6 +117,7 @@ fn to_figures(
         },
         percentile("p50", 0.5, Target::Shown),
         percentile("p99", 0.99, p99),
+        percentile("p99.9", 0.999, Target::Shown),
         Figure {
             name: name("device bytes ÷ payload"),
             engine: format!("{:.2}", bytes(ours)),

@@ -9,30 +9,42 @@ use std::{
 };
 
 use compare::{
-    groups::work::{FILL, OPEN, Plan, commits, fill_child, open_child, opens, rotations, space},
+    groups::{
+        costs::costs,
+        replay::replay,
+        work::{FILL, OPEN, Plan, commits, fill_child, open_child, opens, rotations, space},
+    },
     sheet::{ResultTable, summary},
     store::Result,
 };
+use hardlog_benches::turn::parse_span;
 
 const USAGE: &str = "\
 usage: groups DIR [OPTION]…
 
 Benchmarks stores that hold the Raft logs of many groups, and prints Markdown tables. DIR must
-exist and have 8 GiB free. A full run takes half an hour.
+exist and have 8 GiB free.
 
   --groups 1000,10000    the group counts to measure
-  --only WORK            commits, opens, space or rotations
+  --only WORK            commits, opens, replay, space, rotations or costs; may be repeated
   --threads 64           measure commits with this thread count only
-  --seconds 10           the duration of each commit measurement
-  --rounds 3             report medians over this many rounds
+  --seconds 10           the duration of each commit or idle measurement
+  --mib N                the payload size for opens (default 1024) and replay (default 128)
+  --rounds 5             report medians over this many rounds
   --quick                run a short smoke test
 ";
 
 type Work = fn(&Plan<'_>) -> Result<Vec<ResultTable>>;
 
 /// The workloads, in the order in which they run.
-const WORKS: [(&str, Work); 4] =
-    [("commits", commits), ("opens", opens), ("space", space), ("rotations", rotations)];
+const WORKS: [(&str, Work); 6] = [
+    ("commits", commits),
+    ("opens", opens),
+    ("replay", replay),
+    ("space", space),
+    ("rotations", rotations),
+    ("costs", costs),
+];
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
@@ -68,8 +80,8 @@ fn usage() -> ExitCode {
 /// invalid.
 fn asked<'a>(dir: &'a Path, mut words: &[&str]) -> Option<(Plan<'a>, Vec<u64>, Vec<Work>)> {
     let span = Duration::from_secs(10);
-    let mut plan = Plan { dir, groups: 0, threads: None, rounds: 3, span, quick: false };
-    let (mut sizes, mut works) = (vec![1000, 10_000], WORKS.map(|(_, work)| work).to_vec());
+    let mut plan = Plan { dir, groups: 0, threads: None, rounds: 5, span, mib: None, quick: false };
+    let (mut sizes, mut works) = (vec![1000, 10_000], Vec::new());
     while let [name, rest @ ..] = words {
         if *name == "--quick" {
             (plan.quick, plan.span, sizes) = (true, span / 100, vec![10, 100]);
@@ -82,12 +94,16 @@ fn asked<'a>(dir: &'a Path, mut words: &[&str]) -> Option<(Plan<'a>, Vec<u64>, V
                 sizes = value.split(',').map(str::parse).collect::<Result<_, _>>().ok()?
             }
             "--threads" => plan.threads = Some(value.parse().ok()?),
-            "--seconds" => plan.span = Duration::from_secs(value.parse().ok()?),
+            "--seconds" => plan.span = parse_span(value)?,
+            "--mib" => plan.mib = Some(value.parse().ok().filter(|mib| *mib > 0)?),
             "--rounds" => plan.rounds = value.parse().ok()?,
-            "--only" => works = vec![WORKS.iter().find(|(name, _)| name == value)?.1],
+            "--only" => works.push(WORKS.iter().find(|(name, _)| name == value)?.1),
             _ => return None,
         }
         words = rest;
+    }
+    if works.is_empty() {
+        works = WORKS.map(|(_, work)| work).to_vec();
     }
     Some((plan, sizes, works)).filter(|(plan, sizes, _)| plan.rounds > 0 && !sizes.contains(&0))
 }

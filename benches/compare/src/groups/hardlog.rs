@@ -1,6 +1,7 @@
 //! Multi-group adapter for hardlog: one directory, with one `Log` per group.
 
 use std::{
+    ops::Range,
     path::Path,
     sync::{Mutex, MutexGuard, PoisonError},
 };
@@ -85,6 +86,10 @@ impl Store for Hardlog {
 
     fn read(&self, group: u64, index: u64) -> Result<usize> {
         Ok(self.log(group)?.at(index)?.payload.len())
+    }
+
+    fn entries(&self, group: u64, range: Range<u64>, max_bytes: u64) -> Result<Vec<Bytes>> {
+        self.log(group)?.entries(range, max_bytes).map(|entry| Ok(entry?.payload)).collect()
     }
 
     fn close(self: Box<Self>) -> Result<()> {

@@ -1,6 +1,6 @@
 //! Multi-group adapter for raft-engine, with one region per group.
 
-use std::path::Path;
+use std::{ops::Range, path::Path};
 
 use bytes::Bytes;
 use raft_engine::{Engine, LogBatch};
@@ -45,6 +45,18 @@ impl Store for RaftEngine {
     fn read(&self, group: u64, index: u64) -> Result<usize> {
         let found = self.0.get_entry::<Entries>(region(group), index)?;
         Ok(found.ok_or("no such entry")?.data.len())
+    }
+
+    fn entries(&self, group: u64, range: Range<u64>, max_bytes: u64) -> Result<Vec<Bytes>> {
+        let (limit, mut read) = (Some(usize::try_from(max_bytes)?), Vec::new());
+        self.0.fetch_entries_to::<Entries>(
+            region(group),
+            range.start,
+            range.end,
+            limit,
+            &mut read,
+        )?;
+        Ok(read.into_iter().map(|entry| entry.data).collect())
     }
 
     fn close(self: Box<Self>) -> Result<()> {

@@ -1,6 +1,6 @@
 //! The interface between the multi-group workloads and the stores under test.
 
-use std::path::Path;
+use std::{ops::Range, path::Path};
 
 use bytes::Bytes;
 
@@ -22,6 +22,9 @@ pub trait Store: Send + std::marker::Sync {
 
     /// Reads an entry, with the library's own integrity checks, and returns its payload length.
     fn read(&self, group: u64, index: u64) -> Result<usize>;
+
+    /// Reads the payloads of the first entries in `range`, up to about `max_bytes`.
+    fn entries(&self, group: u64, range: Range<u64>, max_bytes: u64) -> Result<Vec<Bytes>>;
 
     /// Closes the store cleanly.
     fn close(self: Box<Self>) -> Result<()>;

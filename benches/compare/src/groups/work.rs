@@ -22,7 +22,7 @@ use hardlog_benches::{
     queue::Queue,
     raw::RawFile,
     table::time,
-    turn::{Turn, middle, rest},
+    turn::{Turn, middle, rest_between},
 };
 
 use super::{
@@ -41,7 +41,7 @@ pub const FILL: &str = "--groups-fill";
 pub const OPEN: &str = "--groups-open";
 
 /// The default payload size in bytes.
-const LEN: usize = 256;
+pub(super) const LEN: usize = 256;
 /// The number of entries per append while filling a store.
 const BATCH: usize = 16;
 /// The total payload bytes that all groups retain after trimming.
@@ -61,6 +61,8 @@ pub struct Plan<'a> {
     /// How long each contender commits per round. Each store is purged once, halfway through. The
     /// default of ten seconds matches TiKV's purge interval.
     pub span: Duration,
+    /// The MiB of payload for `opens` and `replay`, if not the default.
+    pub mib: Option<u64>,
     /// Whether to use small sizes, as a smoke test.
     pub quick: bool,
 }
@@ -173,7 +175,7 @@ pub fn commits(plan: &Plan<'_>) -> Result<Vec<ResultTable>> {
             for turn in 0..turns.len() {
                 // Rotate which contender runs first.
                 let who = (turn + round) % turns.len();
-                rest();
+                rest_between(plan.span);
                 let run = |write: &(dyn Fn() + std::marker::Sync)| {
                     Turn::run_threads(scratch.path(), plan.span, threads, write)
                 };
@@ -257,7 +259,7 @@ pub fn open_child(name: &str, groups: u64, dir: &Path) -> Result<()> {
 /// # Errors
 /// Returns any store or I/O error.
 pub fn opens(plan: &Plan<'_>) -> Result<Vec<ResultTable>> {
-    let mib: u64 = if plan.quick { 16 } else { 1024 };
+    let mib = plan.mib.unwrap_or(if plan.quick { 16 } else { 1024 });
     let words = [plan.groups.to_string(), mib.to_string()];
     let mut rows = Vec::new();
     for kind in ALL {

@@ -22,7 +22,7 @@ use raft_proto::eraftpb::Entry;
 use super::{Result, Store, Sync};
 
 /// The region used by all operations except `commit`.
-const REGION: u64 = 1;
+pub(crate) const REGION: u64 = 1;
 
 /// Tells raft-engine how to read the index of a raft-rs entry.
 #[derive(Clone)]

@@ -4,7 +4,7 @@
 use std::time::Instant;
 
 use bytes::Bytes;
-use hardlog_benches::{data::Dice, raw::RawFile, stats::median, turn::rest};
+use hardlog_benches::{data::Dice, raw::RawFile, stats::median, turn::rest_between};
 
 use super::{Contender, Growing, Plan, shuffled};
 use crate::{
@@ -20,8 +20,8 @@ const BATCH: usize = 256;
 /// # Errors
 /// Returns any store or I/O error.
 pub fn run(plan: &Plan) -> Result<Vec<ResultTable>> {
-    let batches = plan.pick(16, 1024) * (1 << 20) / (BATCH * 256);
-    let name = format!("{} MiB, one sync", plan.pick(16, 1024));
+    let batches = usize::try_from(plan.mib())? * (1 << 20) / (BATCH * 256);
+    let name = format!("{} MiB, one sync", plan.mib());
     plan.note(&name);
     let payloads = Dice(7).payloads(BATCH, 256);
     let kinds: Vec<&Kind> = plan.kinds.iter().filter(|kind| kind.buffers).collect();
@@ -31,7 +31,7 @@ pub fn run(plan: &Plan) -> Result<Vec<ResultTable>> {
     let mut rng = Dice(11);
     for _ in 0..plan.rounds {
         for who in shuffled(took.len(), &mut rng) {
-            rest();
+            rest_between(plan.span());
             took[who].push(match who {
                 0 => growing(plan, &payloads, batches)?,
                 1 => written(plan, &payloads, batches)?,

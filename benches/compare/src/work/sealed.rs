@@ -98,7 +98,7 @@ fn kind(name: &str) -> Result<Kind> {
 /// # Errors
 /// Returns any store or I/O error.
 pub fn run(plan: &Plan) -> Result<Vec<ResultTable>> {
-    let mib = plan.pick(8, 1024);
+    let mib = plan.mib();
     let mut all = Vec::new();
     for kind in &plan.kinds {
         plan.note(&format!("{mib} MiB in {}", kind.name));

@@ -1,11 +1,12 @@
-//! Group commit: many threads each append 256 bytes and wait until they are durable.
+//! Group commit: many threads each append 256 bytes and wait until they are durable. The stores
+//! start empty and are never trimmed.
 
 use hardlog_benches::{
     data::Dice,
     queue::Queue,
     raw::RawFile,
     table::time,
-    turn::{Turn, middle, rest},
+    turn::{Turn, middle, rest_between},
 };
 
 use super::{Contender, Plan, shuffled};
@@ -14,12 +15,13 @@ use crate::{
     store::Result,
 };
 
-/// Runs the workload with 8 and 64 threads, and returns a result table for each.
+/// Runs the workload with 8 and 64 threads by default, and returns a result table for each.
 ///
 /// # Errors
 /// Returns any store or I/O error.
 pub fn run(plan: &Plan) -> Result<Vec<ResultTable>> {
-    [8, 64].map(|threads| one(plan, threads)).into_iter().collect()
+    let counts = plan.threads.map_or(vec![8, 64], |threads| vec![threads]);
+    counts.into_iter().map(|threads| one(plan, threads)).collect()
 }
 
 fn one(plan: &Plan, threads: usize) -> Result<ResultTable> {
@@ -37,7 +39,7 @@ fn one(plan: &Plan, threads: usize) -> Result<ResultTable> {
     let mut rng = Dice(11);
     for _ in 0..plan.rounds {
         for who in shuffled(turns.len(), &mut rng) {
-            rest();
+            rest_between(plan.span());
             let commit = || match who {
                 0 => queue.commit(&payload).expect("benchmark I/O should succeed"),
                 _ => {
@@ -48,15 +50,21 @@ fn one(plan: &Plan, threads: usize) -> Result<ResultTable> {
         }
     }
     let names = std::iter::once("raw").chain(stores.iter().map(|store| store.name));
+    let amplification =
+        |turn: &Turn| turn.device_per_write(|device| device.bytes) / payload.len() as f64;
     let rows = names.zip(&turns).map(|(name, ours)| Row {
         name,
         cells: vec![
             format!("{:.0}", middle(ours, Turn::rate)),
+            time(middle(ours, |turn| turn.samples.percentile(0.5))),
             time(middle(ours, |turn| turn.samples.percentile(0.99))),
+            time(middle(ours, |turn| turn.samples.percentile(0.999))),
+            format!("{:.2}", middle(ours, amplification)),
         ],
         ratios: ours.iter().zip(&turns[0]).map(|(ours, raw)| ours.rate() / raw.rate()).collect(),
     });
     let rows = rows.collect();
     stores.into_iter().try_for_each(Contender::close)?;
-    Ok(ResultTable { name, heads: &["commits/s", "p99"], ratio: "commits ÷ raw", rows })
+    let heads = &["commits/s", "p50", "p99", "p99.9", "device bytes ÷ payload"];
+    Ok(ResultTable { name, heads, ratio: "commits ÷ raw", rows })
 }

@@ -1,17 +1,17 @@
 //! A single writer that syncs every write, on *growing* logs (just reopened and never trimmed) and
 //! on *steady* logs (trimmed as fast as they are written).
 
-use std::{path::Path, thread, time::Duration};
+use std::path::Path;
 
 use bytes::Bytes;
 use hardlog_benches::{
     data::Dice,
     device::Counters,
     raw::RawFile,
-    shape::Shape,
+    shape::{SHAPES, Shape},
     stats::median,
     table::time,
-    turn::{Turn, middle, rest},
+    turn::{Turn, middle, rest_between},
     workload::USED,
 };
 
@@ -40,7 +40,7 @@ type Turns = (&'static str, Vec<(Turn, u64)>);
 /// Returns any store or I/O error.
 pub fn growing(plan: &Plan) -> Result<Vec<ResultTable>> {
     let mut sheets = Vec::new();
-    for &shape in &plan.shapes {
+    for &shape in plan.shapes_or(&SHAPES) {
         let names = ["raw", "raw, growing"].into_iter().chain(plan.kinds.iter().map(|k| k.name));
         let (payloads, joined) = (shape.payloads(), shape.payloads().concat());
         let turns = in_turns(plan, &format!("growing, {shape}"), names, |who| {
@@ -54,7 +54,7 @@ pub fn growing(plan: &Plan) -> Result<Vec<ResultTable>> {
                     Turn::run(dir, plan.span(), write)?
                 }
                 _ => {
-                    let mut store = just_opened(&plan.kinds[who - 2], dir)?;
+                    let mut store = just_opened(plan, &plan.kinds[who - 2], dir)?;
                     let turn = Turn::run(dir, plan.span(), || store.append(&payloads, Sync::Yes))?;
                     store.close()?;
                     turn
@@ -78,11 +78,11 @@ pub fn steady(plan: &Plan) -> Result<Vec<ResultTable>> {
     for kind in &plan.kinds {
         plan.note(&format!("filling {} with {} MiB", kind.name, USED >> 20));
         let mut store = Trimmed::new(Contender::create(kind, scratch.path())?);
-        fill(USED, |payloads| store.append(payloads))?;
+        fill(plan, USED, |payloads| store.append(payloads))?;
         stores.push(store);
     }
     let mut sheets = Vec::new();
-    for &shape in &plan.shapes {
+    for &shape in plan.shapes_or(&SHAPES) {
         let names = ["raw"].into_iter().chain(plan.kinds.iter().map(|kind| kind.name));
         let (payloads, joined) = (shape.payloads(), shape.payloads().concat());
         let turns = in_turns(plan, &format!("steady, {shape}"), names, |who| {
@@ -112,7 +112,7 @@ fn in_turns(
     for round in 1..=plan.rounds {
         plan.note(&format!("{what}, round {round} of {}", plan.rounds));
         for who in shuffled(all.len(), &mut rng) {
-            rest();
+            rest_between(plan.span());
             all[who].1.push(turn(who)?);
         }
     }
@@ -123,20 +123,20 @@ fn raw(plan: &Plan, file: &mut RawFile, dir: &Path, bytes: &[u8]) -> Result<Turn
     Ok(Turn::run(dir, plan.span(), || file.append(bytes).and_then(|()| file.sync()))?)
 }
 
-/// Calls `append` until `bytes` are written, then waits a second for background work to finish.
-fn fill(bytes: usize, mut append: impl FnMut(&[Bytes]) -> Result<()>) -> Result<()> {
+/// Calls `append` until `bytes` are written, then waits for background work to finish.
+fn fill(plan: &Plan, bytes: usize, mut append: impl FnMut(&[Bytes]) -> Result<()>) -> Result<()> {
     let payloads = FILLING.payloads();
     for _ in 0..bytes / FILLING.bytes() {
         append(&payloads)?;
     }
-    thread::sleep(Duration::from_secs(1));
+    plan.settle();
     Ok(())
 }
 
 /// Creates a store, fills it, closes it and reopens it.
-fn just_opened(kind: &Kind, dir: &Path) -> Result<Contender> {
+fn just_opened(plan: &Plan, kind: &Kind, dir: &Path) -> Result<Contender> {
     let mut store = Contender::create(kind, dir)?;
-    fill(BEFORE, |payloads| store.append(payloads, Sync::Yes))?;
+    fill(plan, BEFORE, |payloads| store.append(payloads, Sync::Yes))?;
     let next = store.next;
     store.close()?;
     Ok(Contender { next, ..Contender::create(kind, dir)? })

@@ -1,0 +1,114 @@
+//! What hardlog's groups cost apart from their writes: heap, idle CPU time, listing one group's
+//! snapshots, and backups.
+//!
+//! Each group has one snapshot file, and a backup syncs every file. On a disk those syncs dominate,
+//! so use a tmpfs to see the cost of the code.
+
+use std::{fs, io::Write, path::Path, thread, time::Instant};
+
+use hardlog::{
+    Batch, Entry, Groups, Log, Options,
+    backup::{Earlier, backup, backup_since},
+    fs::{Dir, disk::DiskFs},
+};
+use hardlog_benches::{data::Dice, stats::Samples};
+
+use super::work::{LEN, Plan};
+use crate::{
+    os,
+    sheet::{ResultTable, Row},
+    store::Result,
+};
+
+/// The number of groups whose snapshots are listed in each round.
+const LISTED: usize = 20;
+
+/// Measures the costs in one store. The heap is measured once, and the times once per round.
+///
+/// # Errors
+/// Returns any store or I/O error.
+pub fn costs(plan: &Plan<'_>) -> Result<Vec<ResultTable>> {
+    let scratch = tempfile::tempdir_in(plan.dir)?;
+    let (dir, before) = (scratch.path().join("store"), os::heap());
+    let groups = Groups::create(&dir, Options::new())?;
+    let mut logs = groups.add_all(0..plan.groups)?;
+    for log in &mut logs {
+        log.save_vote(1, 1)?;
+    }
+    append_to_all(&mut logs)?;
+    let idle = (0..plan.rounds).map(|_| idle_percent(plan)).collect::<Result<_>>()?;
+    let heap = os::heap().saturating_sub(before) as f64 / f64::from(1 << 20);
+    logs.iter_mut().try_for_each(snapshot)?;
+    append_to_all(&mut logs)?;
+    let list = (0..plan.rounds).map(|_| list_micros(&logs)).collect::<Result<_>>()?;
+    drop(logs);
+    groups.close()?;
+    let (full, incremental) =
+        (0..plan.rounds).map(|_| backups(plan, &dir)).collect::<Result<_>>()?;
+    let rows = [
+        ("heap, MiB", vec![heap]),
+        ("idle CPU, % of a core", idle),
+        ("snapshot list of one group, µs", list),
+        ("full backup, ms", full),
+        ("incremental backup, ms", incremental),
+    ];
+    let rows = rows.map(|(name, ratios)| Row { name, cells: Vec::new(), ratios }).into();
+    let name = format!("{} groups, costs", plan.groups);
+    Ok(vec![ResultTable { name, heads: &[], ratio: "hardlog", rows }])
+}
+
+/// Appends one entry to every group and syncs.
+fn append_to_all(logs: &mut [Log]) -> Result<()> {
+    let mut rng = Dice(1);
+    for log in &mut *logs {
+        log.append(&[Entry::new(log.next_log_index(), 1, rng.bytes(LEN))])?;
+    }
+    Ok(logs.first().map_or(Ok(()), Log::sync)?)
+}
+
+/// Writes and marks a small snapshot, and trims the entries that it covers.
+fn snapshot(log: &mut Log) -> Result<()> {
+    let id = log.last_id().ok_or("the group has no entry")?;
+    let mut writer = log.snapshots().begin(id, b"")?;
+    writer.write_all(&[1; 100])?;
+    log.write(Batch::new().mark_snapshot(writer.commit()?).trim_before(id.index + 1))?;
+    Ok(())
+}
+
+fn idle_percent(plan: &Plan<'_>) -> Result<f64> {
+    let before = os::cpu_time()?;
+    thread::sleep(plan.span);
+    Ok(100.0 * (os::cpu_time()? - before).div_duration_f64(plan.span))
+}
+
+fn list_micros(logs: &[Log]) -> Result<f64> {
+    let mut samples = Samples::default();
+    for log in logs.iter().step_by(logs.len().div_ceil(LISTED)) {
+        let count = samples.time(|| log.snapshots().list())?.len();
+        if count != 1 {
+            return Err(format!("a group lists {count} snapshots instead of one").into());
+        }
+    }
+    Ok(samples.percentile(0.5) / 1e3)
+}
+
+/// Returns the milliseconds for a full backup of `dir`, and for an incremental one based on it.
+fn backups(plan: &Plan<'_>, dir: &Path) -> Result<(f64, f64)> {
+    let scratch = tempfile::tempdir_in(plan.dir)?;
+    let (first, second) = (scratch.path().join("full"), scratch.path().join("incremental"));
+    let (from, earlier) = (DiskFs::new(dir), DiskFs::new(&first));
+    let started = Instant::now();
+    let files = backup(&from, &earlier, &mut |_| {})?.files;
+    let full = started.elapsed();
+    let link = |dir: Dir, name: &str| {
+        fs::hard_link(first.join(dir.name()).join(name), second.join(dir.name()).join(name))
+    };
+    let earlier = Earlier { fs: &earlier, files: &files, link: &link };
+    let started = Instant::now();
+    let linked = backup_since(&from, &DiskFs::new(&second), Some(earlier), &mut |_| {})?.shared;
+    let incremental = started.elapsed();
+    if (linked as u64) < plan.groups {
+        return Err(format!("the incremental backup linked only {linked} files").into());
+    }
+    Ok((full.as_secs_f64() * 1e3, incremental.as_secs_f64() * 1e3))
+}

@@ -1,0 +1,165 @@
+//! Commit latency while another thread trims a large log or writes a large snapshot.
+//!
+//! One writer syncs every write through three phases: undisturbed, a trim, and a snapshot. A
+//! disturbed phase lasts exactly as long as its disturbance, so its length differs between
+//! contenders. The writer waits for each commit, so a long stall is only one sample and may not
+//! show in a percentile. The tables therefore include the maximum.
+
+use std::{
+    path::Path,
+    thread,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use hardlog_benches::{
+    shape::Shape,
+    stats::Samples,
+    table::time,
+    turn::{Turn, middle},
+};
+
+use self::subjects::{Create, SUBJECTS, Subject};
+use super::Plan;
+use crate::{
+    plot::timeline::{self, Timeline},
+    sheet::{ResultTable, Row},
+    store::{Result, named},
+};
+
+mod subjects;
+
+const DEFAULT_SHAPE: Shape = Shape { count: 1, len: 4 << 10 };
+
+/// One round of one contender.
+struct Round {
+    /// The undisturbed phase, the trim and the snapshot.
+    phases: [Turn; 3],
+    timeline: Timeline,
+}
+
+/// Runs the workload on the raw disk, hardlog and raft-engine. Returns one table per phase and
+/// batch shape, and writes the plots if the plan has a directory for them.
+///
+/// # Errors
+/// Returns any store or I/O error.
+pub fn run(plan: &Plan) -> Result<Vec<ResultTable>> {
+    let is_selected =
+        |name: &str| named(name).is_none() || plan.kinds.iter().any(|kind| kind.name == name);
+    let subjects: Vec<_> = SUBJECTS.into_iter().filter(|(name, _)| is_selected(name)).collect();
+    let mut tables = Vec::new();
+    for &shape in plan.shapes_or(&[DEFAULT_SHAPE]) {
+        let mut all: Vec<_> = subjects.iter().map(|(name, _)| (*name, Vec::new())).collect();
+        for round in 0..plan.rounds {
+            plan.note(&format!("disturbed, {shape}, round {} of {}", round + 1, plan.rounds));
+            for who in (0..subjects.len()).map(|place| (round + place) % subjects.len()) {
+                all[who].1.push(one(plan, subjects[who].1, &shape.payloads())?);
+            }
+        }
+        let mib = plan.mib();
+        let phases =
+            ["undisturbed".into(), format!("trim of {mib} MiB"), format!("snapshot of {mib} MiB")];
+        for (phase, name) in phases.iter().enumerate() {
+            tables.push(table(format!("{shape} + sync, {name}"), phase, &all));
+        }
+        if let Some(dir) = &plan.plots {
+            plot(dir, shape, &all)?;
+        }
+    }
+    Ok(tables)
+}
+
+fn one(plan: &Plan, create: Create, payloads: &[Bytes]) -> Result<Round> {
+    let scratch = plan.scratch()?;
+    let subject = &*create(scratch.path(), plan.mib())?;
+    plan.settle();
+    let file = subject.commit(payloads)?;
+    let timeline = Timeline::default();
+    let mut writer = Writer { subject, payloads, started: Instant::now(), file, timeline };
+    let undisturbed = writer.commit_for(plan.span())?;
+    let trim = writer.commit_during("trim", || subject.trim())?;
+    writer.commit_for(plan.span() / 4)?;
+    let snapshot = writer.commit_during("snapshot", || subject.snapshot(plan.mib()))?;
+    writer.commit_for(plan.span() / 4)?;
+    Ok(Round { phases: [undisturbed, trim, snapshot], timeline: writer.timeline })
+}
+
+/// Commits to a subject and records every commit.
+struct Writer<'a> {
+    subject: &'a dyn Subject,
+    payloads: &'a [Bytes],
+    started: Instant,
+    /// The result of the latest [`Subject::commit`].
+    file: u64,
+    timeline: Timeline,
+}
+
+impl Writer<'_> {
+    fn commit_for(&mut self, span: Duration) -> Result<Turn> {
+        let end = Instant::now() + span;
+        self.commit_until(|| Instant::now() >= end)
+    }
+
+    /// Commits for as long as `disturb` runs on another thread.
+    fn commit_during(
+        &mut self,
+        name: &'static str,
+        disturb: impl FnOnce() -> Result<()> + Send,
+    ) -> Result<Turn> {
+        let start = self.started.elapsed().as_secs_f64();
+        thread::scope(|scope| {
+            let disturbance = scope.spawn(disturb);
+            let turn = self.commit_until(|| disturbance.is_finished())?;
+            disturbance.join().map_err(|_| format!("the {name} thread panicked"))??;
+            self.timeline.periods.push((name, start..start + turn.seconds));
+            Ok(turn)
+        })
+    }
+
+    /// Commits at least once, and then until `is_done` returns `true`.
+    fn commit_until(&mut self, is_done: impl Fn() -> bool) -> Result<Turn> {
+        let (start, mut samples) = (self.started.elapsed(), Samples::default());
+        while samples.is_empty() || !is_done() {
+            let at = self.started.elapsed();
+            let file = self.subject.commit(self.payloads)?;
+            let took = self.started.elapsed() - at;
+            samples.push(took);
+            self.timeline.commits.push((at.as_secs_f64(), took.as_secs_f64() * 1e3));
+            if file > std::mem::replace(&mut self.file, file) {
+                self.timeline.rotations.push(at.as_secs_f64());
+            }
+        }
+        Ok(Turn { samples, seconds: (self.started.elapsed() - start).as_secs_f64(), device: None })
+    }
+}
+
+fn table(name: String, phase: usize, all: &[(&'static str, Vec<Round>)]) -> ResultTable {
+    let rows = all.iter().map(|(name, rounds)| {
+        let turns: Vec<Turn> = rounds.iter().map(|round| round.phases[phase].clone()).collect();
+        let mut cells = vec![
+            format!("{:.2}", middle(&turns, |turn| turn.seconds)),
+            format!("{:.0}", middle(&turns, Turn::rate)),
+        ];
+        let at = |part| time(middle(&turns, |turn| turn.samples.percentile(part)));
+        cells.extend([0.5, 0.99, 0.999, 1.0].map(at));
+        let tail = |turn: &Turn| turn.samples.percentile(0.999);
+        let ratio = |round: &Round| tail(&round.phases[phase]) / tail(&round.phases[0]);
+        Row { name, cells, ratios: rounds.iter().map(ratio).collect() }
+    });
+    let heads = &["seconds", "writes/s", "p50", "p99", "p99.9", "max"];
+    ResultTable { name, heads, ratio: "p99.9 ÷ undisturbed", rows: rows.collect() }
+}
+
+/// Plots one round of each contender: the round whose slowest commit is the median of all rounds.
+fn plot(dir: &Path, shape: Shape, all: &[(&'static str, Vec<Round>)]) -> Result<()> {
+    let slowest = |timeline: &Timeline| timeline.commits.iter().map(|c| c.1).fold(0.0, f64::max);
+    let panels = all.iter().map(|(name, rounds)| {
+        let mut timelines: Vec<_> = rounds.iter().map(|round| &round.timeline).collect();
+        timelines.sort_by(|a, b| slowest(a).total_cmp(&slowest(b)));
+        (*name, timelines[timelines.len() / 2])
+    });
+    let title = format!("{shape} + sync: slowest commit per interval (▲ new log file)");
+    std::fs::create_dir_all(dir)?;
+    let path = dir.join(format!("latency-{}.svg", shape.word()));
+    timeline::write(&path, &title, &panels.collect::<Vec<_>>())
+}
