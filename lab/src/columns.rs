@@ -19,7 +19,7 @@ use crate::{
     format::{Format, Reading, Tally},
     layout::Layout,
     lines::Lines,
-    pager::Screen,
+    pager::Output,
     paint::{self, By, Depth, When},
     row::{Place, Role, Row, visible},
 };
@@ -99,7 +99,7 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
         view.print_summary(reading.tally())?;
     }
     // Close the pager even after an error, so that it shows the rows printed so far.
-    let closed = view.screen.close();
+    let closed = view.output.close();
     ended?;
     closed?;
     if view.shown == 0 && view.filter.is_active() {
@@ -126,7 +126,7 @@ fn prescan(args: &Args) -> Result<Reading, Failure> {
 }
 
 fn print_rows(lines: &mut Lines, reading: &mut Reading, view: &mut View) -> Result<(), Failure> {
-    while let Some(line) = lines.next(|| view.screen.flush())? {
+    while let Some(line) = lines.next(|| view.output.flush())? {
         let Some(row) = reading.row(&line)? else { continue };
         if !view.row(reading, row)? {
             break;
@@ -137,7 +137,7 @@ fn print_rows(lines: &mut Lines, reading: &mut Reading, view: &mut View) -> Resu
 
 /// The output state.
 struct View {
-    screen: Screen,
+    output: Output,
     /// The terminal's colour support.
     depth: Depth,
     by: Option<By>,
@@ -158,7 +158,7 @@ impl View {
         let terminal = io::stdout().is_terminal();
         let when = if args.no_color { When::Never } else { args.color };
         Self {
-            screen: Screen::open(!args.follow && !args.no_pager),
+            output: Output::open(!args.follow && !args.no_pager),
             depth: Depth::of(when, terminal),
             by: args.by,
             width: args.width.unwrap_or_else(terminal_width).max(WIDTH_MIN),
@@ -182,7 +182,7 @@ impl View {
         let mut line = String::new();
         let colour = if failed > 0 { paint::ALARM } else { (0x70, 0xc4, 0x8f) };
         self.depth.paint(&mut line, Some(colour), true, &text);
-        self.screen.line(&line)
+        self.output.line(&line)
     }
 
     /// Processes one row. Returns `false` if no further rows are needed.
@@ -204,10 +204,10 @@ impl View {
             self.print_heading(reading)?;
             let Some(layout) = &self.layout else { continue };
             if gap && self.shown > 0 {
-                self.screen.line(&"┄".repeat(self.width.min(40)))?;
+                self.output.line(&"┄".repeat(self.width.min(40)))?;
             }
             for line in layout.lines(&row, self.depth, colour) {
-                self.screen.line(&line)?;
+                self.output.line(&line)?;
             }
             self.shown += 1;
         }
@@ -233,12 +233,12 @@ impl View {
             Some(Format::GoTest) => 15,
             Some(Format::Students) | None => self.known.clock_len().max(reading.clock_len()).max(8),
         };
-        let words = reading.header().words();
-        if self.layout.is_none() && !words.is_empty() {
-            self.screen.line(&visible(&words))?;
+        let description = reading.header().words();
+        if self.layout.is_none() && !description.is_empty() {
+            self.output.line(&visible(&description))?;
         }
         let layout = Layout::new(places, time, self.width);
-        self.screen.line(&layout.heading(self.depth, |place| named(format, place)))?;
+        self.output.line(&layout.heading(self.depth, |place| named(format, place)))?;
         self.layout = Some(layout);
         Ok(())
     }

@@ -60,16 +60,16 @@ impl Layout {
     pub(crate) fn lines(&self, row: &Row, depth: Depth, colour: Option<Rgb>) -> Vec<String> {
         let at = self.places.iter().position(|place| *place == row.place);
         let width = if at.is_some() { self.column } else { self.full_width };
-        let words = visible(&row.text);
+        let message = visible(&row.text);
         if &*row.kind == "test" {
             // Mark the start of a test with a horizontal rule.
-            let text = format!("{} ━━ {words} ", "━".repeat(self.time.saturating_sub(1)));
+            let text = format!("{} ━━ {message} ", "━".repeat(self.time.saturating_sub(1)));
             let rest = (self.time + 3 + self.full_width).saturating_sub(text.width());
             let mut line = String::new();
             depth.paint(&mut line, colour, true, &(text + &"━".repeat(rest)));
             return vec![line];
         }
-        let pieces = wrapped(&words, width);
+        let pieces = wrapped(&message, width);
         let mut lines = Vec::with_capacity(pieces.len());
         for (i, piece) in pieces.iter().enumerate() {
             let clock = if i == 0 { row.clock.as_str() } else { "" };

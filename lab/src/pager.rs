@@ -10,12 +10,12 @@ use std::{
 };
 
 /// A buffered output stream, optionally connected to a pager.
-pub(crate) struct Screen {
+pub(crate) struct Output {
     to: Option<BufWriter<Box<dyn Write>>>,
     pager: Option<Child>,
 }
 
-impl Screen {
+impl Output {
     /// Starts the pager if `paged` is set and standard output is a terminal.
     pub(crate) fn open(paged: bool) -> Self {
         let mut pager = if paged && io::stdout().is_terminal() { start() } else { None };
@@ -51,8 +51,8 @@ impl Screen {
 }
 
 fn start() -> Option<Child> {
-    let asked = env::var("PAGER").unwrap_or_else(|_| "less".to_owned());
-    let mut words = asked.split_whitespace();
+    let pager_command = env::var("PAGER").unwrap_or_else(|_| "less".to_owned());
+    let mut words = pager_command.split_whitespace();
     let program = words.next().filter(|program| *program != "cat")?;
     let mut command = Command::new(program);
     command.args(words).stdin(Stdio::piped());

@@ -1,6 +1,6 @@
 //! Terminal colours for rows.
 //!
-//! INVARIANT: colour is never the only carrier of information. The text is the same without it.
+//! INVARIANT: the output is fully readable without colour. Its text is the same either way.
 
 use std::{env, fmt::Write};
 

@@ -100,8 +100,8 @@ fn backend(args: &Args) -> Result<Backend, Failure> {
     if !args.real {
         return Ok(Backend::Simulator(args.seed));
     }
-    let place = real::Place { dir: args.dir.clone(), binary: args.binary.clone(), guard };
-    Ok(Backend::Processes(place))
+    let launch = real::LaunchOptions { dir: args.dir.clone(), binary: args.binary.clone(), guard };
+    Ok(Backend::Processes(launch))
 }
 
 /// Executes command lines, prints their results and counts errors.

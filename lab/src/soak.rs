@@ -121,7 +121,7 @@ enum End {
 }
 
 impl End {
-    const fn words(self) -> &'static str {
+    const fn description(self) -> &'static str {
         match self {
             Self::Done => "all runs are done",
             Self::Failed => "stopped at a failure",

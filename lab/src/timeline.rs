@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use raft_lab_timeline::{Ask, EVENTS_MAX};
+use raft_lab_timeline::{Ask as RenderOptions, EVENTS_MAX};
 
 use crate::{Failure, clock::Moment, lines::Lines};
 
@@ -59,8 +59,8 @@ pub(crate) fn write(args: &Args, lines: Lines) -> Result<(), Failure> {
         Box::new(File::create(&output).map_err(|error| named(&output, error))?)
     };
     let Args { title, from, to: until, max, .. } = args.clone();
-    let ask = Ask { title, from, to: until, max, ..Ask::of(&args.file) };
-    let written = raft_lab_timeline::write_page(lines, &ask, to)?;
+    let options = RenderOptions { title, from, to: until, max, ..RenderOptions::of(&args.file) };
+    let written = raft_lab_timeline::write_page(lines, &options, to)?;
     if written.left_out > 0 {
         let left_out = written.left_out;
         eprintln!("raft-lab: {left_out} events were omitted; see --from, --to and --max");

@@ -15,7 +15,7 @@
 //! - A *host* is a node's disk and the other state that outlives a restart.
 //! - A *process* is the node while it runs on a host. Its *generation* identifies that one start.
 //! - A *round* is one iteration of that process's Raft thread.
-//! - A *rule* is a numbered invariant (see [`watch`]), and a *breach* is a violation of one.
+//! - A *rule* is a numbered invariant (see [`watch`]). A run ends at the first violation of one.
 //! - A *retired* node has been shut down permanently.
 //! - A *reliable* node is running or will restart, and has lost neither votes nor entries.
 //! - An *incident* is a scripted sequence of faults with an expected outcome.
@@ -26,6 +26,7 @@
 //! It does not simulate races between threads (a model checker covers those), the wire encoding
 //! (the transport has its own tests) or clock jumps (nodes do not depend on the wall clock).
 
+mod aliases;
 pub mod artifacts;
 pub mod campaign;
 pub mod client;

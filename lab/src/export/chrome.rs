@@ -15,7 +15,7 @@ use super::{Export, MESSAGES_MAX, number};
 use crate::row::{Place, Role, Row};
 
 /// The process ID for events that belong to no node.
-const WORLD: u64 = 0;
+const NO_NODE: u64 = 0;
 /// Thread IDs within each process.
 const ROLE: u64 = 1;
 const MESSAGES: u64 = 2;
@@ -52,7 +52,7 @@ impl Export for Chrome {
         self.last = self.last.max(row.micros.unwrap_or(self.last));
         let node = match row.place {
             Place::Node(node) => node,
-            Place::World | Place::Wide => WORLD,
+            Place::World | Place::Wide => NO_NODE,
         };
         self.process(node, to)?;
         if let Some(role) = row.role {
@@ -80,16 +80,16 @@ impl Export for Chrome {
         for (node, open) in std::mem::take(&mut self.roles) {
             self.span_of(node, &open, to)?;
         }
-        let front = if self.written { "" } else { "{\"traceEvents\":[" };
-        writeln!(to, "{front}\n],\"displayTimeUnit\":\"ms\"}}")
+        let prefix = if self.written { "" } else { "{\"traceEvents\":[" };
+        writeln!(to, "{prefix}\n],\"displayTimeUnit\":\"ms\"}}")
     }
 }
 
 impl Chrome {
     fn event(&mut self, event: &Value, to: &mut dyn Write) -> io::Result<()> {
-        let front = if self.written { ",\n" } else { "{\"traceEvents\":[\n" };
+        let prefix = if self.written { ",\n" } else { "{\"traceEvents\":[\n" };
         self.written = true;
-        write!(to, "{front}{event}")
+        write!(to, "{prefix}{event}")
     }
 
     /// Writes the metadata events for a process on its first appearance.
@@ -97,7 +97,7 @@ impl Chrome {
         if !self.processes.insert(node) {
             return Ok(());
         }
-        let name = if node == WORLD { "around them".to_owned() } else { format!("node {node}") };
+        let name = if node == NO_NODE { "around them".to_owned() } else { format!("node {node}") };
         let named = |key: &str, tid: u64, args: Value| json!({ "ph": "M", "name": key, "pid": node, "tid": tid, "args": args });
         self.event(&named("process_name", 0, json!({ "name": name })), to)?;
         self.event(&named("process_sort_index", 0, json!({ "sort_index": node })), to)?;
@@ -156,12 +156,12 @@ impl Chrome {
 
     fn client(&mut self, row: &Row, to: &mut dyn Write) -> io::Result<()> {
         let (Some(client), Some(serial)) = (number(row, "client"), number(row, "serial")) else {
-            return self.instant(WORLD, row, to);
+            return self.instant(NO_NODE, row, to);
         };
         let event = json!({
             "ph": if row.kind == "call" { "b" } else { "e" }, "cat": "client",
             "name": format!("client {client}"), "id": format!("{client}/{serial}"),
-            "pid": WORLD, "tid": 0, "ts": self.last, "args": row.fields,
+            "pid": NO_NODE, "tid": 0, "ts": self.last, "args": row.fields,
         });
         self.event(&event, to)
     }

@@ -243,15 +243,15 @@ fn micros(word: &str) -> Result<u64, Option<String>> {
         Some(digits) => (digits, 1000),
         None => (word.strip_suffix('s').unwrap_or(word), 1_000_000),
     };
-    let (whole, part) = digits.split_once('.').unwrap_or((digits, ""));
+    let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
     let plain = |text: &str| text.bytes().all(|c| c.is_ascii_digit());
-    if whole.is_empty() || !plain(whole) || !plain(part) || part.len() > 6 {
+    if whole.is_empty() || !plain(whole) || !plain(fraction) || fraction.len() > 6 {
         return Err(wrong());
     }
     let whole: u64 = whole.parse().map_err(|_| wrong())?;
-    let scale = u32::try_from(part.len()).ok().and_then(|places| 10u64.checked_pow(places));
-    let part = part.parse::<u64>().unwrap_or(0) * unit / scale.ok_or_else(wrong)?;
-    let time = whole.checked_mul(unit).and_then(|time| time.checked_add(part));
+    let scale = u32::try_from(fraction.len()).ok().and_then(|places| 10u64.checked_pow(places));
+    let fraction = fraction.parse::<u64>().unwrap_or(0) * unit / scale.ok_or_else(wrong)?;
+    let time = whole.checked_mul(unit).and_then(|time| time.checked_add(fraction));
     time.filter(|time| *time <= WAIT_MAX).ok_or_else(wrong)
 }
 

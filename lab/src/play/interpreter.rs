@@ -6,9 +6,9 @@ use std::{collections::BTreeMap, fmt::Write};
 
 use super::{
     command::{self, COMMANDS, Command, Expect, NODES_MAX},
-    real::{self, Real},
+    real::{self, RealCluster},
     show,
-    simulated::Simulated,
+    simulated::SimulatedCluster,
     world::{CreateArgs, View, World},
 };
 
@@ -32,7 +32,7 @@ pub(super) enum Backend {
     /// In the simulator, with this seed.
     Simulator(u64),
     /// As processes on this machine.
-    Processes(real::Place),
+    Processes(real::LaunchOptions),
 }
 
 /// The state of a `play` session: the current cluster, the pace and the assigned node names.
@@ -89,8 +89,8 @@ impl Interpreter {
     }
 
     /// Lets the cluster run for `micros` microseconds.
-    pub(super) fn pass(&mut self, micros: u64) -> Result<(), String> {
-        self.world()?.pass(micros)
+    pub(super) fn run_for(&mut self, micros: u64) -> Result<(), String> {
+        self.world()?.run_for(micros)
     }
 
     /// Shuts down the cluster, if there is one.
@@ -122,11 +122,11 @@ impl Interpreter {
                 self.world()?.set_timeout(timeout);
                 String::new()
             }
-            Command::Say(words) => {
+            Command::Say(comment) => {
                 if let Some(world) = &self.world {
-                    world.note(&words);
+                    world.note(&comment);
                 }
-                format!("# {words}\n")
+                format!("# {comment}\n")
             }
             Command::Expect(expect) => self.expect(expect)?,
             Command::Name { name, node } => {
@@ -147,7 +147,7 @@ impl Interpreter {
     /// Executes a command whose output ends with the node table.
     fn play(&mut self, command: Command) -> Result<String, String> {
         let pace = self.pace;
-        let all = command == Command::State;
+        let full_reports = command == Command::State;
         let text = match command {
             Command::Set { key, value, node } => {
                 let node = node.map(|node| self.node(&node)).transpose()?;
@@ -167,7 +167,7 @@ impl Interpreter {
                 for node in nodes {
                     output.push_str(&world.apply(action, node)?);
                 }
-                world.pass(pace)?;
+                world.run_for(pace)?;
                 output
             }
             Command::Rot { node, index } => {
@@ -177,7 +177,7 @@ impl Interpreter {
                 })?;
                 let world = self.world()?;
                 let output = world.rot(node, index)?;
-                world.pass(pace)?;
+                world.run_for(pace)?;
                 output
             }
             Command::Add(nodes) => self.add(&nodes)?,
@@ -186,24 +186,24 @@ impl Interpreter {
                 let groups: Vec<Vec<usize>> = groups.collect::<Result<_, String>>()?;
                 let world = self.world()?;
                 world.partition(&groups)?;
-                world.pass(pace)?;
+                world.run_for(pace)?;
                 String::new()
             }
             Command::Heal => {
                 let world = self.world()?;
                 world.heal()?;
-                world.pass(pace)?;
+                world.run_for(pace)?;
                 String::new()
             }
             Command::Wait(time) => {
-                self.world()?.pass(time)?;
+                self.world()?.run_for(time)?;
                 String::new()
             }
             _ => String::new(),
         };
         let world = self.world()?;
         let views = world.views(false);
-        Ok(text + &show::table(world.micros(), &views, all))
+        Ok(text + &show::table(world.micros(), &views, full_reports))
     }
 
     fn create(&mut self, create_args: CreateArgs) -> Result<String, String> {
@@ -213,9 +213,9 @@ impl Interpreter {
         let mut world: Box<dyn World> = match &mut self.backend {
             Backend::Simulator(seed) => {
                 *seed = create_args.seed.unwrap_or(*seed);
-                Box::new(Simulated::create(create_args, *seed)?)
+                Box::new(SimulatedCluster::create(create_args, *seed)?)
             }
-            Backend::Processes(place) => Box::new(Real::create(create_args, place)?),
+            Backend::Processes(launch) => Box::new(RealCluster::create(create_args, launch)?),
         };
         let views = world.views(false);
         let text = show::table(world.micros(), &views, false);
@@ -289,12 +289,12 @@ impl Interpreter {
                 let view = self.world()?.views(false).into_iter().nth(node);
                 let view = view.ok_or("no such node")?;
                 let found = match what.as_str() {
-                    "role" => view.part.name().to_owned(),
+                    "role" => view.role.name().to_owned(),
                     "term" => view.term.to_string(),
                     "commit" => view.commit.to_string(),
                     "applied" => view.applied.to_string(),
-                    "last" => view.window.1.to_string(),
-                    "first" => view.window.0.to_string(),
+                    "last" => view.index_range.1.to_string(),
+                    "first" => view.index_range.0.to_string(),
                     "segments" => view.files.len().to_string(),
                     "snapshot" => if view.snapshot > 0 { "some" } else { "none" }.to_owned(),
                     "verdict" => view.verdict.0,

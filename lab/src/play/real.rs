@@ -37,7 +37,7 @@ use hardlog_kv::{
     },
     resp::Reply,
 };
-use hardlog_raft::trace::{Header, Part, Recording, Tracer, What};
+use hardlog_raft::trace::{Header, Part as Role, Recording, Tracer, What};
 use rustix::process::{Signal, kill_process};
 
 pub(super) use self::guard::Guard;
@@ -59,7 +59,7 @@ const SEGMENT: u64 = 4;
 
 /// The settings for a cluster of real processes.
 #[derive(Debug)]
-pub(super) struct Place {
+pub(super) struct LaunchOptions {
     /// A persistent data directory. If `None`, a temporary directory is used.
     pub(super) dir: Option<PathBuf>,
     /// The server executable. If `None`, it is searched for next to this program and on `PATH`.
@@ -68,7 +68,7 @@ pub(super) struct Place {
 }
 
 /// A running cluster.
-pub(super) struct Real {
+pub(super) struct RealCluster {
     /// Declared first so that dropping it kills the processes before their directory is removed.
     cluster: LocalCluster,
     proxy: Proxy,
@@ -90,9 +90,9 @@ pub(super) struct Real {
     /// The `(from, to)` links that the current partition blocks.
     cuts: BTreeSet<(u64, u64)>,
     /// The error message of each node that refused to start.
-    refused: BTreeMap<u64, String>,
+    start_errors: BTreeMap<u64, String>,
     /// The exit status and last output of each node that exited unexpectedly.
-    ended: BTreeMap<u64, String>,
+    exit_messages: BTreeMap<u64, String>,
     /// The last state that each node reported. It is shown while the node does not respond.
     last_views: BTreeMap<u64, View>,
     guard: Guard,
@@ -106,7 +106,7 @@ struct DataDir {
 }
 
 impl Drop for DataDir {
-    /// All processes have exited by now, because `Real::cluster` is dropped first.
+    /// All processes have exited by now, because `RealCluster::cluster` is dropped first.
     fn drop(&mut self) {
         self.guard.processes(Vec::new());
         if self.temporary {
@@ -117,9 +117,9 @@ impl Drop for DataDir {
 }
 
 impl DataDir {
-    fn new(place: &Place) -> io::Result<Self> {
-        let guard = place.guard.clone();
-        if let Some(path) = &place.dir {
+    fn new(launch: &LaunchOptions) -> io::Result<Self> {
+        let guard = launch.guard.clone();
+        if let Some(path) = &launch.dir {
             fs::create_dir_all(path)?;
             return Ok(Self { path: path.clone(), temporary: false, guard });
         }
@@ -152,19 +152,19 @@ impl DataDir {
     }
 }
 
-impl Real {
+impl RealCluster {
     /// Starts a cluster, reusing any existing data, and waits for it to elect a leader.
-    pub(super) fn create(create_args: CreateArgs, place: &Place) -> Result<Self, String> {
+    pub(super) fn create(create_args: CreateArgs, launch: &LaunchOptions) -> Result<Self, String> {
         let simulator_options = [
             create_args.classic.then_some("classic"),
             create_args.seed.map(|_| "seed"),
             create_args.snapshot.map(|_| "snapshot"),
         ];
         if let Some(word) = simulator_options.into_iter().flatten().next() {
-            return Err(simulator(word, "hardlog-kv has no equivalent setting"));
+            return Err(needs_simulator(word, "hardlog-kv has no equivalent setting"));
         }
-        let program = program(place.binary.as_deref())?;
-        let data_dir = DataDir::new(place)
+        let program = find_server_binary(launch.binary.as_deref())?;
+        let data_dir = DataDir::new(launch)
             .map_err(|error| format!("cannot create the data directory: {error}"))?;
         let arguments = vec![format!("--tick={TICK}"), format!("--segment={SEGMENT}")];
         let options = NodeOptions { program, arguments };
@@ -184,7 +184,7 @@ impl Real {
         let header = Header::of_process("play", nodes);
         let origin = header.start_unix_us.unwrap_or(0);
         let (tracer, recording) = Tracer::to_memory(&header);
-        let mut real = Self {
+        let mut this = Self {
             cluster,
             proxy,
             data_dir,
@@ -199,16 +199,16 @@ impl Real {
             suspended: BTreeSet::new(),
             disconnected: BTreeSet::new(),
             cuts: BTreeSet::new(),
-            refused: BTreeMap::new(),
-            ended: BTreeMap::new(),
+            start_errors: BTreeMap::new(),
+            exit_messages: BTreeMap::new(),
             last_views: BTreeMap::new(),
-            guard: place.guard.clone(),
+            guard: launch.guard.clone(),
         };
-        let started = real.cluster.start_all();
-        real.register_processes();
+        let started = this.cluster.start_all();
+        this.register_processes();
         started.map_err(|error| error.to_string())?;
-        real.wait_for_leader();
-        Ok(real)
+        this.wait_for_leader();
+        Ok(this)
     }
 
     /// Registers the current node processes with the signal handler.
@@ -226,14 +226,14 @@ impl Real {
         self.cluster.members().client(id).ok_or_else(|| format!("no node {id}"))
     }
 
-    fn runs(&self, id: u64) -> bool {
+    fn is_running(&self, id: u64) -> bool {
         self.cluster.process_id(id).is_some()
     }
 
     /// Returns the ID and client address of each node that is running and not suspended.
     fn responsive(&self) -> impl Iterator<Item = (u64, SocketAddr)> {
         let ids = self.ids().into_iter();
-        let ids = ids.filter(move |id| self.runs(*id) && !self.suspended.contains(id));
+        let ids = ids.filter(move |id| self.is_running(*id) && !self.suspended.contains(id));
         ids.filter_map(move |id| Some((id, self.address(id).ok()?)))
     }
 
@@ -256,9 +256,9 @@ impl Real {
     }
 
     fn wait_for_leader(&mut self) {
-        let known = |real: &mut Self| {
+        let known = |this: &mut Self| {
             let status: Vec<_> =
-                real.responsive().map(|(_, address)| query::info(address)).collect();
+                this.responsive().map(|(_, address)| query::info(address)).collect();
             let leader = status.first()?.as_ref()?.leader;
             let same = |status: &Option<query::NodeInfo>| {
                 status.as_ref().is_some_and(|s| s.leader == leader)
@@ -274,7 +274,7 @@ impl Real {
         let status =
             self.responsive().filter_map(|(id, address)| Some((query::info(address)?, id)));
         let status = status.filter(|(status, id)| {
-            status.part == Part::Leader && !(connected_only && self.disconnected.contains(id))
+            status.role == Role::Leader && !(connected_only && self.disconnected.contains(id))
         });
         status.max_by_key(|(status, _)| status.term).map(|(_, id)| id)
     }
@@ -282,12 +282,12 @@ impl Real {
     /// Waits for a connected leader and returns its ID.
     fn request_target(&mut self) -> Result<u64, String> {
         let timeout = self.timeout;
-        let leader = self.until(timeout, |real| real.find_leader(true));
+        let leader = self.until(timeout, |this| this.find_leader(true));
         leader.ok_or_else(|| "timed out waiting for a leader".to_owned())
     }
 
     /// Sends a command to `node`, or to the leader if `node` is `None`.
-    fn call(&mut self, words: &[&str], node: Option<usize>) -> Result<Reply, String> {
+    fn call(&mut self, request: &[&str], node: Option<usize>) -> Result<Reply, String> {
         let Some(node) = node else {
             let leader = self.request_target()?;
             let mut nodes: Vec<_> = self.responsive().collect();
@@ -297,16 +297,16 @@ impl Real {
                 return Err("timed out waiting for a leader".to_owned());
             }
             let mut client = Client::new(nodes, self.timeout).with_reply_timeout(self.timeout);
-            return client.call(words).map_err(|error| error.to_string());
+            return client.call(request).map_err(|error| error.to_string());
         };
         let id = node as u64 + 1;
-        if !self.runs(id) {
+        if !self.is_running(id) {
             return Err(format!("node {id} is down"));
         }
         let answer = || {
             let mut connection = Connection::open(self.address(id).map_err(io::Error::other)?)?;
             connection.set_reply_timeout(self.timeout)?;
-            connection.call(words)
+            connection.call(request)
         };
         answer().map_err(|error| match error.kind() {
             io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => {
@@ -318,10 +318,10 @@ impl Real {
 
     /// Sends an administrative command to the leader. The leader rejects it while another change is
     /// in progress, so this retries until the timeout expires.
-    fn admin_call(&mut self, words: &[&str]) -> Result<(), String> {
+    fn admin_call(&mut self, request: &[&str]) -> Result<(), String> {
         let end = Instant::now() + self.timeout;
         loop {
-            let why = match self.call(words, None)? {
+            let why = match self.call(request, None)? {
                 Reply::Integer(_) => return Ok(()),
                 other => query::describe(&other),
             };
@@ -339,7 +339,7 @@ impl Real {
 
     /// Kills the node's process, if it is running.
     fn kill(&mut self, id: u64) -> Result<(), String> {
-        if !self.runs(id) {
+        if !self.is_running(id) {
             return Ok(());
         }
         let term = self.address(id).ok().filter(|_| !self.suspended.contains(&id));
@@ -348,7 +348,7 @@ impl Real {
         self.suspended.remove(&id);
         self.register_processes();
         self.record_fault("crash", id, Some("killed".to_owned()));
-        let (role, leader, why) = (Part::Down, None, Some("its process was killed".into()));
+        let (role, leader, why) = (Role::Down, None, Some("its process was killed".into()));
         self.tracer.note(id, || What::Role { term, role, leader, why });
         Ok(())
     }
@@ -378,12 +378,12 @@ impl Real {
 }
 
 /// Formats the error for a feature that only the simulator supports.
-fn simulator(word: &str, why: &str) -> String {
+fn needs_simulator(word: &str, why: &str) -> String {
     format!("{why}: `{word}` needs the simulator; run `play` without --real")
 }
 
 /// Locates the server executable.
-fn program(given: Option<&Path>) -> Result<PathBuf, String> {
+fn find_server_binary(given: Option<&Path>) -> Result<PathBuf, String> {
     if let Some(given) = given {
         let found = given.is_file().then(|| given.to_owned());
         return found.ok_or_else(|| format!("cannot find the executable {}", given.display()));

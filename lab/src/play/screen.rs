@@ -51,14 +51,14 @@ pub(super) struct Screen {
     input: String,
     history: Vec<String>,
     /// The selected history entry, or `history.len()` if none is selected.
-    at: usize,
+    history_index: usize,
     output: VecDeque<String>,
     /// The index of the selected speed in `SPEEDS`.
     speed: usize,
     /// Whether virtual time is advancing, as opposed to paused.
-    runs: bool,
+    time_advances: bool,
     /// Whether the nodes are real processes.
-    real: bool,
+    real_processes: bool,
     views: Vec<View>,
     micros: u64,
     refreshed_at: Option<Instant>,
@@ -85,7 +85,7 @@ pub(super) fn play(session: &mut Session) -> Result<(), Failure> {
     let ended = (|| {
         let mut before = Instant::now();
         loop {
-            screen.pass(before.elapsed(), session);
+            screen.advance(before.elapsed(), session);
             before = Instant::now();
             terminal.draw(|frame| screen.draw(frame))?;
             if event::poll(FRAME)?
@@ -102,16 +102,16 @@ pub(super) fn play(session: &mut Session) -> Result<(), Failure> {
 }
 
 impl Screen {
-    pub(super) fn new(real: bool, depth: Depth) -> Self {
+    pub(super) fn new(real_processes: bool, depth: Depth) -> Self {
         let output = ["create 3 starts a cluster; help lists the commands".to_owned()];
         Self {
             input: String::new(),
             history: Vec::new(),
-            at: 0,
+            history_index: 0,
             output: output.into(),
             speed: 2,
-            runs: true,
-            real,
+            time_advances: true,
+            real_processes,
             views: Vec::new(),
             micros: 0,
             refreshed_at: None,
@@ -122,21 +122,21 @@ impl Screen {
     }
 
     /// Advances the simulation for `wall` elapsed time, and refreshes the node state if it is due.
-    pub(super) fn pass(&mut self, wall: Duration, session: &mut Session) {
-        if self.runs && !self.real && session.interpreter.size() > 0 {
+    pub(super) fn advance(&mut self, wall: Duration, session: &mut Session) {
+        if self.time_advances && !self.real_processes && session.interpreter.size() > 0 {
             let wall = u64::try_from(wall.min(10 * FRAME).as_micros()).unwrap_or(0);
-            if let Err(why) = session.interpreter.pass(wall * self.percent() / 100) {
-                self.runs = false;
+            if let Err(why) = session.interpreter.run_for(wall * self.speed_percent() / 100) {
+                self.time_advances = false;
                 self.print(&why);
             }
         }
-        let interval = if self.real { REAL_REFRESH_INTERVAL } else { REFRESH_INTERVAL };
+        let interval = if self.real_processes { REAL_REFRESH_INTERVAL } else { REFRESH_INTERVAL };
         if self.refreshed_at.is_none_or(|refreshed_at| refreshed_at.elapsed() >= interval) {
             self.refresh(session);
         }
     }
 
-    fn percent(&self) -> u64 {
+    fn speed_percent(&self) -> u64 {
         SPEEDS.get(self.speed).copied().unwrap_or(100)
     }
 
@@ -147,14 +147,14 @@ impl Screen {
         for bytes in session.interpreter.new_events().split(|byte| *byte == b'\n') {
             let line = Line { number: 0, bytes: bytes.to_vec(), len: bytes.len() as u64 };
             if let Ok(Some(row)) = self.reading.row(&line) {
-                self.take(row);
+                self.push_event(row);
             }
         }
         self.refreshed_at = Some(Instant::now());
     }
 
-    fn take(&mut self, row: Row) {
-        if HIDDEN_KINDS.iter().any(|noise| row.is(noise)) {
+    fn push_event(&mut self, row: Row) {
+        if HIDDEN_KINDS.iter().any(|kind| row.is(kind)) {
             return;
         }
         let Row { clock, place, text, alarm, .. } = row;
@@ -176,7 +176,7 @@ impl Screen {
         match key.code {
             KeyCode::Char('c' | 'd') if control => return Ok(false),
             KeyCode::Char('u') if control => self.input.clear(),
-            KeyCode::Char(' ') if self.input.is_empty() => self.runs = !self.runs,
+            KeyCode::Char(' ') if self.input.is_empty() => self.time_advances = !self.time_advances,
             KeyCode::Char('+') if self.input.is_empty() => {
                 self.speed = (self.speed + 1).min(SPEEDS.len() - 1);
             }
@@ -189,8 +189,8 @@ impl Screen {
             KeyCode::Tab => self.complete(session),
             KeyCode::Backspace => drop(self.input.pop()),
             KeyCode::Esc => self.input.clear(),
-            KeyCode::Up => self.recall(self.at.saturating_sub(1)),
-            KeyCode::Down => self.recall(self.at + 1),
+            KeyCode::Up => self.recall(self.history_index.saturating_sub(1)),
+            KeyCode::Down => self.recall(self.history_index + 1),
             KeyCode::Enter => return self.enter(session),
             _ => {}
         }
@@ -198,26 +198,26 @@ impl Screen {
     }
 
     fn recall(&mut self, at: usize) {
-        self.at = at.min(self.history.len());
-        self.input = self.history.get(self.at).cloned().unwrap_or_default();
+        self.history_index = at.min(self.history.len());
+        self.input = self.history.get(self.history_index).cloned().unwrap_or_default();
     }
 
     /// Extends the input to the common prefix of all completions, or lists them if there is nothing
     /// to add.
     fn complete(&mut self, session: &Session) {
-        let (start, words) = editor::complete(&self.input, &editor::nodes(session));
-        let Some(first) = words.first() else { return };
+        let (start, completions) = editor::complete(&self.input, &editor::nodes(session));
+        let Some(first) = completions.first() else { return };
         let same = |word: &String| {
             let pairs = word.chars().zip(first.chars());
             pairs.take_while(|(a, b)| a == b).map(|(a, _)| a.len_utf8()).sum::<usize>()
         };
-        let common = words.iter().map(same).min().unwrap_or(0);
+        let common = completions.iter().map(same).min().unwrap_or(0);
         let known = self.input.len().saturating_sub(start);
         if common > known {
             self.input.truncate(start);
             self.input.push_str(first.get(..common).unwrap_or_default());
         } else {
-            let list: Vec<&str> = words.iter().map(|word| word.trim()).collect();
+            let list: Vec<&str> = completions.iter().map(|word| word.trim()).collect();
             self.print(&list.join(" "));
         }
     }
@@ -233,16 +233,16 @@ impl Screen {
         let output = String::from_utf8_lossy(&output).into_owned();
         // Drop the node table, which the nodes pane already shows. Its lines start with four
         // spaces. The only other such lines come from `log` and `help`, and must be kept.
-        let wanted = ["log", "help"].contains(&line.trim());
-        let words = output.lines().filter(|line| wanted || !line.starts_with("    "));
-        let words: Vec<&str> = words.collect();
-        self.print(&words.join("\n"));
+        let keeps_indented = ["log", "help"].contains(&line.trim());
+        let lines = output.lines().filter(|line| keeps_indented || !line.starts_with("    "));
+        let lines: Vec<&str> = lines.collect();
+        self.print(&lines.join("\n"));
         if self.history.last() != Some(&line) {
             self.history.push(line);
         }
         let extra = self.history.len().saturating_sub(HISTORY_MAX);
         self.history.drain(..extra);
-        self.at = self.history.len();
+        self.history_index = self.history.len();
         self.refresh(session);
         Ok(keep_running)
     }

@@ -2,24 +2,24 @@
 
 use std::fmt::Write;
 
-use hardlog_raft::trace::Part;
+use hardlog_raft::trace::Part as Role;
 
 use super::world::View;
 
 /// The maximum number of characters of a recovery report in the table.
 const DETAIL_MAX: usize = 48;
 
-/// Formats the first and last index of a node's log.
-pub(super) fn window(view: &View) -> String {
-    match view.window {
+/// Formats the indexes of a node's log as `first..last`, where both are inclusive.
+pub(super) fn index_range(view: &View) -> String {
+    match view.index_range {
         (first, last) if last < first => "empty".to_owned(),
         (first, last) => format!("{first}..{last}"),
     }
 }
 
 /// Formats the node table at `micros` microseconds after the cluster was created. Long recovery
-/// reports are truncated unless `all` is set.
-pub(super) fn table(micros: u64, views: &[View], all: bool) -> String {
+/// reports are truncated unless `full_reports` is set.
+pub(super) fn table(micros: u64, views: &[View], full_reports: bool) -> String {
     let mut text = format!(
         "{:>9.3}s  {:<13} {:>4}  {:<9} {:>6} {:>7}  {:>8}  {}\n",
         seconds(micros),
@@ -35,7 +35,7 @@ pub(super) fn table(micros: u64, views: &[View], all: bool) -> String {
         let name = format!("node {}", server + 1);
         let segments = view.files.len();
         // Writing to a String cannot fail.
-        let _ = if view.part == Part::Down {
+        let _ = if view.role == Role::Down {
             write!(
                 text,
                 "{name:>10}  {:<13} {:>4}  {:<9} {:>6} {:>7}  {segments:>8}",
@@ -45,14 +45,18 @@ pub(super) fn table(micros: u64, views: &[View], all: bool) -> String {
             write!(
                 text,
                 "{name:>10}  {:<13} {:>4}  {:<9} {:>6} {:>7}  {segments:>8}",
-                view.part.name(),
+                view.role.name(),
                 view.term,
-                window(view),
+                index_range(view),
                 view.commit,
                 view.applied,
             )
         };
-        let _ = writeln!(text, "  {}", notes(view, if all { usize::MAX } else { DETAIL_MAX }));
+        let _ = writeln!(
+            text,
+            "  {}",
+            details(view, if full_reports { usize::MAX } else { DETAIL_MAX })
+        );
     }
     text
 }
@@ -63,7 +67,7 @@ pub(super) fn seconds(micros: u64) -> f64 {
 }
 
 /// Formats the verdict of the last recovery, the snapshot index and any current faults.
-pub(super) fn notes(view: &View, detail_max: usize) -> String {
+pub(super) fn details(view: &View, detail_max: usize) -> String {
     let (verdict, detail) = &view.verdict;
     let mut text = verdict.clone();
     if let Some(detail) = detail {
@@ -74,8 +78,8 @@ pub(super) fn notes(view: &View, detail_max: usize) -> String {
     if view.snapshot > 0 {
         let _ = write!(text, " · snapshot at {}", view.snapshot);
     }
-    for word in &view.notes {
-        let _ = write!(text, " · {word}");
+    for fault in &view.faults {
+        let _ = write!(text, " · {fault}");
     }
     text
 }
@@ -85,7 +89,7 @@ pub(super) fn logs(views: &[View]) -> String {
     let mut text = String::new();
     for (server, view) in views.iter().enumerate() {
         let _ = write!(text, "{:>10}  ", format!("node {}", server + 1));
-        if view.part == Part::Down && view.entries.is_empty() {
+        if view.role == Role::Down && view.entries.is_empty() {
             text.push_str("down\n");
             continue;
         }
@@ -96,7 +100,7 @@ pub(super) fn logs(views: &[View]) -> String {
         }
         let mut past_commit = false;
         for (index, term) in &view.entries {
-            if *index > view.commit && !past_commit && view.part != Part::Down {
+            if *index > view.commit && !past_commit && view.role != Role::Down {
                 past_commit = true;
                 text.push_str("| ");
             }

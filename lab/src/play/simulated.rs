@@ -34,7 +34,7 @@ const FIRST_ELECTION_TIMEOUT: u64 = 10_000_000;
 const NEVER: u64 = u64::MAX / 2;
 
 /// A simulated cluster and its trace.
-pub(super) struct Simulated {
+pub(super) struct SimulatedCluster {
     lab: Lab,
     states: States,
     recording: Recording,
@@ -46,7 +46,7 @@ pub(super) struct Simulated {
     timeout: u64,
 }
 
-impl World for Simulated {
+impl World for SimulatedCluster {
     fn size(&self) -> usize {
         self.lab.size()
     }
@@ -64,11 +64,12 @@ impl World for Simulated {
     }
 
     /// Advances virtual time. Fails if a safety rule is violated.
-    fn pass(&mut self, micros: u64) -> Result<(), String> {
-        match self.lab.pass(micros) {
+    fn run_for(&mut self, micros: u64) -> Result<(), String> {
+        match self.lab.run_for(micros) {
             None => Ok(()),
-            Some(breach) => Err(format!(
-                "Raft safety violation, the run cannot continue: {breach}; `w` writes the timeline"
+            Some(violation) => Err(format!(
+                "Raft safety violation, the run cannot continue: {violation}; \
+                 `w` writes the timeline"
             )),
         }
     }
@@ -82,7 +83,7 @@ impl World for Simulated {
         let command = store::encode(key, value);
         let (answer, reply_to) = slot();
         let submit =
-            |lab: &mut Lab| lab.offer(node, &command, move |result| put(&reply_to, result));
+            |lab: &mut Lab| lab.send_proposal(node, &command, move |result| put(&reply_to, result));
         let answer = self.request(format!("set {key} {value}"), submit, &answer, node)?;
         let index = String::from_utf8_lossy(&answer).into_owned();
         Ok(format!("{key} = {value}, entry {index}\n"))
@@ -91,14 +92,14 @@ impl World for Simulated {
     fn get(&mut self, key: &str, node: Option<usize>) -> Result<Option<String>, String> {
         let node = self.request_target(node)?;
         let (answer, reply_to) = slot();
-        let submit = |lab: &mut Lab| lab.ask(node, move |result| put(&reply_to, result));
+        let submit = |lab: &mut Lab| lab.send_read(node, move |result| put(&reply_to, result));
         self.request(format!("get {key}"), submit, &answer, node)?;
         let states = store::lock(&self.states);
         Ok(states.get(&(node as u64 + 1)).and_then(|state| state.get(key)).cloned())
     }
 
     fn apply(&mut self, action: Action, node: usize) -> Result<String, String> {
-        let status = self.lab.sight(node).ok_or("no such node")?;
+        let status = self.lab.status(node).ok_or("no such node")?;
         let name = node + 1;
         let up = self.lab.is_up(node);
         if status.retired && action != Action::Remove {
@@ -116,7 +117,7 @@ impl World for Simulated {
             Action::Restart => self.lab.restart(node),
             Action::Fill => self.lab.fill(node),
             Action::Hang => self.lab.hang(node),
-            Action::Mend => self.lab.mend(node),
+            Action::Mend => self.lab.clear_disk_faults(node),
             Action::Tear => return self.tear(node),
             Action::Elect => return self.elect(node),
             Action::Transfer => return self.transfer(node),
@@ -158,8 +159,8 @@ impl World for Simulated {
         Ok(())
     }
 
-    fn note(&self, words: &str) {
-        self.lab.tracer().note(0, || What::mark("note", words.to_owned()));
+    fn note(&self, comment: &str) {
+        self.lab.tracer().note(0, || What::mark("note", comment.to_owned()));
     }
 
     fn trace(&self) -> Result<Vec<u8>, String> {
@@ -177,7 +178,7 @@ impl World for Simulated {
     }
 }
 
-impl Simulated {
+impl SimulatedCluster {
     /// Creates a cluster and waits for it to elect a leader.
     pub(super) fn create(create_args: CreateArgs, seed: u64) -> Result<Self, String> {
         let config = if create_args.classic { Config::classic() } else { Config::production() };
@@ -189,11 +190,12 @@ impl Simulated {
         let (tracer, recording) = Tracer::to_memory(&Header::of_run("play", seed, nodes));
         let states = States::default();
         let states_of_nodes = Arc::clone(&states);
-        let make =
+        let state_machine_factory =
             Box::new(move |id| Box::new(Store::new(id, Arc::clone(&states_of_nodes))) as Box<_>);
         let seed = Seed { number: seed, tracer };
-        let mut lab = Lab::with_service(create_args.size, config, compaction, seed, make);
-        lab.heal_damage();
+        let mut lab =
+            Lab::with_service(create_args.size, config, compaction, seed, state_machine_factory);
+        lab.enable_peer_repair();
         let (events_offset, serial, timeout) = (0, 0, DEFAULT_TIMEOUT);
         let mut simulated = Self { lab, states, recording, events_offset, serial, timeout };
         simulated.wait_for_leader()?;
@@ -201,7 +203,7 @@ impl Simulated {
     }
 
     fn statuses(&self) -> Vec<NodeStatus> {
-        (0..self.lab.size()).filter_map(|server| self.lab.sight(server)).collect()
+        (0..self.lab.size()).filter_map(|server| self.lab.status(server)).collect()
     }
 
     /// Advances virtual time until `answer` returns a value or the timeout expires.
@@ -218,7 +220,7 @@ impl Simulated {
             if self.lab.micros() >= end {
                 return Ok(None);
             }
-            self.pass(POLL_INTERVAL)?;
+            self.run_for(POLL_INTERVAL)?;
         }
     }
 
@@ -327,7 +329,7 @@ impl Simulated {
 
 impl From<NodeStatus> for View {
     fn from(status: NodeStatus) -> Self {
-        let notes = [
+        let faults = [
             (!status.connected).then_some("disconnected"),
             status.hangs.then_some("disk hangs"),
             status.full.then_some("disk full"),
@@ -335,9 +337,9 @@ impl From<NodeStatus> for View {
             status.retired.then_some("permanently failed"),
         ];
         Self {
-            part: status.part,
+            role: status.part,
             term: status.term,
-            window: status.window,
+            index_range: status.window,
             commit: status.commit,
             applied: status.applied,
             durable: Some(status.durable_to),
@@ -345,7 +347,7 @@ impl From<NodeStatus> for View {
             entries: status.entries,
             files: status.files.into_iter().map(|(file, len)| (file, Some(len))).collect(),
             verdict: status.verdict,
-            notes: notes.into_iter().flatten().map(str::to_owned).collect(),
+            faults: faults.into_iter().flatten().map(str::to_owned).collect(),
         }
     }
 }

@@ -9,7 +9,7 @@
 //!
 //! INVARIANT: if an implementation does not support an operation, its error names one that does.
 
-use hardlog_raft::trace::Part;
+use hardlog_raft::trace::Part as Role;
 
 /// An operation on a single node. Each variant corresponds to the command of the same name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,11 +37,11 @@ pub(super) enum Action {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct View {
     /// The Raft role.
-    pub(super) part: Part,
+    pub(super) role: Role,
     /// The current term.
     pub(super) term: u64,
     /// The first and last index of the log. If the log is empty, the last is less than the first.
-    pub(super) window: (u64, u64),
+    pub(super) index_range: (u64, u64),
     /// The commit index.
     pub(super) commit: u64,
     /// The last applied index.
@@ -56,17 +56,17 @@ pub(super) struct View {
     pub(super) files: Vec<(u64, Option<u64>)>,
     /// The recovery verdict of the last start, and optional details.
     pub(super) verdict: (String, Option<String>),
-    /// Descriptions of the faults that currently affect the node.
-    pub(super) notes: Vec<String>,
+    /// Descriptions of the faults that currently affect the node, such as `disconnected`.
+    pub(super) faults: Vec<String>,
 }
 
 impl View {
     /// Returns the view of a node that is not running.
     pub(super) fn down(verdict: (String, Option<String>)) -> Self {
         Self {
-            part: Part::Down,
+            role: Role::Down,
             term: 0,
-            window: (1, 0),
+            index_range: (1, 0),
             commit: 0,
             applied: 0,
             durable: None,
@@ -74,7 +74,7 @@ impl View {
             entries: Vec::new(),
             files: Vec::new(),
             verdict,
-            notes: Vec::new(),
+            faults: Vec::new(),
         }
     }
 }
@@ -102,7 +102,7 @@ pub(super) trait World {
     /// Returns the leader with the highest term.
     fn leader(&mut self) -> Option<usize>;
     /// Lets the cluster run for `micros` microseconds.
-    fn pass(&mut self, micros: u64) -> Result<(), String>;
+    fn run_for(&mut self, micros: u64) -> Result<(), String>;
     /// Sets the timeout for requests, in microseconds.
     fn set_timeout(&mut self, micros: u64);
     /// Writes a key through `node`, or through the leader by default. Returns the text to print.
@@ -120,7 +120,7 @@ pub(super) trait World {
     /// Removes the partition.
     fn heal(&mut self) -> Result<(), String>;
     /// Records a comment in the trace.
-    fn note(&self, words: &str);
+    fn note(&self, comment: &str);
     /// Returns the trace recorded so far.
     fn trace(&self) -> Result<Vec<u8>, String>;
     /// Returns the trace lines recorded since the previous call, on a best-effort basis.

@@ -45,7 +45,7 @@ pub(super) fn package() -> Option<PathBuf> {
 }
 
 /// Returns the cargo arguments for `kind` and the name of the target that they build.
-fn words(kind: Kind) -> (&'static [&'static str], &'static str) {
+fn build_command(kind: Kind) -> (&'static [&'static str], &'static str) {
     match kind {
         Kind::Sim => (&["build", "-p", PACKAGE, "--release", "--bin", "sim"], "sim"),
         Kind::Suites | Kind::Real | Kind::Command => {
@@ -56,22 +56,22 @@ fn words(kind: Kind) -> (&'static [&'static str], &'static str) {
 
 /// Returns the error message for a missing checkout.
 pub(super) fn advice(kind: Kind) -> String {
-    let (words, _) = words(kind);
-    let words = words.join(" ");
+    let (cargo_args, _) = build_command(kind);
+    let cargo_args = cargo_args.join(" ");
     format!(
         "cannot find a hardlog checkout to build the tests in: run this command inside a \
-         checkout, or run `cargo {words}` there and pass the resulting binary with --binary"
+         checkout, or run `cargo {cargo_args}` there and pass the resulting binary with --binary"
     )
 }
 
 /// Builds the binary and returns the path that cargo reports for it.
 pub(super) fn build(kind: Kind, package: Option<&Path>) -> Result<PathBuf, Failure> {
     let package = package.ok_or_else(|| Failure::Invalid(advice(kind)))?;
-    let (words, name) = words(kind);
+    let (cargo_args, name) = build_command(kind);
     let cargo = env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    eprintln!("raft-lab: cargo {} in {}", words.join(" "), package.display());
+    eprintln!("raft-lab: cargo {} in {}", cargo_args.join(" "), package.display());
     let mut command = Command::new(cargo);
-    command.args(words).args(["--message-format", "json-render-diagnostics"]);
+    command.args(cargo_args).args(["--message-format", "json-render-diagnostics"]);
     let output = command.current_dir(package).stderr(Stdio::inherit()).output();
     let output = output.map_err(|error| {
         Failure::Invalid(format!("cannot run cargo ({error}); install Rust or pass --binary"))

@@ -28,7 +28,7 @@ const REASON_MAX: usize = 300;
 
 /// The result of a completed run.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Ended {
+pub(super) struct RunResult {
     pub(super) seconds: f64,
     /// The failure reason, or `None` if the run passed.
     pub(super) failed: Option<String>,
@@ -79,12 +79,12 @@ pub(super) fn run(
     dir: &Path,
     output: &Path,
     bounds: Bounds<'_>,
-) -> io::Result<Option<Ended>> {
+) -> io::Result<Option<RunResult>> {
     let Bounds { timeout, stop, guard } = bounds;
     let to = File::create(output)?;
-    let (program, words) = process.words.split_first().ok_or(io::ErrorKind::InvalidInput)?;
+    let (program, args) = process.argv.split_first().ok_or(io::ErrorKind::InvalidInput)?;
     let mut command = Command::new(program);
-    command.args(words).envs(process.vars.iter().map(|(name, value)| (*name, value)));
+    command.args(args).envs(process.vars.iter().map(|(name, value)| (*name, value)));
     command.current_dir(dir).stdin(Stdio::null());
     command.stdout(to.try_clone()?).stderr(to).process_group(0);
     let began = Instant::now();
@@ -103,7 +103,7 @@ pub(super) fn run(
         Exit::Output => Some(format!("killed after {} MiB of output", OUTPUT_MAX >> 20)),
         Exit::Exited(status) => failure_reason(status, process, &tail(output)?),
     };
-    Ok(Some(Ended { seconds, failed }))
+    Ok(Some(RunResult { seconds, failed }))
 }
 
 fn wait(child: &mut Child, output: &Path, until: Instant, stop: &AtomicBool) -> io::Result<Exit> {
@@ -154,7 +154,7 @@ fn failure_reason(status: ExitStatus, process: &Process, captured: &str) -> Opti
         captured.lines().find(|line| line.starts_with("seed ") && line.contains(" broke "));
     let go = captured.lines().map(str::trim).find(|line| line.starts_with("--- FAIL"));
     let last = captured.lines().map(str::trim).rfind(|line| !line.is_empty());
-    let words = panic.or(violation).or(go).or(last).map(|words| words.chars().take(REASON_MAX));
-    let words = words.map(Iterator::collect::<String>).unwrap_or_default();
-    Some(if words.is_empty() { status.to_string() } else { format!("{words} ({status})") })
+    let reason = panic.or(violation).or(go).or(last).map(|reason| reason.chars().take(REASON_MAX));
+    let reason = reason.map(Iterator::collect::<String>).unwrap_or_default();
+    Some(if reason.is_empty() { status.to_string() } else { format!("{reason} ({status})") })
 }

@@ -61,9 +61,9 @@ impl Journal {
             return Ok((Self { file }, Vec::new()));
         }
         let mut text = String::new();
-        let wrong = |what: &str| Failure::Invalid(format!("{}: {what}", path.display()));
+        let invalid = |what: &str| Failure::Invalid(format!("{}: {what}", path.display()));
         if file.metadata()?.len() > LEN_MAX {
-            return Err(wrong("the file is too large to be a soak journal"));
+            return Err(invalid("the file is too large to be a soak journal"));
         }
         file.read_to_string(&mut text)?;
         // Truncate an incomplete last line.
@@ -71,13 +71,16 @@ impl Journal {
         file.set_len(complete_len as u64)?;
         io::Seek::seek(&mut file, io::SeekFrom::Start(complete_len as u64))?;
         let mut lines = text.get(..complete_len).unwrap_or_default().lines();
-        let head: Option<Value> = lines.next().and_then(|line| serde_json::from_str(line).ok());
-        let head = head.filter(|head| head["soak"] == FORMAT);
-        let head = head.ok_or_else(|| wrong("not a soak journal, or an unsupported version"))?;
-        if head["target"] != target.describe() {
-            return Err(wrong("recorded for other tests; use the same arguments or another --out"));
+        let header: Option<Value> = lines.next().and_then(|line| serde_json::from_str(line).ok());
+        let header = header.filter(|header| header["soak"] == FORMAT);
+        let header =
+            header.ok_or_else(|| invalid("not a soak journal, or an unsupported version"))?;
+        if header["target"] != target.describe() {
+            return Err(invalid(
+                "recorded for other tests; use the same arguments or another --out",
+            ));
         }
-        let runs = lines.map(|line| run_of(line).ok_or_else(|| wrong("malformed journal line")));
+        let runs = lines.map(|line| run_of(line).ok_or_else(|| invalid("malformed journal line")));
         let runs = runs.collect::<Result<_, _>>()?;
         Ok((Self { file }, runs))
     }

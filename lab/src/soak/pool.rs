@@ -179,7 +179,7 @@ impl Pool<'_> {
         let process = self.target.process(test, seed, &scratch.dir);
         let bounds = Bounds { timeout: self.limits.timeout, stop: self.stop, guard: self.guard };
         let ended = job::run(&process, self.target.dir(), &scratch.output, bounds);
-        let Some(job::Ended { seconds, failed }) = ended? else {
+        let Some(job::RunResult { seconds, failed }) = ended? else {
             let shared = &mut *lock(shared);
             shared.tally.end(test);
             shared.end = Some(End::Stopped);
@@ -199,11 +199,11 @@ impl Pool<'_> {
         if let (Some(kept), Some(why)) = (kept, &run.failed) {
             let name = self.target.name(test);
             let kept = kept.display();
-            let words = format!(
+            let message = format!(
                 "FAILED {name}, seed {seed}, after {seconds:.2} s: {why}\n  replay: {replay}\n  \
                  kept: {kept}"
             );
-            shared.progress.report(&words);
+            shared.progress.report(&message);
         }
         Ok(())
     }

@@ -12,7 +12,7 @@ use rustix::termios::tcgetwinsize;
 use unicode_width::UnicodeWidthStr;
 
 use super::{
-    tally::{Score, Tally},
+    tally::{Tally, TestStats},
     text::seconds,
 };
 use crate::row::visible;
@@ -60,9 +60,9 @@ impl Progress {
     }
 
     /// Prints a message that later redraws do not erase.
-    pub(super) fn report(&mut self, words: &str) {
-        let words: Vec<_> = words.lines().map(visible).collect();
-        let text = format!("{}{}\n", self.erase_sequence(), words.join("\n"));
+    pub(super) fn report(&mut self, message: &str) {
+        let lines: Vec<_> = message.lines().map(visible).collect();
+        let text = format!("{}{}\n", self.erase_sequence(), lines.join("\n"));
         (self.lines, self.shown) = (0, None);
         write_stderr(&text);
     }
@@ -97,7 +97,7 @@ fn size() -> (usize, usize) {
 
 fn progress(tally: &Tally, all: u64, elapsed: Duration) -> String {
     let (total, failed) = (tally.total(), tally.failed());
-    let running: u64 = tally.scores.iter().map(|score| score.running).sum();
+    let running: u64 = tally.test_stats.iter().map(|stats| stats.running).sum();
     let elapsed = seconds(elapsed.as_secs_f64());
     format!("{total} of {all} runs, {failed} failed, {running} running, {elapsed}")
 }
@@ -105,32 +105,32 @@ fn progress(tally: &Tally, all: u64, elapsed: Duration) -> String {
 /// Formats the result table for at most `rows` tests and a width of `columns`. If not all tests
 /// fit, failed tests come first, followed by running tests.
 pub(super) fn table(tally: &Tally, rows: usize, columns: usize, colour: bool) -> String {
-    let mut scores: Vec<&Score> = tally.scores.iter().collect();
-    if scores.len() > rows {
-        scores.sort_by_key(|score| (score.failed.is_empty(), score.running == 0));
+    let mut test_stats: Vec<&TestStats> = tally.test_stats.iter().collect();
+    if test_stats.len() > rows {
+        test_stats.sort_by_key(|stats| (stats.failed.is_empty(), stats.running == 0));
     }
-    let names = scores.iter().take(rows).map(|score| visible(&score.name).width());
+    let names = test_stats.iter().take(rows).map(|stats| visible(&stats.name).width());
     let width = names.max().unwrap_or(4).max(4).min(columns.saturating_sub(48).max(16));
     let mut text =
         format!("{:width$} {:>8} {:>7} {:>8}  {}\n", "test", "passed", "failed", "total", "time");
-    for score in scores.iter().take(rows) {
-        let line = row(score, width);
-        let (from, to) = match (colour, score.failed.is_empty(), score.running > 0) {
+    for stats in test_stats.iter().take(rows) {
+        let line = row(stats, width);
+        let (from, to) = match (colour, stats.failed.is_empty(), stats.running > 0) {
             (true, false, _) => ("\x1b[31m", "\x1b[0m"),
             (true, true, true) => ("\x1b[1m", "\x1b[0m"),
             _ => ("", ""),
         };
         writeln!(text, "{from}{line}{to}").expect("writing to a String cannot fail");
     }
-    if scores.len() > rows {
-        writeln!(text, "and {} more", scores.len() - rows)
+    if test_stats.len() > rows {
+        writeln!(text, "and {} more", test_stats.len() - rows)
             .expect("writing to a String cannot fail");
     }
     text
 }
 
-fn row(score: &Score, width: usize) -> String {
-    let name = visible(&score.name);
+fn row(stats: &TestStats, width: usize) -> String {
+    let name = visible(&stats.name);
     // Truncate from the front, because the end of a test name is the distinctive part.
     let skip = name.chars().count().saturating_sub(width);
     let name: String = match skip {
@@ -138,11 +138,11 @@ fn row(score: &Score, width: usize) -> String {
         skip => std::iter::once('…').chain(name.chars().skip(skip + 1)).collect(),
     };
     let pad = " ".repeat(width.saturating_sub(name.width()));
-    let (passed, failed, total) = (score.passed, score.failed.len(), score.total());
+    let (passed, failed, total) = (stats.passed, stats.failed.len(), stats.total());
     let time = match total {
         0 => String::new(),
-        1 => seconds(score.mean()),
-        _ => format!("{} ± {}", seconds(score.mean()), seconds(score.deviation())),
+        1 => seconds(stats.mean()),
+        _ => format!("{} ± {}", seconds(stats.mean()), seconds(stats.deviation())),
     };
     format!("{name}{pad} {passed:>8} {failed:>7} {total:>8}  {time}")
 }

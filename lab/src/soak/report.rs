@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::{
     End,
     progress::table,
-    tally::{Score, Tally},
+    tally::{Tally, TestStats},
     target::Target,
     text::seconds,
 };
@@ -28,19 +28,19 @@ impl Result<'_> {
     /// Formats the text summary.
     pub(super) fn summary(&self) -> String {
         let mut text = table(self.tally, usize::MAX, 200, false);
-        for (test, score) in self.tally.scores.iter().enumerate() {
+        for (test, stats) in self.tally.test_stats.iter().enumerate() {
             let seeds: Vec<String> =
-                score.failed.keys().take(SEEDS_MAX).map(u64::to_string).collect();
-            let Some(first) = score.failed.keys().next() else { continue };
-            let more = score.failed.len().saturating_sub(SEEDS_MAX);
+                stats.failed.keys().take(SEEDS_MAX).map(u64::to_string).collect();
+            let Some(first) = stats.failed.keys().next() else { continue };
+            let more = stats.failed.len().saturating_sub(SEEDS_MAX);
             let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-            let (name, replay) = (&score.name, self.target.replay(test, *first));
+            let (name, replay) = (&stats.name, self.target.replay(test, *first));
             let seeds = seeds.join(", ");
             writeln!(text, "{name} failed with seed {seeds}{more}\n  replay: {replay}")
                 .expect("writing to a String cannot fail");
         }
         let (total, failed) = (self.tally.total(), self.tally.failed());
-        let (time, end) = (seconds(self.seconds.as_secs_f64()), self.end.words());
+        let (time, end) = (seconds(self.seconds.as_secs_f64()), self.end.description());
         writeln!(text, "{total} runs, {failed} failed, {time}: {end}")
             .expect("writing to a String cannot fail");
         text
@@ -48,20 +48,20 @@ impl Result<'_> {
 
     /// Formats the JSON report. `docs/lab.md` lists its fields.
     pub(super) fn json(&self) -> String {
-        let test = |(test, score): (usize, &Score)| {
+        let test = |(test, stats): (usize, &TestStats)| {
             let failure = |(seed, why): (&u64, &String)| {
                 let kept = format!("failures/{}", self.target.file_name(test, *seed));
                 let replay = self.target.replay(test, *seed);
                 json!({ "seed": seed, "why": why, "replay": replay, "kept": kept })
             };
             json!({
-                "name": score.name,
-                "passed": score.passed,
-                "failed": score.failed.len(),
-                "total": score.total(),
-                "mean_seconds": score.mean(),
-                "deviation_seconds": score.deviation(),
-                "failures": score.failed.iter().map(failure).collect::<Vec<Value>>(),
+                "name": stats.name,
+                "passed": stats.passed,
+                "failed": stats.failed.len(),
+                "total": stats.total(),
+                "mean_seconds": stats.mean(),
+                "deviation_seconds": stats.deviation(),
+                "failures": stats.failed.iter().map(failure).collect::<Vec<Value>>(),
             })
         };
         let end = match self.end {
@@ -70,7 +70,7 @@ impl Result<'_> {
             End::Time => "time",
             End::Stopped => "stopped",
         };
-        let tests: Vec<Value> = self.tally.scores.iter().enumerate().map(test).collect();
+        let tests: Vec<Value> = self.tally.test_stats.iter().enumerate().map(test).collect();
         let document = json!({
             "soak": "raft-lab.soak/1",
             "target": self.target.describe(),
@@ -87,23 +87,23 @@ impl Result<'_> {
     /// and one case per failed seed.
     pub(super) fn junit(&self) -> String {
         let (mut cases, mut count) = (String::new(), 0_u64);
-        for (test, score) in self.tally.scores.iter().enumerate() {
-            if score.passed > 0 {
+        for (test, stats) in self.tally.test_stats.iter().enumerate() {
+            if stats.passed > 0 {
                 count += 1;
-                let name = match score.failed.is_empty() {
-                    true => score.name.clone(),
-                    false => format!("{} ({} seeds that pass)", score.name, score.passed),
+                let name = match stats.failed.is_empty() {
+                    true => stats.name.clone(),
+                    false => format!("{} ({} seeds that pass)", stats.name, stats.passed),
                 };
-                let time = score.mean() * score.passed as f64;
+                let time = stats.mean() * stats.passed as f64;
                 cases += &format!("    {}/>\n", case(&name, time));
             }
-            for (seed, why) in &score.failed {
+            for (seed, why) in &stats.failed {
                 count += 1;
-                let head = case(&format!("{} (seed {seed})", score.name), score.mean());
+                let open_tag = case(&format!("{} (seed {seed})", stats.name), stats.mean());
                 let replay = escaped(&self.target.replay(test, *seed));
                 let why = escaped(why);
                 cases += &format!(
-                    "    {head}>\n      <failure message=\"{why}\">{replay}</failure>\n    \
+                    "    {open_tag}>\n      <failure message=\"{why}\">{replay}</failure>\n    \
                      </testcase>\n"
                 );
             }

@@ -15,7 +15,7 @@ pub(super) struct Run {
 
 /// The results of one test.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Score {
+pub(super) struct TestStats {
     pub(super) name: String,
     pub(super) passed: u64,
     /// The failure reason for each failed seed.
@@ -29,7 +29,7 @@ pub(super) struct Score {
     squares: f64,
 }
 
-impl Score {
+impl TestStats {
     pub(super) fn total(&self) -> u64 {
         self.passed + self.failed.len() as u64
     }
@@ -62,39 +62,39 @@ impl Score {
 /// The results of all tests.
 #[derive(Clone, Debug)]
 pub(super) struct Tally {
-    pub(super) scores: Vec<Score>,
+    pub(super) test_stats: Vec<TestStats>,
 }
 
 impl Tally {
     pub(super) fn new(names: &[String]) -> Self {
-        let score = |name: &String| Score { name: name.clone(), ..Score::default() };
-        Self { scores: names.iter().map(score).collect() }
+        let stats = |name: &String| TestStats { name: name.clone(), ..TestStats::default() };
+        Self { test_stats: names.iter().map(stats).collect() }
     }
 
     pub(super) fn begin(&mut self, test: usize) {
-        if let Some(score) = self.scores.get_mut(test) {
-            score.running += 1;
+        if let Some(stats) = self.test_stats.get_mut(test) {
+            stats.running += 1;
         }
     }
 
     /// Records that a run is no longer in progress, whether it completed or was interrupted.
     pub(super) fn end(&mut self, test: usize) {
-        if let Some(score) = self.scores.get_mut(test) {
-            score.running = score.running.saturating_sub(1);
+        if let Some(stats) = self.test_stats.get_mut(test) {
+            stats.running = stats.running.saturating_sub(1);
         }
     }
 
     pub(super) fn add(&mut self, run: &Run) {
-        if let Some(score) = self.scores.get_mut(run.test) {
-            score.add(run);
+        if let Some(stats) = self.test_stats.get_mut(run.test) {
+            stats.add(run);
         }
     }
 
     pub(super) fn total(&self) -> u64 {
-        self.scores.iter().map(Score::total).sum()
+        self.test_stats.iter().map(TestStats::total).sum()
     }
 
     pub(super) fn failed(&self) -> u64 {
-        self.scores.iter().map(|score| score.failed.len() as u64).sum()
+        self.test_stats.iter().map(|stats| stats.failed.len() as u64).sum()
     }
 }

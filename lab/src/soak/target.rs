@@ -36,7 +36,7 @@ const ALL: &str = "all";
 /// The specification of one run's process.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Process {
-    pub(super) words: Vec<String>,
+    pub(super) argv: Vec<String>,
     pub(super) vars: Vec<(&'static str, String)>,
     /// Text that the output must contain for the run to pass.
     pub(super) required_output: Option<&'static str>,
@@ -151,7 +151,7 @@ impl Target {
     pub(super) fn process(&self, test: usize, seed: u64, out: &Path) -> Process {
         let (name, out) = (self.name(test), out.to_string_lossy().into_owned());
         let next = seed.saturating_add(1);
-        let mut words = self.program.clone();
+        let mut argv = self.program.clone();
         let mut vars = vec![("RUST_BACKTRACE", "0".to_owned())];
         let more: &[&str] = match self.kind {
             Kind::Suites => {
@@ -170,7 +170,7 @@ impl Target {
             Kind::Sim => &["--seed", &seed.to_string(), "--out", &out],
             Kind::Command => {
                 let replace = |word: &mut String| *word = self.substitute(word, test, seed, &out);
-                words.iter_mut().for_each(replace);
+                argv.iter_mut().for_each(replace);
                 vars = vec![
                     ("RAFT_LAB_SEED", seed.to_string()),
                     ("RAFT_LAB_TEST", name.to_owned()),
@@ -179,13 +179,9 @@ impl Target {
                 &[]
             }
         };
-        words.extend(more.iter().map(|word| (*word).to_owned()));
+        argv.extend(more.iter().map(|word| (*word).to_owned()));
         let is_rust_test = matches!(self.kind, Kind::Suites | Kind::Real);
-        Process {
-            words,
-            vars,
-            required_output: is_rust_test.then_some("test result: ok. 1 passed"),
-        }
+        Process { argv, vars, required_output: is_rust_test.then_some("test result: ok. 1 passed") }
     }
 
     fn substitute(&self, word: &str, test: usize, seed: u64, out: &str) -> String {
@@ -215,12 +211,11 @@ impl Target {
                 format!("cargo run -p hardlog-raft --release --bin sim -- --seed {seed}")
             }
             Kind::Command => {
-                let words =
-                    self.program.iter().map(|word| self.substitute(word, test, seed, "out"));
-                let words: Vec<String> = words.map(|word| quoted(&word)).collect();
+                let argv = self.program.iter().map(|word| self.substitute(word, test, seed, "out"));
+                let argv: Vec<String> = argv.map(|word| quoted(&word)).collect();
                 let test = quoted(name);
                 let vars = format!("RAFT_LAB_SEED={seed} RAFT_LAB_TEST={test} RAFT_LAB_OUT=out");
-                format!("{vars} {}", words.join(" "))
+                format!("{vars} {}", argv.join(" "))
             }
         }
     }

@@ -7,7 +7,7 @@ use super::{
     journal::Journal,
     progress::table,
     report::{self, escaped},
-    tally::{Run, Score, Tally},
+    tally::{Run, Tally, TestStats},
     target::Target,
     text::{duration, file_name, quoted, seconds, seeds},
 };
@@ -17,10 +17,10 @@ use crate::{
 };
 
 /// Parses a command line and returns its target.
-fn target(words: &[&str]) -> Result<Target, Failure> {
+fn target(argv: &[&str]) -> Result<Target, Failure> {
     use clap::Parser;
-    let words = ["raft-lab", "soak"].iter().chain(words);
-    let Command::Soak(args) = Arguments::parse_from(words).command else { panic!("a soak") };
+    let argv = ["raft-lab", "soak"].iter().chain(argv);
+    let Command::Soak(args) = Arguments::parse_from(argv).command else { panic!("a soak") };
     Target::of(&args)
 }
 
@@ -67,11 +67,11 @@ fn mean_and_deviation_are_those_of_all_runs() {
     for (seed, time) in (0..).zip(times) {
         tally.add(&run(0, seed, time, (seed == 3).then_some("why")));
     }
-    let score = &tally.scores[0];
-    assert_eq!((score.passed, score.total(), score.mean()), (7, 8, 5.0));
-    assert!((score.deviation() - (32.0_f64 / 7.0).sqrt()).abs() < 1e-12);
-    assert_eq!(score.failed, BTreeMap::from([(3, "why".to_owned())]));
-    assert_eq!(Score::default().deviation(), 0.0);
+    let stats = &tally.test_stats[0];
+    assert_eq!((stats.passed, stats.total(), stats.mean()), (7, 8, 5.0));
+    assert!((stats.deviation() - (32.0_f64 / 7.0).sqrt()).abs() < 1e-12);
+    assert_eq!(stats.failed, BTreeMap::from([(3, "why".to_owned())]));
+    assert_eq!(TestStats::default().deviation(), 0.0);
 }
 
 #[test]
@@ -96,11 +96,11 @@ fn the_table_lists_failures_first_and_counts_omitted_tests() {
 
 #[test]
 fn a_command_gets_its_seed_its_test_and_its_directory() {
-    let words = ["--test", "3A", "--test", "3B", "--", "go", "-run={test}", "{seed}", "{out}"];
-    let target = target(&words).unwrap();
+    let argv = ["--test", "3A", "--test", "3B", "--", "go", "-run={test}", "{seed}", "{out}"];
+    let target = target(&argv).unwrap();
     assert_eq!(target.names(), ["3A", "3B"]);
     let process = target.process(1, 17, "/o/left".as_ref());
-    assert_eq!(process.words, ["go", "-run=3B", "17", "/o/left"]);
+    assert_eq!(process.argv, ["go", "-run=3B", "17", "/o/left"]);
     assert!(process.vars.contains(&("RAFT_LAB_SEED", "17".to_owned())));
     assert_eq!(
         target.replay(1, 17),
@@ -110,8 +110,8 @@ fn a_command_gets_its_seed_its_test_and_its_directory() {
 
 #[test]
 fn invalid_targets_are_rejected() {
-    for words in [&["nonsense"][..], &[], &["sim", "x"], &["sim", "--", "true"]] {
-        assert!(matches!(target(words), Err(Failure::Invalid(_))), "{words:?}");
+    for argv in [&["nonsense"][..], &[], &["sim", "x"], &["sim", "--", "true"]] {
+        assert!(matches!(target(argv), Err(Failure::Invalid(_))), "{argv:?}");
     }
     assert!(matches!(target(&["--", "echo", "{test}"]), Err(Failure::Invalid(_))));
     assert!(matches!(target(&["sim", "--binary", "/no/such"]), Err(Failure::Invalid(_))));
@@ -120,8 +120,8 @@ fn invalid_targets_are_rejected() {
 #[test]
 fn sim_and_real_targets_get_their_arguments_and_environment() {
     let sim = target(&["sim", "--binary", "/bin/sh"]).unwrap();
-    let words = sim.process(0, 9, "/o".as_ref()).words;
-    assert_eq!(words[1..], ["--seed", "9", "--out", "/o"]);
+    let argv = sim.process(0, 9, "/o".as_ref()).argv;
+    assert_eq!(argv[1..], ["--seed", "9", "--out", "/o"]);
     assert_eq!(sim.replay(0, 9), "cargo run -p hardlog-raft --release --bin sim -- --seed 9");
     let real = target(&["real", "Backup", "--binary", "/bin/sh"]).unwrap();
     let process = real.process(0, 9, "/o".as_ref());

@@ -51,11 +51,11 @@ impl Drop for Browser {
 impl Browser {
     /// Starts a browser. Prints a notice and returns `None` if none is installed.
     pub(crate) fn start() -> Option<Self> {
-        let runs = |program: &&&str| {
+        let is_installed = |program: &&&str| {
             let quiet = Command::new(program).arg("--version").stdout(Stdio::null()).status();
             quiet.is_ok_and(|status| status.success())
         };
-        let Some(program) = PROGRAMS.iter().find(runs) else {
+        let Some(program) = PROGRAMS.iter().find(is_installed) else {
             let required = std::env::var_os("HARDLOG_REQUIRE_PROGRAMS").is_some();
             assert!(!required, "no Chromium, and HARDLOG_REQUIRE_PROGRAMS is set");
             eprintln!("SKIPPED: no Chromium on this machine");

@@ -65,8 +65,8 @@ time        │ environment        │ node 1             │ node 2
 #[test]
 fn filters_take_topics_kinds_nodes_and_times() {
     let file = file(TRACE);
-    let shown = |words: &[&str]| {
-        let text = stdout_of(&[&["columns", path(&file), "--width", "200"], words].concat());
+    let shown = |args: &[&str]| {
+        let text = stdout_of(&[&["columns", path(&file), "--width", "200"], args].concat());
         text.lines().skip(2).map(|line| line[..11].trim().to_owned()).collect::<Vec<_>>()
     };
     assert_eq!(shown(&["--only", "disk"]), ["0.002000", "0.002100", "0.002200"]);
@@ -83,13 +83,13 @@ fn a_search_without_matches_exits_with_code_1() {
     let file = file(TRACE);
     let output = lab(&["columns", path(&file), "--around", "99"]);
     assert_eq!(output.status.code(), Some(1));
-    let calm: String = TRACE.lines().take(6).map(|line| format!("{line}\n")).collect();
-    let calm = self::file(calm);
+    let no_violation: String = TRACE.lines().take(6).map(|line| format!("{line}\n")).collect();
+    let no_violation = self::file(no_violation);
     for [name, value] in
         [["--only", "nonsense"], ["--nodes", "7"], ["--from", "9s"], ["--to", "0s"]]
     {
         let filters = [name, value, "--skip", "fault"];
-        let output = lab(&[&["columns", path(&calm)], &filters[..]].concat());
+        let output = lab(&[&["columns", path(&no_violation)], &filters[..]].concat());
         assert_eq!(output.status.code(), Some(1), "{filters:?}");
         assert!(String::from_utf8_lossy(&output.stderr).contains("no rows match"));
     }

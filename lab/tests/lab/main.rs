@@ -23,18 +23,18 @@ fn sample(name: &str) -> String {
 }
 
 /// Runs the program without colour or a pager, with a width of 100 columns.
-fn lab(words: &[&str]) -> Output {
+fn lab(args: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_raft-lab"));
     for name in ["NO_COLOR", "CLICOLOR_FORCE", "COLORTERM", "PAGER"] {
         command.env_remove(name);
     }
-    command.env("COLUMNS", "100").args(words).output().unwrap()
+    command.env("COLUMNS", "100").args(args).output().unwrap()
 }
 
 /// Runs the program, asserts that it succeeds, and returns its standard output.
-fn stdout_of(words: &[&str]) -> String {
-    let output = lab(words);
+fn stdout_of(args: &[&str]) -> String {
+    let output = lab(args);
     let error = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{words:?}: {error}");
+    assert!(output.status.success(), "{args:?}: {error}");
     String::from_utf8(output.stdout).unwrap()
 }

@@ -15,10 +15,10 @@ const LESSONS: [&str; 6] =
     ["election", "log-backup", "figure8", "torn-tail", "corruption", "snapshot"];
 
 /// Runs `play` with `lines` on standard input.
-fn play(words: &[&str], lines: &[u8]) -> Output {
+fn play(args: &[&str], lines: &[u8]) -> Output {
     let mut child = Command::new(env!("CARGO_BIN_EXE_raft-lab"))
         .arg("play")
-        .args(words)
+        .args(args)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
@@ -63,14 +63,14 @@ fn the_menu_numbers_of_raft_consensus_are_accepted_as_commands() {
     let text = played(
         "1 3\n2 x 1\n3 x\n4 1\n5 1\n6 2\n7 2\n9\n11\n12 1\n3 x\nexpect 4 role follower\n8\n1 5\n10\nbogus\n",
     );
-    for words in [
+    for expected in [
         "x = 1\n",
         "is the leader\n",
         "node 4 is a voter\n",
         "node 1 was removed\n",
         "the cluster was shut down",
     ] {
-        assert!(text.contains(words), "{words:?} in {text}");
+        assert!(text.contains(expected), "{expected:?} in {text}");
     }
     assert!(text.contains("node 5"), "a second cluster: {text}");
     assert!(!text.contains("bogus"), "input after `stop` must be ignored");
@@ -128,8 +128,8 @@ fn nodes_recover_from_every_disk_fault() {
          set e 1\nwait 1s\npower 2\nrestart 2\nexpect 2 role follower\n\
          rot 3 2\ncrash 3\nrestart 3\nwait 2s\nexpect 3 role follower\nstate\n",
     );
-    for words in ["disk full", "disk hangs", "reported those bytes as durable"] {
-        assert!(text.contains(words), "{words:?} in {text}");
+    for expected in ["disk full", "disk hangs", "reported those bytes as durable"] {
+        assert!(text.contains(expected), "{expected:?} in {text}");
     }
 }
 
@@ -145,13 +145,13 @@ fn a_session_can_be_saved_as_a_trace_and_a_timeline() {
     assert_eq!(text.matches("written: ").count(), 2, "{text}");
     assert!(fs::read_to_string(&page).unwrap().contains("tear"));
     let written = fs::read_to_string(&trace).unwrap();
-    for words in ["in the trace", "\"op\":\"set a 1\"", "\"ok\":true", "\"what\":\"tear\""] {
-        assert!(written.contains(words), "{words} in {written}");
+    for expected in ["in the trace", "\"op\":\"set a 1\"", "\"ok\":true", "\"what\":\"tear\""] {
+        assert!(written.contains(expected), "{expected} in {written}");
     }
     assert!(stdout_of(&["columns", trace.to_str().unwrap()]).contains("fault tear"));
-    for (option, words) in [("--chrome", "\"traceEvents\""), ("--shiviz", "node1 {\"")] {
+    for (option, expected) in [("--chrome", "\"traceEvents\""), ("--shiviz", "node1 {\"")] {
         let exported = stdout_of(&["export", trace.to_str().unwrap(), option]);
-        assert!(exported.contains(words), "{option}");
+        assert!(exported.contains(expected), "{option}");
     }
     assert_eq!(lab(&["export", trace.to_str().unwrap()]).status.code(), Some(2));
 }

@@ -31,9 +31,9 @@ fn server() -> Option<PathBuf> {
 }
 
 /// Starts `play --real` with `dir` as both its working and its temporary directory.
-fn begin(server: &Path, dir: &Path, words: &[&str]) -> Child {
+fn spawn_play(server: &Path, dir: &Path, args: &[&str]) -> Child {
     let mut command = Command::new(env!("CARGO_BIN_EXE_raft-lab"));
-    command.args(["play", "--real", "--binary"]).arg(server).args(words);
+    command.args(["play", "--real", "--binary"]).arg(server).args(args);
     command.env("TMPDIR", dir).current_dir(dir);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     command.spawn().unwrap()
@@ -69,7 +69,7 @@ fn ask(child: &mut Child, from: &mut BufReader<ChildStdout>, line: &str, wanted:
 fn real_nodes_recover_from_kills_torn_writes_partitions_and_removal() {
     let Some(server) = server() else { return };
     let dir = TempDir::new().unwrap();
-    let mut child = begin(&server, dir.path(), &["--dir", "cluster"]);
+    let mut child = spawn_play(&server, dir.path(), &["--dir", "cluster"]);
     let script = "\
         pace 0\ncreate 3\n# a remark\nset colour green\nname old leader\ncrash old\n\
         expect old role down\nfails get colour old\nget colour\nrestart old\n\
@@ -87,7 +87,7 @@ fn real_nodes_recover_from_kills_torn_writes_partitions_and_removal() {
     let text = String::from_utf8(output.stdout).unwrap();
     let error = String::from_utf8(output.stderr).unwrap();
     assert!(output.status.success(), "{text}{error}");
-    for words in [
+    for expected in [
         "colour = green\n",
         "DAMAGED: log 1..",
         " was removed\n",
@@ -102,7 +102,7 @@ fn real_nodes_recover_from_kills_torn_writes_partitions_and_removal() {
         "1 entries faulty",
         "2:t1 ",
     ] {
-        assert!(text.contains(words), "{words:?} in {text}{error}");
+        assert!(text.contains(expected), "{expected:?} in {text}{error}");
     }
     assert_eq!(processes(dir.path()), Vec::<String>::new());
     // The timeline and the trace contain the merged events of all processes.
@@ -121,7 +121,7 @@ fn a_cluster_resumes_from_its_directory() {
     let Some(server) = server() else { return };
     let dir = TempDir::new().unwrap();
     for script in ["create 1\nset a 1\nadd\n", "create 2\nget a\nexpect 2 verdict clean-end\n"] {
-        let mut child = begin(&server, dir.path(), &["--dir", "cluster"]);
+        let mut child = spawn_play(&server, dir.path(), &["--dir", "cluster"]);
         child.stdin.take().unwrap().write_all(script.as_bytes()).unwrap();
         let output = child.wait_with_output().unwrap();
         let text = String::from_utf8(output.stdout).unwrap();
@@ -135,7 +135,7 @@ fn a_cluster_resumes_from_its_directory() {
 fn ctrl_c_kills_all_nodes_and_removes_the_temporary_directory() {
     let Some(server) = server() else { return };
     let dir = TempDir::new().unwrap();
-    let mut child = begin(&server, dir.path(), &[]);
+    let mut child = spawn_play(&server, dir.path(), &[]);
     let mut from = BufReader::new(child.stdout.take().unwrap());
     ask(&mut child, &mut from, "create 2", "node 2");
     ask(&mut child, &mut from, "hang 2", "suspended");
@@ -153,7 +153,7 @@ fn ctrl_c_kills_all_nodes_and_removes_the_temporary_directory() {
 fn nodes_exit_when_raft_lab_is_killed() {
     let Some(server) = server() else { return };
     let dir = TempDir::new().unwrap();
-    let mut child = begin(&server, dir.path(), &[]);
+    let mut child = spawn_play(&server, dir.path(), &[]);
     let mut from = BufReader::new(child.stdout.take().unwrap());
     ask(&mut child, &mut from, "create 1", "node 1");
     assert_eq!(processes(dir.path()).len(), 1);
@@ -165,8 +165,8 @@ fn nodes_exit_when_raft_lab_is_killed() {
 #[test]
 fn startup_failures_report_the_reason() {
     let dir = TempDir::new().unwrap();
-    let play = |words: &[&str], script: &str| {
-        let mut child = begin(Path::new("/nowhere/kv"), dir.path(), words);
+    let play = |args: &[&str], script: &str| {
+        let mut child = spawn_play(Path::new("/nowhere/kv"), dir.path(), args);
         child.stdin.take().unwrap().write_all(script.as_bytes()).unwrap();
         let output = child.wait_with_output().unwrap();
         let text = String::from_utf8(output.stdout).unwrap();
@@ -174,8 +174,8 @@ fn startup_failures_report_the_reason() {
     };
     let (code, text) = play(&[], "create 3\ncreate 3 classic\nset a 1\nhelp\n");
     assert_eq!(code, Some(1), "{text}");
-    for words in ["executable /nowhere/kv", "`classic` needs the simulator", "no cluster yet"] {
-        assert!(text.contains(words), "{words:?} in {text}");
+    for expected in ["executable /nowhere/kv", "`classic` needs the simulator", "no cluster yet"] {
+        assert!(text.contains(expected), "{expected:?} in {text}");
     }
     let (code, text) = play(&["--tui"], "");
     assert!(code == Some(2) && text.contains("--tui requires a terminal"), "{text}");

@@ -25,20 +25,20 @@ impl Sandbox {
         self.0.path().join(name)
     }
 
-    fn command(&self, words: &[&str]) -> Command {
+    fn command(&self, args: &[&str]) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_raft-lab"));
-        command.arg("soak").args(words).current_dir(self.0.path());
+        command.arg("soak").args(args).current_dir(self.0.path());
         command
     }
 
-    fn soak(&self, words: &[&str]) -> Output {
-        self.command(words).output().unwrap()
+    fn soak(&self, args: &[&str]) -> Output {
+        self.command(args).output().unwrap()
     }
 
     /// Starts a soak with its output discarded. Waits until a run has written its process ID to the
     /// file `pid`, after which the run must hang.
-    fn hang(&self, words: &[&str]) -> Child {
-        let mut command = self.command(words);
+    fn hang(&self, args: &[&str]) -> Child {
+        let mut command = self.command(args);
         let child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
         wait_until("the run did not start", || self.pid().ends_with('\n'));
         child
@@ -87,8 +87,8 @@ fn a_failed_seed_is_reported_with_its_replay_command_and_artifacts() {
              echo 'thread main panicked at here:'; echo '  no leader after 5 s'; exit 101\n"
         ),
     );
-    let words = ["-n", "6", "-j", "2", "--json", "r.json", "--junit", "r.xml"];
-    let output = sandbox.soak(&[&words[..], &["--", &script, "{seed}", "{out}"]].concat());
+    let args = ["-n", "6", "-j", "2", "--json", "r.json", "--junit", "r.xml"];
+    let output = sandbox.soak(&[&args[..], &["--", &script, "{seed}", "{out}"]].concat());
     let (out, err) = (text(&output.stdout), text(&output.stderr));
     assert_eq!(output.status.code(), Some(1), "{out}{err}");
     assert!(err.contains("FAILED test.sh, seed 3, after"), "{err}");
@@ -123,9 +123,9 @@ fn a_failed_seed_is_reported_with_its_replay_command_and_artifacts() {
 #[test]
 fn runs_are_ordered_by_seed_and_a_clean_soak_succeeds() {
     let sandbox = Sandbox::new();
-    let words = ["--test", "a", "--test", "b", "-j", "1", "--seeds", "5..8"];
+    let args = ["--test", "a", "--test", "b", "-j", "1", "--seeds", "5..8"];
     let command = ["--", "sh", "-c", "echo {test}{seed} >> log; sleep 0.01"];
-    let output = sandbox.soak(&[&words[..], &command].concat());
+    let output = sandbox.soak(&[&args[..], &command].concat());
     assert!(output.status.success(), "{}", text(&output.stderr));
     let log = fs::read_to_string(sandbox.path("log")).unwrap();
     assert_eq!(log.split_whitespace().collect::<Vec<_>>(), ["a5", "b5", "a6", "b6", "a7", "b7"]);
@@ -140,8 +140,8 @@ fn runs_are_ordered_by_seed_and_a_clean_soak_succeeds() {
 fn until_fail_stops_and_resume_runs_the_remaining_seeds() {
     let sandbox = Sandbox::new();
     let command = ["--", "sh", "-c", "echo {seed} >> log; test {seed} -ne 2"];
-    let with = |words: &[&str]| {
-        sandbox.soak(&[&["-n", "6", "-j", "1", "--json", "r.json"], words, &command].concat())
+    let with = |args: &[&str]| {
+        sandbox.soak(&[&["-n", "6", "-j", "1", "--json", "r.json"], args, &command].concat())
     };
     let output = with(&["--until-fail"]);
     assert_eq!(output.status.code(), Some(1));
@@ -163,8 +163,8 @@ fn until_fail_stops_and_resume_runs_the_remaining_seeds() {
 fn no_run_starts_after_the_time_limit() {
     let sandbox = Sandbox::new();
     let began = Instant::now();
-    let words = ["-n", "1000", "-j", "2", "--max-time", "1s", "--", "sleep", "0.1"];
-    let output = sandbox.soak(&words);
+    let args = ["-n", "1000", "-j", "2", "--max-time", "1s", "--", "sleep", "0.1"];
+    let output = sandbox.soak(&args);
     assert!(output.status.success());
     assert!(text(&output.stdout).contains("reached the time limit"), "{}", text(&output.stdout));
     assert!(
@@ -175,7 +175,7 @@ fn no_run_starts_after_the_time_limit() {
 }
 
 /// Returns whether the process is alive and not a zombie.
-fn runs(pid: &str) -> bool {
+fn is_running(pid: &str) -> bool {
     let listed = Command::new("ps").args(["-o", "stat=", "-p", pid.trim()]).output().unwrap();
     let state = String::from_utf8_lossy(&listed.stdout).trim().to_owned();
     !state.is_empty() && !state.starts_with('Z')
@@ -198,7 +198,7 @@ fn a_run_that_takes_too_long_is_killed_with_everything_it_started() {
     assert!(text(&output.stderr).contains("killed after 1 s"), "{}", text(&output.stderr));
     let pid = sandbox.pid();
     assert!(pid.ends_with('\n'), "the run started its child");
-    wait_until("the run's child was not killed", || !runs(&pid));
+    wait_until("the run's child was not killed", || !is_running(&pid));
 }
 
 /// Sends SIGINT, as Ctrl-C does.
@@ -218,18 +218,18 @@ fn ctrl_c_prints_a_summary_and_resume_repeats_the_interrupted_run() {
     let sandbox = Sandbox::new();
     let command =
         ["--", "sh", "-c", "[ {seed} -lt 2 ] || [ -e go ] || { echo $$ > pid; sleep 1000; }"];
-    let words = [&["-n", "4", "-j", "1"], &command[..]].concat();
+    let args = [&["-n", "4", "-j", "1"], &command[..]].concat();
     let mut child =
-        sandbox.command(&words).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+        sandbox.command(&args).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
     wait_until("the third run did not start", || sandbox.pid().ends_with('\n'));
     interrupt(&child);
     let (out, code) = captured(&mut child);
     assert_eq!(code, Some(130), "{out}");
     assert!(out.contains("2 runs, 0 failed") && out.contains("stopped by a signal"), "{out}");
     assert_eq!(sandbox.runs(), 2);
-    wait_until("the run was not killed", || !runs(&sandbox.pid()));
+    wait_until("the run was not killed", || !is_running(&sandbox.pid()));
     fs::write(sandbox.path("go"), "").unwrap();
-    let output = sandbox.soak(&[&["--resume"], &words[..]].concat());
+    let output = sandbox.soak(&[&["--resume"], &args[..]].concat());
     assert!(output.status.success(), "{}", text(&output.stderr));
     assert!(text(&output.stdout).contains("4 runs, 0 failed"), "{}", text(&output.stdout));
 }
@@ -238,13 +238,13 @@ fn ctrl_c_prints_a_summary_and_resume_repeats_the_interrupted_run() {
 fn a_second_ctrl_c_exits_immediately_and_leaves_no_child_process() {
     let sandbox = Sandbox::new();
     let hang = "sleep 1000 & echo $! > pid; wait";
-    let words = ["-n", "1", "--", "sh", "-c", hang];
-    let mut child = sandbox.hang(&words);
+    let args = ["-n", "1", "--", "sh", "-c", hang];
+    let mut child = sandbox.hang(&args);
     for _ in 0..2 {
         interrupt(&child);
     }
     assert_eq!(child.wait().unwrap().code(), Some(130));
-    wait_until("the run outlived the soak", || !runs(&sandbox.pid()));
+    wait_until("the run outlived the soak", || !is_running(&sandbox.pid()));
 }
 
 #[test]
@@ -252,19 +252,19 @@ fn a_soak_locks_its_journal_and_can_be_resumed_after_a_kill() {
     let sandbox = Sandbox::new();
     let hang = "[ {seed} -lt 3 ] || [ -e go ] || { echo $$ > pid; exec sleep 1000; }";
     let script = format!("echo {{seed}} >> log; {hang}");
-    let words = ["-n", "6", "-j", "1", "--", "sh", "-c", &script];
-    let mut child = sandbox.hang(&words);
+    let args = ["-n", "6", "-j", "1", "--", "sh", "-c", &script];
+    let mut child = sandbox.hang(&args);
     let journal = || fs::read_to_string(sandbox.path("soak/journal.ndjson")).unwrap_or_default();
-    let beside = sandbox.soak(&[&["--resume"], &words[..]].concat());
+    let beside = sandbox.soak(&[&["--resume"], &args[..]].concat());
     assert_eq!(beside.status.code(), Some(2));
     assert!(text(&beside.stderr).contains("another soak is running"), "{}", text(&beside.stderr));
     // Simulate a SIGKILL in the middle of writing a journal line.
     child.kill().unwrap();
     child.wait().unwrap();
-    wait_until("the run outlived the soak", || !runs(&sandbox.pid()));
+    wait_until("the run outlived the soak", || !is_running(&sandbox.pid()));
     fs::write(sandbox.path("soak/journal.ndjson"), journal() + "{\"test\":0,\"se").unwrap();
     fs::write(sandbox.path("go"), "").unwrap();
-    let output = sandbox.soak(&[&["--resume"], &words[..]].concat());
+    let output = sandbox.soak(&[&["--resume"], &args[..]].concat());
     assert!(output.status.success(), "{}", text(&output.stderr));
     assert!(text(&output.stdout).contains("6 runs, 0 failed"), "{}", text(&output.stdout));
     let log = fs::read_to_string(sandbox.path("log")).unwrap();
@@ -287,8 +287,8 @@ fn suite_tests_are_listed_by_the_binary_and_must_report_a_pass() {
          [ \"$HARDLOG_SUITES_SEEDS\" = 1..2 ] && exit 0\n\
          echo 'test result: ok. 1 passed; 0 failed'\n",
     );
-    let words = ["suites", "Figure8", "-n", "3", "-j", "1", "--binary", &binary];
-    let output = sandbox.soak(&words);
+    let args = ["suites", "Figure8", "-n", "3", "-j", "1", "--binary", &binary];
+    let output = sandbox.soak(&args);
     let (out, err) = (text(&output.stdout), text(&output.stderr));
     assert_eq!(output.status.code(), Some(1), "{out}{err}");
     assert!(out.contains("6 runs, 2 failed"), "two tests have that in their name: {out}");

@@ -104,8 +104,8 @@ fn tables(browser: &mut Browser) {
     let shown = browser.eval("lab.table.list.length").as_u64().unwrap() + 1;
     assert_eq!(counted, shown.to_string());
     let chosen = "document.querySelector('tr[aria-selected=true]')";
-    let words = browser.text(&format!("{chosen}.textContent"));
-    assert!(words.contains("→"), "{words}");
+    let description = browser.text(&format!("{chosen}.textContent"));
+    assert!(description.contains("→"), "{description}");
     assert_eq!(
         browser.eval(&format!("{chosen}.getBoundingClientRect().top < innerHeight")),
         true,

@@ -26,8 +26,8 @@ fn every_step_of_the_tour_prints_the_documented_output() {
     let page = fs::read_to_string(root.join("../docs/lab.md")).unwrap();
     let dir = TempDir::new().unwrap();
     symlink(root, dir.path().join("lab")).unwrap();
-    let program = Path::new(env!("CARGO_BIN_EXE_raft-lab")).parent().unwrap();
-    let path = format!("{}:{}", program.display(), env::var("PATH").unwrap());
+    let bin_dir = Path::new(env!("CARGO_BIN_EXE_raft-lab")).parent().unwrap();
+    let path = format!("{}:{}", bin_dir.display(), env::var("PATH").unwrap());
     let (mut steps, mut compared, mut printed) = (0, 0, None);
     for (kind, text) in blocks(&page) {
         match kind {
@@ -55,7 +55,7 @@ fn every_step_of_the_tour_prints_the_documented_output() {
         }
     }
     assert_eq!((steps, compared), (8, 12));
-    for (file, begins) in [
+    for (file, prefix) in [
         ("run.html", "<!DOCTYPE html>"),
         ("figure8.html", "<!DOCTYPE html>"),
         ("eliben.html", "<!DOCTYPE html>"),
@@ -63,7 +63,7 @@ fn every_step_of_the_tour_prints_the_documented_output() {
         ("run.log", "node1 {\"node1\":1}"),
     ] {
         let text = fs::read_to_string(dir.path().join(file)).unwrap();
-        assert!(text.starts_with(begins), "{file}");
+        assert!(text.starts_with(prefix), "{file}");
     }
 }
 

@@ -54,10 +54,10 @@ impl<R: BufRead> Decoded<R> {
 
     /// Detects the encoding from the first four bytes, or from fewer if the input is shorter.
     fn detect_encoding(&mut self) -> io::Result<()> {
-        let mut front = [0; 4];
+        let mut prefix = [0; 4];
         let mut len = 0;
-        while len < front.len() {
-            match self.from.read(&mut front[len..]) {
+        while len < prefix.len() {
+            match self.from.read(&mut prefix[len..]) {
                 Ok(0) => break,
                 Ok(read) => len += read,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -68,9 +68,9 @@ impl<R: BufRead> Decoded<R> {
             return Ok(());
         }
         self.consumed += len as u64;
-        let front = &front[..len];
+        let prefix = &prefix[..len];
         let letter = |byte: u8| byte.is_ascii_graphic() || byte.is_ascii_whitespace();
-        let (encoding, bom_len) = match *front {
+        let (encoding, bom_len) = match *prefix {
             [0xef, 0xbb, 0xbf, ..] => (Encoding::Plain, 3),
             [0xff, 0xfe, ..] => (Encoding::Utf16 { high_first: false }, 2),
             [0xfe, 0xff, ..] => (Encoding::Utf16 { high_first: true }, 2),
@@ -79,7 +79,7 @@ impl<R: BufRead> Decoded<R> {
             _ => (Encoding::Plain, 0),
         };
         self.encoding = Some(encoding);
-        let text = &front[bom_len..];
+        let text = &prefix[bom_len..];
         match encoding {
             Encoding::Plain => self.decoded.extend_from_slice(text),
             Encoding::Utf16 { high_first } => self.decode_units(text, high_first),

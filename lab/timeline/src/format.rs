@@ -239,8 +239,8 @@ fn number_after(text: &str, word: &str, separator_optional: bool) -> Option<u64>
 /// Removes ANSI colour sequences from `text`.
 fn without_colours(text: &str) -> Cow<'_, str> {
     let mut pieces = text.split("\x1b[");
-    let front = pieces.next().unwrap_or_default();
-    let mut plain = Cow::Borrowed(front);
+    let prefix = pieces.next().unwrap_or_default();
+    let mut plain = Cow::Borrowed(prefix);
     for piece in pieces {
         let end = piece.find(|c: char| !c.is_ascii_digit() && c != ';' && c != ':');
         // Remove `m` (colour) and `K` (erase line, emitted by grep). Keep all other sequences.
@@ -259,7 +259,7 @@ fn is_alarm(text: &str) -> bool {
     let text = text.trim_start();
     ["--- FAIL", "panic:", "FAIL", "fatal error:", "WARNING: DATA RACE"]
         .iter()
-        .any(|front| text.starts_with(front))
+        .any(|prefix| text.starts_with(prefix))
 }
 
 #[cfg(test)]

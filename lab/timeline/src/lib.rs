@@ -128,8 +128,8 @@ pub fn beside(trace: &Path) -> Result<PathBuf, Error> {
 ///
 /// # Errors
 /// Fails if reading or writing fails, or if the trace has an unsupported version.
-pub fn write(lines: Lines, ask: &Ask, to: impl Write) -> Result<u64, Error> {
-    write_page(lines, ask, to).map(|written| written.left_out)
+pub fn write(lines: Lines, options: &Ask, to: impl Write) -> Result<u64, Error> {
+    write_page(lines, options, to).map(|written| written.left_out)
 }
 
 /// A summary of a rendered page.
@@ -146,13 +146,13 @@ pub struct Written {
 ///
 /// # Errors
 /// Fails in the same cases as [`write()`].
-pub fn write_page(mut lines: Lines, ask: &Ask, to: impl Write) -> Result<Written, Error> {
-    let title = ask.title.as_deref().unwrap_or(&ask.name);
+pub fn write_page(mut lines: Lines, options: &Ask, to: impl Write) -> Result<Written, Error> {
+    let title = options.title.as_deref().unwrap_or(&options.name);
     let mut page = Page::begin(BufWriter::new(to), &format!("{title} · raft-lab"))?;
     let mut reading = Reading::default();
-    let (shown, left_out) = rows(ask, &mut lines, &mut reading, &mut page)?;
+    let (shown, left_out) = rows(options, &mut lines, &mut reading, &mut page)?;
     let words = reading.header().words();
-    let name = ask.name.clone();
+    let name = options.name.clone();
     let default_title = if words.is_empty() { name } else { format!("{words} · {name}") };
     let trace = reading.format().is_none_or(|format| format == Format::Trace);
     let format = match reading.format() {
@@ -161,7 +161,7 @@ pub fn write_page(mut lines: Lines, ask: &Ask, to: impl Write) -> Result<Written
         Some(Format::Trace) | None => "hardlog.trace/1",
     };
     page.end(&json!({
-        "title": ask.title.clone().unwrap_or(default_title),
+        "title": options.title.clone().unwrap_or(default_title),
         "trace": trace,
         "format": format,
         "nodes": reading.nodes(),
@@ -171,25 +171,25 @@ pub fn write_page(mut lines: Lines, ask: &Ask, to: impl Write) -> Result<Written
 
 /// Writes the selected rows to the page. Returns the numbers of rows written and omitted.
 fn rows<W: Write>(
-    ask: &Ask,
+    options: &Ask,
     lines: &mut Lines,
     reading: &mut Reading,
     page: &mut Page<W>,
 ) -> Result<(u64, u64), Error> {
-    let (mut shown, mut left_out, mut begun) = (0, 0, ask.from.is_none());
+    let (mut shown, mut left_out, mut begun) = (0, 0, options.from.is_none());
     while let Some(line) = lines.next(|| Ok(()))? {
         let Some(row) = reading.row(&line)? else { continue };
         let reached = |moment: &Option<Moment>| {
             moment.as_ref().and_then(|moment| moment.reached(row.micros, &row.clock))
         };
-        begun = begun || reached(&ask.from) == Some(true);
+        begun = begun || reached(&options.from) == Some(true);
         if !begun {
             continue;
         }
-        if reached(&ask.to) == Some(true) {
+        if reached(&options.to) == Some(true) {
             break;
         }
-        if shown < ask.max {
+        if shown < options.max {
             shown += 1;
             page.row(&row)?;
         } else {
@@ -219,9 +219,9 @@ mod tests {
     );
 
     /// The words of the rows on a page, and its title.
-    fn page(ask: &Ask) -> (Vec<String>, String, u64) {
+    fn page(options: &Ask) -> (Vec<String>, String, u64) {
         let mut bytes = Vec::new();
-        let left_out = write(Lines::of(TRACE), ask, &mut bytes).unwrap();
+        let left_out = write(Lines::of(TRACE), options, &mut bytes).unwrap();
         let text = String::from_utf8(bytes).unwrap();
         let part = |id: &str| -> serde_json::Value {
             let (_, rest) = text.split_once(&format!("id=\"{id}\">")).unwrap();

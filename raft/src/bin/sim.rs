@@ -18,9 +18,9 @@ use std::{
 
 use hardlog_raft::sim::{
     artifacts,
-    campaign::{Campaign, Sum, run_caught},
+    campaign::{Campaign, CampaignSummary, run_caught},
     plan::Bug,
-    play::{Ask, Outcome, Wrong},
+    play::{Misuse, Outcome, RunOptions},
 };
 
 const USAGE: &str =
@@ -47,7 +47,7 @@ struct Args {
     trace: Option<PathBuf>,
     out: PathBuf,
     bug: Option<(&'static str, Bug)>,
-    wrong: Option<(&'static str, Wrong)>,
+    wrong: Option<(&'static str, Misuse)>,
 }
 
 fn parse(mut words: impl Iterator<Item = String>) -> Result<Args, String> {
@@ -83,7 +83,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Result<Args, String> {
             "--trace" => args.trace = Some(PathBuf::from(value()?)),
             "--out" => args.out = PathBuf::from(value()?),
             "--bug" => args.bug = Some(named(&Bug::ALL, &value()?)?),
-            "--wrong" => args.wrong = Some(named(&Wrong::ALL, &value()?)?),
+            "--wrong" => args.wrong = Some(named(&Misuse::ALL, &value()?)?),
             other => return Err(format!("unknown option {other}")),
         }
     }
@@ -112,9 +112,10 @@ fn main() -> ExitCode {
         }
     };
     let (bug, wrong) = (args.bug.map(|(_, bug)| bug), args.wrong.map(|(_, wrong)| wrong));
-    let ask = Ask { bug, wrong, ..Ask::default() };
+    let options = RunOptions { bug, wrong, ..RunOptions::default() };
     if args.one {
-        let outcome = run_caught(args.seeds.start, &Ask { text: true, events: true, ..ask });
+        let outcome =
+            run_caught(args.seeds.start, &RunOptions { text: true, events: true, ..options });
         if let Some(path) = &args.trace
             && let Err(error) = fs::write(path, &outcome.events)
         {
@@ -126,21 +127,22 @@ fn main() -> ExitCode {
         }
         return report(&args, &outcome);
     }
-    let campaign = Campaign::new(args.seeds.clone(), args.threads, ask.clone());
+    let campaign = Campaign::new(args.seeds.clone(), args.threads, options.clone());
     let began = Instant::now();
-    let sum = watch(&campaign, args.minutes, began);
+    let summary = watch(&campaign, args.minutes, began);
     let minutes = began.elapsed().as_secs_f64() / 60.0;
-    println!("{} seeds in {minutes:.1} minutes: {:?}", campaign.done(), sum.tally);
-    match sum.failed {
+    println!("{} seeds in {minutes:.1} minutes: {:?}", campaign.done(), summary.tally);
+    match summary.failed {
         None => ExitCode::SUCCESS,
-        Some(failed) => {
-            report(&args, &run_caught(failed.seed, &Ask { text: true, events: true, ..ask }))
-        }
+        Some(failed) => report(
+            &args,
+            &run_caught(failed.seed, &RunOptions { text: true, events: true, ..options }),
+        ),
     }
 }
 
 /// Runs the campaign and reports its progress on stderr.
-fn watch(campaign: &Campaign, minutes: Option<u64>, began: Instant) -> Sum {
+fn watch(campaign: &Campaign, minutes: Option<u64>, began: Instant) -> CampaignSummary {
     let all = campaign.seeds.end - campaign.seeds.start;
     // On a terminal, overwrite one line every second. Otherwise append a line every 20 seconds.
     let live = std::io::stderr().is_terminal();
@@ -180,13 +182,13 @@ fn watch(campaign: &Campaign, minutes: Option<u64>, began: Instant) -> Sum {
 /// Prints the result of a run, and saves its artifacts if it failed.
 #[expect(clippy::print_stdout, reason = "this program reports on stdout")]
 fn report(args: &Args, outcome: &Outcome) -> ExitCode {
-    let Some(breach) = &outcome.breach else {
+    let Some(violation) = &outcome.breach else {
         println!("seed {}: trace {:016x}, {:?}", outcome.seed, outcome.trace, outcome.tally);
         return ExitCode::SUCCESS;
     };
     let bug = args.bug.map_or(String::new(), |(name, _)| format!(" --bug {name}"));
     let wrong = args.wrong.map_or(String::new(), |(name, _)| format!(" --wrong {name}"));
-    println!("seed {} broke {breach}", outcome.seed);
+    println!("seed {} broke {violation}", outcome.seed);
     println!(
         "replay: cargo run -p hardlog-raft --release --bin sim -- --seed {}{bug}{wrong}",
         outcome.seed

@@ -14,8 +14,8 @@ use std::{
 
 use super::{
     lock,
-    play::{Ask, Outcome, Tally, run_into},
-    watch::Breach,
+    play::{Outcome, RunOptions, Tally, run_into},
+    watch::Violation,
 };
 use crate::trace::Recording;
 
@@ -30,31 +30,35 @@ pub struct Campaign {
     /// The number of worker threads.
     pub threads: usize,
     /// The options for every run.
-    pub ask: Ask,
+    pub ask: RunOptions,
     next: AtomicU64,
     done: AtomicU64,
     stop: AtomicBool,
-    state: Mutex<Sum>,
+    state: Mutex<CampaignSummary>,
 }
 
 /// The accumulated results of a campaign.
 #[derive(Clone, Debug, Default)]
-pub struct Sum {
+pub struct CampaignSummary {
     /// Totals over all runs.
     pub tally: Tally,
     /// The failed run with the lowest seed.
     pub failed: Option<Outcome>,
 }
 
+/// The name of [`CampaignSummary`] in release 0.1.0.
+#[doc(hidden)]
+pub type Sum = CampaignSummary;
+
 impl Campaign {
     /// Creates a campaign without starting it.
     #[must_use]
-    pub fn new(seeds: Range<u64>, threads: usize, ask: Ask) -> Self {
+    pub fn new(seeds: Range<u64>, threads: usize, options: RunOptions) -> Self {
         Self {
             next: AtomicU64::new(seeds.start),
             seeds,
             threads,
-            ask,
+            ask: options,
             done: AtomicU64::new(0),
             stop: AtomicBool::new(false),
             state: Mutex::default(),
@@ -62,7 +66,7 @@ impl Campaign {
     }
 
     /// Runs seeds until all are done, one fails or [`Self::stop`] is called.
-    pub fn run(&self) -> Sum {
+    pub fn run(&self) -> CampaignSummary {
         thread::scope(|scope| {
             for _ in 0..self.threads.max(1) {
                 scope.spawn(|| self.work());
@@ -82,7 +86,7 @@ impl Campaign {
     }
 
     /// Returns the results so far.
-    pub fn so_far(&self) -> Sum {
+    pub fn so_far(&self) -> CampaignSummary {
         lock(&self.state).clone()
     }
 
@@ -94,11 +98,11 @@ impl Campaign {
             }
             let outcome = run_caught(seed, &self.ask);
             self.done.fetch_add(1, Ordering::Relaxed);
-            let mut sum = lock(&self.state);
-            sum.tally.add(&outcome.tally);
-            let first = sum.failed.as_ref().is_none_or(|failed| failed.seed > seed);
+            let mut summary = lock(&self.state);
+            summary.tally.add(&outcome.tally);
+            let first = summary.failed.as_ref().is_none_or(|failed| failed.seed > seed);
             if outcome.breach.is_some() && first {
-                sum.failed = Some(outcome);
+                summary.failed = Some(outcome);
                 self.stop();
             }
         }
@@ -107,16 +111,16 @@ impl Campaign {
 
 /// Runs one seed, and converts a panic into a rule violation.
 #[must_use]
-pub fn run_caught(seed: u64, ask: &Ask) -> Outcome {
+pub fn run_caught(seed: u64, options: &RunOptions) -> Outcome {
     let mut recording = None;
-    let caught = catch_unwind(AssertUnwindSafe(|| run_into(seed, ask, &mut recording)));
+    let caught = catch_unwind(AssertUnwindSafe(|| run_into(seed, options, &mut recording)));
     caught.unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().cloned();
         let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
         let what = text.unwrap_or_else(|| "panic with a non-string payload".to_owned());
         Outcome {
             seed,
-            breach: Some(Breach { rule: PANICKED, what }),
+            breach: Some(Violation { rule: PANICKED, what }),
             trace: 0,
             history: Vec::new(),
             tally: Tally::default(),

@@ -25,7 +25,7 @@ use super::{
     lock,
     network::{between, chance},
     register_machine::{self, Registers},
-    watch::{Breach, breach},
+    watch::{Violation, violation},
 };
 use crate::{
     call::ProposeError,
@@ -35,7 +35,7 @@ use crate::{
 };
 
 /// The maximum number of retries of a command.
-const AGAIN_MAX: u32 = 6;
+const RETRIES_MAX: u32 = 6;
 
 /// An operation on a register.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -109,13 +109,13 @@ enum Task {
 struct Waiting {
     number: u64,
     called: Micros,
-    /// The time of the latest attempt. `again` counts the attempts before it.
+    /// The time of the latest attempt. `retries` counts the attempts before it.
     sent: Micros,
-    again: u32,
+    retries: u32,
     key: u8,
     task: Task,
     /// The highest index of any write that completed before the call.
-    floor: Index,
+    min_index: Index,
 }
 
 struct Client {
@@ -133,7 +133,7 @@ struct ReceivedReplies {
     replies: BTreeMap<u64, (Micros, Reply)>,
     /// The index that was first reported for each written value.
     places: BTreeMap<u64, Index>,
-    breach: Option<Breach>,
+    violation: Option<Violation>,
 }
 
 type Answers = Arc<Mutex<ReceivedReplies>>;
@@ -168,7 +168,7 @@ pub type Habits = Workload;
 
 /// All clients.
 pub(super) struct Clients {
-    habits: Workload,
+    workload: Workload,
     clients: Vec<Client>,
     answers: Answers,
     names: u64,
@@ -178,11 +178,11 @@ pub(super) struct Clients {
     pub(super) acked: BTreeMap<Index, u64>,
     pub(super) reads_done: u64,
     /// The number of retried or duplicated commands.
-    pub(super) again: u64,
+    pub(super) retries: u64,
 }
 
 impl Clients {
-    pub(super) fn new(habits: Workload) -> Self {
+    pub(super) fn new(workload: Workload) -> Self {
         let client = |name| Client {
             name,
             node: 1,
@@ -192,15 +192,15 @@ impl Clients {
             serial: 0,
         };
         Self {
-            clients: (1..=habits.clients).map(client).collect(),
-            names: habits.clients,
-            habits,
+            clients: (1..=workload.clients).map(client).collect(),
+            names: workload.clients,
+            workload,
             answers: Answers::default(),
             numbers: 0,
             history: History::new(),
             acked: BTreeMap::new(),
             reads_done: 0,
-            again: 0,
+            retries: 0,
         }
     }
 
@@ -216,14 +216,14 @@ impl Clients {
         node_registers: &BTreeMap<NodeId, Arc<Mutex<Registers>>>,
     ) {
         let now = cluster.now();
-        if let Some(breach) = lock(&self.answers).breach.take() {
-            cluster.record_check(Err(breach));
+        if let Some(violation) = lock(&self.answers).violation.take() {
+            cluster.record_check(Err(violation));
         }
         for at in 0..self.clients.len() {
             if self.clients[at].next_at > now {
                 continue;
             }
-            self.clients[at].next_at = now + between(&mut cluster.rng, self.habits.pause);
+            self.clients[at].next_at = now + between(&mut cluster.rng, self.workload.pause);
             match self.clients[at].waiting {
                 Some(waiting) => self.poll_reply(at, waiting, cluster, node_registers),
                 None => self.begin(at, cluster, node_registers),
@@ -249,15 +249,15 @@ impl Clients {
         let called = cluster.now();
         self.numbers += 1;
         let number = self.numbers;
-        let key = key(&mut cluster.rng, self.habits.keys);
-        let reads = cluster.rng.next_u64() % 100 < self.habits.reads;
-        let padding = cluster.rng.next_u64() % (self.habits.padding + 1);
+        let key = key(&mut cluster.rng, self.workload.keys);
+        let reads = cluster.rng.next_u64() % 100 < self.workload.reads;
+        let padding = cluster.rng.next_u64() % (self.workload.padding + 1);
         let client = &mut self.clients[at];
         if cluster.process(client.node).is_none() {
             client.node = other(cluster);
             return;
         }
-        let task = match (reads, self.habits.sessions && client.session.is_none()) {
+        let task = match (reads, self.workload.sessions && client.session.is_none()) {
             (true, _) => Task::Read,
             (false, true) => Task::Open,
             (false, false) => {
@@ -271,17 +271,17 @@ impl Clients {
             serial: number,
             op: op(key, task),
         });
-        let floor = self.acked.last_key_value().map_or(0, |(index, _)| *index);
+        let min_index = self.acked.last_key_value().map_or(0, |(index, _)| *index);
         // Occasionally duplicate the request, as a network or proxy might.
         let is_write = matches!(task, Task::Write { .. });
-        let doubled = self.habits.sessions && is_write && chance(&mut cluster.rng, 50);
-        let again = u32::from(doubled);
-        let waiting = Waiting { number, called, sent: called, again, key, task, floor };
+        let duplicated = self.workload.sessions && is_write && chance(&mut cluster.rng, 50);
+        let retries = u32::from(duplicated);
+        let waiting = Waiting { number, called, sent: called, retries, key, task, min_index };
         client.waiting = Some(waiting);
-        for _ in 0..=again {
+        for _ in 0..=retries {
             self.send(at, waiting, cluster, node_registers);
         }
-        self.again += u64::from(doubled);
+        self.retries += u64::from(duplicated);
     }
 
     fn send(
@@ -297,7 +297,7 @@ impl Clients {
         let command = self.command(at, waiting);
         let Some(process) = cluster.process(node) else { return };
         if let Some(command) = command {
-            let sessions = self.habits.sessions;
+            let sessions = self.workload.sessions;
             process.propose(&command, move |result| {
                 answer(match result {
                     Ok(reply) if sessions => decode_session_reply(&reply),
@@ -311,7 +311,7 @@ impl Clients {
                 let registers = lock(&registers);
                 Reply::Found(registers.last, registers.values.get(&key).copied())
             };
-            if self.habits.local_reads && process.is_leader() {
+            if self.workload.local_reads && process.is_leader() {
                 return answer(find());
             }
             process.read(move |result| {
@@ -332,8 +332,8 @@ impl Clients {
             Task::Open => return Some(Request::Open.encode()),
             Task::Write { value, padding } => register_machine::encode(waiting.key, value, padding),
         };
-        let Some(client) = session.filter(|_| self.habits.sessions) else { return Some(data) };
-        let request = match self.habits.plain_retries {
+        let Some(client) = session.filter(|_| self.workload.sessions) else { return Some(data) };
+        let request = match self.workload.plain_retries {
             true => Request::Plain(data),
             false => Request::Command { client, serial, answered_below: serial, data },
         };
@@ -349,9 +349,9 @@ impl Clients {
     ) {
         let reply = lock(&self.answers).replies.remove(&waiting.number);
         let Some((returned, reply)) = reply else {
-            if cluster.now() - waiting.sent > self.habits.patience {
+            if cluster.now() - waiting.sent > self.workload.patience {
                 self.clients[at].node = other(cluster);
-                self.try_again(at, waiting, cluster, node_registers);
+                self.retry(at, waiting, cluster, node_registers);
             }
             return;
         };
@@ -371,12 +371,12 @@ impl Clients {
                 self.clients[at].waiting = None;
                 self.reads_done += 1;
                 self.record(at, called, Some(returned), Op::Read { key, found });
-                if last < waiting.floor && !self.habits.local_reads {
+                if last < waiting.min_index && !self.workload.local_reads {
                     let what = format!(
                         "stale read at time {called}: it saw index {last}, but {} had completed",
-                        waiting.floor
+                        waiting.min_index
                     );
-                    cluster.record_check(breach(12, what));
+                    cluster.record_check(violation(12, what));
                 }
             }
             Reply::Forgotten => self.give_up(at, waiting),
@@ -388,7 +388,7 @@ impl Clients {
             }
             Reply::Refused(ProposeError::Unknown | ProposeError::Stopped) => {
                 self.clients[at].node = other(cluster);
-                self.try_again(at, waiting, cluster, node_registers);
+                self.retry(at, waiting, cluster, node_registers);
             }
             Reply::Refused(ProposeError::Busy | ProposeError::TooLarge) => {
                 self.refused(at, waiting);
@@ -399,26 +399,26 @@ impl Clients {
     /// Handles a rejection. This attempt had no effect, but an earlier one still may.
     fn refused(&mut self, at: usize, waiting: Waiting) {
         self.clients[at].waiting = None;
-        if waiting.again > 0 {
+        if waiting.retries > 0 {
             // Mark the operation as timed out, so that the next poll retries it.
             self.clients[at].waiting = Some(Waiting { sent: 0, ..waiting });
         }
     }
 
     /// Retries a session write, up to the retry limit. Abandons any other operation.
-    fn try_again(
+    fn retry(
         &mut self,
         at: usize,
         waiting: Waiting,
         cluster: &mut SimCluster,
         node_registers: &BTreeMap<NodeId, Arc<Mutex<Registers>>>,
     ) {
-        let again = self.habits.sessions && matches!(waiting.task, Task::Write { .. });
-        if !again || waiting.again >= AGAIN_MAX {
+        let can_retry = self.workload.sessions && matches!(waiting.task, Task::Write { .. });
+        if !can_retry || waiting.retries >= RETRIES_MAX {
             return self.give_up(at, waiting);
         }
-        self.again += 1;
-        let waiting = Waiting { sent: cluster.now(), again: waiting.again + 1, ..waiting };
+        self.retries += 1;
+        let waiting = Waiting { sent: cluster.now(), retries: waiting.retries + 1, ..waiting };
         self.clients[at].waiting = Some(waiting);
         self.send(at, waiting, cluster, node_registers);
     }
@@ -474,7 +474,7 @@ fn reply_callback(
             let first = *received.places.entry(value).or_insert(index);
             if first != index {
                 let what = format!("write {value} was acknowledged at {first} and {index}");
-                received.breach = breach::<()>(13, what).err();
+                received.violation = violation::<()>(13, what).err();
             }
         }
         // Keep the first reply that is not an error.

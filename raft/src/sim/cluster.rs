@@ -45,7 +45,7 @@ use super::{
     network::{Network, NetworkConditions, Traffic, between, chance, is_reply},
     process::Worker,
     trace::Trace,
-    watch::{Breach, Check, Checks, End},
+    watch::{Check, Checks, End, Violation},
 };
 use crate::{
     codec::{Bincode, Codec},
@@ -128,7 +128,7 @@ pub enum PatientBug {
 
 impl Setting {
     /// Returns the settings for a fault-free cluster of `size` nodes.
-    pub(super) fn calm(size: u64) -> Self {
+    pub(super) fn fault_free(size: u64) -> Self {
         Self {
             size,
             config: Config::production(),
@@ -144,7 +144,7 @@ impl Setting {
             patient_bug: None,
             numbers_every: 500,
             numbers_bug: None,
-            weather: NetworkConditions::fine(),
+            weather: NetworkConditions::reliable(),
             sync_time: (100, 2000),
             lag: 0,
             model: Model::Strict,
@@ -166,7 +166,11 @@ impl Setting {
 }
 
 /// A factory for the state machine of a starting node.
-pub type Make = Box<dyn FnMut(NodeId) -> Box<dyn StateMachine>>;
+pub type StateMachineFactory = Box<dyn FnMut(NodeId) -> Box<dyn StateMachine>>;
+
+/// The name of [`StateMachineFactory`] in release 0.1.0.
+#[doc(hidden)]
+pub type Make = StateMachineFactory;
 
 /// The simulated cluster: its hosts, network, invariant checker and event queue.
 pub(super) struct SimCluster {
@@ -192,17 +196,21 @@ pub(super) struct SimCluster {
     /// The number of ids allocated to nodes that are never started.
     pub(super) absent_ids: u64,
     /// The first rule violation. Once it is set, no further events run.
-    pub(super) breach: Option<Breach>,
-    make: Make,
+    pub(super) violation: Option<Violation>,
+    state_machine_factory: StateMachineFactory,
     queue: BinaryHeap<Reverse<Scheduled>>,
-    planned: u64,
+    scheduled_count: u64,
     now: Micros,
     clock: Arc<AtomicU64>,
     codec: Bincode,
 }
 
 impl SimCluster {
-    pub(super) fn new(setting: Setting, seed: u64, make: Make) -> Self {
+    pub(super) fn new(
+        setting: Setting,
+        seed: u64,
+        state_machine_factory: StateMachineFactory,
+    ) -> Self {
         let mut cluster = Self {
             hosts: BTreeMap::new(),
             network: Network::new(setting.weather.clone()),
@@ -217,10 +225,10 @@ impl SimCluster {
             torn_tails: 0,
             sent: 0,
             absent_ids: 0,
-            breach: None,
-            make,
+            violation: None,
+            state_machine_factory,
             queue: BinaryHeap::new(),
-            planned: 0,
+            scheduled_count: 0,
             now: 0,
             clock: Arc::default(),
             codec: Bincode::new(u32::MAX.into()),
@@ -248,7 +256,7 @@ impl SimCluster {
 
     /// Runs all events that are due by `until`, or stops at the first rule violation.
     pub(super) fn run_until(&mut self, until: Micros) {
-        while self.breach.is_none() {
+        while self.violation.is_none() {
             match self.queue.peek() {
                 Some(Reverse(next)) if next.at <= until => {}
                 _ => break,
@@ -266,18 +274,18 @@ impl SimCluster {
         self.setting.tracer.set_time(self.now);
     }
 
-    fn plan(&mut self, at: Micros, event: Event) {
-        self.planned += 1;
-        self.queue.push(Reverse(Scheduled { at, number: self.planned, event }));
+    fn schedule(&mut self, at: Micros, event: Event) {
+        self.scheduled_count += 1;
+        self.queue.push(Reverse(Scheduled { at, number: self.scheduled_count, event }));
     }
 
     /// Records the rule violation if `check` failed.
     pub(super) fn record_check(&mut self, check: Check) {
-        if let Err(breach) = check {
-            self.trace_breach(&breach);
-            let text = breach.to_string();
+        if let Err(violation) = check {
+            self.trace_violation(&violation);
+            let text = violation.to_string();
             self.trace.note(self.now, &[99], || text);
-            self.breach.get_or_insert(breach);
+            self.violation.get_or_insert(violation);
         }
     }
 
@@ -311,7 +319,7 @@ impl SimCluster {
                 self.lost(sent.number, &message, "dropped");
             }
             for at in arrivals.into_iter().flatten() {
-                self.plan(at, Event::Deliver(Box::new(message.clone()), sent));
+                self.schedule(at, Event::Deliver(Box::new(message.clone()), sent));
             }
         }
     }
@@ -325,7 +333,7 @@ impl SimCluster {
     /// Traces a message that is not delivered.
     fn lost(&self, m: u64, message: &Message, why: &'static str) {
         let Message { from, to, .. } = *message;
-        let why = if self.network.lets_through(from, to) { why } else { "link cut" };
+        let why = if self.network.is_link_up(from, to) { why } else { "link cut" };
         self.setting.tracer.note(from, || What::Lost { m, to, why: why.into() });
     }
 
@@ -371,7 +379,7 @@ impl SimCluster {
         };
         let tail_lost = host.tail_lost;
         let core = process.core();
-        let words = [
+        let digest_input = [
             id,
             core.term(),
             core.commit(),
@@ -382,8 +390,8 @@ impl SimCluster {
             core.role() as u64,
         ];
         let failed = process.failed().map(ToString::to_string);
-        self.trace.note(self.now, &words, || {
-            let [_, term, commit, last, last_term, applied, ops, _] = words;
+        self.trace.note(self.now, &digest_input, || {
+            let [_, term, commit, last, last_term, applied, ops, _] = digest_input;
             let role = core.role();
             format!(
                 "node {id} {role:?} term {term} last {last}.{last_term} commit {commit} \
@@ -399,8 +407,8 @@ impl SimCluster {
             self.note_tail_caught_up(id);
         }
         self.note_recovered_tail(id);
-        self.plan_sync(id);
-        self.plan_work(id);
+        self.schedule_sync(id);
+        self.schedule_work(id);
     }
 
     /// Handles a process that stopped with an error. Only a disk fault justifies that (rule 20).
@@ -409,25 +417,25 @@ impl SimCluster {
         let Some(host) = self.hosts.get(&id) else { return };
         if !host.disk_had_faults() {
             let what = format!("node {id} stopped without a disk fault: {why}");
-            return self.record_check(super::watch::breach(20, what));
+            return self.record_check(super::watch::violation(20, what));
         }
         let how = if chance(&mut self.rng, 500) { End::Kill } else { End::PowerCut };
         self.stop_process(id, how);
     }
 
-    fn plan_sync(&mut self, id: NodeId) {
+    fn schedule_sync(&mut self, id: NodeId) {
         let time = between(&mut self.rng, self.setting.sync_time);
         let Some(host) = self.hosts.get_mut(&id) else { return };
-        let wants = host.process.as_ref().is_some_and(super::process::NodeProcess::wants_sync);
-        if wants && !host.syncing {
+        let wants_sync = host.process.as_ref().is_some_and(super::process::NodeProcess::wants_sync);
+        if wants_sync && !host.syncing {
             host.syncing = true;
             let at = (self.now + time * host.slowness + host.sync_delay).max(host.hangs_until);
             let generation = host.generation;
-            self.plan(at, Event::Sync(id, generation));
+            self.schedule(at, Event::Sync(id, generation));
         }
     }
 
-    fn plan_work(&mut self, id: NodeId) {
+    fn schedule_work(&mut self, id: NodeId) {
         for worker in Worker::ALL {
             let lag = self.setting.lag;
             let Some(host) = self.hosts.get_mut(&id) else { return };
@@ -436,7 +444,7 @@ impl SimCluster {
                 host.working.push(worker);
                 let generation = host.generation;
                 let delay = if lag == 0 { 0 } else { self.rng.next_u64() % lag };
-                self.plan(self.now + delay, Event::Work(id, generation, worker));
+                self.schedule(self.now + delay, Event::Work(id, generation, worker));
             }
         }
     }
@@ -466,7 +474,7 @@ impl SimCluster {
     }
 
     /// Creates the state machine for a node.
-    fn make(&mut self, id: NodeId) -> Box<dyn StateMachine> {
-        (self.make)(id)
+    fn new_state_machine(&mut self, id: NodeId) -> Box<dyn StateMachine> {
+        (self.state_machine_factory)(id)
     }
 }

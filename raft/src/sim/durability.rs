@@ -39,7 +39,7 @@ impl DurabilityTracker {
     }
 
     /// Records a disk call.
-    pub(super) fn saw(&mut self, step: &Step) {
+    pub(super) fn observe(&mut self, step: &Step) {
         if step.call == Call::SyncDir {
             if step.dir == Dir::Root && !step.failed {
                 self.names_are_durable();
@@ -125,22 +125,22 @@ mod tests {
     #[test]
     fn a_write_is_durable_after_a_sync_of_its_file_and_of_its_name() {
         let mut durability = DurabilityTracker::default();
-        durability.saw(&step(3, Call::Write, Dir::Tmp, false));
+        durability.observe(&step(3, Call::Write, Dir::Tmp, false));
         assert_eq!(
             durability.durable_before(),
             u64::MAX,
             "recovery does not depend on files in tmp/"
         );
-        durability.saw(&step(4, Call::Sync, Dir::Tmp, false));
-        durability.saw(&step(5, Call::Rename, Dir::Root, false));
+        durability.observe(&step(4, Call::Sync, Dir::Tmp, false));
+        durability.observe(&step(5, Call::Rename, Dir::Root, false));
         assert_eq!(durability.durable_before(), 5);
-        durability.saw(&step(6, Call::SyncDir, Dir::Snapshots, false));
+        durability.observe(&step(6, Call::SyncDir, Dir::Snapshots, false));
         assert_eq!(durability.durable_before(), 5);
-        durability.saw(&step(7, Call::SyncDir, Dir::Root, false));
+        durability.observe(&step(7, Call::SyncDir, Dir::Root, false));
         assert_eq!(durability.durable_before(), u64::MAX);
-        durability.saw(&step(8, Call::Write, Dir::Root, false));
+        durability.observe(&step(8, Call::Write, Dir::Root, false));
         assert_eq!(durability.durable_before(), 8);
-        durability.saw(&step(9, Call::Sync, Dir::Root, true));
+        durability.observe(&step(9, Call::Sync, Dir::Root, true));
         assert_eq!(durability.durable_before(), 8, "a failed sync proves nothing");
         assert_eq!(durability.write_after_failed_sync, None);
     }
@@ -150,28 +150,28 @@ mod tests {
         let mut durability = DurabilityTracker::default();
         let mut rename = step(3, Call::Rename, Dir::Tmp, false);
         rename.name = "spare-of-1.wal".to_owned();
-        durability.saw(&rename);
+        durability.observe(&rename);
         assert_eq!(durability.durable_before(), u64::MAX);
     }
 
     #[test]
     fn a_write_after_a_failed_sync_is_reported() {
         let mut durability = DurabilityTracker::default();
-        durability.saw(&step(3, Call::Sync, Dir::Root, true));
-        durability.saw(&step(4, Call::Write, Dir::Root, false));
+        durability.observe(&step(3, Call::Sync, Dir::Root, true));
+        durability.observe(&step(4, Call::Write, Dir::Root, false));
         assert!(durability.write_after_failed_sync.is_some());
     }
 
     #[test]
     fn a_failed_segment_is_superseded_once_its_successors_name_is_durable() {
         let mut durability = DurabilityTracker::default();
-        durability.saw(&step(3, Call::Write, Dir::Root, false));
-        durability.saw(&step(4, Call::Sync, Dir::Root, true));
+        durability.observe(&step(3, Call::Write, Dir::Root, false));
+        durability.observe(&step(4, Call::Sync, Dir::Root, true));
         let mut rename = step(5, Call::Rename, Dir::Root, false);
         rename.name = "2.wal".to_owned();
-        durability.saw(&rename);
+        durability.observe(&rename);
         assert_eq!(durability.durable_before(), 3);
-        durability.saw(&step(6, Call::SyncDir, Dir::Root, false));
+        durability.observe(&step(6, Call::SyncDir, Dir::Root, false));
         assert_eq!(durability.durable_before(), u64::MAX);
     }
 
@@ -184,11 +184,11 @@ mod tests {
         };
         for (full, durable) in [(true, u64::MAX), (false, 3)] {
             let mut durability = DurabilityTracker::default();
-            durability.saw(&step(3, Call::Write, Dir::Root, false));
-            durability.saw(&next(4, Call::Write, Dir::Tmp, full));
-            durability.saw(&next(5, Call::Rename, Dir::Root, false));
+            durability.observe(&step(3, Call::Write, Dir::Root, false));
+            durability.observe(&next(4, Call::Write, Dir::Tmp, full));
+            durability.observe(&next(5, Call::Rename, Dir::Root, false));
             assert_eq!(durability.durable_before(), 3);
-            durability.saw(&step(6, Call::SyncDir, Dir::Root, false));
+            durability.observe(&step(6, Call::SyncDir, Dir::Root, false));
             assert_eq!(durability.durable_before(), durable, "full: {full}");
         }
     }

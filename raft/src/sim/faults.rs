@@ -23,8 +23,9 @@ impl SimCluster {
     pub(super) fn inject_fault(&mut self, kind: Kind) {
         let ids = self.ids();
         let id = ids[self.rng.below(ids.len())];
-        let words = [20, kind as u64, id];
-        self.trace.note(self.now(), &words, || format!("fault: {kind:?} (candidate node {id})"));
+        let digest_input = [20, kind as u64, id];
+        self.trace
+            .note(self.now(), &digest_input, || format!("fault: {kind:?} (candidate node {id})"));
         let cuts = self.network.cuts();
         self.clear_repaired_entries();
         match kind {
@@ -38,8 +39,8 @@ impl SimCluster {
             Kind::Heal => self.network.heal(),
             Kind::Power => self.stop_process(id, End::PowerCut),
             Kind::Kill => self.stop_process(id, End::Kill),
-            Kind::Leader => self.lose_leader(&ids),
-            Kind::Many => self.end_many(&ids),
+            Kind::Leader => self.fail_leader(&ids),
+            Kind::Many => self.stop_many(&ids),
             Kind::Cut => self.cut_power_soon(id),
             Kind::Pause => {
                 let length = between(&mut self.rng, (20_000, 2_000_000));
@@ -50,13 +51,13 @@ impl SimCluster {
             Kind::Full => self.fill(id),
             Kind::Damage => self.damage(id),
             Kind::Rot => self.rot(id),
-            Kind::LostEnd => self.lose_end(id),
+            Kind::LostEnd => self.lose_tail(id),
             Kind::TornTail => self.tear_tails(id),
             Kind::Gap => self.tear(id),
-            Kind::Mend => ids.iter().for_each(|id| self.mend(*id)),
+            Kind::Mend => ids.iter().for_each(|id| self.clear_disk_faults(*id)),
             Kind::Snapshots => self.snapshots(&ids),
             Kind::Wipe => drop(self.wipe(id)),
-            Kind::RollBack => drop(self.roll_back(id)),
+            Kind::RollBack => self.back_up_or_roll_back(id),
             Kind::Beside => self.start_clone(id),
             // `Operator` handles these.
             Kind::Members | Kind::Transfer => {}
@@ -102,7 +103,7 @@ impl SimCluster {
 
     // ---- processes
 
-    fn lose_leader(&mut self, ids: &[NodeId]) {
+    fn fail_leader(&mut self, ids: &[NodeId]) {
         let Some(leader) = self.leader() else { return };
         match self.rng.below(6) {
             0 | 1 => self.stop_process(leader, End::Kill),
@@ -115,7 +116,7 @@ impl SimCluster {
         }
     }
 
-    fn end_many(&mut self, ids: &[NodeId]) {
+    fn stop_many(&mut self, ids: &[NodeId]) {
         let end = if chance(&mut self.rng, 700) { End::PowerCut } else { End::Kill };
         let all = chance(&mut self.rng, 500);
         for id in ids {
@@ -153,15 +154,15 @@ impl SimCluster {
 
     fn fail_a_call(&mut self, id: NodeId) {
         let which = self.rng.below(7);
-        let soon = self.rng.next_u64() % 20;
+        let calls_ahead = self.rng.next_u64() % 20;
         let lasting = chance(&mut self.rng, 200);
         let Some(host) = self.hosts.get_mut(&id) else { return };
         let disk = &host.disk;
         let when = match which {
-            0 | 1 => When::Kind(Call::Sync, disk.count(Call::Sync) + soon % 4),
-            2 => When::Kind(Call::Write, disk.count(Call::Write) + soon % 8),
-            3 => When::Kind(Call::Read, disk.count(Call::Read) + soon),
-            _ => When::Mutating(disk.ops() + soon),
+            0 | 1 => When::Kind(Call::Sync, disk.count(Call::Sync) + calls_ahead % 4),
+            2 => When::Kind(Call::Write, disk.count(Call::Write) + calls_ahead % 8),
+            3 => When::Kind(Call::Read, disk.count(Call::Read) + calls_ahead),
+            _ => When::Mutating(disk.ops() + calls_ahead),
         };
         let effect = match which {
             0 | 3 | 4 => Effect::Fail(EIO),
@@ -179,8 +180,8 @@ impl SimCluster {
         let Some(host) = self.hosts.get_mut(&id) else { return };
         let disk = &host.disk;
         if by_error {
-            let soon = When::Mutating(disk.ops() + room % 30);
-            disk.inject(Fault::once(soon, Effect::Fail(ENOSPC)));
+            let when = When::Mutating(disk.ops() + room % 30);
+            disk.inject(Fault::once(when, Effect::Fail(ENOSPC)));
         } else {
             disk.set_capacity(Some(disk.used() + room));
         }
@@ -188,7 +189,7 @@ impl SimCluster {
     }
 
     /// Ends a disk's slowness, capacity limit and I/O errors. Corruption remains.
-    pub(super) fn mend(&mut self, id: NodeId) {
+    pub(super) fn clear_disk_faults(&mut self, id: NodeId) {
         let Some(host) = self.hosts.get_mut(&id) else { return };
         (host.slowness, host.sync_delay) = (1, 0);
         host.disk.set_capacity(None);
@@ -244,7 +245,7 @@ impl SimCluster {
                 // A misdirected write: one write is lost, and an unrelated sector is overwritten.
                 let next = When::Kind(Call::Write, disk.count(Call::Write));
                 disk.inject(Fault::once(next, Effect::Lie));
-                misdirect(disk, (dir, name), offset / 512, at >> 16);
+                misdirect_write(disk, (dir, name), offset / 512, at >> 16);
             }
         }
         self.checks.mark_corrupted(id);
@@ -252,16 +253,16 @@ impl SimCluster {
 
     /// Ends all faults. Crashed nodes restart and retired nodes stay down. Nodes whose disks
     /// suffered arbitrary corruption, as opposed to repairable damage, are retired.
-    pub(super) fn end_of_faults(&mut self, calm: super::network::NetworkConditions) {
+    pub(super) fn end_of_faults(&mut self, conditions: super::network::NetworkConditions) {
         self.trace.note(self.now(), &[21], || "faults stop".to_owned());
         self.setting.tracer.note(0, || What::mark("note", "faults stop"));
         let cuts = self.network.cuts();
         self.network.heal();
         self.trace_links(&cuts);
-        self.network.weather = calm;
+        self.network.conditions = conditions;
         self.ids().into_iter().for_each(|id| self.connect_to_peers(id));
         for id in self.ids() {
-            self.mend(id);
+            self.clear_disk_faults(id);
             let now: Micros = self.now();
             if self
                 .hosts
@@ -283,7 +284,7 @@ impl SimCluster {
 }
 
 /// Overwrites one sector of a file with a copy of another.
-fn misdirect(disk: &SimFs, (dir, name): (Dir, &str), sector: u64, choice: u64) {
+fn misdirect_write(disk: &SimFs, (dir, name): (Dir, &str), sector: u64, choice: u64) {
     let Some(mut bytes) = disk.read_file(dir, name) else { return };
     let sectors = bytes.len() / 512;
     let place = |number: u64| usize::try_from(number).unwrap_or(0) % sectors.max(1) * 512;

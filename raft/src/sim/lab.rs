@@ -25,7 +25,7 @@ use self::journal::{Journal, SharedApplied};
 #[doc(hidden)]
 pub use self::{control as hands, locate as aim};
 use super::{
-    cluster::{Make, Setting, SimCluster},
+    cluster::{Setting, SimCluster, StateMachineFactory},
     lock,
     network::{NetworkConditions, Traffic, chance},
     play::files,
@@ -47,7 +47,7 @@ pub struct Lab {
     cluster: SimCluster,
     /// The commands that each server applied. Empty if the test supplies its own state machine.
     applied_by_node: Arc<Mutex<BTreeMap<NodeId, SharedApplied>>>,
-    everywhere: SharedApplied,
+    applied_anywhere: SharedApplied,
     /// Whether the membership has changed, so that command indexes may have gaps.
     gaps: Arc<AtomicBool>,
     unreliable: bool,
@@ -85,17 +85,17 @@ impl Lab {
     #[must_use]
     pub fn new(size: usize, config: Config, compaction: Compaction, seed: impl Into<Seed>) -> Self {
         let applied_by_node = Arc::<Mutex<BTreeMap<NodeId, SharedApplied>>>::default();
-        let (all, everywhere) = (Arc::clone(&applied_by_node), SharedApplied::default());
+        let (all, applied_anywhere) = (Arc::clone(&applied_by_node), SharedApplied::default());
         let gaps = Arc::<AtomicBool>::default();
-        let shared = (Arc::clone(&everywhere), Arc::clone(&gaps));
-        let make = Box::new(move |id| {
+        let shared = (Arc::clone(&applied_anywhere), Arc::clone(&gaps));
+        let state_machine_factory = Box::new(move |id| {
             let applied = SharedApplied::default();
             lock(&all).insert(id, Arc::clone(&applied));
-            let (everywhere, gaps) = (Arc::clone(&shared.0), Arc::clone(&shared.1));
-            Box::new(Journal { applied, everywhere, gaps }) as Box<dyn StateMachine>
+            let (applied_anywhere, gaps) = (Arc::clone(&shared.0), Arc::clone(&shared.1));
+            Box::new(Journal { applied, applied_anywhere, gaps }) as Box<dyn StateMachine>
         });
-        let lab = Self::with_service(size, config, compaction, seed, make);
-        Self { applied_by_node, everywhere, gaps, ..lab }
+        let lab = Self::with_service(size, config, compaction, seed, state_machine_factory);
+        Self { applied_by_node, applied_anywhere, gaps, ..lab }
     }
 
     /// Like [`Self::new`], with a custom state machine. The methods that report applied commands
@@ -106,7 +106,7 @@ impl Lab {
         config: Config,
         compaction: Compaction,
         seed: impl Into<Seed>,
-        make: Make,
+        state_machine_factory: StateMachineFactory,
     ) -> Self {
         let Seed { number: seed, tracer } = seed.into();
         let setting = Setting {
@@ -115,12 +115,12 @@ impl Lab {
             keep_behind: compaction.keep_behind,
             count_bytes: true,
             tracer,
-            ..Setting::calm(size as u64)
+            ..Setting::fault_free(size as u64)
         };
         Self {
-            cluster: SimCluster::new(setting, seed, make),
+            cluster: SimCluster::new(setting, seed, state_machine_factory),
             applied_by_node: Arc::default(),
-            everywhere: SharedApplied::default(),
+            applied_anywhere: SharedApplied::default(),
             gaps: Arc::default(),
             unreliable: false,
             reordering: false,
@@ -146,8 +146,8 @@ impl Lab {
     /// Panics if a rule is violated.
     pub fn sleep(&mut self, millis: u64) {
         self.cluster.run_until(self.cluster.now() + millis * 1000);
-        if let Some(breach) = &self.cluster.breach {
-            panic!("{breach}");
+        if let Some(violation) = &self.cluster.violation {
+            panic!("{violation}");
         }
     }
 
@@ -194,13 +194,13 @@ impl Lab {
     /// Sets whether the network delays messages and drops a tenth of them.
     pub fn set_unreliable(&mut self, unreliable: bool) {
         self.unreliable = unreliable;
-        self.set_weather();
+        self.update_network_conditions();
     }
 
     /// Sets whether two thirds of the replies are delayed by 200 to 2200 ms.
     pub fn set_reordering(&mut self, reordering: bool) {
         self.reordering = reordering;
-        self.set_weather();
+        self.update_network_conditions();
     }
 
     /// Drops all messages from a server. It still receives messages.
@@ -234,13 +234,13 @@ impl Lab {
         self.cluster.trace_links(&cuts);
     }
 
-    fn set_weather(&mut self) {
-        let mut weather = NetworkConditions::fine();
+    fn update_network_conditions(&mut self) {
+        let mut conditions = NetworkConditions::reliable();
         if self.unreliable {
-            weather.delay = (0, 26_000);
-            weather.loss = 100;
+            conditions.delay = (0, 26_000);
+            conditions.loss = 100;
         }
-        weather.reply_late = if self.reordering { 667 } else { 0 };
+        conditions.reply_late = if self.reordering { 667 } else { 0 };
         let text = match (self.unreliable, self.reordering) {
             (false, false) => "the network is reliable",
             (true, false) => "the network delays messages and drops 10%",
@@ -248,7 +248,7 @@ impl Lab {
             (true, true) => "the network delays messages, drops 10% and delays replies further",
         };
         self.tracer().note(0, || What::mark("note", text));
-        self.cluster.network.weather = weather;
+        self.cluster.network.conditions = conditions;
     }
 
     /// Returns the traffic counters.
@@ -407,8 +407,8 @@ impl Lab {
 
     /// Returns all commands that any server has applied.
     #[must_use]
-    pub fn everything(&self) -> Applied {
-        lock(&self.everywhere).clone()
+    pub fn all_applied(&self) -> Applied {
+        lock(&self.applied_anywhere).clone()
     }
 
     /// Returns the files on each server's disk, including unsynced writes.

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use hardlog::{EntryId, Index};
 
-use super::watch::{Check, breach};
+use super::watch::{Check, violation};
 use crate::{
     core::{Change, Configuration, Core, Membership, RoleName, Slot, quorum::Tally},
     message::NodeId,
@@ -22,7 +22,7 @@ const LEARNERS_MAX: usize = 8;
 #[derive(Debug)]
 pub(super) struct MembershipTracker {
     /// For each node, its newest committed configuration and all later ones, as last observed.
-    stacks: BTreeMap<NodeId, Vec<Configuration>>,
+    configurations: BTreeMap<NodeId, Vec<Configuration>>,
     /// For each node, the indexes of its first and last configuration and its last entry, as last
     /// observed. Logs with the same last entry are equal (rule 2), so this detects every change.
     seen: BTreeMap<NodeId, (Option<Index>, Option<Index>, EntryId)>,
@@ -35,7 +35,7 @@ pub(super) struct MembershipTracker {
 impl MembershipTracker {
     pub(super) fn new(first: Membership) -> Self {
         let committed = BTreeMap::from([(0, first)]);
-        Self { stacks: BTreeMap::new(), seen: BTreeMap::new(), committed, commit: 0 }
+        Self { configurations: BTreeMap::new(), seen: BTreeMap::new(), committed, commit: 0 }
     }
 
     /// Checks rule 11: a leader has at most one uncommitted configuration, the majorities of
@@ -44,16 +44,16 @@ impl MembershipTracker {
         let all = core.configurations();
         if core.role() == RoleName::Leader {
             if all.len() > 2 {
-                return breach(11, format!("leader {id} has two uncommitted changes: {all:?}"));
+                return violation(11, format!("leader {id} has two uncommitted changes: {all:?}"));
             }
             if all.len() == 1 && !core.membership().contains(id) {
-                return breach(11, format!("node {id} leads after its removal: {all:?}"));
+                return violation(11, format!("node {id} leads after its removal: {all:?}"));
             }
             // A learner may have to lead because others still count it as a voter, but only until
             // it has committed an entry in its term.
             let done = core.term_at(core.commit()) == Slot::Present(core.term());
             if all.len() == 1 && core.membership().is_learner(id) && done {
-                return breach(11, format!("node {id} still leads as a learner: {all:?}"));
+                return violation(11, format!("node {id} still leads as a learner: {all:?}"));
             }
         }
         self.commit = self.commit.max(core.commit());
@@ -62,10 +62,10 @@ impl MembershipTracker {
         if self.seen.insert(id, seen) == Some(seen) {
             return Ok(());
         }
-        self.stacks.insert(id, all.to_vec());
+        self.configurations.insert(id, all.to_vec());
         let apart = all.windows(2).find(|pair| !overlap(&pair[0].membership, &pair[1].membership));
         if let Some(pair) = apart {
-            return breach(
+            return violation(
                 11,
                 format!("node {id} has configurations with disjoint quorums: {pair:?}"),
             );
@@ -75,7 +75,7 @@ impl MembershipTracker {
         };
         let known = self.committed.entry(base.index).or_insert_with(|| base.membership.clone());
         if *known != base.membership {
-            return breach(11, format!("node {id} committed {base:?}, but others {known:?}"));
+            return violation(11, format!("node {id} committed {base:?}, but others {known:?}"));
         }
         Ok(())
     }
@@ -85,7 +85,7 @@ impl MembershipTracker {
     pub(super) fn in_force(&self) -> Vec<&Membership> {
         let Some((newest, committed)) = self.committed.last_key_value() else { return Vec::new() };
         let lowest = *newest.max(&self.commit);
-        let later = self.stacks.values().flatten().filter(|c| c.index > lowest);
+        let later = self.configurations.values().flatten().filter(|c| c.index > lowest);
         let mut all = vec![committed];
         for membership in later.map(|c| &c.membership) {
             if !all.contains(&membership) {
@@ -100,23 +100,26 @@ impl MembershipTracker {
         self.in_force().into_iter().flat_map(|m| m.members().keys().copied()).collect()
     }
 
-    /// Returns whether the nodes for which `there` is true form a quorum of every configuration in
-    /// force, of `next`, and of every configuration that these may turn into automatically.
+    /// Returns whether the nodes for which `is_available` is true form a quorum of every
+    /// configuration in force, of `next`, and of every configuration that these may turn into
+    /// automatically.
     pub(super) fn can_decide(
         &self,
         next: Option<&Membership>,
-        there: &dyn Fn(NodeId) -> bool,
+        is_available: &dyn Fn(NodeId) -> bool,
         may_catch_up: &dyn Fn(NodeId) -> bool,
     ) -> bool {
-        let decides = |m: &Membership| m.tally(|id| Some(there(id))) == Tally::Won;
+        let decides = |m: &Membership| m.tally(|id| Some(is_available(id))) == Tally::Won;
         let mut all = self.in_force().into_iter().chain(next);
-        all.all(|membership| soon(membership, may_catch_up).all(|membership| decides(&membership)))
+        all.all(|membership| {
+            after_promotions(membership, may_catch_up).all(|membership| decides(&membership))
+        })
     }
 }
 
 /// Returns `membership` and all memberships that can follow without an operator: by leaving a joint
 /// configuration, and by promoting any subset of the eligible learners.
-fn soon(
+fn after_promotions(
     membership: &Membership,
     may_catch_up: &dyn Fn(NodeId) -> bool,
 ) -> impl Iterator<Item = Membership> {
@@ -164,7 +167,9 @@ mod tests {
     fn can_decide_requires_a_quorum_of_every_configuration_in_force() {
         let mut memberships = MembershipTracker::new(of(&[1, 2, 3]));
         let configuration = |index, ids: &[NodeId]| Configuration { index, membership: of(ids) };
-        memberships.stacks.insert(1, vec![configuration(0, &[1, 2, 3]), configuration(7, &[1, 2])]);
+        memberships
+            .configurations
+            .insert(1, vec![configuration(0, &[1, 2, 3]), configuration(7, &[1, 2])]);
         assert!(memberships.can_decide(None, &|id| id < 3, &|_| true));
         assert!(
             !memberships.can_decide(None, &|id| id > 1, &|_| true),

@@ -34,7 +34,7 @@ pub type Weather = NetworkConditions;
 impl NetworkConditions {
     /// A reliable network with short delays.
     #[must_use]
-    pub fn fine() -> Self {
+    pub fn reliable() -> Self {
         Self { delay: (100, 1000), loss: 0, reply_loss: 0, doubled: 0, late: 0, reply_late: 0 }
     }
 }
@@ -67,7 +67,7 @@ pub(super) struct Route {
 /// The state of all links.
 #[derive(Debug)]
 pub(super) struct Network {
-    pub(super) weather: NetworkConditions,
+    pub(super) conditions: NetworkConditions,
     links: BTreeMap<(NodeId, NodeId), Link>,
     /// Nodes that can neither send nor receive.
     pub(super) disconnected: Vec<NodeId>,
@@ -96,8 +96,8 @@ pub(super) fn between(rng: &mut Rng, (low, high): (u64, u64)) -> u64 {
 }
 
 impl Network {
-    pub(super) fn new(weather: NetworkConditions) -> Self {
-        Self { weather, links: BTreeMap::new(), disconnected: Vec::new() }
+    pub(super) fn new(conditions: NetworkConditions) -> Self {
+        Self { conditions, links: BTreeMap::new(), disconnected: Vec::new() }
     }
 
     pub(super) fn cut(&mut self, from: NodeId, to: NodeId) {
@@ -119,7 +119,7 @@ impl Network {
     }
 
     /// Returns whether the link currently delivers messages.
-    pub(super) fn lets_through(&self, from: NodeId, to: NodeId) -> bool {
+    pub(super) fn is_link_up(&self, from: NodeId, to: NodeId) -> bool {
         let disconnected = self.disconnected.contains(&from) || self.disconnected.contains(&to);
         !disconnected && !self.links.get(&(from, to)).is_some_and(|link| link.cut)
     }
@@ -142,24 +142,24 @@ impl Network {
         now: Micros,
         rng: &mut Rng,
     ) -> [Option<Micros>; 2] {
-        let (weather, Route { from, to, reply }) = (&self.weather, route);
-        let lost = chance(rng, weather.loss) || (reply && chance(rng, weather.reply_loss));
-        if lost || !self.lets_through(from, to) {
+        let (conditions, Route { from, to, reply }) = (&self.conditions, route);
+        let lost = chance(rng, conditions.loss) || (reply && chance(rng, conditions.reply_loss));
+        if lost || !self.is_link_up(from, to) {
             return [None, None];
         }
         let arrives = |rng: &mut Rng| {
-            let mut delay = between(rng, weather.delay);
-            if chance(rng, weather.late) {
+            let mut delay = between(rng, conditions.delay);
+            if chance(rng, conditions.late) {
                 delay *= 1 + rng.next_u64() % 10;
             }
-            if reply && chance(rng, weather.reply_late) {
+            if reply && chance(rng, conditions.reply_late) {
                 delay += between(rng, (200_000, 2_200_000));
             }
             let link = self.links.get(&(from, to)).copied().unwrap_or_default();
             Some((now + delay).max(link.clogged_until + delay))
         };
         let first = arrives(rng);
-        let second = if chance(rng, weather.doubled) { arrives(rng) } else { None };
+        let second = if chance(rng, conditions.doubled) { arrives(rng) } else { None };
         [first, second]
     }
 }

@@ -218,10 +218,10 @@ fn change(cluster: &mut SimCluster, leader: NodeId, now: &Membership, change: Ch
     if !cluster.can_lose(None, Some(&next)) {
         return false;
     }
-    let words = [22, leader];
+    let digest_input = [22, leader];
     cluster
         .trace
-        .note(cluster.now(), &words, || format!("operator asks node {leader}: {change:?}"));
+        .note(cluster.now(), &digest_input, || format!("operator asks node {leader}: {change:?}"));
     let Some(process) = cluster.process(leader) else { return false };
     let before = process.core().last_id();
     let call = Call::new(&Arc::new(AtomicUsize::new(0)), |_| {});
@@ -232,10 +232,10 @@ fn change(cluster: &mut SimCluster, leader: NodeId, now: &Membership, change: Ch
 }
 
 fn transfer(cluster: &mut SimCluster, leader: NodeId, to: Option<NodeId>) -> bool {
-    let words = [23, leader];
-    cluster
-        .trace
-        .note(cluster.now(), &words, || format!("operator asks node {leader}: transfer to {to:?}"));
+    let digest_input = [23, leader];
+    cluster.trace.note(cluster.now(), &digest_input, || {
+        format!("operator asks node {leader}: transfer to {to:?}")
+    });
     let Some(process) = cluster.process(leader) else { return false };
     let call = Call::new(&Arc::new(AtomicUsize::new(0)), |_| {});
     let sent = process.admin_request(AdminRequest::Transfer(to, call));

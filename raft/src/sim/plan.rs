@@ -21,7 +21,7 @@ use super::{
     cluster::{NumbersBug, PatientBug, Setting},
     network::{NetworkConditions, between, chance},
     operator::Churn,
-    play::Wrong,
+    play::Misuse,
 };
 use crate::{
     config::{Config, Mutation, Policy},
@@ -211,7 +211,7 @@ impl Plan {
         let fast = chance(rng, 500);
         let plan = Self {
             setting: Setting { heals, ..setting(rng, bug) },
-            habits: habits(rng),
+            habits: draw_workload(rng),
             kinds,
             gap: if fast { (5_000, 300_000) } else { (100_000, 1_500_000) },
             length: between(rng, (3_000_000, 8_000_000)),
@@ -228,7 +228,7 @@ impl Plan {
         let plan = match plan_kind {
             0..10 => plan.figure_8(rng),
             10..20 => plan.two_changes(rng),
-            20..35 => plan.much_churn(),
+            20..35 => plan.frequent_membership_changes(),
             35..55 => plan.lease(rng),
             _ => plan,
         };
@@ -327,7 +327,7 @@ impl Plan {
     }
 
     /// Adds frequent membership changes.
-    fn much_churn(mut self) -> Self {
+    fn frequent_membership_changes(mut self) -> Self {
         self.kinds.extend([Kind::Members; 8]);
         self.kinds.push(Kind::Transfer);
         self.length = 10_000_000;
@@ -335,18 +335,18 @@ impl Plan {
     }
 
     /// Adds a deliberate misuse, and the conditions under which it becomes visible.
-    pub(super) fn add_misuse(&mut self, wrong: Wrong) {
+    pub(super) fn add_misuse(&mut self, wrong: Misuse) {
         match wrong {
-            Wrong::LocalReads => {
+            Misuse::LocalReads => {
                 self.habits.local_reads = true;
                 self.habits.reads = 50;
             }
-            Wrong::Drift => self.break_lease(),
-            Wrong::Identity => {
+            Misuse::Drift => self.break_lease(),
+            Misuse::Identity => {
                 self.setting.identity_checks = false;
                 self.kinds.extend([Kind::Wipe, Kind::Wipe, Kind::RollBack, Kind::Leader]);
             }
-            Wrong::Retries => {
+            Misuse::Retries => {
                 self.sessions = Some(Limits::default());
                 self.habits.sessions = true;
                 self.habits.plain_retries = true;
@@ -375,7 +375,7 @@ impl Plan {
         (self.habits.clients, self.habits.reads) = (8, 60);
         self.habits.patience = 60_000;
         self.setting.config.pre_vote = false;
-        self.setting.weather = NetworkConditions::fine();
+        self.setting.weather = NetworkConditions::reliable();
         self.setting.size = 3;
         (self.setting.sync_time, self.setting.lag) = ((100, 1_000), 0);
         self.habits.pause = (1_000, 8_000);
@@ -427,7 +427,7 @@ fn setting(rng: &mut Rng, bug: Option<Bug>) -> Setting {
             Some(Bug::Numbers(bug)) => Some(bug),
             _ => None,
         },
-        weather: weather(rng),
+        weather: draw_network_conditions(rng),
         sync_time: if slow { (1_000, 30_000) } else { (100, 3_000) },
         lag: [0, 0, 500, 5_000][rng.below(4)],
         model: if chance(rng, 600) { Model::Strict } else { Model::Journal },
@@ -464,7 +464,7 @@ fn config(rng: &mut Rng) -> Config {
     config
 }
 
-fn weather(rng: &mut Rng) -> NetworkConditions {
+fn draw_network_conditions(rng: &mut Rng) -> NetworkConditions {
     let mut rate = |max: u64| if chance(rng, 500) { 0 } else { rng.next_u64() % max };
     let (loss, reply_loss, doubled) = (rate(200), rate(200), rate(100));
     let (late, reply_late) = (rate(300), rate(100));
@@ -472,7 +472,7 @@ fn weather(rng: &mut Rng) -> NetworkConditions {
     NetworkConditions { delay, loss, reply_loss, doubled, late, reply_late }
 }
 
-fn habits(rng: &mut Rng) -> Workload {
+fn draw_workload(rng: &mut Rng) -> Workload {
     Workload {
         clients: 1 + rng.next_u64() % 5,
         keys: 1 + rng.next_u64() % 4,

@@ -22,7 +22,7 @@ use super::{
     operator::Operator,
     plan::{Bug, Kind, Plan},
     register_machine::{self, AppliedHistory, LAST_VALUE, RegisterMachine, Registers},
-    watch::{Breach, breach},
+    watch::{Violation, violation},
 };
 use crate::{
     core::RoleName,
@@ -36,7 +36,7 @@ const CONVERGENCE_LIMIT: Micros = 60_000_000;
 
 /// The options of a run.
 #[derive(Clone, Debug, Default)]
-pub struct Ask {
+pub struct RunOptions {
     /// A bug to plant.
     pub bug: Option<Bug>,
     /// Whether to keep the text trace.
@@ -46,12 +46,16 @@ pub struct Ask {
     /// Whether to capture each node's files at the end of the fault phase.
     pub disks: bool,
     /// A deliberate misuse to add.
-    pub wrong: Option<Wrong>,
+    pub wrong: Option<Misuse>,
 }
+
+/// The name of [`RunOptions`] in release 0.1.0.
+#[doc(hidden)]
+pub type Ask = RunOptions;
 
 /// A deliberate misuse of the Raft core, which tests that the checks detect it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wrong {
+pub enum Misuse {
     /// Leaders serve reads without confirming their leadership.
     LocalReads,
     /// Clocks drift by more than lease reads allow for.
@@ -62,7 +66,11 @@ pub enum Wrong {
     Retries,
 }
 
-impl Wrong {
+/// The name of [`Misuse`] in release 0.1.0.
+#[doc(hidden)]
+pub use Misuse as Wrong;
+
+impl Misuse {
     /// All variants, with their command-line names.
     pub const ALL: [(&'static str, Self); 4] = [
         ("local-reads", Self::LocalReads),
@@ -78,7 +86,7 @@ pub struct Outcome {
     /// The seed.
     pub seed: u64,
     /// The first rule violation, if any.
-    pub breach: Option<Breach>,
+    pub breach: Option<Violation>,
     /// The digest of the trace.
     pub trace: u64,
     /// The operations that clients observed.
@@ -179,25 +187,29 @@ struct Run {
 
 /// Runs the simulation for one seed.
 #[must_use]
-pub fn run(seed: u64, ask: &Ask) -> Outcome {
-    run_into(seed, ask, &mut None)
+pub fn run(seed: u64, options: &RunOptions) -> Outcome {
+    run_into(seed, options, &mut None)
 }
 
 /// Like [`run`], but stores the trace in `recording` so that it survives a panic.
-pub(super) fn run_into(seed: u64, ask: &Ask, recording: &mut Option<Recording>) -> Outcome {
+pub(super) fn run_into(
+    seed: u64,
+    options: &RunOptions,
+    recording: &mut Option<Recording>,
+) -> Outcome {
     let mut rng = Rng::new(seed);
-    let mut plan = Plan::draw(&mut rng, ask.bug);
-    if ask.wrong.is_none() {
-        plan.add_incidents(&mut Rng::new(!seed), ask.bug);
+    let mut plan = Plan::draw(&mut rng, options.bug);
+    if options.wrong.is_none() {
+        plan.add_incidents(&mut Rng::new(!seed), options.bug);
     }
-    if ask.events {
+    if options.events {
         let nodes = (1..=plan.setting.size).collect();
         let (tracer, kept) = Tracer::to_memory(&Header::of_run("sim", seed, nodes));
         plan.setting.tracer = tracer;
         *recording = Some(kept);
     }
-    plan.setting.text = ask.text;
-    if let Some(wrong) = ask.wrong {
+    plan.setting.text = options.text;
+    if let Some(wrong) = options.wrong {
         plan.add_misuse(wrong);
     }
     let mut play = Run::new(plan, seed, rng.next_u64());
@@ -208,10 +220,10 @@ pub(super) fn run_into(seed: u64, ask: &Ask, recording: &mut Option<Recording>) 
         }
         None => play.run_faults(),
     }
-    if ask.disks {
+    if options.disks {
         play.disks = files(&play.cluster);
     }
-    if play.cluster.breach.is_none() {
+    if play.cluster.violation.is_none() {
         play.converge();
     }
     let outcome = play.outcome(seed);
@@ -224,7 +236,7 @@ impl Run {
             (RegistersByNode::default(), Arc::<Mutex<AppliedHistory>>::default());
         let (by_node, shared) = (Arc::clone(&node_registers), Arc::clone(&applied_history));
         let sessions = plan.sessions;
-        let make = Box::new(move |id| -> Box<dyn crate::StateMachine> {
+        let state_machine_factory = Box::new(move |id| -> Box<dyn crate::StateMachine> {
             let registers = Arc::<Mutex<Registers>>::default();
             lock(&by_node).insert(id, Arc::clone(&registers));
             let applied_history = Arc::clone(&shared);
@@ -234,7 +246,8 @@ impl Run {
                 None => Box::new(register_machine),
             }
         });
-        let mut cluster = SimCluster::new(plan.setting.clone(), cluster_seed, make);
+        let mut cluster =
+            SimCluster::new(plan.setting.clone(), cluster_seed, state_machine_factory);
         cluster.trace.note(0, &[seed], || format!("seed {seed}: {plan:?}"));
         let clients = Clients::new(plan.habits.clone());
         let operator = Operator::new(plan.churn);
@@ -246,7 +259,7 @@ impl Run {
     fn run_faults(&mut self) {
         let end = self.plan.length;
         let mut next_fault = self.gap();
-        while self.cluster.breach.is_none() {
+        while self.cluster.violation.is_none() {
             let next = self.clients.next_at().min(self.operator.next_at).min(next_fault).min(end);
             self.cluster.run_until(next);
             self.compare();
@@ -277,8 +290,8 @@ impl Run {
     }
 
     fn compare(&mut self) {
-        if let Some(breach) = lock(&self.applied_history).breach.take() {
-            self.cluster.record_check(Err(breach));
+        if let Some(violation) = lock(&self.applied_history).violation.take() {
+            self.cluster.record_check(Err(violation));
         }
     }
 
@@ -287,11 +300,11 @@ impl Run {
         if self.plan.core_only {
             self.keep_a_majority();
         }
-        self.cluster.end_of_faults(NetworkConditions::fine());
+        self.cluster.end_of_faults(NetworkConditions::reliable());
         let end = self.cluster.now() + CONVERGENCE_LIMIT;
         let done = Arc::<std::sync::atomic::AtomicU64>::default();
         let mut asked = Micros::MAX;
-        while self.cluster.breach.is_none() {
+        while self.cluster.violation.is_none() {
             let next = self.cluster.now() + 100_000;
             self.cluster.run_until(next);
             self.compare();
@@ -305,7 +318,7 @@ impl Run {
             }
             if next > end {
                 let seen = self.describe();
-                self.cluster.record_check(breach(19, seen));
+                self.cluster.record_check(violation(19, seen));
             }
             // Retry periodically, because the leader may have changed.
             if asked == Micros::MAX || next - asked > 3_000_000 {
@@ -461,14 +474,14 @@ impl Run {
             if applied != Some(*value) {
                 let what =
                     format!("write {value} was acknowledged at {index}, which has {applied:?}");
-                self.cluster.record_check(breach(5, what));
+                self.cluster.record_check(violation(5, what));
             }
         }
     }
 
     /// Checks that no member has faulty entries and that every log is unchanged on disk (rule 23).
     fn check_logs_intact(&mut self) {
-        if !self.plan.setting.heals || self.cluster.breach.is_some() {
+        if !self.plan.setting.heals || self.cluster.violation.is_some() {
             return;
         }
         let leader = self.cluster.leader().and_then(|id| self.cluster.process(id));
@@ -502,16 +515,16 @@ impl Run {
             changes: self.operator.changes,
             transfers: self.operator.transfers,
             wiped: hosts.values().filter(|host| host.lost_state).count() as u64,
-            again: self.clients.again,
+            again: self.clients.retries,
             leases: u64::from(self.plan.setting.config.lease_drift_percent.is_some()),
             millis: self.cluster.now() / 1000,
             ..self.tally
         };
-        let breach = self.cluster.breach.clone();
-        let disks = if breach.is_some() { files(&self.cluster) } else { self.disks };
+        let violation = self.cluster.violation.clone();
+        let disks = if violation.is_some() { files(&self.cluster) } else { self.disks };
         Outcome {
             seed,
-            breach,
+            breach: violation,
             trace: self.cluster.trace.digest(),
             history: std::mem::take(&mut self.clients.history),
             tally,

@@ -15,7 +15,7 @@ use hardlog::Index;
 use super::{
     lock,
     mirror::mix,
-    watch::{Breach, breach},
+    watch::{Violation, violation},
 };
 use crate::state_machine::{Command, FrozenSnapshot, StateMachine};
 
@@ -53,7 +53,7 @@ pub(super) struct AppliedHistory {
     pub(super) applied: BTreeMap<Index, (u64, u64)>,
     /// The index at which each value was written. Clients use each value only once.
     places: BTreeMap<u64, Index>,
-    pub(super) breach: Option<Breach>,
+    pub(super) violation: Option<Violation>,
 }
 
 impl AppliedHistory {
@@ -62,7 +62,7 @@ impl AppliedHistory {
         let place = *self.places.entry(value).or_insert(index);
         if place != index && value != LAST_VALUE {
             let what = format!("the command of value {value} is applied at {place} and {index}");
-            self.breach = self.breach.take().or(breach::<()>(13, what).err());
+            self.violation = self.violation.take().or(violation::<()>(13, what).err());
         }
     }
 
@@ -75,7 +75,7 @@ impl AppliedHistory {
         if !same && index > 0 {
             let what =
                 format!("index {index}: {value:?} has digest {digest:x}, expected {known:x?}");
-            self.breach = self.breach.take().or(breach::<()>(4, what).err());
+            self.violation = self.violation.take().or(violation::<()>(4, what).err());
         }
     }
 }
@@ -95,7 +95,7 @@ impl StateMachine for RegisterMachine {
             let (key, value) = decode(&command.data).unwrap_or_default();
             if command.index <= registers.last {
                 let what = format!("{} is applied after {}", command.index, registers.last);
-                applied_history.breach = breach::<()>(4, what).err();
+                applied_history.violation = violation::<()>(4, what).err();
             }
             registers.last = command.index;
             registers.digest = mix(mix(mix(registers.digest, command.index), command.term), value);

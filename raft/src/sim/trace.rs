@@ -14,9 +14,15 @@ impl Trace {
         Self { digest: 0, lines: text.then(Vec::new) }
     }
 
-    /// Records an event at time `now`. `words` identify it in the digest; `text` is not hashed.
-    pub(super) fn note(&mut self, now: Micros, words: &[u64], text: impl FnOnce() -> String) {
-        self.digest = words.iter().fold(mix(self.digest, now), |sum, word| mix(sum, *word));
+    /// Records an event at time `now`. Only `now` and `digest_input` are added to the digest;
+    /// `text` is not hashed.
+    pub(super) fn note(
+        &mut self,
+        now: Micros,
+        digest_input: &[u64],
+        text: impl FnOnce() -> String,
+    ) {
+        self.digest = digest_input.iter().fold(mix(self.digest, now), |sum, word| mix(sum, *word));
         if let Some(lines) = &mut self.lines {
             lines.push(format!("{:>11.3} {}", Millis(now), text()));
         }

@@ -5,7 +5,7 @@
 use super::{
     cluster::SimCluster,
     plan::Kind,
-    watch::{Breach, End},
+    watch::{End, Violation},
 };
 use crate::{
     message::NodeId,
@@ -16,8 +16,8 @@ use crate::{
 type Link = (NodeId, NodeId);
 
 impl SimCluster {
-    pub(super) fn trace_breach(&self, breach: &Breach) {
-        let (rule, text) = (breach.rule.to_string().into(), breach.what.clone().into());
+    pub(super) fn trace_violation(&self, violation: &Violation) {
+        let (rule, text) = (violation.rule.to_string().into(), violation.what.clone().into());
         self.setting.tracer.note(0, || What::Violation { rule, text });
     }
 

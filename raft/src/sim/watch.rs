@@ -1,5 +1,5 @@
 //! The cluster-wide invariants, called *rules*, which are checked after every event. The numbers
-//! are the values of [`Breach::rule`].
+//! are the values of [`Violation::rule`].
 //!
 //! | | rule |
 //! |---|---|
@@ -56,25 +56,29 @@ use crate::{
 
 /// A violation of a rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Breach {
+pub struct Violation {
     /// The rule's number in the [module documentation](self), or 0 for a panic.
     pub rule: u8,
     /// A description of the violation.
     pub what: String,
 }
 
-impl fmt::Display for Breach {
+/// The name of [`Violation`] in release 0.1.0.
+#[doc(hidden)]
+pub type Breach = Violation;
+
+impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "rule {}: {}", self.rule, self.what)
     }
 }
 
 /// The result of a check.
-pub(super) type Check = Result<(), Breach>;
+pub(super) type Check = Result<(), Violation>;
 
 /// Returns a violation of `rule` as an error.
-pub(super) fn breach<T>(rule: u8, what: impl Into<String>) -> Result<T, Breach> {
-    Err(Breach { rule, what: what.into() })
+pub(super) fn violation<T>(rule: u8, what: impl Into<String>) -> Result<T, Violation> {
+    Err(Violation { rule, what: what.into() })
 }
 
 /// The checker's state for one node.
@@ -181,7 +185,7 @@ impl Checks {
     pub(super) fn watch_disk(disk: &SimFs) -> Arc<Mutex<DurabilityTracker>> {
         let durability = Arc::new(Mutex::new(DurabilityTracker::default()));
         let seen = Arc::clone(&durability);
-        disk.on_step(move |_, step| lock(&seen).saw(step));
+        disk.on_step(move |_, step| lock(&seen).observe(step));
         durability
     }
 
@@ -192,7 +196,7 @@ impl Checks {
         process: &NodeProcess,
         durability: Arc<Mutex<DurabilityTracker>>,
         end: End,
-    ) -> Result<Started, Breach> {
+    ) -> Result<Started, Violation> {
         let log = process.log();
         let entries = &self.entries;
         let mirror = LogMirror::of(log, process.ops(), |id| known(entries, id));
@@ -202,18 +206,21 @@ impl Checks {
             Ok(mirror) => mirror,
             Err(_) if maybe_corrupt => return Ok(Started::Lost),
             Err(Unreadable::Unknown(entry)) => {
-                return breach(15, format!("node {id}'s log starts after unknown {entry:?}"));
+                return violation(15, format!("node {id}'s log starts after unknown {entry:?}"));
             }
             Err(Unreadable::Damaged(_)) if process.had_io_fault => return Ok(Started::Failed),
             Err(Unreadable::Damaged(error)) => {
-                return breach(15, format!("node {id} cannot read its log after a crash: {error}"));
+                return violation(
+                    15,
+                    format!("node {id} cannot read its log after a crash: {error}"),
+                );
             }
         };
         if let Some(before) = before
             && let Err(what) = recovered(before, &mirror, end)
         {
             if !maybe_corrupt {
-                return breach(14, format!("node {id} after {end:?}: {what}"));
+                return violation(14, format!("node {id} after {end:?}: {what}"));
             }
             return Ok(Started::Lost);
         }
@@ -283,14 +290,14 @@ impl Checks {
         if let Some(write_after_failed_sync) =
             lock(&watch.durability).write_after_failed_sync.take()
         {
-            return breach(17, format!("node {id}: {write_after_failed_sync}"));
+            return violation(17, format!("node {id}: {write_after_failed_sync}"));
         }
         let (core, log) = (process.core(), process.log());
         let (term, commit, applied) = (core.term(), core.commit(), process.applied());
         // A node that discarded writes after a disk fault is treated like a restarted one.
         let restarted = process.had_io_fault;
         if term < watch.term || (!restarted && commit < watch.commit) || applied < watch.applied {
-            return breach(
+            return violation(
                 8,
                 format!(
                     "node {id} went back from {:?} to {:?} (term, commit, applied)",
@@ -312,7 +319,7 @@ impl Checks {
         // While a full disk rejects committed entries, the state machine may be ahead of the log.
         if !ordered || (applied > commit && !restarted) {
             let all = (trimmed, snapshot, applied, commit, last);
-            return breach(
+            return violation(
                 7,
                 format!("node {id}: {all:?} trimmed, snapshot, applied, commit, last"),
             );
@@ -320,7 +327,7 @@ impl Checks {
         if core.role() == RoleName::Leader && watch.led < term {
             watch.led = term;
             if let Some(entry) = damage::still_faulty(process).find(|entry| entry.index > applied) {
-                return breach(22, format!("node {id} leads with unapplied faulty {entry:?}"));
+                return violation(22, format!("node {id} leads with unapplied faulty {entry:?}"));
             }
             self.elected(id, term)?;
         }
@@ -346,13 +353,13 @@ impl Checks {
             return Ok(());
         }
         let held = watch.mirror.newest_membership();
-        breach(11, format!("node {id} uses configuration {counted}, but its log has {held:?}"))
+        violation(11, format!("node {id} uses configuration {counted}, but its log has {held:?}"))
     }
 
     fn elected(&mut self, id: NodeId, term: Term) -> Check {
         let other = *self.leaders.entry(term).or_insert(id);
         if other != id {
-            return breach(1, format!("nodes {other} and {id} lead term {term}"));
+            return violation(1, format!("nodes {other} and {id} lead term {term}"));
         }
         let earlier = self.committed.partition_point(|committed| committed.by < term);
         let (Some(newest), Some(watch)) = (earlier.checked_sub(1), self.nodes.get(&id)) else {
@@ -363,7 +370,7 @@ impl Checks {
         if index < watch.mirror.base() || held == Some(digest) || watch.unreadable {
             return Ok(());
         }
-        breach(3, format!("leader {id} of term {term} is missing committed entry {index}"))
+        violation(3, format!("leader {id} of term {term} is missing committed entry {index}"))
     }
 
     /// Checks a node's committed entries against those of all others (rule 5), and records new
@@ -380,7 +387,7 @@ impl Checks {
         if both > 0 && both >= mirror.base() {
             let committed = self.committed[index_of(both)].digest;
             if mirror.digest_at(both) != Some(committed) {
-                return breach(
+                return violation(
                     5,
                     format!("node {id} commits a conflicting entry at or before {both}"),
                 );
@@ -390,7 +397,7 @@ impl Checks {
             return Ok(());
         }
         if known < mirror.base() {
-            return breach(5, format!("node {id} trimmed uncommitted entries"));
+            return violation(5, format!("node {id} trimmed uncommitted entries"));
         }
         for index in known + 1..=last_committed {
             let Some(digest) = mirror.digest_at(index) else { break };
@@ -418,8 +425,8 @@ impl Checks {
             }
         }
         // A node that lost its tail still counts, because it votes for no log without the entry.
-        let forgot = self.tail_lost.iter().filter(|(_, since)| term <= **since);
-        holders.extend(forgot.map(|(id, _)| *id));
+        let lost_tails = self.tail_lost.iter().filter(|(_, since)| term <= **since);
+        holders.extend(lost_tails.map(|(id, _)| *id));
         // So does a node with a gap, because it does not vote until it has repaired the gap.
         let torn = self.torn.iter().filter(|(_, held)| held.holds(EntryId::new(index, term)));
         holders.extend(torn.map(|(id, _)| *id));
@@ -428,7 +435,10 @@ impl Checks {
             return Ok(());
         }
         let by = format!("{by} with {:?}", core.membership());
-        breach(6, format!("node {by} commits entry {index}, which is durable on {holders:?} only"))
+        violation(
+            6,
+            format!("node {by} commits entry {index}, which is durable on {holders:?} only"),
+        )
     }
 
     // ---- outgoing messages
@@ -465,11 +475,14 @@ impl Checks {
             return Ok(());
         }
         let durability = format!("{:?}", lock(&watch.durability));
-        breach(10, format!("{message:?} was sent while only {durable:?} is durable; {durability}"))
+        violation(
+            10,
+            format!("{message:?} was sent while only {durable:?} is durable; {durability}"),
+        )
     }
 
     /// Checks that a node casts one vote per term (rule 9), and returns the message's vote, if any.
-    pub(super) fn votes_once(&mut self, message: &Message) -> Result<Option<NodeId>, Breach> {
+    pub(super) fn votes_once(&mut self, message: &Message) -> Result<Option<NodeId>, Violation> {
         let Message { from, to, term, body } = message;
         let vote = match body {
             Body::Vote { .. } => *from,
@@ -478,7 +491,10 @@ impl Checks {
         };
         let first_vote = *self.votes.entry((*from, *term)).or_insert(vote);
         if first_vote != vote {
-            return breach(9, format!("node {from} votes for {first_vote} and {vote} in {term}"));
+            return violation(
+                9,
+                format!("node {from} votes for {first_vote} and {vote} in {term}"),
+            );
         }
         Ok(Some(vote))
     }
@@ -514,9 +530,9 @@ impl Checks {
                 watch.unreadable = true;
                 Ok(())
             }
-            (Err(error), _) => breach(15, format!("node {id}: {error:?}")),
+            (Err(error), _) => violation(15, format!("node {id}: {error:?}")),
             (_, Some(entry)) => {
-                breach(2, format!("node {id}'s log differs from another log up to {entry:?}"))
+                violation(2, format!("node {id}'s log differs from another log up to {entry:?}"))
             }
             (Ok(()), None) => Ok(()),
         }
@@ -527,7 +543,10 @@ impl Checks {
         let Some(watch) = self.nodes.get(&id) else { return Ok(()) };
         for (entry, digest) in watch.mirror.entries() {
             if *self.entries.entry(entry).or_insert(digest) != digest {
-                return breach(2, format!("node {id} recovered a conflicting log up to {entry:?}"));
+                return violation(
+                    2,
+                    format!("node {id} recovered a conflicting log up to {entry:?}"),
+                );
             }
         }
         Ok(())

@@ -1,7 +1,7 @@
 //! Tests the simulator itself by injecting known Raft bugs one at a time. Each must be detected
 //! within a given number of seeds, and the seed that detects it is printed.
 
-use hardlog_raft::sim::{campaign::Campaign, plan::Bug, play::Ask};
+use hardlog_raft::sim::{campaign::Campaign, plan::Bug, play::RunOptions};
 
 /// Runs seeds from 0 until the bug is detected.
 fn assert_detected(name: &str, within: u64) {
@@ -13,12 +13,15 @@ fn assert_detected(name: &str, within: u64) {
 fn assert_detected_from(first: u64, name: &str, within: u64) {
     let (_, bug) =
         *Bug::ALL.iter().find(|(known, _)| *known == name).expect("the bug name should be known");
-    let campaign =
-        Campaign::new(first..first + within, 1, Ask { bug: Some(bug), ..Ask::default() });
+    let campaign = Campaign::new(
+        first..first + within,
+        1,
+        RunOptions { bug: Some(bug), ..RunOptions::default() },
+    );
     let failed = campaign.run().failed;
     let failed = failed.unwrap_or_else(|| panic!("{name} is not found within {within} seeds"));
-    let breach = failed.breach.expect("a failed run has a violation");
-    eprintln!("{name}: found by seed {}: rule {}", failed.seed, breach.rule);
+    let violation = failed.breach.expect("a failed run has a violation");
+    eprintln!("{name}: found by seed {}: rule {}", failed.seed, violation.rule);
 }
 
 #[test]

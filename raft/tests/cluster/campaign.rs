@@ -6,7 +6,7 @@ use std::path::Path;
 use hardlog_raft::sim::{
     artifacts,
     campaign::{Campaign, run_caught},
-    play::{Ask, run},
+    play::{RunOptions, run},
 };
 
 /// Set `HARDLOG_CLUSTERS=N` to run more seeds.
@@ -16,22 +16,22 @@ fn simulated_clusters_preserve_all_invariants_under_faults() {
     let clusters = clusters
         .map_or(1000, |text| text.parse().expect("the environment variable should be a number"));
     assert!(clusters >= 1000, "the coverage checks need at least 1000 clusters");
-    let campaign = Campaign::new(0..clusters, 2, Ask::default());
-    let sum = campaign.run();
-    if let Some(failed) = sum.failed {
-        let breach = failed.breach.map_or(String::new(), |breach| breach.to_string());
+    let campaign = Campaign::new(0..clusters, 2, RunOptions::default());
+    let summary = campaign.run();
+    if let Some(failed) = summary.failed {
+        let violation = failed.breach.map_or(String::new(), |violation| violation.to_string());
         let seed = failed.seed;
-        let again = run_caught(seed, &Ask { events: true, ..Ask::default() });
+        let again = run_caught(seed, &RunOptions { events: true, ..RunOptions::default() });
         let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("campaign/seed-{seed}"));
         let left = artifacts::write(&dir, &again.events, &again.disks);
         panic!(
-            "seed {seed} broke {breach}\n{}replay: \
+            "seed {seed} broke {violation}\n{}replay: \
              cargo run -p hardlog-raft --release --bin sim -- --seed {seed}",
             left.unwrap_or_else(|error| format!("{}: {error}\n", dir.display()))
         );
     }
     // Check that the runs exercised enough activity and faults to be meaningful.
-    let tally = sum.tally;
+    let tally = summary.tally;
     assert!(tally.committed > 50_000 && tally.writes > 50_000 && tally.reads > 20_000, "{tally:?}");
     assert!(tally.torn_tails > 100 && tally.incidents > 40, "{tally:?}");
     assert!(tally.starts > 6_600 && tally.faults > 15_000, "{tally:?}");
@@ -40,16 +40,16 @@ fn simulated_clusters_preserve_all_invariants_under_faults() {
 
 #[test]
 fn runs_are_deterministic_and_differ_by_seed() {
-    let ask = Ask::default();
+    let options = RunOptions::default();
     let mut traces = Vec::new();
     for seed in 100..120 {
-        let (first, second) = (run(seed, &ask), run(seed, &ask));
+        let (first, second) = (run(seed, &options), run(seed, &options));
         assert_eq!(first.trace, second.trace, "seed {seed} is not deterministic");
         assert_eq!(first, second, "seed {seed} is not deterministic");
         traces.push(first.trace);
     }
     // Enabling text output does not change the run.
-    let text = run(100, &Ask { text: true, ..ask });
+    let text = run(100, &RunOptions { text: true, ..options });
     assert_eq!(text.trace, traces[0]);
     assert!(text.lines.len() > 100);
     traces.sort_unstable();
@@ -85,6 +85,6 @@ fn regression_seeds_preserve_all_invariants() {
     let repair_seeds =
         [2_003_277, 1_004_004, 1_019_673, 1_023_030, 1_033_523, 1_150_436, 1_054_154, 1_061_053];
     for seed in seeds.into_iter().chain(repair_seeds) {
-        assert_eq!(run(seed, &Ask::default()).breach, None, "seed {seed}");
+        assert_eq!(run(seed, &RunOptions::default()).breach, None, "seed {seed}");
     }
 }

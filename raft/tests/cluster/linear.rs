@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use hardlog_raft::sim::{
     client::{History, Op, Operation},
-    play::{Ask, Wrong, run},
+    play::{Misuse, RunOptions, run},
 };
 use todc_utils::{
     linearizability::{
@@ -90,7 +90,7 @@ fn the_checker_accepts_only_linearizable_histories() {
 fn client_histories_are_linearizable() {
     let (mut operations, mut reads) = (0, 0);
     for seed in 20_000..20_400 {
-        let outcome = run(seed, &Ask::default());
+        let outcome = run(seed, &RunOptions::default());
         assert_eq!(outcome.breach, None, "seed {seed}");
         assert!(is_linearizable(&outcome.history), "seed {seed} is not linearizable");
         operations += outcome.history.len();
@@ -102,8 +102,8 @@ fn client_histories_are_linearizable() {
 
 #[test]
 fn the_checker_detects_stale_reads_from_a_deposed_leader() {
-    let ask = Ask { wrong: Some(Wrong::LocalReads), ..Ask::default() };
-    let found = (0..300).find(|seed| !is_linearizable(&run(*seed, &ask).history));
+    let options = RunOptions { wrong: Some(Misuse::LocalReads), ..RunOptions::default() };
+    let found = (0..300).find(|seed| !is_linearizable(&run(*seed, &options).history));
     let seed = found.expect("one of 300 seeds should produce a stale read");
     println!("local reads: not linearizable with seed {seed}");
 }

@@ -7,13 +7,13 @@ use std::{ops::ControlFlow, sync::Arc};
 use hardlog::{
     Entry, HardState, Log, Options,
     fs::{Dir, Fs, sim::SimFs},
-    inspect::{Broken, Code, DiffReport, Live, Outcome, Window, diff},
+    inspect::{Broken as Violation, Code, DiffReport, Live, Outcome, Window, diff},
 };
-use hardlog_raft::sim::play::{Ask, run};
+use hardlog_raft::sim::play::{RunOptions, run};
 
 /// Runs `seed` and returns each node's file system.
 fn disks(seed: u64) -> Vec<SimFs> {
-    let outcome = run(seed, &Ask { disks: true, ..Ask::default() });
+    let outcome = run(seed, &RunOptions { disks: true, ..RunOptions::default() });
     assert_eq!(outcome.breach, None, "seed {seed}");
     let lay = |(id, files): (u64, Vec<(String, Vec<u8>)>)| {
         let fs = SimFs::new(id);
@@ -149,7 +149,7 @@ fn diff_reports_a_forged_entry_with_its_terms_and_the_violated_property() {
         let report = compare(&[all[0].clone(), bytes]);
         let difference = &report.differences[0];
         assert_eq!((difference.index, difference.last), (index, index), "seed {seed}");
-        assert_eq!(difference.breaks, Some(Broken::Bytes(index)), "seed {seed}");
+        assert_eq!(difference.breaks, Some(Violation::Bytes(index)), "seed {seed}");
         assert_eq!((report.findings[0].code, report.outcome()), (Code::W601, Outcome::Damaged));
         let detail = &report.findings[0].detail;
         assert!(detail.contains(&format!("entry {index} has the same term")), "{detail}");
@@ -159,7 +159,7 @@ fn diff_reports_a_forged_entry_with_its_terms_and_the_violated_property() {
         let report = compare(&[all[0].clone(), other]);
         let difference = &report.differences[0];
         assert_eq!(difference.index, index, "seed {seed}");
-        assert_eq!(difference.breaks, Some(Broken::Committed(index)), "seed {seed}");
+        assert_eq!(difference.breaks, Some(Violation::Committed(index)), "seed {seed}");
         let detail = &report.findings[0].detail;
         assert!(
             detail.contains(&format!("both logs record entry {index} as committed")),

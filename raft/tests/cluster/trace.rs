@@ -5,15 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use hardlog_raft::{
     sim::{
         plan::Bug,
-        play::{Ask, Outcome, run},
+        play::{Outcome, RunOptions, run},
     },
-    trace::{Event, Part, Reader, Tracer, What},
+    trace::{Event, Part as Role, Reader, Tracer, What},
 };
 
 const SEEDS: std::ops::Range<u64> = 500..540;
 
 fn traced(seed: u64) -> (Outcome, Vec<Event>) {
-    let outcome = run(seed, &Ask { events: true, text: true, ..Ask::default() });
+    let outcome = run(seed, &RunOptions { events: true, text: true, ..RunOptions::default() });
     let reader = Reader::new(outcome.events.as_slice()).expect("the trace should have a header");
     assert_eq!(reader.header().seed, Some(seed));
     let events = reader.map(|event| event.expect("the event should parse")).collect();
@@ -26,7 +26,7 @@ fn traces_are_deterministic_and_tracing_does_not_affect_the_run() {
         let (first, events) = traced(seed);
         assert!(events.len() > 100, "{} events", events.len());
         assert!(first.events == traced(seed).0.events, "seed {seed} is not deterministic");
-        let silent = run(seed, &Ask::default());
+        let silent = run(seed, &RunOptions::default());
         assert_eq!((silent.trace, silent.events.len()), (first.trace, 0));
     }
 }
@@ -100,18 +100,18 @@ fn commit_and_applied_indexes_never_decrease_between_restarts() {
 }
 
 /// Returns `(node, role, term)` after each step, parsed from the simulator's text output.
-fn roles_in_text(outcome: &Outcome) -> Vec<(u64, Part, u64)> {
+fn roles_in_text(outcome: &Outcome) -> Vec<(u64, Role, u64)> {
     let parse = |line: &String| {
         let words: Vec<_> = line.split_whitespace().collect();
         let ["node", id, role, "term", term, ..] = words.get(1..)? else { return None };
-        let part = match *role {
-            "Follower" => Part::Follower,
-            "PreCandidate" => Part::PreCandidate,
-            "Candidate" => Part::Candidate,
-            "Leader" => Part::Leader,
+        let role_name = match *role {
+            "Follower" => Role::Follower,
+            "PreCandidate" => Role::PreCandidate,
+            "Candidate" => Role::Candidate,
+            "Leader" => Role::Leader,
             _ => return None,
         };
-        Some((id.parse().ok()?, part, term.parse().ok()?))
+        Some((id.parse().ok()?, role_name, term.parse().ok()?))
     };
     outcome.lines.iter().filter_map(parse).collect()
 }
@@ -121,25 +121,27 @@ fn every_role_change_is_traced() {
     let mut led = 0;
     for seed in SEEDS {
         let (outcome, events) = traced(seed);
-        let mut recorded: BTreeMap<u64, Vec<(Part, u64)>> = BTreeMap::new();
+        let mut recorded: BTreeMap<u64, Vec<(Role, u64)>> = BTreeMap::new();
         let mut leaders = BTreeSet::new();
         for Event { node, what, .. } in &events {
             let What::Role { term, role, .. } = what else { continue };
-            if *role == Part::Leader {
+            if *role == Role::Leader {
                 assert!(leaders.insert(*term), "seed {seed}: two leaders of term {term}");
             }
-            let part = if *role == Part::Learner { Part::Follower } else { *role };
-            recorded.entry(*node).or_default().push((part, *term));
+            let role_name = if *role == Role::Learner { Role::Follower } else { *role };
+            recorded.entry(*node).or_default().push((role_name, *term));
         }
         led += leaders.len() as u64;
         assert!(leaders.len() as u64 >= outcome.tally.terms, "seed {seed}: {leaders:?}");
         // Every role in the text output must appear in the trace, in the same order.
         let mut at: BTreeMap<u64, usize> = BTreeMap::new();
-        for (node, part, term) in roles_in_text(&outcome) {
+        for (node, role_name, term) in roles_in_text(&outcome) {
             let recorded = &recorded[&node];
             let from = at.entry(node).or_default();
-            let found = recorded[*from..].iter().position(|recorded| *recorded == (part, term));
-            let skip = found.unwrap_or_else(|| panic!("seed {seed}: {node} {part:?} in {term}"));
+            let found =
+                recorded[*from..].iter().position(|recorded| *recorded == (role_name, term));
+            let skip =
+                found.unwrap_or_else(|| panic!("seed {seed}: {node} {role_name:?} in {term}"));
             *from += skip;
         }
     }
@@ -152,22 +154,23 @@ fn a_violation_is_traced_with_its_rule_number() {
         .iter()
         .find(|(name, _)| *name == "ack-before-sync")
         .expect("the bug name should be known");
-    let runs =
-        (0..10).map(|seed| run(seed, &Ask { bug: Some(bug), events: true, ..Ask::default() }));
+    let runs = (0..10).map(|seed| {
+        run(seed, &RunOptions { bug: Some(bug), events: true, ..RunOptions::default() })
+    });
     let outcome = runs
         .into_iter()
         .find(|outcome| outcome.breach.is_some())
         .expect("a seed should detect the bug");
-    let breach = outcome.breach.expect("the run should have a violation");
+    let violation = outcome.breach.expect("the run should have a violation");
     let events = Reader::new(outcome.events.as_slice())
         .expect("the trace should have a header")
         .map(Result::unwrap);
-    let broken = |event: &Event| match &event.what {
+    let as_violation = |event: &Event| match &event.what {
         What::Violation { rule, text } => Some((rule.to_string(), text.to_string())),
         _ => None,
     };
-    let recorded: Vec<_> = events.filter_map(|event| broken(&event)).collect();
-    assert_eq!(recorded.first(), Some(&(breach.rule.to_string(), breach.what)));
+    let recorded: Vec<_> = events.filter_map(|event| as_violation(&event)).collect();
+    assert_eq!(recorded.first(), Some(&(violation.rule.to_string(), violation.what)));
 }
 
 #[test]

@@ -4,30 +4,32 @@
 
 use hardlog_raft::sim::{
     campaign::Campaign,
-    play::{Ask, Wrong},
+    play::{Misuse, RunOptions},
 };
 
 /// Runs seeds from 0 until an invariant is violated, and checks that it is one of `rules`.
-fn is_noticed(wrong: Wrong, within: u64, rules: &[u8]) {
-    let campaign = Campaign::new(0..within, 1, Ask { wrong: Some(wrong), ..Ask::default() });
+fn assert_detected(misuse: Misuse, within: u64, rules: &[u8]) {
+    let campaign =
+        Campaign::new(0..within, 1, RunOptions { wrong: Some(misuse), ..RunOptions::default() });
     let failed = campaign.run().failed;
-    let failed = failed.unwrap_or_else(|| panic!("{wrong:?} is not noticed within {within} seeds"));
-    let breach = failed.breach.expect("a failed run has a violation");
-    eprintln!("{wrong:?}: noticed by seed {}: {breach}", failed.seed);
-    assert!(rules.contains(&breach.rule), "{breach}");
+    let failed =
+        failed.unwrap_or_else(|| panic!("{misuse:?} is not detected within {within} seeds"));
+    let violation = failed.breach.expect("a failed run has a violation");
+    eprintln!("{misuse:?}: detected by seed {}: {violation}", failed.seed);
+    assert!(rules.contains(&violation.rule), "{violation}");
 }
 
 #[test]
 fn simulator_detects_clock_drift_beyond_the_lease_bound() {
-    is_noticed(Wrong::Drift, 1000, &[12]);
+    assert_detected(Misuse::Drift, 1000, &[12]);
 }
 
 #[test]
 fn simulator_detects_accepting_a_node_that_lost_its_hard_state() {
-    is_noticed(Wrong::Identity, 200, &[1, 3, 5, 6, 9]);
+    assert_detected(Misuse::Identity, 200, &[1, 3, 5, 6, 9]);
 }
 
 #[test]
 fn simulator_detects_a_retried_command_that_is_applied_twice() {
-    is_noticed(Wrong::Retries, 50, &[13]);
+    assert_detected(Misuse::Retries, 50, &[13]);
 }

@@ -8,13 +8,13 @@ use std::{
 };
 
 use hardlog_kv::{members::Member, resp::Reply};
-use hardlog_raft::trace::{Part, What};
+use hardlog_raft::trace::{Part as Role, What};
 use rustix::process::Signal;
 
-use super::{Real, disk, query, simulator, traces};
+use super::{RealCluster, disk, needs_simulator, query, traces};
 use crate::play::world::{Action, View, World};
 
-impl World for Real {
+impl World for RealCluster {
     fn size(&self) -> usize {
         self.cluster.members().len()
     }
@@ -44,7 +44,7 @@ impl World for Real {
         self.find_leader(false).and_then(|id| usize::try_from(id - 1).ok())
     }
 
-    fn pass(&mut self, micros: u64) -> Result<(), String> {
+    fn run_for(&mut self, micros: u64) -> Result<(), String> {
         thread::sleep(Duration::from_micros(micros));
         Ok(())
     }
@@ -73,14 +73,18 @@ impl World for Real {
         match action {
             Action::Power => {
                 let why = "killing a process does not discard the page cache";
-                return Err(simulator("power", why) + ", or use `tear` to damage the last write");
+                return Err(
+                    needs_simulator("power", why) + ", or use `tear` to damage the last write"
+                );
             }
             Action::Fill => {
-                return Err(simulator("fill", "real nodes share this machine's disk"));
+                return Err(needs_simulator("fill", "real nodes share this machine's disk"));
             }
-            Action::Crash if !self.runs(id) => return Err(format!("node {id} is already down")),
+            Action::Crash if !self.is_running(id) => {
+                return Err(format!("node {id} is already down"));
+            }
             Action::Crash => self.kill(id)?,
-            Action::Restart if self.runs(id) => {
+            Action::Restart if self.is_running(id) => {
                 return Err(format!("node {id} is already running"));
             }
             Action::Restart => return self.restart(id),
@@ -148,8 +152,8 @@ impl World for Real {
         }
         self.cluster.keep(id).map_err(|error| error.to_string())?;
         // The node joins as a learner and is promoted to voter once it has caught up.
-        let votes = |real: &mut Self| {
-            let leader = real.find_leader(true).and_then(|leader| real.address(leader).ok())?;
+        let votes = |this: &mut Self| {
+            let leader = this.find_leader(true).and_then(|leader| this.address(leader).ok())?;
             let members = query::members(leader)?;
             members.iter().any(|member| member.id == id && member.votes).then_some(())
         };
@@ -172,14 +176,14 @@ impl World for Real {
             }
         }
         self.update_proxy();
-        let parts: Vec<String> = groups
+        let group_names: Vec<String> = groups
             .iter()
             .map(|group| {
                 let names: Vec<String> = group.iter().map(|node| (node + 1).to_string()).collect();
                 names.join(",")
             })
             .collect();
-        let detail = Some(parts.join(" | ").into());
+        let detail = Some(group_names.join(" | ").into());
         let nodes = ids.clone();
         self.tracer.note(0, || What::Fault { what: "partition".into(), nodes, detail });
         Ok(())
@@ -193,8 +197,8 @@ impl World for Real {
         Ok(())
     }
 
-    fn note(&self, words: &str) {
-        self.tracer.note(0, || What::mark("note", words.to_owned()));
+    fn note(&self, comment: &str) {
+        self.tracer.note(0, || What::mark("note", comment.to_owned()));
     }
 
     fn trace(&self) -> Result<Vec<u8>, String> {
@@ -222,7 +226,7 @@ impl World for Real {
     }
 }
 
-impl Real {
+impl RealCluster {
     /// Starts an additional node that has not joined the cluster yet.
     fn start_joining_node(&mut self) -> io::Result<Member> {
         let id = self.cluster.invite()?;
@@ -236,8 +240,8 @@ impl Real {
     /// Records the nodes that have exited unexpectedly.
     fn reap_exited(&mut self) {
         for (id, status) in self.cluster.take_ended().unwrap_or_default() {
-            let words = last_line(&self.cluster.node_output(id)).unwrap_or_default();
-            self.ended.insert(id, format!("exited unexpectedly ({status}): {words}"));
+            let message = last_line(&self.cluster.node_output(id)).unwrap_or_default();
+            self.exit_messages.insert(id, format!("exited unexpectedly ({status}): {message}"));
             self.suspended.remove(&id);
             self.record_fault("crash", id, Some("it ended by itself".to_owned()));
             self.register_processes();
@@ -247,19 +251,20 @@ impl Real {
     fn view(&mut self, id: u64, members: Option<&[query::Member]>) -> View {
         let recovery = traces::verdict(&self.traces, id);
         let verdict = recovery.unwrap_or_else(|| ("unknown".to_owned(), None));
-        if !self.runs(id) {
-            let refused = self.refused.get(&id).cloned();
-            let verdict = refused.map_or(verdict, |words| ("refused".to_owned(), Some(words)));
-            let notes = self.ended.get(&id).cloned().into_iter().collect();
-            return View { notes, ..View::down(verdict) };
+        if !self.is_running(id) {
+            let start_errors = self.start_errors.get(&id).cloned();
+            let verdict =
+                start_errors.map_or(verdict, |message| ("refused".to_owned(), Some(message)));
+            let faults = self.exit_messages.get(&id).cloned().into_iter().collect();
+            return View { faults, ..View::down(verdict) };
         }
         let status =
             self.address(id).ok().filter(|_| !self.suspended.contains(&id)).and_then(query::info);
         let mut view = match status {
             Some(status) => View {
-                part: status.part,
+                role: status.role,
                 term: status.term,
-                window: status.window,
+                index_range: status.index_range,
                 commit: status.commit,
                 applied: status.applied,
                 snapshot: status.snapshot,
@@ -270,25 +275,25 @@ impl Real {
                 let mut view = last.unwrap_or_else(|| View::down(verdict));
                 let suspended = self.suspended.contains(&id);
                 let how = if suspended { "suspended" } else { "not responding" };
-                view.notes.push(how.to_owned());
+                view.faults.push(how.to_owned());
                 return view;
             }
         };
         match members.map(|members| members.iter().find(|member| member.id == id)) {
-            Some(Some(member)) if !member.votes => view.part = Part::Learner,
-            Some(None) => view.notes.push("not a member".to_owned()),
+            Some(Some(member)) if !member.votes => view.role = Role::Learner,
+            Some(None) => view.faults.push("not a member".to_owned()),
             _ => {}
         }
         if self.disconnected.contains(&id) {
-            view.notes.push("disconnected".to_owned());
+            view.faults.push("disconnected".to_owned());
         }
         self.last_views.insert(id, view.clone());
         view
     }
 
     fn restart(&mut self, id: u64) -> Result<String, String> {
-        self.refused.remove(&id);
-        self.ended.remove(&id);
+        self.start_errors.remove(&id);
+        self.exit_messages.remove(&id);
         self.tracer.note(0, || What::fault("restart", [id]));
         let started = self.cluster.start(id);
         self.register_processes();
@@ -296,11 +301,11 @@ impl Real {
             Ok(()) => Ok(String::new()),
             // A node that runs but does not listen is an error. A node that exited has refused to
             // start, which is a legitimate result of recovery and is shown in the node table.
-            Err(error) if self.runs(id) => Err(error.to_string()),
+            Err(error) if self.is_running(id) => Err(error.to_string()),
             Err(error) => {
-                let words = last_line(&self.cluster.node_output(id));
-                let words = words.unwrap_or_else(|| error.to_string());
-                self.refused.insert(id, words);
+                let message = last_line(&self.cluster.node_output(id));
+                let message = message.unwrap_or_else(|| error.to_string());
+                self.start_errors.insert(id, message);
                 Ok(format!("node {id} failed to start\n"))
             }
         }

@@ -63,8 +63,8 @@ pub(super) fn entries(dir: &Path) -> Vec<(u64, u64)> {
 pub(super) fn tear(dir: &Path) -> Result<Torn, String> {
     let fs = DiskFs::new(dir);
     let last = locate::last_batch(&fs).map_err(|error| error.to_string())?;
-    let (segment, begin, len) = last.ok_or("the node has written nothing since its last start")?;
-    let (file, offset) = (file_of(&fs, segment)?, begin + len / 2);
+    let (segment, start, len) = last.ok_or("the node has written nothing since its last start")?;
+    let (file, offset) = (file_of(&fs, segment)?, start + len / 2);
     zero(&file, offset).map_err(|error| format!("{}: {error}", file.display()))?;
     Ok(Torn { bytes: len - len / 2, file, offset, verdict: verdict(dir) })
 }

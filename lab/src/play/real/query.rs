@@ -5,7 +5,7 @@
 use std::{net::SocketAddr, time::Duration};
 
 use hardlog_kv::{client::Connection, resp::Reply};
-use hardlog_raft::trace::Part;
+use hardlog_raft::trace::Part as Role;
 
 /// The timeout for a status query.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(700);
@@ -14,11 +14,11 @@ const QUERY_TIMEOUT: Duration = Duration::from_millis(700);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct NodeInfo {
     /// The Raft role.
-    pub(super) part: Part,
+    pub(super) role: Role,
     pub(super) term: u64,
     pub(super) leader: u64,
     /// The first and last index of the log.
-    pub(super) window: (u64, u64),
+    pub(super) index_range: (u64, u64),
     pub(super) commit: u64,
     pub(super) applied: u64,
     pub(super) snapshot: u64,
@@ -66,17 +66,17 @@ fn parse_info(text: &str) -> Option<NodeInfo> {
         text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).map(str::trim)
     };
     let number = |name: &str| value(name)?.parse::<u64>().ok();
-    let part = match value("role")? {
-        "leader" => Part::Leader,
-        "candidate" => Part::Candidate,
-        "follower" => Part::Follower,
+    let role = match value("role")? {
+        "leader" => Role::Leader,
+        "candidate" => Role::Candidate,
+        "follower" => Role::Follower,
         _ => return None,
     };
     Some(NodeInfo {
-        part,
+        role,
         term: number("term")?,
         leader: number("leader")?,
-        window: (number("first")?, number("last")?),
+        index_range: (number("first")?, number("last")?),
         commit: number("commit")?,
         applied: number("applied")?,
         snapshot: number("snapshot")?,
@@ -85,10 +85,10 @@ fn parse_info(text: &str) -> Option<NodeInfo> {
 
 /// Parses one element of `RAFT PEERS`: a flat array of alternating field names and values.
 fn member(peer: &Reply) -> Option<Member> {
-    let Reply::Array(words) = peer else { return None };
+    let Reply::Array(fields) = peer else { return None };
     let of = |name: &str| {
-        let at = words.iter().position(|word| *word == Reply::text(name))?;
-        words.get(at + 1)
+        let at = fields.iter().position(|word| *word == Reply::text(name))?;
+        fields.get(at + 1)
     };
     let Reply::Integer(id) = of("id")? else { return None };
     let learns = *of("role")? == Reply::text("learner");
@@ -106,8 +106,8 @@ mod tests {
     #[test]
     fn valid_info_is_parsed_and_malformed_info_is_rejected() {
         let node = parse_info(TEXT).unwrap();
-        assert_eq!((node.part, node.term, node.leader), (Part::Leader, 4, 2));
-        assert_eq!((node.window, node.commit, node.applied), ((1, 10), 9, 8));
+        assert_eq!((node.role, node.term, node.leader), (Role::Leader, 4, 2));
+        assert_eq!((node.index_range, node.commit, node.applied), ((1, 10), 9, 8));
         for (from, to) in [("role:leader", "role:king"), ("term:4", "term:-4"), ("last:10", "")] {
             assert_eq!(parse_info(&TEXT.replace(from, to)), None, "{to}");
         }
@@ -116,9 +116,16 @@ mod tests {
     #[test]
     fn a_member_is_read_from_a_flat_list() {
         let list = |role: &str| {
-            let words = ["id", "client", "role"].map(Reply::text);
-            let [id, client, part] = words;
-            Reply::Array(vec![id, Reply::Integer(4), client, Reply::Null, part, Reply::text(role)])
+            let fields = ["id", "client", "role"].map(Reply::text);
+            let [id, client, role_key] = fields;
+            Reply::Array(vec![
+                id,
+                Reply::Integer(4),
+                client,
+                Reply::Null,
+                role_key,
+                Reply::text(role),
+            ])
         };
         assert_eq!(member(&list("learner")), Some(Member { id: 4, votes: false }));
         assert_eq!(member(&list("leader")), Some(Member { id: 4, votes: true }));

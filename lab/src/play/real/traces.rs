@@ -74,9 +74,9 @@ impl TraceTail {
                 self.readers.insert(path.clone(), reader);
             }
             let Some(reader) = self.readers.get_mut(&path) else { continue };
-            let begin = reader.header().start_unix_us.unwrap_or(0);
+            let origin_us = reader.header().start_unix_us.unwrap_or(0);
             let new = reader.by_ref().map_while(Result::ok);
-            events.extend(new.map(|event| (begin.saturating_add(event.at), event)));
+            events.extend(new.map(|event| (origin_us.saturating_add(event.at), event)));
         }
         events.sort_by_key(|(at, event)| (*at, event.node, event.number));
         let mut lines = Vec::new();
@@ -128,27 +128,27 @@ fn start_of(path: &Path) -> u64 {
 }
 
 fn read<R: BufRead>(reader: Reader<R>, start: u64, to: &mut Vec<Timed>) -> Result<(), String> {
-    let begin = reader.header().start_unix_us.ok_or("the trace has no start time")?;
+    let origin_us = reader.header().start_unix_us.ok_or("the trace has no start time")?;
     for event in reader {
         let mut event = event.map_err(|why| why.to_string())?;
         // Serial numbers restart at 1 with each process, but must be unique in the merged trace.
         if let What::Call { serial, .. } | What::Return { serial, .. } = &mut event.what {
             *serial = serial.saturating_add((start - 1).saturating_mul(SERIALS_PER_START));
         }
-        to.push((begin.saturating_add(event.at), event));
+        to.push((origin_us.saturating_add(event.at), event));
     }
     Ok(())
 }
 
 /// Serializes sorted events as one trace with a header.
 fn written(events: Vec<Timed>, nodes: Vec<u64>) -> io::Result<Vec<u8>> {
-    let begin = events.first().map_or(0, |(at, _)| *at);
+    let origin_us = events.first().map_or(0, |(at, _)| *at);
     let mut header = Header::of_process("play", nodes);
-    header.start_unix_us = Some(begin);
+    header.start_unix_us = Some(origin_us);
     let mut text = serde_json::to_vec(&header)?;
     text.push(b'\n');
     for (number, (at, event)) in (1..).zip(events) {
-        serde_json::to_writer(&mut text, &Event { at: at - begin, number, ..event })?;
+        serde_json::to_writer(&mut text, &Event { at: at - origin_us, number, ..event })?;
         text.push(b'\n');
     }
     Ok(text)
@@ -161,9 +161,9 @@ mod tests {
 
     use super::*;
 
-    fn trace(dir: &Path, name: &str, begin: u64, lines: &str) {
+    fn trace(dir: &Path, name: &str, origin_us: u64, lines: &str) {
         let header = format!(
-            r#"{{"trace":"hardlog.trace/1","source":"kv","nodes":[1,2],"clock":"unix","start_unix_us":{begin}}}"#
+            r#"{{"trace":"hardlog.trace/1","source":"kv","nodes":[1,2],"clock":"unix","start_unix_us":{origin_us}}}"#
         );
         fs::write(dir.join(name), format!("{header}\n{lines}")).unwrap();
     }

@@ -8,9 +8,9 @@
 //! ```
 //! Drawing only reads the [`Screen`] state. It does not query or change the cluster.
 //!
-//! INVARIANT: colour is never the only carrier of information; see `paint`.
+//! INVARIANT: anything that a colour indicates also appears as text or a symbol; see `paint`.
 
-use hardlog_raft::trace::Part;
+use hardlog_raft::trace::Part as Role;
 use ratatui::{
     Frame,
     layout::{Constraint, Layout, Rect},
@@ -27,7 +27,7 @@ use crate::{
 };
 
 /// The minimum terminal width for showing the events pane next to the output pane.
-const WIDE: u16 = 64;
+const EVENTS_PANE_WIDTH_MIN: u16 = 64;
 /// The number of lines reserved for the output pane.
 const OUTPUT_LINES: u16 = 5;
 /// The maximum number of characters of a recovery report to show.
@@ -40,16 +40,16 @@ impl Screen {
         let count = u16::try_from(self.views.len()).unwrap_or(u16::MAX).max(1);
         let room = area.height.saturating_sub(1 + 2 + OUTPUT_LINES + 3);
         let lines_per_node = (room / count).clamp(1, 3);
-        let [head, nodes, below, input] = Layout::vertical([
+        let [status, nodes, below, input] = Layout::vertical([
             Constraint::Length(1),
             Constraint::Length(count.saturating_mul(lines_per_node).saturating_add(2)),
             Constraint::Min(0),
             Constraint::Length(3),
         ])
         .areas(area);
-        frame.render_widget(Paragraph::new(self.head()), head);
+        frame.render_widget(Paragraph::new(self.status_line()), status);
         self.draw_nodes(frame, nodes, lines_per_node);
-        if below.width >= WIDE {
+        if below.width >= EVENTS_PANE_WIDTH_MIN {
             let halves = [Constraint::Percentage(50), Constraint::Percentage(50)];
             let [left, right] = Layout::horizontal(halves).areas(below);
             self.draw_output(frame, left);
@@ -60,18 +60,18 @@ impl Screen {
         self.draw_input(frame, input);
     }
 
-    fn head(&self) -> Line<'static> {
+    fn status_line(&self) -> Line<'static> {
         let bold = Style::new().add_modifier(Modifier::BOLD);
         let dim = Style::new().add_modifier(Modifier::DIM);
-        let how = match (self.real, self.runs) {
+        let mode = match (self.real_processes, self.time_advances) {
             (true, _) => "processes on this machine".to_owned(),
-            (false, true) => format!("simulator, time at {} %", self.percent()),
+            (false, true) => format!("simulator, time at {} %", self.speed_percent()),
             (false, false) => "simulator, paused".to_owned(),
         };
         Line::from(vec![
             Span::styled(" raft-lab ", bold.add_modifier(Modifier::REVERSED)),
             Span::styled(format!(" {:.3} s ", show::seconds(self.micros)), bold),
-            Span::styled(format!("· {how}"), dim),
+            Span::styled(format!("· {mode}"), dim),
         ])
     }
 
@@ -91,36 +91,36 @@ impl Screen {
             }
         }
         let title = " nodes · log by term: ▸ applied ┃ committed ╎ durable ";
-        boxed(frame, area, title.to_owned(), lines);
+        draw_pane(frame, area, title.to_owned(), lines);
     }
 
     /// Formats a node's role, term, index range, commit and applied indexes, and recovery verdict.
     fn state(&self, node: usize, view: &View, lines_per_node: u16) -> Line<'static> {
-        let role = self.role(view.part);
-        let mark = match view.part {
-            Part::Leader => "★",
-            Part::Candidate | Part::PreCandidate => "?",
-            Part::Follower => "•",
-            Part::Learner => "◦",
-            Part::Down => "✗",
+        let role_style = self.role_style(view.role);
+        let mark = match view.role {
+            Role::Leader => "★",
+            Role::Candidate | Role::PreCandidate => "?",
+            Role::Follower => "•",
+            Role::Learner => "◦",
+            Role::Down => "✗",
         };
         let mut spans = vec![Span::styled(
-            format!(" {mark} node {node} {:<13}", view.part.name()),
-            role.add_modifier(Modifier::BOLD),
+            format!(" {mark} node {node} {:<13}", view.role.name()),
+            role_style.add_modifier(Modifier::BOLD),
         )];
-        if view.part != Part::Down {
-            let term = self.tint(paint::of_term(view.term)).add_modifier(Modifier::BOLD);
+        if view.role != Role::Down {
+            let term = self.foreground(paint::of_term(view.term)).add_modifier(Modifier::BOLD);
             spans.push(Span::styled(format!("term {:<4}", view.term), term));
-            let log = show::window(view);
+            let log = show::index_range(view);
             let (commit, applied) = (view.commit, view.applied);
             spans.push(Span::raw(format!("log {log:<9} commit {commit:<5} applied {applied:<5}")));
         }
         if lines_per_node < 3 {
             spans.push(Span::raw(format!("{} files  ", view.files.len())));
         }
-        let has_fault = !view.notes.is_empty() || view.part == Part::Down;
-        let style = if has_fault { self.tint(paint::ALARM) } else { Style::new() };
-        spans.push(Span::styled(show::notes(view, DETAIL_MAX), style));
+        let has_fault = !view.faults.is_empty() || view.role == Role::Down;
+        let style = if has_fault { self.foreground(paint::ALARM) } else { Style::new() };
+        spans.push(Span::styled(show::details(view, DETAIL_MAX), style));
         Line::from(spans)
     }
 
@@ -135,11 +135,11 @@ impl Screen {
             };
             let emphasis = if *index <= view.commit { Modifier::BOLD } else { Modifier::DIM };
             cells.push((format!(" {index} "), style.add_modifier(emphasis)));
-            let borders =
+            let markers =
                 [(Some(view.applied), "▸"), (Some(view.commit), "┃"), (view.durable, "╎")];
-            for (at, border) in borders {
-                if at == Some(*index) && view.part != Part::Down {
-                    cells.push((border.to_owned(), Style::new().add_modifier(Modifier::BOLD)));
+            for (at, marker) in markers {
+                if at == Some(*index) && view.role != Role::Down {
+                    cells.push((marker.to_owned(), Style::new().add_modifier(Modifier::BOLD)));
                 }
             }
         }
@@ -153,37 +153,38 @@ impl Screen {
         });
         let from = all - fit.count();
         let older = from > 0 || view.entries.first().is_some_and(|(index, _)| *index > 1);
-        let front = if older { "   … " } else { "     " };
-        let mut spans = vec![Span::raw(front)];
+        let prefix = if older { "   … " } else { "     " };
+        let mut spans = vec![Span::raw(prefix)];
         spans.extend(cells.into_iter().skip(from).map(|(text, style)| Span::styled(text, style)));
-        if all == 0 && view.part != Part::Down {
+        if all == 0 && view.role != Role::Down {
             spans.push(Span::styled("no entries", Style::new().add_modifier(Modifier::DIM)));
         }
         Line::from(spans)
     }
 
     fn draw_output(&self, frame: &mut Frame<'_>, area: Rect) {
-        let lines = last(self.output.len(), area, |at| {
+        let lines = last_lines(self.output.len(), area, |at| {
             let text = self.output.get(at).map(String::as_str).unwrap_or_default();
             let style = match text.chars().next() {
                 Some('>') => Style::new().add_modifier(Modifier::BOLD),
-                Some('✗') => self.tint(paint::ALARM),
-                _ if text.starts_with("error") => self.tint(paint::ALARM),
+                Some('✗') => self.foreground(paint::ALARM),
+                _ if text.starts_with("error") => self.foreground(paint::ALARM),
                 _ => Style::new(),
             };
             Line::styled(text.to_owned(), style)
         });
-        boxed(frame, area, " output ".to_owned(), lines);
+        draw_pane(frame, area, " output ".to_owned(), lines);
     }
 
     fn draw_events(&self, frame: &mut Frame<'_>, area: Rect) {
-        let lines = last(self.events.len(), area, |at| {
+        let lines = last_lines(self.events.len(), area, |at| {
             let Some(event) = self.events.get(at) else { return Line::default() };
             let who = match event.place {
                 Place::Node(node) => format!("{node}"),
+                // The event belongs to no node.
                 Place::World | Place::Wide => "·".to_owned(),
             };
-            let style = if event.alarm { self.tint(paint::ALARM) } else { Style::new() };
+            let style = if event.alarm { self.foreground(paint::ALARM) } else { Style::new() };
             let time = Style::new().add_modifier(Modifier::DIM);
             Line::from(vec![
                 Span::styled(format!("{} ", event.clock), time),
@@ -191,11 +192,11 @@ impl Screen {
                 Span::styled(event.text.clone(), style),
             ])
         });
-        boxed(frame, area, " events ".to_owned(), lines);
+        draw_pane(frame, area, " events ".to_owned(), lines);
     }
 
     fn draw_input(&self, frame: &mut Frame<'_>, area: Rect) {
-        let keys = if self.real {
+        let keys = if self.real_processes {
             " Tab: complete · ↑ ↓: history · Ctrl-C: quit "
         } else {
             " space: pause · + −: speed · Tab: complete · ↑ ↓: history · Ctrl-C: quit "
@@ -204,7 +205,7 @@ impl Screen {
         let room = usize::from(area.width).saturating_sub(6);
         let skip = self.input.chars().count().saturating_sub(room);
         let input: String = self.input.chars().skip(skip).collect();
-        boxed(frame, area, keys.to_owned(), vec![Line::raw(format!("> {input}▏"))]);
+        draw_pane(frame, area, keys.to_owned(), vec![Line::raw(format!("> {input}▏"))]);
     }
 
     fn colour(&self, (red, green, blue): Rgb) -> Option<Color> {
@@ -215,13 +216,13 @@ impl Screen {
         })
     }
 
-    fn tint(&self, rgb: Rgb) -> Style {
+    fn foreground(&self, rgb: Rgb) -> Style {
         self.colour(rgb).map_or(Style::new(), |colour| Style::new().fg(colour))
     }
 
-    fn role(&self, part: Part) -> Style {
-        match crate::row::Role::named(part.name()).and_then(paint::of_role) {
-            Some(rgb) => self.tint(rgb),
+    fn role_style(&self, role: Role) -> Style {
+        match crate::row::Role::named(role.name()).and_then(paint::of_role) {
+            Some(rgb) => self.foreground(rgb),
             None => Style::new(),
         }
     }
@@ -232,7 +233,7 @@ fn files(view: &View) -> Line<'static> {
     let mut spans = vec![Span::raw("     ")];
     for (at, (file, len)) in view.files.iter().enumerate() {
         let size = len.map_or(String::new(), |len| format!(" {}K", len >> 10));
-        let active = at + 1 == view.files.len() && view.part != Part::Down;
+        let active = at + 1 == view.files.len() && view.role != Role::Down;
         let emphasis = if active { Modifier::BOLD } else { Modifier::DIM };
         spans.push(Span::styled(format!("[{file}{size}] "), Style::new().add_modifier(emphasis)));
     }
@@ -243,11 +244,15 @@ fn files(view: &View) -> Line<'static> {
 }
 
 /// Returns the last of `count` lines that fit inside a bordered `area`.
-fn last(count: usize, area: Rect, line: impl Fn(usize) -> Line<'static>) -> Vec<Line<'static>> {
+fn last_lines(
+    count: usize,
+    area: Rect,
+    line: impl Fn(usize) -> Line<'static>,
+) -> Vec<Line<'static>> {
     let room = usize::from(area.height.saturating_sub(2));
     (count.saturating_sub(room)..count).map(line).collect()
 }
 
-fn boxed(frame: &mut Frame<'_>, area: Rect, title: String, lines: Vec<Line<'_>>) {
+fn draw_pane(frame: &mut Frame<'_>, area: Rect, title: String, lines: Vec<Line<'_>>) {
     frame.render_widget(Paragraph::new(lines).block(Block::bordered().title(title)), area);
 }

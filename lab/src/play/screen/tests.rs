@@ -3,7 +3,7 @@ use ratatui::{Terminal, backend::TestBackend};
 use super::*;
 use crate::play::interpreter::Backend;
 
-fn begin() -> (Session, Screen) {
+fn new_session() -> (Session, Screen) {
     let session = Session::new(Backend::Simulator(1), "none.html".into());
     (session, Screen::new(false, Depth::Full))
 }
@@ -30,13 +30,13 @@ fn render(screen: &Screen, (width, height): (u16, u16)) -> String {
 
 #[test]
 fn nodes_logs_files_and_events_are_on_the_screen_while_time_passes() {
-    let (mut session, mut screen) = begin();
+    let (mut session, mut screen) = new_session();
     assert!(render(&screen, (100, 30)).contains("create 3 starts a cluster"));
     for line in ["create 3", "elect 1", "set a 1", "bogus", "crash 3"] {
         assert!(type_line(&mut screen, &mut session, line));
     }
     let picture = render(&screen, (100, 30));
-    for words in [
+    for expected in [
         "★ node 1 leader",
         "• node 2 follower",
         "✗ node 3 down",
@@ -48,16 +48,16 @@ fn nodes_logs_files_and_events_are_on_the_screen_while_time_passes() {
         "unknown command",
         "fault",
     ] {
-        assert!(picture.contains(words), "{words} in\n{picture}");
+        assert!(picture.contains(expected), "{expected} in\n{picture}");
     }
     let before = session.interpreter.micros();
-    screen.pass(FRAME, &mut session);
+    screen.advance(FRAME, &mut session);
     assert_eq!(session.interpreter.micros(), before + 5000, "10% of wall-clock time");
     press(&mut screen, &mut session, KeyCode::Char('+'));
-    screen.pass(FRAME, &mut session);
+    screen.advance(FRAME, &mut session);
     assert_eq!(session.interpreter.micros(), before + 5000 + 12_500);
     press(&mut screen, &mut session, KeyCode::Char(' '));
-    screen.pass(FRAME, &mut session);
+    screen.advance(FRAME, &mut session);
     assert_eq!(
         session.interpreter.micros(),
         before + 5000 + 12_500,
@@ -68,14 +68,14 @@ fn nodes_logs_files_and_events_are_on_the_screen_while_time_passes() {
 
 #[test]
 fn the_screen_fits_any_terminal_size() {
-    let (mut session, mut screen) = begin();
+    let (mut session, mut screen) = new_session();
     type_line(&mut screen, &mut session, "create 9");
     for size in [(1, 1), (2, 2), (20, 5), (300, 3), (3, 300), (80, 24), (200, 50)] {
         render(&screen, size);
     }
     let small = render(&screen, (80, 24));
-    for words in ["node 9", "output", "> ▏"] {
-        assert!(small.contains(words), "{words} in\n{small}");
+    for expected in ["node 9", "output", "> ▏"] {
+        assert!(small.contains(expected), "{expected} in\n{small}");
     }
     let large = render(&screen, (200, 50));
     assert!(large.contains("[1 112K]") && large.contains("events"), "{large}");
@@ -83,7 +83,7 @@ fn the_screen_fits_any_terminal_size() {
 
 #[test]
 fn history_completion_and_quit_keys_work() {
-    let (mut session, mut screen) = begin();
+    let (mut session, mut screen) = new_session();
     type_line(&mut screen, &mut session, "help");
     press(&mut screen, &mut session, KeyCode::Up);
     assert_eq!(screen.input, "help");

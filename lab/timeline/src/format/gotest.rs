@@ -52,7 +52,7 @@ pub(super) fn is_line(text: &str) -> bool {
 /// Returns whether the line is a `go test -v` start or result line, which can occur in any Go log.
 pub(super) fn is_about_tests(text: &str) -> bool {
     let text = text.trim_start();
-    text.starts_with("=== RUN ") || RESULTS.iter().any(|front| text.starts_with(front))
+    text.starts_with("=== RUN ") || RESULTS.iter().any(|prefix| text.starts_with(prefix))
 }
 
 /// Splits a line into its time, the name in brackets and the message.
@@ -63,20 +63,23 @@ fn parts(text: &str) -> Option<(&str, &str, &str)> {
         (time, rest) = rest.split_once(' ')?;
     }
     time_of_day(time)?;
-    let (name, words) = rest.trim_start().strip_prefix('[')?.split_once(']')?;
-    Some((time, name, words.trim_start()))
+    let (name, message) = rest.trim_start().strip_prefix('[')?.split_once(']')?;
+    Some((time, name, message.trim_start()))
 }
 
 impl State {
     pub(super) fn row(&mut self, number: u64, text: &str) -> Row {
-        let Some((time, name, words)) = parts(text) else { return self.about_tests(number, text) };
-        let (place, message) = column_and_text(name, words);
-        let mut row = Row::wide(number, topic(name, words), message);
+        let Some((time, name, message)) = parts(text) else {
+            return self.about_tests(number, text);
+        };
+        let (place, shown) = column_and_text(name, message);
+        let mut row = Row::wide(number, topic(name, message), shown);
         row.place = place;
         row.micros = time_of_day(time).map(|time| self.days.since_start(time));
         time.clone_into(&mut row.clock);
-        row.term = number_after(words, "term", false).or(number_after(words, "currentTerm", false));
-        row.role = role(words).filter(|_| matches!(place, Place::Node(_)));
+        row.term =
+            number_after(message, "term", false).or(number_after(message, "currentTerm", false));
+        row.role = role(message).filter(|_| matches!(place, Place::Node(_)));
         row
     }
 
@@ -85,7 +88,7 @@ impl State {
         let text = text.trim();
         let (kind, description) = if let Some(name) = text.strip_prefix("=== RUN ") {
             ("test", self.run_number(name.trim()))
-        } else if let Some(end) = RESULTS.iter().find_map(|front| text.strip_prefix(front)) {
+        } else if let Some(end) = RESULTS.iter().find_map(|prefix| text.strip_prefix(prefix)) {
             let word = text.get(4..8).unwrap_or_default();
             let (kind, count) = match word {
                 "FAIL" => ("fail", &mut self.tally.failed),
@@ -117,19 +120,19 @@ impl State {
 
 /// Returns the column and the message. The message keeps the bracketed name as a prefix if the
 /// column does not imply it.
-fn column_and_text(name: &str, words: &str) -> (Place, String) {
+fn column_and_text(name: &str, message: &str) -> (Place, String) {
     let name = name.trim();
     if let Ok(server) = name.parse::<u64>() {
-        return (Place::Node(server), words.to_owned());
+        return (Place::Node(server), message.to_owned());
     }
     let service = name.strip_prefix("kv").map(str::trim).and_then(|n| n.parse::<u64>().ok());
     if let Some(server) = service {
-        return (Place::Node(server), format!("[kv] {words}"));
+        return (Place::Node(server), format!("[kv] {message}"));
     }
-    (Place::World, if name == "TEST" { words.to_owned() } else { format!("[{name}] {words}") })
+    (Place::World, if name == "TEST" { message.to_owned() } else { format!("[{name}] {message}") })
 }
 
-fn topic(name: &str, words: &str) -> &'static str {
+fn topic(name: &str, message: &str) -> &'static str {
     if name.starts_with("kv") {
         return "kv";
     }
@@ -139,9 +142,9 @@ fn topic(name: &str, words: &str) -> &'static str {
     if !name.trim().bytes().all(|b| b.is_ascii_digit()) {
         return "TEST";
     }
-    let lower = words.to_ascii_lowercase();
+    let lower = message.to_ascii_lowercase();
     let has = |word: &str| lower.contains(word);
-    if role(words).is_some() || has("starts election") {
+    if role(message).is_some() || has("starts election") {
         "role"
     } else if has("vote") {
         "vote"
@@ -157,7 +160,7 @@ fn topic(name: &str, words: &str) -> &'static str {
 }
 
 /// Extracts the role from phrases such as "becomes Follower" and "became Leader".
-fn role(words: &str) -> Option<Role> {
-    let (_, after) = words.split_once("becomes ").or_else(|| words.split_once("became "))?;
+fn role(message: &str) -> Option<Role> {
+    let (_, after) = message.split_once("becomes ").or_else(|| message.split_once("became "))?;
     Role::named(after.split(|c: char| !c.is_ascii_alphanumeric()).next()?)
 }

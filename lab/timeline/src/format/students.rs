@@ -30,13 +30,13 @@ struct Parts<'a> {
     /// The value of the optional term column.
     term: Option<u64>,
     topic: &'a str,
-    words: &'a str,
+    message: &'a str,
 }
 
 /// Returns whether the line identifies this format. A time of day followed by a word is common in
 /// other logs, so such a line must also name a server.
 pub(super) fn is_line(text: &str) -> bool {
-    parts(text).is_some_and(|parts| is_ticks(parts.clock) || server(parts.words).is_some())
+    parts(text).is_some_and(|parts| is_ticks(parts.clock) || server(parts.message).is_some())
 }
 
 /// Splits a line into fields, skipping any prefix from a logger (`2026/01/31 12:00:00`) or from
@@ -62,21 +62,21 @@ fn bare_parts(text: &str) -> Option<Parts<'_>> {
     if !is_ticks(clock) && time_of_day(clock).is_none() {
         return None;
     }
-    let (mut topic, mut words) = word(rest)?;
+    let (mut topic, mut message) = word(rest)?;
     let term = topic.strip_prefix('T').and_then(|digits| digits.parse().ok());
     if term.is_some() {
-        (topic, words) = word(words)?;
+        (topic, message) = word(message)?;
     }
     let named = |b: u8| b.is_ascii_alphanumeric() || b == b'_' || b == b'-';
     let named = (2..=16).contains(&topic.len())
         && topic.starts_with(|c: char| c.is_ascii_alphabetic())
         && topic.bytes().all(named);
     let is_uppercase = !topic.bytes().any(|b| b.is_ascii_lowercase());
-    (named && (is_uppercase || server(words).is_some())).then_some(Parts {
+    (named && (is_uppercase || server(message).is_some())).then_some(Parts {
         clock,
         term,
         topic,
-        words,
+        message,
     })
 }
 
@@ -92,7 +92,7 @@ fn word(text: &str) -> Option<(&str, &str)> {
 
 impl State {
     pub(super) fn row(&mut self, number: u64, text: &str) -> Row {
-        let Some(Parts { clock, term, topic, words }) = parts(text) else {
+        let Some(Parts { clock, term, topic, message }) = parts(text) else {
             let topic = if is_alarm(text) { "ERRO" } else { "TEST" };
             let mut row = Row::wide(number, topic, text.trim().to_owned());
             row.alarm = is_alarm(text);
@@ -101,29 +101,29 @@ impl State {
         };
         let ticks = || clock.parse::<u64>().ok().map(|ticks| ticks.saturating_mul(UNIT));
         self.last = time_of_day(clock).map(|time| self.days.since_start(time)).or_else(ticks);
-        let server = server(words).filter(|_| topic != "TEST");
-        let mut row = Row::wide(number, "", words.to_owned());
+        let server = server(message).filter(|_| topic != "TEST");
+        let mut row = Row::wide(number, "", message.to_owned());
         row.place = server.map_or(Place::Wide, Place::Node);
         row.topic = topic.to_owned().into();
         row.alarm = topic == "ERRO" || topic == "TRCE";
         row.micros = self.last;
         clock.clone_into(&mut row.clock);
         let mentioned_term =
-            || number_after(words, "term", true).or_else(|| number_after(words, "t", true));
+            || number_after(message, "term", true).or_else(|| number_after(message, "t", true));
         row.term = term.or_else(mentioned_term);
-        row.role = role(words);
+        row.role = role(message);
         row
     }
 }
 
 /// Parses the server number at the start of a message: `S2`, `Server 2`, `[S2 | …]` or `[2]`.
-fn server(words: &str) -> Option<u64> {
-    let bare = words.trim_start_matches(['[', '(', '<', '{']);
+fn server(message: &str) -> Option<u64> {
+    let bare = message.trim_start_matches(['[', '(', '<', '{']);
     let long = ["server", "node", "peer", "raft"].iter().find_map(|name| {
         let front = bare.get(..name.len()).filter(|front| front.eq_ignore_ascii_case(name))?;
         Some(bare.get(front.len()..)?.trim_start_matches([' ', '-', '#', '[', ':', '=']))
     });
-    let in_brackets = || words.strip_prefix('[')?.split_once(']')?.0.parse().ok();
+    let in_brackets = || message.strip_prefix('[')?.split_once(']')?.0.parse().ok();
     let Some(digits) = long.or_else(|| bare.strip_prefix('S')) else { return in_brackets() };
     let end = digits.bytes().take_while(u8::is_ascii_digit).count();
     let next = digits.get(end..)?.chars().next();

@@ -72,7 +72,7 @@ impl State {
         let Some(kind) = fields.get("e").and_then(Value::as_str).map(str::to_owned) else {
             return Row::broken(line, "the event has no kind (field e)");
         };
-        let mut row = Row::wide(line, topic(&kind, &fields), words(&kind, &fields));
+        let mut row = Row::wide(line, topic(&kind, &fields), describe(&kind, &fields));
         row.micros = number(&fields, "t");
         row.clock = row.micros.map(seconds).unwrap_or_default();
         row.place = place(&kind, &fields);
@@ -170,28 +170,28 @@ struct Description<'a> {
 }
 
 impl<'a> Description<'a> {
-    fn new(fields: &'a Fields, front: impl Into<String>) -> Self {
-        Self { fields, text: front.into() }
+    fn new(fields: &'a Fields, prefix: impl Into<String>) -> Self {
+        Self { fields, text: prefix.into() }
     }
 
-    /// Appends `front` and the value of field `key`, if the field is present.
-    fn with(mut self, front: &str, key: &str) -> Self {
+    /// Appends `prefix` and the value of field `key`, if the field is present.
+    fn with(mut self, prefix: &str, key: &str) -> Self {
         if let Some(value) = self.fields.get(key) {
             // Writing to a String cannot fail.
-            let _ = write!(self.text, "{front}{}", display_value(value));
+            let _ = write!(self.text, "{prefix}{}", display_value(value));
         }
         self
     }
 
-    /// Appends `front` and the range `first..last`, or a single index.
-    fn range(mut self, front: &str) -> Self {
+    /// Appends `prefix` and the range `first..last`, or a single index.
+    fn range(mut self, prefix: &str) -> Self {
         let (first, last) = (number(self.fields, "first"), number(self.fields, "last"));
         let _ = match (first, last) {
-            (Some(first), Some(last)) if first > last => write!(self.text, "{front}nothing"),
+            (Some(first), Some(last)) if first > last => write!(self.text, "{prefix}nothing"),
             (Some(first), Some(last)) if first < last => {
-                write!(self.text, "{front}{first}..{last}")
+                write!(self.text, "{prefix}{first}..{last}")
             }
-            (Some(one), _) | (None, Some(one)) => write!(self.text, "{front}{one}"),
+            (Some(one), _) | (None, Some(one)) => write!(self.text, "{prefix}{one}"),
             (None, None) => Ok(()),
         };
         self
@@ -207,9 +207,9 @@ impl<'a> Description<'a> {
 }
 
 /// Describes an event as a phrase whose implied subject is the node.
-fn words(kind: &str, f: &Fields) -> String {
-    let new = |front: &str| Description::new(f, front);
-    let words = match kind {
+fn describe(kind: &str, f: &Fields) -> String {
+    let new = |prefix: &str| Description::new(f, prefix);
+    let description = match kind {
         "role" => {
             let role = word(f, "role");
             let new = new(if role == "down" { "goes " } else { "becomes " }).with("", "role");
@@ -241,9 +241,9 @@ fn words(kind: &str, f: &Fields) -> String {
             .with(", outgoing ", "outgoing")
             .with(", learners ", "learners")
             .with(", by entry ", "index"),
-        _ => return rest(kind, f),
+        _ => return describe_other(kind, f),
     };
-    words.text
+    description.text
 }
 
 /// Describes a send, for example `→ 2 append 5..7 after 4, …`.
@@ -251,9 +251,9 @@ fn message(f: &Fields) -> Description<'_> {
     let first = number(f, "first");
     let last = number(f, "last");
     let empty = matches!((first, last), (Some(first), Some(last)) if first > last);
-    let words = Description::new(f, "→ ").with("", "to").with(" ", "kind");
-    let words = if empty { words } else { words.range(" ") };
-    words
+    let description = Description::new(f, "→ ").with("", "to").with(" ", "kind");
+    let description = if empty { description } else { description.range(" ") };
+    description
         .with(" after ", "prev")
         .with(", term ", "term")
         .with(", commit ", "commit")
@@ -263,9 +263,9 @@ fn message(f: &Fields) -> Description<'_> {
 }
 
 /// Describes disk, fault, client and test events, and events of unknown kinds.
-fn rest(kind: &str, f: &Fields) -> String {
-    let new = |front: &str| Description::new(f, front);
-    let words = match kind {
+fn describe_other(kind: &str, f: &Fields) -> String {
+    let new = |prefix: &str| Description::new(f, prefix);
+    let description = match kind {
         "write" => new("writes")
             .range(" ")
             .with(", term ", "term")
@@ -297,5 +297,5 @@ fn rest(kind: &str, f: &Fields) -> String {
         }
     };
     let unit = if kind == "sync" && f.contains_key("us") { " µs" } else { "" };
-    words.text.trim().to_owned() + unit
+    description.text.trim().to_owned() + unit
 }

@@ -51,21 +51,32 @@ impl SimCluster {
         self.replace_disk(id, disk, known_by, "wiped")
     }
 
-    /// Copies a node's disk or, if a copy exists and a peer has since seen a higher rollback
-    /// counter, restores that copy. The node may have restarted any number of times in between.
-    /// Returns whether the disk was rolled back.
-    pub(in crate::sim) fn roll_back(&mut self, id: NodeId) -> bool {
-        let Some(host) = self.hosts.get_mut(&id).filter(|host| can_be_copied(host)) else {
-            return false;
-        };
-        let Some(backup) = host.backup.take() else {
-            host.backup = Some(copy(&host.disk));
-            // Let one peer miss the node's later activity.
-            let ids = self.ids();
-            let other = ids[self.rng.below(ids.len())];
-            self.maybe_disconnect(id, BTreeSet::from([other]));
-            return false;
-        };
+    /// Performs the next step of a rollback fault: backs up the node's disk if it has no backup,
+    /// and otherwise tries to restore the backup.
+    pub(in crate::sim) fn back_up_or_roll_back(&mut self, id: NodeId) {
+        if self.hosts.get(&id).is_some_and(|host| host.backup.is_some()) {
+            self.roll_back(id);
+        } else {
+            self.back_up(id);
+        }
+    }
+
+    /// Copies a node's disk for a later [`Self::roll_back`], if the node is running and synced.
+    pub(super) fn back_up(&mut self, id: NodeId) {
+        let Some(host) = self.hosts.get_mut(&id).filter(|host| can_be_copied(host)) else { return };
+        host.backup = Some(copy(&host.disk));
+        // Let one peer miss the node's later activity.
+        let ids = self.ids();
+        let other = ids[self.rng.below(ids.len())];
+        self.maybe_disconnect(id, BTreeSet::from([other]));
+    }
+
+    /// Restores the backup of a node's disk, if a peer has seen a higher rollback counter since the
+    /// backup was taken. The node may have restarted any number of times in between. Returns
+    /// whether the disk was rolled back.
+    pub(super) fn roll_back(&mut self, id: NodeId) -> bool {
+        let host = self.hosts.get_mut(&id).filter(|host| can_be_copied(host));
+        let Some(backup) = host.and_then(|host| host.backup.take()) else { return false };
         let known_by = self.peers_with_newer_counter(id, &backup);
         if self.replace_disk(id, backup.kill_image(), known_by.clone(), "put-back") {
             // Let the rolled-back node first contact the peers that cannot detect it.

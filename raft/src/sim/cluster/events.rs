@@ -81,7 +81,7 @@ impl SimCluster {
             Event::Sync(id, generation) => self.sync(id, generation),
             Event::Round(id, generation) => {
                 if let Some(host) = self.host(id, generation) {
-                    host.round_planned = false;
+                    host.round_scheduled = false;
                     self.round(id);
                 }
             }
@@ -114,7 +114,7 @@ impl SimCluster {
 
     fn deliver(&mut self, message: Message, sent: Sent) {
         let (from, to) = (message.from, message.to);
-        if !self.network.lets_through(from, to) {
+        if !self.network.is_link_up(from, to) {
             return self.lost(sent.number, &message, "link cut");
         }
         let Some(host) = self.hosts.get_mut(&to) else { return };
@@ -138,8 +138,8 @@ impl SimCluster {
 
     fn step(&mut self, m: u64, message: Message) {
         let (from, to, now) = (message.from, message.to, self.now);
-        let forgot = |id| self.hosts.get(&id).is_some_and(|host: &Host| host.lost_state);
-        if forgot(from) && !forgot(to) {
+        let lost_state = |id| self.hosts.get(&id).is_some_and(|host: &Host| host.lost_state);
+        if lost_state(from) && !lost_state(to) {
             let vote = self.checks.votes_once(&message);
             self.record_check(vote.map(|_| ()));
         }
@@ -152,8 +152,8 @@ impl SimCluster {
             return self.lost(m, &message, "node down");
         };
         self.setting.tracer.note(to, || trace::received(m, &message));
-        let words = [to, from, message.term, message.weight()];
-        self.trace.note(now, &words, || {
+        let digest_input = [to, from, message.term, message.weight()];
+        self.trace.note(now, &digest_input, || {
             format!("{from} -> {to} in {}: {:?}", message.term, message.body)
         });
         process.step(message);
@@ -172,9 +172,9 @@ impl SimCluster {
             self.check_commit_durable(id);
             self.send(sent);
             self.round(id);
-            self.hung_leader(id);
+            self.check_stalled_leader(id);
         }
-        self.plan(next, Event::Tick(id, generation));
+        self.schedule(next, Event::Tick(id, generation));
     }
 
     fn sync(&mut self, id: NodeId, generation: u64) {
@@ -182,7 +182,7 @@ impl SimCluster {
         let Some(host) = self.host(id, generation) else { return };
         if host.hangs_until > now {
             let at = host.hangs_until;
-            self.plan(at, Event::Sync(id, generation));
+            self.schedule(at, Event::Sync(id, generation));
             return;
         }
         host.syncing = false;
@@ -221,7 +221,7 @@ impl SimCluster {
         self.connect_to_peers(id);
         // Like a real node, handle the queued messages, then the missed ticks, then run a round.
         for (sent, message) in backlog {
-            if self.network.lets_through(message.from, id) {
+            if self.network.is_link_up(message.from, id) {
                 self.take(sent, message);
             } else {
                 self.lost(sent.number, &message, "link cut");
@@ -271,10 +271,10 @@ impl SimCluster {
         }
         let delay = self.rng.next_u64() % lag;
         let Some(host) = self.hosts.get_mut(&id) else { return };
-        if !host.round_planned {
-            host.round_planned = true;
+        if !host.round_scheduled {
+            host.round_scheduled = true;
             let generation = host.generation;
-            self.plan(self.now + delay, Event::Round(id, generation));
+            self.schedule(self.now + delay, Event::Round(id, generation));
         }
     }
 }

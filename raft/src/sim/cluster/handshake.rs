@@ -10,7 +10,7 @@
 use super::{Host, SimCluster};
 use crate::{
     message::NodeId,
-    sim::{lock, watch::breach},
+    sim::{lock, watch::violation},
     transport::{Handshaker, Lane, VERSION, VERSION_3, Verdict},
 };
 
@@ -44,27 +44,27 @@ pub(super) fn perform_handshake(
         return None;
     }
     let (sent, answer) = (one.counters.exchange_for(other.id), other.counters.exchange_for(one.id));
-    let forgot = |who: NodeId, by: NodeId| Rejection { who, by, verdict: Verdict::Incarnation };
+    let rejection = |who: NodeId, by: NodeId| Rejection { who, by, verdict: Verdict::Incarnation };
     let is_current = (one.counters.compare(other.id, answer), other.counters.compare(one.id, sent));
     match is_current {
         (true, true) => None,
-        (false, _) => Some(forgot(one.id, other.id)),
-        (true, false) => Some(forgot(other.id, one.id)),
+        (false, _) => Some(rejection(one.id, other.id)),
+        (true, false) => Some(rejection(other.id, one.id)),
     }
 }
 
 impl SimCluster {
     /// Returns whether messages are delivered in both directions.
     pub(super) fn are_linked(&self, one: NodeId, other: NodeId) -> bool {
-        self.network.lets_through(one, other) && self.network.lets_through(other, one)
+        self.network.is_link_up(one, other) && self.network.is_link_up(other, one)
     }
 
     /// Connects a node to all reachable peers, after it has started or the links have changed.
     pub(in crate::sim) fn connect_to_peers(&mut self, id: NodeId) {
         let Some(generation) = self.hosts.get(&id).map(|host| host.generation) else { return };
         for other in self.ids() {
-            let there = self.hosts.get(&other).is_some_and(|host| !host.paused);
-            if self.are_linked(id, other) && there && other != id {
+            let is_available = self.hosts.get(&other).is_some_and(|host| !host.paused);
+            if self.are_linked(id, other) && is_available && other != id {
                 self.ensure_connected((id, generation), other);
             }
         }
@@ -134,21 +134,24 @@ impl SimCluster {
     }
 
     fn check_admitted(&mut self, id: NodeId, by: NodeId) {
-        let forgot = self.hosts.get(&id).is_some_and(|host| host.known_by.contains(&by));
-        if forgot && self.hosts.get(&by).is_some_and(|host| !host.damaged) {
+        let is_known_by_peer = self.hosts.get(&id).is_some_and(|host| host.known_by.contains(&by));
+        if is_known_by_peer && self.hosts.get(&by).is_some_and(|host| !host.damaged) {
             let what = format!("node {by} accepted node {id} despite knowing a newer state of it");
-            self.record_check(breach(21, what));
+            self.record_check(violation(21, what));
         }
     }
 
     fn on_peer_rejected(&mut self, who: NodeId, verdict: Verdict) {
-        let words = [who, 13, verdict as u64];
-        self.trace.note(self.now, &words, || format!("node {who} is rejected: {verdict:?}"));
+        let digest_input = [who, 13, verdict as u64];
+        self.trace.note(self.now, &digest_input, || format!("node {who} is rejected: {verdict:?}"));
         let Some(host) = self.hosts.get_mut(&who) else { return };
         if host.lost_state {
             host.rejected_by_peer = true;
         } else if !host.damaged {
-            self.record_check(breach(21, format!("healthy node {who} was rejected: {verdict:?}")));
+            self.record_check(violation(
+                21,
+                format!("healthy node {who} was rejected: {verdict:?}"),
+            ));
         }
     }
 }

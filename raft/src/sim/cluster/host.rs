@@ -25,7 +25,7 @@ use crate::{
         Micros,
         network::{between, chance},
         process::{NodeParams, NodeProcess, Worker},
-        watch::{Checks, End, Started, breach},
+        watch::{Checks, End, Started, violation},
     },
     trace::What,
 };
@@ -51,7 +51,7 @@ pub(in crate::sim) struct Host {
     pub(super) handshakes: BTreeMap<(NodeId, u64), bool>,
     /// The connected peers that can receive rollback counters.
     pub(super) connected: BTreeMap<NodeId, Connected>,
-    pub(in crate::sim) round_planned: bool,
+    pub(in crate::sim) round_scheduled: bool,
     pub(in crate::sim) round_missed: bool,
     pub(in crate::sim) syncing: bool,
     pub(in crate::sim) working: Vec<Worker>,
@@ -126,7 +126,7 @@ impl Host {
             backlog: Vec::new(),
             handshakes: BTreeMap::new(),
             connected: BTreeMap::new(),
-            round_planned: false,
+            round_scheduled: false,
             round_missed: false,
             syncing: false,
             working: Vec::new(),
@@ -186,7 +186,7 @@ impl Host {
         self.backlog.clear();
         self.handshakes.clear();
         self.connected.clear();
-        self.round_planned = false;
+        self.round_scheduled = false;
         self.round_missed = false;
         self.syncing = false;
         self.working.clear();
@@ -200,11 +200,11 @@ impl SimCluster {
     /// Stops a process, and schedules its restart after a random delay.
     pub(in crate::sim) fn stop_process(&mut self, id: NodeId, end: End) {
         let wait = between(&mut self.rng, self.setting.restart_after);
-        self.end_for(id, end, wait);
+        self.stop_for(id, end, wait);
     }
 
     /// Stops a process, and schedules its restart after `wait` unless the node must stay down.
-    pub(in crate::sim) fn end_for(&mut self, id: NodeId, end: End, wait: Micros) {
+    pub(in crate::sim) fn stop_for(&mut self, id: NodeId, end: End, wait: Micros) {
         self.trace_end(id, end);
         self.drop_connections(id);
         let Some(host) = self.hosts.get_mut(&id) else { return };
@@ -230,7 +230,7 @@ impl SimCluster {
         let down = host.stays_down || host.retired;
         self.trace.note(now, &[id, 9, end as u64], || format!("node {id} ends: {end:?}"));
         if !down {
-            self.plan(now + wait, Event::Start(id, generation));
+            self.schedule(now + wait, Event::Start(id, generation));
         }
     }
 
@@ -244,7 +244,7 @@ impl SimCluster {
         if !self.is_ready(id) {
             return;
         }
-        let state_machine = self.make(id);
+        let state_machine = self.new_state_machine(id);
         let seed = self.rng.next_u64();
         let forgets = self.setting.forgets_losses;
         if self.hosts.get(&id).is_some_and(|host| host.initialized && !host.damaged) {
@@ -298,20 +298,20 @@ impl SimCluster {
                 host.process = Some(process);
                 let (generation, tick) = (host.generation, host.tick);
                 let first = 1 + self.rng.next_u64() % tick;
-                self.plan(self.now + first, Event::Tick(id, generation));
+                self.schedule(self.now + first, Event::Tick(id, generation));
                 self.connect_to_peers(id);
                 match check {
                     Ok(Started::Fine) => self.after(id),
                     Ok(Started::Lost) => self.retire(id, "it lost durable state"),
                     Ok(Started::Failed) => self.stop_process(id, End::Kill),
-                    Err(breach) => self.record_check(Err(breach)),
+                    Err(violation) => self.record_check(Err(violation)),
                 }
             }
-            Err(error) => self.did_not_start(id, &error),
+            Err(error) => self.on_start_failed(id, &error),
         }
     }
 
-    fn did_not_start(&mut self, id: NodeId, error: &Error) {
+    fn on_start_failed(&mut self, id: NodeId, error: &Error) {
         let text = format!("node {id} does not start: {error}");
         self.trace.note(self.now, &[id, 11], || text.clone());
         self.trace_refused(id, &text);
@@ -327,7 +327,7 @@ impl SimCluster {
         if host.faulted || matches!(error, Error::Log(LogError::Full { .. })) {
             return self.stop_process(id, End::Kill);
         }
-        self.record_check(breach(15, text));
+        self.record_check(violation(15, text));
     }
 
     /// Shuts a node down permanently. An operator would replace it.
@@ -352,25 +352,25 @@ impl SimCluster {
         let Some((expected, calls)) = read_log_state(&host.disk.kill_image(), &options) else {
             return;
         };
-        let again = host.disk.kill_image();
-        again.cut_at(self.rng.next_u64() % calls.max(1));
-        drop(read_log_state(&again, &options));
+        let interrupted = host.disk.kill_image();
+        interrupted.cut_at(self.rng.next_u64() % calls.max(1));
+        drop(read_log_state(&interrupted, &options));
         // After a kill, the expected state includes unsynced data that a power cut could lose.
         let left = if host.last_stop == End::Kill || chance(&mut self.rng, 500) {
-            again.kill_image()
+            interrupted.kill_image()
         } else {
-            crash_image(&again, false, &self.setting, &mut self.rng)
+            crash_image(&interrupted, false, &self.setting, &mut self.rng)
         };
         let found = read_log_state(&left, &options).map(|(found, _)| found);
         if found.as_ref() != Some(&expected) {
             let what =
                 format!("node {id}: interrupted recovery gave {found:?}, expected {expected:?}");
-            self.record_check(breach(16, what));
+            self.record_check(violation(16, what));
         }
     }
 
     /// Checks that a leader with a stalled disk steps down in time (rule 18).
-    pub(super) fn hung_leader(&mut self, id: NodeId) {
+    pub(super) fn check_stalled_leader(&mut self, id: NodeId) {
         let (now, max) = (self.now, self.setting.config.disk_ticks_max);
         let Some(host) = self.hosts.get_mut(&id) else { return };
         let hangs = host.syncing && host.hangs_until > now;
@@ -388,7 +388,7 @@ impl SimCluster {
         host.hangs_since = Some((since, durable));
         let max = host.process.as_ref().map_or(max, |process| process.core().stall_ticks_max());
         if host.ticks - since > u64::from(max) + NOTICE_TICKS {
-            self.record_check(breach(18, format!("node {id} still leads with a stalled disk")));
+            self.record_check(violation(18, format!("node {id} still leads with a stalled disk")));
         }
     }
 
@@ -401,7 +401,7 @@ impl SimCluster {
             let generation = host.generation;
             self.trace.note(now, &[id, 13, length], || format!("node {id} is paused"));
             self.setting.tracer.note(0, || What::fault("pause", [id]));
-            self.plan(now + length, Event::Resume(id, generation));
+            self.schedule(now + length, Event::Resume(id, generation));
         }
     }
 }

@@ -20,7 +20,7 @@ use crate::{
     repair::{LogRepair, RepairClient, RepairGoal, RepairResponse},
     sim::{
         process::REPAIR_RATE,
-        watch::{End, breach},
+        watch::{End, violation},
     },
     trace::What,
 };
@@ -90,7 +90,7 @@ impl SimCluster {
                 host.generation += 1;
                 host.pending_repair = Some(PendingRepair { damaged_log, progress, client });
                 let generation = host.generation;
-                self.plan(self.now, Event::RepairTick(id, generation));
+                self.schedule(self.now, Event::RepairTick(id, generation));
                 false
             }
             // The repair completed before the process stopped.
@@ -111,7 +111,7 @@ impl SimCluster {
                 false
             }
             Err(error) => {
-                self.record_check(breach(
+                self.record_check(violation(
                     15,
                     format!("node {id} failed to repair its log: {error}"),
                 ));
@@ -128,7 +128,7 @@ impl SimCluster {
         };
         let (Some(pending_repair), tick) = (&mut host.pending_repair, host.tick) else { return };
         pending_repair.client.tick();
-        self.plan(self.now + tick, Event::RepairTick(id, generation));
+        self.schedule(self.now + tick, Event::RepairTick(id, generation));
         self.advance_repair(id);
     }
 
@@ -157,7 +157,7 @@ impl SimCluster {
                 );
                 self.send_repair_requests(id, requests);
             }
-            Err(error) => self.record_check(breach(23, format!("node {id}: {error}"))),
+            Err(error) => self.record_check(violation(23, format!("node {id}: {error}"))),
         }
     }
 
@@ -183,7 +183,7 @@ impl SimCluster {
         {
             if !host.disk_had_faults() && host.cut_at.is_none() {
                 let text = format!("node {id} cannot store the response to {request:?}: {error}");
-                return self.record_check(breach(23, text));
+                return self.record_check(violation(23, text));
             }
             return self.stop_process(id, End::PowerCut);
         }
@@ -203,7 +203,7 @@ impl SimCluster {
         }
         match damaged_log.mend(&slots) {
             Ok((log, _)) if !progress.is_applied_to(&log) => {
-                self.record_check(breach(
+                self.record_check(violation(
                     23,
                     format!("node {id}'s log differs from the fetched data"),
                 ));
@@ -221,7 +221,7 @@ impl SimCluster {
                 self.stop_process(id, End::PowerCut);
             }
             Err(error) => {
-                self.record_check(breach(
+                self.record_check(violation(
                     23,
                     format!("node {id} failed to repair its log: {error}"),
                 ));

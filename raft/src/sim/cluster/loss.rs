@@ -17,7 +17,7 @@ use crate::{boot, message::NodeId, sim::watch::End, trace::What};
 
 impl SimCluster {
     /// Removes entries from the end of a node's log, and restarts the node.
-    pub(in crate::sim) fn lose_end(&mut self, id: NodeId) {
+    pub(in crate::sim) fn lose_tail(&mut self, id: NodeId) {
         if !self.setting.heals || !self.can_lose(Some(id), None) {
             return;
         }
@@ -35,7 +35,7 @@ impl SimCluster {
         }
         let cut = first + self.rng.next_u64() % (next - first);
         let disk = host.disk.kill_image();
-        let Some(term) = cut_off(&disk, &self.setting.options, cut) else { return };
+        let Some(term) = truncate_and_mark(&disk, &self.setting.options, cut) else { return };
         self.stop_process(id, End::Kill);
         let Some(host) = self.hosts.get_mut(&id) else { return };
         (host.disk, host.tail_lost, host.knows_loss) = (disk, true, false);
@@ -69,16 +69,17 @@ pub(super) fn forget(disk: &SimFs, options: &Options) {
 /// Removes the entries from `from` on, which sets `maybe_lost`, and opens the log.
 pub(super) fn truncate(disk: &SimFs, options: &Options, from: Index) -> Option<Log> {
     let disk: Arc<dyn Fs> = Arc::new(disk.clone());
-    let ask = Ask { keep_to: Some(from - 1), ..Ask::default() };
-    let loss = *repair::plan(&*disk, &ask).ok()?.to_accept()?;
+    let request = Ask { keep_to: Some(from - 1), ..Ask::default() };
+    let loss = *repair::plan(&*disk, &request).ok()?.to_accept()?;
     let accept = Some(loss.first..=loss.last.unwrap_or(Index::MAX));
-    let how = ApplyOptions { accept, options: options.clone(), ..ApplyOptions::default() };
-    repair::apply(&disk, &ask, &how).ok()?;
+    let apply_options =
+        ApplyOptions { accept, options: options.clone(), ..ApplyOptions::default() };
+    repair::apply(&disk, &request, &apply_options).ok()?;
     Log::open_on(disk, options.clone()).ok().map(|(log, _)| log)
 }
 
 /// Removes the entries from `from` on and records a lost tail. Returns the log's term.
-fn cut_off(disk: &SimFs, options: &Options, from: Index) -> Option<Term> {
+fn truncate_and_mark(disk: &SimFs, options: &Options, from: Index) -> Option<Term> {
     let mut log = truncate(disk, options, from)?;
     let term = log.hard_state().term;
     for (slot, value) in boot::slots_after_repair(Some(term)) {

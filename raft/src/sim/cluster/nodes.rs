@@ -60,9 +60,9 @@ impl SimCluster {
     /// Returns whether the reliable nodes other than `lost` form a quorum of every configuration in
     /// force and of `next`, and hold an intact copy of every corrupted entry.
     pub(in crate::sim) fn can_lose(&self, lost: Option<NodeId>, next: Option<&Membership>) -> bool {
-        let there = |id| Some(id) != lost && self.is_reliable(id);
+        let is_available = |id| Some(id) != lost && self.is_reliable(id);
         let may_catch_up = |id| self.hosts.get(&id).is_some_and(|host| !host.retired);
-        self.checks.memberships.can_decide(next, &there, &may_catch_up)
+        self.checks.memberships.can_decide(next, &is_available, &may_catch_up)
             && self.all_repairable(lost, next)
     }
 

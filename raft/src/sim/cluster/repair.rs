@@ -29,15 +29,15 @@ impl SimCluster {
                 format!("{id} -> {to} repair request: {request:?}")
             });
             if let Some(at) = self.repair_arrival(id, to) {
-                self.plan(at, Event::RepairRequest((id, generation), to, Box::new(request)));
+                self.schedule(at, Event::RepairRequest((id, generation), to, Box::new(request)));
             }
         }
     }
 
     /// Returns the arrival time of a repair message, or `None` if it is lost.
     fn repair_arrival(&mut self, from: NodeId, to: NodeId) -> Option<u64> {
-        let weather = &self.network.weather;
-        let (delay, late, loss) = (weather.delay, weather.late, weather.loss);
+        let conditions = &self.network.conditions;
+        let (delay, late, loss) = (conditions.delay, conditions.late, conditions.loss);
         let delay = between(&mut self.rng, delay);
         let factor = if chance(&mut self.rng, late) { 1 + self.rng.next_u64() % 10 } else { 1 };
         let lost = chance(&mut self.rng, loss) || !self.are_linked(from, to);
@@ -85,7 +85,7 @@ impl SimCluster {
     ) {
         for (to, response) in repair_responses {
             if let Some(at) = self.repair_arrival(id, to.0) {
-                self.plan(at, Event::RepairResponse(id, to, Box::new(response)));
+                self.schedule(at, Event::RepairResponse(id, to, Box::new(response)));
             }
         }
     }
@@ -100,11 +100,11 @@ impl SimCluster {
         self.trace.note(self.now, &[from, id, 30], || {
             format!("{from} -> {id} repair response: {response:?}")
         });
-        let there =
+        let is_available =
             self.hosts.get(&id).is_some_and(|host| host.generation == generation && !host.paused);
-        if there && self.is_recovering(id) {
+        if is_available && self.is_recovering(id) {
             self.on_log_repair_response(id, from, response);
-        } else if let Some(process) = self.process(id).filter(|_| there) {
+        } else if let Some(process) = self.process(id).filter(|_| is_available) {
             process.take(from, response);
             self.round_soon(id);
         }

@@ -48,7 +48,7 @@ impl SimCluster {
             && let Some(leader) = self.leader().filter(|_| chance(&mut self.rng, 600))
         {
             let wait = between(&mut self.rng, (100_000, 2_500_000));
-            self.end_for(leader, End::Kill, wait);
+            self.stop_for(leader, End::Kill, wait);
         }
     }
 

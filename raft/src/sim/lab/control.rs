@@ -20,13 +20,13 @@ use crate::{
     message::{Body, Message},
     sim::{
         Micros,
-        watch::{Breach, End},
+        watch::{End, Violation},
     },
     trace::{Part, What},
 };
 
 /// A duration longer than any run.
-const FOR_EVER: Micros = Micros::MAX / 4;
+const FOREVER: Micros = Micros::MAX / 4;
 
 /// The observable status of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -83,13 +83,13 @@ pub struct Torn {
 }
 
 /// The maximum number of entries in a [`NodeStatus`].
-const SHOWN: u64 = 24;
+const ENTRIES_SHOWN_MAX: u64 = 24;
 
 impl Lab {
     /// Runs the cluster for `micros`, or until a rule is violated, and returns the violation.
-    pub fn pass(&mut self, micros: Micros) -> Option<&Breach> {
+    pub fn run_for(&mut self, micros: Micros) -> Option<&Violation> {
         self.cluster.run_until(self.cluster.now().saturating_add(micros));
-        self.cluster.breach.as_ref()
+        self.cluster.violation.as_ref()
     }
 
     /// Returns the virtual time in microseconds.
@@ -100,7 +100,7 @@ impl Lab {
 
     /// Proposes a command to a server, which calls `done` with the result. Returns false if the
     /// server is down or paused.
-    pub fn offer(
+    pub fn send_proposal(
         &mut self,
         server: usize,
         command: &Bytes,
@@ -114,7 +114,7 @@ impl Lab {
 
     /// Requests a linearizable read, and calls `done` once the server's state may be read or the
     /// request has failed. Returns false if the server is down or paused.
-    pub fn ask(
+    pub fn send_read(
         &mut self,
         server: usize,
         done: impl FnOnce(Result<(), ProposeError>) + Send + 'static,
@@ -205,7 +205,7 @@ impl Lab {
     }
 
     /// Enables repair from peers on the servers that start from now on.
-    pub fn heal_damage(&mut self) {
+    pub fn enable_peer_repair(&mut self) {
         self.cluster.setting.heals = true;
     }
 
@@ -224,7 +224,7 @@ impl Lab {
         true
     }
 
-    /// Makes a server's disk full until [`Self::mend`] is called.
+    /// Makes a server's disk full until [`Self::clear_disk_faults`] is called.
     pub fn fill(&mut self, server: usize) {
         let Some(host) = self.cluster.hosts.get_mut(&id(server)) else { return };
         let next = When::Kind(Call::Write, host.disk.count(Call::Write));
@@ -236,18 +236,19 @@ impl Lab {
         self.trace_disk_fault("disk-full", server, None);
     }
 
-    /// Stalls all syncs on a server's disk until [`Self::mend`] is called.
+    /// Stalls all syncs on a server's disk until [`Self::clear_disk_faults`] is called.
     pub fn hang(&mut self, server: usize) {
-        let until = self.cluster.now().saturating_add(FOR_EVER);
+        let until = self.cluster.now().saturating_add(FOREVER);
         let Some(host) = self.cluster.hosts.get_mut(&id(server)) else { return };
         host.hangs_until = until;
         self.trace_disk_fault("disk-hang", server, None);
     }
 
-    /// Ends a full or stalled disk. It does not repair corruption.
-    pub fn mend(&mut self, server: usize) {
+    /// Undoes [`Self::fill`] and [`Self::hang`], so that the disk has free space and completes
+    /// syncs again. It does not repair corruption.
+    pub fn clear_disk_faults(&mut self, server: usize) {
         let now = self.cluster.now();
-        self.cluster.mend(id(server));
+        self.cluster.clear_disk_faults(id(server));
         let Some(host) = self.cluster.hosts.get_mut(&id(server)) else { return };
         host.full = false;
         if host.hangs_until > now {
@@ -268,7 +269,7 @@ impl Lab {
 
     /// Returns the status of a server.
     #[must_use]
-    pub fn sight(&self, server: usize) -> Option<NodeStatus> {
+    pub fn status(&self, server: usize) -> Option<NodeStatus> {
         let host = self.cluster.hosts.get(&id(server))?;
         let files = inspect::look(&host.disk.kill_image());
         let files: Vec<(u64, u64)> =
@@ -297,7 +298,7 @@ impl Lab {
         let (core, log) = (process.core(), process.log());
         let votes = core.membership().is_voter(id(server));
         let (first, last) = (log.first_log_index(), core.last_id().index);
-        let shown = first.max((last + 1).saturating_sub(SHOWN))..=last;
+        let shown = first.max((last + 1).saturating_sub(ENTRIES_SHOWN_MAX))..=last;
         let term = |index| match core.term_at(index) {
             Slot::Present(term) => Some((index, term)),
             Slot::Trimmed | Slot::Beyond | Slot::Faulty => None,

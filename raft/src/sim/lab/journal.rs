@@ -25,7 +25,7 @@ pub(super) type SharedApplied = Arc<Mutex<Applied>>;
 /// A state machine that records commands by index, and asserts that all nodes apply the same ones.
 pub(super) struct Journal {
     pub(super) applied: SharedApplied,
-    pub(super) everywhere: SharedApplied,
+    pub(super) applied_anywhere: SharedApplied,
     /// Whether the membership has changed, so that command indexes may have gaps.
     pub(super) gaps: Arc<AtomicBool>,
 }
@@ -33,13 +33,13 @@ pub(super) struct Journal {
 impl StateMachine for Journal {
     fn apply(&mut self, commands: &[Command]) -> Vec<Bytes> {
         let mut applied = lock(&self.applied);
-        let mut everywhere = lock(&self.everywhere);
+        let mut applied_anywhere = lock(&self.applied_anywhere);
         for Command { index, data, .. } in commands {
             let last = applied.last_key_value().map_or(0, |(index, _)| *index);
             let gaps = self.gaps.load(Ordering::Relaxed);
             let follows = *index == last + 1 || (gaps && *index > last);
             assert!(follows, "{index} is applied after {last}");
-            let known = everywhere.entry(*index).or_insert_with(|| data.clone());
+            let known = applied_anywhere.entry(*index).or_insert_with(|| data.clone());
             assert!(known == data, "{data:?} is applied at {index}, elsewhere {known:?}");
             applied.insert(*index, data.clone());
         }

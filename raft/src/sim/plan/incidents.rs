@@ -81,7 +81,7 @@ impl Plan {
     fn script(&mut self, incident: Incident, rng: &mut Rng) {
         let size = if chance(rng, 700) { 3 } else { 5 };
         let setting = &mut self.setting;
-        *setting = Setting { heals: setting.heals, ..Setting::calm(size) };
+        *setting = Setting { heals: setting.heals, ..Setting::fault_free(size) };
         setting.restart_after = (10_000, 300_000);
         let expires = incident == Incident::AbsentVoter && chance(rng, 500);
         setting.policy.maybe_lost_grace = expires.then_some(Duration::from_secs(4));

@@ -18,22 +18,22 @@ use crate::{
         Micros, lock,
         network::{between, chance},
         plan::Incident,
-        watch::{Check, End, breach},
+        watch::{Check, End, violation},
     },
 };
 
 const SECOND: Micros = 1_000_000;
 
 fn expect(holds: bool, otherwise: impl Into<String>) -> Check {
-    if holds { Ok(()) } else { breach(24, otherwise) }
+    if holds { Ok(()) } else { violation(24, otherwise) }
 }
 
 impl Run {
     pub(super) fn run_incident(&mut self, incident: Incident) -> Check {
         self.serves_within(5 * SECOND, "after the start")?;
-        self.pass(SECOND / 2);
+        self.run_for(SECOND / 2);
         let Some(leader) = self.cluster.leader() else {
-            return breach(24, "the first leader stepped down");
+            return violation(24, "the first leader stepped down");
         };
         self.tally.incidents += 1;
         match incident {
@@ -52,7 +52,7 @@ impl Run {
         for _ in 0..3 {
             self.cluster.ids().into_iter().for_each(|id| self.cluster.cut_power_and_flag(id));
             let uptime = between(&mut self.cluster.rng, (SECOND / 5, SECOND));
-            self.pass(uptime);
+            self.run_for(uptime);
         }
         self.serves_within(5 * SECOND, "although all nodes returned after a power cut")
     }
@@ -61,12 +61,16 @@ impl Run {
         let others = self.others(absent);
         self.stop(absent);
         others.iter().for_each(|id| self.cluster.cut_power_and_flag(*id));
-        self.pass(3 * SECOND);
+        self.run_for(3 * SECOND);
         expect(self.cluster.leader().is_none(), "a leader was elected during the grace period")?;
         for id in &others {
             let wait = self.cluster.process(*id).and_then(|process| process.status().election_wait);
-            let names_it = wait.as_ref().is_some_and(|wait| wait.voters.iter().eq([&absent]));
-            expect(names_it, format!("node {id} reports {wait:?} while node {absent} is away"))?;
+            let waits_for_absent =
+                wait.as_ref().is_some_and(|wait| wait.voters.iter().eq([&absent]));
+            expect(
+                waits_for_absent,
+                format!("node {id} reports {wait:?} while node {absent} is away"),
+            )?;
         }
         if self.plan.setting.policy.maybe_lost_grace.is_none() {
             self.end_grace(others[0]);
@@ -77,16 +81,16 @@ impl Run {
     }
 
     fn slow_leader(&mut self, leader: NodeId) -> Check {
-        let healthy = self.pass(2 * SECOND);
+        let healthy = self.run_for(2 * SECOND);
         // A delay of a few ticks is too short for a transfer, but must not cost throughput either.
         let is_mild = chance(&mut self.cluster.rng, 400);
         let range = if is_mild { (SECOND / 40, SECOND / 20) } else { (SECOND / 5, SECOND) };
         let delay = between(&mut self.cluster.rng, range);
         self.delay_syncs(&[leader], delay);
-        let at_once = self.pass(2 * SECOND);
-        self.pass(7 * SECOND);
+        let at_once = self.run_for(2 * SECOND);
+        self.run_for(7 * SECOND);
         expect(is_mild || self.cluster.leader() != Some(leader), "the slow leader still leads")?;
-        let later = self.pass(2 * SECOND);
+        let later = self.run_for(2 * SECOND);
         let recovered = at_once.min(later) * 10 >= healthy * 8;
         expect(recovered, format!("{at_once}, then {later} writes, against {healthy} before"))
     }
@@ -95,7 +99,7 @@ impl Run {
         let terms = self.cluster.checks.terms_led();
         let delay = between(&mut self.cluster.rng, (SECOND / 4, SECOND));
         self.delay_syncs(&self.cluster.ids(), delay);
-        expect(self.pass(10 * SECOND) > 0, "no write completed on slow disks")?;
+        expect(self.run_for(10 * SECOND) > 0, "no write completed on slow disks")?;
         expect(self.cluster.checks.terms_led() == terms, "leadership moved between equal disks")?;
         self.stop(leader);
         let others = self.others(leader);
@@ -105,14 +109,14 @@ impl Run {
         } else {
             self.delay_syncs(&others, 2 * delay);
         }
-        self.pass(SECOND / 5);
+        self.run_for(SECOND / 5);
         self.serves_within(20 * SECOND + 60 * delay, "on slow disks after the leader failed")
     }
 
     fn stalled_leader(&mut self, leader: NodeId) -> Check {
         let until = self.cluster.now() + 10 * SECOND;
         self.cluster.hosts.entry(leader).and_modify(|host| host.hangs_until = until);
-        self.pass(2 * SECOND);
+        self.run_for(2 * SECOND);
         let leads = self.cluster.process(leader).is_some_and(|process| process.is_leader());
         expect(!leads, "a leader with a stalled disk did not step down")?;
         self.serves_within(5 * SECOND, "while the old leader's disk is stalled")
@@ -125,11 +129,11 @@ impl Run {
             let (from, to) = if inbound { (other, id) } else { (id, other) };
             self.cluster.network.cut(from, to);
         }
-        self.pass(2 * SECOND);
+        self.run_for(2 * SECOND);
         self.serves_within(5 * SECOND, "during a one-way partition")?;
         let committed = self.cluster.checks.committed();
         self.cluster.network.heal();
-        self.pass(SECOND);
+        self.run_for(SECOND);
         let is_back = self.cluster.process(id).is_some_and(|node| node.applied() >= committed);
         expect(is_back, format!("node {id} did not catch up after the partition"))
     }
@@ -140,7 +144,7 @@ impl Run {
         dead.iter().for_each(|id| self.stop(*id));
         // Often too short for the leader to have noticed.
         let downtime = between(&mut self.cluster.rng, (5_000, SECOND));
-        self.pass(downtime);
+        self.run_for(downtime);
         let ids = BTreeSet::from([leader, dead[0]]);
         let unsafe_changes =
             [Change::Remove { id: live[0] }, Change::Remove { id: leader }, Change::Voters { ids }];
@@ -154,12 +158,12 @@ impl Run {
 
     fn catch_up(&mut self, leader: NodeId) -> Check {
         let id = self.others(leader)[0];
-        self.cluster.end_for(id, End::Kill, 2 * SECOND);
-        self.pass(3 * SECOND / 2);
+        self.cluster.stop_for(id, End::Kill, 2 * SECOND);
+        self.run_for(3 * SECOND / 2);
         let missed = self.cluster.checks.committed();
         let mut installed = BTreeSet::new();
         for _ in 0..500 {
-            self.pass(SECOND / 100);
+            self.run_for(SECOND / 100);
             let Some(node) = self.cluster.process(id) else { continue };
             installed.extend(Some(node.installed()).filter(|index| *index > 0));
             let is_ready = node.core().leader().is_some() && !node.status().catching_up;
@@ -171,9 +175,9 @@ impl Run {
     // ---- steps
 
     /// Runs the clients for a while, and returns the number of acknowledged writes.
-    fn pass(&mut self, length: Micros) -> usize {
+    fn run_for(&mut self, length: Micros) -> usize {
         let (end, before) = (self.cluster.now() + length, self.clients.acked.len());
-        while self.cluster.now() < end && self.cluster.breach.is_none() {
+        while self.cluster.now() < end && self.cluster.violation.is_none() {
             self.cluster.run_until(self.clients.next_at().min(end));
             self.compare();
             let node_registers = lock(&self.node_registers).clone();
@@ -184,7 +188,7 @@ impl Run {
 
     fn serves_within(&mut self, limit: Micros, when: &str) -> Check {
         let step = SECOND / 10;
-        let serves = (0..limit / step).any(|_| self.pass(step) > 0);
+        let serves = (0..limit / step).any(|_| self.run_for(step) > 0);
         expect(serves, format!("no write completed within {} s {when}", limit / SECOND))
     }
 
@@ -211,7 +215,7 @@ impl Run {
         });
         let sent = self.cluster.process(leader)?.admin_request(AdminRequest::Change(change, call));
         self.cluster.after_admin_request(leader, sent);
-        self.pass(3 * SECOND / 2);
+        self.run_for(3 * SECOND / 2);
         Some(answers.try_recv().ok()?.ok()?.map(|_index| ()))
     }
 

@@ -2,7 +2,7 @@
 
 use hardlog::{EntryId, Term};
 
-use super::{Check, Checks, LogMirror, breach, index_of, known};
+use super::{Check, Checks, LogMirror, index_of, known, violation};
 use crate::{
     message::{AppendReply, Body, Message, NodeId},
     sim::process::NodeProcess,
@@ -44,7 +44,10 @@ impl Checks {
         if same || replaced || self.tail_lost.contains_key(&id) {
             return Ok(());
         }
-        breach(23, format!("the repaired log of node {id} differs from the original up to {last}"))
+        violation(
+            23,
+            format!("the repaired log of node {id} differs from the original up to {last}"),
+        )
     }
 
     /// Checks rule 22: a node acknowledges nothing at or after its first uncommitted faulty entry.
@@ -55,7 +58,7 @@ impl Checks {
         let hidden = process.core().commit() + 1..=matched;
         match still_faulty(process).find(|entry| hidden.contains(&entry.index)) {
             Some(_) if process.had_io_fault => Ok(()),
-            Some(entry) => breach(22, format!("{message:?} acknowledges faulty {entry:?}")),
+            Some(entry) => violation(22, format!("{message:?} acknowledges faulty {entry:?}")),
             None => Ok(()),
         }
     }
@@ -78,14 +81,14 @@ impl Checks {
         };
         let log = process.log();
         if let Some(lack) = log.lacks().first().filter(|_| member) {
-            return breach(23, format!("node {id} never repaired {:?}", lack.id));
+            return violation(23, format!("node {id} never repaired {:?}", lack.id));
         }
-        let again = LogMirror::of(log, process.ops(), |id| known(&self.entries, id));
-        let digest = again.ok().and_then(|again| again.digest_at(again.last()));
+        let reread = LogMirror::of(log, process.ops(), |id| known(&self.entries, id));
+        let digest = reread.ok().and_then(|reread| reread.digest_at(reread.last()));
         if digest == watch.mirror.digest_at(watch.mirror.last()) {
             return Ok(());
         }
-        breach(23, format!("the log of node {id} on disk differs from what was written"))
+        violation(23, format!("the log of node {id} on disk differs from what was written"))
     }
 }
 

@@ -194,7 +194,7 @@ fn churn<C: Servers>(c: &mut C, unreliable: bool) {
     c.set_unreliable(unreliable);
     let client = |k: u64| Churner { next: k << 32, waiting: None, look_at: 0, seen: Vec::new() };
     let mut clients: Vec<Churner> = (1..4).map(client).collect();
-    let mut pass = |c: &mut C, millis: u64| {
+    let mut run_for = |c: &mut C, millis: u64| {
         let end = c.now() + millis;
         while c.now() < end {
             clients.iter_mut().for_each(|client| client.poll(c));
@@ -216,7 +216,7 @@ fn churn<C: Servers>(c: &mut C, unreliable: bool) {
             let server = any(c);
             c.crash(server);
         }
-        pass(c, ELECTION * 7 / 10);
+        run_for(c, ELECTION * 7 / 10);
     }
     c.sleep(ELECTION);
     c.set_unreliable(false);

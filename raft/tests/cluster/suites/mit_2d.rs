@@ -2,7 +2,7 @@
 
 use super::{
     harness::{Servers, check_one_leader, command, one, servers},
-    simulated::{TEN_COMMANDS, TEN_COMMANDS_AND_SOME, mit_with_snapshots},
+    simulated::{TEN_COMMANDS, TEN_COMMANDS_RETAIN_20, mit_with_snapshots},
 };
 
 /// Bytes of log and hard state that a server may keep.
@@ -10,12 +10,12 @@ const STATE_MAX: u64 = 2000;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Victim {
-    Stays,
-    IsCutOff,
-    Crashes,
+    Unaffected,
+    Disconnected,
+    Crashed,
 }
 
-fn snapshots<C: Servers>(c: &mut C, becomes: Victim, reliable: bool) {
+fn snapshots<C: Servers>(c: &mut C, fate: Victim, reliable: bool) {
     c.set_unreliable(!reliable);
     let sent = c.snapshots_sent();
     let mut next = 0;
@@ -30,13 +30,13 @@ fn snapshots<C: Servers>(c: &mut C, becomes: Victim, reliable: bool) {
             1 => (leader, (leader + 1) % 3),
             _ => ((leader + 1) % 3, leader),
         };
-        match becomes {
-            Victim::Stays => {}
-            Victim::IsCutOff => {
+        match fate {
+            Victim::Unaffected => {}
+            Victim::Disconnected => {
                 c.disconnect(victim);
                 one(c, value(), 2, true);
             }
-            Victim::Crashes => {
+            Victim::Crashed => {
                 c.crash(victim);
                 one(c, value(), 2, true);
             }
@@ -46,18 +46,18 @@ fn snapshots<C: Servers>(c: &mut C, becomes: Victim, reliable: bool) {
             c.submit(sender, &command(value()));
         }
         // Wait for the other servers to apply them, or the victim might not need a snapshot.
-        let reachable = if becomes == Victim::Stays { 3 } else { 2 };
+        let reachable = if fate == Victim::Unaffected { 3 } else { 2 };
         one(c, value(), reachable, true);
         let sizes: Vec<u64> = servers(c).map(|server| c.state_size(server)).collect();
         assert!(sizes.iter().all(|size| *size < STATE_MAX), "{sizes:?} bytes are kept");
-        match becomes {
-            Victim::Stays => {}
-            Victim::IsCutOff => {
+        match fate {
+            Victim::Unaffected => {}
+            Victim::Disconnected => {
                 c.connect(victim);
                 one(c, value(), 3, true);
                 leader = check_one_leader(c);
             }
-            Victim::Crashes => {
+            Victim::Crashed => {
                 c.restart(victim);
                 one(c, value(), 3, true);
                 leader = check_one_leader(c);
@@ -67,28 +67,28 @@ fn snapshots<C: Servers>(c: &mut C, becomes: Victim, reliable: bool) {
     let last: Vec<u64> = servers(c).map(|server| c.snapshot(server)).collect();
     assert!(last.iter().all(|index| *index > 10), "snapshots at {last:?}");
     let sent = c.snapshots_sent() - sent;
-    let needed = becomes != Victim::Stays;
+    let needed = fate != Victim::Unaffected;
     assert_eq!(sent > 0, needed, "{sent} snapshot chunks were sent");
 }
 
 pub(crate) fn snapshot_basic<C: Servers>(c: &mut C) {
-    snapshots(c, Victim::Stays, true);
+    snapshots(c, Victim::Unaffected, true);
 }
 
 pub(crate) fn snapshot_install<C: Servers>(c: &mut C) {
-    snapshots(c, Victim::IsCutOff, true);
+    snapshots(c, Victim::Disconnected, true);
 }
 
 pub(crate) fn snapshot_install_unreliable<C: Servers>(c: &mut C) {
-    snapshots(c, Victim::IsCutOff, false);
+    snapshots(c, Victim::Disconnected, false);
 }
 
 pub(crate) fn snapshot_install_crash<C: Servers>(c: &mut C) {
-    snapshots(c, Victim::Crashes, true);
+    snapshots(c, Victim::Crashed, true);
 }
 
 pub(crate) fn snapshot_install_un_crash<C: Servers>(c: &mut C) {
-    snapshots(c, Victim::Crashes, false);
+    snapshots(c, Victim::Crashed, false);
 }
 
 pub(crate) fn snapshot_all_crash<C: Servers>(c: &mut C) {
@@ -131,7 +131,7 @@ pub(crate) fn snapshot_init<C: Servers>(c: &mut C) {
 
 #[test]
 fn test_snapshot_basic_2d() {
-    mit_with_snapshots(3, 20, TEN_COMMANDS_AND_SOME, snapshot_basic);
+    mit_with_snapshots(3, 20, TEN_COMMANDS_RETAIN_20, snapshot_basic);
 }
 
 #[test]

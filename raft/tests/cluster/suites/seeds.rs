@@ -56,17 +56,17 @@ pub(crate) fn uses_default_seeds() -> bool {
 /// Runs `body` on a new cluster for each seed, by default `0..count`. Returns the number of seeds.
 pub(crate) fn each_seed<T: Simulated>(
     count: u64,
-    make: impl Fn(Seed) -> T,
+    new_cluster: impl Fn(Seed) -> T,
     body: impl Fn(&mut T),
 ) -> u64 {
     let seeds = seeds_from_env().unwrap_or(0..count);
     for seed in seeds.clone() {
         eprintln!("seed {seed}");
-        let mut cluster = make(seed.into());
+        let mut cluster = new_cluster(seed.into());
         let run = catch_unwind(AssertUnwindSafe(|| body(&mut cluster)));
         if let Err(panic) = run {
             let nodes = (1..=cluster.lab().size() as u64).collect();
-            report_failure(&Header::of_run("suite", seed, nodes), &make, &body);
+            report_failure(&Header::of_run("suite", seed, nodes), &new_cluster, &body);
             resume_unwind(panic);
         }
     }
@@ -92,14 +92,14 @@ pub(crate) fn artifact_dir(test: &str, seed: u64) -> PathBuf {
 /// Reruns a failed seed with tracing, saves the artifacts, and prints a command that replays it.
 fn report_failure<T: Simulated>(
     header: &Header,
-    make: &impl Fn(Seed) -> T,
+    new_cluster: &impl Fn(Seed) -> T,
     body: &impl Fn(&mut T),
 ) {
     let number = header.seed.expect("a run has a seed");
     let test = test_name();
     let (tracer, recording) = Tracer::to_memory(header);
     tracer.note(0, || What::mark("test", test.clone()));
-    let mut cluster = make(Seed { number, tracer: tracer.clone() });
+    let mut cluster = new_cluster(Seed { number, tracer: tracer.clone() });
     let failed = catch_unwind(AssertUnwindSafe(|| body(&mut cluster))).is_err();
     tracer.note(0, || What::mark(if failed { "fail" } else { "pass" }, test.clone()));
     let dir = artifact_dir(&test, number);
@@ -116,8 +116,8 @@ fn report_failure<T: Simulated>(
 #[test]
 fn the_seed_setting_is_parsed_as_a_range() {
     assert_eq!(range("3..17"), Some(3..17));
-    for wrong in ["", "3", "3..", "..4", "a..b", "3...4"] {
-        assert_eq!(range(wrong), None, "{wrong:?}");
+    for invalid in ["", "3", "3..", "..4", "a..b", "3...4"] {
+        assert_eq!(range(invalid), None, "{invalid:?}");
     }
 }
 

@@ -130,7 +130,8 @@ pub(crate) const NO_SNAPSHOTS: Compaction = Compaction { every_bytes: 1 << 40, k
 pub(crate) const TEN_COMMANDS: Compaction =
     Compaction { every_bytes: 10 * (1 + 8 + 24), keep_behind: 0 };
 /// Also retains 20 entries, so that a slightly lagging follower can catch up from the log.
-pub(crate) const TEN_COMMANDS_AND_SOME: Compaction = Compaction { keep_behind: 20, ..TEN_COMMANDS };
+pub(crate) const TEN_COMMANDS_RETAIN_20: Compaction =
+    Compaction { keep_behind: 20, ..TEN_COMMANDS };
 
 /// Returns a configuration with the 150 to 300 ms election timeout of raft-consensus and
 /// eliben/raft.
@@ -170,6 +171,6 @@ fn run(
     (config, compaction): (Config, Compaction),
     body: impl Fn(&mut Lab),
 ) {
-    let make = |seed: Seed| Lab::new(size, config.clone(), compaction, seed);
-    each_seed(seeds, make, body);
+    let new_cluster = |seed: Seed| Lab::new(size, config.clone(), compaction, seed);
+    each_seed(seeds, new_cluster, body);
 }

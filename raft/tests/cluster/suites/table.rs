@@ -13,27 +13,28 @@ use std::{
 
 use super::real;
 
-const HEAD: &str = "| suite | test | where it is here | in virtual time | in real time | passes |";
+const HEADER: &str =
+    "| Suite | Test name | Rust test | Runs in virtual time | Runs in real time | Passes |";
 
 /// A row of the table.
 #[derive(Debug, PartialEq, Eq)]
 struct Row<'a> {
     suite: &'a str,
     name: &'a str,
-    place: &'a str,
+    path: &'a str,
     virtual_time: &'a str,
     real_time: &'a str,
     passes: &'a str,
 }
 
 fn rows(text: &str) -> Vec<Row<'_>> {
-    let body = text.lines().skip_while(|line| *line != HEAD).skip(2);
+    let body = text.lines().skip_while(|line| *line != HEADER).skip(2);
     let cells = body.map(|line| line.split('|').map(str::trim).collect::<Vec<_>>());
     let body = cells.take_while(|cells| cells.len() == 8);
     body.map(|cells| Row {
         suite: cells[1],
         name: cells[2],
-        place: cells[3].trim_matches('`'),
+        path: cells[3].trim_matches('`'),
         virtual_time: cells[4],
         real_time: cells[5],
         passes: cells[6],
@@ -42,7 +43,7 @@ fn rows(text: &str) -> Vec<Row<'_>> {
 }
 
 /// Returns the names of all suite tests, without the `suites::` prefix.
-fn tests_here() -> BTreeSet<String> {
+fn suite_tests() -> BTreeSet<String> {
     let this = env::current_exe().expect("the path of the test binary should be known");
     let output = Command::new(this).arg("--list").output().expect("the binary runs again");
     let text = String::from_utf8(output.stdout).expect("test names should be UTF-8");
@@ -51,40 +52,40 @@ fn tests_here() -> BTreeSet<String> {
 }
 
 /// `core::tests::elections::x` is the function `x` in `src/core/tests/elections.rs`.
-fn is_in_the_package(place: &str) -> bool {
-    let Some((module, name)) = place.rsplit_once("::") else { return false };
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("src").join(module.replace("::", "/"));
-    let text = fs::read_to_string(path.with_extension("rs")).unwrap_or_default();
+fn is_in_the_package(path: &str) -> bool {
+    let Some((module, name)) = path.rsplit_once("::") else { return false };
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("src").join(module.replace("::", "/"));
+    let text = fs::read_to_string(file.with_extension("rs")).unwrap_or_default();
     text.contains(&format!("#[test]\nfn {name}()"))
 }
 
 /// Returns the discrepancies between the table and the existing tests.
-fn problems(rows: &[Row<'_>], here: &BTreeSet<String>, real: &BTreeSet<&str>) -> Vec<String> {
+fn problems(rows: &[Row<'_>], existing: &BTreeSet<String>, real: &BTreeSet<&str>) -> Vec<String> {
     let mut found = Vec::new();
     let mut named = BTreeMap::<&str, u32>::new();
     for row in rows {
-        *named.entry(row.place).or_default() += 1;
-        if !here.contains(row.place) && !is_in_the_package(row.place) {
-            found.push(format!("{}: there is no test {}", row.name, row.place));
+        *named.entry(row.path).or_default() += 1;
+        if !existing.contains(row.path) && !is_in_the_package(row.path) {
+            found.push(format!("{}: there is no test {}", row.name, row.path));
         }
-        let in_real_time = real.contains(row.name) || row.place.starts_with("real::");
+        let in_real_time = real.contains(row.name) || row.path.starts_with("real::");
         if in_real_time == row.real_time.is_empty() {
             found.push(format!("{}: in real time {:?}", row.name, row.real_time));
         }
-        if row.virtual_time.is_empty() != row.place.starts_with("real::") {
+        if row.virtual_time.is_empty() != row.path.starts_with("real::") {
             found.push(format!("{}: in virtual time {:?}", row.name, row.virtual_time));
         }
         if row.passes != "yes" {
             found.push(format!("{}: passes {:?}", row.name, row.passes));
         }
     }
-    for (place, times) in named {
+    for (path, times) in named {
         if times > 1 {
-            found.push(format!("{place} is named {times} times"));
+            found.push(format!("{path} is named {times} times"));
         }
     }
-    for test in here.iter().filter(|test| test.contains("::test_")) {
-        if !rows.iter().any(|row| row.place == test) {
+    for test in existing.iter().filter(|test| test.contains("::test_")) {
+        if !rows.iter().any(|row| row.path == test) {
             found.push(format!("{test} is not in the table"));
         }
     }
@@ -102,7 +103,7 @@ fn the_table_matches_the_existing_tests() {
     let text = fs::read_to_string(readme).expect("the page should be readable");
     let rows = rows(&text);
     let real: BTreeSet<&str> = real::names().collect();
-    let problems = problems(&rows, &tests_here(), &real);
+    let problems = problems(&rows, &suite_tests(), &real);
     assert!(problems.is_empty(), "{problems:#?}");
     for (suite, count) in [("MIT 2", 28), ("MIT 3", 23), ("MIT 4", 8), ("raft-consensus", 23)] {
         assert_eq!(rows.iter().filter(|row| row.suite.starts_with(suite)).count(), count);
@@ -112,28 +113,28 @@ fn the_table_matches_the_existing_tests() {
 
 #[test]
 fn an_inaccurate_table_is_rejected() {
-    let row = |place, real_time| Row {
+    let row = |path, real_time| Row {
         suite: "MIT 2A",
         name: "ReElection",
-        place,
+        path,
         virtual_time: "yes",
         real_time,
         passes: "yes",
     };
-    let here = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
+    let existing = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
     let real = BTreeSet::from(["ReElection"]);
-    let one: BTreeSet<String> = here(&["a::test_one"]);
+    let one: BTreeSet<String> = existing(&["a::test_one"]);
     assert_eq!(problems(&[row("a::test_one", "yes")], &one, &real), Vec::<String>::new());
-    for (rows, here) in [
+    for (rows, existing) in [
         (vec![row("a::test_two", "yes")], one.clone()),
         (vec![row("a::test_one", "")], one.clone()),
         (vec![row("a::test_one", "yes"), row("a::test_one", "yes")], one.clone()),
-        (vec![row("a::test_one", "yes")], here(&["a::test_one", "b::test_more"])),
+        (vec![row("a::test_one", "yes")], existing(&["a::test_one", "b::test_more"])),
         (vec![Row { passes: "", ..row("a::test_one", "yes") }], one.clone()),
         (vec![Row { virtual_time: "", ..row("a::test_one", "yes") }], one),
         (Vec::new(), BTreeSet::new()),
     ] {
-        assert!(!problems(&rows, &here, &real).is_empty(), "{rows:?}");
+        assert!(!problems(&rows, &existing, &real).is_empty(), "{rows:?}");
     }
     assert!(is_in_the_package("core::tests::elections::same_term_double_vote_prevented"));
     assert!(!is_in_the_package("core::tests::elections::no_such_test"));

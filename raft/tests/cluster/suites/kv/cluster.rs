@@ -106,12 +106,12 @@ impl Simulated for KvCluster {
 impl KvCluster {
     pub(super) fn open(setup: Setup, seed: impl Into<Seed>) -> Self {
         let Setup { servers, config, compaction, sessions } = setup;
-        let make = Box::new(move |_| match sessions {
+        let state_machine_factory = Box::new(move |_| match sessions {
             true => Box::new(Sessions::new(Store::default(), Limits::default())),
             false => Box::new(Store::default()) as Box<dyn StateMachine>,
         });
         Self {
-            lab: Lab::with_service(servers, config, compaction, seed, make),
+            lab: Lab::with_service(servers, config, compaction, seed, state_machine_factory),
             clerks: Vec::new(),
             packets: BTreeMap::new(),
             answers: Arc::default(),
@@ -230,7 +230,7 @@ impl KvCluster {
     /// Runs a command for `ms` milliseconds and then abandons it. Returns whether it completed.
     pub(super) fn is_answered_within(&mut self, clerk: usize, command: Command, ms: u64) -> bool {
         self.begin(clerk, command);
-        self.pass(ms);
+        self.run_for(ms);
         let answered = self.done(clerk).is_some();
         let clerk = &mut self.clerks[clerk];
         (clerk.task, clerk.attempt) = (None, None);
@@ -240,7 +240,7 @@ impl KvCluster {
     // ---- time
 
     /// Advances time by `millis` milliseconds.
-    pub(super) fn pass(&mut self, millis: u64) {
+    pub(super) fn run_for(&mut self, millis: u64) {
         (0..millis).for_each(|_| self.step());
     }
 

@@ -41,15 +41,15 @@ fn add_clerk_in_random_order(c: &mut KvCluster) -> usize {
 }
 
 fn setup_harness(c: &mut KvCluster) {
-    c.pass(80);
+    c.run_for(80);
     assert!((0..3).all(|server| c.lab.is_up(server)), "all servers must be running");
     let leader = c.await_leader();
-    c.pass(200);
+    c.run_for(200);
     assert_eq!(c.leader(), Some(leader), "all servers must agree on a leader");
 }
 
 fn client_request_before_consensus(c: &mut KvCluster) {
-    c.pass(10);
+    c.run_for(10);
     assert_eq!(c.leader(), None);
     let clerk = c.add_clerk_for_all();
     c.call(clerk, put("llave", "cosa"));
@@ -160,7 +160,7 @@ fn concurrent_clients(c: &mut KvCluster) {
     for (i, clerk) in writers.iter().enumerate() {
         c.begin(*clerk, put(format!("key{i}"), format!("value{i}")));
     }
-    c.pass(150);
+    c.run_for(150);
     assert!(writers.iter().all(|clerk| !c.is_busy(*clerk)), "all is written after 150 ms");
     let found = c.history.iter().filter(|done| done.reply.previous.is_some()).count();
     assert_eq!(found, 0);
@@ -168,7 +168,7 @@ fn concurrent_clients(c: &mut KvCluster) {
     for (i, clerk) in readers.iter().enumerate() {
         c.begin(*clerk, get(format!("key{i}")));
     }
-    c.pass(150);
+    c.run_for(150);
     for (i, clerk) in readers.iter().enumerate() {
         let found = c.done(*clerk).and_then(|done| done.reply.previous);
         assert_eq!(found, Some(format!("value{i}")), "after 150 ms");
@@ -179,7 +179,7 @@ fn disconnect_leader_after_puts(c: &mut KvCluster) {
     let old = c.await_leader();
     put_some(c, 4);
     c.lab.disconnect(old);
-    c.pass(300);
+    c.run_for(300);
     assert_ne!(c.await_leader(), old);
     let clerk = c.add_clerk([old]);
     assert!(!c.is_answered_within(clerk, get("key1"), 500), "an isolated leader served a request");
@@ -188,7 +188,7 @@ fn disconnect_leader_after_puts(c: &mut KvCluster) {
         get_some(c, clerk, 4);
     }
     c.lab.connect(old);
-    c.pass(200);
+    c.run_for(200);
 }
 
 fn disconnect_leader_and_follower(c: &mut KvCluster) {
@@ -197,7 +197,7 @@ fn disconnect_leader_and_follower(c: &mut KvCluster) {
     put_some(c, 4);
     c.lab.disconnect(old);
     c.lab.disconnect(other);
-    c.pass(100);
+    c.run_for(100);
     let clerk = c.add_clerk_for_all();
     assert!(!c.is_answered_within(clerk, get("key0"), 500), "a minority served a request");
     c.lab.connect(other);
@@ -251,7 +251,7 @@ fn append_linearizable_after_delay(c: &mut KvCluster) {
     let done = c.call(clerk, append("foo", "mira"));
     assert!(done.duplicate, "the command was sent twice");
     assert_eq!(done.reply.previous.as_deref(), Some("barbaz"));
-    c.pass(100);
+    c.run_for(100);
     check_get(c, clerk, "foo", "barbazmira");
 }
 

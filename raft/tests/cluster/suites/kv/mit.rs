@@ -128,7 +128,7 @@ fn round(c: &mut KvCluster, mix: Mix, workers: &mut [Worker]) {
     }
     if mix.crash {
         (0..mix.servers).for_each(|server| c.crash(server));
-        c.pass(ELECTION);
+        c.run_for(ELECTION);
         (0..mix.servers).for_each(|server| c.lab.restart(server));
     }
     let began = c.lab.now();
@@ -237,12 +237,12 @@ fn one_partition(c: &mut KvCluster) {
     assert_eq!(c.call(many, get("1")).reply.previous.as_deref(), Some("14"));
     c.begin(few[0], put("1", "15"));
     c.begin(few[1], get("1"));
-    c.pass(ELECTION);
+    c.run_for(ELECTION);
     assert!(few.iter().all(|clerk| c.is_busy(*clerk)), "a minority served a request");
     assert_eq!(c.call(many, get("1")).reply.previous.as_deref(), Some("14"));
     c.call(many, put("1", "16"));
     c.lab.unmute();
-    c.pass(ELECTION);
+    c.run_for(ELECTION);
     for clerk in few {
         c.set_servers(clerk, 0..5);
         c.finish(clerk);
@@ -261,7 +261,7 @@ fn snapshot_rpc(c: &mut KvCluster) {
     for i in 0..50 {
         c.call(some, put(i.to_string(), i.to_string()));
     }
-    c.pass(ELECTION);
+    c.run_for(ELECTION);
     c.call(some, put("b", "B"));
     let bytes = c.lab.state_size(0).max(c.lab.state_size(1));
     assert!(bytes <= STATE_FACTOR * STATE_BYTES, "{bytes} bytes are kept");

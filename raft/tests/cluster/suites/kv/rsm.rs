@@ -92,12 +92,15 @@ impl Rsm {
     fn new(compaction: Compaction, seed: Seed) -> Self {
         let counters = Counters::default();
         let all = Arc::clone(&counters);
-        let make = Box::new(move |id| {
+        let state_machine_factory = Box::new(move |id| {
             let counter = Counter { id, count: 0, all: Arc::clone(&all) };
             counter.show();
             Box::new(counter) as Box<dyn StateMachine>
         });
-        Self { lab: Lab::with_service(3, Config::classic(), compaction, seed, make), counters }
+        Self {
+            lab: Lab::with_service(3, Config::classic(), compaction, seed, state_machine_factory),
+            counters,
+        }
     }
 
     /// Submits a command and returns whether it was accepted. The response is added to `answers`.

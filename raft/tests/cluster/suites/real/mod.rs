@@ -52,7 +52,7 @@ use super::{
 /// The default factor by which durations are shortened.
 const SCALE: u32 = 3;
 /// The default number of concurrent tests.
-const SIDE_BY_SIDE: usize = 6;
+const PARALLEL_RUNS: usize = 6;
 /// The maximum number of attempts if the machine stalls during each.
 const ATTEMPTS: u32 = 3;
 
@@ -193,7 +193,7 @@ fn from_env<T: FromStr>(name: &str) -> Option<T> {
 #[test]
 fn the_suites_pass_in_real_time() {
     let scale = from_env("HARDLOG_SUITES_SCALE").unwrap_or(SCALE);
-    let side_by_side = from_env("HARDLOG_SUITES_SIDE_BY_SIDE").unwrap_or(SIDE_BY_SIDE);
+    let parallel_runs = from_env("HARDLOG_SUITES_SIDE_BY_SIDE").unwrap_or(PARALLEL_RUNS);
     let only: Option<String> = from_env("HARDLOG_SUITES_ONLY");
     let selected = |test: &&Test| only.as_ref().is_none_or(|only| only == test.name);
     let waiting: VecDeque<Test> = TESTS.iter().filter(selected).copied().collect();
@@ -210,7 +210,7 @@ fn the_suites_pass_in_real_time() {
         }
     };
     thread::scope(|scope| {
-        for _ in 0..side_by_side {
+        for _ in 0..parallel_runs {
             scope.spawn(work);
         }
     });

@@ -46,11 +46,11 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// Checks that all servers apply the same commands in order.
 #[derive(Clone, Default)]
 struct Checker {
-    everywhere: Arc<Mutex<Applied>>,
+    applied_anywhere: Arc<Mutex<Applied>>,
     /// Whether indexes may be skipped, because membership changes use entries without commands.
     gaps: Arc<AtomicBool>,
     /// The first violation found.
-    breach: Arc<Mutex<Option<String>>>,
+    violation: Arc<Mutex<Option<String>>>,
 }
 
 impl Checker {
@@ -59,7 +59,7 @@ impl Checker {
         for line in BufReader::new(from).lines() {
             let Ok(line) = line else { return };
             if let Err(what) = self.line(&line, &mut lock(applied_log)) {
-                lock(&self.breach).get_or_insert(what);
+                lock(&self.violation).get_or_insert(what);
             }
         }
     }
@@ -79,8 +79,8 @@ impl Checker {
         if index != last + 1 && (!gaps || index <= last) {
             return Err(format!("{index} is applied after {last}"));
         }
-        let mut everywhere = lock(&self.everywhere);
-        let known = everywhere.entry(index).or_insert_with(|| data.clone());
+        let mut applied_anywhere = lock(&self.applied_anywhere);
+        let known = applied_anywhere.entry(index).or_insert_with(|| data.clone());
         if *known != data {
             return Err(format!("{data:?} is applied at {index}, elsewhere {known:?}"));
         }
@@ -322,8 +322,8 @@ impl Servers for Processes {
 
     fn sleep(&mut self, millis: u64) {
         thread::sleep(Duration::from_millis(millis) / self.scale);
-        if let Some(breach) = &*lock(&self.checker.breach) {
-            panic!("{breach}");
+        if let Some(violation) = &*lock(&self.checker.violation) {
+            panic!("{violation}");
         }
     }
 
