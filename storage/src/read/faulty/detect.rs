@@ -101,6 +101,7 @@ impl PublishedLog {
     /// the caller.
     pub(in crate::read) fn record_fault(&self, version: &Version, index: Index, e: Error) -> Error {
         let Some(id) = version.index.id(index) else { return e };
+        self.shared.failed_groups().insert(self.number);
         let source = source_of(version, index);
         let reason = match &e {
             Error::Corrupt(damage) => Some(damage.reason),
