@@ -236,7 +236,7 @@ impl RunLocation<'_> {
         footprint(run.count, run.bytes)
     }
 
-    /// Returns the ID, file range and checksums of the payload of `index`, which must be in the run.
+    /// Returns the ID, file range and checksums of the entry `index`, which must be in the run.
     pub(crate) fn payload(&self, index: Index) -> PayloadRef {
         let i = u32::try_from(index - self.run.first.index).expect("the index is in the run");
         let (range, crc) = self.run.payload(i);

@@ -3,8 +3,8 @@
 //! Recent batches come from the batch cache and older ones from positioned reads. With
 //! `ReadMode::Mapped`, a sealed segment is memory-mapped once the scrubber has read all of it.
 //! `group::index` finds the file range of an entry, `lookup` finds the entry in that range, and
-//! `fetch` and `entries` read it. In a compressed or encrypted directory, `decode` then restores the
-//! payload from its envelope.
+//! `fetch` and `entries` read it. In a compressed or encrypted directory, `decode` then restores
+//! the payload from its envelope.
 //!
 //! INVARIANT: the payload checksum is verified on every read, whatever the source of the bytes.
 //!
