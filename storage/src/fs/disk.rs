@@ -65,7 +65,7 @@ use self::{
 use super::{Access, Dir, File, Found, Fs, Kind, LockState, check_name, holder_for_people};
 use crate::batch::{BLOCK_MAX, PAGE};
 
-/// Mode of new files. Owner-only, because entries are stored unencrypted.
+/// Mode of new files. Owner-only, because entries may be unencrypted.
 const FILE_MODE: Mode = Mode::RUSR.union(Mode::WUSR);
 
 /// Returns whether a read error means that the device cannot read the requested sectors.
