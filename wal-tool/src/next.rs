@@ -110,8 +110,8 @@ pub(crate) fn broken(parts: &[String], width: usize) -> Vec<String> {
 /// Returns whether all errors are of kinds that a node may repair from its peers. With any other
 /// error, an operator should investigate before starting the node.
 pub(crate) fn may_heal(report: &VerifyReport) -> bool {
-    use Code::{W201, W202, W203, W205, W206, W301, W304, W501, W502, W503, W504};
-    let repairable_from_peers = [W201, W202, W203, W205, W206, W301, W304, W501, W502, W503, W504];
+    use Code::{W201, W202, W203, W205, W301, W304, W501, W502, W503, W504};
+    let repairable_from_peers = [W201, W202, W203, W205, W301, W304, W501, W502, W503, W504];
     let mut errors = report.findings.iter().filter(|f| f.severity == Severity::Error);
     report.outcome() == Outcome::Damaged
         && errors.all(|finding| repairable_from_peers.contains(&finding.code))

@@ -7,9 +7,9 @@
 //! - [`diff()`] compares several replicas entry by entry.
 //! - [`Window`] yields the live entries in index order.
 //!
-//! [`look`], [`verify()`], [`stats()`] and [`hex()`] need no key, because checksums cover the stored
-//! bytes. To authenticate or read the contents of an encrypted log, use [`verify_with_keys`],
-//! [`DumpOptions::keys`], [`diff_with_keys`] and [`Window::with_keys`].
+//! [`look`], [`verify()`], [`stats()`] and [`hex()`] need no key, because checksums cover the
+//! stored bytes. To authenticate or read the contents of an encrypted log, use
+//! [`verify_with_keys`], [`DumpOptions::keys`], [`diff_with_keys`] and [`Window::with_keys`].
 //!
 //! `wal-tool` is built on this module. It shares the codecs, the segment reader and the retention
 //! rules with the open path, so that the two cannot interpret the format differently.

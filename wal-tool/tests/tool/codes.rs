@@ -18,7 +18,7 @@ use crate::{code, directories as logs, forge::Forge, samples::normalized, text, 
 /// A finding code, the expected exit code, and a function that builds the directory.
 type Case = (&'static str, i32, fn() -> SimFs);
 
-const CASES: [Case; 24] = [
+const CASES: [Case; 25] = [
     ("W101", 1, logs::torn),
     ("W102", 1, missing_marker),
     ("W103", 1, leftover_temporary_file),
@@ -31,6 +31,7 @@ const CASES: [Case; 24] = [
     ("W203", 3, oversized_batch),
     ("W204", 3, unknown_section),
     ("W205", 3, wrong_sequence_number),
+    ("W206", 3, crate::modes::invalid_envelope),
     ("W301", 3, logs::gap),
     ("W302", 3, logs::short),
     ("W303", 3, logs::foreign),

@@ -69,6 +69,20 @@ impl Forge {
         self.bytes[from..from + len].fill(0);
     }
 
+    /// Flips a bit in the middle of the first body of the batch at `at`, which has `len` bytes. If
+    /// `crc_at` gives the offset of the body's CRC, the checksums are recomputed.
+    pub(crate) fn flip_first_body(&mut self, at: usize, len: u64, crc_at: Option<usize>) {
+        let size = |value| usize::try_from(value).expect("the value fits in usize");
+        let from = at + 40 + size(self.number(at + 8, 4));
+        let body = &mut self.bytes[from..from + size(len)];
+        body[body.len() / 2] ^= 1;
+        let crc = crc32fast::hash(body);
+        if let Some(crc_at) = crc_at {
+            self.put(crc_at, 4, crc.into());
+            self.update_header_crc(at);
+        }
+    }
+
     /// Recomputes the header checksum of the batch at offset `at`.
     pub(crate) fn update_header_crc(&mut self, at: usize) {
         let sections = usize::try_from(self.number(at + 8, 4)).expect("the value fits in usize");

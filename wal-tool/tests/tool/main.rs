@@ -10,7 +10,9 @@ mod exits;
 mod fixtures;
 mod forge;
 mod groups;
+mod keys;
 mod live;
+mod modes;
 mod openraft;
 mod random_damage;
 mod repair;
@@ -88,6 +90,7 @@ fn run(dir: &Path, arguments: &str) -> Output {
         .args(arguments.split_whitespace())
         .current_dir(dir)
         .env_remove("CLICOLOR_FORCE")
+        .env_remove("HARDLOG_KEY_FILE")
         .env("NO_COLOR", "1")
         .output()
         .expect("the tool runs")

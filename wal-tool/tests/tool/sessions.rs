@@ -10,6 +10,7 @@ use std::{env, fs, path::Path, process::Command};
 
 use crate::{
     TOOL, directories as logs,
+    modes::{Kind, key, single},
     samples::normalized,
     terminal::{Terminal, screen_of},
     text,
@@ -44,6 +45,8 @@ fn set_up(home: &Path) {
     }
     logs::write_to(&logs::bad_payload(), &home.join("n1"));
     logs::write_to(&logs::torn(), &home.join("torn"));
+    logs::write_to(&single(Kind::Encrypted('a')), &home.join("safe"));
+    fs::write(home.join("log.key"), key('a').to_hex()).expect("write the file");
     let programs = home.join("programs");
     fs::create_dir(&programs).expect("create the directory");
     std::os::unix::fs::symlink(TOOL, programs.join("wal-tool")).expect("create the symlink");
@@ -61,6 +64,7 @@ fn run_in_shell(home: &Path, command: &str) -> String {
         .current_dir(home)
         .env("PATH", path)
         .env("LC_ALL", "C.UTF-8")
+        .env_remove("HARDLOG_KEY_FILE")
         .env_remove("NO_COLOR")
         .env_remove("CLICOLOR_FORCE")
         .output()

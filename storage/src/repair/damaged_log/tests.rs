@@ -1,6 +1,8 @@
 //! Repair of each kind of damage with data from a healthy peer.
 
 mod histories;
+#[cfg(feature = "encryption")]
+mod modes;
 mod sectors;
 
 use std::io::{Read, Write};
