@@ -119,7 +119,8 @@ impl Options {
         /// The size of a segment file: 32 KiB to 1 GiB, rounded up to 4 KiB; 64 MiB by default.
         /// A batch, and therefore an entry, is limited to half of it.
         segment_size: u64,
-        /// Largest batch in bytes, at most half a segment; 32 MiB by default.
+        /// Largest batch in bytes, at most half a segment; 32 MiB by default. It applies before
+        /// compression and encryption; see [`Log::batch_max`](crate::Log::batch_max).
         batch_max: u64,
         /// Bytes that may be written and not yet synced before `write` waits; 32 MiB by default.
         write_window: u64,
