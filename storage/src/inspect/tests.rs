@@ -116,9 +116,9 @@ fn every_code_parses_from_its_name() {
     for &code in Code::ALL {
         assert_eq!(Code::parse(&code.name().to_lowercase()), Some(code));
     }
-    assert_eq!(names.len(), 26);
+    assert_eq!(names.len(), 27);
     names.dedup();
-    assert_eq!(names.len(), 26);
+    assert_eq!(names.len(), 27);
     assert_eq!(Code::parse("W999"), None);
 }
 
