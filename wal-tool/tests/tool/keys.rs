@@ -86,7 +86,9 @@ fn tree(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut all = BTreeMap::new();
     for entry in fs::read_dir(dir).expect("list the directory") {
         let path = entry.expect("read the directory entry").path();
-        all.extend(path.is_dir().then(|| tree(&path)).unwrap_or_default());
+        if path.is_dir() {
+            all.extend(tree(&path));
+        }
         all.insert(path.clone(), fs::read(&path).unwrap_or_default());
     }
     all
