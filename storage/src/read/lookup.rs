@@ -2,8 +2,7 @@
 //!
 //! This module does no I/O. Headers that are skipped are only bounds-checked. A corrupt length
 //! therefore leads to [`Lookup::BadHeader`] but never to a wrong entry, because the header that
-//! contains the entry is verified (on every lookup, if it is at most 16 KiB) and the caller always
-//! verifies the payload.
+//! contains the entry is verified on every lookup, and the caller always verifies the payload.
 
 use std::ops::Range;
 
@@ -20,9 +19,6 @@ use crate::{
     envelope::{Mode, PlainChecksum},
     group::index::read_len::footprint,
 };
-
-/// Longer headers are verified only when the whole segment is scanned, not on every read.
-const CHECKED_HEADER_MAX: usize = 16 << 10;
 
 /// Alignment of batches and markers.
 const ALIGN: u64 = 8;
@@ -117,14 +113,13 @@ impl Region {
             }
         }
         let (run, remaining) = found?;
-        let is_checked = header.metadata_len() <= CHECKED_HEADER_MAX;
-        if run.mode != self.mode || is_checked && !header.is_crc_valid(bytes, self.salt, offset) {
+        if run.mode != self.mode || !header.is_crc_valid(bytes, self.salt, offset) {
             return Some(Lookup::BadHeader { offset });
         }
         let end = offset + header.len() as u64;
         let table = header.metadata_len() - remaining - run.table.len();
         let after = if remaining == 0 { end } else { offset };
-        let is_only_run = runs == 1 && is_checked;
+        let is_only_run = runs == 1;
         Some(Lookup::Run(RunLocation { run, batch: offset, end, is_only_run, table, after }))
     }
 
@@ -221,7 +216,7 @@ pub(crate) struct RunLocation<'a> {
     pub(crate) batch: u64,
     /// End of the batch.
     pub(crate) end: u64,
-    /// Whether this is the log's only run in the batch and the header was verified.
+    /// Whether this is the log's only run in the batch.
     pub(crate) is_only_run: bool,
     /// Offset of the run's entry table from the start of the batch.
     pub(crate) table: usize,

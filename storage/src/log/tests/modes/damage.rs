@@ -225,3 +225,38 @@ fn an_invalid_slot_envelope_stops_only_its_group() {
     }
     assert!(fs.names(Dir::Quarantine).contains(&segment_name(segment)));
 }
+
+#[test]
+fn damage_in_a_long_batch_header_is_neither_returned_nor_rewritten() {
+    const TERM: u64 = 0x1234_5678;
+    // In every mode, the header of this batch is longer than 16 KiB.
+    let len = |index| if index == 2 { 700 } else { 0 };
+    let entries: Vec<_> = (1..=2100).map(|index| entry(index, TERM, len(index))).collect();
+    let first_id = [1, TERM].map(u64::to_le_bytes).concat();
+    for options in envelope_modes().into_iter().chain([plain()]) {
+        for field in ["index", "term", "checksum"] {
+            let fs = Arc::new(SimFs::new(1));
+            let groups = Groups::create_on(fs.clone(), options.clone()).unwrap();
+            let mut log = groups.add(1).unwrap();
+            log.append(&entries).unwrap();
+            let name = segment_name(log.incarnation());
+            log.rotate_now().unwrap();
+            let checksum = log.reader().stored_entries(2..3, 0).next().unwrap().unwrap().checksum;
+            let file = fs.read_file(Dir::Root, &name).unwrap();
+            let find = |bytes: &[u8]| file.windows(bytes.len()).position(|at| at == bytes).unwrap();
+            let at = match field {
+                "index" => find(&first_id),
+                "term" => find(&first_id) + 8,
+                _ => find(&checksum.0[..log.mode().checksum_len().max(4)]),
+            };
+            fs.flip_bit(Dir::Root, &name, at as u64, 0);
+            groups.engine.wal().read_shared.recent().clear();
+            groups.carry_now().unwrap();
+            let (read, good) = (log.at(2), &entries[1]);
+            let is_faulty = matches!(read, Err(Error::Faulty { id }) if id == good.id);
+            assert!(is_faulty, "{field} in mode {}: {read:?}", log.mode());
+            log.refill(good).unwrap();
+            assert_eq!(log.at(2).unwrap(), *good);
+        }
+    }
+}
