@@ -196,7 +196,8 @@ impl SnapshotStore {
     ///
     /// # Errors
     /// `Io` if the directory cannot be listed. An error in one file is reported in
-    /// [`SnapshotInfo::damage`].
+    /// [`SnapshotInfo::damage`]. If that error is `Key`, the store lacks the master key and the
+    /// file may be intact.
     pub fn list(&self) -> Result<Vec<SnapshotInfo>> {
         let rows = self.listing()?.into_iter().filter_map(|(name, file_len)| {
             match self.open_named(name) {
