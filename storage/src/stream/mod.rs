@@ -20,7 +20,7 @@ mod primitives;
 pub(crate) mod stall;
 pub(crate) mod watermark;
 
-use std::{io::ErrorKind, sync::Arc};
+use std::{io::ErrorKind, ops::Range, sync::Arc};
 
 use self::{
     buffer::WriteBuffer,
@@ -351,19 +351,22 @@ impl Stream {
         if let Some(end) = marked {
             self.offsets.record_marker(end);
         }
-        self.start_writeback();
+        if !self.options.background
+            && let Some(range) = self.take_writeback()
+        {
+            let _io = self.pending_io.begin(IoSlot::Writer);
+            // DURABILITY: only a hint that shortens the next sync. Nothing relies on it.
+            self.active().file.write_back(range.start, range.end - range.start);
+        }
         Ok(WrittenBatch { segment, offset, end, seq, bytes: bytes.into_cached(len) })
     }
 
-    /// Starts writeback if a lot of data has accumulated for the next sync.
-    fn start_writeback(&mut self) {
-        let (from, end) = (self.writeback_end, self.offsets.end());
-        if end - from >= WRITEBACK_LEN {
-            let _io = self.pending_io.begin(IoSlot::Writer);
-            // DURABILITY: only a hint that shortens the next sync. Nothing relies on it.
-            self.active().file.write_back(from, end - from);
-            self.writeback_end = end;
-        }
+    /// The range of the active segment whose writeback the caller should start, if a lot of data
+    /// has accumulated for the next sync. The background worker does that if there is one.
+    pub(crate) fn take_writeback(&mut self) -> Option<Range<u64>> {
+        let end = self.offsets.end();
+        let is_due = end - self.writeback_end >= WRITEBACK_LEN;
+        is_due.then(|| std::mem::replace(&mut self.writeback_end, end)..end)
     }
 
     /// Writes an encoded marker, stamped with the current durable sequence number, without syncing.

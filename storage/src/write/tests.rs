@@ -314,3 +314,19 @@ fn the_scrubber_polls_only_the_groups_in_which_a_read_has_failed() {
     groups.remove(2).unwrap();
     assert!(polled().is_empty());
 }
+
+#[test]
+fn writes_leave_early_writeback_to_the_worker_if_there_is_one() {
+    for (background, runs_worker) in [(true, false), (true, true), (false, false)] {
+        let options = options(16 << 20).background(background);
+        let mut log = Log::create_on(Arc::new(SimFs::new(1)), options).unwrap();
+        let start = log.wal().writer().stream.offsets().end();
+        log.append_commands(1, [vec![7; 2 << 20]]).unwrap();
+        if runs_worker {
+            log.run_worker(Duration::ZERO);
+        }
+        let stream = &mut log.wal().writer().stream;
+        let left = (background && !runs_worker).then(|| start..stream.offsets().end());
+        assert_eq!((stream.take_writeback(), stream.take_writeback()), (left, None));
+    }
+}

@@ -1,15 +1,15 @@
 //! The background worker: runs the tasks that no caller should have to wait for.
 //!
 //! The worker runs in rounds, and tries each task once per round. The tasks make room for
-//! `try_write`, sync, write idle markers, maintain the ballast, preallocate files, write index
-//! files and reclaim space. A task that fails does not stop the others, so it cannot keep space
-//! from being reclaimed.
+//! `try_write`, start writeback, sync, write idle markers, maintain the ballast, preallocate files,
+//! write index files and reclaim space. A task that fails does not stop the others, so it cannot
+//! keep space from being reclaimed.
 //!
 //! If `Options::background` is off, there is no worker, and a call that depends on a task runs that
 //! task itself. Durability does not depend on any of these tasks.
 
 use std::{
-    sync::Weak,
+    sync::{Arc, Weak},
     time::{Duration, Instant},
 };
 
@@ -71,6 +71,7 @@ impl Worker {
                 (self.writes, self.written_at) = (writer.tasks.writes(), now);
             }
         }
+        start_writeback(wal);
         let is_idle = now - self.written_at >= wal.options.idle_marker;
         report("sync or write an idle marker", sync_or_mark(wal, is_idle));
         wal.finish_rotations();
@@ -83,6 +84,17 @@ impl Worker {
         wal.mark_damaged();
         report("reclaim space", wal.reclaimer().reclaim_paced(&mut self.pacer, now));
     }
+}
+
+/// Starts writeback of the accumulated batches. This takes CPU time and may wait for the device's
+/// queue, so it runs without the writer lock.
+fn start_writeback(wal: &Wal) {
+    let mut writer = wal.writer();
+    let Some(range) = writer.stream.take_writeback() else { return };
+    let segment = Arc::clone(writer.stream.active());
+    drop(writer);
+    // DURABILITY: only a hint that shortens the next sync. Nothing relies on it.
+    segment.file.write_back(range.start, range.end - range.start);
 }
 
 /// Syncs if the write window is half full. Otherwise, if the log is idle and has durable batches
