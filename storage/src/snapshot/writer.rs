@@ -215,14 +215,7 @@ impl SnapshotWriter {
     /// Appends `bytes` to the file, and records any error in `failed`.
     fn put(&mut self, bytes: &[u8]) -> io::Result<()> {
         let end = self.offset + bytes.len() as u64;
-        let done = self.store.files.permit.run(|| {
-            write_full(&*self.file, bytes, self.offset)?;
-            for step in self.offset / WRITEBACK_STEP..end / WRITEBACK_STEP {
-                // DURABILITY: none. The sync in `commit` makes the data durable.
-                self.file.write_back_and_wait(step * WRITEBACK_STEP, WRITEBACK_STEP)?;
-            }
-            Ok(())
-        });
+        let done = self.store.files.permit.run(|| write_in_steps(&*self.file, bytes, self.offset));
         match &done {
             Ok(()) => self.offset = end,
             Err(e) => self.failed = Some(format!("write {}: {e}", self.unfinished)),
@@ -260,4 +253,21 @@ impl Drop for SnapshotWriter {
             let _ = self.store.files.unlink(&self.unfinished);
         }
     }
+}
+
+/// Writes `bytes` at `offset`, and writes back each [`WRITEBACK_STEP`] of the file that they
+/// complete. One long write could keep a committing thread off its core for milliseconds.
+fn write_in_steps(file: &dyn File, mut bytes: &[u8], mut offset: u64) -> io::Result<()> {
+    while !bytes.is_empty() {
+        let room =
+            usize::try_from(WRITEBACK_STEP - offset % WRITEBACK_STEP).expect("at most a step");
+        let (piece, rest) = bytes.split_at(room.min(bytes.len()));
+        write_full(file, piece, offset)?;
+        (bytes, offset) = (rest, offset + piece.len() as u64);
+        if offset.is_multiple_of(WRITEBACK_STEP) {
+            // DURABILITY: none. The sync in `commit` makes the data durable.
+            file.write_back_and_wait(offset - WRITEBACK_STEP, WRITEBACK_STEP)?;
+        }
+    }
+    Ok(())
 }

@@ -132,10 +132,12 @@ fn a_failed_writeback_fails_the_snapshot_although_a_later_sync_would_succeed() {
     let fs = MemFs::new();
     let options = crate::Options::new().snapshot_chunk(256 << 10);
     let mut writer = SnapshotStore::new(fs.clone(), LOG, &options).begin(ID, b"").unwrap();
-    // The chunk's write succeeds, and the wait for its writeback fails.
+    // The first step's write succeeds, and the wait for its writeback fails.
+    let calls = fs.calls();
     fs.fail_after(1, std::io::ErrorKind::Other);
     writer.write_all(&vec![7; 256 << 10]).unwrap_err();
-    fs.fail_after(1000, std::io::ErrorKind::Other);
+    assert_eq!(fs.calls() - calls, 2);
+    fs.heal();
     writer.commit().unwrap_err();
     assert_eq!(fs.names(Dir::Snapshots), [""; 0]);
 }
