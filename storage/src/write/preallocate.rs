@@ -126,7 +126,7 @@ impl Preallocator {
         let Writer { space, stream, .. } = &mut *wal.writer();
         let (active, end) = (stream.active().id(), stream.offsets().end());
         let (last_active, last_end) = std::mem::replace(&mut self.position, (active, end));
-        if self.partial.is_none() {
+        if active != last_active && self.partial.is_none() {
             self.due_len = 0;
         }
         // Skip zero-filling if each sync flushes many bytes: it writes every byte twice.
@@ -142,7 +142,9 @@ impl Preallocator {
         } else if end > from {
             self.due_len += (size - self.due_len) * (end - from) / (deadline - from);
         }
-        (self.due_len > 0).then_some(self.due_len)
+        // Round down, or the first step would complete the file of a small segment far too early.
+        let due = if self.due_len == size { size } else { self.due_len / FILL_STEP * FILL_STEP };
+        (due > 0).then_some(due)
     }
 
     /// Deletes the partial file if work on it failed, and adds it to the pool if it is complete.

@@ -53,7 +53,8 @@ fn the_next_file_is_filled_at_the_pace_of_the_writer_and_synced_once() {
         preallocator.prepare_next_file(log.wal(), idle).unwrap();
         assert!(preallocator.partial.is_none(), "too early");
     }
-    assert_eq!(fill_next_file(&fs, &mut log, &mut preallocator), (2, 1));
+    let (most, syncs) = fill_next_file(&fs, &mut log, &mut preallocator);
+    assert!(most <= 2 && syncs == 1, "{most} writes in one round, {syncs} syncs");
 }
 
 #[test]
@@ -63,7 +64,8 @@ fn a_start_after_large_syncs_raises_the_pace_without_a_burst() {
     append_synced(&mut log, 64 << 10, 28);
     preallocator.prepare_next_file(log.wal(), false).unwrap();
     assert!(preallocator.partial.is_none());
-    assert_eq!(fill_next_file(&fs, &mut log, &mut preallocator), (2, 1));
+    let (most, syncs) = fill_next_file(&fs, &mut log, &mut preallocator);
+    assert!(most <= 2 && syncs == 1, "{most} writes in one round, {syncs} syncs");
 }
 
 #[test]
