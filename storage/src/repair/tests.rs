@@ -135,3 +135,41 @@ fn truncating_below_every_usable_snapshot_names_the_earliest_reachable_index() {
         }
     }
 }
+
+/// A log with the committed entries 1 to 4 of term 1, whose node has voted in `term`.
+fn committed_up_to_4(seed: u64, term: u64) -> (SimFs, Log) {
+    let fs = SimFs::new(seed);
+    let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
+    log.save_vote(term, 1).unwrap();
+    log.append_commands(1, ["common"; 4]).unwrap();
+    log.save_commit(4).unwrap();
+    (fs, log)
+}
+
+#[test]
+fn the_commit_index_covers_no_unconfirmed_copy_from_an_earlier_term_or_segment() {
+    for (last_term, rotates) in [(3, false), (2, true)] {
+        let (replica, mut log) = committed_up_to_4(2, 3);
+        log.append_commands(2, ["stale"; 2]).unwrap();
+        if rotates {
+            log.rotate_now().unwrap();
+        }
+        log.append_commands(last_term, ["stale"; 2]).unwrap();
+        log.close().unwrap();
+
+        let (fs, mut log) = committed_up_to_4(1, 4);
+        let lost = log.wal().writer().stream.offsets().end();
+        log.append_commands(4, ["lost"; 4]).unwrap();
+        log.append_commands(4, ["intact"]).unwrap();
+        log.save_commit(9).unwrap();
+        log.close().unwrap();
+        fs.flip_bit(Dir::Root, FILE, lost + 20, 3);
+
+        let fs: Arc<dyn Fs> = Arc::new(fs);
+        let how = ApplyOptions { accept: Some(8..=9), options: options(), ..Default::default() };
+        apply(&fs, &Ask { replica: Some(&replica), ..Ask::default() }, &how).unwrap();
+        let (log, _) = Log::open_on(fs, options()).unwrap();
+        assert_eq!(log.at(5).unwrap().payload, "stale");
+        assert_eq!((log.last_log_index(), log.hard_state().commit), (Some(7), 4), "{rotates}");
+    }
+}

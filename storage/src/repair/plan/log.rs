@@ -192,9 +192,11 @@ impl LogPlanner<'_> {
         let hs = &mut state.hard_state;
         hs.commit = hs.commit.min(state.next.saturating_sub(1));
         let fetched = self.theirs.filter(|_| plan.sources.last().is_some_and(|last| last.theirs));
-        if let Some((theirs, copied)) = fetched.zip(plan.sources.last())
+        // The copies at the end of the log have one source for each term and segment.
+        let is_unconfirmed = |s: &&Source| s.theirs && ours.ledger.certain_id(s.last).is_none();
+        let first_unconfirmed = plan.sources.iter().rev().take_while(is_unconfirmed).last();
+        if let Some((theirs, copied)) = fetched.zip(first_unconfirmed)
             && self.peer_slots.is_none()
-            && ours.ledger.certain_id(copied.last).is_none()
         {
             // The local commit index covered the lost entries, and the copies may differ from them.
             let confirmed = theirs.log.ledger.state.hard_state.commit;
