@@ -111,6 +111,10 @@ impl Preallocator {
                 if needs_sync || to == len { next.file.sync() } else { Ok(()) }
             });
             next.len = to;
+            // A whole file takes hundreds of syncs, and `try_write` must not wait for all of them.
+            if needs_sync && to < len {
+                report("unblock try_write", wal.make_requested_room());
+            }
         }
         let path = || wal.fs.root().join(Dir::Tmp.name()).join(&next.name);
         let result = result.map_err(|e| Error::io("prepare", path(), e));
@@ -120,8 +124,8 @@ impl Preallocator {
     /// How much of the next file should be zero-filled by now, or `None` if there is nothing to do.
     ///
     /// The zeros that are missing are spread over the writes between an eighth and fifteen
-    /// sixteenths of the active segment, so a late start raises the pace but causes no burst. An
-    /// idle log completes the file at once, if three eighths of the segment are used.
+    /// sixteenths of the active segment, so a late start raises the pace. The whole file is due at
+    /// once after that point, or from three eighths if the log is idle.
     fn advance_due_len(&mut self, wal: &Wal, idle: bool) -> Option<u64> {
         let Writer { space, stream, .. } = &mut *wal.writer();
         let (active, end) = (stream.active().id(), stream.offsets().end());

@@ -1,11 +1,14 @@
 use std::{
-    sync::atomic::{AtomicU64, Ordering},
+    sync::{
+        atomic::{AtomicU64, Ordering},
+        mpsc::channel,
+    },
     time::Duration,
 };
 
 use super::*;
 use crate::{
-    Entry, Log, Options,
+    Batch, Entry, Groups, Log, Options,
     fs::sim::{Call, SimFs},
 };
 
@@ -141,4 +144,29 @@ fn the_first_batches_after_an_open_use_preallocated_space() {
     let writes = fs.count(Call::Write);
     log.append(&[Entry::new(1, 1, vec![7; 32 << 10])]).unwrap();
     assert_eq!(fs.count(Call::Write), writes + 1, "nothing but the batch");
+}
+
+#[test]
+fn a_requested_rotation_does_not_wait_until_the_whole_next_file_is_filled() {
+    let fs = SimFs::new(3);
+    let options = Options::new().segment_size(4 * MIB).manual_worker(true);
+    let groups = Groups::create_on(Arc::new(fs.clone()), options).unwrap();
+    let (mut log, mut probe) = (groups.add(1).unwrap(), groups.add(2).unwrap());
+    // The syncs become small only near the end of the segment, so the whole file is due at once.
+    append_synced(&mut log, 64 << 10, 50);
+    log.run_worker(Duration::ZERO);
+    fill_to(&mut log, 3400 << 10);
+    let (tried, results) = channel();
+    fs.on_step(move |_, step| {
+        let is_next_file = step.name.starts_with("spare-") && step.name.ends_with(".wal");
+        if step.call == Call::Sync && is_next_file && probe.next_log_index() == 1 {
+            let entry = Entry::new(1, 1, vec![7; 300 << 10]);
+            tried.send(probe.try_write(Batch::new().append([entry])).is_ok()).unwrap();
+        }
+    });
+    log.run_worker(Duration::ZERO);
+    fs.clear_hook();
+    // The write needs a rotation, and then perhaps an extension of the new segment.
+    let results: Vec<_> = results.try_iter().collect();
+    assert!(matches!(results[..], [false, true] | [false, false, true]), "{results:?}");
 }
