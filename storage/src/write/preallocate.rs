@@ -111,6 +111,10 @@ impl Preallocator {
                 if needs_sync || to == len { next.file.sync() } else { Ok(()) }
             });
             next.len = to;
+            // A whole file takes hundreds of syncs, and `try_write` must not wait for all of them.
+            if needs_sync && to < len {
+                report("unblock try_write", wal.make_requested_room());
+            }
         }
         let path = || wal.fs.root().join(Dir::Tmp.name()).join(&next.name);
         let result = result.map_err(|e| Error::io("prepare", path(), e));
@@ -120,13 +124,13 @@ impl Preallocator {
     /// How much of the next file should be zero-filled by now, or `None` if there is nothing to do.
     ///
     /// The zeros that are missing are spread over the writes between an eighth and fifteen
-    /// sixteenths of the active segment, so a late start raises the pace but causes no burst. An
-    /// idle log completes the file at once, if three eighths of the segment are used.
+    /// sixteenths of the active segment, so a late start raises the pace. The whole file is due at
+    /// once after that point, or from three eighths if the log is idle.
     fn advance_due_len(&mut self, wal: &Wal, idle: bool) -> Option<u64> {
         let Writer { space, stream, .. } = &mut *wal.writer();
         let (active, end) = (stream.active().id(), stream.offsets().end());
         let (last_active, last_end) = std::mem::replace(&mut self.position, (active, end));
-        if self.partial.is_none() {
+        if active != last_active && self.partial.is_none() {
             self.due_len = 0;
         }
         // Skip zero-filling if each sync flushes many bytes: it writes every byte twice.
@@ -142,7 +146,9 @@ impl Preallocator {
         } else if end > from {
             self.due_len += (size - self.due_len) * (end - from) / (deadline - from);
         }
-        (self.due_len > 0).then_some(self.due_len)
+        // Round down, or the first step would complete the file of a small segment far too early.
+        let due = if self.due_len == size { size } else { self.due_len / FILL_STEP * FILL_STEP };
+        (due > 0).then_some(due)
     }
 
     /// Deletes the partial file if work on it failed, and adds it to the pool if it is complete.
