@@ -6,7 +6,7 @@ use super::{FaultyEntry, PayloadSource};
 use crate::{
     batch::stored::{Lost, StoredEntry},
     entry::{EntryId, Index, Lack},
-    envelope::{Mode, PlainChecksum},
+    envelope::PlainChecksum,
     error::{Error, Reason, Result},
     fs::reread::{self, FAILURES_MAX},
     group::{Version, index::RowLocation},
@@ -149,9 +149,9 @@ impl PublishedLog {
         found.ok().flatten().or_else(|| self.lost_checksum(&location, index))
     }
 
-    /// Returns the plaintext checksum of an envelope that a rewrite has abandoned.
+    /// Returns the plaintext checksum of a payload that a rewrite has abandoned.
     fn lost_checksum(&self, location: &RowLocation<'_>, index: Index) -> Option<PlainChecksum> {
-        if !location.is_rewritten || self.mode == Mode::Plain {
+        if !location.is_rewritten {
             return None;
         }
         let (segment, offset) = (location.segment, u64::from(location.row.offset));

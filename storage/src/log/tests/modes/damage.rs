@@ -118,7 +118,7 @@ fn refill_rejects_wrong_bytes_after_an_envelope_and_then_its_refill_are_destroye
 
 #[test]
 fn refill_rejects_wrong_bytes_after_rewrites_and_a_key_rotation() {
-    for options in envelope_modes() {
+    for options in envelope_modes().into_iter().chain([plain()]) {
         let fs = Arc::new(SimFs::new(1));
         let groups = Groups::create_on(fs.clone(), options.clone()).unwrap();
         let [mut idle, mut busy] = groups.add_all([1, 2]).unwrap().try_into().unwrap();
