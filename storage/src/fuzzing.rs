@@ -23,7 +23,7 @@ use crate::{
         seal,
     },
     entry::LogId,
-    envelope::{Codec, Encoding, KeyBlock, MasterKey, Mode, Settings, Stored},
+    envelope::{Codec, Encoding, KeyBlock, MasterKey, Mode, Settings},
     fs::{Dir, Fs, sim::SimFs},
     group::index::{
         SegmentIndex,
@@ -228,7 +228,8 @@ pub fn envelope(data: &[u8]) {
         let slot = codec.decode_slot(log_id, 1, false, input);
         assert!(!is_encrypted || slot.is_err(), "a forged slot was accepted");
         let stored = codec.encode_entry(log_id, &Entry::with_id(id, input.clone()));
-        let Stored { envelope, checksum } = stored.expect("the system provides random bytes");
+        let stored = stored.expect("the system provides random bytes");
+        let (envelope, checksum) = (stored.envelope, stored.checksum);
         let decoded = decoder.entry(log_id, id, &envelope, Some(checksum));
         assert_eq!(decoded.as_ref(), Ok(input), "the payload did not round-trip");
     }

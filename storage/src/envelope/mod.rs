@@ -35,7 +35,7 @@ use std::{fmt, sync::Arc};
 
 pub use self::key::MasterKey;
 pub(crate) use self::{
-    codec::{Codec, Content, Decoder, PlainChecksum, Stored},
+    codec::{Codec, Content, Decoder, PlainChecksum},
     key::{KEY_BLOCK_LEN, KeyBlock},
     seal::{Context, SEALED_OVERHEAD, SEALED_PREFIX_LEN, SnapshotPart, random},
 };
