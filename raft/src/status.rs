@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use hardlog::{Index, Term};
+use hardlog::{Index, KeyId, Mode, RecoveryReport, Term};
 
 use crate::{
     core::{
@@ -78,6 +78,12 @@ pub struct Status {
     pub leader_commit: Option<Index>,
     /// Syncs currently take at least the shortest election timeout.
     pub disk_slow: bool,
+    /// Whether the log is plain, compressed or encrypted. `None` while the log is too damaged to be
+    /// opened.
+    pub mode: Option<Mode>,
+    /// The master key that an encrypted log needs, as of when the log was opened. After a rotation,
+    /// the previous key can be removed once this is the new one.
+    pub key_id: Option<KeyId>,
 }
 
 /// An election that is delayed to protect entries which only an absent voter may still hold.
@@ -136,6 +142,8 @@ impl Status {
             catching_up: false,
             leader_commit: None,
             disk_slow: false,
+            mode: None,
+            key_id: None,
         }
     }
 }
@@ -240,6 +248,11 @@ impl StatusCell {
 
     pub(crate) fn update(&self, change: impl FnOnce(&mut Status)) {
         change(&mut self.lock());
+    }
+
+    /// Records the mode and the master key of a log that was just opened.
+    pub(crate) fn opened(&self, report: &RecoveryReport) {
+        self.update(|status| (status.mode, status.key_id) = (Some(report.mode), report.key_id));
     }
 
     /// Records a fatal error.

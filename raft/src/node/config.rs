@@ -27,6 +27,9 @@ pub struct NodeConfig {
     pub raft: Config,
     /// The log's options. Set `create_if_missing` only for the first start, demos and tests: with
     /// it, a node that lost its directory starts empty and could vote twice in one term.
+    ///
+    /// Each node chooses compression and encryption keys for its own log. Nodes exchange plaintext,
+    /// so set [`NodeConfig::security`] if the log is encrypted.
     pub log: hardlog::Options,
     /// Bytes of entries after which a snapshot is taken, or [`NodeConfig::SNAPSHOT_AUTO`].
     pub snapshot_every_bytes: u64,

@@ -67,7 +67,8 @@ impl RecoveryMode {
                 tracing::error!("the repaired log does not hold the entries fetched from peers");
                 Err(Error::VoteInDoubt)
             }
-            Ok((log, _)) => {
+            Ok((log, report)) => {
+                self.handle.status_cell.opened(&report);
                 metrics::entries_repaired(usize::try_from(repair.entries).unwrap_or(usize::MAX));
                 match tail_lost_term {
                     Some(_) => tracing::info!(

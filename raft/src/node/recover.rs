@@ -212,7 +212,7 @@ impl NodeContext {
                     }
                     drop(mode);
                     // Reopen as after a restart. The data fetched so far is still on disk.
-                    match open(&self.config, self.repair_enabled)?.0 {
+                    match open(&self.config, self.repair_enabled, &self.handle.status_cell)?.0 {
                         OpenedLog::Log(log) => return Ok(Some(log)),
                         OpenedLog::Damaged(again) => damaged = again,
                     }

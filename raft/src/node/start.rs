@@ -60,8 +60,8 @@ pub(super) fn start<S: StateMachine>(builder: NodeBuilder, machine: S) -> Result
     // A node without configured peers may still have other members in its log.
     let repair_enabled =
         repair.is_on() && (config.peers.len() > 1 || log_has_other_members(&config));
-    let (opened, report) = open(&config, repair_enabled)?;
     let handle = Handle::new(&config);
+    let (opened, report) = open(&config, repair_enabled, &handle.status_cell)?;
     let mut node = Node { handle: handle.clone(), report, raft: None, threads: Arc::default() };
     let threads = Arc::clone(&node.threads);
     let exit = Exit(handle.clone());
@@ -357,8 +357,9 @@ impl NodeContext {
 /// Whether the log has members besides this node.
 fn log_has_other_members(config: &NodeConfig) -> bool {
     let quick = VerifyOptions::new().quick(true);
-    // The subsequent open reports any problem with the directory.
-    let Ok(report) = inspect::verify(&DiskFs::new(&config.dir), quick, &mut |_| {}) else {
+    // The subsequent open reports any problem with the directory or the keys.
+    let (fs, keys) = (DiskFs::new(&config.dir), config.log.master_keys());
+    let Ok(report) = inspect::verify_with_keys(&fs, quick, keys, &mut |_| {}) else {
         return false;
     };
     let slots = &report.summary.meta;
@@ -370,6 +371,7 @@ fn log_has_other_members(config: &NodeConfig) -> bool {
 pub(super) fn open(
     config: &NodeConfig,
     repair_enabled: bool,
+    status_cell: &StatusCell,
 ) -> Result<(OpenedLog, RecoveryReport), Error> {
     let options = config.log.clone();
     let examined = match repair_enabled {
@@ -380,6 +382,7 @@ pub(super) fn open(
     match examined.map_err(Error::Log)? {
         Examined::Open(mut log, report) => {
             config.tracer.note(config.id, || What::recovered(&report));
+            status_cell.opened(&report);
             if repair_enabled {
                 prepare_unless_rejected(config, &mut log)?
             } else {

@@ -6,6 +6,7 @@ mod crashes;
 mod futures;
 mod membership;
 mod metric_names;
+mod modes;
 mod moved;
 mod repair;
 mod rescue;

@@ -62,7 +62,8 @@ impl LogRepair {
             }
             Want::Entry(lack) => RepairRequest::Entries(vec![lack]),
             Want::Snapshot { reaches } => next_chunk_request(reaches),
-            _ => return Err(Error::NotMended(format!("unsupported repair step {want:?}"))),
+            // The message omits the step, which may hold the checksum of encrypted data.
+            _ => return Err(Error::NotMended("unsupported repair step".to_owned())),
         })
     }
 

@@ -14,7 +14,7 @@ use std::{
 };
 
 use hardlog::{
-    Batch, Class, Entry, EntryId, HardState, Index, Log, Options, SnapshotStore,
+    Batch, Class, Entry, EntryId, HardState, Index, Log, MasterKey, Mode, Options, SnapshotStore,
     fs::{Fs, disk::DiskFs},
     hard_state::slots::FIRST_MEMBERS_SLOT,
     inspect::{Live, Outcome, Summary, Window},
@@ -98,8 +98,21 @@ impl Restore {
     /// # Errors
     /// See [`RestoreError`].
     pub fn plan(backup: impl AsRef<Path>, index: Option<Index>) -> Result<Self, RestoreError> {
+        Self::plan_with_keys(backup, index, &[])
+    }
+
+    /// As [`Restore::plan`], for a backup that may be encrypted under one of `keys`. The keys are
+    /// used only for reading: the options of [`Restore::write_to`] decide the new log's mode.
+    ///
+    /// # Errors
+    /// See [`RestoreError`]. A missing or wrong key is `Log` with [`hardlog::Error::Key`].
+    pub fn plan_with_keys(
+        backup: impl AsRef<Path>,
+        index: Option<Index>,
+        keys: &[MasterKey],
+    ) -> Result<Self, RestoreError> {
         let source: Arc<dyn Fs> = Arc::new(DiskFs::new(backup.as_ref()));
-        let entries = Window::look(&*source)?;
+        let entries = Window::with_keys(&*source, None, keys)?;
         let (report, summary) = (entries.report(), &entries.report().summary);
         // Corruption may hide the end of the log, but it cannot have changed a committed prefix.
         let trusted = matches!(report.outcome(), Outcome::Clean | Outcome::Heals)
@@ -111,7 +124,8 @@ impl Restore {
         let owner = summary.meta.iter().find(|(slot, ..)| *slot == identity::NODE_SLOT);
         let (_, source_cluster) =
             owner.and_then(|(.., value)| identity::decode(value)).ok_or(RestoreError::NotANode)?;
-        let snapshots = SnapshotStore::new(Arc::clone(&source), log_id, &Options::new());
+        let keys = keys.iter().filter(|_| report.mode == Mode::Encrypted).cloned();
+        let snapshots = SnapshotStore::new(Arc::clone(&source), log_id, &Options::new().keys(keys));
         let bases = usable_bases(&snapshots, summary, first)?;
         let (Some(oldest), Some(newest)) = (bases.first(), bases.last()) else {
             let why = format!("no intact snapshot covers the entries before {first}");
@@ -139,8 +153,15 @@ impl Restore {
         self.source_cluster
     }
 
+    /// Whether the backup is plain, compressed or encrypted.
+    #[must_use]
+    pub fn source_mode(&self) -> Mode {
+        self.entries.report().mode
+    }
+
     /// Creates the new node's log in `dir`, which must not hold a log. After a failure, empty the
-    /// directory and try again.
+    /// directory and try again. The new log is encrypted only if `options` has keys, whatever the
+    /// backup's mode.
     ///
     /// # Errors
     /// See [`RestoreError`].

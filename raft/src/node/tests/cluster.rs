@@ -73,6 +73,8 @@ pub(super) struct Cluster {
     /// Shared by all nodes.
     pub(super) tracer: Tracer,
     pub(super) healing: Healing,
+    /// The compression and keys of each node's log. Nodes that are not listed have plain logs.
+    pub(super) logs: BTreeMap<NodeId, Options>,
     /// Nodes that were started with `joining` set.
     joined: Vec<NodeId>,
 }
@@ -83,8 +85,15 @@ impl Cluster {
     }
 
     pub(super) fn with(size: u64, config: Config, snapshot_every_bytes: u64) -> Self {
+        let logs: Vec<_> = (0..size).map(|_| Options::new()).collect();
+        Self::with_logs(&logs, config, snapshot_every_bytes)
+    }
+
+    /// Starts one node for each of `logs`.
+    pub(super) fn with_logs(logs: &[Options], config: Config, snapshot_every_bytes: u64) -> Self {
+        let logs: BTreeMap<NodeId, _> = (1..).zip(logs.iter().cloned()).collect();
         let listeners: BTreeMap<_, _> =
-            (1..=size).map(|id| (id, TcpListener::bind("127.0.0.1:0").unwrap())).collect();
+            logs.keys().map(|id| (*id, TcpListener::bind("127.0.0.1:0").unwrap())).collect();
         let address = |l: &TcpListener| l.local_addr().unwrap();
         let peers = listeners.iter().map(|(id, l)| (*id, address(l))).collect();
         let dir = tempfile::tempdir().unwrap();
@@ -92,7 +101,7 @@ impl Cluster {
         let tracer = Tracer::off();
         let (joined, healing) = (vec![], Healing::off());
         let mut cluster =
-            Self { dir, peers, nodes, config, snapshot_every_bytes, tracer, healing, joined };
+            Self { dir, peers, nodes, config, snapshot_every_bytes, tracer, healing, logs, joined };
         for (id, listener) in listeners {
             cluster.revive_on(id, Some(listener)).unwrap();
         }
@@ -111,7 +120,13 @@ impl Cluster {
             peers: self.peers.clone(),
             dir: self.dir(id),
             raft: Config { joining: self.joined.contains(&id), ..raft },
-            log: Options::new().create_if_missing(true).segment_size(SEGMENT),
+            log: self
+                .logs
+                .get(&id)
+                .cloned()
+                .unwrap_or_default()
+                .create_if_missing(true)
+                .segment_size(SEGMENT),
             snapshot_every_bytes: self.snapshot_every_bytes,
             keep_behind: 0,
             listener: None,

@@ -149,7 +149,7 @@ fn batches(dir: &Path) -> Vec<(u64, u64)> {
 }
 
 /// The segments of a log, oldest first.
-fn segments(dir: &Path) -> Vec<PathBuf> {
+pub(super) fn segments(dir: &Path) -> Vec<PathBuf> {
     let found = inspect::look(&DiskFs::new(dir)).unwrap();
     found.segments.keys().map(|segment| dir.join(segment_name(*segment))).collect()
 }
