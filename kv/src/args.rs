@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Parser, Subcommand};
 
 use crate::{
-    settings::{Secret, Settings, typed},
+    settings::{KeyFiles, Secret, Settings, typed},
     shell,
 };
 
@@ -109,6 +109,8 @@ pub(crate) struct RescueArgs {
     /// Apply the change. Without this flag, only print the plan
     #[arg(long)]
     pub(crate) yes: bool,
+    #[command(flatten)]
+    pub(crate) key_files: KeyFiles,
 }
 
 #[derive(Debug, Args)]
@@ -128,6 +130,11 @@ pub(crate) struct RestoreArgs {
     /// Id of the new cluster, in hexadecimal; must differ from the original's [default: random]
     #[arg(long, value_parser = typed::hexadecimal)]
     pub(crate) cluster: Option<u64>,
+    #[command(flatten)]
+    pub(crate) key_files: KeyFiles,
+    /// Compress the entries of the new log [default: only if the backup's mode is compressed]
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = typed::boolean)]
+    pub(crate) compression: Option<bool>,
 }
 
 fn first_steps() -> String {

@@ -243,6 +243,7 @@ fn status(shared: &Shared) -> String {
         })
         .collect();
     let health = shared.replica.health();
+    let (mode, key_id) = shared.replica.log_mode().unzip();
     let mut text = json!({
         "id": status.id,
         "version": info::VERSION,
@@ -256,6 +257,8 @@ fn status(shared: &Shared) -> String {
             "last": status.last,
             "incarnation": status.incarnation,
             "snapshot": status.snapshot,
+            "mode": mode.map(|mode| mode.to_string()),
+            "key_id": key_id.flatten().map(|id| id.to_string()),
         },
         "standing": damage.standing.name(),
         "lacks": damage.lacks,

@@ -52,7 +52,7 @@ pub(crate) fn text(requested: &[Bytes], shared: &Shared) -> String {
             "memory" => memory(&mut out, shared),
             "stats" => stats(&mut out, shared),
             "replication" => replication(&mut out, &status, shared),
-            "log" => log(&mut out, &status),
+            "log" => log(&mut out, &status, shared),
             // Client libraries check this before they request the slot map.
             "cluster" => write!(out, "# Cluster\r\ncluster_enabled:1\r\n"),
             _ => keyspace(&mut out, shared),
@@ -68,7 +68,7 @@ pub(crate) fn raft(shared: &Shared) -> String {
     // Writing into a String cannot fail.
     let _ = raft_status(&mut out, &status, shared);
     out.push_str("\r\n");
-    let _ = log(&mut out, &status);
+    let _ = log(&mut out, &status, shared);
     out
 }
 
@@ -171,10 +171,13 @@ fn raft_status(out: &mut String, status: &Status, shared: &Shared) -> Result {
     write!(out, "disk_slow:{}\r\n", u8::from(progress.disk_slow))
 }
 
-fn log(out: &mut String, status: &Status) -> Result {
+fn log(out: &mut String, status: &Status, shared: &Shared) -> Result {
     let (first, last, incarnation) = (status.first, status.last, status.incarnation);
     write!(out, "# Log\r\nfirst:{first}\r\nlast:{last}\r\nincarnation:{incarnation}\r\n")?;
-    write!(out, "snapshot:{}\r\n", status.snapshot)
+    write!(out, "snapshot:{}\r\n", status.snapshot)?;
+    let Some((mode, key_id)) = shared.replica.log_mode() else { return Ok(()) };
+    write!(out, "mode:{mode}\r\n")?;
+    key_id.map_or(Ok(()), |id| write!(out, "key_id:{id}\r\n"))
 }
 
 fn keyspace(out: &mut String, shared: &Shared) -> Result {

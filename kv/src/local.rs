@@ -57,6 +57,13 @@ const ACCESS_VARIABLES: [&str; 7] = [
     "HARDLOG_KV_CLIENT_TLS_AUTHORITY",
 ];
 
+/// The environment variables that change how a node stores its log.
+const LOG_VARIABLES: [&str; 3] = [
+    "HARDLOG_KV_ENCRYPTION_KEY_FILE",
+    "HARDLOG_KV_PREVIOUS_ENCRYPTION_KEY_FILE",
+    "HARDLOG_KV_COMPRESSION",
+];
+
 /// Options for starting nodes.
 #[derive(Clone, Debug)]
 pub struct NodeOptions {
@@ -81,7 +88,7 @@ pub struct LocalCluster {
     traces: Option<PathBuf>,
     /// New nodes that have not yet been added to the membership.
     joining: BTreeSet<u64>,
-    /// Whether nodes take passwords and client TLS from this process's environment.
+    /// Whether nodes take passwords, client TLS and the log's mode from this process's environment.
     inherits_access: bool,
     /// Ports that had to be replaced.
     moved: Vec<Moved>,
@@ -171,7 +178,8 @@ impl LocalCluster {
 
     /// Passes the variables for passwords and client TLS, such as `HARDLOG_KV_PASSWORD`, to the
     /// nodes, and returns the names of those that are set. By default they are removed, because a
-    /// caller that connects to its own nodes would be locked out.
+    /// caller that connects to its own nodes would be locked out. The same applies to the variables
+    /// for encryption and compression, except that their names are not returned.
     pub fn inherit_access(&mut self) -> Vec<&'static str> {
         self.inherits_access = true;
         ACCESS_VARIABLES.into_iter().filter(|name| std::env::var_os(name).is_some()).collect()
@@ -361,7 +369,7 @@ impl LocalCluster {
         }
         let mut command = Command::new(&self.options.program);
         if !self.inherits_access {
-            for name in ACCESS_VARIABLES {
+            for name in ACCESS_VARIABLES.into_iter().chain(LOG_VARIABLES) {
                 command.env_remove(name);
             }
         }

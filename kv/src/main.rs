@@ -130,11 +130,18 @@ fn announce(cluster: &LocalCluster, args: &ClusterArgs) {
 /// Reports nodes that have exited and prints the command to restart each. Does not restart them.
 fn report_ended(cluster: &mut LocalCluster) -> io::Result<()> {
     for (id, status) in cluster.take_ended()? {
-        let arguments: Vec<String> =
-            cluster.serve_arguments(id).iter().map(|word| shell::quoted(word)).collect();
+        let mut words = vec![shell::program()];
+        words.extend(cluster.serve_arguments(id).iter().map(|word| shell::quoted(word)));
         let output = cluster.node_output(id);
         print_line(format!("node {id} exited ({status}); its output is in {}", output.display()));
-        print_line(format!("  to restart it: {} {}", shell::program(), arguments.join(" ")));
+        // Without the variables that it inherited, the node could start without its passwords.
+        let variables = settings::environment::assignments(std::env::vars_os());
+        if cfg!(unix) {
+            words.splice(..0, variables);
+        } else if !variables.is_empty() {
+            print_line(format!("  first set these variables: {}", variables.join(" ")));
+        }
+        print_line(format!("  to restart it: {}", words.join(" ")));
     }
     Ok(())
 }

@@ -69,7 +69,8 @@ impl fmt::Display for Replace<'_> {
 impl Replace<'_> {
     /// Returns the flags that the new node must share with this one.
     fn shared_flags(&self) -> String {
-        let NodeSettings { insecure, segment_bytes, tls, access, .. } = self.settings;
+        let NodeSettings { insecure, segment_bytes, tls, access, key_files, compression, .. } =
+            self.settings;
         let mut words = String::new();
         if *insecure {
             words.push_str(" --insecure");
@@ -91,6 +92,8 @@ impl Replace<'_> {
                 "--client-tls-certificate FILE --client-tls-key FILE",
             ),
             (access.client_tls_authority.is_some(), "--client-tls-authority FILE"),
+            (key_files.current.is_some(), "--encryption-key-file FILE"),
+            (*compression, "--compression"),
         ] {
             if set {
                 words.extend([" \\\n      ", flags]);
@@ -153,11 +156,16 @@ mod tests {
             ("DIR", "d"),
             ("PEERS", "1=127.0.0.1:1@2,2=127.0.0.1:3@4"),
             ("ADMIN_PASSWORD", "s3cret"),
+            ("ENCRYPTION_KEY_FILE", "master.key"),
         ];
         let set = set.map(|(name, value)| (format!("HARDLOG_KV_{name}").into(), value.into()));
         let settings = &gather(Settings::default(), None, set.into_iter()).unwrap();
         let text = Replace { settings, known_by: None, serves_repairs: true }.to_string();
-        let parts = [" --admin-password-file FILE ", " --user admin --password-file FILE RAFT ADD"];
+        let parts = [
+            " --admin-password-file FILE ",
+            " --encryption-key-file FILE ",
+            " --user admin --password-file FILE RAFT ADD",
+        ];
         assert!(parts.iter().all(|part| text.contains(part)) && !text.contains("s3cret"), "{text}");
     }
 }

@@ -20,6 +20,7 @@ pub mod raft;
 use std::{fmt, net::SocketAddr, time::Duration};
 
 use bytes::Bytes;
+use hardlog::{KeyId, Mode};
 pub use hardlog_raft::Standing;
 
 use crate::{
@@ -73,6 +74,11 @@ pub trait Replica: Send + Sync + 'static {
     /// Returns the conditions that are delaying the node or its cluster.
     fn progress(&self) -> Progress {
         Progress::default()
+    }
+    /// Returns the mode of the node's log and, if it is encrypted, the id of its master key. `None`
+    /// while the log cannot be opened.
+    fn log_mode(&self) -> Option<(Mode, Option<KeyId>)> {
+        None
     }
     /// Ends the grace period, so that an election no longer waits for [`Progress::awaited_voters`].
     /// `done` receives 1 if the node was waiting for them, and 0 otherwise.

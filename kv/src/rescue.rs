@@ -8,9 +8,10 @@ use crate::{Failure, args::RescueArgs, print_line, settings, shell};
 /// Prints what would be kept and lost, and applies the change if `--yes` is given.
 pub(crate) fn run(args: &RescueArgs) -> Result<(), Failure> {
     settings::typed::directory(&args.dir).map_err(|why| format!("--dir: {why}"))?;
+    let keys = args.key_files.or_environment()?.load(&args.dir)?;
     // Tolerate faulty entries here. The next start reports them if they are needed.
-    let options = Options::new().on_damage(OnDamage::Faulty);
-    let (mut log, _) = Log::open(&args.dir, options)?;
+    let options = Options::new().on_damage(OnDamage::Faulty).keys(keys);
+    let (mut log, _) = Log::open(&args.dir, options).map_err(settings::encryption::explain)?;
     let rescue = Rescue::of(&log)?;
     let Rescue { id, cluster, ref others, last, .. } = rescue;
     let last = last.map_or(0, |last| last.index);

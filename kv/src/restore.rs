@@ -6,11 +6,17 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use hardlog::{Options, fs::Dir};
+use hardlog::{Mode, Options, fs::Dir};
 use hardlog_raft::rescue::{Restore, RestoreError};
 use serde_json::Value;
 
-use crate::{Failure, args::RestoreArgs, print_line, settings, shell};
+use crate::{
+    Failure,
+    args::RestoreArgs,
+    print_line,
+    settings::{self, KeyFiles},
+    shell,
+};
 
 /// The largest manifest that is read, in bytes.
 const MANIFEST_MAX: u64 = 64 << 20;
@@ -18,37 +24,55 @@ const MANIFEST_MAX: u64 = 64 << 20;
 /// Restores the backup and prints how to start the new cluster.
 pub(crate) fn run(args: &RestoreArgs) -> Result<(), Failure> {
     settings::typed::directory(&args.dir).map_err(|why| format!("--dir: {why}"))?;
-    let restore =
-        restore(args).map_err(|why| format!("cannot restore {}: {why}", args.from.display()))?;
+    let key_files = args.key_files.or_environment()?;
+    let (restore, compression) = restore(args, &key_files)
+        .map_err(|why| format!("cannot restore {}: {why}", args.from.display()))?;
     let Restore { id, cluster, .. } = restore;
     let (program, dir) = (shell::program(), shell::quoted(&args.dir.display().to_string()));
     let (original, index) = (restore.source_cluster(), restore.index());
     let other = if id == 2 { 1 } else { 2 };
+    let mut flags = String::new();
+    if let Some(file) = &key_files.current {
+        flags = format!(" --encryption-key-file {}", shell::quoted(&file.display().to_string()));
+    }
+    if compression {
+        flags.push_str(" --compression");
+    }
     print_line(format!(
         "Restored cluster {original:x} as of index {index} into {dir}: node {id} of the new \
          cluster {cluster:x}.\n\
          Start it; ADDRESS is its IP:PORT@RAFTPORT:\n  \
-         {program} serve --id {id} --dir {dir} --cluster {cluster:x} --peers {id}=ADDRESS\n\
+         {program} serve --id {id} --dir {dir} --cluster {cluster:x} --peers {id}=ADDRESS{flags}\n\
          Then add each further node, with an empty directory; NEW is its IP:PORT@RAFTPORT:\n  \
          {program} serve --id {other} --dir DIR --create --join --cluster {cluster:x} \
-         --peers {id}=ADDRESS,{other}=NEW\n  \
+         --peers {id}=ADDRESS,{other}=NEW{flags}\n  \
          {program} client --connect IP:PORT RAFT ADD {other} NEW"
     ));
     Ok(())
 }
 
-fn restore(args: &RestoreArgs) -> Result<Restore, Failure> {
+/// Creates the new log. Also returns whether its entries are compressed.
+fn restore(args: &RestoreArgs, key_files: &KeyFiles) -> Result<(Restore, bool), Failure> {
     let dir = args.dir.display();
     // A new ext4 file system has lost+found. Errors are reported when the log is created.
     let mut entries = fs::read_dir(&args.dir).into_iter().flatten().flatten();
     if entries.any(|entry| entry.file_name() != "lost+found") {
         return Err(format!("{dir} is not empty; choose a new directory").into());
     }
-    let mut restore = Restore::plan(verified_log(&args.from)?, args.index)?;
+    // The key that reads an encrypted backup also encrypts the new log, so a restore never stores
+    // decrypted data.
+    let keys = key_files.load(&args.dir)?;
+    let plan = Restore::plan_with_keys(verified_log(&args.from)?, args.index, &keys);
+    let mut restore = plan.map_err(|error| match error {
+        RestoreError::Log(error) => settings::encryption::explain(error),
+        other => other.into(),
+    })?;
     restore.id = args.id;
     restore.cluster = args.cluster.unwrap_or(restore.cluster);
-    match restore.write_to(&args.dir, Options::new().segment_size(settings::SEGMENT_BYTES)) {
-        Ok(()) => Ok(restore),
+    let compression = args.compression.unwrap_or(restore.source_mode() == Mode::Compressed);
+    let options = Options::new().segment_size(settings::SEGMENT_BYTES);
+    match restore.write_to(&args.dir, options.compression(compression).keys(keys)) {
+        Ok(()) => Ok((restore, compression)),
         Err(error @ RestoreError::Identity) => Err(error.into()),
         Err(error) => Err(format!("{error}; empty {dir} before you try again").into()),
     }

@@ -150,6 +150,9 @@ fn with_next_step(error: hardlog_raft::Error, settings: &NodeSettings) -> Failur
         hardlog_raft::Error::Log(hardlog::Error::NotALog { .. }) => {
             format!("{error}; use --create, but only for the very first start of a node").into()
         }
+        hardlog_raft::Error::Log(error @ hardlog::Error::Key { .. }) => {
+            settings::encryption::explain(error)
+        }
         other => other.into(),
     }
 }
@@ -251,8 +254,9 @@ fn node_config(settings: &NodeSettings, output: &Output) -> Result<NodeConfig, F
         tls.check(settings.id, settings.cluster)?;
         Ok::<_, TlsError>(Arc::new(tls) as Arc<dyn Security>)
     });
-    // Report unusable certificates before creating any files.
+    // Report unusable certificates and keys before creating any files.
     let security = security.transpose()?;
+    let keys = settings.key_files.load(&settings.dir)?;
     Ok(NodeConfig {
         id: settings.id,
         cluster: settings.cluster,
@@ -261,7 +265,9 @@ fn node_config(settings: &NodeSettings, output: &Output) -> Result<NodeConfig, F
         raft,
         log: hardlog::Options::new()
             .create_if_missing(settings.create)
-            .segment_size(settings.segment_bytes),
+            .segment_size(settings.segment_bytes)
+            .compression(settings.compression)
+            .keys(keys),
         snapshot_every_bytes: settings.snapshot_every_bytes,
         keep_behind: settings.keep_behind,
         listener: Some(raft_listener(settings.raft_listen)?),

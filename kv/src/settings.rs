@@ -6,6 +6,7 @@
 //! validation, and an unknown name is always an error.
 
 mod access;
+pub(crate) mod encryption;
 pub(crate) mod environment;
 mod exposure;
 mod file;
@@ -27,7 +28,7 @@ use hardlog_kv::{
 use hardlog_raft::{NodeConfig, Policy};
 
 use self::access::AccessSettings;
-pub(crate) use self::access::Secret;
+pub(crate) use self::{access::Secret, encryption::KeyFiles};
 
 /// The default segment size.
 pub(crate) const SEGMENT_BYTES: u64 = 64 << 20;
@@ -137,6 +138,12 @@ pub(crate) struct Settings {
     tls_key: Option<PathBuf>,
     #[command(flatten)]
     access: AccessSettings,
+    #[command(flatten)]
+    key_files: KeyFiles,
+    /// Compress new entries with LZ4. The log must have been created with this setting or with
+    /// encryption [default: false]
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = typed::boolean)]
+    compression: Option<bool>,
     /// Write a trace of this node to FILE, one JSON object per line. If FILE exists, FILE.2, FILE.3
     /// and so on are used
     #[arg(long, value_name = "FILE")]
@@ -182,6 +189,8 @@ pub(crate) struct NodeSettings {
     pub(crate) insecure: bool,
     pub(crate) insecure_http: bool,
     pub(crate) access: AccessSettings,
+    pub(crate) key_files: KeyFiles,
+    pub(crate) compression: bool,
 }
 
 /// The files for TLS between nodes.
@@ -281,6 +290,8 @@ impl Settings {
             insecure: self.insecure.or(other.insecure),
             insecure_http: self.insecure_http.or(other.insecure_http),
             access: self.access.or(other.access),
+            key_files: self.key_files.or(other.key_files),
+            compression: self.compression.or(other.compression),
         }
     }
 
@@ -340,25 +351,30 @@ impl Settings {
             tick: Duration::from_millis(self.tick.unwrap_or(40)),
             lease_drift_percent: self.lease_drift,
             stop_timeout: Duration::from_secs(self.stop_timeout.unwrap_or(3)),
-            tls: match (self.tls_authority, self.tls_certificate, self.tls_key) {
-                (None, None, None) => None,
-                (Some(authority), Some(certificate), Some(key)) => {
-                    Some(TlsFiles { authority, certificate, key })
-                }
-                _ => {
-                    return Err("set all of tls-authority, tls-certificate and tls-key".into());
-                }
-            },
+            tls: tls_files([self.tls_authority, self.tls_certificate, self.tls_key])?,
             trace: self.trace,
             insecure: self.insecure.unwrap_or(false),
             insecure_http: self.insecure_http.unwrap_or(false),
             access: self.access,
+            key_files: self.key_files,
+            compression: self.compression.unwrap_or(false),
             hosts,
             peers,
         };
         settings.access.identity()?;
         settings.check_exposure()?;
         Ok(settings)
+    }
+}
+
+/// Checks that the authority, the certificate and the key are all set or all unset.
+fn tls_files(files: [Option<PathBuf>; 3]) -> Result<Option<TlsFiles>, String> {
+    match files {
+        [None, None, None] => Ok(None),
+        [Some(authority), Some(certificate), Some(key)] => {
+            Ok(Some(TlsFiles { authority, certificate, key }))
+        }
+        _ => Err("set all of tls-authority, tls-certificate and tls-key".into()),
     }
 }
 
@@ -374,6 +390,9 @@ fn parse(name: &str, value: &str) -> Result<Settings, String> {
     }
     if name == "password" || name == "admin-password" {
         return Err(format!("{name} cannot be set here: put it in a file, and set {name}-file"));
+    }
+    if name == "encryption-key" || name == "previous-encryption-key" {
+        return Err(format!("{name} cannot be set: put the key in a file, and set {name}-file"));
     }
     let parsed =
         SettingsParser::try_parse_from([format!("--{name}={value}")]).map_err(|error| {

@@ -3,6 +3,7 @@
 use std::{io, net::SocketAddr};
 
 use bytes::Bytes;
+use hardlog::{KeyId, Mode};
 use hardlog_raft::{
     Change, ChangeRequest, Cluster, Command, FrozenSnapshot, Handle, OrderError, ProposeError,
     RoleName, StateMachine, core::Refused,
@@ -150,6 +151,11 @@ impl Replica for RaftReplica {
             leader_commit: status.leader_commit,
             disk_slow: status.disk_slow,
         }
+    }
+
+    fn log_mode(&self) -> Option<(Mode, Option<KeyId>)> {
+        let status = self.handle.status();
+        Some((status.mode?, status.key_id))
     }
 
     fn end_grace_period(&self, done: OrderDone) {

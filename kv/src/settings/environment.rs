@@ -8,7 +8,8 @@ use std::{ffi::OsString, net::IpAddr, path::PathBuf};
 
 use hardlog_kv::access::Password;
 
-use super::{Secret, Settings, parse, typed};
+use super::{KeyFiles, Secret, Settings, parse, typed};
+use crate::shell;
 
 /// The prefix of all variable names.
 const PREFIX: &str = "HARDLOG_KV_";
@@ -66,6 +67,34 @@ pub(crate) fn password(
     let file = format!("{name}_FILE");
     let (settings, _) = read(variables.filter(|(given, _)| *given == *name || *given == *file))?;
     Ok(settings.access.password.or(settings.access.admin_password))
+}
+
+/// Returns the key files from the variables that a node takes them from. Other variables are
+/// ignored.
+pub(super) fn key_files(
+    variables: impl Iterator<Item = (OsString, OsString)>,
+) -> Result<KeyFiles, String> {
+    let names = ["", "PREVIOUS_"].map(|which| format!("{PREFIX}{which}ENCRYPTION_KEY_FILE"));
+    let wanted = variables.filter(|(given, _)| names.iter().any(|name| *given == **name));
+    Ok(read(wanted)?.0.key_files)
+}
+
+/// Returns the variables that configure a node, as assignments for a POSIX shell.
+///
+/// A password is not shown. Its assignment refers to the variable itself, so in a shell that lacks
+/// the variable, the node gets an empty password and refuses to start.
+pub(crate) fn assignments(variables: impl Iterator<Item = (OsString, OsString)>) -> Vec<String> {
+    let assignment = |(variable, value): (OsString, OsString)| {
+        let (variable, value) = (variable.to_str()?, value.to_string_lossy());
+        match variable.strip_prefix(PREFIX)? {
+            name if is_of_kubernetes(name, &value) => None,
+            "PASSWORD" | "ADMIN_PASSWORD" => Some(format!("{variable}=\"${variable}\"")),
+            _ => Some(format!("{variable}={}", shell::quoted(&value))),
+        }
+    };
+    let mut assignments: Vec<_> = variables.filter_map(assignment).collect();
+    assignments.sort();
+    assignments
 }
 
 /// Parses one variable. Passwords bypass the flag parser, whose errors quote the value.

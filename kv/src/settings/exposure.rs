@@ -30,7 +30,8 @@ impl NodeSettings {
         }
     }
 
-    /// Returns the start-up warnings that say what `insecure` and `insecure-http` expose.
+    /// Returns the start-up warnings that say what `insecure` and `insecure-http` expose, and
+    /// whether the data of an encrypted log is replicated unencrypted.
     pub(crate) fn exposure_warnings(&self) -> Vec<String> {
         let mut warnings: Vec<_> = self
             .exposures()
@@ -38,6 +39,13 @@ impl NodeSettings {
             .collect();
         if self.insecure && warnings.is_empty() {
             warnings.push("insecure is set, but no listener needs it at present".to_owned());
+        }
+        if self.key_files.current.is_some() && self.tls.is_none() {
+            warnings.push(
+                "the log is encrypted, but traffic between nodes is not: entries and snapshots are \
+                 replicated as plaintext. Set tls-authority, tls-certificate and tls-key"
+                    .to_owned(),
+            );
         }
         warnings
     }

@@ -228,6 +228,40 @@ fn the_manual_names_every_setting() {
 }
 
 #[test]
+fn previous_keys_are_a_list_in_every_source_and_a_key_itself_is_never_a_setting() {
+    let dir = tempfile::tempdir().unwrap();
+    let [a, b, c] = [1, 2, 3].map(|byte| {
+        let path = dir.path().join(byte.to_string());
+        std::fs::write(&path, [byte; 32]).unwrap();
+        path.to_str().unwrap().to_owned()
+    });
+    let ids = |file: &str, variables: &[(&str, &str)], more: &[&str]| -> Vec<_> {
+        let settings = with(&format!("encryption-key-file = {a:?}\n{file}"), variables, more);
+        let keys = settings.unwrap().key_files.load(Path::new("d")).unwrap();
+        keys.iter().map(hardlog::MasterKey::id).collect()
+    };
+    let all = [1, 2, 3].map(|byte| hardlog::MasterKey::new([byte; 32]).id());
+    let (flag, variable) =
+        ("--previous-encryption-key-file", "HARDLOG_KV_PREVIOUS_ENCRYPTION_KEY_FILE");
+    let list = format!("previous-encryption-key-file = [{b:?}, {c:?}]");
+    assert_eq!(ids(&list, &[], &[]), all);
+    assert_eq!(ids("", &[(variable, &format!("{b}, {c}"))], &[]), all);
+    assert_eq!(ids("", &[], &[flag, &b, flag, &c]), all);
+    assert_eq!(ids("previous-encryption-key-file = []", &[], &[]), all[..1]);
+    assert_eq!(ids(&list, &[(variable, "")], &[]), all[..1]);
+    let error = with("", &[("HARDLOG_KV_ENCRYPTION_KEY", "s3cret")], &[]).unwrap_err();
+    assert!(error.contains("encryption-key-file") && !error.contains("s3cret"), "{error}");
+}
+
+#[test]
+fn an_encrypted_log_gets_a_warning_unless_peers_use_tls() {
+    let warnings = |flags: &[&str]| with("", &[], flags).unwrap().exposure_warnings().len();
+    let flags =
+        ["--encryption-key-file=k", "--tls-authority=a", "--tls-certificate=c", "--tls-key=t"];
+    assert_eq!([warnings(&[]), warnings(&flags[..1]), warnings(&flags)], [0, 1, 0]);
+}
+
+#[test]
 fn the_grace_period_may_be_zero_or_unlimited() {
     let grace = |text| parse("maybe-lost-grace", text).map(|set| set.policy().maybe_lost_grace);
     assert_eq!(Settings::default().policy(), Policy::default());

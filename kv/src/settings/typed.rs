@@ -68,7 +68,7 @@ pub(crate) fn count(text: &str) -> Result<u64, String> {
 }
 
 /// Parses a boolean in any common spelling.
-pub(super) fn boolean(text: &str) -> Result<bool, String> {
+pub(crate) fn boolean(text: &str) -> Result<bool, String> {
     match bare(text).to_ascii_lowercase().as_str() {
         "true" | "yes" | "on" | "1" | "y" | "t" => Ok(true),
         "false" | "no" | "off" | "0" | "n" | "f" => Ok(false),

@@ -8,6 +8,7 @@ mod auth;
 mod bench;
 mod clients;
 mod crash;
+mod encryption;
 mod harness;
 mod hostile;
 mod members;

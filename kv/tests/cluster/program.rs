@@ -23,9 +23,14 @@ struct Running {
 
 impl Running {
     fn start(dir: &Path) -> Self {
+        Self::start_with(dir, &[])
+    }
+
+    fn start_with(dir: &Path, variables: &[(&str, &str)]) -> Self {
         let mut child = Command::new(PROGRAM)
             .args(["cluster", "--nodes", "3", "--dir"])
             .arg(dir)
+            .envs(variables.iter().copied())
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
@@ -208,6 +213,33 @@ fn a_node_that_is_killed_is_reported_and_not_restarted() {
     assert!(lines.contains("hardlog-kv serve --id=2"), "{lines}");
     assert_eq!(text(&cluster.client(&["SET", "a", "1"])), "OK\n");
     assert!(Connection::open(address).is_err());
+}
+
+#[test]
+fn the_restart_command_keeps_the_nodes_password_and_key_without_showing_the_password() {
+    let dir = tempfile::tempdir().unwrap();
+    let key = dir.path().join("master key");
+    std::fs::write(&key, [1; 32]).unwrap();
+    let password = ("HARDLOG_KV_PASSWORD", "s3cret");
+    let variables = [password, ("HARDLOG_KV_ENCRYPTION_KEY_FILE", key.to_str().unwrap())];
+    let mut cluster = Running::start_with(&dir.path().join("data"), &variables);
+    let node = cluster.printed.lines().find(|line| line.starts_with("node 2: ")).unwrap();
+    let (_, process) = node.split_once("process ").unwrap();
+    assert!(Command::new("kill").args(["-KILL", process]).status().unwrap().success());
+    let mut lines = (&mut cluster.out).lines().map(Result::unwrap);
+    let line = lines.find(|line| line.contains("to restart it: ")).unwrap();
+    assert!(!line.contains("s3cret"), "{line}");
+    // The added flag ends the node when the test closes the shell's input.
+    let command = format!("{} --stop-with-stdin", line.split_once(": ").unwrap().1);
+    let mut shell = Command::new("sh");
+    let refused = shell.args(["-c", &command]).output().unwrap();
+    assert!(String::from_utf8_lossy(&refused.stderr).contains(password.0), "{refused:?}");
+    assert!(!refused.status.success(), "a shell without the password must not start the node");
+    shell.envs([password]).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+    let mut restarted = shell.spawn().unwrap();
+    let mut node = until("the node", || Connection::open(cluster.nodes[1].parse().unwrap()).ok());
+    assert!(format!("{:?}", node.call(&["PING"]).unwrap()).contains("NOAUTH"));
+    assert!(restarted.wait().unwrap().success());
 }
 
 #[test]
