@@ -18,9 +18,14 @@ use std::{
     path::Path,
 };
 
-use hardlog::{Batch, Entry, Groups, Log, Options, backup::backup, fs::disk::DiskFs};
+use hardlog::{
+    Batch, Entry, Groups, Log, Options, RecoveryReport, backup::backup, fs::disk::DiskFs,
+};
 
-use crate::{Error, Group, Refusal, Result, entries, io_error, publish, view, with_partial_dir};
+use crate::{
+    Error, Group, ImportOptions, Refusal, Result, entries, io_error, publish, view,
+    with_partial_dir,
+};
 
 /// Bytes of entries read at a time.
 const CHUNK: u64 = 4 << 20;
@@ -33,10 +38,24 @@ const CHUNK: u64 = 4 << 20;
 /// `Refused` if logs were skipped because they report `maybe_lost` or hold several groups; `to`
 /// then contains the others. After any other error, `to` is not created.
 pub fn join_logs(from: &Path, to: &Path) -> Result<Vec<Group>> {
-    with_partial_dir(to, &[from], |partial| join_into(partial, from, to))
+    join_logs_with(from, to, &ImportOptions::default())
 }
 
-fn join_into(partial: &Path, from: &Path, to: &Path) -> Result<Vec<Group>> {
+/// As [`join_logs`], with the options for compression and encryption. The others are ignored.
+///
+/// # Errors
+/// As [`join_logs`]. `WouldDecrypt` if a log is encrypted and `options` has neither `key` nor
+/// `plaintext`; `Log` if a log's master key is missing.
+pub fn join_logs_with(from: &Path, to: &Path, options: &ImportOptions) -> Result<Vec<Group>> {
+    with_partial_dir(to, &[from], |partial| join_into(partial, from, to, options))
+}
+
+fn join_into(
+    partial: &Path,
+    from: &Path,
+    to: &Path,
+    options: &ImportOptions,
+) -> Result<Vec<Group>> {
     let mut ids: Vec<u64> = entries(from)?.iter().filter_map(|name| name.parse().ok()).collect();
     ids.sort_unstable();
     if ids.is_empty() {
@@ -49,14 +68,12 @@ fn join_into(partial: &Path, from: &Path, to: &Path) -> Result<Vec<Group>> {
     fs::create_dir_all(partial).map_err(|e| io_error(partial, e))?;
     let (built, source) = (partial.join("groups"), partial.join("source"));
     let directory_error = |source| Error::Groups { path: built.clone(), source };
-    let groups = Groups::create(&built, Options::new()).map_err(directory_error)?;
+    let groups = Groups::create(&built, options.target()).map_err(directory_error)?;
     let (mut expected, mut imported, mut refused) = (BTreeMap::new(), Vec::new(), Vec::new());
     for id in ids {
         let group_error = |e: hardlog::Error| Error::Log { group: id, source: e.into() };
         let dir = from.join(id.to_string());
-        backup(&DiskFs::new(&dir), &DiskFs::new(&source), &mut |_| {}).map_err(group_error)?;
-        let (old, report) =
-            Log::open(&source, Options::new()).map_err(|e| group_error(in_dir(&dir, e)))?;
+        let (old, report) = open_copy((id, &dir), &source, options)?;
         if let Some(count @ 1..) = report.group_count {
             let why = format!("the directory holds {count} more groups; --logs copies single logs");
             refused.push(Refusal { group: id, why });
@@ -76,7 +93,7 @@ fn join_into(partial: &Path, from: &Path, to: &Path) -> Result<Vec<Group>> {
     }
     // DURABILITY: syncs all groups and writes a final marker.
     groups.close().map_err(directory_error)?;
-    let (groups, _) = Groups::open(&built, Options::new()).map_err(directory_error)?;
+    let (groups, _) = Groups::open(&built, options.target()).map_err(directory_error)?;
     for (id, expected) in expected {
         let group_error = |e: hardlog::Error| Error::Log { group: id, source: e.into() };
         let log = groups.get(id).map_err(group_error)?;
@@ -91,6 +108,29 @@ fn join_into(partial: &Path, from: &Path, to: &Path) -> Result<Vec<Group>> {
     publish(&built, to)?;
     fs::remove_dir(partial).map_err(|e| io_error(partial, e))?;
     if refused.is_empty() { Ok(imported) } else { Err(Error::Refused { refused, imported }) }
+}
+
+/// Backs up the log of group `id` from `dir` to `copy`, and opens the backup. A backup has the mode
+/// of its log, so the copy of an encrypted log holds no plaintext.
+fn open_copy(
+    (id, dir): (u64, &Path),
+    copy: &Path,
+    options: &ImportOptions,
+) -> Result<(Log, RecoveryReport)> {
+    let group_error = |e: hardlog::Error| Error::Log { group: id, source: e.into() };
+    backup(&DiskFs::new(dir), &DiskFs::new(copy), &mut |_| {}).map_err(group_error)?;
+    // Only an encrypted log accepts keys, and only such a log fails without them.
+    let opened = match Log::open(copy, Options::new()) {
+        Err(hardlog::Error::Key { .. }) if options.key.is_none() && !options.plaintext => {
+            return Err(Error::WouldDecrypt(dir.to_owned()));
+        }
+        Err(hardlog::Error::Key { .. }) => {
+            let keys = options.source_keys.iter().chain(&options.key).cloned();
+            Log::open(copy, Options::new().keys(keys))
+        }
+        opened => opened,
+    };
+    opened.map_err(|e| group_error(in_dir(dir, e)))
 }
 
 /// The file names of a log that no process has open.
@@ -111,10 +151,13 @@ fn check_still_idle(dir: &Path, before: &BTreeSet<String>) -> Result<()> {
 
 /// Makes an error about the temporary copy name the file in the source directory `dir`.
 fn in_dir(dir: &Path, mut e: hardlog::Error) -> hardlog::Error {
-    if let hardlog::Error::Corrupt(damage) = &mut e
-        && let Some(name) = damage.file.file_name()
-    {
-        damage.file = dir.join(name);
+    let file = match &mut e {
+        hardlog::Error::Corrupt(damage) => &mut damage.file,
+        hardlog::Error::Key { path, .. } => path,
+        _ => return e,
+    };
+    if let Some(name) = file.file_name() {
+        *file = dir.join(name);
     }
     e
 }

@@ -28,7 +28,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-pub use join::join_logs;
+use hardlog::{MasterKey, Options};
+pub use join::{join_logs, join_logs_with};
 pub use source::{Group, StateKey};
 use source::{Source, members_of};
 use target::GroupCopy;
@@ -63,6 +64,21 @@ pub struct ImportOptions {
     /// Writes one [`hardlog::Groups`] directory instead of one directory per group. A group's
     /// number becomes its key.
     pub together: bool,
+    /// Encrypts the new logs with this master key.
+    pub key: Option<MasterKey>,
+    /// Compresses the entries of the new logs.
+    pub compression: bool,
+    /// For [`join_logs_with`]: the master keys of encrypted source logs, in addition to `key`.
+    pub source_keys: Vec<MasterKey>,
+    /// For [`join_logs_with`]: allows copying an encrypted log into an unencrypted directory.
+    pub plaintext: bool,
+}
+
+impl ImportOptions {
+    /// The options for creating and reopening the new logs.
+    fn target(&self) -> Options {
+        Options::new().compression(self.compression).keys(self.key.clone())
+    }
 }
 
 /// The id of a group's last committed entry. Raft needs it, but raft-engine no longer stores the
@@ -172,6 +188,12 @@ pub enum Error {
         /// The imported groups.
         imported: Vec<Group>,
     },
+    /// A source log is encrypted, and the target would not be.
+    #[error(
+        "{} is encrypted, but the target would not be; pass --key-file to encrypt the target, or \
+         --plaintext to store the data unencrypted", .0.display()
+    )]
+    WouldDecrypt(PathBuf),
 }
 
 fn not_empty(dir: &Path) -> String {
@@ -279,9 +301,9 @@ fn import_into(
     // The target is created unless every group that was found had to be skipped.
     let should_publish = !copies.is_empty() || refused.is_empty();
     let built = if should_publish && options.together {
-        target::copy_together(&source, &copies, partial)?
+        target::copy_together(&source, &copies, partial, &options.target())?
     } else {
-        target::copy_separately(&source, &copies, partial)?;
+        target::copy_separately(&source, &copies, partial, &options.target())?;
         partial.to_owned()
     };
     source.close()?;

@@ -6,13 +6,15 @@ use std::{
     process::ExitCode,
 };
 
+use hardlog::MasterKey;
 use hardlog_import::{
-    Committed, Error, Group, ImportOptions, Plan, Refusal, StateKey, import_reporting, join_logs,
+    Committed, Error, Group, ImportOptions, Plan, Refusal, StateKey, import_reporting,
+    join_logs_with,
 };
 
 const USAGE: &str = "\
 usage: hardlog-import FROM TO [options]
-       hardlog-import --logs FROM TO
+       hardlog-import --logs FROM TO [options]
 
 Copies each group of the raft-engine directory FROM into a separate log, TO/GROUP, and verifies
 it. TO must be missing or empty. Stop the node that owns FROM first; FROM is only read.
@@ -30,21 +32,33 @@ becomes one directory for all groups, as with --together.
                       the last committed entry of one or all groups that have compacted it;
                       use 5:5 for TiKV regions that have committed nothing since a split
 
+The options above do not apply to --logs. These apply to both forms:
+
+  --key-file FILE     encrypt TO with the master key in FILE
+  --compression       compress the entries in TO
+
+These apply only to --logs:
+
+  --source-key-file FILE
+                      a master key of the logs in FROM, other than that of --key-file; repeatable
+  --plaintext         allow copying encrypted logs into an unencrypted TO
+
 Exit status: 0 all groups were imported, 1 nothing was imported, 2 invalid arguments,
 3 some groups were skipped and are listed.
 ";
 
 fn main() -> ExitCode {
-    let args: Vec<String> = std::env::args().skip(1).collect();
-    let result = match &args[..] {
-        [logs, from, to] if logs == "--logs" => join_logs(from.as_ref(), to.as_ref()),
-        _ => match parse(args.into_iter()) {
-            Some((plan, options)) => import_reporting(&plan, &options, &mut warn_skipped),
-            None => {
-                let _ = io::stderr().write_all(USAGE.as_bytes());
-                return ExitCode::from(2);
-            }
-        },
+    let Some(mut command) = parse(std::env::args().skip(1)) else {
+        let _ = io::stderr().write_all(USAGE.as_bytes());
+        return ExitCode::from(2);
+    };
+    if let Err(error) = command.read_keys() {
+        return fail(&error);
+    }
+    let Command { logs, plan, options, .. } = command;
+    let result = match logs {
+        true => join_logs_with(&plan.from, &plan.to, &options),
+        false => import_reporting(&plan, &options, &mut warn_skipped),
     };
     // A failure to print does not change the outcome of the import.
     match result {
@@ -57,14 +71,39 @@ fn main() -> ExitCode {
             let _ = print_skipped(&refused);
             ExitCode::from(3)
         }
-        Err(error) => {
-            let _ = writeln!(io::stderr(), "{error}\nnothing was imported");
-            ExitCode::FAILURE
-        }
+        Err(error) => fail(&error),
     }
 }
 
-fn parse(mut args: impl Iterator<Item = String>) -> Option<(Plan, ImportOptions)> {
+fn fail(error: &dyn std::error::Error) -> ExitCode {
+    let _ = writeln!(io::stderr(), "{error}\nnothing was imported");
+    ExitCode::FAILURE
+}
+
+/// The parsed command line.
+struct Command {
+    /// Whether the source is a directory of hardlog logs.
+    logs: bool,
+    plan: Plan,
+    options: ImportOptions,
+    key_file: Option<String>,
+    source_key_files: Vec<String>,
+}
+
+impl Command {
+    /// Reads the key files into `options`.
+    fn read_keys(&mut self) -> hardlog::Result<()> {
+        self.options.key = self.key_file.as_ref().map(MasterKey::from_file).transpose()?;
+        let source_keys = self.source_key_files.iter().map(MasterKey::from_file);
+        self.options.source_keys = source_keys.collect::<hardlog::Result<_>>()?;
+        Ok(())
+    }
+}
+
+fn parse(args: impl Iterator<Item = String>) -> Option<Command> {
+    let mut args = args.peekable();
+    let logs = args.next_if_eq("--logs").is_some();
+    let (mut key_file, mut source_key_files) = (None, Vec::new());
     let mut plan = Plan {
         from: PathBuf::new(),
         to: PathBuf::new(),
@@ -76,6 +115,11 @@ fn parse(mut args: impl Iterator<Item = String>) -> Option<(Plan, ImportOptions)
     let mut dirs = Vec::new();
     while let Some(arg) = args.next() {
         match arg.as_str() {
+            "--key-file" if key_file.is_none() => key_file = Some(args.next()?),
+            "--compression" => options.compression = true,
+            "--source-key-file" if logs => source_key_files.push(args.next()?),
+            "--plaintext" if logs => options.plaintext = true,
+            _ if logs && arg.starts_with("--") => return None,
             "--local-state" => plan.state = StateKey::Local(args.next()?.into_bytes()),
             "--hard-state" => plan.state = StateKey::Bare(args.next()?.into_bytes()),
             "--members" => plan.members_key = Some(args.next()?.into_bytes()),
@@ -97,7 +141,7 @@ fn parse(mut args: impl Iterator<Item = String>) -> Option<(Plan, ImportOptions)
     }
     let [from, to] = <[String; 2]>::try_from(dirs).ok()?;
     (plan.from, plan.to) = (from.into(), to.into());
-    Some((plan, options))
+    Some(Command { logs, plan, options, key_file, source_key_files })
 }
 
 /// Parses `INDEX:TERM` or `GROUP:INDEX:TERM`.

@@ -29,25 +29,35 @@ pub(crate) struct GroupCopy {
 }
 
 /// Copies each group into a separate log directory under `to`, and verifies it.
-pub(crate) fn copy_separately(source: &Source, copies: &[GroupCopy], to: &Path) -> Result<()> {
+pub(crate) fn copy_separately(
+    source: &Source,
+    copies: &[GroupCopy],
+    to: &Path,
+    options: &Options,
+) -> Result<()> {
     for group in copies {
         let id = group.found.group.id;
         let group_error = |source: AdapterError| Error::Log { group: id, source };
         let dir = to.join(id.to_string());
-        let log = Log::create(&dir, Options::new()).map_err(|e| group_error(e.into()))?;
+        let log = Log::create(&dir, options.clone()).map_err(|e| group_error(e.into()))?;
         // DURABILITY: closing syncs the log and writes a marker that proves the last batch durable.
         copy(source, group, log)?.close().map_err(group_error)?;
-        let (log, _) = Log::open(&dir, Options::new()).map_err(|e| group_error(e.into()))?;
+        let (log, _) = Log::open(&dir, options.clone()).map_err(|e| group_error(e.into()))?;
         verify(source, group, log)?;
     }
     Ok(())
 }
 
 /// Copies all groups into one directory below `to`, and verifies them. Returns that directory.
-pub(crate) fn copy_together(source: &Source, copies: &[GroupCopy], to: &Path) -> Result<PathBuf> {
+pub(crate) fn copy_together(
+    source: &Source,
+    copies: &[GroupCopy],
+    to: &Path,
+    options: &Options,
+) -> Result<PathBuf> {
     let dir = to.join("groups");
     let directory_error = |source| Error::Groups { path: dir.clone(), source };
-    let groups = Groups::create(&dir, Options::new()).map_err(directory_error)?;
+    let groups = Groups::create(&dir, options.clone()).map_err(directory_error)?;
     for chunk in copies.chunks(1000) {
         let keys = chunk.iter().map(|group| group.found.group.id);
         for (group, log) in chunk.iter().zip(groups.add_all(keys).map_err(directory_error)?) {
@@ -56,7 +66,7 @@ pub(crate) fn copy_together(source: &Source, copies: &[GroupCopy], to: &Path) ->
     }
     // DURABILITY: syncs all groups and writes a final marker.
     groups.close().map_err(directory_error)?;
-    let (groups, _) = Groups::open(&dir, Options::new()).map_err(directory_error)?;
+    let (groups, _) = Groups::open(&dir, options.clone()).map_err(directory_error)?;
     for group in copies {
         let id = group.found.group.id;
         let group_error = |e: hardlog::Error| Error::Log { group: id, source: e.into() };

@@ -93,10 +93,11 @@ pub enum Error {
         /// The decoding error.
         source: BoxError,
     },
-    /// A received snapshot is truncated or corrupt. It was not installed.
+    /// A received snapshot is truncated or corrupt. It was not installed. The message omits the
+    /// checksums, because they would reveal something about the contents of an encrypted log.
     #[error(
-        "cannot install the snapshot: received {} bytes with checksum {:08x}, expected {} bytes \
-         with checksum {:08x}; send it again", found.len, found.crc, expected.len, expected.crc
+        "cannot install the snapshot: the {} bytes received do not match the length ({} bytes) and \
+         checksum of the original; send it again", found.len, expected.len
     )]
     SnapshotMismatch {
         /// The sender's digest.

@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "tests report failures by panicking")]
 
+mod encryption;
 mod import;
 mod join;
 mod keys;

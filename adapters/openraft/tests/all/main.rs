@@ -7,6 +7,7 @@ mod cluster_0_10;
 mod cluster_0_9;
 mod codecs;
 mod cuts;
+mod encryption;
 mod groups;
 mod installs;
 mod log;

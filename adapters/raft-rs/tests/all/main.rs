@@ -5,6 +5,7 @@
 mod async_save;
 mod cluster;
 mod crash;
+mod encryption;
 mod example;
 mod groups;
 mod groups_crash;

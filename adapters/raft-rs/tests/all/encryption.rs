@@ -1,0 +1,46 @@
+//! The adapter on an encrypted log.
+
+use std::{fs, path::Path};
+
+use hardlog::{MasterKey, Options};
+use hardlog_raft_rs::{LogStorage, Update, open_log, raft::Storage};
+
+use super::rig::{all_entries, hard_state, options, snapshot, voters, with_data};
+
+const CANARY: &str = "canary-4f1c";
+
+fn encrypted(keys: &[u8]) -> Options {
+    options().compression(true).keys(keys.iter().map(|byte| MasterKey::new([*byte; 32])))
+}
+
+fn has_canary(path: &Path) -> bool {
+    match fs::read_dir(path) {
+        Ok(mut entries) => entries.any(|entry| has_canary(&entry.unwrap().path())),
+        Err(_) => String::from_utf8_lossy(&fs::read(path).unwrap()).contains(CANARY),
+    }
+}
+
+#[test]
+fn a_ready_is_stored_encrypted_and_read_back_after_a_key_rotation() {
+    let data = CANARY.repeat(100);
+    let (received, entries) = (snapshot(4, 4, &[1, 2, 3], &data), [with_data(5, 4, &data)]);
+    let written = |options| {
+        let dir = tempfile::tempdir().unwrap();
+        let mut storage = LogStorage::new(open_log(&dir, options).unwrap().0).unwrap();
+        let (snapshot, hard_state) = (Some(&received), Some(&hard_state(4, 2, 5)));
+        storage.write(Update { snapshot, entries: &entries, hard_state }).unwrap();
+        storage.close().unwrap();
+        dir
+    };
+    let dir = written(encrypted(&[1]));
+    assert!(has_canary(written(options()).path()) && !has_canary(dir.path()));
+    assert!(matches!(open_log(&dir, encrypted(&[2])), Err(hardlog::Error::Key { .. })));
+    for keys in [&[2, 1][..], &[2]] {
+        let storage = LogStorage::new(open_log(&dir, encrypted(keys)).unwrap().0).unwrap();
+        let state = storage.initial_state().unwrap();
+        assert_eq!((state.hard_state, state.conf_state), (hard_state(4, 2, 5), voters(&[1, 2, 3])));
+        assert_eq!(all_entries(&storage), entries);
+        assert_eq!(storage.snapshot(0, 2).unwrap(), received);
+        storage.close().unwrap();
+    }
+}
