@@ -1,0 +1,185 @@
+//! Compares hardlog, with and without compression, with raft-engine on JSON entries.
+//!
+//! `cargo run --release --bin compression -- [--quick] DIR`
+//!
+//! One writer syncs every batch, and trims the log so that it stays in steady state. hardlog
+//! compresses each entry of at least 512 bytes, and raft-engine each batch of at least 8 KiB.
+
+use std::{
+    io::{self, Write},
+    path::Path,
+    thread,
+    time::Duration,
+};
+
+use bytes::Bytes;
+use compare::store::{Result, Store, Sync, named};
+use hardlog::{Entry, Log, Options};
+use hardlog_benches::{
+    data::Dice,
+    shape::Shape,
+    turn::{Turn, median_ratio, middle},
+};
+
+const NAMES: [&str; 3] = ["raft-engine", "hardlog, compressed", "hardlog, plain"];
+const ROUNDS: usize = 5;
+const SHAPES: [Shape; 3] = [
+    Shape { count: 1, len: 64 << 10 },
+    Shape { count: 16, len: 4 << 10 },
+    Shape { count: 64, len: 256 },
+];
+/// The payload bytes between trims, and the amount that a trim retains.
+const KEPT: usize = 64 << 20;
+/// The number of different batches of each shape.
+const BATCHES: usize = 64;
+
+enum Engine {
+    RaftEngine(Box<dyn Store>),
+    Hardlog(Log),
+}
+
+/// A log that retains its newest 64 to 128 MiB of payload.
+struct TrimmedLog {
+    engine: Engine,
+    next: u64,
+    /// The first index that the last trim retained, and the one that the next trim will retain.
+    first: u64,
+    next_first: u64,
+    written_since_trim: usize,
+}
+
+impl TrimmedLog {
+    fn create(who: usize, dir: &Path) -> Result<Self> {
+        std::fs::create_dir_all(dir)?;
+        let engine = match named(NAMES[who]) {
+            Some(kind) => Engine::RaftEngine((kind.open)(dir)?),
+            None => Engine::Hardlog(Log::create(dir, Options::new().compression(who == 1))?),
+        };
+        Ok(Self { engine, next: 1, first: 1, next_first: 1, written_since_trim: 0 })
+    }
+
+    /// Trims if necessary, then appends and syncs.
+    fn append(&mut self, payloads: &[Bytes]) -> Result<()> {
+        if self.written_since_trim >= KEPT {
+            self.first = std::mem::replace(&mut self.next_first, self.next);
+            self.written_since_trim = 0;
+            match &mut self.engine {
+                Engine::RaftEngine(store) => store.trim_prefix(self.first, Sync::No)?,
+                Engine::Hardlog(log) => drop(log.trim_prefix(self.first)?),
+            }
+        }
+        match &mut self.engine {
+            Engine::RaftEngine(store) => store.append(self.next, payloads, Sync::Yes)?,
+            Engine::Hardlog(log) => {
+                let entries = (self.next..).zip(payloads).map(|(i, p)| Entry::new(i, 1, p.clone()));
+                log.append(&entries.collect::<Vec<_>>())?;
+                log.sync()?;
+            }
+        }
+        self.next += payloads.len() as u64;
+        self.written_since_trim += payloads.iter().map(Bytes::len).sum::<usize>();
+        Ok(())
+    }
+
+    /// Frees the trimmed files for recycling. It runs between turns, because a turn is shorter than
+    /// raft-engine's purge interval.
+    fn reclaim(&mut self) -> Result<()> {
+        match &mut self.engine {
+            Engine::RaftEngine(store) => store.trim_prefix(self.first, Sync::Yes),
+            Engine::Hardlog(log) => Ok(log.reclaim()?),
+        }
+    }
+}
+
+/// Returns `len` bytes of order records with random ids, amounts and words.
+fn json(dice: &mut Dice, len: usize) -> Bytes {
+    const STATES: [&str; 4] = ["created", "paid", "shipped", "delivered"];
+    const WORDS: [&str; 12] = [
+        "blue", "cable", "desk", "garden", "kettle", "lamp", "large", "notebook", "pencil",
+        "spare", "steel", "winter",
+    ];
+    let mut text = String::new();
+    while text.len() < len {
+        let [id, customer, time, cents, state, first, second] = [(); 7].map(|()| dice.roll());
+        text += &format!(
+            "{{\"id\":\"{id:016x}\",\"customer\":{},\"created_at\":{},\"status\":\"{}\",\
+             \"item\":\"{} {}\",\"amount_cents\":{},\"currency\":\"EUR\",\"gift\":false}}\n",
+            customer % 100_000,
+            1_700_000_000 + time % 1_000_000,
+            STATES[(state % 4) as usize],
+            WORDS[(first % 12) as usize],
+            WORDS[(second % 12) as usize],
+            cents % 50_000,
+        );
+    }
+    text.truncate(len);
+    text.into()
+}
+
+fn batches(shape: Shape) -> Vec<Vec<Bytes>> {
+    let mut dice = Dice(5);
+    (0..BATCHES).map(|_| (0..shape.count).map(|_| json(&mut dice, shape.len)).collect()).collect()
+}
+
+/// Gives each log one turn per round, rotating which one runs first.
+fn measure(
+    logs: &mut [TrimmedLog],
+    shape: Shape,
+    dir: &Path,
+    span: Duration,
+) -> Result<[Vec<Turn>; 3]> {
+    let (batches, mut turns) = (batches(shape), [const { Vec::new() }; 3]);
+    let mut batches = batches.iter().cycle();
+    for round in 0..ROUNDS {
+        for who in (0..NAMES.len()).map(|place| (round + place) % NAMES.len()) {
+            let log = &mut logs[who];
+            let write = || log.append(batches.next().ok_or("there are no batches")?);
+            turns[who].push(Turn::run(dir, span, write)?);
+            log.reclaim()?;
+            thread::sleep(span / 5);
+        }
+    }
+    Ok(turns)
+}
+
+fn main() -> Result<()> {
+    let args: Vec<String> = std::env::args().skip(1).collect();
+    // The full run fills each log until it has recycled files, even after compression.
+    let (span, fills, dir) = match args.as_slice() {
+        [dir] if !dir.starts_with('-') => (Duration::from_millis(500), 16, dir),
+        [flag, dir] if flag == "--quick" => (Duration::from_millis(50), 1, dir),
+        _ => return Err("usage: compression [--quick] DIR".into()),
+    };
+    let (scratch, filling) = (tempfile::tempdir_in(dir)?, batches(SHAPES[0]));
+    let mut logs = Vec::new();
+    for who in 0..NAMES.len() {
+        let mut log = TrimmedLog::create(who, &scratch.path().join(who.to_string()))?;
+        for _ in 0..fills {
+            let mut batches = filling.iter().cycle().take(KEPT / SHAPES[0].bytes());
+            batches.try_for_each(|batch| log.append(batch))?;
+            log.reclaim()?;
+        }
+        logs.push(log);
+    }
+    let mut out = io::stdout();
+    writeln!(
+        out,
+        "| JSON entries | store | writes/s | ÷ raft-engine | device bytes ÷ payload | ÷ raft-engine |\n\
+         |---|---|--:|--:|--:|--:|"
+    )?;
+    for shape in SHAPES {
+        let all = measure(&mut logs, shape, scratch.path(), span)?;
+        let bytes = |turn: &Turn| turn.device_per_write(|device| device.bytes);
+        for (name, turns) in NAMES.iter().zip(&all) {
+            writeln!(
+                out,
+                "| {shape} | {name} | {:.0} | {:.2} | {:.2} | {:.2} |",
+                middle(turns, Turn::rate),
+                median_ratio(turns, &all[0], Turn::rate),
+                middle(turns, bytes) / shape.bytes() as f64,
+                median_ratio(turns, &all[0], bytes),
+            )?;
+        }
+    }
+    Ok(())
+}
