@@ -2,7 +2,12 @@
 //!
 //! To run others: `cargo run -p hardlog-tests --bin combined -- --from SEED --seconds 600`.
 
-use hardlog_tests::combined::{Coverage, add_coverage, run_threads, simulate};
+use std::ops::Range;
+
+use hardlog_tests::{
+    combined::{Coverage, add_coverage, run_threads, simulate},
+    mode::Mode,
+};
 
 fn assert_reached(coverage: &Coverage, events: &[&str]) {
     for event in events {
@@ -10,11 +15,14 @@ fn assert_reached(coverage: &Coverage, events: &[&str]) {
     }
 }
 
-#[test]
-fn the_store_matches_the_model_under_all_features_and_faults() {
+/// Runs each range of seeds in its mode, checks that together they reach the events that all modes
+/// share, and returns the counts.
+fn run(runs: &[(Range<u64>, Mode)]) -> Coverage {
     let mut coverage = Coverage::new();
-    for seed in 0..400 {
-        add_coverage(&mut coverage, simulate(seed, false).unwrap());
+    for (seeds, mode) in runs {
+        for seed in seeds.clone() {
+            add_coverage(&mut coverage, simulate(seed, *mode, false).unwrap());
+        }
     }
     let events = [
         "power cuts",
@@ -28,12 +36,30 @@ fn the_store_matches_the_model_under_all_features_and_faults() {
         "repairs",
     ];
     assert_reached(&coverage, &events);
+    coverage
+}
+
+#[test]
+fn the_store_matches_the_model_under_all_features_and_faults() {
+    run(&[(0..400, Mode::Plain)]);
+}
+
+#[test]
+fn compressed_and_encrypted_stores_match_the_model() {
+    let coverage = run(&[
+        (0..40, Mode::Compressed),
+        (40..80, Mode::Encrypted),
+        (80..120, Mode::EncryptedCompressed),
+    ]);
+    assert_reached(&coverage, &["master keys rotated", "opens refused for lack of the key"]);
 }
 
 #[test]
 fn a_seed_always_takes_the_same_steps() {
     for seed in 400..410 {
-        assert_eq!(simulate(seed, false).unwrap(), simulate(seed, false).unwrap(), "seed {seed}");
+        let mode = if seed % 2 == 0 { Mode::Plain } else { Mode::Compressed };
+        let run = || simulate(seed, mode, false).unwrap();
+        assert_eq!(run(), run(), "seed {seed}");
     }
 }
 
@@ -42,7 +68,7 @@ fn the_store_matches_the_model_with_real_threads_and_files() {
     let mut coverage = Coverage::new();
     for seed in 0..6 {
         let dir = tempfile::tempdir().unwrap();
-        add_coverage(&mut coverage, run_threads(seed, dir.path()).unwrap());
+        add_coverage(&mut coverage, run_threads(seed, Mode::of_seed(seed), dir.path()).unwrap());
     }
     assert_reached(&coverage, &["backups restored under threads", "callbacks under threads"]);
 }

@@ -5,6 +5,7 @@
 //! read what the engine writes today. Fixtures are added but never changed: `cargo test -p
 //! hardlog-tests make_fixtures -- --ignored` writes the missing ones.
 
+mod envelopes;
 mod groups;
 
 use std::{
@@ -160,7 +161,11 @@ fn dump(sim: &SimFs) -> String {
 
 /// Like [`dump`], but opens `fs` itself, which modifies it.
 fn dump_of(fs: Arc<dyn Fs>) -> String {
-    let (log, report) = match Log::open_on(fs, options().on_damage(OnDamage::Faulty)) {
+    dump_with(fs, options())
+}
+
+fn dump_with(fs: Arc<dyn Fs>, options: Options) -> String {
+    let (log, report) = match Log::open_on(fs, options.on_damage(OnDamage::Faulty)) {
         Ok(opened) => opened,
         Err(Error::Corrupt(damage)) => return format!("corrupt {}\n", place(&damage)),
         Err(e) => panic!("{e}"),

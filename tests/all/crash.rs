@@ -5,9 +5,12 @@
 //! S`.
 
 use hardlog::fs::SyncPoint;
-use hardlog_tests::crash::{
-    explore::{Opts, explore},
-    search::{Campaign, Result, format_failure, table},
+use hardlog_tests::{
+    crash::{
+        explore::{Opts, explore},
+        search::{Campaign, Result, format_failure, table},
+    },
+    mode::Mode,
 };
 
 /// The number of states to check, and the seed.
@@ -93,6 +96,37 @@ fn recycled_segments_recover_correctly() {
     // SIGKILL leaves a clean end, except during a write or after a failed one.
     let (clean, unproven) = (count("kill -9: row 4, clean end"), count("kill -9: row 5, unproven"));
     assert!(clean > 50 && clean > 3 * unproven, "{shown}");
+}
+
+/// Every open of an encrypted log rotates the master key, so the crash states include those of a
+/// rotation. To save time, the seed pairs each mode with one of the configurations above.
+#[test]
+fn compressed_and_encrypted_logs_recover_correctly() {
+    let (states, seed) = length();
+    for (mode, nth) in Mode::WITH_ENVELOPES.into_iter().zip(seed % 3..) {
+        let [gather, reuse, groups] = [1, 2, 0].map(|rest| nth % 3 == rest);
+        let base = Opts { mode, gather, reuse, groups, seed, ..Opts::default() };
+        let result = Campaign { depth: 0, base, ..Campaign::new(states / 10, seed) }.run();
+        let shown = shown(&result);
+        println!("{mode}:\n{shown}");
+        assert!(result.found.is_none(), "{shown}");
+        for row in ["row 4, clean end", "row 5, unproven"] {
+            assert!(result.tally.rows.get(row).is_some_and(|count| *count > 50), "{row}: {shown}");
+        }
+    }
+}
+
+/// The rotation is interrupted at each call, also on a full disk. Once an open has reported the new
+/// key, every crash state must open without the old one.
+#[test]
+fn every_crash_state_of_a_key_rotation_recovers() {
+    for (history, carry) in [("Mok", true), ("bxv", false), ("MeD", true)] {
+        let mode = Mode::EncryptedCompressed;
+        let outcome =
+            explore(history, &Opts { mode, every: true, limit: 6, carry, ..Opts::default() });
+        assert!(outcome.found.is_none(), "{history}: {:?}", outcome.found);
+        assert!(outcome.tally.states > 50, "{history}: {} states", outcome.tally.states);
+    }
 }
 
 /// Recovery from a full disk can be interrupted at any call. Each resulting state must open without

@@ -4,13 +4,14 @@
 
 use std::collections::BTreeMap;
 
-use hardlog_tests::groups::Store;
+use hardlog_tests::{groups::Store, mode::Mode};
 
 use super::crash::env;
 
 /// Runs a random history with two power cuts, and checks up to `watched` power-cut states per call.
+/// The seed also selects the mode.
 fn history(seed: u64, watched: usize) -> (Store, u64) {
-    let mut store = Store::new(seed).unwrap();
+    let mut store = Store::new(seed, Mode::of_seed(seed)).unwrap();
     for round in 0..3 {
         if watched > 0 {
             store.watch(watched);

@@ -160,11 +160,15 @@ fn uncommented_syncs(files: &[Source]) -> Vec<String> {
 }
 
 /// Finds uses of operating system APIs outside the disk modules. `Errno` is allowed in `fs/`,
-/// because the simulated disk needs it to fail as a real disk does.
+/// because the simulated disk needs it to fail as a real disk does. Key files are read directly,
+/// because they are outside the log's directory.
 fn outside_fs(files: &[Source]) -> Vec<String> {
     let allowed = ["disk.rs", "disk/", "map.rs", "windows.rs", "windows/", "write_back.rs"];
     let allowed = allowed.map(|name| format!("storage/src/fs/{name}"));
-    let is_allowed = |f: &&Source| allowed.iter().any(|path| f.path.starts_with(path));
+    let is_allowed = |f: &&Source| {
+        f.path == "storage/src/envelope/key_file.rs"
+            || allowed.iter().any(|path| f.path.starts_with(path))
+    };
     let banned = ["rustix", "fs2", "memmap2", "libc", "windows_sys", "std::fs", "std::os"];
     let mut violations = Vec::new();
     for file in files.iter().filter(|f| f.is_engine() && !is_allowed(f)) {

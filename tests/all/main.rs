@@ -11,6 +11,7 @@
 //! | `crash` | The guarantees hold after a power cut, SIGKILL or corrupt sector |
 //! | `damage` | No flipped bit, truncation, or lost block or file returns wrong data |
 //! | `disks` | A log recovers from a full disk on real file systems |
+//! | `encryption` | An encrypted directory reveals no data, and a wrong key changes nothing |
 //! | `fuzz` | No input causes a panic or exceeds a limit |
 //! | `group_calls` | Groups keep their durable data after a fault at any call |
 //! | `group_crashes` | Groups recover to a common batch, and each reports its own loss |
@@ -41,6 +42,8 @@ mod crash;
 mod damage;
 #[cfg(test)]
 mod disks;
+#[cfg(test)]
+mod encryption;
 #[cfg(test)]
 mod fuzz;
 #[cfg(test)]

@@ -7,6 +7,7 @@
 mod group_history;
 mod group_replica;
 mod groups;
+mod modes;
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -69,7 +70,7 @@ fn a_repair_drops_what_its_plan_names_and_nothing_else() {
 #[test]
 fn peers_repair_all_damage_that_cannot_hide_a_vote() {
     let sample = SampleLog::new().unwrap();
-    let table = heal(&sample, &chosen(&sample, 2)).unwrap();
+    let table = heal(&sample, &chosen(&sample, 2), &SampleLog::seeded(77).unwrap()).unwrap();
     check(&table, "members");
     let wanted = [
         RepairOutcome::Complete,
@@ -83,7 +84,7 @@ fn peers_repair_all_damage_that_cannot_hide_a_vote() {
 #[test]
 fn a_replica_restores_lost_entries() {
     let sample = SampleLog::new().unwrap();
-    let peer = SampleLog::seeded(77).unwrap().fs();
+    let peer = SampleLog::seeded(77).unwrap();
     let table = run_all(&sample, &chosen(&sample, 7), Some(&peer));
     check(&table, "with a replica");
     assert!(!seen(&table).contains(&RepairOutcome::Hopeless), "{table}");
@@ -126,7 +127,11 @@ fn linked(disk: &SimFs) -> SyncSkippingFs {
     SyncSkippingFs::with_links(disk, Skip::Nothing)
 }
 
-fn interrupted(peer: Option<&SimFs>, sorts: &[(&'static str, Damage)], sample: &SampleLog) -> u64 {
+fn interrupted(
+    peer: Option<&SampleLog>,
+    sorts: &[(&'static str, Damage)],
+    sample: &SampleLog,
+) -> u64 {
     let (mut cuts, mut states) = (0, 0);
     for (what, damage) in sorts {
         let (c, s) =
@@ -149,7 +154,7 @@ fn an_interrupted_repair_can_be_repeated() {
 #[test]
 fn an_interrupted_repair_from_a_replica_can_be_repeated() {
     let sample = SampleLog::new().unwrap();
-    let peer = SampleLog::seeded(77).unwrap().fs();
+    let peer = SampleLog::seeded(77).unwrap();
     let healed = interrupted(Some(&peer), &sorts_for_a_peer(&sample), &sample);
     assert!(healed > 1000, "{healed} states");
 }

@@ -6,7 +6,11 @@
 //! opened once opens again, trimmed space is freed, every callback runs, and a successful backup
 //! restores.
 //!
+//! A seed can run in any [`Mode`]. The choices that only some modes need, such as key rotations,
+//! have their own generator, so that they do not change the seed's history in plain mode.
+//!
 //! [`simulate`] is deterministic, because the test itself runs the background worker between steps.
+//! The exception is ciphertext, whose keys and nonces come from the operating system.
 //! [`run_threads`] applies the same model to real threads on a real file system.
 
 /// Returns a failure from the enclosing function unless the condition holds.
@@ -22,6 +26,7 @@ mod backup;
 mod config;
 mod corruption;
 mod history;
+mod keys;
 mod restart;
 mod space;
 mod store;
@@ -39,6 +44,7 @@ use std::{
 };
 
 use self::world::World;
+use crate::mode::Mode;
 
 /// The result of a check. An error describes a violated guarantee.
 pub type Check<T = ()> = Result<T, String>;
@@ -53,17 +59,17 @@ const HANG_AFTER: Duration = Duration::from_secs(300);
 ///
 /// # Errors
 /// The first violated guarantee, a panic or a hang.
-pub fn simulate(seed: u64, verbose: bool) -> Check<Coverage> {
-    supervise(seed, move || World::create(seed, verbose)?.run())
+pub fn simulate(seed: u64, mode: Mode, verbose: bool) -> Check<Coverage> {
+    supervise(seed, mode, move || World::create(seed, mode, verbose)?.run())
 }
 
 /// Runs one seed with real threads. `dir` must be an empty directory.
 ///
 /// # Errors
 /// As [`simulate`]. The seed determines the workload but not the interleaving.
-pub fn run_threads(seed: u64, dir: &Path) -> Check<Coverage> {
+pub fn run_threads(seed: u64, mode: Mode, dir: &Path) -> Check<Coverage> {
     let dir = dir.to_owned();
-    supervise(seed, move || threads::run(seed, &dir))
+    supervise(seed, mode, move || threads::run(seed, mode, &dir))
 }
 
 /// Adds the counts in `more` to `total`.
@@ -74,6 +80,7 @@ pub fn add_coverage(total: &mut Coverage, more: Coverage) {
 /// Runs `test` on its own thread, and turns a panic or a hang into an error.
 fn supervise(
     seed: u64,
+    mode: Mode,
     test: impl FnOnce() -> Check<Coverage> + Send + 'static,
 ) -> Check<Coverage> {
     let (sender, receiver) = mpsc::channel();
@@ -87,5 +94,5 @@ fn supervise(
         }
         Err(_) => Err(format!("did not finish within {HANG_AFTER:?}")),
     };
-    result.map_err(|failure| format!("seed {seed}: {failure}"))
+    result.map_err(|failure| format!("seed {seed}, {mode}: {failure}"))
 }

@@ -20,12 +20,14 @@ use std::{
 
 use bytes::Bytes;
 use hardlog::{
-    Class, Entry, EntryId, Error, HardState, Log, OnDamage, RecoveryReport, SnapshotMark, Verdict,
+    Class, Entry, EntryId, Error, HardState, Log, OnDamage, Options, RecoveryReport, SnapshotMark,
+    Verdict,
     fs::{Dir, sim::SimFs},
 };
 
 use crate::{
     crash::{explore::message, world::options},
+    mode::{Mode, ModeOptions},
     view::{Op, View, batch_of},
 };
 
@@ -129,6 +131,8 @@ impl fmt::Display for Table {
 
 /// The log under test.
 pub struct SampleLog {
+    /// The settings for opening it, which rotate the master key.
+    mode: ModeOptions,
     fs: SimFs,
     files: Vec<Name>,
     /// The state after each batch. The last one is the expected state.
@@ -141,6 +145,7 @@ pub struct SampleLog {
 
 /// Writes the sample log, one batch at a time.
 struct SampleWriter {
+    mode: Mode,
     fs: SimFs,
     log: Log,
     states: Vec<View>,
@@ -148,10 +153,10 @@ struct SampleWriter {
 }
 
 impl SampleWriter {
-    fn new(seed: u64) -> hardlog::Result<Self> {
+    fn new(seed: u64, mode: &ModeOptions) -> hardlog::Result<Self> {
         let fs = SimFs::new(seed);
-        let log = Log::create_on(Arc::new(fs.clone()), options())?;
-        Ok(Self { fs, log, states: vec![View::new(1)], images: Vec::new() })
+        let log = Log::create_on(Arc::new(fs.clone()), mode.apply(options()))?;
+        Ok(Self { mode: mode.mode, fs, log, states: vec![View::new(1)], images: Vec::new() })
     }
 
     fn write(&mut self, ops: &[Op]) -> hardlog::Result<()> {
@@ -167,7 +172,7 @@ impl SampleWriter {
     fn append(&mut self, first: u64, term: u64, lens: &[usize]) -> hardlog::Result<()> {
         let entries = (first..).zip(lens).map(|(index, len)| {
             let fill = u8::try_from(index % 250).unwrap_or(1) + 1;
-            Entry::new(index, term, vec![fill; *len])
+            Entry::new(index, term, self.mode.spanning(vec![fill; *len]))
         });
         self.write(&[Op::Entries(entries.collect())])
     }
@@ -194,7 +199,16 @@ impl SampleLog {
     /// # Errors
     /// If the log cannot be written.
     pub fn seeded(seed: u64) -> hardlog::Result<Self> {
-        Self::written(seed, false)
+        Self::in_mode(seed, Mode::Plain)
+    }
+
+    /// Like [`Self::seeded`], in any mode. Each seed has its own master key. The entries are the
+    /// same in all modes except plain.
+    ///
+    /// # Errors
+    /// If the log cannot be written.
+    pub fn in_mode(seed: u64, mode: Mode) -> hardlog::Result<Self> {
+        Self::written(seed, mode, false)
     }
 
     /// The same log with a newer snapshot that has not been marked yet.
@@ -202,11 +216,13 @@ impl SampleLog {
     /// # Errors
     /// If the log cannot be written.
     pub fn with_another_snapshot() -> hardlog::Result<Self> {
-        Self::written(9, true)
+        Self::written(9, Mode::Plain, true)
     }
 
-    fn written(seed: u64, another: bool) -> hardlog::Result<Self> {
-        let mut s = SampleWriter::new(seed)?;
+    fn written(seed: u64, mode: Mode, another: bool) -> hardlog::Result<Self> {
+        let mut mode = ModeOptions::new(mode, seed << 8);
+        let mut s = SampleWriter::new(seed, &mode)?;
+        mode.rotate();
         let hard = |term, vote, commit| Op::Hard(HardState { term, vote, commit });
         s.append(1, 1, &[10, 20])?;
         s.write(&[Op::Reset(10, Some(EntryId::new(9, 1)))])?;
@@ -252,7 +268,13 @@ impl SampleLog {
         let copies = copies.collect();
         let read = |(dir, name): &Name| fs.read_file(*dir, name).unwrap_or_default();
         let contents = files.iter().map(read).collect();
-        Ok(Self { copies, contents, fs, files, states: s.states })
+        Ok(Self { mode, copies, contents, fs, files, states: s.states })
+    }
+
+    /// The options that open it. If it is encrypted, they also rotate the master key.
+    #[must_use]
+    pub fn options(&self) -> Options {
+        self.mode.apply(options())
     }
 
     /// The names of its files.
@@ -386,7 +408,7 @@ impl SampleLog {
         let fs = self.damaged(damage);
         let before = fs.digest();
         let tried = catch_unwind(AssertUnwindSafe(|| {
-            match Log::open_on(Arc::new(fs.clone()), options().on_damage(on_damage)) {
+            match Log::open_on(Arc::new(fs.clone()), self.options().on_damage(on_damage)) {
                 Ok((log, report)) => self.opened(damage, log, &report),
                 // A failed open may modify nothing but the LOCK file.
                 Err(Error::Corrupt(_)) if fs.digest() == before => {

@@ -4,7 +4,10 @@
 //! not rely on the engine to tell what a disk proves durable. It reads only headers;
 //! [`crate::view`] models the effect of a batch.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
 
 use hardlog::fs::{Dir, sim::SimFs};
 
@@ -13,8 +16,12 @@ const SEGMENT_HEADER_LEN: usize = 132;
 const BATCH_HEADER_LEN: usize = 40;
 const MAGIC: u32 = 0x4C47_4F48;
 const SECTION_LEN: usize = 16;
+const KIND_ENTRIES: u16 = 1;
+const KIND_META: u16 = 3;
+const KIND_REFILL: u16 = 8;
 const KIND_STATE: u16 = 9;
 const KIND_CREATE: u16 = 11;
+const KIND_REWRITE: u16 = 13;
 
 /// A batch header whose checksum is valid for its segment and offset.
 #[derive(Clone, Debug)]
@@ -180,4 +187,40 @@ pub fn proven(fs: &SimFs) -> u64 {
 pub fn end_of_log(fs: &SimFs) -> usize {
     let last = segments(fs).pop();
     last.and_then(|s| s.heads.iter().map(|h| h.end).max()).unwrap_or(BATCHES_AT)
+}
+
+/// The byte ranges of the entry payloads and slot values of a batch, in order. In an encrypted
+/// segment each of them is an envelope. Returns `None` if the sections are malformed.
+#[must_use]
+pub fn bodies(bytes: &[u8], head: &Head) -> Option<Vec<Range<usize>>> {
+    let len_at = |at| usize::try_from(u32_at(bytes, at)?).ok();
+    let mut section = head.at + BATCH_HEADER_LEN;
+    let sections_end = section + len_at(head.at + 8)?;
+    let mut ends = vec![sections_end];
+    while section < sections_end {
+        let (content, start) = (section + SECTION_LEN, *ends.last()?);
+        match u16::try_from(u32_at(bytes, section)?).ok()? {
+            KIND_ENTRIES | KIND_REWRITE => {
+                for nth in 0..len_at(content + 24)? {
+                    ends.push(start + len_at(content + 32 + 8 * nth)?);
+                }
+            }
+            KIND_META => ends.push(start + len_at(content + 16)?),
+            KIND_REFILL => ends.push(start + len_at(content + 28)?),
+            KIND_STATE => {
+                for nth in 0..len_at(content + 160)? {
+                    ends.push(ends.last()? + len_at(content + 168 + 24 * nth + 16)?);
+                }
+            }
+            _ => {}
+        }
+        section = content + len_at(section + 4)?;
+    }
+    Some(ends.windows(2).map(|pair| pair[0]..pair[1]).collect())
+}
+
+/// The incompatible feature bits in the first valid copy of the segment header.
+#[must_use]
+pub fn incompatible_features(bytes: &[u8]) -> Option<u64> {
+    u64_at(header(bytes)?, 24)
 }

@@ -21,6 +21,7 @@ use hardlog::{
 use crate::{
     crash::world::options,
     evidence::{AffectedGroups, affected, segments},
+    mode::{Mode, ModeOptions},
     view::{Op, View, batch_of},
 };
 
@@ -55,6 +56,7 @@ pub struct Oracle {
     /// The states since the last open, oldest first.
     states: Vec<State>,
     syncer: Option<Syncer>,
+    mode: ModeOptions,
     /// The number of crash states checked.
     pub checked: u64,
     /// The first violation.
@@ -109,14 +111,14 @@ impl Store {
     ///
     /// # Errors
     /// Any error from the engine.
-    pub fn new(seed: u64) -> Result<Self> {
-        let fs = SimFs::new(seed);
-        let groups = Groups::create_on(Arc::new(fs.clone()), options())?;
+    pub fn new(seed: u64, mode: Mode) -> Result<Self> {
+        let (fs, mode) = (SimFs::new(seed), ModeOptions::new(mode, 0));
+        let groups = Groups::create_on(Arc::new(fs.clone()), mode.apply(options()))?;
         drop(groups.add(0)?);
-        Self::of(fs, groups, seed)
+        Self::of(fs, groups, seed, mode)
     }
 
-    fn of(fs: SimFs, groups: Groups, seed: u64) -> Result<Self> {
+    fn of(fs: SimFs, groups: Groups, seed: u64, mode: ModeOptions) -> Result<Self> {
         let found = views(&groups, &BTreeSet::new()).map_err(std::io::Error::other)?;
         let open = |key: &Key| Ok((*key, key.map_or_else(|| groups.own(), |k| groups.get(k))?));
         let logs: BTreeMap<Key, Log> = found.keys().map(open).collect::<Result<_>>()?;
@@ -124,7 +126,7 @@ impl Store {
         let syncer = logs[&None].syncer();
         let seq = syncer.durable().sequence();
         let states = vec![State { seq, logs: found, touched: BTreeMap::new() }];
-        let oracle = Oracle { states, syncer: Some(syncer), ..Oracle::default() };
+        let oracle = Oracle { states, syncer: Some(syncer), mode, ..Oracle::default() };
         let rng = Rng::new(seed ^ 0x9E37);
         Ok(Self { fs, groups, logs, oracle: Arc::new(Mutex::new(oracle)), rng })
     }
@@ -148,7 +150,7 @@ impl Store {
         });
     }
 
-    /// Simulates a power cut and reopens the directory.
+    /// Simulates a power cut and reopens the directory, with a new master key if it has one.
     ///
     /// # Errors
     /// Any error from the engine.
@@ -158,9 +160,13 @@ impl Store {
         let mut disks: Vec<SimFs> =
             images.filter(|image| image.harmed.is_none()).map(|image| image.fs).collect();
         let disk = disks.swap_remove(self.rng.below(disks.len()));
-        let (groups, _) = Groups::open_on(Arc::new(disk.clone()), options())?;
+        let mut mode = lock(&self.oracle).mode.clone();
+        mode.rotate();
+        mode.set_compression(!disks.len().is_multiple_of(3));
+        let (groups, report) = Groups::open_on(Arc::new(disk.clone()), mode.apply(options()))?;
+        mode.confirm(&report).map_err(std::io::Error::other)?;
         let checked = lock(&self.oracle).checked;
-        let store = Self::of(disk, groups, self.rng.next_u64())?;
+        let store = Self::of(disk, groups, self.rng.next_u64(), mode)?;
         lock(&store.oracle).checked = checked;
         Ok(store)
     }
@@ -268,6 +274,7 @@ impl Store {
             _ => {}
         }
         let payload = format!("{key:?} {next} {} ", self.rng.next_u64()).repeat(30);
+        let payload = lock(&self.oracle).mode.mode.spanning(payload.into_bytes());
         ops.push(Op::Entries(vec![Entry::new(next, term, payload)]));
         ops
     }
@@ -341,8 +348,13 @@ impl Store {
 }
 
 /// Checks that corrupt groups stay corrupt until they are removed, and can then be added again.
-fn stay_corrupt(disk: &SimFs, corrupt: &BTreeSet<Key>) -> std::result::Result<(), Violation> {
-    let open = || Groups::open_on(Arc::new(disk.clone()), options()).map_err(|e| e.to_string());
+fn stay_corrupt(
+    disk: &SimFs,
+    options: &Options,
+    corrupt: &BTreeSet<Key>,
+) -> std::result::Result<(), Violation> {
+    let open =
+        || Groups::open_on(Arc::new(disk.clone()), options.clone()).map_err(|e| e.to_string());
     let (groups, report) = open()?;
     let is_corrupt = |group: &&GroupReport| group.damage.is_some();
     let still: BTreeSet<Key> =
@@ -377,7 +389,10 @@ impl Oracle {
         damage: DiskDamage,
         affected: &AffectedGroups,
     ) -> std::result::Result<&'static str, Violation> {
-        let (groups, report) = match Groups::open_on(Arc::new(disk.clone()), options()) {
+        let mut mode = self.mode.clone();
+        mode.rotate();
+        let options = mode.apply(options());
+        let (groups, report) = match Groups::open_on(Arc::new(disk.clone()), options.clone()) {
             Ok(opened) => opened,
             Err(Error::Corrupt(_)) if damage == DiskDamage::Cut => return Ok("refused"),
             Err(Error::Corrupt(_)) if damage == DiskDamage::Sector && !affected.is_marked => {
@@ -398,7 +413,7 @@ impl Oracle {
             return Ok(outcome);
         }
         drop(groups);
-        stay_corrupt(disk, &corrupt)?;
+        stay_corrupt(disk, &options, &corrupt)?;
         Ok("corrupt")
     }
 

@@ -17,7 +17,6 @@ use hardlog::{
 };
 
 use crate::{
-    crash::world::options,
     damage::{Damage, SampleLog},
     repair::{RepairOutcome, Table, allow_rollback, each},
     view::View,
@@ -29,12 +28,12 @@ struct Peer {
     snapshots: SnapshotStore,
 }
 
-/// Repairs the sample log from a peer after each of `damages`.
+/// Repairs the sample log from `peer` after each of `damages`.
 ///
 /// # Errors
-/// If the peer's log cannot be created.
-pub fn heal(sample: &SampleLog, damages: &[Damage]) -> hardlog::Result<Table> {
-    let (log, _) = Log::open_on(Arc::new(SampleLog::seeded(77)?.fs()), options())?;
+/// If the peer's log cannot be opened.
+pub fn heal(sample: &SampleLog, damages: &[Damage], peer: &SampleLog) -> hardlog::Result<Table> {
+    let (log, _) = Log::open_on(Arc::new(peer.fs()), peer.options())?;
     let peer = Peer { log: log.reader(), snapshots: log.snapshots() };
     Ok(each(damages, &|damage| Ok((repair_from_peer(sample, damage, &peer)?, 0))))
 }
@@ -46,7 +45,8 @@ fn repair_from_peer(
     peer: &Peer,
 ) -> Result<RepairOutcome, String> {
     let fs = sample.damaged(damage);
-    let examined = Log::examine_on(Arc::new(fs.clone()), Arc::new(SimFs::new(5)), options());
+    let staging = Arc::new(SimFs::new(5));
+    let examined = Log::examine_on(Arc::new(fs.clone()), staging, sample.options());
     let (log, tail_lost) = match examined {
         Ok(Examined::Open(log, _)) => (log, false),
         Ok(Examined::Patient(damaged)) if damaged.vote_in_doubt() => {

@@ -19,13 +19,13 @@ use std::{
 };
 
 use hardlog::{
-    Log,
+    Log, Options,
     fs::{
         Dir, Fs,
         sim::{Model, Rng, SimFs},
     },
     inspect::{Code, VerifyReport},
-    repair::{Applied, ApplyOptions, Ask, Plan, RepairError, Step, apply, plan, recover},
+    repair::{Applied, ApplyOptions, Ask, Plan, RepairError, Step, apply, recover},
 };
 
 use crate::{
@@ -84,31 +84,68 @@ pub fn accepting(plan: &Plan) -> ApplyOptions<'_> {
     ApplyOptions { digest: Some(&plan.digest), accept, options: options(), ..Default::default() }
 }
 
-/// Plans a repair and applies it.
+/// Like [`accepting`], for a log that opens with `options`.
+fn accepting_with<'a>(plan: &'a Plan, options: &Options) -> ApplyOptions<'a> {
+    ApplyOptions { options: options.clone(), ..accepting(plan) }
+}
+
+/// Plans a repair with the master keys in `options`.
+///
+/// # Errors
+/// If the plan is refused or fails.
+pub fn plan_with(fs: &dyn Fs, ask: &Ask<'_>, options: &Options) -> Result<Plan, RepairError> {
+    ask.for_group(None).with_keys(options.master_keys()).plan(fs)
+}
+
+/// Plans a repair of a plain log and applies it.
 ///
 /// # Errors
 /// If the repair is refused or fails.
 pub fn repair(fs: &SimFs, ask: &Ask<'_>) -> Result<(Plan, Applied), RepairError> {
+    repair_with(fs, ask, &options())
+}
+
+/// Like [`repair`], for a log that opens with `options`.
+///
+/// # Errors
+/// If the repair is refused or fails.
+pub fn repair_with(
+    fs: &SimFs,
+    ask: &Ask<'_>,
+    options: &Options,
+) -> Result<(Plan, Applied), RepairError> {
     let shared: Arc<dyn Fs> = Arc::new(fs.clone());
-    let planned = plan(fs, ask)?;
-    let applied = apply(&shared, ask, &accepting(&planned))?;
+    let planned = plan_with(fs, ask, options)?;
+    let applied = apply(&shared, ask, &accepting_with(&planned, options))?;
     Ok((planned, applied))
 }
 
-/// Opens the log and reads it back.
+/// The options for repairing `sample`, with the master keys of the replica added.
+fn repair_options(sample: &SampleLog, replica: Option<&SampleLog>) -> Options {
+    let logs = std::iter::once(sample).chain(replica);
+    let keys: Vec<_> = logs.flat_map(|log| log.options().master_keys().to_vec()).collect();
+    sample.options().keys(keys)
+}
+
+/// Opens a plain log and reads it back.
 ///
 /// # Errors
 /// If it cannot be opened or read.
 pub fn view(fs: &SimFs) -> Result<View, String> {
-    let opened = Log::open_on(Arc::new(fs.clone()), options());
+    view_with(fs, options())
+}
+
+fn view_with(fs: &SimFs, options: Options) -> Result<View, String> {
+    let opened = Log::open_on(Arc::new(fs.clone()), options);
     let (log, _) = opened.map_err(|e| format!("does not open: {e}"))?;
     View::of(&log)
 }
 
 /// Repairs the sample log after each of `damages`, in parallel.
 #[must_use]
-pub fn run_all(sample: &SampleLog, damages: &[Damage], peer: Option<&SimFs>) -> Table {
-    each(damages, &|damage| healed(sample, damage, peer))
+pub fn run_all(sample: &SampleLog, damages: &[Damage], peer: Option<&SampleLog>) -> Table {
+    let (disk, options) = (peer.map(SampleLog::fs), repair_options(sample, peer));
+    each(damages, &|damage| healed(sample, damage, disk.as_ref(), &options))
 }
 
 /// Checks one damage, and returns the outcome and the number of entries named as lost.
@@ -154,24 +191,25 @@ pub(crate) fn each(damages: &[Damage], one: One<'_>) -> Table {
 pub fn interrupt(
     sample: &SampleLog,
     damage: &Damage,
-    peer: Option<&SimFs>,
+    peer: Option<&SampleLog>,
     wrap_fs: &dyn Fn(&SimFs) -> SyncSkippingFs,
 ) -> Result<(u64, u64), String> {
     /// The number of crash states to check after each interruption.
     const STATES: usize = 24;
-    let ask = Ask { replica: peer.map(|peer| peer as &dyn Fs), ..Ask::default() };
+    let (disk, options) = (peer.map(SampleLog::fs), repair_options(sample, peer));
+    let ask = Ask { replica: disk.as_ref().map(|disk| disk as &dyn Fs), ..Ask::default() };
     let whole = sample.damaged(damage);
     let begun = whole.ops();
-    let planned = plan(&whole, &ask).map_err(|e| e.to_string())?;
+    let planned = plan_with(&whole, &ask, &options).map_err(|e| e.to_string())?;
     let shared: Arc<dyn Fs> = Arc::new(wrap_fs(&whole));
-    apply(&shared, &ask, &accepting(&planned)).map_err(|e| e.to_string())?;
-    let (ended, wanted) = (whole.ops(), view(&whole)?);
+    apply(&shared, &ask, &accepting_with(&planned, &options)).map_err(|e| e.to_string())?;
+    let (ended, wanted) = (whole.ops(), view_with(&whole, sample.options())?);
     let mut states = 0;
     for cut in begun..=ended {
         let fs = sample.damaged(damage);
         fs.cut_at(cut);
         let shared: Arc<dyn Fs> = Arc::new(wrap_fs(&fs));
-        let applied = apply(&shared, &ask, &accepting(&planned));
+        let applied = apply(&shared, &ask, &accepting_with(&planned, &options));
         if applied.is_ok() != (cut == ended) {
             return Err(format!(
                 "unexpected result when interrupted at call {cut}: {:?}",
@@ -185,7 +223,7 @@ pub fn interrupt(
             states += 1;
             if cut == ended {
                 // The repair was reported as done, so a crash must not undo any of it.
-                let again = plan(&image, &ask).map_err(|e| e.to_string())?;
+                let again = plan_with(&image, &ask, &options).map_err(|e| e.to_string())?;
                 if again.steps.iter().any(|step| *step != Step::Open) {
                     return Err(format!(
                         "a finished repair needs more steps after a crash: {:?}",
@@ -193,7 +231,7 @@ pub fn interrupt(
                     ));
                 }
             }
-            check_retry(&image, &ask, &wanted)
+            check_retry(&image, &ask, &options, &wanted)
                 .and_then(|()| kept(&planned, &sample.damaged(damage), &image))
                 .map_err(|e| format!("call {cut}, {states}: {e}"))?;
         }
@@ -217,9 +255,10 @@ fn kept(planned: &Plan, before: &SimFs, after: &SimFs) -> Result<(), String> {
 }
 
 /// Repairs a crash state and compares the result with `wanted`.
-fn check_retry(fs: &SimFs, ask: &Ask<'_>, wanted: &View) -> Result<(), String> {
-    let (planned, applied) = repair(fs, ask).map_err(|e| format!("the retry failed: {e}"))?;
-    let found = view(fs)?;
+fn check_retry(fs: &SimFs, ask: &Ask<'_>, options: &Options, wanted: &View) -> Result<(), String> {
+    let (planned, applied) =
+        repair_with(fs, ask, options).map_err(|e| format!("the retry failed: {e}"))?;
+    let found = view_with(fs, options.clone())?;
     let of = |view: &View| {
         let mark = view.mark.map(|mark| mark.id);
         let state = (view.first, view.prev, view.commit, view.lost);
@@ -252,21 +291,22 @@ fn healed(
     sample: &SampleLog,
     damage: &Damage,
     peer: Option<&SimFs>,
+    options: &Options,
 ) -> Result<(RepairOutcome, u64), String> {
     let fs = sample.damaged(damage);
     let before = fs.digest();
     let ask = Ask { replica: peer.map(|peer| peer as &dyn Fs), ..Ask::default() };
-    let planned = plan(&fs, &ask).map_err(|e| format!("planning failed: {e}"))?;
+    let planned = plan_with(&fs, &ask, options).map_err(|e| format!("planning failed: {e}"))?;
     if fs.digest() != before {
         return Err("planning modified the directory".to_owned());
     }
     if planned.is_empty() {
-        let found = view(&fs)?;
+        let found = view_with(&fs, sample.options())?;
         return compare(sample, &planned, &found)
             .or_else(|what| allow_rollback(sample, damage, what));
     }
     let shared: Arc<dyn Fs> = Arc::new(fs.clone());
-    let applied = apply(&shared, &ask, &accepting(&planned));
+    let applied = apply(&shared, &ask, &accepting_with(&planned, options));
     if planned.hopeless.is_some() {
         let refused = matches!(applied, Err(RepairError::Refused(_)));
         // A refused repair may have created the LOCK file, so the digest is not compared.
@@ -280,8 +320,8 @@ fn healed(
     if !is_whole(&applied.report) {
         return Err(format!("{:?}: then {}", planned.steps, applied.report));
     }
-    twice(&fs, &ask)?;
-    let found = view(&fs)?;
+    twice(&fs, &ask, options)?;
+    let found = view_with(&fs, sample.options())?;
     let describe = || format!("{:?} loss {:?}: {}", planned.steps, planned.loss, found.brief());
     compare(sample, &planned, &found).map_err(|what| format!("{what}; {}", describe()))
 }
@@ -309,9 +349,9 @@ pub(crate) fn allow_rollback(
 }
 
 /// Checks that a second repair plans and modifies nothing.
-fn twice(fs: &SimFs, ask: &Ask<'_>) -> Result<(), String> {
+fn twice(fs: &SimFs, ask: &Ask<'_>, options: &Options) -> Result<(), String> {
     let before = fs.digest();
-    let (again, _) = repair(fs, ask).map_err(|e| format!("second repair: {e}"))?;
+    let (again, _) = repair_with(fs, ask, options).map_err(|e| format!("second repair: {e}"))?;
     if again.is_empty() && fs.digest() == before {
         return Ok(());
     }

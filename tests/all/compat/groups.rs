@@ -64,7 +64,11 @@ fn dump(sim: &SimFs) -> String {
 }
 
 fn dump_of(fs: Arc<dyn Fs>) -> String {
-    let (groups, report) = Groups::open_on(fs, options()).unwrap();
+    dump_with(fs, options())
+}
+
+pub(super) fn dump_with(fs: Arc<dyn Fs>, options: Options) -> String {
+    let (groups, report) = Groups::open_on(fs, options).unwrap();
     let mut lines = vec![end(&report)];
     lines.extend(group("-", groups.own()));
     for info in groups.list() {

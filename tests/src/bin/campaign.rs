@@ -12,6 +12,13 @@ use hardlog_tests::crash::{
     world::OPS,
 };
 
+const USAGE: &str = "\
+usage: campaign [--states N] [--depth D] [--length L] [--ops LETTERS] [ENGINE]
+       campaign --history LETTERS [--limit N] [--rot N] [--journal] [--nested] [ENGINE]
+       campaign --list
+ENGINE: [--seed S] [--mode MODE] [--gather] [--reuse] [--carry] [--groups] [--block BYTES]
+MODE:   plain (default), compressed, encrypted or encrypted-compressed";
+
 /// The command-line arguments.
 #[derive(Default)]
 struct Args {
@@ -51,6 +58,7 @@ fn parse() -> std::result::Result<Args, String> {
             "--reuse" => args.opts.reuse = true,
             "--carry" => args.opts.carry = true,
             "--groups" => args.opts.groups = true,
+            "--mode" => args.opts.mode = value()?.parse()?,
             "--nested" => args.opts.nested = true,
             "--list" => args.list = true,
             other => return Err(format!("unknown option {other}")),
@@ -64,9 +72,7 @@ fn main() -> ExitCode {
     let args = match parse() {
         Ok(args) => args,
         Err(what) => {
-            println!(
-                "{what}\nusage: campaign [--states N] [--seed S] [--depth D] [--length L] [--ops LETTERS] [--gather] [--reuse] [--carry] [--groups] [--block BYTES]\n       campaign --history LETTERS [--seed S] [--limit N] [--rot N] [--journal] [--nested]\n       campaign --list"
-            );
+            println!("{what}\n{USAGE}");
             return ExitCode::from(2);
         }
     };
@@ -85,8 +91,8 @@ fn main() -> ExitCode {
             let new = Campaign::new(args.states, args.opts.seed);
             let letters = args.letters.unwrap_or(new.letters.clone());
             let (depth, length) = (args.depth, args.length);
-            let Opts { omit, gather, reuse, carry, block, .. } = args.opts;
-            let base = Opts { omit, gather, reuse, carry, block, ..new.base.clone() };
+            let Opts { omit, gather, reuse, carry, groups, block, mode, .. } = args.opts;
+            let base = Opts { omit, gather, reuse, carry, groups, block, mode, ..new.base.clone() };
             Campaign { depth, length, letters, base, progress: true, ..new }.run()
         }
     };

@@ -6,13 +6,18 @@ use std::{
     time::{Duration, Instant},
 };
 
-use hardlog_tests::combined::{Check, Coverage, add_coverage, run_threads, simulate};
+use hardlog_tests::{
+    combined::{Check, Coverage, add_coverage, run_threads, simulate},
+    mode::Mode,
+};
 
 const USAGE: &str = "\
-usage: combined [--from SEED] [--count N] [--seconds N] [--threads-every N] [--verbose]
+usage: combined [--from SEED] [--count N] [--seconds N] [--mode MODE] [--threads-every N] [--verbose]
   --from SEED        the first seed (default 0)
   --count N          stop after N seeds (default 1000, or no limit with --seconds)
   --seconds N        stop after N seconds
+  --mode MODE        plain, compressed, encrypted or encrypted-compressed
+                     (default: each seed uses the next of these)
   --threads-every N  also run each Nth seed with real threads in a temporary directory
   --verbose          print each simulated step";
 
@@ -21,6 +26,7 @@ struct Args {
     from: u64,
     count: Option<u64>,
     seconds: Option<u64>,
+    mode: Option<Mode>,
     threads_every: Option<u64>,
     verbose: bool,
 }
@@ -34,6 +40,7 @@ fn parse() -> Option<Args> {
             "--count" => args.count = Some(number()?),
             "--seconds" => args.seconds = Some(number()?),
             "--threads-every" => args.threads_every = Some(number()?),
+            "--mode" => args.mode = Some(words.next()?.parse().ok()?),
             "--verbose" => args.verbose = true,
             _ => return None,
         }
@@ -41,9 +48,9 @@ fn parse() -> Option<Args> {
     Some(args)
 }
 
-fn run_in_temporary_directory(seed: u64) -> Check<Coverage> {
+fn run_in_temporary_directory(seed: u64, mode: Mode) -> Check<Coverage> {
     let dir = tempfile::tempdir().map_err(|e| format!("failed to create a directory: {e}"))?;
-    run_threads(seed, dir.path()).map_err(|failure| format!("with threads, {failure}"))
+    run_threads(seed, mode, dir.path()).map_err(|failure| format!("with threads, {failure}"))
 }
 
 fn main() -> io::Result<ExitCode> {
@@ -59,9 +66,10 @@ fn main() -> io::Result<ExitCode> {
     for seed in
         (args.from..args.from.saturating_add(count)).take_while(|_| started.elapsed() < limit)
     {
+        let mode = args.mode.unwrap_or(Mode::of_seed(seed));
         let uses_threads = args.threads_every.is_some_and(|every| seed.is_multiple_of(every));
-        let threaded = uses_threads.then(|| run_in_temporary_directory(seed));
-        for result in threaded.into_iter().chain([simulate(seed, args.verbose)]) {
+        let threaded = uses_threads.then(|| run_in_temporary_directory(seed, mode));
+        for result in threaded.into_iter().chain([simulate(seed, mode, args.verbose)]) {
             match result {
                 Ok(more) => {
                     passed += 1;

@@ -22,7 +22,7 @@ use super::{
     store::Store,
     world::World,
 };
-use crate::intercept::Intercepted;
+use crate::{intercept::Intercepted, mode::ModeOptions};
 
 /// The last successful backup, on which an incremental one can build.
 pub(super) struct EarlierBackup {
@@ -59,7 +59,7 @@ impl World {
         // A reported backup must survive a power cut of the target disk.
         let mut images = target.crash_images(Model::Strict, 1, &mut self.dice.0);
         let fs = images.next().map_or(target, |image| image.fs);
-        let found = restore_and_read(&fs, self.as_groups, loss)?;
+        let found = restore_and_read(&fs, &self.mode, self.as_groups, loss)?;
         let compared = self.history.check(from, &found, loss);
         compared.map_err(|why| format!("the restored backup is wrong: {why}"))?;
         self.count(if backup.shared > 0 {
@@ -123,12 +123,13 @@ pub(super) fn is_usable(backup: &Backup) -> bool {
 /// Restores a backup to a new simulated disk and reads all of it.
 pub(super) fn restore_and_read(
     backup: &dyn Fs,
+    mode: &ModeOptions,
     as_groups: bool,
     loss: Tolerance,
 ) -> Check<Recovered> {
     let fs = SimFs::new(0);
     restore(backup, &fs, &mut |_| {}).map_err(|e| format!("the restore failed: {e}"))?;
-    let options = Options::new().segment_size(1 << 20).background(false);
+    let options = mode.apply(Options::new().segment_size(1 << 20).background(false));
     let store = Store::open(Arc::new(fs), options, as_groups);
     let store = store.map_err(|e| format!("the restored backup does not open: {e}"))?;
     let may_lack_votes = store.report.vote_maybe_lost();

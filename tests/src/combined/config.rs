@@ -2,12 +2,18 @@
 
 use hardlog::{OnDamage, Options, ReadMode, fs::sim::Rng};
 
-/// A seeded source of random choices.
-pub(super) struct Dice(pub(super) Rng);
+use crate::mode::Mode;
+
+/// A seeded source of random choices, and the mode for which it generates payloads.
+pub(super) struct Dice(pub(super) Rng, pub(super) Mode);
 
 impl Dice {
     pub(super) fn new(seed: u64) -> Self {
-        Self(Rng::new(seed))
+        Self::for_mode(seed, Mode::Plain)
+    }
+
+    pub(super) fn for_mode(seed: u64, mode: Mode) -> Self {
+        Self(Rng::new(seed), mode)
     }
 
     /// A number in `0..limit`, or 0 if `limit` is 0.

@@ -6,15 +6,21 @@ use hardlog::{
     Error,
     fs::{Dir, Fs},
     layout::{index_name, segment_name},
-    repair::{ApplyOptions, Ask, apply, plan},
+    repair::{ApplyOptions, Ask, apply},
 };
 
 use super::{Check, history::Tolerance, restart::Stop, world::World};
-use crate::{evidence, repair::accepting, view::Op};
+use crate::{
+    evidence,
+    repair::{accepting, plan_with},
+    view::Op,
+};
 
 /// The offsets and the length of a segment's two headers.
 const HEADER_OFFSETS: [u64; 2] = [0, 4096];
 const HEADER_LEN: u64 = 132;
+/// The length including the key block.
+const ENCRYPTED_HEADER_LEN: u64 = 220;
 const BATCH_HEADER_LEN: u64 = 40;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,6 +81,7 @@ impl World {
                 self.disk.loss = Tolerance::Entries;
             }
         }
+        self.check_without_key()?;
         match self.try_open() {
             Ok(store) if store.report.vote_maybe_lost() || self.dice.one_in(2) => {
                 self.resume(store, self.disk.loss)
@@ -83,8 +90,7 @@ impl World {
                 // Nothing has read the damaged data, so the next open must succeed too.
                 drop(store);
                 let fs = Arc::new(self.disk.fs.clone());
-                let store =
-                    super::store::Store::open(fs, self.config.options.clone(), self.as_groups);
+                let store = super::store::Store::open(fs, self.options(), self.as_groups);
                 let store = store.map_err(|e| format!("the second open failed: {e}"))?;
                 self.resume(store, self.disk.loss)
             }
@@ -143,7 +149,9 @@ impl World {
         match target {
             Target::HeaderCopy => {
                 let start = self.dice.pick(&HEADER_OFFSETS);
-                self.flip_bit(Dir::Root, &name, start..start + HEADER_LEN);
+                let is_encrypted = self.mode.mode.is_encrypted();
+                let len = if is_encrypted { ENCRYPTED_HEADER_LEN } else { HEADER_LEN };
+                self.flip_bit(Dir::Root, &name, start..start + len);
             }
             Target::BatchHeader => {
                 self.flip_bit(Dir::Root, &name, offset..offset + BATCH_HEADER_LEN)
@@ -201,7 +209,8 @@ impl World {
         self.set_capacity(None);
         let fs: Arc<dyn Fs> = Arc::new(self.disk.fs.clone());
         let ask = Ask::default();
-        let plan = plan(&*fs, &ask).map_err(|e| format!("failed to plan a repair: {e}"))?;
+        let plan = plan_with(&*fs, &ask, &self.options());
+        let plan = plan.map_err(|e| format!("failed to plan a repair: {e}"))?;
         self.trace(format_args!("  repair: {:?} {:?} {:?}", plan.steps, plan.loss, plan.hopeless));
         for finding in &plan.findings {
             self.trace(format_args!("  {finding}"));
@@ -210,7 +219,7 @@ impl World {
             self.count("repairs that need a replica");
             return Ok(());
         }
-        let how = ApplyOptions { options: self.config.options.clone(), ..accepting(&plan) };
+        let how = ApplyOptions { options: self.options(), ..accepting(&plan) };
         apply(&fs, &ask, &how).map_err(|e| format!("the repair failed: {e}"))?;
         self.count("repairs");
         let store =

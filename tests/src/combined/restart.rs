@@ -72,7 +72,7 @@ impl World {
             image.evict_clean();
         }
         (self.disk.fs, self.disk.crash_at, self.disk.is_faulty) = (image, None, false);
-        Ok(())
+        self.check_without_key()
     }
 
     /// Closes or drops the store, and checks that every callback runs.
@@ -112,8 +112,8 @@ impl World {
             self.trace(format_args!("  {:?}", self.config.options));
         }
         self.as_groups |= self.features.groups_max > 0 && self.dice.one_in(2);
-        let fs = Arc::new(self.disk.fs.clone());
-        let store = Store::open(fs, self.config.options.clone(), self.as_groups);
+        self.change_mode_options();
+        let store = Store::open(Arc::new(self.disk.fs.clone()), self.options(), self.as_groups);
         match &store {
             Ok(store) => self.trace(format_args!("  {}", store.report)),
             Err(e) => self.trace(format_args!("  open: {e}")),
@@ -133,6 +133,9 @@ impl World {
     /// Checks a store that was just opened, and continues the history from its state.
     pub(super) fn resume(&mut self, store: Store, loss: Tolerance) -> Check {
         self.count("recoveries checked");
+        if self.mode.confirm(&store.report)? {
+            self.count("master keys rotated");
+        }
         let may_lack_votes = store.report.vote_maybe_lost();
         ensure!(!may_lack_votes || loss > Tolerance::Nothing, "false alarm: {}", store.report);
         let loss = if may_lack_votes { Tolerance::Votes } else { loss };

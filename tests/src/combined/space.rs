@@ -4,11 +4,14 @@ use std::time::Duration;
 
 use hardlog::fs::{Dir, Fs, sim::SimFs};
 
-use super::{Check, history::Tolerance, restart::Stop, workload, world::World};
-use crate::{
-    evidence,
-    view::{Op, View},
+use super::{
+    Check,
+    history::{Key, Tolerance},
+    restart::Stop,
+    workload,
+    world::World,
 };
+use crate::{evidence, view::Op};
 
 impl World {
     pub(super) fn set_capacity(&mut self, capacity: Option<u64>) {
@@ -103,7 +106,7 @@ impl World {
             return Ok(());
         }
         // Only groups can keep old entries, because a single log cannot rewrite them.
-        let live: u64 = self.keys().into_iter().map(|key| live_bytes(&self.view(key))).sum();
+        let live: u64 = self.keys().into_iter().map(|key| self.live_bytes(key)).sum();
         let (size, kept) = (self.features.segment_size_max(), live / 10);
         self.release_and_reclaim(kept)?;
         let limit = 5 * size + (128 << 10) + self.space_factor() * kept;
@@ -164,7 +167,7 @@ impl World {
     fn release_most(&mut self, mut budget: u64) -> Check {
         for key in self.keys() {
             let view = self.view(key);
-            let live = live_bytes(&view);
+            let live = self.live_bytes(key);
             if live == 0 || key.is_some() && live <= budget {
                 budget -= live;
                 continue;
@@ -182,9 +185,11 @@ impl World {
         let files = self.disk.fs.list(dir).map_err(|e| e.to_string())?;
         Ok(files.iter().map(|file| file.len.next_multiple_of(4096)).sum())
     }
-}
 
-fn live_bytes(view: &View) -> u64 {
-    let lens = view.entries.iter().map(|(_, payload)| payload.as_ref().map_or(0, |p| p.len()));
-    lens.map(|len| len as u64 + 64).sum()
+    /// The space that a group's entries need without compression.
+    fn live_bytes(&self, key: Key) -> u64 {
+        let (view, overhead) = (self.view(key), self.mode.mode.of_directory().entry_overhead());
+        let lens = view.entries.iter().map(|(_, payload)| payload.as_ref().map_or(0, |p| p.len()));
+        lens.map(|len| len as u64 + 64 + overhead).sum()
+    }
 }

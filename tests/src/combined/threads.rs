@@ -34,6 +34,7 @@ use super::{
 };
 use crate::{
     intercept::{CallKind, Intercepted},
+    mode::{Mode, ModeOptions},
     view::{Op, View, batch_of},
 };
 
@@ -79,11 +80,11 @@ impl Interference {
     }
 }
 
-pub(super) fn run(seed: u64, dir: &Path) -> Check<Coverage> {
-    let mut dice = Dice::new(seed);
+pub(super) fn run(seed: u64, mode: Mode, dir: &Path) -> Check<Coverage> {
+    let (mut dice, mut mode) = (Dice::for_mode(seed, mode), ModeOptions::new(mode, 0));
     let keys: Vec<u64> = (0..dice.pick(&[0, 2, 5])).collect();
     let as_groups = !keys.is_empty();
-    let created = Groups::create(dir, Options::new().segment_size(64 << 10));
+    let created = Groups::create(dir, mode.apply(Options::new().segment_size(64 << 10)));
     created.and_then(|groups| groups.add_all(keys.clone())).map_err(|e| e.to_string())?;
     let history =
         |key| (key, Arc::new(Mutex::new(History::new([(key, Arc::new(View::new(1)))].into()))));
@@ -100,8 +101,11 @@ pub(super) fn run(seed: u64, dir: &Path) -> Check<Coverage> {
             .recent_max(dice.pick(&[0, 16 << 20]))
             .reuse_files(dice.pick(&[0, 2]))
             .idle_marker(Duration::from_millis(dice.pick(&[1, 200])));
-        let store = Store::open(Arc::new(fs), options, as_groups);
+        mode.rotate();
+        mode.set_compression(session != 1);
+        let store = Store::open(Arc::new(fs), mode.apply(options), as_groups);
         let store = store.map_err(|e| format!("the store does not open: {e}"))?;
+        mode.confirm(&store.report)?;
         let found = store.read_all(Tolerance::Nothing)?;
         for (key, history) in &histories {
             let mut history = lock(history);
@@ -112,7 +116,8 @@ pub(super) fn run(seed: u64, dir: &Path) -> Check<Coverage> {
             )?);
         }
         if session < SESSIONS {
-            let session = Session { dir, histories: &histories, interference: &interference };
+            let session =
+                Session { dir, mode: &mode, histories: &histories, interference: &interference };
             add_coverage(&mut coverage, session.run(store, &mut dice)?);
         }
     }
@@ -121,6 +126,7 @@ pub(super) fn run(seed: u64, dir: &Path) -> Check<Coverage> {
 
 struct Session<'a> {
     dir: &'a Path,
+    mode: &'a ModeOptions,
     histories: &'a Histories,
     interference: &'a Interference,
 }
@@ -139,7 +145,8 @@ impl Session<'_> {
             let churn =
                 store.groups.as_ref().map(|groups| scope.spawn(|| self.churn(groups, is_done)));
             let spawn = |(&key, log)| {
-                let (history, dice) = (&self.histories[&key], Dice::new(dice.0.next_u64()));
+                let history = &self.histories[&key];
+                let dice = Dice::for_mode(dice.0.next_u64(), self.mode.mode);
                 let (callbacks, registered) = (callbacks.clone(), &registered);
                 let writer =
                     Writer { session: self, key, log, history, dice, callbacks, registered };
@@ -242,7 +249,7 @@ impl Session<'_> {
             let made = backup(&DiskFs::new(self.dir), &target, &mut |_| {});
             let made = made.map_err(|e| format!("the backup failed: {e}"))?;
             ensure!(is_usable(&made), "the backup reports damage: {}", made.report);
-            let found = restore_and_read(&target, as_groups, Tolerance::Nothing)?;
+            let found = restore_and_read(&target, self.mode, as_groups, Tolerance::Nothing)?;
             for ((key, history), from) in self.histories.iter().zip(from) {
                 let compared = lock(history).check(from, &only(&found, *key), Tolerance::Nothing);
                 compared.map_err(|why| format!("the restored backup is wrong: {why}"))?;

@@ -4,7 +4,13 @@ use bytes::Bytes;
 use hardlog::{Class, Entry, EntryId, HardState, SnapshotMark, batch::META_LEN_MAX};
 
 use super::config::Dice;
-use crate::view::{Op, View};
+use crate::{
+    mode::{Mode, noise},
+    view::{Op, View},
+};
+
+/// Outside plain mode, most payloads start with these bytes. LZ4 stores them literally.
+pub(super) const CANARY: &[u8] = b"plaintext";
 
 /// The term of new entries.
 fn term(view: &View) -> u64 {
@@ -13,11 +19,21 @@ fn term(view: &View) -> u64 {
 }
 
 /// A payload that differs from all others, or sometimes one of zeros, like unwritten space.
+///
+/// Outside plain mode, an incompressible prefix covers none, half, seven eighths or all of it. With
+/// seven eighths, compression saves just too little to be used.
 fn payload(dice: &mut Dice, len: u64) -> Bytes {
     let len = usize::try_from(len).expect("payloads are a few MiB at most");
     let pattern = if dice.one_in(16) { 0 } else { dice.0.next_u64() };
     let mut bytes = pattern.to_le_bytes().repeat(len.div_ceil(8));
     bytes.truncate(len);
+    if dice.1 != Mode::Plain && pattern != 0 {
+        let noisy = [0, len / 2, len / 8 * 7, len][(pattern % 4) as usize];
+        bytes[..noisy].copy_from_slice(&noise(pattern, noisy));
+        if len >= 2 * CANARY.len() {
+            bytes[..CANARY.len()].copy_from_slice(CANARY);
+        }
+    }
     bytes.into()
 }
 

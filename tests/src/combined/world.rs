@@ -23,12 +23,18 @@ use super::{
     history::{History, Key, Tolerance, summary},
     store::{Store, read_log},
 };
-use crate::view::View;
+use crate::{
+    mode::{Mode, ModeOptions},
+    view::View,
+};
 
 pub(super) struct World {
     pub(super) dice: Dice,
     pub(super) features: Features,
     pub(super) config: Config,
+    pub(super) mode: ModeOptions,
+    /// Makes the choices that only some modes need.
+    pub(super) mode_dice: Dice,
     pub(super) disk: Disk,
     /// None only during a restart, and after corruption that cannot be repaired.
     pub(super) session: Option<Session>,
@@ -73,13 +79,14 @@ impl Session {
 }
 
 impl World {
-    pub(super) fn create(seed: u64, verbose: bool) -> Check<Self> {
-        let mut dice = Dice::new(seed);
+    pub(super) fn create(seed: u64, mode: Mode, verbose: bool) -> Check<Self> {
+        let mut dice = Dice::for_mode(seed, mode);
+        let (mode, mode_dice) = (ModeOptions::new(mode, 0), Dice::new(!seed));
         let features = Features::draw(&mut dice);
         let config = Config::draw(&mut dice, &features);
         let fs = SimFs::new(seed);
         let as_groups = features.groups_max > 0 && !dice.one_in(4);
-        let options = config.options.clone().create_if_missing(true);
+        let options = mode.apply(config.options.clone()).create_if_missing(true);
         let store = Store::open(Arc::new(fs.clone()), options, as_groups);
         let store = store.map_err(|e| format!("failed to create the store: {e}"))?;
         let disk = Disk {
@@ -97,6 +104,8 @@ impl World {
             dice,
             features,
             config,
+            mode,
+            mode_dice,
             disk,
             session,
             history,

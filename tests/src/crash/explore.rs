@@ -34,7 +34,11 @@ use super::{
     oracle::{Fault, Oracle, RecoveredDisk, row_of},
     world::{StepResult, World, lock, options},
 };
-use crate::{evidence, view::View};
+use crate::{
+    evidence,
+    mode::{Mode, ModeOptions},
+    view::View,
+};
 
 /// Selects the engine configuration and the crash states to check.
 #[derive(Clone, Debug)]
@@ -65,6 +69,8 @@ pub struct Opts {
     /// The actual block size, which is the unit that a failed writeback damages, and the block size
     /// that the file system reports. They differ in a negative control.
     pub block: Option<(u64, u64)>,
+    /// Whether the log is compressed or encrypted.
+    pub mode: Mode,
 }
 
 impl Default for Opts {
@@ -82,6 +88,7 @@ impl Default for Opts {
             carry: false,
             groups: false,
             block: None,
+            mode: Mode::Plain,
         }
     }
 }
@@ -133,6 +140,7 @@ pub struct Outcome {
 struct Checker {
     opts: Opts,
     oracle: Arc<Mutex<Oracle>>,
+    mode: Arc<Mutex<ModeOptions>>,
     checking: AtomicBool,
     inner: Mutex<Inner>,
 }
@@ -151,6 +159,7 @@ pub fn explore(history: &str, opts: &Opts) -> Outcome {
     let checker = Arc::new(Checker {
         opts: opts.clone(),
         oracle: Arc::clone(&oracle),
+        mode: Arc::new(Mutex::new(ModeOptions::new(opts.mode, 0))),
         checking: AtomicBool::new(history.is_empty() || opts.every),
         inner: Mutex::new(Inner {
             rng: Rng::new(opts.seed),
@@ -165,7 +174,7 @@ pub fn explore(history: &str, opts: &Opts) -> Outcome {
     };
     let mut world = World::new(opts.seed, opts.model, oracle, hook);
     world.choose(opts.gather, opts.reuse, opts.carry);
-    world.groups = opts.groups;
+    (world.groups, world.mode) = (opts.groups, Arc::clone(&checker.mode));
     if let Some((bytes, reported)) = opts.block {
         world.set_block(bytes, reported);
     }
@@ -270,7 +279,8 @@ impl Checker {
             }
             Err(Error::NotALog { .. }) => {
                 inner.tally.count("interrupted create: no log".to_owned());
-                let created = Log::create_on(Arc::new(fs.clone()), options());
+                let options = ModeOptions::new(self.opts.mode, 0).apply(options());
+                let created = Log::create_on(Arc::new(fs.clone()), options);
                 created.err().map(|e| format!("there is no log, but create failed: {e}"))
             }
             Err(e) => Some(format!("open failed after an interrupted create: {e}")),
@@ -364,12 +374,14 @@ impl Checker {
         Ok(())
     }
 
-    /// Opens the log. The outer error reports a panic.
+    /// Opens the log with a new master key, in case it is encrypted. The outer error reports a panic.
     fn open(&self, fs: &SimFs) -> Result<hardlog::Result<(Log, RecoveryReport)>, Found> {
         let fs: SimFs = fs.clone();
         fit_capacity_to_usage(&fs);
         let state = describe(&fs, None);
-        let options = options().carry(self.opts.carry || is_bounded(&fs));
+        let mut mode = lock(&self.mode).clone();
+        mode.rotate();
+        let options = mode.apply(options()).carry(self.opts.carry || is_bounded(&fs));
         // With recycling enabled, the open adopts the files that it finds in tmp/.
         let options = options.reuse_files(usize::from(self.opts.reuse) * 2);
         catch_unwind(AssertUnwindSafe(|| Log::open_on(Arc::new(fs), options)))

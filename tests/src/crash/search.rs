@@ -29,7 +29,7 @@ pub struct Campaign {
     pub letters: String,
     /// The options shared by all histories.
     pub base: Opts,
-    /// Whether to check each short history in all three modes, or to alternate between them.
+    /// Whether to check each short history in all three ways, or to alternate between them.
     pub thorough: bool,
     /// Whether to print progress.
     pub progress: bool,
@@ -84,7 +84,7 @@ impl Campaign {
         let mut histories = vec![String::new()];
         for depth in 0..=self.depth {
             for (n, history) in histories.iter().enumerate() {
-                // Longer histories are numerous, so each runs in only one of the three modes.
+                // Longer histories are numerous, so each runs in only one of the three ways.
                 let ways = [
                     Opts { rot: 10, limit: 12, ..self.base.clone() },
                     Opts { nested: true, limit: 12, ..self.base.clone() },
@@ -190,12 +190,14 @@ pub fn format_failure((history, opts, found): &(String, Opts, Found)) -> String 
         Some((bytes, _)) => format!("{gather} --block {bytes}"),
         None => gather,
     };
+    let gather = if opts.groups { format!("{gather} --groups") } else { gather };
     let omit = opts.omit.map(|point| format!(" --without {point:?}")).unwrap_or_default();
     let nested = if opts.nested { " --nested" } else { "" };
     out.push_str(&format!(
         "  violation: {}\n  state: {}\n  rerun: cargo run -p hardlog-tests --release --bin campaign -- \
-         --history '{history}' --seed {} --limit {} --rot {}{model}{nested}{omit}{gather}\n",
-        found.broken, found.state, opts.seed, opts.limit, opts.rot
+         --history '{history}' --mode {} --seed {} --limit {} --rot {}\
+         {model}{nested}{omit}{gather}\n",
+        found.broken, found.state, opts.mode, opts.seed, opts.limit, opts.rot
     ));
     out
 }

@@ -5,6 +5,7 @@
 //! operation can be checked. It then runs, and compares what readers see with the prediction.
 
 mod full_disk;
+mod modes;
 mod payloads;
 
 use std::{
@@ -28,6 +29,7 @@ use super::{
 use crate::{
     evidence,
     groups::{create_default_log_only, last_of},
+    mode::ModeOptions,
     view::{Op, View, batch_of},
 };
 
@@ -93,6 +95,8 @@ pub struct World {
     log: Option<Log>,
     view: View,
     options: Options,
+    /// The checker shares these settings, because it needs the keys to open the crash states.
+    pub(super) mode: Arc<Mutex<ModeOptions>>,
     buffers: bool,
     replaces_tail: bool,
     oracle: Arc<Mutex<Oracle>>,
@@ -122,6 +126,7 @@ impl World {
             log: None,
             view: View::new(1),
             options: options(),
+            mode: Arc::default(),
             buffers: false,
             replaces_tail: false,
             oracle,
@@ -165,7 +170,8 @@ impl World {
     /// If that fails.
     pub fn create(&mut self) -> Result<(), Violation> {
         self.arm();
-        let (fs, options) = (Arc::new(self.fs.clone()), self.options.clone());
+        let (fs, options) =
+            (Arc::new(self.fs.clone()), lock(&self.mode).apply(self.options.clone()));
         let log = if self.groups {
             create_default_log_only(fs, options)
         } else {
@@ -206,7 +212,7 @@ impl World {
         let last = self.view.next().saturating_sub(1);
         match op {
             'e' => self.append(20),
-            'b' => self.append(900),
+            'b' => self.append_compressible(900),
             'z' => self.write(&[self.entry_of(Bytes::from_static(&[0; 900]))]),
             'a' => self.append(self.fill(512, 0)),
             'p' => self.append(self.fill(4096, 0)),
@@ -511,9 +517,10 @@ impl World {
 
     fn open(&mut self, clean: bool) -> Result<StepResult, Violation> {
         let undamaged = self.fs.kill_image();
-        let options = self.options.clone().carry(self.replaces_tail || is_bounded(&self.fs));
+        let options = self.options_for_open().carry(self.replaces_tail || is_bounded(&self.fs));
         let opened = Log::open_on(Arc::new(self.fs.clone()), options);
         let (log, report) = opened.map_err(|e| format!("open failed: {e}"))?;
+        lock(&self.mode).confirm(&report)?;
         let view = View::of(&log)?;
         if let Some(why) = &report.read_only {
             return Err(format!("an open is read-only: {why}"));

@@ -4,15 +4,26 @@ use bytes::Bytes;
 use hardlog::Entry;
 
 use super::World;
-use crate::{evidence, view::Op};
+use crate::{
+    evidence,
+    mode::{Mode, noise},
+    view::Op,
+};
 
 impl World {
+    /// A unique payload. It is incompressible outside plain mode, so that its stored length is
+    /// predictable.
     pub(super) fn payload(&mut self, len: usize) -> Bytes {
+        let bytes = self.repetitive_payload(len);
+        if self.mode() == Mode::Plain { bytes } else { noise(self.payloads, len) }.into()
+    }
+
+    pub(super) fn repetitive_payload(&mut self, len: usize) -> Vec<u8> {
         self.payloads += 1;
         let mut bytes = vec![b'p'; len];
         let number = self.payloads.to_le_bytes();
         bytes.iter_mut().zip(number).for_each(|(to, from)| *to = from);
-        bytes.into()
+        bytes
     }
 
     pub(super) fn entry_of(&self, payload: Bytes) -> Op {
@@ -28,7 +39,8 @@ impl World {
     /// Returns the payload length that makes the next batch end at `rest` modulo `unit`.
     pub(super) fn fill(&self, unit: usize, rest: usize) -> usize {
         const HEAD_AND_SECTION: usize = 40 + 16 + 32 + 8;
-        let end = evidence::end_of_log(&self.fs) + HEAD_AND_SECTION;
+        let overhead = usize::try_from(self.mode().of_directory().entry_overhead()).unwrap_or(0);
+        let end = evidence::end_of_log(&self.fs) + HEAD_AND_SECTION + overhead;
         let len = (rest + unit - end % unit) % unit;
         if len == 0 { unit } else { len }
     }

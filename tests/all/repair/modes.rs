@@ -1,0 +1,67 @@
+//! Repairs compressed and encrypted logs: alone, from a replica and from peers. The other logs have
+//! other master keys, and often another mode.
+
+use hardlog_tests::{
+    damage::{Damage, SampleLog},
+    mode::Mode,
+    peer_repair::heal,
+    repair::{RepairOutcome, interrupt, run_all},
+};
+
+use super::{check, chosen, linked, seen};
+
+/// For each mode, a sample log and a peer with the same entries.
+fn pairs() -> [(Mode, SampleLog, SampleLog); 3] {
+    let pairs = [
+        (Mode::Compressed, Mode::Encrypted),
+        (Mode::Encrypted, Mode::EncryptedCompressed),
+        (Mode::EncryptedCompressed, Mode::Compressed),
+    ];
+    pairs.map(|(mode, peer)| {
+        (mode, SampleLog::in_mode(9, mode).unwrap(), SampleLog::in_mode(77, peer).unwrap())
+    })
+}
+
+#[test]
+fn a_repair_drops_what_its_plan_names_in_every_mode() {
+    for (mode, sample, _) in pairs() {
+        let table = run_all(&sample, &chosen(&sample, 97), None);
+        check(&table, &format!("{mode}, alone"));
+        for outcome in [RepairOutcome::Complete, RepairOutcome::Unproven, RepairOutcome::Lost] {
+            assert!(seen(&table).contains(&outcome), "{mode}, {outcome:?}: {table}");
+        }
+    }
+}
+
+#[test]
+fn a_replica_with_another_key_or_mode_restores_lost_entries() {
+    for (mode, sample, peer) in pairs() {
+        let table = run_all(&sample, &chosen(&sample, 101), Some(&peer));
+        check(&table, &format!("{mode}, with a replica"));
+        assert!(!seen(&table).contains(&RepairOutcome::Hopeless), "{mode}: {table}");
+        assert_eq!(table.named, 0, "{mode}: nothing may be lost with a replica: {table}");
+    }
+}
+
+#[test]
+fn peers_with_another_key_or_mode_repair_the_damage() {
+    for (mode, sample, peer) in pairs() {
+        let table = heal(&sample, &chosen(&sample, 103), &peer).unwrap();
+        check(&table, &format!("{mode}, from peers"));
+        for outcome in [RepairOutcome::Complete, RepairOutcome::Unproven] {
+            assert!(seen(&table).contains(&outcome), "{mode}, {outcome:?}: {table}");
+        }
+    }
+}
+
+/// The lost header copies include the key blocks, and the snapshot has to be encrypted again.
+#[test]
+fn an_interrupted_repair_of_an_encrypted_log_can_be_repeated() {
+    let [_, (_, sample, peer), _] = pairs();
+    let snapshot = sample.files().iter().position(|(_, name)| name.ends_with(".snap")).unwrap();
+    for damage in [Damage::BothHeaders(sample.last()), Damage::Bit(snapshot, 500, 2)] {
+        let (calls, _) = interrupt(&sample, &damage, Some(&peer), &linked)
+            .unwrap_or_else(|e| panic!("{damage:?}: {e}"));
+        assert!(calls > 5, "{damage:?}: the repair made too few calls");
+    }
+}
