@@ -5,7 +5,7 @@ mod encrypted;
 
 use std::path::Path;
 
-use super::*;
+use super::{codec::Stored, *};
 use crate::{
     entry::LogId,
     error::{Error, KeyError},
