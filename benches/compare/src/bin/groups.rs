@@ -10,7 +10,7 @@ use std::{
 
 use compare::{
     groups::{
-        costs::costs,
+        costs::{idle, snapshots},
         replay::replay,
         work::{FILL, OPEN, Plan, commits, fill_child, open_child, opens, rotations, space},
     },
@@ -26,7 +26,7 @@ Benchmarks stores that hold the Raft logs of many groups, and prints Markdown ta
 exist and have 8 GiB free.
 
   --groups 1000,10000    the group counts to measure
-  --only WORK            commits, opens, replay, space, rotations or costs; may be repeated
+  --only WORK            commits, opens, replay, space, rotations, idle or snapshots; repeatable
   --threads 64           measure commits with this thread count only
   --seconds 10           the duration of each commit or idle measurement
   --mib N                the payload size for opens (default 1024) and replay (default 128)
@@ -37,13 +37,14 @@ exist and have 8 GiB free.
 type Work = fn(&Plan<'_>) -> Result<Vec<ResultTable>>;
 
 /// The workloads, in the order in which they run.
-const WORKS: [(&str, Work); 6] = [
+const WORKS: [(&str, Work); 7] = [
     ("commits", commits),
     ("opens", opens),
     ("replay", replay),
     ("space", space),
     ("rotations", rotations),
-    ("costs", costs),
+    ("idle", idle),
+    ("snapshots", snapshots),
 ];
 
 fn main() -> ExitCode {

@@ -4,7 +4,13 @@
 //! Each group has one snapshot file, and a backup syncs every file. On a disk those syncs dominate,
 //! so use a tmpfs to see the cost of the code.
 
-use std::{fs, io::Write, path::Path, thread, time::Instant};
+use std::{
+    fs,
+    io::Write,
+    path::Path,
+    thread,
+    time::{Duration, Instant},
+};
 
 use hardlog::{
     Batch, Entry, Groups, Log, Options,
@@ -15,29 +21,40 @@ use hardlog_benches::{data::Dice, stats::Samples};
 
 use super::work::{LEN, Plan};
 use crate::{
-    os,
+    disk, os,
     sheet::{ResultTable, Row},
     store::Result,
 };
 
 /// The number of groups whose snapshots are listed in each round.
 const LISTED: usize = 20;
+/// The default of `Options::scrub_rate`, in bytes per second.
+const SCRUB_RATE: u64 = 16 << 20;
 
-/// Measures the costs in one store. The heap is measured once, and the times once per round.
+/// Measures the heap of an idle store once, and its CPU time once per round.
 ///
 /// # Errors
 /// Returns any store or I/O error.
-pub fn costs(plan: &Plan<'_>) -> Result<Vec<ResultTable>> {
-    let scratch = tempfile::tempdir_in(plan.dir)?;
-    let (dir, before) = (scratch.path().join("store"), os::heap());
-    let groups = Groups::create(&dir, Options::new())?;
-    let mut logs = groups.add_all(0..plan.groups)?;
-    for log in &mut logs {
-        log.save_vote(1, 1)?;
-    }
-    append_to_all(&mut logs)?;
-    let idle = (0..plan.rounds).map(|_| idle_percent(plan)).collect::<Result<_>>()?;
+pub fn idle(plan: &Plan<'_>) -> Result<Vec<ResultTable>> {
+    let (scratch, before) = (tempfile::tempdir_in(plan.dir)?, os::heap());
+    let (groups, logs) = create(scratch.path(), plan.groups)?;
+    // The store is idle only after the scrubber has verified the new segments.
+    thread::sleep(plan.span + Duration::from_secs(disk::used(scratch.path())? / SCRUB_RATE));
+    let cpu = (0..plan.rounds).map(|_| idle_percent(plan)).collect::<Result<_>>()?;
     let heap = os::heap().saturating_sub(before) as f64 / f64::from(1 << 20);
+    drop(logs);
+    groups.close()?;
+    Ok(table(plan, "idle", [("heap, MiB", vec![heap]), ("CPU, % of a core", cpu)]))
+}
+
+/// Measures snapshot listing and backups in a store with one snapshot per group.
+///
+/// # Errors
+/// Returns any store or I/O error.
+pub fn snapshots(plan: &Plan<'_>) -> Result<Vec<ResultTable>> {
+    let scratch = tempfile::tempdir_in(plan.dir)?;
+    let dir = scratch.path().join("store");
+    let (groups, mut logs) = create(&dir, plan.groups)?;
     logs.iter_mut().try_for_each(snapshot)?;
     append_to_all(&mut logs)?;
     let list = (0..plan.rounds).map(|_| list_micros(&logs)).collect::<Result<_>>()?;
@@ -46,15 +63,32 @@ pub fn costs(plan: &Plan<'_>) -> Result<Vec<ResultTable>> {
     let (full, incremental) =
         (0..plan.rounds).map(|_| backups(plan, &dir)).collect::<Result<_>>()?;
     let rows = [
-        ("heap, MiB", vec![heap]),
-        ("idle CPU, % of a core", idle),
         ("snapshot list of one group, µs", list),
         ("full backup, ms", full),
         ("incremental backup, ms", incremental),
     ];
+    Ok(table(plan, "snapshots", rows))
+}
+
+fn table<const N: usize>(
+    plan: &Plan<'_>,
+    work: &str,
+    rows: [(&'static str, Vec<f64>); N],
+) -> Vec<ResultTable> {
     let rows = rows.map(|(name, ratios)| Row { name, cells: Vec::new(), ratios }).into();
-    let name = format!("{} groups, costs", plan.groups);
-    Ok(vec![ResultTable { name, heads: &[], ratio: "hardlog", rows }])
+    let name = format!("{} groups, {work}", plan.groups);
+    vec![ResultTable { name, heads: &[], ratio: "hardlog", rows }]
+}
+
+/// Creates a store in which each group has one vote and one entry.
+fn create(dir: &Path, count: u64) -> Result<(Groups, Vec<Log>)> {
+    let groups = Groups::create(dir, Options::new())?;
+    let mut logs = groups.add_all(0..count)?;
+    for log in &mut logs {
+        log.save_vote(1, 1)?;
+    }
+    append_to_all(&mut logs)?;
+    Ok((groups, logs))
 }
 
 /// Appends one entry to every group and syncs.

@@ -24,8 +24,10 @@ use crate::store::{
 
 /// The size of the raw disk's files in MiB. It equals hardlog's default segment size.
 const FILE_MIB: u64 = 64;
-/// The pause after each unlink of the paced raw disk.
-const UNLINK_PAUSE: Duration = Duration::from_millis(250);
+/// The pause after each unlink of the raw disk. It matches hardlog's 128 MiB per second.
+const UNLINK_PAUSE: Duration = Duration::from_millis(500);
+/// The size of each write to a plain file.
+const WRITE_STEP: usize = 256 << 10;
 /// How long hardlog may take to delete one segment before the benchmark fails.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -45,12 +47,8 @@ pub(super) trait Subject: Sync {
 /// Creates a subject in a directory and fills it with the given number of MiB.
 pub(super) type Create = fn(&Path, u64) -> Result<Box<dyn Subject>>;
 
-pub(super) const SUBJECTS: [(&str, Create); 4] = [
-    ("hardlog", Hardlog::create),
-    ("raft-engine", RaftEngine::create),
-    ("raw", |dir, mib| Raw::create(dir, mib, false)),
-    ("raw, paced", |dir, mib| Raw::create(dir, mib, true)),
-];
+pub(super) const SUBJECTS: [(&str, Create); 3] =
+    [("hardlog", Hardlog::create), ("raft-engine", RaftEngine::create), ("raw", Raw::create)];
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
@@ -65,10 +63,10 @@ fn filled(subject: impl Subject + 'static, mib: u64) -> Result<Box<dyn Subject>>
     Ok(Box::new(subject))
 }
 
-/// Writes a file of `mib` MiB and syncs it: after each MiB if `is_paced`, and otherwise once.
+/// Writes a file of `mib` MiB and syncs it: after each step if `is_paced`, and otherwise once.
 fn write_file(path: &Path, mib: u64, is_paced: bool) -> Result<()> {
-    let (mut file, chunk) = (File::create_new(path)?, Dice(2).bytes(1 << 20));
-    for _ in 0..mib {
+    let (mut file, chunk) = (File::create_new(path)?, Dice(2).bytes(WRITE_STEP));
+    for _ in 0..(mib << 20) / WRITE_STEP as u64 {
         file.write_all(&chunk)?;
         if is_paced {
             file.sync_data()?;
@@ -174,23 +172,22 @@ impl Subject for RaftEngine {
     }
 }
 
-/// The raw baseline, beside plain files that stand for the trimmed segments and the snapshot.
+/// The raw baseline, beside plain files that stand for the trimmed segments and the snapshot. Like
+/// hardlog, it deletes at a limited rate and writes the snapshot back in steps.
 struct Raw {
     dir: PathBuf,
     file: Mutex<RawFile>,
     old: Vec<PathBuf>,
-    /// Whether to pause between unlinks and to sync the snapshot in steps.
-    is_paced: bool,
 }
 
 impl Raw {
-    fn create(dir: &Path, mib: u64, is_paced: bool) -> Result<Box<dyn Subject>> {
+    fn create(dir: &Path, mib: u64) -> Result<Box<dyn Subject>> {
         let old: Vec<_> = (0..mib.div_ceil(FILE_MIB)).map(|n| dir.join(n.to_string())).collect();
         for path in &old {
             write_file(path, FILE_MIB.min(mib), false)?;
         }
         let file = Mutex::new(RawFile::prepared(dir));
-        Ok(Box::new(Self { dir: dir.into(), file, old, is_paced }))
+        Ok(Box::new(Self { dir: dir.into(), file, old }))
     }
 }
 
@@ -208,14 +205,12 @@ impl Subject for Raw {
     fn trim(&self) -> Result<()> {
         for path in &self.old {
             fs::remove_file(path)?;
-            if self.is_paced {
-                thread::sleep(UNLINK_PAUSE);
-            }
+            thread::sleep(UNLINK_PAUSE);
         }
         Ok(())
     }
 
     fn snapshot(&self, mib: u64) -> Result<()> {
-        write_file(&self.dir.join("snapshot"), mib, self.is_paced)
+        write_file(&self.dir.join("snapshot"), mib, true)
     }
 }
