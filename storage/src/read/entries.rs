@@ -25,6 +25,10 @@ use crate::{
     segment::Segment,
 };
 
+/// Payloads are copied out of reads up to this size, which are typical for interleaved groups. The
+/// caller then holds one allocation per entry instead of two, and none of the batch header.
+const COPIED_READ_MAX: usize = 1 << 10;
+
 /// Limits on the entries and payload bytes verified ahead, chosen to fit the L1 cache.
 const VERIFY_AHEAD: u64 = 32;
 const VERIFY_AHEAD_BYTES: usize = 16 << 10;
@@ -274,7 +278,7 @@ impl Entries {
             let footprint = ahead.footprint.max(run.footprint());
             // If the batch is mostly data of other groups, read each payload separately instead.
             let is_shared = (run.end - run.batch) / 2 > footprint as u64;
-            let copies = region.bytes.len() > footprint;
+            let copies = region.bytes.len() > footprint || region.bytes.len() <= COPIED_READ_MAX;
             (run.end <= region.end() || is_shared)
                 .then(|| RunCursor::new(location, region, run, copies))
         })
