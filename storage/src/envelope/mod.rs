@@ -33,6 +33,8 @@ mod tests;
 
 use std::{fmt, sync::Arc};
 
+#[cfg(feature = "tools")]
+pub(crate) use self::codec::Stored;
 pub use self::key::MasterKey;
 pub(crate) use self::{
     codec::{Codec, Content, Decoder, PlainChecksum},
