@@ -19,7 +19,7 @@ use hardlog_benches::{
     data::{child, kill, link, say_and_wait},
     process::{grown_since, memory},
     shape::Shape,
-    stats::median,
+    stats::{Samples, median},
     table::{Figure, Target, time},
     turn::{Turn, median_ratio, middle},
     workload::{append, steady},
@@ -40,6 +40,9 @@ const OPEN: &str = "--child-open";
 
 const MODES: [&str; 3] = ["plain", "encrypted", "compressed"];
 const ROUNDS: usize = 5;
+/// The modes alternate this many times within a round of writes, because the disk's latency drifts
+/// by more than the differences that are measured.
+const SLICES: usize = 25;
 const SHAPES: [Shape; 4] = [
     Shape { count: 1, len: 256 },
     Shape { count: 1, len: 4 << 10 },
@@ -51,8 +54,8 @@ const FILLING: Shape = Shape { count: 64, len: 256 };
 
 struct Settings {
     dir: PathBuf,
-    /// The duration of one turn.
-    span: Duration,
+    /// How long a mode writes before the next one takes over.
+    slice: Duration,
     /// The payload bytes in the log whose open is measured.
     log_len: usize,
 }
@@ -68,11 +71,11 @@ fn main() -> Result<()> {
 
 fn run(words: &[&str]) -> Result<()> {
     let dir = PathBuf::from(env!("CARGO_TARGET_TMPDIR"));
-    let mut settings = Settings { dir, span: Duration::from_millis(500), log_len: 1 << 30 };
+    let mut settings = Settings { dir, slice: Duration::from_millis(20), log_len: 1 << 30 };
     let (mut only, mut words) = (None, words.iter().copied());
     while let Some(word) = words.next() {
         match word {
-            "--quick" => (settings.span, settings.log_len) = (Duration::from_millis(50), 80 << 20),
+            "--quick" => (settings.slice, settings.log_len) = (Duration::from_millis(2), 80 << 20),
             "--only" => {
                 only = Some(words.next().filter(|w| ["writes", "open"].contains(w)).ok_or(USAGE)?);
             }
@@ -96,10 +99,10 @@ fn options(mode: &str) -> Options {
     Options::new().keys(key).compression(mode == "compressed")
 }
 
-/// Runs `measure` once for each mode in each round, rotating which mode runs first.
-fn in_turns<T>(mut measure: impl FnMut(usize) -> Result<T>) -> Result<[Vec<T>; 3]> {
+/// Runs `measure` `count` times for each mode, rotating which mode runs first.
+fn in_turns<T>(count: usize, mut measure: impl FnMut(usize) -> Result<T>) -> Result<[Vec<T>; 3]> {
     let mut all = [const { Vec::new() }; 3];
-    for round in 0..ROUNDS {
+    for round in 0..count {
         for mode in (0..MODES.len()).map(|place| (round + place) % MODES.len()) {
             all[mode].push(measure(mode)?);
         }
@@ -115,16 +118,16 @@ fn writes(settings: &Settings) -> Result<Vec<Figure>> {
     let mut figures = Vec::new();
     for shape in SHAPES {
         let mut batch = shape.batch();
-        let [plain, encrypted, compressed] = in_turns(|mode| {
-            // Let the previous log finish its background work.
-            std::thread::sleep(settings.span / 5);
+        let slices = in_turns(ROUNDS * SLICES, |mode| {
             let (log, trimmer) = &mut logs[mode];
-            Ok(Turn::run(scratch.path(), settings.span, || {
+            Ok(Turn::run(scratch.path(), settings.slice, || {
                 append(log, &mut batch)?;
                 trimmer.trim_if_rotated(log)?;
                 log.sync()
             })?)
         })?;
+        let [plain, encrypted, compressed] =
+            slices.map(|slices| slices.chunks(SLICES).map(joined).collect::<Vec<_>>());
         let rows = [("encrypted", encrypted, 0.9), ("compression on", compressed, 0.95)];
         figures.extend(rows.map(|(name, turns, target)| Figure {
             name: format!("{name}, {shape} + sync: writes"),
@@ -138,6 +141,12 @@ fn writes(settings: &Settings) -> Result<Vec<Figure>> {
     Ok(figures)
 }
 
+fn joined(slices: &[Turn]) -> Turn {
+    let mut samples = Samples::default();
+    slices.iter().for_each(|slice| samples.extend(slice.samples.clone()));
+    Turn { samples, seconds: slices.iter().map(|slice| slice.seconds).sum(), device: None }
+}
+
 /// Opens a large log whose writer was killed. Each open runs in a new process, on a new copy.
 fn opens(settings: &Settings) -> Result<Vec<Figure>> {
     let scratch = tempfile::tempdir_in(&settings.dir)?;
@@ -145,7 +154,7 @@ fn opens(settings: &Settings) -> Result<Vec<Figure>> {
         let len = settings.log_len.to_string();
         kill(child(&[FILL, mode, &len], &scratch.path().join(mode))?.0)?;
     }
-    let [plain, encrypted, compressed] = in_turns(|mode| {
+    let [plain, encrypted, compressed] = in_turns(ROUNDS, |mode| {
         let copy = scratch.path().join("copy");
         link(&scratch.path().join(MODES[mode]), &copy)?;
         let (process, line) = child(&[OPEN, MODES[mode]], &copy)?;
