@@ -32,6 +32,9 @@ pub(crate) struct Args {
     /// The log directory of a healthy peer from which to copy lost entries.
     #[arg(long, value_name = "DIR")]
     pub(crate) from_replica: Option<PathBuf>,
+    /// Allow copying data from an encrypted replica into a log that is NOT encrypted.
+    #[arg(long, requires = "from_replica")]
+    pub(crate) plaintext: bool,
     #[command(flatten)]
     pub(crate) selector: GroupSelector,
 }
@@ -44,7 +47,7 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
     let peer = args.from_replica.as_ref().map(|dir| repair::rereading(Arc::new(DiskFs::new(dir))));
     let ask = Ask { replica: peer.as_deref(), ..Ask::default() };
     out.spinner("recovering");
-    let request = ask.for_group(args.selector.key).with_keys(keys);
+    let request = ask.for_group(args.selector.key).with_keys(keys).allow_plaintext(args.plaintext);
     let recovered = request.recover(&*from, &to, &Options::default());
     out.clear_progress();
     let recovered = recovered?;

@@ -48,6 +48,9 @@ pub(crate) struct Args {
     /// --group, every damaged group is restored if the replica can supply all that it lost.
     #[arg(long, value_name = "DIR")]
     pub(crate) from_replica: Option<PathBuf>,
+    /// Allow copying data from an encrypted replica into a log that is NOT encrypted.
+    #[arg(long, requires = "from_replica")]
+    pub(crate) plaintext: bool,
     #[command(flatten)]
     pub(crate) apply: Apply,
     #[command(flatten)]
@@ -78,8 +81,10 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
     let peer = args.from_replica.as_ref().map(|dir| repair::rereading(Arc::new(DiskFs::new(dir))));
     let ask = Ask { replica: peer.as_deref(), ..Ask::default() };
     let replica = args.from_replica.as_ref().map(|dir| next::shell_quote(dir));
-    let options = replica.map_or_else(String::new, |dir| format!(" --from-replica {dir}"));
-    PlanCommand::new("repair", &args.dir, args.selector, &options).run(ask, keys, &args.apply, out)
+    let flag = if args.plaintext { " --plaintext" } else { "" };
+    let options = replica.map_or_else(String::new, |dir| format!(" --from-replica {dir}{flag}"));
+    let command = PlanCommand::new("repair", &args.dir, args.selector, &options);
+    PlanCommand { allows_plaintext: args.plaintext, ..command }.run(ask, keys, &args.apply, out)
 }
 
 /// An invocation of `repair`, `trim` or `truncate`.
@@ -88,6 +93,8 @@ pub(crate) struct PlanCommand<'a> {
     group: Option<u64>,
     /// The command line to suggest for applying the plan.
     line: String,
+    /// Whether `--plaintext` was given.
+    allows_plaintext: bool,
 }
 
 impl<'a> PlanCommand<'a> {
@@ -96,7 +103,7 @@ impl<'a> PlanCommand<'a> {
         let group = selector.key.map_or_else(String::new, |key| format!(" --group {key}"));
         let line =
             format!("{} {name} {}{group}{options}", next::program(), next::log_arguments(dir));
-        Self { dir, group: selector.key, line }
+        Self { dir, group: selector.key, line, allows_plaintext: false }
     }
 
     /// Shows or applies the plan.
@@ -108,6 +115,7 @@ impl<'a> PlanCommand<'a> {
         out: &mut Out,
     ) -> CommandResult {
         let (dir, request) = (self.dir, ask.for_group(self.group).with_keys(keys));
+        let request = request.allow_plaintext(self.allows_plaintext);
         let disk = repair::rereading(Arc::new(DiskFs::new(dir)));
         inspect::check_keys(&*disk, keys)?;
         // Validate the backup path before prompting.

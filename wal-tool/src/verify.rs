@@ -43,7 +43,13 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
     let options = VerifyOptions::new().quick(args.quick);
     let report = keys::verify(source.fs(), options, keys, &mut |at| out.progress(at))?;
     out.clear_progress();
-    show(&report, &args.dir, out)
+    let code = show(&report, &args.dir, out)?;
+    // Without a readable segment header, the log has no id and its mode is unknown.
+    let is_unencrypted = report.key_id.is_none() && report.summary.log_id.is_some();
+    if out.human() && is_unencrypted && !keys.is_empty() {
+        out.paragraph("  ", "the key was not used: the log is not encrypted")?;
+    }
+    Ok(code)
 }
 
 /// Prints a verification report in the requested format.

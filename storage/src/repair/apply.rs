@@ -102,7 +102,7 @@ impl RepairRequest<'_> {
         // Probe the lock first, to fail before the slow planning if the log is in use.
         drop(directory::lock(&**fs)?);
         let options = &self.add_keys(&how.options);
-        let plan = self.ask.for_group(self.group).plan_with(&**fs, options, PlanMode::default())?;
+        let plan = self.plan_with(&**fs, options, PlanMode::default())?;
         check_preconditions(&plan, how)?;
         execute(fs, &self.ask, &plan, how)?;
         let opened = plan.work.as_ref().map(|work| open_once(fs, work, options)).transpose()?;

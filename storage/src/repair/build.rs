@@ -30,7 +30,7 @@ use crate::{
     layout::segment_name,
     segment::{
         build::{BlankFile, BuiltSegment, FirstBatch, NewSegment},
-        header::{Predecessor, SegmentHeader},
+        header::{BATCH_LEN_MAX, Predecessor, SegmentHeader},
     },
 };
 
@@ -127,7 +127,9 @@ impl<'a> SegmentWriter<'a> {
     /// Writes a batch with one operation on the group `number`.
     pub(crate) fn write(&mut self, number: GroupNumber, op: Op<'_>) -> Result<()> {
         let ops = GroupOps { number, created: None, ops: &[op], is_destroyed: false };
-        self.copy(encode_groups(&[ops], SEGMENT_MAX / 2)?.into_vec(), &[number])
+        // Readers reject longer batches. An entry from a replica can outgrow the limit when it is
+        // encoded for this log.
+        self.copy(encode_groups(&[ops], BATCH_LEN_MAX)?.into_vec(), &[number])
     }
 
     /// Makes the next batch of a group link to a batch that does not exist. This preserves the

@@ -91,7 +91,7 @@ impl<'a> Ask<'a> {
     /// With `None`, the request is the same as for [`plan()`], [`apply()`] and [`recover()`].
     #[must_use]
     pub const fn for_group(&self, key: Option<u64>) -> RepairRequest<'a> {
-        RepairRequest { ask: *self, group: key, keys: &[] }
+        RepairRequest { ask: *self, group: key, keys: &[], allows_plaintext: true }
     }
 
     const fn is_manual_edit(&self) -> bool {
@@ -105,6 +105,7 @@ pub struct RepairRequest<'a> {
     ask: Ask<'a>,
     group: Option<u64>,
     keys: &'a [MasterKey],
+    allows_plaintext: bool,
 }
 
 impl<'a> RepairRequest<'a> {
@@ -113,6 +114,13 @@ impl<'a> RepairRequest<'a> {
     #[must_use]
     pub const fn with_keys(self, keys: &'a [MasterKey]) -> Self {
         Self { keys, ..self }
+    }
+
+    /// Sets whether data may be copied from an encrypted replica into an unencrypted log, as it may
+    /// by default. If not, a plan that needs such a copy fails with [`Refusal::Plaintext`].
+    #[must_use]
+    pub const fn allow_plaintext(self, allows_plaintext: bool) -> Self {
+        Self { allows_plaintext, ..self }
     }
 
     /// Returns `options` with the keys of this request added.
@@ -449,6 +457,12 @@ pub enum Refusal {
     /// The destination of the backup or of the recovered log already holds other data.
     #[error("{0} already holds other data; choose another destination")]
     PlaceTaken(String),
+    /// The plan would decrypt the replica's data, which [`RepairRequest::allow_plaintext`] forbids.
+    #[error(
+        "cannot copy from the replica: it is encrypted, but the log is not; pass --plaintext to \
+         store its data unencrypted"
+    )]
+    Plaintext,
 }
 
 #[cfg(test)]

@@ -82,17 +82,16 @@ impl RepairRequest<'_> {
     /// # Errors
     /// As [`plan()`]; `Group` if the group does not exist.
     pub fn plan(&self, fs: &dyn Fs) -> Result<Plan, RepairError> {
-        self.plan_with(fs, &Options::new(), PlanMode::default())
+        self.plan_with(fs, &self.add_keys(&Options::new()), PlanMode::default())
     }
 
-    /// Of `options`, only the keys and the compression setting are used.
+    /// Uses only the keys and the compression setting of `options`, and not the request's keys.
     pub(crate) fn plan_with(
         &self,
         fs: &dyn Fs,
         options: &Options,
         mode: PlanMode<'_>,
     ) -> Result<Plan, RepairError> {
-        let options = &self.add_keys(options);
         let report =
             &verify_with_keys(fs, VerifyOptions::new(), options.master_keys(), &mut |_| {})?;
         let inventory = &look(fs)?;
@@ -119,6 +118,9 @@ impl RepairRequest<'_> {
                     "no segment has a readable header, so no data in this log can be validated";
                 plan.hopeless.get_or_insert(why.to_owned());
             }
+        }
+        if !self.allows_plaintext && plan.stores_decrypted_data() {
+            return Err(Refusal::Plaintext.into());
         }
         plan.vows_doubtful |= report.findings.iter().any(|finding| finding.code == Code::W107);
         plan.compute_digest(inventory);
@@ -421,6 +423,16 @@ impl Plan {
             digest: String::new(),
             work: None,
         })
+    }
+
+    /// Returns whether the plan copies data from an encrypted replica into an unencrypted log.
+    fn stores_decrypted_data(&self) -> bool {
+        let is_encrypted = |store: &Salvage| store.codec.mode() == Mode::Encrypted;
+        let is_fetch = |step: &Step| matches!(step, Step::Fetch(..) | Step::FetchSnapshot(..));
+        self.steps.iter().any(is_fetch)
+            && self.work.as_ref().is_some_and(|work| {
+                !is_encrypted(&work.local) && work.replica.as_ref().is_some_and(is_encrypted)
+            })
     }
 
     /// Records that an added group is rebuilt, or why it is not.

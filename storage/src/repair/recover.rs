@@ -64,7 +64,7 @@ impl RepairRequest<'_> {
     ) -> Result<Recovered, RepairError> {
         let options = &self.add_keys(options);
         let mode = PlanMode { rewrite_all: true, peer_slots: None };
-        let plan = self.ask.for_group(self.group).plan_with(from, options, mode)?;
+        let plan = self.plan_with(from, options, mode)?;
         if let Some(why) = &plan.hopeless {
             return Err(Refusal::Hopeless(why.clone()).into());
         }

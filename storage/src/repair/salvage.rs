@@ -20,8 +20,8 @@ use crate::{
     batch::groups::{GroupNumber, SharedState},
     directory::Inventory,
     entry::{EntryId, Index, LogId},
-    envelope::Codec,
-    error::{Error, Result},
+    envelope::{Codec, Mode},
+    error::{Error, Evidence, Reason, Result},
     fs::Fs,
     inspect::{
         ReadFailure,
@@ -35,6 +35,7 @@ use crate::{
     segment::{
         file::SegmentFile,
         header::{Predecessor, SegmentHeader},
+        segment_path,
         walk::WalkEvent,
     },
     snapshot::SnapshotReader,
@@ -89,7 +90,8 @@ pub(crate) struct LogSource<'a> {
 /// Reads the directory `fs`. Returns `Ok(None)` if no segment has a readable header.
 ///
 /// # Errors
-/// `Io`; `Key` if the directory is encrypted and `options` lacks its master key.
+/// `Io`; `Key` if the directory is encrypted and `options` lacks its master key. `Corrupt` if the
+/// newest segment of an encrypted log is not encrypted.
 pub(crate) fn salvage(
     fs: &dyn Fs,
     names: &Inventory,
@@ -97,6 +99,12 @@ pub(crate) fn salvage(
 ) -> Result<Option<Salvage>> {
     let mut headers = SegmentHeaders::read(fs, names);
     let Some(newest) = headers.newest_valid() else { return Ok(None) };
+    // A repair adopts the mode of the newest segment, and must never remove a log's encryption.
+    let mut of_this_log = headers.valid.values().filter(|(it, _)| it.log_id == newest.log_id);
+    if newest.mode() != Mode::Encrypted && of_this_log.any(|(it, _)| it.mode() == Mode::Encrypted) {
+        let path = segment_path(fs, newest.id);
+        return Err(Error::corrupt(&path, 0, Reason::MixedModes, Evidence::Chain));
+    }
     let codec = unlock(fs, newest, options)?;
     if headers.valid.len() > 1
         && let Some(newest) = headers.valid.last_entry()

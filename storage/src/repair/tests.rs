@@ -173,3 +173,24 @@ fn the_commit_index_covers_no_unconfirmed_copy_from_an_earlier_term_or_segment()
         assert_eq!((log.last_log_index(), log.hard_state().commit), (Some(7), 4), "{rotates}");
     }
 }
+
+#[test]
+fn a_repair_writes_no_batch_that_is_too_long_to_read() {
+    use crate::{
+        Entry,
+        batch::{Op, groups::rows::StateRow},
+        segment::{file::SegmentFile, header::BATCH_LEN_MAX},
+    };
+    let fs = SimFs::new(1);
+    Log::create_on(Arc::new(fs.clone()), options()).unwrap().close().unwrap();
+    let mut header = SegmentFile::open_any(&fs, 1).unwrap().header;
+    header.id = 9;
+    let initial = build::InitialState { rows: vec![StateRow::default()], shared: None };
+    let mut writer = build::SegmentWriter::begin(&fs, header, initial).unwrap();
+    // The entries share one buffer.
+    let payload = bytes::Bytes::from(vec![0; 1 << 20]);
+    let entries: Vec<_> =
+        (1..=BATCH_LEN_MAX >> 20).map(|index| Entry::new(index, 1, payload.clone())).collect();
+    let written = writer.write(0, Op::Entries(entries.into()));
+    assert!(matches!(written, Err(Error::TooLarge { max: BATCH_LEN_MAX, .. })), "{written:?}");
+}

@@ -82,7 +82,7 @@ fn set_up() -> tempfile::TempDir {
 }
 
 /// Returns the contents of all files below `dir`. Directories are listed with no contents.
-fn tree(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+pub(crate) fn tree(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut all = BTreeMap::new();
     for entry in fs::read_dir(dir).expect("list the directory") {
         let path = entry.expect("read the directory entry").path();
@@ -258,4 +258,19 @@ fn a_bundle_is_never_decrypted_and_a_redacted_one_has_no_key_block() {
     let header = succeed(home, "hex log 1 --json");
     assert!(header.contains(&key('a').id().to_string()), "{header}");
     assert!(header.contains("CRC of the key block") && !header.contains(&in_hex[..16]), "{header}");
+}
+
+#[test]
+fn verify_says_when_it_did_not_use_the_given_key() {
+    let home = home_with_keys();
+    let home = home.path();
+    logs::write_to(&single(Kind::Plain), &home.join("plain"));
+    logs::write_to(&single(Kind::Encrypted('a')), &home.join("log"));
+    for (arguments, is_unused) in
+        [("plain --key-file a", true), ("plain", false), ("log --key-file a", false)]
+    {
+        let output = succeed(home, &format!("verify {arguments}"));
+        assert_eq!(output.contains("the key was not used"), is_unused, "{output}");
+    }
+    assert_eq!(json(home, "verify plain --key-file a")["verdict"], "clean");
 }

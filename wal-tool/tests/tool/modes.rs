@@ -10,7 +10,7 @@ use hardlog::{
 };
 use serde_json::Value;
 
-use crate::{code, directories as logs, forge::Forge, text, tool};
+use crate::{code, directories as logs, forge::Forge, keys::tree, text, tool};
 
 /// The mode of a test log. An encrypted one has the name of its key file.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -180,8 +180,11 @@ fn a_replica_of_any_mode_restores_entries_and_snapshots_of_a_log_or_group() {
                 logs::write_to(&replica, &home.join("replica"));
                 let compared = run(home, &format!("diff log replica {select}"), 3);
                 assert_eq!(compared["verdict"], "consistent", "{ours:?} {theirs:?}");
-                run(home, &format!("recover log --from-replica replica --output new {select}"), 0);
-                let plan = apply(home, "repair log --from-replica replica");
+                let decrypts = theirs == Kind::Encrypted('b') && ours != Kind::Encrypted('a');
+                let flag = if decrypts { "--plaintext" } else { "" };
+                let from = format!("--from-replica replica {flag}");
+                run(home, &format!("recover log {from} --output new {select}"), 0);
+                let plan = apply(home, &format!("repair log {from}"));
                 assert!(plan["loss"].is_null(), "{plan}");
                 let expected = export(home, &format!("replica {select}"));
                 assert_eq!(export(home, &format!("log {select}")), expected);
@@ -317,5 +320,80 @@ fn contents_are_shown_decoded_unless_the_stored_bytes_are_requested() {
         assert!(text(&rows.stdout).contains(" 58 ") && !text(&rows.stdout).contains(&payload(58)));
         let fields = run(home, &format!("hex {name} {segment}@{at}"), 0).to_string();
         assert!(fields.contains("entry 60: plain sum") && !fields.contains("\"more\""), "{fields}");
+    }
+}
+
+#[test]
+fn copying_from_an_encrypted_replica_into_an_unencrypted_log_needs_consent() {
+    let home = home_with_keys();
+    let home = home.path();
+    let (entry, snapshot) = (single(Kind::Plain), single(Kind::Compressed));
+    let group = many(Kind::Plain, [7, 8]);
+    damage_entry(&entry, None, false);
+    snapshot.remove_file(Dir::Snapshots, &snapshot.names(Dir::Snapshots)[0]);
+    damage_entry(&group, Some(7), false);
+    logs::write_to(&single(Kind::Encrypted('b')), &home.join("one"));
+    logs::write_to(&many(Kind::Encrypted('b'), [7, 8]), &home.join("many"));
+    for (name, log, replica, select) in
+        [("n1", entry, "one", ""), ("n2", snapshot, "one", ""), ("n3", group, "many", "--group 7")]
+    {
+        logs::write_to(&log, &home.join(name));
+        let (before, repair) = (tree(home), format!("repair {name} --from-replica {replica}"));
+        let plan = run(home, &format!("{repair} --plaintext"), 3);
+        let digest = plan["digest"].as_str().expect("the plan has a digest");
+        let recover = format!("recover {name} --from-replica {replica} --output {name}r {select}");
+        for line in [&repair, &format!("{repair} --apply --plan-digest {digest}"), &recover] {
+            assert!(run(home, line, 6)["error"].to_string().contains("--plaintext"), "{line}");
+            assert!(tree(home) == before, "{line} changed files");
+        }
+        let shown = text(&tool(home, &format!("{repair} --plaintext {KEYS}")).stdout);
+        assert!(shown.contains("--plaintext"), "{shown}");
+        apply(home, &format!("{repair} --plaintext"));
+        // The repaired log needs nothing from the replica.
+        run(home, &recover, 0);
+    }
+}
+
+#[test]
+fn an_edited_segment_header_does_not_make_a_repair_remove_the_encryption() {
+    let (home, log) = (home_with_keys(), single(Kind::Encrypted('a')));
+    let home = home.path();
+    logs::write_to(&log, &home.join("log"));
+    logs::write_to(&single(Kind::Plain), &home.join("replica"));
+    let newest = *logs::segments(&log).last().expect("the log has a segment");
+    let path = home.join("log").join(segment_name(newest));
+    let mut bytes = fs::read(&path).expect("read the file");
+    for header in bytes.chunks_mut(4096).take(2) {
+        // Clear the feature bit for encryption, and keep the CRC valid.
+        header[24] &= !4;
+        let crc = crc32fast::hash(&header[..128]);
+        header[128..132].copy_from_slice(&crc.to_le_bytes());
+    }
+    fs::write(path, bytes).expect("write the file");
+    let before = tree(home);
+    for command in ["repair log", "recover log --output new"] {
+        let refused = run(home, &format!("{command} --from-replica replica"), 3);
+        assert!(refused["error"].to_string().contains(&segment_name(newest)), "{refused}");
+    }
+    assert!(tree(home) == before);
+}
+
+#[test]
+fn after_a_rotation_the_new_key_reads_and_repairs_the_older_files() {
+    let (home, log) = (home_with_keys(), single(Kind::Encrypted('a')));
+    let home = home.path();
+    let options = Kind::Plain.options().keys([key('b'), key('a')]);
+    Log::open_on(Arc::new(log.clone()), options).expect("open it").0.close().expect("close it");
+    logs::write_to(&single(Kind::Plain), &home.join("replica"));
+    damage_entry(&log, None, false);
+    logs::write_to(&log, &home.join("log"));
+    assert_eq!(code(&tool(home, "repair log --key-file a")), 8);
+    let recovered = tool(home, "recover log --from-replica replica --output new --key-file b");
+    assert_eq!(code(&recovered), 0, "{recovered:?}");
+    apply(home, "repair log --from-replica replica");
+    for name in ["log", "new"] {
+        let exported = tool(home, &format!("export {name} --plaintext --key-file b"));
+        assert_eq!(text(&exported.stdout), export(home, "replica"));
+        assert_kind(home, name, Kind::Encrypted('b'));
     }
 }
