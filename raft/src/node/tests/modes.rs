@@ -115,7 +115,7 @@ fn each_mode_supplies_faulty_entries_to_every_other() {
     for (intact, index) in (1..=4).zip(indexes) {
         (1..=4).filter(|id| *id != intact).for_each(|id| corrupt_entry(&cluster.dir(id), index));
     }
-    let trace = Tracer::to_file(&cluster.dir(3).join("trace"), &Header::of_process("test", vec![]));
+    let trace = Tracer::to_file(cluster.dir(3).join("trace"), &Header::of_process("test", vec![]));
     cluster.tracer = trace.unwrap();
     cluster.revive(1);
     assert_eq!(cluster.status(1).mode, Some(Mode::Plain));
