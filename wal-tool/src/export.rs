@@ -64,7 +64,8 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
     let window = Window::with_keys(&fs, args.selector.key, keys)?;
     let report = window.report();
     check_header(&report.summary, &args.dir)?;
-    let mut file = args.output.as_deref().map(StagedFile::new).transpose()?;
+    let mut file =
+        args.output.as_deref().map(|to| StagedFile::new(to, args.plaintext)).transpose()?;
     let to: Box<dyn Write + '_> = match &mut file {
         Some(file) => Box::new(file),
         None => Box::new(out.writer()),

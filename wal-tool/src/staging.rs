@@ -226,8 +226,9 @@ impl StagedFile {
     /// Size of the write buffer, in bytes.
     const BUFFER: usize = 256 << 10;
 
-    /// Creates the staging file for `destination`, which must not exist.
-    pub(crate) fn new(destination: &Path) -> Result<Self, Failure> {
+    /// Creates the staging file for `destination`, which must not exist. On Unix, only the owner
+    /// can read a file that `is_private`.
+    pub(crate) fn new(destination: &Path, is_private: bool) -> Result<Self, Failure> {
         outside(destination)?;
         if fs::symlink_metadata(destination).is_ok() {
             let text =
@@ -235,7 +236,13 @@ impl StagedFile {
             return Err(Failure::Refused(text));
         }
         let partial = partial(destination);
-        let (cleanup, file) = CleanupGuard::create(&partial, || fs::File::create_new(&partial))
+        let mut options = fs::OpenOptions::new();
+        options.write(true).create_new(true);
+        if is_private {
+            #[cfg(unix)]
+            std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+        }
+        let (cleanup, file) = CleanupGuard::create(&partial, || options.open(&partial))
             .map_err(|e| Failure::Io(format!("create {}: {e}", partial.display())))?;
         let to = BufWriter::with_capacity(Self::BUFFER, file);
         Ok(Self { destination: destination.to_path_buf(), partial, to, cleanup: Some(cleanup) })

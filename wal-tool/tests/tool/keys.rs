@@ -193,6 +193,13 @@ fn an_export_of_an_encrypted_log_needs_consent_and_can_be_imported_in_any_mode()
         let refused = tool(home, &format!("{command} log --key-file a"));
         assert!(code(&refused) == 6 && refused.stdout.is_empty(), "{refused:?}");
     }
+    #[cfg(unix)]
+    for (command, file) in [("export", "entries"), ("snapshot export", "state")] {
+        use std::os::unix::fs::PermissionsExt;
+        succeed(home, &format!("{command} log --key-file a --plaintext -o {file}"));
+        let mode = fs::metadata(home.join(file)).expect("the export exists").permissions().mode();
+        assert_eq!(mode & 0o777, 0o600, "{command}");
+    }
     logs::write_to(&single(Kind::Plain), &home.join("plain"));
     let export = fs::read_to_string(home.join("log.json")).expect("read the file");
     assert_eq!(succeed(home, "export plain"), export);
