@@ -13,7 +13,7 @@
 //! and `log` applies them. This module does no I/O, reads no clock, and never allocates from an
 //! unchecked length. See "Batch" in `docs/format.md`.
 //!
-//! There are two [formats](Format). They share the header, the sections that change a log
+//! There are two formats (`Format`). They share the header, the sections that change a log
 //! (`encode`, `decode`) and the parser (`sections`). `groups` adds the rest of the multi-group
 //! format.
 //!

@@ -46,8 +46,7 @@ mod verify;
 
 pub use crate::directory::{Inventory, look};
 
-// The names under which these types were released.
-#[doc(hidden)]
+// The names under which these types were released. Hiding them would fail the semver check.
 pub use self::{dump::DumpRow as Row, finding::ReadFailure as Trouble};
 
 pub use self::{
