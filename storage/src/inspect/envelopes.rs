@@ -4,8 +4,8 @@
 //! directories. Unlike an open, it therefore ignores the order of the keys, and keys that a
 //! directory does not need.
 //!
-//! The default [`Codec`] decodes nothing. It stands in for that of an encrypted directory whose key
-//! was not given.
+//! The default [`Codec`] decodes nothing. It is used for an encrypted directory whose key was not
+//! given.
 
 use bytes::Bytes;
 

@@ -172,8 +172,8 @@ impl Subject for RaftEngine {
     }
 }
 
-/// The raw baseline, beside plain files that stand for the trimmed segments and the snapshot. Like
-/// hardlog, it deletes at a limited rate and writes the snapshot back in steps.
+/// The raw baseline. It simulates the trim and the snapshot with plain files. Like hardlog, it
+/// deletes at a limited rate and writes the snapshot back in steps.
 struct Raw {
     dir: PathBuf,
     file: Mutex<RawFile>,
