@@ -7,8 +7,8 @@ use bytes::Bytes;
 
 use crate::{
     batch::{
-        HeaderParams, Op, PAGE, encode, end_mark::EndMark, hard_state_ops, marker_offset, seal,
-        state::LogState,
+        Format, HeaderParams, Op, PAGE, encode, end_mark::EndMark, hard_state_ops, marker_offset,
+        seal, state::LogState,
     },
     entry::{Entry, LogId},
     envelope::Encoding,
@@ -54,7 +54,7 @@ fn the_header_is_as_documented() {
         }),
         initial_synced_len: 12_376,
         recycled: false,
-        groups: false,
+        format: Format::SingleLog,
         encoding: Encoding::Plain,
     };
     check("header", &header.encode());

@@ -55,7 +55,7 @@ const HEADER: SegmentHeader = SegmentHeader {
     predecessor: None,
     initial_synced_len: 0,
     recycled: false,
-    groups: false,
+    format: Format::SingleLog,
     encoding: Encoding::Plain,
 };
 
@@ -122,7 +122,7 @@ pub fn segment(data: &[u8]) {
         let again = Log::open_on(Arc::clone(&fs), options.clone());
         let again = again.ok().map(|(log, _)| read(&log));
         assert_eq!(again, Some(range), "reopening changed the index range");
-        if header.groups {
+        if header.format == Format::Groups {
             let (groups, _) =
                 Groups::open_on(fs, options).expect("a log that opened also opens as groups");
             for info in groups.list().into_iter().take(READ_MAX) {
@@ -158,7 +158,8 @@ pub fn index(data: &[u8]) {
         LE::write_u32(&mut bytes[end - 4..end], crc);
     }
     let Some((identity, groups)) = decode_index(&bytes) else { return };
-    let header = SegmentHeader { groups: bytes[8] != 1, ..HEADER };
+    let format = if bytes[8] == 1 { Format::SingleLog } else { Format::Groups };
+    let header = SegmentHeader { format, ..HEADER };
     let decoded = decode_index(&encode_file(&header, &identity, &groups));
     assert_eq!(decoded, Some((identity, groups.clone())), "the index did not round-trip");
     groups.into_iter().for_each(|(_, contents)| check_lookups(contents, bytes.len()));

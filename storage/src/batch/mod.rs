@@ -112,13 +112,6 @@ pub(crate) enum Format {
     Groups,
 }
 
-impl Format {
-    /// Returns the format of a segment, given the `groups` flag of its header.
-    pub(crate) const fn of(groups: bool) -> Self {
-        if groups { Self::Groups } else { Self::SingleLog }
-    }
-}
-
 /// Selects how a metadata slot is recovered after a crash.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]

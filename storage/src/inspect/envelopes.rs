@@ -10,7 +10,7 @@
 use bytes::Bytes;
 
 use crate::{
-    batch::{Format, Section, SectionBody, groups::GroupNumber},
+    batch::{Section, SectionBody, groups::GroupNumber},
     directory::look,
     entry::{EntryId, Index, LogId},
     envelope::{Codec, Decoder, Encoding, MasterKey, Mode, PlainChecksum},
@@ -104,7 +104,7 @@ pub(crate) fn invalid_entries(
     };
     let (copy, mut decoder) = (Bytes::copy_from_slice(bytes), codec.decoder());
     let mut invalid = Vec::new();
-    for section in Format::of(header.groups).sections(&at.header, bytes).map_while(Result::ok) {
+    for section in header.format.sections(&at.header, bytes).map_while(Result::ok) {
         let (number, log_id) = (section.number, header.log_id.of_group(section.number));
         let mut check = |id, (body, crc), checksum| {
             let Some(envelope) = bytes.get(std::ops::Range::clone(&body)) else { return };

@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::{PROBE_LEN, STRIDE, missing_entry};
 use crate::{
-    batch::{BATCH_HEADER_LEN, BatchHeader, Format, LARGE_BATCH_LEN, crc, stored::StoredEntry},
+    batch::{BATCH_HEADER_LEN, BatchHeader, LARGE_BATCH_LEN, crc, stored::StoredEntry},
     entry::{Entry, Index},
     envelope::Mode,
     error::{Error, Evidence, Reason, Result},
@@ -255,7 +255,7 @@ impl PublishedLog {
 
     /// Wraps the `bytes` at offset `base` of a segment, for a search for this group's entries.
     pub(super) fn region(&self, segment: &Segment, bytes: Bytes, base: u64) -> Region {
-        let (salt, format) = (segment.header.salt, Format::of(segment.header.groups));
+        let (salt, format) = (segment.header.salt, segment.header.format);
         Region { bytes, base, salt, format, mode: self.mode, group: self.number }
     }
 

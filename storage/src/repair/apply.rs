@@ -12,7 +12,7 @@ use std::{
 
 use crate::{
     backup::copy::{FileLocation, path},
-    batch::{Op, groups::GroupNumber, stored::StoredEntry},
+    batch::{Format, Op, groups::GroupNumber, stored::StoredEntry},
     directory::{self, look},
     entry::{Entry, Index},
     envelope::Stored,
@@ -231,10 +231,11 @@ impl Rebuild<'_> {
         let batch_max = limits.fold(128 << 10, u64::max);
         let mut names = Vec::new();
         while names.is_empty() || spec.logs.iter().any(|log| !log.sources.is_empty()) {
-            let (id, predecessor, groups) = (spec.id, spec.predecessor, is_multi_group);
+            let (id, predecessor) = (spec.id, spec.predecessor);
+            let format = if is_multi_group { Format::Groups } else { Format::SingleLog };
             let header = local.newest().header;
             let header =
-                SegmentHeader { log_id, id, batch_max, predecessor, groups, encoding, ..header };
+                SegmentHeader { log_id, id, batch_max, predecessor, format, encoding, ..header };
             let mut writer = SegmentWriter::begin(&**self.to, header, spec.initial_state(local)?)?;
             if is_multi_group {
                 copy_other_groups(self.from, local, &spec.logs, &mut writer)?;

@@ -17,7 +17,10 @@ use std::{collections::BTreeMap, ops::ControlFlow};
 
 pub(crate) use self::group::SalvagedLog;
 use crate::{
-    batch::groups::{GroupNumber, SharedState},
+    batch::{
+        Format,
+        groups::{GroupNumber, SharedState},
+    },
     directory::Inventory,
     entry::{EntryId, Index, LogId},
     envelope::{Codec, Mode},
@@ -108,7 +111,7 @@ pub(crate) fn salvage(
     let codec = unlock(fs, newest, options)?;
     if headers.valid.len() > 1
         && let Some(newest) = headers.valid.last_entry()
-        && newest.get().0.groups
+        && newest.get().0.format == Format::Groups
         && lacks_state(fs, *newest.key())?
     {
         // The newest segment no longer shows which groups exist; only its predecessor does. Treat
@@ -122,7 +125,7 @@ pub(crate) fn salvage(
     // replaced. In a multi-group store, drop such a file: its id is higher than that of the
     // predecessor which the newer segment names, so it is not part of the chain.
     chain.segments.dedup_by(|older, newer| {
-        newest_header.groups
+        newest_header.format == Format::Groups
             && newer.header.predecessor.is_some_and(|named| named.id < older.header.id)
     });
     let mut found = Salvage { log_id: newest_header.log_id, codec, trouble, ..Salvage::default() };

@@ -12,7 +12,7 @@ use std::{path::PathBuf, sync::Arc};
 
 use crate::{
     batch::{
-        BATCH_HEADER_LEN, Format, HeaderParams, PAGE,
+        BATCH_HEADER_LEN, HeaderParams, PAGE,
         end_mark::{EndMark, untouched_from},
         marker_offset, pad_to_block, seal,
     },
@@ -167,7 +167,7 @@ impl<'a> NewSegment<'a> {
     fn complete_header(&mut self, batch: &mut [u8], seq: u64, marker: bool) {
         let (salt, offset, durable) = (self.header.salt, self.end, self.durable);
         seal(batch, HeaderParams { salt, offset, seq, durable, marker });
-        if !Format::of(self.header.groups).is_decodable(self.header.mode(), batch) {
+        if !self.header.format.is_decodable(self.header.mode(), batch) {
             self.undecodable.get_or_insert(offset);
         }
         let len = batch.len() as u64;

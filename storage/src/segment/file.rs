@@ -113,7 +113,7 @@ impl SegmentFile {
         at: &FoundBatch,
         bytes: &'a [u8],
     ) -> impl Iterator<Item = SectionBody<'a>> + use<'a> {
-        let all = Format::of(self.header.groups).sections(&at.header, bytes).map_while(Result::ok);
+        let all = self.header.format.sections(&at.header, bytes).map_while(Result::ok);
         all.filter(move |section| section.number == group).map(|section| section.body)
     }
 
@@ -124,7 +124,7 @@ impl SegmentFile {
     /// # Errors
     /// `Corrupt` if State is missing or invalid; `Io`.
     pub(crate) fn retention_state(&self, sealed_len: u64) -> Result<Option<LogState>> {
-        if self.header.groups {
+        if self.header.format == Format::Groups {
             return Ok(None);
         }
         let batch = self.read_batch(Some(sealed_len), BATCHES_OFFSET)?;

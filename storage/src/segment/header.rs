@@ -8,7 +8,7 @@
 use byteorder::{ByteOrder, LittleEndian as LE};
 
 use crate::{
-    batch::{PAGE, groups::SharedState},
+    batch::{Format, PAGE, groups::SharedState},
     entry::LogId,
     envelope::{Encoding, KEY_BLOCK_LEN, Mode, SUPPORTED_FEATURES},
     error::Error,
@@ -31,7 +31,7 @@ pub(crate) const BATCH_LEN_MAX: u64 = 512 << 20;
 const CHECKSUM_CRC32: u16 = 1;
 /// The compatible feature bit for [`SegmentHeader::recycled`].
 const RECYCLED: u64 = 1;
-/// The incompatible feature bit for [`SegmentHeader::groups`].
+/// The incompatible feature bit for [`Format::Groups`].
 pub(crate) const GROUPS: u64 = 1;
 
 /// A segment's record of the previous segment.
@@ -61,8 +61,8 @@ pub(crate) struct SegmentHeader {
     pub(crate) initial_synced_len: u64,
     /// Whether the file held an earlier segment, whose stale data may follow the last batch.
     pub(crate) recycled: bool,
-    /// Whether batches use the multi-group format; see `batch::groups`.
-    pub(crate) groups: bool,
+    /// The format of the batches.
+    pub(crate) format: Format,
     /// How payloads and slot values are stored, and the wrapped data key if they are encrypted.
     pub(crate) encoding: Encoding,
 }
@@ -100,13 +100,13 @@ impl SegmentHeader {
 
     /// An upper bound for the length of any batch in this segment: see [`rewrite_len_max`].
     pub(crate) const fn read_len_max(&self) -> u64 {
-        rewrite_len_max(self.batch_max, self.groups)
+        rewrite_len_max(self.batch_max, matches!(self.format, Format::Groups))
     }
 
     /// Returns whether the format can mark a group as corrupt in State, which lets the other groups
     /// open. In the single-log format, any damage beyond a payload stops the whole directory.
     pub(crate) const fn confines_damage(&self) -> bool {
-        self.groups
+        matches!(self.format, Format::Groups)
     }
 
     /// Fails with `damage` unless the format [confines damage](Self::confines_damage). On success,
@@ -118,7 +118,7 @@ impl SegmentHeader {
     /// Returns `shared` if this segment's format stores it on disk. Returns `None` for the
     /// single-log format, whose decoder fills in a meaningless default.
     pub(crate) fn recorded(&self, shared: SharedState) -> Option<SharedState> {
-        self.groups.then_some(shared)
+        self.confines_damage().then_some(shared)
     }
 
     /// Encodes one copy of the header.
@@ -130,7 +130,7 @@ impl SegmentHeader {
         LE::write_u16(&mut out[12..14], CHECKSUM_CRC32);
         // Bytes 32..40 are the read-only compatible features. None are defined.
         LE::write_u64(&mut out[16..24], if self.recycled { RECYCLED } else { 0 });
-        let groups = if self.groups { GROUPS } else { 0 };
+        let groups = if self.format == Format::Groups { GROUPS } else { 0 };
         LE::write_u64(&mut out[24..32], groups | self.encoding.features());
         out[40..56].copy_from_slice(&self.log_id.0);
         let pred =
@@ -216,7 +216,7 @@ fn decode_copy(copy: &[u8]) -> Result<SegmentHeader, HeaderError> {
         last_seq,
     });
     let recycled = LE::read_u64(&copy[16..24]) & RECYCLED != 0;
-    let groups = features & GROUPS != 0;
+    let format = if features & GROUPS != 0 { Format::Groups } else { Format::SingleLog };
     // `batch_max` bounds the reader's allocations, so a forged value must not lift the limit.
     let batch_max = batch_max.min(BATCH_LEN_MAX);
     Ok(SegmentHeader {
@@ -228,7 +228,7 @@ fn decode_copy(copy: &[u8]) -> Result<SegmentHeader, HeaderError> {
         predecessor,
         initial_synced_len,
         recycled,
-        groups,
+        format,
         encoding,
     })
 }
@@ -248,7 +248,7 @@ mod tests {
             predecessor,
             initial_synced_len: 8200,
             recycled: false,
-            groups: false,
+            format: Format::SingleLog,
             encoding: Encoding::Plain,
         }
     }
@@ -293,7 +293,7 @@ mod tests {
     /// The first release rejects a header with any bit set in bytes 24..40, and reports the bits.
     #[test]
     fn multi_group_header_sets_an_incompatible_feature_bit() {
-        let many = SegmentHeader { groups: true, ..header() };
+        let many = SegmentHeader { format: Format::Groups, ..header() };
         let copy = many.encode();
         assert_eq!(copy[24..40], [1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
         assert_eq!(header().encode()[24..40], [0; 16]);

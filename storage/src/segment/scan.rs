@@ -117,8 +117,8 @@ pub(crate) struct ReadContext {
 
 impl ReadContext {
     pub(crate) fn of(header: &SegmentHeader, end: u64) -> Self {
-        let SegmentHeader { salt, batch_max, groups, .. } = *header;
-        Self { salt, batch_max, end, format: Format::of(groups), mode: header.mode() }
+        let SegmentHeader { salt, batch_max, format, .. } = *header;
+        Self { salt, batch_max, end, format, mode: header.mode() }
     }
 
     /// The length limit for a batch that starts with these `sections`. Two bytes of them suffice.

@@ -16,8 +16,8 @@ use std::ops::ControlFlow::{self, Continue};
 
 use crate::{
     batch::{
-        BATCH_HEADER_LEN, BadBodies, BadPayload, BatchHeader, DecodeError, PAGE, PlainAppend,
-        SECTION_HEADER_LEN,
+        BATCH_HEADER_LEN, BadBodies, BadPayload, BatchHeader, DecodeError, Format, PAGE,
+        PlainAppend, SECTION_HEADER_LEN,
         change::{Change, Changes},
         groups::{
             GroupNumber,
@@ -279,7 +279,9 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
                 // Skip a single-log marker with a corrupt body. A multi-group marker goes to
                 // `bad_body` below instead, because it still records which groups wrote.
                 (_, Some((at, _)))
-                    if at.header.is_marker() && self.state_read && !self.segment.header.groups =>
+                    if at.header.is_marker()
+                        && self.state_read
+                        && self.segment.header.format == Format::SingleLog =>
                 {
                     let flow = self.skip_markers(here, at.end(), evidence);
                     self.marker_due = false;
@@ -409,8 +411,8 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
 
     /// Updates the live groups and hard states from a batch. Returns whether a marker must follow.
     fn track_hard_state(&mut self, at: &FoundBatch, changes: &GroupChanges) -> bool {
-        let is_copied =
-            self.segment.header.groups && at.end() <= self.segment.header.initial_synced_len;
+        let is_copied = self.segment.header.format == Format::Groups
+            && at.end() <= self.segment.header.initial_synced_len;
         if is_copied && !at.header.is_marker() {
             self.hard_states.observe_copied(changes);
             return true;
@@ -440,7 +442,7 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
 
     /// Reports a durable batch that has a valid header and corrupt payloads or slot values.
     fn bad_body(&mut self, at: &FoundBatch, bytes: &[u8], evidence: Evidence) -> ControlFlow<()> {
-        self.state_read |= !at.state || !self.segment.header.groups;
+        self.state_read |= !at.state || self.segment.header.format == Format::SingleLog;
         // State contains no changes.
         let changes =
             if at.state { Ok(GroupChanges::Many(Vec::new())) } else { self.changes(at, bytes) };
@@ -450,20 +452,22 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
         };
         let only_payloads_bad = slots.is_empty() && !at.state;
         // A marker's slot values are copies, so corrupt ones can be ignored.
-        let skip_slots = self.segment.header.groups && at.header.is_marker() && !only_payloads_bad;
+        let skip_slots = self.segment.header.format == Format::Groups
+            && at.header.is_marker()
+            && !only_payloads_bad;
         let usable = if skip_slots {
             changes.clone().hard_state_changes(false)
         } else {
             Some(changes.clone())
         };
-        let needs_marker = (only_payloads_bad || self.segment.header.groups)
+        let needs_marker = (only_payloads_bad || self.segment.header.format == Format::Groups)
             && !at.state
             && usable.is_some_and(|changes| self.track_hard_state(at, &changes));
         self.marker_due = at.state || needs_marker;
         let bad_groups = slots.clone();
         let bad = BadBody { at, bytes, changes, payloads, only_payloads_bad, slots, evidence };
         let flow = (self.each)(WalkEvent::BadBody(bad));
-        if flow.is_continue() && at.state && self.segment.header.groups {
+        if flow.is_continue() && at.state && self.segment.header.format == Format::Groups {
             return self.bad_state(at, bytes, &bad_groups);
         }
         flow

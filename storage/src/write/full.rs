@@ -23,7 +23,7 @@ use std::{
 };
 
 use crate::{
-    batch::{Format, PAGE},
+    batch::PAGE,
     error::{Error, Result},
     fs::Fs,
     group::SpaceClass,
@@ -274,8 +274,7 @@ impl SpaceReserve {
             return Ok(());
         }
         let len = self.state_len.saturating_add_signed(growth);
-        if len > Format::of(stream.active().header.groups).state_len_max(self.options.segment_size)
-        {
+        if len > stream.active().header.format.state_len_max(self.options.segment_size) {
             let what = "the combined metadata of all groups would exceed half a segment or 64 MiB";
             return Err(Error::Options { what });
         }
@@ -445,7 +444,7 @@ impl SpaceReserve {
     /// The size of the rewrite pool: the most space that rewriting the segments in order can need
     /// at any point, assuming that everything in them is live.
     fn pool_target(&self, stream: &Stream) -> u64 {
-        if !Format::of(stream.active().header.groups).can_rewrite() {
+        if !stream.active().header.format.can_rewrite() {
             return 0;
         }
         let (segment_size, overhead) = (self.options.segment_size, self.segment_overhead());

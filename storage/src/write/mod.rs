@@ -353,7 +353,7 @@ impl Wal {
 impl Writer {
     /// The format of the active segment.
     pub(crate) fn format(&self) -> Format {
-        Format::of(self.stream.active().header.groups)
+        self.stream.active().header.format
     }
 
     /// Creates or grows the ballast files; see [`SpaceReserve::restock`].

@@ -18,7 +18,7 @@ use crc32fast::Hasher;
 
 use super::{IndexRow, SegmentIndex, TermRun};
 use crate::{
-    batch::groups::GroupNumber,
+    batch::{Format, groups::GroupNumber},
     entry::{Index, LogId},
     layout::SegmentId,
     segment::header::SegmentHeader,
@@ -88,7 +88,7 @@ pub(crate) fn encode_file(
     groups: &[(GroupNumber, SegmentIndex)],
 ) -> Vec<u8> {
     match groups {
-        [(_, only), ..] if !header.groups => v1::encode(identity, only),
+        [(_, only), ..] if header.format == Format::SingleLog => v1::encode(identity, only),
         _ => v2::encode(identity, groups),
     }
 }

@@ -11,7 +11,7 @@ use super::{
     *,
 };
 use crate::{
-    batch::{change::Change, state::LogState},
+    batch::{Format, change::Change, state::LogState},
     entry::LogId,
     error::Error,
     group::rules::index_changes,
@@ -179,7 +179,7 @@ fn segment(id: u64) -> Arc<Segment> {
         initial_synced_len: 0,
         recycled: false,
         encoding: crate::envelope::Encoding::Plain,
-        groups: false,
+        format: Format::SingleLog,
     };
     Arc::new(Segment::new(header, Arc::new(CountingFile::default()), PathBuf::new(), 0, 0))
 }

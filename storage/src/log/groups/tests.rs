@@ -81,7 +81,8 @@ fn fill(log: &mut Log, files: u64) {
 #[test]
 fn only_the_first_group_rotates_to_the_multi_group_format() {
     let (_, groups) = create();
-    let says_groups = || groups.engine.wal().writer().stream.active().header.groups;
+    let says_groups =
+        || groups.engine.wal().writer().stream.active().header.format == Format::Groups;
     let mut own = groups.own().unwrap();
     own.append_commands(1, ["a"]).unwrap();
     own.rotate_now().unwrap();

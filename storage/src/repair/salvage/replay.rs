@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     batch::{
-        BadPayload,
+        BadPayload, Format,
         change::Change,
         decode_state_lossy,
         groups::{
@@ -190,7 +190,7 @@ impl SegmentReplay<'_> {
 
     fn row(&mut self, row: StateRow<LogState>) {
         self.has_state = Some(true);
-        let (gap, has_links) = (self.last_gap, self.header.groups);
+        let (gap, has_links) = (self.last_gap, self.header.format == Format::Groups);
         let log = self.log(row.number);
         // A single-log segment has no links, and `lose_batches` has already recorded each of its
         // gaps. Clear the sequence number so that `apply_row` does not record one again.
@@ -207,7 +207,7 @@ impl SegmentReplay<'_> {
         self.is_intact = false;
         // In a single log, the walk sends no `WalkEvent::State` for a damaged State, even if only
         // its padding is corrupt. The row of group 0 must therefore always be applied here.
-        for &number in if self.header.groups { &bad.slots[..] } else { &[0] } {
+        for &number in if self.header.format == Format::Groups { &bad.slots[..] } else { &[0] } {
             let Some(mut state) = decode_state_lossy(&bad.at.header, bad.bytes, number) else {
                 continue;
             };
@@ -228,7 +228,8 @@ impl SegmentReplay<'_> {
     /// Records that the batch `at` holds a corrupt slot value of a group.
     fn lose_slot(&mut self, number: GroupNumber, at: &FoundBatch) {
         let (segment, offset, reason) = (self.header.id, at.offset, Reason::Payload);
-        let corruption = self.header.groups.then_some(GroupCorruption { segment, offset, reason });
+        let corruption =
+            self.header.confines_damage().then_some(GroupCorruption { segment, offset, reason });
         let log = self.log(number);
         (log.slots_doubtful, log.corruption) = (true, log.corruption.or(corruption));
     }
@@ -339,7 +340,7 @@ impl SegmentReplay<'_> {
     fn lose_batches(&mut self) {
         let segment = Some(self.header.id);
         (self.is_intact, self.last_gap) = (false, segment);
-        if !self.header.groups {
+        if self.header.format == Format::SingleLog {
             self.log(0).add_gap(segment);
         }
     }
@@ -347,7 +348,7 @@ impl SegmentReplay<'_> {
     /// Handles the absence of a single log's State, if none has been read by now. The log keeps its
     /// state from the end of the previous segment, or else starts at the first entry found.
     fn handle_missing_state(&mut self) {
-        if self.has_state.is_some() || self.header.groups {
+        if self.has_state.is_some() || self.header.format == Format::Groups {
             return;
         }
         self.has_state = Some(false);
@@ -359,7 +360,8 @@ impl SegmentReplay<'_> {
 
     /// Determines each group's final hard state and losses after the newest segment has been read.
     fn finish(&mut self, ending: &WalkEnd, latest: &LatestHardStates) {
-        let SegmentHeader { id: segment, groups: has_groups, predecessor, .. } = self.header;
+        let SegmentHeader { id: segment, format, predecessor, .. } = self.header;
+        let has_groups = format == Format::Groups;
         let mut shared = latest.shared;
         if self.found.is_newest_lost {
             let (from, prev_seq) = (ending.valid_end, Some(ending.seq));

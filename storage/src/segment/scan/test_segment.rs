@@ -15,7 +15,7 @@ use bytes::Bytes;
 use super::ReadContext;
 use crate::{
     batch::{
-        BATCH_HEADER_LEN, HeaderParams, Op, PAGE, encode, encode_state,
+        BATCH_HEADER_LEN, Format, HeaderParams, Op, PAGE, encode, encode_state,
         end_mark::{EndMark, untouched_from},
         groups::{
             GroupNumber, SharedState,
@@ -70,7 +70,7 @@ impl TestSegment {
     /// Creates a segment of `len` bytes with `state` and a marker, both with sequence number `seq`.
     pub(crate) fn new(len: usize, state: LogState, seq: u64) -> Self {
         let mut segment = Self::blank(len, state, seq);
-        let state = if segment.header.groups {
+        let state = if segment.header.format == Format::Groups {
             let row = StateRow {
                 number: 0,
                 key: 0,
@@ -102,7 +102,7 @@ impl TestSegment {
             initial_synced_len: 0,
             recycled: false,
             encoding: crate::envelope::Encoding::Plain,
-            groups: GROUPED.get(),
+            format: if GROUPED.get() { Format::Groups } else { Format::SingleLog },
         };
         Self {
             bytes: vec![0; len],
@@ -126,7 +126,8 @@ impl TestSegment {
         let seq = predecessor.map_or(0, |p| p.last_seq);
         let mut segment = Self::blank(len, LogState::new(0), seq);
         let salt = segment.header.salt ^ id;
-        segment.header = SegmentHeader { id, salt, predecessor, groups: true, ..segment.header };
+        segment.header =
+            SegmentHeader { id, salt, predecessor, format: Format::Groups, ..segment.header };
         segment.last_write_seqs = rows.iter().map(|row| (row.number, row.last_write_seq)).collect();
         for state in rows::encode(rows.iter().cloned(), shared) {
             segment.put(state, seq, false);
@@ -171,7 +172,7 @@ impl TestSegment {
         self.seq += 1;
         let (seq, here) = (self.seq, self.at);
         let mut bytes = encode_groups(parts, 1 << 20).expect("fits").into_vec();
-        if self.header.groups {
+        if self.header.format == Format::Groups {
             let last_write = &self.last_write_seqs;
             relink(&mut bytes, |number| {
                 last_write.get(&number).map_or(0, |last_write| seq_distance(seq, *last_write))
@@ -189,7 +190,7 @@ impl TestSegment {
 
     /// Writes a marker at the next marker position and returns its offset.
     pub(crate) fn marker(&mut self) -> u64 {
-        let marker = if self.header.groups {
+        let marker = if self.header.format == Format::Groups {
             let (seq, since) = (self.seq, self.since);
             let is_named = |last_write: &&u64| since.is_none_or(|since| **last_write > since);
             let named = self.last_write_seqs.iter().filter(|(_, last_write)| is_named(last_write));

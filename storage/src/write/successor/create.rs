@@ -179,7 +179,7 @@ impl SegmentFactory<'_> {
             predecessor: plan.predecessor,
             initial_synced_len: 0,
             recycled: false,
-            groups: plan.format == Format::Groups,
+            format: plan.format,
             encoding: self.codec.encoding(),
         };
         let mut batches = plan.format.encode_state(&plan.at_seal, plan.shared).into_iter();

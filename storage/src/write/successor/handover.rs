@@ -5,7 +5,6 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{
     batch::{
-        Format,
         groups::{corruption::GroupCorruption, rows::StateRow},
         hard_state::GroupHardState,
         state::LogState,
@@ -99,20 +98,16 @@ pub(super) fn replay_tail<'a>(
     let mut tail = Vec::with_capacity(copied.len());
     for WrittenBatch { segment, offset, end, seq, bytes } in copied {
         let mut before = ReplacedVersions::default();
-        Format::of(successor.header.groups).for_each_change(
-            &bytes.contiguous(),
-            |number, change| {
-                // Groups that have since been removed are skipped.
-                let Some((group, version)) = replayed.get_mut(&number) else { return };
-                // For a corrupt group, only rewritten entries are replayed.
-                let is_corrupt =
-                    group.corruption.is_some_and(|corruption| corruption.is_permanent());
-                if !is_corrupt || matches!(change, ReplayedChange::Rewrite(_)) {
-                    let after = version.after_copy(&change, seq, offset);
-                    before.and(number, Arc::new(std::mem::replace(version, after)));
-                }
-            },
-        );
+        successor.header.format.for_each_change(&bytes.contiguous(), |number, change| {
+            // Groups that have since been removed are skipped.
+            let Some((group, version)) = replayed.get_mut(&number) else { return };
+            // For a corrupt group, only rewritten entries are replayed.
+            let is_corrupt = group.corruption.is_some_and(|corruption| corruption.is_permanent());
+            if !is_corrupt || matches!(change, ReplayedChange::Rewrite(_)) {
+                let after = version.after_copy(&change, seq, offset);
+                before.and(number, Arc::new(std::mem::replace(version, after)));
+            }
+        });
         tail.push(CachedBatch { segment, offset, end, seq, bytes, before });
     }
     // Only the entries' locations change, so keep the newest state.
