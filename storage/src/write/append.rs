@@ -135,8 +135,7 @@ impl Wal {
                 let failed = writer.stream.active().id();
                 drop(writer);
                 // Try to continue in a new segment. The batch may or may not survive a crash.
-                if wait
-                    && let Err(next) = self.rotator().rotate_if_active(failed, SpaceClass::Reclaim)
+                if wait && let Err(next) = self.rotator().rotate_if_active(failed, SpaceClass::Vote)
                 {
                     tracing::warn!(error = %next, "failed to rotate after a write error");
                 }

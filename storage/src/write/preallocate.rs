@@ -215,7 +215,7 @@ fn checksum_active(wal: &Wal) -> Result<()> {
                 writer.stream.mark_unwritable(e.to_string());
             }
             drop(writer);
-            wal.rotator().rotate_if_active(segment.id(), SpaceClass::Reclaim)
+            wal.rotator().rotate_if_active(segment.id(), SpaceClass::Vote)
         }
     }
 }

@@ -127,7 +127,7 @@ impl<'a> Rotator<'a> {
     /// Switches to a new segment after a failed write or sync, copying the tail from memory.
     pub(super) fn replace_failed_segment(&mut self) -> Result<()> {
         self.writer.stream.check_poison()?;
-        self.switch(self.after_failure(), SpaceClass::Reclaim)
+        self.switch(self.after_failure(), SpaceClass::Vote)
     }
 
     /// Replaces the active segment after a failed sync, or poisons the log if that fails too.

@@ -230,28 +230,64 @@ fn appends_do_not_resume_while_a_standby_file_cannot_be_created() {
     store.assert_recovers();
 }
 
+/// Makes the next call of this kind fail once.
+fn fail_next(fs: &SimFs, call: Call) {
+    let when = When::Kind(call, fs.count(call));
+    fs.inject(Fault { when, effect: Effect::Fail(EIO), lasting: false });
+}
+
+fn vote(log: &mut Log) -> crate::Result<()> {
+    log.save_vote(log.hard_state().term + 1, 1).and_then(|_| log.sync())
+}
+
 #[test]
-fn the_space_of_standby_files_that_were_sealed_nearly_empty_is_recovered() {
-    let vote_with_failed_sync = |store: &mut Store, term| {
-        let when = When::Kind(Call::Sync, store.fs.count(Call::Sync));
-        store.fs.inject(Fault { when, effect: Effect::Fail(EIO), lasting: false });
-        store.logs[0].save_vote(term, 1).unwrap();
-        store.logs[0].sync().unwrap();
-    };
-    for restarts in [false, true] {
-        let mut store = Store::create(SINGLE).fill(4).restart();
-        // The hold makes the log seal the failed segment instead of replacing it.
+fn io_errors_during_a_hold_never_use_up_the_last_standby_file() {
+    let calls = [Call::Write, Call::Sync];
+    let histories = calls.into_iter().flat_map(|first| calls.map(|second| [first, second]));
+    for (count, history) in histories.flat_map(|history| [(SINGLE, history), (20, history)]) {
+        let mut store = Store::create(count).fill(4).restart();
         let hold = store.groups.hold();
-        vote_with_failed_sync(&mut store, 2);
-        assert!(!store.fs.names(Dir::Tmp).iter().any(|name| BALLAST.contains(&name.as_str())));
-        if restarts {
-            store = store.restart();
+        for call in history {
+            // Fill the active standby file, so that sealing it would leave no space to release.
+            (0..100).for_each(|_| _ = vote(&mut store.logs[0]));
+            fail_next(&store.fs, call);
+            let log = &mut store.logs[0];
+            let _ = log.trim_before(log.first_log_index() + 1).and_then(|_| log.sync());
+            store.fs.clear_faults();
+            let names = store.fs.names(Dir::Tmp);
+            assert!(BALLAST[..2].iter().any(|name| names.iter().any(|found| found == name)));
         }
+        let mut store = store.restart();
         drop(hold);
-        vote_with_failed_sync(&mut store, 3);
         store.release_most();
         store.assert_recovers();
     }
+}
+
+#[test]
+fn a_failed_write_during_a_hold_needs_no_restart() {
+    let mut store = Store::create(SINGLE).fill(4).restart();
+    let hold = store.groups.hold();
+    fail_next(&store.fs, Call::Write);
+    vote(&mut store.logs[0]).unwrap_err();
+    let refused = vote(&mut store.logs[0]).unwrap_err();
+    assert!(refused.to_string().contains("drop the hold"), "{refused}");
+    drop(hold);
+    vote(&mut store.logs[0]).unwrap();
+    store.release_most();
+    store.assert_recovers();
+}
+
+#[test]
+fn without_standby_files_an_open_uses_the_unused_ends_of_sealed_segments() {
+    let mut store = Store::create(SINGLE);
+    append(&mut store.logs[0]).unwrap();
+    store.logs[0].rotate_now().unwrap();
+    let store = store.fill(4);
+    BALLAST[..2].iter().for_each(|name| store.fs.remove_file(Dir::Tmp, name));
+    let mut store = store.restart();
+    store.release_most();
+    store.assert_recovers();
 }
 
 #[test]

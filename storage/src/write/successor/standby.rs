@@ -2,7 +2,8 @@
 //!
 //! The last standby file is used only to replace the active segment, whose file then becomes a
 //! standby file in turn. Restarts and votes therefore never exhaust the files. If the active
-//! segment cannot be replaced, only a write that reclaims space may take the last one.
+//! segment cannot be replaced, only a write that reclaims space may take the last one. Recovery
+//! from an I/O error has no such right, and fails instead, so that the next open still finds a file.
 
 use super::{Rotator, Successor, create::CreateError, handover::Handover, verify::verify_in_place};
 use crate::{
@@ -34,8 +35,7 @@ impl Rotator<'_> {
         self.minimize_copy(handover, capacity);
         let Writer { space, stream, .. } = &mut *self.writer;
         let replaces = !handover.seals(stream.active());
-        let is_writable = stream.halted().is_none();
-        if !replaces && is_writable && space.is_using_standby() && self.wal.deleter.is_held() {
+        if !replaces && space.is_using_standby() && self.wal.deleter.is_held() {
             let cause = "a hold keeps the log from reusing its reserve; drop the hold";
             return Err(CreateError::BeforeRename(space.no_room(cause)));
         }
@@ -55,8 +55,8 @@ impl Rotator<'_> {
         Ok(successor)
     }
 
-    /// Frees the unused ends of all sealed segments. Failing writes or syncs can force the log to
-    /// seal both standby files while they are nearly empty, and this recovers their space.
+    /// Frees the unused ends of all sealed segments. This is the only space that the log can still
+    /// use if another program has deleted the standby files and taken their space.
     fn release_sealed_tails(&self) {
         let fs = &*self.wal.fs;
         // DURABILITY: the name of the active segment, which may hold the only other copy of the
