@@ -4,13 +4,22 @@
 //! INVARIANT: a batch stays cached until a failed writeback can no longer corrupt it, that is,
 //! until it is durable and ends within the file system blocks that are entirely durable.
 //! `Options::recent_max` limits the size of the remaining batches.
+//!
+//! INVARIANT: a batch that was copied out of a failed segment also stays readable at its old
+//! location, for as long as that segment is open. Readers of earlier versions look for it there,
+//! and the file may not contain it.
 
-use std::{collections::VecDeque, ops::Range, sync::Arc};
+use std::{
+    collections::VecDeque,
+    ops::Range,
+    sync::{Arc, Weak},
+};
 
 use crate::{
     batch::{groups::GroupNumber, one_or_many::OneOrMany, vectored::CachedBytes},
     group::{Version, index::RowLocation},
     layout::SegmentId,
+    segment::Segment,
 };
 
 /// An offset up to which a segment is proven durable, and at which it could be sealed.
@@ -55,11 +64,19 @@ impl ReplacedVersions {
     }
 }
 
+/// The batches after the sealed length of a segment whose write or sync failed.
+#[derive(Debug)]
+struct FailedTail {
+    segment: Weak<Segment>,
+    batches: VecDeque<CachedBatch>,
+}
+
 /// Cached batches in write order.
 #[derive(Debug)]
 pub(crate) struct BatchCache {
     batches: VecDeque<CachedBatch>,
     bytes: u64,
+    failed_tails: Vec<FailedTail>,
     /// The active segment.
     active: SegmentId,
     /// The end of the active segment's last evicted batch, or of its State if none was evicted.
@@ -82,7 +99,8 @@ impl BatchCache {
         is_complete: bool,
     ) -> Self {
         let bytes = batches.iter().map(memory_use).sum();
-        Self { batches: batches.into(), bytes, active, base, is_complete, keeps_active: false }
+        let (batches, failed_tails) = (batches.into(), Vec::new());
+        Self { batches, bytes, failed_tails, active, base, is_complete, keeps_active: false }
     }
 
     pub(crate) fn push(&mut self, batch: CachedBatch) {
@@ -190,20 +208,32 @@ impl BatchCache {
             .then(|| (self.base, self.active_batches().cloned().collect()))
     }
 
-    /// Switches to the segment `next`, whose State ends at `base`. The old segment's batches from
-    /// offset `end` on are replaced by `copied`, their copies in the new segment.
+    /// Switches from the segment `old` to `next`, whose State ends at `base`. The old segment's
+    /// batches after its sealed length are replaced by `copied`, their copies in the new segment.
     pub(crate) fn rotate(
         &mut self,
-        end: u64,
+        old: &Arc<Segment>,
         next: SegmentId,
         base: DurablePoint,
         copied: Vec<CachedBatch>,
     ) {
-        while self.batches.back().is_some_and(|b| b.segment == self.active && b.offset >= end) {
-            self.bytes -= self.batches.pop_back().as_ref().map_or(0, memory_use);
+        let mut tail = self.batches.split_off(self.batches.len() - copied.len());
+        for batch in &mut tail {
+            self.bytes -= memory_use(batch);
+            // The versions would keep the old segment open.
+            batch.before = ReplacedVersions::default();
+        }
+        self.failed_tails.retain(|tail| tail.segment.strong_count() > 0);
+        if old.is_suspect() && !tail.is_empty() {
+            self.failed_tails.push(FailedTail { segment: Arc::downgrade(old), batches: tail });
         }
         (self.active, self.base, self.is_complete) = (next, base, true);
         copied.into_iter().for_each(|batch| self.push(batch));
+    }
+
+    /// Frees the tails of failed segments. The caller must know that the log has no readers.
+    pub(crate) fn discard_failed_tails(&mut self) {
+        self.failed_tails.clear();
     }
 
     /// Like [`Self::find`], for the batches of an index row.
@@ -231,11 +261,15 @@ impl BatchCache {
         seq: u64,
         mut visit: impl FnMut(&CachedBatch) -> Option<T>,
     ) -> Option<T> {
-        let at = self.batches.partition_point(|b| (b.segment, b.offset) < (segment, offsets.start));
-        self.batches
-            .range(at..)
-            .take_while(|b| b.segment == segment && b.offset < offsets.end && b.seq <= seq)
-            .find_map(&mut visit)
+        let mut search = |batches: &VecDeque<CachedBatch>| {
+            let at = batches.partition_point(|b| (b.segment, b.offset) < (segment, offsets.start));
+            batches
+                .range(at..)
+                .take_while(|b| b.segment == segment && b.offset < offsets.end && b.seq <= seq)
+                .find_map(&mut visit)
+        };
+        search(&self.batches)
+            .or_else(|| self.failed_tails.iter().find_map(|tail| search(&tail.batches)))
     }
 }
 

@@ -255,6 +255,12 @@ impl Entries {
     }
 
     fn handle_error(&self, e: Error) -> Result<StoredEntry> {
+        // The cursor may have read ahead into a torn write, whose batch is intact in the cache.
+        if matches!(e, Error::Corrupt(_))
+            && let Ok(stored) = self.published.try_read(&self.version, self.next)
+        {
+            return Ok(stored);
+        }
         self.published.handle_read_error(&self.version, self.next, e)
     }
 

@@ -161,8 +161,9 @@ impl PublishedLog {
         };
         if let Some(map) = segment.mapped() {
             let region = self.region(segment, map.clone(), 0);
-            let (payload, _) = search(&region, location.row.offset.into())?;
-            return Some(payload.in_region(&region));
+            if let Some((payload, _)) = search(&region, location.row.offset.into()) {
+                return Some(payload.in_region(&region));
+            }
         }
         // The search needs only the batch headers, so large payloads are not copied.
         self.shared.recent().find_in_row(location, seq, |batch| {
@@ -269,7 +270,7 @@ impl PublishedLog {
         let max = usize::try_from(max).unwrap_or(usize::MAX).max(STRIDE);
         // Do not read past the sealed length. That data is not part of the log, and a failed
         // writeback may have made it unreadable. A read that starts past the sealed length is not
-        // limited, because a version from before such a failure may still point there.
+        // limited, because an earlier version may still point into a segment that was replaced.
         let left = match segment.sealed() {
             Some((end, _)) if base < end => usize::try_from(end - base).unwrap_or(usize::MAX),
             _ => usize::MAX,

@@ -63,9 +63,6 @@ pub(crate) struct Segment {
     preallocated_len: AtomicU64,
     /// The length that this process has allocated; 0 before the first allocation.
     allocated: AtomicU64,
-    /// Where this process stopped writing to the file. After a failure, that is past the sealed
-    /// length, and iterators that were created earlier may still read up to it.
-    pub(crate) written_end: OnceLock<u64>,
     /// Serializes changes to the preallocated space.
     filling: Mutex<()>,
     map: OnceLock<Bytes>,
@@ -96,7 +93,6 @@ impl Segment {
             sealed_end: OnceLock::new(),
             preallocated_len: AtomicU64::new(preallocated_len),
             allocated: AtomicU64::new(0),
-            written_end: OnceLock::new(),
             filling: Mutex::new(()),
             map: OnceLock::new(),
             page_checksums: OnceLock::new(),
@@ -166,11 +162,12 @@ impl Segment {
         self.map.get()
     }
 
-    /// Maps the file into memory. The segment must be sealed, and the caller must have read it all.
+    /// Maps the file up to its sealed length. The caller must have read all of that.
     pub(crate) fn map(&self) -> Result<()> {
-        assert!(self.sealed().is_some(), "segment {} may still change", self.id());
+        let (sealed_len, _) = self.sealed().expect("only a sealed segment is mapped");
         match self.file.map() {
-            Ok(Some(bytes)) => {
+            Ok(Some(mut bytes)) => {
+                bytes.truncate(usize::try_from(sealed_len).unwrap_or(usize::MAX));
                 let _ = self.map.set(bytes);
                 Ok(())
             }
@@ -227,8 +224,7 @@ impl Segment {
     /// Returns the bytes freed.
     pub(crate) fn release_tail(&self, fs: &dyn Fs) -> std::io::Result<u64> {
         let Some((sealed_len, _)) = self.sealed() else { return Ok(0) };
-        let end = self.written_end.get().map_or(sealed_len, |end| sealed_len.max(*end));
-        let len = (end + PAGE).next_multiple_of(fs.block());
+        let len = (sealed_len + PAGE).next_multiple_of(fs.block());
         let _filling = self.filling.lock().unwrap_or_else(PoisonError::into_inner);
         let unused = self.disk_len().saturating_sub(len);
         let file = fs.open(Dir::Root, &segment_name(self.id()), Access::ReadWrite)?;

@@ -121,7 +121,9 @@ impl<'a> Rotator<'a> {
     /// that restarts do not accumulate small files.
     pub(crate) fn commit_open(mut self, replaces: bool) -> Result<()> {
         let replacement = replaces.then(|| self.replacement(u64::MAX)).flatten();
-        self.switch(replacement.unwrap_or_else(|| self.after_failure()), SpaceClass::Vote)
+        self.switch(replacement.unwrap_or_else(|| self.after_failure()), SpaceClass::Vote)?;
+        self.wal.read_shared.recent().discard_failed_tails();
+        Ok(())
     }
 
     /// Switches to a new segment after a failed write or sync, copying the tail from memory.
@@ -204,7 +206,6 @@ impl<'a> Rotator<'a> {
                 e
             }
         })?;
-        let _ = self.active().written_end.set(self.writer.stream.offsets().end());
         let may_shrink = handover.seals(self.active()) && !wal.deleter.is_held();
         self.adopt(&handover, successor);
         let Writer { space, stream, .. } = &mut *self.writer;
@@ -277,7 +278,7 @@ impl<'a> Rotator<'a> {
         self.writer.stream.switch_segment(end, seq, Arc::clone(&segment));
         let (tail, versions) = replay_tail(&groups, &segment, copied);
         let base = DurablePoint { end: state_end, seq };
-        wal.read_shared.recent().rotate(end, segment.id(), base, tail);
+        wal.read_shared.recent().rotate(&old, segment.id(), base, tail);
         // The groups that did not write in the tail get a version for the new segment later, at
         // their next write or from the background worker.
         versions.into_iter().for_each(|(log, version)| log.publish(Arc::new(version)));

@@ -330,3 +330,30 @@ fn writes_leave_early_writeback_to_the_worker_if_there_is_one() {
         assert_eq!((stream.take_writeback(), stream.take_writeback()), (left, None));
     }
 }
+
+#[test]
+fn an_iterator_reads_batches_whose_write_or_sync_failed_after_it_was_created() {
+    let torn = (0..6).map(|step| (Call::Write, Effect::Torn(100 + 700 * step, EIO)));
+    let failed = [Call::Write, Call::Sync].map(|call| (call, Effect::Fail(EIO)));
+    for (call, effect) in torn.chain(failed) {
+        let fs = SimFs::new(1);
+        let options = options(512 << 10).recent_max(0).gather_always(true);
+        let mut log = Log::create_on(Arc::new(fs.clone()), options).unwrap();
+        (0..10).for_each(|_| try_append(&mut log, 500).unwrap());
+        log.sync().unwrap();
+        (0..10).for_each(|_| try_append(&mut log, 500).unwrap());
+        let iterator = log.entries(1..21, u64::MAX);
+
+        fs.inject(Fault { when: When::Kind(call, fs.count(call)), effect, lasting: false });
+        let failed_segment = log.incarnation();
+        log.sync().unwrap();
+        assert_eq!(log.incarnation(), failed_segment + 1);
+        // The iterator keeps its own version, even if the entries are replaced in the same term.
+        log.truncate_from(15).unwrap();
+        (0..10).for_each(|_| try_append(&mut log, 9).unwrap());
+        log.sync().unwrap();
+
+        let lens: crate::Result<Vec<_>> = iterator.map(|entry| Ok(entry?.payload.len())).collect();
+        assert_eq!(lens.unwrap(), [500; 20], "{effect:?}");
+    }
+}

@@ -277,13 +277,17 @@ impl World {
             self.session().iterator = Some((iterator, view));
             return Ok(());
         };
-        let entries: Vec<_> = iterator.map_while(Result::ok).collect();
+        let mut error = None;
+        let entries: Vec<_> =
+            iterator.map_while(|entry| entry.map_err(|e| error = Some(e)).ok()).collect();
         for (entry, (id, payload)) in entries.iter().zip(&model.entries) {
             let is_same = entry.id == *id && payload.as_ref().is_none_or(|p| *p == entry.payload);
             ensure!(is_same, "an iterator returned the wrong entry for {id:?}");
         }
-        let may_fail = self.disk.is_faulty || self.disk.loss > Tolerance::Nothing;
-        ensure!(may_fail || entries.len() == model.entries.len(), "an iterator ended early");
+        let is_injected = self.disk.is_faulty && matches!(error, Some(hardlog::Error::Io { .. }));
+        let may_fail = is_injected || self.disk.loss > Tolerance::Nothing;
+        let (count, all) = (entries.len(), model.entries.len());
+        ensure!(may_fail || count == all, "an iterator ended after {count} of {all}: {error:?}");
         Ok(())
     }
 
