@@ -7,8 +7,8 @@ use bytes::Bytes;
 
 use crate::{
     batch::{
-        Format, HeaderParams, Op, PAGE, encode, end_mark::EndMark, hard_state_ops, marker_offset,
-        seal, state::LogState,
+        Format, HeaderParams, Op, PAGE, complete_header, encode, end_mark::EndMark, hard_state_ops,
+        marker_offset, state::LogState,
     },
     entry::{Entry, LogId},
     envelope::Encoding,
@@ -66,7 +66,7 @@ fn a_batch_of_entries_is_as_documented() {
     let mut bytes = encode(&[Op::Entries(entries.as_slice().into())], 1 << 20)
         .expect("the batch is below the limit");
     let params = HeaderParams { salt: SALT, offset: 12_376, seq: 8, durable: 7, marker: false };
-    seal(&mut bytes, params);
+    complete_header(&mut bytes, params);
     check("batch", &bytes);
 }
 
@@ -80,7 +80,7 @@ fn a_batch_in_a_compressed_directory_is_as_documented() {
     let mut bytes = encode(&[op.expect("needs no random bytes")], 1 << 20)
         .expect("the batch is below the limit");
     let params = HeaderParams { salt: SALT, offset: 12_376, seq: 8, durable: 7, marker: false };
-    seal(&mut bytes, params);
+    complete_header(&mut bytes, params);
     check("compressed batch", &bytes);
 }
 
@@ -91,7 +91,10 @@ fn a_marker_is_as_documented() {
     let mut bytes = encode(&hard_state_ops(&state), 1 << 20).expect("the batch is below the limit");
     let offset = marker_offset(BATCHES_OFFSET + 224);
     assert_eq!(offset, 3 * PAGE);
-    seal(&mut bytes, HeaderParams { salt: SALT, offset, seq: 7, durable: 7, marker: true });
+    complete_header(
+        &mut bytes,
+        HeaderParams { salt: SALT, offset, seq: 7, durable: 7, marker: true },
+    );
     // `docs/format.md` uses the end of this marker as the initial synced length and the next batch
     // offset.
     assert_eq!(offset + bytes.len() as u64, 12_376);

@@ -19,8 +19,8 @@ use bytes::Bytes;
 use crate::{
     Entry, EntryId, Error, Groups, Log, OnDamage, Options,
     batch::{
-        BATCH_HEADER_LEN, BatchHeader, Format, HeaderParams, PAGE, groups::GroupNumber, is_state,
-        seal,
+        BATCH_HEADER_LEN, BatchHeader, Format, HeaderParams, PAGE, complete_header,
+        groups::GroupNumber, is_state,
     },
     entry::LogId,
     envelope::{Codec, Encoding, KeyBlock, MasterKey, Mode, Settings},
@@ -397,7 +397,7 @@ fn fix_batch_header(bytes: &mut [u8], salt: u64, offset: u64) {
     LE::write_u32(&mut bytes[8..12], sections_len % (available + 1));
     let (seq, durable) = (LE::read_u64(&bytes[16..24]), LE::read_u64(&bytes[24..32]));
     let marker = bytes[32] & 1 == 1;
-    seal(bytes, HeaderParams { salt, offset, seq, durable, marker });
+    complete_header(bytes, HeaderParams { salt, offset, seq, durable, marker });
 }
 
 /// Recomputes the CRCs of the segment header and of every batch header with a valid magic.

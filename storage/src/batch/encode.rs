@@ -31,7 +31,7 @@ pub(crate) const RUN_OVERHEAD_MAX: u64 = BATCH_OVERHEAD_MAX + RUN_LEN;
 /// The reason that a length within a batch fits in 32 bits.
 const WITHIN_LIMIT: &str = "the length of a batch is limited to less than 4 GiB";
 
-/// Encodes `ops` for group 0. [`seal`] completes the header once the file offset is known.
+/// Encodes `ops` for group 0. Call [`complete_header`] once the file offset is known.
 ///
 /// # Errors
 /// `TooLarge` if the batch would be longer than `max` bytes.
@@ -94,7 +94,7 @@ pub(super) fn bodies<'a>(op: &'a Op<'_>) -> impl Iterator<Item = &'a Bytes> + Cl
     entries.iter().map(|entry| &entry.payload).chain(one)
 }
 
-/// Encodes a State batch for a single log. [`seal`] completes the header.
+/// Encodes a State batch for a single log. Call [`complete_header`] before writing it.
 pub(crate) fn encode_state(state: &LogState) -> Vec<u8> {
     let mut out = Encoder::with_capacity(512);
     out.state(state, [0; 4]);
@@ -134,7 +134,7 @@ pub(crate) fn pad_to_block(marker: &mut Vec<u8>, at: u64, block: u64) {
 
 /// Completes the header of an encoded batch for one file offset. Calling it again prepares the
 /// batch for a different offset or file.
-pub(crate) fn seal(buf: &mut [u8], params: HeaderParams) {
+pub(crate) fn complete_header(buf: &mut [u8], params: HeaderParams) {
     let HeaderParams { salt, offset, seq, durable, marker } = params;
     LE::write_u32(&mut buf[0..4], magic_at(salt, offset));
     LE::write_u64(&mut buf[16..24], seq);

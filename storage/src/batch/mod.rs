@@ -46,8 +46,8 @@ pub(crate) use decode::{
     BatchHeader, DecodeError, EntryRun, Section, is_rewrite, is_state, is_zero,
 };
 pub(crate) use encode::{
-    RUN_OVERHEAD_MAX, encode, encode_state, entry_len, hard_state_ops, pad_to_block, seal,
-    split_to_fit,
+    RUN_OVERHEAD_MAX, complete_header, encode, encode_state, entry_len, hard_state_ops,
+    pad_to_block, split_to_fit,
 };
 #[cfg(feature = "tools")]
 pub(crate) use format::decode_state_lossy;
@@ -292,8 +292,7 @@ impl Batch {
     }
 }
 
-/// The values that [`seal`] needs to complete a batch header. Sealing a batch means filling in its
-/// header and CRC; it is unrelated to sealed segments.
+/// The fields of a batch header that are known only when it is written; see [`complete_header`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct HeaderParams {
     pub(crate) salt: u64,

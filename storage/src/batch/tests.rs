@@ -18,9 +18,9 @@ const MAX: u64 = 1 << 20;
 const PARAMS: HeaderParams =
     HeaderParams { salt: 77, offset: 8416, seq: 9, durable: 8, marker: false };
 
-fn sealed(ops: &[Op<'_>]) -> Vec<u8> {
+fn completed(ops: &[Op<'_>]) -> Vec<u8> {
     let mut bytes = encode(ops, MAX).unwrap();
-    seal(&mut bytes, PARAMS);
+    complete_header(&mut bytes, PARAMS);
     bytes
 }
 
@@ -95,7 +95,7 @@ fn payloads_of_ops(ops: &[Op<'_>]) -> Vec<(EntryId, Vec<u8>)> {
 }
 
 fn round_trip(ops: &[Op<'_>]) {
-    let bytes = sealed(ops);
+    let bytes = completed(ops);
     let header = read(&bytes).unwrap();
     assert_eq!((header.len(), bytes.len() % 8), (bytes.len(), 0));
     assert_eq!((header.seq, header.durable, header.is_marker()), (9, 8, false));
@@ -131,7 +131,7 @@ fn state_round_trips_with_boundary_values() {
     };
     for state in [full, LogState::new(0), LogState::new(end)] {
         let mut bytes = encode_state(&state);
-        seal(&mut bytes, HeaderParams { durable: 9, ..PARAMS });
+        complete_header(&mut bytes, HeaderParams { durable: 9, ..PARAMS });
         let header = read(&bytes).expect("valid: durable may equal the sequence in State");
         assert!(is_state(&bytes[BATCH_HEADER_LEN..]));
         assert!(SingleLog.verify_bodies(Mode::Plain, &header, &bytes).is_ok());
@@ -141,7 +141,7 @@ fn state_round_trips_with_boundary_values() {
 
 #[test]
 fn every_bit_flip_in_a_batch_is_detected() {
-    let bytes = sealed(&[
+    let bytes = completed(&[
         Op::Meta { key: 1, class: Class::Ordered, value: Bytes::from_static(b"value") },
         Op::Entries(Cow::Owned(vec![Entry::new(1, 1, "payload"), Entry::new(2, 1, "")])),
     ]);
@@ -170,7 +170,7 @@ fn every_bit_flip_in_a_batch_is_detected() {
 
 #[test]
 fn every_truncation_of_a_batch_is_detected() {
-    let bytes = sealed(&one_of_each());
+    let bytes = completed(&one_of_each());
     for len in 0..bytes.len() {
         assert!(read(&bytes[..len]).is_none(), "{len} of {} bytes passed", bytes.len());
     }
@@ -179,7 +179,7 @@ fn every_truncation_of_a_batch_is_detected() {
 /// On a 32-bit target, the sum of these lengths overflows `usize`.
 #[test]
 fn overflowing_lengths_are_rejected() {
-    let mut bytes = sealed(&one_of_each());
+    let mut bytes = completed(&one_of_each());
     let (sections, bodies) = (LE::read_u32(&bytes[8..12]), LE::read_u32(&bytes[12..16]));
     for (sections, bodies) in [(u32::MAX, u32::MAX), (u32::MAX - 46, 6), (sections, u32::MAX)] {
         LE::write_u32(&mut bytes[8..12], sections);
@@ -197,7 +197,7 @@ fn overflowing_lengths_are_rejected() {
 
 #[test]
 fn batch_is_bound_to_its_offset_and_salt() {
-    let bytes = sealed(&one_of_each());
+    let bytes = completed(&one_of_each());
     let valid = |salt, offset| {
         BatchHeader::peek(&bytes, salt, offset)
             .is_some_and(|header| header.is_crc_valid(&bytes, salt, offset))
@@ -214,7 +214,7 @@ fn batch_is_bound_to_its_offset_and_salt() {
 #[test]
 fn size_limit_is_exact() {
     let ops = one_of_each();
-    let len = sealed(&ops).len() as u64;
+    let len = completed(&ops).len() as u64;
     assert!(encode(&ops, len).is_ok());
     let refused = encode(&ops, len - 1);
     assert!(matches!(refused, Err(Error::TooLarge { len: l, max }) if l == len && max == len - 1));
@@ -224,7 +224,7 @@ fn size_limit_is_exact() {
 fn durable_may_equal_the_sequence_in_a_marker_but_not_in_a_batch() {
     let mut bytes = encode(&[Op::AcknowledgeLoss], MAX).unwrap();
     let mut valid = |durable, marker| {
-        seal(&mut bytes, HeaderParams { durable, marker, ..PARAMS });
+        complete_header(&mut bytes, HeaderParams { durable, marker, ..PARAMS });
         read(&bytes).is_some()
     };
     assert!(valid(8, false) && valid(9, true));
@@ -233,9 +233,9 @@ fn durable_may_equal_the_sequence_in_a_marker_but_not_in_a_batch() {
 
 /// Modifies the batch at offset `at`, recomputes the header CRC, and returns the decode error.
 fn error_after(ops: &[Op<'_>], at: usize, modify: impl FnOnce(&mut [u8])) -> Option<DecodeError> {
-    let mut bytes = sealed(ops);
+    let mut bytes = completed(ops);
     modify(&mut bytes[at..]);
-    seal(&mut bytes, PARAMS);
+    complete_header(&mut bytes, PARAMS);
     let header = BatchHeader::peek(&bytes, PARAMS.salt, PARAMS.offset)?;
     SingleLog.verify_bodies(Mode::Plain, &header, &bytes).err()
 }
@@ -325,7 +325,7 @@ fn padding_a_marker_to_a_block_preserves_its_contents() {
             assert!(block == PAGE || end.is_multiple_of(block), "{at}: ends at {end}");
             let len = plain.len() as u64 + SECTION_HEADER_LEN as u64 + block;
             assert!(bytes.len() as u64 <= len, "{at}: more than one block longer");
-            seal(&mut bytes, HeaderParams { marker: true, ..PARAMS });
+            complete_header(&mut bytes, HeaderParams { marker: true, ..PARAMS });
             let header = read(&bytes).unwrap();
             assert!(SingleLog.verify_bodies(Mode::Plain, &header, &bytes).is_ok());
             let changes = SingleLog.changes(&header, &bytes).unwrap();

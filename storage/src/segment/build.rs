@@ -12,9 +12,9 @@ use std::{path::PathBuf, sync::Arc};
 
 use crate::{
     batch::{
-        BATCH_HEADER_LEN, HeaderParams, PAGE,
+        BATCH_HEADER_LEN, HeaderParams, PAGE, complete_header,
         end_mark::{EndMark, untouched_from},
-        marker_offset, pad_to_block, seal,
+        marker_offset, pad_to_block,
     },
     error::{Error, Result},
     fs::{Dir, File, Fs, write_full},
@@ -161,12 +161,13 @@ impl<'a> NewSegment<'a> {
     /// Assigns the next free offset to a batch and completes its header for that offset. The caller
     /// writes the batch later, possibly with others.
     pub(crate) fn assign_offset(&mut self, batch: &mut [u8], seq: u64) {
-        self.complete_header(batch, seq, false);
+        self.place(batch, seq, false);
     }
 
-    fn complete_header(&mut self, batch: &mut [u8], seq: u64, marker: bool) {
+    /// Like [`Self::assign_offset`], for a batch or a marker.
+    fn place(&mut self, batch: &mut [u8], seq: u64, marker: bool) {
         let (salt, offset, durable) = (self.header.salt, self.end, self.durable);
-        seal(batch, HeaderParams { salt, offset, seq, durable, marker });
+        complete_header(batch, HeaderParams { salt, offset, seq, durable, marker });
         if !self.header.format.is_decodable(self.header.mode(), batch) {
             self.undecodable.get_or_insert(offset);
         }
@@ -191,7 +192,7 @@ impl<'a> NewSegment<'a> {
         // Padding keeps later batches out of the blocks that hold State and the segment header.
         pad_to_block(&mut marker, at, self.fs.block());
         self.end = at;
-        self.complete_header(&mut marker, self.seq, true);
+        self.place(&mut marker, self.seq, true);
         if let Some(offset) = self.undecodable {
             let cause =
                 format!("the batch at offset {offset} would be unreadable; report this bug");

@@ -29,9 +29,9 @@ use self::{
 };
 use crate::{
     batch::{
-        BATCH_HEADER_LEN, HeaderParams, LARGE_BATCH_LEN, PAGE,
+        BATCH_HEADER_LEN, HeaderParams, LARGE_BATCH_LEN, PAGE, complete_header,
         end_mark::{EndMark, untouched_from},
-        marker_offset, pad_to_block, padded_end, seal,
+        marker_offset, pad_to_block, padded_end,
         vectored::{CachedBytes, EncodedBatch},
     },
     error::{Error, Result},
@@ -332,7 +332,10 @@ impl Stream {
         let (segment, salt) = (self.active().id(), self.active().header.salt);
         let (offset, seq, durable) =
             (self.offsets.end(), self.offsets.seq() + 1, self.offsets.durable());
-        seal(bytes.prefix_mut(), HeaderParams { salt, offset, seq, durable, marker: false });
+        complete_header(
+            bytes.prefix_mut(),
+            HeaderParams { salt, offset, seq, durable, marker: false },
+        );
         let len = bytes.len();
         let end = offset + len as u64;
         let (mut last, mut marked) = (end, None);
@@ -340,7 +343,10 @@ impl Stream {
             let at = marker_offset(end);
             // Pad, so that no later write touches the block that holds the hard state.
             pad_to_block(&mut marker, at, self.offsets.block());
-            seal(&mut marker, HeaderParams { salt, offset: at, seq, durable, marker: true });
+            complete_header(
+                &mut marker,
+                HeaderParams { salt, offset: at, seq, durable, marker: true },
+            );
             bytes.fill_to(usize::try_from(at - offset).expect("within a segment"));
             bytes.extend(&marker);
             last = at + marker.len() as u64;
@@ -380,7 +386,7 @@ impl Stream {
         }
         let (offset, salt) = (marker_offset(self.offsets.end()), self.active().header.salt);
         let (seq, durable) = (self.offsets.seq(), self.offsets.durable());
-        seal(&mut marker, HeaderParams { salt, offset, seq, durable, marker: true });
+        complete_header(&mut marker, HeaderParams { salt, offset, seq, durable, marker: true });
         let end = offset + marker.len() as u64;
         let (need, size) = (self.written_to(end), self.options.segment_size);
         // Without a background worker, the space may not be preallocated yet.

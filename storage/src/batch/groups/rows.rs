@@ -50,8 +50,7 @@ impl DecodedState {
     }
 }
 
-/// Encodes `rows`, followed by `shared`, as batches whose headers the caller must still complete
-/// with [`seal`](crate::batch::seal).
+/// Encodes `rows`, followed by `shared`, as batches whose headers the caller must still complete.
 pub(crate) fn encode<'a>(
     rows: impl IntoIterator<Item = StateRow<&'a LogState>>,
     shared: SharedState,

@@ -34,7 +34,7 @@ pub(crate) struct MarkerSummary<P> {
 /// The length of a Summary section's content before its list of writers.
 const FIXED_LEN: usize = 24;
 
-/// Encodes a marker whose header the caller must still complete with [`seal`](crate::batch::seal).
+/// Encodes a marker whose header the caller must still complete.
 pub(crate) fn encode(summary: &MarkerSummary<&LogState>) -> Vec<u8> {
     let MarkerSummary { since, shared, writers, created, destroyed, hard_states } = summary;
     let mut out = Encoder::with_capacity(512 + 8 * writers.len() + 96 * hard_states.len());

@@ -21,9 +21,9 @@ use crate::{
         Format::{Groups, SingleLog},
         GroupSections, HeaderParams, Op, PlainAppend, SECTION_HEADER_LEN, SectionBody, Slot,
         change::{AppendedRun, changes_of_ops},
-        encode,
+        complete_header, encode,
         hard_state::GroupHardState,
-        kind, seal,
+        kind,
         state::LogState,
         stored::{Lost, StoredEntries, StoredEntry, plain_checksum},
         tests::with_sections,
@@ -40,7 +40,7 @@ const PARAMS: HeaderParams =
 
 /// Seals the batch, asserts that its header is valid, and returns the header.
 fn checked(bytes: &mut [u8]) -> BatchHeader {
-    seal(bytes, PARAMS);
+    complete_header(bytes, PARAMS);
     let header = BatchHeader::peek(bytes, PARAMS.salt, PARAMS.offset).unwrap();
     assert!(header.is_crc_valid(bytes, PARAMS.salt, PARAMS.offset));
     assert_eq!((header.len(), bytes.len() % 8), (bytes.len(), 0));

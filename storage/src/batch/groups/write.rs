@@ -102,7 +102,7 @@ pub(crate) fn encode_rewrite(items: &[RewriteOp<'_>], max: u64) -> Result<Encode
 /// Sets each section's link to the [distance](super::seq_distance) to its group's previous write.
 ///
 /// `batch` must start with the header and sections from [`encode_groups`]. Call this before
-/// [`seal`](crate::batch::seal) computes the header CRC, because that CRC covers the links.
+/// [`complete_header`](crate::batch::complete_header), because the header CRC covers the links.
 pub(crate) fn relink(batch: &mut [u8], mut link_of: impl FnMut(GroupNumber) -> u32) {
     let end = BATCH_HEADER_LEN + LE::read_u32(&batch[8..12]) as usize;
     let mut rest = &mut batch[BATCH_HEADER_LEN..end];

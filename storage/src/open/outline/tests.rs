@@ -299,7 +299,7 @@ fn a_malformed_batch_with_a_valid_checksum_is_rejected() {
         durable: 0,
         marker: false,
     };
-    crate::batch::seal(&mut bytes, params);
+    crate::batch::complete_header(&mut bytes, params);
     segment.bytes[usize::try_from(at).expect("small")..][..96].copy_from_slice(&bytes);
     assert_eq!(refused(&segment, None).1, Reason::Meaning);
 }

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use super::ReadContext;
 use crate::{
     batch::{
-        BATCH_HEADER_LEN, Format, HeaderParams, Op, PAGE, encode, encode_state,
+        BATCH_HEADER_LEN, Format, HeaderParams, Op, PAGE, complete_header, encode, encode_state,
         end_mark::{EndMark, untouched_from},
         groups::{
             GroupNumber, SharedState,
@@ -24,7 +24,7 @@ use crate::{
             summary::{self, MarkerSummary},
             write::{GroupOps, encode_groups, relink},
         },
-        hard_state_ops, marker_offset, seal,
+        hard_state_ops, marker_offset,
         state::LogState,
     },
     entry::{Entry, LogId},
@@ -220,7 +220,7 @@ impl TestSegment {
 
     pub(crate) fn put(&mut self, mut bytes: Vec<u8>, seq: u64, marker: bool) {
         let (salt, offset, durable) = (self.header.salt, self.at, self.durable);
-        seal(&mut bytes, HeaderParams { salt, offset, seq, durable, marker });
+        complete_header(&mut bytes, HeaderParams { salt, offset, seq, durable, marker });
         let at = usize::try_from(offset).expect("small");
         self.bytes[at..at + bytes.len()].copy_from_slice(&bytes);
         self.at += bytes.len() as u64;

@@ -5,7 +5,7 @@ use std::ops::Range;
 use super::*;
 use crate::{
     Lack,
-    batch::{HeaderParams, Section, SectionBody, crc, seal},
+    batch::{HeaderParams, Section, SectionBody, complete_header, crc},
     error::Reason,
     layout::segment_name,
     segment::{
@@ -64,7 +64,7 @@ impl Body {
             batch[field..field + 4].copy_from_slice(&after);
             let (salt, offset, marker) = (context.salt, at.offset, at.header.is_marker());
             let (seq, durable) = (at.header.seq, at.header.durable);
-            seal(batch, HeaderParams { salt, offset, seq, durable, marker });
+            complete_header(batch, HeaderParams { salt, offset, seq, durable, marker });
         }
         fs.write_file(Dir::Root, &segment_name(segment), &all);
         old
