@@ -1,4 +1,4 @@
-//! Decodes batch headers and the sections that both formats have, from untrusted bytes.
+//! Decodes batch headers and the content of sections from untrusted bytes.
 //!
 //! No field is trusted before its checksum is verified. Every length is checked against its limit
 //! and the available bytes, and no unchecked length determines an allocation.
@@ -13,8 +13,9 @@ use super::{
 use crate::{
     batch::{
         change::{AppendedRun, Change},
+        groups::NewGroup,
         state::LogState,
-        stored::plain_checksum,
+        stored::{Lost, plain_checksum},
     },
     entry::{EntryId, INDEX_MAX, Index, Term},
     envelope::{Mode, PlainChecksum},
@@ -188,7 +189,7 @@ impl EntryRun<'_> {
     }
 
     /// Returns the total payload length, or `None` if the end offsets ever decrease.
-    pub(super) fn bodies_len(&self) -> Option<u32> {
+    fn bodies_len(&self) -> Option<u32> {
         let rows = self.table.as_chunks::<8>().0.get(..self.count as usize)?;
         let end = |row: &[u8; 8]| LE::read_u32(&row[..4]);
         // This check runs on every read of an entry. Without an early exit, the compiler can
@@ -241,7 +242,7 @@ impl StateSection {
     }
 }
 
-/// A section of a kind that both formats have.
+/// The decoded content of a section.
 #[derive(Clone, Debug)]
 pub(crate) enum Section<'a> {
     Entries(EntryRun<'a>),
@@ -260,6 +261,13 @@ pub(crate) enum Section<'a> {
     },
     State(Box<StateSection>),
     AcknowledgeLoss,
+    // Only the multi-group format has the next five kinds.
+    Create(NewGroup),
+    Destroy,
+    Rewrite(EntryRun<'a>),
+    RewriteLost(EntryId, Lost),
+    /// The unparsed content of a Summary, which starts a marker and ends State.
+    Summary(&'a [u8]),
     /// A section of an unknown kind that is marked as skippable.
     Unknown,
 }
@@ -268,7 +276,7 @@ impl Section<'_> {
     /// Returns the total length of this section's bodies, or `None` if its table is invalid.
     pub(super) fn body_len(&self) -> Option<usize> {
         Some(match self {
-            Self::Entries(run) => run.bodies_len()? as usize,
+            Self::Entries(run) | Self::Rewrite(run) => run.bodies_len()? as usize,
             Self::Meta(slot) => slot.body.len(),
             Self::Refill { body, .. } => body.len(),
             Self::State(state) => state.slots.iter().map(|slot| slot.body.len()).sum(),
@@ -280,16 +288,16 @@ impl Section<'_> {
     pub(super) fn suits(&self, mode: Mode) -> bool {
         let fits = |slot: &SlotLocation| slot.body.len() <= META_LEN_MAX + mode.slot_overhead();
         match self {
-            Self::Entries(EntryRun { mode: own, .. }) | Self::Refill { mode: own, .. } => {
-                *own == mode
-            }
+            Self::Entries(run) | Self::Rewrite(run) => run.mode == mode,
+            Self::Refill { mode: own, .. } => *own == mode,
+            Self::RewriteLost(_, lost) => lost.mode == mode,
             Self::Meta(slot) => fits(slot),
             Self::State(state) => state.slots.iter().all(fits),
             _ => true,
         }
     }
 
-    /// Converts a section of the batch `bytes` to a change. State and unknown sections have none.
+    /// Converts a section of the batch `bytes` to the change that it makes to a log, if any.
     pub(super) fn change(&self, bytes: &[u8]) -> Result<Option<Change>, DecodeError> {
         Ok(Some(match self {
             Self::Entries(run) => Change::Entries(run.appended()),
@@ -301,14 +309,20 @@ impl Section<'_> {
             Self::SnapshotMark(mark) => Change::Mark(*mark),
             Self::Refill { id, .. } => Change::Refill(*id),
             Self::AcknowledgeLoss => Change::AcknowledgeLoss,
-            Self::State(_) | Self::Unknown => return Ok(None),
+            Self::State(_)
+            | Self::Create(_)
+            | Self::Destroy
+            | Self::Rewrite(_)
+            | Self::RewriteLost(..)
+            | Self::Summary(_)
+            | Self::Unknown => return Ok(None),
         }))
     }
 }
 
 /// Parses the content of a section whose bodies start at offset `body` in the batch.
 pub(super) fn parse(kind: u16, content: &[u8], body: usize) -> Option<Section<'_>> {
-    let mut at = FieldReader::of(content);
+    let mut at = FieldReader { content };
     let section = match kind {
         kind::ENTRIES => Section::Entries(at.run(body)?),
         kind::HARD_STATE => Section::HardState(at.hard_state()?),
@@ -327,37 +341,34 @@ pub(super) fn parse(kind: u16, content: &[u8], body: usize) -> Option<Section<'_
         }
         kind::STATE => Section::State(Box::new(at.state(body)?)),
         kind::ACKNOWLEDGE_LOSS => Section::AcknowledgeLoss,
+        kind::CREATE => Section::Create(NewGroup { key: at.u64()?, first: at.u64()? }),
+        kind::DESTROY => Section::Destroy,
+        kind::REWRITE => Section::Rewrite(at.run(body)?),
+        kind::REWRITE_LOST => Section::RewriteLost(at.id()?, at.lost()?),
+        kind::SUMMARY => return Some(Section::Summary(content)),
         unknown if unknown & kind::SKIPPABLE != 0 => return Some(Section::Unknown),
         _ => return None,
     };
-    at.is_done().then_some(section)
+    at.content.is_empty().then_some(section)
 }
 
 /// Reads the fields of a section in order. Methods return `None` on short or invalid input.
-pub(super) struct FieldReader<'a> {
+struct FieldReader<'a> {
     content: &'a [u8],
 }
 
 impl<'a> FieldReader<'a> {
-    pub(super) const fn of(content: &'a [u8]) -> Self {
-        Self { content }
-    }
-
-    pub(super) const fn is_done(&self) -> bool {
-        self.content.is_empty()
-    }
-
-    pub(super) fn take(&mut self, len: usize) -> Option<&'a [u8]> {
+    fn take(&mut self, len: usize) -> Option<&'a [u8]> {
         let (front, rest) = self.content.split_at_checked(len)?;
         self.content = rest;
         Some(front)
     }
 
-    pub(super) fn u32(&mut self) -> Option<u32> {
+    fn u32(&mut self) -> Option<u32> {
         self.take(4).map(LE::read_u32)
     }
 
-    pub(super) fn u64(&mut self) -> Option<u64> {
+    fn u64(&mut self) -> Option<u64> {
         self.take(8).map(LE::read_u64)
     }
 
@@ -369,11 +380,11 @@ impl<'a> FieldReader<'a> {
         self.u64().filter(|&flag| flag <= 1).map(|flag| flag == 1)
     }
 
-    pub(super) fn id(&mut self) -> Option<EntryId> {
+    fn id(&mut self) -> Option<EntryId> {
         Some(EntryId { index: self.index()?, term: self.u64()?, tag: self.u64()? })
     }
 
-    pub(super) fn run(&mut self, body: usize) -> Option<EntryRun<'a>> {
+    fn run(&mut self, body: usize) -> Option<EntryRun<'a>> {
         let (first, count, codec) = (self.id()?, self.u32()?, self.u32()?);
         let mode = *MODES.get(codec as usize)?;
         let table = self.take((count as usize).checked_mul(8 + mode.checksum_len())?)?;
@@ -382,9 +393,21 @@ impl<'a> FieldReader<'a> {
     }
 
     /// Reads the plaintext checksum that ends a section. Its length identifies the mode.
-    pub(super) fn checksum_field(&mut self) -> Option<(Mode, &'a [u8])> {
+    fn checksum_field(&mut self) -> Option<(Mode, &'a [u8])> {
         let mode = MODES.into_iter().find(|mode| mode.checksum_len() == self.content.len())?;
         Some((mode, std::mem::take(&mut self.content)))
+    }
+
+    fn lost(&mut self) -> Option<Lost> {
+        let (crc, known) = (self.u32()?, self.u32()?);
+        let (mode, field) = self.checksum_field()?;
+        let is_valid = match known {
+            0 => crc == 0 && is_zero(field),
+            1 => crc == 0 || mode == Mode::Plain,
+            _ => false,
+        };
+        let checksum = (known == 1).then(|| plain_checksum(crc, field));
+        is_valid.then_some(Lost { mode, checksum })
     }
 
     fn hard_state(&mut self) -> Option<HardState> {

@@ -4,13 +4,12 @@
 use super::{
     Format,
     change::Changes,
-    decode::{BatchHeader, DecodeError, Section, StateSection},
+    decode::{BatchHeader, DecodeError, Section},
     groups::{
         SharedState,
         changes::{GroupChanges, decode_changes},
         rows::{self, DecodedState, StateRow},
     },
-    sections::SectionBody,
     state::LogState,
 };
 
@@ -28,9 +27,7 @@ impl Format {
         }
         let mut changes = Changes::default();
         for section in self.sections(header, bytes) {
-            if let SectionBody::Log(section) = section?.body
-                && let Some(change) = section.change(bytes)?
-            {
+            if let Some(change) = section?.body.change(bytes)? {
                 changes.push(change);
             }
         }
@@ -46,7 +43,8 @@ impl Format {
         if self == Self::Groups {
             return rows::decode_state(header, bytes);
         }
-        let section = single_log_state(header, bytes).ok_or(DecodeError::Malformed)?;
+        let first = self.sections(header, bytes).next().ok_or(DecodeError::Malformed)??;
+        let Section::State(section) = first.body else { return Err(DecodeError::Malformed) };
         let state = section.with_slots(bytes)?;
         let row = StateRow { last_write_seq: header.seq, state, ..StateRow::default() };
         Ok(DecodedState { rows: vec![row], shared: Some(SharedState::default()) })
@@ -61,14 +59,7 @@ pub(crate) fn decode_state_lossy(
     group: u32,
 ) -> Option<LogState> {
     let row = Format::Groups.sections(header, bytes).flatten().find(|row| row.number == group)?;
-    let SectionBody::Log(Section::State(mut section)) = row.body else { return None };
+    let Section::State(mut section) = row.body else { return None };
     section.slots.retain(|slot| slot.is_valid(bytes));
     section.with_slots(bytes).ok()
-}
-
-fn single_log_state(header: &BatchHeader, bytes: &[u8]) -> Option<StateSection> {
-    match Format::SingleLog.sections(header, bytes).next()?.ok()?.body {
-        SectionBody::Log(Section::State(section)) => Some(*section),
-        _ => None,
-    }
 }

@@ -51,9 +51,7 @@ pub(crate) use encode::{
 };
 #[cfg(feature = "tools")]
 pub(crate) use format::decode_state_lossy;
-pub(crate) use sections::{
-    BadBodies, BadPayload, GroupSection, GroupSections, PlainAppend, SectionBody,
-};
+pub(crate) use sections::{BadBodies, BadPayload, GroupSection, GroupSections, PlainAppend};
 pub(crate) use vectored::LARGE_BATCH_LEN;
 
 use self::stored::StoredEntries;

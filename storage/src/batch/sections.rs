@@ -1,7 +1,7 @@
 //! Iterates over the sections of a batch and verifies their bodies, in either format.
 //!
 //! The single-log format is a subset of the multi-group format: every section belongs to group 0,
-//! has 0 as its link (see `groups`), and is of a kind that [`Section`] lists.
+//! has 0 as its link (see `groups`), and is of a kind that does not concern groups.
 
 use std::ops::Range;
 
@@ -11,10 +11,9 @@ use super::{
     BATCH_HEADER_LEN, Format, SECTION_HEADER_LEN,
     change::AppendedRun,
     crc,
-    decode::{BatchHeader, DecodeError, EntryRun, FieldReader, Section, is_zero, parse},
-    groups::{GroupNumber, NewGroup},
+    decode::{BatchHeader, DecodeError, Section, is_zero, parse},
+    groups::GroupNumber,
     kind,
-    stored::{Lost, plain_checksum},
 };
 use crate::{
     entry::{EntryId, Index},
@@ -44,7 +43,7 @@ impl Format {
     ) -> Result<Option<PlainAppend>, DecodeError> {
         let mut sections = self.sections(header, bytes);
         let (append, is_valid) = match sections.next().transpose()? {
-            Some(GroupSection { number, link, body: SectionBody::Log(Section::Entries(run)) })
+            Some(GroupSection { number, link, body: Section::Entries(run) })
                 if sections.is_done() && run.mode == mode =>
             {
                 let append = PlainAppend { number, link, run: run.appended() };
@@ -81,22 +80,20 @@ impl Format {
                 }
             };
             match body {
-                SectionBody::Log(Section::Entries(run)) | SectionBody::Rewrite(run) => {
+                Section::Entries(run) | Section::Rewrite(run) => {
                     for i in 0..run.count {
                         let (range, stored) = run.payload(i);
                         let id = run.id(run.first.index + Index::from(i));
                         check(id, range, stored, &|| run.checksum(i));
                     }
                 }
-                SectionBody::Log(Section::Refill { id, crc, body, checksum, .. }) => {
+                Section::Refill { id, crc, body, checksum, .. } => {
                     check(id, body, crc, &|| checksum)
                 }
-                SectionBody::Log(Section::Meta(slot)) if !slot.is_valid(bytes) => {
+                Section::Meta(slot) if !slot.is_valid(bytes) => {
                     bad.slots.push(number);
                 }
-                SectionBody::Log(Section::State(state))
-                    if !state.slots.iter().all(|slot| slot.is_valid(bytes)) =>
-                {
+                Section::State(state) if !state.slots.iter().all(|slot| slot.is_valid(bytes)) => {
                     bad.slots.push(number);
                 }
                 _ => {}
@@ -121,20 +118,7 @@ impl Format {
 pub(crate) struct GroupSection<'a> {
     pub(crate) number: GroupNumber,
     pub(crate) link: u32,
-    pub(crate) body: SectionBody<'a>,
-}
-
-/// The decoded content of a section.
-#[derive(Clone, Debug)]
-pub(crate) enum SectionBody<'a> {
-    /// A kind that the single-log format also has.
-    Log(Section<'a>),
-    Create(NewGroup),
-    Destroy,
-    Rewrite(EntryRun<'a>),
-    RewriteLost(EntryId, Lost),
-    /// The unparsed content of a Summary, which starts a marker and ends State.
-    Summary(&'a [u8]),
+    pub(crate) body: Section<'a>,
 }
 
 /// An iterator over the sections of a batch.
@@ -171,23 +155,13 @@ impl<'a> GroupSections<'a> {
         let (kind, flags) = (LE::read_u16(&header[0..2]), LE::read_u16(&header[2..4]));
         let (content, rest) = rest.split_at_checked(LE::read_u32(&header[4..8]) as usize)?;
         let (number, link) = (LE::read_u32(&header[8..12]), LE::read_u32(&header[12..16]));
-        let is_group_kind = matches!(kind, kind::CREATE..=kind::SUMMARY);
-        let needs_groups = is_group_kind || number != 0 || link != 0;
+        let needs_groups = matches!(kind, kind::CREATE..=kind::SUMMARY) || number != 0 || link != 0;
         if flags != 0 || (needs_groups && self.format == Format::SingleLog) {
             return None;
         }
-        let body = if is_group_kind {
-            SectionBody::parse_group_kind(kind, content, self.body)?
-        } else {
-            SectionBody::Log(parse(kind, content, self.body)?)
-        };
-        let len = match &body {
-            SectionBody::Log(section) => section.body_len()?,
-            SectionBody::Rewrite(run) => run.bodies_len()? as usize,
-            _ => 0,
-        };
+        let body = parse(kind, content, self.body)?;
         self.sections = rest;
-        self.body = self.body.checked_add(len)?;
+        self.body = self.body.checked_add(body.body_len()?)?;
         (self.body <= self.end).then_some(GroupSection { number, link, body })
     }
 }
@@ -203,42 +177,6 @@ impl<'a> Iterator for GroupSections<'a> {
             (self.sections, self.end) = (&[], self.body);
             DecodeError::Malformed
         }))
-    }
-}
-
-impl<'a> SectionBody<'a> {
-    /// Returns whether a directory in the given mode may contain this section.
-    fn suits(&self, mode: Mode) -> bool {
-        match self {
-            Self::Log(section) => section.suits(mode),
-            Self::Rewrite(run) => run.mode == mode,
-            Self::RewriteLost(_, lost) => lost.mode == mode,
-            Self::Create(_) | Self::Destroy | Self::Summary(_) => true,
-        }
-    }
-
-    /// Parses a section of a kind that only the multi-group format has.
-    fn parse_group_kind(kind: u16, content: &'a [u8], body: usize) -> Option<Self> {
-        let mut at = FieldReader::of(content);
-        let parsed = match kind {
-            kind::CREATE => Self::Create(NewGroup { key: at.u64()?, first: at.u64()? }),
-            kind::DESTROY => Self::Destroy,
-            kind::REWRITE => Self::Rewrite(at.run(body)?),
-            kind::REWRITE_LOST => {
-                let (id, crc, known) = (at.id()?, at.u32()?, at.u32()?);
-                let (mode, field) = at.checksum_field()?;
-                let is_valid = match known {
-                    0 => crc == 0 && is_zero(field),
-                    1 => crc == 0 || mode == Mode::Plain,
-                    _ => false,
-                };
-                let checksum = (known == 1).then(|| plain_checksum(crc, field));
-                is_valid.then_some(Self::RewriteLost(id, Lost { mode, checksum }))?
-            }
-            kind::SUMMARY => return Some(Self::Summary(content)),
-            _ => return None,
-        };
-        at.is_done().then_some(parsed)
     }
 }
 

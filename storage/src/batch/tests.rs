@@ -71,8 +71,7 @@ fn one_of_each() -> Vec<Op<'static>> {
 fn payloads(header: &BatchHeader, bytes: &[u8]) -> Vec<(EntryId, Vec<u8>)> {
     let mut found = Vec::new();
     for section in SingleLog.sections(header, bytes) {
-        let SectionBody::Log(section) = section.unwrap().body else { continue };
-        match section {
+        match section.unwrap().body {
             Section::Entries(run) => found.extend((0..run.count).map(|i| {
                 let (body, crc) = run.payload(i);
                 assert_eq!(crc32fast::hash(&bytes[body.clone()]), crc);

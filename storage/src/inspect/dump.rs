@@ -14,7 +14,7 @@ pub use follow::follow;
 
 use crate::{
     batch::{
-        Class, EntryRun, Section, SectionBody, SnapshotMark,
+        Class, EntryRun, Section, SnapshotMark,
         groups::{GroupNumber, changes::GroupChanges, rows::StateRow},
     },
     entry::{EntryId, Index, Term},
@@ -395,7 +395,7 @@ impl<'a, 'e> RowEmitter<'a, 'e> {
 
     fn sections(&mut self, file: &SegmentFile, at: &FoundBatch, bytes: &[u8]) -> ControlFlow<()> {
         for section in file.sections_of(self.group, at, bytes) {
-            if let SectionBody::Log(Section::Entries(run)) = section {
+            if let Section::Entries(run) = section {
                 self.entries(file, at, bytes, &run)?;
             } else if let Some(change) = ChangeRow::of(section) {
                 self.change(file.header.id, at, change)?;
@@ -442,27 +442,24 @@ impl<'a, 'e> RowEmitter<'a, 'e> {
 
 impl ChangeRow {
     /// Converts a section. Returns `None` for entries, State rows and summaries.
-    fn of(section: SectionBody<'_>) -> Option<Self> {
+    fn of(section: Section<'_>) -> Option<Self> {
         Some(match section {
-            SectionBody::Create(created) => Self::Created(created.first),
-            SectionBody::Destroy => Self::Destroyed,
-            SectionBody::Rewrite(run) => Self::Carried(run.first.index, run.last()),
-            SectionBody::RewriteLost(id, _) => Self::Carried(id.index, id.index),
-            SectionBody::Summary(_) => return None,
-            SectionBody::Log(section) => match section {
-                Section::HardState(hard_state) => Self::HardState(hard_state),
-                Section::Meta(slot) => {
-                    Self::Meta(slot.key, slot.class == Class::Promise, slot.body.len())
-                }
-                Section::TruncateFrom(from) => Self::TruncateFrom(from),
-                Section::TrimBefore(first, _) => Self::TrimBefore(first),
-                Section::Reset(first, _) => Self::Reset(first),
-                Section::SnapshotMark(mark) => Self::SnapshotMark(mark),
-                Section::Refill { id, .. } => Self::Refill(id),
-                Section::AcknowledgeLoss => Self::AcknowledgeLoss,
-                Section::Unknown => Self::Unknown,
-                Section::Entries(_) | Section::State(_) => return None,
-            },
+            Section::Create(created) => Self::Created(created.first),
+            Section::Destroy => Self::Destroyed,
+            Section::Rewrite(run) => Self::Carried(run.first.index, run.last()),
+            Section::RewriteLost(id, _) => Self::Carried(id.index, id.index),
+            Section::HardState(hard_state) => Self::HardState(hard_state),
+            Section::Meta(slot) => {
+                Self::Meta(slot.key, slot.class == Class::Promise, slot.body.len())
+            }
+            Section::TruncateFrom(from) => Self::TruncateFrom(from),
+            Section::TrimBefore(first, _) => Self::TrimBefore(first),
+            Section::Reset(first, _) => Self::Reset(first),
+            Section::SnapshotMark(mark) => Self::SnapshotMark(mark),
+            Section::Refill { id, .. } => Self::Refill(id),
+            Section::AcknowledgeLoss => Self::AcknowledgeLoss,
+            Section::Unknown => Self::Unknown,
+            Section::Entries(_) | Section::State(_) | Section::Summary(_) => return None,
         })
     }
 }

@@ -10,7 +10,7 @@
 use bytes::Bytes;
 
 use crate::{
-    batch::{Section, SectionBody, groups::GroupNumber},
+    batch::{Section, groups::GroupNumber},
     directory::look,
     entry::{EntryId, Index, LogId},
     envelope::{Codec, Decoder, Encoding, MasterKey, Mode, PlainChecksum},
@@ -115,7 +115,7 @@ pub(crate) fn invalid_entries(
             }
         };
         match section.body {
-            SectionBody::Log(Section::Entries(run)) | SectionBody::Rewrite(run) => {
+            Section::Entries(run) | Section::Rewrite(run) => {
                 for i in 0..run.count {
                     check(
                         run.id(run.first.index + Index::from(i)),
@@ -124,7 +124,7 @@ pub(crate) fn invalid_entries(
                     );
                 }
             }
-            SectionBody::Log(Section::Refill { id, crc, body, checksum, .. }) => {
+            Section::Refill { id, crc, body, checksum, .. } => {
                 check(id, (body, crc), checksum);
             }
             _ => {}

@@ -17,7 +17,7 @@ use std::{
 };
 
 use crate::{
-    batch::{Section, SectionBody, groups::GroupNumber},
+    batch::{Section, groups::GroupNumber},
     entry::{EntryId, Index},
     envelope::{Codec, MasterKey, PlainChecksum},
     error::Result,
@@ -237,8 +237,8 @@ impl SegmentView {
                 let Ok((at, bytes)) = batch else { return ControlFlow::Continue(()) };
                 for (number, section) in file.sections_of(group, at, bytes).enumerate() {
                     let from = match section {
-                        SectionBody::Log(Section::TruncateFrom(from)) => from,
-                        SectionBody::Log(Section::Reset(..)) => 0,
+                        Section::TruncateFrom(from) => from,
+                        Section::Reset(..) => 0,
                         _ => continue,
                     };
                     // Forget earlier truncations from the same or a higher index. Every entry that
@@ -323,8 +323,8 @@ impl EntryEmitter<'_, '_> {
     ) -> ControlFlow<()> {
         let (segment, offset, sequence) = (file.header.id, at.offset, at.header.seq);
         for (number, section) in file.sections_of(self.window.group, at, bytes).enumerate() {
-            let ((SectionBody::Log(Section::Entries(run)), None)
-            | (SectionBody::Rewrite(run), Some(_))) = (section, range.rewritten)
+            let ((Section::Entries(run), None) | (Section::Rewrite(run), Some(_))) =
+                (section, range.rewritten)
             else {
                 continue;
             };
@@ -367,13 +367,12 @@ impl EntryEmitter<'_, '_> {
             && let Ok(file) = SegmentFile::open_any(self.fs, segment)
             && let Ok(Some((at, bytes))) = file.read_batch(None, offset)
         {
-            let refill =
-                |section| match section {
-                    SectionBody::Log(Section::Refill {
-                        id: refilled, crc, body, checksum, ..
-                    }) if refilled == id => Some((crc, checksum, bytes.get(body)?)),
-                    _ => None,
-                };
+            let refill = |section| match section {
+                Section::Refill { id: refilled, crc, body, checksum, .. } if refilled == id => {
+                    Some((crc, checksum, bytes.get(body)?))
+                }
+                _ => None,
+            };
             let sections = file.sections_of(self.window.group, &at, &bytes);
             if let Some((crc, checksum, payload)) = sections.filter_map(refill).last() {
                 let (sequence, sound) = (at.header.seq, at.is_payload_valid(payload, crc));

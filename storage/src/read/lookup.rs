@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use crate::{
     batch::{
-        BATCH_HEADER_LEN, BatchHeader, EntryRun, Format, GroupSection, Section, SectionBody,
+        BATCH_HEADER_LEN, BatchHeader, EntryRun, Format, GroupSection, Section,
         groups::{GroupNumber, seq_distance},
         is_zero, marker_offset,
         stored::Lost,
@@ -99,14 +99,14 @@ impl Region {
             let GroupSection { number, body, .. } = section.ok()?;
             match body {
                 _ if number != self.group => {}
-                SectionBody::Log(Section::Entries(run)) | SectionBody::Rewrite(run) => {
+                Section::Entries(run) | Section::Rewrite(run) => {
                     runs += 1;
                     if run.first.index <= index && index <= run.last() {
                         found = Some((run, sections.remaining_len()));
                     }
                 }
                 // The entry was rewritten into this batch without its payload.
-                SectionBody::RewriteLost(id, _) if id.index == index => {
+                Section::RewriteLost(id, _) if id.index == index => {
                     return Some(Lookup::BadHeader { offset });
                 }
                 _ => {}
@@ -163,7 +163,7 @@ impl Region {
         let mut sections = self.format.sections(header, self.tail(offset)).map_while(Result::ok);
         let is_write = |section: &GroupSection<'_>| {
             section.number == self.group
-                && !matches!(section.body, SectionBody::Rewrite(_) | SectionBody::RewriteLost(..))
+                && !matches!(section.body, Section::Rewrite(_) | Section::RewriteLost(..))
         };
         sections.find(is_write).map(|section| section.link)
     }
@@ -173,7 +173,7 @@ impl Region {
         let mut found = None;
         for section in self.format.sections(&self.verified_header(offset)?, self.tail(offset)) {
             let GroupSection { number, body, .. } = section.ok()?;
-            if let SectionBody::Log(Section::Refill { id, crc, body, mode, checksum }) = body
+            if let Section::Refill { id, crc, body, mode, checksum } = body
                 && (number, id.index, mode) == (self.group, index, self.mode)
             {
                 let range = offset + body.start as u64..offset + body.end as u64;
@@ -189,7 +189,7 @@ impl Region {
         let sections = self.format.sections(&self.verified_header(offset)?, self.tail(offset));
         let mut own = sections.map_while(Result::ok).filter(|found| found.number == self.group);
         own.find_map(|section| match section.body {
-            SectionBody::RewriteLost(id, lost) if id.index == index => Some(lost),
+            Section::RewriteLost(id, lost) if id.index == index => Some(lost),
             _ => None,
         })
     }

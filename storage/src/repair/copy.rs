@@ -16,7 +16,7 @@ use byteorder::{ByteOrder, LittleEndian as LE};
 
 use crate::{
     batch::{
-        BATCH_HEADER_LEN, BatchHeader, GroupSection, GroupSections, Section, SectionBody,
+        BATCH_HEADER_LEN, BatchHeader, GroupSection, GroupSections, Section,
         groups::{GroupNumber, changes::GroupChange, seq_distance},
         pad8,
     },
@@ -85,14 +85,14 @@ fn filter_sections(
         let Some(Ok(GroupSection { number, body: content, .. })) = all.next() else { break };
         // An `AcknowledgeLoss` section clears `maybe_lost`. The new State already holds the final
         // value of `maybe_lost`, so replaying an old section of that kind must not clear it.
-        if !wanted(number) || matches!(content, SectionBody::Log(Section::AcknowledgeLoss)) {
+        if !wanted(number) || matches!(content, Section::AcknowledgeLoss) {
             continue;
         }
         batch.extend_from_slice(&bytes[from..header.metadata_len() - all.remaining_len()]);
         bodies.extend(body(&content));
         // A rewrite only moves existing entries, so it does not count as a write by the group, and
         // the group's next batch does not link to it.
-        let is_rewrite = matches!(content, SectionBody::Rewrite(_) | SectionBody::RewriteLost(..));
+        let is_rewrite = matches!(content, Section::Rewrite(_) | Section::RewriteLost(..));
         if !is_rewrite && groups.last() != Some(&number) {
             groups.push(number);
         }
@@ -108,13 +108,13 @@ fn filter_sections(
 }
 
 /// Returns the byte range of a section's payloads or slot value within its batch.
-fn body(content: &SectionBody<'_>) -> Option<Range<usize>> {
+fn body(content: &Section<'_>) -> Option<Range<usize>> {
     match content {
-        SectionBody::Log(Section::Entries(run)) | SectionBody::Rewrite(run) => {
+        Section::Entries(run) | Section::Rewrite(run) => {
             Some(run.payload(0).0.start..run.payload(run.count - 1).0.end)
         }
-        SectionBody::Log(Section::Meta(slot)) => Some(slot.body.clone()),
-        SectionBody::Log(Section::Refill { body, .. }) => Some(body.clone()),
+        Section::Meta(slot) => Some(slot.body.clone()),
+        Section::Refill { body, .. } => Some(body.clone()),
         _ => None,
     }
 }

@@ -7,8 +7,8 @@ use bytes::Bytes;
 
 use crate::{
     batch::{
-        BATCH_HEADER_LEN, BatchHeader, GroupSection, GroupSections, Section, SectionBody,
-        groups::GroupNumber, stored::StoredEntry,
+        BATCH_HEADER_LEN, BatchHeader, GroupSection, GroupSections, Section, groups::GroupNumber,
+        stored::StoredEntry,
     },
     entry::{Entry, EntryId, Index},
     envelope::PlainChecksum,
@@ -130,11 +130,10 @@ fn find_payload(
         let GroupSection { number, body: content, .. } = section.ok()?;
         let run = match (content, origin) {
             _ if number != group => continue,
-            (SectionBody::Log(Section::Entries(run)), Origin::Append)
-            | (SectionBody::Rewrite(run), Origin::Rewrite) => run,
-            (SectionBody::Log(Section::Refill { id, crc, body, checksum, .. }), Origin::Refill)
-                if id == wanted =>
-            {
+            (Section::Entries(run), Origin::Append) | (Section::Rewrite(run), Origin::Rewrite) => {
+                run
+            }
+            (Section::Refill { id, crc, body, checksum, .. }, Origin::Refill) if id == wanted => {
                 found = Some(((body, crc), checksum));
                 continue;
             }

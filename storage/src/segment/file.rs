@@ -8,7 +8,7 @@ use std::{
 };
 
 use crate::{
-    batch::{Format, SectionBody, groups::GroupNumber, state::LogState},
+    batch::{Format, Section, groups::GroupNumber, state::LogState},
     error::{Error, Evidence, Reason, Result},
     fs::{Access, Dir, File, Fs, read_full},
     layout::{SegmentId, segment_name},
@@ -112,7 +112,7 @@ impl SegmentFile {
         group: GroupNumber,
         at: &FoundBatch,
         bytes: &'a [u8],
-    ) -> impl Iterator<Item = SectionBody<'a>> + use<'a> {
+    ) -> impl Iterator<Item = Section<'a>> + use<'a> {
         let all = self.header.format.sections(&at.header, bytes).map_while(Result::ok);
         all.filter(move |section| section.number == group).map(|section| section.body)
     }

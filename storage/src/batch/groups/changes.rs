@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     batch::{
-        BatchHeader, DecodeError, GroupSection, GroupSections, Section, SectionBody,
+        BatchHeader, DecodeError, GroupSection, GroupSections, Section,
         change::{AppendedRun, Change, Changes},
         hard_state::GroupHardState,
         stored::Lost,
@@ -129,15 +129,14 @@ pub(crate) fn decode_changes(
     for section in GroupSections::of(header, bytes) {
         let GroupSection { number, link, body } = section?;
         match body {
-            SectionBody::Rewrite(run) => {
+            Section::Rewrite(run) => {
                 rewritten.push(RewriteRecord::Entries(number, run.appended()));
             }
-            SectionBody::RewriteLost(id, lost) => {
+            Section::RewriteLost(id, lost) => {
                 rewritten.push(RewriteRecord::Lost(number, id, lost));
             }
-            SectionBody::Summary(_) => return Err(DecodeError::Malformed),
-            SectionBody::Log(Section::Unknown) => {}
-            SectionBody::Log(_) | SectionBody::Create(_) | SectionBody::Destroy => {
+            Section::Unknown => {}
+            _ => {
                 if groups.last().is_none_or(|last| last.number != number) {
                     groups.push(GroupChange { number, link, ..GroupChange::default() });
                 }
@@ -163,22 +162,18 @@ pub(crate) fn decode_changes(
 }
 
 impl GroupChange {
-    fn add(&mut self, link: u32, body: &SectionBody<'_>, bytes: &[u8]) -> Result<(), DecodeError> {
+    fn add(&mut self, link: u32, body: &Section<'_>, bytes: &[u8]) -> Result<(), DecodeError> {
         let is_first = self.created.is_none() && self.changes.is_empty();
         if self.is_destroyed || link != self.link {
             return Err(DecodeError::Malformed);
         }
         match body {
             // Group 0 is never created and never destroyed.
-            SectionBody::Create(created) if is_first && self.number > 0 => {
+            Section::Create(created) if is_first && self.number > 0 => {
                 self.created = Some(Box::new(*created));
             }
-            SectionBody::Destroy if self.number > 0 => self.is_destroyed = true,
-            SectionBody::Log(section) => {
-                let change = section.change(bytes)?;
-                self.changes.push(change.ok_or(DecodeError::Malformed)?);
-            }
-            _ => return Err(DecodeError::Malformed),
+            Section::Destroy if self.number > 0 => self.is_destroyed = true,
+            _ => self.changes.push(body.change(bytes)?.ok_or(DecodeError::Malformed)?),
         }
         Ok(())
     }

@@ -9,7 +9,7 @@
 
 use super::{GroupNumber, SharedState, corruption::GroupCorruption, summary};
 use crate::batch::{
-    BatchHeader, DecodeError, GroupSection, GroupSections, Section, SectionBody, encode::Encoder,
+    BatchHeader, DecodeError, GroupSection, GroupSections, Section, encode::Encoder,
     state::LogState,
 };
 
@@ -92,13 +92,13 @@ pub(crate) fn decode_state(
             return Err(DecodeError::Malformed);
         };
         match body {
-            SectionBody::Log(Section::State(section)) => {
+            Section::State(section) => {
                 let [key, last_write_seq, segment, cause] = section.extra;
                 let corruption = GroupCorruption::decode([segment, cause]);
                 let state = section.with_slots(bytes)?;
                 decoded.rows.push(StateRow { number, key, last_write_seq, corruption, state });
             }
-            SectionBody::Summary(content) if number == 0 => {
+            Section::Summary(content) if number == 0 => {
                 let shared = summary::decode_shared(content);
                 decoded.shared = Some(shared.ok_or(DecodeError::Malformed)?);
             }

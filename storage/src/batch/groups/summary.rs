@@ -11,7 +11,7 @@ use byteorder::{ByteOrder, LittleEndian as LE};
 
 use super::{GroupNumber, NewGroup, SharedState};
 use crate::batch::{
-    BatchHeader, DecodeError, GroupSection, GroupSections, Section, SectionBody, encode::Encoder,
+    BatchHeader, DecodeError, GroupSection, GroupSections, Section, encode::Encoder,
     hard_state::GroupHardState, kind, state::LogState,
 };
 
@@ -68,7 +68,7 @@ pub(crate) fn decode(
     bytes: &[u8],
 ) -> Result<MarkerSummary<GroupHardState>, DecodeError> {
     let mut all = GroupSections::of(header, bytes);
-    let Some(GroupSection { number: 0, link: 0, body: SectionBody::Summary(content) }) =
+    let Some(GroupSection { number: 0, link: 0, body: Section::Summary(content) }) =
         all.next().transpose()?
     else {
         return Err(DecodeError::Malformed);
@@ -80,17 +80,17 @@ pub(crate) fn decode(
         };
         match body {
             // Group 0 is never created and never destroyed.
-            SectionBody::Create(created) if number > 0 => summary.created.push((number, created)),
-            SectionBody::Destroy if number > 0 => summary.destroyed.push(number),
-            SectionBody::Log(section @ (Section::HardState(_) | Section::Meta(_))) => {
+            Section::Create(created) if number > 0 => summary.created.push((number, created)),
+            Section::Destroy if number > 0 => summary.destroyed.push(number),
+            Section::HardState(_) | Section::Meta(_) => {
                 if summary.hard_states.last().is_none_or(|(last, _)| *last != number) {
                     summary.hard_states.push((number, GroupHardState::default()));
                 }
                 let (_, hard_state) =
                     summary.hard_states.last_mut().expect("pushed above if it was missing");
-                hard_state.apply(section.change(bytes)?.as_slice());
+                hard_state.apply(body.change(bytes)?.as_slice());
             }
-            SectionBody::Log(Section::Unknown) => {}
+            Section::Unknown => {}
             _ => return Err(DecodeError::Malformed),
         }
     }

@@ -19,7 +19,7 @@ use crate::{
     batch::{
         self, BATCH_HEADER_LEN, BadBodies, BatchHeader, Class, DecodeError,
         Format::{Groups, SingleLog},
-        GroupSections, HeaderParams, Op, PlainAppend, SECTION_HEADER_LEN, SectionBody, Slot,
+        GroupSections, HeaderParams, Op, PlainAppend, SECTION_HEADER_LEN, Section, Slot,
         change::{AppendedRun, changes_of_ops},
         complete_header, encode,
         hard_state::GroupHardState,
@@ -151,11 +151,11 @@ fn plaintext_checksums_round_trip_and_are_valid_only_in_their_own_mode() {
             let mut bytes = batch.unwrap().into_vec();
             let header = checked(&mut bytes);
             let found = GroupSections::of(&header, &bytes).flat_map(|s| match s.unwrap().body {
-                SectionBody::Log(batch::Section::Entries(run)) | SectionBody::Rewrite(run) => {
+                Section::Entries(run) | Section::Rewrite(run) => {
                     (0..run.count).map(|i| run.checksum(i)).collect()
                 }
-                SectionBody::Log(batch::Section::Refill { checksum, .. }) => vec![checksum],
-                SectionBody::RewriteLost(_, lost) => Vec::from_iter(lost.checksum),
+                Section::Refill { checksum, .. } => vec![checksum],
+                Section::RewriteLost(_, lost) => Vec::from_iter(lost.checksum),
                 other => panic!("{other:?}"),
             });
             assert!(found.eq(indexes.map(|index| checksum(mode, index))), "{mode}");
@@ -200,7 +200,7 @@ fn rewritten_and_lost_entries_round_trip() {
     assert_eq!(decode_changes(&header, &bytes), Ok(GroupChanges::Rewritten(expected)));
     let payloads =
         GroupSections::of(&header, &bytes).filter_map(|decoded| match decoded.unwrap().body {
-            SectionBody::Rewrite(run) => Some(bytes[run.payload(run.count - 1).0].to_vec()),
+            Section::Rewrite(run) => Some(bytes[run.payload(run.count - 1).0].to_vec()),
             _ => None,
         });
     assert_eq!(payloads.collect::<Vec<_>>(), [&b"five"[..], b"six", b"four"]);

@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use crate::{
     Options,
     batch::{
-        GroupSections, Op, Section, SectionBody,
+        GroupSections, Op, Section,
         groups::{
             GroupNumber, NewGroup, SharedState, attribution::GapAttribution, rows::StateRow,
             seq_distance, summary::MarkerSummary, write::GroupOps,
@@ -283,7 +283,7 @@ fn read(version: &Version, number: GroupNumber, index: u64) -> Entry {
         };
         for section in GroupSections::of(&at.header, bytes) {
             let section = section.expect("known");
-            let SectionBody::Log(Section::Entries(run)) = section.body else { continue };
+            let Section::Entries(run) = section.body else { continue };
             if section.number == number && (run.first.index..=run.last()).contains(&index) {
                 let i = u32::try_from(index - run.first.index).expect("small");
                 let id = run.id(index);

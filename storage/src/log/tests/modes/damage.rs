@@ -5,7 +5,7 @@ use std::ops::Range;
 use super::*;
 use crate::{
     Lack,
-    batch::{HeaderParams, Section, SectionBody, complete_header, crc},
+    batch::{HeaderParams, Section, complete_header, crc},
     error::Reason,
     layout::segment_name,
     segment::{
@@ -23,18 +23,17 @@ enum Body {
 }
 
 impl Body {
-    fn range_in(self, group: u32, section: &SectionBody<'_>) -> Option<Range<usize>> {
-        use SectionBody::{Log, Rewrite};
+    fn range_in(self, group: u32, section: &Section<'_>) -> Option<Range<usize>> {
         match (self, section) {
             (Self::Entry(number, _) | Self::Slot(number, _), _) if number != group => None,
-            (Self::Entry(_, index), Log(Section::Entries(run)) | Rewrite(run)) => {
+            (Self::Entry(_, index), Section::Entries(run) | Section::Rewrite(run)) => {
                 let i = u32::try_from(index.checked_sub(run.first.index)?).ok()?;
                 (i < run.count).then(|| run.payload(i).0)
             }
-            (Self::Entry(_, index), Log(Section::Refill { id, body, .. })) => {
+            (Self::Entry(_, index), Section::Refill { id, body, .. }) => {
                 (id.index == index).then(|| body.clone())
             }
-            (Self::Slot(_, key), Log(Section::Meta(slot))) => {
+            (Self::Slot(_, key), Section::Meta(slot)) => {
                 (slot.key == key).then(|| slot.body.clone())
             }
             _ => None,
