@@ -26,6 +26,18 @@ impl<T: Clone> OneOrMany<T> {
             Self::One(first) => *self = Self::Many(vec![first.clone(), item]),
         }
     }
+
+    /// Removes the items for which `keep` returns false.
+    pub(crate) fn retain(&mut self, mut keep: impl FnMut(&mut T) -> bool) {
+        match self {
+            Self::One(item) => {
+                if !keep(item) {
+                    *self = Self::default();
+                }
+            }
+            Self::Many(items) => items.retain_mut(keep),
+        }
+    }
 }
 
 impl<T> Deref for OneOrMany<T> {

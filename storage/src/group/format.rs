@@ -93,10 +93,10 @@ impl Format {
     ) {
         let header = BatchHeader::peek_any(bytes).expect("a written batch has a valid header");
         match self.changes(&header, bytes).expect("a written batch can be decoded") {
-            GroupChanges::One(one) => visit(one.number, ReplayedChange::Change(one.changes)),
-            GroupChanges::Many(all) => {
-                all.into_iter()
-                    .for_each(|one| visit(one.number, ReplayedChange::Change(one.changes)));
+            GroupChanges::Writes(mut all) => {
+                for one in all.iter_mut() {
+                    visit(one.number, ReplayedChange::Change(std::mem::take(&mut one.changes)));
+                }
             }
             GroupChanges::Rewritten(all) => {
                 all.iter().for_each(|one| visit(one.number(), ReplayedChange::Rewrite(one.run())));

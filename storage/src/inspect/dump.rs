@@ -467,8 +467,7 @@ impl ChangeRow {
 /// Returns whether a batch changes `group` or is a marker, which applies to all groups.
 fn concerns(changes: &GroupChanges, group: GroupNumber) -> bool {
     match changes {
-        GroupChanges::One(change) => change.number == group,
-        GroupChanges::Many(all) => all.iter().any(|change| change.number == group),
+        GroupChanges::Writes(all) => all.iter().any(|change| change.number == group),
         GroupChanges::Rewritten(all) => all.iter().any(|record| record.number() == group),
         GroupChanges::Marker(_) => true,
     }

@@ -100,8 +100,8 @@ impl ExpectedBatch {
 
 impl PackedBatch {
     fn of(record: &BatchRecord, expected: &ExpectedBatch) -> Option<Self> {
-        let Some(GroupChanges::One(GroupChange { number: 0, link: 0, changes, .. })) =
-            &record.changes
+        let [GroupChange { number: 0, link: 0, changes, .. }] =
+            record.changes.as_ref()?.per_group()
         else {
             return None;
         };

@@ -104,13 +104,13 @@ impl ReplayState {
                 |created: &NewGroup| Version::empty(created.first, Arc::clone(&self.segment));
             let created = || group.created.as_deref().map(empty);
             if let Some(version) = self.get(group.number).cloned().or_else(created) {
-                replaced.and(group.number, Arc::new(version));
+                replaced.push((group.number, Arc::new(version)));
             }
         }
         if let Some(GroupChanges::Rewritten(all)) = &item.changes {
             for number in all.iter().map(RewriteRecord::number) {
                 if let Some(version) = self.get(number) {
-                    replaced.and(number, Arc::new(version.clone()));
+                    replaced.push((number, Arc::new(version.clone())));
                 }
             }
         }

@@ -43,26 +43,11 @@ pub(crate) struct CachedBatch {
 }
 
 /// The versions that a batch replaced, with their group numbers. Most batches replace just one.
+/// For a group that the batch creates, the replaced version is an empty log.
 ///
 /// A group's log as of some offset is the version replaced by the group's first batch after that
 /// offset. If there is no such batch, it is the current version.
 pub(crate) type ReplacedVersions = OneOrMany<(GroupNumber, Arc<Version>)>;
-
-impl ReplacedVersions {
-    pub(crate) const fn one(number: GroupNumber, version: Arc<Version>) -> Self {
-        Self::One((number, version))
-    }
-
-    /// Adds another group's previous version. For a group that the batch creates, pass an empty
-    /// log.
-    pub(crate) fn and(&mut self, number: GroupNumber, version: Arc<Version>) {
-        self.push((number, version));
-    }
-
-    pub(crate) fn all(&self) -> &[(GroupNumber, Arc<Version>)] {
-        self
-    }
-}
 
 /// The batches after the sealed length of a segment whose write or sync failed.
 #[derive(Debug)]

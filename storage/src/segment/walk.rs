@@ -29,6 +29,7 @@ use crate::{
         },
         hard_state::GroupHardState,
         is_zero,
+        one_or_many::OneOrMany,
     },
     error::{Evidence, Reason, Result},
     fs::read_full,
@@ -382,8 +383,8 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
             // A plain append does not change the hard state.
             self.marker_due = false;
             let changes = Changes::One(Change::Entries(run));
-            let changes =
-                GroupChanges::One(GroupChange { number, link, changes, ..GroupChange::default() });
+            let group = GroupChange { number, link, changes, ..GroupChange::default() };
+            let changes = GroupChanges::Writes(OneOrMany::One(group));
             self.length.add(self.segment, at, &changes);
             return (self.each)(WalkEvent::Batch(at, bytes, changes));
         }
@@ -444,8 +445,11 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
     fn bad_body(&mut self, at: &FoundBatch, bytes: &[u8], evidence: Evidence) -> ControlFlow<()> {
         self.state_read |= !at.state || self.segment.header.format == Format::SingleLog;
         // State contains no changes.
-        let changes =
-            if at.state { Ok(GroupChanges::Many(Vec::new())) } else { self.changes(at, bytes) };
+        let changes = if at.state {
+            Ok(GroupChanges::Writes(OneOrMany::default()))
+        } else {
+            self.changes(at, bytes)
+        };
         let parts = (self.context.bad_bodies(&at.header, bytes), changes);
         let (Ok(BadBodies { payloads, slots }), Ok(changes)) = parts else {
             return self.report_invalid(at, GapCause::Malformed);

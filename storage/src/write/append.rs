@@ -272,9 +272,9 @@ impl Wal {
             writer.stream.append(bytes, marker)?;
         writer.space.record_state_growth(growth);
         let first = writer.version_before(write, 0);
-        let mut before = ReplacedVersions::one(write.logs[0].number, Arc::clone(&first));
+        let mut before = ReplacedVersions::One((write.logs[0].number, Arc::clone(&first)));
         for (at, log) in write.logs.iter().enumerate().skip(1) {
-            before.and(log.number, writer.version_before(write, at));
+            before.push((log.number, writer.version_before(write, at)));
         }
         let cached = CachedBatch { segment, offset, end, seq, bytes, before };
         let evicted = self.read_shared.cache_batch(cached, writer.stream.offsets().stable_end());

@@ -200,7 +200,7 @@ fn write_items(
         let Some(mut writer) = writer else { continue };
         let mut before = ReplacedVersions::default();
         for RewriteItem { log, .. } in &items {
-            before.and(log.number, version_in(log, writer.stream.active()));
+            before.push((log.number, version_in(log, writer.stream.active())));
         }
         let WrittenBatch { segment, offset, end, seq, bytes } =
             writer.stream.append(bytes, None)?;

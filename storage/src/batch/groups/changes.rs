@@ -3,8 +3,6 @@
 //! A single log is represented as group 0, so code that walks a segment handles both formats with
 //! one type. This module does no I/O.
 
-use std::slice;
-
 use super::{
     GroupNumber, NewGroup,
     summary::{self, MarkerSummary},
@@ -14,6 +12,7 @@ use crate::{
         BatchHeader, DecodeError, GroupSection, GroupSections, Section,
         change::{AppendedRun, Change, Changes},
         hard_state::GroupHardState,
+        one_or_many::OneOrMany,
         stored::Lost,
     },
     entry::EntryId,
@@ -22,12 +21,11 @@ use crate::{
 /// The decoded effect of one batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum GroupChanges {
-    /// Changes to one group. This common case needs no list.
-    One(GroupChange),
-    Many(Vec<GroupChange>),
+    /// The changes to each group that wrote the batch, in order.
+    Writes(OneOrMany<GroupChange>),
     /// Entries rewritten from an old segment. Such a batch contains nothing else.
     Rewritten(Vec<RewriteRecord>),
-    /// A multi-group marker. A single-log marker decodes as `One`, with its hard state as changes.
+    /// A multi-group marker. A single-log marker decodes as a write of its hard state.
     Marker(Box<MarkerSummary<GroupHardState>>),
 }
 
@@ -69,27 +67,21 @@ impl RewriteRecord {
 impl GroupChanges {
     /// Wraps changes that apply only to group 0.
     pub(crate) fn for_group0(changes: Changes) -> Self {
-        Self::One(GroupChange { changes, ..GroupChange::default() })
+        Self::Writes(OneOrMany::One(GroupChange { changes, ..GroupChange::default() }))
     }
 
     /// Removes every [`Change::AcknowledgeLoss`], the change that clears `maybe_lost`.
     pub(crate) fn remove_acknowledgements(&mut self) {
-        let groups = match self {
-            Self::One(group) => slice::from_mut(group),
-            Self::Many(groups) => groups,
-            Self::Rewritten(_) | Self::Marker(_) => return,
-        };
-        for group in groups.iter_mut().filter(|g| g.changes.contains(&Change::AcknowledgeLoss)) {
-            let others = group.changes.iter().filter(|c| **c != Change::AcknowledgeLoss);
-            group.changes = Changes::Many(others.cloned().collect());
+        let Self::Writes(groups) = self else { return };
+        for group in groups.iter_mut() {
+            group.changes.retain(|change| *change != Change::AcknowledgeLoss);
         }
     }
 
     /// Returns the changes to each group, in order. Rewrites and multi-group markers have none.
     pub(crate) fn per_group(&self) -> &[GroupChange] {
         match self {
-            Self::One(group) => slice::from_ref(group),
-            Self::Many(all) => all,
+            Self::Writes(groups) => groups,
             Self::Rewritten(_) | Self::Marker(_) => &[],
         }
     }
@@ -125,7 +117,7 @@ pub(crate) fn decode_changes(
         return summary::decode(header, bytes)
             .map(|summary| GroupChanges::Marker(Box::new(summary)));
     }
-    let (mut groups, mut rewritten) = (Vec::<GroupChange>::new(), Vec::new());
+    let (mut groups, mut rewritten) = (OneOrMany::<GroupChange>::default(), Vec::new());
     for section in GroupSections::of(header, bytes) {
         let GroupSection { number, link, body } = section?;
         match body {
@@ -145,20 +137,21 @@ pub(crate) fn decode_changes(
             }
         }
     }
-    if !rewritten.is_empty() {
-        let is_alone = groups.is_empty();
-        return is_alone
-            .then_some(GroupChanges::Rewritten(rewritten))
-            .ok_or(DecodeError::Malformed);
+    match (groups.is_empty(), rewritten.is_empty()) {
+        (_, true) if are_distinct(&groups) => Ok(GroupChanges::Writes(groups)),
+        (true, false) => Ok(GroupChanges::Rewritten(rewritten)),
+        _ => Err(DecodeError::Malformed),
     }
-    if groups.len() == 1 {
-        return Ok(GroupChanges::One(groups.remove(0)));
+}
+
+/// Returns whether each group occurs once, which means that its sections are contiguous.
+fn are_distinct(groups: &[GroupChange]) -> bool {
+    if groups.len() < 2 {
+        return true;
     }
-    // The sections of one group must be contiguous.
     let mut numbers: Vec<GroupNumber> = groups.iter().map(|group| group.number).collect();
     numbers.sort_unstable();
-    let is_unique = numbers.is_sorted_by(|a, b| a < b);
-    is_unique.then_some(GroupChanges::Many(groups)).ok_or(DecodeError::Malformed)
+    numbers.is_sorted_by(|a, b| a < b)
 }
 
 impl GroupChange {

@@ -12,12 +12,7 @@ use super::{
     rows::StateRow,
     summary::MarkerSummary,
 };
-use crate::batch::{
-    Class,
-    change::{Change, Changes},
-    hard_state::GroupHardState,
-    state::LogState,
-};
+use crate::batch::{Class, change::Change, hard_state::GroupHardState, state::LogState};
 
 /// The live groups and the newest hard state found for each.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -146,16 +141,13 @@ impl GroupChanges {
             _ => false,
         };
         let keep = |group: &mut GroupChange| {
-            let kept: Vec<Change> =
-                group.changes.iter().filter(|c| is_hard_state(c)).cloned().collect();
-            group.changes = Changes::Many(kept);
+            group.changes.retain(|change| is_hard_state(change));
             group.created.is_some() || group.is_destroyed || !group.changes.is_empty()
         };
         let has_changes = match &mut self {
-            Self::One(group) => keep(group),
-            Self::Many(all) => {
-                all.retain_mut(keep);
-                !all.is_empty()
+            Self::Writes(groups) => {
+                groups.retain(keep);
+                !groups.is_empty()
             }
             Self::Rewritten(_) => false,
             Self::Marker(summary) => {

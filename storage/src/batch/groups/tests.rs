@@ -17,13 +17,15 @@ use super::{
 };
 use crate::{
     batch::{
-        self, BATCH_HEADER_LEN, BadBodies, BatchHeader, Class, DecodeError,
+        BATCH_HEADER_LEN, BadBodies, BatchHeader, Class, DecodeError,
         Format::{Groups, SingleLog},
         GroupSections, HeaderParams, Op, PlainAppend, SECTION_HEADER_LEN, Section, Slot,
         change::{AppendedRun, changes_of_ops},
         complete_header, encode,
         hard_state::GroupHardState,
         kind,
+        one_or_many::OneOrMany,
+        pad_to_block,
         state::LogState,
         stored::{Lost, StoredEntries, StoredEntry, plain_checksum},
         tests::with_sections,
@@ -38,7 +40,7 @@ const MAX: u64 = 1 << 20;
 const PARAMS: HeaderParams =
     HeaderParams { salt: 77, offset: 8416, seq: 9, durable: 8, marker: false };
 
-/// Seals the batch, asserts that its header is valid, and returns the header.
+/// Completes the header of the batch, asserts that it is valid, and returns it.
 fn checked(bytes: &mut [u8]) -> BatchHeader {
     complete_header(bytes, PARAMS);
     let header = BatchHeader::peek(bytes, PARAMS.salt, PARAMS.offset).unwrap();
@@ -83,7 +85,10 @@ fn multi_group_batch_round_trips() {
         GroupChange { created: created.map(Box::new), ..change(u32::MAX, 0, &right) },
         GroupChange { is_destroyed: true, ..change(2, 20, &[]) },
     ];
-    assert_eq!(decode_changes(&header, &bytes), Ok(GroupChanges::Many(expected)));
+    assert_eq!(
+        decode_changes(&header, &bytes),
+        Ok(GroupChanges::Writes(OneOrMany::Many(expected)))
+    );
     // The single-log decoder rejects the batch.
     assert_eq!(SingleLog.verify_bodies(Mode::Plain, &header, &bytes), Err(DecodeError::Malformed));
 }
@@ -294,7 +299,7 @@ fn marker_round_trips_writers_and_hard_states() {
         assert_eq!(summary::decode(&header, &bytes), Ok(expected));
         // Padding the marker to a block boundary does not change its contents.
         let before = summary::decode(&header, &bytes);
-        batch::pad_to_block(&mut bytes, 8192, 64 << 10);
+        pad_to_block(&mut bytes, 8192, 64 << 10);
         let header = checked(&mut bytes);
         assert_eq!(summary::decode(&header, &bytes), before);
     }
@@ -385,7 +390,7 @@ proptest! {
         });
         let decoded = decode_changes(&header, &bytes).unwrap();
         prop_assert_eq!(decoded.per_group(), expected.collect::<Vec<_>>());
-        prop_assert_eq!(matches!(decoded, GroupChanges::One(_)), parts.len() == 1);
+        prop_assert_eq!(matches!(decoded, GroupChanges::Writes(OneOrMany::One(_))), parts.len() == 1);
     }
 
     #[test]

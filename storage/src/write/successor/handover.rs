@@ -58,7 +58,7 @@ impl Handover {
     /// The versions of all existing groups, in order of their numbers.
     pub(super) fn versions(&self, groups: &GroupRegistry) -> Vec<GroupVersions> {
         let mut before_tail = BTreeMap::new();
-        for (number, version) in self.tail.iter().flat_map(|cached| cached.before.all()) {
+        for (number, version) in self.tail.iter().flat_map(|cached| cached.before.iter()) {
             before_tail.entry(*number).or_insert(version);
         }
         let versions = |&RegisteredGroup { key, ref log, corruption, .. }: &RegisteredGroup| {
@@ -105,7 +105,7 @@ pub(super) fn replay_tail<'a>(
             let is_corrupt = group.corruption.is_some_and(|corruption| corruption.is_permanent());
             if !is_corrupt || matches!(change, ReplayedChange::Rewrite(_)) {
                 let after = version.after_copy(&change, seq, offset);
-                before.and(number, Arc::new(std::mem::replace(version, after)));
+                before.push((number, Arc::new(std::mem::replace(version, after))));
             }
         });
         tail.push(CachedBatch { segment, offset, end, seq, bytes, before });

@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 
 use super::*;
 use crate::{
-    batch::groups::{NewGroup, SharedState, changes::GroupChange},
+    batch::{
+        groups::{NewGroup, SharedState, changes::GroupChange},
+        one_or_many::OneOrMany,
+    },
     fs::sim::Rng,
 };
 
@@ -82,7 +85,7 @@ impl SegmentModel {
             self.created.push(self.next);
             self.next += 1;
         }
-        self.records.push(Record::Batch(seq, GroupChanges::Many(all)));
+        self.records.push(Record::Batch(seq, GroupChanges::Writes(OneOrMany::Many(all))));
         if is_marked && (action < 4 || self.rng.below(5) == 0) {
             self.marker(false);
         }
