@@ -15,7 +15,7 @@ use crate::{
     entry::{Index, Term},
     error::{Error, Result},
     fs::{Dir, Found, Fs, Kind, LockState},
-    layout::{Classified, SegmentId, classify, segment_name, snapshot_of},
+    layout::{Classified, SegmentId, SnapshotName, classify, segment_name},
 };
 
 /// The names of the ballast files in `tmp/`: the two standby files, then the rewrite pool (see
@@ -81,7 +81,7 @@ impl Inventory {
             irregular: Vec::new(),
         };
         for &dir in dirs {
-            list(fs, dir)?.into_iter().for_each(|name| found.sort_in(dir, name));
+            list(fs, dir)?.into_iter().for_each(|file| found.add(dir, file));
         }
         found.foreign.sort_unstable();
         found.temporary.sort_unstable();
@@ -95,13 +95,20 @@ impl Inventory {
         files.chain(self.snapshots.values()).chain(self.group_snapshots.values()).sum()
     }
 
-    fn sort_in(&mut self, dir: Dir, found: Found) {
+    /// The snapshot files of all groups and their lengths, in the order of [`SnapshotName`].
+    pub(crate) fn snapshot_files(&self) -> impl Iterator<Item = (SnapshotName, u64)> {
+        let group0 = self.snapshots.iter().map(|(&(index, term), len)| ((0, index, term), len));
+        let all = group0.chain(self.group_snapshots.iter().map(|(key, len)| (*key, len)));
+        all.map(|((group, index, term), len)| (SnapshotName { group, index, term }, *len))
+    }
+
+    fn add(&mut self, dir: Dir, found: Found) {
         let Found { name, kind, len } = found;
         match (classify(dir, &name), kind) {
             (Classified::Segment(id), Kind::File) => drop(self.segments.insert(id, len)),
             (Classified::Index(id), Kind::File) => drop(self.indexes.insert(id, len)),
             (Classified::Snapshot { index, term }, Kind::File) => {
-                match snapshot_of(&name).map_or(0, |(group, ..)| group) {
+                match SnapshotName::parse(&name).map_or(0, |name| name.group) {
                     0 => self.snapshots.insert((index, term), len),
                     group => self.group_snapshots.insert((group, index, term), len),
                 };
@@ -127,17 +134,10 @@ impl Inventory {
 /// Whether the directory contains a log or its remains. Snapshots, index files and renamed or
 /// compressed segments count as remains, so that an open fails instead of creating a new log.
 pub(crate) fn is_log(fs: &dyn Fs) -> Result<bool> {
-    let root = match list(fs, Dir::Root) {
-        Err(e) if e.is_not_found() => return Ok(false),
-        other => other?,
-    };
-    let ours = |c: Classified| matches!(c, Classified::Segment(_) | Classified::Index(_));
-    if root.iter().any(|f| ours(classify(Dir::Root, &f.name)) || hides_segment(&f.name)) {
-        return Ok(true);
+    match find_log_file(fs, &[Dir::Root, Dir::Snapshots]) {
+        Err(e) if e.is_not_found() => Ok(false),
+        other => Ok(other?.is_some()),
     }
-    let snapshot =
-        |f: &Found| matches!(classify(Dir::Snapshots, &f.name), Classified::Snapshot { .. });
-    Ok(list(fs, Dir::Snapshots)?.iter().any(snapshot))
 }
 
 /// Takes the exclusive directory lock.
@@ -181,14 +181,19 @@ impl WritePermit {
 
 /// The name of a file that prevents creating a log in the directory, if there is one.
 pub(crate) fn occupied(fs: &dyn Fs) -> Result<Option<String>> {
-    for dir in [Dir::Root, Dir::Snapshots, Dir::Quarantine] {
+    find_log_file(fs, &[Dir::Root, Dir::Snapshots, Dir::Quarantine])
+}
+
+/// Returns the name of the first file in `dirs` that holds data of a log.
+fn find_log_file(fs: &dyn Fs, dirs: &[Dir]) -> Result<Option<String>> {
+    for &dir in dirs {
         for Found { name, .. } in list(fs, dir)? {
             match classify(dir, &name) {
                 Classified::Segment(_)
                 | Classified::Index(_)
                 | Classified::Snapshot { .. }
                 | Classified::Quarantined => return Ok(Some(name)),
-                Classified::Foreign if dir == Dir::Root && hides_segment(&name) => {
+                Classified::Foreign if dir == Dir::Root && is_renamed_segment(&name) => {
                     return Ok(Some(name));
                 }
                 Classified::Lock
@@ -202,7 +207,7 @@ pub(crate) fn occupied(fs: &dyn Fs) -> Result<Option<String>> {
 }
 
 /// Whether `name` is a segment name with a suffix, as after compressing or renaming a segment.
-fn hides_segment(name: &str) -> bool {
+fn is_renamed_segment(name: &str) -> bool {
     let front = name.get(..segment_name(0).len()).unwrap_or_default();
     front != name && matches!(classify(Dir::Root, front), Classified::Segment(_))
 }
@@ -211,6 +216,6 @@ fn hides_segment(name: &str) -> bool {
 pub(crate) fn list(fs: &dyn Fs, dir: Dir) -> Result<Vec<Found>> {
     match fs.list(dir) {
         Err(e) if e.kind() == ErrorKind::NotFound && dir != Dir::Root => Ok(Vec::new()),
-        other => other.map_err(|e| Error::io("list", fs.root().join(dir.name()), e)),
+        other => other.map_err(|e| Error::io("list", fs.dir_path(dir), e)),
     }
 }

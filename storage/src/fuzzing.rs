@@ -23,7 +23,7 @@ use crate::{
         groups::GroupNumber, is_state,
     },
     entry::LogId,
-    envelope::{Codec, Encoding, KeyBlock, MasterKey, Mode, Settings},
+    envelope::{Codec, Context, Encoding, KeyBlock, MasterKey, Mode, Settings},
     fs::{Dir, Fs, sim::SimFs},
     group::index::{
         SegmentIndex,
@@ -226,7 +226,7 @@ pub fn envelope(data: &[u8]) {
             assert!(!is_encrypted, "a forged entry was accepted");
             assert!(payload.len() <= 255 * input.len(), "decompression exceeded its bound");
         }
-        let slot = codec.decode_slot(log_id, 1, false, input);
+        let slot = codec.unseal(Context::slot(log_id, 1, false), input);
         assert!(!is_encrypted || slot.is_err(), "a forged slot was accepted");
         let stored = codec.encode_entry(log_id, &Entry::with_id(id, input.clone()));
         let stored = stored.expect("the system provides random bytes");

@@ -1,6 +1,13 @@
 //! Formats and parses the file names in a log directory. Names are built from numbers only.
+//!
+//! A name is recognized only if formatting its numbers reproduces it exactly.
 
-use crate::fs::Dir;
+use std::ops::RangeInclusive;
+
+use crate::{
+    entry::{EntryId, Index, Term},
+    fs::Dir,
+};
 
 /// A segment's number. Numbers only increase over the life of a log.
 pub type SegmentId = u64;
@@ -31,18 +38,39 @@ pub fn snapshot_name(index: u64, term: u64) -> String {
     format!("{index:0SEGMENT_DIGITS$}-{term:0TERM_DIGITS$}.snap")
 }
 
-/// `0000000007-00000000000000000040-0000000005.snap` for group 7. Group 0 has no prefix.
-pub(crate) fn group_snapshot_name(group: u32, index: u64, term: u64) -> String {
-    let name = snapshot_name(index, term);
-    if group == 0 { name } else { format!("{group:0TERM_DIGITS$}-{name}") }
+/// The parts of a snapshot's file name. A group's snapshots sort from oldest to newest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct SnapshotName {
+    /// The group's number.
+    pub(crate) group: u32,
+    pub(crate) index: Index,
+    pub(crate) term: Term,
 }
 
-/// Parses a snapshot's file name into group number, index and term.
-pub(crate) fn snapshot_of(name: &str) -> Option<(u32, u64, u64)> {
-    let mut numbers = name.strip_suffix(".snap")?.rsplit('-').map(number);
-    let (term, index) = (numbers.next()??, numbers.next()??);
-    let group = numbers.next().map_or(Some(0), |group| u32::try_from(group?).ok())?;
-    (name == group_snapshot_name(group, index, term)).then_some((group, index, term))
+impl SnapshotName {
+    pub(crate) const fn new(group: u32, id: EntryId) -> Self {
+        Self { group, index: id.index, term: id.term }
+    }
+
+    /// Reverses [`Self::file_name`].
+    pub(crate) fn parse(name: &str) -> Option<Self> {
+        let mut fields = name.strip_suffix(".snap")?.rsplit('-');
+        let (term, index) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
+        let group = fields.next().unwrap_or("0").parse().ok()?;
+        Some(Self { group, index, term }).filter(|parsed| parsed.file_name() == name)
+    }
+
+    /// `0000000007-00000000000000000040-0000000005.snap` for group 7. Group 0 has no prefix.
+    pub(crate) fn file_name(self) -> String {
+        let Self { group, index, term } = self;
+        let name = snapshot_name(index, term);
+        if group == 0 { name } else { format!("{group:0TERM_DIGITS$}-{name}") }
+    }
+
+    /// All names of one group.
+    pub(crate) const fn all_of(group: u32) -> RangeInclusive<Self> {
+        Self { group, index: 0, term: 0 }..=Self { group, index: Index::MAX, term: Term::MAX }
+    }
 }
 
 /// `00000000000000000040-0000000005.snap.7.part`: a snapshot that is still being written.
@@ -84,47 +112,34 @@ pub fn classify(dir: Dir, name: &str) -> Classified {
     match dir {
         Dir::Tmp => Classified::Temporary,
         Dir::Quarantine => Classified::Quarantined,
-        Dir::Snapshots => {
-            snapshot(name).or_else(|| unfinished(name)).unwrap_or(Classified::Foreign)
-        }
-        Dir::Root => root(name),
+        Dir::Snapshots => match SnapshotName::parse(name) {
+            Some(SnapshotName { index, term, .. }) => Classified::Snapshot { index, term },
+            None => classify_unfinished(name).unwrap_or(Classified::Foreign),
+        },
+        Dir::Root => match name {
+            "LOCK" => Classified::Lock,
+            "tmp" | "snapshots" | "quarantine" | PEER_REPAIR_DIR => Classified::Directory,
+            _ => classify_numbered(name).unwrap_or(Classified::Foreign),
+        },
     }
 }
 
-fn root(name: &str) -> Classified {
-    match name {
-        "LOCK" => return Classified::Lock,
-        "tmp" | "snapshots" | "quarantine" | PEER_REPAIR_DIR => return Classified::Directory,
-        _ => {}
+/// Recognizes the name of a segment or an index file.
+fn classify_numbered(name: &str) -> Option<Classified> {
+    let (number, extension) = name.split_once('.')?;
+    let id = number.parse().ok()?;
+    match extension {
+        "wal" if name == segment_name(id) => Some(Classified::Segment(id)),
+        "idx" if name == index_name(id) => Some(Classified::Index(id)),
+        _ => None,
     }
-    if let Some(id) = name.strip_suffix(".wal").and_then(number)
-        && name == segment_name(id)
-    {
-        return Classified::Segment(id);
-    }
-    if let Some(id) = name.strip_suffix(".idx").and_then(number)
-        && name == index_name(id)
-    {
-        return Classified::Index(id);
-    }
-    Classified::Foreign
 }
 
-fn snapshot(name: &str) -> Option<Classified> {
-    snapshot_of(name).map(|(_, index, term)| Classified::Snapshot { index, term })
-}
-
-fn unfinished(name: &str) -> Option<Classified> {
-    let (named, nth) = name.strip_suffix(".part")?.rsplit_once('.')?;
-    snapshot(named)?;
-    (name == unfinished_name(named, number(nth)?)).then_some(Classified::Temporary)
-}
-
-fn number(digits: &str) -> Option<u64> {
-    if digits.is_empty() || !digits.bytes().all(|b| b.is_ascii_digit()) {
-        return None;
-    }
-    digits.parse().ok()
+/// Recognizes the result of [`unfinished_name`].
+fn classify_unfinished(name: &str) -> Option<Classified> {
+    let (snapshot, number) = name.strip_suffix(".part")?.rsplit_once('.')?;
+    SnapshotName::parse(snapshot)?;
+    (name == unfinished_name(snapshot, number.parse().ok()?)).then_some(Classified::Temporary)
 }
 
 #[cfg(test)]
@@ -142,8 +157,9 @@ mod tests {
             assert_eq!(classify(Dir::Snapshots, &unfinished), Classified::Temporary);
             assert_eq!(classify(Dir::Root, &unfinished), Classified::Foreign);
             for group in [0, 1, u32::MAX] {
-                let name = group_snapshot_name(group, id, u64::MAX - id);
-                assert_eq!(snapshot_of(&name), Some((group, id, u64::MAX - id)));
+                let parts = SnapshotName { group, index: id, term: u64::MAX - id };
+                let name = parts.file_name();
+                assert_eq!(SnapshotName::parse(&name), Some(parts));
                 assert_eq!(classify(Dir::Snapshots, &name), found);
                 let unfinished = unfinished_name(&name, id);
                 assert_eq!(classify(Dir::Snapshots, &unfinished), Classified::Temporary);
@@ -165,6 +181,8 @@ mod tests {
             "00000000000000000001-0000000001.snap.01.part",
             "00000000000000000001-0000000001.snap~",
             "1-1.snap.0.part",
+            "+0000000000000000001-0000000001.snap",
+            "00000000000000000001-0000000001.snap.+1.part",
             "0000000000-00000000000000000001-0000000001.snap",
             "4294967296-00000000000000000001-0000000001.snap",
             "7-00000000000000000001-0000000001.snap",

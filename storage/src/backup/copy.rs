@@ -6,8 +6,9 @@
 
 use std::{io, path::PathBuf, sync::Arc};
 
+use super::CopiedFile;
 use crate::{
-    batch::is_zero,
+    batch::{PAGE, is_zero},
     error::{Error, Result},
     fs::{Access, Dir, File, Fs, read_full, write_full},
     layout::unfinished_name,
@@ -15,7 +16,6 @@ use crate::{
 
 /// The maximum size of the copy buffer.
 const CHUNK: usize = 1 << 20;
-const PAGE: u64 = 4096;
 
 /// A file in a log directory or a backup.
 #[derive(Clone, Copy)]
@@ -33,7 +33,7 @@ impl<'a> FileLocation<'a> {
 
 /// Returns the full path, for error messages.
 pub(crate) fn path(at: FileLocation<'_>) -> PathBuf {
-    at.fs.root().join(at.dir.name()).join(at.name)
+    at.fs.file_path(at.dir, at.name)
 }
 
 /// Opens a file for reading and returns it with its length.
@@ -47,11 +47,15 @@ pub(crate) fn open(at: FileLocation<'_>) -> Result<(Arc<dyn File>, u64)> {
     Ok((file, len))
 }
 
-/// The length and CRC-32 of a copy.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct CopyResult {
-    pub(crate) len: u64,
-    pub(crate) crc: u32,
+/// Fills `buf` from `file`, which was opened at `at`. The read is short only at the end of the
+/// file.
+pub(super) fn read(
+    at: FileLocation<'_>,
+    file: &dyn File,
+    buf: &mut [u8],
+    offset: u64,
+) -> Result<usize> {
+    read_full(file, buf, offset).map_err(|e| Error::io("read", path(at), e))
 }
 
 /// Copies a file, skipping all-zero chunks so that the copy stays sparse. If `end` is given, only
@@ -64,7 +68,7 @@ pub(crate) fn copy(
     from: FileLocation<'_>,
     to: FileLocation<'_>,
     end: Option<u64>,
-) -> Result<CopyResult> {
+) -> Result<CopiedFile> {
     let (file, len) = open(from)?;
     let (mut crc, mut offset) = (crc32fast::Hasher::new(), 0);
     let mut chunk = buffer_for(len);
@@ -82,8 +86,7 @@ pub(crate) fn copy(
         loop {
             let left = end.map_or(u64::MAX, |end| end.saturating_sub(at));
             let want = usize::try_from(left).unwrap_or(usize::MAX).min(chunk.len());
-            let got = read_full(&*file, &mut chunk[..want], at)
-                .map_err(|e| Error::io("read", path(from), e))?;
+            let got = read(from, &*file, &mut chunk[..want], at)?;
             at = put(&chunk[..got], got < want || at + got as u64 >= len)?;
             if got < want || want == 0 {
                 break;
@@ -95,23 +98,22 @@ pub(crate) fn copy(
         }
         Ok(())
     })?;
-    Ok(CopyResult { len: offset, crc: crc.finalize() })
+    Ok(CopiedFile::new(to.dir, to.name, offset, crc.finalize()))
 }
 
 /// Reads a whole file and returns its length and checksum.
 ///
 /// # Errors
 /// `Io`.
-pub(crate) fn checksum(at: FileLocation<'_>) -> Result<CopyResult> {
+pub(crate) fn checksum(at: FileLocation<'_>) -> Result<CopiedFile> {
     let (file, len) = open(at)?;
     let (mut crc, mut chunk, mut offset) = (crc32fast::Hasher::new(), buffer_for(len), 0);
     loop {
-        let got =
-            read_full(&*file, &mut chunk, offset).map_err(|e| Error::io("read", path(at), e))?;
+        let got = read(at, &*file, &mut chunk, offset)?;
         crc.update(&chunk[..got]);
         offset += got as u64;
         if got < chunk.len() {
-            return Ok(CopyResult { len: offset, crc: crc.finalize() });
+            return Ok(CopiedFile::new(at.dir, at.name, offset, crc.finalize()));
         }
     }
 }
@@ -170,9 +172,6 @@ pub(crate) fn have_same_contents(a: FileLocation<'_>, b: FileLocation<'_>) -> Re
     if len != other_len {
         return Ok(false);
     }
-    let read = |at, file: &dyn File, chunk: &mut [u8], offset| {
-        read_full(file, chunk, offset).map_err(|e| Error::io("read", path(at), e))
-    };
     let (mut left, mut right) = (vec![0; CHUNK], vec![0; CHUNK]);
     let mut offset = 0;
     while offset < len {

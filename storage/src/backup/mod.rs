@@ -35,7 +35,7 @@ use crate::{
     error::{Error, Result},
     fs::{Dir, Fs},
     inspect::{Code, Outcome, VerifyOptions, VerifyReport, verify},
-    layout::{group_snapshot_name, index_name, segment_name, snapshot_name},
+    layout::{index_name, segment_name},
 };
 
 /// How often a backup tries to produce a copy that verifies.
@@ -192,16 +192,11 @@ pub fn restore(
 ) -> Result<Backup> {
     prepare_target(from, to)?;
     let mut files = Vec::new();
-    copy_in_order(to, files_in_copy_order(&look(from)?), |parts| -> Result<()> {
-        for (dir, name, _) in parts {
-            let copied = copy_checked(
-                FileLocation::new(from, dir, &name),
-                FileLocation::new(to, dir, &name),
-                None,
-            )?;
-            let file = CopiedFile::new(dir, name, copied.len, copied.crc);
-            progress(&file);
-            files.push(file);
+    copy_in_order(to, files_in_copy_order(&look(from)?), |phase| -> Result<()> {
+        for file in phase {
+            let copied = copy_checked(file.at(from), file.at(to), None)?;
+            progress(&copied);
+            files.push(copied);
         }
         Ok(())
     })?;
@@ -247,8 +242,7 @@ fn discard(to: &dyn Fs, files: &[CopiedFile]) -> Result<()> {
     let (newest, rest) = files.split_at(files.len().min(1));
     for part in [rest, newest] {
         for CopiedFile { dir, name, .. } in part {
-            let failed = |e| Error::io("unlink", copy::path(FileLocation::new(to, *dir, name)), e);
-            to.unlink(*dir, name).map_err(failed)?;
+            to.unlink(*dir, name).map_err(|e| Error::io("unlink", to.file_path(*dir, name), e))?;
         }
         // DURABILITY: delete the newest segment last, or the rest could pass for a shorter log.
         sync_all_names(to)?;
@@ -279,23 +273,30 @@ fn check_target_is_empty(to: &dyn Fs) -> Result<()> {
     }
 }
 
-/// The directory, name and length of a file of the log.
-pub(crate) type LogFile = (Dir, String, u64);
+/// A file of the log that has to be copied.
+pub(crate) struct LogFile {
+    pub(crate) dir: Dir,
+    pub(crate) name: String,
+    pub(crate) len: u64,
+}
+
+impl LogFile {
+    /// Returns the location of this file, or of its copy, in `fs`.
+    pub(crate) fn at<'a>(&'a self, fs: &'a dyn Fs) -> FileLocation<'a> {
+        FileLocation::new(fs, self.dir, &self.name)
+    }
+}
 
 /// Returns the files of a log in the order required for a safe copy, in two phases: first the
 /// snapshots and the newest segment, then the older segments (newest first) and the index files.
 pub(crate) fn files_in_copy_order(found: &Inventory) -> [Vec<LogFile>; 2] {
-    let snapshots = found.snapshots.iter();
-    let snapshots =
-        snapshots.map(|(&(i, term), &len)| (Dir::Snapshots, snapshot_name(i, term), len));
-    let others = found.group_snapshots.iter();
-    let others = others.map(|(&(group, i, term), &len)| {
-        (Dir::Snapshots, group_snapshot_name(group, i, term), len)
-    });
+    let file = |dir, name, len| LogFile { dir, name, len };
+    let snapshots = found.snapshot_files();
+    let snapshots = snapshots.map(|(name, len)| file(Dir::Snapshots, name.file_name(), len));
     let segments = found.segments.iter().rev();
-    let mut segments = segments.map(|(&id, &len)| (Dir::Root, segment_name(id), len));
-    let indexes = found.indexes.iter().map(|(&id, &len)| (Dir::Root, index_name(id), len));
-    [snapshots.chain(others).chain(segments.next()).collect(), segments.chain(indexes).collect()]
+    let mut segments = segments.map(|(&id, &len)| file(Dir::Root, segment_name(id), len));
+    let indexes = found.indexes.iter().map(|(&id, &len)| file(Dir::Root, index_name(id), len));
+    [snapshots.chain(segments.next()).collect(), segments.chain(indexes).collect()]
 }
 
 /// Calls `put` for each phase of [`files_in_copy_order`] and syncs the directories after it. `put`

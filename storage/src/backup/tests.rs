@@ -11,6 +11,7 @@ use crate::{
     Entry, EntryId, Groups, HardState, Log, Options,
     fs::{disk::DiskFs, sim::SimFs},
     inspect::{Role, Window},
+    layout::snapshot_name,
 };
 
 fn options() -> Options {

@@ -14,15 +14,15 @@ use std::{
 
 use super::{
     CopiedFile, Earlier,
-    copy::{CopyResult, FileLocation, checksum, copy, open, path},
+    copy::{FileLocation, checksum, copy, open, path, read},
     sync_all_names, sync_newest_name,
 };
 use crate::{
     directory::Inventory,
     error::{Error, Result},
-    fs::{Dir, File, Fs, read_full},
+    fs::{Dir, File, Fs},
     inspect::{Code, Role, SegmentReport, VerifyOptions, VerifyReport, verify},
-    layout::{Classified, classify, group_snapshot_name, index_name, segment_name, snapshot_of},
+    layout::{Classified, SnapshotName, classify, index_name, segment_name},
     segment::header::{BATCHES_OFFSET, SegmentHeader},
 };
 
@@ -70,14 +70,14 @@ impl BackupAttempt<'_> {
         let groups = copy.groups.iter().map(|group| (group.number, group.log.mark));
         let marks: BTreeMap<_, _> = groups.chain([(0, copy.summary.mark)]).collect();
         let marked = marks.iter().filter_map(|(&group, mark)| {
-            mark.map(|mark| group_snapshot_name(group, mark.id.index, mark.id.term))
+            mark.map(|mark| SnapshotName::new(group, mark.id).file_name())
         });
         // Skip the snapshots of groups that were added after the newest segment was copied. A
         // restored directory assigns those group numbers again, and its new groups must not inherit
         // the snapshots.
         let is_known = |name: &String| {
             copy.summary.log_id.is_none()
-                || snapshot_of(name).is_some_and(|(group, ..)| marks.contains_key(&group))
+                || SnapshotName::parse(name).is_some_and(|name| marks.contains_key(&name.group))
         };
         let listed = source.snapshots.iter().map(|snapshot| snapshot.name.clone());
         let names: BTreeSet<String> = listed.filter(is_known).chain(marked).collect();
@@ -120,12 +120,11 @@ impl BackupAttempt<'_> {
 
     /// Links or copies one file, up to the offset `end` if one is given.
     fn file(&mut self, dir: Dir, name: &str, end: Option<u64>) -> Result<()> {
-        let (from, to) =
-            (FileLocation::new(self.from, dir, name), FileLocation::new(self.to, dir, name));
+        let from = FileLocation::new(self.from, dir, name);
         let linked = self.linkable.and_then(|earlier| earlier.link(from));
         self.linked_count += usize::from(linked.is_some());
-        let CopyResult { len, crc } = linked.map_or_else(|| copy_checked(from, to, end), Ok)?;
-        let file = CopiedFile::new(dir, name, len, crc);
+        let to = FileLocation { fs: self.to, ..from };
+        let file = linked.map_or_else(|| copy_checked(from, to, end), Ok)?;
         (self.progress)(&file);
         self.files.push(file);
         Ok(())
@@ -137,7 +136,7 @@ pub(super) fn copy_checked(
     from: FileLocation<'_>,
     to: FileLocation<'_>,
     end: Option<u64>,
-) -> Result<CopyResult> {
+) -> Result<CopiedFile> {
     let copied = copy(from, to, end)?;
     if checksum(to)? != copied {
         let why = "the file differs from what was just written to it; check the target disk";
@@ -149,7 +148,7 @@ pub(super) fn copy_checked(
 /// The immutable files of an earlier backup: its snapshots and its sealed segments.
 pub(super) struct LinkableFiles<'a> {
     earlier: Earlier<'a>,
-    files: BTreeMap<(Dir, &'a str), CopyResult>,
+    files: BTreeMap<(Dir, &'a str), &'a CopiedFile>,
 }
 
 impl<'a> LinkableFiles<'a> {
@@ -161,12 +160,11 @@ impl<'a> LinkableFiles<'a> {
             segment @ Classified::Segment(_) => Some(segment) != newest,
             other => matches!(other, Classified::Snapshot { .. }),
         });
-        let files = immutable.map(|f| ((f.dir, &*f.name), CopyResult { len: f.len, crc: f.crc }));
-        Self { earlier, files: files.collect() }
+        Self { earlier, files: immutable.map(|file| ((file.dir, &*file.name), file)).collect() }
     }
 
     /// Links the earlier copy of `source` into the new backup, if that copy is still intact.
-    fn link(&self, source: FileLocation<'_>) -> Option<CopyResult> {
+    fn link(&self, source: FileLocation<'_>) -> Option<CopiedFile> {
         let FileLocation { dir, name, .. } = source;
         let recorded = *self.files.get(&(dir, name))?;
         let old = FileLocation::new(self.earlier.fs, dir, name);
@@ -175,7 +173,7 @@ impl<'a> LinkableFiles<'a> {
         if prefix(old)? != prefix(source)? {
             return None;
         }
-        if checksum(old).ok() != Some(recorded) {
+        if checksum(old).ok().as_ref() != Some(recorded) {
             let file = path(old);
             tracing::warn!(
                 file = %file.display(),
@@ -183,14 +181,14 @@ impl<'a> LinkableFiles<'a> {
             );
             return None;
         }
-        (self.earlier.link)(dir, name).ok().map(|()| recorded)
+        (self.earlier.link)(dir, name).ok().map(|()| recorded.clone())
     }
 }
 
 /// Reads the headers of a segment, or as many bytes from the start of another file.
 fn read_prefix(file: &dyn File, at: FileLocation<'_>) -> Result<Vec<u8>> {
     let mut prefix = vec![0; usize::try_from(BATCHES_OFFSET).expect("8192 fits")];
-    let len = read_full(file, &mut prefix, 0).map_err(|e| Error::io("read", path(at), e))?;
+    let len = read(at, file, &mut prefix, 0)?;
     prefix.truncate(len);
     Ok(prefix)
 }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::{Class, Op, Slot};
 use crate::{
     entry::{Entry, EntryId, LogId},
-    envelope::{Codec, Content, InvalidEnvelope, Mode, PlainChecksum},
+    envelope::{Codec, Content, Context, InvalidEnvelope, Mode, PlainChecksum},
     error::Result,
 };
 
@@ -114,7 +114,8 @@ impl Slot {
         class: Class,
         value: &Bytes,
     ) -> Result<Self> {
-        Ok(Self { class, value: codec.encode_slot(log_id, key, class == Class::Promise, value)? })
+        let context = Context::slot(log_id, key, class == Class::Promise);
+        Ok(Self { class, value: codec.seal(context, value.clone())? })
     }
 
     /// Returns the value that the application stored in the slot `key` of the group `log_id`.
@@ -124,7 +125,7 @@ impl Slot {
         log_id: LogId,
         key: u64,
     ) -> Result<Bytes, InvalidEnvelope> {
-        codec.decode_slot(log_id, key, self.class == Class::Promise, &self.value)
+        codec.unseal(Context::slot(log_id, key, self.class == Class::Promise), &self.value)
     }
 }
 

@@ -217,28 +217,6 @@ impl Codec {
         u32::from_le_bytes(*block.first_chunk().expect("the block starts with the CRC"))
     }
 
-    /// Returns the stored form of a metadata slot's value.
-    pub(crate) fn encode_slot(
-        &self,
-        log_id: LogId,
-        key: u64,
-        is_promise: bool,
-        value: &Bytes,
-    ) -> Result<Bytes> {
-        self.seal(Context::slot(log_id, key, is_promise), value.clone())
-    }
-
-    /// Authenticates and decrypts the stored form of a metadata slot's value.
-    pub(crate) fn decode_slot(
-        &self,
-        log_id: LogId,
-        key: u64,
-        is_promise: bool,
-        stored: &Bytes,
-    ) -> Result<Bytes, InvalidEnvelope> {
-        self.unseal(Context::slot(log_id, key, is_promise), stored)
-    }
-
     /// Returns `value` in an uncompressed envelope if the directory is encrypted, or else as it is.
     pub(crate) fn seal(&self, context: Context, value: Bytes) -> Result<Bytes> {
         if self.mode() != Mode::Encrypted {

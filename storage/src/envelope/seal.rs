@@ -69,7 +69,7 @@ impl Context {
         Self::new(1, log_id, [id.index, id.term, id.tag])
     }
 
-    pub(super) fn slot(log_id: LogId, key: u64, is_promise: bool) -> Self {
+    pub(crate) fn slot(log_id: LogId, key: u64, is_promise: bool) -> Self {
         Self::new(2, log_id, [key, is_promise.into()])
     }
 
@@ -139,7 +139,7 @@ impl Opener {
         let (prefix, rest) = envelope.split_first_chunk().ok_or(InvalidEnvelope)?;
         let (content, tag) = rest.split_last_chunk().ok_or(InvalidEnvelope)?;
         let mut content = content.to_vec();
-        self.decrypt(key, context, (prefix, tag), &mut content)?;
+        self.open_parts(key, context, Parts { prefix, content: &mut content, tag })?;
         Ok((content, prefix[0] & FORMAT_LZ4 != 0))
     }
 
@@ -152,16 +152,15 @@ impl Opener {
     ) -> Result<&'a mut [u8], InvalidEnvelope> {
         let (prefix, rest) = envelope.split_first_chunk_mut().ok_or(InvalidEnvelope)?;
         let (content, tag) = rest.split_last_chunk_mut().ok_or(InvalidEnvelope)?;
-        self.decrypt(key, context, (prefix, tag), content)?;
+        self.open_parts(key, context, Parts { prefix, content, tag })?;
         if prefix[0] == FORMAT_XAES { Ok(content) } else { Err(InvalidEnvelope) }
     }
 
-    fn decrypt(
+    fn open_parts(
         &mut self,
         key: &Xaes,
         mut context: Context,
-        (prefix, tag): (&[u8; SEALED_PREFIX_LEN], &[u8; TAG_LEN]),
-        content: &mut [u8],
+        Parts { prefix, content, tag }: Parts<'_>,
     ) -> Result<(), InvalidEnvelope> {
         let [format, nonce @ ..] = prefix;
         if format & !FORMAT_LZ4 != FORMAT_XAES {
@@ -175,4 +174,11 @@ impl Opener {
         let is_authentic = subkey.open(halves[1], context.with_format(*format), content, *tag);
         if is_authentic { Ok(()) } else { Err(InvalidEnvelope) }
     }
+}
+
+/// An encrypted envelope, split so that its content can be decrypted in place or in a copy.
+struct Parts<'a> {
+    prefix: &'a [u8; SEALED_PREFIX_LEN],
+    content: &'a mut [u8],
+    tag: &'a [u8; TAG_LEN],
 }

@@ -5,7 +5,9 @@ mod encrypted;
 
 use std::path::Path;
 
-use super::{codec::Stored, *};
+#[cfg(feature = "compression")]
+use super::codec::Stored;
+use super::*;
 use crate::{
     entry::LogId,
     error::{Error, KeyError},

@@ -33,7 +33,7 @@ use std::{
     any::Any,
     fmt,
     io::{self, IoSlice},
-    path::Path,
+    path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
@@ -283,6 +283,18 @@ pub trait Fs: Send + Sync + fmt::Debug {
     /// Sleeps before a failed read is retried. A simulated disk only advances its clock.
     fn wait(&self, pause: Duration) {
         std::thread::sleep(pause);
+    }
+}
+
+impl dyn Fs + '_ {
+    /// Returns the path of `dir`, for messages.
+    pub(crate) fn dir_path(&self, dir: Dir) -> PathBuf {
+        self.root().join(dir.name())
+    }
+
+    /// Returns the path of the file `name` in `dir`, for messages.
+    pub(crate) fn file_path(&self, dir: Dir, name: &str) -> PathBuf {
+        self.dir_path(dir).join(name)
     }
 }
 

@@ -11,7 +11,7 @@ use crate::{
         finding::{Code, Finding, ReadFailure, Severity},
         report::{SnapshotReport, VerifyReport},
     },
-    layout::group_snapshot_name,
+    layout::SnapshotName,
     snapshot::{SnapshotReader, format::HEADER_LEN},
 };
 
@@ -31,10 +31,9 @@ pub(crate) fn check(
     report: &mut VerifyReport,
     read: &mut dyn FnMut(&str, u64),
 ) {
-    let group0 = inventory.snapshots.iter().map(|(&(index, term), &len)| ((0, index, term), len));
-    let others = inventory.group_snapshots.iter().map(|(&key, &len)| (key, len));
-    for ((number, index, term), file_len) in group0.chain(others) {
-        let (name, id) = (group_snapshot_name(number, index, term), EntryId::new(index, term));
+    for (parts, file_len) in inventory.snapshot_files() {
+        let number = parts.group;
+        let (name, id) = (parts.file_name(), EntryId::new(parts.index, parts.term));
         let (group, len, marked, sound) = (None, None, false, false);
         let mut file = SnapshotReport { name, group, id, file_len, len, marked, sound };
         check_file(access, number, &mut file, report);
@@ -45,7 +44,7 @@ pub(crate) fn check(
     for group in report.groups.iter().filter(|_| !fs.is_part()) {
         let number = group.number;
         if let Some(mark) = group.log.mark.filter(|mark| !inventory.has_snapshot(number, mark.id)) {
-            let name = group_snapshot_name(number, mark.id.index, mark.id.term);
+            let name = SnapshotName::new(number, mark.id).file_name();
             let path = fs.root().join(Dir::Snapshots.name()).join(name);
             let detail = "the log requires this snapshot and cannot be opened without it";
             report.findings.push(Finding::error(Code::W502, path, detail).for_group(number));

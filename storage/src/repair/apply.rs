@@ -19,7 +19,7 @@ use crate::{
     error::{Error, Result},
     fs::{Dir, Fs},
     inspect::{VerifyOptions, VerifyReport, envelopes::options_for, verify_with_keys},
-    layout::{segment_name, snapshot_of},
+    layout::{SnapshotName, segment_name},
     log::groups::Groups,
     open::report::RecoveryReport,
     options::Options,
@@ -185,7 +185,7 @@ impl Plan {
 
 /// Returns the directory of a file that a step names.
 pub(crate) fn dir_of(name: &str) -> Dir {
-    if snapshot_of(name).is_some() { Dir::Snapshots } else { Dir::Root }
+    if SnapshotName::parse(name).is_some() { Dir::Snapshots } else { Dir::Root }
 }
 
 /// Preserves damaged files in `quarantine/` before they are removed from the log.

@@ -7,6 +7,7 @@ use std::io;
 
 use crate::{
     backup::{
+        LogFile,
         copy::{FileLocation, copy, exists, have_same_contents, path, write_atomically},
         copy_in_order, files_in_copy_order,
     },
@@ -35,14 +36,11 @@ pub(crate) fn backup(
     // Skip the files that an interrupted backup has already copied. Refuse to overwrite a file
     // that has the same name but other contents.
     for part in &mut parts {
-        for (dir, name, len) in std::mem::take(part) {
-            if !exists(FileLocation::new(to, dir, &name))? {
-                part.push((dir, name, len));
-            } else if !have_same_contents(
-                FileLocation::new(from, dir, &name),
-                FileLocation::new(to, dir, &name),
-            )? {
-                let place = path(FileLocation::new(to, dir, &name)).display().to_string();
+        for file in std::mem::take(part) {
+            if !exists(file.at(to))? {
+                part.push(file);
+            } else if !have_same_contents(file.at(from), file.at(to))? {
+                let place = path(file.at(to)).display().to_string();
                 return Err(Refusal::PlaceTaken(place).into());
             }
         }
@@ -50,13 +48,13 @@ pub(crate) fn backup(
     let newest = inventory.segments.keys().next_back().map(|&id| segment_name(id));
     copy_in_order(to, parts, |mut part| {
         // Try to hard-link each file, and keep in `part` only the files that must be copied.
-        part.retain(|(dir, name, _)| {
+        part.retain(|LogFile { dir, name, .. }| {
             let link = link.filter(|_| newest.as_ref() != Some(name));
             link.is_none_or(|link| link(*dir, name).is_err())
         });
-        check_free_space(to, part.iter().map(|(_, _, len)| len).sum())?;
-        for (dir, name, _) in part {
-            copy(FileLocation::new(from, dir, &name), FileLocation::new(to, dir, &name), None)?;
+        check_free_space(to, part.iter().map(|file| file.len).sum())?;
+        for file in part {
+            copy(file.at(from), file.at(to), None)?;
         }
         Ok(())
     })

@@ -13,7 +13,7 @@ use crate::{
     error::Error,
     fs::{Dir, Fs},
     inspect::{VerifyOptions, VerifyReport, verify, verify_with_keys},
-    layout::{snapshot_name, snapshot_of},
+    layout::{SnapshotName, snapshot_name},
     options::Options,
     repair::{
         Ask, Plan, Refusal, RepairError, RepairRequest,
@@ -81,7 +81,7 @@ impl RepairRequest<'_> {
         let mut snapshots = verify(from, VerifyOptions::new().quick(true), &mut |_| {})?.snapshots;
         snapshots.retain(|file| {
             let log = &write.logs[0];
-            snapshot_of(&file.name).is_some_and(|(number, ..)| number == log.number)
+            SnapshotName::parse(&file.name).is_some_and(|name| name.group == log.number)
                 && file.sound
                 && !log.unusable_snapshots.contains(&file.name)
         });

@@ -32,7 +32,7 @@ use crate::{
         envelopes::unlock,
         prefetch::ScanDepth,
     },
-    layout::{SegmentId, group_snapshot_name, snapshot_name},
+    layout::{SegmentId, SnapshotName, snapshot_name},
     options::Options,
     repair::peer_entries::accept_snapshot,
     segment::{
@@ -219,7 +219,7 @@ impl LogSource<'_> {
     }
 
     pub(crate) fn snapshot_name(&self, id: EntryId) -> String {
-        group_snapshot_name(self.log.number, id.index, id.term)
+        SnapshotName::new(self.log.number, id).file_name()
     }
 
     pub(crate) fn open_snapshot(&self, id: EntryId) -> Result<SnapshotReader> {

@@ -11,7 +11,6 @@
 use std::{
     collections::BTreeMap,
     io::{self, ErrorKind},
-    ops::RangeInclusive,
     path::PathBuf,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
@@ -22,39 +21,15 @@ use std::{
 use crate::{
     batch::groups::GroupNumber,
     directory::{self, WritePermit},
-    entry::{EntryId, Index, Term},
     error::{Error, Result},
-    fs::{Access, Dir, File, Found, Fs, Kind},
-    layout,
+    fs::{Access, Dir, File, Fs, Kind},
+    layout::{SnapshotName, unfinished_name},
 };
 
 /// The number of temporary names to try before creating a file fails.
 const NAME_TRIES: u32 = 1000;
 /// The names are kept in memory once a listing has found this many snapshots.
 const CACHED_MIN: usize = 64;
-
-/// The parts of a snapshot's file name. A group's snapshots sort from oldest to newest.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct SnapshotName {
-    pub(super) group: GroupNumber,
-    pub(super) index: Index,
-    pub(super) term: Term,
-}
-
-impl SnapshotName {
-    pub(super) const fn new(group: GroupNumber, id: EntryId) -> Self {
-        Self { group, index: id.index, term: id.term }
-    }
-
-    pub(super) fn file_name(self) -> String {
-        layout::group_snapshot_name(self.group, self.index, self.term)
-    }
-
-    /// All names of one group.
-    pub(super) const fn all_of(group: GroupNumber) -> RangeInclusive<Self> {
-        Self { group, index: 0, term: 0 }..=Self { group, index: Index::MAX, term: Term::MAX }
-    }
-}
 
 /// Snapshot files and their lengths.
 pub(super) type Listing = BTreeMap<SnapshotName, u64>;
@@ -79,7 +54,7 @@ impl SnapshotFiles {
 
     /// Returns the path of a file, for error messages.
     pub(super) fn path(&self, name: &str) -> PathBuf {
-        self.fs.root().join(Dir::Snapshots.name()).join(name)
+        self.fs.file_path(Dir::Snapshots, name)
     }
 
     /// Calls `select` with the snapshot files of all groups. `select` must not call methods of this
@@ -123,11 +98,9 @@ impl SnapshotFiles {
     }
 
     fn list(&self) -> Result<Listing> {
-        let parse = |Found { name, kind, len }: Found| {
-            let (group, index, term) = layout::snapshot_of(&name)?;
-            (kind != Kind::Directory).then_some((SnapshotName { group, index, term }, len))
-        };
-        Ok(directory::list(&*self.fs, Dir::Snapshots)?.into_iter().filter_map(parse).collect())
+        let found = directory::list(&*self.fs, Dir::Snapshots)?;
+        let files = found.iter().filter(|file| file.kind != Kind::Directory);
+        Ok(files.filter_map(|file| Some((SnapshotName::parse(&file.name)?, file.len))).collect())
     }
 
     /// Creates a file with an unused temporary name. It is in `snapshots/` so that the final rename
@@ -136,7 +109,7 @@ impl SnapshotFiles {
         let mut tries = 0;
         loop {
             let number = self.next_part.fetch_add(1, Ordering::Relaxed);
-            let name = layout::unfinished_name(&snapshot.file_name(), number);
+            let name = unfinished_name(&snapshot.file_name(), number);
             tries += 1;
             match self.permit.run(|| self.fs.create(Dir::Snapshots, &name)) {
                 Ok(file) => return Ok((file, name)),

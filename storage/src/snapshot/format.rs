@@ -210,10 +210,8 @@ impl Trailer {
 
 /// Returns a hasher that has processed the header CRC and then `bytes`.
 fn seeded(header_crc: u32, bytes: &[u8]) -> Hasher {
-    let mut seed = [0; 4];
-    LE::write_u32(&mut seed, header_crc);
     let mut hasher = Hasher::new();
-    hasher.update(&seed);
+    hasher.update(&header_crc.to_le_bytes());
     hasher.update(bytes);
     hasher
 }
@@ -227,10 +225,8 @@ pub(crate) fn chunk_header(
     len: u32,
     body: &Hasher,
 ) -> [u8; CHUNK_HEADER_LEN] {
-    let mut prefix = [0; 12];
-    LE::write_u64(&mut prefix[..8], number);
-    LE::write_u32(&mut prefix[8..], len);
-    let mut crc = seeded(header_crc, &prefix);
+    let mut crc = seeded(header_crc, &number.to_le_bytes());
+    crc.update(&len.to_le_bytes());
     crc.combine(body);
     let mut out = [0; CHUNK_HEADER_LEN];
     LE::write_u32_into(&[len, crc.finalize()], &mut out);

@@ -32,7 +32,7 @@ use std::{io, path::PathBuf, sync::Arc};
 
 use bytes::Bytes;
 
-use self::files::{Listing, SnapshotFiles, SnapshotName};
+use self::files::{Listing, SnapshotFiles};
 pub use self::{
     format::SNAPSHOT_META_MAX,
     reader::SnapshotReader,
@@ -47,7 +47,7 @@ use crate::{
     error::{Error, Evidence, Reason, Result},
     fs::{Dir, Found, Fs, Kind, SyncPoint},
     group::retention::ObsoleteSnapshots,
-    layout::{Classified, classify},
+    layout::{Classified, SnapshotName, classify},
     options::Options,
 };
 
@@ -145,7 +145,7 @@ impl SnapshotStore {
     /// offered length exceeds the free disk space.
     pub fn receive(&self, offer: SnapshotOffer) -> Result<SnapshotReceiver> {
         let fs = &self.files.fs;
-        let path = || fs.root().join(Dir::Snapshots.name());
+        let path = || fs.dir_path(Dir::Snapshots);
         let free = match fs.free_space_in(Dir::Snapshots) {
             // The directory was deleted externally. Creating the first file recreates it.
             Err(e) if e.kind() == io::ErrorKind::NotFound => fs.free_space(),
@@ -182,9 +182,7 @@ impl SnapshotStore {
     /// # Errors
     /// As for [`SnapshotStore::open`].
     pub fn verify(&self, id: EntryId) -> Result<SnapshotInfo> {
-        let mut reader = self.open(id)?;
-        reader.verify()?;
-        Ok(reader.info())
+        self.open(id)?.verified_info()
     }
 
     /// Lists all snapshot files, oldest first, including unmarked and damaged ones. Verifies their
@@ -243,13 +241,9 @@ impl SnapshotStore {
         // An operator may have restored an older snapshot.
         self.files.invalidate();
         for name in self.listing()?.into_keys().rev() {
-            // INVARIANT: indexes are at most u64::MAX - 1.
-            let older = name.index < marked.index && log_first <= name.index.saturating_add(1);
-            let verified = older.then(|| {
-                let mut reader = self.open_named(name)?;
-                reader.verify().map(|()| reader.info())
-            });
-            if let Some(Ok(info)) = verified {
+            let fits = name.index < marked.index && log_first <= name.index + 1;
+            if fits && let Ok(info) = self.open_named(name).and_then(SnapshotReader::verified_info)
+            {
                 return Ok(info);
             }
         }

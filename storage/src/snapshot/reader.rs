@@ -68,17 +68,17 @@ impl SnapshotReader {
     /// Opens the file `name` and verifies its header, metadata and trailer. This needs no key, but
     /// an encrypted file has empty metadata and an unreadable payload until [`Self::unlock`].
     pub(crate) fn open(fs: &dyn Fs, log_id: LogId, name: &str) -> Result<Self> {
-        let path = fs.root().join(Dir::Snapshots.name()).join(name);
-        let io = |op| {
-            let path = path.clone();
-            move |e| Error::io(op, path, e)
+        let path = fs.file_path(Dir::Snapshots, name);
+        let file =
+            fs.open(Dir::Snapshots, name, Access::Read).map_err(|e| Error::io("open", &path, e))?;
+        let file_len = file.len().map_err(|e| Error::io("stat", &path, e))?;
+        let read = |buf: &mut [u8], offset| {
+            read_full(&*file, buf, offset).map_err(|e| Error::io("read", &path, e))
         };
-        let file = fs.open(Dir::Snapshots, name, Access::Read).map_err(io("open"))?;
-        let file_len = file.len().map_err(io("stat"))?;
         let damage = |offset, reason| damage(path.clone(), offset, reason);
 
         let mut front = [0; HEADER_LEN];
-        let got = read_full(&*file, &mut front, 0).map_err(io("read"))?;
+        let got = read(&mut front, 0)?;
         let (header, header_crc) =
             SnapshotHeader::decode(&front[..got]).map_err(|bad| match bad {
                 SnapshotHeaderError::Damaged => damage(0, Reason::Snapshot),
@@ -95,7 +95,7 @@ impl SnapshotReader {
 
         // Decoding the header checked that this is at most about 64 KiB.
         let mut meta = vec![0; header.meta_len as usize];
-        let got = read_full(&*file, &mut meta, HEADER_LEN as u64).map_err(io("read"))?;
+        let got = read(&mut meta, HEADER_LEN as u64)?;
         if got < meta.len() || crc32fast::hash(&meta) != header.meta_crc {
             return Err(damage(HEADER_LEN as u64, Reason::Snapshot));
         }
@@ -107,7 +107,7 @@ impl SnapshotReader {
 
         let mut raw = vec![0; header.closing_len() + TRAILER_LEN];
         let at = file_len.saturating_sub(raw.len() as u64);
-        let got = read_full(&*file, &mut raw, at).map_err(io("read"))?;
+        let got = read(&mut raw, at)?;
         let (closing, raw) = raw[..got].split_at_checked(header.closing_len()).unwrap_or_default();
         let trailer = Trailer::decode(raw, header_crc);
         let geometry = trailer.and_then(|t| Geometry::new(&header, t.byte_count));
@@ -123,22 +123,20 @@ impl SnapshotReader {
             meta: stored_meta.clone(),
             payload_crc: trailer.payload_crc,
         });
-        let (closing, buf, loaded, position) =
-            (Bytes::copy_from_slice(closing), Vec::new(), None, 0);
         Ok(Self {
             file,
             path,
             header,
             header_crc,
             stored_meta,
-            closing,
+            closing: Bytes::copy_from_slice(closing),
             encoding,
             plaintext,
             trailer,
             geometry,
-            buf,
-            loaded,
-            position,
+            buf: Vec::new(),
+            loaded: None,
+            position: 0,
         })
     }
 
@@ -159,12 +157,9 @@ impl SnapshotReader {
         if !self.header.is_encrypted {
             return Ok(());
         }
-        let meta = codec
-            .unseal(
-                self.header.context(SnapshotPart::Meta),
-                &self.stored_meta.slice(KEY_BLOCK_LEN..),
-            )
-            .map_err(|InvalidEnvelope| self.damage_at(HEADER_LEN as u64))?;
+        let envelope = self.stored_meta.slice(KEY_BLOCK_LEN..);
+        let meta = codec.unseal(self.header.context(SnapshotPart::Meta), &envelope);
+        let meta = meta.map_err(|InvalidEnvelope| self.damage_at(HEADER_LEN as u64))?;
         let closing = codec.unseal(self.header.context(SnapshotPart::Closing), &self.closing);
         let closing = closing.ok().and_then(|content| decode_closing(&content));
         let Some((_, payload_crc)) = closing.filter(|(len, _)| *len == self.len()) else {
@@ -230,7 +225,9 @@ impl SnapshotReader {
             return Ok(0);
         }
         let (number, within) = self.geometry.locate(position);
-        self.load(number)?;
+        if self.loaded != Some(number) {
+            self.load(number)?;
+        }
         let (before, after) = self.header.chunk_margins();
         let chunk = self
             .buf
@@ -249,8 +246,7 @@ impl SnapshotReader {
         file.update(&front);
         file.update(&self.stored_meta);
         for number in 0..self.geometry.chunk_count {
-            self.loaded = None;
-            let body = self.load(number)?.expect("a chunk that was not loaded is hashed");
+            let body = self.load(number)?;
             file.update(&self.buf[..CHUNK_HEADER_LEN]);
             file.combine(&body);
             payload.combine(&body);
@@ -262,6 +258,11 @@ impl SnapshotReader {
             return Err(self.damage_at(at));
         }
         Ok(())
+    }
+
+    pub(super) fn verified_info(mut self) -> Result<SnapshotInfo> {
+        self.verify()?;
+        Ok(self.info())
     }
 
     pub(super) fn info(&self) -> SnapshotInfo {
@@ -276,11 +277,8 @@ impl SnapshotReader {
     }
 
     /// Reads chunk `number` into `buf` and verifies it, then decrypts it if the file has been
-    /// unlocked. Returns the hasher of its stored bytes, or `None` if the chunk was already loaded.
-    fn load(&mut self, number: u64) -> Result<Option<Hasher>> {
-        if self.loaded == Some(number) {
-            return Ok(None);
-        }
+    /// unlocked. Returns the hasher of its stored bytes.
+    fn load(&mut self, number: u64) -> Result<Hasher> {
         self.loaded = None;
         let (len, offset) = (self.geometry.chunk_len(number), self.geometry.chunk_offset(number));
         // `open` checked the chunk size against its limit and the layout against the file length.
@@ -299,7 +297,7 @@ impl SnapshotReader {
             opened.map_err(|InvalidEnvelope| self.damage_at(offset))?;
         }
         self.loaded = Some(number);
-        Ok(Some(body))
+        Ok(body)
     }
 
     fn damage_at(&self, offset: u64) -> Error {

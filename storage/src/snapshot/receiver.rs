@@ -79,17 +79,14 @@ impl SnapshotReceiver {
         if offset > accepted {
             return Err(Error::Invalid(Misfit::SnapshotGap { offset, accepted }));
         }
-        let end = offset.checked_add(bytes.len() as u64).filter(|end| *end <= total);
-        if end.is_none() {
-            let len = offset.saturating_add(bytes.len() as u64);
+        let len = offset.saturating_add(bytes.len() as u64);
+        if len > total {
             return Err(Error::Invalid(Misfit::SnapshotLen { len, total }));
         }
         // A count that overflows `usize` is larger than `bytes`, so the entire piece is skipped.
         let known = usize::try_from(accepted - offset).unwrap_or(usize::MAX);
         let fresh = bytes.get(known..).unwrap_or_default();
-        if let Some(why) = self.writer.failure() {
-            return Err(Error::Poisoned { why: why.to_owned() });
-        }
+        self.writer.check_not_failed()?;
         let written = self.writer.write_all(fresh);
         written.map_err(|e| Error::io("write", self.writer.path(), e))?;
         Ok(self.accepted())

@@ -21,7 +21,6 @@ use crc32fast::Hasher;
 
 use super::{
     SnapshotStore,
-    files::SnapshotFiles,
     format::{
         CHUNK_HEADER_LEN, SNAPSHOT_META_MAX, SnapshotHeader, Trailer, chunk_header, encode_closing,
     },
@@ -176,9 +175,7 @@ impl SnapshotWriter {
     /// sync it may hold the complete new file. `Poisoned` if an earlier write failed.
     pub fn commit(mut self) -> Result<SnapshotMark> {
         let path = self.path();
-        if let Some(why) = &self.failed {
-            return Err(Error::Poisoned { why: why.clone() });
-        }
+        self.check_not_failed()?;
         if !self.buffered().is_empty() {
             self.put_chunk().map_err(|e| Error::io("write", &path, e))?;
         }
@@ -196,34 +193,28 @@ impl SnapshotWriter {
         };
         let raw = trailer.encode(self.header_crc);
         self.put(&raw).map_err(|e| Error::io("write", &path, e))?;
+        let (files, name) = (&self.store.files, self.store.name(self.id()));
         // DURABILITY: sync the contents before the rename. Otherwise a power loss could leave an
         // incomplete file under the name of a snapshot that the log depends on.
         if self.store.omit_sync != Some(SyncPoint::Snapshot) {
-            self.store
-                .files
-                .permit
-                .run(|| self.file.sync())
-                .map_err(|e| Error::io("sync", &path, e))?;
+            files.permit.run(|| self.file.sync()).map_err(|e| Error::io("sync", &path, e))?;
         }
-        let (files, name) = (&self.store.files, self.store.name(self.id()));
-        let SnapshotFiles { fs, permit, .. } = &**files;
-        let named = self.store.path(name);
+        let path = self.store.path(name);
         files
             .rename(&self.unfinished, name, self.offset)
-            .map_err(|e| Error::io("rename", &named, e))?;
+            .map_err(|e| Error::io("rename", &path, e))?;
         self.renamed = true;
         // DURABILITY: the rename must be durable before the caller writes the mark to the log.
         if self.store.omit_sync != Some(SyncPoint::SnapshotName) {
-            permit
-                .run(|| fs.sync_dir(Dir::Snapshots))
-                .map_err(|e| Error::io("sync directory of", &named, e))?;
+            let synced = files.permit.run(|| files.fs.sync_dir(Dir::Snapshots));
+            synced.map_err(|e| Error::io("sync directory of", &path, e))?;
         }
         Ok(SnapshotMark { id: self.id(), size: self.offset, crc: trailer.file_crc })
     }
 
-    /// Returns the message of the first write error, if there was one.
-    pub(super) fn failure(&self) -> Option<&str> {
-        self.failed.as_deref()
+    /// Fails with `Poisoned` if an earlier write has failed.
+    pub(super) fn check_not_failed(&self) -> Result<()> {
+        self.failed.clone().map_or(Ok(()), |why| Err(Error::Poisoned { why }))
     }
 
     /// Returns the path of the temporary file, for error messages.

@@ -24,7 +24,7 @@ use crate::{
     error::{Damage, Evidence, Reason},
     fs::Dir,
     group::{Effect, GroupEntry, GroupList, Version},
-    layout::{SegmentId, group_snapshot_name, segment_name},
+    layout::{SegmentId, SnapshotName, segment_name},
     read::published::{PublishedLog, ReadShared},
     segment::Segment,
     stream::offsets::WriteOffsets,
@@ -108,7 +108,7 @@ impl GroupRegistry {
         let GroupCorruption { segment, offset, reason } = (*corruption)?;
         let (file, evidence) = match (reason, log.version().state.mark) {
             (Reason::MissingSnapshot, Some(mark)) => {
-                let name = group_snapshot_name(number, mark.id.index, mark.id.term);
+                let name = SnapshotName::new(number, mark.id).file_name();
                 (root.join(Dir::Snapshots.name()).join(name), Evidence::Marked)
             }
             _ => {

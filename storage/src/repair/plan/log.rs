@@ -12,7 +12,7 @@ use crate::{
     entry::{EntryId, Index},
     error::Result,
     inspect::{Code, VerifyReport},
-    layout::snapshot_of,
+    layout::SnapshotName,
     repair::{
         Ask, Loss, Refusal, RepairError, Step,
         ledger::Ledger,
@@ -79,8 +79,11 @@ impl LogPlan {
     /// Returns the snapshot files to remove. A snapshot fetched from the replica takes the name of
     /// the corrupt file that it replaces, so the file with that name is not removed.
     pub(super) fn removed_snapshots(&self) -> impl Iterator<Item = String> {
-        let fetched = self.fetched_snapshot().map(|(id, _)| (self.number, id.index, id.term));
-        self.unusable_snapshots.iter().filter(move |name| snapshot_of(name) != fetched).cloned()
+        let fetched = self.fetched_snapshot().map(|(id, _)| SnapshotName::new(self.number, id));
+        self.unusable_snapshots
+            .iter()
+            .filter(move |name| SnapshotName::parse(name) != fetched)
+            .cloned()
     }
 }
 

@@ -181,7 +181,8 @@ fn file_of_another_mode_or_group_is_rejected() {
     let group = encrypted.of_group(3);
     put(&group, ID, b"group 3");
     assert_eq!(get(&group, ID).unwrap(), b"group 3");
-    let mut moved = Parts::of(&fs.get(Dir::Snapshots, &layout::group_snapshot_name(3, 40, 5)));
+    let mut moved =
+        Parts::of(&fs.get(Dir::Snapshots, &SnapshotName::new(3, EntryId::new(40, 5)).file_name()));
     moved.header.log_id = LOG;
     fs.put(Dir::Snapshots, &name(ID), moved.file());
     assert!(matches!(encrypted.open(ID), Err(Error::Corrupt(_))));

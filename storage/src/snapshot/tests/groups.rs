@@ -30,7 +30,7 @@ fn snapshot_renamed_to_another_group_is_rejected() {
     let fs = MemFs::new();
     let group0 = store(&fs);
     put(&group0.of_group(1), ID, b"state");
-    let name = |group| layout::group_snapshot_name(group, ID.index, ID.term);
+    let name = |group| SnapshotName::new(group, ID).file_name();
     for other in [2, 0] {
         fs.rename((Dir::Snapshots, &name(1)), (Dir::Snapshots, &name(other))).unwrap();
         let refused = group0.of_group(other).open(ID).unwrap_err();
@@ -153,7 +153,7 @@ fn a_snapshot_that_another_program_has_deleted_does_not_count_as_kept() {
     let store = store_of_many_groups(&disk, 100).of_group(7);
     put(&store, EntryId::new(41, 5), b"state");
     assert_eq!(listed(&store), [40, 41]);
-    disk.remove_file(Dir::Snapshots, &layout::group_snapshot_name(7, 41, 5));
+    disk.remove_file(Dir::Snapshots, &SnapshotName::new(7, EntryId::new(41, 5)).file_name());
     put(&store, EntryId::new(42, 5), b"state");
     store.remove_older(EntryId::new(42, 5), 2).unwrap();
     assert_eq!(listed(&store), [40, 42]);
@@ -163,7 +163,7 @@ fn a_snapshot_that_another_program_has_deleted_does_not_count_as_kept() {
 fn store_with_restored_snapshot() -> SnapshotStore {
     let disk = SimFs::new(6);
     let store = store_of_many_groups(&disk, 100).of_group(7);
-    let name = layout::group_snapshot_name(7, ID.index, ID.term);
+    let name = SnapshotName::new(7, ID).file_name();
     let bytes = disk.read_file(Dir::Snapshots, &name).unwrap();
     disk.remove_file(Dir::Snapshots, &name);
     assert_eq!(listed(&store), []);

@@ -9,7 +9,7 @@ use crate::{
     entry::{EntryId, Index},
     error::Result,
     inspect::SnapshotReport,
-    layout::snapshot_of,
+    layout::SnapshotName,
     repair::{Refusal, Step},
 };
 
@@ -102,7 +102,7 @@ impl LogPlanner<'_> {
 
     /// The group's snapshot files, oldest first.
     fn snapshots(&self) -> impl Iterator<Item = &SnapshotReport> {
-        let group = |file: &SnapshotReport| snapshot_of(&file.name).map(|(number, ..)| number);
+        let group = |file: &SnapshotReport| SnapshotName::parse(&file.name).map(|name| name.group);
         self.report.snapshots.iter().filter(move |file| group(file) == Some(self.ours.log.number))
     }
 
