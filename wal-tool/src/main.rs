@@ -136,6 +136,7 @@ fn run(arguments: Arguments, out: &mut Out) -> CommandResult {
         (Some(Command::Hex(args)), _) => hex::run(&args, out),
         (Some(Command::Stats(args)), _) => stats::run(&args, out),
         (Some(Command::Diff(args)), _) => diff::run(&args, &keys()?, out),
+        (Some(Command::Dump(args)), _) if args.stored => dump::run(&args, &[], out),
         (Some(Command::Dump(args)), _) => dump::run(&args, &keys()?, out),
         (Some(Command::Export(args)), _) => export::run(&args, &keys()?, out),
         (Some(Command::Import(args)), _) => import::run(&args, &keys()?, out),

@@ -173,6 +173,9 @@ fn the_environment_names_a_key_file_unless_the_command_line_does() {
         ("nowhere", "get log 30 --key-file a", 0, ""),
         ("nowhere", "get log 30", 8, "nowhere"),
         ("nowhere", "stats log", 0, ""),
+        ("short", "dump log", 8, "64 hex digits"),
+        ("short", "dump log --stored", 0, ""),
+        ("", "dump log --stored --key-file short", 0, ""),
         ("a", "get log 30 --key-file short", 8, "64 hex digits"),
         ("a", "log --key-file b", 8, "master key"),
     ] {
