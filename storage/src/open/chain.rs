@@ -22,7 +22,7 @@ use std::{
 };
 
 use crate::{
-    batch::groups::{GroupNumber, SharedState},
+    batch::groups::{GroupNumber, SharedState, attribution::GapAttribution},
     entry::{Index, LogId},
     envelope::Mode,
     fs::Fs,
@@ -198,9 +198,23 @@ impl Writers {
     }
 }
 
+/// Passes the State of `successor` to the attribution of the segment before it. That State shows
+/// which groups wrote in the gaps that no later marker covers. Does nothing if it is damaged.
+pub(crate) fn observe_successor(
+    fs: &dyn Fs,
+    successor: SegmentId,
+    attribution: &mut GapAttribution,
+) {
+    if let Some(rows) = last_write_seqs(fs, successor) {
+        attribution.begin_segment();
+        rows.into_iter().for_each(|(number, seq)| attribution.observe_row(number, seq));
+        attribution.end_state();
+    }
+}
+
 /// Returns each group's last write sequence number as of the start of a segment, or `None` if any
 /// part of the segment's State is corrupt.
-pub(super) fn last_write_seqs(fs: &dyn Fs, id: SegmentId) -> Option<BTreeMap<GroupNumber, u64>> {
+fn last_write_seqs(fs: &dyn Fs, id: SegmentId) -> Option<BTreeMap<GroupNumber, u64>> {
     let (mut rows, mut is_complete) = (BTreeMap::new(), false);
     let read = SegmentFile::open_any(fs, id).ok()?.walk(None, false, |event| {
         let WalkEvent::State(_, state) = event else { return ControlFlow::Break(()) };

@@ -24,7 +24,7 @@ use crate::{
     },
     layout::SegmentId,
     open::{
-        chain::{ChainBreak, ChainWalk, Link, Mismatch, OlderEntries, Writers, last_write_seqs},
+        chain::{ChainBreak, ChainWalk, Link, Mismatch, OlderEntries, Writers, observe_successor},
         index_builders::{IndexBuilders, IndexWithRows},
         outline::{BadBatch, SegmentOutline, read_segment},
         replay::ReplayState,
@@ -226,11 +226,7 @@ impl SealedSegment {
     /// numbers in the successor's State.
     fn mark_lost_groups(&self, outline: &mut SegmentOutline) {
         let mut attribution = outline.gap_attribution();
-        if let Some(rows) = last_write_seqs(&*self.fs, self.link.successor) {
-            attribution.begin_segment();
-            rows.into_iter().for_each(|(number, seq)| attribution.observe_row(number, seq));
-            attribution.end_state();
-        }
+        observe_successor(&*self.fs, self.link.successor, &mut attribution);
         let of_gap = |(number, impact)| match impact {
             GapImpact::Unaffected => None,
             GapImpact::Affected(gap) | GapImpact::Unknown(gap) => {

@@ -1,7 +1,5 @@
 //! Attributes damage to groups, by the same rules that an open uses to mark groups as corrupt.
 
-use std::ops::ControlFlow::{Break, Continue};
-
 use super::{Analyzer, log::GroupAnalysis};
 use crate::{
     batch::groups::{GroupNumber, attribution::GapAttribution},
@@ -11,7 +9,8 @@ use crate::{
         prefetch::ScannedSegment,
         scan::SegmentScan,
     },
-    segment::{file::SegmentFile, segment_path, walk::WalkEvent},
+    open::chain::observe_successor,
+    segment::segment_path,
 };
 
 impl Analyzer<'_> {
@@ -24,18 +23,11 @@ impl Analyzer<'_> {
         newer: Option<&ScannedSegment>,
     ) -> GapAttribution {
         let mut attribution = scan.attribution.clone();
-        let needs_successor_state =
-            scanned.sealed.is_some() && attribution.first_unattributed().is_some();
-        if let Some(ScannedSegment { header, sealed, .. }) = newer.filter(|_| needs_successor_state)
+        if let Some(successor) = newer
+            && scanned.sealed.is_some()
+            && attribution.first_unattributed().is_some()
         {
-            attribution.begin_segment();
-            // An unreadable successor is reported separately; the gap then stays unattributed.
-            let _ = SegmentFile::open_any(self.fs, header.id).and_then(|file| {
-                file.walk(sealed.map(|sealed| sealed.sealed_len), false, |event| {
-                    event.report_to(header.id, &mut attribution);
-                    if matches!(event, WalkEvent::State(..)) { Continue(()) } else { Break(()) }
-                })
-            });
+            observe_successor(self.fs, successor.header.id, &mut attribution);
         }
         attribution
     }

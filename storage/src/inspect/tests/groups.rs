@@ -299,3 +299,50 @@ fn a_dump_shows_one_group_and_an_unknown_key_is_refused() {
     let single = verify(&healthy(1), VerifyOptions::new().group(Some(0)), &mut |_| {});
     assert!(matches!(single, Err(crate::Error::Group { key: 0, .. })), "{single:?}");
 }
+
+/// The successor's State attributes a gap at the end of a sealed segment. A second gap directly
+/// after that State must not undo this.
+#[test]
+fn a_gap_after_the_successors_state_does_not_make_every_group_corrupt() {
+    let fs = SimFs::new(5);
+    let groups = Groups::create_on(Arc::new(fs.clone()), options()).expect("create the store");
+    let mut logs = [1, 2, 3].map(|key| groups.add(key).expect("add the group"));
+    for log in &mut logs {
+        log.append(&entries(1..3, 1)).expect("append the entries");
+        log.save_hard_state(HardState { term: 1, vote: None, commit: 0 }).expect("save the term");
+    }
+    logs[0].append(&entries(3..5, 1)).expect("append the entries");
+    logs[0].rotate_now().expect("rotate the segment");
+    logs[1].append(&entries(3..5, 1)).expect("append the entries");
+    logs[1].append(&entries(5..7, 1)).expect("append the entries");
+    drop(logs);
+    groups.close().expect("close cleanly");
+
+    let batches_of = |key| {
+        let (options, mut all) = (DumpOptions { group: Some(key), ..Default::default() }, vec![]);
+        let mut collect = |row: DumpRow<'_>| {
+            if let DumpRow::Batch(batch) = row {
+                all.push(batch);
+            }
+            ControlFlow::Continue(())
+        };
+        dump(&fs, &options, &mut collect).expect("dump the group");
+        all
+    };
+    let (first, second) = (batches_of(1), batches_of(2));
+    let last = first.iter().rfind(|row| row.kind == BatchKind::Batch).expect("group 1 wrote");
+    let successor: Vec<_> = second.iter().filter(|row| row.segment > last.segment).collect();
+    let [state, _marker, batch, ..] = successor[..] else { panic!("{successor:?}") };
+    let sealed = segment_name(last.segment);
+    let len = fs.read_file(Dir::Root, &sealed).expect("read the segment").len() as u64;
+    fs.zero(Dir::Root, &sealed, last.offset..len);
+    let after_state = state.offset + state.len..batch.offset + batch.len;
+    fs.zero(Dir::Root, &segment_name(state.segment), after_state);
+
+    let report = verify_fully(&fs);
+    let (_, opened) = Groups::open_on(Arc::new(fs.clone()), options()).expect("open the store");
+    let corrupt = opened.groups.iter().filter(|group| group.damage.is_some());
+    assert_eq!(corrupt.map(|group| group.key).collect::<Vec<_>>(), [Some(1), Some(2)]);
+    let corrupt = report.groups.iter().filter(|group| group.condition == Condition::Corrupt);
+    assert_eq!(corrupt.map(|group| group.key).collect::<Vec<_>>(), [Some(1), Some(2)]);
+}
