@@ -41,11 +41,9 @@ impl SegmentOutline {
     pub(super) fn gap_attribution(&self) -> GapAttribution {
         let mut attribution = GapAttribution::default();
         attribution.begin_segment();
-        let group0 = (!self.lost.group0_row).then_some(&self.group0);
-        group0
-            .into_iter()
-            .chain(self.others.values())
-            .for_each(|r| attribution.observe_row(r.number, r.last_write_seq));
+        for row in self.rows.values().filter(|row| row.number != 0 || !self.lost.group0_row) {
+            attribution.observe_row(row.number, row.last_write_seq);
+        }
         let mut gaps = self.lost.gaps.iter().copied().peekable();
         while let Some(gap) = gaps.next_if(|gap| gap.prev_seq.is_none()) {
             attribution.add_gap(gap);
@@ -109,7 +107,7 @@ impl SegmentOutline {
             StateRow { number, key, state, ..StateRow::default() }
         };
         if self.lost.group0_row {
-            self.group0 = row(0, 0, 1, &self.hard_states.group0);
+            self.rows.insert(0, row(0, 0, 1, &self.hard_states.group0));
             let at = self.lost.gaps.first().map(GroupCorruption::of_gap);
             self.corrupt_groups.extend(at.map(|corruption| (0, corruption)));
             self.lost.rows.push(0);
@@ -121,8 +119,8 @@ impl SegmentOutline {
             else {
                 continue;
             };
-            if corruption.segment == segment && !self.others.contains_key(&number) {
-                self.others.insert(number, row(number, created.key, created.first, hard_state));
+            if corruption.segment == segment && !self.rows.contains_key(&number) {
+                self.rows.insert(number, row(number, created.key, created.first, hard_state));
                 self.lost.rows.push(number);
             }
         }
@@ -130,13 +128,11 @@ impl SegmentOutline {
 
     /// Returns the groups marked corrupt by their State rows or by [`Self::mark_corrupt`].
     pub(super) fn all_corrupt_groups(&self) -> CorruptGroups {
-        let rows = std::iter::once(&self.group0).chain(self.others.values());
-        let mut corrupt_groups: CorruptGroups =
-            rows.filter_map(|row| Some((row.number, row.corruption?))).collect();
-        for (&number, &corruption) in &self.corrupt_groups {
-            corrupt_groups.entry(number).or_insert(corruption);
-        }
-        corrupt_groups
+        let recorded = self.rows.values().filter_map(|row| Some((row.number, row.corruption?)));
+        let mut all = self.corrupt_groups.clone();
+        // A group that was corrupt already keeps its first cause.
+        all.extend(recorded);
+        all
     }
 }
 
@@ -267,7 +263,7 @@ impl ReplayState {
 
     /// Returns the error for a missing marked snapshot of group 0.
     fn missing_snapshot(&self, fs: &dyn Fs) -> Error {
-        let id = self.group0.state.mark.unwrap_or_default().id;
+        let id = self.group0().mark.unwrap_or_default().id;
         let path = fs.root().join(Dir::Snapshots.name()).join(snapshot_name(id.index, id.term));
         Error::corrupt(&path, 0, Reason::MissingSnapshot, Evidence::Marked)
     }
@@ -281,12 +277,8 @@ impl ReplayState {
         chain: &Chain,
         segments: &BTreeMap<SegmentId, u64>,
     ) -> BTreeSet<SegmentId> {
-        let row = |number| match number {
-            0 => Some(&outline.group0),
-            _ => outline.others.get(&number),
-        };
         let is_new = |(number, corruption): &(&GroupNumber, &GroupCorruption)| {
-            let known = row(**number).and_then(|row| row.corruption);
+            let known = outline.rows.get(number).and_then(|row| row.corruption);
             corruption.is_permanent()
                 && (corruption.segment == self.segment.id()
                     || known.is_none_or(|known| known != **corruption))

@@ -21,8 +21,7 @@ pub(crate) struct IndexBuilders(Vec<(GroupNumber, EntryIndexBuilder)>);
 impl IndexBuilders {
     /// Creates a builder for each group listed in the segment's State.
     pub(super) fn of(outline: &SegmentOutline) -> Self {
-        let numbers = std::iter::once(0).chain(outline.others.keys().copied());
-        Self(numbers.map(|number| (number, EntryIndexBuilder::default())).collect())
+        Self(outline.rows.keys().map(|&number| (number, EntryIndexBuilder::default())).collect())
     }
 
     /// Adds the next older segment. `indexes` must be sorted by group number. Groups that have been

@@ -256,7 +256,7 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
     let (header, outline) = (found.header, read_newest(fs, &found)?);
     let (chain, builders) = load_chain(shared, &inventory.segments, &header, &outline)?;
     let file_len = found.len;
-    let segment = Arc::new(found.into_segment(outline.group0.state.end()));
+    let segment = Arc::new(found.into_segment(outline.group0().end()));
     let is_small = is_small_and_intact(&outline, replace_max(options));
     let replaces_tail = is_small
         && outline.ending.row == Some(Row::Zeros)
@@ -321,7 +321,9 @@ fn apply_ending(newest: &mut ReplayState, outline: &SegmentOutline, codec: &Code
     if length == LengthVerdict::Truncated {
         // The successor's State stores this mark. A Raft node therefore learns that the file was
         // truncated even if the process crashes before the node reads the report.
-        newest.group0.state.mark_vote_in_doubt(codec, newest.segment.header.log_id)?;
+        let log_id = newest.segment.header.log_id;
+        let group0 = newest.get_mut(0).expect("group 0 always exists");
+        group0.state.mark_vote_in_doubt(codec, log_id)?;
     }
     Ok(())
 }
@@ -404,8 +406,8 @@ fn report_of(
     replayed: &ReplayState,
     inventory: &Inventory,
 ) -> RecoveryReport {
-    let ReplayState { segment: newest_segment, group0: newest, .. } = replayed;
-    let marked = newest.state.mark.map(|mark| mark.id);
+    let (newest_segment, group0) = (&replayed.segment, replayed.group0());
+    let marked = group0.mark.map(|mark| mark.id);
     let sealed = links.iter().flat_map(|link| &link.damage.missing_markers);
     let missing_markers = outline.missing_markers.iter().chain(sealed);
     let WalkEnd { valid_end, row, verdict, dropped, header_count, .. } = outline.ending;
@@ -421,8 +423,8 @@ fn report_of(
         dropped_bytes: if verdict == Verdict::Unproven { dropped } else { 0 },
         batches_beyond: header_count,
         length: outline.ending.length,
-        maybe_lost: newest.state.maybe_lost,
-        window: (newest.state.first, newest.state.next),
+        maybe_lost: group0.maybe_lost,
+        window: (group0.first, group0.next),
         lost_snapshot: marked.filter(|&id| !inventory.has_snapshot(0, id)),
         foreign: inventory.foreign.clone(),
         missing_markers: missing_markers.cloned().collect(),

@@ -45,9 +45,8 @@ pub(crate) struct BadBatch {
 /// The result of scanning a segment.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SegmentOutline {
-    /// The State row of group 0, which always exists. `others` has the remaining rows.
-    pub(crate) group0: StateRow<LogState>,
-    pub(crate) others: BTreeMap<GroupNumber, StateRow<LogState>>,
+    /// The State row of each group. Group 0 always has one, which is empty if its row is lost.
+    pub(crate) rows: BTreeMap<GroupNumber, StateRow<LogState>>,
     /// The segment's State, batches, markers and gaps, in file order.
     pub(crate) batches: BatchList,
     pub(crate) ending: WalkEnd,
@@ -88,9 +87,14 @@ impl SegmentLoss {
 }
 
 impl SegmentOutline {
+    /// Returns the state of group 0 at the start of the segment.
+    pub(super) fn group0(&self) -> &LogState {
+        &self.rows[&0].state
+    }
+
     /// Returns group 0's first index at the end of the segment, and its lowest truncation point.
     pub(super) fn first_index_and_truncation(&self) -> (Index, Option<Index>) {
-        let (mut first, mut lowest) = (self.group0.state.first, None);
+        let (mut first, mut lowest) = (self.group0().first, None);
         for change in self.batches.group0_changes() {
             match *change {
                 Change::Trim(to, _) => first = to,
@@ -132,8 +136,8 @@ impl SegmentOutline {
 /// `Corrupt` if a batch with a valid checksum is malformed, or for damage that the format cannot
 /// confine to some groups. `Io`.
 pub(crate) fn read_segment(segment: &SegmentFile, sealed: Option<u64>) -> Result<SegmentOutline> {
-    let outline = SegmentOutline::default();
-    let mut reader = OutlineReader { segment, outline, has_group0: false, has_state: false };
+    let mut reader =
+        OutlineReader { segment, outline: SegmentOutline::default(), has_state: false };
     let mut first_error = None;
     let (ending, hard_states) = segment.walk(sealed, false, |event| {
         let Err(e) = reader.on_event(event) else { return ControlFlow::Continue(()) };
@@ -141,24 +145,21 @@ pub(crate) fn read_segment(segment: &SegmentFile, sealed: Option<u64>) -> Result
         ControlFlow::Break(())
     })?;
     first_error.map_or(Ok(()), Err)?;
-    let OutlineReader { mut outline, has_group0, .. } = reader;
-    if !has_group0 && outline.lost.gaps.is_empty() {
-        return Err(segment.corrupt_state());
+    let (has_group0, mut outline) = (reader.has_group0(), reader.outline);
+    if !has_group0 {
+        if outline.lost.gaps.is_empty() {
+            return Err(segment.corrupt_state());
+        }
+        outline.lost.group0_row = true;
+        outline.rows.insert(0, StateRow::default());
     }
-    outline.lost.group0_row = !has_group0;
-    Ok(SegmentOutline {
-        ending,
-        hard_states,
-        durable: outline.durable.max(ending.durable),
-        ..outline
-    })
+    let durable = outline.durable.max(ending.durable);
+    Ok(SegmentOutline { ending, hard_states, durable, ..outline })
 }
 
 struct OutlineReader<'a> {
     segment: &'a SegmentFile,
     outline: SegmentOutline,
-    /// Whether the State row of group 0 has been read.
-    has_group0: bool,
     /// Whether State has been added to the batch list.
     has_state: bool,
 }
@@ -180,13 +181,7 @@ impl OutlineReader<'_> {
 
     fn state(&mut self, at: &FoundBatch, decoded: DecodedState) {
         let is_last_batch = decoded.is_last_batch();
-        for row in decoded.rows {
-            if row.number == 0 {
-                (self.outline.group0, self.has_group0) = (row, true);
-            } else {
-                self.outline.others.insert(row.number, row);
-            }
-        }
+        self.outline.rows.extend(decoded.rows.into_iter().map(|row| (row.number, row)));
         // Treat all of State as one record, so that the segment is never sealed in the middle of
         // it.
         if is_last_batch {
@@ -199,7 +194,7 @@ impl OutlineReader<'_> {
         let BadBody { at, changes, payloads, only_payloads_bad, slots, evidence, .. } = bad;
         let (SegmentFile { header, path, .. }, offset) = (self.segment, at.offset);
         // If only payloads are corrupt, the IDs of the entries are still known.
-        if !(only_payloads_bad && self.has_group0) {
+        if !(only_payloads_bad && self.has_group0()) {
             header.confine(|| Error::corrupt(path, offset, self.reason(), evidence))?;
             if at.state {
                 // The next event reports which State rows are corrupt.
@@ -263,9 +258,14 @@ impl OutlineReader<'_> {
         batches.push(BatchRecord { offset, end: at.end(), seq, marker, changes });
     }
 
+    /// Returns whether the State row of group 0 has been read.
+    fn has_group0(&self) -> bool {
+        self.outline.rows.contains_key(&0)
+    }
+
     /// Returns the reason to report for an unreadable batch at the current position.
-    const fn reason(&self) -> Reason {
-        if self.has_group0 { Reason::BatchHead } else { Reason::State }
+    fn reason(&self) -> Reason {
+        if self.has_group0() { Reason::BatchHead } else { Reason::State }
     }
 }
 

@@ -9,11 +9,14 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{
-    batch::groups::{
-        GroupNumber, IDLE_SEQS, NewGroup,
-        changes::{GroupChanges, RewriteRecord},
-        corruption::{CorruptGroups, GroupCorruption},
-        hard_states::{self, LatestHardStates},
+    batch::{
+        groups::{
+            GroupNumber, IDLE_SEQS, NewGroup,
+            changes::{GroupChanges, RewriteRecord},
+            corruption::{CorruptGroups, GroupCorruption},
+            hard_states::{LatestHardStates, LiveGroup},
+        },
+        state::LogState,
     },
     error::{Error, Evidence, Reason, Result},
     group::{GroupEntry, GroupList, Version, index::SegmentIndex},
@@ -26,14 +29,13 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct ReplayState {
     pub(super) segment: Arc<Segment>,
-    /// The log of group 0, which always exists.
-    pub(crate) group0: Version,
-    pub(crate) others: BTreeMap<GroupNumber, ReplayedGroup>,
+    /// The existing groups. Group 0 is always one of them.
+    pub(crate) groups: BTreeMap<GroupNumber, ReplayedGroup>,
     /// The groups known to be corrupt.
     pub(crate) corrupt_groups: CorruptGroups,
 }
 
-/// A group other than group 0.
+/// The key and the log of a group.
 #[derive(Debug)]
 pub(crate) struct ReplayedGroup {
     pub(crate) key: u64,
@@ -48,18 +50,14 @@ impl ReplayState {
         builders: IndexBuilders,
         segment: Arc<Segment>,
     ) -> Self {
-        let rows = std::iter::once(&outline.group0).chain(outline.others.values());
-        let mut all = rows.zip(builders.into_builders()).map(|(row, builder)| {
+        let groups = outline.rows.values().zip(builders.into_builders()).map(|(row, builder)| {
             let mut index = builder.build(Arc::clone(&segment));
             index.trim(row.state.first);
-            (row, Version { state: row.state.clone(), index, seq: row.last_write_seq })
+            let version = Version { state: row.state.clone(), index, seq: row.last_write_seq };
+            (row.number, ReplayedGroup { key: row.key, version })
         });
-        let (_, group0) = all.next().expect("the builder of group 0 comes first");
-        let others = all
-            .map(|(row, version)| (row.number, ReplayedGroup { key: row.key, version }))
-            .collect();
-        let mut replayed =
-            Self { segment, group0, others, corrupt_groups: outline.all_corrupt_groups() };
+        let groups = groups.collect();
+        let mut replayed = Self { segment, groups, corrupt_groups: outline.all_corrupt_groups() };
         for &number in &outline.lost.rows {
             let Some(Version { state, index, .. }) = replayed.get_mut(number) else { continue };
             // The group's State row is lost, so take its index range from the sealed segments. The
@@ -74,26 +72,25 @@ impl ReplayState {
 
     /// Returns the log of a group, or `None` if the group does not exist.
     pub(crate) fn get(&self, number: GroupNumber) -> Option<&Version> {
-        match number {
-            0 => Some(&self.group0),
-            _ => self.others.get(&number).map(|other| &other.version),
-        }
+        self.groups.get(&number).map(|group| &group.version)
     }
 
-    fn get_mut(&mut self, number: GroupNumber) -> Option<&mut Version> {
-        match number {
-            0 => Some(&mut self.group0),
-            _ => self.others.get_mut(&number).map(|other| &mut other.version),
-        }
+    pub(super) fn get_mut(&mut self, number: GroupNumber) -> Option<&mut Version> {
+        self.groups.get_mut(&number).map(|group| &mut group.version)
+    }
+
+    /// Returns the state of group 0.
+    pub(super) fn group0(&self) -> &LogState {
+        &self.groups[&0].version.state
     }
 
     /// Creates a group unless it exists. State may already list a group whose creating batch was
     /// copied into this segment.
     fn create(&mut self, number: GroupNumber, created: NewGroup) {
-        if !self.others.contains_key(&number) {
-            let version = Version::empty(created.first, Arc::clone(&self.segment));
-            self.others.insert(number, ReplayedGroup { key: created.key, version });
-        }
+        self.groups.entry(number).or_insert_with(|| ReplayedGroup {
+            key: created.key,
+            version: Version::empty(created.first, Arc::clone(&self.segment)),
+        });
     }
 
     /// Returns the current versions of the logs that a batch is about to change.
@@ -165,7 +162,7 @@ impl ReplayState {
                 self.corrupt_groups.insert(group.number, corruption);
             }
             if group.is_destroyed {
-                self.others.remove(&group.number);
+                self.groups.remove(&group.number);
                 self.corrupt_groups.remove(&group.number);
             }
         }
@@ -176,22 +173,20 @@ impl ReplayState {
     /// those past the end of valid data. If `lost` is set, the batches from that sequence number on
     /// are lost and may have been durable.
     pub(crate) fn apply_hard_states(&mut self, latest: &LatestHardStates, lost: Option<u64>) {
-        self.others.retain(|number, _| latest.others.contains_key(number));
-        self.corrupt_groups.retain(|number, _| *number == 0 || latest.others.contains_key(number));
-        for (&number, hard_states::LiveGroup { created, .. }) in &latest.others {
+        let exists = |number: &GroupNumber| *number == 0 || latest.others.contains_key(number);
+        self.groups.retain(|number, _| exists(number));
+        self.corrupt_groups.retain(|number, _| exists(number));
+        for (&number, LiveGroup { created, .. }) in &latest.others {
             self.create(number, *created);
         }
-        let others = self.others.iter_mut().zip(latest.others.values());
-        let others =
-            others.map(|((&number, other), group)| (number, &mut other.version, &group.hard_state));
-        let group0 = std::iter::once((0, &mut self.group0, &latest.group0));
-        for (number, Version { state, seq, .. }, hard_state) in group0.chain(others) {
+        for (number, group) in &mut self.groups {
+            let Version { state, seq, .. } = &mut group.version;
             // A group that was idle for more than `IDLE_SEQS` has a marker after its next batch.
             // Such a group can have lost a batch only if a header past the end of valid data shows
             // that it wrote.
             let may_lose = |lost: u64| {
                 lost.saturating_sub(*seq) <= IDLE_SEQS.into()
-                    || latest.wrote_after_end.contains(&number)
+                    || latest.wrote_after_end.contains(number)
             };
             if lost.is_some_and(may_lose) {
                 // Set `maybe_lost` before the hard state is copied below. A commit index from a
@@ -199,7 +194,7 @@ impl ReplayState {
                 // is unknown what else was lost.
                 state.mark_tail_lost();
             }
-            hard_state.copy_to(state);
+            latest.others.get(number).map_or(&latest.group0, |it| &it.hard_state).copy_to(state);
         }
     }
 
@@ -211,28 +206,20 @@ impl ReplayState {
 
     /// Returns the logs of all groups, with their numbers.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (GroupNumber, &Version)> {
-        let others = self.others.iter().map(|(&number, other)| (number, &other.version));
-        std::iter::once((0, &self.group0)).chain(others)
+        self.groups.iter().map(|(&number, group)| (number, &group.version))
     }
 
     pub(crate) fn versions(&mut self) -> impl Iterator<Item = &mut Version> {
-        let others = self.others.values_mut().map(|other| &mut other.version);
-        std::iter::once(&mut self.group0).chain(others)
+        self.groups.values_mut().map(|group| &mut group.version)
     }
 
     /// Converts the result for the writer. `next` is the next group number in a multi-group store.
     pub(crate) fn into_group_list(self, next: Option<GroupNumber>) -> GroupList {
-        let corrupt_groups = self.corrupt_groups;
-        let group = |number, key, version| {
-            let corruption = corrupt_groups.get(&number).copied();
+        let groups = self.groups.into_iter().map(|(number, ReplayedGroup { key, version })| {
+            let corruption = self.corrupt_groups.get(&number).copied();
             GroupEntry { number, key, corruption, version: Arc::new(version) }
-        };
-        let group0 = group(0, 0, self.group0);
-        let others = self.others.into_iter();
-        let others =
-            others.map(|(number, ReplayedGroup { key, version })| group(number, key, version));
-        let groups = std::iter::once(group0).chain(others).collect();
-        GroupList { groups, next }
+        });
+        GroupList { groups: groups.collect(), next }
     }
 }
 

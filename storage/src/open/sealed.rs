@@ -81,7 +81,7 @@ pub(crate) fn load_chain(
     let walk = ChainWalk::new(&**fs, files, newest, outline.hard_states.shared, Some(first));
     let (mut chain, mut builders) = (Chain::default(), IndexBuilders::of(outline));
     let (corrupt_groups, mut buf) = (outline.all_corrupt_groups(), Vec::new());
-    let older = OlderEntries { end: outline.group0.state.end(), lowest_truncation };
+    let older = OlderEntries { end: outline.group0().end(), lowest_truncation };
     let mut next = walk.next(newest, Some(older));
     while let Some(link) = next {
         let sealed = SealedSegment::open(fs, &walk, link, &corrupt_groups);
@@ -193,9 +193,10 @@ impl SealedSegment {
         let indexes = indexes.collect();
         let mut corrupt_groups = replayed.corrupt_groups;
         corrupt_groups.retain(|_, corruption| corruption.segment == record.id);
-        let SegmentOutline { group0, bad, missing_markers, .. } = outline;
+        let older_end = outline.group0().end();
+        let SegmentOutline { bad, missing_markers, .. } = outline;
         let damage = SegmentDamage { bad, missing_markers, corrupt_groups };
-        Ok((loaded(group0.state.end(), Some(scanned), damage), indexes))
+        Ok((loaded(older_end, Some(scanned), damage), indexes))
     }
 
     fn segment(&self, older_end: Index) -> Arc<Segment> {
@@ -216,7 +217,7 @@ impl SealedSegment {
         if outline.lost.is_any() {
             self.mark_lost_groups(&mut outline);
         }
-        let isolated = self.segment(outline.group0.state.end());
+        let isolated = self.segment(outline.group0().end());
         let mut replayed = ReplayState::begin(&outline, IndexBuilders::of(&outline), isolated);
         outline.batches.iter().try_for_each(|batch| replayed.replay(&batch))?;
         Ok((outline, replayed))

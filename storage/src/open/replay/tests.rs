@@ -252,15 +252,14 @@ impl ModelStore {
 
 /// Returns the recovered logs, reading each entry from the location in the index.
 fn found(opened: &Diagnosis) -> BTreeMap<GroupNumber, ModelLog> {
-    let group0 = (0, 0, &opened.newest.group0);
-    let others = opened.newest.others.iter().map(|(&n, other)| (n, other.key, &other.version));
+    let all = opened.newest.groups.iter().map(|(&n, group)| (n, group.key, &group.version));
     let log = |(number, key, version): (GroupNumber, u64, &Version)| {
         let LogState { first, next, hard_state: hard, last, .. } = version.state;
         let entries: Vec<Entry> = (first..next).map(|index| read(version, number, index)).collect();
         assert_eq!(last, entries.last().map(|entry| entry.id), "of group {number}");
         (number, ModelLog { key, first, entries, hard })
     };
-    std::iter::once(group0).chain(others).map(log).collect()
+    all.map(log).collect()
 }
 
 fn read(version: &Version, number: GroupNumber, index: u64) -> Entry {
@@ -356,7 +355,7 @@ proptest! {
         actions.iter().for_each(|action| perform(&mut store, action));
         let opened = store.open().expect("opens");
         prop_assert_eq!(found(&opened), store.logs);
-        prop_assert_eq!(opened.newest.group0.seq, store.segment.last_write_seqs[&0]);
+        prop_assert_eq!(opened.newest.groups[&0].version.seq, store.segment.last_write_seqs[&0]);
     }
 }
 
@@ -416,7 +415,7 @@ fn a_corrupt_state_page_corrupts_only_the_groups_listed_in_it() {
     for (number, log) in found(&opened) {
         assert!(affected.contains(&number) || log == store.logs[&number], "group {number}");
     }
-    let keys: Vec<u64> = affected.iter().map(|number| opened.newest.others[number].key).collect();
+    let keys: Vec<u64> = affected.iter().map(|number| opened.newest.groups[number].key).collect();
     assert!(
         keys.iter().zip(&affected).all(|(key, number)| key + 1 == u64::from(*number)),
         "{keys:?}"
