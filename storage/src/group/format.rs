@@ -44,6 +44,11 @@ impl Format {
         self == Self::Groups
     }
 
+    /// Whether State lists the groups with their keys. Only then do reports have a row per group.
+    pub(crate) fn lists_groups(self) -> bool {
+        self == Self::Groups
+    }
+
     /// The size limit of State and its marker. A single log needs no such limit, because the limits
     /// on metadata slots already keep its State small.
     pub(crate) fn state_len_max(self, segment_size: u64) -> u64 {

@@ -28,7 +28,7 @@ use crate::{
         report::{Condition, Contents, Role, SegmentReport, Summary, VerifyReport},
     },
     layout::{SegmentId, index_name, segment_name},
-    segment::{length::LengthVerdict, segment_path, verdict::Verdict},
+    segment::{header::SegmentHeader, length::LengthVerdict, segment_path, verdict::Verdict},
 };
 
 /// The maximum number of findings in a report. Further findings are only counted.
@@ -112,10 +112,14 @@ impl<'a> Analyzer<'a> {
         Ok(())
     }
 
-    /// Returns whether the directory has groups, so that damage can be confined to some of them and
-    /// the report lists them.
-    fn is_multi_group(&self) -> bool {
-        self.chain.segments.first().is_some_and(|newest| newest.header.confines_damage())
+    /// Returns the header of the newest readable segment.
+    fn newest_header(&self) -> Option<&SegmentHeader> {
+        self.chain.segments.first().map(|newest| &newest.header)
+    }
+
+    /// Returns whether the report has a row for each group.
+    fn lists_groups(&self) -> bool {
+        self.newest_header().is_some_and(|header| header.format.lists_groups())
     }
 
     /// Returns whether every existing segment of the chain could be read.
@@ -366,7 +370,7 @@ impl<'a> Analyzer<'a> {
     /// Builds a row for each segment, without the live ranges. The counts describe the `selected`
     /// group or, if that is the default log of a multi-group store, all groups.
     fn segment_rows(&self, selected: GroupNumber) -> Vec<SegmentReport> {
-        let counts_all = self.is_multi_group() && selected == 0;
+        let counts_all = self.lists_groups() && selected == 0;
         let contents = |scanned: &ScannedSegment| {
             let all = || scanned.logs.values().map(|log| log.contents);
             let counted = if counts_all {
@@ -410,7 +414,7 @@ impl<'a> Analyzer<'a> {
 
     /// Returns the report of this pass. [`conclude`] completes it.
     pub(super) fn finish(mut self) -> VerifyReport {
-        if !self.is_multi_group() {
+        if !self.lists_groups() {
             self.report.groups.clear();
         }
         let verified = !self.report.quick && self.report.omitted == 0 && self.has_all_segments();

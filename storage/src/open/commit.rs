@@ -8,7 +8,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use crate::{
-    batch::{Format, groups::GroupNumber},
+    batch::groups::GroupNumber,
     directory::{Inventory, list},
     entry::EntryId,
     error::{Error, Result},
@@ -98,7 +98,7 @@ pub(super) fn commit(
         report.faulty = wal.group0.faulty_entries().into_iter().map(|entry| entry.id).collect();
     }
     logs.iter().for_each(|log| log.faulty.warn_pending());
-    if wal.writer().format() == Format::Groups {
+    if wal.writer().format().lists_groups() {
         (report.group_count, report.groups) = (Some(logs.len() - 1), unhealthy_groups(&wal));
     }
     let mut corrupt = report.groups.iter().filter_map(|group| group.damage.as_ref());

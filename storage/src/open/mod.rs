@@ -128,10 +128,11 @@ pub(crate) fn open(fs: Arc<dyn Fs>, mut options: Options, needs_group0: bool) ->
     }
     options.on_damage = diagnosis.on_damage;
     let state_len: u64 = diagnosis.newest.versions().map(|log| state_bytes_of(&log.state)).sum();
-    if diagnosis.next_group.is_some() && 2 * state_len > options.segment_size {
+    if state_len > diagnosis.newest.segment.header.format.state_len_max(options.segment_size) {
         // The groups were added under a larger `segment_size`. With the configured size, their
         // State would leave no room for entries.
-        options.segment_size = (2 * state_len + SEGMENT_SIZE_MIN).next_multiple_of(PAGE);
+        let needed = (2 * state_len + SEGMENT_SIZE_MIN).next_multiple_of(PAGE);
+        options.segment_size = options.segment_size.max(needed);
         tracing::warn!(
             options.segment_size,
             "raised segment_size to fit the metadata of all groups"

@@ -56,7 +56,7 @@ impl Analyzer<'_> {
             affected.clone_from(&finding.numbers);
         }
         let id = scanned.header.id;
-        let is_newest = self.chain.segments.first().is_some_and(|newest| newest.header.id == id);
+        let is_newest = self.newest_header().is_some_and(|newest| newest.id == id);
         let is_unusable = |number, log: &GroupAnalysis| {
             affected.contains(&number) && (is_newest || log.needs(id))
         };
@@ -85,15 +85,15 @@ impl Analyzer<'_> {
     }
 
     /// Returns the groups that some damage makes unusable, except those already marked as corrupt.
-    /// In a multi-group directory, these are the groups for which `is_selected` returns true. In a
-    /// single log, any damage affects the only group.
+    /// These are the groups for which `is_selected` returns true, or all groups if the format
+    /// cannot confine damage.
     fn unusable_groups(
         &self,
         is_selected: impl Fn(GroupNumber, &GroupAnalysis) -> bool,
     ) -> Vec<GroupNumber> {
+        let is_confined = self.newest_header().is_some_and(|newest| newest.confines_damage());
         let usable = self.logs.iter().filter(|(_, log)| log.corruption.is_none());
-        let unusable =
-            usable.filter(|(number, log)| !self.is_multi_group() || is_selected(**number, log));
+        let unusable = usable.filter(|(number, log)| !is_confined || is_selected(**number, log));
         unusable.map(|(number, _)| *number).collect()
     }
 

@@ -5,9 +5,7 @@ use std::io;
 
 use super::{Field, FieldCollector, Good, entry_name, read, read_le};
 use crate::{
-    batch::{
-        BATCH_HEADER_LEN, BatchHeader, Format, SECTION_HEADER_LEN, is_zero, kind, magic_at, pad8,
-    },
+    batch::{BATCH_HEADER_LEN, BatchHeader, SECTION_HEADER_LEN, is_zero, kind, magic_at, pad8},
     entry::Index,
     envelope::Mode,
     fs::File,
@@ -27,11 +25,8 @@ pub(super) fn fields(
 ) -> io::Result<Vec<Field>> {
     let bytes = read(file, offset, READ_MAX)?;
     let salt = context.map(|context| context.salt);
-    let link_name = if context.is_some_and(|context| context.format == Format::Groups) {
-        "link"
-    } else {
-        "reserved"
-    };
+    let has_links = context.is_some_and(|context| context.format.records_writers());
+    let link_name = if has_links { "link" } else { "reserved" };
     let header = BatchHeader::peek_any(&bytes);
     let mut at = FieldCollector { bytes: &bytes, offset, out: Vec::new() };
     at.out.push(Field::title(offset, "batch"));
