@@ -16,8 +16,9 @@ use crate::{
     envelope::{Codec, Decoder, Encoding, MasterKey, Mode, PlainChecksum},
     error::Result,
     fs::Fs,
+    open,
     options::Options,
-    segment::{file::SegmentFile, header::SegmentHeader, segment_path, walk::WalkEvent},
+    segment::{file::SegmentFile, header::SegmentHeader, walk::WalkEvent},
 };
 
 /// Checks that one of `keys` opens the log in `fs`, and returns that key. Returns `None` if the log
@@ -49,13 +50,13 @@ pub(crate) fn options_for(encoding: &Encoding, options: &Options) -> Options {
     }
 }
 
-/// Returns the codec of the directory `fs`, whose newest readable segment has this header.
+/// Returns the codec of the directory `fs`, whose newest readable segment has this header. Unlike
+/// an open, it first [adapts](options_for) `options` to the directory.
 ///
 /// # Errors
 /// `Key`.
 pub(crate) fn unlock(fs: &dyn Fs, header: &SegmentHeader, options: &Options) -> Result<Codec> {
-    let (options, path) = (options_for(&header.encoding, options), segment_path(fs, header.id));
-    Codec::open(&options.envelope, &header.encoding, header.log_id, &path)
+    open::keys::unlock(fs, header, &options_for(&header.encoding, options))
 }
 
 /// Decodes the entries of one group.

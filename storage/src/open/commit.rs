@@ -21,9 +21,8 @@ use crate::{
         sealed::ChainSegment,
     },
     options::{OnDamage, Options},
-    read::{LogReader, batch_cache::BatchCache, published::PublishedLog},
-    segment::Segment,
-    stream::{Stream, offsets::WriteOffsets},
+    read::{LogReader, published::PublishedLog},
+    stream::Stream,
     write::{Wal, WalContents, quarantine, registry::RegisteredGroup},
 };
 
@@ -54,20 +53,16 @@ pub(super) fn commit(
     options: Options,
     found: Diagnosis,
 ) -> Result<(Wal, RecoveryReport)> {
-    let mut report = found.report;
-    let Diagnosis { log_id, links, inventory, next_group, valid_end, durable, faulty, .. } = found;
-    let mut chain: Vec<Arc<Segment>> =
-        links.iter().rev().map(|link| Arc::clone(&link.segment)).collect();
-    let offsets = WriteOffsets::new(fs.block(), durable.seq, durable.end)
-        .with_unsynced(valid_end.seq, valid_end.end);
-    let cache = BatchCache::new(found.newest_segment.id(), found.base, found.tail, found.is_loaded);
-    // Moved, not cloned: the open may remove this segment and need its space at once.
-    chain.push(found.newest_segment);
-    let mut stream = Stream::new(&options, chain, offsets);
+    let Diagnosis { codec, links, inventory, next_group, cache, faulty, mut report, .. } = found;
+    let sealed = links.iter().rev().map(|link| &link.segment);
+    let chain = sealed.chain([&found.newest.segment]).cloned().collect();
+    let mut stream = Stream::new(&options, chain, found.offsets);
     stream.mark_unwritable("the log is being opened".to_owned());
+    // This also drops the reference to the newest segment. The open may remove that segment and
+    // need its space at once.
     let groups = found.newest.into_group_list(next_group);
-    let wal =
-        Wal::new(fs, options, WalContents { log_id, codec: found.codec, stream, groups, cache });
+    let contents = WalContents { log_id: report.log_id, codec, stream, groups, cache };
+    let wal = Wal::new(fs, options, contents);
     for ChainSegment { segment, scanned, .. } in links {
         scanned.into_iter().for_each(|groups| wal.indexes.enqueue(Arc::clone(&segment), groups));
     }
@@ -75,9 +70,8 @@ pub(super) fn commit(
     committer.record_snapshots(next_group.unwrap_or(0));
     quarantine::quarantine_segments(&*wal.fs, &found.quarantined)?;
     // Must precede any index file write, so that the next open finds the faulty entries again.
-    wal.group0.faulty.mark(found.damaged);
-    let result = committer.start_active_segment(found.replaces_tail)?;
-    report.read_only = result.map(|e| e.to_string());
+    wal.group0.faulty.mark(faulty.segments);
+    report.read_only = committer.start_active_segment(found.replaces_tail)?.map(|e| e.to_string());
     if report.read_only.is_none() {
         committer.remove_leftovers();
         wal.delete_obsolete();
@@ -86,13 +80,12 @@ pub(super) fn commit(
     }
     let logs = wal.logs();
     logs.iter().for_each(|log| log.faulty.defer_warnings());
-    for (number, id) in &faulty {
+    for (number, id) in &faulty.entries {
         // The read records the fault and the current location of the entry.
         if let Ok(at) = logs.binary_search_by_key(number, |log| log.number) {
             let _ = logs[at].read(&logs[at].version(), id.index);
         }
     }
-    report.faulty = faulty.iter().filter(|(number, _)| *number == 0).map(|(_, id)| *id).collect();
     if wal.options.on_damage == OnDamage::Faulty {
         read_uncommitted(&wal, &wal.group0);
         report.faulty = wal.group0.faulty_entries().into_iter().map(|entry| entry.id).collect();

@@ -11,35 +11,33 @@ use crate::{
     fs::Fs,
     layout::SegmentId,
     options::Options,
-    segment::file::SegmentFile,
+    segment::{file::SegmentFile, header::SegmentHeader, segment_path},
 };
 
-/// Returns the codec for the directory that `segment` belongs to.
+/// Returns the codec for the directory `fs`, given the header of one of its segments.
 ///
 /// # Errors
 /// `Key` if no master key in `options` unwraps the data key; `Options` if they do not suit the
 /// directory's mode.
-pub(super) fn unlock_with(segment: &SegmentFile, options: &Options) -> Result<Codec> {
-    let SegmentFile { header, path, .. } = segment;
-    Codec::open(&options.envelope, &header.encoding, header.log_id, path)
+pub(crate) fn unlock(fs: &dyn Fs, header: &SegmentHeader, options: &Options) -> Result<Codec> {
+    Codec::open(&options.envelope, &header.encoding, header.log_id, &segment_path(fs, header.id))
 }
 
-/// Like [`unlock_with`], for the newest of `segments` whose header is valid. Returns `None` if
-/// there is no such segment.
+/// Checks `options` against the newest of `segments` whose header is valid, if there is one.
 ///
 /// # Errors
-/// As [`unlock_with`]; `NewerFormat`.
-pub(crate) fn unlock(
+/// As [`unlock`]; `NewerFormat`.
+pub(super) fn check(
     fs: &dyn Fs,
-    options: &Options,
     segments: &BTreeMap<SegmentId, u64>,
-) -> Result<Option<Codec>> {
+    options: &Options,
+) -> Result<()> {
     for &id in segments.keys().rev() {
         match SegmentFile::open_any(fs, id) {
-            Ok(segment) => return unlock_with(&segment, options).map(Some),
+            Ok(segment) => return unlock(fs, &segment.header, options).map(drop),
             Err(e @ Error::NewerFormat { .. }) => return Err(e),
             Err(_) => {}
         }
     }
-    Ok(None)
+    Ok(())
 }

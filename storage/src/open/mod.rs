@@ -49,14 +49,13 @@ use crate::{
     open::{
         batch_list::BatchRecord,
         commit::{commit, empty_tmp},
-        index_builders::IndexBuilders,
         outline::{BadBatch, SegmentOutline, read_segment},
         replay::ReplayState,
         report::RecoveryReport,
         sealed::{ChainSegment, load_chain},
     },
     options::{OnDamage, Options, SEGMENT_SIZE_MIN},
-    read::batch_cache::{CachedBatch, DurablePoint},
+    read::batch_cache::{BatchCache, CachedBatch, DurablePoint},
     segment::{
         Segment,
         file::SegmentFile,
@@ -65,7 +64,7 @@ use crate::{
         verdict::{Row, Verdict},
         walk::WalkEnd,
     },
-    stream::ballast::Ballast,
+    stream::{ballast::Ballast, offsets::WriteOffsets},
     write::{
         Wal,
         successor::{replace_max, standby::ENTRIES_DIVISOR},
@@ -172,41 +171,37 @@ fn diagnose_again(fs: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
     }
 }
 
-/// Entries with corrupt payloads, each with its group number.
-type BadEntries = Vec<(GroupNumber, EntryId)>;
-
 /// The result of the read-only phase of recovery.
 struct Diagnosis {
-    newest_segment: Arc<Segment>,
-    log_id: LogId,
     codec: Codec,
     /// The sealed segments that the logs need, newest first.
     links: Vec<ChainSegment>,
     inventory: Inventory,
-    /// The point in the newest segment at which `tail` starts.
-    base: DurablePoint,
     /// The log of every group after the newest segment has been replayed.
     newest: ReplayState,
     /// The number to assign to the next group. `None` in a single-log store.
     next_group: Option<GroupNumber>,
-    /// The end of valid data in the newest segment.
-    valid_end: DurablePoint,
-    /// The batches of the newest segment after `base`, which the successor may have to copy.
-    tail: Vec<CachedBatch>,
-    /// The end of the batches that a successor need not copy.
-    durable: DurablePoint,
-    /// Whether `tail` contains all batches of the newest segment, not only the unproven ones.
-    is_loaded: bool,
+    /// The end of valid data in the newest segment, and of the batches that need no copy.
+    offsets: WriteOffsets,
+    /// The last batches of the newest segment, which the successor may have to copy.
+    cache: BatchCache,
     /// The newest segment is small and ends cleanly, so its successor replaces it.
     replaces_tail: bool,
     /// The effective policy for entries with corrupt payloads.
     on_damage: OnDamage,
-    /// Live entries with corrupt payloads. `damaged` lists their segments.
-    faulty: BadEntries,
-    damaged: Vec<SegmentId>,
+    faulty: FaultyEntries,
     /// Segments to preserve in `quarantine/`.
     quarantined: BTreeSet<SegmentId>,
     report: RecoveryReport,
+}
+
+/// The live entries that have corrupt payloads.
+#[derive(Default)]
+struct FaultyEntries {
+    /// Sorted by group number and index.
+    entries: Vec<(GroupNumber, EntryId)>,
+    /// The segments that hold them.
+    segments: Vec<SegmentId>,
 }
 
 /// Lists the root and snapshot directories, which are all that recovery needs. The caller holds the
@@ -232,9 +227,9 @@ fn open_newest(
         return Err(Error::corrupt(fs.root(), 0, Reason::MissingSegment, Evidence::Chain));
     };
     match SegmentFile::open_any(fs, newest_id) {
-        Ok(found) => keys::unlock_with(&found, options).map(|codec| (found, codec)),
+        Ok(found) => keys::unlock(fs, &found.header, options).map(|codec| (found, codec)),
         // A caller may respond to corruption with a repair, so check the key with an older header.
-        Err(e @ Error::Corrupt(_)) => keys::unlock(fs, options, &inventory.segments).and(Err(e)),
+        Err(e @ Error::Corrupt(_)) => keys::check(fs, &inventory.segments, options).and(Err(e)),
         Err(e) => Err(e),
     }
 }
@@ -263,9 +258,11 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
         && outline.ending.row == Some(Row::Zeros)
         && outline.ending.verdict == Verdict::CleanEnd;
     let proven = outline.last_sealable(header.initial_synced_len, fs.block());
+    // Whether to cache all batches of the segment, not only the unproven ones.
     let is_loaded = is_small || may_be_standby(fs, &outline, file_len);
+    let mut newest = ReplayState::begin(&outline, builders, segment);
     let base_pos = if is_loaded { 0 } else { proven };
-    let (base, tail, mut newest) = replay_all(&segment, builders, &outline, base_pos)?;
+    let (base, tail) = replay_all(&mut newest, &outline, base_pos)?;
     apply_ending(&mut newest, &outline, &codec)?;
     let mut report = report_of(&chain.links, &outline, &newest, &inventory);
     report.harmless_damage = newest.check_sealed(&chain);
@@ -286,25 +283,19 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
     report.batches_again = unproven;
     // A corrupt payload in one group must not block the others.
     let on_damage = if header.confines_damage() { OnDamage::Faulty } else { options.on_damage };
-    let (faulty, damaged) =
-        handle_bad_payloads(on_damage, &newest, &outline.bad, &links, &mut report)?;
+    let faulty = handle_bad_payloads(on_damage, &newest, &outline.bad, &links, &mut report)?;
     Ok(Diagnosis {
-        newest_segment: segment,
-        log_id: header.log_id,
         codec,
         links,
         inventory,
-        base,
         newest,
         next_group: header.recorded(outline.hard_states.shared).map(|shared| shared.next_group),
-        valid_end: DurablePoint { end: outline.ending.valid_end, seq: outline.ending.seq },
-        tail,
-        durable,
-        is_loaded,
+        offsets: WriteOffsets::new(fs.block(), durable.seq, durable.end)
+            .with_unsynced(outline.ending.seq, outline.ending.valid_end),
+        cache: BatchCache::new(header.id, base, tail, is_loaded),
         replaces_tail,
         on_damage,
         faulty,
-        damaged,
         quarantined,
         report,
     })
@@ -363,16 +354,14 @@ fn may_be_standby(fs: &dyn Fs, outline: &SegmentOutline, file_len: u64) -> bool 
         )
 }
 
-/// Replays the newest segment on top of its State and the sealed segments. Returns the end of the
-/// record at position `base_pos`, the batches after it (which the successor may have to copy), and
-/// the resulting logs.
+/// Replays the batches of the newest segment. Returns the end of the record at position `base_pos`,
+/// and the batches after it, which the successor may have to copy.
 fn replay_all(
-    newest_segment: &Arc<Segment>,
-    builders: IndexBuilders,
+    replayed: &mut ReplayState,
     outline: &SegmentOutline,
     base_pos: usize,
-) -> Result<(DurablePoint, Vec<CachedBatch>, ReplayState)> {
-    let mut replayed = ReplayState::begin(outline, builders, Arc::clone(newest_segment));
+) -> Result<(DurablePoint, Vec<CachedBatch>)> {
+    let newest_segment = Arc::clone(&replayed.segment);
     let (mut items, mut base) =
         (outline.batches.iter(), DurablePoint { end: outline.ending.valid_end, seq: 0 });
     for item in items.by_ref().take(base_pos + 1) {
@@ -398,7 +387,7 @@ fn replay_all(
             version.state.last = version.index.id(next - 1);
         }
     }
-    Ok((base, tail, replayed))
+    Ok((base, tail))
 }
 
 fn report_of(
@@ -442,8 +431,8 @@ fn handle_bad_payloads(
     newest_bad: &[BadBatch],
     links: &[ChainSegment],
     report: &mut RecoveryReport,
-) -> Result<(BadEntries, Vec<SegmentId>)> {
-    let (mut faulty, mut damaged) = (Vec::new(), Vec::new());
+) -> Result<FaultyEntries> {
+    let mut faulty = FaultyEntries::default();
     let sealed = links.iter().flat_map(|l| l.damage.bad.iter().map(move |bad| (&l.segment, bad)));
     for (segment, bad) in sealed.chain(newest_bad.iter().map(|bad| (&newest.segment, bad))) {
         let mut live: Vec<(GroupNumber, EntryId)> = Vec::new();
@@ -463,11 +452,11 @@ fn handle_bad_payloads(
             let corrupt = Error::corrupt(&segment.path, bad.offset, Reason::Payload, bad.evidence);
             return Err(corrupt.with_entries(indexes));
         }
-        faulty.append(&mut live);
-        damaged.push(segment.id());
+        faulty.entries.append(&mut live);
+        faulty.segments.push(segment.id());
     }
-    faulty.sort_unstable();
-    Ok((faulty, damaged))
+    faulty.entries.sort_unstable();
+    Ok(faulty)
 }
 
 /// Returns whether the batch at `offset` of `segment` holds the live copy of the entry `id`.

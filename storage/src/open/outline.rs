@@ -146,13 +146,11 @@ pub(crate) fn read_segment(segment: &SegmentFile, sealed: Option<u64>) -> Result
     })?;
     first_error.map_or(Ok(()), Err)?;
     let (has_group0, mut outline) = (reader.has_group0(), reader.outline);
-    if !has_group0 {
-        if outline.lost.gaps.is_empty() {
-            return Err(segment.corrupt_state());
-        }
-        outline.lost.group0_row = true;
-        outline.rows.insert(0, StateRow::default());
+    if !has_group0 && outline.lost.gaps.is_empty() {
+        return Err(segment.corrupt_state());
     }
+    outline.lost.group0_row = !has_group0;
+    outline.rows.entry(0).or_default();
     let durable = outline.durable.max(ending.durable);
     Ok(SegmentOutline { ending, hard_states, durable, ..outline })
 }

@@ -127,9 +127,7 @@ impl RecoveryReport {
             && self.groups.is_empty()
             && self.read_only.is_none()
     }
-}
 
-impl RecoveryReport {
     /// Describes the mode and the master key, unless the directory is plain.
     fn fmt_mode(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.mode != Mode::Plain {

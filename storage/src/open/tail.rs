@@ -33,11 +33,7 @@ pub(crate) fn reaches_sealed_end(
 ///
 /// # Errors
 /// Any read error.
-pub(crate) fn ends_early(
-    segment: &SegmentFile,
-    from: u64,
-    sealed: &Predecessor,
-) -> io::Result<bool> {
+fn ends_early(segment: &SegmentFile, from: u64, sealed: &Predecessor) -> io::Result<bool> {
     let mut source = BufferedReader::new(&*segment.file, sealed.sealed_len);
     let mut offset = from;
     while offset < sealed.sealed_len {

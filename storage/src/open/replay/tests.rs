@@ -308,7 +308,7 @@ fn recovery_restores_every_group() {
     let opened = store.open().expect("opens");
     assert_eq!(found(&opened), store.logs);
     assert_eq!(
-        (opened.log_id, opened.valid_end.seq),
+        (opened.report.log_id, opened.offsets.seq()),
         (store.segment.header.log_id, store.segment.seq)
     );
     assert_eq!(opened.report.verdict, Some(Verdict::CleanEnd));
