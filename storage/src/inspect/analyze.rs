@@ -244,8 +244,7 @@ impl<'a> Analyzer<'a> {
                 "the hard state has term {} but entry {} has term {}",
                 hs.term, last.index, last.term
             );
-            let indexes = Some((last.index, last.index));
-            self.push(finding(Code::W404, detail).entries(indexes, Some(last.term)));
+            self.push(finding(Code::W404, detail).entry(last));
         }
         if let Some(mark) = state.mark
             && mark.id.index.saturating_add(1) < state.first

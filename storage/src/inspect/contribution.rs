@@ -11,6 +11,9 @@ use crate::{
     inspect::{finding::Finding, report::Contents},
 };
 
+/// The maximum number of refills that are tracked for a group. Further refills are ignored.
+pub(super) const REFILLS_MAX: usize = 1 << 16;
+
 /// The changes that one segment made to one group's log.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Contribution {

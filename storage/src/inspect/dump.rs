@@ -26,6 +26,7 @@ use crate::{
         envelopes::GroupDecoder,
         finding::{Code, Finding, ReadFailure},
         report::{Role, SegmentReport, VerifyReport},
+        stored_entry::StoredEntry,
         verify::{Verified, VerifyOptions, verify_with_segments},
     },
     layout::SegmentId,
@@ -413,27 +414,21 @@ impl<'a, 'e> RowEmitter<'a, 'e> {
     ) -> ControlFlow<()> {
         let (segment, offset) = (file.header.id, at.offset);
         for i in 0..run.count {
-            let id = run.id(run.first.index + Index::from(i));
-            if !self.options.shows(&id) {
+            if !self.options.shows(&run.id(run.first.index + Index::from(i))) {
                 continue;
             }
-            let (body, crc) = run.payload(i);
-            let payload = bytes.get(body).unwrap_or_default();
-            let sound = at.is_payload_valid(payload, crc);
+            let stored = StoredEntry::in_run(at, bytes, run, i);
+            let StoredEntry { id, payload, is_intact: sound, .. } = stored;
             let row = EntryRow { id, segment, offset, payload, sound };
-            let Some(decoder) = self.decoder.as_mut().filter(|_| sound) else {
-                (self.each)(DumpRow::Entry(row))?;
-                continue;
-            };
-            if let Some(payload) = &decoder.decode(id, payload, run.checksum(i)) {
-                (self.each)(DumpRow::Entry(EntryRow { payload, ..row }))?;
-            } else {
-                (self.each)(DumpRow::Entry(EntryRow { sound: false, ..row }))?;
-                self.damage(Finding::invalid_envelope(
-                    &file.path,
-                    (offset, at.end() - offset),
-                    id,
-                ))?;
+            match self.decoder.as_mut().filter(|_| sound).map(|decoder| decoder.decode(&stored)) {
+                None => (self.each)(DumpRow::Entry(row))?,
+                Some(Some(ref payload)) => {
+                    (self.each)(DumpRow::Entry(EntryRow { payload, ..row }))?
+                }
+                Some(None) => {
+                    (self.each)(DumpRow::Entry(EntryRow { sound: false, ..row }))?;
+                    self.damage(Finding::invalid_envelope(&file.path, at, id))?;
+                }
             }
         }
         ControlFlow::Continue(())

@@ -12,13 +12,14 @@ use bytes::Bytes;
 use crate::{
     batch::{Section, groups::GroupNumber},
     directory::look,
-    entry::{EntryId, Index, LogId},
-    envelope::{Codec, Decoder, Encoding, MasterKey, Mode, PlainChecksum},
+    entry::{EntryId, LogId},
+    envelope::{Codec, Decoder, Encoding, MasterKey, Mode},
     error::Result,
     fs::Fs,
+    inspect::stored_entry::StoredEntry,
     open,
     options::Options,
-    segment::{file::SegmentFile, header::SegmentHeader, walk::WalkEvent},
+    segment::{file::SegmentFile, header::SegmentHeader, scan::FoundBatch, walk::WalkEvent},
 };
 
 /// Checks that one of `keys` opens the log in `fs`, and returns that key. Returns `None` if the log
@@ -73,13 +74,9 @@ impl GroupDecoder {
     }
 
     /// Returns the plaintext, or `None` if the envelope is invalid.
-    pub(super) fn decode(
-        &mut self,
-        id: EntryId,
-        envelope: &[u8],
-        checksum: PlainChecksum,
-    ) -> Option<Bytes> {
-        self.decoder.entry(self.log_id, id, &Bytes::copy_from_slice(envelope), Some(checksum)).ok()
+    pub(super) fn decode(&mut self, entry: &StoredEntry<'_>) -> Option<Bytes> {
+        let envelope = Bytes::copy_from_slice(entry.payload);
+        self.decoder.entry(self.log_id, entry.id, &envelope, Some(entry.checksum)).ok()
     }
 }
 
@@ -87,8 +84,7 @@ impl GroupDecoder {
 pub(crate) struct InvalidEntry {
     pub(crate) number: GroupNumber,
     pub(crate) id: EntryId,
-    /// The offset and length of its batch.
-    pub(crate) batch: (u64, u64),
+    pub(crate) batch: FoundBatch,
 }
 
 /// Decodes all entries in the batch that `event` reports, and returns the invalid ones.
@@ -107,28 +103,16 @@ pub(crate) fn invalid_entries(
     let mut invalid = Vec::new();
     for section in header.format.sections(&at.header, bytes).map_while(Result::ok) {
         let (number, log_id) = (section.number, header.log_id.of_group(section.number));
-        let mut check = |id, (body, crc), checksum| {
-            let Some(envelope) = bytes.get(std::ops::Range::clone(&body)) else { return };
-            if at.is_payload_valid(envelope, crc)
-                && decoder.entry(log_id, id, &copy.slice(body), Some(checksum)).is_err()
-            {
-                invalid.push(InvalidEntry { number, id, batch: (at.offset, at.end() - at.offset) });
+        let mut check = |StoredEntry { id, payload, checksum, is_intact, .. }| {
+            let envelope = copy.slice_ref(payload);
+            if is_intact && decoder.entry(log_id, id, &envelope, Some(checksum)).is_err() {
+                invalid.push(InvalidEntry { number, id, batch: *at });
             }
         };
-        match section.body {
-            Section::Entries(run) | Section::Rewrite(run) => {
-                for i in 0..run.count {
-                    check(
-                        run.id(run.first.index + Index::from(i)),
-                        run.payload(i),
-                        run.checksum(i),
-                    );
-                }
-            }
-            Section::Refill { id, crc, body, checksum, .. } => {
-                check(id, (body, crc), checksum);
-            }
-            _ => {}
+        if let Section::Entries(run) | Section::Rewrite(run) = &section.body {
+            (0..run.count).for_each(|i| check(StoredEntry::in_run(at, &copy, run, i)));
+        } else if let Some(refill) = StoredEntry::in_refill(at, &copy, section.body) {
+            check(refill);
         }
     }
     invalid

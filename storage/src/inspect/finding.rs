@@ -185,15 +185,13 @@ impl Finding {
         batch: &FoundBatch,
         evidence: Evidence,
     ) -> Self {
-        let finding = Self::error(code, file, "").at(batch.offset, batch.end() - batch.offset);
-        finding.with_verdict(Verdict::Corrupt, evidence)
+        Self::error(code, file, "").at_batch(batch).with_verdict(Verdict::Corrupt, evidence)
     }
 
-    /// Returns a finding for an entry that cannot be decoded, in the batch at `offset`.
-    pub(crate) fn invalid_envelope(file: &Path, (offset, len): (u64, u64), id: EntryId) -> Self {
+    /// Returns a finding for an entry that cannot be decoded.
+    pub(crate) fn invalid_envelope(file: &Path, batch: &FoundBatch, id: EntryId) -> Self {
         let detail = "the checksum is valid, but authentication or decompression fails";
-        let finding = Self::error(Code::W206, file, detail).at(offset, len);
-        finding.entries(Some((id.index, id.index)), Some(id.term))
+        Self::error(Code::W206, file, detail).at_batch(batch).entry(id)
     }
 
     /// Returns a finding for the bytes after the last valid batch, which may have been durable.
@@ -305,6 +303,10 @@ impl Finding {
         self
     }
 
+    fn at_batch(self, batch: &FoundBatch) -> Self {
+        self.at(batch.offset, batch.end() - batch.offset)
+    }
+
     pub(crate) fn with_detail(mut self, detail: impl Into<String>) -> Self {
         self.detail = detail.into();
         self
@@ -318,6 +320,10 @@ impl Finding {
     pub(crate) fn entries(mut self, indexes: Option<(Index, Index)>, term: Option<Term>) -> Self {
         (self.indexes, self.term) = (indexes, term);
         self
+    }
+
+    pub(crate) fn entry(self, id: EntryId) -> Self {
+        self.entries(Some((id.index, id.index)), Some(id.term))
     }
 
     /// Returns the file name without its directory.

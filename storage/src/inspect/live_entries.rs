@@ -19,23 +19,21 @@ use std::{
 use crate::{
     batch::{Section, groups::GroupNumber},
     entry::{EntryId, Index},
-    envelope::{Codec, MasterKey, PlainChecksum},
+    envelope::{Codec, MasterKey},
     error::Result,
     fs::Fs,
     inspect::{
-        contribution::{LiveRange, live_ranges},
+        contribution::{LiveRange, REFILLS_MAX, live_ranges},
         envelopes::GroupDecoder,
         finding::{Code, Finding},
         prefetch::ScannedSegment,
         report::VerifyReport,
+        stored_entry::StoredEntry,
         verify::{Verified, VerifyOptions, verify_with_segments},
     },
     layout::SegmentId,
     segment::{file::SegmentFile, header::SegmentHeader, scan::FoundBatch, walk::WalkEvent},
 };
-
-/// The maximum number of refills that are tracked. Further refills are ignored.
-const REFILLS_MAX: usize = 1 << 16;
 
 /// A live entry: one that has been neither truncated nor trimmed.
 #[derive(Clone, Copy, Debug)]
@@ -58,6 +56,16 @@ pub struct LiveEntry<'a> {
     /// Whether the payload comes from a refill, which replaced a corrupt one.
     pub refilled: bool,
     pub(super) original: Original,
+}
+
+impl<'a> LiveEntry<'a> {
+    /// Describes an entry of `batch`, assuming that its stored bytes are the plaintext.
+    fn new(stored: &StoredEntry<'a>, segment: SegmentId, batch: &FoundBatch) -> Self {
+        let StoredEntry { id, payload, crc, is_intact: sound, .. } = *stored;
+        let (offset, sequence) = (batch.offset, batch.header.seq);
+        let original = Original { len: Some(payload.len()), crc: Some(crc) };
+        Self { id, segment, offset, sequence, crc, payload, sound, refilled: false, original }
+    }
 }
 
 /// What is known about the payload that the application wrote, even if it is unreadable now.
@@ -321,7 +329,6 @@ impl EntryEmitter<'_, '_> {
         bytes: &[u8],
         range: &LiveRange,
     ) -> ControlFlow<()> {
-        let (segment, offset, sequence) = (file.header.id, at.offset, at.header.seq);
         for (number, section) in file.sections_of(self.window.group, at, bytes).enumerate() {
             let ((Section::Entries(run), None) | (Section::Rewrite(run), Some(_))) =
                 (section, range.rewritten)
@@ -329,7 +336,7 @@ impl EntryEmitter<'_, '_> {
                 continue;
             };
             let later =
-                self.truncations.partition_point(|other| other.position <= (offset, number));
+                self.truncations.partition_point(|other| other.position <= (at.offset, number));
             let end =
                 self.truncations.get(later).map_or(range.next, |later| later.from.min(range.next));
             let (first, last) = (run.first.index.max(range.first), run.last().min(self.last));
@@ -337,77 +344,50 @@ impl EntryEmitter<'_, '_> {
                 self.missing_before(index)?;
                 // INVARIANT: a run holds at most 2^32 entries, and `index` is one of them.
                 let i = u32::try_from(index - run.first.index).unwrap_or(u32::MAX);
-                let (body, crc) = run.payload(i);
-                let (id, payload) = (run.id(index), bytes.get(body).unwrap_or_default());
-                let (sound, refilled) = (at.is_payload_valid(payload, crc), false);
                 self.next = index + 1;
-                let original = Original::default();
-                let entry = LiveEntry {
-                    id,
-                    segment,
-                    offset,
-                    sequence,
-                    crc,
-                    payload,
-                    sound,
-                    refilled,
-                    original,
-                };
-                self.entry(entry, run.checksum(i))?;
+                self.entry(&StoredEntry::in_run(at, bytes, &run, i), file.header.id, at)?;
             }
         }
         ControlFlow::Continue(())
     }
 
     /// Emits an entry, with the payload of its refill if it has a later one that is readable.
-    fn entry(&mut self, entry: LiveEntry<'_>, checksum: PlainChecksum) -> ControlFlow<()> {
-        let id = entry.id;
-        if let Some(&(segment, offset)) = self.window.refills.get(&id.index)
-            && (segment, offset) > (entry.segment, entry.offset)
-            && let Ok(file) = SegmentFile::open_any(self.fs, segment)
+    fn entry(
+        &mut self,
+        entry: &StoredEntry<'_>,
+        segment: SegmentId,
+        at: &FoundBatch,
+    ) -> ControlFlow<()> {
+        if let Some(&(refill_segment, offset)) = self.window.refills.get(&entry.id.index)
+            && (refill_segment, offset) > (segment, at.offset)
+            && let Ok(file) = SegmentFile::open_any(self.fs, refill_segment)
             && let Ok(Some((at, bytes))) = file.read_batch(None, offset)
         {
-            let refill = |section| match section {
-                Section::Refill { id: refilled, crc, body, checksum, .. } if refilled == id => {
-                    Some((crc, checksum, bytes.get(body)?))
-                }
-                _ => None,
-            };
             let sections = file.sections_of(self.window.group, &at, &bytes);
-            if let Some((crc, checksum, payload)) = sections.filter_map(refill).last() {
-                let (sequence, sound) = (at.header.seq, at.is_payload_valid(payload, crc));
-                let entry = LiveEntry {
-                    segment,
-                    offset,
-                    sequence,
-                    crc,
-                    payload,
-                    sound,
-                    refilled: true,
-                    ..entry
-                };
-                return self.decode(entry, checksum);
+            let refills =
+                sections.filter_map(|section| StoredEntry::in_refill(&at, &bytes, section));
+            if let Some(refill) = refills.filter(|refill| refill.id == entry.id).last() {
+                let live =
+                    LiveEntry { refilled: true, ..LiveEntry::new(&refill, refill_segment, &at) };
+                return self.decode(&refill, live);
             }
         }
-        self.decode(entry, checksum)
+        self.decode(entry, LiveEntry::new(entry, segment, at))
     }
 
-    /// Emits an entry whose `payload` and `crc` describe its stored bytes.
-    fn decode(&mut self, stored: LiveEntry<'_>, checksum: PlainChecksum) -> ControlFlow<()> {
-        let Some(decoder) = &mut self.decoder else {
-            let original = Original { len: Some(stored.payload.len()), crc: Some(stored.crc) };
-            return (self.each)(Live::Entry(LiveEntry { original, ..stored }));
-        };
-        let crc = self.window.codec.plain_crc(checksum);
-        let decoded = stored.sound.then(|| decoder.decode(stored.id, stored.payload, checksum));
+    /// Emits `live`, after replacing its stored payload with the plaintext.
+    fn decode(&mut self, stored: &StoredEntry<'_>, live: LiveEntry<'_>) -> ControlFlow<()> {
+        let Some(decoder) = &mut self.decoder else { return (self.each)(Live::Entry(live)) };
+        let crc = self.window.codec.plain_crc(stored.checksum);
+        let decoded = stored.is_intact.then(|| decoder.decode(stored));
         (self.each)(Live::Entry(match &decoded {
             Some(Some(payload)) => {
                 let original = Original { len: Some(payload.len()), crc: Some(crc) };
-                LiveEntry { crc, payload, original, ..stored }
+                LiveEntry { crc, payload, original, ..live }
             }
             // No disk fault explains an invalid envelope, so its checksum is not trusted either.
-            Some(None) => LiveEntry { sound: false, ..stored },
-            None => LiveEntry { original: Original { len: None, crc: Some(crc) }, ..stored },
+            Some(None) => LiveEntry { sound: false, original: Original::default(), ..live },
+            None => LiveEntry { original: Original { len: None, crc: Some(crc) }, ..live },
         }))
     }
 

@@ -40,6 +40,7 @@ mod scan;
 mod single_file;
 mod snapshots;
 mod stats;
+mod stored_entry;
 #[cfg(test)]
 mod tests;
 mod verify;

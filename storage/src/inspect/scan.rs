@@ -77,7 +77,7 @@ pub(crate) fn scan_segment(
         scan.on_event(segment, event);
         for InvalidEntry { number, id, batch } in invalid {
             if let Some(log) = scan.logs.get_mut(&number) {
-                let finding = Finding::invalid_envelope(&segment.path, batch, id);
+                let finding = Finding::invalid_envelope(&segment.path, &batch, id);
                 log.mark_faulty(id, finding, &mut scan.findings);
             }
         }

@@ -12,7 +12,7 @@ use crate::{
     entry::{EntryId, Index},
     group::index::{TermRun, rewritten::RewrittenRun},
     inspect::{
-        contribution::Contribution,
+        contribution::{Contribution, REFILLS_MAX},
         finding::{Code, Finding},
         report::Contents,
     },
@@ -23,8 +23,6 @@ const FINDINGS_MAX: usize = 1000;
 /// The maximum number of term runs kept for finding the term before a truncation point. The oldest
 /// runs are discarded first.
 const RUNS_MAX: usize = 1 << 16;
-/// The maximum number of refilled entries that are tracked.
-const REFILLS_MAX: usize = 1 << 16;
 
 /// The file and offset of a batch, for findings about it.
 #[derive(Clone, Copy)]
@@ -123,7 +121,7 @@ impl GroupScan {
         let BadPayload { id, stored, computed, .. } = *bad;
         let suffix = if is_refill { ", in the refilled payload" } else { "" };
         let finding = damage
-            .entries(Some((id.index, id.index)), Some(id.term))
+            .entry(id)
             .with_detail(format!("stored {stored:08x} computed {computed:08x}{suffix}"));
         self.mark_faulty(id, finding, found);
     }
@@ -161,7 +159,7 @@ impl GroupScan {
         let finding = Finding::error(Code::W202, batch.path, detail)
             .at(batch.offset, 0)
             .for_group(self.number);
-        self.bad.push((id, finding.entries(Some((id.index, id.index)), Some(id.term))));
+        self.bad.push((id, finding.entry(id)));
     }
 
     /// Applies the changes of one batch and checks that they are consistent with the log so far.
