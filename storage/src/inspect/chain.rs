@@ -71,6 +71,20 @@ impl SegmentHeaders {
         self.valid.values().next_back().map(|(header, _)| header)
     }
 
+    /// Returns the finding for a segment that [`ChainWalk`] classifies as foreign.
+    pub(super) fn foreign_log(&self, fs: &dyn Fs, id: SegmentId) -> Finding {
+        let log_id = |found: Option<&(SegmentHeader, u64)>| {
+            found.map(|(header, _)| header.log_id).unwrap_or_default()
+        };
+        let (found, expected) =
+            (log_id(self.valid.get(&id)), log_id(self.valid.values().next_back()));
+        let detail = match found == expected {
+            true => format!("found log {found}, but at least half of the segments have another id"),
+            false => format!("found log {found}, expected {expected}"),
+        };
+        Finding::error(Code::W303, segment_path(fs, id), detail)
+    }
+
     fn job(&self, id: SegmentId, sealed: Option<Predecessor>) -> Option<ScanJob> {
         self.valid.get(&id).map(|&(header, len)| ScanJob { header, len, sealed })
     }
@@ -178,18 +192,12 @@ impl<'a> ChainScan<'a> {
     fn resolve(&mut self, walk: &ChainWalk<'_>, link: &Link) -> Option<ScanJob> {
         let (segment, successor) = (link.record.id, link.successor);
         let path = segment_path(self.fs, segment);
-        let error = |code, detail: &str| {
-            Finding::error(
-                code,
-                &path,
-                format!("{detail}segment {successor} names as its predecessor"),
-            )
-        };
+        let named = format!("the file that segment {successor} names as its predecessor");
         let finding = match self.headers.job(segment, Some(link.record)) {
             Some(job) => match walk.check(link, &job.header) {
                 Ok(()) => return Some(job),
                 Err(Mismatch::OtherSegment | Mismatch::MixedModes) => {
-                    Some(error(Code::W302, "not the file that "))
+                    Some(Finding::error(Code::W302, &path, format!("not {named}")))
                 }
                 Err(Mismatch::ForeignLog) => Some(self.headers.foreign_log(self.fs, segment)),
             },
@@ -197,7 +205,7 @@ impl<'a> ChainScan<'a> {
             None if self.headers.troubles.iter().any(|trouble| trouble.concerns(&path)) => None,
             None => {
                 let bad_header = self.headers.findings.get(&segment).cloned();
-                bad_header.or_else(|| Some(error(Code::W301, "the file that ")))
+                bad_header.or_else(|| Some(Finding::error(Code::W301, &path, named)))
             }
         };
         let lost = |finding| LostBatches { segment, finding, writers: walk.skip(link).writers };
@@ -263,21 +271,5 @@ impl<'a> ChainScan<'a> {
             (None, None) => return,
         };
         self.findings.push(finding);
-    }
-}
-
-impl SegmentHeaders {
-    /// Returns the finding for a segment that [`ChainWalk`] classifies as foreign.
-    pub(super) fn foreign_log(&self, fs: &dyn Fs, id: SegmentId) -> Finding {
-        let log_id = |found: Option<&(SegmentHeader, u64)>| {
-            found.map(|(header, _)| header.log_id).unwrap_or_default()
-        };
-        let (found, expected) =
-            (log_id(self.valid.get(&id)), log_id(self.valid.values().next_back()));
-        let detail = match found == expected {
-            true => format!("found log {found}, but at least half of the segments have another id"),
-            false => format!("found log {found}, expected {expected}"),
-        };
-        Finding::error(Code::W303, segment_path(fs, id), detail)
     }
 }

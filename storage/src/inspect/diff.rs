@@ -17,7 +17,6 @@ use std::{
     collections::BTreeMap,
     iter::{Flatten, Peekable},
     ops::ControlFlow,
-    path::PathBuf,
     sync::mpsc::{self, SyncSender, sync_channel},
     thread,
 };
@@ -166,7 +165,7 @@ pub fn diff_with_keys(
                 Err(panic) => std::panic::resume_unwind(panic),
             }
         }
-        Ok(comparison.report(all))
+        Ok(comparison.report())
     })
 }
 
@@ -307,48 +306,41 @@ impl Comparison {
         }
     }
 
-    fn report(self, all: &[&dyn Fs]) -> DiffReport {
-        let Self { replicas, undamaged, differences, compared, lowest, .. } = self;
+    fn report(self) -> DiffReport {
+        let findings = self.differences.values().map(|it| self.finding(it)).collect();
+        let Self { replicas, differences, compared, lowest, .. } = self;
         let differences: Vec<Difference> = differences.into_values().collect();
-        let ends = replicas.iter().filter_map(|replica| replica.span).map(|(_, last)| last);
-        let first_bad = differences.iter().map(|difference| difference.index).min();
-        let end = match (ends.min(), first_bad.and_then(|index| index.checked_sub(1))) {
-            (Some(end), Some(bad)) => Some(end.min(bad)),
-            (end, None) if first_bad.is_none() => end,
-            _ => None,
-        };
+        // The common range ends with the shortest log, or before the first difference.
+        let mut end =
+            replicas.iter().filter_map(|replica| replica.span).map(|(_, last)| last).min();
+        for difference in &differences {
+            end = end.min(difference.index.checked_sub(1));
+        }
         let common = lowest.zip(end).filter(|(first, last)| first <= last);
-        let findings = differences.iter().map(|difference| {
-            let name = |at: usize| all[at].root().display().to_string();
-            let (a, b) = difference.replicas;
-            finding(difference, undamaged[a] && undamaged[b], all[b].root().to_path_buf(), &name)
-        });
-        let findings = findings.collect();
         DiffReport { replicas, common, compared, differences, findings }
     }
-}
 
-/// Converts a difference into a finding on the second replica of the pair.
-fn finding(
-    difference: &Difference,
-    are_undamaged: bool,
-    file: PathBuf,
-    name: &dyn Fn(usize) -> String,
-) -> Finding {
-    let (a, b) = difference.replicas;
-    let (left, right) = difference.ids;
-    let code = if difference.committed { Code::W601 } else { Code::W602 };
-    let severity = if difference.breaks.is_some() { Severity::Error } else { Severity::Note };
-    let terms = format!("term {} in {}, term {} in {}", left.term, name(a), right.term, name(b));
-    let detail = match difference.breaks {
-        None if are_undamaged => {
-            format!("{terms}: not committed by both, so the next leader will resolve it")
-        }
-        None => format!("{terms}: one log is damaged, which may hide what replaced these entries"),
-        Some(broken) => format!("{terms}; {broken}"),
-    };
-    Finding::new(code, severity, file, detail)
-        .entries(Some((difference.index, difference.last)), Some(right.term))
+    /// Converts a difference into a finding on the second replica of the pair.
+    fn finding(&self, difference: &Difference) -> Finding {
+        let (a, b) = difference.replicas;
+        let (left, right) = difference.ids;
+        let code = if difference.committed { Code::W601 } else { Code::W602 };
+        let severity = if difference.breaks.is_some() { Severity::Error } else { Severity::Note };
+        let path = |at: usize| &self.replicas[at].report.path;
+        let term_in = |id: EntryId, at| format!("term {} in {}", id.term, path(at).display());
+        let terms = format!("{}, {}", term_in(left, a), term_in(right, b));
+        let detail = match difference.breaks {
+            None if self.undamaged[a] && self.undamaged[b] => {
+                format!("{terms}: not committed by both, so the next leader will resolve it")
+            }
+            None => {
+                format!("{terms}: one log is damaged, which may hide what replaced these entries")
+            }
+            Some(broken) => format!("{terms}; {broken}"),
+        };
+        Finding::new(code, severity, path(b), detail)
+            .entries(Some((difference.index, difference.last)), Some(right.term))
+    }
 }
 
 impl std::fmt::Display for Broken {

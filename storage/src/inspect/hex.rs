@@ -12,9 +12,10 @@
 
 mod batch;
 
+use std::ops::ControlFlow;
+
 use crate::{
     batch::PAGE,
-    entry::Index,
     envelope::{ENCRYPTED, KEY_BLOCK_LEN},
     error::{Error, Result},
     fs::{Access, Dir, File, Fs, read_full},
@@ -39,6 +40,12 @@ pub enum Good {
     No,
     /// The field cannot be validated in isolation.
     Unknown,
+}
+
+impl Good {
+    const fn from_valid(is_valid: bool) -> Self {
+        if is_valid { Self::Yes } else { Self::No }
+    }
 }
 
 /// One annotated field.
@@ -94,17 +101,14 @@ pub fn hex(fs: &dyn Fs, segment: SegmentId, offset: Option<u64>) -> Result<Vec<F
     };
     let mut at = offset & !7;
     found.walk(None, true, |event| {
-        let (WalkEvent::State(batch, _) | WalkEvent::Batch(batch, ..)) = &event else {
-            return std::ops::ControlFlow::Continue(());
-        };
-        if (batch.offset..batch.end()).contains(&offset) {
-            at = batch.offset;
+        if let WalkEvent::State(batch, _) | WalkEvent::Batch(batch, ..) = event {
+            if batch.offset > offset {
+                return ControlFlow::Break(());
+            } else if offset < batch.end() {
+                at = batch.offset;
+            }
         }
-        if batch.offset > offset {
-            std::ops::ControlFlow::Break(())
-        } else {
-            std::ops::ControlFlow::Continue(())
-        }
+        ControlFlow::Continue(())
     })?;
     batch::fields(&*found.file, Some(found.read_context(None)), at).map_err(io("read"))
 }
@@ -114,8 +118,7 @@ fn header(copy: &[u8], base: u64) -> Vec<Field> {
     let mut at = FieldCollector { bytes: copy, offset: base, out: Vec::new() };
     at.out.push(Field::title(base, format!("segment header, copy {}", base / PAGE + 1)));
     let computed = copy.get(..HEADER_LEN).map(|copy| crc32fast::hash(&copy[..128]));
-    let magic = copy.get(..8) == Some(&SEGMENT_MAGIC);
-    at.raw(8, "magic", if magic { Good::Yes } else { Good::No });
+    at.raw(8, "magic", Good::from_valid(copy.starts_with(&SEGMENT_MAGIC)));
     at.number(2, "format major");
     at.number(2, "format minor");
     at.number(2, "checksum id");
@@ -130,9 +133,9 @@ fn header(copy: &[u8], base: u64) -> Vec<Field> {
     at.number(8, "batch_max");
     at.number(8, "predecessor: segment id");
     at.secret(8, "predecessor: salt", SALT);
-    at.offset_field(8, "predecessor: P");
+    at.file_offset("predecessor: P");
     at.number(8, "predecessor: sequence");
-    at.offset_field(8, "born_end");
+    at.file_offset("born_end");
     at.crc("CRC of bytes 0..128", computed);
     at.number(4, "reserved");
     if incompatible & ENCRYPTED != 0 {
@@ -157,6 +160,11 @@ struct FieldCollector<'a> {
 }
 
 impl<'a> FieldCollector<'a> {
+    /// Decodes the integer of `len` bytes that starts `skip` bytes ahead, or 0 if it is cut off.
+    fn peek(&self, skip: usize, len: usize) -> u64 {
+        read_le(self.bytes.get(skip..skip + len).unwrap_or_default())
+    }
+
     fn take(&mut self, len: usize) -> &'a [u8] {
         let (front, rest) = self.bytes.split_at(len.min(self.bytes.len()));
         self.bytes = rest;
@@ -187,30 +195,35 @@ impl<'a> FieldCollector<'a> {
     }
 
     fn number(&mut self, len: usize, name: &str) -> u64 {
-        let value = read_le(self.bytes.get(..len).unwrap_or_default());
+        let value = self.peek(0, len);
         self.push(len, name, |_| (value.to_string(), Good::Unknown));
         value
     }
 
-    fn offset_field(&mut self, len: usize, name: &str) -> u64 {
-        let value = read_le(self.bytes.get(..len).unwrap_or_default());
-        self.push(len, name, |_| (format!("{value:#x}"), Good::Unknown));
-        value
+    fn file_offset(&mut self, name: &str) {
+        self.push(8, name, |bytes| (format!("{:#x}", read_le(bytes)), Good::Unknown));
+    }
+
+    /// Adds a CRC of bytes that are stored elsewhere, and returns it.
+    fn declared_crc(&mut self, name: &str) -> u64 {
+        let crc = self.peek(0, 4);
+        self.push(4, name, |_| (format!("{crc:08x}"), Good::Unknown));
+        crc
     }
 
     /// Adds a stored checksum and compares it with `computed`, if available.
     fn crc(&mut self, name: &str, computed: Option<u32>) {
-        self.push(4, name, |stored| {
-            let stored = read_le(stored);
-            match computed.map(u64::from) {
-                Some(found) if found == stored => {
-                    (format!("stored {stored:08x} computed {found:08x}"), Good::Yes)
-                }
-                Some(found) => (format!("stored {stored:08x} computed {found:08x}"), Good::No),
-                None => (format!("stored {stored:08x}, cannot be computed"), Good::Unknown),
-            }
+        self.push(4, name, |stored| match (read_le(stored), computed) {
+            (stored, Some(computed)) => compare_crc(stored, computed),
+            (stored, None) => (format!("stored {stored:08x}, cannot be computed"), Good::Unknown),
         });
     }
+}
+
+/// Describes a stored CRC and the one that was computed.
+fn compare_crc(stored: u64, computed: u32) -> (String, Good) {
+    let good = Good::from_valid(stored == u64::from(computed));
+    (format!("stored {stored:08x} computed {computed:08x}"), good)
 }
 
 /// Decodes a little-endian integer of at most 8 bytes.
@@ -225,9 +238,4 @@ fn read(file: &dyn File, offset: u64, len: usize) -> std::io::Result<Vec<u8>> {
     let got = read_full(file, &mut bytes, offset)?;
     bytes.truncate(got);
     Ok(bytes)
-}
-
-/// Returns the label for an entry's fields.
-fn entry_name(index: Index) -> String {
-    format!("entry {index}")
 }

@@ -93,10 +93,9 @@ fn successor(fs: &dyn Fs, id: SegmentId) -> Result<Option<NextSegment>> {
     for &newer in found.segments.range(id.saturating_add(1)..).map(|(newer, _)| newer) {
         // Skip a segment that was just deleted or is unreadable.
         let Ok(opened) = SegmentFile::open_any(fs, newer) else { continue };
-        let named = opened.header.predecessor;
-        let seq = named.map_or(0, |named| named.last_seq);
-        let at = ResumePoint { segment: newer, offset: BATCHES_OFFSET, seq };
-        let sealed = named.filter(|named| named.id == id).map(|named| named.sealed_len);
+        let at = ResumePoint { segment: newer, offset: BATCHES_OFFSET, seq: opened.first_seq() };
+        let record = opened.header.predecessor.filter(|record| record.id == id);
+        let sealed = record.map(|record| record.sealed_len);
         return Ok(Some(NextSegment { at, sealed }));
     }
     Ok(None)

@@ -3,7 +3,7 @@
 
 use std::io;
 
-use super::{Field, FieldCollector, Good, entry_name, read, read_le};
+use super::{Field, FieldCollector, Good, compare_crc, read, read_le};
 use crate::{
     batch::{BATCH_HEADER_LEN, BatchHeader, SECTION_HEADER_LEN, is_zero, kind, magic_at, pad8},
     entry::Index,
@@ -67,21 +67,16 @@ pub(super) fn fields(
     }
     if left > 0 {
         let rest = usize::try_from(left).unwrap_or(usize::MAX);
-        at.push(rest, "no section", |_| (String::new(), Good::No));
+        at.raw(rest, "no section", Good::No);
     }
     for DeclaredBody { name, len, crc } in bodies {
         let len = usize::try_from(len).unwrap_or(usize::MAX);
-        at.push(len, &name, |bytes| {
-            let found = crc32fast::hash(bytes);
-            let good = if found == crc { Good::Yes } else { Good::No };
-            (format!("stored {crc:08x} computed {found:08x}"), good)
-        });
+        at.push(len, &name, |bytes| compare_crc(crc, crc32fast::hash(bytes)));
     }
     let end = offset + total;
     if let Some(padding) = usize::try_from(end.next_multiple_of(8) - end).ok().filter(|n| *n > 0) {
         at.push(padding, "padding", |bytes| {
-            let good = if is_zero(bytes) { Good::Yes } else { Good::No };
-            ("zeros to a multiple of 8".to_owned(), good)
+            ("zeros to a multiple of 8".to_owned(), Good::from_valid(is_zero(bytes)))
         });
     }
     Ok(at.out)
@@ -91,7 +86,7 @@ pub(super) fn fields(
 struct DeclaredBody {
     name: String,
     len: u64,
-    crc: u32,
+    crc: u64,
 }
 
 /// Annotates one section of at most `left` bytes. Returns the number of bytes consumed.
@@ -103,11 +98,8 @@ fn section(
     bodies: &mut Vec<DeclaredBody>,
 ) -> u64 {
     let begins = at.offset;
-    let number = |at: &FieldCollector<'_>, from: usize, len: usize| {
-        read_le(at.bytes.get(from..from + len).unwrap_or_default())
-    };
-    let kind = u16::try_from(number(at, 0, 2)).unwrap_or(u16::MAX);
-    let len = number(at, 4, 4);
+    let kind = u16::try_from(at.peek(0, 2)).unwrap_or(u16::MAX);
+    let len = at.peek(4, 4);
     at.out.push(Field::title(begins, format!("section: {}", kind_name(kind))));
     at.push(2, "kind", |_| {
         let known = kind_name(kind) != "unknown" || kind & kind::SKIPPABLE != 0;
@@ -122,11 +114,9 @@ fn section(
     let mut inner = FieldCollector { bytes: content, offset: at.offset, out: Vec::new() };
     contents(&mut inner, kind, bodies);
     if !inner.bytes.is_empty() {
-        let rest = inner.bytes.len();
-        inner.raw(rest, "more", Good::Unknown);
+        inner.raw(inner.bytes.len(), "more", Good::Unknown);
     }
-    let FieldCollector { out, .. } = inner;
-    at.out.extend(out);
+    at.out.extend(inner.out);
     at.take(len);
     at.offset - begins
 }
@@ -184,12 +174,7 @@ fn contents(at: &mut FieldCollector<'_>, kind: u16, bodies: &mut Vec<DeclaredBod
             let crc = at.number(4, "CRC");
             let len = at.number(4, "length");
             last_checksum(at);
-            let crc = u32::try_from(crc).unwrap_or(0);
-            bodies.push(DeclaredBody {
-                name: format!("{}, its bytes", entry_name(index)),
-                len,
-                crc,
-            });
+            bodies.push(DeclaredBody { name: format!("entry {index}, its bytes"), len, crc });
         }
         kind::STATE => state(at, bodies),
         _ => {}
@@ -227,14 +212,14 @@ fn id(at: &mut FieldCollector<'_>) -> Index {
 fn mark(at: &mut FieldCollector<'_>) {
     id(at);
     at.number(8, "snapshot file, bytes");
-    at.push(4, "snapshot file, CRC", |crc| (format!("{:08x}", read_le(crc)), Good::Unknown));
+    at.declared_crc("snapshot file, CRC");
     at.number(4, "reserved");
 }
 
 fn slot(at: &mut FieldCollector<'_>, bodies: &mut Vec<DeclaredBody>) {
     let key = at.number(8, "key");
     at.number(4, "class (1 is a promise)");
-    let crc = u32::try_from(at.number(4, "CRC")).unwrap_or(0);
+    let crc = at.number(4, "CRC");
     let len = at.number(4, "length");
     at.number(4, "reserved");
     bodies.push(DeclaredBody { name: format!("slot {key}, its value"), len, crc });
@@ -253,18 +238,20 @@ fn entries(at: &mut FieldCollector<'_>, bodies: &mut Vec<DeclaredBody>) {
         if at.bytes.is_empty() {
             break;
         }
-        let name = entry_name(first.saturating_add(i));
+        let name = format!("entry {}", first.saturating_add(i));
         let end = at.number(4, &format!("{name}: end"));
-        let crc = u32::try_from(read_le(at.bytes.get(..4).unwrap_or_default())).unwrap_or(0);
-        at.push(4, &format!("{name}: CRC"), |_| (format!("{crc:08x}"), Good::Unknown));
+        let crc = at.declared_crc(&format!("{name}: CRC"));
         let len = end.saturating_sub(begins);
         bodies.push(DeclaredBody { name: format!("{name}, its bytes"), len, crc });
         begins = end;
     }
     // The plaintext checksums follow the whole table, which may not have been shown in full.
     for i in (0..count).take_while(|_| checksum_len > 0 && count <= ENTRIES_MAX) {
-        let name = entry_name(first.saturating_add(i));
-        at.raw(checksum_len, &format!("{name}: plain sum"), Good::Unknown);
+        at.raw(
+            checksum_len,
+            &format!("entry {}: plain sum", first.saturating_add(i)),
+            Good::Unknown,
+        );
     }
 }
 
