@@ -195,7 +195,7 @@ fn batches(code: Code) -> Explanation {
              authenticated or decompressed. A disk fault would also break the checksum, so the \
              file was edited or written by faulty software.",
             "As for W202. Opening and scrubbing the log do not notice the damage, but reading the \
-             entry fails. Whoever edited the file may also have changed the hard state, which is \
+             entry fails. The edit may also have changed the hard state, which is \
              not authenticated.",
             "Keep a copy and find out who could write to the directory. Then repair the log from \
              a healthy replica (wal-tool repair DIR --from-replica PEER), or replace the node \

@@ -125,10 +125,8 @@ fn run(arguments: Arguments, out: &mut Out) -> CommandResult {
                 "the command must come before the directory {dir}; see wal-tool --help"
             )))
         }
-        (Some(Command::Status(args)), _) => {
-            nearby::status((&args.dir, args.selector), &keys()?, out)
-        }
-        (None, Some(dir)) => nearby::status((&dir, GroupSelector::default()), &keys()?, out),
+        (Some(Command::Status(args)), _) => nearby::status(&args.dir, args.selector, &keys()?, out),
+        (None, Some(dir)) => nearby::status(&dir, GroupSelector::default(), &keys()?, out),
         (Some(Command::Groups(args)), _) => groups::run(&args, &keys()?, out),
         (Some(Command::Verify(args)), _) => verify::run(&args, &keys()?, out),
         (Some(Command::Ls(args)), _) => ls::run(&args, &keys()?, out),

@@ -33,7 +33,8 @@ const LISTED_MAX: usize = 20;
 
 /// Runs `status`. If `dir` is not a log, lists the logs below it instead.
 pub(crate) fn status(
-    (dir, selector): (&Path, GroupSelector),
+    dir: &Path,
+    selector: GroupSelector,
     keys: &[MasterKey],
     out: &mut Out,
 ) -> CommandResult {

@@ -28,7 +28,7 @@ use crate::{
     fs::Fs,
     inspect::{
         finding::{Code, Finding, Severity},
-        live_entries::{Live, Original, Window},
+        live_entries::{Live, Plaintext, Window},
         report::{Outcome, VerifyReport},
     },
 };
@@ -173,7 +173,7 @@ pub fn diff_with_keys(
 #[derive(Clone, Copy, Debug)]
 struct ComparedEntry {
     id: EntryId,
-    payload: Original,
+    payload: Plaintext,
 }
 
 /// Sends the entries of `window` to the comparison. Returns the number of unreadable entries.
@@ -182,8 +182,8 @@ fn read(fs: &dyn Fs, window: &Window, to: &SyncSender<Vec<ComparedEntry>>) -> Re
     window.entries(fs, 0..=Index::MAX, &mut |row| {
         match row {
             Live::Entry(entry) => {
-                missing += u64::from(entry.original.crc.is_none());
-                chunk.push(ComparedEntry { id: entry.id, payload: entry.original });
+                missing += u64::from(entry.plaintext.crc.is_none());
+                chunk.push(ComparedEntry { id: entry.id, payload: entry.plaintext });
             }
             Live::Missing((first, last), _) => missing += last - first + 1,
         }
@@ -208,7 +208,7 @@ struct Comparison {
     /// For each replica, whether it is undamaged.
     undamaged: Vec<bool>,
     /// For each replica, the ids known without a payload: `prev` and the snapshot mark.
-    extras: Vec<BTreeMap<Index, ComparedEntry>>,
+    ids_only: Vec<BTreeMap<Index, ComparedEntry>>,
     differences: BTreeMap<(usize, usize), Difference>,
     compared: u64,
     /// The lowest index that at least two replicas hold.
@@ -222,17 +222,19 @@ impl Comparison {
             span: window.span(),
             missing: 0,
         };
-        let extras = windows.iter().map(|window| {
+        let ids_only = windows.iter().map(|window| {
             let summary = &window.report().summary;
             let known = summary.prev.into_iter().chain(summary.mark.map(|mark| mark.id));
-            known.map(|id| (id.index, ComparedEntry { id, payload: Original::default() })).collect()
+            known
+                .map(|id| (id.index, ComparedEntry { id, payload: Plaintext::default() }))
+                .collect()
         });
         let is_undamaged =
             |window: &Window| window.report().outcome().code() <= Outcome::Heals.code();
         Self {
             replicas: windows.iter().map(replica).collect(),
             undamaged: windows.iter().map(is_undamaged).collect(),
-            extras: extras.collect(),
+            ids_only: ids_only.collect(),
             differences: BTreeMap::new(),
             compared: 0,
             lowest: None,
@@ -243,13 +245,13 @@ impl Comparison {
         loop {
             let fronts = streams.iter_mut().filter_map(|stream| stream.peek());
             let fronts = fronts.map(|entry| entry.id.index);
-            let known = self.extras.iter().filter_map(|extra| extra.keys().next().copied());
+            let known = self.ids_only.iter().filter_map(|ids| ids.keys().next().copied());
             let Some(index) = fronts.chain(known).min() else { return };
             let row: Vec<Option<ComparedEntry>> = streams
                 .iter_mut()
-                .zip(&mut self.extras)
-                .map(|(stream, extra)| {
-                    let known = extra.remove(&index);
+                .zip(&mut self.ids_only)
+                .map(|(stream, ids)| {
+                    let known = ids.remove(&index);
                     stream.next_if(|entry| entry.id.index == index).or(known)
                 })
                 .collect();

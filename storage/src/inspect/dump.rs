@@ -335,7 +335,9 @@ impl<'a, 'e> RowEmitter<'a, 'e> {
             WalkEvent::MarkersMissing { from, to, evidence } => {
                 self.damage(Finding::markers_missing(path, from, to, evidence))
             }
-            WalkEvent::NotZero { from, to } => self.damage(Finding::not_zero(path, from, to)),
+            WalkEvent::NotZero { from, to } => {
+                self.damage(Finding::nonzero_padding(path, from, to))
+            }
         }
     }
 

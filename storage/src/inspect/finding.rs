@@ -152,17 +152,17 @@ pub struct Finding {
 }
 
 /// The detail text for non-zero padding. [`Finding::is_not_zero`] matches on it.
-const NOT_ZERO: &str = "non-zero bytes in padding; no live data is affected";
+const NONZERO_PADDING: &str = "non-zero bytes in padding; no live data is affected";
 
 impl Finding {
     /// Returns a finding for non-zero bytes in padding, which nothing depends on.
-    pub(crate) fn not_zero(file: impl Into<PathBuf>, from: u64, to: u64) -> Self {
-        Self::warning(Code::W105, file, NOT_ZERO).at(from, to - from)
+    pub(crate) fn nonzero_padding(file: impl Into<PathBuf>, from: u64, to: u64) -> Self {
+        Self::warning(Code::W105, file, NONZERO_PADDING).at(from, to - from)
     }
 
     /// Returns whether this finding is about non-zero padding, which needs no repair.
     pub(crate) fn is_not_zero(&self) -> bool {
-        self.code == Code::W105 && self.detail == NOT_ZERO
+        self.code == Code::W105 && self.detail == NONZERO_PADDING
     }
 
     /// Returns whether this finding is an error about a missing or unusable segment file.

@@ -55,7 +55,7 @@ pub struct LiveEntry<'a> {
     pub sound: bool,
     /// Whether the payload comes from a refill, which replaced a corrupt one.
     pub refilled: bool,
-    pub(super) original: Original,
+    pub(super) plaintext: Plaintext,
 }
 
 impl<'a> LiveEntry<'a> {
@@ -63,14 +63,14 @@ impl<'a> LiveEntry<'a> {
     fn new(stored: &StoredEntry<'a>, segment: SegmentId, batch: &FoundBatch) -> Self {
         let StoredEntry { id, payload, crc, is_intact: sound, .. } = *stored;
         let (offset, sequence) = (batch.offset, batch.header.seq);
-        let original = Original { len: Some(payload.len()), crc: Some(crc) };
-        Self { id, segment, offset, sequence, crc, payload, sound, refilled: false, original }
+        let plaintext = Plaintext { len: Some(payload.len()), crc: Some(crc) };
+        Self { id, segment, offset, sequence, crc, payload, sound, refilled: false, plaintext }
     }
 }
 
 /// What is known about the payload that the application wrote, even if it is unreadable now.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Original {
+pub(super) struct Plaintext {
     pub(super) len: Option<usize>,
     pub(super) crc: Option<u32>,
 }
@@ -382,12 +382,12 @@ impl EntryEmitter<'_, '_> {
         let decoded = stored.is_intact.then(|| decoder.decode(stored));
         (self.each)(Live::Entry(match &decoded {
             Some(Some(payload)) => {
-                let original = Original { len: Some(payload.len()), crc: Some(crc) };
-                LiveEntry { crc, payload, original, ..live }
+                let plaintext = Plaintext { len: Some(payload.len()), crc: Some(crc) };
+                LiveEntry { crc, payload, plaintext, ..live }
             }
             // No disk fault explains an invalid envelope, so its checksum is not trusted either.
-            Some(None) => LiveEntry { sound: false, original: Original::default(), ..live },
-            None => LiveEntry { original: Original { len: None, crc: Some(crc) }, ..live },
+            Some(None) => LiveEntry { sound: false, plaintext: Plaintext::default(), ..live },
+            None => LiveEntry { plaintext: Plaintext { len: None, crc: Some(crc) }, ..live },
         }))
     }
 

@@ -111,7 +111,7 @@ impl SegmentScan {
                 self.findings.push(Finding::markers_missing(path, from, to, evidence));
             }
             WalkEvent::NotZero { from, to } => {
-                self.findings.push(Finding::not_zero(path, from, to))
+                self.findings.push(Finding::nonzero_padding(path, from, to))
             }
         }
     }

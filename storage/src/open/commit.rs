@@ -53,9 +53,9 @@ pub(super) fn commit(
     options: Options,
     found: Diagnosis,
 ) -> Result<(Wal, RecoveryReport)> {
-    let Diagnosis { codec, links, inventory, next_group, cache, faulty, mut report, .. } = found;
-    let sealed = links.iter().rev().map(|link| &link.segment);
-    let chain = sealed.chain([&found.newest.segment]).cloned().collect();
+    let Diagnosis { codec, sealed, inventory, next_group, cache, faulty, mut report, .. } = found;
+    let oldest_first = sealed.iter().rev().map(|older| &older.segment);
+    let chain = oldest_first.chain([&found.newest.segment]).cloned().collect();
     let mut stream = Stream::new(&options, chain, found.offsets);
     stream.mark_unwritable("the log is being opened".to_owned());
     // This also drops the reference to the newest segment. The open may remove that segment and
@@ -63,7 +63,7 @@ pub(super) fn commit(
     let groups = found.newest.into_group_list(next_group);
     let contents = WalContents { log_id: report.log_id, codec, stream, groups, cache };
     let wal = Wal::new(fs, options, contents);
-    for ChainSegment { segment, scanned, .. } in links {
+    for ChainSegment { segment, scanned, .. } in sealed {
         scanned.into_iter().for_each(|groups| wal.indexes.enqueue(Arc::clone(&segment), groups));
     }
     let mut committer = Committer { wal: &wal, found: &inventory, removed: &mut report.removed };
@@ -110,11 +110,11 @@ pub(super) fn commit(
 /// entry whose payload it has lost.
 pub(crate) fn read_uncommitted(wal: &Wal, log: &Arc<PublishedLog>) {
     /// Limit on the payload bytes to read. The last entry read may exceed it.
-    const MAX: u64 = 64 << 20;
+    const READ_MAX: u64 = 64 << 20;
     let reader = LogReader { published: Arc::clone(log) };
     let (commit, next) = (reader.hard_state().commit, reader.next_log_index());
     let mut at = commit.saturating_add(1).max(reader.first_log_index());
-    let mut left = if commit == 0 { 0 } else { MAX };
+    let mut left = if commit == 0 { 0 } else { READ_MAX };
     while at < next && left > 0 {
         for entry in reader.entries(at..next, left) {
             at += 1;

@@ -160,7 +160,7 @@ impl ReplayState {
     pub(super) fn check_sealed(&mut self, chain: &Chain) -> usize {
         let mut harmless = 0;
         for (&number, &corruption) in
-            chain.links.iter().flat_map(|link| &link.damage.corrupt_groups)
+            chain.segments.iter().flat_map(|sealed| &sealed.damage.corrupt_groups)
         {
             self.mark_corrupt(corruption, |other| other == number);
             harmless += usize::from(!self.corrupt_groups.contains_key(&number));
@@ -287,10 +287,10 @@ impl ReplayState {
             self.corrupt_groups.iter().filter(is_new).map(|(_, corruption)| corruption.segment);
         let mut quarantined: BTreeSet<SegmentId> = new.collect();
         if let Some(last) = chain.lost.last() {
-            let links: BTreeSet<_> = chain.links.iter().map(|l| l.segment.id()).collect();
+            let in_chain: BTreeSet<_> = chain.segments.iter().map(|it| it.segment.id()).collect();
             let oldest = outline.hard_states.shared.oldest_segment.min(last.corruption.segment);
             let before = segments.range(oldest..last.corruption.segment).map(|(&id, _)| id);
-            quarantined.extend(before.filter(|id| !links.contains(id)));
+            quarantined.extend(before.filter(|id| !in_chain.contains(id)));
         }
         quarantined.retain(|id| segments.contains_key(id));
         quarantined

@@ -175,7 +175,7 @@ fn diagnose_again(fs: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
 struct Diagnosis {
     codec: Codec,
     /// The sealed segments that the logs need, newest first.
-    links: Vec<ChainSegment>,
+    sealed: Vec<ChainSegment>,
     inventory: Inventory,
     /// The log of every group after the newest segment has been replayed.
     newest: ReplayState,
@@ -264,7 +264,7 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
     let base_pos = if is_loaded { 0 } else { proven };
     let (base, tail) = replay_all(&mut newest, &outline, base_pos)?;
     apply_ending(&mut newest, &outline, &codec)?;
-    let mut report = report_of(&chain.links, &outline, &newest, &inventory);
+    let mut report = report_of(&chain.segments, &outline, &newest, &inventory);
     report.harmless_damage = newest.check_sealed(&chain);
     newest.check_entries(outline.ending.valid_end)?;
     newest.check_slots(&codec, outline.ending.valid_end)?;
@@ -272,7 +272,7 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
         newest.check_snapshots(fs, &inventory)?;
     }
     let quarantined = newest.segments_to_quarantine(&outline, &chain, &inventory.segments);
-    let links = chain.links;
+    let sealed = chain.segments;
     let (mut durable, mut unproven) = (base, tail.len());
     if is_loaded {
         unproven =
@@ -283,10 +283,10 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
     report.batches_again = unproven;
     // A corrupt payload in one group must not block the others.
     let on_damage = if header.confines_damage() { OnDamage::Faulty } else { options.on_damage };
-    let faulty = handle_bad_payloads(on_damage, &newest, &outline.bad, &links, &mut report)?;
+    let faulty = handle_bad_payloads(on_damage, &newest, &outline.bad, &sealed, &mut report)?;
     Ok(Diagnosis {
         codec,
-        links,
+        sealed,
         inventory,
         newest,
         next_group: header.recorded(outline.hard_states.shared).map(|shared| shared.next_group),
@@ -391,15 +391,16 @@ fn replay_all(
 }
 
 fn report_of(
-    links: &[ChainSegment],
+    sealed: &[ChainSegment],
     outline: &SegmentOutline,
     replayed: &ReplayState,
     inventory: &Inventory,
 ) -> RecoveryReport {
     let (newest_segment, group0) = (&replayed.segment, replayed.group0());
     let marked = group0.mark.map(|mark| mark.id);
-    let sealed = links.iter().flat_map(|link| &link.damage.missing_markers);
-    let missing_markers = outline.missing_markers.iter().chain(sealed);
+    let in_sealed = sealed.iter().flat_map(|older| &older.damage.missing_markers);
+    let missing_markers = outline.missing_markers.iter().chain(in_sealed);
+    let scanned = sealed.iter().filter(|older| older.scanned.is_some());
     let WalkEnd { valid_end, row, verdict, dropped, header_count, .. } = outline.ending;
     RecoveryReport {
         log_id: newest_segment.header.log_id,
@@ -418,7 +419,7 @@ fn report_of(
         lost_snapshot: marked.filter(|&id| !inventory.has_snapshot(0, id)),
         foreign: inventory.foreign.clone(),
         missing_markers: missing_markers.cloned().collect(),
-        scanned: links.iter().filter(|l| l.scanned.is_some()).map(|l| l.segment.id()).collect(),
+        scanned: scanned.map(|older| older.segment.id()).collect(),
         ..RecoveryReport::default()
     }
 }
@@ -429,12 +430,12 @@ fn handle_bad_payloads(
     on_damage: OnDamage,
     newest: &ReplayState,
     newest_bad: &[BadBatch],
-    links: &[ChainSegment],
+    sealed: &[ChainSegment],
     report: &mut RecoveryReport,
 ) -> Result<FaultyEntries> {
     let mut faulty = FaultyEntries::default();
-    let sealed = links.iter().flat_map(|l| l.damage.bad.iter().map(move |bad| (&l.segment, bad)));
-    for (segment, bad) in sealed.chain(newest_bad.iter().map(|bad| (&newest.segment, bad))) {
+    let older = sealed.iter().flat_map(|it| it.damage.bad.iter().map(|bad| (&it.segment, bad)));
+    for (segment, bad) in older.chain(newest_bad.iter().map(|bad| (&newest.segment, bad))) {
         let mut live: Vec<(GroupNumber, EntryId)> = Vec::new();
         for BadPayload { number, id, .. } in &bad.payloads {
             if let Some(log) = newest.get(*number)

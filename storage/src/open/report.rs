@@ -206,7 +206,7 @@ impl fmt::Display for RecoveryReport {
             (Some(count), last) => {
                 write!(f, "{count} group{}", if count == 1 { "" } else { "s" })?;
                 if let Some(last) = last {
-                    write!(f, ", entries {first}..={last} in the log without a key")?;
+                    write!(f, ", entries {first}..={last} in the default log")?;
                 }
             }
         }

@@ -37,7 +37,7 @@ use crate::{
 /// The sealed segments that the logs need, newest first.
 #[derive(Default)]
 pub(crate) struct Chain {
-    pub(crate) links: Vec<ChainSegment>,
+    pub(crate) segments: Vec<ChainSegment>,
     pub(crate) lost: Vec<LostSegment>,
 }
 
@@ -93,7 +93,7 @@ pub(crate) fn load_chain(
                 let older = OlderEntries { end: segment.older_end, lowest_truncation };
                 let next = walk.next(&segment.header, Some(older));
                 builders.add(segment, indexes);
-                chain.links.push(loaded);
+                chain.segments.push(loaded);
                 next
             }
             Err(Error::Corrupt(damage))
@@ -111,7 +111,7 @@ pub(crate) fn load_chain(
     }
     // The open is about to delete the segment files outside the chain. Fail if one of them belongs
     // to another log, because that file must not be deleted.
-    let ids = chain.links.iter().map(|link| link.segment.id());
+    let ids = chain.segments.iter().map(|sealed| sealed.segment.id());
     let ids: BTreeSet<SegmentId> = ids.chain([newest.id]).collect();
     match walk.foreign(&ids).first() {
         Some(&id) => Err(chain_error(&**fs, id, Reason::ForeignLog)),
