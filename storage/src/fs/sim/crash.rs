@@ -67,6 +67,9 @@ pub struct Harm {
 
 /// Limit on the number of random combinations of directory changes.
 const RANDOM_NAMESPACES_MAX: usize = 1 << 12;
+/// Each boundary case holds a choice for every unsynced sector. If a file has more sectors than
+/// this, the cases are therefore sampled before they are built.
+const BOUNDARY_SECTORS_MAX: usize = 1 << 10;
 /// The fill byte for a corrupt but readable sector.
 const GARBAGE: u8 = 0xEE;
 
@@ -332,7 +335,12 @@ fn sample(namespaces: &[Namespace], limit: usize, rng: &mut Rng) -> Vec<Pick> {
     }
     for (ino, file) in &namespaces[last].files {
         let lens = usize::from(file.lens.len() > 1);
-        for slot in 0..lens + file.sectors.len() {
+        let mut slots: Vec<usize> = (0..lens + file.sectors.len()).collect();
+        if slots.len() > limit.max(BOUNDARY_SECTORS_MAX) {
+            rng.shuffle(&mut slots);
+            slots.truncate(limit);
+        }
+        for slot in slots {
             let put = |choice: &mut Choice, from: &Choice| match slot.checked_sub(lens) {
                 Some(at) => choice.sectors[at] = from.sectors[at],
                 None => choice.len = from.len,
