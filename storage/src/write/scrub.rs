@@ -64,10 +64,7 @@ pub(crate) fn run(wal: &Weak<Wal>) {
 /// The groups that may have reads to retry, warnings to log or segments to scrub again.
 pub(super) fn logs_with_failed_reads(wal: &Wal) -> Vec<Arc<PublishedLog>> {
     let numbers = wal.read_shared.failed_groups().clone();
-    let find = |number| {
-        wal.writer().groups.logs_from(number).next().filter(|log| log.number == number).cloned()
-    };
-    numbers.into_iter().filter_map(find).collect()
+    numbers.into_iter().filter_map(|number| wal.writer().groups.log(number).cloned()).collect()
 }
 
 /// Verifies sealed segments for the groups that existed when it was created. It takes none of the
