@@ -8,10 +8,10 @@ use std::{hint::black_box, path::Path, time::Duration};
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use hardlog::{Log, Options, ReadMode};
 use hardlog_benches::{
-    data::{Content, Dice, PAYLOAD, entries, fill, link},
+    data::{Content, PAYLOAD, Rng, entries, fill, link},
     group::LogGroup,
     raw::RawFile,
-    turn::Turn,
+    trial::Trial,
     workload::Trimmer,
 };
 use tempfile::TempDir;
@@ -29,7 +29,7 @@ fn append_and_sync(c: &mut Criterion) {
     for (count, len) in [(1, 128), (1, 1024), (1, 4096), (1, 65536), (64, PAYLOAD)] {
         let dir = scratch();
         let mut log = new_log(dir.path());
-        let payload = Dice(7).bytes(len);
+        let payload = Rng(7).bytes(len);
         group.throughput(Throughput::Bytes((count * len) as u64));
         group.bench_function(format!("{count} x {len} B"), |b| {
             b.iter(|| {
@@ -51,7 +51,7 @@ fn append_and_sync(c: &mut Criterion) {
 fn buffered(c: &mut Criterion) {
     let dir = scratch();
     let mut log = new_log(dir.path());
-    let payload = Dice(7).bytes(PAYLOAD);
+    let payload = Rng(7).bytes(PAYLOAD);
     let mut group = c.benchmark_group("append without sync");
     group.throughput(Throughput::Bytes(256 * PAYLOAD as u64));
     group.bench_function("256 x 256 B", |b| {
@@ -73,13 +73,13 @@ fn group_commit(c: &mut Criterion) {
         let dir = scratch();
         let log = new_log(dir.path());
         let trimmer = Trimmer::new(&log);
-        let log = LogGroup::new(log, trimmer, Dice(3).bytes(PAYLOAD));
+        let log = LogGroup::new(log, trimmer, Rng(3).bytes(PAYLOAD));
         group.bench_function(format!("{threads} threads"), |b| {
             b.iter_custom(|iterations| {
                 let span = Duration::from_millis(50);
                 let commit = || log.commit().expect("benchmark I/O should succeed");
-                let turn = Turn::run_threads(dir.path(), span, threads, &commit);
-                Duration::from_secs_f64(1.0 / turn.rate()).mul_f64(iterations as f64)
+                let trial = Trial::run_threads(dir.path(), span, threads, &commit);
+                Duration::from_secs_f64(1.0 / trial.rate()).mul_f64(iterations as f64)
             });
         });
     }
@@ -131,11 +131,11 @@ fn reads(c: &mut Criterion) {
     let mut group = c.benchmark_group("read");
     let options = Options::new().read_mode(ReadMode::Positioned).scrub_rate(0);
     let (log, _) = Log::open(dir.path().join("log"), options).expect("the log should be readable");
-    let (reader, mut rng) = (log.reader(), Dice(5));
+    let (reader, mut rng) = (log.reader(), Rng(5));
     group.throughput(Throughput::Elements(1));
     group.bench_function("random at 256 B, by position", |b| {
         b.iter(|| {
-            reader.at(1 + rng.roll() % content.entries()).expect("the entry should be readable")
+            reader.at(1 + rng.next_u64() % content.entries()).expect("the entry should be readable")
         });
     });
     group.throughput(Throughput::Elements(content.entries()));

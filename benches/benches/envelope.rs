@@ -16,12 +16,12 @@ use std::{
 
 use hardlog::{Log, MasterKey, Options};
 use hardlog_benches::{
-    data::{child, kill, link, say_and_wait},
+    data::{child, kill, link, print_and_wait},
     process::{grown_since, memory},
     shape::Shape,
     stats::{Samples, median},
     table::{Figure, Target, time},
-    turn::{Turn, median_ratio, middle},
+    trial::{Trial, median_of, median_ratio},
     workload::{append, steady},
 };
 
@@ -50,7 +50,7 @@ const SHAPES: [Shape; 4] = [
     Shape { count: 1, len: 64 << 10 },
 ];
 /// The batches of the log whose open is measured.
-const FILLING: Shape = Shape { count: 64, len: 256 };
+const FILL_BATCH: Shape = Shape { count: 64, len: 256 };
 
 struct Settings {
     dir: PathBuf,
@@ -100,7 +100,7 @@ fn options(mode: &str) -> Options {
 }
 
 /// Runs `measure` `count` times for each mode, rotating which mode runs first.
-fn in_turns<T>(count: usize, mut measure: impl FnMut(usize) -> Result<T>) -> Result<[Vec<T>; 3]> {
+fn run_trials<T>(count: usize, mut measure: impl FnMut(usize) -> Result<T>) -> Result<[Vec<T>; 3]> {
     let mut all = [const { Vec::new() }; 3];
     for round in 0..count {
         for mode in (0..MODES.len()).map(|place| (round + place) % MODES.len()) {
@@ -118,9 +118,9 @@ fn writes(settings: &Settings) -> Result<Vec<Figure>> {
     let mut figures = Vec::new();
     for shape in SHAPES {
         let mut batch = shape.batch();
-        let slices = in_turns(ROUNDS * SLICES, |mode| {
+        let slices = run_trials(ROUNDS * SLICES, |mode| {
             let (log, trimmer) = &mut logs[mode];
-            Ok(Turn::run(scratch.path(), settings.slice, || {
+            Ok(Trial::run(scratch.path(), settings.slice, || {
                 append(log, &mut batch)?;
                 trimmer.trim_if_rotated(log)?;
                 log.sync()
@@ -129,11 +129,11 @@ fn writes(settings: &Settings) -> Result<Vec<Figure>> {
         let [plain, encrypted, compressed] =
             slices.map(|slices| slices.chunks(SLICES).map(joined).collect::<Vec<_>>());
         let rows = [("encrypted", encrypted, 0.9), ("compression on", compressed, 0.95)];
-        figures.extend(rows.map(|(name, turns, target)| Figure {
+        figures.extend(rows.map(|(name, trials, target)| Figure {
             name: format!("{name}, {shape} + sync: writes"),
-            engine: format!("{:.0}/s", middle(&turns, Turn::rate)),
-            raw: format!("{:.0}/s", middle(&plain, Turn::rate)),
-            value: median_ratio(&turns, &plain, Turn::rate),
+            engine: format!("{:.0}/s", median_of(&trials, Trial::rate)),
+            raw: format!("{:.0}/s", median_of(&plain, Trial::rate)),
+            value: median_ratio(&trials, &plain, Trial::rate),
             unit: "×",
             target: Target::AtLeast(target),
         }));
@@ -141,10 +141,10 @@ fn writes(settings: &Settings) -> Result<Vec<Figure>> {
     Ok(figures)
 }
 
-fn joined(slices: &[Turn]) -> Turn {
+fn joined(slices: &[Trial]) -> Trial {
     let mut samples = Samples::default();
     slices.iter().for_each(|slice| samples.extend(slice.samples.clone()));
-    Turn { samples, seconds: slices.iter().map(|slice| slice.seconds).sum(), device: None }
+    Trial { samples, seconds: slices.iter().map(|slice| slice.seconds).sum(), device: None }
 }
 
 /// Opens a large log whose writer was killed. Each open runs in a new process, on a new copy.
@@ -154,7 +154,7 @@ fn opens(settings: &Settings) -> Result<Vec<Figure>> {
         let len = settings.log_len.to_string();
         kill(child(&[FILL, mode, &len], &scratch.path().join(mode))?.0)?;
     }
-    let [plain, encrypted, compressed] = in_turns(ROUNDS, |mode| {
+    let [plain, encrypted, compressed] = run_trials(ROUNDS, |mode| {
         let copy = scratch.path().join("copy");
         link(&scratch.path().join(MODES[mode]), &copy)?;
         let (process, line) = child(&[OPEN, MODES[mode]], &copy)?;
@@ -188,15 +188,15 @@ fn opens(settings: &Settings) -> Result<Vec<Figure>> {
 /// therefore rotates near the end, so that this segment holds the same entries in every mode.
 fn fill_child(mode: &str, len: usize, dir: &Path) -> Result<()> {
     const ACTIVE_LEN: usize = 32 << 20;
-    let (mut log, mut batch) = (Log::create(dir, options(mode))?, FILLING.batch());
+    let (mut log, mut batch) = (Log::create(dir, options(mode))?, FILL_BATCH.batch());
     let mut write = |log: &mut Log, len: usize| {
-        (0..len / FILLING.bytes()).try_for_each(|_| append(log, &mut batch))?;
+        (0..len / FILL_BATCH.bytes()).try_for_each(|_| append(log, &mut batch))?;
         log.sync()
     };
     (0..(len - ACTIVE_LEN) >> 20).try_for_each(|_| write(&mut log, 1 << 20))?;
     log.rotate_now()?;
     (0..ACTIVE_LEN >> 20).try_for_each(|_| write(&mut log, 1 << 20))?;
-    say_and_wait("filled");
+    print_and_wait("filled");
     Ok(())
 }
 
@@ -204,6 +204,6 @@ fn fill_child(mode: &str, len: usize, dir: &Path) -> Result<()> {
 fn open_child(mode: &str, dir: &Path) -> Result<()> {
     let (before, started) = (memory("VmRSS:"), Instant::now());
     let (_log, _) = Log::open(dir, options(mode))?;
-    say_and_wait(&format!("{} {}", started.elapsed().as_nanos(), grown_since(before)));
+    print_and_wait(&format!("{} {}", started.elapsed().as_nanos(), grown_since(before)));
     Ok(())
 }

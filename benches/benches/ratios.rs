@@ -21,19 +21,19 @@ use hardlog_benches::{
         buffered::buffered,
         latency::latency,
         open::{
-            FILL, OPEN, REST, fill_child, filled_and_killed, open_child, opened, rest_child,
+            FILL, OPEN, RESTART, fill_child, filled_and_killed, open_child, opened, restart_child,
             restarted,
         },
         parts::parts,
         pieces::pieces,
         read::reads,
         threads::threads,
-        trim::half,
+        trim::trim_half,
         writes::{growing_log, steady_log},
     },
     shape::SHAPES,
     table::{Figure, HEADING},
-    turn::parse_span,
+    trial::parse_span,
 };
 
 /// A group of measurements: its `--only` name and the function that runs it.
@@ -57,7 +57,7 @@ fn main() -> ExitCode {
     let words: Vec<&str> = args.iter().map(String::as_str).collect();
     match words.as_slice() {
         [OPEN, dir] => open_child(Path::new(dir)),
-        [REST, dir] => rest_child(Path::new(dir)),
+        [RESTART, dir] => restart_child(Path::new(dir)),
         [FILL, bytes, batch, dir] => match (bytes.parse(), batch.parse()) {
             (Ok(bytes), Ok(batch)) => fill_child(bytes, batch, Path::new(dir)),
             _ => return usage(),
@@ -137,6 +137,6 @@ fn sealed(plan: &Plan, batch: usize) -> Vec<Figure> {
     filled_and_killed(&log, content);
     let mut figures = opened(plan, &log, content);
     figures.extend(reads(plan, &log, content));
-    figures.extend(half(plan, &log, content));
+    figures.extend(trim_half(plan, &log, content));
     figures
 }

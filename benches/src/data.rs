@@ -13,14 +13,13 @@ use hardlog::{Entry, Log, Options, Result};
 /// The payload size, in bytes, of the entries that [`fill`] writes.
 pub const PAYLOAD: usize = 256;
 
-/// A seeded pseudorandom number generator.
+/// A pseudorandom number generator (SplitMix64). The field is its state, initially the seed.
 #[derive(Clone, Debug)]
-pub struct Dice(pub u64);
+pub struct Rng(pub u64);
 
-impl Dice {
+impl Rng {
     /// Returns the next number.
-    pub fn roll(&mut self) -> u64 {
-        // SplitMix64.
+    pub fn next_u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut z = self.0;
         z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
@@ -30,7 +29,7 @@ impl Dice {
 
     /// Returns `len` incompressible bytes.
     pub fn bytes(&mut self, len: usize) -> Bytes {
-        let words = (0..len.div_ceil(8)).flat_map(|_| self.roll().to_le_bytes());
+        let words = (0..len.div_ceil(8)).flat_map(|_| self.next_u64().to_le_bytes());
         words.take(len).collect::<Vec<u8>>().into()
     }
 
@@ -70,7 +69,7 @@ pub fn entries(first: u64, count: usize, payload: &Bytes) -> Vec<Entry> {
 /// Returns any error from the log.
 pub fn fill(dir: &Path, content: Content) -> Result<Log> {
     let mut log = Log::create(dir, Options::new())?;
-    let payload = Dice(1).bytes(PAYLOAD);
+    let payload = Rng(1).bytes(PAYLOAD);
     let mut next = 1;
     while next <= content.entries() {
         log.append(&entries(next, content.batch, &payload))?;
@@ -116,7 +115,7 @@ pub fn kill(mut child: Child) -> io::Result<()> {
 }
 
 /// Called in a child process: prints `line` for the parent, then blocks until it is killed.
-pub fn say_and_wait(line: &str) {
+pub fn print_and_wait(line: &str) {
     let mut out = io::stdout();
     if writeln!(out, "{line}").and_then(|()| out.flush()).is_ok() {
         // If the parent exits without killing this process, the read returns at end of file.

@@ -23,5 +23,5 @@ pub mod raw;
 pub mod shape;
 pub mod stats;
 pub mod table;
-pub mod turn;
+pub mod trial;
 pub mod workload;

@@ -17,7 +17,7 @@ use hardlog::Options;
 
 use crate::{
     shape::Shape,
-    turn::{Turn, rest_between},
+    trial::{Trial, cool_down_for},
 };
 
 /// The settings of a benchmark run.
@@ -61,12 +61,15 @@ impl Plan {
 }
 
 /// Runs each of `N` contenders once per round, rotating which one runs first.
-fn in_turns<const N: usize>(plan: &Plan, mut turn: impl FnMut(usize) -> Turn) -> [Vec<Turn>; N] {
+fn run_trials<const N: usize>(
+    plan: &Plan,
+    mut trial: impl FnMut(usize) -> Trial,
+) -> [Vec<Trial>; N] {
     let mut all = [const { Vec::new() }; N];
     for round in 0..plan.rounds {
-        for who in (0..N).map(|place| (round + place) % N) {
-            rest_between(plan.span());
-            all[who].push(turn(who));
+        for contender in (0..N).map(|place| (round + place) % N) {
+            cool_down_for(plan.span());
+            all[contender].push(trial(contender));
         }
     }
     all

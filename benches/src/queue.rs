@@ -95,8 +95,8 @@ mod tests {
             for thread in 0..8u32 {
                 let queue = &queue;
                 scope.spawn(move || {
-                    for turn in 1..=50 {
-                        queue.commit(&(thread * 50 + turn).to_le_bytes()).unwrap();
+                    for trial in 1..=50 {
+                        queue.commit(&(thread * 50 + trial).to_le_bytes()).unwrap();
                     }
                 });
             }

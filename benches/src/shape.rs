@@ -5,7 +5,7 @@ use std::{fmt, str::FromStr};
 use bytes::Bytes;
 use hardlog::Entry;
 
-use crate::data::Dice;
+use crate::data::Rng;
 
 /// A batch of `count` entries with payloads of `len` bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,7 +42,7 @@ impl Shape {
     /// Returns distinct, incompressible payloads for one batch.
     #[must_use]
     pub fn payloads(self) -> Vec<Bytes> {
-        Dice(7).payloads(self.count, self.len)
+        Rng(7).payloads(self.count, self.len)
     }
 
     /// Returns the payloads as entries with index 0. The caller must assign the indexes.

@@ -10,7 +10,7 @@ pub enum Target {
     /// The result must reach this value.
     AtLeast(f64),
     /// There is no target; the result is only reported.
-    Shown,
+    ReportOnly,
 }
 
 /// One row of the result table.
@@ -37,7 +37,7 @@ impl Figure {
         match self.target {
             Target::AtMost(limit) => Some(self.value <= limit),
             Target::AtLeast(limit) => Some(self.value >= limit),
-            Target::Shown => None,
+            Target::ReportOnly => None,
         }
     }
 }
@@ -54,7 +54,7 @@ impl fmt::Display for Figure {
         let limit = match target {
             Target::AtMost(limit) => format!("≤ {limit}{unit}"),
             Target::AtLeast(limit) => format!("≥ {limit}{unit}"),
-            Target::Shown => "–".to_owned(),
+            Target::ReportOnly => "–".to_owned(),
         };
         let mark = match self.is_met() {
             Some(true) => "pass",
@@ -92,6 +92,6 @@ mod tests {
         assert_eq!(figure(1.1, Target::AtMost(1.1)).is_met(), Some(true));
         assert_eq!(figure(1.11, Target::AtMost(1.1)).is_met(), Some(false));
         assert_eq!(figure(0.9, Target::AtLeast(0.95)).is_met(), Some(false));
-        assert!(figure(9.0, Target::Shown).to_string().ends_with("| – |  |"));
+        assert!(figure(9.0, Target::ReportOnly).to_string().ends_with("| – |  |"));
     }
 }

@@ -8,12 +8,12 @@ use hardlog::{Entry, Index, Log, Options, Result};
 use crate::shape::Shape;
 
 /// The payload bytes written to a log before it is considered to be in steady state.
-pub const USED: usize = 256 << 20;
+pub const WARM_UP_BYTES: usize = 256 << 20;
 /// The payload bytes written before a growing log is reopened. Half a segment is enough to trigger
 /// preallocation of the next segment.
-const BEFORE: usize = 32 << 20;
+const PREFILL_BYTES: usize = 32 << 20;
 /// The batch used to fill a growing log. Its size is also the sync interval while filling.
-const FILLING: Shape = Shape { count: 1, len: 64 << 10 };
+const FILL_BATCH: Shape = Shape { count: 1, len: 64 << 10 };
 /// The smallest batch used to fill a steady log.
 const SMALLEST_FILL: Shape = Shape { count: 1, len: 4 << 10 };
 /// The idle time after filling, in which the log can preallocate its next segment.
@@ -24,7 +24,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// # Errors
 /// Returns any error from the log.
 pub fn just_opened(dir: &Path, options: &Options) -> Result<Log> {
-    filled(dir, options, (BEFORE, FILLING))?.close()?;
+    filled(dir, options, (PREFILL_BYTES, FILL_BATCH))?.close()?;
     Ok(Log::open(dir, options.clone())?.0)
 }
 
@@ -49,7 +49,7 @@ pub fn steady(dir: &Path, options: &Options, shape: Shape) -> Result<(Log, Trimm
     let mut trimmer = Trimmer::new(&log);
     // Filling with smaller batches would take minutes.
     let shape = if shape.bytes() < SMALLEST_FILL.bytes() { SMALLEST_FILL } else { shape };
-    fill(&mut log, (USED, shape), |log| trimmer.trim_if_rotated(log))?;
+    fill(&mut log, (WARM_UP_BYTES, shape), |log| trimmer.trim_if_rotated(log))?;
     Ok((log, trimmer))
 }
 
@@ -63,7 +63,7 @@ fn fill(
     let mut batch = shape.batch();
     for written in 1..=bytes / shape.bytes() {
         append(log, &mut batch)?;
-        if written * shape.bytes() % FILLING.bytes() < shape.bytes() {
+        if written * shape.bytes() % FILL_BATCH.bytes() < shape.bytes() {
             log.sync()?;
         }
         after(log)?;
@@ -77,14 +77,14 @@ fn fill(
 pub struct Trimmer {
     segment: u64,
     /// The next log index at the time the last segment rotation was observed.
-    begins: Index,
+    segment_first_index: Index,
 }
 
 impl Trimmer {
     /// Creates a trimmer for `log`. The first rotation trims nothing.
     #[must_use]
     pub fn new(log: &Log) -> Self {
-        Self { segment: log.incarnation(), begins: log.first_log_index() }
+        Self { segment: log.incarnation(), segment_first_index: log.first_log_index() }
     }
 
     /// Trims one segment's worth of entries if the log has rotated since the last call. The trim
@@ -98,7 +98,7 @@ impl Trimmer {
             return Ok(());
         }
         self.segment = segment;
-        let to = std::mem::replace(&mut self.begins, log.next_log_index());
+        let to = std::mem::replace(&mut self.segment_first_index, log.next_log_index());
         log.trim_prefix(to).map(drop)
     }
 }

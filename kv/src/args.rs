@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Parser, Subcommand};
 
 use crate::{
-    settings::{KeyFiles, Secret, Settings, typed},
+    settings::{KeyFiles, Secret, Settings, values},
     shell,
 };
 
@@ -122,18 +122,18 @@ pub(crate) struct RestoreArgs {
     #[arg(long)]
     pub(crate) dir: PathBuf,
     /// Restore the state as of this log index, inclusive [default: the last entry of the backup]
-    #[arg(long, value_parser = typed::count)]
+    #[arg(long, value_parser = values::count)]
     pub(crate) index: Option<u64>,
     /// Id of the new node
-    #[arg(long, default_value_t = 1, value_parser = typed::count)]
+    #[arg(long, default_value_t = 1, value_parser = values::count)]
     pub(crate) id: u64,
     /// Id of the new cluster, in hexadecimal; must differ from the original's [default: random]
-    #[arg(long, value_parser = typed::hexadecimal)]
+    #[arg(long, value_parser = values::hexadecimal)]
     pub(crate) cluster: Option<u64>,
     #[command(flatten)]
     pub(crate) key_files: KeyFiles,
     /// Compress the entries of the new log [default: only if the backup's mode is compressed]
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = typed::boolean)]
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = values::boolean)]
     pub(crate) compression: Option<bool>,
 }
 

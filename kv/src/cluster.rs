@@ -59,7 +59,7 @@ fn slots(topology: &Topology) -> Reply {
     };
     let mut range = slot_range();
     range.push(node(&topology.master));
-    range.extend(topology.living().map(node));
+    range.extend(topology.live_replicas().map(node));
     Reply::Array(range)
 }
 

@@ -227,8 +227,8 @@ fn wrong_arity(name: &str) -> Reply {
 }
 
 fn unknown(name: &[u8]) -> Reply {
-    let shown = String::from_utf8_lossy(name.get(..name.len().min(64)).unwrap_or_default());
-    Reply::error(format!("ERR unknown command '{shown}'"))
+    let truncated = String::from_utf8_lossy(name.get(..name.len().min(64)).unwrap_or_default());
+    Reply::error(format!("ERR unknown command '{truncated}'"))
 }
 
 fn syntax() -> Reply {

@@ -43,8 +43,8 @@ use crate::{
         operator::{is_end_grace, is_forced},
     },
     limits::{
-        CLIENT_FREE, OUTPUT_MAX, PIPELINE_MAX, SMALL_REPLY_MAX, UNAUTHENTICATED_MAX,
-        UNDER_WAY_BYTES_MAX, UNDER_WAY_MAX,
+        CLIENT_FREE, IN_FLIGHT_BYTES_MAX, IN_FLIGHT_MAX, OUTPUT_MAX, PIPELINE_MAX, SMALL_REPLY_MAX,
+        UNAUTHENTICATED_MAX,
     },
     pipeline::{Next, Pipeline, ReadRequest},
     raft_info,
@@ -268,8 +268,8 @@ impl Exchange {
         let output_max = if self.is_anonymous() { UNAUTHENTICATED_MAX } else { OUTPUT_MAX };
         self.session.delay.is_none()
             && self.pipeline.len() < PIPELINE_MAX
-            && self.pipeline.waiting() < UNDER_WAY_MAX
-            && self.pipeline.bytes() < UNDER_WAY_BYTES_MAX
+            && self.pipeline.waiting() < IN_FLIGHT_MAX
+            && self.pipeline.bytes() < IN_FLIGHT_BYTES_MAX
             && self.pipeline.ready() + self.output.len() < output_max
     }
 

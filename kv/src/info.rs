@@ -123,8 +123,8 @@ fn replication(out: &mut String, status: &Status, shared: &Shared) -> Result {
 }
 
 fn slaves(out: &mut String, topology: &Topology) -> Result {
-    write!(out, "connected_slaves:{}\r\n", topology.living().count())?;
-    for (n, node) in topology.living().enumerate() {
+    write!(out, "connected_slaves:{}\r\n", topology.live_replicas().count())?;
+    for (n, node) in topology.live_replicas().enumerate() {
         let (member, offset) = (node.member, node.matched);
         let (ip, port) = (member.ip, member.client_port);
         write!(out, "slave{n}:ip={ip},port={port},state=online,offset={offset},lag=0\r\n")?;

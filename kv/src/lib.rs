@@ -12,6 +12,7 @@
 //! without redis-cli ([`client`]), and a failover demonstration ([`demo`]).
 
 pub mod access;
+mod aliases;
 mod budget;
 pub mod client;
 mod cluster;

@@ -125,7 +125,7 @@ impl LocalCluster {
             ports::reserve(found.as_ref(), node_count)?;
         let file = ClusterFile {
             id: found.as_ref().map_or_else(file::fresh_id, |file| file.id),
-            begun: found.as_ref().is_some_and(|file| file.begun),
+            has_started: found.as_ref().is_some_and(|file| file.has_started),
             members,
             http_ports,
         };
@@ -157,15 +157,15 @@ impl LocalCluster {
 
     /// Frees a node's advertised Raft port for a proxy: from its next start, the node listens on a
     /// new port, which is returned. The proxy can then listen on the advertised port
-    /// ([`proxy::Proxy::stand_before`]), so that the addresses stay the same across restarts of the
+    /// ([`proxy::Proxy::add_front`]), so that the addresses stay the same across restarts of the
     /// cluster.
     ///
     /// # Errors
     /// Fails if no port can be bound.
-    pub fn step_back(&mut self, id: u64) -> io::Result<u16> {
+    pub fn move_raft_listener(&mut self, id: u64) -> io::Result<u16> {
         let bound = bind(0)?;
         let port = bound.local_addr()?.port();
-        self.keep_port(bound);
+        self.hold_port(bound);
         self.listen_ports.insert(id, port);
         Ok(port)
     }
@@ -274,8 +274,8 @@ impl LocalCluster {
         for id in &ids {
             self.await_listening(*id)?;
         }
-        if !self.file.begun {
-            self.file.begun = true;
+        if !self.file.has_started {
+            self.file.has_started = true;
             file::save(&self.dir, &self.file)?;
         }
         Ok(())
@@ -349,7 +349,7 @@ impl LocalCluster {
         self.running.len()
     }
 
-    fn keep_port(&mut self, bound: TcpSocket) {
+    fn hold_port(&mut self, bound: TcpSocket) {
         if KEEP_PORTS_BOUND {
             self.ports.push(bound);
         }
@@ -361,7 +361,7 @@ impl LocalCluster {
         let mut arguments = self.serve_arguments(id);
         arguments.push("--stop-with-stdin".to_owned());
         let is_joining = self.joining.contains(&id);
-        if is_joining || !self.file.begun {
+        if is_joining || !self.file.has_started {
             arguments.push("--create".to_owned());
         }
         if is_joining {

@@ -80,7 +80,7 @@ fn cluster(args: &ClusterArgs) -> Result<(), Failure> {
     let _inside = runtime.enter();
     // Install the handlers before starting any node, so that an early signal leaves no orphans.
     let stop = stop::StopSignals::new()?;
-    settings::typed::directory(&args.dir).map_err(|why| format!("--dir: {why}"))?;
+    settings::values::directory(&args.dir).map_err(|why| format!("--dir: {why}"))?;
     let mut cluster = LocalCluster::open(&args.dir, args.nodes, node_options()?)?;
     cluster.moved().iter().for_each(print_line);
     let variables = cluster.inherit_access();

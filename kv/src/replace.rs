@@ -124,7 +124,7 @@ fn next_node_id(peers: &Members) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::settings::{Settings, gather};
+    use crate::settings::{Settings, from_sources};
 
     #[test]
     fn the_replacement_command_includes_the_shared_settings() {
@@ -139,7 +139,7 @@ mod tests {
             ("TLS_KEY", "k.pem"),
         ];
         let set = set.map(|(name, value)| (format!("HARDLOG_KV_{name}").into(), value.into()));
-        let settings = &gather(Settings::default(), None, set.into_iter()).unwrap();
+        let settings = &from_sources(Settings::default(), None, set.into_iter()).unwrap();
         let text = Replace { settings, known_by: None, serves_repairs: true }.to_string();
         let parts = [
             " --cluster 2a --segment 8 \\\n      --tls-authority a.pem --tls-certificate FILE \
@@ -159,7 +159,7 @@ mod tests {
             ("ENCRYPTION_KEY_FILE", "master.key"),
         ];
         let set = set.map(|(name, value)| (format!("HARDLOG_KV_{name}").into(), value.into()));
-        let settings = &gather(Settings::default(), None, set.into_iter()).unwrap();
+        let settings = &from_sources(Settings::default(), None, set.into_iter()).unwrap();
         let text = Replace { settings, known_by: None, serves_repairs: true }.to_string();
         let parts = [
             " --admin-password-file FILE ",

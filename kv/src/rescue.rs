@@ -7,7 +7,7 @@ use crate::{Failure, args::RescueArgs, print_line, settings, shell};
 
 /// Prints what would be kept and lost, and applies the change if `--yes` is given.
 pub(crate) fn run(args: &RescueArgs) -> Result<(), Failure> {
-    settings::typed::directory(&args.dir).map_err(|why| format!("--dir: {why}"))?;
+    settings::values::directory(&args.dir).map_err(|why| format!("--dir: {why}"))?;
     let keys = args.key_files.or_environment()?.load(&args.dir)?;
     // Tolerate faulty entries here. The next start reports them if they are needed.
     let options = Options::new().on_damage(OnDamage::Faulty).keys(keys);

@@ -23,7 +23,7 @@ const MANIFEST_MAX: u64 = 64 << 20;
 
 /// Restores the backup and prints how to start the new cluster.
 pub(crate) fn run(args: &RestoreArgs) -> Result<(), Failure> {
-    settings::typed::directory(&args.dir).map_err(|why| format!("--dir: {why}"))?;
+    settings::values::directory(&args.dir).map_err(|why| format!("--dir: {why}"))?;
     let key_files = args.key_files.or_environment()?;
     let (restore, compression) = restore(args, &key_files)
         .map_err(|why| format!("cannot restore {}: {why}", args.from.display()))?;

@@ -55,7 +55,8 @@ const POLLS_BEFORE_REPORT: u32 = 25;
 /// Runs the node.
 pub(crate) fn run(args: ServeArgs) -> Result<(), Failure> {
     let (stop_with_stdin, broken_reads) = (args.stop_with_stdin, args.break_reads_for_tests);
-    let settings = settings::gather(args.settings, args.config.as_deref(), std::env::vars_os())?;
+    let settings =
+        settings::from_sources(args.settings, args.config.as_deref(), std::env::vars_os())?;
     let output = Output::start(settings.id)?;
     let result = serve(settings, &output, stop_with_stdin, broken_reads);
     output.flush();
@@ -126,7 +127,7 @@ fn serve(
     // Dropping the `run` future closed the listener, so no new clients arrive.
     output.print(format!("stopping: {why}"));
     if node.handle().status().role == RoleName::Leader {
-        output.print(runtime.block_on(server.give_way(hand_over(&node.handle()))));
+        output.print(runtime.block_on(server.redirect_clients(hand_over(&node.handle()))));
     }
     if !runtime.block_on(server.drain(settings.stop_timeout)) {
         output.print("some clients did not get their replies within stop-timeout");
@@ -175,17 +176,17 @@ fn server(
     }
     let server = Server::new(settings.id, replica, view, settings.peers.clone(), clients_max);
     server
-        .with_write_room(write_kib)
+        .with_write_limit(write_kib)
         .with_command_limit(settings.command_bytes_max())
         .with_bounds(settings.bounds)
         .with_access(access)
 }
 
 /// Binds a listener, and includes the address in any error.
-async fn listener(whom: &str, address: SocketAddr) -> Result<TcpListener, String> {
+async fn listener(purpose: &str, address: SocketAddr) -> Result<TcpListener, String> {
     TcpListener::bind(address)
         .await
-        .map_err(|why| format!("cannot listen for {whom} on {address}: {why}"))
+        .map_err(|why| format!("cannot listen for {purpose} on {address}: {why}"))
 }
 
 /// Transfers leadership so that clients need not wait for an election, and describes the result.

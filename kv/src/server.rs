@@ -58,7 +58,7 @@ impl Server {
     /// Limits the writes in flight to `kib` KiB, which should match the replica's capacity. The
     /// default is [`WRITES_KIB_MAX`](crate::limits::WRITES_KIB_MAX). Call it before serving.
     #[must_use]
-    pub fn with_write_room(mut self, kib: u32) -> Self {
+    pub fn with_write_limit(mut self, kib: u32) -> Self {
         if let Some(shared) = Arc::get_mut(&mut self.shared) {
             shared.write_permits = Arc::new(Semaphore::new(kib as usize));
             shared.write_permits_max = kib;

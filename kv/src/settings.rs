@@ -10,7 +10,7 @@ pub(crate) mod encryption;
 pub(crate) mod environment;
 mod exposure;
 mod file;
-pub(crate) mod typed;
+pub(crate) mod values;
 
 use std::{
     ffi::OsString,
@@ -37,93 +37,93 @@ pub(crate) const SEGMENT_BYTES: u64 = 64 << 20;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
 pub(crate) struct Settings {
     /// Id of this node, which must appear in --peers
-    #[arg(long, value_parser = typed::count)]
+    #[arg(long, value_parser = values::count)]
     id: Option<u64>,
     /// Directory of this node's log
     #[arg(long)]
     dir: Option<PathBuf>,
     /// All nodes, including this one, as ID=HOST:PORT@RAFTPORT,…: PORT is for clients and RAFTPORT
     /// for peers. HOST is an IP address or a host name
-    #[arg(long, value_parser = typed::hosts)]
+    #[arg(long, value_parser = values::hosts)]
     peers: Option<Hosts>,
     /// Address to listen on for clients [default: the one in --peers]
-    #[arg(long, value_parser = typed::address)]
+    #[arg(long, value_parser = values::address)]
     listen: Option<SocketAddr>,
     /// Address to listen on for peers [default: the one in --peers]
-    #[arg(long, value_parser = typed::address)]
+    #[arg(long, value_parser = values::address)]
     raft_listen: Option<SocketAddr>,
     /// Address for monitoring: /livez, /readyz, /healthz, /status, /metrics [default: none]
-    #[arg(long, value_parser = typed::address)]
+    #[arg(long, value_parser = values::address)]
     http: Option<SocketAddr>,
     /// Cluster id, in hexadecimal; nodes of other clusters are rejected [default: 0]
-    #[arg(long, value_parser = typed::hexadecimal)]
+    #[arg(long, value_parser = values::hexadecimal)]
     cluster: Option<u64>,
     /// Create a log if DIR has none. Use only for the very first start of a node
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = typed::boolean)]
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = values::boolean)]
     create: Option<bool>,
     /// With a new log, wait for RAFT ADD instead of forming a cluster. Use when adding a node to a
     /// running cluster
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = typed::boolean)]
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = values::boolean)]
     join: Option<bool>,
     /// Do not vote until this node has caught up. Use for the first start after a repair that
     /// dropped entries; the state is stored in the log
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = typed::boolean)]
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = values::boolean)]
     abstain: Option<bool>,
     /// Repair this node's log from its peers. If false, a damaged log is an error [default: true]
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = typed::boolean)]
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = values::boolean)]
     heal: Option<bool>,
     /// Maximum number of connected clients [default: 1024]
-    #[arg(long, value_parser = typed::count)]
+    #[arg(long, value_parser = values::count)]
     max_clients: Option<u64>,
     /// Memory limit in MiB for the large requests and unread replies of all clients [default: 256]
-    #[arg(long, value_parser = typed::mebibytes(16..=1 << 20))]
+    #[arg(long, value_parser = values::mebibytes(16..=1 << 20))]
     client_memory: Option<u64>,
     /// Seconds before disconnecting a client that stops reading its replies or stops partway
     /// through a large request [default: 60]
-    #[arg(long, value_parser = typed::seconds(1..=86_400))]
+    #[arg(long, value_parser = values::seconds(1..=86_400))]
     client_timeout: Option<u64>,
     /// Limit in MiB for keys and values; once it is reached, the leader rejects writes that may add
     /// data. The overhead of about 180 bytes per key is not counted [default: no limit]
-    #[arg(long, value_parser = typed::mebibytes(1..=1 << 30))]
+    #[arg(long, value_parser = values::mebibytes(1..=1 << 30))]
     max_data: Option<u64>,
     /// MiB of log after which a snapshot is taken [default: twice the latest snapshot, at least 64]
-    #[arg(long, value_parser = typed::mebibytes(1..=1 << 20))]
+    #[arg(long, value_parser = values::mebibytes(1..=1 << 20))]
     snapshot_every: Option<u64>,
     /// Entries to keep in the log although a snapshot covers them, for slightly lagging followers
     /// [default: 10000]
-    #[arg(long, value_parser = typed::count)]
+    #[arg(long, value_parser = values::count)]
     keep_behind: Option<u64>,
     /// Size limit in MiB for those entries; the limit that is reached first applies [default:
     /// snapshot-every if that is set, else 64]
-    #[arg(long, value_parser = typed::mebibytes(1..=1 << 20))]
+    #[arg(long, value_parser = values::mebibytes(1..=1 << 20))]
     keep_behind_size: Option<u64>,
     /// MiB of log before its snapshot that a leader retains for a follower that is catching up
     /// [default: twice the snapshot, at least 64]
-    #[arg(long, value_parser = typed::mebibytes(1..=1 << 30))]
+    #[arg(long, value_parser = values::mebibytes(1..=1 << 30))]
     catch_up_size: Option<u64>,
     /// Seconds to wait for absent voters before an election, if a torn write may have lost
     /// entries that only they still hold; 0 and "unlimited" are allowed [default: 30]
-    #[arg(long, value_parser = typed::grace)]
+    #[arg(long, value_parser = values::grace)]
     maybe_lost_grace: Option<Duration>,
     /// Transfer leadership away from a node whose disk is much slower than the others' [default:
     /// true]
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = typed::boolean)]
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = values::boolean)]
     slow_leader_transfer: Option<bool>,
     /// Segment size in MiB. Use the same value on every node, and never reduce it. Commands are
     /// limited to a quarter of it, and to 16 MiB [default: 64]
-    #[arg(long, value_parser = typed::mebibytes(4..=1 << 10))]
+    #[arg(long, value_parser = values::mebibytes(4..=1 << 10))]
     segment: Option<u64>,
     /// Tick length in milliseconds. An unresponsive leader is replaced after 15 to 30 ticks, and a
     /// leader with a stalled disk steps down after 60 [default: 40]
-    #[arg(long, value_parser = typed::milliseconds(1..=1000))]
+    #[arg(long, value_parser = values::milliseconds(1..=1000))]
     tick: Option<u64>,
     /// Enable lease reads, which skip the round trip to the followers. The value is the maximum
     /// clock drift between two nodes in percent, including machine pauses. Leave it unset unless
     /// you can guarantee that bound
-    #[arg(long, value_parser = typed::percent)]
+    #[arg(long, value_parser = values::percent)]
     lease_drift: Option<u32>,
     /// Seconds to wait for clients to receive pending replies at shutdown [default: 3]
-    #[arg(long, value_parser = typed::seconds(0..=3600))]
+    #[arg(long, value_parser = values::seconds(0..=3600))]
     stop_timeout: Option<u64>,
     /// CA certificate, in PEM format. Enables TLS between nodes; for clients, see
     /// --client-tls-certificate
@@ -142,7 +142,7 @@ pub(crate) struct Settings {
     key_files: KeyFiles,
     /// Compress new entries with LZ4. The log must have been created with this setting or with
     /// encryption [default: false]
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = typed::boolean)]
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = values::boolean)]
     compression: Option<bool>,
     /// Write a trace of this node to FILE, one JSON object per line. If FILE exists, FILE.2, FILE.3
     /// and so on are used
@@ -150,10 +150,10 @@ pub(crate) struct Settings {
     trace: Option<PathBuf>,
     /// Allow non-loopback addresses for a client port without TLS and authentication, a Raft port
     /// without TLS, and the monitoring port
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = typed::boolean)]
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = values::boolean)]
     insecure: Option<bool>,
     /// Allow a non-loopback address for the monitoring port only
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = typed::boolean)]
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = values::boolean)]
     insecure_http: Option<bool>,
 }
 
@@ -213,7 +213,7 @@ struct SettingsParser {
 ///
 /// # Errors
 /// Returns a message for the operator that names the source, the setting and the problem.
-pub(crate) fn gather(
+pub(crate) fn from_sources(
     flags: Settings,
     config: Option<&Path>,
     environment: impl Iterator<Item = (OsString, OsString)>,
@@ -230,7 +230,7 @@ pub(crate) fn gather(
     ];
     // Validate only the directory that takes precedence.
     if let Some((place, dir)) = dirs.iter().find_map(|(place, dir)| Some((place, dir.as_ref()?))) {
-        typed::directory(dir).map_err(|why| format!("{place}: {why}"))?;
+        values::directory(dir).map_err(|why| format!("{place}: {why}"))?;
     }
     flags.or(environment).or(file).complete()
 }

@@ -42,7 +42,7 @@ pub(crate) struct Topology {
 }
 
 /// The inputs from which a topology is built.
-pub(crate) struct Known<'a> {
+pub(crate) struct TopologyInputs<'a> {
     pub(crate) status: &'a Status,
     pub(crate) members: &'a Members,
     pub(crate) peers: &'a [Peer],
@@ -55,15 +55,15 @@ impl Topology {
     pub(crate) fn now(status: &Status, shared: &Shared) -> Option<Self> {
         let (members, peers) = (&shared.members(), &shared.replica.peers());
         let last_leader = shared.replica.last_leader();
-        Self::of(&Known { status, members, peers, last_leader })
+        Self::of(&TopologyInputs { status, members, peers, last_leader })
             // This node is not yet or no longer a member, so use the configured nodes.
             .or_else(|| {
                 let members = &shared.known;
-                Self::of(&Known { status, members, peers, last_leader: None })
+                Self::of(&TopologyInputs { status, members, peers, last_leader: None })
             })
     }
 
-    fn of(known: &Known<'_>) -> Option<Self> {
+    fn of(known: &TopologyInputs<'_>) -> Option<Self> {
         let own = known.status.id;
         let is_member = |id: &u64| known.members.get(*id).is_some();
         let master = known.last_leader.filter(is_member).unwrap_or(own);
@@ -85,12 +85,12 @@ impl Topology {
     }
 
     /// Iterates over the replicas that are not dead.
-    pub(crate) fn living(&self) -> impl Iterator<Item = &Node> {
+    pub(crate) fn live_replicas(&self) -> impl Iterator<Item = &Node> {
         self.replicas.iter().filter(|node| node.health != Health::Dead)
     }
 }
 
-impl Known<'_> {
+impl TopologyInputs<'_> {
     fn health(&self, id: u64) -> Health {
         let leads = self.status.leader == Some(id);
         if id == self.status.id || leads {
@@ -129,7 +129,7 @@ mod tests {
 
     fn seen(status: &Status, peers: &[Peer], last_leader: Option<u64>) -> Topology {
         let members = &ADDRESSES.parse().unwrap();
-        Topology::of(&Known { status, members, peers, last_leader }).unwrap()
+        Topology::of(&TopologyInputs { status, members, peers, last_leader }).unwrap()
     }
 
     fn health(topology: &Topology) -> Vec<(u64, Health)> {
@@ -143,7 +143,7 @@ mod tests {
         let leads = status(1, Some(1));
         let topology = seen(&leads, &[peer(2, Some(8), false), peer(3, Some(8), true)], Some(1));
         assert_eq!(health(&topology), expected);
-        assert_eq!(topology.living().map(|node| node.id).collect::<Vec<_>>(), [3]);
+        assert_eq!(topology.live_replicas().map(|node| node.id).collect::<Vec<_>>(), [3]);
         assert_eq!(topology.nodes().map(|node| node.matched).collect::<Vec<_>>(), [9, 8, 8]);
         // A follower learns liveness from the leader.
         let follows = status(3, Some(1));

@@ -102,10 +102,10 @@ pub(crate) fn run(args: &Args) -> Result<(), Failure> {
     let closed = view.output.close();
     ended?;
     closed?;
-    if view.shown == 0 && view.filter.is_active() {
+    if view.printed_count == 0 && view.filter.is_active() {
         return Err(Failure::Unsuccessful(format!("{}: no rows match", args.file.display())));
     }
-    if view.shown > 0 && reading.format().is_none() {
+    if view.printed_count > 0 && reading.format().is_none() {
         return Err(crate::unknown(&args.file));
     }
     Ok(())
@@ -150,7 +150,7 @@ struct View {
     /// The current term and role of each node.
     state: BTreeMap<Place, (Option<u64>, Option<Role>)>,
     /// The number of rows printed.
-    shown: u64,
+    printed_count: u64,
 }
 
 impl View {
@@ -167,7 +167,7 @@ impl View {
             layout: None,
             filter: RowFilter::new(args),
             state: BTreeMap::new(),
-            shown: 0,
+            printed_count: 0,
         }
     }
 
@@ -203,13 +203,13 @@ impl View {
         for (gap, row, colour) in rows {
             self.print_heading(reading)?;
             let Some(layout) = &self.layout else { continue };
-            if gap && self.shown > 0 {
+            if gap && self.printed_count > 0 {
                 self.output.line(&"┄".repeat(self.width.min(40)))?;
             }
             for line in layout.lines(&row, self.depth, colour) {
                 self.output.line(&line)?;
             }
-            self.shown += 1;
+            self.printed_count += 1;
         }
         Ok(more)
     }

@@ -65,18 +65,18 @@ impl From<Refused> for ProposeError {
 }
 
 type Callback<T> = Box<dyn FnOnce(Result<T, ProposeError>) + Send>;
-type Placed = Box<dyn FnOnce(EntryId) + Send>;
+type AppendCallback = Box<dyn FnOnce(EntryId) + Send>;
 
-/// A pending request. If it is dropped unanswered, it fails with the error in `otherwise`.
+/// A pending request. If it is dropped unanswered, it fails with the error in `error_on_drop`.
 pub(crate) struct Call<T> {
     caller: Arc<Mutex<Option<Caller<T>>>>,
-    otherwise: ProposeError,
+    error_on_drop: ProposeError,
 }
 
 /// The callbacks of a request that has not been answered.
 struct Caller<T> {
     done: Callback<T>,
-    placed: Option<Placed>,
+    on_append: Option<AppendCallback>,
     waiting: Arc<AtomicUsize>,
 }
 
@@ -93,17 +93,17 @@ impl<T> Call<T> {
         done: impl FnOnce(Result<T, ProposeError>) + Send + 'static,
     ) -> Self {
         waiting.fetch_add(1, Ordering::Relaxed);
-        let caller = Caller { done: Box::new(done), placed: None, waiting: Arc::clone(waiting) };
-        Self { caller: Arc::new(Mutex::new(Some(caller))), otherwise: ProposeError::Stopped }
+        let caller = Caller { done: Box::new(done), on_append: None, waiting: Arc::clone(waiting) };
+        Self { caller: Arc::new(Mutex::new(Some(caller))), error_on_drop: ProposeError::Stopped }
     }
 
     /// Adds a callback that receives the id of the command's entry.
     pub(crate) fn with_append_callback(
         self,
-        placed: impl FnOnce(EntryId) + Send + 'static,
+        on_append: impl FnOnce(EntryId) + Send + 'static,
     ) -> Self {
         if let Some(caller) = &mut *self.lock() {
-            caller.placed = Some(Box::new(placed));
+            caller.on_append = Some(Box::new(on_append));
         }
         self
     }
@@ -121,7 +121,7 @@ impl<T> Call<T> {
 
     /// Records that the command may take effect, so that dropping the call reports `Unknown`.
     pub(crate) fn mark_outcome_unknown(&mut self) {
-        self.otherwise = ProposeError::Unknown;
+        self.error_on_drop = ProposeError::Unknown;
     }
 
     /// The command was appended with this id, and may take effect.
@@ -129,8 +129,8 @@ impl<T> Call<T> {
         self.mark_outcome_unknown();
         // The lock is held during the callback, so that `done` cannot overtake it.
         let mut caller = self.lock();
-        if let Some(placed) = caller.as_mut().and_then(|caller| caller.placed.take()) {
-            run_callback(|| placed(id));
+        if let Some(on_append) = caller.as_mut().and_then(|caller| caller.on_append.take()) {
+            run_callback(|| on_append(id));
         }
     }
 
@@ -148,7 +148,7 @@ impl<T> Call<T> {
 
 impl<T> Drop for Call<T> {
     fn drop(&mut self) {
-        self.finish(Err(self.otherwise));
+        self.finish(Err(self.error_on_drop));
     }
 }
 
@@ -189,8 +189,8 @@ mod tests {
         let (sender, receiver) = channel();
         let (results, result) = channel();
         let done = move |result: Result<u8, _>| results.send(result).unwrap();
-        let placed = move |id| sender.send(id).unwrap();
-        let mut call = Call::new(&waiting, done).with_append_callback(placed);
+        let on_append = move |id| sender.send(id).unwrap();
+        let mut call = Call::new(&waiting, done).with_append_callback(on_append);
         call.mark_appended(EntryId::new(7, 2));
         call.mark_appended(EntryId::new(8, 2));
         drop(call);

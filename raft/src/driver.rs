@@ -227,7 +227,7 @@ impl Driver {
             node_tracer: parts.node_tracer,
             unsynced,
         };
-        driver.remember_loss();
+        driver.restore_loss();
         driver.restore_maybe_lost();
         if driver.repair.is_some() {
             driver.core.set_faulty_entries(&[], parts.applied);
@@ -240,14 +240,14 @@ impl Driver {
             driver.request_sync(written);
         }
         if driver.node_tracer.is_on() {
-            driver.core.keep_notes();
+            driver.core.enable_trace_events();
             driver.trace_core_events();
         }
         driver
     }
 
     /// Passes the loss that the log records, if any, to the core.
-    fn remember_loss(&mut self) {
+    fn restore_loss(&mut self) {
         let tail_lost_term = boot::tail_lost_term(&self.log);
         self.tail_recovered_at = None;
         self.core.set_tail_lost(tail_lost_term);

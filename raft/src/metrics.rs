@@ -66,10 +66,10 @@ pub const NAMES: [(&str, Kind, &str, &str); 20] = [
     (LAG, Kind::Gauge, "To", "Entries by which the follower lags this leader"),
     (APPLY, Kind::Histogram, "", "Time to apply one batch of commands"),
     (SLOW, Kind::Counter, "", "Batches of commands that took more than 100 ms to apply"),
-    (LACKING, Kind::Gauge, "", "Faulty entries in this node's log"),
-    (WAITING, Kind::Gauge, "", "Seconds for which the node has been waiting for a repair"),
-    (HEALED, Kind::Counter, "", "Entries fetched from peers for repairs"),
-    (GIVEN, Kind::Counter, "", "Entries served to peers for their repairs"),
+    (ENTRIES_FAULTY, Kind::Gauge, "", "Faulty entries in this node's log"),
+    (REPAIR_WAIT, Kind::Gauge, "", "Seconds for which the node has been waiting for a repair"),
+    (ENTRIES_REPAIRED, Kind::Counter, "", "Entries fetched from peers for repairs"),
+    (ENTRIES_SERVED, Kind::Counter, "", "Entries served to peers for their repairs"),
     (SNAPSHOT_SAVED, Kind::Histogram, "", "Time to write a snapshot of this node's state"),
 ];
 
@@ -88,10 +88,10 @@ const UNSAVED: &str = "raft_server_unsaved_bytes";
 const LAG: &str = "raft_server_follower_lag_entries";
 const APPLY: &str = "raft_server_apply_duration_seconds";
 const SLOW: &str = "raft_server_slow_apply_total";
-const LACKING: &str = "raft_heal_lacking";
-const WAITING: &str = "raft_heal_waiting_seconds";
-const HEALED: &str = "raft_heal_healed_total";
-const GIVEN: &str = "raft_heal_given_total";
+const ENTRIES_FAULTY: &str = "raft_heal_lacking";
+const REPAIR_WAIT: &str = "raft_heal_waiting_seconds";
+const ENTRIES_REPAIRED: &str = "raft_heal_healed_total";
+const ENTRIES_SERVED: &str = "raft_heal_given_total";
 const SNAPSHOT_SAVED: &str = "raft_snap_save_duration_seconds";
 
 /// Registers the descriptions. Call it once, after installing a recorder.
@@ -176,19 +176,19 @@ pub(crate) fn applied(took: Duration) {
 
 /// Counts entries fetched from peers.
 pub(crate) fn entries_repaired(entries: usize) {
-    counter!(HEALED).increment(entries as u64);
+    counter!(ENTRIES_REPAIRED).increment(entries as u64);
 }
 
 /// Counts entries served to a peer for its repair.
 pub(crate) fn entries_served(entries: usize) {
-    counter!(GIVEN).increment(entries as u64);
+    counter!(ENTRIES_SERVED).increment(entries as u64);
 }
 
 /// Sets the number of faulty entries and the time spent waiting for their repair.
 #[expect(clippy::cast_precision_loss, reason = "a metric is a float; indexes stay below 2^53")]
 pub(crate) fn set_faulty_entries(entries: u64, time: Duration) {
-    gauge!(LACKING).set(entries as f64);
-    gauge!(WAITING).set(time.as_secs_f64());
+    gauge!(ENTRIES_FAULTY).set(entries as f64);
+    gauge!(REPAIR_WAIT).set(time.as_secs_f64());
 }
 
 /// The current values of a node's gauges.

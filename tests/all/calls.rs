@@ -62,8 +62,8 @@ fn each_call_fails(mode: Mode) {
     println!(
         "{calls} calls: {struck} runs hit, {errors} failed, {poisoned} poisoned, {checked} checked"
     );
-    let shown: Vec<&String> = broken.iter().take(20).collect();
-    assert!(broken.is_empty(), "{} runs failed: {shown:#?}", broken.len());
+    let first_few: Vec<&String> = broken.iter().take(20).collect();
+    assert!(broken.is_empty(), "{} runs failed: {first_few:#?}", broken.len());
     assert!(struck > calls * 5 && errors > calls && poisoned > 20, "{struck} {errors} {poisoned}");
 }
 
@@ -92,7 +92,7 @@ fn full() -> (SimFs, Log) {
     }
 }
 
-fn all_there(log: &Log) {
+fn assert_all_readable(log: &Log) {
     for index in log.first_log_index()..log.next_log_index() {
         assert_eq!(log.at(index).unwrap().payload.len(), 3000, "entry {index}");
     }
@@ -104,12 +104,12 @@ fn all_there(log: &Log) {
 fn a_full_disk_leaves_the_log_readable_able_to_vote_and_to_trim() {
     let (fs, mut log) = full();
     fs.set_capacity(Some(fs.used()));
-    all_there(&log);
+    assert_all_readable(&log);
     let vote = HardState { term: 2, vote: Some(3), commit: 0 };
     log.save_hard_state(vote).unwrap();
     log.sync().unwrap();
     assert!(matches!(appended(&mut log, 3000), Err(Error::Full { .. })));
-    all_there(&log);
+    assert_all_readable(&log);
     let last = log.last_log_index().unwrap();
     log.trim_prefix(last).unwrap();
     log.reclaim().unwrap();
@@ -118,7 +118,7 @@ fn a_full_disk_leaves_the_log_readable_able_to_vote_and_to_trim() {
     drop(log);
     let (log, report) = Log::open_on(Arc::new(fs), with_reserved_space()).unwrap();
     assert_eq!((log.hard_state(), log.first_log_index()), (vote, last), "{report}");
-    all_there(&log);
+    assert_all_readable(&log);
 }
 
 #[test]
@@ -129,7 +129,7 @@ fn appends_resume_without_a_reopen_once_space_is_available() {
     fs.set_capacity(None);
     appended(&mut log, 3000).unwrap();
     assert_eq!(log.next_log_index(), before + 1);
-    all_there(&log);
+    assert_all_readable(&log);
     log.close().unwrap();
     let (log, report) = Log::open_on(Arc::new(fs), with_reserved_space()).unwrap();
     assert!(report.is_clean(), "{report}");
@@ -156,7 +156,7 @@ fn a_log_votes_and_trims_after_restarts_on_a_full_disk() {
             matches!(appended(&mut log, 3000), Err(Error::Full { .. })),
             "the disk must be full"
         );
-        all_there(&log);
+        assert_all_readable(&log);
     }
     let (mut log, _) = Log::open_on(Arc::new(fs.clone()), with_reserved_space()).unwrap();
     log.trim_prefix(next - 1).unwrap();
@@ -166,7 +166,7 @@ fn a_log_votes_and_trims_after_restarts_on_a_full_disk() {
     let (log, _) = Log::open_on(Arc::new(fs), with_reserved_space()).unwrap();
     let window = (log.first_log_index(), log.next_log_index());
     assert_eq!((log.hard_state(), window), (vote, (next - 1, next + 1)));
-    all_there(&log);
+    assert_all_readable(&log);
 }
 
 /// Models a node that keeps losing elections while its disk is full.
@@ -201,16 +201,16 @@ fn a_log_without_ballast_is_read_only_until_space_is_available() {
     let (mut log, report) = Log::open_on(Arc::new(fs.clone()), with_reserved_space()).unwrap();
     assert!(report.read_only.is_some(), "{report}");
     assert_eq!(log.next_log_index(), next);
-    all_there(&log);
+    assert_all_readable(&log);
     let vote = HardState { term: 2, vote: Some(3), commit: 0 };
     assert!(matches!(log.save_hard_state(vote), Err(Error::Full { .. })), "no space to vote");
     assert!(matches!(log.trim_prefix(5), Err(Error::Full { .. })));
     assert_eq!(log.hard_state().vote, None, "a failed vote must not be visible");
-    all_there(&log);
+    assert_all_readable(&log);
     fs.set_capacity(None);
     log.save_hard_state(vote).unwrap();
     appended(&mut log, 3000).unwrap();
-    all_there(&log);
+    assert_all_readable(&log);
     drop(log);
     let (log, _) = Log::open_on(Arc::new(fs), with_reserved_space()).unwrap();
     assert_eq!((log.hard_state(), log.next_log_index()), (vote, next + 1));
@@ -234,5 +234,5 @@ fn index_files_are_deleted_to_allow_a_trim_on_a_full_disk() {
     log.trim_prefix(next - 1).unwrap();
     log.reclaim().unwrap();
     appended(&mut log, 3000).unwrap();
-    all_there(&log);
+    assert_all_readable(&log);
 }

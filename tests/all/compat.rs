@@ -29,21 +29,21 @@ fn fixtures(kind: &str) -> PathBuf {
     hardlog_tests::repository().join("tests/fixtures").join(kind)
 }
 
-/// Lists the fixtures of a kind by name. There must be at least as many as `makers`.
-fn kept(kind: &str, makers: &[Maker]) -> Vec<(String, PathBuf)> {
+/// Lists the fixtures of a kind by name. There must be at least as many as `builders`.
+fn list_fixtures(kind: &str, builders: &[FixtureBuilder]) -> Vec<(String, PathBuf)> {
     let mut found: Vec<(String, PathBuf)> = fs::read_dir(fixtures(kind))
         .unwrap()
         .map(|entry| entry.unwrap())
         .map(|entry| (entry.file_name().into_string().unwrap(), entry.path()))
         .collect();
     found.sort();
-    assert!(found.len() >= makers.len(), "fixtures are missing: {found:?}");
+    assert!(found.len() >= builders.len(), "fixtures are missing: {found:?}");
     found
 }
 
 #[test]
 fn the_engine_reads_every_fixture_as_it_was_written() {
-    for (name, path) in kept("v1", &MAKERS) {
+    for (name, path) in list_fixtures("v1", &BUILDERS) {
         let expected = fs::read_to_string(path.join("expected.txt")).unwrap();
         assert_eq!(dump(&load(&path.join("data"))), expected, "{name}");
     }
@@ -52,7 +52,7 @@ fn the_engine_reads_every_fixture_as_it_was_written() {
 /// A log can be moved to another machine, including one with larger blocks than it was written for.
 #[test]
 fn fixtures_read_the_same_with_any_block_size() {
-    for (name, path) in kept("v1", &MAKERS) {
+    for (name, path) in list_fixtures("v1", &BUILDERS) {
         let expected = fs::read_to_string(path.join("expected.txt")).unwrap();
         let sim = load(&path.join("data"));
         for block in [16 << 10, 64 << 10] {
@@ -67,7 +67,7 @@ fn fixtures_read_the_same_with_any_block_size() {
 
 #[test]
 fn a_reader_written_from_the_document_alone_agrees() {
-    for (name, path) in kept("v1", &MAKERS) {
+    for (name, path) in list_fixtures("v1", &BUILDERS) {
         let expected = fs::read_to_string(path.join("expected.txt")).unwrap();
         let Some(read) = read_by_python("reader.py", &path.join("data")) else { return };
         assert_eq!(read, expected, "{name}");
@@ -77,7 +77,7 @@ fn a_reader_written_from_the_document_alone_agrees() {
 #[test]
 fn the_reader_reads_what_the_engine_writes_today() {
     let tmp = Path::new(env!("CARGO_TARGET_TMPDIR")).join("compat");
-    for (name, make) in MAKERS {
+    for (name, make) in BUILDERS {
         let dir = tmp.join(name);
         let _ = fs::remove_dir_all(&dir);
         let sim = make();
@@ -97,11 +97,11 @@ fn the_independent_reader_stays_short() {
 #[test]
 #[ignore = "writes fixtures that are missing"]
 fn make_fixtures() {
-    make_missing("v1", &MAKERS, dump);
+    make_missing("v1", &BUILDERS, dump);
 }
 
-fn make_missing(kind: &str, makers: &[Maker], dump: fn(&SimFs) -> String) {
-    for (name, make) in makers {
+fn make_missing(kind: &str, builders: &[FixtureBuilder], dump: fn(&SimFs) -> String) {
+    for (name, make) in builders {
         let dir = fixtures(kind).join(name);
         if !dir.exists() {
             let sim = make();
@@ -172,16 +172,16 @@ fn dump_with(fs: Arc<dyn Fs>, options: Options) -> String {
     };
     let mut lines = vec![format!("log {}", log.log_id())];
     lines.extend(about(&log));
-    lines.extend([format!("maybe_lost {}", dash(report.maybe_lost)), end(&report)]);
+    lines.extend([format!("maybe_lost {}", number_or_dash(report.maybe_lost)), end(&report)]);
     lines.extend(entries(&log));
     lines.iter().map(|line| format!("{line}\n")).collect()
 }
 
-fn dash(value: Option<u64>) -> String {
+fn number_or_dash(value: Option<u64>) -> String {
     value.map_or("-".to_owned(), |value| value.to_string())
 }
 
-fn shown(id: &EntryId) -> String {
+fn format_id(id: &EntryId) -> String {
     format!("{} {} {}", id.index, id.term, id.tag)
 }
 
@@ -201,15 +201,16 @@ fn about(log: &Log) -> Vec<String> {
     let hs = log.hard_state();
     let mut lines = vec![
         format!("window {} {}", log.first_log_index(), log.next_log_index()),
-        format!("prev {}", log.prev_id().as_ref().map_or("-".to_owned(), shown)),
-        format!("hard {} {} {}", hs.term, dash(hs.vote), hs.commit),
+        format!("prev {}", log.prev_id().as_ref().map_or("-".to_owned(), format_id)),
+        format!("hard {} {} {}", hs.term, number_or_dash(hs.vote), hs.commit),
     ];
     for (key, _, value) in log.metas() {
         let hex = value.iter().map(|b| format!("{b:02x}")).collect::<String>();
         lines.push(format!("slot {key} {hex}"));
     }
-    let mark =
-        log.snapshot_mark().map(|mark| format!("{} {} {}", shown(&mark.id), mark.size, mark.crc));
+    let mark = log
+        .snapshot_mark()
+        .map(|mark| format!("{} {} {}", format_id(&mark.id), mark.size, mark.crc));
     lines.push(format!("mark {}", mark.unwrap_or("-".to_owned())));
     lines
 }
@@ -217,9 +218,9 @@ fn about(log: &Log) -> Vec<String> {
 fn entries(log: &Log) -> Vec<String> {
     let line = |index| match log.at(index) {
         Ok(Entry { id, payload }) => {
-            format!("entry {} {} {}", shown(&id), payload.len(), crc32fast::hash(&payload))
+            format!("entry {} {} {}", format_id(&id), payload.len(), crc32fast::hash(&payload))
         }
-        Err(Error::Faulty { id }) => format!("faulty {}", shown(&id)),
+        Err(Error::Faulty { id }) => format!("faulty {}", format_id(&id)),
         Err(e) => panic!("{index}: {e}"),
     };
     (log.first_log_index()..log.next_log_index()).map(line).collect()
@@ -227,9 +228,9 @@ fn entries(log: &Log) -> Vec<String> {
 
 // ---- fixture generators
 
-type Maker = (&'static str, fn() -> SimFs);
+type FixtureBuilder = (&'static str, fn() -> SimFs);
 
-const MAKERS: [Maker; 14] = [
+const BUILDERS: [FixtureBuilder; 14] = [
     ("empty", empty),
     ("all-kinds", all_kinds),
     ("reset", reset),
@@ -282,7 +283,7 @@ fn find(sim: &SimFs, wanted: &Entry) -> (String, u64) {
 }
 
 /// The distance from the start of a single-entry batch to its payload.
-const TO_PAYLOAD: u64 = 40 + 16 + 32 + 8;
+const PAYLOAD_OFFSET: u64 = 40 + 16 + 32 + 8;
 
 fn empty() -> SimFs {
     created(1).0
@@ -392,7 +393,7 @@ fn promise_beyond_the_end() -> SimFs {
     log.save_meta(3, Class::Promise, b"beyond").unwrap();
     let killed = sim.kill_image();
     let (name, at) = find(&killed, &entry(4, 1, 100));
-    killed.flip_bit(Dir::Root, &name, at - TO_PAYLOAD + 9, 3);
+    killed.flip_bit(Dir::Root, &name, at - PAYLOAD_OFFSET + 9, 3);
     killed
 }
 
@@ -407,7 +408,7 @@ fn missing_marker() -> SimFs {
     append(&mut log, 3..4, 4, 100);
     log.close().unwrap();
     let (name, at) = find(&sim, &entry(2, 4, 100));
-    let end = at - TO_PAYLOAD;
+    let end = at - PAYLOAD_OFFSET;
     sim.zero(Dir::Root, &name, end / 4096 * 4096..end);
     sim
 }
@@ -426,7 +427,7 @@ fn rotten_head() -> SimFs {
     append(&mut log, 1..6, 1, 100);
     log.close().unwrap();
     let (name, at) = find(&sim, &entry(3, 1, 100));
-    sim.flip_bit(Dir::Root, &name, at - TO_PAYLOAD + 9, 3);
+    sim.flip_bit(Dir::Root, &name, at - PAYLOAD_OFFSET + 9, 3);
     sim
 }
 

@@ -14,7 +14,7 @@ use hardlog_tests::{
 };
 
 /// The number of states to check, and the seed.
-fn length() -> (u64, u64) {
+fn states_and_seed() -> (u64, u64) {
     (env("HARDLOG_STATES", 30_000), env("HARDLOG_SEED", 1))
 }
 
@@ -23,95 +23,95 @@ pub(super) fn env(name: &str, default: u64) -> u64 {
         .map_or(default, |text| text.parse().expect("the environment variable should be a number"))
 }
 
-fn shown(result: &Result) -> String {
+fn format_report(result: &Result) -> String {
     let found = result.found.as_ref().map(format_failure).unwrap_or_default();
     format!("{}{found}", table(result))
 }
 
 #[test]
 fn every_crash_state_of_short_histories_recovers_correctly() {
-    let (states, seed) = length();
+    let (states, seed) = states_and_seed();
     let result = Campaign::new(states, seed).run();
-    let shown = shown(&result);
-    println!("{shown}");
-    assert!(result.found.is_none(), "{shown}");
-    assert!(result.tally.states >= states, "{shown}");
+    let report = format_report(&result);
+    println!("{report}");
+    assert!(result.found.is_none(), "{report}");
+    assert!(result.tally.states >= states, "{report}");
     // Make sure that the search reached the important verdicts.
     for row in ["row 4, clean end", "row 5, unproven", "kill -9 and cut: row 4, clean end"] {
-        assert!(result.tally.rows.get(row).is_some_and(|count| *count > 300), "{row}: {shown}");
+        assert!(result.tally.rows.get(row).is_some_and(|count| *count > 300), "{row}: {report}");
     }
     for reason in ["a batch header", "a payload", "the State batch"] {
         let seen = |row: &String| row.starts_with("refused") && row.contains(reason);
-        assert!(result.tally.rows.keys().any(seen), "no open failed because of {reason}: {shown}");
+        assert!(result.tally.rows.keys().any(seen), "no open failed because of {reason}: {report}");
     }
 }
 
 /// Batches that threads write during a sync are buffered and reach the file in one write.
 #[test]
 fn buffered_batches_recover_correctly() {
-    let (states, seed) = length();
+    let (states, seed) = states_and_seed();
     let states = states / 3;
-    let base = Opts { gather: true, seed, ..Opts::default() };
+    let base = Opts { buffer: true, seed, ..Opts::default() };
     let result = Campaign { depth: 1, base, ..Campaign::new(states, seed) }.run();
-    let shown = shown(&result);
-    println!("{shown}");
-    assert!(result.found.is_none(), "{shown}");
-    assert!(result.tally.states >= states, "{shown}");
+    let report = format_report(&result);
+    println!("{report}");
+    assert!(result.found.is_none(), "{report}");
+    assert!(result.tally.states >= states, "{report}");
     for row in ["row 4, clean end", "row 5, unproven"] {
-        assert!(result.tally.rows.get(row).is_some_and(|count| *count > 100), "{row}: {shown}");
+        assert!(result.tally.rows.get(row).is_some_and(|count| *count > 100), "{row}: {report}");
     }
 }
 
 /// After all other groups are removed, the default log has the guarantees of a single log.
 #[test]
 fn the_default_log_of_a_multi_group_directory_recovers_correctly() {
-    let (states, seed) = length();
+    let (states, seed) = states_and_seed();
     let states = states / 3;
     let base = Opts { groups: true, seed, ..Opts::default() };
     let result = Campaign { depth: 1, base, ..Campaign::new(states, seed) }.run();
-    let shown = shown(&result);
-    println!("{shown}");
-    assert!(result.found.is_none(), "{shown}");
-    assert!(result.tally.states >= states, "{shown}");
+    let report = format_report(&result);
+    println!("{report}");
+    assert!(result.found.is_none(), "{report}");
+    assert!(result.tally.states >= states, "{report}");
     for row in ["row 4, clean end", "row 5, unproven"] {
-        assert!(result.tally.rows.get(row).is_some_and(|count| *count > 100), "{row}: {shown}");
+        assert!(result.tally.rows.get(row).is_some_and(|count| *count > 100), "{row}: {report}");
     }
 }
 
 /// Each history starts in a recycled segment that is full of stale batches.
 #[test]
 fn recycled_segments_recover_correctly() {
-    let (states, seed) = length();
+    let (states, seed) = states_and_seed();
     let states = states / 3;
-    let base = Opts { reuse: true, seed, ..Opts::default() };
+    let base = Opts { recycle: true, seed, ..Opts::default() };
     let result = Campaign { depth: 1, base, ..Campaign::new(states, seed) }.run();
-    let shown = shown(&result);
-    println!("{shown}");
-    assert!(result.found.is_none(), "{shown}");
-    assert!(result.tally.states >= states, "{shown}");
+    let report = format_report(&result);
+    println!("{report}");
+    assert!(result.found.is_none(), "{report}");
+    assert!(result.tally.states >= states, "{report}");
     let count = |row| result.tally.rows.get(row).copied().unwrap_or_default();
     for row in ["row 4, clean end", "row 5, unproven", "kill -9 and cut: row 4, clean end"] {
-        assert!(count(row) > 100, "{row}: {shown}");
+        assert!(count(row) > 100, "{row}: {report}");
     }
     // SIGKILL leaves a clean end, except during a write or after a failed one.
     let (clean, unproven) = (count("kill -9: row 4, clean end"), count("kill -9: row 5, unproven"));
-    assert!(clean > 50 && clean > 3 * unproven, "{shown}");
+    assert!(clean > 50 && clean > 3 * unproven, "{report}");
 }
 
 /// Every open of an encrypted log rotates the master key, so the crash states include those of a
 /// rotation. To save time, the seed pairs each mode with one of the configurations above.
 #[test]
 fn compressed_and_encrypted_logs_recover_correctly() {
-    let (states, seed) = length();
+    let (states, seed) = states_and_seed();
     for (mode, nth) in Mode::WITH_ENVELOPES.into_iter().zip(seed % 3..) {
-        let [gather, reuse, groups] = [1, 2, 0].map(|rest| nth % 3 == rest);
-        let base = Opts { mode, gather, reuse, groups, seed, ..Opts::default() };
+        let [buffer, recycle, groups] = [1, 2, 0].map(|rest| nth % 3 == rest);
+        let base = Opts { mode, buffer, recycle, groups, seed, ..Opts::default() };
         let result = Campaign { depth: 0, base, ..Campaign::new(states / 10, seed) }.run();
-        let shown = shown(&result);
-        println!("{mode}:\n{shown}");
-        assert!(result.found.is_none(), "{shown}");
+        let report = format_report(&result);
+        println!("{mode}:\n{report}");
+        assert!(result.found.is_none(), "{report}");
         for row in ["row 4, clean end", "row 5, unproven"] {
-            assert!(result.tally.rows.get(row).is_some_and(|count| *count > 50), "{row}: {shown}");
+            assert!(result.tally.rows.get(row).is_some_and(|count| *count > 50), "{row}: {report}");
         }
     }
 }
@@ -120,10 +120,12 @@ fn compressed_and_encrypted_logs_recover_correctly() {
 /// key, every crash state must open without the old one.
 #[test]
 fn every_crash_state_of_a_key_rotation_recovers() {
-    for (history, carry) in [("Mok", true), ("bxv", false), ("MeD", true)] {
+    for (history, replace_tail) in [("Mok", true), ("bxv", false), ("MeD", true)] {
         let mode = Mode::EncryptedCompressed;
-        let outcome =
-            explore(history, &Opts { mode, every: true, limit: 6, carry, ..Opts::default() });
+        let outcome = explore(
+            history,
+            &Opts { mode, check_every_op: true, limit: 6, replace_tail, ..Opts::default() },
+        );
         assert!(outcome.found.is_none(), "{history}: {:?}", outcome.found);
         assert!(outcome.tally.states > 50, "{history}: {} states", outcome.tally.states);
     }
@@ -133,10 +135,10 @@ fn every_crash_state_of_a_key_rotation_recovers() {
 /// free space.
 #[test]
 fn every_crash_state_on_a_full_disk_recovers() {
-    for (history, carry) in [("eeD", true), ("LeD", false)] {
-        let opts = Opts { nested: true, limit: 4, carry, ..Opts::default() };
+    for (history, replace_tail) in [("eeD", true), ("LeD", false)] {
+        let opts = Opts { nested: true, limit: 4, replace_tail, ..Opts::default() };
         let outcome = explore(history, &opts);
-        assert!(outcome.found.is_none(), "{history}, carry {carry}: {:?}", outcome.found);
+        assert!(outcome.found.is_none(), "{history}, carry {replace_tail}: {:?}", outcome.found);
         assert!(outcome.tally.states > 100, "{history}: {} states", outcome.tally.states);
     }
 }
@@ -145,17 +147,17 @@ fn every_crash_state_on_a_full_disk_recovers() {
 /// before the sealed length, must be stored in other blocks.
 #[test]
 fn a_failed_writeback_damages_no_hard_state_or_sealed_data() {
-    let (states, seed) = length();
+    let (states, seed) = states_and_seed();
     let states = states / 40;
     // Linux on ARM has pages of 4, 16 or 64 KiB, and macOS of 16 KiB. A block is at least a page.
     for block in [4 << 10, 16 << 10, 64 << 10] {
         let base = Opts { block: Some((block, block)), seed, ..Opts::default() };
         let letters = "evMbsfFWSirk".to_owned();
         let result = Campaign { letters, base, ..Campaign::new(states, seed) }.run();
-        let shown = shown(&result);
-        println!("blocks of {block}:\n{shown}");
-        assert!(result.found.is_none(), "{shown}");
-        assert!(result.tally.states >= states, "{shown}");
+        let report = format_report(&result);
+        println!("blocks of {block}:\n{report}");
+        assert!(result.found.is_none(), "{report}");
+        assert!(result.tally.states >= states, "{report}");
     }
 }
 
@@ -166,7 +168,7 @@ fn hard_state_and_its_marker_are_in_separate_large_blocks() {
     for history in ["vsvsef", "MsMsbf"] {
         let look = |reported| {
             let block = Some((8192, reported));
-            explore(history, &Opts { every: true, limit: 60, block, ..Opts::default() })
+            explore(history, &Opts { check_every_op: true, limit: 60, block, ..Opts::default() })
         };
         let broken = look(4096).found.map(|found| found.broken).unwrap_or_default();
         assert!(broken.contains("forgotten"), "{history}: the control lost nothing: {broken}");
@@ -196,15 +198,20 @@ const LONGER_CONTROLS: [(SyncPoint, &str); 2] =
 fn no_sync_can_be_left_out() {
     for point in SyncPoint::ALL {
         if point == SyncPoint::LostName {
-            let reuse = Opts { every: true, reuse: true, ..Opts::default() };
-            assert_sync_needed("eTr", point, &reuse);
+            let recycle = Opts { check_every_op: true, recycle: true, ..Opts::default() };
+            assert_sync_needed("eTr", point, &recycle);
             continue;
         }
         let control = CONTROLS.iter().find(|(of, ..)| *of == point);
         let Some((_, letters, depth)) = control else {
             let longer = LONGER_CONTROLS.iter().find(|(of, _)| *of == point);
-            let rot = Opts { every: true, rot: 40, ..Opts::default() };
-            assert_sync_needed(longer.expect("each sync has its control").1, point, &rot);
+            let corrupt_states =
+                Opts { check_every_op: true, corrupt_states: 40, ..Opts::default() };
+            assert_sync_needed(
+                longer.expect("each sync has its control").1,
+                point,
+                &corrupt_states,
+            );
             continue;
         };
         let campaign = |omit| Campaign {
@@ -215,10 +222,10 @@ fn no_sync_can_be_left_out() {
             ..Campaign::new(0, 1)
         };
         let without = campaign(Some(point)).run();
-        println!("without {point:?}:\n{}", shown(&without));
+        println!("without {point:?}:\n{}", format_report(&without));
         assert!(without.found.is_some(), "no failure without {point:?}: {}", table(&without));
         let with = campaign(None).run();
-        assert!(with.found.is_none(), "{}", shown(&with));
+        assert!(with.found.is_none(), "{}", format_report(&with));
     }
 }
 
@@ -242,8 +249,14 @@ const REGRESSIONS: [&str; 1] = ["gSCf"];
 fn regression_histories_pass() {
     for history in REGRESSIONS {
         for seed in [1, 2] {
-            let opts =
-                Opts { every: true, limit: 48, rot: 20, nested: true, seed, ..Opts::default() };
+            let opts = Opts {
+                check_every_op: true,
+                limit: 48,
+                corrupt_states: 20,
+                nested: true,
+                seed,
+                ..Opts::default()
+            };
             let outcome = explore(history, &opts);
             assert!(outcome.found.is_none(), "{history}: {:?}", outcome.found);
         }

@@ -111,7 +111,7 @@ fn a_backup_is_made_and_restored_without_the_key_and_opens_only_with_it() {
         let keyless = Log::open_on(shared(&restored), options());
         assert!(matches!(keyless, Err(Error::Key { .. })), "{mode}: {keyless:?}");
         let (log, _) = Log::open_on(shared(&restored), sample.options()).unwrap();
-        assert_eq!(&View::of(&log).unwrap(), sample.whole(), "{mode}");
+        assert_eq!(&View::of(&log).unwrap(), sample.undamaged_view(), "{mode}");
         log.snapshots().verify(log.snapshot_mark().unwrap().id).unwrap();
     }
 }

@@ -13,7 +13,7 @@ use std::{
 use hardlog::{fs::sim::Rng, fuzzing};
 
 const SEED: u64 = 0xF022_5EED;
-const MOMENT: Duration = Duration::from_secs(2);
+const FUZZ_TIME: Duration = Duration::from_secs(2);
 /// The maximum length of an input in bytes.
 const LEN_MAX: usize = 64 << 10;
 
@@ -59,7 +59,7 @@ fn fuzz(target: &str, entry: fn(&[u8]), runs_min: u64) {
     }
     let mut rng = Rng::new(SEED);
     let (begun, mut runs) = (Instant::now(), 0);
-    while begun.elapsed() < MOMENT || runs < runs_min {
+    while begun.elapsed() < FUZZ_TIME || runs < runs_min {
         let (_, bytes) = &corpus[rng.below(corpus.len())];
         let (_, other) = &corpus[rng.below(corpus.len())];
         let changed = change(bytes, other, &mut rng);

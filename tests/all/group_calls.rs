@@ -70,7 +70,7 @@ impl Harness {
     }
 
     fn add(&mut self, keys: &[u64]) {
-        let keys: Vec<u64> = keys.iter().copied().filter(|key| !self.is_there(*key)).collect();
+        let keys: Vec<u64> = keys.iter().copied().filter(|key| !self.exists(*key)).collect();
         let added = self.groups.as_ref().unwrap().add_all(keys.iter().copied());
         match self.record_error(added) {
             Some(logs) => {
@@ -88,7 +88,7 @@ impl Harness {
     }
 
     /// Whether the group exists after a failed addition or removal. If so, tracks it again.
-    fn is_there(&mut self, key: u64) -> bool {
+    fn exists(&mut self, key: u64) -> bool {
         let Ok(log) = self.groups.as_ref().unwrap().get(key) else { return false };
         let possible = self.indeterminate.remove(&key).unwrap();
         self.logs.insert(key, (log, possible));
@@ -164,7 +164,7 @@ impl Harness {
     }
 
     /// Clears the fault, restarts, and checks each group.
-    fn afterwards(mut self) {
+    fn check_after_fault(mut self) {
         self.fs.clear_faults();
         let wanted: BTreeMap<u64, Possible> =
             std::mem::take(&mut self.logs).into_iter().map(|(key, (_, all))| (key, all)).collect();
@@ -204,7 +204,7 @@ fn any_call_may_fail_once_or_permanently() {
     harness.history();
     assert_eq!(harness.errors, 0);
     let calls = harness.fs.calls();
-    harness.afterwards();
+    harness.check_after_fault();
     let mut errors = 0;
     for n in begun..calls {
         for (effect, lasting) in [
@@ -217,7 +217,7 @@ fn any_call_may_fail_once_or_permanently() {
             harness.history();
             assert!(harness.fs.struck() > 0, "{n}");
             errors += harness.errors;
-            harness.afterwards();
+            harness.check_after_fault();
         }
     }
     assert!(errors > 100, "{errors}");

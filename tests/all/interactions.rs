@@ -59,7 +59,7 @@ fn an_earlier_acknowledgement_does_not_clear_a_later_loss() {
         log.append_commands(1, ["torn"]).unwrap();
         let fs = fs.kill_image();
         let newest = evidence::segments(&fs).pop().unwrap();
-        fs.flip_bit(Dir::Root, &newest.name, newest.heads.last().unwrap().at as u64, 0);
+        fs.flip_bit(Dir::Root, &newest.name, newest.headers.last().unwrap().at as u64, 0);
         for _ in 0..3 {
             assert_eq!(open(&fs).maybe_lost(), Some(if has_groups { 2 } else { 1 }));
         }
@@ -83,7 +83,7 @@ fn entries_after_a_marker_are_readable_whichever_bit_of_its_header_flips() {
     let expected = View::of(&log).unwrap();
     log.close().unwrap();
     let sealed = evidence::segments(&fs).remove(0);
-    let marker = sealed.heads.iter().find(|header| header.marker && header.seq == 2).unwrap();
+    let marker = sealed.headers.iter().find(|header| header.marker && header.seq == 2).unwrap();
     for bit in 0..40 * 8 {
         let fs = fs.kill_image();
         fs.flip_bit(Dir::Root, &sealed.name, marker.at as u64 + u64::from(bit / 8), bit % 8);
@@ -182,7 +182,7 @@ fn a_corrupt_state_page_stops_the_same_groups_at_every_open() {
     logs[0].append_commands(1, ["unproven"]).unwrap();
     let fs = fs.kill_image();
     let newest = evidence::segments(&fs).pop().unwrap();
-    let last_page = newest.heads.iter().rfind(|header| header.state).unwrap();
+    let last_page = newest.headers.iter().rfind(|header| header.state).unwrap();
     fs.flip_bit(Dir::Root, &newest.name, last_page.at as u64 + 50, 0);
     let corrupt = || {
         let groups = open_groups(&fs).list().into_iter();
@@ -298,7 +298,7 @@ fn a_repair_without_a_state_keeps_an_unacknowledged_loss() {
     log.append_commands(1, ["torn"]).unwrap();
     let fs = fs.kill_image();
     let newest = evidence::segments(&fs).pop().unwrap();
-    fs.flip_bit(Dir::Root, &newest.name, newest.heads.last().unwrap().at as u64, 0);
+    fs.flip_bit(Dir::Root, &newest.name, newest.headers.last().unwrap().at as u64, 0);
     let mut log = open(&fs);
     assert_eq!(log.maybe_lost(), Some(1));
     log.save_term(2).unwrap();

@@ -37,7 +37,7 @@ fn seen(table: &Table) -> BTreeSet<RepairOutcome> {
 
 /// Selects the damage to test. Swapped files are left to `damage`, because a swap damages two files
 /// at once.
-fn chosen(sample: &SampleLog, one_of: u64) -> Vec<Damage> {
+fn select_damage(sample: &SampleLog, one_of: u64) -> Vec<Damage> {
     let every = std::env::var_os("HARDLOG_EVERY_BIT").is_some();
     let part = |damage: &Damage| match *damage {
         Damage::Bit(file, at, bit) => {
@@ -54,7 +54,7 @@ fn chosen(sample: &SampleLog, one_of: u64) -> Vec<Damage> {
 #[test]
 fn a_repair_drops_what_its_plan_names_and_nothing_else() {
     let sample = SampleLog::new().unwrap();
-    let table = run_all(&sample, &chosen(&sample, 2), None);
+    let table = run_all(&sample, &select_damage(&sample, 2), None);
     check(&table, "alone");
     let wanted = [
         RepairOutcome::Undamaged,
@@ -70,7 +70,7 @@ fn a_repair_drops_what_its_plan_names_and_nothing_else() {
 #[test]
 fn peers_repair_all_damage_that_cannot_hide_a_vote() {
     let sample = SampleLog::new().unwrap();
-    let table = heal(&sample, &chosen(&sample, 2), &SampleLog::seeded(77).unwrap()).unwrap();
+    let table = heal(&sample, &select_damage(&sample, 2), &SampleLog::seeded(77).unwrap()).unwrap();
     check(&table, "members");
     let wanted = [
         RepairOutcome::Complete,
@@ -85,14 +85,14 @@ fn peers_repair_all_damage_that_cannot_hide_a_vote() {
 fn a_replica_restores_lost_entries() {
     let sample = SampleLog::new().unwrap();
     let peer = SampleLog::seeded(77).unwrap();
-    let table = run_all(&sample, &chosen(&sample, 7), Some(&peer));
+    let table = run_all(&sample, &select_damage(&sample, 7), Some(&peer));
     check(&table, "with a replica");
     assert!(!seen(&table).contains(&RepairOutcome::Hopeless), "{table}");
     assert_eq!(table.named, 0, "nothing may be lost with a replica: {table}");
 }
 
 /// One example of each kind of damage that needs different repair steps.
-fn sorts(sample: &SampleLog) -> Vec<(&'static str, Damage)> {
+fn damage_kinds(sample: &SampleLog) -> Vec<(&'static str, Damage)> {
     let file = |end: &str, nth: usize| {
         let names = sample.files().iter().enumerate();
         let mut fitting = names.filter(|(_, (_, name))| name.ends_with(end));
@@ -115,27 +115,27 @@ fn sorts(sample: &SampleLog) -> Vec<(&'static str, Damage)> {
     ]
 }
 
-/// Like [`sorts`], plus damage that only a replica can repair.
-fn sorts_for_a_peer(sample: &SampleLog) -> Vec<(&'static str, Damage)> {
+/// Like [`damage_kinds`], plus damage that only a replica can repair.
+fn damage_kinds_with_replica(sample: &SampleLog) -> Vec<(&'static str, Damage)> {
     let snapshot = sample.files().iter().position(|(_, name)| name.ends_with(".snap")).unwrap();
-    let mut all = sorts(sample);
+    let mut all = damage_kinds(sample);
     all.push(("the marked snapshot", Damage::Bit(snapshot, 500, 2)));
     all
 }
 
-fn linked(disk: &SimFs) -> SyncSkippingFs {
+fn with_hard_links(disk: &SimFs) -> SyncSkippingFs {
     SyncSkippingFs::with_links(disk, Skip::Nothing)
 }
 
 fn interrupted(
     peer: Option<&SampleLog>,
-    sorts: &[(&'static str, Damage)],
+    damage_kinds: &[(&'static str, Damage)],
     sample: &SampleLog,
 ) -> u64 {
     let (mut cuts, mut states) = (0, 0);
-    for (what, damage) in sorts {
-        let (c, s) =
-            interrupt(sample, damage, peer, &linked).unwrap_or_else(|e| panic!("{what}: {e}"));
+    for (what, damage) in damage_kinds {
+        let (c, s) = interrupt(sample, damage, peer, &with_hard_links)
+            .unwrap_or_else(|e| panic!("{what}: {e}"));
         println!("{what:<32} interrupted at {c:>3} calls, {s:>5} states after a crash");
         assert!(c > 5, "{what}: the repair made too few calls");
         (cuts, states) = (cuts + c, states + s);
@@ -147,7 +147,7 @@ fn interrupted(
 #[test]
 fn an_interrupted_repair_can_be_repeated() {
     let sample = SampleLog::new().unwrap();
-    let alone = interrupted(None, &sorts(&sample), &sample);
+    let alone = interrupted(None, &damage_kinds(&sample), &sample);
     assert!(alone > 1000, "{alone} states");
 }
 
@@ -155,7 +155,7 @@ fn an_interrupted_repair_can_be_repeated() {
 fn an_interrupted_repair_from_a_replica_can_be_repeated() {
     let sample = SampleLog::new().unwrap();
     let peer = SampleLog::seeded(77).unwrap();
-    let healed = interrupted(Some(&peer), &sorts_for_a_peer(&sample), &sample);
+    let healed = interrupted(Some(&peer), &damage_kinds_with_replica(&sample), &sample);
     assert!(healed > 1000, "{healed} states");
 }
 
@@ -163,9 +163,9 @@ fn an_interrupted_repair_from_a_replica_can_be_repeated() {
 fn recover_keeps_the_same_data_as_a_repair_in_place() {
     let sample = SampleLog::new().unwrap();
     let healthy = recovered(&sample.fs(), None).unwrap();
-    assert!(healthy.shows(sample.whole()), "{}", healthy.brief());
-    assert_eq!((&healthy.hard_state, healthy.refused()), (&sample.whole().hard_state, 0));
-    for (what, damage) in sorts(&sample) {
+    assert!(healthy.matches(sample.undamaged_view()), "{}", healthy.brief());
+    assert_eq!((&healthy.hard_state, healthy.refused()), (&sample.undamaged_view().hard_state, 0));
+    for (what, damage) in damage_kinds(&sample) {
         let fs = sample.damaged(&damage);
         let before = fs.digest();
         let there = recovered(&fs, None).unwrap_or_else(|e| panic!("{what}: {e}"));

@@ -13,7 +13,7 @@ use hardlog::fs::{
 use hardlog_tests::replay::{AFTER_POISON, Check, LETTERS, StepResult, World, explore, recover};
 
 /// Histories that found bugs in the model or in the format's rules.
-const KNOWN: [&str; 27] = [
+const REGRESSIONS: [&str; 27] = [
     "ek", "esk", "esefk", "esrv", "wes", "eswv", "ebgs", "abs", "ves", "avs", "vvs", "gigs", "eik",
     "esiiek", "ersT", "ereT", "eGk", "ebus", "esipses", "eele", "zzs", "esfek", "eMsrMGk",
     "eseWsk", "eesTRekx", "eseFk", "bseqvG",
@@ -72,7 +72,7 @@ fn every_crash_state_of_histories_of_two_operations_holds() {
 
 #[test]
 fn regression_histories_survive_corruption_and_interrupted_recoveries() {
-    let known: Vec<String> = KNOWN.map(str::to_owned).to_vec();
+    let known: Vec<String> = REGRESSIONS.map(str::to_owned).to_vec();
     hold(&known, Check { nested: true, rot: true, every: true, ..Check::default() }, 5_000);
 }
 
@@ -124,7 +124,7 @@ fn the_engine_and_the_model_agree_on_what_a_kill_and_a_full_loss_leave() {
     let letters: String = LETTERS.chars().filter(|letter| *letter != 'x').collect();
     let mut histories = all(2, &letters);
     histories.extend(random(200, 8, 3).into_iter().filter(|h| !h.contains('x')));
-    histories.extend(KNOWN.iter().map(|h| (*h).to_owned()).filter(|h| !h.contains('x')));
+    histories.extend(REGRESSIONS.iter().map(|h| (*h).to_owned()).filter(|h| !h.contains('x')));
     let Some(modelled) = emitted(&histories) else { return };
     assert!(modelled.len() > 1_000, "the model emitted only {} outcomes", modelled.len());
 
@@ -150,8 +150,8 @@ fn the_engine_and_the_model_agree_on_what_a_kill_and_a_full_loss_leave() {
             }
         }
     }
-    let shown: Vec<&String> = differences.iter().take(20).collect();
-    assert!(differences.is_empty(), "{} of {compared} differ: {shown:#?}", differences.len());
+    let first_few: Vec<&String> = differences.iter().take(20).collect();
+    assert!(differences.is_empty(), "{} of {compared} differ: {first_few:#?}", differences.len());
     println!("{compared} outcomes are the same");
     assert!(compared > 1_000, "only {compared} outcomes compared");
 }

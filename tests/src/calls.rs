@@ -89,7 +89,7 @@ pub fn run_with_fault(n: u64, effect: Effect, lasting: bool, mode: Mode) -> Resu
     let mut harness = Harness::new(fs, mode);
     let ran = catch_unwind(AssertUnwindSafe(|| {
         harness.history()?;
-        harness.afterwards(effect)
+        harness.check_after_fault(effect)
     }));
     match ran {
         Ok(Ok(())) => Ok(harness.run),
@@ -385,7 +385,7 @@ impl Harness {
     fn readable(&self) -> Result<(), String> {
         let Some(log) = &self.log else { return Ok(()) };
         let seen = View::single(log)?;
-        if seen.shows(&self.view) && seen.hard_state == self.view.hard_state {
+        if seen.matches(&self.view) && seen.hard_state == self.view.hard_state {
             return Ok(());
         }
         Err(format!("after an error readers see {}, not {}", seen.brief(), self.view.brief()))
@@ -407,7 +407,7 @@ impl Harness {
     }
 
     /// Clears the fault, and checks that no acknowledged data is missing and that writes resume.
-    fn afterwards(&mut self, effect: Effect) -> Result<(), String> {
+    fn check_after_fault(&mut self, effect: Effect) -> Result<(), String> {
         self.run.struck = self.fs.struck();
         self.fs.clear_faults();
         self.readable()?;

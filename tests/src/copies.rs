@@ -56,7 +56,7 @@ pub fn interrupt_backup(from: &SimFs, make: Make<'_>) -> Result<CopyStats, Strin
     let wanted = view(&from.kill_image())?.ok_or("the source is not a log")?;
     let copy =
         |to: &Arc<dyn Fs>| backup(from, &**to, &mut |_| {}).map(drop).map_err(|e| e.to_string());
-    interrupt(&copy, make, &|image| same(image, &wanted))
+    interrupt(&copy, make, &|image| is_complete_copy(image, &wanted))
 }
 
 /// Interrupts the backup that a repair takes before it truncates `from`.
@@ -72,7 +72,7 @@ pub fn interrupt_truncation_backup(from: &SimFs, make: Make<'_>) -> Result<CopyS
         let how = ApplyOptions { backup: Some(&**to), ..accepting(&planned) };
         apply(&log, &ask, &how).map(drop).map_err(|e| e.to_string())
     };
-    interrupt(&copy, make, &|image| same(image, &wanted))
+    interrupt(&copy, make, &|image| is_complete_copy(image, &wanted))
 }
 
 /// Interrupts a recovery of `from` into a new directory, and retries it in each crash state.
@@ -89,14 +89,14 @@ pub fn interrupt_recovery(from: &SimFs, make: Make<'_>) -> Result<CopyStats, Str
     let wanted = view(&target)?.ok_or("nothing was recovered")?;
     let copy =
         |to: &Arc<dyn Fs>| recover(from, to, &ask, &options).map(drop).map_err(|e| e.to_string());
-    let look = |image: &SimFs| {
+    let check_image = |image: &SimFs| {
         let again: Arc<dyn Fs> = Arc::new(image.kill_image());
         match recover(from, &again, &ask, &options) {
             Ok(done) if done.report.outcome() == Outcome::Clean => {}
             Err(RepairError::Refused(Refusal::PlaceTaken(_))) => {}
             other => return Err(format!("the retry failed: {other:?}")),
         }
-        if !same(image, &wanted)? {
+        if !is_complete_copy(image, &wanted)? {
             return Ok(false);
         }
         let kept = image.names(Dir::Quarantine);
@@ -107,14 +107,14 @@ pub fn interrupt_recovery(from: &SimFs, make: Make<'_>) -> Result<CopyStats, Str
         });
         lost.map_or(Ok(true), |name| Err(format!("{name} is not in quarantine: {kept:?}")))
     };
-    let seen = interrupt(&copy, make, &look)?;
+    let seen = interrupt(&copy, make, &check_image)?;
     if from.digest() == untouched { Ok(seen) } else { Err("the source was changed".to_owned()) }
 }
 
 fn interrupt(
     copy: Copy<'_>,
     make: Make<'_>,
-    look: &dyn Fn(&SimFs) -> Result<bool, String>,
+    check_image: &dyn Fn(&SimFs) -> Result<bool, String>,
 ) -> Result<CopyStats, String> {
     let disk = SimFs::new(5);
     copy(&(Arc::new(make(&disk)) as Arc<dyn Fs>))?;
@@ -131,7 +131,8 @@ fn interrupt(
         let crashed = to.crash_images(Model::Strict, STATES, &mut rng).map(|image| image.fs);
         for image in std::iter::once(to.kill_image()).chain(crashed) {
             seen.states += 1;
-            let complete = look(&image).map_err(|e| format!("call {cut} of {ended}: {e}"))?;
+            let complete =
+                check_image(&image).map_err(|e| format!("call {cut} of {ended}: {e}"))?;
             if cut == ended && !complete {
                 return Err("a finished copy is incomplete after a crash".to_owned());
             }
@@ -156,7 +157,7 @@ fn view(fs: &SimFs) -> Result<Option<View>, String> {
 }
 
 /// Returns whether `image` holds a usable log, and fails if that log differs from `wanted`.
-fn same(image: &SimFs, wanted: &View) -> Result<bool, String> {
+fn is_complete_copy(image: &SimFs, wanted: &View) -> Result<bool, String> {
     let Some(found) = view(image)? else { return Ok(false) };
     let of = |view: &View| (view.first, view.prev, view.slot.clone(), view.hard_state.clone());
     let snapshot = |view: &View| view.mark.map(|mark| mark.id);

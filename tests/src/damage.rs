@@ -304,7 +304,7 @@ impl SampleLog {
 
     /// The contents of the undamaged log.
     #[must_use]
-    pub fn whole(&self) -> &View {
+    pub fn undamaged_view(&self) -> &View {
         self.states.last().expect("the sample log has states")
     }
 
@@ -436,7 +436,7 @@ impl SampleLog {
             other => return (Outcome::Silent, format!("snapshot: {other:?}")),
         };
         let description = format!("shows {}; {report}", view.brief());
-        if view.shows(undamaged) && view.hard_state == undamaged.hard_state {
+        if view.matches(undamaged) && view.hard_state == undamaged.hard_state {
             return match (view.refused(), sound) {
                 (0, true) => (Outcome::Equal, description),
                 (0, false) => (Outcome::SnapshotRefused, description),
@@ -446,7 +446,7 @@ impl SampleLog {
                 ),
             };
         }
-        let Some(at) = self.states.iter().rposition(|state| view.shows(state)) else {
+        let Some(at) = self.states.iter().rposition(|state| view.matches(state)) else {
             return (
                 Outcome::Silent,
                 format!("recovered a state that was never written: {description}"),

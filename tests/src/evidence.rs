@@ -25,7 +25,7 @@ const KIND_REWRITE: u16 = 13;
 
 /// A batch header whose checksum is valid for its segment and offset.
 #[derive(Clone, Debug)]
-pub struct Head {
+pub struct BatchHeader {
     /// The offset of the batch.
     pub at: usize,
     /// Where its batch ends, padding included.
@@ -52,7 +52,7 @@ pub struct Segment {
     /// The initial synced length: the bytes that were synced before the rename.
     pub initial_synced_len: u64,
     /// All valid batch headers, including those past the end of valid data.
-    pub heads: Vec<Head>,
+    pub headers: Vec<BatchHeader>,
 }
 
 fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
@@ -96,13 +96,13 @@ fn segment(bytes: &[u8], name: String) -> Option<Segment> {
     let salt = u64_at(header, 64)?;
     let mut headers = Vec::new();
     for at in (BATCHES_AT..bytes.len()).step_by(8) {
-        headers.extend(head(bytes, salt, at));
+        headers.extend(parse_header(bytes, salt, at));
     }
     let (pred_seq, initial_synced_len) = (u64_at(header, 112)?, u64_at(header, 120)?);
-    Some(Segment { name, pred_seq, initial_synced_len, heads: headers })
+    Some(Segment { name, pred_seq, initial_synced_len, headers })
 }
 
-fn head(bytes: &[u8], salt: u64, at: usize) -> Option<Head> {
+fn parse_header(bytes: &[u8], salt: u64, at: usize) -> Option<BatchHeader> {
     let mixed = (salt ^ at as u64).wrapping_mul(0x9E37_79B9_7F4A_7C15);
     let high = u32::try_from(mixed >> 32).ok()?;
     if u32_at(bytes, at)? != MAGIC ^ high {
@@ -133,7 +133,7 @@ fn head(bytes: &[u8], salt: u64, at: usize) -> Option<Head> {
         *known = key.or(*known);
         section = content + usize::try_from(len).ok()?;
     }
-    Some(Head {
+    Some(BatchHeader {
         at,
         end: at + (BATCH_HEADER_LEN + sections + body).next_multiple_of(8),
         seq: u64_at(bytes, at + 16)?,
@@ -158,15 +158,15 @@ pub struct AffectedGroups {
 /// The groups of the batches that touch the bytes `from..to` of a segment.
 #[must_use]
 pub fn affected(segments: &[Segment], name: &str, (from, to): (usize, usize)) -> AffectedGroups {
-    let headers = || segments.iter().flat_map(|segment| &segment.heads);
-    let named = headers().flat_map(|head| &head.groups);
+    let headers = || segments.iter().flat_map(|segment| &segment.headers);
+    let named = headers().flat_map(|header| &header.groups);
     let keys: BTreeMap<u32, u64> =
         named.filter_map(|(number, key)| Some((*number, (*key)?))).collect();
     let mut found = AffectedGroups::default();
-    for head in segments.iter().filter(|segment| segment.name == name).flat_map(|s| &s.heads) {
-        found.is_marked |= head.marker && head.at >= to;
-        if !head.marker && head.at < to && head.end > from {
-            found.numbers.extend(head.groups.keys());
+    for header in segments.iter().filter(|segment| segment.name == name).flat_map(|s| &s.headers) {
+        found.is_marked |= header.marker && header.at >= to;
+        if !header.marker && header.at < to && header.end > from {
+            found.numbers.extend(header.groups.keys());
         }
     }
     let key = |number: &u32| keys.get(number).copied();
@@ -178,7 +178,7 @@ pub fn affected(segments: &[Segment], name: &str, (from, to): (usize, usize)) ->
 /// The highest sequence number that any valid header on the disk records as durable.
 #[must_use]
 pub fn proven(fs: &SimFs) -> u64 {
-    let durable_seq = |s: Segment| s.heads.iter().map(|h| h.durable).chain([s.pred_seq]).max();
+    let durable_seq = |s: Segment| s.headers.iter().map(|h| h.durable).chain([s.pred_seq]).max();
     segments(fs).into_iter().filter_map(durable_seq).max().unwrap_or(0)
 }
 
@@ -186,16 +186,16 @@ pub fn proven(fs: &SimFs) -> u64 {
 #[must_use]
 pub fn end_of_log(fs: &SimFs) -> usize {
     let last = segments(fs).pop();
-    last.and_then(|s| s.heads.iter().map(|h| h.end).max()).unwrap_or(BATCHES_AT)
+    last.and_then(|s| s.headers.iter().map(|h| h.end).max()).unwrap_or(BATCHES_AT)
 }
 
 /// The byte ranges of the entry payloads and slot values of a batch, in order. In an encrypted
 /// segment each of them is an envelope. Returns `None` if the sections are malformed.
 #[must_use]
-pub fn bodies(bytes: &[u8], head: &Head) -> Option<Vec<Range<usize>>> {
+pub fn bodies(bytes: &[u8], header: &BatchHeader) -> Option<Vec<Range<usize>>> {
     let len_at = |at| usize::try_from(u32_at(bytes, at)?).ok();
-    let mut section = head.at + BATCH_HEADER_LEN;
-    let sections_end = section + len_at(head.at + 8)?;
+    let mut section = header.at + BATCH_HEADER_LEN;
+    let sections_end = section + len_at(header.at + 8)?;
     let mut ends = vec![sections_end];
     while section < sections_end {
         let (content, start) = (section + SECTION_LEN, *ends.last()?);

@@ -290,7 +290,7 @@ impl Store {
         let names = base.names(Dir::Root);
         let files: Vec<&String> = names.iter().filter(|name| name.ends_with(".wal")).collect();
         let (mut counts, segments) = (BTreeMap::new(), segments(&base));
-        let mut look = |how: String, disk: SimFs, damage, affected: &AffectedGroups| {
+        let mut check = |how: String, disk: SimFs, damage, affected: &AffectedGroups| {
             let outcome = lock(&self.oracle).check_disk(&disk, damage, affected);
             let outcome = outcome.map_err(|what| format!("{how}: {what}"))?;
             *counts.entry(outcome).or_default() += 1;
@@ -303,7 +303,7 @@ impl Store {
                 disk.unlink(Dir::Root, name).map_err(|e| e.to_string())?;
                 let mut affected = affected(&segments, name, (0, usize::MAX));
                 affected.is_marked = true;
-                look(format!("{name} is missing"), disk, DiskDamage::Sector, &affected)?;
+                check(format!("{name} is missing"), disk, DiskDamage::Sector, &affected)?;
             }
             let bytes = base.read_file(Dir::Root, name).unwrap_or_default();
             for (sector, old) in bytes.chunks(SECTOR).enumerate() {
@@ -323,7 +323,7 @@ impl Store {
                         // Without an index file, the open has to scan the segment.
                         let _ = disk.unlink(Dir::Root, &name.replace(".wal", ".idx"));
                     }
-                    look(
+                    check(
                         format!("{name}, sector {sector} {how}"),
                         disk,
                         DiskDamage::Sector,
@@ -334,7 +334,7 @@ impl Store {
                 if is_newest && !at.is_multiple_of(4096) {
                     let disk = base.kill_image();
                     disk.truncate_file(Dir::Root, name, at);
-                    look(
+                    check(
                         format!("{name} cut at sector {sector}"),
                         disk,
                         DiskDamage::Cut,
@@ -348,7 +348,7 @@ impl Store {
 }
 
 /// Checks that corrupt groups stay corrupt until they are removed, and can then be added again.
-fn stay_corrupt(
+fn check_groups_stay_corrupt(
     disk: &SimFs,
     options: &Options,
     corrupt: &BTreeSet<Key>,
@@ -377,12 +377,16 @@ fn stay_corrupt(
     }
     drop(groups);
     let (_, report) = open()?;
-    let own_alone = report.groups.iter().filter(is_corrupt).all(|group| group.key.is_none());
-    if own_alone { Ok(()) } else { Err(format!("a removed group is still corrupt ({report})")) }
+    let only_default_log = report.groups.iter().filter(is_corrupt).all(|group| group.key.is_none());
+    if only_default_log {
+        Ok(())
+    } else {
+        Err(format!("a removed group is still corrupt ({report})"))
+    }
 }
 
 impl Oracle {
-    /// Opens and checks a disk. Only the groups in `concerned` may be affected by the damage.
+    /// Opens and checks a disk. Only the groups in `affected` may be reported as damaged.
     fn check_disk(
         &self,
         disk: &SimFs,
@@ -404,8 +408,11 @@ impl Oracle {
         let corrupt: BTreeSet<Key> =
             report.groups.iter().filter(is_corrupt).map(|group| group.key).collect();
         let found = views(&groups, &corrupt)?;
-        let refuses = found.iter().filter(|(_, log)| log.refused() > 0).map(|(key, _)| key);
-        if let Some(key) = corrupt.iter().chain(refuses).find(|key| !affected.keys.contains(key)) {
+        let with_faulty_entries =
+            found.iter().filter(|(_, log)| log.refused() > 0).map(|(key, _)| key);
+        if let Some(key) =
+            corrupt.iter().chain(with_faulty_entries).find(|key| !affected.keys.contains(key))
+        {
             return Err(format!("group {key:?} is reported as damaged but was not hit ({report})"));
         }
         let outcome = self.check_recovery((&found, &corrupt), &report, damage)?;
@@ -413,7 +420,7 @@ impl Oracle {
             return Ok(outcome);
         }
         drop(groups);
-        stay_corrupt(disk, &options, &corrupt)?;
+        check_groups_stay_corrupt(disk, &options, &corrupt)?;
         Ok("corrupt")
     }
 
@@ -427,7 +434,7 @@ impl Oracle {
         let acked = self.states.iter().rposition(|state| state.seq <= durable).unwrap_or(0);
         let brief = || found.iter().map(|(k, log)| format!("\n    {k:?}: {}", log.brief()));
         let brief = || brief().collect::<String>();
-        let Some(at) = self.states.iter().rposition(|state| self.shows((found, corrupt), state))
+        let Some(at) = self.states.iter().rposition(|state| self.matches((found, corrupt), state))
         else {
             return Err(format!("recovered a state that was never written ({report}):{}", brief()));
         };
@@ -481,13 +488,13 @@ impl Oracle {
     }
 
     /// Whether the logs match `state`, ignoring the set of groups and their hard state.
-    fn shows(
+    fn matches(
         &self,
         (found, corrupt): (&BTreeMap<Key, View>, &BTreeSet<Key>),
         state: &State,
     ) -> bool {
-        let is_shown = |(key, log): (&Key, &View)| match state.logs.get(key) {
-            Some(known) => log.shows(known),
+        let is_match = |(key, log): (&Key, &View)| match state.logs.get(key) {
+            Some(known) => log.matches(known),
             // The group is known only from a marker.
             None => log.entries.is_empty() && log.lost.is_some(),
         };
@@ -495,7 +502,7 @@ impl Oracle {
             let later = self.states.iter().filter(|later| later.seq > state.seq);
             later.into_iter().any(|later| !later.logs.contains_key(key))
         };
-        found.iter().all(is_shown)
+        found.iter().all(is_match)
             && state
                 .logs
                 .keys()

@@ -52,12 +52,12 @@ fn repair_from_peer(
         Ok(Examined::Patient(damaged)) if damaged.vote_in_doubt() => {
             // A vote may be lost, so the node must be replaced instead of repaired.
             let reader = damaged.reader().map_err(|e| format!("no reader: {e}"))?;
-            return serves_only_valid_entries(&reader, sample.whole())
+            return serves_only_valid_entries(&reader, sample.undamaged_view())
                 .map(|()| RepairOutcome::Doubtful);
         }
         Ok(Examined::Patient(mut damaged)) => {
             let reader = damaged.reader().map_err(|e| format!("no reader: {e}"))?;
-            serves_only_valid_entries(&reader, sample.whole())?;
+            serves_only_valid_entries(&reader, sample.undamaged_view())?;
             serve(&mut damaged, peer)?;
             let tail_lost = damaged.lost_end();
             let repaired = damaged.mend(&[]).map_err(|e| format!("repair failed: {e}"))?;
@@ -70,7 +70,7 @@ fn repair_from_peer(
     };
     let log = refilled(log, peer)?;
     let found = View::of(&log)?;
-    compare(sample.whole(), &found, tail_lost)
+    compare(sample.undamaged_view(), &found, tail_lost)
         .map_err(|what| format!("{what}: {}", found.brief()))
         .or_else(|what| allow_rollback(sample, damage, what).map(|(outcome, _)| outcome))
 }

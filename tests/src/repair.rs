@@ -198,19 +198,19 @@ pub fn interrupt(
     const STATES: usize = 24;
     let (disk, options) = (peer.map(SampleLog::fs), repair_options(sample, peer));
     let ask = Ask { replica: disk.as_ref().map(|disk| disk as &dyn Fs), ..Ask::default() };
-    let whole = sample.damaged(damage);
-    let begun = whole.ops();
-    let planned = plan_with(&whole, &ask, &options).map_err(|e| e.to_string())?;
-    let shared: Arc<dyn Fs> = Arc::new(wrap_fs(&whole));
+    let uninterrupted = sample.damaged(damage);
+    let first_call = uninterrupted.ops();
+    let planned = plan_with(&uninterrupted, &ask, &options).map_err(|e| e.to_string())?;
+    let shared: Arc<dyn Fs> = Arc::new(wrap_fs(&uninterrupted));
     apply(&shared, &ask, &accepting_with(&planned, &options)).map_err(|e| e.to_string())?;
-    let (ended, wanted) = (whole.ops(), view_with(&whole, sample.options())?);
+    let (end_call, wanted) = (uninterrupted.ops(), view_with(&uninterrupted, sample.options())?);
     let mut states = 0;
-    for cut in begun..=ended {
+    for cut in first_call..=end_call {
         let fs = sample.damaged(damage);
         fs.cut_at(cut);
         let shared: Arc<dyn Fs> = Arc::new(wrap_fs(&fs));
         let applied = apply(&shared, &ask, &accepting_with(&planned, &options));
-        if applied.is_ok() != (cut == ended) {
+        if applied.is_ok() != (cut == end_call) {
             return Err(format!(
                 "unexpected result when interrupted at call {cut}: {:?}",
                 applied.map(|a| a.report)
@@ -221,7 +221,7 @@ pub fn interrupt(
         let crashed = fs.crash_images(Model::Strict, STATES, &mut rng).map(|image| image.fs);
         for image in std::iter::once(fs.kill_image()).chain(crashed) {
             states += 1;
-            if cut == ended {
+            if cut == end_call {
                 // The repair was reported as done, so a crash must not undo any of it.
                 let again = plan_with(&image, &ask, &options).map_err(|e| e.to_string())?;
                 if again.steps.iter().any(|step| *step != Step::Open) {
@@ -232,15 +232,15 @@ pub fn interrupt(
                 }
             }
             check_retry(&image, &ask, &options, &wanted)
-                .and_then(|()| kept(&planned, &sample.damaged(damage), &image))
+                .and_then(|()| check_quarantined(&planned, &sample.damaged(damage), &image))
                 .map_err(|e| format!("call {cut}, {states}: {e}"))?;
         }
     }
-    Ok((ended - begun, states))
+    Ok((end_call - first_call, states))
 }
 
 /// Checks that quarantine holds an exact copy of each file that the plan quarantines.
-fn kept(planned: &Plan, before: &SimFs, after: &SimFs) -> Result<(), String> {
+fn check_quarantined(planned: &Plan, before: &SimFs, after: &SimFs) -> Result<(), String> {
     let aside = after.names(Dir::Quarantine);
     let bytes = |name: &String| after.read_file(Dir::Quarantine, name);
     for step in &planned.steps {
@@ -265,7 +265,7 @@ fn check_retry(fs: &SimFs, ask: &Ask<'_>, options: &Options, wanted: &View) -> R
         (state, view.slot.clone(), mark, view.hard_state.clone())
     };
     let same = found.entries == wanted.entries && of(&found) == of(wanted);
-    if same && is_whole(&applied.report) {
+    if same && is_clean(&applied.report) {
         return Ok(());
     }
     let (found, wanted) = (found.brief(), wanted.brief());
@@ -281,7 +281,7 @@ pub fn recovered(fs: &SimFs, peer: Option<&SimFs>) -> Result<View, String> {
     let shared: Arc<dyn Fs> = Arc::new(to.clone());
     let ask = Ask { replica: peer.map(|peer| peer as &dyn Fs), ..Ask::default() };
     let done = recover(fs, &shared, &ask, &options()).map_err(|e| e.to_string())?;
-    if !is_whole(&done.report) {
+    if !is_clean(&done.report) {
         return Err(done.report.to_string());
     }
     view(&to)
@@ -317,17 +317,17 @@ fn healed(
         };
     }
     let applied = applied.map_err(|e| format!("{:?}: {e}", planned.steps))?;
-    if !is_whole(&applied.report) {
+    if !is_clean(&applied.report) {
         return Err(format!("{:?}: then {}", planned.steps, applied.report));
     }
-    twice(&fs, &ask, options)?;
+    check_idempotent(&fs, &ask, options)?;
     let found = view_with(&fs, sample.options())?;
     let describe = || format!("{:?} loss {:?}: {}", planned.steps, planned.loss, found.brief());
     compare(sample, &planned, &found).map_err(|what| format!("{what}; {}", describe()))
 }
 
 /// Whether the only findings are non-zero padding, which a repair never overwrites.
-fn is_whole(report: &VerifyReport) -> bool {
+fn is_clean(report: &VerifyReport) -> bool {
     report.troubles.is_empty()
         && report.omitted == 0
         && report.findings.iter().all(|finding| finding.code == Code::W105)
@@ -349,7 +349,7 @@ pub(crate) fn allow_rollback(
 }
 
 /// Checks that a second repair plans and modifies nothing.
-fn twice(fs: &SimFs, ask: &Ask<'_>, options: &Options) -> Result<(), String> {
+fn check_idempotent(fs: &SimFs, ask: &Ask<'_>, options: &Options) -> Result<(), String> {
     let before = fs.digest();
     let (again, _) = repair_with(fs, ask, options).map_err(|e| format!("second repair: {e}"))?;
     if again.is_empty() && fs.digest() == before {
@@ -364,10 +364,10 @@ fn compare(
     planned: &Plan,
     found: &View,
 ) -> Result<(RepairOutcome, u64), String> {
-    let whole = sample.whole();
+    let undamaged = sample.undamaged_view();
     let low = planned.unproven.unwrap_or(u64::MAX);
     let mut named = 0;
-    for (id, bytes) in &whole.entries {
+    for (id, bytes) in &undamaged.entries {
         let lost = planned.loss.is_some_and(|loss| {
             id.index >= loss.first && loss.last.is_none_or(|last| id.index <= last)
         });
@@ -382,15 +382,16 @@ fn compare(
             (lost, there) => return Err(format!("entry {}: {lost} {there:?}", id.index)),
         }
     }
-    if found.next() > whole.next() {
+    if found.next() > undamaged.next() {
         return Err("entries that were never written".to_owned());
     }
     let doubtful = planned.vows_doubtful || planned.unproven.is_some();
-    if found.hard_state != whole.hard_state && !doubtful {
+    if found.hard_state != undamaged.hard_state && !doubtful {
         return Err(format!("the hard state differs: {:?}", found.hard_state));
     }
     let state = (found.first, found.prev, &found.slot, found.mark.map(|mark| mark.id));
-    let was = (whole.first, whole.prev, &whole.slot, whole.mark.map(|mark| mark.id));
+    let was =
+        (undamaged.first, undamaged.prev, &undamaged.slot, undamaged.mark.map(|mark| mark.id));
     if state != was && !planned.slots_doubtful && planned.unproven.is_none() {
         return Err(format!("{state:?} was {was:?}"));
     }

@@ -14,12 +14,12 @@
 //! index files.
 
 mod explore;
-mod letters;
+mod operations;
 mod oracle;
 mod state;
 
 pub use self::{
     explore::{Check, Found, Stats, explore},
-    letters::{AFTER_POISON, LETTERS, StepResult, World},
+    operations::{AFTER_POISON, LETTERS, StepResult, World},
     state::{HardStateView, Outcome, Seen, View, options, recover},
 };

@@ -208,7 +208,7 @@ impl View {
     /// Whether `self` matches `model`, ignoring the hard state and `maybe_lost`. An unreadable
     /// payload on either side matches any payload, because that loss is not silent.
     #[must_use]
-    pub fn shows(&self, model: &Self) -> bool {
+    pub fn matches(&self, model: &Self) -> bool {
         (self.first, self.prev, self.commit) == (model.first, model.prev, model.commit)
             && (&self.slot, self.mark) == (&model.slot, model.mark)
             && self.entries.len() == model.entries.len()

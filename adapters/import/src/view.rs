@@ -41,7 +41,7 @@ pub(crate) struct View {
 }
 
 /// The number and path of a file in a queue.
-type Numbered = (u64, PathBuf);
+type QueueFile = (u64, PathBuf);
 
 impl View {
     /// Creates a view of `from` in the new directory `dir`.
@@ -90,7 +90,7 @@ impl Drop for View {
 }
 
 /// The files of both queues, in order.
-fn queues(from: &[&Path]) -> Result<Vec<Vec<Numbered>>> {
+fn queues(from: &[&Path]) -> Result<Vec<Vec<QueueFile>>> {
     let mut queues = vec![Vec::new(); QUEUES.len()];
     for dir in from {
         for name in entries(dir)? {
@@ -124,7 +124,7 @@ pub(crate) fn lock(dir: &Path) -> Result<Option<File>> {
 }
 
 /// Checks that a queue's files are numbered consecutively and have valid headers.
-fn check(files: &[Numbered]) -> Result<()> {
+fn check(files: &[QueueFile]) -> Result<()> {
     for pair in files.windows(2) {
         let [(before, file), (after, next)] = pair else { continue };
         if before.checked_add(1) != Some(*after) {

@@ -13,7 +13,7 @@ use std::{
 use bytes::Bytes;
 use hardlog::{Entry, Log, Options};
 use hardlog_benches::{
-    data::{Dice, child, kill, link, say_and_wait},
+    data::{Rng, child, kill, link, print_and_wait},
     process::{grown_since, memory},
     raw::RawFile,
     stats::{Samples, median},
@@ -24,7 +24,7 @@ use crate::store::Result;
 /// Internal flag for the child that fills a log.
 pub const FILL: &str = "--growth-fill";
 /// Internal flag for the child that opens a log and measures it.
-pub const LOOK: &str = "--growth-look";
+pub const MEASURE: &str = "--growth-look";
 
 /// The dimensions of a log to measure.
 #[derive(Clone, Copy, Debug)]
@@ -92,7 +92,7 @@ impl Shape {
 /// Returns any error from the log.
 pub fn fill_child(shape: Shape, dir: &Path) -> Result<()> {
     let mut log = Log::create(dir, shape.options())?;
-    let payload = Dice(1).bytes(usize::try_from(shape.entry)?);
+    let payload = Rng(1).bytes(usize::try_from(shape.entry)?);
     let mut unsynced = 0;
     while log.next_log_index() <= shape.entries() {
         let count = shape.batch().min(shape.entries() + 1 - log.next_log_index());
@@ -104,7 +104,7 @@ pub fn fill_child(shape: Shape, dir: &Path) -> Result<()> {
         }
     }
     log.sync()?;
-    say_and_wait("filled");
+    print_and_wait("filled");
     Ok(())
 }
 
@@ -112,12 +112,12 @@ fn batch(first: u64, count: u64, payload: &Bytes) -> Vec<Entry> {
     (first..first + count).map(|index| Entry::new(index, 1, payload.clone())).collect()
 }
 
-/// Entry point of the [`LOOK`] child: times open, reads, appends and a trim, and prints the
+/// Entry point of the [`MEASURE`] child: times open, reads, appends and a trim, and prints the
 /// results.
 ///
 /// # Errors
 /// Returns any log or I/O error.
-pub fn look_child(shape: Shape, dir: &Path) -> Result<()> {
+pub fn measure_child(shape: Shape, dir: &Path) -> Result<()> {
     let last = last_segment(dir)?;
     let before = memory("VmRSS:");
     let started = Instant::now();
@@ -131,7 +131,7 @@ pub fn look_child(shape: Shape, dir: &Path) -> Result<()> {
     log.trim_prefix(shape.entries() / 2 + 1)?;
     log.sync()?;
     let trim = millis(started);
-    say_and_wait(&format!("{open} {} {grown} {at} {append} {raw} {trim}", open - read));
+    print_and_wait(&format!("{open} {} {grown} {at} {append} {raw} {trim}", open - read));
     Ok(())
 }
 
@@ -156,11 +156,11 @@ fn millis(since: Instant) -> f64 {
 
 /// Returns the nanoseconds per random read, from the median of 100 samples.
 fn reads(log: &Log, shape: Shape) -> Result<f64> {
-    let (mut rng, reader) = (Dice(3), log.reader());
+    let (mut rng, reader) = (Rng(3), log.reader());
     let each = if shape.entry > 64 << 10 { 5 } else { 50 };
     let mut took = Samples::default();
     for _ in 0..100 {
-        let places: Vec<u64> = (0..each).map(|_| 1 + rng.roll() % shape.entries()).collect();
+        let places: Vec<u64> = (0..each).map(|_| 1 + rng.next_u64() % shape.entries()).collect();
         took.time(|| places.iter().try_for_each(|index| reader.at(*index).map(drop)))?;
     }
     Ok(took.percentile(0.5) / f64::from(each))
@@ -168,18 +168,18 @@ fn reads(log: &Log, shape: Shape) -> Result<f64> {
 
 /// Returns the median microseconds of a synced append and of a raw write, measured alternately.
 fn appends(log: &mut Log, shape: Shape, dir: &Path) -> Result<(f64, f64)> {
-    let payload = Dice(5).bytes(usize::try_from(shape.entry)?);
+    let payload = Rng(5).bytes(usize::try_from(shape.entry)?);
     let path = dir.with_extension("raw");
     let mut raw = RawFile::create(&path, 64 << 20)?;
     // An empty write leaves nothing to sync, so the baseline for an empty entry writes one byte.
     let bytes = if payload.is_empty() { &b"\0"[..] } else { &payload };
     let (mut ours, mut bare) = (Samples::default(), Samples::default());
     let count = if shape.entry > 1 << 20 { 15 } else { 60 };
-    for turn in 0..count {
+    for trial in 0..count {
         let entry = [Entry::new(log.next_log_index(), 1, payload.clone())];
         ours.time(|| log.append(&entry).and_then(|_| log.sync()))?;
         bare.time(|| raw.append(bytes).and_then(|()| raw.sync()))?;
-        if turn == 4 {
+        if trial == 4 {
             // Discard the first samples, which were taken before the segment was preallocated.
             (ours, bare) = (Samples::default(), Samples::default());
         }
@@ -200,7 +200,7 @@ pub fn cost(dir: &Path, shape: Shape, rounds: usize) -> Result<Cost> {
     let mut all = vec![Vec::new(); 7];
     for _ in 0..rounds {
         link(&log, &copy)?;
-        let (process, line) = child(&[LOOK, &size, &entry, &segment], &copy)?;
+        let (process, line) = child(&[MEASURE, &size, &entry, &segment], &copy)?;
         kill(process)?;
         fs::remove_dir_all(&copy)?;
         let words = line.split_whitespace().map(str::parse::<f64>);
@@ -210,8 +210,8 @@ pub fn cost(dir: &Path, shape: Shape, rounds: usize) -> Result<Cost> {
         }
         all.iter_mut().zip(found).for_each(|(values, value)| values.push(value));
     }
-    let mut middle = all.into_iter().map(median);
-    let mut next = || middle.next().unwrap_or(f64::NAN);
+    let mut medians = all.into_iter().map(median);
+    let mut next = || medians.next().unwrap_or(f64::NAN);
     Ok(Cost {
         open_ms: next(),
         beyond_ms: next(),

@@ -6,6 +6,6 @@ pub mod groups;
 pub mod growth;
 pub mod os;
 pub mod plot;
-pub mod sheet;
 pub mod store;
+pub mod table;
 pub mod work;

@@ -8,11 +8,11 @@ use std::{
 };
 
 use compare::{
-    sheet::{ResultTable, summary},
     store::{self, ALL, Result},
+    table::{ResultTable, summary},
     work::{Plan, buffered, disturbed, sealed, threads, writes},
 };
-use hardlog_benches::turn::parse_span;
+use hardlog_benches::trial::parse_span;
 
 const USAGE: &str = "\
 usage: compare DIR [OPTION]...
@@ -120,17 +120,17 @@ fn parse(words: &[&str]) -> Option<(Plan, Vec<Work>)> {
 }
 
 fn run(plan: &Plan, works: &[Work]) -> Result<()> {
-    let mut sheets = Vec::new();
+    let mut tables = Vec::new();
     for (_, work) in works {
-        for sheet in work(plan)? {
-            writeln!(io::stdout(), "{}", sheet.markdown())?;
-            sheets.push(sheet);
+        for table in work(plan)? {
+            writeln!(io::stdout(), "{}", table.markdown())?;
+            tables.push(table);
         }
     }
     if plan.kinds.iter().any(|kind| kind.name == "sled") {
         writeln!(io::stdout(), "{SLED}\n")?;
     }
-    writeln!(io::stdout(), "### All ratios\n\n{}", summary(&sheets))?;
+    writeln!(io::stdout(), "### All ratios\n\n{}", summary(&tables))?;
     Ok(())
 }
 

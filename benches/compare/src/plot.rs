@@ -23,9 +23,9 @@ pub struct Labels {
     /// The title.
     pub title: &'static str,
     /// The label of the x axis, whose values are bytes.
-    pub below: &'static str,
+    pub x_label: &'static str,
     /// The label of the y axis.
-    pub beside: &'static str,
+    pub y_label: &'static str,
 }
 
 const COLOURS: [RGBColor; 4] =
@@ -50,8 +50,8 @@ pub fn write(path: &Path, labels: Labels, lines: &[Line]) -> Result<()> {
         .build_cartesian_2d((x.0..x.1).log_scale().base(4.0), (y.0..y.1).log_scale())?;
     chart
         .configure_mesh()
-        .x_desc(labels.below)
-        .y_desc(labels.beside)
+        .x_desc(labels.x_label)
+        .y_desc(labels.y_label)
         .x_label_formatter(&|bytes| size(*bytes))
         .draw()?;
     for (line, colour) in lines.iter().zip(COLOURS.iter().cycle()) {
@@ -103,7 +103,7 @@ mod tests {
     fn a_plot_is_written_and_an_empty_plot_is_an_error() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("plot.svg");
-        let labels = Labels { title: "open", below: "bytes of the log", beside: "ms" };
+        let labels = Labels { title: "open", x_label: "bytes of the log", y_label: "ms" };
         let line = Line { name: "beyond", points: vec![(1048576.0, 2.0), (1e9, 3.0)] };
         write(&path, labels, &[line]).unwrap();
         let text = std::fs::read_to_string(&path).unwrap();

@@ -14,7 +14,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use hardlog_benches::{data::Dice, shape::Shape};
+use hardlog_benches::{data::Rng, shape::Shape};
 
 use crate::store::{Kind, Result, Store, Sync};
 
@@ -72,7 +72,7 @@ impl Plan {
         if self.shapes.is_empty() { default } else { &self.shapes }
     }
 
-    /// Waits for a quarter of a turn, so that a store can finish its background work after a fill.
+    /// Waits for a quarter of a trial, so that a store can finish its background work after a fill.
     pub fn settle(&self) {
         std::thread::sleep(self.span() / 4);
     }
@@ -94,9 +94,9 @@ impl Plan {
 
 /// Returns a random order of the contenders for one round. With a fixed order, each contender would
 /// always inherit the pending disk work of the same predecessor.
-fn shuffled(contenders: usize, rng: &mut Dice) -> Vec<usize> {
+fn shuffled(contenders: usize, rng: &mut Rng) -> Vec<usize> {
     let mut order: Vec<usize> = (0..contenders).collect();
-    order.sort_by_cached_key(|_| rng.roll());
+    order.sort_by_cached_key(|_| rng.next_u64());
     order
 }
 

@@ -31,7 +31,7 @@ use std::{
 
 use bytes::Bytes;
 use hardlog::{Log, LogReader, Options, ReadMode};
-use hardlog_benches::data::{Dice, PAYLOAD, entries, link};
+use hardlog_benches::data::{PAYLOAD, Rng, entries, link};
 
 /// The fraction by which a count may exceed its limit.
 const MARGIN: f64 = 0.10;
@@ -243,7 +243,7 @@ fn append_and_sync(dir: &Path, runs: u64) {
 }
 
 fn appends(log: &mut Log, count: usize, runs: u64, after: impl Fn(&Log)) {
-    let payload = Dice(1).bytes(PAYLOAD);
+    let payload = Rng(1).bytes(PAYLOAD);
     for _ in 0..runs {
         let batch = entries(log.next_log_index(), count, &payload);
         log.append(&batch).expect("benchmark I/O should succeed");
@@ -271,10 +271,10 @@ fn at(dir: &Path, runs: u64, mapped: bool) {
     }
     let reader = log.reader();
     // Warm up: the first read of an entry looks up and caches its location.
-    let mut rng = Dice(2);
+    let mut rng = Rng(2);
     (1..=READ).for_each(|index| read(&reader, index));
     for _ in 0..runs * READ {
-        read(&reader, 1 + rng.roll() % READ);
+        read(&reader, 1 + rng.next_u64() % READ);
     }
 }
 

@@ -13,54 +13,58 @@ use crate::{
     shape::Shape,
     stats::median,
     table::{Figure, Target},
-    turn::rest,
+    trial::cool_down,
     workload::{append, just_opened},
 };
 
-const EACH: Shape = Shape { count: 256, len: 256 };
-/// The default segment size, and below it the default write window (the limit on unsynced bytes).
+const BATCH: Shape = Shape { count: 256, len: 256 };
+/// The default segment size.
 const SEGMENT: usize = 64 << 20;
+/// The default write window, which limits the unsynced bytes.
 const WINDOW: usize = 32 << 20;
 
 /// Measures throughput, including the final sync.
 #[must_use]
 pub fn buffered(plan: &Plan) -> Vec<Figure> {
     let mib: usize = plan.pick(128, 1024);
-    let writes = (mib << 20) / EACH.bytes();
+    let writes = (mib << 20) / BATCH.bytes();
     let mut rounds = Vec::new();
     for round in 0..plan.rounds {
         // Seconds for the log, the single file and the segment-sized files. The order rotates.
         let mut took = [0.0; 3];
-        for who in (0..3).map(|place| (round + place) % 3) {
-            rest();
-            took[who] = [engine, one_file, segments][who](plan, writes)
+        for contender in (0..3).map(|place| (round + place) % 3) {
+            cool_down();
+            took[contender] = [engine, one_file, segments][contender](plan, writes)
                 .expect("benchmark I/O should succeed");
         }
         rounds.push(took);
     }
     #[expect(clippy::cast_precision_loss, reason = "byte counts are far below 2^53")]
-    let megabytes = (writes * EACH.bytes()) as f64 / 1e6;
-    let rate = |who: usize| {
-        format!("{:.0} MB/s", megabytes / median(rounds.iter().map(|took| took[who]).collect()))
+    let megabytes = (writes * BATCH.bytes()) as f64 / 1e6;
+    let rate = |contender: usize| {
+        format!(
+            "{:.0} MB/s",
+            megabytes / median(rounds.iter().map(|took| took[contender]).collect())
+        )
     };
-    let beside = |what: &str, who: usize, target| Figure {
-        name: format!("{mib} MiB in appends of {EACH}, one sync, beside {what}"),
+    let compare = |what: &str, contender: usize, target| Figure {
+        name: format!("{mib} MiB in appends of {BATCH}, one sync, beside {what}"),
         engine: rate(0),
-        raw: rate(who),
-        value: median(rounds.iter().map(|took| took[who] / took[0]).collect()),
+        raw: rate(contender),
+        value: median(rounds.iter().map(|took| took[contender] / took[0]).collect()),
         unit: "×",
         target,
     };
     vec![
-        beside("a growing file", 1, Target::AtLeast(0.9)),
-        beside("files of 64 MiB with a sync for each 32 MiB", 2, Target::Shown),
+        compare("a growing file", 1, Target::AtLeast(0.9)),
+        compare("files of 64 MiB with a sync for each 32 MiB", 2, Target::ReportOnly),
     ]
 }
 
 fn engine(plan: &Plan, writes: usize) -> Result<f64> {
     let dir = plan.scratch();
     let mut log = just_opened(&dir.path().join("log"), &plan.options)?;
-    let mut batch = EACH.batch();
+    let mut batch = BATCH.batch();
     let started = Instant::now();
     for _ in 0..writes {
         append(&mut log, &mut batch)?;
@@ -80,7 +84,7 @@ fn segments(plan: &Plan, writes: usize) -> Result<f64> {
 /// Writes files of `len` bytes and syncs after every `window` bytes. Returns the elapsed seconds.
 fn bare(plan: &Plan, writes: usize, (len, window): (usize, usize)) -> f64 {
     let dir = plan.scratch();
-    let joined = EACH.payloads().concat();
+    let joined = BATCH.payloads().concat();
     let started = Instant::now();
     let mut file = None;
     for at in (0..writes).map(|n| n * joined.len()) {

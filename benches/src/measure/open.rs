@@ -13,7 +13,7 @@ use hardlog::{Log, Options};
 
 use super::Plan;
 use crate::{
-    data::{self, Content, child, kill, link, say_and_wait, segments},
+    data::{self, Content, child, kill, link, print_and_wait, segments},
     process::{grown_since, memory},
     raw::RawFile,
     shape::Shape,
@@ -27,7 +27,7 @@ pub const OPEN: &str = "--child-open";
 /// Internal flag: the child fills a log, reports completion and waits to be killed.
 pub const FILL: &str = "--child-fill";
 /// Internal flag: the child fills the log for [`restarted`] and waits to be killed.
-pub const REST: &str = "--child-rest";
+pub const RESTART: &str = "--child-rest";
 
 /// The content of the log for [`restarted`]: one and a half segments, which is enough to trigger
 /// preallocation of the next segment.
@@ -39,18 +39,18 @@ const RESTART_CONTENT: (usize, Shape) = (96 << 20, Shape { count: 1, len: 4 << 1
 /// Panics if the log cannot be filled.
 pub fn fill_child(bytes: u64, batch: usize, dir: &Path) {
     let log = data::fill(dir, Content { bytes, batch }).expect("filling the log should succeed");
-    say_and_wait("filled");
+    print_and_wait("filled");
     drop(log);
 }
 
-/// Entry point of the [`REST`] child process.
+/// Entry point of the [`RESTART`] child process.
 ///
 /// # Panics
 /// Panics if the log cannot be filled.
-pub fn rest_child(dir: &Path) {
+pub fn restart_child(dir: &Path) {
     let log =
         filled(dir, &Options::new(), RESTART_CONTENT).expect("filling the log should succeed");
-    say_and_wait("filled");
+    print_and_wait("filled");
     drop(log);
 }
 
@@ -70,7 +70,7 @@ pub fn open_child(dir: &Path) {
     reads.sort_unstable_by(f64::total_cmp);
     let entry_count = report.window.1 - report.window.0;
     let syncs = raw_syncs(dir).as_secs_f64() * 1e9;
-    say_and_wait(&format!("{} {} {grown} {entry_count} {syncs}", took.as_nanos(), reads[1]));
+    print_and_wait(&format!("{} {} {grown} {entry_count} {syncs}", took.as_nanos(), reads[1]));
     drop(log);
 }
 
@@ -147,25 +147,25 @@ fn open_once(log: &Path, scratch: &Path, entries: u64) -> OpenSample {
 }
 
 fn figures(what: &str, rounds: &[OpenSample], targets: (Target, Target)) -> Vec<Figure> {
-    let middle = |pick: fn(&OpenSample) -> f64| median(rounds.iter().map(pick).collect());
-    let beyond = middle(|o| o.nanos - o.read) / 1e6;
-    let mib = middle(|o| o.kib) / 1024.0;
+    let median_of = |pick: fn(&OpenSample) -> f64| median(rounds.iter().map(pick).collect());
+    let beyond = median_of(|o| o.nanos - o.read) / 1e6;
+    let mib = median_of(|o| o.kib) / 1024.0;
     let mut all = vec![
         Figure {
             name: format!("{what}, beyond reading the last segment"),
-            engine: time(middle(|o| o.nanos)),
-            raw: time(middle(|o| o.read)),
+            engine: time(median_of(|o| o.nanos)),
+            raw: time(median_of(|o| o.read)),
             value: beyond,
             unit: "ms",
             target: targets.0,
         },
         Figure {
             name: format!("{what}, beyond that and its syncs"),
-            engine: time(middle(|o| o.nanos)),
-            raw: time(middle(|o| o.read + o.syncs)),
-            value: middle(|o| o.nanos - o.read - o.syncs) / 1e6,
+            engine: time(median_of(|o| o.nanos)),
+            raw: time(median_of(|o| o.read + o.syncs)),
+            value: median_of(|o| o.nanos - o.read - o.syncs) / 1e6,
             unit: "ms",
-            target: Target::Shown,
+            target: Target::ReportOnly,
         },
     ];
     if mib.is_finite() {
@@ -195,7 +195,7 @@ pub fn opened(plan: &Plan, log: &Path, content: Content) -> Vec<Figure> {
     let (engine, _) = Log::open(log, Options::new()).expect("the log should open");
     engine.close().expect("benchmark I/O should succeed");
     let closed: Vec<OpenSample> = rounds().collect();
-    let targets = (Target::Shown, Target::Shown);
+    let targets = (Target::ReportOnly, Target::ReportOnly);
     all.extend(figures(&format!("open after close, {name}"), &closed, targets));
     all
 }
@@ -209,13 +209,13 @@ pub fn opened(plan: &Plan, log: &Path, content: Content) -> Vec<Figure> {
 pub fn restarted(plan: &Plan) -> Vec<Figure> {
     let scratch = plan.scratch();
     let log = scratch.path().join("log");
-    let (process, _) = child(&[REST], &log).expect("the child fills the log");
+    let (process, _) = child(&[RESTART], &log).expect("the child fills the log");
     kill(process).expect("killing the child should succeed");
     let (bytes, shape) = RESTART_CONTENT;
     let entries = (bytes / shape.len) as u64;
     let rounds = (0..plan.rounds.max(9)).map(|_| open_once(&log, scratch.path(), entries));
     let name = format!("open after kill, {} MiB in entries of {shape}", bytes >> 20);
-    figures(&name, &rounds.collect::<Vec<_>>(), (Target::Shown, Target::Shown))
+    figures(&name, &rounds.collect::<Vec<_>>(), (Target::ReportOnly, Target::ReportOnly))
 }
 
 /// Fills a log in `dir` from a child process, then kills the child.

@@ -13,28 +13,30 @@ use crate::{
     shape::Shape,
     stats::{Samples, median, over_rounds},
     table::{Figure, Target, time},
-    turn::rest,
+    trial::cool_down,
     workload::{Trimmer, append, steady},
 };
 
-/// The timings of each phase of the writes in one turn.
+/// The timings of each phase of the writes in one trial.
 #[derive(Default)]
-struct Parts {
+struct PhaseTimings {
     append: Samples,
     sync: Samples,
     /// Appends that rotated to a new segment.
     rotated: Samples,
 }
 
-impl Parts {
+impl PhaseTimings {
     /// Returns the total time of `part` divided by the number of writes, in nanoseconds.
     #[expect(clippy::cast_precision_loss, reason = "write counts are far below 2^53")]
-    fn each(&self, part: &Samples) -> f64 {
+    fn mean_per_write(&self, part: &Samples) -> f64 {
         part.sum() / self.sync.len() as f64
     }
 
     fn rate(&self) -> f64 {
-        1e9 / (self.each(&self.append) + self.each(&self.rotated) + self.each(&self.sync))
+        1e9 / (self.mean_per_write(&self.append)
+            + self.mean_per_write(&self.rotated)
+            + self.mean_per_write(&self.sync))
     }
 }
 
@@ -52,13 +54,13 @@ fn of(plan: &Plan, shape: Shape) -> Vec<Figure> {
     let joined = shape.payloads().concat();
     let [mut ours, mut bare, mut fresh] = [const { Vec::new() }; 3];
     for _ in 0..plan.rounds {
-        rest();
+        cool_down();
         ours.push(
             engine(plan, shape, &mut log, &mut trimmer).expect("benchmark I/O should succeed"),
         );
-        rest();
+        cool_down();
         bare.push(disk(plan, &joined, &mut raw).expect("benchmark I/O should succeed"));
-        rest();
+        cool_down();
         let dir = plan.scratch();
         let mut growing = RawFile::growing(&dir.path().join("new"))
             .expect("the scratch directory should be writable");
@@ -67,8 +69,8 @@ fn of(plan: &Plan, shape: Shape) -> Vec<Figure> {
     to_figures(shape, &ours, &bare, &fresh)
 }
 
-fn engine(plan: &Plan, shape: Shape, log: &mut Log, trimmer: &mut Trimmer) -> Result<Parts> {
-    let (mut parts, mut batch, started) = (Parts::default(), shape.batch(), Instant::now());
+fn engine(plan: &Plan, shape: Shape, log: &mut Log, trimmer: &mut Trimmer) -> Result<PhaseTimings> {
+    let (mut parts, mut batch, started) = (PhaseTimings::default(), shape.batch(), Instant::now());
     while started.elapsed() < plan.span() {
         let (segment, begun) = (log.incarnation(), Instant::now());
         append(log, &mut batch)?;
@@ -81,8 +83,8 @@ fn engine(plan: &Plan, shape: Shape, log: &mut Log, trimmer: &mut Trimmer) -> Re
     Ok(parts)
 }
 
-fn disk(plan: &Plan, bytes: &[u8], file: &mut RawFile) -> io::Result<Parts> {
-    let (mut parts, started) = (Parts::default(), Instant::now());
+fn disk(plan: &Plan, bytes: &[u8], file: &mut RawFile) -> io::Result<PhaseTimings> {
+    let (mut parts, started) = (PhaseTimings::default(), Instant::now());
     while started.elapsed() < plan.span() {
         parts.append.time(|| file.append(bytes))?;
         parts.sync.time(|| file.sync())?;
@@ -90,26 +92,33 @@ fn disk(plan: &Plan, bytes: &[u8], file: &mut RawFile) -> io::Result<Parts> {
     Ok(parts)
 }
 
-fn to_figures(shape: Shape, ours: &[Parts], bare: &[Parts], fresh: &[Parts]) -> Vec<Figure> {
+fn to_figures(
+    shape: Shape,
+    ours: &[PhaseTimings],
+    bare: &[PhaseTimings],
+    fresh: &[PhaseTimings],
+) -> Vec<Figure> {
     let figure = |what: &str, engine, raw, value, unit| {
         let name = format!("{shape} + sync, {what}");
-        Figure { name, engine, raw, value, unit, target: Target::Shown }
+        Figure { name, engine, raw, value, unit, target: Target::ReportOnly }
     };
-    let beside = |what, pick: fn(&Parts) -> &Samples| {
-        let middle = |turns: &[Parts]| {
-            over_rounds(&turns.iter().map(|turn| pick(turn).clone()).collect::<Vec<_>>(), 0.5)
+    let compare = |what, pick: fn(&PhaseTimings) -> &Samples| {
+        let median_of = |trials: &[PhaseTimings]| {
+            over_rounds(&trials.iter().map(|trial| pick(trial).clone()).collect::<Vec<_>>(), 0.5)
         };
-        let (ours, bare) = (middle(ours), middle(bare));
+        let (ours, bare) = (median_of(ours), median_of(bare));
         figure(what, time(ours), time(bare), (ours - bare) / 1e3, "µs")
     };
     // The sum of zero samples is -0.0, hence the `abs`.
-    let changes = median(ours.iter().map(|turn| turn.each(&turn.rotated)).collect()).abs();
-    let rate =
-        |turns: &[Parts]| format!("{:.0}/s", median(turns.iter().map(Parts::rate).collect()));
+    let changes =
+        median(ours.iter().map(|trial| trial.mean_per_write(&trial.rotated)).collect()).abs();
+    let rate = |trials: &[PhaseTimings]| {
+        format!("{:.0}/s", median(trials.iter().map(PhaseTimings::rate).collect()))
+    };
     let slower = fresh.iter().zip(bare).map(|(new, old)| new.rate() / old.rate()).collect();
     vec![
-        beside("the append alone: p50", |turn| &turn.append),
-        beside("the sync alone: p50", |turn| &turn.sync),
+        compare("the append alone: p50", |trial| &trial.append),
+        compare("the sync alone: p50", |trial| &trial.sync),
         figure(
             "changes of segments, for each write",
             time(changes),

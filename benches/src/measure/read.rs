@@ -11,13 +11,13 @@ use hardlog::{Log, LogReader, Options, ReadMode};
 
 use super::Plan;
 use crate::{
-    data::{Content, Dice, PAYLOAD, segments},
+    data::{Content, PAYLOAD, Rng, segments},
     stats::{Samples, median},
     table::{Figure, Target, time},
 };
 
 /// The number of reads per timing sample.
-const TURN: usize = 200;
+const READS_PER_SAMPLE: usize = 200;
 
 /// The read workloads, in the order of their results.
 const READS: [&str; 3] =
@@ -54,7 +54,7 @@ pub fn reads(plan: &Plan, log: &Path, content: Content) -> Vec<Figure> {
         raw: time(*mapped),
         value: positioned / mapped,
         unit: "×",
-        target: Target::Shown,
+        target: Target::ReportOnly,
     }));
     all
 }
@@ -93,7 +93,7 @@ fn at(
     for (range, where_) in [(one, "a sealed segment"), (content.entries(), "the whole log")] {
         let mut rounds = Vec::new();
         for round in 0..=plan.rounds {
-            let both = at_round(reader, &mut bare, (range, round as u64), plan.pick(200, 1000));
+            let both = time_reads(reader, &mut bare, (range, round as u64), plan.pick(200, 1000));
             if round > 0 {
                 rounds.push(both);
             }
@@ -111,7 +111,7 @@ fn at(
             raw: time(limit),
             value,
             unit,
-            target: if of_segment { target } else { Target::Shown },
+            target: if of_segment { target } else { Target::ReportOnly },
         };
         figures.push((figure, ours));
     }
@@ -158,16 +158,16 @@ impl RawRead {
 /// Returns the nanoseconds per read for the log and for the baseline, measured alternately. Uses
 /// the median sample, to discard samples during which the thread was preempted.
 #[expect(clippy::cast_precision_loss, reason = "a small constant")]
-fn at_round(
+fn time_reads(
     reader: &LogReader,
     bare: &mut RawRead,
     (range, seed): (u64, u64),
-    turns: usize,
+    trials: usize,
 ) -> (f64, f64) {
-    let mut rng = Dice(seed);
+    let mut rng = Rng(seed);
     let mut took = (Samples::default(), Samples::default());
-    for _ in 0..turns {
-        let places: Vec<u64> = (0..TURN).map(|_| rng.roll()).collect();
+    for _ in 0..trials {
+        let places: Vec<u64> = (0..READS_PER_SAMPLE).map(|_| rng.next_u64()).collect();
         took.0.time(|| {
             for place in &places {
                 let entry = reader.at(1 + place % range).expect("the entry should be readable");
@@ -180,7 +180,10 @@ fn at_round(
             }
         });
     }
-    (took.0.percentile(0.5) / TURN as f64, took.1.percentile(0.5) / TURN as f64)
+    (
+        took.0.percentile(0.5) / READS_PER_SAMPLE as f64,
+        took.1.percentile(0.5) / READS_PER_SAMPLE as f64,
+    )
 }
 
 /// Scans all entries with checksum verification. Returns the table row and the nanoseconds per
@@ -193,7 +196,7 @@ fn scan(
     content: Content,
     mode: ReadMode,
 ) -> (Figure, f64) {
-    const STRETCH: usize = 1 << 11;
+    const ENTRIES_PER_SAMPLE: usize = 1 << 11;
     let mut rounds = Vec::new();
     let mut sums = Samples::default();
     let bytes = fs::read(&segments(log).expect("the log should be readable")[0])
@@ -204,8 +207,8 @@ fn scan(
         let mut count = 0;
         while count < content.entries() {
             let read = took.time(|| {
-                let stretch = entries.by_ref().take(STRETCH);
-                stretch.fold(0, |count, entry| {
+                let chunk = entries.by_ref().take(ENTRIES_PER_SAMPLE);
+                chunk.fold(0, |count, entry| {
                     assert_eq!(entry.expect("the entry should be readable").payload.len(), PAYLOAD);
                     count + 1
                 })
@@ -214,25 +217,25 @@ fn scan(
             count += read;
         }
         assert_eq!(count, content.entries());
-        for stretch in bytes.chunks_exact(STRETCH * PAYLOAD) {
+        for chunk in bytes.chunks_exact(ENTRIES_PER_SAMPLE * PAYLOAD) {
             sums.time(|| {
-                for payload in stretch.chunks_exact(PAYLOAD) {
+                for payload in chunk.chunks_exact(PAYLOAD) {
                     std::hint::black_box(crc32fast::hash(payload));
                 }
             });
         }
-        rounds.push(STRETCH as f64 * 1e3 / took.percentile(0.5));
+        rounds.push(ENTRIES_PER_SAMPLE as f64 * 1e3 / took.percentile(0.5));
     }
     let (value, batch) = (median(rounds), content.batch);
     let (label, target) = match mode {
         ReadMode::Mapped if batch > 1 => ("mapped", Target::AtLeast(15.0)),
-        ReadMode::Mapped => ("mapped", Target::Shown),
-        ReadMode::Positioned => ("positioned", Target::Shown),
+        ReadMode::Mapped => ("mapped", Target::ReportOnly),
+        ReadMode::Positioned => ("positioned", Target::ReportOnly),
     };
     let figure = Figure {
         name: format!("scan, {label}, batches of {batch}"),
         engine: time(1e3 / value),
-        raw: time(sums.percentile(0.5) / STRETCH as f64),
+        raw: time(sums.percentile(0.5) / ENTRIES_PER_SAMPLE as f64),
         value,
         unit: "M/s",
         target,

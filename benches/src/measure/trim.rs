@@ -14,12 +14,12 @@ use crate::{
 
 /// Trims the first half of several copies of a closed log and reclaims their segment files.
 #[must_use]
-pub fn half(plan: &Plan, log: &Path, content: Content) -> Vec<Figure> {
+pub fn trim_half(plan: &Plan, log: &Path, content: Content) -> Vec<Figure> {
     let mut rounds = Vec::new();
     for _ in 0..plan.rounds.max(7) {
         rounds.push(once(plan, log, content));
     }
-    let middle = |pick: fn(&[f64; 3]) -> f64| median(rounds.iter().map(pick).collect());
+    let median_of = |pick: fn(&[f64; 3]) -> f64| median(rounds.iter().map(pick).collect());
     let name = format!("trim_prefix of half of {} MiB", content.bytes >> 20);
     let figure = |name, engine: f64, raw: f64, value: f64, target| Figure {
         name,
@@ -32,16 +32,16 @@ pub fn half(plan: &Plan, log: &Path, content: Content) -> Vec<Figure> {
     vec![
         figure(
             format!("{name}, the call"),
-            middle(|r| r[0]),
+            median_of(|r| r[0]),
             0.0,
-            middle(|r| r[0]) / 1e6,
-            Target::Shown,
+            median_of(|r| r[0]) / 1e6,
+            Target::ReportOnly,
         ),
         figure(
             format!("{name} and reclaim, beyond syncs and unlinks"),
-            middle(|r| r[1]),
-            middle(|r| r[2]),
-            middle(|r| r[1] - r[2]) / 1e6,
+            median_of(|r| r[1]),
+            median_of(|r| r[2]),
+            median_of(|r| r[1] - r[2]) / 1e6,
             Target::AtMost(2.0),
         ),
     ]

@@ -283,13 +283,13 @@ fn a_client_that_closes_its_side_is_answered_to_the_end() {
 fn reading_pauses_at_the_connection_limits() {
     let mut client = TestClient::new();
     client.replica.hold();
-    let pipeline = "INCR n\r\n".repeat(UNDER_WAY_MAX + 10);
+    let pipeline = "INCR n\r\n".repeat(IN_FLIGHT_MAX + 10);
     assert_eq!(client.send(&pipeline), "");
-    assert_eq!((client.replica.held(), client.exchange.wants_input()), (UNDER_WAY_MAX, false));
+    assert_eq!((client.replica.held(), client.exchange.wants_input()), (IN_FLIGHT_MAX, false));
     client.replica.release();
     client.send("");
     client.replica.release();
-    assert!(client.send("").ends_with(&format!(":{}\r\n", UNDER_WAY_MAX + 10)));
+    assert!(client.send("").ends_with(&format!(":{}\r\n", IN_FLIGHT_MAX + 10)));
     // Ready replies that are queued after a pending one also count against the limit.
     client.send("SET a 1\r\n");
     client.send(&"PING\r\n".repeat(PIPELINE_MAX));

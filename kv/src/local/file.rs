@@ -27,7 +27,7 @@ pub(super) struct ClusterFile {
     /// The cluster id. Nodes reject peers with a different one.
     pub(super) id: u64,
     /// Whether all nodes have started once. From then on, they are started without `--create`.
-    pub(super) begun: bool,
+    pub(super) has_started: bool,
     /// The nodes' addresses.
     pub(super) members: Members,
     /// Each node's HTTP port in the order of `members`, or empty.
@@ -68,17 +68,17 @@ pub(super) fn save(dir: &Path, file: &ClusterFile) -> io::Result<()> {
 }
 
 fn render(file: &ClusterFile) -> String {
-    let begun = if file.begun { "yes" } else { "no" };
+    let has_started = if file.has_started { "yes" } else { "no" };
     let ports: Vec<String> = file.http_ports.iter().map(u16::to_string).collect();
     let (id, members, ports) = (file.id, &file.members, ports.join(","));
-    format!("cluster {id:016x}\nbegun {begun}\nnodes {members}\nhttp {ports}\n")
+    format!("cluster {id:016x}\nbegun {has_started}\nnodes {members}\nhttp {ports}\n")
 }
 
 fn parse(text: &str) -> Option<ClusterFile> {
     let mut lines = text.lines();
     let mut value = |name| lines.next()?.strip_prefix(name)?.strip_prefix(' ');
     let id = u64::from_str_radix(value("cluster")?, 16).ok()?;
-    let begun = match value("begun")? {
+    let has_started = match value("begun")? {
         "yes" => true,
         "no" => false,
         _ => return None,
@@ -92,7 +92,7 @@ fn parse(text: &str) -> Option<ClusterFile> {
         }
     };
     let ports_match_nodes = http_ports.is_empty() || http_ports.len() == members.len();
-    ports_match_nodes.then_some(ClusterFile { id, begun, members, http_ports })
+    ports_match_nodes.then_some(ClusterFile { id, has_started, members, http_ports })
 }
 
 #[cfg(test)]
@@ -104,9 +104,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(load(dir.path()).unwrap(), None);
         let members: Members = "1=127.0.0.1:1@2,2=127.0.0.1:3@4".parse().unwrap();
-        for begun in [false, true] {
+        for has_started in [false, true] {
             let (members, http_ports) = (members.clone(), vec![5, 6]);
-            let file = ClusterFile { id: fresh_id(), begun, members, http_ports };
+            let file = ClusterFile { id: fresh_id(), has_started, members, http_ports };
             save(dir.path(), &file).unwrap();
             assert_eq!(load(dir.path()).unwrap(), Some(file));
         }

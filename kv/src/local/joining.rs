@@ -14,16 +14,17 @@ use crate::members::{Member, Members};
 
 impl LocalCluster {
     /// Reserves an id and ports for a new node, and returns the id. The node will start with
-    /// `--create --join`. Afterward, either [keep](Self::keep) it or [remove](Self::send_away) it.
+    /// `--create --join`. Call [`Self::save_node`] once `RAFT ADD` has succeeded, or
+    /// [`Self::discard_node`] if it has failed.
     ///
     /// # Errors
     /// Fails if the ports cannot be bound.
-    pub fn invite(&mut self) -> io::Result<u64> {
+    pub fn reserve_node(&mut self) -> io::Result<u64> {
         let id = self.file.members.iter().map(|(id, _)| id).max().unwrap_or(0) + 1;
         let [http, client, raft] = [bind(0)?, bind(0)?, bind(0)?];
         let (client_port, raft_port) = (client.local_addr()?.port(), raft.local_addr()?.port());
         let http_port = http.local_addr()?.port();
-        [http, client, raft].into_iter().for_each(|bound| self.keep_port(bound));
+        [http, client, raft].into_iter().for_each(|bound| self.hold_port(bound));
         let member = Member { ip: IpAddr::V4(Ipv4Addr::LOCALHOST), client_port, raft_port };
         self.set_members(self.file.members.iter().chain([(id, member)]).collect());
         if self.file.http_ports.len() + 1 == self.file.members.len() {
@@ -33,29 +34,31 @@ impl LocalCluster {
         Ok(id)
     }
 
-    /// Saves an invited node to the cluster file. Later starts use its existing log.
+    /// Adds a node from [`Self::reserve_node`] to the cluster file. Later starts use its existing
+    /// log.
     ///
     /// # Errors
     /// Fails if the cluster file cannot be written.
-    pub fn keep(&mut self, id: u64) -> io::Result<()> {
+    pub fn save_node(&mut self, id: u64) -> io::Result<()> {
         if self.joining.remove(&id) {
             file::save(&self.dir, &self.file)?;
         }
         Ok(())
     }
 
-    /// Kills an invited node and deletes its directory. Does nothing if the node was kept.
+    /// Kills a node from [`Self::reserve_node`], releases its id and deletes its directory. Does
+    /// nothing if the node has been saved.
     ///
     /// # Errors
     /// Fails if the process cannot be killed or the directory cannot be deleted.
-    pub fn send_away(&mut self, id: u64) -> io::Result<()> {
+    pub fn discard_node(&mut self, id: u64) -> io::Result<()> {
         if !self.joining.remove(&id) {
             return Ok(());
         }
         self.kill(id)?;
-        let place = self.file.members.iter().position(|(member, _)| member == id);
-        if let Some(place) = place.filter(|place| *place < self.file.http_ports.len()) {
-            self.file.http_ports.remove(place);
+        let position = self.file.members.iter().position(|(member, _)| member == id);
+        if let Some(position) = position.filter(|at| *at < self.file.http_ports.len()) {
+            self.file.http_ports.remove(position);
         }
         self.set_members(self.file.members.iter().filter(|(member, _)| *member != id).collect());
         match std::fs::remove_dir_all(self.node_dir(id)) {

@@ -81,7 +81,7 @@ impl Proxy {
     ///
     /// # Errors
     /// Fails if the port cannot be bound or the thread cannot be started.
-    pub fn stand_before(&mut self, node: u64, port: u16, at: u16) -> io::Result<u16> {
+    pub fn add_front(&mut self, node: u64, port: u16, at: u16) -> io::Result<u16> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, at))?;
         listener.set_nonblocking(true)?;
         let front = listener.local_addr()?.port();

@@ -28,7 +28,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 impl Server {
     /// Pauses requests while `hand_over` transfers leadership, and then redirects clients to the
     /// new leader for up to 250 ms. Call it before [`Server::drain`].
-    pub async fn give_way<T>(&self, hand_over: impl Future<Output = T>) -> T {
+    pub async fn redirect_clients<T>(&self, hand_over: impl Future<Output = T>) -> T {
         let shared = &self.shared;
         shared.enter(Phase::HandingOver);
         // Acquiring all write permits waits for the writes in flight and blocks new ones.
@@ -36,10 +36,10 @@ impl Server {
             timeout(WRITES_TIMEOUT, shared.write_permits.acquire_many(shared.write_permits_max))
                 .await;
         let transfer_result = hand_over.await;
-        let another_leads = timeout(REDIRECT_TIMEOUT, self.another_leads()).await;
+        let other_node_is_leader = timeout(REDIRECT_TIMEOUT, self.other_node_is_leader()).await;
         drop(writes);
         shared.enter(Phase::Leaving);
-        if another_leads == Ok(true) {
+        if other_node_is_leader == Ok(true) {
             // `drain` closes any connections that remain.
             let _ = timeout(REDIRECT_TIMEOUT, shared.wait_for_no_clients()).await;
         }
@@ -48,7 +48,7 @@ impl Server {
 
     /// Waits until a leader is known and returns whether it is another node. This node steps down
     /// shortly before it hears from its successor.
-    async fn another_leads(&self) -> bool {
+    async fn other_node_is_leader(&self) -> bool {
         loop {
             if let Some(leader) = self.shared.replica.status().leader {
                 return leader != self.shared.id;

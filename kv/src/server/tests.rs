@@ -112,11 +112,12 @@ fn stalled_clients_are_disconnected_but_idle_ones_are_not() {
     let running = start_with(10, |server| server.with_bounds(bounds));
     let mut idle = connect(&running);
     idle.write_all(b"PING\r\n").unwrap();
-    let mut deaf = connect(&running);
+    let mut non_reader = connect(&running);
     let value = "v".repeat(1 << 20);
-    deaf.write_all(format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1048576\r\n{value}\r\n").as_bytes())
+    non_reader
+        .write_all(format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1048576\r\n{value}\r\n").as_bytes())
         .unwrap();
-    deaf.write_all("GET k\r\n".repeat(64).as_bytes()).unwrap();
+    non_reader.write_all("GET k\r\n".repeat(64).as_bytes()).unwrap();
     let mut slow = connect(&running);
     slow.write_all(
         format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1048576\r\n{}", &value[..9999]).as_bytes(),
@@ -127,7 +128,7 @@ fn stalled_clients_are_disconnected_but_idle_ones_are_not() {
     assert!(!matches!(slow.read(&mut [0]), Ok(1..)), "an incomplete request was answered");
     std::thread::sleep(stall_max);
     let mut rest = Vec::new();
-    let _ = deaf.read_to_end(&mut rest);
+    let _ = non_reader.read_to_end(&mut rest);
     assert!(rest.len() < 60 << 20, "{}", rest.len());
     let mut from = BufReader::new(idle.try_clone().unwrap());
     idle.write_all(b"PING\r\n").unwrap();
@@ -157,7 +158,7 @@ fn a_request_during_a_leadership_transfer_is_redirected() {
     let mut from = BufReader::new(socket.try_clone().unwrap());
     socket.write_all(b"PING\r\n").unwrap();
     assert_eq!(Reply::read(&mut from).unwrap(), Reply::Simple("PONG".into()));
-    let handed = runtime.block_on(server.give_way(async {
+    let handed = runtime.block_on(server.redirect_clients(async {
         socket.write_all(b"SET foo 1\r\nGET foo\r\n").unwrap();
         // Give an incorrect server enough time to reply.
         tokio::time::sleep(Duration::from_millis(50)).await;

@@ -14,7 +14,7 @@ use hardlog_kv::{
     tls::{Identity, ServerTls},
 };
 
-use super::{file, typed};
+use super::{file, values};
 
 /// The source of a password.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -65,7 +65,7 @@ pub(crate) struct AccessSettings {
     #[arg(long, value_name = "FILE")]
     pub(crate) client_tls_authority: Option<PathBuf>,
     /// Seconds that a client has for its TLS handshake and authentication [default: 10]
-    #[arg(long, value_parser = typed::seconds(1..=3600))]
+    #[arg(long, value_parser = values::seconds(1..=3600))]
     auth_timeout: Option<u64>,
 }
 

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use hardlog::MasterKey;
 
-use super::{environment, typed};
+use super::{environment, values};
 use crate::Failure;
 
 /// The key files given by one source, or merged from all.
@@ -37,7 +37,7 @@ impl KeyFiles {
     /// Reads the keys for the log in `dir`, the current one first.
     pub(crate) fn load(&self, dir: &Path) -> Result<Vec<MasterKey>, Failure> {
         // An empty list, as in `previous-encryption-key-file = []`, arrives as one empty name.
-        let previous = self.previous.iter().flatten().map(|name| typed::bare(name));
+        let previous = self.previous.iter().flatten().map(|name| values::bare(name));
         let previous: Vec<_> = previous.filter(|name| !name.is_empty()).map(Path::new).collect();
         if self.current.is_none() && !previous.is_empty() {
             return Err("previous-encryption-key-file needs encryption-key-file".into());

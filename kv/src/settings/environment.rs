@@ -8,7 +8,7 @@ use std::{ffi::OsString, net::IpAddr, path::PathBuf};
 
 use hardlog_kv::access::Password;
 
-use super::{KeyFiles, Secret, Settings, parse, typed};
+use super::{KeyFiles, Secret, Settings, parse, values};
 use crate::shell;
 
 /// The prefix of all variable names.
@@ -36,8 +36,8 @@ pub(super) fn read(
             continue;
         }
         // `docker run --env-file` does not strip quotes. Strip them here, except from the log
-        // directory: see `typed::directory`.
-        let text = if name == "DIR" { &text } else { typed::bare(&text) };
+        // directory: see `values::directory`.
+        let text = if name == "DIR" { &text } else { values::bare(&text) };
         if name == "CONFIG" {
             config = Some(PathBuf::from(text));
             continue;

@@ -60,14 +60,14 @@ impl NodeSettings {
             Some(_) => "anyone who reaches it can read and write all keys",
             None => "anyone who reaches it can read and write all keys and change the membership",
         };
-        let lack = match (access.client_tls_certificate.is_some(), access.authenticates()) {
+        let weakness = match (access.client_tls_certificate.is_some(), access.authenticates()) {
             (true, true) => return None,
             (true, false) => format!("has no authentication, so {anyone}"),
             (false, true) => "has no TLS, so passwords and data are sent unencrypted".to_owned(),
             (false, false) => format!("has no TLS and no authentication, so {anyone}"),
         };
         is_remote(self.listen).then(|| Exposure {
-            description: format!("the client port {} {lack}", self.listen),
+            description: format!("the client port {} {weakness}", self.listen),
             remedy: "Set client-tls-certificate, client-tls-key and password-file, or use \
                      --insecure",
             allowed: self.insecure,

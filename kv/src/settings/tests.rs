@@ -19,7 +19,7 @@ fn with(file: &str, variables: &[(&str, &str)], more: &[&str]) -> Result<NodeSet
     std::fs::write(&path, file).unwrap();
     let mut arguments = vec!["--id=1", "--dir=d", "--peers", PEERS];
     arguments.extend(more);
-    gather(flags(&arguments), Some(&path), environment(variables).into_iter())
+    from_sources(flags(&arguments), Some(&path), environment(variables).into_iter())
 }
 
 #[test]
@@ -50,14 +50,14 @@ fn all_settings_can_come_from_a_file_named_in_the_environment() {
     );
     std::fs::write(&path, file).unwrap();
     let variables = environment(&[("HARDLOG_KV_CONFIG", path.to_str().unwrap())]);
-    let settings = gather(Settings::default(), None, variables.into_iter()).unwrap();
+    let settings = from_sources(Settings::default(), None, variables.into_iter()).unwrap();
     assert_eq!((settings.id, settings.cluster, settings.create), (2, 0x2a, true));
     assert_eq!((settings.snapshot_every_bytes, settings.segment_bytes), (1 << 20, 8 << 20));
     assert_eq!(settings.stop_timeout, Duration::from_secs(9));
     assert_eq!(settings.peers, PEERS.parse().unwrap());
     let flag = flags(&["--create=false"]);
     let variables = environment(&[("HARDLOG_KV_CONFIG", path.to_str().unwrap())]);
-    assert!(!gather(flag, None, variables.into_iter()).unwrap().create);
+    assert!(!from_sources(flag, None, variables.into_iter()).unwrap().create);
 }
 
 #[test]
@@ -96,7 +96,7 @@ fn an_invalid_value_is_reported_with_its_source() {
 #[test]
 fn missing_and_inconsistent_settings_are_reported() {
     let none = || Vec::new().into_iter();
-    let error = |arguments: &[&str]| gather(flags(arguments), None, none()).unwrap_err();
+    let error = |arguments: &[&str]| from_sources(flags(arguments), None, none()).unwrap_err();
     assert!(error(&[]).contains("id is not set"));
     assert!(error(&["--id=1"]).contains("peers is not set"));
     assert!(error(&["--id=3", "--peers", PEERS]).contains("does not include node 3"));
@@ -105,11 +105,11 @@ fn missing_and_inconsistent_settings_are_reported() {
         let arguments = ["--id=1", "--dir=d", "--peers", PEERS, beyond];
         assert!(error(&arguments).contains("insecure"), "{beyond}");
         let arguments = [&arguments[..], &["--insecure"]].concat();
-        assert!(gather(flags(&arguments), None, none()).is_ok(), "{beyond}");
+        assert!(from_sources(flags(&arguments), None, none()).is_ok(), "{beyond}");
     }
     let half = ["--id=1", "--dir=d", "--peers", PEERS, "--tls-key=k"];
     assert!(error(&half).contains("set all of"));
-    let gone = gather(Settings::default(), Some(Path::new("/nonexistent/node.toml")), none());
+    let gone = from_sources(Settings::default(), Some(Path::new("/nonexistent/node.toml")), none());
     assert!(gone.unwrap_err().contains("/nonexistent/node.toml: "));
 }
 
@@ -164,7 +164,7 @@ fn values_may_have_units_and_whitespace() {
 #[test]
 fn a_node_may_be_named_and_is_looked_up() {
     let arguments = ["--id=1", "--dir=d", "--peers=1=localhost:1@2,2=127.0.0.1:3@4"];
-    let settings = gather(flags(&arguments), None, Vec::new().into_iter()).unwrap();
+    let settings = from_sources(flags(&arguments), None, Vec::new().into_iter()).unwrap();
     assert!(settings.listen.ip().is_loopback() && settings.raft_listen.port() == 2);
     assert_eq!(settings.hosts.get(1).unwrap().name, "localhost");
 }
@@ -204,7 +204,7 @@ fn quotes_in_variables_are_stripped_except_from_the_log_directory() {
             ("HARDLOG_KV_PEERS", PEERS),
             ("HARDLOG_KV_DIR", dir),
         ]);
-        gather(Settings::default(), None, variables.into_iter())
+        from_sources(Settings::default(), None, variables.into_iter())
     };
     let here = std::env::current_dir().unwrap();
     for dir in ["\"/var/lib/hardlog\"", "'data'", "~/data", "$HOME/data", " data", "/data "] {

@@ -108,9 +108,9 @@ fn conditional_writes_honor_their_condition_and_reply_mode() {
         ("4", equal("3"), Answer::Done, Outcome::Done, Some("4")),
         ("5", When::Always, Answer::Old, old("4"), Some("5")),
     ] {
-        let told = format!("{value} {when:?} {answer:?}");
-        assert_eq!(one(&mut store, set_if("k", value, when, answer)), outcome, "{told}");
-        assert_eq!(get(&store, "k").as_deref(), after.map(str::as_bytes), "{told}");
+        let case = format!("{value} {when:?} {answer:?}");
+        assert_eq!(one(&mut store, set_if("k", value, when, answer)), outcome, "{case}");
+        assert_eq!(get(&store, "k").as_deref(), after.map(str::as_bytes), "{case}");
     }
     assert_eq!(one(&mut store, Op::GetDel { key: "k".into() }), old("5"));
     assert_eq!(one(&mut store, Op::GetDel { key: "k".into() }), Outcome::Nothing);
@@ -288,7 +288,7 @@ fn a_snapshot_with_a_hostile_length_or_a_key_twice_is_refused() {
 }
 
 #[derive(Clone, Debug)]
-enum Turn {
+enum Action {
     Set(u8, u8),
     Del(u8),
     Incr(u8),
@@ -296,40 +296,40 @@ enum Turn {
     Restore,
 }
 
-fn turn() -> impl Strategy<Value = Turn> {
+fn action() -> impl Strategy<Value = Action> {
     prop_oneof![
-        4 => (0..20_u8, any::<u8>()).prop_map(|(key, value)| Turn::Set(key, value)),
-        2 => (0..20_u8).prop_map(Turn::Del),
-        2 => (0..20_u8).prop_map(Turn::Incr),
-        1 => Just(Turn::Freeze),
-        1 => Just(Turn::Restore),
+        4 => (0..20_u8, any::<u8>()).prop_map(|(key, value)| Action::Set(key, value)),
+        2 => (0..20_u8).prop_map(Action::Del),
+        2 => (0..20_u8).prop_map(Action::Incr),
+        1 => Just(Action::Freeze),
+        1 => Just(Action::Restore),
     ]
 }
 
 proptest! {
     /// Compares the store with a `BTreeMap`, including restores of earlier snapshots.
     #[test]
-    fn the_store_is_a_map(steps in vec(turn(), 0..60)) {
+    fn the_store_is_a_map(steps in vec(action(), 0..60)) {
         let (mut store, mut model) = (Store::new(), std::collections::BTreeMap::new());
         let mut frozen = (store.freeze(), model.clone());
         for step in steps {
             match step {
-                Turn::Set(key, value) => {
+                Action::Set(key, value) => {
                     store.apply(&[set(&key.to_string(), &value.to_string())]);
                     model.insert(key, i64::from(value));
                 }
-                Turn::Del(key) => {
+                Action::Del(key) => {
                     store.apply(&[del(&[&key.to_string()])]);
                     model.remove(&key);
                 }
-                Turn::Incr(key) => {
+                Action::Incr(key) => {
                     let value = model.entry(key).or_insert(0);
                     *value += 1;
                     let done = store.apply(&[incr(&key.to_string())]);
                     prop_assert_eq!(&done[..], [Outcome::Count(*value)]);
                 }
-                Turn::Freeze => frozen = (store.freeze(), model.clone()),
-                Turn::Restore => {
+                Action::Freeze => frozen = (store.freeze(), model.clone()),
+                Action::Restore => {
                     let mut bytes = Vec::new();
                     frozen.0.write_to(&mut bytes).unwrap();
                     store.restore(&mut &bytes[..]).unwrap();

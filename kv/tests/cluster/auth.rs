@@ -228,32 +228,32 @@ fn wrong_credentials_are_explained_and_no_output_shows_a_password() {
     }
     let connector = cluster.connector();
     let mut node = connector.open(cluster.nodes.addresses()[0]).unwrap();
-    let mut shown = format!("{connector:?} {node:?}");
+    let mut all_output = format!("{connector:?} {node:?}");
     for words in [&["AUTH", ADMIN, DATA][..], &["INFO"], &["CONFIG", "GET", "requirepass", "*"]] {
-        shown += &format!("{:?}", node.call(words).unwrap());
+        all_output += &format!("{:?}", node.call(words).unwrap());
     }
     for path in ["status", "metrics"] {
         let mut socket = TcpStream::connect(cluster.nodes.http_address(1).unwrap()).unwrap();
         socket.write_all(format!("GET /{path} HTTP/1.0\r\n\r\n").as_bytes()).unwrap();
-        socket.read_to_string(&mut shown).unwrap();
+        socket.read_to_string(&mut all_output).unwrap();
     }
     for command in ["serve", "client"] {
         let mut help = Command::new(PROGRAM);
         help.args([command, "--help"]).env("HARDLOG_KV_PASSWORD", DATA);
-        shown += &printed(&help.output().unwrap());
+        all_output += &printed(&help.output().unwrap());
     }
     cluster.nodes.stop_all().unwrap();
     for file in [cluster.nodes.node_output(1), cluster.file("node-1.ndjson")] {
-        shown += &std::fs::read_to_string(file).unwrap();
+        all_output += &std::fs::read_to_string(file).unwrap();
     }
     for expected in [
         "kv_auth_failures_total 2",
         "127.0.0.1 sent a wrong user name or password",
         "warning: insecure is set",
     ] {
-        assert!(shown.contains(expected), "{expected} is not in {shown}");
+        assert!(all_output.contains(expected), "{expected} is not in {all_output}");
     }
-    assert!(!shown.contains("s3cret"), "{shown}");
+    assert!(!all_output.contains("s3cret"), "{all_output}");
 }
 
 #[test]

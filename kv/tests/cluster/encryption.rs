@@ -20,7 +20,7 @@ use tempfile::TempDir;
 
 use crate::{
     harness::{PROGRAM, TIMEOUT, info, until, write_with_retry},
-    members::Extra,
+    members::ExtraNode,
 };
 
 const CANARY: &str = "canary-4f1c";
@@ -28,7 +28,7 @@ const CANARY: &str = "canary-4f1c";
 /// Nodes that each get their own flags. They run in one directory, which also holds the key files
 /// `old.key` and `new.key`.
 struct Nodes {
-    running: BTreeMap<u64, Extra>,
+    running: BTreeMap<u64, ExtraNode>,
     /// Only reserves the ports.
     ports: LocalCluster,
     dir: TempDir,
@@ -84,7 +84,7 @@ impl Nodes {
         let output = fs::File::create(self.path(&format!("{id}.out"))).unwrap();
         let mut command = self.program(&self.serve(id, peers, flags));
         command.stdin(Stdio::piped()).stdout(output.try_clone().unwrap()).stderr(output);
-        self.running.insert(id, Extra(command.spawn().unwrap()));
+        self.running.insert(id, ExtraNode(command.spawn().unwrap()));
         until("the node to listen", || {
             let ended = self.running.get_mut(&id).unwrap().0.try_wait().unwrap();
             assert!(ended.is_none(), "{}", self.output(id));

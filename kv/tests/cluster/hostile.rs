@@ -108,11 +108,11 @@ fn a_malformed_request_closes_only_its_own_connection() {
         ("POST / HTTP/1.1\r\nHost: x\r\n\r\n".to_owned(), "this is not an HTTP server"),
     ] {
         let printed = send_and_read_to_end(normal.address, attack.as_bytes());
-        let shown = &attack[..attack.len().min(40)];
+        let prefix = &attack[..attack.len().min(40)];
         // A reset caused by unread input may discard the reply.
         let lost = attack.len() > 1000 && printed.is_empty();
         let refused = printed.starts_with("-ERR Protocol error: ") && printed.contains(refusal);
-        assert!(lost || refused, "{shown:?}: {printed:?}");
+        assert!(lost || refused, "{prefix:?}: {printed:?}");
         normal.assert_served();
     }
     normal.assert_memory_growth_below(24.0);
@@ -244,8 +244,8 @@ fn monitoring_responds_despite_incomplete_and_malformed_requests() {
         let _ = socket.read_to_end(&mut printed);
         let printed = String::from_utf8_lossy(&printed);
         let code = printed.split(' ').nth(1).map_or(0, |code| code.parse::<u16>().unwrap());
-        let shown = String::from_utf8_lossy(&attack[..attack.len().min(40)]).into_owned();
-        assert!(code == 0 || (least..=most).contains(&code), "{shown:?}: {printed}");
+        let prefix = String::from_utf8_lossy(&attack[..attack.len().min(40)]).into_owned();
+        assert!(code == 0 || (least..=most).contains(&code), "{prefix:?}: {printed}");
         assert_eq!(get(normal.http, "GET", "/healthz").0, 200);
     }
     // A request that is valid except for its length.

@@ -14,9 +14,9 @@ use hardlog_kv::{
 use crate::harness::{PROGRAM, TIMEOUT, TestCluster, info, until, write_with_retry};
 
 /// A node started outside the `LocalCluster`, which is killed on drop.
-pub(crate) struct Extra(pub(crate) Child);
+pub(crate) struct ExtraNode(pub(crate) Child);
 
-impl Drop for Extra {
+impl Drop for ExtraNode {
     fn drop(&mut self) {
         // The process may have exited already.
         let _ = self.0.kill();
@@ -95,7 +95,7 @@ fn a_node_is_added_catches_up_votes_and_clients_find_it_and_one_is_removed() {
         .stdout(Stdio::null())
         .spawn()
         .unwrap();
-    let _extra = Extra(child);
+    let _extra = ExtraNode(child);
     until("the new node", || Connection::open(address).ok());
     order(&cluster, &["RAFT", "ADD", "4", &place]);
     until("a fourth voter", || (role(&cluster, 4)? == "follower").then_some(()));
@@ -151,7 +151,7 @@ fn clients_find_a_node_that_moved_and_an_operator_can_move_one_by_hand() {
     let arguments = cluster.nodes.serve_arguments(id);
     let arguments = arguments.iter().map(|argument| argument.replace(&was, &place));
     let child = Command::new(PROGRAM).args(arguments).stdout(Stdio::null()).spawn().unwrap();
-    let moved = Extra(child);
+    let moved = ExtraNode(child);
     until("the leader to learn the new address", || {
         (peer_field(&cluster, id, "client")? == address.to_string()).then_some(())
     });

@@ -13,9 +13,9 @@ use hardlog_kv::{
 };
 
 #[derive(Default)]
-struct Own(Mutex<Vec<String>>);
+struct CustomReplica(Mutex<Vec<String>>);
 
-impl Replica for Own {
+impl Replica for CustomReplica {
     fn propose(&self, proposals: Vec<Proposal>) {
         proposals.into_iter().for_each(|proposal| (proposal.done)(Err(Refusal::Busy)));
     }
@@ -66,7 +66,7 @@ impl Replica for Own {
 
 #[test]
 fn a_replica_written_for_0_1_0_compiles_and_receives_every_command() {
-    let own = Arc::new(Own::default());
+    let own = Arc::new(CustomReplica::default());
     for words in ["RAFT REMOVE 2", "RAFT REMOVE 3 FORCE", "RAFT TRANSFER"] {
         let words = words.split(' ').map(|word| word.as_bytes().to_vec().into()).collect();
         let Ok(Command::Order(order)) = Command::parse(words) else { panic!("an order") };

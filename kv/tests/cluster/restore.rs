@@ -13,7 +13,7 @@ use serde_json::json;
 
 use crate::{
     harness::{PROGRAM, TIMEOUT, TestCluster, info, until, write_with_retry},
-    members::{Extra, free},
+    members::{ExtraNode, free},
 };
 
 /// Writes a backup in the layout of `wal-tool backup`.
@@ -37,10 +37,10 @@ fn restore(root: &Path, arguments: &[&str]) -> Result<String, String> {
     if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
 }
 
-fn serve(root: &Path, arguments: &str) -> Extra {
+fn serve(root: &Path, arguments: &str) -> ExtraNode {
     let mut command = Command::new(PROGRAM);
     command.current_dir(root).args(["serve", "--cluster=abc"]).args(arguments.split(' '));
-    Extra(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap())
+    ExtraNode(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap())
 }
 
 #[test]

@@ -20,12 +20,12 @@ const VIOLATION_CONTEXT: usize = 20;
 const CONTEXT_MAX: usize = 10_000;
 
 /// A row to print: whether rows were skipped before it, the row, and its colour.
-type Shown = (bool, Row, Option<Rgb>);
+type OutputRow = (bool, Row, Option<Rgb>);
 
 /// The result of passing one row to the filter.
 #[derive(Debug, Default)]
 pub(super) struct Selection {
-    pub(super) rows: Vec<Shown>,
+    pub(super) rows: Vec<OutputRow>,
     /// Whether the caller should continue reading.
     pub(super) more: bool,
 }

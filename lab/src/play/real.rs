@@ -174,8 +174,8 @@ impl RealCluster {
             cluster.set_traces(traces.clone());
             for (id, member) in cluster.members().clone().iter() {
                 // Move the node to a new port, and let the proxy take its advertised one.
-                let port = cluster.step_back(id)?;
-                proxy.stand_before(id, port, member.raft_port)?;
+                let port = cluster.move_raft_listener(id)?;
+                proxy.add_front(id, port, member.raft_port)?;
             }
             Ok((cluster, proxy, traces))
         };

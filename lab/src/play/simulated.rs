@@ -168,7 +168,7 @@ impl World for SimulatedCluster {
     }
 
     fn new_events(&mut self) -> Vec<u8> {
-        let events = self.recording.bytes_behind(self.events_offset);
+        let events = self.recording.bytes_from(self.events_offset);
         self.events_offset += events.len();
         events
     }

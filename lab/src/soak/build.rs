@@ -55,7 +55,7 @@ fn build_command(kind: Kind) -> (&'static [&'static str], &'static str) {
 }
 
 /// Returns the error message for a missing checkout.
-pub(super) fn advice(kind: Kind) -> String {
+pub(super) fn missing_checkout_error(kind: Kind) -> String {
     let (cargo_args, _) = build_command(kind);
     let cargo_args = cargo_args.join(" ");
     format!(
@@ -66,7 +66,7 @@ pub(super) fn advice(kind: Kind) -> String {
 
 /// Builds the binary and returns the path that cargo reports for it.
 pub(super) fn build(kind: Kind, package: Option<&Path>) -> Result<PathBuf, Failure> {
-    let package = package.ok_or_else(|| Failure::Invalid(advice(kind)))?;
+    let package = package.ok_or_else(|| Failure::Invalid(missing_checkout_error(kind)))?;
     let (cargo_args, name) = build_command(kind);
     let cargo = env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     eprintln!("raft-lab: cargo {} in {}", cargo_args.join(" "), package.display());

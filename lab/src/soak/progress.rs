@@ -27,7 +27,7 @@ pub(super) struct Progress {
     terminal: bool,
     colour: bool,
     began: Instant,
-    shown: Option<Instant>,
+    drawn_at: Option<Instant>,
     /// The number of lines in the last table drawn.
     lines: usize,
 }
@@ -36,16 +36,16 @@ impl Progress {
     pub(super) fn new() -> Self {
         let terminal = io::stderr().is_terminal();
         let colour = terminal && env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
-        Self { terminal, colour, began: Instant::now(), shown: None, lines: 0 }
+        Self { terminal, colour, began: Instant::now(), drawn_at: None, lines: 0 }
     }
 
     /// Updates the display if an update is due. `all` is the total number of runs planned.
     pub(super) fn show(&mut self, tally: &Tally, all: u64) {
         let pause = if self.terminal { REDRAW_INTERVAL } else { LINE_INTERVAL };
-        if self.shown.unwrap_or(self.began).elapsed() < pause {
+        if self.drawn_at.unwrap_or(self.began).elapsed() < pause {
             return;
         }
-        self.shown = Some(Instant::now());
+        self.drawn_at = Some(Instant::now());
         let progress = progress(tally, all, self.began.elapsed());
         if !self.terminal {
             return write_stderr(&format!("{progress}\n"));
@@ -63,7 +63,7 @@ impl Progress {
     pub(super) fn report(&mut self, message: &str) {
         let lines: Vec<_> = message.lines().map(visible).collect();
         let text = format!("{}{}\n", self.erase_sequence(), lines.join("\n"));
-        (self.lines, self.shown) = (0, None);
+        (self.lines, self.drawn_at) = (0, None);
         write_stderr(&text);
     }
 

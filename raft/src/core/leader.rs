@@ -64,7 +64,7 @@ struct Reads {
     /// The round of the last heartbeats.
     round: u64,
     /// The round that the reads in `asked` wait for.
-    asked_round: u64,
+    in_flight_round: u64,
     /// Reads for which no round has been started yet.
     waiting: Vec<ReadToken>,
     /// Reads whose round is in flight.
@@ -124,7 +124,7 @@ impl<L: LogView> Core<L> {
         }
         if self.election_elapsed >= self.config.election_ticks_min {
             self.election_elapsed = 0;
-            if self.config.check_quorum && !self.heard_a_quorum() {
+            if self.config.check_quorum && !self.is_quorum_active() {
                 self.become_follower(self.term, None, "no majority was heard");
                 return;
             }
@@ -146,7 +146,7 @@ impl<L: LogView> Core<L> {
     }
 
     /// Whether a majority has responded since the previous call.
-    fn heard_a_quorum(&mut self) -> bool {
+    fn is_quorum_active(&mut self) -> bool {
         let Role::Leader(leader) = &mut self.role else { return false };
         let heard = |id| id == self.id || leader.peers.get(&id).is_some_and(|p| p.active);
         let membership = &self.configurations.newest().membership;
@@ -392,7 +392,7 @@ impl<L: LogView> Core<L> {
             return;
         }
         reads.round += 1;
-        reads.asked_round = reads.round;
+        reads.in_flight_round = reads.round;
         reads.index = self.commit;
         reads.asked = std::mem::take(&mut reads.waiting);
         self.send_heartbeats();
@@ -403,7 +403,7 @@ impl<L: LogView> Core<L> {
         let Role::Leader(leader) = &mut self.role else { return };
         let Leader { peers, reads, .. } = &mut **leader;
         let membership = &self.configurations.newest().membership;
-        if confirmed(self.id, membership, reads.round, peers) < reads.asked_round {
+        if confirmed(self.id, membership, reads.round, peers) < reads.in_flight_round {
             return;
         }
         for token in reads.asked.drain(..) {

@@ -214,11 +214,11 @@ impl<L: LogView> Overlay<L> {
         }
         self.tail_bytes = self.tail.iter().map(entry_bytes).sum();
         let index = from - 1;
-        let term = self.term_before_cut(index);
+        let term = self.term_before_truncation(index);
         self.last = EntryId::new(index, term);
     }
 
-    fn term_before_cut(&self, index: Index) -> Term {
+    fn term_before_truncation(&self, index: Index) -> Term {
         if let Some(entry) = self.tail_at(index) {
             return entry.term();
         }

@@ -28,8 +28,8 @@ pub(super) const LOG_OUTDATED: &str = "its log is behind";
 
 impl<L: LogView> Core<L> {
     /// Starts recording trace events, beginning with the current state. The caller must collect
-    /// them with [`Core::take_notes`], or they accumulate without limit.
-    pub fn keep_notes(&mut self) {
+    /// them with [`Core::take_trace_events`], or they accumulate without limit.
+    pub fn enable_trace_events(&mut self) {
         self.events = Some(EventBuffer { list: Vec::new(), part: self.part() });
         self.record_membership();
         self.record_commit();
@@ -41,8 +41,18 @@ impl<L: LogView> Core<L> {
     }
 
     /// Returns the trace events since the previous call, in order.
-    pub fn take_notes(&mut self) -> Vec<What> {
+    pub fn take_trace_events(&mut self) -> Vec<What> {
         self.events.as_mut().map(|events| std::mem::take(&mut events.list)).unwrap_or_default()
+    }
+
+    /// The name of [`Self::enable_trace_events`] in release 0.1.0.
+    pub fn keep_notes(&mut self) {
+        self.enable_trace_events();
+    }
+
+    /// The name of [`Self::take_trace_events`] in release 0.1.0.
+    pub fn take_notes(&mut self) -> Vec<What> {
+        self.take_trace_events()
     }
 
     #[inline]

@@ -63,7 +63,7 @@ pub(super) struct RepairState {
 #[derive(Debug)]
 struct SnapshotFetch {
     /// The faulty index that the snapshot must cover.
-    reaches: Index,
+    min_index: Index,
     /// The snapshot being downloaded, or `None` before its first chunk.
     id: Option<EntryId>,
     /// The byte offset of the next chunk to request.
@@ -204,9 +204,9 @@ impl Driver {
                 RepairRequest::End { term: self.core.term(), last: self.core.trusted_index() };
             goals.push(RepairGoal { request, only_peer: Some(leader) });
         }
-        if let Some(SnapshotFetch { reaches, id, offset }) = state.fetch {
+        if let Some(SnapshotFetch { min_index, id, offset }) = state.fetch {
             goals.push(RepairGoal {
-                request: RepairRequest::Snapshot { reaches, id, offset },
+                request: RepairRequest::Snapshot { min_index, id, offset },
                 only_peer: None,
             });
         }
@@ -224,15 +224,15 @@ impl Driver {
         out: &mut Output,
     ) {
         let Some(state) = &mut self.repair else {
-            if let RepairData::End { term, last } = response.given {
+            if let RepairData::End { term, last } = response.data {
                 self.core.on_leader_last_index(term, last);
             }
             return;
         };
         let Some((_, response)) = state.client.on_response(from, response) else { return };
         state.answered = true;
-        match response.given {
-            RepairData::Entries { entries, without } => {
+        match response.data {
+            RepairData::Entries { entries, unavailable } => {
                 let taken = entries.iter().filter(|entry| self.core.refill(entry)).count();
                 if taken > 0 {
                     metrics::entries_repaired(taken);
@@ -240,7 +240,7 @@ impl Driver {
                     state.idle = 0;
                     state.sources.insert(from);
                 }
-                self.look_for_snapshot(&without);
+                self.maybe_fetch_snapshot(&unavailable);
             }
             RepairData::Snapshot(chunk) => self.on_snapshot_chunk_fetched(from, chunk, out),
             RepairData::End { term, last } => self.core.on_leader_last_index(term, last),
@@ -266,16 +266,16 @@ impl Driver {
             _ => None,
         };
         let term = self.core.term();
-        let given = end.map_or(RepairData::Nothing, |last| RepairData::End { term, last });
-        RepairResponse { commit: self.core.commit(), given }
+        let data = end.map_or(RepairData::Nothing, |last| RepairData::End { term, last });
+        RepairResponse { commit: self.core.commit(), data }
     }
 
     // ---- snapshots in place of entries
 
     /// Starts fetching a snapshot if a peer has trimmed an entry that this node has not applied,
-    /// and this log holds the last entry of the peer's snapshot. `without` lists the entries that
+    /// and this log holds the last entry of the peer's snapshot. `unavailable` lists the entries that
     /// the peer could not supply.
-    fn look_for_snapshot(&mut self, without: &[(Index, Unavailable)]) {
+    fn maybe_fetch_snapshot(&mut self, unavailable: &[(Index, Unavailable)]) {
         let Some(state) = self.repair.as_mut().filter(|state| state.fetch.is_none()) else {
             return;
         };
@@ -284,8 +284,8 @@ impl Driver {
             _ => None,
         };
         let holds = |id: EntryId| self.core.term_at(id.index) == Slot::Present(id.term);
-        let found = without.iter().filter_map(covers).find(|(_, id)| holds(*id));
-        state.fetch = found.map(|(reaches, _)| SnapshotFetch { reaches, id: None, offset: 0 });
+        let found = unavailable.iter().filter_map(covers).find(|(_, id)| holds(*id));
+        state.fetch = found.map(|(min_index, _)| SnapshotFetch { min_index, id: None, offset: 0 });
     }
 
     fn on_snapshot_chunk_fetched(&mut self, from: NodeId, chunk: SnapshotChunk, out: &mut Output) {

@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// The interval between snapshot attempts on a full disk.
-const SNAPSHOT_AGAIN_TICKS: u32 = 100;
+const SNAPSHOT_RETRY_TICKS: u32 = 100;
 
 impl Driver {
     /// Writes the core's save, a pending snapshot mark, or both.
@@ -109,7 +109,7 @@ impl Driver {
         if saves || self.seen_peers_dirty || self.full_ticks.is_none() {
             self.put_counters(&mut batch, saves);
         }
-        if self.has_made_up_for_loss() {
+        if self.has_recovered_from_loss() {
             boot::put_caught_up(&mut batch);
         }
         if let Some(mark) = self.due_mark() {
@@ -137,7 +137,7 @@ impl Driver {
     /// earlier one. Whatever of it was committed precedes every entry of a later term (Leader
     /// Completeness), and a matching entry implies that all earlier ones match (Log Matching). An
     /// entry of the same term proves nothing, because its leader may have counted the lost entries.
-    fn has_made_up_for_loss(&self) -> bool {
+    fn has_recovered_from_loss(&self) -> bool {
         let Some(opened_in) = self.loss_term else { return false };
         // DURABILITY: a power cut may keep a promise slot but lose the entries of its batch.
         let matches_leader =
@@ -178,7 +178,7 @@ impl Driver {
         let Some(ticks) = self.full_ticks else { return };
         self.full_ticks = Some(ticks.saturating_add(1));
         let marked = self.log.snapshot_mark().map_or(0, |mark| mark.id.index);
-        if ticks.is_multiple_of(SNAPSHOT_AGAIN_TICKS) && self.dispatched > marked {
+        if ticks.is_multiple_of(SNAPSHOT_RETRY_TICKS) && self.dispatched > marked {
             out.apply.push(ApplyTask::Snapshot);
         }
         self.trim_to_snapshot();
@@ -241,7 +241,7 @@ impl Driver {
         if self.abstains && !boot::abstains(&self.log) {
             tracing::info!("the node has caught up and votes again");
             (self.abstains, self.loss_term) = (false, None);
-            self.remember_loss();
+            self.restore_loss();
         }
         if self.cleared_maybe_lost() {
             // DURABILITY: safety does not need this sync, but without it the next restart could
@@ -304,7 +304,7 @@ impl Driver {
         let Some(number) = save_number else { return };
         self.core.abandon_unsaved(why);
         // The discarded changes may have made up for a loss, or replaced faulty entries.
-        self.remember_loss();
+        self.restore_loss();
         self.refresh_faulty_entries();
         self.deferred_replies.retain(|promise| promise.needs() < number);
         self.install = None;

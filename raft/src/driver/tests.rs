@@ -2,9 +2,9 @@
 //! the core's tests cannot: the real log, and the order of writing, syncing and sending.
 
 mod changes;
+mod cluster;
 mod disk_full;
 mod faults;
 mod policy;
-mod power;
+mod power_cuts;
 mod repair;
-mod rig;

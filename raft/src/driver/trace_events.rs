@@ -31,7 +31,10 @@ impl Driver {
     #[inline]
     pub(super) fn trace_core_events(&mut self) {
         if self.node_tracer.is_on() {
-            self.core.take_notes().into_iter().for_each(|what| self.node_tracer.note(|| what));
+            self.core
+                .take_trace_events()
+                .into_iter()
+                .for_each(|what| self.node_tracer.note(|| what));
         }
     }
 

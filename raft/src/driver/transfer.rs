@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// Ticks without an answer after which a snapshot is offered again.
-const OFFER_AGAIN_TICKS: u32 = 15;
+const OFFER_RETRY_TICKS: u32 = 15;
 /// Offers without progress after which the transfer is aborted.
 const OFFERS_MAX: u32 = 10;
 
@@ -52,7 +52,7 @@ impl Transfers {
         let Some(transfer) = self.0.get_mut(&to).filter(|transfer| transfer.id == id) else {
             return;
         };
-        if transfer.offset == Some(offset) && transfer.quiet_ticks < OFFER_AGAIN_TICKS / 2 {
+        if transfer.offset == Some(offset) && transfer.quiet_ticks < OFFER_RETRY_TICKS / 2 {
             return;
         }
         if transfer.offset.is_none_or(|before| offset > before) {
@@ -87,7 +87,7 @@ impl Transfers {
         let mut failed = Vec::new();
         for (to, transfer) in &mut self.0 {
             transfer.quiet_ticks += 1;
-            if !transfer.quiet_ticks.is_multiple_of(OFFER_AGAIN_TICKS) {
+            if !transfer.quiet_ticks.is_multiple_of(OFFER_RETRY_TICKS) {
                 continue;
             }
             transfer.offers += 1;

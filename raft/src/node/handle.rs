@@ -73,16 +73,16 @@ impl Handle {
         self.inbox.propose(data, call);
     }
 
-    /// As [`Handle::propose`], but also calls `placed` when this node, as leader, has appended the
-    /// command. `placed` receives the index and term that the command will have if it commits. It
+    /// As [`Handle::propose`], but also calls `on_append` when this node, as leader, has appended the
+    /// command. `on_append` receives the index and term that the command will have if it commits. It
     /// is called before `done`, and not at all if the command is refused.
     pub fn submit(
         &self,
         data: Bytes,
-        placed: impl FnOnce(EntryId) + Send + 'static,
+        on_append: impl FnOnce(EntryId) + Send + 'static,
         done: impl FnOnce(Result<Bytes, ProposeError>) + Send + 'static,
     ) {
-        let call = self.call(|| describe_command(&data), done).with_append_callback(placed);
+        let call = self.call(|| describe_command(&data), done).with_append_callback(on_append);
         if self.is_full() {
             return call.answer(Err(ProposeError::Busy));
         }

@@ -94,7 +94,7 @@ fn extent(want: &Want) -> Option<(u64, (Index, Index))> {
     let (first, last) = match *want {
         Want::Between { from, anchor } => (from, anchor.index.saturating_sub(1)),
         Want::Entry(lack) => (lack.id.index, lack.id.index),
-        Want::Snapshot { reaches } => (1, reaches),
+        Want::Snapshot { reaches: min_index } => (1, min_index),
         _ => return None,
     };
     Some(((last + 1).saturating_sub(first), (first, last)))

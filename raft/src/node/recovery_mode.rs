@@ -104,22 +104,22 @@ impl RecoveryMode {
     pub(super) fn fetch_snapshot(&mut self, log: &mut Log) -> Result<bool, Error> {
         let (id, started) = (self.id(), Instant::now());
         // The snapshot must cover at least the index just before the log's first entry.
-        let reaches = log.first_log_index().saturating_sub(1);
+        let min_index = log.first_log_index().saturating_sub(1);
         tracing::info!("{}", logging::faulty_snapshot(id));
-        self.publish_missing(0, reaches.max(1));
+        self.publish_missing(0, min_index.max(1));
         let mut open: Option<SnapshotReceiver> = None;
         loop {
             let (known, offset) =
                 open.as_ref().map(|open| (open.offer().id, open.accepted())).unzip();
             let request =
-                RepairRequest::Snapshot { reaches, id: known, offset: offset.unwrap_or(0) };
+                RepairRequest::Snapshot { min_index, id: known, offset: offset.unwrap_or(0) };
             let answer = self.request(request).inspect_err(|error| {
                 if let Error::Disowned { by } = error {
                     identity::mark_rejected(log, *by);
                 }
             });
             let Some((from, _, response)) = answer? else { return Ok(false) };
-            let RepairData::Snapshot(chunk) = response.given else {
+            let RepairData::Snapshot(chunk) = response.data else {
                 open = None; // Peers may have a newer snapshot by now.
                 continue;
             };
@@ -161,9 +161,9 @@ impl RecoveryMode {
                 self.record_iteration();
             }
             if let Some((from, request, response)) = self.handle_input(input)? {
-                let is_empty = match &response.given {
+                let is_empty = match &response.data {
                     RepairData::Entries { entries, .. } => entries.is_empty(),
-                    given => *given == RepairData::Nothing,
+                    data => *data == RepairData::Nothing,
                 };
                 if !is_empty {
                     self.last_progress = Instant::now();
@@ -188,7 +188,7 @@ impl RecoveryMode {
                 }
                 Report::RepairRequest { from, .. } => {
                     self.repair_service
-                        .complete(from, RepairResponse { commit: 0, given: RepairData::Nothing });
+                        .complete(from, RepairResponse { commit: 0, data: RepairData::Nothing });
                 }
                 Report::RejectedByPeer { by } if !self.retired => {
                     return Err(Error::Disowned { by });

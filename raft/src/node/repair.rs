@@ -101,16 +101,16 @@ impl RepairService {
             // Poisoning is harmless: a panic can only lose the cached snapshot reader.
             let response =
                 self.server.lock().unwrap_or_else(PoisonError::into_inner).answer(&request);
-            // This node could not supply a snapshot that covers index `reaches`, because its own is
+            // This node could not supply a snapshot that covers index `min_index`, because its own is
             // missing, corrupt or too old. If the state machine has applied that index, take a new
             // snapshot for the peer's next request.
-            if let (RepairRequest::Snapshot { reaches, id: None, .. }, RepairData::Nothing) =
-                (&request, &response.given)
-                && self.status_cell.applied() >= *reaches
+            if let (RepairRequest::Snapshot { min_index, id: None, .. }, RepairData::Nothing) =
+                (&request, &response.data)
+                && self.status_cell.applied() >= *min_index
             {
                 self.inbox.admin_request(AdminRequest::Snapshot);
             }
-            if let RepairData::Entries { entries, .. } = &response.given {
+            if let RepairData::Entries { entries, .. } = &response.data {
                 metrics::entries_served(entries.len());
             }
             return response;
@@ -120,7 +120,7 @@ impl RepairService {
         self.inbox.report(Report::RepairRequest { from, request });
         answer
             .recv_timeout(RESPONSE_TIMEOUT)
-            .unwrap_or(RepairResponse { commit: 0, given: RepairData::Nothing })
+            .unwrap_or(RepairResponse { commit: 0, data: RepairData::Nothing })
     }
 
     /// Delivers the Raft thread's response to the waiting connection.

@@ -176,14 +176,15 @@ impl RepairClient {
         let (request, _) = peer.in_flight.take()?;
         let response_bytes = i64::try_from(response.weight()).unwrap_or(i64::MAX);
         self.allowance = self.allowance.saturating_sub(response_bytes);
-        let refused: Vec<Subject> = match &response.given {
-            RepairData::Entries { entries, without }
+        let refused: Vec<Subject> = match &response.data {
+            RepairData::Entries { entries, unavailable }
                 if matches!(request, RepairRequest::Entries(_)) =>
             {
-                // `without` lists the entries that the peer cannot supply. A response that has
+                // `unavailable` lists the entries that the peer cannot supply. A response that has
                 // neither entries nor such a list counts as a refusal of the whole request.
-                let refuses_all = entries.is_empty() && without.is_empty();
-                let unavailable: BTreeSet<_> = without.iter().map(|(index, _)| *index).collect();
+                let refuses_all = entries.is_empty() && unavailable.is_empty();
+                let unavailable: BTreeSet<_> =
+                    unavailable.iter().map(|(index, _)| *index).collect();
                 let is_refused = |subject: &Subject| match subject {
                     Subject::Entry(id) => refuses_all || unavailable.contains(&id.index),
                     _ => false,
@@ -194,7 +195,7 @@ impl RepairClient {
             RepairData::Entries { .. } | RepairData::Nothing => subjects(&request),
             RepairData::Snapshot(_) | RepairData::End { .. } => Vec::new(),
         };
-        if matches!(response.given, RepairData::Snapshot(_)) {
+        if matches!(response.data, RepairData::Snapshot(_)) {
             self.chunk_source = Some(from);
         }
         let until = self.now + self.rate.ticks_per_second;
@@ -241,8 +242,8 @@ mod tests {
         indexes.into_iter().map(wanted).collect()
     }
 
-    fn entries(entries: Vec<Entry>, without: Vec<(Index, Unavailable)>) -> RepairResponse {
-        RepairResponse { commit: 0, given: RepairData::Entries { entries, without } }
+    fn entries(entries: Vec<Entry>, unavailable: Vec<(Index, Unavailable)>) -> RepairResponse {
+        RepairResponse { commit: 0, data: RepairData::Entries { entries, unavailable } }
     }
 
     fn wait(client: &mut RepairClient, ticks: u64) {
@@ -260,9 +261,9 @@ mod tests {
         wait(&mut client, 1);
         assert_eq!(client.next_requests(&peers, &faulty, &[]), [(3, all.clone())]);
         // Node 3 has only the second entry, and node 2's request is still outstanding.
-        let given = entries(vec![Entry::new(7, 1, "b")], vec![(5, Unavailable::Damaged)]);
-        assert_eq!(client.on_response(3, given.clone()), Some((all, given.clone())));
-        assert_eq!(client.on_response(3, given), None, "no request is outstanding");
+        let data = entries(vec![Entry::new(7, 1, "b")], vec![(5, Unavailable::Damaged)]);
+        assert_eq!(client.on_response(3, data.clone()), Some((all, data.clone())));
+        assert_eq!(client.on_response(3, data), None, "no request is outstanding");
         assert_eq!(
             (client.next_requests(&peers, &faulty[..1], &[]), client.waits_for()),
             (vec![], None)
@@ -320,10 +321,10 @@ mod tests {
         let offer = SnapshotOffer { id, meta: Bytes::new(), len: 9, crc: None };
         let chunk_response = |offset| {
             let chunk = SnapshotChunk { offer: offer.clone(), offset, data: vec![0].into() };
-            RepairResponse { commit: 9, given: RepairData::Snapshot(chunk) }
+            RepairResponse { commit: 9, data: RepairData::Snapshot(chunk) }
         };
         let goal = |id, offset| RepairGoal {
-            request: RepairRequest::Snapshot { reaches: 1, id, offset },
+            request: RepairRequest::Snapshot { min_index: 1, id, offset },
             only_peer: None,
         };
         let mut client = client();
@@ -354,7 +355,7 @@ mod tests {
         let goals = [end.clone()];
         let both = [(2, RepairRequest::Entries(faulty.clone())), (3, end.request)];
         assert_eq!(client.next_requests(&peers, &faulty, &goals), both);
-        client.on_response(3, RepairResponse { commit: 0, given: RepairData::Nothing });
+        client.on_response(3, RepairResponse { commit: 0, data: RepairData::Nothing });
         assert_eq!(client.next_requests(&peers, &faulty, &goals), [], "the node is not the leader");
         let range = RepairGoal {
             request: RepairRequest::Between { from: 1, anchor: EntryId::new(9, 1) },

@@ -45,23 +45,23 @@ impl LogRepair {
         if let Some((from, anchor)) = self.unconfirmed {
             return Ok(RepairRequest::Between { from, anchor });
         }
-        let next_chunk_request = |reaches| {
+        let next_chunk_request = |min_index| {
             let (id, offset) =
                 self.snapshot.as_ref().map(|open| (open.offer().id, open.accepted())).unzip();
-            RepairRequest::Snapshot { reaches, id, offset: offset.unwrap_or(0) }
+            RepairRequest::Snapshot { min_index, id, offset: offset.unwrap_or(0) }
         };
         let snapshot_needed_for =
             |index| self.trimmed.filter(|(from, _)| *from == index).map(|(_, to)| to);
         Ok(match *want {
             Want::Between { from, anchor } => match snapshot_needed_for(from) {
-                Some(reaches) => next_chunk_request(reaches),
+                Some(min_index) => next_chunk_request(min_index),
                 None => RepairRequest::Between { from, anchor },
             },
             Want::Entry(lack) if snapshot_needed_for(lack.id.index).is_some() => {
                 next_chunk_request(lack.id.index)
             }
             Want::Entry(lack) => RepairRequest::Entries(vec![lack]),
-            Want::Snapshot { reaches } => next_chunk_request(reaches),
+            Want::Snapshot { reaches: min_index } => next_chunk_request(min_index),
             // The message omits the step, which may hold the checksum of encrypted data.
             _ => return Err(Error::NotMended("unsupported repair step".to_owned())),
         })
@@ -81,13 +81,13 @@ impl LogRepair {
             return Ok(());
         }
         let unconfirmed = self.unconfirmed.take();
-        match response.given {
-            RepairData::Entries { without, .. } if unconfirmed.is_some() => {
+        match response.data {
+            RepairData::Entries { unavailable, .. } if unconfirmed.is_some() => {
                 let anchor_follows_snapshot =
                     unconfirmed.is_some_and(|(end, anchor)| self.follows_snapshot(end, anchor));
                 if !anchor_follows_snapshot {
                     self.trimmed = None; // Another peer may still have the entries.
-                    self.on_unavailable(damaged, request, &without, response.commit)?;
+                    self.on_unavailable(damaged, request, &unavailable, response.commit)?;
                 }
             }
             RepairData::Entries { entries, .. } if !entries.is_empty() => {
@@ -104,8 +104,8 @@ impl LogRepair {
                     Err(error) => return Err(error),
                 }
             }
-            RepairData::Entries { without, .. } => {
-                self.on_unavailable(damaged, request, &without, response.commit)?
+            RepairData::Entries { unavailable, .. } => {
+                self.on_unavailable(damaged, request, &unavailable, response.commit)?
             }
             RepairData::Snapshot(chunk) => {
                 let end = chunk.offer.id.index;
@@ -154,12 +154,12 @@ impl LogRepair {
     /// Records that the peer holds the anchor, which it shows by returning entries before the
     /// anchor or a reason why one of those is unavailable.
     fn record_anchor_commit(&mut self, request: &RepairRequest, response: &RepairResponse) {
-        let (RepairRequest::Between { anchor, .. }, RepairData::Entries { entries, without }) =
-            (request, &response.given)
+        let (RepairRequest::Between { anchor, .. }, RepairData::Entries { entries, unavailable }) =
+            (request, &response.data)
         else {
             return;
         };
-        if !entries.is_empty() || without.iter().any(|(index, _)| *index < anchor.index) {
+        if !entries.is_empty() || unavailable.iter().any(|(index, _)| *index < anchor.index) {
             let commit = self.anchor_commits.entry(*anchor).or_default();
             *commit = response.commit.max(*commit);
         }
@@ -176,7 +176,7 @@ impl LogRepair {
         &mut self,
         damaged: &mut Patient,
         request: &RepairRequest,
-        without: &[(Index, Unavailable)],
+        unavailable: &[(Index, Unavailable)],
         commit: Index,
     ) -> hardlog::Result<()> {
         let (from, known) = match request {
@@ -184,7 +184,7 @@ impl LogRepair {
             RepairRequest::Entries(wanted) if let [lack] = wanted[..] => (lack.id.index, lack.id),
             _ => return Ok(()),
         };
-        for (index, why) in without {
+        for (index, why) in unavailable {
             match *why {
                 // Only a committed entry proves that the local one was overwritten.
                 Unavailable::Other(id)
@@ -273,8 +273,8 @@ mod tests {
         RepairRequest::Between { from, anchor: EntryId::new(anchor, 1) }
     }
 
-    fn without(index: Index, why: Unavailable) -> RepairData {
-        RepairData::Entries { entries: Vec::new(), without: vec![(index, why)] }
+    fn unavailable(index: Index, why: Unavailable) -> RepairData {
+        RepairData::Entries { entries: Vec::new(), unavailable: vec![(index, why)] }
     }
 
     fn chunk_of(index: Index) -> RepairData {
@@ -294,9 +294,9 @@ mod tests {
         fn offered(dir: &tempfile::TempDir, index: Index) -> Self {
             let mut fixture = Self { damaged: damaged(dir), repair: LogRepair::default() };
             let trimmed = Unavailable::Trimmed(Some(EntryId::new(index, 2)));
-            assert_eq!(fixture.answer(4, without(4, trimmed)), between(4, 6));
+            assert_eq!(fixture.answer(4, unavailable(4, trimmed)), between(4, 6));
             let request = fixture.answer(COMMIT, chunk_of(index));
-            assert_eq!(request, RepairRequest::Snapshot { reaches: 4, id: None, offset: 0 });
+            assert_eq!(request, RepairRequest::Snapshot { min_index: 4, id: None, offset: 0 });
             fixture
         }
 
@@ -305,15 +305,15 @@ mod tests {
         }
 
         /// Answers the current request and returns that request.
-        fn answer(&mut self, commit: Index, given: RepairData) -> RepairRequest {
+        fn answer(&mut self, commit: Index, data: RepairData) -> RepairRequest {
             let request = self.request();
-            self.late(&request, commit, given);
+            self.late(&request, commit, data);
             request
         }
 
-        fn late(&mut self, request: &RepairRequest, commit: Index, given: RepairData) {
+        fn late(&mut self, request: &RepairRequest, commit: Index, data: RepairData) {
             self.repair
-                .on_response(&mut self.damaged, (2, request, RepairResponse { commit, given }))
+                .on_response(&mut self.damaged, (2, request, RepairResponse { commit, data }))
                 .unwrap();
         }
     }
@@ -324,13 +324,13 @@ mod tests {
         let mut fixture = Fixture::offered(&dir, 9);
         assert_eq!(fixture.request(), between(9, 11), "does 11 follow the snapshot?");
         // A member that holds 11, and knows that 9 is committed.
-        fixture.answer(9, without(9, Unavailable::Trimmed(Some(EntryId::new(9, 2)))));
+        fixture.answer(9, unavailable(9, Unavailable::Trimmed(Some(EntryId::new(9, 2)))));
         assert_eq!(
             fixture.answer(COMMIT, chunk_of(9)),
-            RepairRequest::Snapshot { reaches: 4, id: None, offset: 0 }
+            RepairRequest::Snapshot { min_index: 4, id: None, offset: 0 }
         );
         let id = Some(EntryId::new(9, 2));
-        assert_eq!(fixture.request(), RepairRequest::Snapshot { reaches: 4, id, offset: 4 });
+        assert_eq!(fixture.request(), RepairRequest::Snapshot { min_index: 4, id, offset: 4 });
     }
 
     #[test]
@@ -338,14 +338,14 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let other = EntryId::new(11, 2);
         let mut fixture = Fixture::offered(&dir, 9);
-        fixture.answer(10, without(11, Unavailable::Other(other)));
+        fixture.answer(10, unavailable(11, Unavailable::Other(other)));
         assert_eq!(
             fixture.request(),
             between(4, 6),
             "the request starts at the beginning of the gap"
         );
         let mut fixture = Fixture::offered(&tempfile::tempdir().unwrap(), 10);
-        assert_eq!(fixture.answer(11, without(11, Unavailable::Other(other))), between(10, 11));
+        assert_eq!(fixture.answer(11, unavailable(11, Unavailable::Other(other))), between(10, 11));
         assert_eq!(fixture.request(), RepairRequest::Between { from: 2, anchor: other });
     }
 
@@ -354,7 +354,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut fixture = Fixture::offered(&dir, 5);
         assert_eq!(fixture.request(), between(5, 6), "the peer had committed only 4");
-        fixture.answer(5, without(5, Unavailable::Trimmed(None)));
+        fixture.answer(5, unavailable(5, Unavailable::Trimmed(None)));
         fixture.answer(COMMIT, chunk_of(5));
         assert!(matches!(fixture.request(), RepairRequest::Snapshot { offset: 4, .. }));
     }
@@ -364,14 +364,14 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut fixture = Fixture { damaged: damaged(&dir), repair: LogRepair::default() };
         let entries = [4, 5].map(|index| Entry::new(index, 1, vec![7; 5000])).to_vec();
-        let given = RepairData::Entries { entries, without: Vec::new() };
-        let first = fixture.answer(COMMIT, given.clone());
+        let data = RepairData::Entries { entries, unavailable: Vec::new() };
+        let first = fixture.answer(COMMIT, data.clone());
         assert_eq!((first, fixture.request()), (between(4, 6), between(9, 11)));
-        fixture.late(&between(4, 6), COMMIT, given);
+        fixture.late(&between(4, 6), COMMIT, data);
         fixture.late(
             &between(4, 6),
             COMMIT,
-            without(4, Unavailable::Trimmed(Some(EntryId::new(9, 2)))),
+            unavailable(4, Unavailable::Trimmed(Some(EntryId::new(9, 2)))),
         );
         assert_eq!((fixture.repair.entries, fixture.request()), (2, between(9, 11)));
         assert!(!fixture.repair.follows_snapshot(9, EntryId::new(11, 1)));

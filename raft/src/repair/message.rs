@@ -23,10 +23,10 @@ pub(crate) enum RepairRequest {
     /// entry after the missing ones. Only a peer that holds the anchor may supply them, because
     /// logs that share an entry are identical before it.
     Between { from: Index, anchor: EntryId },
-    /// The chunk at byte `offset` of a snapshot whose last index is at least `reaches`. In the
+    /// The chunk at byte `offset` of a snapshot whose last index is at least `min_index`. In the
     /// first request `id` is `None`, and the peer chooses the snapshot. Later requests name that
     /// snapshot in `id`.
-    Snapshot { reaches: Index, id: Option<EntryId>, offset: u64 },
+    Snapshot { min_index: Index, id: Option<EntryId>, offset: u64 },
     /// Asks the leader of `term` where its log ends. A node that may have lost entries sends this,
     /// and has recovered once its log matches the leader's up to the index in the response.
     ///
@@ -41,16 +41,16 @@ pub(crate) struct RepairResponse {
     /// The responder's commit index.
     pub(crate) commit: Index,
     /// The data that the responder supplies, or its reasons for supplying none.
-    pub(crate) given: RepairData,
+    pub(crate) data: RepairData,
 }
 
 /// The content of a response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum RepairData {
-    /// `entries` are the supplied entries, sorted by index. `without` lists the indexes that the
+    /// `entries` are the supplied entries, sorted by index. `unavailable` lists the indexes that the
     /// responder cannot supply, each with the reason. A requested entry that is in neither list did
     /// not fit in the response, and must be requested again.
-    Entries { entries: Vec<Entry>, without: Vec<(Index, Unavailable)> },
+    Entries { entries: Vec<Entry>, unavailable: Vec<(Index, Unavailable)> },
     /// A snapshot chunk.
     Snapshot(SnapshotChunk),
     /// The response to [`RepairRequest::End`]: the log of the leader of `term` ends at `last`.
@@ -90,8 +90,8 @@ impl RepairRequest {
                 is_ascending && wanted.len() <= ENTRIES_MAX && wanted.iter().all(|w| is_valid(w.id))
             }
             Self::Between { from, anchor } => *from < anchor.index && is_valid(*anchor),
-            Self::Snapshot { reaches, id, offset: _ } => {
-                *reaches <= TERM_MAX && id.is_none_or(is_valid)
+            Self::Snapshot { min_index, id, offset: _ } => {
+                *min_index <= TERM_MAX && id.is_none_or(is_valid)
             }
             Self::End { term, last } => (*term).max(*last) <= TERM_MAX,
         }
@@ -99,30 +99,31 @@ impl RepairRequest {
 
     /// Whether this is a valid response to the request. A correct peer sends no others.
     pub(crate) fn is_answered_by(&self, response: &RepairResponse) -> bool {
-        let answers = match (self, &response.given) {
-            (Self::Entries(wanted), RepairData::Entries { entries, without }) => {
+        let answers = match (self, &response.data) {
+            (Self::Entries(wanted), RepairData::Entries { entries, unavailable }) => {
                 let mut unmatched = wanted.iter();
                 let all_requested =
                     entries.iter().all(|entry| unmatched.any(|wanted| wanted.fits(entry)));
                 let asked = |index: Index| wanted.binary_search_by_key(&index, |w| w.id.index);
-                all_requested && is_valid_unavailable_list(without, |index| asked(index).is_ok())
+                all_requested
+                    && is_valid_unavailable_list(unavailable, |index| asked(index).is_ok())
             }
-            (Self::Between { from, anchor }, RepairData::Entries { entries, without }) => {
+            (Self::Between { from, anchor }, RepairData::Entries { entries, unavailable }) => {
                 let is_contiguous =
                     (*from..anchor.index).zip(entries).all(|(at, e)| e.id.index == at);
                 let terms = entries.iter().map(|entry| entry.id.term);
                 is_contiguous
                     && entries.len() as u64 <= anchor.index - from
                     && terms.chain([anchor.term]).is_sorted()
-                    && is_valid_unavailable_list(without, |index| {
+                    && is_valid_unavailable_list(unavailable, |index| {
                         (*from..=anchor.index).contains(&index)
                     })
             }
-            (Self::Snapshot { reaches, id, offset }, RepairData::Snapshot(chunk)) => {
+            (Self::Snapshot { min_index, id, offset }, RepairData::Snapshot(chunk)) => {
                 let offer = &chunk.offer;
                 let end = chunk.offset.checked_add(chunk.data.len() as u64);
                 is_valid(offer.id)
-                    && id.map_or(offer.id.index >= *reaches, |id| id == offer.id)
+                    && id.map_or(offer.id.index >= *min_index, |id| id == offer.id)
                     && chunk.offset == *offset
                     && end.is_some_and(|end| end <= offer.len)
             }
@@ -148,7 +149,7 @@ impl RepairResponse {
 
     /// The size of the payloads or the snapshot chunk, in bytes. It counts toward the rate limit.
     pub(crate) fn weight(&self) -> u64 {
-        match &self.given {
+        match &self.data {
             RepairData::Entries { entries, .. } => {
                 entries.iter().map(|e| e.payload.len() as u64).sum()
             }
@@ -158,18 +159,20 @@ impl RepairResponse {
     }
 }
 
-/// Whether `without` is a valid list of unavailable entries: the indexes strictly increase, `asked`
+/// Whether `unavailable` is a valid list of unavailable entries: the indexes strictly increase, `asked`
 /// is true for each of them, and every entry id in a reason is valid.
 fn is_valid_unavailable_list(
-    without: &[(Index, Unavailable)],
+    unavailable: &[(Index, Unavailable)],
     asked: impl Fn(Index) -> bool,
 ) -> bool {
-    let ids = without.iter().filter_map(|(_, why)| match why {
+    let ids = unavailable.iter().filter_map(|(_, why)| match why {
         Unavailable::Other(id) | Unavailable::Trimmed(Some(id)) => Some(*id),
         Unavailable::Never | Unavailable::Damaged | Unavailable::Trimmed(None) => None,
     });
-    let is_ascending = without.is_sorted_by(|a, b| a.0 < b.0);
-    is_ascending && without.iter().all(|(index, _)| asked(*index)) && ids.into_iter().all(is_valid)
+    let is_ascending = unavailable.is_sorted_by(|a, b| a.0 < b.0);
+    is_ascending
+        && unavailable.iter().all(|(index, _)| asked(*index))
+        && ids.into_iter().all(is_valid)
 }
 
 /// Whether the index and term are at most `TERM_MAX`. Correct nodes stay far below this bound,
@@ -190,8 +193,8 @@ mod tests {
         Lack::new(EntryId::new(index, 2), checksum)
     }
 
-    fn response(entries: Vec<Entry>, without: Vec<(Index, Unavailable)>) -> RepairResponse {
-        RepairResponse { commit: 9, given: RepairData::Entries { entries, without } }
+    fn response(entries: Vec<Entry>, unavailable: Vec<(Index, Unavailable)>) -> RepairResponse {
+        RepairResponse { commit: 9, data: RepairData::Entries { entries, unavailable } }
     }
 
     #[test]
@@ -200,7 +203,7 @@ mod tests {
         let requests = [
             RepairRequest::Entries(vec![wanted(5, "a"), Lack::new(id, None)]),
             RepairRequest::Between { from: 3, anchor: id },
-            RepairRequest::Snapshot { reaches: 4, id: Some(id), offset: 5 },
+            RepairRequest::Snapshot { min_index: 4, id: Some(id), offset: 5 },
             RepairRequest::End { term: 3, last: 9 },
         ];
         for (kind, request) in (0..).zip(requests) {
@@ -220,13 +223,13 @@ mod tests {
             Unavailable::Trimmed(Some(id)),
         ];
         let responses = [
-            response(vec![Entry::new(5, 2, "a")], (6..).zip(reasons).collect()).given,
+            response(vec![Entry::new(5, 2, "a")], (6..).zip(reasons).collect()).data,
             RepairData::Snapshot(chunk),
             RepairData::End { term: 3, last: 9 },
             RepairData::Nothing,
         ];
-        for (kind, given) in (0..).zip(responses) {
-            let response = RepairResponse { commit: 9, given };
+        for (kind, data) in (0..).zip(responses) {
+            let response = RepairResponse { commit: 9, data };
             let bytes = response.encode(1 << 10).unwrap();
             assert_eq!(
                 (bytes[8], RepairResponse::decode(&bytes, 1 << 10)),
@@ -261,7 +264,7 @@ mod tests {
             RepairRequest::Entries(vec![Lack::new(far, None)]),
             RepairRequest::Between { from: 7, anchor: EntryId::new(7, 1) },
             RepairRequest::Between { from: 7, anchor: far },
-            RepairRequest::Snapshot { reaches: u64::MAX, id: None, offset: 0 },
+            RepairRequest::Snapshot { min_index: u64::MAX, id: None, offset: 0 },
             RepairRequest::End { term: u64::MAX, last: 0 },
         ] {
             assert_eq!(
@@ -276,7 +279,7 @@ mod tests {
     fn a_response_must_match_its_request() {
         let entry = |index, term, payload: &str| Entry::new(index, term, payload.to_owned());
         let request = RepairRequest::Entries(vec![wanted(5, "a"), wanted(7, "b")]);
-        for (answers, entries, without) in [
+        for (answers, entries, unavailable) in [
             (true, vec![], vec![]),
             (true, vec![entry(5, 2, "a"), entry(7, 2, "b")], vec![]),
             (true, vec![entry(7, 2, "b")], vec![(5, Unavailable::Damaged)]),
@@ -288,11 +291,11 @@ mod tests {
             (false, vec![], vec![(6, Unavailable::Never)]),
             (false, vec![], vec![(7, Unavailable::Never), (5, Unavailable::Never)]),
         ] {
-            let response = response(entries, without);
+            let response = response(entries, unavailable);
             assert_eq!(request.is_answered_by(&response), answers, "{response:?}");
         }
         let request = RepairRequest::Between { from: 5, anchor: EntryId::new(7, 2) };
-        for (answers, entries, without) in [
+        for (answers, entries, unavailable) in [
             (true, vec![entry(5, 1, ""), entry(6, 2, "")], vec![]),
             (true, vec![entry(5, 1, "")], vec![(6, Unavailable::Damaged)]),
             (true, vec![], vec![(7, Unavailable::Other(EntryId::new(7, 1)))]),
@@ -302,7 +305,7 @@ mod tests {
             (false, vec![entry(5, 1, ""), entry(6, 1, ""), entry(7, 2, "")], vec![]),
             (false, vec![], vec![(8, Unavailable::Never)]),
         ] {
-            let response = response(entries, without);
+            let response = response(entries, unavailable);
             assert_eq!(request.is_answered_by(&response), answers, "{response:?}");
         }
         assert!(!RepairRequest::End { term: 1, last: 1 }.is_answered_by(&response(vec![], vec![])));

@@ -36,22 +36,23 @@ impl RepairServer {
         // Read the commit index before the entries. Committed entries never change, so any entry up
         // to that index that is read afterwards is the committed one.
         let commit = self.log.hard_state().commit;
-        let given = match request {
+        let data = match request {
             RepairRequest::Entries(wanted) => self.entries(wanted),
             RepairRequest::Between { from, anchor } => self.between(*from, *anchor),
-            RepairRequest::Snapshot { reaches, id, offset } => self
-                .read_chunk(*reaches, *id, *offset)
+            RepairRequest::Snapshot { min_index, id, offset } => self
+                .read_chunk(*min_index, *id, *offset)
                 .inspect_err(|error| tracing::warn!(%error, "cannot read a snapshot for a peer"))
                 .ok()
                 .flatten()
                 .map_or(RepairData::Nothing, RepairData::Snapshot),
             RepairRequest::End { .. } => RepairData::Nothing,
         };
-        RepairResponse { commit, given }
+        RepairResponse { commit, data }
     }
 
     fn entries(&self, wanted: &[Lack]) -> RepairData {
-        let (mut entries, mut without, mut budget) = (Vec::new(), Vec::new(), self.entries_bytes);
+        let (mut entries, mut unavailable, mut budget) =
+            (Vec::new(), Vec::new(), self.entries_bytes);
         for wanted in wanted {
             match self.entry(wanted) {
                 Ok(entry) => {
@@ -62,14 +63,14 @@ impl RepairServer {
                     budget = budget.saturating_sub(len);
                     entries.push(entry);
                 }
-                Err(why) => without.push((wanted.id.index, why)),
+                Err(why) => unavailable.push((wanted.id.index, why)),
             }
         }
-        RepairData::Entries { entries, without }
+        RepairData::Entries { entries, unavailable }
     }
 
     fn between(&self, from: Index, anchor: EntryId) -> RepairData {
-        let (mut entries, mut without) = (Vec::new(), Vec::new());
+        let (mut entries, mut unavailable) = (Vec::new(), Vec::new());
         // Check the anchor and read the entries in the same version of the log, because a
         // concurrent truncation could replace them.
         let log = self.log.entries(from..anchor.index, self.entries_bytes);
@@ -79,7 +80,7 @@ impl RepairServer {
                     match entry {
                         Ok(entry) => entries.push(entry),
                         Err(error) => {
-                            without.push((
+                            unavailable.push((
                                 from + entries.len() as u64,
                                 self.unavailable_reason(&error),
                             ));
@@ -87,10 +88,10 @@ impl RepairServer {
                     }
                 }
             }
-            Ok(other) => without.push((anchor.index, Unavailable::Other(other))),
-            Err(why) => without.push((anchor.index, why)),
+            Ok(other) => unavailable.push((anchor.index, Unavailable::Other(other))),
+            Err(why) => unavailable.push((anchor.index, why)),
         }
-        RepairData::Entries { entries, without }
+        RepairData::Entries { entries, unavailable }
     }
 
     fn entry(&self, wanted: &Lack) -> Result<Entry, Unavailable> {
@@ -122,11 +123,11 @@ impl RepairServer {
 
     fn read_chunk(
         &mut self,
-        reaches: Index,
+        min_index: Index,
         id: Option<EntryId>,
         offset: u64,
     ) -> Result<Option<SnapshotChunk>, LogError> {
-        let Some(mut snapshot) = self.snapshot(reaches, id)? else { return Ok(None) };
+        let Some(mut snapshot) = self.snapshot(min_index, id)? else { return Ok(None) };
         let offer = snapshot.offer();
         let Some(left) = offer.len.checked_sub(offset) else { return Ok(None) };
         let mut data = vec![0; usize::try_from(left.min(self.chunk_bytes)).unwrap_or(0)];
@@ -137,10 +138,10 @@ impl RepairServer {
     }
 
     /// Opens snapshot `id` or, without one, the latest usable snapshot. Returns `None` if there is
-    /// no snapshot, or if its last index is lower than `reaches`.
+    /// no snapshot, or if its last index is lower than `min_index`.
     fn snapshot(
         &mut self,
-        reaches: Index,
+        min_index: Index,
         id: Option<EntryId>,
     ) -> Result<Option<SnapshotReader>, LogError> {
         if let Some(open) = self.cached_snapshot.take_if(|open| id == Some(open.id())) {
@@ -151,7 +152,7 @@ impl RepairServer {
             (None, None) => return Ok(None),
             (None, Some(mark)) => self.snapshots.usable(mark.id, self.log.first_log_index())?.id,
         };
-        (id.index >= reaches).then(|| self.snapshots.open(id)).transpose()
+        (id.index >= min_index).then(|| self.snapshots.open(id)).transpose()
     }
 }
 
@@ -184,10 +185,10 @@ mod tests {
     }
 
     fn indexes(response: &RepairResponse) -> (Vec<Index>, Vec<(Index, Unavailable)>) {
-        let RepairData::Entries { entries, without } = &response.given else {
+        let RepairData::Entries { entries, unavailable } = &response.data else {
             panic!("{response:?}")
         };
-        (entries.iter().map(|entry| entry.id.index).collect(), without.clone())
+        (entries.iter().map(|entry| entry.id.index).collect(), unavailable.clone())
     }
 
     #[test]
@@ -207,13 +208,13 @@ mod tests {
         ]);
         let response = server(&log).answer(&request);
         assert!(request.is_answered_by(&response));
-        let without = [
+        let unavailable = [
             (1, Unavailable::Trimmed(Some(mark.id))),
             (4, Unavailable::Damaged),
             (5, Unavailable::Other(EntryId::new(5, 1))),
         ];
         // Entries 7 and 12 are omitted, because 7 did not fit in the response.
-        assert_eq!(indexes(&response), (vec![3, 6], without.to_vec()));
+        assert_eq!(indexes(&response), (vec![3, 6], unavailable.to_vec()));
         let rest = RepairRequest::Entries(vec![wanted(7, 1, None), wanted(12, 1, None)]);
         assert_eq!(indexes(&server(&log).answer(&rest)), (vec![7], vec![(12, Unavailable::Never)]));
     }
@@ -243,10 +244,10 @@ mod tests {
         let mut server = server(&log);
         let (mut id, mut bytes) = (None, Vec::new());
         while bytes.len() < 10 {
-            let request = RepairRequest::Snapshot { reaches: 4, id, offset: bytes.len() as u64 };
+            let request = RepairRequest::Snapshot { min_index: 4, id, offset: bytes.len() as u64 };
             let response = server.answer(&request);
             assert!(request.is_answered_by(&response), "{response:?}");
-            let RepairData::Snapshot(chunk) = response.given else { panic!("{response:?}") };
+            let RepairData::Snapshot(chunk) = response.data else { panic!("{response:?}") };
             assert_eq!(chunk.offer.id, mark.id);
             assert!((1..=4).contains(&chunk.data.len()));
             id = Some(mark.id);
@@ -254,11 +255,11 @@ mod tests {
         }
         assert_eq!(bytes, b"0123456789");
         for request in [
-            RepairRequest::Snapshot { reaches: 6, id: None, offset: 0 },
-            RepairRequest::Snapshot { reaches: 4, id, offset: 11 },
-            RepairRequest::Snapshot { reaches: 4, id: Some(EntryId::new(4, 1)), offset: 0 },
+            RepairRequest::Snapshot { min_index: 6, id: None, offset: 0 },
+            RepairRequest::Snapshot { min_index: 4, id, offset: 11 },
+            RepairRequest::Snapshot { min_index: 4, id: Some(EntryId::new(4, 1)), offset: 0 },
         ] {
-            assert_eq!(server.answer(&request).given, RepairData::Nothing, "{request:?}");
+            assert_eq!(server.answer(&request).data, RepairData::Nothing, "{request:?}");
         }
     }
 }

@@ -36,12 +36,12 @@ impl FrozenSnapshot for Text {
     }
 }
 
-struct Rig {
+struct Fixture {
     sessions: Sessions<Counter>,
     index: u64,
 }
 
-impl Rig {
+impl Fixture {
     fn new(limits: Limits) -> Self {
         Self { sessions: Sessions::new(Counter::default(), limits), index: 0 }
     }
@@ -85,64 +85,64 @@ fn reply(text: &str) -> Answer {
 
 #[test]
 fn dissertation_6_3_a_retried_command_gets_the_stored_reply_and_is_not_reapplied() {
-    let mut rig = Rig::new(Limits::default());
-    let (a, b) = (rig.open(), rig.open());
-    assert_eq!(rig.one(command(a, 1, "x")), reply("x#1"));
+    let mut fixture = Fixture::new(Limits::default());
+    let (a, b) = (fixture.open(), fixture.open());
+    assert_eq!(fixture.one(command(a, 1, "x")), reply("x#1"));
     assert_eq!(
-        rig.one(command(b, 1, "y")),
+        fixture.one(command(b, 1, "y")),
         reply("y#2"),
         "the same serial from another client is a new command"
     );
-    assert_eq!(rig.one(command(a, 1, "x")), reply("x#1"));
-    assert_eq!(rig.one(command(a, 3, "z")), reply("z#3"), "serials may overtake each other");
-    assert_eq!(rig.one(command(a, 2, "w")), reply("w#4"));
-    assert_eq!(rig.one(Request::Plain(Bytes::from_static(b"p"))), reply("p#5"));
-    assert_eq!(rig.one(Request::Plain(Bytes::from_static(b"p"))), reply("p#6"));
-    assert_eq!(rig.sessions.machine().0, ["x", "y", "z", "w", "p", "p"]);
+    assert_eq!(fixture.one(command(a, 1, "x")), reply("x#1"));
+    assert_eq!(fixture.one(command(a, 3, "z")), reply("z#3"), "serials may overtake each other");
+    assert_eq!(fixture.one(command(a, 2, "w")), reply("w#4"));
+    assert_eq!(fixture.one(Request::Plain(Bytes::from_static(b"p"))), reply("p#5"));
+    assert_eq!(fixture.one(Request::Plain(Bytes::from_static(b"p"))), reply("p#6"));
+    assert_eq!(fixture.sessions.machine().0, ["x", "y", "z", "w", "p", "p"]);
 }
 
 #[test]
 fn a_command_that_occurs_twice_in_one_batch_is_applied_once() {
-    let mut rig = Rig::new(Limits::default());
-    let a = rig.open();
-    let answers = rig.batch(&[command(a, 1, "x"), command(a, 2, "y"), command(a, 1, "x")]);
+    let mut fixture = Fixture::new(Limits::default());
+    let a = fixture.open();
+    let answers = fixture.batch(&[command(a, 1, "x"), command(a, 2, "y"), command(a, 1, "x")]);
     assert_eq!(answers, [reply("x#1"), reply("y#2"), reply("x#1")]);
 }
 
 #[test]
 fn commands_of_evicted_sessions_and_stale_serials_are_refused() {
-    let mut rig = Rig::new(Limits { sessions_max: 2, replies_max: 2, reply_bytes_max: 4 });
-    let (a, b) = (rig.open(), rig.open());
-    assert_eq!(rig.one(command(99, 1, "?")), Answer::NoSession);
+    let mut fixture = Fixture::new(Limits { sessions_max: 2, replies_max: 2, reply_bytes_max: 4 });
+    let (a, b) = (fixture.open(), fixture.open());
+    assert_eq!(fixture.one(command(99, 1, "?")), Answer::NoSession);
     for serial in 1..=3 {
-        rig.one(command(a, serial, "x"));
+        fixture.one(command(a, serial, "x"));
     }
-    assert_eq!(rig.one(command(a, 1, "x")), Answer::Stale, "two replies are kept");
-    assert_eq!(rig.one(command(a, 3, "x")), reply("x#3"));
-    rig.open();
+    assert_eq!(fixture.one(command(a, 1, "x")), Answer::Stale, "two replies are kept");
+    assert_eq!(fixture.one(command(a, 3, "x")), reply("x#3"));
+    fixture.open();
     assert_eq!(
-        rig.one(command(b, 1, "y")),
+        fixture.one(command(b, 1, "y")),
         Answer::NoSession,
         "the least recently used session is evicted"
     );
-    assert_eq!(rig.one(command(a, 4, "large")), reply("large#4"));
-    assert_eq!(rig.one(command(a, 4, "large")), Answer::NotKept);
-    rig.one(Request::Close { client: a });
-    assert_eq!(rig.one(command(a, 4, "large")), Answer::NoSession);
-    assert_eq!(rig.sessions.machine().0.len(), 4);
+    assert_eq!(fixture.one(command(a, 4, "large")), reply("large#4"));
+    assert_eq!(fixture.one(command(a, 4, "large")), Answer::NotKept);
+    fixture.one(Request::Close { client: a });
+    assert_eq!(fixture.one(command(a, 4, "large")), Answer::NoSession);
+    assert_eq!(fixture.sessions.machine().0.len(), 4);
     let malformed = Command { index: 100, term: 1, data: Bytes::from_static(b"\x09") };
-    let answer = rig.sessions.apply(&[malformed]).remove(0);
+    let answer = fixture.sessions.apply(&[malformed]).remove(0);
     assert_eq!(Answer::decode(&answer), Ok(Answer::Malformed));
 }
 
 #[test]
 fn replies_that_the_client_has_acknowledged_are_evicted() {
-    let mut rig = Rig::new(Limits::default());
-    let a = rig.open();
-    rig.one(command(a, 1, "x"));
+    let mut fixture = Fixture::new(Limits::default());
+    let a = fixture.open();
+    fixture.one(command(a, 1, "x"));
     let data = Bytes::from_static(b"y");
-    rig.one(Request::Command { client: a, serial: 2, answered_below: 2, data });
-    assert_eq!(rig.one(command(a, 1, "x")), Answer::Stale);
+    fixture.one(Request::Command { client: a, serial: 2, answered_below: 2, data });
+    assert_eq!(fixture.one(command(a, 1, "x")), Answer::Stale);
 }
 
 #[test]
@@ -165,9 +165,9 @@ fn the_state_does_not_depend_on_batch_boundaries() {
         }
     };
     let requests: Vec<_> = (1..=600).map(|index| request(&mut below, index)).collect();
-    let mut single = Rig::new(limits);
+    let mut single = Fixture::new(limits);
     requests.iter().for_each(|request| drop(single.one(request.clone())));
-    let mut batched = Rig::new(limits);
+    let mut batched = Fixture::new(limits);
     let mut rest = &requests[..];
     while !rest.is_empty() {
         let len = usize::try_from(1 + below(20)).unwrap().min(rest.len());
@@ -180,17 +180,17 @@ fn the_state_does_not_depend_on_batch_boundaries() {
 }
 
 #[test]
-fn sessions_are_restored_from_a_snapshot_and_a_view_is_immutable() {
-    let mut rig = Rig::new(Limits::default());
-    let a = rig.open();
-    rig.one(command(a, 1, "x"));
-    let view = rig.sessions.snapshot();
-    let bytes = rig.bytes();
-    rig.one(command(a, 2, "y"));
+fn sessions_are_restored_from_a_snapshot_and_a_frozen_snapshot_never_changes() {
+    let mut fixture = Fixture::new(Limits::default());
+    let a = fixture.open();
+    fixture.one(command(a, 1, "x"));
+    let view = fixture.sessions.snapshot();
+    let bytes = fixture.bytes();
+    fixture.one(command(a, 2, "y"));
     let mut later = Vec::new();
     view.write_to(&mut later).unwrap();
     assert_eq!(later, bytes, "the view has not changed");
-    let mut other = Rig::new(Limits::default());
+    let mut other = Fixture::new(Limits::default());
     other.index = 50;
     other.sessions.restore(&mut &bytes[..]).unwrap();
     assert_eq!(other.bytes(), bytes);
@@ -200,17 +200,17 @@ fn sessions_are_restored_from_a_snapshot_and_a_view_is_immutable() {
 
 #[test]
 fn a_malformed_session_table_is_refused() {
-    let mut rig = Rig::new(Limits::default());
-    let a = rig.open();
-    rig.one(command(a, 1, "x"));
-    let bytes = rig.bytes();
+    let mut fixture = Fixture::new(Limits::default());
+    let a = fixture.open();
+    fixture.one(command(a, 1, "x"));
+    let bytes = fixture.bytes();
     let table = bytes.len() - 1; // The machine's own byte follows.
     for len in 0..table {
-        assert!(rig.sessions.restore(&mut &bytes[..len]).is_err(), "{len}");
+        assert!(fixture.sessions.restore(&mut &bytes[..len]).is_err(), "{len}");
     }
     for at in [0, 8, 40, 56] {
         let mut bytes = bytes.clone();
         bytes[at..at + 8].copy_from_slice(&u64::MAX.to_le_bytes());
-        assert!(rig.sessions.restore(&mut &bytes[..]).is_err(), "{at}");
+        assert!(fixture.sessions.restore(&mut &bytes[..]).is_err(), "{at}");
     }
 }

@@ -11,6 +11,7 @@
 //! process that has failed, and schedules pending syncs and worker jobs.
 
 mod copies;
+mod corruption;
 mod events;
 mod handshake;
 mod host;
@@ -19,7 +20,6 @@ mod loss;
 mod nodes;
 mod peer_states;
 mod repair;
-mod rot;
 #[cfg(test)]
 mod tests;
 mod torn_tail;

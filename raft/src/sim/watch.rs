@@ -116,7 +116,7 @@ pub(super) struct Checks {
     pub(super) memberships: MembershipTracker,
     nodes: BTreeMap<NodeId, NodeChecks>,
     /// The highest commit index that was verified to be durable on a majority.
-    proved: Index,
+    verified_commit: Index,
     leaders: BTreeMap<Term, NodeId>,
     /// The digest of every entry that any log has held.
     entries: HashMap<EntryId, u64>,
@@ -154,7 +154,7 @@ impl Checks {
         Self {
             memberships: MembershipTracker::new(first),
             nodes: BTreeMap::new(),
-            proved: 0,
+            verified_commit: 0,
             leaders: BTreeMap::new(),
             entries: HashMap::new(),
             committed: Vec::new(),
@@ -170,8 +170,8 @@ impl Checks {
     }
 
     /// The highest commit index, including one whose entries the leader has not written yet.
-    pub(super) fn proved(&self) -> Index {
-        self.proved
+    pub(super) fn verified_commit(&self) -> Index {
+        self.verified_commit
     }
 
     /// Returns the number of terms that had a leader.
@@ -410,7 +410,7 @@ impl Checks {
     /// current voters (rule 6). Call it after each input, before the next can change the voters.
     pub(super) fn check_commit_durable(&mut self, by: NodeId, core: &Core<View>) -> Check {
         let index = core.commit();
-        if index <= self.proved {
+        if index <= self.verified_commit {
             return Ok(());
         }
         let Slot::Present(term) = core.term_at(index) else { return Ok(()) };
@@ -431,7 +431,7 @@ impl Checks {
         let torn = self.torn.iter().filter(|(_, held)| held.holds(EntryId::new(index, term)));
         holders.extend(torn.map(|(id, _)| *id));
         if core.membership().tally(|id| Some(holders.contains(&id))) == Tally::Won {
-            self.proved = index;
+            self.verified_commit = index;
             return Ok(());
         }
         let by = format!("{by} with {:?}", core.membership());

@@ -270,10 +270,16 @@ impl Recording {
         self.lock().clone()
     }
 
-    /// Returns everything written after the first `taken` bytes.
+    /// Returns the bytes from `offset` to the end.
     #[must_use]
-    pub fn bytes_behind(&self, taken: usize) -> Vec<u8> {
-        self.lock().get(taken..).unwrap_or_default().to_vec()
+    pub fn bytes_from(&self, offset: usize) -> Vec<u8> {
+        self.lock().get(offset..).unwrap_or_default().to_vec()
+    }
+
+    /// The name of [`Self::bytes_from`] in release 0.1.0.
+    #[must_use]
+    pub fn bytes_behind(&self, offset: usize) -> Vec<u8> {
+        self.bytes_from(offset)
     }
 }
 

@@ -260,7 +260,7 @@ impl Default for PeerContext {
         let (on_peer_seen, on_rejected) = (Box::new(|_, _, _| {}), Box::new(|_| {}));
         let (on_notice, counters) = (Box::new(|_, _| {}), Arc::default());
         let on_repair_request =
-            Box::new(|_, _| RepairResponse { commit: 0, given: RepairData::Nothing });
+            Box::new(|_, _| RepairResponse { commit: 0, data: RepairData::Nothing });
         let on_repair_response = Arc::new(|_, _| {});
         Self {
             seen_peers: BTreeMap::new(),

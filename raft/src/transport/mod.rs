@@ -490,7 +490,7 @@ pub fn fuzz(data: &[u8]) {
         let _either = RepairRequest::Between { from: 1, anchor: EntryId::new(9, 9) }
             .is_answered_by(&response);
         let _either =
-            RepairRequest::Snapshot { reaches: 1, id: None, offset: 0 }.is_answered_by(&response);
+            RepairRequest::Snapshot { min_index: 1, id: None, offset: 0 }.is_answered_by(&response);
     }
     let mut validator = validate::MessageValidator::default();
     let mut check = |body: &[u8]| {

@@ -122,7 +122,7 @@ impl RequestWorker {
                         io::ErrorKind::InvalidData => self.inbound.refuse(Some(peer), &error),
                         _ => tracing::debug!(peer, %error, "repair request failed"),
                     }
-                    RepairResponse { commit: 0, given: RepairData::Nothing }
+                    RepairResponse { commit: 0, data: RepairData::Nothing }
                 });
             if lock(shared).closed {
                 return;
@@ -199,7 +199,7 @@ pub(super) fn serve(
         let request =
             request.ok_or_else(|| frame::invalid_data("invalid repair request".to_owned()))?;
         let Some(response) = handler(request) else { return Ok(()) };
-        let nothing = RepairResponse { commit: response.commit, given: RepairData::Nothing };
+        let nothing = RepairResponse { commit: response.commit, data: RepairData::Nothing };
         let bytes = response.encode(u64::from(bytes_max)).or_else(|| {
             tracing::warn!("repair response exceeds the message size limit; sending an empty one");
             nothing.encode(u64::from(bytes_max))

@@ -12,9 +12,9 @@ use hardlog::{Entry, EntryId};
 use super::*;
 use crate::trace::Tracer;
 
-mod dead;
+mod dead_connections;
 mod hostile;
-mod reach;
+mod reconnect;
 mod repair;
 #[cfg(feature = "tls")]
 mod tls;

@@ -20,8 +20,8 @@
 mod bugs;
 mod campaign;
 mod linear;
+mod misuse;
 mod readme;
 mod replicas;
 mod suites;
 mod trace;
-mod wrong;

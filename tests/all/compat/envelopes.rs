@@ -15,12 +15,15 @@ use hardlog::{
 };
 use hardlog_tests::evidence;
 
-use super::{Maker, append, entry, fixtures, groups, kept, load, make_missing, options, store};
+use super::{
+    FixtureBuilder, append, entry, fixtures, groups, list_fixtures, load, make_missing, options,
+    store,
+};
 
 const FIRST_KEY: [u8; 32] = *b"the first key of the fixtures...";
 const CURRENT_KEY: [u8; 32] = *b"the second key of the fixtures..";
 
-const MAKERS: [Maker; 3] =
+const BUILDERS: [FixtureBuilder; 3] =
     [("compressed", compressed), ("encrypted", encrypted), ("encrypted-groups", encrypted_groups)];
 
 /// The incompatible feature bits.
@@ -33,7 +36,7 @@ const SNAPSHOT_META: &[u8] = b"members 1 2 3";
 
 #[test]
 fn each_fixture_reads_as_it_was_written() {
-    for (name, path) in kept("envelopes", &MAKERS) {
+    for (name, path) in list_fixtures("envelopes", &BUILDERS) {
         let expected = fs::read_to_string(path.join("expected.txt")).unwrap();
         let sim = load(&path.join("data"));
         assert_eq!(dump(&sim), expected, "{name}");
@@ -73,7 +76,7 @@ fn each_fixture_has_its_feature_bits_and_its_contents() {
 #[test]
 #[ignore = "writes fixtures that are missing"]
 fn make_fixtures() {
-    make_missing("envelopes", &MAKERS, dump);
+    make_missing("envelopes", &BUILDERS, dump);
 }
 
 /// The incompatible feature bits of the newest segment.

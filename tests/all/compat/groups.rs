@@ -12,11 +12,11 @@ use hardlog::{
 };
 
 use super::{
-    Maker, TO_PAYLOAD, about, append, dash, end, entries, entry, find, kept, load, make_missing,
-    place, read_by_python, store,
+    FixtureBuilder, PAYLOAD_OFFSET, about, append, end, entries, entry, find, list_fixtures, load,
+    make_missing, number_or_dash, place, read_by_python, store,
 };
 
-const MAKERS: [Maker; 5] = [
+const BUILDERS: [FixtureBuilder; 5] = [
     ("all-kinds", all_kinds),
     ("carried-without-its-bytes", carried_without_its_bytes),
     ("created-beyond-the-end", created_beyond_the_end),
@@ -26,7 +26,7 @@ const MAKERS: [Maker; 5] = [
 
 #[test]
 fn the_engine_and_a_second_reader_read_each_fixture_as_it_was_written() {
-    for (name, path) in kept("groups", &MAKERS) {
+    for (name, path) in list_fixtures("groups", &BUILDERS) {
         let (data, expected) =
             (path.join("data"), fs::read_to_string(path.join("expected.txt")).unwrap());
         let sim = load(&data);
@@ -42,7 +42,7 @@ fn the_engine_and_a_second_reader_read_each_fixture_as_it_was_written() {
 #[test]
 fn the_second_reader_reads_what_the_engine_writes_today() {
     let tmp = Path::new(env!("CARGO_TARGET_TMPDIR")).join("compat-groups");
-    for (name, make) in MAKERS {
+    for (name, make) in BUILDERS {
         let dir = tmp.join(name);
         let _ = fs::remove_dir_all(&dir);
         let sim = make();
@@ -55,7 +55,7 @@ fn the_second_reader_reads_what_the_engine_writes_today() {
 #[test]
 #[ignore = "writes fixtures that are missing"]
 fn make_fixtures() {
-    make_missing("groups", &MAKERS, dump);
+    make_missing("groups", &BUILDERS, dump);
 }
 
 /// Dumps a copy of the directory in the output format of the Python reader.
@@ -86,7 +86,7 @@ fn group(key: &str, log: Result<Log>) -> Vec<String> {
     };
     let mut lines = vec![format!("group {key} log {}", log.log_id())];
     lines.extend(about(&log));
-    lines.push(format!("maybe_lost {}", dash(log.maybe_lost())));
+    lines.push(format!("maybe_lost {}", number_or_dash(log.maybe_lost())));
     lines.extend(entries(&log));
     lines
 }
@@ -157,7 +157,7 @@ fn created_beyond_the_end() -> SimFs {
     drop(groups.add(9).unwrap());
     let killed = sim.kill_image();
     let (name, at) = find(&killed, &entry(3, 1, 100));
-    killed.flip_bit(Dir::Root, &name, at - TO_PAYLOAD + 9, 3);
+    killed.flip_bit(Dir::Root, &name, at - PAYLOAD_OFFSET + 9, 3);
     killed
 }
 
@@ -199,7 +199,7 @@ fn corrupt_group() -> SimFs {
     append(&mut right, 1..6, 2, 100);
     groups.close().unwrap();
     let (name, at) = find(&sim, &entry(3, 2, 100));
-    sim.flip_bit(Dir::Root, &name, at - TO_PAYLOAD + 9, 3);
+    sim.flip_bit(Dir::Root, &name, at - PAYLOAD_OFFSET + 9, 3);
     let opened = Arc::new(sim.kill_image());
     let (groups, _) = Groups::open_on(opened.clone(), options()).unwrap();
     (0..2).for_each(|_| groups.carry_now().unwrap());

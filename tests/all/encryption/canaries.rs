@@ -124,7 +124,7 @@ fn corrupt_new_entry(fs: &SimFs, options: &Options) -> hardlog::Entry {
     let entry = append(&mut groups.own().unwrap(), Source::Entry.data(600));
     groups.close().unwrap();
     let newest = evidence::segments(fs).pop().unwrap();
-    let batch = newest.heads.iter().rfind(|head| !head.marker).unwrap();
+    let batch = newest.headers.iter().rfind(|header| !header.marker).unwrap();
     fs.flip_bit(Dir::Root, &newest.name, batch.end as u64 - 100, 0);
     entry
 }

@@ -38,7 +38,8 @@ impl Envelopes {
         for segment in evidence::segments(fs) {
             let bytes = fs.read_file(Dir::Root, &segment.name).unwrap();
             self.record(&bytes[136..][..KEY_BLOCK_LEN], 8);
-            let bodies = segment.heads.iter().map(|head| evidence::bodies(&bytes, head).unwrap());
+            let bodies =
+                segment.headers.iter().map(|header| evidence::bodies(&bytes, header).unwrap());
             bodies.flatten().for_each(|body| self.record(&bytes[body], 1));
         }
         for name in fs.names(Dir::Snapshots) {

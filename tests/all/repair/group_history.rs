@@ -9,7 +9,7 @@ use hardlog::{
     inspect::Outcome,
     repair::{Ask, Obstacle},
 };
-use hardlog_tests::{crash::world::options, evidence, repair::groups::shown};
+use hardlog_tests::{crash::world::options, evidence, repair::groups::read_groups};
 
 use super::group_replica::{
     KEYS, append, from_replica, lose_batch, node, obstacles, open, payload, run, shared,
@@ -43,12 +43,12 @@ fn a_replica_supplies_no_entry_of_a_later_term_than_the_next_local_one() {
 #[test]
 fn a_group_is_not_restored_with_an_entry_that_a_later_leader_may_have_replaced() {
     let (fs, stale, current) = (in_term_3(1, 20), node(2, &KEYS, 15), in_term_3(3, 15));
-    let was = shown(&fs.kill_image()).unwrap().remove(&Some(8)).flatten().unwrap();
+    let was = read_groups(&fs.kill_image()).unwrap().remove(&Some(8)).flatten().unwrap();
     lose_batch(&fs, 8, 15);
     let plan = from_replica(&stale).for_group(None).plan(&fs).unwrap();
     assert_eq!(obstacles(&plan), [(8, Obstacle::EntriesLost(15))].into());
     run(&fs, from_replica(&current).for_group(None)).unwrap();
-    assert_eq!(shown(&fs).unwrap().remove(&Some(8)).flatten().unwrap().entries, was.entries);
+    assert_eq!(read_groups(&fs).unwrap().remove(&Some(8)).flatten().unwrap().entries, was.entries);
 }
 
 #[test]
@@ -120,5 +120,5 @@ fn a_removed_group_does_not_return_when_the_state_is_lost() {
     fs.zero(Dir::Root, &evidence::segments(&fs).pop().unwrap().name, 8192..28672);
     let plan = run(&fs, Ask::default().for_group(None)).unwrap().plan;
     assert_eq!(plan.groups.iter().map(|group| group.key).collect::<Vec<_>>(), [7, 8]);
-    assert_eq!(shown(&fs).unwrap().into_keys().collect::<Vec<_>>(), [None, Some(7), Some(8)]);
+    assert_eq!(read_groups(&fs).unwrap().into_keys().collect::<Vec<_>>(), [None, Some(7), Some(8)]);
 }

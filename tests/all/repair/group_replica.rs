@@ -13,7 +13,7 @@ use hardlog_tests::{
     evidence,
     repair::{
         accepting,
-        groups::{Damage, Key, Store, shown},
+        groups::{Damage, Key, Store, read_groups},
         view,
     },
     view::View,
@@ -67,7 +67,7 @@ fn check_restored(
             plan.loss, plan.groups, again.steps, again.groups
         ));
     }
-    let found = shown(fs)?;
+    let found = read_groups(fs)?;
     for group in &plan.groups {
         let (found, was) = (&found[&Some(group.key)], was[&Some(group.key)].as_ref().unwrap());
         let is_as_planned = match (found, group.obstacle) {
@@ -92,7 +92,7 @@ fn check_restored(
 #[test]
 fn a_replica_restores_every_group_whose_vote_is_known() {
     let store = Store::new().unwrap();
-    let (peer, was) = (store.fs(), shown(&store.fs()).unwrap());
+    let (peer, was) = (store.fs(), read_groups(&store.fs()).unwrap());
     let (mut rebuilt, mut failures) = ([0; 2], Vec::new());
     for (nth, damage) in store.damages(1).into_iter().enumerate() {
         let is_sector = matches!(damage, Damage::Zero(..) | Damage::Garble(..));
@@ -174,7 +174,7 @@ pub(super) fn lose_batch(fs: &SimFs, key: u64, index: u64) {
     let found = segments.find_map(|segment| {
         let bytes = fs.read_file(Dir::Root, &segment.name)?;
         let at = bytes.windows(needle.len()).position(|bytes| bytes == needle.as_bytes())?;
-        Some((segment.heads.iter().rfind(|header| header.at < at)?.at, segment.name))
+        Some((segment.headers.iter().rfind(|header| header.at < at)?.at, segment.name))
     });
     let (offset, name) = found.unwrap();
     fs.flip_bit(Dir::Root, &name, offset as u64 + 5, 0);
@@ -304,11 +304,11 @@ fn trimming_or_truncating_a_group_leaves_all_others_as_they_were() {
             if is_recorded {
                 record_damage(&fs);
             }
-            let mut before = shown(&fs.kill_image()).unwrap();
+            let mut before = read_groups(&fs.kill_image()).unwrap();
             let refused = ask.for_group(Some(8)).plan(&fs);
             assert!(matches!(refused, Err(RepairError::Refused(Refusal::Hopeless(_)))));
             run(&fs, ask.for_group(Some(7))).unwrap();
-            let mut after = shown(&fs).unwrap();
+            let mut after = read_groups(&fs).unwrap();
             let (old, new) = (before.remove(&Some(7)).flatten(), after.remove(&Some(7)).flatten());
             assert_eq!(after, before, "{lost} {is_recorded}");
             let (mut old, new) = (old.unwrap(), new.unwrap());
@@ -326,7 +326,7 @@ fn trimming_or_truncating_a_group_leaves_all_others_as_they_were() {
 #[test]
 fn a_recovered_group_becomes_a_single_log() {
     let (fs, peer) = (node(1, &KEYS, 60), node(2, &[8], 60));
-    let was = shown(&fs.kill_image()).unwrap().remove(&Some(8)).flatten().unwrap();
+    let was = read_groups(&fs.kill_image()).unwrap().remove(&Some(8)).flatten().unwrap();
     lose_batch(&fs, 8, 55);
     let digest = fs.digest();
     for (ask, count) in [(Ask::default(), 52), (from_replica(&peer), 58)] {
@@ -365,7 +365,7 @@ fn rewritten_entries_of_a_corrupt_group_do_not_replace_newer_ones() {
     groups.carry_now().unwrap();
     groups.close().unwrap();
     run(&fs, from_replica(&peer).for_group(None)).unwrap();
-    let entries = |fs| shown(fs).unwrap().remove(&Some(8)).flatten().unwrap().entries;
+    let entries = |fs| read_groups(fs).unwrap().remove(&Some(8)).flatten().unwrap().entries;
     assert_eq!(entries(&fs), entries(&peer));
 }
 

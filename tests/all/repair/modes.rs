@@ -8,7 +8,7 @@ use hardlog_tests::{
     repair::{RepairOutcome, interrupt, run_all},
 };
 
-use super::{check, chosen, linked, seen};
+use super::{check, seen, select_damage, with_hard_links};
 
 /// For each mode, a sample log and a peer with the same entries.
 fn pairs() -> [(Mode, SampleLog, SampleLog); 3] {
@@ -25,7 +25,7 @@ fn pairs() -> [(Mode, SampleLog, SampleLog); 3] {
 #[test]
 fn a_repair_drops_what_its_plan_names_in_every_mode() {
     for (mode, sample, _) in pairs() {
-        let table = run_all(&sample, &chosen(&sample, 97), None);
+        let table = run_all(&sample, &select_damage(&sample, 97), None);
         check(&table, &format!("{mode}, alone"));
         for outcome in [RepairOutcome::Complete, RepairOutcome::Unproven, RepairOutcome::Lost] {
             assert!(seen(&table).contains(&outcome), "{mode}, {outcome:?}: {table}");
@@ -36,7 +36,7 @@ fn a_repair_drops_what_its_plan_names_in_every_mode() {
 #[test]
 fn a_replica_with_another_key_or_mode_restores_lost_entries() {
     for (mode, sample, peer) in pairs() {
-        let table = run_all(&sample, &chosen(&sample, 101), Some(&peer));
+        let table = run_all(&sample, &select_damage(&sample, 101), Some(&peer));
         check(&table, &format!("{mode}, with a replica"));
         assert!(!seen(&table).contains(&RepairOutcome::Hopeless), "{mode}: {table}");
         assert_eq!(table.named, 0, "{mode}: nothing may be lost with a replica: {table}");
@@ -46,7 +46,7 @@ fn a_replica_with_another_key_or_mode_restores_lost_entries() {
 #[test]
 fn peers_with_another_key_or_mode_repair_the_damage() {
     for (mode, sample, peer) in pairs() {
-        let table = heal(&sample, &chosen(&sample, 103), &peer).unwrap();
+        let table = heal(&sample, &select_damage(&sample, 103), &peer).unwrap();
         check(&table, &format!("{mode}, from peers"));
         for outcome in [RepairOutcome::Complete, RepairOutcome::Unproven] {
             assert!(seen(&table).contains(&outcome), "{mode}, {outcome:?}: {table}");
@@ -60,7 +60,7 @@ fn an_interrupted_repair_of_an_encrypted_log_can_be_repeated() {
     let [_, (_, sample, peer), _] = pairs();
     let snapshot = sample.files().iter().position(|(_, name)| name.ends_with(".snap")).unwrap();
     for damage in [Damage::BothHeaders(sample.last()), Damage::Bit(snapshot, 500, 2)] {
-        let (calls, _) = interrupt(&sample, &damage, Some(&peer), &linked)
+        let (calls, _) = interrupt(&sample, &damage, Some(&peer), &with_hard_links)
             .unwrap_or_else(|e| panic!("{damage:?}: {e}"));
         assert!(calls > 5, "{damage:?}: the repair made too few calls");
     }

@@ -44,7 +44,7 @@ fn parse() -> std::result::Result<Args, String> {
             "--depth" => args.depth = size(value()?)?,
             "--length" => args.length = size(value()?)?,
             "--limit" => args.opts.limit = size(value()?)?,
-            "--rot" => args.opts.rot = size(value()?)?,
+            "--rot" => args.opts.corrupt_states = size(value()?)?,
             "--history" => args.history = Some(value()?),
             "--ops" => args.letters = Some(value()?),
             "--journal" => args.opts.model = Model::Journal,
@@ -53,10 +53,10 @@ fn parse() -> std::result::Result<Args, String> {
                 let found = SyncPoint::ALL.iter().find(|point| format!("{point:?}") == name);
                 args.opts.omit = Some(*found.ok_or(format!("unknown sync point {name}"))?);
             }
-            "--gather" => args.opts.gather = true,
+            "--gather" => args.opts.buffer = true,
             "--block" => args.opts.block = number(value()?).map(|bytes| Some((bytes, bytes)))?,
-            "--reuse" => args.opts.reuse = true,
-            "--carry" => args.opts.carry = true,
+            "--reuse" => args.opts.recycle = true,
+            "--carry" => args.opts.replace_tail = true,
             "--groups" => args.opts.groups = true,
             "--mode" => args.opts.mode = value()?.parse()?,
             "--nested" => args.opts.nested = true,
@@ -82,7 +82,7 @@ fn main() -> ExitCode {
     }
     let result = match args.history {
         Some(history) => {
-            let opts = Opts { every: true, ..args.opts };
+            let opts = Opts { check_every_op: true, ..args.opts };
             let outcome = explore(&history, &opts);
             let found = outcome.found.map(|found| (history, opts, found));
             Result { tally: outcome.tally, histories: 1, found }
@@ -91,8 +91,17 @@ fn main() -> ExitCode {
             let new = Campaign::new(args.states, args.opts.seed);
             let letters = args.letters.unwrap_or(new.letters.clone());
             let (depth, length) = (args.depth, args.length);
-            let Opts { omit, gather, reuse, carry, groups, block, mode, .. } = args.opts;
-            let base = Opts { omit, gather, reuse, carry, groups, block, mode, ..new.base.clone() };
+            let Opts { omit, buffer, recycle, replace_tail, groups, block, mode, .. } = args.opts;
+            let base = Opts {
+                omit,
+                buffer,
+                recycle,
+                replace_tail,
+                groups,
+                block,
+                mode,
+                ..new.base.clone()
+            };
             Campaign { depth, length, letters, base, progress: true, ..new }.run()
         }
     };

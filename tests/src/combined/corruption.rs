@@ -54,7 +54,7 @@ const ESSENTIAL: [Target; 8] = [
 #[derive(Clone, Debug)]
 struct BatchPosition {
     segment: u64,
-    header: evidence::Head,
+    header: evidence::BatchHeader,
 }
 
 impl World {
@@ -198,7 +198,7 @@ impl World {
         let segments = evidence::segments(&self.disk.fs).into_iter();
         let of_segment = |segment: evidence::Segment| {
             let id = segment.name.trim_end_matches(".wal").parse().expect("a segment number");
-            segment.heads.into_iter().map(move |header| BatchPosition { segment: id, header })
+            segment.headers.into_iter().map(move |header| BatchPosition { segment: id, header })
         };
         segments.flat_map(of_segment).collect()
     }

@@ -119,7 +119,7 @@ fn compare(states: &[State], found: &Recovered, loss: Tolerance) -> Check {
         let has_votes = versions.clone().any(|model| model.hard_state.hard == view.hard_state.hard)
             && versions.any(|model| model.hard_state.slot == view.hard_state.slot);
         let has_entries = match loss {
-            Tolerance::Nothing => view.shows(model) && view.refused() == 0,
+            Tolerance::Nothing => view.matches(model) && view.refused() == 0,
             Tolerance::Entries | Tolerance::Votes => reports_its_losses(view, model),
         };
         ensure!(
@@ -139,7 +139,7 @@ fn reports_its_losses(found: &View, model: &View) -> bool {
     if found.first > model.first && found.mark.is_some_and(|m| found.first <= m.id.index + 1) {
         model.apply(&Op::Trim(found.first));
     }
-    let Some(lost) = found.lost else { return found.shows(&model) };
+    let Some(lost) = found.lost else { return found.matches(&model) };
     model.entries.iter().take_while(|(id, _)| id.index < lost).all(|(id, payload)| {
         entry(found, id.index).is_some_and(|(found_id, found)| {
             found_id == id && (found.is_none() || payload.is_none() || found == payload)

@@ -129,7 +129,7 @@ impl World {
             return 0;
         }
         let newest = evidence::segments(&self.disk.fs).pop();
-        let state = newest.iter().flat_map(|segment| &segment.heads).filter(|batch| batch.state);
+        let state = newest.iter().flat_map(|segment| &segment.headers).filter(|batch| batch.state);
         let state_len: usize = state.map(|batch| batch.end - batch.at).sum();
         if state_len as u64 > self.config.segment_size / 8 { 30 } else { 10 }
     }

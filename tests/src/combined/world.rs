@@ -259,7 +259,7 @@ impl World {
         let loss = if is_faulty { loss.max(Tolerance::Entries) } else { loss };
         let found = read_log(key, self.store().log(key), loss)?;
         ensure!(
-            found.shows(&model)
+            found.matches(&model)
                 && found.hard_state == model.hard_state
                 && (found.refused() == 0 || loss > Tolerance::Nothing),
             "group {key:?} has {} instead of {}",

@@ -28,8 +28,8 @@ pub(super) fn corrupted(
             }
         }
         let segments = evidence::segments(base);
-        let headers = segments.iter().filter(|s| s.name == *file).flat_map(|s| &s.heads);
-        picks.extend(headers.map(|head| (file, head.at / SECTOR, "bit", head.at)));
+        let headers = segments.iter().filter(|s| s.name == *file).flat_map(|s| &s.headers);
+        picks.extend(headers.map(|header| (file, header.at / SECTOR, "bit", header.at)));
         let replaced = live.replaced(Dir::Root, file).into_iter();
         let sectors = replaced.filter_map(|(sector, old)| {
             let sector = usize::try_from(sector).ok()?;
@@ -40,7 +40,7 @@ pub(super) fn corrupted(
     }
     rng.shuffle(&mut picks);
     picks.truncate(limit);
-    let rot = |(file, sector, how, at): (&String, usize, &'static str, usize)| {
+    let corrupt = |(file, sector, how, at): (&String, usize, &'static str, usize)| {
         let fs = base.kill_image();
         let range = (sector * SECTOR) as u64..((sector + 1) * SECTOR) as u64;
         match how {
@@ -59,5 +59,5 @@ pub(super) fn corrupted(
         }
         (fs, Fault::Rot { file: file.clone(), sector, how })
     };
-    picks.into_iter().map(rot).collect()
+    picks.into_iter().map(corrupt).collect()
 }

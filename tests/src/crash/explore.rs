@@ -48,22 +48,22 @@ pub struct Opts {
     /// The maximum number of states per call. If there are more, they are sampled.
     pub limit: usize,
     /// The number of states with a corrupt sector per call.
-    pub rot: usize,
+    pub corrupt_states: usize,
     /// Whether to check SIGKILL and power cuts during recovery.
     pub nested: bool,
     /// Whether to check every operation, or only the last.
-    pub every: bool,
+    pub check_every_op: bool,
     /// The seed of the disk and of all random choices.
     pub seed: u64,
     /// A sync to omit, as a negative control. The log's creation and the checking opens omit
     /// nothing, so that only the history can cause a failure.
     pub omit: Option<SyncPoint>,
     /// Whether batches are buffered until the next sync, as they are while a sync is running.
-    pub gather: bool,
+    pub buffer: bool,
     /// Whether trimmed segments are recycled. If so, the history starts in a recycled segment.
-    pub reuse: bool,
+    pub recycle: bool,
     /// Whether an open replaces a nearly empty last segment.
-    pub carry: bool,
+    pub replace_tail: bool,
     /// Whether the directory uses the multi-group format, because it once had another group.
     pub groups: bool,
     /// The actual block size, which is the unit that a failed writeback damages, and the block size
@@ -78,14 +78,14 @@ impl Default for Opts {
         Self {
             model: Model::Strict,
             limit: 24,
-            rot: 0,
+            corrupt_states: 0,
             nested: false,
-            every: false,
+            check_every_op: false,
             seed: 1,
             omit: None,
-            gather: false,
-            reuse: false,
-            carry: false,
+            buffer: false,
+            recycle: false,
+            replace_tail: false,
             groups: false,
             block: None,
             mode: Mode::Plain,
@@ -160,7 +160,7 @@ pub fn explore(history: &str, opts: &Opts) -> Outcome {
         opts: opts.clone(),
         oracle: Arc::clone(&oracle),
         mode: Arc::new(Mutex::new(ModeOptions::new(opts.mode, 0))),
-        checking: AtomicBool::new(history.is_empty() || opts.every),
+        checking: AtomicBool::new(history.is_empty() || opts.check_every_op),
         inner: Mutex::new(Inner {
             rng: Rng::new(opts.seed),
             seen: HashSet::new(),
@@ -173,7 +173,7 @@ pub fn explore(history: &str, opts: &Opts) -> Outcome {
         Arc::new(move |fs: &SimFs| checker.check_now(fs))
     };
     let mut world = World::new(opts.seed, opts.model, oracle, hook);
-    world.choose(opts.gather, opts.reuse, opts.carry);
+    world.configure(opts.buffer, opts.recycle, opts.replace_tail);
     (world.groups, world.mode) = (opts.groups, Arc::clone(&checker.mode));
     if let Some((bytes, reported)) = opts.block {
         world.set_block(bytes, reported);
@@ -195,14 +195,14 @@ pub fn explore(history: &str, opts: &Opts) -> Outcome {
 const REUSED: &str = "evbbbbibbrerTrr";
 
 fn run(world: &mut World, history: &str, checker: &Checker) -> Result<bool, String> {
-    let Opts { omit, reuse, .. } = checker.opts;
+    let Opts { omit, recycle, .. } = checker.opts;
     let checking = checker.checking.load(Ordering::Relaxed);
-    checker.checking.store(checking && omit.is_none() && !reuse, Ordering::Relaxed);
+    checker.checking.store(checking && omit.is_none() && !recycle, Ordering::Relaxed);
     world.create()?;
     if let Some(point) = omit {
         world.omit(point)?;
     }
-    if reuse {
+    if recycle {
         for op in REUSED.chars() {
             world.run(op)?;
         }
@@ -214,10 +214,10 @@ fn run(world: &mut World, history: &str, checker: &Checker) -> Result<bool, Stri
     checker.check_now(&world.fs);
     let count = history.chars().count();
     for (n, op) in history.chars().enumerate() {
-        let check_now = checker.opts.every || n + 1 == count;
+        let check_now = checker.opts.check_every_op || n + 1 == count;
         checker.checking.store(check_now, Ordering::Relaxed);
         if let StepResult::Unused = world.run(op)? {
-            return Ok(checker.opts.every);
+            return Ok(checker.opts.check_every_op);
         }
         checker.check_now(&world.fs);
         if lock(&checker.inner).found.is_some() {
@@ -259,10 +259,10 @@ impl Checker {
         if self.opts.nested {
             self.check_kill(fs, oracle, inner)?;
         }
-        let Some(base) = base.filter(|_| self.opts.rot > 0) else { return Ok(()) };
+        let Some(base) = base.filter(|_| self.opts.corrupt_states > 0) else { return Ok(()) };
         // Do not combine a full disk with corruption, which may hit the trim that freed space.
         base.set_capacity(None);
-        for (bad, fault) in corrupted(&base, fs, self.opts.rot, &mut inner.rng) {
+        for (bad, fault) in corrupted(&base, fs, self.opts.corrupt_states, &mut inner.rng) {
             let case = Case { fs: &bad, undamaged: Some(&base), fault: Some(&fault) };
             self.check(&case, oracle, inner)?;
         }
@@ -324,7 +324,7 @@ impl Checker {
         for (image, when) in again.chain(cuts.into_iter().map(|cut| (cut, "interrupted recovery")))
         {
             inner.tally.states += u64::from(when != "the next open");
-            self.same(&image, &view).map_err(|what| broken(format!("{when}: {what}")))?;
+            self.check_contents(&image, &view).map_err(|what| broken(format!("{when}: {what}")))?;
         }
         if tag.is_multiple_of(8) {
             fs.set_capacity(None);
@@ -360,7 +360,7 @@ impl Checker {
         drop(log);
         for image in after_open {
             inner.tally.states += 1;
-            self.same(&image, &view).map_err(broken("open, power cut after it"))?;
+            self.check_contents(&image, &view).map_err(broken("open, power cut after it"))?;
         }
         for image in std::mem::take(&mut *lock(&cuts)) {
             let found = image.kill_image();
@@ -381,16 +381,16 @@ impl Checker {
         let state = describe(&fs, None);
         let mut mode = lock(&self.mode).clone();
         mode.rotate();
-        let options = mode.apply(options()).carry(self.opts.carry || is_bounded(&fs));
+        let options = mode.apply(options()).carry(self.opts.replace_tail || is_bounded(&fs));
         // With recycling enabled, the open adopts the files that it finds in tmp/.
-        let options = options.reuse_files(usize::from(self.opts.reuse) * 2);
+        let options = options.reuse_files(usize::from(self.opts.recycle) * 2);
         catch_unwind(AssertUnwindSafe(|| Log::open_on(Arc::new(fs), options)))
             .map_err(|panic| Found { broken: format!("open panics: {}", message(&*panic)), state })
     }
 
     /// Checks that `fs` opens with exactly the contents `view`. The log may be read-only if the
     /// disk is full, because the previous open may have used up the ballast.
-    fn same(&self, fs: &SimFs, view: &View) -> Result<(), String> {
+    fn check_contents(&self, fs: &SimFs, view: &View) -> Result<(), String> {
         match self.open(fs).map_err(|found| found.broken)? {
             Err(e) => Err(format!("open failed: {e}")),
             Ok((_, RecoveryReport { read_only: Some(why), .. })) if !is_full(fs) => {
@@ -421,7 +421,8 @@ impl Checker {
         drop(log);
         let mut after = view.clone();
         after.entries.push((entry.id, Some(entry.payload)));
-        self.same(&cut.fs, &after).map_err(|what| format!("appended after recovery: {what}"))
+        self.check_contents(&cut.fs, &after)
+            .map_err(|what| format!("appended after recovery: {what}"))
     }
 }
 
@@ -549,7 +550,7 @@ fn describe(fs: &SimFs, fault: Option<&Fault>) -> String {
     }
     for segment in evidence::segments(fs) {
         let headers: Vec<String> = segment
-            .heads
+            .headers
             .iter()
             .map(|h| {
                 let kind = if h.state {

@@ -4,14 +4,14 @@
 //! durability is read from the damaged disk itself ([`crate::evidence`]), and states are predicted
 //! by [`View::apply`] instead of being copied from the engine.
 //!
-//! INVARIANT: `hist` holds the states that a recovery may show, oldest first. Those up to sequence
+//! INVARIANT: `history` holds the states that a recovery may show, oldest first. Those up to sequence
 //! number `acked` were acknowledged. An `unknown` state belongs to a failed write, which may
 //! survive a crash only until a successor segment exists.
 
 use hardlog::{Index, RecoveryReport, Row, Syncer, Verdict, fs::sim::SimFs};
 
 use crate::{
-    evidence::{self, Head},
+    evidence::{self, BatchHeader},
     view::{HardStateView, Op, View},
 };
 
@@ -56,7 +56,7 @@ pub struct RecoveredDisk<'a> {
 /// The states that a recovery may show, and which of them were acknowledged.
 #[derive(Debug, Default)]
 pub struct Oracle {
-    hist: Vec<State>,
+    history: Vec<State>,
     hard_state: Vec<(HardStateView, u64, bool)>,
     /// Sequence numbers of the batches that changed the hard state.
     hard_state_seqs: Vec<u64>,
@@ -68,7 +68,7 @@ impl Oracle {
     /// Restarts the record from the result of an open, which counts as acknowledged.
     pub fn rebase(&mut self, view: View, seq: u64, syncer: Syncer) {
         self.hard_state = vec![(view.hard_state.clone(), seq, false)];
-        self.hist = vec![State { view, lowest: None, seq, unknown: false }];
+        self.history = vec![State { view, lowest: None, seq, unknown: false }];
         self.hard_state_seqs.clear();
         self.syncer = Some(syncer);
         self.acked = seq;
@@ -82,30 +82,30 @@ impl Oracle {
 
     /// Records a batch that is about to be written.
     pub fn wrote(&mut self, view: &View, ops: &[Op], seq: u64) {
-        if self.hist.last().is_some_and(|last| last.view.hard_state != view.hard_state) {
+        if self.history.last().is_some_and(|last| last.view.hard_state != view.hard_state) {
             self.hard_state.push((view.hard_state.clone(), seq, false));
             self.hard_state_seqs.push(seq);
         }
         let lowest = ops.iter().filter_map(Op::lowest).min();
-        self.hist.push(State { view: view.clone(), lowest, seq, unknown: false });
+        self.history.push(State { view: view.clone(), lowest, seq, unknown: false });
     }
 
     /// Records that the write failed, so its batch may or may not survive.
     pub fn failed(&mut self, seq: u64) {
-        self.hist.iter_mut().filter(|s| s.seq == seq).for_each(|s| s.unknown = true);
+        self.history.iter_mut().filter(|s| s.seq == seq).for_each(|s| s.unknown = true);
         self.hard_state.iter_mut().filter(|v| v.1 == seq).for_each(|v| v.2 = true);
     }
 
     /// Records that the write was rejected, so its batch cannot survive. Earlier failed ones can.
     pub fn refused(&mut self, seq: u64) {
-        self.hist.pop();
+        self.history.pop();
         self.hard_state
             .pop_if(|state| state.1 == seq && self.hard_state_seqs.pop_if(|s| *s == seq).is_some());
     }
 
     /// Discards failed writes once a successor is durable: they are past the sealed length.
     pub fn settle(&mut self) {
-        self.hist.retain(|state| !state.unknown);
+        self.history.retain(|state| !state.unknown);
         self.hard_state.retain(|saved| !saved.2);
     }
 
@@ -119,13 +119,13 @@ impl Oracle {
     /// Distinguishes identical disk states that must be checked against different records.
     #[must_use]
     pub fn progress(&self) -> (u64, usize) {
-        (self.acked, self.hist.len())
+        (self.acked, self.history.len())
     }
 
     /// The state after the last successful write.
     #[must_use]
     pub fn newest(&self) -> Option<&View> {
-        self.hist.iter().rfind(|state| !state.unknown).map(|state| &state.view)
+        self.history.iter().rfind(|state| !state.unknown).map(|state| &state.view)
     }
 
     /// Checks `view`, the result of an open, against the durability guarantees.
@@ -139,13 +139,13 @@ impl Oracle {
         disk_state: &RecoveredDisk<'_>,
     ) -> Result<(), String> {
         let row = row_of(report);
-        let fits = |state: &&State| view.shows(&state.view);
-        let Some(newest) = self.hist.iter().rposition(|state| fits(&state)) else {
-            let known = self.hist.iter().map(|s| format!("{}: {}", s.seq, s.view.brief()));
+        let fits = |state: &&State| view.matches(&state.view);
+        let Some(newest) = self.history.iter().rposition(|state| fits(&state)) else {
+            let known = self.history.iter().map(|s| format!("{}: {}", s.seq, s.view.brief()));
             let known: Vec<String> = known.collect();
-            let (shown, known) = (view.brief(), known.join("\n    "));
+            let (recovered, known) = (view.brief(), known.join("\n    "));
             return Err(format!(
-                "recovered a state that was never written ({row}): {shown}, not one of\n    {known}"
+                "recovered a state that was never written ({row}): {recovered}, not one of\n    {known}"
             ));
         };
         self.check_hard_state(view).map_err(|what| format!("{what} ({row})"))?;
@@ -157,10 +157,10 @@ impl Oracle {
             (Some(_), None) => false,
             (None, _) => true,
         };
-        if !self.hist.iter().filter(fits).any(|state| kept(&state)) {
+        if !self.history.iter().filter(fits).any(|state| kept(&state)) {
             return Err(format!("an earlier maybe_lost is forgotten: now {:?} ({row})", view.lost));
         }
-        let lost: Vec<&State> = self.hist[newest + 1..]
+        let lost: Vec<&State> = self.history[newest + 1..]
             .iter()
             .filter(|state| state.seq <= self.acked && !state.unknown)
             .collect();
@@ -221,16 +221,16 @@ impl Oracle {
         let Some(segment) = segments.iter().find(|s| s.name == *file) else { return false };
         let bytes = undamaged.read_file(hardlog::fs::Dir::Root, file).unwrap_or_default();
         let hit = sector * SECTOR..(sector + 1) * SECTOR;
-        let is_hit = |h: &&Head| h.at < hit.end && h.end > hit.start;
-        let hard_state_marker = |h: &Head| {
-            let first = segment.heads.iter().find(|m| m.marker && m.seq == h.seq);
+        let is_hit = |h: &&BatchHeader| h.at < hit.end && h.end > hit.start;
+        let hard_state_marker = |h: &BatchHeader| {
+            let first = segment.headers.iter().find(|m| m.marker && m.seq == h.seq);
             h.marker && self.hard_state_seqs.contains(&h.seq) && first.is_some_and(|m| m.at == h.at)
         };
-        if segment.heads.iter().filter(is_hit).any(hard_state_marker) {
+        if segment.headers.iter().filter(is_hit).any(hard_state_marker) {
             return false;
         }
         lost.iter().all(|seq| {
-            let batch = segment.heads.iter().rfind(|h| h.seq == *seq && !h.marker && !h.state);
+            let batch = segment.headers.iter().rfind(|h| h.seq == *seq && !h.marker && !h.state);
             batch.is_some_and(|h| {
                 let outside = (h.at..h.end).filter(|at| !hit.contains(at));
                 outside.into_iter().all(|at| bytes.get(at).is_none_or(|byte| *byte == 0))

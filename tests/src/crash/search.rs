@@ -86,16 +86,19 @@ impl Campaign {
             for (n, history) in histories.iter().enumerate() {
                 // Longer histories are numerous, so each runs in only one of the three ways.
                 let ways = [
-                    Opts { rot: 10, limit: 12, ..self.base.clone() },
+                    Opts { corrupt_states: 10, limit: 12, ..self.base.clone() },
                     Opts { nested: true, limit: 12, ..self.base.clone() },
                     Opts { model: Model::Journal, ..self.base.clone() },
                 ];
                 let pick = ways.into_iter().enumerate();
                 let all = depth < 2 || self.thorough;
                 let pick = pick.filter(|(way, _)| all || n % 3 == *way);
-                let carry = |way| self.base.carry || (way + n) % 2 == 1;
+                let replace_tail = |way| self.base.replace_tail || (way + n) % 2 == 1;
                 jobs.extend(pick.map(|(way, opts)| {
-                    (history.clone(), Opts { carry: !self.thorough && carry(way), ..opts })
+                    (
+                        history.clone(),
+                        Opts { replace_tail: !self.thorough && replace_tail(way), ..opts },
+                    )
                 }));
             }
             let longer = histories.iter().flat_map(|history| {
@@ -110,12 +113,12 @@ impl Campaign {
         let letters: Vec<char> = self.letters.chars().collect();
         let length = 3 + rng.below(self.length.saturating_sub(2).max(1));
         let history = (0..length).map(|_| letters[rng.below(letters.len())]).collect();
-        let (seed, carry) = (rng.next_u64(), rng.below(2) == 1);
-        let base = Opts { every: true, seed, carry, limit: 8, ..self.base.clone() };
+        let (seed, replace_tail) = (rng.next_u64(), rng.below(2) == 1);
+        let base = Opts { check_every_op: true, seed, replace_tail, limit: 8, ..self.base.clone() };
         let opts = match rng.below(4) {
-            0 => Opts { rot: 6, ..base },
+            0 => Opts { corrupt_states: 6, ..base },
             1 => Opts { nested: true, limit: 4, ..base },
-            2 => Opts { model: Model::Journal, rot: 3, ..base },
+            2 => Opts { model: Model::Journal, corrupt_states: 3, ..base },
             _ => Opts { limit: 16, ..base },
         };
         (history, opts)
@@ -160,7 +163,7 @@ struct Shared {
 /// Shrinks a failing history by removing operations for as long as it still fails.
 #[must_use]
 pub fn shorten(history: &str, opts: Opts, found: Found) -> (String, Opts, Found) {
-    let opts = Opts { every: true, ..opts };
+    let opts = Opts { check_every_op: true, ..opts };
     let mut best = (history.to_owned(), found);
     let mut at = 0;
     while at < best.0.chars().count() {
@@ -183,21 +186,22 @@ pub fn format_failure((history, opts, found): &(String, Opts, Found)) -> String 
         out.push_str(&format!("  {letter}  {what}\n"));
     }
     let model = if opts.model == Model::Journal { " --journal" } else { "" };
-    let gather = if opts.gather { " --gather" } else { "" };
-    let gather = if opts.reuse { format!("{gather} --reuse") } else { gather.to_owned() };
-    let gather = if opts.carry { format!("{gather} --carry") } else { gather };
-    let gather = match opts.block {
-        Some((bytes, _)) => format!("{gather} --block {bytes}"),
-        None => gather,
-    };
-    let gather = if opts.groups { format!("{gather} --groups") } else { gather };
+    let switches = [
+        (opts.buffer, " --gather"),
+        (opts.recycle, " --reuse"),
+        (opts.replace_tail, " --carry"),
+        (opts.groups, " --groups"),
+    ];
+    let engine: String =
+        switches.iter().filter(|(is_on, _)| *is_on).map(|(_, flag)| *flag).collect();
+    let block = opts.block.map(|(bytes, _)| format!(" --block {bytes}")).unwrap_or_default();
     let omit = opts.omit.map(|point| format!(" --without {point:?}")).unwrap_or_default();
     let nested = if opts.nested { " --nested" } else { "" };
     out.push_str(&format!(
         "  violation: {}\n  state: {}\n  rerun: cargo run -p hardlog-tests --release --bin campaign -- \
          --history '{history}' --mode {} --seed {} --limit {} --rot {}\
-         {model}{nested}{omit}{gather}\n",
-        found.broken, found.state, opts.mode, opts.seed, opts.limit, opts.rot
+         {model}{nested}{omit}{engine}{block}\n",
+        found.broken, found.state, opts.mode, opts.seed, opts.limit, opts.corrupt_states
     ));
     out
 }

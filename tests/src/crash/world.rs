@@ -141,10 +141,10 @@ impl World {
 
     /// Sets, for later opens, whether batches are buffered until a sync, whether trimmed segments
     /// are recycled, and whether an open replaces a nearly empty last segment.
-    pub fn choose(&mut self, gather: bool, reuse: bool, carry: bool) {
-        (self.buffers, self.replaces_tail) = (gather, carry);
-        let reuse_files = usize::from(reuse) * 2;
-        let options = options().gather_always(gather).reuse_files(reuse_files);
+    pub fn configure(&mut self, buffer: bool, recycle: bool, replace_tail: bool) {
+        (self.buffers, self.replaces_tail) = (buffer, replace_tail);
+        let reuse_files = usize::from(recycle) * 2;
+        let options = options().gather_always(buffer).reuse_files(reuse_files);
         // Both cases occur in production, since the background worker computes the checksums late.
         self.options = options.sum_files(self.seed.is_multiple_of(2));
     }

@@ -233,8 +233,8 @@ impl Store {
     /// Whether the default log in `fs` is complete.
     #[must_use]
     pub fn has_default_log(&self, fs: &SimFs) -> bool {
-        let (found, was) = (shown(fs), &self.logs[&None]);
-        found.is_ok_and(|found| found[&None].as_ref().is_some_and(|log| log.shows(was)))
+        let (found, was) = (read_groups(fs), &self.logs[&None]);
+        found.is_ok_and(|found| found[&None].as_ref().is_some_and(|log| log.matches(was)))
     }
 
     /// The undamaged directory.
@@ -313,21 +313,21 @@ impl Store {
     /// # Errors
     /// If a repair fails or gives a different result.
     pub fn interrupt(&self, damage: &Damage, ask: Ask<'_>, limit: usize) -> Result<u64, String> {
-        let whole = self.damaged(damage);
-        let begun = whole.ops();
-        let planned = plan(&whole, &ask).map_err(|e| e.to_string())?;
+        let uninterrupted = self.damaged(damage);
+        let first_call = uninterrupted.ops();
+        let planned = plan(&uninterrupted, &ask).map_err(|e| e.to_string())?;
         let run = |fs: &SimFs| -> Result<_, RepairError> {
             let shared: Arc<dyn Fs> =
                 Arc::new(SyncSkippingFs::with_links(fs, crate::skip_sync::Skip::Nothing));
             apply(&shared, &ask, &accepting(&planned))
         };
-        run(&whole).map_err(|e| e.to_string())?;
-        let (ended, wanted) = (whole.ops(), shown(&whole)?);
+        run(&uninterrupted).map_err(|e| e.to_string())?;
+        let (end_call, wanted) = (uninterrupted.ops(), read_groups(&uninterrupted)?);
         let mut states = 0;
-        for cut in begun..=ended {
+        for cut in first_call..=end_call {
             let fs = self.damaged(damage);
             fs.cut_at(cut);
-            if run(&fs).is_ok() != (cut == ended) {
+            if run(&fs).is_ok() != (cut == end_call) {
                 return Err(format!("unexpected result when interrupted at call {cut}"));
             }
             let mut rng = Rng::new(cut);
@@ -336,13 +336,13 @@ impl Store {
                 states += 1;
                 let at = |e: String| format!("call {cut}, state {states}: {e}");
                 let (again, _) = repair(&image, &ask).map_err(|e| at(e.to_string()))?;
-                if cut == ended && again.steps.iter().any(|step| *step != Step::Open) {
+                if cut == end_call && again.steps.iter().any(|step| *step != Step::Open) {
                     return Err(at(format!(
                         "a finished repair needs more steps: {:?}",
                         again.steps
                     )));
                 }
-                let found = shown(&image).map_err(at)?;
+                let found = read_groups(&image).map_err(at)?;
                 if found != wanted {
                     return Err(at(format!(
                         "{:?}\n{found:?}\ninstead of\n{wanted:?}",
@@ -359,7 +359,7 @@ impl Store {
 ///
 /// # Errors
 /// If the directory does not open, or a read fails for another reason than damage.
-pub fn shown(fs: &SimFs) -> Result<BTreeMap<Key, Option<View>>, String> {
+pub fn read_groups(fs: &SimFs) -> Result<BTreeMap<Key, Option<View>>, String> {
     let opened = Groups::open_on(Arc::new(fs.clone()), options());
     let (groups, _) = opened.map_err(|e| format!("does not open: {e}"))?;
     let keys = groups.list().into_iter().map(|info| Some(info.key));
@@ -374,8 +374,8 @@ pub fn shown(fs: &SimFs) -> Result<BTreeMap<Key, Option<View>>, String> {
 
 /// The planned fate of the default log.
 fn default_log_fate(planned: &Plan) -> Fate {
-    let is_whole = planned.loss.is_none() && planned.unproven.is_none() && !planned.vows_doubtful;
-    if is_whole && planned.maybe_lost.is_none() { Fate::Kept } else { Fate::Doubtful }
+    let is_clean = planned.loss.is_none() && planned.unproven.is_none() && !planned.vows_doubtful;
+    if is_clean && planned.maybe_lost.is_none() { Fate::Kept } else { Fate::Doubtful }
 }
 
 /// Checks a log against its planned fate.

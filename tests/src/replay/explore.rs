@@ -11,7 +11,7 @@ use hardlog::fs::{
 };
 
 use super::{
-    letters::{AFTER_POISON, StepResult, World, note, segments, word},
+    operations::{AFTER_POISON, StepResult, World, note, segments, word},
     oracle::{Extent, Fault, Oracle, SECTOR},
     state::{Outcome, recover},
 };
@@ -254,7 +254,7 @@ impl Watch {
                 self.corrupted(&base, &place, false, |bad| {
                     (start..place.end).for_each(|at| bad.flip_bit(Dir::Root, &file, at, 4));
                 });
-                for at in (start..place.end).step_by(8).filter(|at| is_head(&bytes, *at)) {
+                for at in (start..place.end).step_by(8).filter(|at| is_header(&bytes, *at)) {
                     self.corrupted(&base, &place, false, |bad| {
                         bad.flip_bit(Dir::Root, &file, at, 0)
                     });
@@ -289,7 +289,7 @@ fn differ(one: &Outcome, two: &Outcome) -> Option<String> {
 }
 
 /// Whether a segment header or a batch header's magic number is at `offset`.
-fn is_head(bytes: &[u8], offset: u64) -> bool {
+fn is_header(bytes: &[u8], offset: u64) -> bool {
     const MAGIC: u64 = 0x4C47_4F48;
     const SALT_AT: usize = 64;
     let mixed = (word(bytes, SALT_AT) ^ offset).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32;

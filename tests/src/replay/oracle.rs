@@ -173,7 +173,7 @@ impl Oracle {
         let seen = match &outcome.seen {
             Ok(seen) => seen,
             Err(e) => {
-                let is_allowed = fault.is_some() && !is_missing(e) && is_typed(e);
+                let is_allowed = fault.is_some() && !is_missing(e) && is_expected_error(e);
                 return (!is_allowed).then(|| format!("open failed: {e}"));
             }
         };
@@ -195,7 +195,7 @@ impl Oracle {
         let what = format!("acknowledged batches {seqs:?} lost");
         let Some(fault) = fault else { return Some(format!("{what} ({row})")) };
 
-        let proof = self.proof_left(fault);
+        let proof = self.proven_durable_outside(fault);
         if first.seq <= proof {
             return Some(format!("{what}, though the disk proves {proof} durable ({row})"));
         }
@@ -210,7 +210,7 @@ impl Oracle {
     }
 
     /// The highest sequence number that is recorded as durable outside the damaged range.
-    fn proof_left(&self, fault: &Fault) -> u64 {
+    fn proven_durable_outside(&self, fault: &Fault) -> u64 {
         let (Fault::Corrupt { place: bad, .. } | Fault::FailedWriteback { place: bad }) = fault;
         let is_damaged =
             |record: &Proof| record.place.as_ref().is_some_and(|place| place.overlaps(bad));
@@ -251,6 +251,6 @@ fn is_missing(error: &Error) -> bool {
 }
 
 /// Whether the error is one that damage is allowed to cause.
-fn is_typed(error: &Error) -> bool {
+fn is_expected_error(error: &Error) -> bool {
     matches!(error, Error::Corrupt(_) | Error::Io { .. })
 }

@@ -2,13 +2,13 @@
 
 use super::*;
 
-struct Rig {
+struct Fixture {
     rule: Recovery<u64, u64>,
     configs: Vec<BTreeSet<u64>>,
     now: Instant,
 }
 
-impl Rig {
+impl Fixture {
     fn new(configs: &[&[u64]]) -> Self {
         let configs = configs.iter().map(|voters| voters.iter().copied().collect()).collect();
         Self { rule: Recovery::new(1, 2), configs, now: Instant::now() }
@@ -29,53 +29,53 @@ impl Rig {
 
 #[test]
 fn the_second_complete_round_sets_the_target() {
-    let mut rig = Rig::new(&[&[1, 2, 3]]);
-    assert_eq!(rig.run(1, &[(2, 5), (3, 5)]), None);
-    rig.rule.report(3, 5, Some(0));
-    assert_eq!(rig.run(1, &[(2, 6)]), None, "a late answer to the first round does not count");
-    rig.rule.report(2, 4, None);
-    assert_eq!(rig.run(1, &[(3, 5)]), Some(6));
-    assert_eq!(rig.run(5, &[(2, 9), (3, 9)]), Some(6), "the target never rises");
+    let mut fixture = Fixture::new(&[&[1, 2, 3]]);
+    assert_eq!(fixture.run(1, &[(2, 5), (3, 5)]), None);
+    fixture.rule.report(3, 5, Some(0));
+    assert_eq!(fixture.run(1, &[(2, 6)]), None, "a late answer to the first round does not count");
+    fixture.rule.report(2, 4, None);
+    assert_eq!(fixture.run(1, &[(3, 5)]), Some(6));
+    assert_eq!(fixture.run(5, &[(2, 9), (3, 9)]), Some(6), "the target never rises");
 }
 
 #[test]
 fn a_sole_voter_never_waits() {
-    assert_eq!(Rig::new(&[&[1], &[]]).run(1, &[]), Some(0));
+    assert_eq!(Fixture::new(&[&[1], &[]]).run(1, &[]), Some(0));
 }
 
 #[test]
 fn the_grace_period_runs_only_while_a_majority_is_reachable() {
-    let mut rig = Rig::new(&[&[1, 2, 3]]);
-    assert_eq!(rig.run(20, &[(2, 5)]), None);
-    assert_eq!(rig.run(100, &[]), None);
-    assert_eq!(rig.run(30, &[(2, 5)]), None);
-    assert_eq!(rig.rule.status().waiting_for, [3]);
-    assert_eq!(rig.run(1, &[(2, 5)]), Some(5));
+    let mut fixture = Fixture::new(&[&[1, 2, 3]]);
+    assert_eq!(fixture.run(20, &[(2, 5)]), None);
+    assert_eq!(fixture.run(100, &[]), None);
+    assert_eq!(fixture.run(30, &[(2, 5)]), None);
+    assert_eq!(fixture.rule.status().waiting_for, [3]);
+    assert_eq!(fixture.run(1, &[(2, 5)]), Some(5));
 }
 
 #[test]
 fn an_unlimited_grace_period_can_be_ended() {
-    let mut rig = Rig::new(&[&[1, 2, 3]]);
-    rig.rule.set_grace_period(None);
-    assert_eq!(rig.run(1000, &[(2, 5)]), None);
-    rig.rule.set_grace_period(Some(Duration::ZERO));
-    assert_eq!(rig.run(1, &[(2, 5)]), Some(5));
+    let mut fixture = Fixture::new(&[&[1, 2, 3]]);
+    fixture.rule.set_grace_period(None);
+    assert_eq!(fixture.run(1000, &[(2, 5)]), None);
+    fixture.rule.set_grace_period(Some(Duration::ZERO));
+    assert_eq!(fixture.run(1, &[(2, 5)]), Some(5));
 }
 
 #[test]
 fn a_joint_configuration_needs_both_majorities() {
-    let mut rig = Rig::new(&[&[1, 2, 3], &[1, 4, 5]]);
-    assert_eq!(rig.run(100, &[(2, 5), (3, 5)]), None);
-    assert_eq!(rig.run(31, &[(2, 5), (4, 7)]), Some(7));
+    let mut fixture = Fixture::new(&[&[1, 2, 3], &[1, 4, 5]]);
+    assert_eq!(fixture.run(100, &[(2, 5), (3, 5)]), None);
+    assert_eq!(fixture.run(31, &[(2, 5), (4, 7)]), Some(7));
 }
 
 #[test]
 fn a_leaders_target_holds_until_the_leader_has_been_gone_for_the_grace_period() {
-    let mut rig = Rig::new(&[&[1, 2, 3]]);
+    let mut fixture = Fixture::new(&[&[1, 2, 3]]);
     for last in 9..60 {
-        rig.rule.report_leader(last);
-        assert_eq!(rig.run(1, &[(2, 5)]), Some(9));
+        fixture.rule.report_leader(last);
+        assert_eq!(fixture.run(1, &[(2, 5)]), Some(9));
     }
-    assert_eq!(rig.run(30, &[(2, 5)]), Some(9));
-    assert_eq!(rig.run(5, &[(2, 5)]), Some(5));
+    assert_eq!(fixture.run(30, &[(2, 5)]), Some(9));
+    assert_eq!(fixture.run(5, &[(2, 5)]), Some(5));
 }

@@ -5,7 +5,7 @@ use std::{fs, io::Write, path::Path, process::Command};
 use hardlog::{Batch, Class, Entry, EntryId, Groups, HardState, Log, MasterKey, Mode, Options};
 use tempfile::TempDir;
 
-use crate::rig::{append, entry, hard_state, local_state, open, put};
+use crate::fixtures::{append, entry, hard_state, local_state, open, put};
 
 const CANARY: &str = "canary-4f1c";
 

@@ -14,7 +14,7 @@ use hardlog_raft_rs::{
 use protobuf::Message;
 use raft_engine::Engine;
 
-use crate::rig::{append, entry, hard_state, local_state, logger, open, plan, put};
+use crate::fixtures::{append, entry, hard_state, local_state, logger, open, plan, put};
 
 /// Writes a compacted group of 3000 entries, a group with a replaced tail, a small group, and a
 /// store-level record. Returns the expected entries of each group.

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use crate::rig::{append, entry, hard_state, local_state, open, put};
+use crate::fixtures::{append, entry, hard_state, local_state, open, put};
 
 #[test]
 fn every_key_that_is_not_copied_is_named() {

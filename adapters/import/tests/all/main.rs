@@ -3,8 +3,8 @@
 #![expect(clippy::unwrap_used, reason = "tests report failures by panicking")]
 
 mod encryption;
+mod fixtures;
 mod import;
 mod join;
 mod keys;
-mod rig;
 mod source;

@@ -11,7 +11,7 @@ use hardlog::{Log, Options};
 use hardlog_import::{Error, Group, ImportOptions, import, import_with};
 use raft_engine::Engine;
 
-use crate::rig::{append, config, entry, hard_state, local_state, open, plan, put};
+use crate::fixtures::{append, config, entry, hard_state, local_state, open, plan, put};
 
 const LAST: u64 = 60;
 

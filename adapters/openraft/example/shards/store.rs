@@ -50,7 +50,9 @@ pub(crate) struct Store {
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Split {
     pub(crate) child: u64,
+    /// The keys that move to the child.
     pub(crate) given: Range<String>,
+    /// The keys that stay in the parent.
     pub(crate) kept: Range<String>,
     pub(crate) map: BTreeMap<String, String>,
 }

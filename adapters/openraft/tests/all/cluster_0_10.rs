@@ -19,9 +19,9 @@ use openraft::{
 };
 
 use self::scenarios::Link;
-use crate::notes::{Advanced as C, Notes};
+use crate::app::{Advanced as C, Lines};
 
-type Node = v0_10::Node<C, StateMachine<C, Notes, MessagePack>>;
+type Node = v0_10::Node<C, StateMachine<C, Lines, MessagePack>>;
 
 fn down(error: impl std::error::Error + 'static) -> RPCError<C> {
     Unreachable::new(&error).into()

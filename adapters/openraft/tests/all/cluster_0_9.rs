@@ -16,7 +16,7 @@ use openraft09::{
 };
 
 use self::scenarios::Link;
-use crate::notes::Older as C;
+use crate::app::Config09 as C;
 
 type Node = v0_9::Node<C>;
 type Failure<E = Infallible> = RPCError<u64, BasicNode, RaftError<u64, E>>;

@@ -15,7 +15,7 @@ use openraft::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{cuts::open, log::id, now};
+use crate::{log::id, now, power_cuts::open};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 enum Command {
@@ -44,7 +44,7 @@ impl fmt::Display for Command {
 }
 
 openraft::declare_raft_types!(C: D = Command, R = ());
-openraft09::declare_raft_types!(Older: D = Command, R = ());
+openraft09::declare_raft_types!(Config09: D = Command, R = ());
 
 fn commands() -> [Command; 4] {
     [
@@ -81,11 +81,11 @@ fn bincode_rejects_unsupported_serde_shapes_before_they_are_written() {
         assert!(error.to_string().contains("MessagePack"), "{error}");
         assert_eq!(open(&disk).last_id(), None);
 
-        assert!(v0_9::LogStore::<Older>::check(&command).is_err());
+        assert!(v0_9::LogStore::<Config09>::check(&command).is_err());
         let payload = openraft09::EntryPayload::Normal(command);
         let entry = openraft09::Entry { log_id: openraft09::LogId::default(), payload };
-        assert!(v0_9::LogStore::<Older>::encode(&entry).is_err());
-        v0_9::LogStore::<Older, MessagePack>::encode(&entry).unwrap();
+        assert!(v0_9::LogStore::<Config09>::encode(&entry).is_err());
+        v0_9::LogStore::<Config09, MessagePack>::encode(&entry).unwrap();
     }
 }
 
@@ -112,14 +112,14 @@ fn bincode_rejects_an_omitted_field_even_if_the_bytes_decode() {
 
 #[test]
 fn the_wrong_codec_is_detected_at_open() {
-    fn check<Right: Codecs<C>, Wrong: Codecs<C> + v0_9::Codecs<Older>>(name: &str) {
+    fn check<Right: Codecs<C>, Wrong: Codecs<C> + v0_9::Codecs<Config09>>(name: &str) {
         let disk = SimFs::new(1);
         append::<Right>(&disk, &Command::Put { ttl: Some(1) }).unwrap();
         for expected in [What::Entry(0), What::Vote] {
             let error = LogStore::<C, Wrong>::open(open(&disk)).unwrap_err();
             let Error::CodecMismatch { what, stored, .. } = error else { panic!("{error}") };
             assert!(what == expected && stored.starts_with(name), "{what}: {stored}");
-            assert!(v0_9::LogStore::<Older, Wrong>::open(open(&disk)).is_err());
+            assert!(v0_9::LogStore::<Config09, Wrong>::open(open(&disk)).is_err());
             LogStore::<C, Right>::open(open(&disk)).unwrap();
             now(LogStore::<C, Right>::inline(open(&disk)).save_vote(&VoteOf::<C>::new(7, 1)))
                 .unwrap();

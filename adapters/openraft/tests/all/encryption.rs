@@ -14,8 +14,8 @@ use openraft::{
 };
 
 use crate::{
+    app::{Advanced as C, Lines},
     log::entry,
-    notes::{Advanced as C, Notes},
     now,
 };
 
@@ -27,9 +27,9 @@ fn options(keys: &[u8]) -> Options {
     options.keys(keys.iter().map(|byte| MasterKey::new([*byte; 32])))
 }
 
-fn open(dir: &Path, keys: &[u8]) -> (LogStore<C>, StateMachine<C, Notes>) {
+fn open(dir: &Path, keys: &[u8]) -> (LogStore<C>, StateMachine<C, Lines>) {
     let store = LogStore::inline(open_log(dir, options(keys)).unwrap().0);
-    let machine = StateMachine::open(&store, Notes::default()).unwrap();
+    let machine = StateMachine::open(&store, Lines::default()).unwrap();
     (store, machine)
 }
 

@@ -23,15 +23,15 @@ use openraft09::{
 };
 
 use crate::{
-    cuts::open,
+    app::{Advanced, Config09, Line, Lines},
     log::{entry, id},
-    machine::cuts_of,
-    notes::{Advanced, Line, Notes, Older},
+    machine::crash_images_of,
     now,
+    power_cuts::open,
 };
 
-type Store = v0_9::LogStore<Older>;
-type Machine = v0_9::StateMachine<Older, Notes>;
+type Store = v0_9::LogStore<Config09>;
+type Machine = v0_9::StateMachine<Config09, Lines>;
 
 /// The follower's last entry, which is committed, and the last entry of the leader's snapshot.
 const FOLLOWER_LAST: u64 = 5;
@@ -41,13 +41,13 @@ fn at(index: u64) -> LogId<u64> {
     LogId::new(CommittedLeaderId::new(1, 1), index)
 }
 
-fn line(index: u64) -> Entry<Older> {
+fn line(index: u64) -> Entry<Config09> {
     Entry { log_id: at(index), payload: EntryPayload::Normal(format!("line {index}")) }
 }
 
 fn started(disk: &SimFs) -> (Store, Machine) {
     let store = Store::inline(open(disk));
-    let machine = Machine::open(&store, Notes::default()).unwrap();
+    let machine = Machine::open(&store, Lines::default()).unwrap();
     (store, machine)
 }
 
@@ -85,7 +85,7 @@ fn a_purge_requested_before_the_install_is_durable_only_with_the_snapshot_mark()
     let (mut store, mut machine) = follower(&disk);
     let (meta, data) = sent(SNAPSHOT_LAST);
     let (old, new) = ((FOLLOWER_LAST, 6), (SNAPSHOT_LAST, 21));
-    let ordered = cuts_of(&disk, 21, || now(store.purge(at(SNAPSHOT_LAST))).unwrap());
+    let ordered = crash_images_of(&disk, 21, || now(store.purge(at(SNAPSHOT_LAST))).unwrap());
     let killed = disk.kill_image();
     assert!(ordered.iter().chain([&killed]).all(|image| restarted(image) == old));
 
@@ -105,7 +105,8 @@ fn a_purge_requested_before_the_install_is_durable_only_with_the_snapshot_mark()
     }
 
     let mut found = [0, 0];
-    let installed = cuts_of(&disk, 22, || now(machine.install_snapshot(&meta, data)).unwrap());
+    let installed =
+        crash_images_of(&disk, 22, || now(machine.install_snapshot(&meta, data)).unwrap());
     for image in installed {
         let state = restarted(&image);
         assert!([old, new].contains(&state), "{state:?}");
@@ -162,7 +163,7 @@ fn a_purge_within_the_log_is_deferred_without_delaying_appends() {
     let (mut store, mut machine) = follower(&disk);
     now(store.purge(at(3))).unwrap();
     now(store.blocking_append([line(FOLLOWER_LAST + 1)])).unwrap();
-    let indexes = |entries: Vec<Entry<Older>>| entries.iter().map(|e| e.log_id.index).collect();
+    let indexes = |entries: Vec<Entry<Config09>>| entries.iter().map(|e| e.log_id.index).collect();
     let seen: Vec<u64> = indexes(now(store.try_get_log_entries(..)).unwrap());
     assert_eq!(seen, [4, 5, 6]);
     assert_eq!(
@@ -194,7 +195,7 @@ fn a_builder_that_finishes_after_an_install_returns_the_newer_snapshot() {
 
 /// Notes whose serialization blocks on a barrier that the test controls.
 #[derive(Clone, Default)]
-struct Slow(Notes, Option<Arc<Barrier>>);
+struct Slow(Lines, Option<Arc<Barrier>>);
 
 impl<L: openraft::vote::RaftCommittedLeaderId> App<Line<L>, usize> for Slow {
     fn apply(&mut self, entry: &Line<L>) -> usize {
@@ -210,7 +211,7 @@ impl<L: openraft::vote::RaftCommittedLeaderId> App<Line<L>, usize> for Slow {
     }
 
     fn read_from(input: &mut dyn Read) -> IoResult<Self> {
-        Ok(Self(<Notes as App<Line<L>, usize>>::read_from(input)?, None))
+        Ok(Self(<Lines as App<Line<L>, usize>>::read_from(input)?, None))
     }
 }
 
@@ -234,7 +235,7 @@ async fn a_snapshot_that_is_being_written_while_a_newer_one_is_installed_is_not_
     let sent = leader.get_snapshot_builder().await.build_snapshot().await.unwrap();
 
     let gate = Arc::new(Barrier::new(2));
-    let (mut store, mut follower) = start("follower", Slow(Notes::default(), Some(gate.clone())));
+    let (mut store, mut follower) = start("follower", Slow(Lines::default(), Some(gate.clone())));
     follower.apply(lines(FOLLOWER_LAST)).await.unwrap();
     let mut builder = follower.get_snapshot_builder().await;
     let mut building = Box::pin(builder.build_snapshot());

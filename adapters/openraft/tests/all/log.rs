@@ -20,9 +20,9 @@ use openraft::{
 };
 
 use crate::{
-    cuts::{View, after_kill, open, options},
-    notes::{Advanced, Standard},
+    app::{Advanced, Standard},
     now,
+    power_cuts::{View, after_kill, open, options},
 };
 
 type C = Advanced;

@@ -21,19 +21,19 @@ use openraft::{
 use openraft09::{RaftSnapshotBuilder as _, storage::RaftStateMachine as _};
 
 use crate::{
-    cuts::open,
+    app::{Advanced, Config09, Lines},
     log::{entry, id},
-    notes::{Advanced, Notes, Older},
     now,
+    power_cuts::open,
 };
 
 type C = Advanced;
-type Machine = v0_10::StateMachine<C, Notes>;
+type Machine = v0_10::StateMachine<C, Lines>;
 
 /// Opens the log and the state machine, as a starting node does.
 fn started(disk: &SimFs) -> (v0_10::LogStore<C>, Machine) {
     let store = v0_10::LogStore::inline(open(disk));
-    let machine = Machine::open(&store, Notes::default()).unwrap();
+    let machine = Machine::open(&store, Lines::default()).unwrap();
     (store, machine)
 }
 
@@ -48,7 +48,7 @@ fn applied(machine: &mut Machine) -> (Option<u64>, usize) {
 }
 
 /// Runs `work` and returns the disk images that a power cut during it may leave.
-pub(crate) fn cuts_of(disk: &SimFs, seed: u64, work: impl FnOnce()) -> Vec<SimFs> {
+pub(crate) fn crash_images_of(disk: &SimFs, seed: u64, work: impl FnOnce()) -> Vec<SimFs> {
     let (images, mut rng) = (Arc::new(Mutex::new(Vec::new())), Rng::new(seed));
     let kept = Arc::clone(&images);
     disk.on_step(move |disk, _| {
@@ -67,14 +67,14 @@ fn a_power_cut_during_a_snapshot_leaves_the_old_or_the_new_one() {
     let (_store, mut machine) = started(&disk);
     apply(&mut machine, 0..10);
     let mut builder = now(machine.get_snapshot_builder());
-    let cut = cuts_of(&disk, 1, || drop(now(builder.build_snapshot()).unwrap()));
+    let cut = crash_images_of(&disk, 1, || drop(now(builder.build_snapshot()).unwrap()));
     check(&cut, [(None, 0), (Some(9), 10)]);
 
     apply(&mut machine, 10..30);
     let mut builder = now(machine.get_snapshot_builder());
     // The snapshot must not include entries applied after the builder was created.
     apply(&mut machine, 30..31);
-    let cut = cuts_of(&disk, 2, || drop(now(builder.build_snapshot()).unwrap()));
+    let cut = crash_images_of(&disk, 2, || drop(now(builder.build_snapshot()).unwrap()));
     check(&cut, [(Some(9), 10), (Some(29), 30)]);
     let after: Vec<_> = disk.crash_images(Model::Strict, 8, &mut Rng::new(3)).collect();
     let after = after.into_iter().filter(|image| image.harmed.is_none());
@@ -109,7 +109,7 @@ fn a_received_snapshot_is_installed_atomically() {
     apply(&mut follower, 0..3);
     let files = follower.snapshots();
     let mut sent = snapshot.snapshot;
-    let cut = cuts_of(&disk, 4, || {
+    let cut = crash_images_of(&disk, 4, || {
         let received =
             v0_10::receive::<C, hardlog_openraft::Bincode>(&files, &snapshot.meta, &mut sent);
         now(follower.install_snapshot(&snapshot.meta, received.unwrap())).unwrap();
@@ -152,7 +152,7 @@ fn a_corrupt_snapshot_falls_back_to_an_older_one_unless_the_log_was_purged_past_
     let mut purge = hardlog::Batch::new();
     purge.trim_through(EntryId { index: 15, term: 1, tag: 1 });
     log.write(&purge).unwrap();
-    let refused = Machine::open(&v0_10::LogStore::inline(log), Notes::default()).unwrap_err();
+    let refused = Machine::open(&v0_10::LogStore::inline(log), Lines::default()).unwrap_err();
     assert_eq!(refused.kind(), std::io::ErrorKind::InvalidData);
     let inner = refused.into_inner().unwrap();
     let inner = inner.downcast_ref::<Error>();
@@ -167,7 +167,7 @@ fn metadata_and_states_that_do_not_decode_are_typed_errors_and_never_marked() {
     let mut writer = files.begin(EntryId::new(1, 1), b"no metadata").unwrap();
     writer.write_all(b"x").unwrap();
     log.mark_snapshot(writer.commit().unwrap()).unwrap();
-    let refused = Machine::open(&v0_10::LogStore::inline(log), Notes::default()).unwrap_err();
+    let refused = Machine::open(&v0_10::LogStore::inline(log), Lines::default()).unwrap_err();
     let inner = refused.into_inner().unwrap();
     let inner = inner.downcast_ref::<Error>();
     assert!(matches!(inner, Some(Error::Decode { what: What::SnapshotMeta, .. })), "{inner:?}");
@@ -185,13 +185,13 @@ fn metadata_and_states_that_do_not_decode_are_typed_errors_and_never_marked() {
 
 #[test]
 fn openraft_0_9_stores_and_installs_snapshots_atomically() {
-    type Machine = v0_9::StateMachine<Older, Notes>;
+    type Machine = v0_9::StateMachine<Config09, Lines>;
     let started = |disk: &SimFs| {
-        let store = v0_9::LogStore::<Older>::inline(open(disk));
-        let machine = Machine::open(&store, Notes::default()).unwrap();
+        let store = v0_9::LogStore::<Config09>::inline(open(disk));
+        let machine = Machine::open(&store, Lines::default()).unwrap();
         (store, machine)
     };
-    let line = |index: u64| openraft09::Entry::<Older> {
+    let line = |index: u64| openraft09::Entry::<Config09> {
         log_id: openraft09::LogId::new(openraft09::CommittedLeaderId::new(1, 1), index),
         payload: openraft09::EntryPayload::Normal(format!("line {index}")),
     };
@@ -200,7 +200,7 @@ fn openraft_0_9_stores_and_installs_snapshots_atomically() {
     assert_eq!(now(machine.apply((0..20).map(line))).unwrap().last(), Some(&20));
     let mut builder = now(machine.get_snapshot_builder());
     let mut snapshot = None;
-    let cut = cuts_of(&disk, 8, || snapshot = Some(now(builder.build_snapshot()).unwrap()));
+    let cut = crash_images_of(&disk, 8, || snapshot = Some(now(builder.build_snapshot()).unwrap()));
     let mut found = [0, 0];
     for image in &cut {
         let (_store, mut machine) = started(&image.kill_image());

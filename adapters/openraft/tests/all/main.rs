@@ -3,23 +3,23 @@
 
 #![expect(clippy::unwrap_used, reason = "tests report failures by panicking")]
 
+mod app;
 mod cluster_0_10;
 mod cluster_0_9;
 mod codecs;
-mod cuts;
 mod encryption;
 mod groups;
 mod installs;
 mod log;
 mod machine;
 mod migrate;
-mod notes;
 #[path = "../../../core/tests/power/mod.rs"]
 mod power;
+mod power_cuts;
+mod random_calls;
 mod suite_0_10;
 mod suite_0_9;
 mod transfers;
-mod walk;
 mod workers;
 
 use std::{future::Future, task::Poll};

@@ -12,8 +12,8 @@ use openraft::{
 use redb::{Database, TableDefinition};
 
 use crate::{
+    app::{Advanced as C, Config09},
     log::{entry, id},
-    notes::{Advanced as C, Older},
 };
 
 #[expect(dead_code, reason = "the test calls run, not main")]
@@ -148,13 +148,13 @@ async fn a_purged_bincode_log_and_its_snapshot_convert_to_message_pack() {
         testing::{blank_ent, log_id},
     };
 
-    use crate::notes::Notes;
+    use crate::app::Lines;
 
     let dir = tempfile::tempdir().unwrap();
-    let entries: Vec<_> = (0..100).map(|index| blank_ent::<Older>(3, 2, index)).collect();
-    let notes = Notes(vec!["state".to_owned()]);
+    let entries: Vec<_> = (0..100).map(|index| blank_ent::<Config09>(3, 2, index)).collect();
+    let notes = Lines(vec!["state".to_owned()]);
     let mut old =
-        v0_9::LogStore::<Older>::new(Log::create(dir.path().join("old"), options()).unwrap());
+        v0_9::LogStore::<Config09>::new(Log::create(dir.path().join("old"), options()).unwrap());
     let mut machine = v0_9::StateMachine::open(&old, notes.clone()).unwrap();
     old.save_vote(&Vote::new(7, 2)).await.unwrap();
     old.blocking_append(entries.clone()).await.unwrap();
@@ -163,12 +163,13 @@ async fn a_purged_bincode_log_and_its_snapshot_convert_to_message_pack() {
     old.purge(log_id(3, 2, 9)).await.unwrap();
 
     let to = dir.path().join("new");
-    v0_9::LogStore::<Older, MessagePack>::migrate(&mut old, &to, options()).await.unwrap();
+    v0_9::LogStore::<Config09, MessagePack>::migrate(&mut old, &to, options()).await.unwrap();
     let mut new =
-        v0_9::LogStore::<Older, MessagePack>::open(Log::open(&to, options()).unwrap().0).unwrap();
-    let mut machine = v0_9::StateMachine::open(&new, Notes::default()).unwrap();
+        v0_9::LogStore::<Config09, MessagePack>::open(Log::open(&to, options()).unwrap().0)
+            .unwrap();
+    let mut machine = v0_9::StateMachine::open(&new, Lines::default()).unwrap();
     machine.install_snapshot(&snapshot.meta, snapshot.snapshot).await.unwrap();
-    let reopened = v0_9::StateMachine::open(&new, Notes::default()).unwrap();
+    let reopened = v0_9::StateMachine::open(&new, Lines::default()).unwrap();
     assert_eq!(*reopened.app().read().unwrap(), notes);
     assert_eq!(new.read_vote().await.unwrap(), Some(Vote::new(7, 2)));
     assert_eq!(new.try_get_log_entries(..).await.unwrap(), entries[10..]);

@@ -21,15 +21,15 @@ use openraft::{
 use tempfile::TempDir;
 
 use crate::{
-    cuts::{Cuts, open},
+    app::{Advanced, Lines, Standard},
     groups::InGroups,
-    notes::{Advanced, Notes, Standard},
+    power_cuts::{PowerCuts, open},
 };
 
 /// Creates a new directory for each case.
 struct OnDisk;
 
-type Machine<C> = StateMachine<C, Notes>;
+type Machine<C> = StateMachine<C, Lines>;
 
 impl StoreBuilder<Advanced, LogStore<Advanced>, Machine<Advanced>, TempDir> for OnDisk {
     async fn build(
@@ -38,7 +38,7 @@ impl StoreBuilder<Advanced, LogStore<Advanced>, Machine<Advanced>, TempDir> for 
         let dir = tempfile::tempdir().unwrap();
         let options = Options::new().segment_size(1 << 20);
         let store = LogStore::new(Log::create(dir.path().join("log"), options).unwrap());
-        let machine = StateMachine::open(&store, Notes::default()).unwrap();
+        let machine = StateMachine::open(&store, Lines::default()).unwrap();
         Ok((dir, store, machine))
     }
 }
@@ -54,7 +54,7 @@ impl StoreBuilder<Advanced, LogStore<Advanced>, Machine<Advanced>> for InGroups 
         &self,
     ) -> Result<((), LogStore<Advanced>, Machine<Advanced>), StorageError<Advanced>> {
         let store = LogStore::new(self.next());
-        let machine = StateMachine::open(&store, Notes::default()).unwrap();
+        let machine = StateMachine::open(&store, Lines::default()).unwrap();
         Ok(((), store, machine))
     }
 }
@@ -89,13 +89,13 @@ impl StoreBuilder<Standard, PowerCutStore, Machine<Standard>> for PowerCutBuilde
         &self,
     ) -> Result<((), PowerCutStore, Machine<Standard>), StorageError<Standard>> {
         let seed = self.seed.fetch_add(1, Ordering::Relaxed);
-        let (cuts, log) = Cuts::new(seed);
+        let (cuts, log) = PowerCuts::new(seed);
         let store = PowerCutStore::new(cuts, log, Arc::clone(&self.checked_images)).await;
         // The state machine gets a separate disk, because the suite applies entries that it never
         // appended to `store`.
         let disk = hardlog::fs::sim::SimFs::new(seed);
         let machine_store = LogStore::<Standard>::inline(open(&disk));
-        Ok(((), store, StateMachine::open(&machine_store, Notes::default()).unwrap()))
+        Ok(((), store, StateMachine::open(&machine_store, Lines::default()).unwrap()))
     }
 }
 
@@ -103,7 +103,7 @@ impl StoreBuilder<Standard, PowerCutStore, Machine<Standard>> for PowerCutBuilde
 /// opens each resulting crash image (the disk contents that the power cut may leave) and checks
 /// that the log has lost nothing durable. After a call, it may continue on a reopened log.
 struct PowerCutStore {
-    cuts: Cuts,
+    cuts: PowerCuts,
     store: Option<LogStore<Standard>>,
     /// Replaced after each reopen, because the suite expects its readers to stay valid.
     reader: Arc<Mutex<LogReader<Standard>>>,
@@ -114,7 +114,7 @@ struct PowerCutStore {
 struct PowerCutReader(Arc<Mutex<LogReader<Standard>>>);
 
 impl PowerCutStore {
-    async fn new(cuts: Cuts, log: Log, checked_images: Arc<AtomicU64>) -> Self {
+    async fn new(cuts: PowerCuts, log: Log, checked_images: Arc<AtomicU64>) -> Self {
         let mut store = LogStore::inline(log);
         let reader = Arc::new(Mutex::new(store.get_log_reader().await));
         Self { cuts, store: Some(store), reader, checked_images }
@@ -127,7 +127,7 @@ impl PowerCutStore {
     }
 
     /// Checks the crash images of the call that has just returned, and switches to the reopened log
-    /// if [`Cuts::returned`] provides one. `must_be_durable` is true if the call guarantees that
+    /// if [`PowerCuts::returned`] provides one. `must_be_durable` is true if the call guarantees that
     /// its write is durable on return. `call_name` appears in failure messages.
     async fn check_crash_images(&mut self, must_be_durable: bool, call_name: &str) {
         if let Some(log) = self.cuts.returned(must_be_durable, call_name) {

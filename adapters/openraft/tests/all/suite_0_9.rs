@@ -19,9 +19,9 @@ use openraft09::{
 use tempfile::TempDir;
 
 use crate::{
-    cuts::{Cuts, open},
+    app::{Config09, Lines},
     groups::InGroups,
-    notes::{Notes, Older},
+    power_cuts::{PowerCuts, open},
 };
 
 type Fallible<T> = Result<T, StorageError<u64>>;
@@ -29,12 +29,14 @@ type Fallible<T> = Result<T, StorageError<u64>>;
 /// Creates a new directory for each case.
 struct OnDisk;
 
-impl StoreBuilder<Older, LogStore<Older>, StateMachine<Older, Notes>, TempDir> for OnDisk {
-    async fn build(&self) -> Fallible<(TempDir, LogStore<Older>, StateMachine<Older, Notes>)> {
+impl StoreBuilder<Config09, LogStore<Config09>, StateMachine<Config09, Lines>, TempDir> for OnDisk {
+    async fn build(
+        &self,
+    ) -> Fallible<(TempDir, LogStore<Config09>, StateMachine<Config09, Lines>)> {
         let dir = tempfile::tempdir().unwrap();
         let options = Options::new().segment_size(1 << 20);
         let store = LogStore::new(Log::create(dir.path().join("log"), options).unwrap());
-        let machine = StateMachine::open(&store, Notes::default()).unwrap();
+        let machine = StateMachine::open(&store, Lines::default()).unwrap();
         Ok((dir, store, machine))
     }
 }
@@ -44,10 +46,10 @@ fn the_suite_passes_on_a_real_disk() {
     Suite::test_all(OnDisk).unwrap();
 }
 
-impl StoreBuilder<Older, LogStore<Older>, StateMachine<Older, Notes>> for InGroups {
-    async fn build(&self) -> Fallible<((), LogStore<Older>, StateMachine<Older, Notes>)> {
+impl StoreBuilder<Config09, LogStore<Config09>, StateMachine<Config09, Lines>> for InGroups {
+    async fn build(&self) -> Fallible<((), LogStore<Config09>, StateMachine<Config09, Lines>)> {
         let store = LogStore::new(self.next());
-        let machine = StateMachine::open(&store, Notes::default()).unwrap();
+        let machine = StateMachine::open(&store, Lines::default()).unwrap();
         Ok(((), store, machine))
     }
 }
@@ -77,16 +79,16 @@ fn the_suite_passes_with_a_power_cut_at_every_disk_operation() {
     assert!(checked_images > 2000, "only {checked_images} states were compared");
 }
 
-impl StoreBuilder<Older, PowerCutStore, StateMachine<Older, Notes>> for PowerCutBuilder {
-    async fn build(&self) -> Fallible<((), PowerCutStore, StateMachine<Older, Notes>)> {
+impl StoreBuilder<Config09, PowerCutStore, StateMachine<Config09, Lines>> for PowerCutBuilder {
+    async fn build(&self) -> Fallible<((), PowerCutStore, StateMachine<Config09, Lines>)> {
         let seed = self.seed.fetch_add(1, Ordering::Relaxed);
-        let (cuts, log) = Cuts::new(seed);
+        let (cuts, log) = PowerCuts::new(seed);
         let store = PowerCutStore::new(cuts, log, Arc::clone(&self.checked_images)).await;
         // The state machine gets a separate disk, because the suite applies entries that it never
         // appended to `store`.
         let disk = hardlog::fs::sim::SimFs::new(seed);
-        let machine_store = LogStore::<Older>::inline(open(&disk));
-        Ok(((), store, StateMachine::open(&machine_store, Notes::default()).unwrap()))
+        let machine_store = LogStore::<Config09>::inline(open(&disk));
+        Ok(((), store, StateMachine::open(&machine_store, Lines::default()).unwrap()))
     }
 }
 
@@ -94,31 +96,31 @@ impl StoreBuilder<Older, PowerCutStore, StateMachine<Older, Notes>> for PowerCut
 /// opens each resulting crash image (the disk contents that the power cut may leave) and checks
 /// that the log has lost nothing durable. After a call, it may continue on a reopened log.
 struct PowerCutStore {
-    cuts: Cuts,
-    store: Option<LogStore<Older>>,
+    cuts: PowerCuts,
+    store: Option<LogStore<Config09>>,
     /// Replaced after each reopen, because the suite expects its readers to stay valid.
-    reader: Arc<Mutex<LogReader<Older>>>,
+    reader: Arc<Mutex<LogReader<Config09>>>,
     checked_images: Arc<AtomicU64>,
 }
 
 /// A reader that always uses the most recently opened log.
-struct PowerCutReader(Arc<Mutex<LogReader<Older>>>);
+struct PowerCutReader(Arc<Mutex<LogReader<Config09>>>);
 
 impl PowerCutStore {
-    async fn new(cuts: Cuts, log: Log, checked_images: Arc<AtomicU64>) -> Self {
+    async fn new(cuts: PowerCuts, log: Log, checked_images: Arc<AtomicU64>) -> Self {
         let mut store = LogStore::inline(log);
         let reader = Arc::new(Mutex::new(store.get_log_reader().await));
         Self { cuts, store: Some(store), reader, checked_images }
     }
 
     /// Starts to capture crash images, and returns the store on which to make the writing call.
-    fn start_capturing(&mut self) -> &mut LogStore<Older> {
+    fn start_capturing(&mut self) -> &mut LogStore<Config09> {
         self.cuts.arm();
         self.store.as_mut().unwrap()
     }
 
     /// Checks the crash images of the call that has just returned, and switches to the reopened log
-    /// if [`Cuts::returned`] provides one. `must_be_durable` is true if the call guarantees that
+    /// if [`PowerCuts::returned`] provides one. `must_be_durable` is true if the call guarantees that
     /// its write is durable on return. `call_name` appears in failure messages.
     async fn check_crash_images(&mut self, must_be_durable: bool, call_name: &str) {
         if let Some(log) = self.cuts.returned(must_be_durable, call_name) {
@@ -135,29 +137,29 @@ impl Drop for PowerCutStore {
     }
 }
 
-impl RaftLogReader<Older> for PowerCutReader {
+impl RaftLogReader<Config09> for PowerCutReader {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
-    ) -> Fallible<Vec<Entry<Older>>> {
+    ) -> Fallible<Vec<Entry<Config09>>> {
         let mut reader = self.0.lock().unwrap().clone();
         reader.try_get_log_entries(range).await
     }
 }
 
-impl RaftLogReader<Older> for PowerCutStore {
+impl RaftLogReader<Config09> for PowerCutStore {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
-    ) -> Fallible<Vec<Entry<Older>>> {
+    ) -> Fallible<Vec<Entry<Config09>>> {
         self.get_log_reader().await.try_get_log_entries(range).await
     }
 }
 
-impl RaftLogStorage<Older> for PowerCutStore {
+impl RaftLogStorage<Config09> for PowerCutStore {
     type LogReader = PowerCutReader;
 
-    async fn get_log_state(&mut self) -> Fallible<LogState<Older>> {
+    async fn get_log_state(&mut self) -> Fallible<LogState<Config09>> {
         self.store.as_mut().unwrap().get_log_state().await
     }
 
@@ -185,9 +187,9 @@ impl RaftLogStorage<Older> for PowerCutStore {
         self.store.as_mut().unwrap().read_committed().await
     }
 
-    async fn append<I>(&mut self, entries: I, callback: LogFlushed<Older>) -> Fallible<()>
+    async fn append<I>(&mut self, entries: I, callback: LogFlushed<Config09>) -> Fallible<()>
     where
-        I: IntoIterator<Item = Entry<Older>> + OptionalSend,
+        I: IntoIterator<Item = Entry<Config09>> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
         // The log has no threads, so the callback has run by the time this returns.

@@ -10,14 +10,14 @@ use openraft::{
 use openraft09::{RaftSnapshotBuilder as _, storage::RaftStateMachine as _};
 
 use crate::{
-    cuts::open,
+    app::{Advanced as C, Config09, Lines},
     log::entry,
-    notes::{Advanced as C, Notes, Older},
     now,
+    power_cuts::open,
 };
 
-fn machine(disk: &SimFs) -> v0_10::StateMachine<C, Notes> {
-    v0_10::StateMachine::open(&v0_10::LogStore::inline(open(disk)), Notes::default()).unwrap()
+fn machine(disk: &SimFs) -> v0_10::StateMachine<C, Lines> {
+    v0_10::StateMachine::open(&v0_10::LogStore::inline(open(disk)), Lines::default()).unwrap()
 }
 
 /// A snapshot of 100 lines, and the disk of the node that receives it.
@@ -109,20 +109,20 @@ fn an_abandoned_unverified_transfer_does_not_block_its_retry() {
 #[test]
 fn openraft_0_9_verifies_the_digest_in_the_snapshot_id() {
     let machine = |disk: &SimFs, notes| {
-        v0_9::StateMachine::open(&v0_9::LogStore::<Older>::inline(open(disk)), notes).unwrap()
+        v0_9::StateMachine::open(&v0_9::LogStore::<Config09>::inline(open(disk)), notes).unwrap()
     };
-    let mut leader = machine(&SimFs::new(1), Notes(vec!["line".to_owned(); 100]));
+    let mut leader = machine(&SimFs::new(1), Lines(vec!["line".to_owned(); 100]));
     let built = now(now(leader.get_snapshot_builder()).build_snapshot()).unwrap();
     let (data, disk) = (built.snapshot.into_inner(), SimFs::new(2));
     for lines in [0, 100] {
         for wrong in [data[..250].to_vec(), data.to_ascii_uppercase()] {
             assert!(v0_9::verify_snapshot(&built.meta, &wrong).is_err());
-            let mut follower = machine(&disk, Notes::default());
+            let mut follower = machine(&disk, Lines::default());
             assert!(
                 now(follower.install_snapshot(&built.meta, Cursor::new(wrong).into())).is_err()
             );
         }
-        let mut follower = machine(&disk, Notes::default());
+        let mut follower = machine(&disk, Lines::default());
         assert_eq!(follower.app().read().unwrap().0.len(), lines);
         now(follower.install_snapshot(&built.meta, Cursor::new(data.clone()).into())).unwrap();
         assert_eq!(now(follower.get_current_snapshot()).unwrap().unwrap().meta, built.meta);

@@ -21,7 +21,7 @@ use openraft::{
     type_config::alias::EntryOf,
 };
 
-use crate::{log::id, notes::Advanced as C};
+use crate::{app::Advanced as C, log::id};
 
 /// A state whose snapshots block until the test releases them.
 #[derive(Clone, Default)]

@@ -51,7 +51,9 @@ struct Shard {
 /// Moves the upper part of a shard's range to a new shard.
 struct Split {
     child: u64,
+    /// The keys that move to the child.
     given: Range<String>,
+    /// The keys that stay in the parent.
     kept: Range<String>,
     map: BTreeMap<String, String>,
 }

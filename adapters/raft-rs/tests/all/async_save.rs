@@ -8,7 +8,7 @@ use hardlog_raft_rs::{
     raft::{Config, RawNode, Ready},
 };
 
-use super::rig::{logger, open, voters};
+use super::fixtures::{logger, open, voters};
 
 /// A sole voter that has just become leader and has one unsaved entry.
 fn leader(disk: &SimFs) -> RawNode<LogStorage> {

@@ -25,7 +25,7 @@ use hardlog_raft_rs::{
 };
 use protobuf::Message as _;
 
-use super::rig::{logger, try_open, voters};
+use super::fixtures::{logger, try_open, voters};
 
 /// The index and data of each entry that a node has applied, in order.
 type Applied = Vec<(u64, Vec<u8>)>;

@@ -29,7 +29,7 @@ use hardlog_raft_rs::{
     },
 };
 
-use super::rig::{all_entries, hard_state, logger, options, snapshot, voters, with_data};
+use super::fixtures::{all_entries, hard_state, logger, options, snapshot, voters, with_data};
 
 const STEPS: u64 = 60;
 const IMAGES: usize = 12;
@@ -122,7 +122,7 @@ fn start(disk: &SimFs, options: Options) -> LogStorage {
 }
 
 /// Opens a crash image as a node would, and compares it with the history.
-fn check(image: &SimFs, history: &[LogState], acked: usize, begun: usize) {
+fn check(image: &SimFs, history: &[LogState], acked: usize, started: usize) {
     let fs: Arc<dyn Fs> = Arc::new(image.clone());
     let (log, report) = Log::open_on(fs, options()).unwrap();
     let storage = LogStorage::new(log).unwrap();
@@ -130,14 +130,14 @@ fn check(image: &SimFs, history: &[LogState], acked: usize, begun: usize) {
     let is_step = |step: &usize| {
         let term_and_vote = |m: &LogState| (m.hard_state.term, m.hard_state.vote);
         let newer =
-            (*step..=begun).any(|newer| term_and_vote(&history[newer]) == term_and_vote(&found));
+            (*step..=started).any(|newer| term_and_vote(&history[newer]) == term_and_vote(&found));
         let mut expected = history[*step].clone();
         (expected.hard_state.term, expected.hard_state.vote) = term_and_vote(&found);
         newer && expected == found
     };
     assert!(
-        (acked..=begun).any(|step| is_step(&step)),
-        "acknowledged step {acked}, begun {begun}; found {found:?}\n{report}"
+        (acked..=started).any(|step| is_step(&step)),
+        "acknowledged step {acked}, begun {started}; found {found:?}\n{report}"
     );
     let applied = match storage.restore().unwrap() {
         Some((meta, mut file)) => {
@@ -165,23 +165,25 @@ fn campaign(seed: u64, options: &Options) -> usize {
 
     let disk = SimFs::new(seed);
     let (mut rng, mut storage) = (Rng::new(seed), start(&disk, options.clone()));
-    let (acked, begun) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
+    let (acked, started) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
     let opened = Arc::new(AtomicUsize::new(0));
-    let (acked2, begun2, opened2) = (Arc::clone(&acked), Arc::clone(&begun), Arc::clone(&opened));
+    let (acked2, started2, opened2) =
+        (Arc::clone(&acked), Arc::clone(&started), Arc::clone(&opened));
     let known = history.clone();
     disk.on_step(move |disk, step| {
         let mut rng = Rng::new(seed ^ step.number << 8);
         for image in disk.crash_images(Model::Strict, IMAGES, &mut rng) {
             // Skips images with a failed writeback, which the engine's own campaigns cover.
             if image.harmed.is_none() {
-                let (acked, begun) = (acked2.load(Ordering::SeqCst), begun2.load(Ordering::SeqCst));
-                check(&image.fs, &known, acked, begun);
+                let (acked, started) =
+                    (acked2.load(Ordering::SeqCst), started2.load(Ordering::SeqCst));
+                check(&image.fs, &known, acked, started);
                 opened2.fetch_add(1, Ordering::SeqCst);
             }
         }
     });
     for (number, expected) in history.iter().enumerate().skip(1) {
-        begun.store(number, Ordering::SeqCst);
+        started.store(number, Ordering::SeqCst);
         if step(&mut storage, &mut rng) {
             acked.store(number, Ordering::SeqCst);
         }

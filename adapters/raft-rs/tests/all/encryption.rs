@@ -5,7 +5,7 @@ use std::{fs, path::Path};
 use hardlog::{MasterKey, Options};
 use hardlog_raft_rs::{LogStorage, Update, open_log, raft::Storage};
 
-use super::rig::{all_entries, hard_state, options, snapshot, voters, with_data};
+use super::fixtures::{all_entries, hard_state, options, snapshot, voters, with_data};
 
 const CANARY: &str = "canary-4f1c";
 

@@ -16,7 +16,7 @@ use hardlog_raft_rs::{
     save_all, write_all,
 };
 
-use super::rig::{
+use super::fixtures::{
     all_entries, append, entry, hard_state, ids, logger, options, snapshot, voters, with_data,
 };
 

@@ -27,7 +27,7 @@ use hardlog_raft_rs::{
 
 use super::{
     crash::{LogState, log_state, ready},
-    rig::{hard_state, options, snapshot, voters},
+    fixtures::{hard_state, options, snapshot, voters},
 };
 
 const GROUPS: u64 = 4;
@@ -89,7 +89,7 @@ fn install(storage: &LogStorage) -> (Snapshot, HardState) {
 }
 
 /// Opens a disk and checks that all groups match the same step of the history.
-fn check(disk: &SimFs, history: &[Vec<LogState>], acked: usize, begun: usize) {
+fn check(disk: &SimFs, history: &[Vec<LogState>], acked: usize, started: usize) {
     let fs: Arc<dyn Fs> = Arc::new(disk.clone());
     let (groups, report) = Groups::open_on(fs, options()).unwrap();
     let found = |key| {
@@ -105,7 +105,7 @@ fn check(disk: &SimFs, history: &[Vec<LogState>], acked: usize, begun: usize) {
         history[step].iter().zip(&found).enumerate().all(|(group, (expected, found))| {
             // The term and vote may be newer than the rest.
             let term_and_vote = |m: &LogState| (m.hard_state.term, m.hard_state.vote);
-            let newer = (step..=begun)
+            let newer = (step..=started)
                 .any(|newer| term_and_vote(&history[newer][group]) == term_and_vote(found));
             let mut expected = expected.clone();
             (expected.hard_state.term, expected.hard_state.vote) = term_and_vote(found);
@@ -113,8 +113,8 @@ fn check(disk: &SimFs, history: &[Vec<LogState>], acked: usize, begun: usize) {
         })
     };
     assert!(
-        (acked..=begun).any(is_step),
-        "acknowledged step {acked}, begun {begun}; found {found:?}\n{report}"
+        (acked..=started).any(is_step),
+        "acknowledged step {acked}, begun {started}; found {found:?}\n{report}"
     );
 }
 
@@ -135,21 +135,22 @@ fn campaign(seed: u64, options: &Options) -> usize {
     let disk = SimFs::new(seed);
     let mut node = Node::create(&disk, seed, options.clone());
     let shared = Arc::new([const { AtomicUsize::new(0) }; 3]);
-    let [acked, begun, opened] = &*shared;
+    let [acked, started, opened] = &*shared;
     let (counters, expected) = (Arc::clone(&shared), known.clone());
     disk.on_step(move |disk, step| {
-        let [acked, begun, opened] = &*counters;
+        let [acked, started, opened] = &*counters;
         for image in disk.crash_images(Model::Strict, 12, &mut Rng::new(seed ^ step.number << 8)) {
             // Skips images with a failed writeback, which the engine's own campaigns cover.
             if image.harmed.is_none() {
-                let (acked, begun) = (acked.load(Ordering::SeqCst), begun.load(Ordering::SeqCst));
-                check(&image.fs, &expected, acked, begun);
+                let (acked, started) =
+                    (acked.load(Ordering::SeqCst), started.load(Ordering::SeqCst));
+                check(&image.fs, &expected, acked, started);
                 opened.fetch_add(1, Ordering::SeqCst);
             }
         }
     });
     for (number, expected) in known.iter().enumerate().skip(1) {
-        begun.store(number, Ordering::SeqCst);
+        started.store(number, Ordering::SeqCst);
         if node.step().unwrap() {
             acked.store(number, Ordering::SeqCst);
         }
@@ -193,9 +194,9 @@ fn an_io_error_leaves_all_groups_at_the_same_save() {
         let disk = SimFs::new(7);
         let mut node = Node::create(&disk, 7, options());
         disk.inject(Fault::once(When::Mutating(call), Effect::Fail(EIO)));
-        let (mut acked, mut begun) = (0, 0);
+        let (mut acked, mut started) = (0, 0);
         for number in 1..=STEPS {
-            begun = number;
+            started = number;
             match node.step() {
                 Ok(true) => acked = number,
                 Ok(false) => {}
@@ -204,6 +205,6 @@ fn an_io_error_leaves_all_groups_at_the_same_save() {
             }
         }
         drop(node);
-        check(&disk, &known, acked, begun);
+        check(&disk, &known, acked, started);
     }
 }

@@ -7,6 +7,7 @@ mod cluster;
 mod crash;
 mod encryption;
 mod example;
+mod fixtures;
 mod groups;
 mod groups_crash;
 mod memory;
@@ -14,5 +15,4 @@ mod migrate;
 #[path = "../../../core/tests/power/mod.rs"]
 mod power;
 mod recovery;
-mod rig;
 mod snapshots;

@@ -7,7 +7,7 @@ use hardlog_raft_rs::{
 };
 use protobuf::Message;
 
-use super::rig::{
+use super::fixtures::{
     all_entries, append, entry, hard_state, ids, new_storage, snapshot, three_entries, voters,
     with_data,
 };

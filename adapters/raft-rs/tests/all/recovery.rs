@@ -9,8 +9,8 @@ use hardlog_raft_rs::{
 };
 
 use crate::{
+    fixtures::{all_entries, logger, voters},
     power::{LARGE_LEN, PowerCut, new_disk, open_logs, truncate_newest_segment},
-    rig::{all_entries, logger, voters},
 };
 
 #[derive(Default)]

@@ -8,9 +8,14 @@ use hardlog_raft_rs::{
     raft::{Error as RaftError, Storage, StorageError},
 };
 
-use super::rig::{entry, open, snapshot, three_entries, voters};
+use super::fixtures::{entry, open, snapshot, three_entries, voters};
 
-fn make(storage: &mut LogStorage, index: u64, members: &[u64], data: &str) -> SnapshotMark {
+fn mark_new_snapshot(
+    storage: &mut LogStorage,
+    index: u64,
+    members: &[u64],
+    data: &str,
+) -> SnapshotMark {
     let mut file = storage.begin_snapshot(index, &voters(members)).unwrap();
     file.write_all(data.as_bytes()).unwrap();
     let mark = file.commit().unwrap();
@@ -43,7 +48,7 @@ fn a_snapshot_is_unavailable_until_one_is_marked() {
     assert_eq!(storage.snapshot(3, 2), Ok(snapshot(3, 3, &[1, 2, 3], "three")));
     assert_eq!(storage.snapshot_wanted(), Some(4), "a follower needs a later snapshot");
     assert_eq!(storage.snapshot(4, 2), unavailable());
-    make(&mut storage, 5, &[1, 2], "five");
+    mark_new_snapshot(&mut storage, 5, &[1, 2], "five");
     assert_eq!(storage.snapshot_wanted(), None);
     assert_eq!(storage.snapshot(4, 2), Ok(snapshot(5, 5, &[1, 2], "five")));
 }
@@ -59,7 +64,7 @@ fn a_snapshot_requires_an_index_whose_term_is_known() {
 #[test]
 fn a_mark_advances_membership_and_commit_but_never_reverts_them() {
     let mut storage = three_entries();
-    let four = make(&mut storage, 4, &[1, 2], "four");
+    let four = mark_new_snapshot(&mut storage, 4, &[1, 2], "four");
     assert_eq!(storage.conf_state().unwrap(), (4, voters(&[1, 2])));
     assert_eq!(storage.initial_state().unwrap().hard_state.commit, 4);
     // A membership change applied while the snapshot was being written.
@@ -106,7 +111,7 @@ fn a_snapshot_too_large_for_a_message_is_not_marked() {
         matches!(refused, Err(Error::Log(hardlog::Error::TooLarge { len: 5, max: 4 }))),
         "{refused:?}"
     );
-    make(&mut storage, 5, &[1], "1234");
+    mark_new_snapshot(&mut storage, 5, &[1], "1234");
     assert!(storage.snapshot(0, 2).is_ok());
     // A lower limit after a restart must not make raft-rs panic.
     let storage = storage.with_snapshot_data(SnapshotData::InMessage { max: 3 });
@@ -117,7 +122,7 @@ fn a_snapshot_too_large_for_a_message_is_not_marked() {
 #[test]
 fn a_snapshot_can_be_transferred_outside_the_message() {
     let mut leader = three_entries().with_snapshot_data(SnapshotData::Aside);
-    make(&mut leader, 4, &[1, 2], "large");
+    mark_new_snapshot(&mut leader, 4, &[1, 2], "large");
     let message = leader.snapshot(0, 2).unwrap();
     assert!(message.get_data().is_empty());
 
@@ -145,7 +150,7 @@ fn a_corrupt_snapshot_causes_a_request_for_a_new_one() {
     let disk = SimFs::new(4);
     let mut storage = open(&disk);
     storage.bootstrap(voters(&[1])).unwrap();
-    make(&mut storage, 1, &[1], "state");
+    mark_new_snapshot(&mut storage, 1, &[1], "state");
     assert!(storage.snapshot(0, 2).is_ok());
     let name = &disk.list(Dir::Snapshots).unwrap()[0].name;
     let file = disk.open(Dir::Snapshots, name, Access::ReadWrite).unwrap();
@@ -155,7 +160,7 @@ fn a_corrupt_snapshot_causes_a_request_for_a_new_one() {
     file.write_at(&[byte[0] ^ 1], at).unwrap();
     assert_eq!(storage.snapshot(0, 2), unavailable());
     assert_eq!(storage.snapshot_wanted(), Some(0));
-    make(&mut storage, 1, &[1], "state");
+    mark_new_snapshot(&mut storage, 1, &[1], "state");
     assert_eq!(storage.snapshot(0, 2), Ok(snapshot(1, 1, &[1], "state")));
     assert_eq!(storage.snapshot_wanted(), None);
 }
@@ -164,7 +169,7 @@ fn a_corrupt_snapshot_causes_a_request_for_a_new_one() {
 fn a_member_added_after_the_snapshot_gets_a_new_one() {
     for is_change_saved in [true, false] {
         let mut storage = three_entries();
-        make(&mut storage, 3, &[1, 2], "old");
+        mark_new_snapshot(&mut storage, 3, &[1, 2], "old");
         if is_change_saved {
             storage.save_conf_state(5, &(vec![1, 2], vec![7]).into()).unwrap();
         } else {
@@ -173,7 +178,7 @@ fn a_member_added_after_the_snapshot_gets_a_new_one() {
         assert!(storage.snapshot(0, 2).is_ok());
         assert_eq!(storage.snapshot(0, 7), unavailable());
         assert_eq!(storage.snapshot_wanted(), Some(5));
-        make(&mut storage, 5, &[1, 2, 7], "new");
+        mark_new_snapshot(&mut storage, 5, &[1, 2, 7], "new");
         assert_eq!(storage.snapshot(0, 7), Ok(snapshot(5, 5, &[1, 2, 7], "new")));
         assert_eq!(storage.snapshot_wanted(), None);
     }

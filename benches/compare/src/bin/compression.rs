@@ -16,9 +16,9 @@ use bytes::Bytes;
 use compare::store::{Result, Store, Sync, named};
 use hardlog::{Entry, Log, Options};
 use hardlog_benches::{
-    data::Dice,
+    data::Rng,
     shape::Shape,
-    turn::{Turn, median_ratio, middle},
+    trial::{Trial, median_of, median_ratio},
 };
 
 const NAMES: [&str; 3] = ["raft-engine", "hardlog, compressed", "hardlog, plain"];
@@ -49,11 +49,11 @@ struct TrimmedLog {
 }
 
 impl TrimmedLog {
-    fn create(who: usize, dir: &Path) -> Result<Self> {
+    fn create(contender: usize, dir: &Path) -> Result<Self> {
         std::fs::create_dir_all(dir)?;
-        let engine = match named(NAMES[who]) {
+        let engine = match named(NAMES[contender]) {
             Some(kind) => Engine::RaftEngine((kind.open)(dir)?),
-            None => Engine::Hardlog(Log::create(dir, Options::new().compression(who == 1))?),
+            None => Engine::Hardlog(Log::create(dir, Options::new().compression(contender == 1))?),
         };
         Ok(Self { engine, next: 1, first: 1, next_first: 1, written_since_trim: 0 })
     }
@@ -81,8 +81,8 @@ impl TrimmedLog {
         Ok(())
     }
 
-    /// Frees the trimmed files for recycling. It runs between turns, because a turn is shorter than
-    /// raft-engine's purge interval.
+    /// Frees the trimmed files for recycling. It runs between trials, because a trial is shorter
+    /// than raft-engine's purge interval.
     fn reclaim(&mut self) -> Result<()> {
         match &mut self.engine {
             Engine::RaftEngine(store) => store.trim_prefix(self.first, Sync::Yes),
@@ -92,7 +92,7 @@ impl TrimmedLog {
 }
 
 /// Returns `len` bytes of order records with random ids, amounts and words.
-fn json(dice: &mut Dice, len: usize) -> Bytes {
+fn json(rng: &mut Rng, len: usize) -> Bytes {
     const STATES: [&str; 4] = ["created", "paid", "shipped", "delivered"];
     const WORDS: [&str; 12] = [
         "blue", "cable", "desk", "garden", "kettle", "lamp", "large", "notebook", "pencil",
@@ -100,7 +100,7 @@ fn json(dice: &mut Dice, len: usize) -> Bytes {
     ];
     let mut text = String::new();
     while text.len() < len {
-        let [id, customer, time, cents, state, first, second] = [(); 7].map(|()| dice.roll());
+        let [id, customer, time, cents, state, first, second] = [(); 7].map(|()| rng.next_u64());
         text += &format!(
             "{{\"id\":\"{id:016x}\",\"customer\":{},\"created_at\":{},\"status\":\"{}\",\
              \"item\":\"{} {}\",\"amount_cents\":{},\"currency\":\"EUR\",\"gift\":false}}\n",
@@ -117,29 +117,29 @@ fn json(dice: &mut Dice, len: usize) -> Bytes {
 }
 
 fn batches(shape: Shape) -> Vec<Vec<Bytes>> {
-    let mut dice = Dice(5);
-    (0..BATCHES).map(|_| (0..shape.count).map(|_| json(&mut dice, shape.len)).collect()).collect()
+    let mut rng = Rng(5);
+    (0..BATCHES).map(|_| (0..shape.count).map(|_| json(&mut rng, shape.len)).collect()).collect()
 }
 
-/// Gives each log one turn per round, rotating which one runs first.
+/// Gives each log one trial per round, rotating which one runs first.
 fn measure(
     logs: &mut [TrimmedLog],
     shape: Shape,
     dir: &Path,
     span: Duration,
-) -> Result<[Vec<Turn>; 3]> {
-    let (batches, mut turns) = (batches(shape), [const { Vec::new() }; 3]);
+) -> Result<[Vec<Trial>; 3]> {
+    let (batches, mut trials) = (batches(shape), [const { Vec::new() }; 3]);
     let mut batches = batches.iter().cycle();
     for round in 0..ROUNDS {
-        for who in (0..NAMES.len()).map(|place| (round + place) % NAMES.len()) {
-            let log = &mut logs[who];
+        for contender in (0..NAMES.len()).map(|place| (round + place) % NAMES.len()) {
+            let log = &mut logs[contender];
             let write = || log.append(batches.next().ok_or("there are no batches")?);
-            turns[who].push(Turn::run(dir, span, write)?);
+            trials[contender].push(Trial::run(dir, span, write)?);
             log.reclaim()?;
             thread::sleep(span / 5);
         }
     }
-    Ok(turns)
+    Ok(trials)
 }
 
 fn main() -> Result<()> {
@@ -152,8 +152,8 @@ fn main() -> Result<()> {
     };
     let (scratch, filling) = (tempfile::tempdir_in(dir)?, batches(SHAPES[0]));
     let mut logs = Vec::new();
-    for who in 0..NAMES.len() {
-        let mut log = TrimmedLog::create(who, &scratch.path().join(who.to_string()))?;
+    for contender in 0..NAMES.len() {
+        let mut log = TrimmedLog::create(contender, &scratch.path().join(contender.to_string()))?;
         for _ in 0..fills {
             let mut batches = filling.iter().cycle().take(KEPT / SHAPES[0].bytes());
             batches.try_for_each(|batch| log.append(batch))?;
@@ -169,15 +169,15 @@ fn main() -> Result<()> {
     )?;
     for shape in SHAPES {
         let all = measure(&mut logs, shape, scratch.path(), span)?;
-        let bytes = |turn: &Turn| turn.device_per_write(|device| device.bytes);
-        for (name, turns) in NAMES.iter().zip(&all) {
+        let bytes = |trial: &Trial| trial.device_per_write(|device| device.bytes);
+        for (name, trials) in NAMES.iter().zip(&all) {
             writeln!(
                 out,
                 "| {shape} | {name} | {:.0} | {:.2} | {:.2} | {:.2} |",
-                middle(turns, Turn::rate),
-                median_ratio(turns, &all[0], Turn::rate),
-                middle(turns, bytes) / shape.bytes() as f64,
-                median_ratio(turns, &all[0], bytes),
+                median_of(trials, Trial::rate),
+                median_ratio(trials, &all[0], Trial::rate),
+                median_of(trials, bytes) / shape.bytes() as f64,
+                median_ratio(trials, &all[0], bytes),
             )?;
         }
     }

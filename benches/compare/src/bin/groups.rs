@@ -14,10 +14,10 @@ use compare::{
         replay::replay,
         work::{FILL, OPEN, Plan, commits, fill_child, open_child, opens, rotations, space},
     },
-    sheet::{ResultTable, summary},
     store::Result,
+    table::{ResultTable, summary},
 };
-use hardlog_benches::turn::parse_span;
+use hardlog_benches::trial::parse_span;
 
 const USAGE: &str = "\
 usage: groups DIR [OPTION]…
@@ -114,15 +114,15 @@ fn numbers(groups: &str, mib: &str) -> Result<(u64, u64)> {
 }
 
 fn run(plan: &Plan<'_>, sizes: &[u64], works: &[Work]) -> Result<()> {
-    let mut sheets = Vec::new();
+    let mut tables = Vec::new();
     for &groups in sizes {
         for work in works {
-            for sheet in work(&Plan { groups, ..*plan })? {
-                writeln!(io::stdout(), "{}", sheet.markdown())?;
-                sheets.push(sheet);
+            for table in work(&Plan { groups, ..*plan })? {
+                writeln!(io::stdout(), "{}", table.markdown())?;
+                tables.push(table);
             }
         }
     }
-    writeln!(io::stdout(), "### All ratios\n\n{}", summary(&sheets))?;
+    writeln!(io::stdout(), "### All ratios\n\n{}", summary(&tables))?;
     Ok(())
 }

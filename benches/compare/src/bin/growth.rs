@@ -9,7 +9,7 @@ use std::{
 };
 
 use compare::{
-    growth::{Cost, FILL, LOOK, Shape, cost, fill_child, look_child},
+    growth::{Cost, FILL, MEASURE, Shape, cost, fill_child, measure_child},
     plot::{Labels, Line, size, write},
     store::Result,
 };
@@ -41,7 +41,7 @@ struct Plan {
 struct Series {
     /// The prefix of the plot file names.
     name: &'static str,
-    below: &'static str,
+    x_label: &'static str,
     shapes: Vec<Shape>,
     varied: fn(&Shape) -> u64,
 }
@@ -50,8 +50,8 @@ fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let words: Vec<&str> = args.iter().map(String::as_str).collect();
     let done = match words.as_slice() {
-        [what, a, b, c, dir] if [FILL, LOOK].contains(what) => {
-            let work = if *what == FILL { fill_child } else { look_child };
+        [what, a, b, c, dir] if [FILL, MEASURE].contains(what) => {
+            let work = if *what == FILL { fill_child } else { measure_child };
             Shape::parse(&[a, b, c]).and_then(|shape| work(shape, Path::new(dir)))
         }
         _ => match parse(&words) {
@@ -105,19 +105,19 @@ fn series(quick: bool) -> [Series; 3] {
     [
         Series {
             name: "log",
-            below: "bytes of the log",
+            x_label: "bytes of the log",
             shapes: sizes.into_iter().map(log).collect(),
             varied: |shape| shape.size,
         },
         Series {
             name: "entry",
-            below: "bytes of an entry",
+            x_label: "bytes of an entry",
             shapes: entries.iter().copied().map(entry).collect(),
             varied: |shape| shape.entry,
         },
         Series {
             name: "segment",
-            below: "bytes of a segment",
+            x_label: "bytes of a segment",
             shapes: segments.iter().copied().map(segment).collect(),
             varied: |shape| shape.segment,
         },
@@ -131,7 +131,8 @@ fn run(plan: &Plan) -> Result<()> {
     for series in series(plan.quick) {
         let mut found = Vec::new();
         for shape in &series.shapes {
-            let _ = writeln!(io::stderr(), "… {} {}", series.below, human((series.varied)(shape)));
+            let _ =
+                writeln!(io::stderr(), "… {} {}", series.x_label, human((series.varied)(shape)));
             found.push(((series.varied)(shape), cost(&plan.dir, *shape, plan.rounds)?));
         }
         table(&series, &found)?;
@@ -153,7 +154,7 @@ fn table(series: &Series, found: &[(u64, Cost)]) -> Result<()> {
         out,
         "| {} | open | beyond the last segment | memory | random at | append+sync | raw | trim half |\n\
          |---:|---:|---:|---:|---:|---:|---:|---:|",
-        series.below
+        series.x_label
     )?;
     for (varied, cost) in found {
         writeln!(
@@ -183,9 +184,9 @@ fn plots(series: &Series, found: &[(u64, Cost)], out: &Path) -> Result<()> {
             .map(|(at, cost)| ((*at).max(1) as f64, pick(cost).max(0.01)))
             .collect(),
     };
-    let plot = |what: &str, title, beside, lines: &[Line]| {
+    let plot = |what: &str, title, y_label, lines: &[Line]| {
         let path = out.join(format!("{}-{what}.svg", series.name));
-        write(&path, Labels { title, below: series.below, beside }, lines)
+        write(&path, Labels { title, x_label: series.x_label, y_label }, lines)
     };
     plot(
         "open",

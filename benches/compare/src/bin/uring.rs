@@ -14,7 +14,7 @@ use std::{
 
 use compare::store::Result;
 use hardlog_benches::{
-    data::Dice,
+    data::Rng,
     raw::RawFile,
     stats::{Samples, median, over_rounds},
     table::time,
@@ -50,11 +50,11 @@ fn run(dir: &Path) -> Result<()> {
     let mut out = io::stdout();
     writeln!(out, "| | system calls | io_uring | ÷ |\n|---|---:|---:|---:|")?;
     for len in [128usize, 1 << 10, 4 << 10, 64 << 10, 1 << 20] {
-        let bytes = Dice(7).bytes(len);
+        let bytes = Rng(7).bytes(len);
         let places = (LEN / len as u64).max(1);
         let name = format!("write {len} B, fdatasync");
-        let row = turns(100, |turn, by_ring| {
-            let at = turn % places * len as u64;
+        let row = trials(100, |trial, by_ring| {
+            let at = trial % places * len as u64;
             if by_ring {
                 ring.write_and_sync(&file, &bytes, at)
             } else {
@@ -65,8 +65,8 @@ fn run(dir: &Path) -> Result<()> {
         writeln!(out, "| {name} | {row}")?;
     }
     let mut buf = [0; 256];
-    let row = turns(20_000, |turn, by_ring| {
-        let at = Dice(turn).roll() % (LEN / 256) * 256;
+    let row = trials(20_000, |trial, by_ring| {
+        let at = Rng(trial).next_u64() % (LEN / 256) * 256;
         if by_ring { ring.read(&file, &mut buf, at) } else { file.read_exact_at(&mut buf, at) }
     })?;
     writeln!(out, "| read 256 B from the page cache | {row}")?;
@@ -75,13 +75,13 @@ fn run(dir: &Path) -> Result<()> {
 
 /// Alternates between plain system calls and io_uring. Returns table cells with the median p50 of
 /// each and the median of their ratio.
-fn turns(count: u64, mut work: impl FnMut(u64, bool) -> io::Result<()>) -> io::Result<String> {
+fn trials(count: u64, mut work: impl FnMut(u64, bool) -> io::Result<()>) -> io::Result<String> {
     let mut all: [Vec<Samples>; 2] = [Vec::new(), Vec::new()];
     for round in 0..=ROUNDS {
         let mut both = [Samples::default(), Samples::default()];
-        for turn in 0..count {
-            for by_ring in [turn % 2 == 0, turn % 2 != 0] {
-                both[usize::from(by_ring)].time(|| work(turn, by_ring))?;
+        for trial in 0..count {
+            for by_ring in [trial % 2 == 0, trial % 2 != 0] {
+                both[usize::from(by_ring)].time(|| work(trial, by_ring))?;
             }
         }
         // The first round is a warm-up.
@@ -90,7 +90,7 @@ fn turns(count: u64, mut work: impl FnMut(u64, bool) -> io::Result<()>) -> io::R
         }
     }
     let quotients = all[0].iter().zip(&all[1]).map(|(a, b)| b.percentile(0.5) / a.percentile(0.5));
-    let [calls, ring] = [0, 1].map(|who| time(over_rounds(&all[who], 0.5)));
+    let [calls, ring] = [0, 1].map(|contender| time(over_rounds(&all[contender], 0.5)));
     Ok(format!("{calls} | {ring} | {:.2} |", median(quotients.collect())))
 }
 

@@ -17,17 +17,17 @@ use hardlog::{
     backup::{Earlier, backup, backup_since},
     fs::{Dir, disk::DiskFs},
 };
-use hardlog_benches::{data::Dice, stats::Samples};
+use hardlog_benches::{data::Rng, stats::Samples};
 
 use super::work::{LEN, Plan};
 use crate::{
     disk, os,
-    sheet::{ResultTable, Row},
     store::Result,
+    table::{ResultTable, Row},
 };
 
 /// The number of groups whose snapshots are listed in each round.
-const LISTED: usize = 20;
+const LISTED_GROUPS: usize = 20;
 /// The default of `Options::scrub_rate`, in bytes per second.
 const SCRUB_RATE: u64 = 16 << 20;
 
@@ -77,7 +77,7 @@ fn table<const N: usize>(
 ) -> Vec<ResultTable> {
     let rows = rows.map(|(name, ratios)| Row { name, cells: Vec::new(), ratios }).into();
     let name = format!("{} groups, {work}", plan.groups);
-    vec![ResultTable { name, heads: &[], ratio: "hardlog", rows }]
+    vec![ResultTable { name, columns: &[], ratio: "hardlog", rows }]
 }
 
 /// Creates a store in which each group has one vote and one entry.
@@ -93,7 +93,7 @@ fn create(dir: &Path, count: u64) -> Result<(Groups, Vec<Log>)> {
 
 /// Appends one entry to every group and syncs.
 fn append_to_all(logs: &mut [Log]) -> Result<()> {
-    let mut rng = Dice(1);
+    let mut rng = Rng(1);
     for log in &mut *logs {
         log.append(&[Entry::new(log.next_log_index(), 1, rng.bytes(LEN))])?;
     }
@@ -117,7 +117,7 @@ fn idle_percent(plan: &Plan<'_>) -> Result<f64> {
 
 fn list_micros(logs: &[Log]) -> Result<f64> {
     let mut samples = Samples::default();
-    for log in logs.iter().step_by(logs.len().div_ceil(LISTED)) {
+    for log in logs.iter().step_by(logs.len().div_ceil(LISTED_GROUPS)) {
         let count = samples.time(|| log.snapshots().list())?.len();
         if count != 1 {
             return Err(format!("a group lists {count} snapshots instead of one").into());

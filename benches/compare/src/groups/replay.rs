@@ -5,7 +5,7 @@
 use std::{fs, path::Path, time::Instant};
 
 use bytes::Bytes;
-use hardlog_benches::{data::Dice, stats::median};
+use hardlog_benches::{data::Rng, stats::median};
 
 use super::{
     store::{ALL, Kind, Store},
@@ -13,8 +13,8 @@ use super::{
 };
 use crate::{
     disk, os,
-    sheet::{ResultTable, Row},
     store::{Result, Sync},
+    table::{ResultTable, Row},
 };
 
 /// The size limit of one read, as Raft libraries set it for applying entries.
@@ -44,17 +44,17 @@ pub fn replay(plan: &Plan<'_>) -> Result<Vec<ResultTable>> {
     for (cache, is_cold) in [("warm", false), ("cold", true)] {
         let mut all: Vec<Vec<Replay>> = ALL.iter().map(|_| Vec::new()).collect();
         for round in 0..plan.rounds {
-            for who in (0..ALL.len()).map(|place| (round + place) % ALL.len()) {
-                let kind = &ALL[who];
+            for contender in (0..ALL.len()).map(|place| (round + place) % ALL.len()) {
+                let kind = &ALL[contender];
                 if is_cold {
                     disk::evict(&dir(kind))?;
                 }
-                all[who].push(restart(kind, &dir(kind), &counts[who])?);
+                all[contender].push(restart(kind, &dir(kind), &counts[contender])?);
             }
         }
         tables.push(ResultTable {
             name: format!("{} groups, replay of {mib} MiB, {cache} page cache", plan.groups),
-            heads: &["open, ms", "replay, ms", "read ÷ payload", "retained ÷ payload"],
+            columns: &["open, ms", "replay, ms", "read ÷ payload", "retained ÷ payload"],
             ratio: "open and replay, ms",
             rows: ALL.iter().zip(&all).map(|(kind, rounds)| row(kind, rounds)).collect(),
         });
@@ -66,9 +66,9 @@ pub fn replay(plan: &Plan<'_>) -> Result<Vec<ResultTable>> {
 fn fill(kind: &Kind, dir: &Path, groups: u64, mib: u64) -> Result<Vec<u64>> {
     fs::create_dir(dir)?;
     let store = (kind.open)(dir, groups)?;
-    let (mut counts, mut rng) = (vec![0; usize::try_from(groups)?], Dice(1));
+    let (mut counts, mut rng) = (vec![0; usize::try_from(groups)?], Rng(1));
     for _ in 0..(mib << 20) / LEN as u64 {
-        let group = rng.roll() % groups;
+        let group = rng.next_u64() % groups;
         let count = &mut counts[usize::try_from(group)?];
         *count += 1;
         store.append(group, *count, &[rng.bytes(LEN)], Sync::No)?;
@@ -110,14 +110,14 @@ fn read_group(store: &dyn Store, group: u64, count: u64, last: &mut Vec<Bytes>) 
 }
 
 fn row(kind: &Kind, rounds: &[Replay]) -> Row {
-    let middle = |pick: fn(&Replay) -> f64| median(rounds.iter().map(pick).collect());
+    let median_of = |pick: fn(&Replay) -> f64| median(rounds.iter().map(pick).collect());
     Row {
         name: kind.name,
         cells: vec![
-            format!("{:.0}", middle(|round| round.open_ms)),
-            format!("{:.0}", middle(|round| round.replay_ms)),
-            format!("{:.2}", middle(|round| round.read)),
-            format!("{:.2}", middle(|round| round.retained)),
+            format!("{:.0}", median_of(|round| round.open_ms)),
+            format!("{:.0}", median_of(|round| round.replay_ms)),
+            format!("{:.2}", median_of(|round| round.read)),
+            format!("{:.2}", median_of(|round| round.retained)),
         ],
         ratios: rounds.iter().map(|round| round.open_ms + round.replay_ms).collect(),
     }

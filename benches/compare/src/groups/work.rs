@@ -17,12 +17,12 @@ use std::{
 
 use bytes::Bytes;
 use hardlog_benches::{
-    data::{Dice, child, kill, say_and_wait},
+    data::{Rng, child, kill, print_and_wait},
     process::memory,
     queue::Queue,
     raw::RawFile,
     table::time,
-    turn::{Turn, middle, rest_between},
+    trial::{Trial, cool_down_for, median_of},
 };
 
 use super::{
@@ -31,8 +31,8 @@ use super::{
 };
 use crate::{
     disk,
-    sheet::{ResultTable, Row},
     store::{Result, Sync},
+    table::{ResultTable, Row},
 };
 
 /// Internal flag for the child that fills a store. Arguments: store, groups, MiB, directory.
@@ -70,12 +70,12 @@ pub struct Plan<'a> {
 /// A store and the index range of each of its groups.
 struct Logs {
     store: Box<dyn Store>,
-    windows: Vec<Mutex<IndexRange>>,
+    ranges: Vec<Mutex<IndexRange>>,
     /// The number of entries that a trim retains. A group is trimmed when it has twice as many.
     keep: u64,
     /// Groups with IDs below this number are never trimmed.
     laggards: u64,
-    turns: AtomicU64,
+    trials: AtomicU64,
 }
 
 /// The half-open index range of a group's log.
@@ -90,28 +90,28 @@ impl Logs {
         fs::create_dir_all(&dir)?;
         Ok(Self {
             store: (kind.open)(&dir, groups)?,
-            windows: (0..groups).map(|_| Mutex::new(IndexRange { first: 1, next: 1 })).collect(),
+            ranges: (0..groups).map(|_| Mutex::new(IndexRange { first: 1, next: 1 })).collect(),
             keep: (kept / LEN as u64 / groups).max(1),
             laggards: 0,
-            turns: AtomicU64::new(0),
+            trials: AtomicU64::new(0),
         })
     }
 
     /// Appends to a random group that no other thread is currently appending to.
     fn append(&self, payloads: &[Bytes], sync: Sync) -> Result<()> {
         loop {
-            let turn = self.turns.fetch_add(1, Ordering::Relaxed);
-            let group = Dice(turn).roll() % self.windows.len() as u64;
-            let mut window = match self.windows[usize::try_from(group)?].try_lock() {
-                Ok(window) => window,
+            let trial = self.trials.fetch_add(1, Ordering::Relaxed);
+            let group = Rng(trial).next_u64() % self.ranges.len() as u64;
+            let mut range = match self.ranges[usize::try_from(group)?].try_lock() {
+                Ok(range) => range,
                 Err(TryLockError::WouldBlock) => continue,
                 Err(TryLockError::Poisoned(_)) => return Err("a benchmark thread panicked".into()),
             };
-            self.store.append(group, window.next, payloads, sync)?;
-            window.next += payloads.len() as u64;
-            if window.next - window.first >= 2 * self.keep && group >= self.laggards {
-                window.first = window.next - self.keep;
-                self.store.trim(group, window.first)?;
+            self.store.append(group, range.next, payloads, sync)?;
+            range.next += payloads.len() as u64;
+            if range.next - range.first >= 2 * self.keep && group >= self.laggards {
+                range.first = range.next - self.keep;
+                self.store.trim(group, range.first)?;
             }
             return Ok(());
         }
@@ -143,9 +143,9 @@ impl Logs {
     /// Returns the total payload bytes of all untrimmed entries.
     fn live(&self) -> Result<u64> {
         let mut entries = 0;
-        for window in &self.windows {
-            let window = window.lock().map_err(|_| "a benchmark thread panicked")?;
-            entries += window.next - window.first;
+        for range in &self.ranges {
+            let range = range.lock().map_err(|_| "a benchmark thread panicked")?;
+            entries += range.next - range.first;
         }
         Ok(entries * LEN as u64)
     }
@@ -162,27 +162,27 @@ pub fn commits(plan: &Plan<'_>) -> Result<Vec<ResultTable>> {
     let mut all = Vec::new();
     for kind in ALL {
         let logs = Logs::create(kind, scratch.path(), plan.groups, kept)?;
-        logs.fill(filled, &Dice(3).payloads(BATCH, LEN))?;
+        logs.fill(filled, &Rng(3).payloads(BATCH, LEN))?;
         logs.store.purge()?;
         all.push(logs);
     }
     let usual = vec![(1, LEN), (8, LEN), (64, LEN), (1, 4096)];
     let loads = plan.threads.map_or(usual, |threads| vec![(threads, LEN)]);
-    let sheets = loads.into_iter().map(|(threads, len)| {
-        let payload = Dice(7).bytes(len);
-        let mut turns: Vec<Vec<Turn>> = vec![Vec::new(); all.len() + 1];
+    let tables = loads.into_iter().map(|(threads, len)| {
+        let payload = Rng(7).bytes(len);
+        let mut trials: Vec<Vec<Trial>> = vec![Vec::new(); all.len() + 1];
         for round in 0..plan.rounds {
-            for turn in 0..turns.len() {
+            for trial in 0..trials.len() {
                 // Rotate which contender runs first.
-                let who = (turn + round) % turns.len();
-                rest_between(plan.span);
+                let contender = (trial + round) % trials.len();
+                cool_down_for(plan.span);
                 let run = |write: &(dyn Fn() + std::marker::Sync)| {
-                    Turn::run_threads(scratch.path(), plan.span, threads, write)
+                    Trial::run_threads(scratch.path(), plan.span, threads, write)
                 };
-                turns[who].push(match who {
+                trials[contender].push(match contender {
                     0 => run(&|| queue.commit(&payload).expect("benchmark I/O should succeed")),
                     _ => {
-                        let logs = &all[who - 1];
+                        let logs = &all[contender - 1];
                         let commit = || {
                             let one = std::slice::from_ref(&payload);
                             logs.append(one, Sync::Yes).expect("benchmark I/O should succeed");
@@ -192,22 +192,22 @@ pub fn commits(plan: &Plan<'_>) -> Result<Vec<ResultTable>> {
                 });
             }
         }
-        Ok(sheet(plan.groups, (threads, len), &turns))
+        Ok(table(plan.groups, (threads, len), &trials))
     });
-    let sheets = sheets.collect::<Result<_>>()?;
+    let tables = tables.collect::<Result<_>>()?;
     all.into_iter().try_for_each(|logs| logs.store.close())?;
-    Ok(sheets)
+    Ok(tables)
 }
 
-fn sheet(groups: u64, (threads, len): (usize, usize), turns: &[Vec<Turn>]) -> ResultTable {
+fn table(groups: u64, (threads, len): (usize, usize), trials: &[Vec<Trial>]) -> ResultTable {
     let names = std::iter::once("raw").chain(ALL.iter().map(|kind| kind.name));
-    let rows = names.zip(turns).map(|(name, ours)| {
-        let at = |part| time(middle(ours, |turn| turn.samples.percentile(part)));
-        let bytes = middle(ours, |turn| turn.device_per_write(|device| device.bytes));
+    let rows = names.zip(trials).map(|(name, ours)| {
+        let at = |part| time(median_of(ours, |trial| trial.samples.percentile(part)));
+        let bytes = median_of(ours, |trial| trial.device_per_write(|device| device.bytes));
         Row {
             name,
             cells: vec![
-                format!("{:.0}", middle(ours, Turn::rate)),
+                format!("{:.0}", median_of(ours, Trial::rate)),
                 at(0.5),
                 at(0.99),
                 at(0.999),
@@ -215,14 +215,14 @@ fn sheet(groups: u64, (threads, len): (usize, usize), turns: &[Vec<Turn>]) -> Re
             ],
             ratios: ours
                 .iter()
-                .zip(&turns[0])
+                .zip(&trials[0])
                 .map(|(ours, raw)| ours.rate() / raw.rate())
                 .collect(),
         }
     });
     ResultTable {
         name: format!("{groups} groups, threads: {threads}, {len} B each"),
-        heads: &["commits/s", "p50", "p99", "p99.9", "device bytes ÷ payload"],
+        columns: &["commits/s", "p50", "p99", "p99.9", "device bytes ÷ payload"],
         ratio: "commits ÷ raw",
         rows: rows.collect(),
     }
@@ -234,8 +234,8 @@ fn sheet(groups: u64, (threads, len): (usize, usize), turns: &[Vec<Turn>]) -> Re
 /// Returns any error from the store.
 pub fn fill_child(name: &str, groups: u64, mib: u64, dir: &Path) -> Result<()> {
     let logs = Logs::create(&named(name)?, dir, groups, mib << 20)?;
-    logs.fill(mib << 20, &Dice(1).payloads(BATCH, LEN))?;
-    say_and_wait("filled");
+    logs.fill(mib << 20, &Rng(1).payloads(BATCH, LEN))?;
+    print_and_wait("filled");
     Ok(())
 }
 
@@ -250,7 +250,7 @@ pub fn open_child(name: &str, groups: u64, dir: &Path) -> Result<()> {
     let took = started.elapsed();
     let resident = memory("VmRSS:").unwrap_or(0);
     store.read(groups - 1, 1)?;
-    say_and_wait(&format!("{} {resident}", took.as_nanos()));
+    print_and_wait(&format!("{} {resident}", took.as_nanos()));
     Ok(())
 }
 
@@ -284,7 +284,7 @@ pub fn opens(plan: &Plan<'_>) -> Result<Vec<ResultTable>> {
         rows.push(Row { name: kind.name, cells: vec![memory], ratios });
     }
     let name = format!("{} groups, open of {mib} MiB after a kill", plan.groups);
-    Ok(vec![ResultTable { name, heads: &["resident"], ratio: "ms", rows }])
+    Ok(vec![ResultTable { name, columns: &["resident"], ratio: "ms", rows }])
 }
 
 /// Measures disk usage when 1% of the groups are never trimmed.
@@ -293,7 +293,7 @@ pub fn opens(plan: &Plan<'_>) -> Result<Vec<ResultTable>> {
 /// Returns any store or I/O error.
 pub fn space(plan: &Plan<'_>) -> Result<Vec<ResultTable>> {
     let (kept, step) = if plan.quick { (4 << 20, 1 << 20) } else { (512 << 20, 256 << 20) };
-    let payloads = Dice(3).payloads(BATCH, LEN);
+    let payloads = Rng(3).payloads(BATCH, LEN);
     let mut rows = Vec::new();
     for kind in ALL {
         let scratch = tempfile::tempdir_in(plan.dir)?;
@@ -313,7 +313,7 @@ pub fn space(plan: &Plan<'_>) -> Result<Vec<ResultTable>> {
         logs.store.close()?;
     }
     let name = format!("{} groups, 1 % of which are never trimmed", plan.groups);
-    Ok(vec![ResultTable { name, heads: &["live at the end"], ratio: "disk ÷ live", rows }])
+    Ok(vec![ResultTable { name, columns: &["live at the end"], ratio: "disk ÷ live", rows }])
 }
 
 /// Measures how long a hardlog segment rotation blocks writers, with one group and with all groups.
@@ -330,7 +330,7 @@ pub fn rotations(plan: &Plan<'_>) -> Result<Vec<ResultTable>> {
         rows.push(Row { name, cells: cells.into(), ratios: vec![samples.percentile(0.5) / 1e6] });
     }
     let name = format!("{} groups, rotation", plan.groups);
-    Ok(vec![ResultTable { name, heads: &["median", "p99"], ratio: "ms", rows }])
+    Ok(vec![ResultTable { name, columns: &["median", "p99"], ratio: "ms", rows }])
 }
 
 #[cfg(test)]
@@ -343,14 +343,14 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             let mut logs = Logs::create(kind, dir.path(), 3, 3 * 10 * LEN as u64).unwrap();
             logs.laggards = 1;
-            logs.fill(1 << 20, &Dice(3).payloads(BATCH, LEN)).unwrap();
+            logs.fill(1 << 20, &Rng(3).payloads(BATCH, LEN)).unwrap();
             logs.store.purge().unwrap();
             let mut written = 0;
-            for (group, window) in (0..).zip(&logs.windows) {
-                let window = window.lock().unwrap();
-                written += window.next - 1;
-                assert_eq!(logs.store.read(group, window.next - 1).unwrap(), LEN);
-                assert_eq!(logs.store.read(group, window.first).unwrap(), LEN);
+            for (group, range) in (0..).zip(&logs.ranges) {
+                let range = range.lock().unwrap();
+                written += range.next - 1;
+                assert_eq!(logs.store.read(group, range.next - 1).unwrap(), LEN);
+                assert_eq!(logs.store.read(group, range.first).unwrap(), LEN);
                 assert_eq!(logs.store.read(group, 1).is_ok(), group == 0, "group {group}");
             }
             assert_eq!(written, (1 << 20) / LEN as u64);

@@ -52,12 +52,12 @@ struct Purger {
 
 impl Purger {
     /// TiKV's purge interval.
-    const EACH: Duration = Duration::from_secs(10);
+    const INTERVAL: Duration = Duration::from_secs(10);
 
     fn start(engine: Arc<Engine>) -> Self {
         let (stop, stopped) = channel();
         let thread = thread::spawn(move || {
-            while stopped.recv_timeout(Self::EACH) == Err(RecvTimeoutError::Timeout) {
+            while stopped.recv_timeout(Self::INTERVAL) == Err(RecvTimeoutError::Timeout) {
                 engine.purge_expired_files().expect("purging should succeed");
             }
         });
@@ -75,7 +75,7 @@ impl Drop for Purger {
 
 thread_local! {
     /// The address of the store that this thread last committed to, its region and its next index.
-    static OURS: std::cell::Cell<(usize, u64, u64)> = const { std::cell::Cell::new((0, 0, 0)) };
+    static THREAD_REGION: std::cell::Cell<(usize, u64, u64)> = const { std::cell::Cell::new((0, 0, 0)) };
 }
 
 pub(super) fn open(dir: &Path) -> Result<Box<dyn Store>> {
@@ -110,13 +110,13 @@ impl Store for RaftEngine {
 
     fn commit(&self, payload: &Bytes) -> Result<()> {
         let store = std::ptr::from_ref(self) as usize;
-        let (owner, mut region, mut next) = OURS.get();
+        let (owner, mut region, mut next) = THREAD_REGION.get();
         if owner != store {
-            // Benchmark threads live for one turn only, so each new thread gets a new region.
+            // Benchmark threads live for one trial only, so each new thread gets a new region.
             region = self.threads.fetch_add(1, Ordering::Relaxed);
             next = 1;
         }
-        OURS.set((store, region, next + 1));
+        THREAD_REGION.set((store, region, next + 1));
         let mut batch = LogBatch::with_capacity(1);
         batch.add_entries::<Entries>(region, &[entry(next, payload)])?;
         self.engine.write(&mut batch, true)?;

@@ -49,7 +49,7 @@ fn both_ends_can_be_trimmed() {
         store.trim_prefix(40, Sync::Yes).unwrap();
         assert!(store.read(39).is_err(), "{} kept trimmed entries", kind.name);
         store.trim_tail(91).unwrap();
-        // Of other lengths than before, so that what was replaced would be seen.
+        // The new payloads have different lengths, so that reading a replaced entry fails the test.
         let others: Vec<Bytes> = (91..=95).map(|_| Bytes::from_static(&[1; 5])).collect();
         store.append(91, &others, Sync::Yes).unwrap();
         check(kind, &*store, 40, 90);

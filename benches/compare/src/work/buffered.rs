@@ -4,12 +4,12 @@
 use std::time::Instant;
 
 use bytes::Bytes;
-use hardlog_benches::{data::Dice, raw::RawFile, stats::median, turn::rest_between};
+use hardlog_benches::{data::Rng, raw::RawFile, stats::median, trial::cool_down_for};
 
 use super::{Contender, Growing, Plan, shuffled};
 use crate::{
-    sheet::{ResultTable, Row},
     store::{Kind, Result, Sync},
+    table::{ResultTable, Row},
 };
 
 /// The number of entries per batch.
@@ -23,19 +23,19 @@ pub fn run(plan: &Plan) -> Result<Vec<ResultTable>> {
     let batches = usize::try_from(plan.mib())? * (1 << 20) / (BATCH * 256);
     let name = format!("{} MiB, one sync", plan.mib());
     plan.note(&name);
-    let payloads = Dice(7).payloads(BATCH, 256);
+    let payloads = Rng(7).payloads(BATCH, 256);
     let kinds: Vec<&Kind> = plan.kinds.iter().filter(|kind| kind.buffers).collect();
     let names = ["raw, growing", "raw"].into_iter().chain(kinds.iter().map(|kind| kind.name));
     // For each contender and round: the seconds until all data is durable.
     let mut took: Vec<Vec<f64>> = vec![Vec::new(); kinds.len() + 2];
-    let mut rng = Dice(11);
+    let mut rng = Rng(11);
     for _ in 0..plan.rounds {
-        for who in shuffled(took.len(), &mut rng) {
-            rest_between(plan.span());
-            took[who].push(match who {
+        for contender in shuffled(took.len(), &mut rng) {
+            cool_down_for(plan.span());
+            took[contender].push(match contender {
                 0 => growing(plan, &payloads, batches)?,
                 1 => written(plan, &payloads, batches)?,
-                _ => store(plan, kinds[who - 2], &payloads, batches)?,
+                _ => store(plan, kinds[contender - 2], &payloads, batches)?,
             });
         }
     }
@@ -47,7 +47,7 @@ pub fn run(plan: &Plan) -> Result<Vec<ResultTable>> {
         ratios: ours.iter().zip(&took[0]).map(|(ours, raw)| raw / ours).collect(),
     });
     let rows = rows.collect();
-    Ok(vec![ResultTable { name, heads: &["MB/s"], ratio: "MB/s ÷ raw, growing", rows }])
+    Ok(vec![ResultTable { name, columns: &["MB/s"], ratio: "MB/s ÷ raw, growing", rows }])
 }
 
 fn growing(plan: &Plan, payloads: &[Bytes], batches: usize) -> Result<f64> {

@@ -16,15 +16,15 @@ use hardlog_benches::{
     shape::Shape,
     stats::Samples,
     table::time,
-    turn::{Turn, middle},
+    trial::{Trial, median_of},
 };
 
 use self::subjects::{Create, SUBJECTS, Subject};
 use super::Plan;
 use crate::{
     plot::timeline::{self, Timeline},
-    sheet::{ResultTable, Row},
     store::{Result, named},
+    table::{ResultTable, Row},
 };
 
 mod subjects;
@@ -34,7 +34,7 @@ const DEFAULT_SHAPE: Shape = Shape { count: 1, len: 4 << 10 };
 /// One round of one contender.
 struct Round {
     /// The undisturbed phase, the trim and the snapshot.
-    phases: [Turn; 3],
+    phases: [Trial; 3],
     timeline: Timeline,
 }
 
@@ -52,8 +52,8 @@ pub fn run(plan: &Plan) -> Result<Vec<ResultTable>> {
         let mut all: Vec<_> = subjects.iter().map(|(name, _)| (*name, Vec::new())).collect();
         for round in 0..plan.rounds {
             plan.note(&format!("disturbed, {shape}, round {} of {}", round + 1, plan.rounds));
-            for who in (0..subjects.len()).map(|place| (round + place) % subjects.len()) {
-                all[who].1.push(one(plan, subjects[who].1, &shape.payloads())?);
+            for contender in (0..subjects.len()).map(|place| (round + place) % subjects.len()) {
+                all[contender].1.push(one(plan, subjects[contender].1, &shape.payloads())?);
             }
         }
         let mib = plan.mib();
@@ -95,7 +95,7 @@ struct Writer<'a> {
 }
 
 impl Writer<'_> {
-    fn commit_for(&mut self, span: Duration) -> Result<Turn> {
+    fn commit_for(&mut self, span: Duration) -> Result<Trial> {
         let end = Instant::now() + span;
         self.commit_until(|| Instant::now() >= end)
     }
@@ -105,19 +105,19 @@ impl Writer<'_> {
         &mut self,
         name: &'static str,
         disturb: impl FnOnce() -> Result<()> + Send,
-    ) -> Result<Turn> {
+    ) -> Result<Trial> {
         let start = self.started.elapsed().as_secs_f64();
         thread::scope(|scope| {
             let disturbance = scope.spawn(disturb);
-            let turn = self.commit_until(|| disturbance.is_finished())?;
+            let trial = self.commit_until(|| disturbance.is_finished())?;
             disturbance.join().map_err(|_| format!("the {name} thread panicked"))??;
-            self.timeline.periods.push((name, start..start + turn.seconds));
-            Ok(turn)
+            self.timeline.periods.push((name, start..start + trial.seconds));
+            Ok(trial)
         })
     }
 
     /// Commits at least once, and then until `is_done` returns `true`.
-    fn commit_until(&mut self, is_done: impl Fn() -> bool) -> Result<Turn> {
+    fn commit_until(&mut self, is_done: impl Fn() -> bool) -> Result<Trial> {
         let (start, mut samples) = (self.started.elapsed(), Samples::default());
         while samples.is_empty() || !is_done() {
             let at = self.started.elapsed();
@@ -129,25 +129,25 @@ impl Writer<'_> {
                 self.timeline.rotations.push(at.as_secs_f64());
             }
         }
-        Ok(Turn { samples, seconds: (self.started.elapsed() - start).as_secs_f64(), device: None })
+        Ok(Trial { samples, seconds: (self.started.elapsed() - start).as_secs_f64(), device: None })
     }
 }
 
 fn table(name: String, phase: usize, all: &[(&'static str, Vec<Round>)]) -> ResultTable {
     let rows = all.iter().map(|(name, rounds)| {
-        let turns: Vec<Turn> = rounds.iter().map(|round| round.phases[phase].clone()).collect();
+        let trials: Vec<Trial> = rounds.iter().map(|round| round.phases[phase].clone()).collect();
         let mut cells = vec![
-            format!("{:.2}", middle(&turns, |turn| turn.seconds)),
-            format!("{:.0}", middle(&turns, Turn::rate)),
+            format!("{:.2}", median_of(&trials, |trial| trial.seconds)),
+            format!("{:.0}", median_of(&trials, Trial::rate)),
         ];
-        let at = |part| time(middle(&turns, |turn| turn.samples.percentile(part)));
+        let at = |part| time(median_of(&trials, |trial| trial.samples.percentile(part)));
         cells.extend([0.5, 0.99, 0.999, 1.0].map(at));
-        let tail = |turn: &Turn| turn.samples.percentile(0.999);
+        let tail = |trial: &Trial| trial.samples.percentile(0.999);
         let ratio = |round: &Round| tail(&round.phases[phase]) / tail(&round.phases[0]);
         Row { name, cells, ratios: rounds.iter().map(ratio).collect() }
     });
-    let heads = &["seconds", "writes/s", "p50", "p99", "p99.9", "max"];
-    ResultTable { name, heads, ratio: "p99.9 ÷ undisturbed", rows: rows.collect() }
+    let columns = &["seconds", "writes/s", "p50", "p99", "p99.9", "max"];
+    ResultTable { name, columns, ratio: "p99.9 ÷ undisturbed", rows: rows.collect() }
 }
 
 /// Plots one round of each contender: the round whose slowest commit is the median of all rounds.

@@ -13,7 +13,7 @@ use std::{
 
 use bytes::Bytes;
 use hardlog_benches::{
-    data::{Dice, child, kill, say_and_wait},
+    data::{Rng, child, kill, print_and_wait},
     process::{grown_since, memory},
     raw::RawFile,
     stats::{Samples, median},
@@ -23,8 +23,8 @@ use hardlog_benches::{
 use super::{Contender, Plan};
 use crate::{
     disk,
-    sheet::{ResultTable, Row},
     store::{Kind, Result, Sync, named},
+    table::{ResultTable, Row},
 };
 
 /// Internal flag for the child that fills a log. Arguments: store, MiB, directory.
@@ -63,13 +63,13 @@ struct Figures {
 /// Returns any error from the store.
 pub fn fill_child(name: &str, mib: u64, dir: &Path) -> Result<()> {
     let mut store = Contender::create(&kind(name)?, dir)?;
-    let payloads = Dice(1).payloads(BATCH, LEN);
+    let payloads = Rng(1).payloads(BATCH, LEN);
     while store.next <= mib * PER_MIB {
         let sync =
             if store.next % PER_MIB == PER_MIB - BATCH as u64 + 1 { Sync::Yes } else { Sync::No };
         store.append(&payloads, sync)?;
     }
-    say_and_wait("filled");
+    print_and_wait("filled");
     Ok(())
 }
 
@@ -85,7 +85,7 @@ pub fn open_child(name: &str, mib: u64, dir: &Path) -> Result<()> {
     let took = started.elapsed();
     let grown = grown_since(before);
     store.read(mib * PER_MIB)?;
-    say_and_wait(&format!("{} {grown}", took.as_nanos()));
+    print_and_wait(&format!("{} {grown}", took.as_nanos()));
     Ok(())
 }
 
@@ -104,7 +104,7 @@ pub fn run(plan: &Plan) -> Result<Vec<ResultTable>> {
         plan.note(&format!("{mib} MiB in {}", kind.name));
         all.push((kind.name, one(plan, kind, mib)?));
     }
-    Ok(sheets(mib, &all))
+    Ok(tables(mib, &all))
 }
 
 fn one(plan: &Plan, kind: &Kind, mib: u64) -> Result<Figures> {
@@ -152,11 +152,11 @@ fn reads(plan: &Plan, kind: &Kind, mib: u64, dir: &Path, figures: &mut Figures) 
     let store = (kind.open)(dir)?;
     let bare = RawRead::create(&dir.with_extension("bare"))?;
     let (range, last) = ((mib * PER_MIB / 10).max(1), mib * PER_MIB);
-    let mut rng = Dice(5);
+    let mut rng = Rng(5);
     for _ in 0..plan.rounds {
         let mut took = (Samples::default(), Samples::default());
         for _ in 0..plan.pick(20, 200) {
-            let places: Vec<u64> = (0..READS).map(|_| rng.roll()).collect();
+            let places: Vec<u64> = (0..READS).map(|_| rng.next_u64()).collect();
             took.0.time(|| places.iter().try_for_each(|p| store.read(1 + p % range).map(drop)))?;
             took.1.time(|| places.iter().try_for_each(|p| bare.read(*p)))?;
         }
@@ -199,7 +199,7 @@ impl RawRead {
 fn trims(kind: &Kind, mib: u64, dir: &Path, copy: &Path, figures: &mut Figures) -> Result<()> {
     disk::copy(dir, copy)?;
     let store = (kind.open)(copy)?;
-    let (last, payloads) = (mib * PER_MIB, Dice(3).payloads(16, LEN));
+    let (last, payloads) = (mib * PER_MIB, Rng(3).payloads(16, LEN));
     let payloads: &[Bytes] = &payloads;
     store.append(last + 1, &payloads[..1], Sync::Yes)?;
     let from = last - 1000;
@@ -229,41 +229,41 @@ type Pick<'a> = &'a dyn Fn(&Figures) -> (Vec<String>, Vec<f64>);
 
 /// Builds the result tables. Only random reads are reported as a ratio, because the other
 /// operations have no raw baseline that applies to all stores.
-fn sheets(mib: u64, all: &[(&'static str, Figures)]) -> Vec<ResultTable> {
-    let middle = |values: &[f64]| median(values.to_vec());
-    let sheet = |name: String, heads, ratio, row: Pick<'_>| {
+fn tables(mib: u64, all: &[(&'static str, Figures)]) -> Vec<ResultTable> {
+    let median_of = |values: &[f64]| median(values.to_vec());
+    let table = |name: String, columns, ratio, row: Pick<'_>| {
         let rows = all.iter().map(|(name, figures)| {
             let (cells, ratios) = row(figures);
             Row { name, cells, ratios }
         });
-        ResultTable { name, heads, ratio, rows: rows.collect() }
+        ResultTable { name, columns, ratio, rows: rows.collect() }
     };
     let ms = |values: &[f64]| values.iter().map(|nanos| nanos / 1e6).collect::<Vec<_>>();
-    let memory = |values: &[f64]| vec![format!("{:.1} MiB", middle(values))];
+    let memory = |values: &[f64]| vec![format!("{:.1} MiB", median_of(values))];
     vec![
-        sheet(format!("open {mib} MiB after an abort"), &["memory"], "ms", &|f| {
+        table(format!("open {mib} MiB after an abort"), &["memory"], "ms", &|f| {
             (memory(&f.abort_mib), ms(&f.abort))
         }),
-        sheet(format!("open {mib} MiB after a close"), &["memory"], "ms", &|f| {
+        table(format!("open {mib} MiB after a close"), &["memory"], "ms", &|f| {
             (memory(&f.close_mib), ms(&f.close))
         }),
-        sheet("random read 256 B".into(), &["each"], "÷ raw pread", &|f| {
+        table("random read 256 B".into(), &["each"], "÷ raw pread", &|f| {
             let quotients = f.read.iter().zip(&f.pread).map(|(ours, raw)| ours / raw);
-            (vec![time(middle(&f.read))], quotients.collect())
+            (vec![time(median_of(&f.read))], quotients.collect())
         }),
-        sheet("scan".into(), &[], "million entries/s", &|f| {
+        table("scan".into(), &[], "million entries/s", &|f| {
             (Vec::new(), f.scan.iter().map(|rate| rate / 1e6).collect())
         }),
-        sheet(
+        table(
             format!("trim_prefix of half of {mib} MiB"),
             &["on disk", "given back"],
             "ms",
             &|f| {
-                let freed = format!("{:.0} %", 100.0 * middle(&f.prefix_freed));
+                let freed = format!("{:.0} %", 100.0 * median_of(&f.prefix_freed));
                 (vec![format!("{:.0} MiB", f.mib), freed], ms(&f.prefix))
             },
         ),
-        sheet("trim_tail of 1000, append 16, sync".into(), &[], "ms", &|f| {
+        table("trim_tail of 1000, append 16, sync".into(), &[], "ms", &|f| {
             (Vec::new(), ms(&f.tail))
         }),
     ]

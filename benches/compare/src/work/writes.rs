@@ -5,33 +5,33 @@ use std::path::Path;
 
 use bytes::Bytes;
 use hardlog_benches::{
-    data::Dice,
+    data::Rng,
     device::Counters,
     raw::RawFile,
     shape::{SHAPES, Shape},
     stats::median,
     table::time,
-    turn::{Turn, middle, rest_between},
-    workload::USED,
+    trial::{Trial, cool_down_for, median_of},
+    workload::WARM_UP_BYTES,
 };
 
 use super::{Contender, Growing, Plan, shuffled};
 use crate::{
     disk,
-    sheet::{ResultTable, Row},
     store::{Kind, Result, Sync},
+    table::{ResultTable, Row},
 };
 
 /// The payload bytes between trims of a steady log, and the amount that a trim retains. This is the
 /// file size of most of the stores.
 const KEPT: usize = 64 << 20;
 /// The payload bytes written to a growing log before it is reopened.
-const BEFORE: usize = 32 << 20;
+const PREFILL_BYTES: usize = 32 << 20;
 /// The batch used to fill stores. Each one is synced.
-const FILLING: Shape = Shape { count: 1, len: 64 << 10 };
+const FILL_BATCH: Shape = Shape { count: 1, len: 64 << 10 };
 
-/// A contender's name and its turns, each with the disk usage in bytes after the turn.
-type Turns = (&'static str, Vec<(Turn, u64)>);
+/// A contender's name and its trials, each with the disk usage in bytes after the trial.
+type Trials = (&'static str, Vec<(Trial, u64)>);
 
 /// Measures growing logs, with a new log in each round. Returns a throughput table and a write
 /// amplification table for each batch shape.
@@ -39,32 +39,33 @@ type Turns = (&'static str, Vec<(Turn, u64)>);
 /// # Errors
 /// Returns any store or I/O error.
 pub fn growing(plan: &Plan) -> Result<Vec<ResultTable>> {
-    let mut sheets = Vec::new();
+    let mut tables = Vec::new();
     for &shape in plan.shapes_or(&SHAPES) {
         let names = ["raw", "raw, growing"].into_iter().chain(plan.kinds.iter().map(|k| k.name));
         let (payloads, joined) = (shape.payloads(), shape.payloads().concat());
-        let turns = in_turns(plan, &format!("growing, {shape}"), names, |who| {
+        let trials = run_trials(plan, &format!("growing, {shape}"), names, |contender| {
             let scratch = plan.scratch()?;
             let dir = scratch.path();
-            let turn = match who {
+            let trial = match contender {
                 0 => raw(plan, &mut RawFile::prepared(dir), dir, &joined)?,
                 1 => {
                     let mut file = Growing::create(&dir.join("growing"))?;
                     let write = || file.append(&joined).and_then(|()| file.sync());
-                    Turn::run(dir, plan.span(), write)?
+                    Trial::run(dir, plan.span(), write)?
                 }
                 _ => {
-                    let mut store = just_opened(plan, &plan.kinds[who - 2], dir)?;
-                    let turn = Turn::run(dir, plan.span(), || store.append(&payloads, Sync::Yes))?;
+                    let mut store = just_opened(plan, &plan.kinds[contender - 2], dir)?;
+                    let trial =
+                        Trial::run(dir, plan.span(), || store.append(&payloads, Sync::Yes))?;
                     store.close()?;
-                    turn
+                    trial
                 }
             };
-            Ok((turn, disk::used(dir)?))
+            Ok((trial, disk::used(dir)?))
         })?;
-        sheets.extend(result_tables("growing", shape, &turns));
+        tables.extend(result_tables("growing", shape, &trials));
     }
-    Ok(sheets)
+    Ok(tables)
 }
 
 /// Measures steady logs. Each store is first filled with 256 MiB and is then used for all shapes.
@@ -76,57 +77,57 @@ pub fn steady(plan: &Plan) -> Result<Vec<ResultTable>> {
     let mut file = RawFile::prepared(scratch.path());
     let mut stores = Vec::new();
     for kind in &plan.kinds {
-        plan.note(&format!("filling {} with {} MiB", kind.name, USED >> 20));
+        plan.note(&format!("filling {} with {} MiB", kind.name, WARM_UP_BYTES >> 20));
         let mut store = Trimmed::new(Contender::create(kind, scratch.path())?);
-        fill(plan, USED, |payloads| store.append(payloads))?;
+        fill(plan, WARM_UP_BYTES, |payloads| store.append(payloads))?;
         stores.push(store);
     }
-    let mut sheets = Vec::new();
+    let mut tables = Vec::new();
     for &shape in plan.shapes_or(&SHAPES) {
         let names = ["raw"].into_iter().chain(plan.kinds.iter().map(|kind| kind.name));
         let (payloads, joined) = (shape.payloads(), shape.payloads().concat());
-        let turns = in_turns(plan, &format!("steady, {shape}"), names, |who| {
-            if who == 0 {
+        let trials = run_trials(plan, &format!("steady, {shape}"), names, |contender| {
+            if contender == 0 {
                 return Ok((raw(plan, &mut file, scratch.path(), &joined)?, 0));
             }
-            let store = &mut stores[who - 1];
+            let store = &mut stores[contender - 1];
             let dir = scratch.path().join(store.store.name);
-            let turn = Turn::run(&dir, plan.span(), || store.append(&payloads))?;
-            Ok((turn, disk::used(&dir)?))
+            let trial = Trial::run(&dir, plan.span(), || store.append(&payloads))?;
+            Ok((trial, disk::used(&dir)?))
         })?;
-        sheets.extend(result_tables("steady", shape, &turns));
+        tables.extend(result_tables("steady", shape, &trials));
     }
     stores.into_iter().try_for_each(|store| store.store.close())?;
-    Ok(sheets)
+    Ok(tables)
 }
 
 /// Runs every contender once per round, in random order.
-fn in_turns(
+fn run_trials(
     plan: &Plan,
     what: &str,
     names: impl Iterator<Item = &'static str>,
-    mut turn: impl FnMut(usize) -> Result<(Turn, u64)>,
-) -> Result<Vec<Turns>> {
-    let mut all: Vec<Turns> = names.map(|name| (name, Vec::new())).collect();
-    let mut rng = Dice(11);
+    mut trial: impl FnMut(usize) -> Result<(Trial, u64)>,
+) -> Result<Vec<Trials>> {
+    let mut all: Vec<Trials> = names.map(|name| (name, Vec::new())).collect();
+    let mut rng = Rng(11);
     for round in 1..=plan.rounds {
         plan.note(&format!("{what}, round {round} of {}", plan.rounds));
-        for who in shuffled(all.len(), &mut rng) {
-            rest_between(plan.span());
-            all[who].1.push(turn(who)?);
+        for contender in shuffled(all.len(), &mut rng) {
+            cool_down_for(plan.span());
+            all[contender].1.push(trial(contender)?);
         }
     }
     Ok(all)
 }
 
-fn raw(plan: &Plan, file: &mut RawFile, dir: &Path, bytes: &[u8]) -> Result<Turn> {
-    Ok(Turn::run(dir, plan.span(), || file.append(bytes).and_then(|()| file.sync()))?)
+fn raw(plan: &Plan, file: &mut RawFile, dir: &Path, bytes: &[u8]) -> Result<Trial> {
+    Ok(Trial::run(dir, plan.span(), || file.append(bytes).and_then(|()| file.sync()))?)
 }
 
 /// Calls `append` until `bytes` are written, then waits for background work to finish.
 fn fill(plan: &Plan, bytes: usize, mut append: impl FnMut(&[Bytes]) -> Result<()>) -> Result<()> {
-    let payloads = FILLING.payloads();
-    for _ in 0..bytes / FILLING.bytes() {
+    let payloads = FILL_BATCH.payloads();
+    for _ in 0..bytes / FILL_BATCH.bytes() {
         append(&payloads)?;
     }
     plan.settle();
@@ -136,7 +137,7 @@ fn fill(plan: &Plan, bytes: usize, mut append: impl FnMut(&[Bytes]) -> Result<()
 /// Creates a store, fills it, closes it and reopens it.
 fn just_opened(plan: &Plan, kind: &Kind, dir: &Path) -> Result<Contender> {
     let mut store = Contender::create(kind, dir)?;
-    fill(plan, BEFORE, |payloads| store.append(payloads, Sync::Yes))?;
+    fill(plan, PREFILL_BYTES, |payloads| store.append(payloads, Sync::Yes))?;
     let next = store.next;
     store.close()?;
     Ok(Contender { next, ..Contender::create(kind, dir)? })
@@ -168,17 +169,17 @@ impl Trimmed {
     }
 }
 
-fn result_tables(workload: &str, shape: Shape, all: &[Turns]) -> [ResultTable; 2] {
+fn result_tables(workload: &str, shape: Shape, all: &[Trials]) -> [ResultTable; 2] {
     let raw = &all[0].1;
     let payload = shape.bytes() as f64;
-    let rates = all.iter().map(|(name, turns)| {
-        let only: Vec<Turn> = turns.iter().map(|(turn, _)| turn.clone()).collect();
-        let percentile = |part| time(middle(&only, |turn| turn.samples.percentile(part)));
-        let used = median(turns.iter().map(|(_, used)| *used as f64).collect());
+    let rates = all.iter().map(|(name, trials)| {
+        let only: Vec<Trial> = trials.iter().map(|(trial, _)| trial.clone()).collect();
+        let percentile = |part| time(median_of(&only, |trial| trial.samples.percentile(part)));
+        let used = median(trials.iter().map(|(_, used)| *used as f64).collect());
         Row {
             name,
             cells: vec![
-                format!("{:.0}", middle(&only, Turn::rate)),
+                format!("{:.0}", median_of(&only, Trial::rate)),
                 percentile(0.5),
                 percentile(0.99),
                 percentile(0.999),
@@ -188,26 +189,31 @@ fn result_tables(workload: &str, shape: Shape, all: &[Turns]) -> [ResultTable; 2
                     "–".into()
                 },
             ],
-            ratios: turns.iter().zip(raw).map(|(ours, raw)| ours.0.rate() / raw.0.rate()).collect(),
+            ratios: trials
+                .iter()
+                .zip(raw)
+                .map(|(ours, raw)| ours.0.rate() / raw.0.rate())
+                .collect(),
         }
     });
-    let written =
-        |(turn, _): &(Turn, u64)| turn.device_per_write(|device: &Counters| device.bytes) / payload;
-    let device = all.iter().map(|(name, turns)| Row {
+    let written = |(trial, _): &(Trial, u64)| {
+        trial.device_per_write(|device: &Counters| device.bytes) / payload
+    };
+    let device = all.iter().map(|(name, trials)| Row {
         name,
         cells: Vec::new(),
-        ratios: turns.iter().map(written).filter(|bytes| bytes.is_finite()).collect(),
+        ratios: trials.iter().map(written).filter(|bytes| bytes.is_finite()).collect(),
     });
     [
         ResultTable {
             name: format!("{workload}, {shape} + sync"),
-            heads: &["writes/s", "p50", "p99", "p99.9", "on disk"],
+            columns: &["writes/s", "p50", "p99", "p99.9", "on disk"],
             ratio: "writes/s ÷ raw",
             rows: rates.collect(),
         },
         ResultTable {
             name: format!("{workload}, {shape} + sync, device"),
-            heads: &[],
+            columns: &[],
             ratio: "device bytes ÷ payload",
             rows: device.collect(),
         },

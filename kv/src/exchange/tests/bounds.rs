@@ -16,7 +16,7 @@ fn set(key: &str, len: usize) -> String {
 fn answers_to_many_reads_of_a_large_value_are_made_one_at_a_time() {
     let mut client = TestClient::within(small());
     client.send(&set("k", 1 << 20));
-    client.exchange.input.extend_from_slice("GET k\r\n".repeat(UNDER_WAY_MAX).as_bytes());
+    client.exchange.input.extend_from_slice("GET k\r\n".repeat(IN_FLIGHT_MAX).as_bytes());
     client.exchange.advance();
     let (mut most, mut read) = (0, 0);
     loop {
@@ -31,7 +31,7 @@ fn answers_to_many_reads_of_a_large_value_are_made_one_at_a_time() {
         }
         read += taken;
     }
-    assert_eq!(read, UNDER_WAY_MAX * ((1 << 20) + 12));
+    assert_eq!(read, IN_FLIGHT_MAX * ((1 << 20) + 12));
     assert!(most <= 3 << 20, "{most}");
     assert_eq!(client.used(), 0);
 }

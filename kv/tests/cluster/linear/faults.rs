@@ -29,27 +29,27 @@ const KINDS: [&str; 12] = [
 pub(super) struct Faults {
     rng: Rng,
     /// The kinds that remain in this cycle. Every kind occurs once before any is repeated.
-    bag: Vec<&'static str>,
-    happened: BTreeMap<&'static str, u64>,
+    remaining: Vec<&'static str>,
+    counts: BTreeMap<&'static str, u64>,
 }
 
 impl Faults {
     pub(super) fn new(seed: u64) -> Self {
-        Self { rng: Rng::new(seed), bag: Vec::new(), happened: BTreeMap::new() }
+        Self { rng: Rng::new(seed), remaining: Vec::new(), counts: BTreeMap::new() }
     }
 
     pub(super) fn count(&self) -> u64 {
-        self.happened.values().sum()
+        self.counts.values().sum()
     }
 
     /// Injects one fault, undoes it and pauses briefly.
     pub(super) fn one(&mut self, cluster: &mut TestCluster, proxy: &Proxy) {
-        if self.bag.is_empty() {
-            self.bag = KINDS.to_vec();
+        if self.remaining.is_empty() {
+            self.remaining = KINDS.to_vec();
         }
-        let at = usize::try_from(self.rng.below(self.bag.len() as u64)).unwrap();
-        let kind = self.bag.swap_remove(at);
-        *self.happened.entry(kind).or_default() += 1;
+        let at = usize::try_from(self.rng.below(self.remaining.len() as u64)).unwrap();
+        let kind = self.remaining.swap_remove(at);
+        *self.counts.entry(kind).or_default() += 1;
         let any = 1 + self.rng.below(3);
         let node = if kind.starts_with("leader") { leader(cluster).unwrap_or(any) } else { any };
         let other = 1 + node % 3;
@@ -102,7 +102,7 @@ fn leader(cluster: &TestCluster) -> Option<u64> {
 impl fmt::Display for Faults {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} faults (", self.count())?;
-        for (n, (kind, count)) in self.happened.iter().enumerate() {
+        for (n, (kind, count)) in self.counts.iter().enumerate() {
             write!(f, "{}{kind} {count}", if n == 0 { "" } else { ", " })?;
         }
         write!(f, ")")

@@ -46,7 +46,7 @@ fn behind_a_proxy(arguments: &[&str]) -> (TestCluster, Proxy) {
         |_, nodes| {
             let mut between = Proxy::default();
             for (id, member) in nodes.members().iter() {
-                between.stand_before(id, member.raft_port, 0).unwrap();
+                between.add_front(id, member.raft_port, 0).unwrap();
             }
             nodes.set_fronts(between.fronts());
             proxy = Some(between);
@@ -131,7 +131,7 @@ fn read_at_a_deposed_leader(cluster: &TestCluster, proxy: &Proxy, key: &str) -> 
     assert_eq!(waiting.call(&["PING"]).unwrap(), Reply::Simple("PONG".into()));
     proxy.set_around(old, true, true, Rule::Hold);
     cluster.signal(old, "-STOP");
-    let go_on = Continue(cluster, old);
+    let go_on = ResumeOnDrop(cluster, old);
     let others: Vec<_> = (1..=3).filter(|id| *id != old).collect();
     let new = until("a new leader", || {
         let leads = |id| {
@@ -164,9 +164,9 @@ fn read_at_a_deposed_leader(cluster: &TestCluster, proxy: &Proxy, key: &str) -> 
 }
 
 /// Resumes a paused node on drop, even if the test fails.
-struct Continue<'a>(&'a TestCluster, u64);
+struct ResumeOnDrop<'a>(&'a TestCluster, u64);
 
-impl Drop for Continue<'_> {
+impl Drop for ResumeOnDrop<'_> {
     fn drop(&mut self) {
         self.0.signal(self.1, "-CONT");
     }

@@ -146,11 +146,11 @@ impl World for RealCluster {
         });
         if let Err(why) = joined {
             // The node never joined. Discard it so that its ID can be reused.
-            self.cluster.send_away(id).map_err(|error| format!("{why}; {error}"))?;
+            self.cluster.discard_node(id).map_err(|error| format!("{why}; {error}"))?;
             self.register_processes();
             return Err(why);
         }
-        self.cluster.keep(id).map_err(|error| error.to_string())?;
+        self.cluster.save_node(id).map_err(|error| error.to_string())?;
         // The node joins as a learner and is promoted to voter once it has caught up.
         let votes = |this: &mut Self| {
             let leader = this.find_leader(true).and_then(|leader| this.address(leader).ok())?;
@@ -206,7 +206,7 @@ impl World for RealCluster {
     }
 
     fn new_events(&mut self) -> Vec<u8> {
-        let own = self.recording.bytes_behind(self.events_offset);
+        let own = self.recording.bytes_from(self.events_offset);
         self.events_offset += own.len();
         let mut lines = self.tail.lines(&self.traces, self.origin);
         lines.extend(own);
@@ -229,10 +229,10 @@ impl World for RealCluster {
 impl RealCluster {
     /// Starts an additional node that has not joined the cluster yet.
     fn start_joining_node(&mut self) -> io::Result<Member> {
-        let id = self.cluster.invite()?;
+        let id = self.cluster.reserve_node()?;
         let member = self.cluster.members().get(id).ok_or(io::ErrorKind::NotFound)?;
-        let port = self.cluster.step_back(id)?;
-        self.proxy.stand_before(id, port, member.raft_port)?;
+        let port = self.cluster.move_raft_listener(id)?;
+        self.proxy.add_front(id, port, member.raft_port)?;
         self.cluster.start(id)?;
         Ok(member)
     }

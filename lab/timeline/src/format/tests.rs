@@ -148,26 +148,26 @@ fn the_number_of_node_columns_is_limited() {
 
 #[test]
 fn common_variants_of_the_mit_format_are_parsed() {
-    let speaks = |text| {
+    let parse_line = |text| {
         let row = only(text);
         assert_eq!((row.place, row.broken), (Place::Node(1), false), "{text}");
         (row.topic.to_string(), row.term, row.role)
     };
     let vote = |term, role| ("VOTE".to_owned(), term, role);
     let candidate = Some(Role::Candidate);
-    assert_eq!(speaks("000019 T0002 VOTE S1 follower -> Candidate"), vote(Some(2), candidate));
-    assert_eq!(speaks("14:42:05.504859 VOTE   S1 asks"), vote(None, None));
+    assert_eq!(parse_line("000019 T0002 VOTE S1 follower -> Candidate"), vote(Some(2), candidate));
+    assert_eq!(parse_line("14:42:05.504859 VOTE   S1 asks"), vote(None, None));
     assert_eq!(
-        speaks("14:42:05.5 VOTE [S1 | term=4 | state=Candidate] x"),
+        parse_line("14:42:05.5 VOTE [S1 | term=4 | state=Candidate] x"),
         vote(Some(4), candidate)
     );
-    assert_eq!(speaks("000029 VOTE Server 1 started, term 7"), vote(Some(7), None));
-    assert_eq!(speaks("000029 VOTE [1] started"), vote(None, None));
-    assert_eq!(speaks("2026/01/31 12:00:00 000029 VOTE S1 asks"), vote(None, None));
-    assert_eq!(speaks("    raft_test.go:12: 000029 VOTE S1 asks"), vote(None, None));
-    assert_eq!(speaks("000029 HEARTBEAT S1 sends").0, "HEARTBEAT");
-    assert_eq!(speaks("000029 vote S1 asks").0, "vote");
-    assert_eq!(speaks("\x1b[1;32m000029 VOTE \x1b[mS1 asks\x1b[0m"), vote(None, None));
+    assert_eq!(parse_line("000029 VOTE Server 1 started, term 7"), vote(Some(7), None));
+    assert_eq!(parse_line("000029 VOTE [1] started"), vote(None, None));
+    assert_eq!(parse_line("2026/01/31 12:00:00 000029 VOTE S1 asks"), vote(None, None));
+    assert_eq!(parse_line("    raft_test.go:12: 000029 VOTE S1 asks"), vote(None, None));
+    assert_eq!(parse_line("000029 HEARTBEAT S1 sends").0, "HEARTBEAT");
+    assert_eq!(parse_line("000029 vote S1 asks").0, "vote");
+    assert_eq!(parse_line("\x1b[1;32m000029 VOTE \x1b[mS1 asks\x1b[0m"), vote(None, None));
 }
 
 #[test]

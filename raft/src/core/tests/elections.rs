@@ -277,11 +277,11 @@ fn a_node_at_the_maximum_term_stays_a_follower() {
         net.isolate(1);
         net.tick(300);
         for id in [2, 3] {
-            net.core(id).keep_notes();
+            net.core(id).enable_trace_events();
             net.core(id).campaign();
             net.core(id).on_timeout_now();
-            let notes = format!("{:?}", net.core(id).take_notes());
-            assert!(notes.contains("there is no later term"), "{notes}");
+            let events = format!("{:?}", net.core(id).take_trace_events());
+            assert!(events.contains("there is no later term"), "{events}");
             assert_eq!((net.core(id).role(), net.core(id).term()), (RoleName::Follower, TERM_MAX));
         }
         // A node that recovers such a term from its own disk also stays a follower.

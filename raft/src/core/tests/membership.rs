@@ -11,7 +11,7 @@ use crate::{
     payload::Payload,
 };
 
-fn led(size: u64, config: Config) -> Net {
+fn net_with_leader(size: u64, config: Config) -> Net {
     let mut net = Net::new(size, config, 1);
     net.elect(1);
     net.propose(1, "first");
@@ -34,7 +34,7 @@ fn voters(net: &mut Net, id: NodeId) -> Vec<NodeId> {
 
 #[test]
 fn section_6_a_configuration_takes_effect_as_soon_as_it_is_in_the_log() {
-    let mut net = led(3, Config::production());
+    let mut net = net_with_leader(3, Config::production());
     net.cut = vec![(1, 2), (1, 3), (2, 1), (3, 1)];
     change(&mut net, &Change::Remove { id: 3 }).unwrap();
     assert_eq!(
@@ -50,7 +50,7 @@ fn section_6_a_configuration_takes_effect_as_soon_as_it_is_in_the_log() {
 
 #[test]
 fn section_6_a_configuration_is_reverted_when_its_entry_is_truncated() {
-    let mut net = led(3, Config::classic());
+    let mut net = net_with_leader(3, Config::classic());
     net.isolate(1);
     change(&mut net, &Change::Remove { id: 3 }).unwrap();
     net.settle();
@@ -66,7 +66,7 @@ fn section_6_a_configuration_is_reverted_when_its_entry_is_truncated() {
 
 #[test]
 fn a_configuration_survives_a_crash_exactly_if_its_entry_does() {
-    let mut net = led(3, Config::production());
+    let mut net = net_with_leader(3, Config::production());
     net.hung.push(1);
     change(&mut net, &Change::Remove { id: 3 }).unwrap();
     net.collect(1);
@@ -84,7 +84,7 @@ fn a_configuration_survives_a_crash_exactly_if_its_entry_does() {
 
 #[test]
 fn abandoning_unsaved_changes_reverts_their_configuration() {
-    let mut net = led(3, Config::production());
+    let mut net = net_with_leader(3, Config::production());
     change(&mut net, &Change::Remove { id: 3 }).unwrap();
     let _refused_by_the_disk = net.core(1).ready();
     net.core(1).abandon_unsaved("its disk is full");
@@ -95,7 +95,7 @@ fn abandoning_unsaved_changes_reverts_their_configuration() {
 fn abandoning_unsaved_changes_does_not_restore_a_superseded_configuration() {
     // Found by the simulator: the commit index was written with a snapshot mark, then the disk
     // filled up, and the leader treated a long-committed change as still in progress.
-    let mut net = led(3, Config::production());
+    let mut net = net_with_leader(3, Config::production());
     let entry = change(&mut net, &Change::Remove { id: 3 }).unwrap();
     net.collect(1);
     let saves = net.node(1).unsynced.len();
@@ -112,7 +112,7 @@ fn abandoning_unsaved_changes_does_not_restore_a_superseded_configuration() {
 
 #[test]
 fn dissertation_4_1_a_leader_commits_in_its_term_before_changing_the_membership() {
-    let mut net = led(4, Config::classic());
+    let mut net = net_with_leader(4, Config::classic());
     net.elect(2);
     net.settle();
     let refused = change(&mut net, &Change::Remove { id: 4 });
@@ -127,7 +127,7 @@ fn dissertation_4_1_changes_by_successive_leaders_cannot_create_disjoint_majorit
     // Node 1 removes a voter while it is partitioned. Node 2, unaware of that, removes another.
     // Unless node 2 first commits an entry of its own term, {1, 4} and {2, 3} could both be
     // majorities.
-    let mut net = led(4, Config::classic());
+    let mut net = net_with_leader(4, Config::classic());
     net.isolate(1);
     change(&mut net, &Change::Remove { id: 2 }).unwrap();
     net.settle();
@@ -147,7 +147,7 @@ fn dissertation_4_1_changes_by_successive_leaders_cannot_create_disjoint_majorit
 
 #[test]
 fn only_one_membership_change_is_in_progress_at_a_time() {
-    let mut net = led(3, Config::production());
+    let mut net = net_with_leader(3, Config::production());
     net.join();
     change(&mut net, &add(4)).unwrap();
     let second = change(&mut net, &Change::Remove { id: 3 });
@@ -158,7 +158,7 @@ fn only_one_membership_change_is_in_progress_at_a_time() {
 
 #[test]
 fn dissertation_4_2_1_a_new_server_catches_up_as_a_learner_before_it_votes() {
-    let mut net = led(3, Config::production());
+    let mut net = net_with_leader(3, Config::production());
     for i in 0..30 {
         net.propose(1, ["a", "b", "c"][i % 3]);
     }
@@ -181,7 +181,7 @@ fn dissertation_4_2_1_a_new_server_catches_up_as_a_learner_before_it_votes() {
 
 #[test]
 fn dissertation_4_2_1_an_unreachable_new_server_is_not_promoted_and_delays_nothing() {
-    let mut net = led(3, Config::production());
+    let mut net = net_with_leader(3, Config::production());
     change(&mut net, &add(9)).unwrap();
     net.propose(1, "x");
     net.tick(100);
@@ -199,7 +199,7 @@ fn dissertation_4_2_1_an_unreachable_new_server_is_not_promoted_and_delays_nothi
 
 #[test]
 fn a_learner_is_in_no_quorum_and_does_not_campaign() {
-    let mut net = led(3, Config::production());
+    let mut net = net_with_leader(3, Config::production());
     let id = net.join();
     change(&mut net, &Change::AddLearner { id, member: Member::default(), promote: false })
         .unwrap();
@@ -218,7 +218,7 @@ fn a_learner_is_in_no_quorum_and_does_not_campaign() {
 
 #[test]
 fn dissertation_4_2_2_a_leader_that_removes_itself_does_not_count_itself_and_then_steps_down() {
-    let mut net = led(3, Config::production());
+    let mut net = net_with_leader(3, Config::production());
     net.cut = vec![(3, 1), (1, 3)];
     let entry = change(&mut net, &Change::Remove { id: 1 }).unwrap();
     net.settle();
@@ -243,7 +243,7 @@ fn dissertation_4_2_2_a_leader_that_removes_itself_does_not_count_itself_and_the
 fn dissertation_4_2_2_a_server_that_is_not_in_its_newest_configuration_still_campaigns() {
     // Neither of two nodes is the leader. Node 2 needs the vote of node 1, whose log is longer by
     // the entry that removes node 1. A random run found that no leader was ever elected again.
-    let mut net = led(2, Config::production());
+    let mut net = net_with_leader(2, Config::production());
     net.isolate(1);
     change(&mut net, &Change::Remove { id: 1 }).unwrap();
     net.settle();
@@ -258,7 +258,7 @@ fn dissertation_4_2_2_a_server_that_is_not_in_its_newest_configuration_still_cam
 #[test]
 fn dissertation_4_2_3_a_removed_server_does_not_disrupt_the_cluster() {
     for config in [Config::classic(), Config::production()] {
-        let mut net = led(4, config);
+        let mut net = net_with_leader(4, config);
         net.isolate(4);
         change(&mut net, &Change::Remove { id: 4 }).unwrap();
         net.tick(5);
@@ -278,7 +278,7 @@ fn dissertation_4_2_3_a_removed_server_does_not_disrupt_the_cluster() {
 fn an_election_uses_a_later_term_than_a_removed_server() {
     // Lagging nodes may have adopted the removed server's term and voted for it. A candidate that
     // advances one term at a time would then be rejected repeatedly.
-    let mut net = led(4, Config::classic());
+    let mut net = net_with_leader(4, Config::classic());
     net.isolate(4);
     change(&mut net, &Change::Remove { id: 4 }).unwrap();
     net.tick(5);
@@ -341,7 +341,7 @@ fn dissertation_4_2_2_a_learner_unaware_of_its_promotion_leads_if_no_voter_can_w
 #[test]
 fn a_removed_server_is_informed_and_stops_campaigning() {
     for config in [Config::classic(), Config::production()] {
-        let mut net = led(4, config);
+        let mut net = net_with_leader(4, config);
         change(&mut net, &Change::Remove { id: 4 }).unwrap();
         assert!(!net.core(4).is_removed());
         net.tick(20);
@@ -361,7 +361,7 @@ fn a_removed_server_is_informed_and_stops_campaigning() {
 
 #[test]
 fn a_removed_server_is_in_no_quorum_and_is_dropped_if_it_does_not_respond() {
-    let mut net = led(4, Config::production());
+    let mut net = net_with_leader(4, Config::production());
     net.isolate(4);
     net.cut.extend([(1, 2), (2, 1)]);
     let removal = change(&mut net, &Change::Remove { id: 4 }).unwrap();
@@ -384,7 +384,7 @@ fn a_removed_server_is_in_no_quorum_and_is_dropped_if_it_does_not_respond() {
 
 #[test]
 fn a_new_leader_informs_a_server_that_the_old_one_removed() {
-    let mut net = led(4, Config::production());
+    let mut net = net_with_leader(4, Config::production());
     net.isolate(4);
     change(&mut net, &Change::Remove { id: 4 }).unwrap();
     net.collect(1);
@@ -403,7 +403,7 @@ fn a_new_leader_informs_a_server_that_the_old_one_removed() {
 
 #[test]
 fn updating_an_address_changes_nothing_else() {
-    let mut net = led(3, Config::production());
+    let mut net = net_with_leader(3, Config::production());
     let member = Member::at("127.0.0.1:7003".parse().unwrap());
     let update = |id, member: &Member| Change::Update { id, member: member.clone() };
     change(&mut net, &update(3, &member)).unwrap();
@@ -420,7 +420,7 @@ fn updating_an_address_changes_nothing_else() {
 
 #[test]
 fn section_6_a_joint_configuration_needs_both_majorities_and_ends_automatically() {
-    let mut net = led(3, Config::production());
+    let mut net = net_with_leader(3, Config::production());
     for _ in 0..2 {
         let id = net.join();
         change(&mut net, &Change::AddLearner { id, member: Member::default(), promote: false })
@@ -448,7 +448,7 @@ fn section_6_a_joint_configuration_needs_both_majorities_and_ends_automatically(
 
 #[test]
 fn section_6_a_new_leader_completes_the_joint_change_of_its_predecessor() {
-    let mut net = led(3, Config::production());
+    let mut net = net_with_leader(3, Config::production());
     let ids = [2, 3].into();
     change(&mut net, &Change::Voters { ids }).unwrap();
     net.collect(1);
@@ -472,7 +472,7 @@ fn section_6_a_new_leader_completes_the_joint_change_of_its_predecessor() {
 
 #[test]
 fn section_7_installing_a_snapshot_installs_its_configuration() {
-    let mut net = led(3, Config::production());
+    let mut net = net_with_leader(3, Config::production());
     net.isolate(3);
     net.join();
     change(&mut net, &add(4)).unwrap();
@@ -494,7 +494,7 @@ fn section_7_installing_a_snapshot_installs_its_configuration() {
 
 #[test]
 fn invalid_changes_and_changes_on_a_follower_are_refused() {
-    let mut net = led(3, Config::production());
+    let mut net = net_with_leader(3, Config::production());
     let refused = change(&mut net, &Change::Promote { id: 2 });
     assert_eq!(refused, Err(Refused::Change(ChangeError::NotALearner(2))));
     let follower = net.core(2).propose_membership(&Change::Remove { id: 3 });

@@ -7,7 +7,7 @@ use crate::{
     ready::{ReadReady, Ready},
 };
 
-fn led() -> Net {
+fn net_with_leader() -> Net {
     let mut net = Net::new(3, Config::production(), 1);
     net.elect(1);
     net.propose(1, "a");
@@ -17,7 +17,7 @@ fn led() -> Net {
 
 #[test]
 fn a_read_is_answered_at_the_commit_index_once_a_majority_confirms_the_leader() {
-    let mut net = led();
+    let mut net = net_with_leader();
     net.core(1).read(7).unwrap();
     net.collect(1);
     assert!(net.node(1).reads.is_empty(), "no follower has confirmed the leader");
@@ -37,7 +37,7 @@ fn a_sole_voter_needs_no_confirmation() {
 
 #[test]
 fn a_leader_that_was_replaced_answers_no_read() {
-    let mut net = led();
+    let mut net = net_with_leader();
     net.isolate(1);
     net.core(1).read(7).unwrap();
     net.elect(2);
@@ -53,7 +53,7 @@ fn a_leader_that_was_replaced_answers_no_read() {
 
 #[test]
 fn a_reply_to_an_earlier_heartbeat_does_not_confirm_a_read() {
-    let mut net = led();
+    let mut net = net_with_leader();
     net.core(1).read(1).unwrap();
     net.collect(1);
     let early = std::mem::take(&mut net.wire);
@@ -68,7 +68,7 @@ fn a_reply_to_an_earlier_heartbeat_does_not_confirm_a_read() {
 
 #[test]
 fn a_new_leader_answers_no_read_before_an_entry_of_its_own_term_is_committed() {
-    let mut net = led();
+    let mut net = net_with_leader();
     net.crash(1);
     net.cut.extend([(1, 2), (3, 2)]);
     net.core(2).term = 5;
@@ -85,7 +85,7 @@ fn a_new_leader_answers_no_read_before_an_entry_of_its_own_term_is_committed() {
 
 #[test]
 fn a_lost_read_confirmation_is_requested_again_with_the_next_heartbeat() {
-    let mut net = led();
+    let mut net = net_with_leader();
     net.core(1).read(7).unwrap();
     net.collect(1);
     net.wire.clear();
@@ -134,7 +134,7 @@ fn dissertation_6_4_1_no_lease_without_a_drift_bound_or_after_missed_ticks_or_a_
         net.collect(leader);
         net.node(leader).reads.is_empty()
     };
-    let mut net = led();
+    let mut net = net_with_leader();
     assert!(waits(&mut net, 1), "no bound is configured");
     let mut net = leased();
     let leader = net.leaders()[0].0;

@@ -1,4 +1,4 @@
-//! Section 7: a follower that needs what is trimmed gets a snapshot.
+//! Section 7: a follower that needs trimmed entries gets a snapshot.
 
 use hardlog::EntryId;
 

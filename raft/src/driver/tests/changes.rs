@@ -3,11 +3,11 @@
 
 use hardlog::fs::sim::Model;
 
-use super::rig::Rig;
+use super::cluster::TestCluster;
 use crate::{Member, RoleName, core::Change};
 
 struct Run {
-    rig: Rig,
+    cluster: TestCluster,
     model: Model,
     changed: usize,
     transferred: usize,
@@ -16,63 +16,63 @@ struct Run {
 
 impl Run {
     fn step(&mut self, step: u32) {
-        let rig = &mut self.rig;
-        let id = 1 + rig.rng.below(3) as u64;
-        match rig.rng.below(100) {
-            0..50 if !rig.wire.is_empty() => {
-                let at = rig.rng.below(rig.wire.len().min(4));
-                let message = rig.wire.remove(at);
-                if rig.rng.below(20) > 0 {
-                    rig.deliver(message);
+        let cluster = &mut self.cluster;
+        let id = 1 + cluster.rng.below(3) as u64;
+        match cluster.rng.below(100) {
+            0..50 if !cluster.wire.is_empty() => {
+                let at = cluster.rng.below(cluster.wire.len().min(4));
+                let message = cluster.wire.remove(at);
+                if cluster.rng.below(20) > 0 {
+                    cluster.deliver(message);
                 }
             }
-            0..65 => rig.tick(id),
-            65..80 => rig.sync(id),
+            0..65 => cluster.tick(id),
+            65..80 => cluster.sync(id),
             80..86 => {
-                let leader = rig.leader().unwrap_or(id);
-                rig.propose(leader, format!("command {step}"));
+                let leader = cluster.leader().unwrap_or(id);
+                cluster.propose(leader, format!("command {step}"));
             }
             86..93 => self.change(id),
             93 => {
-                let leader = rig.leader().unwrap_or(id);
-                self.transferred += usize::from(rig.transfer(leader, id));
+                let leader = cluster.leader().unwrap_or(id);
+                self.transferred += usize::from(cluster.transfer(leader, id));
             }
             94..97 => {
-                rig.power_cut(id, self.model);
+                cluster.power_cut(id, self.model);
                 self.cuts += 1;
             }
-            97 => rig.kill(id),
-            98 => rig.cut = vec![id],
-            _ => rig.cut.clear(),
+            97 => cluster.kill(id),
+            98 => cluster.cut = vec![id],
+            _ => cluster.cut.clear(),
         }
     }
 
     fn change(&mut self, id: u64) {
-        let rig = &mut self.rig;
-        let change = match rig.rng.below(4) {
+        let cluster = &mut self.cluster;
+        let change = match cluster.rng.below(4) {
             0 | 1 => Change::AddLearner { id, member: Member::default(), promote: true },
             2 => Change::Remove { id },
-            _ => Change::Voters { ids: (1..=3).filter(|_| rig.rng.below(3) > 0).collect() },
+            _ => Change::Voters { ids: (1..=3).filter(|_| cluster.rng.below(3) > 0).collect() },
         };
-        if let Some(leader) = rig.leader() {
-            self.changed += usize::from(rig.change(leader, &change));
+        if let Some(leader) = cluster.leader() {
+            self.changed += usize::from(cluster.change(leader, &change));
         }
     }
 
     /// Makes all three nodes voters again, one at a time.
     fn gather(&mut self) {
         for _ in 0..60 {
-            self.rig.rounds(20);
-            let Some(leader) = self.rig.leader() else { continue };
-            let membership = self.rig.machine(leader).core().membership().clone();
+            self.cluster.rounds(20);
+            let Some(leader) = self.cluster.leader() else { continue };
+            let membership = self.cluster.machine(leader).core().membership().clone();
             let Some(id) = (1..=3).find(|id| !membership.is_voter(*id)) else { return };
             let add = match membership.is_learner(id) {
                 true => Change::Promote { id },
                 false => Change::AddLearner { id, member: Member::default(), promote: true },
             };
-            self.rig.change(leader, &add);
+            self.cluster.change(leader, &add);
             // A leader can change the membership only after committing an entry in its term.
-            self.rig.propose(leader, "resumed".to_owned());
+            self.cluster.propose(leader, "resumed".to_owned());
         }
         panic!("not all nodes became voters again");
     }
@@ -84,20 +84,20 @@ fn after_a_power_cut_the_membership_matches_the_recovered_entries() {
     for seed in 301..351 {
         println!("seed {seed}");
         let model = if seed % 2 == 0 { Model::Strict } else { Model::Journal };
-        let rig = Rig::new(3, seed, 600);
-        let mut run = Run { rig, model, changed: 0, transferred: 0, cuts: 0 };
+        let cluster = TestCluster::new(3, seed, 600);
+        let mut run = Run { cluster, model, changed: 0, transferred: 0, cuts: 0 };
         for step in 0..600 {
             run.step(step);
             if step % 100 == 99 {
-                run.rig.cut.clear();
-                run.rig.rounds(40);
+                run.cluster.cut.clear();
+                run.cluster.rounds(40);
             }
         }
-        run.rig.cut.clear();
+        run.cluster.cut.clear();
         run.gather();
-        run.rig.settle("the last");
-        run.rig.check();
-        let leaders = run.rig.machines.values().filter(|m| m.core().role() == RoleName::Leader);
+        run.cluster.settle("the last");
+        run.cluster.check();
+        let leaders = run.cluster.machines.values().filter(|m| m.core().role() == RoleName::Leader);
         assert_eq!(leaders.count(), 1);
         changed += run.changed;
         transferred += run.transferred;

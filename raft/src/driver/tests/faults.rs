@@ -10,7 +10,7 @@ use hardlog::{
     },
 };
 
-use super::{super::Output, rig::Rig};
+use super::{super::Output, cluster::TestCluster};
 use crate::{
     Error, ProposeError, RoleName, boot,
     message::{AppendReply, Body},
@@ -18,168 +18,168 @@ use crate::{
     tasks::Report,
 };
 
-fn led() -> (Rig, u64) {
-    let mut rig = Rig::new(3, 1, 1 << 30);
-    rig.settle("first");
-    let leader = rig.leader().expect("a leader should have been elected");
-    (rig, leader)
+fn led() -> (TestCluster, u64) {
+    let mut cluster = TestCluster::new(3, 1, 1 << 30);
+    cluster.settle("first");
+    let leader = cluster.leader().expect("a leader should have been elected");
+    (cluster, leader)
 }
 
 #[test]
 fn a_leader_with_a_full_disk_steps_down_and_recovers_once_space_is_free() {
-    let (mut rig, leader) = led();
-    let disk = rig.machine(leader).disk.clone();
+    let (mut cluster, leader) = led();
+    let disk = cluster.machine(leader).disk.clone();
     disk.set_capacity(Some(disk.used()));
     for i in 0..200 {
-        rig.propose(leader, format!("{i}-{}", "x".repeat(8000)));
+        cluster.propose(leader, format!("{i}-{}", "x".repeat(8000)));
     }
-    assert!(rig.machine(leader).failed.is_none(), "{:?}", rig.machine(leader).failed);
-    assert_ne!(rig.machine(leader).core().role(), RoleName::Leader);
-    rig.rounds(120);
-    assert!(rig.leader().is_some_and(|id| id != leader), "{:?} leads", rig.leader());
-    assert!(rig.refused.lock().unwrap().contains(&ProposeError::Unknown));
-    let term = rig.machine(leader).core().term();
-    let saved = rig.machine(leader).driver.log().hard_state().term;
+    assert!(cluster.machine(leader).failed.is_none(), "{:?}", cluster.machine(leader).failed);
+    assert_ne!(cluster.machine(leader).core().role(), RoleName::Leader);
+    cluster.rounds(120);
+    assert!(cluster.leader().is_some_and(|id| id != leader), "{:?} leads", cluster.leader());
+    assert!(cluster.refused.lock().unwrap().contains(&ProposeError::Unknown));
+    let term = cluster.machine(leader).core().term();
+    let saved = cluster.machine(leader).driver.log().hard_state().term;
     assert_eq!(saved, term, "the node still takes part in elections");
     disk.set_capacity(None);
-    rig.settle("room");
-    rig.check();
+    cluster.settle("room");
+    cluster.check();
 }
 
 #[test]
 fn an_oversized_batch_deposes_the_leader_but_stops_no_node() {
-    let (mut rig, leader) = led();
-    rig.propose(leader, "x".repeat(600 << 10));
-    rig.rounds(3);
+    let (mut cluster, leader) = led();
+    cluster.propose(leader, "x".repeat(600 << 10));
+    cluster.rounds(3);
     for id in 1..=3 {
-        assert!(rig.machine(id).failed.is_none(), "{:?}", rig.machine(id).failed);
+        assert!(cluster.machine(id).failed.is_none(), "{:?}", cluster.machine(id).failed);
     }
-    assert_ne!(rig.machine(leader).core().role(), RoleName::Leader);
-    rig.settle("after");
-    assert!(rig.state(1).contains(&"after".to_owned()));
-    rig.check();
+    assert_ne!(cluster.machine(leader).core().role(), RoleName::Leader);
+    cluster.settle("after");
+    assert!(cluster.state(1).contains(&"after".to_owned()));
+    cluster.check();
 }
 
 #[test]
 fn a_node_whose_disk_fails_stops_and_sends_no_replies() {
-    let (mut rig, leader) = led();
-    let disk = rig.machine(leader).disk.clone();
+    let (mut cluster, leader) = led();
+    let disk = cluster.machine(leader).disk.clone();
     let now = When::Kind(Call::Sync, disk.count(Call::Sync));
     disk.inject(Fault::from_then_on(now, Effect::Fail(EIO)));
-    rig.propose(leader, "lost".to_owned());
-    rig.rounds(3);
+    cluster.propose(leader, "lost".to_owned());
+    cluster.rounds(3);
     disk.inject(Fault::from_then_on(
         When::Kind(Call::Write, disk.count(Call::Write)),
         Effect::Fail(EIO),
     ));
-    rig.propose(leader, "lost too".to_owned());
-    rig.rounds(1);
-    let failed = rig.machine(leader).failed.as_ref().expect("the node should have stopped");
+    cluster.propose(leader, "lost too".to_owned());
+    cluster.rounds(1);
+    let failed = cluster.machine(leader).failed.as_ref().expect("the node should have stopped");
     assert!(matches!(failed, Error::Log(_)), "{failed}");
-    rig.wire.clear();
-    rig.rounds(200);
-    assert!(rig.leader().is_some_and(|id| id != leader));
+    cluster.wire.clear();
+    cluster.rounds(200);
+    assert!(cluster.leader().is_some_and(|id| id != leader));
     // The disk works again, and the node restarts with its durable state.
-    rig.power_cut(leader, Model::Strict);
-    rig.settle("mended");
-    rig.check();
+    cluster.power_cut(leader, Model::Strict);
+    cluster.settle("mended");
+    cluster.check();
 }
 
 #[test]
 fn a_failed_sync_stops_the_node_even_without_further_writes() {
     // Regression test: the node kept running, but never sent its deferred replies.
-    let (mut rig, leader) = led();
+    let (mut cluster, leader) = led();
     let follower = 1 + leader % 3;
-    let disk = rig.machine(follower).disk.clone();
-    rig.propose(leader, "x".to_owned());
-    for message in std::mem::take(&mut rig.wire) {
-        rig.deliver(message);
+    let disk = cluster.machine(follower).disk.clone();
+    cluster.propose(leader, "x".to_owned());
+    for message in std::mem::take(&mut cluster.wire) {
+        cluster.deliver(message);
     }
     disk.inject(Fault::from_then_on(When::Mutating(disk.ops()), Effect::Fail(EIO)));
-    rig.sync(follower);
-    rig.sync(follower);
-    let failed = rig.machine(follower).failed.as_ref().expect("the node should have stopped");
+    cluster.sync(follower);
+    cluster.sync(follower);
+    let failed = cluster.machine(follower).failed.as_ref().expect("the node should have stopped");
     assert!(matches!(failed, Error::Log(_)), "{failed}");
 }
 
 #[test]
 fn a_leader_with_a_stalled_disk_steps_down() {
-    let (mut rig, leader) = led();
-    rig.propose(leader, "x".to_owned());
+    let (mut cluster, leader) = led();
+    cluster.propose(leader, "x".to_owned());
     // Time passes and messages flow, but the leader's disk does not answer.
     for _ in 0..150 {
         for id in 1..=3 {
-            rig.tick(id);
+            cluster.tick(id);
             if id != leader {
-                rig.sync(id);
+                cluster.sync(id);
             }
         }
-        for message in std::mem::take(&mut rig.wire) {
-            rig.deliver(message);
+        for message in std::mem::take(&mut cluster.wire) {
+            cluster.deliver(message);
         }
     }
-    assert_ne!(rig.machine(leader).core().role(), RoleName::Leader);
-    let other = rig.leader().expect("another node is the leader");
-    assert!(rig.state(other).contains(&"x".to_owned()));
-    rig.settle("end");
-    rig.check();
+    assert_ne!(cluster.machine(leader).core().role(), RoleName::Leader);
+    let other = cluster.leader().expect("another node is the leader");
+    assert!(cluster.state(other).contains(&"x".to_owned()));
+    cluster.settle("end");
+    cluster.check();
 }
 
 #[test]
 fn the_state_machine_restores_a_snapshot_only_after_its_mark_is_durable() {
-    let mut rig = Rig::new(3, 5, 400);
-    rig.settle("first");
-    let leader = rig.leader().expect("a leader should have been elected");
+    let mut cluster = TestCluster::new(3, 5, 400);
+    cluster.settle("first");
+    let leader = cluster.leader().expect("a leader should have been elected");
     let follower = 1 + leader % 3;
-    rig.cut = vec![follower];
+    cluster.cut = vec![follower];
     for i in 0..30 {
-        rig.propose(leader, format!("command {i}"));
-        rig.rounds(2);
+        cluster.propose(leader, format!("command {i}"));
+        cluster.rounds(2);
     }
-    assert!(rig.machine(leader).driver.log().first_log_index() > 20, "nothing was trimmed");
-    rig.cut.clear();
+    assert!(cluster.machine(leader).driver.log().first_log_index() > 20, "nothing was trimmed");
+    cluster.cut.clear();
     let mut installed = false;
     for _ in 0..2000 {
-        let log = rig.machine(follower).driver.log();
+        let log = cluster.machine(follower).driver.log();
         installed = log.snapshot_mark().is_some() && log.first_log_index() > 20;
         if installed {
             break;
         }
         // The follower's disk syncs only until the mark is written. Everything else keeps running.
         for id in 1..=3 {
-            rig.tick(id);
-            let pending = rig.machine(follower).driver.install.is_some();
+            cluster.tick(id);
+            let pending = cluster.machine(follower).driver.install.is_some();
             if id != follower || !pending {
-                rig.sync(id);
+                cluster.sync(id);
             }
         }
-        if let Some(message) = (!rig.wire.is_empty()).then(|| rig.wire.remove(0)) {
-            rig.deliver(message);
+        if let Some(message) = (!cluster.wire.is_empty()).then(|| cluster.wire.remove(0)) {
+            cluster.deliver(message);
         }
     }
     assert!(installed, "no snapshot was installed");
-    assert!(rig.state(follower).len() < 5, "restored before the mark is durable");
-    rig.sync(follower);
-    assert!(rig.state(follower).len() > 20, "not restored after the mark is durable");
-    rig.settle("end");
-    rig.check();
+    assert!(cluster.state(follower).len() < 5, "restored before the mark is durable");
+    cluster.sync(follower);
+    assert!(cluster.state(follower).len() > 20, "not restored after the mark is durable");
+    cluster.settle("end");
+    cluster.check();
 }
 
 #[test]
 fn a_snapshot_that_was_being_written_while_a_newer_one_was_installed_is_not_marked() {
     // Regression test: the mark moved before the log's first entry, and the restart failed.
-    let mut rig = Rig::new(3, 5, 400);
-    rig.settle("first");
-    let leader = rig.leader().expect("a leader should have been elected");
+    let mut cluster = TestCluster::new(3, 5, 400);
+    cluster.settle("first");
+    let leader = cluster.leader().expect("a leader should have been elected");
     let follower = 1 + leader % 3;
-    rig.cut = vec![follower];
+    cluster.cut = vec![follower];
     for i in 0..30 {
-        rig.propose(leader, format!("command {i}"));
-        rig.rounds(2);
+        cluster.propose(leader, format!("command {i}"));
+        cluster.rounds(2);
     }
-    rig.cut.clear();
-    rig.settle("second");
-    let machine = rig.machine(follower);
+    cluster.cut.clear();
+    cluster.settle("second");
+    let machine = cluster.machine(follower);
     let installed = machine.driver.log().snapshot_mark().expect("a snapshot was installed");
     assert!(machine.driver.log().first_log_index() > 20, "nothing was installed");
     let late = SnapshotMark { id: EntryId::new(3, 1), ..installed };
@@ -187,17 +187,17 @@ fn a_snapshot_that_was_being_written_while_a_newer_one_was_installed_is_not_mark
         .driver
         .report(Report::SnapshotTaken(late), &mut Output::default())
         .expect("the driver should accept the report");
-    rig.rounds(2);
-    let marked = rig
+    cluster.rounds(2);
+    let marked = cluster
         .machine(follower)
         .driver
         .log()
         .snapshot_mark()
         .expect("the log should have a snapshot mark");
     assert!(marked.id.index >= installed.id.index, "{marked:?} is older than {installed:?}");
-    rig.kill(follower);
-    rig.settle("third");
-    rig.check();
+    cluster.kill(follower);
+    cluster.settle("third");
+    cluster.check();
 }
 
 #[test]
@@ -222,135 +222,135 @@ fn a_node_does_not_start_with_entries_that_are_not_durable() {
 
 #[test]
 fn a_node_started_on_a_full_disk_acknowledges_nothing_until_space_is_free() {
-    let (mut rig, leader) = led();
+    let (mut cluster, leader) = led();
     let follower = 1 + leader % 3;
-    rig.propose(leader, "in the page cache".to_owned());
-    for message in std::mem::take(&mut rig.wire) {
-        rig.deliver(message);
+    cluster.propose(leader, "in the page cache".to_owned());
+    for message in std::mem::take(&mut cluster.wire) {
+        cluster.deliver(message);
     }
-    let last = rig.machine(follower).core().last_id();
-    let disk = rig.machine(follower).disk.kill_image();
+    let last = cluster.machine(follower).core().last_id();
+    let disk = cluster.machine(follower).disk.kill_image();
     // Also remove the space that the log reserves for votes.
     disk.names(Dir::Tmp).iter().for_each(|name| disk.remove_file(Dir::Tmp, name));
     disk.set_capacity(Some(0));
-    rig.machines.remove(&follower);
-    rig.wire.retain(|message| message.from != follower && message.to != follower);
-    rig.boot(follower, disk.clone());
-    assert_eq!(rig.machine(follower).core().last_id(), last, "the log is readable");
+    cluster.machines.remove(&follower);
+    cluster.wire.retain(|message| message.from != follower && message.to != follower);
+    cluster.boot(follower, disk.clone());
+    assert_eq!(cluster.machine(follower).core().last_id(), last, "the log is readable");
     for _ in 0..100 {
-        rig.round();
+        cluster.round();
         let binds = |body: &Body| !matches!(body, Body::PreVoteReply { .. } | Body::PreVote { .. });
-        let sent = rig.wire.iter().find(|m| m.from == follower && binds(&m.body));
+        let sent = cluster.wire.iter().find(|m| m.from == follower && binds(&m.body));
         assert!(sent.is_none(), "{sent:?}");
     }
-    let machine = rig.machine(follower);
+    let machine = cluster.machine(follower);
     assert!(machine.failed.is_none() && machine.core().disk_hangs(), "{:?}", machine.failed);
     disk.set_capacity(None);
-    rig.settle("room");
-    assert!(!rig.machine(follower).core().disk_hangs());
-    rig.check();
+    cluster.settle("room");
+    assert!(!cluster.machine(follower).core().disk_hangs());
+    cluster.check();
 }
 
 #[test]
 fn after_an_accepted_loss_a_node_abstains_until_an_entry_of_a_later_term_commits() {
-    let (mut rig, leader) = led();
+    let (mut cluster, leader) = led();
     let (follower, third) = (1 + leader % 3, 1 + (leader + 1) % 3);
-    let disk = rig.machine(follower).disk.kill_image();
+    let disk = cluster.machine(follower).disk.kill_image();
     let options = Options::new().background(false).segment_size(1 << 20);
     let (mut log, _) = Log::open_on(Arc::new(disk.clone()), options).expect("the log should open");
     boot::abstain(&mut log).expect("the write should succeed");
     drop(log);
-    rig.machines.remove(&follower);
-    rig.wire.clear();
-    rig.boot(follower, disk);
+    cluster.machines.remove(&follower);
+    cluster.wire.clear();
+    cluster.boot(follower, disk);
     // The leader is unreachable, so the third node needs the abstaining node's vote.
-    rig.cut = vec![leader];
-    rig.rounds(300);
+    cluster.cut = vec![leader];
+    cluster.rounds(300);
     assert_ne!(
-        rig.machine(third).core().role(),
+        cluster.machine(third).core().role(),
         RoleName::Leader,
         "the abstaining node must not vote"
     );
-    let role = rig.machine(follower).core().role();
+    let role = cluster.machine(follower).core().role();
     assert_eq!(role, RoleName::Follower, "the abstaining node must not campaign");
-    rig.kill(follower);
-    rig.rounds(100);
+    cluster.kill(follower);
+    cluster.rounds(100);
     assert_ne!(
-        rig.machine(third).core().role(),
+        cluster.machine(third).core().role(),
         RoleName::Leader,
         "the node still abstains after a restart"
     );
     // The other two nodes commit an entry in a later term, after which it may vote again.
-    rig.cut.clear();
-    rig.settle("caught up");
-    assert!(!boot::abstains(rig.machine(follower).driver.log()));
-    let leader = rig.leader().expect("a leader should have been elected");
+    cluster.cut.clear();
+    cluster.settle("caught up");
+    assert!(!boot::abstains(cluster.machine(follower).driver.log()));
+    let leader = cluster.leader().expect("a leader should have been elected");
     let other = [leader, follower, third].into_iter().find(|id| *id != leader && *id != follower);
     if leader != follower {
-        rig.cut = vec![leader];
-        rig.rounds(300);
-        let leads = |id| rig.machines[&id].core().role() == RoleName::Leader;
+        cluster.cut = vec![leader];
+        cluster.rounds(300);
+        let leads = |id| cluster.machines[&id].core().role() == RoleName::Leader;
         assert!(leads(follower) || other.is_some_and(leads), "its vote counts again");
     }
-    rig.check();
+    cluster.check();
 }
 
 #[test]
 fn a_sole_voter_continues_after_an_accepted_loss() {
-    let mut rig = Rig::new(1, 1, 1 << 30);
-    rig.settle("first");
-    let disk = rig.machine(1).disk.kill_image();
+    let mut cluster = TestCluster::new(1, 1, 1 << 30);
+    cluster.settle("first");
+    let disk = cluster.machine(1).disk.kill_image();
     let options = Options::new().background(false).segment_size(1 << 20);
     let (mut log, _) = Log::open_on(Arc::new(disk.clone()), options).expect("the log should open");
     boot::abstain(&mut log).expect("the write should succeed");
     drop(log);
-    rig.machines.remove(&1);
-    rig.boot(1, disk);
-    rig.settle("second");
-    assert!(!boot::abstains(rig.machine(1).driver.log()));
+    cluster.machines.remove(&1);
+    cluster.boot(1, disk);
+    cluster.settle("second");
+    assert!(!boot::abstains(cluster.machine(1).driver.log()));
 }
 
 #[test]
 fn maybe_lost_is_cleared_once_the_log_matches_the_leaders_last_index() {
-    let (mut rig, leader) = led();
+    let (mut cluster, leader) = led();
     let follower = 1 + leader % 3;
-    let lost = |rig: &mut Rig| rig.machine(follower).driver.log().maybe_lost();
+    let lost = |cluster: &mut TestCluster| cluster.machine(follower).driver.log().maybe_lost();
     for i in 0..50 {
-        rig.propose(leader, format!("unsynced {i} {}", "x".repeat(3000)));
-        for message in std::mem::take(&mut rig.wire) {
-            rig.deliver(message);
+        cluster.propose(leader, format!("unsynced {i} {}", "x".repeat(3000)));
+        for message in std::mem::take(&mut cluster.wire) {
+            cluster.deliver(message);
         }
-        rig.power_cut(follower, Model::Strict);
-        if lost(&mut rig).is_some() {
+        cluster.power_cut(follower, Model::Strict);
+        if lost(&mut cluster).is_some() {
             break;
         }
-        rig.rounds(5);
+        cluster.rounds(5);
     }
-    assert!(lost(&mut rig).is_some(), "no power cut caused maybe_lost");
-    rig.settle("in the same term");
-    assert_eq!(rig.leader(), Some(leader));
-    assert_eq!(lost(&mut rig), None);
-    rig.check();
+    assert!(lost(&mut cluster).is_some(), "no power cut caused maybe_lost");
+    cluster.settle("in the same term");
+    assert_eq!(cluster.leader(), Some(leader));
+    assert_eq!(lost(&mut cluster), None);
+    cluster.check();
 }
 
 #[test]
 fn acknowledgements_wait_for_the_rollback_check_after_a_start() {
-    let (mut rig, leader) = led();
+    let (mut cluster, leader) = led();
     let follower = 1 + leader % 3;
-    rig.peers_answer = false;
+    cluster.peers_answer = false;
     // If the peers do not respond, the node waits for the minimum election timeout.
     for (answered_at, promises_at) in [(None, 15..18), (Some(5), 5..8)] {
-        rig.kill(follower);
-        rig.propose(leader, format!("{answered_at:?}"));
+        cluster.kill(follower);
+        cluster.propose(leader, format!("{answered_at:?}"));
         let (mut heartbeat, mut promise) = (None, None);
         for tick in 1..30 {
             if Some(tick) == answered_at {
-                let counters = &rig.machine(follower).driver.rollback_guard.counters;
+                let counters = &cluster.machine(follower).driver.rollback_guard.counters;
                 (1..=3).for_each(|peer| counters.mark_answered(peer));
             }
-            (1..=3).for_each(|id| rig.tick(id));
-            (1..=3).for_each(|id| rig.sync(id));
-            for message in std::mem::take(&mut rig.wire) {
+            (1..=3).for_each(|id| cluster.tick(id));
+            (1..=3).for_each(|id| cluster.sync(id));
+            for message in std::mem::take(&mut cluster.wire) {
                 let first = match message.body {
                     Body::HeartbeatReply { .. } => &mut heartbeat,
                     Body::AppendReply(AppendReply::Accepted { .. }) => &mut promise,
@@ -359,12 +359,12 @@ fn acknowledgements_wait_for_the_rollback_check_after_a_start() {
                 if message.from == follower {
                     first.get_or_insert(tick);
                 }
-                rig.deliver(message);
+                cluster.deliver(message);
             }
         }
         assert!(heartbeat.is_some_and(|tick| tick < 5), "{heartbeat:?}: the leader is answered");
         assert!(promise.is_some_and(|tick| promises_at.contains(&tick)), "{promise:?}");
     }
-    rig.settle("all is well");
-    rig.check();
+    cluster.settle("all is well");
+    cluster.check();
 }

@@ -4,20 +4,21 @@ use std::collections::BTreeSet;
 
 use hardlog::fs::sim::Model;
 
-use super::rig::{REPLACED, Rig};
+use super::cluster::{REPLACED, TestCluster};
 use crate::message::{Body, NodeId};
 
 #[test]
 fn the_snapshot_interval_scales_with_snapshot_size_only_if_the_policy_enables_it() {
     let snapshots = |factor| {
-        let mut rig = Rig::new(1, 1, 500);
-        rig.policy.snapshot_size_factor = factor;
-        rig.kill(1);
-        rig.settle(&"x".repeat(5000));
+        let mut cluster = TestCluster::new(1, 1, 500);
+        cluster.policy.snapshot_size_factor = factor;
+        cluster.kill(1);
+        cluster.settle(&"x".repeat(5000));
         let mut indexes = BTreeSet::new();
         for i in 0..40 {
-            rig.settle(&format!("{REPLACED}{i:1000}"));
-            indexes.extend(rig.machine(1).driver.log().snapshot_mark().map(|mark| mark.id.index));
+            cluster.settle(&format!("{REPLACED}{i:1000}"));
+            indexes
+                .extend(cluster.machine(1).driver.log().snapshot_mark().map(|mark| mark.id.index));
         }
         indexes.len()
     };
@@ -27,105 +28,105 @@ fn the_snapshot_interval_scales_with_snapshot_size_only_if_the_policy_enables_it
 
 #[test]
 fn maybe_lost_survives_reaching_the_commit_index_a_trim_and_a_restart() {
-    let mut rig = Rig::new(3, 1, 1 << 30);
-    rig.settle("first");
-    let leader = rig.leader().unwrap();
+    let mut cluster = TestCluster::new(3, 1, 1 << 30);
+    cluster.settle("first");
+    let leader = cluster.leader().unwrap();
     let follower = 1 + leader % 3;
     // Raft messages are delivered, but the request for the leader's last index is not.
-    let replicate = |rig: &mut Rig| {
-        (1..=3).for_each(|id| rig.sync(id));
-        rig.tick(leader);
-        rig.propose(leader, "x".repeat(3000));
-        std::mem::take(&mut rig.wire).into_iter().for_each(|message| rig.deliver(message));
+    let replicate = |cluster: &mut TestCluster| {
+        (1..=3).for_each(|id| cluster.sync(id));
+        cluster.tick(leader);
+        cluster.propose(leader, "x".repeat(3000));
+        std::mem::take(&mut cluster.wire).into_iter().for_each(|message| cluster.deliver(message));
     };
     let lost = (0..50).find_map(|_| {
-        rig.rounds(10);
-        replicate(&mut rig);
-        rig.power_cut(follower, Model::Strict);
-        rig.status(follower).maybe_lost
+        cluster.rounds(10);
+        replicate(&mut cluster);
+        cluster.power_cut(follower, Model::Strict);
+        cluster.status(follower).maybe_lost
     });
     let lost = lost.expect("a power cut tears a write");
-    (0..30).for_each(|_| replicate(&mut rig));
-    rig.snapshot(follower);
-    assert!(rig.machine(follower).driver.log().first_log_index() > lost);
-    rig.kill(follower);
-    assert_eq!(rig.status(follower).maybe_lost, Some(lost));
-    rig.rounds(40);
-    rig.kill(follower);
-    assert_eq!(rig.status(follower).maybe_lost, None);
+    (0..30).for_each(|_| replicate(&mut cluster));
+    cluster.snapshot(follower);
+    assert!(cluster.machine(follower).driver.log().first_log_index() > lost);
+    cluster.kill(follower);
+    assert_eq!(cluster.status(follower).maybe_lost, Some(lost));
+    cluster.rounds(40);
+    cluster.kill(follower);
+    assert_eq!(cluster.status(follower).maybe_lost, None);
 }
 
 /// Proposes a command and replicates it, without a tick and without a sync on the leader.
-fn commit_on_followers(rig: &mut Rig, leader: NodeId, command: &str) {
-    rig.propose(leader, command.to_owned());
-    while !rig.wire.is_empty() {
-        std::mem::take(&mut rig.wire).into_iter().for_each(|message| rig.deliver(message));
-        (1..=3).filter(|id| *id != leader).for_each(|id| rig.sync(id));
+fn commit_on_followers(cluster: &mut TestCluster, leader: NodeId, command: &str) {
+    cluster.propose(leader, command.to_owned());
+    while !cluster.wire.is_empty() {
+        std::mem::take(&mut cluster.wire).into_iter().for_each(|message| cluster.deliver(message));
+        (1..=3).filter(|id| *id != leader).for_each(|id| cluster.sync(id));
     }
 }
 
 #[test]
 fn clients_do_not_wait_for_a_leader_whose_syncs_take_a_single_tick() {
-    let mut rig = Rig::new(3, 1, 1 << 30);
-    rig.settle("first");
-    let leader = rig.leader().unwrap();
-    commit_on_followers(&mut rig, leader, "measured");
-    rig.tick(leader);
-    rig.sync(leader);
-    commit_on_followers(&mut rig, leader, "second");
-    assert_eq!(rig.done.lock().unwrap().last().unwrap(), "second");
-    rig.power_cut(leader, Model::Strict);
-    rig.settle("last");
-    rig.check();
+    let mut cluster = TestCluster::new(3, 1, 1 << 30);
+    cluster.settle("first");
+    let leader = cluster.leader().unwrap();
+    commit_on_followers(&mut cluster, leader, "measured");
+    cluster.tick(leader);
+    cluster.sync(leader);
+    commit_on_followers(&mut cluster, leader, "second");
+    assert_eq!(cluster.done.lock().unwrap().last().unwrap(), "second");
+    cluster.power_cut(leader, Model::Strict);
+    cluster.settle("last");
+    cluster.check();
 }
 
 #[test]
 fn a_slow_leader_transfers_leadership_only_if_the_policy_allows_it() {
     for allowed in [true, false] {
-        let mut rig = Rig::new(3, 1, 1 << 30);
-        rig.policy.slow_leader_transfer = allowed;
-        (1..=3).for_each(|id| rig.kill(id));
-        rig.settle("first");
-        let leader = rig.leader().unwrap();
+        let mut cluster = TestCluster::new(3, 1, 1 << 30);
+        cluster.policy.slow_leader_transfer = allowed;
+        (1..=3).for_each(|id| cluster.kill(id));
+        cluster.settle("first");
+        let leader = cluster.leader().unwrap();
         for tick in 0..400 {
-            commit_on_followers(&mut rig, leader, "load");
-            (1..=3).for_each(|id| rig.tick(id));
+            commit_on_followers(&mut cluster, leader, "load");
+            (1..=3).for_each(|id| cluster.tick(id));
             if tick % 20 == 0 {
-                rig.sync(leader);
+                cluster.sync(leader);
             }
         }
-        assert_eq!(rig.leader() != Some(leader), allowed);
+        assert_eq!(cluster.leader() != Some(leader), allowed);
     }
 }
 
 #[test]
 fn the_log_is_retained_for_a_lagging_follower_only_up_to_the_limit() {
     for (limit, retained) in [(1 << 20, true), (10_000, false)] {
-        let mut rig = Rig::new(3, 1, 1 << 30);
-        rig.policy.catch_up_bytes_max = Some(limit);
-        (1..=3).for_each(|id| rig.kill(id));
-        rig.settle("first");
-        let leader = rig.leader().unwrap();
+        let mut cluster = TestCluster::new(3, 1, 1 << 30);
+        cluster.policy.catch_up_bytes_max = Some(limit);
+        (1..=3).for_each(|id| cluster.kill(id));
+        cluster.settle("first");
+        let leader = cluster.leader().unwrap();
         let follower = 1 + leader % 3;
-        let needed = rig.machine(follower).core().last_id().index + 1;
+        let needed = cluster.machine(follower).core().last_id().index + 1;
         // The follower answers heartbeats, but receives no entries.
         for round in 0..60 {
-            rig.propose(leader, format!("{REPLACED}{round:1000}"));
+            cluster.propose(leader, format!("{REPLACED}{round:1000}"));
             if round == 50 {
-                rig.snapshot(leader);
+                cluster.snapshot(leader);
             }
             for id in 1..=3 {
-                rig.tick(id);
-                rig.sync(id);
+                cluster.tick(id);
+                cluster.sync(id);
             }
-            let mut wire = std::mem::take(&mut rig.wire);
+            let mut wire = std::mem::take(&mut cluster.wire);
             wire.retain(|m| m.to != follower || matches!(m.body, Body::Heartbeat { .. }));
-            wire.into_iter().for_each(|message| rig.deliver(message));
+            wire.into_iter().for_each(|message| cluster.deliver(message));
         }
-        let first = rig.machine(leader).driver.log().first_log_index();
+        let first = cluster.machine(leader).driver.log().first_log_index();
         assert_eq!(first <= needed, retained, "the log starts at {first} with a limit of {limit}");
-        rig.settle("last");
-        rig.check();
-        assert_eq!(rig.machine(follower).driver.log().snapshot_mark().is_none(), retained);
+        cluster.settle("last");
+        cluster.check();
+        assert_eq!(cluster.machine(follower).driver.log().snapshot_mark().is_none(), retained);
     }
 }

@@ -11,18 +11,18 @@ use hardlog::{
     repair::{self, ApplyOptions, Ask},
 };
 
-use super::rig::Rig;
+use super::cluster::TestCluster;
 use crate::{RoleName, boot, core::Change, message::NodeId};
 
-/// Three nodes with repair enabled that hold commands 1 to 9. See [`Rig::new`] for the argument.
-fn rig(snapshot_every_bytes: u64) -> Rig {
-    let mut rig = Rig::new(3, 7, snapshot_every_bytes);
-    rig.repair_enabled = true;
-    (1..=3).for_each(|id| rig.kill(id));
+/// Three nodes with repair enabled that hold commands 1 to 9. See [`TestCluster::new`] for the argument.
+fn cluster(snapshot_every_bytes: u64) -> TestCluster {
+    let mut cluster = TestCluster::new(3, 7, snapshot_every_bytes);
+    cluster.repair_enabled = true;
+    (1..=3).for_each(|id| cluster.kill(id));
     for number in 1..=9 {
-        rig.settle(&format!("command {number}"));
+        cluster.settle(&format!("command {number}"));
     }
-    rig
+    cluster
 }
 
 /// Flips a bit in every copy of `command` in the segment files.
@@ -39,11 +39,11 @@ fn corrupt(disk: &SimFs, command: &str) {
     assert!(found > 0, "{command} is in no segment");
 }
 
-fn corrupt_and_restart(rig: &mut Rig, id: NodeId, commands: &[&str]) {
+fn corrupt_and_restart(cluster: &mut TestCluster, id: NodeId, commands: &[&str]) {
     for command in commands {
-        corrupt(&rig.machine(id).disk, command);
+        corrupt(&cluster.machine(id).disk, command);
     }
-    rig.kill(id);
+    cluster.kill(id);
 }
 
 fn open(disk: &SimFs) -> Log {
@@ -51,128 +51,133 @@ fn open(disk: &SimFs) -> Log {
     Log::open_on(Arc::new(disk.clone()), options).expect("the log should open").0
 }
 
-fn lacks(rig: &mut Rig, id: NodeId) -> Vec<Index> {
-    rig.machine(id).driver.log().lacks().iter().map(|lack| lack.id.index).collect()
+fn lacks(cluster: &mut TestCluster, id: NodeId) -> Vec<Index> {
+    cluster.machine(id).driver.log().lacks().iter().map(|lack| lack.id.index).collect()
 }
 
 #[test]
 fn nodes_with_different_faulty_entries_repair_each_other_without_a_leader() {
-    let mut rig = rig(u64::MAX);
-    corrupt_and_restart(&mut rig, 1, &["command 2", "command 5"]);
-    corrupt_and_restart(&mut rig, 2, &["command 3"]);
-    corrupt_and_restart(&mut rig, 3, &["command 4", "command 7"]);
-    assert_eq!(lacks(&mut rig, 1).len(), 2);
+    let mut cluster = cluster(u64::MAX);
+    corrupt_and_restart(&mut cluster, 1, &["command 2", "command 5"]);
+    corrupt_and_restart(&mut cluster, 2, &["command 3"]);
+    corrupt_and_restart(&mut cluster, 3, &["command 4", "command 7"]);
+    assert_eq!(lacks(&mut cluster, 1).len(), 2);
     for _ in 0..10 {
-        rig.round();
-        assert_eq!(rig.leader(), None);
+        cluster.round();
+        assert_eq!(cluster.leader(), None);
     }
     for id in 1..=3 {
-        assert!(lacks(&mut rig, id).is_empty(), "node {id}");
+        assert!(lacks(&mut cluster, id).is_empty(), "node {id}");
     }
-    rig.settle("and on");
-    rig.check();
+    cluster.settle("and on");
+    cluster.check();
     // The refills are on the disks.
-    (1..=3).for_each(|id| rig.kill(id));
-    assert!(lacks(&mut rig, 1).is_empty());
-    rig.settle("and on again");
-    rig.check();
+    (1..=3).for_each(|id| cluster.kill(id));
+    assert!(lacks(&mut cluster, 1).is_empty());
+    cluster.settle("and on again");
+    cluster.check();
 }
 
 #[test]
 fn a_refilled_entry_is_not_requested_again() {
-    let mut rig = rig(u64::MAX);
-    corrupt_and_restart(&mut rig, 1, &["command 2", "command 3", "command 5"]);
-    rig.settle("and on");
-    assert!(lacks(&mut rig, 1).is_empty());
-    let given: Vec<_> = rig.given.iter().map(|(to, id)| (*to, id.index)).collect();
-    assert_eq!(given.len(), 3, "{given:?}");
+    let mut cluster = cluster(u64::MAX);
+    corrupt_and_restart(&mut cluster, 1, &["command 2", "command 3", "command 5"]);
+    cluster.settle("and on");
+    assert!(lacks(&mut cluster, 1).is_empty());
+    let served: Vec<_> = cluster.served.iter().map(|(to, id)| (*to, id.index)).collect();
+    assert_eq!(served.len(), 3, "{served:?}");
 }
 
 #[test]
 fn an_entry_that_all_peers_have_trimmed_is_repaired_with_their_snapshot() {
-    let mut rig = rig(u64::MAX);
-    rig.retained_entries = 0;
-    corrupt_and_restart(&mut rig, 1, &["command 5"]);
-    rig.cut.push(1);
-    rig.rounds(3);
+    let mut cluster = cluster(u64::MAX);
+    cluster.retained_entries = 0;
+    corrupt_and_restart(&mut cluster, 1, &["command 5"]);
+    cluster.cut.push(1);
+    cluster.rounds(3);
     for id in [2, 3] {
-        rig.snapshot(id);
+        cluster.snapshot(id);
     }
-    rig.rounds(5);
-    assert!(rig.machine(2).driver.log().first_log_index() > lacks(&mut rig, 1)[0]);
-    rig.cut.clear();
-    rig.settle("and on");
-    rig.check();
-    assert!(lacks(&mut rig, 1).is_empty());
+    cluster.rounds(5);
+    assert!(cluster.machine(2).driver.log().first_log_index() > lacks(&mut cluster, 1)[0]);
+    cluster.cut.clear();
+    cluster.settle("and on");
+    cluster.check();
+    assert!(lacks(&mut cluster, 1).is_empty());
 }
 
 #[test]
 fn an_applied_entry_that_is_faulty_everywhere_is_trimmed() {
-    let mut rig = rig(u64::MAX);
+    let mut cluster = cluster(u64::MAX);
     for id in 1..=3 {
-        rig.snapshot(id);
+        cluster.snapshot(id);
     }
-    rig.settle("after the snapshots");
+    cluster.settle("after the snapshots");
     for id in 1..=3 {
-        corrupt_and_restart(&mut rig, id, &["command 9"]);
+        corrupt_and_restart(&mut cluster, id, &["command 9"]);
     }
-    assert_eq!(lacks(&mut rig, 1).len(), 1, "the entry is retained before the snapshot");
-    rig.settle("and on");
-    rig.rounds(120);
-    rig.check();
+    assert_eq!(lacks(&mut cluster, 1).len(), 1, "the entry is retained before the snapshot");
+    cluster.settle("and on");
+    cluster.rounds(120);
+    cluster.check();
     for id in 1..=3 {
-        assert!(lacks(&mut rig, id).is_empty(), "node {id}");
+        assert!(lacks(&mut cluster, id).is_empty(), "node {id}");
     }
 }
 
 #[test]
 fn nodes_wait_for_an_entry_that_no_reachable_peer_has() {
-    let mut rig = rig(u64::MAX);
-    rig.kill(3);
+    let mut cluster = cluster(u64::MAX);
+    cluster.kill(3);
     for id in [1, 2] {
-        corrupt_and_restart(&mut rig, id, &["command 5"]);
+        corrupt_and_restart(&mut cluster, id, &["command 5"]);
     }
-    rig.cut.push(3);
-    rig.rounds(300);
-    assert_eq!(rig.leader(), None);
+    cluster.cut.push(3);
+    cluster.rounds(300);
+    assert_eq!(cluster.leader(), None);
     for id in [1, 2] {
-        let (lacks, condition) = (lacks(&mut rig, id), rig.machine(id).driver.repair_status());
+        let (lacks, condition) =
+            (lacks(&mut cluster, id), cluster.machine(id).driver.repair_status());
         assert_eq!((condition.faulty_count, condition.range), (1, Some((lacks[0], lacks[0]))));
     }
-    rig.cut.clear();
-    rig.settle("and on");
-    rig.check();
+    cluster.cut.clear();
+    cluster.settle("and on");
+    cluster.check();
 }
 
 #[test]
 fn a_lost_tail_is_cleared_once_the_leader_reports_its_last_index() {
-    let mut rig = rig(u64::MAX);
-    let leader = rig.leader().expect("a leader should have been elected");
+    let mut cluster = cluster(u64::MAX);
+    let leader = cluster.leader().expect("a leader should have been elected");
     let id = 1 + leader % 3;
-    let disk = rig.machine(id).disk.kill_image();
+    let disk = cluster.machine(id).disk.kill_image();
     let mut log = open(&disk);
     let term = log.hard_state().term;
     let (slot, value) = boot::tail_lost_slot(term);
     log.save_meta(slot, Class::Promise, &value).expect("the write should succeed");
     log.sync().expect("the sync should succeed");
     drop(log);
-    rig.restart(id, disk);
-    assert!(rig.machine(id).driver.repair_status().tail_lost);
-    rig.rounds(60);
+    cluster.restart(id, disk);
+    assert!(cluster.machine(id).driver.repair_status().tail_lost);
+    cluster.rounds(60);
     assert!(
-        !rig.machine(id).driver.repair_status().tail_lost,
+        !cluster.machine(id).driver.repair_status().tail_lost,
         "in the same term, with nothing new"
     );
-    rig.rounds(3);
-    assert_eq!(boot::tail_lost_term(rig.machine(id).driver.log()), None, "the slot is cleared too");
-    assert_eq!(rig.machine(leader).core().role(), RoleName::Leader);
+    cluster.rounds(3);
+    assert_eq!(
+        boot::tail_lost_term(cluster.machine(id).driver.log()),
+        None,
+        "the slot is cleared too"
+    );
+    assert_eq!(cluster.machine(leader).core().role(), RoleName::Leader);
 }
 
 #[test]
 fn a_power_cut_never_clears_the_lost_tail_slot_before_the_entries_are_durable() {
-    let mut rig = rig(u64::MAX);
-    let id = 1 + rig.leader().expect("a leader should have been elected") % 3;
-    let disk = rig.machine(id).disk.kill_image();
+    let mut cluster = cluster(u64::MAX);
+    let id = 1 + cluster.leader().expect("a leader should have been elected") % 3;
+    let disk = cluster.machine(id).disk.kill_image();
     let last = open(&disk).last_log_index().expect("the log should have an entry");
     let fs: Arc<dyn Fs> = Arc::new(disk.clone());
     let ask = Ask { keep_to: Some(last - 3), ..Ask::default() };
@@ -183,11 +188,11 @@ fn a_power_cut_never_clears_the_lost_tail_slot_before_the_entries_are_durable() 
     let (slot, value) = boot::tail_lost_slot(log.hard_state().term);
     log.save_meta(slot, Class::Promise, &value).expect("the write should succeed");
     log.close().expect("the sync should succeed");
-    rig.restart(id, disk);
+    cluster.restart(id, disk);
     let mut rng = Rng::new(7);
-    while boot::tail_lost_term(rig.machine(id).driver.log()).is_some() {
-        rig.round();
-        let images = rig.machine(id).disk.crash_images(Model::Strict, 60, &mut rng);
+    while boot::tail_lost_term(cluster.machine(id).driver.log()).is_some() {
+        cluster.round();
+        let images = cluster.machine(id).disk.crash_images(Model::Strict, 60, &mut rng);
         for image in images.filter(|image| image.harmed.is_none()) {
             let log = open(&image.fs);
             let is_complete = log.last_log_index() >= Some(last);
@@ -202,13 +207,14 @@ fn a_power_cut_never_clears_the_lost_tail_slot_before_the_entries_are_durable() 
 
 #[test]
 fn a_power_cut_after_a_repair_preserves_the_membership_in_the_entries() {
-    let mut rig = rig(u64::MAX);
-    let id = rig.leader().expect("a leader should have been elected");
-    assert!(rig.change(id, &Change::Remove { id: 1 + id % 3 }));
-    rig.rounds(20);
-    let newest = |rig: &mut Rig| rig.machine(id).core().configurations().last().cloned();
-    let expected = newest(&mut rig);
-    let disk = rig.machine(id).disk.kill_image();
+    let mut cluster = cluster(u64::MAX);
+    let id = cluster.leader().expect("a leader should have been elected");
+    assert!(cluster.change(id, &Change::Remove { id: 1 + id % 3 }));
+    cluster.rounds(20);
+    let newest =
+        |cluster: &mut TestCluster| cluster.machine(id).core().configurations().last().cloned();
+    let expected = newest(&mut cluster);
+    let disk = cluster.machine(id).disk.kill_image();
     let mut log = open(&disk);
     let mut batch = Batch::new();
     boot::put_configurations(&mut batch, &[]); // As of before the damage.
@@ -217,31 +223,31 @@ fn a_power_cut_after_a_repair_preserves_the_membership_in_the_entries() {
     }
     log.write(&batch).and_then(|_| log.sync()).expect("the write should succeed");
     drop(log);
-    rig.restart(id, disk);
-    assert_eq!(newest(&mut rig), expected);
-    let images = rig.machine(id).disk.crash_images(Model::Strict, 60, &mut Rng::new(7));
+    cluster.restart(id, disk);
+    assert_eq!(newest(&mut cluster), expected);
+    let images = cluster.machine(id).disk.crash_images(Model::Strict, 60, &mut Rng::new(7));
     let images: Vec<_> = images.filter(|image| image.harmed.is_none()).collect();
     for image in images {
-        rig.restart(id, image.fs);
-        assert_eq!(newest(&mut rig), expected);
+        cluster.restart(id, image.fs);
+        assert_eq!(newest(&mut cluster), expected);
     }
 }
 
 #[test]
 fn a_node_with_a_full_disk_sends_one_repair_request_per_second() {
-    let mut rig = rig(u64::MAX);
-    let id = 1 + rig.leader().expect("a leader should have been elected") % 3;
-    rig.settle(&format!("large {}", "x".repeat(400 << 10)));
-    rig.settle("after it"); // Proves that the large entry was durable.
-    corrupt_and_restart(&mut rig, id, &["large "]);
-    let disk = rig.machine(id).disk.clone();
+    let mut cluster = cluster(u64::MAX);
+    let id = 1 + cluster.leader().expect("a leader should have been elected") % 3;
+    cluster.settle(&format!("large {}", "x".repeat(400 << 10)));
+    cluster.settle("after it"); // Proves that the large entry was durable.
+    corrupt_and_restart(&mut cluster, id, &["large "]);
+    let disk = cluster.machine(id).disk.clone();
     disk.set_capacity(Some(0));
-    rig.given.clear();
-    rig.rounds(100);
-    assert!((10..=22).contains(&rig.given.len()), "{} in 20 seconds", rig.given.len());
+    cluster.served.clear();
+    cluster.rounds(100);
+    assert!((10..=22).contains(&cluster.served.len()), "{} in 20 seconds", cluster.served.len());
     disk.set_capacity(None);
-    rig.settle("room");
-    rig.rounds(10);
-    assert!(lacks(&mut rig, id).is_empty());
-    rig.check();
+    cluster.settle("room");
+    cluster.rounds(10);
+    assert!(lacks(&mut cluster, id).is_empty());
+    cluster.check();
 }

@@ -103,7 +103,7 @@ impl Cluster {
         let mut cluster =
             Self { dir, peers, nodes, config, snapshot_every_bytes, tracer, healing, logs, joined };
         for (id, listener) in listeners {
-            cluster.revive_on(id, Some(listener)).unwrap();
+            cluster.restart_on(id, Some(listener)).unwrap();
         }
         cluster
     }
@@ -139,23 +139,23 @@ impl Cluster {
     pub(super) fn join(&mut self, id: NodeId, listener: TcpListener) {
         self.joined.push(id);
         self.peers.insert(id, listener.local_addr().unwrap());
-        self.revive_on(id, Some(listener)).unwrap();
+        self.restart_on(id, Some(listener)).unwrap();
     }
 
-    pub(super) fn revive(&mut self, id: NodeId) {
-        self.revive_on(id, None).unwrap();
+    pub(super) fn restart(&mut self, id: NodeId) {
+        self.restart_on(id, None).unwrap();
     }
 
-    pub(super) fn try_revive(&mut self, id: NodeId) -> Result<(), Error> {
-        self.revive_on(id, None)
+    pub(super) fn try_restart(&mut self, id: NodeId) -> Result<(), Error> {
+        self.restart_on(id, None)
     }
 
     /// Starts a node at an address that its peers do not know.
     pub(super) fn move_to(&mut self, id: NodeId, listener: TcpListener) {
-        self.revive_on(id, Some(listener)).unwrap();
+        self.restart_on(id, Some(listener)).unwrap();
     }
 
-    fn revive_on(&mut self, id: NodeId, listener: Option<TcpListener>) -> Result<(), Error> {
+    fn restart_on(&mut self, id: NodeId, listener: Option<TcpListener>) -> Result<(), Error> {
         let machine = Journal::default();
         let config = NodeConfig { listener, ..self.config(id) };
         let node = Node::start_with(config, Contacts::default(), self.healing, machine.clone())?;

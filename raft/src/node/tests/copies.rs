@@ -68,7 +68,7 @@ fn copies_never_dial_an_absent_member_at_its_stored_address_even_after_a_restart
         original.assert_hidden_from_clients(&cluster, 1);
         await_new_addresses(&cluster);
         (1..=2).for_each(|id| cluster.kill(id));
-        (1..=2).for_each(|id| cluster.revive(id));
+        (1..=2).for_each(|id| cluster.restart(id));
         cluster.write("drill");
         original.assert_hidden_from_clients(&cluster, 2);
         original.assert_not_contacted();
@@ -128,7 +128,7 @@ fn a_copy_that_restarts_after_only_some_addresses_were_replaced_stays_isolated()
     boot::put_configurations(&mut batch, &[Configuration { index: 0, membership }]);
     log.write(&batch).unwrap();
     log.close().unwrap();
-    cluster.revive(1);
+    cluster.restart(1);
     until("node 1 campaigns", || cluster.status(1).role != crate::RoleName::Follower);
     original.assert_not_contacted();
 }
@@ -163,7 +163,7 @@ fn a_relocated_cluster_can_replace_its_absent_member_and_then_trusts_its_log_aga
         cluster.write("after");
         cluster.shutdown(1);
         let slot = Log::open(cluster.dir(1), cluster.config(1).log).unwrap().0.meta(RELOCATED_SLOT);
-        cluster.revive(1);
+        cluster.restart(1);
         slot.is_none_or(|value| value.is_empty())
     });
 }

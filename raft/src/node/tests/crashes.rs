@@ -23,7 +23,7 @@ fn a_new_leader_is_elected_and_the_old_one_rejoins() {
         let command = format!("{round}-without-{leader}");
         cluster.write(&command);
         written.push(command);
-        cluster.revive(leader);
+        cluster.restart(leader);
     }
     cluster.agree();
     assert_eq!(cluster.commands(1), written, "each command must be applied once, in order");
@@ -40,7 +40,7 @@ fn acknowledged_writes_survive_killing_all_nodes_at_once() {
             written.push(command);
         }
         (1..=3).for_each(|id| cluster.kill(id));
-        (1..=3).for_each(|id| cluster.revive(id));
+        (1..=3).for_each(|id| cluster.restart(id));
     }
     cluster.write("end");
     cluster.agree();
@@ -70,7 +70,7 @@ fn a_shutdown_leaves_a_clean_log() {
     let mut cluster = Cluster::start(3);
     cluster.write("x");
     (1..=3).for_each(|id| cluster.shutdown(id));
-    (1..=3).for_each(|id| cluster.revive(id));
+    (1..=3).for_each(|id| cluster.restart(id));
     for id in 1..=3 {
         assert!(cluster.node(id).recovery_report().is_clean(), "node {id}");
     }
@@ -88,7 +88,7 @@ fn terms_and_incarnations_never_decrease() {
     };
     let before = seen(&cluster);
     (1..=3).for_each(|id| cluster.kill(id));
-    (1..=3).for_each(|id| cluster.revive(id));
+    (1..=3).for_each(|id| cluster.restart(id));
     cluster.write("y");
     // A majority has committed the write, but the third node may not have seen the new term yet.
     cluster.agree();
@@ -105,7 +105,7 @@ fn acknowledged_writes_survive_with_the_classic_config() {
     let leader = cluster.leader();
     cluster.kill(leader);
     cluster.write("b");
-    cluster.revive(leader);
+    cluster.restart(leader);
     cluster.agree();
     assert_eq!(cluster.commands(leader), ["a", "b"]);
 }
@@ -120,7 +120,7 @@ fn with_a_wiped_node() -> (Cluster, NodeId, NodeId) {
     until("the victim is known", || cluster.status(victim).applied >= 2);
     cluster.kill(victim);
     fs::remove_dir_all(dir).unwrap();
-    cluster.revive(victim);
+    cluster.restart(victim);
     (cluster, leader, victim)
 }
 
@@ -172,7 +172,7 @@ fn a_directory_that_was_rolled_back_by_one_start_is_refused() {
     stop_all(&mut cluster);
     let (dir, kept) = (cluster.dir(1), cluster.dir(100));
     copy(&dir, &kept);
-    (1..=3).for_each(|id| cluster.revive(id));
+    (1..=3).for_each(|id| cluster.restart(id));
     cluster.write("a 2");
     // Give the node time to send its raised rollback counters to its peers.
     cluster.agree();
@@ -181,7 +181,7 @@ fn a_directory_that_was_rolled_back_by_one_start_is_refused() {
     for start in 1..=3 {
         fs::remove_dir_all(&dir).unwrap();
         copy(&kept, &dir);
-        (1..=3).filter(|id| *id == 1 || start == 1).for_each(|id| cluster.revive(id));
+        (1..=3).filter(|id| *id == 1 || start == 1).for_each(|id| cluster.restart(id));
         until("the peers reject the node", || cluster.status(1).disowned_by.is_some());
         cluster.write(&format!("without it {start}"));
         cluster.kill(1);
@@ -196,7 +196,7 @@ fn a_rolled_back_node_serves_repairs_but_does_not_participate() {
     stop_all(&mut cluster);
     let (dir, kept) = (cluster.dir(1), cluster.dir(100));
     copy(&dir, &kept);
-    (1..=3).for_each(|id| cluster.revive(id));
+    (1..=3).for_each(|id| cluster.restart(id));
     cluster.write("later");
     cluster.agree();
     std::thread::sleep(Duration::from_millis(300));
@@ -204,7 +204,7 @@ fn a_rolled_back_node_serves_repairs_but_does_not_participate() {
     fs::remove_dir_all(&dir).unwrap();
     copy(&kept, &dir);
     (2..=3).for_each(|id: NodeId| corrupt_payload(&cluster.dir(id), "command 5."));
-    (1..=3).for_each(|id| cluster.revive(id));
+    (1..=3).for_each(|id| cluster.restart(id));
     cluster.write("end");
     let commands = (0..9).map(|i| format!("command {i}.")).chain(["later".into(), "end".into()]);
     assert_eq!(cluster.commands(cluster.leader()), commands.collect::<Vec<_>>());
@@ -220,12 +220,12 @@ fn a_rolled_back_node_serves_repairs_but_does_not_participate() {
     until("the leader gives up", || cluster.status(leader).leader.is_none());
     cluster.shutdown(1);
     cluster.kill(leader);
-    cluster.revive(1);
+    cluster.restart(1);
     until("the node still reports that it must be replaced", || is_replaced(&cluster));
-    cluster.revive(leader);
+    cluster.restart(leader);
     std::thread::sleep(Duration::from_secs(2));
     assert!(cluster.statuses().all(|status| status.leader.is_none()));
-    cluster.revive(5 - leader);
+    cluster.restart(5 - leader);
     cluster.write("without it");
 }
 
@@ -244,7 +244,7 @@ fn a_copy_that_was_started_elsewhere_does_not_stop_the_node() {
         std::thread::sleep(Duration::from_millis(200));
         drop(beside);
     }
-    cluster.revive(1);
+    cluster.restart(1);
     cluster.write("y");
     cluster.agree();
     assert_eq!(cluster.commands(1), ["x", "y"]);

@@ -41,7 +41,7 @@ fn a_new_node_is_promoted_becomes_leader_and_the_old_leader_is_removed() {
     assert_eq!(cluster.commands(4), ["before", "the new one leads", "after"]);
     // It keeps its membership after a restart, although `joining` is still set.
     cluster.kill(4);
-    cluster.revive(4);
+    cluster.restart(4);
     let again = cluster.handle(4);
     until("the restarted node has the new membership", || again.cluster().membership.is_voter(4));
     assert!(!again.cluster().membership.contains(first));
@@ -63,7 +63,7 @@ fn a_removed_node_is_refused_even_if_it_is_a_configured_peer() {
         // and a node that has just started may not know yet, so the connection may close later.
         until("all peers refuse the removed node", || {
             cluster.kill(id);
-            cluster.revive(id);
+            cluster.restart(id);
             std::thread::sleep(std::time::Duration::from_millis(300));
             let refused = others().filter(|other| {
                 let last = cluster.handle(*other).refusals().last;
@@ -77,7 +77,7 @@ fn a_removed_node_is_refused_even_if_it_is_a_configured_peer() {
         for other in others() {
             cluster.kill(other);
         }
-        others().for_each(|other| cluster.revive(other));
+        others().for_each(|other| cluster.restart(other));
         cluster.write("y");
     }
     assert_eq!(
@@ -139,7 +139,7 @@ fn a_wiped_node_is_refused_even_after_all_peers_restart() {
     std::thread::sleep(std::time::Duration::from_millis(300));
     (1..=3).for_each(|id| cluster.kill(id));
     std::fs::remove_dir_all(cluster.dir(3)).unwrap();
-    (1..=3).for_each(|id| cluster.revive(id));
+    (1..=3).for_each(|id| cluster.restart(id));
     cluster.write("y");
     std::thread::sleep(std::time::Duration::from_millis(500));
     let wiped = cluster.handle(3).status();

@@ -121,7 +121,7 @@ fn a_running_cluster_reports_exactly_the_listed_metrics() {
     until("the leader has trimmed its log", || cluster.status(cluster.leader()).first > 50);
     let address = cluster.peers[&cluster.leader()];
     TcpStream::connect(address).unwrap().write_all(&[b'G'; 70]).unwrap();
-    cluster.revive(lagging);
+    cluster.restart(lagging);
     cluster.write("y");
     cluster.agree();
     drop(repair::healed());

@@ -117,10 +117,10 @@ fn each_mode_supplies_faulty_entries_to_every_other() {
     }
     let trace = Tracer::to_file(cluster.dir(3).join("trace"), &Header::of_process("test", vec![]));
     cluster.tracer = trace.unwrap();
-    cluster.revive(1);
+    cluster.restart(1);
     assert_eq!(cluster.status(1).mode, Some(Mode::Plain));
     until("node 1 reports its faulty entries", || cluster.status(1).lacks > 0);
-    (2..=4).for_each(|id| cluster.revive(id));
+    (2..=4).for_each(|id| cluster.restart(id));
     await_health(&cluster);
     assert_eq!(cluster.commands(3)[..8], commands);
     write(&cluster, 1, 100);
@@ -140,7 +140,7 @@ fn each_mode_supplies_a_snapshot_to_every_other() {
         });
         (1..=4).for_each(|id| cluster.shutdown(id));
         (1..=4).filter(|id| *id != intact).for_each(|id| corrupt_snapshots(&cluster.dir(id)));
-        (1..=4).for_each(|id| cluster.revive(id));
+        (1..=4).for_each(|id| cluster.restart(id));
         await_health(&cluster);
         assert!(cluster.commands(intact).starts_with(&commands));
     }
@@ -156,12 +156,12 @@ fn a_lagging_follower_of_each_mode_installs_the_leaders_snapshot() {
         cluster.shutdown(lagging);
         // A leader retains entries for a follower that it has recently heard from.
         (1..=4).filter(|id| *id != lagging).for_each(|id| cluster.shutdown(id));
-        (1..=4).filter(|id| *id != lagging).for_each(|id| cluster.revive(id));
+        (1..=4).filter(|id| *id != lagging).for_each(|id| cluster.restart(id));
         until("the entries that it needs are trimmed", || {
             write(&cluster, 3, 2000);
             cluster.statuses().all(|status| status.first > last + 1)
         });
-        cluster.revive(lagging);
+        cluster.restart(lagging);
         cluster.agree();
     }
     assert_canary_only_in_unencrypted_logs(&cluster);
@@ -176,7 +176,7 @@ fn entries_of_a_missing_segment_are_encrypted_while_they_are_staged() {
     // The repair stops at an entry in the middle of that segment until node 4 is started.
     let awaited = indexes[25];
     (1..=2).for_each(|id| corrupt_entry(&cluster.dir(id), awaited));
-    (1..=3).for_each(|id| cluster.revive(id));
+    (1..=3).for_each(|id| cluster.restart(id));
     let staging = cluster.dir(3).join("healing");
     until("entries are staged", || {
         let report = inspect::verify(&DiskFs::new(&staging), <_>::default(), &mut |_| {});
@@ -184,7 +184,7 @@ fn entries_of_a_missing_segment_are_encrypted_while_they_are_staged() {
     });
     assert_eq!((cluster.status(3).standing, cluster.status(3).mode), (Standing::Patient, None));
     assert!(!has_canary(&cluster.dir(3)));
-    cluster.revive(4);
+    cluster.restart(4);
     await_health(&cluster);
     assert_eq!(cluster.status(3).key_id, Some(key(3).id()));
     assert_canary_only_in_unencrypted_logs(&cluster);
@@ -201,7 +201,7 @@ fn a_key_error_stops_the_node_before_any_repair_even_if_the_log_is_damaged() {
     for (keys, healing) in [&[][..], &[4]].into_iter().flat_map(|k| [(k, true), (k, false)]) {
         cluster.logs.insert(3, encrypted(keys));
         cluster.healing = if healing { Healing::default() } else { Healing::off() };
-        let error = cluster.try_revive(3).unwrap_err();
+        let error = cluster.try_restart(3).unwrap_err();
         assert!(matches!(error, Error::Log(LogError::Key { .. })), "{error}");
         assert!(error.to_string().contains(&key(3).id().to_string()), "{error}");
         assert!(files(&cluster.dir(3)) == before, "{error}");
@@ -209,7 +209,7 @@ fn a_key_error_stops_the_node_before_any_repair_even_if_the_log_is_damaged() {
     // A repair also rotates the master key.
     cluster.logs.insert(3, encrypted(&[5, 3]));
     cluster.healing = Healing::default();
-    cluster.revive(3);
+    cluster.restart(3);
     await_health(&cluster);
     assert_eq!(cluster.status(3).key_id, Some(key(5).id()));
 }
@@ -249,7 +249,7 @@ fn an_encrypted_node_finds_its_peers_in_its_damaged_log() {
     corrupt_entry(&cluster.dir(1), indexes[0]);
     // Only the encrypted membership slot says that there is a node to repair from.
     cluster.peers.retain(|id: &NodeId, _| *id == 1);
-    cluster.revive(1);
+    cluster.restart(1);
     await_health(&cluster);
 }
 

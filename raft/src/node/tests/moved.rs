@@ -114,7 +114,7 @@ fn followers_report_unresponsive_members_and_the_last_leader() {
     cluster.kill(gone);
     until("the stopped node is reported as silent", || silent(&cluster, stays) == Some(vec![gone]));
     assert_eq!(silent(&cluster, leader), Some(vec![gone]));
-    cluster.revive(gone);
+    cluster.restart(gone);
     until("the restarted node is no longer reported as silent", || {
         silent(&cluster, stays) == Some(vec![])
     });

@@ -58,7 +58,7 @@ pub(super) fn healed() -> Cluster {
     for id in 1..=3 {
         corrupt_payload(&cluster.dir(id), &format!("command {id}."));
     }
-    (1..=3).for_each(|id| cluster.revive(id));
+    (1..=3).for_each(|id| cluster.restart(id));
     cluster.write("end");
     until("all nodes are healthy", || cluster.statuses().all(|s| s.standing == Standing::Whole));
     cluster.agree();
@@ -73,7 +73,7 @@ fn nodes_with_different_faulty_entries_repair_each_other() {
     // The repairs persist, even if the node restarts with repair disabled.
     (1..=3).for_each(|id| cluster.shutdown(id));
     cluster.healing = Healing::off();
-    (1..=3).for_each(|id| cluster.revive(id));
+    (1..=3).for_each(|id| cluster.restart(id));
     cluster.agree();
 }
 
@@ -81,12 +81,12 @@ fn nodes_with_different_faulty_entries_repair_each_other() {
 fn a_node_reports_and_awaits_an_entry_that_only_a_stopped_peer_has() {
     let mut cluster = cluster();
     (1..=2).for_each(|id: NodeId| corrupt_payload(&cluster.dir(id), "command 5."));
-    (1..=2).for_each(|id| cluster.revive(id));
+    (1..=2).for_each(|id| cluster.restart(id));
     until("the missing entry is reported", || {
         (1..=2).all(|id| cluster.status(id).waits_for.is_some() && cluster.status(id).lacks == 1)
     });
     assert_eq!(cluster.status(1).standing, Standing::Lacks);
-    cluster.revive(3);
+    cluster.restart(3);
     until("all nodes are healthy", || cluster.statuses().all(|s| s.standing == Standing::Whole));
     cluster.write("end");
     cluster.agree();
@@ -122,12 +122,12 @@ fn a_corrupt_snapshot_is_fetched_from_a_peer_even_without_a_leader() {
     until("node 3 has taken a snapshot", || cluster.status(3).snapshot == cluster.status(3).last);
     (1..=3).for_each(|id| cluster.kill(id));
     (1..=2).for_each(|id| corrupt_snapshots(&cluster.dir(id)));
-    (1..=2).for_each(|id| cluster.revive(id));
+    (1..=2).for_each(|id| cluster.restart(id));
     until("both nodes wait for the missing data", || {
         cluster.statuses().all(|status| status.standing == Standing::Patient)
     });
     assert_eq!(read(&cluster.handle(1)), Err(ProposeError::NotLeader { leader: None }));
-    cluster.revive(3);
+    cluster.restart(3);
     until("all nodes are healthy", || cluster.statuses().all(|s| s.standing == Standing::Whole));
     cluster.write("end");
     cluster.agree();
@@ -200,7 +200,7 @@ fn lose_newest_header(dir: &Path) {
 }
 
 fn repairs_all(mut cluster: Cluster) {
-    (1..=3).for_each(|id| cluster.revive(id));
+    (1..=3).for_each(|id| cluster.restart(id));
     until("all nodes are healthy", || cluster.statuses().all(|s| s.standing == Standing::Whole));
     cluster.write("end");
     cluster.agree();
@@ -241,7 +241,7 @@ fn a_node_that_may_have_lost_a_vote_only_serves_repairs() {
     lose_newest_header(&cluster.dir(1));
     corrupt_payload(&cluster.dir(2), "command 7.");
     corrupt_payload(&cluster.dir(3), "command 7.");
-    (1..=3).for_each(|id| cluster.revive(id));
+    (1..=3).for_each(|id| cluster.restart(id));
     until("both peers are healthy", || {
         (2..=3).all(|id| cluster.status(id).standing == Standing::Whole)
             && cluster.status(2).applied > LARGE as u64
@@ -262,7 +262,7 @@ fn a_snapshot_that_is_corrupted_while_its_node_runs_is_taken_again() {
         cluster.statuses().all(|status| status.first > 300 && status.applied == status.last)
     });
     (1..=3).filter(|id| *id != lagging).for_each(|id| corrupt_snapshots(&cluster.dir(id)));
-    cluster.revive(lagging);
+    cluster.restart(lagging);
     cluster.agree();
     assert_eq!(cluster.commands(lagging).len(), 400);
 }
@@ -272,7 +272,7 @@ fn a_recovering_node_can_be_stopped() {
     let mut cluster = with_snapshots();
     (1..=3).for_each(|id| cluster.shutdown(id));
     corrupt_snapshots(&cluster.dir(1));
-    cluster.revive(1);
+    cluster.restart(1);
     assert_eq!(cluster.status(1).standing, Standing::Patient);
     cluster.shutdown(1);
 }
@@ -282,18 +282,18 @@ fn a_node_with_repair_disabled_does_not_start_on_a_damaged_log() {
     let mut cluster = cluster();
     cluster.healing = Healing::off();
     corrupt_payload(&cluster.dir(1), "command 5.");
-    let refused = cluster.try_revive(1);
+    let refused = cluster.try_restart(1);
     assert!(matches!(refused, Err(Error::Log(_))), "{refused:?}");
 }
 
 #[test]
 fn a_node_without_configured_peers_repairs_from_the_members_in_its_log() {
     let mut cluster = with_segments();
-    (2..=3).for_each(|id| cluster.revive(id));
+    (2..=3).for_each(|id| cluster.restart(id));
     let all = cluster.peers.clone();
     cluster.peers.retain(|id, _| *id == 1);
     corrupt_payload(&cluster.dir(1), "command 5.");
-    cluster.revive(1);
+    cluster.restart(1);
     let is_healthy = |cluster: &Cluster| {
         let status = cluster.status(1);
         status.standing == Standing::Whole && status.applied > LARGE as u64
@@ -301,7 +301,7 @@ fn a_node_without_configured_peers_repairs_from_the_members_in_its_log() {
     until("the entry is repaired", || is_healthy(&cluster));
     cluster.shutdown(1);
     fs::remove_file(&segments(&cluster.dir(1))[1]).unwrap();
-    cluster.revive(1);
+    cluster.restart(1);
     until("the snapshot file is repaired", || is_healthy(&cluster));
     cluster.peers = all;
     cluster.write("end");
@@ -312,7 +312,7 @@ fn a_node_without_configured_peers_repairs_from_the_members_in_its_log() {
 fn a_leader_reports_the_members_under_repair() {
     let mut cluster = cluster();
     corrupt_payload(&cluster.dir(1), "command 5.");
-    (1..=2).for_each(|id| cluster.revive(id));
+    (1..=2).for_each(|id| cluster.restart(id));
     until("the leader reports that node 1 is under repair", || {
         cluster.handle(2).cluster().lacking == [1].into()
     });
@@ -325,7 +325,7 @@ fn a_sole_voter_is_repaired_from_its_learner() {
     let mut cluster = with_learner();
     corrupt_payload(&cluster.dir(1), "command 5.");
     fs::remove_file(&segments(&cluster.dir(1))[1]).unwrap();
-    (1..=2).for_each(|id| cluster.revive(id));
+    (1..=2).for_each(|id| cluster.restart(id));
     until("the repaired node is healthy", || cluster.status(1).standing == Standing::Whole);
     cluster.write("end");
     cluster.agree();
@@ -342,7 +342,7 @@ fn a_sole_voter_that_cannot_be_repaired_reports_the_next_step() {
         let mut cluster = with_learner();
         let dir = cluster.dir(1);
         inject(&dir);
-        let refused = cluster.try_revive(1).unwrap_err();
+        let refused = cluster.try_restart(1).unwrap_err();
         assert!(matches!(refused, Error::OnlyVoter { .. }), "{refused}");
         let text = refused.to_string();
         assert!(text.starts_with(why) && text.contains("`wal-tool repair /"), "{text}");
@@ -352,7 +352,7 @@ fn a_sole_voter_that_cannot_be_repaired_reports_the_next_step() {
         let ask = Ask { replica: Some(&learner), ..Ask::default() };
         let options = Options::new().segment_size(SEGMENT);
         repair::apply(&log, &ask, &ApplyOptions { options, ..ApplyOptions::default() }).unwrap();
-        (1..=2).for_each(|id| cluster.revive(id));
+        (1..=2).for_each(|id| cluster.restart(id));
         cluster.write("end");
         cluster.agree();
         assert_eq!(cluster.commands(2).len(), LARGE + 1);
@@ -363,11 +363,11 @@ fn a_sole_voter_that_cannot_be_repaired_reports_the_next_step() {
 fn a_recovering_node_reports_an_entry_that_only_stopped_peers_have() {
     let mut cluster = with_segments();
     fs::remove_file(&segments(&cluster.dir(2))[1]).unwrap();
-    cluster.revive(2);
+    cluster.restart(2);
     until("node 2 waits for data from a peer", || cluster.status(2).waits_for.is_some());
     let status = cluster.status(2);
     assert!(status.standing == Standing::Patient && status.lacks > 1, "{status:?}");
-    (1..=3).filter(|id| *id != 2).for_each(|id| cluster.revive(id));
+    (1..=3).filter(|id| *id != 2).for_each(|id| cluster.restart(id));
     until("the repaired node is healthy", || cluster.status(2).standing == Standing::Whole);
     assert_eq!(cluster.status(2).waits_for, None);
     cluster.write("end");

@@ -33,13 +33,13 @@ fn a_rescued_node_continues_alone_and_new_nodes_join_it() {
     assert_eq!((rescue.id, rescue.cluster, &rescue.others[..]), (1, 7, &[2, 3][..]));
     assert_eq!(rescue.last, log.last_id());
     drop(log);
-    assert!(matches!(cluster.try_revive(1), Err(Error::Disowned { by: 3 })));
+    assert!(matches!(cluster.try_restart(1), Err(Error::Disowned { by: 3 })));
     let mut log = open(&cluster, 1);
     rescue.carry_out(&mut log).unwrap();
     assert!(log.hard_state().term > term + 999_999);
     drop(log);
 
-    cluster.revive(1);
+    cluster.restart(1);
     cluster.write("alone");
     assert_eq!((cluster.leader(), cluster.status(1).role), (1, RoleName::Leader));
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -17,7 +17,7 @@ fn a_single_node_leads_and_keeps_its_state_across_a_restart() {
     cluster.write("a");
     read(&cluster.handle(1)).unwrap();
     cluster.kill(1);
-    cluster.revive(1);
+    cluster.restart(1);
     cluster.write("b");
     assert_eq!(cluster.commands(1), ["a", "b"]);
 }
@@ -142,7 +142,7 @@ fn a_command_of_the_maximum_size_is_accepted_and_a_larger_one_is_refused() {
     let mut cluster = alone();
     cluster.kill(1);
     cluster.config.command_bytes_max = 1000;
-    cluster.revive(1);
+    cluster.restart(1);
     cluster.write(&"x".repeat(1000));
     let refused = propose(&cluster.handle(1), &"x".repeat(1001));
     assert_eq!(refused, Err(ProposeError::TooLarge));
@@ -222,7 +222,7 @@ fn proposals_are_refused_from_the_first_that_exceeds_the_pending_limit() {
     let mut cluster = alone();
     cluster.kill(1);
     cluster.config.pending_max = 50;
-    cluster.revive(1);
+    cluster.restart(1);
     cluster.write("first");
     let (sender, answers) = std::sync::mpsc::channel();
     let commands = (0..200).map(|i| {

@@ -27,7 +27,7 @@ fn a_log_is_compacted_and_a_restart_begins_at_the_snapshot() {
         cluster.statuses().all(|status| status.first > 1)
     });
     (1..=3).for_each(|id| cluster.kill(id));
-    (1..=3).for_each(|id| cluster.revive(id));
+    (1..=3).for_each(|id| cluster.restart(id));
     written.extend(write(&cluster, 150, 10));
     cluster.agree();
     assert_eq!(cluster.commands(1), written);
@@ -43,7 +43,7 @@ fn a_follower_that_needs_trimmed_entries_gets_a_snapshot_in_chunks() {
     cluster.kill(follower);
     written.extend(write(&cluster, 5, 200));
     until("the leader has trimmed its log", || cluster.status(cluster.leader()).first > 100);
-    cluster.revive(follower);
+    cluster.restart(follower);
     written.extend(write(&cluster, 205, 5));
     cluster.agree();
     assert_eq!(cluster.commands(follower), written);
@@ -51,7 +51,7 @@ fn a_follower_that_needs_trimmed_entries_gets_a_snapshot_in_chunks() {
     assert!(status.snapshot > 100 && status.first > 100, "{status:?}");
     // The state survives a restart.
     cluster.kill(follower);
-    cluster.revive(follower);
+    cluster.restart(follower);
     written.extend(write(&cluster, 210, 1));
     cluster.agree();
     assert_eq!(cluster.commands(follower), written);

@@ -14,7 +14,7 @@ fn traced(path: &std::path::Path) -> Cluster {
         cluster.shutdown(id);
     }
     for id in 1..=3 {
-        cluster.revive(id);
+        cluster.restart(id);
     }
     cluster
 }
@@ -33,7 +33,7 @@ fn the_trace_has_both_ends_of_messages_and_the_roles_and_log_of_every_node() {
     let killed = cluster.leader();
     cluster.kill(killed);
     cluster.write("another leader");
-    cluster.revive(killed);
+    cluster.restart(killed);
     cluster.agree();
     let leader = cluster.leader();
     until("the last commit is traced", || {

@@ -16,7 +16,7 @@ use crate::{
 
 /// A failed handshake: the rejected node, the peer that rejected it, and the reason.
 pub(super) struct Rejection {
-    who: NodeId,
+    rejected: NodeId,
     by: NodeId,
     verdict: Verdict,
 }
@@ -35,7 +35,7 @@ pub(super) fn perform_handshake(
         let hello = sender.hello(version, receiver.id, Lane::Control, Verdict::Welcome);
         let verdict = receiver.check_hello(&hello);
         if verdict != Verdict::Welcome {
-            return Some(Rejection { who: sender.id, by: receiver.id, verdict });
+            return Some(Rejection { rejected: sender.id, by: receiver.id, verdict });
         }
     }
     if version < VERSION {
@@ -44,7 +44,8 @@ pub(super) fn perform_handshake(
         return None;
     }
     let (sent, answer) = (one.counters.exchange_for(other.id), other.counters.exchange_for(one.id));
-    let rejection = |who: NodeId, by: NodeId| Rejection { who, by, verdict: Verdict::Incarnation };
+    let rejection =
+        |rejected: NodeId, by: NodeId| Rejection { rejected, by, verdict: Verdict::Incarnation };
     let is_current = (one.counters.compare(other.id, answer), other.counters.compare(one.id, sent));
     match is_current {
         (true, true) => None,
@@ -102,11 +103,11 @@ impl SimCluster {
                 }
             }
         }
-        if let Some(Rejection { who, by, verdict }) = refused.filter(|_| !accepted) {
+        if let Some(Rejection { rejected, by, verdict }) = refused.filter(|_| !accepted) {
             // A real node learns of the rejection at the latest when it initiates a connection.
-            let process = self.hosts.get(&who).and_then(|host| host.process.as_ref());
+            let process = self.hosts.get(&rejected).and_then(|host| host.process.as_ref());
             process.into_iter().for_each(|process| (process.handshaker.on_rejected)(by));
-            self.on_peer_rejected(who, verdict);
+            self.on_peer_rejected(rejected, verdict);
         }
         if self.setting.identity_checks && accepted {
             self.check_admitted(from, to);
@@ -141,16 +142,17 @@ impl SimCluster {
         }
     }
 
-    fn on_peer_rejected(&mut self, who: NodeId, verdict: Verdict) {
-        let digest_input = [who, 13, verdict as u64];
-        self.trace.note(self.now, &digest_input, || format!("node {who} is rejected: {verdict:?}"));
-        let Some(host) = self.hosts.get_mut(&who) else { return };
+    fn on_peer_rejected(&mut self, rejected: NodeId, verdict: Verdict) {
+        let digest_input = [rejected, 13, verdict as u64];
+        self.trace
+            .note(self.now, &digest_input, || format!("node {rejected} is rejected: {verdict:?}"));
+        let Some(host) = self.hosts.get_mut(&rejected) else { return };
         if host.lost_state {
             host.rejected_by_peer = true;
         } else if !host.damaged {
             self.record_check(violation(
                 21,
-                format!("healthy node {who} was rejected: {verdict:?}"),
+                format!("healthy node {rejected} was rejected: {verdict:?}"),
             ));
         }
     }

@@ -68,7 +68,7 @@ impl SimCluster {
         let last = log.last_id().filter(|last| *last == process.core().last_id())?;
         let kept = log.snapshot_mark().map_or(0, |mark| mark.id.index).max(newest.index).max(1);
         let from = (kept + 1).max(last.index.saturating_sub(self.rng.next_u64() % LOST_MAX));
-        let committed = log.id_at(last.index.min(self.checks.proved())).ok()?;
+        let committed = log.id_at(last.index.min(self.checks.verified_commit())).ok()?;
         let tail = TornTail { last, membership: newest.membership.clone() };
         if from > last.index || !self.leaves_a_copy(id, &tail, committed) {
             return None;

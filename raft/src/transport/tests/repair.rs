@@ -17,7 +17,7 @@ fn wanted(index: u64) -> Lack {
 
 fn response(index: u64) -> RepairResponse {
     let entries = vec![Entry::new(index, 1, "sound")];
-    RepairResponse { commit: 4, given: RepairData::Entries { entries, without: vec![] } }
+    RepairResponse { commit: 4, data: RepairData::Entries { entries, unavailable: vec![] } }
 }
 
 fn start_with_handler(
@@ -64,7 +64,7 @@ fn repair_requests_are_served_before_and_after_the_server_restarts() {
         two.shutdown();
         one.send_repair_request(2, RepairRequest::Entries(vec![wanted(9)])).unwrap();
         let silence = responses.recv_timeout(WAIT).unwrap();
-        assert_eq!(silence.given, RepairData::Nothing, "the peer is down");
+        assert_eq!(silence.data, RepairData::Nothing, "the peer is down");
     }
     one.send_repair_request(9, RepairRequest::Entries(vec![wanted(9)])).unwrap();
     assert!(responses.recv_timeout(Duration::from_millis(50)).is_err(), "node 9 is not a peer");
@@ -103,7 +103,7 @@ fn a_mismatched_repair_response_closes_the_connection() {
     let (a, b) = (listener(), listener());
     let peers = BTreeMap::from([(1, a.local_addr().unwrap()), (2, b.local_addr().unwrap())]);
     let (mut one, responses) = start_with_handler(&settings(1, &peers), a, nothing());
-    let end = |term: Term| RepairResponse { commit: 0, given: RepairData::End { term, last: 1 } };
+    let end = |term: Term| RepairResponse { commit: 0, data: RepairData::End { term, last: 1 } };
     for (number, response, why) in [
         (9, response(5), "repair response has an unexpected number"),
         (2, response(6), "repair response does not match the request"),
@@ -115,7 +115,7 @@ fn a_mismatched_repair_response_closes_the_connection() {
         frame::read(&mut stream, &mut body, 1 << 20).unwrap();
         assert_eq!(RepairRequest::decode(&body), Some(RepairRequest::Entries(vec![wanted(5)])));
         stream.write_all(&framed(number, &response.encode(1 << 20).unwrap())).unwrap();
-        assert_eq!(responses.recv_timeout(WAIT).unwrap().given, RepairData::Nothing);
+        assert_eq!(responses.recv_timeout(WAIT).unwrap().data, RepairData::Nothing);
         assert_eq!(stream.read(&mut [0]).unwrap_or(0), 0, "the connection must be closed");
         assert_eq!(one.refusals().last, Some((Some(2), why.to_owned())));
     }

@@ -345,15 +345,15 @@ fn lost_after_submit<C: Servers>(
 
 /// Runs `lost_after_submit` for many seeds, some of which must commit an entry of an older term.
 fn lost_after_submit_often(lose: fn(&mut Lab, usize), back: fn(&mut Lab, usize)) {
-    let brought = std::cell::Cell::new(0);
+    let committed_runs = std::cell::Cell::new(0);
     quick(3, 40, |c| {
         let was = lost_after_submit(c, lose, back);
-        brought.set(brought.get() + usize::from(was));
+        committed_runs.set(committed_runs.get() + usize::from(was));
     });
     assert!(
-        !uses_default_seeds() || brought.get() >= 3,
+        !uses_default_seeds() || committed_runs.get() >= 3,
         "only {} of 40 had an old entry",
-        brought.get()
+        committed_runs.get()
     );
 }
 

@@ -38,9 +38,9 @@ impl World {
 
     /// Returns the payload length that makes the next batch end at `rest` modulo `unit`.
     pub(super) fn fill(&self, unit: usize, rest: usize) -> usize {
-        const HEAD_AND_SECTION: usize = 40 + 16 + 32 + 8;
+        const BATCH_OVERHEAD: usize = 40 + 16 + 32 + 8;
         let overhead = usize::try_from(self.mode().of_directory().entry_overhead()).unwrap_or(0);
-        let end = evidence::end_of_log(&self.fs) + HEAD_AND_SECTION + overhead;
+        let end = evidence::end_of_log(&self.fs) + BATCH_OVERHEAD + overhead;
         let len = (rest + unit - end % unit) % unit;
         if len == 0 { unit } else { len }
     }

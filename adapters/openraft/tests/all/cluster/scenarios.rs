@@ -17,14 +17,14 @@ use tokio::time::sleep;
 
 use super::{BasicNode, C, Config, LogStore, Node, RaftNetworkFactory, StateMachine};
 use crate::{
-    notes::Notes,
+    app::Lines,
     power::{LARGE_LEN, PowerCut, new_disk, open_logs, truncate_newest_segment},
 };
 
 #[derive(Clone)]
 struct Replica {
     node: Node,
-    notes: Arc<RwLock<Notes>>,
+    notes: Arc<RwLock<Lines>>,
     log: LogReader,
     client_count: Arc<AtomicU64>,
 }
@@ -92,7 +92,7 @@ impl Cluster {
         let mut replicas = Vec::new();
         for (group, log) in open_logs(&disk, self.group_count).into_iter().enumerate() {
             let (log, store) = (log.reader(), LogStore::inline(log));
-            let machine = StateMachine::open(&store, Notes::default()).unwrap();
+            let machine = StateMachine::open(&store, Lines::default()).unwrap();
             let link = Link { running: self.running.clone(), group, ..Link::default() };
             let (notes, client_count) = (machine.app(), link.client_count.clone());
             let node = Node::start(id, config.clone(), link, store, machine).await.unwrap();
@@ -281,7 +281,7 @@ async fn a_group_can_be_removed_after_close_while_the_node_is_still_held() {
     let options = Options::new().segment_size(1 << 20);
     let groups = Groups::create_on(Arc::new(SimFs::new(1)), options).unwrap();
     let store = LogStore::open(groups.add(7).unwrap()).unwrap();
-    let machine = StateMachine::open(&store, Notes::default()).unwrap();
+    let machine = StateMachine::open(&store, Lines::default()).unwrap();
     let node = Node::start(1, Arc::default(), Link::default(), store, machine).await.unwrap();
     node.initialize(members(&[1])).await.unwrap();
     node.wait(None).applied_index_at_least(Some(1), "leads").await.unwrap();
@@ -297,7 +297,7 @@ async fn only_a_sole_voter_starts_on_a_log_that_may_have_lost_a_vote() {
     let options = || Options::new().segment_size(1 << 20);
     let start = async |log| {
         let store = LogStore::open(log).unwrap();
-        let machine = StateMachine::open(&store, Notes::default()).unwrap();
+        let machine = StateMachine::open(&store, Lines::default()).unwrap();
         Node::start(1, Arc::default(), Link::default(), store, machine).await
     };
     for ids in [&[1][..], &[1, 2, 3]] {

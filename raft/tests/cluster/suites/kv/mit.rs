@@ -30,7 +30,7 @@ const SNAPSHOTS: Compaction = Compaction { every_bytes: STATE_BYTES, keep_behind
 
 /// The workload and the faults of a test.
 #[derive(Clone, Copy)]
-struct Mix {
+struct Scenario {
     clients: u64,
     servers: usize,
     unreliable: bool,
@@ -43,7 +43,7 @@ struct Mix {
     pause: u64,
 }
 
-const BASIC: Mix = Mix {
+const BASIC: Scenario = Scenario {
     clients: 1,
     servers: 5,
     unreliable: false,
@@ -53,11 +53,11 @@ const BASIC: Mix = Mix {
     random_keys: false,
     pause: 20,
 };
-const CONCURRENT: Mix = Mix { clients: 5, ..BASIC };
-const UNRELIABLE: Mix = Mix { unreliable: true, ..CONCURRENT };
+const CONCURRENT: Scenario = Scenario { clients: 5, ..BASIC };
+const UNRELIABLE: Scenario = Scenario { unreliable: true, ..CONCURRENT };
 /// Many clients on shared keys.
-const LINEARIZABLE: Mix =
-    Mix { clients: 15, servers: 7, unreliable: true, random_keys: true, pause: 60, ..BASIC };
+const LINEARIZABLE: Scenario =
+    Scenario { clients: 15, servers: 7, unreliable: true, random_keys: true, pause: 60, ..BASIC };
 
 /// A client that generates the workload.
 struct Worker {
@@ -74,75 +74,79 @@ fn open(servers: usize, compaction: Compaction, seed: impl Into<Seed>) -> KvClus
     KvCluster::open(Setup { servers, config, compaction, sessions: true }, seed)
 }
 
-fn run(mix: Mix, seeds: u64) {
-    let compaction = if mix.snapshots { SNAPSHOTS } else { NO_SNAPSHOTS };
+fn run(scenario: Scenario, seeds: u64) {
+    let compaction = if scenario.snapshots { SNAPSHOTS } else { NO_SNAPSHOTS };
     let commands = Cell::new(0);
     let body = |c: &mut KvCluster| {
-        play(c, mix);
+        play(c, scenario);
         assert!(is_linearizable(&c.history), "not linearizable");
         commands.set(commands.get() + c.history.len() as u64);
     };
-    each_seed(seeds, |seed| open(mix.servers, compaction, seed), body);
+    each_seed(seeds, |seed| open(scenario.servers, compaction, seed), body);
     let commands = commands.get();
     assert!(!uses_default_seeds() || commands > 60 * seeds, "{commands} commands are too few");
 }
 
 /// Runs three rounds of the workload.
-fn play(c: &mut KvCluster, mix: Mix) {
-    c.set_unreliable(mix.unreliable);
+fn play(c: &mut KvCluster, scenario: Scenario) {
+    c.set_unreliable(scenario.unreliable);
     let worker = |own, clerk| Worker { clerk, own, last: String::new(), count: 0, next_at: 0 };
     let mut workers: Vec<Worker> =
-        (0..mix.clients).map(|i| worker(i, c.add_clerk_for_all())).collect();
+        (0..scenario.clients).map(|i| worker(i, c.add_clerk_for_all())).collect();
     for _ in 0..3 {
-        round(c, mix, &mut workers);
-        assert!(!mix.snapshots || log_bytes(c) <= STATE_FACTOR * STATE_BYTES, "{}", log_bytes(c));
+        round(c, scenario, &mut workers);
+        assert!(
+            !scenario.snapshots || log_bytes(c) <= STATE_FACTOR * STATE_BYTES,
+            "{}",
+            log_bytes(c)
+        );
     }
     c.set_unreliable(false);
-    let snapshots = (0..mix.servers).map(|server| c.lab.snapshot(server)).max();
-    assert_eq!(snapshots > Some(0), mix.snapshots, "snapshots at {snapshots:?}");
+    let snapshots = (0..scenario.servers).map(|server| c.lab.snapshot(server)).max();
+    assert_eq!(snapshots > Some(0), scenario.snapshots, "snapshots at {snapshots:?}");
 }
 
 fn log_bytes(c: &KvCluster) -> u64 {
     (0..c.lab.size()).map(|server| c.lab.state_size(server)).max().unwrap_or(0)
 }
 
-fn round(c: &mut KvCluster, mix: Mix, workers: &mut [Worker]) {
+fn round(c: &mut KvCluster, scenario: Scenario, workers: &mut [Worker]) {
     // Message loss and partitions slow progress, so such rounds are longer.
-    let end = c.lab.now() + if mix.unreliable || mix.partitions { 3000 } else { 1000 };
+    let end = c.lab.now() + if scenario.unreliable || scenario.partitions { 3000 } else { 1000 };
     let mut next_partition_at = c.lab.now();
     while c.lab.now() < end {
-        if mix.partitions && c.lab.now() >= next_partition_at {
+        if scenario.partitions && c.lab.now() >= next_partition_at {
             partition_at_random(c);
             next_partition_at = c.lab.now() + ELECTION + c.lab.random(200);
         }
-        workers.iter_mut().for_each(|worker| worker.work(c, mix, true));
+        workers.iter_mut().for_each(|worker| worker.work(c, scenario, true));
         c.step();
     }
-    if mix.partitions {
+    if scenario.partitions {
         c.lab.unmute();
         let until = c.lab.now() + ELECTION;
         while c.lab.now() < until {
-            workers.iter_mut().for_each(|worker| worker.work(c, mix, false));
+            workers.iter_mut().for_each(|worker| worker.work(c, scenario, false));
             c.step();
         }
     }
-    if mix.crash {
-        (0..mix.servers).for_each(|server| c.crash(server));
+    if scenario.crash {
+        (0..scenario.servers).for_each(|server| c.crash(server));
         c.run_for(ELECTION);
-        (0..mix.servers).for_each(|server| c.lab.restart(server));
+        (0..scenario.servers).for_each(|server| c.lab.restart(server));
     }
     let began = c.lab.now();
     while workers.iter().any(|worker| c.is_busy(worker.clerk)) {
-        workers.iter_mut().for_each(|worker| worker.work(c, mix, false));
+        workers.iter_mut().for_each(|worker| worker.work(c, scenario, false));
         c.step();
         assert!(c.lab.now() - began < 30_000, "clients are not answered");
     }
     for worker in workers.iter_mut() {
-        worker.work(c, mix, false);
+        worker.work(c, scenario, false);
         let key = worker.own.to_string();
         let found = c.call(worker.clerk, get(key)).reply.previous.unwrap_or_default();
         c.done(worker.clerk);
-        assert!(mix.random_keys || found == worker.last, "{found} is not {}", worker.last);
+        assert!(scenario.random_keys || found == worker.last, "{found} is not {}", worker.last);
     }
 }
 
@@ -157,25 +161,26 @@ fn partition_at_random(c: &mut KvCluster) {
 
 impl Worker {
     /// Checks a completed command, if any, and starts another if `more` is set.
-    fn work(&mut self, c: &mut KvCluster, mix: Mix, more: bool) {
+    fn work(&mut self, c: &mut KvCluster, scenario: Scenario, more: bool) {
         if let Some(done) = c.done(self.clerk) {
-            if !mix.random_keys {
+            if !scenario.random_keys {
                 let found = done.reply.previous.clone().unwrap_or_default();
                 assert_eq!(found, self.last, "before {:?}", done.command);
                 let after = done.command.op.apply(done.reply.previous.as_ref());
                 self.last = after.unwrap_or_default();
             }
-            self.next_at = c.lab.now() + c.lab.random(mix.pause + 1);
+            self.next_at = c.lab.now() + c.lab.random(scenario.pause + 1);
         }
         if !more || c.is_busy(self.clerk) || c.lab.now() < self.next_at {
             return;
         }
-        let key = if mix.random_keys { c.lab.random(mix.clients) } else { self.own }.to_string();
+        let key = if scenario.random_keys { c.lab.random(scenario.clients) } else { self.own }
+            .to_string();
         let value = format!("x {} {} y", self.own, self.count);
         self.count += 1;
         let command = match c.lab.random(1000) {
             0..500 => append(key, value),
-            500..550 if mix.random_keys => put(key, value),
+            500..550 if scenario.random_keys => put(key, value),
             _ => get(key),
         };
         c.begin(self.clerk, command);
@@ -297,8 +302,8 @@ fn snapshot_size(c: &mut KvCluster) {
 }
 
 macro_rules! mixes {
-    ($($test:ident: $seeds:literal, $mix:expr;)*) => {
-        $(#[test] fn $test() { run($mix, $seeds); })*
+    ($($test:ident: $seeds:literal, $scenario:expr;)*) => {
+        $(#[test] fn $test() { run($scenario, $seeds); })*
     };
 }
 
@@ -306,24 +311,24 @@ mixes! {
     test_basic_3a: 12, BASIC;
     test_concurrent_3a: 12, CONCURRENT;
     test_unreliable_3a: 12, UNRELIABLE;
-    test_many_partitions_one_client_3a: 12, Mix { partitions: true, ..BASIC };
-    test_many_partitions_many_clients_3a: 12, Mix { partitions: true, ..CONCURRENT };
-    test_persist_one_client_3a: 12, Mix { crash: true, ..BASIC };
-    test_persist_concurrent_3a: 12, Mix { crash: true, ..CONCURRENT };
-    test_persist_concurrent_unreliable_3a: 12, Mix { crash: true, ..UNRELIABLE };
-    test_persist_partition_3a: 12, Mix { crash: true, partitions: true, ..CONCURRENT };
-    test_persist_partition_unreliable_3a: 12, Mix { crash: true, partitions: true, ..UNRELIABLE };
+    test_many_partitions_one_client_3a: 12, Scenario { partitions: true, ..BASIC };
+    test_many_partitions_many_clients_3a: 12, Scenario { partitions: true, ..CONCURRENT };
+    test_persist_one_client_3a: 12, Scenario { crash: true, ..BASIC };
+    test_persist_concurrent_3a: 12, Scenario { crash: true, ..CONCURRENT };
+    test_persist_concurrent_unreliable_3a: 12, Scenario { crash: true, ..UNRELIABLE };
+    test_persist_partition_3a: 12, Scenario { crash: true, partitions: true, ..CONCURRENT };
+    test_persist_partition_unreliable_3a: 12, Scenario { crash: true, partitions: true, ..UNRELIABLE };
     test_persist_partition_unreliable_linearizable_3a: 12,
-        Mix { crash: true, partitions: true, ..LINEARIZABLE };
-    test_snapshot_recover_3b: 12, Mix { crash: true, snapshots: true, ..BASIC };
+        Scenario { crash: true, partitions: true, ..LINEARIZABLE };
+    test_snapshot_recover_3b: 12, Scenario { crash: true, snapshots: true, ..BASIC };
     test_snapshot_recover_many_clients_3b: 12,
-        Mix { clients: 20, crash: true, snapshots: true, pause: 60, ..BASIC };
-    test_snapshot_unreliable_3b: 12, Mix { snapshots: true, ..UNRELIABLE };
-    test_snapshot_unreliable_recover_3b: 12, Mix { crash: true, snapshots: true, ..UNRELIABLE };
+        Scenario { clients: 20, crash: true, snapshots: true, pause: 60, ..BASIC };
+    test_snapshot_unreliable_3b: 12, Scenario { snapshots: true, ..UNRELIABLE };
+    test_snapshot_unreliable_recover_3b: 12, Scenario { crash: true, snapshots: true, ..UNRELIABLE };
     test_snapshot_unreliable_recover_concurrent_partition_3b: 12,
-        Mix { crash: true, partitions: true, snapshots: true, ..UNRELIABLE };
+        Scenario { crash: true, partitions: true, snapshots: true, ..UNRELIABLE };
     test_snapshot_unreliable_recover_concurrent_partition_linearizable_3b: 12,
-        Mix { crash: true, partitions: true, snapshots: true, ..LINEARIZABLE };
+        Scenario { crash: true, partitions: true, snapshots: true, ..LINEARIZABLE };
 }
 
 #[test]
@@ -364,7 +369,7 @@ fn without_sessions_the_workloads_apply_a_command_twice() {
         let config = config.clone();
         let setup = Setup { servers: 5, config, compaction: NO_SNAPSHOTS, sessions: false };
         let mut c = KvCluster::open(setup, seed);
-        play(&mut c, Mix { random_keys: true, ..UNRELIABLE });
+        play(&mut c, Scenario { random_keys: true, ..UNRELIABLE });
         is_linearizable(&c.history)
     };
     assert!(!(0..5).all(is_right), "no command was applied twice");

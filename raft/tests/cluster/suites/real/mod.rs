@@ -17,7 +17,7 @@
 //! scheduling delay or sync. If it fails after a stall of more than half the minimum election
 //! timeout, it is retried, at most twice.
 
-mod keep;
+mod artifacts;
 mod net;
 mod processes;
 mod server;
@@ -124,7 +124,7 @@ impl Test {
             let seed = from_env("HARDLOG_SUITES_SEED").unwrap_or(0) + u64::from(attempt);
             let started = Processes::start(self.size, settings, scale, seed);
             let mut servers = started.expect("the servers start");
-            let watch = Watch::start(servers.dir());
+            let watch = StallMonitor::start(servers.dir());
             let result = catch_unwind(AssertUnwindSafe(|| (self.body)(&mut servers)));
             stall = watch.longest_stall();
             result.map_err(|panic| {
@@ -150,12 +150,12 @@ fn text(panic: &(dyn Any + Send)) -> String {
 }
 
 /// Measures the longest scheduling delay or sync.
-struct Watch {
+struct StallMonitor {
     stop: Arc<AtomicBool>,
     thread: JoinHandle<Duration>,
 }
 
-impl Watch {
+impl StallMonitor {
     fn start(dir: &Path) -> Self {
         let mut file = File::create(dir.join("watch")).expect("the file should be created");
         let stop = Arc::<AtomicBool>::default();

@@ -60,14 +60,14 @@ struct State {
     targets: BTreeMap<NodeId, SocketAddr>,
     traffic: Traffic,
     rng: Rng,
-    late: BinaryHeap<Reverse<Late>>,
+    late: BinaryHeap<Reverse<DelayedMessage>>,
     closed: bool,
 }
 
 type Sink = Arc<Mutex<TcpStream>>;
 
 /// A delayed message.
-struct Late {
+struct DelayedMessage {
     at: Instant,
     number: u64,
     link: (NodeId, NodeId),
@@ -75,21 +75,21 @@ struct Late {
     to: Sink,
 }
 
-impl PartialEq for Late {
+impl PartialEq for DelayedMessage {
     fn eq(&self, other: &Self) -> bool {
         self.number == other.number
     }
 }
 
-impl Eq for Late {}
+impl Eq for DelayedMessage {}
 
-impl PartialOrd for Late {
+impl PartialOrd for DelayedMessage {
     fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl Ord for Late {
+impl Ord for DelayedMessage {
     fn cmp(&self, other: &Self) -> std::cmp::Ordering {
         (self.at, self.number).cmp(&(other.at, other.number))
     }
@@ -189,7 +189,7 @@ impl Drop for Net {
 }
 
 impl State {
-    fn lets_through(&self, (from, to): (NodeId, NodeId)) -> bool {
+    fn is_link_up(&self, (from, to): (NodeId, NodeId)) -> bool {
         let disconnected = self.disconnected.contains(&from) || self.disconnected.contains(&to);
         !disconnected && !self.muted.contains(&from)
     }
@@ -279,7 +279,7 @@ impl Shared {
             frame.resize(HEADER_LEN + usize::try_from(len).map_err(io::Error::other)?, 0);
             source.read_exact(&mut frame[HEADER_LEN..])?;
             if number(&frame[8..HEADER_LEN]) == NOTICE {
-                if lock(&self.state).lets_through(link) {
+                if lock(&self.state).is_link_up(link) {
                     lock(sink).write_all(&frame)?;
                 }
                 continue;
@@ -291,7 +291,7 @@ impl Shared {
             if state.closed {
                 return Ok(());
             }
-            if !state.lets_through(link) {
+            if !state.is_link_up(link) {
                 continue;
             }
             let Some((delay, overtaken)) = state.delay(&message) else { continue };
@@ -307,7 +307,13 @@ impl Shared {
             }
             // The byte count grows with each message, so it serves as a sequence number.
             let number = state.traffic.bytes;
-            state.late.push(Reverse(Late { at, number, link, frame, to: Arc::clone(sink) }));
+            state.late.push(Reverse(DelayedMessage {
+                at,
+                number,
+                link,
+                frame,
+                to: Arc::clone(sink),
+            }));
             self.changed.notify_all();
         }
     }
@@ -327,7 +333,7 @@ impl Shared {
                 continue;
             }
             if let Some(Reverse(late)) = state.late.pop()
-                && state.lets_through(late.link)
+                && state.is_link_up(late.link)
             {
                 drop(state);
                 // If the receiver has exited, the message is lost.

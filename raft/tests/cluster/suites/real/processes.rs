@@ -26,7 +26,7 @@ use hardlog_raft::{
 use tempfile::TempDir;
 
 use super::{
-    keep::{OWN_TRACE, keep},
+    artifacts::{OWN_TRACE, keep},
     net::Net,
     server::{DIR, SERVER_ARGS, ServerArgs, TEST, hex, unhex},
 };

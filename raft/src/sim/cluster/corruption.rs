@@ -37,14 +37,14 @@ impl SimCluster {
         let ids = if chance(&mut self.rng, 400) { self.ids() } else { vec![id] };
         let restart = chance(&mut self.rng, 700);
         for id in ids {
-            if self.rot_entries(id) && restart {
+            if self.corrupt_payloads(id) && restart {
                 self.stop_process(id, End::Kill);
             }
         }
     }
 
-    fn rot_entries(&mut self, id: NodeId) -> bool {
-        let Some(host) = self.hosts.get(&id).filter(|host| can_rot(host)) else { return false };
+    fn corrupt_payloads(&mut self, id: NodeId) -> bool {
+        let Some(host) = self.hosts.get(&id).filter(|host| can_corrupt(host)) else { return false };
         let Some(process) = &host.process else { return false };
         let (log, disk) = (process.log(), host.disk.clone());
         let (first, last) = (log.first_log_index(), log.last_id());
@@ -140,7 +140,7 @@ impl SimCluster {
 }
 
 /// Returns whether a node supports repair and has a fully synced disk without other faults.
-fn can_rot(host: &Host) -> bool {
+fn can_corrupt(host: &Host) -> bool {
     let synced = host.process.as_ref().is_some_and(|process| !process.wants_sync());
     synced && !host.uses_protocol_3 && !host.disk_had_faults() && !host.retired && !host.full
 }

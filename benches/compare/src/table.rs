@@ -10,7 +10,7 @@ use hardlog_benches::stats::median;
 pub struct Row {
     /// The contender's name.
     pub name: &'static str,
-    /// The formatted values for the columns in [`ResultTable::heads`].
+    /// The formatted values for the columns in [`ResultTable::columns`].
     pub cells: Vec<String>,
     /// The compared value for each round. Empty if the contender cannot run the workload.
     pub ratios: Vec<f64>,
@@ -22,7 +22,7 @@ pub struct ResultTable {
     /// The workload's name.
     pub name: String,
     /// The column headings for [`Row::cells`].
-    pub heads: &'static [&'static str],
+    pub columns: &'static [&'static str],
     /// The column heading for [`Row::ratios`].
     pub ratio: &'static str,
     /// One row per contender.
@@ -50,11 +50,11 @@ impl ResultTable {
     #[must_use]
     pub fn markdown(&self) -> String {
         let mut out = format!("### {}\n\n| |", self.name);
-        for head in self.heads {
-            let _ = write!(out, " {head} |");
+        for column in self.columns {
+            let _ = write!(out, " {column} |");
         }
         let _ = write!(out, " {} | min – max |\n|---|", self.ratio);
-        for _ in 0..self.heads.len() + 2 {
+        for _ in 0..self.columns.len() + 2 {
             out.push_str("---:|");
         }
         out.push('\n');
@@ -64,8 +64,8 @@ impl ResultTable {
                 let _ = write!(out, " {cell} |");
             }
             let _ = match spread(&row.ratios) {
-                Some((middle, low, high)) => {
-                    writeln!(out, " **{}** | {} – {} |", figure(middle), figure(low), figure(high))
+                Some((median, low, high)) => {
+                    writeln!(out, " **{}** | {} – {} |", figure(median), figure(low), figure(high))
                 }
                 None => writeln!(out, " – | – |"),
             };
@@ -76,9 +76,9 @@ impl ResultTable {
 
 /// Formats a summary table with one row per workload and one column per contender.
 #[must_use]
-pub fn summary(sheets: &[ResultTable]) -> String {
+pub fn summary(tables: &[ResultTable]) -> String {
     let mut names: Vec<&str> = Vec::new();
-    for row in sheets.iter().flat_map(|sheet| &sheet.rows) {
+    for row in tables.iter().flat_map(|table| &table.rows) {
         if !names.contains(&row.name) {
             names.push(row.name);
         }
@@ -86,11 +86,11 @@ pub fn summary(sheets: &[ResultTable]) -> String {
     let mut out = format!("| workload | figure | {} |\n|---|---|", names.join(" | "));
     out.push_str(&"---:|".repeat(names.len()));
     out.push('\n');
-    for sheet in sheets {
-        let _ = write!(out, "| {} | {} |", sheet.name, sheet.ratio);
+    for table in tables {
+        let _ = write!(out, "| {} | {} |", table.name, table.ratio);
         for name in &names {
-            let row = sheet.rows.iter().find(|row| row.name == *name);
-            let cell = row.and_then(|row| spread(&row.ratios)).map(|(middle, ..)| figure(middle));
+            let row = table.rows.iter().find(|row| row.name == *name);
+            let cell = row.and_then(|row| spread(&row.ratios)).map(|(median, ..)| figure(median));
             let _ = write!(out, " {} |", cell.unwrap_or_else(|| "–".to_owned()));
         }
         out.push('\n');
@@ -102,11 +102,11 @@ pub fn summary(sheets: &[ResultTable]) -> String {
 mod tests {
     use super::*;
 
-    fn sheet() -> ResultTable {
+    fn table() -> ResultTable {
         let row = |name, ratios| Row { name, cells: vec!["1 ms".into()], ratios };
         ResultTable {
             name: "append".into(),
-            heads: &["p50"],
+            columns: &["p50"],
             ratio: "time ÷ raw",
             rows: vec![row("raw", vec![1.0]), row("a", vec![3.0, 1.5, 900.0]), row("b", vec![])],
         }
@@ -114,16 +114,16 @@ mod tests {
 
     #[test]
     fn a_row_shows_the_median_minimum_and_maximum() {
-        let text = sheet().markdown();
+        let text = table().markdown();
         assert!(text.contains("| a | 1 ms | **3.00** | 1.50 – 900 |"), "{text}");
         assert!(text.contains("| b | 1 ms | – | – |"), "{text}");
     }
 
     #[test]
     fn the_summary_has_a_column_for_every_store_in_any_table() {
-        let mut other = sheet();
+        let mut other = table();
         other.rows.remove(0);
-        let text = summary(&[sheet(), other]);
+        let text = summary(&[table(), other]);
         assert!(text.starts_with("| workload | figure | raw | a | b |"), "{text}");
         assert!(text.ends_with("| append | time ÷ raw | – | 3.00 | – |\n"), "{text}");
     }

@@ -2,7 +2,7 @@
 
 use hardlog::fs::sim::{EIO, ENOSPC, Effect, Fault, Model, When};
 
-use super::rig::Rig;
+use super::cluster::TestCluster;
 
 /// Counts of the events in a run.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -14,7 +14,7 @@ struct Sum {
 }
 
 struct Run {
-    rig: Rig,
+    cluster: TestCluster,
     seed: u64,
     model: Model,
     faults: bool,
@@ -23,38 +23,38 @@ struct Run {
 
 impl Run {
     fn step(&mut self, step: u32) {
-        let rig = &mut self.rig;
-        let id = 1 + rig.rng.below(3) as u64;
-        match rig.rng.below(100) {
-            0..50 if !rig.wire.is_empty() => {
-                let at = rig.rng.below(rig.wire.len().min(4));
-                let message = rig.wire.remove(at);
-                if rig.rng.below(20) > 0 {
-                    rig.deliver(message);
+        let cluster = &mut self.cluster;
+        let id = 1 + cluster.rng.below(3) as u64;
+        match cluster.rng.below(100) {
+            0..50 if !cluster.wire.is_empty() => {
+                let at = cluster.rng.below(cluster.wire.len().min(4));
+                let message = cluster.wire.remove(at);
+                if cluster.rng.below(20) > 0 {
+                    cluster.deliver(message);
                 }
             }
-            0..65 => rig.tick(id),
-            65..80 => rig.sync(id),
+            0..65 => cluster.tick(id),
+            65..80 => cluster.sync(id),
             91..94 if self.faults => self.inject_fault(id),
             80..95 => {
-                let leader = rig.leader().unwrap_or(id);
-                rig.propose(leader, format!("{}-{step}", self.seed));
+                let leader = cluster.leader().unwrap_or(id);
+                cluster.propose(leader, format!("{}-{step}", self.seed));
             }
             95..97 => {
-                rig.power_cut(id, self.model);
+                cluster.power_cut(id, self.model);
                 self.sum.cuts += 1;
             }
-            97 => rig.kill(id),
-            98 => rig.cut = vec![id],
-            _ => rig.cut.clear(),
+            97 => cluster.kill(id),
+            98 => cluster.cut = vec![id],
+            _ => cluster.cut.clear(),
         }
     }
 
     /// Schedules one I/O error, or makes the disk nearly full.
     fn inject_fault(&mut self, id: u64) {
-        let disk = self.rig.machine(id).disk.clone();
-        let soon = disk.ops() + self.rig.rng.below(10) as u64;
-        let effect = match self.rig.rng.below(5) {
+        let disk = self.cluster.machine(id).disk.clone();
+        let soon = disk.ops() + self.cluster.rng.below(10) as u64;
+        let effect = match self.cluster.rng.below(5) {
             0 => Effect::Fail(EIO),
             1 => Effect::Fail(ENOSPC),
             2 => Effect::DoneButFail(EIO),
@@ -70,42 +70,43 @@ impl Run {
     /// Clears the disk faults and restarts the nodes that had stopped.
     fn clear_faults(&mut self) {
         for id in 1..=3 {
-            let machine = self.rig.machine(id);
+            let machine = self.cluster.machine(id);
             machine.disk.clear_faults();
             machine.disk.set_capacity(None);
-            if self.rig.machine(id).failed.is_some() {
+            if self.cluster.machine(id).failed.is_some() {
                 self.sum.stopped += 1;
-                self.rig.power_cut(id, self.model);
+                self.cluster.power_cut(id, self.model);
             }
         }
     }
 
     fn finish(mut self) -> Sum {
-        self.rig.cut.clear();
+        self.cluster.cut.clear();
         // A poisoned log is only noticed at its next write.
         for _ in 0..5 {
             self.clear_faults();
-            self.rig.rounds(40);
+            self.cluster.rounds(40);
         }
         self.clear_faults();
-        self.rig.settle("the last");
-        self.rig.check();
-        self.sum.done = self.rig.done.lock().unwrap().len();
-        let marks = self.rig.machines.values().filter_map(|m| m.driver.log().snapshot_mark());
+        self.cluster.settle("the last");
+        self.cluster.check();
+        self.sum.done = self.cluster.done.lock().unwrap().len();
+        let marks = self.cluster.machines.values().filter_map(|m| m.driver.log().snapshot_mark());
         self.sum.snapshots = marks.count();
         self.sum
     }
 }
 
 fn run(seed: u64, model: Model, faults: bool) -> Sum {
-    let mut run = Run { rig: Rig::new(3, seed, 600), seed, model, faults, sum: Sum::default() };
+    let mut run =
+        Run { cluster: TestCluster::new(3, seed, 600), seed, model, faults, sum: Sum::default() };
     for step in 0..600 {
         run.step(step);
         if step % 100 == 99 {
             // Run long enough to elect a leader, so that a run is not all elections.
-            run.rig.cut.clear();
+            run.cluster.cut.clear();
             run.clear_faults();
-            run.rig.rounds(40);
+            run.cluster.rounds(40);
         }
     }
     run.finish()

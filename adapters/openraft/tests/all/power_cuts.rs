@@ -85,7 +85,7 @@ pub(crate) fn after_kill(disk: &SimFs) -> View {
 }
 
 /// A simulated disk, and the states that its log may have after a power cut.
-pub(crate) struct Cuts {
+pub(crate) struct PowerCuts {
     pub(crate) disk: SimFs,
     pub(crate) seed: u64,
     rng: Rng,
@@ -96,7 +96,7 @@ pub(crate) struct Cuts {
     pub(crate) compared: usize,
 }
 
-impl Cuts {
+impl PowerCuts {
     pub(crate) fn new(seed: u64) -> (Self, Log) {
         let disk = SimFs::new(seed);
         let log = open(&disk);

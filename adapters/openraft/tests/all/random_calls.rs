@@ -7,14 +7,14 @@ use openraft::{
     type_config::alias::{EntryOf, VoteOf},
 };
 
-use crate::{cuts::Cuts, log::id, notes::Advanced, now};
+use crate::{app::Advanced, log::id, now, power_cuts::PowerCuts};
 
 type C = Advanced;
 
 /// Runs `calls` random calls, and returns the number of crash images checked. Panics with the seed
 /// if a power cut violates a guarantee.
-fn walk(seed: u64, calls: u64) -> usize {
-    let (mut cuts, log) = Cuts::new(seed);
+fn run_random_calls(seed: u64, calls: u64) -> usize {
+    let (mut cuts, log) = PowerCuts::new(seed);
     let mut store = LogStore::<C>::inline(log);
     let mut term = 1;
     for _ in 0..calls {
@@ -66,6 +66,6 @@ fn walk(seed: u64, calls: u64) -> usize {
 
 #[test]
 fn acknowledged_writes_survive_power_cuts_in_random_call_sequences() {
-    let checked_images: usize = (0..12).map(|seed| walk(seed, 60)).sum();
+    let checked_images: usize = (0..12).map(|seed| run_random_calls(seed, 60)).sum();
     assert!(checked_images > 5000, "only {checked_images} states were compared");
 }

@@ -1,5 +1,5 @@
-//! A *turn* is one timed run of one contender (the log, another store or the raw baseline). In each
-//! round of a benchmark, every contender gets one turn.
+//! A *trial* is one timed run of one contender (the log, another store or the raw baseline). In
+//! each round of a benchmark, every contender gets one trial.
 
 use std::{
     path::Path,
@@ -13,36 +13,36 @@ use crate::{
     stats::{Samples, median},
 };
 
-const REST: Duration = Duration::from_millis(300);
+const COOL_DOWN: Duration = Duration::from_millis(300);
 
-/// Sleeps between turns, so that one contender's background work does not slow down the next.
-pub fn rest() {
-    thread::sleep(REST);
+/// Sleeps between trials, so that one contender's background work does not slow down the next.
+pub fn cool_down() {
+    thread::sleep(COOL_DOWN);
 }
 
-/// Like [`rest`], but sleeps for at most a fifth of `span`, the duration of a turn.
-pub fn rest_between(span: Duration) {
-    thread::sleep(REST.min(span / 5));
+/// Like [`cool_down`], but sleeps for at most a fifth of `span`, the duration of a trial.
+pub fn cool_down_for(span: Duration) {
+    thread::sleep(COOL_DOWN.min(span / 5));
 }
 
-/// Parses the duration of a turn from a positive number of seconds, such as `0.5`.
+/// Parses the duration of a trial from a positive number of seconds, such as `0.5`.
 #[must_use]
 pub fn parse_span(seconds: &str) -> Option<Duration> {
     Duration::try_from_secs_f64(seconds.parse().ok()?).ok().filter(|span| !span.is_zero())
 }
 
-/// The measurements of one turn.
+/// The measurements of one trial.
 #[derive(Clone, Debug)]
-pub struct Turn {
+pub struct Trial {
     /// The latency of each write, including its sync.
     pub samples: Samples,
-    /// The duration of the turn.
+    /// The duration of the trial.
     pub seconds: f64,
-    /// The change in the device counters during the turn, if they are available.
+    /// The change in the device counters during the trial, if they are available.
     pub device: Option<Counters>,
 }
 
-impl Turn {
+impl Trial {
     /// Calls `write` repeatedly for `span` on the current thread. Reads the counters of the device
     /// that holds `dir`.
     ///
@@ -61,7 +61,7 @@ impl Turn {
         Ok(Self::ended(dir, before, started, samples))
     }
 
-    /// Like [`Turn::run`], but calls `write` from `threads` threads concurrently.
+    /// Like [`Trial::run`], but calls `write` from `threads` threads concurrently.
     #[must_use]
     pub fn run_threads(
         dir: &Path,
@@ -113,17 +113,17 @@ impl Turn {
     }
 }
 
-/// Returns the median of `figure` over `turns`.
+/// Returns the median of `figure` over `trials`.
 #[must_use]
-pub fn middle(turns: &[Turn], figure: impl Fn(&Turn) -> f64) -> f64 {
-    median(turns.iter().map(figure).collect())
+pub fn median_of(trials: &[Trial], figure: impl Fn(&Trial) -> f64) -> f64 {
+    median(trials.iter().map(figure).collect())
 }
 
-/// Computes the ratio of `figure` between `turns` and `other` in each round, and returns the
+/// Computes the ratio of `figure` between `trials` and `other` in each round, and returns the
 /// median.
 #[must_use]
-pub fn median_ratio(turns: &[Turn], other: &[Turn], figure: impl Fn(&Turn) -> f64) -> f64 {
-    median(turns.iter().zip(other).map(|(ours, raw)| figure(ours) / figure(raw)).collect())
+pub fn median_ratio(trials: &[Trial], other: &[Trial], figure: impl Fn(&Trial) -> f64) -> f64 {
+    median(trials.iter().zip(other).map(|(ours, raw)| figure(ours) / figure(raw)).collect())
 }
 
 #[cfg(test)]
@@ -135,14 +135,14 @@ mod tests {
         let dir = std::env::temp_dir();
         let pause = || thread::sleep(Duration::from_millis(1));
         let span = Duration::from_millis(50);
-        let one = Turn::run(&dir, span, || {
+        let one = Trial::run(&dir, span, || {
             pause();
             Ok::<_, ()>(())
         })
         .unwrap();
         assert!(one.samples.percentile(0.0) >= 1e6 && one.rate() <= 1000.0, "{}", one.rate());
-        let many = Turn::run_threads(&dir, span, 8, &pause);
+        let many = Trial::run_threads(&dir, span, 8, &pause);
         assert!(many.samples.len() > 8 && many.rate() <= 8000.0, "{}", many.rate());
-        assert!(Turn::run(&dir, span, || Err(7)).is_err());
+        assert!(Trial::run(&dir, span, || Err(7)).is_err());
     }
 }

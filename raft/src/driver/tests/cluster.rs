@@ -104,7 +104,7 @@ pub(super) struct Machine {
     pub(super) failed: Option<Error>,
 }
 
-pub(super) struct Rig {
+pub(super) struct TestCluster {
     pub(super) config: Config,
     pub(super) policy: Policy,
     pub(super) machines: BTreeMap<NodeId, Machine>,
@@ -121,16 +121,16 @@ pub(super) struct Rig {
     /// Whether the peers pass a starting node's rollback check immediately.
     pub(super) peers_answer: bool,
     /// The entries that were served for repairs, each with the node that requested it.
-    pub(super) given: Vec<(NodeId, EntryId)>,
+    pub(super) served: Vec<(NodeId, EntryId)>,
     /// Whether repair from peers is enabled.
     pub(super) repair_enabled: bool,
     size: u64,
     boots: u64,
 }
 
-impl Rig {
+impl TestCluster {
     pub(super) fn new(size: u64, seed: u64, snapshot_every_bytes: u64) -> Self {
-        let mut rig = Self {
+        let mut cluster = Self {
             config: Config { snapshot_chunk_bytes: 64, ..Config::production() },
             policy: Policy::default(),
             machines: BTreeMap::new(),
@@ -144,15 +144,15 @@ impl Rig {
             retained_entries: 3,
             segment_size: if snapshot_every_bytes > 1 << 20 { 1 << 20 } else { 64 << 10 },
             peers_answer: true,
-            given: Vec::new(),
+            served: Vec::new(),
             repair_enabled: false,
             size,
             boots: seed,
         };
         for id in 1..=size {
-            rig.boot(id, SimFs::new(seed * 100 + id));
+            cluster.boot(id, SimFs::new(seed * 100 + id));
         }
-        rig
+        cluster
     }
 
     fn open(&self, disk: &SimFs) -> Log {
@@ -390,8 +390,8 @@ impl Rig {
                     let response = self.machine(to).answer(id, &request);
                     self.pump(to);
                     assert!(request.is_answered_by(&response), "{response:?} to {request:?}");
-                    if let RepairData::Entries { entries, .. } = &response.given {
-                        self.given.extend(entries.iter().map(|entry| (id, entry.id)));
+                    if let RepairData::Entries { entries, .. } = &response.data {
+                        self.served.extend(entries.iter().map(|entry| (id, entry.id)));
                     }
                     self.machine(id).inbox.report(Report::RepairResponse { from: to, response });
                     self.pump(id);
@@ -413,7 +413,8 @@ impl Rig {
     /// Runs until `command` is acknowledged and all live nodes have applied the same entries.
     pub(super) fn settle(&mut self, command: &str) {
         for round in 0..3000 {
-            if self.done.lock().unwrap().iter().any(|done| done == command) && self.agrees() {
+            if self.done.lock().unwrap().iter().any(|done| done == command) && self.has_converged()
+            {
                 return;
             }
             if round % 50 == 0
@@ -440,7 +441,7 @@ impl Rig {
         panic!("{command} is not done, or the machines do not agree");
     }
 
-    fn agrees(&self) -> bool {
+    fn has_converged(&self) -> bool {
         let live: Vec<_> = self.machines.values().filter(|m| m.failed.is_none()).collect();
         let last = live.iter().map(|machine| machine.core().last_id()).max();
         live.iter().all(|machine| {

@@ -26,16 +26,16 @@ openraft::declare_raft_types!(
 
 openraft09::declare_raft_types!(
     /// The type configuration for openraft 0.9.
-    pub(crate) Older:
+    pub(crate) Config09:
         D = String,
         R = usize,
 );
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Notes(pub(crate) Vec<String>);
+pub(crate) struct Lines(pub(crate) Vec<String>);
 
-impl Notes {
-    fn note(&mut self, line: Option<&String>) -> usize {
+impl Lines {
+    fn append(&mut self, line: Option<&String>) -> usize {
         self.0.extend(line.cloned());
         self.0.len()
     }
@@ -51,10 +51,10 @@ impl Notes {
 
 pub(crate) type Line<L> = openraft::Entry<L, EntryPayload<String, u64, BasicNode>>;
 
-impl<L: RaftCommittedLeaderId> App<Line<L>, usize> for Notes {
+impl<L: RaftCommittedLeaderId> App<Line<L>, usize> for Lines {
     fn apply(&mut self, entry: &Line<L>) -> usize {
-        let EntryPayload::Normal(line) = &entry.payload else { return self.note(None) };
-        self.note(Some(line))
+        let EntryPayload::Normal(line) = &entry.payload else { return self.append(None) };
+        self.append(Some(line))
     }
 
     fn write_to(&self, out: &mut dyn Write) -> Result<()> {
@@ -66,10 +66,12 @@ impl<L: RaftCommittedLeaderId> App<Line<L>, usize> for Notes {
     }
 }
 
-impl App<openraft09::Entry<Older>, usize> for Notes {
-    fn apply(&mut self, entry: &openraft09::Entry<Older>) -> usize {
-        let openraft09::EntryPayload::Normal(line) = &entry.payload else { return self.note(None) };
-        self.note(Some(line))
+impl App<openraft09::Entry<Config09>, usize> for Lines {
+    fn apply(&mut self, entry: &openraft09::Entry<Config09>) -> usize {
+        let openraft09::EntryPayload::Normal(line) = &entry.payload else {
+            return self.append(None);
+        };
+        self.append(Some(line))
     }
 
     fn write_to(&self, out: &mut dyn Write) -> Result<()> {
