@@ -16,8 +16,18 @@ const USAGE: &str = "\
 usage: campaign [--states N] [--depth D] [--length L] [--ops LETTERS] [ENGINE]
        campaign --history LETTERS [--limit N] [--rot N] [--journal] [--nested] [ENGINE]
        campaign --list
-ENGINE: [--seed S] [--mode MODE] [--gather] [--reuse] [--carry] [--groups] [--block BYTES]
-MODE:   plain (default), compressed, encrypted or encrypted-compressed";
+ENGINE:
+  --seed S        the seed of all random choices
+  --mode MODE     plain (default), compressed, encrypted or encrypted-compressed
+  --gather        buffer batches until the next sync
+  --reuse         start in a recycled segment, and recycle trimmed ones
+  --carry         let every open replace a nearly empty last segment
+  --groups        test the default log of a multi-group directory
+  --block BYTES   the block size of the simulated disk
+  --without SYNC  omit one of the engine's syncs, as a negative control";
+
+/// The options that need `--history`, because a search chooses them for each history.
+const HISTORY_ONLY: [&str; 4] = ["--limit", "--rot", "--journal", "--nested"];
 
 /// The command-line arguments.
 #[derive(Default)]
@@ -34,7 +44,11 @@ struct Args {
 fn parse() -> std::result::Result<Args, String> {
     let mut args = Args { states: 100_000, depth: 2, length: 7, ..Args::default() };
     let mut words = std::env::args().skip(1);
+    let mut needs_history = None;
     while let Some(word) = words.next() {
+        if HISTORY_ONLY.contains(&word.as_str()) {
+            needs_history = Some(word.clone());
+        }
         let mut value = || words.next().ok_or(format!("{word} needs a value"));
         let number = |text: String| text.parse().map_err(|e| format!("{text}: {e}"));
         let size = |text: String| text.parse().map_err(|e| format!("{text}: {e}"));
@@ -64,6 +78,12 @@ fn parse() -> std::result::Result<Args, String> {
             other => return Err(format!("unknown option {other}")),
         }
     }
+    if let Some(option) = needs_history.filter(|_| args.history.is_none()) {
+        return Err(format!(
+            "{option} has no effect on a search, which sets it for each history; \
+             remove it or add --history"
+        ));
+    }
     Ok(args)
 }
 
@@ -91,18 +111,7 @@ fn main() -> ExitCode {
             let new = Campaign::new(args.states, args.opts.seed);
             let letters = args.letters.unwrap_or(new.letters.clone());
             let (depth, length) = (args.depth, args.length);
-            let Opts { omit, buffer, recycle, replace_tail, groups, block, mode, .. } = args.opts;
-            let base = Opts {
-                omit,
-                buffer,
-                recycle,
-                replace_tail,
-                groups,
-                block,
-                mode,
-                ..new.base.clone()
-            };
-            Campaign { depth, length, letters, base, progress: true, ..new }.run()
+            Campaign { depth, length, letters, base: args.opts, progress: true, ..new }.run()
         }
     };
     println!("{}", table(&result));

@@ -113,7 +113,9 @@ impl Campaign {
         let letters: Vec<char> = self.letters.chars().collect();
         let length = 3 + rng.below(self.length.saturating_sub(2).max(1));
         let history = (0..length).map(|_| letters[rng.below(letters.len())]).collect();
-        let (seed, replace_tail) = (rng.next_u64(), rng.below(2) == 1);
+        let seed = rng.next_u64();
+        // The number is always drawn, so that the option does not change a seed's histories.
+        let replace_tail = rng.below(2) == 1 || self.base.replace_tail;
         let base = Opts { check_every_op: true, seed, replace_tail, limit: 8, ..self.base.clone() };
         let opts = match rng.below(4) {
             0 => Opts { corrupt_states: 6, ..base },
