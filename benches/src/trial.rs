@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_turn_counts_every_write_of_every_thread() {
+    fn a_trial_counts_every_write_of_every_thread() {
         let dir = std::env::temp_dir();
         let pause = || thread::sleep(Duration::from_millis(1));
         let span = Duration::from_millis(50);

@@ -1,6 +1,6 @@
 //! Runs the histories of the format model (`tests/model/`) on the engine.
 //!
-//! A history is a string with one letter per operation (see `letters`). It runs on a simulated
+//! A history is a string with one letter per operation (see `operations`). It runs on a simulated
 //! disk, and the possible crash states are opened after every call. A test oracle records which
 //! writes were issued and acknowledged, and checks each result: acknowledged data survives, no
 //! unwritten data appears, the hard state is never rolled back, a loss through corruption is

@@ -26,7 +26,7 @@ use std::{
 
 use hardlog::{Entry, Log, Options};
 use hardlog_benches::{
-    data::{Dice, segments},
+    data::{Rng, segments},
     stats::median,
     table::{Figure, HEADING, Target},
 };
@@ -102,7 +102,7 @@ fn run(plan: &Plan) -> io::Result<()> {
             let kib = |runs: &[Run]| runs.iter().map(|run| run.kib).max().unwrap_or(0);
             let took = median(runs.iter().map(|run| rate(run.took)).collect());
             let limit = if name == "verify" { raw.crc } else { raw.cat };
-            let target = if judged { Target::AtLeast(target) } else { Target::Shown };
+            let target = if judged { Target::AtLeast(target) } else { Target::ReportOnly };
             let figure = Figure {
                 name: format!("{name}, {what}"),
                 engine: format!("{took:.2} GB/s"),
@@ -148,7 +148,7 @@ const COMMANDS: [(&str, &str, f64); 5] = [
 /// Writes a log with about `bytes` bytes of payload and closes it.
 fn fill(dir: &Path, bytes: u64, (payload, batch): (usize, usize)) -> hardlog::Result<()> {
     let mut log = Log::create(dir, Options::new())?;
-    let body = Dice(7).bytes(payload);
+    let body = Rng(7).bytes(payload);
     let count = bytes / payload as u64;
     let mut next = 1;
     while next <= count {

@@ -175,11 +175,11 @@ fn appends(log: &mut Log, shape: Shape, dir: &Path) -> Result<(f64, f64)> {
     let bytes = if payload.is_empty() { &b"\0"[..] } else { &payload };
     let (mut ours, mut bare) = (Samples::default(), Samples::default());
     let count = if shape.entry > 1 << 20 { 15 } else { 60 };
-    for trial in 0..count {
+    for iteration in 0..count {
         let entry = [Entry::new(log.next_log_index(), 1, payload.clone())];
         ours.time(|| log.append(&entry).and_then(|_| log.sync()))?;
         bare.time(|| raw.append(bytes).and_then(|()| raw.sync()))?;
-        if trial == 4 {
+        if iteration == 4 {
             // Discard the first samples, which were taken before the segment was preallocated.
             (ours, bare) = (Samples::default(), Samples::default());
         }

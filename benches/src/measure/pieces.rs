@@ -19,7 +19,8 @@ use crate::{
 };
 
 const CHUNK_SIZES: [usize; 5] = [4 << 10, 16 << 10, 64 << 10, 256 << 10, 1 << 20];
-/// The index in [`CHUNK_SIZES`] of the chunk size that the log uses. The others are compared with it.
+/// The index in [`CHUNK_SIZES`] of the chunk size that the log uses. The others are compared with
+/// it.
 const LOG_CHUNK_SIZE_INDEX: usize = 2;
 /// The size of each file in bytes.
 const LEN: u64 = 32 << 20;

@@ -273,8 +273,8 @@ impl Driver {
     // ---- snapshots in place of entries
 
     /// Starts fetching a snapshot if a peer has trimmed an entry that this node has not applied,
-    /// and this log holds the last entry of the peer's snapshot. `unavailable` lists the entries that
-    /// the peer could not supply.
+    /// and this log holds the last entry of the peer's snapshot. `unavailable` lists the entries
+    /// that the peer could not supply.
     fn maybe_fetch_snapshot(&mut self, unavailable: &[(Index, Unavailable)]) {
         let Some(state) = self.repair.as_mut().filter(|state| state.fetch.is_none()) else {
             return;

@@ -73,9 +73,9 @@ impl Handle {
         self.inbox.propose(data, call);
     }
 
-    /// As [`Handle::propose`], but also calls `on_append` when this node, as leader, has appended the
-    /// command. `on_append` receives the index and term that the command will have if it commits. It
-    /// is called before `done`, and not at all if the command is refused.
+    /// As [`Handle::propose`], but also calls `on_append` when this node, as leader, has appended
+    /// the command. `on_append` receives the index and term that the command will have if it
+    /// commits. It is called before `done`, and not at all if the command is refused.
     pub fn submit(
         &self,
         data: Bytes,

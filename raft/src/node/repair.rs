@@ -101,9 +101,9 @@ impl RepairService {
             // Poisoning is harmless: a panic can only lose the cached snapshot reader.
             let response =
                 self.server.lock().unwrap_or_else(PoisonError::into_inner).answer(&request);
-            // This node could not supply a snapshot that covers index `min_index`, because its own is
-            // missing, corrupt or too old. If the state machine has applied that index, take a new
-            // snapshot for the peer's next request.
+            // This node could not supply a snapshot that covers index `min_index`, because its own
+            // is missing, corrupt or too old. If the state machine has applied that index, take a
+            // new snapshot for the peer's next request.
             if let (RepairRequest::Snapshot { min_index, id: None, .. }, RepairData::Nothing) =
                 (&request, &response.data)
                 && self.status_cell.applied() >= *min_index

@@ -47,9 +47,9 @@ pub(crate) struct RepairResponse {
 /// The content of a response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum RepairData {
-    /// `entries` are the supplied entries, sorted by index. `unavailable` lists the indexes that the
-    /// responder cannot supply, each with the reason. A requested entry that is in neither list did
-    /// not fit in the response, and must be requested again.
+    /// `entries` are the supplied entries, sorted by index. `unavailable` lists the indexes that
+    /// the responder cannot supply, each with the reason. A requested entry that is in neither list
+    /// did not fit in the response, and must be requested again.
     Entries { entries: Vec<Entry>, unavailable: Vec<(Index, Unavailable)> },
     /// A snapshot chunk.
     Snapshot(SnapshotChunk),
@@ -159,8 +159,8 @@ impl RepairResponse {
     }
 }
 
-/// Whether `unavailable` is a valid list of unavailable entries: the indexes strictly increase, `asked`
-/// is true for each of them, and every entry id in a reason is valid.
+/// Whether `unavailable` is a valid list of unavailable entries: the indexes strictly increase,
+/// `asked` is true for each of them, and every entry id in a reason is valid.
 fn is_valid_unavailable_list(
     unavailable: &[(Index, Unavailable)],
     asked: impl Fn(Index) -> bool,

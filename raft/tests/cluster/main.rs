@@ -8,7 +8,7 @@
 //! | `replicas` | `diff` accepts the directories of a cluster, and detects a forged entry |
 //! | `bugs` | the simulator detects each injected bug |
 //! | `trace` | the trace of a run is accurate |
-//! | `wrong` | misuse of the core is detected: clock drift, reused identities and unsafe retries |
+//! | `misuse` | misuse of the core is detected: clock drift, reused identities and unsafe retries |
 //! | `readme` | the tests and modules that `docs/raft.md` names exist |
 
 #![expect(

@@ -374,7 +374,8 @@ impl Checker {
         Ok(())
     }
 
-    /// Opens the log with a new master key, in case it is encrypted. The outer error reports a panic.
+    /// Opens the log with a new master key, in case it is encrypted. The outer error reports a
+    /// panic.
     fn open(&self, fs: &SimFs) -> Result<hardlog::Result<(Log, RecoveryReport)>, Found> {
         let fs: SimFs = fs.clone();
         fit_capacity_to_usage(&fs);

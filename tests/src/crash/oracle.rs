@@ -4,9 +4,9 @@
 //! durability is read from the damaged disk itself ([`crate::evidence`]), and states are predicted
 //! by [`View::apply`] instead of being copied from the engine.
 //!
-//! INVARIANT: `history` holds the states that a recovery may show, oldest first. Those up to sequence
-//! number `acked` were acknowledged. An `unknown` state belongs to a failed write, which may
-//! survive a crash only until a successor segment exists.
+//! INVARIANT: `history` holds the states that a recovery may show, oldest first. Those up to
+//! sequence number `acked` were acknowledged. An `unknown` state belongs to a failed write, which
+//! may survive a crash only until a successor segment exists.
 
 use hardlog::{Index, RecoveryReport, Row, Syncer, Verdict, fs::sim::SimFs};
 
@@ -145,7 +145,8 @@ impl Oracle {
             let known: Vec<String> = known.collect();
             let (recovered, known) = (view.brief(), known.join("\n    "));
             return Err(format!(
-                "recovered a state that was never written ({row}): {recovered}, not one of\n    {known}"
+                "recovered a state that was never written ({row}): {recovered}, \
+                 not one of\n    {known}"
             ));
         };
         self.check_hard_state(view).map_err(|what| format!("{what} ({row})"))?;

@@ -120,8 +120,8 @@ impl PowerCutStore {
     }
 
     /// Checks the crash images of the call that has just returned, and switches to the reopened log
-    /// if [`PowerCuts::returned`] provides one. `must_be_durable` is true if the call guarantees that
-    /// its write is durable on return. `call_name` appears in failure messages.
+    /// if [`PowerCuts::returned`] provides one. `must_be_durable` is true if the call guarantees
+    /// that its write is durable on return. `call_name` appears in failure messages.
     async fn check_crash_images(&mut self, must_be_durable: bool, call_name: &str) {
         if let Some(log) = self.cuts.returned(must_be_durable, call_name) {
             let mut store = LogStore::inline(log);

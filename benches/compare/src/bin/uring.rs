@@ -53,8 +53,8 @@ fn run(dir: &Path) -> Result<()> {
         let bytes = Rng(7).bytes(len);
         let places = (LEN / len as u64).max(1);
         let name = format!("write {len} B, fdatasync");
-        let row = trials(100, |trial, by_ring| {
-            let at = trial % places * len as u64;
+        let row = time_both(100, |iteration, by_ring| {
+            let at = iteration % places * len as u64;
             if by_ring {
                 ring.write_and_sync(&file, &bytes, at)
             } else {
@@ -65,8 +65,8 @@ fn run(dir: &Path) -> Result<()> {
         writeln!(out, "| {name} | {row}")?;
     }
     let mut buf = [0; 256];
-    let row = trials(20_000, |trial, by_ring| {
-        let at = Rng(trial).next_u64() % (LEN / 256) * 256;
+    let row = time_both(20_000, |iteration, by_ring| {
+        let at = Rng(iteration).next_u64() % (LEN / 256) * 256;
         if by_ring { ring.read(&file, &mut buf, at) } else { file.read_exact_at(&mut buf, at) }
     })?;
     writeln!(out, "| read 256 B from the page cache | {row}")?;
@@ -75,13 +75,13 @@ fn run(dir: &Path) -> Result<()> {
 
 /// Alternates between plain system calls and io_uring. Returns table cells with the median p50 of
 /// each and the median of their ratio.
-fn trials(count: u64, mut work: impl FnMut(u64, bool) -> io::Result<()>) -> io::Result<String> {
+fn time_both(count: u64, mut work: impl FnMut(u64, bool) -> io::Result<()>) -> io::Result<String> {
     let mut all: [Vec<Samples>; 2] = [Vec::new(), Vec::new()];
     for round in 0..=ROUNDS {
         let mut both = [Samples::default(), Samples::default()];
-        for trial in 0..count {
-            for by_ring in [trial % 2 == 0, trial % 2 != 0] {
-                both[usize::from(by_ring)].time(|| work(trial, by_ring))?;
+        for iteration in 0..count {
+            for by_ring in [iteration % 2 == 0, iteration % 2 != 0] {
+                both[usize::from(by_ring)].time(|| work(iteration, by_ring))?;
             }
         }
         // The first round is a warm-up.

@@ -75,7 +75,7 @@ struct Logs {
     keep: u64,
     /// Groups with IDs below this number are never trimmed.
     laggards: u64,
-    trials: AtomicU64,
+    write_count: AtomicU64,
 }
 
 /// The half-open index range of a group's log.
@@ -93,15 +93,15 @@ impl Logs {
             ranges: (0..groups).map(|_| Mutex::new(IndexRange { first: 1, next: 1 })).collect(),
             keep: (kept / LEN as u64 / groups).max(1),
             laggards: 0,
-            trials: AtomicU64::new(0),
+            write_count: AtomicU64::new(0),
         })
     }
 
     /// Appends to a random group that no other thread is currently appending to.
     fn append(&self, payloads: &[Bytes], sync: Sync) -> Result<()> {
         loop {
-            let trial = self.trials.fetch_add(1, Ordering::Relaxed);
-            let group = Rng(trial).next_u64() % self.ranges.len() as u64;
+            let number = self.write_count.fetch_add(1, Ordering::Relaxed);
+            let group = Rng(number).next_u64() % self.ranges.len() as u64;
             let mut range = match self.ranges[usize::try_from(group)?].try_lock() {
                 Ok(range) => range,
                 Err(TryLockError::WouldBlock) => continue,

@@ -75,7 +75,8 @@ impl Drop for Purger {
 
 thread_local! {
     /// The address of the store that this thread last committed to, its region and its next index.
-    static THREAD_REGION: std::cell::Cell<(usize, u64, u64)> = const { std::cell::Cell::new((0, 0, 0)) };
+    static REGION_STATE: std::cell::Cell<(usize, u64, u64)> =
+        const { std::cell::Cell::new((0, 0, 0)) };
 }
 
 pub(super) fn open(dir: &Path) -> Result<Box<dyn Store>> {
@@ -110,13 +111,13 @@ impl Store for RaftEngine {
 
     fn commit(&self, payload: &Bytes) -> Result<()> {
         let store = std::ptr::from_ref(self) as usize;
-        let (owner, mut region, mut next) = THREAD_REGION.get();
+        let (owner, mut region, mut next) = REGION_STATE.get();
         if owner != store {
             // Benchmark threads live for one trial only, so each new thread gets a new region.
             region = self.threads.fetch_add(1, Ordering::Relaxed);
             next = 1;
         }
-        THREAD_REGION.set((store, region, next + 1));
+        REGION_STATE.set((store, region, next + 1));
         let mut batch = LogBatch::with_capacity(1);
         batch.add_entries::<Entries>(region, &[entry(next, payload)])?;
         self.engine.write(&mut batch, true)?;

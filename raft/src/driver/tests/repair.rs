@@ -14,7 +14,8 @@ use hardlog::{
 use super::cluster::TestCluster;
 use crate::{RoleName, boot, core::Change, message::NodeId};
 
-/// Three nodes with repair enabled that hold commands 1 to 9. See [`TestCluster::new`] for the argument.
+/// Three nodes with repair enabled that hold commands 1 to 9. See [`TestCluster::new`] for the
+/// argument.
 fn cluster(snapshot_every_bytes: u64) -> TestCluster {
     let mut cluster = TestCluster::new(3, 7, snapshot_every_bytes);
     cluster.repair_enabled = true;

@@ -317,14 +317,16 @@ mixes! {
     test_persist_concurrent_3a: 12, Scenario { crash: true, ..CONCURRENT };
     test_persist_concurrent_unreliable_3a: 12, Scenario { crash: true, ..UNRELIABLE };
     test_persist_partition_3a: 12, Scenario { crash: true, partitions: true, ..CONCURRENT };
-    test_persist_partition_unreliable_3a: 12, Scenario { crash: true, partitions: true, ..UNRELIABLE };
+    test_persist_partition_unreliable_3a: 12,
+        Scenario { crash: true, partitions: true, ..UNRELIABLE };
     test_persist_partition_unreliable_linearizable_3a: 12,
         Scenario { crash: true, partitions: true, ..LINEARIZABLE };
     test_snapshot_recover_3b: 12, Scenario { crash: true, snapshots: true, ..BASIC };
     test_snapshot_recover_many_clients_3b: 12,
         Scenario { clients: 20, crash: true, snapshots: true, pause: 60, ..BASIC };
     test_snapshot_unreliable_3b: 12, Scenario { snapshots: true, ..UNRELIABLE };
-    test_snapshot_unreliable_recover_3b: 12, Scenario { crash: true, snapshots: true, ..UNRELIABLE };
+    test_snapshot_unreliable_recover_3b: 12,
+        Scenario { crash: true, snapshots: true, ..UNRELIABLE };
     test_snapshot_unreliable_recover_concurrent_partition_3b: 12,
         Scenario { crash: true, partitions: true, snapshots: true, ..UNRELIABLE };
     test_snapshot_unreliable_recover_concurrent_partition_linearizable_3b: 12,
