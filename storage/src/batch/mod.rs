@@ -67,8 +67,6 @@ pub(crate) const SECTION_HEADER_LEN: usize = 16;
 /// The alignment of markers. A failed writeback can corrupt a full page, or a full file system
 /// block (`Fs::block`) if that is larger.
 pub(crate) const PAGE: u64 = 4096;
-/// The largest supported file system block size.
-pub(crate) const BLOCK_MAX: u64 = 64 << 10;
 /// The constant from which [`magic_at`] derives the first word of a batch header.
 pub(crate) const MAGIC: u32 = 0x4C47_4F48;
 /// The header flag that identifies a marker.

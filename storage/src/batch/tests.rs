@@ -12,6 +12,7 @@ use crate::{
     entry::INDEX_MAX,
     envelope::Mode,
     error::Error,
+    fs::BLOCK_MAX,
 };
 
 const MAX: u64 = 1 << 20;

@@ -62,8 +62,9 @@ use self::{
     file::{Disk, DiskFile},
     lock::DirLock,
 };
-use super::{Access, Dir, File, Found, Fs, Kind, LockState, check_name, holder_for_people};
-use crate::batch::{BLOCK_MAX, PAGE};
+use super::{
+    Access, BLOCK_MAX, Dir, File, Found, Fs, Kind, LockState, PAGE, check_name, holder_for_people,
+};
 
 /// Mode of new files. Owner-only, because entries may be unencrypted.
 const FILE_MODE: Mode = Mode::RUSR.union(Mode::WUSR);
@@ -88,12 +89,6 @@ impl DiskFs {
 
     fn dirs(&self) -> &Dirs {
         &self.disk.dirs
-    }
-
-    /// Returns whether `name` is one of the log's subdirectories and resolves to a directory.
-    fn is_sub_dir(&self, name: &std::ffi::CStr) -> bool {
-        let named = |dir: &Dir| *dir != Dir::Root && dir.name().as_bytes() == name.to_bytes();
-        Dir::ALL.into_iter().find(named).is_some_and(|dir| self.dirs().get(dir).is_ok())
     }
 }
 
@@ -144,14 +139,16 @@ impl Fs for DiskFs {
                 Err(Errno::NOENT) => continue, // removed since it was read
                 other => other?,
             };
+            let name = name.to_string_lossy().into_owned();
+            let is_subdir = || dir.subdir(&name).is_some_and(|sub| self.dirs().get(sub).is_ok());
             let kind = match FileType::from_raw_mode(stat.st_mode) {
                 FileType::RegularFile => Kind::File,
                 FileType::Directory => Kind::Directory,
-                FileType::Symlink if dir == Dir::Root && self.is_sub_dir(name) => Kind::Directory,
+                FileType::Symlink if is_subdir() => Kind::Directory,
                 _ => Kind::Other,
             };
             let len = if kind == Kind::File { u64::try_from(stat.st_size).unwrap_or(0) } else { 0 };
-            found.push(Found { name: name.to_string_lossy().into_owned(), kind, len });
+            found.push(Found { name, kind, len });
         }
         Ok(found)
     }

@@ -34,7 +34,7 @@ use std::{
     fmt,
     io::{self, IoSlice},
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
@@ -45,6 +45,13 @@ use rustix::io::Errno;
 pub use self::holder::holder_for_people;
 #[cfg(all(windows, feature = "sim"))]
 use self::windows::Errno;
+
+/// The unit of atomic writes, in bytes.
+const SECTOR: u64 = 512;
+/// The smallest unit in which the kernel reads and writes back a file, in bytes.
+const PAGE: u64 = 4096;
+/// The largest result of [`Fs::block`].
+pub(crate) const BLOCK_MAX: u64 = 64 << 10;
 
 /// The directories of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -62,6 +69,8 @@ pub enum Dir {
 impl Dir {
     /// All directories, starting with the root.
     pub const ALL: [Self; 4] = [Self::Root, Self::Tmp, Self::Snapshots, Self::Quarantine];
+    /// All directories except the root.
+    const SUBDIRS: [Self; 3] = [Self::Tmp, Self::Snapshots, Self::Quarantine];
 
     /// Name relative to the root; empty for the root itself.
     #[must_use]
@@ -72,6 +81,11 @@ impl Dir {
             Self::Snapshots => "snapshots",
             Self::Quarantine => "quarantine",
         }
+    }
+
+    /// Returns the log's subdirectory that the entry `name` of this directory should be, if any.
+    fn subdir(self, name: &str) -> Option<Self> {
+        Self::SUBDIRS.into_iter().find(|sub| self == Self::Root && sub.name() == name)
     }
 }
 
@@ -444,6 +458,17 @@ fn check_name(name: &str) -> io::Result<()> {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a plain file name"));
     }
     Ok(())
+}
+
+/// The error with which [`Fs::open`] rejects `what`, such as "a directory".
+fn not_regular(what: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidInput, format!("{what}, not a regular file"))
+}
+
+/// Locks a mutex even if a thread has panicked while holding it. Otherwise one panic, such as a
+/// failed assertion in a hook of the simulated disk, would cause another in every later drop.
+fn lock_unpoisoned<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Fills `buf` from `offset`, stopping early only at the end of the file. Returns the length read.

@@ -12,7 +12,7 @@ use std::{
     ops::Range,
     path::Path,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicU32, Ordering::Relaxed},
     },
     time::Duration,
@@ -20,7 +20,10 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{Access, Dir, File, Found, Fs, LockState, disk::is_unreadable, read_full};
+use super::{
+    Access, Dir, File, Found, Fs, LockState, PAGE, SECTOR, disk::is_unreadable, lock_unpoisoned,
+    read_full,
+};
 
 /// Number of failed reads after which a sector is considered lost.
 pub(crate) const FAILURES_MAX: u32 = 3;
@@ -29,9 +32,6 @@ pub(crate) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Limit on the total number of pauses. If that many reads fail, the whole disk is failing and not
 /// just a few sectors, so the error is returned.
 const PAUSES_MAX: u32 = 60;
-const SECTOR: u64 = 512;
-/// The kernel usually reads, and fails, a whole page at a time.
-const PAGE: u64 = 4096;
 /// The fill byte for lost sectors.
 const LOST: u8 = 0xb5;
 
@@ -68,7 +68,7 @@ impl Reread {
 
     /// Takes the file name and the error of the first lost sector. The error includes the offset.
     pub(crate) fn take_first_error(&self) -> Option<(String, io::Error)> {
-        self.0.first.lock().unwrap_or_else(PoisonError::into_inner).take()
+        lock_unpoisoned(&self.0.first).take()
     }
 
     /// Stops retrying, so new failures are returned as errors. Sectors that are already lost stay
@@ -89,29 +89,27 @@ impl RereadShared {
     }
 
     fn lost(&self, dir: Dir, name: &str) -> Arc<LostSectors> {
-        let mut files = self.lost.lock().unwrap_or_else(PoisonError::into_inner);
-        Arc::clone(files.entry((dir, name.to_owned())).or_default())
+        Arc::clone(lock_unpoisoned(&self.lost).entry((dir, name.to_owned())).or_default())
     }
 
     /// Forgets the lost sectors recorded for a name that no longer refers to the same file.
     fn forget(&self, dir: Dir, name: &str) {
-        let mut files = self.lost.lock().unwrap_or_else(PoisonError::into_inner);
-        files.remove(&(dir, name.to_owned()));
+        lock_unpoisoned(&self.lost).remove(&(dir, name.to_owned()));
     }
 }
 
 impl LostSectors {
-    fn sectors(&self) -> MutexGuard<'_, BTreeSet<u64>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn insert(&self, range: &Range<u64>) {
+        lock_unpoisoned(&self.0).extend(range.start / SECTOR..range.end.div_ceil(SECTOR));
     }
 
     fn touches(&self, range: &Range<u64>) -> bool {
         let sectors = range.start / SECTOR..range.end.div_ceil(SECTOR);
-        !sectors.is_empty() && self.sectors().range(sectors).next().is_some()
+        !sectors.is_empty() && lock_unpoisoned(&self.0).range(sectors).next().is_some()
     }
 
     fn is_empty(&self) -> bool {
-        self.sectors().is_empty()
+        lock_unpoisoned(&self.0).is_empty()
     }
 }
 
@@ -173,11 +171,7 @@ impl RereadFile {
             // A failed read can take seconds. If the first two sectors fail, assume that the kernel
             // reads whole pages and skip the rest.
             if at == 1 && failed.len() == 2 && !is_known {
-                return Ok(failed
-                    .pop()
-                    .map(|read| FailedRead { range: page, ..read })
-                    .into_iter()
-                    .collect());
+                return Ok(vec![FailedRead { range: page, ..failed.remove(1) }]);
             }
         }
         Ok(failed)
@@ -187,13 +181,12 @@ impl RereadFile {
         let bytes: u64 = failed.iter().map(|read| read.range.end - read.range.start).sum();
         for FailedRead { range, .. } in &failed {
             to.part(range).fill(LOST);
-            self.lost.sectors().extend(range.start / SECTOR..range.end.div_ceil(SECTOR));
+            self.lost.insert(range);
         }
         let Some(error) = first_error(failed) else { return };
         let name = &self.name;
         tracing::error!(name, bytes, %error, "read failed three times; treating data as corrupt");
-        let mut first = self.shared.first.lock().unwrap_or_else(PoisonError::into_inner);
-        first.get_or_insert_with(|| (name.clone(), error));
+        lock_unpoisoned(&self.shared.first).get_or_insert_with(|| (name.clone(), error));
     }
 }
 

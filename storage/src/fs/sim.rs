@@ -55,23 +55,20 @@ use std::{
     any::Any,
     fmt, io,
     path::Path,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     thread::{self, ThreadId},
     time::Duration,
 };
 
-use self::{
-    content::PAGE,
-    file::SimFile,
-    inode::Inode,
-    state::{State, is_dir},
-};
 pub use self::{
     crash::{CrashImages, Harm, Image, Model},
     fault::{Call, EDQUOT, EIO, EMFILE, ENOSPC, EROFS, Effect, Fault, Step, When, is_power_off},
     rng::Rng,
 };
-use super::{Access, Dir, Errno, File, Found, Fs, Kind, check_name, holder::LOCK};
+use self::{file::SimFile, inode::Inode, state::State};
+use super::{
+    Access, Dir, Errno, File, Found, Fs, Kind, PAGE, check_name, holder::LOCK, lock_unpoisoned,
+};
 
 /// The free space reported by a disk with unlimited capacity, in bytes.
 const UNBOUNDED: u64 = 1 << 40;
@@ -106,9 +103,8 @@ impl SimFs {
     }
 
     fn with(state: State) -> Self {
-        let state = Mutex::new(state);
         let shared = SimShared {
-            state,
+            state: Mutex::new(state),
             hook: Mutex::new(None),
             hook_thread: Mutex::new(None),
             pins: Arc::default(),
@@ -144,12 +140,12 @@ impl SimFs {
     /// block meanwhile. The hook may use the disk freely, except to set or clear a hook. Its own
     /// calls do not trigger it.
     pub fn on_step(&self, hook: impl FnMut(&SimFs, &Step) + Send + 'static) {
-        *lock(&self.shared.hook) = Some(Box::new(hook));
+        *lock_unpoisoned(&self.shared.hook) = Some(Box::new(hook));
     }
 
     /// Removes the hook.
     pub fn clear_hook(&self) {
-        *lock(&self.shared.hook) = None;
+        *lock_unpoisoned(&self.shared.hook) = None;
     }
 
     // ---- Counters
@@ -236,7 +232,7 @@ impl SimFs {
     pub fn mount(&self, dir: Dir, bytes: Option<u64>) {
         let mut state = self.state();
         assert!(dir != Dir::Root, "the root cannot be moved to another disk");
-        assert!(state.names.keys().all(|(of, _)| *of != dir), "{dir:?} is not empty");
+        assert!(state.files(dir).next().is_none(), "{dir:?} is not empty");
         state.mounts.insert(dir, bytes);
     }
 
@@ -250,7 +246,7 @@ impl SimFs {
     // ---- Call dispatch
 
     fn state(&self) -> MutexGuard<'_, State> {
-        lock(&self.shared.state)
+        lock_unpoisoned(&self.shared.state)
     }
 
     /// Runs a non-mutating call, unless a fault makes it fail.
@@ -285,8 +281,8 @@ impl SimFs {
         failed: impl FnOnce(&io::Result<T>) -> bool,
     ) -> io::Result<T> {
         let me = thread::current().id();
-        let reentered = *lock(&self.shared.hook_thread) == Some(me);
-        let mut hook = (!reentered).then(|| lock(&self.shared.hook));
+        let reentered = *lock_unpoisoned(&self.shared.hook_thread) == Some(me);
+        let mut hook = (!reentered).then(|| lock_unpoisoned(&self.shared.hook));
         let result = {
             let mut state = self.state();
             let number = state.counts.mutating;
@@ -328,28 +324,18 @@ impl Fs for SimFs {
     fn list(&self, dir: Dir) -> io::Result<Vec<Found>> {
         self.read_only_call(Call::List, |state| {
             state.check_dirs_exist()?;
-            let files = state.names.iter().filter(|((of, _), _)| *of == dir);
-            let mut found: Vec<Found> = files
-                .map(|((_, name), ino)| Found {
-                    name: name.to_string(),
-                    kind: Kind::File,
-                    len: state.inode(*ino).live.len,
-                })
-                .collect();
-            let subs = Dir::ALL.into_iter().filter(|sub| dir == Dir::Root && *sub != Dir::Root);
-            found.extend(subs.map(|sub| Found {
-                name: sub.name().to_owned(),
-                kind: Kind::Directory,
-                len: 0,
-            }));
-            Ok(found)
+            let found = |name: &str, kind, len| Found { name: name.to_owned(), kind, len };
+            let files =
+                state.files(dir).map(|(name, inode)| found(name, Kind::File, inode.live.len));
+            let subdirs = Dir::SUBDIRS.into_iter().filter(|_| dir == Dir::Root);
+            Ok(files.chain(subdirs.map(|sub| found(sub.name(), Kind::Directory, 0))).collect())
         })
     }
 
     fn open(&self, dir: Dir, name: &str, access: Access) -> io::Result<Arc<dyn File>> {
         check_name(name)?;
         self.read_only_call(Call::Open, |state| {
-            if state.made && is_dir(dir, name) {
+            if state.made && dir.subdir(name).is_some() {
                 return Err(Errno::INVAL.into());
             }
             let ino = state.lookup(dir, name)?;
@@ -405,9 +391,9 @@ impl Fs for SimFs {
     }
 
     fn lock(&self) -> io::Result<Box<dyn Any + Send + Sync>> {
-        let token = self.read_only_call(Call::Lock, |state| {
+        self.read_only_call(Call::Lock, |state| {
             state.check_dirs_exist()?;
-            if state.lock.is_some() {
+            if state.is_locked {
                 return Err(Errno::WOULDBLOCK.into());
             }
             if state.lookup(Dir::Root, LOCK).is_err() {
@@ -415,10 +401,10 @@ impl Fs for SimFs {
                 state.set_durable_entry(Dir::Root, LOCK, Some(ino));
             }
             state.locks_taken += 1;
-            state.lock = Some(state.locks_taken);
-            Ok(state.locks_taken)
+            state.is_locked = true;
+            Ok(())
         })?;
-        Ok(Box::new(SimLock { fs: self.clone(), token }))
+        Ok(Box::new(SimLock(self.clone())))
     }
 
     fn pin(&self) -> io::Result<Box<dyn Any + Send + Sync>> {
@@ -430,7 +416,8 @@ impl Fs for SimFs {
     }
 
     fn lock_holder(&self) -> Option<String> {
-        self.state().lock.map(|token| format!("holder {token} of the simulated disk"))
+        let state = self.state();
+        state.is_locked.then(|| format!("holder {} of the simulated disk", state.locks_taken))
     }
 
     fn free_space(&self) -> io::Result<u64> {
@@ -464,17 +451,11 @@ impl Fs for SimFs {
 }
 
 /// The lock of a simulated disk, held until dropped.
-struct SimLock {
-    fs: SimFs,
-    token: u64,
-}
+struct SimLock(SimFs);
 
 impl Drop for SimLock {
     fn drop(&mut self) {
-        let mut state = self.fs.state();
-        if state.lock == Some(self.token) {
-            state.lock = None;
-        }
+        self.0.state().is_locked = false;
     }
 }
 
@@ -483,21 +464,15 @@ struct HookGuard<'a>(&'a Mutex<Option<ThreadId>>);
 
 impl<'a> HookGuard<'a> {
     fn enter(slot: &'a Mutex<Option<ThreadId>>, me: ThreadId) -> Self {
-        *lock(slot) = Some(me);
+        *lock_unpoisoned(slot) = Some(me);
         Self(slot)
     }
 }
 
 impl Drop for HookGuard<'_> {
     fn drop(&mut self) {
-        *lock(self.0) = None;
+        *lock_unpoisoned(self.0) = None;
     }
-}
-
-/// Locks a mutex, ignoring poisoning. Otherwise a failed assertion in a hook would cause a second
-/// panic in every later drop.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn step_on(call: Call, dir: Dir, name: &str) -> Step {

@@ -26,7 +26,7 @@ use std::{
     io::ErrorKind,
     os::windows::fs::OpenOptionsExt,
     path::{Path, PathBuf, absolute},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     thread,
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
@@ -42,7 +42,9 @@ use windows_sys::Win32::{
 #[cfg(feature = "sim")]
 pub(super) use self::errno::Errno;
 use self::{file::DiskFile, lock::DirLock};
-use super::{Access, Dir, File, Found, Fs, Kind, LockState, check_name, holder_for_people};
+use super::{
+    Access, Dir, File, Found, Fs, Kind, LockState, check_name, holder_for_people, lock_unpoisoned,
+};
 
 /// How long a rename is retried. The log cannot continue without it.
 const RENAME_TIMEOUT: Duration = Duration::from_secs(10);
@@ -55,9 +57,8 @@ const LOGGED_WAIT_MIN: Duration = Duration::from_millis(100);
 
 /// Returns whether a read error means that the device cannot read the requested sectors.
 pub(crate) fn is_unreadable(error: &io::Error) -> bool {
-    let known = [ERROR_CRC, ERROR_DEVICE_HARDWARE_ERROR, ERROR_IO_DEVICE, ERROR_SECTOR_NOT_FOUND]
-        .map(u32::cast_signed);
-    error.raw_os_error().is_some_and(|code| known.contains(&code))
+    let codes = [ERROR_CRC, ERROR_DEVICE_HARDWARE_ERROR, ERROR_IO_DEVICE, ERROR_SECTOR_NOT_FOUND];
+    system::has_code(error, &codes)
 }
 
 /// A log's directory on a real disk.
@@ -117,14 +118,14 @@ impl Fs for DiskFs {
     }
 
     fn make_dirs(&self) -> io::Result<()> {
-        let missing: Vec<&Path> =
-            self.absolute_root.ancestors().take_while(|path| !path.exists()).collect();
+        let root = &*self.absolute_root;
+        let missing: Vec<&Path> = root.ancestors().take_while(|path| !path.exists()).collect();
         for path in missing.iter().rev() {
             make_dir(path)?;
         }
         let mut created = false;
-        for dir in Dir::ALL.into_iter().filter(|dir| *dir != Dir::Root) {
-            created |= make_dir(&self.absolute_root.join(dir.name()))?;
+        for dir in Dir::SUBDIRS {
+            created |= make_dir(&root.join(dir.name()))?;
             // Fails if something other than a directory has this name.
             self.dir(dir)?;
         }
@@ -134,9 +135,7 @@ impl Fs for DiskFs {
         }
         // DURABILITY: sync the entries of the root and of each new ancestor, bottom up. Sync that
         // of an existing root too, because its creator may have crashed before this point.
-        for path in
-            missing.iter().copied().chain(missing.is_empty().then_some(&*self.absolute_root))
-        {
+        for path in missing.iter().chain(missing.is_empty().then_some(&root)) {
             sync_parent(path, !missing.is_empty())?;
         }
         Ok(())
@@ -152,12 +151,9 @@ impl Fs for DiskFs {
                 other => other?,
             };
             let name = entry.file_name().to_string_lossy().into_owned();
-            let is_sub = |sub: &Dir| dir == Dir::Root && *sub != Dir::Root && sub.name() == name;
             let kind = if data.is_file() {
                 Kind::File
-            } else if data.is_dir()
-                || Dir::ALL.into_iter().find(is_sub).is_some_and(|sub| self.dir(sub).is_ok())
-            {
+            } else if data.is_dir() || dir.subdir(&name).is_some_and(|sub| self.dir(sub).is_ok()) {
                 Kind::Directory
             } else {
                 Kind::Other
@@ -216,7 +212,7 @@ impl Fs for DiskFs {
     }
 
     fn is_pinned(&self) -> bool {
-        let _probing = self.pin_probe.lock().unwrap_or_else(PoisonError::into_inner);
+        let _probing = lock_unpoisoned(&self.pin_probe);
         pin::is_taken(&self.absolute_root)
     }
 
@@ -310,9 +306,7 @@ fn retry_while_held(
 /// Returns whether an error may mean that another program holds the file open. Windows has no
 /// distinct code for a rename whose target is open.
 fn is_held(error: &io::Error) -> bool {
-    [ERROR_SHARING_VIOLATION, ERROR_ACCESS_DENIED]
-        .into_iter()
-        .any(|held| error.raw_os_error() == i32::try_from(held).ok())
+    system::has_code(error, &[ERROR_SHARING_VIOLATION, ERROR_ACCESS_DENIED])
 }
 
 #[cfg(test)]

@@ -33,7 +33,7 @@ const LAYERS: [&str; 22] = [
 /// These two layers are independent: neither may use the other.
 const INDEPENDENT: [&str; 2] = ["stream", "group"];
 /// Files that are allowed to use a higher layer. Do not add to this list.
-const EXCEPTIONS: [(&str, &str); 1] = [("fs/disk.rs", "batch")];
+const EXCEPTIONS: [(&str, &str); 0] = [];
 
 /// Files that are allowed to be in an import cycle within their layer. Do not add to this list.
 const IN_CYCLE: [&str; 0] = [];

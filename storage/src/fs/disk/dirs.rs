@@ -21,7 +21,7 @@ use std::{
     fs::File,
     io::{self, ErrorKind},
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, atomic::AtomicBool},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, atomic::AtomicBool},
 };
 
 use rustix::{
@@ -30,7 +30,7 @@ use rustix::{
 };
 
 use super::{sync::Syncs, system};
-use crate::fs::Dir;
+use crate::fs::{Dir, lock_unpoisoned};
 
 /// Flags for opening directories.
 pub(super) const DIR_FLAGS: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
@@ -111,7 +111,7 @@ impl Dirs {
     /// Creates the missing subdirectories. Returns whether any were missing.
     pub(super) fn make_subs(&self) -> io::Result<bool> {
         let mut created = false;
-        for dir in Dir::ALL.into_iter().filter(|dir| *dir != Dir::Root) {
+        for dir in Dir::SUBDIRS {
             created |= self.make_sub(dir)?;
             // Fails if something other than a directory has this name.
             self.get(dir)?;
@@ -177,7 +177,7 @@ impl Dirs {
     }
 
     fn changed(&self, dir: Dir) -> MutexGuard<'_, Option<Arc<File>>> {
-        self.subs[dir as usize].changed.lock().unwrap_or_else(PoisonError::into_inner)
+        lock_unpoisoned(&self.subs[dir as usize].changed)
     }
 }
 

@@ -27,7 +27,7 @@ use std::{
         unix::fs::{FileExt, MetadataExt},
     },
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, Weak,
+        Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, Weak,
         atomic::{AtomicBool, Ordering},
     },
 };
@@ -39,7 +39,7 @@ use rustix::{
 };
 
 use super::{dirs::Dirs, system};
-use crate::fs::{Access, Dir, File, map, read_until_eof};
+use crate::fs::{Access, Dir, File, lock_unpoisoned, map, not_regular, read_until_eof};
 
 /// Capacity of a log's descriptor cache. Random reads over 2 GiB of segments never reopen a file.
 /// The cache drains when the log is not read.
@@ -64,10 +64,10 @@ impl Disk {
 
     /// Adds a file to the cache and evicts others if it is over capacity.
     fn opened(&self, handle: &Arc<Handle>) {
-        self.lock().push_back(Arc::downgrade(handle));
+        lock_unpoisoned(&self.open).push_back(Arc::downgrade(handle));
         // Second-chance eviction: the first pass skips recently used files.
         for _ in 0..2 {
-            let mut over = self.lock().len().saturating_sub(OPEN_MAX);
+            let mut over = lock_unpoisoned(&self.open).len().saturating_sub(OPEN_MAX);
             self.retain(|handle| {
                 let closed = over > 0 && handle.close(false);
                 over -= usize::from(closed);
@@ -77,11 +77,8 @@ impl Disk {
     }
 
     fn retain(&self, mut keep: impl FnMut(&Handle) -> bool) {
-        self.lock().retain(|handle| handle.upgrade().is_some_and(|handle| keep(&handle)));
-    }
-
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Weak<Handle>>> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+        lock_unpoisoned(&self.open)
+            .retain(|handle| handle.upgrade().is_some_and(|handle| keep(&handle)));
     }
 
     /// Reopens an evicted file and checks its identity.
@@ -93,7 +90,7 @@ impl Disk {
             }
             other => other?,
         };
-        if FileIdentity::of(&rustix::fs::fstat(&file)?).is(&origin.identity) {
+        if is_same_file(&rustix::fs::fstat(&file)?, &origin.stat) {
             return Ok(file);
         }
         let what = "the file was replaced after it was opened";
@@ -125,28 +122,15 @@ struct Handle {
 struct ReopenInfo {
     dir: Dir,
     name: String,
-    identity: FileIdentity,
+    /// The file's attributes before it was closed.
+    stat: Stat,
 }
 
-/// The attributes that identify a file.
-#[derive(Debug, PartialEq, Eq)]
-struct FileIdentity {
-    inode: (i128, i128),
-    len_and_time: (i128, i128, i128),
-}
-
-impl FileIdentity {
-    fn of(stat: &Stat) -> Self {
-        let time = (i128::from(stat.st_mtime), i128::from(stat.st_mtime_nsec));
-        Self {
-            inode: (i128::from(stat.st_dev), i128::from(stat.st_ino)),
-            len_and_time: (i128::from(stat.st_size), time.0, time.1),
-        }
-    }
-
-    fn is(&self, other: &Self) -> bool {
-        self.inode == other.inode || self.len_and_time == other.len_and_time
-    }
+/// Returns whether two files have the same inode, or the same length and modification time.
+fn is_same_file(a: &Stat, b: &Stat) -> bool {
+    let inode = |stat: &Stat| (stat.st_dev, stat.st_ino);
+    let len_and_time = |stat: &Stat| (stat.st_size, stat.st_mtime, stat.st_mtime_nsec);
+    inode(a) == inode(b) || len_and_time(a) == len_and_time(b)
 }
 
 /// A guard that keeps the file open.
@@ -163,10 +147,6 @@ impl Deref for OpenGuard<'_> {
 impl Handle {
     fn file(&self) -> RwLockReadGuard<'_, Option<fs::File>> {
         self.file.read().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn origin(&self) -> MutexGuard<'_, Option<ReopenInfo>> {
-        self.origin.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Tries to evict the file. Fails if it is in use or, unless `even_used` is set, was used since
@@ -203,10 +183,16 @@ impl DiskFile {
                 return Ok(OpenGuard(file));
             }
             drop(file);
-            if self.reopen(self.handle.origin().as_ref())? {
+            if self.reopen(lock_unpoisoned(&self.handle.origin).as_ref())? {
                 self.disk.opened(&self.handle);
             }
         }
+    }
+
+    /// Like [`Self::open`], and keeps the file open afterwards, to see any writeback error.
+    fn open_for_write(&self) -> io::Result<OpenGuard<'_>> {
+        self.hold()?;
+        self.open()
     }
 
     /// Reopens the file if it is closed, and returns true in that case. The caller holds the
@@ -228,14 +214,12 @@ impl File for DiskFile {
     }
 
     fn write_at(&self, buf: &[u8], offset: u64) -> io::Result<usize> {
-        self.hold()?;
-        let file = self.open()?;
+        let file = self.open_for_write()?;
         retry_on_eintr(|| file.write_at(buf, offset))
     }
 
     fn write_pieces_at(&self, pieces: &[IoSlice<'_>], offset: u64) -> io::Result<usize> {
-        self.hold()?;
-        let file = self.open()?;
+        let file = self.open_for_write()?;
         retry_on_eintr(|| Ok(rustix::io::pwritev(&*file, pieces, offset)?))
     }
 
@@ -265,14 +249,12 @@ impl File for DiskFile {
         if self.handle.access == Access::Read {
             return Err(Errno::BADF.into()); // macOS may skip the call that would fail
         }
-        self.hold()?;
-        let file = self.open()?;
+        let file = self.open_for_write()?;
         allocate(&file, len, |before| system::reserve(&file, before, len))
     }
 
     fn truncate(&self, len: u64) -> io::Result<()> {
-        self.hold()?;
-        self.open()?.set_len(len)
+        self.open_for_write()?.set_len(len)
     }
 
     fn allocated(&self) -> io::Result<u64> {
@@ -299,17 +281,16 @@ impl File for DiskFile {
 
     fn rest(&self, dir: Dir, name: &str) {
         {
-            let mut origin = self.handle.origin();
+            let mut origin = lock_unpoisoned(&self.handle.origin);
             let known = self.handle.file().as_ref().and_then(|file| rustix::fs::fstat(file).ok());
             let Some(stat) = known.filter(|_| origin.is_none()) else { return };
-            *origin =
-                Some(ReopenInfo { dir, name: name.to_owned(), identity: FileIdentity::of(&stat) });
+            *origin = Some(ReopenInfo { dir, name: name.to_owned(), stat });
         }
         self.disk.opened(&self.handle);
     }
 
     fn hold(&self) -> io::Result<()> {
-        let mut origin = self.handle.origin();
+        let mut origin = lock_unpoisoned(&self.handle.origin);
         self.reopen(origin.as_ref())?;
         *origin = None;
         Ok(())
@@ -376,9 +357,9 @@ fn is_out_of_descriptors(error: &io::Error) -> bool {
 /// Converts an error from an open with `O_NOFOLLOW` to the error that `Fs::open` documents.
 pub(super) fn nofollow_error(errno: Errno) -> io::Error {
     match errno {
-        Errno::LOOP | Errno::MLINK => irregular("a symlink"), // FreeBSD returns MLINK
-        Errno::ISDIR => irregular("a directory"),
-        Errno::NXIO | Errno::NODEV => irregular("a socket, pipe or device"),
+        Errno::LOOP | Errno::MLINK => not_regular("a symlink"), // FreeBSD returns MLINK
+        Errno::ISDIR => not_regular("a directory"),
+        Errno::NXIO | Errno::NODEV => not_regular("a socket, pipe or device"),
         other => other.into(),
     }
 }
@@ -392,12 +373,8 @@ pub(super) fn regular(fd: OwnedFd) -> io::Result<fs::File> {
 fn only_regular(kind: FileType) -> io::Result<()> {
     match kind {
         FileType::RegularFile => Ok(()),
-        FileType::Symlink => Err(irregular("a symlink")),
-        FileType::Directory => Err(irregular("a directory")),
-        _ => Err(irregular("a socket, pipe or device")),
+        FileType::Symlink => Err(not_regular("a symlink")),
+        FileType::Directory => Err(not_regular("a directory")),
+        _ => Err(not_regular("a socket, pipe or device")),
     }
-}
-
-fn irregular(what: &str) -> io::Error {
-    io::Error::new(ErrorKind::InvalidInput, format!("{what}, not a regular file"))
 }

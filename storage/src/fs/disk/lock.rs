@@ -133,26 +133,20 @@ pub(super) fn classify(dirs: &Dirs, flocked: Option<u32>, is_flock_visible: bool
     let file = open(dirs, Dir::Root, LOCK, Access::Read).ok();
     let text = file.as_ref().and_then(read);
     let recorded = file.as_ref().is_some_and(record::is_taken);
-    let trimmed = |text: String| text.trim().to_owned();
+    let trimmed = |text: &str| text.trim().to_owned();
     match (flocked, text) {
-        (Some(_), Some(text)) => LockState::Held(trimmed(text)),
+        (_, Some(text)) if flocked.is_some() || recorded => LockState::Held(trimmed(&text)),
         (Some(pid), None) => LockState::Held(format!("process {pid}")),
-        (None, Some(text)) if recorded => LockState::Held(trimmed(text)),
         (None, None) if recorded => LockState::Held(UNIDENTIFIED.to_owned()),
         (None, None) => LockState::Free,
-        (None, Some(text)) => {
-            // The text is written after locking and cleared before unlocking, so reread it to
-            // detect a race.
-            let now = file.as_ref().and_then(read);
-            match now {
-                Some(now) if now == text && is_flock_visible => LockState::Stale(trimmed(text)),
-                Some(now) if now == text => {
-                    classify_by_holder(trimmed(text), now.ends_with(RECORDED))
-                }
-                Some(now) => LockState::Held(trimmed(now)),
-                None => LockState::Free,
-            }
-        }
+        // The text is written after locking and cleared before unlocking, so reread it to detect
+        // a race.
+        (_, Some(text)) => match file.as_ref().and_then(read) {
+            None => LockState::Free,
+            Some(now) if now != text => LockState::Held(trimmed(&now)),
+            Some(_) if is_flock_visible => LockState::Stale(trimmed(&text)),
+            Some(_) => classify_by_holder(trimmed(&text), text.ends_with(RECORDED)),
+        },
     }
 }
 

@@ -7,13 +7,13 @@
 use std::{
     fs::File,
     io::{self, ErrorKind},
-    sync::{Arc, PoisonError},
+    sync::Arc,
 };
 
 use fs2::FileExt as Flock;
 
 use super::dirs::Dirs;
-use crate::fs::Dir;
+use crate::fs::{Dir, lock_unpoisoned};
 
 /// A lock on `tmp/`, held until dropped.
 pub(super) struct PinGuard(Arc<File>);
@@ -34,7 +34,7 @@ pub(super) fn take(dirs: &Dirs) -> io::Result<PinGuard> {
 
 /// Returns whether any process holds a pin, or false if the probe fails.
 pub(super) fn is_taken(dirs: &Dirs) -> bool {
-    let _probing = dirs.pin_probe.lock().unwrap_or_else(PoisonError::into_inner);
+    let _probing = lock_unpoisoned(&dirs.pin_probe);
     let Ok(dir) = dirs.get(Dir::Tmp) else { return false };
     let probe = Flock::try_lock_exclusive(&*dir).map(|()| drop(PinGuard(dir)));
     probe.is_err_and(|error| error.kind() == ErrorKind::WouldBlock)

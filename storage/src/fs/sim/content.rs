@@ -9,10 +9,8 @@
 
 use std::sync::Arc;
 
-/// The unit of atomic writes, in bytes.
-pub(super) const SECTOR: u64 = 512;
-/// The unit of writeback, in bytes.
-pub(super) const PAGE: u64 = 4096;
+use crate::fs::{PAGE, SECTOR};
+
 /// Sectors in a page.
 pub(super) const SECTORS: u64 = PAGE / SECTOR;
 /// [`PAGE`] as a `usize`.
@@ -92,12 +90,7 @@ impl Content {
 
     /// Shares a page of `from`.
     pub(super) fn set_page(&mut self, page: u64, from: &Self) {
-        let pages = Arc::make_mut(&mut self.pages);
-        let page = index(page);
-        if pages.len() <= page {
-            pages.resize(page + 1, None);
-        }
-        pages[page] = from.pages.get(page).cloned().flatten();
+        *self.slot_mut(page) = from.pages.get(index(page)).cloned().flatten();
     }
 
     /// Sets the length and zeroes everything after it.
@@ -149,11 +142,15 @@ impl Content {
     }
 
     fn page_mut(&mut self, page: u64) -> &mut [u8; PAGE_LEN] {
-        let pages = Arc::make_mut(&mut self.pages);
-        let page = index(page);
+        Arc::make_mut(self.slot_mut(page).get_or_insert_with(|| Arc::new([0; PAGE_LEN])))
+    }
+
+    /// Returns the element of the page table for `page`, extending the table if necessary.
+    fn slot_mut(&mut self, page: u64) -> &mut Option<Arc<[u8; PAGE_LEN]>> {
+        let (pages, page) = (Arc::make_mut(&mut self.pages), index(page));
         if pages.len() <= page {
             pages.resize(page + 1, None);
         }
-        Arc::make_mut(pages[page].get_or_insert_with(|| Arc::new([0; PAGE_LEN])))
+        &mut pages[page]
     }
 }

@@ -24,13 +24,12 @@ use std::{
 
 use super::{
     SimFs,
-    content::SECTOR,
     inode::Inode,
     rng::Rng,
     state::{DirChange, Ino, Names, State},
-    variants::{Choice, Variants},
+    variants::{Choice, Variants, combinations},
 };
-use crate::fs::Dir;
+use crate::fs::{Dir, SECTOR};
 
 /// Which combinations of unsynced directory changes can survive a power failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,7 +75,8 @@ const GARBAGE: u8 = 0xEE;
 /// A lazy iterator over crash states, created by [`SimFs::crash_images`].
 #[derive(Debug)]
 pub struct CrashImages {
-    frozen: Arc<State>,
+    /// The disk without its files, from which each state is built.
+    empty_disk: Arc<State>,
     namespaces: Vec<Namespace>,
     picks: std::vec::IntoIter<Pick>,
 }
@@ -91,7 +91,7 @@ impl CrashImages {
             None => sample(&namespaces, limit, rng),
         };
         picks.extend(corrupted_states(&namespaces, state, limit, rng));
-        Self { frozen: Arc::new(state.survivor()), namespaces, picks: picks.into_iter() }
+        Self { empty_disk: Arc::new(state.survivor()), namespaces, picks: picks.into_iter() }
     }
 }
 
@@ -101,14 +101,9 @@ impl Iterator for CrashImages {
     fn next(&mut self) -> Option<Image> {
         let pick = self.picks.next()?;
         let namespace = &self.namespaces[pick.namespace];
-        let mut state = (*self.frozen).clone();
+        let mut state = (*self.empty_disk).clone();
         for (ino, file) in &namespace.files {
-            let content = match &pick.kept {
-                Surviving::Old => file.content(&file.oldest()),
-                Surviving::New => file.content(&file.newest()),
-                Surviving::Chosen(choices) => file.content(&choices[ino]),
-            };
-            let mut inode = Inode::settled(content);
+            let mut inode = Inode::settled(file.content(&pick.kept.choice(*ino, file)));
             inode.unreadable.clone_from(&file.unreadable);
             state.inodes.insert(*ino, inode);
         }
@@ -161,7 +156,7 @@ struct Pick {
 }
 
 /// Which contents survive.
-#[derive(Debug, Hash)]
+#[derive(Debug)]
 enum Surviving {
     /// The durable contents of every file.
     Old,
@@ -169,6 +164,16 @@ enum Surviving {
     New,
     /// An explicit choice for each file.
     Chosen(BTreeMap<Ino, Choice>),
+}
+
+impl Surviving {
+    fn choice(&self, ino: Ino, file: &Variants) -> Choice {
+        match self {
+            Self::Old => file.oldest(),
+            Self::New => file.newest(),
+            Self::Chosen(choices) => choices[&ino].clone(),
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -204,12 +209,7 @@ impl Pick {
         let mut hasher = DefaultHasher::new();
         self.namespace.hash(&mut hasher);
         for (ino, file) in &namespace.files {
-            let choice = match &self.kept {
-                Surviving::Old => file.canonical(&file.oldest()),
-                Surviving::New => file.canonical(&file.newest()),
-                Surviving::Chosen(choices) => file.canonical(&choices[ino]),
-            };
-            choice.hash(&mut hasher);
+            file.canonical(&self.kept.choice(*ino, file)).hash(&mut hasher);
         }
         hasher.finish()
     }
@@ -282,38 +282,26 @@ fn prefixes(
     disk: impl Fn(&DirChange) -> Dir,
 ) -> Vec<(Vec<bool>, Selection)> {
     let disks: BTreeSet<Dir> = pending.iter().map(|change| disk(change)).collect();
-    let mut masks = vec![vec![false; pending.len()]];
-    for one in disks {
-        let here = |change: &&DirChange| disk(change) == one;
-        let calls = pending.iter().copied().filter(here).map(|change| change.call + 1);
-        let ends: Vec<u64> = std::iter::once(0).chain(calls).collect();
-        let extended = |mask: &Vec<bool>, end: u64| {
-            let kept =
-                |(kept, change): (&bool, &&DirChange)| *kept || here(change) && change.call < end;
-            mask.iter().zip(pending).map(kept).collect()
-        };
-        masks = masks.iter().flat_map(|m| ends.iter().map(move |end| extended(m, *end))).collect();
-    }
-    masks.into_iter().map(|mask| (mask, Selection::Planned)).collect()
+    // For each disk, the possible numbers of the first call that is lost.
+    let ends = disks.iter().map(|&one| {
+        let calls = pending.iter().filter(|change| disk(change) == one).map(|c| c.call + 1);
+        std::iter::once(0).chain(calls).map(|end| (one, end)).collect()
+    });
+    let masks = combinations(ends).into_iter().map(|ends| {
+        let ends = BTreeMap::from_iter(ends);
+        pending.iter().map(|change| change.call < ends[&disk(change)]).collect()
+    });
+    masks.map(|mask| (mask, Selection::Planned)).collect()
 }
 
 /// Enumerates every state once.
 fn all(namespaces: &[Namespace]) -> Vec<Pick> {
     let mut picks = Vec::new();
     for (at, namespace) in namespaces.iter().enumerate() {
-        let mut choices = vec![BTreeMap::new()];
-        for (ino, file) in &namespace.files {
-            let mut longer = Vec::new();
-            for choice in &choices {
-                for one in file.all() {
-                    let mut more: BTreeMap<Ino, Choice> = choice.clone();
-                    more.insert(*ino, one);
-                    longer.push(more);
-                }
-            }
-            choices = longer;
+        for choices in combinations(namespace.files.values().map(|file| file.all())) {
+            let choices = namespace.files.keys().copied().zip(choices).collect();
+            picks.push(Pick::of(at, Surviving::Chosen(choices)));
         }
-        picks.extend(choices.into_iter().map(|choice| Pick::of(at, Surviving::Chosen(choice))));
     }
     picks
 }

@@ -10,26 +10,24 @@ use std::ops::Range;
 
 use super::{
     SimFs,
-    content::{Content, SECTOR},
+    content::Content,
     inode::Inode,
+    state::{Ino, State},
 };
-use crate::fs::Dir;
+use crate::fs::{Dir, SECTOR};
 
 impl SimFs {
     /// The names of the files in `dir`, sorted.
     #[must_use]
     pub fn names(&self, dir: Dir) -> Vec<String> {
-        let state = self.state();
-        let names = state.names.keys().filter(|(of, _)| *of == dir);
-        names.map(|(_, name)| name.to_string()).collect()
+        self.state().files(dir).map(|(name, _)| name.to_owned()).collect()
     }
 
     /// Returns the visible contents of a file, or `None` if it does not exist.
     #[must_use]
     pub fn read_file(&self, dir: Dir, name: &str) -> Option<Vec<u8>> {
         let state = self.state();
-        let ino = state.names.get(&(dir, name.into()))?;
-        Some(state.inode(*ino).live.to_vec())
+        Some(state.inode(state.find(dir, name)?).live.to_vec())
     }
 
     /// Returns the durable contents of a file, or `None` if its directory entry is not durable.
@@ -43,8 +41,7 @@ impl SimFs {
     /// Replaces the contents of a file, creating it if necessary.
     pub fn write_file(&self, dir: Dir, name: &str, bytes: &[u8]) {
         let mut state = self.state();
-        let found = state.names.get(&(dir, name.into())).copied();
-        if let Some(ino) = found {
+        if let Some(ino) = state.find(dir, name) {
             state.inode_mut(ino).replace(Content::of(bytes));
         } else {
             state.made = true;
@@ -80,9 +77,7 @@ impl SimFs {
     /// If either is missing.
     pub fn swap_files(&self, a: (Dir, &str), b: (Dir, &str)) {
         let mut state = self.state();
-        let [first, second] = [a, b].map(|(dir, name)| {
-            state.lookup(dir, name).unwrap_or_else(|_| panic!("no file {}/{name}", dir.name()))
-        });
+        let [first, second] = [a, b].map(|(dir, name)| existing_file(&state, dir, name));
         // The first file is unlinked between the two steps, so keep it alive with a handle.
         state.inode_mut(first).handles += 1;
         state.set_durable_entry(a.0, a.1, Some(second));
@@ -122,7 +117,7 @@ impl SimFs {
     #[must_use]
     pub fn replaced(&self, dir: Dir, name: &str) -> Vec<(u64, [u8; 512])> {
         let state = self.state();
-        let inode = state.names.get(&(dir, name.into())).map(|ino| state.inode(*ino));
+        let inode = state.find(dir, name).map(|ino| state.inode(ino));
         let replaced = inode.into_iter().flat_map(|inode| &inode.replaced);
         replaced.map(|(sector, bytes)| (*sector, *bytes)).collect()
     }
@@ -185,9 +180,11 @@ impl SimFs {
 
     fn with_file(&self, dir: Dir, name: &str, change: impl FnOnce(&mut Inode)) {
         let mut state = self.state();
-        match state.lookup(dir, name) {
-            Ok(ino) => change(state.inode_mut(ino)),
-            Err(_) => panic!("no file {}/{name}", dir.name()),
-        }
+        let ino = existing_file(&state, dir, name);
+        change(state.inode_mut(ino));
     }
+}
+
+fn existing_file(state: &State, dir: Dir, name: &str) -> Ino {
+    state.find(dir, name).unwrap_or_else(|| panic!("no file {}/{name}", dir.name()))
 }

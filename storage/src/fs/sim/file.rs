@@ -11,13 +11,12 @@ use bytes::Bytes;
 
 use super::{
     Call, Effect, SimFs, Step,
-    content::SECTOR,
     inode::Inode,
-    lock, run_with_fault,
+    run_with_fault,
     state::{Ino, Key, State},
     step_on,
 };
-use crate::fs::{Access, Dir, Errno, File};
+use crate::fs::{Access, Dir, Errno, File, SECTOR, lock_unpoisoned};
 
 /// Maximum length of a simulated file, in bytes.
 const FILE_LEN_MAX: u64 = 1 << 32;
@@ -70,19 +69,16 @@ impl SimFile {
 
     /// Fails if the file would have to be reopened but has been unlinked or replaced.
     fn check_linked(&self, state: &State) -> io::Result<()> {
-        let origin = lock(&self.origin);
+        let origin = lock_unpoisoned(&self.origin);
         let is_linked = origin.as_ref().is_none_or(|key| state.names.get(key) == Some(&self.ino));
         if is_linked { Ok(()) } else { Err(Errno::NOENT.into()) }
     }
 
-    /// Runs a mutating call on this file.
-    fn step<T>(
-        &self,
-        call: Call,
-        len: u64,
-        run: impl FnOnce(&mut State, Option<Effect>) -> io::Result<T>,
-    ) -> io::Result<T> {
-        self.fs.step(self.new_step(call, 0, len), run)
+    /// Runs a call that changes the file's length to `len` or reserves space up to it.
+    fn resize(&self, len: u64, run: impl FnOnce(&mut State) -> io::Result<()>) -> io::Result<()> {
+        self.hold()?;
+        let step = self.new_step(Call::Allocate, 0, len);
+        self.fs.step(step, |state, effect| run_with_fault(effect, || run(state)))
     }
 
     fn new_step(&self, call: Call, offset: u64, len: u64) -> Step {
@@ -138,7 +134,7 @@ impl File for SimFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.step(Call::Sync, 0, |state, effect| {
+        self.fs.step(self.new_step(Call::Sync, 0, 0), |state, effect| {
             state.may_sync()?;
             let block = state.block();
             let inode = state.inode_mut(self.ino);
@@ -162,30 +158,24 @@ impl File for SimFile {
     }
 
     fn allocate(&self, len: u64) -> io::Result<()> {
-        self.hold()?;
-        self.step(Call::Allocate, len, |state, effect| {
-            run_with_fault(effect, || {
-                if len == 0 {
-                    return Ok(());
-                }
-                self.writable(Some(len))?;
-                let free = state.free_pages_of(self.ino);
-                let inode = state.inode_mut(self.ino);
-                if inode.pages_to_allocate(len) > free {
-                    return Err(Errno::NOSPC.into());
-                }
-                inode.allocate(len);
-                Ok(())
-            })
+        self.resize(len, |state| {
+            if len == 0 {
+                return Ok(());
+            }
+            self.writable(Some(len))?;
+            let free = state.free_pages_of(self.ino);
+            let inode = state.inode_mut(self.ino);
+            if inode.pages_to_allocate(len) > free {
+                return Err(Errno::NOSPC.into());
+            }
+            inode.allocate(len);
+            Ok(())
         })
     }
 
     fn truncate(&self, len: u64) -> io::Result<()> {
-        self.hold()?;
-        self.step(Call::Allocate, len, |state, effect| {
-            run_with_fault(effect, || {
-                self.writable(Some(len)).map(|()| state.inode_mut(self.ino).truncate(len))
-            })
+        self.resize(len, |state| {
+            self.writable(Some(len)).map(|()| state.inode_mut(self.ino).truncate(len))
         })
     }
 
@@ -220,12 +210,12 @@ impl File for SimFile {
     }
 
     fn rest(&self, dir: Dir, name: &str) {
-        *lock(&self.origin) = Some((dir, name.into()));
+        *lock_unpoisoned(&self.origin) = Some((dir, name.into()));
     }
 
     fn hold(&self) -> io::Result<()> {
         self.check_linked(&self.fs.state())?;
-        *lock(&self.origin) = None;
+        *lock_unpoisoned(&self.origin) = None;
         Ok(())
     }
 }

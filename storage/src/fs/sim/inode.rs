@@ -18,7 +18,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::content::{Content, PAGE, SECTOR, SECTORS, Sector};
+use super::content::{Content, SECTORS, Sector};
+use crate::fs::{PAGE, SECTOR};
 
 /// A file, independent of its names.
 #[derive(Clone, Debug, Default)]
@@ -125,9 +126,7 @@ impl Inode {
     pub(super) fn sync(&mut self) {
         for page in std::mem::take(&mut self.dirty) {
             let sectors = page * SECTORS..(page + 1) * SECTORS;
-            let settled: Vec<u64> =
-                self.pending.range(sectors).map(|(sector, _)| *sector).collect();
-            for sector in settled {
+            while let Some((&sector, _)) = self.pending.range(sectors.clone()).next() {
                 self.replaced.insert(sector, self.durable.sector(sector));
                 self.pending.remove(&sector);
             }
@@ -155,13 +154,13 @@ impl Inode {
 
     /// Evicts the clean pages, so that readers see their durable contents.
     pub(super) fn evict_clean(&mut self) {
-        let lost: Vec<u64> = self.pending.keys().copied().collect();
-        for sector in lost {
-            if !self.dirty.contains(&(sector / SECTORS)) {
+        self.pending.retain(|&sector, _| {
+            let is_dirty = self.dirty.contains(&(sector / SECTORS));
+            if !is_dirty {
                 self.live.set_sector(sector, &self.durable.sector(sector));
-                self.pending.remove(&sector);
             }
-        }
+            is_dirty
+        });
     }
 
     /// Simulates media corruption by applying `change` to every version of the sectors in the
@@ -198,17 +197,10 @@ impl Inode {
 
     /// Returns how many of `len` bytes at `offset` can be written if `free` pages are available.
     pub(super) fn fits(&self, offset: u64, len: u64, free: u64) -> u64 {
-        let end = offset + len;
-        let mut free = free;
-        for page in offset / PAGE..end.div_ceil(PAGE) {
-            if page >= self.reserved && !self.scattered.contains(&page) {
-                if free == 0 {
-                    return (page * PAGE).saturating_sub(offset);
-                }
-                free -= 1;
-            }
-        }
-        len
+        let pages = offset / PAGE..(offset + len).div_ceil(PAGE);
+        let mut new = pages.filter(|page| *page >= self.reserved && !self.scattered.contains(page));
+        let first_without_space = new.nth(usize::try_from(free).unwrap_or(usize::MAX));
+        first_without_space.map_or(len, |page| (page * PAGE).saturating_sub(offset))
     }
 
     /// Whether any byte of the range lies in a sector that cannot be read.

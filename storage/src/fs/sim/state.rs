@@ -21,12 +21,11 @@ use std::{
 
 use super::{
     Call, Fault, Step,
-    content::PAGE,
     fault::{Counts, Effect, power_off},
     inode::Inode,
     rng::Rng,
 };
-use crate::fs::{Dir, Errno};
+use crate::fs::{Dir, Errno, PAGE};
 
 /// Number of an inode within one simulated disk.
 pub(super) type Ino = u64;
@@ -54,9 +53,9 @@ impl DirChange {
         for (name, ino) in &self.names {
             let key = (self.dir, Arc::clone(name));
             match ino {
-                Some(ino) => drop(names.insert(key, *ino)),
-                None => drop(names.remove(&key)),
-            }
+                Some(ino) => names.insert(key, *ino),
+                None => names.remove(&key),
+            };
         }
     }
 }
@@ -87,8 +86,8 @@ pub(super) struct State {
     /// Whether syncs cannot flush the drive's cache, and whether this process has accepted that.
     pub(super) weak_sync: bool,
     pub(super) weak_sync_allowed: bool,
-    /// Which lock is held, if any.
-    pub(super) lock: Option<u64>,
+    pub(super) is_locked: bool,
+    /// How often the lock was acquired. The count identifies the holder in messages.
     pub(super) locks_taken: u64,
     pub(super) rng: Rng,
     pub(super) clock: u64,
@@ -194,7 +193,24 @@ impl State {
     /// Resolves a name to an inode.
     pub(super) fn lookup(&self, dir: Dir, name: &str) -> io::Result<Ino> {
         self.check_dirs_exist()?;
-        self.names.get(&(dir, name.into())).copied().ok_or_else(|| Errno::NOENT.into())
+        self.find(dir, name).ok_or_else(|| Errno::NOENT.into())
+    }
+
+    /// Like [`Self::lookup`], without an error.
+    pub(super) fn find(&self, dir: Dir, name: &str) -> Option<Ino> {
+        self.names.get(&(dir, name.into())).copied()
+    }
+
+    /// Returns the visible files of `dir`, sorted by name.
+    pub(super) fn files(&self, dir: Dir) -> impl Iterator<Item = (&str, &Inode)> {
+        let names = self.names.iter().filter(move |((of, _), _)| *of == dir);
+        names.map(|((_, name), ino)| (&**name, self.inode(*ino)))
+    }
+
+    /// Fails with `EEXIST` if a file or directory has this name.
+    fn check_unused(&self, dir: Dir, name: &str) -> io::Result<()> {
+        let is_used = self.find(dir, name).is_some() || dir.subdir(name).is_some();
+        if is_used { Err(Errno::EXIST.into()) } else { Ok(()) }
     }
 
     /// Fails if the directories have not been created.
@@ -230,32 +246,29 @@ impl State {
 
     pub(super) fn create(&mut self, dir: Dir, name: &str) -> io::Result<Ino> {
         self.check_dirs_exist()?;
-        if self.names.contains_key(&(dir, name.into())) || is_dir(dir, name) {
-            return Err(Errno::EXIST.into());
-        }
+        self.check_unused(dir, name)?;
         let ino = self.add(Inode::default());
-        self.change(vec![DirChange { call: 0, dir, names: vec![(name.into(), Some(ino))] }]);
+        self.record_call([self.change(dir, name, Some(ino))]);
         Ok(ino)
     }
 
     pub(super) fn rename(&mut self, from: (Dir, &str), to: (Dir, &str)) -> io::Result<()> {
         self.same_disk(from.0, to.0)?;
         let ino = self.lookup(from.0, from.1)?;
-        if is_dir(to.0, to.1) {
+        if to.0.subdir(to.1).is_some() {
             return Err(Errno::ISDIR.into());
         }
-        if from == to || self.names.get(&(to.0, to.1.into())) == Some(&ino) {
+        if self.find(to.0, to.1) == Some(ino) {
             return Ok(());
         }
-        let (removal, addition) = ((from.1.into(), None), (to.1.into(), Some(ino)));
-        self.change(if from.0 == to.0 {
-            vec![DirChange { call: 0, dir: to.0, names: vec![removal, addition] }]
+        let mut removal = self.change(from.0, from.1, None);
+        let addition = self.change(to.0, to.1, Some(ino));
+        if from.0 == to.0 {
+            removal.names.extend(addition.names);
+            self.record_call([removal]);
         } else {
-            vec![
-                DirChange { call: 0, dir: to.0, names: vec![addition] },
-                DirChange { call: 0, dir: from.0, names: vec![removal] },
-            ]
-        });
+            self.record_call([addition, removal]);
+        }
         Ok(())
     }
 
@@ -263,33 +276,28 @@ impl State {
     pub(super) fn link(&mut self, from: (Dir, &str), to: (Dir, &str)) -> io::Result<()> {
         self.same_disk(from.0, to.0)?;
         let ino = self.lookup(from.0, from.1)?;
-        if self.names.contains_key(&(to.0, to.1.into())) || is_dir(to.0, to.1) {
-            return Err(Errno::EXIST.into());
-        }
-        self.change(vec![DirChange { call: 0, dir: to.0, names: vec![(to.1.into(), Some(ino))] }]);
+        self.check_unused(to.0, to.1)?;
+        self.record_call([self.change(to.0, to.1, Some(ino))]);
         Ok(())
     }
 
     pub(super) fn unlink(&mut self, dir: Dir, name: &str) -> io::Result<()> {
-        if is_dir(dir, name) && self.made {
+        if dir.subdir(name).is_some() && self.made {
             return Err(Errno::ISDIR.into());
         }
         self.lookup(dir, name)?;
-        self.change(vec![DirChange { call: 0, dir, names: vec![(name.into(), None)] }]);
+        self.record_call([self.change(dir, name, None)]);
         Ok(())
     }
 
     pub(super) fn sync_dir(&mut self, dir: Dir) -> io::Result<()> {
         self.check_dirs_exist()?;
-        let (settled, pending): (Vec<_>, Vec<_>) =
-            std::mem::take(&mut self.changes).into_iter().partition(|change| change.dir == dir);
         let disk = self.disk(dir);
-        for change in settled {
+        for change in self.changes.extract_if(.., |change| change.dir == dir) {
             change.apply(&mut self.durable_names);
             let committed = self.committed.entry(disk).or_default();
             *committed = (*committed).max(change.call + 1);
         }
-        self.changes = pending;
         self.collect();
         Ok(())
     }
@@ -333,7 +341,7 @@ impl State {
             }
         }
         self.changes.retain(|change| !change.names.is_empty());
-        let settled = DirChange { call: 0, dir, names: vec![(name.into(), ino)] };
+        let settled = self.change(dir, name, ino);
         settled.apply(&mut self.names);
         settled.apply(&mut self.durable_names);
         if let Some(ino) = ino {
@@ -349,10 +357,14 @@ impl State {
         self.labels = names.iter().map(|(key, ino)| (*ino, key.clone())).collect();
     }
 
+    /// Describes how the current call points `name` to `ino`, or removes it.
+    fn change(&self, dir: Dir, name: &str, ino: Option<Ino>) -> DirChange {
+        DirChange { call: self.calls_on_names, dir, names: vec![(name.into(), ino)] }
+    }
+
     /// Applies the changes of one call and records them as pending.
-    fn change(&mut self, parts: Vec<DirChange>) {
-        for mut part in parts {
-            part.call = self.calls_on_names;
+    fn record_call(&mut self, parts: impl IntoIterator<Item = DirChange>) {
+        for part in parts {
             part.apply(&mut self.names);
             for (name, ino) in &part.names {
                 if let Some(ino) = ino {
@@ -362,17 +374,12 @@ impl State {
             self.changes.push(part);
         }
         self.calls_on_names += 1;
-        while self.changes.iter().filter(|change| change.dir == Dir::Tmp).count() > TMP_CHANGES_MAX
-        {
-            let oldest = self.changes.iter().position(|change| change.dir == Dir::Tmp);
-            let oldest = self.changes.remove(oldest.expect("`tmp/` has pending changes"));
+        let in_tmp = |change: &DirChange| change.dir == Dir::Tmp;
+        let excess =
+            self.changes.iter().filter(|c| in_tmp(c)).count().saturating_sub(TMP_CHANGES_MAX);
+        for oldest in self.changes.extract_if(.., |change| in_tmp(change)).take(excess) {
             oldest.apply(&mut self.durable_names);
         }
         self.collect();
     }
-}
-
-/// Whether the name is one of the root's sub-directories.
-pub(super) fn is_dir(dir: Dir, name: &str) -> bool {
-    dir == Dir::Root && Dir::ALL.iter().any(|sub| sub.name() == name)
 }

@@ -9,10 +9,11 @@
 use std::collections::BTreeSet;
 
 use super::{
-    content::{Content, SECTOR, Sector},
+    content::{Content, Sector, index},
     inode::Inode,
     rng::Rng,
 };
+use crate::fs::SECTOR;
 
 /// The possible lengths and sector versions of one file.
 #[derive(Debug)]
@@ -21,10 +22,18 @@ pub(super) struct Variants {
     /// Possible lengths, the durable one first.
     pub(super) lens: Vec<u64>,
     pub(super) newest_len: usize,
-    /// For each pending sector: its number, its versions (durable first) and the newest one's
-    /// position.
-    pub(super) sectors: Vec<(u64, Vec<Sector>, usize)>,
+    pub(super) sectors: Vec<PendingSector>,
     pub(super) unreadable: BTreeSet<u64>,
+}
+
+/// A sector that was written after the last successful sync.
+#[derive(Debug)]
+pub(super) struct PendingSector {
+    number: u64,
+    /// Its possible contents, the durable one first.
+    versions: Vec<Sector>,
+    /// The position in `versions` of the contents that readers see.
+    newest: usize,
 }
 
 /// The length and, for each pending sector, the content that survives: indexes into [`Variants`].
@@ -44,7 +53,7 @@ impl Variants {
             let old = inode.durable.sector(*sector);
             let versions: Vec<Sector> = std::iter::once(old).chain(newer.iter().copied()).collect();
             let newest = versions.iter().position(|version| *version == now).unwrap_or(0);
-            (*sector, versions, newest)
+            PendingSector { number: *sector, versions, newest }
         });
         Self {
             durable: inode.durable.clone(),
@@ -55,25 +64,10 @@ impl Variants {
         }
     }
 
-    /// Returns the first version of a sector that equals `version` within the file length `len`.
-    fn first_alike(&self, len: u64, at: usize, version: usize) -> usize {
-        let (sector, versions, _) = &self.sectors[at];
-        let seen = len.saturating_sub(sector * SECTOR).min(SECTOR);
-        let seen = usize::try_from(seen).expect("at most a sector");
-        let alike = |other: &Sector| other[..seen] == versions[version][..seen];
-        versions.iter().position(alike).unwrap_or(version)
-    }
-
-    /// Returns the versions of a sector that differ within the file length `len`.
-    fn distinct(&self, len: u64, at: usize) -> Vec<usize> {
-        let all = 0..self.sectors[at].1.len();
-        all.filter(|version| self.first_alike(len, at, *version) == *version).collect()
-    }
-
     pub(super) fn count(&self) -> Option<u64> {
         self.lens.iter().try_fold(0u64, |sum, len| {
-            let versions = (0..self.sectors.len()).map(|at| self.distinct(*len, at).len() as u64);
-            sum.checked_add(versions.into_iter().try_fold(1u64, u64::checked_mul)?)
+            let mut counts = self.sectors.iter().map(|sector| sector.distinct(*len).len() as u64);
+            sum.checked_add(counts.try_fold(1u64, u64::checked_mul)?)
         })
     }
 
@@ -81,15 +75,8 @@ impl Variants {
     pub(super) fn all(&self) -> Vec<Choice> {
         let mut all = Vec::new();
         for (len, bytes) in self.lens.iter().enumerate() {
-            let mut choices = vec![Choice { len, sectors: Vec::new() }];
-            for at in 0..self.sectors.len() {
-                let distinct = self.distinct(*bytes, at);
-                choices = choices
-                    .iter()
-                    .flat_map(|choice| distinct.iter().map(move |version| choice.with(*version)))
-                    .collect();
-            }
-            all.append(&mut choices);
+            let choices = combinations(self.sectors.iter().map(|sector| sector.distinct(*bytes)));
+            all.extend(choices.into_iter().map(|sectors| Choice { len, sectors }));
         }
         all
     }
@@ -99,15 +86,14 @@ impl Variants {
     }
 
     pub(super) fn newest(&self) -> Choice {
-        let sectors = self.sectors.iter().map(|(_, _, newest)| *newest).collect();
+        let sectors = self.sectors.iter().map(|sector| sector.newest).collect();
         Choice { len: self.newest_len, sectors }
     }
 
     pub(super) fn random(&self, rng: &mut Rng) -> Choice {
         let len = rng.below(self.lens.len());
-        let distinct = |at| self.distinct(self.lens[len], at);
-        let sectors = (0..self.sectors.len()).map(|at| {
-            let distinct = distinct(at);
+        let sectors = self.sectors.iter().map(|sector| {
+            let distinct = sector.distinct(self.lens[len]);
             distinct[rng.below(distinct.len())]
         });
         Choice { len, sectors: sectors.collect() }
@@ -116,15 +102,16 @@ impl Variants {
     /// Returns the choice in [`Self::all`] that has the same outcome.
     pub(super) fn canonical(&self, choice: &Choice) -> Choice {
         let len = self.lens[choice.len];
-        let same = |(at, version): (usize, &usize)| self.first_alike(len, at, *version);
-        Choice { len: choice.len, sectors: choice.sectors.iter().enumerate().map(same).collect() }
+        let chosen = self.sectors.iter().zip(&choice.sectors);
+        let sectors = chosen.map(|(sector, version)| sector.first_alike(len, *version)).collect();
+        Choice { len: choice.len, sectors }
     }
 
     pub(super) fn content(&self, choice: &Choice) -> Content {
         let mut content = self.durable.clone();
-        for ((sector, versions, _), version) in self.sectors.iter().zip(&choice.sectors) {
+        for (sector, version) in self.sectors.iter().zip(&choice.sectors) {
             if *version > 0 {
-                content.set_sector(*sector, &versions[*version]);
+                content.set_sector(sector.number, &sector.versions[*version]);
             }
         }
         content.cut(self.lens[choice.len]);
@@ -132,10 +119,24 @@ impl Variants {
     }
 }
 
-impl Choice {
-    fn with(&self, version: usize) -> Self {
-        let mut more = self.clone();
-        more.sectors.push(version);
-        more
+impl PendingSector {
+    /// Returns the first version that equals `version` within the file length `len`.
+    fn first_alike(&self, len: u64, version: usize) -> usize {
+        let seen = index(len.saturating_sub(self.number * SECTOR).min(SECTOR));
+        let alike = |other: &Sector| other[..seen] == self.versions[version][..seen];
+        self.versions.iter().position(alike).unwrap_or(version)
     }
+
+    /// Returns the versions that differ within the file length `len`.
+    fn distinct(&self, len: u64) -> Vec<usize> {
+        (0..self.versions.len()).filter(|at| self.first_alike(len, *at) == *at).collect()
+    }
+}
+
+/// Returns every way to take one element from each of `lists`. The last list varies fastest.
+pub(super) fn combinations<T: Clone>(lists: impl Iterator<Item = Vec<T>>) -> Vec<Vec<T>> {
+    lists.fold(vec![Vec::new()], |starts, list| {
+        let extend = |start: &Vec<T>, next: &T| [start, std::slice::from_ref(next)].concat();
+        starts.iter().flat_map(|start| list.iter().map(move |next| extend(start, next))).collect()
+    })
 }

@@ -21,7 +21,7 @@ use windows_sys::Win32::{
 };
 
 use super::system;
-use crate::fs::{Access, File, map, read_until_eof};
+use crate::fs::{Access, File, map, not_regular, read_until_eof};
 
 /// An open file.
 #[derive(Debug)]
@@ -132,10 +132,8 @@ pub(super) fn regular(file: fs::File) -> io::Result<fs::File> {
 }
 
 fn only_regular(kind: fs::FileType) -> io::Result<()> {
-    let what = match kind {
-        kind if kind.is_file() => return Ok(()),
-        kind if kind.is_dir() => "a directory",
-        _ => "a link",
-    };
-    Err(io::Error::new(ErrorKind::InvalidInput, format!("{what}, not a regular file")))
+    if kind.is_file() {
+        return Ok(());
+    }
+    Err(not_regular(if kind.is_dir() { "a directory" } else { "a link" }))
 }

@@ -55,7 +55,7 @@ pub(super) fn try_lock(file: &File, byte: LockByte, mode: LockMode) -> io::Resul
     let done = unsafe { LockFileEx(file.as_raw_handle(), flags, 0, 1, 0, &raw mut overlapped) };
     match succeeded(done) {
         Ok(()) => Ok(true),
-        Err(error) if is(&error, ERROR_LOCK_VIOLATION) || is(&error, ERROR_IO_PENDING) => Ok(false),
+        Err(error) if has_code(&error, &[ERROR_LOCK_VIOLATION, ERROR_IO_PENDING]) => Ok(false),
         Err(error) => Err(error),
     }
 }
@@ -111,6 +111,7 @@ fn succeeded(result: i32) -> io::Result<()> {
     if result == 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
 }
 
-fn is(error: &io::Error, number: u32) -> bool {
-    error.raw_os_error() == i32::try_from(number).ok()
+/// Returns whether `error` has one of these Windows error codes.
+pub(super) fn has_code(error: &io::Error, codes: &[u32]) -> bool {
+    error.raw_os_error().is_some_and(|code| codes.contains(&code.cast_unsigned()))
 }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::is_removed;
 use crate::{
     batch::{
-        BLOCK_MAX, Format, PAGE,
+        Format, PAGE,
         groups::{NewGroup, SharedState, rows::StateRow, seq_distance, summary::MarkerSummary},
         state::LogState,
         vectored::CachedBytes,
@@ -18,7 +18,7 @@ use crate::{
     entry::LogId,
     envelope::{Codec, Mode},
     error::{Error, Result},
-    fs::{Dir, Fs, SyncPoint},
+    fs::{BLOCK_MAX, Dir, Fs, SyncPoint},
     layout::{SegmentId, segment_name},
     options::Options,
     read::batch_cache::CachedBatch,
