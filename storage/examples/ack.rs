@@ -123,7 +123,7 @@ impl Failure {
 
 impl From<Error> for Failure {
     fn from(e: Error) -> Self {
-        let found = Error::behind(&e);
+        let found = Error::find_in(&e);
         let corrupt = matches!(found, Some(Error::Corrupt(_) | Error::Faulty { .. }));
         Self { code: if corrupt { 10 } else { 1 }, why: e.to_string() }
     }

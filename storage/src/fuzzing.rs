@@ -226,7 +226,7 @@ pub fn envelope(data: &[u8]) {
             assert!(!is_encrypted, "a forged entry was accepted");
             assert!(payload.len() <= 255 * input.len(), "decompression exceeded its bound");
         }
-        let slot = codec.unseal(Context::slot(log_id, 1, false), input);
+        let slot = codec.decrypt(Context::slot(log_id, 1, false), input);
         assert!(!is_encrypted || slot.is_err(), "a forged slot was accepted");
         let stored = codec.encode_entry(log_id, &Entry::with_id(id, input.clone()));
         let stored = stored.expect("the system provides random bytes");

@@ -115,7 +115,7 @@ impl Slot {
         value: &Bytes,
     ) -> Result<Self> {
         let context = Context::slot(log_id, key, class == Class::Promise);
-        Ok(Self { class, value: codec.seal(context, value.clone())? })
+        Ok(Self { class, value: codec.encrypt(context, value.clone())? })
     }
 
     /// Returns the value that the application stored in the slot `key` of the group `log_id`.
@@ -125,7 +125,7 @@ impl Slot {
         log_id: LogId,
         key: u64,
     ) -> Result<Bytes, InvalidEnvelope> {
-        codec.unseal(Context::slot(log_id, key, self.class == Class::Promise), &self.value)
+        codec.decrypt(Context::slot(log_id, key, self.class == Class::Promise), &self.value)
     }
 }
 

@@ -11,10 +11,11 @@ use super::{
     Encoding, InvalidEnvelope, Mode, SUPPORTED_FEATURES, Settings,
     compress::{compress, decompress},
     crypto::{BlockCipher, Secret, Xaes},
-    key::{KeyBlock, take_secret},
-    seal::{
-        Context, FORMAT_LZ4, Opener, SEALED_OVERHEAD, SEALED_PREFIX_LEN, Sealer, TAG_LEN, random,
+    encrypt::{
+        Context, Decryptor, ENCRYPTED_OVERHEAD, ENCRYPTED_PREFIX_LEN, Encryptor, FORMAT_LZ4,
+        TAG_LEN, random,
     },
+    key::{KeyBlock, take_secret},
 };
 use crate::{
     entry::{Entry, EntryId, LogId},
@@ -154,7 +155,7 @@ impl Codec {
         log_id: LogId,
         entries: impl Iterator<Item = (EntryId, Content)>,
     ) -> Result<Vec<Stored>> {
-        let mut sealing = match &self.scheme {
+        let mut encryption = match &self.scheme {
             Scheme::Plain => {
                 let unchanged = |envelope: Bytes| {
                     let crc = crc32fast::hash(&envelope).to_le_bytes();
@@ -163,7 +164,7 @@ impl Codec {
                 return Ok(entries.map(|(_, content)| unchanged(content.bytes)).collect());
             }
             Scheme::Compressed => None,
-            Scheme::Encrypted(keys) => Some((keys, Sealer::new(&keys.envelope)?)),
+            Scheme::Encrypted(keys) => Some((keys, Encryptor::new(&keys.envelope)?)),
         };
         let entries: Vec<_> = entries.collect();
         let overhead = self.mode().envelope_overhead();
@@ -171,11 +172,11 @@ impl Codec {
         let mut buf = BytesMut::with_capacity(len);
         let encode = |(id, content): (EntryId, Content)| {
             let mut checksum = PlainChecksum::from_slice(&content.crc.to_le_bytes());
-            if let Some((_, sealer)) = &mut sealing {
-                buf.put_slice(&[0; SEALED_PREFIX_LEN]);
+            if let Some((_, encryptor)) = &mut encryption {
+                buf.put_slice(&[0; ENCRYPTED_PREFIX_LEN]);
                 buf.put_slice(&content.bytes);
                 buf.put_slice(&[0; TAG_LEN]);
-                let nonce = sealer.seal(Context::entry(log_id, id), content.is_lz4, &mut buf);
+                let nonce = encryptor.encrypt(Context::entry(log_id, id), content.is_lz4, &mut buf);
                 checksum.0[4..].copy_from_slice(&nonce);
             } else {
                 buf.put_u8(if content.is_lz4 { FORMAT_LZ4 } else { 0 });
@@ -184,7 +185,7 @@ impl Codec {
             Stored { envelope: buf.split().freeze(), checksum }
         };
         let mut stored: Vec<_> = entries.into_iter().map(encode).collect();
-        if let Some((keys, _)) = sealing {
+        if let Some((keys, _)) = encryption {
             // A call costs about as much as encrypting a short entry, so pass many blocks to each.
             for run in stored.chunks_mut(BLOCKS_PER_CALL) {
                 let mut blocks = [[0; 16]; BLOCKS_PER_CALL];
@@ -205,7 +206,7 @@ impl Codec {
 
     /// Returns a decoder. Use one for all entries of a read, so that they share subkeys.
     pub(crate) fn decoder(&self) -> Decoder {
-        Decoder { codec: self.clone(), opener: Opener::default() }
+        Decoder { codec: self.clone(), decryptor: Decryptor::default() }
     }
 
     /// Returns the CRC of an entry's payload. It needs no envelope, so it works for a faulty entry.
@@ -218,43 +219,43 @@ impl Codec {
     }
 
     /// Returns `value` in an uncompressed envelope if the directory is encrypted, or else as it is.
-    pub(crate) fn seal(&self, context: Context, value: Bytes) -> Result<Bytes> {
+    pub(crate) fn encrypt(&self, context: Context, value: Bytes) -> Result<Bytes> {
         if self.mode() != Mode::Encrypted {
             return Ok(value);
         }
-        let mut envelope = vec![0; SEALED_OVERHEAD + value.len()];
-        envelope[SEALED_PREFIX_LEN..][..value.len()].copy_from_slice(&value);
-        self.seal_in_place(context, &mut envelope)?;
+        let mut envelope = vec![0; ENCRYPTED_OVERHEAD + value.len()];
+        envelope[ENCRYPTED_PREFIX_LEN..][..value.len()].copy_from_slice(&value);
+        self.encrypt_in_place(context, &mut envelope)?;
         Ok(envelope.into())
     }
 
-    /// Reverses [`Codec::seal`].
-    pub(crate) fn unseal(
+    /// Reverses [`Codec::encrypt`].
+    pub(crate) fn decrypt(
         &self,
         context: Context,
         stored: &Bytes,
     ) -> Result<Bytes, InvalidEnvelope> {
         let Scheme::Encrypted(keys) = &self.scheme else { return Ok(stored.clone()) };
-        let (value, is_lz4) = Opener::default().open(&keys.envelope, context, stored)?;
+        let (value, is_lz4) = Decryptor::default().decrypt(&keys.envelope, context, stored)?;
         if is_lz4 { Err(InvalidEnvelope) } else { Ok(value.into()) }
     }
 
-    /// Like [`Codec::seal`], for a value that has room for the rest of its envelope around it.
-    pub(crate) fn seal_in_place(&self, context: Context, envelope: &mut [u8]) -> Result<()> {
+    /// Like [`Codec::encrypt`], for a value that has room for the rest of its envelope around it.
+    pub(crate) fn encrypt_in_place(&self, context: Context, envelope: &mut [u8]) -> Result<()> {
         if let Scheme::Encrypted(keys) = &self.scheme {
-            Sealer::new(&keys.envelope)?.seal(context, false, envelope);
+            Encryptor::new(&keys.envelope)?.encrypt(context, false, envelope);
         }
         Ok(())
     }
 
-    /// Reverses [`Codec::seal_in_place`].
-    pub(crate) fn unseal_in_place(
+    /// Reverses [`Codec::encrypt_in_place`].
+    pub(crate) fn decrypt_in_place(
         &self,
         context: Context,
         envelope: &mut [u8],
     ) -> Result<(), InvalidEnvelope> {
         if let Scheme::Encrypted(keys) = &self.scheme {
-            Opener::default().open_in_place(&keys.envelope, context, envelope)?;
+            Decryptor::default().decrypt_in_place(&keys.envelope, context, envelope)?;
         }
         Ok(())
     }
@@ -278,7 +279,7 @@ impl fmt::Debug for Codec {
 /// Decodes entries; see [`Codec::decoder`].
 pub(crate) struct Decoder {
     codec: Codec,
-    opener: Opener,
+    decryptor: Decryptor,
 }
 
 impl fmt::Debug for Decoder {
@@ -305,7 +306,11 @@ impl Decoder {
             (Scheme::Compressed, [FORMAT_LZ4, content @ ..]) => decompress(content)?,
             (Scheme::Compressed, _) => return Err(InvalidEnvelope),
             (Scheme::Encrypted(keys), envelope) => {
-                match self.opener.open(&keys.envelope, Context::entry(log_id, id), envelope)? {
+                match self.decryptor.decrypt(
+                    &keys.envelope,
+                    Context::entry(log_id, id),
+                    envelope,
+                )? {
                     (content, true) => decompress(&content)?,
                     (payload, false) => return Ok(payload.into()),
                 }

@@ -105,7 +105,7 @@ pub(super) struct Subkey(LessSafeKey);
 
 impl Subkey {
     /// Encrypts `data` in place and returns the authentication tag.
-    pub(super) fn seal(&self, nonce: [u8; 12], associated: &[u8], data: &mut [u8]) -> [u8; 16] {
+    pub(super) fn encrypt(&self, nonce: [u8; 12], associated: &[u8], data: &mut [u8]) -> [u8; 16] {
         let nonce = Nonce::assume_unique_for_key(nonce);
         let tag = self.0.seal_in_place_separate_tag(nonce, Aad::from(associated), data);
         let tag = tag.expect("a message is shorter than GCM's limit of 64 GiB");
@@ -114,7 +114,7 @@ impl Subkey {
 
     /// Decrypts `data` in place. Returns false, and leaves `data` unspecified, if `tag` is wrong.
     #[must_use]
-    pub(super) fn open(
+    pub(super) fn decrypt(
         &self,
         nonce: [u8; 12],
         associated: &[u8],
@@ -148,10 +148,10 @@ mod tests {
         for (byte, associated, expected) in vectors {
             let key = Xaes::new(&Secret::take(&mut [byte; 32]).unwrap()).subkey(b"ABCDEFGHIJKL");
             let (nonce, mut data) = (*b"MNOPQRSTUVWX", *b"XAES-256-GCM");
-            let tag = key.seal(nonce, associated.as_bytes(), &mut data);
+            let tag = key.encrypt(nonce, associated.as_bytes(), &mut data);
             assert_eq!(hex(&data) + &hex(&tag), expected);
-            assert!(!key.open(nonce, b"other", &mut data.clone(), tag));
-            assert!(key.open(nonce, associated.as_bytes(), &mut data, tag));
+            assert!(!key.decrypt(nonce, b"other", &mut data.clone(), tag));
+            assert!(key.decrypt(nonce, associated.as_bytes(), &mut data, tag));
             assert_eq!(&data, b"XAES-256-GCM");
         }
     }

@@ -13,8 +13,11 @@ use std::{
 
 use super::{
     crypto::{self, Secret, Xaes},
+    encrypt::{
+        Context, Decryptor, ENCRYPTED_OVERHEAD, ENCRYPTED_PREFIX_LEN, Encryptor, FORMAT_XAES,
+        random,
+    },
     key_file,
-    seal::{Context, FORMAT_XAES, Opener, SEALED_OVERHEAD, SEALED_PREFIX_LEN, Sealer, random},
 };
 use crate::{
     entry::LogId,
@@ -112,10 +115,10 @@ pub(crate) struct KeyBlock([u8; KEY_BLOCK_LEN]);
 impl KeyBlock {
     /// Wraps the data key of the directory `log_id`.
     pub(super) fn wrap(data_key: &Secret, master: &MasterKey, log_id: LogId) -> Result<Self> {
-        let mut sealer = Sealer::new(&master.wrapping_key())?;
-        let mut envelope = [0; SEALED_OVERHEAD + 32];
-        envelope[SEALED_PREFIX_LEN..][..32].copy_from_slice(data_key.expose());
-        sealer.seal(Context::data_key(log_id, master.id), false, &mut envelope);
+        let mut encryptor = Encryptor::new(&master.wrapping_key())?;
+        let mut envelope = [0; ENCRYPTED_OVERHEAD + 32];
+        envelope[ENCRYPTED_PREFIX_LEN..][..32].copy_from_slice(data_key.expose());
+        encryptor.encrypt(Context::data_key(log_id, master.id), false, &mut envelope);
         let mut block = [0; KEY_BLOCK_LEN];
         block[..ID_LEN].copy_from_slice(&master.id.0);
         // The format byte is constant and is not stored.
@@ -132,10 +135,10 @@ impl KeyBlock {
             let given = keys.iter().map(MasterKey::id).collect();
             return Err(KeyError::Missing { needed: id, given });
         };
-        let mut envelope = [FORMAT_XAES; SEALED_OVERHEAD + 32];
+        let mut envelope = [FORMAT_XAES; ENCRYPTED_OVERHEAD + 32];
         envelope[1..].copy_from_slice(&self.0[ID_LEN..CRC_OFFSET]);
-        let secret = Opener::default()
-            .open_in_place(&master.wrapping_key(), Context::data_key(log_id, id), &mut envelope)
+        let secret = Decryptor::default()
+            .decrypt_in_place(&master.wrapping_key(), Context::data_key(log_id, id), &mut envelope)
             .ok()
             .and_then(|content| Secret::take(content.try_into().ok()?));
         crypto::erase(&mut envelope);

@@ -25,9 +25,9 @@ mod codec;
 mod compress;
 #[cfg_attr(not(feature = "encryption"), path = "no_crypto.rs")]
 mod crypto;
+mod encrypt;
 mod key;
 mod key_file;
-mod seal;
 #[cfg(test)]
 mod tests;
 
@@ -38,8 +38,8 @@ pub(crate) use self::codec::Stored;
 pub use self::key::MasterKey;
 pub(crate) use self::{
     codec::{Codec, Content, Decoder, PlainChecksum},
+    encrypt::{Context, ENCRYPTED_OVERHEAD, ENCRYPTED_PREFIX_LEN, SnapshotPart, random},
     key::{KEY_BLOCK_LEN, KeyBlock},
-    seal::{Context, SEALED_OVERHEAD, SEALED_PREFIX_LEN, SnapshotPart, random},
 };
 pub use crate::error::KeyId;
 
@@ -90,7 +90,7 @@ impl Mode {
         match self {
             Self::Plain => 0,
             Self::Compressed => 1,
-            Self::Encrypted => SEALED_OVERHEAD,
+            Self::Encrypted => ENCRYPTED_OVERHEAD,
         }
     }
 
@@ -99,7 +99,7 @@ impl Mode {
     pub(crate) const fn slot_overhead(self) -> usize {
         match self {
             Self::Plain | Self::Compressed => 0,
-            Self::Encrypted => SEALED_OVERHEAD,
+            Self::Encrypted => ENCRYPTED_OVERHEAD,
         }
     }
 

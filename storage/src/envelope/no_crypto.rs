@@ -56,11 +56,11 @@ impl Xaes {
 pub(super) struct Subkey(Infallible);
 
 impl Subkey {
-    pub(super) fn seal(&self, _: [u8; 12], _: &[u8], _: &mut [u8]) -> [u8; 16] {
+    pub(super) fn encrypt(&self, _: [u8; 12], _: &[u8], _: &mut [u8]) -> [u8; 16] {
         match self.0 {}
     }
 
-    pub(super) fn open(&self, _: [u8; 12], _: &[u8], _: &mut [u8], _: [u8; 16]) -> bool {
+    pub(super) fn decrypt(&self, _: [u8; 12], _: &[u8], _: &mut [u8], _: [u8; 16]) -> bool {
         match self.0 {}
     }
 }

@@ -16,16 +16,16 @@ impl Error {
     ///
     /// let failed: io::Error = Log::open("/nowhere", Options::new()).unwrap_err().into();
     /// let wrapped = io::Error::other(failed);
-    /// assert!(matches!(Error::behind(&wrapped), Some(Error::NotALog { .. })));
+    /// assert!(matches!(Error::find_in(&wrapped), Some(Error::NotALog { .. })));
     /// ```
     #[must_use]
-    pub fn behind<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a Self> {
+    pub fn find_in<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a Self> {
         let mut next = Some(error);
         while let Some(error) = next {
             match error.downcast_ref::<Self>() {
                 // An I/O error may itself wrap a more specific hardlog error.
                 Some(ours @ (Self::Io { source, .. } | Self::Full { source, .. })) => {
-                    return Self::behind(source).or(Some(ours));
+                    return Self::find_in(source).or(Some(ours));
                 }
                 Some(ours) => return Some(ours),
                 None => {}
@@ -37,6 +37,12 @@ impl Error {
             };
         }
         None
+    }
+
+    /// The former name of [`Error::find_in`].
+    #[must_use]
+    pub fn behind<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a Self> {
+        Self::find_in(error)
     }
 
     fn kind(&self) -> ErrorKind {
@@ -81,7 +87,7 @@ impl From<io::Error> for Error {
             Ok(ours) => return ours,
             Err(other) => other,
         };
-        match Self::behind(&error) {
+        match Self::find_in(&error) {
             Some(Self::Corrupt(damage)) => Self::Corrupt(damage.clone()),
             Some(Self::Faulty { id }) => Self::Faulty { id: *id },
             _ => Self::io("", "", error),
@@ -119,13 +125,13 @@ mod tests {
         ];
         for (at, wrap) in wraps.iter().enumerate() {
             let wrapped = wrap(damage());
-            assert!(matches!(Error::behind(&wrapped), Some(Error::Corrupt(_))), "{at}");
+            assert!(matches!(Error::find_in(&wrapped), Some(Error::Corrupt(_))), "{at}");
             let back = Error::from(wrapped);
-            let ours = Error::behind(&back).expect("itself at least");
+            let ours = Error::find_in(&back).expect("itself at least");
             assert!(matches!(ours, Error::Corrupt(_)), "{at}: {back:?}");
             assert_eq!(ours.to_string(), message, "{at}");
             let back = Error::from(wrap(faulty()));
-            assert!(matches!(Error::behind(&back), Some(Error::Faulty { .. })), "{at}: {back:?}");
+            assert!(matches!(Error::find_in(&back), Some(Error::Faulty { .. })), "{at}: {back:?}");
         }
         assert_eq!(io::Error::from(damage()).kind(), ErrorKind::InvalidData);
     }
@@ -142,6 +148,6 @@ mod tests {
         assert_eq!(io::Error::from(full).kind(), ErrorKind::StorageFull);
         let named = Error::io("open", "n1", gone());
         assert_eq!(named.to_string(), format!("open n1: {}", gone()));
-        assert!(Error::behind(&gone()).is_none());
+        assert!(Error::find_in(&gone()).is_none());
     }
 }

@@ -24,7 +24,7 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 pub enum Error {
     // ---- I/O failures
     /// An operating system call failed. A failed write or sync may still have taken effect.
-    #[error("{}{source}", place(op, path))]
+    #[error("{}{source}", io_prefix(op, path))]
     Io {
         /// The operation. Empty if the error was converted from an `io::Error`.
         op: &'static str,
@@ -35,7 +35,7 @@ pub enum Error {
     },
     /// Out of space: `ENOSPC`, a quota or a file size limit. Reads, votes and trims still work
     /// within the log's reserve, and appends resume once space is available.
-    #[error("{}out of space: {source}", place(op, path))]
+    #[error("{}out of space: {source}", io_prefix(op, path))]
     Full {
         /// The operation.
         op: &'static str,
@@ -399,8 +399,9 @@ impl Damage {
     /// The log's directory.
     fn dir(&self) -> &Path {
         // If all files are missing, `file` is the directory itself.
-        let ours = |extension: &OsStr| ["wal", "idx", "snap"].map(OsStr::new).contains(&extension);
-        if !self.file.extension().is_some_and(ours) {
+        let is_log_file =
+            |extension: &OsStr| ["wal", "idx", "snap"].map(OsStr::new).contains(&extension);
+        if !self.file.extension().is_some_and(is_log_file) {
             return &self.file;
         }
         // Snapshots are in a subdirectory.
@@ -410,7 +411,7 @@ impl Damage {
 }
 
 /// The prefix of an I/O error message: the operation and the path.
-fn place(op: &str, path: &Path) -> String {
+fn io_prefix(op: &str, path: &Path) -> String {
     if op.is_empty() { String::new() } else { format!("{op} {}: ", path.display()) }
 }
 

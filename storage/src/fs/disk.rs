@@ -63,7 +63,7 @@ use self::{
     lock::DirLock,
 };
 use super::{
-    Access, BLOCK_MAX, Dir, File, Found, Fs, Kind, LockState, PAGE, check_name, holder_for_people,
+    Access, BLOCK_MAX, Dir, File, Found, Fs, Kind, LockState, PAGE, check_name, format_lock_holder,
 };
 
 /// Mode of new files. Owner-only, because entries may be unencrypted.
@@ -114,7 +114,7 @@ impl Fs for DiskFs {
             let mode = format!("{:o}", root.st_mode & 0o7777);
             tracing::warn!(path = %path.display(), mode, "other users can access the log");
         }
-        if self.dirs().make_subs()? {
+        if self.dirs().make_subdirs()? {
             // DURABILITY: a file is durable only if the entry of its subdirectory is.
             self.sync_dir(Dir::Root)?;
         }
@@ -220,7 +220,7 @@ impl Fs for DiskFs {
     }
 
     fn lock_holder(&self) -> Option<String> {
-        lock::text(self.dirs()).map(|text| holder_for_people(text.trim()))
+        lock::text(self.dirs()).map(|text| format_lock_holder(text.trim()))
     }
 
     fn lock_state(&self) -> LockState {
@@ -243,9 +243,9 @@ impl Fs for DiskFs {
         // The unit of writeback is a block or a memory page, whichever is larger. Clamp it, because
         // network file systems report a megabyte.
         let stat = self.dirs().get(Dir::Root).and_then(|root| Ok(rustix::fs::fstat(root)?));
-        let named = stat.ok().and_then(|stat| u64::try_from(stat.st_blksize).ok());
+        let reported = stat.ok().and_then(|stat| u64::try_from(stat.st_blksize).ok());
         let page = rustix::param::page_size() as u64;
-        named.unwrap_or(PAGE).max(page).clamp(PAGE, BLOCK_MAX).next_power_of_two()
+        reported.unwrap_or(PAGE).max(page).clamp(PAGE, BLOCK_MAX).next_power_of_two()
     }
 
     fn random(&self) -> io::Result<u64> {

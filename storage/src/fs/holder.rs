@@ -29,7 +29,7 @@ pub(super) fn read(read_start: impl FnOnce(&mut [u8]) -> io::Result<usize>) -> O
 /// Formats the holder text of a [`LockState`](super::LockState) for display, for example `process
 /// 12 on host, since 2023-11-14 22:13:20 UTC`. Unrecognized text is returned unchanged.
 #[must_use]
-pub fn holder_for_people(text: &str) -> String {
+pub fn format_lock_holder(text: &str) -> String {
     match parse(text) {
         Some(holder) => {
             format!("process {} on {}, since {}", holder.pid, holder.host, date(holder.since))
@@ -95,9 +95,9 @@ mod tests {
             (4_107_542_400, "2100-03-01 00:00:00 UTC"),
         ] {
             let text = format!("process 1 on h, since {seconds} (seconds after 1970, UTC)");
-            assert_eq!(holder_for_people(&text), format!("process 1 on h, since {expected}"));
+            assert_eq!(format_lock_holder(&text), format!("process 1 on h, since {expected}"));
         }
         assert!(!date(u64::MAX).is_empty());
-        assert_eq!(holder_for_people("process 7"), "process 7");
+        assert_eq!(format_lock_holder("process 7"), "process 7");
     }
 }

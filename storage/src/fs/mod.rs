@@ -42,7 +42,8 @@ use bytes::Bytes;
 #[cfg(all(unix, feature = "sim"))]
 use rustix::io::Errno;
 
-pub use self::holder::holder_for_people;
+// The second name is the released one. Hiding it would fail the semver check.
+pub use self::holder::{format_lock_holder, format_lock_holder as holder_for_people};
 #[cfg(all(windows, feature = "sim"))]
 use self::windows::Errno;
 
@@ -113,7 +114,7 @@ pub struct Found {
 }
 
 /// The state of a log's lock, determined without acquiring it. The string is the holder's
-/// description from `LOCK`, which [`holder_for_people`] formats for display.
+/// description from `LOCK`, which [`format_lock_holder`] formats for display.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LockState {
     /// The lock is not held.

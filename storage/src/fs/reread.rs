@@ -50,9 +50,9 @@ pub(crate) struct Reread(Arc<RereadShared>);
 #[derive(Debug)]
 struct RereadShared {
     fs: Arc<dyn Fs>,
-    waits: AtomicU32,
+    pauses_left: AtomicU32,
     /// The file name and the error of the first lost sector.
-    first: Mutex<Option<(String, io::Error)>>,
+    first_error: Mutex<Option<(String, io::Error)>>,
     lost: Mutex<BTreeMap<(Dir, String), Arc<LostSectors>>>,
 }
 
@@ -62,26 +62,28 @@ struct LostSectors(Mutex<BTreeSet<u64>>);
 
 impl Reread {
     pub(crate) fn new(fs: Arc<dyn Fs>) -> Self {
-        let (waits, first, lost) = (AtomicU32::new(PAUSES_MAX), Mutex::default(), Mutex::default());
-        Self(Arc::new(RereadShared { fs, waits, first, lost }))
+        let (pauses_left, first_error, lost) =
+            (AtomicU32::new(PAUSES_MAX), Mutex::default(), Mutex::default());
+        Self(Arc::new(RereadShared { fs, pauses_left, first_error, lost }))
     }
 
     /// Takes the file name and the error of the first lost sector. The error includes the offset.
     pub(crate) fn take_first_error(&self) -> Option<(String, io::Error)> {
-        lock_unpoisoned(&self.0.first).take()
+        lock_unpoisoned(&self.0.first_error).take()
     }
 
     /// Stops retrying, so new failures are returned as errors. Sectors that are already lost stay
     /// lost.
     pub(crate) fn stop_retrying(&self) {
-        self.0.waits.store(0, Relaxed);
+        self.0.pauses_left.store(0, Relaxed);
     }
 }
 
 impl RereadShared {
     /// Pauses before a retry. Returns false, without pausing, if the limit has been reached.
     fn wait(&self) -> bool {
-        let left = self.waits.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok();
+        let left =
+            self.pauses_left.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok();
         if left {
             self.fs.wait(RETRY_PAUSE);
         }
@@ -186,7 +188,7 @@ impl RereadFile {
         let Some(error) = first_error(failed) else { return };
         let name = &self.name;
         tracing::error!(name, bytes, %error, "read failed three times; treating data as corrupt");
-        lock_unpoisoned(&self.shared.first).get_or_insert_with(|| (name.clone(), error));
+        lock_unpoisoned(&self.shared.first_error).get_or_insert_with(|| (name.clone(), error));
     }
 }
 

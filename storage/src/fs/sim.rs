@@ -60,8 +60,11 @@ use std::{
     time::Duration,
 };
 
+// The name under which this type was released. Hiding it would fail the semver check.
+pub use self::crash::CorruptSector as Harm;
+
 pub use self::{
-    crash::{CrashImages, Harm, Image, Model},
+    crash::{CorruptSector, CrashImages, Image, Model},
     fault::{Call, EDQUOT, EIO, EMFILE, ENOSPC, EROFS, Effect, Fault, Step, When, is_power_off},
     rng::Rng,
 };
@@ -194,8 +197,14 @@ impl SimFs {
     /// Returns the number of calls that faults have affected. Tests should check it, because a
     /// fault that never triggers proves nothing.
     #[must_use]
+    pub fn faults_triggered(&self) -> u64 {
+        self.state().faults_triggered
+    }
+
+    /// The former name of [`SimFs::faults_triggered`].
+    #[must_use]
     pub fn struck(&self) -> u64 {
-        self.state().struck
+        self.faults_triggered()
     }
 
     /// Sets the capacity in bytes, or removes the limit with `None`. Space is allocated in 4 KiB
@@ -316,7 +325,7 @@ impl Fs for SimFs {
 
     fn make_dirs(&self) -> io::Result<()> {
         self.read_only_call(Call::MakeDirs, |state| {
-            state.made = true;
+            state.dirs_exist = true;
             Ok(())
         })
     }
@@ -335,7 +344,7 @@ impl Fs for SimFs {
     fn open(&self, dir: Dir, name: &str, access: Access) -> io::Result<Arc<dyn File>> {
         check_name(name)?;
         self.read_only_call(Call::Open, |state| {
-            if state.made && dir.subdir(name).is_some() {
+            if state.dirs_exist && dir.subdir(name).is_some() {
                 return Err(Errno::INVAL.into());
             }
             let ino = state.lookup(dir, name)?;
@@ -376,7 +385,7 @@ impl Fs for SimFs {
 
     fn sync_dir(&self, dir: Dir) -> io::Result<()> {
         self.step(step_on(Call::SyncDir, dir, ""), |state, effect| {
-            state.may_sync()?;
+            state.check_can_sync()?;
             match effect {
                 Some(Effect::Lie) => state.check_dirs_exist(),
                 other => run_with_fault(other, || state.sync_dir(dir)),
@@ -387,7 +396,7 @@ impl Fs for SimFs {
     fn check_sync(&self, weak: bool) -> io::Result<()> {
         let mut state = self.state();
         state.weak_sync_allowed = weak;
-        state.may_sync()
+        state.check_can_sync()
     }
 
     fn lock(&self) -> io::Result<Box<dyn Any + Send + Sync>> {

@@ -43,7 +43,7 @@ use windows_sys::Win32::{
 pub(super) use self::errno::Errno;
 use self::{file::DiskFile, lock::DirLock};
 use super::{
-    Access, Dir, File, Found, Fs, Kind, LockState, check_name, holder_for_people, lock_unpoisoned,
+    Access, Dir, File, Found, Fs, Kind, LockState, check_name, format_lock_holder, lock_unpoisoned,
 };
 
 /// How long a rename is retried. The log cannot continue without it.
@@ -217,7 +217,7 @@ impl Fs for DiskFs {
     }
 
     fn lock_holder(&self) -> Option<String> {
-        lock::text(&self.absolute_root).map(|text| holder_for_people(&text))
+        lock::text(&self.absolute_root).map(|text| format_lock_holder(&text))
     }
 
     fn lock_state(&self) -> LockState {

@@ -28,8 +28,8 @@ use crc32fast::Hasher;
 use crate::{
     entry::{EntryId, INDEX_MAX, LogId},
     envelope::{
-        Context, ENCRYPTED, KEY_BLOCK_LEN, SEALED_OVERHEAD, SEALED_PREFIX_LEN, SUPPORTED_FEATURES,
-        SnapshotPart,
+        Context, ENCRYPTED, ENCRYPTED_OVERHEAD, ENCRYPTED_PREFIX_LEN, KEY_BLOCK_LEN,
+        SUPPORTED_FEATURES, SnapshotPart,
     },
 };
 
@@ -42,9 +42,9 @@ pub(crate) const TRAILER_LEN: usize = 36;
 /// The maximum length of a snapshot's metadata, in bytes.
 pub const SNAPSHOT_META_MAX: usize = 64 * 1024;
 /// The bytes that encryption adds to the metadata field.
-pub(crate) const META_OVERHEAD: usize = KEY_BLOCK_LEN + SEALED_OVERHEAD;
+pub(crate) const META_OVERHEAD: usize = KEY_BLOCK_LEN + ENCRYPTED_OVERHEAD;
 /// The length of the closing envelope.
-const CLOSING_LEN: usize = SEALED_OVERHEAD + 12;
+const CLOSING_LEN: usize = ENCRYPTED_OVERHEAD + 12;
 /// The minimum chunk size, in bytes.
 pub(crate) const CHUNK_MIN: u32 = 4096;
 /// The maximum chunk size, in bytes.
@@ -95,7 +95,7 @@ impl SnapshotHeader {
     /// Returns the number of bytes before and after the payload in a chunk's stored bytes.
     pub(crate) const fn chunk_margins(&self) -> (usize, usize) {
         if self.is_encrypted {
-            (SEALED_PREFIX_LEN, SEALED_OVERHEAD - SEALED_PREFIX_LEN)
+            (ENCRYPTED_PREFIX_LEN, ENCRYPTED_OVERHEAD - ENCRYPTED_PREFIX_LEN)
         } else {
             (0, 0)
         }
@@ -235,7 +235,7 @@ pub(crate) fn chunk_header(
 
 /// The layout of a snapshot file, computed from its header and the stored length of its chunks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Geometry {
+pub(crate) struct FileLayout {
     /// The offset of chunk 0.
     base: u64,
     chunk_size: u64,
@@ -248,7 +248,7 @@ pub(crate) struct Geometry {
     pub(crate) file_len: u64,
 }
 
-impl Geometry {
+impl FileLayout {
     /// Returns `None` if the file length would exceed `i64::MAX`, or if the last chunk is too short
     /// to hold any payload.
     pub(crate) fn new(header: &SnapshotHeader, byte_count: u64) -> Option<Self> {

@@ -18,8 +18,8 @@ use crc32fast::Hasher;
 use super::{
     SnapshotInfo, SnapshotOffer,
     format::{
-        CHUNK_HEADER_LEN, Geometry, HEADER_LEN, MAJOR, MINOR, SnapshotHeader, SnapshotHeaderError,
-        TRAILER_LEN, Trailer, chunk_header, decode_closing,
+        CHUNK_HEADER_LEN, FileLayout, HEADER_LEN, MAJOR, MINOR, SnapshotHeader,
+        SnapshotHeaderError, TRAILER_LEN, Trailer, chunk_header, decode_closing,
     },
 };
 use crate::{
@@ -49,7 +49,7 @@ pub struct SnapshotReader {
     /// `None` while the file is encrypted and has not been unlocked.
     plaintext: Option<Plaintext>,
     trailer: Trailer,
-    geometry: Geometry,
+    layout: FileLayout,
     /// The verified header and payload of the chunk whose number is in `loaded`.
     buf: Vec<u8>,
     loaded: Option<u64>,
@@ -110,11 +110,11 @@ impl SnapshotReader {
         let got = read(&mut raw, at)?;
         let (closing, raw) = raw[..got].split_at_checked(header.closing_len()).unwrap_or_default();
         let trailer = Trailer::decode(raw, header_crc);
-        let geometry = trailer.and_then(|t| Geometry::new(&header, t.byte_count));
-        let (Some(trailer), Some(geometry)) = (trailer, geometry) else {
+        let layout = trailer.and_then(|t| FileLayout::new(&header, t.byte_count));
+        let (Some(trailer), Some(layout)) = (trailer, layout) else {
             return Err(damage(at, Reason::Snapshot));
         };
-        if geometry.file_len != file_len || geometry.chunk_count != trailer.chunk_count {
+        if layout.file_len != file_len || layout.chunk_count != trailer.chunk_count {
             return Err(damage(at, Reason::Snapshot));
         }
         let stored_meta = Bytes::from(meta);
@@ -133,7 +133,7 @@ impl SnapshotReader {
             encoding,
             plaintext,
             trailer,
-            geometry,
+            layout,
             buf: Vec::new(),
             loaded: None,
             position: 0,
@@ -158,13 +158,13 @@ impl SnapshotReader {
             return Ok(());
         }
         let envelope = self.stored_meta.slice(KEY_BLOCK_LEN..);
-        let meta = codec.unseal(self.header.context(SnapshotPart::Meta), &envelope);
+        let meta = codec.decrypt(self.header.context(SnapshotPart::Meta), &envelope);
         let meta = meta.map_err(|InvalidEnvelope| self.damage_at(HEADER_LEN as u64))?;
-        let closing = codec.unseal(self.header.context(SnapshotPart::Closing), &self.closing);
+        let closing = codec.decrypt(self.header.context(SnapshotPart::Closing), &self.closing);
         let closing = closing.ok().and_then(|content| decode_closing(&content));
         let Some((_, payload_crc)) = closing.filter(|(len, _)| *len == self.len()) else {
             let tail_len = (self.closing.len() + TRAILER_LEN) as u64;
-            return Err(self.damage_at(self.geometry.file_len - tail_len));
+            return Err(self.damage_at(self.layout.file_len - tail_len));
         };
         self.plaintext = Some(Plaintext { codec: codec.clone(), meta, payload_crc });
         self.loaded = None;
@@ -187,7 +187,7 @@ impl SnapshotReader {
     /// Returns the payload length in bytes.
     #[must_use]
     pub fn len(&self) -> u64 {
-        self.geometry.payload_len
+        self.layout.payload_len
     }
 
     /// Returns whether the payload is empty.
@@ -199,7 +199,7 @@ impl SnapshotReader {
     /// Returns the mark that `commit` returned for this file.
     #[must_use]
     pub fn mark(&self) -> SnapshotMark {
-        let (size, crc) = (self.geometry.file_len, self.trailer.file_crc);
+        let (size, crc) = (self.layout.file_len, self.trailer.file_crc);
         SnapshotMark { id: self.header.id, size, crc }
     }
 
@@ -224,7 +224,7 @@ impl SnapshotReader {
         if position >= self.len() || buf.is_empty() {
             return Ok(0);
         }
-        let (number, within) = self.geometry.locate(position);
+        let (number, within) = self.layout.locate(position);
         if self.loaded != Some(number) {
             self.load(number)?;
         }
@@ -245,7 +245,7 @@ impl SnapshotReader {
         let (mut payload, mut file) = (Hasher::new(), Hasher::new());
         file.update(&front);
         file.update(&self.stored_meta);
-        for number in 0..self.geometry.chunk_count {
+        for number in 0..self.layout.chunk_count {
             let body = self.load(number)?;
             file.update(&self.buf[..CHUNK_HEADER_LEN]);
             file.combine(&body);
@@ -254,7 +254,7 @@ impl SnapshotReader {
         file.update(&self.closing);
         let sums = (payload.finalize(), file.finalize());
         if sums != (self.trailer.payload_crc, self.trailer.file_crc) {
-            let at = self.geometry.chunk_offset(self.geometry.chunk_count);
+            let at = self.layout.chunk_offset(self.layout.chunk_count);
             return Err(self.damage_at(at));
         }
         Ok(())
@@ -270,7 +270,7 @@ impl SnapshotReader {
             id: self.header.id,
             meta: self.meta().clone(),
             len: self.len(),
-            file_len: self.geometry.file_len,
+            file_len: self.layout.file_len,
             mark: Some(self.mark()),
             damage: None,
         }
@@ -280,7 +280,7 @@ impl SnapshotReader {
     /// unlocked. Returns the hasher of its stored bytes.
     fn load(&mut self, number: u64) -> Result<Hasher> {
         self.loaded = None;
-        let (len, offset) = (self.geometry.chunk_len(number), self.geometry.chunk_offset(number));
+        let (len, offset) = (self.layout.chunk_len(number), self.layout.chunk_offset(number));
         // `open` checked the chunk size against its limit and the layout against the file length.
         self.buf.resize(CHUNK_HEADER_LEN + len as usize, 0);
         let got = read_full(&*self.file, &mut self.buf, offset)
@@ -293,8 +293,8 @@ impl SnapshotReader {
         }
         if let Some(Plaintext { codec, .. }) = &self.plaintext {
             let context = self.header.context(SnapshotPart::Chunk(number));
-            let opened = codec.unseal_in_place(context, &mut self.buf[CHUNK_HEADER_LEN..]);
-            opened.map_err(|InvalidEnvelope| self.damage_at(offset))?;
+            let decrypted = codec.decrypt_in_place(context, &mut self.buf[CHUNK_HEADER_LEN..]);
+            decrypted.map_err(|InvalidEnvelope| self.damage_at(offset))?;
         }
         self.loaded = Some(number);
         Ok(body)

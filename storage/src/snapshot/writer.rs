@@ -103,8 +103,8 @@ impl SnapshotWriter {
             renamed: false,
         };
         writer.file_hasher.update(&front);
-        writer.put(&front).map_err(|e| Error::io("write", writer.path(), e))?;
-        writer.empty_buf();
+        writer.append(&front).map_err(|e| Error::io("write", writer.path(), e))?;
+        writer.reset_buf();
         Ok(writer)
     }
 
@@ -131,7 +131,7 @@ impl SnapshotWriter {
             is_encrypted: key_block.is_some(),
         };
         let mut field =
-            codec.seal(header.context(SnapshotPart::Meta), Bytes::copy_from_slice(meta))?;
+            codec.encrypt(header.context(SnapshotPart::Meta), Bytes::copy_from_slice(meta))?;
         if let Some(block) = key_block {
             field = [&block.as_bytes()[..], &field].concat().into();
         }
@@ -177,13 +177,14 @@ impl SnapshotWriter {
         let path = self.path();
         self.check_not_failed()?;
         if !self.buffered().is_empty() {
-            self.put_chunk().map_err(|e| Error::io("write", &path, e))?;
+            self.write_chunk().map_err(|e| Error::io("write", &path, e))?;
         }
         if self.header.is_encrypted {
             let content = encode_closing(self.payload_len, self.payload_crc()).into();
-            let closing = self.codec.seal(self.header.context(SnapshotPart::Closing), content)?;
+            let closing =
+                self.codec.encrypt(self.header.context(SnapshotPart::Closing), content)?;
             self.file_hasher.update(&closing);
-            self.put(&closing).map_err(|e| Error::io("write", &path, e))?;
+            self.append(&closing).map_err(|e| Error::io("write", &path, e))?;
         }
         let trailer = Trailer {
             chunk_count: self.chunk_count,
@@ -192,7 +193,7 @@ impl SnapshotWriter {
             file_crc: self.file_hasher.clone().finalize(),
         };
         let raw = trailer.encode(self.header_crc);
-        self.put(&raw).map_err(|e| Error::io("write", &path, e))?;
+        self.append(&raw).map_err(|e| Error::io("write", &path, e))?;
         let (files, name) = (&self.store.files, self.store.name(self.id()));
         // DURABILITY: sync the contents before the rename. Otherwise a power loss could leave an
         // incomplete file under the name of a snapshot that the log depends on.
@@ -233,12 +234,12 @@ impl SnapshotWriter {
         self.payload_hasher.update(&self.buf[CHUNK_HEADER_LEN + before..]);
         self.buf.resize(self.buf.len() + after, 0);
         let context = self.header.context(SnapshotPart::Chunk(self.chunk_count));
-        let sealed = self.codec.seal_in_place(context, &mut self.buf[CHUNK_HEADER_LEN..]);
-        Ok(sealed.inspect_err(|e| self.failed = Some(e.to_string()))?)
+        let encrypted = self.codec.encrypt_in_place(context, &mut self.buf[CHUNK_HEADER_LEN..]);
+        Ok(encrypted.inspect_err(|e| self.failed = Some(e.to_string()))?)
     }
 
     /// Writes the chunk in `buf`, which must not be empty, and resets the buffer.
-    fn put_chunk(&mut self) -> io::Result<()> {
+    fn write_chunk(&mut self) -> io::Result<()> {
         if self.header.is_encrypted {
             self.encrypt_chunk()?;
         }
@@ -257,19 +258,19 @@ impl SnapshotWriter {
         self.stored_len += len as u64;
         self.chunk_count += 1;
         let chunk = std::mem::take(&mut self.buf);
-        let result = self.put(&chunk);
+        let result = self.append(&chunk);
         self.buf = chunk;
-        self.empty_buf();
+        self.reset_buf();
         result
     }
 
-    fn empty_buf(&mut self) {
+    fn reset_buf(&mut self) {
         self.buf.clear();
         self.buf.resize(CHUNK_HEADER_LEN + self.header.chunk_margins().0, 0);
     }
 
     /// Appends `bytes` to the file, and records any error in `failed`.
-    fn put(&mut self, bytes: &[u8]) -> io::Result<()> {
+    fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         let end = self.offset + bytes.len() as u64;
         let done = self.store.files.permit.run(|| write_in_steps(&*self.file, bytes, self.offset));
         match &done {
@@ -291,7 +292,7 @@ impl Write for SnapshotWriter {
         self.buf.extend_from_slice(taken);
         self.payload_len += taken.len() as u64;
         if taken.len() == available {
-            self.put_chunk()?;
+            self.write_chunk()?;
         }
         Ok(taken.len())
     }

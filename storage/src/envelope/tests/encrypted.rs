@@ -82,16 +82,16 @@ fn entry_is_rejected_after_any_change_and_in_any_other_place() {
 #[test]
 fn slot_is_bound_to_its_group_number_and_class_and_is_never_compressed() {
     let (codec, value) = (codec(), Bytes::from(rows(4096)));
-    let stored = codec.seal(Context::slot(LOG, 3, true), value.clone()).unwrap();
+    let stored = codec.encrypt(Context::slot(LOG, 3, true), value.clone()).unwrap();
     assert_eq!(stored.len(), 4096 + Mode::Encrypted.slot_overhead());
-    assert_eq!(codec.unseal(Context::slot(LOG, 3, true), &stored), Ok(value.clone()));
+    assert_eq!(codec.decrypt(Context::slot(LOG, 3, true), &stored), Ok(value.clone()));
     for (log_id, key, is_promise) in [(LOG.of_group(1), 3, true), (LOG, 4, true), (LOG, 3, false)] {
         assert_eq!(
-            codec.unseal(Context::slot(log_id, key, is_promise), &stored),
+            codec.decrypt(Context::slot(log_id, key, is_promise), &stored),
             Err(InvalidEnvelope)
         );
     }
-    assert_eq!(codec.unseal(Context::slot(LOG, 3, true), &value), Err(InvalidEnvelope));
+    assert_eq!(codec.decrypt(Context::slot(LOG, 3, true), &value), Err(InvalidEnvelope));
 }
 
 #[test]

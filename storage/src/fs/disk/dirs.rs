@@ -46,7 +46,7 @@ pub(super) struct Dirs {
     /// Serializes probes for pins, which would otherwise mistake each other for a pin.
     pub(super) pin_probe: Mutex<()>,
     /// Indexed like [`Dir::ALL`]. The element for the root is unused.
-    subs: [Subdir; Dir::ALL.len()],
+    subdirs: [Subdir; Dir::ALL.len()],
 }
 
 #[derive(Debug, Default)]
@@ -65,14 +65,14 @@ impl Dirs {
             root: OnceLock::new(),
             locked: Arc::default(),
             pin_probe: Mutex::default(),
-            subs: Default::default(),
+            subdirs: Default::default(),
         }
     }
 
     /// Returns a handle of `dir`.
     pub(super) fn get(&self, dir: Dir) -> io::Result<Arc<File>> {
         if let Some(root) = self.root.get() {
-            return if dir == Dir::Root { Ok(Arc::clone(root)) } else { self.sub(root, dir) };
+            return if dir == Dir::Root { Ok(Arc::clone(root)) } else { self.subdir(root, dir) };
         }
         let fd = rustix::fs::open(&self.path, DIR_FLAGS, Mode::empty())?;
         self.root.get_or_init(|| Arc::new(fd.into()));
@@ -87,7 +87,7 @@ impl Dirs {
                     dir = dir.name(),
                     "subdirectory was deleted externally; recreating it"
                 );
-                self.make_sub(dir)?;
+                self.make_subdir(dir)?;
                 // DURABILITY: a file is durable only if the entry of its subdirectory is.
                 self.sync(Dir::Root)?;
                 self.get(dir)?
@@ -109,10 +109,10 @@ impl Dirs {
     }
 
     /// Creates the missing subdirectories. Returns whether any were missing.
-    pub(super) fn make_subs(&self) -> io::Result<bool> {
+    pub(super) fn make_subdirs(&self) -> io::Result<bool> {
         let mut created = false;
         for dir in Dir::SUBDIRS {
-            created |= self.make_sub(dir)?;
+            created |= self.make_subdir(dir)?;
             // Fails if something other than a directory has this name.
             self.get(dir)?;
         }
@@ -126,7 +126,7 @@ impl Dirs {
         Ok(created)
     }
 
-    fn make_sub(&self, dir: Dir) -> io::Result<bool> {
+    fn make_subdir(&self, dir: Dir) -> io::Result<bool> {
         match rustix::fs::mkdirat(self.get(Dir::Root)?, dir.name(), Mode::RWXU) {
             Ok(()) => Ok(true),
             Err(Errno::EXIST) => Ok(false),
@@ -135,10 +135,10 @@ impl Dirs {
     }
 
     /// Opens a subdirectory and checks that it is still on the same device.
-    fn sub(&self, root: &File, dir: Dir) -> io::Result<Arc<File>> {
-        let fd = open_sub(root, dir)?;
+    fn subdir(&self, root: &File, dir: Dir) -> io::Result<Arc<File>> {
+        let fd = open_subdir(root, dir)?;
         let disk = rustix::fs::fstat(&fd)?.st_dev;
-        if *self.subs[dir as usize].disk.get_or_init(|| disk) != disk {
+        if *self.subdirs[dir as usize].disk.get_or_init(|| disk) != disk {
             let message = "moved to another device while the log was open: check its mount";
             return Err(io::Error::other(format!("{}/ {message}", dir.name())));
         }
@@ -148,7 +148,7 @@ impl Dirs {
     /// Returns whether the subdirectory was previously seen on the root's device.
     fn was_on_root_device(&self, dir: Dir) -> bool {
         let disk = self.root.get().and_then(|root| rustix::fs::fstat(root).ok());
-        disk.is_some_and(|root| self.subs[dir as usize].disk.get() == Some(&root.st_dev))
+        disk.is_some_and(|root| self.subdirs[dir as usize].disk.get() == Some(&root.st_dev))
     }
 
     /// Syncs the parent directory of `path`, which must exist. `created` is true if this process
@@ -177,12 +177,12 @@ impl Dirs {
     }
 
     fn changed(&self, dir: Dir) -> MutexGuard<'_, Option<Arc<File>>> {
-        lock_unpoisoned(&self.subs[dir as usize].changed)
+        lock_unpoisoned(&self.subdirs[dir as usize].changed)
     }
 }
 
 /// Opens a subdirectory, following a symlink except for `tmp/`.
-fn open_sub(root: &File, dir: Dir) -> io::Result<File> {
+fn open_subdir(root: &File, dir: Dir) -> io::Result<File> {
     let name = dir.name();
     let follow = if dir == Dir::Tmp { OFlags::NOFOLLOW } else { OFlags::empty() };
     let problem = match rustix::fs::openat(root, name, DIR_FLAGS | follow, Mode::empty()) {

@@ -82,19 +82,19 @@ impl Disk {
     }
 
     /// Reopens an evicted file and checks its identity.
-    fn reopen(&self, origin: &ReopenInfo, access: Access) -> io::Result<fs::File> {
-        let file = match open(&self.dirs, origin.dir, &origin.name, access) {
+    fn reopen(&self, reopen_info: &ReopenInfo, access: Access) -> io::Result<fs::File> {
+        let file = match open(&self.dirs, reopen_info.dir, &reopen_info.name, access) {
             Err(error) if is_out_of_descriptors(&error) => {
                 self.retain(|handle| !handle.close(true));
-                open(&self.dirs, origin.dir, &origin.name, access)?
+                open(&self.dirs, reopen_info.dir, &reopen_info.name, access)?
             }
             other => other?,
         };
-        if is_same_file(&rustix::fs::fstat(&file)?, &origin.stat) {
+        if is_same_file(&rustix::fs::fstat(&file)?, &reopen_info.stat) {
             return Ok(file);
         }
         let what = "the file was replaced after it was opened";
-        Err(io::Error::other(format!("{}: {what}", origin.name)))
+        Err(io::Error::other(format!("{}: {what}", reopen_info.name)))
     }
 }
 
@@ -106,14 +106,14 @@ pub(super) struct DiskFile {
     maps: map::Maps,
 }
 
-/// Lock order: `origin`, then `file`. Readers lock `origin` only if the file is closed.
+/// Lock order: `reopen_info`, then `file`. Readers lock `reopen_info` only if the file is closed.
 #[derive(Debug)]
 struct Handle {
     access: Access,
     /// `None` while the file is evicted.
     file: RwLock<Option<fs::File>>,
     /// Where to reopen the file. Set only after [`File::rest`].
-    origin: Mutex<Option<ReopenInfo>>,
+    reopen_info: Mutex<Option<ReopenInfo>>,
     /// Whether the file was used since the last eviction pass.
     used: AtomicBool,
 }
@@ -155,10 +155,11 @@ impl Handle {
         if self.used.swap(false, Ordering::Relaxed) && !even_used {
             return false;
         }
-        let (Ok(origin), Ok(mut file)) = (self.origin.try_lock(), self.file.try_write()) else {
+        let (Ok(reopen_info), Ok(mut file)) = (self.reopen_info.try_lock(), self.file.try_write())
+        else {
             return false;
         };
-        if origin.is_some() {
+        if reopen_info.is_some() {
             *file = None;
         }
         true
@@ -167,8 +168,8 @@ impl Handle {
 
 impl DiskFile {
     pub(super) fn new(disk: &Arc<Disk>, file: fs::File, access: Access) -> Self {
-        let (file, origin) = (RwLock::new(Some(file)), Mutex::default());
-        let handle = Arc::new(Handle { access, file, origin, used: AtomicBool::new(false) });
+        let (file, reopen_info) = (RwLock::new(Some(file)), Mutex::default());
+        let handle = Arc::new(Handle { access, file, reopen_info, used: AtomicBool::new(false) });
         Self { disk: Arc::clone(disk), handle, maps: map::Maps::default() }
     }
 
@@ -183,7 +184,7 @@ impl DiskFile {
                 return Ok(OpenGuard(file));
             }
             drop(file);
-            if self.reopen(lock_unpoisoned(&self.handle.origin).as_ref())? {
+            if self.reopen(lock_unpoisoned(&self.handle.reopen_info).as_ref())? {
                 self.disk.opened(&self.handle);
             }
         }
@@ -196,12 +197,12 @@ impl DiskFile {
     }
 
     /// Reopens the file if it is closed, and returns true in that case. The caller holds the
-    /// `origin` lock.
-    fn reopen(&self, origin: Option<&ReopenInfo>) -> io::Result<bool> {
-        let Some(origin) = origin.filter(|_| self.handle.file().is_none()) else {
+    /// `reopen_info` lock.
+    fn reopen(&self, reopen_info: Option<&ReopenInfo>) -> io::Result<bool> {
+        let Some(reopen_info) = reopen_info.filter(|_| self.handle.file().is_none()) else {
             return Ok(false);
         };
-        let file = self.disk.reopen(origin, self.handle.access)?;
+        let file = self.disk.reopen(reopen_info, self.handle.access)?;
         *self.handle.file.write().unwrap_or_else(PoisonError::into_inner) = Some(file);
         Ok(true)
     }
@@ -281,18 +282,18 @@ impl File for DiskFile {
 
     fn rest(&self, dir: Dir, name: &str) {
         {
-            let mut origin = lock_unpoisoned(&self.handle.origin);
+            let mut reopen_info = lock_unpoisoned(&self.handle.reopen_info);
             let known = self.handle.file().as_ref().and_then(|file| rustix::fs::fstat(file).ok());
-            let Some(stat) = known.filter(|_| origin.is_none()) else { return };
-            *origin = Some(ReopenInfo { dir, name: name.to_owned(), stat });
+            let Some(stat) = known.filter(|_| reopen_info.is_none()) else { return };
+            *reopen_info = Some(ReopenInfo { dir, name: name.to_owned(), stat });
         }
         self.disk.opened(&self.handle);
     }
 
     fn hold(&self) -> io::Result<()> {
-        let mut origin = lock_unpoisoned(&self.handle.origin);
-        self.reopen(origin.as_ref())?;
-        *origin = None;
+        let mut reopen_info = lock_unpoisoned(&self.handle.reopen_info);
+        self.reopen(reopen_info.as_ref())?;
+        *reopen_info = None;
         Ok(())
     }
 }

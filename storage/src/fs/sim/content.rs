@@ -94,7 +94,7 @@ impl Content {
     }
 
     /// Sets the length and zeroes everything after it.
-    pub(super) fn cut(&mut self, len: u64) {
+    pub(super) fn set_len(&mut self, len: u64) {
         self.len = len;
         let (full, tail) = (len / PAGE, index(len % PAGE));
         let kept = full + u64::from(tail > 0);

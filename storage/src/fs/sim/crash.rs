@@ -48,12 +48,12 @@ pub struct Image {
     /// The disk after a restart: unlocked, with no unsynced changes and no scheduled faults.
     pub fs: SimFs,
     /// The sector corrupted by a failed writeback, if this state has one.
-    pub harmed: Option<Harm>,
+    pub harmed: Option<CorruptSector>,
 }
 
 /// A sector corrupted by a failed writeback. If a whole block is corrupt, its first sector.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Harm {
+pub struct CorruptSector {
     /// Directory of the file.
     pub dir: Dir,
     /// Name of the file.
@@ -78,7 +78,7 @@ pub struct CrashImages {
     /// The disk without its files, from which each state is built.
     empty_disk: Arc<State>,
     namespaces: Vec<Namespace>,
-    picks: std::vec::IntoIter<Pick>,
+    crashes: std::vec::IntoIter<CrashState>,
 }
 
 impl CrashImages {
@@ -86,12 +86,16 @@ impl CrashImages {
         let namespaces = namespaces(state, model, limit, rng);
         let count = |sum: u64, namespace: &Namespace| sum.checked_add(namespace.count()?);
         let total = namespaces.iter().try_fold(0, count).filter(|total| *total <= limit as u64);
-        let mut picks = match total {
+        let mut crashes = match total {
             Some(_) => all(&namespaces),
             None => sample(&namespaces, limit, rng),
         };
-        picks.extend(corrupted_states(&namespaces, state, limit, rng));
-        Self { empty_disk: Arc::new(state.survivor()), namespaces, picks: picks.into_iter() }
+        crashes.extend(corrupted_states(&namespaces, state, limit, rng));
+        Self {
+            empty_disk: Arc::new(state.without_files()),
+            namespaces,
+            crashes: crashes.into_iter(),
+        }
     }
 }
 
@@ -99,21 +103,21 @@ impl Iterator for CrashImages {
     type Item = Image;
 
     fn next(&mut self) -> Option<Image> {
-        let pick = self.picks.next()?;
-        let namespace = &self.namespaces[pick.namespace];
+        let crash = self.crashes.next()?;
+        let namespace = &self.namespaces[crash.namespace];
         let mut state = (*self.empty_disk).clone();
         for (ino, file) in &namespace.files {
-            let mut inode = Inode::settled(file.content(&pick.kept.choice(*ino, file)));
+            let mut inode = Inode::with_durable(file.content(&crash.kept.choice(*ino, file)));
             inode.unreadable.clone_from(&file.unreadable);
             state.inodes.insert(*ino, inode);
         }
         state.set_names(&namespace.names);
-        let harmed = pick.corruption.map(|corruption| corruption.apply(&mut state));
-        Some(Image { fs: SimFs::with(state), harmed })
+        let corrupted = crash.corruption.map(|corruption| corruption.apply(&mut state));
+        Some(Image { fs: SimFs::with(state), harmed: corrupted })
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
-        self.picks.size_hint()
+        self.crashes.size_hint()
     }
 }
 
@@ -149,7 +153,7 @@ impl Namespace {
 
 /// One crash state: a namespace and the surviving contents of its files.
 #[derive(Debug)]
-struct Pick {
+struct CrashState {
     namespace: usize,
     kept: Surviving,
     corruption: Option<Corruption>,
@@ -184,9 +188,9 @@ struct Corruption {
 }
 
 impl Corruption {
-    fn apply(self, state: &mut State) -> Harm {
+    fn apply(self, state: &mut State) -> CorruptSector {
         let (sector, unreadable) = (self.sector, self.unreadable);
-        let (dir, name) = state.label(self.ino);
+        let (dir, name) = state.last_name(self.ino);
         let len = state.whole_block.unwrap_or(SECTOR);
         let inode = state.inode_mut(self.ino);
         let len = len.min(inode.live.len - sector * SECTOR);
@@ -195,11 +199,11 @@ impl Corruption {
         } else {
             inode.corrupt(sector * SECTOR, len, |_, _| GARBAGE);
         }
-        Harm { dir, name: name.to_string(), sector, unreadable }
+        CorruptSector { dir, name: name.to_string(), sector, unreadable }
     }
 }
 
-impl Pick {
+impl CrashState {
     fn of(namespace: usize, kept: Surviving) -> Self {
         Self { namespace, kept, corruption: None }
     }
@@ -295,25 +299,25 @@ fn prefixes(
 }
 
 /// Enumerates every state once.
-fn all(namespaces: &[Namespace]) -> Vec<Pick> {
-    let mut picks = Vec::new();
+fn all(namespaces: &[Namespace]) -> Vec<CrashState> {
+    let mut crashes = Vec::new();
     for (at, namespace) in namespaces.iter().enumerate() {
         for choices in combinations(namespace.files.values().map(|file| file.all())) {
             let choices = namespace.files.keys().copied().zip(choices).collect();
-            picks.push(Pick::of(at, Surviving::Chosen(choices)));
+            crashes.push(CrashState::of(at, Surviving::Chosen(choices)));
         }
     }
-    picks
+    crashes
 }
 
 /// Samples up to `limit` states.
-fn sample(namespaces: &[Namespace], limit: usize, rng: &mut Rng) -> Vec<Pick> {
-    let old = |at| Pick::of(at, Surviving::Old);
-    let new = |at| Pick::of(at, Surviving::New);
+fn sample(namespaces: &[Namespace], limit: usize, rng: &mut Rng) -> Vec<CrashState> {
+    let old = |at| CrashState::of(at, Surviving::Old);
+    let new = |at| CrashState::of(at, Surviving::New);
     let last = namespaces.len() - 1;
-    let mut picks = vec![old(0), new(last)];
+    let mut crashes = vec![old(0), new(last)];
     if last > 0 {
-        picks.extend([new(0), old(last)]);
+        crashes.extend([new(0), old(last)]);
     }
     let mut boundary = Vec::new();
     for (at, namespace) in namespaces.iter().enumerate() {
@@ -337,30 +341,31 @@ fn sample(namespaces: &[Namespace], limit: usize, rng: &mut Rng) -> Vec<Pick> {
             all_but.entry(*ino).and_modify(|choice| put(choice, &file.oldest()));
             let mut only = namespaces[last].choice(Variants::oldest);
             only.entry(*ino).and_modify(|choice| put(choice, &file.newest()));
-            boundary
-                .extend([all_but, only].map(|choice| Pick::of(last, Surviving::Chosen(choice))));
+            boundary.extend(
+                [all_but, only].map(|choice| CrashState::of(last, Surviving::Chosen(choice))),
+            );
         }
     }
     let mut seen: HashSet<u64> = HashSet::new();
-    picks.retain(|pick| seen.insert(pick.digest(namespaces)));
-    picks.truncate(limit.max(1));
-    boundary.retain(|pick| !seen.contains(&pick.digest(namespaces)));
+    crashes.retain(|crash| seen.insert(crash.digest(namespaces)));
+    crashes.truncate(limit.max(1));
+    boundary.retain(|crash| !seen.contains(&crash.digest(namespaces)));
     rng.shuffle(&mut boundary);
-    boundary.truncate((limit / 4 * 3).saturating_sub(picks.len()));
-    picks.extend(boundary.into_iter().filter(|pick| seen.insert(pick.digest(namespaces))));
+    boundary.truncate((limit / 4 * 3).saturating_sub(crashes.len()));
+    crashes.extend(boundary.into_iter().filter(|crash| seen.insert(crash.digest(namespaces))));
     // More than `limit` states exist, but random draws may keep repeating, so bound the attempts.
     for _ in 0..limit.saturating_mul(4) {
-        if picks.len() >= limit {
+        if crashes.len() >= limit {
             break;
         }
         let at = rng.below(namespaces.len());
         let random = namespaces[at].choice(|file| file.random(rng));
-        let pick = Pick::of(at, Surviving::Chosen(random));
-        if seen.insert(pick.digest(namespaces)) {
-            picks.push(pick);
+        let crash = CrashState::of(at, Surviving::Chosen(random));
+        if seen.insert(crash.digest(namespaces)) {
+            crashes.push(crash);
         }
     }
-    picks
+    crashes
 }
 
 /// Returns up to `limit` states with one corrupt sector or block.
@@ -369,13 +374,13 @@ fn corrupted_states(
     state: &State,
     limit: usize,
     rng: &mut Rng,
-) -> Vec<Pick> {
-    let mut picks = Vec::new();
+) -> Vec<CrashState> {
+    let mut crashes = Vec::new();
     let step = state.whole_block.map_or(1, |block| block / SECTOR);
     for (at, namespace) in namespaces.iter().enumerate() {
         for (ino, file) in &namespace.files {
-            let harmed = &state.inode(*ino).at_risk;
-            for sector in harmed.iter().filter(|sector| sector.is_multiple_of(step)) {
+            let at_risk = &state.inode(*ino).at_risk;
+            for sector in at_risk.iter().filter(|sector| sector.is_multiple_of(step)) {
                 for unreadable in [false, true] {
                     let len = file.lens[if unreadable { file.newest_len } else { 0 }];
                     if sector * SECTOR >= len {
@@ -383,14 +388,14 @@ fn corrupted_states(
                     }
                     let kept = if unreadable { Surviving::New } else { Surviving::Old };
                     let corruption = Some(Corruption { ino: *ino, sector: *sector, unreadable });
-                    picks.push(Pick { namespace: at, kept, corruption });
+                    crashes.push(CrashState { namespace: at, kept, corruption });
                 }
             }
         }
     }
-    if picks.len() > limit {
-        rng.shuffle(&mut picks);
-        picks.truncate(limit);
+    if crashes.len() > limit {
+        rng.shuffle(&mut crashes);
+        crashes.truncate(limit);
     }
-    picks
+    crashes
 }

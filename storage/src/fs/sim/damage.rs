@@ -44,8 +44,8 @@ impl SimFs {
         if let Some(ino) = state.find(dir, name) {
             state.inode_mut(ino).replace(Content::of(bytes));
         } else {
-            state.made = true;
-            let ino = state.add(Inode::settled(Content::of(bytes)));
+            state.dirs_exist = true;
+            let ino = state.add(Inode::with_durable(Content::of(bytes)));
             state.set_durable_entry(dir, name, Some(ino));
         }
     }
@@ -57,7 +57,7 @@ impl SimFs {
     pub fn truncate_file(&self, dir: Dir, name: &str, len: u64) {
         self.with_file(dir, name, |inode| {
             let mut content = inode.live.clone();
-            content.cut(len);
+            content.set_len(len);
             inode.replace(content);
         });
     }
@@ -142,7 +142,7 @@ impl SimFs {
         let block = self.state().block();
         self.with_file(dir, name, |inode| {
             inode.fail_writeback(block);
-            inode.unreported = true;
+            inode.has_unreported_error = true;
         });
     }
 

@@ -82,11 +82,11 @@ impl SimFile {
     }
 
     fn new_step(&self, call: Call, offset: u64, len: u64) -> Step {
-        let (dir, name) = self.fs.state().label(self.ino);
+        let (dir, name) = self.fs.state().last_name(self.ino);
         Step { offset, len, ..step_on(call, dir, &name) }
     }
 
-    fn writable(&self, end: Option<u64>) -> io::Result<()> {
+    fn check_writable(&self, end: Option<u64>) -> io::Result<()> {
         match (self.access, end) {
             (Access::Read, _) => Err(Errno::BADF.into()),
             (Access::ReadWrite, Some(end)) if end <= FILE_LEN_MAX => Ok(()),
@@ -96,7 +96,7 @@ impl SimFile {
 
     fn write(&self, state: &mut State, buf: &[u8], offset: u64) -> io::Result<usize> {
         let len = buf.len() as u64;
-        self.writable(offset.checked_add(len))?;
+        self.check_writable(offset.checked_add(len))?;
         let free = state.free_pages_of(self.ino);
         let inode = state.inode_mut(self.ino);
         let fits = usize::try_from(inode.fits(offset, len, free)).expect("at most buf.len()");
@@ -126,7 +126,7 @@ impl File for SimFile {
                 self.write(state, &buf[..len.min(buf.len())], offset)?;
                 Err(io::Error::from_raw_os_error(errno))
             }
-            Some(Effect::Lie) => self.writable(Some(offset)).map(|()| buf.len()),
+            Some(Effect::Lie) => self.check_writable(Some(offset)).map(|()| buf.len()),
             other => run_with_fault(other, || self.write(state, buf, offset)),
         };
         let is_short = |written: &io::Result<usize>| !matches!(written, Ok(n) if *n == buf.len());
@@ -135,12 +135,12 @@ impl File for SimFile {
 
     fn sync(&self) -> io::Result<()> {
         self.fs.step(self.new_step(Call::Sync, 0, 0), |state, effect| {
-            state.may_sync()?;
+            state.check_can_sync()?;
             let block = state.block();
             let inode = state.inode_mut(self.ino);
             if let Some(Effect::Fail(errno) | Effect::Torn(_, errno)) = effect {
                 inode.fail_writeback(block);
-                inode.unreported = false;
+                inode.has_unreported_error = false;
                 return Err(io::Error::from_raw_os_error(errno));
             }
             if effect == Some(Effect::Lie) {
@@ -148,7 +148,11 @@ impl File for SimFile {
             }
             run_with_fault(effect, || {
                 inode.sync();
-                if std::mem::take(&mut inode.unreported) { Err(Errno::IO.into()) } else { Ok(()) }
+                if std::mem::take(&mut inode.has_unreported_error) {
+                    Err(Errno::IO.into())
+                } else {
+                    Ok(())
+                }
             })
         })
     }
@@ -162,7 +166,7 @@ impl File for SimFile {
             if len == 0 {
                 return Ok(());
             }
-            self.writable(Some(len))?;
+            self.check_writable(Some(len))?;
             let free = state.free_pages_of(self.ino);
             let inode = state.inode_mut(self.ino);
             if inode.pages_to_allocate(len) > free {
@@ -175,7 +179,7 @@ impl File for SimFile {
 
     fn truncate(&self, len: u64) -> io::Result<()> {
         self.resize(len, |state| {
-            self.writable(Some(len)).map(|()| state.inode_mut(self.ino).truncate(len))
+            self.check_writable(Some(len)).map(|()| state.inode_mut(self.ino).truncate(len))
         })
     }
 
@@ -226,14 +230,14 @@ impl Drop for SimFile {
         let inode = state.inode_mut(self.ino);
         inode.handles -= 1;
         if inode.handles == 0 {
-            state.collect();
+            state.drop_unreferenced();
         }
     }
 }
 
 impl fmt::Debug for SimFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (dir, name) = self.fs.state().label(self.ino);
+        let (dir, name) = self.fs.state().last_name(self.ino);
         write!(f, "SimFile({}/{name})", dir.name())
     }
 }

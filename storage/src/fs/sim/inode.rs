@@ -43,7 +43,7 @@ pub(super) struct Inode {
     /// Sectors that cannot be read.
     pub(super) unreadable: BTreeSet<u64>,
     /// Whether a writeback error has yet to be reported.
-    pub(super) unreported: bool,
+    pub(super) has_unreported_error: bool,
     /// Pages reserved from the start of the file.
     reserved: u64,
     /// Allocated pages after the reserved ones.
@@ -54,7 +54,7 @@ pub(super) struct Inode {
 
 impl Inode {
     /// Creates a file whose contents are entirely durable.
-    pub(super) fn settled(content: Content) -> Self {
+    pub(super) fn with_durable(content: Content) -> Self {
         let pages = content.len.div_ceil(PAGE);
         Self { live: content.clone(), durable: content, reserved: pages, ..Self::default() }
     }
@@ -67,7 +67,7 @@ impl Inode {
         self.dirty.clear();
         self.len_dirty = false;
         self.at_risk.clear();
-        self.unreported = false;
+        self.has_unreported_error = false;
     }
 
     /// Durably replaces the contents. Open handles stay valid.
@@ -110,7 +110,7 @@ impl Inode {
     /// Shortens the file. This is durable at once, because its space can be used again at once.
     pub(super) fn truncate(&mut self, len: u64) {
         for content in [&mut self.live, &mut self.durable] {
-            content.cut(len.min(content.len));
+            content.set_len(len.min(content.len));
         }
         let (pages, sectors) = (len.div_ceil(PAGE), len.div_ceil(SECTOR));
         self.reserved = self.reserved.min(pages);

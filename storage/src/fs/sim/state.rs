@@ -64,7 +64,7 @@ impl DirChange {
 #[derive(Clone, Debug, Default)]
 pub(super) struct State {
     /// Whether the directories exist; they are durable from the start.
-    pub(super) made: bool,
+    pub(super) dirs_exist: bool,
     pub(super) names: Names,
     pub(super) durable_names: Names,
     pub(super) changes: Vec<DirChange>,
@@ -72,10 +72,10 @@ pub(super) struct State {
     pub(super) mounts: BTreeMap<Dir, Option<u64>>,
     /// For each disk: under the journal model, changes by calls before this number are durable.
     committed: BTreeMap<Dir, u64>,
-    calls_on_names: u64,
+    next_dir_call: u64,
     pub(super) inodes: BTreeMap<Ino, Inode>,
     /// The newest name of each file, for messages.
-    labels: BTreeMap<Ino, Key>,
+    last_names: BTreeMap<Ino, Key>,
     next_ino: Ino,
     /// Capacity of the root's disk in bytes, if it is limited.
     pub(super) capacity: Option<u64>,
@@ -94,11 +94,11 @@ pub(super) struct State {
     pub(super) counts: Counts,
     pub(super) faults: Vec<Fault>,
     /// Number of faults triggered so far.
-    pub(super) struck: u64,
+    pub(super) faults_triggered: u64,
     /// The number of the mutating call at which the power fails.
     pub(super) cut_at: Option<u64>,
     /// Whether the power has failed.
-    pub(super) off: bool,
+    pub(super) is_power_off: bool,
     /// Steps so far, if recorded.
     pub(super) steps: Option<Vec<Step>>,
 }
@@ -107,13 +107,13 @@ impl State {
     /// Counts a call and returns the fault to apply, if any. Fails if the power is off.
     pub(super) fn begin(&mut self, call: Call) -> io::Result<Option<Effect>> {
         if call.mutates() && self.cut_at.is_some_and(|at| self.counts.mutating >= at) {
-            self.off = true;
+            self.is_power_off = true;
         }
-        if self.off {
+        if self.is_power_off {
             return Err(power_off());
         }
         let effect = self.counts.count(call, &self.faults);
-        self.struck += u64::from(effect.is_some());
+        self.faults_triggered += u64::from(effect.is_some());
         Ok(effect)
     }
 
@@ -123,7 +123,7 @@ impl State {
     }
 
     /// Fails if syncs cannot flush the drive's cache and that has not been allowed.
-    pub(super) fn may_sync(&self) -> io::Result<()> {
+    pub(super) fn check_can_sync(&self) -> io::Result<()> {
         let refused = self.weak_sync && !self.weak_sync_allowed;
         if refused { Err(io::ErrorKind::Unsupported.into()) } else { Ok(()) }
     }
@@ -135,9 +135,9 @@ impl State {
 
     /// Returns an empty disk with the same configuration, clock, random state and next inode
     /// number.
-    pub(super) fn survivor(&self) -> Self {
+    pub(super) fn without_files(&self) -> Self {
         Self {
-            made: self.made,
+            dirs_exist: self.dirs_exist,
             next_ino: self.next_ino,
             capacity: self.capacity,
             mounts: self.mounts.clone(),
@@ -157,13 +157,13 @@ impl State {
             durable_names: self.durable_names.clone(),
             changes: self.changes.clone(),
             committed: self.committed.clone(),
-            calls_on_names: self.calls_on_names,
+            next_dir_call: self.next_dir_call,
             inodes: self.inodes.clone(),
-            labels: self.labels.clone(),
-            ..self.survivor()
+            last_names: self.last_names.clone(),
+            ..self.without_files()
         };
         state.inodes.values_mut().for_each(|inode| inode.handles = 0);
-        state.collect();
+        state.drop_unreferenced();
         state
     }
 
@@ -171,7 +171,7 @@ impl State {
     pub(super) fn settle(&mut self) {
         self.durable_names.clone_from(&self.names);
         self.changes.clear();
-        self.collect();
+        self.drop_unreferenced();
         self.inodes.values_mut().for_each(Inode::settle);
     }
 
@@ -215,7 +215,7 @@ impl State {
 
     /// Fails if the directories have not been created.
     pub(super) fn check_dirs_exist(&self) -> io::Result<()> {
-        if self.made { Ok(()) } else { Err(Errno::NOENT.into()) }
+        if self.dirs_exist { Ok(()) } else { Err(Errno::NOENT.into()) }
     }
 
     pub(super) fn inode(&self, ino: Ino) -> &Inode {
@@ -232,8 +232,8 @@ impl State {
     }
 
     /// The newest name of a file.
-    pub(super) fn label(&self, ino: Ino) -> Key {
-        self.labels.get(&ino).cloned().unwrap_or_else(|| (Dir::Root, "".into()))
+    pub(super) fn last_name(&self, ino: Ino) -> Key {
+        self.last_names.get(&ino).cloned().unwrap_or_else(|| (Dir::Root, "".into()))
     }
 
     /// Adds an unlinked inode.
@@ -282,7 +282,7 @@ impl State {
     }
 
     pub(super) fn unlink(&mut self, dir: Dir, name: &str) -> io::Result<()> {
-        if dir.subdir(name).is_some() && self.made {
+        if dir.subdir(name).is_some() && self.dirs_exist {
             return Err(Errno::ISDIR.into());
         }
         self.lookup(dir, name)?;
@@ -298,7 +298,7 @@ impl State {
             let committed = self.committed.entry(disk).or_default();
             *committed = (*committed).max(change.call + 1);
         }
-        self.collect();
+        self.drop_unreferenced();
         Ok(())
     }
 
@@ -308,7 +308,7 @@ impl State {
         let named: BTreeSet<Ino> = self.names.values().copied().collect();
         let held = self.inodes.iter().filter(|(i, inode)| named.contains(i) || inode.handles > 0);
         // Files never move between disks, so the most recent name identifies the disk.
-        let here = held.filter(|(ino, _)| self.disk(self.label(**ino).0) == disk);
+        let here = held.filter(|(ino, _)| self.disk(self.last_name(**ino).0) == disk);
         here.map(|(_, inode)| inode.pages() * PAGE).sum()
     }
 
@@ -320,17 +320,17 @@ impl State {
 
     /// Returns the free pages available to a file, or `u64::MAX` if there is no limit.
     pub(super) fn free_pages_of(&self, ino: Ino) -> u64 {
-        self.free_pages(self.label(ino).0).unwrap_or(u64::MAX)
+        self.free_pages(self.last_name(ino).0).unwrap_or(u64::MAX)
     }
 
     /// Drops the inodes that are no longer referenced.
-    pub(super) fn collect(&mut self) {
+    pub(super) fn drop_unreferenced(&mut self) {
         let mut referenced: BTreeSet<Ino> = self.names.values().copied().collect();
         referenced.extend(self.durable_names.values());
         referenced
             .extend(self.changes.iter().flat_map(|change| &change.names).filter_map(|(_, i)| *i));
         self.inodes.retain(|ino, inode| inode.handles > 0 || referenced.contains(ino));
-        self.labels.retain(|ino, _| self.inodes.contains_key(ino));
+        self.last_names.retain(|ino, _| self.inodes.contains_key(ino));
     }
 
     /// Sets or removes a directory entry durably, discarding pending changes to that name.
@@ -345,21 +345,21 @@ impl State {
         settled.apply(&mut self.names);
         settled.apply(&mut self.durable_names);
         if let Some(ino) = ino {
-            self.labels.insert(ino, (dir, name.into()));
+            self.last_names.insert(ino, (dir, name.into()));
         }
-        self.collect();
+        self.drop_unreferenced();
     }
 
     /// Replaces all directory entries with `names` and makes them durable.
     pub(super) fn set_names(&mut self, names: &Names) {
         self.durable_names.clone_from(names);
         self.names.clone_from(names);
-        self.labels = names.iter().map(|(key, ino)| (*ino, key.clone())).collect();
+        self.last_names = names.iter().map(|(key, ino)| (*ino, key.clone())).collect();
     }
 
     /// Describes how the current call points `name` to `ino`, or removes it.
     fn change(&self, dir: Dir, name: &str, ino: Option<Ino>) -> DirChange {
-        DirChange { call: self.calls_on_names, dir, names: vec![(name.into(), ino)] }
+        DirChange { call: self.next_dir_call, dir, names: vec![(name.into(), ino)] }
     }
 
     /// Applies the changes of one call and records them as pending.
@@ -368,18 +368,18 @@ impl State {
             part.apply(&mut self.names);
             for (name, ino) in &part.names {
                 if let Some(ino) = ino {
-                    self.labels.insert(*ino, (part.dir, Arc::clone(name)));
+                    self.last_names.insert(*ino, (part.dir, Arc::clone(name)));
                 }
             }
             self.changes.push(part);
         }
-        self.calls_on_names += 1;
+        self.next_dir_call += 1;
         let in_tmp = |change: &DirChange| change.dir == Dir::Tmp;
         let excess =
             self.changes.iter().filter(|c| in_tmp(c)).count().saturating_sub(TMP_CHANGES_MAX);
         for oldest in self.changes.extract_if(.., |change| in_tmp(change)).take(excess) {
             oldest.apply(&mut self.durable_names);
         }
-        self.collect();
+        self.drop_unreferenced();
     }
 }

@@ -103,7 +103,7 @@ impl Variants {
     pub(super) fn canonical(&self, choice: &Choice) -> Choice {
         let len = self.lens[choice.len];
         let chosen = self.sectors.iter().zip(&choice.sectors);
-        let sectors = chosen.map(|(sector, version)| sector.first_alike(len, *version)).collect();
+        let sectors = chosen.map(|(sector, version)| sector.first_equal(len, *version)).collect();
         Choice { len: choice.len, sectors }
     }
 
@@ -114,22 +114,22 @@ impl Variants {
                 content.set_sector(sector.number, &sector.versions[*version]);
             }
         }
-        content.cut(self.lens[choice.len]);
+        content.set_len(self.lens[choice.len]);
         content
     }
 }
 
 impl PendingSector {
     /// Returns the first version that equals `version` within the file length `len`.
-    fn first_alike(&self, len: u64, version: usize) -> usize {
+    fn first_equal(&self, len: u64, version: usize) -> usize {
         let seen = index(len.saturating_sub(self.number * SECTOR).min(SECTOR));
-        let alike = |other: &Sector| other[..seen] == self.versions[version][..seen];
-        self.versions.iter().position(alike).unwrap_or(version)
+        let is_equal = |other: &Sector| other[..seen] == self.versions[version][..seen];
+        self.versions.iter().position(is_equal).unwrap_or(version)
     }
 
     /// Returns the versions that differ within the file length `len`.
     fn distinct(&self, len: u64) -> Vec<usize> {
-        (0..self.versions.len()).filter(|at| self.first_alike(len, *at) == *at).collect()
+        (0..self.versions.len()).filter(|at| self.first_equal(len, *at) == *at).collect()
     }
 }
 

@@ -116,7 +116,7 @@ fn a_fault_triggers_once_or_from_then_on() {
             failed.push(sim.random().is_err());
         }
         let failed: String = failed.iter().map(|failed| if *failed { 'x' } else { '.' }).collect();
-        (failed, sim.struck())
+        (failed, sim.faults_triggered())
     };
     // Call 0 creates the directories, and call 1 is the open.
     assert_eq!(strike(When::Any(4), false), ("..x.....".to_owned(), 1));
@@ -155,7 +155,7 @@ fn every_kind_of_call_can_fail_and_does_nothing_then() {
         };
         assert_eq!(error.unwrap_err().raw_os_error(), Some(EIO), "{call:?}");
         assert_eq!((sim.digest(), states(&sim, Model::Strict)), before, "{call:?}");
-        assert_eq!(sim.struck(), 1);
+        assert_eq!(sim.faults_triggered(), 1);
         sim.clear_faults();
         sim.lock().unwrap();
     }

@@ -21,9 +21,9 @@ const NONCE_LEN: usize = 24;
 const NONCE_RANDOM_LEN: usize = 20;
 pub(super) const TAG_LEN: usize = 16;
 /// The bytes of an encrypted envelope before its content: the format and the nonce.
-pub(crate) const SEALED_PREFIX_LEN: usize = 1 + NONCE_LEN;
+pub(crate) const ENCRYPTED_PREFIX_LEN: usize = 1 + NONCE_LEN;
 /// The bytes that an encrypted envelope adds to its content.
-pub(crate) const SEALED_OVERHEAD: usize = SEALED_PREFIX_LEN + TAG_LEN;
+pub(crate) const ENCRYPTED_OVERHEAD: usize = ENCRYPTED_PREFIX_LEN + TAG_LEN;
 
 /// Returns random bytes from the operating system.
 pub(crate) fn random<const N: usize>() -> Result<[u8; N]> {
@@ -89,13 +89,13 @@ impl Context {
 }
 
 /// Encrypts the envelopes of one batch with one random draw and one subkey.
-pub(super) struct Sealer {
+pub(super) struct Encryptor {
     subkey: Subkey,
     random: [u8; NONCE_RANDOM_LEN],
     position: u32,
 }
 
-impl Sealer {
+impl Encryptor {
     pub(super) fn new(key: &Xaes) -> Result<Self> {
         let random: [u8; NONCE_RANDOM_LEN] = random()?;
         let first_half = random.first_chunk().expect("the first half of a nonce is random");
@@ -104,33 +104,33 @@ impl Sealer {
 
     /// Encrypts the content of `envelope` in place, and fills in the bytes before and after it.
     /// Returns the second half of the nonce.
-    pub(super) fn seal(
+    pub(super) fn encrypt(
         &mut self,
         mut context: Context,
         is_lz4: bool,
         envelope: &mut [u8],
     ) -> [u8; 12] {
-        let (prefix, rest) = envelope.split_at_mut(SEALED_PREFIX_LEN);
+        let (prefix, rest) = envelope.split_at_mut(ENCRYPTED_PREFIX_LEN);
         let (content, tag) = rest.split_at_mut(rest.len() - TAG_LEN);
         prefix[0] = if is_lz4 { FORMAT_XAES | FORMAT_LZ4 } else { FORMAT_XAES };
         prefix[1..=NONCE_RANDOM_LEN].copy_from_slice(&self.random);
         prefix[1 + NONCE_RANDOM_LEN..].copy_from_slice(&self.position.to_le_bytes());
         self.position = self.position.checked_add(1).expect("a batch has fewer than 2^32 entries");
         let nonce = *prefix.last_chunk().expect("the prefix ends with the nonce");
-        tag.copy_from_slice(&self.subkey.seal(nonce, context.with_format(prefix[0]), content));
+        tag.copy_from_slice(&self.subkey.encrypt(nonce, context.with_format(prefix[0]), content));
         nonce
     }
 }
 
 /// Decrypts envelopes. It keeps the last subkey, which the envelopes of one batch share.
 #[derive(Default)]
-pub(super) struct Opener {
+pub(super) struct Decryptor {
     last: Option<([u8; 12], Subkey)>,
 }
 
-impl Opener {
+impl Decryptor {
     /// Decrypts a copy of an envelope's content. Also returns whether the content is compressed.
-    pub(super) fn open(
+    pub(super) fn decrypt(
         &mut self,
         key: &Xaes,
         context: Context,
@@ -139,12 +139,12 @@ impl Opener {
         let (prefix, rest) = envelope.split_first_chunk().ok_or(InvalidEnvelope)?;
         let (content, tag) = rest.split_last_chunk().ok_or(InvalidEnvelope)?;
         let mut content = content.to_vec();
-        self.open_parts(key, context, Parts { prefix, content: &mut content, tag })?;
+        self.decrypt_parts(key, context, Parts { prefix, content: &mut content, tag })?;
         Ok((content, prefix[0] & FORMAT_LZ4 != 0))
     }
 
     /// Decrypts an envelope that must not be compressed in place, and returns its content.
-    pub(super) fn open_in_place<'a>(
+    pub(super) fn decrypt_in_place<'a>(
         &mut self,
         key: &Xaes,
         context: Context,
@@ -152,11 +152,11 @@ impl Opener {
     ) -> Result<&'a mut [u8], InvalidEnvelope> {
         let (prefix, rest) = envelope.split_first_chunk_mut().ok_or(InvalidEnvelope)?;
         let (content, tag) = rest.split_last_chunk_mut().ok_or(InvalidEnvelope)?;
-        self.open_parts(key, context, Parts { prefix, content, tag })?;
+        self.decrypt_parts(key, context, Parts { prefix, content, tag })?;
         if prefix[0] == FORMAT_XAES { Ok(content) } else { Err(InvalidEnvelope) }
     }
 
-    fn open_parts(
+    fn decrypt_parts(
         &mut self,
         key: &Xaes,
         mut context: Context,
@@ -171,14 +171,14 @@ impl Opener {
             self.last = None;
         }
         let (_, subkey) = self.last.get_or_insert_with(|| (halves[0], key.subkey(&halves[0])));
-        let is_authentic = subkey.open(halves[1], context.with_format(*format), content, *tag);
+        let is_authentic = subkey.decrypt(halves[1], context.with_format(*format), content, *tag);
         if is_authentic { Ok(()) } else { Err(InvalidEnvelope) }
     }
 }
 
 /// An encrypted envelope, split so that its content can be decrypted in place or in a copy.
 struct Parts<'a> {
-    prefix: &'a [u8; SEALED_PREFIX_LEN],
+    prefix: &'a [u8; ENCRYPTED_PREFIX_LEN],
     content: &'a mut [u8],
     tag: &'a [u8; TAG_LEN],
 }
