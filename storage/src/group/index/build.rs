@@ -57,10 +57,13 @@ impl EntryIndexBuilder {
         if let Some(rows) = rows.filter(|rows| rows.info.first < hi) {
             let live_runs = segment_index.runs.iter().filter(|run| run.first < hi).rev();
             self.runs.extend(live_runs.copied());
+            // These entries replaced any older ones. The truncation itself may have been lost in a
+            // corrupt segment, and the spans must not overlap even then.
+            self.truncated_from = rows.info.first;
             self.spans.push(SealedSpan { segment: Arc::clone(segment), hi, rows });
         }
         self.truncated_from =
-            truncated_from.min(segment_index.lowest_truncation.unwrap_or(Index::MAX));
+            self.truncated_from.min(segment_index.lowest_truncation.unwrap_or(Index::MAX));
     }
 
     /// Returns the index as of the start of `active`.

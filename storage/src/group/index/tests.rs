@@ -472,3 +472,22 @@ fn a_failed_row_load_is_retried() {
     broken.store(false, std::sync::atomic::Ordering::Relaxed);
     assert_eq!(entry_index.find(3, 9).unwrap().map(|found| found.row.offset), Some(9000));
 }
+
+#[test]
+fn newer_entries_replace_older_ones_even_if_the_truncation_between_them_is_lost() {
+    let entries = |first, next, term| SegmentIndex {
+        rows: vec![IndexRow::truncated(first, 8192)],
+        runs: vec![TermRun { first, term, tag: 0 }],
+        next,
+        ..SegmentIndex::default()
+    };
+    let mut builder = EntryIndexBuilder::default();
+    builder.add(&segment(3), entries(5, 14, 2), None);
+    builder.add(&segment(1), entries(1, 24, 1), None);
+    let mut index = builder.build(segment(4));
+    assert_eq!(index.span(1, 1), Some((1, 5)));
+    // A repair drops the entries in this way. The log must then need neither segment.
+    index.truncate(14);
+    index.trim(14);
+    assert_eq!(index.oldest(), None);
+}
