@@ -153,20 +153,20 @@ impl Store {
     }
 
     /// Does steps in random groups.
-    fn work(&self, mut dice: u64, count: u64) -> Result<(), Failure> {
+    fn work(&self, mut random: u64, count: u64) -> Result<(), Failure> {
         let groups = self.places.len() as u64;
         for _ in 0..count {
-            dice = mix(dice);
+            random = mix(random);
             // Half of the steps go to a few groups, so that the others' entries get rewritten.
-            let among = if dice >> 63 == 0 { groups } else { groups.div_ceil(50) };
-            let key = 1 + dice % among;
+            let among = if random >> 63 == 0 { groups } else { groups.div_ceil(50) };
+            let key = 1 + random % among;
             let mut place = taken(self.place(key));
             match place.take() {
                 None => {
                     let begun = self.begin(vec![(key, self.groups.add(key)?)])?;
                     *place = begun.into_iter().next().map(|(_, steps)| steps);
                 }
-                Some(steps) if (dice >> 32).is_multiple_of(REMOVE) => self.end(key, steps)?,
+                Some(steps) if (random >> 32).is_multiple_of(REMOVE) => self.end(key, steps)?,
                 Some(mut steps) => {
                     if steps.step()? {
                         steps.log.syncer().wait(steps.log.written())?;

@@ -104,16 +104,16 @@ impl Model {
     }
 
     pub(super) fn entry(&self, index: u64, term: u64) -> Entry {
-        let mut dice = mix(self.seed ^ mix(index ^ mix(term)));
-        let len = match dice % 16 {
+        let mut random = mix(self.seed ^ mix(index ^ mix(term)));
+        let len = match random % 16 {
             0 => 0,
             1 => 1300,
-            other => 1 + (dice >> 8) % (40 * other),
+            other => 1 + (random >> 8) % (40 * other),
         };
         let mut payload = Vec::new();
         while (payload.len() as u64) < len {
-            dice = mix(dice);
-            payload.extend_from_slice(&dice.to_le_bytes());
+            random = mix(random);
+            payload.extend_from_slice(&random.to_le_bytes());
         }
         payload.truncate(usize::try_from(len).unwrap_or(0));
         Entry::new(index, term, payload)
@@ -125,7 +125,7 @@ impl Model {
     }
 
     /// A pseudo-random number derived from the seed and the last step.
-    pub(super) fn dice(&self, salt: u8) -> u64 {
+    pub(super) fn random(&self, salt: u8) -> u64 {
         self.toss(self.step, salt)
     }
 

@@ -45,7 +45,7 @@ impl Steps {
         let line =
             perform(&mut self.log, &mut self.model, &act, std::mem::take(&mut self.ack_loss))?;
         self.lines.push(line);
-        Ok(!self.model.dice(b'S').is_multiple_of(4))
+        Ok(!self.model.random(b'S').is_multiple_of(4))
     }
 
     /// Takes the pending lines, which may be printed once all writes are durable.

@@ -88,12 +88,12 @@ fn write_beside(log: &mut Log, ended: &AtomicBool) -> Result<(), Failure> {
 
 /// The payload of a thread's entry `number`: both numbers, and bytes derived from them.
 fn payload(seed: u64, thread: u64, number: u64) -> Vec<u8> {
-    let mut dice = mix(seed ^ mix(thread ^ mix(number)));
-    let words = dice % 64;
+    let mut random = mix(seed ^ mix(thread ^ mix(number)));
+    let words = random % 64;
     let mut payload = [thread.to_le_bytes(), number.to_le_bytes()].concat();
     for _ in 0..words {
-        dice = mix(dice);
-        payload.extend_from_slice(&dice.to_le_bytes());
+        random = mix(random);
+        payload.extend_from_slice(&random.to_le_bytes());
     }
     payload
 }

@@ -35,13 +35,14 @@ impl World {
         if self.disk.crash_at.is_some() {
             return Ok(());
         }
-        let earlier = self.earlier_backup.take().filter(|_| !self.dice.one_in(3));
-        if let Some(EarlierBackup { fs, files }) = earlier.as_ref().filter(|_| self.dice.one_in(2))
+        let earlier = self.earlier_backup.take().filter(|_| !self.random.one_in(3));
+        if let Some(EarlierBackup { fs, files }) =
+            earlier.as_ref().filter(|_| self.random.one_in(2))
         {
-            let CopiedFile { dir, name, len, .. } = self.dice.pick(files);
-            fs.flip_bit(dir, &name, self.dice.below(len), 0);
+            let CopiedFile { dir, name, len, .. } = self.random.pick(files);
+            fs.flip_bit(dir, &name, self.random.below(len), 0);
         }
-        let (from, target) = (self.history.durable(), SimFs::new(self.dice.0.next_u64()));
+        let (from, target) = (self.history.durable(), SimFs::new(self.random.rng.next_u64()));
         let result = self.interleave_backup(&target, earlier.as_ref())?;
         let loss = self.disk.loss;
         let may_fail =
@@ -57,7 +58,7 @@ impl World {
             Err(e) => return Err(format!("the backup failed: {e}")),
         };
         // A reported backup must survive a power cut of the target disk.
-        let mut images = target.crash_images(Model::Strict, 1, &mut self.dice.0);
+        let mut images = target.crash_images(Model::Strict, 1, &mut self.random.rng);
         let fs = images.next().map_or(target, |image| image.fs);
         let found = restore_and_read(&fs, &self.mode, self.as_groups, loss)?;
         let compared = self.history.check(from, &found, loss);
@@ -85,14 +86,14 @@ impl World {
             let _ = resumed.lock().map(|resumed| resumed.recv());
             Ok(())
         });
-        let (rarity, mut steps_left) = (self.dice.pick(&[3, 15, 80]), 100_u32);
+        let (rarity, mut steps_left) = (self.random.pick(&[3, 15, 80]), 100_u32);
         thread::scope(|scope| {
             let backup = scope.spawn(move || copy(&source, target, earlier));
             // The loop ends when the backup drops its source. An early return drops `resume`.
             let resume = resume;
             for () in paused {
-                for _ in 0..if self.dice.one_in(rarity) { self.dice.below(8) } else { 0 } {
-                    let step = self.dice.pick(&self.features.steps);
+                for _ in 0..if self.random.one_in(rarity) { self.random.below(8) } else { 0 } {
+                    let step = self.random.pick(&self.features.steps);
                     if step.keeps_store_open() && steps_left > 0 {
                         steps_left -= 1;
                         self.take(step)?;

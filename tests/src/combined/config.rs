@@ -5,20 +5,23 @@ use hardlog::{OnDamage, Options, ReadMode, fs::sim::Rng};
 use crate::mode::Mode;
 
 /// A seeded source of random choices, and the mode for which it generates payloads.
-pub(super) struct Dice(pub(super) Rng, pub(super) Mode);
+pub(super) struct Random {
+    pub(super) rng: Rng,
+    pub(super) mode: Mode,
+}
 
-impl Dice {
+impl Random {
     pub(super) fn new(seed: u64) -> Self {
         Self::for_mode(seed, Mode::Plain)
     }
 
     pub(super) fn for_mode(seed: u64, mode: Mode) -> Self {
-        Self(Rng::new(seed), mode)
+        Self { rng: Rng::new(seed), mode }
     }
 
     /// A number in `0..limit`, or 0 if `limit` is 0.
     pub(super) fn below(&mut self, limit: u64) -> u64 {
-        self.0.next_u64().checked_rem(limit).unwrap_or(0)
+        self.rng.next_u64().checked_rem(limit).unwrap_or(0)
     }
 
     pub(super) fn one_in(&mut self, count: u64) -> bool {
@@ -26,7 +29,7 @@ impl Dice {
     }
 
     pub(super) fn pick<T: Clone>(&mut self, choices: &[T]) -> T {
-        choices[self.0.below(choices.len())].clone()
+        choices[self.rng.below(choices.len())].clone()
     }
 }
 
@@ -132,12 +135,12 @@ pub(super) struct Features {
 }
 
 impl Features {
-    pub(super) fn draw(dice: &mut Dice) -> Self {
-        let enabled = STEPS.into_iter().filter(|(.., percent)| dice.below(100) < *percent);
+    pub(super) fn draw(random: &mut Random) -> Self {
+        let enabled = STEPS.into_iter().filter(|(.., percent)| random.below(100) < *percent);
         let steps = enabled.flat_map(|(step, weight, _)| vec![step; weight]).collect();
-        let groups_max = dice.pick(&[0, 0, 0, 1, 3, 3, 8, 8, 40, 200]);
+        let groups_max = random.pick(&[0, 0, 0, 1, 3, 3, 8, 8, 40, 200]);
         // Only batches above 4 MiB can exceed the limit that a segment of groups records.
-        let (segment_sizes, step_count): (&[u64], u64) = match dice.below(60) {
+        let (segment_sizes, step_count): (&[u64], u64) = match random.below(60) {
             0 => (&[256 << 10, 12 << 20], 50),
             1..=5 => (&[256 << 10, 1 << 20], 120),
             _ if groups_max > 40 => (&[128 << 10, 256 << 10], 150),
@@ -147,8 +150,8 @@ impl Features {
             steps,
             step_count,
             groups_max,
-            changes_options: dice.one_in(2),
-            corrupts_only_redundant: dice.one_in(2),
+            changes_options: random.one_in(2),
+            corrupts_only_redundant: random.one_in(2),
             segment_sizes,
         }
     }
@@ -168,20 +171,20 @@ pub(super) struct Config {
 }
 
 impl Config {
-    pub(super) fn draw(dice: &mut Dice, features: &Features) -> Self {
-        let segment_size = dice.pick(features.segment_sizes);
-        let (snapshots_kept, has_worker) = (dice.pick(&[1, 2, 3]), !dice.one_in(3));
+    pub(super) fn draw(random: &mut Random, features: &Features) -> Self {
+        let segment_size = random.pick(features.segment_sizes);
+        let (snapshots_kept, has_worker) = (random.pick(&[1, 2, 3]), !random.one_in(3));
         let options = Options::new()
             .segment_size(segment_size)
-            .batch_max(dice.pick(&[8 << 10, segment_size / 4, u64::MAX, u64::MAX]))
-            .write_window(dice.pick(&[0, 16 << 10, 32 << 20, 32 << 20]))
-            .recent_max(dice.pick(&[0, 8 << 10, 16 << 20]))
-            .reuse_files(dice.pick(&[0, 1, 2, 2, 4]))
-            .read_mode(dice.pick(&[ReadMode::Positioned, ReadMode::Mapped]))
-            .on_damage(dice.pick(&[OnDamage::Refuse, OnDamage::Faulty]))
-            .snapshot_chunk(dice.pick(&[4096, 1 << 20]))
+            .batch_max(random.pick(&[8 << 10, segment_size / 4, u64::MAX, u64::MAX]))
+            .write_window(random.pick(&[0, 16 << 10, 32 << 20, 32 << 20]))
+            .recent_max(random.pick(&[0, 8 << 10, 16 << 20]))
+            .reuse_files(random.pick(&[0, 1, 2, 2, 4]))
+            .read_mode(random.pick(&[ReadMode::Positioned, ReadMode::Mapped]))
+            .on_damage(random.pick(&[OnDamage::Refuse, OnDamage::Faulty]))
+            .snapshot_chunk(random.pick(&[4096, 1 << 20]))
             .snapshots_kept(snapshots_kept)
-            .gather_always(dice.one_in(4))
+            .gather_always(random.one_in(4))
             .scrub_rate(u64::MAX)
             .background(has_worker)
             .manual_worker(true);

@@ -70,11 +70,11 @@ impl World {
             }
         }
         self.sync()?;
-        let stop = self.dice.pick(&[Stop::Close, Stop::Kill]);
+        let stop = self.random.pick(&[Stop::Close, Stop::Kill]);
         self.stop(stop)?;
         self.disk.fs.settle();
-        let is_redundant = self.features.corrupts_only_redundant || self.dice.one_in(2);
-        let target = self.dice.pick(if is_redundant { &REDUNDANT[..] } else { &ESSENTIAL });
+        let is_redundant = self.features.corrupts_only_redundant || self.random.one_in(2);
+        let target = self.random.pick(if is_redundant { &REDUNDANT[..] } else { &ESSENTIAL });
         if self.damage(target)? {
             self.count(if is_redundant { "redundant data corrupted" } else { "data corrupted" });
             if !is_redundant {
@@ -83,7 +83,7 @@ impl World {
         }
         self.check_without_key()?;
         match self.try_open() {
-            Ok(store) if store.report.vote_maybe_lost() || self.dice.one_in(2) => {
+            Ok(store) if store.report.vote_maybe_lost() || self.random.one_in(2) => {
                 self.resume(store, self.disk.loss)
             }
             Ok(store) => {
@@ -114,7 +114,7 @@ impl World {
         let newest = batches.iter().map(|batch| batch.segment).max();
         let proven = batches.iter().map(|batch| batch.header.durable).max().unwrap_or(0);
         let last_offset = batches.last().map_or(0, |batch| batch.header.at);
-        let only_newest = target == Target::NewestSegmentLength || self.dice.one_in(3);
+        let only_newest = target == Target::NewestSegmentLength || self.random.one_in(3);
         // Two faults in one segment could destroy both copies of a redundant structure.
         batches.retain(|batch| {
             let is_newest = Some(batch.segment) == newest;
@@ -136,7 +136,7 @@ impl World {
                 }
         });
         let Some(last) = batches.last().cloned() else { return Ok(false) };
-        let batch = if self.dice.one_in(4) { last } else { self.dice.pick(&batches) };
+        let batch = if self.random.one_in(4) { last } else { self.random.pick(&batches) };
         self.disk.corrupted.insert(batch.segment);
         self.damage_segment(target, &batch);
         Ok(true)
@@ -148,7 +148,7 @@ impl World {
         self.trace(format_args!("  {target:?} in {name}, near {offset:#x}"));
         match target {
             Target::HeaderCopy => {
-                let start = self.dice.pick(&HEADER_OFFSETS);
+                let start = self.random.pick(&HEADER_OFFSETS);
                 let is_encrypted = self.mode.mode.is_encrypted();
                 let len = if is_encrypted { ENCRYPTED_HEADER_LEN } else { HEADER_LEN };
                 self.flip_bit(Dir::Root, &name, start..start + len);
@@ -159,13 +159,13 @@ impl World {
             Target::SealedSegment => fs.remove_file(Dir::Root, &name),
             // An interrupted copy. A cut at a page boundary can be indistinguishable from a crash.
             Target::NewestSegmentLength => {
-                fs.truncate_file(Dir::Root, &name, (offset + self.dice.below(len)) | 1);
+                fs.truncate_file(Dir::Root, &name, (offset + self.random.below(len)) | 1);
             }
             _ => self.flip_bit(Dir::Root, &name, offset..offset + len),
         }
         // Without the index file, the open has to scan the segment.
         let index = index_name(batch.segment);
-        if self.dice.one_in(2) && fs.names(Dir::Root).contains(&index) {
+        if self.random.one_in(2) && fs.names(Dir::Root).contains(&index) {
             self.trace(format_args!("  deleted {index}"));
             fs.remove_file(Dir::Root, &index);
         }
@@ -177,20 +177,20 @@ impl World {
         if files.is_empty() {
             return Ok(false);
         }
-        let file = self.dice.pick(&files);
+        let file = self.random.pick(&files);
         self.trace(format_args!("  damaging {}", file.name));
-        match self.dice.below(3) {
+        match self.random.below(3) {
             0 => self.disk.fs.remove_file(dir, &file.name),
-            1 => self.disk.fs.truncate_file(dir, &file.name, self.dice.below(file.len)),
+            1 => self.disk.fs.truncate_file(dir, &file.name, self.random.below(file.len)),
             _ => self.flip_bit(dir, &file.name, 0..file.len),
         }
         Ok(true)
     }
 
     fn flip_bit(&mut self, dir: Dir, name: &str, range: Range<u64>) {
-        let offset = range.start + self.dice.below(range.end - range.start);
+        let offset = range.start + self.random.below(range.end - range.start);
         self.trace(format_args!("  flipped a bit at {offset:#x}"));
-        self.disk.fs.flip_bit(dir, name, offset, self.dice.pick(&[0, 1, 2, 3, 4, 5, 6, 7]));
+        self.disk.fs.flip_bit(dir, name, offset, self.random.pick(&[0, 1, 2, 3, 4, 5, 6, 7]));
     }
 
     /// All batches and markers of all segments, in order.

@@ -24,9 +24,9 @@ pub(super) enum Stop {
 
 impl World {
     pub(super) fn restart(&mut self) -> Check {
-        let stop = self.dice.pick(&[Stop::Close, Stop::Drop, Stop::Kill, Stop::PowerCut]);
+        let stop = self.random.pick(&[Stop::Close, Stop::Drop, Stop::Kill, Stop::PowerCut]);
         self.stop(stop)?;
-        for _ in 0..self.dice.pick(&[0, 0, 0, 1, 2]) {
+        for _ in 0..self.random.pick(&[0, 0, 0, 1, 2]) {
             self.interrupt_open()?;
         }
         self.open()
@@ -34,8 +34,8 @@ impl World {
 
     /// Lets the process die in the middle of one of the next steps.
     pub(super) fn arm_crash(&mut self) {
-        let limit = self.dice.pick(&[3, 12, 60]);
-        let at = self.disk.fs.ops() + self.dice.below(limit);
+        let limit = self.random.pick(&[3, 12, 60]);
+        let at = self.disk.fs.ops() + self.random.below(limit);
         if self.disk.crash_at.is_none() {
             self.disk.fs.cut_at(at);
             (self.disk.crash_at, self.disk.is_faulty) = (Some(at), true);
@@ -56,11 +56,11 @@ impl World {
         }
         let image = if stop == Stop::PowerCut {
             self.count("power cuts");
-            let model = self.dice.pick(&[Model::Strict, Model::Journal]);
+            let model = self.random.pick(&[Model::Strict, Model::Journal]);
             // The crash campaign covers the images in which a failed writeback destroyed a sector.
-            let images = self.disk.fs.crash_images(model, 12, &mut self.dice.0);
+            let images = self.disk.fs.crash_images(model, 12, &mut self.random.rng);
             let images = images.filter(|image| image.harmed.is_none()).map(|image| image.fs);
-            let image = self.dice.pick(&images.collect::<Vec<_>>());
+            let image = self.random.pick(&images.collect::<Vec<_>>());
             self.make_room_for_undeleted_files(&image);
             image
         } else {
@@ -68,7 +68,7 @@ impl World {
         };
         // The image is taken, so whatever the old session does now has no effect.
         self.end_session(Stop::Drop)?;
-        if self.dice.one_in(2) {
+        if self.random.one_in(2) {
             image.evict_clean();
         }
         (self.disk.fs, self.disk.crash_at, self.disk.is_faulty) = (image, None, false);
@@ -96,22 +96,22 @@ impl World {
 
     /// Runs an open during which a call fails or the process dies.
     fn interrupt_open(&mut self) -> Check {
-        if self.dice.one_in(2) {
+        if self.random.one_in(2) {
             self.arm_crash();
         } else {
             self.inject_fault();
         }
         drop(self.try_open());
-        let stop = self.dice.pick(&[Stop::Kill, Stop::PowerCut]);
+        let stop = self.random.pick(&[Stop::Kill, Stop::PowerCut]);
         self.stop(stop)
     }
 
     pub(super) fn try_open(&mut self) -> Result<Store, Error> {
         if self.features.changes_options {
-            self.config = Config::draw(&mut self.dice, &self.features);
+            self.config = Config::draw(&mut self.random, &self.features);
             self.trace(format_args!("  {:?}", self.config.options));
         }
-        self.as_groups |= self.features.groups_max > 0 && self.dice.one_in(2);
+        self.as_groups |= self.features.groups_max > 0 && self.random.one_in(2);
         self.change_mode_options();
         let store = Store::open(Arc::new(self.disk.fs.clone()), self.options(), self.as_groups);
         match &store {
@@ -150,7 +150,7 @@ impl World {
         }
         self.session = Some(Session::new(store));
         for key in found.iter().filter(|(_, view)| view.is_none()).filter_map(|(key, _)| *key) {
-            if self.dice.one_in(2) && self.remove_group(key)? {
+            if self.random.one_in(2) && self.remove_group(key)? {
                 self.count("corrupt groups removed");
             }
         }
@@ -167,7 +167,7 @@ impl World {
         }
         let key = self.random_key();
         let view = self.view(key);
-        let ops = workload::append(&mut self.dice, &view);
+        let ops = workload::append(&mut self.random, &view);
         self.write(key, ops)?;
         self.sync().map(drop)
     }

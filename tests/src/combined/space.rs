@@ -23,9 +23,9 @@ impl World {
     pub(super) fn fill_disk(&mut self) -> Check {
         // A failing call can cost the store its ballast, and it needs free space to replace that.
         if self.disk.capacity.is_none() && !self.disk.is_faulty {
-            let free = self.dice.pick(&[0, 0, 4096, 20 << 10, 3 * self.config.segment_size]);
+            let free = self.random.pick(&[0, 0, 4096, 20 << 10, 3 * self.config.segment_size]);
             // The restart ends holds and iterators, which limit the use of the ballast.
-            let checks_votes = self.dice.one_in(4) && self.disk.loss == Tolerance::Nothing;
+            let checks_votes = self.random.one_in(4) && self.disk.loss == Tolerance::Nothing;
             if checks_votes {
                 self.restart()?;
             }
@@ -42,10 +42,10 @@ impl World {
         for round in 1..=4 {
             for key in self.keys() {
                 let view = self.view(key);
-                let vote = workload::vote(&mut self.dice, &view);
+                let vote = workload::vote(&mut self.random, &view);
                 ensure!(self.write(key, vec![vote])?, "vote {round} of group {key:?} was refused");
             }
-            if self.dice.one_in(2) {
+            if self.random.one_in(2) {
                 self.stop(Stop::Kill)?;
                 self.open()?;
             }
@@ -136,7 +136,7 @@ impl World {
 
     fn release_and_reclaim(&mut self, kept: u64) -> Check {
         self.release_most(kept)?;
-        if !self.config.has_worker || self.dice.one_in(2) {
+        if !self.config.has_worker || self.random.one_in(2) {
             // The first call may rewrite entries to a segment that only the second one can free.
             for _ in 0..2 {
                 let result = self.store().log(None).reclaim();
@@ -173,7 +173,7 @@ impl World {
                 continue;
             }
             let is_released = match key {
-                Some(key) if self.dice.one_in(3) => self.remove_group(key)?,
+                Some(key) if self.random.one_in(3) => self.remove_group(key)?,
                 _ => self.write(key, vec![Op::Trim(view.next())])?,
             };
             ensure!(is_released, "group {key:?} could be neither trimmed nor removed");

@@ -27,7 +27,7 @@ use hardlog::{
 use super::{
     Check, Coverage, add_coverage,
     backup::{is_usable, restore_and_read},
-    config::Dice,
+    config::Random,
     history::{History, Key, Recovered, Tolerance},
     store::{Store, write_snapshot},
     workload,
@@ -61,28 +61,28 @@ struct Interference {
 
 impl Interference {
     fn before(&self, kind: CallKind) -> io::Result<()> {
-        let mut dice = Dice::new(self.counter.fetch_add(1, SeqCst));
+        let mut random = Random::new(self.counter.fetch_add(1, SeqCst));
         match kind {
             CallKind::Read | CallKind::Query => return Ok(()),
             CallKind::Unlock => self.is_unlocked.store(true, SeqCst),
             CallKind::Sync if self.is_stalled.load(SeqCst) => {
                 thread::sleep(Duration::from_millis(30));
             }
-            _ if dice.one_in(20) => thread::sleep(Duration::from_micros(dice.below(2000))),
+            _ if random.one_in(20) => thread::sleep(Duration::from_micros(random.below(2000))),
             _ => {}
         }
         if matches!(kind, CallKind::Write | CallKind::Modify) && self.is_unlocked.load(SeqCst) {
             self.modified_after_unlock.store(true, SeqCst);
         }
         let rarity = self.failure_rarity.load(SeqCst);
-        let fails = rarity > 0 && kind != CallKind::Modify && dice.one_in(rarity);
+        let fails = rarity > 0 && kind != CallKind::Modify && random.one_in(rarity);
         if fails { Err(io::Error::other("injected failure")) } else { Ok(()) }
     }
 }
 
 pub(super) fn run(seed: u64, mode: Mode, dir: &Path) -> Check<Coverage> {
-    let (mut dice, mut mode) = (Dice::for_mode(seed, mode), ModeOptions::new(mode, 0));
-    let keys: Vec<u64> = (0..dice.pick(&[0, 2, 5])).collect();
+    let (mut random, mut mode) = (Random::for_mode(seed, mode), ModeOptions::new(mode, 0));
+    let keys: Vec<u64> = (0..random.pick(&[0, 2, 5])).collect();
     let as_groups = !keys.is_empty();
     let created = Groups::create(dir, mode.apply(Options::new().segment_size(64 << 10)));
     created.and_then(|groups| groups.add_all(keys.clone())).map_err(|e| e.to_string())?;
@@ -92,15 +92,15 @@ pub(super) fn run(seed: u64, mode: Mode, dir: &Path) -> Check<Coverage> {
     let mut coverage = Coverage::new();
     for session in 0..=SESSIONS {
         let interference = Arc::new(Interference::default());
-        interference.counter.store(dice.0.next_u64() >> 1, SeqCst);
+        interference.counter.store(random.rng.next_u64() >> 1, SeqCst);
         let hook = Arc::clone(&interference);
         let fs = Intercepted::new(DiskFs::new(dir), move |kind| hook.before(kind));
         let options = Options::new()
-            .segment_size(dice.pick(&[32 << 10, 64 << 10, 256 << 10]))
-            .write_window(dice.pick(&[16 << 10, 32 << 20]))
-            .recent_max(dice.pick(&[0, 16 << 20]))
-            .reuse_files(dice.pick(&[0, 2]))
-            .idle_marker(Duration::from_millis(dice.pick(&[1, 200])));
+            .segment_size(random.pick(&[32 << 10, 64 << 10, 256 << 10]))
+            .write_window(random.pick(&[16 << 10, 32 << 20]))
+            .recent_max(random.pick(&[0, 16 << 20]))
+            .reuse_files(random.pick(&[0, 2]))
+            .idle_marker(Duration::from_millis(random.pick(&[1, 200])));
         mode.rotate();
         mode.set_compression(session != 1);
         let store = Store::open(Arc::new(fs), mode.apply(options), as_groups);
@@ -118,7 +118,7 @@ pub(super) fn run(seed: u64, mode: Mode, dir: &Path) -> Check<Coverage> {
         if session < SESSIONS {
             let session =
                 Session { dir, mode: &mode, histories: &histories, interference: &interference };
-            add_coverage(&mut coverage, session.run(store, &mut dice)?);
+            add_coverage(&mut coverage, session.run(store, &mut random)?);
         }
     }
     Ok(coverage)
@@ -132,10 +132,10 @@ struct Session<'a> {
 }
 
 impl Session<'_> {
-    fn run(&self, mut store: Store, dice: &mut Dice) -> Check<Coverage> {
+    fn run(&self, mut store: Store, random: &mut Random) -> Check<Coverage> {
         // The previous session may have left this group behind. It has no writer.
         store.logs.remove(&Some(CHURN_KEY));
-        self.interference.failure_rarity.store(dice.pick(&[0, 0, 150]), SeqCst);
+        self.interference.failure_rarity.store(random.pick(&[0, 0, 150]), SeqCst);
         let (is_done, as_groups) = (&AtomicBool::new(false), store.groups.is_some());
         // Each callback owns a sender and sends one message, so the channel closes after the last.
         let (callbacks, completed) = mpsc::channel();
@@ -146,10 +146,10 @@ impl Session<'_> {
                 store.groups.as_ref().map(|groups| scope.spawn(|| self.churn(groups, is_done)));
             let spawn = |(&key, log)| {
                 let history = &self.histories[&key];
-                let dice = Dice::for_mode(dice.0.next_u64(), self.mode.mode);
+                let random = Random::for_mode(random.rng.next_u64(), self.mode.mode);
                 let (callbacks, registered) = (callbacks.clone(), &registered);
                 let writer =
-                    Writer { session: self, key, log, history, dice, callbacks, registered };
+                    Writer { session: self, key, log, history, random, callbacks, registered };
                 scope.spawn(|| writer.run())
             };
             let writers: Vec<_> = store.logs.iter_mut().map(spawn).collect();
@@ -157,7 +157,7 @@ impl Session<'_> {
             is_done.store(true, SeqCst);
             results.into_iter().chain(churn.map(join)).collect::<Check>().and(join(backups))
         })?;
-        self.shut_down(store, dice)?;
+        self.shut_down(store, random)?;
         drop(callbacks);
         let count = completed.iter().count() as u64;
         ensure!(count == registered.load(SeqCst), "a callback was dropped without being called");
@@ -166,21 +166,21 @@ impl Session<'_> {
     }
 
     /// Closes or drops the store during a slow sync for which many threads wait.
-    fn shut_down(&self, mut store: Store, dice: &mut Dice) -> Check {
+    fn shut_down(&self, mut store: Store, random: &mut Random) -> Check {
         let history = &self.histories[&None];
         self.interference.is_stalled.store(true, SeqCst);
         let syncer = store.own().syncer();
         let mut waiters = Vec::new();
         for _ in 0..WAITERS {
             let view = Arc::clone(&lock(history).state()[&None]);
-            let ops = vec![workload::entries(dice, &view, 1, 10)];
+            let ops = vec![workload::entries(random, &view, 1, 10)];
             if let Some(written) = self.write(None, store.log(None), ops)? {
                 let (syncer, history) = (syncer.clone(), Arc::clone(history));
                 waiters.push(thread::spawn(move || wait(&syncer, &history, written)));
             }
         }
-        self.interference.failure_rarity.store(dice.pick(&[0, 1, 2]), SeqCst);
-        if dice.one_in(2) {
+        self.interference.failure_rarity.store(random.pick(&[0, 1, 2]), SeqCst);
+        if random.one_in(2) {
             self.accept(store.close())?;
         } else {
             drop(store);
@@ -268,7 +268,7 @@ struct Writer<'a> {
     key: Key,
     log: &'a mut Log,
     history: &'a Arc<Mutex<History>>,
-    dice: Dice,
+    random: Random,
     callbacks: mpsc::Sender<()>,
     registered: &'a AtomicU64,
 }
@@ -278,7 +278,7 @@ impl Writer<'_> {
         for _ in 0..WRITES_PER_SESSION {
             let Some(ops) = self.next_batch()? else { continue };
             let Some(written) = self.session.write(self.key, self.log, ops)? else { continue };
-            match self.dice.below(12) {
+            match self.random.below(12) {
                 0..=3 => wait(&self.log.syncer(), self.history, written),
                 4..=6 => self.notify(written),
                 7 => drop(self.session.accept(self.log.reclaim())?),
@@ -289,24 +289,24 @@ impl Writer<'_> {
     }
 
     fn next_batch(&mut self) -> Check<Option<Vec<Op>>> {
-        let (view, dice) = (Arc::clone(&lock(self.history).state()[&self.key]), &mut self.dice);
-        Ok(Some(match dice.below(16) {
-            0 => vec![workload::vote(dice, &view)],
-            1 => workload::truncate(dice, &view),
+        let (view, random) = (Arc::clone(&lock(self.history).state()[&self.key]), &mut self.random);
+        Ok(Some(match random.below(16) {
+            0 => vec![workload::vote(random, &view)],
+            1 => workload::truncate(random, &view),
             // One group never trims, so that its entries have to be rewritten.
-            2 | 3 if self.key != Some(0) => workload::trim(dice, &view),
+            2 | 3 if self.key != Some(0) => workload::trim(random, &view),
             4 | 5 if self.key != Some(0) => {
-                let Some(id) = workload::snapshot_point(dice, &view) else { return Ok(None) };
+                let Some(id) = workload::snapshot_point(random, &view) else { return Ok(None) };
                 let mark = self.session.accept(write_snapshot(self.key, self.log, id))?;
-                return Ok(mark.map(|mark| workload::mark(dice, &view, mark)));
+                return Ok(mark.map(|mark| workload::mark(random, &view, mark)));
             }
-            _ if self.key == Some(0) => vec![workload::entries(dice, &view, 1, 20)],
-            _ => workload::append(dice, &view),
+            _ if self.key == Some(0) => vec![workload::entries(random, &view, 1, 20)],
+            _ => workload::append(random, &view),
         }))
     }
 
     fn notify(&mut self, (ticket, position): (Ticket, usize)) {
-        if self.dice.one_in(10) {
+        if self.random.one_in(10) {
             self.log.syncer().notify(ticket, |_| std::panic::resume_unwind(Box::new(())));
         }
         let (history, completed) = (Arc::clone(self.history), self.callbacks.clone());

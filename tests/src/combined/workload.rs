@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use hardlog::{Class, Entry, EntryId, HardState, SnapshotMark, batch::META_LEN_MAX};
 
-use super::config::Dice;
+use super::config::Random;
 use crate::{
     mode::{Mode, noise},
     view::{Op, View},
@@ -22,12 +22,12 @@ fn term(view: &View) -> u64 {
 ///
 /// Outside plain mode, an incompressible prefix covers none, half, seven eighths or all of it. With
 /// seven eighths, compression saves just too little to be used.
-fn payload(dice: &mut Dice, len: u64) -> Bytes {
+fn payload(random: &mut Random, len: u64) -> Bytes {
     let len = usize::try_from(len).expect("payloads are a few MiB at most");
-    let pattern = if dice.one_in(16) { 0 } else { dice.0.next_u64() };
+    let pattern = if random.one_in(16) { 0 } else { random.rng.next_u64() };
     let mut bytes = pattern.to_le_bytes().repeat(len.div_ceil(8));
     bytes.truncate(len);
-    if dice.1 != Mode::Plain && pattern != 0 {
+    if random.mode != Mode::Plain && pattern != 0 {
         let noisy = [0, len / 2, len / 8 * 7, len][(pattern % 4) as usize];
         bytes[..noisy].copy_from_slice(&noise(pattern, noisy));
         if len >= 2 * CANARY.len() {
@@ -37,76 +37,76 @@ fn payload(dice: &mut Dice, len: u64) -> Bytes {
     bytes.into()
 }
 
-pub(super) fn entries(dice: &mut Dice, view: &View, count: u64, len: u64) -> Op {
+pub(super) fn entries(random: &mut Random, view: &View, count: u64, len: u64) -> Op {
     let indexes = view.next()..view.next() + count;
-    Op::Entries(indexes.map(|index| Entry::new(index, term(view), payload(dice, len))).collect())
+    Op::Entries(indexes.map(|index| Entry::new(index, term(view), payload(random, len))).collect())
 }
 
 /// A few small entries. Some lengths make the batch end near a sector or page boundary.
-pub(super) fn append(dice: &mut Dice, view: &View) -> Vec<Op> {
-    let (count, len) = match dice.below(6) {
-        0 => (1 + dice.below(40), dice.below(3)),
-        1 => (1, dice.pick(&[512, 4096]) - dice.below(130)),
-        _ => (1 + dice.below(3), dice.below(1500)),
+pub(super) fn append(random: &mut Random, view: &View) -> Vec<Op> {
+    let (count, len) = match random.below(6) {
+        0 => (1 + random.below(40), random.below(3)),
+        1 => (1, random.pick(&[512, 4096]) - random.below(130)),
+        _ => (1 + random.below(3), random.below(1500)),
     };
-    vec![entries(dice, view, count, len)]
+    vec![entries(random, view, count, len)]
 }
 
-pub(super) fn vote(dice: &mut Dice, view: &View) -> Op {
-    let vote = (!dice.one_in(4)).then(|| dice.below(5));
+pub(super) fn vote(random: &mut Random, view: &View) -> Op {
+    let vote = (!random.one_in(4)).then(|| random.below(5));
     Op::Hard(HardState { term: term(view) + 1, vote, commit: view.commit })
 }
 
-pub(super) fn meta(dice: &mut Dice) -> Vec<Op> {
-    let len = dice.pick(&[0, 8, 8, 40, 40, 300, META_LEN_MAX as u64]);
-    vec![Op::Meta(dice.pick(&[Class::Ordered, Class::Promise]), payload(dice, len))]
+pub(super) fn meta(random: &mut Random) -> Vec<Op> {
+    let len = random.pick(&[0, 8, 8, 40, 40, 300, META_LEN_MAX as u64]);
+    vec![Op::Meta(random.pick(&[Class::Ordered, Class::Promise]), payload(random, len))]
 }
 
 fn commit_to(view: &View, index: u64) -> Op {
     Op::Hard(HardState { commit: view.commit.max(index), ..view.hard_state() })
 }
 
-pub(super) fn commit(dice: &mut Dice, view: &View) -> Vec<Op> {
-    vec![commit_to(view, (view.next() - 1).saturating_sub(dice.below(4)))]
+pub(super) fn commit(random: &mut Random, view: &View) -> Vec<Op> {
+    vec![commit_to(view, (view.next() - 1).saturating_sub(random.below(4)))]
 }
 
 /// Replaces uncommitted entries, as a new leader does.
-pub(super) fn truncate(dice: &mut Dice, view: &View) -> Vec<Op> {
+pub(super) fn truncate(random: &mut Random, view: &View) -> Vec<Op> {
     let lowest = view.first.max(view.commit + 1).min(view.next());
-    let from = view.next() - dice.below(view.next() - lowest + 1);
-    let mut ops = vec![Op::Truncate(from), vote(dice, view)];
-    if dice.one_in(2) {
+    let from = view.next() - random.below(view.next() - lowest + 1);
+    let mut ops = vec![Op::Truncate(from), vote(random, view)];
+    if random.one_in(2) {
         let mut after = view.clone();
         ops.iter().for_each(|op| after.apply(op));
-        ops.extend(append(dice, &after));
+        ops.extend(append(random, &after));
     }
     ops
 }
 
-pub(super) fn trim(dice: &mut Dice, view: &View) -> Vec<Op> {
+pub(super) fn trim(random: &mut Random, view: &View) -> Vec<Op> {
     let count = view.next() - view.first;
-    let kept = if dice.one_in(2) { dice.below(3).min(count) } else { dice.below(count) };
+    let kept = if random.one_in(2) { random.below(3).min(count) } else { random.below(count) };
     // Entries after the marked snapshot must stay. A log without snapshots may trim anything.
     let limit = view.mark.map_or(u64::MAX, |mark| view.first.max(mark.id.index + 1));
     vec![Op::Trim(limit.min(view.next() - kept))]
 }
 
 /// An entry that is newer than the marked snapshot, if there is one.
-pub(super) fn snapshot_point(dice: &mut Dice, view: &View) -> Option<EntryId> {
-    let id = view.id((view.next() - 1).saturating_sub(dice.below(3)))?;
+pub(super) fn snapshot_point(random: &mut Random, view: &View) -> Option<EntryId> {
+    let id = view.id((view.next() - 1).saturating_sub(random.below(3)))?;
     view.mark.is_none_or(|mark| mark.id.index < id.index).then_some(id)
 }
 
 /// Marks a local snapshot, and sometimes trims the entries that it covers.
-pub(super) fn mark(dice: &mut Dice, view: &View, mark: SnapshotMark) -> Vec<Op> {
+pub(super) fn mark(random: &mut Random, view: &View, mark: SnapshotMark) -> Vec<Op> {
     let mut ops = vec![commit_to(view, mark.id.index), Op::Mark(mark)];
-    ops.extend(dice.one_in(2).then_some(Op::Trim(mark.id.index + 1)));
+    ops.extend(random.one_in(2).then_some(Op::Trim(mark.id.index + 1)));
     ops
 }
 
 /// The last entry of a snapshot that a leader sends.
-pub(super) fn remote_snapshot_point(dice: &mut Dice, view: &View) -> EntryId {
-    EntryId::new(view.next().max(view.commit + 1) + dice.below(50), term(view))
+pub(super) fn remote_snapshot_point(random: &mut Random, view: &View) -> EntryId {
+    EntryId::new(view.next().max(view.commit + 1) + random.below(50), term(view))
 }
 
 pub(super) fn install(mark: SnapshotMark) -> Vec<Op> {

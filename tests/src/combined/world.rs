@@ -19,7 +19,7 @@ use hardlog::{
 use super::{
     Check, Coverage,
     backup::EarlierBackup,
-    config::{Config, Dice, Features, Step},
+    config::{Config, Features, Random, Step},
     history::{History, Key, Tolerance, summary},
     store::{Store, read_log},
 };
@@ -29,12 +29,12 @@ use crate::{
 };
 
 pub(super) struct World {
-    pub(super) dice: Dice,
+    pub(super) random: Random,
     pub(super) features: Features,
     pub(super) config: Config,
     pub(super) mode: ModeOptions,
     /// Makes the choices that only some modes need.
-    pub(super) mode_dice: Dice,
+    pub(super) mode_dice: Random,
     pub(super) disk: Disk,
     /// None only during a restart, and after corruption that cannot be repaired.
     pub(super) session: Option<Session>,
@@ -80,12 +80,12 @@ impl Session {
 
 impl World {
     pub(super) fn create(seed: u64, mode: Mode, verbose: bool) -> Check<Self> {
-        let mut dice = Dice::for_mode(seed, mode);
-        let (mode, mode_dice) = (ModeOptions::new(mode, 0), Dice::new(!seed));
-        let features = Features::draw(&mut dice);
-        let config = Config::draw(&mut dice, &features);
+        let mut random = Random::for_mode(seed, mode);
+        let (mode, mode_dice) = (ModeOptions::new(mode, 0), Random::new(!seed));
+        let features = Features::draw(&mut random);
+        let config = Config::draw(&mut random, &features);
         let fs = SimFs::new(seed);
-        let as_groups = features.groups_max > 0 && !dice.one_in(4);
+        let as_groups = features.groups_max > 0 && !random.one_in(4);
         let options = mode.apply(config.options.clone()).create_if_missing(true);
         let store = Store::open(Arc::new(fs.clone()), options, as_groups);
         let store = store.map_err(|e| format!("failed to create the store: {e}"))?;
@@ -101,7 +101,7 @@ impl World {
         let (session, coverage) = (Some(Session::new(store)), Coverage::new());
         let earlier_backup = None;
         Ok(Self {
-            dice,
+            random,
             features,
             config,
             mode,
@@ -119,9 +119,9 @@ impl World {
     pub(super) fn run(mut self) -> Check<Coverage> {
         self.trace(format_args!("{:?}", self.config.options));
         let count = self.features.step_count;
-        let random = (0..count).map(|_| self.dice.pick(&self.features.steps)).collect::<Vec<_>>();
+        let steps = (0..count).map(|_| self.random.pick(&self.features.steps)).collect::<Vec<_>>();
         let last = [Step::Restart, Step::RecoverSpace, Step::ClearFaults, Step::Restart];
-        for (number, step) in random.into_iter().chain(last).enumerate() {
+        for (number, step) in steps.into_iter().chain(last).enumerate() {
             if self.session.is_none() {
                 break;
             }
@@ -175,8 +175,8 @@ impl World {
     /// Prefers a few groups, so that the others lag and their entries have to be rewritten.
     pub(super) fn random_key(&mut self) -> Key {
         let keys = self.keys();
-        let busy = if self.dice.one_in(2) { keys.len().saturating_sub(2) } else { 0 };
-        self.dice.pick(&keys[busy..])
+        let busy = if self.random.one_in(2) { keys.len().saturating_sub(2) } else { 0 };
+        self.random.pick(&keys[busy..])
     }
 
     pub(super) fn view(&self, key: Key) -> Arc<View> {
@@ -246,7 +246,7 @@ impl World {
     fn notify(&mut self, key: Key) {
         let Some(&(ticket, position)) = self.session().unsynced.back() else { return };
         let syncer = self.store().log(key).syncer();
-        if self.dice.one_in(8) {
+        if self.random.one_in(8) {
             syncer.notify(ticket, |_| std::panic::resume_unwind(Box::new(())));
         }
         let (sender, receiver) = mpsc::channel();
@@ -310,7 +310,7 @@ impl World {
     }
 
     pub(super) fn run_worker(&mut self) {
-        let elapsed = Duration::from_millis(self.dice.pick(&[1, 100, 300, 1500, 70_000]));
+        let elapsed = Duration::from_millis(self.random.pick(&[1, 100, 300, 1500, 70_000]));
         if self.config.has_worker {
             Log::run_worker(self.store().own(), elapsed);
         }
@@ -318,11 +318,11 @@ impl World {
 
     /// Makes one of the next few calls fail, or all calls of one kind from then on.
     pub(super) fn inject_fault(&mut self) {
-        let Self { dice, disk, .. } = self;
-        let call = dice.pick(&[Call::Sync, Call::Write, Call::SyncDir, Call::Rename]);
-        let call = if dice.one_in(2) { call } else { dice.pick(&Call::ALL) };
-        let torn = dice.0.below(6000);
-        let effect = dice.pick(&[
+        let Self { random, disk, .. } = self;
+        let call = random.pick(&[Call::Sync, Call::Write, Call::SyncDir, Call::Rename]);
+        let call = if random.one_in(2) { call } else { random.pick(&Call::ALL) };
+        let torn = random.rng.below(6000);
+        let effect = random.pick(&[
             Effect::Fail(EIO),
             Effect::Fail(EIO),
             Effect::Fail(ENOSPC),
@@ -331,8 +331,8 @@ impl World {
             Effect::Short(torn + 1),
             Effect::Torn(torn, EIO),
         ]);
-        let when = When::Kind(call, disk.fs.count(call) + dice.below(4));
-        let fault = Fault { when, effect, lasting: dice.one_in(6) };
+        let when = When::Kind(call, disk.fs.count(call) + random.below(4));
+        let fault = Fault { when, effect, lasting: random.one_in(6) };
         disk.fs.inject(fault);
         disk.is_faulty = true;
         self.trace(format_args!("  {fault:?}"));

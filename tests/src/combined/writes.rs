@@ -22,14 +22,14 @@ const BATCH_OVERHEAD_MAX: u64 = 160;
 
 impl World {
     pub(super) fn take_write_step(&mut self, step: Step, key: Key) -> Check {
-        let (view, dice) = (self.view(key), &mut self.dice);
+        let (view, random) = (self.view(key), &mut self.random);
         let ops = match step {
-            Step::Append => workload::append(dice, &view),
-            Step::Vote => vec![workload::vote(dice, &view)],
-            Step::Meta => workload::meta(dice),
-            Step::Commit => workload::commit(dice, &view),
-            Step::Truncate => workload::truncate(dice, &view),
-            Step::Trim => workload::trim(dice, &view),
+            Step::Append => workload::append(random, &view),
+            Step::Vote => vec![workload::vote(random, &view)],
+            Step::Meta => workload::meta(random),
+            Step::Commit => workload::commit(random, &view),
+            Step::Truncate => workload::truncate(random, &view),
+            Step::Trim => workload::trim(random, &view),
             Step::AcknowledgeLoss => vec![Op::Acknowledge],
             Step::AppendAtLimit => return self.append_at_limit(key),
             Step::FillSegment => return self.fill_segment().map(drop),
@@ -49,7 +49,7 @@ impl World {
         const ROUNDS_MAX: usize = 200;
         let batch = batch_of(&ops);
         let mut result = Err(Error::WouldBlock);
-        let rounds = if self.dice.one_in(4) && !self.disk.is_faulty { ROUNDS_MAX } else { 0 };
+        let rounds = if self.random.one_in(4) && !self.disk.is_faulty { ROUNDS_MAX } else { 0 };
         if rounds == 0 {
             result = self.store().log(key).write(&batch);
         }
@@ -88,8 +88,8 @@ impl World {
     /// Appends an entry whose batch is within a few bytes of the limit, on either side.
     fn append_at_limit(&mut self, key: Key) -> Check {
         let max = self.store().own().batch_max();
-        let (view, len) = (self.view(key), max - self.dice.below(BATCH_OVERHEAD_MAX + 40));
-        let ops = vec![workload::entries(&mut self.dice, &view, 1, len)];
+        let (view, len) = (self.view(key), max - self.random.below(BATCH_OVERHEAD_MAX + 40));
+        let ops = vec![workload::entries(&mut self.random, &view, 1, len)];
         match self.store().log(key).write(&batch_of(&ops)) {
             Err(Error::TooLarge { .. }) if len + BATCH_OVERHEAD_MAX > max => Ok(()),
             result => self.record(&[(key, ops)], result).map(drop),
@@ -102,7 +102,7 @@ impl World {
         for _ in 0..(self.config.segment_size / len).min(40) {
             let key = self.random_key();
             let view = self.view(key);
-            let entries = workload::entries(&mut self.dice, &view, 2, len / 2);
+            let entries = workload::entries(&mut self.random, &view, 2, len / 2);
             if !self.write(key, vec![entries])? {
                 return Ok(false);
             }
@@ -113,10 +113,10 @@ impl World {
     /// Lets every group vote several times.
     fn hold_elections(&mut self) -> Check {
         let keys = self.keys();
-        let count = keys.len() * self.dice.pick(&[1, 4]) + self.dice.pick(&[0, 30]);
+        let count = keys.len() * self.random.pick(&[1, 4]) + self.random.pick(&[0, 30]);
         for key in keys.into_iter().cycle().take(count.min(300)) {
             let view = self.view(key);
-            let vote = workload::vote(&mut self.dice, &view);
+            let vote = workload::vote(&mut self.random, &view);
             self.write(key, vec![vote])?;
         }
         Ok(())
@@ -125,18 +125,18 @@ impl World {
     fn snapshot(&mut self, step: Step, key: Key) -> Check {
         let view = self.view(key);
         let id = match step {
-            Step::InstallSnapshot => Some(workload::remote_snapshot_point(&mut self.dice, &view)),
-            _ => workload::snapshot_point(&mut self.dice, &view),
+            Step::InstallSnapshot => Some(workload::remote_snapshot_point(&mut self.random, &view)),
+            _ => workload::snapshot_point(&mut self.random, &view),
         };
         let Some(id) = id else { return Ok(()) };
         let written = write_snapshot(key, self.store().log(key), id);
         let Some(mark) = self.accept("snapshot", written)? else { return Ok(()) };
-        if self.dice.one_in(2) {
+        if self.random.one_in(2) {
             self.run_worker();
         }
         let ops = match step {
             Step::InstallSnapshot => workload::install(mark),
-            _ => workload::mark(&mut self.dice, &view, mark),
+            _ => workload::mark(&mut self.random, &view, mark),
         };
         self.write(key, ops).map(drop)
     }
@@ -144,13 +144,13 @@ impl World {
     /// Writes one atomic batch for up to four groups.
     fn write_together(&mut self) -> Check {
         let mut parts = BTreeMap::new();
-        for _ in 0..=self.dice.below(4) {
+        for _ in 0..=self.random.below(4) {
             let key = self.random_key();
-            let (view, dice) = (self.view(key), &mut self.dice);
-            let ops = match dice.below(4) {
-                0 => vec![workload::vote(dice, &view)],
-                1 => workload::trim(dice, &view),
-                _ => vec![workload::entries(dice, &view, 2, 200)],
+            let (view, random) = (self.view(key), &mut self.random);
+            let ops = match random.below(4) {
+                0 => vec![workload::vote(random, &view)],
+                1 => workload::trim(random, &view),
+                _ => vec![workload::entries(random, &view, 2, 200)],
             };
             parts.insert(key, ops);
         }
@@ -166,8 +166,8 @@ impl World {
     fn add_groups(&mut self) -> Check {
         let (limit, existing) = (self.features.groups_max, self.store().keys());
         let mut keys: Vec<u64> = (0..limit).filter(|key| !existing.contains(key)).collect();
-        self.dice.0.shuffle(&mut keys);
-        keys.truncate(self.dice.pick(&[1, 1, 2, 100]));
+        self.random.rng.shuffle(&mut keys);
+        keys.truncate(self.random.pick(&[1, 1, 2, 100]));
         let Some(groups) = self.store().groups.as_ref().filter(|_| !keys.is_empty()) else {
             return Ok(());
         };
@@ -182,7 +182,7 @@ impl World {
         if self.history.state().contains_key(&Some(keys[0])) {
             self.count("groups added");
             // Use a new group at once, before the next sync.
-            if self.dice.one_in(3) {
+            if self.random.one_in(3) {
                 self.snapshot(Step::InstallSnapshot, Some(keys[0]))?;
             }
         }
