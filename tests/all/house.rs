@@ -38,6 +38,11 @@ fn the_codec_the_verdicts_and_the_protocol_are_pure() {
 }
 
 #[test]
+fn only_the_codecs_distinguish_a_single_log_from_groups() {
+    assert_none(format_tests(&sources()));
+}
+
+#[test]
 fn there_is_no_placeholder_code_and_no_allow_attribute() {
     assert_none(unfinished(&sources()));
 }
@@ -239,6 +244,22 @@ fn undocumented(files: &[Source]) -> Vec<String> {
     silent.map(|file| file.violation(1, "no module documentation")).collect()
 }
 
+/// Finds the names of the two disk formats outside the codecs.
+fn format_tests(files: &[Source]) -> Vec<String> {
+    let codecs =
+        ["batch/", "segment/header.rs", "group/format.rs", "group/index/file", "repair/format.rs"];
+    // These choose the format of a new directory, and upgrade it when a group is added.
+    let choosers = ["write/successor/create.rs", "log/groups.rs"];
+    let test_support = ["fuzzing.rs", "format_examples.rs", "segment/scan/test_segment.rs"];
+    let allowed = [&codecs[..], &choosers, &test_support].concat();
+    let is_checked = |file: &&Source| {
+        file.is_engine()
+            && !allowed.iter().any(|path| file.path["storage/src/".len()..].starts_with(path))
+    };
+    let banned = ["Format::Groups", "Format::SingleLog"];
+    files.iter().filter(is_checked).flat_map(|file| mentions(file, &banned)).collect()
+}
+
 /// Finds uses of the banned paths or words, including within `use std::{…}`.
 fn mentions(file: &Source, banned: &[&str]) -> Vec<String> {
     let mut violations = Vec::new();
@@ -306,6 +327,13 @@ mod tests {
         let errno = "use rustix::io::Errno;";
         assert_eq!(outside_fs(&file("storage/src/fs/sim.rs", errno)).len(), 0);
         assert_eq!(found(errno), 1);
+    }
+
+    #[test]
+    fn a_test_of_the_format_is_noticed_outside_the_codecs() {
+        let found = |path| format_tests(&file(path, "if format == Format::Groups {")).len();
+        assert_eq!(found("storage/src/repair/plan.rs"), 1);
+        assert_eq!(found("storage/src/batch/format.rs"), 0);
     }
 
     #[test]

@@ -32,29 +32,18 @@ const LAYERS: [&str; 22] = [
 ];
 /// These two layers are independent: neither may use the other.
 const INDEPENDENT: [&str; 2] = ["stream", "group"];
-/// Files that are allowed to use a higher layer. Do not add to this list.
-const EXCEPTIONS: [(&str, &str); 0] = [];
-
-/// Files that are allowed to be in an import cycle within their layer. Do not add to this list.
-const IN_CYCLE: [&str; 0] = [];
 
 #[test]
 fn modules_use_only_lower_layers() {
-    let uses = Imports::of(&sources());
-    let found = uses.upward();
-    let known: BTreeSet<_> = EXCEPTIONS.map(|(file, layer)| (file.into(), layer.into())).into();
-    let say = |what| move |(file, layer): &(String, String)| format!("{file}: {what} `{layer}`");
-    assert_none(found.difference(&known).map(say("may not use the layer")).collect());
-    assert_none(known.difference(&found).map(say("remove the unused exception for")).collect());
+    let found = Imports::of(&sources()).upward();
+    let violation = |(file, layer)| format!("{file}: may not use the layer `{layer}`");
+    assert_none(found.into_iter().map(violation).collect());
 }
 
 #[test]
 fn sibling_modules_have_no_import_cycles() {
     let found = Imports::of(&sources()).cycles();
-    let known: BTreeSet<_> = IN_CYCLE.map(String::from).into();
-    let say = |what| move |file: &String| format!("{file}: {what}");
-    assert_none(found.difference(&known).map(say("is in an import cycle")).collect());
-    assert_none(known.difference(&found).map(say("remove the unused exception")).collect());
+    assert_none(found.iter().map(|file| format!("{file}: is in an import cycle")).collect());
 }
 
 /// The import graph of the engine's modules.
