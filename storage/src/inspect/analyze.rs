@@ -156,11 +156,8 @@ impl<'a> Analyzer<'a> {
             let log = self.logs.get_mut(&number);
             for (id, finding) in contribution.bad.iter().cloned() {
                 let is_obsolete = log.as_ref().is_none_or(|log| log.is_obsolete(&id));
-                self.report.findings.push(if is_obsolete {
-                    finding.into_obsolete()
-                } else {
-                    finding
-                });
+                let finding = if is_obsolete { finding.into_obsolete() } else { finding };
+                self.report.findings.push(finding);
             }
             if let Some(log) = log {
                 log.apply_segment(contribution);
@@ -344,7 +341,7 @@ impl<'a> Analyzer<'a> {
         }
         for (name, _) in &self.inventory.temporary {
             let dir = if name.contains('/') { Dir::Root } else { Dir::Tmp };
-            let path = root.join(dir.name()).join(name);
+            let path = self.fs.file_path(dir, name);
             // It is normal for a writer to keep a preallocated segment and to leave it on exit.
             let (severity, detail) = match name.starts_with(PREALLOCATED_PREFIX) {
                 true => (Severity::Note, "preallocated for the next segment"),

@@ -45,7 +45,7 @@ pub(crate) fn check(
         let number = group.number;
         if let Some(mark) = group.log.mark.filter(|mark| !inventory.has_snapshot(number, mark.id)) {
             let name = SnapshotName::new(number, mark.id).file_name();
-            let path = fs.root().join(Dir::Snapshots.name()).join(name);
+            let path = fs.file_path(Dir::Snapshots, &name);
             let detail = "the log requires this snapshot and cannot be opened without it";
             report.findings.push(Finding::error(Code::W502, path, detail).for_group(number));
         }
@@ -59,15 +59,15 @@ fn check_file(
     file: &mut SnapshotReport,
     report: &mut VerifyReport,
 ) {
-    let path = fs.root().join(Dir::Snapshots.name()).join(&file.name);
+    let path = fs.file_path(Dir::Snapshots, &file.name);
     let note = |detail| Finding::new(Code::W103, Severity::Note, &path, detail);
     let Ok(at) = report.groups.binary_search_by_key(&number, |group| group.number) else {
         let detail = "its group was removed; the file will be deleted automatically";
         return report.findings.push(note(detail));
     };
     let group = &report.groups[at];
-    let (marked, named) = (group.log.mark.map(|mark| mark.id), (file.id.index, file.id.term));
-    let marked = marked.map(|id| (id.index, id.term));
+    let named = SnapshotName::new(number, file.id);
+    let marked = group.log.mark.map(|mark| SnapshotName::new(number, mark.id));
     (file.group, file.marked) = (group.key, marked == Some(named));
     let log_id = group.log.log_id.unwrap_or_default();
     let checked = SnapshotReader::open(fs, log_id, &file.name).and_then(|mut reader| {
@@ -88,9 +88,8 @@ fn check_file(
         }
         Ok(()) => {}
         Err(Error::Corrupt(damage)) => {
-            report
-                .findings
-                .push(damaged(&damage, file.len.is_some(), file.marked).for_group(number));
+            let finding = damaged(&damage, file.len.is_some(), file.marked);
+            report.findings.push(finding.for_group(number));
         }
         // The file was deleted after the directory was listed.
         Err(e) if e.is_not_found() && !file.marked => {}

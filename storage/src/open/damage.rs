@@ -264,7 +264,7 @@ impl ReplayState {
     /// Returns the error for a missing marked snapshot of group 0.
     fn missing_snapshot(&self, fs: &dyn Fs) -> Error {
         let id = self.group0().mark.unwrap_or_default().id;
-        let path = fs.root().join(Dir::Snapshots.name()).join(snapshot_name(id.index, id.term));
+        let path = fs.file_path(Dir::Snapshots, &snapshot_name(id.index, id.term));
         Error::corrupt(&path, 0, Reason::MissingSnapshot, Evidence::Marked)
     }
 

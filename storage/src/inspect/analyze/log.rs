@@ -31,7 +31,7 @@ pub(super) struct GroupAnalysis {
     pub(super) bytes: u64,
     /// How the segments visited so far supersede older ones: the lowest truncation point, the
     /// refilled indexes, and the half-open ranges of rewritten entries.
-    pub(super) dropped_from: Option<Index>,
+    pub(super) truncated_from: Option<Index>,
     pub(super) refilled: BTreeSet<Index>,
     pub(super) rewritten: Vec<(Index, Index)>,
 }
@@ -49,10 +49,10 @@ impl GroupAnalysis {
 
     /// Returns whether an older segment's payload for `id` is no longer needed.
     pub(super) fn is_obsolete(&self, id: &EntryId) -> bool {
-        let Self { summary, dropped_from, refilled, rewritten, corruption, .. } = self;
+        let Self { summary, truncated_from, refilled, rewritten, corruption, .. } = self;
         corruption.is_some()
             || summary.window.is_some_and(|(first, next)| !(first..next).contains(&id.index))
-            || dropped_from.is_some_and(|from| id.index >= from)
+            || truncated_from.is_some_and(|from| id.index >= from)
             || refilled.contains(&id.index)
             || rewritten.iter().any(|(first, next)| (*first..*next).contains(&id.index))
     }
@@ -60,7 +60,7 @@ impl GroupAnalysis {
     /// Records a segment's truncations, refills and rewrites before older segments are visited.
     pub(super) fn apply_segment(&mut self, contribution: &Contribution) {
         let Contribution { lowest_truncation: lowest, refills, rewritten, .. } = contribution;
-        self.dropped_from = self.dropped_from.into_iter().chain(*lowest).min();
+        self.truncated_from = self.truncated_from.into_iter().chain(*lowest).min();
         self.refilled.extend(refills.iter().map(|(index, _)| *index));
         self.rewritten.extend(rewritten.iter().map(|run| (run.first.index, run.next)));
     }
