@@ -1,5 +1,5 @@
-//! Decodes whole batches. A single log decodes as a directory whose only group is group 0, so
-//! callers handle both formats with the same code.
+//! States what each format can record, and decodes whole batches. A single log decodes as a
+//! directory whose only group is group 0, so callers handle both formats with the same code.
 
 use super::{
     Format,
@@ -12,6 +12,30 @@ use super::{
     },
     state::LogState,
 };
+
+impl Format {
+    /// Whether a batch can hold entries that were rewritten from an older segment.
+    pub(crate) fn can_rewrite(self) -> bool {
+        self == Self::Groups
+    }
+
+    /// Whether State names the oldest segment that an open reads, so that only a new segment can
+    /// release older ones. Otherwise an open derives that segment from the trims and truncations.
+    pub(crate) fn records_oldest_segment(self) -> bool {
+        self == Self::Groups
+    }
+
+    /// Whether batches and markers record when each group last wrote, so that recovery can tell
+    /// which groups a gap affects.
+    pub(crate) fn records_writers(self) -> bool {
+        self == Self::Groups
+    }
+
+    /// Whether State lists the groups with their keys. Only then do reports have a row per group.
+    pub(crate) fn lists_groups(self) -> bool {
+        self == Self::Groups
+    }
+}
 
 /// In these methods, `bytes` is a complete, verified batch. They return `DecodeError::Malformed` if
 /// a section violates the format.

@@ -1,10 +1,10 @@
 //! The two disk formats, as the write path sees them.
 //!
 //! A single log is a store whose only group is group 0. Its format predates groups and stores less.
-//! This file states each difference once, so that the write path does not test which kind of
-//! directory it has. Batches need no encoder of their own: the sections of group 0 are the same in
-//! both formats, apart from the links, with which the multi-group format refers to a group's
-//! previous batch.
+//! This file and `batch::format` state each difference once, so that the write path does not test
+//! which kind of directory it has. Batches need no encoder of their own: the sections of group 0
+//! are the same in both formats, apart from the links, with which the multi-group format refers to
+//! a group's previous batch.
 
 use crate::batch::{
     BatchHeader, Format,
@@ -27,28 +27,6 @@ pub(crate) enum ReplayedChange {
 }
 
 impl Format {
-    /// Whether a batch can hold entries that were rewritten from an older segment.
-    pub(crate) fn can_rewrite(self) -> bool {
-        self == Self::Groups
-    }
-
-    /// Whether State names the oldest segment that an open reads, so that only a new segment can
-    /// release older ones. Otherwise an open derives that segment from the trims and truncations.
-    pub(crate) fn records_oldest_segment(self) -> bool {
-        self == Self::Groups
-    }
-
-    /// Whether batches and markers record when each group last wrote, so that recovery can tell
-    /// which groups a gap affects.
-    pub(crate) fn records_writers(self) -> bool {
-        self == Self::Groups
-    }
-
-    /// Whether State lists the groups with their keys. Only then do reports have a row per group.
-    pub(crate) fn lists_groups(self) -> bool {
-        self == Self::Groups
-    }
-
     /// The size limit of State and its marker. A single log needs no such limit, because the limits
     /// on metadata slots already keep its State small.
     pub(crate) fn state_len_max(self, segment_size: u64) -> u64 {

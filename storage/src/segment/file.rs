@@ -8,7 +8,7 @@ use std::{
 };
 
 use crate::{
-    batch::{Format, Section, groups::GroupNumber, state::LogState},
+    batch::{Section, groups::GroupNumber, state::LogState},
     error::{Error, Evidence, Reason, Result},
     fs::{Access, Dir, File, Fs, read_full},
     layout::{SegmentId, segment_name},
@@ -117,19 +117,18 @@ impl SegmentFile {
         all.filter(move |section| section.number == group).map(|section| section.body)
     }
 
-    /// Reads the State of a sealed single-log segment, whose index range decides whether the log
-    /// needs older segments. Returns `None` for the multi-group format, which records the oldest
-    /// needed segment instead.
+    /// Reads the State of a sealed segment, whose index range decides whether the log needs older
+    /// segments. Returns `None` if the format records the oldest needed segment instead.
     ///
     /// # Errors
     /// `Corrupt` if State is missing or invalid; `Io`.
     pub(crate) fn retention_state(&self, sealed_len: u64) -> Result<Option<LogState>> {
-        if self.header.format == Format::Groups {
+        if self.header.format.records_oldest_segment() {
             return Ok(None);
         }
         let batch = self.read_batch(Some(sealed_len), BATCHES_OFFSET)?;
         let batch = batch.filter(|(at, _)| at.state && at.bodies.is_ok());
-        let state = batch.and_then(|(at, bytes)| Format::SingleLog.state(&at.header, &bytes).ok());
+        let state = batch.and_then(|(at, bytes)| self.header.format.state(&at.header, &bytes).ok());
         state.and_then(|state| state.into_group(0)).map(Some).ok_or_else(|| self.corrupt_state())
     }
 

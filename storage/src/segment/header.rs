@@ -27,6 +27,11 @@ pub(crate) const FORMAT_MAJOR: u16 = 1;
 pub(crate) const FORMAT_MINOR: u16 = 0;
 /// The upper bound for `batch_max`: half of the largest configurable segment size.
 pub(crate) const BATCH_LEN_MAX: u64 = 512 << 20;
+/// The length limit for a batch of rewritten entries, which `batch_max` does not bound.
+///
+/// Earlier releases ignored `batch_max` when they rewrote entries. Such a batch holds one entry of
+/// any valid size and some small ones, and its checksums are valid.
+const REWRITE_LEN_MAX: u64 = BATCH_LEN_MAX + (1 << 20);
 /// CRC-32/IEEE.
 const CHECKSUM_CRC32: u16 = 1;
 /// The compatible feature bit for [`SegmentHeader::recycled`].
@@ -67,15 +72,6 @@ pub(crate) struct SegmentHeader {
     pub(crate) encoding: Encoding,
 }
 
-/// Returns the length limit for a batch. `groups` is true if the batch may contain rewritten
-/// entries, which only the multi-group format has. The limit is then higher than `batch_max`.
-///
-/// Earlier releases ignored `batch_max` when they rewrote entries. Such a batch holds one entry of
-/// any valid size and some small ones, and its checksums are valid.
-pub(crate) const fn rewrite_len_max(batch_max: u64, groups: bool) -> u64 {
-    if groups { BATCH_LEN_MAX + (1 << 20) } else { batch_max }
-}
-
 /// The reason that a segment header cannot be used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum HeaderError {
@@ -98,9 +94,9 @@ impl SegmentHeader {
         HEADER_LEN + if self.mode() == Mode::Encrypted { KEY_BLOCK_LEN } else { 0 }
     }
 
-    /// An upper bound for the length of any batch in this segment: see [`rewrite_len_max`].
-    pub(crate) const fn read_len_max(&self) -> u64 {
-        rewrite_len_max(self.batch_max, matches!(self.format, Format::Groups))
+    /// An upper bound for the length of any batch in this segment, including rewrites.
+    pub(crate) fn read_len_max(&self) -> u64 {
+        if self.format.can_rewrite() { REWRITE_LEN_MAX } else { self.batch_max }
     }
 
     /// Returns whether the format can mark a group as corrupt in State, which lets the other groups
@@ -118,7 +114,7 @@ impl SegmentHeader {
     /// Returns `shared` if this segment's format stores it on disk. Returns `None` for the
     /// single-log format, whose decoder fills in a meaningless default.
     pub(crate) fn recorded(&self, shared: SharedState) -> Option<SharedState> {
-        self.confines_damage().then_some(shared)
+        self.format.records_oldest_segment().then_some(shared)
     }
 
     /// Encodes one copy of the header.

@@ -23,7 +23,7 @@ use crate::{
     },
     envelope::Mode,
     fs::{File, read_full},
-    segment::header::{SegmentHeader, rewrite_len_max},
+    segment::header::SegmentHeader,
 };
 
 /// The number of bytes to read ahead.
@@ -107,8 +107,10 @@ impl FoundBatch {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReadContext {
     pub(crate) salt: u64,
-    /// The maximum length of a batch.
-    pub(crate) batch_max: u64,
+    /// The maximum length of a batch other than a rewrite.
+    batch_max: u64,
+    /// The maximum length of a batch of rewritten entries.
+    rewrite_max: u64,
     /// The offset at which reading stops: the file length or the sealed length.
     pub(crate) end: u64,
     pub(crate) format: Format,
@@ -118,12 +120,19 @@ pub(crate) struct ReadContext {
 impl ReadContext {
     pub(crate) fn of(header: &SegmentHeader, end: u64) -> Self {
         let SegmentHeader { salt, batch_max, format, .. } = *header;
-        Self { salt, batch_max, end, format, mode: header.mode() }
+        Self {
+            salt,
+            batch_max,
+            rewrite_max: header.read_len_max(),
+            end,
+            format,
+            mode: header.mode(),
+        }
     }
 
     /// The length limit for a batch that starts with these `sections`. Two bytes of them suffice.
     pub(crate) fn len_max(&self, sections: &[u8]) -> u64 {
-        rewrite_len_max(self.batch_max, self.format == Format::Groups && is_rewrite(sections))
+        if is_rewrite(sections) { self.rewrite_max } else { self.batch_max }
     }
 
     /// See [`Format::bad_bodies`].

@@ -277,13 +277,7 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
                     scan = Scan::new(&*segment.file, self.context, here, before);
                     continue;
                 }
-                // Skip a single-log marker with a corrupt body. A multi-group marker goes to
-                // `bad_body` below instead, because it still records which groups wrote.
-                (_, Some((at, _)))
-                    if at.header.is_marker()
-                        && self.state_read
-                        && self.segment.header.format == Format::SingleLog =>
-                {
+                (_, Some((at, _))) if self.is_redundant_marker(&at) => {
                     let flow = self.skip_markers(here, at.end(), evidence);
                     self.marker_due = false;
                     (flow, Some((at.end(), before)))
@@ -302,6 +296,12 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
                 None => return Ok(outcome.ending(here, before)),
             }
         }
+    }
+
+    /// Returns whether `at` is a marker that can be skipped if its bodies are corrupt. A marker
+    /// that records which groups wrote cannot, because its valid header still has that list.
+    fn is_redundant_marker(&self, at: &FoundBatch) -> bool {
+        at.header.is_marker() && self.state_read && !self.context.format.records_writers()
     }
 
     /// Reports that `from..to` is damaged but held only markers.
@@ -443,7 +443,10 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
 
     /// Reports a durable batch that has a valid header and corrupt payloads or slot values.
     fn bad_body(&mut self, at: &FoundBatch, bytes: &[u8], evidence: Evidence) -> ControlFlow<()> {
-        self.state_read |= !at.state || self.segment.header.format == Format::SingleLog;
+        // Unless the damage can be confined to the groups with a corrupt slot, such a slot makes
+        // all of the batch unusable.
+        let is_confined = self.segment.header.confines_damage();
+        self.state_read |= !at.state || !is_confined;
         // State contains no changes.
         let changes = if at.state {
             Ok(GroupChanges::Writes(OneOrMany::default()))
@@ -455,23 +458,21 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
             return self.report_invalid(at, GapCause::Malformed);
         };
         let only_payloads_bad = slots.is_empty() && !at.state;
-        // A marker's slot values are copies, so corrupt ones can be ignored.
-        let skip_slots = self.segment.header.format == Format::Groups
-            && at.header.is_marker()
-            && !only_payloads_bad;
-        let usable = if skip_slots {
-            changes.clone().hard_state_changes(false)
+        self.marker_due = if at.state {
+            true
+        } else if only_payloads_bad || is_confined && !at.header.is_marker() {
+            self.track_hard_state(at, &changes)
+        } else if is_confined {
+            // A marker's slot values are copies, so corrupt ones can be ignored.
+            let usable = changes.clone().hard_state_changes(false);
+            usable.is_some_and(|changes| self.track_hard_state(at, &changes))
         } else {
-            Some(changes.clone())
+            false
         };
-        let needs_marker = (only_payloads_bad || self.segment.header.format == Format::Groups)
-            && !at.state
-            && usable.is_some_and(|changes| self.track_hard_state(at, &changes));
-        self.marker_due = at.state || needs_marker;
         let bad_groups = slots.clone();
         let bad = BadBody { at, bytes, changes, payloads, only_payloads_bad, slots, evidence };
         let flow = (self.each)(WalkEvent::BadBody(bad));
-        if flow.is_continue() && at.state && self.segment.header.format == Format::Groups {
+        if flow.is_continue() && at.state && is_confined {
             return self.bad_state(at, bytes, &bad_groups);
         }
         flow
