@@ -13,7 +13,6 @@ use crate::{
         is_zero, marker_offset,
     },
     error::{Evidence, Result},
-    fs::read_full,
     segment::{
         file::SegmentFile,
         page_checksums::PageChecksums,
@@ -137,8 +136,7 @@ impl SegmentFile {
         {
             return Ok(false);
         }
-        let mut bytes = [0; BATCH_HEADER_LEN];
-        read_full(&*self.file, &mut bytes, marker).map_err(io)?;
+        let bytes = self.read(marker, BATCH_HEADER_LEN)?;
         let is_recognizable = BatchHeader::peek_any(&bytes).is_some_and(|header| {
             header.len() as u64 == end - marker
                 || header.is_marker() && header.seq.wrapping_add(1) == at.seq
@@ -150,7 +148,7 @@ impl SegmentFile {
     fn tail_content(&self, context: &ReadContext, at: SuspectPoint) -> Result<TailContent> {
         let io = |e| self.io(e);
         if at.zero_header
-            && let Some(mark) = self.end_mark(context, at).map_err(io)?
+            && let Some(mark) = self.end_mark(context, at)?
         {
             if mark.tail_checksum == 0 {
                 return Ok(TailContent::NoChecksum);
@@ -171,18 +169,14 @@ impl SegmentFile {
 
     /// Returns the end mark after the zero header, if it belongs to the last valid batch. A mark
     /// with a checksum is accepted only if the rest of its page is zero.
-    fn end_mark(
-        &self,
-        context: &ReadContext,
-        at: SuspectPoint,
-    ) -> std::io::Result<Option<EndMark>> {
+    fn end_mark(&self, context: &ReadContext, at: SuspectPoint) -> Result<Option<EndMark>> {
         let (from, to) =
             (at.valid_end + BATCH_HEADER_LEN as u64, untouched_from(at.valid_end).min(context.end));
-        let mut bytes = vec![0; usize::try_from(to.saturating_sub(from)).unwrap_or_default()];
-        let read = read_full(&*self.file, &mut bytes, from)?;
-        let mark = EndMark::decode(&bytes[..read], context.salt, from);
+        let bytes =
+            self.read(from, usize::try_from(to.saturating_sub(from)).unwrap_or_default())?;
+        let mark = EndMark::decode(&bytes, context.salt, from);
         let mark = mark.filter(|mark| mark.seq.wrapping_add(1) == at.seq);
-        Ok(mark.filter(|mark| mark.tail_checksum == 0 || is_zero(&bytes[END_MARK_LEN..read])))
+        Ok(mark.filter(|mark| mark.tail_checksum == 0 || is_zero(&bytes[END_MARK_LEN..])))
     }
 }
 

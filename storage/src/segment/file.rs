@@ -106,6 +106,14 @@ impl SegmentFile {
         Ok(Some((at, bytes.to_vec())))
     }
 
+    /// Reads `len` bytes at `offset`, or fewer at the end of the file.
+    pub(super) fn read(&self, offset: u64, len: usize) -> Result<Vec<u8>> {
+        let mut bytes = vec![0; len];
+        let read = read_full(&*self.file, &mut bytes, offset).map_err(|e| self.io(e))?;
+        bytes.truncate(read);
+        Ok(bytes)
+    }
+
     /// Returns the sections of one group in a batch of this segment, in order.
     pub(crate) fn sections_of<'a>(
         &self,

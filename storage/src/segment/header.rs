@@ -40,7 +40,7 @@ const RECYCLED: u64 = 1;
 pub(crate) const GROUPS: u64 = 1;
 
 /// A segment's record of the previous segment.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Predecessor {
     pub(crate) id: SegmentId,
     pub(crate) salt: u64,
@@ -129,8 +129,7 @@ impl SegmentHeader {
         let groups = if self.format == Format::Groups { GROUPS } else { 0 };
         LE::write_u64(&mut out[24..32], groups | self.encoding.features());
         out[40..56].copy_from_slice(&self.log_id.0);
-        let pred =
-            self.predecessor.unwrap_or(Predecessor { id: 0, salt: 0, sealed_len: 0, last_seq: 0 });
+        let pred = self.predecessor.unwrap_or_default();
         let words = [
             self.id,
             self.salt,
@@ -153,26 +152,25 @@ impl SegmentHeader {
 
     /// Returns whether each header copy in `front`, the start of a file, is valid.
     pub(crate) fn valid_copies(front: &[u8]) -> [bool; 2] {
-        let second = front
-            .get(usize::try_from(PAGE).expect("the page size fits in usize")..)
-            .unwrap_or_default();
-        [decode_copy(front).is_ok(), decode_copy(second).is_ok()]
+        decode_copies(front).map(|copy| copy.is_ok())
     }
 
     /// Decodes the header from the first [`BATCHES_OFFSET`] bytes of a file, or from all of a
     /// shorter file.
     pub(crate) fn decode(front: &[u8]) -> Result<Self, HeaderError> {
-        let second = front
-            .get(usize::try_from(PAGE).expect("the page size fits in usize")..)
-            .unwrap_or_default();
-        match (decode_copy(front), decode_copy(second)) {
-            (Ok(a), Ok(b)) if a != b => Err(HeaderError::Differ),
-            (Ok(header), _) | (_, Ok(header)) => Ok(header),
-            (Err(newer @ HeaderError::Newer { .. }), _) => Err(newer),
-            (_, Err(newer @ HeaderError::Newer { .. })) => Err(newer),
+        match decode_copies(front) {
+            [Ok(a), Ok(b)] if a != b => Err(HeaderError::Differ),
+            [Ok(header), _] | [_, Ok(header)] => Ok(header),
+            [Err(newer @ HeaderError::Newer { .. }), _]
+            | [_, Err(newer @ HeaderError::Newer { .. })] => Err(newer),
             _ => Err(HeaderError::Both),
         }
     }
+}
+
+fn decode_copies(front: &[u8]) -> [Result<SegmentHeader, HeaderError>; 2] {
+    let second = usize::try_from(PAGE).expect("the page size fits in usize");
+    [front, front.get(second..).unwrap_or_default()].map(decode_copy)
 }
 
 fn decode_copy(copy: &[u8]) -> Result<SegmentHeader, HeaderError> {

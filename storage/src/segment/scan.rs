@@ -97,6 +97,12 @@ impl FoundBatch {
         self.offset + self.header.len() as u64
     }
 
+    /// Returns the sequence number of the batch before this one. State and markers reuse it.
+    pub(super) const fn prev_seq(&self) -> u64 {
+        let reuses_seq = self.state || self.header.is_marker();
+        if reuses_seq { self.header.seq } else { self.header.seq.wrapping_sub(1) }
+    }
+
     /// Returns whether one of the batch's payloads matches its stored `crc`.
     pub(crate) fn is_payload_valid(&self, payload: &[u8], crc: u32) -> bool {
         self.bodies.is_ok() || crc32fast::hash(payload) == crc
@@ -219,9 +225,7 @@ impl<'a> Scan<'a> {
     /// number. With `only_marker`, it must also be a marker.
     fn expected(&mut self, offset: u64, only_marker: bool) -> io::Result<Option<FoundBatch>> {
         let Some(at) = batch_at(&mut self.reader, &self.context, offset)? else { return Ok(None) };
-        let reuses_seq = at.state || at.header.is_marker();
-        let seq = if reuses_seq { self.seq } else { self.seq.wrapping_add(1) };
-        let is_expected = at.header.seq == seq && (!only_marker || at.header.is_marker());
+        let is_expected = at.prev_seq() == self.seq && (!only_marker || at.header.is_marker());
         Ok(is_expected.then_some(at))
     }
 }

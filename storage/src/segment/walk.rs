@@ -32,7 +32,6 @@ use crate::{
         one_or_many::OneOrMany,
     },
     error::{Evidence, Reason, Result},
-    fs::read_full,
     layout::SegmentId,
     segment::{
         evidence::{Classification, SuspectPoint},
@@ -184,18 +183,16 @@ impl SegmentFile {
         inspecting: bool,
         each: impl FnMut(WalkEvent<'_>) -> ControlFlow<()>,
     ) -> Result<(WalkEnd, LatestHardStates)> {
-        let (segment, context) = (self, self.read_context(sealed));
-        let hard_states = LatestHardStates::default();
         let mut walk = Walk {
-            segment,
+            segment: self,
             sealed,
-            context,
+            context: self.read_context(sealed),
             inspecting,
             state_read: false,
             marker_due: false,
             length: LengthCheck::default(),
             hard_state_in_state: GroupHardState::default(),
-            hard_states,
+            hard_states: LatestHardStates::default(),
             each,
         };
         walk.run().map(|ending| (ending, walk.hard_states))
@@ -218,8 +215,13 @@ struct Walk<'a, F> {
     each: F,
 }
 
-/// The offset at which to resume, and the sequence number of the batch before that offset.
-type ResumeAt = (u64, u64);
+/// The position at which a walk continues after damage.
+#[derive(Clone, Copy)]
+struct ResumeAt {
+    offset: u64,
+    /// The sequence number of the batch before `offset`.
+    seq: u64,
+}
 
 impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
     fn run(&mut self) -> Result<WalkEnd> {
@@ -280,19 +282,21 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
                 (_, Some((at, _))) if self.is_redundant_marker(&at) => {
                     let flow = self.skip_markers(here, at.end(), evidence);
                     self.marker_due = false;
-                    (flow, Some((at.end(), before)))
+                    (flow, Some(ResumeAt { offset: at.end(), seq: before }))
                 }
                 (Verdict::MarkersMissing, None) => {
                     let to = outcome.tail.resume_at.unwrap_or(self.context.end);
-                    (self.skip_markers(here, to, evidence), Some((to, before)))
+                    let flow = self.skip_markers(here, to, evidence);
+                    (flow, Some(ResumeAt { offset: to, seq: before }))
                 }
                 (Verdict::Corrupt | Verdict::MarkersMissing, Some((at, bytes))) => {
-                    (self.bad_body(&at, bytes, evidence), Some((at.end(), at.header.seq)))
+                    let flow = self.bad_body(&at, bytes, evidence);
+                    (flow, Some(ResumeAt { offset: at.end(), seq: at.header.seq }))
                 }
                 (Verdict::Corrupt, None) => self.gap(point, &outcome)?,
             };
             match resume_at.filter(|_| flow.is_continue()) {
-                Some((offset, seq)) => scan.skip_to(offset, seq),
+                Some(ResumeAt { offset, seq }) => scan.skip_to(offset, seq),
                 None => return Ok(outcome.ending(here, before)),
             }
         }
@@ -340,10 +344,7 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
         if !self.inspecting || from >= to || self.segment.header.recycled {
             return Ok(Continue(()));
         }
-        let mut bytes = [0; LEN];
-        let len = usize::try_from(to - from).unwrap_or(LEN).min(LEN);
-        let got = read_full(&*self.segment.file, &mut bytes[..len], from);
-        let got = &bytes[..got.map_err(|e| self.segment.io(e))?];
+        let got = self.segment.read(from, usize::try_from(to - from).unwrap_or(LEN).min(LEN))?;
         let dirty = got.iter().position(|b| *b != 0).zip(got.iter().rposition(|b| *b != 0));
         let Some((first, last)) = dirty else { return Ok(Continue(())) };
         Ok((self.each)(WalkEvent::NotZero {
@@ -491,11 +492,7 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
             None => self.diagnose_header(at.valid_end)?,
         };
         let to = next.map_or(self.context.end, |next| next.offset).max(at.valid_end);
-        // State and markers reuse the sequence number of the previous batch.
-        let resume_at = next.map(|next| {
-            let reuses_seq = next.state || next.header.is_marker();
-            (next.offset, next.header.seq.wrapping_sub(u64::from(!reuses_seq)))
-        });
+        let resume_at = next.map(|next| ResumeAt { offset: next.offset, seq: next.prev_seq() });
         let in_state = !self.state_read;
         self.state_read |= next.is_some_and(|next| !next.state);
         self.marker_due = false;
@@ -505,7 +502,7 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
             to,
             seq: at.seq,
             next_seq: next.map(|next| next.header.seq),
-            lost: resume_at.and_then(|(_, before)| before.checked_sub(at.seq.wrapping_sub(1))),
+            lost: resume_at.and_then(|resume| resume.seq.checked_sub(at.seq.wrapping_sub(1))),
             in_state,
             evidence: outcome.evidence,
         };
@@ -515,13 +512,7 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
     /// Determines why there is no valid batch header at the given offset.
     fn diagnose_header(&self, offset: u64) -> Result<GapCause> {
         let ReadContext { salt, end, .. } = self.context;
-        let read = |len| -> Result<Vec<u8>> {
-            let mut bytes = vec![0; len];
-            let got = read_full(&*self.segment.file, &mut bytes, offset);
-            bytes.truncate(got.map_err(|e| self.segment.io(e))?);
-            Ok(bytes)
-        };
-        let start = read(BATCH_HEADER_LEN + SECTION_HEADER_LEN)?;
+        let start = self.segment.read(offset, BATCH_HEADER_LEN + SECTION_HEADER_LEN)?;
         let (raw, sections) = start.split_at(BATCH_HEADER_LEN.min(start.len()));
         if is_zero(raw) {
             return Ok(GapCause::Zeros);
@@ -533,7 +524,8 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
         if len > self.context.len_max(sections) || len > end.saturating_sub(offset) {
             return Ok(GapCause::Length(len));
         }
-        Ok(match header.checksums(&read(header.metadata_len())?, salt, offset) {
+        let metadata = self.segment.read(offset, header.metadata_len())?;
+        Ok(match header.checksums(&metadata, salt, offset) {
             Some((stored, computed)) if stored != computed => GapCause::Checksum(stored, computed),
             _ => GapCause::Numbers,
         })
