@@ -97,21 +97,21 @@ impl BatchCache {
     /// older segments, or that end at or before `stable_end`, can be evicted. A failed writeback
     /// can no longer corrupt those.
     pub(crate) fn evict(&mut self, max: u64, stable_end: u64) -> Vec<CachedBatch> {
-        let mut evicted = Vec::new();
-        while self.bytes > max
-            && let Some(batch) = self.pop(stable_end)
-        {
-            evicted.push(batch);
-        }
-        self.advance_base(evicted.last());
-        evicted
+        std::iter::from_fn(|| self.evict_one(max, stable_end)).collect()
     }
 
     /// Like [`Self::evict`], but evicts at most one batch.
     pub(crate) fn evict_one(&mut self, max: u64, stable_end: u64) -> Option<CachedBatch> {
-        let evicted = if self.is_over(max) { self.pop(stable_end)? } else { return None };
-        self.advance_base(Some(&evicted));
-        Some(evicted)
+        let oldest = self.batches.front().filter(|_| self.is_over(max))?;
+        if oldest.segment >= self.active && (oldest.end > stable_end || self.keeps_active) {
+            return None;
+        }
+        if oldest.segment == self.active {
+            self.base = DurablePoint { end: oldest.end, seq: oldest.seq };
+            self.is_complete = false;
+        }
+        self.bytes -= memory_use(oldest);
+        self.batches.pop_front()
     }
 
     /// Returns whether the cache holds more than `max` bytes.
@@ -149,24 +149,6 @@ impl BatchCache {
     pub(crate) fn clear(&mut self) {
         self.batches.clear();
         self.bytes = 0;
-    }
-
-    /// Removes the oldest batch, if it can be evicted.
-    fn pop(&mut self, stable_end: u64) -> Option<CachedBatch> {
-        let front = self.batches.front()?;
-        if front.segment >= self.active && (front.end > stable_end || self.keeps_active) {
-            return None;
-        }
-        self.bytes -= memory_use(front);
-        self.batches.pop_front()
-    }
-
-    /// Advances `base` past the last evicted batch.
-    fn advance_base(&mut self, last: Option<&CachedBatch>) {
-        if let Some(last) = last.filter(|last| last.segment == self.active) {
-            self.base = DurablePoint { end: last.end, seq: last.seq };
-            self.is_complete = false;
-        }
     }
 
     /// The batches of the active segment, in order.

@@ -40,9 +40,8 @@ impl PublishedLog {
 
     /// Describes an invalid envelope, with the offset of the batch at which its index row starts.
     fn invalid_envelope(&self, version: &Version, EntryId { index, .. }: EntryId) -> Error {
-        let row = || self.locate(version, index).map(|found| (&**found.segment, found.row.offset));
-        let refill = version.index.refill_location(index);
-        match refill.map_or_else(row, |(segment, offset)| Ok((segment, offset))) {
+        let row = || self.locate(version, index).map(|found| (found.segment, found.row.offset));
+        match version.index.refill_location(index).map_or_else(row, Ok) {
             Ok((segment, offset)) => Error::corrupt(
                 &segment.path,
                 offset.into(),

@@ -24,7 +24,7 @@ use crate::{
     group::{Version, index::RowLocation},
     read::{
         fetch::ReadLens,
-        lookup::{Lookup, PayloadRef, Region, RunLocation},
+        lookup::{PayloadRef, Region, RunLocation},
         published::PublishedLog,
     },
     segment::Segment,
@@ -133,17 +133,6 @@ impl RunCursor {
             copies,
             cached: None,
         }
-    }
-
-    /// Searches the row for the run that contains `index`. Its whole batch must be in `region`.
-    fn find(
-        location: &RowLocation<'_>,
-        region: &Region,
-        index: Index,
-        copies: bool,
-    ) -> Option<Self> {
-        let run = region.find_complete(location.row.offset.into(), index)?;
-        Some(Self::new(location, region, &run, copies))
     }
 
     /// Advances to the run that contains `index`. Returns false if it is not in this row and
@@ -346,31 +335,22 @@ impl Entries {
     fn locate(&self) -> Result<RunCursor> {
         let index = self.next;
         let location = self.published.locate(&self.version, index)?;
-        let segment = location.segment;
-        if let Some(map) = segment.mapped() {
-            let region = self.published.region(segment, map.clone(), 0);
-            if let Some(cursor) = RunCursor::find(&location, &region, index, false) {
-                return Ok(cursor);
-            }
-        }
-        let cached =
-            self.published.shared.recent().find_in_row(&location, self.version.seq, |batch| {
-                let region = self.published.region(segment, batch.bytes.prefix(), batch.offset);
-                let Lookup::Run(run) = region.find(batch.offset, index) else { return None };
-                let copies = batch.bytes.len() > run.footprint();
-                let cursor = RunCursor::new(&location, &region, &run, copies);
-                Some(RunCursor { cached: Some(batch.bytes.clone()), ..cursor })
-            });
+        let seq = self.version.seq;
+        let cached = self.published.in_memory(&location, index, seq, |region, run, batch| {
+            let copies = batch.is_some_and(|batch| batch.bytes.len() > run.footprint());
+            let cached = batch.map(|batch| batch.bytes.clone());
+            RunCursor { cached, ..RunCursor::new(&location, region, run, copies) }
+        });
         cached.map_or_else(|| self.locate_on_disk(&location, index), Ok)
     }
 
     fn locate_on_disk(&self, location: &RowLocation<'_>, index: Index) -> Result<RunCursor> {
         // The previous read may already cover this row.
-        if let Some(run) = &self.run
-            && run.segment.id() == location.segment.id()
-            && let Some(cursor) = RunCursor::find(location, &run.region, index, run.copies)
+        if let Some(RunCursor { segment, region, copies, .. }) = &self.run
+            && segment.id() == location.segment.id()
+            && let Some(run) = region.find_complete(location.row.offset.into(), index)
         {
-            return Ok(cursor);
+            return Ok(RunCursor::new(location, region, &run, *copies));
         }
         // Read no more than the caller can still consume.
         let budget = usize::try_from(self.budget).unwrap_or(usize::MAX).saturating_add(PROBE_LEN);

@@ -38,11 +38,6 @@ pub(super) struct ReadLens {
     pub(super) later: usize,
 }
 
-impl ReadLens {
-    /// Reads nothing but batch headers and their sections.
-    pub(super) const HEADERS: Self = Self { first: BATCH_HEADER_LEN, later: BATCH_HEADER_LEN };
-}
-
 impl PayloadRef {
     /// Attaches the payload if `region` contains it.
     pub(super) fn in_region(self, region: &Region) -> Self {
@@ -119,7 +114,17 @@ impl PublishedLog {
             return self.read_payload(segment, self.find_refill(version, segment, offset, index)?);
         }
         let location = self.locate(version, index)?;
-        let payload = match self.in_memory(&location, index, version.seq) {
+        let in_memory = self.in_memory(&location, index, version.seq, |region, run, batch| {
+            self.cache_locations(region, &location, run, index);
+            let payload = run.payload(index);
+            match batch {
+                Some(batch) => {
+                    payload.in_batch(batch).copied_if(batch.bytes.len() > run.footprint())
+                }
+                None => payload.in_region(region),
+            }
+        });
+        let payload = match in_memory {
             Some(payload) => payload,
             None => {
                 // One read for small batches, two for large ones.
@@ -140,37 +145,42 @@ impl PublishedLog {
         version.index.find(index, version.state.next)?.ok_or_else(|| missing_entry(self, index))
     }
 
-    /// Like [`Self::try_read`], but reads as few unrelated bytes as possible.
-    pub(super) fn read_narrow(&self, version: &Version, index: Index) -> Result<StoredEntry> {
-        if version.index.refill_location(index).is_some() {
-            return self.try_read(version, index);
+    /// Finds the payload of `index` with as few reads of unrelated bytes as possible.
+    pub(super) fn find_payload<'a>(
+        &self,
+        version: &'a Version,
+        index: Index,
+    ) -> Result<(&'a Segment, PayloadRef)> {
+        if let Some((segment, offset)) = version.index.refill_location(index) {
+            return Ok((segment, self.find_refill(version, segment, offset, index)?));
         }
         let location = self.locate(version, index)?;
-        let payload =
-            self.on_disk(&location, ReadLens::HEADERS, index, |_, run| Some(run.payload(index)))?;
-        self.read_payload(location.segment, payload)
+        let lens = ReadLens { first: BATCH_HEADER_LEN, later: BATCH_HEADER_LEN };
+        let payload = self.on_disk(&location, lens, index, |_, run| Some(run.payload(index)))?;
+        Ok((location.segment, payload))
     }
 
-    /// Looks for the entry in the segment's memory map or in the batch cache.
-    fn in_memory(&self, location: &RowLocation<'_>, index: Index, seq: u64) -> Option<PayloadRef> {
+    /// Searches the segment's memory map and then the batch cache for the run that contains
+    /// `index`. Passes it to `take`, with its batch if it was found in the cache.
+    pub(super) fn in_memory<T>(
+        &self,
+        location: &RowLocation<'_>,
+        index: Index,
+        seq: u64,
+        take: impl Fn(&Region, &RunLocation<'_>, Option<&CachedBatch>) -> T,
+    ) -> Option<T> {
         let segment = location.segment;
-        let search = |region: &Region, offset| {
-            let Lookup::Run(run) = region.find(offset, index) else { return None };
-            self.cache_locations(region, location, &run, index);
-            Some((run.payload(index), run.footprint()))
-        };
         if let Some(map) = segment.mapped() {
             let region = self.region(segment, map.clone(), 0);
-            if let Some((payload, _)) = search(&region, location.row.offset.into()) {
-                return Some(payload.in_region(&region));
+            if let Some(run) = region.find_complete(location.row.offset.into(), index) {
+                return Some(take(&region, &run, None));
             }
         }
         // The search needs only the batch headers, so large payloads are not copied.
         self.shared.recent().find_in_row(location, seq, |batch| {
             let region = self.region(segment, batch.bytes.prefix(), batch.offset);
-            let (payload, footprint) = search(&region, batch.offset)?;
-            let is_wasteful = batch.bytes.len() > footprint;
-            Some(payload.in_batch(batch).copied_if(is_wasteful))
+            let Lookup::Run(run) = region.find(batch.offset, index) else { return None };
+            Some(take(&region, &run, Some(batch)))
         })
     }
 
@@ -302,7 +312,7 @@ impl PublishedLog {
     }
 
     /// Finds the payload that refills `index` in the batch at `offset`.
-    pub(super) fn find_refill(
+    fn find_refill(
         &self,
         version: &Version,
         segment: &Segment,

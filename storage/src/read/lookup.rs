@@ -195,7 +195,7 @@ impl Region {
     }
 
     /// Returns the header at `offset`, if its sections are in the region and its CRC is valid.
-    pub(super) fn verified_header(&self, offset: u64) -> Option<BatchHeader> {
+    fn verified_header(&self, offset: u64) -> Option<BatchHeader> {
         let bytes = self.tail(offset);
         let header = BatchHeader::peek(bytes, self.salt, offset)?;
         header.is_crc_valid(bytes, self.salt, offset).then_some(header)

@@ -12,7 +12,7 @@ use crate::{
     group::{Version, index::RowLocation},
     metrics,
     options::OnDamage,
-    read::{check_in_range, fetch::ReadLens, published::PublishedLog},
+    read::{check_in_range, published::PublishedLog},
 };
 
 impl PublishedLog {
@@ -90,7 +90,8 @@ impl PublishedLog {
         e: Error,
     ) -> Result<StoredEntry> {
         if matches!(e, Error::Io { .. })
-            && let Ok(entry) = self.read_narrow(version, index)
+            && let Ok((segment, payload)) = self.find_payload(version, index)
+            && let Ok(entry) = self.read_payload(segment, payload)
         {
             return Ok(entry);
         }
@@ -136,17 +137,11 @@ impl PublishedLog {
 
     /// Returns the plaintext checksum of `index`, if its batch header is valid.
     fn recorded_checksum(&self, version: &Version, index: Index) -> Option<PlainChecksum> {
-        if let Some((segment, offset)) = version.index.refill_location(index) {
-            return self
-                .find_refill(version, segment, offset, index)
-                .ok()
-                .map(|payload| payload.checksum);
+        match self.find_payload(version, index) {
+            Ok((_, payload)) => Some(payload.checksum),
+            Err(_) if version.index.refill_location(index).is_some() => None,
+            Err(_) => self.lost_checksum(&self.locate(version, index).ok()?, index),
         }
-        let location = self.locate(version, index).ok()?;
-        let found = self.on_disk(&location, ReadLens::HEADERS, index, |region, run| {
-            Some(region.verified_header(run.batch).map(|_| run.payload(index).checksum))
-        });
-        found.ok().flatten().or_else(|| self.lost_checksum(&location, index))
     }
 
     /// Returns the plaintext checksum of a payload that a rewrite has abandoned.
