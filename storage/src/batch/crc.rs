@@ -12,7 +12,7 @@ static FRESH: LazyLock<Hasher> = LazyLock::new(Hasher::new);
 
 /// Returns a hasher in its initial state.
 #[inline]
-pub(crate) fn new_hasher() -> Hasher {
+fn new_hasher() -> Hasher {
     FRESH.clone()
 }
 

@@ -263,10 +263,7 @@ impl Encoder {
             }
             Op::Stored(stored) => self.stored(kind::ENTRIES, stored),
             Op::HardState(hs) => self.hard_state(hs),
-            Op::Meta { key, class, value } => {
-                self.section(kind::META, 24);
-                self.slot(*key, *class, value);
-            }
+            Op::Meta { key, class, value } => self.meta(*key, *class, value),
             Op::TruncateFrom(from) => {
                 self.section(kind::TRUNCATE_FROM, 8);
                 self.u64s([*from]);
@@ -292,8 +289,7 @@ impl Encoder {
     pub(super) fn hard_state_sections(&mut self, state: &LogState) {
         self.hard_state(&state.hard_state);
         for (key, slot) in state.promise_slots() {
-            self.section(kind::META, 24);
-            self.slot(key, slot.class, &slot.value);
+            self.meta(key, slot.class, &slot.value);
         }
     }
 
@@ -351,6 +347,11 @@ impl Encoder {
     fn hard_state(&mut self, hs: &HardState) {
         self.section(kind::HARD_STATE, 32);
         self.u64s([hs.term, hs.vote.unwrap_or(0), hs.commit, hs.vote.is_some().into()]);
+    }
+
+    fn meta(&mut self, key: u64, class: Class, value: &[u8]) {
+        self.section(kind::META, 24);
+        self.slot(key, class, value);
     }
 
     fn log_start(&mut self, kind: u16, first: u64, prev: Option<EntryId>) {

@@ -15,9 +15,10 @@ pub(crate) struct GroupHardState {
 impl GroupHardState {
     /// Extracts the hard state from a log state.
     pub(crate) fn of(state: &LogState) -> Self {
-        let mut hard_state = Self::default();
-        hard_state.apply_state(state);
-        hard_state
+        Self {
+            term_and_vote: Some((state.hard_state.term, state.hard_state.vote)),
+            slots: state.promise_slots().map(|(key, slot)| (key, slot.clone())).collect(),
+        }
     }
 
     pub(crate) fn apply(&mut self, changes: &[Change]) {
@@ -51,11 +52,6 @@ impl GroupHardState {
     pub(crate) fn merge(&mut self, newer: &Self) {
         self.term_and_vote = newer.term_and_vote.or(self.term_and_vote);
         self.slots.extend(newer.slots.iter().map(|(&key, slot)| (key, slot.clone())));
-    }
-
-    pub(crate) fn apply_state(&mut self, state: &LogState) {
-        self.term_and_vote = Some((state.hard_state.term, state.hard_state.vote));
-        self.slots.extend(state.promise_slots().map(|(key, slot)| (key, slot.clone())));
     }
 
     /// Overwrites the term, vote and promise slots of `state` with the values present here.

@@ -78,6 +78,11 @@ pub(crate) struct TermRun {
 }
 
 impl TermRun {
+    /// Creates a run that starts with the entry `first`.
+    const fn of(first: EntryId) -> Self {
+        Self { first: first.index, term: first.term, tag: first.tag }
+    }
+
     /// Creates a run that marks the IDs of the entries from `first` on as unknown.
     pub(crate) const fn unknown(first: Index) -> Self {
         Self { first, term: Term::MAX, tag: u64::MAX }
@@ -448,7 +453,7 @@ impl EntryIndex {
             // If this batch dropped its own entries, the next batch must start a row too.
             self.row_due = self.stale_batch == Some(offset);
         }
-        let run = TermRun { first: first.index, term: first.term, tag: first.tag };
+        let run = TermRun::of(first);
         if self.runs.last().is_none_or(|last| (last.term, last.tag) != (run.term, run.tag)) {
             Arc::make_mut(&mut self.runs).push(run);
         }

@@ -10,10 +10,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use super::{
     EntryIndex, SealedSpan, SegmentIndex, TermRun, lazy_rows::LazyRows, rewritten::RewrittenRun,
 };
-use crate::{
-    entry::{EntryId, Index},
-    segment::Segment,
-};
+use crate::{entry::Index, segment::Segment};
 
 /// Builder for an [`EntryIndex`].
 #[derive(Debug)]
@@ -74,10 +71,9 @@ impl EntryIndexBuilder {
         runs.reverse();
         // The newest location wins. A rewrite and its original describe the same entries.
         for (segment, copy) in rewritten.iter().rev() {
-            let EntryId { index: first, term, tag } = copy.first;
-            runs.push(TermRun { first, term, tag });
+            runs.push(TermRun::of(copy.first));
             refills.retain(|index, (refill, _): &mut (Arc<Segment>, u32)| {
-                !(first..copy.next).contains(index) || refill.id() > segment.id()
+                !(copy.first.index..copy.next).contains(index) || refill.id() > segment.id()
             });
             entry_index.rewritten.insert(segment, *copy);
         }

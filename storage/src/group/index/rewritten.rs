@@ -58,6 +58,17 @@ impl RewrittenRuns {
         self.0.range(after).next().map_or(Index::MAX, |(&first, _)| first)
     }
 
+    /// Returns the first range within `at..end` that no run covers.
+    fn first_uncovered(&self, mut at: Index, end: Index) -> Option<(Index, Index)> {
+        while at < end {
+            let Some((_, run)) = self.at(at) else {
+                return Some((at, end.min(self.next_start_after(at))));
+            };
+            at = run.next;
+        }
+        None
+    }
+
     /// Returns the runs stored in `segment`.
     pub(super) fn in_segment(&self, segment: SegmentId) -> impl Iterator<Item = &RewrittenRun> {
         self.0.values().filter(move |(at, _)| at.id() == segment).map(|(_, copy)| copy)
@@ -165,11 +176,8 @@ impl EntryIndex {
         if let Some(copy) = rewritten {
             return Some((copy.first.index.max(first), copy.next));
         }
-        let (mut at, hi) = self.span(segment, first)?;
-        while let Some((_, copy)) = self.rewritten.at(at) {
-            at = copy.next;
-        }
-        (at < hi).then(|| (at, hi.min(self.rewritten.next_start_after(at))))
+        let (lo, hi) = self.span(segment, first)?;
+        self.rewritten.first_uncovered(lo, hi)
     }
 
     /// Reports, without reading the disk, about how many bytes it takes to rewrite the entries
@@ -193,13 +201,9 @@ impl EntryIndex {
         }
         for span in self.sealed.iter() {
             let (mut at, mut count) = (span.rows.info.first.max(first), 0);
-            while at < span.hi {
-                if let Some((_, copy)) = self.rewritten.at(at) {
-                    at = copy.next;
-                } else {
-                    let next = span.hi.min(self.rewritten.next_start_after(at));
-                    (at, count) = (next, count + (next - at));
-                }
+            while let Some((from, to)) = self.rewritten.first_uncovered(at, span.hi) {
+                count += to - from;
+                at = to;
             }
             add(&span.segment, count, span.bytes_of(count).min(u32::MAX.into()));
         }
@@ -220,14 +224,14 @@ impl EntryIndex {
         // The insert can leave part of an older run that lies entirely before `first`. Remove that
         // part, because it would prevent the deletion of its segment.
         self.rewritten.trim(first);
-        let EntryId { index, term, tag } = run.first;
+        let index = run.first.index;
         if self.id(index) != Some(run.first) {
             // During recovery, the segment that recorded these IDs may already be deleted.
             let at = self.runs.partition_point(|run| run.first <= index);
-            Arc::make_mut(&mut self.runs).insert(at, TermRun { first: index, term, tag });
+            Arc::make_mut(&mut self.runs).insert(at, TermRun::of(run.first));
         }
-        if self.refills.range(run.first.index..copy.next).next().is_some() {
-            let range = run.first.index..copy.next;
+        let range = index..copy.next;
+        if self.refills.range(range.clone()).next().is_some() {
             Arc::make_mut(&mut self.refills).retain(|index, _| !range.contains(index));
         }
         self.release_rewritten(first);
@@ -242,18 +246,11 @@ impl EntryIndex {
 
     /// Drops the spans whose entries from `first` on have all been rewritten.
     pub(crate) fn release_rewritten(&mut self, first: Index) {
-        let is_fully_rewritten = |span: &SealedSpan| {
-            let mut at = span.rows.info.first.max(first);
-            while at < span.hi {
-                let Some((_, copy)) = self.rewritten.at(at) else { return false };
-                at = copy.next;
-            }
-            true
+        let is_needed = |span: &SealedSpan| {
+            self.rewritten.first_uncovered(span.rows.info.first.max(first), span.hi).is_some()
         };
-        if !self.rewritten.is_empty() && self.sealed.iter().any(is_fully_rewritten) {
-            let remaining =
-                self.sealed.iter().filter(|span| !is_fully_rewritten(span)).cloned().collect();
-            self.sealed = Arc::new(remaining);
+        if !self.rewritten.is_empty() && !self.sealed.iter().all(is_needed) {
+            Arc::make_mut(&mut self.sealed).retain(is_needed);
         }
     }
 }
