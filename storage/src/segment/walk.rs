@@ -16,8 +16,8 @@ use std::ops::ControlFlow::{self, Continue};
 
 use crate::{
     batch::{
-        BATCH_HEADER_LEN, BadBodies, BadPayload, BatchHeader, DecodeError, Format, PAGE,
-        PlainAppend, SECTION_HEADER_LEN,
+        BATCH_HEADER_LEN, BadBodies, BadPayload, BatchHeader, DecodeError, PAGE, PlainAppend,
+        SECTION_HEADER_LEN,
         change::{Change, Changes},
         groups::{
             GroupNumber,
@@ -27,7 +27,6 @@ use crate::{
             hard_states::LatestHardStates,
             rows::DecodedState,
         },
-        hard_state::GroupHardState,
         is_zero,
         one_or_many::OneOrMany,
     },
@@ -191,7 +190,6 @@ impl SegmentFile {
             state_read: false,
             marker_due: false,
             length: LengthCheck::default(),
-            hard_state_in_state: GroupHardState::default(),
             hard_states: LatestHardStates::default(),
             each,
         };
@@ -209,8 +207,6 @@ struct Walk<'a, F> {
     /// Whether a marker must follow, because the last batch was State or changed the hard state.
     marker_due: bool,
     length: LengthCheck,
-    /// The hard state and promise slots of group 0 in State.
-    hard_state_in_state: GroupHardState,
     hard_states: LatestHardStates,
     each: F,
 }
@@ -311,10 +307,7 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
     /// Reports that `from..to` is damaged but held only markers.
     fn skip_markers(&mut self, from: u64, to: u64, evidence: Evidence) -> ControlFlow<()> {
         if from < self.segment.header.initial_synced_len {
-            // Batches copied from the predecessor may hold an older vote than State. The marker
-            // that follows those batches would have restored the newer vote, but it is lost, so
-            // apply the hard state from State again.
-            self.hard_states.group0.merge(&self.hard_state_in_state);
+            // The first marker is lost. Only a later batch can show that nothing else is.
             self.marker_due = true;
         }
         (self.each)(WalkEvent::MarkersMissing { from, to, evidence })
@@ -377,7 +370,6 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
             };
             self.state_read = state.is_last_batch();
             self.hard_states.apply_rows(&state.rows, state.shared);
-            self.hard_state_in_state.clone_from(&self.hard_states.group0);
             return (self.each)(WalkEvent::State(at, state));
         }
         if let Ok(Some(PlainAppend { number, link, run })) = at.bodies {
@@ -413,8 +405,7 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
 
     /// Updates the live groups and hard states from a batch. Returns whether a marker must follow.
     fn track_hard_state(&mut self, at: &FoundBatch, changes: &GroupChanges) -> bool {
-        let is_copied = self.segment.header.format == Format::Groups
-            && at.end() <= self.segment.header.initial_synced_len;
+        let is_copied = at.end() <= self.segment.header.initial_synced_len;
         if is_copied && !at.header.is_marker() {
             self.hard_states.observe_copied(changes);
             return true;

@@ -6,10 +6,12 @@ use crate::{
     batch::{
         Op,
         groups::write::{RewriteOp, encode_rewrite},
+        state::LogState,
         stored::StoredEntries,
     },
     entry::Entry,
     envelope::Codec,
+    hard_state::HardState,
     segment::scan::test_segment::{CountingFile, TestSegment, payload, with_groups},
 };
 
@@ -69,4 +71,27 @@ fn a_file_that_ends_inside_an_oversized_rewrite_is_truncated() {
             assert_eq!(walk(&segment, None).1.length, expected, "is_rewrite {is_rewrite}");
         }
     }]);
+}
+
+/// A batch that was copied from the predecessor can hold an older vote than State. The marker that
+/// repeats the newer vote may be lost together with other batches.
+#[test]
+fn a_copied_batch_does_not_replace_the_vote_in_state() {
+    let check = || {
+        let voted = |term| HardState { term, vote: Some(term), commit: 0 };
+        let state = LogState { hard_state: voted(5), ..LogState::new(1) };
+        let mut segment = TestSegment::new(64 << 10, state, 0);
+        segment.at = segment.initial_offsets.0;
+        segment.batch(&[Op::HardState(voted(3))]);
+        let lost = segment.batch(&[Op::HardState(voted(5))]);
+        segment.marker();
+        segment.header.initial_synced_len = segment.at;
+        segment.zero(lost, segment.at);
+        segment.entry(1, 10);
+        let file = CountingFile::of(&segment).file(segment.header);
+        let (_, latest) = file.walk(None, false, |_| Continue(())).expect("reads");
+        assert_eq!(latest.group0.term_and_vote, Some((5, Some(5))));
+    };
+    check();
+    with_groups(&[check]);
 }
