@@ -106,11 +106,7 @@ pub fn segment(data: &[u8]) {
         fix_segment_checksums(&mut bytes);
     }
     let Ok(header) = SegmentHeader::decode(bytes.get(..8192).unwrap_or(&bytes)) else { return };
-    let sim = SimFs::new(1);
-    let fs: Arc<dyn Fs> = Arc::new(sim.clone());
-    if fs.make_dirs().is_err() {
-        return;
-    }
+    let Some(sim) = empty_disk() else { return };
     sim.write_file(Dir::Root, &segment_name(header.id), &bytes);
     let options = Options::new().background(false).segment_size(64 << 10);
     for on_damage in [OnDamage::Refuse, OnDamage::Faulty] {
@@ -195,11 +191,15 @@ fn check_lookups(contents: SegmentIndex, len: usize) {
     assert!(locations <= len / 16, "more locations than rows");
 }
 
+/// Creates a simulated disk with the directories of a log and no files.
+fn empty_disk() -> Option<SimFs> {
+    let sim = SimFs::new(1);
+    sim.make_dirs().ok().map(|()| sim)
+}
+
 /// Creates two empty segments for an entry index to refer to.
 fn segments() -> Option<[Arc<Segment>; 2]> {
-    let sim = SimFs::new(1);
-    sim.make_dirs().ok()?;
-    let file = sim.create(Dir::Tmp, "x").ok()?;
+    let file = empty_disk()?.create(Dir::Tmp, "x").ok()?;
     let segment = |id| {
         let header = SegmentHeader { id, ..HEADER };
         Arc::new(Segment::new(header, Arc::clone(&file), "x".into(), 0, 0))
@@ -248,16 +248,12 @@ pub fn snapshot(data: &[u8]) {
     let Some(words) = bytes.get(56..80) else { return };
     let word = |at| LE::read_u64(&words[at..at + 8]);
     let id = EntryId { index: word(0), term: word(8), tag: word(16) };
-    let sim = SimFs::new(1);
-    let fs: Arc<dyn Fs> = Arc::new(sim.clone());
-    if fs.make_dirs().is_err() {
-        return;
-    }
+    let Some(sim) = empty_disk() else { return };
     sim.write_file(Dir::Snapshots, &snapshot_name(id.index, id.term), &bytes);
     // An encrypted file is verified without its key.
-    let _ = SnapshotReader::open(&*fs, log_id, &snapshot_name(id.index, id.term))
+    let _ = SnapshotReader::open(&sim, log_id, &snapshot_name(id.index, id.term))
         .and_then(|mut reader| reader.verify());
-    let store = SnapshotStore::new(fs, log_id, &Options::new());
+    let store = SnapshotStore::new(Arc::new(sim), log_id, &Options::new());
     let verified = store.verify(id).is_ok();
     let read = store.open(id).and_then(|mut reader| {
         let mut payload = Vec::new();

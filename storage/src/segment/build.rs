@@ -45,7 +45,7 @@ impl BlankFile {
     /// # Errors
     /// `Io`, `Full`.
     pub(crate) fn create(fs: &dyn Fs, name: String) -> Result<Self> {
-        let path = || fs.root().join(Dir::Tmp.name()).join(&name);
+        let path = || fs.file_path(Dir::Tmp, &name);
         let created = match fs.create(Dir::Tmp, &name) {
             Err(e) if e.kind() == std::io::ErrorKind::AlreadyExists => {
                 // DURABILITY: no sync, because recovery does not depend on any name in tmp/.
@@ -72,7 +72,7 @@ impl BlankFile {
             .file
             .len()
             .and_then(|len| PageChecksums::read(&*self.file, BATCHES_OFFSET, len, keep_going));
-        let path = || fs.root().join(Dir::Tmp.name()).join(&self.name);
+        let path = || fs.file_path(Dir::Tmp, &self.name);
         self.page_checksums = read.map_err(|e| Error::io("read", path(), e))?.map(Arc::new);
         Ok(())
     }

@@ -45,16 +45,15 @@ impl SegmentFile {
     /// `NewerFormat`, `Corrupt`, `Io`.
     pub(crate) fn open_any(fs: &dyn Fs, id: SegmentId) -> Result<Self> {
         let path = segment_path(fs, id);
-        let io = |op| {
-            let path = path.clone();
-            move |e| Error::io(op, path, e)
-        };
-        let file = fs.open(Dir::Root, &segment_name(id), Access::Read).map_err(io("open"))?;
-        let len = file.len().map_err(io("read the length of"))?;
+        let io = |op, e| Error::io(op, &path, e);
+        let file =
+            fs.open(Dir::Root, &segment_name(id), Access::Read).map_err(|e| io("open", e))?;
+        let len = file.len().map_err(|e| io("read the length of", e))?;
         let mut front = vec![0; usize::try_from(BATCHES_OFFSET).expect("two pages fit in usize")];
-        let read = read_full(&*file, &mut front, 0).map_err(io("read"))?;
+        let read = read_full(&*file, &mut front, 0).map_err(|e| io("read", e))?;
+        front.truncate(read);
         let corrupt = |reason, evidence| Error::corrupt(&path, 0, reason, evidence);
-        let header = SegmentHeader::decode(&front[..read]).map_err(|bad| match bad {
+        let header = SegmentHeader::decode(&front).map_err(|bad| match bad {
             HeaderError::Both => corrupt(Reason::Header, Evidence::BornEnd(BATCHES_OFFSET)),
             HeaderError::Differ => corrupt(Reason::HeaderCopiesDiffer, Evidence::Chain),
             HeaderError::Newer { major, minor, incompat } => newer(&path, major, minor, incompat),
@@ -62,14 +61,8 @@ impl SegmentFile {
         if header.id != id {
             return Err(corrupt(Reason::Header, Evidence::Chain));
         }
-        Ok(Self {
-            file,
-            path,
-            header,
-            len,
-            last_seq: None,
-            copies: SegmentHeader::valid_copies(&front[..read]),
-        })
+        let copies = SegmentHeader::valid_copies(&front);
+        Ok(Self { file, path, header, len, copies, last_seq: None })
     }
 
     /// Stores the last sequence number that the successor records for this segment. It shows

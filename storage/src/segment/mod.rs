@@ -165,15 +165,11 @@ impl Segment {
     /// Maps the file up to its sealed length. The caller must have read all of that.
     pub(crate) fn map(&self) -> Result<()> {
         let (sealed_len, _) = self.sealed().expect("only a sealed segment is mapped");
-        match self.file.map() {
-            Ok(Some(mut bytes)) => {
-                bytes.truncate(usize::try_from(sealed_len).unwrap_or(usize::MAX));
-                let _ = self.map.set(bytes);
-                Ok(())
-            }
-            Ok(None) => Ok(()),
-            Err(e) => Err(Error::io("map", &self.path, e)),
+        if let Some(mut bytes) = self.file.map().map_err(|e| Error::io("map", &self.path, e))? {
+            bytes.truncate(usize::try_from(sealed_len).unwrap_or(usize::MAX));
+            let _ = self.map.set(bytes);
         }
+        Ok(())
     }
 
     /// Writes `pieces` contiguously at `offset` with one call. A short write is treated as a
@@ -304,5 +300,5 @@ pub(crate) fn fill(file: &dyn File, mut from: u64, to: u64) -> std::io::Result<(
 
 /// Returns the path of a segment, for error messages.
 pub(crate) fn segment_path(fs: &dyn Fs, id: SegmentId) -> PathBuf {
-    fs.root().join(Dir::Root.name()).join(segment_name(id))
+    fs.file_path(Dir::Root, &segment_name(id))
 }
