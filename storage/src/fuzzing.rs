@@ -42,7 +42,8 @@ use crate::{
 };
 
 /// The segment salt and file offset that a fuzzed batch is decoded with.
-const POSITION: (u64, u64) = (0x5EED, 8416);
+const SALT: u64 = 0x5EED;
+const OFFSET: u64 = 8416;
 /// The maximum number of entries read from one log.
 const READ_MAX: usize = 256;
 /// The header of the segment that a fuzzed index file describes.
@@ -61,7 +62,7 @@ const HEADER: SegmentHeader = SegmentHeader {
 
 /// Decodes `data` as a batch.
 pub fn batch(data: &[u8]) {
-    let (salt, offset) = POSITION;
+    let (salt, offset) = (SALT, OFFSET);
     let mut bytes = data.to_vec();
     if fixes_checksums(data) && bytes.len() >= BATCH_HEADER_LEN {
         fix_batch_header(&mut bytes, salt, offset);
@@ -178,16 +179,16 @@ fn check_lookups(contents: SegmentIndex, len: usize) {
     let first = contents.rows.first().map_or(next, |row| row.first);
     let indexes: Vec<u64> = contents.rows.iter().map(|row| row.first).collect();
     let [sealed, active] = segments;
-    let mut map = EntryIndexBuilder::default();
-    map.add(&sealed, contents, None);
-    let map = map.build(active);
-    let _ = map.covers(first, next);
+    let mut builder = EntryIndexBuilder::default();
+    builder.add(&sealed, contents, None);
+    let entry_index = builder.build(active);
+    let _ = entry_index.covers(first, next);
     for index in indexes {
-        let location = map.find(index, next).ok().flatten();
+        let location = entry_index.find(index, next).ok().flatten();
         assert!(location.is_some_and(|s| s.row.first <= index && index < s.next), "row of {index}");
-        let _ = (map.id(index), map.refill_location(index));
+        let _ = (entry_index.id(index), entry_index.refill_location(index));
     }
-    let locations = map.row_locations(first, next).map_or(0, |locations| locations.len());
+    let locations = entry_index.row_locations(first, next).map_or(0, |locations| locations.len());
     assert!(locations <= len / 16, "more locations than rows");
 }
 

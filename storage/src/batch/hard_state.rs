@@ -36,7 +36,7 @@ impl GroupHardState {
     /// Applies the changes of a batch. Returns whether a marker must follow, which is the case if
     /// the batch changed the hard state and is not itself a marker.
     pub(crate) fn observe(&mut self, changes: &[Change], marker: bool) -> bool {
-        if !changes.iter().any(|s| matches!(s, Change::HardState(_) | Change::Meta(..))) {
+        if !changes.iter().any(|change| matches!(change, Change::HardState(_) | Change::Meta(..))) {
             return false;
         }
         if marker {

@@ -121,7 +121,7 @@ impl RowLocation<'_> {
 #[derive(Clone, Debug, Default)]
 struct ActiveRows {
     /// First index of the first row.
-    lo: Option<Index>,
+    first: Option<Index>,
     rows: Arc<RwLock<Vec<IndexRow>>>,
     len: usize,
 }
@@ -137,7 +137,7 @@ impl ActiveRows {
     fn add(&mut self, row: IndexRow, starts_row: impl FnOnce(Option<&IndexRow>) -> bool) -> bool {
         let mut rows = self.rows.write().unwrap_or_else(PoisonError::into_inner);
         let starts_row = starts_row(rows.get(..self.len).unwrap_or(&rows).last());
-        self.lo.get_or_insert(row.first);
+        self.first.get_or_insert(row.first);
         if starts_row {
             rows.push(row);
             self.len = rows.len();
@@ -154,8 +154,8 @@ impl ActiveRows {
         if let Some(last) = rows.last_mut() {
             last.bytes = BYTES_UNKNOWN;
         }
-        let lo = self.lo.filter(|&lo| lo < from);
-        Self { lo, len: rows.len(), rows: Arc::new(RwLock::new(rows)) }
+        let first = self.first.filter(|&first| first < from);
+        Self { first, len: rows.len(), rows: Arc::new(RwLock::new(rows)) }
     }
 }
 
@@ -195,7 +195,7 @@ fn row_of(rows: &[IndexRow], index: Index) -> Option<usize> {
 struct SealedSpan {
     segment: Arc<Segment>,
     /// One past the last live index in this segment.
-    hi: Index,
+    live_end: Index,
     /// May include rows that a newer segment has truncated.
     rows: Arc<LazyRows>,
 }
@@ -280,8 +280,8 @@ impl EntryIndex {
         refills: BTreeMap<Index, (Arc<Segment>, u32)>,
         active: Arc<Segment>,
     ) -> Self {
-        let spans = readable.into_iter().filter_map(|(segment, row, hi)| {
-            Some(SealedSpan { segment, hi, rows: LazyRows::in_memory(vec![row], hi)? })
+        let spans = readable.into_iter().filter_map(|(segment, row, live_end)| {
+            Some(SealedSpan { segment, live_end, rows: LazyRows::in_memory(vec![row], live_end)? })
         });
         let mut index = Self::new(active);
         index.sealed = Arc::new(spans.collect());
@@ -294,7 +294,7 @@ impl EntryIndex {
         let mut at = first;
         while at < next && !self.in_active(at) {
             let rewritten = self.rewritten.at(at).map(|(_, run)| run.next);
-            match rewritten.or_else(|| self.sealed_span(at).map(|span| span.hi)) {
+            match rewritten.or_else(|| self.sealed_span(at).map(|span| span.live_end)) {
                 Some(end) => at = end,
                 None => return false,
             }
@@ -319,25 +319,25 @@ impl EntryIndex {
                 is_rewritten: true,
             }));
         }
-        let (segment, sealed, hi, found) = if self.in_active(index) {
+        let (segment, sealed, live_end, found) = if self.in_active(index) {
             (&self.active, false, next, self.active_rows.with(|rows| find(rows, index)))
         } else {
             let Some(span) = self.sealed_span(index) else { return Ok(None) };
             let mut found = find(span.rows.rows()?, index);
             if let Some((row, after)) = &mut found
-                && after.map_or(span.rows.info.next, |after| after.first) > span.hi
+                && after.map_or(span.rows.info.next, |after| after.first) > span.live_end
             {
                 // A newer segment truncated part of this row.
                 row.bytes = BYTES_UNKNOWN;
             }
-            (&span.segment, true, span.hi, found)
+            (&span.segment, true, span.live_end, found)
         };
         Ok(found.map(|(row, after)| RowLocation {
             segment,
             row,
             end: after.map(|row| row.offset),
             next: after
-                .map_or(hi, |row| row.first.min(hi))
+                .map_or(live_end, |row| row.first.min(live_end))
                 .min(self.rewritten.next_start_after(index)),
             sealed,
             is_rewritten: false,
@@ -355,13 +355,13 @@ impl EntryIndex {
     }
 
     fn in_active(&self, index: Index) -> bool {
-        self.active_rows.lo.is_some_and(|lo| lo <= index)
+        self.active_rows.first.is_some_and(|first| first <= index)
     }
 
     fn sealed_span(&self, index: Index) -> Option<&SealedSpan> {
         let at =
             self.sealed.partition_point(|span| span.rows.info.first <= index).checked_sub(1)?;
-        self.sealed.get(at).filter(|span| index < span.hi)
+        self.sealed.get(at).filter(|span| index < span.live_end)
     }
 
     /// Returns the first refilled index at or after `index`, or `Index::MAX` if there is none.
@@ -377,7 +377,7 @@ impl EntryIndex {
     /// Returns the half-open range of indexes from `first` on that a sealed segment contains.
     pub(crate) fn span(&self, segment: SegmentId, first: Index) -> Option<(Index, Index)> {
         let span = self.sealed.iter().find(|span| span.segment.id() == segment)?;
-        Some((span.rows.info.first.max(first), span.hi))
+        Some((span.rows.info.first.max(first), span.live_end))
     }
 
     /// Returns the ID of the live entry `index`, if it is known.
@@ -390,11 +390,11 @@ impl EntryIndex {
     /// Returns the current index of the active segment, for its `.idx` file.
     pub(crate) fn active_index(&self, next: Index) -> SegmentIndex {
         let rows = self.active_rows.with(<[IndexRow]>::to_vec);
-        let lo = rows.first().map_or(next, |row| row.first);
-        let at = self.runs.partition_point(|run| run.first <= lo).saturating_sub(1);
+        let first = rows.first().map_or(next, |row| row.first);
+        let at = self.runs.partition_point(|run| run.first <= first).saturating_sub(1);
         let mut runs = if rows.is_empty() { Vec::new() } else { self.runs[at..].to_vec() };
         if let Some(run) = runs.first_mut() {
-            run.first = run.first.max(lo);
+            run.first = run.first.max(first);
         }
         let in_active =
             self.refills.iter().filter(|(_, location)| location.0.id() == self.active.id());
@@ -421,7 +421,7 @@ impl EntryIndex {
         let segment = std::mem::replace(&mut self.active, successor);
         let rows = std::mem::take(&mut self.active_rows).with(<[IndexRow]>::to_vec);
         if let Some(rows) = LazyRows::in_memory(rows, next) {
-            Arc::make_mut(&mut self.sealed).push(SealedSpan { segment, hi: next, rows });
+            Arc::make_mut(&mut self.sealed).push(SealedSpan { segment, live_end: next, rows });
         }
         self.lowest_truncation = None;
         self.row_due = false;
@@ -468,14 +468,14 @@ impl EntryIndex {
             self.stale_batch = Some(*at);
             *first = first.filter(|&first| first < from);
         }
-        if self.active_rows.lo.is_some() {
+        if self.active_rows.first.is_some() {
             self.active_rows = self.active_rows.truncated(from);
         }
-        if self.sealed.last().is_some_and(|span| span.hi > from) {
+        if self.sealed.last().is_some_and(|span| span.live_end > from) {
             let sealed = Arc::make_mut(&mut self.sealed);
             sealed.truncate(sealed.partition_point(|span| span.rows.info.first < from));
-            if let Some(span) = sealed.last_mut().filter(|span| span.hi > from) {
-                span.hi = from;
+            if let Some(span) = sealed.last_mut().filter(|span| span.live_end > from) {
+                span.live_end = from;
             }
         }
         if self.runs.last().is_some_and(|run| run.first >= from) {
@@ -490,13 +490,13 @@ impl EntryIndex {
 
     /// Whether a trim to `first` drops all entries of the oldest sealed segment.
     pub(crate) fn releases_segment(&self, first: Index) -> bool {
-        self.sealed.first().is_some_and(|span| span.hi <= first)
+        self.sealed.first().is_some_and(|span| span.live_end <= first)
     }
 
     /// Removes all entries before `first`.
     pub(crate) fn trim(&mut self, first: Index) {
         if self.releases_segment(first) {
-            Arc::make_mut(&mut self.sealed).retain(|span| span.hi > first);
+            Arc::make_mut(&mut self.sealed).retain(|span| span.live_end > first);
         }
         let obsolete = self.runs.partition_point(|run| run.first <= first).saturating_sub(1);
         if obsolete > 0 {

@@ -136,8 +136,8 @@ impl BatchCache {
     /// cached batches keep. Those segments are about to be deleted, because their entries were
     /// trimmed, truncated or rewritten by a cached or older batch.
     pub(crate) fn release_before(&mut self, oldest: SegmentId) {
-        let here = self.batches.iter_mut().rev().take_while(|batch| batch.segment >= self.active);
-        for (_, before) in here.flat_map(|batch| batch.before.iter_mut()) {
+        let active = self.batches.iter_mut().rev().take_while(|batch| batch.segment >= self.active);
+        for (_, before) in active.flat_map(|batch| batch.before.iter_mut()) {
             if before.index.oldest().is_some_and(|referenced| referenced < oldest) {
                 Arc::make_mut(before).index.release_before(oldest);
             }

@@ -282,7 +282,9 @@ impl PublishedLog {
         // writeback may have made it unreadable. A read that starts past the sealed length is not
         // limited, because an earlier version may still point into a segment that was replaced.
         let left = match segment.sealed() {
-            Some((end, _)) if base < end => usize::try_from(end - base).unwrap_or(usize::MAX),
+            Some(sealed) if base < sealed.len => {
+                usize::try_from(sealed.len - base).unwrap_or(usize::MAX)
+            }
             _ => usize::MAX,
         };
         let mut bytes = vec![0; len.min(max).min(left)];

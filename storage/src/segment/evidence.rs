@@ -110,7 +110,7 @@ impl SegmentFile {
         at: SuspectPoint,
         tail: &TailScan,
     ) -> Result<Option<u64>> {
-        if !at.state_read || tail.at_valid_end.is_some_and(|here| !here.header.is_marker()) {
+        if !at.state_read || tail.at_valid_end.is_some_and(|found| !found.header.is_marker()) {
             return Ok(None);
         }
         let last_seq = at.seq.wrapping_sub(1);

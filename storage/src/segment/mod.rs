@@ -58,8 +58,8 @@ pub(crate) struct Segment {
     /// One past group 0's last index at the start of this segment, as State records it, or 0 if
     /// that log was empty. Older segments contain no live entry from this index on.
     pub(crate) older_end: u64,
-    /// The sealed length and the last sequence number before it. Set once a successor exists.
-    sealed_end: OnceLock<(u64, u64)>,
+    /// Set once a successor exists.
+    sealed_end: OnceLock<SealedEnd>,
     preallocated_len: AtomicU64,
     /// The length that this process has allocated; 0 before the first allocation.
     allocated: AtomicU64,
@@ -74,6 +74,15 @@ pub(crate) struct Segment {
     unlinked: AtomicBool,
     /// Whether a write, sync or read of the file has failed.
     suspect: AtomicBool,
+}
+
+/// The point at which a segment was sealed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SealedEnd {
+    /// The sealed length. Later bytes are not part of the log.
+    pub(crate) len: u64,
+    /// The sequence number of the last batch before `len`.
+    pub(crate) last_seq: u64,
 }
 
 impl Segment {
@@ -141,9 +150,9 @@ impl Segment {
         ReadContext::of(&self.header, end)
     }
 
-    /// Records the sealed length `end` and the sequence number of the last batch before it.
-    pub(crate) fn seal(&self, end: u64, last_seq: u64) {
-        let _ = self.sealed_end.set((end, last_seq));
+    /// Records the sealed length `len` and the sequence number of the last batch before it.
+    pub(crate) fn seal(&self, len: u64, last_seq: u64) {
+        let _ = self.sealed_end.set(SealedEnd { len, last_seq });
         self.mark_read_only();
     }
 
@@ -152,8 +161,8 @@ impl Segment {
         self.file.rest(Dir::Root, &segment_name(self.id()));
     }
 
-    /// Returns the sealed length and the last sequence number, if the segment is sealed.
-    pub(crate) fn sealed(&self) -> Option<(u64, u64)> {
+    /// Returns the point at which the segment was sealed, if it has been.
+    pub(crate) fn sealed(&self) -> Option<SealedEnd> {
         self.sealed_end.get().copied()
     }
 
@@ -164,9 +173,9 @@ impl Segment {
 
     /// Maps the file up to its sealed length. The caller must have read all of that.
     pub(crate) fn map(&self) -> Result<()> {
-        let (sealed_len, _) = self.sealed().expect("only a sealed segment is mapped");
+        let sealed = self.sealed().expect("only a sealed segment is mapped");
         if let Some(mut bytes) = self.file.map().map_err(|e| Error::io("map", &self.path, e))? {
-            bytes.truncate(usize::try_from(sealed_len).unwrap_or(usize::MAX));
+            bytes.truncate(usize::try_from(sealed.len).unwrap_or(usize::MAX));
             let _ = self.map.set(bytes);
         }
         Ok(())
@@ -219,8 +228,8 @@ impl Segment {
     /// Frees the preallocated space after the data of a sealed segment, except for one page.
     /// Returns the bytes freed.
     pub(crate) fn release_tail(&self, fs: &dyn Fs) -> std::io::Result<u64> {
-        let Some((sealed_len, _)) = self.sealed() else { return Ok(0) };
-        let len = (sealed_len + PAGE).next_multiple_of(fs.block());
+        let Some(sealed) = self.sealed() else { return Ok(0) };
+        let len = (sealed.len + PAGE).next_multiple_of(fs.block());
         let _filling = self.filling.lock().unwrap_or_else(PoisonError::into_inner);
         let unused = self.disk_len().saturating_sub(len);
         let file = fs.open(Dir::Root, &segment_name(self.id()), Access::ReadWrite)?;

@@ -454,7 +454,7 @@ impl SpaceReserve {
             // Count the active segment's data twice, so that the pool grows before the writer needs
             // it.
             let active_end = || (2 * stream.offsets().end()).min(segment_size);
-            let end = segment.sealed().map_or_else(active_end, |(end, _)| end);
+            let end = segment.sealed().map_or_else(active_end, |sealed| sealed.len);
             written += end.saturating_sub(segment.header.initial_synced_len.min(overhead));
             peak =
                 peak.max((written + written.div_ceil(capacity) * overhead).saturating_sub(freed));

@@ -109,8 +109,8 @@ impl IndexWriter {
 
     /// The identity of a sealed segment, flagged as damaged if it is known to have faulty entries.
     fn identity(&self, segment: &Segment) -> Option<SegmentIdentity> {
-        let (end, last_seq) = segment.sealed()?;
-        let identity = SegmentIdentity::new(&segment.header, end, last_seq);
+        let sealed = segment.sealed()?;
+        let identity = SegmentIdentity::new(&segment.header, sealed.len, sealed.last_seq);
         Some(if self.group0.faulty.is_marked(identity.id) { identity.damaged() } else { identity })
     }
 

@@ -99,7 +99,7 @@ impl<'a> Scrubber<'a> {
     /// # Errors
     /// The first corruption that was found, or `Io`.
     pub(crate) fn scrub(&self, segment: &Segment, rate: u64) -> Result<()> {
-        let Some((end, _)) = segment.sealed() else { return Ok(()) };
+        let Some(end) = segment.sealed().map(|sealed| sealed.len) else { return Ok(()) };
         let _span = tracing::debug_span!("scrub", segment = segment.id()).entered();
         let started = Instant::now();
         let pred_seq = segment.header.predecessor.map_or(0, |p| p.last_seq);

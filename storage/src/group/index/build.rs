@@ -43,21 +43,20 @@ impl EntryIndexBuilder {
         {
             self.refills.entry(index).or_insert((Arc::clone(segment), offset));
         }
-        for copy in segment_index.rewritten.iter().filter(|copy| copy.first.index < truncated_from)
-        {
-            let copy = RewrittenRun { next: copy.next.min(truncated_from), ..*copy };
-            self.rewritten.push((Arc::clone(segment), copy));
+        for run in segment_index.rewritten.iter().filter(|run| run.first.index < truncated_from) {
+            let run = RewrittenRun { next: run.next.min(truncated_from), ..*run };
+            self.rewritten.push((Arc::clone(segment), run));
         }
-        let hi = segment_index.next.min(truncated_from);
+        let live_end = segment_index.next.min(truncated_from);
         let rows =
             lazy_rows.or_else(|| LazyRows::in_memory(segment_index.rows, segment_index.next));
-        if let Some(rows) = rows.filter(|rows| rows.info.first < hi) {
-            let live_runs = segment_index.runs.iter().filter(|run| run.first < hi).rev();
+        if let Some(rows) = rows.filter(|rows| rows.info.first < live_end) {
+            let live_runs = segment_index.runs.iter().filter(|run| run.first < live_end).rev();
             self.runs.extend(live_runs.copied());
             // These entries replaced any older ones. The truncation itself may have been lost in a
             // corrupt segment, and the spans must not overlap even then.
             self.truncated_from = rows.info.first;
-            self.spans.push(SealedSpan { segment: Arc::clone(segment), hi, rows });
+            self.spans.push(SealedSpan { segment: Arc::clone(segment), live_end, rows });
         }
         self.truncated_from =
             self.truncated_from.min(segment_index.lowest_truncation.unwrap_or(Index::MAX));
@@ -70,12 +69,12 @@ impl EntryIndexBuilder {
         spans.reverse();
         runs.reverse();
         // The newest location wins. A rewrite and its original describe the same entries.
-        for (segment, copy) in rewritten.iter().rev() {
-            runs.push(TermRun::of(copy.first));
+        for (segment, run) in rewritten.iter().rev() {
+            runs.push(TermRun::of(run.first));
             refills.retain(|index, (refill, _): &mut (Arc<Segment>, u32)| {
-                !(copy.first.index..copy.next).contains(index) || refill.id() > segment.id()
+                !(run.first.index..run.next).contains(index) || refill.id() > segment.id()
             });
-            entry_index.rewritten.insert(segment, *copy);
+            entry_index.rewritten.insert(segment, *run);
         }
         if !rewritten.is_empty() {
             runs.sort_by_key(|run| run.first);

@@ -74,7 +74,8 @@ impl EntryIndex {
         let dense = if location.is_rewritten {
             None
         } else if location.sealed {
-            self.sealed_span(index).and_then(|span| plan(span.rows.rows().ok()?, end.min(span.hi)))
+            self.sealed_span(index)
+                .and_then(|span| plan(span.rows.rows().ok()?, end.min(span.live_end)))
         } else {
             self.active_rows.with(|rows| plan(rows, end))
         };

@@ -71,7 +71,7 @@ impl RewrittenRuns {
 
     /// Returns the runs stored in `segment`.
     pub(super) fn in_segment(&self, segment: SegmentId) -> impl Iterator<Item = &RewrittenRun> {
-        self.0.values().filter(move |(at, _)| at.id() == segment).map(|(_, copy)| copy)
+        self.0.values().filter(move |(at, _)| at.id() == segment).map(|(_, run)| run)
     }
 
     /// Returns the oldest segment that contains a run.
@@ -80,11 +80,11 @@ impl RewrittenRuns {
     }
 
     /// Records a run in `segment`, replacing the overlapping parts of existing runs.
-    pub(super) fn insert(&mut self, segment: &Arc<Segment>, copy: RewrittenRun) {
-        let (first, next) = (copy.first.index, copy.next);
+    pub(super) fn insert(&mut self, segment: &Arc<Segment>, run: RewrittenRun) {
+        let (first, next) = (run.first.index, run.next);
         let all = Arc::make_mut(&mut self.0);
-        let begins = all.range(..first).next_back().map_or(first, |(&begins, _)| begins);
-        let old: Vec<Index> = all.range(begins..next).map(|(&first, _)| first).collect();
+        let start = all.range(..first).next_back().map_or(first, |(&start, _)| start);
+        let old: Vec<Index> = all.range(start..next).map(|(&first, _)| first).collect();
         let old: Vec<_> = old.iter().filter_map(|first| all.remove(first)).collect();
         for (segment, old) in old {
             let mut keep = |from: Index, to: Index| {
@@ -99,7 +99,7 @@ impl RewrittenRuns {
             keep(old.first.index, old.next.min(first));
             keep(old.first.index.max(next), old.next);
         }
-        all.insert(first, (Arc::clone(segment), copy));
+        all.insert(first, (Arc::clone(segment), run));
     }
 
     fn release_before(&mut self, oldest: SegmentId) {
@@ -114,15 +114,15 @@ impl RewrittenRuns {
         let all = Arc::make_mut(&mut self.0);
         all.split_off(&from);
         if let Some(mut last) = all.last_entry() {
-            let copy = &mut last.get_mut().1;
-            copy.next = copy.next.min(from);
+            let run = &mut last.get_mut().1;
+            run.next = run.next.min(from);
         }
     }
 
     /// Removes the runs that lie entirely before `first`.
     pub(super) fn trim(&mut self, first: Index) {
         if self.0.first_key_value().is_some_and(|(_, (_, oldest))| oldest.next <= first) {
-            Arc::make_mut(&mut self.0).retain(|_, (_, copy)| copy.next > first);
+            Arc::make_mut(&mut self.0).retain(|_, (_, run)| run.next > first);
         }
     }
 }
@@ -141,13 +141,13 @@ impl EntryIndex {
     /// Returns whether an unreadable entry was rewritten without its payload. A run whose payloads
     /// are all empty gives the same result.
     pub(crate) fn is_payload_lost(&self, index: Index) -> bool {
-        self.rewritten.at(index).is_some_and(|(_, copy)| copy.bytes == 0)
+        self.rewritten.at(index).is_some_and(|(_, run)| run.bytes == 0)
     }
 
     /// Returns the oldest sealed segment that contains a live entry.
     pub(crate) fn oldest(&self) -> Option<SegmentId> {
         let newest = self.active.sealed().is_none().then(|| self.active.id());
-        let active = self.active_rows.lo.map(|_| self.active.id());
+        let active = self.active_rows.first.map(|_| self.active.id());
         let sealed = self.sealed.first().map(|span| span.segment.id());
         let all = [sealed, self.rewritten.oldest(), active].into_iter().flatten();
         all.filter(|&id| Some(id) != newest).min()
@@ -155,8 +155,8 @@ impl EntryIndex {
 
     /// Returns the smallest half-open range that covers all sealed spans and rewritten runs.
     pub(crate) fn sealed_bounds(&self) -> Option<(Index, Index)> {
-        let sealed = self.sealed.iter().map(|span| (span.rows.info.first, span.hi));
-        let rewritten = self.rewritten.0.values().map(|(_, copy)| (copy.first.index, copy.next));
+        let sealed = self.sealed.iter().map(|span| (span.rows.info.first, span.live_end));
+        let rewritten = self.rewritten.0.values().map(|(_, run)| (run.first.index, run.next));
         sealed.chain(rewritten).reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)))
     }
 
@@ -172,12 +172,12 @@ impl EntryIndex {
         segment: SegmentId,
         first: Index,
     ) -> Option<(Index, Index)> {
-        let rewritten = self.rewritten.in_segment(segment).find(|copy| copy.next > first);
-        if let Some(copy) = rewritten {
-            return Some((copy.first.index.max(first), copy.next));
+        let rewritten = self.rewritten.in_segment(segment).find(|run| run.next > first);
+        if let Some(run) = rewritten {
+            return Some((run.first.index.max(first), run.next));
         }
-        let (lo, hi) = self.span(segment, first)?;
-        self.rewritten.first_uncovered(lo, hi)
+        let (start, live_end) = self.span(segment, first)?;
+        self.rewritten.first_uncovered(start, live_end)
     }
 
     /// Reports, without reading the disk, about how many bytes it takes to rewrite the entries
@@ -194,33 +194,33 @@ impl EntryIndex {
                 add(segment.id(), table.saturating_add(payload + RUN_OVERHEAD_MAX));
             }
         };
-        for (segment, copy) in self.rewritten.0.values() {
-            let count = copy.next.saturating_sub(copy.first.index.max(first));
-            let total = copy.next - copy.first.index;
-            add(segment, count, u64::from(copy.bytes).saturating_mul(count) / total.max(1));
+        for (segment, run) in self.rewritten.0.values() {
+            let count = run.next.saturating_sub(run.first.index.max(first));
+            let total = run.next - run.first.index;
+            add(segment, count, u64::from(run.bytes).saturating_mul(count) / total.max(1));
         }
         for span in self.sealed.iter() {
             let (mut at, mut count) = (span.rows.info.first.max(first), 0);
-            while let Some((from, to)) = self.rewritten.first_uncovered(at, span.hi) {
+            while let Some((from, to)) = self.rewritten.first_uncovered(at, span.live_end) {
                 count += to - from;
                 at = to;
             }
             add(&span.segment, count, span.bytes_of(count).min(u32::MAX.into()));
         }
-        if let Some(lo) = self.active_rows.lo {
+        if let Some(start) = self.active_rows.first {
             let payload = self.active_rows.with(|rows| {
                 let from = rows.partition_point(|row| row.first <= first).saturating_sub(1);
                 rows[from..].iter().filter_map(IndexRow::payload_bytes).sum()
             });
-            add(&self.active, next.saturating_sub(lo.max(first)), payload);
+            add(&self.active, next.saturating_sub(start.max(first)), payload);
         }
     }
 
     /// Records that the batch at `offset` of the active segment rewrote `run`. The log starts at
     /// `first`.
     pub(crate) fn record_rewrite(&mut self, first: Index, run: &AppendedRun, offset: u64) {
-        let copy = RewrittenRun::of(run, offset);
-        self.rewritten.insert(&self.active, copy);
+        let rewritten = RewrittenRun::of(run, offset);
+        self.rewritten.insert(&self.active, rewritten);
         // The insert can leave part of an older run that lies entirely before `first`. Remove that
         // part, because it would prevent the deletion of its segment.
         self.rewritten.trim(first);
@@ -230,7 +230,7 @@ impl EntryIndex {
             let at = self.runs.partition_point(|run| run.first <= index);
             Arc::make_mut(&mut self.runs).insert(at, TermRun::of(run.first));
         }
-        let range = index..copy.next;
+        let range = index..rewritten.next;
         if self.refills.range(range.clone()).next().is_some() {
             Arc::make_mut(&mut self.refills).retain(|index, _| !range.contains(index));
         }
@@ -247,7 +247,7 @@ impl EntryIndex {
     /// Drops the spans whose entries from `first` on have all been rewritten.
     pub(crate) fn release_rewritten(&mut self, first: Index) {
         let is_needed = |span: &SealedSpan| {
-            self.rewritten.first_uncovered(span.rows.info.first.max(first), span.hi).is_some()
+            self.rewritten.first_uncovered(span.rows.info.first.max(first), span.live_end).is_some()
         };
         if !self.rewritten.is_empty() && !self.sealed.iter().all(is_needed) {
             Arc::make_mut(&mut self.sealed).retain(is_needed);
