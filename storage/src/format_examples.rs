@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::{
     batch::{
-        Format, HeaderParams, Op, PAGE, complete_header, encode, end_mark::EndMark, hard_state_ops,
+        Format, HeaderParams, Op, PAGE, complete_header, encode, encode_marker, end_mark::EndMark,
         marker_offset, state::LogState,
     },
     entry::{Entry, LogId},
@@ -88,7 +88,7 @@ fn a_batch_in_a_compressed_directory_is_as_documented() {
 fn a_marker_is_as_documented() {
     let hard_state = HardState { term: 3, vote: Some(1), commit: 4 };
     let state = LogState { hard_state, ..LogState::new(5) };
-    let mut bytes = encode(&hard_state_ops(&state), 1 << 20).expect("the batch is below the limit");
+    let mut bytes = encode_marker(&state);
     let offset = marker_offset(BATCHES_OFFSET + 224);
     assert_eq!(offset, 3 * PAGE);
     complete_header(

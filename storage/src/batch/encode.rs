@@ -4,8 +4,7 @@ use byteorder::{ByteOrder, LittleEndian as LE};
 use bytes::Bytes;
 
 use super::{
-    BATCH_HEADER_LEN, Class, HeaderParams, MARKER, Op, PAGE, SECTION_HEADER_LEN, Slot,
-    SnapshotMark, crc,
+    BATCH_HEADER_LEN, Class, HeaderParams, MARKER, Op, PAGE, SECTION_HEADER_LEN, SnapshotMark, crc,
     end_mark::END_TRAILER_LEN,
     kind, magic_at, pad8, padded_end,
     vectored::{EncodedBatch, LARGE_BATCH_LEN, is_large_payload},
@@ -31,16 +30,6 @@ pub(crate) const RUN_OVERHEAD_MAX: u64 = BATCH_OVERHEAD_MAX + RUN_LEN;
 /// The reason that a length within a batch fits in 32 bits.
 const WITHIN_LIMIT: &str = "the length of a batch is limited to less than 4 GiB";
 
-/// Encodes `ops` for group 0. Call [`complete_header`] once the file offset is known.
-///
-/// # Errors
-/// `TooLarge` if the batch would be longer than `max` bytes.
-pub(crate) fn encode(ops: &[Op<'_>], max: u64) -> Result<Vec<u8>> {
-    let (len, bodies) = (ops.iter().map(op_len).sum(), ops.iter().flat_map(bodies));
-    encode_with(len, max, bodies, |out| ops.iter().for_each(|op| out.op(op)))
-        .map(EncodedBatch::into_vec)
-}
-
 /// Builds a batch from the sections that `write` emits and from `bodies`, `len` bytes in total.
 ///
 /// Large payloads are referenced instead of copied. The buffer has spare capacity for the bytes
@@ -48,7 +37,7 @@ pub(crate) fn encode(ops: &[Op<'_>], max: u64) -> Result<Vec<u8>> {
 /// [`LARGE_BATCH_LEN`] long, the rest of a page.
 ///
 /// # Errors
-/// As [`encode`].
+/// `TooLarge` if the batch would be longer than `max` bytes.
 pub(super) fn encode_with<'a>(
     len: u64,
     max: u64,
@@ -101,16 +90,11 @@ pub(crate) fn encode_state(state: &LogState) -> Vec<u8> {
     out.finish(state.slots.values().map(|slot| &slot.value)).into_vec()
 }
 
-/// Returns the ops that make up a marker: the hard state and all promise slots.
-pub(crate) fn hard_state_ops(state: &LogState) -> Vec<Op<'static>> {
-    let slot = |(key, Slot { class, value }): (u64, &Slot)| Op::Meta {
-        key,
-        class: *class,
-        value: value.clone(),
-    };
-    std::iter::once(Op::HardState(state.hard_state))
-        .chain(state.promise_slots().map(slot))
-        .collect()
+/// Encodes a marker for a single log. Call [`complete_header`] before writing it.
+pub(crate) fn encode_marker(state: &LogState) -> Vec<u8> {
+    let mut out = Encoder::with_capacity(256);
+    out.hard_state_sections(state);
+    out.finish(state.promise_slots().map(|(_, slot)| &slot.value)).into_vec()
 }
 
 /// Adds a Filler section so that a marker written at offset `at` ends at [`padded_end`].
@@ -285,7 +269,7 @@ impl Encoder {
         self.u64s([key, first]);
     }
 
-    /// Writes the same sections as [`hard_state_ops`] would produce.
+    /// Writes a marker's sections for one log: the hard state and all promise slots.
     pub(super) fn hard_state_sections(&mut self, state: &LogState) {
         self.hard_state(&state.hard_state);
         for (key, slot) in state.promise_slots() {

@@ -46,12 +46,14 @@ pub(crate) use decode::{
     BatchHeader, DecodeError, EntryRun, Section, is_rewrite, is_state, is_zero,
 };
 pub(crate) use encode::{
-    RUN_OVERHEAD_MAX, complete_header, encode, encode_state, entry_len, hard_state_ops,
-    pad_to_block, split_to_fit,
+    RUN_OVERHEAD_MAX, complete_header, encode_marker, encode_state, entry_len, pad_to_block,
+    split_to_fit,
 };
 #[cfg(feature = "tools")]
 pub(crate) use format::decode_state_lossy;
 pub(crate) use sections::{BadBodies, BadPayload, GroupSection, GroupSections, PlainAppend};
+#[cfg(test)]
+pub(crate) use tests::encode;
 pub(crate) use vectored::LARGE_BATCH_LEN;
 
 use self::stored::StoredEntries;

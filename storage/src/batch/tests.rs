@@ -8,7 +8,11 @@ use proptest::prelude::*;
 
 use super::{Format::SingleLog, *};
 use crate::{
-    batch::{change::changes_of_ops, state::LogState},
+    batch::{
+        change::changes_of_ops,
+        groups::write::{GroupOps, encode_groups},
+        state::LogState,
+    },
     entry::INDEX_MAX,
     envelope::Mode,
     error::Error,
@@ -18,6 +22,12 @@ use crate::{
 const MAX: u64 = 1 << 20;
 const PARAMS: HeaderParams =
     HeaderParams { salt: 77, offset: 8416, seq: 9, durable: 8, marker: false };
+
+/// Encodes `ops` for group 0, without links, which makes the batch valid in both formats.
+pub(crate) fn encode(ops: &[Op<'_>], max: u64) -> Result<Vec<u8>, Error> {
+    let part = GroupOps { number: 0, created: None, ops, is_destroyed: false };
+    Ok(encode_groups(&[part], max)?.into_vec())
+}
 
 fn completed(ops: &[Op<'_>]) -> Vec<u8> {
     let mut bytes = encode(ops, MAX).unwrap();
@@ -315,7 +325,15 @@ fn padding_a_marker_to_a_block_preserves_its_contents() {
             let value = Bytes::from(vec![9; META_LEN_MAX]);
             Arc::make_mut(&mut state.slots).insert(key, Slot { class: Class::Promise, value });
         }
-        let plain = encode(&hard_state_ops(&state), MAX).unwrap();
+        let meta = |(&key, slot): (&u64, &Slot)| Op::Meta {
+            key,
+            class: slot.class,
+            value: slot.value.clone(),
+        };
+        let mut ops = vec![Op::HardState(state.hard_state)];
+        ops.extend(state.slots.iter().map(meta));
+        let plain = encode_marker(&state);
+        assert_eq!(plain, encode(&ops, MAX).unwrap());
         for at in (8192..8192 + BLOCK_MAX).step_by(4096) {
             let mut bytes = plain.clone();
             pad_to_block(&mut bytes, at, block);
@@ -330,7 +348,7 @@ fn padding_a_marker_to_a_block_preserves_its_contents() {
             assert!(SingleLog.verify_bodies(Mode::Plain, &header, &bytes).is_ok());
             let changes = SingleLog.changes(&header, &bytes).unwrap();
             let changes = changes.group0_changes();
-            assert_eq!(*changes, *changes_of_ops(&hard_state_ops(&state)));
+            assert_eq!(*changes, *changes_of_ops(&ops));
         }
     }
 }

@@ -9,14 +9,13 @@
 use crate::batch::{
     BatchHeader, Format,
     change::{AppendedRun, Changes},
-    encode, encode_state,
+    encode_marker, encode_state,
     groups::{
         GroupNumber, SharedState,
         changes::GroupChanges,
         rows::{self, StateRow},
         summary::{self, MarkerSummary},
     },
-    hard_state_ops,
     state::LogState,
 };
 
@@ -63,7 +62,7 @@ impl Format {
         group0: &LogState,
     ) -> Vec<u8> {
         match self {
-            Self::SingleLog => encode(&hard_state_ops(group0), u64::MAX).expect("no size limit"),
+            Self::SingleLog => encode_marker(group0),
             Self::Groups => summary::encode(summary),
         }
     }

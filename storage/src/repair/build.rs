@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use crate::{
     batch::{
-        Op, encode, encode_state,
+        Op, encode_marker, encode_state,
         groups::{
             GroupNumber, NewGroup, SharedState,
             rows::{self, StateRow},
@@ -20,7 +20,6 @@ use crate::{
             summary::{self, MarkerSummary},
             write::{GroupOps, encode_groups, relink},
         },
-        hard_state_ops,
         state::LogState,
         stored::{StoredEntries, StoredEntry},
     },
@@ -183,7 +182,7 @@ impl<'a> SegmentWriter<'a> {
     /// about this segment.
     pub(crate) fn finish(mut self) -> Result<Predecessor> {
         self.write_buffered_batches()?;
-        let (last_seq, marker) = (self.new.seq(), self.encode_marker()?);
+        let (last_seq, marker) = (self.new.seq(), self.encode_marker());
         let BuiltSegment { header, file, path, .. } = self.new.finish(marker, |end| end)?;
         // DURABILITY: the initial synced length must be durable before the file is renamed.
         file.sync().map_err(|e| Error::io("sync", path, e))?;
@@ -191,20 +190,20 @@ impl<'a> SegmentWriter<'a> {
         Ok(Predecessor { id, salt, sealed_len: end, last_seq })
     }
 
-    fn encode_marker(&self) -> Result<Vec<u8>> {
+    fn encode_marker(&self) -> Vec<u8> {
         let InitialState { rows, shared } = &self.initial;
         let Some(shared) = *shared else {
-            return encode(&hard_state_ops(&rows[0].state), u64::MAX);
+            return encode_marker(&rows[0].state);
         };
         let distance = |last: Option<u64>| seq_distance(self.new.seq(), last.unwrap_or(0));
         let created = |row: &StateRow<LogState>| NewGroup { key: row.key, first: row.state.first };
-        Ok(summary::encode(&MarkerSummary {
+        summary::encode(&MarkerSummary {
             since: None,
             shared,
             writers: self.last_writes.iter().map(|(&n, &last)| (n, distance(last))).collect(),
             created: rows[1..].iter().map(|row| (row.number, created(row))).collect(),
             destroyed: Vec::new(),
             hard_states: rows.iter().map(|row| (row.number, &row.state)).collect(),
-        }))
+        })
     }
 }

@@ -21,7 +21,7 @@ use crate::{
         Format::{Groups, SingleLog},
         GroupSections, HeaderParams, Op, PlainAppend, SECTION_HEADER_LEN, Section, Slot,
         change::{AppendedRun, changes_of_ops},
-        complete_header, encode,
+        complete_header,
         hard_state::GroupHardState,
         kind,
         one_or_many::OneOrMany,
@@ -97,8 +97,11 @@ fn multi_group_batch_round_trips() {
 fn group_0_is_encoded_like_a_single_log() {
     let ops = [append(1, &["x", "y"]), Op::AcknowledgeLoss];
     let mut multi = encode_groups(&[part(0, &ops)], MAX).unwrap().into_vec();
-    let single = encode(&ops, MAX).unwrap();
-    assert_eq!(multi, single);
+    let header = checked(&mut multi);
+    let single = multi.clone();
+    assert_eq!(SingleLog.verify_bodies(Mode::Plain, &header, &single), Ok(None));
+    let decoded = SingleLog.changes(&header, &single).unwrap();
+    assert_eq!(*decoded.per_group()[0].changes, *changes_of_ops(&ops));
     relink(&mut multi, |_| 5);
     let links = [BATCH_HEADER_LEN + 12, BATCH_HEADER_LEN + SECTION_HEADER_LEN + 32 + 16 + 12];
     let differ: Vec<usize> = (0..multi.len()).filter(|&i| multi[i] != single[i]).collect();

@@ -15,7 +15,8 @@ use bytes::Bytes;
 use super::ReadContext;
 use crate::{
     batch::{
-        BATCH_HEADER_LEN, Format, HeaderParams, Op, PAGE, complete_header, encode, encode_state,
+        BATCH_HEADER_LEN, Format, HeaderParams, Op, PAGE, complete_header, encode_marker,
+        encode_state,
         end_mark::{EndMark, untouched_from},
         groups::{
             GroupNumber, SharedState,
@@ -24,7 +25,7 @@ use crate::{
             summary::{self, MarkerSummary},
             write::{GroupOps, encode_groups, relink},
         },
-        hard_state_ops, marker_offset,
+        marker_offset,
         state::LogState,
     },
     entry::{Entry, LogId},
@@ -205,7 +206,7 @@ impl TestSegment {
                 hard_states: vec![(0, &self.state)],
             })
         } else {
-            encode(&hard_state_ops(&self.state), 1 << 20).expect("fits")
+            encode_marker(&self.state)
         };
         self.put_marker(marker)
     }
