@@ -284,7 +284,8 @@ impl World {
             let is_same = entry.id == *id && payload.as_ref().is_none_or(|p| *p == entry.payload);
             ensure!(is_same, "an iterator returned the wrong entry for {id:?}");
         }
-        let is_injected = self.disk.is_faulty && matches!(error, Some(hardlog::Error::Io { .. }));
+        let is_io_error = matches!(error, Some(Error::Io { .. } | Error::Full { .. }));
+        let is_injected = self.disk.is_faulty && is_io_error;
         let may_fail = is_injected || self.disk.loss > Tolerance::Nothing;
         let (count, all) = (entries.len(), model.entries.len());
         ensure!(may_fail || count == all, "an iterator ended after {count} of {all}: {error:?}");
