@@ -144,7 +144,7 @@ impl Ledger {
         let prev = self.state.prev.filter(|prev| prev.index == id.index);
         let next = self.certain_id(id.index.saturating_add(1));
         match prev.or_else(|| self.certain_id(id.index)) {
-            Some(own) => own.term == id.term,
+            Some(own) => own == id,
             None if id.index >= self.state.next => self.lost,
             None => next.is_none_or(|next| id.term <= next.term),
         }

@@ -6,6 +6,7 @@ use super::*;
 use crate::{
     Class, Log, Options,
     fs::{Dir, sim::SimFs},
+    segment::header::BATCHES_OFFSET,
 };
 
 const FILE: &str = "00000000000000000001.wal";
@@ -134,6 +135,22 @@ fn truncating_below_every_usable_snapshot_names_the_earliest_reachable_index() {
             assert!(error.contains(&format!("earliest reachable index is {earliest};")), "{error}");
         }
     }
+}
+
+/// Two leaders of one term differ in the tag of their entries, as they do with openraft.
+#[test]
+fn a_repair_without_a_state_ignores_an_unmarked_snapshot_with_another_tag() {
+    let fs = SimFs::new(1);
+    let mut log = Log::create_on(Arc::new(fs.clone()), options().first_index(4)).unwrap();
+    log.append_commands(1, ["kept"; 3]).unwrap();
+    let other_leader = EntryId { tag: 2, ..log.id_at(5).unwrap() };
+    let _unmarked = log.snapshots().begin(other_leader, b"").unwrap().commit().unwrap();
+    log.close().unwrap();
+    fs.flip_bit(Dir::Root, FILE, BATCHES_OFFSET + 20, 3);
+    repaired(&fs);
+    let (log, _) = Log::open_on(Arc::new(fs), options()).unwrap();
+    let found = (log.first_log_index(), log.last_log_index(), log.snapshot_mark());
+    assert_eq!(found, (4, Some(6), None));
 }
 
 /// A log with the committed entries 1 to 4 of term 1, whose node has voted in `term`.
