@@ -276,6 +276,8 @@ pub struct Damage {
     pub group: Option<u64>,
     /// The lost batches cannot be attributed to any group, so no group opens.
     pub(crate) is_unattributed: bool,
+    /// Repair from peers was requested for a multi-group directory, which it does not support.
+    pub(crate) needs_offline_repair: bool,
 }
 
 /// The kind of corruption.
@@ -385,6 +387,13 @@ impl std::fmt::Display for Damage {
         if self.is_unattributed {
             write!(f, "; the affected groups cannot be determined, so no group opens")?;
         }
+        if self.needs_offline_repair {
+            return write!(
+                f,
+                "; a multi-group directory cannot be repaired from peers; nothing was changed; \
+                 next: wal-tool repair {dir} --from-replica OTHER"
+            );
+        }
         if group.is_some() {
             return write!(
                 f,
@@ -441,6 +450,7 @@ impl Error {
             evidence,
             group: None,
             is_unattributed: false,
+            needs_offline_repair: false,
         }))
     }
 
@@ -448,6 +458,14 @@ impl Error {
     pub(crate) fn with_entries(mut self, indexes: Option<(Index, Index)>) -> Self {
         if let Self::Corrupt(damage) = &mut self {
             damage.indexes = indexes;
+        }
+        self
+    }
+
+    /// Records that peers cannot repair the directory.
+    pub(crate) fn needs_offline_repair(mut self) -> Self {
+        if let Self::Corrupt(damage) = &mut self {
+            damage.needs_offline_repair = true;
         }
         self
     }

@@ -12,7 +12,7 @@ use std::{
 
 use crate::{
     backup::copy::{FileLocation, path},
-    batch::{Format, Op, groups::GroupNumber, stored::StoredEntry},
+    batch::{Op, stored::StoredEntry},
     directory::{self, look},
     entry::{Entry, Index},
     envelope::Stored,
@@ -27,12 +27,11 @@ use crate::{
         Ask, Plan, Refusal, RepairError, RepairRequest, Step,
         backup::{Linker, backup, check_free_space, quarantine_with_note},
         build::SegmentWriter,
-        copy::copy_other_groups,
+        copy::copy_groups,
         cursor,
         plan::{LogPlan, PlanMode, RepairWork, SegmentSpec},
         salvage::LogSource,
     },
-    segment::header::SegmentHeader,
     snapshot::SnapshotStore,
 };
 
@@ -216,42 +215,34 @@ impl Rebuild<'_> {
     /// Fetches the snapshots, writes the entries in segments of about `size` bytes, and renames the
     /// segments into place. Only a single log may be split into several segments.
     pub(crate) fn run(&self, mut spec: SegmentSpec, options: &Options, size: u64) -> Result<()> {
-        let (local, is_multi_group) = (&self.work.local, spec.shared.is_some());
-        let number = |log: &LogPlan| if is_multi_group { log.number } else { 0 };
-        // A group that is recovered as a single log keeps the id that its snapshots carry.
-        let log_id = local.log_id.of_group(if is_multi_group { 0 } else { spec.logs[0].number });
-        let snapshots = SnapshotStore::new(Arc::clone(self.to), log_id, options);
-        let (snapshots, encoding) =
-            (snapshots.with_codec(local.codec.clone()), local.codec.encoding());
+        let local = &self.work.local;
+        let snapshots = SnapshotStore::new(Arc::clone(self.to), spec.header.log_id, options)
+            .with_codec(local.codec.clone());
         for log in &mut spec.logs {
-            self.fetch_snapshot(log, &snapshots.of_group(number(log)))?;
+            self.fetch_snapshot(log, &snapshots.of_group(log.new_number))?;
         }
         let stores = self.work.replica.iter().chain([local]);
         let limits = stores.flat_map(|store| &store.segments).map(|old| old.header.batch_max);
-        let batch_max = limits.fold(128 << 10, u64::max);
+        spec.header.batch_max = limits.fold(128 << 10, u64::max);
         let mut names = Vec::new();
         while names.is_empty() || spec.logs.iter().any(|log| !log.sources.is_empty()) {
-            let (id, predecessor) = (spec.id, spec.predecessor);
-            let format = if is_multi_group { Format::Groups } else { Format::SingleLog };
-            let header = local.newest().header;
-            let header =
-                SegmentHeader { log_id, id, batch_max, predecessor, format, encoding, ..header };
-            let mut writer = SegmentWriter::begin(&**self.to, header, spec.initial_state(local)?)?;
-            if is_multi_group {
-                copy_other_groups(self.from, local, &spec.logs, &mut writer)?;
+            let rows = spec.state_rows(local)?;
+            let mut writer = SegmentWriter::begin(&**self.to, spec.header, rows, spec.shared)?;
+            if !spec.copied.is_empty() {
+                copy_groups(self.from, local, &spec.copied, &mut writer)?;
             }
             for log in &mut spec.logs {
                 if let Some(from) = log.truncation() {
-                    writer.write(number(log), Op::TruncateFrom(from))?;
-                } else if is_multi_group {
-                    // Older segments may hold entries whose truncation was lost in a corrupt batch.
+                    writer.write(log.new_number, Op::TruncateFrom(from))?;
+                } else if spec.resets_logs {
                     let (first, prev) = (log.state.first, log.state.prev);
-                    writer.write(log.number, Op::Reset { first, prev })?;
+                    writer.write(log.new_number, Op::Reset { first, prev })?;
                 }
-                self.write_entries(&mut writer, number(log), log, size)?;
+                self.write_entries(&mut writer, log, size)?;
             }
-            (spec.predecessor, spec.id) = (Some(writer.finish()?), id + 1);
-            names.push(segment_name(id));
+            names.push(segment_name(spec.header.id));
+            spec.header.predecessor = Some(writer.finish()?);
+            spec.header.id += 1;
         }
         rename_segments(&**self.to, &names)
     }
@@ -278,12 +269,11 @@ impl Rebuild<'_> {
         Ok(())
     }
 
-    /// Writes the remaining entries of `log` to the group `number`, until the segment exceeds
-    /// `size`. Updates `log` so that the next segment can continue.
+    /// Writes the remaining entries of `log` until the segment exceeds `size`. Updates `log` so
+    /// that the next segment can continue.
     fn write_entries(
         &self,
         writer: &mut SegmentWriter<'_>,
-        number: GroupNumber,
         log: &mut LogPlan,
         size: u64,
     ) -> Result<()> {
@@ -295,7 +285,7 @@ impl Rebuild<'_> {
             let mut append = |stored: StoredEntry| {
                 let id = stored.entry.id;
                 (state.next, state.last) = (id.index + 1, Some(id));
-                writer.append(number, stored)?;
+                writer.append(log.new_number, stored)?;
                 let is_full = writer.len() > size;
                 Ok(if is_full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
             };
@@ -313,7 +303,7 @@ impl Rebuild<'_> {
             }
         }
         log.skip_to(log.state.next);
-        writer.flush(number)
+        writer.flush(log.new_number)
     }
 }
 
@@ -337,13 +327,10 @@ fn rename_segments(to: &dyn Fs, names: &[String]) -> Result<()> {
 fn remove(fs: &dyn Fs, plan: &Plan) -> Result<()> {
     for step in &plan.steps {
         let Step::Remove(name) = step else { continue };
-        match fs.unlink(dir_of(name), name) {
+        let file = FileLocation::new(fs, dir_of(name), name);
+        match fs.unlink(file.dir, name) {
             Err(e) if e.kind() != ErrorKind::NotFound => {
-                return Err(Error::io(
-                    "remove",
-                    path(FileLocation::new(fs, dir_of(name), name)),
-                    e,
-                ));
+                return Err(Error::io("remove", path(file), e));
             }
             _ => {}
         }

@@ -12,18 +12,17 @@ use std::collections::BTreeMap;
 
 use crate::{
     batch::{
-        Op, encode_marker, encode_state,
+        Op,
         groups::{
             GroupNumber, NewGroup, SharedState,
-            rows::{self, StateRow},
+            rows::StateRow,
             seq_distance,
-            summary::{self, MarkerSummary},
+            summary::MarkerSummary,
             write::{GroupOps, encode_groups, relink},
         },
         state::LogState,
         stored::{StoredEntries, StoredEntry},
     },
-    envelope::Mode,
     error::{Error, Result},
     fs::{Dir, Fs},
     layout::segment_name,
@@ -44,26 +43,17 @@ const OVERHEAD: u64 = 128;
 /// Batches are buffered and written once they reach this many bytes.
 const WRITE_BUFFER_LEN: usize = 256 << 10;
 
-/// The State with which a new segment starts.
-#[derive(Clone, Debug)]
-pub(crate) struct InitialState {
-    /// Each group's index range as of the end of the predecessor segment, together with the hard
-    /// state that the group has after the repair. Sorted by number, starting with group 0.
-    pub(crate) rows: Vec<StateRow<LogState>>,
-    /// `None` selects the single-log format.
-    pub(crate) shared: Option<SharedState>,
-}
-
 /// Writes a segment in `tmp/`. The caller renames it after [`SegmentWriter::finish`] has synced it.
 pub(crate) struct SegmentWriter<'a> {
     new: NewSegment<'a>,
-    mode: Mode,
-    initial: InitialState,
+    header: SegmentHeader,
+    /// The rows of State, sorted by group number. Their hard state is repeated in the marker.
+    rows: Vec<StateRow<LogState>>,
+    shared: SharedState,
     /// The sequence number of each group's last batch, or `None` if later batches are lost.
     last_writes: BTreeMap<GroupNumber, Option<u64>>,
-    /// Batches that have been assigned an offset but not yet written. They start at offset `at`.
+    /// Batches that have been assigned an offset but not yet written.
     write_buffer: Vec<u8>,
-    at: u64,
     /// Entries of one group that are not in a batch yet, and their estimated length.
     entries: Vec<StoredEntry>,
     entries_len: u64,
@@ -74,29 +64,30 @@ impl<'a> SegmentWriter<'a> {
     pub(crate) fn begin(
         fs: &'a dyn Fs,
         mut header: SegmentHeader,
-        initial: InitialState,
+        rows: Vec<StateRow<LogState>>,
+        shared: SharedState,
     ) -> Result<Self> {
         let name = segment_name(header.id);
         let path = fs.root().join(Dir::Tmp.name()).join(&name);
         let blank = BlankFile::create(fs, name)?;
         header.salt = fs.random().map_err(|e| Error::io("generate a salt for", &path, e))?;
-        let rows = initial.rows.iter().map(|row| {
+        let borrowed = rows.iter().map(|row| {
             let StateRow { number, key, last_write_seq, corruption, ref state } = *row;
             StateRow { number, key, last_write_seq, corruption, state }
         });
-        let mut state = match initial.shared {
-            Some(shared) => rows::encode(rows, shared),
-            None => rows.map(|row| encode_state(row.state)).collect(),
-        };
+        let mut state = header.format.encode_state(&borrowed.collect::<Vec<_>>(), shared);
         let seq = header.predecessor.map_or(0, |p| p.last_seq);
         let first = FirstBatch { seq, state: state.remove(0) };
-        let mode = header.mode();
-        let new = NewSegment::begin(fs, &blank, path, header, first)?;
-        let last_writes = initial.rows.iter().map(|row| (row.number, Some(row.last_write_seq)));
-        let (last_writes, at) = (last_writes.collect(), new.end());
-        let (write_buffer, entries) = (Vec::new(), Vec::new());
-        let mut writer =
-            Self { new, mode, initial, last_writes, write_buffer, at, entries, entries_len: 0 };
+        let mut writer = Self {
+            new: NewSegment::begin(fs, &blank, path, header, first)?,
+            header,
+            last_writes: rows.iter().map(|row| (row.number, Some(row.last_write_seq))).collect(),
+            rows,
+            shared,
+            write_buffer: Vec::new(),
+            entries: Vec::new(),
+            entries_len: 0,
+        };
         state.iter().try_for_each(|batch| writer.buffer_batch(batch, seq))?;
         Ok(writer)
     }
@@ -117,7 +108,7 @@ impl<'a> SegmentWriter<'a> {
         if self.entries.is_empty() {
             return Ok(());
         }
-        let mut entries = StoredEntries::new(self.mode);
+        let mut entries = StoredEntries::new(self.header.mode());
         self.entries.drain(..).for_each(|stored| entries.push(stored));
         self.entries_len = 0;
         self.write(number, Op::Stored(Box::new(entries)))
@@ -141,7 +132,7 @@ impl<'a> SegmentWriter<'a> {
     /// wrote it, and is empty for a batch of rewritten entries.
     pub(crate) fn copy(&mut self, mut batch: Vec<u8>, groups: &[GroupNumber]) -> Result<()> {
         let seq = self.new.seq() + 1;
-        if self.initial.shared.is_some() && !groups.is_empty() {
+        if self.header.format.records_writers() && !groups.is_empty() {
             relink(&mut batch, |number| match self.last_writes.get(&number) {
                 None | Some(Some(0)) => 0,
                 Some(last) => last.map_or(u32::MAX, |last| seq_distance(seq, last)),
@@ -167,9 +158,8 @@ impl<'a> SegmentWriter<'a> {
     }
 
     fn write_buffered_batches(&mut self) -> Result<()> {
-        self.new.write(&self.write_buffer, self.at)?;
+        self.new.write(&self.write_buffer, self.new.end() - self.write_buffer.len() as u64)?;
         self.write_buffer.clear();
-        self.at = self.new.end();
         Ok(())
     }
 
@@ -191,19 +181,19 @@ impl<'a> SegmentWriter<'a> {
     }
 
     fn encode_marker(&self) -> Vec<u8> {
-        let InitialState { rows, shared } = &self.initial;
-        let Some(shared) = *shared else {
-            return encode_marker(&rows[0].state);
-        };
-        let distance = |last: Option<u64>| seq_distance(self.new.seq(), last.unwrap_or(0));
+        let rows = &self.rows;
+        // The segment can replace the batch that a rebuilt group wrote last.
+        let seq = self.new.seq();
+        let distance = |last: Option<u64>| seq_distance(seq, last.unwrap_or(0).min(seq));
         let created = |row: &StateRow<LogState>| NewGroup { key: row.key, first: row.state.first };
-        summary::encode(&MarkerSummary {
+        let summary = MarkerSummary {
             since: None,
-            shared,
+            shared: self.shared,
             writers: self.last_writes.iter().map(|(&n, &last)| (n, distance(last))).collect(),
             created: rows[1..].iter().map(|row| (row.number, created(row))).collect(),
             destroyed: Vec::new(),
             hard_states: rows.iter().map(|row| (row.number, &row.state)).collect(),
-        })
+        };
+        self.header.format.encode_marker(&summary, &rows[0].state)
     }
 }

@@ -22,24 +22,23 @@ use crate::{
     },
     error::Result,
     fs::Fs,
-    repair::{build::SegmentWriter, plan::LogPlan, salvage::Salvage},
+    repair::{build::SegmentWriter, salvage::Salvage},
     segment::{file::SegmentFile, walk::WalkEvent},
 };
 
-/// Copies the readable batches of the newest segment of `store`, except those of `rebuilt` groups.
+/// Copies the readable batches of the newest segment of `store` that `groups` wrote.
 ///
 /// A corrupt payload is copied with its original checksum. The entry stays faulty and can still be
 /// repaired from a peer.
-pub(super) fn copy_other_groups(
+pub(super) fn copy_groups(
     fs: &dyn Fs,
     store: &Salvage,
-    rebuilt: &[LogPlan],
+    groups: &[GroupNumber],
     writer: &mut SegmentWriter<'_>,
 ) -> Result<()> {
     // The groups to copy, each with the old sequence number of its last copied batch.
     let mut last_writes: BTreeMap<GroupNumber, u64> =
-        store.logs.iter().map(|(&number, log)| (number, log.initial_write_seq)).collect();
-    rebuilt.iter().for_each(|log| _ = last_writes.remove(&log.number));
+        groups.iter().map(|number| (*number, store.logs[number].initial_write_seq)).collect();
     let (newest, mut result) = (store.newest(), Ok(()));
     SegmentFile::open_any(fs, newest.header.id)?.walk(newest.sealed_len, true, |event| {
         let (at, bytes, changes, bad_slots) = match event {
@@ -59,10 +58,10 @@ pub(super) fn copy_other_groups(
             *last = seq;
         }
         let wanted = |number| last_writes.contains_key(&number) && !bad_slots.contains(&number);
-        if let Some((batch, groups)) =
+        if let Some((batch, writers)) =
             filter_sections(bytes, wanted).filter(|_| !at.header.is_marker())
         {
-            result = writer.copy(batch, &groups);
+            result = writer.copy(batch, &writers);
         }
         if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;

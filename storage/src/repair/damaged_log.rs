@@ -15,7 +15,7 @@
 //! INVARIANT: hard state is never taken from a peer or guessed. If a vote may have been lost, the
 //! log is not repaired.
 
-use std::{any::Any, path::Path, sync::Arc};
+use std::{any::Any, ops::ControlFlow, path::Path, sync::Arc};
 
 use bytes::Bytes;
 
@@ -25,7 +25,7 @@ use crate::{
     entry::{Entry, EntryId, Index, LogId},
     envelope::Mode,
     error::{Error, Misfit, Result},
-    fs::{Dir, Fs, disk::DiskFs, reread::Reread},
+    fs::{Dir, Fs, disk::DiskFs},
     hard_state::HardState,
     layout::{PEER_REPAIR_DIR, SegmentId},
     log::Log,
@@ -40,6 +40,7 @@ use crate::{
         peer_entries::{Want, accept, accept_entry, accept_snapshot, anchor, next_want, truncate},
         plan::PlanMode,
         reader::reader,
+        rereading,
         salvage::{LogSource, Salvage, salvage},
     },
     snapshot::{SnapshotOffer, SnapshotReceiver, SnapshotStore},
@@ -97,9 +98,13 @@ impl Log {
     /// Data from peers is staged in the log's `healing` subdirectory until the repair completes.
     /// It has the log's mode and master keys.
     ///
+    /// A multi-group directory that fails to open cannot be repaired this way. Repair it from a
+    /// peer's directory with `wal-tool repair DIR --from-replica OTHER`, or call
+    /// [`repair::apply`](crate::repair::apply()) with [`Ask::replica`].
+    ///
     /// # Errors
     /// `NotALog`, `Locked`, `NewerFormat`, `Key`, `Io`, `Full`. `Corrupt` if no segment header is
-    /// readable, or if a multi-group store fails to open.
+    /// readable, or if a multi-group directory fails to open.
     pub fn examine(dir: impl AsRef<Path>, options: Options) -> Result<Examined> {
         let staging = DiskFs::new(dir.as_ref().join(PEER_REPAIR_DIR));
         Self::examine_on(Arc::new(DiskFs::new(dir.as_ref())), Arc::new(staging), options)
@@ -119,36 +124,7 @@ impl Log {
                 Ok(Examined::Open(log, Box::new(report)))
             }
             Err(why @ Error::Corrupt(_)) => {
-                let disk = Arc::clone(&fs);
-                let fs: Arc<dyn Fs> = Arc::new(Reread::new(fs));
-                let lock = directory::lock(&*fs)?;
-                let names = look(&*fs)?;
-                let found = salvage(&*fs, &names, &options)?;
-                // Repair from peers does not support multi-group stores; `wal-tool repair` does.
-                let Some(found) = found.filter(|found| found.shared.is_none()) else {
-                    return Err(why);
-                };
-                let found = found.readable()?;
-                let newest = names.segments.keys().chain(names.indexes.keys()).max();
-                let newest = newest.copied().unwrap_or(0);
-                let ours = found.group0().ledger.clone();
-                let mut patient = Patient {
-                    disk,
-                    fs,
-                    staging,
-                    options,
-                    lock,
-                    why,
-                    newest,
-                    found,
-                    ours,
-                    staged: None,
-                    lacks_snapshot: false,
-                    committed: None,
-                };
-                patient.check_snapshot();
-                patient.resume()?;
-                Ok(Examined::Patient(Box::new(patient)))
+                Ok(Examined::Patient(Box::new(Patient::new(fs, staging, options, why)?)))
             }
             Err(e) => Err(e),
         }
@@ -156,6 +132,38 @@ impl Log {
 }
 
 impl Patient {
+    /// Locks and reads the log in `disk`, whose open failed with the error `why`. Returns that error
+    /// if peers cannot repair the log.
+    fn new(disk: Arc<dyn Fs>, staging: Arc<dyn Fs>, options: Options, why: Error) -> Result<Self> {
+        let fs = rereading(Arc::clone(&disk));
+        let lock = directory::lock(&*fs)?;
+        let names = look(&*fs)?;
+        let Some(found) = salvage(&*fs, &names, &options)? else { return Err(why) };
+        if found.newest().header.confines_damage() {
+            // The repair could mark other groups as corrupt, which an operator has to review.
+            return Err(why.needs_offline_repair());
+        }
+        let found = found.readable()?;
+        let newest = names.segments.keys().chain(names.indexes.keys()).max();
+        let mut patient = Self {
+            disk,
+            fs,
+            staging,
+            options,
+            lock,
+            why,
+            newest: newest.copied().unwrap_or(0),
+            ours: found.group0().ledger.clone(),
+            found,
+            staged: None,
+            lacks_snapshot: false,
+            committed: None,
+        };
+        patient.lacks_snapshot = patient.is_snapshot_lost();
+        patient.resume()?;
+        Ok(patient)
+    }
+
     /// Returns the error that prevents the log from opening.
     #[must_use]
     pub fn why(&self) -> &Error {
@@ -247,8 +255,8 @@ impl Patient {
         is_gap.then(|| anchor(&self.ours, index)).flatten()
     }
 
-    /// Checks whether the snapshot that the log needs is usable, and sets `lacks_snapshot`.
-    fn check_snapshot(&mut self) {
+    /// Returns whether the log needs a snapshot and has no usable one.
+    fn is_snapshot_lost(&self) -> bool {
         let state = &self.found.group0().ledger.state;
         let is_needed = state.first > 1 || state.prev.is_some();
         let is_usable = |id| self.snapshots().usable(id, state.first).is_ok();
@@ -256,7 +264,7 @@ impl Patient {
             Some(mark) => !is_usable(mark.id),
             None => self.found.group0().is_stateless,
         };
-        self.lacks_snapshot = is_needed && is_lost;
+        is_needed && is_lost
     }
 
     /// Stores entries received from a peer. They must be in order, starting at the first requested
@@ -389,11 +397,8 @@ impl Patient {
         let replica = staged.is_some().then_some(&*staging);
         staged.map_or(Ok(()), Log::close)?;
         let ask = Ask { replica, ..Ask::default() };
-        let plan = ask.for_group(None).plan_with(
-            &*fs,
-            &options,
-            PlanMode { rewrite_all: false, peer_slots: Some(promises) },
-        )?;
+        let mode = PlanMode { rewrite_all: false, peer_slots: Some(promises) };
+        let plan = ask.for_group(None).plan_with(&*fs, &options, mode)?;
         if let Some(why) = &plan.hopeless {
             return refuse(why);
         }
@@ -406,8 +411,6 @@ impl Patient {
         delete_staging_log(&*staging)?;
         Ok(opened)
     }
-
-    // ---- The staging log
 
     /// Reopens the staging log of an earlier run, or deletes it if it is unusable or was created
     /// for an earlier state of the damaged log (see `damage_id`).
@@ -492,11 +495,7 @@ impl Patient {
             cursor::read(source, log.next_log_index()..=to - 1, &mut |entry| {
                 bytes += entry.payload.len() as u64;
                 entries.push(entry);
-                Ok(if bytes < CHUNK {
-                    std::ops::ControlFlow::Continue(())
-                } else {
-                    std::ops::ControlFlow::Break(())
-                })
+                Ok(if bytes < CHUNK { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
             })?;
             log.append(&entries)?;
         }

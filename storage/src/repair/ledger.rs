@@ -134,9 +134,25 @@ impl Ledger {
         self.range_at(index)?.status.id(index)
     }
 
+    /// Returns the status of the entry at `index`. A suspect entry counts as missing.
+    fn certain_status(&self, index: Index) -> EntryStatus {
+        let range = self.range_at(index).filter(|_| !self.may_be_replaced(index));
+        range.map_or(EntryStatus::Missing, |range| range.status)
+    }
+
     /// Returns the id of the entry at `index`, unless a lost batch may have replaced that entry.
     pub(crate) fn certain_id(&self, index: Index) -> Option<EntryId> {
-        self.id(index).filter(|_| !self.may_be_replaced(index))
+        self.certain_status(index).id(index)
+    }
+
+    /// Returns ranges that cover the log from `from` to its end. Suspect entries count as missing.
+    pub(crate) fn certain_ranges(&self, from: Index) -> impl Iterator<Item = EntryRange> {
+        let range_from = |first: Index| {
+            let (last, status) = (self.same_status_until(first), self.certain_status(first));
+            (first < self.state.next).then_some(EntryRange { first, last, status })
+        };
+        let first = range_from(from.max(self.state.first));
+        std::iter::successors(first, move |range| range_from(range.last.checked_add(1)?))
     }
 
     /// Returns whether the surviving records allow that the log holds or has trimmed `id`.
@@ -152,7 +168,7 @@ impl Ledger {
 
     /// Returns whether the entry at `index` is intact and not suspect.
     pub(crate) fn is_usable(&self, index: Index) -> bool {
-        self.range_at(index).is_some_and(EntryRange::is_intact) && !self.may_be_replaced(index)
+        matches!(self.certain_status(index), EntryStatus::Intact { .. })
     }
 
     /// Applies the changes of one batch. Returns false if they are inconsistent with the ledger.
@@ -452,7 +468,7 @@ impl Ledger {
     }
 
     /// Returns whether a lost batch may have replaced the entry at `index`.
-    pub(crate) fn may_be_replaced(&self, index: Index) -> bool {
+    fn may_be_replaced(&self, index: Index) -> bool {
         self.suspects.iter().any(|suspect| (suspect.low..suspect.high).contains(&index))
     }
 
@@ -472,14 +488,8 @@ impl Ledger {
 
     /// Returns the first index that is corrupt, missing or suspect, or `next` if there is none.
     pub(crate) fn first_unusable(&self) -> Index {
-        let mut bad = self.state.first;
-        for range in &self.ranges {
-            if range.first > bad || !range.is_intact() {
-                break;
-            }
-            bad = range.last + 1;
-        }
-        self.suspects.iter().fold(bad, |low, suspect| low.min(suspect.low))
+        let unusable = self.certain_ranges(0).find(|range| !range.is_intact());
+        unusable.map_or(self.state.next, |range| range.first)
     }
 }
 

@@ -39,6 +39,7 @@ mod build;
 mod copy;
 mod cursor;
 mod damaged_log;
+mod format;
 mod ledger;
 mod peer_entries;
 mod plan;

@@ -42,29 +42,17 @@ pub enum Want {
 /// Returns the next request for `ours`, assuming that all entries before `from` are repaired.
 /// Returns `None` if nothing is missing, or if no anchor follows the gap to validate a reply.
 pub(crate) fn next_want(ours: &Ledger, from: Index) -> Option<Want> {
-    let mut at = from.max(ours.state.first);
-    while at < ours.state.next {
-        let is_trusted = !ours.may_be_replaced(at);
-        match ours.range_at(at).map(|range| range.status) {
-            Some(EntryStatus::Intact { .. }) if is_trusted => at = ours.same_status_until(at) + 1,
-            Some(EntryStatus::BadPayload { crc, .. }) if is_trusted => {
-                return ours.id(at).map(|id| Want::Entry(Lack::new(id, crc)));
-            }
-            _ => return anchor(ours, at).map(|anchor| Want::Between { from: at, anchor }),
-        }
+    let unusable = ours.certain_ranges(from).find(|range| !range.is_intact())?;
+    let from = unusable.first;
+    match unusable.status {
+        EntryStatus::BadPayload { crc, .. } => Some(Want::Entry(Lack::new(ours.id(from)?, crc))),
+        _ => Some(Want::Between { from, anchor: anchor(ours, from)? }),
     }
-    None
 }
 
-/// Returns the first entry at or after `at` whose id is known and cannot have been replaced.
-pub(crate) fn anchor(ours: &Ledger, mut at: Index) -> Option<EntryId> {
-    while at < ours.state.next {
-        if let Some(id) = ours.certain_id(at) {
-            return Some(id);
-        }
-        at = ours.same_status_until(at) + 1;
-    }
-    None
+/// Returns the first entry at or after `from` whose id is known and cannot have been replaced.
+pub(crate) fn anchor(ours: &Ledger, from: Index) -> Option<EntryId> {
+    ours.certain_ranges(from).find_map(|range| range.status.id(range.first))
 }
 
 /// Applies the snapshot and the entries of the staging log `theirs` to `ours`.

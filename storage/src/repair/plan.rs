@@ -1,8 +1,8 @@
 //! Builds a repair plan from the verification findings and the salvaged directory: the steps, the
 //! entries lost, and a digest.
 //!
-//! `groups` finds the damaged groups, `log` plans each log that is rebuilt, and `segment` plans the
-//! one segment that holds them all. Planning only reads. Every decision that depends on the
+//! `diagnosis` finds the damaged logs, `log` plans each log that is rebuilt, and `segment` plans
+//! the one segment that holds them all. Planning only reads. Every decision that depends on the
 //! directory contents is made here, so that `apply` only has to execute the plan.
 //!
 //! The *selected log* is the group that the request names, or else the default log. A log is
@@ -12,36 +12,33 @@
 //! because the plan reports both for that log alone. Any other group is either restored from the
 //! replica without such a loss or left as it is.
 
-mod groups;
+mod diagnosis;
 mod log;
 mod segment;
 
-use std::{ops::ControlFlow, sync::Arc};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
-use self::{groups::DamagedGroups, log::LogPlanner};
+use self::{diagnosis::Diagnosis, log::LogPlanner};
 pub(crate) use self::{log::LogPlan, segment::SegmentSpec};
 use crate::{
     envelope::Mode,
     error::{Error, GroupError, Result},
     fs::Fs,
     inspect::{
-        Code, Finding, Inventory, Outcome, ReadFailure, Severity, VerifyOptions, VerifyReport,
-        look, verify_with_keys,
+        Code, Finding, Inventory, ReadFailure, Severity, VerifyOptions, VerifyReport, look,
+        verify_with_keys,
     },
     layout::{SegmentId, index_name, segment_name},
     options::Options,
     repair::{
         Ask, Fate, Obstacle, Plan, Refusal, RepairError, RepairRequest, Step,
         build::SEGMENT_MAX,
-        cursor,
-        salvage::{LogSource, Salvage, salvage},
+        format::write_step,
+        salvage::{LogSource, Salvage, SalvagedLog, salvage},
     },
 };
-
-/// The estimated length of an entry in a segment, apart from its payload.
-const ENTRY_OVERHEAD: u64 = 64;
 
 /// The internal details that `apply` needs in addition to the public fields of the plan.
 #[derive(Clone, Debug, Default)]
@@ -102,12 +99,10 @@ impl RepairRequest<'_> {
                 let unknown =
                     Error::Group { key: self.group.unwrap_or(0), why: GroupError::Unknown };
                 let selected = local.find(fs, self.group).ok_or(unknown)?;
-                let damaged = match local.shared {
-                    Some(_) => DamagedGroups::of(fs, &local, report),
-                    None => DamagedGroups::default(),
-                };
+                let ask = self.ask;
+                let diagnosis = Diagnosis::of(selected, report, ask.replica.is_some());
                 let planner =
-                    Planner { ask: self.ask, options, mode, report, inventory, selected, damaged };
+                    Planner { ask, options, mode, report, inventory, selected, diagnosis };
                 if let Some(work) = planner.run(&mut plan)? {
                     let newest = inventory.segments.keys().next_back().copied();
                     plan.work = Some(Box::new(RepairWork { local, newest, ..work }));
@@ -137,8 +132,7 @@ struct Planner<'a> {
     inventory: &'a Inventory,
     /// The log that the plan's top-level fields describe.
     selected: LogSource<'a>,
-    /// Empty for a single log.
-    damaged: DamagedGroups,
+    diagnosis: Diagnosis,
 }
 
 impl Planner<'_> {
@@ -146,13 +140,14 @@ impl Planner<'_> {
     /// `newest`.
     fn run(&self, plan: &mut Plan) -> Result<Option<RepairWork>, RepairError> {
         let LogSource { store, log, .. } = self.selected;
-        let state = &log.ledger.state;
+        let (state, diagnosis) = (&log.ledger.state, &self.diagnosis);
         (plan.log_id, plan.commit) = (Some(store.log_id), log.commit_seen);
         (plan.before, plan.maybe_lost) = (Some((state.first, state.next)), state.maybe_lost);
-        (plan.after, plan.unproven) = (plan.before, store.shared.and(log.unproven));
-        plan.groups = store.logs.values().filter_map(|log| self.damaged.unchanged(log)).collect();
+        (plan.after, plan.unproven) = (plan.before, diagnosis.unproven);
+        plan.groups =
+            store.logs.values().filter_map(|log| diagnosis.groups.unchanged(log)).collect();
         plan.groups.sort_unstable_by_key(|group| group.key);
-        if self.is_foreign(store.newest().header.id) {
+        if diagnosis.foreign.contains(&store.newest().header.id) {
             let why = "the newest segment belongs to another log than most others: move the files \
                        of the other log out of the directory";
             plan.hopeless = Some(why.to_owned());
@@ -169,7 +164,8 @@ impl Planner<'_> {
         };
         let mut logs = Vec::new();
         if rebuilds_selected {
-            let rebuilt = self.plan_log(self.selected, replica.as_ref())?;
+            let planner = self.log_planner(log, replica.as_ref());
+            let rebuilt = planner.plan()?;
             (plan.loss, plan.trimmed) = (rebuilt.loss, rebuilt.trimmed);
             (plan.vows_doubtful, plan.slots_doubtful) = (rebuilt.vows_doubtful, log.slots_doubtful);
             (plan.unproven, plan.hopeless) = (rebuilt.unproven, rebuilt.hopeless.clone());
@@ -178,18 +174,15 @@ impl Planner<'_> {
             }
             plan.after = Some((rebuilt.state.first, rebuilt.state.next));
             plan.maybe_lost = rebuilt.state.maybe_lost;
-            plan.bytes = self.estimate_len(&rebuilt, replica.as_ref())?;
+            plan.bytes = planner.estimate_len(&rebuilt)?;
             plan.record_group(log.key, Ok(&rebuilt));
             logs.push(rebuilt);
         }
         if let Some(replica) = replica.as_ref().filter(|_| is_whole_store) {
             logs.extend(self.restore_groups(plan, replica)?);
         }
-        let has_foreign = self.inventory.segments.keys().any(|id| self.is_foreign(*id));
-        if logs.is_empty()
-            && !(store.shared.is_some() && (store.has_unattributed_gap || has_foreign))
-        {
-            plan.steps.extend(self.is_open_needed().then_some(Step::Open));
+        if logs.is_empty() && !diagnosis.needs_segment {
+            plan.steps.extend(diagnosis.needs_open.then_some(Step::Open));
             return Ok((!plan.is_empty()).then(RepairWork::default));
         }
         let write = self.plan_segment(plan, logs);
@@ -200,74 +193,34 @@ impl Planner<'_> {
     /// Returns whether the selected log must be written again, because an open cannot repair it or
     /// because the caller requests that.
     fn must_rebuild_selected(&self) -> Result<bool, Refusal> {
-        let (LogSource { store, log, .. }, report) = (self.selected, self.report);
+        let LogSource { store, log, .. } = self.selected;
         let refuse = |why: &str| Err(Refusal::Hopeless(why.to_owned()));
-        let (is_damaged, is_repairable) = if store.shared.is_some() {
-            let is_damaged = self.damaged.contains(log);
-            // A group with only corrupt payloads can still be opened. Without a replica, rebuilding
-            // it would drop entries needlessly, so it is left as it is.
-            let is_repairable = self.ask.replica.is_some() || self.damaged.is_broken(log);
-            (is_damaged || store.has_unattributed_gap, is_damaged && is_repairable)
-        } else {
-            let is_fixed_by_open = |f: &Finding| {
-                f.severity == Severity::Note
-                    || f.is_not_zero()
-                    || matches!(f.code, Code::W103 | Code::W104)
-            };
-            (report.count(Severity::Error) > 0, !report.findings.iter().all(is_fixed_by_open))
-        };
-        if self.mode.rewrite_all && store.shared.is_some() && log.number == 0 {
+        // The new directory would lack the other groups, including any that the damage hides.
+        if self.mode.rewrite_all && log.number == 0 && store.newest().header.format.lists_groups() {
             return refuse(
                 "cannot recover a whole multi-group store into a new directory; select one group \
                  with --group KEY, or use `repair`, which backs the store up and repairs it \
                  in place",
             );
         }
-        if self.ask.is_manual_edit() && is_damaged {
+        if self.ask.is_manual_edit() && self.diagnosis.is_damaged {
             return refuse("the log is damaged: repair it first, then trim or truncate it");
         }
-        Ok(is_repairable || self.ask.is_manual_edit() || self.mode.rewrite_all)
+        Ok(self.diagnosis.needs_rebuild || self.ask.is_manual_edit() || self.mode.rewrite_all)
     }
 
-    /// Returns whether a segment file belongs to another log, which makes every open fail.
-    fn is_foreign(&self, id: SegmentId) -> bool {
-        self.report
-            .findings
-            .iter()
-            .any(|f| f.code == Code::W303 && f.file_name() == segment_name(id))
-    }
-
-    /// Returns whether an open would repair something or newly mark a group as corrupt.
-    fn is_open_needed(&self) -> bool {
-        let Self { report, damaged, .. } = self;
-        if self.selected.store.shared.is_none() {
-            let has_nothing_to_fix =
-                report.omitted == 0 && report.findings.iter().all(Finding::is_not_zero);
-            return !has_nothing_to_fix && report.outcome() != Outcome::Clean;
-        }
-        let is_fixed_by_open = |f: &Finding| {
-            f.severity == Severity::Warning
-                && matches!(f.code, Code::W101 | Code::W103 | Code::W104)
-        };
-        report.findings.iter().any(is_fixed_by_open) || !damaged.unrecorded.is_empty()
-    }
-
-    /// Returns the replica's log of the group with this key.
-    fn in_replica<'r>(
+    fn log_planner<'r>(
         &'r self,
+        log: &'r SalvagedLog,
         replica: Option<&'r Salvage>,
-        key: Option<u64>,
-    ) -> Option<LogSource<'r>> {
-        replica?.find(self.ask.replica?, key)
-    }
-
-    fn plan_log(
-        &self,
-        ours: LogSource<'_>,
-        replica: Option<&Salvage>,
-    ) -> Result<LogPlan, RepairError> {
-        let (theirs, peer_slots) = (self.in_replica(replica, ours.log.key), self.mode.peer_slots);
-        LogPlanner { ours, theirs, ask: self.ask, report: self.report, peer_slots }.plan()
+    ) -> LogPlanner<'r> {
+        LogPlanner {
+            ours: LogSource { log, ..self.selected },
+            theirs: replica.zip(self.ask.replica).and_then(|(store, fs)| store.find(fs, log.key)),
+            ask: self.ask,
+            report: self.report,
+            peer_slots: self.mode.peer_slots,
+        }
     }
 
     /// Plans each damaged added group that the replica can restore without any loss, and records
@@ -278,19 +231,18 @@ impl Planner<'_> {
         plan: &mut Plan,
         replica: &Salvage,
     ) -> Result<Vec<LogPlan>, RepairError> {
-        let store = self.selected.store;
+        let (store, damaged) = (self.selected.store, &self.diagnosis.groups);
         let mut restored = Vec::new();
-        for log in store.logs.values().filter(|log| log.number != 0 && self.damaged.contains(log)) {
-            let is_in_replica = self.in_replica(Some(replica), log.key).is_some();
-            let mut result = match self.plan_log(LogSource { log, ..self.selected }, Some(replica))
-            {
+        for log in store.logs.values().filter(|log| log.number != 0 && damaged.contains(log)) {
+            let planner = self.log_planner(log, Some(replica));
+            let mut result = match planner.plan() {
                 Err(RepairError::Refused(Refusal::ReplicaConflicts { index, .. })) => {
                     Err(Obstacle::ReplicaConflicts(index))
                 }
                 Err(e) => return Err(e),
                 Ok(rebuilt) if rebuilt.vows_doubtful => Err(Obstacle::VoteMayBeLost),
                 Ok(_) if !log.has_state => Err(Obstacle::StateLost),
-                Ok(_) if !is_in_replica => Err(Obstacle::NotInReplica),
+                Ok(_) if planner.theirs.is_none() => Err(Obstacle::NotInReplica),
                 Ok(rebuilt) if rebuilt.hopeless.is_some() || rebuilt.has_snapshot_gap() => {
                     Err(Obstacle::SnapshotLost)
                 }
@@ -299,7 +251,7 @@ impl Planner<'_> {
                 }
                 Ok(rebuilt) => Ok(rebuilt),
             };
-            let len = result.as_ref().map_or(Ok(0), |log| self.estimate_len(log, Some(replica)))?;
+            let len = result.as_ref().map_or(Ok(0), |rebuilt| planner.estimate_len(rebuilt))?;
             if plan.bytes + store.newest().end + len > SEGMENT_MAX {
                 result = result.and(Err(Obstacle::SegmentFull));
             } else {
@@ -311,36 +263,18 @@ impl Planner<'_> {
         Ok(restored)
     }
 
-    /// Estimates the bytes that rebuilding a log writes, beyond those of the replaced segments.
-    fn estimate_len(&self, rebuilt: &LogPlan, replica: Option<&Salvage>) -> Result<u64> {
-        let store = self.selected.store;
-        let ours = LogSource { log: &store.logs[&rebuilt.number], ..self.selected };
-        let theirs = self.in_replica(replica, rebuilt.key);
-        let mut len = rebuilt.fetched_snapshot().map_or(0, |(_, len)| len);
-        let overhead = ENTRY_OVERHEAD + store.codec.mode().entry_overhead();
-        for source in &rebuilt.sources {
-            if store.shared.is_some() {
-                cursor::read(source.log(ours, theirs), source.first..=source.last, &mut |entry| {
-                    len += entry.payload.len() as u64 + overhead;
-                    Ok(ControlFlow::Continue(()))
-                })?;
-            } else if source.theirs {
-                len += (source.last - source.first + 1).saturating_mul(overhead);
-            }
-        }
-        Ok(len)
-    }
-
     fn plan_segment(&self, plan: &mut Plan, mut logs: Vec<LogPlan>) -> SegmentSpec {
         let store = self.selected.store;
         let names = self.inventory.segments.keys().chain(self.inventory.indexes.keys());
         // Skip the id that a lost newest segment may have had.
         let step = 1 + u64::from(plan.vows_doubtful || store.is_newest_lost);
         let id = names.max().map_or(0, |newest| *newest).saturating_add(step);
-        let write = match store.shared {
-            _ if self.mode.rewrite_all => SegmentSpec::replacing_all(id, store, logs.remove(0)),
-            None => SegmentSpec::after_intact(id, store, logs.remove(0), &self.report.findings),
-            Some(_) => SegmentSpec::replacing_newest(id, store, logs),
+        let write = if self.mode.rewrite_all {
+            SegmentSpec::replacing_all(id, store, logs.remove(0))
+        } else if store.newest().header.confines_damage() {
+            SegmentSpec::replacing_newest(id, store, logs)
+        } else {
+            SegmentSpec::after_intact(id, store, logs.remove(0), &self.report.findings)
         };
         let replaced = store.segments.iter().filter(|segment| Some(segment.header.id) > write.kept);
         plan.bytes += replaced.map(|segment| segment.end).sum::<u64>();
@@ -357,8 +291,9 @@ impl Planner<'_> {
     fn plan_steps(&self, plan: &mut Plan, write: &SegmentSpec) {
         let Inventory { segments, indexes, .. } = self.inventory;
         let oldest = self.selected.store.segments.first().map_or(0, |oldest| oldest.header.id);
-        let is_replaced =
-            |id: &SegmentId| (*id >= oldest && Some(*id) > write.kept) || self.is_foreign(*id);
+        let is_replaced = |id: &SegmentId| {
+            (*id >= oldest && Some(*id) > write.kept) || self.diagnosis.foreign.contains(id)
+        };
         let drops_data = plan.loss.is_some() || plan.groups.iter().any(|g| g.fate == Fate::Corrupt);
         let is_preserved = |id: &SegmentId| {
             let name = segment_name(*id);
@@ -369,17 +304,15 @@ impl Planner<'_> {
             }
             // This segment stays in the chain, but a multi-group store deletes it once no group
             // needs it. If it is damaged, quarantine it now, so that it can still be inspected.
-            write.shared.is_some() && severity == Some(Severity::Error)
+            write.header.confines_damage() && severity == Some(Severity::Error)
         };
         let steps = &mut plan.steps;
         let preserved = segments.keys().copied().filter(is_preserved).map(segment_name);
         let snapshots = write.logs.iter().flat_map(|log| log.unusable_snapshots.clone());
         steps.extend(preserved.chain(snapshots).map(Step::Quarantine));
         write.logs.iter().for_each(|log| steps.extend(log.steps()));
-        steps.push(match write.shared {
-            None => Step::Write(write.id, write.kept, write.logs[0].written()),
-            Some(_) => Step::WriteGroups(write.id, write.kept, plan.groups.len() as u64),
-        });
+        let entries = write.logs.first().and_then(LogPlan::written);
+        steps.push(write_step(&write.header, write.kept, entries, plan.groups.len() as u64));
         let segments = segments.keys().copied().filter(is_replaced).map(segment_name);
         let indexes = indexes.keys().copied().filter(is_replaced).map(index_name);
         let snapshots = write.logs.iter().flat_map(LogPlan::removed_snapshots);
@@ -469,14 +402,14 @@ impl Plan {
         if let Some(work) = &self.work {
             add(&work.replica.as_ref().map(|theirs| theirs.log_id));
             match &work.write {
-                Some(SegmentSpec { id, logs, .. }) => logs.iter().for_each(|log| {
+                Some(SegmentSpec { header, logs, .. }) => logs.iter().for_each(|log| {
                     let mut state = log.state.clone();
                     if work.local.codec.mode() == Mode::Encrypted {
                         // A slot that the plan sets is encrypted with a new nonce each time.
                         let slots = Arc::make_mut(&mut state.slots);
                         slots.values_mut().for_each(|slot| slot.value.clear());
                     }
-                    add(&Some((id, log.truncation(), &log.sources, &state)));
+                    add(&Some((header.id, log.truncation(), &log.sources, &state)));
                 }),
                 None => add(&work.write),
             }

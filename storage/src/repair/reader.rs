@@ -24,7 +24,7 @@ use crate::{
         published::{PublishedLog, ReadShared},
     },
     repair::{
-        ledger::{EntryStatus, Origin},
+        ledger::{EntryRange, EntryStatus, Origin},
         salvage::Salvage,
     },
     segment::{Segment, file::SegmentFile},
@@ -49,30 +49,19 @@ pub(crate) fn reader(fs: &dyn Fs, store: &Salvage, options: &Options) -> Result<
     };
     let ledger = &store.group0().ledger;
     let (mut readable_rows, mut term_runs, mut refills) = (Vec::new(), Vec::new(), BTreeMap::new());
-    // Each iteration adds the entries `at..=last`, which all have the same status, to the index. An
-    // entry that a lost batch may have replaced gets neither an id nor a location.
-    let mut at = ledger.state.first;
-    while at < ledger.state.next {
-        let last = ledger.same_status_until(at);
-        let trusted_status =
-            ledger.range_at(at).map(|range| range.status).filter(|_| !ledger.may_be_replaced(at));
-        let id = trusted_status.and_then(|status| status.id(at));
-        term_runs.push(id.map_or(TermRun::unknown(at), |id| TermRun {
-            first: at,
-            term: id.term,
-            tag: id.tag,
-        }));
-        if let Some(EntryStatus::Intact { location, .. }) = trusted_status {
+    for EntryRange { first, last, status } in ledger.certain_ranges(0) {
+        let run = status.id(first).map(|id| TermRun { first, term: id.term, tag: id.tag });
+        term_runs.push(run.unwrap_or(TermRun::unknown(first)));
+        if let EntryStatus::Intact { location, .. } = status {
             // Batch offsets fit in 32 bits in any segment that can be opened.
             let offset = u32::try_from(location.offset).unwrap_or(u32::MAX);
             let segment = open_segment(location.segment)?;
             if location.origin == Origin::Refill {
-                refills.insert(at, (segment, offset));
+                refills.insert(first, (segment, offset));
             } else {
-                readable_rows.push((segment, IndexRow::truncated(at, offset), last + 1));
+                readable_rows.push((segment, IndexRow::truncated(first, offset), last + 1));
             }
         }
-        at = last + 1;
     }
     let newest_segment = open_segment(store.newest().header.id)?;
     let newest_id = newest_segment.id();

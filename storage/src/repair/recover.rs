@@ -12,8 +12,8 @@ use crate::{
     directory,
     error::Error,
     fs::{Dir, Fs},
-    inspect::{VerifyOptions, VerifyReport, verify, verify_with_keys},
-    layout::{SnapshotName, snapshot_name},
+    inspect::{VerifyOptions, VerifyReport, verify_with_keys},
+    layout::snapshot_name,
     options::Options,
     repair::{
         Ask, Plan, Refusal, RepairError, RepairRequest,
@@ -78,13 +78,7 @@ impl RepairRequest<'_> {
         if let Some(found) = directory::occupied(&**to)? {
             return Err(Refusal::PlaceTaken(format!("{} ({found})", to.root().display())).into());
         }
-        let mut snapshots = verify(from, VerifyOptions::new().quick(true), &mut |_| {})?.snapshots;
-        snapshots.retain(|file| {
-            let log = &write.logs[0];
-            SnapshotName::parse(&file.name).is_some_and(|name| name.group == log.number)
-                && file.sound
-                && !log.unusable_snapshots.contains(&file.name)
-        });
+        let snapshots = &write.logs[0].usable_snapshots;
         let quarantined: Vec<String> = plan.quarantined().cloned().collect();
         let mut needed =
             snapshots.iter().map(|file| file.file_len).fold(plan.bytes, u64::saturating_add);
@@ -99,7 +93,7 @@ impl RepairRequest<'_> {
                 None,
             )?;
         }
-        for file in &snapshots {
+        for file in snapshots {
             let name = snapshot_name(file.id.index, file.id.term);
             copy(
                 FileLocation::new(from, Dir::Snapshots, &file.name),

@@ -38,17 +38,6 @@ pub(crate) struct Source {
     pub(crate) theirs: bool,
 }
 
-impl Source {
-    /// Returns the log that holds the entries.
-    pub(crate) fn log<'a>(
-        &self,
-        ours: LogSource<'a>,
-        theirs: Option<LogSource<'a>>,
-    ) -> LogSource<'a> {
-        theirs.filter(|_| self.theirs).unwrap_or(ours)
-    }
-}
-
 /// The result of merging the local log with the replica.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct MergedEntries {
@@ -88,23 +77,15 @@ pub(crate) fn merge(
     let mut merged = MergedEntries { end: first_unusable, ..MergedEntries::default() };
     let mut at = first_unusable;
     while at < limit {
-        let own = ours.range_at(at).filter(|_| ours.is_usable(at));
-        let other =
-            theirs.range_at(at).filter(|other| other.is_intact() && at < replica_usable_end);
-        let source = match (own, other) {
-            (Some(range), _) => {
-                // A suspect range may start in the middle of this range.
-                let last = ours.same_status_until(at).min(range.last);
-                Source { first: at, last, theirs: false }
-            }
-            (None, Some(range)) => {
-                let last = ours.same_status_until(at).min(range.last).min(replica_usable_end - 1);
-                Source { first: at, last: last.min(limit - 1), theirs: true }
-            }
-            (None, None) => break,
-        };
-        at = source.last + 1;
-        merged.sources.push(source);
+        let (mut last, is_copied) = (ours.same_status_until(at), !ours.is_usable(at));
+        if is_copied {
+            let Some(range) = theirs.range_at(at).filter(|_| at < replica_usable_end) else {
+                break;
+            };
+            last = last.min(range.last).min(replica_usable_end - 1).min(limit - 1);
+        }
+        merged.sources.push(Source { first: at, last, theirs: is_copied });
+        at = last + 1;
     }
     merged.end = at;
     merged.unproven = unproven(ours, theirs, &merged);

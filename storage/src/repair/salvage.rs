@@ -17,12 +17,9 @@ use std::{collections::BTreeMap, ops::ControlFlow};
 
 pub(crate) use self::group::SalvagedLog;
 use crate::{
-    batch::{
-        Format,
-        groups::{GroupNumber, SharedState},
-    },
+    batch::groups::{GroupNumber, SharedState},
     directory::Inventory,
-    entry::{EntryId, Index, LogId},
+    entry::{EntryId, LogId},
     envelope::{Codec, Mode},
     error::{Error, Evidence, Reason, Result},
     fs::Fs,
@@ -32,7 +29,7 @@ use crate::{
         envelopes::unlock,
         prefetch::ScanDepth,
     },
-    layout::{SegmentId, SnapshotName, snapshot_name},
+    layout::{SegmentId, SnapshotName},
     options::Options,
     repair::peer_entries::accept_snapshot,
     segment::{
@@ -53,8 +50,8 @@ pub(crate) struct Salvage {
     pub(crate) segments: Vec<SalvagedSegment>,
     /// The live groups by number. Group 0 is always present.
     pub(crate) logs: BTreeMap<GroupNumber, SalvagedLog>,
-    /// The state that belongs to no group. `None` for a single log.
-    pub(crate) shared: Option<SharedState>,
+    /// The state that belongs to no group.
+    pub(crate) shared: SharedState,
     /// A newer segment than the last of `segments` existed, but is missing or unreadable.
     pub(crate) is_newest_lost: bool,
     /// Some lost batches cannot be attributed to a group, so an open refuses all groups.
@@ -111,7 +108,7 @@ pub(crate) fn salvage(
     let codec = unlock(fs, newest, options)?;
     if headers.valid.len() > 1
         && let Some(newest) = headers.valid.last_entry()
-        && newest.get().0.format == Format::Groups
+        && newest.get().0.format.lists_groups()
         && lacks_state(fs, *newest.key())?
     {
         // The newest segment no longer shows which groups exist; only its predecessor does. Treat
@@ -119,21 +116,14 @@ pub(crate) fn salvage(
         newest.remove();
     }
     let Some((newest_header, _)) = headers.valid.values().next_back() else { return Ok(None) };
-    let mut chain = ChainScan::walk(fs, &headers, ScanDepth::Quick, 1, &mut |_, _| {});
+    let chain = ChainScan::walk(fs, &headers, ScanDepth::Quick, 1, &mut |_, _| {});
     let trouble = headers.troubles.first().or(chain.troubles.first()).cloned();
-    // If a predecessor is missing, the walk continues with any older file, even one that has been
-    // replaced. In a multi-group store, drop such a file: its id is higher than that of the
-    // predecessor which the newer segment names, so it is not part of the chain.
-    chain.segments.dedup_by(|older, newer| {
-        newest_header.format == Format::Groups
-            && newer.header.predecessor.is_some_and(|named| named.id < older.header.id)
-    });
     let mut found = Salvage { log_id: newest_header.log_id, codec, trouble, ..Salvage::default() };
     found.is_newest_lost = newest_header.id != headers.newest;
     replay::replay(fs, &mut found, &chain.segments)?;
     let newest = found.newest().header.id;
     for log in found.logs.values_mut() {
-        log.drop_invalid_slots(&found.codec, found.log_id, found.shared.map(|_| newest));
+        log.drop_invalid_slots(&found.codec, found.log_id, newest);
     }
     found.find_snapshot(fs, names);
     found.logs.values_mut().for_each(SalvagedLog::find_prev);
@@ -192,21 +182,20 @@ impl Salvage {
     ///
     /// A snapshot file can exist without ever having been marked, so one that the log contradicts
     /// is ignored. Accepting it would drop entries.
-    fn find_snapshot(&mut self, fs: &dyn Fs, found: &Inventory) {
-        let Some(log) = self.logs.get_mut(&0).filter(|log| log.is_stateless) else { return };
+    fn find_snapshot(&mut self, fs: &dyn Fs, names: &Inventory) {
+        let log = self.group0();
         let state = &log.ledger.state;
         let is_mark_known = state.mark.is_some() || (log.has_state && !log.slots_doubtful);
-        if is_mark_known || state.first <= 1 {
+        if !log.is_stateless || is_mark_known || state.first <= 1 {
             return;
         }
-        let before: Index = state.first - 1;
-        let candidates = found.snapshots.keys().rev().take_while(|(index, _)| *index >= before);
-        let mut intact = candidates.filter_map(|&(index, term)| {
-            let name = snapshot_name(index, term);
-            let mut reader = SnapshotReader::open(fs, self.log_id, &name).ok()?;
-            reader.unlock(&self.codec).and_then(|()| reader.verify()).ok().map(|()| reader.mark())
-        });
-        if let Some(mark) = intact.find(|mark| log.ledger.may_have_held(mark.id)) {
+        let source = LogSource { fs, store: self, log };
+        let newest_first = names.snapshots.range((state.first - 1, 0)..).rev();
+        let mark = newest_first
+            .filter_map(|(&(index, term), _)| source.intact_snapshot(EntryId::new(index, term)))
+            .map(|reader| reader.mark())
+            .find(|mark| log.ledger.may_have_held(mark.id));
+        if let Some((log, mark)) = self.logs.get_mut(&0).zip(mark) {
             accept_snapshot(&mut log.ledger, mark);
         }
     }
@@ -225,5 +214,11 @@ impl LogSource<'_> {
     pub(crate) fn open_snapshot(&self, id: EntryId) -> Result<SnapshotReader> {
         let mut reader = SnapshotReader::open(self.fs, self.log_id(), &self.snapshot_name(id))?;
         reader.unlock(&self.store.codec).map(|()| reader)
+    }
+
+    /// Opens a snapshot if its file exists and all of its checksums match.
+    pub(crate) fn intact_snapshot(&self, id: EntryId) -> Option<SnapshotReader> {
+        let mut reader = self.open_snapshot(id).ok()?;
+        reader.verify().is_ok().then_some(reader)
     }
 }

@@ -202,8 +202,8 @@ fn a_repair_writes_no_batch_that_is_too_long_to_read() {
     Log::create_on(Arc::new(fs.clone()), options()).unwrap().close().unwrap();
     let mut header = SegmentFile::open_any(&fs, 1).unwrap().header;
     header.id = 9;
-    let initial = build::InitialState { rows: vec![StateRow::default()], shared: None };
-    let mut writer = build::SegmentWriter::begin(&fs, header, initial).unwrap();
+    let rows = vec![StateRow::default()];
+    let mut writer = build::SegmentWriter::begin(&fs, header, rows, Default::default()).unwrap();
     // The entries share one buffer.
     let payload = bytes::Bytes::from(vec![0; 1 << 20]);
     let entries: Vec<_> =

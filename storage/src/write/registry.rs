@@ -119,8 +119,17 @@ impl GroupRegistry {
             }
         };
         let group = (number != 0).then_some(*key);
-        let (indexes, is_unattributed) = (None, false);
-        Some(Damage { file, offset, indexes, reason, evidence, group, is_unattributed })
+        let (indexes, is_unattributed, needs_offline_repair) = (None, false, false);
+        Some(Damage {
+            file,
+            offset,
+            indexes,
+            reason,
+            evidence,
+            group,
+            is_unattributed,
+            needs_offline_repair,
+        })
     }
 
     /// The log of an existing group.

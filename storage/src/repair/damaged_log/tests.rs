@@ -464,6 +464,19 @@ fn a_missing_first_segment_is_fetched_even_if_later_entries_were_replaced() {
 }
 
 #[test]
+fn a_multi_group_directory_is_refused_with_the_command_that_repairs_it() {
+    let fs = SimFs::new(1);
+    let groups = crate::Groups::create_on(Arc::new(fs.clone()), options()).unwrap();
+    groups.add(7).unwrap();
+    groups.own().unwrap().append(&[entry(1)]).unwrap();
+    groups.close().unwrap();
+    corrupt_header(&fs, 1);
+    let error = Log::examine_on(Arc::new(fs), Arc::new(SimFs::new(2)), options()).unwrap_err();
+    assert!(matches!(error, Error::Corrupt(_)), "{error}");
+    assert!(error.to_string().ends_with("--from-replica OTHER"), "{error}");
+}
+
+#[test]
 fn a_partial_snapshot_does_not_count_as_progress() {
     let peer = open(&trimmed(7, 40));
     let fs = healthy(1);

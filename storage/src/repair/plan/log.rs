@@ -3,7 +3,7 @@
 
 mod snapshot;
 
-use std::borrow::Cow;
+use std::{borrow::Cow, ops::ControlFlow};
 
 use bytes::Bytes;
 
@@ -11,10 +11,10 @@ use crate::{
     batch::{Class, Slot, groups::GroupNumber, state::LogState},
     entry::{EntryId, Index},
     error::Result,
-    inspect::{Code, VerifyReport},
+    inspect::{Code, SnapshotReport, VerifyReport},
     layout::SnapshotName,
     repair::{
-        Ask, Loss, Refusal, RepairError, Step,
+        Ask, Loss, Refusal, RepairError, Step, cursor,
         ledger::Ledger,
         peer_entries::accept,
         replica::{MergedEntries, Source, merge},
@@ -22,11 +22,16 @@ use crate::{
     },
 };
 
+/// The estimated length of an entry in a segment, apart from its payload.
+const ENTRY_OVERHEAD: u64 = 64;
+
 /// The planned contents of one log. For the undocumented fields, see the fields of the same name in
 /// [`Plan`](crate::repair::Plan).
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LogPlan {
     pub(crate) number: GroupNumber,
+    /// The group's number in the new segment. A recovered group becomes group 0.
+    pub(crate) new_number: GroupNumber,
     pub(crate) key: Option<u64>,
     /// The state after the repair.
     pub(crate) state: LogState,
@@ -34,6 +39,8 @@ pub(crate) struct LogPlan {
     pub(crate) write_from: Index,
     /// The entries to write, in order.
     pub(crate) sources: Vec<Source>,
+    /// The snapshot files that the log keeps.
+    pub(crate) usable_snapshots: Vec<SnapshotReport>,
     /// The snapshot files that are corrupt or cover dropped entries.
     pub(crate) unusable_snapshots: Vec<String>,
     /// The step that changes the snapshot, if any.
@@ -101,7 +108,7 @@ pub(super) struct LogPlanner<'a> {
 impl LogPlanner<'_> {
     /// # Errors
     /// `Refused` if the replica conflicts with the log, or a trim or truncation is invalid; `Io`.
-    pub(super) fn plan(self) -> Result<LogPlan, RepairError> {
+    pub(super) fn plan(&self) -> Result<LogPlan, RepairError> {
         let (mut log, mut staged_end) = (Cow::Borrowed(self.ours.log), None);
         if let Some(staged) = self.theirs.filter(|_| self.peer_slots.is_some()) {
             accept(&mut log.to_mut().ledger, &staged.log.ledger);
@@ -110,7 +117,27 @@ impl LogPlanner<'_> {
         let Ledger { state, lost, .. } = &log.ledger;
         let committed_end = if *lost { 0 } else { state.hard_state.commit.saturating_add(1) };
         let end = state.next.max(staged_end.unwrap_or(committed_end));
-        LogPlanner { ours: LogSource { log: &log, ..self.ours }, ..self }.plan_up_to(end)
+        LogPlanner { ours: LogSource { log: &log, ..self.ours }, ..*self }.plan_up_to(end)
+    }
+
+    /// Estimates the bytes that `plan` writes, beyond those of the replaced segments.
+    pub(super) fn estimate_len(&self, plan: &LogPlan) -> Result<u64> {
+        let store = self.ours.store;
+        let mut len = plan.fetched_snapshot().map_or(0, |(_, len)| len);
+        let overhead = ENTRY_OVERHEAD + store.codec.mode().entry_overhead();
+        for source in &plan.sources {
+            if store.newest().header.confines_damage() {
+                // Only the newest segment is replaced, so its length does not bound the entries'.
+                let log = self.theirs.filter(|_| source.theirs).unwrap_or(self.ours);
+                cursor::read(log, source.first..=source.last, &mut |entry| {
+                    len += entry.payload.len() as u64 + overhead;
+                    Ok(ControlFlow::Continue(()))
+                })?;
+            } else if source.theirs {
+                len += (source.last - source.first + 1).saturating_mul(overhead);
+            }
+        }
+        Ok(len)
     }
 
     /// Plans a log that is known to have had entries up to, but excluding, the index `end`.
@@ -130,7 +157,8 @@ impl LogPlanner<'_> {
         }
         let next = self.next_index(&merged)?;
         let first = self.first_index(next)?;
-        let mut plan = LogPlan { number: log.number, key: log.key, ..LogPlan::default() };
+        let (number, key) = (log.number, log.key);
+        let mut plan = LogPlan { number, new_number: number, key, ..LogPlan::default() };
         if next < end || (ledger.lost && self.theirs.is_none()) {
             plan.loss = Some(self.loss(next, (!ledger.lost).then(|| end - 1)));
         }

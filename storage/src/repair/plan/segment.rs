@@ -5,10 +5,12 @@
 //! that need the damaged segment. The new segment therefore replaces just the newest one, and holds
 //! all entries of the rebuilt groups, which then no longer need any older segment.
 
+use std::collections::BTreeSet;
+
 use super::log::LogPlan;
 use crate::{
     batch::{
-        groups::{SharedState, rows::StateRow},
+        groups::{GroupNumber, SharedState, rows::StateRow},
         hard_state::GroupHardState,
         state::LogState,
     },
@@ -17,28 +19,44 @@ use crate::{
     inspect::{Finding, Severity},
     layout::{SegmentId, segment_name},
     repair::{
-        build::InitialState,
+        format::as_single_log,
         ledger::EntryStatus,
         salvage::{Salvage, SalvagedLog},
     },
-    segment::header::Predecessor,
+    segment::header::{Predecessor, SegmentHeader},
 };
 
 /// Describes the segment that the repair writes.
 #[derive(Clone, Debug)]
 pub(crate) struct SegmentSpec {
-    pub(crate) id: SegmentId,
-    pub(crate) predecessor: Option<Predecessor>,
+    /// The header, apart from the salt and the fields that depend on the contents.
+    pub(crate) header: SegmentHeader,
     /// The newest older segment that stays in the chain.
     pub(crate) kept: Option<SegmentId>,
-    /// `None` selects the single-log format.
-    pub(crate) shared: Option<SharedState>,
+    pub(crate) shared: SharedState,
+    /// The groups that are not rebuilt. Their batches are copied from the replaced segment.
+    pub(crate) copied: Vec<GroupNumber>,
+    /// Each rebuilt log starts with a reset, unless it starts with a truncation. The kept segments
+    /// may be damaged, and may hold entries whose truncation was in a lost batch.
+    pub(crate) resets_logs: bool,
     /// The logs to rebuild. The `state` of each has the index range as of the end of the
     /// predecessor segment, before the entries that the repair writes.
     pub(crate) logs: Vec<LogPlan>,
 }
 
 impl SegmentSpec {
+    /// Plans a segment that holds only `log`.
+    fn single_log(header: SegmentHeader, kept: Option<SegmentId>, log: LogPlan) -> Self {
+        Self {
+            header: as_single_log(header, log.number),
+            kept,
+            shared: SharedState::default(),
+            copied: Vec::new(),
+            resets_logs: false,
+            logs: vec![LogPlan { new_number: 0, ..log }],
+        }
+    }
+
     /// Plans a single-log segment that replaces all others.
     pub(super) fn replacing_all(id: SegmentId, store: &Salvage, mut log: LogPlan) -> Self {
         log.start_after(0, None);
@@ -49,7 +67,7 @@ impl SegmentSpec {
             sealed_len: newest.end.max(newest.header.initial_synced_len),
             last_seq: store.last_seq,
         });
-        Self { id, predecessor, kept: None, shared: None, logs: vec![log] }
+        Self::single_log(new_header(store, id, predecessor), None, log)
     }
 
     /// Plans a single-log segment that follows the newest intact segment with live entries.
@@ -85,7 +103,7 @@ impl SegmentSpec {
         }
         log.start_after(last.index + 1, Some(last));
         log.skip_to(kept_end);
-        Self { id, predecessor: Some(kept), kept: Some(kept.id), shared: None, logs: vec![log] }
+        Self::single_log(new_header(store, id, Some(kept)), Some(kept.id), log)
     }
 
     /// Plans a multi-group segment that replaces the newest one.
@@ -97,28 +115,36 @@ impl SegmentSpec {
         let predecessor = store.newest().header.predecessor;
         let kept = predecessor.map(|before| before.id);
         // Without a predecessor, no older segment is needed.
-        let shared = store.shared.map(|shared| SharedState {
-            oldest_segment: shared.oldest_segment.min(kept.unwrap_or(id)),
-            ..shared
-        });
-        Self { id, predecessor, kept, shared, logs }
+        let oldest_segment = store.shared.oldest_segment.min(kept.unwrap_or(id));
+        let shared = SharedState { oldest_segment, ..store.shared };
+        let rebuilt: BTreeSet<GroupNumber> = logs.iter().map(|log| log.number).collect();
+        let copied = store.logs.keys().copied().filter(|n| !rebuilt.contains(n)).collect();
+        let header = new_header(store, id, predecessor);
+        Self { header, kept, shared, copied, resets_logs: true, logs }
     }
 
-    /// Returns the segment's State.
-    pub(crate) fn initial_state(&self, store: &Salvage) -> Result<InitialState> {
-        let mut rows: Vec<_> = match self.shared {
-            Some(_) => {
-                store.logs.values().map(|log| unchanged_row(store, log)).collect::<Result<_>>()?
-            }
-            None => vec![StateRow::default()],
-        };
-        for log in &self.logs {
-            // The only row of a single log is that of group 0, whichever group it was made from.
-            let at = rows.binary_search_by_key(&log.number, |row| row.number).unwrap_or(0);
-            (rows[at].state, rows[at].corruption) = (log.state.clone(), None);
-        }
-        Ok(InitialState { rows, shared: self.shared })
+    /// Returns the segment's State rows, sorted by group number. Each has the group's index range
+    /// as of the end of the predecessor segment, and the hard state that it has after the repair.
+    pub(crate) fn state_rows(&self, store: &Salvage) -> Result<Vec<StateRow<LogState>>> {
+        let rebuilt = self.logs.iter().map(|log| {
+            Ok(StateRow {
+                number: log.new_number,
+                key: log.key.unwrap_or(0),
+                last_write_seq: store.logs[&log.number].initial_write_seq,
+                corruption: None,
+                state: log.state.clone(),
+            })
+        });
+        let copied = self.copied.iter().map(|number| unchanged_row(store, &store.logs[number]));
+        let mut rows: Vec<_> = rebuilt.chain(copied).collect::<Result<_>>()?;
+        rows.sort_unstable_by_key(|row| row.number);
+        Ok(rows)
     }
+}
+
+/// Returns the header of a new segment with the format, mode and keys of `store`.
+fn new_header(store: &Salvage, id: SegmentId, predecessor: Option<Predecessor>) -> SegmentHeader {
+    SegmentHeader { id, predecessor, encoding: store.codec.encoding(), ..store.newest().header }
 }
 
 /// Returns the State row of a group whose batches are copied: its state at the end of the

@@ -152,24 +152,23 @@ impl SalvagedLog {
         self.lost_in = self.lost_in.max(segment);
     }
 
+    /// Records that the batch at this position holds a corrupt slot value of the group.
+    pub(super) fn lose_slot(&mut self, segment: SegmentId, offset: u64) {
+        self.slots_doubtful = true;
+        self.corruption.get_or_insert(GroupCorruption { segment, offset, reason: Reason::Payload });
+    }
+
     /// Drops the slots whose values fail authentication. `store_id` is the id of the directory.
-    /// `newest` is the newest segment of a multi-group store, in which the group is then corrupt.
-    pub(super) fn drop_invalid_slots(
-        &mut self,
-        codec: &Codec,
-        store_id: LogId,
-        newest: Option<SegmentId>,
-    ) {
+    /// The group then counts as corrupt in the segment `newest`.
+    pub(super) fn drop_invalid_slots(&mut self, codec: &Codec, store_id: LogId, newest: SegmentId) {
         let (log_id, slots) =
             (store_id.of_group(self.number), Arc::clone(&self.ledger.state.slots));
         for (key, slot) in slots.iter().filter(|(key, s)| s.decode(codec, log_id, **key).is_err()) {
             Arc::make_mut(&mut self.ledger.state.slots).remove(key);
-            (self.slots_doubtful, self.hidden.any) = (true, true);
+            self.hidden.any = true;
             // A `Promise` slot may hold the application's vote, or a record that it was lost.
             self.hidden.vote |= slot.class == Class::Promise;
-            let (offset, reason) = (BATCHES_OFFSET, Reason::Payload);
-            let corruption = newest.map(|segment| GroupCorruption { segment, offset, reason });
-            self.corruption = self.corruption.or(corruption);
+            self.lose_slot(newest, BATCHES_OFFSET);
         }
     }
 

@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     batch::{
-        BadPayload, Format,
+        BadPayload,
         change::Change,
         decode_state_lossy,
         groups::{
@@ -190,12 +190,13 @@ impl SegmentReplay<'_> {
 
     fn row(&mut self, row: StateRow<LogState>) {
         self.has_state = Some(true);
-        let (gap, has_links) = (self.last_gap, self.header.format == Format::Groups);
+        let (gap, header) = (self.last_gap, self.header);
         let log = self.log(row.number);
         // A single-log segment has no links, and `lose_batches` has already recorded each of its
         // gaps. Clear the sequence number so that `apply_row` does not record one again.
-        log.last_write_seq = log.last_write_seq.filter(|_| has_links);
-        let has_all_slots = has_links && row.corruption.is_none();
+        log.last_write_seq = log.last_write_seq.filter(|_| header.format.records_writers());
+        // Only a row that could have recorded a corruption shows that no slot was lost.
+        let has_all_slots = header.confines_damage() && row.corruption.is_none();
         let is_consistent = log.apply_row(row, gap);
         log.slots_doubtful &= !has_all_slots;
         self.is_intact &= is_consistent;
@@ -205,9 +206,10 @@ impl SegmentReplay<'_> {
     /// all their other fields. A corrupt slot keeps its value from the previous segment.
     fn damaged_state(&mut self, bad: &BadBody<'_>) {
         self.is_intact = false;
+        let segment = self.header.id;
         // In a single log, the walk sends no `WalkEvent::State` for a damaged State, even if only
         // its padding is corrupt. The row of group 0 must therefore always be applied here.
-        for &number in if self.header.format == Format::Groups { &bad.slots[..] } else { &[0] } {
+        for &number in if self.header.confines_damage() { &bad.slots[..] } else { &[0] } {
             let Some(mut state) = decode_state_lossy(&bad.at.header, bad.bytes, number) else {
                 continue;
             };
@@ -220,18 +222,9 @@ impl SegmentReplay<'_> {
                 let _ = log.ledger.reconcile(&state);
             }
             (log.initial, log.has_state) = (state, true);
-            self.lose_slot(number, bad.at);
+            log.lose_slot(segment, bad.at.offset);
             (self.has_state, self.hidden.any) = (Some(true), true);
         }
-    }
-
-    /// Records that the batch `at` holds a corrupt slot value of a group.
-    fn lose_slot(&mut self, number: GroupNumber, at: &FoundBatch) {
-        let (segment, offset, reason) = (self.header.id, at.offset, Reason::Payload);
-        let corruption =
-            self.header.confines_damage().then_some(GroupCorruption { segment, offset, reason });
-        let log = self.log(number);
-        (log.slots_doubtful, log.corruption) = (true, log.corruption.or(corruption));
     }
 
     /// Applies a batch or marker. `bad_slots` lists the groups whose slot values in it are corrupt.
@@ -277,10 +270,10 @@ impl SegmentReplay<'_> {
             let is_consistent =
                 log.ledger.replay(changes.iter().filter(is_valid), segment, at.offset);
             log.commit_seen = log.commit_seen.max(log.ledger.state.hard_state.commit);
-            self.is_intact &= is_consistent;
             if has_bad_slot {
-                self.lose_slot(*number, at);
+                log.lose_slot(segment, at.offset);
             }
+            self.is_intact &= is_consistent;
         }
         for group in all.per_group().iter().filter(|group| group.is_destroyed) {
             self.destroy(group.number);
@@ -340,15 +333,16 @@ impl SegmentReplay<'_> {
     fn lose_batches(&mut self) {
         let segment = Some(self.header.id);
         (self.is_intact, self.last_gap) = (false, segment);
-        if self.header.format == Format::SingleLog {
+        // Otherwise the links in later records show which groups lost a batch.
+        if !self.header.format.records_writers() {
             self.log(0).add_gap(segment);
         }
     }
 
-    /// Handles the absence of a single log's State, if none has been read by now. The log keeps its
-    /// state from the end of the previous segment, or else starts at the first entry found.
+    /// Handles the absence of State, if no row has been read by now. Each log keeps its state from
+    /// the end of the previous segment, or else starts at the first entry found.
     fn handle_missing_state(&mut self) {
-        if self.has_state.is_some() || self.header.format == Format::Groups {
+        if self.has_state.is_some() {
             return;
         }
         self.has_state = Some(false);
@@ -361,7 +355,6 @@ impl SegmentReplay<'_> {
     /// Determines each group's final hard state and losses after the newest segment has been read.
     fn finish(&mut self, ending: &WalkEnd, latest: &LatestHardStates) {
         let SegmentHeader { id: segment, format, predecessor, .. } = self.header;
-        let has_groups = format == Format::Groups;
         let mut shared = latest.shared;
         if self.found.is_newest_lost {
             let (from, prev_seq) = (ending.valid_end, Some(ending.seq));
@@ -388,9 +381,15 @@ impl SegmentReplay<'_> {
             if log.ledger.start_unknown {
                 log.ledger.reset_as_lost(log.initial.first);
             }
+            // Hard state from an older segment must never override that of the newest segment.
+            let other = latest.others.get(number).map(|live| &live.hard_state);
+            let newest = if *number == 0 { Some(&latest.group0) } else { other };
+            newest.into_iter().for_each(|newest| newest.copy_to(&mut log.ledger.state));
             let mut is_unproven = ending.verdict == Verdict::Unproven;
-            if has_groups {
+            if format.records_writers() {
                 is_unproven |= self.attribute_damage(log, &chain);
+                let state = &log.ledger.state;
+                log.ledger.confirm_term(state.hard_state.term.max(state.last_term()));
             } else {
                 (log.hidden, log.is_stateless) = (self.hidden, self.has_state != Some(true));
                 is_unproven &= !self.found.is_newest_lost;
@@ -398,21 +397,12 @@ impl SegmentReplay<'_> {
             if ending.length == LengthVerdict::Truncated {
                 log.hidden = HiddenHardState::ALL;
             }
-            let state = &mut log.ledger.state;
             if is_unproven {
-                state.mark_tail_lost();
-                log.unproven = Some(state.first_uncommitted());
-            }
-            // Hard state from an older segment must never override that of the newest segment.
-            let other = latest.others.get(number).map(|live| &live.hard_state);
-            let newest = if *number == 0 { Some(&latest.group0) } else { other };
-            newest.into_iter().for_each(|newest| newest.copy_to(state));
-            if has_groups {
-                let term = state.hard_state.term.max(state.last_term());
-                log.ledger.confirm_term(term);
+                log.ledger.state.mark_tail_lost();
+                log.unproven = Some(log.ledger.state.first_uncommitted());
             }
         }
-        (self.found.logs, self.found.shared) = (logs, has_groups.then_some(shared));
+        (self.found.logs, self.found.shared) = (logs, shared);
         self.found.has_unattributed_gap = self.attribution.first_unattributed().is_some();
     }
 

@@ -16,20 +16,26 @@ use crate::{
 impl LogPlanner<'_> {
     /// Updates the mark in `plan`, and lists the snapshots to fetch and to remove.
     pub(super) fn choose_snapshot(&self, plan: &mut LogPlan) -> Result<()> {
-        let unusable = self.snapshots().filter(|file| !file.sound || self.is_truncated(file.id));
-        plan.unusable_snapshots = unusable.map(|file| file.name.clone()).collect();
-        if let Some(id) = self.snapshot_before_trim(plan) {
+        for file in self.snapshots() {
+            if file.sound && !self.is_truncated(file.id) {
+                plan.usable_snapshots.push(file.clone());
+            } else {
+                plan.unusable_snapshots.push(file.name.clone());
+            }
+        }
+        if let Some(id) = self.find_lost_mark(plan) {
+            if id.index < plan.state.first && plan.state.mark.is_none() {
+                plan.state.prev.get_or_insert(id);
+            }
             return self.mark(plan, Some(id));
         }
-        let Some(mark) = plan.state.mark else { return self.restore_lost_mark(plan) };
+        let Some(mark) = plan.state.mark else { return Ok(()) };
         if !self.is_truncated(mark.id) {
             let name = self.ours.snapshot_name(mark.id);
             if self.snapshots().any(|file| file.sound && file.name == name) {
                 return Ok(());
             }
-            if let Some(Ok(mut reader)) = self.theirs.map(|theirs| theirs.open_snapshot(mark.id))
-                && reader.verify().is_ok()
-            {
+            if let Some(reader) = self.theirs.and_then(|theirs| theirs.intact_snapshot(mark.id)) {
                 plan.snapshot_step = Some(Step::FetchSnapshot(mark.id, reader.len()));
                 return Ok(());
             }
@@ -47,14 +53,20 @@ impl LogPlanner<'_> {
         Ok(())
     }
 
-    /// Finds the snapshot that covers the trimmed entries, if a lost batch may have marked it.
-    fn snapshot_before_trim(&self, plan: &LogPlan) -> Option<EntryId> {
-        let LogState { first, next, prev, mark, .. } = plan.state;
-        let is_uncovered = plan.has_snapshot_gap() || (mark.is_none() && prev.is_some());
-        if !is_uncovered || !self.ours.log.slots_doubtful || self.peer_slots.is_some() {
-            return None;
+    /// Returns the snapshot to mark if no marked one covers the trimmed entries, and the damage may
+    /// have destroyed its mark. This is the oldest snapshot from which the log can be replayed.
+    /// Marking it drops no entry.
+    fn find_lost_mark(&self, plan: &LogPlan) -> Option<EntryId> {
+        let (LogState { first, next, prev, mark, .. }, log) = (&plan.state, self.ours.log);
+        let mut oldest_first = self.replayable_snapshots(*first);
+        if mark.is_none() && prev.is_none() {
+            // The mark was lost with the only State, so only the first entry can confirm a file.
+            let first = log.ledger.id(*first)?;
+            return oldest_first.find(|id| id.index < first.index && id.term <= first.term);
         }
-        self.replayable_snapshots(first).find(|id| id.index < next)
+        let is_uncovered = mark.is_none() || plan.has_snapshot_gap();
+        let may_be_lost = log.slots_doubtful && self.peer_slots.is_none();
+        oldest_first.find(|id| id.index < *next).filter(|_| is_uncovered && may_be_lost)
     }
 
     /// Makes `id` the current snapshot, or clears the mark if it is `None`.
@@ -63,16 +75,6 @@ impl LogPlanner<'_> {
         plan.state.mark = reader.map(|reader| reader.mark());
         plan.snapshot_step = Some(Step::FallBack(id));
         Ok(())
-    }
-
-    /// Marks the snapshot that ends just before the log, if the mark was lost with the only State.
-    fn restore_lost_mark(&self, plan: &mut LogPlan) -> Result<()> {
-        let first = self.ours.log.ledger.id(plan.state.first).filter(|_| plan.state.prev.is_none());
-        let Some(first) = first else { return Ok(()) };
-        let precedes = |id: &EntryId| id.index < first.index && id.term <= first.term;
-        let mut usable = self.replayable_snapshots(first.index).filter(precedes);
-        plan.state.prev = usable.find(|id| !self.is_truncated(*id));
-        plan.state.prev.map_or(Ok(()), |id| self.mark(plan, Some(id)))
     }
 
     /// Refuses to truncate after `last` if the state as of that entry cannot be rebuilt.

@@ -1,24 +1,89 @@
-//! Determines which groups of a multi-group store are damaged, and what an open would do to them.
+//! Determines which logs are damaged, and whether an open is enough to repair the directory.
 //!
-//! A group's `Condition` in the verification report cannot decide this. The condition also reflects
-//! errors anywhere in the store that cannot be attributed to a group, and rebuilding the group does
-//! not remove those errors.
+//! If the format [confines damage](crate::segment::header::SegmentHeader::confines_damage), each
+//! group is judged separately. A group's `Condition` in the verification report cannot decide this.
+//! The condition also reflects errors anywhere in the store that cannot be attributed to a group,
+//! and rebuilding the group does not remove those errors. Otherwise any error stops the directory's
+//! only log, so the findings alone decide.
 
 use std::collections::BTreeSet;
 
 use crate::{
     batch::groups::GroupNumber,
+    entry::Index,
     fs::{Dir, Fs},
     group::index::file::{IndexFile, SegmentIdentity},
-    inspect::{Code, Severity, VerifyReport},
+    inspect::{Code, Finding, Outcome, Severity, VerifyReport},
     layout::{Classified, SegmentId, classify},
     open::tail::reaches_sealed_end,
     repair::{
         Fate, GroupPlan, Obstacle,
-        salvage::{Salvage, SalvagedLog, SalvagedSegment},
+        salvage::{LogSource, Salvage, SalvagedLog, SalvagedSegment},
     },
     segment::file::SegmentFile,
 };
+
+/// The damage in a directory, and what it means for the selected log.
+#[derive(Default)]
+pub(super) struct Diagnosis {
+    /// The selected log may have lost data, so it must not be trimmed or truncated.
+    pub(super) is_damaged: bool,
+    /// The selected log must be written again.
+    pub(super) needs_rebuild: bool,
+    /// A new segment must be written even if no log is rebuilt.
+    pub(super) needs_segment: bool,
+    /// An open would repair something or newly mark a group as corrupt.
+    pub(super) needs_open: bool,
+    /// The value of [`Plan::unproven`](crate::repair::Plan::unproven) if no log is rebuilt.
+    pub(super) unproven: Option<Index>,
+    /// The segment files that belong to another log. They make every open fail.
+    pub(super) foreign: BTreeSet<SegmentId>,
+    pub(super) groups: DamagedGroups,
+}
+
+impl Diagnosis {
+    pub(super) fn of(selected: LogSource<'_>, report: &VerifyReport, has_replica: bool) -> Self {
+        let LogSource { fs, store, log } = selected;
+        let findings = &report.findings;
+        let foreign = findings.iter().filter(|f| f.code == Code::W303).filter_map(segment_of);
+        let foreign: BTreeSet<SegmentId> = foreign.collect();
+        if !store.newest().header.confines_damage() {
+            return Self { foreign, ..Self::of_whole_directory(report) };
+        }
+        let groups = DamagedGroups::of(fs, store, report);
+        let is_fixed_by_open = |f: &Finding| {
+            f.severity == Severity::Warning
+                && matches!(f.code, Code::W101 | Code::W103 | Code::W104)
+        };
+        Self {
+            is_damaged: groups.contains(log) || store.has_unattributed_gap,
+            // A group with only corrupt payloads can still be opened. Without a replica, rebuilding
+            // it would drop entries needlessly, so it is left as it is.
+            needs_rebuild: groups.is_broken(log) || (has_replica && groups.contains(log)),
+            needs_segment: store.has_unattributed_gap || !foreign.is_empty(),
+            needs_open: findings.iter().any(is_fixed_by_open) || !groups.unrecorded.is_empty(),
+            unproven: log.unproven,
+            foreign,
+            groups,
+        }
+    }
+
+    fn of_whole_directory(report: &VerifyReport) -> Self {
+        let is_fixed_by_open = |f: &Finding| {
+            f.severity == Severity::Note
+                || f.is_not_zero()
+                || matches!(f.code, Code::W103 | Code::W104)
+        };
+        let has_nothing_to_fix =
+            report.omitted == 0 && report.findings.iter().all(Finding::is_not_zero);
+        Self {
+            is_damaged: report.count(Severity::Error) > 0,
+            needs_rebuild: !report.findings.iter().all(is_fixed_by_open),
+            needs_open: !has_nothing_to_fix && report.outcome() != Outcome::Clean,
+            ..Self::default()
+        }
+    }
+}
 
 /// The damaged groups of a store. `broken` is a superset of `unusable`, which is a superset of
 /// `unrecorded`.
@@ -29,11 +94,11 @@ pub(super) struct DamagedGroups {
     /// The groups whose logs cannot be opened.
     unusable: BTreeSet<GroupNumber>,
     /// The groups that the next open will record as corrupt for the first time.
-    pub(super) unrecorded: BTreeSet<GroupNumber>,
+    unrecorded: BTreeSet<GroupNumber>,
 }
 
 impl DamagedGroups {
-    pub(super) fn of(fs: &dyn Fs, store: &Salvage, report: &VerifyReport) -> Self {
+    fn of(fs: &dyn Fs, store: &Salvage, report: &VerifyReport) -> Self {
         let (mut found, newest) = (Self::default(), store.newest().header.id);
         let needs = |number: GroupNumber, segment: SegmentId| {
             let at = report.groups.binary_search_by_key(&number, |group| group.number).ok();
@@ -41,10 +106,10 @@ impl DamagedGroups {
         };
         for finding in report.findings.iter().filter(|f| f.severity == Severity::Error) {
             let numbers = finding.numbers.iter().copied();
-            match (finding.code, classify(Dir::Root, &finding.file_name())) {
+            match (finding.code, segment_of(finding)) {
                 (code, _) if code.is_faulty_entry() => {}
                 (Code::W502, _) => found.unusable.extend(numbers),
-                (_, Classified::Segment(id)) if id < newest => {
+                (_, Some(id)) if id < newest => {
                     let needed = |number: &GroupNumber| needs(*number, id);
                     if finding.is_lost_file() {
                         found.unrecorded.extend(numbers.filter(needed));
@@ -77,7 +142,7 @@ impl DamagedGroups {
     }
 
     /// Returns whether the group has lost more than payloads.
-    pub(super) fn is_broken(&self, log: &SalvagedLog) -> bool {
+    fn is_broken(&self, log: &SalvagedLog) -> bool {
         self.broken.contains(&log.number)
     }
 
@@ -96,6 +161,14 @@ impl DamagedGroups {
         let window = (log.ledger.state.first, log.ledger.state.next);
         let obstacle = self.contains(log).then_some(Obstacle::NotRequested);
         Some(GroupPlan { key: log.key?, fate, window, rebuilt: false, obstacle })
+    }
+}
+
+/// Returns the segment that a finding concerns, unless it concerns another kind of file.
+fn segment_of(finding: &Finding) -> Option<SegmentId> {
+    match classify(Dir::Root, &finding.file_name()) {
+        Classified::Segment(id) => Some(id),
+        _ => None,
     }
 }
 
