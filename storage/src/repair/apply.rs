@@ -11,7 +11,6 @@ use std::{
 };
 
 use crate::{
-    backup::copy::{FileLocation, path},
     batch::{Op, stored::StoredEntry},
     directory::{self, look},
     entry::{Entry, Index},
@@ -199,8 +198,7 @@ fn quarantine(fs: &dyn Fs, plan: &Plan) -> Result<()> {
         return Ok(());
     }
     // DURABILITY: the quarantined names must be durable before the originals are removed.
-    let path = fs.root().join(Dir::Quarantine.name());
-    fs.sync_dir(Dir::Quarantine).map_err(|e| Error::io("sync", path, e))
+    fs.sync_dir(Dir::Quarantine).map_err(|e| Error::io("sync", fs.dir_path(Dir::Quarantine), e))
 }
 
 /// Writes the planned logs into the directory `to`, which is `from` for a repair in place.
@@ -327,16 +325,14 @@ fn rename_segments(to: &dyn Fs, names: &[String]) -> Result<()> {
 fn remove(fs: &dyn Fs, plan: &Plan) -> Result<()> {
     for step in &plan.steps {
         let Step::Remove(name) = step else { continue };
-        let file = FileLocation::new(fs, dir_of(name), name);
-        match fs.unlink(file.dir, name) {
+        match fs.unlink(dir_of(name), name) {
             Err(e) if e.kind() != ErrorKind::NotFound => {
-                return Err(Error::io("remove", path(file), e));
+                return Err(Error::io("remove", fs.file_path(dir_of(name), name), e));
             }
             _ => {}
         }
     }
     // DURABILITY: a deleted corrupt snapshot must not reappear. The root needs no sync: the open
     // that follows syncs it first, and a segment that reappeared would be obsolete.
-    let path = fs.root().join(Dir::Snapshots.name());
-    fs.sync_dir(Dir::Snapshots).map_err(|e| Error::io("sync", path, e))
+    fs.sync_dir(Dir::Snapshots).map_err(|e| Error::io("sync", fs.dir_path(Dir::Snapshots), e))
 }

@@ -68,7 +68,7 @@ impl<'a> SegmentWriter<'a> {
         shared: SharedState,
     ) -> Result<Self> {
         let name = segment_name(header.id);
-        let path = fs.root().join(Dir::Tmp.name()).join(&name);
+        let path = fs.file_path(Dir::Tmp, &name);
         let blank = BlankFile::create(fs, name)?;
         header.salt = fs.random().map_err(|e| Error::io("generate a salt for", &path, e))?;
         let borrowed = rows.iter().map(|row| {

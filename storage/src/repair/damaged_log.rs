@@ -420,7 +420,7 @@ impl Patient {
         }
         let opened = Log::open_on(Arc::clone(&self.staging), self.staging_options());
         match opened {
-            Ok((log, _)) if log.meta(DAMAGE_ID_SLOT).as_deref() == Some(&self.damage_id()) => {
+            Ok((log, _)) if log.meta(DAMAGE_ID_SLOT).is_some_and(|id| id == self.damage_id()) => {
                 self.lacks_snapshot &= log.snapshot_mark().is_none();
                 if let Some(committed) =
                     log.meta(COMMITTED_ID_SLOT).as_deref().and_then(decode_entry_id)
@@ -461,12 +461,9 @@ impl Patient {
 
     /// Identifies the damaged log state by the id and salt of its newest segment. These change with
     /// every successful open, and therefore with every repair.
-    fn damage_id(&self) -> [u8; 16] {
+    fn damage_id(&self) -> Vec<u8> {
         let header = self.found.newest().header;
-        let mut name = [0; 16];
-        name[..8].copy_from_slice(&header.id.to_le_bytes());
-        name[8..].copy_from_slice(&header.salt.to_le_bytes());
-        name
+        [header.id, header.salt].map(u64::to_le_bytes).concat()
     }
 
     /// Returns the staging log, creating it with the first index `first` if necessary.
@@ -475,7 +472,7 @@ impl Patient {
             let options = self.staging_options().first_index(first);
             let mut log = Log::create_on(Arc::clone(&self.staging), options)?;
             let mut batch = Batch::new();
-            batch.save_meta(DAMAGE_ID_SLOT, Class::Ordered, self.damage_id().to_vec());
+            batch.save_meta(DAMAGE_ID_SLOT, Class::Ordered, self.damage_id());
             if let Some(id) = self.committed {
                 let id = [id.index, id.term, id.tag].map(u64::to_le_bytes);
                 batch.save_meta(COMMITTED_ID_SLOT, Class::Ordered, id.concat());
@@ -530,7 +527,7 @@ fn delete_staging_log(staging: &dyn Fs) -> Result<()> {
             // outdated `damage_id`, so it is deleted again.
             staging
                 .unlink(dir, &file.name)
-                .map_err(|e| Error::io("remove", staging.root().join(&file.name), e))?;
+                .map_err(|e| Error::io("remove", staging.file_path(dir, &file.name), e))?;
         }
     }
     Ok(())

@@ -82,6 +82,13 @@ impl EntryRange {
     pub(crate) fn is_intact(&self) -> bool {
         matches!(self.status, EntryStatus::Intact { .. })
     }
+
+    /// Returns whether the entry `id`, appended to `segment`, can extend this range.
+    fn continues_with(&self, id: EntryId, segment: SegmentId) -> bool {
+        let EntryStatus::Intact { location, .. } = self.status else { return false };
+        (location.segment, location.origin) == (segment, Origin::Append)
+            && self.status.id(self.last + 1) == Some(id)
+    }
 }
 
 /// The entries `low..high`, which the lost batches of one gap may have replaced.
@@ -238,17 +245,14 @@ impl Ledger {
         self.lost = false;
         self.confirm_term(run.first.term);
         let (term, tag) = (run.first.term, run.first.tag);
-        let last = run.last();
-        let extends_last = !std::mem::take(&mut self.start_new_range)
-            && matches!(self.ranges.last(), Some(EntryRange {
-                last, status: EntryStatus::Intact { term: t, tag: g, location: s }, ..
-            }) if (*last + 1, *t, *g, s.segment, s.origin)
-                == (from, term, tag, location.segment, Origin::Append));
-        match self.ranges.last_mut().filter(|_| extends_last) {
-            Some(range) => range.last = last.index,
-            None => {
+        let (last, may_extend) = (run.last().index, !std::mem::take(&mut self.start_new_range));
+        match self.ranges.last_mut() {
+            Some(range) if may_extend && range.continues_with(run.first, location.segment) => {
+                range.last = last;
+            }
+            _ => {
                 let status = EntryStatus::Intact { term, tag, location };
-                self.ranges.push(EntryRange { first: from, last: last.index, status });
+                self.ranges.push(EntryRange { first: from, last, status });
             }
         }
         self.state.apply(&Change::Entries(*run), None);
@@ -332,11 +336,8 @@ impl Ledger {
         if from <= to && first < next {
             self.start_new_range = true;
             let (term, tag) = (run.first.term, run.first.tag);
-            let status = EntryStatus::Intact {
-                term,
-                tag,
-                location: EntryLocation { segment, offset, origin: Origin::Rewrite },
-            };
+            let location = EntryLocation { segment, offset, origin: Origin::Rewrite };
+            let status = EntryStatus::Intact { term, tag, location };
             self.put(EntryRange { first: from, last: to, status });
         }
     }

@@ -103,7 +103,7 @@ impl RepairRequest<'_> {
         }
         for dir in [Dir::Quarantine, Dir::Snapshots] {
             // DURABILITY: snapshots must be durable before the segments that need them are visible.
-            to.sync_dir(dir).map_err(|e| Error::io("sync", to.root().join(dir.name()), e))?;
+            to.sync_dir(dir).map_err(|e| Error::io("sync", to.dir_path(dir), e))?;
         }
         let rebuild = Rebuild { work, from, replica: self.ask.replica, to };
         rebuild.run(write.clone(), options, options.segment_size)?;

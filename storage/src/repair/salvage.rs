@@ -73,6 +73,8 @@ pub(crate) struct SalvagedSegment {
     pub(crate) sealed_len: Option<u64>,
     /// The segment has no damage and is consistent with the segments before it.
     pub(crate) is_intact: bool,
+    /// An open would read the segment's index file instead of scanning the segment.
+    pub(crate) has_trusted_index: bool,
     /// The offset at which its valid data ends.
     pub(crate) end: u64,
     /// The id of the last entry of group 0 at the end of this segment, if there is one.

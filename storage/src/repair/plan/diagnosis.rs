@@ -11,16 +11,13 @@ use std::collections::BTreeSet;
 use crate::{
     batch::groups::GroupNumber,
     entry::Index,
-    fs::{Dir, Fs},
-    group::index::file::{IndexFile, SegmentIdentity},
+    fs::Dir,
     inspect::{Code, Finding, Outcome, Severity, VerifyReport},
     layout::{Classified, SegmentId, classify},
-    open::tail::reaches_sealed_end,
     repair::{
         Fate, GroupPlan, Obstacle,
-        salvage::{LogSource, Salvage, SalvagedLog, SalvagedSegment},
+        salvage::{LogSource, Salvage, SalvagedLog},
     },
-    segment::file::SegmentFile,
 };
 
 /// The damage in a directory, and what it means for the selected log.
@@ -43,14 +40,14 @@ pub(super) struct Diagnosis {
 
 impl Diagnosis {
     pub(super) fn of(selected: LogSource<'_>, report: &VerifyReport, has_replica: bool) -> Self {
-        let LogSource { fs, store, log } = selected;
+        let LogSource { store, log, .. } = selected;
         let findings = &report.findings;
         let foreign = findings.iter().filter(|f| f.code == Code::W303).filter_map(segment_of);
         let foreign: BTreeSet<SegmentId> = foreign.collect();
         if !store.newest().header.confines_damage() {
             return Self { foreign, ..Self::of_whole_directory(report) };
         }
-        let groups = DamagedGroups::of(fs, store, report);
+        let groups = DamagedGroups::of(store, report);
         let is_fixed_by_open = |f: &Finding| {
             f.severity == Severity::Warning
                 && matches!(f.code, Code::W101 | Code::W103 | Code::W104)
@@ -98,7 +95,7 @@ pub(super) struct DamagedGroups {
 }
 
 impl DamagedGroups {
-    fn of(fs: &dyn Fs, store: &Salvage, report: &VerifyReport) -> Self {
+    fn of(store: &Salvage, report: &VerifyReport) -> Self {
         let (mut found, newest) = (Self::default(), store.newest().header.id);
         let needs = |number: GroupNumber, segment: SegmentId| {
             let at = report.groups.binary_search_by_key(&number, |group| group.number).ok();
@@ -122,7 +119,7 @@ impl DamagedGroups {
                 _ => found.broken.extend(numbers),
             }
         }
-        let trusted = store.segments.iter().filter(|segment| is_index_trusted(fs, segment));
+        let trusted = store.segments.iter().filter(|segment| segment.has_trusted_index);
         let trusted: BTreeSet<SegmentId> = trusted.map(|segment| segment.header.id).collect();
         for (&number, log) in &store.logs {
             let is_incomplete = log.ledger.has_missing()
@@ -170,14 +167,4 @@ fn segment_of(finding: &Finding) -> Option<SegmentId> {
         Classified::Segment(id) => Some(id),
         _ => None,
     }
-}
-
-/// Returns whether an open would trust this sealed segment's index file instead of scanning it.
-fn is_index_trusted(fs: &dyn Fs, segment: &SalvagedSegment) -> bool {
-    let Some(sealed) = segment.sealed else { return false };
-    let identity = SegmentIdentity::new(&segment.header, sealed.sealed_len, sealed.last_seq);
-    let index = IndexFile::read(fs, sealed.id).filter(|index| index.describes(&identity));
-    index
-        .zip(SegmentFile::open_any(fs, sealed.id).ok())
-        .is_some_and(|(index, file)| reaches_sealed_end(&file, index.last, &sealed))
 }

@@ -154,6 +154,7 @@ impl SegmentReplay<'_> {
             sealed: scanned.sealed,
             sealed_len,
             is_intact: is_intact && follows,
+            has_trusted_index: scanned.indexed && scanned.scan.is_none(),
             end: ending.valid_end,
             last: found.group0().ledger.state.last,
         });
