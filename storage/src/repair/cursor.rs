@@ -94,7 +94,7 @@ fn read_range(
         let mut copy = None;
         while next <= last
             && let Some(id) = range.status.id(next)
-            && let Some(((body, crc), checksum)) =
+            && let Some(Payload { body, crc, checksum }) =
                 find_payload(&at.header, bytes, source.log.number, id, location.origin)
         {
             let payload = copy.get_or_insert_with(|| Bytes::copy_from_slice(bytes)).slice(body);
@@ -115,15 +115,22 @@ fn read_range(
     Ok(ControlFlow::Continue(()))
 }
 
-/// Returns the byte range and CRC of the stored payload of `wanted`, and its plaintext checksum. If
-/// several sections of the batch hold the entry, the last one wins.
+/// The position of a stored payload in its batch, and its checksums.
+struct Payload {
+    body: Range<usize>,
+    /// The CRC of the stored bytes.
+    crc: u32,
+    checksum: PlainChecksum,
+}
+
+/// Finds the payload of `wanted`. If several sections of the batch hold it, the last one wins.
 fn find_payload(
     header: &BatchHeader,
     batch: &[u8],
     group: GroupNumber,
     wanted: EntryId,
     origin: Origin,
-) -> Option<((Range<usize>, u32), PlainChecksum)> {
+) -> Option<Payload> {
     let mut found = None;
     // The multi-group decoder also reads single-log batches, as sections of group 0.
     for section in GroupSections::of(header, batch) {
@@ -134,7 +141,7 @@ fn find_payload(
                 run
             }
             (Section::Refill { id, crc, body, checksum, .. }, Origin::Refill) if id == wanted => {
-                found = Some(((body, crc), checksum));
+                found = Some(Payload { body, crc, checksum });
                 continue;
             }
             _ => continue,
@@ -142,8 +149,9 @@ fn find_payload(
         let i = wanted.index.checked_sub(run.first.index);
         let i = i.and_then(|i| u32::try_from(i).ok()).filter(|i| *i < run.count);
         if let Some(i) = i.filter(|_| run.id(wanted.index) == wanted) {
-            found = Some((run.payload(i), run.checksum(i)));
+            let (body, crc) = run.payload(i);
+            found = Some(Payload { body, crc, checksum: run.checksum(i) });
         }
     }
-    found.filter(|((body, _), _)| batch.get(body.clone()).is_some())
+    found.filter(|payload| batch.get(payload.body.clone()).is_some())
 }

@@ -51,7 +51,7 @@ const DAMAGE_ID_SLOT: u64 = 1;
 /// The staging log's slot for the entry that the cluster committed in place of the anchor, if any.
 const COMMITTED_ID_SLOT: u64 = 2;
 /// How many payload bytes are copied from the damaged log in one step.
-const CHUNK: u64 = 1 << 20;
+const COPY_LEN: u64 = 1 << 20;
 
 /// The result of [`Log::examine`].
 #[derive(Debug)]
@@ -77,14 +77,18 @@ pub struct Patient {
     staging: Arc<dyn Fs>,
     options: Options,
     lock: Box<dyn Any + Send + Sync>,
+    /// The error with which the open failed.
     why: Error,
+    /// The highest id of any segment or index file.
     newest: SegmentId,
-    found: Salvage,
+    /// The damaged log as it is on disk.
+    salvaged: Salvage,
     /// The salvaged ledger, updated with the entries received from peers.
-    ours: Ledger,
+    ledger: Ledger,
+    /// The staging log, which is created when the first reply arrives.
     staged: Option<Log>,
     /// The log needs a snapshot that is missing or corrupt.
-    lacks_snapshot: bool,
+    needs_snapshot: bool,
     /// The entry that the cluster committed in place of the anchor, if any.
     committed: Option<EntryId>,
 }
@@ -132,18 +136,18 @@ impl Log {
 }
 
 impl Patient {
-    /// Locks and reads the log in `disk`, whose open failed with the error `why`. Returns that error
-    /// if peers cannot repair the log.
+    /// Locks and reads the log in `disk`, whose open failed with the error `why`. Returns that
+    /// error if peers cannot repair the log.
     fn new(disk: Arc<dyn Fs>, staging: Arc<dyn Fs>, options: Options, why: Error) -> Result<Self> {
         let fs = rereading(Arc::clone(&disk));
         let lock = directory::lock(&*fs)?;
         let names = look(&*fs)?;
-        let Some(found) = salvage(&*fs, &names, &options)? else { return Err(why) };
-        if found.newest().header.confines_damage() {
+        let Some(salvaged) = salvage(&*fs, &names, &options)? else { return Err(why) };
+        if salvaged.newest().header.confines_damage() {
             // The repair could mark other groups as corrupt, which an operator has to review.
             return Err(why.needs_offline_repair());
         }
-        let found = found.readable()?;
+        let salvaged = salvaged.readable()?;
         let newest = names.segments.keys().chain(names.indexes.keys()).max();
         let mut patient = Self {
             disk,
@@ -153,13 +157,13 @@ impl Patient {
             lock,
             why,
             newest: newest.copied().unwrap_or(0),
-            ours: found.group0().ledger.clone(),
-            found,
+            ledger: salvaged.group0().ledger.clone(),
+            salvaged,
             staged: None,
-            lacks_snapshot: false,
+            needs_snapshot: false,
             committed: None,
         };
-        patient.lacks_snapshot = patient.is_snapshot_lost();
+        patient.needs_snapshot = patient.is_snapshot_lost();
         patient.resume()?;
         Ok(patient)
     }
@@ -173,7 +177,7 @@ impl Patient {
     /// Returns the id of the log.
     #[must_use]
     pub fn log_id(&self) -> LogId {
-        self.found.log_id
+        self.salvaged.log_id
     }
 
     /// Returns the id of the newest known segment, like [`Log::incarnation`].
@@ -187,8 +191,8 @@ impl Patient {
     #[must_use]
     pub fn hard_state(&self) -> HardState {
         HardState {
-            commit: self.found.group0().safe_commit(),
-            ..self.found.group0().ledger.state.hard_state
+            commit: self.salvaged.group0().safe_commit(),
+            ..self.salvaged.group0().ledger.state.hard_state
         }
     }
 
@@ -196,15 +200,15 @@ impl Patient {
     #[must_use]
     pub fn meta(&self, key: u64) -> Option<Bytes> {
         // The salvage has dropped the slots that cannot be decoded.
-        let slot = self.found.group0().ledger.state.slots.get(&key)?;
-        slot.decode(&self.found.codec, self.found.log_id, key).ok()
+        let slot = self.salvaged.group0().ledger.state.slots.get(&key)?;
+        slot.decode(&self.salvaged.codec, self.salvaged.log_id, key).ok()
     }
 
     /// Returns whether a newer vote may have been lost. If so, the log cannot be repaired from
     /// peers, but it can still serve its intact entries.
     #[must_use]
     pub fn vote_in_doubt(&self) -> bool {
-        self.found.group0().hidden.vote
+        self.salvaged.group0().hidden.vote
     }
 
     /// Returns whether the log may have lost entries at its end whose ids are unknown. The node may
@@ -212,35 +216,36 @@ impl Patient {
     #[must_use]
     pub fn lost_end(&self) -> bool {
         let last =
-            self.ours.state.next.checked_sub(1).filter(|last| *last >= self.ours.state.first);
+            self.ledger.state.next.checked_sub(1).filter(|last| *last >= self.ledger.state.first);
         let is_staged = |last| self.staged.as_ref().is_some_and(|log| log.next_log_index() > last);
         // The damage may also have destroyed an unproven tail. A commit index past the end shows
         // that committed entries were lost earlier.
-        let committed = self.found.group0().commit_seen;
-        let is_short = committed >= self.ours.state.next && !is_staged(committed);
-        let is_end_unknown = self.ours.lost || self.found.group0().unproven.is_some() || is_short;
+        let committed = self.salvaged.group0().commit_seen;
+        let is_short = committed >= self.ledger.state.next && !is_staged(committed);
+        let is_end_unknown =
+            self.ledger.is_end_lost || self.salvaged.group0().unproven.is_some() || is_short;
         is_end_unknown
-            || last.is_some_and(|last| self.ours.certain_id(last).is_none() && !is_staged(last))
+            || last.is_some_and(|last| self.ledger.certain_id(last).is_none() && !is_staged(last))
     }
 
     /// Returns what to request from peers next. `None` means that nothing more can be requested,
     /// and that [`Patient::mend`] should be called.
     #[must_use]
     pub fn wants(&self) -> Option<Want> {
-        if self.lacks_snapshot {
-            let reaches = self.ours.state.first.saturating_sub(1);
+        if self.needs_snapshot {
+            let reaches = self.ledger.state.first.saturating_sub(1);
             return Some(Want::Snapshot { reaches });
         }
         let from = self.staged.as_ref().map_or(0, Log::next_log_index);
         if let Some(anchor) = self.committed.filter(|id| id.index >= from) {
-            let from = if from == 0 { self.ours.state.next } else { from };
+            let from = if from == 0 { self.ledger.state.next } else { from };
             return Some(if from == anchor.index {
                 Want::Entry(crate::Lack::new(anchor, None))
             } else {
                 Want::Between { from, anchor }
             });
         }
-        next_want(&self.ours, from)
+        next_want(&self.ledger, from)
     }
 
     /// Returns the first known entry after the gap that contains `index`. A peer that supplies a
@@ -250,19 +255,19 @@ impl Patient {
     /// [`Patient::install`] compares the ids itself.
     #[must_use]
     pub fn behind_gap(&self, index: Index) -> Option<EntryId> {
-        let known_id = self.ours.certain_id(index);
-        let is_gap = index >= self.ours.state.first && known_id.is_none();
-        is_gap.then(|| anchor(&self.ours, index)).flatten()
+        let known_id = self.ledger.certain_id(index);
+        let is_gap = index >= self.ledger.state.first && known_id.is_none();
+        is_gap.then(|| anchor(&self.ledger, index)).flatten()
     }
 
     /// Returns whether the log needs a snapshot and has no usable one.
     fn is_snapshot_lost(&self) -> bool {
-        let state = &self.found.group0().ledger.state;
+        let state = &self.salvaged.group0().ledger.state;
         let is_needed = state.first > 1 || state.prev.is_some();
         let is_usable = |id| self.snapshots().usable(id, state.first).is_ok();
         let is_lost = match state.mark {
             Some(mark) => !is_usable(mark.id),
-            None => self.found.group0().is_stateless,
+            None => self.salvaged.group0().is_stateless,
         };
         is_needed && is_lost
     }
@@ -278,7 +283,7 @@ impl Patient {
             let id = entry.id;
             let fits = match self.wants() {
                 Some(Want::Between { from, anchor }) => {
-                    id.index == from && (self.last_term(from)..=anchor.term).contains(&id.term)
+                    id.index == from && (self.term_before(from)..=anchor.term).contains(&id.term)
                 }
                 Some(Want::Entry(lack)) => lack.fits(entry),
                 _ => false,
@@ -288,12 +293,12 @@ impl Patient {
             }
             self.stage_local_entries(id.index)?;
             self.staging_log(id.index)?.append(std::slice::from_ref(entry))?;
-            accept_entry(&mut self.ours, id);
+            accept_entry(&mut self.ledger, id);
         }
         let next = self.staged.as_ref().map_or(0, Log::next_log_index);
         if let Some(committed) = self.committed.take_if(|id| id.index < next) {
             self.staging_log(next)?.save_commit(committed.index)?;
-        } else if self.ours.is_usable(next) {
+        } else if self.ledger.is_usable(next) {
             // Stage the anchor too, because it confirms the entries before it.
             self.stage_local_entries(next + 1)?;
         }
@@ -319,10 +324,14 @@ impl Patient {
     /// Drops the uncommitted and unusable entries, and makes `committed` the anchor. A peer that
     /// holds it can supply all entries before it.
     fn roll_back_for(&mut self, committed: EntryId) {
-        self.ours = self.found.group0().ledger.clone();
-        let first_dropped =
-            self.found.group0().safe_commit().saturating_add(1).min(self.ours.first_unusable());
-        truncate(&mut self.ours, first_dropped);
+        self.ledger = self.salvaged.group0().ledger.clone();
+        let first_dropped = self
+            .salvaged
+            .group0()
+            .safe_commit()
+            .saturating_add(1)
+            .min(self.ledger.first_unusable());
+        truncate(&mut self.ledger, first_dropped);
         self.committed = Some(committed);
     }
 
@@ -336,7 +345,7 @@ impl Patient {
         let from = match self.wants() {
             Some(Want::Between { from, .. }) => from,
             Some(Want::Entry(lack)) => lack.id.index,
-            _ => self.ours.state.first,
+            _ => self.ledger.state.first,
         };
         self.staging_log(from)?.snapshots().receive(offer)
     }
@@ -353,8 +362,8 @@ impl Patient {
         log.write(batch.reset(next, Some(mark.id)).mark_snapshot(mark))?;
         // DURABILITY: after a restart, the repair resumes from the installed snapshot.
         log.sync()?;
-        accept_snapshot(&mut self.ours, mark);
-        self.lacks_snapshot = false;
+        accept_snapshot(&mut self.ledger, mark);
+        self.needs_snapshot = false;
         Ok(())
     }
 
@@ -363,14 +372,14 @@ impl Patient {
     /// # Errors
     /// `Io` or `Corrupt` if a segment can no longer be opened.
     pub fn reader(&self) -> Result<LogReader> {
-        reader(&*self.fs, &self.found, &self.options)
+        reader(&*self.fs, &self.salvaged, &self.options)
     }
 
     /// Returns the log's snapshot store.
     #[must_use]
     pub fn snapshots(&self) -> SnapshotStore {
-        SnapshotStore::new(Arc::clone(&self.fs), self.found.log_id, &self.options)
-            .with_codec(self.found.codec.clone())
+        SnapshotStore::new(Arc::clone(&self.fs), self.salvaged.log_id, &self.options)
+            .with_codec(self.salvaged.codec.clone())
     }
 
     /// Replaces the damaged data with the data from peers, and opens the log. `promises` are
@@ -421,7 +430,7 @@ impl Patient {
         let opened = Log::open_on(Arc::clone(&self.staging), self.staging_options());
         match opened {
             Ok((log, _)) if log.meta(DAMAGE_ID_SLOT).is_some_and(|id| id == self.damage_id()) => {
-                self.lacks_snapshot &= log.snapshot_mark().is_none();
+                self.needs_snapshot &= log.snapshot_mark().is_none();
                 if let Some(committed) =
                     log.meta(COMMITTED_ID_SLOT).as_deref().and_then(decode_entry_id)
                 {
@@ -431,7 +440,7 @@ impl Patient {
                 if let Some(theirs) =
                     salvage(&*self.staging, &look(&*self.staging)?, &self.options)?
                 {
-                    accept(&mut self.ours, &theirs.readable()?.group0().ledger);
+                    accept(&mut self.ledger, &theirs.readable()?.group0().ledger);
                 }
                 Ok(())
             }
@@ -452,7 +461,7 @@ impl Patient {
 
     /// Returns the options for the staging log, which has no background worker.
     fn staging_options(&self) -> Options {
-        let options = match self.found.codec.mode() {
+        let options = match self.salvaged.codec.mode() {
             Mode::Compressed => self.options.clone().compression(true),
             Mode::Plain | Mode::Encrypted => self.options.clone(),
         };
@@ -462,7 +471,7 @@ impl Patient {
     /// Identifies the damaged log state by the id and salt of its newest segment. These change with
     /// every successful open, and therefore with every repair.
     fn damage_id(&self) -> Vec<u8> {
-        let header = self.found.newest().header;
+        let header = self.salvaged.newest().header;
         [header.id, header.salt].map(u64::to_le_bytes).concat()
     }
 
@@ -486,13 +495,18 @@ impl Patient {
     /// Copies intact entries from the damaged log until the staging log's next index is `to`.
     fn stage_local_entries(&mut self, to: Index) -> Result<()> {
         let Some(log) = &mut self.staged else { return Ok(()) };
-        let source = LogSource { fs: &*self.fs, store: &self.found, log: self.found.group0() };
+        let source =
+            LogSource { fs: &*self.fs, store: &self.salvaged, log: self.salvaged.group0() };
         while log.next_log_index() < to {
             let (mut entries, mut bytes) = (Vec::new(), 0);
             cursor::read(source, log.next_log_index()..=to - 1, &mut |entry| {
                 bytes += entry.payload.len() as u64;
                 entries.push(entry);
-                Ok(if bytes < CHUNK { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+                Ok(if bytes < COPY_LEN {
+                    ControlFlow::Continue(())
+                } else {
+                    ControlFlow::Break(())
+                })
             })?;
             log.append(&entries)?;
         }
@@ -500,9 +514,9 @@ impl Patient {
     }
 
     /// Returns the term of the entry before `index`, or 0 if it is unknown.
-    fn last_term(&self, index: Index) -> u64 {
+    fn term_before(&self, index: Index) -> u64 {
         let staged = self.staged.as_ref().and_then(Log::last_id);
-        let before = index.checked_sub(1).and_then(|before| self.ours.id(before));
+        let before = index.checked_sub(1).and_then(|before| self.ledger.id(before));
         staged.filter(|id| id.index + 1 == index).or(before).map_or(0, |id| id.term)
     }
 }

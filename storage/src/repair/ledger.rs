@@ -106,14 +106,14 @@ pub(crate) struct Ledger {
     pub(crate) ranges: Vec<EntryRange>,
     suspects: Vec<SuspectRange>,
     /// Batches were lost, and no later record has yet shown the next index.
-    pub(crate) lost: bool,
+    pub(crate) is_end_lost: bool,
     /// The first index is not known yet.
     pub(crate) start_unknown: bool,
     /// The next append must start a new range instead of extending the last one.
     start_new_range: bool,
     /// The commit index that the log had when the replay reached the first gap, or `None` if there
     /// was no gap.
-    pub(crate) before_gap: Option<Index>,
+    pub(crate) commit_before_gap: Option<Index>,
     /// The lowest index from which the log was truncated after a gap.
     pub(crate) replaced_from: Option<Index>,
 }
@@ -127,7 +127,7 @@ impl Ledger {
     /// Makes this an empty log that starts at `first` and may have lost any number of entries. Used
     /// if neither a State nor an entry survives.
     pub(crate) fn reset_as_lost(&mut self, first: Index) {
-        (self.start_unknown, self.lost) = (false, true);
+        (self.start_unknown, self.is_end_lost) = (false, true);
         (self.state.first, self.state.next) = (first, first);
     }
 
@@ -168,7 +168,7 @@ impl Ledger {
         let next = self.certain_id(id.index.saturating_add(1));
         match prev.or_else(|| self.certain_id(id.index)) {
             Some(own) => own == id,
-            None if id.index >= self.state.next => self.lost,
+            None if id.index >= self.state.next => self.is_end_lost,
             None => next.is_none_or(|next| id.term <= next.term),
         }
     }
@@ -195,7 +195,7 @@ impl Ledger {
                     continue;
                 }
                 Change::Truncate(from) => {
-                    if std::mem::take(&mut self.lost) {
+                    if std::mem::take(&mut self.is_end_lost) {
                         self.move_end_to(*from);
                     }
                     self.truncate(*from);
@@ -208,8 +208,8 @@ impl Ledger {
                 Change::Reset(..) => {
                     self.ranges.clear();
                     self.suspects.clear();
-                    self.replaced_from = self.before_gap.map(|_| 0);
-                    (self.lost, self.start_unknown) = (false, false);
+                    self.replaced_from = self.commit_before_gap.map(|_| 0);
+                    (self.is_end_lost, self.start_unknown) = (false, false);
                 }
                 Change::Refill(id) => {
                     let location = EntryLocation { segment, offset, origin: Origin::Refill };
@@ -236,13 +236,13 @@ impl Ledger {
             (self.state.first, self.state.next) = (from, from);
         }
         if from != self.state.next {
-            is_consistent = self.lost;
+            is_consistent = self.is_end_lost;
             if !is_consistent {
                 self.add_gap();
             }
             self.move_end_to(from);
         }
-        self.lost = false;
+        self.is_end_lost = false;
         self.confirm_term(run.first.term);
         let (term, tag) = (run.first.term, run.first.tag);
         let (last, may_extend) = (run.last().index, !std::mem::take(&mut self.start_new_range));
@@ -278,7 +278,7 @@ impl Ledger {
         if from >= self.state.next {
             return;
         }
-        if self.before_gap.is_some() {
+        if self.commit_before_gap.is_some() {
             self.replaced_from = Some(self.replaced_from.map_or(from, |lowest| lowest.min(from)));
         }
         self.ranges.retain(|range| range.first < from);
@@ -348,14 +348,14 @@ impl Ledger {
     fn extend_to_cover(&mut self, run: &AppendedRun) {
         let (from, last) = (run.first.index, run.last());
         if std::mem::take(&mut self.start_unknown) {
-            (self.state.first, self.state.next, self.lost) = (from, from, true);
+            (self.state.first, self.state.next, self.is_end_lost) = (from, from, true);
         }
         if from < self.state.first {
             let (first, last) = (from, self.state.first - 1);
             self.ranges.insert(0, EntryRange { first, last, status: EntryStatus::Missing });
             self.state.first = from;
         }
-        if self.lost && last.index >= self.state.next {
+        if self.is_end_lost && last.index >= self.state.next {
             self.move_end_to(last.index.saturating_add(1));
             self.state.last = Some(last);
         }
@@ -376,8 +376,8 @@ impl Ledger {
 
     /// Records that batches were lost at this point, which makes all uncommitted entries suspect.
     pub(crate) fn add_gap(&mut self) {
-        (self.lost, self.start_new_range) = (true, true);
-        self.before_gap.get_or_insert(self.state.hard_state.commit);
+        (self.is_end_lost, self.start_new_range) = (true, true);
+        self.commit_before_gap.get_or_insert(self.state.hard_state.commit);
         let (low, high) = (self.state.first_uncommitted(), self.state.next);
         self.suspects.push(SuspectRange { low, high });
         self.prune_suspects();
@@ -437,15 +437,15 @@ impl Ledger {
         let starts_outside_range =
             recorded.first < self.state.first || recorded.first >= self.state.next;
         if std::mem::take(&mut self.start_unknown) || starts_outside_range {
-            is_consistent = self.lost || self.ranges.is_empty();
+            is_consistent = self.is_end_lost || self.ranges.is_empty();
             self.ranges.clear();
             self.suspects.clear();
             (self.state.first, self.state.next) = (recorded.first, recorded.first);
-            self.lost |= is_consistent;
+            self.is_end_lost |= is_consistent;
         }
         self.trim(recorded.first);
         if recorded.next != self.state.next {
-            is_consistent &= self.lost;
+            is_consistent &= self.is_end_lost;
             self.move_end_to(recorded.next);
         }
         if let Some(last) = recorded.last {
@@ -453,7 +453,7 @@ impl Ledger {
         }
         self.confirm_term(recorded.hard_state.term);
         self.state = recorded.clone();
-        self.lost = false;
+        self.is_end_lost = false;
         self.prune_suspects();
         is_consistent
     }
@@ -465,7 +465,7 @@ impl Ledger {
 
     /// Returns whether lost batches may have appended or replaced entries unnoticed.
     pub(crate) fn is_uncertain(&self) -> bool {
-        self.lost || !self.suspects.is_empty()
+        self.is_end_lost || !self.suspects.is_empty()
     }
 
     /// Returns whether a lost batch may have replaced the entry at `index`.

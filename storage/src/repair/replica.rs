@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// How many entries before the first unusable one are also compared by checksum.
-const NEIGHBOURS: u64 = 64;
+const COMPARED_BEFORE_DAMAGE: u64 = 64;
 /// How many checksums are compared in one step, to bound memory use.
 const COMPARE_STEP: u64 = 1 << 16;
 
@@ -73,7 +73,7 @@ pub(crate) fn merge(
     let possible_local_end = ids
         .find(|id| is_later(*id))
         .map_or(replica_usable_end, |id| id.index.min(replica_usable_end));
-    let limit = if ours.lost { known_end.max(possible_local_end) } else { known_end };
+    let limit = if ours.is_end_lost { known_end.max(possible_local_end) } else { known_end };
     let mut merged = MergedEntries { end: first_unusable, ..MergedEntries::default() };
     let mut at = first_unusable;
     while at < limit {
@@ -139,7 +139,8 @@ fn unproven(ours: &Ledger, theirs: &Ledger, merged: &MergedEntries) -> Option<In
         .iter()
         .find(is_unconfirmed_copy)
         .map(|source| source.first.max(confirmed + 1));
-    let first_unconfirmed_in_tail = ours.lost.then(|| merged.end.min(confirmed.saturating_add(1)));
+    let first_unconfirmed_in_tail =
+        ours.is_end_lost.then(|| merged.end.min(confirmed.saturating_add(1)));
     first_unconfirmed_copy.into_iter().chain(first_unconfirmed_in_tail).min()
 }
 
@@ -153,7 +154,7 @@ fn has_header_for(ours: &Ledger, source: &Source) -> bool {
 /// batch header is compared.
 fn check_agreement(local: LogSource<'_>, replica: LogSource<'_>) -> Result<(), RepairError> {
     let (ours, theirs) = (&local.log.ledger, &replica.log.ledger);
-    let checked_from = ours.first_unusable().saturating_sub(NEIGHBOURS);
+    let checked_from = ours.first_unusable().saturating_sub(COMPARED_BEFORE_DAMAGE);
     let conflict = |index, [ours, theirs]: [String; 2]| {
         Err(Refusal::ReplicaConflicts { index, ours, theirs }.into())
     };

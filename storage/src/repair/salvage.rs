@@ -60,7 +60,7 @@ pub(crate) struct Salvage {
     pub(crate) last_seq: u64,
     /// The first read error, if any. Data that could not be read because of such an error may still
     /// be intact, so it must not be treated as lost.
-    trouble: Option<ReadFailure>,
+    read_failure: Option<ReadFailure>,
 }
 
 /// A segment of the chain after it has been replayed.
@@ -119,17 +119,18 @@ pub(crate) fn salvage(
     }
     let Some((newest_header, _)) = headers.valid.values().next_back() else { return Ok(None) };
     let chain = ChainScan::walk(fs, &headers, ScanDepth::Quick, 1, &mut |_, _| {});
-    let trouble = headers.troubles.first().or(chain.troubles.first()).cloned();
-    let mut found = Salvage { log_id: newest_header.log_id, codec, trouble, ..Salvage::default() };
-    found.is_newest_lost = newest_header.id != headers.newest;
-    replay::replay(fs, &mut found, &chain.segments)?;
-    let newest = found.newest().header.id;
-    for log in found.logs.values_mut() {
-        log.drop_invalid_slots(&found.codec, found.log_id, newest);
+    let read_failure = headers.troubles.first().or(chain.troubles.first()).cloned();
+    let mut store =
+        Salvage { log_id: newest_header.log_id, codec, read_failure, ..Salvage::default() };
+    store.is_newest_lost = newest_header.id != headers.newest;
+    replay::replay(fs, &mut store, &chain.segments)?;
+    let newest = store.newest().header.id;
+    for log in store.logs.values_mut() {
+        log.drop_invalid_slots(&store.codec, store.log_id, newest);
     }
-    found.find_snapshot(fs, names);
-    found.logs.values_mut().for_each(SalvagedLog::find_prev);
-    Ok(Some(found))
+    store.adopt_snapshot(fs, names);
+    store.logs.values_mut().for_each(SalvagedLog::restore_prev);
+    Ok(Some(store))
 }
 
 /// Returns whether a multi-group segment has lost both the end of its State and its first marker.
@@ -149,7 +150,7 @@ impl Salvage {
     /// # Errors
     /// `Io`, `NewerFormat`.
     pub(crate) fn readable(self) -> Result<Self> {
-        match self.trouble {
+        match self.read_failure {
             None => Ok(self),
             Some(ReadFailure::Io { file, message }) => {
                 Err(Error::io("read", file, std::io::Error::other(message)))
@@ -180,11 +181,13 @@ impl Salvage {
     }
 
     /// If the State that named the snapshot of a single log is lost, marks the newest intact
-    /// snapshot that leaves no gap before the first entry.
+    /// snapshot that leaves no gap before the first entry, and trims the entries that it covers.
+    /// This precedes planning, so that lost entries that the snapshot covers are neither requested
+    /// from peers nor reported as a loss. Planning restores other lost marks without a trim.
     ///
     /// A snapshot file can exist without ever having been marked, so one that the log contradicts
-    /// is ignored. Accepting it would drop entries.
-    fn find_snapshot(&mut self, fs: &dyn Fs, names: &Inventory) {
+    /// is ignored. Accepting it would drop the entries after it.
+    fn adopt_snapshot(&mut self, fs: &dyn Fs, names: &Inventory) {
         let log = self.group0();
         let state = &log.ledger.state;
         let is_mark_known = state.mark.is_some() || (log.has_state && !log.slots_doubtful);

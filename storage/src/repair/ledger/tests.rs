@@ -24,7 +24,7 @@ fn with_gap() -> Ledger {
 #[test]
 fn a_gap_makes_only_uncommitted_entries_suspect() {
     let ledger = with_gap();
-    assert_eq!((ledger.first_unusable(), ledger.lost), (4, true));
+    assert_eq!((ledger.first_unusable(), ledger.is_end_lost), (4, true));
     assert!(
         ledger.may_be_replaced(4)
             && ledger.may_be_replaced(8)
@@ -38,7 +38,7 @@ fn a_later_entry_of_the_same_term_confirms_all_before_it() {
     let mut ledger = with_gap();
     assert!(ledger.replay(&[run(12, 2, 2)], 1, 20_000));
     // Entries 9..=11 were in the lost batches. The entries before them were not truncated.
-    assert_eq!((ledger.first_unusable(), ledger.state.next, ledger.lost), (9, 14, false));
+    assert_eq!((ledger.first_unusable(), ledger.state.next, ledger.is_end_lost), (9, 14, false));
     assert_eq!(ledger.id(10), None);
     assert_eq!(ledger.id(12), Some(EntryId::new(12, 2)));
 }

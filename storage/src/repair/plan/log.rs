@@ -114,8 +114,9 @@ impl LogPlanner<'_> {
             accept(&mut log.to_mut().ledger, &staged.log.ledger);
             staged_end = Some(staged.log.ledger.state.next);
         }
-        let Ledger { state, lost, .. } = &log.ledger;
-        let committed_end = if *lost { 0 } else { state.hard_state.commit.saturating_add(1) };
+        let Ledger { state, is_end_lost, .. } = &log.ledger;
+        let committed_end =
+            if *is_end_lost { 0 } else { state.hard_state.commit.saturating_add(1) };
         let end = state.next.max(staged_end.unwrap_or(committed_end));
         LogPlanner { ours: LogSource { log: &log, ..self.ours }, ..*self }.plan_up_to(end)
     }
@@ -151,7 +152,7 @@ impl LogPlanner<'_> {
         if self.peer_slots.is_some() {
             // Each entry from a peer was already confirmed by an anchor, which is a later entry
             // that both logs hold (see `peer_entries`). Only a lost end remains unproven.
-            merged.unproven = ledger.lost.then_some(merged.end);
+            merged.unproven = ledger.is_end_lost.then_some(merged.end);
         } else if let Some(index) = merged.maybe_stale {
             merged.end = index;
         }
@@ -159,8 +160,8 @@ impl LogPlanner<'_> {
         let first = self.first_index(next)?;
         let (number, key) = (log.number, log.key);
         let mut plan = LogPlan { number, new_number: number, key, ..LogPlan::default() };
-        if next < end || (ledger.lost && self.theirs.is_none()) {
-            plan.loss = Some(self.loss(next, (!ledger.lost).then(|| end - 1)));
+        if next < end || (ledger.is_end_lost && self.theirs.is_none()) {
+            plan.loss = Some(self.loss(next, (!ledger.is_end_lost).then(|| end - 1)));
         }
         plan.trimmed =
             (first > ledger.state.first).then(|| self.loss(ledger.state.first, Some(first - 1)));

@@ -174,7 +174,7 @@ impl SalvagedLog {
 
     /// Restores `prev`, the id of the entry before the first, if the State that recorded it is
     /// lost. If the snapshot covers the first entry, that entry is trimmed and becomes `prev`.
-    pub(super) fn find_prev(&mut self) {
+    pub(super) fn restore_prev(&mut self) {
         let LogState { first, prev, mark, .. } = self.ledger.state;
         let Some(mark) = mark.filter(|_| first > 1 && prev.is_none()) else { return };
         if mark.id.index == first - 1 {
@@ -188,6 +188,6 @@ impl SalvagedLog {
 
     /// Returns a commit index that covers no entry that a lost batch may have replaced.
     pub(crate) fn safe_commit(&self) -> u64 {
-        self.ledger.before_gap.unwrap_or(self.ledger.state.hard_state.commit)
+        self.ledger.commit_before_gap.unwrap_or(self.ledger.state.hard_state.commit)
     }
 }

@@ -54,16 +54,16 @@ use crate::{
 /// and their numbers must not be reused.
 const GROUP_NUMBERS_TO_SKIP: GroupNumber = 1 << 24;
 
-/// Replays `chain`, which lists the segments newest first, into `found`.
-pub(super) fn replay(fs: &dyn Fs, found: &mut Salvage, chain: &[ScannedSegment]) -> Result<()> {
-    found.logs.insert(0, SalvagedLog::unknown(0));
+/// Replays `chain`, which lists the segments newest first, into `store`.
+pub(super) fn replay(fs: &dyn Fs, store: &mut Salvage, chain: &[ScannedSegment]) -> Result<()> {
+    store.logs.insert(0, SalvagedLog::unknown(0));
     let (mut is_predecessor_complete, mut last_gap) = (false, None);
     for (position, scanned) in chain.iter().enumerate().rev() {
         let header = scanned.header;
-        let previous = found.segments.last().map(|segment| segment.header.id);
+        let previous = store.segments.last().map(|segment| segment.header.id);
         let missing = header.predecessor.map(|named| named.id).filter(|id| Some(*id) != previous);
         let mut replay = SegmentReplay {
-            found,
+            store,
             header,
             last_gap: missing.or(last_gap),
             is_predecessor_complete,
@@ -81,7 +81,7 @@ pub(super) fn replay(fs: &dyn Fs, found: &mut Salvage, chain: &[ScannedSegment])
 
 /// The replay of one segment.
 struct SegmentReplay<'a> {
-    found: &'a mut Salvage,
+    store: &'a mut Salvage,
     header: SegmentHeader,
     /// The segment of the most recent gap.
     last_gap: Option<SegmentId>,
@@ -105,12 +105,12 @@ impl SegmentReplay<'_> {
         // Only a sealed segment has an index file. If the last readable segment has one, it had a
         // successor, which is lost.
         let indexed =
-            read_sealed_end(fs, &header).filter(|_| is_last && !self.found.is_newest_lost);
-        self.found.is_newest_lost |= indexed.is_some();
+            read_sealed_end(fs, &header).filter(|_| is_last && !self.store.is_newest_lost);
+        self.store.is_newest_lost |= indexed.is_some();
         let sealed = scanned.sealed.or(indexed);
         let sealed_len = sealed.map(|sealed| sealed.sealed_len);
         let segment = SegmentFile::open_any(fs, header.id)?.sealed_by(sealed);
-        for log in self.found.logs.values_mut() {
+        for log in self.store.logs.values_mut() {
             log.ledger.end_range();
             if let Some(seq) = log.last_write_seq.filter(|_| is_last) {
                 // The state at the end of the previous segment replaces the group's row in this
@@ -120,7 +120,7 @@ impl SegmentReplay<'_> {
         }
         let (ending, latest) = segment.walk(sealed_len, true, |event| {
             event.report_to(header.id, &mut self.attribution);
-            let invalid = invalid_entries(&self.found.codec, &header, &event);
+            let invalid = invalid_entries(&self.store.codec, &header, &event);
             self.on_event(event);
             for InvalidEntry { number, id, .. } in invalid {
                 // No disk fault explains an invalid envelope, so its checksum is not trusted.
@@ -131,7 +131,7 @@ impl SegmentReplay<'_> {
         })?;
         let is_complete = ending.verdict != Verdict::Corrupt
             && sealed.is_some_and(|s| ending.seq == s.last_seq && segment.len >= s.sealed_len);
-        let is_active = is_last && !self.found.is_newest_lost;
+        let is_active = is_last && !self.store.is_newest_lost;
         let is_end_known =
             if is_last { is_active && ending.verdict != Verdict::Corrupt } else { is_complete };
         if !is_end_known {
@@ -139,57 +139,57 @@ impl SegmentReplay<'_> {
         }
         // Drop destroyed groups, unless the damage hides which groups exist.
         if self.attribution.first_unattributed().is_none_or(|gap| gap.prev_seq.is_some()) {
-            self.found.logs.retain(|number, _| *number == 0 || latest.others.contains_key(number));
+            self.store.logs.retain(|number, _| *number == 0 || latest.others.contains_key(number));
         }
         if is_last {
             self.finish(&ending, &latest);
         }
-        let found = &mut *self.found;
-        found.last_seq = found.last_seq.max(ending.seq);
-        let follows = found.segments.last().is_none_or(|before| before.sealed.is_some());
+        let store = &mut *self.store;
+        store.last_seq = store.last_seq.max(ending.seq);
+        let follows = store.segments.last().is_none_or(|before| before.sealed.is_some());
         let is_intact =
             self.is_intact && self.has_state == Some(true) && segment.copies == [true; 2];
-        found.segments.push(SalvagedSegment {
+        store.segments.push(SalvagedSegment {
             header,
             sealed: scanned.sealed,
             sealed_len,
             is_intact: is_intact && follows,
             has_trusted_index: scanned.indexed && scanned.scan.is_none(),
             end: ending.valid_end,
-            last: found.group0().ledger.state.last,
+            last: store.group0().ledger.state.last,
         });
         Ok(is_complete)
     }
 
     fn log(&mut self, number: GroupNumber) -> &mut SalvagedLog {
-        self.found.logs.entry(number).or_insert_with(|| SalvagedLog::unknown(number))
+        self.store.logs.entry(number).or_insert_with(|| SalvagedLog::unknown(number))
     }
 
     fn on_event(&mut self, event: WalkEvent<'_>) {
         match event {
             WalkEvent::State(_, decoded) => {
-                // `damaged_state` has already applied the rows of a batch with corrupt slots.
+                // `on_damaged_state` has already applied the rows of a batch with corrupt slots.
                 let id = self.header.id;
                 let is_valid = |row: &StateRow<_>| row.corruption.is_none_or(|c| c.segment != id);
-                decoded.rows.into_iter().filter(is_valid).for_each(|row| self.row(row));
+                decoded.rows.into_iter().filter(is_valid).for_each(|row| self.on_row(row));
             }
-            WalkEvent::Batch(at, _, changes) => self.batch(at, &changes, &[]),
-            WalkEvent::BadBody(bad) if bad.at.state => self.damaged_state(&bad),
+            WalkEvent::Batch(at, _, changes) => self.on_batch(at, &changes, &[]),
+            WalkEvent::BadBody(bad) if bad.at.state => self.on_damaged_state(&bad),
             WalkEvent::BadBody(bad) => {
                 self.is_intact = false;
-                self.batch(bad.at, &bad.changes, &bad.slots);
+                self.on_batch(bad.at, &bad.changes, &bad.slots);
                 for BadPayload { number, id, checksum, .. } in bad.payloads {
-                    let crc = self.found.codec.plain_crc(checksum);
+                    let crc = self.store.codec.plain_crc(checksum);
                     self.log(number).ledger.mark_bad_payload(id, Some(crc));
                 }
             }
-            WalkEvent::Gap(gap) => self.gap(&gap),
+            WalkEvent::Gap(gap) => self.on_gap(&gap),
             WalkEvent::MarkersMissing { .. } => self.skip_bytes(),
             WalkEvent::NotZero { .. } => {}
         }
     }
 
-    fn row(&mut self, row: StateRow<LogState>) {
+    fn on_row(&mut self, row: StateRow<LogState>) {
         self.has_state = Some(true);
         let (gap, header) = (self.last_gap, self.header);
         let log = self.log(row.number);
@@ -205,7 +205,7 @@ impl SegmentReplay<'_> {
 
     /// Applies the rows of a State batch that have corrupt slot values. The header checksum covers
     /// all their other fields. A corrupt slot keeps its value from the previous segment.
-    fn damaged_state(&mut self, bad: &BadBody<'_>) {
+    fn on_damaged_state(&mut self, bad: &BadBody<'_>) {
         self.is_intact = false;
         let segment = self.header.id;
         // In a single log, the walk sends no `WalkEvent::State` for a damaged State, even if only
@@ -229,7 +229,7 @@ impl SegmentReplay<'_> {
     }
 
     /// Applies a batch or marker. `bad_slots` lists the groups whose slot values in it are corrupt.
-    fn batch(&mut self, at: &FoundBatch, all: &GroupChanges, bad_slots: &[GroupNumber]) {
+    fn on_batch(&mut self, at: &FoundBatch, all: &GroupChanges, bad_slots: &[GroupNumber]) {
         self.handle_missing_state();
         let (segment, seq, gap) = (self.header.id, at.header.seq, self.last_gap);
         if let GroupChanges::Marker(summary) = all {
@@ -246,7 +246,7 @@ impl SegmentReplay<'_> {
             summary.destroyed.iter().for_each(|number| self.destroy(*number));
         }
         if let GroupChanges::Rewritten(records) = all {
-            records.iter().for_each(|record| self.rewrite(record, at.offset));
+            records.iter().for_each(|record| self.on_rewrite(record, at.offset));
         }
         for GroupChange { number, link, created, changes, .. } in all.per_group() {
             let has_bad_slot = bad_slots.contains(number);
@@ -284,13 +284,13 @@ impl SegmentReplay<'_> {
     /// Forgets a destroyed group. Group 0 always exists.
     fn destroy(&mut self, number: GroupNumber) {
         if number != 0 {
-            self.found.logs.remove(&number);
+            self.store.logs.remove(&number);
         }
     }
 
-    fn rewrite(&mut self, record: &RewriteRecord, offset: u64) {
+    fn on_rewrite(&mut self, record: &RewriteRecord, offset: u64) {
         let (segment, mut run) = (self.header.id, record.run());
-        let codec = self.found.codec.clone();
+        let codec = self.store.codec.clone();
         let SalvagedLog { ledger, is_marked_corrupt, .. } = self.log(record.number());
         // The background worker rewrites the entries that a corrupt group had before the damage,
         // even those that the group replaced in batches after the damage. Ignore the rewritten
@@ -310,7 +310,7 @@ impl SegmentReplay<'_> {
         }
     }
 
-    fn gap(&mut self, gap: &Gap) {
+    fn on_gap(&mut self, gap: &Gap) {
         self.skip_bytes();
         self.last_gap = Some(self.header.id);
         if HiddenHardState::may_be_in(gap) {
@@ -327,7 +327,7 @@ impl SegmentReplay<'_> {
     /// Records unreadable bytes. No range of entries may span them.
     fn skip_bytes(&mut self) {
         self.is_intact = false;
-        self.found.logs.values_mut().for_each(|log| log.ledger.end_range());
+        self.store.logs.values_mut().for_each(|log| log.ledger.end_range());
     }
 
     /// Records that batches were lost at the current position.
@@ -347,7 +347,7 @@ impl SegmentReplay<'_> {
             return;
         }
         self.has_state = Some(false);
-        if !self.found.segments.is_empty() || self.header.predecessor.is_some() {
+        if !self.store.segments.is_empty() || self.header.predecessor.is_some() {
             self.hidden = HiddenHardState::ALL;
             self.log(0).slots_doubtful |= !self.is_predecessor_complete;
         }
@@ -357,12 +357,12 @@ impl SegmentReplay<'_> {
     fn finish(&mut self, ending: &WalkEnd, latest: &LatestHardStates) {
         let SegmentHeader { id: segment, format, predecessor, .. } = self.header;
         let mut shared = latest.shared;
-        if self.found.is_newest_lost {
+        if self.store.is_newest_lost {
             let (from, prev_seq) = (ending.valid_end, Some(ending.seq));
             self.attribution.add_gap(LostRange { segment, from, to: u64::MAX, prev_seq });
             (self.hidden, self.hiding_gap) = (HiddenHardState::ALL, Some(from));
         }
-        if self.found.is_newest_lost || shared.next_group == 0 {
+        if self.store.is_newest_lost || shared.next_group == 0 {
             shared.next_group = shared.next_group.saturating_add(GROUP_NUMBERS_TO_SKIP);
         }
         for (&number, live) in &latest.others {
@@ -370,13 +370,13 @@ impl SegmentReplay<'_> {
             let log = self.log(number);
             log.create(live.created, log.key.is_some() || log.last_write_seq.is_some());
         }
-        let mut logs = std::mem::take(&mut self.found.logs);
+        let mut logs = std::mem::take(&mut self.store.logs);
         // A key is added again only after its group was destroyed, even if that record is lost.
         let by_key: BTreeMap<_, _> = logs.values().map(|log| (log.key, log.number)).collect();
         logs.retain(|number, log| {
             *number == 0 || (log.key.is_some() && by_key[&log.key] == *number)
         });
-        let older = self.found.segments.iter().map(|older| older.header.predecessor);
+        let older = self.store.segments.iter().map(|older| older.header.predecessor);
         let chain = older.chain([predecessor]).flatten().map(|named| named.id).collect();
         for (number, log) in &mut logs {
             if log.ledger.start_unknown {
@@ -393,7 +393,7 @@ impl SegmentReplay<'_> {
                 log.ledger.confirm_term(state.hard_state.term.max(state.last_term()));
             } else {
                 (log.hidden, log.is_stateless) = (self.hidden, self.has_state != Some(true));
-                is_unproven &= !self.found.is_newest_lost;
+                is_unproven &= !self.store.is_newest_lost;
             }
             if ending.length == LengthVerdict::Truncated {
                 log.hidden = HiddenHardState::ALL;
@@ -403,8 +403,8 @@ impl SegmentReplay<'_> {
                 log.unproven = Some(log.ledger.state.first_uncommitted());
             }
         }
-        (self.found.logs, self.found.shared) = (logs, shared);
-        self.found.has_unattributed_gap = self.attribution.first_unattributed().is_some();
+        (self.store.logs, self.store.shared) = (logs, shared);
+        self.store.has_unattributed_gap = self.attribution.first_unattributed().is_some();
     }
 
     /// Decides whether a group of a multi-group store is corrupt, and whether its hard state is
