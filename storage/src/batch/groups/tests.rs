@@ -393,7 +393,8 @@ proptest! {
         });
         let decoded = decode_changes(&header, &bytes).unwrap();
         prop_assert_eq!(decoded.per_group(), expected.collect::<Vec<_>>());
-        prop_assert_eq!(matches!(decoded, GroupChanges::Writes(OneOrMany::One(_))), parts.len() == 1);
+        let is_inline = matches!(decoded, GroupChanges::Writes(OneOrMany::One(_)));
+        prop_assert_eq!(is_inline, parts.len() == 1);
     }
 
     #[test]
