@@ -45,7 +45,7 @@ impl SegmentHeaders {
         let mut headers = Self { files: inventory.segments.clone(), newest, ..Self::default() };
         for &id in inventory.segments.keys() {
             let path = segment_path(fs, id);
-            match SegmentFile::open_any(fs, id) {
+            match SegmentFile::open(fs, id) {
                 Ok(SegmentFile { header, len, copies, .. }) => {
                     headers.valid.insert(id, (header, len));
                     if let Some(bad) = copies.iter().position(|is_valid| !is_valid) {

@@ -299,7 +299,7 @@ impl<'a, 'e> RowEmitter<'a, 'e> {
         row: &SegmentReport,
         is_live: bool,
     ) -> Result<(ControlFlow<()>, ResumePoint)> {
-        let file = SegmentFile { last_seq: row.last_seq, ..SegmentFile::open_any(fs, row.id)? };
+        let file = SegmentFile { last_seq: row.last_seq, ..SegmentFile::open(fs, row.id)? };
         let mut flow = ControlFlow::Continue(());
         let (ending, _) =
             file.walk((row.role == Role::Sealed).then_some(row.end), true, |event| {

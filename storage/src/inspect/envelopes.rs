@@ -30,7 +30,7 @@ use crate::{
 /// be listed.
 pub fn check_keys(fs: &dyn Fs, keys: &[MasterKey]) -> Result<Option<MasterKey>> {
     let mut newest_first = look(fs)?.segments.into_keys().rev();
-    let Some(newest) = newest_first.find_map(|id| SegmentFile::open_any(fs, id).ok()) else {
+    let Some(newest) = newest_first.find_map(|id| SegmentFile::open(fs, id).ok()) else {
         return Ok(None);
     };
     unlock(fs, &newest.header, &Options::new().keys(keys.iter().cloned()))?;

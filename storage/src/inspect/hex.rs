@@ -95,7 +95,7 @@ pub fn hex(fs: &dyn Fs, segment: SegmentId, offset: Option<u64>) -> Result<Vec<F
         fields.extend(header(front.get(second..).unwrap_or_default(), PAGE));
         return Ok(fields);
     };
-    let Ok(found) = SegmentFile::open_any(fs, segment) else {
+    let Ok(found) = SegmentFile::open(fs, segment) else {
         // Batch checksums cannot be computed without the salt from the segment header.
         return batch::fields(&*file, None, offset).map_err(io("read"));
     };

@@ -296,7 +296,7 @@ struct EntryEmitter<'a, 'e> {
 impl EntryEmitter<'_, '_> {
     fn range(&mut self, range: &LiveRange) -> Result<ControlFlow<()>> {
         let view = &self.window.segments[range.segment_pos];
-        let file = match SegmentFile::open_any(self.fs, view.header.id) {
+        let file = match SegmentFile::open(self.fs, view.header.id) {
             Ok(file) if file.header == view.header => file,
             Err(e) if !e.is_not_found() => return Err(e),
             // The segment was deleted or replaced after the view was created.
@@ -360,7 +360,7 @@ impl EntryEmitter<'_, '_> {
     ) -> ControlFlow<()> {
         if let Some(&(refill_segment, offset)) = self.window.refills.get(&entry.id.index)
             && (refill_segment, offset) > (segment, at.offset)
-            && let Ok(file) = SegmentFile::open_any(self.fs, refill_segment)
+            && let Ok(file) = SegmentFile::open(self.fs, refill_segment)
             && let Ok(Some((at, bytes))) = file.read_batch(None, offset)
         {
             let sections = file.sections_of(self.window.group, &at, &bytes);

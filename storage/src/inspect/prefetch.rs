@@ -138,7 +138,7 @@ fn fill(
     index: Option<IndexFile>,
     codec: &Codec,
 ) -> Result<()> {
-    let file = SegmentFile::open_any(fs, scanned.header.id)?.sealed_by(scanned.sealed);
+    let file = SegmentFile::open(fs, scanned.header.id)?.sealed_by(scanned.sealed);
     if let Some((index, sealed)) = index.zip(scanned.sealed)
         && reaches_sealed_end(&file, index.last, &sealed)
     {

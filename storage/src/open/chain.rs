@@ -173,7 +173,7 @@ impl<'a> ChainWalk<'a> {
     }
 
     fn header(&self, id: SegmentId) -> Option<SegmentHeader> {
-        SegmentFile::open_any(self.fs, id).ok().map(|file| file.header)
+        SegmentFile::open(self.fs, id).ok().map(|file| file.header)
     }
 }
 
@@ -216,7 +216,7 @@ pub(crate) fn observe_successor(
 /// part of the segment's State is corrupt.
 fn last_write_seqs(fs: &dyn Fs, id: SegmentId) -> Option<BTreeMap<GroupNumber, u64>> {
     let (mut rows, mut is_complete) = (BTreeMap::new(), false);
-    let read = SegmentFile::open_any(fs, id).ok()?.walk(None, false, |event| {
+    let read = SegmentFile::open(fs, id).ok()?.walk(None, false, |event| {
         let WalkEvent::State(_, state) = event else { return ControlFlow::Break(()) };
         rows.extend(state.rows.iter().map(|row| (row.number, row.last_write_seq)));
         is_complete = state.is_last_batch();

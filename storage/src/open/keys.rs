@@ -33,7 +33,7 @@ pub(super) fn check(
     options: &Options,
 ) -> Result<()> {
     for &id in segments.keys().rev() {
-        match SegmentFile::open_any(fs, id) {
+        match SegmentFile::open(fs, id) {
             Ok(segment) => return unlock(fs, &segment.header, options).map(drop),
             Err(e @ Error::NewerFormat { .. }) => return Err(e),
             Err(_) => {}

@@ -226,7 +226,7 @@ fn open_newest(
     let Some((&newest_id, _)) = inventory.segments.last_key_value() else {
         return Err(Error::corrupt(fs.root(), 0, Reason::MissingSegment, Evidence::Chain));
     };
-    match SegmentFile::open_any(fs, newest_id) {
+    match SegmentFile::open(fs, newest_id) {
         Ok(found) => keys::unlock(fs, &found.header, options).map(|codec| (found, codec)),
         // A caller may respond to corruption with a repair, so check the key with an older header.
         Err(e @ Error::Corrupt(_)) => keys::check(fs, &inventory.segments, options).and(Err(e)),

@@ -146,7 +146,7 @@ impl SealedSegment {
     ) -> Result<Arc<Self>> {
         let id = link.record.id;
         let missing = || chain_error(&**fs, id, Reason::MissingSegment);
-        let file = match SegmentFile::open_any(&**fs, id) {
+        let file = match SegmentFile::open(&**fs, id) {
             Err(e) if e.is_not_found() => return Err(missing()),
             other => other?.sealed_by(Some(link.record)),
         };

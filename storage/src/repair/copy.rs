@@ -40,7 +40,7 @@ pub(super) fn copy_groups(
     let mut last_writes: BTreeMap<GroupNumber, u64> =
         groups.iter().map(|number| (*number, store.logs[number].initial_write_seq)).collect();
     let (newest, mut result) = (store.newest(), Ok(()));
-    SegmentFile::open_any(fs, newest.header.id)?.walk(newest.sealed_len, true, |event| {
+    SegmentFile::open(fs, newest.header.id)?.walk(newest.sealed_len, true, |event| {
         let (at, bytes, changes, bad_slots) = match event {
             WalkEvent::Batch(at, bytes, changes) => (at, bytes, changes, Vec::new()),
             WalkEvent::BadBody(bad) if !bad.at.state => (bad.at, bad.bytes, bad.changes, bad.slots),

@@ -70,7 +70,7 @@ fn read_range(
     else {
         return Err(Error::corrupt(source.fs.root(), 0, Reason::Payload, Evidence::Chain));
     };
-    let segment = SegmentFile::open_any(source.fs, location.segment)?;
+    let segment = SegmentFile::open(source.fs, location.segment)?;
     let end = source.store.segment(location.segment).and_then(|salvaged| salvaged.sealed_len);
     let context = segment.read_context(end.or(Some(u64::MAX)));
     let corrupt = |offset, reason| Error::corrupt(&segment.path, offset, reason, Evidence::Chain);

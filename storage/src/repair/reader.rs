@@ -40,7 +40,7 @@ pub(crate) fn reader(fs: &dyn Fs, store: &Salvage, options: &Options) -> Result<
             Entry::Occupied(opened) => return Ok(Arc::clone(opened.get())),
             Entry::Vacant(vacant) => vacant,
         };
-        let SegmentFile { file, path, header, len, .. } = SegmentFile::open_any(fs, id)?;
+        let SegmentFile { file, path, header, len, .. } = SegmentFile::open(fs, id)?;
         let segment = Segment::new(header, file, path, 0, len);
         if let Some(sealed) = store.segment(id).and_then(|found| found.sealed) {
             segment.seal(sealed.sealed_len, sealed.last_seq);

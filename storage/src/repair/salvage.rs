@@ -135,7 +135,7 @@ pub(crate) fn salvage(
 
 /// Returns whether a multi-group segment has lost both the end of its State and its first marker.
 fn lacks_state(fs: &dyn Fs, id: SegmentId) -> Result<bool> {
-    let (_, found) = SegmentFile::open_any(fs, id)?.walk(None, true, |event| match event {
+    let (_, found) = SegmentFile::open(fs, id)?.walk(None, true, |event| match event {
         WalkEvent::State(_, state) if state.shared.is_some() => ControlFlow::Break(()),
         _ => ControlFlow::Continue(()),
     })?;

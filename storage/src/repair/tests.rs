@@ -200,7 +200,7 @@ fn a_repair_writes_no_batch_that_is_too_long_to_read() {
     };
     let fs = SimFs::new(1);
     Log::create_on(Arc::new(fs.clone()), options()).unwrap().close().unwrap();
-    let mut header = SegmentFile::open_any(&fs, 1).unwrap().header;
+    let mut header = SegmentFile::open(&fs, 1).unwrap().header;
     header.id = 9;
     let rows = vec![StateRow::default()];
     let mut writer = build::SegmentWriter::begin(&fs, header, rows, Default::default()).unwrap();

@@ -39,11 +39,11 @@ pub(crate) struct SegmentFile {
 }
 
 impl SegmentFile {
-    /// Opens segment `id` in either format and reads its header.
+    /// Opens segment `id` and reads its header.
     ///
     /// # Errors
     /// `NewerFormat`, `Corrupt`, `Io`.
-    pub(crate) fn open_any(fs: &dyn Fs, id: SegmentId) -> Result<Self> {
+    pub(crate) fn open(fs: &dyn Fs, id: SegmentId) -> Result<Self> {
         let path = segment_path(fs, id);
         let io = |op, e| Error::io(op, &path, e);
         let file =

@@ -51,7 +51,7 @@ impl SnapshotStore {
         kinds.sort_unstable();
         for kind in kinds.into_iter().rev() {
             let Classified::Segment(id) = kind else { continue };
-            match SegmentFile::open_any(fs, id) {
+            match SegmentFile::open(fs, id) {
                 Ok(SegmentFile { header, path, .. }) => {
                     return Codec::open(&self.settings, &header.encoding, header.log_id, &path)
                         .map(Some);

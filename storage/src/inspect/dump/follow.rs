@@ -56,7 +56,7 @@ fn poll(
 ) -> Result<ControlFlow<(), ResumePoint>> {
     // Check for a successor first. If one exists, it records this segment's final length.
     let next = successor(fs, at.segment)?;
-    let file = match SegmentFile::open_any(fs, at.segment) {
+    let file = match SegmentFile::open(fs, at.segment) {
         Err(e) if e.is_not_found() => {
             return Ok(ControlFlow::Continue(next.map_or(at, |next| next.at)));
         }
@@ -92,7 +92,7 @@ fn successor(fs: &dyn Fs, id: SegmentId) -> Result<Option<NextSegment>> {
     let found = look(fs)?;
     for &newer in found.segments.range(id.saturating_add(1)..).map(|(newer, _)| newer) {
         // Skip a segment that was just deleted or is unreadable.
-        let Ok(opened) = SegmentFile::open_any(fs, newer) else { continue };
+        let Ok(opened) = SegmentFile::open(fs, newer) else { continue };
         let at = ResumePoint { segment: newer, offset: BATCHES_OFFSET, seq: opened.first_seq() };
         let record = opened.header.predecessor.filter(|record| record.id == id);
         let sealed = record.map(|record| record.sealed_len);

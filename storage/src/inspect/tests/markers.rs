@@ -36,7 +36,7 @@ fn store(many: bool) -> SimFs {
 /// Offsets in the header, the sections and the slot value of each marker of a segment.
 fn marker_offsets(fs: &SimFs, id: u64) -> Vec<u64> {
     let mut offsets = Vec::new();
-    let walked = SegmentFile::open_any(fs, id).unwrap().walk(None, false, |met| {
+    let walked = SegmentFile::open(fs, id).unwrap().walk(None, false, |met| {
         if let WalkEvent::Batch(at, ..) = met
             && at.header.is_marker()
         {

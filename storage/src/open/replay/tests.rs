@@ -362,7 +362,7 @@ proptest! {
 /// Returns the affected groups as the inspection tools compute them, without recovery.
 fn affected_groups(store: &ModelStore) -> Vec<GroupNumber> {
     let fs: &dyn Fs = &store.fs;
-    let segment = SegmentFile::open_any(fs, store.segment.header.id).expect("opens");
+    let segment = SegmentFile::open(fs, store.segment.header.id).expect("opens");
     let mut attribution = GapAttribution::default();
     attribution.begin_segment();
     let walked = segment.walk(None, false, |event| {

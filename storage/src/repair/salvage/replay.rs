@@ -109,7 +109,7 @@ impl SegmentReplay<'_> {
         self.store.is_newest_lost |= indexed.is_some();
         let sealed = scanned.sealed.or(indexed);
         let sealed_len = sealed.map(|sealed| sealed.sealed_len);
-        let segment = SegmentFile::open_any(fs, header.id)?.sealed_by(sealed);
+        let segment = SegmentFile::open(fs, header.id)?.sealed_by(sealed);
         for log in self.store.logs.values_mut() {
             log.ledger.end_range();
             if let Some(seq) = log.last_write_seq.filter(|_| is_last) {

@@ -43,7 +43,7 @@ impl Body {
     /// Modifies the last copy in `segment`, and returns its old bytes. With `fixes_crcs`, the batch
     /// remains valid.
     fn edit(self, fs: &SimFs, segment: u64, fixes_crcs: bool, edit: impl Fn(&mut [u8])) -> Vec<u8> {
-        let file = SegmentFile::open_any(fs, segment).unwrap();
+        let file = SegmentFile::open(fs, segment).unwrap();
         let context = file.read_context(None);
         let (mut scan, mut last) =
             (Scan::new(&*file.file, context, BATCHES_OFFSET, file.first_seq()), None);

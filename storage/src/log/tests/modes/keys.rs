@@ -41,7 +41,7 @@ fn two_segments(options: &Options) -> Arc<SimFs> {
 }
 
 fn set_encoding(fs: &SimFs, segment: u64, encoding: Encoding) {
-    let header = SegmentHeader { encoding, ..SegmentFile::open_any(fs, segment).unwrap().header };
+    let header = SegmentHeader { encoding, ..SegmentFile::open(fs, segment).unwrap().header };
     let (mut bytes, mut copy) =
         (fs.read_file(Dir::Root, &segment_name(segment)).unwrap(), header.encode());
     copy.resize(4096, 0);
