@@ -179,7 +179,7 @@ fn check_lookups(contents: SegmentIndex, len: usize) {
     let first = contents.rows.first().map_or(next, |row| row.first);
     let indexes: Vec<u64> = contents.rows.iter().map(|row| row.first).collect();
     let [sealed, active] = segments;
-    let mut builder = EntryIndexBuilder::default();
+    let mut builder = EntryIndexBuilder::new(u64::MAX);
     builder.add(&sealed, contents, None);
     let entry_index = builder.build(active);
     let _ = entry_index.covers(first, next);

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use super::outline::SegmentOutline;
 use crate::{
     batch::groups::GroupNumber,
+    entry::Index,
     group::index::{SegmentIndex, build::EntryIndexBuilder, lazy_rows::LazyRows},
     segment::Segment,
 };
@@ -21,7 +22,12 @@ pub(crate) struct IndexBuilders(Vec<(GroupNumber, EntryIndexBuilder)>);
 impl IndexBuilders {
     /// Creates a builder for each group listed in the segment's State.
     pub(super) fn of(outline: &SegmentOutline) -> Self {
-        Self(outline.rows.keys().map(|&number| (number, EntryIndexBuilder::default())).collect())
+        let builders = outline.rows.iter().map(|(&number, row)| {
+            // A substitute for a lost row does not tell where the log ends.
+            let is_lost = outline.lost.rows.contains(&number);
+            (number, EntryIndexBuilder::new(if is_lost { Index::MAX } else { row.state.next }))
+        });
+        Self(builders.collect())
     }
 
     /// Adds the next older segment. `indexes` must be sorted by group number. Groups that have been

@@ -23,14 +23,13 @@ pub(crate) struct EntryIndexBuilder {
     rewritten: Vec<(Arc<Segment>, RewrittenRun)>,
 }
 
-impl Default for EntryIndexBuilder {
-    fn default() -> Self {
-        let (spans, runs, rewritten) = (Vec::new(), Vec::new(), Vec::new());
-        Self { truncated_from: Index::MAX, spans, runs, refills: BTreeMap::new(), rewritten }
-    }
-}
-
 impl EntryIndexBuilder {
+    /// Starts the index of a log whose entries in sealed segments end before `next`.
+    pub(crate) fn new(next: Index) -> Self {
+        let (spans, runs, rewritten) = (Vec::new(), Vec::new(), Vec::new());
+        Self { truncated_from: next, spans, runs, refills: BTreeMap::new(), rewritten }
+    }
+
     /// Adds the next older segment. `lazy_rows` supplies its rows if `segment_index` omits them.
     pub(crate) fn add(
         &mut self,
@@ -68,20 +67,16 @@ impl EntryIndexBuilder {
         let mut entry_index = EntryIndex::new(active);
         spans.reverse();
         runs.reverse();
+        runs.dedup_by(|later, run| (later.term, later.tag) == (run.term, run.tag));
+        (entry_index.sealed, entry_index.runs) = (Arc::new(spans), Arc::new(runs));
         // The newest location wins. A rewrite and its original describe the same entries.
         for (segment, run) in rewritten.iter().rev() {
-            runs.push(TermRun::of(run.first));
             refills.retain(|index, (refill, _): &mut (Arc<Segment>, u32)| {
                 !(run.first.index..run.next).contains(index) || refill.id() > segment.id()
             });
             entry_index.rewritten.insert(segment, *run);
+            entry_index.record_ids(run);
         }
-        if !rewritten.is_empty() {
-            runs.sort_by_key(|run| run.first);
-        }
-        runs.dedup_by(|later, run| (later.term, later.tag) == (run.term, run.tag));
-        entry_index.sealed = Arc::new(spans);
-        entry_index.runs = Arc::new(runs);
         entry_index.refills = Arc::new(refills);
         entry_index
     }

@@ -224,17 +224,29 @@ impl EntryIndex {
         // The insert can leave part of an older run that lies entirely before `first`. Remove that
         // part, because it would prevent the deletion of its segment.
         self.rewritten.trim(first);
-        let index = run.first.index;
-        if self.id(index) != Some(run.first) {
-            // During recovery, the segment that recorded these IDs may already be deleted.
-            let at = self.runs.partition_point(|run| run.first <= index);
-            Arc::make_mut(&mut self.runs).insert(at, TermRun::of(run.first));
-        }
-        let range = index..rewritten.next;
+        self.record_ids(&rewritten);
+        let range = run.first.index..rewritten.next;
         if self.refills.range(range.clone()).next().is_some() {
             Arc::make_mut(&mut self.refills).retain(|index, _| !range.contains(index));
         }
         self.release_rewritten(first);
+    }
+
+    /// Makes the term runs agree with a rewritten run. They can differ during recovery, because the
+    /// segment that recorded these IDs, or that truncated older ones, may be deleted or lost.
+    pub(super) fn record_ids(&mut self, rewritten: &RewrittenRun) {
+        let RewrittenRun { first, next, .. } = *rewritten;
+        let count_before = |index| self.runs.partition_point(|run| run.first < index);
+        if self.id(first.index) == Some(first)
+            && count_before(first.index + 1) == count_before(next)
+        {
+            return;
+        }
+        let after = next.saturating_add(1);
+        let following = self.id(next).filter(|_| self.covers(next, after));
+        let replaced = count_before(first.index)..count_before(after);
+        let runs = std::iter::once(first).chain(following).map(TermRun::of);
+        Arc::make_mut(&mut self.runs).splice(replaced, runs);
     }
 
     /// Drops all references to segments before `oldest`, which contain no live entries.

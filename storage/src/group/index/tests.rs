@@ -202,7 +202,7 @@ impl<F: Fn() -> Result<Vec<IndexRow>> + Send + Sync> LoadRows for ClosureLoader<
 }
 
 fn from_sealed(sealed: &[SealedSegment], active: &Arc<Segment>) -> EntryIndex {
-    let mut entry_index = EntryIndexBuilder::default();
+    let mut entry_index = EntryIndexBuilder::new(Index::MAX);
     sealed
         .iter()
         .rev()
@@ -212,7 +212,7 @@ fn from_sealed(sealed: &[SealedSegment], active: &Arc<Segment>) -> EntryIndex {
 
 /// Builds the index as recovery does, with rows that are loaded on first use.
 fn from_disk(sealed: &[SealedSegment], active: &Arc<Segment>) -> EntryIndex {
-    let mut entry_index = EntryIndexBuilder::default();
+    let mut entry_index = EntryIndexBuilder::new(Index::MAX);
     for (segment, segment_index) in sealed.iter().rev() {
         let lazy_rows = segment_index.rows.first().map(|row| {
             let (rows, info) =
@@ -458,7 +458,7 @@ fn a_failed_row_load_is_retried() {
         RowsInfo::of([IndexRow::truncated(1, 9000)], 9),
         Arc::new(ClosureLoader(load)),
     ));
-    let mut entry_index = EntryIndexBuilder::default();
+    let mut entry_index = EntryIndexBuilder::new(Index::MAX);
     entry_index.add(
         &segment(1),
         SegmentIndex { next: 9, ..SegmentIndex::default() },
@@ -481,7 +481,7 @@ fn newer_entries_replace_older_ones_even_if_the_truncation_between_them_is_lost(
         next,
         ..SegmentIndex::default()
     };
-    let mut builder = EntryIndexBuilder::default();
+    let mut builder = EntryIndexBuilder::new(Index::MAX);
     builder.add(&segment(3), entries(5, 14, 2), None);
     builder.add(&segment(1), entries(1, 24, 1), None);
     let mut index = builder.build(segment(4));

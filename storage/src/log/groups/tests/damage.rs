@@ -147,3 +147,56 @@ fn a_gap_in_a_sealed_segment_stops_the_groups_that_need_its_batches() {
         }
     }
 }
+
+/// Writes 1..=12 to one segment, and replaces 5..=12 with 5..=9 in the next. Returns the first.
+fn truncate_in_second_segment(log: &mut Log) -> u64 {
+    let first = log.incarnation();
+    log.append_commands(1, ["old"; 6]).unwrap();
+    log.append_commands(2, ["old"; 6]).unwrap();
+    log.rotate_now().unwrap();
+    log.truncate_from(5).unwrap();
+    log.append_commands(3, ["new"; 5]).unwrap();
+    log.rotate_now().unwrap();
+    log.append_commands(3, ["new"; 5]).unwrap();
+    first
+}
+
+#[test]
+fn rewritten_entries_keep_their_terms_if_an_earlier_truncation_is_lost() {
+    let (fs, groups) = create();
+    let mut log = groups.add(1).unwrap();
+    let first = truncate_in_second_segment(&mut log);
+    log.rotate_now().unwrap();
+    for segment in [first, first + 1] {
+        while groups.engine.wal().reclaimer().rewrite_readable(segment).unwrap() > 0 {}
+    }
+    log.sync().unwrap();
+    let ids = |log: &Log| (1..15).map(|index| log.id_at(index).unwrap().term).collect::<Vec<_>>();
+    let expected = ids(&log);
+    drop((log, groups));
+    fs.unlink(Dir::Root, &segment_name(first + 1)).unwrap();
+    let (_, groups, report) = reopen(&fs);
+    match groups.get(1) {
+        Ok(log) => assert_eq!(ids(&log), expected, "{report}"),
+        refused => assert_eq!(reason(refused), Reason::MissingSegment),
+    }
+}
+
+#[test]
+fn a_group_that_trimmed_past_a_lost_truncation_is_not_corrupt() {
+    for is_sealed in [true, false] {
+        let (fs, groups) = create();
+        let (mut log, mut other) = (groups.add(1).unwrap(), groups.add(2).unwrap());
+        other.append_commands(1, ["retains the segments"]).unwrap();
+        let first = truncate_in_second_segment(&mut log);
+        log.trim_before(10).unwrap();
+        if is_sealed {
+            log.rotate_now().unwrap();
+        }
+        log.sync().unwrap();
+        drop((log, other, groups));
+        fs.unlink(Dir::Root, &segment_name(first + 1)).unwrap();
+        let (_, groups, report) = reopen(&fs);
+        assert!(groups.get(1).is_ok(), "is_sealed={is_sealed}: {report}");
+    }
+}
