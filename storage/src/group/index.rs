@@ -26,7 +26,7 @@ pub(crate) mod rewritten;
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, PoisonError, RwLock},
+    sync::{Arc, PoisonError, RwLock, Weak},
 };
 
 use crate::{
@@ -156,6 +156,16 @@ impl ActiveRows {
         }
         let first = self.first.filter(|&first| first < from);
         Self { first, len: rows.len(), rows: Arc::new(RwLock::new(rows)) }
+    }
+}
+
+/// Tells whether an index, or a later one with the same rows in the active segment, still exists.
+#[derive(Debug)]
+pub(crate) struct IndexLifetime(Weak<RwLock<Vec<IndexRow>>>);
+
+impl IndexLifetime {
+    pub(crate) fn is_alive(&self) -> bool {
+        self.0.strong_count() > 0
     }
 }
 
@@ -408,6 +418,11 @@ impl EntryIndex {
             refills,
             rewritten,
         }
+    }
+
+    /// Returns a handle that stays alive as long as this index or one of its clones.
+    pub(crate) fn lifetime(&self) -> IndexLifetime {
+        IndexLifetime(Arc::downgrade(&self.active_rows.rows))
     }
 
     /// Whether `segment` is the active one.

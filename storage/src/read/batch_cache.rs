@@ -6,20 +6,18 @@
 //! `Options::recent_max` limits the size of the remaining batches.
 //!
 //! INVARIANT: a batch that was copied out of a failed segment also stays readable at its old
-//! location, for as long as that segment is open. Readers of earlier versions look for it there,
-//! and the file may not contain it.
+//! location, for as long as a version from before the copy exists. Its readers look for the batch
+//! there, and the file may not contain it.
 
-use std::{
-    collections::VecDeque,
-    ops::Range,
-    sync::{Arc, Weak},
-};
+use std::{collections::VecDeque, ops::Range, sync::Arc};
 
 use crate::{
     batch::{groups::GroupNumber, one_or_many::OneOrMany, vectored::CachedBytes},
-    group::{Version, index::RowLocation},
+    group::{
+        Version,
+        index::{IndexLifetime, RowLocation},
+    },
     layout::SegmentId,
-    segment::Segment,
 };
 
 /// An offset up to which a segment is proven durable, and at which it could be sealed.
@@ -49,10 +47,11 @@ pub(crate) struct CachedBatch {
 /// offset. If there is no such batch, it is the current version.
 pub(crate) type ReplacedVersions = OneOrMany<(GroupNumber, Arc<Version>)>;
 
-/// The batches after the sealed length of a segment whose write or sync failed.
+/// Batches that were copied to a successor, usually because a write or sync failed.
 #[derive(Debug)]
-struct FailedTail {
-    segment: Weak<Segment>,
+struct CopiedTail {
+    /// The versions that may refer to the batches at their old location.
+    versions: Vec<IndexLifetime>,
     batches: VecDeque<CachedBatch>,
 }
 
@@ -61,7 +60,7 @@ struct FailedTail {
 pub(crate) struct BatchCache {
     batches: VecDeque<CachedBatch>,
     bytes: u64,
-    failed_tails: Vec<FailedTail>,
+    copied_tails: Vec<CopiedTail>,
     /// The active segment.
     active: SegmentId,
     /// The end of the active segment's last evicted batch, or of its State if none was evicted.
@@ -84,8 +83,8 @@ impl BatchCache {
         is_complete: bool,
     ) -> Self {
         let bytes = batches.iter().map(memory_use).sum();
-        let (batches, failed_tails) = (batches.into(), Vec::new());
-        Self { batches, bytes, failed_tails, active, base, is_complete, keeps_active: false }
+        let (batches, copied_tails) = (batches.into(), Vec::new());
+        Self { batches, bytes, copied_tails, active, base, is_complete, keeps_active: false }
     }
 
     pub(crate) fn push(&mut self, batch: CachedBatch) {
@@ -97,6 +96,7 @@ impl BatchCache {
     /// older segments, or that end at or before `stable_end`, can be evicted. A failed writeback
     /// can no longer corrupt those.
     pub(crate) fn evict(&mut self, max: u64, stable_end: u64) -> Vec<CachedBatch> {
+        self.drop_unused_tails();
         std::iter::from_fn(|| self.evict_one(max, stable_end)).collect()
     }
 
@@ -175,32 +175,32 @@ impl BatchCache {
             .then(|| (self.base, self.active_batches().cloned().collect()))
     }
 
-    /// Switches from the segment `old` to `next`, whose State ends at `base`. The old segment's
-    /// batches after its sealed length are replaced by `copied`, their copies in the new segment.
-    pub(crate) fn rotate(
+    /// Switches to the segment `next`, whose State ends at `base`. The old segment's batches after
+    /// its sealed length are replaced by `copied`, their copies in the new segment. `newest` holds
+    /// the last version in the old segment of each group that wrote those batches.
+    pub(crate) fn rotate<'a>(
         &mut self,
-        old: &Arc<Segment>,
         next: SegmentId,
         base: DurablePoint,
         copied: Vec<CachedBatch>,
+        newest: impl Iterator<Item = &'a Version>,
     ) {
-        let mut tail = self.batches.split_off(self.batches.len() - copied.len());
-        for batch in &mut tail {
+        let mut batches = self.batches.split_off(self.batches.len() - copied.len());
+        let mut versions: Vec<_> = newest.map(|version| version.index.lifetime()).collect();
+        for batch in &mut batches {
             self.bytes -= memory_use(batch);
-            // The versions would keep the old segment open.
-            batch.before = ReplacedVersions::default();
+            let before = std::mem::take(&mut batch.before);
+            versions.extend(before.iter().map(|(_, version)| version.index.lifetime()));
         }
-        self.failed_tails.retain(|tail| tail.segment.strong_count() > 0);
-        if old.is_suspect() && !tail.is_empty() {
-            self.failed_tails.push(FailedTail { segment: Arc::downgrade(old), batches: tail });
-        }
+        self.copied_tails.push(CopiedTail { versions, batches });
+        self.drop_unused_tails();
         (self.active, self.base, self.is_complete) = (next, base, true);
         copied.into_iter().for_each(|batch| self.push(batch));
     }
 
-    /// Frees the tails of failed segments. The caller must know that the log has no readers.
-    pub(crate) fn discard_failed_tails(&mut self) {
-        self.failed_tails.clear();
+    /// Frees the copied tails that no reader can ask for any more.
+    fn drop_unused_tails(&mut self) {
+        self.copied_tails.retain(|tail| tail.versions.iter().any(IndexLifetime::is_alive));
     }
 
     /// Like [`Self::find`], for the batches of an index row.
@@ -236,7 +236,7 @@ impl BatchCache {
                 .find_map(&mut visit)
         };
         search(&self.batches)
-            .or_else(|| self.failed_tails.iter().find_map(|tail| search(&tail.batches)))
+            .or_else(|| self.copied_tails.iter().find_map(|tail| search(&tail.batches)))
     }
 }
 

@@ -121,9 +121,7 @@ impl<'a> Rotator<'a> {
     /// that restarts do not accumulate small files.
     pub(crate) fn commit_open(mut self, replaces: bool) -> Result<()> {
         let replacement = replaces.then(|| self.replacement(u64::MAX)).flatten();
-        self.switch(replacement.unwrap_or_else(|| self.after_failure()), SpaceClass::Vote)?;
-        self.wal.read_shared.recent().discard_failed_tails();
-        Ok(())
+        self.switch(replacement.unwrap_or_else(|| self.after_failure()), SpaceClass::Vote)
     }
 
     /// Switches to a new segment after a failed write or sync, copying the tail from memory.
@@ -278,7 +276,9 @@ impl<'a> Rotator<'a> {
         self.writer.stream.switch_segment(end, seq, Arc::clone(&segment));
         let (tail, versions) = replay_tail(&groups, &segment, copied);
         let base = DurablePoint { end: state_end, seq };
-        wal.read_shared.recent().rotate(&old, segment.id(), base, tail);
+        let newest =
+            groups.iter().filter(|group| group.wrote_in_tail()).map(|group| &*group.newest);
+        wal.read_shared.recent().rotate(segment.id(), base, tail, newest);
         // The groups that did not write in the tail get a version for the new segment later, at
         // their next write or from the background worker.
         versions.into_iter().for_each(|(log, version)| log.publish(Arc::new(version)));

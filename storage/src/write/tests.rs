@@ -357,3 +357,32 @@ fn an_iterator_reads_batches_whose_write_or_sync_failed_after_it_was_created() {
         assert_eq!(lens.unwrap(), [500; 20], "{effect:?}");
     }
 }
+
+/// A payload that keeps a reference count above one for as long as it is in memory.
+struct Counted(Arc<Vec<u8>>);
+
+impl AsRef<[u8]> for Counted {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+#[test]
+fn failed_syncs_retain_no_memory_without_readers() {
+    let (fs, payload) = (SimFs::new(1), Arc::new(vec![7; 64 << 10]));
+    let mut log = Log::create_on(Arc::new(fs.clone()), options(512 << 10).recent_max(0)).unwrap();
+    for index in 1..=20 {
+        let bytes = bytes::Bytes::from_owner(Counted(Arc::clone(&payload)));
+        log.write(Batch::new().append([Entry::new(index, 1, bytes)])).unwrap();
+        let when = When::Kind(Call::Sync, fs.count(Call::Sync));
+        fs.inject(Fault { when, effect: Effect::Fail(EIO), lasting: false });
+        log.sync().unwrap();
+    }
+    log.run_worker(ROUND);
+    let live = Arc::strong_count(&payload) - 1;
+    log.trim_before(21).unwrap();
+    log.reclaim().unwrap();
+    log.run_worker(ROUND);
+    let trimmed = Arc::strong_count(&payload) - 1;
+    assert!(live <= 1 && trimmed <= 1, "{live}, then {trimmed} in {}", segment_count(&fs));
+}

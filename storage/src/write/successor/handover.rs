@@ -77,6 +77,10 @@ impl Handover {
 }
 
 impl GroupVersions {
+    pub(super) fn wrote_in_tail(&self) -> bool {
+        !Arc::ptr_eq(&self.at_seal, &self.newest)
+    }
+
     /// The group's State as of `version`.
     pub(super) fn row<'a>(&self, version: &'a Version) -> StateRow<&'a LogState> {
         let (number, key, corruption) = (self.log.number, self.key, self.corruption);
@@ -91,7 +95,7 @@ pub(super) fn replay_tail<'a>(
     successor: &Arc<Segment>,
     copied: Vec<WrittenBatch>,
 ) -> (Vec<CachedBatch>, Vec<(&'a PublishedLog, Version)>) {
-    let writers = groups.iter().filter(|group| !Arc::ptr_eq(&group.at_seal, &group.newest));
+    let writers = groups.iter().filter(|group| group.wrote_in_tail());
     let mut replayed: BTreeMap<_, _> = writers
         .map(|group| (group.log.number, (group, group.at_seal.in_successor(successor))))
         .collect();
