@@ -476,7 +476,7 @@ impl SpaceReserve {
     }
 
     /// Whether the active segment takes the place of a missing standby file.
-    pub(super) fn is_using_standby(&self) -> bool {
+    fn is_using_standby(&self) -> bool {
         self.standby_used().is_some()
     }
 

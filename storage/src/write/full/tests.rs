@@ -429,3 +429,37 @@ fn a_store_with_the_smaller_ballast_of_an_earlier_release_opens_and_trims() {
     }
     store.assert_recovers();
 }
+
+#[test]
+fn a_hold_after_a_read_only_open_does_not_use_up_the_last_standby_file() {
+    let store = Store::create(SINGLE).fill(4).restart();
+    let (mut fs, options) = (store.fs.kill_image(), store.options.clone());
+    let capacity = Some(store.fs.used() + store.fs.free_space().unwrap());
+    fs.set_capacity(capacity);
+    fail_next(&fs, Call::SyncDir);
+    let (groups, report) = Groups::open_on(Arc::new(fs.clone()), options.clone()).unwrap();
+    assert!(report.read_only.is_some());
+    let (_hold, mut log) = (groups.hold(), groups.own().unwrap());
+    let _ = log.truncate_from(1).and_then(|_| log.sync());
+
+    let resumed = (0..3).map(|_| {
+        fs = fs.kill_image();
+        fs.set_capacity(capacity);
+        let (mut log, _) = Log::open_on(Arc::new(fs.clone()), options.clone())?;
+        log.trim_before(log.next_log_index())?;
+        log.reclaim()?;
+        append(&mut log)
+    });
+    let resumed = resumed.reduce(Result::or).unwrap();
+    assert!(resumed.is_ok(), "{resumed:?}: {:?} {:?}", fs.names(Dir::Root), fs.names(Dir::Tmp));
+}
+
+#[test]
+fn without_standby_files_an_open_deletes_the_segments_that_the_log_no_longer_needs() {
+    let mut store = Store::create(SINGLE).fill(4).restart();
+    store.logs[0].truncate_from(1).unwrap();
+    store.logs[0].sync().unwrap();
+    let names = store.fs.names(Dir::Tmp);
+    names.iter().for_each(|name| store.fs.remove_file(Dir::Tmp, name));
+    store.restart().assert_recovers();
+}

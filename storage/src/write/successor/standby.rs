@@ -35,7 +35,7 @@ impl Rotator<'_> {
         self.minimize_copy(handover, capacity);
         let Writer { space, stream, .. } = &mut *self.writer;
         let replaces = !handover.seals(stream.active());
-        if !replaces && space.is_using_standby() && self.wal.deleter.is_held() {
+        if !replaces && !space.has_both_standby_files() && self.wal.deleter.is_held() {
             let cause = "a hold keeps the log from reusing its reserve; drop the hold";
             return Err(CreateError::BeforeRename(space.no_room(cause)));
         }
