@@ -76,7 +76,7 @@ impl Boot {
             configurations = vec![configuration.clone()];
         }
         if is_repaired(log) {
-            configurations = read_configurations(log, (applied, &configuration))?;
+            configurations = read_configurations(log, applied, &configuration)?;
         }
         Ok(Self { applied, configuration, initial_membership: first.membership, configurations })
     }
@@ -133,7 +133,8 @@ pub(crate) fn is_repaired(log: &Log) -> bool {
 /// Rebuilds the configuration slots of a repaired log from its snapshot and the later entries.
 fn read_configurations(
     log: &mut Log,
-    (applied, base): (Index, &Configuration),
+    applied: Index,
+    base: &Configuration,
 ) -> Result<Vec<Configuration>, Error> {
     let mut found = vec![base.clone()];
     let (mut next, end) = (applied + 1, log.next_log_index());

@@ -129,8 +129,8 @@ impl<S: StateMachine> StateMachine for Sessions<S> {
                     Plan::Known(Answer::Closed)
                 }
                 Ok(Request::Command { client, serial, answered_below, data }) => {
-                    let seen = (command.index, self.limits.replies_max);
-                    match table.begin(client, serial, answered_below, seen) {
+                    let header = store::CommandHeader { client, serial, answered_below };
+                    match table.begin(header, command.index, self.limits.replies_max) {
                         store::Begin::Fresh => {
                             fresh.push(Command { data, ..command.clone() });
                             in_batch.insert((client, serial), fresh.len() - 1);

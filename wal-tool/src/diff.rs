@@ -145,7 +145,7 @@ fn human(report: &DiffReport, dirs: &[PathBuf], out: &mut Out) -> io::Result<()>
         let quick = replica.report.outcome();
         table.row(vec![
             title(dir),
-            replica.span.map_or("empty".to_owned(), number::span),
+            replica.span.map_or("empty".to_owned(), |(first, last)| number::span(first, last)),
             number::grouped(hs.term),
             hs.vote.map_or("none".to_owned(), |vote| format!("n{vote}")),
             number::grouped(hs.commit),
@@ -154,7 +154,7 @@ fn human(report: &DiffReport, dirs: &[PathBuf], out: &mut Out) -> io::Result<()>
         ]);
     }
     crate::ls::print(&table, out)?;
-    let common = report.common.map_or("none".to_owned(), number::span);
+    let common = report.common.map_or("none".to_owned(), |(first, last)| number::span(first, last));
     out.line(&format!("  identical in all replicas: {common}"))?;
     for difference in &report.differences {
         print_difference(difference, dirs, out)?;
@@ -187,7 +187,7 @@ fn print_difference(difference: &Difference, dirs: &[PathBuf], out: &mut Out) ->
     let code = if difference.committed { "W601" } else { "W602" };
     let (sign, code) = (out.styled(style, sign), out.styled(Style::Strong, code));
     let (a, b) = (title(&dirs[a]), title(&dirs[b]));
-    let span = number::span((difference.index, difference.last));
+    let span = number::span(difference.index, difference.last);
     let noun = if difference.index == difference.last { "entry" } else { "entries" };
     out.line(&format!("  {sign} {code} {noun} {span} of {a} and {b} differ"))?;
     let (left, right) = (number::grouped(left.term), number::grouped(right.term));

@@ -201,7 +201,7 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
 fn no_rows_message(args: &Args, window: Option<(u64, u64)>) -> String {
     let contents = match window {
         Some((first, next)) if first < next => {
-            format!("the log holds {}", number::span((first, next - 1)))
+            format!("the log holds {}", number::span(first, next - 1))
         }
         Some((first, _)) => {
             format!("the log is empty, the next entry is {}", number::grouped(first))
@@ -218,7 +218,7 @@ fn no_rows_message(args: &Args, window: Option<(u64, u64)>) -> String {
             format!("no entry from {} on", number::grouped(*requested.start()))
         }
         Some(requested) => {
-            format!("no entry in {}", number::span((*requested.start(), *requested.end())))
+            format!("no entry in {}", number::span(*requested.start(), *requested.end()))
         }
         None => "nothing to show".to_owned(),
     };
@@ -517,7 +517,7 @@ fn describe_change(change: &ChangeRow) -> String {
         }
         ChangeRow::Destroyed => "group removed".to_owned(),
         ChangeRow::Carried(first, last) => {
-            format!("entries {} rewritten from an older segment", number::span((*first, *last)))
+            format!("entries {} rewritten from an older segment", number::span(*first, *last))
         }
         _ => "unknown optional section".to_owned(),
     }

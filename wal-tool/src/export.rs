@@ -82,11 +82,11 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
             }
             Live::Entry(LiveEntry { id, .. }) => {
                 damaged = true;
-                lines.object(&missing((id.index, id.index)))
+                lines.object(&missing(id.index, id.index))
             }
-            Live::Missing(span, _) => {
+            Live::Missing((first, last), _) => {
                 damaged = true;
-                lines.object(&missing(span))
+                lines.object(&missing(first, last))
             }
             _ => Ok(()),
         };
@@ -128,7 +128,7 @@ fn check_header(summary: &Summary, dir: &Path) -> Result<(), Failure> {
     Err(Failure::Damaged(format!("cannot export {}: {why}; run {next}", dir.display())))
 }
 
-fn missing((first, last): (u64, u64)) -> Value {
+fn missing(first: u64, last: u64) -> Value {
     json!({ "row": "missing", "first": first, "last": last })
 }
 

@@ -74,7 +74,7 @@ fn out_of_range_message(index: u64, window: &Window) -> String {
             )
         }
         Some((first, next)) => {
-            format!("no entry {index}: the log holds {}", number::span((first, next - 1)))
+            format!("no entry {index}: the log holds {}", number::span(first, next - 1))
         }
         None => format!("no entry {index}: the log's index range is unknown"),
     }

@@ -105,7 +105,7 @@ fn human(
             name(group.key),
             group.number.to_string(),
             match log.window {
-                Some((first, next)) if first < next => number::span((first, next - 1)),
+                Some((first, next)) if first < next => number::span(first, next - 1),
                 Some((_, next)) => format!("empty, next {}", number::grouped(next)),
                 None => "?".to_owned(),
             },

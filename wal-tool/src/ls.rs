@@ -153,7 +153,9 @@ fn row(segment: &SegmentReport, all_groups: bool) -> Vec<String> {
         cells.push(number::grouped(segment.needed.0 as u64));
     } else {
         cells.push(crate::verify::describe_entries(segment));
-        cells.push(contents.map_or_else(unknown, |c| c.terms.map_or("-".to_owned(), number::span)));
+        cells.push(contents.map_or_else(unknown, |c| {
+            c.terms.map_or("-".to_owned(), |(first, last)| number::span(first, last))
+        }));
     }
     cells.push(number(contents.map(|c| c.batches)));
     cells.push(number(contents.map(|c| c.entries)));

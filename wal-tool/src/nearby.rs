@@ -73,7 +73,7 @@ fn summary(report: &VerifyReport) -> String {
         return format!("{}  {}", groups::counted(report), report.outcome().name());
     }
     let window = match report.summary.window {
-        Some((first, end)) if first < end => number::span((first, end - 1)),
+        Some((first, end)) if first < end => number::span(first, end - 1),
         Some(_) => "empty".to_owned(),
         None => "unknown".to_owned(),
     };

@@ -53,7 +53,7 @@ pub(crate) fn count_of(number: u64, one: &str, many: &str) -> String {
 }
 
 /// Formats an inclusive range, such as `40 001..48 230`.
-pub(crate) fn span((first, last): (u64, u64)) -> String {
+pub(crate) fn span(first: u64, last: u64) -> String {
     if first == last { grouped(first) } else { format!("{}..{}", grouped(first), grouped(last)) }
 }
 
@@ -194,7 +194,7 @@ mod tests {
             assert_eq!(grouped(number), text);
         }
         assert_eq!(grouped(u64::MAX), "18 446 744 073 709 551 615");
-        assert_eq!((span((7, 7)), span((1, 2000))), ("7".to_owned(), "1..2 000".to_owned()));
+        assert_eq!((span(7, 7), span(1, 2000)), ("7".to_owned(), "1..2 000".to_owned()));
         assert_eq!((count(1, "error"), count(0, "error")), ("1 error".into(), "0 errors".into()));
     }
 

@@ -86,7 +86,7 @@ fn print_result(
     }
     let title = out.styled(Style::Strong, &args.output.display().to_string());
     let window = match report.summary.window {
-        Some((first, next)) if first < next => number::span((first, next - 1)),
+        Some((first, next)) if first < next => number::span(first, next - 1),
         _ => "no entries".to_owned(),
     };
     out.line(&format!("{title}  {window}  {}", report.outcome().name()))?;

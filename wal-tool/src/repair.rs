@@ -286,7 +286,7 @@ fn print_options(plan: &Plan, out: &mut Out) -> io::Result<()> {
 /// Prints how the plan changes the index range, and what it drops or may have lost.
 fn losses(plan: &Plan, out: &mut Out) -> io::Result<()> {
     let window = |window: Option<(u64, u64)>| match window {
-        Some((first, next)) if first < next => number::span((first, next - 1)),
+        Some((first, next)) if first < next => number::span(first, next - 1),
         Some((first, _)) => format!("empty, next {}", number::grouped(first)),
         None => "unknown".to_owned(),
     };
@@ -394,7 +394,7 @@ const fn fate(fate: Fate) -> &'static str {
 
 fn describe_loss(loss: &Loss) -> String {
     let range = match loss.last {
-        Some(last) => format!("entries {}", number::span((loss.first, last))),
+        Some(last) => format!("entries {}", number::span(loss.first, last)),
         None => format!("an unknown number of entries from {} on", number::grouped(loss.first)),
     };
     let committed = match loss.committed {

@@ -145,7 +145,7 @@ fn window(report: &VerifyReport) -> String {
     match report.summary.window {
         Some((first, next)) if first < next => format!(
             "{} ({}), last term {}",
-            number::span((first, next - 1)),
+            number::span(first, next - 1),
             if next - first == 1 {
                 "1 entry".to_owned()
             } else {

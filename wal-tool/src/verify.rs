@@ -122,7 +122,7 @@ fn heading(report: &VerifyReport) -> Vec<String> {
         _ if groups::is_unused(report) => {}
         Some((first, next)) => {
             let log = match first < next {
-                true => number::span((first, next - 1)),
+                true => number::span(first, next - 1),
                 false => format!("empty, next {}", number::grouped(first)),
             };
             message.extend(hard_state::phrases(summary));
@@ -185,7 +185,7 @@ fn list_intact(report: &VerifyReport, out: &mut Out) -> io::Result<()> {
 pub(crate) fn describe_entries(segment: &SegmentReport) -> String {
     match (segment.contents, segment.begins) {
         (Some(contents), _) => match (contents.indexes, contents.entries) {
-            (Some(span), _) => number::span(span),
+            (Some((first, last)), _) => number::span(first, last),
             (None, 0) => "no entries".to_owned(),
             // The segment holds several groups, so a single index range would be meaningless.
             (None, entries) => number::count_of(entries, "entry", "entries"),
@@ -216,11 +216,11 @@ pub(crate) fn print(finding: &Finding, dir: &Path, out: &mut Out) -> io::Result<
     }
     pieces.push(what);
     pieces.extend(groups::describe_affected(&finding.groups));
-    if let Some(span) = finding.indexes {
-        let noun = if span.0 == span.1 { "entry" } else { "entries" };
+    if let Some((first, last)) = finding.indexes {
+        let noun = if first == last { "entry" } else { "entries" };
         let term =
             finding.term.map_or(String::new(), |t| format!(" (term {})", number::grouped(t)));
-        pieces.push(format!("{noun} {}{term}", number::span(span)));
+        pieces.push(format!("{noun} {}{term}", number::span(first, last)));
     }
     pieces.push(finding.detail.clone());
     out.pieces(&format!("  {symbol} "), "  ", &pieces)?;
@@ -273,7 +273,7 @@ fn advice(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
             if first == last { ("entry", "is", "it was") } else { ("entries", "are", "they were") };
         let of = groups::describe_affected(&finding.groups)
             .map_or(String::new(), |group| format!(" of {group}"));
-        let what = format!("{noun} {}{of} {is}", number::span((first, last)));
+        let what = format!("{noun} {}{of} {is}", number::span(first, last));
         let commit = number::grouped(report.commit_of(finding));
         let message = format!("{what} at or below commit index {commit}: {was} acknowledged.");
         out.pieces("  ", " ", &[message, "Do not truncate here.".to_owned()])?;

@@ -73,7 +73,7 @@ fn join_into(
     for id in ids {
         let group_error = |e: hardlog::Error| Error::Log { group: id, source: e.into() };
         let dir = from.join(id.to_string());
-        let (old, report) = open_copy((id, &dir), &source, options)?;
+        let (old, report) = open_copy(id, &dir, &source, options)?;
         if let Some(count @ 1..) = report.group_count {
             let why = format!("the directory holds {count} more groups; --logs copies single logs");
             refused.push(Refusal { group: id, why });
@@ -113,7 +113,8 @@ fn join_into(
 /// Backs up the log of group `id` from `dir` to `copy`, and opens the backup. A backup has the mode
 /// of its log, so the copy of an encrypted log holds no plaintext.
 fn open_copy(
-    (id, dir): (u64, &Path),
+    id: u64,
+    dir: &Path,
     copy: &Path,
     options: &ImportOptions,
 ) -> Result<(Log, RecoveryReport)> {

@@ -14,23 +14,28 @@ pub(crate) struct Entry {
     arity: i64,
     /// Redis's command flags, separated by spaces.
     flags: &'static str,
-    /// The positions of the first and last key and the step between keys. A negative position
-    /// counts from the end. All are 0 if the command has no keys.
-    keys: (i64, i64, i64),
+    keys: KeyPositions,
 }
 
-const fn entry(
-    name: &'static str,
-    arity: i64,
-    flags: &'static str,
-    keys: (i64, i64, i64),
-) -> Entry {
+/// The arguments of a command that are keys. All fields are 0 if the command has no keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct KeyPositions {
+    /// The position of the first key. The command's name is at position 0.
+    first: i64,
+    /// The position of the last key. A negative position counts from the end.
+    last: i64,
+    /// The distance from one key to the next.
+    step: i64,
+}
+
+const fn entry(name: &'static str, arity: i64, flags: &'static str, keys: KeyPositions) -> Entry {
     Entry { name, arity, flags, keys }
 }
 
-const ONE_KEY: (i64, i64, i64) = (1, 1, 1);
-const ALL_KEYS: (i64, i64, i64) = (1, -1, 1);
-const NO_KEYS: (i64, i64, i64) = (0, 0, 0);
+const ONE_KEY: KeyPositions = KeyPositions { first: 1, last: 1, step: 1 };
+const ALL_KEYS: KeyPositions = KeyPositions { first: 1, last: -1, step: 1 };
+const KEY_VALUE_PAIRS: KeyPositions = KeyPositions { first: 1, last: -1, step: 2 };
+const NO_KEYS: KeyPositions = KeyPositions { first: 0, last: 0, step: 0 };
 const FAST_READ: &str = "readonly fast";
 const WRITE: &str = "write denyoom";
 
@@ -59,7 +64,7 @@ pub(crate) const COMMANDS: [Entry; 40] = [
     entry("INCRBY", 3, WRITE, ONE_KEY),
     entry("INFO", -1, "loading stale", NO_KEYS),
     entry("MGET", -2, FAST_READ, ALL_KEYS),
-    entry("MSET", -3, WRITE, (1, -1, 2)),
+    entry("MSET", -3, WRITE, KEY_VALUE_PAIRS),
     entry("MULTI", 1, "noscript fast", NO_KEYS),
     entry("PING", -1, "fast", NO_KEYS),
     entry("QUIT", -1, "loading stale fast", NO_KEYS),
@@ -93,7 +98,7 @@ impl Entry {
     /// Describes the command in the format of COMMAND.
     fn reply(&self) -> Reply {
         let flags = self.flags.split(' ').map(|flag| Reply::Simple(flag.into())).collect();
-        let (first, last, step) = self.keys;
+        let KeyPositions { first, last, step } = self.keys;
         let nothing = || Reply::Array(Vec::new());
         Reply::Array(vec![
             Reply::text(self.name.to_ascii_lowercase()),

@@ -41,23 +41,32 @@ pub enum Rule {
     Tear,
 }
 
+/// One direction of the traffic between two nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Link {
+    /// The id of the sending node.
+    from: u64,
+    /// The id of the receiving node.
+    to: u64,
+}
+
 #[derive(Debug, Default)]
 struct Shared {
-    /// The rule for each pair of sending and receiving node ids.
-    rules: Mutex<BTreeMap<(u64, u64), Rule>>,
+    /// The rule for each link that has one.
+    rules: Mutex<BTreeMap<Link, Rule>>,
     ended: AtomicBool,
     /// Counts the chunks handled under [`Rule::Tear`], to vary where they are truncated.
     torn: AtomicU64,
 }
 
 impl Shared {
-    fn rules(&self) -> MutexGuard<'_, BTreeMap<(u64, u64), Rule>> {
+    fn rules(&self) -> MutexGuard<'_, BTreeMap<Link, Rule>> {
         // Every update is a single map operation, so a poisoned lock still holds a valid map.
         self.rules.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn rule(&self, from: u64, to: u64) -> Option<Rule> {
-        self.rules().get(&(from, to)).copied()
+    fn rule(&self, link: Link) -> Option<Rule> {
+        self.rules().get(&link).copied()
     }
 
     fn has_ended(&self) -> bool {
@@ -102,12 +111,12 @@ impl Proxy {
 
     /// Applies `rule` to the data that `from` sends to `to`.
     pub fn set(&self, from: u64, to: u64, rule: Rule) {
-        self.shared.rules().insert((from, to), rule);
+        self.shared.rules().insert(Link { from, to }, rule);
     }
 
     /// Removes the rule for the data that `from` sends to `to`.
     pub fn lift(&self, from: u64, to: u64) {
-        self.shared.rules().remove(&(from, to));
+        self.shared.rules().remove(&Link { from, to });
     }
 
     /// Applies `rule` between `node` and all others: to the data it sends, receives, or both.
@@ -171,9 +180,10 @@ fn forward(shared: &Arc<Shared>, mut sender: TcpStream, to: u64, port: u16) -> i
     }
     let (back_from, back_to) = (receiver.try_clone()?, sender.try_clone()?);
     let shared_for_replies = Arc::clone(shared);
-    thread::spawn(move || copy_until_closed(&shared_for_replies, back_from, back_to, (to, from)));
-    if forward_chunk(shared, &hello, &mut receiver, (from, to)) {
-        copy_until_closed(shared, sender, receiver, (from, to));
+    let (link, reverse) = (Link { from, to }, Link { from: to, to: from });
+    thread::spawn(move || copy_until_closed(&shared_for_replies, back_from, back_to, reverse));
+    if forward_chunk(shared, &hello, &mut receiver, link) {
+        copy_until_closed(shared, sender, receiver, link);
     } else {
         sender.shutdown(Shutdown::Both)?;
         receiver.shutdown(Shutdown::Both)?;
@@ -181,12 +191,11 @@ fn forward(shared: &Arc<Shared>, mut sender: TcpStream, to: u64, port: u16) -> i
     Ok(())
 }
 
-/// Copies one direction of a connection, and then closes both sockets. `link` holds the ids of the
-/// sending and the receiving node.
-fn copy_until_closed(shared: &Shared, mut from: TcpStream, mut to: TcpStream, link: (u64, u64)) {
+/// Copies one direction of a connection, and then closes both sockets.
+fn copy_until_closed(shared: &Shared, mut from: TcpStream, mut to: TcpStream, link: Link) {
     let mut chunk = vec![0; CHUNK_MAX];
     loop {
-        if shared.has_ended() || shared.rule(link.0, link.1) == Some(Rule::Cut) {
+        if shared.has_ended() || shared.rule(link) == Some(Rule::Cut) {
             break;
         }
         match from.read(&mut chunk) {
@@ -205,19 +214,14 @@ fn copy_until_closed(shared: &Shared, mut from: TcpStream, mut to: TcpStream, li
 }
 
 /// Forwards a chunk according to the link's rule. Returns false if the connection must close.
-fn forward_chunk(
-    shared: &Shared,
-    chunk: &[u8],
-    to: &mut TcpStream,
-    (from, target): (u64, u64),
-) -> bool {
-    while shared.rule(from, target) == Some(Rule::Hold) {
+fn forward_chunk(shared: &Shared, chunk: &[u8], to: &mut TcpStream, link: Link) -> bool {
+    while shared.rule(link) == Some(Rule::Hold) {
         if shared.has_ended() {
             return false;
         }
         thread::sleep(POLL_INTERVAL);
     }
-    match shared.rule(from, target) {
+    match shared.rule(link) {
         Some(Rule::Cut) => return false,
         Some(Rule::Slow(pause)) => thread::sleep(pause),
         Some(Rule::Tear) => {

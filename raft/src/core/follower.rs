@@ -39,16 +39,16 @@ impl<L: LogView> Core<L> {
             (false, false, false) => None,
         };
         if reason_to_ignore.is_some() {
-            self.record_vote(from, (term, true), reason_to_ignore);
+            self.record_vote(from, term, true, reason_to_ignore);
             return;
         }
         self.on_vote_request_as_learner(last);
         let granted = term > self.term && self.may_vote_for(last);
         if granted && self.must_defer(Ballot { candidate: from, last, pre_vote: true }) {
-            return self.record_vote(from, (term, true), Some(DEFERRED));
+            return self.record_vote(from, term, true, Some(DEFERRED));
         }
         let refused = if term > self.term { self.refusal_reason(last) } else { OLDER_TERM };
-        self.record_vote(from, (term, true), (!granted).then_some(refused));
+        self.record_vote(from, term, true, (!granted).then_some(refused));
         // A pre-vote is not binding, so the reply need not wait for a sync.
         let reply_term = if granted { term } else { self.term };
         self.send_for_term(from, reply_term, Body::PreVoteReply { granted });
@@ -71,7 +71,7 @@ impl<L: LogView> Core<L> {
             let ballot = Ballot { candidate: from, last, pre_vote: false };
             if self.must_defer(ballot) {
                 // A refusal would be final. Without a reply the candidate asks again.
-                return self.record_vote(from, (self.term, false), Some(DEFERRED));
+                return self.record_vote(from, self.term, false, Some(DEFERRED));
             }
             self.record_risk(ballot);
             match self.vote.replace(from) {
@@ -84,7 +84,7 @@ impl<L: LogView> Core<L> {
             (false, Some(_)) => "voted for another",
             (false, None) => "another leads this term",
         };
-        self.record_vote(from, (self.term, false), (!granted).then_some(refused));
+        self.record_vote(from, self.term, false, (!granted).then_some(refused));
         self.send_when_durable(from, Body::VoteReply { granted });
     }
 

@@ -208,7 +208,7 @@ impl<L: LogView> Core<L> {
         let mut unreadable = None;
         for (id, peer) in &mut leader.peers {
             while peer.may_send(self.log.last_index(), limits) {
-                let request = next_request((&self.log, &self.faulty), peer, &self.config);
+                let request = next_request(&self.log, &self.faulty, peer, &self.config);
                 let Some((prev, entries)) = request else {
                     peer.progress = Progress::Snapshot;
                     if peer.leaving.is_none() {
@@ -425,7 +425,8 @@ fn confirmed(
 /// The previous entry id and the entries to send from `peer.next`, or `None` if they were trimmed.
 /// The list is empty if the follower is up to date or the next entry is faulty.
 fn next_request<L: LogView>(
-    (log, faulty): (&Overlay<L>, &FaultyEntries),
+    log: &Overlay<L>,
+    faulty: &FaultyEntries,
     peer: &Peer,
     config: &Config,
 ) -> Option<(EntryId, Vec<Entry>)> {

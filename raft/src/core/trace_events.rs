@@ -106,7 +106,8 @@ impl<L: LogView> Core<L> {
     pub(super) fn record_vote(
         &mut self,
         candidate: NodeId,
-        (term, pre): (Term, bool),
+        term: Term,
+        pre: bool,
         refused: Option<&'static str>,
     ) {
         self.record_event(|_| What::Vote {
@@ -125,6 +126,6 @@ impl<L: LogView> Core<L> {
             Body::PreVote { .. } => true,
             _ => return,
         };
-        self.record_vote(message.from, (message.term, pre), Some(why));
+        self.record_vote(message.from, message.term, pre, Some(why));
     }
 }

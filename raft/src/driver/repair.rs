@@ -136,7 +136,7 @@ impl Driver {
         if let (Some(first), Some(last), true) =
             (state.faulty.first(), state.faulty.last(), !logged)
         {
-            let range = (first.id.index, last.id.index);
+            let range = first.id.index..=last.id.index;
             let members = self.core.membership().members().keys().copied();
             let others = members.filter(|member| *member != id).collect();
             tracing::info!(

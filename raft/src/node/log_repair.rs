@@ -3,7 +3,7 @@
 //! This runs on the Raft thread before the node participates. [`hardlog::repair::Patient`] lists
 //! the missing data and performs the repair, and [`RecoveryMode`] sends the requests.
 
-use std::time::Instant;
+use std::{ops::RangeInclusive, time::Instant};
 
 use hardlog::{
     Index, Log,
@@ -44,7 +44,7 @@ impl RecoveryMode {
         while let Some(want) = damaged.wants() {
             let request = repair.next_request(&want)?;
             if let Some((count, range)) = extent(&want) {
-                self.publish_missing(count, range.0);
+                self.publish_missing(count, *range.start());
                 if !std::mem::replace(&mut logged, true) {
                     tracing::info!("{}", logging::faulty_entries(id, count, range, &self.peers()));
                 }
@@ -54,7 +54,7 @@ impl RecoveryMode {
                 answer => answer?,
             };
             let Some((from, request, response)) = answer else { return Ok(RepairOutcome::Stopped) };
-            repair.on_response(&mut damaged, (from, &request, response)).map_err(Error::Log)?;
+            repair.on_response(&mut damaged, from, &request, response).map_err(Error::Log)?;
         }
         // The lost tail must be recorded atomically with the segment that drops it.
         let tail_lost_term = damaged.lost_end().then(|| damaged.hard_state().term);
@@ -90,12 +90,12 @@ impl RecoveryMode {
 }
 
 /// The number of missing entries, and their first and last indexes.
-fn extent(want: &Want) -> Option<(u64, (Index, Index))> {
+fn extent(want: &Want) -> Option<(u64, RangeInclusive<Index>)> {
     let (first, last) = match *want {
         Want::Between { from, anchor } => (from, anchor.index.saturating_sub(1)),
         Want::Entry(lack) => (lack.id.index, lack.id.index),
         Want::Snapshot { reaches: min_index } => (1, min_index),
         _ => return None,
     };
-    Some(((last + 1).saturating_sub(first), (first, last)))
+    Some(((last + 1).saturating_sub(first), first..=last))
 }

@@ -21,7 +21,7 @@ use super::{
     log_repair::RepairOutcome,
     recovery_mode::RecoveryMode,
     relocation::is_relocated,
-    start::{Booted, NodeContext, open, prepare_unless_rejected},
+    start::{Booted, NodeContext, TransportParts, open, prepare_unless_rejected},
 };
 use crate::{
     boot,
@@ -270,7 +270,13 @@ impl NodeContext {
             Arc::new(if may_participate { counters } else { counters.without_rollback_check() });
         let server = info.repair_server(&self.config.raft);
         let repair_service = Arc::new(RepairService::new(server, &self.handle));
-        let mut transport = self.transport(info, listener, (&counters, &repair_service), None)?;
+        let parts = TransportParts {
+            listener,
+            counters: &counters,
+            repair_service: &repair_service,
+            deliver: None,
+        };
+        let mut transport = self.transport(info, parts)?;
         let mut endpoints = self.contacts.endpoints(&self.config);
         info.add_endpoints(&mut endpoints);
         if !info.skip_connect {

@@ -110,6 +110,18 @@ pub(super) struct Booted<S> {
     pub(super) boot: Result<Boot, Error>,
 }
 
+/// The inputs of [`NodeContext::transport`].
+pub(super) struct TransportParts<'a> {
+    /// Accepts connections from peers.
+    pub(super) listener: TcpListener,
+    /// The rollback counters that the node exchanges with its peers.
+    pub(super) counters: &'a Arc<RollbackCounters>,
+    /// Answers repair requests from peers.
+    pub(super) repair_service: &'a Arc<RepairService>,
+    /// Receives Raft messages. If `None`, the transport drops them, as recovery mode requires.
+    pub(super) deliver: Option<Deliver>,
+}
+
 /// Everything that a node needs besides its log and state machine.
 pub(super) struct NodeContext {
     pub(super) config: NodeConfig,
@@ -201,8 +213,13 @@ impl NodeContext {
             Arc::new(RepairService::new(info.repair_server(&self.config.raft), &self.handle));
         let messages = Arc::clone(&inbox);
         let deliver = Arc::new(move |message| messages.message(message));
-        let transport =
-            self.transport(&info, listener, (&counters, &repair_service), Some(deliver))?;
+        let parts = TransportParts {
+            listener,
+            counters: &counters,
+            repair_service: &repair_service,
+            deliver: Some(deliver),
+        };
+        let transport = self.transport(&info, parts)?;
         let installed = Arc::new(AtomicU64::new(0));
         let transfer_worker = self.spawn_transfer_worker(&log)?;
         let (applier, apply_jobs) = channel();
@@ -230,7 +247,7 @@ impl NodeContext {
                 last,
                 relocated,
             ),
-            driver: self.driver(log, boot, (counters, installed)),
+            driver: self.driver(log, boot, counters, installed),
             node_tracer: self.config.tracer.of(self.config.id),
             config: self.config.raft.clone(),
             inbox,
@@ -279,14 +296,13 @@ impl NodeContext {
         })
     }
 
-    /// Starts the transport. Without `deliver`, it drops Raft messages, as recovery mode requires.
+    /// Starts the transport.
     pub(super) fn transport(
         &self,
         info: &LogInfo,
-        listener: TcpListener,
-        (counters, repair_service): (&Arc<RollbackCounters>, &Arc<RepairService>),
-        deliver: Option<Deliver>,
+        parts: TransportParts<'_>,
     ) -> Result<Transport, Error> {
+        let TransportParts { listener, counters, repair_service, deliver } = parts;
         let settings = settings(&self.config, info);
         let inbox = || Arc::clone(&self.handle.inbox);
         let (peer_reports, rejections, notices, answers) = (inbox(), inbox(), inbox(), inbox());
@@ -315,7 +331,8 @@ impl NodeContext {
         &self,
         log: Log,
         boot: &Boot,
-        (counters, installed): (Arc<RollbackCounters>, Arc<AtomicU64>),
+        counters: Arc<RollbackCounters>,
+        installed: Arc<AtomicU64>,
     ) -> Driver {
         let config = &self.config;
         // Nodes that start together must not time out together.

@@ -71,7 +71,9 @@ impl LogRepair {
     pub(crate) fn on_response(
         &mut self,
         damaged: &mut Patient,
-        (from, request, response): (NodeId, &RepairRequest, RepairResponse),
+        from: NodeId,
+        request: &RepairRequest,
+        response: RepairResponse,
     ) -> hardlog::Result<()> {
         self.record_anchor_commit(request, &response);
         // Ignore a response to an outdated request. Another peer was faster, and the request's
@@ -313,7 +315,7 @@ mod tests {
 
         fn late(&mut self, request: &RepairRequest, commit: Index, data: RepairData) {
             self.repair
-                .on_response(&mut self.damaged, (2, request, RepairResponse { commit, data }))
+                .on_response(&mut self.damaged, 2, request, RepairResponse { commit, data })
                 .unwrap();
         }
     }

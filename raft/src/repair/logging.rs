@@ -1,18 +1,19 @@
 //! The log messages of a node that repairs its data from peers.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, ops::RangeInclusive, time::Duration};
 
 use hardlog::Index;
 
 use crate::message::NodeId;
 
-/// Reports `count` faulty entries, from index `first` to `last`.
+/// Reports `count` faulty entries, of which `range` gives the first and the last index.
 pub(crate) fn faulty_entries(
     id: NodeId,
     count: u64,
-    (first, last): (Index, Index),
+    range: RangeInclusive<Index>,
     peers: &BTreeSet<NodeId>,
 ) -> String {
+    let (first, last) = range.into_inner();
     let from = if peers.is_empty() { "its peers".to_owned() } else { nodes(peers) };
     match count {
         1 => format!("node {id} has faulty entry {first}; fetching it from {from}"),
@@ -61,9 +62,9 @@ mod tests {
     fn messages_report_the_start_and_end_of_a_repair() {
         let peers = BTreeSet::from([1, 3]);
         let text = "node 2 has 3 faulty entries (200..202); fetching from nodes 1 and 3";
-        assert_eq!(faulty_entries(2, 3, (200, 202), &peers), text);
+        assert_eq!(faulty_entries(2, 3, 200..=202, &peers), text);
         assert_eq!(
-            faulty_entries(2, 1, (5, 5), &BTreeSet::new()),
+            faulty_entries(2, 1, 5..=5, &BTreeSet::new()),
             "node 2 has faulty entry 5; fetching it from its peers"
         );
         let took = Duration::from_millis(810);

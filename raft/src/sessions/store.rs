@@ -31,6 +31,17 @@ struct Session {
     replies: BTreeMap<u64, Option<Bytes>>,
 }
 
+/// The session fields of a command.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct CommandHeader {
+    /// The id of the session.
+    pub(super) client: u64,
+    /// The number of the command within its session.
+    pub(super) serial: u64,
+    /// The client no longer needs the replies to serials below this.
+    pub(super) answered_below: u64,
+}
+
 /// Whether a command must be applied, or its answer is already known.
 pub(super) enum Begin {
     Fresh,
@@ -58,15 +69,14 @@ impl Table {
         }
     }
 
-    /// Registers a command. `seen` is its entry's index and the maximum number of stored replies.
+    /// Registers the command in entry `index`. Its session keeps at most `replies_max` replies.
     pub(super) fn begin(
         &mut self,
-        client: u64,
-        serial: u64,
-        answered_below: u64,
-        seen: (Index, usize),
+        header: CommandHeader,
+        index: Index,
+        replies_max: usize,
     ) -> Begin {
-        let (index, replies_max) = seen;
+        let CommandHeader { client, serial, answered_below } = header;
         let Some(session) = self.sessions.get_mut(&client) else {
             return Begin::Known(Answer::NoSession);
         };

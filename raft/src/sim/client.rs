@@ -223,7 +223,8 @@ impl Clients {
             if self.clients[at].next_at > now {
                 continue;
             }
-            self.clients[at].next_at = now + between(&mut cluster.rng, self.workload.pause);
+            let (min, max) = self.workload.pause;
+            self.clients[at].next_at = now + between(&mut cluster.rng, min, max);
             match self.clients[at].waiting {
                 Some(waiting) => self.poll_reply(at, waiting, cluster, node_registers),
                 None => self.begin(at, cluster, node_registers),
@@ -292,8 +293,8 @@ impl Clients {
         node_registers: &BTreeMap<NodeId, Arc<Mutex<Registers>>>,
     ) {
         let (node, key) = (self.clients[at].node, waiting.key);
-        let trace_target = (cluster.setting.tracer.clone(), self.clients[at].name);
-        let answer = reply_callback(&self.answers, cluster.clock(), trace_target, waiting);
+        let (tracer, client) = (cluster.setting.tracer.clone(), self.clients[at].name);
+        let answer = reply_callback(&self.answers, cluster.clock(), tracer, client, waiting);
         let command = self.command(at, waiting);
         let Some(process) = cluster.process(node) else { return };
         if let Some(command) = command {
@@ -463,7 +464,8 @@ fn other(cluster: &mut SimCluster) -> NodeId {
 fn reply_callback(
     answers: &Answers,
     clock: Arc<AtomicU64>,
-    (tracer, client): (Tracer, u64),
+    tracer: Tracer,
+    client: u64,
     waiting: Waiting,
 ) -> impl FnOnce(Reply) + Send + 'static + use<> {
     let answers = Arc::clone(answers);

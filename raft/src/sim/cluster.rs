@@ -43,6 +43,7 @@ pub(super) use self::host::Host;
 use super::{
     Micros,
     network::{Network, NetworkConditions, Traffic, between, chance, is_reply},
+    process::ProcessId,
     process::Worker,
     trace::Trace,
     watch::{Check, Checks, End, Violation},
@@ -309,7 +310,7 @@ impl SimCluster {
             let sent = Sent { number: self.sent, generation };
             self.setting.tracer.note(message.from, || trace::sent(sent.number, &message));
             // If the receiver is running, complete the handshake before sending.
-            self.ensure_connected((message.from, generation), message.to);
+            self.ensure_connected(ProcessId { node: message.from, generation }, message.to);
             if lost_state && self.setting.identity_checks {
                 self.lost(sent.number, &message, "its disk forgot promises");
                 continue;
@@ -424,7 +425,8 @@ impl SimCluster {
     }
 
     fn schedule_sync(&mut self, id: NodeId) {
-        let time = between(&mut self.rng, self.setting.sync_time);
+        let (min, max) = self.setting.sync_time;
+        let time = between(&mut self.rng, min, max);
         let Some(host) = self.hosts.get_mut(&id) else { return };
         let wants_sync = host.process.as_ref().is_some_and(super::process::NodeProcess::wants_sync);
         if wants_sync && !host.syncing {

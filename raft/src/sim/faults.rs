@@ -33,7 +33,7 @@ impl SimCluster {
             Kind::Link => self.cut_links(&ids, id),
             Kind::Clog => {
                 let other = ids[self.rng.below(ids.len())];
-                let until = self.now() + between(&mut self.rng, (50_000, 2_000_000));
+                let until = self.now() + between(&mut self.rng, 50_000, 2_000_000);
                 self.network.clog(id, other, until);
             }
             Kind::Heal => self.network.heal(),
@@ -43,7 +43,7 @@ impl SimCluster {
             Kind::Many => self.stop_many(&ids),
             Kind::Cut => self.cut_power_soon(id),
             Kind::Pause => {
-                let length = between(&mut self.rng, (20_000, 2_000_000));
+                let length = between(&mut self.rng, 20_000, 2_000_000);
                 self.pause(id, length);
             }
             Kind::Slow => self.slow(id),
@@ -109,7 +109,7 @@ impl SimCluster {
             0 | 1 => self.stop_process(leader, End::Kill),
             2 => self.stop_process(leader, End::PowerCut),
             3 => {
-                let length = between(&mut self.rng, (500_000, 1_500_000));
+                let length = between(&mut self.rng, 500_000, 1_500_000);
                 self.pause(leader, length);
             }
             _ => ids.iter().for_each(|to| self.network.cut(leader, *to)),
@@ -143,7 +143,7 @@ impl SimCluster {
     fn slow(&mut self, id: NodeId) {
         let hangs = chance(&mut self.rng, 500);
         let factor = 1 + self.rng.next_u64() % 50;
-        let until = self.now() + between(&mut self.rng, (200_000, 4_000_000));
+        let until = self.now() + between(&mut self.rng, 200_000, 4_000_000);
         let Some(host) = self.hosts.get_mut(&id) else { return };
         if hangs {
             host.hangs_until = until;
@@ -245,7 +245,7 @@ impl SimCluster {
                 // A misdirected write: one write is lost, and an unrelated sector is overwritten.
                 let next = When::Kind(Call::Write, disk.count(Call::Write));
                 disk.inject(Fault::once(next, Effect::Lie));
-                misdirect_write(disk, (dir, name), offset / 512, at >> 16);
+                misdirect_write(disk, dir, name, offset / 512, at >> 16);
             }
         }
         self.checks.mark_corrupted(id);
@@ -284,7 +284,7 @@ impl SimCluster {
 }
 
 /// Overwrites one sector of a file with a copy of another.
-fn misdirect_write(disk: &SimFs, (dir, name): (Dir, &str), sector: u64, choice: u64) {
+fn misdirect_write(disk: &SimFs, dir: Dir, name: &str, sector: u64, choice: u64) {
     let Some(mut bytes) = disk.read_file(dir, name) else { return };
     let sectors = bytes.len() / 512;
     let place = |number: u64| usize::try_from(number).unwrap_or(0) % sectors.max(1) * 512;

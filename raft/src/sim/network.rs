@@ -90,9 +90,9 @@ pub(super) fn chance(rng: &mut Rng, thousandths: u64) -> bool {
     thousandths > 0 && (rng.next_u64() % 1000) < thousandths
 }
 
-/// Returns a random number in `low..=high`.
-pub(super) fn between(rng: &mut Rng, (low, high): (u64, u64)) -> u64 {
-    low + rng.next_u64() % (high - low + 1)
+/// Returns a random number in `min..=max`.
+pub(super) fn between(rng: &mut Rng, min: u64, max: u64) -> u64 {
+    min + rng.next_u64() % (max - min + 1)
 }
 
 impl Network {
@@ -148,12 +148,13 @@ impl Network {
             return [None, None];
         }
         let arrives = |rng: &mut Rng| {
-            let mut delay = between(rng, conditions.delay);
+            let (min, max) = conditions.delay;
+            let mut delay = between(rng, min, max);
             if chance(rng, conditions.late) {
                 delay *= 1 + rng.next_u64() % 10;
             }
             if reply && chance(rng, conditions.reply_late) {
-                delay += between(rng, (200_000, 2_200_000));
+                delay += between(rng, 200_000, 2_200_000);
             }
             let link = self.links.get(&(from, to)).copied().unwrap_or_default();
             Some((now + delay).max(link.clogged_until + delay))

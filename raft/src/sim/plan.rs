@@ -214,7 +214,7 @@ impl Plan {
             habits: draw_workload(rng),
             kinds,
             gap: if fast { (5_000, 300_000) } else { (100_000, 1_500_000) },
-            length: between(rng, (3_000_000, 8_000_000)),
+            length: between(rng, 3_000_000, 8_000_000),
             churn: Churn::Any,
             sessions: chance(rng, 500).then(|| limits(rng)),
             core_only: chance(rng, 300),
@@ -260,7 +260,7 @@ impl Plan {
         self.setting.size = if chance(rng, 500) { 3 } else { 5 };
         self.setting.snapshot_every_bytes = 1 << 30;
         self.setting.restart_after = (10_000, 400_000);
-        self.setting.weather.loss = between(rng, (0, 400));
+        self.setting.weather.loss = between(rng, 0, 400);
         self.habits.clients = 1 + rng.next_u64() % 2;
         self.habits.pause = (30_000, 300_000);
         self.habits.reads = 0;
@@ -455,11 +455,11 @@ fn config(rng: &mut Rng) -> Config {
         config.check_quorum = !config.check_quorum;
     }
     if chance(rng, 500) {
-        config.append_bytes_max = between(rng, (30, 1000));
+        config.append_bytes_max = between(rng, 30, 1000);
         config.inflight_max = 1 + rng.below(4);
-        config.inflight_bytes_max = between(rng, (100, 4000));
-        config.unsaved_bytes_max = between(rng, (200, 4000));
-        config.uncommitted_bytes_max = between(rng, (400, 10_000));
+        config.inflight_bytes_max = between(rng, 100, 4000);
+        config.unsaved_bytes_max = between(rng, 200, 4000);
+        config.uncommitted_bytes_max = between(rng, 400, 10_000);
     }
     config
 }

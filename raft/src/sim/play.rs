@@ -286,7 +286,8 @@ impl Run {
     }
 
     fn gap(&mut self) -> Micros {
-        between(&mut self.cluster.rng, self.plan.gap)
+        let (min, max) = self.plan.gap;
+        between(&mut self.cluster.rng, min, max)
     }
 
     fn compare(&mut self) {

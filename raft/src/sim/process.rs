@@ -47,8 +47,14 @@ const CLUSTER: u64 = 7;
 pub(super) const REPAIR_RATE: repair::RepairRate =
     repair::RepairRate { ticks_per_second: 10, bytes_per_second: 1 << 20 };
 
-/// A node id and a generation, which together identify one process.
-pub(super) type ProcessId = (NodeId, u64);
+/// Identifies one process of a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ProcessId {
+    /// The node that the process runs.
+    pub(super) node: NodeId,
+    /// Distinguishes the process from earlier and later processes of the same node.
+    pub(super) generation: u64,
+}
 
 /// The parameters with which a process starts.
 pub(super) struct NodeParams {
@@ -324,7 +330,10 @@ impl NodeProcess {
         self.counters.extend(out.counters);
         self.outbox.repair_requests.extend(out.repair_requests);
         self.outbox.states.extend(out.states);
-        let requester = |to| (to, self.outbox.requesters.get(&to).copied().unwrap_or(0));
+        let requester = |node| ProcessId {
+            node,
+            generation: self.outbox.requesters.get(&node).copied().unwrap_or(0),
+        };
         self.outbox.repair_responses.extend(
             out.repair_responses.into_iter().map(|(to, response)| (requester(to), response)),
         );
@@ -365,7 +374,7 @@ impl NodeProcess {
 
     /// Serves a repair request. The driver answers last-index requests in its next round.
     pub(super) fn on_repair_request(&mut self, by: ProcessId, request: &RepairRequest) {
-        let (from, generation) = by;
+        let ProcessId { node: from, generation } = by;
         self.outbox.requesters.insert(from, generation);
         if matches!(request, RepairRequest::End { .. }) {
             return self.inbox.report(Report::RepairRequest { from, request: request.clone() });

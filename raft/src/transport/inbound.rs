@@ -61,6 +61,15 @@ pub(super) struct Hooks {
     pub(super) routes: Arc<Routes>,
 }
 
+/// Identifies an established connection. A peer has at most one for each purpose.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct ConnectionKey {
+    /// The node that opened the connection.
+    peer: NodeId,
+    /// The purpose that the peer gave in its handshake.
+    purpose: Purpose,
+}
+
 #[derive(Default)]
 struct Connections {
     /// The listening address, to which `stop` connects in order to wake the acceptor thread.
@@ -68,7 +77,7 @@ struct Connections {
     /// The number of connections accepted so far, which is used to number them.
     count: u64,
     /// The number and socket of each established connection.
-    open: BTreeMap<(NodeId, Purpose), (u64, TcpStream)>,
+    open: BTreeMap<ConnectionKey, (u64, TcpStream)>,
     /// Connections that have not completed the handshake, oldest first.
     pending: VecDeque<(u64, TcpStream)>,
 }
@@ -136,8 +145,8 @@ impl Inbound {
 
     /// Closes all inbound connections of a removed peer.
     pub(super) fn disconnect_peer(&self, peer: NodeId) {
-        for ((of, _), (_, socket)) in &self.connections().open {
-            if *of == peer {
+        for (key, (_, socket)) in &self.connections().open {
+            if key.peer == peer {
                 let _gone = socket.shutdown(Shutdown::Both);
             }
         }
@@ -163,7 +172,7 @@ impl Inbound {
 
     /// Makes `stream` the current connection for `key` and closes the previous one. Returns `false`
     /// if the transport is stopping.
-    fn register(&self, key: (NodeId, Purpose), number: u64, stream: TcpStream) -> bool {
+    fn register(&self, key: ConnectionKey, number: u64, stream: TcpStream) -> bool {
         let mut connections = self.connections();
         if self.is_stopped() {
             return false;
@@ -175,7 +184,7 @@ impl Inbound {
     }
 
     /// Removes connection `number`. Returns `false` if a newer one had already replaced it.
-    fn unregister(&self, key: (NodeId, Purpose), number: u64) -> bool {
+    fn unregister(&self, key: ConnectionKey, number: u64) -> bool {
         let mut connections = self.connections();
         let own = connections.open.get(&key).is_some_and(|(open, _)| *open == number);
         if own {
@@ -227,7 +236,7 @@ fn serve(inbound: &Inbound, stream: TcpStream, number: u64) -> io::Result<()> {
     let result = run_handshake(inbound, stream);
     inbound.remove_pending(number);
     let (hello, mut wire) = result.inspect_err(|error| inbound.refuse(None, error))?;
-    let key = (hello.from, hello.purpose);
+    let key = ConnectionKey { peer: hello.from, purpose: hello.purpose };
     wire.socket().finish_handshake(WRITE_TIMEOUT)?;
     if !inbound.register(key, number, wire.socket().handle()?) {
         return Ok(());
@@ -249,7 +258,7 @@ fn serve(inbound: &Inbound, stream: TcpStream, number: u64) -> io::Result<()> {
     if let Err(error) = &ended
         && error.kind() == io::ErrorKind::InvalidData
     {
-        inbound.refuse(Some(key.0), error);
+        inbound.refuse(Some(key.peer), error);
     }
     ended
 }

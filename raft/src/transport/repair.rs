@@ -116,7 +116,7 @@ impl RequestWorker {
             number += 1;
             let peer = self.dialler.peer;
             let response =
-                self.exchange(&mut current, shared, (number, &request)).unwrap_or_else(|error| {
+                self.exchange(&mut current, shared, number, &request).unwrap_or_else(|error| {
                     (current, lock(shared).socket) = (None, None);
                     match error.kind() {
                         io::ErrorKind::InvalidData => self.inbound.refuse(Some(peer), &error),
@@ -135,7 +135,8 @@ impl RequestWorker {
         &self,
         current: &mut Option<Connection>,
         shared: &Mutex<SharedSocket>,
-        (number, request): (u64, &RepairRequest),
+        number: u64,
+        request: &RepairRequest,
     ) -> io::Result<RepairResponse> {
         if !current.as_mut().is_some_and(|open| self.dialler.is_current(open)) {
             *current = Some(self.connect(shared)?);

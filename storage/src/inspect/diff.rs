@@ -266,7 +266,7 @@ impl Comparison {
             present += 1;
             for (a, left) in row.iter().enumerate().take(b) {
                 if let Some(left) = left {
-                    self.pair((a, b), left, right);
+                    self.pair(a, left, b, right);
                 }
             }
         }
@@ -276,13 +276,21 @@ impl Comparison {
         }
     }
 
-    fn pair(&mut self, replicas: (usize, usize), left: &ComparedEntry, right: &ComparedEntry) {
+    /// Compares the entries that two replicas hold at one index, and records any difference.
+    fn pair(
+        &mut self,
+        left_replica: usize,
+        left: &ComparedEntry,
+        right_replica: usize,
+        right: &ComparedEntry,
+    ) {
+        let replicas = (left_replica, right_replica);
         let index = left.id.index;
         let same_id = (left.id.term, left.id.tag) == (right.id.term, right.id.tag);
         let (a, b) = (left.payload, right.payload);
         let payloads_differ = a.len.zip(b.len).is_some_and(|(a, b)| a != b)
             || a.crc.zip(b.crc).is_some_and(|(a, b)| a != b);
-        let are_undamaged = self.undamaged[replicas.0] && self.undamaged[replicas.1];
+        let are_undamaged = self.undamaged[left_replica] && self.undamaged[right_replica];
         if same_id && !payloads_differ {
             if let Some(difference) = self.differences.get_mut(&replicas).filter(|_| are_undamaged)
             {
@@ -291,7 +299,7 @@ impl Comparison {
             return;
         }
         let commit = |at: usize| self.replicas[at].report.summary.hard_state.commit;
-        let committed = are_undamaged && index <= commit(replicas.0).min(commit(replicas.1));
+        let committed = are_undamaged && index <= commit(left_replica).min(commit(right_replica));
         let difference = self.differences.entry(replicas).or_insert(Difference {
             replicas,
             index,

@@ -57,7 +57,7 @@ impl SimCluster {
         let may_rot = |entry: &Entry| {
             let long = entry.payload.len() >= BYTES_MIN;
             let is_command = matches!(Payload::of(entry), Ok(Payload::Command(_)));
-            long && is_command && self.has_intact_copy(id, entry.id, (None, None))
+            long && is_command && self.has_intact_copy(id, entry.id, None, None)
         };
         let chosen: Vec<Entry> = entries.filter(may_rot).collect();
         let payloads: Vec<Bytes> = chosen.iter().map(|entry| entry.payload.clone()).collect();
@@ -97,7 +97,8 @@ impl SimCluster {
         &self,
         id: NodeId,
         entry: EntryId,
-        (lost, next): (Option<NodeId>, Option<&Membership>),
+        lost: Option<NodeId>,
+        next: Option<&Membership>,
     ) -> bool {
         // A joint configuration ends automatically, so consider its successor.
         let in_force = self.checks.memberships.in_force();
@@ -122,7 +123,7 @@ impl SimCluster {
                 || host
                     .corrupt_entries
                     .iter()
-                    .all(|entry| self.has_intact_copy(*id, *entry, (lost, next)))
+                    .all(|entry| self.has_intact_copy(*id, *entry, lost, next))
         })
     }
 

@@ -129,7 +129,7 @@ impl SimCluster {
     /// Passes a message to its receiver, if that is running and has accepted the sender.
     fn take(&mut self, sent: Sent, message: Message) {
         let (from, to) = (message.from, message.to);
-        if self.ensure_connected((from, sent.generation), to) {
+        if self.ensure_connected(ProcessId { node: from, generation: sent.generation }, to) {
             return self.step(sent.number, message);
         }
         let down = self.hosts.get(&to).is_none_or(|host| host.process.is_none());

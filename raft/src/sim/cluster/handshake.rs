@@ -10,7 +10,7 @@
 use super::{Host, SimCluster};
 use crate::{
     message::NodeId,
-    sim::{lock, watch::violation},
+    sim::{lock, process::ProcessId, watch::violation},
     transport::{Handshaker, Lane, VERSION, VERSION_3, Verdict},
 };
 
@@ -66,20 +66,17 @@ impl SimCluster {
         for other in self.ids() {
             let is_available = self.hosts.get(&other).is_some_and(|host| !host.paused);
             if self.are_linked(id, other) && is_available && other != id {
-                self.ensure_connected((id, generation), other);
+                self.ensure_connected(ProcessId { node: id, generation }, other);
             }
         }
     }
 
-    /// Returns whether `to` accepts messages from this process of `from`, and performs the
-    /// handshake if they have not connected yet.
-    pub(super) fn ensure_connected(
-        &mut self,
-        (from, generation): (NodeId, u64),
-        to: NodeId,
-    ) -> bool {
+    /// Returns whether `to` accepts messages from `sender`, and performs the handshake if they have
+    /// not connected yet.
+    pub(super) fn ensure_connected(&mut self, sender: ProcessId, to: NodeId) -> bool {
+        let ProcessId { node: from, generation } = sender;
         let (Some(a), Some(b)) = (self.hosts.get(&from), self.hosts.get(&to)) else { return false };
-        if let Some(known) = b.handshakes.get(&(from, generation)) {
+        if let Some(known) = b.handshakes.get(&sender) {
             return *known;
         }
         let (Some(one), Some(other)) = (&a.process, &b.process) else { return false };
@@ -92,14 +89,13 @@ impl SimCluster {
         let refused = perform_handshake(one, other, version);
         let accepted = refused.is_none() || !self.setting.identity_checks;
         let connected = (one.counters.connected(to), other.counters.connected(from));
-        let other_generation = b.generation;
-        let both =
-            [(to, (from, generation), connected.1), (from, (to, other_generation), connected.0)];
+        let receiver = ProcessId { node: to, generation: b.generation };
+        let both = [(to, sender, connected.1), (from, receiver, connected.0)];
         for (id, key, connected) in both {
             if let Some(host) = self.hosts.get_mut(&id) {
                 host.handshakes.insert(key, accepted);
                 if accepted && version >= VERSION {
-                    host.connected.insert(key.0, connected);
+                    host.connected.insert(key.node, connected);
                 }
             }
         }
@@ -119,7 +115,8 @@ impl SimCluster {
     /// Delivers a new rollback counter to a peer, if the peer is reachable.
     pub(super) fn send_counter(&mut self, from: NodeId, to: NodeId, number: u64) {
         let Some(generation) = self.hosts.get(&from).map(|host| host.generation) else { return };
-        if self.are_linked(from, to) && self.ensure_connected((from, generation), to) {
+        let sender = ProcessId { node: from, generation };
+        if self.are_linked(from, to) && self.ensure_connected(sender, to) {
             let receiver = self.hosts.get(&to).filter(|host| !host.paused);
             if let Some(process) = receiver.and_then(|host| host.process.as_ref()) {
                 process.handshaker.counters.on_peer_counter(from, number);

@@ -24,7 +24,7 @@ use crate::{
     sim::{
         Micros,
         network::{between, chance},
-        process::{NodeParams, NodeProcess, Worker},
+        process::{NodeParams, NodeProcess, ProcessId, Worker},
         watch::{Checks, End, Started, violation},
     },
     trace::What,
@@ -48,7 +48,7 @@ pub(in crate::sim) struct Host {
     pub(in crate::sim) late_ticks: u32,
     pub(in crate::sim) backlog: Vec<(Sent, Message)>,
     /// The processes with which a handshake was made, and whether it succeeded.
-    pub(super) handshakes: BTreeMap<(NodeId, u64), bool>,
+    pub(super) handshakes: BTreeMap<ProcessId, bool>,
     /// The connected peers that can receive rollback counters.
     pub(super) connected: BTreeMap<NodeId, Connected>,
     pub(in crate::sim) round_scheduled: bool,
@@ -199,7 +199,8 @@ impl Host {
 impl SimCluster {
     /// Stops a process, and schedules its restart after a random delay.
     pub(in crate::sim) fn stop_process(&mut self, id: NodeId, end: End) {
-        let wait = between(&mut self.rng, self.setting.restart_after);
+        let (min, max) = self.setting.restart_after;
+        let wait = between(&mut self.rng, min, max);
         self.stop_for(id, end, wait);
     }
 

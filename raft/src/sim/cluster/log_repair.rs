@@ -177,10 +177,12 @@ impl SimCluster {
         if self.setting.patient_bug == Some(PatientBug::UncommittedCut) {
             response.commit = Index::MAX;
         }
-        if let Err(error) = pending_repair
-            .progress
-            .on_response(&mut pending_repair.damaged_log, (from, &request, response))
-        {
+        if let Err(error) = pending_repair.progress.on_response(
+            &mut pending_repair.damaged_log,
+            from,
+            &request,
+            response,
+        ) {
             if !host.disk_had_faults() && host.cut_at.is_none() {
                 let text = format!("node {id} cannot store the response to {request:?}: {error}");
                 return self.record_check(violation(23, text));

@@ -24,7 +24,7 @@ impl SimCluster {
         let rate = match self.rng.below(4) {
             0 => slow,
             1 => fast,
-            _ => between(&mut self.rng, self.setting.rates),
+            _ => between(&mut self.rng, slow, fast),
         };
         let joining = id > self.setting.size;
         let uses_protocol_3 = chance(&mut self.rng, self.setting.old_nodes);

@@ -51,13 +51,14 @@ impl SimCluster {
             let route = Route { from, to, reply: !state.wants_reply };
             let arrivals = self.network.arrivals_on(route, self.now, &mut self.rng);
             for at in arrivals.into_iter().flatten() {
-                self.schedule(at, Event::State((from, generation), to, Box::new(state.clone())));
+                let sender = ProcessId { node: from, generation };
+                self.schedule(at, Event::State(sender, to, Box::new(state.clone())));
             }
         }
     }
 
     pub(super) fn deliver_state(&mut self, sender: ProcessId, to: NodeId, state: PeerState) {
-        let (from, _) = sender;
+        let from = sender.node;
         let understands = self.hosts.get(&to).is_some_and(|host| !host.is_earlier_release);
         if !understands || !self.network.is_link_up(from, to) || !self.ensure_connected(sender, to)
         {

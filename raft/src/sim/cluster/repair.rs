@@ -29,7 +29,8 @@ impl SimCluster {
                 format!("{id} -> {to} repair request: {request:?}")
             });
             if let Some(at) = self.repair_arrival(id, to) {
-                self.schedule(at, Event::RepairRequest((id, generation), to, Box::new(request)));
+                let by = ProcessId { node: id, generation };
+                self.schedule(at, Event::RepairRequest(by, to, Box::new(request)));
             }
         }
     }
@@ -37,8 +38,9 @@ impl SimCluster {
     /// Returns the arrival time of a repair message, or `None` if it is lost.
     fn repair_arrival(&mut self, from: NodeId, to: NodeId) -> Option<u64> {
         let conditions = &self.network.conditions;
-        let (delay, late, loss) = (conditions.delay, conditions.late, conditions.loss);
-        let delay = between(&mut self.rng, delay);
+        let (late, loss) = (conditions.late, conditions.loss);
+        let (min, max) = conditions.delay;
+        let delay = between(&mut self.rng, min, max);
         let factor = if chance(&mut self.rng, late) { 1 + self.rng.next_u64() % 10 } else { 1 };
         let lost = chance(&mut self.rng, loss) || !self.are_linked(from, to);
         (!lost).then_some(self.now + delay * factor)
@@ -51,8 +53,8 @@ impl SimCluster {
         id: NodeId,
         request: &RepairRequest,
     ) {
-        let is_admitted = self.is_recovering(by.0) || self.ensure_connected(by, id);
-        if !is_admitted || !self.are_linked(by.0, id) {
+        let is_admitted = self.is_recovering(by.node) || self.ensure_connected(by, id);
+        if !is_admitted || !self.are_linked(by.node, id) {
             return;
         }
         let skips_anchor_check = self.setting.patient_bug == Some(PatientBug::AnyStretch);
@@ -84,7 +86,7 @@ impl SimCluster {
         repair_responses: Vec<(ProcessId, RepairResponse)>,
     ) {
         for (to, response) in repair_responses {
-            if let Some(at) = self.repair_arrival(id, to.0) {
+            if let Some(at) = self.repair_arrival(id, to.node) {
                 self.schedule(at, Event::RepairResponse(id, to, Box::new(response)));
             }
         }
@@ -94,9 +96,10 @@ impl SimCluster {
     pub(super) fn deliver_repair_response(
         &mut self,
         from: NodeId,
-        (id, generation): ProcessId,
+        to: ProcessId,
         response: RepairResponse,
     ) {
+        let ProcessId { node: id, generation } = to;
         self.trace.note(self.now, &[from, id, 30], || {
             format!("{from} -> {id} repair response: {response:?}")
         });

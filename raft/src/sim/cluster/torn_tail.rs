@@ -47,7 +47,7 @@ impl SimCluster {
         } else if self.tear_tail(id).is_some()
             && let Some(leader) = self.leader().filter(|_| chance(&mut self.rng, 600))
         {
-            let wait = between(&mut self.rng, (100_000, 2_500_000));
+            let wait = between(&mut self.rng, 100_000, 2_500_000);
             self.stop_for(leader, End::Kill, wait);
         }
     }

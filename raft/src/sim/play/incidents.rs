@@ -51,7 +51,7 @@ impl Run {
     fn blackout(&mut self) -> Check {
         for _ in 0..3 {
             self.cluster.ids().into_iter().for_each(|id| self.cluster.cut_power_and_flag(id));
-            let uptime = between(&mut self.cluster.rng, (SECOND / 5, SECOND));
+            let uptime = between(&mut self.cluster.rng, SECOND / 5, SECOND);
             self.run_for(uptime);
         }
         self.serves_within(5 * SECOND, "although all nodes returned after a power cut")
@@ -84,8 +84,8 @@ impl Run {
         let healthy = self.run_for(2 * SECOND);
         // A delay of a few ticks is too short for a transfer, but must not cost throughput either.
         let is_mild = chance(&mut self.cluster.rng, 400);
-        let range = if is_mild { (SECOND / 40, SECOND / 20) } else { (SECOND / 5, SECOND) };
-        let delay = between(&mut self.cluster.rng, range);
+        let (min, max) = if is_mild { (SECOND / 40, SECOND / 20) } else { (SECOND / 5, SECOND) };
+        let delay = between(&mut self.cluster.rng, min, max);
         self.delay_syncs(&[leader], delay);
         let at_once = self.run_for(2 * SECOND);
         self.run_for(7 * SECOND);
@@ -97,7 +97,7 @@ impl Run {
 
     fn slow_disks(&mut self, leader: NodeId) -> Check {
         let terms = self.cluster.checks.terms_led();
-        let delay = between(&mut self.cluster.rng, (SECOND / 4, SECOND));
+        let delay = between(&mut self.cluster.rng, SECOND / 4, SECOND);
         self.delay_syncs(&self.cluster.ids(), delay);
         expect(self.run_for(10 * SECOND) > 0, "no write completed on slow disks")?;
         expect(self.cluster.checks.terms_led() == terms, "leadership moved between equal disks")?;
@@ -143,7 +143,7 @@ impl Run {
         let (dead, live) = others.split_at(others.len() / 2);
         dead.iter().for_each(|id| self.stop(*id));
         // Often too short for the leader to have noticed.
-        let downtime = between(&mut self.cluster.rng, (5_000, SECOND));
+        let downtime = between(&mut self.cluster.rng, 5_000, SECOND);
         self.run_for(downtime);
         let ids = BTreeSet::from([leader, dead[0]]);
         let unsafe_changes =
