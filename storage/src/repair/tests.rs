@@ -211,3 +211,46 @@ fn a_repair_writes_no_batch_that_is_too_long_to_read() {
     let written = writer.write(0, Op::Entries(entries.into()));
     assert!(matches!(written, Err(Error::TooLarge { max: BATCH_LEN_MAX, .. })), "{written:?}");
 }
+
+/// Entries 1 to 10, and an unmarked snapshot of another entry 5: it has the same term, but another
+/// tag. Entry 8 has a marked snapshot, and the log starts at entry 4.
+fn with_snapshot_of_another_leader() -> (SimFs, u64) {
+    let fs = SimFs::new(1);
+    let mut log = Log::create_on(Arc::new(fs.clone()), options().snapshots_kept(2)).unwrap();
+    log.append_commands(1, ["kept"; 10]).unwrap();
+    log.save_commit(10).unwrap();
+    let other_leader = EntryId { tag: 2, ..log.id_at(5).unwrap() };
+    let _unmarked = log.snapshots().begin(other_leader, b"").unwrap().commit().unwrap();
+    let mark = log.snapshots().begin(log.id_at(8).unwrap(), b"").unwrap().commit().unwrap();
+    let mark_offset = log.wal().writer().stream.offsets().end();
+    log.mark_snapshot(mark).unwrap();
+    log.trim_prefix(4).unwrap();
+    log.append_commands(1, ["last"]).unwrap();
+    log.close().unwrap();
+    (fs, mark_offset)
+}
+
+fn assert_marks_no_snapshot_of_another_leader(fs: &SimFs) {
+    let steps = plan(fs, &Ask::default()).unwrap().steps;
+    let marks_it = |step: &Step| matches!(step, Step::FallBack(Some(id)) if id.tag == 2);
+    if steps.iter().any(marks_it) {
+        repaired(fs);
+        let (log, _) = Log::open_on(Arc::new(fs.clone()), options()).unwrap();
+        let marked = log.snapshot_mark().unwrap().id;
+        assert_eq!(marked, log.id_at(marked.index).unwrap());
+    }
+}
+
+#[test]
+fn a_corrupt_snapshot_is_not_replaced_by_one_with_another_tag() {
+    let (fs, _) = with_snapshot_of_another_leader();
+    fs.flip_bit(Dir::Snapshots, &crate::layout::snapshot_name(8, 1), 20, 3);
+    assert_marks_no_snapshot_of_another_leader(&fs);
+}
+
+#[test]
+fn a_lost_mark_is_not_restored_from_a_snapshot_with_another_tag() {
+    let (fs, mark_offset) = with_snapshot_of_another_leader();
+    fs.flip_bit(Dir::Root, FILE, mark_offset + 20, 3);
+    assert_marks_no_snapshot_of_another_leader(&fs);
+}

@@ -115,7 +115,7 @@ impl LogPlanner<'_> {
         intact.filter(move |id| {
             let prev = ledger.state.prev.filter(|prev| prev.index == id.index);
             let in_log = prev.or_else(|| ledger.id(id.index));
-            id.index.saturating_add(1) >= first && in_log.is_none_or(|entry| entry.term == id.term)
+            id.index.saturating_add(1) >= first && in_log.is_none_or(|entry| entry == *id)
         })
     }
 }
