@@ -333,8 +333,10 @@ impl Finding {
     }
 
     /// Returns a value that is equal for the same problem found in two passes.
-    pub(crate) fn identity(&self) -> (Code, u64, &Path) {
-        (self.code, self.offset, &self.file)
+    pub(crate) fn identity(&self) -> (Code, u64, Option<&Path>) {
+        // These describe a log's state, and name whichever segment is the newest during the pass.
+        let is_about_state = matches!(self.code, Code::W403 | Code::W404 | Code::W504);
+        (self.code, self.offset, (!is_about_state).then_some(&self.file))
     }
 }
 

@@ -219,3 +219,16 @@ fn non_zero_padding_is_a_warning() {
     flip(&fs, top, behind_state);
     opens(&fs).expect("open ignores padding");
 }
+
+#[test]
+fn an_inconsistent_state_is_reported_although_the_writer_rotates_between_passes() {
+    let fs = SimFs::new(1);
+    let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
+    log.append(&entries(1..10, 1)).unwrap();
+    let mark = log.snapshots().begin(log.id_at(3).unwrap(), b"").unwrap().commit().unwrap();
+    log.mark_snapshot(mark).unwrap();
+    log.trim_before(7).unwrap();
+    log.sync().unwrap();
+    let report = verify(&fs, VerifyOptions::new(), &mut |_| log.rotate_now().unwrap()).unwrap();
+    assert!(codes(&report).contains(&(Code::W504, Severity::Error)), "{report}");
+}
