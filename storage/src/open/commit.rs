@@ -3,7 +3,7 @@
 //! After `open` has read everything, this module creates the successor segment through
 //! `write::successor`. Renaming it into place is the commit point. Before that, the only files
 //! deleted are temporary files and, on a full disk, index files (which can be rebuilt) and segments
-//! that durable batches or a durable successor have made obsolete.
+//! that a durable successor has replaced.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -198,8 +198,8 @@ impl<'a> Committer<'a> {
         Ok(())
     }
 
-    /// Frees space on a full disk by deleting the index files and the segments outside the chain,
-    /// which recovery does not need. Returns whether it deleted anything.
+    /// Frees space on a full disk by deleting replaced segments and index files, which recovery
+    /// does not need. Returns whether it deleted anything.
     fn free_space(&mut self) -> bool {
         // DURABILITY: makes the name of the newest segment durable, because it holds the only other
         // copy of the batches deleted below. `prepare` may have failed before its own sync.
@@ -208,10 +208,6 @@ impl<'a> Committer<'a> {
         }
         let count = self.removed.len();
         self.remove(self.replaced(), self.found.indexes.keys());
-        // DURABILITY: the trim or truncation that released the other segments may be in the tail.
-        if self.wal.rotator().verify_tail() {
-            self.remove_leftovers();
-        }
         self.removed.len() > count
     }
 

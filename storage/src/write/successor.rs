@@ -26,7 +26,6 @@ use std::sync::{Arc, MutexGuard};
 use self::{
     create::{CreateError, CreatedSegment, SegmentFactory, SuccessorPlan},
     handover::{GroupVersions, Handover, replay_tail},
-    verify::verify_in_place,
 };
 use crate::{
     batch::Format,
@@ -123,11 +122,6 @@ impl<'a> Rotator<'a> {
     pub(crate) fn commit_open(mut self, replaces: bool) -> Result<()> {
         let replacement = replaces.then(|| self.replacement(u64::MAX)).flatten();
         self.switch(replacement.unwrap_or_else(|| self.after_failure()), SpaceClass::Vote)
-    }
-
-    /// Makes all batches of the newest segment durable where they are. Returns whether that worked.
-    pub(crate) fn verify_tail(&self) -> bool {
-        verify_in_place(&*self.wal.fs, self.active(), &self.after_failure()).is_ok()
     }
 
     /// Switches to a new segment after a failed write or sync, copying the tail from memory.

@@ -386,3 +386,57 @@ fn failed_syncs_retain_no_memory_without_readers() {
     let trimmed = Arc::strong_count(&payload) - 1;
     assert!(live <= 1 && trimmed <= 1, "{live}, then {trimmed} in {}", segment_count(&fs));
 }
+
+#[test]
+fn iterators_of_all_earlier_versions_survive_repeated_failures() {
+    let base = || options(512 << 10).recent_max(0).gather_always(true);
+    let mapped = base().read_mode(crate::ReadMode::Mapped);
+    let modes = [
+        base(),
+        #[cfg(feature = "encryption")]
+        mapped.clone().keys([crate::MasterKey::new([1; 32])]),
+        mapped,
+    ];
+    let faults = [(Call::Write, Effect::Torn(900, EIO)), (Call::Sync, Effect::Fail(EIO))];
+    for options in modes {
+        for ((call, effect), kept) in faults.into_iter().flat_map(|f| (0..5).map(move |k| (f, k))) {
+            let fs = SimFs::new(1);
+            let groups = Groups::create_on(Arc::new(fs.clone()), options.clone()).unwrap();
+            let (mut log, mut other) = (groups.add(1).unwrap(), groups.add(2).unwrap());
+            let append = |log: &mut Log, len| log.append_commands(1, vec![vec![7; len]; 5]);
+            append(&mut log, 500).unwrap();
+            let old = log.incarnation();
+            log.rotate_now().unwrap();
+            let mut iterators = Vec::new();
+            let mut record = |log: &Log| {
+                let all = || log.entries(log.first_log_index()..log.next_log_index(), u64::MAX);
+                iterators.push((all(), all().collect::<crate::Result<Vec<_>>>().unwrap()));
+            };
+            append(&mut log, 600).unwrap();
+            record(&log);
+            groups.engine.wal().reclaimer().rewrite_readable(old).unwrap();
+            record(&log);
+            log.truncate_from(8).unwrap();
+            append(&mut log, 700).unwrap();
+            record(&log);
+            log.truncate_from(10).unwrap();
+            record(&log);
+            log.trim_before(10).unwrap();
+            append(&mut log, 800).unwrap();
+            record(&log);
+            let (iterator, expected) = iterators.swap_remove(kept);
+            drop((iterators, log));
+            for _ in 0..2 {
+                append(&mut other, 900).unwrap();
+                let when = When::Kind(call, fs.count(call));
+                fs.inject(Fault { when, effect, lasting: false });
+                let _ = groups.remove(1);
+                other.sync().unwrap();
+                (0..4).for_each(|_| _ = other.run_worker(ROUND));
+                fs.evict_clean();
+            }
+            let found: crate::Result<Vec<_>> = iterator.collect();
+            assert!(found.unwrap() == expected, "{effect:?} {kept}");
+        }
+    }
+}

@@ -453,13 +453,3 @@ fn a_hold_after_a_read_only_open_does_not_use_up_the_last_standby_file() {
     let resumed = resumed.reduce(Result::or).unwrap();
     assert!(resumed.is_ok(), "{resumed:?}: {:?} {:?}", fs.names(Dir::Root), fs.names(Dir::Tmp));
 }
-
-#[test]
-fn without_standby_files_an_open_deletes_the_segments_that_the_log_no_longer_needs() {
-    let mut store = Store::create(SINGLE).fill(4).restart();
-    store.logs[0].truncate_from(1).unwrap();
-    store.logs[0].sync().unwrap();
-    let names = store.fs.names(Dir::Tmp);
-    names.iter().for_each(|name| store.fs.remove_file(Dir::Tmp, name));
-    store.restart().assert_recovers();
-}
