@@ -280,7 +280,7 @@ impl Version {
     /// Records that the batch at `offset` of the active segment rewrote live entries. This is not a
     /// write by the group, so `seq` is unchanged.
     pub(crate) fn record_rewrite(&mut self, run: &AppendedRun, offset: u64) {
-        self.index.record_rewrite(self.state.first, run, offset);
+        self.index.record_rewrite(self.state.first..self.state.next, run, offset);
     }
 
     /// Applies the changes of the batch at `offset` of the active segment.

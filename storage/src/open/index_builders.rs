@@ -23,9 +23,9 @@ impl IndexBuilders {
     /// Creates a builder for each group listed in the segment's State.
     pub(super) fn of(outline: &SegmentOutline) -> Self {
         let builders = outline.rows.iter().map(|(&number, row)| {
-            // A substitute for a lost row does not tell where the log ends.
-            let is_lost = outline.lost.rows.contains(&number);
-            (number, EntryIndexBuilder::new(if is_lost { Index::MAX } else { row.state.next }))
+            // State may not tell where a corrupt log ends, and a repair may need all of its entries.
+            let is_corrupt = row.corruption.is_some() || outline.lost.rows.contains(&number);
+            (number, EntryIndexBuilder::new(if is_corrupt { Index::MAX } else { row.state.next }))
         });
         Self(builders.collect())
     }

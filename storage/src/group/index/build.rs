@@ -67,16 +67,22 @@ impl EntryIndexBuilder {
         let mut entry_index = EntryIndex::new(active);
         spans.reverse();
         runs.reverse();
-        runs.dedup_by(|later, run| (later.term, later.tag) == (run.term, run.tag));
-        (entry_index.sealed, entry_index.runs) = (Arc::new(spans), Arc::new(runs));
         // The newest location wins. A rewrite and its original describe the same entries.
         for (segment, run) in rewritten.iter().rev() {
             refills.retain(|index, (refill, _): &mut (Arc<Segment>, u32)| {
                 !(run.first.index..run.next).contains(index) || refill.id() > segment.id()
             });
             entry_index.rewritten.insert(segment, *run);
-            entry_index.record_ids(run);
         }
+        if !rewritten.is_empty() {
+            // If a truncation was lost, an older segment may have other IDs for these indexes.
+            runs.retain(|run| entry_index.rewritten.at(run.first).is_none());
+            runs.extend(entry_index.rewritten.first_ids().map(TermRun::of));
+            runs.sort_by_key(|run| run.first);
+        }
+        runs.dedup_by(|later, run| (later.term, later.tag) == (run.term, run.tag));
+        entry_index.sealed = Arc::new(spans);
+        entry_index.runs = Arc::new(runs);
         entry_index.refills = Arc::new(refills);
         entry_index
     }

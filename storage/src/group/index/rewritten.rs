@@ -7,7 +7,7 @@
 //!
 //! Index lookups check these runs first, because the newest location of an entry wins.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
 use super::{EntryIndex, IndexRow, SealedSpan, TermRun, narrow_offset};
 use crate::{
@@ -67,6 +67,11 @@ impl RewrittenRuns {
             at = run.next;
         }
         None
+    }
+
+    /// Returns the ID of the first entry of each run, in order.
+    pub(super) fn first_ids(&self) -> impl Iterator<Item = EntryId> {
+        self.0.values().map(|(_, run)| run.first)
     }
 
     /// Returns the runs stored in `segment`.
@@ -216,15 +221,15 @@ impl EntryIndex {
         }
     }
 
-    /// Records that the batch at `offset` of the active segment rewrote `run`. The log starts at
-    /// `first`.
-    pub(crate) fn record_rewrite(&mut self, first: Index, run: &AppendedRun, offset: u64) {
-        let rewritten = RewrittenRun::of(run, offset);
+    /// Records that the batch at `offset` of the active segment rewrote `run`. The log holds the
+    /// entries `live`.
+    pub(crate) fn record_rewrite(&mut self, live: Range<Index>, run: &AppendedRun, offset: u64) {
+        let (rewritten, first) = (RewrittenRun::of(run, offset), live.start);
         self.rewritten.insert(&self.active, rewritten);
         // The insert can leave part of an older run that lies entirely before `first`. Remove that
         // part, because it would prevent the deletion of its segment.
         self.rewritten.trim(first);
-        self.record_ids(&rewritten);
+        self.record_ids(&rewritten, live.end);
         let range = run.first.index..rewritten.next;
         if self.refills.range(range.clone()).next().is_some() {
             Arc::make_mut(&mut self.refills).retain(|index, _| !range.contains(index));
@@ -232,20 +237,21 @@ impl EntryIndex {
         self.release_rewritten(first);
     }
 
-    /// Makes the term runs agree with a rewritten run. They can differ during recovery, because the
-    /// segment that recorded these IDs, or that truncated older ones, may be deleted or lost.
-    pub(super) fn record_ids(&mut self, rewritten: &RewrittenRun) {
+    /// Makes the term runs agree with a rewritten run, in a log that ends before `end`. They can
+    /// differ during recovery, because the segment that recorded these IDs, or that truncated older
+    /// ones, may be deleted or lost.
+    fn record_ids(&mut self, rewritten: &RewrittenRun, end: Index) {
         let RewrittenRun { first, next, .. } = *rewritten;
         let count_before = |index| self.runs.partition_point(|run| run.first < index);
-        if self.id(first.index) == Some(first)
-            && count_before(first.index + 1) == count_before(next)
-        {
+        let has_one_run = count_before(first.index + 1) == count_before(next);
+        if has_one_run && self.id(first.index) == Some(first) {
             return;
         }
-        let after = next.saturating_add(1);
-        let following = self.id(next).filter(|_| self.covers(next, after));
-        let replaced = count_before(first.index)..count_before(after);
-        let runs = std::iter::once(first).chain(following).map(TermRun::of);
+        let replaced = count_before(first.index)..count_before(next.saturating_add(1));
+        // The entries from `next` on keep their IDs.
+        let following = self.runs[..replaced.end].last().filter(|_| next < end);
+        let following = following.map(|run| TermRun { first: next, ..*run });
+        let runs = std::iter::once(TermRun::of(first)).chain(following);
         Arc::make_mut(&mut self.runs).splice(replaced, runs);
     }
 

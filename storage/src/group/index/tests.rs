@@ -491,3 +491,30 @@ fn newer_entries_replace_older_ones_even_if_the_truncation_between_them_is_lost(
     index.trim(14);
     assert_eq!(index.oldest(), None);
 }
+
+#[test]
+fn rewritten_runs_with_one_term_become_one_term_run() {
+    let run = |index| {
+        let first = EntryId { index, term: 1, tag: 0 };
+        RewrittenRun { first, next: index + 1, offset: 8192, bytes: 1 }
+    };
+    let rewritten = (1..=1000).map(run).collect();
+    let mut builder = EntryIndexBuilder::new(1001);
+    builder.add(&segment(1), SegmentIndex { rewritten, ..SegmentIndex::default() }, None);
+    assert_eq!(builder.build(segment(2)).runs.len(), 1);
+}
+
+#[test]
+fn rewrites_that_fill_a_hole_keep_the_ids_of_later_entries() {
+    let id = |index, tag| EntryId { index, term: 1, tag };
+    let run = |index, next| RewrittenRun { first: id(index, 0), next, offset: 8192, bytes: 1 };
+    let rewritten = vec![run(1, 5), run(9, 12)];
+    let mut builder = EntryIndexBuilder::new(12);
+    builder.add(&segment(1), SegmentIndex { rewritten, ..SegmentIndex::default() }, None);
+    let mut index = builder.build(segment(2));
+    for first in [5, 7] {
+        index.record_rewrite(1..12, &AppendedRun { first: id(first, 7), count: 2, bytes: 1 }, 8192);
+    }
+    let tags: Vec<u64> = (1..12).map(|at| index.id(at).unwrap().tag).collect();
+    assert_eq!(tags, [0, 0, 0, 0, 7, 7, 7, 7, 0, 0, 0]);
+}

@@ -200,3 +200,54 @@ fn a_group_that_trimmed_past_a_lost_truncation_is_not_corrupt() {
         assert!(groups.get(1).is_ok(), "is_sealed={is_sealed}: {report}");
     }
 }
+
+fn append_tagged(log: &mut Log, tag: u64, count: u64) {
+    let next = log.next_log_index();
+    // Two of these entries fill a rewrite batch.
+    let entry = |index| Entry::with_id(crate::EntryId { index, term: 1, tag }, vec![7; 2000]);
+    log.write(crate::Batch::new().append((next..next + count).map(entry))).unwrap();
+}
+
+fn tags(log: &Log) -> Vec<u64> {
+    (1..log.next_log_index()).map(|index| log.id_at(index).unwrap().tag).collect()
+}
+
+/// Writes three segments with the tags 0, then 7 and 0, then 0. Returns the first.
+fn write_alternating_tags(log: &mut Log) -> u64 {
+    let first = log.incarnation();
+    append_tagged(log, 0, 4);
+    log.rotate_now().unwrap();
+    append_tagged(log, 7, 2);
+    append_tagged(log, 0, 3);
+    log.rotate_now().unwrap();
+    append_tagged(log, 0, 5);
+    first
+}
+
+#[test]
+fn entries_that_were_rewritten_twice_keep_their_tags() {
+    let (fs, groups) = create();
+    let mut log = groups.add(1).unwrap();
+    let first = write_alternating_tags(&mut log);
+    let expected = tags(&log);
+    let rewrite =
+        |segment| while groups.engine.wal().reclaimer().rewrite_readable(segment).unwrap() > 0 {};
+    // Rewrite the oldest segment each time, as reclamation does.
+    rewrite(first);
+    log.rotate_now().unwrap();
+    rewrite(first + 1);
+    log.rotate_now().unwrap();
+    for (segment, batches) in [(first + 2, 2), (first + 2, 3), (first + 3, 1), (first + 3, 2)] {
+        for _ in 0..batches {
+            assert!(groups.engine.wal().reclaimer().rewrite_readable(segment).unwrap() > 0);
+        }
+        log.rotate_now().unwrap();
+    }
+    log.sync().unwrap();
+    log.reclaim().unwrap();
+    assert_eq!(tags(&log), expected);
+    drop((log, groups));
+    let (_, groups, report) = reopen(&fs);
+    assert!(report.is_clean(), "{report}");
+    assert_eq!(tags(&groups.get(1).unwrap()), expected);
+}
