@@ -146,7 +146,8 @@ impl Codec {
         }
     }
 
-    /// Builds the envelopes for entries of the group `log_id`. They share one buffer and subkey.
+    /// Builds the envelopes for entries of the log whose id is `log_id`. They share one buffer, and
+    /// the key that the cipher derives from their common nonce prefix.
     ///
     /// # Errors
     /// `Io` if no random bytes are available.
@@ -289,7 +290,7 @@ impl fmt::Debug for Decoder {
 }
 
 impl Decoder {
-    /// Returns the payload of the entry `id` in the group `log_id`.
+    /// Returns the payload of the entry `id` in the log whose id is `log_id`.
     ///
     /// The caller has verified the CRC of `envelope`, which does not cover the result of
     /// decompression. A decompressed payload is therefore compared with `checksum`, if given.

@@ -122,7 +122,7 @@ impl Appender {
         if len > max {
             return Err(Error::TooLarge { len, max });
         }
-        // Each thread compresses its own entry. The thread that writes the group encrypts it,
+        // Each thread compresses its own entry. The leader of the write group encrypts it,
         // because the envelope is bound to the index.
         let entry = wal.codec().compress(payload);
         let index = wal.watermark.commit(&self.0, entry, &|| poison_on_panic(wal, || wal.sync()));

@@ -66,8 +66,8 @@ fn one_batch_acknowledges_the_losses_of_all_groups() {
     // No marker proves the last batch durable.
     flip(&fs, segment, "\u{7}\u{7}\u{7}");
     let (fs, groups, report) = reopen(&fs);
-    let told: Vec<_> = report.groups.iter().map(|group| (group.key, group.maybe_lost)).collect();
-    assert_eq!(told.len(), 4, "all groups wrote recently: {report}");
+    let flagged: Vec<_> = report.groups.iter().map(|group| (group.key, group.maybe_lost)).collect();
+    assert_eq!(flagged.len(), 4, "all groups wrote recently: {report}");
     let mut log = groups.get(2).unwrap();
     assert!(log.maybe_lost().is_some());
     log.append_commands(1, ["again"]).unwrap();
