@@ -13,7 +13,7 @@
 //! append 17 term 3      entries up to 17 were appended, the last of term 3
 //! vote 2 term 4         term 4 began, with a vote for 2
 //! trim-tail 12          entries from 12 on were truncated, and a new term began
-//! snapshot 40           a snapshot up to 40 was taken and marked
+//! snapshot 40           a snapshot up to 40 was taken and recorded in the log
 //! trim-prefix 40        entries before 40 were trimmed
 //! ```
 //!
@@ -44,7 +44,7 @@ use std::{
 
 use hardlog::{Error, Log, Options};
 
-use self::{model::Model, steps::Steps};
+use self::{model::Model, steps::Workload};
 
 const USAGE: &str = "\
 usage: ack run DIR STEPS [--segment-size BYTES] [--seed S] [--threads N] [--groups N]
@@ -53,7 +53,7 @@ const SEGMENT_SIZE: u64 = 256 << 10;
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
-    let done = match Command::parse(&args) {
+    let result = match Command::parse(&args) {
         Some(Command::Run { dir, steps, segment_size, seed, threads, groups }) => {
             let options = Options::new().segment_size(segment_size);
             match (groups, threads) {
@@ -64,11 +64,11 @@ fn main() -> ExitCode {
             }
         }
         Some(Command::Check { dir, acks }) => check(&dir, &acks),
-        None => Err(Failure { code: 2, why: USAGE.to_owned() }),
+        None => Err(Failure { code: 2, message: USAGE.to_owned() }),
     };
-    let Err(Failure { code, why }) = done else { return ExitCode::SUCCESS };
+    let Err(Failure { code, message }) = result else { return ExitCode::SUCCESS };
     // If stderr is closed, the exit code still reports the failure.
-    let _ = writeln!(std::io::stderr(), "{why}");
+    let _ = writeln!(std::io::stderr(), "{message}");
     ExitCode::from(code)
 }
 
@@ -79,7 +79,7 @@ enum Command {
 
 impl Command {
     fn parse(args: &[String]) -> Option<Self> {
-        let (words, mut rest) = args.split_at(args.len().min(match args.first()?.as_str() {
+        let (positional, mut rest) = args.split_at(args.len().min(match args.first()?.as_str() {
             "run" => 3,
             "check" => 2,
             _ => return None,
@@ -97,7 +97,7 @@ impl Command {
             }
             rest = more;
         }
-        match words {
+        match positional {
             _ if !rest.is_empty() => None,
             [_, dir, steps] => {
                 let steps = steps.parse().ok()?;
@@ -112,12 +112,13 @@ impl Command {
 /// An exit code and its message.
 struct Failure {
     code: u8,
-    why: String,
+    message: String,
 }
 
 impl Failure {
-    fn of(self, group: u64) -> Self {
-        Self { why: format!("g{group}: {}", self.why), ..self }
+    /// Prefixes the message with the group's key.
+    fn in_group(self, group: u64) -> Self {
+        Self { message: format!("g{group}: {}", self.message), ..self }
     }
 }
 
@@ -125,7 +126,7 @@ impl From<Error> for Failure {
     fn from(e: Error) -> Self {
         let found = Error::find_in(&e);
         let corrupt = matches!(found, Some(Error::Corrupt(_) | Error::Faulty { .. }));
-        Self { code: if corrupt { 10 } else { 1 }, why: e.to_string() }
+        Self { code: if corrupt { 10 } else { 1 }, message: e.to_string() }
     }
 }
 
@@ -136,8 +137,9 @@ impl From<std::io::Error> for Failure {
     }
 }
 
-fn wrong<T>(why: impl fmt::Display) -> Result<T, Failure> {
-    Err(Failure { code: 1, why: why.to_string() })
+/// Returns a failure with exit code 1.
+fn fail<T>(message: impl fmt::Display) -> Result<T, Failure> {
+    Err(Failure { code: 1, message: message.to_string() })
 }
 
 // ---- run
@@ -150,16 +152,16 @@ fn open_or_create(dir: &Path, options: Options) -> Result<Log, Failure> {
 }
 
 fn run(dir: &Path, steps: u64, seed: u64, options: Options) -> Result<(), Failure> {
-    let mut log = Steps::resume(open_or_create(dir, options)?, seed)?;
-    for left in (0..steps).rev() {
-        if log.step()? || left == 0 {
-            log.log.sync()?;
+    let mut workload = Workload::resume(open_or_create(dir, options)?, seed)?;
+    for remaining in (0..steps).rev() {
+        if workload.step()? || remaining == 0 {
+            workload.log.sync()?;
             let mut out = std::io::stdout().lock();
-            out.write_all(log.lines().concat().as_bytes())?;
+            out.write_all(workload.take_lines().concat().as_bytes())?;
             out.flush()?;
         }
     }
-    Ok(log.log.close()?)
+    Ok(workload.log.close()?)
 }
 
 // ---- check
@@ -173,7 +175,9 @@ fn check(dir: &Path, acks: &Path) -> Result<(), Failure> {
     }
     let log = match Log::open(dir, Options::new()) {
         Err(Error::NotALog { .. }) => {
-            return lines.next().map_or(Ok(()), |line| wrong(format!("lost: all, {line:?} first")));
+            return lines.next().map_or(Ok(()), |line| {
+                fail(format!("lost: no log exists, but {line:?} was acknowledged"))
+            });
         }
         opened => opened?.0,
     };

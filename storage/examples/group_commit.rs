@@ -21,11 +21,11 @@ fn main() -> Result<()> {
     let (log, _report) = Log::open(&dir, Options::new().create_if_missing(true))?;
     let appender = log.appender();
     for threads in [1, 4, 16, 64] {
-        let took = write_from(threads, &appender)?;
+        let elapsed = write_from(threads, &appender)?;
         let writes = f64::from(threads * WRITES);
         println!(
             "{threads:>3} threads: {:>8.0} durable writes a second",
-            writes / took.as_secs_f64()
+            writes / elapsed.as_secs_f64()
         );
     }
     log.close()

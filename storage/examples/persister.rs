@@ -69,6 +69,6 @@ fn main() -> Result<()> {
         Entry::new(first, term - 1, "set x 1"),
         Entry::new(first + 1, term, "set z 3"),
     ])?;
-    println!("follower: entry {} is of term {term} now", first + 1);
+    println!("follower: entry {} now has term {term}", first + 1);
     node.log.close()
 }

@@ -8,7 +8,8 @@
 //! ```
 //!
 //! Each thread locks a group, performs a step and waits until it is durable. Log numbers increase
-//! from `--seed` on and determine a log's contents, so a removed log cannot pass for a later one.
+//! from `--seed` on and determine a log's contents, so the checker can distinguish a removed log
+//! from a later one with the same key.
 
 use std::{
     collections::BTreeMap,
@@ -22,26 +23,25 @@ use std::{
 use hardlog::{Batch, Class, Error, Groups, Log, Options, error::GroupError};
 
 use super::{
-    Failure,
+    Failure, fail,
     model::mix,
-    steps::{self, SLOT, Steps, last_step, slot},
-    wrong,
+    steps::{self, STEP_SLOT, Workload, last_step, slot},
 };
 
-/// The slot that marks a log as ended.
-const END: u64 = 3;
+/// The metadata slot that marks a log as ended.
+const END_SLOT: u64 = 3;
 /// The number of groups that are added in one call.
-const AT_ONCE: usize = 100;
+const ADD_BATCH_SIZE: usize = 100;
 /// One step in this many removes its group instead.
-const REMOVE: u64 = 400;
+const REMOVE_ONE_IN: u64 = 400;
 
 /// A directory that many threads write to.
 struct Store {
     groups: Groups,
     /// The default log, which stores the highest log number.
-    own: Mutex<Log>,
-    /// Groups 1, 2 and so on; `None` for a group that must be added.
-    places: Vec<Mutex<Option<Steps>>>,
+    default_log: Mutex<Log>,
+    /// The workloads of groups 1, 2 and so on; `None` for a group that must be added.
+    workloads: Vec<Mutex<Option<Workload>>>,
 }
 
 pub(super) fn run(
@@ -54,27 +54,29 @@ pub(super) fn run(
         Err(Error::NotALog { .. }) => Groups::create(dir, options)?,
         opened => opened?.0,
     };
-    let mut own = groups.own()?;
-    if own.metas().is_empty() && own.last_id().is_none() {
-        own.save_meta(SLOT, Class::Ordered, &seed.to_le_bytes())?;
+    let mut default_log = groups.own()?;
+    if default_log.metas().is_empty() && default_log.last_id().is_none() {
+        default_log.save_meta(STEP_SLOT, Class::Ordered, &seed.to_le_bytes())?;
     }
-    let chance = mix(newest(&own)? ^ mix(seed));
-    let places = repeat_with(|| Mutex::new(None)).take(usize::try_from(count).unwrap_or(0));
-    let store = Store { groups, own: Mutex::new(own), places: places.collect() };
+    let run_seed = mix(highest_number(&default_log)? ^ mix(seed));
+    let workloads = repeat_with(|| Mutex::new(None)).take(usize::try_from(count).unwrap_or(0));
+    let store =
+        Store { groups, default_log: Mutex::new(default_log), workloads: workloads.collect() };
     store.resume()?;
     let work = |thread: u64| {
         let count = steps / threads + u64::from(thread < steps % threads);
-        store.work(mix(chance ^ thread), count)
+        store.work(mix(run_seed ^ thread), count)
     };
     thread::scope(|scope| {
-        let running: Vec<_> = (0..threads).map(|n| scope.spawn(move || work(n))).collect();
-        let done = running.into_iter().map(|thread| thread.join().expect("no panic"));
-        done.collect::<Result<Vec<()>, Failure>>()
+        let handles: Vec<_> = (0..threads).map(|n| scope.spawn(move || work(n))).collect();
+        let results =
+            handles.into_iter().map(|thread| thread.join().expect("a worker thread panicked"));
+        results.collect::<Result<Vec<()>, Failure>>()
     })?;
-    taken(&store.own).sync()?;
-    for (key, place) in (1..).zip(&store.places) {
-        if let Some(mut steps) = taken(place).take() {
-            tell(key, &steps.lines())?;
+    lock(&store.default_log).sync()?;
+    for (key, workload) in (1..).zip(&store.workloads) {
+        if let Some(mut steps) = lock(workload).take() {
+            print_acks(key, &steps.take_lines())?;
         }
     }
     Ok(store.groups.close()?)
@@ -84,95 +86,99 @@ impl Store {
     /// Resumes the existing groups and adds the missing ones.
     fn resume(&self) -> Result<(), Failure> {
         let (mut unnumbered, mut missing) = (Vec::new(), Vec::new());
-        for (key, place) in (1..).zip(&self.places) {
+        for (key, workload) in (1..).zip(&self.workloads) {
             match self.groups.get(key) {
                 Err(Error::Group { why: GroupError::Unknown, .. }) => missing.push(key),
                 log => match log? {
-                    log if log.meta(SLOT).is_none() => unnumbered.push((key, log)),
+                    log if log.meta(STEP_SLOT).is_none() => unnumbered.push((key, log)),
                     log => {
                         // The previous process may have been killed before printing this.
-                        let begun = last_step(&log)?.map(|(_, number)| format!("begin {number}\n"));
-                        tell(key, begun.as_slice())?;
-                        let is_over = log.meta(END).is_some();
-                        let steps = Steps::resume(log, 0)?;
-                        if is_over {
+                        let line = last_step(&log)?.map(|(_, number)| format!("begin {number}\n"));
+                        print_acks(key, line.as_slice())?;
+                        let has_ended = log.meta(END_SLOT).is_some();
+                        let steps = Workload::resume(log, 0)?;
+                        if has_ended {
                             self.end(key, steps)?;
                         } else {
-                            *taken(place) = Some(steps);
+                            *lock(workload) = Some(steps);
                         }
                     }
                 },
             }
         }
-        let mut begun = self.begin(unnumbered)?;
-        for keys in missing.chunks(AT_ONCE) {
+        let mut started = self.begin(unnumbered)?;
+        for keys in missing.chunks(ADD_BATCH_SIZE) {
             let logs = self.groups.add_all(keys.iter().copied())?;
-            begun.extend(self.begin(keys.iter().copied().zip(logs).collect())?);
+            started.extend(self.begin(keys.iter().copied().zip(logs).collect())?);
         }
-        for (key, steps) in begun {
-            *taken(self.place(key)) = Some(steps);
+        for (key, steps) in started {
+            *lock(self.workload(key)) = Some(steps);
         }
         Ok(())
     }
 
-    fn place(&self, key: u64) -> &Mutex<Option<Steps>> {
-        &self.places[usize::try_from(key - 1).expect("it was counted")]
+    fn workload(&self, key: u64) -> &Mutex<Option<Workload>> {
+        &self.workloads[usize::try_from(key - 1).expect("the key is at most the group count")]
     }
 
-    /// Numbers new logs and updates the highest number, in one atomic batch.
-    fn begin(&self, mut logs: Vec<(u64, Log)>) -> Result<Vec<(u64, Steps)>, Failure> {
-        let mut own = taken(&self.own);
-        let numbers = (newest(&own)? + 1..).take(logs.len());
-        let number = |value: Vec<u8>| {
+    /// Assigns numbers to new logs and updates the highest number, in one atomic batch.
+    fn begin(&self, mut logs: Vec<(u64, Log)>) -> Result<Vec<(u64, Workload)>, Failure> {
+        let mut default_log = lock(&self.default_log);
+        let numbers = (highest_number(&default_log)? + 1..).take(logs.len());
+        let slot_batch = |value: Vec<u8>| {
             let mut batch = Batch::new();
-            batch.meta(SLOT, Class::Ordered, value);
+            batch.meta(STEP_SLOT, Class::Ordered, value);
             batch
         };
-        let batches: Vec<Batch> = numbers.clone().map(|n| number(slot(0, n))).collect();
-        let last = number((newest(&own)? + logs.len() as u64).to_le_bytes().to_vec());
+        let batches: Vec<Batch> = numbers.clone().map(|n| slot_batch(slot(0, n))).collect();
+        let last =
+            slot_batch((highest_number(&default_log)? + logs.len() as u64).to_le_bytes().to_vec());
         let parts = logs.iter_mut().map(|(_, log)| log).zip(&batches);
-        let ticket = self.groups.write(parts.chain([(&mut *own, &last)]))?;
-        own.syncer().wait(ticket)?;
-        drop(own);
-        let begun = logs.into_iter().zip(numbers).map(|((key, log), number)| {
-            tell(key, &[format!("begin {number}\n")])?;
-            Ok((key, Steps::resume(log, number)?))
+        let ticket = self.groups.write(parts.chain([(&mut *default_log, &last)]))?;
+        default_log.syncer().wait(ticket)?;
+        drop(default_log);
+        let started = logs.into_iter().zip(numbers).map(|((key, log), number)| {
+            print_acks(key, &[format!("begin {number}\n")])?;
+            Ok((key, Workload::resume(log, number)?))
         });
-        begun.collect()
+        started.collect()
     }
 
-    /// Marks a group as ended and removes it, so that a lost group cannot pass for a removed one.
-    fn end(&self, key: u64, mut steps: Steps) -> Result<(), Failure> {
-        let ticket = steps.log.save_meta(END, Class::Ordered, b"")?;
+    /// Marks a group as ended, then removes it. The `end` line lets the checker distinguish a
+    /// removed group from a lost one.
+    fn end(&self, key: u64, mut steps: Workload) -> Result<(), Failure> {
+        let ticket = steps.log.save_meta(END_SLOT, Class::Ordered, b"")?;
         steps.log.syncer().wait(ticket)?;
-        tell(key, &steps.lines())?;
-        tell(key, &["end\n".to_owned()])?;
+        print_acks(key, &steps.take_lines())?;
+        print_acks(key, &["end\n".to_owned()])?;
         drop(steps);
         self.groups.remove(key)?;
-        tell(key, &["remove\n".to_owned()])
+        print_acks(key, &["remove\n".to_owned()])
     }
 
-    /// Does steps in random groups.
+    /// Performs `count` steps, each in a random group.
     fn work(&self, mut random: u64, count: u64) -> Result<(), Failure> {
-        let groups = self.places.len() as u64;
+        let groups = self.workloads.len() as u64;
         for _ in 0..count {
             random = mix(random);
             // Half of the steps go to a few groups, so that the others' entries get rewritten.
-            let among = if random >> 63 == 0 { groups } else { groups.div_ceil(50) };
-            let key = 1 + random % among;
-            let mut place = taken(self.place(key));
-            match place.take() {
+            let candidates = if random >> 63 == 0 { groups } else { groups.div_ceil(50) };
+            let key = 1 + random % candidates;
+            let mut workload = lock(self.workload(key));
+            match workload.take() {
                 None => {
-                    let begun = self.begin(vec![(key, self.groups.add(key)?)])?;
-                    *place = begun.into_iter().next().map(|(_, steps)| steps);
+                    let started = self.begin(vec![(key, self.groups.add(key)?)])?;
+                    *workload = started.into_iter().next().map(|(_, steps)| steps);
                 }
-                Some(steps) if (random >> 32).is_multiple_of(REMOVE) => self.end(key, steps)?,
+                Some(steps) if (random >> 32).is_multiple_of(REMOVE_ONE_IN) => {
+                    self.end(key, steps)?
+                }
                 Some(mut steps) => {
                     if steps.step()? {
                         steps.log.syncer().wait(steps.log.written())?;
-                        tell(key, &steps.lines())?;
+                        print_acks(key, &steps.take_lines())?;
                     }
-                    *place = Some(steps);
+                    *workload = Some(steps);
                 }
             }
         }
@@ -180,20 +186,20 @@ impl Store {
     }
 }
 
-fn taken<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The highest log number.
-fn newest(own: &Log) -> Result<u64, Failure> {
-    match own.meta(SLOT).as_deref().map(<[u8]>::as_chunks::<8>) {
+fn highest_number(default_log: &Log) -> Result<u64, Failure> {
+    match default_log.meta(STEP_SLOT).as_deref().map(<[u8]>::as_chunks::<8>) {
         Some(([number], [])) => Ok(u64::from_le_bytes(*number)),
-        _ => wrong("this directory was made without --groups"),
+        _ => fail("cannot read the highest log number: the directory was created without --groups"),
     }
 }
 
-/// Prints lines of a group.
-fn tell(key: u64, lines: &[String]) -> Result<(), Failure> {
+/// Prints acknowledgement lines, each prefixed with the group's key.
+fn print_acks(key: u64, lines: &[String]) -> Result<(), Failure> {
     let lines: String = lines.iter().map(|line| format!("g{key} {line}")).collect();
     Ok(std::io::stdout().lock().write_all(lines.as_bytes())?)
 }
@@ -207,80 +213,99 @@ pub(super) fn split(line: &str) -> Option<(u64, &str)> {
 }
 
 /// The acknowledged lines of a group's newest log.
-struct Told<'a> {
+struct AckedLog<'a> {
     /// The log number, or 0 if the group has had no log.
     number: u64,
-    /// Its steps.
+    /// One line for each acknowledged step.
     lines: Vec<&'a str>,
+    /// Whether the `end` line was printed.
     ended: bool,
+    /// Whether the `remove` line was printed.
     removed: bool,
 }
 
 pub(super) fn check<'a>(dir: &Path, lines: impl Iterator<Item = &'a str>) -> Result<(), Failure> {
-    let (mut told, mut count) = (BTreeMap::<u64, Told<'_>>::new(), 0);
+    let (mut acked, mut count) = (BTreeMap::<u64, AckedLog<'_>>::new(), 0);
     for line in lines {
-        let Some((key, rest)) = split(line) else { return wrong(format!("what is {line:?}?")) };
-        told.entry(key).or_insert_with(|| Told::of(0)).hear(rest).map_err(|e| e.of(key))?;
+        let Some((key, rest)) = split(line) else {
+            return fail(format!("cannot parse the line {line:?}"));
+        };
+        acked
+            .entry(key)
+            .or_insert_with(|| AckedLog::new(0))
+            .record(rest)
+            .map_err(|e| e.in_group(key))?;
         count += 1;
     }
     let groups = match Groups::open(dir, Options::new()) {
-        Err(Error::NotALog { .. }) => return wrong(format!("lost: all {count} lines")),
+        Err(Error::NotALog { .. }) => {
+            return fail(format!("lost: no log exists, but {count} lines were acknowledged"));
+        }
         opened => opened?.0,
     };
-    let newest = newest(&groups.own()?)?;
-    let living: Vec<u64> = groups.list().iter().map(|group| group.key).collect();
-    for &key in &living {
-        let told = told.remove(&key).unwrap_or_else(|| Told::of(0));
-        told.compare(&groups.get(key)?, newest).map_err(|e| e.of(key))?;
+    let highest = highest_number(&groups.own()?)?;
+    let keys: Vec<u64> = groups.list().iter().map(|group| group.key).collect();
+    for &key in &keys {
+        let acked = acked.remove(&key).unwrap_or_else(|| AckedLog::new(0));
+        acked.compare(&groups.get(key)?, highest).map_err(|e| e.in_group(key))?;
     }
-    if let Some((key, Told { number, .. })) = told.iter().find(|(_, told)| !told.ended) {
-        return wrong(format!("g{key}: lost, with its log {number}"));
+    if let Some((key, AckedLog { number, .. })) = acked.iter().find(|(_, acked)| !acked.ended) {
+        return fail(format!("g{key}: lost: the group is missing; it had log {number}"));
     }
     groups.close()?;
-    writeln!(std::io::stdout(), "holds: {count} lines, {} groups", living.len())?;
+    writeln!(std::io::stdout(), "holds: {count} lines, {} groups", keys.len())?;
     Ok(())
 }
 
-impl<'a> Told<'a> {
-    const fn of(number: u64) -> Self {
+impl<'a> AckedLog<'a> {
+    const fn new(number: u64) -> Self {
         Self { number, lines: Vec::new(), ended: number == 0, removed: number == 0 }
     }
 
-    fn hear(&mut self, line: &'a str) -> Result<(), Failure> {
+    /// Records the group's next line. Fails if the line is out of order.
+    fn record(&mut self, line: &'a str) -> Result<(), Failure> {
         match line.trim_end().split_once(' ') {
             Some(("begin", number)) => match number.parse::<u64>() {
                 // The line is repeated at each start.
                 Ok(number) if number == self.number && !self.removed => {}
-                Ok(number) if number > self.number && self.ended => *self = Self::of(number),
-                _ => return wrong(format!("{line:?} cannot follow log {}", self.number)),
+                Ok(number) if number > self.number && self.ended => *self = Self::new(number),
+                _ => return fail(format!("{line:?} cannot follow log {}", self.number)),
             },
             None if line == "end\n" && !self.removed => self.ended = true,
             None if line == "remove\n" && self.ended && !self.removed => self.removed = true,
             Some(_) if !self.ended => self.lines.push(line),
-            _ => return wrong(format!("{line:?} after the end of log {}", self.number)),
+            _ => return fail(format!("unexpected line {line:?} for log {}", self.number)),
         }
         Ok(())
     }
 
-    /// Compares the lines with the group's log. `newest` is the highest log number.
-    fn compare(self, log: &Log, newest: u64) -> Result<(), Failure> {
-        let Self { number: told, lines, ended, removed } = self;
+    /// Compares the lines with the group's log. `highest` is the highest log number.
+    fn compare(self, log: &Log, highest: u64) -> Result<(), Failure> {
+        let Self { number: acked_number, lines, ended, removed } = self;
         let number = match last_step(log)? {
             Some((_, number)) => number,
-            // It was added, and has no number yet.
+            // The group was added, but its log has no number yet.
             None if ended && log.last_id().is_none() => return Ok(()),
-            None => return wrong(format!("lost: log {told}")),
+            None => {
+                return fail(format!("lost: log {acked_number} was acknowledged but is missing"));
+            }
         };
-        if number > newest {
-            return wrong(format!("log {number} is there, and only {newest} have begun"));
+        if number > highest {
+            return fail(format!("found log {number}, but the highest assigned is {highest}"));
         }
-        if number < told || number == told && removed {
-            return wrong(format!("log {number} is back, after log {told}"));
+        if number < acked_number || number == acked_number && removed {
+            return fail(format!(
+                "removed log {number} reappeared; the last acknowledged log is {acked_number}"
+            ));
         }
-        if number > told && !ended || number == told && ended && log.meta(END).is_none() {
-            return wrong(format!("lost: log {told}, or its end; log {number} is there"));
+        if number > acked_number && !ended
+            || number == acked_number && ended && log.meta(END_SLOT).is_none()
+        {
+            return fail(format!(
+                "lost: log {acked_number} or its `end` record; found log {number}"
+            ));
         }
-        let lines = if number == told { lines } else { Vec::new() };
+        let lines = if number == acked_number { lines } else { Vec::new() };
         steps::check(log, &mut lines.into_iter().peekable()).map(drop)
     }
 }

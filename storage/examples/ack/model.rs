@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use hardlog::{Entry, EntryId, HardState, Log};
 
+/// The operation that a step performs.
 #[derive(Debug)]
-pub(super) enum Act {
+pub(super) enum Action {
     Append { count: u64 },
     Vote { candidate: u64 },
     TrimTail { from: u64 },
@@ -20,35 +21,37 @@ pub(super) struct Model {
     pub(super) step: u64,
     pub(super) first: u64,
     pub(super) next: u64,
-    /// Term of entries that are appended now.
+    /// The term of newly appended entries.
     pub(super) term: u64,
-    pub(super) hs: HardState,
+    pub(super) hard_state: HardState,
+    /// The term of each entry, by index.
     pub(super) entries: BTreeMap<u64, u64>,
     pub(super) mark: Option<EntryId>,
 }
 
 impl Model {
     pub(super) fn new(seed: u64) -> Self {
-        let (entries, hs) = (BTreeMap::new(), HardState::default());
-        Self { seed, step: 0, first: 1, next: 1, term: 0, hs, entries, mark: None }
+        let (entries, hard_state) = (BTreeMap::new(), HardState::default());
+        Self { seed, step: 0, first: 1, next: 1, term: 0, hard_state, entries, mark: None }
     }
 
-    /// What the next step does. A kind that is not possible now becomes an append.
-    pub(super) fn next_act(&self) -> Act {
-        let (kind, size) = (self.toss(self.step + 1, b'K') % 100, self.toss(self.step + 1, b'N'));
-        let append = Act::Append { count: 1 + size % 7 };
-        let low = self.first.max(self.hs.commit + 1);
+    /// Chooses the next step's action. Falls back to an append if the chosen one is not possible.
+    pub(super) fn next_action(&self) -> Action {
+        let (kind, size) =
+            (self.random_at(self.step + 1, b'K') % 100, self.random_at(self.step + 1, b'N'));
+        let append = Action::Append { count: 1 + size % 7 };
+        let first_uncommitted = self.first.max(self.hard_state.commit + 1);
         match kind {
-            0..12 => Act::Vote { candidate: size % 3 },
-            12..20 if low < self.next => {
-                Act::TrimTail { from: low.max(self.next - 1 - (size % 4).min(self.next - 1)) }
-            }
+            0..12 => Action::Vote { candidate: size % 3 },
+            12..20 if first_uncommitted < self.next => Action::TrimTail {
+                from: first_uncommitted.max(self.next - 1 - (size % 4).min(self.next - 1)),
+            },
             20..25 => match self.entries.last_key_value() {
-                Some((&index, &term)) => Act::Snapshot { id: EntryId::new(index, term) },
+                Some((&index, &term)) => Action::Snapshot { id: EntryId::new(index, term) },
                 None => append,
             },
             25..30 => match self.mark {
-                Some(id) if id.index > self.first => Act::TrimPrefix { to: id.index },
+                Some(id) if id.index > self.first => Action::TrimPrefix { to: id.index },
                 _ => append,
             },
             _ => append,
@@ -56,31 +59,31 @@ impl Model {
     }
 
     /// Applies a step and returns its output line.
-    pub(super) fn take(&mut self, act: &Act) -> String {
+    pub(super) fn apply(&mut self, action: &Action) -> String {
         self.step += 1;
-        match *act {
-            Act::Append { count } => {
+        match *action {
+            Action::Append { count } => {
                 let term = self.term;
                 self.entries.extend((self.next..self.next + count).map(|index| (index, term)));
                 self.next += count;
                 format!("append {} term {term}\n", self.next - 1)
             }
-            Act::Vote { candidate } => {
+            Action::Vote { candidate } => {
                 self.new_term(Some(candidate));
                 format!("vote {candidate} term {}\n", self.term)
             }
-            Act::TrimTail { from } => {
+            Action::TrimTail { from } => {
                 self.new_term(None);
                 self.next = from;
                 drop(self.entries.split_off(&from));
                 format!("trim-tail {from}\n")
             }
-            Act::Snapshot { id } => {
+            Action::Snapshot { id } => {
                 self.mark = Some(id);
-                self.hs.commit = self.hs.commit.max(id.index);
+                self.hard_state.commit = self.hard_state.commit.max(id.index);
                 format!("snapshot {}\n", id.index)
             }
-            Act::TrimPrefix { to } => {
+            Action::TrimPrefix { to } => {
                 self.first = to;
                 self.entries = self.entries.split_off(&to);
                 format!("trim-prefix {to}\n")
@@ -90,16 +93,16 @@ impl Model {
 
     fn new_term(&mut self, vote: Option<u64>) {
         self.term += 1;
-        (self.hs.term, self.hs.vote) = (self.term, vote);
+        (self.hard_state.term, self.hard_state.vote) = (self.term, vote);
     }
 
     /// The hard state to write. It keeps the log's term and vote if those are newer.
     pub(super) fn hard_state(&self, log: &Log) -> HardState {
-        let made = log.hard_state();
-        if made.term > self.hs.term {
-            HardState { commit: self.hs.commit, ..made }
+        let stored = log.hard_state();
+        if stored.term > self.hard_state.term {
+            HardState { commit: self.hard_state.commit, ..stored }
         } else {
-            self.hs
+            self.hard_state
         }
     }
 
@@ -126,10 +129,10 @@ impl Model {
 
     /// A pseudo-random number derived from the seed and the last step.
     pub(super) fn random(&self, salt: u8) -> u64 {
-        self.toss(self.step, salt)
+        self.random_at(self.step, salt)
     }
 
-    fn toss(&self, step: u64, salt: u8) -> u64 {
+    fn random_at(&self, step: u64, salt: u8) -> u64 {
         mix(self.seed ^ mix(step ^ u64::from(salt) << 56))
     }
 }

@@ -18,30 +18,30 @@ use std::{
 
 use hardlog::{Appender, Class, Log};
 
-use super::{Failure, model::mix, steps::SLOT, wrong};
+use super::{Failure, fail, model::mix, steps::STEP_SLOT};
 
-/// The slot that holds the seed in this mode.
-const SEED: u64 = 2;
+/// The metadata slot that holds the seed in this mode.
+const SEED_SLOT: u64 = 2;
 
 /// The seed, if the log was written with `--threads`.
 pub(super) fn seed(log: &Log) -> Option<u64> {
-    let value = log.meta(SEED)?;
+    let value = log.meta(SEED_SLOT)?;
     value.as_chunks::<8>().0.first().map(|seed| u64::from_le_bytes(*seed))
 }
 
 pub(super) fn run(mut log: Log, threads: u64, steps: u64, seed: u64) -> Result<(), Failure> {
-    if log.meta(SLOT).is_some() {
-        return wrong("this log was made without --threads");
+    if log.meta(STEP_SLOT).is_some() {
+        return fail("cannot resume: the log was created without --threads");
     }
     let seed = self::seed(&log).unwrap_or(seed);
-    log.save_meta(SEED, Class::Ordered, &seed.to_le_bytes())?;
+    log.save_meta(SEED_SLOT, Class::Ordered, &seed.to_le_bytes())?;
     log.save_term(1)?;
     if log.maybe_lost().is_some() {
         log.acknowledge_loss()?;
     }
     log.sync()?;
     let last = last_numbers(&log, seed)?;
-    let (appender, ended) = (log.appender(), AtomicBool::new(false));
+    let (appender, stop) = (log.appender(), AtomicBool::new(false));
     thread::scope(|scope| {
         let commit = |thread| {
             let first = last.get(&thread).map_or(1, |last| last + 1);
@@ -49,12 +49,13 @@ pub(super) fn run(mut log: Log, threads: u64, steps: u64, seed: u64) -> Result<(
             let appender = &appender;
             scope.spawn(move || commit_all(appender, seed, thread, first..first + count))
         };
-        let running: Vec<_> = (0..threads).map(commit).collect();
-        let owner = scope.spawn(|| write_beside(&mut log, &ended));
-        let done = running.into_iter().map(|thread| thread.join().expect("no panic"));
-        let done: Result<Vec<()>, Failure> = done.collect();
-        ended.store(true, Ordering::Release);
-        owner.join().expect("no panic").and(done.map(drop))
+        let handles: Vec<_> = (0..threads).map(commit).collect();
+        let owner = scope.spawn(|| save_commit_index(&mut log, &stop));
+        let results =
+            handles.into_iter().map(|thread| thread.join().expect("a writer thread panicked"));
+        let results: Result<Vec<()>, Failure> = results.collect();
+        stop.store(true, Ordering::Release);
+        owner.join().expect("a writer thread panicked").and(results.map(drop))
     })?;
     Ok(log.close()?)
 }
@@ -73,9 +74,9 @@ fn commit_all(
     Ok(())
 }
 
-/// The owner's concurrent writes.
-fn write_beside(log: &mut Log, ended: &AtomicBool) -> Result<(), Failure> {
-    while !ended.load(Ordering::Acquire) {
+/// Saves and syncs the commit index every millisecond until `stop` is set.
+fn save_commit_index(log: &mut Log, stop: &AtomicBool) -> Result<(), Failure> {
+    while !stop.load(Ordering::Acquire) {
         if let Some(last) = log.last_log_index() {
             log.save_commit(last)?;
             log.sync()?;
@@ -105,13 +106,13 @@ fn last_numbers(log: &Log, seed: u64) -> Result<BTreeMap<u64, u64>, Failure> {
         let entry = entry?;
         let (thread, number) = numbers(&entry.payload);
         if entry.payload != payload(seed, thread, number) {
-            return wrong(format!("changed: entry {}", entry.index()));
+            return fail(format!("changed: entry {}", entry.index()));
         }
-        let before = last.insert(thread, number).unwrap_or(0);
-        if number != before + 1 {
+        let previous = last.insert(thread, number).unwrap_or(0);
+        if number != previous + 1 {
             let index = entry.index();
-            return wrong(format!(
-                "entry {index} is number {number} of thread {thread}, after {before}"
+            return fail(format!(
+                "entry {index} is number {number} of thread {thread}, but follows number {previous}"
             ));
         }
     }
@@ -136,16 +137,16 @@ pub(super) fn check<'a>(
     for line in lines {
         let words: Vec<&str> = line.split_whitespace().collect();
         let number = |at: usize| words.get(at).and_then(|word| word.parse::<u64>().ok());
-        let holds = match (words.first(), number(1), number(3), number(5)) {
+        let is_present = match (words.first(), number(1), number(3), number(5)) {
             (Some(&"commit"), Some(index), Some(thread), Some(number)) => {
                 log.at(index).is_ok_and(|entry| numbers(&entry.payload) == (thread, number))
             }
             (Some(&"committed"), Some(index), None, None) => log.hard_state().commit >= index,
-            _ => return wrong(format!("what is {line:?}?")),
+            _ => return fail(format!("cannot parse the line {line:?}")),
         };
-        if !holds {
+        if !is_present {
             let next = log.next_log_index();
-            return wrong(format!("lost: {line:?} was acknowledged; the next entry is {next}"));
+            return fail(format!("lost: {line:?} was acknowledged; the next entry is {next}"));
         }
         count += 1;
     }
