@@ -81,7 +81,7 @@ fn run(plan: &Plan) -> io::Result<()> {
     let mut out = io::stdout().lock();
     writeln!(out, "{HEADING}")?;
     let wanted = |content: &(usize, usize, bool)| plan.payload.is_none_or(|len| len == content.0);
-    for (payload, batch, judged) in CONTENTS.into_iter().filter(wanted) {
+    for (payload, batch, has_target) in CONTENTS.into_iter().filter(wanted) {
         let scratch = tempfile::tempdir_in(&plan.dir)?;
         let (large, small) = (scratch.path().join("large"), scratch.path().join("small"));
         fill(&large, plan.mib << 20, (payload, batch)).map_err(io::Error::other)?;
@@ -89,7 +89,7 @@ fn run(plan: &Plan) -> io::Result<()> {
         let what = format!("{} MiB in batches of {batch} × {payload} B", plan.mib);
         let files = segments(&large)?;
         let bytes = length(&files)?;
-        let rate = |took: Duration| rate(bytes, took);
+        let rate = |elapsed: Duration| rate(bytes, elapsed);
         // Warm the page cache.
         threads_read(&files, false)?;
         let raw = Raw::of(plan, &files, bytes)?;
@@ -100,14 +100,14 @@ fn run(plan: &Plan) -> io::Result<()> {
             let runs = (0..plan.rounds).map(|_| measured(shell, &large));
             let runs = runs.collect::<io::Result<Vec<Run>>>()?;
             let kib = |runs: &[Run]| runs.iter().map(|run| run.kib).max().unwrap_or(0);
-            let took = median(runs.iter().map(|run| rate(run.took)).collect());
+            let throughput = median(runs.iter().map(|run| rate(run.elapsed)).collect());
             let limit = if name == "verify" { raw.crc } else { raw.cat };
-            let target = if judged { Target::AtLeast(target) } else { Target::ReportOnly };
+            let target = if has_target { Target::AtLeast(target) } else { Target::ReportOnly };
             let figure = Figure {
                 name: format!("{name}, {what}"),
-                engine: format!("{took:.2} GB/s"),
+                engine: format!("{throughput:.2} GB/s"),
                 raw: format!("{limit:.2} GB/s"),
-                value: took,
+                value: throughput,
                 unit: "GB/s",
                 target,
             };
@@ -166,8 +166,8 @@ fn length(files: &[PathBuf]) -> io::Result<u64> {
 
 /// Returns throughput in GB/s (10⁹ bytes per second).
 #[expect(clippy::cast_precision_loss, reason = "sizes are far below 2^52")]
-fn rate(bytes: u64, took: Duration) -> f64 {
-    bytes as f64 / took.as_secs_f64() / 1e9
+fn rate(bytes: u64, elapsed: Duration) -> f64 {
+    bytes as f64 / elapsed.as_secs_f64() / 1e9
 }
 
 /// Baseline throughput without wal-tool, in GB/s.
@@ -179,7 +179,7 @@ struct Raw {
 
 impl Raw {
     fn of(plan: &Plan, files: &[PathBuf], bytes: u64) -> io::Result<Self> {
-        let middle = |work: &dyn Fn() -> io::Result<()>| {
+        let median_time = |work: &dyn Fn() -> io::Result<()>| {
             let times = (0..plan.rounds).map(|_| {
                 let started = Instant::now();
                 work().map(|()| rate(bytes, started.elapsed()))
@@ -191,9 +191,9 @@ impl Raw {
             if status.success() { Ok(()) } else { Err(io::Error::other("cat failed")) }
         };
         Ok(Self {
-            read: middle(&|| threads_read(files, false))?,
-            crc: middle(&|| threads_read(files, true))?,
-            cat: middle(&cat)?,
+            read: median_time(&|| threads_read(files, false))?,
+            crc: median_time(&|| threads_read(files, true))?,
+            cat: median_time(&cat)?,
         })
     }
 }
@@ -229,7 +229,7 @@ fn threads_read(files: &[PathBuf], crc: bool) -> io::Result<()> {
 
 /// One run of a command.
 struct Run {
-    took: Duration,
+    elapsed: Duration,
     /// Peak resident memory observed, in KiB.
     kib: u64,
 }
@@ -247,10 +247,10 @@ fn measured(shell: &str, dir: &Path) -> io::Result<Run> {
         thread::sleep(sleep);
         sleep = (sleep * 2).min(Duration::from_millis(5));
     };
-    let took = started.elapsed();
+    let elapsed = started.elapsed();
     // Exit code 1 means that the log was closed before its last index file was written.
     match status.code() {
-        Some(0 | 1) => Ok(Run { took, kib }),
+        Some(0 | 1) => Ok(Run { elapsed, kib }),
         _ => Err(io::Error::other(format!("{shell}: {status}"))),
     }
 }

@@ -323,7 +323,7 @@ fn copy(file: &dyn File, name: &str, len: u64, tar: &mut tar::Writer<'_>) -> Res
             piece.fill(0);
         }
         let got = if got == 0 { want } else { got };
-        body.put(&piece[..got])?;
+        body.write_bytes(&piece[..got])?;
         offset += got as u64;
     }
     body.end()

@@ -12,7 +12,7 @@ use hardlog_raft::{payload::Payload, sessions::Request};
 use crate::number;
 
 /// Maximum number of bytes shown of a key or value.
-const SHOWN_MAX: usize = 60;
+const DISPLAY_MAX: usize = 60;
 /// Maximum number of keys or pairs shown of a command.
 const LIST_MAX: usize = 4;
 
@@ -79,7 +79,7 @@ fn describe(op: &Op) -> String {
 }
 
 fn shortened(text: &str) -> String {
-    let prefix: String = text.chars().take(SHOWN_MAX * LIST_MAX).collect();
+    let prefix: String = text.chars().take(DISPLAY_MAX * LIST_MAX).collect();
     if prefix.len() < text.len() { format!("{prefix}…") } else { prefix }
 }
 
@@ -92,7 +92,7 @@ fn list<T>(all: &[T], one: impl Fn(&T) -> String) -> String {
 }
 
 fn text(bytes: &[u8]) -> String {
-    let front = bytes.get(..SHOWN_MAX).unwrap_or(bytes);
+    let front = bytes.get(..DISPLAY_MAX).unwrap_or(bytes);
     let more = if front.len() < bytes.len() { "…" } else { "" };
     format!("\"{}{more}\"", number::text(front))
 }

@@ -48,8 +48,8 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
     let report = keys::verify(source.fs(), options, keys, &mut |at| out.progress(at))?;
     out.clear_progress();
     let code = report.outcome().code();
-    let shown = |group: &&GroupSummary| !args.damaged || group.condition != Condition::Whole;
-    let rows: Vec<&GroupSummary> = report.groups.iter().filter(shown).collect();
+    let is_listed = |group: &&GroupSummary| !args.damaged || group.condition != Condition::Whole;
+    let rows: Vec<&GroupSummary> = report.groups.iter().filter(is_listed).collect();
     let mut object = json!({
         "schema": "wal-tool.groups/1",
         "exit": code,
@@ -165,9 +165,9 @@ pub(crate) fn counted(report: &VerifyReport) -> String {
 
 /// Joins the names of the first [`LISTED_MAX`] groups.
 fn names(keys: &[Option<u64>]) -> String {
-    let shown: Vec<String> = keys.iter().take(LISTED_MAX).map(|&key| name(key)).collect();
+    let listed: Vec<String> = keys.iter().take(LISTED_MAX).map(|&key| name(key)).collect();
     let more = if keys.len() > LISTED_MAX { ", …" } else { "" };
-    format!("{}{more}", shown.join(", "))
+    format!("{}{more}", listed.join(", "))
 }
 
 /// Names the groups that a finding affects. Returns `None` if they are unknown or the directory has

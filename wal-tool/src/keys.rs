@@ -123,7 +123,7 @@ pub(crate) fn describe_mode(report: &VerifyReport) -> Option<String> {
     (report.mode != Mode::Plain).then(|| format!("{}{key}", report.mode))
 }
 
-/// Says what was not checked, if an encrypted log was read without its key.
+/// Reports which checks were skipped, if an encrypted log was read without its key.
 pub(crate) fn print_unchecked(report: &VerifyReport, out: &mut Out) -> io::Result<()> {
     let Some(id) = report.key_id.filter(|_| report.unauthenticated) else { return Ok(()) };
     let text = format!(

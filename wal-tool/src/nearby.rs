@@ -52,9 +52,10 @@ pub(crate) fn status(
 fn list(dir: &Path, logs: &[PathBuf], out: &mut Out) -> io::Result<()> {
     let count = number::count(logs.len() as u64, "log");
     out.line(&format!("{} is not a log, but contains {count}", dir.display()))?;
-    let shown = &logs[..logs.len().min(LISTED_MAX)];
-    let width = shown.iter().map(|log| number::columns(&next::shell_quote(log))).max().unwrap_or(0);
-    for log in shown {
+    let listed = &logs[..logs.len().min(LISTED_MAX)];
+    let width =
+        listed.iter().map(|log| number::columns(&next::shell_quote(log))).max().unwrap_or(0);
+    for log in listed {
         let options = VerifyOptions::new().quick(true);
         let message = match inspect::verify(&DiskFs::new(log), options, &mut |_| {}) {
             Ok(report) => summary(&report),
@@ -62,8 +63,8 @@ fn list(dir: &Path, logs: &[PathBuf], out: &mut Out) -> io::Result<()> {
         };
         out.line(&format!("  {:<width$}  {message}", next::shell_quote(log)))?;
     }
-    if logs.len() > shown.len() {
-        out.line(&format!("  … and {} more", logs.len() - shown.len()))?;
+    if logs.len() > listed.len() {
+        out.line(&format!("  … and {} more", logs.len() - listed.len()))?;
     }
     out.next(&[next::status(&logs[0])])
 }

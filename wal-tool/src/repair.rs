@@ -277,8 +277,8 @@ fn describe_empty(plan: &Plan) -> String {
 
 /// Prints the numbered list of the options that the plan offers the operator.
 fn print_options(plan: &Plan, out: &mut Out) -> io::Result<()> {
-    for (number, way) in plan.ways_out().into_iter().enumerate() {
-        paragraph(&format!("  option {}: ", number + 1), way, out)?;
+    for (number, option) in plan.ways_out().into_iter().enumerate() {
+        paragraph(&format!("  option {}: ", number + 1), option, out)?;
     }
     Ok(())
 }
@@ -367,13 +367,13 @@ fn groups(plan: &Plan, out: &mut Out) -> io::Result<()> {
             }
         }
         // List every affected group; abbreviate only the unaffected ones.
-        let shown = if word.is_some() || same_outcome[0].rebuilt { keys.len() } else { KEYS_MAX };
+        let listed = if word.is_some() || same_outcome[0].rebuilt { keys.len() } else { KEYS_MAX };
         // Print keys without digit grouping, so that they can be pasted.
         let span = |&(first, last): &(u64, u64)| {
             if first == last { first.to_string() } else { format!("{first}..{last}") }
         };
-        let spans: Vec<String> = keys.iter().take(shown).map(span).collect();
-        let more = if keys.len() > shown { ", … (--json lists all)" } else { "" };
+        let spans: Vec<String> = keys.iter().take(listed).map(span).collect();
+        let more = if keys.len() > listed { ", … (--json lists all)" } else { "" };
         let prefix = word.map_or_else(
             || "  ".to_owned(),
             |word| format!("  {}  ", out.styled(Style::Bad, word)),

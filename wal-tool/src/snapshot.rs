@@ -141,17 +141,17 @@ impl SnapshotCatalog {
         let wanted = index.or(marked).or(all.last().map(|info| info.id.index));
         let found = all.iter().rev().find(|info| Some(info.id.index) == wanted);
         found.cloned().ok_or_else(|| {
-            let shown_dir = dir.display();
+            let dir_display = dir.display();
             let have: Vec<String> = all.iter().map(|i| number::grouped(i.id.index)).collect();
             match (index, wanted) {
                 (Some(index), _) if have.is_empty() => {
                     let index = number::grouped(index);
                     Failure::Usage(format!(
-                        "{shown_dir} has no snapshots (requested index: {index})"
+                        "{dir_display} has no snapshots (requested index: {index})"
                     ))
                 }
                 (Some(index), _) => Failure::Usage(format!(
-                    "{shown_dir} has no snapshot at index {}; available: {}",
+                    "{dir_display} has no snapshot at index {}; available: {}",
                     number::grouped(index),
                     have.join(", ")
                 )),
@@ -161,7 +161,7 @@ impl SnapshotCatalog {
                     number::grouped(wanted),
                     next::verify(dir)
                 )),
-                (None, None) => Failure::Usage(format!("{shown_dir} has no snapshots")),
+                (None, None) => Failure::Usage(format!("{dir_display} has no snapshots")),
             }
         })
     }
@@ -169,9 +169,9 @@ impl SnapshotCatalog {
     /// Returns the snapshot's file name.
     fn name(&self, info: &SnapshotInfo) -> String {
         let id = (info.id.index, info.id.term);
-        let named = self.report.snapshots.iter().filter(|row| (row.id.index, row.id.term) == id);
-        let mut ours = named.filter(|row| row.group == self.selector.key);
-        ours.next().map_or_else(|| snapshot_name(id.0, id.1), |row| row.name.clone())
+        let matching = self.report.snapshots.iter().filter(|row| (row.id.index, row.id.term) == id);
+        let mut in_group = matching.filter(|row| row.group == self.selector.key);
+        in_group.next().map_or_else(|| snapshot_name(id.0, id.1), |row| row.name.clone())
     }
 
     fn is_marked(&self, info: &SnapshotInfo) -> bool {
@@ -185,13 +185,13 @@ fn show(args: &SnapshotArgs, keys: &[MasterKey], out: &mut Out) -> CommandResult
     let catalog = SnapshotCatalog::open(&args.dir, args.selector, &options)?;
     let info = catalog.find(&args.dir, args.index)?;
     let marked = catalog.is_marked(&info);
-    let mut front = vec![0; PREVIEW_LEN];
+    let mut prefix = vec![0; PREVIEW_LEN];
     let preview = match info.damage.as_ref() {
         Some(damage) => Err(damage.to_string()),
         None => catalog.store.open(info.id).map_err(|e| e.to_string()).and_then(|mut reader| {
-            let got = reader.read(&mut front).map_err(|e| e.to_string())?;
-            front.truncate(got);
-            Ok(front)
+            let got = reader.read(&mut prefix).map_err(|e| e.to_string())?;
+            prefix.truncate(got);
+            Ok(prefix)
         }),
     };
     let code = match (&preview, marked) {
@@ -212,7 +212,7 @@ fn show(args: &SnapshotArgs, keys: &[MasterKey], out: &mut Out) -> CommandResult
             "payload_bytes": info.mark.map(|_| info.len),
             "crc": info.mark.map(|mark| format!("{:08x}", mark.crc)),
             "meta": number::base64(&info.meta),
-            "begins": preview.as_ref().ok().map(|front| number::base64(front)),
+            "begins": preview.as_ref().ok().map(|prefix| number::base64(prefix)),
             "damage": preview.as_ref().err(),
         }))?;
         return Ok(code);
@@ -222,13 +222,13 @@ fn show(args: &SnapshotArgs, keys: &[MasterKey], out: &mut Out) -> CommandResult
     let (index, term) = (number::grouped(info.id.index), number::grouped(info.id.term));
     let mut row = |name: &str, text: String| out.line(&format!("  {name:<9} {text}"));
     row("covers", format!("every entry up to {index} (term {term})"))?;
-    row("role", about(marked, preview.is_ok()).to_owned())?;
+    row("role", describe_role(marked, preview.is_ok()).to_owned())?;
     let crc = info.mark.map_or(String::new(), |mark| format!(", CRC {:08x}", mark.crc));
     row("file", format!("{}{crc}", number::size(info.file_len)))?;
     match &preview {
-        Ok(front) => {
+        Ok(prefix) => {
             row("metadata", format_preview(&info.meta, info.meta.len() as u64))?;
-            row("payload", format_preview(front, info.len))?;
+            row("payload", format_preview(prefix, info.len))?;
             out.line(&format!(
                 "  next: wal-tool snapshot verify {}",
                 next::log_arguments(&args.dir)
@@ -244,19 +244,19 @@ fn show(args: &SnapshotArgs, keys: &[MasterKey], out: &mut Out) -> CommandResult
 }
 
 /// Formats a length and a preview of the first bytes.
-fn format_preview(front: &[u8], len: u64) -> String {
+fn format_preview(prefix: &[u8], len: u64) -> String {
     if len == 0 {
         return "none".to_owned();
     }
-    let shown = front.get(..PREVIEW_LEN).unwrap_or(front);
+    let preview = prefix.get(..PREVIEW_LEN).unwrap_or(prefix);
     // Limit the preview again after escaping, which expands each binary byte to four characters.
-    let text: String = number::text(shown).chars().take(PREVIEW_LEN).collect();
-    let more = if (shown.len() as u64) < len || text.len() == PREVIEW_LEN { "…" } else { "" };
+    let text: String = number::text(preview).chars().take(PREVIEW_LEN).collect();
+    let more = if (preview.len() as u64) < len || text.len() == PREVIEW_LEN { "…" } else { "" };
     format!("{}  \"{text}{more}\"", number::size(len))
 }
 
 /// Describes whether the log depends on a snapshot.
-fn about(marked: bool, sound: bool) -> &'static str {
+fn describe_role(marked: bool, sound: bool) -> &'static str {
     match (marked, sound) {
         (true, true) => "current snapshot, required by the log",
         (true, false) => "required by the log",
@@ -271,12 +271,12 @@ fn advice(code: u8, dir: &Path, out: &mut Out) -> io::Result<()> {
     }
 }
 
-/// Returns whether a finding concerns one of the `shown` snapshots, or any snapshot if `all` is
+/// Returns whether a finding concerns one of the `listed` snapshots, or any snapshot if `all` is
 /// set.
-fn concerns(finding: &Finding, shown: &[&SnapshotReport], all: bool) -> bool {
+fn concerns(finding: &Finding, listed: &[&SnapshotReport], all: bool) -> bool {
     let name = finding.file_name();
-    let named = shown.iter().any(|row| row.name == name);
-    named || (all && name.ends_with(".snap"))
+    let is_listed = listed.iter().any(|row| row.name == name);
+    is_listed || (all && name.ends_with(".snap"))
 }
 
 fn check(args: &SnapshotArgs, keys: &[MasterKey], out: &mut Out) -> CommandResult {

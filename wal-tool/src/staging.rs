@@ -45,8 +45,8 @@ pub(crate) fn outside(destination: &Path) -> Result<(), Failure> {
 
 /// Returns the log directory that contains `destination`, which need not exist yet.
 fn enclosing_log(destination: &Path) -> Option<PathBuf> {
-    let given = absolute(destination).ok()?;
-    let real = given.ancestors().find_map(|above| fs::canonicalize(above).ok());
+    let unresolved = absolute(destination).ok()?;
+    let real = unresolved.ancestors().find_map(|above| fs::canonicalize(above).ok());
     let real = real.into_iter().flat_map(|real| {
         // If `destination` exists, the first ancestor is `destination` itself, which is skipped.
         let itself = usize::from(fs::metadata(destination).is_ok());
@@ -54,9 +54,10 @@ fn enclosing_log(destination: &Path) -> Option<PathBuf> {
     });
     // Also check the unresolved path: a symlink inside a log may point elsewhere, but its target is
     // still part of the log.
-    let has_parent_component = given.components().any(|part| part == Component::ParentDir);
-    let given = given.ancestors().skip(1).filter(|_| !has_parent_component).map(Path::to_path_buf);
-    real.chain(given).find(|dir| has_log_files(dir))
+    let has_parent_component = unresolved.components().any(|part| part == Component::ParentDir);
+    let unresolved =
+        unresolved.ancestors().skip(1).filter(|_| !has_parent_component).map(Path::to_path_buf);
+    real.chain(unresolved).find(|dir| has_log_files(dir))
 }
 
 /// Returns whether `dir` contains segment, index or snapshot files.
@@ -196,11 +197,11 @@ fn partial(destination: &Path) -> PathBuf {
 /// be stored unencrypted. On Windows it inherits its parent's permissions.
 fn make_dir(dir: &Path) -> io::Result<()> {
     #[cfg(unix)]
-    let made =
+    let created =
         std::os::unix::fs::DirBuilderExt::mode(&mut fs::DirBuilder::new(), 0o700).create(dir);
     #[cfg(windows)]
-    let made = fs::create_dir(dir);
-    made
+    let created = fs::create_dir(dir);
+    created
 }
 
 fn sync_dir(dir: &Path) -> io::Result<()> {

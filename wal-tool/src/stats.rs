@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// Number of recent terms listed in text output. Older terms are summed in one row.
-const TERMS_SHOWN: usize = 12;
+const LISTED_TERMS_MAX: usize = 12;
 
 /// Arguments of `stats`.
 #[derive(Debug, clap::Args)]
@@ -136,7 +136,7 @@ fn human(stats: &Stats, report: &VerifyReport, out: &mut Out) -> io::Result<()> 
     crate::ls::print(&kinds, out)?;
     out.line("")?;
     let mut terms = Table::new(&columns("term"));
-    let hidden = stats.terms.len().saturating_sub(TERMS_SHOWN);
+    let hidden = stats.terms.len().saturating_sub(LISTED_TERMS_MAX);
     let older = stats.terms.values().take(hidden).fold(stats.older_terms, |mut sum, count| {
         sum.count += count.count;
         sum.bytes += count.bytes;

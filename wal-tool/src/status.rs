@@ -205,11 +205,11 @@ fn faulty_findings(report: &VerifyReport) -> impl Iterator<Item = &Finding> {
 }
 
 fn verdict(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
-    let shown = report.findings.iter().filter(|f| f.severity > Severity::Note);
-    for finding in shown.clone().take(FINDINGS_MAX) {
+    let listed = report.findings.iter().filter(|f| f.severity > Severity::Note);
+    for finding in listed.clone().take(FINDINGS_MAX) {
         verify::print(finding, dir, out)?;
     }
-    let more = shown.count().saturating_sub(FINDINGS_MAX) as u64;
+    let more = listed.count().saturating_sub(FINDINGS_MAX) as u64;
     if more > 0 {
         out.line(&format!("  … and {}", number::count(more, "finding")))?;
     }

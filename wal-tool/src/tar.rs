@@ -30,7 +30,7 @@ pub(crate) struct Writer<'a> {
 
 /// Receives the data of one file.
 pub(crate) struct Body<'a, 'b> {
-    of: &'a mut Writer<'b>,
+    archive: &'a mut Writer<'b>,
     left: u64,
     len: u64,
 }
@@ -43,7 +43,7 @@ impl<'a> Writer<'a> {
     /// Adds a file from memory.
     pub(crate) fn file(&mut self, name: &str, bytes: &[u8]) -> Result<(), Failure> {
         let mut body = self.begin(name, bytes.len() as u64)?;
-        body.put(bytes)?;
+        body.write_bytes(bytes)?;
         body.end()
     }
 
@@ -53,18 +53,18 @@ impl<'a> Writer<'a> {
         let header = header(&path, len, self.time);
         let header =
             header.ok_or_else(|| Failure::Refused(format!("{name} exceeds the limits of tar")))?;
-        self.put(&header)?;
-        Ok(Body { of: self, left: len, len })
+        self.write_bytes(&header)?;
+        Ok(Body { archive: self, left: len, len })
     }
 
     /// Writes the end-of-archive marker and returns the archive's size in bytes.
     pub(crate) fn end(mut self) -> Result<u64, Failure> {
-        self.put(&[0; 2 * BLOCK])?;
+        self.write_bytes(&[0; 2 * BLOCK])?;
         self.to.flush()?;
         Ok(self.written)
     }
 
-    fn put(&mut self, bytes: &[u8]) -> Result<(), Failure> {
+    fn write_bytes(&mut self, bytes: &[u8]) -> Result<(), Failure> {
         self.to.write_all(bytes)?;
         self.written += bytes.len() as u64;
         Ok(())
@@ -73,10 +73,10 @@ impl<'a> Writer<'a> {
 
 impl Body<'_, '_> {
     /// Appends to the file. Panics if this exceeds the declared length.
-    pub(crate) fn put(&mut self, bytes: &[u8]) -> Result<(), Failure> {
+    pub(crate) fn write_bytes(&mut self, bytes: &[u8]) -> Result<(), Failure> {
         assert!(bytes.len() as u64 <= self.left, "{} of {} bytes", bytes.len(), self.left);
         self.left -= bytes.len() as u64;
-        self.of.put(bytes)
+        self.archive.write_bytes(bytes)
     }
 
     /// Pads the file to a block boundary. Panics if it is shorter than declared.
@@ -84,7 +84,7 @@ impl Body<'_, '_> {
         assert_eq!(self.left, 0, "bytes are missing");
         let over = usize::try_from(self.len % BLOCK as u64).unwrap_or(0);
         let padding = [0; BLOCK];
-        self.of.put(&padding[..(BLOCK - over) % BLOCK])
+        self.archive.write_bytes(&padding[..(BLOCK - over) % BLOCK])
     }
 }
 
@@ -94,18 +94,18 @@ fn header(path: &str, len: u64, time: Duration) -> Option<[u8; BLOCK]> {
         return None;
     }
     let mut header = [0; BLOCK];
-    let mut put =
+    let mut set_field =
         |at: usize, text: &str| header[at..at + text.len()].copy_from_slice(text.as_bytes());
-    put(0, path);
-    put(100, "0000644\0");
-    put(108, "0000000\0");
-    put(116, "0000000\0");
-    put(124, &format!("{len:011o}\0"));
-    put(136, &format!("{:011o}\0", time.as_secs().min(FILE_MAX)));
+    set_field(0, path);
+    set_field(100, "0000644\0");
+    set_field(108, "0000000\0");
+    set_field(116, "0000000\0");
+    set_field(124, &format!("{len:011o}\0"));
+    set_field(136, &format!("{:011o}\0", time.as_secs().min(FILE_MAX)));
     // The checksum is computed with its own field set to spaces.
-    put(148, "        ");
-    put(156, "0");
-    put(257, "ustar\x0000");
+    set_field(148, "        ");
+    set_field(156, "0");
+    set_field(257, "ustar\x0000");
     let sum: u32 = header.iter().map(|byte| u32::from(*byte)).sum();
     header[148..156].copy_from_slice(format!("{sum:06o}\0 ").as_bytes());
     Some(header)

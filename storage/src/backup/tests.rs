@@ -61,22 +61,22 @@ fn a_backup_omits_stale_bytes_of_recycled_segments_and_preserves_an_unproven_tai
     let from = SimFs::new(1);
     let options = options().reuse_files(2);
     let mut log = Log::create_on(Arc::new(from.clone()), options).unwrap();
-    let put = |log: &mut Log, text: &str, count: u64| {
+    let append_entries = |log: &mut Log, text: &str, count: u64| {
         for _ in 0..count {
             let next = log.next_log_index();
             log.append(&[Entry::new(next, 1, format!("{text:0>500}"))]).unwrap();
         }
     };
-    put(&mut log, "TRIMMED", 150);
+    append_entries(&mut log, "TRIMMED", 150);
     log.rotate_now().unwrap();
-    put(&mut log, "kept", 1);
+    append_entries(&mut log, "kept", 1);
     log.trim_prefix(151).unwrap();
     log.reclaim().unwrap();
     log.rotate_now().unwrap();
     log.rotate_now().unwrap();
-    put(&mut log, "kept", 10);
+    append_entries(&mut log, "kept", 10);
     log.rotate_now().unwrap();
-    put(&mut log, "kept", 10);
+    append_entries(&mut log, "kept", 10);
     log.close().unwrap();
     let holds = |fs: &SimFs| {
         let names = fs.names(Dir::Root).into_iter().filter(|name| name.ends_with(".wal"));
@@ -163,8 +163,8 @@ fn a_target_inside_the_log_is_refused_and_not_created() {
     let refused = backup_to("log/kept").expect_err("a place in the log").to_string();
     assert!(refused.contains("log/kept: the target is inside the log"), "{refused}");
     assert!(!log.join("kept").exists());
-    for beside in ["log.kept", "log/../kept"] {
-        backup_to(beside).unwrap();
+    for sibling in ["log.kept", "log/../kept"] {
+        backup_to(sibling).unwrap();
     }
 }
 
@@ -173,7 +173,7 @@ fn an_incremental_backup_holds_all_groups_and_links_unchanged_files() {
     let from = SimFs::new(1);
     let groups = Groups::create_on(Arc::new(from.clone()), options()).unwrap();
     let mut logs = groups.add_all([5, 6]).unwrap();
-    let mut put = |count: u64| {
+    let mut append_entries = |count: u64| {
         for _ in 0..count {
             for log in &mut logs {
                 let next = log.next_log_index();
@@ -187,10 +187,10 @@ fn an_incremental_backup_holds_all_groups_and_links_unchanged_files() {
         logs[1].mark_snapshot(mark).unwrap();
         logs[1].next_log_index()
     };
-    put(100);
+    append_entries(100);
     let first = SimFs::new(2);
     let copied = backup(&from, &first, &mut |_| {}).unwrap();
-    let next = put(101);
+    let next = append_entries(101);
     let second = SimFs::new(3);
     let link = |dir: Dir, name: &str| {
         let bytes = first.read_file(dir, name).ok_or(io::ErrorKind::NotFound)?;

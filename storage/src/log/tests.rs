@@ -156,8 +156,8 @@ fn trimming_through_an_id_keeps_it_as_the_previous_id() {
     };
     let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
     log.append(&entries(1..10, 1)).unwrap();
-    let stranger = log.write(&through(EntryId::new(4, 2)));
-    assert!(matches!(stranger, Err(Error::Invalid(Misfit::BadPrevious))), "{stranger:?}");
+    let mismatch = log.write(&through(EntryId::new(4, 2)));
+    assert!(matches!(mismatch, Err(Error::Invalid(Misfit::BadPrevious))), "{mismatch:?}");
     let nowhere = log.write(&through(EntryId::new(u64::MAX, 2)));
     assert!(matches!(nowhere, Err(Error::Invalid(Misfit::BadPrevious))), "{nowhere:?}");
     log.write(&through(EntryId::new(4, 1))).expect("trims within the log");
@@ -226,10 +226,10 @@ fn callbacks_run_in_order_once_and_after_durability() {
     let (tx, rx) = mpsc::channel();
     for i in 1..100 {
         let ticket = log.append(&entries(i..i + 1, 1)).unwrap();
-        let (tx, seen) = (tx.clone(), log.syncer());
+        let (tx, observer) = (tx.clone(), log.syncer());
         syncer.notify(ticket, move |result| {
             result.unwrap();
-            assert!(seen.durable() >= ticket);
+            assert!(observer.durable() >= ticket);
             tx.send(ticket).unwrap();
         });
     }
@@ -315,8 +315,8 @@ fn files_that_a_trim_removed_are_closed() {
     let open_and_removed = || {
         let handles = std::fs::read_dir("/proc/self/fd").unwrap();
         let targets = handles.flatten().filter_map(|fd| std::fs::read_link(fd.path()).ok());
-        let ours = targets.filter(|target| target.starts_with(&path));
-        ours.filter(|target| target.to_string_lossy().ends_with("(deleted)")).count()
+        let in_log_dir = targets.filter(|target| target.starts_with(&path));
+        in_log_dir.filter(|target| target.to_string_lossy().ends_with("(deleted)")).count()
     };
     assert_eq!(open_and_removed(), 0);
     assert_eq!(read_all(&log), entries(2900..3001, 1));

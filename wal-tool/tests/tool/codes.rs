@@ -213,10 +213,10 @@ fn output_for_each_code_matches_its_golden_file() {
         }
     }
     assert!(wrong.is_empty(), "output differs from the golden files:\n{}", wrong.join("\n"));
-    let shown: Vec<&str> = runs.iter().map(|run| run.0).collect();
+    let covered: Vec<&str> = runs.iter().map(|run| run.0).collect();
     let mut known: Vec<&str> = Code::ALL.iter().map(|code| code.name()).collect();
     known.sort_unstable();
-    assert_eq!(shown, known, "every code needs a test directory");
+    assert_eq!(covered, known, "every code needs a test directory");
 }
 
 /// Returns the first sentence of `cause`, made safe for a Markdown table.

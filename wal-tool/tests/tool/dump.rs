@@ -29,7 +29,7 @@ fn the_kind_filter_selects_exactly_the_matching_rows() {
     let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fixtures/v1");
     let all_kinds = fixtures.join("all-kinds/data");
     logs::write_to(&logs::bad_header(), &home.path().join("n1"));
-    let mut seen = 0;
+    let mut kinds_with_rows = 0;
     for dir in [all_kinds.to_str().expect("convert to UTF-8"), "n1"] {
         let all = rows(&tool(home.path(), &format!("dump {dir} --format ndjson")).stdout);
         let kinds = [
@@ -49,14 +49,14 @@ fn the_kind_filter_selects_exactly_the_matching_rows() {
             let name = kind.replace('-', " ");
             let those: Vec<&Value> = all.iter().filter(|row| row["row"] == *name).collect();
             assert!(these.iter().collect::<Vec<_>>() == those, "{command}: {these:?}");
-            seen += usize::from(!these.is_empty());
+            kinds_with_rows += usize::from(!these.is_empty());
         }
         let two = format!("dump {dir} --kind truncate,entry --format ndjson");
         let these = rows(&tool(home.path(), &two).stdout).len();
         let both = |row: &&Value| row["row"] == "entry" || row["row"] == "truncate";
         assert_eq!(these, all.iter().filter(both).count(), "{two}");
     }
-    assert!(seen >= 9, "only {seen} kinds had rows");
+    assert!(kinds_with_rows >= 9, "only {kinds_with_rows} kinds had rows");
     assert_eq!(code(&tool(home.path(), "dump n1 --kind nonsense")), 2);
 }
 
@@ -240,8 +240,8 @@ fn every_command_tolerates_a_closed_pipe() {
         // its usual code.
         let ends = [Some(0), Some(1), Some(3)].contains(&output.status.code());
         assert!(ends && !printed.contains("panicked"), "{arguments}: {output:?}");
-        let holes = arguments == "export n1" && printed.contains("is incomplete");
-        assert!(printed.is_empty() || holes, "{arguments}: {printed}");
+        let incomplete = arguments == "export n1" && printed.contains("is incomplete");
+        assert!(printed.is_empty() || incomplete, "{arguments}: {printed}");
     }
 }
 

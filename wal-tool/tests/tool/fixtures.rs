@@ -41,7 +41,7 @@ fn logs_from_another_system_open_with_the_same_entries_and_accept_appends() {
     let home = tempfile::tempdir().expect("create a temporary directory");
     let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fixtures/v1");
     let options = || Options::new().segment_size(32 << 10).on_damage(OnDamage::Faulty);
-    let mut seen = 0;
+    let mut checked = 0;
     for fixture in fs::read_dir(fixtures).expect("list the directory") {
         let fixture = fixture.expect("read the directory entry");
         let name = fixture.file_name().into_string().expect("convert to UTF-8");
@@ -65,7 +65,7 @@ fn logs_from_another_system_open_with_the_same_entries_and_accept_appends() {
         let output = tool(home.path(), &format!("get {name} {next}"));
         assert_eq!(code(&output), 0, "{name}: {output:?}");
         assert!(text(&output.stdout).contains("from here"), "{name}: {output:?}");
-        seen += 1;
+        checked += 1;
     }
-    assert!(seen >= 11, "only {seen}");
+    assert!(checked >= 11, "only {checked}");
 }

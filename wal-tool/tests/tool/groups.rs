@@ -35,9 +35,9 @@ fn commands_show_the_selected_group() {
     for (key, first, last) in [(7, 1, 300), (12, 201, 300), (40, 1, 20)] {
         let status = json(home.path(), &format!("status many --group {key}"));
         assert_eq!((&status["log"]["first"], &status["groups"]), (&first.into(), &3.into()));
-        let shown = text(&run(&format!("dump many {first}..{last} --group {key}")).stdout);
-        let rows = shown.lines().filter(|line| line.contains("set key-"));
-        assert_eq!(rows.count(), last - first + 1, "{key}: {shown}");
+        let printed = text(&run(&format!("dump many {first}..{last} --group {key}")).stdout);
+        let rows = printed.lines().filter(|line| line.contains("set key-"));
+        assert_eq!(rows.count(), last - first + 1, "{key}: {printed}");
         let got = run(&format!("get many {last} --group {key}"));
         assert!(text(&got.stdout).contains(&format!("set key-{last} ")), "{got:?}");
         let exported = text(&run(&format!("export many --group {key}")).stdout);

@@ -41,15 +41,15 @@ fn a_live_log_is_never_reported_as_damaged() {
             log
         }
     });
-    let mut seen = 0;
+    let mut live_reports = 0;
     for at in 0..40 {
         let command = ["verify n1", "status n1", "dump n1 --tail 20", "verify n1 --quick"][at % 4];
         let output = tool(home.path(), command);
         let stdout = text(&output.stdout);
         assert!(code(&output) <= 1, "{command}: {stdout}{}", text(&output.stderr));
-        seen += u64::from(stdout.contains("live"));
+        live_reports += u64::from(stdout.contains("live"));
     }
-    assert!(seen > 10, "the log was reported as live only {seen} times");
+    assert!(live_reports > 10, "the log was reported as live only {live_reports} times");
     stop.store(true, Ordering::Relaxed);
     let log = writer.join().expect("the writer ends");
     assert!(rounds.load(Ordering::Relaxed) > 10, "the writer made no progress");

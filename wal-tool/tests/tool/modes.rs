@@ -165,22 +165,23 @@ fn assert_kind(home: &Path, name: &str, kind: Kind) {
 
 #[test]
 fn a_replica_of_any_mode_restores_entries_and_snapshots_of_a_log_or_group() {
-    for ours in [Kind::Plain, Kind::Compressed, Kind::Encrypted('a')] {
-        for theirs in [Kind::Plain, Kind::Compressed, Kind::Encrypted('b')] {
+    for local_kind in [Kind::Plain, Kind::Compressed, Kind::Encrypted('a')] {
+        for replica_kind in [Kind::Plain, Kind::Compressed, Kind::Encrypted('b')] {
             for group in [None, Some(7)] {
                 let home = home_with_keys();
                 let home = home.path();
                 let (log, replica, select) = match group {
-                    None => (single(ours), single(theirs), ""),
-                    Some(_) => (many(ours, [7, 8]), many(theirs, [8, 7]), "--group 7"),
+                    None => (single(local_kind), single(replica_kind), ""),
+                    Some(_) => (many(local_kind, [7, 8]), many(replica_kind, [8, 7]), "--group 7"),
                 };
                 damage_entry(&log, group, false);
                 log.remove_file(Dir::Snapshots, &log.names(Dir::Snapshots)[0]);
                 logs::write_to(&log, &home.join("log"));
                 logs::write_to(&replica, &home.join("replica"));
                 let compared = run(home, &format!("diff log replica {select}"), 3);
-                assert_eq!(compared["verdict"], "consistent", "{ours:?} {theirs:?}");
-                let decrypts = theirs == Kind::Encrypted('b') && ours != Kind::Encrypted('a');
+                assert_eq!(compared["verdict"], "consistent", "{local_kind:?} {replica_kind:?}");
+                let decrypts =
+                    replica_kind == Kind::Encrypted('b') && local_kind != Kind::Encrypted('a');
                 let flag = if decrypts { "--plaintext" } else { "" };
                 let from = format!("--from-replica replica {flag}");
                 run(home, &format!("recover log {from} --output new {select}"), 0);
@@ -189,8 +190,8 @@ fn a_replica_of_any_mode_restores_entries_and_snapshots_of_a_log_or_group() {
                 let expected = export(home, &format!("replica {select}"));
                 assert_eq!(export(home, &format!("log {select}")), expected);
                 assert_eq!(export(home, "new"), expected);
-                assert_kind(home, "log", ours);
-                assert_kind(home, "new", ours);
+                assert_kind(home, "log", local_kind);
+                assert_kind(home, "new", local_kind);
             }
         }
     }
@@ -346,8 +347,8 @@ fn copying_from_an_encrypted_replica_into_an_unencrypted_log_needs_consent() {
             assert!(run(home, line, 6)["error"].to_string().contains("--plaintext"), "{line}");
             assert!(tree(home) == before, "{line} changed files");
         }
-        let shown = text(&tool(home, &format!("{repair} --plaintext {KEYS}")).stdout);
-        assert!(shown.contains("--plaintext"), "{shown}");
+        let printed = text(&tool(home, &format!("{repair} --plaintext {KEYS}")).stdout);
+        assert!(printed.contains("--plaintext"), "{printed}");
         apply(home, &format!("{repair} --plaintext"));
         // The repaired log needs nothing from the replica.
         run(home, &recover, 0);

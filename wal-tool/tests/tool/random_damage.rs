@@ -43,16 +43,16 @@ fn look(disk: &SimFs, what: &str) {
 
 #[test]
 fn random_damage_to_any_file_causes_no_panic() {
-    let good = healthy();
-    let ids = segments(&good);
+    let undamaged = healthy();
+    let ids = segments(&undamaged);
     let mut names = vec![(Dir::Snapshots, snapshot_name(100, 5))];
     for id in &ids {
         names.extend([(Dir::Root, segment_name(*id)), (Dir::Root, index_name(*id))]);
     }
-    names.retain(|(dir, name)| good.read_file(*dir, name).is_some());
+    names.retain(|(dir, name)| undamaged.read_file(*dir, name).is_some());
     let mut random = SplitMix64(1);
     for round in 0..150 {
-        let disk = good.kill_image();
+        let disk = undamaged.kill_image();
         for _ in 0..=random.below(3) {
             let (dir, name) = &names[usize::try_from(random.below(names.len() as u64))
                 .expect("the value fits in usize")];
@@ -74,11 +74,11 @@ fn random_damage_to_any_file_causes_no_panic() {
 
 #[test]
 fn truncating_the_last_segment_causes_no_panic() {
-    let good = healthy();
-    let name = segment_name(*segments(&good).last().expect("the list is not empty"));
-    let len = good.read_file(Dir::Root, &name).expect("the file exists").len() as u64;
+    let undamaged = healthy();
+    let name = segment_name(*segments(&undamaged).last().expect("the list is not empty"));
+    let len = undamaged.read_file(Dir::Root, &name).expect("the file exists").len() as u64;
     for cut in (0..len).step_by(911).chain([0, 1, 135, 4096, 8191, 8192, 8193, 8232]) {
-        let disk = good.kill_image();
+        let disk = undamaged.kill_image();
         disk.truncate_file(Dir::Root, &name, cut);
         look(&disk, &format!("cut at {cut}"));
     }

@@ -169,7 +169,7 @@ fn truncate_and_trim_use_plans() {
 fn corrupt_requires_a_lab_file_and_is_deterministic() {
     let kinds =
         ["bit", "block", "head", "payload", "header", "cut", "missing", "index", "snapshot"];
-    let mut alarmed = 0;
+    let mut damage_reports = 0;
     for kind in kinds {
         let home = set_up(&logs::healthy());
         let before = file_contents(&home.path().join("n1"));
@@ -181,7 +181,7 @@ fn corrupt_requires_a_lab_file_and_is_deterministic() {
         assert_eq!(code(&output), 0, "{kind}: {output:?}");
         assert_ne!(file_contents(&home.path().join("n1")), before, "{kind}");
         let verdict = code(&tool(home.path(), "verify n1"));
-        alarmed += u32::from(verdict == 3);
+        damage_reports += u32::from(verdict == 3);
         let certain = ["head", "payload", "header", "missing", "snapshot"];
         assert!(verdict == 3 || !certain.contains(&kind), "{kind}: {verdict}");
         // Every kind of damage yields a plan, even if it only explains why no repair is possible.
@@ -199,7 +199,7 @@ fn corrupt_requires_a_lab_file_and_is_deterministic() {
             "{kind}"
         );
     }
-    assert!(alarmed >= 5, "{alarmed}");
+    assert!(damage_reports >= 5, "{damage_reports}");
 }
 
 /// The segment is longer than a repair can write, but mostly sparse, and only its contents count
@@ -248,8 +248,8 @@ fn the_backup_of_a_repair_is_never_inside_the_log() {
         found.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect()
     };
     assert!(names(&dir).iter().all(|name| !name.contains("backup")), "{:?}", names(&dir));
-    let beside = names(home.path());
-    assert!(beside.iter().any(|name| name.starts_with("n1.backup-")), "{beside:?}");
+    let siblings = names(home.path());
+    assert!(siblings.iter().any(|name| name.starts_with("n1.backup-")), "{siblings:?}");
 }
 
 /// Groups 7, 8 and 9. A batch of group 7 in the newest segment is damaged, and no marker follows

@@ -138,8 +138,9 @@ fn documented_examples_match_the_golden_files() {
     let sessions: Vec<&str> =
         doc.split("```").filter(|block| block.contains("$ wal-tool ")).collect();
     // The `sessions` module replays `console` and `terminal` blocks.
-    let alone = |block: &&str| !block.starts_with("console") && !block.starts_with("terminal");
-    let sessions: Vec<&str> = sessions.into_iter().filter(alone).collect();
+    let is_self_contained =
+        |block: &&str| !block.starts_with("console") && !block.starts_with("terminal");
+    let sessions: Vec<&str> = sessions.into_iter().filter(is_self_contained).collect();
     assert!(sessions.len() >= 3, "{} sessions", sessions.len());
     let mut samples = Vec::new();
     for &(name, _) in SAMPLES {

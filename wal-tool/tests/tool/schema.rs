@@ -51,13 +51,13 @@ fn check(object: &Value) -> Result<(), String> {
         Value::String(_) => definition["properties"]["schema"]["const"] == object["schema"],
         _ => definition["properties"]["schema"].is_null(),
     };
-    let alone = schema()["anyOf"].as_array().expect("the JSON value is an array");
-    let alone = alone.iter().map(|part| {
+    let top_level = schema()["anyOf"].as_array().expect("the JSON value is an array");
+    let top_level = top_level.iter().map(|part| {
         let name = part["$ref"].as_str().and_then(|at| at.strip_prefix("#/$defs/"));
         &defs[name.expect("the reference names a definition")]
     });
     let mut why = "no definition matches".to_owned();
-    for definition in alone.filter(|definition| named(definition)) {
+    for definition in top_level.filter(|definition| named(definition)) {
         match fits(object, definition, "") {
             Ok(()) => return Ok(()),
             Err(e) => why = e,
@@ -69,11 +69,11 @@ fn check(object: &Value) -> Result<(), String> {
 /// Implements the subset of JSON Schema that wal-tool uses, and panics on any other keyword. Unlike
 /// standard JSON Schema, it rejects undeclared properties.
 fn fits(value: &Value, schema: &Value, at: &str) -> Result<(), String> {
-    let wrong = |what: &str| Err(format!("{at}: {what}"));
-    for (keyword, wants) in schema.as_object().expect("the JSON value is an object") {
+    let mismatch = |what: &str| Err(format!("{at}: {what}"));
+    for (keyword, constraint) in schema.as_object().expect("the JSON value is an object") {
         match keyword.as_str() {
             "$ref" => {
-                let name = wants.as_str().and_then(|name| name.strip_prefix("#/$defs/"));
+                let name = constraint.as_str().and_then(|name| name.strip_prefix("#/$defs/"));
                 fits(
                     value,
                     &self::schema()["$defs"][name.expect("the reference is within this schema")],
@@ -81,49 +81,56 @@ fn fits(value: &Value, schema: &Value, at: &str) -> Result<(), String> {
                 )?;
             }
             "anyOf" => {
-                let mut ways = wants.as_array().expect("the JSON value is an array").iter();
+                let mut alternatives =
+                    constraint.as_array().expect("the JSON value is an array").iter();
                 let mut last = Ok(());
-                if !ways.any(|way| {
-                    last = fits(value, way, at);
+                if !alternatives.any(|alternative| {
+                    last = fits(value, alternative, at);
                     last.is_ok()
                 }) {
                     last?;
                 }
             }
-            "const" if value != wants => return wrong(&format!("not {wants}")),
-            "enum" if !wants.as_array().expect("the JSON value is an array").contains(value) => {
-                return wrong(&format!("{value} is none of {wants}"));
-            }
-            "type" => is_of(value, wants.as_str().expect("the JSON value is a string"), at)?,
-            "minimum" if value.as_f64() < wants.as_f64() => return wrong("too small"),
-            "pattern" => pattern(value, wants.as_str().expect("the JSON value is a string"), at)?,
-            "minItems"
-                if value.as_array().is_some_and(|all| (all.len() as u64) < number(wants)) =>
+            "const" if value != constraint => return mismatch(&format!("not {constraint}")),
+            "enum"
+                if !constraint.as_array().expect("the JSON value is an array").contains(value) =>
             {
-                return wrong("too short");
+                return mismatch(&format!("{value} is none of {constraint}"));
             }
-            "maxItems" if value.as_array().is_some_and(|all| all.len() as u64 > number(wants)) => {
-                return wrong("too long");
+            "type" => is_of(value, constraint.as_str().expect("the JSON value is a string"), at)?,
+            "minimum" if value.as_f64() < constraint.as_f64() => return mismatch("too small"),
+            "pattern" => {
+                pattern(value, constraint.as_str().expect("the JSON value is a string"), at)?
+            }
+            "minItems"
+                if value.as_array().is_some_and(|all| (all.len() as u64) < number(constraint)) =>
+            {
+                return mismatch("too short");
+            }
+            "maxItems"
+                if value.as_array().is_some_and(|all| all.len() as u64 > number(constraint)) =>
+            {
+                return mismatch("too long");
             }
             "items" => {
                 for (i, item) in value.as_array().into_iter().flatten().enumerate() {
-                    fits(item, wants, &format!("{at}/{i}"))?;
+                    fits(item, constraint, &format!("{at}/{i}"))?;
                 }
             }
             "required" => {
-                let mut names = wants.as_array().expect("the JSON value is an array").iter();
+                let mut names = constraint.as_array().expect("the JSON value is an array").iter();
                 if let Some(name) = names.find(|name| {
                     value.get(name.as_str().expect("the JSON value is a string")).is_none()
                 }) {
-                    return wrong(&format!("{name} is missing"));
+                    return mismatch(&format!("{name} is missing"));
                 }
             }
             "properties" => {
                 for (name, item) in value.as_object().into_iter().flatten() {
-                    let Some(wants) = wants.get(name) else {
-                        return wrong(&format!("{name} is not in the schema"));
+                    let Some(constraint) = constraint.get(name) else {
+                        return mismatch(&format!("{name} is not in the schema"));
                     };
-                    fits(item, wants, &format!("{at}/{name}"))?;
+                    fits(item, constraint, &format!("{at}/{name}"))?;
                 }
             }
             "const" | "enum" | "minimum" | "minItems" | "maxItems" => {}
@@ -156,7 +163,7 @@ fn pattern(value: &Value, pattern: &str, at: &str) -> Result<(), String> {
     let of = |text: &str, more: &str| {
         text.bytes().all(|byte| byte.is_ascii_alphanumeric() || more.contains(char::from(byte)))
     };
-    let good = match pattern {
+    let is_match = match pattern {
         "^([0-9a-f][0-9a-f])*$" => {
             text.len().is_multiple_of(2)
                 && text.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'))
@@ -168,7 +175,7 @@ fn pattern(value: &Value, pattern: &str, at: &str) -> Result<(), String> {
         "^W[1-6][0-9][0-9]$" => hardlog::inspect::Code::parse(text).is_some(),
         other => panic!("unsupported schema pattern {other}"),
     };
-    if good { Ok(()) } else { Err(format!("{at}: {text:?} is not {pattern}")) }
+    if is_match { Ok(()) } else { Err(format!("{at}: {text:?} is not {pattern}")) }
 }
 
 /// Returns all JSON objects in the golden files.
@@ -237,11 +244,11 @@ fn an_independent_validator_agrees() {
         return;
     }
     // Use two objects of each kind, and all of their variants.
-    let mut seen = std::collections::BTreeMap::new();
+    let mut counts = std::collections::BTreeMap::new();
     let mut objects = Vec::new();
     for object in golden() {
         let kind = format!("{}{}", object["schema"], object["row"]);
-        let count = seen.entry(kind).or_insert(0);
+        let count = counts.entry(kind).or_insert(0);
         *count += 1;
         if *count <= 2 {
             objects.extend(mutations(&object));
@@ -260,10 +267,11 @@ fn an_independent_validator_agrees() {
     let output = python.wait_with_output().expect("wait for the process");
     writer.join().expect("join the writer thread").expect("the tool reads its input");
     assert!(output.status.success(), "the schema is not valid");
-    let theirs: Vec<bool> = serde_json::from_slice(&output.stdout).expect("parse the JSON");
-    assert_eq!(theirs.len(), objects.len());
-    for (object, theirs) in objects.iter().zip(theirs) {
-        assert_eq!(check(object).is_ok(), theirs, "{:?} {object:#}", check(object));
+    let reference_result: Vec<bool> =
+        serde_json::from_slice(&output.stdout).expect("parse the JSON");
+    assert_eq!(reference_result.len(), objects.len());
+    for (object, reference_result) in objects.iter().zip(reference_result) {
+        assert_eq!(check(object).is_ok(), reference_result, "{:?} {object:#}", check(object));
     }
 }
 

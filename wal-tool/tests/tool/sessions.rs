@@ -108,7 +108,7 @@ fn replay_page(page: &str, jq: bool) -> usize {
         if !["console", "terminal"].contains(&kind) {
             continue;
         }
-        let mut shown = format!("{kind}\n");
+        let mut transcript = format!("{kind}\n");
         for step in steps(block) {
             commands += 1;
             let message = match kind {
@@ -120,9 +120,9 @@ fn replay_page(page: &str, jq: bool) -> usize {
             for line in step.lines() {
                 assert!(line.chars().count() <= 80, "{line}");
             }
-            shown.push_str(&step);
+            transcript.push_str(&step);
         }
-        now = now.replace(block, shown.trim_end_matches('\n'));
+        now = now.replace(block, transcript.trim_end_matches('\n'));
     }
     if env::var_os("UPDATE_SAMPLES").is_some() {
         fs::write(&path, &now).expect("write the file");

@@ -26,9 +26,9 @@ fn the_files_are_listed_shown_and_verified() {
     logs::write_to(&logs::bad_snapshot(), &home.join("bad"));
     logs::write_to(&logs::missing_snapshot(), &home.join("gone"));
     assert_eq!(tool(home, "snapshot ls n1").stdout, tool(home, "ls n1 --snapshots --quick").stdout);
-    let shown = text(&tool(home, "snapshot show n1").stdout);
+    let printed = text(&tool(home, "snapshot show n1").stdout);
     for word in ["up to 100 (term 5)", "9.7 KiB", "required by the log", "\"****"] {
-        assert!(shown.contains(word), "{word}: {shown}");
+        assert!(printed.contains(word), "{word}: {printed}");
     }
     // Unlike a quick check of the log, `snapshot verify` reads the whole payload.
     let cases = [

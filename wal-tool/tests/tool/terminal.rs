@@ -28,7 +28,7 @@ const CTRL_C: &str = "\x03";
 pub(crate) struct Terminal {
     child: Child,
     master: File,
-    shown: Arc<Mutex<Vec<u8>>>,
+    captured: Arc<Mutex<Vec<u8>>>,
     reader: JoinHandle<()>,
 }
 
@@ -67,23 +67,23 @@ impl Terminal {
         // Close this process's descriptors for the slave side, which `command` holds.
         drop(command);
         let master = File::from(master);
-        let shown = Arc::new(Mutex::new(Vec::new()));
+        let captured = Arc::new(Mutex::new(Vec::new()));
         let reader = thread::spawn({
-            let (mut from, shown) =
-                (master.try_clone().expect("clone the handle"), Arc::clone(&shown));
+            let (mut from, captured) =
+                (master.try_clone().expect("clone the handle"), Arc::clone(&captured));
             move || {
                 let mut buffer = [0; 4096];
                 // On Linux, the read fails with EIO once the slave side is closed.
                 while let Ok(n @ 1..) = from.read(&mut buffer) {
-                    shown.lock().expect("take the lock").extend_from_slice(&buffer[..n]);
+                    captured.lock().expect("take the lock").extend_from_slice(&buffer[..n]);
                 }
             }
         });
-        Self { child, master, shown, reader }
+        Self { child, master, captured, reader }
     }
 
     fn screen(&self) -> String {
-        String::from_utf8_lossy(&self.shown.lock().expect("take the lock")).into_owned()
+        String::from_utf8_lossy(&self.captured.lock().expect("take the lock")).into_owned()
     }
 
     /// Waits until `words` are on the screen.
@@ -114,17 +114,17 @@ impl Terminal {
         };
         self.reader.join().expect("join the reader thread");
         let code = status.code().unwrap_or_else(|| panic!("killed by a signal: {status}"));
-        (code, String::from_utf8_lossy(&self.shown.lock().expect("take the lock")).into_owned())
+        (code, String::from_utf8_lossy(&self.captured.lock().expect("take the lock")).into_owned())
     }
 }
 
 /// Returns the final screen contents, without the progress bars that were erased.
-pub(crate) fn screen_of(shown: &str) -> String {
+pub(crate) fn screen_of(captured: &str) -> String {
     let line = |line: &str| {
         let line = line.trim_end_matches('\r');
         line.rsplit("\x1b[2K").next().unwrap_or(line).trim_start_matches('\r').to_owned() + "\n"
     };
-    shown.lines().map(line).collect()
+    captured.lines().map(line).collect()
 }
 
 /// Returns the path and contents of every file except `LOCK`, which even a refused repair may
@@ -269,8 +269,9 @@ fn ctrl_c_never_leaves_a_plan_partly_applied() {
                 "{at}"
             );
             let left = fs::read_dir(dir.join("tmp")).expect("list the directory").flatten();
-            let spare = |name: &std::ffi::OsString| name.to_string_lossy().starts_with("spare-");
-            assert!(left.map(|file| file.file_name()).all(|name| spare(&name)), "{at}");
+            let is_pool_file =
+                |name: &std::ffi::OsString| name.to_string_lossy().starts_with("spare-");
+            assert!(left.map(|file| file.file_name()).all(|name| is_pool_file(&name)), "{at}");
             done += 1;
         }
     }

@@ -112,12 +112,12 @@ impl Fs for Source<'_> {
 }
 
 /// Restores a backup of a [`Store`] and reads all of it.
-fn assert_restores(copy: &SimFs, made: &Backup) {
-    assert!(made.report.outcome().code() <= 1, "{}", made.report);
+fn assert_restores(copy: &SimFs, backup: &Backup) {
+    assert!(backup.report.outcome().code() <= 1, "{}", backup.report);
     let target = SimFs::new(9);
     let restored = restore(copy, &target, &mut |_| {}).unwrap();
-    assert_eq!(restored.files.len(), made.files.len());
-    assert!(restored.files.iter().all(|file| made.files.contains(file)));
+    assert_eq!(restored.files.len(), backup.files.len());
+    assert!(restored.files.iter().all(|file| backup.files.contains(file)));
     let (groups, report) = Groups::open_on(Arc::new(target), options()).unwrap();
     assert!(report.is_clean(), "{report}");
     let added = restored.report.added().map(|group| groups.get(group.key.unwrap()));
@@ -185,12 +185,12 @@ fn backup_with_links(from: &SimFs, old: &SimFs, files: &[CopiedFile]) -> Backup 
         Ok(())
     };
     let earlier = Earlier { fs: old, files, link: &link };
-    let made = backup_since(from, &to, Some(earlier), &mut |_| {}).unwrap();
+    let backup = backup_since(from, &to, Some(earlier), &mut |_| {}).unwrap();
     clean(&to);
-    for file in &made.files {
+    for file in &backup.files {
         assert_eq!(crc32fast::hash(&to.read_file(file.dir, &file.name).unwrap()), file.crc);
     }
-    made
+    backup
 }
 
 #[test]

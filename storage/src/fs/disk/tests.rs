@@ -111,17 +111,17 @@ fn a_symlinked_tmp_is_refused() {
 /// If the snapshot disk is not mounted, the log must not appear to have no snapshots.
 #[test]
 fn an_invalid_subdirectory_is_described_in_the_error() {
-    type Put = fn(&Path);
-    let ways: [(&str, Put); 3] = [
+    type Setup = fn(&Path);
+    let cases: [(&str, Setup); 3] = [
         ("snapshots/ is a dangling symlink: check that its disk is mounted", |at| {
             symlink("nowhere", at).unwrap()
         }),
         ("snapshots/ is a symlink loop", |at| symlink("snapshots", at).unwrap()),
         ("snapshots/ is neither a directory nor a symlink to one", |at| fs::write(at, "").unwrap()),
     ];
-    for (expected, put) in ways {
+    for (expected, setup) in cases {
         let (dir, disk) = with_elsewhere();
-        put(&dir.path().join("log/snapshots"));
+        setup(&dir.path().join("log/snapshots"));
         for error in [disk.make_dirs().unwrap_err(), disk.list(Dir::Snapshots).unwrap_err()] {
             assert_eq!((error.kind(), &*error.to_string()), (ErrorKind::NotADirectory, expected));
         }

@@ -71,8 +71,8 @@ fn names_that_escape_the_directory_are_rejected() {
 
 /// Returns whether a link was created. Windows requires administrator rights or developer mode, and
 /// Wine reports success without creating one.
-fn linked(made: io::Result<()>, path: &Path) -> bool {
-    match made {
+fn linked(created: io::Result<()>, path: &Path) -> bool {
+    match created {
         Err(error) if error.raw_os_error() == Some(1314) => false,
         other => other.map(|()| fs::symlink_metadata(path).is_ok()).unwrap(),
     }
@@ -175,13 +175,13 @@ fn querying_the_lock_does_not_block_acquiring_it() {
     let (dir, disk) = new_log_dir();
     let other = DiskFs::new(dir.path().join("log"));
     thread::scope(|scope| {
-        let looks = scope.spawn(|| (0..2_000).map(|_| other.lock_state()).collect::<Vec<_>>());
-        while !looks.is_finished() {
+        let poller = scope.spawn(|| (0..2_000).map(|_| other.lock_state()).collect::<Vec<_>>());
+        while !poller.is_finished() {
             disk.lock().unwrap();
         }
-        let told = looks.join().unwrap();
+        let states = poller.join().unwrap();
         let known = |state: &LockState| matches!(state, LockState::Free | LockState::Held(_));
-        assert!(told.iter().all(known), "{told:?}");
+        assert!(states.iter().all(known), "{states:?}");
     });
 }
 

@@ -31,14 +31,15 @@ fn compare(fs: &SimFs, what: &str) -> (Outcome, bool) {
             assert_eq!(torn, opened.verdict == Some(Verdict::Unproven), "{}", details());
             // Both must report the same missing markers with the same evidence.
             let missing = quick.findings.iter().filter(|f| f.code == Code::W102);
-            let mut seen: Vec<_> =
+            let mut from_verify: Vec<_> =
                 missing.map(|f| (f.file.clone(), f.offset, f.len, f.evidence)).collect();
-            let told = opened.missing_markers.iter();
-            let mut told: Vec<_> =
-                told.map(|m| (m.file.clone(), m.from, m.to - m.from, Some(m.evidence))).collect();
-            seen.sort_by_key(|m| (m.0.clone(), m.1));
-            told.sort_by_key(|m| (m.0.clone(), m.1));
-            assert_eq!(told, seen, "{}", details());
+            let from_open = opened.missing_markers.iter();
+            let mut from_open: Vec<_> = from_open
+                .map(|m| (m.file.clone(), m.from, m.to - m.from, Some(m.evidence)))
+                .collect();
+            from_verify.sort_by_key(|m| (m.0.clone(), m.1));
+            from_open.sort_by_key(|m| (m.0.clone(), m.1));
+            assert_eq!(from_open, from_verify, "{}", details());
         }
         Err(Error::Corrupt(_)) => {
             assert_eq!(outcome, Outcome::Damaged, "an open refuses: {}", details());
@@ -98,11 +99,11 @@ fn after_a_power_cut_verify_finds_no_damage_and_agrees_with_open() {
 
 #[test]
 fn verify_and_open_agree_under_random_corruption() {
-    let good = healthy(42);
-    let names = good.names(Dir::Root);
+    let undamaged = healthy(42);
+    let names = undamaged.names(Dir::Root);
     let mut damaged = 0;
     for round in 0..400_u64 {
-        let fs = good.kill_image();
+        let fs = undamaged.kill_image();
         let name = &names[usize::try_from(round).expect("the value fits in usize") % names.len()];
         let Some(bytes) = fs.read_file(Dir::Root, name) else { continue };
         if bytes.is_empty() {
@@ -127,8 +128,8 @@ fn verify_and_open_agree_under_random_corruption() {
 /// report the same location and evidence.
 #[test]
 fn verify_and_open_report_the_same_missing_markers() {
-    let good = SimFs::new(44);
-    let mut log = Log::create_on(Arc::new(good.clone()), options()).expect("create the log");
+    let undamaged = SimFs::new(44);
+    let mut log = Log::create_on(Arc::new(undamaged.clone()), options()).expect("create the log");
     for term in 1..200 {
         if term == 190 {
             log.rotate_now().expect("rotate the segment");
@@ -140,11 +141,11 @@ fn verify_and_open_report_the_same_missing_markers() {
         log.sync().expect("sync the log");
     }
     log.close().expect("close cleanly");
-    for name in good.names(Dir::Root).into_iter().filter(|name| name.ends_with(".idx")) {
-        good.remove_file(Dir::Root, &name);
+    for name in undamaged.names(Dir::Root).into_iter().filter(|name| name.ends_with(".idx")) {
+        undamaged.remove_file(Dir::Root, &name);
     }
     let mut markers = Vec::new();
-    dump(&good, &DumpOptions::default(), &mut |row| {
+    dump(&undamaged, &DumpOptions::default(), &mut |row| {
         if let DumpRow::Batch(batch) = row
             && batch.kind == BatchKind::Marker
         {
@@ -154,17 +155,17 @@ fn verify_and_open_report_the_same_missing_markers() {
     })
     .expect("dump the log");
     let newest = markers.last().expect("the list is not empty").0;
-    let mut told = [0; 2];
+    let mut missing_counts = [0; 2];
     let chosen = |(at, marker): &(usize, (u64, u64, u64))| at % 3 == 0 || marker.0 == newest;
     for (_, (segment, offset, len)) in markers.into_iter().enumerate().filter(chosen) {
-        let fs = good.kill_image();
+        let fs = undamaged.kill_image();
         fs.zero(Dir::Root, &segment_name(segment), offset..offset + len);
         let what = format!("marker at {offset} of {segment}");
         compare(&fs, &what);
         let report = open(&fs.kill_image());
         let missing = report.map(|report| report.missing_markers).unwrap_or_default();
         assert!(missing.iter().all(|m| m.file.ends_with(segment_name(segment))), "{what}");
-        told[usize::from(segment == newest)] += missing.len();
+        missing_counts[usize::from(segment == newest)] += missing.len();
     }
-    assert!(told.iter().all(|count| *count > 3), "{told:?}");
+    assert!(missing_counts.iter().all(|count| *count > 3), "{missing_counts:?}");
 }

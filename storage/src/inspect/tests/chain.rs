@@ -64,10 +64,10 @@ fn a_lost_segment_stops_the_same_groups_in_verify_and_open() {
         },
     ];
     let mut partly_stopped = 0;
-    for (store, good) in [one_group_per_segment(), history(1).0].into_iter().enumerate() {
-        for segment in sealed_segments(&good) {
+    for (store, undamaged) in [one_group_per_segment(), history(1).0].into_iter().enumerate() {
+        for segment in sealed_segments(&undamaged) {
             for (kind, damage) in DAMAGE.iter().enumerate() {
-                let fs = good.kill_image();
+                let fs = undamaged.kill_image();
                 damage(&fs, &segment);
                 let what = format!("store {store}, damage {kind} to segment {}", segment.id);
                 let (report, stopped) = (verify_fully(&fs), opened(&fs).expect("opens"));

@@ -165,13 +165,13 @@ fn files_outside_the_chain_are_reported_as_obsolete() {
     assert!(left(segment_name(1)) && left(index_name(77)), "{:?}", report.findings);
     assert_eq!(report.outcome(), Outcome::Heals, "{:?}", report.findings);
     // A dump shows an obsolete segment only if that segment is selected.
-    assert_eq!(shown(&fs, &DumpOptions::default()), (50..60).collect::<Vec<u64>>());
+    assert_eq!(dumped_indexes(&fs, &DumpOptions::default()), (50..60).collect::<Vec<u64>>());
     let one = DumpOptions { segment: Some(1), ..DumpOptions::default() };
-    assert_eq!(shown(&fs, &one), [1, 2]);
+    assert_eq!(dumped_indexes(&fs, &one), [1, 2]);
 }
 
 /// Returns the indexes of the entries in a dump.
-fn shown(fs: &SimFs, options: &DumpOptions) -> Vec<u64> {
+fn dumped_indexes(fs: &SimFs, options: &DumpOptions) -> Vec<u64> {
     let mut indexes = Vec::new();
     dump(fs, options, &mut |row| {
         if let DumpRow::Entry(entry) = row {
@@ -186,18 +186,21 @@ fn shown(fs: &SimFs, options: &DumpOptions) -> Vec<u64> {
 #[test]
 fn a_dump_applies_its_filters_and_reports_the_damage_it_finds() {
     let fs = healthy(62);
-    let asked = |change: &dyn Fn(&mut DumpOptions)| {
+    let dump_with = |change: &dyn Fn(&mut DumpOptions)| {
         let mut options = DumpOptions::default();
         change(&mut options);
-        shown(&fs, &options)
+        dumped_indexes(&fs, &options)
     };
-    let all = asked(&|_| {});
+    let all = dump_with(&|_| {});
     assert_eq!(all, (1..=400).collect::<Vec<u64>>());
-    assert_eq!(asked(&|options| options.tail = Some(7)), (394..=400).collect::<Vec<u64>>());
-    assert_eq!(asked(&|options| options.indexes = Some(38..=51)), (38..=51).collect::<Vec<u64>>());
-    let later = asked(&|options| options.term = Some(2));
+    assert_eq!(dump_with(&|options| options.tail = Some(7)), (394..=400).collect::<Vec<u64>>());
+    assert_eq!(
+        dump_with(&|options| options.indexes = Some(38..=51)),
+        (38..=51).collect::<Vec<u64>>()
+    );
+    let later = dump_with(&|options| options.term = Some(2));
     assert_eq!((later.first(), later.last()), (Some(&201), Some(&400)));
-    let one = asked(&|options| options.segment = Some(2));
+    let one = dump_with(&|options| options.segment = Some(2));
     assert!(!one.is_empty() && one.len() < 200 && one[0] > 1, "{one:?}");
 
     corrupt_payload(&fs, 5);
@@ -219,9 +222,9 @@ fn a_window_reports_missing_entries_in_the_middle_and_at_the_end() {
     let fs = healthy(63);
     let ids: Vec<u64> = look(&fs).expect("list the log's files").segments.into_keys().collect();
     let window = Window::look(&fs).expect("read the live entries");
-    for gone in [ids[1], ids[ids.len() - 1]] {
+    for deleted in [ids[1], ids[ids.len() - 1]] {
         let fs = fs.kill_image();
-        fs.remove_file(Dir::Root, &segment_name(gone));
+        fs.remove_file(Dir::Root, &segment_name(deleted));
         let (mut next, mut missing) = (1, 0);
         window
             .entries(&fs, 0..=u64::MAX, &mut |row| {
@@ -237,7 +240,7 @@ fn a_window_reports_missing_entries_in_the_middle_and_at_the_end() {
                 ControlFlow::Continue(())
             })
             .expect("read the entries");
-        assert_eq!(next, 401, "segment {gone}");
-        assert!((1..200).contains(&missing), "{missing} entries of segment {gone}");
+        assert_eq!(next, 401, "segment {deleted}");
+        assert!((1..200).contains(&missing), "{missing} entries of segment {deleted}");
     }
 }

@@ -203,8 +203,8 @@ fn non_zero_padding_is_a_warning() {
     let top = *segments(&fs).last().expect("the list is not empty");
     let bytes = fs.read_file(Dir::Root, &segment_name(top)).expect("the file exists");
     // State ends before offset 12,288, where its marker starts.
-    let behind_state = 12_288 - 100;
-    for offset in [2000, 6000, behind_state] {
+    let after_state = 12_288 - 100;
+    for offset in [2000, 6000, after_state] {
         let zeros =
             bytes.iter().skip(usize::try_from(offset).expect("the value fits in usize")).take(100);
         assert!(zeros.copied().all(|byte| byte == 0), "{offset}");
@@ -216,7 +216,7 @@ fn non_zero_padding_is_a_warning() {
         flip(&fs, top, offset);
     }
     assert_eq!(verify_fully(&fs).outcome(), Outcome::Clean);
-    flip(&fs, top, behind_state);
+    flip(&fs, top, after_state);
     opens(&fs).expect("open ignores padding");
 }
 

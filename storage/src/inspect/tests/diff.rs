@@ -65,8 +65,8 @@ fn a_forged_term_is_detected_by_a_later_matching_entry() {
         (Code::W602, Severity::Error)
     );
     assert_eq!(report.outcome(), Outcome::Damaged);
-    let says = &report.findings[0].detail;
-    assert!(says.contains("term 2 in") && says.contains("term 3 in"), "{says}");
+    let detail = &report.findings[0].detail;
+    assert!(detail.contains("term 2 in") && detail.contains("term 3 in"), "{detail}");
 }
 
 #[test]

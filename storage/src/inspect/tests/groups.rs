@@ -120,17 +120,17 @@ fn every_group_is_healthy_and_holds_the_written_entries() {
 
 #[test]
 fn a_corrupt_payload_affects_only_its_group() {
-    let (good, model) = history(3);
+    let (undamaged, model) = history(3);
     let (_, stored) = &model[&900];
     let needle = &stored.last().expect("the list is not empty").1;
-    let mut places = good.names(Dir::Root).into_iter().filter_map(|name| {
-        let bytes = good.read_file(Dir::Root, &name)?;
+    let mut places = undamaged.names(Dir::Root).into_iter().filter_map(|name| {
+        let bytes = undamaged.read_file(Dir::Root, &name)?;
         let at = bytes.windows(needle.len()).rposition(|window| window == needle.as_bytes())?;
         Some((name, at as u64))
     });
     let (name, at) = places.next_back().expect("the payload is in a segment");
-    good.flip_bit(Dir::Root, &name, at, 3);
-    let report = verify_fully(&good);
+    undamaged.flip_bit(Dir::Root, &name, at, 3);
+    let report = verify_fully(&undamaged);
     assert_eq!(report.outcome(), Outcome::Damaged);
     let errors: Vec<_> = report.findings.iter().filter(|f| f.severity == Severity::Error).collect();
     assert_eq!(errors.len(), 1, "{errors:#?}");
@@ -210,9 +210,10 @@ fn verify_and_open_agree_on_which_groups_are_corrupt() {
     let rounds =
         std::env::var("HARDLOG_ROUNDS").map_or(60, |n| n.parse().expect("parse the number"));
     let (mut stopped, mut refused, mut healthy) = (0, 0, 0);
-    let good: Vec<SimFs> = (0..4).map(|seed| history(seed).0).collect();
+    let undamaged: Vec<SimFs> = (0..4).map(|seed| history(seed).0).collect();
     for round in 0..rounds {
-        let fs = good[usize::try_from(round % 4).expect("the value fits in usize")].kill_image();
+        let fs =
+            undamaged[usize::try_from(round % 4).expect("the value fits in usize")].kill_image();
         let what = damage_randomly(&fs, round);
         let report =
             verify(&fs, VerifyOptions::new().quick(true), &mut |_| {}).expect("verify the log");
@@ -277,13 +278,13 @@ fn a_group_already_marked_corrupt_is_reported_as_a_note() {
 #[test]
 fn a_dump_shows_one_group_and_an_unknown_key_is_refused() {
     let (fs, model) = history(4);
-    let mut shown = 0;
+    let mut dumped = 0;
     let options = DumpOptions { group: Some(8), ..DumpOptions::default() };
     let report = dump(&fs, &options, &mut |row| {
         match row {
             DumpRow::Entry(entry) => {
                 assert!(entry.payload.starts_with(b"8 "), "{entry:?}");
-                shown += 1;
+                dumped += 1;
             }
             DumpRow::Damage(finding) => panic!("{finding}"),
             _ => {}
@@ -293,7 +294,7 @@ fn a_dump_shows_one_group_and_an_unknown_key_is_refused() {
     let (first, stored) = &model[&8];
     assert_eq!(report.expect("dumps").summary.window, Some((*first, first + stored.len() as u64)));
     // The segments that held the original appends may have been deleted after a rewrite.
-    assert!(shown <= 60, "{shown}");
+    assert!(dumped <= 60, "{dumped}");
     let unknown = verify(&fs, VerifyOptions::new().group(Some(5)), &mut |_| {});
     assert!(matches!(unknown, Err(crate::Error::Group { key: 5, .. })), "{unknown:?}");
     let single = verify(&healthy(1), VerifyOptions::new().group(Some(0)), &mut |_| {});

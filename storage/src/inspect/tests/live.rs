@@ -105,10 +105,10 @@ fn a_corrupt_payload_is_flagged_until_it_is_refilled() {
 fn only_the_entries_of_a_missing_segment_are_reported_missing() {
     let fs = healthy(91);
     let report = verify_fully(&fs);
-    let gone = &report.segments[1];
-    fs.remove_file(Dir::Root, &segment_name(gone.id));
+    let deleted = &report.segments[1];
+    fs.remove_file(Dir::Root, &segment_name(deleted.id));
     let (entries, missing) = rows(&fs);
-    let (first, last) = gone.live.expect("it holds entries");
+    let (first, last) = deleted.live.expect("it holds entries");
     assert_eq!(missing, [(first, last)]);
     assert_eq!(entries.len() as u64, 400 - (last - first + 1));
 }

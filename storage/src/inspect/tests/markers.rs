@@ -36,8 +36,8 @@ fn store(many: bool) -> SimFs {
 /// Offsets in the header, the sections and the slot value of each marker of a segment.
 fn marker_offsets(fs: &SimFs, id: u64) -> Vec<u64> {
     let mut offsets = Vec::new();
-    let walked = SegmentFile::open(fs, id).unwrap().walk(None, false, |met| {
-        if let WalkEvent::Batch(at, ..) = met
+    let walked = SegmentFile::open(fs, id).unwrap().walk(None, false, |item| {
+        if let WalkEvent::Batch(at, ..) = item
             && at.header.is_marker()
         {
             offsets.extend([at.offset, at.offset + 20, at.offset + 60, at.end() - 1]);

@@ -1,4 +1,4 @@
-//! A truncated newest segment is told apart from what crashes and backups leave.
+//! A truncated newest segment is distinguished from one left by a crash or a backup.
 
 use std::sync::Arc;
 

@@ -23,26 +23,26 @@ fn log_on(fs: &SimFs) -> Log {
 /// Blocks the next sync until `others` threads are queued. The channel reports its start.
 fn hold_first_sync(fs: &SimFs, appender: &Appender, others: usize) -> mpsc::Receiver<()> {
     let (held, once) = (appender.clone(), Mutex::new(false));
-    let (begun, has_begun) = mpsc::channel();
+    let (started, has_started) = mpsc::channel();
     fs.on_step(move |_, step| {
         let mut once = once.lock().unwrap_or_else(PoisonError::into_inner);
         if step.call == Call::Sync && !std::mem::replace(&mut *once, true) {
-            begun.send(()).expect("the test is waiting");
+            started.send(()).expect("the test is waiting");
             while held.0.wal.watermark.waiting() < others {
                 thread::yield_now();
             }
         }
     });
-    has_begun
+    has_started
 }
 
 /// Commits one entry and blocks its sync until `others` more entries are queued. Returns the first
 /// commit's result, followed by the others.
 fn two_write_groups(fs: &SimFs, appender: &Appender, others: usize) -> Vec<Result<EntryId>> {
-    let has_begun = hold_first_sync(fs, appender, others);
+    let has_started = hold_first_sync(fs, appender, others);
     let results = thread::scope(|scope| {
         let first = scope.spawn(|| appender.commit("first"));
-        has_begun.recv().expect("the first group is being synced");
+        has_started.recv().expect("the first group is being synced");
         let others: Vec<_> =
             (0..others).map(|n| scope.spawn(move || appender.commit(format!("{n}")))).collect();
         let all = std::iter::once(first).chain(others);
@@ -83,10 +83,10 @@ fn appenders_and_ticket_waiters_share_one_write_and_one_sync() {
     let (appenders, syncer) = ([log.appender(), log.appender(), deposed], log.syncer());
     appenders[0].commit("warm").unwrap();
     let before = (fs.count(Call::Write), fs.count(Call::Sync));
-    let has_begun = hold_first_sync(&fs, &appenders[0], 7);
+    let has_started = hold_first_sync(&fs, &appenders[0], 7);
     thread::scope(|scope| {
         scope.spawn(|| appenders[0].commit("first").unwrap());
-        has_begun.recv().expect("the first group is being synced");
+        has_started.recv().expect("the first group is being synced");
         let ticket = log.save_meta(1, crate::Class::Promise, b"").unwrap();
         scope.spawn(move || syncer.wait(ticket).unwrap());
         for (n, appender) in appenders.iter().cycle().take(6).enumerate() {

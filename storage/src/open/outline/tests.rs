@@ -199,7 +199,7 @@ fn row_5_zeros_in_place_of_an_expected_marker_are_reported() {
     assert_eq!(
         outline.hard_states.group0.term_and_vote,
         Some((1, Some(2))),
-        "the batch itself is there"
+        "the batch itself is intact"
     );
 }
 

@@ -111,14 +111,8 @@ impl ModelStore {
         let states: Vec<LogState> = self.logs.values().map(ModelLog::state).collect();
         let mut rows = Vec::new();
         for ((&number, log), state) in self.logs.iter().zip(&states) {
-            let wrote = self.segment.last_write_seqs.get(&number).copied().unwrap_or(0);
-            rows.push(StateRow {
-                number,
-                key: log.key,
-                last_write_seq: wrote,
-                corruption: None,
-                state,
-            });
+            let last_write_seq = self.segment.last_write_seqs.get(&number).copied().unwrap_or(0);
+            rows.push(StateRow { number, key: log.key, last_write_seq, corruption: None, state });
         }
         let shared = SharedState { next_group: self.next, oldest_segment: self.oldest };
         self.segment = TestSegment::of_groups((LEN, id, predecessor), &rows, shared);
@@ -147,13 +141,13 @@ impl ModelStore {
             (number, NewGroup { key: log.key, first: log.first })
         };
         let seq = self.segment.seq;
-        let wrote = self.logs.keys().filter_map(|number| {
+        let writers = self.logs.keys().filter_map(|number| {
             Some((*number, seq_distance(seq, *self.segment.last_write_seqs.get(number)?)))
         });
         let summary = MarkerSummary {
             since: (!all).then_some(0),
             shared: SharedState { next_group: self.next, oldest_segment: self.oldest },
-            writers: wrote.collect(),
+            writers: writers.collect(),
             created: match all {
                 true => self.logs.iter().skip(1).map(created).collect(),
                 false => std::mem::take(&mut self.created),
@@ -217,8 +211,8 @@ impl ModelStore {
                 }
                 GroupStep::Trim(to) => {
                     let count = u64::from(to) % (len + 1);
-                    let gone = log.entries.drain(..usize::try_from(count).expect("small"));
-                    let prev = gone.last().map(|entry| entry.id);
+                    let trimmed = log.entries.drain(..usize::try_from(count).expect("small"));
+                    let prev = trimmed.last().map(|entry| entry.id);
                     log.first += count;
                     Op::TrimBefore { first: log.first, prev }
                 }

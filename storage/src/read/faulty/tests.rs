@@ -27,7 +27,7 @@ fn entry(index: Index) -> Entry {
     Entry::new(index, 1, index.to_le_bytes().repeat(100))
 }
 
-fn lack(index: Index) -> Lack {
+fn faulty_entry(index: Index) -> Lack {
     Lack::new(EntryId::new(index, 1), Some(crc32fast::hash(&entry(index).payload)))
 }
 
@@ -62,12 +62,12 @@ fn a_faulty_entry_is_found_by_a_read_and_by_every_open_until_it_is_refilled() {
     corrupt(&fs, 7);
     let (log, faulty) = open(&fs);
     assert_eq!((faulty, log.lacks()), (vec![], vec![]), "recovery trusts the index file");
-    assert!(matches!(log.at(7), Err(Error::Faulty { id }) if id == lack(7).id));
-    assert_eq!(log.lacks(), [lack(7)]);
+    assert!(matches!(log.at(7), Err(Error::Faulty { id }) if id == faulty_entry(7).id));
+    assert_eq!(log.lacks(), [faulty_entry(7)]);
     log.sync().unwrap();
     for _ in 0..2 {
         let (log, faulty) = open(&fs.kill_image());
-        assert_eq!((faulty, log.lacks()), (vec![lack(7).id], vec![lack(7)]));
+        assert_eq!((faulty, log.lacks()), (vec![faulty_entry(7).id], vec![faulty_entry(7)]));
     }
     drop(log);
     let (mut log, _) = open(&fs);
@@ -97,20 +97,24 @@ fn an_entry_stays_faulty_until_its_refill_is_durable() {
     fs.settle();
     let (mut log, _) = open(&fs);
     let mut rng = Rng::new(3);
-    let seen = Arc::new(Mutex::new((0_u32, 0_u32)));
-    let count = Arc::clone(&seen);
+    let observed = Arc::new(Mutex::new((0_u32, 0_u32)));
+    let count = Arc::clone(&observed);
     fs.on_step(move |fs, step| {
         for image in fs.crash_images(Model::Strict, 40, &mut rng) {
             let (log, faulty) = open(&image.fs);
-            let mut seen = count.lock().unwrap();
+            let mut observed = count.lock().unwrap();
             match log.at(7) {
                 Ok(found) => {
                     assert_eq!((found, log.lacks()), (entry(7), vec![]), "{step}");
-                    seen.0 += 1;
+                    observed.0 += 1;
                 }
                 Err(_) => {
-                    assert_eq!((faulty, log.lacks()), (vec![lack(7).id], vec![lack(7)]), "{step}");
-                    seen.1 += 1;
+                    assert_eq!(
+                        (faulty, log.lacks()),
+                        (vec![faulty_entry(7).id], vec![faulty_entry(7)]),
+                        "{step}"
+                    );
+                    observed.1 += 1;
                 }
             }
         }
@@ -118,11 +122,11 @@ fn an_entry_stays_faulty_until_its_refill_is_durable() {
     log.refill(&entry(7)).unwrap();
     log.rotate_now().unwrap();
     log.sync().unwrap();
-    let durable = *seen.lock().unwrap();
+    let durable = *observed.lock().unwrap();
     log.append(&[entry(COUNT + 2)]).unwrap();
     log.close().unwrap();
     fs.clear_hook();
-    let (intact, missing) = *seen.lock().unwrap();
+    let (intact, missing) = *observed.lock().unwrap();
     assert!(durable.0 > 0 && durable.1 > 0 && intact > durable.0, "{durable:?}, {intact}");
     assert_eq!(missing, durable.1, "once the refill was durable");
 }
@@ -133,12 +137,12 @@ fn truncating_or_trimming_a_faulty_entry_clears_it() {
     [20, 30, 35].iter().for_each(|&index| corrupt(&fs, index));
     let (mut log, _) = open(&fs);
     assert!([20, 30, 35].iter().all(|&index| log.at(index).is_err()));
-    assert_eq!(log.lacks(), [20, 30, 35].map(lack));
+    assert_eq!(log.lacks(), [20, 30, 35].map(faulty_entry));
     log.truncate_from(30).unwrap();
-    assert_eq!(log.lacks(), [lack(20)]);
+    assert_eq!(log.lacks(), [faulty_entry(20)]);
     // Append the same entries again, as a leader would.
     log.append(&(30..=36).map(entry).collect::<Vec<_>>()).unwrap();
-    assert_eq!((log.lacks(), log.at(30).unwrap()), (vec![lack(20)], entry(30)));
+    assert_eq!((log.lacks(), log.at(30).unwrap()), (vec![faulty_entry(20)], entry(30)));
     log.trim_before(21).unwrap();
     assert_eq!(log.lacks(), []);
 }
@@ -160,7 +164,7 @@ fn an_unreadable_sector_is_faulty_at_the_third_failure_and_its_neighbors_are_rea
     std::thread::sleep(RETRY_INTERVAL);
     log.reader().published.retry_failed_reads(Instant::now());
     assert!(matches!(log.at(7), Err(Error::Faulty { .. })));
-    assert_eq!(log.lacks(), [lack(7)], "its checksum is in another sector");
+    assert_eq!(log.lacks(), [faulty_entry(7)], "its checksum is in another sector");
     assert_eq!(log.at(8).unwrap(), entry(8));
 }
 
@@ -205,10 +209,13 @@ fn the_scrubber_finds_corrupt_payloads_corrupt_headers_and_unreadable_sectors() 
         }
         let found = log.lacks();
         let wanted: Vec<Index> = (1..=COUNT).filter(|&index| log.at(index).is_err()).collect();
-        assert_eq!(found.iter().map(|lack| lack.id.index).collect::<Vec<_>>(), wanted);
-        assert!([3, 4, 38].iter().all(|&index| found.contains(&lack(index))));
+        assert_eq!(
+            found.iter().map(|faulty_entry| faulty_entry.id.index).collect::<Vec<_>>(),
+            wanted
+        );
+        assert!([3, 4, 38].iter().all(|&index| found.contains(&faulty_entry(index))));
         assert_eq!(found.contains(&Lack::new(EntryId::new(12, 1), None)), bad_header);
-        assert_eq!(found.contains(&lack(25)), bad_sector);
+        assert_eq!(found.contains(&faulty_entry(25)), bad_sector);
     }
 }
 
@@ -222,7 +229,10 @@ fn recovery_finds_every_faulty_entry_after_the_commit_index() {
     let (log, faulty) = open(&fs);
     assert_eq!(
         (faulty, log.lacks()),
-        ([31, 35, 36].map(|i| lack(i).id).to_vec(), [31, 35, 36].map(lack).to_vec())
+        (
+            [31, 35, 36].map(|i| faulty_entry(i).id).to_vec(),
+            [31, 35, 36].map(faulty_entry).to_vec()
+        )
     );
 }
 

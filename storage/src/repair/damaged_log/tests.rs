@@ -48,15 +48,15 @@ fn examine(fs: &SimFs, staging: &SimFs) -> Examined {
     Log::examine_on(Arc::new(fs.clone()), Arc::new(staging.clone()), options()).unwrap()
 }
 
-fn patient(fs: &SimFs, staging: &SimFs) -> Box<Patient> {
+fn damaged_log(fs: &SimFs, staging: &SimFs) -> Box<Patient> {
     match examine(fs, staging) {
-        Examined::Patient(patient) => patient,
+        Examined::Patient(damaged_log) => damaged_log,
         Examined::Open(_, report) => panic!("it opens: {report}"),
     }
 }
 
 /// Returns a peer's reply to `want`, limited to `most` entries.
-fn give(peer: &LogReader, want: Want, most: u64) -> Vec<Entry> {
+fn fetch(peer: &LogReader, want: Want, most: u64) -> Vec<Entry> {
     match want {
         Want::Between { from, anchor } => {
             if !peer.id_at(anchor.index).is_ok_and(|id| id == anchor) {
@@ -65,24 +65,26 @@ fn give(peer: &LogReader, want: Want, most: u64) -> Vec<Entry> {
             let to = anchor.index.min(from + most);
             peer.entries(from..to, u64::MAX).collect::<Result<_>>().unwrap()
         }
-        Want::Entry(lack) => peer.at(lack.id.index).into_iter().filter(|e| lack.fits(e)).collect(),
+        Want::Entry(faulty) => {
+            peer.at(faulty.id.index).into_iter().filter(|e| faulty.fits(e)).collect()
+        }
         Want::Snapshot { .. } => Vec::new(),
     }
 }
 
 /// Fetches from `peer` until nothing more is needed, optionally restarting after each reply.
 fn heal(fs: &SimFs, staging: &SimFs, peer: &LogReader, restarts: bool) -> Box<Patient> {
-    let mut patient = patient(fs, staging);
-    while let Some(want) = patient.wants() {
-        let given = give(peer, want, 4);
-        assert!(!given.is_empty(), "{want:?}");
-        patient.take(&given).unwrap();
+    let mut damaged_log = damaged_log(fs, staging);
+    while let Some(want) = damaged_log.wants() {
+        let fetched = fetch(peer, want, 4);
+        assert!(!fetched.is_empty(), "{want:?}");
+        damaged_log.take(&fetched).unwrap();
         if restarts {
-            drop(patient);
-            patient = self::patient(fs, staging);
+            drop(damaged_log);
+            damaged_log = self::damaged_log(fs, staging);
         }
     }
-    patient
+    damaged_log
 }
 
 fn segments(fs: &SimFs) -> Vec<String> {
@@ -150,10 +152,10 @@ fn repair_from_a_peer_restores_the_entries_lost_in_a_gap() {
             let (fs, staging) = (healthy(1), SimFs::new(2));
             damage(&fs);
             let before = fs.digest();
-            let patient = heal(&fs, &staging, &peer.reader(), restarts);
-            assert!(!patient.lost_end() && !patient.vote_in_doubt(), "{what}");
+            let damaged_log = heal(&fs, &staging, &peer.reader(), restarts);
+            assert!(!damaged_log.lost_end() && !damaged_log.vote_in_doubt(), "{what}");
             assert_eq!(fs.digest(), before, "{what}: modified before the repair");
-            let (log, _) = patient.mend(&[(8, Bytes::from_static(b"x"))]).unwrap();
+            let (log, _) = damaged_log.mend(&[(8, Bytes::from_static(b"x"))]).unwrap();
             check(&log, what);
             assert_eq!(log.meta(8).as_deref(), Some(&b"x"[..]), "{what}");
             assert!(staging.names(Dir::Root).iter().all(|name| name == "LOCK"), "{what}");
@@ -171,23 +173,23 @@ fn a_repair_interrupted_by_a_power_cut_is_redone_with_the_same_result() {
     let (fs, staging) = (healthy(1), SimFs::new(2));
     corrupt_header(&fs, 14);
     drop(heal(&fs, &staging, &peer.reader(), false));
-    let (damaged, given) = (fs.kill_image(), staging.kill_image());
+    let (damaged, staged) = (fs.kill_image(), staging.kill_image());
     let start = fs.ops();
-    drop(patient(&fs, &staging).mend(&[]).unwrap());
+    drop(damaged_log(&fs, &staging).mend(&[]).unwrap());
     let end = fs.ops();
     let mut rng = Rng::new(1);
     for cut in start..end {
-        let (fs, staging) = (damaged.kill_image(), given.kill_image());
-        let patient = patient(&fs, &staging);
+        let (fs, staging) = (damaged.kill_image(), staged.kill_image());
+        let damaged_log = damaged_log(&fs, &staging);
         fs.cut_at(fs.ops() + cut - start);
-        let _ = patient.mend(&[]);
+        let _ = damaged_log.mend(&[]);
         for image in fs.crash_images(Model::Strict, 12, &mut rng) {
             let staging = staging.kill_image();
             let log = match examine(&image.fs, &staging) {
                 Examined::Open(log, _) => log,
-                Examined::Patient(patient) => {
-                    assert_eq!(patient.wants(), None, "it has everything");
-                    patient.mend(&[]).unwrap().0
+                Examined::Patient(damaged_log) => {
+                    assert_eq!(damaged_log.wants(), None, "it has everything");
+                    damaged_log.mend(&[]).unwrap().0
                 }
             };
             check(&log, &format!("call {}", cut - start));
@@ -199,9 +201,9 @@ fn a_repair_interrupted_by_a_power_cut_is_redone_with_the_same_result() {
 fn a_damaged_log_serves_only_intact_entries() {
     let fs = healthy(1);
     fs.remove_file(Dir::Root, &segments(&fs)[1]);
-    let patient = patient(&fs, &SimFs::new(2));
-    let Some(Want::Between { from, anchor }) = patient.wants() else { panic!("a gap") };
-    let reader = patient.reader().unwrap();
+    let damaged_log = damaged_log(&fs, &SimFs::new(2));
+    let Some(Want::Between { from, anchor }) = damaged_log.wants() else { panic!("a gap") };
+    let reader = damaged_log.reader().unwrap();
     for index in 1..=COUNT {
         let known = reader.id_at(index).ok();
         if (from..anchor.index).contains(&index) {
@@ -210,7 +212,7 @@ fn a_damaged_log_serves_only_intact_entries() {
             assert_eq!((known, reader.at(index).unwrap()), (Some(entry(index).id), entry(index)));
         }
     }
-    assert_eq!(reader.hard_state().commit, patient.hard_state().commit);
+    assert_eq!(reader.hard_state().commit, damaged_log.hard_state().commit);
     assert!(reader.hard_state().commit < from, "a later commit index may cover replaced entries");
 }
 
@@ -219,10 +221,13 @@ fn a_lost_tail_is_dropped_and_recorded_as_maybe_lost() {
     let fs = healthy(1);
     let (name, at) = place(&fs, COUNT);
     fs.flip_bit(Dir::Root, &name, at - 1, 0);
-    let patient = patient(&fs, &SimFs::new(2));
-    assert_eq!((patient.wants(), patient.lost_end(), patient.vote_in_doubt()), (None, true, false));
-    assert_eq!((patient.hard_state().term, patient.hard_state().vote), (3, Some(1)));
-    let (log, _) = patient.mend(&[(8, Bytes::from_static(&[1, 3]))]).unwrap();
+    let damaged_log = damaged_log(&fs, &SimFs::new(2));
+    assert_eq!(
+        (damaged_log.wants(), damaged_log.lost_end(), damaged_log.vote_in_doubt()),
+        (None, true, false)
+    );
+    assert_eq!((damaged_log.hard_state().term, damaged_log.hard_state().vote), (3, Some(1)));
+    let (log, _) = damaged_log.mend(&[(8, Bytes::from_static(&[1, 3]))]).unwrap();
     assert_eq!((log.last_log_index(), log.maybe_lost()), (Some(COUNT - 1), Some(COUNT)));
     assert_eq!(log.meta(8).as_deref(), Some(&[1, 3][..]));
 }
@@ -239,20 +244,20 @@ fn committed_entries_replace_the_entries_after_a_gap() {
     for restarts in [false, true] {
         let (fs, staging) = (healthy(1), SimFs::new(2));
         corrupt_header(&fs, 59);
-        let mut patient = patient(&fs, &staging);
-        let Some(want @ Want::Between { from: 59, anchor }) = patient.wants() else {
-            panic!("{:?}", patient.wants())
+        let mut damaged_log = damaged_log(&fs, &staging);
+        let Some(want @ Want::Between { from: 59, anchor }) = damaged_log.wants() else {
+            panic!("{:?}", damaged_log.wants())
         };
-        assert_eq!((anchor.index, give(&log.reader(), want, 9)), (60, vec![]));
-        patient.replace(log.id_at(60).unwrap()).unwrap();
-        while let Some(want) = patient.wants() {
-            patient.take(&give(&log.reader(), want, 1)).unwrap();
+        assert_eq!((anchor.index, fetch(&log.reader(), want, 9)), (60, vec![]));
+        damaged_log.replace(log.id_at(60).unwrap()).unwrap();
+        while let Some(want) = damaged_log.wants() {
+            damaged_log.take(&fetch(&log.reader(), want, 1)).unwrap();
             if restarts {
-                drop(patient);
-                patient = self::patient(&fs, &staging);
+                drop(damaged_log);
+                damaged_log = self::damaged_log(&fs, &staging);
             }
         }
-        let (repaired, _) = patient.mend(&[]).unwrap();
+        let (repaired, _) = damaged_log.mend(&[]).unwrap();
         assert_eq!((repaired.last_log_index(), repaired.maybe_lost()), (Some(60), None));
         assert_eq!(repaired.at(57).unwrap(), entry(57));
         assert_eq!(repaired.at(60).unwrap(), others[2]);
@@ -285,8 +290,8 @@ fn with_replaced(seed: u64) -> SimFs {
 fn entries_replaced_in_a_missing_segment_stay_replaced_after_an_earlier_bad_payload() {
     let (peer, fs) = (open(&with_replaced(7)), with_replaced(1));
     let bytes = fs.read_file(Dir::Root, &segments(&fs)[0]).unwrap();
-    let hole = bytes.windows(12).position(|window| window == b"entry 3 of 1").unwrap();
-    fs.flip_bit(Dir::Root, &segments(&fs)[0], hole as u64, 1);
+    let payload_offset = bytes.windows(12).position(|window| window == b"entry 3 of 1").unwrap();
+    fs.flip_bit(Dir::Root, &segments(&fs)[0], payload_offset as u64, 1);
     fs.remove_file(Dir::Root, &segments(&fs)[1]);
     let (repaired, _) = heal(&fs, &SimFs::new(2), &peer.reader(), false).mend(&[]).unwrap();
     let all = |log: &Log| -> Vec<Entry> {
@@ -308,14 +313,14 @@ fn trimmed(seed: u64, index: Index) -> SimFs {
     fs
 }
 
-fn give_snapshot(patient: &mut Patient, peer: &Log) {
+fn transfer_snapshot(damaged_log: &mut Patient, peer: &Log) {
     let mark = peer.snapshot_mark().unwrap();
     let mut snapshot = peer.snapshots().open(mark.id).unwrap();
     let mut bytes = Vec::new();
     snapshot.read_to_end(&mut bytes).unwrap();
-    let mut receiver = patient.receive(snapshot.offer()).unwrap();
+    let mut receiver = damaged_log.receive(snapshot.offer()).unwrap();
     receiver.write_chunk(0, &bytes).unwrap();
-    patient.install(receiver).unwrap();
+    damaged_log.install(receiver).unwrap();
 }
 
 #[test]
@@ -325,12 +330,12 @@ fn a_snapshot_is_used_if_peers_have_trimmed_the_entries() {
         let peer = open(&trimmed(7, last));
         let (fs, staging) = (healthy(1), SimFs::new(2));
         fs.remove_file(Dir::Root, &segments(&fs)[1]);
-        let mut patient = patient(&fs, &staging);
-        give_snapshot(&mut patient, &peer);
-        while let Some(want) = patient.wants() {
-            patient.take(&give(&peer.reader(), want, 9)).unwrap();
+        let mut damaged_log = damaged_log(&fs, &staging);
+        transfer_snapshot(&mut damaged_log, &peer);
+        while let Some(want) = damaged_log.wants() {
+            damaged_log.take(&fetch(&peer.reader(), want, 9)).unwrap();
         }
-        let (log, _) = patient.mend(&[]).unwrap();
+        let (log, _) = damaged_log.mend(&[]).unwrap();
         assert_eq!((log.first_log_index(), log.next_log_index()), (last + 1, COUNT + 1), "{last}");
         assert_eq!(log.prev_id(), Some(entry(last).id));
         let id = log.snapshot_mark().unwrap().id;
@@ -360,19 +365,19 @@ fn a_repair_can_be_retried_after_any_failed_call() {
     let (fs, staging) = (healthy(1), SimFs::new(2));
     corrupt_header(&fs, 14);
     drop(heal(&fs, &staging, &peer.reader(), false));
-    let (damaged, given) = (fs.kill_image(), staging.kill_image());
-    let healed = patient(&fs, &staging);
+    let (damaged, staged) = (fs.kill_image(), staging.kill_image());
+    let healed = damaged_log(&fs, &staging);
     let start = fs.calls();
     drop(healed.mend(&[]).unwrap());
     for call in 0..fs.calls() - start {
-        let (fs, staging) = (damaged.kill_image(), given.kill_image());
-        let patient = patient(&fs, &staging);
+        let (fs, staging) = (damaged.kill_image(), staged.kill_image());
+        let damaged_log = damaged_log(&fs, &staging);
         fs.inject(Fault::once(When::Any(fs.calls() + call), Effect::Fail(EIO)));
-        drop(patient.mend(&[]));
+        drop(damaged_log.mend(&[]));
         fs.clear_faults();
         let log = match examine(&fs, &staging) {
             Examined::Open(log, _) => log,
-            Examined::Patient(patient) => patient.mend(&[]).unwrap().0,
+            Examined::Patient(damaged_log) => damaged_log.mend(&[]).unwrap().0,
         };
         check(&log, &format!("call {call}"));
     }
@@ -390,16 +395,16 @@ fn repair_on_a_real_directory_leaves_no_staging_files() {
     std::fs::remove_file(dir.join("00000000000000000002.wal")).unwrap();
     let peer = open(&healthy(7));
     let examine = || match Log::examine(&dir, options()).unwrap() {
-        Examined::Patient(patient) => patient,
+        Examined::Patient(damaged_log) => damaged_log,
         Examined::Open(..) => panic!("a segment is missing"),
     };
-    let mut patient = examine();
-    while let Some(want) = patient.wants() {
-        patient.take(&give(&peer.reader(), want, 4)).unwrap();
-        drop(patient);
-        patient = examine();
+    let mut damaged_log = examine();
+    while let Some(want) = damaged_log.wants() {
+        damaged_log.take(&fetch(&peer.reader(), want, 4)).unwrap();
+        drop(damaged_log);
+        damaged_log = examine();
     }
-    let (log, report) = patient.mend(&[]).unwrap();
+    let (log, report) = damaged_log.mend(&[]).unwrap();
     assert_eq!((report.foreign, log.lacks()), (Vec::<String>::new(), vec![]));
     assert!((1..=COUNT).all(|index| log.at(index).unwrap() == entry(index)));
     assert_eq!(
@@ -426,9 +431,9 @@ fn an_empty_log_whose_state_is_damaged_opens_again() {
         }
         log.close().unwrap();
         fs.flip_bit(Dir::Root, &segments(&fs).pop().unwrap(), at, 1);
-        let patient = patient(&fs, &SimFs::new(2));
-        assert_eq!((patient.wants(), patient.lost_end()), (None, lost_end), "{at}");
-        let (log, _) = patient.mend(&[]).unwrap();
+        let damaged_log = damaged_log(&fs, &SimFs::new(2));
+        assert_eq!((damaged_log.wants(), damaged_log.lost_end()), (None, lost_end), "{at}");
+        let (log, _) = damaged_log.mend(&[]).unwrap();
         assert_eq!((log.first_log_index(), log.next_log_index()), (1, 1), "{at}");
         assert_eq!((log.hard_state().term, log.hard_state().vote), (3, Some(2)), "{at}");
         assert_eq!(log.meta(5).is_some(), slot, "as the segment before has it");
@@ -449,14 +454,14 @@ fn a_missing_first_segment_is_fetched_even_if_later_entries_were_replaced() {
     });
     let (peer, fs) = (open(&logs[0]), &logs[1]);
     fs.remove_file(Dir::Root, &segments(fs)[0]);
-    let mut patient = patient(fs, &SimFs::new(2));
+    let mut damaged_log = damaged_log(fs, &SimFs::new(2));
     let anchor = EntryId::new(6, 1);
-    assert_eq!(patient.wants(), Some(Want::Between { from: 1, anchor }));
-    patient.replace(EntryId::new(6, 2)).unwrap();
-    while let Some(want) = patient.wants() {
-        patient.take(&give(&peer.reader(), want, 9)).unwrap();
+    assert_eq!(damaged_log.wants(), Some(Want::Between { from: 1, anchor }));
+    damaged_log.replace(EntryId::new(6, 2)).unwrap();
+    while let Some(want) = damaged_log.wants() {
+        damaged_log.take(&fetch(&peer.reader(), want, 9)).unwrap();
     }
-    let (repaired, _) = patient.mend(&[]).unwrap();
+    let (repaired, _) = damaged_log.mend(&[]).unwrap();
     assert_eq!(repaired.last_log_index(), Some(6));
     for index in 1..=6 {
         assert_eq!(repaired.at(index).unwrap(), peer.at(index).unwrap());
@@ -481,13 +486,13 @@ fn a_partial_snapshot_does_not_count_as_progress() {
     let peer = open(&trimmed(7, 40));
     let fs = healthy(1);
     fs.remove_file(Dir::Root, &segments(&fs)[1]);
-    let mut patient = patient(&fs, &SimFs::new(2));
-    let want = patient.wants();
+    let mut damaged_log = damaged_log(&fs, &SimFs::new(2));
+    let want = damaged_log.wants();
     let snapshot = peer.snapshots().open(peer.snapshot_mark().unwrap().id).unwrap();
-    let mut receiver = patient.receive(snapshot.offer()).unwrap();
+    let mut receiver = damaged_log.receive(snapshot.offer()).unwrap();
     receiver.write_chunk(0, &[7; 100]).unwrap();
     assert!(want.is_some());
-    assert_eq!(patient.wants(), want);
+    assert_eq!(damaged_log.wants(), want);
 }
 
 #[test]
@@ -513,9 +518,9 @@ fn a_missing_segment_needs_repair_even_if_its_entries_were_refilled() {
     for damage in cases {
         let fs = fs.kill_image();
         damage(&fs, &name);
-        let patient = patient(&fs, &SimFs::new(2));
-        assert_eq!((patient.wants(), patient.lost_end()), (None, false));
-        let (repaired, _) = patient.mend(&[]).unwrap();
+        let damaged_log = damaged_log(&fs, &SimFs::new(2));
+        assert_eq!((damaged_log.wants(), damaged_log.lost_end()), (None, false));
+        let (repaired, _) = damaged_log.mend(&[]).unwrap();
         (1..=3).for_each(|index| assert_eq!(repaired.at(index).unwrap(), entry(index)));
     }
 }
@@ -547,9 +552,9 @@ fn the_snapshot_is_found_if_the_state_that_named_it_is_lost() {
     let others = fs.names(Dir::Root).into_iter().filter(|name| *name != newest && name != "LOCK");
     others.for_each(|name| fs.remove_file(Dir::Root, &name));
     fs.flip_bit(Dir::Root, &newest, 8192 + 20, 1);
-    let patient = patient(&fs, &SimFs::new(2));
-    assert_eq!(patient.wants(), None);
-    let (log, _) = patient.mend(&[]).unwrap();
+    let damaged_log = damaged_log(&fs, &SimFs::new(2));
+    assert_eq!(damaged_log.wants(), None);
+    let (log, _) = damaged_log.mend(&[]).unwrap();
     assert_eq!((log.first_log_index(), log.prev_id()), (COUNT + 1, Some(entry(COUNT).id)));
     assert_eq!(log.snapshot_mark().map(|mark| mark.id), Some(entry(COUNT).id));
     assert_eq!(log.at(COUNT + 1).unwrap(), entry(COUNT + 1));
@@ -571,7 +576,7 @@ fn a_log_whose_state_is_lost_starts_after_a_known_entry() {
     let others = fs.names(Dir::Root).into_iter().filter(|name| *name != newest && name != "LOCK");
     others.for_each(|name| fs.remove_file(Dir::Root, &name));
     fs.flip_bit(Dir::Root, &newest, 8192 + 20, 1);
-    let (log, _) = patient(&fs, &SimFs::new(2)).mend(&[]).unwrap();
+    let (log, _) = damaged_log(&fs, &SimFs::new(2)).mend(&[]).unwrap();
     assert_eq!((log.first_log_index(), log.prev_id()), (COUNT + 2, Some(entry(COUNT + 1).id)));
     assert_eq!(log.at(COUNT + 3).unwrap(), entry(COUNT + 3));
 }

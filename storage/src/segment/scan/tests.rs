@@ -61,8 +61,8 @@ fn full(len: usize) -> (TestSegment, Vec<u64>) {
 fn scan_yields_batches_and_markers_in_order_and_stops_at_the_zero_header() {
     let (segment, offsets) = full(1 << 20);
     assert!(offsets.len() > 500);
-    let (seen, stop) = walk(&segment);
-    assert_eq!(seen, offsets);
+    let (scanned, stop) = walk(&segment);
+    assert_eq!(scanned, offsets);
     assert_eq!(stop, ScanEnd { offset: segment.at, at_end: false, zero_header: true });
 }
 
@@ -70,8 +70,8 @@ fn scan_yields_batches_and_markers_in_order_and_stops_at_the_zero_header() {
 fn scan_stops_at_the_end_of_the_file() {
     let (mut segment, offsets) = full(64 << 10);
     segment.bytes.truncate(usize::try_from(segment.at).expect("small"));
-    let (seen, stop) = walk(&segment);
-    assert_eq!(seen, offsets);
+    let (scanned, stop) = walk(&segment);
+    assert_eq!(scanned, offsets);
     assert_eq!((stop.offset, stop.at_end), (segment.at, true));
     // Fewer than 40 zeros at the end of the file count as a zero header.
     segment.bytes.resize(segment.bytes.len() + 16, 0);
@@ -85,8 +85,8 @@ fn scan_stops_at_an_unexpected_sequence_number() {
     let start = segment.at;
     segment.seq += 1;
     segment.entry(2, 10);
-    let (seen, stop) = walk(&segment);
-    assert_eq!((seen.len(), stop.offset, stop.zero_header), (3, start, false));
+    let (scanned, stop) = walk(&segment);
+    assert_eq!((scanned.len(), stop.offset, stop.zero_header), (3, start, false));
 }
 
 #[test]
@@ -218,8 +218,8 @@ fn scan_looks_for_a_marker_only_after_a_zero_header() {
     segment.marker();
     assert_eq!(walk(&segment).0.len(), 5);
     segment.flip(end + 3);
-    let (seen, stop) = walk(&segment);
-    assert_eq!((seen.last(), stop.offset, stop.zero_header), (Some(&start), end, false));
+    let (scanned, stop) = walk(&segment);
+    assert_eq!((scanned.last(), stop.offset, stop.zero_header), (Some(&start), end, false));
 }
 
 #[test]

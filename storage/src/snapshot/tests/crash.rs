@@ -49,11 +49,11 @@ fn losses(omit: Option<SyncPoint>) -> Vec<String> {
         for crash in Crash::ALL {
             let after = store(&fs.crashed(crash));
             let found = get(&after, ID);
-            let fine = match &found {
+            let is_valid = match &found {
                 Ok(bytes) => *bytes == new() || (!committed && *bytes == old()),
                 Err(_) => false,
             };
-            if !fine || after.list().unwrap().iter().any(|info| info.damage.is_some()) {
+            if !is_valid || after.list().unwrap().iter().any(|info| info.damage.is_some()) {
                 lost.push(format!("call {n}, {crash:?}: {found:?}"));
             }
         }
@@ -131,14 +131,14 @@ fn sim_losses(omit: Option<SyncPoint>, elsewhere: bool) -> (usize, Vec<String>) 
     let disk: Arc<dyn Fs> = Arc::new(fs.clone());
     put(&SnapshotStore::new(disk.clone(), LOG, &Options::new()), ID, &old());
     let counts = Arc::new(std::sync::Mutex::new((0, Vec::new())));
-    let (seen, mut rng) = (counts.clone(), Rng::new(1));
+    let (observed, mut rng) = (counts.clone(), Rng::new(1));
     fs.on_step(move |fs, step| {
-        let mut seen = seen.lock().unwrap();
+        let mut observed = observed.lock().unwrap();
         for image in fs.crash_images(Model::Strict, 200, &mut rng) {
-            seen.0 += 1;
+            observed.0 += 1;
             let after = SnapshotStore::new(Arc::new(image.fs), LOG, &Options::new());
             if !get(&after, ID).is_ok_and(|bytes| bytes == old() || bytes == new()) {
-                seen.1.push(step.to_string());
+                observed.1.push(step.to_string());
             }
         }
     });

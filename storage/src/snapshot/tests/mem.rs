@@ -169,8 +169,8 @@ impl Fs for MemFs {
         // Unlinking never fails, so that tests can check the cleanup after other errors.
         let mut state = self.state.lock().unwrap();
         state.calls += 1;
-        let gone = state.live.remove(&(dir, name.to_owned()));
-        gone.map(drop).ok_or(io::ErrorKind::NotFound.into())
+        let removed = state.live.remove(&(dir, name.to_owned()));
+        removed.map(drop).ok_or(io::ErrorKind::NotFound.into())
     }
     fn sync_dir(&self, dir: Dir) -> io::Result<()> {
         let mut state = call(&self.state)?;

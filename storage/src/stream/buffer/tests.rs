@@ -14,18 +14,18 @@ fn batch(fill: u8, len: usize) -> Vec<u8> {
 
 #[test]
 fn batches_overwrite_the_previous_trailer_and_markers_follow_it() {
-    let mut gathered = WriteBuffer::default();
-    gathered.add(&batch(1, 8), 4000);
-    gathered.add(&batch(2, 16), 4008);
-    gathered.add(&batch(3, 8), 8192);
+    let mut buffer = WriteBuffer::default();
+    buffer.add(&batch(1, 8), 4000);
+    buffer.add(&batch(2, 16), 4008);
+    buffer.add(&batch(3, 8), 8192);
     let mut file = vec![7; 9000];
     let mut calls = 0;
-    let written: Result<(), ()> = gathered.flush(|bytes, at| {
+    let written: Result<(), ()> = buffer.flush(|bytes, at| {
         calls += 1;
         file[usize::try_from(at).unwrap()..][..bytes.len()].copy_from_slice(bytes);
         Ok(())
     });
-    assert_eq!((written, calls, gathered.is_empty()), (Ok(()), 1, true));
+    assert_eq!((written, calls, buffer.is_empty()), (Ok(()), 1, true));
     let mut whole = vec![7; 4000];
     whole.extend([1; 8]);
     whole.extend([2; 16]);
@@ -37,22 +37,22 @@ fn batches_overwrite_the_previous_trailer_and_markers_follow_it() {
 
 #[test]
 fn a_failed_flush_clears_the_buffer_and_an_empty_buffer_writes_nothing() {
-    let mut gathered = WriteBuffer::default();
-    gathered.add(&batch(1, 8), 64);
-    assert_eq!(gathered.flush(|_, _| Err("no")), Err("no"));
-    assert_eq!(gathered.flush(|_, _| Err("never called")), Ok(()));
-    gathered.add(&batch(2, 8), 128);
-    gathered.clear();
-    assert_eq!(gathered.flush(|_, _| Err("never called")), Ok(()));
+    let mut buffer = WriteBuffer::default();
+    buffer.add(&batch(1, 8), 64);
+    assert_eq!(buffer.flush(|_, _| Err("no")), Err("no"));
+    assert_eq!(buffer.flush(|_, _| Err("never called")), Ok(()));
+    buffer.add(&batch(2, 8), 128);
+    buffer.clear();
+    assert_eq!(buffer.flush(|_, _| Err("never called")), Ok(()));
 }
 
 #[test]
 fn large_batches_and_batches_beyond_the_limit_are_not_buffered() {
-    let mut gathered = WriteBuffer::default();
-    assert!(gathered.accepts(LARGE_BATCH_LEN - 1) && !gathered.accepts(LARGE_BATCH_LEN));
+    let mut buffer = WriteBuffer::default();
+    assert!(buffer.accepts(LARGE_BATCH_LEN - 1) && !buffer.accepts(LARGE_BATCH_LEN));
     let mut at = 0;
-    while gathered.accepts(4096) {
-        gathered.add(&batch(1, 4096 - END_TRAILER_LEN), at);
+    while buffer.accepts(4096) {
+        buffer.add(&batch(1, 4096 - END_TRAILER_LEN), at);
         at += 4096;
     }
     assert!(at <= BUFFER_MAX as u64 && at > (BUFFER_MAX - 2 * 4096) as u64);
@@ -61,13 +61,13 @@ fn large_batches_and_batches_beyond_the_limit_are_not_buffered() {
 #[test]
 #[should_panic(expected = "only increases")]
 fn overlapping_batches_panic() {
-    let mut gathered = WriteBuffer::default();
-    gathered.add(&batch(1, 64), 64);
-    gathered.add(&batch(2, 8), 96);
+    let mut buffer = WriteBuffer::default();
+    buffer.add(&batch(1, 64), 64);
+    buffer.add(&batch(2, 8), 96);
 }
 
 /// A log that a hook can use during a call to the simulated disk.
-struct Rig {
+struct Fixture {
     fs: SimFs,
     log: Arc<Mutex<Option<Log>>>,
     reader: LogReader,
@@ -83,10 +83,10 @@ fn append(log: &mut Log) {
     log.append(&[Entry::new(index, 1, format!("payload {index}"))]).unwrap();
 }
 
-impl Rig {
-    /// Writes one entry, and arranges for `meanwhile` to run during the next sync. If `quiet` is
-    /// set, `meanwhile` must not write to the disk.
-    fn new(quiet: bool, meanwhile: impl Fn(&mut Option<Log>) + Send + 'static) -> Self {
+impl Fixture {
+    /// Writes one entry, and arranges for `during_sync` to run during the next sync. If `quiet` is
+    /// set, `during_sync` must not write to the disk.
+    fn new(quiet: bool, during_sync: impl Fn(&mut Option<Log>) + Send + 'static) -> Self {
         let fs = SimFs::new(5);
         let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
         append(&mut log);
@@ -96,7 +96,7 @@ impl Rig {
         fs.on_step(move |fs, step| {
             if step.call == Call::Sync && std::mem::take(&mut due) {
                 let before = fs.count(Call::Write);
-                meanwhile(&mut inner.lock().unwrap());
+                during_sync(&mut inner.lock().unwrap());
                 assert!(!quiet || fs.count(Call::Write) == before, "written during a sync");
             }
         });
@@ -135,62 +135,68 @@ fn three(log: &mut Option<Log>) {
 
 #[test]
 fn batches_during_a_sync_are_visible_at_once_and_written_in_one_call_after_it() {
-    let rig = Rig::new(true, three);
-    let before = rig.fs.count(Call::Write);
-    rig.syncer.sync().unwrap();
-    assert_eq!(rig.fs.count(Call::Write), before + 1);
-    assert_eq!(rig.syncer.durable().sequence(), 1, "the sync had begun before the others came");
-    rig.with(append);
-    assert_eq!(rig.fs.count(Call::Write), before + 2, "no sync is running, so no buffering");
-    assert!((1..=5).all(|index| rig.reader.at(index).is_ok()));
-    rig.survives(5);
+    let fixture = Fixture::new(true, three);
+    let before = fixture.fs.count(Call::Write);
+    fixture.syncer.sync().unwrap();
+    assert_eq!(fixture.fs.count(Call::Write), before + 1);
+    assert_eq!(fixture.syncer.durable().sequence(), 1, "the sync started before the later writes");
+    fixture.with(append);
+    assert_eq!(fixture.fs.count(Call::Write), before + 2, "no sync is running, so no buffering");
+    assert!((1..=5).all(|index| fixture.reader.at(index).is_ok()));
+    fixture.survives(5);
 }
 
 #[test]
 fn a_large_batch_flushes_the_buffer_during_a_sync() {
-    let rig = Rig::new(false, |log| {
+    let fixture = Fixture::new(false, |log| {
         three(log);
         let large = Entry::new(5, 1, vec![7; LARGE_BATCH_LEN]);
         log.as_mut().unwrap().append(&[large]).unwrap();
     });
-    let before = rig.fs.count(Call::Write);
-    rig.syncer.sync().unwrap();
-    assert_eq!(rig.fs.count(Call::Write), before + 1, "one call for all four");
-    assert_eq!(rig.reader.at(5).unwrap().payload.len(), LARGE_BATCH_LEN);
+    let before = fixture.fs.count(Call::Write);
+    fixture.syncer.sync().unwrap();
+    assert_eq!(fixture.fs.count(Call::Write), before + 1, "one call for all four");
+    assert_eq!(fixture.reader.at(5).unwrap().payload.len(), LARGE_BATCH_LEN);
 }
 
 #[test]
 fn a_failed_sync_copies_buffered_batches_to_the_successor() {
-    let rig = Rig::new(true, three);
-    let when = When::Kind(Call::Sync, rig.fs.count(Call::Sync));
-    rig.fs.inject(Fault::once(when, Effect::Fail(EIO)));
-    rig.syncer.sync().expect("continues in a successor");
-    assert_eq!((rig.with(|log| log.incarnation()), rig.with(|log| log.halted())), (2, None));
-    assert_eq!(rig.syncer.durable().sequence(), 4);
-    rig.survives(4);
+    let fixture = Fixture::new(true, three);
+    let when = When::Kind(Call::Sync, fixture.fs.count(Call::Sync));
+    fixture.fs.inject(Fault::once(when, Effect::Fail(EIO)));
+    fixture.syncer.sync().expect("continues in a successor");
+    assert_eq!(
+        (fixture.with(|log| log.incarnation()), fixture.with(|log| log.halted())),
+        (2, None)
+    );
+    assert_eq!(fixture.syncer.durable().sequence(), 4);
+    fixture.survives(4);
 }
 
 #[test]
 fn a_failed_flush_copies_buffered_batches_to_a_successor() {
-    let rig = Rig::new(true, three);
-    let when = When::Kind(Call::Write, rig.fs.count(Call::Write));
-    rig.fs.inject(Fault::once(when, Effect::Short(100)));
-    rig.syncer.sync().expect("the batches it covered are durable");
-    assert_eq!((rig.with(|log| log.incarnation()), rig.with(|log| log.halted())), (2, None));
-    rig.survives(4);
+    let fixture = Fixture::new(true, three);
+    let when = When::Kind(Call::Write, fixture.fs.count(Call::Write));
+    fixture.fs.inject(Fault::once(when, Effect::Short(100)));
+    fixture.syncer.sync().expect("the batches it covered are durable");
+    assert_eq!(
+        (fixture.with(|log| log.incarnation()), fixture.with(|log| log.halted())),
+        (2, None)
+    );
+    fixture.survives(4);
 }
 
 #[test]
 fn dropping_a_log_during_a_sync_flushes_the_buffer() {
     // The drop waits for the sync, so it has to run on another thread.
     let (started, dropper) = std::sync::mpsc::channel();
-    let rig = Rig::new(false, move |log| {
+    let fixture = Fixture::new(false, move |log| {
         three(log);
         let log = log.take();
         started.send(std::thread::spawn(move || drop(log))).expect("the test is waiting");
     });
-    rig.syncer.sync().expect("only the flush after the sync fails");
+    fixture.syncer.sync().expect("only the flush after the sync fails");
     dropper.recv().expect("the sync ran the hook").join().unwrap();
-    let (log, _) = Log::open_on(Arc::new(rig.fs.kill_image()), options()).unwrap();
+    let (log, _) = Log::open_on(Arc::new(fixture.fs.kill_image()), options()).unwrap();
     assert_eq!(log.last_log_index(), Some(4));
 }

@@ -388,9 +388,9 @@ fn a_segment_is_not_recycled_while_a_backup_needs_it() {
     fill(&mut log);
     let (source, target) = (fs.clone(), SimFs::new(2));
     let mut log = Some(log);
-    let mut seen = Vec::new();
+    let mut copied_names = Vec::new();
     let copied = backup(&source, &target, &mut |file| {
-        seen.push(file.name.clone());
+        copied_names.push(file.name.clone());
         // At the first call, only the newest segment has been copied. The backup's pin must protect
         // the older ones from this trim.
         if let Some(mut log) = log.take() {
@@ -401,7 +401,7 @@ fn a_segment_is_not_recycled_while_a_backup_needs_it() {
         }
     });
     let copied = copied.unwrap();
-    assert_eq!(seen.len(), copied.files.len(), "the backup started over: {seen:?}");
+    assert_eq!(copied_names.len(), copied.files.len(), "the backup started over: {copied_names:?}");
     let (copy, _) = Log::open_on(Arc::new(target), options()).unwrap();
     assert_readable(&copy);
 }

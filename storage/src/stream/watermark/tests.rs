@@ -4,9 +4,9 @@ use std::{sync::mpsc, thread};
 
 use super::*;
 
-/// Blocks the first sync until [`TAKEOVER_MIN`] more threads are waiting and `meanwhile` has
+/// Blocks the first sync until [`TAKEOVER_MIN`] more threads are waiting and `during_sync` has
 /// run. Returns the results of those threads and the number of syncs that they ran themselves.
-fn contend(watermark: &Watermark, meanwhile: &dyn Fn()) -> (Vec<Result<()>>, u64) {
+fn contend(watermark: &Watermark, during_sync: &dyn Fn()) -> (Vec<Result<()>>, u64) {
     let syncs = AtomicU64::new(0);
     let sync = || {
         syncs.fetch_add(1, Ordering::Relaxed);
@@ -19,7 +19,7 @@ fn contend(watermark: &Watermark, meanwhile: &dyn Fn()) -> (Vec<Result<()>>, u64
             let waiter = |_| scope.spawn(|| watermark.wait(2, &sync));
             waiters.lock().unwrap().extend((0..TAKEOVER_MIN).map(waiter));
             wait_until(|| watermark.waiting() == TAKEOVER_MIN);
-            meanwhile();
+            during_sync();
             watermark.advance(1);
             Ok(())
         };

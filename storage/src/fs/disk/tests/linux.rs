@@ -42,24 +42,25 @@ fn the_lock_state_is_queried_without_acquiring_it() {
     assert_eq!(other.lock_state(), LockState::Held(describe_self(true).trim().to_owned()));
     // On a full disk, the holder cannot write its description.
     fs::write(&path, "").unwrap();
-    let nameless = LockState::Held(format!("process {}", std::process::id()));
-    assert_eq!(other.lock_state(), nameless);
+    let pid_only = LockState::Held(format!("process {}", std::process::id()));
+    assert_eq!(other.lock_state(), pid_only);
     drop(lock);
 
     let mut child = std::process::Command::new("true").spawn().unwrap();
     child.wait().unwrap();
-    let mine = describe_self(true);
-    let dead = mine
+    let this_process = describe_self(true);
+    let dead_holder = this_process
         .replace(&format!("process {} ", std::process::id()), &format!("process {} ", child.id()));
-    fs::write(&path, &dead).unwrap();
-    assert_eq!(other.lock_state(), LockState::Stale(dead.trim().to_owned()));
+    fs::write(&path, &dead_holder).unwrap();
+    assert_eq!(other.lock_state(), LockState::Stale(dead_holder.trim().to_owned()));
     // Without a record lock, only the process table helps. A process younger than the lock has
     // reused the holder's ID. Inside a container, the holder may still be running outside of it.
-    let young = "process 1 on ".to_owned() + mine.split(" on ").nth(1).unwrap();
-    let young = young.split(", since ").next().unwrap().to_owned() + ", since 1 (long ago)";
-    fs::write(&path, &young).unwrap();
+    let reused_pid = "process 1 on ".to_owned() + this_process.split(" on ").nth(1).unwrap();
+    let reused_pid =
+        reused_pid.split(", since ").next().unwrap().to_owned() + ", since 1 (long ago)";
+    fs::write(&path, &reused_pid).unwrap();
     let expected = if proc::sees_all_processes() { LockState::Stale } else { LockState::Unknown };
-    assert_eq!(other.lock_state(), expected(young));
+    assert_eq!(other.lock_state(), expected(reused_pid));
     let elsewhere = "process 1 on the moon, since 1700000000 (seconds after 1970, UTC)";
     fs::write(&path, elsewhere).unwrap();
     assert_eq!(other.lock_state(), LockState::Unknown(elsewhere.to_owned()));
@@ -73,8 +74,8 @@ fn a_lock_is_visible_from_another_pid_namespace() {
     let _lock = disk.lock().unwrap();
     let mut child = std::process::Command::new("true").spawn().unwrap();
     child.wait().unwrap();
-    let (mine, theirs) = (std::process::id().to_string(), child.id().to_string());
-    let text = fs::read_to_string(&path).unwrap().replacen(&mine, &theirs, 1);
+    let (this_process, child_pid) = (std::process::id().to_string(), child.id().to_string());
+    let text = fs::read_to_string(&path).unwrap().replacen(&this_process, &child_pid, 1);
     for text in [&*text, ""] {
         fs::write(&path, text).unwrap();
         let state = lock::classify(disk.dirs(), None, false);

@@ -36,8 +36,8 @@ fn the_power_fails_at_the_nth_call_and_stays_off() {
 #[test]
 fn the_hook_sees_the_disk_after_each_call() {
     let sim = new_disk();
-    let seen = Arc::new(Mutex::new(Vec::new()));
-    let log = Arc::clone(&seen);
+    let observed = Arc::new(Mutex::new(Vec::new()));
+    let log = Arc::clone(&observed);
     sim.on_step(move |sim, step| {
         sim.kill_image().make_dirs().unwrap();
         let images = sim.crash_images(Model::Strict, 1000, &mut Rng::new(1));
@@ -55,10 +55,10 @@ fn the_hook_sees_the_disk_after_each_call() {
         "10: SyncDir / -> 2 states, f=a0",
         "12: Unlink /f -> 4 states, ",
     ];
-    assert_eq!(*seen.lock().unwrap(), expected);
+    assert_eq!(*observed.lock().unwrap(), expected);
     sim.clear_hook();
     workload(&sim).unwrap();
-    assert_eq!(seen.lock().unwrap().len(), expected.len());
+    assert_eq!(observed.lock().unwrap().len(), expected.len());
 }
 
 #[test]
@@ -105,7 +105,7 @@ fn steps_are_recorded_on_request() {
 
 #[test]
 fn a_fault_triggers_once_or_from_then_on() {
-    let strike = |when, lasting| {
+    let run_with_fault = |when, lasting| {
         let sim = new_disk();
         sim.inject(Fault { when, effect: Effect::Fail(EIO), lasting });
         let mut failed = Vec::new();
@@ -119,13 +119,13 @@ fn a_fault_triggers_once_or_from_then_on() {
         (failed, sim.faults_triggered())
     };
     // Call 0 creates the directories, and call 1 is the open.
-    assert_eq!(strike(When::Any(4), false), ("..x.....".to_owned(), 1));
-    assert_eq!(strike(When::Any(4), true), ("..xxxxxx".to_owned(), 6));
-    assert_eq!(strike(When::Mutating(2), false), ("....x...".to_owned(), 1));
-    assert_eq!(strike(When::Mutating(2), true), ("....x.x.".to_owned(), 2));
-    assert_eq!(strike(When::Kind(Call::Random, 1), false), ("...x....".to_owned(), 1));
-    assert_eq!(strike(When::Kind(Call::Random, 1), true), ("...x.x.x".to_owned(), 3));
-    assert_eq!(strike(When::Kind(Call::Map, 0), true), ("........".to_owned(), 0));
+    assert_eq!(run_with_fault(When::Any(4), false), ("..x.....".to_owned(), 1));
+    assert_eq!(run_with_fault(When::Any(4), true), ("..xxxxxx".to_owned(), 6));
+    assert_eq!(run_with_fault(When::Mutating(2), false), ("....x...".to_owned(), 1));
+    assert_eq!(run_with_fault(When::Mutating(2), true), ("....x.x.".to_owned(), 2));
+    assert_eq!(run_with_fault(When::Kind(Call::Random, 1), false), ("...x....".to_owned(), 1));
+    assert_eq!(run_with_fault(When::Kind(Call::Random, 1), true), ("...x.x.x".to_owned(), 3));
+    assert_eq!(run_with_fault(When::Kind(Call::Map, 0), true), ("........".to_owned(), 0));
 }
 
 #[test]
@@ -163,7 +163,7 @@ fn every_kind_of_call_can_fail_and_does_nothing_then() {
 
 #[test]
 fn a_call_may_take_effect_and_still_fail() {
-    let strike = |call, run: &dyn Fn(&SimFs) -> io::Result<()>| {
+    let run_with_fault = |call, run: &dyn Fn(&SimFs) -> io::Result<()>| {
         let sim = new_disk();
         durable(&sim, "f", &sector(b'a'));
         sim.inject(Fault::once(When::Kind(call, sim.count(call)), Effect::DoneButFail(EIO)));
@@ -171,12 +171,15 @@ fn a_call_may_take_effect_and_still_fail() {
         describe(&sim)
     };
     let open = |sim: &SimFs| sim.open(Dir::Root, "f", Access::ReadWrite);
-    assert_eq!(strike(Call::Create, &|sim| sim.create(Dir::Root, "g").map(drop)), "f=a g=");
-    assert_eq!(strike(Call::Rename, &|sim| sim.rename((Dir::Root, "f"), (Dir::Root, "g"))), "g=a");
-    assert_eq!(strike(Call::Unlink, &|sim| sim.unlink(Dir::Root, "f")), "");
-    assert_eq!(strike(Call::Allocate, &|sim| open(sim)?.allocate(1024)), "f=a0");
+    assert_eq!(run_with_fault(Call::Create, &|sim| sim.create(Dir::Root, "g").map(drop)), "f=a g=");
+    assert_eq!(
+        run_with_fault(Call::Rename, &|sim| sim.rename((Dir::Root, "f"), (Dir::Root, "g"))),
+        "g=a"
+    );
+    assert_eq!(run_with_fault(Call::Unlink, &|sim| sim.unlink(Dir::Root, "f")), "");
+    assert_eq!(run_with_fault(Call::Allocate, &|sim| open(sim)?.allocate(1024)), "f=a0");
     let write = |sim: &SimFs| open(sim)?.write_at(&sector(b'b'), 0).map(drop);
-    assert_eq!(strike(Call::Write, &write), "f=b");
+    assert_eq!(run_with_fault(Call::Write, &write), "f=b");
 }
 
 #[test]
@@ -287,19 +290,19 @@ fn a_mounted_directory_has_its_own_capacity_and_rejects_renames() {
 
 #[test]
 fn a_journal_orders_the_names_of_its_own_disk_only() {
-    for apart in [false, true] {
+    for separate in [false, true] {
         let sim = new_disk();
-        if apart {
+        if separate {
             sim.mount(Dir::Snapshots, None);
         }
         sim.create(Dir::Root, "a").unwrap();
         sim.create(Dir::Snapshots, "b").unwrap();
         let either =
-            if apart { set(["", "a=", "s/b=", "a= s/b="]) } else { set(["", "a=", "a= s/b="]) };
-        assert_eq!(states(&sim, Model::Journal), either, "apart: {apart}");
+            if separate { set(["", "a=", "s/b=", "a= s/b="]) } else { set(["", "a=", "a= s/b="]) };
+        assert_eq!(states(&sim, Model::Journal), either, "apart: {separate}");
         sim.sync_dir(Dir::Snapshots).unwrap();
-        let synced = if apart { set(["s/b=", "a= s/b="]) } else { set(["a= s/b="]) };
-        assert_eq!(states(&sim, Model::Journal), synced, "apart: {apart}");
+        let synced = if separate { set(["s/b=", "a= s/b="]) } else { set(["a= s/b="]) };
+        assert_eq!(states(&sim, Model::Journal), synced, "apart: {separate}");
     }
 }
 
@@ -336,8 +339,8 @@ fn corruption_affects_the_live_durable_and_pending_contents() {
     let flipped = |sim: &SimFs| sim.read_file(Dir::Root, "f").unwrap()[3];
     assert_eq!(flipped(&sim), b'c' ^ 2);
     let images = sim.crash_images(Model::Strict, 10, &mut Rng::new(1));
-    let seen: BTreeSet<u8> = images.map(|image| flipped(&image.fs)).collect();
-    assert_eq!(seen, [b'a' ^ 2, b'c' ^ 2].into());
+    let observed: BTreeSet<u8> = images.map(|image| flipped(&image.fs)).collect();
+    assert_eq!(observed, [b'a' ^ 2, b'c' ^ 2].into());
     sim.zero(Dir::Root, "f", 0..512);
     assert_eq!(describe(&sim), "f=0");
     sim.garble(Dir::Root, "f", 100..200, 1);

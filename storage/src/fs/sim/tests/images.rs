@@ -269,16 +269,16 @@ fn a_failed_sync_may_corrupt_any_sector_of_its_pages_and_no_other() {
     sim.inject(Fault::once(When::Kind(Call::Sync, 1), Effect::Fail(EIO)));
     file.sync().unwrap_err();
     let images: Vec<Image> = sim.crash_images(Model::Strict, 1000, &mut Rng::new(1)).collect();
-    let harmed: Vec<&Image> = images.iter().filter(|image| image.harmed.is_some()).collect();
-    assert_eq!((images.len(), harmed.len()), (2 + 16, 16));
-    for image in harmed {
-        let harm = image.harmed.clone().unwrap();
-        assert_eq!((harm.dir, &*harm.name), (Dir::Root, "f"));
-        assert!((8..16).contains(&harm.sector));
+    let damaged: Vec<&Image> = images.iter().filter(|image| image.harmed.is_some()).collect();
+    assert_eq!((images.len(), damaged.len()), (2 + 16, 16));
+    for image in damaged {
+        let damage = image.harmed.clone().unwrap();
+        assert_eq!((damage.dir, &*damage.name), (Dir::Root, "f"));
+        assert!((8..16).contains(&damage.sector));
         let file = image.fs.open(Dir::Root, "f", Access::Read).unwrap();
-        let (mut bytes, at) = ([0; 512], harm.sector * 512);
+        let (mut bytes, at) = ([0; 512], damage.sector * 512);
         let read = file.read_at(&mut bytes, at);
-        if harm.unreadable {
+        if damage.unreadable {
             assert_eq!(read.unwrap_err().raw_os_error(), Some(EIO));
         } else {
             assert_eq!((read.unwrap(), bytes), (512, [0xEE; 512]));
@@ -294,16 +294,16 @@ fn a_page_is_safe_again_only_after_it_was_rewritten_and_synced() {
     file.write_at(&vec![b'b'; 2 * 4096], 0).unwrap();
     sim.fail_writeback(Dir::Root, "f");
     file.sync().unwrap_err();
-    let harmed_pages = || {
+    let damaged_pages = || {
         let mut rng = Rng::new(1);
         let images = sim.crash_images(Model::Strict, 1000, &mut rng);
         images.filter_map(|image| Some(image.harmed?.sector / 8)).collect::<BTreeSet<u64>>()
     };
     file.sync().unwrap();
     file.write_at(&sector(b'c'), 0).unwrap();
-    assert_eq!(harmed_pages(), BTreeSet::from([0, 1]));
+    assert_eq!(damaged_pages(), BTreeSet::from([0, 1]));
     file.sync().unwrap();
-    assert_eq!(harmed_pages(), BTreeSet::from([1]));
+    assert_eq!(damaged_pages(), BTreeSet::from([1]));
 }
 
 #[test]

@@ -118,8 +118,8 @@ impl History {
         match examine(&self.fs, &SimFs::new(3)) {
             Examined::Open(log, _) => log,
             // The process was killed before an index file recorded a corrupt batch header.
-            Examined::Patient(patient) => {
-                drop(patient);
+            Examined::Patient(damaged_log) => {
+                drop(damaged_log);
                 self.heal().0
             }
         }
@@ -159,13 +159,13 @@ impl History {
         let staging = SimFs::new(2);
         let (mut log, repaired, loses) = match examine(&self.fs, &staging) {
             Examined::Open(log, _) => (log, false, false),
-            Examined::Patient(patient) => {
-                drop(patient);
+            Examined::Patient(damaged_log) => {
+                drop(damaged_log);
                 let restarts = self.rng.below(4) == 0;
-                let patient = heal(&self.fs, &staging, &peer.reader(), restarts);
-                assert!(!patient.vote_in_doubt());
-                let loses = patient.lost_end();
-                (patient.mend(&[]).unwrap().0, true, loses)
+                let damaged_log = heal(&self.fs, &staging, &peer.reader(), restarts);
+                assert!(!damaged_log.vote_in_doubt());
+                let loses = damaged_log.lost_end();
+                (damaged_log.mend(&[]).unwrap().0, true, loses)
             }
         };
         if loses {

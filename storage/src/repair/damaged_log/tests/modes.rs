@@ -59,7 +59,7 @@ fn has_plaintext(fs: &SimFs) -> bool {
 
 fn examine_with(fs: &SimFs, staging: &SimFs, options: &Options) -> Result<Box<Patient>> {
     match Log::examine_on(Arc::new(fs.clone()), Arc::new(staging.clone()), options.clone())? {
-        Examined::Patient(patient) => Ok(patient),
+        Examined::Patient(damaged_log) => Ok(damaged_log),
         Examined::Open(_, report) => panic!("it opens: {report}"),
     }
 }
@@ -75,19 +75,22 @@ fn a_damaged_log_keeps_its_mode_and_checks_plaintext_from_peers() {
         let (fs, staging) = (written(&created), SimFs::new(2));
         flip(&fs, 30, 500);
         flip(&fs, 20, 20);
-        let mut patient = examine_with(&fs, &staging, &reopened).unwrap();
-        assert_eq!(patient.meta(5).unwrap(), "canary members");
-        assert_eq!(patient.reader().unwrap().at(25).unwrap(), varied(25));
-        patient.take(&[varied(20)]).unwrap();
-        drop(patient);
-        let mut patient = examine_with(&fs, &staging, &reopened).unwrap();
+        let mut damaged_log = examine_with(&fs, &staging, &reopened).unwrap();
+        assert_eq!(damaged_log.meta(5).unwrap(), "canary members");
+        assert_eq!(damaged_log.reader().unwrap().at(25).unwrap(), varied(25));
+        damaged_log.take(&[varied(20)]).unwrap();
+        drop(damaged_log);
+        let mut damaged_log = examine_with(&fs, &staging, &reopened).unwrap();
         let checksum = Some(crc32fast::hash(&varied(30).payload));
-        assert_eq!(patient.wants(), Some(Want::Entry(crate::Lack::new(varied(30).id, checksum))));
-        assert!(patient.take(&[Entry::new(30, 1, varied(31).payload)]).is_err());
-        patient.take(&[varied(30)]).unwrap();
-        assert_eq!(patient.staged.as_ref().unwrap().mode(), mode);
+        assert_eq!(
+            damaged_log.wants(),
+            Some(Want::Entry(crate::Lack::new(varied(30).id, checksum)))
+        );
+        assert!(damaged_log.take(&[Entry::new(30, 1, varied(31).payload)]).is_err());
+        damaged_log.take(&[varied(30)]).unwrap();
+        assert_eq!(damaged_log.staged.as_ref().unwrap().mode(), mode);
         assert_eq!(has_plaintext(&staging), mode != Mode::Encrypted);
-        let (log, report) = patient.mend(&[(8, Bytes::from("canary promise"))]).unwrap();
+        let (log, report) = damaged_log.mend(&[(8, Bytes::from("canary promise"))]).unwrap();
         let key_id = reopened.master_keys().first().map(MasterKey::id);
         assert_eq!((report.mode, report.key_id), (mode, key_id));
         assert!((1..=COUNT).all(|index| log.at(index).unwrap() == varied(index)));
@@ -101,13 +104,13 @@ fn a_snapshot_from_a_peer_is_encrypted_in_both_directories() {
     let (options, staging) = (encrypted(&[1]), SimFs::new(2));
     let fs = written(&options);
     flip(&fs, 20, 20);
-    let mut patient = examine_with(&fs, &staging, &options).unwrap();
+    let mut damaged_log = examine_with(&fs, &staging, &options).unwrap();
     let (id, meta) = (EntryId::new(25, 1), Bytes::from("canary metadata"));
-    let mut receiver = patient.receive(SnapshotOffer { id, meta, len: 6, crc: None }).unwrap();
+    let mut receiver = damaged_log.receive(SnapshotOffer { id, meta, len: 6, crc: None }).unwrap();
     receiver.write_chunk(0, b"canary").unwrap();
-    patient.install(receiver).unwrap();
+    damaged_log.install(receiver).unwrap();
     assert!(!has_plaintext(&staging));
-    let (log, _) = patient.mend(&[]).unwrap();
+    let (log, _) = damaged_log.mend(&[]).unwrap();
     let mut payload = String::new();
     log.snapshots().open(id).unwrap().read_to_string(&mut payload).unwrap();
     assert_eq!((&*payload, has_plaintext(&fs)), ("canary", false));

@@ -104,9 +104,9 @@ fn entries_lost_to_an_unreadable_sector_are_repaired_from_a_peer() {
         if fs.names(Dir::Root).contains(&index_file) {
             fs.remove_file(Dir::Root, &index_file);
         }
-        let patient = heal(&fs, &staging, &peer.reader(), false);
-        assert!(!patient.lost_end() && !patient.vote_in_doubt(), "{index}");
-        check_grown(&patient.mend(&[]).unwrap().0);
+        let damaged_log = heal(&fs, &staging, &peer.reader(), false);
+        assert!(!damaged_log.lost_end() && !damaged_log.vote_in_doubt(), "{index}");
+        check_grown(&damaged_log.mend(&[]).unwrap().0);
     }
 }
 
