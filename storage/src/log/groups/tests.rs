@@ -1,4 +1,5 @@
 mod damage;
+mod ids;
 mod readable;
 
 use std::sync::Arc;
