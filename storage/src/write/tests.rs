@@ -432,7 +432,7 @@ fn iterators_of_all_earlier_versions_survive_repeated_failures() {
                 fs.inject(Fault { when, effect, lasting: false });
                 let _ = groups.remove(1);
                 other.sync().unwrap();
-                (0..4).for_each(|_| _ = other.run_worker(ROUND));
+                (0..4).for_each(|_| other.run_worker(ROUND));
                 fs.evict_clean();
             }
             let found: crate::Result<Vec<_>> = iterator.collect();

@@ -40,7 +40,7 @@ use crate::{
 
 const SESSIONS: u64 = 3;
 const WRITES_PER_SESSION: u64 = 80;
-/// Enough waiters for the log to start its flusher thread.
+/// Enough waiters for the log to start its sync thread.
 const WAITERS: u64 = 24;
 /// The key of the group that is added and removed in a loop.
 const CHURN_KEY: u64 = 1000;

@@ -90,7 +90,8 @@ fn rotation_deletes_old_snapshots_and_those_of_removed_groups() {
     assert_eq!(left.snapshots().usable(marked, 1).unwrap().id.index, 4);
 }
 
-/// Returns the store of a directory's owner, in which each of `count` groups has one snapshot.
+/// Returns the store of the directory's *owner*, the process that holds its lock. Each of `count`
+/// groups has one snapshot.
 fn store_of_many_groups(disk: &SimFs, count: u32) -> SnapshotStore {
     disk.make_dirs().unwrap();
     let owner = SnapshotStore::for_owner(Arc::new(disk.clone()), LOG, &Options::new())
