@@ -229,7 +229,7 @@ impl Drop for SimFile {
         let mut state = self.fs.state();
         let inode = state.inode_mut(self.ino);
         inode.handles -= 1;
-        if inode.handles == 0 {
+        if inode.handles == 0 && !state.has_last_name(self.ino) {
             state.drop_unreferenced();
         }
     }

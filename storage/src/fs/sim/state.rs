@@ -323,7 +323,12 @@ impl State {
         self.free_pages(self.last_name(ino).0).unwrap_or(u64::MAX)
     }
 
-    /// Drops the inodes that are no longer referenced.
+    /// Returns whether an inode still has the name that it was last given.
+    pub(super) fn has_last_name(&self, ino: Ino) -> bool {
+        self.last_names.get(&ino).is_some_and(|name| self.names.get(name) == Some(&ino))
+    }
+
+    /// Drops the inodes that are no longer referenced. This visits every file.
     pub(super) fn drop_unreferenced(&mut self) {
         let mut referenced: BTreeSet<Ino> = self.names.values().copied().collect();
         referenced.extend(self.durable_names.values());
@@ -380,6 +385,9 @@ impl State {
         for oldest in self.changes.extract_if(.., |change| in_tmp(change)).take(excess) {
             oldest.apply(&mut self.durable_names);
         }
-        self.drop_unreferenced();
+        // A pending change releases no inode, because a power cut can undo it.
+        if excess > 0 {
+            self.drop_unreferenced();
+        }
     }
 }
