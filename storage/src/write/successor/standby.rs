@@ -3,7 +3,8 @@
 //! The last standby file is used only to replace the active segment, whose file then becomes a
 //! standby file in turn. Restarts and votes therefore never exhaust the files. If the active
 //! segment cannot be replaced, only a write that reclaims space may take the last one. Recovery
-//! from an I/O error has no such right, and fails instead, so that the next open still finds a file.
+//! from an I/O error has no such right, and fails instead, so that the next open still finds a
+//! standby file.
 
 use super::{Rotator, Successor, create::CreateError, handover::Handover, verify::verify_in_place};
 use crate::{
