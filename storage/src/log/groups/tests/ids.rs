@@ -33,7 +33,7 @@ impl Model {
                 log.trim_before(self.first).unwrap();
             }
             5 => {
-                self.first = 1 + rng.below(self.next() as usize + 3) as u64;
+                self.first = 1 + rng.below(usize::try_from(self.next()).unwrap() + 3) as u64;
                 self.entries.clear();
                 log.reset(self.first, None).unwrap();
             }
@@ -107,7 +107,7 @@ fn run(seed: u64) {
     for step in 1..=STEPS {
         let (case, group) = (format!("seed {seed}, step {step}"), rng.below(KEYS.len()));
         match rng.below(20) {
-            0..=2 => _ = logs[group].rotate_now().unwrap(),
+            0..=2 => logs[group].rotate_now().unwrap(),
             3..=7 => {
                 // Prefer old segments, as reclamation does.
                 let sealed = sealed_segments(&fs);
@@ -121,7 +121,7 @@ fn run(seed: u64) {
         }
         if step == STEPS || rng.below(30) == 0 {
             logs.iter().zip(&models).for_each(|(log, model)| model.check(log, &case));
-            logs.into_iter().for_each(|log| _ = log.sync().unwrap());
+            logs.into_iter().for_each(|log| log.sync().unwrap());
             drop(groups);
             check_losses(&fs, &models, rng, &case);
             fs = Arc::new(fs.kill_image());
