@@ -222,13 +222,15 @@ impl<'a> Committer<'a> {
 
     /// Queues for deletion the snapshot files that a newer snapshot mark or a group removal
     /// released before this open. They are deleted once the new segment proves those changes
-    /// durable. Files with a group number from `next_group` on are skipped, because those numbers
-    /// have not been assigned.
+    /// durable. Files with a group number from `next_group` on are kept, because no removal has
+    /// released them. New groups get other numbers.
     fn record_snapshots(&self, next_group: GroupNumber) {
         let writer = &mut *self.wal.writer();
         let numbers = self.found.group_snapshots.keys().map(|(number, ..)| *number);
-        let numbers: BTreeSet<GroupNumber> =
-            numbers.filter(|n| *n < next_group).chain([0]).collect();
+        let (mut numbers, unassigned): (BTreeSet<GroupNumber>, _) =
+            numbers.partition(|number| *number < next_group);
+        writer.groups.skip_numbers(unassigned);
+        numbers.insert(0);
         for number in numbers {
             let release = match writer.groups.log(number).map(|log| log.version().state.mark) {
                 Some(Some(mark)) => Release::Mark(number, mark.id),

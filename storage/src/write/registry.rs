@@ -52,6 +52,8 @@ pub(crate) struct GroupRegistry {
     keys: BTreeMap<u64, GroupNumber>,
     /// The next group number.
     next: GroupNumber,
+    /// Numbers from `next` on that snapshot files have, because a group's creation was lost.
+    taken: BTreeSet<GroupNumber>,
     /// The sequence number of the last batch before the newest marker.
     marker: u64,
     /// The groups that have written since that marker.
@@ -74,7 +76,8 @@ impl GroupRegistry {
         // A repair by an earlier release may have recorded a number that is in use.
         let unused = registered.keys().next_back().map_or(1, |last| last.saturating_add(1));
         let next = next.unwrap_or(0).max(unused);
-        Self { registered, keys, next, marker: 0, writers: Vec::new(), marked_at: None }
+        let (taken, writers) = Default::default();
+        Self { registered, keys, next, taken, marker: 0, writers, marked_at: None }
     }
 
     /// The number of groups, including group 0.
@@ -166,9 +169,17 @@ impl GroupRegistry {
 
     /// Allocates `count` consecutive group numbers and returns the first, or `None` if exhausted.
     pub(crate) fn allocate_numbers(&mut self, count: usize) -> Option<GroupNumber> {
-        let first = self.next;
-        self.next = first.checked_add(GroupNumber::try_from(count).ok()?)?;
+        let (mut first, count) = (self.next, GroupNumber::try_from(count).ok()?);
+        while let Some(taken) = self.taken.range(first..first.checked_add(count)?).next_back() {
+            first = taken + 1;
+        }
+        self.next = first + count;
         Some(first)
+    }
+
+    /// Keeps these numbers from being allocated, so that no new group inherits their snapshots.
+    pub(crate) fn skip_numbers(&mut self, numbers: BTreeSet<GroupNumber>) {
+        self.taken = numbers;
     }
 
     /// Advances up to `count` groups, starting at `from`, to the `active` segment. Returns the next

@@ -88,8 +88,9 @@ impl World {
         }
         let names = self.disk.fs.names(Dir::Snapshots);
         let count = names.iter().filter(|name| name.ends_with(".snap")).count();
-        // A truncated segment can lose a group without a removal that deletes its snapshots.
-        let may_have_orphans = self.disk.loss > Tolerance::Nothing;
+        // A truncated segment, or a crash after a failed `add`, can lose a group without a removal
+        // that deletes its snapshots.
+        let may_have_orphans = self.disk.loss > Tolerance::Nothing || self.disk.has_undurable_add;
         ensure!(
             count == listed || may_have_orphans,
             "snapshots of removed groups remain among {names:?}"

@@ -178,8 +178,9 @@ impl World {
         }
         let mut after = self.history.state().clone();
         after.extend(keys.iter().map(|key| (Some(*key), Arc::new(View::new(1)))));
-        self.record_groups(after, result)?;
+        let is_durable = self.record_groups(after, result)?;
         if self.history.state().contains_key(&Some(keys[0])) {
+            self.disk.has_undurable_add |= !is_durable;
             self.count("groups added");
             // Use a new group at once, before the next sync.
             if self.random.one_in(3) {

@@ -199,3 +199,21 @@ fn the_worker_of_an_idle_store_does_not_visit_the_groups_until_the_next_write() 
     assert!(run_rounds() > scans);
     assert!(!fs.names(Dir::Root).contains(&segment));
 }
+
+#[test]
+fn a_new_group_does_not_inherit_the_snapshots_of_a_group_whose_creation_was_lost() {
+    let (fs, groups) = create();
+    drop(groups.add(1).unwrap());
+    let before = fs.kill_image();
+    snapshot(&mut groups.add(2).unwrap(), 9);
+    for name in fs.names(Dir::Snapshots) {
+        before.write_file(Dir::Snapshots, &name, &fs.read_file(Dir::Snapshots, &name).unwrap());
+    }
+    let open = || Groups::open_on(Arc::new(before.clone()), Options::new().background(false));
+    let (groups, _) = open().unwrap();
+    assert_eq!(before.names(Dir::Snapshots).len(), 1);
+    assert_eq!(groups.add(3).unwrap().snapshots().list().unwrap().len(), 0);
+    drop(groups);
+    open().unwrap();
+    assert_eq!(before.names(Dir::Snapshots).len(), 0);
+}
