@@ -2,7 +2,8 @@
 //! is retried on every node that considers itself leader, until the newest leader accepts it.
 //!
 //! The operator may make unwise changes, but always leaves a reliable majority in every
-//! configuration, because no cluster can recover from the loss of its majority.
+//! configuration, because no cluster can recover from the loss of its majority. A node is
+//! *reliable* if it is running or will restart, and has kept its votes and its log.
 
 use std::{
     collections::{BTreeSet, VecDeque},
