@@ -4,7 +4,8 @@
 //!   tick · message · sync · round · worker job · start      (each with a time and a node)
 //!                 └──▶ NodeProcess ──▶ messages ──▶ Checks ──▶ Network ──▶ queue
 //! ```
-//! `play` and `lab` drive the cluster, and add faults and clients.
+//! `play` and `lab` drive the cluster, and add faults and clients. A *round* is one pass of a
+//! node's event loop.
 //!
 //! Each node is a `Host` with a disk and at most one running process. After a process has handled
 //! an event, `SimCluster::after` checks for a scheduled power cut, verifies the rules, handles a
@@ -65,7 +66,7 @@ pub struct Setting {
     pub size: u64,
     /// The Raft configuration.
     pub config: Config,
-    /// How upgraded nodes handle power cuts, slow disks and large state.
+    /// How nodes handle power cuts, slow disks and large state, except for the `old_nodes`.
     pub policy: Policy,
     /// The options of each node's log.
     pub options: Options,

@@ -1,4 +1,5 @@
 //! The voting rule under a controlled clock. Node 1 recovers, and a log position is a number.
+//! Its *target* is the position that a candidate must have reached to get its vote.
 
 use super::*;
 
