@@ -66,7 +66,7 @@ pub struct Setting {
     pub size: u64,
     /// The Raft configuration.
     pub config: Config,
-    /// How nodes handle power cuts, slow disks and large state, except for the `old_nodes`.
+    /// How nodes handle power cuts, slow disks and large state, unless they run an earlier release.
     pub policy: Policy,
     /// The options of each node's log.
     pub options: Options,
