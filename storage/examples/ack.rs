@@ -24,7 +24,8 @@
 //! between a sync and the output.
 //!
 //! With `--threads`, N threads commit concurrently; see `ack/threads.rs`. With `--groups`, the
-//! steps go to N groups in one directory; see `ack/groups.rs`. A directory cannot change its mode.
+//! steps go to N groups in one directory; see `ack/groups.rs`. A directory must always be used
+//! with the same kind of workload.
 
 #[path = "ack/groups.rs"]
 mod groups;
