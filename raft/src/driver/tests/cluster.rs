@@ -315,6 +315,15 @@ impl TestCluster {
         }
     }
 
+    /// Takes one of the four oldest messages in flight, and delivers it 19 times in 20.
+    pub(super) fn deliver_or_drop_one(&mut self) {
+        let at = self.rng.below(self.wire.len().min(4));
+        let message = self.wire.remove(at);
+        if self.rng.below(20) > 0 {
+            self.deliver(message);
+        }
+    }
+
     pub(super) fn propose(&mut self, id: NodeId, command: String) {
         let (done, refused) = (Arc::clone(&self.done), Arc::clone(&self.refused));
         let data = Bytes::from(command.clone());

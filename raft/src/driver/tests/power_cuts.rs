@@ -26,13 +26,7 @@ impl Run {
         let cluster = &mut self.cluster;
         let id = 1 + cluster.rng.below(3) as u64;
         match cluster.rng.below(100) {
-            0..50 if !cluster.wire.is_empty() => {
-                let at = cluster.rng.below(cluster.wire.len().min(4));
-                let message = cluster.wire.remove(at);
-                if cluster.rng.below(20) > 0 {
-                    cluster.deliver(message);
-                }
-            }
+            0..50 if !cluster.wire.is_empty() => cluster.deliver_or_drop_one(),
             0..65 => cluster.tick(id),
             65..80 => cluster.sync(id),
             91..94 if self.faults => self.inject_fault(id),
