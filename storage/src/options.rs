@@ -137,9 +137,11 @@ impl Options {
         /// compression and encryption; see [`Log::batch_max`](crate::Log::batch_max).
         batch_max: u64,
         /// Bytes that may be written and not yet synced before `write` waits; 32 MiB by default.
+        /// [`Options::recent_max`] limits them too.
         write_window: u64,
         /// The memory for the cache of recent batches, including its bookkeeping; 16 MiB by
-        /// default. Batches that are not durable yet stay in memory even beyond this limit.
+        /// default. Batches stay in it until they are durable, so a write waits for a sync once
+        /// unsynced batches use this much memory, or 1 MiB if that is more.
         ///
         /// The caches of entry locations and of large batch headers may use up to a half and a
         /// quarter as much again. The last large header that was read is kept in any case.

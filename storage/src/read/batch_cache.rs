@@ -3,7 +3,8 @@
 //!
 //! INVARIANT: a batch stays cached until a failed writeback can no longer corrupt it, that is,
 //! until it is durable and ends within the file system blocks that are entirely durable.
-//! `Options::recent_max` limits the memory of the remaining batches and of their versions.
+//! `Options::recent_max` limits the memory of the batches and of their versions: the writer waits
+//! for a sync if none can be evicted.
 //!
 //! INVARIANT: a batch that was copied out of a failed segment also stays readable at its old
 //! location, for as long as a version from before the copy exists. Its readers look for the batch

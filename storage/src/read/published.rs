@@ -26,8 +26,15 @@ use crate::{
         header_cache::HeaderCache,
         location_cache::LocationCache,
     },
-    stream::stall::PendingIo,
+    stream::{Stream, stall::PendingIo},
 };
+
+/// Returns the memory that unsynced batches may use. The minimum keeps a small cache from forcing a
+/// sync after every write.
+pub(crate) fn unsynced_memory_max(recent_max: u64) -> u64 {
+    const MIN: u64 = 1 << 20;
+    recent_max.max(MIN)
+}
 
 /// The read state shared by all logs in a directory.
 #[derive(Debug)]
@@ -88,14 +95,18 @@ impl ReadShared {
         self.headers.clear();
     }
 
-    /// Makes a written batch readable. The caller publishes the new versions afterwards.
-    /// `stable_end` is the offset in the active segment up to which a failed writeback can no
-    /// longer corrupt data.
+    /// Makes the last batch of `stream` readable. The caller publishes the new versions afterwards.
     ///
-    /// If the cache is over its limit, this evicts a batch that ends at or before `stable_end` and
-    /// returns it, so that the caller can drop it outside of any lock.
+    /// If the cache is over its limit, this evicts a batch that a failed writeback can no longer
+    /// corrupt and returns it, so that the caller can drop it outside of any lock. If there is no
+    /// such batch, the next write has to wait for a sync.
     #[inline(always)]
-    pub(crate) fn cache_batch(&self, batch: CachedBatch, stable_end: u64) -> Option<CachedBatch> {
+    pub(crate) fn cache_batch(
+        &self,
+        batch: CachedBatch,
+        stream: &mut Stream,
+    ) -> Option<CachedBatch> {
+        let stable_end = stream.offsets().stable_end();
         self.last_written.store(batch.seq, Ordering::Relaxed);
         let mut recent = self.recent();
         recent.push(batch);
@@ -105,7 +116,11 @@ impl ReadShared {
         // A write normally evicts one batch, and the next sync evicts the remaining excess. Evict
         // more now only if the cache exceeds its limit by more than 1/16.
         drop(recent.evict(self.recent_max.saturating_add(self.recent_max / 16), stable_end));
-        recent.evict_one(self.recent_max, stable_end)
+        let evicted = recent.evict_one(self.recent_max, stable_end);
+        if evicted.is_none() && recent.is_over(unsynced_memory_max(self.recent_max)) {
+            stream.require_sync();
+        }
+        evicted
     }
 
     /// Evicts the oldest batches over the size limit that end at or before `stable_end`. The caller

@@ -59,6 +59,8 @@ pub(crate) struct Stream {
     chain: Vec<Arc<Segment>>,
     offsets: WriteOffsets,
     halt: Option<Halt>,
+    /// The limit on unsynced bytes: `Options::write_window`, or 0 after [`Self::require_sync`].
+    write_window: u64,
     pub(crate) growth: Growth,
     /// An fdatasync is running outside the writer lock, or is about to. Batches are buffered.
     syncing: bool,
@@ -90,7 +92,7 @@ pub(crate) struct Unwritable;
 pub(crate) enum Room {
     /// The batch can be written to the active segment now.
     Here,
-    /// After a sync, because the write window is full.
+    /// After a sync, because the write window is full or unsynced batches fill the batch cache.
     AfterSync,
     /// After the running reclamation pass on a full disk has ended.
     AfterReclaim,
@@ -146,6 +148,7 @@ impl Stream {
             writeback_end: offsets.end(),
             offsets,
             halt: None,
+            write_window: options.write_window,
             growth: Growth::WholeSegment,
             syncing: false,
             buffer: WriteBuffer::default(),
@@ -269,7 +272,7 @@ impl Stream {
         let marked = |len| padded_end(marker_offset(end), len as u64, self.offsets.block());
         let end = self.written_to(marker.map_or(end, marked));
         let unsynced = self.offsets.unsynced();
-        if unsynced > 0 && unsynced + (end - at) > self.options.write_window {
+        if unsynced > 0 && unsynced + (end - at) > self.write_window {
             return Room::AfterSync;
         }
         let needed = end + keep_free;
@@ -281,6 +284,11 @@ impl Stream {
             return Room::AfterExtension(Extension { end: needed, zero_step });
         }
         Room::Here
+    }
+
+    /// Makes the next write wait for a sync, as if the write window were full.
+    pub(crate) const fn require_sync(&mut self) {
+        self.write_window = 0;
     }
 
     /// Whether anything was written to the active segment after it was created.
@@ -505,6 +513,7 @@ impl Stream {
             self.buffer.start()
         );
         self.offsets.record_sync(by);
+        self.write_window = self.options.write_window;
     }
 
     /// Seals the active segment and switches to `next`, which is durable under its final name.
@@ -521,6 +530,7 @@ impl Stream {
             next.header.initial_synced_len,
         );
         self.writeback_end = self.offsets.end();
+        self.write_window = self.options.write_window;
         self.chain.push(next);
         (self.halt, self.syncing) = (None, false);
     }

@@ -292,7 +292,7 @@ impl Wal {
             before.push((log.number, writer.version_before(write, at)));
         }
         let cached = CachedBatch { segment, offset, end, seq, bytes, before };
-        let evicted = self.read_shared.cache_batch(cached, writer.stream.offsets().stable_end());
+        let evicted = self.read_shared.cache_batch(cached, &mut writer.stream);
         writer.publish(write.group(0), &first, effect, offset);
         for (at, effect) in (1..).zip(others) {
             writer.publish(write.group(at), &write.logs[at].version(), effect, offset);

@@ -290,7 +290,7 @@ fn write_items(
         let WrittenBatch { segment, offset, end, seq, bytes } =
             writer.stream.append(bytes, None)?;
         let cached = CachedBatch { segment, offset, end, seq, bytes, before };
-        drop(wal.read_shared.cache_batch(cached, writer.stream.offsets().stable_end()));
+        drop(wal.read_shared.cache_batch(cached, &mut writer.stream));
         let mut rewritten = 0;
         for item in &items {
             let mut after = Version::clone(&item.log.version());

@@ -15,6 +15,7 @@ use std::{
 
 use crate::{
     error::{Error, Result},
+    read::published::unsynced_memory_max,
     write::{Wal, full::SpaceReserve, preallocate::Preallocator, reclaim::Pacer, tasks::report},
 };
 
@@ -99,15 +100,16 @@ fn start_writeback(wal: &Wal) {
     segment.file.write_back(range.start, range.end - range.start);
 }
 
-/// Syncs if the write window is half full. Otherwise, if the log is idle and has durable batches
-/// that no marker records, writes a marker.
+/// Syncs if unsynced batches fill half of the write window or of the batch cache. Otherwise, if the
+/// log is idle and has durable batches that no marker records, writes a marker.
 fn sync_or_mark(wal: &Wal, is_idle: bool) -> Result<()> {
     let writer = wal.writer();
     let offsets = writer.stream.offsets();
+    let window = wal.options.write_window.min(unsynced_memory_max(wal.options.recent_max));
     // The active segment is unwritable or the log is poisoned, so neither step is possible.
     if writer.stream.halted().is_some() {
         Ok(())
-    } else if offsets.unsynced() > wal.options.write_window / 2 {
+    } else if offsets.unsynced() > window / 2 {
         drop(writer);
         wal.sync()
     } else if is_idle && offsets.durable() > offsets.marker_seq() {
