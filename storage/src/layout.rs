@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 
 use crate::{
     entry::{EntryId, Index, Term},
-    fs::Dir,
+    fs::{Dir, RENAME_PROBE},
 };
 
 /// A segment's number. Numbers only increase over the life of a log.
@@ -174,6 +174,7 @@ fn is_temporary(name: &str) -> bool {
         || PoolFile::parse(name).is_some()
         || BALLAST.contains(&name)
         || name == BALLAST_SCRATCH
+        || RENAME_PROBE.contains(&name)
         || name.strip_prefix("copy-").is_some_and(is_copy)
         || name.strip_prefix("wal-tool-bench-").is_some_and(is_number)
         // An unfinished snapshot of the first release.
@@ -232,6 +233,7 @@ mod tests {
         names.extend([index_name(7), format!("copy-{snapshot}"), format!("0-{snapshot}")]);
         names.extend(BALLAST.map(str::to_owned));
         names.extend([BALLAST_SCRATCH, "wal-tool-bench-42"].map(str::to_owned));
+        names.extend(["spare-probe", "spare-probe-renamed"].map(str::to_owned));
         for name in names {
             assert_eq!(classify(Dir::Tmp, &name), Classified::Temporary, "{name}");
             for foreign in [format!("{name}.bak"), format!("my-{name}")] {

@@ -47,6 +47,9 @@ use rustix::io::Errno;
 pub use self::holder::{format_lock_holder, format_lock_holder as holder_for_people};
 pub(crate) use self::uncached::Uncached;
 pub use self::uncached::uncached;
+
+/// The names of the file in `tmp/` with which a writer tests renames, before and after its rename.
+pub(crate) const RENAME_PROBE: [&str; 2] = ["spare-probe", "spare-probe-renamed"];
 #[cfg(all(windows, feature = "sim"))]
 use self::windows::Errno;
 
@@ -421,8 +424,12 @@ pub trait File: Send + Sync + fmt::Debug {
         false
     }
 
-    /// Maps the whole file read-only, or returns `None` if the backend cannot. The file must not
-    /// change while it is mapped.
+    /// Maps the whole file read-only, or returns `None` if the backend cannot. The mapping outlives
+    /// the handle and the file's name, and ignores [`File::bypass_cache`].
+    ///
+    /// Bytes that may still be read through it must be neither overwritten nor truncated away. The
+    /// engine truncates a mapped segment only after its sealed length, and overwrites a file only if
+    /// [`File::is_sole`] returns true.
     ///
     /// # Errors
     /// Any error from the operating system.

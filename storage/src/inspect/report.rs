@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// The state of a log, as an open would recover it.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Default)]
 #[non_exhaustive]
 pub struct Summary {
     /// The id of the log, or `None` if no segment header is readable.
@@ -38,6 +38,22 @@ pub struct Summary {
     pub mark: Option<SnapshotMark>,
     /// The lowest index that may have been lost, until the application acknowledges the loss.
     pub maybe_lost: Option<Index>,
+}
+
+impl fmt::Debug for Summary {
+    /// Omits the slots' values, which are decrypted.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Summary")
+            .field("log_id", &self.log_id)
+            .field("window", &self.window)
+            .field("prev", &self.prev)
+            .field("last", &self.last)
+            .field("hard_state", &self.hard_state)
+            .field("slots", &self.slots)
+            .field("mark", &self.mark)
+            .field("maybe_lost", &self.maybe_lost)
+            .finish_non_exhaustive()
+    }
 }
 
 /// The state and health of one group of a store.

@@ -15,7 +15,7 @@
 //! INVARIANT: hard state is never taken from a peer or guessed. If a vote may have been lost, the
 //! log is not repaired.
 
-use std::{any::Any, ops::ControlFlow, path::Path, sync::Arc};
+use std::{any::Any, fmt, ops::ControlFlow, path::Path, sync::Arc};
 
 use bytes::Bytes;
 
@@ -25,9 +25,9 @@ use crate::{
     entry::{Entry, EntryId, Index, LogId},
     envelope::Mode,
     error::{Error, Misfit, Result},
-    fs::{Dir, Fs, disk::DiskFs},
+    fs::{Dir, Found, Fs, Kind, disk::DiskFs},
     hard_state::HardState,
-    layout::{PEER_REPAIR_DIR, SegmentId},
+    layout::{Classified, PEER_REPAIR_DIR, SegmentId, classify},
     log::Log,
     open::report::RecoveryReport,
     options::{OnDamage, Options},
@@ -67,7 +67,6 @@ pub enum Examined {
 ///
 /// Call [`Patient::wants`] and supply the requested data until it returns `None`, then call
 /// [`Patient::mend`]. See [`Log::examine`].
-#[derive(Debug)]
 pub struct Patient {
     /// The log's directory, as the caller supplied it.
     disk: Arc<dyn Fs>,
@@ -526,6 +525,16 @@ impl Patient {
     }
 }
 
+impl fmt::Debug for Patient {
+    /// Omits the salvaged state, which holds the application's data.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Patient")
+            .field("path", &self.disk.root())
+            .field("why", &self.why)
+            .finish_non_exhaustive()
+    }
+}
+
 /// Decodes the entry id stored in the slot [`COMMITTED_ID_SLOT`].
 fn decode_entry_id(bytes: &[u8]) -> Option<EntryId> {
     let (words, []) = bytes.as_chunks() else { return None };
@@ -534,14 +543,18 @@ fn decode_entry_id(bytes: &[u8]) -> Option<EntryId> {
     Some(EntryId { index, term, tag })
 }
 
-/// Deletes the files of a staging log that is no longer needed.
+/// Deletes the files of a staging log that is no longer needed. A staging log quarantines nothing,
+/// and other programs' files are kept.
 fn delete_staging_log(staging: &dyn Fs) -> Result<()> {
-    for dir in [Dir::Snapshots, Dir::Tmp, Dir::Quarantine, Dir::Root] {
+    for dir in [Dir::Snapshots, Dir::Tmp, Dir::Root] {
         let found = match directory::list(staging, dir) {
             Err(e) if e.is_not_found() => continue,
             found => found?,
         };
-        for file in found.iter().filter(|file| file.kind == crate::fs::Kind::File) {
+        let is_own = |file: &&Found| {
+            file.kind == Kind::File && classify(dir, &file.name) != Classified::Foreign
+        };
+        for file in found.iter().filter(is_own) {
             // DURABILITY: no directory sync. A staging log that reappears after a crash has an
             // outdated `damage_id`, so it is deleted again.
             staging

@@ -16,7 +16,7 @@ mod diagnosis;
 mod log;
 mod segment;
 
-use std::sync::Arc;
+use std::{fmt, sync::Arc};
 
 use bytes::Bytes;
 
@@ -49,6 +49,13 @@ pub(crate) struct RepairWork {
     pub(crate) write: Option<SegmentSpec>,
     /// The newest segment at planning time, used to detect a concurrent open.
     pub(crate) newest: Option<SegmentId>,
+}
+
+impl fmt::Debug for RepairWork {
+    /// Omits the salvaged states, which hold the application's data.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RepairWork").field("newest", &self.newest).finish_non_exhaustive()
+    }
 }
 
 /// Planning options for `recover` and for repair from peers.
@@ -397,7 +404,7 @@ impl Plan {
     fn compute_digest(&mut self, found: &Inventory) {
         // An FNV-1a hash of `Debug` output. It identifies a plan and is not cryptographic.
         let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
-        let mut add = |value: &dyn std::fmt::Debug| {
+        let mut add = |value: &dyn fmt::Debug| {
             for byte in format!("{value:?};").bytes() {
                 hash = (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
             }

@@ -14,17 +14,14 @@ use rustix::{
 };
 
 use super::{FILE_MODE, dirs::Dirs, system};
-use crate::fs::Dir;
-
-/// The names of the probe's file in `tmp/`, before and after its rename.
-const NAMES: [&str; 2] = ["spare-probe", "spare-probe-renamed"];
+use crate::fs::{Dir, RENAME_PROBE};
 
 const LOSES_RENAMED_FILES: &str = "this file system cannot use an open file after it is renamed, \
     like a Windows drive under WSL or a bind mount of Docker Desktop; move the log to a native \
     file system or a Docker volume";
 
 /// Fails if the log cannot work on its file system, and warns if a guarantee does not hold there.
-/// The caller holds the lock, so no other process uses [`NAMES`].
+/// The caller holds the lock, so no other process uses [`RENAME_PROBE`].
 pub(super) fn check_file_system(dirs: &Dirs) -> io::Result<()> {
     let Ok(tmp) = dirs.get(Dir::Tmp) else { return Ok(()) };
     if let Some(file_system) = system::copy_on_write_name(&tmp) {
@@ -42,11 +39,13 @@ pub(super) fn check_file_system(dirs: &Dirs) -> io::Result<()> {
 /// place while it is open.
 fn check_rename(tmp: &fs::File, stat: impl Fn(&OwnedFd) -> Result<(), Errno>) -> io::Result<()> {
     // DURABILITY: nothing is synced. The next probe deletes a file that a crash leaves.
-    let delete = || NAMES.map(|name| rustix::fs::unlinkat(tmp, name, AtFlags::empty()));
+    let delete = || RENAME_PROBE.map(|name| rustix::fs::unlinkat(tmp, name, AtFlags::empty()));
     let _ = delete();
     let flags = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-    let Ok(file) = rustix::fs::openat(tmp, NAMES[0], flags, FILE_MODE) else { return Ok(()) };
-    let is_lost = rustix::fs::renameat(tmp, NAMES[0], tmp, NAMES[1]).is_ok()
+    let Ok(file) = rustix::fs::openat(tmp, RENAME_PROBE[0], flags, FILE_MODE) else {
+        return Ok(());
+    };
+    let is_lost = rustix::fs::renameat(tmp, RENAME_PROBE[0], tmp, RENAME_PROBE[1]).is_ok()
         && matches!(stat(&file), Err(Errno::NOENT | Errno::STALE));
     drop(file);
     let _ = delete();
@@ -62,9 +61,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let tmp = fs::File::open(dir.path()).unwrap();
         // An earlier probe was killed.
-        fs::write(dir.path().join(NAMES[0]), b"").unwrap();
+        fs::write(dir.path().join(RENAME_PROBE[0]), b"").unwrap();
         let stat_by_old_name =
-            |_: &OwnedFd| rustix::fs::statat(&tmp, NAMES[0], AtFlags::empty()).map(drop);
+            |_: &OwnedFd| rustix::fs::statat(&tmp, RENAME_PROBE[0], AtFlags::empty()).map(drop);
         let error = check_rename(&tmp, stat_by_old_name).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Unsupported);
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);

@@ -160,10 +160,8 @@ impl GroupScan {
     ) {
         self.record_rewrite(&AppendedRun { first: id, count: 1, bytes: 0 }, batch.offset, found);
         let detail = "the payload was already unreadable when the entry was rewritten";
-        let finding = Finding::error(Code::W202, batch.path, detail)
-            .at(batch.offset, 0)
-            .for_group(self.number);
-        self.bad.push((id, finding.entry(id)));
+        let finding = Finding::error(Code::W202, batch.path, detail).at(batch.offset, 0);
+        self.mark_faulty(id, finding.entry(id), found);
     }
 
     /// Applies the changes of one batch and checks that they are consistent with the log so far.
@@ -288,4 +286,20 @@ impl GroupScan {
 
 fn widened(old: Option<(u64, u64)>, low: u64, high: u64) -> (u64, u64) {
     old.map_or((low, high), |(a, b)| (a.min(low), b.max(high)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_findings_about_abandoned_entries_are_capped() {
+        let mut scan = GroupScan::unknown(1);
+        let mut found = FindingList::default();
+        let batch = BatchLocation { path: Path::new("1.wal"), offset: 8192 };
+        for index in 0..=FINDINGS_MAX as u64 {
+            scan.record_lost_rewrite(EntryId::new(index, 1), batch, &mut found);
+        }
+        assert_eq!((scan.bad.len(), found.omitted), (FINDINGS_MAX, 1));
+    }
 }

@@ -145,3 +145,25 @@ fn a_segment_that_names_itself_as_its_predecessor_ends_the_walk() {
     let opened = Log::open_on(Arc::new(fs), options()).map(|(_, report)| report);
     assert!(matches!(opened, Err(Error::Corrupt(_))), "{opened:?}");
 }
+
+/// The walk resumed at the segment that the index file named, which was the lost one again.
+#[test]
+fn the_walk_ends_if_an_older_index_file_names_the_lost_segment() {
+    use crate::group::index::{
+        SegmentIndex,
+        file::{IndexFile, SegmentIdentity, encode_file},
+    };
+
+    const LOST: u64 = 4;
+    let fs = one_group_per_segment();
+    let older = fs.read_file(Dir::Root, &segment_name(LOST - 1)).expect("the file exists");
+    let header = SegmentHeader::decode(&older).expect("decode the segment header");
+    let identity = IndexFile::read(&fs, LOST - 1).expect("read the index file").identity;
+    let identity = SegmentIdentity { id: LOST, ..identity };
+    let forged = encode_file(&header, &identity, &[(0, SegmentIndex::default())]);
+    fs.write_file(Dir::Root, &index_name(LOST - 1), &forged);
+    fs.remove_file(Dir::Root, &segment_name(LOST));
+    let (groups, _) = Groups::open_on(Arc::new(fs), options()).expect("open the store");
+    assert!(groups.get(LOST - 1).is_err(), "the group that wrote to the lost segment");
+    assert!(groups.get(LOST).is_ok(), "a group that wrote after it");
+}

@@ -581,3 +581,15 @@ fn a_log_whose_state_is_lost_starts_after_a_known_entry() {
     assert_eq!((log.first_log_index(), log.prev_id()), (COUNT + 2, Some(entry(COUNT + 1).id)));
     assert_eq!(log.at(COUNT + 3).unwrap(), entry(COUNT + 3));
 }
+
+#[test]
+fn deleting_the_staging_log_keeps_foreign_files() {
+    let staging = healthy(2);
+    Dir::ALL.into_iter().for_each(|dir| staging.write_file(dir, "notes.txt", b"keep"));
+    delete_staging_log(&staging).unwrap();
+    for dir in Dir::ALL {
+        let mut names = staging.names(dir);
+        names.retain(|name| classify(dir, name) != Classified::Directory);
+        assert_eq!(names, ["notes.txt"], "{dir:?}");
+    }
+}

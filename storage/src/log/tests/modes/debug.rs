@@ -69,3 +69,29 @@ fn log_handles_show_neither_entries_nor_slots() {
         assert_discreet(&groups);
     }
 }
+
+#[cfg(feature = "tools")]
+#[test]
+fn reports_and_repairs_show_no_slots() {
+    use crate::{
+        inspect::Window,
+        layout::segment_name,
+        repair::{Ask, Examined},
+    };
+
+    for options in all_modes() {
+        let (fs, mut log) = create(&options);
+        log.save_meta(1, Class::Ordered, CANARY.as_bytes()).unwrap();
+        log.append_commands(1, [CANARY]).unwrap();
+        log.rotate_now().unwrap();
+        log.close().unwrap();
+        let keys = [key(KEY_BYTE)];
+        assert_discreet(&Window::with_keys(&*fs, None, &keys).unwrap());
+
+        fs.remove_file(Dir::Root, &segment_name(1));
+        assert_discreet(&Ask::default().for_group(None).with_keys(&keys).plan(&*fs).unwrap());
+        let examined = Log::examine_on(fs, Arc::new(SimFs::new(2)), options).unwrap();
+        assert!(matches!(examined, Examined::Patient(_)));
+        assert_discreet(&examined);
+    }
+}
