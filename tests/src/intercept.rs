@@ -265,6 +265,10 @@ impl File for Intercepted<dyn File> {
         self.pass(CallKind::Read)?.read_direct(buf, offset)
     }
 
+    fn bypass_cache(&self) -> bool {
+        self.inner.bypass_cache()
+    }
+
     fn write_at(&self, buf: &[u8], offset: u64) -> io::Result<usize> {
         self.pass(CallKind::Write)?.write_at(buf, offset)
     }

@@ -18,7 +18,7 @@ use std::{
 
 use hardlog::{
     MasterKey, Options,
-    fs::{Dir, Fs, disk::DiskFs, uncached},
+    fs::{Dir, Fs, disk::DiskFs},
     inspect::{self, Severity},
     repair::{self, Applied, ApplyOptions, Ask, Fate, GroupPlan, Loss, Plan, RepairRequest},
 };
@@ -117,7 +117,7 @@ impl<'a> PlanCommand<'a> {
         let (dir, request) = (self.dir, ask.for_group(self.group).with_keys(keys));
         let request = request.allow_plaintext(self.allows_plaintext);
         // Read the device, like `verify`, so that a repair sees the damage that was reported.
-        let disk = repair::rereading(uncached(Arc::new(DiskFs::new(dir))));
+        let disk = repair::rereading(Arc::new(DiskFs::new(dir)));
         inspect::check_keys(&*disk, keys)?;
         // Validate the backup path before prompting.
         apply_options.backup.as_deref().map_or(Ok(()), outside)?;

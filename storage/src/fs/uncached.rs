@@ -19,8 +19,7 @@ use std::{
 use super::{Access, Dir, File, Found, Fs, LockState};
 
 /// Wraps `fs` so that every file opened with [`Access::Read`] [bypasses the page
-/// cache](File::bypass_cache), if it can. A repair needs this to see all the damage that a full
-/// verification reports.
+/// cache](File::bypass_cache), if it can. A full verification and a repair do this themselves.
 #[must_use]
 pub fn uncached(fs: Arc<dyn Fs>) -> Arc<dyn Fs> {
     Arc::new(Uncached::new(fs))

@@ -3,14 +3,17 @@
 //! Only a failed read records a faulty entry, so this module just decides what to read. It runs
 //! after the commit phase has created the logs.
 
-use std::{collections::BTreeMap, ops::Range, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc};
 
 use crate::{
     batch::groups::GroupNumber,
-    entry::{EntryId, Index},
+    entry::EntryId,
     error::Error,
     layout::SegmentId,
-    read::{LogReader, published::PublishedLog},
+    read::{
+        faulty::search::{read_errors, read_errors_in},
+        published::PublishedLog,
+    },
     write::Wal,
 };
 
@@ -56,16 +59,11 @@ impl Suspects {
 fn is_segment_readable(logs: &[Arc<PublishedLog>], segment: SegmentId) -> bool {
     let mut is_readable = true;
     let mut io_errors = 0;
-    for log in logs {
-        let version = log.version();
-        for range in version.index.ranges_in(segment, version.state.first) {
-            for error in read_errors(log, range, u64::MAX) {
-                is_readable = false;
-                io_errors += u32::from(matches!(error, Error::Io { .. }));
-                if io_errors == IO_ERRORS_MAX {
-                    return false;
-                }
-            }
+    for error in logs.iter().flat_map(|log| read_errors_in(log, segment)) {
+        is_readable = false;
+        io_errors += u32::from(matches!(error, Error::Io { .. }));
+        if io_errors == IO_ERRORS_MAX {
+            break;
         }
     }
     is_readable
@@ -99,28 +97,4 @@ pub(crate) fn read_uncommitted(wal: &Wal, log: &Arc<PublishedLog>) {
         read_errors(log, first..version.state.next, UNCOMMITTED_READ_MAX).for_each(drop);
     }
     log.resolve_failed_reads(|pause| wal.fs.wait(pause));
-}
-
-/// Reads the entries in `range`, up to about `max_bytes`, and yields the error of each that fails.
-fn read_errors(
-    log: &Arc<PublishedLog>,
-    mut range: Range<Index>,
-    mut max_bytes: u64,
-) -> impl Iterator<Item = Error> {
-    let reader = LogReader { published: Arc::clone(log) };
-    range.end = range.end.min(reader.next_log_index());
-    std::iter::from_fn(move || {
-        while !range.is_empty() && max_bytes > 0 {
-            for entry in reader.entries(range.clone(), max_bytes) {
-                range.start += 1;
-                match entry {
-                    Ok(entry) => {
-                        max_bytes = max_bytes.saturating_sub(entry.payload.len() as u64 + 1);
-                    }
-                    Err(e) => return Some(e),
-                }
-            }
-        }
-        None
-    })
 }

@@ -14,6 +14,7 @@
 //! changes the entry's location, and a new read then decides whether it is still faulty.
 
 mod detect;
+pub(crate) mod search;
 pub(crate) mod segments;
 
 use std::{

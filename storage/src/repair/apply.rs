@@ -16,7 +16,7 @@ use crate::{
     entry::{Entry, Index},
     envelope::Stored,
     error::{Error, Result},
-    fs::{Dir, Fs},
+    fs::{Dir, Fs, uncached},
     inspect::{VerifyOptions, VerifyReport, envelopes::options_for, verify_with_keys},
     layout::{SnapshotName, segment_name},
     log::groups::Groups,
@@ -100,9 +100,10 @@ impl RepairRequest<'_> {
         // Probe the lock first, to fail before the slow planning if the log is in use.
         drop(directory::lock(&**fs)?);
         let options = &self.add_keys(&how.options);
-        let plan = self.plan_with(&**fs, options, PlanMode::default())?;
+        let device = uncached(Arc::clone(fs));
+        let plan = self.plan_with(&*device, options, PlanMode::default())?;
         check_preconditions(&plan, how)?;
-        execute(fs, &self.ask, &plan, how)?;
+        execute(&device, &self.ask, &plan, how)?;
         let opened = plan.work.as_ref().map(|work| open_once(fs, work, options)).transpose()?;
         let report =
             verify_with_keys(&**fs, VerifyOptions::new(), options.master_keys(), &mut |_| {})?;

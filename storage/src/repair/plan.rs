@@ -25,7 +25,7 @@ pub(crate) use self::{log::LogPlan, segment::SegmentSpec};
 use crate::{
     envelope::Mode,
     error::{Error, GroupError, Result},
-    fs::Fs,
+    fs::{Fs, Uncached},
     inspect::{
         Code, Finding, Inventory, ReadFailure, Severity, VerifyOptions, VerifyReport, look,
         verify_with_keys,
@@ -41,7 +41,7 @@ use crate::{
 };
 
 /// The internal details that `apply` needs in addition to the public fields of the plan.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Default)]
 pub(crate) struct RepairWork {
     pub(crate) local: Salvage,
     pub(crate) replica: Option<Salvage>,
@@ -72,6 +72,8 @@ pub(crate) struct PlanMode<'a> {
 /// Plans the repair of the directory `fs`, or the trim or truncation of its default log that `ask`
 /// requests. Takes no lock and writes nothing. [`Ask::for_group`] selects another group.
 ///
+/// Like a full verification, it reads the device and not the page cache, if it can.
+///
 /// # Errors
 /// `NotALog`; `Io`; `Key` if the log or the replica is encrypted, see [`RepairRequest::with_keys`].
 /// `Refused` if the replica conflicts with the log, or if a trim or truncation is invalid or is
@@ -86,7 +88,7 @@ impl RepairRequest<'_> {
     /// # Errors
     /// As [`plan()`]; `Group` if the group does not exist.
     pub fn plan(&self, fs: &dyn Fs) -> Result<Plan, RepairError> {
-        self.plan_with(fs, &self.add_keys(&Options::new()), PlanMode::default())
+        self.plan_with(&Uncached::new(fs), &self.add_keys(&Options::new()), PlanMode::default())
     }
 
     /// Uses only the keys and the compression setting of `options`, and not the request's keys.

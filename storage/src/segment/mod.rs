@@ -67,6 +67,8 @@ pub(crate) struct Segment {
     /// Serializes changes to the preallocated space.
     filling: Mutex<()>,
     map: OnceLock<Bytes>,
+    /// Whether reads must go to the device, and so may not use `map`.
+    bypasses_cache: AtomicBool,
     /// The checksums of a recycled file's stale data, once it has been read.
     pub(crate) page_checksums: OnceLock<Arc<PageChecksums>>,
     /// Whether this process created the segment, and so prepared all of its preallocated space.
@@ -105,6 +107,7 @@ impl Segment {
             allocated: AtomicU64::new(0),
             filling: Mutex::new(()),
             map: OnceLock::new(),
+            bypasses_cache: AtomicBool::new(false),
             page_checksums: OnceLock::new(),
             created_by_process: false,
             unlinked: AtomicBool::new(false),
@@ -172,9 +175,15 @@ impl Segment {
         self.sealed_end.get().copied()
     }
 
-    /// Returns the memory map, if there is one.
+    /// Returns the memory map, if there is one that reads may use.
     pub(crate) fn mapped(&self) -> Option<&Bytes> {
-        self.map.get()
+        self.map.get().filter(|_| !self.bypasses_cache.load(Ordering::Relaxed))
+    }
+
+    /// Makes later reads use no memory map and, if the backend allows it, no cached page.
+    pub(crate) fn bypass_cache(&self) {
+        self.bypasses_cache.store(true, Ordering::Relaxed);
+        self.file.bypass_cache();
     }
 
     /// Maps the file up to its sealed length. The caller must have read all of that.

@@ -6,8 +6,9 @@
 //! so that an existing bad sector causes an error rather than SIGBUS.
 //!
 //! It reads the device, through a handle of its own so that it never blocks a reader. Once it finds
-//! damage, the log's handle of that segment bypasses the page cache too. Otherwise a cached copy
-//! would hide the faulty entries until it is evicted, when the peers may have trimmed them.
+//! damage, the log's reads of that segment bypass the page cache and its mapping too. Otherwise a
+//! cached copy would hide the faulty entries until it is evicted, when the peers may have trimmed
+//! them.
 
 mod schedule;
 #[cfg(test)]
@@ -21,13 +22,16 @@ use std::{
 
 use self::schedule::Schedule;
 use crate::{
-    batch::{BATCH_HEADER_LEN, BadPayload, BatchHeader},
+    batch::BadPayload,
     error::{Error, Evidence, Reason, Result},
-    fs::{Access, Dir, File, Fs, disk::is_unreadable, read_full},
+    fs::{Access, Dir, File, Fs, disk::is_unreadable},
     layout::segment_name,
     metrics,
     options::{Options, ReadMode},
-    read::published::PublishedLog,
+    read::{
+        faulty::{search::read_errors_in, segments::DamagedSegments},
+        published::PublishedLog,
+    },
     segment::{
         Segment,
         header::BATCHES_OFFSET,
@@ -103,6 +107,7 @@ pub(super) fn logs_with_failed_reads(wal: &Wal) -> Vec<Arc<PublishedLog>> {
 /// engine's locks.
 pub(crate) struct Scrubber<'a> {
     logs: Vec<Arc<PublishedLog>>,
+    damaged: &'a DamagedSegments,
     fs: &'a dyn Fs,
     options: &'a Options,
     wake: &'a Wake,
@@ -110,7 +115,13 @@ pub(crate) struct Scrubber<'a> {
 
 impl<'a> Scrubber<'a> {
     pub(crate) fn new(wal: &'a Wal) -> Self {
-        Self { logs: wal.logs(), fs: &*wal.fs, options: &wal.options, wake: &wal.scrub_wake }
+        Self {
+            logs: wal.logs(),
+            damaged: &wal.read_shared.damaged_segments,
+            fs: &*wal.fs,
+            options: &wal.options,
+            wake: &wal.scrub_wake,
+        }
     }
 
     /// Scrubs a sealed segment, and reports the faulty entries to their groups.
@@ -185,8 +196,8 @@ impl<'a> Scrubber<'a> {
                 damage.get_or_insert(found);
                 if scan.offset == offset {
                     distrust_cache(segment);
-                    let Some((next, seq)) = self.next_row(segment, offset) else { break };
-                    scan.skip_to(next, seq);
+                    self.read_live_entries(segment);
+                    break;
                 }
             }
             debug_assert!(scan.offset > offset, "the scrub went from {offset} to {}", scan.offset);
@@ -228,42 +239,20 @@ impl<'a> Scrubber<'a> {
         }
     }
 
-    /// Finds the next batch after the damage at `offset` that any group's index refers to. Returns
-    /// its offset and the preceding sequence number. The skipped entries are read individually.
-    fn next_row(&self, segment: &Segment, offset: u64) -> Option<(u64, u64)> {
-        self.logs.iter().filter_map(|log| next_row(log, segment, offset)).min()
+    /// Reads the live entries of a segment that cannot be scanned, which records the faulty ones.
+    fn read_live_entries(&self, segment: &Segment) {
+        // Even if no entry is faulty, only the index file still describes the segment.
+        self.damaged.insert(segment.id());
+        let logs = self.logs.iter().take_while(|_| !self.wake.is_stopped());
+        let errors = logs.flat_map(|log| read_errors_in(log, segment.id()));
+        errors.take_while(|_| !self.wake.is_stopped()).for_each(drop);
     }
 }
 
 /// Makes the log's reads of a damaged segment see what the scrubber has seen.
 fn distrust_cache(segment: &Segment) {
     segment.mark_suspect();
-    segment.file.bypass_cache();
-}
-
-/// Like [`Scrubber::next_row`], for one group.
-fn next_row(log: &PublishedLog, segment: &Segment, offset: u64) -> Option<(u64, u64)> {
-    let version = log.version();
-    let (mut at, hi) = version.index.span(segment.id(), version.state.first)?;
-    while at < hi {
-        let location = version.index.find(at, version.state.next).ok()??;
-        let row = u64::from(location.row.offset);
-        if row > offset {
-            let mut header = [0; BATCH_HEADER_LEN];
-            let read = read_full(&*segment.file, &mut header, row).ok();
-            let header = read.and_then(|_| BatchHeader::peek(&header, segment.header.salt, row));
-            if let Some(header) = header {
-                return Some((row, header.seq.wrapping_sub(1)));
-            }
-        }
-        if location.end.is_none_or(|end| u64::from(end) > offset) {
-            for index in at..location.next {
-                let _ = log.read(&version, index);
-            }
-        }
-        at = location.next;
-    }
-    None
+    segment.bypass_cache();
 }
 
 #[expect(clippy::cast_precision_loss, reason = "a pause need not be exact")]

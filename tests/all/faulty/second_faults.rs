@@ -113,3 +113,50 @@ fn the_damage_flag_does_not_validate_the_index_file_of_another_segment() {
     Log::open_on(Arc::new(fs.clone()), with_worker).unwrap().0.close().unwrap();
     assert_eq!(faulty_indexes(&open_single(&fs)), [11]);
 }
+
+/// The scrubber continued after a damaged header only at entries that were appended there.
+#[test]
+fn the_scrubber_finds_damaged_refills_and_rewrites() {
+    for is_refill in [true, false] {
+        let mut store = Store::new();
+        store.late.rotate_now().unwrap();
+        let segment = store.late.incarnation();
+        if is_refill {
+            store.late.write(Batch::new().refill(entry(1))).unwrap();
+        } else {
+            store.groups.carry_now().unwrap();
+        }
+        store.late.rotate_now().unwrap();
+        // The batch cache would hide the damage.
+        let store = store.restart();
+        Damage::Header.apply(&store.fs, segment, 1);
+        store.late.scrub_now();
+        assert!(faulty_indexes(&store.late).contains(&1), "refill: {is_refill}");
+    }
+}
+
+#[test]
+fn a_memory_map_does_not_hide_the_damage_that_the_scrubber_finds() {
+    let fs = single_log();
+    let mapped = options().read_mode(hardlog::ReadMode::Mapped);
+    let log = Log::open_on(Arc::new(fs.clone()), mapped).unwrap().0;
+    log.scrub_now();
+    fs.corrupt_below_cache(Dir::Root, &segment_name(1), offset_of(&fs, 1, &entry(3).payload));
+    log.scrub_now();
+    assert_eq!(faulty_indexes(&log), [3]);
+}
+
+#[test]
+fn a_repair_from_a_replica_replaces_the_damage_beneath_a_cached_page() {
+    use hardlog::repair::{ApplyOptions, Ask, apply};
+
+    let replica = single_log();
+    let fs = replica.kill_image();
+    fs.corrupt_below_cache(Dir::Root, &segment_name(1), offset_of(&fs, 1, &entry(3).payload));
+    let disk = Intercepted::new(fs.clone(), |_| Ok(()));
+    let ask = Ask { replica: Some(&replica), ..Ask::default() };
+    let how = ApplyOptions { options: options(), ..ApplyOptions::default() };
+    apply(&(Arc::new(disk) as _), &ask, &how).unwrap();
+    fs.evict_clean();
+    assert_opens_intact(&fs);
+}

@@ -272,7 +272,7 @@ fn damage_beneath_a_cached_page_is_repaired_from_a_replica() {
     let replica = healthy(26);
     let fs = replica.kill_image();
     fs.corrupt_below_cache(Dir::Root, &segment_name(1), find(&fs, 1, &[b'0'; 200], 8192));
-    let disk = rereading(crate::fs::uncached(Arc::new(fs.clone())));
+    let disk = rereading(Arc::new(fs.clone()));
     let ask = Ask { replica: Some(&replica), ..Ask::default() };
     apply(&disk, &ask, &ApplyOptions { options: options(), ..ApplyOptions::default() }).unwrap();
     fs.evict_clean();
@@ -280,19 +280,17 @@ fn damage_beneath_a_cached_page_is_repaired_from_a_replica() {
     assert_eq!((report.outcome(), report.summary.window), (Outcome::Clean, Some((1, 401))));
 }
 
-/// The repair's verification reads the device, while the rest of it sees intact cached pages.
 #[cfg(feature = "tools")]
 #[test]
-fn a_repair_through_the_page_cache_drops_no_entry_and_hides_no_damage() {
-    use crate::repair::{ApplyOptions, Ask, apply};
+fn a_repair_refuses_to_drop_entries_for_damage_beneath_a_cached_page() {
+    use crate::repair::{ApplyOptions, Ask, Refusal, RepairError, apply};
 
     let fs = healthy(27);
     fs.corrupt_below_cache(Dir::Root, &segment_name(1), find(&fs, 1, &[b'0'; 200], 8192));
     let disk: Arc<dyn Fs> = Arc::new(fs.clone());
     let how = ApplyOptions { options: options(), ..ApplyOptions::default() };
-    let applied = apply(&disk, &Ask::default(), &how).unwrap();
-    fs.evict_clean();
-    let report = verify_fully(&fs);
-    assert_eq!(report.summary.window, Some((1, 401)));
-    assert_eq!(applied.report.outcome(), report.outcome());
+    let before = fs.digest();
+    let error = apply(&disk, &Ask::default(), &how).unwrap_err();
+    assert!(matches!(error, RepairError::Refused(Refusal::LossNotAccepted(_))), "{error}");
+    assert_eq!(fs.digest(), before, "the refused repair modified the files");
 }
