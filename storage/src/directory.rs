@@ -161,7 +161,8 @@ pub(crate) struct WritePermit {
 }
 
 impl WritePermit {
-    /// Runs `modify` unless the permit was revoked. Calls must not be nested.
+    /// Runs `modify` unless the permit was revoked. A nested call could deadlock with
+    /// [`Self::revoke`], so only a rotation may make one: the shutdown waits for that first.
     pub(crate) fn run<T>(&self, modify: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         let is_revoked = self.is_revoked.read().unwrap_or_else(PoisonError::into_inner);
         if *is_revoked {

@@ -230,7 +230,7 @@ impl Groups {
             if !Arc::ptr_eq(&log.engine, &self.engine) {
                 return Err(Error::Invalid(Misfit::OtherDirectory));
             }
-            log.check_refills(&batch.ops)?;
+            log.prepare_refills(&batch.ops, true)?;
             parts.push(group_ops(&log.reader.published, &batch.ops));
             logs.push(Arc::clone(&log.reader.published));
         }

@@ -370,7 +370,7 @@ impl Log {
     /// After `Invalid`, `HardState`, `TooLarge` or `Full`, the batch is not in the log. After `Io`
     /// it is not visible, but may appear after a crash. `Poisoned`.
     pub fn write(&mut self, batch: &Batch) -> Result<Ticket> {
-        self.check_refills(&batch.ops)?;
+        self.prepare_refills(&batch.ops, true)?;
         self.put(&batch.ops)
     }
 
@@ -388,7 +388,7 @@ impl Log {
         if batch.is_empty() {
             return Ok(self.written());
         }
-        self.check_refills(&batch.ops)?;
+        self.prepare_refills(&batch.ops, false)?;
         let seq = self.wal().write(&self.reader.published, &batch.ops, false)?;
         Ok(Ticket::new(self.wal(), seq))
     }

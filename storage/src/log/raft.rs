@@ -160,18 +160,21 @@ impl Log {
         let index = entry.id.index;
         let was_listed = self.reader.published.faulty.contains(entry.id);
         match self.reader.published.faulty_entry(index) {
-            Some(faulty) if faulty.fits(entry) => self.put(&[Op::Refill(entry.clone())]),
+            Some(faulty) if faulty.fits(entry) => {}
             // The entry has become readable again, which the caller could not know.
-            None if was_listed && self.at(index).is_ok_and(|found| found == *entry) => {
-                self.put(&[Op::Refill(entry.clone())])
+            None if was_listed && self.at(index).is_ok_and(|found| found == *entry) => {}
+            Some(faulty) if faulty.id == entry.id => {
+                return Err(Error::Invalid(Misfit::OtherBytes(index)));
             }
-            Some(faulty) if faulty.id == entry.id => Err(Error::Invalid(Misfit::OtherBytes(index))),
-            _ => Err(Error::Invalid(Misfit::NotFaulty(index))),
+            _ => return Err(Error::Invalid(Misfit::NotFaulty(index))),
         }
+        self.wal().prepare_refill(true)?;
+        self.put(&[Op::Refill(entry.clone())])
     }
 
-    /// Rejects refills whose payload differs from the original entry's.
-    pub(super) fn check_refills(&self, ops: &[Op<'_>]) -> Result<()> {
+    /// Rejects refills whose payload differs from the original entry's, and records the damage
+    /// that the others repair. Unless `wait` is set, that may fail with `WouldBlock`.
+    pub(super) fn prepare_refills(&self, ops: &[Op<'_>], wait: bool) -> Result<()> {
         for op in ops {
             let Op::Refill(entry) = op else { continue };
             let index = entry.id.index;
@@ -188,6 +191,7 @@ impl Log {
             if differs {
                 return Err(Error::Invalid(Misfit::OtherBytes(index)));
             }
+            self.wal().prepare_refill(wait)?;
         }
         Ok(())
     }

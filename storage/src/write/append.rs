@@ -267,6 +267,10 @@ impl Wal {
             let extended = self.with_space(|space, stream| space.extend_for(stream, request));
             record(class, false, extended);
         }
+        if requests.damage_record {
+            let failure = self.record_urgent_damage().err();
+            self.writer().tasks.damage_failure = failure;
+        }
         Ok(())
     }
 

@@ -7,6 +7,7 @@ use std::{
 
 use crate::{
     batch::groups::GroupNumber,
+    error::{Error, Result},
     fs::{Dir, Fs, write_full},
     group::{
         Version,
@@ -77,44 +78,75 @@ impl IndexWriter {
 
     /// Forgets the segments before `oldest`, which are about to be deleted.
     pub(super) fn discard_before(&self, oldest: SegmentId) {
-        lock(&self.queue).retain(|pending| pending.segment.id() >= oldest);
         self.read_shared.damaged_segments.discard_before(oldest);
+        lock(&self.queue).retain(|pending| pending.segment.id() >= oldest);
     }
 
-    /// Writes all queued index files.
-    pub(super) fn write_pending(&self) {
+    /// Writes all queued index files. A failure matters only for a damaged segment, which a scan
+    /// may be unable to index. Its file stays queued.
+    ///
+    /// # Errors
+    /// `Full` or `Io`, for a damaged segment.
+    pub(super) fn write_pending(&self) -> Result<()> {
+        let _writing = lock(&self.writing);
         let queue = std::mem::take(&mut *lock(&self.queue));
-        for PendingIndex { segment, groups } in queue {
-            self.update(&segment, |identity| Some(encode_file(&segment.header, identity, &groups)));
+        let mut result = Ok(());
+        for pending in queue {
+            let PendingIndex { segment, groups } = &pending;
+            let encode = |identity: &_| Some(encode_file(&segment.header, identity, groups));
+            if let Err(e) = self.update(segment, encode) {
+                // Check under the lock, so that the queue does not keep a deleted file open.
+                let mut queue = lock(&self.queue);
+                if self.read_shared.damaged_segments.contains(segment.id()) {
+                    queue.push(pending);
+                }
+                result = Err(e);
+            }
         }
+        result
     }
 
     /// Sets the damage flag in the index files of segments with faulty entries. The flag stays after
     /// a refill, and is cleared once an open can scan the segment and read all of its live entries.
-    pub(super) fn update_flags(&self, sealed_segments: impl FnOnce() -> Vec<Arc<Segment>>) {
+    ///
+    /// # Errors
+    /// As [`Self::write_pending`].
+    pub(super) fn update_flags(
+        &self,
+        sealed_segments: impl FnOnce() -> Vec<Arc<Segment>>,
+    ) -> Result<()> {
         let outdated = self.read_shared.damaged_segments.outdated_flags();
         if outdated.is_empty() {
-            return;
+            return Ok(());
         }
+        let mut result = Ok(());
         for segment in sealed_segments() {
             if outdated.binary_search(&segment.id()).is_ok() {
-                self.update(&segment, |identity| {
-                    read_with_identity(&*self.fs, segment.id(), identity)
-                });
+                let _writing = lock(&self.writing);
+                let encode = |identity: &_| read_with_identity(&*self.fs, segment.id(), identity);
+                result = result.and(self.update(&segment, encode));
             }
         }
+        result
     }
 
     /// Writes the index file that `encode` returns for the segment's current identity. After a
     /// failure, an outdated damage flag stays outdated, so that `update_flags` tries again.
-    fn update(&self, segment: &Segment, encode: impl FnOnce(&SegmentIdentity) -> Option<Vec<u8>>) {
-        let _writing = lock(&self.writing);
-        let Some(sealed) = segment.sealed() else { return };
+    fn update(
+        &self,
+        segment: &Segment,
+        encode: impl FnOnce(&SegmentIdentity) -> Option<Vec<u8>>,
+    ) -> Result<()> {
+        debug_assert!(
+            self.writing.try_lock().is_err(),
+            "an index file is written without the lock"
+        );
+        let Some(sealed) = segment.sealed() else { return Ok(()) };
         let damaged = &self.read_shared.damaged_segments;
         let is_damaged = damaged.contains(segment.id());
         let identity = SegmentIdentity::new(&segment.header, sealed.len, sealed.last_seq);
         let identity = if is_damaged { identity.damaged() } else { identity };
-        let Some(bytes) = encode(&identity) else { return };
+        let Some(bytes) = encode(&identity) else { return Ok(()) };
         let mut written = self.write(segment, &bytes);
         if is_damaged {
             // DURABILITY: otherwise a power cut could restore the index file without the flag. If a
@@ -123,10 +155,15 @@ impl IndexWriter {
         }
         match written {
             Ok(()) => damaged.set_flagged(segment.id(), is_damaged),
+            Err(e) if is_damaged => {
+                let path = self.fs.file_path(Dir::Root, &index_name(segment.id()));
+                return Err(Error::io("record damage in", path, e));
+            }
             Err(e) => {
                 tracing::debug!(segment = segment.id(), error = %e, "failed to write an index file");
             }
         }
+        Ok(())
     }
 
     fn write(&self, segment: &Segment, bytes: &[u8]) -> io::Result<()> {
@@ -134,8 +171,8 @@ impl IndexWriter {
         let _ = self.fs.unlink(Dir::Tmp, &name);
         let written = self.fs.create(Dir::Tmp, &name).and_then(|file| {
             write_full(&*file, bytes, 0)?;
-            // DURABILITY: not needed for correctness, because a torn or missing index is rebuilt
-            // from the segment. The sync saves the next open that scan.
+            // DURABILITY: a damaged segment may not be scannable. For any other, a torn or missing
+            // index is rebuilt, and the sync only saves the next open that scan.
             file.sync()?;
             self.fs.rename((Dir::Tmp, &name), (Dir::Root, &name))
         });

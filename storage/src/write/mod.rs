@@ -24,9 +24,10 @@
 //!
 //! A single log is a store with one group. [`Format`] describes what differs on disk.
 //!
-//! INVARIANT (lock order): `rewriter`, `sync_lock`, `slow_io`, `writer`, the deleter, then one of
-//! the batch cache, a published log or the index writer. Batches are synced outside the writer
-//! lock, except during a rotation. A sync's coverage is captured before it starts.
+//! INVARIANT (lock order): `rewriter`, `sync_lock` or `finishing`, `slow_io`, `writer`, the
+//! deleter, then one of the batch cache, a published log or the index writer. Batches are synced
+//! outside the writer lock, except during a rotation. A sync's coverage is captured before it
+//! starts.
 //! INVARIANT: a thread that syncs, renames, deletes or preallocates under the writer lock holds it
 //! as a [`SlowWriter`], so that `try_write` does not wait for it. The exceptions are admission on a
 //! full disk, and growing the standby files for a larger State.
@@ -34,6 +35,7 @@
 //! continues in a successor with a copy of all data not proven durable, or it is poisoned.
 
 pub(crate) mod append;
+mod damage;
 mod delete;
 pub(crate) mod encode;
 mod full;
@@ -102,6 +104,8 @@ pub(crate) struct Wal {
     /// Locked while a thread rewrites entries or deletes files to reclaim space.
     rewriter: Mutex<Rewriter>,
     sync_lock: Mutex<()>,
+    /// Held by `finish_rotations`, so that no call returns before the index files are queued.
+    finishing: Mutex<()>,
     /// Held exclusively by a [`SlowWriter`], and shared by `try_write` until it has `writer`.
     slow_io: RwLock<()>,
     writer: Mutex<Writer>,
@@ -189,6 +193,7 @@ impl Wal {
             log_id,
             rewriter: Mutex::default(),
             sync_lock: Mutex::new(()),
+            finishing: Mutex::new(()),
             slow_io: RwLock::new(()),
             writer: Mutex::new(Writer { stream, groups, retention, space, tasks, last_written }),
             read_shared,
@@ -246,11 +251,6 @@ impl Wal {
     pub(crate) fn sealed_segments(&self) -> Vec<Arc<Segment>> {
         let writer = self.writer();
         writer.stream.chain().iter().filter(|segment| segment.sealed().is_some()).cloned().collect()
-    }
-
-    /// Flags the index files of segments in which faulty entries were found.
-    pub(crate) fn mark_damaged(&self) {
-        self.indexes.update_flags(|| self.sealed_segments());
     }
 
     #[cfg(test)]
@@ -325,6 +325,7 @@ impl Wal {
     fn finish_rotations(&self) {
         /// The number of groups to move before the writer lock is released again.
         const STEP: usize = 64;
+        let _finishing = lock(&self.finishing);
         let rotations = self.writer().tasks.take_rotations();
         if rotations.is_empty() {
             return;

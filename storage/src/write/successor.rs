@@ -42,6 +42,7 @@ use crate::{
         SlowWriter, Wal, Writer,
         index_files::Rotation,
         presence::{is_detached, is_removed, lost_segment},
+        tasks::report,
     },
 };
 
@@ -230,7 +231,7 @@ impl<'a> Rotator<'a> {
         let oversized = wal.deleter.oversized(&self.writer, &wal.options, 2);
         wal.deleter.shorten(oversized, self.writer.space.is_full());
         if !wal.options.background {
-            wal.indexes.write_pending();
+            report("write index files", wal.indexes.write_pending());
         }
         wal.worker_wake.now();
         Ok(())

@@ -28,6 +28,8 @@ pub(super) struct RoomRequests {
     pub(super) rotations: BTreeSet<(SegmentId, SpaceClass)>,
     /// The last write of each class for which the active segment must be extended.
     pub(super) extensions: BTreeMap<SpaceClass, SpaceRequest>,
+    /// A refill waits for urgent damage to be recorded.
+    pub(super) damage_record: bool,
 }
 
 /// The conditions under which a requested step ran. Its error is outdated once any of them changes,
@@ -64,6 +66,8 @@ pub(super) struct PendingTasks {
     /// The error of a request that failed in the worker. The next `try_write` of its class that
     /// needs the same step under the same conditions returns it.
     failures: BTreeMap<SpaceClass, (Conditions, Error)>,
+    /// The error with which the worker failed to record damage for a refill.
+    pub(super) damage_failure: Option<Error>,
     /// The number of writes so far, from which the worker detects an idle log.
     writes: u64,
     /// The write offset at which the writer last woke the worker.
@@ -93,6 +97,12 @@ impl PendingTasks {
             Room::InSuccessor => _ = self.requests.rotations.insert((now.active, class)),
         }
         Error::WouldBlock
+    }
+
+    /// Asks the worker to record urgent damage, or returns the error of its last attempt.
+    pub(super) fn request_damage_record(&mut self) -> Option<Error> {
+        self.requests.damage_record = self.damage_failure.is_none();
+        self.damage_failure.take()
     }
 
     pub(super) fn take_requests(&mut self) -> RoomRequests {

@@ -47,7 +47,7 @@ pub(crate) fn run(wal: &Weak<Wal>) {
     // has exited.
     if let Some(wal) = wal.upgrade() {
         wal.finish_rotations();
-        wal.indexes.write_pending();
+        report("write index files", wal.indexes.write_pending());
     }
 }
 
@@ -83,7 +83,7 @@ impl Worker {
             report("restock the ballast", wal.with_space(SpaceReserve::audit));
         }
         self.preallocator.run(wal, is_idle.then_some(self.writes));
-        wal.indexes.write_pending();
+        report("write index files", wal.indexes.write_pending());
         wal.mark_damaged();
         report("reclaim space", wal.reclaimer().reclaim_paced(&mut self.pacer, now));
     }

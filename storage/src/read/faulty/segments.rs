@@ -27,6 +27,8 @@ struct SegmentSets {
     damaged: BTreeSet<SegmentId>,
     /// The segments whose index file has the damage flag.
     flagged: BTreeSet<SegmentId>,
+    /// The damaged segments that a scan may misread, until their damage has been recorded.
+    urgent: BTreeSet<SegmentId>,
 }
 
 impl DamagedSegments {
@@ -34,6 +36,26 @@ impl DamagedSegments {
     pub(crate) fn insert(&self, segment: SegmentId) {
         self.sets().damaged.insert(segment);
         self.any.store(true, Ordering::Release);
+    }
+
+    /// Records that a damaged segment needs its index file, because a scan may stop at its faulty
+    /// entry or overlook it.
+    pub(crate) fn insert_urgent(&self, segment: SegmentId) {
+        self.sets().urgent.insert(segment);
+    }
+
+    /// Returns the segments that need a flagged index file before any refill, in order.
+    pub(crate) fn urgent(&self) -> Vec<SegmentId> {
+        if !self.any.load(Ordering::Acquire) {
+            return Vec::new();
+        }
+        let sets = self.sets();
+        sets.urgent.difference(&sets.flagged).copied().collect()
+    }
+
+    /// Records that nothing more can be done for these results of [`Self::urgent`].
+    pub(crate) fn remove_urgent(&self, segments: &[SegmentId]) {
+        self.sets().urgent.retain(|id| !segments.contains(id));
     }
 
     pub(crate) fn contains(&self, segment: SegmentId) -> bool {
@@ -64,6 +86,7 @@ impl DamagedSegments {
         let mut sets = self.sets();
         sets.damaged.retain(|&id| id >= oldest);
         sets.flagged.retain(|&id| id >= oldest);
+        sets.urgent.retain(|&id| id >= oldest);
     }
 
     fn sets(&self) -> MutexGuard<'_, SegmentSets> {

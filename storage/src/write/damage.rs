@@ -1,0 +1,61 @@
+//! Records on disk which segments hold faulty entries, so that the next open finds them again.
+//!
+//! An open scans a segment that has no index file. The scan finds a payload that fails its
+//! checksum, but it fails at a damaged batch header or an unreadable sector, and it does not
+//! authenticate entries. Such damage is *urgent*: the segment needs a flagged index file, and is
+//! sealed first if it is the active one.
+//!
+//! INVARIANT: urgent damage is recorded before a refill is written, so that a log opens after its
+//! refills. The exception is a segment whose index file was deleted or damaged since the open.
+
+use crate::{
+    error::{Error, Result},
+    group::SpaceClass,
+    write::{Wal, tasks::report},
+};
+
+impl Wal {
+    /// Records the damage that reads have found, as far as that is possible now.
+    pub(crate) fn mark_damaged(&self) {
+        let has_urgent = !self.read_shared.damaged_segments.urgent().is_empty();
+        // Only a refill is worth an attempt to create a segment on a full or failing disk.
+        if has_urgent && !self.is_full() && self.writer().stream.halted().is_none() {
+            report("record damage", self.record_urgent_damage());
+        }
+        report("flag index files", self.indexes.update_flags(|| self.sealed_segments()));
+    }
+
+    /// Records urgent damage before a refill, or leaves that to the worker unless `wait` is set.
+    ///
+    /// # Errors
+    /// `WouldBlock` unless `wait` is set; `Full`, `Io`, `Poisoned`.
+    #[cold]
+    pub(crate) fn prepare_refill(&self, wait: bool) -> Result<()> {
+        if self.read_shared.damaged_segments.urgent().is_empty() {
+            return Ok(());
+        }
+        if wait || !self.options.background {
+            return self.record_urgent_damage();
+        }
+        let mut writer = self.try_writer()?;
+        writer.stream.check_poison()?;
+        self.worker_wake.now();
+        Err(writer.tasks.request_damage_record().unwrap_or(Error::WouldBlock))
+    }
+
+    /// Gives each segment with urgent damage a durable index file with the damage flag.
+    pub(super) fn record_urgent_damage(&self) -> Result<()> {
+        let damaged = &self.read_shared.damaged_segments;
+        let urgent = damaged.urgent();
+        let active = self.writer().stream.active().id();
+        if urgent.contains(&active) {
+            // Like the refill itself, this may not use the ballast.
+            self.rotator().rotate_if_active(active, SpaceClass::Entries)?;
+        }
+        self.finish_rotations();
+        self.indexes.write_pending()?;
+        self.indexes.update_flags(|| self.sealed_segments())?;
+        damaged.remove_urgent(&urgent);
+        Ok(())
+    }
+}
