@@ -1,6 +1,7 @@
 //! Faulty entries through refills, rewrites and restarts: the log destroys no payload that may be
 //! intact, and a repair lasts.
 
+mod repaired;
 mod second_faults;
 
 use std::sync::{

@@ -12,7 +12,8 @@
 //! Files are copied and verified as they are stored, so an encrypted log needs no key.
 //!
 //! The copy and any linked files are checked on the device. The source is read through the page
-//! cache, which may still hold the contents of a sector that has gone bad.
+//! cache, which may still hold the contents of a sector that has gone bad. A sector of a sealed
+//! segment that stays unreadable is copied as garbage, which the verification then judges.
 //!
 //! INVARIANT: the source is never modified, and no existing file in the target is overwritten.
 //! INVARIANT: a file gets its final name in the target only after its contents are durable.
@@ -36,7 +37,7 @@ use self::{
 use crate::{
     directory::{Inventory, look},
     error::{Error, Result},
-    fs::{Dir, Fs},
+    fs::{Dir, Fs, reread::Retries},
     inspect::{Code, Outcome, VerifyOptions, VerifyReport, verify},
     layout::{index_name, segment_name},
 };
@@ -137,6 +138,7 @@ pub fn backup_since(
     for _ in 0..ATTEMPTS_MAX {
         let pin = pin(from);
         let mut report = verify(from, VerifyOptions::new().quick(true), &mut |_| {})?;
+        let retries = Retries::new();
         let mut transfer = BackupAttempt {
             from,
             to,
@@ -145,6 +147,7 @@ pub fn backup_since(
             files: Vec::new(),
             linked_count: 0,
             durable_newest: None,
+            retries: &retries,
         };
         let copied = transfer.run(&report);
         let BackupAttempt { files, linked_count: shared, .. } = transfer;
@@ -160,6 +163,11 @@ pub fn backup_since(
                 }
                 if is_usable(&copy) || !is_usable(&report) {
                     report.cached |= copy.cached;
+                    // Only the copy can show whether the source's bad sectors matter.
+                    let is_unreadable = report.outcome() == Outcome::Unreadable;
+                    if retries.has_lost_sectors() || is_unreadable && is_usable(&copy) {
+                        report = as_source(copy, &report);
+                    }
                     return Ok(Backup { files, shared, report });
                 }
                 let mut findings = copy.findings.iter();
@@ -199,7 +207,7 @@ pub fn restore(
     let mut files = Vec::new();
     copy_in_order(to, files_in_copy_order(&look(from)?), |phase| -> Result<()> {
         for file in phase {
-            let copied = copy_checked(file.at(from), file.at(to), None)?;
+            let copied = copy_checked(file.at(from), file.at(to), None, None)?;
             progress(&copied);
             files.push(copied);
         }
@@ -230,6 +238,22 @@ fn pin(fs: &dyn Fs) -> io::Result<Box<dyn Any + Send + Sync>> {
 
 fn is_usable(report: &VerifyReport) -> bool {
     matches!(report.outcome(), Outcome::Clean | Outcome::Heals)
+}
+
+/// Returns the report of a copy, with the paths and the lock state of its `source`.
+fn as_source(mut copy: VerifyReport, source: &VerifyReport) -> VerifyReport {
+    let findings = copy.findings.iter_mut().map(|finding| &mut finding.file);
+    for file in findings.chain(copy.segments.iter_mut().map(|segment| &mut segment.file)) {
+        if let Ok(name) = file.strip_prefix(&copy.path) {
+            *file = source.path.join(name);
+        }
+    }
+    VerifyReport {
+        path: source.path.clone(),
+        lock: source.lock.clone(),
+        cached: source.cached,
+        ..copy
+    }
 }
 
 fn explain_deletion(symptom: &dyn std::fmt::Display, pin_error: Option<io::Error>) -> String {

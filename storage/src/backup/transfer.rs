@@ -14,13 +14,13 @@ use std::{
 
 use super::{
     CopiedFile, Earlier,
-    copy::{FileLocation, checksum, copy, open, path, read},
+    copy::{FileLocation, checksum, copy_with_retries, open, path, read},
     sync_all_names, sync_newest_name,
 };
 use crate::{
     directory::Inventory,
     error::{Error, Result},
-    fs::{Dir, File, Fs},
+    fs::{Dir, File, Fs, reread::Retries},
     inspect::{Code, Role, SegmentReport, VerifyOptions, VerifyReport, verify},
     layout::{Classified, SegmentId, SnapshotName, classify, index_name, segment_name},
     segment::header::{BATCHES_OFFSET, SegmentHeader},
@@ -37,6 +37,8 @@ pub(super) struct BackupAttempt<'a> {
     pub(super) linked_count: usize,
     /// The newest segment, once its name is durable in the target.
     pub(super) durable_newest: Option<SegmentId>,
+    /// For the bad sectors of sealed segments, which may hold only entries that were refilled.
+    pub(super) retries: &'a Retries,
 }
 
 impl BackupAttempt<'_> {
@@ -135,7 +137,9 @@ impl BackupAttempt<'_> {
         let linked = self.linkable.and_then(|earlier| earlier.link(from));
         self.linked_count += usize::from(linked.is_some());
         let to = FileLocation { fs: self.to, ..from };
-        let file = linked.map_or_else(|| copy_checked(from, to, end), Ok)?;
+        let is_sealed = matches!(classify(dir, name), Classified::Segment(id) if Some(id) < self.durable_newest);
+        let retries = is_sealed.then_some(self.retries);
+        let file = linked.map_or_else(|| copy_checked(from, to, end, retries), Ok)?;
         (self.progress)(&file);
         self.files.push(file);
         Ok(())
@@ -152,8 +156,9 @@ pub(super) fn copy_checked(
     from: FileLocation<'_>,
     to: FileLocation<'_>,
     end: Option<u64>,
+    retries: Option<&Retries>,
 ) -> Result<CopiedFile> {
-    let copied = copy(from, to, end)?;
+    let copied = copy_with_retries(from, to, end, retries)?;
     if checksum(to)? != copied {
         let why = "the file differs from what was just written to it; check the target disk";
         return Err(Error::io("read back", path(to), std::io::Error::other(why)));

@@ -1,7 +1,7 @@
 //! An [`Fs`] wrapper that retries unreadable sectors and then treats them as corrupt.
 //!
-//! Recovery and repair use it only after a plain read has failed, so a healthy log is never read
-//! through it.
+//! Recovery, repair and backups retry only after a plain read has failed, so a healthy log costs
+//! nothing extra.
 //!
 //! INVARIANT: a lost sector reads as garbage. It looks like neither zeros nor a valid batch.
 
@@ -50,10 +50,16 @@ pub(crate) struct Reread(Arc<RereadShared>);
 #[derive(Debug)]
 struct RereadShared {
     fs: Arc<dyn Fs>,
+    retries: Retries,
+    lost: Mutex<BTreeMap<(Dir, String), Arc<LostSectors>>>,
+}
+
+/// The retries of one operation, over all of its files.
+#[derive(Debug)]
+pub(crate) struct Retries {
     pauses_left: AtomicU32,
     /// The file name and the error of the first lost sector.
     first_error: Mutex<Option<(String, io::Error)>>,
-    lost: Mutex<BTreeMap<(Dir, String), Arc<LostSectors>>>,
 }
 
 /// The numbers of the lost sectors of one file.
@@ -62,34 +68,59 @@ struct LostSectors(Mutex<BTreeSet<u64>>);
 
 impl Reread {
     pub(crate) fn new(fs: Arc<dyn Fs>) -> Self {
-        let (pauses_left, first_error, lost) =
-            (AtomicU32::new(PAUSES_MAX), Mutex::default(), Mutex::default());
-        Self(Arc::new(RereadShared { fs, pauses_left, first_error, lost }))
+        Self(Arc::new(RereadShared { fs, retries: Retries::new(), lost: Mutex::default() }))
     }
 
     /// Takes the file name and the error of the first lost sector. The error includes the offset.
     pub(crate) fn take_first_error(&self) -> Option<(String, io::Error)> {
-        lock_unpoisoned(&self.0.first_error).take()
+        lock_unpoisoned(&self.0.retries.first_error).take()
     }
 
     /// Stops retrying, so new failures are returned as errors. Sectors that are already lost stay
     /// lost.
     pub(crate) fn stop_retrying(&self) {
-        self.0.pauses_left.store(0, Relaxed);
+        self.0.retries.pauses_left.store(0, Relaxed);
+    }
+}
+
+impl Retries {
+    pub(crate) fn new() -> Self {
+        Self { pauses_left: AtomicU32::new(PAUSES_MAX), first_error: Mutex::default() }
+    }
+
+    pub(crate) fn has_lost_sectors(&self) -> bool {
+        lock_unpoisoned(&self.first_error).is_some()
+    }
+
+    /// Reads like [`Reread`], for a caller that only borrows `fs` and reads each range once.
+    /// `name` is the name of `file`.
+    pub(crate) fn read_full(
+        &self,
+        fs: &dyn Fs,
+        (file, name): (&dyn File, &str),
+        buf: &mut [u8],
+        offset: u64,
+    ) -> io::Result<usize> {
+        match read_full(file, buf, offset) {
+            Err(e) if is_unreadable(&e) => {}
+            read => return read,
+        }
+        let lost = &LostSectors::default();
+        SectorReader { fs, file, name, lost, retries: self }.read(buf, offset)
+    }
+
+    /// Pauses before a retry. Returns false, without pausing, if the limit has been reached.
+    fn wait(&self, fs: &dyn Fs) -> bool {
+        let left =
+            self.pauses_left.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok();
+        if left {
+            fs.wait(RETRY_PAUSE);
+        }
+        left
     }
 }
 
 impl RereadShared {
-    /// Pauses before a retry. Returns false, without pausing, if the limit has been reached.
-    fn wait(&self) -> bool {
-        let left =
-            self.pauses_left.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok();
-        if left {
-            self.fs.wait(RETRY_PAUSE);
-        }
-        left
-    }
-
     fn lost(&self, dir: Dir, name: &str) -> Arc<LostSectors> {
         Arc::clone(lock_unpoisoned(&self.lost).entry((dir, name.to_owned())).or_default())
     }
@@ -144,14 +175,47 @@ impl ReadBuffer<'_> {
     }
 }
 
-impl RereadFile {
+/// Reads a range in which some sectors are unreadable.
+struct SectorReader<'a> {
+    fs: &'a dyn Fs,
+    file: &'a dyn File,
+    name: &'a str,
+    lost: &'a LostSectors,
+    retries: &'a Retries,
+}
+
+impl SectorReader<'_> {
+    /// Fills `buf` up to the end of the file, with garbage for the lost sectors.
+    fn read(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
+        let range = offset..offset.saturating_add(buf.len() as u64).min(self.file.len()?);
+        if range.is_empty() {
+            return Ok(0);
+        }
+        let (mut to, mut failed) = (ReadBuffer { buf, offset }, Vec::new());
+        for page in split_aligned(&range, PAGE) {
+            failed.extend(self.page(&mut to, page)?);
+        }
+        let mut attempts = 1;
+        while !failed.is_empty() && attempts < FAILURES_MAX && self.retries.wait(self.fs) {
+            attempts += 1;
+            let again = failed.into_iter().map(|read| self.try_read(&mut to, read.range));
+            failed = again.filter_map(Result::transpose).collect::<io::Result<_>>()?;
+        }
+        if attempts == FAILURES_MAX {
+            self.mark_lost(&mut to, failed);
+        } else if let Some(error) = first_error(failed) {
+            return Err(error);
+        }
+        Ok(usize::try_from(range.end - range.start).unwrap_or(usize::MAX))
+    }
+
     /// Reads `range`. Returns `Some` if it is unreadable.
     fn try_read(
         &self,
         to: &mut ReadBuffer<'_>,
         range: Range<u64>,
     ) -> io::Result<Option<FailedRead>> {
-        match read_full(&*self.file, to.part(&range), range.start) {
+        match read_full(self.file, to.part(&range), range.start) {
             Err(source) if is_unreadable(&source) => Ok(Some(FailedRead { range, source })),
             read => read.map(|_| None),
         }
@@ -186,9 +250,9 @@ impl RereadFile {
             self.lost.insert(range);
         }
         let Some(error) = first_error(failed) else { return };
-        let name = &self.name;
+        let name = self.name;
         tracing::error!(name, bytes, %error, "read failed three times; treating data as corrupt");
-        lock_unpoisoned(&self.shared.first_error).get_or_insert_with(|| (name.clone(), error));
+        lock_unpoisoned(&self.retries.first_error).get_or_insert_with(|| (name.to_owned(), error));
     }
 }
 
@@ -211,33 +275,16 @@ impl File for RereadFile {
     }
 
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
-        let mut range = offset..offset.saturating_add(buf.len() as u64);
+        let range = offset..offset.saturating_add(buf.len() as u64);
         if !self.lost.touches(&range) {
             match self.file.read_at(buf, offset) {
                 Err(e) if is_unreadable(&e) => {}
                 read => return read,
             }
         }
-        range.end = range.end.min(self.file.len()?);
-        if range.is_empty() {
-            return Ok(0);
-        }
-        let (mut to, mut failed) = (ReadBuffer { buf, offset }, Vec::new());
-        for page in split_aligned(&range, PAGE) {
-            failed.extend(self.page(&mut to, page)?);
-        }
-        let mut attempts = 1;
-        while !failed.is_empty() && attempts < FAILURES_MAX && self.shared.wait() {
-            attempts += 1;
-            let again = failed.into_iter().map(|read| self.try_read(&mut to, read.range));
-            failed = again.filter_map(Result::transpose).collect::<io::Result<_>>()?;
-        }
-        if attempts == FAILURES_MAX {
-            self.mark_lost(&mut to, failed);
-        } else if let Some(error) = first_error(failed) {
-            return Err(error);
-        }
-        Ok(usize::try_from(range.end - range.start).unwrap_or(usize::MAX))
+        let RereadShared { fs, retries, .. } = &*self.shared;
+        SectorReader { fs: &**fs, file: &*self.file, name: &self.name, lost: &self.lost, retries }
+            .read(buf, offset)
     }
 
     fn write_at(&self, buf: &[u8], offset: u64) -> io::Result<usize> {

@@ -13,7 +13,10 @@ use std::{
     time::Duration,
 };
 
-use self::log::{GroupAnalysis, summary};
+use self::{
+    attribution::attribute_indexed_gap,
+    log::{GroupAnalysis, summary},
+};
 use crate::{
     batch::{groups::GroupNumber, state::LogState},
     directory::Inventory,
@@ -133,7 +136,12 @@ impl<'a> Analyzer<'a> {
     fn analyze_segment(&mut self, scanned: &ScannedSegment, newer: Option<&ScannedSegment>) {
         if let Some(scan) = &scanned.scan {
             let attribution = self.gap_attribution(scanned, scan, newer);
+            let live_losses = self.groups_with_live_losses(scanned);
             for finding in scan.findings.list.iter().cloned() {
+                if let Some(groups) = live_losses.as_ref().filter(|_| finding.is_gap()) {
+                    self.push(attribute_indexed_gap(finding, groups));
+                    continue;
+                }
                 let finding = self.attribute_gap(scanned, finding, &attribution);
                 // A corrupt header is harmless if the segment is indexed and all of the batch's
                 // entries have been refilled.

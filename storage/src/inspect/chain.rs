@@ -14,6 +14,7 @@ use crate::{
     group::index::load::read_sealed_end,
     inspect::{
         finding::{Code, Finding, ReadFailure, Severity},
+        indexed_gaps,
         prefetch::{ScanDepth, ScanJob, ScanResult, ScannedSegment, with_prefetch},
     },
     layout::{SegmentId, index_name},
@@ -147,9 +148,12 @@ impl<'a> ChainScan<'a> {
     fn follow(&mut self, mut next: Option<ScanJob>, scan: &mut dyn FnMut(ScanJob) -> ScanResult) {
         let (mut walk, mut successor) = (None, 0);
         while let Some(job) = next {
-            let (scanned, result) = scan(job);
+            let (mut scanned, result) = scan(job);
             if let Err(e) = result {
                 self.report_error(job.header.id, e);
+            }
+            if let Some(newest) = self.segments.first() {
+                indexed_gaps::resolve(self.fs, &mut scanned, newest);
             }
             self.check_index(&scanned);
             if let Some(record) = job.sealed {

@@ -171,6 +171,12 @@ impl Finding {
         self.severity == Severity::Error && codes.contains(&self.code)
     }
 
+    /// Returns whether this finding is an error about batches that a scan cannot read.
+    pub(crate) fn is_gap(&self) -> bool {
+        let codes = [Code::W201, Code::W203, Code::W204, Code::W205];
+        self.severity == Severity::Error && codes.contains(&self.code)
+    }
+
     /// Returns whether this is an error that makes the group unusable.
     pub(crate) fn stops_group(&self, number: GroupNumber) -> bool {
         self.severity == Severity::Error

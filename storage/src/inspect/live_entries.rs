@@ -400,8 +400,34 @@ impl EntryEmitter<'_, '_> {
         }))
     }
 
-    /// Emits [`Live::Missing`] for any entries before `index` that have not been emitted.
+    /// Emits the entries before `index` that have not been emitted. Their batches are lost, so each
+    /// comes from its refill or is [`Live::Missing`].
     fn missing_before(&mut self, index: Index) -> ControlFlow<()> {
+        let window = self.window;
+        for (&refilled, &(segment, offset)) in window.refills.range(self.next.min(index)..index) {
+            // An older refill belongs to an entry that was replaced.
+            let at = window.ranges.partition_point(|range| range.next <= refilled);
+            let range = window.ranges.get(at).filter(|range| range.first <= refilled);
+            if range.is_some_and(|range| window.segments[range.segment_pos].header.id < segment)
+                && let Ok(file) = SegmentFile::open(self.fs, segment)
+                && let Ok(Some((at, bytes))) = file.read_batch(None, offset)
+                && let Some(refill) = file
+                    .sections_of(window.group, &at, &bytes)
+                    .filter_map(|section| StoredEntry::in_refill(&at, &bytes, section))
+                    .filter(|refill| refill.id.index == refilled)
+                    .last()
+            {
+                self.report_missing(refilled)?;
+                self.next = refilled + 1;
+                let live = LiveEntry { refilled: true, ..LiveEntry::new(&refill, segment, &at) };
+                self.decode(&refill, live)?;
+            }
+        }
+        self.report_missing(index)
+    }
+
+    /// Emits [`Live::Missing`] for any entries before `index` that have not been emitted.
+    fn report_missing(&mut self, index: Index) -> ControlFlow<()> {
         if self.next >= index {
             return ControlFlow::Continue(());
         }

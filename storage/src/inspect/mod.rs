@@ -33,6 +33,7 @@ mod dump;
 pub(crate) mod envelopes;
 mod finding;
 mod hex;
+pub(crate) mod indexed_gaps;
 mod live_entries;
 pub(crate) mod prefetch;
 mod report;

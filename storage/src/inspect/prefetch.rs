@@ -16,6 +16,7 @@ use crate::{
     group::index::file::{IndexFile, SegmentIdentity},
     inspect::{
         contribution::Contribution,
+        indexed_gaps::IndexedLoss,
         scan::{SegmentScan, scan_segment},
     },
     open::{chain::OlderEntries, tail::reaches_sealed_end},
@@ -37,6 +38,8 @@ pub(crate) struct ScannedSegment {
     pub(crate) scan: Option<SegmentScan>,
     /// Whether it has a valid index file.
     pub(crate) indexed: bool,
+    /// What each group has lost in unreadable batches, if a flagged index file shows that.
+    pub(crate) indexed_losses: Option<BTreeMap<GroupNumber, IndexedLoss>>,
 }
 
 impl ScannedSegment {
@@ -139,7 +142,8 @@ fn read(fs: &dyn Fs, job: ScanJob, depth: ScanDepth<'_>) -> ScanResult {
     let (logs, indexed) = (BTreeMap::new(), index.is_some());
     // An open reads a segment with the damage flag, although it uses the index file.
     let index = index.filter(|index| index.identity != index.identity.damaged());
-    let mut scanned = ScannedSegment { header, sealed, logs, scan: None, indexed };
+    let mut scanned =
+        ScannedSegment { header, sealed, logs, scan: None, indexed, indexed_losses: None };
     let result = match depth {
         ScanDepth::Quick => fill(fs, &mut scanned, index, &Codec::default()),
         ScanDepth::Full(codec) => fill(fs, &mut scanned, None, codec),

@@ -17,6 +17,8 @@
 //! - A later entry or hard state with the same term. Only a leader of a newer term replaces
 //!   entries, and by Log Matching a confirmed entry confirms all entries before it.
 
+use std::ops::Range;
+
 use crate::{
     batch::{
         change::{AppendedRun, Change},
@@ -414,11 +416,27 @@ impl Ledger {
 
     /// Records that batches were lost at this point, which makes all uncommitted entries suspect.
     pub(crate) fn add_gap(&mut self) {
-        (self.is_end_lost, self.start_new_range) = (true, true);
-        self.commit_before_gap.get_or_insert(self.state.hard_state.commit);
+        self.add_indexed_gap();
         let (low, high) = (self.state.first_uncommitted(), self.state.next);
         self.suspects.push(SuspectRange { low, high });
         self.prune_suspects();
+    }
+
+    /// Records that batches were lost, but makes no entry suspect. The caller learns from an index
+    /// file which entries they appended or replaced, and passes those to [`Self::mark_missing`].
+    pub(crate) fn add_indexed_gap(&mut self) {
+        self.is_end_lost = true;
+        self.start_new_range = true;
+        self.commit_before_gap.get_or_insert(self.state.hard_state.commit);
+    }
+
+    /// Marks the entries in `indexes` as missing, as far as the log has them.
+    pub(crate) fn mark_missing(&mut self, indexes: Range<Index>) {
+        let first = indexes.start.max(self.state.first);
+        let end = indexes.end.min(self.state.next);
+        if first < end {
+            self.put(EntryRange { first, last: end - 1, status: EntryStatus::Missing });
+        }
     }
 
     /// Starts a new range at the next append, after skipping bytes that held no changes.

@@ -6,6 +6,7 @@ use crate::{
     inspect::{
         chain::LostBatches,
         finding::{Code, Finding, Severity},
+        indexed_gaps::IndexedLoss,
         prefetch::ScannedSegment,
         scan::SegmentScan,
     },
@@ -39,8 +40,7 @@ impl Analyzer<'_> {
         finding: Finding,
         attribution: &GapAttribution,
     ) -> Finding {
-        let gap_codes = [Code::W201, Code::W203, Code::W204, Code::W205];
-        if finding.severity != Severity::Error || !gap_codes.contains(&finding.code) {
+        if !finding.is_gap() {
             return finding;
         }
         let here =
@@ -69,6 +69,20 @@ impl Analyzer<'_> {
                 Finding { numbers, indexes: finding.indexes.filter(|_| is_one_group), ..finding }
             }
         }
+    }
+
+    /// Returns the groups that still need an entry from the lost batches of a segment, if its index
+    /// file shows that. All newer segments must have been analyzed already.
+    pub(super) fn groups_with_live_losses(
+        &self,
+        scanned: &ScannedSegment,
+    ) -> Option<Vec<GroupNumber>> {
+        let is_live = |(number, loss): &(&GroupNumber, &IndexedLoss)| {
+            let log = self.logs.get(number);
+            log.is_some_and(|log| loss.entries().any(|range| !log.are_obsolete(range)))
+        };
+        let losses = scanned.indexed_losses.as_ref()?;
+        Some(losses.iter().filter(is_live).map(|(number, _)| *number).collect())
     }
 
     /// Returns the finding for lost batches, with the groups that need them.
@@ -129,4 +143,16 @@ impl Analyzer<'_> {
             self.push(finding.for_group(number).entries(Some(missing), None));
         }
     }
+}
+
+/// Attributes a gap to the groups that still `need` an entry from any gap of its segment.
+pub(super) fn attribute_indexed_gap(mut finding: Finding, need: &[GroupNumber]) -> Finding {
+    if need.is_empty() {
+        return finding.into_obsolete();
+    }
+    if finding.numbers != need {
+        finding.numbers = need.to_vec();
+        finding.indexes = None;
+    }
+    finding
 }

@@ -49,12 +49,25 @@ impl GroupAnalysis {
 
     /// Returns whether an older segment's payload for `id` is no longer needed.
     pub(super) fn is_obsolete(&self, id: &EntryId) -> bool {
-        let Self { summary, truncated_from, refilled, rewritten, corruption, .. } = self;
-        corruption.is_some()
-            || summary.window.is_some_and(|(first, next)| !(first..next).contains(&id.index))
-            || truncated_from.is_some_and(|from| id.index >= from)
-            || refilled.contains(&id.index)
-            || rewritten.iter().any(|(first, next)| (*first..*next).contains(&id.index))
+        self.are_obsolete(id.index..id.index.saturating_add(1))
+    }
+
+    /// Like [`Self::is_obsolete`], for all of `indexes`.
+    pub(super) fn are_obsolete(&self, indexes: Range<Index>) -> bool {
+        let live = self.index_range();
+        let end = indexes.end.min(live.end).min(self.truncated_from.unwrap_or(Index::MAX));
+        let mut at = indexes.start.max(live.start);
+        while at < end && self.corruption.is_none() {
+            if self.refilled.contains(&at) {
+                at += 1;
+                continue;
+            }
+            match self.rewritten.iter().find(|(first, next)| (*first..*next).contains(&at)) {
+                Some(&(_, next)) => at = next,
+                None => return false,
+            }
+        }
+        true
     }
 
     /// Records a segment's truncations, refills and rewrites before older segments are visited.

@@ -125,7 +125,7 @@ impl DamagedGroups {
             let is_incomplete = log.ledger.has_missing()
                 || log.lost_in.is_some_and(|id| id != newest && needs(number, id));
             // With an index file, an open notices lost batches only when their entries are read.
-            let is_unnoticed = log.lost_in.is_some_and(|id| trusted.contains(&id));
+            let is_unnoticed = log.lost_in.map_or(log.has_indexed_loss, |id| trusted.contains(&id));
             if log.corruption.is_some() || (is_incomplete && !is_unnoticed) {
                 found.unrecorded.insert(number);
             } else if is_incomplete || log.ledger.is_uncertain() {

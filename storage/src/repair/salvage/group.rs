@@ -14,8 +14,9 @@ use crate::{
     entry::LogId,
     envelope::Codec,
     error::Reason,
+    inspect::indexed_gaps::IndexedLoss,
     layout::SegmentId,
-    repair::ledger::Ledger,
+    repair::ledger::{EntryLocation, EntryStatus, Ledger, Origin},
     segment::{header::BATCHES_OFFSET, walk::Gap},
 };
 
@@ -50,8 +51,18 @@ pub(crate) struct SalvagedLog {
     pub(crate) corruption: Option<GroupCorruption>,
     /// An earlier open or repair recorded the group as corrupt in State.
     pub(crate) is_marked_corrupt: bool,
-    /// The newest segment in which the group lost a batch.
+    /// The newest segment in which the group lost a batch that no flagged index file describes.
     pub(crate) lost_in: Option<SegmentId>,
+    /// The group may have lost a batch that a flagged index file describes.
+    pub(crate) has_indexed_loss: bool,
+}
+
+/// A segment that has lost batches.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct GapSite {
+    pub(super) segment: SegmentId,
+    /// Its index file shows what they held; see `inspect::indexed_gaps`.
+    pub(super) is_indexed: bool,
 }
 
 /// The hard state updates that damage in the newest segment may hide. Damage in older segments
@@ -109,8 +120,8 @@ impl SalvagedLog {
     }
 
     /// Applies a State row. Returns false if the row contradicts the batches replayed so far. If
-    /// the row shows that the group lost a batch, the loss is attributed to the segment `gap`.
-    pub(super) fn apply_row(&mut self, row: StateRow<LogState>, gap: Option<SegmentId>) -> bool {
+    /// the row shows that the group lost a batch, the loss is attributed to `gap`.
+    pub(super) fn apply_row(&mut self, row: StateRow<LogState>, gap: Option<GapSite>) -> bool {
         let StateRow { number, key, last_write_seq, corruption, state } = row;
         self.key = (number != 0).then_some(key);
         (self.corruption, self.is_marked_corrupt) = (corruption, corruption.is_some());
@@ -135,8 +146,8 @@ impl SalvagedLog {
 
     /// Checks a link: the record with sequence number `seq` states that the group's previous batch
     /// has the sequence number `seq - distance`. If the last batch read for this group is another
-    /// one, the group lost a batch, and the loss is attributed to the segment `gap`.
-    pub(super) fn check_link(&mut self, seq: u64, distance: u32, gap: Option<SegmentId>) {
+    /// one, the group lost a batch, and the loss is attributed to `gap`.
+    pub(super) fn check_link(&mut self, seq: u64, distance: u32, gap: Option<GapSite>) {
         if self.last_write_seq.is_some_and(|known| seq_distance(seq, known.min(seq)) == distance) {
             return;
         }
@@ -146,10 +157,30 @@ impl SalvagedLog {
     }
 
     /// Records that the group lost batches at the current position.
-    pub(super) fn add_gap(&mut self, segment: Option<SegmentId>) {
+    pub(super) fn add_gap(&mut self, gap: Option<GapSite>) {
+        if gap.is_some_and(|gap| gap.is_indexed) {
+            return self.ledger.add_indexed_gap();
+        }
         self.ledger.add_gap();
         self.slots_doubtful = true;
-        self.lost_in = self.lost_in.max(segment);
+        self.lost_in = self.lost_in.max(gap.map(|gap| gap.segment));
+    }
+
+    /// Marks the entries that the lost batches of `segment` appended as missing, after its replay.
+    pub(super) fn apply_indexed_loss(&mut self, segment: SegmentId, loss: &IndexedLoss) {
+        for range in &loss.appended {
+            let mut start = range.start;
+            for (&index, &offset) in loss.refills.range(range.clone()) {
+                let refill = EntryLocation { segment, offset, origin: Origin::Refill };
+                let status = self.ledger.range_at(index).map(|range| range.status);
+                if matches!(status, Some(EntryStatus::Intact { location, .. }) if location == refill)
+                {
+                    self.ledger.mark_missing(start..index);
+                    start = index + 1;
+                }
+            }
+            self.ledger.mark_missing(start..range.end);
+        }
     }
 
     /// Records that the batch at this position holds a corrupt slot value of the group.

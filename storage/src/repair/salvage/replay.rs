@@ -15,7 +15,7 @@ use std::{
 
 use super::{
     Salvage, SalvagedSegment,
-    group::{HiddenHardState, SalvagedLog},
+    group::{GapSite, HiddenHardState, SalvagedLog},
 };
 use crate::{
     batch::{
@@ -65,7 +65,8 @@ pub(super) fn replay(fs: &dyn Fs, store: &mut Salvage, chain: &[ScannedSegment])
         let mut replay = SegmentReplay {
             store,
             header,
-            last_gap: missing.or(last_gap),
+            site: GapSite { segment: header.id, is_indexed: scanned.indexed_losses.is_some() },
+            last_gap: missing.map(|segment| GapSite { segment, is_indexed: false }).or(last_gap),
             is_predecessor_complete,
             is_intact: true,
             has_state: None,
@@ -83,8 +84,10 @@ pub(super) fn replay(fs: &dyn Fs, store: &mut Salvage, chain: &[ScannedSegment])
 struct SegmentReplay<'a> {
     store: &'a mut Salvage,
     header: SegmentHeader,
+    /// This segment, as the site of a gap.
+    site: GapSite,
     /// The segment of the most recent gap.
-    last_gap: Option<SegmentId>,
+    last_gap: Option<GapSite>,
     /// The previous segment was read up to the sealed length that this segment records.
     is_predecessor_complete: bool,
     /// No damage has been found in this segment so far.
@@ -99,7 +102,8 @@ struct SegmentReplay<'a> {
 }
 
 impl SegmentReplay<'_> {
-    /// Replays the segment. Returns whether it was read up to its sealed length.
+    /// Replays the segment. Returns whether it was read up to its sealed length, and has no gap
+    /// that only the successor's State makes up for.
     fn run(&mut self, fs: &dyn Fs, scanned: &ScannedSegment, is_last: bool) -> Result<bool> {
         let header = self.header;
         // Only a sealed segment has an index file. If the last readable segment has one, it had a
@@ -137,6 +141,7 @@ impl SegmentReplay<'_> {
         if !is_end_known {
             self.lose_batches();
         }
+        self.apply_indexed_losses(scanned);
         // Drop destroyed groups, unless the damage hides which groups exist.
         if self.attribution.first_unattributed().is_none_or(|gap| gap.prev_seq.is_some()) {
             self.store.logs.retain(|number, _| *number == 0 || latest.others.contains_key(number));
@@ -158,7 +163,16 @@ impl SegmentReplay<'_> {
             end: ending.valid_end,
             last: store.group0().ledger.state.last,
         });
-        Ok(is_complete)
+        Ok(is_complete && !self.site.is_indexed)
+    }
+
+    fn apply_indexed_losses(&mut self, scanned: &ScannedSegment) {
+        for (number, loss) in scanned.indexed_losses.iter().flatten() {
+            if let Some(log) = self.store.logs.get_mut(number) {
+                log.apply_indexed_loss(self.header.id, loss);
+                log.has_indexed_loss = true;
+            }
+        }
     }
 
     fn log(&mut self, number: GroupNumber) -> &mut SalvagedLog {
@@ -312,7 +326,7 @@ impl SegmentReplay<'_> {
 
     fn on_gap(&mut self, gap: &Gap) {
         self.skip_bytes();
-        self.last_gap = Some(self.header.id);
+        self.last_gap = Some(self.site);
         if HiddenHardState::may_be_in(gap) {
             (self.hidden, self.hiding_gap) = (HiddenHardState::ALL, Some(gap.from));
         }
@@ -332,11 +346,12 @@ impl SegmentReplay<'_> {
 
     /// Records that batches were lost at the current position.
     fn lose_batches(&mut self) {
-        let segment = Some(self.header.id);
-        (self.is_intact, self.last_gap) = (false, segment);
+        let gap = Some(self.site);
+        self.is_intact = false;
+        self.last_gap = gap;
         // Otherwise the links in later records show which groups lost a batch.
         if !self.header.format.records_writers() {
-            self.log(0).add_gap(segment);
+            self.log(0).add_gap(gap);
         }
     }
 
