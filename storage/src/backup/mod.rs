@@ -159,7 +159,9 @@ pub fn backup_since(
                 let copy = verify(to, VerifyOptions::new(), &mut |_| {})?;
                 if !is_usable(&copy) {
                     let _pin = self::pin(from);
-                    report = verify(from, VerifyOptions::new(), &mut |_| {})?;
+                    // One thread, like all other reads of the source. The calls then have a fixed
+                    // order, so a backup of a simulated disk is repeatable.
+                    report = verify(from, VerifyOptions::new().threads(1), &mut |_| {})?;
                 }
                 if is_usable(&copy) || !is_usable(&report) {
                     report.cached |= copy.cached;
