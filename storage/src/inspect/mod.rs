@@ -27,13 +27,13 @@
 
 mod analyze;
 pub(crate) mod chain;
-pub(crate) mod contribution;
+mod contribution;
 mod diff;
 mod dump;
 pub(crate) mod envelopes;
 mod finding;
 mod hex;
-mod indexed_gaps;
+pub(crate) mod indexed_gaps;
 mod live_entries;
 pub(crate) mod prefetch;
 mod report;

@@ -15,7 +15,8 @@ use crate::{
     fs::Fs,
     group::index::file::{IndexFile, SegmentIdentity},
     inspect::{
-        contribution::{Contribution, IndexedLoss},
+        contribution::Contribution,
+        indexed_gaps::IndexedLoss,
         scan::{SegmentScan, scan_segment},
     },
     open::{chain::OlderEntries, tail::reaches_sealed_end},

@@ -303,7 +303,7 @@ impl<'a> Rotator<'a> {
             self.writer.stream.offsets()
         );
         self.writer.stream.switch_segment(end, seq, Arc::clone(&segment));
-        let (tail, versions) = replay_tail(&groups, &segment, copied);
+        let (tail, versions) = replay_tail(&groups, &segment, copied, oldest);
         let base = DurablePoint { end: state_end, seq };
         let newest =
             groups.iter().filter(|group| group.wrote_in_tail()).map(|group| &*group.newest);

@@ -9,7 +9,8 @@ use crate::{
         hard_state::GroupHardState,
         state::LogState,
     },
-    group::{Version, format::ReplayedChange},
+    group::{Version, format::ReplayedChange, index::rewritten::SegmentRelease},
+    layout::SegmentId,
     read::{
         batch_cache::{CachedBatch, DurablePoint, ReplacedVersions},
         published::PublishedLog,
@@ -89,11 +90,12 @@ impl GroupVersions {
 }
 
 /// Indexes the tail that was `copied` to `successor`. Returns the batches for the cache, and the
-/// new version of each group that wrote in the tail.
+/// new version of each group that wrote in the tail. `oldest` is the oldest segment that is kept.
 pub(super) fn replay_tail<'a>(
     groups: &'a [GroupVersions],
     successor: &Arc<Segment>,
     copied: Vec<WrittenBatch>,
+    oldest: SegmentId,
 ) -> (Vec<CachedBatch>, Vec<(&'a PublishedLog, Version)>) {
     let writers = groups.iter().filter(|group| group.wrote_in_tail());
     let mut replayed: BTreeMap<_, _> = writers
@@ -115,7 +117,13 @@ pub(super) fn replay_tail<'a>(
         tail.push(CachedBatch { segment, offset, end, seq, bytes, before });
     }
     // Only the entries' locations change, so keep the newest state.
-    let versions = replayed.into_values().map(|(group, version)| {
+    let versions = replayed.into_values().map(|(group, mut version)| {
+        if group.corruption.is_some() {
+            // An open may find a group corrupt after it has applied the tail. The replay above then
+            // skips the trims and truncations that have already released segments.
+            version.index.trim(group.newest.state.first);
+            version.index.release_before(&mut SegmentRelease::before(oldest));
+        }
         (&*group.log, Version { state: group.newest.state.clone(), ..version })
     });
     (tail, versions.collect())
