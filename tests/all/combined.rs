@@ -2,7 +2,9 @@
 //!
 //! To run others: `cargo run -p hardlog-tests --bin combined -- --from SEED --seconds 600`.
 
-use std::ops::Range;
+mod regressions;
+
+use std::{ops::Range, process::Command};
 
 use hardlog_effort::{budget, is_full};
 use hardlog_tests::{
@@ -37,6 +39,7 @@ fn run(runs: &[(Range<u64>, Mode)]) -> Coverage {
         "corrupt groups removed",
         "entries refilled",
         "repairs",
+        "disk usage checked",
     ];
     assert_reached(&coverage, &events);
     coverage
@@ -58,6 +61,17 @@ fn compressed_and_encrypted_stores_match_the_model() {
         (80..budget(81, 120), Mode::EncryptedCompressed),
     ]);
     assert_reached(&coverage, &["master keys rotated", "opens refused for lack of the key"]);
+}
+
+/// Only the program counts allocations.
+#[test]
+fn the_store_stays_within_its_memory_limits() {
+    let mut program = Command::new(env!("CARGO_BIN_EXE_combined"));
+    program.args(["--from", "500", "--count", &budget(1, 40).to_string()]);
+    let output = program.output().unwrap();
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success(), "{text}");
+    assert!(text.contains("memory checked") || !is_full(), "{text}");
 }
 
 #[test]

@@ -4,13 +4,15 @@
 //! steps on a simulated disk. After every restart, repair and restore, the store is compared with
 //! the states that the model in `history` allows. The test also checks progress: a store that
 //! opened once opens again, trimmed space is freed, every callback runs, and a successful backup
-//! restores.
+//! restores. `footprint` checks the limits on disk usage and memory.
 //!
 //! A seed can run in any [`Mode`]. The choices that only some modes need, such as key rotations,
 //! have their own generator, so that they do not change the seed's history in plain mode.
 //!
 //! [`simulate`] is deterministic, because the test itself runs the background worker between steps.
-//! The exception is ciphertext, whose keys and nonces come from the operating system.
+//! Two inputs do not come from the seed. Keys and nonces come from the operating system, and the
+//! engine spaces its attempts to read an unreadable entry by the real clock. Neither normally
+//! affects a run, and a failure says so if it does not repeat.
 //! [`run_threads`] applies the same model to real threads on a real file system.
 
 /// Returns a failure from the enclosing function unless the condition holds.
@@ -26,6 +28,8 @@ mod backup;
 mod config;
 mod corruption;
 mod faulty;
+mod footprint;
+mod heap;
 mod history;
 mod keys;
 mod restart;
@@ -41,9 +45,10 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind},
     path::Path,
     sync::mpsc,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
+pub use self::heap::CountingAllocator;
 use self::world::World;
 use crate::mode::Mode;
 
@@ -61,7 +66,18 @@ const HANG_AFTER: Duration = Duration::from_secs(300);
 /// # Errors
 /// The first violated guarantee, a panic or a hang.
 pub fn simulate(seed: u64, mode: Mode, verbose: bool) -> Check<Coverage> {
-    supervise(seed, mode, move || World::create(seed, mode, verbose)?.run())
+    let run = |verbose| supervise(seed, mode, move || World::create(seed, mode, verbose)?.run());
+    let started = Instant::now();
+    let failure = match run(verbose) {
+        Err(failure) if started.elapsed() < HANG_AFTER => failure,
+        result => return result,
+    };
+    ensure!(
+        run(false).is_err_and(|again| again == failure),
+        "{failure} (not repeatable: a second run ended differently, so the failure may depend on \
+         random nonces or on the clock)"
+    );
+    Err(failure)
 }
 
 /// Runs one seed with real threads. `dir` must be an empty directory.
@@ -70,7 +86,9 @@ pub fn simulate(seed: u64, mode: Mode, verbose: bool) -> Check<Coverage> {
 /// As [`simulate`]. The seed determines the workload but not the interleaving.
 pub fn run_threads(seed: u64, mode: Mode, dir: &Path) -> Check<Coverage> {
     let dir = dir.to_owned();
-    supervise(seed, mode, move || threads::run(seed, mode, &dir))
+    supervise(seed, mode, move || threads::run(seed, mode, &dir)).map_err(|failure| {
+        format!("{failure} (not repeatable: the seed does not determine how threads interleave)")
+    })
 }
 
 /// Adds the counts in `more` to `total`.

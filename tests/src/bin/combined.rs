@@ -7,9 +7,12 @@ use std::{
 };
 
 use hardlog_tests::{
-    combined::{Check, Coverage, add_coverage, run_threads, simulate},
+    combined::{Check, CountingAllocator, Coverage, add_coverage, run_threads, simulate},
     mode::Mode,
 };
+
+#[global_allocator]
+static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 const USAGE: &str = "\
 usage: combined [--from SEED] [--count N] [--seconds N] [--mode MODE] [--threads-every N] [--verbose]

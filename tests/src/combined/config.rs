@@ -72,6 +72,7 @@ pub(super) enum Step {
     Corrupt,
     CorruptAndRefill,
     ExhaustDescriptors,
+    Measure,
 }
 
 impl Step {
@@ -88,12 +89,13 @@ impl Step {
                 | Self::Corrupt
                 | Self::CorruptAndRefill
                 | Self::ExhaustDescriptors
+                | Self::Measure
         )
     }
 }
 
 /// Each step with its weight, and the percentage of seeds that enable it.
-const STEPS: [(Step, usize, u64); 36] = [
+const STEPS: [(Step, usize, u64); 37] = [
     (Step::Append, 24, 100),
     (Step::AppendAtLimit, 4, 50),
     (Step::FillSegment, 4, 80),
@@ -130,6 +132,7 @@ const STEPS: [(Step, usize, u64); 36] = [
     (Step::Corrupt, 2, 40),
     (Step::CorruptAndRefill, 2, 20),
     (Step::ExhaustDescriptors, 1, 20),
+    (Step::Measure, 1, 50),
 ];
 
 /// The features that a seed enables.
@@ -167,6 +170,10 @@ impl Features {
         }
     }
 
+    pub(super) const fn segment_size_min(&self) -> u64 {
+        self.segment_sizes[0]
+    }
+
     pub(super) fn segment_size_max(&self) -> u64 {
         self.segment_sizes.last().map_or(0, |size| size.next_multiple_of(4096))
     }
@@ -177,6 +184,9 @@ impl Features {
 pub(super) struct Config {
     pub(super) options: Options,
     pub(super) segment_size: u64,
+    pub(super) recent_max: u64,
+    pub(super) reuse_files: usize,
+    pub(super) read_mode: ReadMode,
     pub(super) snapshots_kept: usize,
     pub(super) has_worker: bool,
 }
@@ -185,13 +195,16 @@ impl Config {
     pub(super) fn draw(random: &mut Random, features: &Features) -> Self {
         let segment_size = random.pick(features.segment_sizes);
         let (snapshots_kept, has_worker) = (random.pick(&[1, 2, 3]), !random.one_in(3));
+        let recent_max = random.pick(&[0, 8 << 10, 64 << 10, 16 << 20]);
+        let reuse_files = random.pick(&[0, 1, 2, 2, 4]);
+        let read_mode = random.pick(&[ReadMode::Positioned, ReadMode::Mapped]);
         let options = Options::new()
             .segment_size(segment_size)
             .batch_max(random.pick(&[8 << 10, segment_size / 4, u64::MAX, u64::MAX]))
             .write_window(random.pick(&[0, 16 << 10, 32 << 20, 32 << 20]))
-            .recent_max(random.pick(&[0, 8 << 10, 16 << 20]))
-            .reuse_files(random.pick(&[0, 1, 2, 2, 4]))
-            .read_mode(random.pick(&[ReadMode::Positioned, ReadMode::Mapped]))
+            .recent_max(recent_max)
+            .reuse_files(reuse_files)
+            .read_mode(read_mode)
             .on_damage(random.pick(&[OnDamage::Refuse, OnDamage::Faulty]))
             .snapshot_chunk(random.pick(&[4096, 1 << 20]))
             .snapshots_kept(snapshots_kept)
@@ -199,6 +212,14 @@ impl Config {
             .scrub_rate(u64::MAX)
             .background(has_worker)
             .manual_worker(true);
-        Self { options, segment_size, snapshots_kept, has_worker }
+        Self {
+            options,
+            segment_size,
+            recent_max,
+            reuse_files,
+            read_mode,
+            snapshots_kept,
+            has_worker,
+        }
     }
 }

@@ -120,7 +120,7 @@ impl World {
         if let Some((dir, suffix)) = dir {
             return self.damage_file(dir, suffix);
         }
-        let mut batches = self.batches();
+        let mut batches = self.batches()?;
         let newest = batches.iter().map(|batch| batch.segment).max();
         let proven = batches.iter().map(|batch| batch.header.durable).max().unwrap_or(0);
         let last_offset = batches.last().map_or(0, |batch| batch.header.at);
@@ -203,14 +203,19 @@ impl World {
         self.disk.fs.flip_bit(dir, name, offset, self.random.pick(&[0, 1, 2, 3, 4, 5, 6, 7]));
     }
 
-    /// All batches and markers of all segments, in order.
-    fn batches(&self) -> Vec<BatchPosition> {
+    /// All batches and markers of all segments, in order. Shortening a segment can cut a batch
+    /// after its sealed length in two, and such a batch is left out.
+    fn batches(&self) -> Check<Vec<BatchPosition>> {
+        let files = self.files(Dir::Root)?;
         let segments = evidence::segments(&self.disk.fs).into_iter();
         let of_segment = |segment: evidence::Segment| {
             let id = segment.name.trim_end_matches(".wal").parse().expect("a segment number");
-            segment.headers.into_iter().map(move |header| BatchPosition { segment: id, header })
+            let len =
+                files.iter().find(|file| file.name == segment.name).map_or(0, |file| file.len);
+            let whole = segment.headers.into_iter().filter(move |header| header.end as u64 <= len);
+            whole.map(move |header| BatchPosition { segment: id, header })
         };
-        segments.flat_map(of_segment).collect()
+        Ok(segments.flat_map(of_segment).collect())
     }
 
     /// Repairs a store that does not open, and accepts the loss that the plan names. The run ends

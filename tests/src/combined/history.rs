@@ -49,6 +49,11 @@ impl History {
         &self.states[self.current]
     }
 
+    /// Every state so far, oldest first.
+    pub(super) fn states(&self) -> &[State] {
+        &self.states
+    }
+
     pub(super) const fn current(&self) -> usize {
         self.current
     }

@@ -76,7 +76,7 @@ impl World {
     }
 
     /// Closes or drops the store, and checks that every callback runs.
-    fn end_session(&mut self, stop: Stop) -> Check {
+    pub(super) fn end_session(&mut self, stop: Stop) -> Check {
         let Some(Session { store, callbacks, .. }) = self.session.take() else { return Ok(()) };
         let (syncer, ticket) = (store.own().syncer(), store.own().written());
         if stop == Stop::Close {

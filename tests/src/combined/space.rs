@@ -182,7 +182,7 @@ impl World {
         Ok(())
     }
 
-    fn bytes_in(&self, dir: Dir) -> Check<u64> {
+    pub(super) fn bytes_in(&self, dir: Dir) -> Check<u64> {
         let files = self.disk.fs.list(dir).map_err(|e| e.to_string())?;
         Ok(files.iter().map(|file| file.len.next_multiple_of(4096)).sum())
     }

@@ -13,7 +13,7 @@ use crate::{
 pub(super) const CANARY: &[u8] = b"plaintext";
 
 /// The term of new entries.
-fn term(view: &View) -> u64 {
+pub(super) fn term(view: &View) -> u64 {
     let last = view.id(view.next() - 1).map_or(0, |id| id.term);
     view.hard_state().term.max(last)
 }

@@ -123,7 +123,7 @@ impl World {
         self.trace(format_args!("{:?}", self.config.options));
         let count = self.features.step_count;
         let steps = (0..count).map(|_| self.random.pick(&self.features.steps)).collect::<Vec<_>>();
-        let last = [Step::Restart, Step::RecoverSpace, Step::ClearFaults, Step::Restart];
+        let last = [Step::Restart, Step::RecoverSpace, Step::ClearFaults, Step::Measure];
         for (number, step) in steps.into_iter().chain(last).enumerate() {
             if self.session.is_none() {
                 break;
@@ -159,6 +159,7 @@ impl World {
             Step::Corrupt => self.corrupt()?,
             Step::CorruptAndRefill => self.corrupt_and_refill()?,
             Step::ExhaustDescriptors => self.exhaust_descriptors()?,
+            Step::Measure => self.measure()?,
             write => self.take_write_step(write, key)?,
         }
         self.collect_acknowledgements();
