@@ -85,6 +85,31 @@ impl Contribution {
     }
 }
 
+/// What one group has lost in the unreadable batches of a segment.
+#[derive(Debug, Default)]
+pub(crate) struct IndexedLoss {
+    /// The entries whose append is unreadable, in order.
+    pub(crate) appended: Vec<Range<Index>>,
+    /// The entries whose rewrite or refill is unreadable.
+    pub(super) copied: Vec<Range<Index>>,
+    /// The index and batch offset of each readable refill in the segment.
+    pub(crate) refills: BTreeMap<Index, u64>,
+}
+
+impl IndexedLoss {
+    /// Returns the entries of which the segment has no readable copy.
+    pub(super) fn entries(&self) -> impl Iterator<Item = Range<Index>> {
+        let without_refills = |range: &Range<Index>| {
+            let refilled = self.refills.range(range.clone()).map(|(&index, _)| index);
+            let mut start = range.start;
+            refilled
+                .chain([range.end])
+                .map(move |end| std::mem::replace(&mut start, end.saturating_add(1))..end)
+        };
+        self.appended.iter().chain(&self.copied).flat_map(without_refills)
+    }
+}
+
 /// A range of live entries and the segment that holds it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LiveRange {

@@ -23,34 +23,9 @@ use crate::{
         file::{IndexFile, SegmentIdentity},
         load::read_rows,
     },
-    inspect::prefetch::ScannedSegment,
+    inspect::{contribution::IndexedLoss, prefetch::ScannedSegment},
     segment::{file::SegmentFile, header::Predecessor, walk::WalkEvent},
 };
-
-/// What one group has lost in the unreadable batches of a segment.
-#[derive(Debug, Default)]
-pub(crate) struct IndexedLoss {
-    /// The entries whose append is unreadable, in order.
-    pub(crate) appended: Vec<Range<Index>>,
-    /// The entries whose rewrite or refill is unreadable.
-    copied: Vec<Range<Index>>,
-    /// The index and batch offset of each readable refill in the segment.
-    pub(crate) refills: BTreeMap<Index, u64>,
-}
-
-impl IndexedLoss {
-    /// Returns the entries of which the segment has no readable copy.
-    pub(super) fn entries(&self) -> impl Iterator<Item = Range<Index>> {
-        let without_refills = |range: &Range<Index>| {
-            let refilled = self.refills.range(range.clone()).map(|(&index, _)| index);
-            let mut start = range.start;
-            refilled
-                .chain([range.end])
-                .map(move |end| std::mem::replace(&mut start, end.saturating_add(1))..end)
-        };
-        self.appended.iter().chain(&self.copied).flat_map(without_refills)
-    }
-}
 
 /// Compares a group's index rows with the appends that a walk finds.
 struct RowCheck {

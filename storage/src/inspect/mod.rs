@@ -27,13 +27,13 @@
 
 mod analyze;
 pub(crate) mod chain;
-mod contribution;
+pub(crate) mod contribution;
 mod diff;
 mod dump;
 pub(crate) mod envelopes;
 mod finding;
 mod hex;
-pub(crate) mod indexed_gaps;
+mod indexed_gaps;
 mod live_entries;
 pub(crate) mod prefetch;
 mod report;

@@ -15,8 +15,7 @@ use crate::{
     fs::Fs,
     group::index::file::{IndexFile, SegmentIdentity},
     inspect::{
-        contribution::Contribution,
-        indexed_gaps::IndexedLoss,
+        contribution::{Contribution, IndexedLoss},
         scan::{SegmentScan, scan_segment},
     },
     open::{chain::OlderEntries, tail::reaches_sealed_end},

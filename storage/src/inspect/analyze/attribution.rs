@@ -5,8 +5,8 @@ use crate::{
     batch::groups::{GroupNumber, attribution::GapAttribution},
     inspect::{
         chain::LostBatches,
+        contribution::IndexedLoss,
         finding::{Code, Finding, Severity},
-        indexed_gaps::IndexedLoss,
         prefetch::ScannedSegment,
         scan::SegmentScan,
     },

@@ -14,7 +14,7 @@ use crate::{
     entry::LogId,
     envelope::Codec,
     error::Reason,
-    inspect::indexed_gaps::IndexedLoss,
+    inspect::contribution::IndexedLoss,
     layout::SegmentId,
     repair::ledger::{EntryLocation, EntryStatus, Ledger, Origin},
     segment::{header::BATCHES_OFFSET, walk::Gap},
