@@ -48,6 +48,15 @@ impl Syncer {
         result
     }
 
+    /// Checks that writes can still become durable. Never waits for I/O.
+    ///
+    /// # Errors
+    /// `Poisoned` if the log was closed or must be reopened. That can happen while it is idle, if
+    /// another program deletes its files.
+    pub fn check_usable(&self) -> Result<()> {
+        self.wal.watermark.failure().map_or(Ok(()), |why| Err(crate::Error::Poisoned { why }))
+    }
+
     /// The durable watermark.
     #[must_use]
     pub fn durable(&self) -> Ticket {

@@ -193,6 +193,11 @@ impl Watermark {
         self.lock().failed.get_or_insert_with(|| why.to_owned());
     }
 
+    /// The reason that [`Self::fail`] has recorded, if any.
+    pub(crate) fn failure(&self) -> Option<String> {
+        self.lock().failed.clone()
+    }
+
     /// Closes the queue. Waiters and callbacks whose tickets are not durable fail.
     pub(crate) fn close(&self) {
         self.fail("the log was closed");
