@@ -1,11 +1,13 @@
 //! The apply thread, which owns the state machine.
 //!
-//! The driver tells it how far to apply. It reads entries from the log and snapshots from the
-//! snapshot store.
+//! The driver tells it how far to apply. It reads entries from the log. If the log no longer has
+//! the next entry, a peer's snapshot has replaced it, and the thread restores whichever snapshot
+//! the log marks at that time. That is the only way in which a running node adopts one.
 //!
 //! INVARIANT: every command is applied exactly once, in index order.
 //!
-//! INVARIANT: a caller is answered after its command is applied, in log order.
+//! INVARIANT: a caller is answered after its command is applied, in log order. A read is answered
+//! after the state machine has reached its index.
 //!
 //! A committed entry can never be skipped. If one is unreadable, the thread waits for it to be
 //! repaired from peers, or stops the node if repair is disabled.
@@ -14,7 +16,7 @@ use std::{
     collections::VecDeque,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicBool, Ordering},
         mpsc::{Receiver, RecvTimeoutError, Sender},
     },
     time::{Duration, Instant},
@@ -23,7 +25,7 @@ use std::{
 use hardlog::{Entry, EntryId, Error as LogError, Index, LogReader, SnapshotStore};
 
 use crate::{
-    boot::{configuration_of, read_snapshot},
+    boot,
     error::Error,
     inbox::Inbox,
     membership::Configuration,
@@ -31,7 +33,7 @@ use crate::{
     payload::Payload,
     state_machine::{Command, FrozenSnapshot, StateMachine},
     status::StatusCell,
-    tasks::{ApplyTask, PendingProposal, Report},
+    tasks::{Apply, ApplyTask, PendingProposal, Report},
     trace::{Voice, What},
 };
 
@@ -49,9 +51,6 @@ pub(crate) struct Applier<S> {
     pub(crate) store: SnapshotStore,
     pub(crate) status_cell: Arc<StatusCell>,
     pub(crate) inbox: Arc<Inbox>,
-    /// The index of the latest snapshot that the driver installed. Entries up to it may no longer
-    /// be in the log.
-    pub(crate) installed: Arc<AtomicU64>,
     pub(crate) snapshot_trigger: SnapshotTrigger,
     /// The configuration as of the applied index.
     pub(crate) configuration: Configuration,
@@ -90,9 +89,6 @@ impl<S: StateMachine> Applier<S> {
         let mut backlog = VecDeque::new();
         loop {
             let Some(job) = backlog.pop_front().or_else(|| jobs.recv().ok()) else { return };
-            if matches!(job, ApplyTask::Restore(_)) {
-                self.await_snapshot_writer();
-            }
             match self.work(job) {
                 Ok(None) => {}
                 Ok(Some(rest)) => {
@@ -111,22 +107,18 @@ impl<S: StateMachine> Applier<S> {
         }
     }
 
-    /// Waits for the snapshot writer, whose view would keep the old state in memory alongside the
-    /// restored one.
-    fn await_snapshot_writer(&self) {
-        let busy = &self.snapshot_trigger.busy;
-        // The writer holds the other reference, unless it has panicked.
-        while busy.load(Ordering::Acquire) && Arc::strong_count(busy) > 1 {
-            std::thread::sleep(POLL_INTERVAL);
-        }
-    }
-
-    /// Runs one task. If it reaches a faulty entry, returns the unfinished part, which the caller
-    /// must retry before any other task.
+    /// Runs one task. If it has to wait for a faulty entry or for the snapshot writer, returns the
+    /// unfinished part, which the caller must retry before any other task.
     pub(crate) fn work(&mut self, job: ApplyTask) -> Result<Option<ApplyTask>, Error> {
         match job {
-            ApplyTask::Entries { to, waiting } => return self.apply(to, waiting),
-            ApplyTask::Reads(calls) => calls.into_iter().for_each(|call| call.answer(Ok(()))),
+            ApplyTask::Apply(mut task) => {
+                if !self.apply(&mut task)? {
+                    return Ok(Some(ApplyTask::Apply(task)));
+                }
+                let applied = self.status_cell.applied();
+                assert!(applied >= task.to, "reads for index {} at index {applied}", task.to);
+                task.reads.into_iter().for_each(|call| call.answer(Ok(())));
+            }
             ApplyTask::Snapshot => {
                 let applied = self.status_cell.applied();
                 // The id is unavailable only before the log's index range, which a snapshot already
@@ -135,44 +127,58 @@ impl<S: StateMachine> Applier<S> {
                     self.start_snapshot(id);
                 }
             }
-            // The snapshot was meant to skip a faulty entry, but that was repaired first.
-            ApplyTask::Restore(id) if id.index <= self.status_cell.applied() => {}
-            ApplyTask::Restore(id) => {
-                let meta = read_snapshot(&mut self.machine, &self.store, id)?;
-                self.configuration = configuration_of(&meta, id.index)?;
-                self.status_cell.set_applied(id.index);
-            }
         }
         Ok(None)
     }
 
-    fn apply(
-        &mut self,
-        to: Index,
-        waiting: Vec<PendingProposal>,
-    ) -> Result<Option<ApplyTask>, Error> {
-        let mut waiting = waiting.into_iter().peekable();
-        let mut next = self.status_cell.applied() + 1;
-        while next <= to {
-            let entries = match self.read(next, to) {
-                Ok(entries) => entries,
-                // The driver has since installed a snapshot that covers these entries, and a
-                // restore task follows. Dropping the pending proposals fails them with `Unknown`.
-                Err(_) if next <= self.installed.load(Ordering::Acquire) => return Ok(None),
-                // The log marks an entry as faulty if reading it keeps failing.
-                Err(LogError::Faulty { .. } | LogError::Io { .. }) if self.repair_enabled => {
-                    return Ok(Some(ApplyTask::Entries { to, waiting: waiting.collect() }));
+    /// Brings the state machine to the task's index. Returns false if that has to wait.
+    fn apply(&mut self, task: &mut Apply) -> Result<bool, Error> {
+        while self.status_cell.applied() < task.to {
+            let next = self.status_cell.applied() + 1;
+            match self.read(next, task.to) {
+                Ok(entries) => {
+                    for batch in entries.chunks(APPLY_BATCH_COMMANDS) {
+                        self.apply_batch(batch, &mut task.proposals)?;
+                    }
+                    self.snapshot_if_due(entries[entries.len() - 1].id);
+                }
+                Err(_) if next < self.reader.first_log_index() => {
+                    // The writer's view would keep the old state in memory beside the restored one.
+                    if self.snapshot_trigger.busy.load(Ordering::Acquire) {
+                        return Ok(false);
+                    }
+                    self.restore_marked_snapshot()?;
+                }
+                Err(error) if self.repair_enabled && self.is_repairable(next, &error) => {
+                    return Ok(false);
                 }
                 Err(error) => return Err(Error::Log(error)),
-            };
-            let Some(last) = entries.last().map(|entry| entry.id) else { return Ok(None) };
-            for batch in entries.chunks(APPLY_BATCH_COMMANDS) {
-                self.apply_batch(batch, &mut waiting)?;
             }
-            next = last.index + 1;
-            self.snapshot_if_due(last);
         }
-        Ok(None)
+        Ok(true)
+    }
+
+    /// Whether the log lists the unreadable entry as faulty, or will if reading it keeps failing.
+    fn is_repairable(&self, index: Index, error: &LogError) -> bool {
+        matches!(error, LogError::Faulty { .. } | LogError::Io { .. })
+            || self.reader.lacks().iter().any(|faulty| faulty.id.index == index)
+    }
+
+    fn restore_marked_snapshot(&mut self) -> Result<(), Error> {
+        loop {
+            let first = self.reader.first_log_index();
+            let mark = self.reader.snapshot_mark().filter(|mark| mark.id.index + 1 >= first);
+            let id = mark.ok_or(Error::NoSnapshot { first })?.id;
+            match boot::restore(&mut self.machine, &mut self.configuration, &self.store, id) {
+                Ok(()) => {
+                    self.status_cell.set_applied(id.index);
+                    return Ok(());
+                }
+                // The log deletes a snapshot once newer ones are marked.
+                Err(_) if self.reader.snapshot_mark() != mark => {}
+                Err(error) => return Err(error),
+            }
+        }
     }
 
     /// Reads entries in `next..=to`. Returns at least one, or an error.
@@ -194,7 +200,7 @@ impl<S: StateMachine> Applier<S> {
     fn apply_batch(
         &mut self,
         entries: &[Entry],
-        waiting: &mut std::iter::Peekable<impl Iterator<Item = PendingProposal>>,
+        proposals: &mut VecDeque<PendingProposal>,
     ) -> Result<(), Error> {
         let mut commands = Vec::with_capacity(entries.len());
         for entry in entries {
@@ -226,10 +232,12 @@ impl<S: StateMachine> Applier<S> {
             self.node_tracer.note(|| What::Apply { first: first.index(), last: last.index() });
         }
         for (command, reply) in commands.iter().zip(replies) {
-            if let Some(waiting) = waiting.next_if(|waiting| waiting.index == command.index) {
-                // Another leader's entry may have replaced the proposal at this index.
-                if waiting.term == command.term {
-                    waiting.call.answer(Ok(reply));
+            let due = proposals.partition_point(|proposal| proposal.index <= command.index);
+            for proposal in proposals.drain(..due) {
+                // A snapshot may have covered the proposal, or another leader's entry may have
+                // replaced it. Dropping it fails it with `Unknown`.
+                if (proposal.index, proposal.term) == (command.index, command.term) {
+                    proposal.call.answer(Ok(reply.clone()));
                 }
             }
         }
@@ -254,6 +262,11 @@ impl<S: StateMachine> Applier<S> {
 
     /// Starts a snapshot at `last`, the last applied entry, unless one is already being written.
     fn start_snapshot(&mut self, last: EntryId) {
+        // No entry holds the founding members. A joining node therefore knows no members until it
+        // has applied a membership change, and its snapshot would be useless to others.
+        if self.configuration.membership.is_empty() {
+            return;
+        }
         let trigger = &mut self.snapshot_trigger;
         if trigger.busy.swap(true, Ordering::AcqRel) {
             return;

@@ -8,6 +8,8 @@ use std::time::Duration;
 
 /// Bytes reserved in a batch for the hard state, metadata slots and a snapshot mark.
 const BATCH_EXTRA: u64 = 48 << 10;
+/// The allowance for a message's headers and metadata, beyond its entries or snapshot chunk.
+const MESSAGE_EXTRA: u64 = 1 << 20;
 
 /// The Raft settings of a node. [`Config::check`] validates them.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,7 +36,8 @@ pub struct Config {
     pub disk_ticks_max: u32,
     /// Largest command, in bytes. 8 MiB by default. Must fit one batch of the log.
     pub command_bytes_max: u64,
-    /// Bytes of entries in one AppendEntries, unless a single entry is larger. 1 MiB by default.
+    /// Bytes of entries in one AppendEntries, unless a single entry is larger. Each entry counts
+    /// with 56 bytes of overhead. 1 MiB by default.
     pub append_bytes_max: u64,
     /// Maximum unacknowledged AppendEntries per peer. 64 by default.
     pub inflight_max: usize,
@@ -54,7 +57,8 @@ pub struct Config {
     /// A guaranteed bound on the clock drift between nodes, in percent. If set, the leader serves
     /// reads from its lease without contacting followers (dissertation 6.4.1). With the default,
     /// `None`, reads wait for a round of heartbeats. At most 50, and requires
-    /// [`Config::check_quorum`]. The bound must also hold if a machine is suspended.
+    /// [`Config::check_quorum`]. The bound must also hold if a machine is suspended. All nodes need
+    /// this setting, and the same tick and minimum election timeout.
     pub lease_drift_percent: Option<u32>,
     /// Also take a snapshot after this many entries, in addition to the interval in bytes. The
     /// default, 0, disables this.
@@ -65,10 +69,9 @@ pub struct Config {
     /// The node is new and will be added to a running cluster. It starts with an empty membership
     /// and learns the real one from a leader. Has an effect only if the log is empty.
     pub joining: bool,
-    /// Set after an operator has accepted the loss of entries that this node may have acknowledged,
-    /// or of a vote. Unless it is the only voter, the node neither votes nor campaigns until it
-    /// holds a committed entry of a later term than the one in which its log was opened. This is
-    /// recorded in the log, so it needs to be set for one start only.
+    /// Set after an operator has accepted the loss of entries that this node may have acknowledged.
+    /// Unless it is the only voter, the node neither votes nor campaigns until it has caught up
+    /// with a leader. This is recorded in the log, so it needs to be set for one start only.
     pub abstain: bool,
     /// Listen and connect beyond loopback, without encryption or authentication.
     pub insecure: bool,
@@ -211,6 +214,16 @@ impl Config {
             .saturating_add(self.append_bytes_max)
             .saturating_add(self.command_bytes_max)
             .saturating_add(BATCH_EXTRA)
+    }
+
+    /// The largest message that the node sends or accepts, as it is encoded.
+    pub(crate) fn message_bytes_max(&self) -> u64 {
+        self.message_data_max().saturating_add(MESSAGE_EXTRA)
+    }
+
+    /// The most bytes of entries or of a snapshot in one message.
+    pub(crate) fn message_data_max(&self) -> u64 {
+        self.append_bytes_max.max(self.command_bytes_max).max(self.snapshot_chunk_bytes)
     }
 
     /// Whether this bug is injected. Every deliberate bug in this crate depends on this function,

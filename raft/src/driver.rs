@@ -19,14 +19,12 @@
 //! - The term, vote, truncation and entries of a save are one batch. So are the reset, hard state
 //!   and mark of an installed snapshot.
 //! - A deferred reply is sent only once the log's durable watermark covers its save.
-//! - An installed snapshot is restored only after the batch that marks it is durable, and before
-//!   any entry after it is applied.
 //! - The log is trimmed only in the batch that marks the snapshot, or after it.
 
 pub(crate) mod admin;
-mod maybe_lost;
 mod monitor;
 mod repair;
+mod restriction;
 mod retention;
 mod rollback_guard;
 mod save;
@@ -38,11 +36,11 @@ mod transfer;
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::{Arc, Mutex, atomic::AtomicU64},
+    sync::{Arc, Mutex},
 };
 
 use bytes::Bytes;
-use hardlog::{Batch, Error as LogError, Index, Log, SnapshotMark, Syncer, Term, Ticket};
+use hardlog::{Batch, EntryId, Error as LogError, Index, Log, SnapshotMark, Syncer, Ticket};
 
 use self::{
     admin::{AdminRequest, PendingAdmin},
@@ -59,16 +57,17 @@ use crate::{
     call::{Call, ProposeError},
     config::Policy,
     core::{Core, Install, PeerState, RoleName},
-    durable::{Durable, Ledger, Promise, SaveNumber},
+    durable::{Durable, Ledger, Promise},
     error::Error,
     identity,
     message::{Message, NodeId},
     metrics,
     ready::{ReadReady, ReadToken, Ready, Snapshots},
     repair::{RepairRate, RepairRequest, RepairResponse},
+    restriction::Restriction,
     rollback::RollbackCounters,
     status::StatusCell,
-    tasks::{ApplyTask, PendingProposal, Report, TransferTask},
+    tasks::{Apply, ApplyTask, PendingProposal, Report, TransferTask},
     trace::{Voice, What},
     view::View,
 };
@@ -102,8 +101,6 @@ pub(crate) struct DriverParts {
     pub(crate) retained_bytes: u64,
     /// Called, from any thread, when the durable watermark advances or a sync fails.
     pub(crate) wake: Arc<dyn Fn() + Send + Sync>,
-    /// Index of the newest snapshot that was installed.
-    pub(crate) installed: Arc<AtomicU64>,
     /// Receives the node's trace events.
     pub(crate) node_tracer: Voice,
     /// The rollback counters that were loaded from the log.
@@ -140,14 +137,13 @@ pub(crate) struct Driver {
     unmarked_snapshot: Option<SnapshotMark>,
     /// A snapshot from the leader, to which the next save resets the log.
     install: Option<SnapshotMark>,
-    /// An installed snapshot, and the save that must be durable before it is restored.
-    restore: Option<(SaveNumber, SnapshotMark)>,
+    /// The marked snapshot, if start-up found it corrupt. The entries that it covers are kept.
+    corrupt_snapshot: Option<EntryId>,
     retained_entries: u64,
     sizes: LogSizeEstimator,
     /// Ticks since the disk became full. Cleared when entries can be written again.
     full_ticks: Option<u32>,
     wake: Arc<dyn Fn() + Send + Sync>,
-    installed: Arc<AtomicU64>,
     /// The error of a failed sync, stored by the log's callback.
     sync_failure: Arc<Mutex<Option<LogError>>>,
     /// A sync failed on a full disk, and is retried on the next tick.
@@ -156,14 +152,6 @@ pub(crate) struct Driver {
     /// Each peer's log id and highest incarnation, and whether they have unwritten changes.
     seen_peers: SeenPeers,
     seen_peers_dirty: bool,
-    /// The term in which the log was opened, while the node abstains.
-    loss_term: Option<Term>,
-    /// The log records a loss of entries, which restricts voting until the node has caught up. This
-    /// includes a lost tail, with which the node may still cast some votes.
-    abstains: bool,
-    /// The batch that completed recovery from a lost tail. Kept until the metadata slot that
-    /// records the loss is cleared.
-    tail_recovered_at: Option<Ticket>,
     rollback_guard: RollbackGuard,
     /// `None` if repair from peers is disabled.
     repair: Option<RepairState>,
@@ -172,34 +160,31 @@ pub(crate) struct Driver {
     policy: Policy,
     retention: Retention,
     monitor: Monitor,
-    /// The log still records `maybe_lost`, although the core may have recovered.
-    maybe_lost_is_stored: bool,
+    /// The log may record a voting restriction, although the core may have ended it.
+    restriction_is_stored: bool,
     /// Ticks until the leader may be asked for its last index again.
     last_index_retry_ticks: u32,
 }
 
 impl Driver {
     pub(crate) fn new(parts: DriverParts) -> Self {
-        let opened_in = parts.log.hard_state().term;
         let unsynced = Unsynced::new(parts.log.incarnation());
-        let abstains = boot::abstains(&parts.log);
         let log = &parts.log;
         let sizes =
             LogSizeEstimator::new(parts.retained_bytes, log.first_log_index(), log.live_bytes());
         let undurable = Some(log.written()).filter(|written| log.durable() < *written);
         let rollback_guard = RollbackGuard::new(parts.counters, undurable);
+        let restriction_is_stored = Restriction::of(log).or(parts.core.restriction()).is_some();
+        let marked = log.snapshot_mark().map(|mark| mark.id);
         let mut driver = Self {
             admin: PendingAdmin::default(),
             seen_peers: boot::seen_peers(&parts.log).unwrap_or_default(),
             seen_peers_dirty: false,
-            loss_term: abstains.then_some(opened_in),
-            abstains,
-            tail_recovered_at: None,
             rollback_guard,
             policy: parts.policy,
             retention: Retention::default(),
             monitor: Monitor::new(Arc::clone(&parts.status_cell)),
-            maybe_lost_is_stored: false,
+            restriction_is_stored,
             last_index_retry_ticks: 0,
             repair: parts.repair_rate.map(|rate| RepairState::new(rate, parts.status_cell)),
             core: parts.core,
@@ -216,19 +201,17 @@ impl Driver {
             transfers: Transfers::default(),
             unmarked_snapshot: None,
             install: None,
-            restore: None,
+            corrupt_snapshot: marked.filter(|id| id.index > parts.applied),
             retained_entries: parts.retained_entries,
             sizes,
             full_ticks: None,
             wake: parts.wake,
-            installed: parts.installed,
             sync_failure: Arc::default(),
             retry_sync: false,
             node_tracer: parts.node_tracer,
             unsynced,
         };
-        driver.restore_loss();
-        driver.restore_maybe_lost();
+        driver.start_grace_period();
         if driver.repair.is_some() {
             driver.core.set_faulty_entries(&[], parts.applied);
             driver.refresh_faulty_entries();
@@ -244,14 +227,6 @@ impl Driver {
             driver.trace_core_events();
         }
         driver
-    }
-
-    /// Passes the loss that the log records, if any, to the core.
-    fn restore_loss(&mut self) {
-        let tail_lost_term = boot::tail_lost_term(&self.log);
-        self.tail_recovered_at = None;
-        self.core.set_tail_lost(tail_lost_term);
-        self.core.abstain(self.abstains && tail_lost_term.is_none());
     }
 
     pub(crate) fn core(&self) -> &Core<View> {
@@ -391,7 +366,7 @@ impl Driver {
                 let install = self.core.install_snapshot(from, mark.id, configuration);
                 match install {
                     Install::Replace => self.install = Some(mark),
-                    Install::Superfluous => self.adopt_repair_snapshot(mark, out),
+                    Install::Superfluous => self.mark_repair_snapshot(mark),
                 }
             }
             Report::RepairRequest { from, request } => {
@@ -410,6 +385,12 @@ impl Driver {
             Report::RejectedByPeer { by } => {
                 identity::mark_rejected(&mut self.log, by);
                 return Err(Error::Disowned { by });
+            }
+            // A node with entries keeps running, because its cluster may be the right one.
+            Report::OtherFounders { .. } if self.core.last_id().index > 0 => {}
+            Report::OtherFounders { peer } => {
+                identity::mark_other_founders(&mut self.log, peer);
+                return Err(Error::OtherFounders { peer });
             }
             Report::Failed(error) => return Err(error),
         }
@@ -438,6 +419,7 @@ impl Driver {
     /// If the log has failed or a peer violated the protocol. The node must then stop.
     pub(crate) fn pump(&mut self, out: &mut Output) -> Result<(), Error> {
         self.check_sync()?;
+        self.check_repairable()?;
         let proof = self.ledger.reached(&self.syncer);
         self.trace_synced();
         out.counters.extend(self.rollback_guard.durable(self.syncer.durable()));
@@ -458,7 +440,6 @@ impl Driver {
         self.write(save, out)?;
         self.send_next_repair_requests(out);
         self.release(proof, out);
-        self.finish_install(proof, out);
         self.dispatch(out);
         self.drop_stale_proposals();
         self.answer_admin_requests();
@@ -518,7 +499,7 @@ impl Driver {
         }
     }
 
-    /// Passes committed entries to the applier, followed by the reads that waited for them.
+    /// Passes committed entries to the applier, together with the reads that waited for them.
     fn dispatch(&mut self, out: &mut Output) {
         let mut to = self.apply_to;
         if self.core.role() == RoleName::Leader && self.core.disk_lags() {
@@ -527,17 +508,14 @@ impl Driver {
             // restarts from a marked snapshot, and a mark never survives without earlier entries.
             to = to.max(self.core.commit().min(self.log.next_log_index().saturating_sub(1)));
         }
-        if to > self.dispatched && self.restore.is_none() {
+        let to = to.max(self.dispatched);
+        let reads = self.ready_reads.extract_if(.., |(read, _)| read.index <= to);
+        let reads: Vec<_> = reads.map(|(_, call)| call).collect();
+        if to > self.dispatched || !reads.is_empty() {
             let count = self.waiting.partition_point(|waiting| waiting.index <= to);
-            let waiting = self.waiting.drain(..count).collect();
-            out.apply.push(ApplyTask::Entries { to, waiting });
+            let proposals = self.waiting.drain(..count).collect();
+            out.apply.push(ApplyTask::Apply(Apply { to, proposals, reads }));
             self.dispatched = to;
-        }
-        let dispatched = self.dispatched;
-        let served = self.ready_reads.extract_if(.., |(read, _)| read.index <= dispatched);
-        let served: Vec<_> = served.map(|(_, call)| call).collect();
-        if !served.is_empty() {
-            out.apply.push(ApplyTask::Reads(served));
         }
     }
 

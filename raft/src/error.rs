@@ -60,6 +60,18 @@ pub enum Error {
         /// The peer that rejected this node.
         by: NodeId,
     },
+    /// This node was to found a cluster together with a peer that has other members. It has no
+    /// entries, and does not start again with its directory.
+    #[error(
+        "cannot found a cluster with node {peer}: it belongs to a cluster with other members. To \
+         add this node to that cluster, empty its directory and start it as a joining node \
+         (--create --join in hardlog-kv). To found a new cluster, start all nodes with empty \
+         directories and the same peers"
+    )]
+    OtherFounders {
+        /// The peer.
+        peer: NodeId,
+    },
     /// A repair could not recover data that may have held this node's vote. The node could vote
     /// twice in one term, so it must be replaced.
     #[error(
@@ -103,6 +115,9 @@ pub enum Error {
         /// The underlying error.
         source: io::Error,
     },
+    /// The snapshot that completes a rescue or restore could not be written.
+    #[error("cannot write the snapshot that completes the rescue: {0}; check the disk and retry")]
+    Snapshot(#[source] io::Error),
     /// The log holds an entry that a newer version wrote.
     #[error(transparent)]
     Payload(#[from] UnknownKind),

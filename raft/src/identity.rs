@@ -13,6 +13,8 @@ use crate::{boot, error::Error, message::NodeId};
 pub const NODE_SLOT: u64 = slots::NODE_SLOT;
 
 const VERSION: u8 = 1;
+/// Follows the peer's id in `DISOWNED_SLOT` if that peer's cluster has other founders.
+const OTHER_FOUNDERS: u8 = 1;
 
 /// Writes the identity to a new log, or verifies that of an existing log.
 pub(crate) fn establish(log: &mut Log, id: NodeId, cluster: u64) -> Result<(), Error> {
@@ -34,8 +36,13 @@ pub(crate) fn check(
     id: NodeId,
     cluster: u64,
 ) -> Result<bool, Error> {
-    if let Some(by) = meta(slots::DISOWNED_SLOT).as_ref().and_then(|bytes| bytes.first_chunk()) {
-        return Err(Error::Disowned { by: u64::from_le_bytes(*by) });
+    let rejection = meta(slots::DISOWNED_SLOT).unwrap_or_default();
+    if let Some((by, reason)) = rejection.split_first_chunk() {
+        let by = u64::from_le_bytes(*by);
+        return Err(match reason {
+            [OTHER_FOUNDERS] => Error::OtherFounders { peer: by },
+            _ => Error::Disowned { by },
+        });
     }
     match meta(NODE_SLOT) {
         Some(found) if found == encode(id, cluster) => Ok(true),
@@ -61,8 +68,16 @@ pub(crate) fn rejected_slot(by: NodeId) -> (u64, Bytes) {
 
 /// Records that a peer rejected this log. The node must stop participating even if this fails.
 pub(crate) fn mark_rejected(log: &mut Log, by: NodeId) {
-    let (slot, value) = rejected_slot(by);
-    let saved = log.save_meta(slot, Class::Promise, &value);
+    save_rejection(log, &rejected_slot(by).1);
+}
+
+/// Records that this log must not found a cluster, because `peer` belongs to another one.
+pub(crate) fn mark_other_founders(log: &mut Log, peer: NodeId) {
+    save_rejection(log, &[&peer.to_le_bytes()[..], &[OTHER_FOUNDERS]].concat());
+}
+
+fn save_rejection(log: &mut Log, value: &[u8]) {
+    let saved = log.save_meta(slots::DISOWNED_SLOT, Class::Promise, value);
     // DURABILITY: the process may exit now, and must not rejoin through other peers on restart.
     if let Err(error) = saved.and_then(|_| log.sync()) {
         tracing::error!(%error, "could not record that peers refuse this node");

@@ -50,6 +50,7 @@ pub mod payload;
 pub mod ready;
 mod repair;
 pub mod rescue;
+mod restriction;
 mod role;
 mod rollback;
 pub mod sessions;
@@ -82,7 +83,7 @@ pub use self::{
     ready::Ready,
     role::RoleName,
     state_machine::{Command, FrozenSnapshot, StateMachine},
-    status::{Cluster, ElectionWait, Follower, Health, Standing, Status},
+    status::{Cluster, ElectionWait, Follower, Health, Standing, Status, VotingRestriction},
     trace::Tracer,
 };
 

@@ -37,6 +37,8 @@ use crate::{
 
 /// The maximum number of members in a cluster.
 pub const MEMBERS_MAX: usize = 32;
+/// The number of past members that a node remembers. Their ids fit in a metadata slot.
+pub(crate) const PAST_MEMBERS_MAX: usize = 500;
 /// The maximum size of an encoded membership, which is the limit of a metadata slot.
 pub(crate) const ENCODED_MAX: u64 = 4096;
 

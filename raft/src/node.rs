@@ -55,7 +55,7 @@ use crate::{
     membership::Configuration,
     metrics::{self, NodeGauges},
     state_machine::StateMachine,
-    status::{Standing, StatusCell},
+    status::StatusCell,
     tasks::{ApplyTask, TransferTask},
     trace::{Part, Voice, What},
     transport::{Notice, Transport},
@@ -190,7 +190,7 @@ impl Runner {
             self.node_tracer.note(down);
         }
         match result {
-            Err(error) if self.context.standing_after_error(&error) == Some(Standing::Replace) => {
+            Err(error @ Error::Disowned { .. }) if self.context.repair.is_on() => {
                 self.retire(&error)
             }
             result => {
@@ -234,23 +234,10 @@ impl Runner {
                 return Ok(());
             }
             let has_notices = !input.notices.is_empty();
-            if next_tick.elapsed() >= self.config.tick * LATE_TICKS_MAX {
-                // A lease that expired while this thread was blocked must not serve queued reads.
-                self.driver.time_was_lost();
-            }
+            // Report the time first. A promise to the leader must not start before the ticks that
+            // preceded its heartbeat, and a lease that has expired must not serve the queued reads.
+            let due_ticks = self.run_due_ticks(&mut next_tick, &mut out);
             self.feed(input, &mut out)?;
-            let mut due_ticks = 0;
-            while Instant::now() >= next_tick {
-                next_tick += self.config.tick;
-                due_ticks += 1;
-                if due_ticks <= LATE_TICKS_MAX {
-                    self.driver.tick(&mut out);
-                    self.announce_membership();
-                } else {
-                    self.driver.time_was_lost();
-                    next_tick = Instant::now() + self.config.tick;
-                }
-            }
             self.driver.pump(&mut out)?;
             self.announce_membership();
             self.update_peers()?;
@@ -275,6 +262,23 @@ impl Runner {
                 self.measure();
             }
         }
+    }
+
+    /// Reports the ticks that are due to the driver, and returns their number.
+    fn run_due_ticks(&mut self, next_tick: &mut Instant, out: &mut Output) -> u32 {
+        let mut due_ticks = 0;
+        while Instant::now() >= *next_tick {
+            *next_tick += self.config.tick;
+            due_ticks += 1;
+            if due_ticks <= LATE_TICKS_MAX {
+                self.driver.tick(out);
+                self.announce_membership();
+            } else {
+                self.driver.time_was_lost();
+                *next_tick = Instant::now() + self.config.tick;
+            }
+        }
+        due_ticks
     }
 
     fn feed(&mut self, input: Input, out: &mut Output) -> Result<(), Error> {
@@ -302,7 +306,9 @@ impl Runner {
             self.driver.read(call);
         }
         for request in input.admin_requests {
-            self.driver.admin_request(request, out);
+            if let Some(request) = self.refuse_premature_addition(request) {
+                self.driver.admin_request(request, out);
+            }
             self.announce_membership();
         }
         Ok(())
@@ -371,7 +377,6 @@ impl Runner {
     fn publish(&self) {
         let (core, log) = (self.driver.core(), self.driver.log());
         let (first, snapshot) = (log.first_log_index(), log.snapshot_mark());
-        let repair = self.driver.repair_status();
         self.status_cell.record_iteration(core.disk_hangs());
         self.status_cell.update(|status| {
             status.role = core.role();
@@ -383,14 +388,7 @@ impl Runner {
             status.last = core.last_id().index;
             status.removed = core.is_removed();
             status.snapshot = snapshot.map_or(0, |mark| mark.id.index);
-            status.standing = match (repair.tail_lost, repair.faulty_count) {
-                (true, _) => Standing::Forgetful,
-                (false, 0) => Standing::Whole,
-                (false, _) => Standing::Lacks,
-            };
             self.driver.publish(status);
-            status.lacks = repair.faulty_count;
-            status.waits_for = repair.waits_for.map(|id| id.index);
         });
     }
 }

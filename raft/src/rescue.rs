@@ -10,13 +10,15 @@
 //! [`Restore`] does the same with a backup, and gives the result a new identity.
 
 mod restore;
+mod skip;
 
 use hardlog::{
     Batch, Class, Entry, EntryId, HardState, Log,
-    hard_state::slots::{ABSTAIN_SLOT, DISOWNED_SLOT, NUMBERS_SLOT, SEEN_SLOT},
+    hard_state::slots::{DISOWNED_SLOT, NUMBERS_SLOT, SEEN_SLOT},
 };
 
 pub use self::restore::{Restore, RestoreError};
+pub(crate) use self::skip::skip_lost_indexes;
 use crate::{
     boot,
     core::TERM_MAX,
@@ -25,6 +27,7 @@ use crate::{
     membership::{Configuration, Membership},
     message::NodeId,
     payload::Payload,
+    restriction,
 };
 
 /// How far to advance the term, so that it exceeds that of any lost vote or entry.
@@ -73,34 +76,49 @@ impl Rescue {
         Ok(Self { id, cluster, others, last: log.last_id(), membership })
     }
 
-    /// Makes the node the only member of its cluster, and clears its vote and its records of peers.
-    /// It becomes leader on its next start. Other nodes can then join with new ids and empty
+    /// Makes the node the only member of its cluster, and clears its vote. Every other node that it
+    /// knows of counts as removed.
+    ///
+    /// At its next start the node takes a snapshot, continues at a much higher index than any lost
+    /// entry can have, and becomes leader. Other nodes can then join with new ids and empty
     /// directories.
     ///
     /// # Errors
     /// If writing the log fails, or `Configuration` if the term would exceed its maximum.
     pub fn carry_out(self, log: &mut Log) -> Result<(), Error> {
-        let found = log.hard_state();
-        let term = found.term.saturating_add(TERMS_AHEAD);
+        let term = log.hard_state().term.saturating_add(TERMS_AHEAD);
         if term >= TERM_MAX {
             return Err(Error::Configuration);
         }
-        let mut batch = Batch::new();
-        let (mut next, mut commit) = (log.next_log_index(), found.commit);
         // A log that lost its tail may end before its snapshot.
-        if let Some(mark) = log.snapshot_mark().filter(|mark| mark.id.index >= next) {
-            batch.reset(mark.id.index + 1, Some(mark.id)).mark_snapshot(mark);
-            (next, commit) = (mark.id.index + 1, mark.id.index);
+        if let Some(mark) = log.snapshot_mark().filter(|mark| mark.id.index >= log.next_log_index())
+        {
+            boot::adopt_snapshot(log, mark.id, Some(mark))?;
         }
-        batch.save_hard_state(HardState { term, vote: None, commit });
+        let next = log.next_log_index();
+        let mut batch = Batch::new();
+        batch.save_hard_state(HardState { term, vote: None, ..log.hard_state() });
         batch.append([Entry::new(next, term, Payload::membership(&self.membership))]);
         let alone = Configuration { index: next, membership: self.membership };
         boot::put_configurations(&mut batch, &[alone]);
-        for slot in [SEEN_SLOT, DISOWNED_SLOT, ABSTAIN_SLOT, NUMBERS_SLOT] {
+        boot::put_past_members(&mut batch, &known_nodes(log)?);
+        restriction::clear(&mut batch, log);
+        for slot in [SEEN_SLOT, DISOWNED_SLOT, NUMBERS_SLOT] {
             batch.save_meta(slot, Class::Promise, Vec::new());
         }
         log.write(&batch).map_err(Error::Log)?;
         // DURABILITY: sync before the operator is told that the other nodes can be discarded.
         log.sync().map_err(Error::Log)
     }
+}
+
+/// Every node that the log's owner has met or has seen in a configuration.
+fn known_nodes(log: &Log) -> Result<Vec<NodeId>, Error> {
+    let slot = |slot| log.meta(slot);
+    let mut ids = boot::past_members(slot)?.unwrap_or_default();
+    ids.extend(boot::seen_peers(log)?.keys());
+    for configuration in boot::stored_configurations(slot)? {
+        ids.extend(configuration.membership.members().keys());
+    }
+    Ok(ids)
 }

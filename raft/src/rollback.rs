@@ -171,20 +171,13 @@ impl RollbackCounters {
         CounterExchange { heard: state.rows.get(&peer).map_or(0, |row| row.heard), own }
     }
 
-    /// Checks and records the peer's counters. Returns false if the peer has received a higher
-    /// counter than this node holds, which means that this node was rolled back.
-    pub(crate) fn compare(&self, peer: NodeId, received: CounterExchange) -> bool {
+    /// Whether the peer has received a higher counter than this node holds.
+    pub(crate) fn is_rolled_back(&self, peer: NodeId, received: CounterExchange) -> bool {
         let state = self.lock();
         // A copy of this directory may already hold, and have sent, a value that is still in flight
         // here.
         let newest = state.raised.get(&peer).copied().unwrap_or_else(|| state.own(peer));
-        drop(state);
-        if received.heard > newest && self.checks_rollback {
-            return false;
-        }
-        self.on_peer_counter(peer, received.own);
-        self.mark_answered(peer);
-        true
+        received.heard > newest && self.checks_rollback
     }
 
     /// Records a counter received from the peer.
@@ -376,7 +369,7 @@ mod tests {
         let counters = Arc::new(RollbackCounters::default());
         assert!(!counters.raise(), "no peer is connected");
         for peer in [2, 3] {
-            assert!(counters.compare(peer, CounterExchange::default()));
+            counters.on_peer_counter(peer, 0);
         }
         let old = save(&counters);
         let second = counters.connected(2);
@@ -393,9 +386,11 @@ mod tests {
         assert!(!counters.raise(), "the peer has disconnected");
         let (before, after) = (restarted(&old), restarted(&new));
         let heard = |heard| CounterExchange { heard, own: 0 };
-        assert!(after.compare(2, heard(number)) && !after.compare(2, heard(number + 1)));
-        assert!(!before.compare(2, heard(number)), "this disk was rolled back");
-        assert!(before.compare(3, heard(0)), "this peer has seen no newer counter");
+        assert!(
+            !after.is_rolled_back(2, heard(number)) && after.is_rolled_back(2, heard(number + 1))
+        );
+        assert!(before.is_rolled_back(2, heard(number)), "this disk was rolled back");
+        assert!(!before.is_rolled_back(3, heard(0)), "this peer has seen no newer counter");
     }
 
     #[test]
@@ -416,7 +411,10 @@ mod tests {
         assert!(value.len() <= 4096, "{} bytes", value.len());
         let restarted = restarted(&value);
         for (peer, heard) in sent {
-            assert!(restarted.compare(peer, CounterExchange { heard, own: 0 }), "node {peer}");
+            assert!(
+                !restarted.is_rolled_back(peer, CounterExchange { heard, own: 0 }),
+                "node {peer}"
+            );
         }
         drop(connected);
     }

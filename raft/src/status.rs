@@ -48,8 +48,8 @@ pub struct Status {
     pub incarnation: u64,
     /// Index of its newest marked snapshot, 0 without one.
     pub snapshot: Index,
-    /// The node was removed and no longer participates: its latest configuration is committed and
-    /// does not include it.
+    /// The node was removed and no longer participates: it was a member, and its latest
+    /// configuration is committed and does not include it.
     pub removed: bool,
     /// The fatal error that stopped the node, if any.
     pub error: Option<String>,
@@ -63,6 +63,8 @@ pub struct Status {
     /// The first missing entry that no reachable peer can supply. It must come from a member that
     /// is down.
     pub waits_for: Option<Index>,
+    /// Why the node does not vote normally, if it does not.
+    pub voting_restriction: Option<VotingRestriction>,
     /// The lowest index that a torn write may have lost. Until the node has caught up with a
     /// leader, it votes only after hearing from all voters or after the grace period.
     pub maybe_lost: Option<Index>,
@@ -86,6 +88,41 @@ pub struct Status {
     pub key_id: Option<KeyId>,
 }
 
+/// Why a node does not vote normally. If there are several reasons, the greatest one applies.
+///
+/// Except for a lost vote, a restriction ends once the node durably holds all of a leader's log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum VotingRestriction {
+    /// A torn write may have lost entries. The node votes after hearing from all voters, or after
+    /// the grace period.
+    MaybeLost,
+    /// The node was started with [`Config::abstain`](crate::Config::abstain). It does not vote, and
+    /// campaigns only if it is the sole voter.
+    Abstain,
+    /// The log lost entries at its end. The node does not campaign, and votes only for a log that
+    /// ends in a later term.
+    LostTail {
+        /// The node's term at the time of the loss.
+        term: Term,
+    },
+    /// The node may have lost a vote. Unless it is the sole voter, it never participates again.
+    LostVote,
+}
+
+impl VotingRestriction {
+    /// Its name in lower case, as monitoring shows it.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::MaybeLost => "maybe_lost",
+            Self::Abstain => "abstain",
+            Self::LostTail { .. } => "lost_tail",
+            Self::LostVote => "lost_vote",
+        }
+    }
+}
+
 /// An election that is delayed to protect entries which only an absent voter may still hold.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -105,7 +142,7 @@ pub enum Standing {
     Whole,
     /// The node participates in Raft while it fetches faulty entries from peers.
     Lacks,
-    /// The node's log lost its tail. The node does not campaign until it has caught up.
+    /// The node is known to have lost entries. It does not campaign until it has caught up.
     Forgetful,
     /// The node is recovering. It serves repairs to peers, but does not participate until it has
     /// fetched its missing data.
@@ -136,6 +173,7 @@ impl Status {
             standing: Standing::Whole,
             lacks: 0,
             waits_for: None,
+            voting_restriction: None,
             maybe_lost: None,
             election_wait: None,
             at_risk_from: None,
@@ -145,6 +183,14 @@ impl Status {
             mode: None,
             key_id: None,
         }
+    }
+
+    /// Clears what holds only while the node participates in Raft.
+    pub(crate) fn leave_raft(&mut self) {
+        self.role = RoleName::Follower;
+        self.leader = None;
+        self.election_wait = None;
+        self.catching_up = false;
     }
 }
 
@@ -259,9 +305,7 @@ impl StatusCell {
     pub(crate) fn failed(&self, error: &Error) {
         tracing::error!(%error, "stopping the node after a fatal error");
         self.update(|status| {
-            status.role = RoleName::Follower;
-            status.leader = None;
-            (status.election_wait, status.catching_up) = (None, false);
+            status.leave_raft();
             status.error = Some(error.to_string());
             status.disowned_by = match error {
                 Error::Disowned { by } => Some(*by),
@@ -273,11 +317,10 @@ impl StatusCell {
     /// Records that the node must be replaced, and which peer rejected it, if any.
     pub(crate) fn mark_must_replace(&self, refused_by: Option<NodeId>) {
         self.update(|status| {
-            status.role = RoleName::Follower;
-            status.leader = None;
-            (status.election_wait, status.catching_up) = (None, false);
+            status.leave_raft();
             status.disowned_by = refused_by;
             status.standing = Standing::Replace;
+            status.voting_restriction = Some(VotingRestriction::LostVote);
             (status.lacks, status.waits_for) = (0, None);
         });
     }

@@ -1,8 +1,9 @@
 //! The tasks that the driver sends to worker threads, and the reports that it receives.
 //!
 //! The driver never calls the state machine or accesses snapshot files, because both can be slow
-//! and a leader must not miss a heartbeat. Tasks run in order, so a restore stays between the
-//! commands before and after it. Reports arrive asynchronously.
+//! and a leader must not miss a heartbeat. Each worker runs its tasks in order. Reports arrive asynchronously.
+
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use hardlog::{EntryId, Index, LogId, SnapshotMark, Term};
@@ -24,14 +25,19 @@ pub(crate) struct PendingProposal {
 
 /// A task for the apply thread.
 pub(crate) enum ApplyTask {
-    /// Apply the entries up to `to` and answer their callers.
-    Entries { to: Index, waiting: Vec<PendingProposal> },
-    /// Answer these reads. The preceding tasks have applied everything that they need.
-    Reads(Vec<Call<()>>),
+    /// Bring the state machine to an index.
+    Apply(Apply),
     /// Take a snapshot now, whether one is due or not.
     Snapshot,
-    /// Restore the state machine from this installed snapshot.
-    Restore(EntryId),
+}
+
+/// An index for the state machine to reach, and the callers that wait for it.
+pub(crate) struct Apply {
+    pub(crate) to: Index,
+    /// Proposals at or before `to`, in index order. Each is answered when its entry is applied.
+    pub(crate) proposals: VecDeque<PendingProposal>,
+    /// Reads whose index is at most `to`. They are answered once the state machine has reached it.
+    pub(crate) reads: Vec<Call<()>>,
 }
 
 /// A task for the snapshot transfer worker.
@@ -63,6 +69,8 @@ pub(crate) enum Report {
     PeerSeen { peer: NodeId, log_id: LogId, incarnation: u64 },
     /// A peer has seen this node with a different or newer log.
     RejectedByPeer { by: NodeId },
+    /// A peer that this node lists as a founder belongs to a cluster with other founders.
+    OtherFounders { peer: NodeId },
     /// A peer sent a repair request that only the driver can answer.
     RepairRequest { from: NodeId, request: RepairRequest },
     /// A peer answered one of this node's repair requests.

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use hardlog::{Entry, EntryId, Error, Index, LogReader, Term};
 
-use crate::core::{LogView, Slot};
+use crate::core::{LogView, SizeLimit, Slot};
 
 /// A read-only view of the log, in which every write is visible immediately.
 #[derive(Clone, Debug)]
@@ -41,9 +41,11 @@ impl LogView for View {
 
     fn entries(&self, range: Range<Index>, bytes_max: u64) -> Slot<Vec<Entry>> {
         let mut found = Vec::new();
+        let mut limit = SizeLimit::new(bytes_max);
         for entry in self.0.entries(range.clone(), bytes_max) {
             match entry {
-                Ok(entry) => found.push(entry),
+                Ok(entry) if limit.admits(&entry) => found.push(entry),
+                Ok(_) => break,
                 Err(_) if !found.is_empty() => break,
                 Err(Error::Trimmed { .. }) => return Slot::Trimmed,
                 Err(Error::BeyondEnd { .. }) => return Slot::Beyond,

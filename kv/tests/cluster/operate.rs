@@ -68,6 +68,18 @@ fn http_reports_status_health_and_metrics() {
 }
 
 #[test]
+fn an_idle_node_stops_when_its_directory_is_removed() {
+    let mut cluster = TestCluster::start();
+    let follower = cluster.leader() % 3 + 1;
+    cluster.settle();
+    let dir = cluster.nodes.node_dir(follower);
+    // Retry, because the node may be creating a file there.
+    while dir.exists() && std::fs::remove_dir_all(&dir).is_err() {}
+    let (id, status) = until("the node to stop", || cluster.nodes.take_ended().unwrap().pop());
+    assert_eq!((id, status.code()), (follower, Some(1)));
+}
+
+#[test]
 fn a_node_whose_output_was_closed_stops_gracefully() {
     let dir = tempfile::tempdir().unwrap();
     let options = NodeOptions { program: PROGRAM.into(), arguments: Vec::new() };

@@ -44,23 +44,10 @@ impl<L: LogView> Core<L> {
         self.config.election_ticks_min
     }
 
-    /// Leader stickiness: a node that recently heard from a leader does not help to depose it.
-    /// Leases depend on this, so with leases a node assumes that it heard one just before starting.
-    pub(super) fn has_live_leader(&self) -> bool {
-        let min = self.config.election_ticks_min;
-        let heard = self.leader.is_some() && self.election_elapsed < min;
-        let may_have_heard =
-            self.config.lease_drift_percent.is_some() && self.ticks < u64::from(min);
-        self.config.check_quorum && (heard || may_have_heard)
-    }
-
     /// Whether this node may start an election. It may not if it is not a voter, if its disk is
     /// stalled or was recently full, or if it may have lost entries or has unapplied faulty ones.
     pub(super) fn may_campaign(&self) -> bool {
-        // The lost entries may have added voters that this node does not know about.
-        let may_have_lost_entries =
-            self.tail_lost_term().is_some() || self.abstains && !self.voters().is_empty();
-        let able = !may_have_lost_entries
+        let able = !self.restriction_forbids_campaign()
             && !self.disk_hangs()
             && self.pause_ticks == 0
             && self.violation.is_none()
@@ -83,15 +70,11 @@ impl<L: LogView> Core<L> {
         }
     }
 
-    /// Sets whether this node may have lost entries that it acknowledged. If so, it neither votes
-    /// nor campaigns, unless there is no other voter.
-    pub fn abstain(&mut self, abstains: bool) {
-        self.abstains = abstains;
-    }
-
-    /// Starts an election now, without waiting for the timeout.
+    /// Starts an election now, without waiting for the timeout. With leases, it has no effect while
+    /// the last leader may still rely on this node.
     pub fn campaign(&mut self) {
-        if matches!(self.role, Role::Leader(_)) || !self.may_campaign() {
+        let breaks_lease = self.config.lease_drift_percent.is_some() && self.has_live_leader();
+        if matches!(self.role, Role::Leader(_)) || breaks_lease || !self.may_campaign() {
             return;
         }
         match self.term.checked_add(1) {

@@ -1,10 +1,15 @@
 //! The configurations that the core tracks: the newest committed one and all later ones.
 //!
-//! Each is a [`Membership`](crate::Membership) with the index of its log entry.
+//! Each is a [`Membership`](crate::Membership) with the index of its log entry. The members of
+//! earlier committed configurations are remembered too. That tells a removed node from one whose
+//! addition this node has yet to see.
 
 use hardlog::Index;
 
-use crate::membership::Configuration;
+use crate::{
+    membership::{Configuration, PAST_MEMBERS_MAX},
+    message::NodeId,
+};
 
 /// Limit on configurations in the log that are not known to be committed. A leader has at most one.
 pub(super) const UNCOMMITTED_MAX: usize = 2;
@@ -15,13 +20,36 @@ pub(super) struct Configurations {
     stack: Vec<Configuration>,
     /// The stack as of the last written save.
     written: Vec<Configuration>,
+    /// The members of the committed configurations so far, in the order in which they were last
+    /// seen in one.
+    past_members: Vec<NodeId>,
 }
 
 impl Configurations {
     /// Starts from the configurations recovered from the log. There must be at least one.
-    pub(super) fn new(stack: Vec<Configuration>) -> Self {
+    pub(super) fn new(stack: Vec<Configuration>, past_members: &[NodeId]) -> Self {
         assert!(!stack.is_empty(), "a node must have at least one configuration");
-        Self { written: stack.clone(), stack }
+        let mut new = Self { written: stack.clone(), stack, past_members: Vec::new() };
+        past_members.iter().for_each(|id| new.remember(*id));
+        new.remember_committed();
+        new
+    }
+
+    pub(super) fn past_members(&self) -> &[NodeId] {
+        &self.past_members
+    }
+
+    fn remember(&mut self, id: NodeId) {
+        self.past_members.retain(|known| *known != id);
+        if self.past_members.len() == PAST_MEMBERS_MAX {
+            self.past_members.remove(0);
+        }
+        self.past_members.push(id);
+    }
+
+    fn remember_committed(&mut self) {
+        let members: Vec<_> = self.stack[0].membership.members().keys().copied().collect();
+        members.into_iter().for_each(|id| self.remember(id));
     }
 
     pub(super) fn all(&self) -> &[Configuration] {
@@ -53,13 +81,21 @@ impl Configurations {
     }
 
     pub(super) fn committed(&mut self, commit: Index) {
-        let old = self.stack.iter().skip(1).take_while(|c| c.index <= commit).count();
-        self.stack.drain(..old);
+        while self.stack.get(1).is_some_and(|next| next.index <= commit) {
+            self.stack.remove(0);
+            self.remember_committed();
+        }
     }
 
     /// Replaces all configurations with that of an installed snapshot.
     pub(super) fn reset(&mut self, configuration: Configuration) {
-        self.stack = vec![configuration];
+        self.stack.truncate(1);
+        // A joining node of an earlier release names no members in a snapshot that it takes before
+        // the first membership change. The founding members are then still the committed ones.
+        if !configuration.membership.is_empty() {
+            self.stack[0] = configuration;
+            self.remember_committed();
+        }
     }
 
     /// The configurations for the next save, if they changed.
@@ -93,7 +129,7 @@ mod tests {
 
     #[test]
     fn truncation_removes_only_uncommitted_configurations() {
-        let mut stack = Configurations::new(vec![at(0)]);
+        let mut stack = Configurations::new(vec![at(0)], &[]);
         stack.push(at(5));
         stack.push(at(9));
         stack.truncated(9);
@@ -108,7 +144,7 @@ mod tests {
 
     #[test]
     fn abandon_reverts_unwritten_appends_and_truncations() {
-        let mut stack = Configurations::new(vec![at(0)]);
+        let mut stack = Configurations::new(vec![at(0)], &[]);
         stack.push(at(5));
         assert_eq!(stack.changes().map(|all| all.len()), Some(2));
         stack.accepted();

@@ -32,7 +32,7 @@ impl<L: LogView> Core<L> {
 
     pub(super) fn on_pre_vote(&mut self, from: NodeId, term: Term, last: EntryId) {
         // A node with a stalled disk could not sync the real vote, so it must not offer one.
-        let reason_to_ignore = match (self.has_live_leader(), self.disk_hangs(), self.abstains) {
+        let reason_to_ignore = match (self.has_live_leader(), self.disk_hangs(), self.abstains()) {
             (true, ..) => Some(LEADER_ALIVE),
             (false, true, _) => Some("its own disk hangs"),
             (false, false, true) => Some(ABSTAINS),
@@ -56,7 +56,7 @@ impl<L: LogView> Core<L> {
 
     /// The reason for refusing a vote to a candidate whose log ends at `last`.
     fn refusal_reason(&self, last: EntryId) -> &'static str {
-        if self.abstains || self.is_up_to_date(last) { ABSTAINS } else { LOG_OUTDATED }
+        if self.abstains() || self.is_up_to_date(last) { ABSTAINS } else { LOG_OUTDATED }
     }
 
     pub(super) fn on_vote(&mut self, from: NodeId, last: EntryId) {
@@ -65,7 +65,7 @@ impl<L: LogView> Core<L> {
             None => self.leader.is_none(),
         };
         self.on_vote_request_as_learner(last);
-        let granted = vote_is_available && !self.abstains && self.may_vote_for(last);
+        let granted = vote_is_available && self.may_vote_for(last);
         self.record_log_report(from, self.term, last);
         if granted {
             let ballot = Ballot { candidate: from, last, pre_vote: false };
@@ -150,9 +150,7 @@ impl<L: LogView> Core<L> {
             Slot::Present(term) if term == prev.term => return None,
             // The node may have acknowledged a different entry here and then lost it. The leader
             // must lower its match index and resend.
-            Slot::Present(_) if self.tail_lost_term().is_some() || self.maybe_lost.is_some() => {
-                (None, self.trusted_index() + 1)
-            }
+            Slot::Present(_) if self.restricted.is_some() => (None, self.trusted_index() + 1),
             Slot::Present(term) => {
                 let start = self.log.run_start(term, prev.index);
                 (Some(term), start)

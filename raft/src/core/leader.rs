@@ -29,7 +29,11 @@ const REMOVAL_HEARTBEATS: u32 = 4;
 #[derive(Debug)]
 pub(super) struct Leader {
     pub(super) peers: BTreeMap<NodeId, Peer>,
+    /// Ticks since the last periodic heartbeats. Heartbeats for reads do not reset it.
     heartbeat_elapsed: u32,
+    /// The peers that have not answered a heartbeat since then. Only the first answer can cause a
+    /// request to be sent again, so that reads do not multiply the requests to a stuck follower.
+    retry_due: BTreeSet<NodeId>,
     /// An entry of the leader's own term is committed, so its commit index is current.
     pub(super) committed_in_term: bool,
     pub(super) transfer: Option<Transfer>,
@@ -90,6 +94,7 @@ impl<L: LogView> Core<L> {
         self.role = Role::Leader(Box::new(Leader {
             peers,
             heartbeat_elapsed: 0,
+            retry_due: BTreeSet::new(),
             committed_in_term: false,
             transfer: None,
             sent_timeout_now: false,
@@ -141,6 +146,8 @@ impl<L: LogView> Core<L> {
         let Role::Leader(leader) = &mut self.role else { return };
         leader.heartbeat_elapsed += 1;
         if leader.heartbeat_elapsed >= self.config.heartbeat_ticks {
+            leader.heartbeat_elapsed = 0;
+            leader.retry_due = leader.peers.keys().copied().collect();
             self.send_heartbeats();
         }
     }
@@ -157,7 +164,6 @@ impl<L: LogView> Core<L> {
 
     fn send_heartbeats(&mut self) {
         let Role::Leader(leader) = &mut self.role else { return };
-        leader.heartbeat_elapsed = 0;
         if self.config.lease_drift_percent.is_some() {
             leader.reads.round += 1;
             leader.lease.sent(leader.reads.round, self.ticks, &self.config);
@@ -275,7 +281,7 @@ impl<L: LogView> Core<L> {
         let Some(peer) = leader.peers.get_mut(&from) else { return };
         peer.mark_active();
         peer.round = peer.round.max(round.min(leader.reads.round));
-        if peer.on_heartbeat_reply() {
+        if leader.retry_due.remove(&from) && peer.on_heartbeat_reply() {
             let before = peer.next - 1;
             if let Some(term) = self.log.term_at(before).present() {
                 let prev = EntryId::new(before, term);

@@ -6,13 +6,32 @@
 //! require a bound on the drift in
 //! [`Config::lease_drift_percent`](crate::Config::lease_drift_percent).
 //!
+//! The follower's side is the *promise*, which has its own timer. Only time ends it: no change of
+//! term, role or leader does, and a node that starts assumes that it has just made one. The caller
+//! must report the ticks that have passed before it passes on a message, or they would count
+//! against a promise that began after them.
+//!
 //! A leader that has sent `TimeoutNow` has no lease for the rest of its term, because in the
 //! resulting election followers vote even if they have just heard from the leader. A leader that
 //! missed ticks has no lease until the next round of heartbeats.
 
 use std::collections::VecDeque;
 
+use super::{Core, LogView, Role};
 use crate::config::Config;
+
+impl<L: LogView> Core<L> {
+    /// Promises not to help elect another leader for the minimum election timeout.
+    pub(super) fn renew_promise(&mut self) {
+        self.promised_until = self.ticks + u64::from(self.config.election_ticks_min);
+    }
+
+    /// Leader stickiness: a node that leads, or recently heard from a leader, ignores candidates.
+    pub(super) fn has_live_leader(&self) -> bool {
+        let leads = matches!(self.role, Role::Leader(_));
+        self.config.check_quorum && (leads || self.ticks < self.promised_until)
+    }
+}
 
 /// When each recent round of heartbeats was sent.
 #[derive(Debug, Default)]

@@ -130,27 +130,18 @@ impl<L: LogView> Overlay<L> {
         }
         let start = self.tail_start();
         let mut found = Vec::new();
-        let mut bytes = 0;
         if from < start {
             match self.base.entries(from..start, bytes_max) {
                 Slot::Present(entries) => found = entries,
                 other => return other,
             }
-            bytes = found.iter().map(entry_bytes).sum();
-            let next = found.last().map_or(from, |entry| entry.index() + 1);
-            if next < start {
-                return Slot::Present(found);
-            }
         }
-        let skip = usize::try_from(from.saturating_sub(start)).unwrap_or(usize::MAX);
-        for entry in self.tail.iter().skip(skip) {
-            bytes += entry_bytes(entry);
-            if bytes > bytes_max && !found.is_empty() {
-                break;
-            }
-            found.push(entry.clone());
-        }
-        Slot::Present(found)
+        let next = from + found.len() as u64;
+        let skip = next.checked_sub(start).and_then(|skip| usize::try_from(skip).ok());
+        let tail = self.tail.iter().skip(skip.unwrap_or(usize::MAX)).cloned();
+        // The base may have counted only the payloads.
+        let mut limit = SizeLimit::new(bytes_max);
+        Slot::Present(found.into_iter().chain(tail).take_while(|e| limit.admits(e)).collect())
     }
 
     /// First index in `low..=high` whose term is at least `term`; `high + 1` if there is none.
@@ -281,7 +272,28 @@ impl<L: LogView> Overlay<L> {
 }
 
 /// The size of an entry for the purpose of limits: its payload plus its maximum overhead in a
-/// batch, which is a row and, if the term changes, a new section.
+/// batch, which is a row and, if the term changes, a new section. A message adds less.
 pub(super) fn entry_bytes(entry: &Entry) -> u64 {
     entry.payload.len() as u64 + 56
+}
+
+/// Limits the entries in one message. Every sender counts with this, because a receiver's limits
+/// apply to whole messages and batches, and not only to the payloads in them.
+#[derive(Debug)]
+pub(crate) struct SizeLimit {
+    bytes_max: u64,
+    bytes: u64,
+}
+
+impl SizeLimit {
+    pub(crate) fn new(bytes_max: u64) -> Self {
+        Self { bytes_max, bytes: 0 }
+    }
+
+    /// Counts `entry`, and returns whether it fits. The first one always does.
+    pub(crate) fn admits(&mut self, entry: &Entry) -> bool {
+        let is_first = self.bytes == 0;
+        self.bytes += entry_bytes(entry);
+        is_first || self.bytes <= self.bytes_max
+    }
 }

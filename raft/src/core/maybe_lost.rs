@@ -17,28 +17,23 @@
 //! or a later term than the loss. Otherwise the sender could acknowledge an entry after reporting,
 //! and the old leader could commit it together with an acknowledgement that this node has lost.
 //!
-//! The state ends when the log durably matches the leader's last index, requested after the restart
-//! (see `lost_tail`), or durably holds a committed entry of a later term.
+//! `restriction` has the stricter rules for a known loss, and decides when the rule stops applying.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use hardlog::{EntryId, Index, Term};
 
-use super::{Core, LogView, Slot};
-use crate::{config::Mutation, message::NodeId};
+use super::{Core, LogView};
+use crate::message::NodeId;
 
-#[derive(Debug)]
-pub(super) struct MaybeLost {
-    /// The lowest index that may have been lost.
-    index: Index,
-    /// The term in which the log was opened. No lost acknowledgement is from a later term.
-    term: Term,
+/// What a restricted node knows when it decides on a vote.
+#[derive(Debug, Default)]
+pub(super) struct Election {
     /// Ticks left in the grace period, or `None` if it is unlimited.
     grace_left: Option<u64>,
     /// The full length of the grace period.
     grace_ticks: Option<u64>,
     reports: BTreeMap<NodeId, LogReport>,
-    progress: MatchProgress,
 }
 
 /// The end of another node's log, as that node reported it.
@@ -47,16 +42,6 @@ struct LogReport {
     durable_term: Term,
     last: EntryId,
     received_tick: u64,
-}
-
-/// Progress towards matching the log of the leader of one term.
-#[derive(Clone, Copy, Debug, Default)]
-struct MatchProgress {
-    term: Term,
-    /// The last index that the leader reported, once it has answered.
-    leader_last: Option<Index>,
-    /// The index up to which this log is known to match the leader's.
-    matched: Index,
 }
 
 /// A request for this node's vote.
@@ -79,22 +64,12 @@ pub(crate) struct RiskyVote {
 }
 
 impl<L: LogView> Core<L> {
-    /// Records at startup that entries from `index` on may have been lost.
-    pub(crate) fn set_maybe_lost(&mut self, index: Index, grace_ticks: Option<u64>) {
-        // Before its first term a node has acknowledged nothing.
-        self.maybe_lost = (self.term > 0).then(|| MaybeLost {
-            index,
-            term: self.term,
-            grace_left: grace_ticks,
-            grace_ticks,
-            reports: BTreeMap::new(),
-            progress: MatchProgress::default(),
-        });
-    }
-
-    /// The lowest index that may have been lost, until the node has recovered.
-    pub(crate) fn maybe_lost(&self) -> Option<Index> {
-        self.maybe_lost.as_ref().map(|loss| loss.index)
+    /// Limits the grace period of a restricted node. Call it at startup.
+    pub(crate) fn set_grace_period(&mut self, ticks: Option<u64>) {
+        if let Some(loss) = &mut self.restricted {
+            loss.election.grace_ticks = ticks;
+            loss.election.grace_left = ticks;
+        }
     }
 
     /// The most recent vote since startup that put committed entries at risk.
@@ -105,16 +80,18 @@ impl<L: LogView> Core<L> {
     // ---- voting
 
     pub(super) fn record_log_report(&mut self, from: NodeId, durable_term: Term, last: EntryId) {
-        let Some(loss) = &mut self.maybe_lost else { return };
-        if loss.reports.get(&from).is_none_or(|known| known.durable_term <= durable_term) {
-            loss.reports.insert(from, LogReport { durable_term, last, received_tick: self.ticks });
+        let Some(loss) = &mut self.restricted else { return };
+        if loss.election.reports.get(&from).is_none_or(|known| known.durable_term <= durable_term) {
+            loss.election
+                .reports
+                .insert(from, LogReport { durable_term, last, received_tick: self.ticks });
         }
     }
 
     /// The other nodes that may have formed a quorum with this one for an entry that it lost.
     pub(super) fn possible_holders(&self) -> BTreeSet<NodeId> {
         let mut holders = BTreeSet::new();
-        let Some(loss) = self.maybe_lost.as_ref().filter(|_| !self.voters().is_empty()) else {
+        let Some(loss) = self.restricted.as_ref().filter(|_| !self.voters().is_empty()) else {
             return holders;
         };
         for configuration in self.configurations().iter().rev() {
@@ -134,8 +111,8 @@ impl<L: LogView> Core<L> {
     /// the loss always counts. Any other must be recent for a pre-vote, and from at least the
     /// current term for a vote (see the module's invariant).
     fn reported_last(&self, voter: NodeId, pre_vote: bool) -> Option<EntryId> {
-        let loss = self.maybe_lost.as_ref()?;
-        let report = loss.reports.get(&voter)?;
+        let loss = self.restricted.as_ref()?;
+        let report = loss.election.reports.get(&voter)?;
         let applies_now = match pre_vote {
             true => self.is_recent(report.received_tick),
             false => report.durable_term >= self.term,
@@ -145,7 +122,7 @@ impl<L: LogView> Core<L> {
 
     /// The voters that may hold a committed entry which both this node and the candidate lack.
     fn unconfirmed_voters(&self, ballot: Ballot) -> BTreeSet<NodeId> {
-        if self.maybe_lost.as_ref().is_none_or(|loss| ballot.last.term > loss.term) {
+        if self.restricted.as_ref().is_none_or(|loss| ballot.last.term > loss.term) {
             return BTreeSet::new();
         }
         let no_newer = |id: EntryId| (id.term, id.index) <= (ballot.last.term, ballot.last.index);
@@ -167,9 +144,9 @@ impl<L: LogView> Core<L> {
     /// Records the entries that a vote for this candidate puts at risk, if any.
     pub(super) fn record_risk(&mut self, ballot: Ballot) {
         let voters = self.unconfirmed_voters(ballot);
-        if let Some(index) = self.maybe_lost().filter(|_| !voters.is_empty()) {
+        if !voters.is_empty() {
             let (term, candidate) = (self.term, ballot.candidate);
-            let first_index = index.max(self.commit + 1);
+            let first_index = self.maybe_lost().unwrap_or(0).max(self.commit + 1);
             self.risky_vote = Some(RiskyVote { term, candidate, first_index, voters });
         }
     }
@@ -178,7 +155,7 @@ impl<L: LogView> Core<L> {
 
     /// The voters that have not reported or, if all have, those with a newer log than this node's.
     pub(super) fn awaited_voters(&self) -> BTreeSet<NodeId> {
-        if self.grace_is_over() || !self.is_leaderless() {
+        if self.grace_is_over() || !self.is_leaderless() || self.abstains() {
             return BTreeSet::new();
         }
         let own = Ballot { candidate: self.id, last: self.log.last_id(), pre_vote: true };
@@ -189,80 +166,21 @@ impl<L: LogView> Core<L> {
     }
 
     fn grace_is_over(&self) -> bool {
-        self.maybe_lost.as_ref().is_none_or(|loss| loss.grace_left == Some(0))
+        self.restricted.as_ref().is_none_or(|loss| loss.election.grace_left == Some(0))
             || self.operator_ended_grace()
     }
 
     /// Ticks until the grace period expires, if it is limited and running.
     pub(super) fn grace_left(&self) -> Option<u64> {
-        self.maybe_lost.as_ref()?.grace_left.filter(|_| self.majority_is_leaderless())
+        self.restricted.as_ref()?.election.grace_left.filter(|_| self.majority_is_leaderless())
     }
 
     /// Advances the grace period, which restarts whenever there is a leader or no majority.
     pub(super) fn tick_grace(&mut self) {
-        let is_running = self.maybe_lost.is_some() && self.majority_is_leaderless();
-        let Some(loss) = &mut self.maybe_lost else { return };
-        let left = loss.grace_left.map(|ticks| ticks.saturating_sub(1));
-        loss.grace_left = if is_running { left } else { loss.grace_ticks };
+        let is_running = self.restricted.is_some() && self.majority_is_leaderless();
+        let Some(loss) = &mut self.restricted else { return };
+        let left = loss.election.grace_left.map(|ticks| ticks.saturating_sub(1));
+        loss.election.grace_left = if is_running { left } else { loss.election.grace_ticks };
         self.recount();
-    }
-
-    // ---- recovery
-
-    /// The progress in the current term, or `None` if the node does not have `maybe_lost`.
-    fn progress(&self) -> Option<MatchProgress> {
-        let known = self.maybe_lost.as_ref()?.progress;
-        let fresh = MatchProgress { term: self.term, ..MatchProgress::default() };
-        Some(if known.term == self.term { known } else { fresh })
-    }
-
-    fn update_progress(&mut self, update: impl FnOnce(&mut MatchProgress)) {
-        if let (Some(mut progress), Some(loss)) = (self.progress(), &mut self.maybe_lost) {
-            update(&mut progress);
-            loss.progress = progress;
-        }
-    }
-
-    /// Whether the current leader has yet to be asked for its last index.
-    pub(crate) fn needs_leader_last(&self) -> bool {
-        self.progress().is_some_and(|progress| progress.leader_last.is_none())
-    }
-
-    pub(super) fn record_leader_last(&mut self, last: Index) {
-        self.update_progress(|known| known.leader_last = known.leader_last.or(Some(last)));
-    }
-
-    pub(super) fn record_match(&mut self, matched: Index) {
-        self.update_progress(|known| known.matched = known.matched.max(matched));
-    }
-
-    /// Forgets the progress towards matching the leader's log, because entries that matched were
-    /// never written.
-    pub(super) fn restart_handshake(&mut self) {
-        self.update_progress(|known| *known = MatchProgress::default());
-    }
-
-    /// With `maybe_lost`, the index up to which the log is known to equal the leader's. A lost
-    /// write may have replaced later entries, so a heartbeat must not commit them.
-    pub(super) fn verified_index(&self) -> Option<Index> {
-        self.progress().map(|progress| progress.matched.max(self.commit))
-    }
-
-    /// Clears `maybe_lost` if the durable log has everything that this node may have acknowledged.
-    pub(super) fn check_recovered(&mut self) {
-        let (Some(loss), Some(progress)) = (&self.maybe_lost, self.progress()) else { return };
-        let durable = self.saves.durable_index();
-        let verified = progress.matched.max(self.commit).min(durable);
-        let target = match self.config.has(Mutation::LossClearedAtCommit) {
-            true => self.leader.map(|_| self.commit),
-            false => progress.leader_last,
-        };
-        let committed = self.log.term_at(self.commit.min(durable));
-        let later_term = matches!(committed, Slot::Present(term) if term > loss.term);
-        // An older leader could still replace the matching entries if the term were forgotten.
-        let matches = target.is_some_and(|last| verified >= last) && self.term_is_durable();
-        if matches || later_term {
-            self.maybe_lost = None;
-        }
     }
 }

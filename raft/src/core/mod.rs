@@ -34,12 +34,12 @@ mod follower;
 mod leader;
 mod lease;
 mod log_view;
-mod lost_tail;
 mod maybe_lost;
 mod peer_state;
 pub mod progress;
 mod reconfigure;
 mod refused;
+mod restriction;
 mod rng;
 mod saves;
 mod slow_disk;
@@ -56,9 +56,9 @@ use self::{
     faulty::FaultyEntries,
     leader::Leader,
     log_view::Overlay,
-    lost_tail::LostTail,
-    maybe_lost::{MaybeLost, RiskyVote},
+    maybe_lost::RiskyVote,
     peer_state::PeerStates,
+    restriction::Restricted,
     saves::Saves,
     slow_disk::SlowDisk,
     trace_events::{EventBuffer, LEADER_ALIVE, OLDER_TERM},
@@ -68,7 +68,7 @@ pub use self::{
     log_view::{LogView, Slot},
     refused::{Refused, Violation},
 };
-pub(crate) use self::{peer_state::PeerState, rng::Rng};
+pub(crate) use self::{log_view::SizeLimit, peer_state::PeerState, rng::Rng};
 // The `pub use` below preserves the released paths of items that have moved.
 use crate::{
     config::{Config, Mutation},
@@ -109,8 +109,8 @@ pub struct Core<L> {
     ticks: u64,
     election_elapsed: u32,
     election_timeout: u32,
-    /// The node may have lost acknowledged entries, and does not vote until it has caught up.
-    abstains: bool,
+    /// The tick until which this node helps to elect no other leader: see `lease`.
+    promised_until: u64,
     /// The remaining ticks for which this node does not campaign.
     pause_ticks: u32,
     /// The highest term of a candidate that was ignored as a non-voter with an outdated log. Other
@@ -125,8 +125,8 @@ pub struct Core<L> {
     rng: Rng,
     saves: Saves,
     faulty: FaultyEntries,
-    lost_tail: LostTail,
-    maybe_lost: Option<MaybeLost>,
+    /// Set while the node may be missing entries that it acknowledged.
+    restricted: Option<Restricted>,
     risky_vote: Option<RiskyVote>,
     peers: PeerStates,
     slow_disk: SlowDisk,
@@ -171,6 +171,23 @@ impl<L: LogView> Core<L> {
         log: L,
         saved: (HardState, Vec<Configuration>),
     ) -> Self {
+        let mut past_members: Vec<_> = identity.voters.iter().collect();
+        // Nothing tells whether a node that its configuration leaves out was removed or is still
+        // joining. Assume the former.
+        if saved.1.first().is_some_and(|committed| !committed.membership.is_empty()) {
+            past_members.push(identity.id);
+        }
+        Self::with_past_members(identity, config, log, saved, &past_members)
+    }
+
+    /// As [`Core::restored`], with the members of the committed configurations so far.
+    pub(crate) fn with_past_members(
+        identity: Identity,
+        config: Config,
+        log: L,
+        saved: (HardState, Vec<Configuration>),
+        past_members: &[NodeId],
+    ) -> Self {
         config.check().expect("the caller checked the configuration");
         let (saved, mut configurations) = saved;
         if configurations.is_empty() {
@@ -182,7 +199,7 @@ impl<L: LogView> Core<L> {
         let commit = saved.commit.max(log.first_index().saturating_sub(1)).min(log.last_index());
         let mut core = Self {
             id: identity.id,
-            configurations: Configurations::new(configurations),
+            configurations: Configurations::new(configurations, past_members),
             term: saved.term,
             vote: saved.vote,
             commit,
@@ -191,16 +208,15 @@ impl<L: LogView> Core<L> {
             ticks: 0,
             election_elapsed: 0,
             election_timeout: 0,
+            promised_until: 0,
             pause_ticks: 0,
             ignored_term: 0,
             stale_elections: 0,
             asked_to_vote: false,
-            abstains: false,
             rng: Rng::new(identity.seed),
             saves: Saves::new(saved, log.last_index()),
             faulty: FaultyEntries::default(),
-            lost_tail: LostTail::default(),
-            maybe_lost: None,
+            restricted: None,
             risky_vote: None,
             peers: PeerStates::default(),
             slow_disk: SlowDisk::default(),
@@ -212,6 +228,9 @@ impl<L: LogView> Core<L> {
         };
         core.configurations.committed(commit);
         core.restart_election_timer();
+        if core.config.lease_drift_percent.is_some() {
+            core.renew_promise();
+        }
         core
     }
 
@@ -267,14 +286,16 @@ impl<L: LogView> Core<L> {
             }
             return;
         }
+        let is_open_election = term > self.term || term == self.term && self.leader.is_none();
+        let is_ordinary_vote = matches!(message.body, Body::Vote { transfer: false, .. });
+        if is_ordinary_vote && is_open_election && self.has_live_leader() {
+            self.record_ignored_vote(&message, LEADER_ALIVE);
+            return;
+        }
         if term > self.term {
             match message.body {
                 // Pre-votes carry a term that has not started yet, so it is not adopted.
                 Body::PreVote { .. } | Body::PreVoteReply { granted: true } => {}
-                Body::Vote { transfer: false, .. } if self.has_live_leader() => {
-                    self.record_ignored_vote(&message, LEADER_ALIVE);
-                    return;
-                }
                 ref body => {
                     if matches!(body, Body::VoteReply { granted: false }) {
                         self.record_stale_election();
@@ -337,7 +358,7 @@ impl<L: LogView> Core<L> {
             Role::Leader(_) => self.advance_commit(),
             Role::Follower | Role::PreCandidate(_) => {}
         }
-        self.check_recovered();
+        self.check_caught_up();
     }
 
     /// Reports that the recovered log is not durable yet, as the disk is full. It is treated as
@@ -531,6 +552,7 @@ impl<L: LogView> Core<L> {
             return false;
         }
         self.become_follower(self.term, Some(from), "it leads");
+        self.renew_promise();
         true
     }
 

@@ -131,7 +131,7 @@ impl<L: LogView> Core<L> {
         let leaderless = self.is_leaderless();
         let mut asked = BTreeSet::new();
         if self.ticks.is_multiple_of(self.config.heartbeat_ticks.into()) {
-            if leaderless && self.maybe_lost.is_some() {
+            if leaderless && self.restricted.is_some() {
                 asked = self.possible_holders();
                 asked.extend(self.peers.leaderless.keys());
             } else if !leaderless && self.leader_commit().is_none() {

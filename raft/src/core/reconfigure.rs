@@ -159,11 +159,24 @@ impl<L: LogView> Core<L> {
 
     // ---- membership, as a follower
 
-    /// Whether the newest configuration is committed and does not include this node.
+    /// Whether this node was a member, and the newest configuration is committed and does not
+    /// include it.
     pub fn is_removed(&self) -> bool {
         let [committed] = self.configurations() else { return false };
         let membership = &committed.membership;
-        !membership.is_empty() && !membership.contains(self.id)
+        !membership.is_empty() && !membership.contains(self.id) && self.has_been_member(self.id)
+    }
+
+    /// Whether `id` is a member of a current configuration, or was one of an earlier one.
+    pub(crate) fn has_been_member(&self, id: NodeId) -> bool {
+        let is_member = self.configurations().iter().any(|c| c.membership.contains(id));
+        is_member || self.past_members().contains(&id)
+    }
+
+    /// The members of the committed configurations so far, including the current members. The list
+    /// changes only together with [`Core::configurations`], and must be stored with them.
+    pub(crate) fn past_members(&self) -> &[NodeId] {
+        self.configurations.past_members()
     }
 
     /// Whether this node was removed by an entry after index `commit`.

@@ -184,7 +184,7 @@ impl<L: LogView> Core<L> {
         let last_unchanged = self.log.abandon().unwrap_or(0);
         self.configurations.abandon();
         self.faulty.abandon();
-        self.restart_handshake();
+        self.forget_match_progress();
         self.saves.truncated(self.log.last_index() + 1);
         // The discarded changes began after `last_unchanged`, so the log no longer holds the
         // committed entries after that index.

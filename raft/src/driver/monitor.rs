@@ -12,7 +12,7 @@ use hardlog::{Index, Term};
 use super::Driver;
 use crate::{
     message::NodeId,
-    status::{ElectionWait, Status, StatusCell},
+    status::{ElectionWait, Standing, Status, StatusCell, VotingRestriction},
 };
 
 /// Election timeouts by which a node may trail the leader's commit index.
@@ -55,8 +55,17 @@ impl Monitor {
 }
 
 impl Driver {
-    /// Fills in the fields of the status that describe possible loss, lag and disk speed.
+    /// Fills in the fields of the status that describe damage, possible loss, lag and disk speed.
     pub(crate) fn publish(&self, status: &mut Status) {
+        let repair = self.repair_status();
+        status.lacks = repair.faulty_count;
+        status.waits_for = repair.waits_for.map(|id| id.index);
+        status.voting_restriction = self.core.restriction().map(|known| known.reason);
+        status.standing = match status.voting_restriction {
+            Some(reason) if reason > VotingRestriction::MaybeLost => Standing::Forgetful,
+            _ if repair.faulty_count > 0 => Standing::Lacks,
+            _ => Standing::Whole,
+        };
         status.maybe_lost = self.core.maybe_lost();
         status.election_wait = self.election_wait();
         status.at_risk_from = self.core.risky_vote().map(|vote| vote.first_index);

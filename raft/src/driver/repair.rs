@@ -4,22 +4,19 @@
 //! - If the peers have trimmed an entry, their snapshot is fetched instead, provided that this log
 //!   holds the snapshot's last entry.
 //! - If no peer supplies an entry that is already applied, a local snapshot replaces it.
-//! - A node with a lost tail asks the leader for its last index.
+//! - A node with a voting restriction asks the leader for its last index.
 //!
 //! [`RepairClient`] decides which peer to ask, and the core restricts what a node with faulty
 //! entries may do. This module writes nothing itself: refills are part of the next save.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use hardlog::{EntryId, Index, Lack, SnapshotMark};
 
 use super::{Driver, Output};
 use crate::{
     core::Slot,
+    error::Error,
     message::{NodeId, SnapshotChunk},
     metrics,
     repair::{
@@ -77,8 +74,6 @@ pub(crate) struct RepairStatus {
     pub(crate) faulty_count: u64,
     /// The first and last faulty index.
     pub(crate) range: Option<(Index, Index)>,
-    /// The log has a lost tail and has not caught up yet.
-    pub(crate) tail_lost: bool,
     /// The first entry that no peer can supply.
     pub(crate) waits_for: Option<EntryId>,
 }
@@ -109,16 +104,24 @@ impl RepairState {
 impl Driver {
     /// Summarizes the data that the node is missing.
     pub(crate) fn repair_status(&self) -> RepairStatus {
-        let tail_lost = self.core.tail_lost_term().is_some();
-        let Some(state) = &self.repair else {
-            return RepairStatus { tail_lost, ..RepairStatus::default() };
-        };
+        let Some(state) = &self.repair else { return RepairStatus::default() };
         let (first, last) = (state.faulty.first(), state.faulty.last());
         RepairStatus {
             faulty_count: state.faulty.len() as u64,
             range: first.zip(last).map(|(first, last)| (first.id.index, last.id.index)),
-            tail_lost,
             waits_for: state.client.waits_for(),
+        }
+    }
+
+    /// Fails if the state machine needs a faulty entry and no other member could supply it.
+    pub(super) fn check_repairable(&self) -> Result<(), Error> {
+        let Some(state) = &self.repair else { return Ok(()) };
+        let last = state.faulty.last().map(|faulty| faulty.id.index);
+        let Some(index) = last.filter(|index| state.is_unapplied(*index)) else { return Ok(()) };
+        let mut configurations = self.core.configurations().iter();
+        match configurations.all(|c| c.membership.members().keys().eq([&self.core.id()])) {
+            true => self.log.at(index).map(drop).map_err(Error::Log),
+            false => Ok(()),
         }
     }
 
@@ -197,7 +200,7 @@ impl Driver {
             return;
         }
         let mut goals = Vec::new();
-        if (self.core.tail_lost_term().is_some() || self.core.needs_leader_last())
+        if self.core.needs_leader_last()
             && let Some(leader) = self.core.leader()
         {
             let request =
@@ -311,23 +314,19 @@ impl Driver {
     }
 
     /// Handles a peer's complete snapshot whose entries the log already holds. If it covers an
-    /// unapplied faulty entry, it replaces the log up to its index.
-    pub(super) fn adopt_repair_snapshot(&mut self, mark: SnapshotMark, out: &mut Output) {
+    /// unapplied faulty entry, the next batch marks it and trims the log past that entry.
+    pub(super) fn mark_repair_snapshot(&mut self, mark: SnapshotMark) {
+        let marked = self.snapshot_index();
         let Some(state) = &mut self.repair else { return };
         state.fetch = None;
         let covers = |index| state.is_unapplied(index) && index <= mark.id.index;
-        let marked = self.log.snapshot_mark().map_or(0, |mark| mark.id.index);
         let covers_faulty = state.faulty.iter().any(|wanted| covers(wanted.id.index));
-        if !covers_faulty || marked >= mark.id.index || self.restore.is_some() {
-            return;
+        let newest = self.log.snapshot_mark().map_or(0, |newest| newest.id.index);
+        if covers_faulty && marked < mark.id.index && newest <= mark.id.index {
+            self.corrupt_snapshot = None;
+            self.unmarked_snapshot = Some(mark);
+            self.trace_snapshot("installed", mark.id);
         }
-        // The applier can skip the faulty entry now. The snapshot holds only committed entries, so
-        // it is safe to restore it before its mark is written.
-        self.installed.store(mark.id.index, Ordering::Release);
-        self.unmarked_snapshot = Some(mark);
-        self.dispatched = mark.id.index;
-        self.trace_snapshot("installed", mark.id);
-        out.apply.push(ApplyTask::Restore(mark.id));
     }
 
     /// If no peer supplies a faulty entry that is already applied, takes a snapshot and trims the
@@ -347,7 +346,7 @@ impl Driver {
         {
             return;
         }
-        if self.log.snapshot_mark().is_some_and(|mark| mark.id.index >= last_faulty) {
+        if self.snapshot_index() >= last_faulty {
             self.trim_to_snapshot();
         } else {
             out.apply.push(ApplyTask::Snapshot);

@@ -1,43 +1,43 @@
-//! Persists the `maybe_lost` state, and asks the leader for the index that ends it.
-//!
-//! The log clears its own flag when it is trimmed or reset past the lowest index that may be lost.
-//! Later entries may still be missing then, so the driver copies the flag to a metadata slot, at
-//! the latest in the batch that trims. The core implements the election rule.
+//! Keeps the stored voting restriction equal to the core's, and asks the leader for the index that
+//! ends it.
 
 use hardlog::Batch;
 
 use super::{Driver, Output};
-use crate::{boot, repair::RepairRequest};
+use crate::{
+    repair::RepairRequest,
+    restriction::{self, Restriction},
+};
 
 impl Driver {
-    /// Passes the state in which the log was opened to the core.
-    pub(super) fn restore_maybe_lost(&mut self) {
-        let Some(index) = boot::maybe_lost(&self.log) else { return };
+    /// Passes the policy's grace period to the core.
+    pub(super) fn start_grace_period(&mut self) {
         let tick = self.core.config().tick.as_nanos();
         let grace = self.policy.maybe_lost_grace.map(|grace| grace.as_nanos().div_ceil(tick));
-        self.core.set_maybe_lost(index, grace.and_then(|ticks| u64::try_from(ticks).ok()));
-        self.maybe_lost_is_stored = true;
+        self.core.set_grace_period(grace.and_then(|ticks| u64::try_from(ticks).ok()));
     }
 
-    /// Adds to `batch` whatever makes the stored state agree with the core's.
-    pub(super) fn put_maybe_lost(&self, batch: &mut Batch) {
-        if self.core.maybe_lost().is_some() {
-            if !batch.is_empty() {
-                boot::keep_maybe_lost(batch, &self.log);
+    /// Adds to `batch` whatever makes the stored restriction agree with the core's.
+    pub(super) fn put_restriction(&self, batch: &mut Batch) {
+        match self.core.restriction() {
+            Some(restriction) if !batch.is_empty() => restriction.store(batch, &self.log),
+            // DURABILITY: the core ends a restriction only after the entries that justify it are
+            // durable, so these promise slots may safely survive without the rest of their batch.
+            None if self.restriction_is_stored
+                && (self.full_ticks.is_none() || !batch.is_empty()) =>
+            {
+                restriction::clear(batch, &self.log);
             }
-        } else if self.maybe_lost_is_stored && (self.full_ticks.is_none() || !batch.is_empty()) {
-            // DURABILITY: the core ends the state only after the entries that justify it are
-            // durable, so this promise slot may safely survive without the rest of its batch.
-            boot::clear_maybe_lost(batch, &self.log);
+            Some(_) | None => {}
         }
     }
 
-    /// Returns whether the batch that was just written cleared the stored state.
-    pub(super) fn cleared_maybe_lost(&mut self) -> bool {
-        let cleared = self.maybe_lost_is_stored && boot::maybe_lost(&self.log).is_none();
+    /// Returns whether the batch that was just written cleared the stored restriction.
+    pub(super) fn cleared_restriction(&mut self) -> bool {
+        let cleared = self.restriction_is_stored && Restriction::of(&self.log).is_none();
         if cleared {
-            tracing::info!("cleared maybe_lost: the log is up to date and the node votes normally");
-            self.maybe_lost_is_stored = false;
+            tracing::info!("the node has caught up and votes normally");
+            self.restriction_is_stored = false;
         }
         cleared
     }

@@ -1,19 +1,12 @@
-//! Writes each save to the log as one batch, and handles trims, full disks and recovery from loss.
+//! Writes each save to the log as one batch, and handles trims and full disks.
 
-use std::sync::{Arc, PoisonError, atomic::Ordering};
+use std::sync::{Arc, PoisonError};
 
 use hardlog::{Batch, Class, Error as LogError, Index, SnapshotMark, Ticket};
 
 use super::{Driver, Output};
 use crate::{
-    boot,
-    core::Slot,
-    durable::{Durable, SaveNumber},
-    error::Error,
-    ready::Save,
-    rollback,
-    tasks::ApplyTask,
-    trace::What,
+    boot, durable::SaveNumber, error::Error, ready::Save, rollback, tasks::ApplyTask, trace::What,
 };
 
 /// The interval between snapshot attempts on a full disk.
@@ -34,7 +27,6 @@ impl Driver {
         let replaces = save.as_ref().is_some_and(replaces);
         let batch = self.batch(save);
         if batch.is_empty() {
-            self.record_tail_recovery(self.log.written());
             return Ok(());
         }
         match self.log.try_write(&batch) {
@@ -76,8 +68,6 @@ impl Driver {
             }
             if let Some(id) = save.reset {
                 batch.reset(id.index + 1, Some(id));
-                // The applier may find its next entries gone as soon as the batch is written.
-                self.installed.store(id.index, Ordering::Release);
             }
             if let Some(from) = save.truncate_from {
                 batch.truncate_from(from);
@@ -90,6 +80,7 @@ impl Driver {
             }
             if let Some(configurations) = save.configurations {
                 boot::put_configurations(&mut batch, &configurations);
+                boot::put_past_members(&mut batch, self.core.past_members());
             }
             if save.reset.is_some() {
                 let mark = self.install.expect("the core resets only what is installed");
@@ -109,9 +100,6 @@ impl Driver {
         if saves || self.seen_peers_dirty || self.full_ticks.is_none() {
             self.put_counters(&mut batch, saves);
         }
-        if self.has_recovered_from_loss() {
-            boot::put_caught_up(&mut batch);
-        }
         if let Some(mark) = self.due_mark() {
             batch.snapshot_mark(mark);
             let to = self.trim_to(mark.id.index);
@@ -119,7 +107,7 @@ impl Driver {
                 batch.trim_before(to);
             }
         }
-        self.put_maybe_lost(&mut batch);
+        self.put_restriction(&mut batch);
         batch
     }
 
@@ -130,27 +118,10 @@ impl Driver {
         }
     }
 
-    /// Whether the node has recovered from a loss of entries. The log must durably hold everything
-    /// that its leader had, or a committed entry of a later term than the one it was opened in.
-    ///
-    /// Terms are never lost, so everything that this node acknowledged was from that term or an
-    /// earlier one. Whatever of it was committed precedes every entry of a later term (Leader
-    /// Completeness), and a matching entry implies that all earlier ones match (Log Matching). An
-    /// entry of the same term proves nothing, because its leader may have counted the lost entries.
-    fn has_recovered_from_loss(&self) -> bool {
-        let Some(opened_in) = self.loss_term else { return false };
-        // DURABILITY: a power cut may keep a promise slot but lose the entries of its batch.
-        let matches_leader =
-            self.tail_recovered_at.is_some_and(|ticket| self.log.durable() >= ticket);
-        matches_leader
-            || matches!(self.core.term_at(self.apply_to), Slot::Present(term) if term > opened_in)
-    }
-
-    /// Remembers `ticket`, which covers all of the core's entries, if it completes a lost tail.
-    fn record_tail_recovery(&mut self, ticket: Ticket) {
-        if self.core.tail_lost_term().is_none() && boot::tail_lost_term(&self.log).is_some() {
-            self.tail_recovered_at.get_or_insert(ticket);
-        }
+    /// The index of the marked snapshot, or 0 if there is none that a restart could use.
+    pub(super) fn snapshot_index(&self) -> Index {
+        let marked = self.log.snapshot_mark().map(|mark| mark.id);
+        marked.filter(|id| Some(*id) != self.corrupt_snapshot).map_or(0, |id| id.index)
     }
 
     /// The pending snapshot mark, if it may be written now. It must not be ahead of the commit
@@ -177,7 +148,7 @@ impl Driver {
     pub(super) fn free_disk_space(&mut self, out: &mut Output) {
         let Some(ticks) = self.full_ticks else { return };
         self.full_ticks = Some(ticks.saturating_add(1));
-        let marked = self.log.snapshot_mark().map_or(0, |mark| mark.id.index);
+        let marked = self.snapshot_index();
         if ticks.is_multiple_of(SNAPSHOT_RETRY_TICKS) && self.dispatched > marked {
             out.apply.push(ApplyTask::Snapshot);
         }
@@ -187,7 +158,7 @@ impl Driver {
     /// Trims the entries that the marked snapshot covers and that need not be retained. Returns
     /// false if the log did not accept the trim.
     pub(super) fn trim_to_snapshot(&mut self) -> bool {
-        let marked = self.log.snapshot_mark().map_or(0, |mark| mark.id.index);
+        let marked = self.snapshot_index();
         let (first, to) = (self.log.first_log_index(), self.trim_to(marked));
         if marked == 0 || to <= first || self.due_mark().is_some() {
             return true;
@@ -195,7 +166,7 @@ impl Driver {
         // Use a separate batch, because one with entries might not fit on a full disk.
         let mut batch = Batch::new();
         batch.trim_before(to);
-        boot::keep_maybe_lost(&mut batch, &self.log);
+        self.put_restriction(&mut batch);
         let mut events = self.write_events(None);
         events.push(What::TrimPrefix { first: to });
         match self.log.try_write(&batch) {
@@ -218,6 +189,8 @@ impl Driver {
             return;
         }
         self.sizes.trim(new_first);
+        // The log would reject the refill of an entry that it no longer has.
+        self.refresh_faulty_entries();
         if self.full_ticks.is_some() {
             tracing::info!(
                 first = new_first,
@@ -237,15 +210,9 @@ impl Driver {
         // engine deletes no file before the mark that allows it is durable.
         self.unmarked_snapshot =
             self.unmarked_snapshot.filter(|mark| mark.id.index > self.core.commit());
-        self.record_tail_recovery(ticket);
-        if self.abstains && !boot::abstains(&self.log) {
-            tracing::info!("the node has caught up and votes again");
-            (self.abstains, self.loss_term) = (false, None);
-            self.restore_loss();
-        }
-        if self.cleared_maybe_lost() {
+        if self.cleared_restriction() {
             // DURABILITY: safety does not need this sync, but without it the next restart could
-            // find the flag again and delay an election.
+            // find the restriction again and delay an election.
             self.request_sync(ticket);
         }
         if std::mem::take(&mut self.seen_peers_dirty) {
@@ -267,7 +234,7 @@ impl Driver {
         self.core.saved(number);
         self.on_refilled(&refilled);
         if let Some(mark) = self.install.take() {
-            self.restore = Some((number, mark));
+            self.trace_snapshot("installed", mark.id);
         }
         self.request_sync(ticket);
     }
@@ -289,7 +256,7 @@ impl Driver {
     pub(super) fn check_sync(&mut self) -> Result<(), Error> {
         let failure = self.sync_failure.lock().unwrap_or_else(PoisonError::into_inner).take();
         match failure {
-            None => Ok(()),
+            None => self.syncer.check_usable().map_err(Error::Log),
             Some(error @ LogError::Full { .. }) => {
                 tracing::warn!(%error, "a sync failed because the disk is full; will retry");
                 self.retry_sync = true;
@@ -303,21 +270,9 @@ impl Driver {
     fn abandon_save(&mut self, save_number: Option<SaveNumber>, why: &'static str) {
         let Some(number) = save_number else { return };
         self.core.abandon_unsaved(why);
-        // The discarded changes may have made up for a loss, or replaced faulty entries.
-        self.restore_loss();
+        // The discarded changes may have replaced faulty entries.
         self.refresh_faulty_entries();
         self.deferred_replies.retain(|promise| promise.needs() < number);
         self.install = None;
-    }
-
-    /// Restores an installed snapshot to the state machine once its mark is durable.
-    pub(super) fn finish_install(&mut self, proof: Durable, out: &mut Output) {
-        let Some((number, mark)) = self.restore else { return };
-        if number <= proof.number() {
-            self.restore = None;
-            self.dispatched = mark.id.index;
-            self.trace_snapshot("installed", mark.id);
-            out.apply.push(ApplyTask::Restore(mark.id));
-        }
     }
 }

@@ -26,6 +26,10 @@ use crate::{
 ///
 /// Requests come in two forms: with a callback, or as a future (the `_async` methods). A panic in a
 /// callback is caught and logged, and the node continues.
+///
+/// A callback normally runs on one of the node's threads. If a request fails at once with `Busy` or
+/// `Stopped`, it runs on the caller's thread, before the method returns. A caller must therefore
+/// not hold a lock that the callback takes.
 #[derive(Clone)]
 pub struct Handle {
     pub(super) inbox: Arc<Inbox>,
@@ -60,7 +64,7 @@ impl Handle {
     /// after the command is durable on a majority and applied on this node.
     ///
     /// `done` runs on one of the node's threads and must be quick, because it delays other
-    /// requests.
+    /// requests. It may also run before this call returns: see [`Handle`].
     pub fn propose(
         &self,
         data: Bytes,

@@ -18,6 +18,8 @@ use crate::{
     message::NodeId,
     metrics,
     repair::{LogRepair, logging},
+    restriction,
+    status::VotingRestriction,
 };
 
 /// The result of [`RecoveryMode::repair_log`].
@@ -56,14 +58,13 @@ impl RecoveryMode {
             let Some((from, request, response)) = answer else { return Ok(RepairOutcome::Stopped) };
             repair.on_response(&mut damaged, from, &request, response).map_err(Error::Log)?;
         }
-        // The lost tail must be recorded atomically with the segment that drops it.
         let tail_lost_term = damaged.lost_end().then(|| damaged.hard_state().term);
         let mut slots = boot::slots_after_repair(tail_lost_term);
         slots.extend(refused_by.map(identity::rejected_slot));
         match damaged.mend(&slots) {
             // Participating could resurrect entries that the cluster has overwritten.
             Ok((mut log, _)) if !repair.is_applied_to(&log) => {
-                boot::mark_vote_in_doubt(&mut log)?;
+                restriction::record(&mut log, VotingRestriction::LostVote)?;
                 tracing::error!("the repaired log does not hold the entries fetched from peers");
                 Err(Error::VoteInDoubt)
             }

@@ -16,11 +16,12 @@ use hardlog::Index;
 
 use super::{NodeConfig, Runner, relocation};
 use crate::{
-    core::{Change, Configuration, Membership, RoleName},
+    core::{Change, Configuration, Membership, Refused, RoleName},
+    driver::admin::AdminRequest,
     error::Error,
     member::{ABOUT_MAX, Member},
     message::NodeId,
-    transport::{Endpoint, Host, Notice},
+    transport::{Admission, Endpoint, Host, Notice},
 };
 
 /// Optional information about the nodes, including this one, beyond [`NodeConfig::peers`].
@@ -71,10 +72,10 @@ pub(super) struct Peers {
     last_index_at_start: Index,
     /// The configurations from which the transport's endpoints were last computed.
     configured: Vec<Configuration>,
-    /// Removed members that this leader is still informing of their removal.
-    leaving: BTreeSet<NodeId>,
-    /// The members of every configuration that this node has seen, including the initial one.
-    were_members: BTreeSet<NodeId>,
+    /// The removed members that were still connected then.
+    departing: BTreeSet<NodeId>,
+    /// The membership at the node's first start.
+    founders: Membership,
     /// The last known endpoints of every node, including former members.
     known: BTreeMap<NodeId, Vec<Endpoint>>,
     /// The record that each node, including this one, has announced.
@@ -109,8 +110,8 @@ impl Peers {
             confirmed_at: None,
             last_index_at_start: last,
             configured: Vec::new(),
-            leaving: BTreeSet::new(),
-            were_members: first.members().keys().copied().collect(),
+            departing: BTreeSet::new(),
+            founders: first.clone(),
             known: BTreeMap::new(),
             announced: BTreeMap::from([(config.id, contacts.member(config, config.id))]),
             endpoints_stale: false,
@@ -120,13 +121,6 @@ impl Peers {
             silent: None,
             ticks_since_broadcast: 0,
         }
-    }
-
-    /// Whether node `own` may use the addresses in its log. A joining node first replays the
-    /// configurations from before it was added, and must not use their addresses: if the cluster is
-    /// a copy, they belong to the original cluster.
-    fn trusts_log(&self, own: NodeId) -> bool {
-        !self.relocated && self.were_members.contains(&own)
     }
 
     pub(super) fn silent(&self) -> Option<&(BTreeSet<NodeId>, Instant)> {
@@ -142,19 +136,26 @@ fn prefer(endpoints: &mut Vec<Endpoint>, address: Option<SocketAddr>) {
 }
 
 impl Runner {
-    /// Updates the transport's endpoints if the membership or an address has changed.
+    /// Whether the node may use the addresses in its log. A joining node first replays the
+    /// configurations from before it was added, and must not use their addresses: if the cluster is
+    /// a copy, they belong to the original cluster.
+    fn trusts_log(&self) -> bool {
+        let core = self.driver.core();
+        !self.peers.relocated && core.has_been_member(core.id())
+    }
+
+    /// Updates the transport's admission and endpoints if the membership or an address has changed.
     ///
-    /// The node connects to the members of all current configurations, to removed members that it
-    /// is still informing, and to its configured peers, whose addition it may have missed. Other
-    /// known former members are refused, even with a valid certificate. Node ids are never reused,
-    /// so any known address of a node is safe to try, and the newest is tried first.
+    /// The node connects to its members and configured peers, and to any other node that has
+    /// announced an address, unless that node was removed. Node ids are never reused, so any known
+    /// address of a node is safe to try, and the newest is tried first.
     pub(super) fn update_peers(&mut self) -> Result<(), Error> {
+        let trusted = self.trusts_log();
         let (core, known) = (self.driver.core(), &mut self.peers);
-        let leaving = core.followers().into_iter().flatten().filter(|(_, p)| p.leaving.is_some());
-        let leaving: BTreeSet<_> = leaving.map(|(id, _)| *id).collect();
+        let departing = Admission::departing(core);
         let configurations = core.configurations();
         let changed = std::mem::take(&mut known.endpoints_stale);
-        if configurations == known.configured && leaving == known.leaving && !changed {
+        if configurations == known.configured && departing == known.departing && !changed {
             return Ok(());
         }
         // Discard an announcement once a later configuration has changed that member's record,
@@ -166,11 +167,8 @@ impl Runner {
                 .retain(|id, at| record(before, id) == record(now, id) || now.index <= *at);
         }
         known.configured = configurations.to_vec();
-        let is_member = |id: &NodeId| configurations.iter().any(|c| c.membership.contains(*id));
         let mut peers = known.startup_endpoints.clone();
         for configuration in configurations {
-            known.were_members.extend(configuration.membership.members().keys());
-            let trusted = known.trusts_log(core.id());
             for (id, member) in configuration.membership.members() {
                 let endpoints = peers.entry(*id).or_default();
                 match member.address.filter(|_| trusted).map(Endpoint::At) {
@@ -188,10 +186,13 @@ impl Runner {
             prefer(peers.entry(*id).or_default(), member.address);
         }
         known.known.append(&mut peers.clone());
-        peers.retain(|id, _| is_member(id) || !known.were_members.contains(id));
-        let informed = leaving.iter().filter_map(|id| Some((*id, known.known.get(id)?.clone())));
+        let configured = known.startup_endpoints.keys().copied();
+        let admission = Admission::of(core, configured, &known.founders);
+        peers.retain(|id, _| !admission.removed.contains(id));
+        let informed = departing.iter().filter_map(|id| Some((*id, known.known.get(id)?.clone())));
         peers.extend(informed);
-        known.leaving = leaving;
+        known.departing = departing;
+        self.transport.set_admission(admission);
         if core.is_removed() {
             tracing::warn!(id = core.id(), "this node was removed from the cluster");
         }
@@ -228,16 +229,37 @@ impl Runner {
         }
         self.broadcast_silent();
         // One change at a time: the next is accepted only after this one has committed.
-        if let Some((id, member)) = self.moved().pop_first() {
+        if let Some((id, member)) = self.next_address_update() {
             self.driver.try_change(&Change::Update { id, member });
             self.announce_membership();
-        } else if self.peers.relocated {
-            let mut stale = self.unconfirmed(self.driver.core().membership()).into_iter();
-            if let Some((id, member)) = stale.find(|(id, _)| !self.peers.announced.contains_key(id))
+        }
+    }
+
+    /// A member whose record in the log is outdated, and the record to replace it with.
+    fn next_address_update(&self) -> Option<(NodeId, Member)> {
+        let moved = self.moved().pop_first();
+        if moved.is_some() || !self.peers.relocated {
+            return moved;
+        }
+        let mut stale = self.unconfirmed(self.driver.core().membership()).into_iter();
+        stale.find(|(id, _)| !self.peers.announced.contains_key(id))
+    }
+
+    /// Refuses to add a node while this possible copy is still replacing the stored addresses,
+    /// because the new node would dial the original cluster. Returns any other request.
+    pub(super) fn refuse_premature_addition(&self, request: AdminRequest) -> Option<AdminRequest> {
+        let is_premature = self.peers.relocated
+            && self.driver.core().role() == RoleName::Leader
+            && self.next_address_update().is_some();
+        match request {
+            AdminRequest::Change(Change::AddLearner { .. }, call)
+            | AdminRequest::ForceChange(Change::AddLearner { .. }, call)
+                if is_premature =>
             {
-                self.driver.try_change(&Change::Update { id, member });
-                self.announce_membership();
+                call.answer(Ok(Err(Refused::ChangeUnderWay)));
+                None
             }
+            request => Some(request),
         }
     }
 
@@ -277,7 +299,7 @@ impl Runner {
 
     /// The members that clients must not look for at their stored address.
     pub(super) fn address_overrides(&self) -> BTreeMap<NodeId, Member> {
-        let mut overrides = match self.peers.trusts_log(self.driver.core().id()) {
+        let mut overrides = match self.trusts_log() {
             true => BTreeMap::new(),
             false => self.unconfirmed(self.driver.core().membership()),
         };
@@ -296,7 +318,21 @@ impl Runner {
             for id in core.membership().members().keys() {
                 self.transport.send_notice(*id, Notice::Silent(silent.iter().copied().collect()));
             }
+            // A member that missed this node's addition cannot reply without an address.
+            if let Some(own) = self.own_stored_record() {
+                let send =
+                    |id: &NodeId| self.transport.send_notice(*id, Notice::Place(own.clone()));
+                silent.iter().for_each(send);
+            }
         }
+    }
+
+    /// This node's record in the log, if the transport has no configured address to announce.
+    fn own_stored_record(&self) -> Option<Member> {
+        let core = self.driver.core();
+        let announces = self.peers.announced.get(&core.id())?.address.is_some();
+        let stored = core.membership().members().get(&core.id());
+        stored.filter(|own| own.address.is_some() && !announces && self.trusts_log()).cloned()
     }
 
     /// The members whose announced address or application data differs from the log, and that are

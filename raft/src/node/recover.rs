@@ -33,7 +33,7 @@ use crate::{
     rollback::{self, RollbackCounters},
     state_machine::StateMachine,
     status::Standing,
-    transport::Endpoint,
+    transport::{Admission, Endpoint},
 };
 
 /// How often to retry a repair that failed because the disk is full.
@@ -60,6 +60,8 @@ pub(super) struct LogInfo {
     /// The log has no data to serve, so the node does not dial its peers, which would reject it.
     pub(super) skip_connect: bool,
     members: Membership,
+    past_members: Vec<NodeId>,
+    founders: Membership,
     /// Whether the addresses of `members` are ignored.
     relocated: bool,
     reader: LogReader,
@@ -76,6 +78,8 @@ impl LogInfo {
             in_doubt: log.durable() < log.written(),
             skip_connect: false,
             members: boot::members(|slot| log.meta(slot))?,
+            past_members: boot::past_members(|slot| log.meta(slot))?.unwrap_or_default(),
+            founders: boot::founders(|slot| log.meta(slot))?.unwrap_or_default(),
             relocated: is_relocated(config, |slot| log.meta(slot))?,
             reader: log.reader(),
             snapshots: log.snapshots(),
@@ -91,6 +95,8 @@ impl LogInfo {
             in_doubt: false,
             skip_connect: false,
             members: boot::members(|slot| damaged.meta(slot))?,
+            past_members: boot::past_members(|slot| damaged.meta(slot))?.unwrap_or_default(),
+            founders: boot::founders(|slot| damaged.meta(slot))?.unwrap_or_default(),
             relocated: is_relocated(config, |slot| damaged.meta(slot))?,
             reader: damaged.reader().map_err(Error::Log)?,
             snapshots: damaged.snapshots(),
@@ -106,6 +112,11 @@ impl LogInfo {
         }
     }
 
+    fn recovery_admission(&self, config: &NodeConfig) -> Admission {
+        let configured = config.peers.keys().copied();
+        Admission::for_recovery(&self.members, &self.past_members, configured, &self.founders)
+    }
+
     pub(super) fn repair_server(&self, raft: &crate::Config) -> RepairServer {
         let (log, snapshots) = (self.reader.clone(), self.snapshots.clone());
         RepairServer::new(log, snapshots, raft.append_bytes_max, raft.snapshot_chunk_bytes)
@@ -116,7 +127,7 @@ impl NodeContext {
     /// The recovery state in which the node keeps running after `error`, or `None` if it must stop.
     pub(super) fn standing_after_error(&self, error: &Error) -> Option<Standing> {
         match error {
-            _ if !self.repair_enabled => None,
+            _ if !self.can_recover => None,
             // The log is already open, so the corruption is in the snapshot.
             Error::Log(LogError::Corrupt { .. }) => Some(Standing::Patient),
             Error::VoteInDoubt | Error::Disowned { .. } => Some(Standing::Replace),
@@ -212,7 +223,7 @@ impl NodeContext {
                     }
                     drop(mode);
                     // Reopen as after a restart. The data fetched so far is still on disk.
-                    match open(&self.config, self.repair_enabled, &self.handle.status_cell)?.0 {
+                    match open(&self.config, self.can_recover, &self.handle.status_cell)?.0 {
                         OpenedLog::Log(log) => return Ok(Some(log)),
                         OpenedLog::Damaged(again) => damaged = again,
                     }
@@ -272,6 +283,7 @@ impl NodeContext {
         let repair_service = Arc::new(RepairService::new(server, &self.handle));
         let parts = TransportParts {
             listener,
+            admission: info.recovery_admission(&self.config),
             counters: &counters,
             repair_service: &repair_service,
             deliver: None,

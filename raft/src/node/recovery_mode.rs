@@ -10,9 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use hardlog::{
-    Batch, EntryId, Error as LogError, HardState, Index, Log, SnapshotMark, SnapshotReceiver,
-};
+use hardlog::{Index, Log, SnapshotReceiver};
 
 use super::{Handle, RepairService};
 use crate::{
@@ -20,7 +18,6 @@ use crate::{
     error::Error,
     identity,
     inbox::Input,
-    membership::Configuration,
     message::NodeId,
     metrics,
     repair::{
@@ -124,13 +121,16 @@ impl RecoveryMode {
                 continue;
             };
             // Check this before storing anything: a snapshot without a configuration is unusable.
-            let configuration = configuration_of(&chunk.offer.meta, chunk.offer.id.index)?;
+            configuration_of(&chunk.offer.meta, chunk.offer.id.index)?;
             let begin = |offer| log.snapshots().receive(offer);
             let complete = store_chunk(&mut open, &chunk, begin).map_err(Error::Log)?;
             let Some(complete) = complete else { continue };
             // DURABILITY: the file is synced and renamed before the log records its mark.
             let mark = complete.commit().map_err(Error::Log)?;
-            adopt(log, mark, configuration).map_err(Error::Log)?;
+            // Start-up falls back to an older snapshot than the marked one without a new mark.
+            if log.snapshot_mark().is_none_or(|marked| marked.id.index < mark.id.index) {
+                boot::adopt_snapshot(log, mark.id, Some(mark))?;
+            }
             let sources = BTreeSet::from([from]);
             tracing::info!("{}", logging::repaired(id, started.elapsed(), 0, &sources));
             return Ok(true);
@@ -199,24 +199,4 @@ impl RecoveryMode {
         }
         Ok(answer)
     }
-}
-
-/// Makes the log continue from a peer's snapshot. A snapshot holds only committed entries, so the
-/// log can be reset if it conflicts with the snapshot or ends before it.
-fn adopt(log: &mut Log, mark: SnapshotMark, configuration: Configuration) -> Result<(), LogError> {
-    let id: EntryId = mark.id;
-    if log.snapshot_mark().is_some_and(|marked| marked.id.index >= id.index) {
-        return Ok(()); // Start-up falls back to the fetched snapshot without a new mark.
-    }
-    let mut batch = Batch::new();
-    if log.id_at(id.index).ok() != Some(id) {
-        batch.reset(id.index + 1, Some(id));
-        boot::put_configurations(&mut batch, &[configuration]);
-    }
-    let hard_state = log.hard_state();
-    let commit = hard_state.commit.max(id.index);
-    batch.hard_state(HardState { commit, ..hard_state }).snapshot_mark(mark);
-    log.write(&batch)?;
-    // DURABILITY: sync before the state machine holds more than a restart would recover.
-    log.sync()
 }

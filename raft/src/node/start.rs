@@ -7,7 +7,7 @@ use std::{
     net::TcpListener,
     sync::{
         Arc, Mutex, PoisonError,
-        atomic::{AtomicBool, AtomicU64},
+        atomic::AtomicBool,
         mpsc::{Sender, channel},
     },
     thread::{self, JoinHandle},
@@ -30,26 +30,25 @@ use crate::{
     applier::{self, Applier, SnapshotTrigger},
     boot::{self, Boot},
     config::{Config, Policy},
-    core::{Identity, Membership},
+    core::{Core, Identity, Membership},
     driver::{Driver, DriverParts},
     error::Error,
     identity,
     inbox::Inbox,
+    restriction,
     rollback::{CounterConfig, RollbackCounters},
     snapshot_transfer::SnapshotTransferWorker,
     state_machine::StateMachine,
-    status::{Standing, StatusCell},
+    status::{Standing, Status, StatusCell, VotingRestriction},
     tasks::{Report, TransferTask},
     trace::What,
-    transport::{Deliver, PeerContext, Settings, Transport},
+    transport::{Admission, Deliver, PeerContext, Settings, Transport},
+    view::View,
 };
 
 /// How often a busy node raises its rollback counters. A rollback that loses only the writes since
 /// the last raise goes undetected.
 const COUNTER_RAISE_INTERVAL: Duration = Duration::from_secs(10);
-
-/// The allowance for a message's headers and metadata, beyond its entries or snapshot chunk.
-const MESSAGE_EXTRA_BYTES: u64 = 1 << 20;
 
 pub(super) fn start<S: StateMachine>(builder: NodeBuilder, machine: S) -> Result<Node, Error> {
     let NodeBuilder { config, contacts, repair, policy } = builder;
@@ -58,10 +57,9 @@ pub(super) fn start<S: StateMachine>(builder: NodeBuilder, machine: S) -> Result
         return Err(Error::NotAPeer(config.id));
     }
     // A node without configured peers may still have other members in its log.
-    let repair_enabled =
-        repair.is_on() && (config.peers.len() > 1 || log_has_other_members(&config));
+    let can_recover = repair.is_on() && (config.peers.len() > 1 || log_has_other_members(&config));
     let handle = Handle::new(&config);
-    let (opened, report) = open(&config, repair_enabled, &handle.status_cell)?;
+    let (opened, report) = open(&config, can_recover, &handle.status_cell)?;
     let mut node = Node { handle: handle.clone(), report, raft: None, threads: Arc::default() };
     let threads = Arc::clone(&node.threads);
     let exit = Exit(handle.clone());
@@ -71,7 +69,7 @@ pub(super) fn start<S: StateMachine>(builder: NodeBuilder, machine: S) -> Result
         contacts,
         repair,
         policy,
-        repair_enabled,
+        can_recover,
         handle,
         threads,
         apply_thread,
@@ -114,6 +112,8 @@ pub(super) struct Booted<S> {
 pub(super) struct TransportParts<'a> {
     /// Accepts connections from peers.
     pub(super) listener: TcpListener,
+    /// The nodes that may connect.
+    pub(super) admission: Admission,
     /// The rollback counters that the node exchanges with its peers.
     pub(super) counters: &'a Arc<RollbackCounters>,
     /// Answers repair requests from peers.
@@ -128,8 +128,9 @@ pub(super) struct NodeContext {
     pub(super) contacts: Contacts,
     pub(super) repair: Healing,
     policy: Policy,
-    /// Whether repair from peers is enabled and the node has peers.
-    pub(super) repair_enabled: bool,
+    /// Whether damage found at start-up leads to recovery mode. That needs repair from peers, and
+    /// a peer.
+    pub(super) can_recover: bool,
     pub(super) handle: Handle,
     /// The worker threads, which are joined at shutdown.
     threads: Arc<Mutex<Vec<JoinHandle<()>>>>,
@@ -153,8 +154,7 @@ impl NodeContext {
         let (sender, booted) = channel();
         self.on_apply_thread(move || {
             let boot = identity::check(|slot| log.meta(slot), id, cluster).and_then(|_| {
-                let boot = Boot::load(&mut machine, &mut log, &first)?;
-                boot.check_vote(&log, id)?;
+                let boot = Boot::load(&mut machine, &mut log, id, &first)?;
                 boot.check_faulty_entries(&log, id, &dir)?;
                 Ok(boot)
             });
@@ -202,7 +202,6 @@ impl NodeContext {
         machine: S,
     ) -> Result<Runner, Error> {
         let Handle { inbox, status_cell, .. } = self.handle.clone();
-        first_status(&status_cell, &log, boot.applied);
         // This is the only place that sets the handle's log reader, so `set` cannot fail.
         let _first = self.handle.log.set(log.reader());
         let listener = self.listener()?;
@@ -213,14 +212,17 @@ impl NodeContext {
             Arc::new(RepairService::new(info.repair_server(&self.config.raft), &self.handle));
         let messages = Arc::clone(&inbox);
         let deliver = Arc::new(move |message| messages.message(message));
+        let core = self.core(&log, boot);
+        first_status(&status_cell, &log, &core, boot.applied);
+        let configured = self.config.peers.keys().copied();
         let parts = TransportParts {
             listener,
+            admission: Admission::of(&core, configured, &boot.initial_membership),
             counters: &counters,
             repair_service: &repair_service,
             deliver: Some(deliver),
         };
         let transport = self.transport(&info, parts)?;
-        let installed = Arc::new(AtomicU64::new(0));
         let transfer_worker = self.spawn_transfer_worker(&log)?;
         let (applier, apply_jobs) = channel();
         let worker = Applier {
@@ -229,11 +231,10 @@ impl NodeContext {
             store: log.snapshots(),
             status_cell: Arc::clone(&status_cell),
             inbox: Arc::clone(&inbox),
-            installed: Arc::clone(&installed),
             snapshot_trigger: self.spawn_snapshot_writer(&log)?,
             configuration: boot.configuration.clone(),
             node_tracer: self.config.tracer.of(self.config.id),
-            repair_enabled: self.repair_enabled,
+            repair_enabled: self.repair.is_on(),
         };
         self.on_apply_thread(move || worker.run(&apply_jobs))?;
         let last = log.next_log_index().saturating_sub(1);
@@ -247,7 +248,7 @@ impl NodeContext {
                 last,
                 relocated,
             ),
-            driver: self.driver(log, boot, counters, installed),
+            driver: self.driver(core, log, boot.applied, counters),
             node_tracer: self.config.tracer.of(self.config.id),
             config: self.config.raft.clone(),
             inbox,
@@ -302,24 +303,21 @@ impl NodeContext {
         info: &LogInfo,
         parts: TransportParts<'_>,
     ) -> Result<Transport, Error> {
-        let TransportParts { listener, counters, repair_service, deliver } = parts;
+        let TransportParts { listener, admission, counters, repair_service, deliver } = parts;
         let settings = settings(&self.config, info);
         let inbox = || Arc::clone(&self.handle.inbox);
-        let (peer_reports, rejections, notices, answers) = (inbox(), inbox(), inbox(), inbox());
+        let (reports, notices, answers) = (inbox(), inbox(), inbox());
         let repair_service = Arc::clone(repair_service);
         let own_member = self.contacts.member(&self.config, self.config.id);
         let context = PeerContext {
             seen_peers: boot::decode_seen_peers(&info.seen_peers)?,
-            on_peer_seen: Box::new(move |peer, log_id, incarnation| {
-                peer_reports.report(Report::PeerSeen { peer, log_id, incarnation });
-            }),
-            on_rejected: Box::new(move |by| rejections.report(Report::RejectedByPeer { by })),
+            on_report: Box::new(move |report| reports.report(report)),
             on_notice: Box::new(move |from, notice| notices.notice(from, notice)),
             on_repair_request: Box::new(move |from, request| repair_service.answer(from, request)),
             on_repair_response: Arc::new(move |from, response| {
                 answers.report(Report::RepairResponse { from, response })
             }),
-            knows_all_members: deliver.is_some(),
+            admission: Some(admission),
             own_member: Some(own_member).filter(|own| own.address.is_some()),
             counters: Arc::clone(counters),
         };
@@ -327,32 +325,34 @@ impl NodeContext {
         Transport::start_with_context(&settings, listener, deliver, context).map_err(Error::Network)
     }
 
-    fn driver(
-        &self,
-        log: Log,
-        boot: &Boot,
-        counters: Arc<RollbackCounters>,
-        installed: Arc<AtomicU64>,
-    ) -> Driver {
+    fn core(&self, log: &Log, boot: &Boot) -> Core<View> {
         let config = &self.config;
         // Nodes that start together must not time out together.
         let seed = seed(config, log.incarnation());
         let voters = config.peers.keys().copied().collect();
-        let identity = Identity { id: config.id, voters, seed };
-        let core = boot.core(&log, identity, config.raft.clone());
+        boot.core(log, Identity { id: config.id, voters, seed }, config.raft.clone())
+    }
+
+    fn driver(
+        &self,
+        core: Core<View>,
+        log: Log,
+        applied: Index,
+        counters: Arc<RollbackCounters>,
+    ) -> Driver {
+        let config = &self.config;
         let inbox = Arc::clone(&self.handle.inbox);
         Driver::new(DriverParts {
             core,
             log,
-            applied: boot.applied,
+            applied,
             retained_entries: config.keep_behind,
             retained_bytes: config.raft.keep_behind_bytes.unwrap_or(config.snapshot_every_bytes),
             wake: Arc::new(move || inbox.wake()),
-            installed,
             node_tracer: config.tracer.of(config.id),
             counters,
             status_cell: Arc::clone(&self.handle.status_cell),
-            repair_rate: self.repair.rate(&config.raft).filter(|_| self.repair_enabled),
+            repair_rate: self.repair.rate(&config.raft),
             policy: self.policy,
         })
     }
@@ -387,11 +387,11 @@ fn log_has_other_members(config: &NodeConfig) -> bool {
 
 pub(super) fn open(
     config: &NodeConfig,
-    repair_enabled: bool,
+    can_recover: bool,
     status_cell: &StatusCell,
 ) -> Result<(OpenedLog, RecoveryReport), Error> {
     let options = config.log.clone();
-    let examined = match repair_enabled {
+    let examined = match can_recover {
         true => Log::examine(&config.dir, options),
         false => Log::open(&config.dir, options)
             .map(|(log, report)| Examined::Open(log, Box::new(report))),
@@ -400,7 +400,7 @@ pub(super) fn open(
         Examined::Open(mut log, report) => {
             config.tracer.note(config.id, || What::recovered(&report));
             status_cell.opened(&report);
-            if repair_enabled {
+            if can_recover {
                 prepare_unless_rejected(config, &mut log)?
             } else {
                 prepare(config, &mut log)?
@@ -432,7 +432,7 @@ fn prepare(config: &NodeConfig, log: &mut Log) -> Result<(), Error> {
     }
     identity::establish(log, config.id, config.cluster)?;
     if config.raft.abstain {
-        boot::abstain(log)?;
+        restriction::record(log, VotingRestriction::Abstain)?;
     }
     Ok(())
 }
@@ -463,7 +463,7 @@ pub(crate) fn sync_recovered(log: &Log) -> Result<(), Error> {
     Ok(())
 }
 
-fn first_status(status_cell: &StatusCell, log: &Log, applied: Index) {
+fn first_status(status_cell: &StatusCell, log: &Log, core: &Core<View>, applied: Index) {
     let hard_state = log.hard_state();
     status_cell.set_applied(applied);
     status_cell.update(|status| {
@@ -473,12 +473,12 @@ fn first_status(status_cell: &StatusCell, log: &Log, applied: Index) {
         status.last = log.next_log_index().saturating_sub(1);
         status.incarnation = log.incarnation();
         status.snapshot = applied;
+        status.voting_restriction = core.restriction().map(|known| known.reason);
     });
 }
 
 fn settings(config: &NodeConfig, info: &LogInfo) -> Settings {
     let raft = &config.raft;
-    let largest = raft.append_bytes_max.max(raft.command_bytes_max).max(raft.snapshot_chunk_bytes);
     // Peers with only a host name are resolved once the node is running.
     let peers = config.peers.iter().filter(|_| !info.skip_connect);
     let peers = peers.filter(|(_, address)| !address.ip().is_unspecified());
@@ -488,8 +488,8 @@ fn settings(config: &NodeConfig, info: &LogInfo) -> Settings {
         log_id: info.log_id,
         incarnation: info.incarnation,
         peers: peers.map(|(id, address)| (*id, *address)).collect(),
-        message_bytes_max: u32::try_from(largest + MESSAGE_EXTRA_BYTES).unwrap_or(u32::MAX),
-        outbox_bytes_max: raft.inflight_bytes_max + largest,
+        message_bytes_max: u32::try_from(raft.message_bytes_max()).unwrap_or(u32::MAX),
+        outbox_bytes_max: raft.inflight_bytes_max + raft.message_data_max(),
         security: config.security.clone(),
         insecure: raft.insecure,
         tracer: config.tracer.clone(),
@@ -522,6 +522,7 @@ impl Drop for Exit {
         if thread::panicking() {
             self.0.status_cell.failed(&Error::Panicked("raft"));
         }
+        self.0.status_cell.update(Status::leave_raft);
         self.0.inbox.close();
         self.0.leaders.stop();
     }

@@ -1,9 +1,11 @@
 //! Tests of complete nodes with real logs, in one process on loopback. Dropping a node kills it.
 
+mod admission;
 mod cluster;
 mod copies;
 mod crashes;
 mod futures;
+mod leases;
 mod membership;
 mod metric_names;
 mod modes;

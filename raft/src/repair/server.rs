@@ -5,7 +5,7 @@ use hardlog::{
 };
 
 use super::{RepairData, RepairRequest, RepairResponse, Unavailable};
-use crate::message::SnapshotChunk;
+use crate::{core::SizeLimit, message::SnapshotChunk};
 
 /// Reads the data that peers request. Use it only on a thread that may block on disk I/O.
 #[derive(Debug)]
@@ -51,18 +51,13 @@ impl RepairServer {
     }
 
     fn entries(&self, wanted: &[Lack]) -> RepairData {
-        let (mut entries, mut unavailable, mut budget) =
-            (Vec::new(), Vec::new(), self.entries_bytes);
+        let mut entries = Vec::new();
+        let mut unavailable = Vec::new();
+        let mut limit = SizeLimit::new(self.entries_bytes);
         for wanted in wanted {
             match self.entry(wanted) {
-                Ok(entry) => {
-                    let len = entry.payload.len() as u64;
-                    if len > budget && !entries.is_empty() {
-                        break;
-                    }
-                    budget = budget.saturating_sub(len);
-                    entries.push(entry);
-                }
+                Ok(entry) if limit.admits(&entry) => entries.push(entry),
+                Ok(_) => break,
                 Err(why) => unavailable.push((wanted.id.index, why)),
             }
         }
@@ -76,9 +71,11 @@ impl RepairServer {
         let log = self.log.entries(from..anchor.index, self.entries_bytes);
         match log.id_at(anchor.index).map_err(|error| self.unavailable_reason(&error)) {
             Ok(id) if id == anchor => {
+                let mut limit = SizeLimit::new(self.entries_bytes);
                 for entry in log {
                     match entry {
-                        Ok(entry) => entries.push(entry),
+                        Ok(entry) if limit.admits(&entry) => entries.push(entry),
+                        Ok(_) => break,
                         Err(error) => {
                             unavailable.push((
                                 from + entries.len() as u64,
@@ -171,8 +168,9 @@ mod tests {
         log
     }
 
+    /// A server whose responses hold two entries.
     fn server(log: &Log) -> RepairServer {
-        RepairServer::new(log.reader(), log.snapshots(), 20, 4)
+        RepairServer::new(log.reader(), log.snapshots(), 150, 4)
     }
 
     fn snapshot(log: &mut Log, index: Index) -> SnapshotMark {

@@ -9,7 +9,7 @@ use std::{
     path::Path,
     sync::{
         Arc, Mutex,
-        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
         mpsc::{Receiver, channel},
     },
     time::Instant,
@@ -37,12 +37,14 @@ use crate::{
     status::{Status, StatusCell},
     tasks::{ApplyTask, Report, TransferTask},
     trace::{Voice, What},
-    transport::Handshaker,
+    transport::{Admission, Handshaker, Peers},
     view::View,
 };
 
 /// The id of every simulated cluster.
 const CLUSTER: u64 = 7;
+/// No simulated node that runs has a higher id.
+const ID_MAX: NodeId = 64;
 /// The repair rate. Ten ticks count as a second, so that a run covers more repair activity.
 pub(super) const REPAIR_RATE: repair::RepairRate =
     repair::RepairRate { ticks_per_second: 10, bytes_per_second: 1 << 20 };
@@ -108,8 +110,8 @@ pub(super) struct NodeProcess {
     applier: Applier<Box<dyn StateMachine>>,
     transfer_worker: SnapshotTransferWorker,
     inbox: Arc<Inbox>,
-    /// The last index of the newest snapshot received from a leader.
-    installed: Arc<AtomicU64>,
+    /// The last index of the newest snapshot received from a peer.
+    installed: Index,
     jobs: Receiver<SnapshotJob>,
     busy: Arc<AtomicBool>,
     applies: VecDeque<ApplyTask>,
@@ -140,13 +142,12 @@ impl NodeProcess {
         identity::establish(&mut log, id, CLUSTER)?;
         let mut state_machine = params.state_machine;
         let first = Membership::of_voters(params.voters.iter().copied().collect());
-        let boot = Boot::load(&mut state_machine, &mut log, &first)?;
+        let boot = Boot::load(&mut state_machine, &mut log, id, &first)?;
         boot.check_faulty_entries(&log, id, Path::new(""))?;
         let faulty_at_open = log.lacks().iter().map(|lack| lack.id).collect();
         let applied = boot.applied;
         let status_cell = Arc::new(StatusCell::new(Status { applied, ..Status::new(id) }));
         let inbox = Arc::new(Inbox::new(1 << 30));
-        let installed = Arc::<AtomicU64>::default();
         let (trigger, jobs) = snapshot_trigger(params.snapshot_every_bytes, &config, policy);
         let busy = Arc::clone(&trigger.busy);
         let applier = Applier {
@@ -155,7 +156,6 @@ impl NodeProcess {
             store: log.snapshots(),
             status_cell: Arc::clone(&status_cell),
             inbox: Arc::clone(&inbox),
-            installed: Arc::clone(&installed),
             snapshot_trigger: trigger,
             configuration: boot.configuration.clone(),
             node_tracer: params.node_tracer.clone(),
@@ -174,7 +174,6 @@ impl NodeProcess {
             retained_entries: params.keep_behind,
             retained_bytes: config.keep_behind_bytes.unwrap_or(u64::MAX),
             wake: Arc::new(|| {}),
-            installed: Arc::clone(&installed),
             node_tracer: params.node_tracer,
             counters: Arc::clone(&handshaker.counters),
             status_cell,
@@ -188,7 +187,7 @@ impl NodeProcess {
             applier,
             transfer_worker: worker,
             inbox,
-            installed,
+            installed: 0,
             jobs,
             busy,
             applies: VecDeque::new(),
@@ -230,7 +229,7 @@ impl NodeProcess {
 
     /// The index of the last snapshot that this process installed, or 0.
     pub(super) fn installed(&self) -> Index {
-        self.installed.load(Ordering::Acquire)
+        self.installed
     }
 
     /// Returns the error that stopped the process, if any.
@@ -312,6 +311,9 @@ impl NodeProcess {
         let mut out = Output::default();
         let mut result = Ok(());
         for report in self.inbox.take(Instant::now(), false).reports {
+            if let Report::SnapshotReceived { mark, .. } = &report {
+                self.installed = self.installed.max(mark.id.index);
+            }
             result = result.and_then(|()| self.driver.report(report, &mut out));
         }
         let result = result.and_then(|()| self.driver.pump(&mut out));
@@ -473,27 +475,21 @@ fn snapshot_trigger(
     )
 }
 
-/// Builds a node's handshake state. The peer set starts empty, and the simulator adds each peer as
-/// it connects, so any two nodes may talk.
+/// Builds a node's handshake state, with which any two nodes may talk.
 fn handshaker(
     id: NodeId,
     log: &Log,
     inbox: &Arc<Inbox>,
     counter_config: CounterConfig,
 ) -> Result<Handshaker, Error> {
-    let (seen_inbox, rejected_inbox) = (Arc::clone(inbox), Arc::clone(inbox));
+    let inbox = Arc::clone(inbox);
     Ok(Handshaker {
-        knows_all_members: true,
         cluster: CLUSTER,
         id,
         log_id: log.log_id(),
         incarnation: log.incarnation(),
-        peers: Mutex::new(BTreeSet::new()),
-        seen_peers: Mutex::new(boot::seen_peers(log)?),
-        on_peer_seen: Box::new(move |peer, log_id, incarnation| {
-            seen_inbox.report(Report::PeerSeen { peer, log_id, incarnation });
-        }),
-        on_rejected: Box::new(move |by| rejected_inbox.report(Report::RejectedByPeer { by })),
+        peers: Mutex::new(Peers::new(Admission::only(1..=ID_MAX), boot::seen_peers(log)?)),
+        on_report: Box::new(move |report| inbox.report(report)),
         counters: Arc::new(RollbackCounters::of(log, counter_config)?),
     })
 }

@@ -24,7 +24,8 @@ use std::{
 use super::{
     Deliver, HELLO_TIMEOUT, Purpose, Refusals, Routes, Security, Socket, WRITE_TIMEOUT, Wire,
     frame,
-    handshake::{Handshaker, Hello},
+    handshake::Handshaker,
+    hello::Hello,
     notice::{self, Notice},
     probe,
     repair::{self, RequestHandler},
@@ -289,7 +290,7 @@ fn receive(
         if number == notice::NUMBER {
             match Notice::decode(&body) {
                 Some(Notice::Number(number)) => {
-                    inbound.handshaker.counters.on_peer_counter(peer.from, number);
+                    inbound.handshaker.on_peer_counter(peer.from, number);
                 }
                 Some(Notice::Probe) => probe::answer(stream.get_mut().as_mut()),
                 Some(notice) => (inbound.hooks.on_notice)(peer.from, notice),

@@ -19,11 +19,13 @@
 //! Without [`Settings::security`] there is no encryption or authentication, so non-loopback
 //! addresses are rejected unless [`Settings::insecure`] is set.
 
-mod counter_exchange;
+mod admission;
 mod dial;
 mod endpoint;
 mod frame;
+mod greeting;
 mod handshake;
+mod hello;
 mod inbound;
 mod notice;
 mod outbound;
@@ -39,11 +41,11 @@ mod validate;
 mod wire;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     io,
     net::{SocketAddr, TcpListener},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicU64, Ordering},
     },
     thread::JoinHandle,
@@ -53,25 +55,30 @@ use std::{
 use hardlog::{EntryId, LogId};
 
 #[doc(hidden)]
-pub use self::handshake::PassingHello;
-#[cfg(feature = "sim")]
-pub(crate) use self::handshake::{VERSION_3, Verdict};
+pub use self::hello::PassingHello;
 #[cfg(feature = "tls")]
 pub use self::tls::{Tls, TlsError};
+pub(crate) use self::{
+    admission::Admission,
+    endpoint::{Endpoint, Host},
+    handshake::{Handshaker, PeerContext},
+    notice::Notice,
+};
 use self::{
     dial::Dialler,
+    greeting::Greeting,
     inbound::{Hooks, Inbound},
     outbox::{Bounds, LossReporter, Numbered, Outbox},
     repair::{RequestSender, RequestWorker},
     route::{Route, Routes},
 };
+#[cfg(feature = "sim")]
 pub(crate) use self::{
-    endpoint::{Endpoint, Host},
-    handshake::{Handshaker, PeerContext},
-    notice::Notice,
+    handshake::{GreetingError, Peers},
+    hello::{VERSION_3, Verdict},
 };
 pub use self::{
-    handshake::VERSION,
+    hello::VERSION,
     wire::{Security, Socket, Wire},
 };
 pub use crate::codec::{Bincode, Codec, CodecError};
@@ -80,7 +87,6 @@ use crate::{
     message::{Body, Message, NodeId},
     metrics::Outgoing,
     repair::{RepairRequest, RepairResponse},
-    rollback::CounterExchange,
     trace::{self, Tracer},
 };
 
@@ -249,16 +255,16 @@ impl Transport {
             let why = format!("{address} is not a loopback address; use TLS or set `insecure`");
             return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
         }
+        let admission = context.admission.unwrap_or_else(|| only_peers(&settings.peers));
+        let mut peers = endpoints(&settings.peers);
+        peers.retain(|id, _| !admission.removed.contains(id));
         let handshaker = Arc::new(Handshaker {
             cluster: settings.cluster,
             id: settings.id,
             log_id: settings.log_id,
             incarnation: settings.incarnation,
-            knows_all_members: context.knows_all_members,
-            peers: Mutex::default(),
-            seen_peers: Mutex::new(context.seen_peers),
-            on_peer_seen: context.on_peer_seen,
-            on_rejected: context.on_rejected,
+            peers: Mutex::new(handshake::Peers::new(admission, context.seen_peers)),
+            on_report: context.on_report,
             counters: context.counters,
         });
         let routes = Arc::new(Routes::default());
@@ -287,7 +293,7 @@ impl Transport {
             threads: Vec::new(),
             acceptor: None,
         };
-        transport.set_peers(&settings.peers)?;
+        transport.set_endpoints(&peers)?;
         transport.acceptor = Some(inbound::spawn(&transport.inbound, listener)?);
         Ok(transport)
     }
@@ -298,11 +304,23 @@ impl Transport {
     /// # Errors
     /// Fails if a connection thread cannot be spawned.
     pub fn set_peers(&mut self, peers: &BTreeMap<NodeId, SocketAddr>) -> io::Result<()> {
-        let endpoints = peers.iter().map(|(id, address)| (*id, vec![Endpoint::At(*address)]));
-        self.set_endpoints(&endpoints.collect())
+        self.set_admission(only_peers(peers));
+        self.set_endpoints(&endpoints(peers))
     }
 
-    /// Like [`Transport::set_peers`], but each peer may have several endpoints.
+    /// Replaces the set of nodes that may connect.
+    pub(crate) fn set_admission(&self, admission: Admission) {
+        let removed = admission.removed.clone();
+        for id in self.handshaker.set_admission(admission).union(&removed) {
+            self.inbound.disconnect_peer(*id);
+            if let Some(route) = self.routes.lock().get(id) {
+                route.invalidate_connections();
+                route.wake();
+            }
+        }
+    }
+
+    /// Replaces the set of nodes to connect to. Each may have several endpoints.
     pub(crate) fn set_endpoints(
         &mut self,
         peers: &BTreeMap<NodeId, Vec<Endpoint>>,
@@ -330,10 +348,7 @@ impl Transport {
             let known = self.routes.lock().get(&id).cloned();
             match known {
                 Some(route) => route.set(&endpoints),
-                None => {
-                    self.handshaker_peers().insert(id);
-                    self.link(id, endpoints)?;
-                }
+                None => self.link(id, endpoints)?,
             }
         }
         Ok(())
@@ -386,12 +401,7 @@ impl Transport {
         }
     }
 
-    fn handshaker_peers(&self) -> MutexGuard<'_, BTreeSet<NodeId>> {
-        self.handshaker.peers.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn remove_peer(&mut self, id: NodeId) {
-        self.handshaker_peers().remove(&id);
         self.inbound.disconnect_peer(id);
         if let Some(route) = self.routes.lock().remove(&id) {
             route.close();
@@ -468,6 +478,14 @@ impl Transport {
     }
 }
 
+fn only_peers(peers: &BTreeMap<NodeId, SocketAddr>) -> Admission {
+    Admission::only(peers.keys().copied())
+}
+
+fn endpoints(peers: &BTreeMap<NodeId, SocketAddr>) -> BTreeMap<NodeId, Vec<Endpoint>> {
+    peers.iter().map(|(id, address)| (*id, vec![Endpoint::At(*address)])).collect()
+}
+
 /// The fuzzing entry point, which runs every decoder on `data`. Not part of the API.
 ///
 /// Anything that decodes must encode to the same bytes, and a message that passes validation must
@@ -476,8 +494,8 @@ impl Transport {
 pub fn fuzz(data: &[u8]) {
     const BYTES_MAX: u32 = 1 << 16;
     let codec = Bincode::new(u64::from(BYTES_MAX));
-    let _refused = handshake::Hello::read(&mut &data[..]);
-    let _refused = CounterExchange::read(&mut &data[..]);
+    let _refused = hello::Hello::read(&mut &data[..]);
+    let _refused = Greeting::read(&mut &data[..]);
     if let Some(notice) = Notice::decode(data) {
         assert_eq!(notice.encode().as_deref(), Some(data), "notice does not round-trip");
     }

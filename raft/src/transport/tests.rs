@@ -10,7 +10,7 @@ use std::{
 use hardlog::{Entry, EntryId};
 
 use super::*;
-use crate::trace::Tracer;
+use crate::{tasks::Report, trace::Tracer};
 
 mod dead_connections;
 mod hostile;
@@ -196,12 +196,11 @@ fn nodes_handshake_before_any_message_is_sent() {
     let mut transports = Vec::new();
     for (id, listener) in [(1, a), (2, b)] {
         let sender = Mutex::new(sender.clone());
-        let on_peer_seen = move |peer, _: LogId, incarnation| {
-            let sent = sender.lock().unwrap().send((id, peer, incarnation));
-            sent.unwrap();
+        let on_report = move |report| {
+            let Report::PeerSeen { peer, incarnation, .. } = report else { panic!("{report:?}") };
+            sender.lock().unwrap().send((id, peer, incarnation)).unwrap();
         };
-        let context =
-            PeerContext { on_peer_seen: Box::new(on_peer_seen), ..PeerContext::default() };
+        let context = PeerContext { on_report: Box::new(on_report), ..PeerContext::default() };
         let deliver: Deliver = Arc::new(|_| true);
         let started =
             Transport::start_with_context(&settings(id, &peers), listener, deliver, context);

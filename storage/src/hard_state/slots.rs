@@ -11,7 +11,8 @@ pub const CONFIGURATION_SLOTS: [u64; 3] = [2, 3, 4];
 pub const FIRST_MEMBERS_SLOT: u64 = 5;
 /// What peers have reported about their own disks. Slots from here on have the class `Promise`.
 pub const SEEN_SLOT: u64 = 6;
-/// The peer that detected that this directory was replaced or rolled back.
+/// The peer that detected that this directory was replaced or rolled back. If the id is followed
+/// by the byte 1, the peer belongs to a cluster that was founded with other members.
 pub const DISOWNED_SLOT: u64 = 7;
 /// Why the node abstains from elections. Empty or missing if it does not.
 ///
@@ -30,6 +31,9 @@ pub const MENDED_SLOT: u64 = 10;
 pub const MAYBE_LOST_SLOT: u64 = 11;
 /// Not empty while the node must not dial the addresses in its log, because it may be a copy.
 pub const RELOCATED_SLOT: u64 = 12;
+/// The ids of the members of earlier committed configurations, each a little-endian `u64`. This
+/// slot has the class `Ordered`.
+pub const PAST_MEMBERS_SLOT: u64 = 13;
 
 /// The value of [`ABSTAIN_SLOT`] if corruption may have destroyed a newer vote.
 pub const VOTE_IN_DOUBT: &[u8] = &[2];

@@ -4,6 +4,7 @@ use hardlog::{EntryId, HardState};
 
 use super::net::{Net, memory, message_from};
 use crate::{
+    VotingRestriction,
     config::Config,
     core::{Change, RoleName},
     message::{Body, Message},
@@ -17,7 +18,7 @@ fn net() -> Net {
         disk.hard_state = HardState { term: 2, vote: Some(2), commit: 1 };
         net.start(id, disk);
     }
-    net.core(1).set_tail_lost(Some(2));
+    net.core(1).restrict(VotingRestriction::LostTail { term: 2 }.into());
     net
 }
 
@@ -35,7 +36,7 @@ fn a_node_with_a_lost_tail_votes_only_for_a_log_of_a_later_term() {
     assert!(!votes(&mut net(), 3, (9, 2)), "this log may also lack acknowledged entries");
     assert!(votes(&mut net(), 4, (3, 3)));
     let mut net = net();
-    net.core(1).set_tail_lost(None);
+    net.core(1).restricted = None;
     assert!(votes(&mut net, 3, (1, 1)));
 }
 
@@ -55,7 +56,7 @@ fn a_node_with_a_lost_tail_recovers_once_it_matches_the_leaders_last_index() {
     let mut net = net();
     net.elect(2);
     let term = net.core(2).term();
-    net.core(1).set_tail_lost(Some(term));
+    net.core(1).restrict(VotingRestriction::LostTail { term }.into());
     net.tick(10);
     assert_eq!(net.core(1).tail_lost_term(), Some(term), "the leader's last index is unknown");
     let last = net.core(1).last_id().index;
@@ -98,10 +99,10 @@ fn the_leader_lowers_the_match_index_of_a_follower_that_reports_a_lost_tail() {
 #[test]
 fn a_node_with_a_lost_tail_does_not_lead_even_if_it_knows_no_other_voter() {
     let mut net = Net::new(1, Config::production(), 1);
-    net.core(1).set_tail_lost(Some(1));
+    net.core(1).restrict(VotingRestriction::LostTail { term: 1 }.into());
     net.tick(300);
     assert_eq!(net.leaders().len(), 0, "the lost tail may have added other voters");
-    net.core(1).set_tail_lost(None);
+    net.core(1).restricted = None;
     net.tick(60);
     assert_eq!(net.leaders().len(), 1);
 }
@@ -123,7 +124,7 @@ fn a_node_does_not_commit_an_entry_that_its_lost_tail_had_replaced() {
         let mut disk = memory(&[1, 1]);
         disk.hard_state = HardState { term, vote: Some(2), commit: 1 };
         net.start(1, disk);
-        net.core(1).set_tail_lost(Some(term));
+        net.core(1).restrict(VotingRestriction::LostTail { term }.into());
         net.core(1).step(message_from(2, 1, term, Body::Heartbeat { commit: end, round: 0 }));
         assert_eq!(net.core(1).commit(), 1, "its entry 2 is not the leader's");
         net.tick(20);
@@ -150,7 +151,7 @@ fn a_node_with_a_lost_tail_does_not_become_the_only_voter() {
     net.propose(2, "x");
     net.settle();
     let term = net.core(2).term();
-    net.core(1).set_tail_lost(Some(term));
+    net.core(1).restrict(VotingRestriction::LostTail { term }.into());
     net.core(2).propose_membership(&Change::Remove { id: 2 }).expect("node 2 should be the leader");
     net.tick(20);
     assert_eq!(net.leaders(), [(2, term)], "its removal is not committed");

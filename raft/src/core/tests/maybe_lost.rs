@@ -3,7 +3,9 @@
 use hardlog::{EntryId, HardState};
 
 use super::net::{Net, memory, message_from};
-use crate::{config::Config, core::PeerState, message::Body};
+use crate::{
+    VotingRestriction, config::Config, core::PeerState, message::Body, restriction::Restriction,
+};
 
 /// Node 1 restarted in term 2 with two entries, and may have lost later ones.
 fn restarted(size: u64, grace_ticks: Option<u64>) -> Net {
@@ -11,7 +13,8 @@ fn restarted(size: u64, grace_ticks: Option<u64>) -> Net {
     let mut disk = memory(&[1, 1]);
     disk.hard_state = HardState { term: 2, vote: None, commit: 1 };
     net.start(1, disk);
-    net.core(1).set_maybe_lost(2, grace_ticks);
+    net.core(1).restrict(Restriction { reason: VotingRestriction::MaybeLost, maybe_lost: Some(2) });
+    net.core(1).set_grace_period(grace_ticks);
     net
 }
 
@@ -67,4 +70,12 @@ fn a_heartbeat_does_not_commit_entries_that_the_lost_write_may_have_replaced() {
     let mut net = restarted(3, None);
     net.core(1).step(message_from(2, 1, 2, Body::Heartbeat { commit: 2, round: 0 }));
     assert_eq!(net.core(1).commit(), 1);
+}
+
+#[test]
+fn a_leader_has_no_restriction_even_if_it_appends_nothing() {
+    let mut net = Net::new(1, Config::classic(), 1);
+    net.core(1).abstain(true);
+    net.tick(40);
+    assert_eq!((net.leaders().len(), net.core(1).restriction()), (1, None));
 }

@@ -523,3 +523,28 @@ fn stored_configurations_are_bounded_whatever_a_leader_sends() {
     assert_eq!(net.core(2).last_id(), EntryId::new(9, 1));
     assert!(net.core(2).configurations().len() <= 3);
 }
+
+#[test]
+fn a_joining_node_is_not_removed_by_the_configurations_before_its_addition() {
+    let mut net = net_with_leader(3, Config::production());
+    let id = net.join();
+    let mut install = |index, ids: &[NodeId]| {
+        let membership = Membership::of_voters(ids.iter().copied().collect());
+        net.core(id).install_snapshot(
+            1,
+            EntryId::new(index, 1),
+            Configuration { index, membership },
+        );
+        net.core(id).is_removed()
+    };
+    assert!(!install(5, &[1, 2, 3]));
+    assert!(!install(6, &[1, 2, 3, id]));
+    assert!(install(7, &[1, 2, 3]));
+}
+
+#[test]
+fn a_snapshot_that_names_no_members_leaves_the_founders() {
+    let mut net = net_with_leader(3, Config::production());
+    net.core(3).install_snapshot(1, EntryId::new(9, 1), Configuration::default());
+    assert_eq!(voters(&mut net, 3), [1, 2, 3]);
+}

@@ -374,6 +374,7 @@ impl Net {
                 for peer in (1..=self.size).filter(|peer| *peer != id) {
                     self.core(peer).election_elapsed = 0;
                     self.core(peer).leader = None;
+                    self.core(peer).promised_until = 0;
                 }
             }
             self.core(id).campaign();

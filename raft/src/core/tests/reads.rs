@@ -1,9 +1,10 @@
 //! Linearizable reads (dissertation 6.4).
 
-use super::net::Net;
+use super::net::{Net, message_from};
 use crate::{
     config::Config,
-    core::{Change, Refused},
+    core::{Change, Refused, RoleName},
+    message::Body,
     ready::{ReadReady, Ready},
 };
 
@@ -178,4 +179,53 @@ fn a_pending_read_is_answered_when_the_leader_becomes_the_only_voter() {
     net.core(1).propose_membership(&Change::Remove { id: 2 }).unwrap();
     net.collect(1);
     assert_eq!(net.node(1).reads, [ReadReady { token: 7, index: 2 }]);
+}
+
+#[test]
+fn only_time_ends_a_followers_promise_to_the_leaseholder() {
+    for disturbance in ["full disk", "later term", "campaign", "restart"] {
+        let mut net = leased();
+        let (leader, term) = net.leaders()[0];
+        let (id, rival) = (1 + leader % 3, 1 + (leader + 1) % 3);
+        net.core(id).step(message_from(leader, id, term, Body::Heartbeat { commit: 0, round: 0 }));
+        match disturbance {
+            "full disk" => net.core(id).abandon_unsaved("its disk is full"),
+            "later term" => {
+                let refusal = Body::PreVoteReply { granted: false };
+                net.core(id).step(message_from(rival, id, term + 1, refusal));
+            }
+            "campaign" => net.core(id).campaign(),
+            _ => net.crash(id),
+        }
+        let last = net.core(id).last_id();
+        let request = message_from(rival, id, term + 1, Body::Vote { last, transfer: false });
+        for tick in 0..Config::production().election_ticks_min {
+            net.core(id).step(request.clone());
+            assert_eq!(net.core(id).role(), RoleName::Follower, "{disturbance}, tick {tick}");
+            assert_ne!(net.core(id).hard_state().vote, Some(rival), "{disturbance}, tick {tick}");
+            net.core(id).tick();
+        }
+        net.core(id).step(request);
+        assert_eq!(net.core(id).hard_state().vote, Some(rival), "{disturbance}");
+    }
+}
+
+#[test]
+fn reads_do_not_multiply_the_requests_to_a_follower_that_stores_nothing() {
+    let mut net = net_with_leader();
+    net.isolate(2);
+    net.propose(1, "b");
+    net.settle();
+    let term = net.core(1).term();
+    let mut requests = 0;
+    for token in 0..300 {
+        if token % 50 == 0 {
+            net.core(1).tick();
+        }
+        net.core(1).read(token).unwrap();
+        let sent = net.core(1).ready().send;
+        requests += sent.iter().filter(|m| matches!(m.body, Body::Append { .. })).count();
+        net.core(1).step(message_from(2, 1, term, Body::HeartbeatReply { round: u64::MAX }));
+    }
+    assert_eq!(requests, 1, "six ticks are two heartbeat intervals, after which it asks once");
 }

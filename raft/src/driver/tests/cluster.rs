@@ -96,6 +96,8 @@ pub(super) struct Machine {
     snapshot_jobs: SnapshotJobs,
     busy: Arc<AtomicBool>,
     applies: VecDeque<ApplyTask>,
+    /// While this is set, the state machine is busy and runs no task.
+    pub(super) applier_is_late: bool,
     requests: Vec<(NodeId, RepairRequest)>,
     states: Vec<(NodeId, PeerState)>,
     /// Keeps the peers registered as connected, so that they get repair requests.
@@ -187,10 +189,9 @@ impl TestCluster {
         identity::establish(&mut log, id, 7).expect("the log should belong to this node");
         let first = Membership::of_voters((1..=self.size).collect());
         let mut checker = CheckingMachine { history: Arc::clone(&self.history), state: Vec::new() };
-        let boot = Boot::load(&mut checker, &mut log, &first).expect("the state should load");
+        let boot = Boot::load(&mut checker, &mut log, id, &first).expect("the state should load");
         let applied = boot.applied;
         let inbox = Arc::new(Inbox::new(1 << 30));
-        let installed = Arc::default();
         let status_cell = Arc::new(StatusCell::new(Status { applied, ..Status::new(id) }));
         let (job_sender, snapshot_jobs) = channel();
         let busy: Arc<AtomicBool> = Arc::default();
@@ -200,7 +201,6 @@ impl TestCluster {
             store: log.snapshots(),
             status_cell: Arc::clone(&status_cell),
             inbox: Arc::clone(&inbox),
-            installed: Arc::clone(&installed),
             snapshot_trigger: self.snapshot_trigger(job_sender, Arc::clone(&busy)),
             configuration: boot.configuration.clone(),
             node_tracer: Tracer::off().of(id),
@@ -233,7 +233,6 @@ impl TestCluster {
             retained_entries: self.retained_entries,
             retained_bytes: self.config.keep_behind_bytes.unwrap_or(u64::MAX),
             wake: Arc::new(|| {}),
-            installed,
             node_tracer,
         });
         let machine = Machine {
@@ -245,6 +244,7 @@ impl TestCluster {
             snapshot_jobs,
             busy,
             applies: VecDeque::new(),
+            applier_is_late: false,
             requests: Vec::new(),
             states: Vec::new(),
             _connected: connected,
@@ -336,6 +336,19 @@ impl TestCluster {
             machine.driver.propose(&data, call);
             self.pump(id);
         }
+    }
+
+    /// Starts a read, which yields the index that is applied when the node allows it.
+    pub(super) fn read(&mut self, id: NodeId) -> Receiver<Result<Index, ProposeError>> {
+        let (sender, result) = channel();
+        let machine = self.machine(id);
+        let status_cell = Arc::clone(&machine.applier.status_cell);
+        let done = move |read: Result<(), _>| {
+            let _gone = sender.send(read.map(|()| status_cell.applied()));
+        };
+        machine.driver.read(Call::new(&Arc::new(AtomicUsize::new(0)), done));
+        self.pump(id);
+        result
     }
 
     /// Proposes a membership change, and returns whether it was accepted.
@@ -525,7 +538,9 @@ impl Machine {
         self.applies.extend(out.apply);
         self.requests.extend(out.repair_requests);
         self.states.extend(out.states);
-        while let Some(job) = self.applies.pop_front() {
+        while !self.applier_is_late
+            && let Some(job) = self.applies.pop_front()
+        {
             match self.applier.work(job) {
                 Ok(None) => {}
                 Ok(Some(rest)) => {

@@ -12,9 +12,10 @@ use hardlog::{
 
 use super::{super::Output, cluster::TestCluster};
 use crate::{
-    Error, ProposeError, RoleName, boot,
+    Error, ProposeError, RoleName, VotingRestriction,
     message::{AppendReply, Body},
     node::start,
+    restriction::{self, Restriction},
     tasks::Report,
 };
 
@@ -258,7 +259,7 @@ fn after_an_accepted_loss_a_node_abstains_until_an_entry_of_a_later_term_commits
     let disk = cluster.machine(follower).disk.kill_image();
     let options = Options::new().background(false).segment_size(1 << 20);
     let (mut log, _) = Log::open_on(Arc::new(disk.clone()), options).expect("the log should open");
-    boot::abstain(&mut log).expect("the write should succeed");
+    restriction::record(&mut log, VotingRestriction::Abstain).expect("the write should succeed");
     drop(log);
     cluster.machines.remove(&follower);
     cluster.wire.clear();
@@ -283,7 +284,7 @@ fn after_an_accepted_loss_a_node_abstains_until_an_entry_of_a_later_term_commits
     // The other two nodes commit an entry in a later term, after which it may vote again.
     cluster.cut.clear();
     cluster.settle("caught up");
-    assert!(!boot::abstains(cluster.machine(follower).driver.log()));
+    assert_eq!(Restriction::of(cluster.machine(follower).driver.log()), None);
     let leader = cluster.leader().expect("a leader should have been elected");
     let other = [leader, follower, third].into_iter().find(|id| *id != leader && *id != follower);
     if leader != follower {
@@ -302,12 +303,12 @@ fn a_sole_voter_continues_after_an_accepted_loss() {
     let disk = cluster.machine(1).disk.kill_image();
     let options = Options::new().background(false).segment_size(1 << 20);
     let (mut log, _) = Log::open_on(Arc::new(disk.clone()), options).expect("the log should open");
-    boot::abstain(&mut log).expect("the write should succeed");
+    restriction::record(&mut log, VotingRestriction::Abstain).expect("the write should succeed");
     drop(log);
     cluster.machines.remove(&1);
     cluster.boot(1, disk);
     cluster.settle("second");
-    assert!(!boot::abstains(cluster.machine(1).driver.log()));
+    assert_eq!(Restriction::of(cluster.machine(1).driver.log()), None);
 }
 
 #[test]

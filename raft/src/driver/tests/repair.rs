@@ -12,14 +12,14 @@ use hardlog::{
 };
 
 use super::cluster::TestCluster;
-use crate::{RoleName, boot, core::Change, message::NodeId};
+use crate::{RoleName, VotingRestriction, boot, core::Change, message::NodeId, restriction};
 
 /// A snapshot interval that no test reaches, but for which [`TestCluster::new`] uses small segments.
-const SMALL_SEGMENTS: u64 = 1 << 20;
+pub(super) const SMALL_SEGMENTS: u64 = 1 << 20;
 
 /// Three nodes with repair enabled that hold commands 1 to 9. See [`TestCluster::new`] for the
 /// argument.
-fn cluster(snapshot_every_bytes: u64) -> TestCluster {
+pub(super) fn cluster(snapshot_every_bytes: u64) -> TestCluster {
     let mut cluster = TestCluster::new(3, 7, snapshot_every_bytes);
     cluster.repair_enabled = true;
     (1..=3).for_each(|id| cluster.kill(id));
@@ -30,7 +30,7 @@ fn cluster(snapshot_every_bytes: u64) -> TestCluster {
 }
 
 /// Flips a bit in every copy of `command` in the segment files.
-fn corrupt(disk: &SimFs, command: &str) {
+pub(super) fn corrupt(disk: &SimFs, command: &str) {
     let mut found = 0;
     for name in disk.names(Dir::Root).into_iter().filter(|name| name.ends_with(".wal")) {
         let bytes = disk.read_file(Dir::Root, &name).expect("the file should be accessible");
@@ -43,19 +43,19 @@ fn corrupt(disk: &SimFs, command: &str) {
     assert!(found > 0, "{command} is in no segment");
 }
 
-fn corrupt_and_restart(cluster: &mut TestCluster, id: NodeId, commands: &[&str]) {
+pub(super) fn corrupt_and_restart(cluster: &mut TestCluster, id: NodeId, commands: &[&str]) {
     for command in commands {
         corrupt(&cluster.machine(id).disk, command);
     }
     cluster.kill(id);
 }
 
-fn open(disk: &SimFs) -> Log {
+pub(super) fn open(disk: &SimFs) -> Log {
     let options = Options::new().background(false).segment_size(64 << 10);
     Log::open_on(Arc::new(disk.clone()), options).expect("the log should open").0
 }
 
-fn lacks(cluster: &mut TestCluster, id: NodeId) -> Vec<Index> {
+pub(super) fn lacks(cluster: &mut TestCluster, id: NodeId) -> Vec<Index> {
     cluster.machine(id).driver.log().lacks().iter().map(|lack| lack.id.index).collect()
 }
 
@@ -157,20 +157,15 @@ fn a_lost_tail_is_cleared_once_the_leader_reports_its_last_index() {
     let disk = cluster.machine(id).disk.kill_image();
     let mut log = open(&disk);
     let term = log.hard_state().term;
-    let (slot, value) = boot::tail_lost_slot(term);
-    log.save_meta(slot, Class::Promise, &value).expect("the write should succeed");
-    log.sync().expect("the sync should succeed");
+    restriction::record(&mut log, VotingRestriction::LostTail { term }).unwrap();
     drop(log);
     cluster.restart(id, disk);
-    assert!(cluster.machine(id).driver.repair_status().tail_lost);
+    assert!(cluster.status(id).voting_restriction.is_some());
     cluster.rounds(60);
-    assert!(
-        !cluster.machine(id).driver.repair_status().tail_lost,
-        "in the same term, with nothing new"
-    );
+    assert!(cluster.status(id).voting_restriction.is_none(), "in the same term, with nothing new");
     cluster.rounds(3);
     assert_eq!(
-        boot::tail_lost_term(cluster.machine(id).driver.log()),
+        restriction::tail_lost_term(cluster.machine(id).driver.log()),
         None,
         "the slot is cleared too"
     );
@@ -189,19 +184,19 @@ fn a_power_cut_never_clears_the_lost_tail_slot_before_the_entries_are_durable() 
     repair::apply(&fs, &ask, &ApplyOptions { accept, ..ApplyOptions::default() })
         .expect("the repair should truncate the log");
     let mut log = open(&disk);
-    let (slot, value) = boot::tail_lost_slot(log.hard_state().term);
-    log.save_meta(slot, Class::Promise, &value).expect("the write should succeed");
+    let term = log.hard_state().term;
+    restriction::record(&mut log, VotingRestriction::LostTail { term }).unwrap();
     log.close().expect("the sync should succeed");
     cluster.restart(id, disk);
     let mut rng = Rng::new(7);
-    while boot::tail_lost_term(cluster.machine(id).driver.log()).is_some() {
+    while restriction::tail_lost_term(cluster.machine(id).driver.log()).is_some() {
         cluster.round();
         let images = cluster.machine(id).disk.crash_images(Model::Strict, 60, &mut rng);
         for image in images.filter(|image| image.harmed.is_none()) {
             let log = open(&image.fs);
             let is_complete = log.last_log_index() >= Some(last);
             assert!(
-                is_complete || boot::tail_lost_term(&log).is_some(),
+                is_complete || restriction::tail_lost_term(&log).is_some(),
                 "{:?}",
                 log.last_log_index()
             );
@@ -253,5 +248,26 @@ fn a_node_with_a_full_disk_sends_one_repair_request_per_second() {
     cluster.settle("room");
     cluster.rounds(10);
     assert!(lacks(&mut cluster, id).is_empty());
+    cluster.check();
+}
+
+#[test]
+fn a_pending_refill_of_an_entry_that_is_then_trimmed_is_dropped() {
+    let mut cluster = cluster(u64::MAX);
+    cluster.retained_entries = 100;
+    cluster.kill(1);
+    cluster.settle("restarted");
+    cluster.snapshot(1);
+    cluster.settle("marked");
+    corrupt_and_restart(&mut cluster, 1, &["command 2"]);
+    let log = cluster.machine(1).driver.log();
+    let index = (1..log.next_log_index()).find(|index| log.at(*index).is_err()).unwrap();
+    let entry = cluster.machine(2).driver.log().at(index).unwrap();
+    let driver = &mut cluster.machine(1).driver;
+    driver.refresh_faulty_entries();
+    assert!(driver.core.refill(&entry));
+    assert!(driver.trim_to_snapshot() && driver.log().first_log_index() > index);
+    cluster.pump(1);
+    cluster.settle("and on");
     cluster.check();
 }

@@ -16,9 +16,11 @@ use bytes::Bytes;
 use hardlog::Options;
 use tempfile::TempDir;
 
+use super::membership::{change, transfer};
 use crate::{
-    Command, Config, Contacts, Error, FrozenSnapshot, Handle, Healing, Node, NodeConfig, NodeId,
-    ProposeError, RoleName, StateMachine, Status, applier::APPLY_BATCH_COMMANDS, trace::Tracer,
+    Change, Command, Config, Contacts, Error, FrozenSnapshot, Handle, Healing, Member, Node,
+    NodeConfig, NodeId, ProposeError, RoleName, StateMachine, Status,
+    applier::APPLY_BATCH_COMMANDS, trace::Tracer,
 };
 
 /// The size of a segment. It is small, because recovery scans the unused space too.
@@ -140,6 +142,24 @@ impl Cluster {
         self.joined.push(id);
         self.peers.insert(id, listener.local_addr().unwrap());
         self.restart_on(id, Some(listener)).unwrap();
+    }
+
+    /// Starts a new node at a new address, and has the leader add it as a voter.
+    pub(super) fn add_voter(&mut self, id: NodeId) {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let member = Member::at(listener.local_addr().unwrap());
+        self.join(id, listener);
+        let add = Change::AddLearner { id, member, promote: true };
+        until("the node is added", || change(&self.handle(self.leader()), add.clone()).is_ok());
+        until("the node is a voter", || self.handle(id).cluster().membership.is_voter(id));
+    }
+
+    /// Transfers leadership until node `id` leads.
+    pub(super) fn lead(&self, id: NodeId) {
+        until("the node leads", || match self.leader() {
+            leader if leader == id => true,
+            leader => transfer(&self.handle(leader), id).is_ok() && self.leader() == id,
+        });
     }
 
     pub(super) fn restart(&mut self, id: NodeId) {

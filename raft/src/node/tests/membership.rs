@@ -14,7 +14,7 @@ pub(super) fn change(handle: &Handle, change: Change) -> Result<u64, OrderError>
     answer.recv_timeout(WAIT).expect("the request should complete")
 }
 
-fn transfer(handle: &Handle, to: NodeId) -> Result<NodeId, OrderError> {
+pub(super) fn transfer(handle: &Handle, to: NodeId) -> Result<NodeId, OrderError> {
     let (sender, answer) = channel();
     handle.transfer_leadership(Some(to), move |result| sender.send(result).unwrap());
     answer.recv_timeout(WAIT).expect("the request should complete")

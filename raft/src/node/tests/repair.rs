@@ -2,7 +2,7 @@
 
 use std::{
     fs,
-    io::ErrorKind,
+    io::{ErrorKind, Seek, SeekFrom, Write},
     net::TcpListener,
     ops::ControlFlow,
     path::{Path, PathBuf},
@@ -41,13 +41,15 @@ pub(super) fn corrupt_payload(dir: &Path, text: &str) {
     let logs = fs::read_dir(dir.join("segments")).or_else(|_| fs::read_dir(dir)).unwrap();
     let mut found = 0;
     for file in logs.map(|file| file.unwrap().path()).filter(|path| path.is_file()) {
-        let mut bytes = fs::read(&file).unwrap();
+        let bytes = fs::read(&file).unwrap();
         let places: Vec<_> =
             (0..bytes.len()).filter(|at| bytes[*at..].starts_with(text.as_bytes())).collect();
-        places.iter().for_each(|at| bytes[*at] ^= 1);
         found += places.len();
-        if !places.is_empty() {
-            fs::write(&file, bytes).unwrap();
+        for at in places {
+            // Change only that byte, because the node may be running.
+            let mut file = fs::File::options().write(true).open(&file).unwrap();
+            file.seek(SeekFrom::Start(at as u64)).unwrap();
+            file.write_all(&[bytes[at] ^ 1]).unwrap();
         }
     }
     assert!(found > 0, "{text:?} is nowhere in {}", dir.display());
@@ -377,4 +379,22 @@ fn a_recovering_node_reports_an_entry_that_only_stopped_peers_have() {
     assert_eq!(cluster.status(2).waits_for, None);
     cluster.write("end");
     cluster.agree();
+}
+
+#[test]
+fn a_node_that_started_alone_repairs_its_log_once_it_has_peers() {
+    let mut cluster = Cluster::start(0);
+    cluster.healing = Healing::default();
+    cluster.logs.insert(1, Options::new().recent_max(0));
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    cluster.peers.insert(1, listener.local_addr().unwrap());
+    cluster.move_to(1, listener);
+    cluster.write("this one rots.");
+    cluster.add_voter(2);
+    cluster.write("later");
+    cluster.agree();
+    corrupt_payload(&cluster.dir(1), "this one rots.");
+    cluster.add_voter(3);
+    cluster.agree();
+    assert_eq!(cluster.status(3).snapshot, 0, "the entry itself was repaired and sent");
 }

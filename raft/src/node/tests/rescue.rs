@@ -8,7 +8,9 @@ use super::{
     cluster::{Cluster, until},
     membership::change,
 };
-use crate::{Change, Error, Member, NodeId, RoleName, boot, rescue::Rescue};
+use crate::{
+    Change, Error, Member, NodeId, RoleName, VotingRestriction, rescue::Rescue, restriction,
+};
 
 fn open(cluster: &Cluster, id: NodeId) -> Log {
     let config = cluster.config(id);
@@ -26,7 +28,7 @@ fn a_rescued_node_continues_alone_and_new_nodes_join_it() {
 
     // It may also have lost votes, and have been rejected by a peer for that.
     let mut log = open(&cluster, 1);
-    boot::mark_vote_in_doubt(&mut log).unwrap();
+    restriction::record(&mut log, VotingRestriction::LostVote).unwrap();
     log.save_meta(DISOWNED_SLOT, Class::Promise, &3_u64.to_le_bytes()).unwrap();
     let term = log.hard_state().term;
     let rescue = Rescue::of(&log).unwrap();
@@ -57,4 +59,30 @@ fn a_rescue_rejects_a_log_without_a_node_id() {
     let dir = tempfile::tempdir().unwrap();
     let log = Log::create(dir.path().join("log"), hardlog::Options::new()).unwrap();
     assert!(matches!(Rescue::of(&log), Err(Error::Nameless)));
+}
+
+#[test]
+fn a_rescued_node_reuses_no_index_that_a_lost_entry_may_have_had() {
+    let mut cluster = Cluster::start(3);
+    cluster.write("kept");
+    cluster.agree();
+    let survivor = 1 + cluster.leader() % 3;
+    cluster.shutdown(survivor);
+    (0..5).for_each(|_| drop(cluster.write("lost")));
+    let lost = cluster.status(cluster.leader()).last;
+    (1..=3).for_each(|id| cluster.kill(id));
+    let mut log = open(&cluster, survivor);
+    Rescue::of(&log).unwrap().carry_out(&mut log).unwrap();
+    drop(log);
+    let mut expected = vec!["kept"];
+    let mut indexes = Vec::new();
+    for _ in 0..3 {
+        cluster.kill(survivor);
+        cluster.restart(survivor);
+        let reply = cluster.write("new");
+        indexes.push(reply.strip_suffix(" new").unwrap().parse::<u64>().unwrap());
+        expected.push("new");
+        assert_eq!(cluster.commands(survivor), expected);
+    }
+    assert!(indexes[0] > lost && indexes[2] - indexes[0] == 4, "{indexes:?} after {lost}");
 }

@@ -238,3 +238,12 @@ fn proposals_are_refused_from_the_first_that_exceeds_the_pending_limit() {
     assert!(answers.values().take(taken).all(Result::is_ok), "the earliest proposals are accepted");
     assert!(answers.values().skip(taken).all(|a| *a == Err(ProposeError::Busy)));
 }
+
+#[test]
+fn a_node_that_was_shut_down_does_not_report_that_it_leads() {
+    let mut cluster = alone();
+    cluster.write("x");
+    let handle = cluster.handle(1);
+    cluster.shutdown(1);
+    assert_eq!((handle.status().role, handle.status().leader), (crate::RoleName::Follower, None));
+}

@@ -10,8 +10,9 @@
 use super::{Host, SimCluster};
 use crate::{
     message::NodeId,
-    sim::{lock, process::ProcessId, watch::violation},
-    transport::{Handshaker, Lane, VERSION, VERSION_3, Verdict},
+    sim::{process::ProcessId, watch::violation},
+    tasks::Report,
+    transport::{GreetingError, Handshaker, Lane, VERSION, VERSION_3, Verdict},
 };
 
 /// A failed handshake: the rejected node, the peer that rejected it, and the reason.
@@ -27,31 +28,23 @@ pub(super) fn perform_handshake(
     other: &Handshaker,
     version: u16,
 ) -> Option<Rejection> {
-    for (known, peer) in [(one, other.id), (other, one.id)] {
-        lock(&known.peers).insert(peer);
-    }
+    let hello = |from: &Handshaker, to| from.hello(version, to, Lane::Control, Verdict::Welcome);
     // The initiator sends its hello first, and receives none if it is rejected.
     for (receiver, sender) in [(other, one), (one, other)] {
-        let hello = sender.hello(version, receiver.id, Lane::Control, Verdict::Welcome);
-        let verdict = receiver.check_hello(&hello);
+        let verdict = receiver.check_hello(&hello(sender, receiver.id));
         if verdict != Verdict::Welcome {
             return Some(Rejection { rejected: sender.id, by: receiver.id, verdict });
         }
     }
-    if version < VERSION {
-        one.counters.mark_answered(other.id);
-        other.counters.mark_answered(one.id);
-        return None;
-    }
-    let (sent, answer) = (one.counters.exchange_for(other.id), other.counters.exchange_for(one.id));
-    let rejection =
-        |rejected: NodeId, by: NodeId| Rejection { rejected, by, verdict: Verdict::Incarnation };
-    let is_current = (one.counters.compare(other.id, answer), other.counters.compare(one.id, sent));
-    match is_current {
-        (true, true) => None,
-        (false, _) => Some(rejection(one.id, other.id)),
-        (true, false) => Some(rejection(other.id, one.id)),
-    }
+    let sent = one.greeting(other.id);
+    let answer = other.greeting(one.id);
+    let sides = [(one, other, (sent, answer)), (other, one, (answer, sent))];
+    let rejections = sides.map(|(own, peer, greetings)| {
+        let result = own.finish(&hello(peer, own.id), (version >= VERSION).then_some(greetings));
+        let rejection = Rejection { rejected: own.id, by: peer.id, verdict: Verdict::Incarnation };
+        matches!(result, Err(GreetingError::RolledBack(_))).then_some(rejection)
+    });
+    rejections.into_iter().flatten().next()
 }
 
 impl SimCluster {
@@ -102,7 +95,9 @@ impl SimCluster {
         if let Some(Rejection { rejected, by, verdict }) = refused.filter(|_| !accepted) {
             // A real node learns of the rejection at the latest when it initiates a connection.
             let process = self.hosts.get(&rejected).and_then(|host| host.process.as_ref());
-            process.into_iter().for_each(|process| (process.handshaker.on_rejected)(by));
+            if let Some(process) = process {
+                (process.handshaker.on_report)(Report::RejectedByPeer { by });
+            }
             self.on_peer_rejected(rejected, verdict);
         }
         if self.setting.identity_checks && accepted {
@@ -119,7 +114,7 @@ impl SimCluster {
         if self.are_linked(from, to) && self.ensure_connected(sender, to) {
             let receiver = self.hosts.get(&to).filter(|host| !host.paused);
             if let Some(process) = receiver.and_then(|host| host.process.as_ref()) {
-                process.handshaker.counters.on_peer_counter(from, number);
+                process.handshaker.on_peer_counter(from, number);
             }
         }
     }

@@ -18,6 +18,7 @@ use crate::{
     boot,
     message::NodeId,
     repair::{LogRepair, RepairClient, RepairGoal, RepairResponse},
+    restriction,
     sim::{
         process::REPAIR_RATE,
         watch::{End, violation},
@@ -96,7 +97,7 @@ impl SimCluster {
             // The repair completed before the process stopped.
             Ok(opened) => {
                 let lost = match &opened {
-                    Examined::Open(log, _) => boot::tail_lost_term(log),
+                    Examined::Open(log, _) => restriction::tail_lost_term(log),
                     _ => None,
                 };
                 (host.staging, host.tail_lost) = (None, lost.is_some());
@@ -201,7 +202,7 @@ impl SimCluster {
         let lost = damaged_log.lost_end().then(|| damaged_log.hard_state().term);
         let mut slots = boot::slots_after_repair(lost);
         if self.setting.patient_bug == Some(PatientBug::SlotsBelieved) {
-            slots = lost.map(boot::tail_lost_slot).into_iter().collect();
+            slots.retain(|(slot, _)| *slot != hardlog::hard_state::slots::MENDED_SLOT);
         }
         match damaged_log.mend(&slots) {
             Ok((log, _)) if !progress.is_applied_to(&log) => {
@@ -212,7 +213,7 @@ impl SimCluster {
             }
             Ok((log, _)) => {
                 // The log may also have lost its tail before this repair.
-                let lost = boot::tail_lost_term(&log);
+                let lost = restriction::tail_lost_term(&log);
                 drop(log);
                 (host.staging, host.tail_lost, host.knows_loss) = (None, lost.is_some(), false);
                 self.trace.note(self.now, &[29, id], || format!("node {id} repaired its log"));

@@ -9,11 +9,12 @@ use std::sync::Arc;
 use hardlog::{
     Class, Index, Log, Options, Term,
     fs::{Fs, sim::SimFs},
+    hard_state::slots::ABSTAIN_SLOT,
     repair::{self, ApplyOptions, Ask},
 };
 
 use super::SimCluster;
-use crate::{boot, message::NodeId, sim::watch::End, trace::What};
+use crate::{boot, message::NodeId, restriction, sim::watch::End, trace::What};
 
 impl SimCluster {
     /// Removes entries from the end of a node's log, and restarts the node.
@@ -51,7 +52,7 @@ impl SimCluster {
         let Some(host) = self.hosts.get_mut(&id).filter(|host| host.tail_lost) else { return };
         let synced = host.process.as_ref().filter(|process| !process.wants_sync());
         let synced = synced.filter(|_| !self.setting.forgets_losses);
-        if synced.is_some_and(|process| boot::tail_lost_term(process.log()).is_none()) {
+        if synced.is_some_and(|process| restriction::tail_lost_term(process.log()).is_none()) {
             host.tail_lost = false;
             self.checks.lost_end(id, None);
         }
@@ -61,8 +62,7 @@ impl SimCluster {
 /// A planted bug: erases the log's record of its lost tail.
 pub(super) fn forget(disk: &SimFs, options: &Options) {
     if let Ok((mut log, _)) = Log::open_on(Arc::new(disk.clone()), options.clone()) {
-        let (slot, _) = boot::tail_lost_slot(0);
-        let _gone = log.save_meta(slot, Class::Promise, &[]).and_then(|_| log.close());
+        let _gone = log.save_meta(ABSTAIN_SLOT, Class::Promise, &[]).and_then(|_| log.close());
     }
 }
 

@@ -12,9 +12,9 @@ use hardlog::{
 
 use super::{SimCluster, loss};
 use crate::{
-    boot,
     core::Membership,
     message::NodeId,
+    restriction::Restriction,
     sim::{
         network::{between, chance},
         watch::End,
@@ -106,7 +106,7 @@ impl SimCluster {
             return;
         };
         let synced = host.process.as_ref().filter(|process| !process.wants_sync());
-        if synced.is_some_and(|process| boot::maybe_lost(process.log()).is_none()) {
+        if synced.is_some_and(|process| Restriction::of(process.log()).is_none()) {
             host.torn_tails.clear();
             self.checks.lost_end(id, None);
         }
@@ -116,7 +116,9 @@ impl SimCluster {
 fn flagged(disk: &SimFs, options: &Options) -> Option<SimFs> {
     let disk = disk.kill_image();
     let (mut log, _) = Log::open_on(Arc::new(disk.clone()), options.clone()).ok()?;
-    let index: Index = boot::maybe_lost(&log).unwrap_or(log.hard_state().commit + 1);
+    let index: Index = Restriction::of(&log)
+        .and_then(|known| known.maybe_lost)
+        .unwrap_or(log.hard_state().commit + 1);
     // A log that no node has used yet must stay empty.
     log.last_id()?;
     log.save_meta(MAYBE_LOST_SLOT, Class::Promise, &index.to_le_bytes()).ok()?;

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use super::{
     super::{
-        handshake::{Hello, VERSION_3, Verdict},
+        hello::{Hello, VERSION_3, Verdict},
         inbound::PENDING_HANDSHAKES_MAX,
         validate::{InvalidMessage, MessageValidator, NUMBER_MAX},
     },

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::{
-    super::handshake::{Hello, VERSION_3, Verdict},
+    super::hello::{Hello, VERSION_3, Verdict},
     *,
 };
 
@@ -97,7 +97,10 @@ fn an_unrelated_node_at_an_old_address_is_skipped_and_its_rejection_ignored() {
     let observed = Arc::clone(&rejected);
     let context = PeerContext {
         seen_peers: BTreeMap::from([(2, (settings(2, &peers).log_id, 1))]),
-        on_rejected: Box::new(move |_| observed.store(true, Ordering::SeqCst)),
+        on_report: Box::new(move |report| {
+            observed.fetch_or(matches!(report, Report::RejectedByPeer { .. }), Ordering::SeqCst);
+        }),
+        admission: Some(Admission::only([2])),
         ..PeerContext::default()
     };
     let alone = settings(1, &BTreeMap::from([(1, own)]));
@@ -131,6 +134,7 @@ fn a_dns_change_is_followed_and_a_hung_lookup_does_not_block_other_peers() {
     let (mut first, at_first) = start(&settings(2, &peers), b);
     let (third, at_third) = start(&settings(3, &peers), c);
     let named = |host: &Host| vec![Endpoint::Named(host.clone())];
+    one.set_admission(Admission::only([2, 3]));
     one.set_endpoints(&BTreeMap::from([(2, named(&two)), (3, named(&three))])).unwrap();
     one.send(heartbeat(1, 2, 1));
     assert_eq!(at_first.recv_timeout(WAIT).unwrap(), heartbeat(1, 2, 1));

@@ -4,12 +4,12 @@ use hardlog::{Lack, Term};
 
 use super::{
     super::{
-        handshake::{Hello, Verdict},
+        hello::{Hello, Verdict},
         repair::RequestHandler,
     },
     *,
 };
-use crate::{repair::RepairData, rollback::CounterExchange};
+use crate::repair::RepairData;
 
 fn wanted(index: u64) -> Lack {
     Lack::new(EntryId::new(index, 1), Some(crc32fast::hash(b"sound")))
@@ -90,8 +90,8 @@ fn accept_repair(listener: &TcpListener) -> TcpStream {
         let (version, verdict) = (VERSION, Verdict::Welcome);
         let reply = Hello { version, cluster, from, to, log_id, incarnation, purpose, verdict };
         reply.write(&mut stream).unwrap();
-        stream.write_all(&CounterExchange::default().encode()).unwrap();
-        CounterExchange::read(&mut stream).unwrap();
+        stream.write_all(&Greeting::default().encode()).unwrap();
+        Greeting::read(&mut stream).unwrap();
         if purpose == Purpose::Repair {
             return stream;
         }
@@ -136,8 +136,8 @@ fn an_invalid_repair_request_closes_the_connection_without_a_response() {
     let hello = Hello { version, cluster, from, to, log_id, incarnation, purpose, verdict };
     hello.write(&mut stream).unwrap();
     assert_eq!(Hello::read(&mut stream).unwrap().verdict, Verdict::Welcome);
-    stream.write_all(&CounterExchange::default().encode()).unwrap();
-    CounterExchange::read(&mut stream).unwrap();
+    stream.write_all(&Greeting::default().encode()).unwrap();
+    Greeting::read(&mut stream).unwrap();
     let request = RepairRequest::Entries(vec![wanted(5), wanted(5)]).encode().unwrap();
     stream.write_all(&framed(1, &request)).unwrap();
     assert_eq!(stream.read(&mut [0]).unwrap_or(0), 0, "the connection must be closed");

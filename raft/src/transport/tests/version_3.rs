@@ -1,7 +1,7 @@
 //! Compatibility with release 0.1.0 (protocol version 3), using bytes captured from such a node.
 
 use super::{
-    super::handshake::{Hello, SUPPORTS_V4, VERSION_3, Verdict},
+    super::hello::{Hello, SUPPORTS_V4, VERSION_3, Verdict},
     *,
 };
 

@@ -1,0 +1,49 @@
+//! The metadata slot with the identities of the peers that a node has met.
+
+use std::collections::BTreeMap;
+
+use hardlog::{Batch, Class, Log, LogId, hard_state::slots::SEEN_SLOT};
+
+use crate::{error::Error, membership::Membership, message::NodeId};
+
+/// The size of one record: node id, log id and incarnation.
+const SEEN_LEN: usize = 32;
+/// The number of records above which non-members are dropped.
+const SEEN_MAX: usize = 120;
+
+/// The log id and incarnation last seen from each peer.
+pub(crate) type SeenPeers = BTreeMap<NodeId, (LogId, u64)>;
+
+/// The log id and incarnation of every peer seen so far, including in earlier runs.
+///
+/// A node whose directory was wiped or rolled back has lost votes and acknowledgements. Only its
+/// peers can detect that, so they persist what they have seen.
+pub(crate) fn seen_peers(log: &Log) -> Result<SeenPeers, Error> {
+    decode_seen_peers(&log.meta(SEEN_SLOT).unwrap_or_default())
+}
+
+/// Decodes the value of `SEEN_SLOT`.
+pub(crate) fn decode_seen_peers(bytes: &[u8]) -> Result<SeenPeers, Error> {
+    let number = |bytes: &[u8]| Some(u64::from_le_bytes(*bytes.first_chunk()?));
+    let row = |row: &[u8]| {
+        let (id, rest) = row.split_at_checked(8)?;
+        let (log_id, incarnation) = rest.split_first_chunk()?;
+        Some((number(id)?, (LogId(*log_id), number(incarnation)?)))
+    };
+    let rows = bytes.chunks(SEEN_LEN).map(|bytes| row(bytes).ok_or(Error::Configuration));
+    rows.collect()
+}
+
+/// Adds `seen` to a batch. Drops non-members first if there are more than `SEEN_MAX` peers.
+pub(crate) fn put_seen_peers(batch: &mut Batch, seen: &mut SeenPeers, membership: &Membership) {
+    if seen.len() > SEEN_MAX {
+        seen.retain(|id, _| membership.contains(*id));
+    }
+    let mut bytes = Vec::with_capacity(seen.len() * SEEN_LEN);
+    for (id, (log_id, incarnation)) in seen.iter() {
+        bytes.extend(id.to_le_bytes());
+        bytes.extend(log_id.0);
+        bytes.extend(incarnation.to_le_bytes());
+    }
+    batch.meta(SEEN_SLOT, Class::Promise, bytes);
+}

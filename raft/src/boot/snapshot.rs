@@ -1,0 +1,89 @@
+//! Restores the state machine from a snapshot, and makes a log continue from one.
+
+use std::io::Read as _;
+
+use bytes::Bytes;
+use hardlog::{
+    Batch, EntryId, Error as LogError, HardState, Index, Log, SnapshotMark, SnapshotStore,
+};
+
+use crate::{
+    error::Error, membership::Configuration, restriction::Restriction, state_machine::StateMachine,
+};
+
+/// Chooses the state to start from: the marked snapshot or, if that is corrupt, an older state
+/// after which the log has all entries. `None` stands for the state before the first entry.
+pub(super) fn usable_snapshot(log: &Log) -> Result<Option<EntryId>, Error> {
+    let first = log.first_log_index();
+    let Some(mark) = log.snapshot_mark() else {
+        return if first == 1 { Ok(None) } else { Err(Error::NoSnapshot { first }) };
+    };
+    let can_replay = first == 1 && log.id_at(mark.id.index).ok() == Some(mark.id);
+    match log.snapshots().usable(mark.id, first) {
+        Ok(usable) => Ok(Some(usable.id)),
+        Err(error @ LogError::Corrupt(_)) if can_replay => {
+            tracing::warn!(%error, "the snapshot is corrupt; replaying the whole log instead");
+            Ok(None)
+        }
+        Err(error) => Err(Error::Log(error)),
+    }
+}
+
+/// Restores the state machine from snapshot `id`, and replaces `configuration` with the snapshot's.
+///
+/// Earlier releases wrote snapshots that name no members. No membership entry precedes those, so
+/// `configuration` stays.
+pub(crate) fn restore<S: StateMachine>(
+    machine: &mut S,
+    configuration: &mut Configuration,
+    store: &SnapshotStore,
+    id: EntryId,
+) -> Result<(), Error> {
+    let mut snapshot = store.open(id).map_err(Error::Log)?;
+    let failed = |source| Error::Restore { index: id.index, source };
+    machine.restore(&mut snapshot).map_err(failed)?;
+    // Read any bytes that the state machine left, so that they are verified too.
+    std::io::copy(&mut snapshot.by_ref(), &mut std::io::sink()).map_err(failed)?;
+    let meta = snapshot.offer().meta;
+    if !meta.is_empty() {
+        let found = configuration_of(&meta, id.index)?;
+        if !found.membership.is_empty() {
+            *configuration = found;
+        }
+    }
+    Ok(())
+}
+
+/// Decodes the configuration from the metadata of a snapshot that ends at `index`.
+pub(crate) fn configuration_of(meta: &Bytes, index: Index) -> Result<Configuration, Error> {
+    let found = Configuration::decode(meta).filter(|found| found.index <= index);
+    found.ok_or(Error::Configuration)
+}
+
+/// Makes the log of a node that is not running continue from snapshot `id`, and writes its `mark`
+/// if one is given. The next [`Boot::load`](super::Boot::load) takes the membership from it.
+///
+/// A snapshot holds only committed entries, so the log can be reset if it conflicts with the
+/// snapshot or ends before it.
+pub(crate) fn adopt_snapshot(
+    log: &mut Log,
+    id: EntryId,
+    mark: Option<SnapshotMark>,
+) -> Result<(), Error> {
+    let mut batch = Batch::new();
+    if let Some(restriction) = Restriction::of(log) {
+        restriction.store(&mut batch, log);
+    }
+    if log.id_at(id.index).ok() != Some(id) {
+        batch.reset(id.index + 1, Some(id));
+    }
+    let hard_state = log.hard_state();
+    batch.hard_state(HardState { commit: hard_state.commit.max(id.index), ..hard_state });
+    if let Some(mark) = mark {
+        assert!(mark.id == id, "{mark:?} is not the mark of {id:?}");
+        batch.snapshot_mark(mark);
+    }
+    log.write(&batch).map_err(Error::Log)?;
+    // DURABILITY: a reset must be durable before the node accepts the entries after it.
+    log.sync().map_err(Error::Log)
+}

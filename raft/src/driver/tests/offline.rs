@@ -1,0 +1,135 @@
+//! Nodes that start on a log which was changed while they were stopped.
+
+use std::{io::Write, sync::Arc};
+
+use hardlog::{
+    EntryId, Index,
+    fs::{Dir, Fs, sim::SimFs},
+    repair::{self, ApplyOptions, Ask},
+};
+
+use super::{
+    cluster::TestCluster,
+    repair::{SMALL_SEGMENTS, cluster, open},
+};
+use crate::{
+    Change, Configuration, Member, RoleName, Standing, VotingRestriction, boot,
+    message::NodeId,
+    restriction::{self, Restriction},
+};
+
+/// A copy of the node's disk after `wal-tool truncate --after last`.
+fn truncated(cluster: &mut TestCluster, id: NodeId, last: Index) -> SimFs {
+    let disk = cluster.machine(id).disk.kill_image();
+    let accept = Some(last + 1..=open(&disk).last_log_index().unwrap());
+    let fs: Arc<dyn Fs> = Arc::new(disk.clone());
+    let ask = Ask { keep_to: Some(last), ..Ask::default() };
+    repair::apply(&fs, &ask, &ApplyOptions { accept, ..ApplyOptions::default() }).unwrap();
+    disk
+}
+
+fn restart_abstaining(cluster: &mut TestCluster, id: NodeId, disk: SimFs) {
+    restriction::record(&mut open(&disk), VotingRestriction::Abstain).unwrap();
+    cluster.restart(id, disk);
+}
+
+fn follower(cluster: &TestCluster) -> NodeId {
+    1 + cluster.leader().unwrap() % 3
+}
+
+#[test]
+fn abstaining_shows_in_the_status_and_ends_on_an_idle_cluster() {
+    for repair_enabled in [false, true] {
+        let mut cluster = cluster(SMALL_SEGMENTS);
+        cluster.repair_enabled = repair_enabled;
+        let id = follower(&cluster);
+        let last = cluster.machine(id).core().last_id();
+        let disk = cluster.machine(id).disk.kill_image();
+        restart_abstaining(&mut cluster, id, disk);
+        let status = cluster.status(id);
+        assert_eq!(status.voting_restriction, Some(VotingRestriction::Abstain));
+        assert_eq!(status.standing, Standing::Forgetful);
+        cluster.rounds(40);
+        assert_eq!(cluster.machine(id).core().last_id(), last, "nothing was appended");
+        cluster.kill(id);
+        assert_eq!(cluster.status(id).voting_restriction, None);
+        cluster.cut = vec![cluster.leader().unwrap()];
+        cluster.rounds(120);
+        assert!(cluster.leader().is_some_and(|leader| leader != cluster.cut[0]));
+    }
+}
+
+#[test]
+fn adopting_a_snapshot_past_the_lost_index_keeps_the_restriction() {
+    let mut cluster = cluster(SMALL_SEGMENTS);
+    let disk = truncated(&mut cluster, 1, 4);
+    let mut log = open(&disk);
+    let before = Restriction::of(&log).unwrap();
+    let id = EntryId::new(6, log.hard_state().term);
+    let mut writer = log.snapshots().begin(id, b"").unwrap();
+    writer.write_all(b"state").unwrap();
+    boot::adopt_snapshot(&mut log, id, Some(writer.commit().unwrap())).unwrap();
+    drop(log);
+    assert_eq!(Restriction::of(&open(&disk)), Some(before));
+}
+
+#[test]
+fn a_node_whose_log_lost_a_membership_change_catches_up() {
+    let mut cluster = cluster(SMALL_SEGMENTS);
+    let (leader, id) = (cluster.leader().unwrap(), follower(&cluster));
+    let before = cluster.machine(id).core().last_id().index;
+    let member = Member::at("127.0.0.1:1".parse().unwrap());
+    assert!(cluster.change(leader, &Change::Update { id, member }));
+    cluster.settle("after the change");
+    let disk = truncated(&mut cluster, id, before);
+    restart_abstaining(&mut cluster, id, disk);
+    for _ in 0..2 {
+        assert_eq!(cluster.machine(id).core().configurations()[0].index, 0);
+        cluster.kill(id);
+    }
+    cluster.settle("caught up");
+    let expected = cluster.machine(leader).core().configurations().to_vec();
+    assert_eq!(cluster.machine(id).core().configurations(), expected);
+    cluster.check();
+}
+
+#[test]
+fn a_founder_that_lost_the_addition_of_other_voters_does_not_lead_alone() {
+    let mut cluster = TestCluster::new(1, 1, SMALL_SEGMENTS);
+    cluster.settle("alone");
+    let last = cluster.machine(1).core().last_id();
+    let membership = crate::Membership::of_voters((1..=3).collect());
+    let entry = crate::payload::Payload::membership(&membership);
+    let mut batch = hardlog::Batch::new();
+    batch.append([hardlog::Entry::new(last.index + 1, last.term, entry)]);
+    boot::put_configurations(&mut batch, &[Configuration { index: last.index + 1, membership }]);
+    cluster.machine(1).driver.log_mut().write(&batch).unwrap();
+    let mut disk = truncated(&mut cluster, 1, last.index);
+    for _ in 0..2 {
+        restart_abstaining(&mut cluster, 1, disk);
+        cluster.rounds(70);
+        assert_eq!(cluster.machine(1).core().role(), RoleName::Follower);
+        disk = cluster.machine(1).disk.kill_image();
+    }
+}
+
+#[test]
+fn a_complete_log_replaces_a_corrupt_snapshot_and_is_not_trimmed_to_it() {
+    let mut cluster = TestCluster::new(1, 1, SMALL_SEGMENTS);
+    cluster.retained_entries = 100;
+    cluster.kill(1);
+    cluster.settle("covered");
+    cluster.snapshot(1);
+    cluster.settle("after it");
+    let disk = cluster.machine(1).disk.clone();
+    for name in disk.names(Dir::Snapshots) {
+        disk.flip_bit(Dir::Snapshots, &name, 20, 0);
+    }
+    cluster.retained_entries = 0;
+    for _ in 0..2 {
+        cluster.kill(1);
+        assert!(cluster.machine(1).driver.trim_to_snapshot());
+        cluster.rounds(40);
+        assert_eq!(cluster.state(1), ["covered", "after it"]);
+    }
+}

@@ -1,0 +1,95 @@
+//! Nodes that do not know each other, or that disagree about the members of their cluster.
+
+use std::net::{Ipv4Addr, TcpListener};
+
+use hardlog::Log;
+
+use super::cluster::{Cluster, until};
+use crate::{Error, NodeId, boot, rescue::Rescue};
+
+fn has_refused(cluster: &Cluster, id: NodeId, text: &str) -> bool {
+    cluster.handle(id).refusals().last.is_some_and(|(_, why)| why.contains(text))
+}
+
+#[test]
+fn a_member_follows_a_leader_that_was_added_while_it_was_down() {
+    for announces_address in [true, false] {
+        let mut cluster = Cluster::start(3);
+        cluster.write("before");
+        cluster.agree();
+        cluster.kill(3);
+        cluster.add_voter(4);
+        if !announces_address {
+            cluster.write("added");
+            cluster.kill(4);
+            let address = cluster.peers[&4];
+            cluster.peers.insert(4, (Ipv4Addr::UNSPECIFIED, address.port()).into());
+            cluster.move_to(4, TcpListener::bind(address).unwrap());
+        }
+        cluster.lead(4);
+        cluster.write("after");
+        cluster.peers.remove(&4);
+        cluster.restart(3);
+        cluster.agree();
+    }
+}
+
+#[test]
+fn a_rescued_node_that_once_joined_refuses_the_old_members() {
+    let mut cluster = Cluster::start(1);
+    cluster.add_voter(2);
+    cluster.write("both");
+    cluster.agree();
+    (1..=2).for_each(|id| cluster.kill(id));
+    let mut log = Log::open(cluster.dir(2), cluster.config(2).log).unwrap().0;
+    Rescue::of(&log).unwrap().carry_out(&mut log).unwrap();
+    drop(log);
+    cluster.restart(1);
+    for _ in 0..2 {
+        cluster.kill(2);
+        cluster.restart(2);
+        until("the old member is refused", || {
+            has_refused(&cluster, 2, "rejected node 1: it is not")
+        });
+        cluster.write("alone");
+        assert_eq!((cluster.leader(), cluster.status(2).error), (2, None));
+    }
+}
+
+#[test]
+fn new_nodes_that_list_a_running_node_as_a_founder_stop_for_good() {
+    let mut cluster = Cluster::start(1);
+    cluster.write("kept");
+    let listeners = [2, 3].map(|id| (id, TcpListener::bind("127.0.0.1:0").unwrap()));
+    cluster.peers.extend(listeners.iter().map(|(id, at)| (*id, at.local_addr().unwrap())));
+    for (id, listener) in listeners {
+        cluster.move_to(id, listener);
+        until("the node stops", || cluster.status(id).error.is_some_and(|e| e.contains("--join")));
+        cluster.kill(id);
+        assert!(matches!(cluster.try_restart(id), Err(Error::OtherFounders { peer: 1 })));
+    }
+    until("node 1 gives the reason", || has_refused(&cluster, 1, "founded with other members"));
+    // The advice works, with the same id.
+    std::fs::remove_dir_all(cluster.dir(2)).unwrap();
+    cluster.add_voter(2);
+    cluster.agree();
+    assert_eq!(cluster.commands(2), ["kept"]);
+}
+
+#[test]
+fn a_joining_node_takes_no_snapshot_that_names_no_members() {
+    let config = crate::Config { append_bytes_max: 1, ..crate::Config::production() };
+    let mut cluster = Cluster::with(1, config, 1 << 30);
+    (0..20).for_each(|i| drop(cluster.write(&format!("command {i}."))));
+    cluster.config.snapshot_every_entries = 1;
+    cluster.logs.insert(2, hardlog::Options::new().snapshots_kept(50));
+    cluster.add_voter(2);
+    until("the node has taken a snapshot", || cluster.status(2).snapshot > 0);
+    cluster.shutdown(2);
+    let snapshots = Log::open(cluster.dir(2), cluster.config(2).log).unwrap().0.snapshots();
+    for snapshot in snapshots.list().unwrap() {
+        let meta = snapshots.open(snapshot.id).unwrap().offer().meta;
+        let configuration = boot::configuration_of(&meta, snapshot.id.index).unwrap();
+        assert!(configuration.membership.contains(1), "{snapshot:?}");
+    }
+}

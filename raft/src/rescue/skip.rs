@@ -1,0 +1,76 @@
+//! Makes a rescued or restored node skip the indexes that its lost entries may have had.
+//!
+//! Clients can outlive a rescue, and still hold numbers that were derived from those indexes, such
+//! as session ids. A new session with the same id would be answered with the old one's replies.
+//!
+//! Only a snapshot can precede a gap in the indexes, and a snapshot needs the state machine. The
+//! gap is therefore made at the first start after the rescue. An interrupted start repeats it.
+
+use hardlog::{EntryId, Index, Log};
+
+use super::TERMS_AHEAD;
+use crate::{
+    applier::APPLY_BATCH_COMMANDS,
+    boot::{self, Boot, READ_BYTES},
+    error::Error,
+    message::NodeId,
+    payload::Payload,
+    state_machine::{Command, StateMachine},
+};
+
+/// The size of the gap. A cluster needs months to write this many entries.
+const INDEXES_AHEAD: Index = 1_000_000_000_000;
+
+/// If the log of node `id` ends with the entry of its rescue, replaces the log with a snapshot at a
+/// much higher index.
+pub(crate) fn skip_lost_indexes<S: StateMachine>(
+    boot: &mut Boot,
+    machine: &mut S,
+    log: &mut Log,
+    id: NodeId,
+) -> Result<(), Error> {
+    let [alone] = &boot.configurations[..] else { return Ok(()) };
+    let is_alone = alone.membership.members().keys().eq([&id]);
+    let Some(last) = rescue_entry(log).filter(|last| is_alone && last.index == alone.index) else {
+        return Ok(());
+    };
+    // The start fails with advice on the repair if an entry is faulty.
+    if log.lacks().iter().any(|faulty| faulty.id.index > boot.applied) {
+        return Ok(());
+    }
+    apply_all(machine, log, boot.applied + 1)?;
+    let snapshot = EntryId::new(last.index.saturating_add(INDEXES_AHEAD), last.term);
+    let mut writer = log.snapshots().begin(snapshot, &alone.encode()).map_err(Error::Log)?;
+    machine.snapshot().write_to(&mut writer).map_err(Error::Snapshot)?;
+    // DURABILITY: the file is synced and renamed before the log records its mark.
+    let mark = writer.commit().map_err(Error::Log)?;
+    boot::adopt_snapshot(log, snapshot, Some(mark))?;
+    boot.configuration = alone.clone();
+    boot.applied = snapshot.index;
+    Ok(())
+}
+
+/// The last entry, if a rescue wrote it. No election advances the term that far.
+fn rescue_entry(log: &Log) -> Option<EntryId> {
+    let last = log.last_id().filter(|last| last.index >= log.first_log_index())?;
+    let term_before = log.id_at(last.index - 1).map_or(0, |before| before.term);
+    (last.term.saturating_sub(term_before) >= TERMS_AHEAD).then_some(last)
+}
+
+/// Applies the entries from `next` on. They count as committed, because there is no other member.
+fn apply_all<S: StateMachine>(machine: &mut S, log: &Log, mut next: Index) -> Result<(), Error> {
+    while next < log.next_log_index() {
+        let mut commands = Vec::new();
+        for entry in log.entries(next..log.next_log_index(), READ_BYTES) {
+            let entry = entry.map_err(Error::Log)?;
+            next = entry.index() + 1;
+            if let Payload::Command(data) = Payload::of(&entry)? {
+                commands.push(Command { index: entry.index(), term: entry.term(), data });
+            }
+        }
+        for batch in commands.chunks(APPLY_BATCH_COMMANDS) {
+            machine.apply(batch);
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,121 @@
+//! Stores a node's voting restriction in its log. `core::restriction` has the rules.
+//!
+//! The reason is in one metadata slot, and the first index that may be lost in another. The engine
+//! also reports such an index, but forgets it when the log is trimmed or reset past it, although
+//! later entries may still be missing.
+//!
+//! INVARIANT: every batch that trims or resets the log calls [`Restriction::store`], and only
+//! [`clear`] ends a restriction.
+
+use bytes::Bytes;
+use hardlog::{
+    Batch, Class, Index, Log, Term,
+    hard_state::slots::{ABSTAIN_SLOT, MAYBE_LOST_SLOT, VOTE_IN_DOUBT},
+};
+
+use crate::{error::Error, status::VotingRestriction};
+
+/// The first byte of `ABSTAIN_SLOT` after a known loss of entries.
+const LOST_ENTRIES: u8 = 1;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Restriction {
+    pub(crate) reason: VotingRestriction,
+    /// The lowest index that this or an earlier open reported as possibly lost.
+    pub(crate) maybe_lost: Option<Index>,
+}
+
+impl From<VotingRestriction> for Restriction {
+    fn from(reason: VotingRestriction) -> Self {
+        Self { reason, maybe_lost: None }
+    }
+}
+
+impl Restriction {
+    /// The restriction that the log records or reports, if any.
+    pub(crate) fn of(log: &Log) -> Option<Self> {
+        let maybe_lost = log.maybe_lost().into_iter().chain(stored_index(log)).min();
+        let reason = stored_reason(log).or(maybe_lost.map(|_| VotingRestriction::MaybeLost))?;
+        Some(Self { reason, maybe_lost })
+    }
+
+    /// The log's restriction, with `reason` unless it already has a greater one.
+    pub(crate) fn at_least(log: &Log, reason: VotingRestriction) -> Self {
+        let known = Self::of(log).unwrap_or(reason.into());
+        Self { reason: known.reason.max(reason), ..known }
+    }
+
+    pub(crate) fn tail_lost_term(self) -> Option<Term> {
+        match self.reason {
+            VotingRestriction::LostTail { term } => Some(term),
+            _ => None,
+        }
+    }
+
+    /// Adds to `batch` whatever part of the restriction the log's slots lack.
+    pub(crate) fn store(self, batch: &mut Batch, log: &Log) {
+        if let Some(index) = self.maybe_lost.filter(|index| stored_index(log) != Some(*index)) {
+            batch.meta(MAYBE_LOST_SLOT, Class::Promise, index.to_le_bytes().to_vec());
+        }
+        if self.reason > stored_reason(log).unwrap_or(VotingRestriction::MaybeLost) {
+            let (slot, value) = reason_slot(self.reason);
+            batch.meta(slot, Class::Promise, value);
+        }
+    }
+}
+
+/// The term in which the log lost its tail, unless the node has caught up since.
+#[cfg(any(test, feature = "sim"))]
+pub(crate) fn tail_lost_term(log: &Log) -> Option<Term> {
+    Restriction::of(log)?.tail_lost_term()
+}
+
+/// Restricts a node that is not running, durably. A greater reason stays.
+pub(crate) fn record(log: &mut Log, reason: VotingRestriction) -> Result<(), Error> {
+    let mut batch = Batch::new();
+    Restriction::at_least(log, reason).store(&mut batch, log);
+    if !batch.is_empty() {
+        log.write(&batch).map_err(Error::Log)?;
+    }
+    // DURABILITY: sync before the node can receive a vote request. A later start may not be told
+    // the reason again.
+    log.sync().map_err(Error::Log)
+}
+
+/// Adds to `batch` the updates that let the node vote normally.
+pub(crate) fn clear(batch: &mut Batch, log: &Log) {
+    batch.acknowledge_loss();
+    for slot in [ABSTAIN_SLOT, MAYBE_LOST_SLOT] {
+        if log.meta(slot).is_some_and(|value| !value.is_empty()) {
+            batch.meta(slot, Class::Promise, Bytes::new());
+        }
+    }
+}
+
+/// The slot update that records `reason`.
+pub(crate) fn reason_slot(reason: VotingRestriction) -> (u64, Bytes) {
+    let value = match reason {
+        VotingRestriction::MaybeLost => Vec::new(),
+        VotingRestriction::Abstain => vec![LOST_ENTRIES],
+        VotingRestriction::LostTail { term } => [&[LOST_ENTRIES], &term.to_le_bytes()[..]].concat(),
+        VotingRestriction::LostVote => VOTE_IN_DOUBT.to_vec(),
+    };
+    (ABSTAIN_SLOT, value.into())
+}
+
+fn stored_reason(log: &Log) -> Option<VotingRestriction> {
+    let value = log.meta(ABSTAIN_SLOT)?;
+    if value == VOTE_IN_DOUBT {
+        return Some(VotingRestriction::LostVote);
+    }
+    let (kind, rest) = value.split_first()?;
+    Some(match (*kind, rest.try_into()) {
+        (LOST_ENTRIES, Ok(term)) => VotingRestriction::LostTail { term: Term::from_le_bytes(term) },
+        _ => VotingRestriction::Abstain,
+    })
+}
+
+fn stored_index(log: &Log) -> Option<Index> {
+    let value = log.meta(MAYBE_LOST_SLOT).filter(|value| !value.is_empty())?;
+    Some(value.first_chunk().map_or(1, |index| Index::from_le_bytes(*index)))
+}

@@ -1,0 +1,136 @@
+//! Decides which nodes of the same cluster may connect, and how far they are trusted.
+//!
+//! | node | connections | identity |
+//! |---|---|---|
+//! | known: a member or a configured peer | accepted | recorded |
+//! | removed | refused | |
+//! | unknown | accepted | not recorded |
+//!
+//! An unknown node may be a leader that was added while this node was down. It may also be one that
+//! is never added, or a member of a copy of the cluster. It must not take an id from a future
+//! member, so its log id and counters are recorded only once it is known. For the same reason, only
+//! a known node can make this node retire as wiped or rolled back.
+//!
+//! Nodes that were founded with different members can each form a majority, and must never exchange
+//! entries. They compare their [`Founding`] when they first meet.
+
+use std::collections::BTreeSet;
+
+use crate::{
+    core::{Core, LogView},
+    membership::{MEMBERS_MAX, Membership},
+    message::NodeId,
+};
+
+/// A node's knowledge of the other nodes of its cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Admission {
+    pub(crate) known: BTreeSet<NodeId>,
+    pub(crate) removed: BTreeSet<NodeId>,
+    /// The members of the node's current configurations.
+    pub(crate) members: BTreeSet<NodeId>,
+    /// The members at the node's first start. Empty if it joined a running cluster.
+    pub(crate) founders: BTreeSet<NodeId>,
+    /// How many unknown nodes may connect.
+    pub(crate) unknown_max: usize,
+}
+
+impl Admission {
+    /// Admits exactly these nodes.
+    pub(crate) fn only(known: impl IntoIterator<Item = NodeId>) -> Self {
+        Self { known: known.into_iter().collect(), ..Self::default() }
+    }
+
+    /// The admission of a running node. `configured` are the peers that it was started with.
+    pub(crate) fn of<L: LogView>(
+        core: &Core<L>,
+        configured: impl IntoIterator<Item = NodeId>,
+        founders: &Membership,
+    ) -> Self {
+        let memberships = core.configurations().iter().map(|c| &c.membership);
+        let members = memberships.flat_map(|membership| membership.members().keys().copied());
+        let mut admission = Self::new(members, core.past_members(), configured, founders);
+        for id in Self::departing(core) {
+            admission.removed.remove(&id);
+            admission.known.insert(id);
+        }
+        admission
+    }
+
+    /// The admission of a node in recovery mode, which exchanges only repair data. It refuses no
+    /// removed node, because that may hold the last copy, but treats it as unknown.
+    pub(crate) fn for_recovery(
+        members: &Membership,
+        past_members: &[NodeId],
+        configured: impl IntoIterator<Item = NodeId>,
+        founders: &Membership,
+    ) -> Self {
+        let members = members.members().keys().copied();
+        Self { removed: BTreeSet::new(), ..Self::new(members, past_members, configured, founders) }
+    }
+
+    fn new(
+        members: impl Iterator<Item = NodeId>,
+        past_members: &[NodeId],
+        configured: impl IntoIterator<Item = NodeId>,
+        founders: &Membership,
+    ) -> Self {
+        let members: BTreeSet<_> = members.collect();
+        let removed = past_members.iter().copied().filter(|id| !members.contains(id));
+        let removed: BTreeSet<_> = removed.collect();
+        let configured = configured.into_iter().filter(|id| !removed.contains(id));
+        Self {
+            known: configured.chain(members.iter().copied()).collect(),
+            removed,
+            members,
+            founders: founders.members().keys().copied().collect(),
+            unknown_max: MEMBERS_MAX,
+        }
+    }
+
+    /// The removed nodes that stay connected for now: those that this leader is informing of their
+    /// removal, and a leader that has yet to step down.
+    pub(crate) fn departing<L: LogView>(core: &Core<L>) -> BTreeSet<NodeId> {
+        let followers = core.followers().into_iter().flatten();
+        let leaving = followers.filter(|(_, peer)| peer.leaving.is_some()).map(|(id, _)| *id);
+        let is_removed =
+            |id: &NodeId| !core.membership().contains(*id) && core.has_been_member(*id);
+        leaving.chain(core.leader().filter(is_removed)).collect()
+    }
+
+    /// What to tell `peer` about this node's origin. `has_met` is whether its identity is recorded.
+    pub(super) fn founding_for(&self, peer: NodeId, has_met: bool) -> Founding {
+        let ids: Vec<u8> = self.founders.iter().flat_map(|id| id.to_le_bytes()).collect();
+        Founding {
+            digest: if ids.is_empty() { 0 } else { crc32fast::hash(&ids).max(1) },
+            has_met,
+            founded_with_you: self.founders.contains(&peer),
+            excludes_you: !self.members.is_empty() && !self.members.contains(&peer),
+        }
+    }
+}
+
+/// What a node tells a peer about the founding of its cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Founding {
+    /// A checksum of the founders' ids, or 0 if the sender is not a founder.
+    pub(super) digest: u32,
+    /// The sender has accepted the receiver before.
+    pub(super) has_met: bool,
+    pub(super) founded_with_you: bool,
+    /// The sender has members, and the receiver is not one of them.
+    pub(super) excludes_you: bool,
+}
+
+impl Founding {
+    /// Whether two nodes that tell each other this belong to different clusters.
+    ///
+    /// Nodes that have met never conflict. Earlier releases let a node with other founders be added
+    /// to a cluster, which must keep working.
+    pub(super) fn conflicts_with(self, other: Self) -> bool {
+        let differ = self.digest != other.digest && self.digest != 0 && other.digest != 0;
+        let is_unrequited = |a: Self, b: Self| a.founded_with_you && b.excludes_you;
+        let conflict = differ || is_unrequited(self, other) || is_unrequited(other, self);
+        conflict && !self.has_met && !other.has_met
+    }
+}

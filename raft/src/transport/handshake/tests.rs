@@ -1,0 +1,129 @@
+//! Which peers a handshake accepts, and what it records and reports about them.
+
+use std::sync::mpsc::{Receiver, channel};
+
+use super::{super::Lane, *};
+use crate::membership::{MEMBERS_MAX, Membership};
+
+struct Node {
+    handshaker: Handshaker,
+    reports: Receiver<Report>,
+}
+
+fn ids(ids: &[NodeId]) -> Membership {
+    Membership::of_voters(ids.iter().copied().collect())
+}
+
+fn admission(founders: &[NodeId], members: &[NodeId]) -> Admission {
+    Admission::for_recovery(&ids(members), &[], founders.iter().copied(), &ids(founders))
+}
+
+fn node(id: NodeId, admission: Admission) -> Node {
+    let (sender, reports) = channel();
+    let handshaker = Handshaker {
+        cluster: 7,
+        id,
+        log_id: LogId([1; 16]),
+        incarnation: 5,
+        peers: Mutex::new(Peers::new(admission, BTreeMap::new())),
+        on_report: Box::new(move |report| sender.send(report).unwrap()),
+        counters: Arc::default(),
+    };
+    Node { handshaker, reports }
+}
+
+impl Node {
+    fn hello(&self, version: u16, to: &Node) -> Hello {
+        self.handshaker.hello(version, to.handshaker.id, Lane::Control, Verdict::Welcome)
+    }
+
+    /// This node's side of a handshake with `peer`.
+    fn meet(&self, peer: &Node) -> Result<(), GreetingError> {
+        let hello = peer.hello(VERSION, self);
+        assert_eq!(self.handshaker.check_hello(&hello), Verdict::Welcome);
+        let greetings = (self.handshaker.greeting(hello.from), peer.handshaker.greeting(hello.to));
+        self.handshaker.finish(&hello, Some(greetings))
+    }
+}
+
+#[test]
+fn a_hello_from_a_wiped_or_rolled_back_disk_is_rejected() {
+    let [one, two] = [1, 2].map(|id| node(id, Admission::only(1..=3)));
+    let check = |edit: &dyn Fn(&mut Hello)| {
+        let mut hello = two.hello(VERSION_3, &one);
+        edit(&mut hello);
+        let verdict = one.handshaker.check_hello(&hello);
+        if verdict == Verdict::Welcome {
+            one.handshaker.finish(&hello, None).unwrap();
+        }
+        verdict
+    };
+    assert_eq!(check(&|_| {}), Verdict::Welcome);
+    assert_eq!(check(&|hello| hello.incarnation = 6), Verdict::Welcome, "it was restarted");
+    assert_eq!(check(&|hello| hello.incarnation = 5), Verdict::Incarnation);
+    assert_eq!(check(&|hello| hello.log_id = LogId([9; 16])), Verdict::Log);
+    assert_eq!(check(&|hello| hello.cluster = 8), Verdict::Cluster);
+    assert_eq!(check(&|hello| hello.to = 3), Verdict::Node);
+    assert_eq!(check(&|hello| hello.from = 9), Verdict::Stranger);
+    assert_eq!(check(&|hello| hello.from = 1), Verdict::Stranger, "a node is not its own peer");
+}
+
+#[test]
+fn an_unknown_node_is_accepted_but_neither_recorded_nor_believed() {
+    let one = node(1, admission(&[1, 2, 3], &[1, 2, 3]));
+    let mut four = node(4, admission(&[], &[]));
+    one.meet(&four).unwrap();
+    one.handshaker.on_peer_counter(4, 9);
+    assert!(!one.handshaker.counters.knows(4));
+    // It starts again with an empty directory, and claims that node 1 was wiped or rolled back.
+    four.handshaker.log_id = LogId([2; 16]);
+    one.handshaker.on_verdict(&Hello { verdict: Verdict::Log, ..four.hello(VERSION, &one) });
+    four.handshaker.counters.on_peer_counter(1, 9);
+    assert_eq!(one.meet(&four), Err(GreetingError::RolledBack(4)));
+    assert!(one.reports.try_recv().is_err());
+
+    let reconnects = one.handshaker.set_admission(admission(&[1, 2, 3], &[1, 2, 3, 4]));
+    assert_eq!(reconnects, [4].into());
+    assert!(one.meet(&four).is_err());
+    assert!(matches!(one.reports.try_recv(), Ok(Report::RejectedByPeer { by: 4 })));
+}
+
+#[test]
+fn the_number_of_unknown_nodes_is_limited() {
+    let one = node(1, admission(&[1], &[1]));
+    let accepts = |id: &NodeId| {
+        let hello = node(*id, Admission::default()).hello(VERSION, &one);
+        one.handshaker.check_hello(&hello) == Verdict::Welcome
+    };
+    assert_eq!((2..200).filter(accepts).count(), MEMBERS_MAX);
+    assert!(accepts(&2), "a node that was accepted can connect again");
+}
+
+#[test]
+fn nodes_with_different_founders_refuse_each_other() {
+    let cases: [(&[NodeId], &[NodeId], bool); 6] = [
+        (&[1, 2, 3], &[1, 2, 3], false),
+        (&[1], &[1], true),
+        (&[1], &[1, 2], true),
+        (&[1, 2], &[1, 2], true),
+        // Node 1 joined a cluster, or is waiting to.
+        (&[], &[1, 9], true),
+        (&[], &[], false),
+    ];
+    for (founders, members, conflicts) in cases {
+        let one = node(1, admission(founders, members));
+        let two = node(2, admission(&[1, 2, 3], &[1, 2, 3]));
+        assert_eq!(one.meet(&two).is_err(), conflicts, "{founders:?} {members:?}");
+        assert_eq!(two.meet(&one).is_err(), conflicts, "{founders:?} {members:?}");
+        let is_reported = matches!(two.reports.try_recv(), Ok(Report::OtherFounders { peer: 1 }));
+        assert_eq!(is_reported, conflicts, "{founders:?} {members:?}");
+    }
+}
+
+#[test]
+fn nodes_with_different_founders_that_met_under_an_earlier_release_keep_talking() {
+    let one = node(1, admission(&[1], &[1, 2]));
+    let two = node(2, admission(&[1, 2], &[1, 2]));
+    one.handshaker.finish(&two.hello(VERSION_3, &one), None).unwrap();
+    assert_eq!((two.meet(&one), one.meet(&two)), (Ok(()), Ok(())));
+}
