@@ -263,6 +263,7 @@ fn status(shared: &Shared) -> String {
         "standing": damage.standing.name(),
         "lacks": damage.lacks,
         "waits_for": damage.waits_for,
+        "voting_restriction": progress.voting_restriction.map(|reason| reason.name()),
         "maybe_lost": progress.maybe_lost,
         "awaited_voters": progress.awaited_voters,
         "grace_remaining_seconds": progress.grace_remaining.map(|rest| rest.as_secs()),

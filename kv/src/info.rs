@@ -161,6 +161,8 @@ fn raft_status(out: &mut String, status: &Status, shared: &Shared) -> Result {
     write!(out, "standing:{}\r\nlacks:{lacks}\r\n", standing.name())?;
     write!(out, "waits_for:{}\r\n", waits_for.unwrap_or(0))?;
     let progress = shared.replica.progress();
+    let restriction = progress.voting_restriction.map_or("none", |reason| reason.name());
+    write!(out, "voting_restriction:{restriction}\r\n")?;
     write!(out, "maybe_lost:{}\r\n", progress.maybe_lost.unwrap_or(0))?;
     write!(out, "awaited_voters:{}\r\n", progress.awaited_list())?;
     if let Some(remaining) = progress.grace_remaining {

@@ -10,6 +10,7 @@
 //! | `raft_server_proposals_failed_total` | counter | `etcd_server_…` |
 //! | `raft_server_read_indexes_failed_total` | counter | `etcd_server_…` |
 //! | `raft_server_term` | gauge | |
+//! | `raft_server_voting_restricted` | gauge | |
 //! | `raft_server_maybe_lost`, `…_awaited_voters`, `…_at_risk_from_index` | gauge | |
 //! | `raft_server_catching_up`, `raft_server_disk_slow` | gauge | |
 //! | `raft_log_first_index`, `raft_log_last_index`, `raft_snapshot_index` | gauge | |
@@ -195,6 +196,8 @@ impl Stats {
             gauge!("raft_server_standing", "standing" => standing.name()).set(is_current);
         }
         let progress = &self.progress;
+        let is_restricted = progress.voting_restriction.is_some();
+        gauge!("raft_server_voting_restricted").set(f64::from(is_restricted));
         gauge!("raft_server_maybe_lost").set(f64::from(progress.maybe_lost.is_some()));
         gauge!("raft_server_awaited_voters").set(progress.awaited_voters.len() as f64);
         gauge!("raft_server_at_risk_from_index").set(progress.at_risk_from.unwrap_or(0) as f64);
@@ -234,6 +237,7 @@ fn describe() {
         ("raft_log_last_index", "Last index of the log"),
         ("raft_snapshot_index", "Index of the newest snapshot, 0 without one"),
         ("raft_server_standing", "1 for the node's current recovery state, 0 for the others"),
+        ("raft_server_voting_restricted", "Whether a loss restricts this node's votes: 1 or 0"),
         ("raft_server_maybe_lost", "Whether a torn write may have lost entries here: 1 or 0"),
         ("raft_server_awaited_voters", "Voters that an election is waiting for"),
         ("raft_server_at_risk_from_index", "First index at risk after a grace period ended, or 0"),

@@ -236,6 +236,8 @@ pub struct Status {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Progress {
+    /// Why the node does not vote normally, if it does not.
+    pub voting_restriction: Option<hardlog_raft::VotingRestriction>,
     /// The lowest index that a torn write may have lost, until the node has caught up.
     pub maybe_lost: Option<u64>,
     /// The absent voters that an election is waiting for, because they may hold the only copy of

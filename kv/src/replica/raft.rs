@@ -143,6 +143,7 @@ impl Replica for RaftReplica {
         let status = self.handle.status();
         let wait = status.election_wait.as_ref();
         Progress {
+            voting_restriction: status.voting_restriction,
             maybe_lost: status.maybe_lost,
             awaited_voters: wait.iter().flat_map(|wait| &wait.voters).copied().collect(),
             grace_remaining: wait.and_then(|wait| wait.remaining),
