@@ -61,9 +61,15 @@ impl Planner<'_> {
         Ok(())
     }
 
+    /// Returns the ID of a live entry, if it is known.
     fn id(&self, index: Index) -> Option<EntryId> {
-        let appended = self.appended.iter().rev().find(|run| run.first.index <= index);
-        appended.map(|run| EntryId { index, ..run.first }).or_else(|| self.entry_index.id(index))
+        if let Some(run) = self.appended.iter().rev().find(|run| run.first.index <= index) {
+            return Some(EntryId { index, ..run.first });
+        }
+        // Recovery may not know where an entry is, because it scans a segment in isolation or has
+        // not reached the entry's rewrite yet. The term run of an earlier entry then extends to it.
+        let is_located = self.strict || self.entry_index.covers(index, index + 1);
+        self.entry_index.id(index).filter(|_| is_located)
     }
 
     fn entries(&mut self, run: &AppendedRun) -> Result<()> {

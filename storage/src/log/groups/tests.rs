@@ -1,6 +1,7 @@
 mod damage;
 mod ids;
 mod readable;
+mod refill;
 
 use std::sync::Arc;
 
