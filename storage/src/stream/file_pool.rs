@@ -52,6 +52,10 @@ pub(crate) struct TrimmedFile {
 }
 
 impl TrimmedFile {
+    pub(crate) fn delete(self, fs: &dyn Fs) {
+        remove(fs, &self.name);
+    }
+
     fn has_reader(&self) -> bool {
         Arc::strong_count(&self.segment) > 1
     }
@@ -168,6 +172,21 @@ impl FilePool {
     pub(crate) fn synced(&mut self, newest: SegmentId) {
         let synced = self.waiting.iter_mut().filter(|file| file.segment.id() <= newest);
         synced.for_each(|file| file.since = None);
+    }
+
+    /// Takes the trimmed files by which the pool exceeds its limit, if `preparing` more files count
+    /// as part of it. A file that has a reader does not count, because deleting it frees nothing.
+    pub(crate) fn take_excess(&mut self, preparing: usize) -> Vec<TrimmedFile> {
+        let mut room = self.options.reuse_files.saturating_sub(self.ready.len() + preparing);
+        let is_excess = |file: &mut TrimmedFile| {
+            if file.has_reader() {
+                return false;
+            }
+            let is_excess = room == 0;
+            room = room.saturating_sub(1);
+            is_excess
+        };
+        self.waiting.extract_if(.., is_excess).collect()
     }
 
     /// Deletes all files in the pool to free space. Returns false if there were none.

@@ -44,6 +44,7 @@ impl Preallocator {
         }
         report("zero-fill the active segment", fill_ahead(wal));
         report("recycle a segment", self.recycle_trimmed(wal));
+        self.delete_excess(wal);
         // The tasks above can take long enough for the writer to resume.
         let is_idle = idle_after == Some(wal.writer().tasks.writes());
         report("preallocate the next segment", self.prepare_next_file(wal, is_idle));
@@ -83,7 +84,21 @@ impl Preallocator {
             .partial
             .insert(blank)
             .read_page_checksums(&*wal.fs, |read| keep_reading(wal, read));
-        self.finish_or_discard(wal, read)
+        self.finish_or_discard(wal, read)?;
+        // Nothing is zero-filled while syncs are large, so a short file is ready as it is.
+        let Writer { space, stream, .. } = &mut *wal.writer();
+        if let Some(short) = self.partial.take_if(|_| stream.has_large_syncs()) {
+            space.file_pool().put(short);
+        }
+        Ok(())
+    }
+
+    /// Enforces `Options::reuse_files`. The pool accepts trimmed files without knowing of the partial
+    /// file. A new partial file needs no room, because [`Self::recycle_trimmed`] replaces it.
+    fn delete_excess(&self, wal: &Wal) {
+        let preparing = usize::from(self.partial.as_ref().is_some_and(|file| file.recycled));
+        let excess = wal.writer().space.file_pool().take_excess(preparing);
+        excess.into_iter().for_each(|file| file.delete(&*wal.fs));
     }
 
     /// Zero-fills the file for the next rotation as far as it is due. Dirty pages delay the

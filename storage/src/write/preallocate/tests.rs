@@ -170,3 +170,27 @@ fn a_requested_rotation_does_not_wait_until_the_whole_next_file_is_filled() {
     let results: Vec<_> = results.try_iter().collect();
     assert!(matches!(results[..], [false, true] | [false, false, true]), "{results:?}");
 }
+
+/// The segments of a burst are sealed before they are filled, so their files are recycled as partial
+/// files, which an idle log does not complete.
+#[test]
+fn a_partial_file_counts_against_the_limit_of_the_pool() {
+    let fs = SimFs::new(3);
+    let options = Options::new().segment_size(4 * MIB).manual_worker(true);
+    let mut log = Log::create_on(Arc::new(fs.clone()), options).unwrap();
+    let mut ends = Vec::new();
+    for _ in 0..3 {
+        append_synced(&mut log, 100, 1);
+        ends.push(log.next_log_index());
+        log.rotate_now().unwrap();
+    }
+    append_synced(&mut log, 100, 1);
+    for end in ends {
+        log.trim_before(end).unwrap();
+        log.reclaim().unwrap();
+        log.run_worker(Duration::ZERO);
+    }
+    let mut files = fs.names(Dir::Tmp);
+    files.retain(|name| PoolFile::parse(name).is_some());
+    assert_eq!(files.len(), 2, "{files:?}");
+}
