@@ -30,8 +30,11 @@ impl Log {
         term: Term,
         commands: impl IntoIterator<Item = C>,
     ) -> Result<Ticket> {
-        let ids = (self.next_log_index()..).map(|index| EntryId::new(index, term));
-        let entries = ids.zip(commands).map(|(id, command)| Entry::with_id(id, command));
+        let next = self.next_log_index();
+        // `Index::MAX` is not a valid index, so the append fails if the indexes wrap around.
+        let id = |at: usize| EntryId::new(next.wrapping_add(at as u64), term);
+        let commands = commands.into_iter().enumerate();
+        let entries = commands.map(|(at, command)| Entry::with_id(id(at), command));
         self.append(&entries.collect::<Vec<_>>())
     }
 

@@ -150,3 +150,13 @@ fn the_idle_time_is_never_so_short_that_the_worker_spins() {
         assert_eq!(log.wal().options.idle_marker, Duration::from_millis(1));
     }
 }
+
+#[test]
+fn commands_fill_the_index_space_and_then_fail() {
+    let options = options().first_index(INDEX_MAX);
+    let mut log = Log::create_on(Arc::new(SimFs::new(1)), options).unwrap();
+    assert!(matches!(log.append_commands(1, ["x"; 3]), Err(Error::Invalid(_))));
+    log.append_commands(1, ["x"]).unwrap();
+    assert_eq!(log.last_log_index(), Some(INDEX_MAX));
+    assert!(matches!(log.append_commands(1, ["x"]), Err(Error::Invalid(_))));
+}
