@@ -445,6 +445,16 @@ pub trait File: Send + Sync + fmt::Debug {
         Ok(false)
     }
 
+    /// Returns the device and inode numbers, or `None` if the backend has none, which is the
+    /// default. Two open files with equal numbers are the same file. The converse does not hold on
+    /// every file system.
+    ///
+    /// # Errors
+    /// Any file system error.
+    fn inode(&self) -> io::Result<Option<(u64, u64)>> {
+        Ok(None)
+    }
+
     /// Returns the length of the written prefix of the file, if only holes or unwritten extents
     /// follow it. Returns `None` otherwise, or if the backend cannot tell, which is the default.
     ///

@@ -1,4 +1,5 @@
-//! Detects that another program has removed segments of the open log.
+//! Detects that another program has removed segments of the open log, or has replaced or truncated
+//! the active one.
 //!
 //! Writes and syncs of an unlinked file succeed, but its contents are lost when the process exits.
 //! A missing sealed segment makes the next open fail. In both cases the log must not continue
@@ -10,6 +11,7 @@
 
 use std::{
     io::{self, ErrorKind},
+    ops::Range,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -17,17 +19,21 @@ use std::{
 };
 
 use crate::{
-    batch::PAGE,
+    batch::is_zero,
     error::{Error, Result},
     fs::{Access, Dir, File, Fs, read_full},
     layout::{SegmentId, segment_name},
-    segment::{Segment, segment_path},
+    segment::{Segment, header::BATCHES_OFFSET, segment_path},
     write::Wal,
 };
 
 /// The sealed segments that one check looks for, besides the oldest. The checks of a
 /// longer log take turns, so that their cost does not grow with it.
 const SEALED_PER_CHECK: usize = 64;
+
+/// How much of the end of the durable data is compared to tell a file from an older copy. A single
+/// page would not do, because a payload can equal the zeros or the stale data that it overwrites.
+const COMPARED_LEN: u64 = 1 << 20;
 
 /// The progress of the checks.
 #[derive(Debug, Default)]
@@ -80,8 +86,8 @@ impl Wal {
 /// The reason for poisoning a log whose segment `id` is gone.
 pub(super) fn lost_segment(fs: &dyn Fs, id: SegmentId) -> String {
     format!(
-        "{} was deleted by another program and its contents are lost; restore the directory from a \
-         backup or a peer",
+        "{} was deleted, replaced or truncated by another program and its contents are lost; \
+         restore the directory from a backup or a peer",
         segment_path(fs, id).display()
     )
 }
@@ -93,23 +99,49 @@ pub(super) fn is_removed(fs: &dyn Fs, id: SegmentId) -> bool {
 }
 
 /// Whether an open would miss data of the active segment, which is durable up to `durable_end`,
-/// because its name was removed or now belongs to another file.
+/// because it was truncated, or its name was removed or now belongs to another file.
 pub(super) fn is_detached(fs: &dyn Fs, active: &Segment, durable_end: u64) -> bool {
     match fs.open(Dir::Root, &segment_name(active.id()), Access::Read) {
-        Ok(named) => is_replaced(&*active.file, &*named, durable_end).unwrap_or(false),
+        Ok(named) => {
+            // An open has already judged the length of a segment that it found.
+            active.created_by_process && is_truncated(active, &*named, durable_end).unwrap_or(false)
+                || is_replaced(&*active.file, &*named, durable_end).unwrap_or(false)
+        }
         Err(e) => e.kind() == ErrorKind::NotFound,
     }
 }
 
-/// Whether `named` is another file than `own`, and lacks the last page of its durable data. Link
-/// counts alone are not reliable on every file system, but they make the reads rare.
+/// Whether the `file` of the active segment is shorter than its durable data, or was emptied. Later
+/// writes extend an emptied file again, but leave a hole in place of its headers.
+fn is_truncated(active: &Segment, file: &dyn File, durable_end: u64) -> io::Result<bool> {
+    let len = file.len()?;
+    // This proves nothing on a file system that compresses, but it makes the read rare.
+    let lacks_space = len < active.preallocated_len() || file.allocated()? < len;
+    Ok(len < durable_end || lacks_space && is_zero(&read_range(file, 0..BATCHES_OFFSET)?))
+}
+
+/// Whether `named` is another file than `own`, and lacks the end of its durable data. Inode numbers
+/// and link counts are not reliable on every file system, so they only make the reads rare.
 fn is_replaced(own: &dyn File, named: &dyn File, durable_end: u64) -> io::Result<bool> {
-    if own.is_sole()? {
+    let is_same_file = match own.inode()?.zip(named.inode()?) {
+        Some((own, named)) => own == named,
+        None => own.is_sole()?,
+    };
+    if is_same_file {
         return Ok(false);
     }
-    let last_page = |file| {
-        let mut page = vec![0; usize::try_from(PAGE).expect("a page fits in usize")];
-        read_full(file, &mut page, durable_end.saturating_sub(PAGE)).map(|_| page)
-    };
-    Ok(named.is_sole()? && last_page(own)? != last_page(named)?)
+    let tail = |file| read_range(file, durable_end.saturating_sub(COMPARED_LEN)..durable_end);
+    let expected = tail(own)?;
+    // A file can differ from itself if a page is evicted after a failed writeback.
+    Ok(tail(named)? != expected && tail(own)? == expected)
 }
+
+/// Reads a range of a file. Bytes past its end are zero.
+fn read_range(file: &dyn File, range: Range<u64>) -> io::Result<Vec<u8>> {
+    let mut bytes = vec![0; usize::try_from(range.end - range.start).expect("at most 1 MiB")];
+    read_full(file, &mut bytes, range.start).map(|_| bytes)
+}
+
+#[cfg(test)]
+#[cfg(unix)]
+mod tests;

@@ -41,7 +41,7 @@ use crate::{
     write::{
         SlowWriter, Wal, Writer,
         index_files::Rotation,
-        presence::{is_detached, is_removed, lost_segment},
+        presence::{is_detached, lost_segment},
         tasks::report,
     },
 };
@@ -95,7 +95,7 @@ impl<'a> Rotator<'a> {
             let covered = stream.offsets().sync_coverage();
             drop(self.wal.synced(&mut self.writer, covered));
         }
-        if is_removed(&*self.wal.fs, self.active().id()) {
+        if self.is_detached() {
             return self.restore();
         }
         let offsets = self.writer.stream.offsets();
@@ -144,7 +144,7 @@ impl<'a> Rotator<'a> {
             .inspect_err(|next| self.wal.poison(&mut self.writer, format!("{e}; then {next}")))
     }
 
-    /// Restores the active segment if another program has deleted or replaced its file.
+    /// Restores the active segment if another program has deleted, replaced or truncated its file.
     pub(super) fn restore_if_detached(mut self) -> Result<()> {
         self.writer.stream.check_poison()?;
         if self.is_detached() { self.restore() } else { Ok(()) }
@@ -158,13 +158,14 @@ impl<'a> Rotator<'a> {
         is_detached(&*self.wal.fs, self.active(), self.writer.stream.offsets().durable_end())
     }
 
-    /// Replaces an active segment that has lost its name. Poisons the log unless all of its batches
+    /// Replaces an active segment that has lost its file. Poisons the log unless all of its batches
     /// are in memory and the directory still exists. After other errors, the next write retries.
     fn restore(&mut self) -> Result<()> {
         if let Some(replacement) = self.replacement(u64::MAX) {
             let path = self.active().path.display().to_string();
-            tracing::error!(%path, "active segment was deleted externally; rewriting it from memory");
-            self.writer.stream.mark_unwritable(format!("{path} was deleted by another program"));
+            tracing::error!(%path, "active segment was lost externally; rewriting it from memory");
+            let why = format!("{path} was deleted, replaced or truncated by another program");
+            self.writer.stream.mark_unwritable(why);
             match self.switch(replacement, SpaceClass::Reclaim) {
                 Err(e) if e.is_not_found() => {}
                 result => return result,

@@ -324,6 +324,11 @@ impl File for DiskFile {
         Ok(self.maps.is_empty() && rustix::fs::fstat(&*self.open()?)?.st_nlink == 1)
     }
 
+    fn inode(&self) -> io::Result<Option<(u64, u64)>> {
+        let metadata = self.open()?.metadata()?;
+        Ok(Some((metadata.dev(), metadata.ino())))
+    }
+
     fn written(&self) -> io::Result<Option<u64>> {
         system::written(&*self.open()?)
     }

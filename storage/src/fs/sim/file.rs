@@ -223,6 +223,10 @@ impl File for SimFile {
         self.fs.read_only_call(Call::Len, |state| Ok(unmapped && state.links(self.ino) == 1))
     }
 
+    fn inode(&self) -> io::Result<Option<(u64, u64)>> {
+        Ok(Some((0, self.ino)))
+    }
+
     fn written(&self) -> io::Result<Option<u64>> {
         self.fs.read_only_call(Call::Len, |state| Ok(state.inode(self.ino).live.written()))
     }
