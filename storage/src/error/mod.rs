@@ -494,6 +494,24 @@ impl Error {
     pub(crate) fn is_not_found(&self) -> bool {
         matches!(self, Self::Io { source, .. } if source.kind() == io::ErrorKind::NotFound)
     }
+
+    /// Returns whether a file is missing, is not a regular file, is corrupt or has unreadable
+    /// sectors. Other errors, such as a lack of descriptors or permission, say nothing about it.
+    pub(crate) fn shows_loss(&self) -> bool {
+        let Self::Io { source, .. } = self else { return matches!(self, Self::Corrupt(_)) };
+        let is_irregular =
+            source.kind() == io::ErrorKind::InvalidInput && source.raw_os_error().is_none();
+        self.is_not_found() || is_irregular || crate::fs::disk::is_unreadable(source)
+    }
+}
+
+/// Turns an error that [shows a loss](Error::shows_loss) into `None`, and keeps any other error.
+/// Code that can do without a file uses this, so that a passing error does not count as damage.
+pub(crate) fn unless_lost<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Err(e) if e.shows_loss() => Ok(None),
+        result => result.map(Some),
+    }
 }
 
 #[cfg(test)]

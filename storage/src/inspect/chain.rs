@@ -4,13 +4,16 @@
 //! segment, this module continues with the next older one, whose sealed length is then unknown.
 //! `prefetch` reads the segments in parallel.
 
-use std::{collections::BTreeMap, path::Path};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
 
 use crate::{
     batch::{BATCH_HEADER_LEN, PAGE},
     directory::Inventory,
-    error::{Error, Reason},
-    fs::{Access, Dir, Fs},
+    error::{Error, Reason, Result},
+    fs::Fs,
     group::index::load::read_sealed_end,
     inspect::{
         finding::{Code, Finding, ReadFailure, Severity},
@@ -33,6 +36,8 @@ use crate::{
 pub(crate) struct SegmentHeaders {
     /// All segment files, with their lengths.
     files: BTreeMap<SegmentId, u64>,
+    /// The segments that have an index file.
+    indexes: BTreeSet<SegmentId>,
     pub(crate) valid: BTreeMap<SegmentId, (SegmentHeader, u64)>,
     pub(crate) findings: BTreeMap<SegmentId, Finding>,
     pub(crate) troubles: Vec<ReadFailure>,
@@ -43,7 +48,9 @@ pub(crate) struct SegmentHeaders {
 impl SegmentHeaders {
     pub(crate) fn read(fs: &dyn Fs, inventory: &Inventory) -> Self {
         let newest = inventory.segments.keys().next_back().copied().unwrap_or(0);
-        let mut headers = Self { files: inventory.segments.clone(), newest, ..Self::default() };
+        let indexes = inventory.indexes.keys().copied().collect();
+        let mut headers =
+            Self { files: inventory.segments.clone(), indexes, newest, ..Self::default() };
         for &id in inventory.segments.keys() {
             let path = segment_path(fs, id);
             match SegmentFile::open(fs, id) {
@@ -153,7 +160,8 @@ impl<'a> ChainScan<'a> {
                 self.report_error(job.header.id, e);
             }
             if let Some(newest) = self.segments.first() {
-                indexed_gaps::resolve(self.fs, &mut scanned, newest);
+                let resolved = indexed_gaps::resolve(self.fs, &mut scanned, newest);
+                self.or_report(resolved);
             }
             self.check_index(&scanned);
             if let Some(record) = job.sealed {
@@ -167,7 +175,21 @@ impl<'a> ChainScan<'a> {
             self.segments.push(scanned);
         }
         let chain = self.segments.iter().map(|scanned| scanned.header.id).collect();
-        self.foreign = walk.map(|walk| walk.foreign(&chain)).unwrap_or_default();
+        self.foreign = walk.and_then(|it| self.or_report(it.foreign(&chain))).unwrap_or_default();
+    }
+
+    /// Returns the value, or records the error unless one is already recorded for its file.
+    fn or_report<T>(&mut self, result: Result<T>) -> Option<T> {
+        let report = |error: Error| {
+            let path = match &error {
+                Error::Io { path, .. } | Error::NewerFormat { path, .. } => path.clone(),
+                _ => self.fs.root().to_path_buf(),
+            };
+            if !self.troubles.iter().chain(&self.headers.troubles).any(|it| it.concerns(&path)) {
+                self.troubles.push(ReadFailure::new(path, error));
+            }
+        };
+        result.map_err(report).ok()
     }
 
     fn start_walk(&self, newest: &ScannedSegment) -> ChainWalk<'a> {
@@ -212,9 +234,12 @@ impl<'a> ChainScan<'a> {
                 bad_header.or_else(|| Some(Finding::error(Code::W301, &path, named)))
             }
         };
-        let lost = |finding| LostBatches { segment, finding, writers: walk.skip(link).writers };
-        self.lost.extend(finding.map(lost));
-        self.headers.job(walk.newest_before(link)?, None)
+        if let Some(finding) = finding {
+            let writers = self.or_report(walk.skip(link)).map_or(Writers::UNKNOWN, |it| it.writers);
+            self.lost.push(LostBatches { segment, finding, writers });
+        }
+        let headers = self.headers.valid.values().map(|(header, _)| header);
+        self.headers.job(walk.newest_before(link, headers)?, None)
     }
 
     /// Checks that a sealed segment of `len` bytes ends where its successor records.
@@ -225,6 +250,7 @@ impl<'a> ChainScan<'a> {
         let mut report = |code, detail: String, offset, len| {
             let finding = Finding::error(code, segment_path(self.fs, id), detail).at(offset, len);
             let writers = Writers::after(self.fs, seq, link);
+            let writers = self.or_report(writers).unwrap_or(Writers::UNKNOWN);
             self.lost.push(LostBatches { segment: id, finding, writers });
         };
         if len < sealed_len {
@@ -250,10 +276,13 @@ impl<'a> ChainScan<'a> {
         if scanned.indexed || (scanned.sealed.is_none() && id != self.headers.newest) {
             return;
         }
-        let exists = self.fs.open(Dir::Root, &name, Access::Read).is_ok();
+        let Some(sealed_end) = self.or_report(read_sealed_end(self.fs, &scanned.header)) else {
+            return;
+        };
+        let exists = self.headers.indexes.contains(&id);
         let warning = |detail| Finding::warning(Code::W104, self.fs.root().join(&name), detail);
         let rebuilt = |why| warning(format!("{why}: the next open rebuilds it from the segment"));
-        let finding = match (scanned.sealed, read_sealed_end(self.fs, &scanned.header)) {
+        let finding = match (scanned.sealed, sealed_end) {
             (Some(_), _) if exists => rebuilt("it is corrupt or describes another segment"),
             (Some(_), _) => rebuilt("it is missing"),
             // Only a sealed segment has an index file, so the successor is missing.

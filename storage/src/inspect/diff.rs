@@ -154,7 +154,8 @@ pub fn diff_with_keys(
         let (mut streams, mut readers) = (Vec::new(), Vec::new());
         for (fs, window) in all.iter().zip(&windows) {
             let (to, from) = sync_channel(CHUNKS_MAX);
-            readers.push(scope.spawn(move || read(*fs, window, &to)));
+            let reader = thread::Builder::new().spawn_scoped(scope, move || read(*fs, window, &to));
+            readers.push(reader.map_err(|e| Error::io("start a thread to read", fs.root(), e))?);
             streams.push(from.into_iter().flatten().peekable());
         }
         comparison.run(&mut streams);

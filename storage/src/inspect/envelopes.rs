@@ -14,7 +14,7 @@ use crate::{
     directory::look,
     entry::{EntryId, LogId},
     envelope::{Codec, Decoder, Encoding, MasterKey, Mode},
-    error::Result,
+    error::{Result, unless_lost},
     fs::Fs,
     inspect::stored_entry::StoredEntry,
     open,
@@ -26,11 +26,11 @@ use crate::{
 /// is not encrypted, or if it has no readable segment header. Reads only segment headers.
 ///
 /// # Errors
-/// `Key` if the log is encrypted with another master key; `NotALog`; `Io` if the directory cannot
-/// be listed.
+/// `Key` if the log is encrypted with another master key; `NotALog`, `NewerFormat`, `Io`.
 pub fn check_keys(fs: &dyn Fs, keys: &[MasterKey]) -> Result<Option<MasterKey>> {
     let mut newest_first = look(fs)?.segments.into_keys().rev();
-    let Some(newest) = newest_first.find_map(|id| SegmentFile::open(fs, id).ok()) else {
+    let open = |id| unless_lost(SegmentFile::open(fs, id)).transpose();
+    let Some(newest) = newest_first.find_map(open).transpose()? else {
         return Ok(None);
     };
     unlock(fs, &newest.header, &Options::new().keys(keys.iter().cloned()))?;

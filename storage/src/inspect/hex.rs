@@ -17,7 +17,7 @@ use std::ops::ControlFlow;
 use crate::{
     batch::PAGE,
     envelope::{ENCRYPTED, KEY_BLOCK_LEN},
-    error::{Error, Result},
+    error::{Error, Result, unless_lost},
     fs::{Access, Dir, File, Fs, read_full},
     layout::{SegmentId, segment_name},
     segment::{
@@ -95,7 +95,11 @@ pub fn hex(fs: &dyn Fs, segment: SegmentId, offset: Option<u64>) -> Result<Vec<F
         fields.extend(header(front.get(second..).unwrap_or_default(), PAGE));
         return Ok(fields);
     };
-    let Ok(found) = SegmentFile::open(fs, segment) else {
+    let found = match SegmentFile::open(fs, segment) {
+        Err(Error::NewerFormat { .. }) => None,
+        found => unless_lost(found)?,
+    };
+    let Some(found) = found else {
         // Batch checksums cannot be computed without the salt from the segment header.
         return batch::fields(&*file, None, offset).map_err(io("read"));
     };

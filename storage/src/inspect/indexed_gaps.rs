@@ -17,6 +17,7 @@ use crate::{
         groups::{GroupNumber, changes::GroupChanges},
     },
     entry::Index,
+    error::{Result, unless_lost},
     fs::Fs,
     group::index::{
         IndexRow, SegmentIndex,
@@ -76,7 +77,11 @@ impl RowCheck {
 
 /// Sets [`ScannedSegment::indexed_losses`] if the segment has lost batches that a flagged index file
 /// describes, and corrects its contributions. `newest` is the newest segment of the chain.
-pub(super) fn resolve(fs: &dyn Fs, scanned: &mut ScannedSegment, newest: &ScannedSegment) {
+pub(super) fn resolve(
+    fs: &dyn Fs,
+    scanned: &mut ScannedSegment,
+    newest: &ScannedSegment,
+) -> Result<()> {
     let id = scanned.header.id;
     let has_gap =
         scanned.scan.iter().flat_map(|scan| &scan.findings.list).any(|found| found.is_gap());
@@ -85,8 +90,8 @@ pub(super) fn resolve(fs: &dyn Fs, scanned: &mut ScannedSegment, newest: &Scanne
         scan.logs.get(&0).is_some_and(|log| log.initial.is_some())
             && scan.corrupt_groups.values().all(|corruption| corruption.segment != id)
     });
-    let Some(sealed) = scanned.sealed.filter(|_| has_gap && is_complete) else { return };
-    let Some((checks, readable)) = check_rows(fs, scanned, sealed) else { return };
+    let Some(sealed) = scanned.sealed.filter(|_| has_gap && is_complete) else { return Ok(()) };
+    let Some((checks, readable)) = check_rows(fs, scanned, sealed)? else { return Ok(()) };
     let mut losses = BTreeMap::new();
     for (number, check) in checks {
         let index = &check.index;
@@ -100,7 +105,10 @@ pub(super) fn resolve(fs: &dyn Fs, scanned: &mut ScannedSegment, newest: &Scanne
         losses.insert(number, check.into_loss(&readable));
     }
     scanned.indexed_losses = Some(losses);
+    Ok(())
 }
+
+type RowChecks = BTreeMap<GroupNumber, RowCheck>;
 
 /// Walks the segment. Also returns the offsets of the readable batches with refills or rewrites.
 /// Returns `None` if the segment has no flagged index file, or if its State or its end is lost.
@@ -108,15 +116,18 @@ fn check_rows(
     fs: &dyn Fs,
     scanned: &ScannedSegment,
     sealed: Predecessor,
-) -> Option<(BTreeMap<GroupNumber, RowCheck>, BTreeSet<u64>)> {
+) -> Result<Option<(RowChecks, BTreeSet<u64>)>> {
     let header = &scanned.header;
     let identity = SegmentIdentity::new(header, sealed.sealed_len, sealed.last_seq).damaged();
     let mut checks = BTreeMap::new();
-    for group in IndexFile::read(fs, header.id).filter(|file| file.describes(&identity))?.groups {
-        let rows = read_rows(fs, header.id, &group.rows)?;
+    let index = IndexFile::read(fs, header.id)?.filter(|file| file.describes(&identity));
+    let Some(index) = index else { return Ok(None) };
+    for group in index.groups {
+        let Some(rows) = read_rows(fs, header.id, &group.rows)? else { return Ok(None) };
         checks.insert(group.number, RowCheck::new(SegmentIndex { rows, ..group.index }));
     }
-    let file = SegmentFile::open(fs, header.id).ok()?.sealed_by(Some(sealed));
+    let Some(file) = unless_lost(SegmentFile::open(fs, header.id))? else { return Ok(None) };
+    let file = file.sealed_by(Some(sealed));
     let mut readable = BTreeSet::new();
     let mut observe = |offset: u64, changes: &GroupChanges| {
         if matches!(changes, GroupChanges::Rewritten(_)) {
@@ -149,5 +160,6 @@ fn check_rows(
         }
         ControlFlow::Continue(())
     });
-    (walked.is_ok() && has_state && file.len >= sealed.sealed_len).then_some((checks, readable))
+    let is_complete = unless_lost(walked)?.is_some() && has_state && file.len >= sealed.sealed_len;
+    Ok(is_complete.then_some((checks, readable)))
 }

@@ -20,7 +20,7 @@ use crate::{
     batch::{Section, groups::GroupNumber},
     entry::{EntryId, Index},
     envelope::{Codec, MasterKey},
-    error::Result,
+    error::{Error, Result, unless_lost},
     fs::Fs,
     inspect::{
         contribution::{LiveRange, REFILLS_MAX, live_ranges},
@@ -194,13 +194,16 @@ impl Window {
             last: high,
             cause: None,
             truncations: Vec::new(),
+            error: None,
         };
         for range in self.ranges.iter().filter(|range| range.next > low && range.first <= high) {
             if emitter.range(range)?.is_break() {
-                return Ok(());
+                return emitter.error.map_or(Ok(()), Err);
             }
         }
-        let _ = emitter.missing_before(high.saturating_add(1));
+        if emitter.missing_before(high.saturating_add(1)).is_break() {
+            return emitter.error.map_or(Ok(()), Err);
+        }
         debug_assert_eq!(emitter.next - 1, high, "the items do not cover {low}..={high}");
         Ok(())
     }
@@ -298,6 +301,8 @@ struct EntryEmitter<'a, 'e> {
     cause: Option<Finding>,
     /// The truncations that apply to the range being read.
     truncations: Vec<Truncation>,
+    /// The error that has ended the iteration, if any.
+    error: Option<Error>,
 }
 
 impl EntryEmitter<'_, '_> {
@@ -369,8 +374,7 @@ impl EntryEmitter<'_, '_> {
     ) -> ControlFlow<()> {
         if let Some(&(refill_segment, offset)) = self.window.refills.get(&entry.id.index)
             && (refill_segment, offset) > (segment, at.offset)
-            && let Ok(file) = SegmentFile::open(self.fs, refill_segment)
-            && let Ok(Some((at, bytes))) = file.read_batch(None, offset)
+            && let Some((file, at, bytes)) = self.refill_batch(refill_segment, offset)?
         {
             let sections = file.sections_of(self.window.group, &at, &bytes);
             let refills =
@@ -382,6 +386,24 @@ impl EntryEmitter<'_, '_> {
             }
         }
         self.decode(entry, LiveEntry::new(entry, segment, at))
+    }
+
+    /// Reads the batch of a refill, unless it is lost. Any other error ends the iteration.
+    fn refill_batch(
+        &mut self,
+        segment: SegmentId,
+        offset: u64,
+    ) -> ControlFlow<(), Option<(SegmentFile, FoundBatch, Vec<u8>)>> {
+        let read = SegmentFile::open(self.fs, segment).and_then(|file| {
+            Ok(file.read_batch(None, offset)?.map(|(at, bytes)| (file, at, bytes)))
+        });
+        match unless_lost(read) {
+            Ok(batch) => ControlFlow::Continue(batch.flatten()),
+            Err(e) => {
+                self.error = Some(e);
+                ControlFlow::Break(())
+            }
+        }
     }
 
     /// Emits `live`, after replacing its stored payload with the plaintext.
@@ -409,8 +431,7 @@ impl EntryEmitter<'_, '_> {
             let at = window.ranges.partition_point(|range| range.next <= refilled);
             let range = window.ranges.get(at).filter(|range| range.first <= refilled);
             if range.is_some_and(|range| window.segments[range.segment_pos].header.id < segment)
-                && let Ok(file) = SegmentFile::open(self.fs, segment)
-                && let Ok(Some((at, bytes))) = file.read_batch(None, offset)
+                && let Some((file, at, bytes)) = self.refill_batch(segment, offset)?
                 && let Some(refill) = file
                     .sections_of(window.group, &at, &bytes)
                     .filter_map(|section| StoredEntry::in_refill(&at, &bytes, section))

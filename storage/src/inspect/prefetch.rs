@@ -94,7 +94,8 @@ pub(crate) fn with_prefetch(
         let readers = (0..threads).map(|number| {
             // A rendezvous channel: the thread blocks until its result has been received.
             let (to, from) = sync_channel(0);
-            scope.spawn(move || {
+            // If the thread cannot be started, its channel is closed and the caller does its jobs.
+            let _ = thread::Builder::new().spawn_scoped(scope, move || {
                 for job in jobs.iter().skip(number).step_by(threads) {
                     if to.send(read(fs, *job, depth)).is_err() {
                         // `work` has returned.
@@ -129,15 +130,11 @@ pub(crate) fn with_prefetch(
 
 /// Scans one segment. A quick scan uses its index file instead whenever an open would.
 fn read(fs: &dyn Fs, job: ScanJob, depth: ScanDepth<'_>) -> ScanResult {
-    let quick = depth.is_quick();
     let ScanJob { header, sealed, .. } = job;
-    let index = sealed.and_then(|sealed| {
-        let identity = SegmentIdentity::new(&header, sealed.sealed_len, sealed.last_seq);
-        // An open reads the rows only on first use, so a quick verification skips them too.
-        IndexFile::read(fs, header.id)
-            .filter(|index| index.describes(&identity) || index.describes(&identity.damaged()))
-            .filter(|index| quick || index.are_rows_valid(fs))
-    });
+    let (index, index_result) = match read_index(fs, job, depth.is_quick()) {
+        Ok(index) => (index, Ok(())),
+        Err(e) => (None, Err(e)),
+    };
     let (logs, indexed) = (BTreeMap::new(), index.is_some());
     // An open reads a segment with the damage flag, although it uses the index file.
     let index = index.filter(|index| index.identity != index.identity.damaged());
@@ -147,7 +144,18 @@ fn read(fs: &dyn Fs, job: ScanJob, depth: ScanDepth<'_>) -> ScanResult {
         ScanDepth::Quick => fill(fs, &mut scanned, index, &Codec::default()),
         ScanDepth::Full(codec) => fill(fs, &mut scanned, None, codec),
     };
-    (scanned, result)
+    (scanned, result.and(index_result))
+}
+
+/// Returns the index file of a sealed segment, if it is valid.
+fn read_index(fs: &dyn Fs, job: ScanJob, is_quick: bool) -> Result<Option<IndexFile>> {
+    let Some(sealed) = job.sealed else { return Ok(None) };
+    let Some(index) = IndexFile::read(fs, job.header.id)? else { return Ok(None) };
+    let identity = SegmentIdentity::new(&job.header, sealed.sealed_len, sealed.last_seq);
+    let is_of_segment = index.describes(&identity) || index.describes(&identity.damaged());
+    // An open reads the rows only on first use, so a quick verification skips them too.
+    let is_valid = is_of_segment && (is_quick || index.are_rows_valid(fs)?);
+    Ok(is_valid.then_some(index))
 }
 
 fn fill(
@@ -158,7 +166,7 @@ fn fill(
 ) -> Result<()> {
     let file = SegmentFile::open(fs, scanned.header.id)?.sealed_by(scanned.sealed);
     if let Some((index, sealed)) = index.zip(scanned.sealed)
-        && reaches_sealed_end(&file, index.last, &sealed)
+        && reaches_sealed_end(&file, index.last, &sealed)?
     {
         let listings = index.groups.into_iter();
         scanned.logs = listings.map(|group| (group.number, Contribution::listed(group))).collect();

@@ -14,6 +14,8 @@
 //! After a lost segment, recovery continues only where an index file records a sealed length.
 //! Inspection also reads the segments in between, so that a repair can salvage their entries.
 //!
+//! An error that says nothing about a file, such as a lack of descriptors, is returned to the caller.
+//!
 //! INVARIANT: segment ids decrease strictly along a walk, so it ends whatever the headers contain.
 
 use std::{
@@ -25,6 +27,7 @@ use crate::{
     batch::groups::{GroupNumber, SharedState, attribution::GapAttribution},
     entry::{Index, LogId},
     envelope::Mode,
+    error::{Result, unless_lost},
     fs::Fs,
     group::{index::load::read_sealed_end, retention::needs_older},
     layout::SegmentId,
@@ -130,19 +133,17 @@ impl<'a> ChainWalk<'a> {
     }
 
     /// Steps over the lost segment that `link` names.
-    pub(crate) fn skip(&self, link: &Link) -> ChainBreak {
+    pub(crate) fn skip(&self, link: &Link) -> Result<ChainBreak> {
         // If only the contents are damaged, the header still names the predecessor.
-        let header = self.header(link.record.id).filter(|found| self.check(link, found).is_ok());
+        let header = self.header(link.record.id)?.filter(|found| self.check(link, found).is_ok());
         let before = match header {
             Some(header) => header.predecessor,
-            None => self.headers_before(link).find_map(|header| {
-                // An index file with the damage flag has no last sequence number.
-                read_sealed_end(self.fs, &header)
-                    .filter(|sealed| sealed.id == header.id && sealed.last_seq > 0)
-            }),
+            None => self.indexed_before(link)?,
         };
-        let writers =
-            before.map_or(Writers(None), |before| Writers::after(self.fs, before.last_seq, link));
+        let writers = match before {
+            Some(before) => Writers::after(self.fs, before.last_seq, link)?,
+            None => Writers::UNKNOWN,
+        };
         let resume = before.map(|record| Link { successor: link.lost_id(), record });
         debug_assert!(
             resume.is_none_or(
@@ -150,37 +151,52 @@ impl<'a> ChainWalk<'a> {
             ),
             "the walk makes no progress from {link:?} to {resume:?}"
         );
-        ChainBreak { writers, resume: resume.filter(|_| self.needs_before(link.lost_id(), None)) }
+        let resume = resume.filter(|_| self.needs_before(link.lost_id(), None));
+        Ok(ChainBreak { writers, resume })
     }
 
-    /// Returns the newest segment that may precede the lost one, whether or not its sealed length
-    /// is known. Returns `None` if the log needs no older segment.
-    pub(crate) fn newest_before(&self, link: &Link) -> Option<SegmentId> {
-        let mut needed =
-            self.headers_before(link).filter(|_| self.needs_before(link.lost_id(), None));
-        needed.next().map(|header| header.id)
+    /// Returns the sealed end of the newest segment before the lost one whose index file has it.
+    fn indexed_before(&self, link: &Link) -> Result<Option<Predecessor>> {
+        for (&id, _) in self.files.range(..link.lost_id()).rev() {
+            if let Some(header) = self.header(id)?.filter(|found| found.log_id == self.log_id)
+                && let Some(sealed) = read_sealed_end(self.fs, &header)?
+                // An index file with the damage flag has no last sequence number.
+                && sealed.id == id
+                && sealed.last_seq > 0
+            {
+                return Ok(Some(sealed));
+            }
+        }
+        Ok(None)
     }
 
-    /// Returns the valid headers of this log that are older than the lost segment, newest first.
-    fn headers_before(&self, link: &Link) -> impl Iterator<Item = SegmentHeader> {
-        let older = self.files.range(..link.lost_id()).rev();
-        older.filter_map(|(&id, _)| self.header(id)).filter(|found| found.log_id == self.log_id)
+    /// Returns the newest of `headers` that may precede the lost segment, whether or not its sealed
+    /// length is known. Returns `None` if the log needs no older segment.
+    pub(crate) fn newest_before<'h>(
+        &self,
+        link: &Link,
+        headers: impl Iterator<Item = &'h SegmentHeader>,
+    ) -> Option<SegmentId> {
+        let older = headers.filter(|it| it.id < link.lost_id() && it.log_id == self.log_id);
+        older.map(|header| header.id).max().filter(|_| self.needs_before(link.lost_id(), None))
     }
 
     /// Returns the segments of other logs among the files that are not in `chain`, oldest first. If
     /// at least half of all files belong to other logs, the newest segment is probably the
     /// misplaced file, so it is added at the front of the list.
-    pub(crate) fn foreign(&self, chain: &BTreeSet<SegmentId>) -> Vec<SegmentId> {
-        let is_foreign = |id: &SegmentId| {
-            !chain.contains(id) && self.header(*id).is_some_and(|found| found.log_id != self.log_id)
-        };
-        let foreign: Vec<SegmentId> = self.files.keys().copied().filter(is_foreign).collect();
+    pub(crate) fn foreign(&self, chain: &BTreeSet<SegmentId>) -> Result<Vec<SegmentId>> {
+        let mut foreign = Vec::new();
+        for &id in self.files.keys().filter(|id| !chain.contains(id)) {
+            if self.header(id)?.is_some_and(|found| found.log_id != self.log_id) {
+                foreign.push(id);
+            }
+        }
         let newest = chain.last().copied().filter(|_| 2 * foreign.len() >= self.files.len());
-        newest.into_iter().chain(foreign).collect()
+        Ok(newest.into_iter().chain(foreign).collect())
     }
 
-    fn header(&self, id: SegmentId) -> Option<SegmentHeader> {
-        SegmentFile::open(self.fs, id).ok().map(|file| file.header)
+    fn header(&self, id: SegmentId) -> Result<Option<SegmentHeader>> {
+        unless_lost(SegmentFile::open(self.fs, id).map(|file| file.header))
     }
 }
 
@@ -192,12 +208,14 @@ impl Link {
 }
 
 impl Writers {
+    pub(crate) const UNKNOWN: Self = Self(None);
+
     /// Returns the groups that wrote after batch `seq` and before the successor in `link` began.
-    pub(crate) fn after(fs: &dyn Fs, seq: u64, link: &Link) -> Self {
+    pub(crate) fn after(fs: &dyn Fs, seq: u64, link: &Link) -> Result<Self> {
         let later = |rows: BTreeMap<GroupNumber, u64>| {
             rows.into_iter().filter(|(_, last)| *last > seq).map(|(number, _)| number).collect()
         };
-        Self(last_write_seqs(fs, link.successor).map(later))
+        Ok(Self(last_write_seqs(fs, link.successor)?.map(later)))
     }
 
     pub(crate) fn may_include(&self, number: GroupNumber) -> bool {
@@ -211,23 +229,25 @@ pub(crate) fn observe_successor(
     fs: &dyn Fs,
     successor: SegmentId,
     attribution: &mut GapAttribution,
-) {
-    if let Some(rows) = last_write_seqs(fs, successor) {
+) -> Result<()> {
+    if let Some(rows) = last_write_seqs(fs, successor)? {
         attribution.begin_segment();
         rows.into_iter().for_each(|(number, seq)| attribution.observe_row(number, seq));
         attribution.end_state();
     }
+    Ok(())
 }
 
 /// Returns each group's last write sequence number as of the start of a segment, or `None` if any
 /// part of the segment's State is corrupt.
-fn last_write_seqs(fs: &dyn Fs, id: SegmentId) -> Option<BTreeMap<GroupNumber, u64>> {
+fn last_write_seqs(fs: &dyn Fs, id: SegmentId) -> Result<Option<BTreeMap<GroupNumber, u64>>> {
+    let Some(file) = unless_lost(SegmentFile::open(fs, id))? else { return Ok(None) };
     let (mut rows, mut is_complete) = (BTreeMap::new(), false);
-    let read = SegmentFile::open(fs, id).ok()?.walk(None, false, |event| {
+    let read = file.walk(None, false, |event| {
         let WalkEvent::State(_, state) = event else { return ControlFlow::Break(()) };
         rows.extend(state.rows.iter().map(|row| (row.number, row.last_write_seq)));
         is_complete = state.is_last_batch();
         if is_complete { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     });
-    read.ok().filter(|_| is_complete).map(|_| rows)
+    Ok(unless_lost(read)?.filter(|_| is_complete).map(|_| rows))
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use crate::{
     envelope::Codec,
-    error::{Error, Result},
+    error::{Result, unless_lost},
     fs::Fs,
     layout::SegmentId,
     options::Options,
@@ -26,17 +26,15 @@ pub(crate) fn unlock(fs: &dyn Fs, header: &SegmentHeader, options: &Options) -> 
 /// Checks `options` against the newest of `segments` whose header is valid, if there is one.
 ///
 /// # Errors
-/// As [`unlock`]; `NewerFormat`.
+/// As [`unlock`]; `NewerFormat`, `Io`.
 pub(super) fn check(
     fs: &dyn Fs,
     segments: &BTreeMap<SegmentId, u64>,
     options: &Options,
 ) -> Result<()> {
     for &id in segments.keys().rev() {
-        match SegmentFile::open(fs, id) {
-            Ok(segment) => return unlock(fs, &segment.header, options).map(drop),
-            Err(e @ Error::NewerFormat { .. }) => return Err(e),
-            Err(_) => {}
+        if let Some(segment) = unless_lost(SegmentFile::open(fs, id))? {
+            return unlock(fs, &segment.header, options).map(drop);
         }
     }
     Ok(())

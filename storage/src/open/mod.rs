@@ -229,7 +229,7 @@ fn open_newest(
 
 /// Reads the newest segment.
 fn read_newest(fs: &dyn Fs, found: &SegmentFile) -> Result<SegmentOutline> {
-    if let Some(sealed) = read_sealed_end(fs, &found.header) {
+    if let Some(sealed) = read_sealed_end(fs, &found.header)? {
         let (offset, evidence) = (sealed.sealed_len, Evidence::IndexWithoutSuccessor);
         return Err(Error::corrupt(&found.path, offset, Reason::MissingSegment, evidence));
     }

@@ -14,7 +14,7 @@ use crate::{
         corruption::{CorruptGroups, GroupCorruption},
     },
     entry::Index,
-    error::{Error, Evidence, Reason, Result},
+    error::{Error, Evidence, Reason, Result, unless_lost},
     fs::Fs,
     group::index::{
         IndexRow, SegmentIndex,
@@ -105,7 +105,7 @@ pub(crate) fn load_chain(
             {
                 let (segment, offset, reason) = (link.record.id, damage.offset, damage.reason);
                 newest.confine(|| Error::Corrupt(damage))?;
-                let ChainBreak { writers, resume } = walk.skip(&link);
+                let ChainBreak { writers, resume } = walk.skip(&link)?;
                 let corruption = GroupCorruption { segment, offset, reason };
                 chain.lost.push(LostSegment { corruption, writers });
                 resume
@@ -117,7 +117,7 @@ pub(crate) fn load_chain(
     // to another log, because that file must not be deleted.
     let ids = chain.segments.iter().map(|sealed| sealed.segment.id());
     let ids: BTreeSet<SegmentId> = ids.chain([newest.id]).collect();
-    match walk.foreign(&ids).first() {
+    match walk.foreign(&ids)?.first() {
         Some(&id) => Err(chain_error(&**fs, id, Reason::ForeignLog)),
         None => Ok((chain, builders)),
     }
@@ -179,10 +179,10 @@ impl SealedSegment {
             segment.seal(record.sealed_len, record.last_seq);
             ChainSegment { segment, scanned, is_flagged: false, damage }
         };
-        if let Some(index) = IndexFile::read_into(&*self.fs, record.id, buf)
+        if let Some(index) = IndexFile::read_into(&*self.fs, record.id, buf)?
             // The zeros that make a segment look like a stale copy may be damage that was repaired.
             && (index.describes(&identity.damaged())
-                || index.describes(&identity) && reaches_sealed_end(file, index.last, record))
+                || index.describes(&identity) && reaches_sealed_end(file, index.last, record)?)
         {
             let with_rows = |GroupListing { number, index, rows }| {
                 let lazy = || Arc::new(LazyRows::new(number, rows, Arc::clone(&self) as _));
@@ -191,7 +191,7 @@ impl SealedSegment {
             let older_end = file.retention_state(record.sealed_len)?.map_or(0, |state| state.end());
             let is_flagged = index.identity != identity;
             let damage =
-                if is_flagged { self.find_bad_payloads() } else { SegmentDamage::default() };
+                if is_flagged { self.find_bad_payloads()? } else { SegmentDamage::default() };
             let indexes = index.groups.into_iter().map(with_rows).collect();
             return Ok((ChainSegment { is_flagged, ..loaded(older_end, None, damage) }, indexes));
         }
@@ -209,14 +209,14 @@ impl SealedSegment {
 
     /// Scans a segment that its index file describes, for the payloads that `OnDamage::Refuse` must
     /// reject. Other damage cannot fail the open, because the index file still locates every entry.
-    fn find_bad_payloads(&self) -> SegmentDamage {
+    fn find_bad_payloads(&self) -> Result<SegmentDamage> {
         let record = &self.link.record;
-        let Ok(outline) = read_segment(&self.file, Some(record.sealed_len)) else {
-            return SegmentDamage { needs_index: true, ..SegmentDamage::default() };
+        let Some(outline) = unless_lost(read_segment(&self.file, Some(record.sealed_len)))? else {
+            return Ok(SegmentDamage { needs_index: true, ..SegmentDamage::default() });
         };
         let needs_index = outline.lost.is_any() || outline.ending.seq != record.last_seq;
         let SegmentOutline { bad, missing_markers, .. } = outline;
-        SegmentDamage { bad, missing_markers, needs_index, ..SegmentDamage::default() }
+        Ok(SegmentDamage { bad, missing_markers, needs_index, ..SegmentDamage::default() })
     }
 
     fn segment(&self, older_end: Index) -> Arc<Segment> {
@@ -235,7 +235,7 @@ impl SealedSegment {
             outline.lost.gaps.push(LostRange { segment: record.id, from, to, prev_seq: Some(seq) });
         }
         if outline.lost.is_any() {
-            self.mark_lost_groups(&mut outline);
+            self.mark_lost_groups(&mut outline)?;
         }
         let isolated = self.segment(outline.group0().end());
         let mut replayed = ReplayState::begin(&outline, IndexBuilders::of(&outline), isolated);
@@ -245,9 +245,9 @@ impl SealedSegment {
 
     /// Marks the groups that lost batches in this segment's gaps, using the last write sequence
     /// numbers in the successor's State.
-    fn mark_lost_groups(&self, outline: &mut SegmentOutline) {
+    fn mark_lost_groups(&self, outline: &mut SegmentOutline) -> Result<()> {
         let mut attribution = outline.gap_attribution();
-        observe_successor(&*self.fs, self.link.successor, &mut attribution);
+        observe_successor(&*self.fs, self.link.successor, &mut attribution)?;
         let of_gap = |(number, impact)| match impact {
             GapImpact::Unaffected => None,
             GapImpact::Affected(gap) | GapImpact::Unknown(gap) => {
@@ -256,15 +256,11 @@ impl SealedSegment {
         };
         let affected = attribution.impacts().filter_map(of_gap);
         outline.mark_corrupt(self.link.record.id, affected.chain(self.corrupt_groups.clone()));
+        Ok(())
     }
-}
 
-impl LoadRows for SealedSegment {
-    /// Scans the segment if the index file has been deleted or corrupted since the open.
-    fn load(&self, number: GroupNumber, rows: &RowsInfo) -> Result<Vec<IndexRow>> {
-        if let Some(rows) = read_rows(&*self.fs, self.link.record.id, rows) {
-            return Ok(rows);
-        }
+    /// Scans the segment for the rows of one group.
+    fn scan_rows(&self, number: GroupNumber) -> Result<Vec<IndexRow>> {
         let (_, replayed) = self.scan()?;
         // The replay of a group stops at a gap, and so may miss a truncation. If the group was
         // known to be corrupt there, its index file came from the same scan.
@@ -281,5 +277,18 @@ impl LoadRows for SealedSegment {
             ));
         }
         Ok(replayed.get(number).map(|log| log.active_index().rows).unwrap_or_default())
+    }
+}
+
+impl LoadRows for SealedSegment {
+    /// Scans the segment if the index file has been deleted or corrupted since the open, or cannot
+    /// be read now.
+    fn load(&self, number: GroupNumber, rows: &RowsInfo) -> Result<Vec<IndexRow>> {
+        match read_rows(&*self.fs, self.link.record.id, rows) {
+            Ok(Some(rows)) => Ok(rows),
+            Ok(None) => self.scan_rows(number),
+            // The index file may be intact, so damage that stops the scan is no loss.
+            Err(e) => self.scan_rows(number).map_err(|_| e),
+        }
     }
 }

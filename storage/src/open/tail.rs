@@ -11,6 +11,7 @@ use std::io;
 
 use crate::{
     batch::{BATCH_HEADER_LEN, BatchHeader, is_zero, marker_offset},
+    error::{Result, unless_lost},
     segment::{
         file::SegmentFile,
         header::{BATCHES_OFFSET, Predecessor},
@@ -19,13 +20,17 @@ use crate::{
 };
 
 /// Returns whether an index file whose last row is at `last_row` (0 if it has none) can replace a
-/// scan of `segment`. Read errors are ignored, because a later read of the same bytes reports them.
+/// scan of `segment`. Unreadable sectors are ignored, because a later read reports them.
+///
+/// # Errors
+/// `Io` for any other read error.
 pub(crate) fn reaches_sealed_end(
     segment: &SegmentFile,
     last_row: u64,
     sealed: &Predecessor,
-) -> bool {
-    !ends_early(segment, last_row.max(BATCHES_OFFSET), sealed).unwrap_or(false)
+) -> Result<bool> {
+    let ends_early = ends_early(segment, last_row.max(BATCHES_OFFSET), sealed);
+    Ok(unless_lost(ends_early.map_err(|e| segment.io(e)))? != Some(true))
 }
 
 /// Returns whether the batches of `segment` are followed by zeros before the length recorded in

@@ -1,5 +1,7 @@
 //! Regression tests for recovery, and directories that it must reject.
 
+mod errors;
+
 use std::sync::Arc;
 
 use crate::{

@@ -24,7 +24,7 @@ use crate::{
     directory::{self, look},
     entry::{Entry, EntryId, Index, LogId},
     envelope::Mode,
-    error::{Error, Misfit, Result},
+    error::{Error, Misfit, Result, unless_lost},
     fs::{Dir, Found, Fs, Kind, disk::DiskFs},
     hard_state::HardState,
     layout::{Classified, PEER_REPAIR_DIR, SegmentId, classify},
@@ -162,7 +162,7 @@ impl Patient {
             needs_snapshot: false,
             committed: None,
         };
-        patient.needs_snapshot = patient.is_snapshot_lost();
+        patient.needs_snapshot = patient.is_snapshot_lost()?;
         patient.resume()?;
         Ok(patient)
     }
@@ -260,15 +260,14 @@ impl Patient {
     }
 
     /// Returns whether the log needs a snapshot and has no usable one.
-    fn is_snapshot_lost(&self) -> bool {
+    fn is_snapshot_lost(&self) -> Result<bool> {
         let state = &self.salvaged.group0().ledger.state;
         let is_needed = state.first > 1 || state.prev.is_some();
-        let is_usable = |id| self.snapshots().usable(id, state.first).is_ok();
-        let is_lost = match state.mark {
-            Some(mark) => !is_usable(mark.id),
+        let is_lost = match state.mark.filter(|_| is_needed) {
+            Some(mark) => unless_lost(self.snapshots().usable(mark.id, state.first))?.is_none(),
             None => self.salvaged.group0().is_stateless,
         };
-        is_needed && is_lost
+        Ok(is_needed && is_lost)
     }
 
     /// Stores entries received from a peer. They must be in order, starting at the first requested

@@ -21,7 +21,7 @@ use crate::{
     directory::Inventory,
     entry::{EntryId, LogId},
     envelope::{Codec, Mode},
-    error::{Error, Evidence, Reason, Result},
+    error::{Error, Evidence, Reason, Result, unless_lost},
     fs::Fs,
     inspect::{
         ReadFailure,
@@ -128,7 +128,7 @@ pub(crate) fn salvage(
     for log in store.logs.values_mut() {
         log.drop_invalid_slots(&store.codec, store.log_id, newest);
     }
-    store.adopt_snapshot(fs, names);
+    store.adopt_snapshot(fs, names)?;
     store.logs.values_mut().for_each(SalvagedLog::restore_prev);
     Ok(Some(store))
 }
@@ -187,22 +187,23 @@ impl Salvage {
     ///
     /// A snapshot file can exist without ever having been marked, so one that the log contradicts
     /// is ignored. Accepting it would drop the entries after it.
-    fn adopt_snapshot(&mut self, fs: &dyn Fs, names: &Inventory) {
+    fn adopt_snapshot(&mut self, fs: &dyn Fs, names: &Inventory) -> Result<()> {
         let log = self.group0();
         let state = &log.ledger.state;
         let is_mark_known = state.mark.is_some() || (log.has_state && !log.slots_doubtful);
         if !log.is_stateless || is_mark_known || state.first <= 1 {
-            return;
+            return Ok(());
         }
         let source = LogSource { fs, store: self, log };
-        let newest_first = names.snapshots.range((state.first - 1, 0)..).rev();
-        let mark = newest_first
-            .filter_map(|(&(index, term), _)| source.intact_snapshot(EntryId::new(index, term)))
-            .map(|reader| reader.mark())
-            .find(|mark| log.ledger.may_have_held(mark.id));
-        if let Some((log, mark)) = self.logs.get_mut(&0).zip(mark) {
-            accept_snapshot(&mut log.ledger, mark);
+        for (&(index, term), _) in names.snapshots.range((state.first - 1, 0)..).rev() {
+            let mark = source.intact_snapshot(EntryId::new(index, term))?.map(|it| it.mark());
+            if let Some(mark) = mark.filter(|mark| log.ledger.may_have_held(mark.id)) {
+                let log = self.logs.get_mut(&0).expect("group 0 always exists");
+                accept_snapshot(&mut log.ledger, mark);
+                break;
+            }
         }
+        Ok(())
     }
 }
 
@@ -222,8 +223,7 @@ impl LogSource<'_> {
     }
 
     /// Opens a snapshot if its file exists and all of its checksums match.
-    pub(crate) fn intact_snapshot(&self, id: EntryId) -> Option<SnapshotReader> {
-        let mut reader = self.open_snapshot(id).ok()?;
-        reader.verify().is_ok().then_some(reader)
+    pub(crate) fn intact_snapshot(&self, id: EntryId) -> Result<Option<SnapshotReader>> {
+        unless_lost(self.open_snapshot(id).and_then(|mut reader| reader.verify().map(|()| reader)))
     }
 }

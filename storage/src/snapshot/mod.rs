@@ -241,11 +241,13 @@ impl SnapshotStore {
         };
         // An operator may have restored an older snapshot.
         self.files.invalidate();
-        for name in self.listing()?.into_keys().rev() {
-            let fits = name.index < marked.index && log_first <= name.index + 1;
-            if fits && let Ok(info) = self.open_named(name).and_then(SnapshotReader::verified_info)
-            {
-                return Ok(info);
+        let fits = |name: &SnapshotName| name.index < marked.index && log_first <= name.index + 1;
+        for name in self.listing()?.into_keys().rev().filter(fits) {
+            match self.open_named(name).and_then(SnapshotReader::verified_info) {
+                Ok(info) => return Ok(info),
+                // This file may be usable, so the caller must not conclude that all are lost.
+                Err(e @ Error::Io { .. }) if !e.shows_loss() => return Err(e),
+                Err(_) => {}
             }
         }
         Err(marked_error)

@@ -93,7 +93,7 @@ impl IndexWriter {
         let mut result = Ok(());
         for pending in queue {
             let PendingIndex { segment, groups } = &pending;
-            let encode = |identity: &_| Some(encode_file(&segment.header, identity, groups));
+            let encode = |identity: &_| Ok(Some(encode_file(&segment.header, identity, groups)));
             if let Err(e) = self.update(segment, encode) {
                 // Check under the lock, so that the queue does not keep a deleted file open.
                 let mut queue = lock(&self.queue);
@@ -135,7 +135,7 @@ impl IndexWriter {
     fn update(
         &self,
         segment: &Segment,
-        encode: impl FnOnce(&SegmentIdentity) -> Option<Vec<u8>>,
+        encode: impl FnOnce(&SegmentIdentity) -> Result<Option<Vec<u8>>>,
     ) -> Result<()> {
         debug_assert!(
             self.writing.try_lock().is_err(),
@@ -146,7 +146,7 @@ impl IndexWriter {
         let is_damaged = damaged.contains(segment.id());
         let identity = SegmentIdentity::new(&segment.header, sealed.len, sealed.last_seq);
         let identity = if is_damaged { identity.damaged() } else { identity };
-        let Some(bytes) = encode(&identity) else { return Ok(()) };
+        let Some(bytes) = encode(&identity)? else { return Ok(()) };
         let mut written = self.write(segment, &bytes);
         if is_damaged {
             // DURABILITY: otherwise a power cut could restore the index file without the flag. If a

@@ -1,14 +1,17 @@
 //! Reads `.idx` files, which let callers avoid scanning sealed segments.
 //!
-//! All functions return `None` if the file is missing, unreadable, too large or corrupt.
+//! All functions return `None` if the file is missing, too large or corrupt, or has unreadable
+//! sectors. They return `Io` for any other error, because the file may be the only complete
+//! description of a damaged segment.
 
-use std::{ops::Range, sync::Arc};
+use std::{io, ops::Range, sync::Arc};
 
 use super::{
     IndexRow,
     file::{IndexFile, RowsInfo, START_LEN, SegmentIdentity, prefix_len, set_identity},
 };
 use crate::{
+    error::{Error, Result, unless_lost},
     fs::{Access, Dir, File, Fs, read_full},
     layout::{SegmentId, index_name},
     segment::header::{Predecessor, SegmentHeader},
@@ -16,39 +19,45 @@ use crate::{
 
 impl IndexFile {
     /// Reads and verifies the index file of segment `id`, in either version.
-    pub(crate) fn read(fs: &dyn Fs, id: SegmentId) -> Option<Self> {
+    pub(crate) fn read(fs: &dyn Fs, id: SegmentId) -> Result<Option<Self>> {
         Self::read_into(fs, id, &mut Vec::new())
     }
 
     /// Like [`Self::read`], but reuses `buf`. Faulting in a new buffer takes longer than the read.
-    pub(crate) fn read_into(fs: &dyn Fs, id: SegmentId, buf: &mut Vec<u8>) -> Option<Self> {
-        let file = IndexReader::open(fs, id)?;
-        file.read(0..file.prefix_len()?, buf)?;
-        Self::decode(buf, file.len)
+    pub(crate) fn read_into(fs: &dyn Fs, id: SegmentId, buf: &mut Vec<u8>) -> Result<Option<Self>> {
+        IndexReader::with(fs, id, |file| {
+            let Some(len) = file.prefix_len()? else { return Ok(None) };
+            Ok(file.read(0..len, buf)?.then(|| Self::decode(buf, file.len)).flatten())
+        })
     }
 
     /// Returns whether the rows of all groups are intact. An open does not read them.
-    pub(crate) fn are_rows_valid(&self, fs: &dyn Fs) -> bool {
-        let bytes = IndexReader::open(fs, self.identity.id).and_then(|file| file.read_all());
+    pub(crate) fn are_rows_valid(&self, fs: &dyn Fs) -> Result<bool> {
+        let bytes = IndexReader::with(fs, self.identity.id, IndexReader::read_all)?;
         let is_valid = |bytes: &[u8], rows: &RowsInfo| rows.read_from_file(bytes).is_some();
-        bytes.is_some_and(|bytes| self.groups.iter().all(|group| is_valid(&bytes, &group.rows)))
+        Ok(bytes.is_some_and(|bytes| self.groups.iter().all(|group| is_valid(&bytes, &group.rows))))
     }
 }
 
 /// Reads one group's rows from the index file of segment `id` and verifies them against `rows`.
-pub(crate) fn read_rows(fs: &dyn Fs, id: SegmentId, rows: &RowsInfo) -> Option<Vec<IndexRow>> {
-    let mut bytes = Vec::new();
-    IndexReader::open(fs, id)?.read(rows.byte_range(), &mut bytes)?;
-    rows.read(&bytes)
+pub(crate) fn read_rows(
+    fs: &dyn Fs,
+    id: SegmentId,
+    rows: &RowsInfo,
+) -> Result<Option<Vec<IndexRow>>> {
+    IndexReader::with(fs, id, |file| {
+        let mut bytes = Vec::new();
+        Ok(file.read(rows.byte_range(), &mut bytes)?.then(|| rows.read(&bytes)).flatten())
+    })
 }
 
 /// Returns the point at which a segment was sealed, according to its own index file. `last_seq` is
 /// 0 if that file flags the segment as [damaged](SegmentIdentity::damaged).
-pub(crate) fn read_sealed_end(fs: &dyn Fs, header: &SegmentHeader) -> Option<Predecessor> {
-    let SegmentIdentity { log_id, id, salt, end, last_seq } =
-        IndexFile::read(fs, header.id)?.identity;
+pub(crate) fn read_sealed_end(fs: &dyn Fs, header: &SegmentHeader) -> Result<Option<Predecessor>> {
+    let Some(file) = IndexFile::read(fs, header.id)? else { return Ok(None) };
+    let SegmentIdentity { log_id, id, salt, end, last_seq } = file.identity;
     let is_same_segment = (log_id, salt) == (header.log_id, header.salt);
-    is_same_segment.then_some(Predecessor { id, salt, sealed_len: end, last_seq })
+    Ok(is_same_segment.then_some(Predecessor { id, salt, sealed_len: end, last_seq }))
 }
 
 /// Returns the index file of segment `id` with its identity replaced by `identity`.
@@ -56,9 +65,9 @@ pub(crate) fn read_with_identity(
     fs: &dyn Fs,
     id: SegmentId,
     identity: &SegmentIdentity,
-) -> Option<Vec<u8>> {
-    let mut bytes = IndexReader::open(fs, id)?.read_all()?;
-    set_identity(&mut bytes, identity).map(|()| bytes)
+) -> Result<Option<Vec<u8>>> {
+    let bytes = IndexReader::with(fs, id, IndexReader::read_all)?;
+    Ok(bytes.and_then(|mut bytes| set_identity(&mut bytes, identity).map(|()| bytes)))
 }
 
 /// An open index file.
@@ -68,29 +77,38 @@ struct IndexReader {
 }
 
 impl IndexReader {
-    fn open(fs: &dyn Fs, id: SegmentId) -> Option<Self> {
-        let file = fs.open(Dir::Root, &index_name(id), Access::Read).ok()?;
-        Some(Self { len: file.len().ok()?, file })
+    /// Opens the index file of segment `id` and passes it to `read`.
+    fn with<T>(
+        fs: &dyn Fs,
+        id: SegmentId,
+        read: impl FnOnce(&Self) -> io::Result<Option<T>>,
+    ) -> Result<Option<T>> {
+        let name = index_name(id);
+        let file = fs.open(Dir::Root, &name, Access::Read);
+        let found = file.and_then(|file| read(&Self { len: file.len()?, file }));
+        let found = found.map_err(|e| Error::io("read", fs.file_path(Dir::Root, &name), e));
+        unless_lost(found).map(Option::flatten)
     }
 
     /// Returns the length of the prefix, if the start and the length of the file are plausible.
-    fn prefix_len(&self) -> Option<u64> {
+    fn prefix_len(&self) -> io::Result<Option<u64>> {
         let mut start = [0; START_LEN];
-        let read = read_full(&*self.file, &mut start, 0).ok()?;
-        prefix_len(&start[..read], self.len).map(|len| len as u64)
+        let read = read_full(&*self.file, &mut start, 0)?;
+        Ok(prefix_len(&start[..read], self.len).map(|len| len as u64))
     }
 
-    /// Replaces the contents of `buf` with a range of the file.
-    fn read(&self, range: Range<u64>, buf: &mut Vec<u8>) -> Option<()> {
+    /// Replaces the contents of `buf` with a range of the file. Returns false if it is too short.
+    fn read(&self, range: Range<u64>, buf: &mut Vec<u8>) -> io::Result<bool> {
         let len = usize::try_from(range.end - range.start).ok();
-        buf.resize(len.filter(|_| range.end <= self.len)?, 0);
-        (read_full(&*self.file, buf, range.start).ok()? == buf.len()).then_some(())
+        let Some(len) = len.filter(|_| range.end <= self.len) else { return Ok(false) };
+        buf.resize(len, 0);
+        Ok(read_full(&*self.file, buf, range.start)? == len)
     }
 
-    fn read_all(&self) -> Option<Vec<u8>> {
-        // This check bounds the allocation.
-        self.prefix_len()?;
+    fn read_all(&self) -> io::Result<Option<Vec<u8>>> {
         let mut bytes = Vec::new();
-        self.read(0..self.len, &mut bytes).map(|()| bytes)
+        // The first check bounds the allocation.
+        let is_read = self.prefix_len()?.is_some() && self.read(0..self.len, &mut bytes)?;
+        Ok(is_read.then_some(bytes))
     }
 }

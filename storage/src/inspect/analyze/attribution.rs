@@ -6,7 +6,7 @@ use crate::{
     inspect::{
         chain::LostBatches,
         contribution::IndexedLoss,
-        finding::{Code, Finding, Severity},
+        finding::{Code, Finding, ReadFailure, Severity},
         prefetch::ScannedSegment,
         scan::SegmentScan,
     },
@@ -18,7 +18,7 @@ impl Analyzer<'_> {
     /// Determines which groups lost batches in a scanned segment. If the segment is sealed and does
     /// not resolve every gap itself, the successor's State is consulted.
     pub(super) fn gap_attribution(
-        &self,
+        &mut self,
         scanned: &ScannedSegment,
         scan: &SegmentScan,
         newer: Option<&ScannedSegment>,
@@ -27,8 +27,10 @@ impl Analyzer<'_> {
         if let Some(successor) = newer
             && scanned.sealed.is_some()
             && attribution.first_unattributed().is_some()
+            && let Err(e) = observe_successor(self.fs, successor.header.id, &mut attribution)
         {
-            observe_successor(self.fs, successor.header.id, &mut attribution);
+            let path = segment_path(self.fs, successor.header.id);
+            self.report.troubles.push(ReadFailure::new(path, e));
         }
         attribution
     }

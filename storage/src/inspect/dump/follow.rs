@@ -12,7 +12,7 @@ use std::ops::ControlFlow;
 use super::{DumpOptions, DumpRow, ResumePoint, RowEmitter, dump_to};
 use crate::{
     directory::look,
-    error::Result,
+    error::{Result, unless_lost},
     fs::Fs,
     layout::SegmentId,
     segment::{
@@ -96,7 +96,7 @@ fn successor(fs: &dyn Fs, id: SegmentId) -> Result<Option<NextSegment>> {
     let found = look(fs)?;
     for &newer in found.segments.range(id.saturating_add(1)..).map(|(newer, _)| newer) {
         // Skip a segment that was just deleted or is unreadable.
-        let Ok(opened) = SegmentFile::open(fs, newer) else { continue };
+        let Some(opened) = unless_lost(SegmentFile::open(fs, newer))? else { continue };
         let at = ResumePoint { segment: newer, offset: BATCHES_OFFSET, seq: opened.first_seq() };
         let record = opened.header.predecessor.filter(|record| record.id == id);
         let sealed = record.map(|record| record.sealed_len);

@@ -158,7 +158,7 @@ fn the_walk_ends_if_an_older_index_file_names_the_lost_segment() {
     let fs = one_group_per_segment();
     let older = fs.read_file(Dir::Root, &segment_name(LOST - 1)).expect("the file exists");
     let header = SegmentHeader::decode(&older).expect("decode the segment header");
-    let identity = IndexFile::read(&fs, LOST - 1).expect("read the index file").identity;
+    let identity = IndexFile::read(&fs, LOST - 1).unwrap().expect("an index file").identity;
     let identity = SegmentIdentity { id: LOST, ..identity };
     let forged = encode_file(&header, &identity, &[(0, SegmentIndex::default())]);
     fs.write_file(Dir::Root, &index_name(LOST - 1), &forged);

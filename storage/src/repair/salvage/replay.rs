@@ -109,7 +109,7 @@ impl SegmentReplay<'_> {
         // Only a sealed segment has an index file. If the last readable segment has one, it had a
         // successor, which is lost.
         let indexed =
-            read_sealed_end(fs, &header).filter(|_| is_last && !self.store.is_newest_lost);
+            read_sealed_end(fs, &header)?.filter(|_| is_last && !self.store.is_newest_lost);
         self.store.is_newest_lost |= indexed.is_some();
         let sealed = scanned.sealed.or(indexed);
         let sealed_len = sealed.map(|sealed| sealed.sealed_len);

@@ -35,7 +35,9 @@ impl LogPlanner<'_> {
             if self.snapshots().any(|file| file.sound && file.name == name) {
                 return Ok(());
             }
-            if let Some(reader) = self.theirs.and_then(|theirs| theirs.intact_snapshot(mark.id)) {
+            if let Some(theirs) = self.theirs
+                && let Some(reader) = theirs.intact_snapshot(mark.id)?
+            {
                 plan.snapshot_step = Some(Step::FetchSnapshot(mark.id, reader.len()));
                 return Ok(());
             }

@@ -1,0 +1,184 @@
+//! A lack of resources or permissions says nothing about the data, so it never changes the result
+//! of an open, a verification or a repair. It can only make them fail.
+
+use std::{fmt::Debug, ops::ControlFlow};
+
+use hardlog_effort::budget;
+
+use super::*;
+use crate::{
+    OnDamage, Result,
+    fs::sim::{EMFILE, Effect, Fault, When},
+    inspect::{self, VerifyOptions, Window},
+    layout::index_name,
+    repair::{self, Ask},
+};
+
+const KEYS: [u64; 3] = [1, 2, 3];
+/// The distance from a payload back into the header of its batch.
+const INTO_HEADER: u64 = 20;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Damage {
+    RefilledPayload,
+    RefilledHeader,
+    /// The last batch of a segment that has no index file.
+    LastBatch,
+    MissingSegment,
+    MissingNewestSegment,
+    ForeignSegment,
+    /// A sealed segment has zeros in place of its last batch.
+    StaleCopy,
+}
+
+const ALL: [Damage; 7] = [
+    Damage::RefilledPayload,
+    Damage::RefilledHeader,
+    Damage::LastBatch,
+    Damage::MissingSegment,
+    Damage::MissingNewestSegment,
+    Damage::ForeignSegment,
+    Damage::StaleCopy,
+];
+
+fn options() -> Options {
+    let options = Options::new().segment_size(32 << 10).recent_max(0).background(false);
+    options.on_damage(OnDamage::Faulty)
+}
+
+fn entry(key: u64, index: u64) -> Entry {
+    Entry::new(index, 1, format!("{key}:{index}{:.>4200}", ""))
+}
+
+/// Returns a closed directory in which each group has two entries in a sealed segment of its own.
+/// The damage concerns the second entry of group 2, or its segment.
+fn damaged(damage: Damage) -> SimFs {
+    let fs = SimFs::new(1);
+    let groups = Groups::create_on(on(&fs), options()).unwrap();
+    let mut logs = groups.add_all(KEYS).unwrap();
+    for (key, log) in KEYS.into_iter().zip(&mut logs) {
+        (1..=2).for_each(|index| _ = log.append(&[entry(key, index)]).unwrap());
+        log.rotate_now().unwrap();
+    }
+    let segment = newest(&fs) - 2;
+    let name = segment_name(segment);
+    let bytes = fs.read_file(Dir::Root, &name).unwrap();
+    let at = bytes.windows(4).position(|found| found == b"2:2.").unwrap() as u64;
+    if matches!(damage, Damage::RefilledPayload | Damage::RefilledHeader) {
+        let distance = if damage == Damage::RefilledHeader { INTO_HEADER } else { 0 };
+        fs.flip_bit(Dir::Root, &name, at - distance, 0);
+        logs[1].at(2).unwrap_err();
+        logs[1].refill(&entry(2, 2)).unwrap();
+    }
+    drop(logs);
+    groups.close().unwrap();
+    match damage {
+        Damage::RefilledPayload | Damage::RefilledHeader => {}
+        Damage::LastBatch => {
+            fs.flip_bit(Dir::Root, &name, at - INTO_HEADER, 0);
+            fs.remove_file(Dir::Root, &index_name(segment));
+        }
+        Damage::MissingSegment => fs.remove_file(Dir::Root, &name),
+        Damage::MissingNewestSegment => fs.remove_file(Dir::Root, &segment_name(newest(&fs))),
+        Damage::ForeignSegment => {
+            let other = SimFs::new(2);
+            drop(Log::create_on(on(&other), options()).unwrap());
+            let foreign = other.read_file(Dir::Root, &segment_name(1)).unwrap();
+            fs.write_file(Dir::Root, &segment_name(1), &foreign);
+        }
+        Damage::StaleCopy => fs.zero(Dir::Root, &name, at - 200..bytes.len() as u64),
+    }
+    fs.settle();
+    fs
+}
+
+/// Calls `run` on a copy of `fs` for each of the `calls` that it makes, with that call failing.
+fn with_each_call_failing(fs: &SimFs, calls: u64, run: impl Fn(&SimFs, u64)) {
+    for call in 0..calls {
+        let copy = fs.kill_image();
+        copy.inject(Fault::once(When::Any(copy.calls() + call), Effect::Fail(EMFILE)));
+        run(&copy, call);
+    }
+}
+
+/// Opens the directory, and returns whether each entry of each intact group is readable.
+fn readable_entries(fs: &SimFs) -> Result<[Option<Vec<bool>>; 3]> {
+    let (groups, _) = Groups::open_on(on(fs), options())?;
+    fs.clear_faults();
+    let readable = |log: Log| (1..log.next_log_index()).map(|at| log.at(at).is_ok()).collect();
+    Ok(KEYS.map(|key| groups.get(key).ok().map(readable)))
+}
+
+fn assert_opens_are_unaffected(damage: Damage) {
+    let fs = damaged(damage);
+    let control = fs.kill_image();
+    let before = control.calls();
+    let opened = Groups::open_on(on(&control), options());
+    let calls = control.calls() - before;
+    drop(opened);
+    let expected = readable_entries(&control).ok();
+    with_each_call_failing(&fs, calls, |fs, call| {
+        if let Ok(found) = readable_entries(fs) {
+            assert_eq!(Some(found), expected, "{damage:?}, call {call}");
+        }
+        fs.clear_faults();
+        assert_eq!(readable_entries(fs).ok(), expected, "{damage:?}, after call {call}");
+    });
+}
+
+#[test]
+fn an_error_during_an_open_does_not_change_what_the_next_open_finds() {
+    ALL.into_iter().for_each(assert_opens_are_unaffected);
+}
+
+/// Checks that `examine` returns the same as without an error, or `None` for a reported failure.
+fn assert_fails_or_agrees<T: Debug + PartialEq>(examine: impl Fn(&SimFs) -> Option<T>) {
+    for damage in ALL.into_iter().take(budget(2, ALL.len())) {
+        let fs = damaged(damage);
+        let before = fs.calls();
+        let expected = examine(&fs);
+        with_each_call_failing(&fs, fs.calls() - before, |fs, call| {
+            let found = examine(fs);
+            assert!(
+                found.is_none() || found == expected,
+                "{damage:?}, call {call}: {found:?} instead of {expected:?}"
+            );
+        });
+    }
+}
+
+#[test]
+fn an_error_during_a_verification_is_reported_or_harmless() {
+    for is_quick in [false, true] {
+        assert_fails_or_agrees(|fs| {
+            let options = VerifyOptions::new().quick(is_quick).threads(1);
+            let report = inspect::verify(fs, options, &mut |_| {}).ok()?;
+            report.troubles.is_empty().then(|| format!("{:?}", report.findings))
+        });
+    }
+}
+
+#[test]
+fn an_error_while_entries_are_listed_is_reported_or_harmless() {
+    assert_fails_or_agrees(|fs| {
+        let window = Window::of_group(fs, Some(2)).ok()?;
+        let mut items = Vec::new();
+        let mut add = |item: inspect::Live<'_>| {
+            items.push(match item {
+                inspect::Live::Entry(entry) => Some((entry.id, entry.sound)),
+                inspect::Live::Missing(..) => None,
+            });
+            ControlFlow::Continue(())
+        };
+        window.entries(fs, 1..=2, &mut add).ok()?;
+        window.report().troubles.is_empty().then_some(items)
+    });
+}
+
+#[test]
+fn an_error_while_a_repair_is_planned_is_reported_or_harmless() {
+    assert_fails_or_agrees(|fs| {
+        let plan = repair::plan(fs, &Ask::default()).ok()?;
+        plan.troubles.is_empty().then_some((plan.steps, plan.loss, plan.hopeless))
+    });
+}
