@@ -49,16 +49,22 @@ fn state() -> MutexGuard<'static, State> {
     STATE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Starts the signal-handling thread. If registration fails, the default action terminates the
-/// process.
+/// Starts the signal-handling thread. If that or the registration fails, the default action
+/// terminates the process.
 #[cfg(unix)]
 pub(crate) fn listen() {
-    let Ok(mut signals) = Signals::new([SIGINT, SIGTERM]) else { return };
-    thread::spawn(move || {
-        for signal in signals.forever() {
-            on_signal(signal);
+    let (sender, registered) = std::sync::mpsc::channel::<Signals>();
+    let handle_signals = move || {
+        if let Ok(mut signals) = registered.recv() {
+            signals.forever().for_each(on_signal);
         }
-    });
+    };
+    // Register last, because signals that no thread handles would be ignored.
+    if thread::Builder::new().spawn(handle_signals).is_ok()
+        && let Ok(signals) = Signals::new([SIGINT, SIGTERM])
+    {
+        let _ = sender.send(signals);
+    }
 }
 
 /// Starts the signal-handling thread. It polls a flag, because signal-hook has no blocking iterator
@@ -77,18 +83,21 @@ pub(crate) fn listen() {
     const SIGBREAK: i32 = 21;
     const POLL_INTERVAL: Duration = Duration::from_millis(20);
     let received = Arc::new(AtomicBool::new(false));
-    for signal in [SIGINT, SIGBREAK] {
-        // If registration fails, the default action terminates the process.
-        let _ = signal_hook::flag::register(signal, Arc::clone(&received));
-    }
-    thread::spawn(move || {
+    let polled = Arc::clone(&received);
+    let poll = move || {
         loop {
-            if received.swap(false, Ordering::Relaxed) {
+            if polled.swap(false, Ordering::Relaxed) {
                 on_signal(SIGINT);
             }
             thread::sleep(POLL_INTERVAL);
         }
-    });
+    };
+    // Without the thread, or if registration fails, the default action terminates the process.
+    if thread::Builder::new().spawn(poll).is_ok() {
+        for signal in [SIGINT, SIGBREAK] {
+            let _ = signal_hook::flag::register(signal, Arc::clone(&received));
+        }
+    }
 }
 
 fn on_signal(signal: i32) {

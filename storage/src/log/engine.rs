@@ -4,21 +4,27 @@
 
 use std::{
     any::Any,
-    fmt,
-    sync::{Arc, Mutex},
-    thread::JoinHandle,
+    fmt, io,
+    sync::{
+        Arc, Mutex, Weak,
+        mpsc::{Sender, channel},
+    },
+    thread::{self, JoinHandle},
 };
 
 use super::test_hooks::ManualWorker;
 use crate::{
+    error::{Error, Result},
+    fs::Fs,
     open::{Opened, report::RecoveryReport},
+    options::Options,
     write::{Wal, scrub, wake::Wake, worker},
 };
 
 /// An open directory. It shuts down, without syncing, when the last handle is dropped.
 pub(crate) struct Engine {
     wal: Arc<Wal>,
-    threads: Vec<JoinHandle<()>>,
+    threads: Threads,
     /// Stops the stall monitor.
     monitor_wake: Arc<Wake>,
     pub(super) manual_worker: Mutex<Option<ManualWorker>>,
@@ -27,22 +33,27 @@ pub(crate) struct Engine {
 }
 
 impl Engine {
-    /// Starts the background threads for an opened directory.
-    pub(super) fn start(opened: Opened) -> (Arc<Self>, RecoveryReport) {
-        let Opened { wal, lock, report } = opened;
-        let wal = Arc::new(wal);
-        let mut threads = Vec::new();
+    /// Starts the background threads, and then creates or opens the directory with `open`. In this
+    /// order, a lack of threads leaves the directory unchanged.
+    pub(super) fn start(
+        fs: Arc<dyn Fs>,
+        options: Options,
+        open: impl FnOnce(Arc<dyn Fs>, Options) -> Result<Opened>,
+    ) -> Result<(Arc<Self>, RecoveryReport)> {
         let monitor_wake = Arc::<Wake>::default();
-        if wal.options.has_threads() {
-            let background = Arc::downgrade(&wal);
-            threads.extend(spawn("hardlog-keeper", move || worker::run(&background)));
-            let scrubber = Arc::downgrade(&wal);
-            threads.extend(spawn("hardlog-scrub", move || scrub::run(&scrubber)));
-            let (wal, wake) = (Arc::clone(&wal), Arc::clone(&monitor_wake));
-            threads.extend(spawn("hardlog-monitor", move || super::monitor::run(&wal, &wake)));
+        let mut threads = Threads::default();
+        if options.has_threads() {
+            threads.spawn_all(Arc::clone(&monitor_wake)).map_err(|e| {
+                let advice = "raise the limit on threads or memory, or turn off `background`";
+                let source = io::Error::new(e.kind(), format!("{e}; {advice}"));
+                Error::io("start a background thread for", fs.root(), source)
+            })?;
         }
+        let Opened { wal, lock, report } = open(fs, options)?;
+        let wal = Arc::new(wal);
+        threads.run(&wal);
         let manual_worker = Mutex::default();
-        (Arc::new(Self { wal, threads, monitor_wake, manual_worker, _lock: lock }), report)
+        Ok((Arc::new(Self { wal, threads, monitor_wake, manual_worker, _lock: lock }), report))
     }
 
     pub(crate) const fn wal(&self) -> &Arc<Wal> {
@@ -64,10 +75,7 @@ impl Drop for Engine {
     fn drop(&mut self) {
         self.wal.shut_down();
         self.monitor_wake.stop();
-        for thread in self.threads.drain(..) {
-            // The panic hook has already reported a panic, and durability does not depend on it.
-            let _ = thread.join();
-        }
+        drop(std::mem::take(&mut self.threads));
         self.wal.snapshots.permit().revoke();
         debug_assert!(
             self.wal.writer().stream.check_poison().is_err(),
@@ -77,8 +85,61 @@ impl Drop for Engine {
     }
 }
 
-/// Starts a thread. A failure is only logged, because the log can run without its threads.
+/// The background threads of a directory. Dropping this waits for them to exit.
+#[derive(Default)]
+struct Threads {
+    handles: Vec<JoinHandle<()>>,
+    /// One for each thread that still waits for the `Wal`. It exits if this is dropped.
+    waiting: Vec<Sender<Weak<Wal>>>,
+}
+
+impl Threads {
+    fn spawn_all(&mut self, monitor_wake: Arc<Wake>) -> io::Result<()> {
+        self.spawn("hardlog-keeper", worker::run)?;
+        self.spawn("hardlog-scrub", scrub::run)?;
+        self.spawn("hardlog-monitor", move |wal| {
+            if let Some(wal) = wal.upgrade() {
+                super::monitor::run(&wal, &monitor_wake);
+            }
+        })
+    }
+
+    /// Starts a thread that calls `run` once the directory is open.
+    fn spawn(
+        &mut self,
+        name: &str,
+        run: impl FnOnce(&Weak<Wal>) + Send + 'static,
+    ) -> io::Result<()> {
+        let (sender, opened) = channel();
+        let handle = thread::Builder::new().name(name.to_owned()).spawn(move || {
+            if let Ok(wal) = opened.recv() {
+                run(&wal);
+            }
+        })?;
+        self.handles.push(handle);
+        self.waiting.push(sender);
+        Ok(())
+    }
+
+    fn run(&mut self, wal: &Arc<Wal>) {
+        for thread in self.waiting.drain(..) {
+            thread.send(Arc::downgrade(wal)).expect("the thread waits for this");
+        }
+    }
+}
+
+impl Drop for Threads {
+    fn drop(&mut self) {
+        self.waiting.clear();
+        for thread in self.handles.drain(..) {
+            // The panic hook has already reported a panic, and durability does not depend on it.
+            let _ = thread.join();
+        }
+    }
+}
+
+/// Starts a thread whose work the caller can do itself. A failure is only logged.
 pub(super) fn spawn(name: &str, run: impl FnOnce() + Send + 'static) -> Option<JoinHandle<()>> {
-    let thread = std::thread::Builder::new().name(name.to_owned()).spawn(run);
+    let thread = thread::Builder::new().name(name.to_owned()).spawn(run);
     thread.inspect_err(|e| tracing::warn!(error = %e, name, "failed to start a thread")).ok()
 }

@@ -21,7 +21,7 @@ use crate::{
     fs::{Fs, disk::DiskFs},
     group::Version,
     layout::SegmentId,
-    open::{self, Opened, report::RecoveryReport},
+    open::{self, report::RecoveryReport},
     options::{OnDamage, Options},
     read::published::PublishedLog,
     write::{
@@ -100,7 +100,7 @@ impl Groups {
     /// As [`Log::create`].
     pub fn create_on(fs: Arc<dyn Fs>, options: Options) -> Result<Self> {
         let options = checked(&*fs, options.on_damage(OnDamage::Faulty))?;
-        Ok(Self::start(open::create(fs, options)?).0)
+        Ok(Self::of_new(Engine::start(fs, options, open::create)?).0)
     }
 
     /// Opens a directory, which may also be that of a single log. Regardless of
@@ -120,11 +120,11 @@ impl Groups {
     pub fn open_on(fs: Arc<dyn Fs>, options: Options) -> Result<(Self, RecoveryReport)> {
         // A damaged payload must not keep other groups from opening.
         let options = options.on_damage(OnDamage::Faulty);
-        open_or_create(fs, options, false).map(Self::start)
+        Engine::start(fs, options, |fs, options| open_or_create(fs, options, false))
+            .map(Self::of_new)
     }
 
-    fn start(opened: Opened) -> (Self, RecoveryReport) {
-        let (engine, report) = Engine::start(opened);
+    fn of_new((engine, report): (Arc<Engine>, RecoveryReport)) -> (Self, RecoveryReport) {
         let numbers = engine.wal().writer().groups.logs().map(|log| log.number).collect();
         (Self { engine, changing: Mutex::new(()), unread: Mutex::new(numbers) }, report)
     }

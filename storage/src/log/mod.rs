@@ -113,8 +113,7 @@ impl Log {
     /// As [`Log::create`].
     pub fn create_on(fs: Arc<dyn Fs>, options: Options) -> Result<Self> {
         let options = checked(&*fs, options)?;
-        let opened = open::create(fs, options)?;
-        Ok(Self::start(opened).0)
+        Ok(Self::of_new(Engine::start(fs, options, open::create)?).0)
     }
 
     /// Locks the directory, recovers the log and reports what recovery found. Creates a log only if
@@ -132,11 +131,11 @@ impl Log {
     /// # Errors
     /// As [`Log::open`].
     pub fn open_on(fs: Arc<dyn Fs>, options: Options) -> Result<(Self, RecoveryReport)> {
-        open_or_create(fs, options, true).map(Self::start)
+        Engine::start(fs, options, |fs, options| open_or_create(fs, options, true))
+            .map(Self::of_new)
     }
 
-    fn start(opened: Opened) -> (Self, RecoveryReport) {
-        let (engine, report) = Engine::start(opened);
+    fn of_new((engine, report): (Arc<Engine>, RecoveryReport)) -> (Self, RecoveryReport) {
         let log = Self::of(&engine, 0).expect("a new engine has no other handle");
         (log, report)
     }

@@ -4,6 +4,8 @@ mod misuse;
 #[cfg(feature = "encryption")]
 mod modes;
 mod shutdown;
+#[cfg(all(target_os = "linux", target_pointer_width = "64"))]
+mod threads;
 
 use super::*;
 use crate::{
