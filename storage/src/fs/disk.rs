@@ -74,7 +74,14 @@ const FILE_MODE: Mode = Mode::RUSR.union(Mode::WUSR);
 
 /// Returns whether a read error means that the device cannot read the requested sectors.
 pub(crate) fn is_unreadable(error: &io::Error) -> bool {
-    error.raw_os_error() == Some(Errno::IO.raw_os_error())
+    match Errno::from_io_error(error) {
+        Some(Errno::IO) => true,
+        // The block layer's codes for a medium error and a failed integrity check. The page cache
+        // turns both into `EIO`, but direct I/O returns them unchanged.
+        #[cfg(target_os = "linux")]
+        Some(Errno::NODATA | Errno::ILSEQ) => true,
+        _ => false,
+    }
 }
 
 /// Returns [`Fs::block`] for the file system of `file`.

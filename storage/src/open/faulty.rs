@@ -39,6 +39,10 @@ impl Suspects {
     /// A flagged segment without any loses its flag, if the log is `is_writable`. Otherwise the
     /// refills and trims that have replaced its faulty entries may not be durable yet.
     pub(super) fn read(&self, wal: &Wal, logs: &[Arc<PublishedLog>], is_writable: bool) {
+        // The damage may lie beneath the page cache, which outlives a process.
+        for segment in wal.sealed_segments().iter().filter(|it| self.flagged.contains(&it.id())) {
+            wal.read_shared.bypass_caches(segment);
+        }
         for (number, id) in &self.entries {
             if let Ok(at) = logs.binary_search_by_key(number, |log| log.number) {
                 let _ = logs[at].read(&logs[at].version(), id.index);

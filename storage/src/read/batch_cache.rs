@@ -133,6 +133,18 @@ impl BatchCache {
         self.batches.pop_front()
     }
 
+    /// Evicts and returns the batches of `segment`, unless it is the active one.
+    pub(crate) fn evict_sealed(&mut self, segment: SegmentId) -> Vec<CachedBatch> {
+        if segment >= self.active {
+            return Vec::new();
+        }
+        let start = self.batches.partition_point(|batch| batch.segment < segment);
+        let end = self.batches.partition_point(|batch| batch.segment <= segment);
+        let evicted: Vec<_> = self.batches.drain(start..end).collect();
+        self.bytes -= evicted.iter().map(memory_use).sum::<u64>();
+        evicted
+    }
+
     /// Returns whether the cache holds more than `max` bytes.
     pub(crate) const fn is_over(&self, max: u64) -> bool {
         self.bytes > max

@@ -336,7 +336,7 @@ impl PublishedLog {
     }
 
     /// Finds the payload that refills `index` in the batch at `offset`.
-    fn find_refill(
+    pub(super) fn find_refill(
         &self,
         version: &Version,
         segment: &Segment,

@@ -191,9 +191,8 @@ impl HeaderCache {
         }
     }
 
-    #[cfg(test)]
     pub(super) fn clear(&self) {
-        self.headers.write().unwrap().clear();
+        self.headers.write().unwrap_or_else(PoisonError::into_inner).clear();
     }
 
     fn insert(&self, key: RowKey, header: Arc<ParsedHeader>) {

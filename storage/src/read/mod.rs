@@ -13,6 +13,7 @@
 //! files stay readable.
 
 pub(crate) mod batch_cache;
+mod cached_copy;
 mod cursor;
 mod decode;
 mod entries;

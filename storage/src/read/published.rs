@@ -26,6 +26,7 @@ use crate::{
         header_cache::HeaderCache,
         location_cache::LocationCache,
     },
+    segment::Segment,
     stream::{Stream, stall::PendingIo},
 };
 
@@ -86,6 +87,14 @@ impl ReadShared {
     pub(crate) fn last_written(&self) -> u64 {
         // A thread that has a batch's ticket is already ordered after its write.
         self.last_written.load(Ordering::Relaxed)
+    }
+
+    /// Makes the reads of a sealed segment go to the device, so that no cached copy hides damage.
+    pub(crate) fn bypass_caches(&self, segment: &Segment) {
+        segment.bypass_cache();
+        let evicted = self.recent().evict_sealed(segment.id());
+        drop(evicted);
+        self.headers.clear();
     }
 
     /// Empties the caches of batches and headers, so that reads go to disk.

@@ -186,6 +186,21 @@ impl Segment {
         self.file.bypass_cache();
     }
 
+    /// Returns a second handle whose reads use the page cache, or `None` if those of this one do.
+    ///
+    /// # Errors
+    /// `Io`.
+    pub(crate) fn reopen_cached(&self, fs: &dyn Fs) -> Result<Option<Arc<Self>>> {
+        if !self.bypasses_cache.load(Ordering::Relaxed) {
+            return Ok(None);
+        }
+        let file = fs.open(Dir::Root, &segment_name(self.id()), Access::Read);
+        let file = file.map_err(|e| Error::io("open", &self.path, e))?;
+        let path = self.path.clone();
+        let reopened = Self::new(self.header, file, path, self.older_end, self.preallocated_len());
+        Ok(Some(Arc::new(Self { sealed_end: self.sealed_end.clone(), ..reopened })))
+    }
+
     /// Maps the file up to its sealed length. The caller must have read all of that.
     pub(crate) fn map(&self) -> Result<()> {
         let sealed = self.sealed().expect("only a sealed segment is mapped");

@@ -4,7 +4,8 @@
 //! faulty is eventually *abandoned*: it is rewritten without its payload.
 //!
 //! INVARIANT: a payload is abandoned only if it was read and failed its checksum, or if its segment
-//! is in quarantine. Any other unreadable entry blocks reclamation.
+//! is in quarantine. Any other unreadable entry blocks reclamation. A copy that is intact only in
+//! the page cache is rewritten.
 //!
 //! INVARIANT: a rewrite changes no group's log. It skips entries that were trimmed, truncated or
 //! refilled after they were read.
@@ -351,6 +352,18 @@ fn read_items(
         let end = end.min(start.saturating_add(BATCH / 8));
         let mut stored = StoredEntries::new(log.mode);
         reader.stored_entries(start..end, left).map_while(Result::ok).for_each(|e| stored.push(e));
+        let cached_copy = |index| log.read_cached_copy(&*wal.fs, &version, index);
+        if stored.entries().is_empty() {
+            let mut room = left;
+            for copy in (start..end).map_while(|index| cached_copy(index).ok()?) {
+                let cost = copy.entry.payload.len() as u64 + ENTRY_COST;
+                if cost > room && !stored.entries().is_empty() {
+                    break;
+                }
+                room = room.saturating_sub(cost);
+                stored.push(copy);
+            }
+        }
         let entries = stored.entries();
         let mut cost = entries.iter().map(|entry| entry.payload.len() as u64 + ENTRY_COST).sum();
         if cost > left + BATCH && !items.is_empty() {
@@ -361,7 +374,10 @@ fn read_items(
             let end = end.min(start.saturating_add(left.div_ceil(ABANDONED_COST)));
             let faulty: Vec<FaultyEntry> = (start..end)
                 .map_while(|index| log.read_fault(index))
-                .take_while(|faulty| faulty.cause == FaultCause::Abandoned || may_abandon(faulty))
+                .take_while(|faulty| {
+                    faulty.cause == FaultCause::Abandoned
+                        || may_abandon(faulty) && matches!(cached_copy(faulty.id().index), Ok(None))
+                })
                 .collect();
             cost = faulty.len() as u64 * ABANDONED_COST;
             if !faulty.is_empty() {

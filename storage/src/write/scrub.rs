@@ -6,7 +6,7 @@
 //! so that an existing bad sector causes an error rather than SIGBUS.
 //!
 //! It reads the device, through a handle of its own so that it never blocks a reader. Once it finds
-//! damage, the log's reads of that segment bypass the page cache and its mapping too. Otherwise a
+//! damage, the log's reads of that segment bypass all caches and its mapping too. Otherwise a
 //! cached copy would hide the faulty entries until it is evicted, when the peers may have trimmed
 //! them.
 
@@ -29,8 +29,8 @@ use crate::{
     metrics,
     options::{Options, ReadMode},
     read::{
-        faulty::{search::read_errors_in, segments::DamagedSegments},
-        published::PublishedLog,
+        faulty::search::read_errors_in,
+        published::{PublishedLog, ReadShared},
     },
     segment::{
         Segment,
@@ -103,11 +103,11 @@ pub(super) fn logs_with_failed_reads(wal: &Wal) -> Vec<Arc<PublishedLog>> {
     numbers.into_iter().filter_map(|number| wal.writer().groups.log(number).cloned()).collect()
 }
 
-/// Verifies sealed segments for the groups that existed when it was created. It takes none of the
-/// engine's locks.
+/// Verifies sealed segments for the groups that existed when it was created. It never takes the
+/// writer lock.
 pub(crate) struct Scrubber<'a> {
     logs: Vec<Arc<PublishedLog>>,
-    damaged: &'a DamagedSegments,
+    shared: &'a ReadShared,
     fs: &'a dyn Fs,
     options: &'a Options,
     wake: &'a Wake,
@@ -117,7 +117,7 @@ impl<'a> Scrubber<'a> {
     pub(crate) fn new(wal: &'a Wal) -> Self {
         Self {
             logs: wal.logs(),
-            damaged: &wal.read_shared.damaged_segments,
+            shared: &wal.read_shared,
             fs: &*wal.fs,
             options: &wal.options,
             wake: &wal.scrub_wake,
@@ -181,7 +181,7 @@ impl<'a> Scrubber<'a> {
                 Ok((ScanStep::Batch(_), _)) => None,
                 Ok((ScanStep::BadBody(at), bytes)) => {
                     let bad = segment.read_context(end).bad_bodies(&at.header, bytes);
-                    distrust_cache(segment);
+                    self.distrust_caches(segment);
                     self.record_faulty(&bad.map(|bad| bad.payloads).unwrap_or_default());
                     scan.skip_to(at.end(), at.header.seq);
                     Some(scrub_damage(segment, at.offset, Reason::Payload))
@@ -195,7 +195,7 @@ impl<'a> Scrubber<'a> {
             if let Some(found) = found {
                 damage.get_or_insert(found);
                 if scan.offset == offset {
-                    distrust_cache(segment);
+                    self.distrust_caches(segment);
                     self.read_live_entries(segment);
                     break;
                 }
@@ -242,17 +242,17 @@ impl<'a> Scrubber<'a> {
     /// Reads the live entries of a segment that cannot be scanned, which records the faulty ones.
     fn read_live_entries(&self, segment: &Segment) {
         // Even if no entry is faulty, only the index file still describes the segment.
-        self.damaged.insert(segment.id());
+        self.shared.damaged_segments.insert(segment.id());
         let logs = self.logs.iter().take_while(|_| !self.wake.is_stopped());
         let errors = logs.flat_map(|log| read_errors_in(log, segment.id()));
         errors.take_while(|_| !self.wake.is_stopped()).for_each(drop);
     }
-}
 
-/// Makes the log's reads of a damaged segment see what the scrubber has seen.
-fn distrust_cache(segment: &Segment) {
-    segment.mark_suspect();
-    segment.bypass_cache();
+    /// Makes the log's reads of a damaged segment see what the scrubber has seen.
+    fn distrust_caches(&self, segment: &Segment) {
+        segment.mark_suspect();
+        self.shared.bypass_caches(segment);
+    }
 }
 
 #[expect(clippy::cast_precision_loss, reason = "a pause need not be exact")]

@@ -114,3 +114,88 @@ fn a_pass_looks_at_a_logarithmic_number_of_segments_for_each_one() {
     }
     assert!(looked_at.get() < 4 * COUNT * u64::from(COUNT.ilog2()), "{}", looked_at.get());
 }
+
+/// Returns the offset of the payload of entry `index` in a segment.
+fn payload_offset(fs: &SimFs, segment: SegmentId, index: u64) -> u64 {
+    let bytes = fs.read_file(Dir::Root, &segment_name(segment)).unwrap();
+    let payload = entry(index).payload;
+    bytes.windows(payload.len()).position(|found| found == payload).unwrap() as u64
+}
+
+fn faulty_indexes(log: &Log) -> Vec<u64> {
+    log.lacks().iter().map(|lack| lack.id.index).collect()
+}
+
+#[test]
+fn damage_is_remembered_although_the_batch_cache_or_the_page_cache_has_a_good_copy() {
+    // The byte before a payload belongs to the batch's metadata.
+    for (recent_max, distance) in [(1 << 20, 0), (1 << 20, 1), (0, 0), (0, 1)] {
+        let what = format!("recent_max {recent_max}, {distance} bytes before the payload");
+        let fs = SimFs::new(1);
+        let options = Options::new().segment_size(64 << 10).background(false);
+        let options = options.on_damage(OnDamage::Faulty).recent_max(recent_max);
+        let mut log = Log::create_on(Arc::new(fs.clone()), options.clone()).unwrap();
+        (1..=5).for_each(|index| _ = log.append(&[entry(index)]).unwrap());
+        log.rotate_now().unwrap();
+        fs.corrupt_below_cache(Dir::Root, &segment_name(1), payload_offset(&fs, 1, 5) - distance);
+
+        log.scrub_now();
+        for restarts in 0..3 {
+            assert_eq!(faulty_indexes(&log), [5], "{what}, {restarts} restarts");
+            log.close().unwrap();
+            log = Log::open_on(Arc::new(fs.clone()), options.clone()).unwrap().0;
+        }
+        log.refill(&entry(5)).unwrap();
+        assert_eq!(log.at(5).unwrap(), entry(5), "{what}");
+    }
+}
+
+#[test]
+fn a_rewrite_saves_the_entries_that_only_the_page_cache_still_has() {
+    let fs = SimFs::new(1);
+    let options = Options::new().segment_size(64 << 10).recent_max(0).background(false);
+    let groups = crate::Groups::create_on(Arc::new(fs.clone()), options).unwrap();
+    let mut lagging = groups.add(1).unwrap();
+    let mut busy = groups.add(2).unwrap();
+    lagging.append(&(1..=5).map(entry).collect::<Vec<_>>()).unwrap();
+    let segment = lagging.incarnation();
+    lagging.rotate_now().unwrap();
+    // Entry 3 is lost in the page cache too.
+    let name = segment_name(segment);
+    fs.flip_bit(Dir::Root, &name, payload_offset(&fs, segment, 3), 0);
+    for index in [2, 4] {
+        fs.corrupt_below_cache(Dir::Root, &name, payload_offset(&fs, segment, index));
+    }
+    lagging.scrub_now();
+    assert_eq!(faulty_indexes(&lagging), [2, 3, 4]);
+
+    for _ in 0..40 {
+        busy.append_commands(1, [vec![7; 20_000]]).unwrap();
+        busy.trim_before(busy.next_log_index()).unwrap();
+        busy.reclaim().unwrap();
+    }
+    assert_eq!(fs.read_file(Dir::Root, &name), None);
+    assert_eq!(faulty_indexes(&lagging), [3]);
+    for index in [1, 2, 4, 5] {
+        assert_eq!(lagging.at(index).unwrap(), entry(index));
+    }
+}
+
+/// Linux reports these errors of the medium as `EIO` through the page cache, but not to direct I/O.
+#[cfg(target_os = "linux")]
+#[test]
+fn a_medium_error_makes_an_entry_faulty() {
+    use crate::fs::sim::{Call, Effect, Fault, When};
+
+    for errno in [libc::ENODATA, libc::EILSEQ] {
+        let fs = SimFs::new(1);
+        let mut log = reopened_log(&fs);
+        log.at(1).unwrap();
+        let next_read = When::Kind(Call::Read, fs.count(Call::Read));
+        fs.inject(Fault::from_then_on(next_read, Effect::Fail(errno)));
+        log.scrub_now();
+        log.wal().group0.resolve_failed_reads(|_| {});
+        assert_eq!(faulty_indexes(&log), [1, 2, 3, 4, 5], "errno {errno}");
+        log.refill(&entry(3)).unwrap();
+    }
+}
