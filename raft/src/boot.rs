@@ -160,6 +160,8 @@ fn all_past_members(
     // Earlier releases took a node for removed as soon as its configuration left it out.
     let assumed = || Vec::from_iter((!found.current()[0].membership.is_empty()).then_some(id));
     let mut ids = past_members(|slot| log.meta(slot))?.unwrap_or_else(assumed);
+    // A member whose addition the log has lost is unknown again, and not removed.
+    ids.retain(|id| !found.lost().any(|lost| lost.membership.contains(*id)));
     for member in first.membership.members().keys().copied().chain(found.earlier_members()) {
         if !ids.contains(&member) {
             ids.push(member);

@@ -23,15 +23,23 @@ pub(super) struct Configurations {
     /// The members of the committed configurations so far, in the order in which they were last
     /// seen in one.
     past_members: Vec<NodeId>,
+    /// The past members as of the last written save.
+    written_past_members: Vec<NodeId>,
 }
 
 impl Configurations {
     /// Starts from the configurations recovered from the log. There must be at least one.
     pub(super) fn new(stack: Vec<Configuration>, past_members: &[NodeId]) -> Self {
         assert!(!stack.is_empty(), "a node must have at least one configuration");
-        let mut new = Self { written: stack.clone(), stack, past_members: Vec::new() };
+        let mut new = Self {
+            written: stack.clone(),
+            stack,
+            past_members: Vec::new(),
+            written_past_members: Vec::new(),
+        };
         past_members.iter().for_each(|id| new.remember(*id));
         new.remember_committed();
+        new.written_past_members.clone_from(&new.past_members);
         new
     }
 
@@ -106,12 +114,15 @@ impl Configurations {
     pub(super) fn accepted(&mut self) {
         if self.stack != self.written {
             self.written.clone_from(&self.stack);
+            self.written_past_members.clone_from(&self.past_members);
         }
     }
 
     /// Discards the changes that were not written.
     pub(super) fn abandon(&mut self) {
         self.stack.clone_from(&self.written);
+        // A member whose addition is discarded would otherwise count as removed.
+        self.past_members.clone_from(&self.written_past_members);
     }
 }
 
@@ -151,7 +162,10 @@ mod tests {
         assert_eq!(stack.changes(), None);
         stack.truncated(5);
         stack.push(at(6));
+        stack.committed(6);
+        assert!(stack.past_members().contains(&7));
         stack.abandon();
+        assert!(!stack.past_members().contains(&7), "node 7 is unknown again, and not removed");
         assert_eq!(stack.newest().index, 5, "the log still holds entry 5");
     }
 }

@@ -3,7 +3,7 @@
 use std::{io::Write, sync::Arc};
 
 use hardlog::{
-    EntryId, Index,
+    Batch, Entry, EntryId, Index,
     fs::{Dir, Fs, sim::SimFs},
     repair::{self, ApplyOptions, Ask},
 };
@@ -13,9 +13,11 @@ use super::{
     repair::{SMALL_SEGMENTS, cluster, open},
 };
 use crate::{
-    Change, Configuration, Member, RoleName, Standing, VotingRestriction, boot,
+    Change, Configuration, Member, Membership, RoleName, Standing, VotingRestriction, boot,
     message::NodeId,
+    payload::Payload,
     restriction::{self, Restriction},
+    transport::Admission,
 };
 
 /// A copy of the node's disk after `wal-tool truncate --after last`.
@@ -26,6 +28,18 @@ fn truncated(cluster: &mut TestCluster, id: NodeId, last: Index) -> SimFs {
     let ask = Ask { keep_to: Some(last), ..Ask::default() };
     repair::apply(&fs, &ask, &ApplyOptions { accept, ..ApplyOptions::default() }).unwrap();
     disk
+}
+
+/// A copy of the node's disk after a change to `membership` was committed and then truncated.
+fn with_lost_change(cluster: &mut TestCluster, id: NodeId, membership: Membership) -> SimFs {
+    let last = cluster.machine(id).core().last_id();
+    let index = last.index + 1;
+    let mut batch = Batch::new();
+    batch.append([Entry::new(index, last.term, Payload::membership(&membership))]);
+    boot::put_past_members(&mut batch, &Vec::from_iter(membership.voters().iter()));
+    boot::put_configurations(&mut batch, &[Configuration { index, membership }]);
+    cluster.machine(id).driver.log_mut().write(&batch).unwrap();
+    truncated(cluster, id, last.index)
 }
 
 fn restart_abstaining(cluster: &mut TestCluster, id: NodeId, disk: SimFs) {
@@ -94,17 +108,26 @@ fn a_node_whose_log_lost_a_membership_change_catches_up() {
 }
 
 #[test]
+fn a_member_whose_addition_the_log_lost_does_not_count_as_removed() {
+    let mut cluster = cluster(SMALL_SEGMENTS);
+    let id = follower(&cluster);
+    let last = cluster.machine(id).core().last_id();
+    let membership = Membership::of_voters((1..=4).collect());
+    let disk = with_lost_change(&mut cluster, id, membership);
+    cluster.restart(id, disk);
+    for _ in 0..2 {
+        let core = cluster.machine(id).core();
+        assert_eq!(core.last_id(), last);
+        assert!(Admission::of(core, [], &Membership::default()).removed.is_empty());
+        cluster.kill(id);
+    }
+}
+
+#[test]
 fn a_founder_that_lost_the_addition_of_other_voters_does_not_lead_alone() {
     let mut cluster = TestCluster::new(1, 1, SMALL_SEGMENTS);
     cluster.settle("alone");
-    let last = cluster.machine(1).core().last_id();
-    let membership = crate::Membership::of_voters((1..=3).collect());
-    let entry = crate::payload::Payload::membership(&membership);
-    let mut batch = hardlog::Batch::new();
-    batch.append([hardlog::Entry::new(last.index + 1, last.term, entry)]);
-    boot::put_configurations(&mut batch, &[Configuration { index: last.index + 1, membership }]);
-    cluster.machine(1).driver.log_mut().write(&batch).unwrap();
-    let mut disk = truncated(&mut cluster, 1, last.index);
+    let mut disk = with_lost_change(&mut cluster, 1, Membership::of_voters((1..=3).collect()));
     for _ in 0..2 {
         restart_abstaining(&mut cluster, 1, disk);
         cluster.rounds(70);
