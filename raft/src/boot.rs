@@ -66,6 +66,7 @@ impl Boot {
         id: NodeId,
         first: &Membership,
     ) -> Result<Self, Error> {
+        let configured = first;
         let first = Configuration { index: 0, membership: first_membership(log, first)? };
         let mut configuration = first.clone();
         let mut applied = 0;
@@ -84,14 +85,32 @@ impl Boot {
             configuration,
             configurations: found.current().to_vec(),
             past_members: all_past_members(log, id, &first, &found)?,
-            restriction: voting_restriction(log, id, &found)?,
+            restriction: voting_restriction(log, id, &found),
             initial_membership: first.membership,
         };
+        boot.check_vote(id, &found, configured)?;
         if found.is_stale() || is_repaired(log) {
             boot.rewrite_slots(log)?;
         }
         rescue::skip_lost_indexes(&mut boot, machine, log, id)?;
         Ok(boot)
+    }
+
+    /// Fails if the log may have lost a vote, unless everything shows that this node is the only
+    /// voter. The damage may have removed the entries that added the `configured` peers.
+    fn check_vote(&self, id: NodeId, found: &Found, configured: &Membership) -> Result<(), Error> {
+        if self.restriction.is_none_or(|known| known.reason != VotingRestriction::LostVote) {
+            return Ok(());
+        }
+        let is_explained = |peer: &NodeId| {
+            let is_member = self.configurations.iter().any(|c| c.membership.contains(*peer));
+            is_member || self.past_members.contains(peer)
+        };
+        let is_alone = self.configurations.iter().chain(found.lost()).all(|c| is_sole_voter(id, c));
+        match is_alone && configured.members().keys().all(is_explained) {
+            true => Ok(()),
+            false => Err(Error::VoteInDoubt),
+        }
     }
 
     fn rewrite_slots(&self, log: &mut Log) -> Result<(), Error> {
@@ -171,21 +190,19 @@ fn all_past_members(
 }
 
 /// The voting restriction with which node `id` starts.
-fn voting_restriction(log: &Log, id: NodeId, found: &Found) -> Result<Option<Restriction>, Error> {
-    let alone = |c: &Configuration| c.membership.voters().iter().eq([id]);
-    let had_other_voters = !found.lost().all(alone);
-    let mut restriction = Restriction::of(log);
+fn voting_restriction(log: &Log, id: NodeId, found: &Found) -> Option<Restriction> {
+    let alone = |configuration| is_sole_voter(id, configuration);
     // A sole voter needs no other node's consent. If it is one only because it has lost the entry
     // that added others, it would lead alone beside the real cluster.
-    if had_other_voters && found.current().last().is_some_and(alone) {
+    if !found.lost().all(alone) && found.current().last().is_some_and(alone) {
         let term = log.hard_state().term;
-        restriction = Some(Restriction::at_least(log, VotingRestriction::LostTail { term }));
+        return Some(Restriction::at_least(log, VotingRestriction::LostTail { term }));
     }
-    let lost_vote = restriction.is_some_and(|known| known.reason == VotingRestriction::LostVote);
-    if lost_vote && (had_other_voters || !found.current().iter().all(alone)) {
-        return Err(Error::VoteInDoubt);
-    }
-    Ok(restriction)
+    Restriction::of(log)
+}
+
+fn is_sole_voter(id: NodeId, configuration: &Configuration) -> bool {
+    configuration.membership.voters().iter().eq([id])
 }
 
 /// The slots to write with a repair. One flags the log as repaired, because its other slots may

@@ -62,6 +62,7 @@ use crate::{
     identity,
     message::{Message, NodeId},
     metrics,
+    origin::Origin,
     ready::{ReadReady, ReadToken, Ready, Snapshots},
     repair::{RepairRate, RepairRequest, RepairResponse},
     restriction::Restriction,
@@ -152,6 +153,10 @@ pub(crate) struct Driver {
     /// Each peer's log id and highest incarnation, and whether they have unwritten changes.
     seen_peers: SeenPeers,
     seen_peers_dirty: bool,
+    /// The origin that a peer has supplied in this run. It is written with `seen_peers`.
+    origin: Option<Origin>,
+    /// A founder does not know the founding members, so a leader must append them to the log.
+    must_replicate_founders: bool,
     rollback_guard: RollbackGuard,
     /// `None` if repair from peers is disabled.
     repair: Option<RepairState>,
@@ -180,6 +185,8 @@ impl Driver {
             admin: PendingAdmin::default(),
             seen_peers: boot::seen_peers(&parts.log).unwrap_or_default(),
             seen_peers_dirty: false,
+            origin: None,
+            must_replicate_founders: false,
             rollback_guard,
             policy: parts.policy,
             retention: Retention::default(),
@@ -283,6 +290,9 @@ impl Driver {
         }
         self.tick_retention(out);
         self.tick_admin();
+        if self.must_replicate_founders {
+            self.core.replicate_founders();
+        }
         self.tick_monitor();
         self.replace_slow_leader();
         self.ask_leader_last(out);
@@ -386,6 +396,11 @@ impl Driver {
                 identity::mark_rejected(&mut self.log, by);
                 return Err(Error::Disowned { by });
             }
+            Report::OriginLearned(origin) => {
+                self.origin = Some(origin);
+                self.seen_peers_dirty = true;
+            }
+            Report::FounderWithoutMembers => self.must_replicate_founders = true,
             // A node with entries keeps running, because its cluster may be the right one.
             Report::OtherFounders { .. } if self.core.last_id().index > 0 => {}
             Report::OtherFounders { peer } => {

@@ -46,6 +46,7 @@ pub mod membership;
 pub mod message;
 pub mod metrics;
 pub mod node;
+mod origin;
 pub mod payload;
 pub mod ready;
 mod repair;

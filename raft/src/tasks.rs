@@ -13,6 +13,7 @@ use crate::{
     error::Error,
     membership::Configuration,
     message::{NodeId, SnapshotChunk},
+    origin::Origin,
     repair::{RepairRequest, RepairResponse},
 };
 
@@ -71,6 +72,10 @@ pub(crate) enum Report {
     RejectedByPeer { by: NodeId },
     /// A peer that this node lists as a founder belongs to a cluster with other founders.
     OtherFounders { peer: NodeId },
+    /// A peer that this node lists as a founder was started as a joining node.
+    FounderWithoutMembers,
+    /// A peer has supplied the origin of the cluster.
+    OriginLearned(Origin),
     /// A peer sent a repair request that only the driver can answer.
     RepairRequest { from: NodeId, request: RepairRequest },
     /// A peer answered one of this node's repair requests.

@@ -66,6 +66,14 @@ impl<L: LogView> Core<L> {
         Ok(next)
     }
 
+    /// Appends the founding membership to the log, if this node leads and no entry has set one yet.
+    pub(crate) fn replicate_founders(&mut self) {
+        let may_change = |leader: &Leader| leader.committed_in_term && leader.transfer.is_none();
+        if self.leading().is_ok_and(may_change) && self.configurations.newest().index == 0 {
+            self.append_membership(self.membership().clone());
+        }
+    }
+
     fn leading(&self) -> Result<&Leader, Refused> {
         match &self.role {
             Role::Leader(leader) => Ok(leader),

@@ -95,6 +95,7 @@ impl Driver {
         }
         if self.seen_peers_dirty {
             boot::put_seen_peers(&mut batch, &mut self.seen_peers, self.core.membership());
+            self.origin.into_iter().for_each(|origin| origin.store(&mut batch));
         }
         // On a full disk, counters are only added to a batch that is being written anyway.
         if saves || self.seen_peers_dirty || self.full_ticks.is_none() {

@@ -29,6 +29,7 @@ use crate::{
     identity,
     membership::Membership,
     message::NodeId,
+    origin::Origin,
     repair::{RepairClient, RepairServer},
     rollback::{self, RollbackCounters},
     state_machine::StateMachine,
@@ -53,6 +54,7 @@ pub(super) struct LogInfo {
     pub(super) incarnation: u64,
     /// The encoded log id and incarnation of each known peer.
     pub(super) seen_peers: Bytes,
+    pub(super) origin: Option<Origin>,
     /// The encoded rollback counters.
     pub(super) counters: Bytes,
     /// The recovered state is not known to be durable.
@@ -74,6 +76,7 @@ impl LogInfo {
             log_id: log.log_id(),
             incarnation: log.incarnation(),
             seen_peers: log.meta(boot::SEEN_SLOT).unwrap_or_default(),
+            origin: Origin::stored(|slot| log.meta(slot)),
             counters: log.meta(rollback::SLOT).unwrap_or_default(),
             in_doubt: log.durable() < log.written(),
             skip_connect: false,
@@ -91,6 +94,7 @@ impl LogInfo {
             log_id: damaged.log_id(),
             incarnation: damaged.incarnation(),
             seen_peers: damaged.meta(boot::SEEN_SLOT).unwrap_or_default(),
+            origin: Origin::stored(|slot| damaged.meta(slot)),
             counters: damaged.meta(rollback::SLOT).unwrap_or_default(),
             in_doubt: false,
             skip_connect: false,

@@ -318,6 +318,7 @@ impl NodeContext {
                 answers.report(Report::RepairResponse { from, response })
             }),
             admission: Some(admission),
+            origin: info.origin,
             own_member: Some(own_member).filter(|own| own.address.is_some()),
             counters: Arc::clone(counters),
         };

@@ -11,8 +11,8 @@
 //! member, so its log id and counters are recorded only once it is known. For the same reason, only
 //! a known node can make this node retire as wiped or rolled back.
 //!
-//! Nodes that were founded with different members can each form a majority, and must never exchange
-//! entries. They compare their [`Founding`] when they first meet.
+//! Nodes that were founded with different members can each form a majority, and so can a rescued
+//! node and its former peers. They must never exchange entries, so they compare their [`Founding`].
 
 use std::collections::BTreeSet;
 
@@ -20,6 +20,7 @@ use crate::{
     core::{Core, LogView},
     membership::{MEMBERS_MAX, Membership},
     message::NodeId,
+    origin::Origin,
 };
 
 /// A node's knowledge of the other nodes of its cluster.
@@ -98,11 +99,11 @@ impl Admission {
         leaving.chain(core.leader().filter(is_removed)).collect()
     }
 
-    /// What to tell `peer` about this node's origin. `has_met` is whether its identity is recorded.
-    pub(super) fn founding_for(&self, peer: NodeId, has_met: bool) -> Founding {
-        let ids: Vec<u8> = self.founders.iter().flat_map(|id| id.to_le_bytes()).collect();
+    /// What to tell `peer` about this node. `has_met` is whether the peer's identity is recorded.
+    pub(super) fn founding_for(&self, peer: NodeId, origin: Origin, has_met: bool) -> Founding {
         Founding {
-            digest: if ids.is_empty() { 0 } else { crc32fast::hash(&ids).max(1) },
+            origin,
+            has_no_members: self.members.is_empty(),
             has_met,
             founded_with_you: self.founders.contains(&peer),
             excludes_you: !self.members.is_empty() && !self.members.contains(&peer),
@@ -113,8 +114,8 @@ impl Admission {
 /// What a node tells a peer about the founding of its cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Founding {
-    /// A checksum of the founders' ids, or 0 if the sender is not a founder.
-    pub(super) digest: u32,
+    pub(super) origin: Origin,
+    pub(super) has_no_members: bool,
     /// The sender has accepted the receiver before.
     pub(super) has_met: bool,
     pub(super) founded_with_you: bool,
@@ -125,12 +126,15 @@ pub(crate) struct Founding {
 impl Founding {
     /// Whether two nodes that tell each other this belong to different clusters.
     ///
-    /// Nodes that have met never conflict. Earlier releases let a node with other founders be added
-    /// to a cluster, which must keep working.
+    /// Nodes that have met conflict only after a rescue. Earlier releases let a node with other
+    /// founders be added to a cluster, which must keep working.
     pub(super) fn conflicts_with(self, other: Self) -> bool {
-        let differ = self.digest != other.digest && self.digest != 0 && other.digest != 0;
-        let is_unrequited = |a: Self, b: Self| a.founded_with_you && b.excludes_you;
-        let conflict = differ || is_unrequited(self, other) || is_unrequited(other, self);
-        conflict && !self.has_met && !other.has_met
+        let origins = [self.origin, other.origin];
+        let differ = self.origin != other.origin && origins.iter().all(|origin| origin.is_known());
+        let is_left_out = |a: Self, b: Self| a.founded_with_you && b.excludes_you;
+        match self.has_met || other.has_met {
+            true => differ && origins.iter().any(|origin| origin.is_rescued()),
+            false => differ || is_left_out(self, other) || is_left_out(other, self),
+        }
     }
 }

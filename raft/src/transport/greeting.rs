@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  0     2     6       14    22         26      27
-//!  │ len │ crc │ heard │ own │ founders │ flags │ …
+//!  │ len │ crc │ heard │ own │  origin  │ flags │ …
 //! ```
 //! All fields are little-endian. `len` and `crc` cover the bytes after `crc`. Earlier releases end
 //! the greeting after `own`. A newer node may append fields, which this version ignores.
@@ -11,7 +11,7 @@
 use std::io::{self, Read};
 
 use super::{admission::Founding, frame::invalid_data};
-use crate::rollback::CounterExchange;
+use crate::{origin::Origin, rollback::CounterExchange};
 
 const HEADER_LEN: usize = 6;
 /// The length of a body with only the counters.
@@ -23,6 +23,7 @@ const LEN_MAX: u16 = 1024;
 const HAS_MET: u8 = 1;
 const FOUNDED_WITH_YOU: u8 = 2;
 const EXCLUDES_YOU: u8 = 4;
+const HAS_NO_MEMBERS: u8 = 8;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Greeting {
@@ -38,11 +39,12 @@ impl Greeting {
         body.extend(self.counters.own.to_le_bytes());
         if let Some(founding) = self.founding {
             let flag = |is_set: bool, bit: u8| if is_set { bit } else { 0 };
-            body.extend(founding.digest.to_le_bytes());
+            body.extend(founding.origin.0.to_le_bytes());
             body.push(
                 flag(founding.has_met, HAS_MET)
                     | flag(founding.founded_with_you, FOUNDED_WITH_YOU)
-                    | flag(founding.excludes_you, EXCLUDES_YOU),
+                    | flag(founding.excludes_you, EXCLUDES_YOU)
+                    | flag(founding.has_no_members, HAS_NO_MEMBERS),
             );
         }
         let len = if self.founding.is_some() { KNOWN_LEN } else { LEN_MIN };
@@ -66,7 +68,8 @@ impl Greeting {
         let (numbers, rest) = body.split_at(LEN_MIN.into());
         let number = |at: usize| u64::from_le_bytes(numbers.as_chunks().0[at]);
         let founding = rest.first_chunk().map(|[d0, d1, d2, d3, flags]| Founding {
-            digest: u32::from_le_bytes([*d0, *d1, *d2, *d3]),
+            origin: Origin(u32::from_le_bytes([*d0, *d1, *d2, *d3])),
+            has_no_members: flags & HAS_NO_MEMBERS != 0,
             has_met: flags & HAS_MET != 0,
             founded_with_you: flags & FOUNDED_WITH_YOU != 0,
             excludes_you: flags & EXCLUDES_YOU != 0,
@@ -80,8 +83,13 @@ mod tests {
     use super::*;
 
     const COUNTERS: CounterExchange = CounterExchange { heard: 5, own: u64::MAX };
-    const FOUNDING: Founding =
-        Founding { digest: 77, has_met: true, founded_with_you: false, excludes_you: true };
+    const FOUNDING: Founding = Founding {
+        origin: Origin(77),
+        has_no_members: true,
+        has_met: true,
+        founded_with_you: false,
+        excludes_you: true,
+    };
 
     #[test]
     fn a_greeting_round_trips_and_rejects_bit_flips_and_truncation() {

@@ -20,7 +20,7 @@ use hardlog::LogId;
 
 use super::{
     Purpose, Wire,
-    admission::Admission,
+    admission::{Admission, Founding},
     frame::invalid_data,
     greeting::Greeting,
     hello::{Hello, SUPPORTS_V4, VERSION, VERSION_3, Verdict},
@@ -30,6 +30,7 @@ use super::{
 use crate::{
     member::Member,
     message::NodeId,
+    origin::Origin,
     repair::{RepairData, RepairResponse},
     rollback::RollbackCounters,
     tasks::Report,
@@ -49,6 +50,8 @@ pub(crate) struct PeerContext {
     pub(crate) on_repair_response: ResponseHandler,
     /// The nodes that may connect. With `None`, those are exactly the transport's peers.
     pub(crate) admission: Option<Admission>,
+    /// The origin that the log stores, if any.
+    pub(crate) origin: Option<Origin>,
     /// This node's advertised addresses, if known.
     pub(crate) own_member: Option<Member>,
     /// The counters with which nodes detect a rolled-back directory.
@@ -68,6 +71,7 @@ impl Default for PeerContext {
             on_repair_request,
             on_repair_response,
             admission: None,
+            origin: None,
             own_member: None,
             counters,
         }
@@ -96,6 +100,7 @@ pub(crate) struct Handshaker {
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
     admission: Admission,
+    origin: Origin,
     /// The unknown nodes that were accepted.
     unknown: BTreeSet<NodeId>,
     /// The log id and incarnation last seen from each peer.
@@ -104,7 +109,13 @@ pub(crate) struct Peers {
 
 impl Peers {
     pub(crate) fn new(admission: Admission, seen: BTreeMap<NodeId, (LogId, u64)>) -> Self {
-        Self { admission, unknown: BTreeSet::new(), seen }
+        let origin = Origin::founded_by(admission.founders.iter().copied());
+        Self { admission, origin, unknown: BTreeSet::new(), seen }
+    }
+
+    /// Uses the origin that the log stores, if there is one.
+    pub(crate) fn with_origin(self, stored: Option<Origin>) -> Self {
+        Self { origin: stored.unwrap_or(self.origin), ..self }
     }
 
     fn admits(&mut self, id: NodeId) -> bool {
@@ -127,8 +138,9 @@ pub(crate) enum GreetingError {
     #[error("this node's disk was rolled back: node {0} has seen a newer state")]
     RolledBack(NodeId),
     #[error(
-        "rejected node {0}: its cluster was founded with other members. A new node must start with \
-         an empty directory as a joining node (--create --join in hardlog-kv), and then be added"
+        "rejected node {0}: its cluster was founded with other members, or one side was rescued. A \
+         new node must start with an empty directory as a joining node (--create --join in \
+         hardlog-kv), and then be added"
     )]
     OtherFounders(NodeId),
 }
@@ -202,8 +214,10 @@ impl Handshaker {
         match reply.verdict {
             // The address may now belong to a node of another cluster, possibly with the same
             // cluster and node ids. Ignore that node's claim.
-            Verdict::Log | Verdict::Incarnation if seen.is_none_or(|id| id == reply.log_id) => {
-                self.report_rejected(peer);
+            Verdict::Log | Verdict::Incarnation
+                if self.knows(peer) && seen.is_none_or(|id| id == reply.log_id) =>
+            {
+                (self.on_report)(Report::RejectedByPeer { by: peer });
             }
             Verdict::Stranger if seen.is_none() => self.report_other_founders(peer),
             _ => {}
@@ -214,7 +228,8 @@ impl Handshaker {
     pub(crate) fn greeting(&self, peer: NodeId) -> Greeting {
         let counters = self.counters.exchange_for(peer);
         let peers = self.peers();
-        let founding = peers.admission.founding_for(peer, peers.seen.contains_key(&peer));
+        let founding =
+            peers.admission.founding_for(peer, peers.origin, peers.seen.contains_key(&peer));
         Greeting { counters, founding: Some(founding) }
     }
 
@@ -233,7 +248,9 @@ impl Handshaker {
                 return Err(GreetingError::OtherFounders(peer));
             }
             if self.counters.is_rolled_back(peer, received.counters) {
-                self.report_rejected(peer);
+                if self.knows(peer) || self.is_alone_in(received.founding) {
+                    (self.on_report)(Report::RejectedByPeer { by: peer });
+                }
                 return Err(GreetingError::RolledBack(peer));
             }
         }
@@ -244,6 +261,7 @@ impl Handshaker {
         // used to reject this peer from now on.
         if let Some((_, received)) = greetings {
             self.counters.on_peer_counter(peer, received.counters.own);
+            received.founding.into_iter().for_each(|founding| self.learn_from(peer, founding));
         }
         self.counters.mark_answered(peer);
         let Hello { log_id, incarnation, .. } = *hello;
@@ -260,9 +278,26 @@ impl Handshaker {
         }
     }
 
-    fn report_rejected(&self, by: NodeId) {
-        if self.knows(by) {
-            (self.on_report)(Report::RejectedByPeer { by });
+    /// Whether this node takes itself for the only member of the peer's cluster. If it was rolled
+    /// back to before it added its peers, only unknown nodes can tell it.
+    fn is_alone_in(&self, founding: Option<Founding>) -> bool {
+        let peers = self.peers();
+        let is_alone = peers.admission.members.iter().eq([&self.id]);
+        is_alone && founding.is_some_and(|founding| founding.origin == peers.origin)
+    }
+
+    /// Acts on what a known peer of the same cluster has said about its founding.
+    fn learn_from(&self, peer: NodeId, founding: Founding) {
+        let mut peers = self.peers();
+        if founding.has_no_members && peers.admission.founders.contains(&peer) {
+            (self.on_report)(Report::FounderWithoutMembers);
+        }
+        // Members from earlier releases can have different origins. They agree on the lowest.
+        if founding.origin.is_known()
+            && (!peers.origin.is_known() || founding.origin < peers.origin)
+        {
+            peers.origin = founding.origin;
+            (self.on_report)(Report::OriginLearned(founding.origin));
         }
     }
 

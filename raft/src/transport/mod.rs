@@ -263,7 +263,9 @@ impl Transport {
             id: settings.id,
             log_id: settings.log_id,
             incarnation: settings.incarnation,
-            peers: Mutex::new(handshake::Peers::new(admission, context.seen_peers)),
+            peers: Mutex::new(
+                handshake::Peers::new(admission, context.seen_peers).with_origin(context.origin),
+            ),
             on_report: context.on_report,
             counters: context.counters,
         });

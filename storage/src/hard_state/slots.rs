@@ -34,6 +34,9 @@ pub const RELOCATED_SLOT: u64 = 12;
 /// The ids of the members of earlier committed configurations, each a little-endian `u64`. This
 /// slot has the class `Ordered`.
 pub const PAST_MEMBERS_SLOT: u64 = 13;
+/// A little-endian `u32` that tells clusters with the same id apart. If it is missing, it follows
+/// from the initial membership.
+pub const ORIGIN_SLOT: u64 = 14;
 
 /// The value of [`ABSTAIN_SLOT`] if corruption may have destroyed a newer vote.
 pub const VOTE_IN_DOUBT: &[u8] = &[2];

@@ -93,3 +93,29 @@ fn a_joining_node_takes_no_snapshot_that_names_no_members() {
         assert!(configuration.membership.contains(1), "{snapshot:?}");
     }
 }
+
+#[test]
+fn founders_that_were_started_as_joining_nodes_learn_the_membership() {
+    let mut cluster = Cluster::start(0);
+    let [one, two] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+    cluster.peers.insert(1, one.local_addr().unwrap());
+    cluster.join(2, two);
+    cluster.move_to(1, one);
+    until("node 2 knows that it votes", || cluster.handle(2).cluster().membership.is_voter(2));
+}
+
+#[test]
+fn a_node_that_joined_refuses_a_separately_founded_node_after_a_restart() {
+    let mut cluster = Cluster::start(1);
+    cluster.add_voter(2);
+    (1..=2).for_each(|id| cluster.shutdown(id));
+    cluster.restart(2);
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let own = cluster.peers[&2];
+    cluster.peers = [(3, listener.local_addr().unwrap())].into();
+    cluster.move_to(3, listener);
+    cluster.shutdown(3);
+    cluster.peers.insert(2, own);
+    cluster.restart(3);
+    until("node 3 is refused", || has_refused(&cluster, 2, "founded with other members"));
+}

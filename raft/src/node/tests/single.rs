@@ -91,6 +91,19 @@ fn only_a_sole_voter_starts_after_a_repair_that_may_have_lost_a_vote() {
 }
 
 #[test]
+fn a_lost_vote_stops_a_sole_voter_whose_log_does_not_explain_its_configured_peers() {
+    let mut cluster = alone();
+    cluster.write("x");
+    cluster.shutdown(1);
+    let (mut log, _) = hardlog::Log::open(cluster.dir(1), cluster.config(1).log).unwrap();
+    crate::restriction::record(&mut log, crate::VotingRestriction::LostVote).unwrap();
+    drop(log);
+    let peer = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    cluster.peers.insert(2, peer.local_addr().unwrap());
+    assert!(matches!(cluster.try_restart(1), Err(Error::VoteInDoubt)));
+}
+
+#[test]
 fn a_node_with_an_unlisted_id_or_an_invalid_configuration_does_not_start() {
     let cluster = alone();
     let config = NodeConfig { id: 4, dir: cluster.dir(4), ..cluster.config(1) };

@@ -126,4 +126,37 @@ fn nodes_with_different_founders_that_met_under_an_earlier_release_keep_talking(
     let two = node(2, admission(&[1, 2], &[1, 2]));
     one.handshaker.finish(&two.hello(VERSION_3, &one), None).unwrap();
     assert_eq!((two.meet(&one), one.meet(&two)), (Ok(()), Ok(())));
+    let joiner = node(3, admission(&[], &[1, 2, 3]));
+    assert_eq!((joiner.meet(&one), joiner.meet(&two)), (Ok(()), Ok(())));
+}
+
+#[test]
+fn a_node_that_joined_refuses_what_the_founders_refuse() {
+    let founder = node(1, admission(&[1], &[1, 2]));
+    let joiner = node(2, admission(&[], &[1, 2, 3]));
+    joiner.meet(&founder).unwrap();
+    let learned = Origin::founded_by([1]);
+    assert!(matches!(joiner.reports.try_recv(), Ok(Report::OriginLearned(it)) if it == learned));
+    assert!(joiner.meet(&node(3, admission(&[3], &[3]))).is_err());
+}
+
+#[test]
+fn a_rescued_node_refuses_an_old_member_that_it_does_not_know() {
+    let mut rescued = node(1, admission(&[1, 2], &[1]));
+    let old = node(4, admission(&[], &[1, 2, 4]));
+    old.meet(&node(1, admission(&[1, 2], &[1, 2, 4]))).unwrap();
+    rescued.handshaker.peers.get_mut().unwrap().origin = Origin::rescued(LogId([1; 16]), 9);
+    old.handshaker.counters.on_peer_counter(1, 9);
+    assert_eq!(rescued.meet(&old), Err(GreetingError::OtherFounders(4)));
+    assert!(rescued.reports.try_recv().is_err());
+}
+
+#[test]
+fn a_founder_that_was_rolled_back_to_before_it_added_its_peers_believes_them() {
+    let added = node(2, admission(&[], &[1, 2]));
+    let founder = node(1, admission(&[1], &[1]));
+    added.meet(&founder).unwrap();
+    added.handshaker.counters.on_peer_counter(1, 9);
+    assert_eq!(founder.meet(&added), Err(GreetingError::RolledBack(2)));
+    assert!(matches!(founder.reports.try_recv(), Ok(Report::RejectedByPeer { by: 2 })));
 }
