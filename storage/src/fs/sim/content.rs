@@ -20,6 +20,21 @@ static ZEROS: [u8; PAGE_LEN] = [0; PAGE_LEN];
 /// The content of one sector.
 pub(super) type Sector = [u8; 512];
 
+/// One version of a page, shared by all files and crash states that have it.
+#[derive(Clone, Debug)]
+pub(super) struct SharedPage(Option<Arc<[u8; PAGE_LEN]>>);
+
+impl SharedPage {
+    /// Returns a sector of this page, given its number in the file.
+    pub(super) fn sector(&self, sector: u64) -> Sector {
+        *sector_of(self.0.as_deref(), sector)
+    }
+}
+
+fn sector_of(page: Option<&[u8; PAGE_LEN]>, sector: u64) -> &Sector {
+    &page.unwrap_or(&ZEROS).as_chunks().0[index(sector % SECTORS)]
+}
+
 /// The contents of a file. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Content {
@@ -75,12 +90,17 @@ impl Content {
 
     /// Returns a sector, ignoring the file length.
     pub(super) fn sector(&self, sector: u64) -> Sector {
-        let at = index(sector % SECTORS * SECTOR);
-        let mut out = [0; 512];
-        if let Some(bytes) = self.page(sector / SECTORS) {
-            out.copy_from_slice(&bytes[at..at + 512]);
-        }
-        out
+        *sector_of(self.page(sector / SECTORS), sector)
+    }
+
+    /// Returns the [`SECTORS`] sectors of a page, ignoring the file length.
+    pub(super) fn sectors(&self, page: u64) -> &[Sector] {
+        self.page(page).unwrap_or(&ZEROS).as_chunks().0
+    }
+
+    /// Returns the current version of a page without copying it.
+    pub(super) fn shared_page(&self, page: u64) -> SharedPage {
+        SharedPage(self.pages.get(index(page)).cloned().flatten())
     }
 
     /// Sets a sector without touching the length.
@@ -91,7 +111,7 @@ impl Content {
 
     /// Shares a page of `from`.
     pub(super) fn set_page(&mut self, page: u64, from: &Self) {
-        *self.slot_mut(page) = from.pages.get(index(page)).cloned().flatten();
+        *self.slot_mut(page) = from.shared_page(page).0;
     }
 
     /// Sets the length and zeroes everything after it.
@@ -115,15 +135,19 @@ impl Content {
     }
 
     /// Hashes the length and contents. An absent page hashes like a page of zeros. Tests call this
-    /// for every crash state, so it processes eight bytes at a time.
+    /// for every crash state, so it skips sectors of zeros and reads eight bytes at a time.
     pub(super) fn digest(&self) -> u64 {
         let mix =
             |sum: u64, word: u64| (sum ^ word).wrapping_mul(0x9E37_79B9_7F4A_7C15).rotate_left(29);
         let mut digest = mix(0, self.len);
         for (number, page) in self.pages.iter().enumerate() {
-            if let Some(page) = page.as_deref().filter(|page| page.iter().any(|byte| *byte != 0)) {
-                digest = mix(digest, number as u64);
-                for word in page.as_chunks().0 {
+            let Some(page) = page.as_deref() else { continue };
+            for (at, sector) in page.as_chunks::<512>().0.iter().enumerate() {
+                if sector[..] == ZEROS[..sector.len()] {
+                    continue;
+                }
+                digest = mix(digest, number as u64 * SECTORS + at as u64);
+                for word in sector.as_chunks().0 {
                     digest = mix(digest, u64::from_le_bytes(*word));
                 }
             }

@@ -109,7 +109,7 @@ impl Iterator for CrashImages {
         for (ino, file) in &namespace.files {
             let mut inode = Inode::with_durable(file.content(&crash.kept.choice(*ino, file)));
             inode.unreadable.clone_from(&file.unreadable);
-            state.inodes.insert(*ino, inode);
+            state.inodes.insert(*ino, Arc::new(inode));
         }
         state.set_names(&namespace.names);
         let corrupted = crash.corruption.map(|corruption| corruption.apply(&mut state));

@@ -79,10 +79,10 @@ impl SimFs {
         let mut state = self.state();
         let [first, second] = [a, b].map(|(dir, name)| existing_file(&state, dir, name));
         // The first file is unlinked between the two steps, so keep it alive with a handle.
-        state.inode_mut(first).handles += 1;
+        state.open(first);
         state.set_durable_entry(a.0, a.1, Some(second));
         state.set_durable_entry(b.0, b.1, Some(first));
-        state.inode_mut(first).handles -= 1;
+        state.close(first);
     }
 
     /// Flips one bit.
@@ -138,7 +138,7 @@ impl SimFs {
         let state = self.state();
         let inode = state.find(dir, name).map(|ino| state.inode(ino));
         let replaced = inode.into_iter().flat_map(|inode| &inode.replaced);
-        replaced.map(|(sector, bytes)| (*sector, *bytes)).collect()
+        replaced.map(|(sector, page)| (*sector, page.sector(*sector))).collect()
     }
 
     /// Makes a 512-byte sector unreadable until it is completely overwritten.
@@ -168,7 +168,7 @@ impl SimFs {
     /// Evicts all clean pages from the page cache. Pages whose writeback failed revert to their old
     /// contents.
     pub fn evict_clean(&self) {
-        self.state().inodes.values_mut().for_each(Inode::evict_clean);
+        self.state().inodes_mut().for_each(Inode::evict_clean);
     }
 
     /// Makes all contents and directory entries durable, as a clean shutdown does.

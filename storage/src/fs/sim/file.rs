@@ -50,7 +50,7 @@ impl AsRef<[u8]> for SimMapping {
 
 impl SimFile {
     pub(super) fn open(fs: &SimFs, state: &mut State, ino: Ino, access: Access) -> Arc<dyn File> {
-        state.inode_mut(ino).handles += 1;
+        state.open(ino);
         Arc::new(Self {
             fs: fs.clone(),
             ino,
@@ -245,11 +245,7 @@ impl File for SimFile {
 impl Drop for SimFile {
     fn drop(&mut self) {
         let mut state = self.fs.state();
-        let inode = state.inode_mut(self.ino);
-        inode.handles -= 1;
-        if inode.handles == 0 && !state.has_last_name(self.ino) {
-            state.drop_unreferenced();
-        }
+        state.close(self.ino);
     }
 }
 

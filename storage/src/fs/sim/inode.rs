@@ -16,9 +16,12 @@
 //!   unreadable or contain garbage, even one that was durable before.
 //! - A background writeback error is reported once, to one sync of the file.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
 
-use super::content::{Content, SECTORS, Sector};
+use super::content::{Content, SECTORS, Sector, SharedPage, index};
 use crate::fs::{PAGE, SECTOR};
 
 /// A file, independent of its names.
@@ -30,8 +33,8 @@ pub(super) struct Inode {
     pub(super) durable: Content,
     /// For each sector, the non-durable versions that a crash may leave, oldest first.
     pub(super) pending: BTreeMap<u64, Vec<Sector>>,
-    /// For each sector, its contents before the last sync that overwrote it.
-    pub(super) replaced: BTreeMap<u64, Sector>,
+    /// For each sector, its page before the last sync that overwrote the sector.
+    pub(super) replaced: BTreeMap<u64, SharedPage>,
     /// Lengths other than the durable one that a power cut may leave.
     pub(super) pending_lens: Vec<u64>,
     /// Pages that the next sync writes back.
@@ -50,8 +53,6 @@ pub(super) struct Inode {
     reserved: u64,
     /// Allocated pages after the reserved ones.
     scattered: BTreeSet<u64>,
-    /// Open handles.
-    pub(super) handles: usize,
 }
 
 impl Inode {
@@ -87,14 +88,16 @@ impl Inode {
         }
         let end = offset + bytes.len() as u64;
         self.live.write(bytes, offset);
-        self.scattered.extend((offset / PAGE..end.div_ceil(PAGE)).filter(|p| *p >= self.reserved));
-        self.dirty.extend(offset / PAGE..end.div_ceil(PAGE));
-        for sector in offset / SECTOR..end.div_ceil(SECTOR) {
-            self.record_sector(sector);
-            if offset <= sector * SECTOR && end >= (sector + 1) * SECTOR {
-                self.unreadable.remove(&sector); // a full overwrite remaps the sector
+        for page in offset / PAGE..end.div_ceil(PAGE) {
+            if page >= self.reserved {
+                self.scattered.insert(page);
             }
+            self.dirty.insert(page);
+            self.record_sectors(page, offset / SECTOR..end.div_ceil(SECTOR));
         }
+        // A full overwrite remaps the sector.
+        let overwritten = offset.div_ceil(SECTOR)..end / SECTOR;
+        self.unreadable.retain(|sector| !overwritten.contains(sector));
         self.record_len();
     }
 
@@ -126,15 +129,18 @@ impl Inode {
 
     /// A successful sync: makes the dirty pages durable.
     pub(super) fn sync(&mut self) {
-        for page in std::mem::take(&mut self.dirty) {
-            let sectors = page * SECTORS..(page + 1) * SECTORS;
-            while let Some((&sector, _)) = self.pending.range(sectors.clone()).next() {
-                self.replaced.insert(sector, self.durable.sector(sector));
-                self.pending.remove(&sector);
+        for (sector, versions) in std::mem::take(&mut self.pending) {
+            let page = sector / SECTORS;
+            if self.dirty.contains(&page) {
+                self.replaced.insert(sector, self.durable.shared_page(page));
+            } else {
+                self.pending.insert(sector, versions);
             }
+        }
+        // Writing a page again replaces whatever a failed writeback left in its sectors.
+        self.at_risk.retain(|sector| !self.dirty.contains(&(sector / SECTORS)));
+        for page in std::mem::take(&mut self.dirty) {
             self.durable.set_page(page, &self.live);
-            // Writing a page again replaces whatever a failed writeback left in its sectors.
-            self.at_risk.retain(|sector| sector / SECTORS != page);
             // The durable length covers every page written back, even after an earlier failure.
             self.durable.len = self.durable.len.max(self.live.len.min((page + 1) * PAGE));
         }
@@ -230,6 +236,9 @@ impl Inode {
     /// Returns how many of `len` bytes at `offset` can be written if `free` pages are available.
     pub(super) fn fits(&self, offset: u64, len: u64, free: u64) -> u64 {
         let pages = offset / PAGE..(offset + len).div_ceil(PAGE);
+        if pages.end - pages.start <= free {
+            return len;
+        }
         let mut new = pages.filter(|page| *page >= self.reserved && !self.scattered.contains(page));
         let first_without_space = new.nth(usize::try_from(free).unwrap_or(usize::MAX));
         first_without_space.map_or(len, |page| (page * PAGE).saturating_sub(offset))
@@ -242,14 +251,20 @@ impl Inode {
             && self.unreadable.range(offset / SECTOR..end.div_ceil(SECTOR)).next().is_some()
     }
 
-    fn record_sector(&mut self, sector: u64) {
-        let now = self.live.sector(sector);
-        let versions = self.pending.entry(sector).or_default();
-        if now != self.durable.sector(sector) && !versions.contains(&now) {
-            versions.push(now);
-        }
-        if versions.is_empty() {
-            self.pending.remove(&sector); // unchanged, so every crash state is the same
+    /// Records the new versions of those sectors of `page` that are in `written`.
+    fn record_sectors(&mut self, page: u64, written: Range<u64>) {
+        let live = self.live.sectors(page);
+        let durable = self.durable.sectors(page);
+        let first = page * SECTORS;
+        for sector in written.start.max(first)..written.end.min(first + SECTORS) {
+            let at = index(sector - first);
+            if live[at] == durable[at] {
+                continue; // a crash can leave this version already
+            }
+            let versions = self.pending.entry(sector).or_insert_with(|| Vec::with_capacity(1));
+            if !versions.contains(&live[at]) {
+                versions.push(live[at]);
+            }
         }
     }
 

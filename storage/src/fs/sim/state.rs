@@ -51,12 +51,16 @@ pub(super) struct DirChange {
 impl DirChange {
     pub(super) fn apply(&self, names: &mut Names) {
         for (name, ino) in &self.names {
-            let key = (self.dir, Arc::clone(name));
-            match ino {
-                Some(ino) => names.insert(key, *ino),
-                None => names.remove(&key),
-            };
+            set_name(names, (self.dir, Arc::clone(name)), *ino);
         }
+    }
+}
+
+/// Points a name to `ino`, or removes it. Returns the file that had the name.
+fn set_name(names: &mut Names, key: Key, ino: Option<Ino>) -> Option<Ino> {
+    match ino {
+        Some(ino) => names.insert(key, ino),
+        None => names.remove(&key),
     }
 }
 
@@ -73,7 +77,10 @@ pub(super) struct State {
     /// For each disk: under the journal model, changes by calls before this number are durable.
     committed: BTreeMap<Dir, u64>,
     next_dir_call: u64,
-    pub(super) inodes: BTreeMap<Ino, Inode>,
+    /// Shared with the images of this disk until either side changes them.
+    pub(super) inodes: BTreeMap<Ino, Arc<Inode>>,
+    /// The number of handles of each open file.
+    handles: BTreeMap<Ino, usize>,
     /// The newest name of each file, for messages.
     last_names: BTreeMap<Ino, Key>,
     next_ino: Ino,
@@ -164,8 +171,7 @@ impl State {
             last_names: self.last_names.clone(),
             ..self.without_files()
         };
-        state.inodes.values_mut().for_each(|inode| inode.handles = 0);
-        state.drop_unreferenced();
+        self.handles.keys().for_each(|ino| state.drop_if_unreferenced(*ino));
         state
     }
 
@@ -174,7 +180,7 @@ impl State {
         self.durable_names.clone_from(&self.names);
         self.changes.clear();
         self.drop_unreferenced();
-        self.inodes.values_mut().for_each(Inode::settle);
+        self.inodes_mut().for_each(Inode::settle);
     }
 
     /// Returns the mount point of the disk that contains `dir`.
@@ -225,7 +231,26 @@ impl State {
     }
 
     pub(super) fn inode_mut(&mut self, ino: Ino) -> &mut Inode {
-        self.inodes.get_mut(&ino).expect("referenced inodes are never dropped")
+        Arc::make_mut(self.inodes.get_mut(&ino).expect("referenced inodes are never dropped"))
+    }
+
+    pub(super) fn inodes_mut(&mut self) -> impl Iterator<Item = &mut Inode> {
+        self.inodes.values_mut().map(Arc::make_mut)
+    }
+
+    /// Counts a new handle of a file.
+    pub(super) fn open(&mut self, ino: Ino) {
+        *self.handles.entry(ino).or_default() += 1;
+    }
+
+    /// Releases a handle, and the file if nothing else refers to it.
+    pub(super) fn close(&mut self, ino: Ino) {
+        let handles = self.handles.get_mut(&ino).expect("the file is open");
+        *handles -= 1;
+        if *handles == 0 {
+            self.handles.remove(&ino);
+            self.drop_if_unreferenced(ino);
+        }
     }
 
     /// How many names a file has.
@@ -242,7 +267,7 @@ impl State {
     pub(super) fn add(&mut self, inode: Inode) -> Ino {
         let ino = self.next_ino;
         self.next_ino += 1;
-        self.inodes.insert(ino, inode);
+        self.inodes.insert(ino, Arc::new(inode));
         ino
     }
 
@@ -295,12 +320,12 @@ impl State {
     pub(super) fn sync_dir(&mut self, dir: Dir) -> io::Result<()> {
         self.check_dirs_exist()?;
         let disk = self.disk(dir);
-        for change in self.changes.extract_if(.., |change| change.dir == dir) {
-            change.apply(&mut self.durable_names);
+        let synced: Vec<_> = self.changes.extract_if(.., |change| change.dir == dir).collect();
+        if let Some(newest) = synced.last() {
             let committed = self.committed.entry(disk).or_default();
-            *committed = (*committed).max(change.call + 1);
+            *committed = (*committed).max(newest.call + 1);
         }
-        self.drop_unreferenced();
+        self.persist(synced);
         Ok(())
     }
 
@@ -308,9 +333,10 @@ impl State {
     pub(super) fn used(&self, dir: Dir) -> u64 {
         let disk = self.disk(dir);
         let named: BTreeSet<Ino> = self.names.values().copied().collect();
-        let held = self.inodes.iter().filter(|(i, inode)| named.contains(i) || inode.handles > 0);
+        let is_held = |ino| named.contains(ino) || self.handles.contains_key(ino);
         // Files never move between disks, so the most recent name identifies the disk.
-        let here = held.filter(|(ino, _)| self.disk(self.last_name(**ino).0) == disk);
+        let is_here = |ino| self.mounts.is_empty() || self.disk(self.last_name(ino).0) == disk;
+        let here = self.inodes.iter().filter(|(ino, _)| is_held(*ino) && is_here(**ino));
         here.map(|(_, inode)| inode.pages() * PAGE).sum()
     }
 
@@ -325,19 +351,40 @@ impl State {
         self.free_pages(self.last_name(ino).0).unwrap_or(u64::MAX)
     }
 
-    /// Returns whether an inode still has the name that it was last given.
-    pub(super) fn has_last_name(&self, ino: Ino) -> bool {
+    /// Returns whether a file is open, or has a name now or in some crash state.
+    fn is_referenced(&self, ino: Ino) -> bool {
+        let is_in = |names: &Names| names.values().any(|named| *named == ino);
+        let mut pending = self.changes.iter().flat_map(|change| &change.names);
+        // The first test is a shortcut for the usual case.
         self.last_names.get(&ino).is_some_and(|name| self.names.get(name) == Some(&ino))
+            || self.handles.contains_key(&ino)
+            || pending.any(|(_, named)| *named == Some(ino))
+            || is_in(&self.durable_names)
+            || is_in(&self.names)
+    }
+
+    fn drop_if_unreferenced(&mut self, ino: Ino) {
+        if !self.is_referenced(ino) {
+            self.inodes.remove(&ino);
+            self.last_names.remove(&ino);
+        }
     }
 
     /// Drops the inodes that are no longer referenced. This visits every file.
-    pub(super) fn drop_unreferenced(&mut self) {
-        let mut referenced: BTreeSet<Ino> = self.names.values().copied().collect();
-        referenced.extend(self.durable_names.values());
-        referenced
-            .extend(self.changes.iter().flat_map(|change| &change.names).filter_map(|(_, i)| *i));
-        self.inodes.retain(|ino, inode| inode.handles > 0 || referenced.contains(ino));
-        self.last_names.retain(|ino, _| self.inodes.contains_key(ino));
+    fn drop_unreferenced(&mut self) {
+        let all: Vec<Ino> = self.inodes.keys().copied().collect();
+        all.into_iter().for_each(|ino| self.drop_if_unreferenced(ino));
+    }
+
+    /// Makes changes durable, and drops the files that thereby lose their last reference.
+    fn persist(&mut self, changes: Vec<DirChange>) {
+        let mut displaced = Vec::new();
+        for change in changes {
+            for (name, ino) in change.names {
+                displaced.extend(set_name(&mut self.durable_names, (change.dir, name), ino));
+            }
+        }
+        displaced.into_iter().for_each(|ino| self.drop_if_unreferenced(ino));
     }
 
     /// Sets or removes a directory entry durably, discarding pending changes to that name.
@@ -384,12 +431,7 @@ impl State {
         let in_tmp = |change: &DirChange| change.dir == Dir::Tmp;
         let excess =
             self.changes.iter().filter(|c| in_tmp(c)).count().saturating_sub(TMP_CHANGES_MAX);
-        for oldest in self.changes.extract_if(.., |change| in_tmp(change)).take(excess) {
-            oldest.apply(&mut self.durable_names);
-        }
-        // A pending change releases no inode, because a power cut can undo it.
-        if excess > 0 {
-            self.drop_unreferenced();
-        }
+        let oldest = self.changes.extract_if(.., |change| in_tmp(change)).take(excess).collect();
+        self.persist(oldest);
     }
 }
