@@ -57,7 +57,7 @@ fn the_store_matches_the_model_under_all_features_and_faults() {
 fn compressed_and_encrypted_stores_match_the_model() {
     let coverage = run(&[
         (0..budget(1, 40), Mode::Compressed),
-        (40..budget(41, 80), Mode::Encrypted),
+        (40..budget(40, 80), Mode::Encrypted),
         (80..budget(81, 120), Mode::EncryptedCompressed),
     ]);
     assert_reached(&coverage, &["master keys rotated", "opens refused for lack of the key"]);

@@ -287,7 +287,8 @@ impl SampleLog {
     #[must_use]
     pub fn is_empty_block(&self, file: usize, at: u64) -> bool {
         let block = usize::try_from(at).unwrap_or(0) / BLOCK * BLOCK;
-        self.contents[file][block..].iter().take(BLOCK).all(|byte| *byte == 0)
+        let rest = &self.contents[file][block..];
+        [0; BLOCK].starts_with(&rest[..rest.len().min(BLOCK)])
     }
 
     /// The offset of `needle` in a file.

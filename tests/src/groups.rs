@@ -280,7 +280,8 @@ impl Store {
     }
 
     /// Corrupts each sector of each segment, truncates the newest segment at each sector, and
-    /// deletes each older segment, one at a time. Returns the count of each outcome.
+    /// deletes each older segment, one at a time. Returns the count of each outcome. A quick run
+    /// takes every third sector.
     ///
     /// # Errors
     /// The first damage that was not reported correctly.
@@ -306,7 +307,9 @@ impl Store {
                 check(format!("{name} is missing"), disk, DiskDamage::Sector, &affected)?;
             }
             let bytes = base.read_file(Dir::Root, name).unwrap_or_default();
-            for (sector, old) in bytes.chunks(SECTOR).enumerate() {
+            for (sector, old) in
+                bytes.chunks(SECTOR).enumerate().step_by(hardlog_effort::budget(3, 1))
+            {
                 let at = (sector * SECTOR) as u64;
                 let place = (sector * SECTOR, (sector + 1) * SECTOR);
                 let mut affected = affected(&segments, name, place);

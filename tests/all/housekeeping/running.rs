@@ -95,8 +95,8 @@ fn an_interrupted_snapshot_leaves_a_complete_marked_snapshot() {
         let counts = Arc::clone(&seen);
         disk.on_step(move |disk, step| {
             let mut rng = Rng::new(step.number);
-            let crashed = disk.crash_images(Model::Strict, 12, &mut rng).map(|image| image.fs);
-            for image in crashed.chain([disk.kill_image()]) {
+            let crashed = disk.crash_images(Model::Strict, hardlog_effort::budget(4, 12), &mut rng);
+            for image in crashed.map(|image| image.fs).chain([disk.kill_image()]) {
                 let unfinished = image.names(Dir::Snapshots).iter().any(|n| n.ends_with(".part"));
                 let (log, report) = Log::open_on(Arc::new(image.clone()), options()).unwrap();
                 let mark = log.snapshot_mark().unwrap().id;

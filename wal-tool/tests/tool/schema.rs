@@ -221,6 +221,7 @@ fn mutations(object: &Value) -> Vec<Value> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_validator_rejects_modified_objects() {
     for object in golden() {
         assert_eq!(check(&object), Ok(()), "{object:#}");

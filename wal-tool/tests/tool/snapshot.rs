@@ -78,7 +78,8 @@ fn a_snapshot_that_could_not_be_checked_is_not_clean() {
 fn snapshot_export_and_import_round_trip() {
     let home = tempfile::tempdir().expect("create a temporary directory");
     let home = home.path();
-    for (at, len) in [0, 1, 9999, 192 << 10, 700_001].into_iter().enumerate() {
+    let longest = hardlog_effort::budget(200_001, 700_001);
+    for (at, len) in [0, 1, 9999, 192 << 10, longest].into_iter().enumerate() {
         let from = format!("n{at}");
         logs::write_to(&logs::healthy(), &home.join(&from));
         let payload: Vec<u8> =

@@ -343,6 +343,8 @@ fn actions() -> impl Strategy<Value = Vec<Action>> {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(hardlog_effort::budget(48, 256)))]
+
     #[test]
     fn recovery_agrees_with_the_model_for_any_history(actions in actions()) {
         let mut store = ModelStore::new();

@@ -230,9 +230,10 @@ impl TestSegment {
     /// Fills the space after the last batch with nonzero bytes, as in a recycled file.
     pub(crate) fn fill_with_stale_bytes(&mut self) {
         let end = usize::try_from(self.at).expect("small");
-        for (at, byte) in self.bytes.iter_mut().enumerate().skip(end) {
-            *byte = u8::try_from(at % 251).expect("small") + 1;
-        }
+        let period: Vec<u8> = (1..=251).collect();
+        let len = self.bytes.len();
+        let stale = period.repeat(len.div_ceil(period.len()));
+        self.bytes[end..].copy_from_slice(&stale[end..len]);
         self.header.recycled = true;
     }
 

@@ -94,6 +94,8 @@ fn corrupt_rows_of_one_group_do_not_affect_other_groups() {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(hardlog_effort::budget(48, 256)))]
+
     #[test]
     fn arbitrary_groups_round_trip(
         groups in prop::collection::btree_map(any::<u32>(), any::<([u8; 3], bool)>(), 0..9),
