@@ -23,9 +23,10 @@ use hardlog::{
 use hardlog_tests::counting::{Calls, CountingFs};
 
 /// The calls of a rotation, including its index file. One identifies the old segment so that it can
-/// be closed, and one checks that it has not been deleted. Five write zeros, in steps of 64 KiB.
-/// Ten check the two standby files, which is the background worker's task if there is one.
-const ROTATION_MAX: u64 = 33;
+/// be closed. One checks that it has not been deleted, two that it has not been replaced, and up to
+/// three that it has not been truncated. Five write zeros, in steps of 64 KiB. Ten check the two
+/// standby files, which is the background worker's task if there is one.
+const ROTATION_MAX: u64 = 37;
 /// An open's reads per sealed segment: the header, State, and two for the index file.
 const OPEN_READS_OF_SEGMENT: u64 = 4;
 /// An open's other reads: the last segment, and the check for its index file.

@@ -313,6 +313,10 @@ impl File for Intercepted<dyn File> {
         self.pass(CallKind::Query)?.is_sole()
     }
 
+    fn inode(&self) -> io::Result<Option<(u64, u64)>> {
+        self.pass(CallKind::Query)?.inode()
+    }
+
     fn rest(&self, dir: Dir, name: &str) {
         self.query().rest(dir, name);
     }
