@@ -138,7 +138,8 @@ pub(crate) struct Driver {
     unmarked_snapshot: Option<SnapshotMark>,
     /// A snapshot from the leader, to which the next save resets the log.
     install: Option<SnapshotMark>,
-    /// The marked snapshot, if start-up found it corrupt. The entries that it covers are kept.
+    /// The marked snapshot, if start-up found it corrupt. The entries that it covers are kept until
+    /// a new one is marked.
     corrupt_snapshot: Option<EntryId>,
     retained_entries: u64,
     sizes: LogSizeEstimator,
@@ -283,6 +284,7 @@ impl Driver {
             self.request_sync(self.log.written());
         }
         self.free_disk_space(out);
+        self.replace_corrupt_snapshot(out);
         self.tick_repair(out);
         self.transfers.retain(&self.core, out);
         for to in self.transfers.tick(out) {
@@ -345,7 +347,8 @@ impl Driver {
                 // one would then leave an index gap between the snapshot and the log's first entry.
                 let marked = self.log.snapshot_mark().into_iter().chain(self.unmarked_snapshot);
                 let newest = marked.map(|mark| mark.id.index).max().unwrap_or(0);
-                if mark.id.index > newest {
+                let replaces = self.corrupt_snapshot.take_if(|id| *id == mark.id).is_some();
+                if mark.id.index > newest || replaces && mark.id.index == newest {
                     self.unmarked_snapshot = Some(mark);
                     self.trace_snapshot("taken", mark.id);
                 }

@@ -418,6 +418,11 @@ impl<L: LogView> Core<L> {
         &self.config
     }
 
+    /// Ticks since the node started.
+    pub(crate) fn ticks(&self) -> u64 {
+        self.ticks
+    }
+
     /// The current term.
     pub fn term(&self) -> Term {
         self.term

@@ -323,7 +323,7 @@ impl Driver {
         let covers_faulty = state.faulty.iter().any(|wanted| covers(wanted.id.index));
         let newest = self.log.snapshot_mark().map_or(0, |newest| newest.id.index);
         if covers_faulty && marked < mark.id.index && newest <= mark.id.index {
-            self.corrupt_snapshot = None;
+            self.corrupt_snapshot.take_if(|id| *id == mark.id);
             self.unmarked_snapshot = Some(mark);
             self.trace_snapshot("installed", mark.id);
         }

@@ -9,7 +9,7 @@ use crate::{
     boot, durable::SaveNumber, error::Error, ready::Save, rollback, tasks::ApplyTask, trace::What,
 };
 
-/// The interval between snapshot attempts on a full disk.
+/// The interval between attempts to take a snapshot that is needed.
 const SNAPSHOT_RETRY_TICKS: u32 = 100;
 
 impl Driver {
@@ -123,6 +123,16 @@ impl Driver {
     pub(super) fn snapshot_index(&self) -> Index {
         let marked = self.log.snapshot_mark().map(|mark| mark.id);
         marked.filter(|id| Some(*id) != self.corrupt_snapshot).map_or(0, |id| id.index)
+    }
+
+    /// Requests a snapshot in place of a corrupt one, once the log has been replayed that far.
+    pub(super) fn replace_corrupt_snapshot(&mut self, out: &mut Output) {
+        let marked = self.log.snapshot_mark().map(|mark| mark.id);
+        self.corrupt_snapshot.take_if(|id| marked != Some(*id));
+        let is_due = self.core.ticks().is_multiple_of(SNAPSHOT_RETRY_TICKS.into());
+        if is_due && self.corrupt_snapshot.is_some_and(|id| id.index <= self.dispatched) {
+            out.apply.push(ApplyTask::Snapshot);
+        }
     }
 
     /// The pending snapshot mark, if it may be written now. It must not be ahead of the commit

@@ -137,7 +137,7 @@ fn a_founder_that_lost_the_addition_of_other_voters_does_not_lead_alone() {
 }
 
 #[test]
-fn a_complete_log_replaces_a_corrupt_snapshot_and_is_not_trimmed_to_it() {
+fn a_complete_log_is_replayed_and_kept_until_its_corrupt_snapshot_is_replaced() {
     let mut cluster = TestCluster::new(1, 1, SMALL_SEGMENTS);
     cluster.retained_entries = 100;
     cluster.kill(1);
@@ -155,4 +155,7 @@ fn a_complete_log_replaces_a_corrupt_snapshot_and_is_not_trimmed_to_it() {
         cluster.rounds(40);
         assert_eq!(cluster.state(1), ["covered", "after it"]);
     }
+    cluster.rounds(60);
+    let log = cluster.machine(1).driver.log();
+    log.snapshots().verify(log.snapshot_mark().unwrap().id).unwrap();
 }
