@@ -32,6 +32,8 @@ mod linear;
 mod operate;
 #[cfg(unix)]
 mod program;
+#[cfg(unix)]
+mod upgrade;
 
 // Simulates a full disk with a file size limit.
 #[cfg(target_os = "linux")]
