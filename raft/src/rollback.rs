@@ -229,7 +229,9 @@ impl RollbackCounters {
         if !state.raised.is_empty() || state.in_doubt {
             return false;
         }
-        let due = |id: &&NodeId| !state.current.contains(id);
+        // The slot holds only the peers that have a row. An unknown peer has none, so its counter
+        // would be sent without ever becoming durable.
+        let due = |id: &&NodeId| state.rows.contains_key(id) && !state.current.contains(id);
         let mut peers: Vec<_> = state.connected.keys().filter(due).copied().collect();
         if peers.is_empty() {
             return false;
@@ -391,6 +393,20 @@ mod tests {
         );
         assert!(before.is_rolled_back(2, heard(number)), "this disk was rolled back");
         assert!(!before.is_rolled_back(3, heard(0)), "this peer has seen no newer counter");
+    }
+
+    #[test]
+    fn no_counter_is_sent_that_a_restart_would_forget() {
+        const UNKNOWN: NodeId = 3;
+        let counters = Arc::new(RollbackCounters::default());
+        counters.on_peer_counter(2, 0);
+        let _connections = [counters.connected(2), counters.connected(UNKNOWN)];
+        assert!(counters.raise());
+        let restarted = restarted(&save(&counters));
+        for (peer, heard) in counters.durable() {
+            let received = CounterExchange { heard, own: 0 };
+            assert!(!restarted.is_rolled_back(peer, received), "node {peer}");
+        }
     }
 
     #[test]
