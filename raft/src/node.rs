@@ -16,14 +16,17 @@ mod changes;
 mod config;
 mod futures;
 mod handle;
+pub(crate) mod iteration;
 mod leaders;
 mod log_repair;
 mod peers;
 mod recover;
 mod recovery_mode;
+pub(crate) mod recovery_steps;
 mod relocation;
 mod repair;
-pub(crate) mod start;
+mod start;
+pub(crate) mod startup;
 #[cfg(test)]
 mod tests;
 mod watchdog;
@@ -46,7 +49,7 @@ pub use self::{
     peers::Contacts,
     repair::Healing,
 };
-use self::{peers::Peers, repair::RepairService, start::NodeContext};
+use self::{iteration::Iteration, peers::Peers, repair::RepairService, start::NodeContext};
 use crate::{
     config::Config,
     driver::{Driver, Output},
@@ -63,9 +66,6 @@ use crate::{
 
 /// The delay before retrying a save that the log could not accept.
 const RETRY_DELAY: Duration = Duration::from_millis(1);
-/// The maximum missed ticks to replay after the thread was delayed. With more, a paused node would
-/// start an election before reading the messages that arrived in the meantime.
-const LATE_TICKS_MAX: u32 = 3;
 
 /// A running node.
 #[derive(Debug)]
@@ -178,6 +178,38 @@ struct Runner {
     context: NodeContext,
 }
 
+/// An iteration of the Raft thread on the system's clock.
+struct RealIteration<'a> {
+    runner: &'a mut Runner,
+    next_tick: &'a mut Instant,
+    input: Input,
+    out: &'a mut Output,
+}
+
+impl Iteration for RealIteration<'_> {
+    fn take_due_tick(&mut self) -> bool {
+        let is_due = Instant::now() >= *self.next_tick;
+        if is_due {
+            *self.next_tick += self.runner.config.tick;
+        }
+        is_due
+    }
+
+    fn tick(&mut self) {
+        self.runner.driver.tick(self.out);
+        self.runner.announce_membership();
+    }
+
+    fn skip_missed_ticks(&mut self) {
+        self.runner.driver.time_was_lost();
+        *self.next_tick = Instant::now() + self.runner.config.tick;
+    }
+
+    fn feed(&mut self) -> Result<(), Error> {
+        self.runner.feed(std::mem::take(&mut self.input), self.out)
+    }
+}
+
 impl Runner {
     /// Runs until the inbox is closed or a fatal error occurs. Returns the log if it can be closed.
     fn run(mut self) -> Option<Log> {
@@ -234,21 +266,20 @@ impl Runner {
                 return Ok(());
             }
             let has_notices = !input.notices.is_empty();
-            // Report the time first. A promise to the leader must not start before the ticks that
-            // preceded its heartbeat, and a lease that has expired must not serve the queued reads.
-            let due_ticks = self.run_due_ticks(&mut next_tick, &mut out);
-            self.feed(input, &mut out)?;
+            let mut iteration =
+                RealIteration { runner: self, next_tick: &mut next_tick, input, out: &mut out };
+            let has_ticked = iteration.run()?;
             self.driver.pump(&mut out)?;
             self.announce_membership();
             self.update_peers()?;
-            if due_ticks > 0 {
+            if has_ticked {
                 self.tick_peers_as_leader();
                 self.end_relocation();
             }
             self.dispatch_output(&mut out)?;
             // Publish the addresses before publishing who leads, because clients are then
             // redirected to the leader's address immediately.
-            if due_ticks > 0 || has_notices {
+            if has_ticked || has_notices {
                 self.publish_cluster();
             }
             // After a stall the core's role is stale until it has read the inbox again.
@@ -257,28 +288,11 @@ impl Runner {
                 let core = self.driver.core();
                 self.context.handle.leaders.publish(core.term(), core.leader());
             }
-            if due_ticks > 0 {
+            if has_ticked {
                 self.status_cell.set_refusals(self.transport.refusals());
                 self.measure();
             }
         }
-    }
-
-    /// Reports the ticks that are due to the driver, and returns their number.
-    fn run_due_ticks(&mut self, next_tick: &mut Instant, out: &mut Output) -> u32 {
-        let mut due_ticks = 0;
-        while Instant::now() >= *next_tick {
-            *next_tick += self.config.tick;
-            due_ticks += 1;
-            if due_ticks <= LATE_TICKS_MAX {
-                self.driver.tick(out);
-                self.announce_membership();
-            } else {
-                self.driver.time_was_lost();
-                *next_tick = Instant::now() + self.config.tick;
-            }
-        }
-        due_ticks
     }
 
     fn feed(&mut self, input: Input, out: &mut Output) -> Result<(), Error> {

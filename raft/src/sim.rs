@@ -23,7 +23,7 @@
 //! The module exists for this crate's tests and for fault injection tools such as raft-lab. Its
 //! interface is not stable, and programs that do not use it do not link it.
 //!
-//! It does not simulate races between threads (a model checker covers those), the wire encoding
+//! It does not simulate races between threads (a model checker covers those), addresses and frames
 //! (the transport has its own tests) or clock jumps (nodes do not depend on the wall clock).
 
 mod aliases;
@@ -42,6 +42,7 @@ mod operator;
 pub mod plan;
 pub mod play;
 mod process;
+mod recovery;
 mod register_machine;
 #[cfg(test)]
 mod scenario;

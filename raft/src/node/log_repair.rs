@@ -7,19 +7,15 @@ use std::{ops::RangeInclusive, time::Instant};
 
 use hardlog::{
     Index, Log,
-    repair::{Patient, RepairError, Want},
+    repair::{Patient, Want},
 };
 
-use super::recovery_mode::RecoveryMode;
+use super::{recovery_mode::RecoveryMode, recovery_steps::finish_log_repair};
 use crate::{
-    boot,
     error::Error,
-    identity,
     message::NodeId,
     metrics,
     repair::{LogRepair, logging},
-    restriction,
-    status::VotingRestriction,
 };
 
 /// The result of [`RecoveryMode::repair_log`].
@@ -58,35 +54,20 @@ impl RecoveryMode {
             let Some((from, request, response)) = answer else { return Ok(RepairOutcome::Stopped) };
             repair.on_response(&mut damaged, from, &request, response).map_err(Error::Log)?;
         }
-        let tail_lost_term = damaged.lost_end().then(|| damaged.hard_state().term);
-        let mut slots = boot::slots_after_repair(tail_lost_term);
-        slots.extend(refused_by.map(identity::rejected_slot));
-        match damaged.mend(&slots) {
-            // Participating could resurrect entries that the cluster has overwritten.
-            Ok((mut log, _)) if !repair.is_applied_to(&log) => {
-                restriction::record(&mut log, VotingRestriction::LostVote)?;
-                tracing::error!("the repaired log does not hold the entries fetched from peers");
-                Err(Error::VoteInDoubt)
-            }
-            Ok((log, report)) => {
-                self.handle.status_cell.opened(&report);
-                metrics::entries_repaired(usize::try_from(repair.entries).unwrap_or(usize::MAX));
-                match tail_lost_term {
-                    Some(_) => tracing::info!(
-                        "node {id} lost the tail of its log; it will not campaign until it has \
-                         caught up with a leader"
-                    ),
-                    None => {
-                        let took = started.elapsed();
-                        let text = logging::repaired(id, took, repair.entries, &repair.sources);
-                        tracing::info!("{text}");
-                    }
-                }
-                Ok(RepairOutcome::Log(log))
-            }
-            Err(RepairError::Log(error)) => Err(Error::Log(error)),
-            Err(refused) => Err(Error::NotMended(refused.to_string())),
+        let lost_tail = damaged.lost_end();
+        let (log, report) = finish_log_repair(*damaged, &repair, refused_by)?;
+        self.handle.status_cell.opened(&report);
+        metrics::entries_repaired(usize::try_from(repair.entries).unwrap_or(usize::MAX));
+        if lost_tail {
+            tracing::info!(
+                "node {id} lost the tail of its log; it will not campaign until it has caught up \
+                 with a leader"
+            );
+        } else {
+            let text = logging::repaired(id, started.elapsed(), repair.entries, &repair.sources);
+            tracing::info!("{text}");
         }
+        Ok(RepairOutcome::Log(log))
     }
 }
 

@@ -13,100 +13,26 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bytes::Bytes;
-use hardlog::{Error as LogError, Log, LogId, LogReader, SnapshotStore, repair::Patient};
+use hardlog::{Error as LogError, Log, repair::Patient};
 
 use super::{
-    Handle, NodeConfig, RepairService, Runner,
+    Handle, RepairService, Runner,
     log_repair::RepairOutcome,
     recovery_mode::RecoveryMode,
+    recovery_steps::LogInfo,
     relocation::is_relocated,
-    start::{Booted, NodeContext, TransportParts, open, prepare_unless_rejected},
+    start::{Booted, NodeContext, TransportParts, open},
+    startup::OpenedLog,
 };
 use crate::{
-    boot,
-    error::Error,
-    identity,
-    membership::Membership,
-    message::NodeId,
-    origin::Origin,
-    repair::{RepairClient, RepairServer},
-    rollback::{self, RollbackCounters},
-    state_machine::StateMachine,
-    status::Standing,
-    transport::{Admission, Endpoint},
+    error::Error, message::NodeId, repair::RepairClient, state_machine::StateMachine,
+    status::Standing, transport::Endpoint,
 };
 
 /// How often to retry a repair that failed because the disk is full.
 const DISK_FULL_RETRY: Duration = Duration::from_secs(2);
 
-/// The result of opening the log.
-pub(super) enum OpenedLog {
-    /// The log is open, but its snapshot may be corrupt.
-    Log(Log),
-    /// The log must be repaired before it can be opened.
-    Damaged(Box<Patient>),
-}
-
-/// The parts of an open or damaged log that are needed to connect to peers and serve repairs.
-pub(super) struct LogInfo {
-    pub(super) log_id: LogId,
-    pub(super) incarnation: u64,
-    /// The encoded log id and incarnation of each known peer.
-    pub(super) seen_peers: Bytes,
-    pub(super) origin: Option<Origin>,
-    /// The encoded rollback counters.
-    pub(super) counters: Bytes,
-    /// The recovered state is not known to be durable.
-    pub(super) in_doubt: bool,
-    /// The log has no data to serve, so the node does not dial its peers, which would reject it.
-    pub(super) skip_connect: bool,
-    members: Membership,
-    past_members: Vec<NodeId>,
-    founders: Membership,
-    /// Whether the addresses of `members` are ignored.
-    relocated: bool,
-    reader: LogReader,
-    snapshots: SnapshotStore,
-}
-
 impl LogInfo {
-    pub(super) fn of(log: &Log, config: &NodeConfig) -> Result<Self, Error> {
-        Ok(Self {
-            log_id: log.log_id(),
-            incarnation: log.incarnation(),
-            seen_peers: log.meta(boot::SEEN_SLOT).unwrap_or_default(),
-            origin: Origin::stored(|slot| log.meta(slot)),
-            counters: log.meta(rollback::SLOT).unwrap_or_default(),
-            in_doubt: log.durable() < log.written(),
-            skip_connect: false,
-            members: boot::members(|slot| log.meta(slot))?,
-            past_members: boot::past_members(|slot| log.meta(slot))?.unwrap_or_default(),
-            founders: boot::founders(|slot| log.meta(slot))?.unwrap_or_default(),
-            relocated: is_relocated(config, |slot| log.meta(slot))?,
-            reader: log.reader(),
-            snapshots: log.snapshots(),
-        })
-    }
-
-    fn of_damaged_log(damaged: &Patient, config: &NodeConfig) -> Result<Self, Error> {
-        Ok(Self {
-            log_id: damaged.log_id(),
-            incarnation: damaged.incarnation(),
-            seen_peers: damaged.meta(boot::SEEN_SLOT).unwrap_or_default(),
-            origin: Origin::stored(|slot| damaged.meta(slot)),
-            counters: damaged.meta(rollback::SLOT).unwrap_or_default(),
-            in_doubt: false,
-            skip_connect: false,
-            members: boot::members(|slot| damaged.meta(slot))?,
-            past_members: boot::past_members(|slot| damaged.meta(slot))?.unwrap_or_default(),
-            founders: boot::founders(|slot| damaged.meta(slot))?.unwrap_or_default(),
-            relocated: is_relocated(config, |slot| damaged.meta(slot))?,
-            reader: damaged.reader().map_err(Error::Log)?,
-            snapshots: damaged.snapshots(),
-        })
-    }
-
     /// Adds the addresses stored in the log to the configured endpoints.
     fn add_endpoints(&self, endpoints: &mut BTreeMap<NodeId, Vec<Endpoint>>) {
         for (id, member) in self.members.members() {
@@ -115,28 +41,13 @@ impl LogInfo {
             known.extend(endpoint.filter(|endpoint| !self.relocated && !known.contains(endpoint)));
         }
     }
-
-    fn recovery_admission(&self, config: &NodeConfig) -> Admission {
-        let configured = config.peers.keys().copied();
-        Admission::for_recovery(&self.members, &self.past_members, configured, &self.founders)
-    }
-
-    pub(super) fn repair_server(&self, raft: &crate::Config) -> RepairServer {
-        let (log, snapshots) = (self.reader.clone(), self.snapshots.clone());
-        RepairServer::new(log, snapshots, raft.append_bytes_max, raft.snapshot_chunk_bytes)
-    }
 }
 
 impl NodeContext {
-    /// The recovery state in which the node keeps running after `error`, or `None` if it must stop.
-    pub(super) fn standing_after_error(&self, error: &Error) -> Option<Standing> {
-        match error {
-            _ if !self.can_recover => None,
-            // The log is already open, so the corruption is in the snapshot.
-            Error::Log(LogError::Corrupt { .. }) => Some(Standing::Patient),
-            Error::VoteInDoubt | Error::Disowned { .. } => Some(Standing::Replace),
-            _ => None,
-        }
+    pub(super) fn log_info(&self, log: &Log) -> Result<LogInfo, Error> {
+        let mut info = LogInfo::of(log)?;
+        info.relocated = is_relocated(&self.config, |slot| log.meta(slot))?;
+        Ok(info)
     }
 
     /// Repairs the node's data and then runs the node.
@@ -167,11 +78,10 @@ impl NodeContext {
         };
         let Booted { mut log, mut machine, mut boot } = self.boot(log, machine)?;
         if let Err(error) = &boot
-            && self.standing_after_error(error) == Some(Standing::Patient)
+            && self.startup.standing_after_error(error) == Some(Standing::Patient)
         {
             self.publish_standing(Standing::Patient);
-            let mut mode =
-                self.recovery_mode(&LogInfo::of(&log, &self.config)?, Standing::Patient)?;
+            let mut mode = self.recovery_mode(&self.log_info(&log)?, Standing::Patient)?;
             let fetched = mode.fetch_snapshot(&mut log);
             drop(mode);
             match fetched {
@@ -181,7 +91,7 @@ impl NodeContext {
             }
         }
         match boot {
-            Err(error) if self.standing_after_error(&error) == Some(Standing::Replace) => {
+            Err(error) if self.startup.standing_after_error(&error) == Some(Standing::Replace) => {
                 self.serve_repairs_only(&log, &error)?;
                 Ok(None)
             }
@@ -191,13 +101,10 @@ impl NodeContext {
 
     /// Returns `None` if the node shuts down while in recovery mode.
     fn repair_log(&mut self, mut damaged: Box<Patient>) -> Result<Option<Log>, Error> {
-        let owner = identity::check(|slot| damaged.meta(slot), self.config.id, self.config.cluster);
-        let mut refused_by = match owner {
-            Err(Error::Disowned { by }) => Some(by),
-            owner => owner.map(|_| None)?,
-        };
+        let mut refused_by = self.startup.check_damaged(&damaged)?;
         loop {
-            let info = LogInfo::of_damaged_log(&damaged, &self.config)?;
+            let mut info = LogInfo::of_damaged_log(&damaged)?;
+            info.relocated = is_relocated(&self.config, |slot| damaged.meta(slot))?;
             let must_replace = damaged.vote_in_doubt() || refused_by.is_some();
             let standing = if must_replace { Standing::Replace } else { Standing::Patient };
             match refused_by {
@@ -213,7 +120,7 @@ impl NodeContext {
             match mode.repair_log(damaged, refused_by) {
                 Ok(RepairOutcome::Log(mut log)) => {
                     drop(mode);
-                    prepare_unless_rejected(&self.config, &mut log)?;
+                    self.startup.prepare(&mut log)?;
                     return Ok(Some(log));
                 }
                 Ok(RepairOutcome::Stopped) => return Ok(None),
@@ -227,7 +134,7 @@ impl NodeContext {
                     }
                     drop(mode);
                     // Reopen as after a restart. The data fetched so far is still on disk.
-                    match open(&self.config, self.can_recover, &self.handle.status_cell)?.0 {
+                    match open(&self.config, self.startup, &self.handle.status_cell)?.0 {
                         OpenedLog::Log(log) => return Ok(Some(log)),
                         OpenedLog::Damaged(again) => damaged = again,
                     }
@@ -255,8 +162,8 @@ impl NodeContext {
             _ => None,
         };
         self.report_must_replace(refused_by, error);
-        let skip_connect = log.next_log_index() == 1;
-        let info = LogInfo { skip_connect, ..LogInfo::of(log, &self.config)? };
+        let mut info = self.log_info(log)?;
+        info.skip_connect = log.next_log_index() == 1;
         self.recovery_mode(&info, Standing::Replace)?.serve();
         Ok(())
     }
@@ -275,11 +182,7 @@ impl NodeContext {
     /// Connects to the peers for repairs only, without participating in Raft.
     fn recovery_mode(&mut self, info: &LogInfo, standing: Standing) -> Result<RecoveryMode, Error> {
         let listener = self.listener()?;
-        let counters = RollbackCounters::from_slot(
-            &info.counters,
-            self.counter_config(info.incarnation),
-            info.in_doubt,
-        )?;
+        let counters = info.counters(self.counter_config(info.incarnation))?;
         let may_participate = standing != Standing::Replace;
         let counters =
             Arc::new(if may_participate { counters } else { counters.without_rollback_check() });
@@ -287,7 +190,7 @@ impl NodeContext {
         let repair_service = Arc::new(RepairService::new(server, &self.handle));
         let parts = TransportParts {
             listener,
-            admission: info.recovery_admission(&self.config),
+            admission: info.recovery_admission(self.config.peers.keys().copied()),
             counters: &counters,
             repair_service: &repair_service,
             deliver: None,

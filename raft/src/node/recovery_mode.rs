@@ -10,19 +10,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-use hardlog::{Index, Log, SnapshotReceiver};
+use hardlog::{Index, Log};
 
-use super::{Handle, RepairService};
+use super::{Handle, RepairService, recovery_steps::SnapshotFetch};
 use crate::{
-    boot::{self, configuration_of},
     error::Error,
     identity,
     inbox::Input,
     message::NodeId,
     metrics,
-    repair::{
-        RepairClient, RepairData, RepairGoal, RepairRequest, RepairResponse, logging, store_chunk,
-    },
+    repair::{RepairClient, RepairData, RepairGoal, RepairRequest, RepairResponse, logging},
     rollback::RollbackCounters,
     tasks::Report,
     transport::Transport,
@@ -100,40 +97,21 @@ impl RecoveryMode {
     /// if the node shuts down first.
     pub(super) fn fetch_snapshot(&mut self, log: &mut Log) -> Result<bool, Error> {
         let (id, started) = (self.id(), Instant::now());
-        // The snapshot must cover at least the index just before the log's first entry.
-        let min_index = log.first_log_index().saturating_sub(1);
+        let mut fetch = SnapshotFetch::new(log);
         tracing::info!("{}", logging::faulty_snapshot(id));
-        self.publish_missing(0, min_index.max(1));
-        let mut open: Option<SnapshotReceiver> = None;
+        self.publish_missing(0, fetch.min_index.max(1));
         loop {
-            let (known, offset) =
-                open.as_ref().map(|open| (open.offer().id, open.accepted())).unzip();
-            let request =
-                RepairRequest::Snapshot { min_index, id: known, offset: offset.unwrap_or(0) };
-            let answer = self.request(request).inspect_err(|error| {
+            let answer = self.request(fetch.next_request()).inspect_err(|error| {
                 if let Error::Disowned { by } = error {
                     identity::mark_rejected(log, *by);
                 }
             });
             let Some((from, _, response)) = answer? else { return Ok(false) };
-            let RepairData::Snapshot(chunk) = response.data else {
-                open = None; // Peers may have a newer snapshot by now.
-                continue;
-            };
-            // Check this before storing anything: a snapshot without a configuration is unusable.
-            configuration_of(&chunk.offer.meta, chunk.offer.id.index)?;
-            let begin = |offer| log.snapshots().receive(offer);
-            let complete = store_chunk(&mut open, &chunk, begin).map_err(Error::Log)?;
-            let Some(complete) = complete else { continue };
-            // DURABILITY: the file is synced and renamed before the log records its mark.
-            let mark = complete.commit().map_err(Error::Log)?;
-            // Start-up falls back to an older snapshot than the marked one without a new mark.
-            if log.snapshot_mark().is_none_or(|marked| marked.id.index < mark.id.index) {
-                boot::adopt_snapshot(log, mark.id, Some(mark))?;
+            if fetch.on_response(log, response)? {
+                let sources = BTreeSet::from([from]);
+                tracing::info!("{}", logging::repaired(id, started.elapsed(), 0, &sources));
+                return Ok(true);
             }
-            let sources = BTreeSet::from([from]);
-            tracing::info!("{}", logging::repaired(id, started.elapsed(), 0, &sources));
-            return Ok(true);
         }
     }
 

@@ -12,7 +12,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::Handle;
+use super::{Handle, recovery_steps::peer_needs_new_snapshot};
 use crate::{
     config::Config,
     driver::admin::AdminRequest,
@@ -101,13 +101,7 @@ impl RepairService {
             // Poisoning is harmless: a panic can only lose the cached snapshot reader.
             let response =
                 self.server.lock().unwrap_or_else(PoisonError::into_inner).answer(&request);
-            // This node could not supply a snapshot that covers index `min_index`, because its own
-            // is missing, corrupt or too old. If the state machine has applied that index, take a
-            // new snapshot for the peer's next request.
-            if let (RepairRequest::Snapshot { min_index, id: None, .. }, RepairData::Nothing) =
-                (&request, &response.data)
-                && self.status_cell.applied() >= *min_index
-            {
+            if peer_needs_new_snapshot(&request, &response, self.status_cell.applied()) {
                 self.inbox.admin_request(AdminRequest::Snapshot);
             }
             if let RepairData::Entries { entries, .. } = &response.data {

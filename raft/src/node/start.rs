@@ -14,32 +14,27 @@ use std::{
     time::Duration,
 };
 
-use hardlog::{
-    Error as LogError, Index, Log, RecoveryReport,
-    fs::disk::DiskFs,
-    inspect::{self, VerifyOptions},
-    repair::Examined,
-};
+use hardlog::{Index, Log, RecoveryReport, fs::disk::DiskFs, repair::Examined};
 
 use super::{
     Contacts, Handle, Healing, Node, NodeBuilder, NodeConfig, Peers, RepairService, Runner,
-    recover::{LogInfo, OpenedLog},
-    relocation, watchdog,
+    recovery_steps::LogInfo,
+    relocation,
+    startup::{OpenedLog, Startup},
+    watchdog,
 };
 use crate::{
     applier::{self, Applier, SnapshotTrigger},
     boot::{self, Boot},
-    config::{Config, Policy},
+    config::Policy,
     core::{Core, Identity, Membership},
     driver::{Driver, DriverParts},
     error::Error,
-    identity,
     inbox::Inbox,
-    restriction,
     rollback::{CounterConfig, RollbackCounters},
     snapshot_transfer::SnapshotTransferWorker,
     state_machine::StateMachine,
-    status::{Standing, Status, StatusCell, VotingRestriction},
+    status::{Standing, Status, StatusCell},
     tasks::{Report, TransferTask},
     trace::What,
     transport::{Admission, Deliver, PeerContext, Settings, Transport},
@@ -56,29 +51,23 @@ pub(super) fn start<S: StateMachine>(builder: NodeBuilder, machine: S) -> Result
     if config.id == 0 || !config.peers.contains_key(&config.id) {
         return Err(Error::NotAPeer(config.id));
     }
-    // A node without configured peers may still have other members in its log.
-    let can_recover = repair.is_on() && (config.peers.len() > 1 || log_has_other_members(&config));
+    let mut startup = Startup::new(config.id, config.cluster, &config.raft);
+    if repair.is_on() {
+        startup = startup.with_repair(config.peers.len(), &DiskFs::new(&config.dir), &config.log);
+    }
     let handle = Handle::new(&config);
-    let (opened, report) = open(&config, can_recover, &handle.status_cell)?;
+    let (opened, report) = open(&config, startup, &handle.status_cell)?;
     let mut node = Node { handle: handle.clone(), report, raft: None, threads: Arc::default() };
     let threads = Arc::clone(&node.threads);
     let exit = Exit(handle.clone());
     let (apply_thread, tasks) = channel::<Task>();
-    let mut context = NodeContext {
-        config,
-        contacts,
-        repair,
-        policy,
-        can_recover,
-        handle,
-        threads,
-        apply_thread,
-    };
+    let mut context =
+        NodeContext { config, contacts, repair, policy, startup, handle, threads, apply_thread };
     context.spawn("apply", move || tasks.into_iter().for_each(|task| task()))?;
     let (opened, machine) = match opened {
         OpenedLog::Log(log) => match context.boot(log, machine)? {
             Booted { log, machine, boot: Err(error) }
-                if context.standing_after_error(&error).is_some() =>
+                if startup.standing_after_error(&error).is_some() =>
             {
                 (OpenedLog::Log(log), machine)
             }
@@ -128,9 +117,7 @@ pub(super) struct NodeContext {
     pub(super) contacts: Contacts,
     pub(super) repair: Healing,
     policy: Policy,
-    /// Whether damage found at start-up leads to recovery mode. That needs repair from peers, and
-    /// a peer.
-    pub(super) can_recover: bool,
+    pub(super) startup: Startup,
     pub(super) handle: Handle,
     /// The worker threads, which are joined at shutdown.
     threads: Arc<Mutex<Vec<JoinHandle<()>>>>,
@@ -148,16 +135,12 @@ impl NodeContext {
         mut log: Log,
         mut machine: S,
     ) -> Result<Booted<S>, Error> {
-        let NodeConfig { id, cluster, .. } = self.config;
+        let startup = self.startup;
         let first = first_membership(&self.config, &self.contacts);
         let dir = self.config.dir.clone();
         let (sender, booted) = channel();
         self.on_apply_thread(move || {
-            let boot = identity::check(|slot| log.meta(slot), id, cluster).and_then(|_| {
-                let boot = Boot::load(&mut machine, &mut log, id, &first)?;
-                boot.check_faulty_entries(&log, id, &dir)?;
-                Ok(boot)
-            });
+            let boot = startup.boot(&mut machine, &mut log, &first, &dir);
             let _receiver_waits = sender.send(Booted { log, machine, boot });
         })?;
         booted.recv().map_err(|_| Error::Panicked("apply"))
@@ -206,8 +189,8 @@ impl NodeContext {
         let _first = self.handle.log.set(log.reader());
         let listener = self.listener()?;
         let relocated = relocation::detect(&self.config, &mut log)?;
-        let info = LogInfo::of(&log, &self.config)?;
-        let counters = Arc::new(RollbackCounters::of(&log, self.counter_config(info.incarnation))?);
+        let info = self.log_info(&log)?;
+        let counters = Arc::new(info.counters(self.counter_config(info.incarnation))?);
         let repair_service =
             Arc::new(RepairService::new(info.repair_server(&self.config.raft), &self.handle));
         let messages = Arc::clone(&inbox);
@@ -372,77 +355,21 @@ impl NodeContext {
     }
 }
 
-/// Whether the log has members besides this node.
-fn log_has_other_members(config: &NodeConfig) -> bool {
-    let quick = VerifyOptions::new().quick(true);
-    // The subsequent open reports any problem with the directory or the keys.
-    let (fs, keys) = (DiskFs::new(&config.dir), config.log.master_keys());
-    let Ok(report) = inspect::verify_with_keys(&fs, quick, keys, &mut |_| {}) else {
-        return false;
-    };
-    let slots = &report.summary.meta;
-    let slot = |id| slots.iter().find(|(key, ..)| *key == id).map(|(.., value)| value.clone());
-    let members = boot::members(slot).unwrap_or_default();
-    members.members().keys().any(|member| *member != config.id)
-}
-
 pub(super) fn open(
     config: &NodeConfig,
-    can_recover: bool,
+    startup: Startup,
     status_cell: &StatusCell,
 ) -> Result<(OpenedLog, RecoveryReport), Error> {
     let options = config.log.clone();
-    let examined = match can_recover {
+    let examined = match startup.can_recover {
         true => Log::examine(&config.dir, options),
         false => Log::open(&config.dir, options)
             .map(|(log, report)| Examined::Open(log, Box::new(report))),
     };
-    match examined.map_err(Error::Log)? {
-        Examined::Open(mut log, report) => {
-            config.tracer.note(config.id, || What::recovered(&report));
-            status_cell.opened(&report);
-            if can_recover {
-                prepare_unless_rejected(config, &mut log)?
-            } else {
-                prepare(config, &mut log)?
-            }
-            Ok((OpenedLog::Log(log), *report))
-        }
-        Examined::Patient(damaged) => Ok((OpenedLog::Damaged(damaged), RecoveryReport::default())),
-        _ => Err(Error::NotMended("unsupported kind of corruption".to_owned())),
-    }
-}
-
-/// As [`prepare`], but ignores a recorded rejection by a peer, which [`NodeContext::boot`] reports
-/// later.
-pub(super) fn prepare_unless_rejected(config: &NodeConfig, log: &mut Log) -> Result<(), Error> {
-    match prepare(config, log) {
-        Err(Error::Disowned { .. }) => Ok(()),
-        ready => ready,
-    }
-}
-
-/// Checks the log's batch limit and owner, and syncs the recovered state.
-fn prepare(config: &NodeConfig, log: &mut Log) -> Result<(), Error> {
-    check_batch_limit(&config.raft, log.batch_max())?;
-    match sync_recovered(log) {
-        Err(Error::Log(error @ LogError::Full { .. })) => {
-            tracing::warn!(%error, "the disk is full: waiting for space to participate in Raft");
-        }
-        other => other?,
-    }
-    identity::establish(log, config.id, config.cluster)?;
-    if config.raft.abstain {
-        restriction::record(log, VotingRestriction::Abstain)?;
-    }
-    Ok(())
-}
-
-/// Checks that the node's largest possible write fits in one batch. A larger one would fail on
-/// every retry.
-fn check_batch_limit(raft: &Config, batch_max: u64) -> Result<(), Error> {
-    let needed = raft.batch_needed();
-    if needed > batch_max { Err(Error::BatchTooSmall { needed, batch_max }) } else { Ok(()) }
+    startup.accept(examined.map_err(Error::Log)?, |report| {
+        config.tracer.note(config.id, || What::recovered(report));
+        status_cell.opened(report);
+    })
 }
 
 /// The initial membership, which is used only for a new log.
@@ -451,17 +378,6 @@ fn first_membership(config: &NodeConfig, contacts: &Contacts) -> Membership {
         return Membership::default();
     }
     Membership::of(config.peers.keys().map(|id| (*id, contacts.member(config, *id))))
-}
-
-/// Syncs the recovered state if necessary. It is already durable unless the open had no space for a
-/// new segment, in which case some of it may be only in the page cache. If the disk is still full,
-/// the driver defers all replies that depend on that state.
-pub(crate) fn sync_recovered(log: &Log) -> Result<(), Error> {
-    if log.durable() < log.written() {
-        // DURABILITY: the recovered state must be durable before any reply depends on it.
-        log.sync().map_err(Error::Log)?;
-    }
-    Ok(())
 }
 
 fn first_status(status_cell: &StatusCell, log: &Log, core: &Core<View>, applied: Index) {

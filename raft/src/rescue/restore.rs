@@ -111,7 +111,14 @@ impl Restore {
         index: Option<Index>,
         keys: &[MasterKey],
     ) -> Result<Self, RestoreError> {
-        let source: Arc<dyn Fs> = Arc::new(DiskFs::new(backup.as_ref()));
+        Self::plan_on(Arc::new(DiskFs::new(backup.as_ref())), index, keys)
+    }
+
+    pub(crate) fn plan_on(
+        source: Arc<dyn Fs>,
+        index: Option<Index>,
+        keys: &[MasterKey],
+    ) -> Result<Self, RestoreError> {
         let entries = Window::with_keys(&*source, None, keys)?;
         let (report, summary) = (entries.report(), &entries.report().summary);
         // Corruption may hide the end of the log, but it cannot have changed a committed prefix.

@@ -5,8 +5,8 @@
 //! instead retries the command with the same serial number. The command must be applied only once,
 //! and all replies to it must be equal (rule 13).
 //!
-//! This module checks that a read sees every write that completed before it began (rule 12). The
-//! complete [`History`] is the input for a linearizability checker.
+//! This module checks that a read sees every entry that was committed before it began (rule 12).
+//! The complete [`History`] is the input for a linearizability checker.
 
 use std::{
     collections::BTreeMap,
@@ -24,7 +24,8 @@ use super::{
     cluster::SimCluster,
     lock,
     network::{between, chance},
-    register_machine::{self, Registers},
+    play::RegistersByNode,
+    register_machine,
     watch::{Violation, violation},
 };
 use crate::{
@@ -36,6 +37,8 @@ use crate::{
 
 /// The maximum number of retries of a command.
 const RETRIES_MAX: u32 = 6;
+/// The maximum number of fillers that a client proposes at once.
+const FILLERS_MAX: usize = 12;
 
 /// An operation on a register.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,7 +75,7 @@ pub struct Operation {
 /// All client operations, in the order in which they completed or were abandoned.
 pub type History = Vec<Operation>;
 
-/// A reply: the index of a write, or the node's last command index and the value for a read.
+/// A reply: the index of a write, or the node's applied index and the value for a read.
 #[derive(Clone, Copy, Debug)]
 enum Reply {
     Written(Index),
@@ -114,7 +117,7 @@ struct Waiting {
     retries: u32,
     key: u8,
     task: Task,
-    /// The highest index of any write that completed before the call.
+    /// The highest index that was committed or acknowledged before the call.
     min_index: Index,
 }
 
@@ -151,6 +154,9 @@ pub struct Workload {
     pub reads: u64,
     /// The maximum padding of a command, in bytes.
     pub padding: u64,
+    /// The probability, in thousandths, that an operation is preceded by *fillers*: commands whose
+    /// sizes range from empty to the limit, and whose replies are ignored.
+    pub fillers: u64,
     /// The time after which a client retries or gives up.
     pub patience: Micros,
     /// Whether commands go through sessions.
@@ -210,11 +216,7 @@ impl Clients {
     }
 
     /// Lets each client that is due poll for its reply or start an operation.
-    pub(super) fn act(
-        &mut self,
-        cluster: &mut SimCluster,
-        node_registers: &BTreeMap<NodeId, Arc<Mutex<Registers>>>,
-    ) {
+    pub(super) fn act(&mut self, cluster: &mut SimCluster, node_registers: &RegistersByNode) {
         let now = cluster.now();
         if let Some(violation) = lock(&self.answers).violation.take() {
             cluster.record_check(Err(violation));
@@ -241,12 +243,7 @@ impl Clients {
         }
     }
 
-    fn begin(
-        &mut self,
-        at: usize,
-        cluster: &mut SimCluster,
-        node_registers: &BTreeMap<NodeId, Arc<Mutex<Registers>>>,
-    ) {
+    fn begin(&mut self, at: usize, cluster: &mut SimCluster, node_registers: &RegistersByNode) {
         let called = cluster.now();
         self.numbers += 1;
         let number = self.numbers;
@@ -254,9 +251,12 @@ impl Clients {
         let reads = cluster.rng.next_u64() % 100 < self.workload.reads;
         let padding = cluster.rng.next_u64() % (self.workload.padding + 1);
         let client = &mut self.clients[at];
-        if cluster.process(client.node).is_none() {
+        if cluster.process_for_client(client.node).is_none() {
             client.node = other(cluster);
             return;
+        }
+        if chance(&mut cluster.rng, self.workload.fillers) {
+            propose_fillers(cluster, client.node, self.workload.sessions);
         }
         let task = match (reads, self.workload.sessions && client.session.is_none()) {
             (true, _) => Task::Read,
@@ -272,7 +272,10 @@ impl Clients {
             serial: number,
             op: op(key, task),
         });
-        let min_index = self.acked.last_key_value().map_or(0, |(index, _)| *index);
+        let acked = self.acked.last_key_value().map_or(0, |(index, _)| *index);
+        // Without identity checks, other rules report the loss of a committed entry.
+        let committed = cluster.setting.identity_checks.then(|| cluster.checks.committed());
+        let min_index = acked.max(committed.unwrap_or(0));
         // Occasionally duplicate the request, as a network or proxy might.
         let is_write = matches!(task, Task::Write { .. });
         let duplicated = self.workload.sessions && is_write && chance(&mut cluster.rng, 50);
@@ -290,13 +293,13 @@ impl Clients {
         at: usize,
         waiting: Waiting,
         cluster: &mut SimCluster,
-        node_registers: &BTreeMap<NodeId, Arc<Mutex<Registers>>>,
+        node_registers: &RegistersByNode,
     ) {
         let (node, key) = (self.clients[at].node, waiting.key);
         let (tracer, client) = (cluster.setting.tracer.clone(), self.clients[at].name);
         let answer = reply_callback(&self.answers, cluster.clock(), tracer, client, waiting);
         let command = self.command(at, waiting);
-        let Some(process) = cluster.process(node) else { return };
+        let Some(process) = cluster.process_for_client(node) else { return };
         if let Some(command) = command {
             let sessions = self.workload.sessions;
             process.propose(&command, move |result| {
@@ -306,11 +309,11 @@ impl Clients {
                     Err(error) => Reply::Refused(error),
                 });
             });
-        } else if let Some(registers) = node_registers.get(&node) {
-            let registers = Arc::clone(registers);
+        } else {
+            let Some(registers) = lock(node_registers).get(&node).cloned() else { return };
+            let status_cell = process.status_cell();
             let find = move || {
-                let registers = lock(&registers);
-                Reply::Found(registers.last, registers.values.get(&key).copied())
+                Reply::Found(status_cell.applied(), lock(&registers).values.get(&key).copied())
             };
             if self.workload.local_reads && process.is_leader() {
                 return answer(find());
@@ -346,7 +349,7 @@ impl Clients {
         at: usize,
         waiting: Waiting,
         cluster: &mut SimCluster,
-        node_registers: &BTreeMap<NodeId, Arc<Mutex<Registers>>>,
+        node_registers: &RegistersByNode,
     ) {
         let reply = lock(&self.answers).replies.remove(&waiting.number);
         let Some((returned, reply)) = reply else {
@@ -374,7 +377,7 @@ impl Clients {
                 self.record(at, called, Some(returned), Op::Read { key, found });
                 if last < waiting.min_index && !self.workload.local_reads {
                     let what = format!(
-                        "stale read at time {called}: it saw index {last}, but {} had completed",
+                        "stale read at time {called}: it saw index {last}, but {} was committed",
                         waiting.min_index
                     );
                     cluster.record_check(violation(12, what));
@@ -412,7 +415,7 @@ impl Clients {
         at: usize,
         waiting: Waiting,
         cluster: &mut SimCluster,
-        node_registers: &BTreeMap<NodeId, Arc<Mutex<Registers>>>,
+        node_registers: &RegistersByNode,
     ) {
         let can_retry = self.workload.sessions && matches!(waiting.task, Task::Write { .. });
         if !can_retry || waiting.retries >= RETRIES_MAX {
@@ -438,6 +441,20 @@ impl Clients {
     fn record(&mut self, at: usize, called: Micros, returned: Option<Micros>, op: Op) {
         let client = self.clients[at].name;
         self.history.push(Operation { client, called, returned, op });
+    }
+}
+
+/// Proposes a burst of tiny commands, or one of the largest size.
+fn propose_fillers(cluster: &mut SimCluster, node: NodeId, sessions: bool) {
+    let wrap = |data| if sessions { Request::Plain(data).encode() } else { data };
+    let limit = usize::try_from(cluster.setting.config.command_bytes_max).unwrap_or(0);
+    let largest = limit - wrap(Bytes::new()).len();
+    let len = [0, 0, 1, largest][cluster.rng.below(4)];
+    let count = if len == largest { 1 } else { 1 + cluster.rng.below(FILLERS_MAX) };
+    let command = wrap(register_machine::filler(len));
+    let Some(process) = cluster.process_for_client(node) else { return };
+    for _ in 0..count {
+        process.propose(&command, |_| {});
     }
 }
 

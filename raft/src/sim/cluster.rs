@@ -16,11 +16,16 @@ mod corruption;
 mod events;
 mod handshake;
 mod host;
+mod limits;
 mod log_repair;
 mod loss;
 mod nodes;
+mod offline;
 mod peer_states;
+mod recovery_mode;
 mod repair;
+mod stalls;
+mod start;
 #[cfg(test)]
 mod tests;
 mod torn_tail;
@@ -39,8 +44,11 @@ use hardlog::{
     fs::sim::{Model, Rng},
 };
 
-use self::events::{Event, Scheduled, Sent};
 pub(super) use self::host::Host;
+use self::{
+    events::{Event, Scheduled, Sent},
+    limits::Resends,
+};
 use super::{
     Micros,
     network::{Network, NetworkConditions, Traffic, between, chance, is_reply},
@@ -53,6 +61,7 @@ use crate::{
     codec::{Bincode, Codec},
     config::{Config, Policy},
     core::Membership,
+    error::Error,
     message::{Body, Message, NodeId},
     rollback::CounterConfig,
     state_machine::StateMachine,
@@ -74,6 +83,9 @@ pub struct Setting {
     pub snapshot_every_bytes: u64,
     /// The number of entries to retain although a snapshot covers them.
     pub keep_behind: u64,
+    /// The number of snapshots that the log's background worker keeps. With `None` there is no such
+    /// worker, and old snapshots stay until the log starts a new segment.
+    pub snapshots_kept: Option<usize>,
     /// The minimum and maximum tick length, in thousandths of the nominal length.
     pub rates: (u64, u64),
     /// Whether nodes reject peers whose disk was wiped or rolled back.
@@ -124,7 +136,7 @@ pub enum PatientBug {
     AnyStretch,
     /// A conflicting entry after the gap truncates the log even if it is not committed.
     UncommittedCut,
-    /// The membership is read from slots that may predate the gap.
+    /// After the repair, the membership is read from slots that may predate the gap.
     SlotsBelieved,
 }
 
@@ -138,6 +150,7 @@ impl Setting {
             options: Options::new().background(false).segment_size(256 << 10).snapshot_chunk(4096),
             snapshot_every_bytes: 1 << 30,
             keep_behind: 0,
+            snapshots_kept: None,
             rates: (1000, 1000),
             identity_checks: true,
             old_nodes: 0,
@@ -199,6 +212,11 @@ pub(super) struct SimCluster {
     pub(super) absent_ids: u64,
     /// The first rule violation. Once it is set, no further events run.
     pub(super) violation: Option<Violation>,
+    /// Whether an operator has started a second history, by a rescue, a restore or new founders.
+    /// The rules that compare nodes with each other then no longer apply.
+    pub(super) is_forked: bool,
+    /// Each leader's latest request with entries to each follower.
+    resends: BTreeMap<(NodeId, NodeId), Resends>,
     state_machine_factory: StateMachineFactory,
     queue: BinaryHeap<Reverse<Scheduled>>,
     scheduled_count: u64,
@@ -228,6 +246,8 @@ impl SimCluster {
             sent: 0,
             absent_ids: 0,
             violation: None,
+            is_forked: false,
+            resends: BTreeMap::new(),
             state_machine_factory,
             queue: BinaryHeap::new(),
             scheduled_count: 0,
@@ -281,6 +301,11 @@ impl SimCluster {
         self.queue.push(Reverse(Scheduled { at, number: self.scheduled_count, event }));
     }
 
+    /// Returns whether the rules that compare nodes apply to this one.
+    fn is_checked(&self, id: NodeId) -> bool {
+        !self.is_forked && self.hosts.get(&id).is_some_and(|host| !host.lost_state)
+    }
+
     /// Records the rule violation if `check` failed.
     pub(super) fn record_check(&mut self, check: Check) {
         if let Err(violation) = check {
@@ -300,7 +325,9 @@ impl SimCluster {
             let generation = sender.generation;
             // A wiped or rolled-back node is checked only through the messages that peers accept.
             let lost_state = sender.lost_state;
-            if !lost_state {
+            let check = self.check_limits(&message);
+            self.record_check(check);
+            if self.is_checked(message.from) {
                 let check = self.checks.check_outgoing(&message);
                 self.record_check(check);
                 let check = self.acknowledges(&message);
@@ -320,8 +347,10 @@ impl SimCluster {
             if arrivals.iter().all(Option::is_none) {
                 self.lost(sent.number, &message, "dropped");
             }
-            for at in arrivals.into_iter().flatten() {
-                self.schedule(at, Event::Deliver(Box::new(message.clone()), sent));
+            let [first, second] = arrivals;
+            let duplicate = second.map(|at| (at, message.clone()));
+            for (at, message) in first.map(|at| (at, message)).into_iter().chain(duplicate) {
+                self.schedule(at, Event::Deliver(Box::new(message), sent));
             }
         }
     }
@@ -357,7 +386,7 @@ impl SimCluster {
         self.check_commit_durable(id);
         // Record the new configuration now. A fault injected before the node's next round must
         // leave a majority of the new members intact too.
-        let host = self.hosts.get(&id).filter(|host| !host.lost_state);
+        let host = self.hosts.get(&id).filter(|_| self.is_checked(id));
         if let Some(process) = host.and_then(|host| host.process.as_ref()) {
             let check = self.checks.memberships.observe(id, process.core());
             self.record_check(check);
@@ -369,16 +398,14 @@ impl SimCluster {
     // ---- steps that follow every event of a process
 
     fn after(&mut self, id: NodeId) {
+        let is_checked = self.is_checked(id);
         let Some(host) = self.hosts.get_mut(&id) else { return };
         let Some(process) = &host.process else { return };
         if host.cut_at.is_some_and(|at| process.ops() >= at) {
             self.stop_process(id, End::PowerCut);
             return;
         }
-        let check = match host.lost_state {
-            false => self.checks.observe(id, process),
-            true => Ok(()),
-        };
+        let check = if is_checked { self.checks.observe(id, process) } else { Ok(()) };
         let tail_lost = host.tail_lost;
         let core = process.core();
         let digest_input = [
@@ -392,6 +419,7 @@ impl SimCluster {
             core.role() as u64,
         ];
         let failed = process.failed().map(ToString::to_string);
+        let has_other_founders = matches!(process.failed(), Some(Error::OtherFounders { .. }));
         self.trace.note(self.now, &digest_input, || {
             let [_, term, commit, last, last_term, applied, ops, _] = digest_input;
             let role = core.role();
@@ -402,9 +430,13 @@ impl SimCluster {
         });
         self.record_check(check);
         if let Some(why) = failed {
-            self.stopped(id, &why);
-            return;
+            // A founder that was removed before it received an entry stops in this way too.
+            if has_other_founders && (self.is_forked || self.checks.memberships.was_removed(id)) {
+                return self.retire(id, &why);
+            }
+            return self.stopped(id, &why);
         }
+        self.update_admission(id);
         if tail_lost {
             self.note_tail_caught_up(id);
         }
@@ -454,7 +486,7 @@ impl SimCluster {
 
     /// Checks rule 6. Call it after each input, before the next can change the configuration.
     fn check_commit_durable(&mut self, id: NodeId) {
-        let Some(host) = self.hosts.get(&id).filter(|host| !host.lost_state) else { return };
+        let Some(host) = self.hosts.get(&id).filter(|_| self.is_checked(id)) else { return };
         let Some(process) = &host.process else { return };
         let check = self.checks.check_commit_durable(id, process.core());
         self.record_check(check);
@@ -464,6 +496,17 @@ impl SimCluster {
     pub(super) fn process(&mut self, id: NodeId) -> Option<&mut super::process::NodeProcess> {
         let checks = self.setting.identity_checks;
         let counts = |host: &&mut Host| !(host.paused || host.lost_state && checks);
+        self.hosts.get_mut(&id).filter(counts)?.process.as_mut()
+    }
+
+    /// Like [`Self::process`], but includes a process whose Raft thread is stalled. That accepts
+    /// proposals and reads, and handles them later.
+    pub(super) fn process_for_client(
+        &mut self,
+        id: NodeId,
+    ) -> Option<&mut super::process::NodeProcess> {
+        let checks = self.setting.identity_checks;
+        let counts = |host: &&mut Host| !(host.is_frozen() || host.lost_state && checks);
         self.hosts.get_mut(&id).filter(counts)?.process.as_mut()
     }
 

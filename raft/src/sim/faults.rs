@@ -46,6 +46,13 @@ impl SimCluster {
                 let length = between(&mut self.rng, 20_000, 2_000_000);
                 self.pause(id, length);
             }
+            Kind::Stall => self.stall_any_thread(id),
+            Kind::Absence => {
+                let length = between(&mut self.rng, 2_000_000, 6_000_000);
+                self.stop_for(id, End::Kill, length);
+            }
+            Kind::Offline => self.edit_offline(id),
+            Kind::SnapshotRot => self.corrupt_snapshots(id),
             Kind::Slow => self.slow(id),
             Kind::Fail => self.fail_a_call(id),
             Kind::Full => self.fill(id),

@@ -39,7 +39,8 @@ impl MembershipTracker {
     }
 
     /// Checks rule 11: a leader has at most one uncommitted configuration, the majorities of
-    /// consecutive configurations overlap, committed ones never change, and no removed node leads.
+    /// consecutive configurations overlap, committed ones never change, no removed node leads, and
+    /// no other node reports that it was removed.
     pub(super) fn observe(&mut self, id: NodeId, core: &Core<View>) -> Check {
         let all = core.configurations();
         if core.role() == RoleName::Leader {
@@ -59,9 +60,22 @@ impl MembershipTracker {
         self.commit = self.commit.max(core.commit());
         let index = |configuration: &Configuration| configuration.index;
         let seen = (all.first().map(index), all.last().map(index), core.last_id());
-        if self.seen.insert(id, seen) == Some(seen) {
-            return Ok(());
+        if self.seen.insert(id, seen) != Some(seen) {
+            self.record(id, all)?;
         }
+        if core.is_removed() && !self.was_removed(id) {
+            return violation(11, format!("node {id} wrongly reports its removal: {all:?}"));
+        }
+        Ok(())
+    }
+
+    /// Returns whether the node is missing from a committed configuration that follows one with it.
+    pub(super) fn was_removed(&self, id: NodeId) -> bool {
+        let mut since_added = self.committed.values().skip_while(|known| !known.contains(id));
+        since_added.any(|later| !later.contains(id))
+    }
+
+    fn record(&mut self, id: NodeId, all: &[Configuration]) -> Check {
         self.configurations.insert(id, all.to_vec());
         let apart = all.windows(2).find(|pair| !overlap(&pair[0].membership, &pair[1].membership));
         if let Some(pair) = apart {

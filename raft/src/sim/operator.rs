@@ -37,7 +37,7 @@ pub(super) enum Churn {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Intent {
-    /// Add a new node, or one that was removed earlier.
+    /// Add a new node, or one whose addition failed.
     Grow,
     /// Add a node that is never started.
     AddAbsentNode,
@@ -201,10 +201,11 @@ fn pick(
     })
 }
 
-/// Returns a node to add: a reliable non-member, or else a newly started node.
+/// Returns a node to add: a reliable one that has never been a member, or else a newly started
+/// node. The id of a removed node is not used again, because peers refuse it.
 fn new_node(membership: &Membership, cluster: &mut SimCluster) -> Option<NodeId> {
-    let back =
-        cluster.ids().into_iter().find(|id| !membership.contains(*id) && cluster.is_reliable(*id));
+    let is_new = |id| !membership.contains(id) && !cluster.checks.memberships.was_removed(id);
+    let back = cluster.ids().into_iter().find(|id| is_new(*id) && cluster.is_reliable(*id));
     match back {
         Some(id) => Some(id),
         None if cluster.can_add_node() => Some(cluster.add_node()),

@@ -3,6 +3,7 @@
 //! single one would expose.
 
 mod incidents;
+mod whole_node;
 
 use std::time::Duration;
 
@@ -85,6 +86,14 @@ pub enum Kind {
     Transfer,
     /// A power cut destroys synced entries, and leaves only `maybe_lost` as evidence.
     TornTail,
+    /// One thread of a process stalls, for a few ticks or for seconds, while the others continue.
+    Stall,
+    /// A node stays down for so long that it may miss several membership changes.
+    Absence,
+    /// The operator truncates a log or accepts a loss in it, and starts the node with `abstain`.
+    Offline,
+    /// All snapshots of a node are corrupted.
+    SnapshotRot,
 }
 
 impl Kind {
@@ -205,9 +214,6 @@ impl Plan {
         // Use a separate generator, so that these draws do not change the rest of a seed's plan.
         let mut own = Rng::new(rng.clone().next_u64() ^ ROT);
         let heals = bug.is_some_and(Bug::needs_repair) || chance(&mut own, 700);
-        if matches!(bug, Some(Bug::Numbers(_))) {
-            kinds.extend([Kind::RollBack; 8]);
-        }
         let fast = chance(rng, 500);
         let plan = Self {
             setting: Setting { heals, ..setting(rng, bug) },
@@ -220,12 +226,7 @@ impl Plan {
             core_only: chance(rng, 300),
             incident: None,
         };
-        let plan_kind = match (rng.below(100), bug) {
-            // This bug appears in only one scenario, and rarely, so all its seeds use that one.
-            (_, Some(Bug::Core(Mutation::ChangeBeforeOwnCommit))) => 10,
-            (drawn, _) => drawn,
-        };
-        let plan = match plan_kind {
+        let plan = match rng.below(100) {
             0..10 => plan.figure_8(rng),
             10..20 => plan.two_changes(rng),
             20..35 => plan.frequent_membership_changes(),
@@ -233,7 +234,9 @@ impl Plan {
             _ => plan,
         };
         let mut plan = plan;
-        if heals && (bug.is_some_and(Bug::needs_lost_tail) || chance(&mut own, 50)) {
+        if let Some(Bug::Numbers(bug)) = bug {
+            plan = plan.rollbacks(bug);
+        } else if heals && (bug.is_some_and(Bug::needs_lost_tail) || chance(&mut own, 50)) {
             plan = plan.losses(&mut own);
         } else if matches!(bug, Some(Bug::Patient(_)))
             || heals && bug.is_none() && chance(&mut own, 50)
@@ -283,6 +286,26 @@ impl Plan {
         self.kinds.extend([Kind::Partition, Kind::Link, Kind::Link, Kind::Heal, Kind::Kill]);
         self.gap = (20_000, 400_000);
         self.length = 12_000_000;
+        self
+    }
+
+    /// Targets the rollback counters: power cuts while one is being raised, or rolled-back nodes
+    /// that restart while they reach only some peers.
+    fn rollbacks(mut self, bug: NumbersBug) -> Self {
+        self.setting.size = 3;
+        self.setting.old_nodes = 0;
+        self.setting.restart_after = (10_000, 100_000);
+        if bug == NumbersBug::ToldEarly {
+            self.setting.numbers_every = 1;
+            self.setting.sync_time = (10_000, 30_000);
+            self.kinds = vec![Kind::Power];
+        } else {
+            self.setting.numbers_every = 500;
+            self.kinds = vec![Kind::RollBack; 6];
+            self.kinds.extend([Kind::Kill, Kind::Kill, Kind::Leader, Kind::Transfer, Kind::Heal]);
+        }
+        self.gap = (50_000, 400_000);
+        self.length = 10_000_000;
         self
     }
 
@@ -379,7 +402,9 @@ impl Plan {
         self.setting.size = 3;
         (self.setting.sync_time, self.setting.lag) = ((100, 1_000), 0);
         self.habits.pause = (1_000, 8_000);
-        self.kinds = vec![Kind::Leader, Kind::Partition, Kind::Link, Kind::Heal, Kind::Heal];
+        self.setting.config.leader_no_op = true;
+        // Without transfers, the node with the fastest clock would win most elections.
+        self.kinds = vec![Kind::Transfer, Kind::Partition, Kind::Heal];
         self.gap = (100_000, 600_000);
         self.length = 10_000_000;
     }
@@ -413,6 +438,7 @@ fn setting(rng: &mut Rng, bug: Option<Bug>) -> Setting {
         options,
         snapshot_every_bytes: [300, 2000, 20_000, 1 << 30][rng.below(4)],
         keep_behind: [0, 1, 5, 50][rng.below(4)],
+        snapshots_kept: None,
         rates: if chance(rng, 500) { (1000, 1000) } else { (800, 1250) },
         identity_checks: true,
         old_nodes: [0, 0, 300][rng.below(3)],
@@ -479,6 +505,7 @@ fn draw_workload(rng: &mut Rng) -> Workload {
         pause: [(1_000, 20_000), (5_000, 80_000)][rng.below(2)],
         reads: [0, 30, 60][rng.below(3)],
         padding: [0, 50, 600][rng.below(3)],
+        fillers: 0,
         patience: 1_500_000,
         sessions: false,
         plain_retries: false,

@@ -1,13 +1,17 @@
 //! Executes one run. It draws a plan, runs clients against the cluster while injecting faults, then
 //! stops the faults and checks that the cluster converges.
 
+mod convergence;
+mod elections;
+mod forks;
 mod incidents;
+mod stalls;
 #[cfg(test)]
 mod tests;
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, atomic::Ordering},
+    sync::{Arc, Mutex},
 };
 
 use hardlog::fs::{
@@ -20,21 +24,17 @@ use super::{
     client::{Clients, History},
     cluster::SimCluster,
     lock,
-    network::{NetworkConditions, between},
+    network::between,
     operator::Operator,
     plan::{Bug, Kind, Plan},
-    register_machine::{self, AppliedHistory, LAST_VALUE, RegisterMachine, Registers},
-    watch::{Violation, violation},
+    register_machine::{AppliedHistory, RegisterMachine, Registers},
+    watch::Violation,
 };
 use crate::{
-    core::RoleName,
     message::NodeId,
-    sessions::{Request, Sessions},
+    sessions::Sessions,
     trace::{Header, Recording, Tracer},
 };
-
-/// The time within which the cluster must converge after faults have stopped.
-const CONVERGENCE_LIMIT: Micros = 60_000_000;
 
 /// The options of a run.
 #[derive(Clone, Debug, Default)]
@@ -174,7 +174,7 @@ impl Tally {
     }
 }
 
-type RegistersByNode = Arc<Mutex<BTreeMap<NodeId, Arc<Mutex<Registers>>>>>;
+pub(super) type RegistersByNode = Arc<Mutex<BTreeMap<NodeId, Arc<Mutex<Registers>>>>>;
 
 struct Run {
     cluster: SimCluster,
@@ -202,7 +202,11 @@ pub(super) fn run_into(
     let mut rng = Rng::new(seed);
     let mut plan = Plan::draw(&mut rng, options.bug);
     if options.wrong.is_none() {
-        plan.add_incidents(&mut Rng::new(!seed), options.bug);
+        let mut rng = Rng::new(!seed);
+        plan.add_incidents(&mut rng, options.bug);
+        if options.bug.is_none() && plan.incident.is_none() {
+            plan.add_whole_node_faults(&mut rng);
+        }
     }
     if options.events {
         let nodes = (1..=plan.setting.size).collect();
@@ -225,7 +229,7 @@ pub(super) fn run_into(
     if options.disks {
         play.disks = files(&play.cluster);
     }
-    if play.cluster.violation.is_none() {
+    if play.cluster.violation.is_none() && !play.cluster.is_forked {
         play.converge();
     }
     let outcome = play.outcome(seed);
@@ -282,8 +286,7 @@ impl Run {
                 next_fault = next + self.gap();
             }
             self.operator.act(&mut self.cluster);
-            let node_registers = lock(&self.node_registers).clone();
-            self.clients.act(&mut self.cluster, &node_registers);
+            self.clients.act(&mut self.cluster, &self.node_registers);
         }
     }
 
@@ -295,206 +298,6 @@ impl Run {
     fn compare(&mut self) {
         if let Some(violation) = lock(&self.applied_history).violation.take() {
             self.cluster.record_check(Err(violation));
-        }
-    }
-
-    /// Stops the faults. The remaining nodes must then converge, and serve a write and a read.
-    fn converge(&mut self) {
-        if self.plan.core_only {
-            self.keep_a_majority();
-        }
-        self.cluster.end_of_faults(NetworkConditions::reliable());
-        let end = self.cluster.now() + CONVERGENCE_LIMIT;
-        let done = Arc::<std::sync::atomic::AtomicU64>::default();
-        let mut asked = Micros::MAX;
-        while self.cluster.violation.is_none() {
-            let next = self.cluster.now() + 100_000;
-            self.cluster.run_until(next);
-            self.compare();
-            self.cluster.clear_repaired_entries();
-            self.handle_absent_nodes();
-            self.cluster.retire_rejected();
-            let settled =
-                self.plan.core_only || self.operator.replace_lost_members(&mut self.cluster);
-            if settled && done.load(Ordering::Relaxed) >= 2 && self.agreed() {
-                break;
-            }
-            if next > end {
-                let seen = self.describe();
-                self.cluster.record_check(violation(19, seen));
-            }
-            // Retry periodically, because the leader may have changed.
-            if asked == Micros::MAX || next - asked > 3_000_000 {
-                asked = next;
-                self.submit_probe(&done);
-            }
-        }
-        self.clients.finish();
-        self.check_acked_writes();
-        self.check_logs_intact();
-    }
-
-    /// Turns off removed nodes, and ends an unlimited grace period if a node may never report.
-    /// After torn tails the cluster must recover without that, because it would void the guarantee.
-    fn handle_absent_nodes(&mut self) {
-        let tears = self.plan.kinds.contains(&Kind::TornTail);
-        let flagged = |host: &super::cluster::Host| {
-            host.process.as_ref().map_or(!host.retired, |node| node.core().maybe_lost().is_some())
-        };
-        let members = self.cluster.checks.memberships.members_in_force();
-        if !tears || !members.iter().filter_map(|id| self.cluster.hosts.get(id)).any(flagged) {
-            self.cluster.retire_non_members();
-        }
-        let ids = self.cluster.ids();
-        let all_report = ids
-            .iter()
-            .all(|id| self.cluster.is_reliable(*id) && !self.cluster.hosts[id].is_earlier_release);
-        let unlimited = self.plan.setting.policy.maybe_lost_grace.is_none();
-        if unlimited && !tears && !all_report {
-            ids.into_iter().for_each(|id| self.end_grace(id));
-        }
-    }
-
-    /// Permanently stops random nodes, keeping a majority of each configuration in force.
-    fn keep_a_majority(&mut self) {
-        let mut ids = self.cluster.ids();
-        self.cluster.rng.shuffle(&mut ids);
-        for id in ids {
-            if self.cluster.can_lose(Some(id), None) || !self.cluster.is_reliable(id) {
-                if let Some(host) = self.cluster.hosts.get_mut(&id) {
-                    host.stays_down = true;
-                }
-                self.cluster.stop_process(id, super::watch::End::Kill);
-            }
-        }
-    }
-
-    /// Submits a write and then a read. `done` reaches 2 once both have succeeded.
-    fn submit_probe(&mut self, done: &Arc<std::sync::atomic::AtomicU64>) {
-        let sessions = self.plan.sessions.is_some();
-        let Some(leader) = self.cluster.leader() else { return };
-        let Some(process) = self.cluster.process(leader) else { return };
-        let (wrote, read) = (Arc::clone(done), Arc::clone(done));
-        let last = register_machine::encode(0, LAST_VALUE, 0);
-        let last = if sessions { Request::Plain(last).encode() } else { last };
-        process.propose(&last, move |result| {
-            if result.is_ok() {
-                wrote.fetch_max(1, Ordering::Relaxed);
-            }
-        });
-        process.read(move |result| {
-            if result.is_ok() && read.load(Ordering::Relaxed) >= 1 {
-                read.fetch_max(2, Ordering::Relaxed);
-            }
-        });
-        self.cluster.round_soon(leader);
-    }
-
-    /// Returns whether there is one leader, no membership change is in progress, and all remaining
-    /// members have identical logs and state machines.
-    fn agreed(&self) -> bool {
-        let Some(leader) = self.cluster.leader() else { return false };
-        let hosts = &self.cluster.hosts;
-        let Some(leading) = hosts.get(&leader).and_then(|host| host.process.as_ref()) else {
-            return false;
-        };
-        let (core, applied) = (leading.core(), leading.applied());
-        if core.configurations().len() > 1 || core.membership().is_joint() {
-            return false;
-        }
-        let state = (core.last_id(), core.commit(), applied);
-        if state.1 != state.0.index || state.2 != state.0.index {
-            return false;
-        }
-        let leader_state = leading.serialized_state();
-        for (id, host) in hosts.iter().filter(|(id, _)| core.membership().contains(**id)) {
-            match &host.process {
-                Some(_) if host.lost_state => return false, // Not rejected yet.
-                Some(process) => {
-                    let core = process.core();
-                    let same = (core.last_id(), core.commit(), process.applied()) == state;
-                    let leads = core.role() == RoleName::Leader;
-                    // A leader that uses protocol version 3 cannot report its last index.
-                    let answers = !self.cluster.hosts[&leader].uses_protocol_3;
-                    let bug = self.plan.setting.forgets_losses;
-                    let tail_lost = host.tail_lost && answers && !bug;
-                    let status = process.status();
-                    let flagged = status.maybe_lost.is_some() && answers && !host.uses_protocol_3;
-                    if flagged || status.catching_up {
-                        return false;
-                    }
-                    if tail_lost || !process.log().lacks().is_empty() {
-                        return false;
-                    }
-                    if !same
-                        || leads != (*id == leader)
-                        || process.serialized_state() != leader_state
-                    {
-                        return false;
-                    }
-                }
-                None if host.retired || host.stays_down => {}
-                None => return false,
-            }
-        }
-        true
-    }
-
-    fn describe(&self) -> String {
-        let mut text =
-            format!("the cluster did not converge within {} s:", CONVERGENCE_LIMIT / 1_000_000);
-        for (id, host) in &self.cluster.hosts {
-            text += &match &host.process {
-                Some(process) => {
-                    let core = process.core();
-                    let first = process.log().first_log_index();
-                    format!(
-                        "\n  node {id}{}: {:?} term {} log {first}..={:?} commit {} applied {} \
-                         {:?} {:?} {:?}",
-                        if host.lost_state { " (wiped or rolled back)" } else { "" },
-                        core.role(),
-                        core.term(),
-                        core.last_id(),
-                        core.commit(),
-                        process.applied(),
-                        core.configurations(),
-                        core.followers(),
-                        (core.maybe_lost(), core.election_wait(), process.status().catching_up),
-                    )
-                }
-                None => format!("\n  node {id}: down, retired {}", host.retired),
-            };
-        }
-        text
-    }
-
-    /// Checks that every acknowledged write was applied at its index (rule 5).
-    fn check_acked_writes(&mut self) {
-        let applied_history = Arc::clone(&self.applied_history);
-        let applied_history = lock(&applied_history);
-        for (index, value) in &self.clients.acked {
-            let applied = applied_history.applied.get(index).map(|(value, _)| *value);
-            if applied != Some(*value) {
-                let what =
-                    format!("write {value} was acknowledged at {index}, which has {applied:?}");
-                self.cluster.record_check(violation(5, what));
-            }
-        }
-    }
-
-    /// Checks that no member has faulty entries and that every log is unchanged on disk (rule 23).
-    fn check_logs_intact(&mut self) {
-        if !self.plan.setting.heals || self.cluster.violation.is_some() {
-            return;
-        }
-        let leader = self.cluster.leader().and_then(|id| self.cluster.process(id));
-        let members = leader.map(|leader| leader.core().membership().clone()).unwrap_or_default();
-        for id in self.cluster.ids() {
-            let host = self.cluster.hosts.get(&id).filter(|host| !host.lost_state);
-            if let Some(process) = host.and_then(|host| host.process.as_ref()) {
-                let check = self.cluster.checks.check_intact(id, process, members.contains(id));
-                self.cluster.record_check(check);
-            }
         }
     }
 

@@ -4,47 +4,42 @@
 //! A real node runs these on four threads. Here `cluster` calls each unit of work explicitly: a
 //! round of the Raft thread, an apply task, a transfer task or the writing of a snapshot.
 
+mod start;
+
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
-    path::Path,
     sync::{
-        Arc, Mutex,
-        atomic::{AtomicBool, AtomicUsize, Ordering},
-        mpsc::{Receiver, channel},
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+        mpsc::Receiver,
     },
     time::Instant,
 };
 
 use bytes::Bytes;
-use hardlog::{EntryId, Index, Log, OnDamage, Options, RecoveryReport, fs::sim::SimFs};
+use hardlog::{EntryId, Index, Log, SnapshotMark, fs::sim::SimFs};
 
+pub(super) use self::start::{NodeParams, Start};
 use crate::{
-    applier::{self, Applier, SnapshotJob, SnapshotTrigger},
-    boot::{self, Boot},
+    applier::{self, Applier, SnapshotJob},
+    boot,
     call::{Call, ProposeError},
-    config::{Config, Policy},
-    core::{Core, Identity, Membership, PeerState, RoleName},
-    driver::{Driver, DriverParts, Output, admin::AdminRequest},
+    config::Config,
+    core::{Configuration, Core, Membership, PeerState, RoleName},
+    driver::{Driver, Output, admin::AdminRequest},
     error::Error,
-    identity,
     inbox::Inbox,
     message::{Message, NodeId},
-    node::start,
+    node::recovery_steps::peer_needs_new_snapshot,
     repair::{self, RepairRequest, RepairResponse, RepairServer},
-    rollback::{CounterConfig, RollbackCounters},
     snapshot_transfer::SnapshotTransferWorker,
     state_machine::StateMachine,
     status::{Status, StatusCell},
     tasks::{ApplyTask, Report, TransferTask},
-    trace::{Voice, What},
-    transport::{Admission, Handshaker, Peers},
+    transport::{Admission, Handshaker},
     view::View,
 };
 
-/// The id of every simulated cluster.
-const CLUSTER: u64 = 7;
-/// No simulated node that runs has a higher id.
-const ID_MAX: NodeId = 64;
 /// The repair rate. Ten ticks count as a second, so that a run covers more repair activity.
 pub(super) const REPAIR_RATE: repair::RepairRate =
     repair::RepairRate { ticks_per_second: 10, bytes_per_second: 1 << 20 };
@@ -58,23 +53,10 @@ pub(super) struct ProcessId {
     pub(super) generation: u64,
 }
 
-/// The parameters with which a process starts.
-pub(super) struct NodeParams {
-    pub(super) id: NodeId,
-    /// The initial voters. Empty for a node that will join an existing cluster.
-    pub(super) voters: Vec<NodeId>,
-    pub(super) config: Config,
-    pub(super) policy: Policy,
-    pub(super) options: Options,
-    /// Whether the node repairs its log from peers.
-    pub(super) heals: bool,
-    pub(super) disk: SimFs,
-    pub(super) state_machine: Box<dyn StateMachine>,
-    pub(super) seed: u64,
-    pub(super) snapshot_every_bytes: u64,
-    pub(super) keep_behind: u64,
-    pub(super) counter_config: CounterConfig,
-    pub(super) node_tracer: Voice,
+/// A client's request that waits for the Raft thread.
+enum QueuedRequest {
+    Proposal(Bytes, Call<Bytes>),
+    Read(Call<()>),
 }
 
 /// Outgoing repair messages and peer states.
@@ -96,10 +78,13 @@ pub(super) enum Worker {
     Applier,
     SnapshotTransfer,
     SnapshotWriter,
+    /// The part of the log's own worker that deletes old snapshots.
+    SnapshotDeleter,
 }
 
 impl Worker {
-    pub(super) const ALL: [Self; 3] = [Self::Applier, Self::SnapshotTransfer, Self::SnapshotWriter];
+    pub(super) const ALL: [Self; 4] =
+        [Self::Applier, Self::SnapshotTransfer, Self::SnapshotWriter, Self::SnapshotDeleter];
 }
 
 /// A running node process.
@@ -113,12 +98,24 @@ pub(super) struct NodeProcess {
     /// The last index of the newest snapshot received from a peer.
     installed: Index,
     jobs: Receiver<SnapshotJob>,
-    busy: Arc<AtomicBool>,
     applies: VecDeque<ApplyTask>,
     transfer_tasks: VecDeque<TransferTask>,
     snapshot_jobs: VecDeque<SnapshotJob>,
     /// The node's identity, and its record of its peers' identities.
     pub(super) handshaker: Handshaker,
+    /// The peers that the node was started with.
+    configured: Vec<NodeId>,
+    founders: Membership,
+    /// The configurations and departing nodes from which the admission was last computed.
+    admitted: (Vec<Configuration>, BTreeSet<NodeId>),
+    repair_server: RepairServer,
+    snapshots_kept: Option<usize>,
+    /// The marked snapshot whose predecessors were last deleted.
+    cleaned_up_to: Option<EntryId>,
+    /// Present while the Raft thread is stalled.
+    queued_requests: Option<Vec<QueuedRequest>>,
+    /// A snapshot that this process wrote, although it names no members.
+    pub(super) snapshot_without_members: Option<EntryId>,
     /// New rollback counter values, with the peers to send them to.
     counters: Vec<(NodeId, u64)>,
     /// The entries known to be faulty when the log was opened. Reads may discover more.
@@ -133,77 +130,6 @@ pub(super) struct NodeProcess {
 }
 
 impl NodeProcess {
-    /// Opens the log and starts the node, as a real process does.
-    pub(super) fn start(params: NodeParams) -> Result<(Self, RecoveryReport), Error> {
-        let NodeParams { id, config, policy, disk, .. } = params;
-        let (mut log, report) = open(&disk, params.options, params.heals)?;
-        params.node_tracer.note(|| What::recovered(&report));
-        start::sync_recovered(&log)?;
-        identity::establish(&mut log, id, CLUSTER)?;
-        let mut state_machine = params.state_machine;
-        let first = Membership::of_voters(params.voters.iter().copied().collect());
-        let boot = Boot::load(&mut state_machine, &mut log, id, &first)?;
-        boot.check_faulty_entries(&log, id, Path::new(""))?;
-        let faulty_at_open = log.lacks().iter().map(|lack| lack.id).collect();
-        let applied = boot.applied;
-        let status_cell = Arc::new(StatusCell::new(Status { applied, ..Status::new(id) }));
-        let inbox = Arc::new(Inbox::new(1 << 30));
-        let (trigger, jobs) = snapshot_trigger(params.snapshot_every_bytes, &config, policy);
-        let busy = Arc::clone(&trigger.busy);
-        let applier = Applier {
-            machine: state_machine,
-            reader: log.reader(),
-            store: log.snapshots(),
-            status_cell: Arc::clone(&status_cell),
-            inbox: Arc::clone(&inbox),
-            snapshot_trigger: trigger,
-            configuration: boot.configuration.clone(),
-            node_tracer: params.node_tracer.clone(),
-            repair_enabled: params.heals,
-        };
-        let chunk_len = config.snapshot_chunk_bytes;
-        let worker = SnapshotTransferWorker::new(log.snapshots(), Arc::clone(&inbox), chunk_len);
-        let voters = params.voters.into_iter().collect();
-        let identity = Identity { id, voters, seed: params.seed };
-        let core = boot.core(&log, identity, config.clone());
-        let handshaker = handshaker(id, &log, &inbox, params.counter_config)?;
-        let driver = Driver::new(DriverParts {
-            core,
-            log,
-            applied,
-            retained_entries: params.keep_behind,
-            retained_bytes: config.keep_behind_bytes.unwrap_or(u64::MAX),
-            wake: Arc::new(|| {}),
-            node_tracer: params.node_tracer,
-            counters: Arc::clone(&handshaker.counters),
-            status_cell,
-            repair_rate: params.heals.then_some(REPAIR_RATE),
-            policy,
-        });
-        let process = Self {
-            disk,
-            config,
-            driver,
-            applier,
-            transfer_worker: worker,
-            inbox,
-            installed: 0,
-            jobs,
-            busy,
-            applies: VecDeque::new(),
-            transfer_tasks: VecDeque::new(),
-            snapshot_jobs: VecDeque::new(),
-            handshaker,
-            counters: Vec::new(),
-            faulty_at_open,
-            outbox: PeerOutbox::default(),
-            applier_waits: false,
-            had_io_fault: false,
-            failed: None,
-        };
-        Ok((process, report))
-    }
-
     // ---- accessors
 
     pub(super) fn core(&self) -> &Core<View> {
@@ -220,6 +146,10 @@ impl NodeProcess {
 
     pub(super) fn applied(&self) -> Index {
         self.applier.status_cell.applied()
+    }
+
+    pub(super) fn status_cell(&self) -> Arc<StatusCell> {
+        Arc::clone(&self.applier.status_cell)
     }
 
     /// Returns the applied index, or the index of a snapshot being installed if that is higher.
@@ -251,7 +181,15 @@ impl NodeProcess {
             Worker::Applier => !self.applies.is_empty() && !self.applier_waits,
             Worker::SnapshotTransfer => !self.transfer_tasks.is_empty(),
             Worker::SnapshotWriter => !self.snapshot_jobs.is_empty(),
+            Worker::SnapshotDeleter => self.due_deletion().is_some(),
         }
+    }
+
+    /// Returns a durable mark whose predecessors have not been deleted, and how many files to keep.
+    fn due_deletion(&self) -> Option<(EntryId, usize)> {
+        let kept = self.snapshots_kept?;
+        let marked = self.log().snapshot_mark()?.id;
+        (self.cleaned_up_to != Some(marked) && !self.wants_sync()).then_some((marked, kept))
     }
 
     // ---- the Raft thread
@@ -284,11 +222,44 @@ impl NodeProcess {
         data: &Bytes,
         done: impl FnOnce(Result<Bytes, ProposeError>) + Send + 'static,
     ) {
-        self.driver.propose(data, Call::new(&Arc::new(AtomicUsize::new(0)), done));
+        let call = Call::new(&Arc::new(AtomicUsize::new(0)), done);
+        self.submit(QueuedRequest::Proposal(data.clone(), call));
     }
 
     pub(super) fn read(&mut self, done: impl FnOnce(Result<(), ProposeError>) + Send + 'static) {
-        self.driver.read(Call::new(&Arc::new(AtomicUsize::new(0)), done));
+        self.submit(QueuedRequest::Read(Call::new(&Arc::new(AtomicUsize::new(0)), done)));
+    }
+
+    fn submit(&mut self, request: QueuedRequest) {
+        match (&mut self.queued_requests, request) {
+            (Some(queue), request) => queue.push(request),
+            (None, QueuedRequest::Proposal(data, call)) => self.driver.propose(&data, call),
+            (None, QueuedRequest::Read(call)) => self.driver.read(call),
+        }
+    }
+
+    /// Makes clients' requests wait until [`Self::handle_queued_requests`].
+    pub(super) fn queue_requests(&mut self) {
+        self.queued_requests.get_or_insert_default();
+    }
+
+    pub(super) fn handle_queued_requests(&mut self) {
+        self.queued_requests.take().into_iter().flatten().for_each(|request| self.submit(request));
+    }
+
+    /// Updates the admission if the membership has changed. Returns the peers whose connections
+    /// must then be closed.
+    pub(super) fn update_admission(&mut self) -> Option<BTreeSet<NodeId>> {
+        let core = self.driver.core();
+        let departing = Admission::departing(core);
+        if core.configurations() == self.admitted.0 && departing == self.admitted.1 {
+            return None;
+        }
+        self.admitted = (core.configurations().to_vec(), departing);
+        let admission = Admission::of(core, self.configured.iter().copied(), &self.founders);
+        let mut closed = admission.removed.clone();
+        closed.extend(self.handshaker.set_admission(admission));
+        Some(closed)
     }
 
     /// Handles an admin request, and returns the messages to send.
@@ -303,27 +274,39 @@ impl NodeProcess {
         self.driver.time_was_lost();
     }
 
+    /// Handles the reports of the other threads, and returns the messages to send.
+    pub(super) fn handle_reports(&mut self) -> Vec<Message> {
+        self.drive(Self::report_all)
+    }
+
     /// Runs one iteration of the Raft thread, and returns the messages to send.
     pub(super) fn round(&mut self) -> Vec<Message> {
-        if self.failed.is_some() {
-            return Vec::new();
-        }
-        let mut out = Output::default();
-        let mut result = Ok(());
+        self.drive(|process, out| {
+            process.report_all(out)?;
+            process.driver.pump(out)
+        })
+    }
+
+    fn report_all(&mut self, out: &mut Output) -> Result<(), Error> {
         for report in self.inbox.take(Instant::now(), false).reports {
             if let Report::SnapshotReceived { mark, .. } = &report {
                 self.installed = self.installed.max(mark.id.index);
             }
-            result = result.and_then(|()| self.driver.report(report, &mut out));
+            self.driver.report(report, out)?;
         }
-        let result = result.and_then(|()| self.driver.pump(&mut out));
-        match result {
-            Ok(()) => self.route_output(out),
-            Err(error) => {
-                self.failed = Some(error);
-                Vec::new()
-            }
+        Ok(())
+    }
+
+    /// Runs `work` unless the process has failed. An error stops the process.
+    fn drive(
+        &mut self,
+        work: impl FnOnce(&mut Self, &mut Output) -> Result<(), Error>,
+    ) -> Vec<Message> {
+        let mut out = Output::default();
+        if self.failed.is_none() {
+            self.failed = work(self, &mut out).err();
         }
+        if self.failed.is_none() { self.route_output(out) } else { Vec::new() }
     }
 
     fn route_output(&mut self, out: Output) -> Vec<Message> {
@@ -381,10 +364,11 @@ impl NodeProcess {
         if matches!(request, RepairRequest::End { .. }) {
             return self.inbox.report(Report::RepairRequest { from, request: request.clone() });
         }
-        let (log, config) = (self.driver.log(), &self.config);
-        let (entries, chunk) = (config.append_bytes_max, config.snapshot_chunk_bytes);
-        let response =
-            RepairServer::new(log.reader(), log.snapshots(), entries, chunk).answer(request);
+        let response = self.repair_server.answer(request);
+        if peer_needs_new_snapshot(request, &response, self.applied()) {
+            let sent = self.admin_request(AdminRequest::Snapshot);
+            assert!(sent.is_empty(), "a request for a snapshot sends no message");
+        }
         self.outbox.repair_responses.push((by, response));
     }
 
@@ -427,15 +411,30 @@ impl NodeProcess {
                 self.transfer_worker.work(job);
                 true
             }
+            Worker::SnapshotDeleter => {
+                let Some((marked, kept)) = self.due_deletion() else { return false };
+                self.cleaned_up_to = Some(marked);
+                let _retried_at_next_mark = self.log().snapshots().remove_older(marked, kept);
+                false
+            }
             Worker::SnapshotWriter => {
                 let Some(job) = self.snapshot_jobs.pop_front() else { return false };
                 let written = applier::write_snapshot(&self.log().snapshots(), &job);
                 if let Ok(mark) = written {
+                    self.inspect_snapshot(mark);
                     self.inbox.report(Report::SnapshotTaken(mark));
                 }
-                self.busy.store(false, Ordering::Release);
+                self.applier.snapshot_trigger.busy.store(false, Ordering::Release);
                 true
             }
+        }
+    }
+
+    fn inspect_snapshot(&mut self, mark: SnapshotMark) {
+        let Ok(snapshot) = self.log().snapshots().open(mark.id) else { return };
+        let found = boot::configuration_of(snapshot.meta(), mark.id.index);
+        if !found.is_ok_and(|found| !found.membership.is_empty()) {
+            self.snapshot_without_members = Some(mark.id);
         }
     }
 
@@ -446,50 +445,4 @@ impl NodeProcess {
             let _reported_by_callback = self.log().sync();
         }
     }
-}
-
-fn open(disk: &SimFs, options: Options, heals: bool) -> Result<(Log, RecoveryReport), Error> {
-    let on_damage = if heals { OnDamage::Faulty } else { OnDamage::Refuse };
-    Log::open_on(Arc::new(disk.clone()), options.on_damage(on_damage)).map_err(Error::Log)
-}
-
-fn snapshot_trigger(
-    every_bytes: u64,
-    config: &Config,
-    policy: Policy,
-) -> (SnapshotTrigger, Receiver<SnapshotJob>) {
-    let (jobs, taken) = channel();
-    let (busy, every_entries) = (Arc::default(), config.snapshot_every_entries);
-    let (since, entries, size_factor) = (0, 0, policy.snapshot_size_factor);
-    (
-        SnapshotTrigger {
-            jobs,
-            busy,
-            every_bytes,
-            size_factor,
-            bytes_since_snapshot: since,
-            every_entries,
-            entries_since_snapshot: entries,
-        },
-        taken,
-    )
-}
-
-/// Builds a node's handshake state, with which any two nodes may talk.
-fn handshaker(
-    id: NodeId,
-    log: &Log,
-    inbox: &Arc<Inbox>,
-    counter_config: CounterConfig,
-) -> Result<Handshaker, Error> {
-    let inbox = Arc::clone(inbox);
-    Ok(Handshaker {
-        cluster: CLUSTER,
-        id,
-        log_id: log.log_id(),
-        incarnation: log.incarnation(),
-        peers: Mutex::new(Peers::new(Admission::only(1..=ID_MAX), boot::seen_peers(log)?)),
-        on_report: Box::new(move |report| inbox.report(report)),
-        counters: Arc::new(RollbackCounters::of(log, counter_config)?),
-    })
 }

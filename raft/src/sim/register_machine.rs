@@ -21,7 +21,9 @@ use crate::state_machine::{Command, FrozenSnapshot, StateMachine};
 
 /// The size of a command without padding: a key and a value.
 const COMMAND_BYTES: usize = 9;
-/// The value of the final write of a run. No client writes it.
+/// The register of the commands that no client waits for or reads.
+const FILLER_KEY: u8 = u8::MAX;
+/// The value of the writes that no client makes: fillers, and the probes at the end of a run.
 pub(super) const LAST_VALUE: u64 = u64::MAX;
 
 /// Encodes a command that sets a register, followed by `padding` bytes.
@@ -30,6 +32,11 @@ pub(super) fn encode(key: u8, value: u64, padding: usize) -> Bytes {
     bytes.extend_from_slice(&value.to_le_bytes());
     bytes.resize(COMMAND_BYTES + padding, b'.');
     Bytes::from(bytes)
+}
+
+/// Encodes a command of exactly `len` bytes, which changes no client's register.
+pub(super) fn filler(len: usize) -> Bytes {
+    encode(FILLER_KEY, LAST_VALUE, len.saturating_sub(COMMAND_BYTES)).slice(..len)
 }
 
 fn decode(data: &[u8]) -> Option<(u8, u64)> {
@@ -92,7 +99,7 @@ impl StateMachine for RegisterMachine {
         let mut applied_history = lock(&self.applied_history);
         let mut replies = Vec::with_capacity(commands.len());
         for command in commands {
-            let (key, value) = decode(&command.data).unwrap_or_default();
+            let (key, value) = decode(&command.data).unwrap_or((FILLER_KEY, LAST_VALUE));
             if command.index <= registers.last {
                 let what = format!("{} is applied after {}", command.index, registers.last);
                 applied_history.violation = violation::<()>(4, what).err();

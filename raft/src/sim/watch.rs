@@ -13,20 +13,24 @@
 //! | 8 | the term never decreases, nor do the commit and applied indexes within one process |
 //! | 9 | a node votes at most once per term, even across crashes |
 //! | 10 | votes and acknowledgements are durable before they are sent |
-//! | 11 | configurations change one at a time and overlap, and a removed node never leads |
-//! | 12 | a linearizable read sees each write completed before it began (see `client`) |
+//! | 11 | configurations change one at a time and overlap, and nodes report them correctly |
+//! | 12 | a linearizable read sees each entry committed before it began (see `client`) |
 //! | 13 | a retried command is applied only once (see `register_machine` and `client`) |
 //! | 14 | a crash leaves a state between the last durable and the last written one |
 //! | 15 | after an ordinary crash, a log opens and is readable |
 //! | 16 | an interrupted recovery does not change the result of the next one |
 //! | 17 | nothing is written to a file after its sync failed |
 //! | 18 | a leader whose disk is stalled steps down |
-//! | 19 | once faults stop, the cluster converges and serves requests |
+//! | 19 | once faults stop, the cluster converges, and survives the loss of its leader |
 //! | 20 | a node stops with an error only after a disk fault |
-//! | 21 | peers reject a wiped or rolled-back disk, and no other |
+//! | 21 | peers reject a wiped or rolled-back disk, and no other member |
 //! | 22 | faulty entries restrict what a node acknowledges and when it leads (see `core::faulty`) |
 //! | 23 | once faults stop, every entry with an intact copy is repaired to its original contents |
 //! | 24 | a scripted incident has its expected outcome (see `play::incidents`) |
+//! | 25 | every message and repair response is within the size limit (see `cluster::limits`) |
+//! | 26 | a leader resends entries at a rate that is bounded by time |
+//! | 27 | a node casts no vote while a lease may rely on it (see `cluster::stalls`) |
+//! | 28 | fetching a snapshot in recovery mode does not change the voting restriction |
 //!
 //! The checks for damaged logs are in `watch/damage.rs`. `mirror`, `durability` and `memberships`
 //! track the state that the checks compare against.
@@ -129,6 +133,8 @@ pub(super) struct Checks {
     tail_lost: BTreeMap<NodeId, Term>,
     /// The earlier contents of logs that now have a gap.
     torn: BTreeMap<NodeId, LogMirror>,
+    /// The nodes that may start from an older state than their marked snapshot.
+    corrupt_snapshots: BTreeSet<NodeId>,
 }
 
 /// The result of checking a recovered log.
@@ -163,6 +169,7 @@ impl Checks {
             votes: BTreeMap::new(),
             tail_lost: BTreeMap::new(),
             torn: BTreeMap::new(),
+            corrupt_snapshots: BTreeSet::new(),
         }
     }
 
@@ -288,6 +295,9 @@ impl Checks {
         self.new_entries_of(id, process)?;
         self.check_commit_durable(id, process.core())?;
         self.memberships.observe(id, process.core())?;
+        if let Some(snapshot) = process.snapshot_without_members {
+            return violation(11, format!("node {id}'s snapshot at {snapshot:?} names no members"));
+        }
         let Some(watch) = self.nodes.get_mut(&id) else { return Ok(()) };
         if let Some(write_after_failed_sync) =
             lock(&watch.durability).write_after_failed_sync.take()
@@ -314,8 +324,8 @@ impl Checks {
         let last = core.last_id().index;
         let applied_or_installed = process.applied_or_installed();
         // If the newest snapshot is unreadable, the node uses an older one and replays the log.
-        let snapshot_past_applied =
-            snapshot > applied_or_installed && !restarted && !watch.maybe_corrupt;
+        let may_replay = watch.maybe_corrupt || self.corrupt_snapshots.contains(&id);
+        let snapshot_past_applied = snapshot > applied_or_installed && !restarted && !may_replay;
         let ordered =
             trimmed <= snapshot && snapshot <= commit && commit <= last && !snapshot_past_applied;
         // While a full disk rejects committed entries, the state machine may be ahead of the log.

@@ -49,13 +49,13 @@ fn simulator_detects_a_commit_index_computed_from_unsorted_match_indexes() {
 #[test]
 #[ignore = "slow"]
 fn simulator_detects_an_entry_of_an_older_term_committed_by_counting_replicas() {
-    assert_detected_from(2_900, "commit-of-old-term-by-counting", 10_000);
+    assert_detected("commit-of-old-term-by-counting", 10);
 }
 
 #[test]
 #[ignore = "slow"]
 fn simulator_detects_a_membership_change_before_the_leader_commits_in_its_term() {
-    assert_detected_from(4_350, "change-before-own-commit", 10_000);
+    assert_detected("change-before-own-commit", 10);
 }
 
 #[test]
@@ -85,13 +85,13 @@ fn simulator_detects_an_omitted_directory_sync() {
 #[test]
 #[ignore = "slow"]
 fn simulator_detects_a_rollback_counter_sent_before_it_is_durable() {
-    assert_detected_from(350, "number-told-before-durable", 1000);
+    assert_detected("number-told-before-durable", 1000);
 }
 
 #[test]
 #[ignore = "slow"]
 fn simulator_detects_a_rollback_counter_raised_for_a_disconnected_peer() {
-    assert_detected_from(3_000, "numbers-raised-for-absent-peers", 3000);
+    assert_detected_from(200, "numbers-raised-for-absent-peers", 3000);
 }
 
 #[test]
@@ -121,7 +121,7 @@ fn simulator_detects_a_lost_tail_that_is_not_persisted() {
 #[test]
 #[ignore = "slow"]
 fn simulator_detects_a_gap_filled_by_a_peer_that_lacks_the_entry_after_it() {
-    assert_detected_from(100, "stretch-without-anchor", 100);
+    assert_detected("stretch-without-anchor", 100);
 }
 
 #[test]
@@ -145,7 +145,7 @@ fn simulator_detects_a_vote_that_ignores_maybe_lost() {
 #[test]
 #[ignore = "slow"]
 fn simulator_detects_maybe_lost_cleared_at_the_commit_index() {
-    assert_detected("maybe-lost-cleared-at-commit", 2000);
+    assert_detected("maybe-lost-cleared-at-commit", 10);
 }
 
 #[test]

@@ -14,7 +14,7 @@ use super::{super::Output, cluster::TestCluster};
 use crate::{
     Error, ProposeError, RoleName, VotingRestriction,
     message::{AppendReply, Body},
-    node::start,
+    node::startup,
     restriction::{self, Restriction},
     tasks::Report,
 };
@@ -215,9 +215,9 @@ fn a_node_does_not_start_with_entries_that_are_not_durable() {
     let (log, report) =
         Log::open_on(Arc::new(killed.clone()), options()).expect("the log should open");
     assert!(report.read_only.is_some() && log.last_log_index() == Some(1), "{report}");
-    assert!(start::sync_recovered(&log).is_err(), "there is no space to make the log durable");
+    assert!(startup::sync_recovered(&log).is_err(), "there is no space to make the log durable");
     killed.set_capacity(None);
-    start::sync_recovered(&log).expect("the sync should succeed once space is free");
+    startup::sync_recovered(&log).expect("the sync should succeed once space is free");
     assert_eq!(log.durable(), log.written());
 }
 

@@ -17,7 +17,7 @@ use crate::{
     sim::{
         network::chance,
         null_machine::NullStateMachine,
-        process::{NodeParams, NodeProcess},
+        process::{NodeParams, NodeProcess, Start},
         watch::End,
     },
     trace::{Tracer, What},
@@ -136,6 +136,7 @@ impl SimCluster {
         (host.disk, host.initialized) = (disk, what != "wiped");
         (host.lost_state, host.damaged) = (true, true);
         host.corrupt_entries.clear();
+        host.staging = None;
         host.known_by = known_by;
         self.setting.tracer.note(0, || What::fault(what, [id]));
         true
@@ -153,22 +154,18 @@ impl SimCluster {
             Some(backup) if !fresh => backup.kill_image(),
             _ => copy(&host.disk),
         };
-        let started = NodeProcess::start(NodeParams {
-            id,
-            voters: Vec::new(),
-            config: self.setting.config.clone(),
-            options: self.setting.options.clone(),
-            heals: false,
-            policy: self.setting.policy,
-            disk,
-            state_machine: Box::new(NullStateMachine),
-            seed,
-            snapshot_every_bytes: u64::MAX,
-            keep_behind: 0,
-            counter_config: self.setting.counter_config(seed),
-            node_tracer: Tracer::off().of(id),
-        });
-        let Ok((mut clone, _)) = started else { return };
+        let Some(params) = self.params(id, seed) else { return };
+        let started = NodeProcess::start(
+            NodeParams {
+                heals: false,
+                disk,
+                snapshot_every_bytes: u64::MAX,
+                node_tracer: Tracer::off().of(id),
+                ..params
+            },
+            Box::new(NullStateMachine),
+        );
+        let Ok(Start::Running(mut clone, _)) = started else { return };
         // The clone of a sole voter elects itself, and looks the same as the original.
         let alone = |c: &Configuration| c.membership.voters().iter().eq([id]);
         if clone.core().configurations().iter().any(alone) {
@@ -182,7 +179,7 @@ impl SimCluster {
             if *other == id || host.uses_protocol_3 || !self.are_linked(id, *other) {
                 continue;
             }
-            if perform_handshake(&clone.handshaker, &process.handshaker, VERSION).is_some() {
+            if perform_handshake(&clone.handshaker, &process.handshaker, VERSION, true).is_some() {
                 return; // The peer rejects the outdated clone, which stops.
             }
             connected.push(clone.handshaker.counters.connected(*other));
@@ -192,7 +189,7 @@ impl SimCluster {
             clone.sync();
             for (to, number) in clone.take_counters() {
                 if let Some(process) = self.hosts.get(&to).and_then(|host| host.process.as_ref()) {
-                    process.handshaker.counters.on_peer_counter(id, number);
+                    process.handshaker.on_peer_counter(id, number);
                 }
             }
         }

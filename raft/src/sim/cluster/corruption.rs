@@ -143,7 +143,8 @@ impl SimCluster {
 /// Returns whether a node supports repair and has a fully synced disk without other faults.
 fn can_corrupt(host: &Host) -> bool {
     let synced = host.process.as_ref().is_some_and(|process| !process.wants_sync());
-    synced && !host.uses_protocol_3 && !host.disk_had_faults() && !host.retired && !host.full
+    let can_repair = !host.uses_protocol_3 && host.knows_a_peer();
+    synced && can_repair && !host.disk_had_faults() && !host.retired && !host.full
 }
 
 /// Returns the file, offset and length of every copy of the payloads. A batch may have been written

@@ -12,11 +12,8 @@ use crate::{
         network::chance,
         process::{NodeProcess, ProcessId, Worker},
     },
-    trace::{self, What},
+    trace,
 };
-
-/// The maximum number of missed ticks that are replayed after a pause, as in a real node.
-const LATE_TICKS_MAX: u32 = 3;
 
 /// A scheduled event. The number after a node id is the generation of the target process.
 #[derive(Debug)]
@@ -87,11 +84,8 @@ impl SimCluster {
             }
             Event::Work(id, generation, worker) => self.work(id, generation, worker),
             Event::Start(id, generation) => {
-                if self
-                    .hosts
-                    .get(&id)
-                    .is_some_and(|s| s.generation == generation && s.process.is_none())
-                {
+                let is_down = |host: &Host| host.generation == generation && host.process.is_none();
+                if self.hosts.get(&id).is_some_and(is_down) {
                     self.start(id);
                 }
             }
@@ -106,7 +100,7 @@ impl SimCluster {
     }
 
     /// Returns the host, if the process of that generation is still running.
-    fn host(&mut self, id: NodeId, generation: u64) -> Option<&mut Host> {
+    pub(super) fn host(&mut self, id: NodeId, generation: u64) -> Option<&mut Host> {
         self.hosts
             .get_mut(&id)
             .filter(|host| host.generation == generation && host.process.is_some())
@@ -127,7 +121,7 @@ impl SimCluster {
     }
 
     /// Passes a message to its receiver, if that is running and has accepted the sender.
-    fn take(&mut self, sent: Sent, message: Message) {
+    pub(super) fn take(&mut self, sent: Sent, message: Message) {
         let (from, to) = (message.from, message.to);
         if self.ensure_connected(ProcessId { node: from, generation: sent.generation }, to) {
             return self.step(sent.number, message);
@@ -147,16 +141,15 @@ impl SimCluster {
         if host.process.as_ref().is_some_and(NodeProcess::has_write_backlog) {
             self.round(to);
         }
-        let host = self.hosts.get_mut(&to);
-        let Some(process) = host.and_then(|host| host.process.as_mut()) else {
+        if self.hosts.get(&to).is_none_or(|host| host.process.is_none()) {
             return self.lost(m, &message, "node down");
-        };
+        }
         self.setting.tracer.note(to, || trace::received(m, &message));
         let digest_input = [to, from, message.term, message.weight()];
         self.trace.note(now, &digest_input, || {
             format!("{from} -> {to} in {}: {:?}", message.term, message.body)
         });
-        process.step(message);
+        self.step_within_promise(message);
         self.check_commit_durable(to);
     }
 
@@ -166,11 +159,8 @@ impl SimCluster {
         let next = now + host.tick;
         if host.paused {
             host.late_ticks += 1;
-        } else if let Some(process) = &mut host.process {
-            host.ticks += 1;
-            let sent = process.tick();
-            self.check_commit_durable(id);
-            self.send(sent);
+        } else {
+            self.report_tick(id);
             self.round(id);
             self.check_stalled_leader(id);
         }
@@ -189,64 +179,31 @@ impl SimCluster {
         if let Some(process) = &mut host.process {
             process.sync();
         }
-        if host.paused {
-            host.round_missed = true;
-        } else {
-            self.round(id);
-        }
+        self.round(id);
     }
 
     fn work(&mut self, id: NodeId, generation: u64, worker: Worker) {
+        let now = self.now;
         let Some(host) = self.host(id, generation) else { return };
-        host.working.retain(|at_work| *at_work != worker);
-        if host.paused {
-            host.round_missed = true;
-            return;
+        if let Some(until) = host.stalled_until.get(&worker).copied().filter(|until| *until > now) {
+            return self.schedule(until, Event::Work(id, generation, worker));
         }
-        let Some(process) = &mut host.process else { return };
-        if process.work(worker) {
+        host.working.retain(|at_work| *at_work != worker);
+        let is_frozen = host.is_frozen();
+        let Some(process) = host.process.as_mut().filter(|_| !is_frozen) else { return };
+        if process.work(worker) && !host.paused {
             self.round_soon(id);
         } else {
             self.after(id);
         }
     }
 
-    fn resume(&mut self, id: NodeId, generation: u64) {
-        let Some(host) = self.host(id, generation) else { return };
-        host.paused = false;
-        let backlog = std::mem::take(&mut host.backlog);
-        let late = std::mem::take(&mut host.late_ticks);
-        self.trace.note(self.now, &[id, 8], || format!("node {id} resumes"));
-        self.setting.tracer.note(0, || What::fault("resume", [id]));
-        self.connect_to_peers(id);
-        // Like a real node, handle the queued messages, then the missed ticks, then run a round.
-        for (sent, message) in backlog {
-            if self.network.is_link_up(message.from, id) {
-                self.take(sent, message);
-            } else {
-                self.lost(sent.number, &message, "link cut");
-            }
-        }
-        for _ in 0..late.min(LATE_TICKS_MAX) {
-            let Some(host) = self.host(id, generation) else { return };
-            let sent = host.process.as_mut().map(NodeProcess::tick).unwrap_or_default();
-            self.check_commit_durable(id);
-            self.send(sent);
-        }
-        let Some(host) = self.host(id, generation) else { return };
-        if let Some(process) = host.process.as_mut().filter(|_| late > LATE_TICKS_MAX) {
-            process.time_was_lost();
-        }
-        self.round(id);
-    }
-
     // ---- rounds
 
-    /// Runs a round of a node's Raft thread now, and sends its output.
+    /// Runs a round of a node's Raft thread now, unless it is paused, and sends its output.
     pub(in crate::sim) fn round(&mut self, id: NodeId) {
-        let Some(process) = self.hosts.get_mut(&id).and_then(|host| host.process.as_mut()) else {
-            return;
-        };
+        let host = self.hosts.get_mut(&id).filter(|host| !host.paused);
+        let Some(process) = host.and_then(|host| host.process.as_mut()) else { return };
         let sent = process.round();
         let (counters, repair_requests, repair_responses) = (
             process.take_counters(),

@@ -1,24 +1,23 @@
-//! Simulates connection handshakes, using the transport's own identity checks.
+//! Simulates connection handshakes, using the transport's own admission and identity checks.
 //!
-//! Each pair of processes performs one handshake. A stopped process cannot start one, but messages
-//! that it sent over an established connection may still arrive.
+//! Each pair of processes performs one handshake, and another if a change of membership closes
+//! their connection. A stopped process cannot start one, but messages that it sent over an
+//! established connection may still arrive.
 //!
 //! A node whose disk was wiped or rolled back may have lost votes and acknowledgements. Every peer
-//! that knew a newer state of that disk must reject it, and no other node may be rejected (rule
-//! 21).
+//! that knew a newer state of that disk must reject it. Any other node may be rejected only if it
+//! was removed (rule 21).
 
 use super::{Host, SimCluster};
 use crate::{
     message::NodeId,
     sim::{process::ProcessId, watch::violation},
-    tasks::Report,
     transport::{GreetingError, Handshaker, Lane, VERSION, VERSION_3, Verdict},
 };
 
-/// A failed handshake: the rejected node, the peer that rejected it, and the reason.
+/// A failed handshake: the rejected node, and the reason.
 pub(super) struct Rejection {
     rejected: NodeId,
-    by: NodeId,
     verdict: Verdict,
 }
 
@@ -27,13 +26,18 @@ pub(super) fn perform_handshake(
     one: &Handshaker,
     other: &Handshaker,
     version: u16,
+    reports_verdict: bool,
 ) -> Option<Rejection> {
     let hello = |from: &Handshaker, to| from.hello(version, to, Lane::Control, Verdict::Welcome);
     // The initiator sends its hello first, and receives none if it is rejected.
     for (receiver, sender) in [(other, one), (one, other)] {
         let verdict = receiver.check_hello(&hello(sender, receiver.id));
         if verdict != Verdict::Welcome {
-            return Some(Rejection { rejected: sender.id, by: receiver.id, verdict });
+            // A real node learns of the rejection at the latest when it initiates a connection.
+            if reports_verdict {
+                sender.on_verdict(&receiver.hello(version, sender.id, Lane::Control, verdict));
+            }
+            return Some(Rejection { rejected: sender.id, verdict });
         }
     }
     let sent = one.greeting(other.id);
@@ -41,8 +45,16 @@ pub(super) fn perform_handshake(
     let sides = [(one, other, (sent, answer)), (other, one, (answer, sent))];
     let rejections = sides.map(|(own, peer, greetings)| {
         let result = own.finish(&hello(peer, own.id), (version >= VERSION).then_some(greetings));
-        let rejection = Rejection { rejected: own.id, by: peer.id, verdict: Verdict::Incarnation };
-        matches!(result, Err(GreetingError::RolledBack(_))).then_some(rejection)
+        Some(match result.err()? {
+            GreetingError::RolledBack(_) => {
+                Rejection { rejected: own.id, verdict: Verdict::Incarnation }
+            }
+            // One of the two is no member of the other's cluster.
+            GreetingError::OtherFounders(_) => {
+                let rejected = if own.knows(peer.id) { own.id } else { peer.id };
+                Rejection { rejected, verdict: Verdict::Stranger }
+            }
+        })
     });
     rejections.into_iter().flatten().next()
 }
@@ -57,7 +69,7 @@ impl SimCluster {
     pub(in crate::sim) fn connect_to_peers(&mut self, id: NodeId) {
         let Some(generation) = self.hosts.get(&id).map(|host| host.generation) else { return };
         for other in self.ids() {
-            let is_available = self.hosts.get(&other).is_some_and(|host| !host.paused);
+            let is_available = self.hosts.get(&other).is_some_and(|host| !host.is_frozen());
             if self.are_linked(id, other) && is_available && other != id {
                 self.ensure_connected(ProcessId { node: id, generation }, other);
             }
@@ -72,14 +84,13 @@ impl SimCluster {
         if let Some(known) = b.handshakes.get(&sender) {
             return *known;
         }
-        let (Some(one), Some(other)) = (&a.process, &b.process) else { return false };
+        let (Some(one), Some(other)) = (a.handshaker(), b.handshaker()) else { return false };
         // A stopped or paused process cannot complete a handshake.
-        if a.generation != generation || a.paused || b.paused {
+        if a.generation != generation || a.is_frozen() || b.is_frozen() {
             return false;
         }
         let version = if a.uses_protocol_3 || b.uses_protocol_3 { VERSION_3 } else { VERSION };
-        let (one, other) = (&one.handshaker, &other.handshaker);
-        let refused = perform_handshake(one, other, version);
+        let refused = perform_handshake(one, other, version, self.setting.identity_checks);
         let accepted = refused.is_none() || !self.setting.identity_checks;
         let connected = (one.counters.connected(to), other.counters.connected(from));
         let receiver = ProcessId { node: to, generation: b.generation };
@@ -92,12 +103,7 @@ impl SimCluster {
                 }
             }
         }
-        if let Some(Rejection { rejected, by, verdict }) = refused.filter(|_| !accepted) {
-            // A real node learns of the rejection at the latest when it initiates a connection.
-            let process = self.hosts.get(&rejected).and_then(|host| host.process.as_ref());
-            if let Some(process) = process {
-                (process.handshaker.on_report)(Report::RejectedByPeer { by });
-            }
+        if let Some(Rejection { rejected, verdict }) = refused.filter(|_| !accepted) {
             self.on_peer_rejected(rejected, verdict);
         }
         if self.setting.identity_checks && accepted {
@@ -107,12 +113,31 @@ impl SimCluster {
         accepted
     }
 
+    /// Applies a change of a node's membership to its connections. Refused peers dial again.
+    pub(super) fn update_admission(&mut self, id: NodeId) {
+        let process = self.hosts.get_mut(&id).and_then(|host| host.process.as_mut());
+        let Some(closed) = process.and_then(|process| process.update_admission()) else { return };
+        for (node, host) in &mut self.hosts {
+            let other_end = |peer| match (*node == id, peer == id) {
+                (true, _) => Some(peer),
+                (false, true) => Some(*node),
+                (false, false) => None,
+            };
+            host.handshakes.retain(|peer, accepted| {
+                other_end(peer.node).is_none_or(|other| *accepted && !closed.contains(&other))
+            });
+            host.connected
+                .retain(|peer, _| other_end(*peer).is_none_or(|other| !closed.contains(&other)));
+        }
+        self.connect_to_peers(id);
+    }
+
     /// Delivers a new rollback counter to a peer, if the peer is reachable.
     pub(super) fn send_counter(&mut self, from: NodeId, to: NodeId, number: u64) {
         let Some(generation) = self.hosts.get(&from).map(|host| host.generation) else { return };
         let sender = ProcessId { node: from, generation };
         if self.are_linked(from, to) && self.ensure_connected(sender, to) {
-            let receiver = self.hosts.get(&to).filter(|host| !host.paused);
+            let receiver = self.hosts.get(&to).filter(|host| !host.is_frozen());
             if let Some(process) = receiver.and_then(|host| host.process.as_ref()) {
                 process.handshaker.on_peer_counter(from, number);
             }
@@ -138,10 +163,12 @@ impl SimCluster {
         let digest_input = [rejected, 13, verdict as u64];
         self.trace
             .note(self.now, &digest_input, || format!("node {rejected} is rejected: {verdict:?}"));
+        let is_outsider = self.is_forked || self.checks.memberships.was_removed(rejected);
+        let is_justified = is_outsider && matches!(verdict, Verdict::Stranger | Verdict::Cluster);
         let Some(host) = self.hosts.get_mut(&rejected) else { return };
         if host.lost_state {
             host.rejected_by_peer = true;
-        } else if !host.damaged {
+        } else if !host.damaged && !is_justified {
             self.record_check(violation(
                 21,
                 format!("healthy node {rejected} was rejected: {verdict:?}"),

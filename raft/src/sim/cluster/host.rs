@@ -1,4 +1,4 @@
-//! Starts and stops processes, and computes the disk state that each crash leaves.
+//! The state of a host. Stops processes, and computes the disk state that each crash leaves.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -6,30 +6,30 @@ use std::{
 };
 
 use hardlog::{
-    EntryId, Error as LogError, Log, Options, Ticket,
+    EntryId, Log, Options, Ticket,
     fs::sim::{Rng, SimFs},
 };
 
 use super::{
     SimCluster,
     events::{Event, Sent},
-    log_repair::PendingRepair,
-    loss,
     torn_tail::TornTail,
 };
 use crate::{
-    error::Error,
     message::{Message, NodeId},
     rollback::Connected,
     sim::{
         Micros,
         network::{between, chance},
-        process::{NodeParams, NodeProcess, ProcessId, Worker},
-        watch::{Checks, End, Started, violation},
+        process::{NodeProcess, ProcessId, Worker},
+        recovery::Recovery,
+        watch::{End, violation},
     },
-    trace::What,
+    transport::Handshaker,
 };
 
+/// The id of the simulated cluster.
+const CLUSTER: u64 = 7;
 /// The number of crash images from which a power cut chooses.
 const IMAGES_MAX: usize = 6;
 /// The ticks, beyond its configured limit, that a leader has to detect a stalled disk.
@@ -44,7 +44,19 @@ pub(in crate::sim) struct Host {
     /// The length of this node's tick. Clocks run at different rates.
     pub(in crate::sim) tick: Micros,
     pub(in crate::sim) ticks: u64,
+    /// Whether the Raft thread is not running.
     pub(in crate::sim) paused: bool,
+    /// Whether the process's other threads continue during the pause.
+    pub(super) other_threads_run: bool,
+    /// The background threads that do no work before the given time.
+    pub(super) stalled_until: BTreeMap<Worker, Micros>,
+    /// Until this time, a leader's lease may rely on this node.
+    pub(super) promised_until: Micros,
+    /// The cluster id and the peers, including itself, with which the node starts.
+    pub(in crate::sim) cluster: u64,
+    pub(in crate::sim) configured: Vec<NodeId>,
+    /// Whether the operator sets `Config::abstain` for the next start.
+    pub(super) abstains: bool,
     pub(in crate::sim) late_ticks: u32,
     pub(in crate::sim) backlog: Vec<(Sent, Message)>,
     /// The processes with which a handshake was made, and whether it succeeded.
@@ -52,7 +64,6 @@ pub(in crate::sim) struct Host {
     /// The connected peers that can receive rollback counters.
     pub(super) connected: BTreeMap<NodeId, Connected>,
     pub(in crate::sim) round_scheduled: bool,
-    pub(in crate::sim) round_missed: bool,
     pub(in crate::sim) syncing: bool,
     pub(in crate::sim) working: Vec<Worker>,
     /// The disk completes no sync before this time.
@@ -70,7 +81,7 @@ pub(in crate::sim) struct Host {
     pub(in crate::sim) cut_at: Option<u64>,
     /// Whether a log was created on this disk, so that the next start must find it.
     pub(super) initialized: bool,
-    last_stop: End,
+    pub(super) last_stop: End,
     /// Whether an I/O fault has been injected since the last crash.
     pub(in crate::sim) faulted: bool,
     /// Whether the disk was corrupted arbitrarily. If its log fails to open, the node is retired.
@@ -84,10 +95,11 @@ pub(in crate::sim) struct Host {
     pub(in crate::sim) tail_lost: bool,
     /// Whether a process has started since the tail was lost.
     pub(super) knows_loss: bool,
-    /// The disk of the staging log, present while the node's log has a gap.
+    /// The disk of the staging log, present from damage that may need recovery mode until the
+    /// node runs again.
     pub(super) staging: Option<SimFs>,
-    /// The repair in progress while the node is in recovery mode and has no `process`.
-    pub(super) pending_repair: Option<PendingRepair>,
+    /// Present while the node is in recovery mode. It then has no `process`.
+    pub(in crate::sim) recovery: Option<Box<Recovery>>,
     /// Whether the disk was wiped or rolled back, so that votes and acknowledgements may be lost.
     pub(in crate::sim) lost_state: bool,
     /// The peers that knew a newer state of the disk at that time, and so must reject it.
@@ -102,7 +114,7 @@ pub(in crate::sim) struct Host {
     /// exchanges no peer states.
     pub(in crate::sim) is_earlier_release: bool,
     /// Whether the node started without a membership, to be added later.
-    pub(super) joining: bool,
+    pub(in crate::sim) joining: bool,
     /// Whether the node has been shut down permanently.
     pub(in crate::sim) retired: bool,
     /// Whether automatic restarts are disabled.
@@ -122,12 +134,17 @@ impl Host {
             tick,
             ticks: 0,
             paused: false,
+            other_threads_run: false,
+            stalled_until: BTreeMap::new(),
+            promised_until: 0,
+            cluster: CLUSTER,
+            configured: Vec::new(),
+            abstains: false,
             late_ticks: 0,
             backlog: Vec::new(),
             handshakes: BTreeMap::new(),
             connected: BTreeMap::new(),
             round_scheduled: false,
-            round_missed: false,
             syncing: false,
             working: Vec::new(),
             hangs_until: 0,
@@ -144,7 +161,7 @@ impl Host {
             corrupted_in: 0,
             tail_lost: false,
             staging: None,
-            pending_repair: None,
+            recovery: None,
             knows_loss: false,
             lost_state: false,
             known_by: BTreeSet::new(),
@@ -165,6 +182,23 @@ impl Host {
         self.staging.as_ref()
     }
 
+    /// The handshake state of the process, which may be in recovery mode.
+    pub(super) fn handshaker(&self) -> Option<&Handshaker> {
+        let running = self.process.as_ref().map(|process| &process.handshaker);
+        running.or(self.recovery.as_ref().map(|recovery| &recovery.handshaker))
+    }
+
+    /// Returns whether all threads of the process are paused.
+    pub(super) fn is_frozen(&self) -> bool {
+        self.paused && !self.other_threads_run
+    }
+
+    /// Returns whether the node's settings or its log name a peer that it could repair from.
+    pub(super) fn knows_a_peer(&self) -> bool {
+        let has_others = |process: &NodeProcess| process.core().membership().members().len() > 1;
+        self.configured.len() > 1 || self.process.as_ref().is_some_and(has_others)
+    }
+
     pub(super) fn disk_had_faults(&self) -> bool {
         self.faulted || self.damaged
     }
@@ -178,16 +212,16 @@ impl Host {
     }
 
     /// Resets all per-process state, and returns the process if one was running.
-    fn clear_process(&mut self) -> Option<NodeProcess> {
+    pub(super) fn clear_process(&mut self) -> Option<NodeProcess> {
         self.generation += 1;
-        self.pending_repair = None;
+        self.recovery = None;
         self.paused = false;
+        self.stalled_until.clear();
         self.late_ticks = 0;
         self.backlog.clear();
         self.handshakes.clear();
         self.connected.clear();
         self.round_scheduled = false;
-        self.round_missed = false;
         self.syncing = false;
         self.working.clear();
         self.hangs_since = None;
@@ -236,99 +270,8 @@ impl SimCluster {
     }
 
     /// Closes the peers' connections to a stopping process.
-    fn drop_connections(&mut self, id: NodeId) {
+    pub(super) fn drop_connections(&mut self, id: NodeId) {
         self.hosts.values_mut().for_each(|host| drop(host.connected.remove(&id)));
-    }
-
-    /// Starts a node's process, or its recovery mode if its log has a gap.
-    pub(in crate::sim) fn start(&mut self, id: NodeId) {
-        if !self.is_ready(id) {
-            return;
-        }
-        let state_machine = self.new_state_machine(id);
-        let seed = self.rng.next_u64();
-        let forgets = self.setting.forgets_losses;
-        if self.hosts.get(&id).is_some_and(|host| host.initialized && !host.damaged) {
-            self.check_interrupted_recovery(id);
-        }
-        let Some(host) = self.hosts.get_mut(&id).filter(|host| !host.retired) else { return };
-        if host.initialized {
-            self.setting.tracer.note(0, || What::fault("restart", [id]));
-        }
-        if host.tail_lost && std::mem::replace(&mut host.knows_loss, true) && forgets {
-            loss::forget(&host.disk, &self.setting.options);
-        }
-        let voters = if host.joining { Vec::new() } else { (1..=self.setting.size).collect() };
-        host.generation += 1;
-        host.maybe_upgrade(&mut self.rng);
-        self.starts += 1;
-        let durability = Checks::watch_disk(&host.disk);
-        let started = NodeProcess::start(NodeParams {
-            id,
-            voters,
-            config: self.setting.config.clone(),
-            policy: host.policy(self.setting.policy),
-            options: self.setting.options.clone().create_if_missing(!host.initialized),
-            heals: self.setting.heals && !host.uses_protocol_3,
-            disk: host.disk.clone(),
-            state_machine,
-            seed,
-            snapshot_every_bytes: self.setting.snapshot_every_bytes,
-            keep_behind: self.setting.keep_behind,
-            counter_config: self.setting.counter_config(seed),
-            node_tracer: self.setting.tracer.of(id),
-        });
-        match started {
-            Ok((process, _)) if host.cut_at.is_some_and(|at| process.ops() >= at) => {
-                drop(process);
-                host.initialized = true;
-                self.stop_process(id, End::PowerCut);
-            }
-            Ok((mut process, report)) => {
-                process.had_io_fault = host.faulted;
-                self.trace.note(self.now, &[id, 10], || format!("node {id} starts: {report}"));
-                host.initialized = true;
-                if let What::Recover { verdict, detail, .. } = What::recovered(&report) {
-                    host.verdict = (verdict.into_owned(), detail.map(Into::into));
-                }
-                let end = host.last_stop;
-                let check = match host.lost_state {
-                    false => self.checks.started(id, &process, durability, end),
-                    true => Ok(Started::Fine),
-                };
-                host.process = Some(process);
-                let (generation, tick) = (host.generation, host.tick);
-                let first = 1 + self.rng.next_u64() % tick;
-                self.schedule(self.now + first, Event::Tick(id, generation));
-                self.connect_to_peers(id);
-                match check {
-                    Ok(Started::Fine) => self.after(id),
-                    Ok(Started::Lost) => self.retire(id, "it lost durable state"),
-                    Ok(Started::Failed) => self.stop_process(id, End::Kill),
-                    Err(violation) => self.record_check(Err(violation)),
-                }
-            }
-            Err(error) => self.on_start_failed(id, &error),
-        }
-    }
-
-    fn on_start_failed(&mut self, id: NodeId, error: &Error) {
-        let text = format!("node {id} does not start: {error}");
-        self.trace.note(self.now, &[id, 11], || text.clone());
-        self.trace_refused(id, &text);
-        let Some(host) = self.hosts.get_mut(&id) else { return };
-        host.verdict = ("refused".to_owned(), Some(text.clone()));
-        let power = host.cut_at.is_some_and(|at| host.disk.ops() >= at);
-        if power {
-            return self.stop_process(id, End::PowerCut);
-        }
-        if host.damaged {
-            return self.retire(id, &text);
-        }
-        if host.faulted || matches!(error, Error::Log(LogError::Full { .. })) {
-            return self.stop_process(id, End::Kill);
-        }
-        self.record_check(violation(15, text));
     }
 
     /// Shuts a node down permanently. An operator would replace it.
@@ -344,7 +287,7 @@ impl SimCluster {
 
     /// Sometimes checks, on a copy of the disk, that an interrupted and repeated recovery has the
     /// same result as an uninterrupted one (rule 16).
-    fn check_interrupted_recovery(&mut self, id: NodeId) {
+    pub(super) fn check_interrupted_recovery(&mut self, id: NodeId) {
         if !chance(&mut self.rng, 300) {
             return;
         }
@@ -390,19 +333,6 @@ impl SimCluster {
         let max = host.process.as_ref().map_or(max, |process| process.core().stall_ticks_max());
         if host.ticks - since > u64::from(max) + NOTICE_TICKS {
             self.record_check(violation(18, format!("node {id} still leads with a stalled disk")));
-        }
-    }
-
-    /// Pauses a process for `length`. It then resumes with its state intact.
-    pub(in crate::sim) fn pause(&mut self, id: NodeId, length: Micros) {
-        let now = self.now;
-        let Some(host) = self.hosts.get_mut(&id) else { return };
-        if host.process.is_some() && !host.paused {
-            host.paused = true;
-            let generation = host.generation;
-            self.trace.note(now, &[id, 13, length], || format!("node {id} is paused"));
-            self.setting.tracer.note(0, || What::fault("pause", [id]));
-            self.schedule(now + length, Event::Resume(id, generation));
         }
     }
 }

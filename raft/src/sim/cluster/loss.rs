@@ -13,29 +13,16 @@ use hardlog::{
     repair::{self, ApplyOptions, Ask},
 };
 
-use super::SimCluster;
-use crate::{boot, message::NodeId, restriction, sim::watch::End, trace::What};
+use super::{Host, SimCluster};
+use crate::{boot, message::NodeId, restriction::Restriction, sim::watch::End, trace::What};
 
 impl SimCluster {
     /// Removes entries from the end of a node's log, and restarts the node.
     pub(in crate::sim) fn lose_tail(&mut self, id: NodeId) {
-        if !self.setting.heals || !self.can_lose(Some(id), None) {
+        if !self.setting.heals {
             return;
         }
-        let Some(host) = self.hosts.get(&id) else { return };
-        let synced = host.process.as_ref().filter(|process| !process.wants_sync());
-        let Some(process) = synced.filter(|_| !host.uses_protocol_3 && !host.disk_had_faults())
-        else {
-            return;
-        };
-        let log = process.log();
-        let marked = log.snapshot_mark().map_or(0, |mark| mark.id.index);
-        let (first, next) = (log.first_log_index().max(marked + 1), log.next_log_index());
-        if first >= next || !host.corrupt_entries.is_empty() {
-            return;
-        }
-        let cut = first + self.rng.next_u64() % (next - first);
-        let disk = host.disk.kill_image();
+        let Some((disk, cut)) = self.choose_truncation(id) else { return };
         let Some(term) = truncate_and_mark(&disk, &self.setting.options, cut) else { return };
         self.stop_process(id, End::Kill);
         let Some(host) = self.hosts.get_mut(&id) else { return };
@@ -47,12 +34,33 @@ impl SimCluster {
         self.setting.tracer.note(0, || What::fault("lost-end", [id]));
     }
 
+    /// Returns the host if it is running and synced, has no other damage, and the cluster can do
+    /// without it.
+    pub(super) fn expendable_host(&self, id: NodeId) -> Option<&Host> {
+        let host = self.hosts.get(&id)?;
+        let is_synced = host.process.as_ref().is_some_and(|process| !process.wants_sync());
+        let is_intact = !host.disk_had_faults() && host.corrupt_entries.is_empty();
+        let fits = is_synced && is_intact && !host.uses_protocol_3;
+        (fits && self.can_lose(Some(id), None)).then_some(host)
+    }
+
+    /// Returns a copy of an expendable node's disk, and an index after its snapshot.
+    pub(super) fn choose_truncation(&mut self, id: NodeId) -> Option<(SimFs, Index)> {
+        let host = self.expendable_host(id)?;
+        let log = host.process.as_ref()?.log();
+        let marked = log.snapshot_mark().map_or(0, |mark| mark.id.index);
+        let first = log.first_log_index().max(marked + 1);
+        let count = log.next_log_index().checked_sub(first).filter(|count| *count > 0)?;
+        let disk = host.disk.kill_image();
+        Some((disk, first + self.rng.next_u64() % count))
+    }
+
     /// Clears a node's lost-tail state once the node has durably recorded that it caught up.
     pub(super) fn note_tail_caught_up(&mut self, id: NodeId) {
         let Some(host) = self.hosts.get_mut(&id).filter(|host| host.tail_lost) else { return };
         let synced = host.process.as_ref().filter(|process| !process.wants_sync());
         let synced = synced.filter(|_| !self.setting.forgets_losses);
-        if synced.is_some_and(|process| restriction::tail_lost_term(process.log()).is_none()) {
+        if synced.is_some_and(|process| Restriction::of(process.log()).is_none()) {
             host.tail_lost = false;
             self.checks.lost_end(id, None);
         }
@@ -68,8 +76,13 @@ pub(super) fn forget(disk: &SimFs, options: &Options) {
 
 /// Removes the entries from `from` on, which sets `maybe_lost`, and opens the log.
 pub(super) fn truncate(disk: &SimFs, options: &Options, from: Index) -> Option<Log> {
+    accept_loss(disk, options, Ask { keep_to: Some(from - 1), ..Ask::default() })
+}
+
+/// Repairs a log as `wal-tool` does with `--accept-loss`, and opens it. Returns `None` unless the
+/// repair loses entries.
+pub(super) fn accept_loss(disk: &SimFs, options: &Options, request: Ask<'_>) -> Option<Log> {
     let disk: Arc<dyn Fs> = Arc::new(disk.clone());
-    let request = Ask { keep_to: Some(from - 1), ..Ask::default() };
     let loss = *repair::plan(&*disk, &request).ok()?.to_accept()?;
     let accept = Some(loss.first..=loss.last.unwrap_or(Index::MAX));
     let apply_options =

@@ -17,6 +17,13 @@ const ABSENT_ID_BASE: NodeId = 1000;
 impl SimCluster {
     /// Starts a new node with an empty disk and an unused id.
     pub(in crate::sim) fn add_node(&mut self) -> NodeId {
+        let id = self.add_host();
+        self.start(id);
+        id
+    }
+
+    /// Adds a host with an empty disk and an unused id, without starting it.
+    pub(in crate::sim) fn add_host(&mut self) -> NodeId {
         let id = self.hosts.keys().next_back().map_or(1, |last| last + 1);
         let disk = SimFs::new(self.rng.next_u64());
         let tick = u64::try_from(self.setting.config.tick.as_micros()).unwrap_or(u64::MAX);
@@ -29,10 +36,13 @@ impl SimCluster {
         let joining = id > self.setting.size;
         let uses_protocol_3 = chance(&mut self.rng, self.setting.old_nodes);
         let mut host = Host::new(disk, tick * rate / 1000, joining);
+        host.configured = match joining {
+            true => self.checks.memberships.members_in_force().into_iter().chain([id]).collect(),
+            false => (1..=self.setting.size).collect(),
+        };
         host.uses_protocol_3 = uses_protocol_3;
         host.is_earlier_release = uses_protocol_3 || chance(&mut self.rng, self.setting.old_nodes);
         self.hosts.insert(id, host);
-        self.start(id);
         id
     }
 

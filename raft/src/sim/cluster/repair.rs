@@ -53,9 +53,12 @@ impl SimCluster {
         id: NodeId,
         request: &RepairRequest,
     ) {
-        let is_admitted = self.is_recovering(by.node) || self.ensure_connected(by, id);
-        if !is_admitted || !self.are_linked(by.node, id) {
+        if !self.ensure_connected(by, id) || !self.are_linked(by.node, id) {
             return;
+        }
+        if let Some(recovery) = self.hosts.get_mut(&id).and_then(|host| host.recovery.as_mut()) {
+            let response = recovery.server.answer(request);
+            return self.send_repair_responses(id, vec![(by, response)]);
         }
         let skips_anchor_check = self.setting.patient_bug == Some(PatientBug::AnyStretch);
         let any_entry = self.setting.config.has(Mutation::RefilledByIndex);
@@ -86,6 +89,8 @@ impl SimCluster {
         repair_responses: Vec<(ProcessId, RepairResponse)>,
     ) {
         for (to, response) in repair_responses {
+            let check = self.check_response_size(id, &response);
+            self.record_check(check);
             if let Some(at) = self.repair_arrival(id, to.node) {
                 self.schedule(at, Event::RepairResponse(id, to, Box::new(response)));
             }
@@ -106,7 +111,7 @@ impl SimCluster {
         let is_available =
             self.hosts.get(&id).is_some_and(|host| host.generation == generation && !host.paused);
         if is_available && self.is_recovering(id) {
-            self.on_log_repair_response(id, from, response);
+            self.on_recovery_response(id, from, response);
         } else if let Some(process) = self.process(id).filter(|_| is_available) {
             process.take(from, response);
             self.round_soon(id);

@@ -7,8 +7,8 @@ use hardlog::fs::{
 
 use super::*;
 use crate::sim::scenario::{
-    SETTLE_MILLIS, cluster_with_leader, leader_and_followers, new_cluster, process,
-    request_removal, run_for, setting, stall_syncs,
+    SETTLE_MILLIS, cluster_with_leader, commit, leader_and_followers, new_cluster, process,
+    request_removal, run_for, setting, stall_syncs, take_snapshot,
 };
 
 #[test]
@@ -114,4 +114,41 @@ fn faults_spare_the_new_majority_as_soon_as_a_removal_is_requested() {
     request_removal(&mut cluster, removed);
     assert!(cluster.hosts[&leader].round_scheduled, "the round should have been deferred");
     assert!(!cluster.can_lose(Some(remaining), None), "both remaining voters are needed");
+}
+
+#[test]
+fn a_node_with_a_corrupt_snapshot_fetches_one_in_recovery_mode() {
+    let mut cluster = cluster_with_leader(Setting { heals: true, ..setting() });
+    let [_, id, _] = leader_and_followers(&cluster);
+    let entry = commit(&mut cluster, "only in the snapshot");
+    take_snapshot(&mut cluster, id);
+    cluster.corrupt_snapshots(id);
+    cluster.start(id);
+    assert!(cluster.is_recovering(id));
+    // The peers have no snapshot, and take one for its second request.
+    run_for(&mut cluster, 1000);
+    assert_eq!(process(&mut cluster, id).applied(), entry.index);
+}
+
+#[test]
+fn old_snapshots_are_deleted_once_a_newer_mark_is_durable() {
+    let mut cluster = cluster_with_leader(Setting { snapshots_kept: Some(1), ..setting() });
+    for _ in 0..3 {
+        commit(&mut cluster, "before a snapshot");
+        take_snapshot(&mut cluster, 1);
+    }
+    assert_eq!(cluster.hosts[&1].disk.names(Dir::Snapshots).len(), 1);
+}
+
+#[test]
+fn a_stalled_raft_thread_handles_its_requests_afterwards() {
+    let mut cluster = cluster_with_leader(setting());
+    let [leader, ..] = leader_and_followers(&cluster);
+    let before = cluster.checks.committed();
+    cluster.stall_raft_thread(leader, SETTLE_MILLIS * 1000);
+    cluster.process_for_client(leader).unwrap().propose(&"queued".into(), |_| {});
+    run_for(&mut cluster, SETTLE_MILLIS - 1);
+    assert_eq!(process(&mut cluster, leader).core().last_id().index, before);
+    run_for(&mut cluster, SETTLE_MILLIS);
+    assert_eq!(cluster.checks.committed(), before + 1);
 }

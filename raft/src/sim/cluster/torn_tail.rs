@@ -61,7 +61,8 @@ impl SimCluster {
         }
     }
 
-    fn tear_tail(&mut self, id: NodeId) -> Option<()> {
+    /// Destroys the last entries of a node and kills it, unless that would void the guarantee.
+    pub(in crate::sim) fn tear_tail(&mut self, id: NodeId) -> Option<()> {
         let host = self.hosts.get(&id).filter(|host| host.cut_at.is_none())?;
         let process = host.process.as_ref()?;
         let (log, newest) = (process.log(), process.core().configurations().last()?);

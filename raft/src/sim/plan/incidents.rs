@@ -6,8 +6,13 @@ use hardlog::fs::sim::Rng;
 
 use super::{Bug, Kind, Plan};
 use crate::{
-    config::Mutation,
-    sim::{client::Workload, cluster::Setting, network::chance, operator::Churn},
+    config::{Config, Mutation},
+    sim::{
+        client::Workload,
+        cluster::{PatientBug, Setting},
+        network::chance,
+        operator::Churn,
+    },
 };
 
 /// An incident that `play::incidents` scripts.
@@ -21,10 +26,20 @@ pub(in crate::sim) enum Incident {
     OneWayPartition,
     WrongRemoval,
     CatchUp,
+    LateApplier,
+    LateFollower,
+    StuckFollower,
+    Figure8,
+    TwoChanges,
+    GapBesideDeposedLeader,
+    LossBeforeLeaderFails,
+    Rescue,
+    Restore,
+    EditedPeers,
 }
 
 impl Incident {
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 18] = [
         Self::Blackout,
         Self::AbsentVoter,
         Self::SlowLeader,
@@ -33,6 +48,16 @@ impl Incident {
         Self::OneWayPartition,
         Self::WrongRemoval,
         Self::CatchUp,
+        Self::LateApplier,
+        Self::LateFollower,
+        Self::StuckFollower,
+        Self::Figure8,
+        Self::TwoChanges,
+        Self::GapBesideDeposedLeader,
+        Self::LossBeforeLeaderFails,
+        Self::Rescue,
+        Self::Restore,
+        Self::EditedPeers,
     ];
 }
 
@@ -44,8 +69,25 @@ impl Plan {
                 self.torn_tails(rng);
                 self.setting.policy.maybe_lost_grace = Some(Duration::ZERO);
             }
-            (Some(Bug::Core(Mutation::LossClearedAtCommit)), _) | (None, 0..12) => {
-                self.torn_tails(rng)
+            (None, 0..12) => self.torn_tails(rng),
+            (Some(Bug::Core(mutation @ Mutation::LossClearedAtCommit)), _) => {
+                self.script(Incident::LossBeforeLeaderFails, rng);
+                self.setting.config.mutation = Some(mutation);
+            }
+            (
+                Some(Bug::Patient(bug @ (PatientBug::AnyStretch | PatientBug::UncommittedCut))),
+                _,
+            ) => {
+                self.script(Incident::GapBesideDeposedLeader, rng);
+                self.setting.patient_bug = Some(bug);
+            }
+            (Some(Bug::Core(mutation @ Mutation::OldTermCounted)), _) => {
+                self.script(Incident::Figure8, rng);
+                self.setting.config.mutation = Some(mutation);
+            }
+            (Some(Bug::Core(mutation @ Mutation::ChangeBeforeOwnCommit)), _) => {
+                self.script(Incident::TwoChanges, rng);
+                self.setting.config.mutation = Some(mutation);
             }
             (Some(Bug::NoRetention), _) => {
                 self.script(Incident::CatchUp, rng);
@@ -53,7 +95,7 @@ impl Plan {
             }
             // Waiting for all voters would mask bugs in the other election rules.
             (Some(_), _) => self.setting.policy.maybe_lost_grace = Some(Duration::ZERO),
-            (None, 12..18) => self.script(Incident::ALL[rng.below(Incident::ALL.len())], rng),
+            (None, 12..22) => self.script(Incident::ALL[rng.below(Incident::ALL.len())], rng),
             (None, _) => {
                 let policy = &mut self.setting.policy;
                 let grace = [Some(0), Some(1), Some(30), None][rng.below(4)];
@@ -78,7 +120,42 @@ impl Plan {
         (self.gap, self.length) = ((20_000, 700_000), 12_000_000);
     }
 
-    fn script(&mut self, incident: Incident, rng: &mut Rng) {
+    /// Sets up the conditions that a script for threads or operator steps needs.
+    fn adapt_to(&mut self, incident: Incident, rng: &mut Rng) {
+        let setting = &mut self.setting;
+        match incident {
+            Incident::LateApplier => {
+                setting.snapshots_kept = Some(1);
+                setting.policy.catch_up_bytes_max = Some(0);
+            }
+            Incident::LateFollower => {
+                setting.config.lease_drift_percent = Some(10);
+                // Without a pre-vote, an isolated follower keeps asking for real votes.
+                setting.config.pre_vote = false;
+                self.habits.reads = 50;
+            }
+            Incident::StuckFollower => {
+                self.habits.reads = 95;
+                self.habits.pause = (1_000, 4_000);
+            }
+            Incident::Rescue | Incident::Restore => {
+                setting.snapshot_every_bytes = [300, 1 << 30][rng.below(2)];
+            }
+            Incident::Figure8 | Incident::TwoChanges => {
+                setting.size = if incident == Incident::Figure8 { 3 } else { 4 };
+                setting.config = Config::classic();
+            }
+            Incident::GapBesideDeposedLeader => {
+                setting.size = 3;
+                setting.heals = true;
+            }
+            Incident::LossBeforeLeaderFails => setting.size = 3,
+            Incident::EditedPeers => setting.size = 1,
+            _ => {}
+        }
+    }
+
+    pub(in crate::sim) fn script(&mut self, incident: Incident, rng: &mut Rng) {
         let size = if chance(rng, 700) { 3 } else { 5 };
         let setting = &mut self.setting;
         *setting = Setting { heals: setting.heals, ..Setting::fault_free(size) };
@@ -88,6 +165,8 @@ impl Plan {
         if incident == Incident::CatchUp {
             // The transfer, and the entries after it, each take several snapshot intervals.
             (setting.snapshot_every_bytes, setting.weather.delay) = (150, (9_000, 11_000));
+            // Once it has caught up, the follower may still be two such intervals behind.
+            setting.keep_behind = 15;
             let config = &mut setting.config;
             (config.snapshot_chunk_bytes, config.append_bytes_max, config.inflight_max) =
                 (1, 140, 1);
@@ -101,6 +180,7 @@ impl Plan {
             sessions: false,
             ..self.habits.clone()
         };
+        self.adapt_to(incident, rng);
         self.kinds.clear();
         (self.incident, self.sessions, self.core_only) = (Some(incident), None, false);
     }

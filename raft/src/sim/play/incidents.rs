@@ -15,16 +15,16 @@ use crate::{
     driver::admin::AdminRequest,
     message::NodeId,
     sim::{
-        Micros, lock,
+        Micros,
         network::{between, chance},
         plan::Incident,
         watch::{Check, End, violation},
     },
 };
 
-const SECOND: Micros = 1_000_000;
+pub(super) const SECOND: Micros = 1_000_000;
 
-fn expect(holds: bool, otherwise: impl Into<String>) -> Check {
+pub(super) fn expect(holds: bool, otherwise: impl Into<String>) -> Check {
     if holds { Ok(()) } else { violation(24, otherwise) }
 }
 
@@ -45,6 +45,16 @@ impl Run {
             Incident::OneWayPartition => self.one_way_partition(leader),
             Incident::WrongRemoval => self.wrong_removal(leader),
             Incident::CatchUp => self.catch_up(leader),
+            Incident::LateApplier => self.late_applier(leader),
+            Incident::LateFollower => self.late_follower(),
+            Incident::StuckFollower => self.stuck_follower(leader),
+            Incident::Figure8 => self.figure_8(leader),
+            Incident::TwoChanges => self.two_changes(leader),
+            Incident::GapBesideDeposedLeader => self.gap_beside_deposed_leader(leader),
+            Incident::LossBeforeLeaderFails => self.loss_before_leader_fails(leader),
+            Incident::Rescue => self.rescue(leader),
+            Incident::Restore => self.restore(leader),
+            Incident::EditedPeers => self.edited_peers(leader),
         }
     }
 
@@ -175,29 +185,34 @@ impl Run {
     // ---- steps
 
     /// Runs the clients for a while, and returns the number of acknowledged writes.
-    fn run_for(&mut self, length: Micros) -> usize {
+    pub(super) fn run_for(&mut self, length: Micros) -> usize {
         let (end, before) = (self.cluster.now() + length, self.clients.acked.len());
         while self.cluster.now() < end && self.cluster.violation.is_none() {
             self.cluster.run_until(self.clients.next_at().min(end));
             self.compare();
-            let node_registers = lock(&self.node_registers).clone();
-            self.clients.act(&mut self.cluster, &node_registers);
+            self.clients.act(&mut self.cluster, &self.node_registers);
         }
         self.clients.acked.len() - before
     }
 
-    fn serves_within(&mut self, limit: Micros, when: &str) -> Check {
+    /// Runs the cluster for a while, without clients.
+    pub(super) fn idle_for(&mut self, length: Micros) {
+        self.cluster.run_until(self.cluster.now() + length);
+        self.compare();
+    }
+
+    pub(super) fn serves_within(&mut self, limit: Micros, when: &str) -> Check {
         let step = SECOND / 10;
         let serves = (0..limit / step).any(|_| self.run_for(step) > 0);
         expect(serves, format!("no write completed within {} s {when}", limit / SECOND))
     }
 
-    fn others(&self, id: NodeId) -> Vec<NodeId> {
+    pub(super) fn others(&self, id: NodeId) -> Vec<NodeId> {
         self.cluster.ids().into_iter().filter(|other| *other != id).collect()
     }
 
     /// Kills a node for the rest of the run.
-    fn stop(&mut self, id: NodeId) {
+    pub(super) fn stop(&mut self, id: NodeId) {
         self.cluster.hosts.entry(id).and_modify(|host| host.stays_down = true);
         self.cluster.stop_process(id, End::Kill);
     }
@@ -208,7 +223,11 @@ impl Run {
         }
     }
 
-    fn request(&mut self, leader: NodeId, change: Change) -> Option<Result<(), Refused>> {
+    pub(super) fn request(
+        &mut self,
+        leader: NodeId,
+        change: Change,
+    ) -> Option<Result<(), Refused>> {
         let (sender, answers) = channel();
         let call = Call::new(&Arc::default(), move |answer| {
             let _too_late = sender.send(answer);
@@ -220,10 +239,6 @@ impl Run {
     }
 
     pub(super) fn end_grace(&mut self, id: NodeId) {
-        if let Some(process) = self.cluster.process(id) {
-            let sent =
-                process.admin_request(AdminRequest::EndGrace(Call::new(&Arc::default(), |_| {})));
-            self.cluster.after_admin_request(id, sent);
-        }
+        self.admin_request(id, AdminRequest::EndGrace(Call::new(&Arc::default(), |_| {})));
     }
 }

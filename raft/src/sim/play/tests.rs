@@ -1,4 +1,4 @@
-//! Tests of the checks at the end of a run.
+//! Tests of the checks at the end of a run, and of the scripted incidents.
 
 use hardlog::fs::{Dir, sim::Rng};
 
@@ -7,6 +7,7 @@ use crate::{
     message::NodeId,
     sim::{
         cluster::{Setting, SimCluster},
+        plan::Incident,
         scenario::{
             SETTLE_MILLIS, cluster_with_leader, commit, leader_and_followers, process,
             request_removal, run_for, setting,
@@ -51,5 +52,17 @@ fn only_members_must_have_repaired_their_faulty_entries() {
         let mut run = Run { cluster, ..Run::new(plan, 0, 0) };
         run.check_logs_intact();
         assert_eq!(run.cluster.violation.map(|violation| violation.rule), violated_rule);
+    }
+}
+
+#[test]
+fn rescue_restore_and_edited_peers_have_their_expected_outcomes() {
+    for incident in [Incident::Rescue, Incident::Restore, Incident::EditedPeers] {
+        let mut rng = Rng::new(0);
+        let mut plan = Plan::draw(&mut rng, None);
+        plan.script(incident, &mut rng);
+        let mut run = Run::new(plan, 0, 0);
+        assert_eq!(run.run_incident(incident), Ok(()), "{incident:?}");
+        assert_eq!(run.cluster.violation, None, "{incident:?}");
     }
 }

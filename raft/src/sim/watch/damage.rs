@@ -20,7 +20,12 @@ impl Checks {
         }
     }
 
-    /// Records that a node's log has a gap.
+    /// Records that a node's snapshots were corrupted.
+    pub(in crate::sim) fn mark_snapshot_corrupted(&mut self, id: NodeId) {
+        self.corrupt_snapshots.insert(id);
+    }
+
+    /// Records that a node has damage that recovery mode will repair.
     pub(in crate::sim) fn torn(&mut self, id: NodeId) {
         if let Some(watch) = self.nodes.remove(&id) {
             self.torn.insert(id, watch.mirror);

@@ -1,0 +1,157 @@
+//! The decisions of start-up, without threads, sockets or clocks. The simulator runs them too.
+
+use std::path::Path;
+
+use hardlog::{
+    Error as LogError, Log, Options, RecoveryReport,
+    fs::Fs,
+    inspect::{self, VerifyOptions},
+    repair::{Examined, Patient},
+};
+
+use crate::{
+    boot::{self, Boot},
+    config::Config,
+    error::Error,
+    identity,
+    membership::Membership,
+    message::NodeId,
+    restriction,
+    state_machine::StateMachine,
+    status::{Standing, VotingRestriction},
+};
+
+/// The result of opening the log.
+pub(crate) enum OpenedLog {
+    /// The log is open, but its snapshot may be corrupt.
+    Log(Log),
+    /// The log must be repaired before it can be opened.
+    Damaged(Box<Patient>),
+}
+
+/// The settings that decide how a node starts.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Startup {
+    id: NodeId,
+    cluster: u64,
+    abstain: bool,
+    /// The largest batch that the log must accept.
+    pub(crate) batch_needed: u64,
+    /// Whether damage found at start-up leads to recovery mode. That needs repair from peers, and
+    /// a peer.
+    pub(crate) can_recover: bool,
+}
+
+impl Startup {
+    /// The start-up of a node that does not repair its log from peers.
+    pub(crate) fn new(id: NodeId, cluster: u64, raft: &Config) -> Self {
+        let batch_needed = raft.batch_needed();
+        Self { id, cluster, abstain: raft.abstain, batch_needed, can_recover: false }
+    }
+
+    /// Enables recovery mode if the node has a peer. `configured` is the number of nodes in its
+    /// settings, including itself. A node that started alone may have others in its log on `fs`.
+    pub(crate) fn with_repair(self, configured: usize, fs: &dyn Fs, options: &Options) -> Self {
+        Self { can_recover: configured > 1 || self.log_has_other_members(fs, options), ..self }
+    }
+
+    fn log_has_other_members(self, fs: &dyn Fs, options: &Options) -> bool {
+        let quick = VerifyOptions::new().quick(true);
+        // The subsequent open reports any problem with the directory or the keys.
+        let Ok(report) = inspect::verify_with_keys(fs, quick, options.master_keys(), &mut |_| {})
+        else {
+            return false;
+        };
+        let slots = &report.summary.meta;
+        let slot = |id| slots.iter().find(|(key, ..)| *key == id).map(|(.., value)| value.clone());
+        let members = boot::members(slot).unwrap_or_default();
+        members.members().keys().any(|member| *member != self.id)
+    }
+
+    /// Prepares a log that was just opened or examined. `on_open` is called first if it is open.
+    pub(crate) fn accept(
+        self,
+        examined: Examined,
+        on_open: impl FnOnce(&RecoveryReport),
+    ) -> Result<(OpenedLog, RecoveryReport), Error> {
+        match examined {
+            Examined::Open(mut log, report) => {
+                on_open(&report);
+                self.prepare(&mut log)?;
+                Ok((OpenedLog::Log(log), *report))
+            }
+            Examined::Patient(damaged) => {
+                Ok((OpenedLog::Damaged(damaged), RecoveryReport::default()))
+            }
+            _ => Err(Error::NotMended("unsupported kind of corruption".to_owned())),
+        }
+    }
+
+    /// Checks the log's batch limit and owner, and syncs the recovered state.
+    pub(crate) fn prepare(self, log: &mut Log) -> Result<(), Error> {
+        // A larger write would fail on every retry.
+        if self.batch_needed > log.batch_max() {
+            let batch_max = log.batch_max();
+            return Err(Error::BatchTooSmall { needed: self.batch_needed, batch_max });
+        }
+        match sync_recovered(log) {
+            Err(Error::Log(error @ LogError::Full { .. })) => {
+                tracing::warn!(%error, "the disk is full: waiting for space to participate in Raft");
+            }
+            other => other?,
+        }
+        match identity::establish(log, self.id, self.cluster) {
+            // The node can still serve repairs. `boot` reports the rejection.
+            Err(Error::Disowned { .. }) if self.can_recover => Ok(()),
+            Ok(()) if self.abstain => restriction::record(log, VotingRestriction::Abstain),
+            result => result,
+        }
+    }
+
+    /// Restores the state machine from the prepared log in `dir`. `first` is used only at the
+    /// node's first start.
+    pub(crate) fn boot<S: StateMachine>(
+        self,
+        machine: &mut S,
+        log: &mut Log,
+        first: &Membership,
+        dir: &Path,
+    ) -> Result<Boot, Error> {
+        identity::check(|slot| log.meta(slot), self.id, self.cluster)?;
+        let boot = Boot::load(machine, log, self.id, first)?;
+        boot.check_faulty_entries(log, self.id, dir)?;
+        Ok(boot)
+    }
+
+    /// The recovery state in which the node keeps running after [`Self::boot`] has failed with
+    /// `error`, or `None` if it must stop.
+    pub(crate) fn standing_after_error(self, error: &Error) -> Option<Standing> {
+        match error {
+            _ if !self.can_recover => None,
+            // The log is already open, so the corruption is in the snapshot.
+            Error::Log(LogError::Corrupt { .. }) => Some(Standing::Patient),
+            Error::VoteInDoubt | Error::Disowned { .. } => Some(Standing::Replace),
+            _ => None,
+        }
+    }
+
+    /// Checks the owner of a log that needs a repair. Returns the peer, if any, that has rejected
+    /// it as rolled back.
+    pub(crate) fn check_damaged(self, damaged: &Patient) -> Result<Option<NodeId>, Error> {
+        match identity::check(|slot| damaged.meta(slot), self.id, self.cluster) {
+            Err(Error::Disowned { by }) => Ok(Some(by)),
+            owner => owner.map(|_| None),
+        }
+    }
+}
+
+/// Syncs the recovered state if necessary. It is already durable unless the open had no space for a
+/// new segment, in which case some of it may be only in the page cache. If the disk is still full,
+/// the driver defers all replies that depend on that state.
+pub(crate) fn sync_recovered(log: &Log) -> Result<(), Error> {
+    if log.durable() < log.written() {
+        // DURABILITY: the recovered state must be durable before any reply depends on it.
+        log.sync().map_err(Error::Log)?;
+    }
+    Ok(())
+}
