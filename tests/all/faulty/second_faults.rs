@@ -160,3 +160,21 @@ fn a_repair_from_a_replica_replaces_the_damage_beneath_a_cached_page() {
     fs.evict_clean();
     assert_opens_intact(&fs);
 }
+
+/// The list of faulty entries read a refilled entry to find out whether it was still faulty.
+#[test]
+fn a_lack_of_descriptors_does_not_bring_back_a_refilled_entry() {
+    let fs = single_log();
+    Damage::Payload.apply(&fs, 1, 3);
+    let options = options().on_damage(hardlog::OnDamage::Faulty).recent_max(0);
+    let (mut log, _) = Log::open_on(Arc::new(fs.clone()), options).unwrap();
+    assert!(log.at(3).is_err());
+    log.refill(&entry(3)).unwrap();
+    for _ in 0..4 {
+        log.append_commands(1, [vec![7; 5000]]).unwrap();
+        log.sync().unwrap();
+    }
+    fail_reads(&fs, hardlog::fs::sim::EMFILE);
+    assert!(log.at(3).is_err(), "the refill is no longer cached");
+    assert_eq!(faulty_indexes(&log), [0; 0]);
+}

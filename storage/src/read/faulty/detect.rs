@@ -59,7 +59,8 @@ impl PublishedLog {
     #[cold]
     fn clear_fault(&self, version: &Version, index: Index) {
         self.faulty.state().failures.remove(&index);
-        if let Some(faulty) = self.faulty.get(index).filter(|faulty| is_copy_in(version, faulty)) {
+        let Some(faulty) = self.faulty.get(index) else { return };
+        if is_copy_in(version, &faulty) || is_refilled(&self.version(), &faulty) {
             self.faulty.remove(&faulty);
         }
     }
@@ -96,6 +97,7 @@ impl PublishedLog {
         let id = faulty.lack.id;
         let is_still_faulty = check_in_range(version, id.index).is_ok()
             && version.index.id(id.index) == Some(id)
+            && !is_refilled(version, faulty)
             && (faulty.source == source_of(version, id.index)
                 || self.read(version, id.index).is_err());
         if !is_still_faulty {
@@ -227,6 +229,13 @@ fn is_copy_in(version: &Version, faulty: &FaultyEntry) -> bool {
             Some(source) => Some(source) == source_of(version, id.index),
             None => version.index.refill_location(id.index).is_none(),
         }
+}
+
+/// Returns whether a refill has replaced the copy that `faulty` describes. This needs no read, which
+/// could fail for lack of resources.
+fn is_refilled(version: &Version, faulty: &FaultyEntry) -> bool {
+    let index = faulty.id().index;
+    version.index.refill_location(index).is_some() && faulty.source != source_of(version, index)
 }
 
 /// Returns the location of the live copy of `index`.
