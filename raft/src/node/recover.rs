@@ -80,6 +80,8 @@ impl NodeContext {
         if let Err(error) = &boot
             && self.startup.standing_after_error(error) == Some(Standing::Patient)
         {
+            let restriction = Restriction::of(&log).map(|known| known.reason);
+            self.handle.status_cell.update(|status| status.voting_restriction = restriction);
             self.publish_standing(Standing::Patient);
             let mut mode = self.recovery_mode(&self.log_info(&log)?, Standing::Patient)?;
             let fetched = mode.fetch_snapshot(&mut log);
