@@ -149,6 +149,7 @@ impl SimCluster {
         self.trace.note(now, &digest_input, || {
             format!("{from} -> {to} in {}: {:?}", message.term, message.body)
         });
+        self.note_received(&message);
         self.step_within_promise(message);
         self.check_commit_durable(to);
     }

@@ -8,7 +8,7 @@ use hardlog::{EntryId, Term};
 use super::SimCluster;
 use crate::{
     codec::encode_small,
-    message::{Body, Message, NodeId},
+    message::{AppendReply, Body, Message, NodeId},
     payload::Payload,
     repair::{RepairData, RepairResponse},
     sim::{
@@ -23,6 +23,8 @@ const HEADER_BYTES: u64 = 128;
 const UNAVAILABLE_BYTES: u64 = 32;
 /// How often a request may be repeated beyond once per tick, in reply to late rejections.
 const RESEND_BURST: u64 = 16;
+/// A late acknowledgement restarts the pipeline, and the rejection that follows causes a probe.
+const RESENDS_PER_ACK: u64 = 2;
 
 /// Consecutive requests to one follower whose entries start at the same position.
 #[derive(Clone, Copy, Debug)]
@@ -67,6 +69,15 @@ impl SimCluster {
         match response.encode(limit) {
             Some(_) => Ok(()),
             None => violation(25, format!("node {id} exceeds {limit} bytes: {response:?}")),
+        }
+    }
+
+    /// Allows for the resends that a received acknowledgement can cause.
+    pub(super) fn note_received(&mut self, message: &Message) {
+        if matches!(message.body, Body::AppendReply(AppendReply::Accepted { .. }))
+            && let Some(resends) = self.resends.get_mut(&(message.to, message.from))
+        {
+            resends.count = resends.count.saturating_sub(RESENDS_PER_ACK);
         }
     }
 
