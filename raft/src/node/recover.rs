@@ -25,8 +25,8 @@ use super::{
     startup::OpenedLog,
 };
 use crate::{
-    error::Error, message::NodeId, repair::RepairClient, state_machine::StateMachine,
-    status::Standing, transport::Endpoint,
+    error::Error, message::NodeId, repair::RepairClient, restriction::Restriction,
+    state_machine::StateMachine, status::Standing, transport::Endpoint,
 };
 
 /// How often to retry a repair that failed because the disk is full.
