@@ -55,6 +55,7 @@ impl Disk {
         match *sync_lock {
             (0, AfterGoodSyncs::Fail) => {
                 self.watermark.fail("broken");
+                assert!(self.watermark.failure().is_some());
                 return Err(Error::Poisoned { why: "broken".to_owned() });
             }
             (0, AfterGoodSyncs::Full) => {
