@@ -11,7 +11,7 @@ use crate::message::NodeId;
 /// Set in the origin of a rescued cluster.
 const RESCUED: u32 = 1 << 31;
 
-/// The default stands for a joining node that has met no peer yet.
+/// The default is the origin of a joining node that has met no peer yet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Origin(pub(crate) u32);
 

@@ -1,7 +1,8 @@
 //! The tasks that the driver sends to worker threads, and the reports that it receives.
 //!
 //! The driver never calls the state machine or accesses snapshot files, because both can be slow
-//! and a leader must not miss a heartbeat. Each worker runs its tasks in order. Reports arrive asynchronously.
+//! and a leader must not miss a heartbeat. Each worker runs its tasks in order. Reports arrive
+//! asynchronously.
 
 use std::collections::VecDeque;
 

@@ -2,7 +2,7 @@
 //!
 //! The snapshot and the log's entries define the configurations. The slots hold the latest
 //! committed one and all later ones, and are written in the same batch as the entries or truncation
-//! that change them. They stand in for an entry whose payload is corrupt, and name the peers of a
+//! that change them. They substitute for an entry whose payload is corrupt, and name the peers of a
 //! log that does not open. A repair or an offline tool changes entries without updating the slots,
 //! so every start checks them.
 //!

@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// Chooses the state to start from: the marked snapshot or, if that is corrupt, an older state
-/// after which the log has all entries. `None` stands for the state before the first entry.
+/// after which the log has all entries. `None` means the state before the first entry.
 pub(super) fn usable_snapshot(log: &Log) -> Result<Option<EntryId>, Error> {
     let first = log.first_log_index();
     let Some(mark) = log.snapshot_mark() else {

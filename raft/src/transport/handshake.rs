@@ -286,7 +286,7 @@ impl Handshaker {
         is_alone && founding.is_some_and(|founding| founding.origin == peers.origin)
     }
 
-    /// Acts on what a known peer of the same cluster has said about its founding.
+    /// Acts on the greeting of a known peer of the same cluster.
     fn learn_from(&self, peer: NodeId, founding: Founding) {
         let mut peers = self.peers();
         if founding.has_no_members && peers.admission.founders.contains(&peer) {

@@ -14,7 +14,7 @@
 //! After a lost segment, recovery continues only where an index file records a sealed length.
 //! Inspection also reads the segments in between, so that a repair can salvage their entries.
 //!
-//! An error that says nothing about a file, such as a lack of descriptors, is returned to the caller.
+//! An error that says nothing about a file, such as a lack of descriptors, fails the open.
 //!
 //! INVARIANT: segment ids decrease strictly along a walk, so it ends whatever the headers contain.
 

@@ -93,8 +93,8 @@ impl Preallocator {
         Ok(())
     }
 
-    /// Enforces `Options::reuse_files`. The pool accepts trimmed files without knowing of the partial
-    /// file. A new partial file needs no room, because [`Self::recycle_trimmed`] replaces it.
+    /// Enforces `Options::reuse_files`. The pool accepts trimmed files without knowing of the
+    /// partial file. A new partial file needs no room: [`Self::recycle_trimmed`] replaces it.
     fn delete_excess(&self, wal: &Wal) {
         let preparing = usize::from(self.partial.as_ref().is_some_and(|file| file.recycled));
         let excess = wal.writer().space.file_pool().take_excess(preparing);
