@@ -21,7 +21,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use hardlog::{Log, hard_state::slots};
+use hardlog::hard_state::slots;
 
 use crate::{core::Rng, error::Error, membership::Membership, message::NodeId};
 
@@ -109,7 +109,8 @@ impl Default for RollbackCounters {
 
 impl RollbackCounters {
     /// Loads the counters from the log.
-    pub(crate) fn of(log: &Log, config: CounterConfig) -> Result<Self, Error> {
+    #[cfg(any(test, feature = "sim"))]
+    pub(crate) fn of(log: &hardlog::Log, config: CounterConfig) -> Result<Self, Error> {
         Self::from_slot(&log.meta(SLOT).unwrap_or_default(), config, log.durable() < log.written())
     }
 
