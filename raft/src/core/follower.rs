@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     config::Mutation,
-    message::{AppendReply, Body, NodeId, SnapshotChunk},
+    message::{AppendReply, Body, Message, NodeId, SnapshotChunk},
 };
 
 /// The result of installing a received snapshot.
@@ -22,6 +22,50 @@ pub enum Install {
 }
 
 impl<L: LogView> Core<L> {
+    // ---- terms
+
+    /// Accepts `from` as the leader of the current term. Returns false if another node leads it.
+    pub(super) fn follow(&mut self, from: NodeId) -> bool {
+        if self.leader.is_some_and(|leader| leader != from) {
+            self.violation = Some(Violation::TwoLeaders { from, term: self.term });
+            return false;
+        }
+        self.become_follower(self.term, Some(from), "it leads");
+        self.renew_promise();
+        true
+    }
+
+    /// Rejects a request from an older term, so that its sender learns the current term.
+    pub(super) fn answer_old_term(&mut self, message: &Message) {
+        let body = match message.body {
+            Body::Append { prev, .. } => Body::AppendReply(AppendReply::Rejected {
+                prev: prev.index,
+                conflict_term: None,
+                conflict_index: 0,
+            }),
+            Body::Heartbeat { .. } | Body::Snapshot(_) => Body::HeartbeatReply { round: 0 },
+            Body::Vote { .. } => {
+                self.record_ignored_vote(message, OLDER_TERM);
+                Body::VoteReply { granted: false }
+            }
+            Body::PreVote { .. } => {
+                self.record_ignored_vote(message, OLDER_TERM);
+                Body::PreVoteReply { granted: false }
+            }
+            Body::VoteReply { granted: true } => {
+                self.slow_disk.saw_late_vote = true;
+                return;
+            }
+            Body::PreVoteReply { .. }
+            | Body::VoteReply { .. }
+            | Body::AppendReply(_)
+            | Body::HeartbeatReply { .. }
+            | Body::SnapshotReply { .. }
+            | Body::TimeoutNow => return,
+        };
+        self.send_when_durable(message.from, body);
+    }
+
     // ---- votes
 
     /// Whether a log that ends at `last` is at least as up-to-date as this node's (section 5.4.1).

@@ -61,7 +61,7 @@ use self::{
     restriction::Restricted,
     saves::Saves,
     slow_disk::SlowDisk,
-    trace_events::{EventBuffer, LEADER_ALIVE, OLDER_TERM},
+    trace_events::{EventBuffer, LEADER_ALIVE},
 };
 pub use self::{
     follower::Install,
@@ -74,7 +74,7 @@ use crate::{
     config::{Config, Mutation},
     durable::{Durable, Promise, SaveNumber},
     membership::quorum::Voters,
-    message::{AppendReply, Body, Message, NodeId},
+    message::{Body, Message, NodeId},
     ready::{ReadReady, ReadToken, Ready, Save},
 };
 pub use crate::{
@@ -548,48 +548,6 @@ impl<L: LogView> Core<L> {
         if changed {
             self.record_role(why);
         }
-    }
-
-    /// Accepts `from` as the leader of the current term. Returns false if another node leads it.
-    fn follow(&mut self, from: NodeId) -> bool {
-        if self.leader.is_some_and(|leader| leader != from) {
-            self.violation = Some(Violation::TwoLeaders { from, term: self.term });
-            return false;
-        }
-        self.become_follower(self.term, Some(from), "it leads");
-        self.renew_promise();
-        true
-    }
-
-    /// Rejects a request from an older term, so that its sender learns the current term.
-    fn answer_old_term(&mut self, message: &Message) {
-        let body = match message.body {
-            Body::Append { prev, .. } => Body::AppendReply(AppendReply::Rejected {
-                prev: prev.index,
-                conflict_term: None,
-                conflict_index: 0,
-            }),
-            Body::Heartbeat { .. } | Body::Snapshot(_) => Body::HeartbeatReply { round: 0 },
-            Body::Vote { .. } => {
-                self.record_ignored_vote(message, OLDER_TERM);
-                Body::VoteReply { granted: false }
-            }
-            Body::PreVote { .. } => {
-                self.record_ignored_vote(message, OLDER_TERM);
-                Body::PreVoteReply { granted: false }
-            }
-            Body::VoteReply { granted: true } => {
-                self.slow_disk.saw_late_vote = true;
-                return;
-            }
-            Body::PreVoteReply { .. }
-            | Body::VoteReply { .. }
-            | Body::AppendReply(_)
-            | Body::HeartbeatReply { .. }
-            | Body::SnapshotReply { .. }
-            | Body::TimeoutNow => return,
-        };
-        self.send_when_durable(message.from, body);
     }
 
     fn set_commit(&mut self, index: Index) {
