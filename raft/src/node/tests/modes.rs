@@ -85,22 +85,25 @@ fn assert_canary_only_in_unencrypted_logs(cluster: &Cluster) {
     assert_eq!([1, 2, 3, 4].map(|id| has_canary(&cluster.dir(id))), [true, true, false, false]);
 }
 
-/// Flips a bit in the stored bytes of an entry.
-fn corrupt_entry(dir: &Path, index: Index) {
-    let mut found = None;
+/// The segment file and the stored bytes of each entry.
+fn stored_entries(dir: &Path) -> BTreeMap<Index, (PathBuf, Vec<u8>)> {
+    let mut found = BTreeMap::new();
     let mut options = DumpOptions::default();
     options.stored = true;
     inspect::dump(&DiskFs::new(dir), &options, &mut |row| {
-        if let Row::Entry(entry) = row
-            && entry.id.index == index
-        {
-            found = Some((entry.segment, entry.payload.to_vec()));
+        if let Row::Entry(entry) = row {
+            let file = dir.join(segment_name(entry.segment));
+            found.insert(entry.id.index, (file, entry.payload.to_vec()));
         }
         ControlFlow::Continue(())
     })
     .unwrap();
-    let (segment, stored) = found.unwrap();
-    let file = dir.join(segment_name(segment));
+    found
+}
+
+/// Flips a bit in the stored bytes of an entry.
+fn corrupt_entry(dir: &Path, index: Index) {
+    let (file, stored) = stored_entries(dir).remove(&index).unwrap();
     let mut bytes = fs::read(&file).unwrap();
     let start = bytes.windows(stored.len()).position(|window| window == stored).unwrap();
     bytes[start + stored.len() / 2] ^= 1;
@@ -172,11 +175,15 @@ fn a_lagging_follower_of_each_mode_installs_the_leaders_snapshot() {
 #[test]
 fn entries_of_a_missing_segment_are_encrypted_while_they_are_staged() {
     let mut cluster = mixed(NEVER);
-    let indexes = write(&cluster, 45, LARGE_LEN);
+    write(&cluster, 45, LARGE_LEN);
     (1..=4).for_each(|id| cluster.shutdown(id));
-    fs::remove_file(&segments(&cluster.dir(3))[1]).unwrap();
+    // How many entries a segment holds depends on how the follower has batched them.
+    let missing = &segments(&cluster.dir(3))[1];
+    let mut lost = stored_entries(&cluster.dir(3));
+    lost.retain(|_, (file, _)| file == missing);
+    fs::remove_file(missing).unwrap();
     // The repair stops at an entry in the middle of that segment until node 4 is started.
-    let awaited = indexes[25];
+    let awaited = *lost.keys().nth(lost.len() / 2).unwrap();
     (1..=2).for_each(|id| corrupt_entry(&cluster.dir(id), awaited));
     (1..=3).for_each(|id| cluster.restart(id));
     let staging = cluster.dir(3).join("healing");
