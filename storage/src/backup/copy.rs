@@ -8,7 +8,7 @@ use std::{io, path::PathBuf, sync::Arc};
 
 use super::CopiedFile;
 use crate::{
-    batch::{PAGE, is_zero},
+    batch::{PAGE, is_zero, marker_offset},
     error::{Error, Result},
     fs::{Access, Dir, File, Fs, read_full, reread::Retries, write_full},
     layout::unfinished_name,
@@ -59,8 +59,8 @@ pub(super) fn read(
 }
 
 /// Copies a file, skipping all-zero chunks so that the copy stays sparse. If `end` is given, only
-/// the bytes before it are copied, followed by zeros to the end of the page and one more page. The
-/// caller must sync the directory.
+/// the bytes before it are copied, followed by zeros that leave a page for the next marker. A
+/// segment without room for one looks truncated. The caller must sync the directory.
 ///
 /// # Errors
 /// `Io`, `Full`.
@@ -109,7 +109,7 @@ pub(super) fn copy_with_retries(
             }
         }
         if end.is_some() {
-            let zeros = usize::try_from(at.next_multiple_of(PAGE) + PAGE - at).unwrap_or(0);
+            let zeros = usize::try_from(marker_offset(at) + PAGE - at).unwrap_or(0);
             put(&vec![0; zeros], true)?;
         }
         Ok(())

@@ -119,6 +119,35 @@ fn a_backup_of_an_open_log_opens_with_all_entries() {
     assert_eq!((log.first_log_index(), log.next_log_index()), (21, 230), "{report}");
 }
 
+/// A batch that ends just before a page boundary has its marker a whole page later.
+#[test]
+fn a_backup_of_an_open_log_never_looks_truncated() {
+    let mut distances = Vec::new();
+    for len in (3880..3960).step_by(8) {
+        let (from, to) = (SimFs::new(1), SimFs::new(2));
+        let options = options().segment_size(256 << 10);
+        let mut log = Log::create_on(Arc::new(from.clone()), options.clone()).unwrap();
+        log.append(&[Entry::new(1, 1, vec![7; 100_000])]).unwrap();
+        log.sync().unwrap();
+        let end = || clean(&from).segments[0].end;
+        let len = len + (4096 - end() % 4096) as usize % 4096;
+        let mut batch = crate::Batch::new();
+        batch.save_hard_state(HardState { term: 2, vote: Some(1), commit: 0 });
+        batch.append([Entry::new(2, 1, vec![7; len])]);
+        log.write(&batch).unwrap();
+        log.sync().unwrap();
+        // The backup runs between the batch and its marker.
+        let marker = (end() - 1) / 4096 * 4096;
+        from.zero(Dir::Root, &segment_name(1), marker..marker + 4096);
+        let copied = backup(&from, &to, &mut |_| {}).unwrap();
+        distances.push(4096 - copied.report.segments[0].end % 4096);
+        let (log, report) = Log::open_on(Arc::new(to), options).unwrap();
+        assert!(!report.vote_maybe_lost(), "{report}");
+        assert_eq!((log.last_log_index(), log.hard_state().term), (Some(2), 2));
+    }
+    assert!(distances.contains(&8) && distances.contains(&40), "{distances:?}");
+}
+
 #[test]
 fn a_backup_interrupted_by_a_power_cut_returns_an_error() {
     let from = SimFs::new(5);
