@@ -11,7 +11,7 @@ use std::{
 };
 
 use crate::{
-    batch::{Op, stored::StoredEntry},
+    batch::{Op, state::LogState, stored::StoredEntry},
     directory::{self, look},
     entry::{Entry, Index},
     envelope::Stored,
@@ -245,8 +245,12 @@ impl Rebuild<'_> {
                 if let Some(from) = log.truncation() {
                     writer.write(log.new_number, Op::TruncateFrom(from))?;
                 } else if spec.resets_logs {
-                    let (first, prev) = (log.state.first, log.state.prev);
+                    let LogState { first, prev, hard_state, .. } = log.state;
                     writer.write(log.new_number, Op::Reset { first, prev })?;
+                    // A reset raises the commit index to `prev`, which a trim does not.
+                    if prev.is_some_and(|prev| prev.index > hard_state.commit) {
+                        writer.write(log.new_number, Op::HardState(hard_state))?;
+                    }
                 }
                 self.write_entries(&mut writer, log, size)?;
             }

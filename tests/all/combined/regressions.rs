@@ -7,12 +7,13 @@ use std::{
 };
 
 use hardlog::{
-    Groups, Log, Options,
+    Class, EntryId, Groups, HardState, Log, Options,
     backup::backup,
     fs::{Dir, sim::SimFs},
     layout::{index_name, segment_name},
+    repair::Ask,
 };
-use hardlog_tests::intercept::Intercepted;
+use hardlog_tests::{evidence, intercept::Intercepted, repair::repair};
 
 fn options() -> Options {
     Options::new().segment_size(32 << 10).background(false)
@@ -68,4 +69,54 @@ fn a_copied_trim_of_a_newly_corrupt_group_releases_its_segments() {
         groups.own().unwrap().rotate_now().unwrap();
         groups.close().unwrap();
     }
+}
+
+/// Returns a store and its default log, which has a slot, starts at entry 3 after a marked
+/// snapshot, and has a commit index of 1.
+fn trimmed_store(disk: &SimFs) -> (Groups, Log) {
+    let groups = Groups::create_on(Arc::new(disk.clone()), options()).unwrap();
+    groups.add(1).unwrap();
+    let mut log = groups.own().unwrap();
+    log.append_commands(1, ["entry"; 3]).unwrap();
+    log.save_hard_state(HardState { term: 1, vote: None, commit: 1 }).unwrap();
+    log.save_meta(100, Class::Ordered, b"slot").unwrap();
+    let mark = log.snapshots().begin(EntryId::new(2, 1), b"").unwrap().commit().unwrap();
+    log.mark_snapshot(mark).unwrap();
+    log.trim_before(3).unwrap();
+    (groups, log)
+}
+
+#[test]
+fn a_repair_uses_the_state_of_a_corrupt_group_if_no_older_one_is_readable() {
+    let disk = SimFs::new(1);
+    let (groups, mut log) = trimmed_store(&disk);
+    let [lost, name] = [(); 2].map(|()| {
+        let name = segment_name(log.incarnation());
+        log.append_commands(1, ["entry"]).unwrap();
+        log.rotate_now().unwrap();
+        name
+    });
+    drop(log);
+    groups.close().unwrap();
+    let segment = evidence::segments(&disk).into_iter().find(|found| found.name == name).unwrap();
+    let state = segment.headers.iter().find(|header| header.state).unwrap();
+    disk.flip_bit(Dir::Root, &name, state.at as u64 + 60, 0);
+    disk.remove_file(Dir::Root, &lost);
+    let (groups, _) = Groups::open_on(Arc::new(disk.clone()), options()).unwrap();
+    assert!(groups.own().is_err());
+    groups.close().unwrap();
+    repair(&disk, &Ask::default()).unwrap();
+    let (log, _) = Log::open_on(Arc::new(disk), options()).unwrap();
+    assert_eq!((log.first_log_index(), log.maybe_lost()), (3, Some(3)));
+    assert_eq!(log.snapshot_mark().map(|mark| mark.id.index), Some(2));
+    assert_eq!(log.meta(100).as_deref(), Some(&b"slot"[..]));
+}
+
+#[test]
+fn a_repair_does_not_raise_the_commit_index_to_the_trimmed_entries() {
+    let disk = SimFs::new(1);
+    trimmed_store(&disk).0.close().unwrap();
+    repair(&disk, &Ask { keep_to: Some(2), ..Ask::default() }).unwrap();
+    let (log, _) = Log::open_on(Arc::new(disk), options()).unwrap();
+    assert_eq!((log.next_log_index(), log.hard_state().commit), (3, 1));
 }

@@ -129,16 +129,19 @@ impl SalvagedLog {
         // An open stops replaying a corrupt group at the damage, and guesses the index range if the
         // row itself was lost. The group's rows in later segments repeat the state at which that
         // open stopped. The batches replayed here may be newer than such a row, which is then
-        // ignored.
-        let is_stale = corruption.is_some()
-            && self.last_write_seq.is_some_and(|known| known >= last_write_seq);
+        // ignored. A row of the same age is ignored too, unless it is the group's first real state.
+        let is_guess = corruption.is_some_and(|found| found.reason == Reason::State);
+        let is_superseded = |known: u64| {
+            known > last_write_seq || known == last_write_seq && (self.has_state || is_guess)
+        };
+        let is_stale = corruption.is_some() && self.last_write_seq.is_some_and(is_superseded);
         let mut is_consistent = true;
         if !is_stale {
             if self.last_write_seq.replace(last_write_seq).is_some_and(|s| s != last_write_seq) {
                 self.add_gap(gap);
             }
             is_consistent = self.ledger.reconcile(&state);
-            self.has_state |= corruption.is_none_or(|found| found.reason != Reason::State);
+            self.has_state |= !is_guess;
         }
         (self.initial, self.initial_write_seq) = (state, last_write_seq);
         is_consistent
