@@ -185,6 +185,13 @@ impl BatchCache {
         self.bytes = 0;
     }
 
+    /// The length of all batches in memory, including the copied tails.
+    #[cfg(test)]
+    pub(crate) fn held_len(&self) -> usize {
+        let tails = self.copied_tails.iter().flat_map(|tail| &tail.batches);
+        self.batches.iter().chain(tails).map(|batch| batch.bytes.len()).sum()
+    }
+
     /// The batches of the active segment, in order.
     fn active_batches(&self) -> impl Iterator<Item = &CachedBatch> {
         self.batches.iter().skip_while(|batch| batch.segment < self.active)

@@ -234,6 +234,9 @@ impl<'a> Rotator<'a> {
         if !wal.options.background {
             report("write index files", wal.indexes.write_pending());
         }
+        // No sync may follow, and the tail can be much larger than the cache's limit.
+        drop(handover);
+        drop(wal.read_shared.evict(self.writer.stream.offsets().stable_end()));
         wal.worker_wake.now();
         Ok(())
     }

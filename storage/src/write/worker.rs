@@ -84,6 +84,7 @@ impl Worker {
         }
         self.preallocator.run(wal, is_idle.then_some(self.writes));
         report("write index files", wal.indexes.write_pending());
+        evict_batches(wal);
         wal.mark_damaged();
         report("reclaim space", wal.reclaimer().reclaim_paced(&mut self.pacer, now));
     }
@@ -98,6 +99,16 @@ fn start_writeback(wal: &Wal) {
     drop(writer);
     // DURABILITY: only a hint that shortens the next sync. Nothing relies on it.
     segment.file.write_back(range.start, range.end - range.start);
+}
+
+/// Frees the cached batches that are no longer needed. The versions that wait for an index file
+/// keep a copied tail in memory, and an idle log has no later sync that would free it.
+fn evict_batches(wal: &Wal) {
+    // The offset is valid only for the active segment, so no rotation may intervene.
+    let writer = wal.writer();
+    let evicted = wal.read_shared.evict(writer.stream.offsets().stable_end());
+    drop(writer);
+    drop(evicted);
 }
 
 /// Syncs if unsynced batches fill half of the write window or of the batch cache. Otherwise, if the

@@ -143,8 +143,8 @@ impl World {
             };
             ensure!(len <= limit, "tmp/{name} takes {len} bytes instead of {limit}");
         }
-        // The file that the worker is preparing does not count toward `reuse_files`.
-        let count_max = self.config.reuse_files + usize::from(self.config.has_worker);
+        // The worker prepares the next segment even if no file may be reused.
+        let count_max = self.config.reuse_files.max(usize::from(self.config.has_worker));
         ensure!(future_segments.len() <= count_max, "tmp/ holds too much: {future_segments:?}");
         Ok(())
     }

@@ -145,3 +145,21 @@ fn a_cached_header_does_not_clear_a_fault_in_the_file() {
     assert!(matches!(log.at(5), Err(Error::Faulty { .. })));
     assert_eq!(log.lacks().len(), 1);
 }
+
+#[test]
+fn an_idle_log_does_not_keep_the_batches_that_its_open_copied() {
+    for has_worker in [false, true] {
+        let options = options().recent_max(0).background(has_worker).manual_worker(true);
+        let (fs, mut log) = create(options.clone());
+        let expected = entries(1..21, 1, 8000);
+        expected.chunks(1).for_each(|entry| _ = log.append(entry).unwrap());
+        let (log, report) = Log::open_on(Arc::new(fs.kill_image()), options).unwrap();
+        if has_worker {
+            let now = std::time::Instant::now();
+            crate::write::worker::Worker::new(now).run_tasks(log.wal(), now);
+        }
+        let held = log.wal().read_shared.recent().held_len();
+        assert!(held < 2 * expected[19].payload.len(), "{held} bytes after {report}");
+        assert_reads(&log, &expected);
+    }
+}

@@ -207,9 +207,10 @@ impl SegmentFactory<'_> {
                 new.assign_offset(&mut bytes[at..], cached.seq);
             }
             new.write(&bytes, start)?;
-            let (bytes, mut at) = (Bytes::from(bytes), 0);
+            let mut at = 0;
             copied.extend(run.iter().map(|cached| {
-                let piece = bytes.slice(at..at + cached.bytes.len());
+                // A shared buffer would stay in memory until the cache has evicted the whole run.
+                let piece = Bytes::copy_from_slice(&bytes[at..at + cached.bytes.len()]);
                 let offset = start + at as u64;
                 at += piece.len();
                 WrittenBatch {
