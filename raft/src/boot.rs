@@ -143,7 +143,7 @@ impl Boot {
         id: NodeId,
         dir: &Path,
     ) -> Result<(), Error> {
-        let alone = |c: &Configuration| c.membership.members().keys().eq([&id]);
+        let alone = |c: &Configuration| c.membership.has_only(id);
         let faulty = log.lacks().into_iter().find(|entry| entry.id.index > self.applied);
         match faulty.filter(|_| self.configurations.iter().all(alone)) {
             Some(entry) => {

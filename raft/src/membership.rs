@@ -192,6 +192,11 @@ impl Membership {
         !self.outgoing.is_empty()
     }
 
+    /// Whether the node is the only member, so that there are no learners either.
+    pub(crate) fn has_only(&self, id: NodeId) -> bool {
+        self.members.keys().eq([&id])
+    }
+
     /// Whether there are no members, as on a node that is waiting to be added.
     #[must_use]
     pub fn is_empty(&self) -> bool {

@@ -3,7 +3,7 @@
 //! | reason | votes | campaigns |
 //! |---|---|---|
 //! | `MaybeLost` | by the rule in `maybe_lost` | by the same rule |
-//! | `Abstain`, `LostVote` | never | only as the sole voter |
+//! | `Abstain`, `LostVote` | never | only as the sole voter, unless it has seen a later leader |
 //! | `LostTail` | by that rule, and only for a log that ends in a later term than the loss | never |
 //!
 //! The voters that elected the leader of a later term had either lost nothing or followed these
@@ -49,6 +49,8 @@ struct MatchProgress {
     leader_last: Option<Index>,
     /// The index up to which this log is known to match the leader's.
     matched: Index,
+    /// The tick at which the leader last answered, or `matched` last advanced.
+    updated_tick: u64,
 }
 
 impl<L: LogView> Core<L> {
@@ -100,7 +102,15 @@ impl<L: LogView> Core<L> {
     }
 
     pub(super) fn restriction_forbids_campaign(&self) -> bool {
-        self.tail_lost_term().is_some() || self.abstains() && !self.voters().is_empty()
+        let may_have_peers = || !self.voters().is_empty() || self.has_seen_later_term();
+        self.tail_lost_term().is_some() || self.abstains() && may_have_peers()
+    }
+
+    /// Whether another node has led or campaigned in a later term than that of the last entry. A
+    /// sole voter may then be one only in a part of the log that it is still catching up on.
+    fn has_seen_later_term(&self) -> bool {
+        let has_followed = self.progress().is_some_and(|progress| progress.matched > 0);
+        self.term > self.log.last_id().term && (self.vote != Some(self.id) || has_followed)
     }
 
     /// Whether this node may vote for a candidate whose log ends at `last`.
@@ -141,22 +151,36 @@ impl<L: LogView> Core<L> {
         }
     }
 
-    /// Whether the current leader has yet to be asked for its last index.
+    /// Whether to ask the current leader for its last index. The request is repeated if no entries
+    /// follow, because a late acknowledgement from before the loss can undo its effect.
     pub(crate) fn needs_leader_last(&self) -> bool {
-        self.progress().is_some_and(|progress| progress.leader_last.is_none())
+        let Some(progress) = self.progress() else { return false };
+        let is_stalled =
+            self.ticks - progress.updated_tick >= self.config.election_ticks_max.into();
+        progress.leader_last.is_none() || is_stalled
     }
 
     /// Records that the leader of `term` reported `last` as its last index.
     pub(crate) fn on_leader_last_index(&mut self, term: Term, last: Index) {
         if term == self.term {
-            self.update_progress(|known| known.leader_last = known.leader_last.or(Some(last)));
+            let now = self.ticks;
+            self.update_progress(|known| {
+                known.leader_last.get_or_insert(last);
+                known.updated_tick = now;
+            });
             self.check_caught_up();
         }
     }
 
     /// Records that this log matches the leader's up to `matched`.
     pub(super) fn on_log_matched(&mut self, matched: Index) {
-        self.update_progress(|known| known.matched = known.matched.max(matched));
+        let now = self.ticks;
+        self.update_progress(|known| {
+            if matched > known.matched {
+                known.matched = matched;
+                known.updated_tick = now;
+            }
+        });
         self.check_caught_up();
     }
 

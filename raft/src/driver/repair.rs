@@ -119,7 +119,7 @@ impl Driver {
         let last = state.faulty.last().map(|faulty| faulty.id.index);
         let Some(index) = last.filter(|index| state.is_unapplied(*index)) else { return Ok(()) };
         let mut configurations = self.core.configurations().iter();
-        match configurations.all(|c| c.membership.members().keys().eq([&self.core.id()])) {
+        match configurations.all(|c| c.membership.has_only(self.core.id())) {
             true => self.log.at(index).map(drop).map_err(Error::Log),
             false => Ok(()),
         }

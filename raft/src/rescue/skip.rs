@@ -30,7 +30,7 @@ pub(crate) fn skip_lost_indexes<S: StateMachine>(
     id: NodeId,
 ) -> Result<(), Error> {
     let [alone] = &boot.configurations[..] else { return Ok(()) };
-    let is_alone = alone.membership.members().keys().eq([&id]);
+    let is_alone = alone.membership.has_only(id);
     let Some(last) = rescue_entry(log).filter(|last| is_alone && last.index == alone.index) else {
         return Ok(());
     };

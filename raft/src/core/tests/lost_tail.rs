@@ -163,3 +163,43 @@ fn a_node_with_a_lost_tail_does_not_become_the_only_voter() {
     assert!(matches!(net.leaders()[..], [(1, _)]), "{:?}", net.leaders());
     assert_eq!(net.commands(1), ["x"]);
 }
+
+/// An acknowledgement from before the loss reaches the leader after it has answered the request.
+/// Without a no-op, the commit index stays too low for a heartbeat to reveal that.
+#[test]
+fn a_node_that_receives_no_entries_asks_for_the_last_index_again() {
+    let mut net = Net::with_logs(
+        Config { leader_no_op: false, ..Config::production() },
+        &[&[1, 1], &[1, 1], &[1, 1]],
+    );
+    net.elect(2);
+    let term = net.core(2).term();
+    let mut disk = memory(&[1]);
+    disk.hard_state = HardState { term, vote: Some(2), commit: 0 };
+    net.start(1, disk);
+    net.core(1).restrict(VotingRestriction::LostTail { term }.into());
+    net.core(1).on_leader_last_index(term, 2);
+    assert_eq!(net.core(2).followers().expect("node 2 should be the leader")[&1].matched, 2);
+    assert!(!net.core(1).needs_leader_last());
+    net.tick(net.config.election_ticks_max);
+    assert!(net.core(1).needs_leader_last());
+    let last = net.core(1).trusted_index();
+    assert_eq!(net.core(2).answer_last_index_request(1, term, last), Some(2));
+    net.settle();
+    assert_eq!((net.terms(1), net.core(1).tail_lost_term()), (vec![1, 1], None));
+}
+
+/// The node was the sole voter in term 1. The leader of term 3 stops before it has resent the
+/// entries that added the other voters.
+#[test]
+fn an_abstaining_node_does_not_lead_alone_in_the_middle_of_catching_up() {
+    for (term, vote, leads) in [(3, None, false), (3, Some(1), true), (1, None, true)] {
+        let mut net = Net::new(1, Config::production(), 1);
+        let mut disk = memory(&[1]);
+        disk.hard_state = HardState { term, vote, commit: 1 };
+        net.start(1, disk);
+        net.core(1).abstain(true);
+        net.tick(100);
+        assert_eq!(net.leaders().len(), usize::from(leads), "term {term}, vote {vote:?}");
+    }
+}
