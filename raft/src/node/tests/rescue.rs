@@ -1,15 +1,20 @@
 //! Forces a single-node cluster after a permanent loss of quorum.
 
-use std::{fs, net::TcpListener};
+use std::{fs, net::TcpListener, sync::Arc};
 
-use hardlog::{Class, Log, hard_state::slots::DISOWNED_SLOT};
+use hardlog::{
+    Class, Entry, HardState, Log, Options,
+    fs::sim::{Model, Rng, SimFs},
+    hard_state::slots::DISOWNED_SLOT,
+};
 
 use super::{
-    cluster::{Cluster, until},
+    cluster::{Cluster, Journal, until},
     membership::change,
 };
 use crate::{
-    Change, Error, Member, NodeId, RoleName, VotingRestriction, rescue::Rescue, restriction,
+    Change, Error, Member, Membership, NodeId, RoleName, VotingRestriction, boot::Boot, identity,
+    origin::Origin, payload::Payload, rescue::Rescue, restriction,
 };
 
 fn open(cluster: &Cluster, id: NodeId) -> Log {
@@ -85,4 +90,51 @@ fn a_rescued_node_reuses_no_index_that_a_lost_entry_may_have_had() {
         assert_eq!(cluster.commands(survivor), expected);
     }
     assert!(indexes[0] > lost && indexes[2] - indexes[0] == 4, "{indexes:?} after {lost}");
+}
+
+fn simulated_options() -> Options {
+    Options::new().segment_size(64 << 10).background(false)
+}
+
+/// Loads node 1 of three, and returns its applied index, its commands and its origin.
+fn load(disk: &SimFs) -> Result<(u64, Vec<String>, Option<Origin>), Error> {
+    let opened = Log::open_on(Arc::new(disk.clone()), simulated_options());
+    let (mut log, _) = opened.map_err(Error::Log)?;
+    let mut journal = Journal::default();
+    let founders = Membership::of_voters((1..=3).collect());
+    let boot = Boot::load(&mut journal, &mut log, 1, &founders)?;
+    let commands = journal.0.lock().unwrap().clone();
+    Ok((boot.applied, commands, Origin::stored(|slot| log.meta(slot))))
+}
+
+#[test]
+fn the_first_start_after_a_rescue_survives_power_cuts_and_a_full_disk() {
+    let rescued = SimFs::new(1);
+    let mut log = Log::create_on(Arc::new(rescued.clone()), simulated_options()).unwrap();
+    identity::establish(&mut log, 1, 7).unwrap();
+    log.save_hard_state(HardState { term: 1, vote: Some(1), commit: 0 }).unwrap();
+    log.append(&[Entry::new(1, 1, Payload::command(b"kept"))]).unwrap();
+    Rescue::of(&log).unwrap().carry_out(&mut log).unwrap();
+    log.close().unwrap();
+    let complete = rescued.kill_image();
+    let expected = load(&complete).unwrap();
+    assert!(expected.0 > 1_000_000 && expected.2.is_some_and(Origin::is_rescued));
+    assert_eq!(expected.1, ["kept"]);
+
+    let mut rng = Rng::new(1);
+    for cut in 0..=complete.ops() {
+        let disk = rescued.kill_image();
+        disk.cut_at(cut);
+        let _interrupted = load(&disk);
+        let images = disk.crash_images(Model::Strict, hardlog_effort::budget(2, 16), &mut rng);
+        for image in images.filter(|image| image.harmed.is_none()) {
+            assert_eq!(load(&image.fs).unwrap(), expected, "cut at {cut}");
+        }
+    }
+
+    let disk = rescued.kill_image();
+    disk.set_capacity(Some(0));
+    assert!(matches!(load(&disk), Err(Error::Log(hardlog::Error::Full { .. }))));
+    disk.set_capacity(None);
+    assert_eq!(load(&disk).unwrap(), expected);
 }
