@@ -3,7 +3,7 @@
 use hardlog::{Entry, EntryId, Index, Term};
 
 use super::{
-    Configuration, Core, LogView, Slot, Violation,
+    Configuration, Core, LogView, Slot, TERM_MAX, Violation,
     maybe_lost::Ballot,
     trace_events::{ABSTAINS, DEFERRED, LEADER_ALIVE, LOG_OUTDATED, OLDER_TERM},
 };
@@ -11,6 +11,10 @@ use crate::{
     config::Mutation,
     message::{AppendReply, Body, Message, NodeId, SnapshotChunk},
 };
+
+/// The `prev` of a rejection that answers no request. It is the largest number that peers accept.
+/// A leader acts on such a rejection only if it has counted entries that the follower lacks.
+const NO_REQUEST: Index = TERM_MAX;
 
 /// The result of installing a received snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -240,10 +244,11 @@ impl<L: LogView> Core<L> {
 
     pub(super) fn on_heartbeat(&mut self, from: NodeId, commit: Index, round: u64) {
         let last = self.trusted_index();
-        if commit > last {
-            // A heartbeat's commit index never exceeds what this node acknowledged, so entries were
-            // lost. Report it now, or the leader would not notice until it has new entries to send.
-            let rejected = self.reject_from(last + 1, commit);
+        // A heartbeat's commit index never exceeds what this node acknowledged, so a higher one
+        // shows that entries were lost. A restricted node may also have lost uncommitted ones.
+        // Report that now, or the leader would not notice until it has new entries to send.
+        if commit > last || self.restricted.is_some() {
+            let rejected = self.reject_from(last + 1, NO_REQUEST);
             self.send_when_durable(from, Body::AppendReply(rejected));
         }
         let commit = commit.min(last);

@@ -49,8 +49,6 @@ struct MatchProgress {
     leader_last: Option<Index>,
     /// The index up to which this log is known to match the leader's.
     matched: Index,
-    /// The tick at which the leader last answered, or `matched` last advanced.
-    updated_tick: u64,
 }
 
 impl<L: LogView> Core<L> {
@@ -151,36 +149,22 @@ impl<L: LogView> Core<L> {
         }
     }
 
-    /// Whether to ask the current leader for its last index. The request is repeated if no entries
-    /// follow, because a late acknowledgement from before the loss can undo its effect.
+    /// Whether the current leader has yet to be asked for its last index.
     pub(crate) fn needs_leader_last(&self) -> bool {
-        let Some(progress) = self.progress() else { return false };
-        let is_stalled =
-            self.ticks - progress.updated_tick >= self.config.election_ticks_max.into();
-        progress.leader_last.is_none() || is_stalled
+        self.progress().is_some_and(|progress| progress.leader_last.is_none())
     }
 
     /// Records that the leader of `term` reported `last` as its last index.
     pub(crate) fn on_leader_last_index(&mut self, term: Term, last: Index) {
         if term == self.term {
-            let now = self.ticks;
-            self.update_progress(|known| {
-                known.leader_last.get_or_insert(last);
-                known.updated_tick = now;
-            });
+            self.update_progress(|known| known.leader_last = known.leader_last.or(Some(last)));
             self.check_caught_up();
         }
     }
 
     /// Records that this log matches the leader's up to `matched`.
     pub(super) fn on_log_matched(&mut self, matched: Index) {
-        let now = self.ticks;
-        self.update_progress(|known| {
-            if matched > known.matched {
-                known.matched = matched;
-                known.updated_tick = now;
-            }
-        });
+        self.update_progress(|known| known.matched = known.matched.max(matched));
         self.check_caught_up();
     }
 

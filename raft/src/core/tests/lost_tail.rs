@@ -164,29 +164,20 @@ fn a_node_with_a_lost_tail_does_not_become_the_only_voter() {
     assert_eq!(net.commands(1), ["x"]);
 }
 
-/// An acknowledgement from before the loss reaches the leader after it has answered the request.
-/// Without a no-op, the commit index stays too low for a heartbeat to reveal that.
+/// Without a no-op, the commit index stays too low for a heartbeat to reveal the loss.
 #[test]
-fn a_node_that_receives_no_entries_asks_for_the_last_index_again() {
-    let mut net = Net::with_logs(
-        Config { leader_no_op: false, ..Config::production() },
-        &[&[1, 1], &[1, 1], &[1, 1]],
-    );
+fn an_idle_leader_resends_lost_entries_that_are_not_committed() {
+    let config = Config { leader_no_op: false, ..Config::production() };
+    let mut net = Net::with_logs(config, &[&[1, 1], &[1, 1], &[1, 1]]);
     net.elect(2);
+    assert_eq!(net.core(2).followers().expect("node 2 should be the leader")[&1].matched, 2);
     let term = net.core(2).term();
     let mut disk = memory(&[1]);
     disk.hard_state = HardState { term, vote: Some(2), commit: 0 };
     net.start(1, disk);
     net.core(1).restrict(VotingRestriction::LostTail { term }.into());
-    net.core(1).on_leader_last_index(term, 2);
-    assert_eq!(net.core(2).followers().expect("node 2 should be the leader")[&1].matched, 2);
-    assert!(!net.core(1).needs_leader_last());
-    net.tick(net.config.election_ticks_max);
-    assert!(net.core(1).needs_leader_last());
-    let last = net.core(1).trusted_index();
-    assert_eq!(net.core(2).answer_last_index_request(1, term, last), Some(2));
-    net.settle();
-    assert_eq!((net.terms(1), net.core(1).tail_lost_term()), (vec![1, 1], None));
+    net.tick(10);
+    assert_eq!((net.terms(1), net.core(2).commit()), (vec![1, 1], 0));
 }
 
 /// The node was the sole voter in term 1. The leader of term 3 stops before it has resent the
