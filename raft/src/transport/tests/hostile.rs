@@ -253,7 +253,11 @@ fn an_invalid_hello_is_rejected_with_a_reason() {
         let mut stream = TcpStream::connect(fixture.address).unwrap();
         stream.set_read_timeout(Some(WAIT)).unwrap();
         hello.write(&mut stream).unwrap();
-        Hello::read(&mut stream).unwrap().verdict
+        let verdict = Hello::read(&mut stream).unwrap().verdict;
+        // The node records the identity after it has answered, and before it closes the connection.
+        let _closed = stream.shutdown(std::net::Shutdown::Write);
+        let _reset = std::io::copy(&mut stream, &mut std::io::sink());
+        verdict
     };
     assert_eq!(verdict_for(Hello { cluster: 8, ..valid }), Verdict::Cluster);
     assert_eq!(verdict_for(Hello { to: 1, ..valid }), Verdict::Node);
