@@ -112,7 +112,8 @@ impl BackupAttempt<'_> {
             // The tail of a recycled segment holds trimmed payloads. A torn tail is kept, because
             // the copy would otherwise appear to end cleanly.
             Role::Active => is_recycled && !is_torn(),
-            Role::Sealed => is_recycled,
+            // A scan that meets damage can end before the data does.
+            Role::Sealed => is_recycled && source.findings.iter().all(|f| f.file != segment.file),
             Role::Leftover | Role::Unreadable => false,
         };
         self.file(Dir::Root, &name, omit_tail.then_some(segment.end))?;

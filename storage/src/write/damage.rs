@@ -2,8 +2,9 @@
 //!
 //! An open scans a segment that has no index file. The scan finds a payload that fails its
 //! checksum, but it fails at a damaged batch header or an unreadable sector, and it does not
-//! authenticate entries. Such damage is *urgent*: the segment needs a flagged index file, and is
-//! sealed first if it is the active one.
+//! authenticate entries. Even a failed checksum can be the edge of damage that reaches the next
+//! header. All newly found damage is therefore *urgent*: the segment needs a flagged index file,
+//! and is sealed first if it is the active one.
 //!
 //! INVARIANT: urgent damage is recorded before a refill is written, so that a log opens after its
 //! refills. The exception is a segment whose index file was deleted or damaged since the open.

@@ -29,9 +29,17 @@ pub(crate) struct IndexWriter {
     fs: Arc<dyn Fs>,
     /// Records which segments are damaged.
     read_shared: Arc<ReadShared>,
-    queue: Mutex<Vec<PendingIndex>>,
+    queue: Mutex<Queue>,
     /// Held while a file is written, so that the record of its damage flag stays accurate.
     writing: Mutex<()>,
+}
+
+/// The index files that have yet to be written.
+#[derive(Debug, Default)]
+struct Queue {
+    pending: Vec<PendingIndex>,
+    /// The segments before this one are being deleted.
+    oldest: SegmentId,
 }
 
 /// A sealed segment, and the index of each group that wrote to it, starting with group 0.
@@ -62,7 +70,7 @@ impl IndexWriter {
 
     /// Queues the index file of a sealed segment.
     pub(crate) fn enqueue(&self, segment: Arc<Segment>, groups: Vec<(GroupNumber, SegmentIndex)>) {
-        lock(&self.queue).push(PendingIndex { segment, groups });
+        lock(&self.queue).pending.push(PendingIndex { segment, groups });
     }
 
     /// Queues the index files of the segments that `rotations` have sealed.
@@ -79,30 +87,41 @@ impl IndexWriter {
     /// Forgets the segments before `oldest`, which are about to be deleted.
     pub(super) fn discard_before(&self, oldest: SegmentId) {
         self.read_shared.damaged_segments.discard_before(oldest);
-        lock(&self.queue).retain(|pending| pending.segment.id() >= oldest);
+        let mut queue = lock(&self.queue);
+        queue.oldest = queue.oldest.max(oldest);
+        queue.pending.retain(|pending| pending.segment.id() >= oldest);
     }
 
-    /// Writes all queued index files. A failure matters only for a damaged segment, which a scan
-    /// may be unable to index. Its file stays queued.
+    /// Writes the queued index files. A file that cannot be written stays queued, because a scan
+    /// cannot replace it once its segment is damaged. After a failure, only the files of damaged
+    /// segments are still attempted in this call.
     ///
     /// # Errors
     /// `Full` or `Io`, for a damaged segment.
     pub(super) fn write_pending(&self) -> Result<()> {
         let _writing = lock(&self.writing);
-        let queue = std::mem::take(&mut *lock(&self.queue));
+        let queue = std::mem::take(&mut lock(&self.queue).pending);
         let mut result = Ok(());
+        let mut skipped = Vec::new();
+        let mut failed = Vec::new();
         for pending in queue {
             let PendingIndex { segment, groups } = &pending;
-            let encode = |identity: &_| Ok(Some(encode_file(&segment.header, identity, groups)));
-            if let Err(e) = self.update(segment, encode) {
-                // Check under the lock, so that the queue does not keep a deleted file open.
-                let mut queue = lock(&self.queue);
-                if self.read_shared.damaged_segments.contains(segment.id()) {
-                    queue.push(pending);
-                }
-                result = Err(e);
+            if !failed.is_empty() && !self.read_shared.damaged_segments.contains(segment.id()) {
+                skipped.push(pending);
+                continue;
             }
+            let encode = |identity: &_| Ok(Some(encode_file(&segment.header, identity, groups)));
+            match self.update(segment, encode) {
+                Ok(true) => continue,
+                Ok(false) => {}
+                Err(e) => result = Err(e),
+            }
+            failed.push(pending);
         }
+        // Check under the lock, so that the queue does not keep a deleted file open.
+        let Queue { pending, oldest } = &mut *lock(&self.queue);
+        let remaining = skipped.into_iter().chain(failed);
+        pending.extend(remaining.filter(|pending| pending.segment.id() >= *oldest));
         result
     }
 
@@ -124,29 +143,30 @@ impl IndexWriter {
             if outdated.binary_search(&segment.id()).is_ok() {
                 let _writing = lock(&self.writing);
                 let encode = |identity: &_| read_with_identity(&*self.fs, segment.id(), identity);
-                result = result.and(self.update(&segment, encode));
+                result = result.and(self.update(&segment, encode).map(drop));
             }
         }
         result
     }
 
     /// Writes the index file that `encode` returns for the segment's current identity. After a
-    /// failure, an outdated damage flag stays outdated, so that `update_flags` tries again.
+    /// failure, an outdated damage flag stays outdated, so that `update_flags` tries again. Returns
+    /// false if the write failed and the segment is not damaged.
     fn update(
         &self,
         segment: &Segment,
         encode: impl FnOnce(&SegmentIdentity) -> Result<Option<Vec<u8>>>,
-    ) -> Result<()> {
+    ) -> Result<bool> {
         debug_assert!(
             self.writing.try_lock().is_err(),
             "an index file is written without the lock"
         );
-        let Some(sealed) = segment.sealed() else { return Ok(()) };
+        let Some(sealed) = segment.sealed() else { return Ok(true) };
         let damaged = &self.read_shared.damaged_segments;
         let is_damaged = damaged.contains(segment.id());
         let identity = SegmentIdentity::new(&segment.header, sealed.len, sealed.last_seq);
         let identity = if is_damaged { identity.damaged() } else { identity };
-        let Some(bytes) = encode(&identity)? else { return Ok(()) };
+        let Some(bytes) = encode(&identity)? else { return Ok(true) };
         let mut written = self.write(segment, &bytes);
         if is_damaged {
             // DURABILITY: otherwise a power cut could restore the index file without the flag. If a
@@ -161,9 +181,10 @@ impl IndexWriter {
             }
             Err(e) => {
                 tracing::debug!(segment = segment.id(), error = %e, "failed to write an index file");
+                return Ok(false);
             }
         }
-        Ok(())
+        Ok(true)
     }
 
     fn write(&self, segment: &Segment, bytes: &[u8]) -> io::Result<()> {

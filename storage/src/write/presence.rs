@@ -1,4 +1,4 @@
-//! Detects that another program has removed segments of the open log, or has replaced or truncated
+//! Detects that another program has removed or truncated segments of the open log, or has replaced
 //! the active one.
 //!
 //! Writes and syncs of an unlinked file succeed, but its contents are lost when the process exits.
@@ -52,17 +52,20 @@ impl Wal {
         writer.stream.check_poison()?;
         let active = Arc::clone(writer.stream.active());
         let durable_end = writer.stream.offsets().durable_end();
-        let ids = writer.stream.chain().iter().map(|segment| segment.id());
-        let mut sealed = ids.filter(|id| (writer.retention.oldest()..active.id()).contains(id));
+        let needed = writer.retention.oldest()..active.id();
+        let sealed = writer.stream.chain().iter().filter(|segment| needed.contains(&segment.id()));
+        let mut sealed = sealed.map(|segment| (segment.id(), required_len(segment)));
         let oldest = sealed.next();
         let last_checked = self.presence.last_checked.load(Ordering::Relaxed);
         let others: Vec<_> =
-            sealed.filter(|&id| id > last_checked).take(SEALED_PER_CHECK).collect();
+            sealed.filter(|&(id, _)| id > last_checked).take(SEALED_PER_CHECK).collect();
         drop(writer);
         let last = others.last().filter(|_| others.len() == SEALED_PER_CHECK);
-        self.presence.last_checked.store(last.copied().unwrap_or(0), Ordering::Relaxed);
-        for id in oldest.into_iter().chain(others).filter(|&id| is_removed(&*self.fs, id)) {
-            self.poison_if_needed(id)?;
+        self.presence.last_checked.store(last.map_or(0, |&(id, _)| id), Ordering::Relaxed);
+        for (id, len) in oldest.into_iter().chain(others) {
+            if is_removed_or_shorter(&*self.fs, id, len) {
+                self.poison_if_needed(id)?;
+            }
         }
         if is_detached(&*self.fs, &active, durable_end) {
             return self.rotator().restore_if_detached();
@@ -96,6 +99,18 @@ pub(super) fn lost_segment(fs: &dyn Fs, id: SegmentId) -> String {
 pub(super) fn is_removed(fs: &dyn Fs, id: SegmentId) -> bool {
     fs.open(Dir::Root, &segment_name(id), Access::Read)
         .is_err_and(|e| e.kind() == ErrorKind::NotFound)
+}
+
+/// The length that a sealed segment must keep. An open has already judged one that was shorter.
+fn required_len(segment: &Segment) -> u64 {
+    segment.sealed().map_or(0, |sealed| sealed.len.min(segment.disk_len()))
+}
+
+fn is_removed_or_shorter(fs: &dyn Fs, id: SegmentId, len: u64) -> bool {
+    match fs.open(Dir::Root, &segment_name(id), Access::Read) {
+        Ok(file) => file.len().is_ok_and(|found| found < len),
+        Err(e) => e.kind() == ErrorKind::NotFound,
+    }
 }
 
 /// Whether an open would miss data of the active segment, which is durable up to `durable_end`,

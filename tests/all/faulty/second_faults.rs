@@ -178,3 +178,73 @@ fn a_lack_of_descriptors_does_not_bring_back_a_refilled_entry() {
     assert!(log.at(3).is_err(), "the refill is no longer cached");
     assert_eq!(faulty_indexes(&log), [0; 0]);
 }
+
+/// The read sees only a failed checksum, but a scan would stop at the next header.
+#[test]
+fn a_log_opens_after_a_refill_of_damage_that_reaches_a_header_of_the_active_segment() {
+    let fs = SimFs::new(1);
+    let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
+    log.append(&[entry(1)]).unwrap();
+    log.save_commit(1).unwrap();
+    (2..=9).for_each(|index| _ = log.append(&[entry(index)]).unwrap());
+    log.sync().unwrap();
+    let end = offset_of(&fs, 1, &entry(1).payload) + entry(1).payload.len() as u64;
+    fs.garble(Dir::Root, &segment_name(1), end - 8..end + BATCH_HEADER_LEN, 1);
+    assert!(log.at(1).is_err());
+    log.refill(&entry(1)).unwrap();
+    log.close().unwrap();
+    (0..2).for_each(|_| assert_eq!(open_single(&fs).at(1).unwrap(), entry(1)));
+}
+
+#[test]
+fn an_index_file_that_could_not_be_written_is_written_later() {
+    let fs = SimFs::new(1);
+    let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
+    (1..=9).for_each(|index| _ = log.append(&[entry(index)]).unwrap());
+    // The rotation renames the new segment first.
+    let second_rename = When::Kind(Call::Rename, fs.count(Call::Rename) + 1);
+    fs.inject(Fault::once(second_rename, Effect::Fail(EMFILE)));
+    log.rotate_now().unwrap();
+    assert!(!fs.names(Dir::Root).contains(&index_name(1)));
+    Damage::Header.apply(&fs, 1, 3);
+    refill_all(log);
+    (0..2).for_each(|_| assert_opens_intact(&fs));
+}
+
+#[test]
+fn a_truncated_sealed_segment_stops_the_log() {
+    let fs = single_log();
+    let mut log = open_single(&fs);
+    fs.truncate_file(Dir::Root, &segment_name(1), offset_of(&fs, 1, &entry(5).payload));
+    assert!(matches!(log.reclaim(), Err(Error::Poisoned { .. })));
+    assert!(matches!(log.append(&[entry(10)]), Err(Error::Poisoned { .. })));
+}
+
+#[test]
+fn a_recycled_segment_whose_last_batch_was_refilled_can_be_backed_up() {
+    let fs = SimFs::new(1);
+    let mut log = Log::create_on(Arc::new(fs.clone()), options().reuse_files(2)).unwrap();
+    let append = |log: &mut Log| _ = log.append(&[entry(log.next_log_index())]).unwrap();
+    while log.incarnation() < 4 {
+        append(&mut log);
+    }
+    log.trim_before(log.next_log_index()).unwrap();
+    log.reclaim().unwrap();
+    (0..2).for_each(|_| log.rotate_now().unwrap());
+    let recycled = log.incarnation();
+    let last = log.next_log_index() + 1;
+    append(&mut log);
+    let large = Entry::new(last, 1, [&entry(last).payload[..], &[7; 20_000]].concat());
+    log.append(std::slice::from_ref(&large)).unwrap();
+    log.rotate_now().unwrap();
+    (0..5).for_each(|_| append(&mut log));
+    Damage::Header.apply(&fs, recycled, last);
+    log.scrub_now();
+    for index in faulty_indexes(&log) {
+        log.refill(&if index == last { large.clone() } else { entry(index) }).unwrap();
+    }
+    log.close().unwrap();
+    let copy = SimFs::new(2);
+    hardlog::backup::backup(&fs, &copy, &mut |_| {}).unwrap();
+    assert_eq!(open_single(&copy).at(last).unwrap(), large);
+}

@@ -151,7 +151,7 @@ impl PublishedLog {
         let faulty = FaultyEntry { lack, checksum, source, cause };
         if let Some(segment) = faulty.segment().filter(|_| cause != FaultCause::Abandoned) {
             self.shared.damaged_segments.insert(segment);
-            if cause == FaultCause::Unverified && known.is_none_or(|known| known.cause != cause) {
+            if known.is_none_or(|known| known.cause != cause) {
                 self.shared.damaged_segments.insert_urgent(segment);
             }
         }

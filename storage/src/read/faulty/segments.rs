@@ -38,8 +38,8 @@ impl DamagedSegments {
         self.any.store(true, Ordering::Release);
     }
 
-    /// Records that a damaged segment needs its index file, because a scan may stop at its faulty
-    /// entry or overlook it.
+    /// Records that a damaged segment needs its index file, because a scan may stop at or near its
+    /// faulty entry, or overlook it.
     pub(crate) fn insert_urgent(&self, segment: SegmentId) {
         self.sets().urgent.insert(segment);
     }
