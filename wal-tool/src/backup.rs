@@ -15,7 +15,7 @@ use std::{
 use hardlog::{
     backup::{Backup, CopiedFile, Earlier, backup_since, restore},
     fs::{Access, Dir, Fs, disk::DiskFs},
-    inspect,
+    inspect::{self, Code, Finding, Outcome},
 };
 use serde_json::{Value, json};
 
@@ -78,11 +78,18 @@ pub(crate) fn run_backup(args: &BackupArgs, out: &mut Out) -> CommandResult {
             with_progress(total, out, |step| backup_since(&from, &target, Some(earlier), step))?
         }
     };
-    let code = backup.report.outcome().code();
+    // Such a log opens, but lacks data that was synced.
+    let is_loss = |finding: &&Finding| matches!(finding.code, Code::W106 | Code::W107);
+    let losses: Vec<_> = backup.report.findings.iter().filter(is_loss).collect();
+    let outcome = match backup.report.outcome() {
+        Outcome::Clean | Outcome::Heals if !losses.is_empty() => Outcome::Damaged,
+        outcome => outcome,
+    };
+    let code = outcome.code();
     let manifest = json!({
         "schema": "wal-tool.manifest/1",
         "log": backup.report.summary.log_id.map(|id| id.to_string()),
-        "verdict": backup.report.outcome().name().to_lowercase(),
+        "verdict": outcome.name().to_lowercase(),
         "files": backup.files.iter().map(file).collect::<Vec<_>>(),
     });
     write_manifest(staged.path(), &manifest)?;
@@ -97,6 +104,7 @@ pub(crate) fn run_backup(args: &BackupArgs, out: &mut Out) -> CommandResult {
         }
         if code == DAMAGED {
             out.line("  The log is damaged, and the backup contains the same damage.")?;
+            losses.iter().try_for_each(|loss| out.line(&format!("  {loss}")))?;
             out.line(&format!("  next: {}", next::repair_with_note(&args.dir)))?;
         }
         let (to, dir) = (next::shell_quote(&args.to), next::shell_quote(&args.dir));

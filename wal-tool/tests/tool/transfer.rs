@@ -117,6 +117,16 @@ fn import_accepts_other_encodings_and_line_endings() {
 }
 
 #[test]
+fn a_backup_of_a_directory_with_a_corrupt_group_reports_the_damage() {
+    let home = tempfile::tempdir().expect("create a temporary directory");
+    write_to(home.path(), "groups", &logs::many_corrupt());
+    let output = tool(home.path(), "backup groups kept");
+    assert_eq!(code(&output), 3, "{output:?}");
+    assert!(text(&output.stdout).contains("W106 corrupt group"), "{output:?}");
+    assert!(home.path().join("kept/manifest.json").exists());
+}
+
+#[test]
 fn restore_reproduces_the_files_and_rejects_a_modified_backup() {
     let home = tempfile::tempdir().expect("create a temporary directory");
     let home = home.path();
