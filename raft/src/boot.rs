@@ -208,10 +208,13 @@ fn is_sole_voter(id: NodeId, configuration: &Configuration) -> bool {
 /// The slots to write with a repair. One flags the log as repaired, because its other slots may
 /// date from before the corruption. `lost_end` is the term in which the log lost its tail, if it
 /// did. That must be recorded atomically with the segment that drops the tail.
-pub(crate) fn slots_after_repair(lost_end: Option<Term>) -> Vec<(u64, Bytes)> {
+pub(crate) fn slots_after_repair(
+    slot: impl Fn(u64) -> Option<Bytes>,
+    lost_end: Option<Term>,
+) -> Vec<(u64, Bytes)> {
     let repaired = (MENDED_SLOT, Bytes::from_static(&[1]));
-    let lost_tail = |term| restriction::reason_slot(VotingRestriction::LostTail { term });
-    lost_end.map(lost_tail).into_iter().chain([repaired]).collect()
+    let lost_tail = |term| restriction::raise_reason(slot, VotingRestriction::LostTail { term });
+    lost_end.and_then(lost_tail).into_iter().chain([repaired]).collect()
 }
 
 /// Whether the log was repaired from peers, and its slots have not yet been rebuilt.

@@ -143,7 +143,7 @@ pub(crate) struct Driver {
     corrupt_snapshot: Option<EntryId>,
     retained_entries: u64,
     sizes: LogSizeEstimator,
-    /// Ticks since the disk became full. Cleared when entries can be written again.
+    /// Ticks since the disk became full. Cleared when entries or a peer's snapshot fit again.
     full_ticks: Option<u32>,
     wake: Arc<dyn Fn() + Send + Sync>,
     /// The error of a failed sync, stored by the log's callback.
@@ -373,7 +373,9 @@ impl Driver {
                 self.core.want_chunk(from, id, offset);
                 self.on_repair_chunk_stored(id, offset, out);
             }
+            Report::NoSpaceForSnapshot => self.full_ticks = self.full_ticks.or(Some(0)),
             Report::SnapshotReceived { from, mark, configuration } => {
+                self.full_ticks = None;
                 self.trace_snapshot("received", mark.id);
                 metrics::snapshot_received(from);
                 let install = self.core.install_snapshot(from, mark.id, configuration);

@@ -87,7 +87,9 @@ impl Rescue {
     /// # Errors
     /// If writing the log fails, or `Configuration` if the term would exceed its maximum.
     pub fn carry_out(self, log: &mut Log) -> Result<(), Error> {
-        let term = log.hard_state().term.saturating_add(TERMS_AHEAD);
+        // An earlier release may have adopted a snapshot without its term.
+        let snapshot_term = log.snapshot_mark().map_or(0, |mark| mark.id.term);
+        let term = log.hard_state().term.max(snapshot_term).saturating_add(TERMS_AHEAD);
         if term >= TERM_MAX {
             return Err(Error::Configuration);
         }

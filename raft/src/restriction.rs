@@ -35,7 +35,8 @@ impl Restriction {
     /// The restriction that the log records or reports, if any.
     pub(crate) fn of(log: &Log) -> Option<Self> {
         let maybe_lost = log.maybe_lost().into_iter().chain(stored_index(log)).min();
-        let reason = stored_reason(log).or(maybe_lost.map(|_| VotingRestriction::MaybeLost))?;
+        let reason = stored_reason(|slot| log.meta(slot))
+            .or(maybe_lost.map(|_| VotingRestriction::MaybeLost))?;
         Some(Self { reason, maybe_lost })
     }
 
@@ -57,8 +58,7 @@ impl Restriction {
         if let Some(index) = self.maybe_lost.filter(|index| stored_index(log) != Some(*index)) {
             batch.meta(MAYBE_LOST_SLOT, Class::Promise, index.to_le_bytes().to_vec());
         }
-        if self.reason > stored_reason(log).unwrap_or(VotingRestriction::MaybeLost) {
-            let (slot, value) = reason_slot(self.reason);
+        if let Some((slot, value)) = raise_reason(|slot| log.meta(slot), self.reason) {
             batch.meta(slot, Class::Promise, value);
         }
     }
@@ -93,7 +93,7 @@ pub(crate) fn clear(batch: &mut Batch, log: &Log) {
 }
 
 /// The slot update that records `reason`.
-pub(crate) fn reason_slot(reason: VotingRestriction) -> (u64, Bytes) {
+fn reason_slot(reason: VotingRestriction) -> (u64, Bytes) {
     let value = match reason {
         VotingRestriction::MaybeLost => Vec::new(),
         VotingRestriction::Abstain => vec![LOST_ENTRIES],
@@ -103,8 +103,17 @@ pub(crate) fn reason_slot(reason: VotingRestriction) -> (u64, Bytes) {
     (ABSTAIN_SLOT, value.into())
 }
 
-fn stored_reason(log: &Log) -> Option<VotingRestriction> {
-    let value = log.meta(ABSTAIN_SLOT)?;
+/// The slot update that records `reason`, unless the slots already hold it or a greater one.
+pub(crate) fn raise_reason(
+    slot: impl Fn(u64) -> Option<Bytes>,
+    reason: VotingRestriction,
+) -> Option<(u64, Bytes)> {
+    let stored = stored_reason(slot).unwrap_or(VotingRestriction::MaybeLost);
+    (reason > stored).then(|| reason_slot(reason))
+}
+
+fn stored_reason(slot: impl Fn(u64) -> Option<Bytes>) -> Option<VotingRestriction> {
+    let value = slot(ABSTAIN_SLOT)?;
     if value == VOTE_IN_DOUBT {
         return Some(VotingRestriction::LostVote);
     }

@@ -130,6 +130,9 @@ impl SnapshotTransferWorker {
                 // The leader will offer the snapshot again, which restarts the transfer.
                 tracing::error!(from, %error, "cannot store a received snapshot");
                 self.receiving = None;
+                if matches!(error, LogError::Full { .. }) {
+                    self.inbox.report(Report::NoSpaceForSnapshot);
+                }
             }
         }
     }

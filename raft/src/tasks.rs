@@ -65,6 +65,8 @@ pub(crate) enum Report {
     SnapshotUnreadable { to: NodeId },
     /// A chunk was stored, and the next one starts at `offset`.
     ChunkStored { from: NodeId, id: EntryId, offset: u64 },
+    /// A snapshot could not be stored because the disk is full.
+    NoSpaceForSnapshot,
     /// A leader's snapshot is complete on disk, and not marked yet.
     SnapshotReceived { from: NodeId, mark: SnapshotMark, configuration: Configuration },
     /// A peer completed a handshake with a valid log id and incarnation.

@@ -77,7 +77,10 @@ pub(crate) fn adopt_snapshot(
     if log.id_at(id.index).ok() != Some(id) {
         batch.reset(id.index + 1, Some(id));
     }
-    let hard_state = log.hard_state();
+    let mut hard_state = log.hard_state();
+    if id.term > hard_state.term {
+        hard_state = HardState { term: id.term, vote: None, ..hard_state };
+    }
     batch.hard_state(HardState { commit: hard_state.commit.max(id.index), ..hard_state });
     if let Some(mark) = mark {
         assert!(mark.id == id, "{mark:?} is not the mark of {id:?}");

@@ -129,7 +129,7 @@ impl Peers {
 }
 
 /// Moves or inserts `address` at the front of the list.
-fn prefer(endpoints: &mut Vec<Endpoint>, address: Option<SocketAddr>) {
+pub(super) fn prefer(endpoints: &mut Vec<Endpoint>, address: Option<SocketAddr>) {
     let Some(address) = address else { return };
     endpoints.retain(|endpoint| *endpoint != Endpoint::At(address));
     endpoints.insert(0, Endpoint::At(address));

@@ -7,11 +7,7 @@
 //! All of this runs on the Raft thread, so the handle is available from the start and reports the
 //! recovery state.
 
-use std::{
-    collections::BTreeMap,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
 use hardlog::{Error as LogError, Log, repair::Patient};
 
@@ -28,9 +24,6 @@ use crate::{
     error::Error, message::NodeId, repair::RepairClient, restriction::Restriction,
     state_machine::StateMachine, status::Standing, transport::Endpoint,
 };
-
-/// How often to retry a repair that failed because the disk is full.
-const DISK_FULL_RETRY: Duration = Duration::from_secs(2);
 
 impl LogInfo {
     /// Adds the addresses stored in the log to the configured endpoints.
@@ -130,8 +123,7 @@ impl NodeContext {
                 // records the rejection.
                 Ok(RepairOutcome::Refused(again, by)) => (damaged, refused_by) = (again, Some(by)),
                 Err(Error::Log(error @ LogError::Full { .. })) => {
-                    tracing::warn!(%error, "the disk is full: waiting for space to repair the log");
-                    if !mode.serve_for(DISK_FULL_RETRY) {
+                    if !mode.wait_for_space(&error) {
                         return Ok(None);
                     }
                     drop(mode);
@@ -211,6 +203,8 @@ impl NodeContext {
         Ok(RecoveryMode {
             handle,
             transport,
+            endpoints: (!info.skip_connect).then_some(endpoints),
+            announced: BTreeMap::new(),
             counters,
             repair_service,
             client,

@@ -5,14 +5,15 @@
 //! down. Client requests fail with `NotLeader`, without a leader hint.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use hardlog::{Index, Log};
+use hardlog::{Error as LogError, Index, Log};
 
-use super::{Handle, RepairService, recovery_steps::SnapshotFetch};
+use super::{Handle, RepairService, peers::prefer, recovery_steps::SnapshotFetch};
 use crate::{
     error::Error,
     identity,
@@ -22,16 +23,22 @@ use crate::{
     repair::{RepairClient, RepairData, RepairGoal, RepairRequest, RepairResponse, logging},
     rollback::RollbackCounters,
     tasks::Report,
-    transport::Transport,
+    transport::{Endpoint, Notice, Transport},
 };
 
 /// After this long without progress, assume that only an unreachable node has the data.
 const NO_PROGRESS_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often to retry a repair that failed because the disk is full.
+const DISK_FULL_RETRY: Duration = Duration::from_secs(2);
 
 /// The state of a node in recovery mode.
 pub(super) struct RecoveryMode {
     pub(super) handle: Handle,
     pub(super) transport: Transport,
+    /// The addresses of the peers, or `None` if the node dials no peer.
+    pub(super) endpoints: Option<BTreeMap<NodeId, Vec<Endpoint>>>,
+    /// The address that each peer has announced last.
+    pub(super) announced: BTreeMap<NodeId, SocketAddr>,
     pub(super) counters: Arc<RollbackCounters>,
     pub(super) repair_service: Arc<RepairService>,
     pub(super) client: RepairClient,
@@ -76,8 +83,15 @@ impl RecoveryMode {
         while self.serve_for(Duration::MAX) {}
     }
 
+    /// Serves repairs until a step that failed on a full disk is due again. Returns false if the
+    /// node is shutting down.
+    pub(super) fn wait_for_space(&mut self, error: &LogError) -> bool {
+        tracing::warn!(%error, "the disk is full: waiting for space to repair the log");
+        self.serve_for(DISK_FULL_RETRY)
+    }
+
     /// Serves repairs for `time`. Returns false if the node is shutting down.
-    pub(super) fn serve_for(&mut self, time: Duration) -> bool {
+    fn serve_for(&mut self, time: Duration) -> bool {
         let started = Instant::now();
         loop {
             if started.elapsed() >= time {
@@ -107,10 +121,19 @@ impl RecoveryMode {
                 }
             });
             let Some((from, _, response)) = answer? else { return Ok(false) };
-            if fetch.on_response(log, response)? {
-                let sources = BTreeSet::from([from]);
-                tracing::info!("{}", logging::repaired(id, started.elapsed(), 0, &sources));
-                return Ok(true);
+            match fetch.on_response(log, response) {
+                Ok(false) => {}
+                Ok(true) => {
+                    let sources = BTreeSet::from([from]);
+                    tracing::info!("{}", logging::repaired(id, started.elapsed(), 0, &sources));
+                    return Ok(true);
+                }
+                Err(Error::Log(error @ LogError::Full { .. })) => {
+                    if !self.wait_for_space(&error) {
+                        return Ok(false);
+                    }
+                }
+                Err(error) => return Err(error),
             }
         }
     }
@@ -151,12 +174,29 @@ impl RecoveryMode {
         }
     }
 
+    /// Dials a peer at the address that it has announced, as well as at the known ones.
+    fn on_notice(&mut self, from: NodeId, notice: &Notice) -> Result<(), Error> {
+        let (Notice::Place(member), Some(known)) = (notice, &self.endpoints) else { return Ok(()) };
+        let Some(address) = member.address else { return Ok(()) };
+        if self.announced.insert(from, address) == Some(address) {
+            return Ok(());
+        }
+        let mut endpoints = known.clone();
+        for (id, address) in &self.announced {
+            prefer(endpoints.entry(*id).or_default(), Some(*address));
+        }
+        self.transport.set_endpoints(&endpoints).map_err(Error::Network)
+    }
+
     fn handle_input(
         &mut self,
         mut input: Input,
     ) -> Result<Option<(NodeId, RepairRequest, RepairResponse)>, Error> {
         input.redirect(None);
         self.handle.inbox.take_requests().redirect(None);
+        for ((from, _), notice) in &input.notices {
+            self.on_notice(*from, notice)?;
+        }
         let mut answer = None;
         for report in input.reports {
             match report {

@@ -146,7 +146,7 @@ pub(crate) fn finish_log_repair(
     refused_by: Option<NodeId>,
 ) -> Result<(Log, RecoveryReport), Error> {
     let tail_lost_term = damaged.lost_end().then(|| damaged.hard_state().term);
-    let mut slots = boot::slots_after_repair(tail_lost_term);
+    let mut slots = boot::slots_after_repair(|slot| damaged.meta(slot), tail_lost_term);
     slots.extend(refused_by.map(identity::rejected_slot));
     match damaged.mend(&slots) {
         // Participating could resurrect entries that the cluster has overwritten.

@@ -98,10 +98,14 @@ impl RepairService {
                 self.last_requests.lock().unwrap_or_else(PoisonError::into_inner);
             last_requests.insert(from, Instant::now());
             drop(last_requests);
+            let applied = self.status_cell.applied();
             // Poisoning is harmless: a panic can only lose the cached snapshot reader.
-            let response =
-                self.server.lock().unwrap_or_else(PoisonError::into_inner).answer(&request);
-            if peer_needs_new_snapshot(&request, &response, self.status_cell.applied()) {
+            let response = self
+                .server
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .answer(&request, applied);
+            if peer_needs_new_snapshot(&request, &response, applied) {
                 self.inbox.admin_request(AdminRequest::Snapshot);
             }
             if let RepairData::Entries { entries, .. } = &response.data {

@@ -53,7 +53,9 @@ pub(super) fn start<S: StateMachine>(builder: NodeBuilder, machine: S) -> Result
     }
     let mut startup = Startup::new(config.id, config.cluster, &config.raft);
     if repair.is_on() {
-        startup = startup.with_repair(config.peers.len(), &DiskFs::new(&config.dir), &config.log);
+        let examine = || Log::examine(&config.dir, config.log.clone());
+        let fs = DiskFs::new(&config.dir);
+        startup = startup.with_repair(config.peers.len(), &fs, &config.log, examine);
     }
     let handle = Handle::new(&config);
     let (opened, report) = open(&config, startup, &handle.status_cell)?;

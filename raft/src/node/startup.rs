@@ -5,7 +5,7 @@ use std::path::Path;
 use hardlog::{
     Error as LogError, Log, Options, RecoveryReport,
     fs::Fs,
-    inspect::{self, VerifyOptions},
+    inspect::{self, Outcome, VerifyOptions},
     repair::{Examined, Patient},
 };
 
@@ -51,21 +51,18 @@ impl Startup {
 
     /// Enables recovery mode if the node has a peer. `configured` is the number of nodes in its
     /// settings, including itself. A node that started alone may have others in its log on `fs`.
-    pub(crate) fn with_repair(self, configured: usize, fs: &dyn Fs, options: &Options) -> Self {
-        Self { can_recover: configured > 1 || self.log_has_other_members(fs, options), ..self }
-    }
-
-    fn log_has_other_members(self, fs: &dyn Fs, options: &Options) -> bool {
-        let quick = VerifyOptions::new().quick(true);
-        // The subsequent open reports any problem with the directory or the keys.
-        let Ok(report) = inspect::verify_with_keys(fs, quick, options.master_keys(), &mut |_| {})
-        else {
-            return false;
-        };
-        let slots = &report.summary.meta;
-        let slot = |id| slots.iter().find(|(key, ..)| *key == id).map(|(.., value)| value.clone());
-        let members = boot::members(slot).unwrap_or_default();
-        members.members().keys().any(|member| *member != self.id)
+    /// `examine` calls [`Log::examine`] on that log.
+    pub(crate) fn with_repair(
+        self,
+        configured: usize,
+        fs: &dyn Fs,
+        options: &Options,
+        examine: impl FnOnce() -> hardlog::Result<Examined>,
+    ) -> Self {
+        let has_others = |members: Membership| members.members().keys().any(|id| *id != self.id);
+        let can_recover =
+            configured > 1 || stored_members(fs, options, examine).is_some_and(has_others);
+        Self { can_recover, ..self }
     }
 
     /// Prepares a log that was just opened or examined. `on_open` is called first if it is open.
@@ -143,6 +140,27 @@ impl Startup {
             owner => owner.map(|_| None),
         }
     }
+}
+
+/// The members in the slots of a log that is not open. The subsequent open reports any problem with
+/// the directory or the keys.
+fn stored_members(
+    fs: &dyn Fs,
+    options: &Options,
+    examine: impl FnOnce() -> hardlog::Result<Examined>,
+) -> Option<Membership> {
+    let quick = VerifyOptions::new().quick(true);
+    let report = inspect::verify_with_keys(fs, quick, options.master_keys(), &mut |_| {}).ok()?;
+    // Without the newest State, only a salvage of the older segments finds the slots.
+    if report.outcome() == Outcome::Damaged
+        && report.summary.window.is_none()
+        && let Ok(Examined::Patient(damaged)) = examine()
+    {
+        return boot::members(|slot| damaged.meta(slot)).ok();
+    }
+    let slots = &report.summary.meta;
+    let slot = |id| slots.iter().find(|(key, ..)| *key == id).map(|(.., value)| value.clone());
+    boot::members(slot).ok()
 }
 
 /// Syncs the recovered state if necessary. It is already durable unless the open had no space for a

@@ -10,6 +10,7 @@ mod membership;
 mod metric_names;
 mod modes;
 mod moved;
+mod recovery_mode;
 mod repair;
 mod rescue;
 mod restore;

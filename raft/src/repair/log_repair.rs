@@ -11,7 +11,7 @@ use hardlog::{
     repair::{Patient, Want},
 };
 
-use super::{RepairData, RepairRequest, RepairResponse, Unavailable};
+use super::{RepairData, RepairRequest, RepairResponse, Unavailable, message::rules_out};
 use crate::{
     error::Error,
     message::{NodeId, SnapshotChunk},
@@ -190,7 +190,7 @@ impl LogRepair {
             match *why {
                 // Only a committed entry proves that the local one was overwritten.
                 Unavailable::Other(id)
-                    if *index == known.index && id != known && commit >= *index =>
+                    if *index == known.index && rules_out(id, known) && commit >= id.index =>
                 {
                     damaged.replace(id)?;
                     self.runs.clear();

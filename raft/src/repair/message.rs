@@ -62,7 +62,8 @@ pub(crate) enum RepairData {
 /// Why a peer cannot supply an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Unavailable {
-    /// The peer has a different entry at that index.
+    /// The peer has a different entry at that index, or one of a later term before it. Earlier
+    /// releases ignore the latter, because the peer's commit index is below the requested one.
     Other(EntryId),
     /// The peer's log ends before that index. Despite the name this is not permanent: the peer may
     /// receive the entry later, so it is asked again.
@@ -71,6 +72,12 @@ pub(crate) enum Unavailable {
     Damaged,
     /// The peer has trimmed the entry. The id is that of the snapshot that covers it, if any.
     Trimmed(Option<EntryId>),
+}
+
+/// Whether no log can hold both `entry` and `wanted`, which is not before it.
+pub(super) fn rules_out(entry: EntryId, wanted: EntryId) -> bool {
+    entry.index == wanted.index && entry != wanted
+        || entry.index < wanted.index && entry.term > wanted.term
 }
 
 impl RepairRequest {

@@ -4,7 +4,7 @@ use hardlog::{
     Entry, EntryId, Error as LogError, Index, Lack, LogReader, SnapshotReader, SnapshotStore,
 };
 
-use super::{RepairData, RepairRequest, RepairResponse, Unavailable};
+use super::{RepairData, RepairRequest, RepairResponse, Unavailable, message::rules_out};
 use crate::{core::SizeLimit, message::SnapshotChunk};
 
 /// Reads the data that peers request. Use it only on a thread that may block on disk I/O.
@@ -32,13 +32,15 @@ impl RepairServer {
 
     /// Answers a request. A request for the leader's last index ([`RepairRequest::End`]) gets
     /// [`RepairData::Nothing`], because only a leader's driver can answer it.
-    pub(crate) fn answer(&mut self, request: &RepairRequest) -> RepairResponse {
+    /// `applied` is the node's applied index. The stored commit index lags behind it while the
+    /// cluster is idle.
+    pub(crate) fn answer(&mut self, request: &RepairRequest, applied: Index) -> RepairResponse {
         // Read the commit index before the entries. Committed entries never change, so any entry up
         // to that index that is read afterwards is the committed one.
-        let commit = self.log.hard_state().commit;
+        let commit = self.log.hard_state().commit.max(applied);
         let data = match request {
-            RepairRequest::Entries(wanted) => self.entries(wanted),
-            RepairRequest::Between { from, anchor } => self.between(*from, *anchor),
+            RepairRequest::Entries(wanted) => self.entries(wanted, commit),
+            RepairRequest::Between { from, anchor } => self.between(*from, *anchor, commit),
             RepairRequest::Snapshot { min_index, id, offset } => self
                 .read_chunk(*min_index, *id, *offset)
                 .inspect_err(|error| tracing::warn!(%error, "cannot read a snapshot for a peer"))
@@ -50,7 +52,7 @@ impl RepairServer {
         RepairResponse { commit, data }
     }
 
-    fn entries(&self, wanted: &[Lack]) -> RepairData {
+    fn entries(&self, wanted: &[Lack], commit: Index) -> RepairData {
         let mut entries = Vec::new();
         let mut unavailable = Vec::new();
         let mut limit = SizeLimit::new(self.entries_bytes);
@@ -58,13 +60,15 @@ impl RepairServer {
             match self.entry(wanted) {
                 Ok(entry) if limit.admits(&entry) => entries.push(entry),
                 Ok(_) => break,
-                Err(why) => unavailable.push((wanted.id.index, why)),
+                Err(why) => {
+                    unavailable.push((wanted.id.index, self.explain(why, wanted.id, commit)))
+                }
             }
         }
         RepairData::Entries { entries, unavailable }
     }
 
-    fn between(&self, from: Index, anchor: EntryId) -> RepairData {
+    fn between(&self, from: Index, anchor: EntryId, commit: Index) -> RepairData {
         let (mut entries, mut unavailable) = (Vec::new(), Vec::new());
         // Check the anchor and read the entries in the same version of the log, because a
         // concurrent truncation could replace them.
@@ -86,9 +90,18 @@ impl RepairServer {
                 }
             }
             Ok(other) => unavailable.push((anchor.index, Unavailable::Other(other))),
-            Err(why) => unavailable.push((anchor.index, why)),
+            Err(why) => unavailable.push((anchor.index, self.explain(why, anchor, commit))),
         }
         RepairData::Entries { entries, unavailable }
+    }
+
+    /// If the log ends before `wanted`, names the committed entry that rules it out, if any. An idle
+    /// cluster would never reach its index.
+    fn explain(&self, why: Unavailable, wanted: EntryId, commit: Index) -> Unavailable {
+        match (why, self.log.id_at(commit)) {
+            (Unavailable::Never, Ok(id)) if rules_out(id, wanted) => Unavailable::Other(id),
+            _ => why,
+        }
     }
 
     fn entry(&self, wanted: &Lack) -> Result<Entry, Unavailable> {
@@ -204,7 +217,7 @@ mod tests {
             wanted(7, 1, None),
             wanted(12, 1, None),
         ]);
-        let response = server(&log).answer(&request);
+        let response = server(&log).answer(&request, 0);
         assert!(request.is_answered_by(&response));
         let unavailable = [
             (1, Unavailable::Trimmed(Some(mark.id))),
@@ -214,7 +227,10 @@ mod tests {
         // Entries 7 and 12 are omitted, because 7 did not fit in the response.
         assert_eq!(indexes(&response), (vec![3, 6], unavailable.to_vec()));
         let rest = RepairRequest::Entries(vec![wanted(7, 1, None), wanted(12, 1, None)]);
-        assert_eq!(indexes(&server(&log).answer(&rest)), (vec![7], vec![(12, Unavailable::Never)]));
+        assert_eq!(
+            indexes(&server(&log).answer(&rest, 0)),
+            (vec![7], vec![(12, Unavailable::Never)])
+        );
     }
 
     #[test]
@@ -223,7 +239,7 @@ mod tests {
         let log = log(&dir);
         let between = |from, anchor| {
             let request = RepairRequest::Between { from, anchor };
-            let response = server(&log).answer(&request);
+            let response = server(&log).answer(&request, 0);
             assert!(request.is_answered_by(&response), "{response:?}");
             indexes(&response)
         };
@@ -243,7 +259,7 @@ mod tests {
         let (mut id, mut bytes) = (None, Vec::new());
         while bytes.len() < 10 {
             let request = RepairRequest::Snapshot { min_index: 4, id, offset: bytes.len() as u64 };
-            let response = server.answer(&request);
+            let response = server.answer(&request, 0);
             assert!(request.is_answered_by(&response), "{response:?}");
             let RepairData::Snapshot(chunk) = response.data else { panic!("{response:?}") };
             assert_eq!(chunk.offer.id, mark.id);
@@ -257,7 +273,7 @@ mod tests {
             RepairRequest::Snapshot { min_index: 4, id, offset: 11 },
             RepairRequest::Snapshot { min_index: 4, id: Some(EntryId::new(4, 1)), offset: 0 },
         ] {
-            assert_eq!(server.answer(&request).data, RepairData::Nothing, "{request:?}");
+            assert_eq!(server.answer(&request, 0).data, RepairData::Nothing, "{request:?}");
         }
     }
 }

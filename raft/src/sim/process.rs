@@ -364,7 +364,7 @@ impl NodeProcess {
         if matches!(request, RepairRequest::End { .. }) {
             return self.inbox.report(Report::RepairRequest { from, request: request.clone() });
         }
-        let response = self.repair_server.answer(request);
+        let response = self.repair_server.answer(request, self.applied());
         if peer_needs_new_snapshot(request, &response, self.applied()) {
             let sent = self.admin_request(AdminRequest::Snapshot);
             assert!(sent.is_empty(), "a request for a snapshot sends no message");

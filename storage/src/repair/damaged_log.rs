@@ -305,8 +305,8 @@ impl Patient {
     }
 
     /// Reports that no peer holds the requested anchor (see [`Want::Between`]), and that a peer has
-    /// *committed* this entry in its place. The peers' entries then replace all local entries that
-    /// were not committed before the gap.
+    /// *committed* this entry, which is at the anchor's index or has a later term and a lower index.
+    /// The peers' entries then replace all local entries that were not committed before the gap.
     ///
     /// # Errors
     /// `Io` if the entries staged for the old anchor cannot be deleted.

@@ -77,10 +77,12 @@ pub(crate) fn accept_snapshot(ours: &mut Ledger, mark: SnapshotMark) {
     let _ = ours.replay(&[trim, Change::Mark(mark)], 0, 0);
 }
 
-/// Truncates `ours` at `id.index` if it holds a different entry there. This is safe because a peer
-/// supplies a conflicting entry only if that entry is committed.
+/// Truncates `ours` at `id.index` if it holds a different entry there, or one of an earlier term
+/// after it. This is safe because a peer supplies a conflicting entry only if that is committed.
 pub(crate) fn accept_entry(ours: &mut Ledger, id: EntryId) {
-    if ours.certain_id(id.index).is_some_and(|own| own != id) {
+    let conflicts =
+        |own: EntryId| if own.index == id.index { own != id } else { own.term < id.term };
+    if anchor(ours, id.index).is_some_and(conflicts) {
         truncate(ours, id.index);
     }
 }

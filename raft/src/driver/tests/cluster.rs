@@ -503,7 +503,8 @@ impl Machine {
     fn answer(&mut self, from: NodeId, request: &RepairRequest) -> RepairResponse {
         if !matches!(request, RepairRequest::End { .. }) {
             let log = self.driver.log();
-            return RepairServer::new(log.reader(), log.snapshots(), 1 << 20, 64).answer(request);
+            return RepairServer::new(log.reader(), log.snapshots(), 1 << 20, 64)
+                .answer(request, 0);
         }
         let (mut out, request) = (Output::default(), request.clone());
         self.driver

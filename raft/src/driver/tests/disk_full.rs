@@ -76,6 +76,36 @@ fn a_node_with_a_full_disk_frees_space_and_recovers() {
     }
 }
 
+#[test]
+fn a_follower_trims_its_log_to_make_room_for_the_leaders_snapshot() {
+    let mut cluster = TestCluster::new(3, 1, 1 << 20);
+    cluster.config.snapshot_chunk_bytes = 64 << 10;
+    cluster.retained_entries = 0;
+    (1..=3).for_each(|id| cluster.kill(id));
+    cluster.settle("first");
+    let full = 1 + cluster.leader().unwrap() % 3;
+    cluster.retained_entries = 100;
+    cluster.kill(full);
+    (0..40).for_each(|n| cluster.settle(&command(n, 20_000)));
+    cluster.snapshot(full);
+    cluster.cut = vec![full];
+    cluster.rounds(700);
+    let leader = cluster.leader().unwrap();
+    for n in 0..10 {
+        cluster.propose(leader, format!("{n} {}", "x".repeat(20_000)));
+        cluster.rounds(2);
+    }
+    cluster.snapshot(leader);
+    let disk = cluster.machine(full).disk.clone();
+    disk.set_capacity(Some(disk.used() + (100 << 10)));
+    cluster.cut.clear();
+    cluster.rounds(200);
+    // These logs have no background worker that would delete the trimmed segments.
+    cluster.machine(full).driver.log_mut().reclaim().unwrap();
+    cluster.settle("caught up");
+    assert_eq!(cluster.state(full), cluster.state(leader));
+}
+
 /// Writes an empty snapshot file without marking it.
 fn write_snapshot(machine: &Machine, id: EntryId) -> SnapshotMark {
     let meta = machine.core().configurations()[0].encode();

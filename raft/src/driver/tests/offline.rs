@@ -88,6 +88,16 @@ fn adopting_a_snapshot_past_the_lost_index_keeps_the_restriction() {
 }
 
 #[test]
+fn adopting_a_snapshot_of_a_later_term_raises_the_stored_term() {
+    let mut cluster = cluster(SMALL_SEGMENTS);
+    let mut log = open(&cluster.machine(1).disk.kill_image());
+    let id = EntryId::new(50, log.hard_state().term + 2);
+    let mark = log.snapshots().begin(id, b"").unwrap().commit().unwrap();
+    boot::adopt_snapshot(&mut log, id, Some(mark)).unwrap();
+    assert_eq!((log.hard_state().term, log.hard_state().vote), (id.term, None));
+}
+
+#[test]
 fn a_node_whose_log_lost_a_membership_change_catches_up() {
     let mut cluster = cluster(SMALL_SEGMENTS);
     let (leader, id) = (cluster.leader().unwrap(), follower(&cluster));

@@ -217,7 +217,7 @@ fn a_power_cut_after_a_repair_preserves_the_membership_in_the_entries() {
     let mut log = open(&disk);
     let mut batch = Batch::new();
     boot::put_configurations(&mut batch, &[]); // As of before the damage.
-    for (slot, value) in boot::slots_after_repair(None) {
+    for (slot, value) in boot::slots_after_repair(|_| None, None) {
         batch.meta(slot, Class::Promise, value);
     }
     log.write(&batch).and_then(|_| log.sync()).expect("the write should succeed");

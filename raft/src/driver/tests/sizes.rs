@@ -41,6 +41,6 @@ fn messages_with_empty_commands_fit_the_size_limit() {
     let faulty = (3..200).map(|index| hardlog::Lack::new(log.id_at(index).unwrap(), None));
     let faulty = RepairRequest::Entries(faulty.collect());
     for request in [RepairRequest::Between { from: 1, anchor }, faulty] {
-        assert!(server.answer(&request).encode(BYTES_MAX).is_some(), "{request:?}");
+        assert!(server.answer(&request, 0).encode(BYTES_MAX).is_some(), "{request:?}");
     }
 }

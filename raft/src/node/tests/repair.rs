@@ -162,7 +162,7 @@ pub(super) fn segments(dir: &Path) -> Vec<PathBuf> {
 }
 
 /// Three nodes whose logs have several segments.
-fn with_segments() -> Cluster {
+pub(super) fn with_segments() -> Cluster {
     filled(Cluster::start(3))
 }
 
@@ -177,7 +177,7 @@ fn with_learner() -> Cluster {
     filled(cluster)
 }
 
-fn filled(mut cluster: Cluster) -> Cluster {
+pub(super) fn filled(mut cluster: Cluster) -> Cluster {
     cluster.healing = Healing::default();
     let filler = "x".repeat(22_000);
     (0..LARGE).for_each(|i| drop(cluster.write(&format!("command {i}. {filler}"))));
@@ -190,7 +190,7 @@ fn filled(mut cluster: Cluster) -> Cluster {
 
 /// Corrupts the header of a batch with entries. Batches are counted backwards from the last, which
 /// is 0.
-fn corrupt_header(dir: &Path, from_last: usize) {
+pub(super) fn corrupt_header(dir: &Path, from_last: usize) {
     let places = batches(dir);
     let (segment, offset) = places[places.len() - 1 - from_last];
     let file = dir.join(segment_name(segment));

@@ -95,7 +95,7 @@ pub(super) fn accept_loss(disk: &SimFs, options: &Options, request: Ask<'_>) -> 
 fn truncate_and_mark(disk: &SimFs, options: &Options, from: Index) -> Option<Term> {
     let mut log = truncate(disk, options, from)?;
     let term = log.hard_state().term;
-    for (slot, value) in boot::slots_after_repair(Some(term)) {
+    for (slot, value) in boot::slots_after_repair(|slot| log.meta(slot), Some(term)) {
         log.save_meta(slot, Class::Promise, &value).ok()?;
     }
     log.close().ok()?;

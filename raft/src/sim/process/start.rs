@@ -71,16 +71,24 @@ impl NodeParams {
         // are that small so that a run rotates them often.
         startup.batch_needed = 0;
         match self.heals {
-            true => startup.with_repair(self.configured.len(), &self.disk, &self.options),
+            true => {
+                let examine = || self.examine();
+                startup.with_repair(self.configured.len(), &self.disk, &self.options, examine)
+            }
             false => startup,
         }
+    }
+
+    fn examine(&self) -> hardlog::Result<Examined> {
+        let staging = Arc::new(self.staging.clone());
+        Log::examine_on(Arc::new(self.disk.clone()), staging, self.options.clone())
     }
 
     fn open(&self, startup: Startup) -> Result<(OpenedLog, RecoveryReport), Error> {
         let disk = Arc::new(self.disk.clone());
         let options = self.options.clone();
         let examined = match startup.can_recover {
-            true => Log::examine_on(disk, Arc::new(self.staging.clone()), options),
+            true => self.examine(),
             false => Log::open_on(disk, options)
                 .map(|(log, report)| Examined::Open(log, Box::new(report))),
         };

@@ -282,6 +282,7 @@ impl LogPlanner<'_> {
         }
         let last_entry_ledger = &fetched.unwrap_or(self.ours).log.ledger;
         let last = state.next.checked_sub(1).and_then(|index| last_entry_ledger.id(index));
+        let last = last.or(state.prev);
         plan.vows_doubtful = ours.hidden.any;
         if let Some(last) = last.filter(|last| hs.term > 0 && last.term > hs.term) {
             // A node that holds an entry of some term must have seen that term.

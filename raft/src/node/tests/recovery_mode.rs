@@ -1,0 +1,104 @@
+//! Recovery mode must end whenever the peers can help, and must keep what the node knew before.
+
+use std::{fs, net::TcpListener};
+
+use hardlog::{Entry, Log};
+
+use super::{
+    cluster::{Cluster, until},
+    repair::{corrupt_header, corrupt_snapshots, filled, segments, with_segments, with_snapshots},
+};
+use crate::{
+    NodeId, Standing, VotingRestriction,
+    payload::Payload,
+    restriction::{self, Restriction},
+};
+
+fn open(cluster: &Cluster, id: NodeId) -> Log {
+    let config = cluster.config(id);
+    Log::open(config.dir, config.log).unwrap().0
+}
+
+/// Appends entries that no peer has, each in its own batch.
+fn append_uncommitted(log: &mut Log, count: u64) {
+    let term = log.last_id().unwrap().term;
+    for _ in 0..count {
+        let entry = Entry::new(log.next_log_index(), term, Payload::command(b"uncommitted"));
+        log.append(&[entry]).unwrap();
+        log.sync().unwrap();
+    }
+}
+
+fn await_repair(cluster: &Cluster, id: NodeId) {
+    until("the node is repaired", || {
+        let status = cluster.status(id);
+        status.standing == Standing::Whole && status.leader.is_some()
+    });
+}
+
+#[test]
+fn a_repair_that_loses_the_tail_keeps_a_lost_vote() {
+    let mut cluster = with_segments();
+    let mut log = open(&cluster, 1);
+    restriction::record(&mut log, VotingRestriction::LostVote).unwrap();
+    append_uncommitted(&mut log, 1);
+    log.close().unwrap();
+    corrupt_header(&cluster.dir(1), 0);
+    cluster.restart(1);
+    until("the repair has ended", || cluster.status(1).standing != Standing::Patient);
+    cluster.shutdown(1);
+    let restriction = Restriction::of(&open(&cluster, 1)).unwrap();
+    assert_eq!(restriction.reason, VotingRestriction::LostVote);
+}
+
+#[test]
+fn a_gap_past_the_end_of_the_peers_logs_is_repaired_on_an_idle_cluster() {
+    let mut cluster = with_segments();
+    let mut log = open(&cluster, 1);
+    append_uncommitted(&mut log, 40);
+    log.close().unwrap();
+    corrupt_header(&cluster.dir(1), 3);
+    (1..=3).for_each(|id| cluster.restart(id));
+    await_repair(&cluster, 1);
+    cluster.agree();
+    cluster.shutdown(1);
+    cluster.restart(1);
+    cluster.write("end");
+    cluster.agree();
+}
+
+#[test]
+fn a_recovering_node_dials_the_addresses_that_its_peers_announce() {
+    let mut cluster = with_snapshots();
+    cluster.handle(2).take_snapshot();
+    until("node 2 has taken a snapshot", || cluster.status(2).snapshot == cluster.status(2).last);
+    (1..=3).for_each(|id| cluster.shutdown(id));
+    corrupt_snapshots(&cluster.dir(1));
+    cluster.restart(1);
+    for id in 2..=3 {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        cluster.peers.insert(id, listener.local_addr().unwrap());
+        cluster.move_to(id, listener);
+    }
+    await_repair(&cluster, 1);
+}
+
+#[test]
+fn a_founder_finds_its_peers_although_its_newest_state_is_corrupt() {
+    let mut cluster = Cluster::start(1);
+    cluster.add_voter(2);
+    cluster.add_voter(3);
+    let mut cluster = filled(cluster);
+    // The new segment holds the membership only in its State.
+    let mut log = open(&cluster, 1);
+    append_uncommitted(&mut log, 1);
+    log.close().unwrap();
+    let newest = segments(&cluster.dir(1)).pop().unwrap();
+    let mut bytes = fs::read(&newest).unwrap();
+    bytes[0x2000 + 17] ^= 1;
+    fs::write(newest, bytes).unwrap();
+    (2..=3).for_each(|id| cluster.restart(id));
+    cluster.peers.retain(|id, _| *id == 1);
+    cluster.restart(1);
+    await_repair(&cluster, 1);
+}
