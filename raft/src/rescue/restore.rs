@@ -17,7 +17,7 @@ use hardlog::{
     Batch, Class, Entry, EntryId, HardState, Index, Log, MasterKey, Mode, Options, SnapshotStore,
     fs::{Fs, disk::DiskFs},
     hard_state::slots::FIRST_MEMBERS_SLOT,
-    inspect::{Live, Outcome, Summary, Window},
+    inspect::{Code, Live, Outcome, Summary, Window},
 };
 
 use super::Rescue;
@@ -87,6 +87,15 @@ pub enum RestoreError {
     /// The new log could not be made a single-node cluster.
     #[error(transparent)]
     Rescue(#[from] Error),
+    /// The backup's newest segment was cut short, and no index was given.
+    #[error(
+        "the backup is truncated after entry {last}, so acknowledged writes may be missing; copy \
+         it again, or accept the loss by restoring to index {last}"
+    )]
+    Truncated {
+        /// The last entry that remains.
+        last: Index,
+    },
 }
 
 impl Restore {
@@ -128,6 +137,9 @@ impl Restore {
         else {
             return Err(RestoreError::Corrupt(report.to_string()));
         };
+        if index.is_none() && report.findings.iter().any(|finding| finding.code == Code::W107) {
+            return Err(RestoreError::Truncated { last: next.saturating_sub(1) });
+        }
         let owner = summary.meta.iter().find(|(slot, ..)| *slot == identity::NODE_SLOT);
         let (_, source_cluster) =
             owner.and_then(|(.., value)| identity::decode(value)).ok_or(RestoreError::NotANode)?;

@@ -19,7 +19,7 @@ use hardlog::{
 
 use super::{
     cluster::{Cluster, Journal, SEGMENT, read, until},
-    repair::{corrupt_payload, corrupt_snapshots},
+    repair::{corrupt_payload, corrupt_snapshots, segments},
 };
 use crate::{
     Node, NodeConfig, boot, identity,
@@ -106,6 +106,21 @@ fn a_restore_fails_if_the_backup_lacks_the_required_data() {
     assert_eq!(restored(&cluster, &intact), ["first", "second"]);
     corrupt_snapshots(&backup);
     assert!(matches!(Restore::plan(&backup, Some(second)), Err(RestoreError::Corrupt(_))));
+}
+
+#[test]
+fn a_truncated_backup_is_restored_only_to_an_explicit_index() {
+    let mut cluster = Cluster::start(1);
+    let kept = write(&cluster, "kept");
+    write(&cluster, &"cut".repeat(3000));
+    cluster.shutdown(1);
+    let newest = segments(&cluster.dir(1)).pop().unwrap();
+    let mut bytes = std::fs::read(&newest).unwrap();
+    bytes.truncate(bytes.windows(6).position(|bytes| bytes == b"cutcut").unwrap() | 1);
+    std::fs::write(newest, bytes).unwrap();
+    let error = Restore::plan(cluster.dir(1), None).unwrap_err().to_string();
+    assert!(error.ends_with(&format!("restoring to index {kept}")), "{error}");
+    assert_eq!(restored(&cluster, &Restore::plan(cluster.dir(1), Some(kept)).unwrap()), ["kept"]);
 }
 
 #[test]
