@@ -79,3 +79,11 @@ fn a_leader_has_no_restriction_even_if_it_appends_nothing() {
     net.tick(40);
     assert_eq!((net.leaders().len(), net.core(1).restriction()), (1, None));
 }
+
+/// The asking node may be a voter in a configuration that this node never receives.
+#[test]
+fn a_leaderless_node_reports_in_the_term_of_a_node_that_it_does_not_know_as_a_voter() {
+    let mut net = restarted(3, None);
+    net.core(1).on_peer_state(4, PeerState { wants_reply: true, ..report(9, 2) });
+    assert_eq!(net.core(1).term(), 9);
+}
