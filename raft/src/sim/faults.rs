@@ -223,7 +223,9 @@ impl SimCluster {
             return;
         }
         let (how, at) = (self.rng.below(6), self.rng.next_u64());
-        let Some(host) = self.hosts.get_mut(&id) else { return };
+        // The checks cannot judge a repair if the log has more damage than they were told of.
+        let host = self.hosts.get_mut(&id).filter(|host| host.staging_disk().is_none());
+        let Some(host) = host else { return };
         let disk = &host.disk.clone();
         let dir = if at.is_multiple_of(5) { Dir::Snapshots } else { Dir::Root };
         let files: Vec<String> =
