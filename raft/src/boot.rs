@@ -231,6 +231,10 @@ pub(crate) fn check_lone_voter(damaged: &Patient, id: NodeId, dir: &Path) -> Res
         (false, false) => return Ok(()),
     };
     let slot = |slot| damaged.meta(slot);
+    // Such a node already waits for a leader, because its log may not show all voters.
+    if matches!(restriction::stored_reason(slot), Some(VotingRestriction::LostTail { .. })) {
+        return Ok(());
+    }
     let known = stored_configurations(slot)?.into_iter().map(|known| known.membership);
     let alone = |membership: Membership| membership.voters().iter().eq([id]);
     match known.chain([members(slot)?]).all(alone) {

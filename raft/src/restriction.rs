@@ -112,7 +112,8 @@ pub(crate) fn raise_reason(
     (reason > stored).then(|| reason_slot(reason))
 }
 
-fn stored_reason(slot: impl Fn(u64) -> Option<Bytes>) -> Option<VotingRestriction> {
+/// The reason in the metadata slots, which never record `MaybeLost`.
+pub(crate) fn stored_reason(slot: impl Fn(u64) -> Option<Bytes>) -> Option<VotingRestriction> {
     let value = slot(ABSTAIN_SLOT)?;
     if value == VOTE_IN_DOUBT {
         return Some(VotingRestriction::LostVote);

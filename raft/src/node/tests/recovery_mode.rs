@@ -6,7 +6,10 @@ use hardlog::{Entry, Log};
 
 use super::{
     cluster::{Cluster, until},
-    repair::{corrupt_header, corrupt_snapshots, filled, segments, with_segments, with_snapshots},
+    repair::{
+        corrupt_header, corrupt_snapshots, filled, segments, with_learner, with_segments,
+        with_snapshots,
+    },
 };
 use crate::{
     NodeId, Standing, VotingRestriction,
@@ -101,4 +104,17 @@ fn a_founder_finds_its_peers_although_its_newest_state_is_corrupt() {
     cluster.peers.retain(|id, _| *id == 1);
     cluster.restart(1);
     await_repair(&cluster, 1);
+}
+
+#[test]
+fn a_sole_voter_that_already_waits_for_a_leader_enters_recovery_mode() {
+    let mut cluster = with_learner();
+    let mut log = open(&cluster, 1);
+    let term = log.hard_state().term;
+    restriction::record(&mut log, VotingRestriction::LostTail { term }).unwrap();
+    append_uncommitted(&mut log, 1);
+    log.close().unwrap();
+    corrupt_header(&cluster.dir(1), 0);
+    cluster.restart(1);
+    until("the repair has ended", || cluster.status(1).standing == Standing::Forgetful);
 }

@@ -167,7 +167,7 @@ pub(super) fn with_segments() -> Cluster {
 }
 
 /// A voter and a learner whose logs have several segments.
-fn with_learner() -> Cluster {
+pub(super) fn with_learner() -> Cluster {
     let mut cluster = Cluster::start(1);
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let member = Member::at(listener.local_addr().unwrap());
