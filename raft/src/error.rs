@@ -47,7 +47,10 @@ pub enum Error {
         found_cluster: u64,
     },
     /// The log does not record a valid node id, and cannot be claimed as a new log.
-    #[error("the log does not record which node it belongs to; check the directory")]
+    #[error(
+        "the log does not record which node it belongs to; check the directory, or start with \
+         `abstain` if a repair has lost data in it"
+    )]
     Nameless,
     /// A peer rejected this node because its directory was wiped or rolled back to an older copy,
     /// so it may have lost votes and acknowledgements. It must join as a new node, with an empty

@@ -35,3 +35,43 @@ pub(crate) trait Iteration {
         Ok(due_ticks > 0)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Records the steps of a thread that is `due_ticks` late.
+    struct Late {
+        due_ticks: u32,
+        steps: Vec<&'static str>,
+    }
+
+    impl Iteration for Late {
+        fn take_due_tick(&mut self) -> bool {
+            let is_due = self.due_ticks > 0;
+            self.due_ticks -= u32::from(is_due);
+            is_due
+        }
+
+        fn tick(&mut self) {
+            self.steps.push("tick");
+        }
+
+        fn skip_missed_ticks(&mut self) {
+            self.due_ticks = 0;
+            self.steps.push("skip");
+        }
+
+        fn feed(&mut self) -> Result<(), Error> {
+            self.steps.push("feed");
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn a_late_thread_reports_time_before_it_reads_any_input() {
+        let mut late = Late { due_ticks: 10, steps: Vec::new() };
+        assert!(late.run().unwrap());
+        assert_eq!(late.steps, ["tick", "tick", "tick", "skip", "feed"]);
+    }
+}

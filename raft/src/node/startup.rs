@@ -97,6 +97,11 @@ impl Startup {
             }
             other => other?,
         }
+        // The loss that an operator has accepted may include the identity. Peers still recognize
+        // the log by its id.
+        if self.abstain && log.maybe_lost().is_some() && log.meta(identity::NODE_SLOT).is_none() {
+            identity::claim(log, self.id, self.cluster).map_err(Error::Log)?;
+        }
         match identity::establish(log, self.id, self.cluster) {
             // The node can still serve repairs. `boot` reports the rejection.
             Err(Error::Disowned { .. }) if self.can_recover => Ok(()),

@@ -1,8 +1,12 @@
 //! Tests of a single node.
 
-use std::ops::ControlFlow;
+use std::{net::TcpListener, ops::ControlFlow, sync::Arc};
 
-use hardlog::inspect::{DumpOptions, Row, dump};
+use hardlog::{
+    fs::{Fs, disk::DiskFs},
+    inspect::{DumpOptions, Row, dump},
+    repair::{self, ApplyOptions, Ask},
+};
 
 use super::cluster::{Cluster, Journal, SEGMENT, propose, read, until};
 use crate::{Config, Error, Node, NodeConfig, ProposeError, RoleName};
@@ -65,6 +69,25 @@ fn a_used_log_without_a_node_id_is_refused() {
     log.close().unwrap();
     let refused = Node::start(config, Journal::default()).unwrap_err();
     assert!(matches!(refused, Error::Nameless), "{refused}");
+}
+
+#[test]
+fn an_abstaining_node_claims_a_log_whose_repair_lost_its_identity() {
+    let cluster = Cluster::start(0);
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let peers = [(1, listener.local_addr().unwrap())].into();
+    let mut config = NodeConfig { peers, listener: Some(listener), ..cluster.config(1) };
+    let mut log = hardlog::Log::create(&config.dir, config.log.clone()).unwrap();
+    log.save_vote(1, 1).unwrap();
+    log.append_commands(1, ["lost"]).unwrap();
+    log.close().unwrap();
+    let fs: Arc<dyn Fs> = Arc::new(DiskFs::new(&config.dir));
+    let how = ApplyOptions { accept: Some(1..=1), ..ApplyOptions::default() };
+    repair::apply(&fs, &Ask { keep_to: Some(0), ..Ask::default() }, &how).unwrap();
+    config.raft.abstain = true;
+    Node::start(config, Journal::default()).unwrap().shutdown().unwrap();
+    let (log, _) = hardlog::Log::open(cluster.dir(1), cluster.config(1).log).unwrap();
+    assert_eq!(crate::identity::owner(&log), Some((1, 7)));
 }
 
 #[test]
