@@ -160,14 +160,27 @@ impl<'a> ChainWalk<'a> {
         for (&id, _) in self.files.range(..link.lost_id()).rev() {
             if let Some(header) = self.header(id)?.filter(|found| found.log_id == self.log_id)
                 && let Some(sealed) = read_sealed_end(self.fs, &header)?
-                // An index file with the damage flag has no last sequence number.
                 && sealed.id == id
-                && sealed.last_seq > 0
+                && let Some(sealed) = self.with_last_seq(sealed)?
             {
                 return Ok(Some(sealed));
             }
         }
         Ok(None)
+    }
+
+    /// An index file with the damage flag has no last sequence number, so this scans its segment.
+    /// Returns `None` if damage hides the last batch.
+    fn with_last_seq(&self, sealed: Predecessor) -> Result<Option<Predecessor>> {
+        if sealed.last_seq > 0 {
+            return Ok(Some(sealed));
+        }
+        let scan = |file: SegmentFile| {
+            file.walk(Some(sealed.sealed_len), false, |_| ControlFlow::Continue(()))
+        };
+        let scanned = unless_lost(SegmentFile::open(self.fs, sealed.id).and_then(scan))?;
+        let end = scanned.map(|(end, _)| end).filter(|end| end.valid_end == sealed.sealed_len);
+        Ok(end.map(|end| Predecessor { last_seq: end.seq, ..sealed }))
     }
 
     /// Returns the newest of `headers` that may precede the lost segment, whether or not its sealed

@@ -216,12 +216,25 @@ impl<'a> Committer<'a> {
         numbers.insert(0);
         for number in numbers {
             let release = match writer.groups.log(number).map(|log| log.version().state.mark) {
+                Some(Some(mark)) if self.needs_older_snapshots(number, mark.id) => continue,
                 Some(Some(mark)) => Release::Mark(number, mark.id),
                 Some(None) => continue,
                 None => Release::Removal(number),
             };
             writer.retention.record(writer.stream.offsets().seq(), release);
         }
+    }
+
+    /// Whether a group has older snapshots than it should keep, but cannot do without them because
+    /// the `marked` one is unusable. That is read only if there is a file to delete.
+    fn needs_older_snapshots(&self, number: GroupNumber, marked: EntryId) -> bool {
+        let EntryId { index, term, .. } = marked;
+        let older_count = match number {
+            0 => self.found.snapshots.range(..(index, term)).count(),
+            _ => self.found.group_snapshots.range((number, 0, 0)..(number, index, term)).count(),
+        };
+        older_count >= self.wal.options.snapshots_kept.max(1)
+            && self.wal.snapshots.of_group(number).verify(marked).is_err()
     }
 
     /// Deletes the segments and index files that are not part of the chain.

@@ -248,3 +248,40 @@ fn a_recycled_segment_whose_last_batch_was_refilled_can_be_backed_up() {
     hardlog::backup::backup(&fs, &copy, &mut |_| {}).unwrap();
     assert_eq!(open_single(&copy).at(last).unwrap(), large);
 }
+
+#[test]
+fn a_faulty_entry_does_not_hide_its_segment_behind_a_missing_one() {
+    let mut store = Store::new();
+    store.churn(2);
+    let old = store.old;
+    Damage::Payload.apply(&store.fs, old, 2);
+    assert!(store.late.at(2).is_err());
+    store.late.refill(&entry(2)).unwrap();
+    let store = store.restart_with(|fs| {
+        fs.remove_file(Dir::Root, &segment_name(old + 1));
+        Groups::open_on(Arc::new(fs.clone()), options()).unwrap().0
+    });
+    store.assert_intact();
+    store.restart().assert_intact();
+}
+
+#[test]
+fn an_open_keeps_an_older_snapshot_while_the_marked_one_is_corrupt() {
+    let fs = single_log();
+    let open = || Log::open_on(Arc::new(fs.clone()), options().snapshots_kept(1)).unwrap().0;
+    let snapshot =
+        |log: &Log, index| log.snapshots().begin(entry(index).id, b"").unwrap().commit().unwrap();
+    for is_corrupt in [false, true] {
+        let mut log = open();
+        let mark = snapshot(&log, 5 + u64::from(is_corrupt));
+        log.mark_snapshot(mark).unwrap();
+        log.reclaim().unwrap();
+        let marked = fs.names(Dir::Snapshots).pop().unwrap();
+        let older = snapshot(&log, 3);
+        log.close().unwrap();
+        if is_corrupt {
+            fs.flip_bit(Dir::Snapshots, &marked, 0, 0);
+        }
+        assert_eq!(open().snapshots().verify(older.id).is_ok(), is_corrupt);
+    }
+}

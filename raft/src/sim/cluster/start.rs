@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use hardlog::{Error as LogError, RecoveryReport, SnapshotMark, fs::sim::SimFs};
+use hardlog::{Error as LogError, RecoveryReport, fs::sim::SimFs};
 
 use super::{PatientBug, SimCluster, events::Event, loss};
 use crate::{
@@ -98,11 +98,7 @@ impl SimCluster {
             return self.stop_process(id, End::PowerCut);
         }
         host.abstains = false;
-        let was_repaired = host.staging.is_some() && !host.damaged;
-        // A node that has started from an older snapshot still has the corrupt one marked.
-        let log = process.log();
-        let is_intact = |mark: SnapshotMark| log.snapshots().verify(mark.id).is_ok();
-        host.staging.take_if(|_| log.snapshot_mark().is_none_or(is_intact));
+        let was_repaired = host.staging.take().is_some() && !host.damaged;
         if let Some(term) = restriction::tail_lost_term(process.log()).filter(|_| was_repaired) {
             host.tail_lost = true;
             host.knows_loss = true;

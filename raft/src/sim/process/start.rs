@@ -199,6 +199,8 @@ impl NodeProcess {
         let info = LogInfo::of(&log)?;
         let admission = Admission::of(&core, configured(), &boot.initial_membership);
         let handshaker = params.handshaker(&info, admission, &inbox)?;
+        // Like the engine, delete no snapshot while the marked one is corrupt.
+        let corrupt_mark = log.snapshot_mark().map(|mark| mark.id).filter(|id| id.index > applied);
         let chunk_bytes = params.config.snapshot_chunk_bytes;
         Ok(Self {
             transfer_worker: SnapshotTransferWorker::new(
@@ -237,7 +239,7 @@ impl NodeProcess {
             queued_requests: None,
             snapshot_without_members: None,
             snapshots_kept: params.snapshots_kept,
-            cleaned_up_to: None,
+            cleaned_up_to: corrupt_mark,
             counters: Vec::new(),
             outbox: PeerOutbox::default(),
             applier_waits: false,
