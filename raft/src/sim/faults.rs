@@ -223,8 +223,8 @@ impl SimCluster {
             return;
         }
         let (how, at) = (self.rng.below(6), self.rng.next_u64());
-        // The checks cannot judge a repair if the log has more damage than they were told of.
-        let host = self.hosts.get_mut(&id).filter(|host| host.staging_disk().is_none());
+        // Without a record of the node's state, the checks cannot note that it was damaged.
+        let host = self.hosts.get_mut(&id).filter(|_| self.checks.has_record_of(id));
         let Some(host) = host else { return };
         let disk = &host.disk.clone();
         let dir = if at.is_multiple_of(5) { Dir::Snapshots } else { Dir::Root };

@@ -20,6 +20,11 @@ impl Checks {
         }
     }
 
+    /// Returns false between an edit or a tear of a node's log and its next start.
+    pub(in crate::sim) fn has_record_of(&self, id: NodeId) -> bool {
+        self.nodes.contains_key(&id)
+    }
+
     /// Records that a node's snapshots were corrupted.
     pub(in crate::sim) fn mark_snapshot_corrupted(&mut self, id: NodeId) {
         self.corrupt_snapshots.insert(id);
