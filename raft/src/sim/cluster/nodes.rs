@@ -71,9 +71,20 @@ impl SimCluster {
     /// force and of `next`, and hold an intact copy of every corrupted entry.
     pub(in crate::sim) fn can_lose(&self, lost: Option<NodeId>, next: Option<&Membership>) -> bool {
         let is_available = |id| Some(id) != lost && self.is_reliable(id);
-        let may_catch_up = |id| self.hosts.get(&id).is_some_and(|host| !host.retired);
+        let may_catch_up = |id| {
+            self.hosts
+                .get(&id)
+                .is_some_and(|host| !host.retired || self.seems_alive_to_a_leader(id))
+        };
         self.checks.memberships.can_decide(next, &is_available, &may_catch_up)
             && self.all_repairable(lost, next)
+    }
+
+    /// Returns whether a leader has heard from a node so recently that it may still promote it.
+    fn seems_alive_to_a_leader(&self, id: NodeId) -> bool {
+        let processes = self.hosts.values().filter_map(|host| host.process.as_ref());
+        let mut peers = processes.filter_map(|process| process.core().followers()?.get(&id));
+        peers.any(|peer| peer.quiet_ticks() <= self.setting.config.election_ticks_max)
     }
 
     /// Retires each wiped or rolled-back node that a peer has rejected, or that no remaining peer
