@@ -130,7 +130,7 @@ fn a_backup_of_an_open_log_never_looks_truncated() {
         log.append(&[Entry::new(1, 1, vec![7; 100_000])]).unwrap();
         log.sync().unwrap();
         let end = || clean(&from).segments[0].end;
-        let len = len + (4096 - end() % 4096) as usize % 4096;
+        let len = len + usize::try_from(end().next_multiple_of(4096) - end()).unwrap();
         let mut batch = crate::Batch::new();
         batch.save_hard_state(HardState { term: 2, vote: Some(1), commit: 0 });
         batch.append([Entry::new(2, 1, vec![7; len])]);
