@@ -83,7 +83,13 @@ impl World {
             let files = self.store().log(key).snapshots().list().map_err(|e| e.to_string())?;
             let marked = self.view(key).mark.map_or(0, |mark| mark.id.index);
             let older = files.iter().filter(|file| file.id.index < marked).count();
-            ensure!(older < self.config.snapshots_kept, "group {key:?} has {older} old snapshots");
+            if older >= self.config.snapshots_kept {
+                // An open deletes none while the marked one is corrupt.
+                let mark = self.view(key).mark;
+                let snapshots = self.store().log(key).snapshots();
+                let is_corrupt = mark.is_some_and(|mark| snapshots.verify(mark.id).is_err());
+                ensure!(is_corrupt, "group {key:?} has {older} old snapshots");
+            }
             listed += files.len();
         }
         let names = self.disk.fs.names(Dir::Snapshots);
