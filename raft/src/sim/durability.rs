@@ -55,7 +55,8 @@ impl DurabilityTracker {
         }
         match step.call {
             Call::Create => self.forget(&key),
-            Call::Unlink if !step.failed => self.forget(&key),
+            // An abandoned successor is never renamed, even if it cannot be deleted.
+            Call::Unlink if !step.failed || step.dir == Dir::Tmp => self.forget(&key),
             Call::Write => self.written(step, key),
             Call::Sync if step.failed => {
                 self.failed.insert(key.clone());
@@ -143,6 +144,16 @@ mod tests {
         durability.observe(&step(9, Call::Sync, Dir::Root, true));
         assert_eq!(durability.durable_before(), 8, "a failed sync proves nothing");
         assert_eq!(durability.write_after_failed_sync, None);
+    }
+
+    #[test]
+    fn the_writes_to_an_abandoned_successor_do_not_count_for_the_next_one() {
+        let mut durability = DurabilityTracker::default();
+        durability.observe(&step(3, Call::Write, Dir::Tmp, false));
+        durability.observe(&step(4, Call::Unlink, Dir::Tmp, true));
+        durability.observe(&step(5, Call::Rename, Dir::Root, false));
+        durability.observe(&step(6, Call::SyncDir, Dir::Root, false));
+        assert_eq!(durability.durable_before(), u64::MAX);
     }
 
     #[test]
