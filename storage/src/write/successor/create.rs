@@ -198,6 +198,9 @@ impl SegmentFactory<'_> {
         }
         let state_end = new.end();
         let mut copied = Vec::with_capacity(plan.tail.len());
+        // A shared buffer stays in memory until the cache has evicted its whole run. The cache may
+        // exceed its limit by a sixteenth.
+        let shares_runs = RUN as u64 <= self.options.recent_max / 16;
         for run in runs(plan.tail) {
             let start = new.end();
             let mut bytes = Vec::with_capacity(run.iter().map(|cached| cached.bytes.len()).sum());
@@ -207,10 +210,11 @@ impl SegmentFactory<'_> {
                 new.assign_offset(&mut bytes[at..], cached.seq);
             }
             new.write(&bytes, start)?;
+            let bytes = Bytes::from(bytes);
             let mut at = 0;
             copied.extend(run.iter().map(|cached| {
-                // A shared buffer would stay in memory until the cache has evicted the whole run.
-                let piece = Bytes::copy_from_slice(&bytes[at..at + cached.bytes.len()]);
+                let piece = bytes.slice(at..at + cached.bytes.len());
+                let piece = if shares_runs { piece } else { Bytes::copy_from_slice(&piece) };
                 let offset = start + at as u64;
                 at += piece.len();
                 WrittenBatch {
