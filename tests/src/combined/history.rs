@@ -88,12 +88,22 @@ impl History {
         self.durable = self.durable.max(position);
     }
 
+    /// Whether a group with this key was ever removed.
+    fn was_removed(&self, key: Key) -> bool {
+        let mut states = self.states.iter().skip_while(|state| !state.contains_key(&key));
+        states.any(|state| !state.contains_key(&key))
+    }
+
     /// Checks `found` against the states from position `from` on. Returns the recovered state
     /// without the corrupt groups, with the model's payloads in place of unreadable ones.
     pub(super) fn check(&self, from: usize, found: &Recovered, loss: Tolerance) -> Check<State> {
+        // A truncation that may have lost votes can also bring back a removed group, in place of
+        // the one that has its key now.
+        let mut compared = found.clone();
+        compared.retain(|key, _| loss < Tolerance::Votes || !self.was_removed(*key));
         let mut mismatch = None;
         for at in (from..self.states.len()).rev() {
-            match compare(&self.states[at..], found, loss) {
+            match compare(&self.states[at..], &compared, loss) {
                 Ok(()) => return Ok(restore_payloads(found, &self.states[at])),
                 Err(why) => mismatch = mismatch.or(Some(why)),
             }
