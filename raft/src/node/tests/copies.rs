@@ -136,6 +136,11 @@ fn a_copy_that_restarts_after_only_some_addresses_were_replaced_stays_isolated()
 #[test]
 fn a_corrupt_copy_is_repaired_from_the_other_copies_only() {
     let mut cluster = with_snapshots();
+    // Without a leader, node 2 may not know that the entries of a newer snapshot are committed.
+    until("all nodes have the same snapshot", || {
+        (1..=3).for_each(|id| cluster.handle(id).take_snapshot());
+        cluster.statuses().all(|status| status.snapshot == status.last)
+    });
     let original = Original::replace(&mut cluster);
     corrupt_snapshots(&cluster.dir(1));
     start_copies(&mut cluster, 2, 2);

@@ -73,8 +73,10 @@ fn a_gap_past_the_end_of_the_peers_logs_is_repaired_on_an_idle_cluster() {
 #[test]
 fn a_recovering_node_dials_the_addresses_that_its_peers_announce() {
     let mut cluster = with_snapshots();
-    cluster.handle(2).take_snapshot();
-    until("node 2 has taken a snapshot", || cluster.status(2).snapshot == cluster.status(2).last);
+    until("node 2 has taken a snapshot", || {
+        cluster.handle(2).take_snapshot();
+        cluster.status(2).snapshot == cluster.status(2).last
+    });
     (1..=3).for_each(|id| cluster.shutdown(id));
     corrupt_snapshots(&cluster.dir(1));
     cluster.restart(1);

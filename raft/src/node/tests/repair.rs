@@ -102,7 +102,12 @@ pub(super) fn with_snapshots() -> Cluster {
     cluster.healing = Healing::default();
     (0..50).for_each(|i| drop(cluster.write(&format!("command {i}."))));
     cluster.agree();
-    until("all nodes have a snapshot", || cluster.statuses().all(|status| status.first > 25));
+    until("all nodes have a snapshot", || {
+        // A node skips the snapshots that fall due while it is still writing one.
+        let behind: Vec<_> = cluster.statuses().filter(|status| status.first <= 25).collect();
+        behind.iter().for_each(|status| cluster.handle(status.id).take_snapshot());
+        behind.is_empty()
+    });
     cluster
 }
 
