@@ -23,7 +23,8 @@ pub const FSYNC_BUCKETS: [f64; 20] = [
     1.048_576, 2.097_152, 4.194_304, 8.388_608,
 ];
 
-/// Registers each metric's help text and unit. Call it once, before opening a log.
+/// Registers each metric's help text and unit, and exports every counter as 0, so that its first
+/// event shows as an increase. Call it once, after installing a recorder and before opening a log.
 #[cfg(feature = "metrics")]
 pub fn describe() {
     use metrics::{Unit, describe_counter, describe_gauge, describe_histogram};
@@ -51,6 +52,7 @@ pub fn describe() {
     ];
     for (name, unit, text) in counters {
         describe_counter!(name, unit, text);
+        count(name, 0);
     }
     let age = "Age of the oldest byte of the log that was not scrubbed since it was written.";
     describe_gauge!("raft_wal_oldest_unverified_seconds", Unit::Seconds, age);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::{Log, Syncer};
 use crate::{
-    metrics,
+    KeyId, metrics,
     write::{Wal, wake::Wake},
 };
 
@@ -48,6 +48,17 @@ impl Log {
     #[must_use]
     pub fn oldest_pending_io(&self) -> Option<Duration> {
         self.reader.oldest_pending_io()
+    }
+
+    /// Returns the [incarnation](Log::incarnation), and the id of the master key that the log now
+    /// needs if it is encrypted. A key rotation that an open had no space for takes effect with the
+    /// next segment.
+    ///
+    /// Never blocks, even on a stalled disk. Returns `None` while another thread is writing.
+    #[must_use]
+    pub fn try_active_segment(&self) -> Option<(u64, Option<KeyId>)> {
+        let header = self.wal().idle_writer()?.stream.active().header;
+        Some((header.id, header.encoding.key_id()))
     }
 }
 

@@ -213,6 +213,11 @@ impl Wal {
         lock(&self.writer)
     }
 
+    /// Takes the writer lock only if it is free.
+    pub(crate) fn idle_writer(&self) -> Option<MutexGuard<'_, Writer>> {
+        self.writer.try_lock().ok()
+    }
+
     fn slow_writer(&self) -> SlowWriter<'_> {
         let slow_io = self.slow_io.write().unwrap_or_else(PoisonError::into_inner);
         SlowWriter { writer: self.writer(), _slow_io: slow_io }
