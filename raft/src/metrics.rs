@@ -16,7 +16,7 @@
 //! | `raft_server_removed` | gauge: the node was removed from its cluster | |
 //! | `raft_server_disk_hangs` | gauge | |
 //! | `raft_server_unsaved_bytes` | gauge: entries not yet written to the log | |
-//! | `raft_server_follower_lag_entries{To}` | gauge, on the leader: the peer's lag in entries | |
+//! | `raft_server_follower_lag_entries{To}` | gauge: the peer's lag in entries; 0 unless this node leads it | |
 //! | `raft_server_apply_duration_seconds` | histogram: time to apply one batch of commands | the same |
 //! | `raft_server_slow_apply_total` | counter: batches that took over 100 ms | the same |
 //! | `raft_heal_lacking` | gauge: faulty entries in this node's log | |
@@ -29,7 +29,7 @@
 //! application can derive leader, proposal and index metrics from [`Status`](crate::Status). The
 //! engine reports the `raft_wal_…` metrics (`hardlog::metrics`).
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use metrics::{Counter, Gauge, Unit, counter, gauge, histogram};
 
@@ -94,7 +94,9 @@ const ENTRIES_REPAIRED: &str = "raft_heal_healed_total";
 const ENTRIES_SERVED: &str = "raft_heal_given_total";
 const SNAPSHOT_SAVED: &str = "raft_snap_save_duration_seconds";
 
-/// Registers the descriptions. Call it once, after installing a recorder.
+/// Registers the descriptions, and exports the counters and gauges without a label as 0, so that
+/// the first event shows as an increase. A peer's series start at 0 when the peer becomes known.
+/// Call it once, after installing a recorder.
 pub fn describe() {
     use metrics::{describe_counter, describe_gauge, describe_histogram};
     for (name, kind, _, text) in NAMES {
@@ -102,6 +104,24 @@ pub fn describe() {
             Kind::Counter => describe_counter!(name, text),
             Kind::Gauge => describe_gauge!(name, text),
             Kind::Histogram => describe_histogram!(name, Unit::Seconds, text),
+        }
+    }
+    register(None);
+}
+
+/// Creates the series that are labelled with `peer` or, for `None`, those without a label. Existing
+/// series keep their values.
+pub(crate) fn register(peer: Option<NodeId>) {
+    for (name, kind, label, _) in NAMES {
+        let labels = match (label, peer) {
+            ("", None) => Vec::new(),
+            ("", Some(_)) | (_, None) => continue,
+            (_, Some(peer)) => vec![(label, peer.to_string())],
+        };
+        match kind {
+            Kind::Counter => counter!(name, &labels).increment(0),
+            Kind::Gauge => gauge!(name, &labels).increment(0.0),
+            Kind::Histogram => {}
         }
     }
 }
@@ -191,8 +211,36 @@ pub(crate) fn set_faulty_entries(entries: u64, time: Duration) {
     gauge!(REPAIR_WAIT).set(time.as_secs_f64());
 }
 
+/// Sets the gauges that hold only while a node participates in Raft, and clears them on drop.
+#[derive(Debug, Default)]
+pub(crate) struct RoleGauges {
+    /// The followers whose lag was reported last.
+    followers: BTreeSet<NodeId>,
+    removed: bool,
+}
+
+impl RoleGauges {
+    /// `lags` has the lag of each follower, and is empty unless the node leads.
+    pub(crate) fn set(&mut self, now: NodeGauges, lags: impl IntoIterator<Item = (NodeId, u64)>) {
+        set_node_gauges(now);
+        self.removed = now.removed;
+        let before = std::mem::take(&mut self.followers);
+        for (follower, entries) in lags {
+            set_follower_lag(follower, entries);
+            self.followers.insert(follower);
+        }
+        before.difference(&self.followers).for_each(|former| set_follower_lag(*former, 0));
+    }
+}
+
+impl Drop for RoleGauges {
+    fn drop(&mut self) {
+        self.set(NodeGauges { removed: self.removed, ..NodeGauges::default() }, []);
+    }
+}
+
 /// The current values of a node's gauges.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct NodeGauges {
     pub(crate) is_learner: bool,
     pub(crate) removed: bool,
@@ -201,7 +249,7 @@ pub(crate) struct NodeGauges {
 }
 
 #[expect(clippy::cast_precision_loss, reason = "a metric is a float; these stay below 2^53")]
-pub(crate) fn set_node_gauges(now: NodeGauges) {
+fn set_node_gauges(now: NodeGauges) {
     let flag = |is: bool| f64::from(u8::from(is));
     gauge!(IS_LEARNER).set(flag(now.is_learner));
     gauge!(REMOVED).set(flag(now.removed));
@@ -210,6 +258,6 @@ pub(crate) fn set_node_gauges(now: NodeGauges) {
 }
 
 #[expect(clippy::cast_precision_loss, reason = "a metric is a float; indexes stay below 2^53")]
-pub(crate) fn set_follower_lag(to: NodeId, entries: u64) {
+fn set_follower_lag(to: NodeId, entries: u64) {
     gauge!(LAG, "To" => to.to_string()).set(entries as f64);
 }

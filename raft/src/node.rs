@@ -56,7 +56,7 @@ use crate::{
     error::Error,
     inbox::{Inbox, Input},
     membership::Configuration,
-    metrics::{self, NodeGauges},
+    metrics::{self, NodeGauges, RoleGauges},
     state_machine::StateMachine,
     status::StatusCell,
     tasks::{ApplyTask, TransferTask},
@@ -169,6 +169,7 @@ struct Runner {
     repair_service: Arc<RepairService>,
     /// Since when the log has had faulty entries.
     faulty_since: Option<Instant>,
+    gauges: RoleGauges,
     node_tracer: Voice,
     /// The newest configuration that was logged and published.
     announced: Configuration,
@@ -376,23 +377,28 @@ impl Runner {
             self.faulty_since.map_or(Duration::ZERO, |since| since.elapsed()),
         );
         let core = self.driver.core();
-        metrics::set_node_gauges(NodeGauges {
+        let gauges = NodeGauges {
             is_learner: core.membership().is_learner(core.id()),
             removed: core.is_removed(),
             disk_hangs: core.disk_hangs(),
             unsaved_bytes: core.unsaved_bytes(),
-        });
+        };
         let last = core.last_id().index;
-        for (id, peer) in core.followers().into_iter().flatten() {
-            metrics::set_follower_lag(*id, last.saturating_sub(peer.matched));
-        }
+        let followers = core.followers().into_iter().flatten();
+        self.gauges
+            .set(gauges, followers.map(|(id, peer)| (*id, last.saturating_sub(peer.matched))));
     }
 
     fn publish(&self) {
         let (core, log) = (self.driver.core(), self.driver.log());
         let (first, snapshot) = (log.first_log_index(), log.snapshot_mark());
         self.status_cell.record_iteration(core.disk_hangs());
+        let active_segment = log.try_active_segment();
         self.status_cell.update(|status| {
+            if let Some((incarnation, key_id)) = active_segment {
+                status.incarnation = incarnation;
+                status.key_id = key_id;
+            }
             status.role = core.role();
             status.term = core.term();
             status.leader = core.leader();

@@ -1,5 +1,7 @@
 //! A node's status, which any thread can read without waiting for the Raft thread.
 
+mod stored;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
@@ -11,6 +13,7 @@ use std::{
 
 use hardlog::{Index, KeyId, Mode, RecoveryReport, Term};
 
+pub use self::stored::StoredStatus;
 use crate::{
     core::{
         Core, LogView, Membership, RoleName,
@@ -83,8 +86,8 @@ pub struct Status {
     /// Whether the log is plain, compressed or encrypted. `None` while the log is too damaged to be
     /// opened.
     pub mode: Option<Mode>,
-    /// The master key that an encrypted log needs, as of when the log was opened. After a rotation,
-    /// the previous key can be removed once this is the new one.
+    /// The master key that an encrypted log needs. After a rotation, the previous key can be
+    /// removed once this is the new one.
     pub key_id: Option<KeyId>,
 }
 
@@ -191,6 +194,8 @@ impl Status {
         self.leader = None;
         self.election_wait = None;
         self.catching_up = false;
+        self.leader_commit = None;
+        self.disk_slow = false;
     }
 }
 
@@ -323,6 +328,12 @@ impl StatusCell {
             status.voting_restriction = Some(VotingRestriction::LostVote);
             (status.lacks, status.waits_for) = (0, None);
         });
+        // The node no longer leads or hears from a leader.
+        let mut cluster = self.cluster.lock().unwrap_or_else(PoisonError::into_inner);
+        cluster.transferring = None;
+        cluster.followers.clear();
+        cluster.silent.clear();
+        cluster.silent_as_of = None;
     }
 
     pub(crate) fn cluster(&self) -> Cluster {

@@ -16,10 +16,11 @@ use crate::{
     core::{Change, Refused},
     driver::admin::AdminRequest,
     inbox::Inbox,
+    member::Member,
     message::NodeId,
     status::{Cluster, Health, Status, StatusCell},
     trace::{Tracer, What},
-    transport::Refusals,
+    transport::{Notice, Refusals},
 };
 
 /// Sends requests to a node. It is cheap to clone, and any thread may use it.
@@ -196,6 +197,16 @@ impl Handle {
     /// one is being written. [`Status::snapshot`] shows when it is complete.
     pub fn take_snapshot(&self) {
         self.inbox.admin_request(AdminRequest::Snapshot);
+    }
+
+    /// Tells the peers that this node now has the address in `own`, for example because its host
+    /// name resolves differently. The leader records it once the node has been reached there. The
+    /// listener does not change.
+    ///
+    /// A node in recovery mode ignores the call, and so does any node if `own.about` exceeds its
+    /// limit. Repeating the call is harmless.
+    pub fn announce(&self, own: Member) {
+        self.inbox.notice(self.status().id, Notice::Place(own));
     }
 
     /// The membership and, on a leader, each follower's progress. Never blocks on the Raft thread,

@@ -201,8 +201,14 @@ impl Runner {
 
     pub(super) fn on_notice(&mut self, from: NodeId, notice: Notice) {
         let peers = &mut self.peers;
+        let is_own = from == self.context.config.id;
         match notice {
+            // Repeating an announcement must not override an operator's later change.
+            Notice::Place(member) if is_own && peers.announced.get(&from) == Some(&member) => {}
             Notice::Place(member) if member.about.len() <= ABOUT_MAX => {
+                if is_own {
+                    self.transport.announce(&member);
+                }
                 peers.unrecorded.insert(from, self.driver.core().last_id().index);
                 peers.endpoints_stale |=
                     peers.announced.insert(from, member.clone()) != Some(member);

@@ -31,6 +31,7 @@ use crate::{
     driver::{Driver, DriverParts},
     error::Error,
     inbox::Inbox,
+    metrics::RoleGauges,
     rollback::{CounterConfig, RollbackCounters},
     snapshot_transfer::SnapshotTransferWorker,
     state_machine::StateMachine,
@@ -243,6 +244,7 @@ impl NodeContext {
             transfer_worker,
             repair_service,
             faulty_since: None,
+            gauges: RoleGauges::default(),
             context: self,
         })
     }

@@ -45,7 +45,7 @@ use std::{
     io,
     net::{SocketAddr, TcpListener},
     sync::{
-        Arc, Mutex,
+        Arc, Mutex, PoisonError,
         atomic::{AtomicU64, Ordering},
     },
     thread::JoinHandle,
@@ -85,7 +85,7 @@ pub use crate::codec::{Bincode, Codec, CodecError};
 use crate::{
     member::Member,
     message::{Body, Message, NodeId},
-    metrics::Outgoing,
+    metrics::{self, Outgoing},
     repair::{RepairRequest, RepairResponse},
     trace::{self, Tracer},
 };
@@ -217,7 +217,7 @@ pub(crate) type Deliver = Arc<dyn Fn(Message) -> bool + Send + Sync>;
 pub struct Transport {
     settings: Settings,
     /// This node's advertised addresses.
-    own_member: Option<Member>,
+    own_member: Arc<Mutex<Option<Member>>>,
     handshaker: Arc<Handshaker>,
     routes: Arc<Routes>,
     outboxes: BTreeMap<(NodeId, Lane), Arc<Outbox>>,
@@ -284,7 +284,7 @@ impl Transport {
         );
         let mut transport = Self {
             settings: settings.clone(),
-            own_member: context.own_member,
+            own_member: Arc::new(Mutex::new(context.own_member)),
             handshaker,
             routes,
             outboxes: BTreeMap::new(),
@@ -368,6 +368,14 @@ impl Transport {
         }
     }
 
+    /// Advertises new addresses of this node, now and on every later connection.
+    pub(crate) fn announce(&self, own: &Member) {
+        *self.own_member.lock().unwrap_or_else(PoisonError::into_inner) = Some(own.clone());
+        for peer in self.routes.lock().keys() {
+            self.send_notice(*peer, Notice::Place(own.clone()));
+        }
+    }
+
     /// Queues a repair request without blocking. The response is passed to `on_repair_response`,
     /// and is empty if the exchange fails. Requests to unknown or busy peers may be dropped.
     pub(crate) fn send_repair_request(
@@ -413,6 +421,7 @@ impl Transport {
     }
 
     fn link(&mut self, peer: NodeId, endpoints: Vec<Endpoint>) -> io::Result<()> {
+        metrics::register(Some(peer));
         let outbox = |lane: Lane| {
             let bounds = lane.bounds(self.settings.outbox_bytes_max);
             (lane, Arc::new(Outbox::new(bounds, self.loss_reporter(peer))))
@@ -428,7 +437,7 @@ impl Transport {
                 channel: lane,
                 outbox,
                 codec: Bincode::new(u64::from(self.settings.message_bytes_max)),
-                own_member: self.own_member.clone(),
+                own_member: Arc::clone(&self.own_member),
             };
             self.threads.push(outbound::spawn(link)?);
         }

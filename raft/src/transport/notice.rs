@@ -23,7 +23,7 @@ const BYTES_MAX: u64 = 4096;
 /// A hint for a peer. A newer notice supersedes an older one of the same kind.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Notice {
-    /// The sender's addresses, as configured at its startup.
+    /// The sender's addresses, as configured at its startup or announced since.
     Place(Member),
     /// The address at which the sender reached the receiver.
     Reached(SocketAddr),

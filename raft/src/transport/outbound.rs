@@ -9,7 +9,7 @@
 use std::{
     io::{self, Write},
     net::SocketAddr,
-    sync::Arc,
+    sync::{Arc, Mutex, PoisonError},
     thread::{self, JoinHandle},
     time::Duration,
 };
@@ -39,7 +39,7 @@ pub(super) struct Link {
     pub(super) outbox: Arc<Outbox>,
     pub(super) codec: Bincode,
     /// This node's advertised addresses.
-    pub(super) own_member: Option<Member>,
+    pub(super) own_member: Arc<Mutex<Option<Member>>>,
 }
 
 pub(super) fn spawn(link: Link) -> io::Result<JoinHandle<()>> {
@@ -167,7 +167,8 @@ impl Sender {
         }
         let before = std::mem::take(&mut self.buffer);
         self.append_notice(&Notice::Reached(address));
-        if let Some(member) = self.link.own_member.clone() {
+        let own = self.link.own_member.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        if let Some(member) = own {
             self.append_notice(&Notice::Place(member));
         }
         let written = self.write_buffer();

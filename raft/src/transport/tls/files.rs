@@ -35,7 +35,7 @@ pub(super) fn key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
 }
 
 /// Reads a file and checks that it contains the wanted kind of object. Strips any byte order mark,
-/// and the whitespace around each line.
+/// and the whitespace around each line. Lines can end with LF, CR LF or CR.
 fn read(path: &Path, wanted: Wanted) -> Result<Vec<u8>, TlsError> {
     let name = path.display();
     let failed = |error| TlsError::Pem { path: name.to_string(), source: pem::Error::Io(error) };
@@ -46,7 +46,8 @@ fn read(path: &Path, wanted: Wanted) -> Result<Vec<u8>, TlsError> {
     let file = File::open(path).map_err(failed)?;
     file.take(FILE_MAX + 1).read_to_end(&mut bytes).map_err(failed)?;
     let text = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&bytes);
-    let lines: Vec<&[u8]> = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii).collect();
+    let lines = text.split(|byte| matches!(byte, b'\n' | b'\r')).map(<[u8]>::trim_ascii);
+    let lines: Vec<&[u8]> = lines.filter(|line| !line.is_empty()).collect();
     match diagnose(&bytes, &lines, wanted) {
         Some(what) => Err(TlsError::Unusable(format!("{name} {what}"))),
         None => Ok(lines.join(&b'\n')),
@@ -84,7 +85,9 @@ fn diagnose(bytes: &[u8], lines: &[&[u8]], wanted: Wanted) -> Option<String> {
              `openssl pkey -in FILE -out NEW` writes an unencrypted copy"
             .to_owned(),
         _ if labels.iter().any(is_wanted) => return None,
-        ([0xff, 0xfe, ..] | [0xfe, 0xff, ..], _) => "is UTF-16: save it as UTF-8".to_owned(),
+        ([0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [b'-', 0, ..] | [0, b'-', ..], _) => {
+            "is UTF-16: save it as UTF-8".to_owned()
+        }
         // The start of a DER SEQUENCE with a long-form or indefinite length.
         ([0x30, 0x80..=0x84, ..], _) => format!(
             "is binary (DER or PKCS #12), but must be PEM: `{command} -in FILE -out NEW` \
