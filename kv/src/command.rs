@@ -193,6 +193,7 @@ impl Command {
             "GET" | "EXISTS" | "MGET" | "DBSIZE" | "STRLEN" | "TYPE" | "SCAN" => {
                 return reads::parse(entry.name, arguments);
             }
+            "UNLINK" => return writes::parse("DEL", arguments),
             _ => return writes::parse(entry.name, arguments),
         }))
     }

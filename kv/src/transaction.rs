@@ -24,6 +24,7 @@ use crate::{
     limits::{COMMAND_MAX, STEPS_MAX},
     op::{self, EXEC_HEADER_LEN, Op, Step, When},
     resp::Reply,
+    slot,
 };
 
 /// Returns whether a write can increase the size of the store.
@@ -114,17 +115,19 @@ impl Transaction {
                 "EXECABORT Transaction discarded because of previous errors.",
             ));
         }
-        if self.count == 0 {
+        // Even without a step, the reply tells the client whether the watched keys have changed.
+        if self.count == 0 && watched.found.is_empty() {
             return Err(self.answers.merge(Vec::new()));
         }
         let len = EXEC_HEADER_LEN + watched.bytes + self.steps.len();
         if len > COMMAND_MAX {
             return Err(Reply::error("ERR transaction and watched values longer than 16 MiB"));
         }
+        let slot = self.slot.or_else(|| watched.found.keys().next().map(|key| slot::slot(key)));
         let mut entry = BytesMut::with_capacity(len);
         op::put_exec(&mut entry, &watched.conditions(), self.count);
         entry.extend_from_slice(&self.steps);
-        Ok((entry.freeze(), self.slot.unwrap_or(0), self.answers))
+        Ok((entry.freeze(), slot.unwrap_or(0), self.answers))
     }
 
     fn abort(&mut self, why: &str) -> Reply {

@@ -40,7 +40,7 @@ const FAST_READ: &str = "readonly fast";
 const WRITE: &str = "write denyoom";
 
 /// All commands, sorted by name.
-pub(crate) const COMMANDS: [Entry; 40] = [
+pub(crate) const COMMANDS: [Entry; 41] = [
     entry("APPEND", 3, WRITE, ONE_KEY),
     entry("AUTH", -2, "noscript loading stale fast no_auth", NO_KEYS),
     entry("CAS", 4, WRITE, ONE_KEY),
@@ -79,6 +79,7 @@ pub(crate) const COMMANDS: [Entry; 40] = [
     entry("SETNX", 3, WRITE, ONE_KEY),
     entry("STRLEN", 2, FAST_READ, ONE_KEY),
     entry("TYPE", 2, FAST_READ, ONE_KEY),
+    entry("UNLINK", -2, "write fast", ALL_KEYS),
     entry("UNWATCH", 1, "noscript fast", NO_KEYS),
     entry("WATCH", -2, "noscript fast", ALL_KEYS),
 ];

@@ -33,6 +33,7 @@ fn writes_become_ops_with_the_slot_of_their_first_key() {
     assert_eq!(op(&["Incr", "foo"]), (Op::Incr { key: bytes("foo") }, 12182));
     let del = Op::Del { keys: vec![bytes("foo"), bytes("b")] };
     assert_eq!(op(&["DEL", "foo", "b"]), (del, 12182));
+    assert_eq!(op(&["UNLINK", "foo", "b"]), op(&["DEL", "foo", "b"]));
     let pairs = vec![(bytes("foo"), bytes("1")), (bytes("b"), bytes("2"))];
     assert_eq!(op(&["MSET", "foo", "1", "b", "2"]), (Op::MSet { pairs }, 12182));
 }

@@ -318,7 +318,7 @@ fn connection_setup_commands_are_answered() {
     let mut client = TestClient::new();
     for (request, answer) in [
         ("COMMAND DOCS", "*0\r\n"),
-        ("COMMAND COUNT", ":40\r\n"),
+        ("COMMAND COUNT", ":41\r\n"),
         ("COMMAND INFO nothing", "*1\r\n$-1\r\n"),
         ("CONFIG GET save", "*2\r\n$4\r\nsave\r\n$0\r\n\r\n"),
         ("CONFIG GET appendonly", "*2\r\n$10\r\nappendonly\r\n$3\r\nyes\r\n"),
@@ -339,7 +339,7 @@ fn connection_setup_commands_are_answered() {
     let slots = client.send("CLUSTER SLOTS\r\n");
     assert!(slots.starts_with("*1\r\n*4\r\n:0\r\n:16383\r\n*4\r\n$9\r\n127.0.0.1\r\n:7001\r\n"));
     let all = client.send("COMMAND\r\n");
-    assert!(all.starts_with("*40\r\n*10\r\n$6\r\nappend\r\n:3\r\n*2\r\n+write\r\n"), "{all}");
+    assert!(all.starts_with("*41\r\n*10\r\n$6\r\nappend\r\n:3\r\n*2\r\n+write\r\n"), "{all}");
     let shards = client.send("CLUSTER SHARDS\r\n");
     assert!(
         shards

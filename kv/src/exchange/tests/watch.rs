@@ -86,3 +86,19 @@ fn watched_values_count_toward_the_transaction_limit() {
     client.send("PING\r\n");
     assert_eq!(client.used(), 0);
 }
+
+#[test]
+fn watch_applies_to_a_transaction_without_data_commands() {
+    for (commands, queued, done) in
+        [("", "", "*0\r\n"), ("PING\r\n", "+QUEUED\r\n", "*1\r\n+PONG\r\n")]
+    {
+        let mut client = TestClient::new();
+        let mut other = client.another();
+        let transaction = format!("MULTI\r\n{commands}EXEC\r\n");
+        client.send("WATCH a\r\n");
+        assert_eq!(client.send(&transaction), format!("+OK\r\n{queued}{done}"));
+        client.send("WATCH a\r\n");
+        other.send("SET a 1\r\n");
+        assert_eq!(client.send(&transaction), format!("+OK\r\n{queued}*-1\r\n"));
+    }
+}
