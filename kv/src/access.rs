@@ -41,6 +41,10 @@ pub struct Access {
     pub password: Option<Password>,
     /// The password of [`ADMIN_USER`]. If it is set, only that user can change the cluster.
     pub admin_password: Option<Password>,
+    /// A second password of [`DEFAULT_USER`], for a rotation. Ignored without `password`.
+    pub previous_password: Option<Password>,
+    /// A second password of [`ADMIN_USER`], for a rotation. Ignored without `admin_password`.
+    pub previous_admin_password: Option<Password>,
     /// If set, the port accepts only TLS connections.
     pub tls: Option<ServerTls>,
     /// How long a client may take for the TLS handshake and authentication together.
@@ -49,7 +53,14 @@ pub struct Access {
 
 impl Default for Access {
     fn default() -> Self {
-        Self { password: None, admin_password: None, tls: None, timeout: Duration::from_secs(10) }
+        Self {
+            password: None,
+            admin_password: None,
+            previous_password: None,
+            previous_admin_password: None,
+            tls: None,
+            timeout: Duration::from_secs(10),
+        }
     }
 }
 
@@ -72,11 +83,19 @@ impl Access {
 
     /// Returns the user's level, or `None` if the user or the password is wrong.
     pub(crate) fn verify(&self, user: &[u8], given: &[u8]) -> Option<Level> {
-        let matches = |password: &Password| password.matches(given);
+        // Both comparisons always run, so the time does not reveal which password matched.
+        let matches = |current: &Password, previous: Option<&Password>| {
+            current.matches(given) | previous.is_some_and(|previous| previous.matches(given))
+        };
         if user == DEFAULT_USER.as_bytes() {
-            self.password.as_ref().is_none_or(matches).then(|| self.default_user_level())
+            let previous = self.previous_password.as_ref();
+            let is_right = self.password.as_ref().is_none_or(|current| matches(current, previous));
+            is_right.then(|| self.default_user_level())
         } else if user == ADMIN_USER.as_bytes() {
-            self.admin_password.as_ref().is_some_and(matches).then_some(Level::Admin)
+            let previous = self.previous_admin_password.as_ref();
+            let is_right =
+                self.admin_password.as_ref().is_some_and(|current| matches(current, previous));
+            is_right.then_some(Level::Admin)
         } else {
             None
         }

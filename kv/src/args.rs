@@ -132,6 +132,9 @@ pub(crate) struct RestoreArgs {
     pub(crate) cluster: Option<u64>,
     #[command(flatten)]
     pub(crate) key_files: KeyFiles,
+    /// Refuse a backup that is not encrypted, and that the key therefore does not authenticate
+    #[arg(long)]
+    pub(crate) require_encrypted: bool,
     /// Compress the entries of the new log [default: only if the backup's mode is compressed]
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = values::boolean)]
     pub(crate) compression: Option<bool>,

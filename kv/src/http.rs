@@ -16,7 +16,13 @@
 //! are limited, and request bodies are not read. At the connection limit, the oldest connection is
 //! closed, so idle connections cannot lock out monitoring.
 
-use std::{collections::VecDeque, convert::Infallible, io, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    convert::Infallible,
+    io,
+    sync::Arc,
+    time::Duration,
+};
 
 use bytes::Bytes;
 use http_body_util::Full;
@@ -29,7 +35,9 @@ use tokio::{
 };
 
 use crate::{
+    certificates::Purpose,
     info,
+    members::Member,
     meters::{Process, Scrape, Stats},
     replica::{Role, Standing},
     server::Server,
@@ -130,7 +138,7 @@ fn answer(method: &Method, path: &str, shared: &Shared, scrape: &Scrape) -> Resp
         "/status" => response(StatusCode::OK, "application/json", status(shared)),
         "/metrics" => {
             let kind = "text/plain; version=0.0.4; charset=utf-8";
-            response(StatusCode::OK, kind, scrape.text(&shared.stats()))
+            response(StatusCode::OK, kind, scrape.text(&shared.stats(), &shared.certificates))
         }
         "/livez" => response(StatusCode::OK, TEXT, "ok\n".to_owned()),
         "/healthz" | "/readyz" => match why_not_ready(shared) {
@@ -156,6 +164,15 @@ fn response(code: StatusCode, kind: &'static str, body: String) -> Response<Full
 /// Returns the reason why this node should not receive clients, if any.
 fn why_not_ready(shared: &Shared) -> Option<String> {
     let progress = shared.replica.progress();
+    if progress.removed {
+        return Some("the node was removed from its cluster: stop it".to_owned());
+    }
+    // An expired Raft certificate does not affect readiness, because open connections keep working.
+    if shared.certificates.has_expired(Purpose::Client) {
+        return Some(
+            "the client port's certificate has expired: renew it and restart the node".to_owned(),
+        );
+    }
     if !progress.awaited_voters.is_empty() {
         let limit = progress.grace_remaining.map(|rest| format!(" for {} s more", rest.as_secs()));
         return Some(format!(
@@ -219,8 +236,24 @@ fn why_unhealthy(shared: &Shared) -> Option<&'static str> {
             "no leader is known, and this node needs an entry that no reachable peer has: start \
              the nodes that are down"
         }
-        None => "no leader is known: there is no majority",
+        None if shared.certificates.has_expired(Purpose::Raft) => {
+            "no leader is known, and the Raft port's certificate has expired: renew it and restart \
+             the node"
+        }
+        None if shared.replica.progress().joining => {
+            "no leader is known, and this node is not a member yet: add it with RAFT ADD"
+        }
+        None => {
+            "no leader is known: this node reaches no majority. Check the other nodes, because it \
+             may be cut off, or may have been removed while it was down"
+        }
     })
+}
+
+/// Lists the members and their addresses for `/status`.
+fn members(shared: &Shared) -> Vec<serde_json::Value> {
+    let describe = |(id, member): (u64, Member)| json!({ "id": id, "client": member.client().to_string(), "raft": member.raft().to_string() });
+    shared.members().iter().map(describe).collect()
 }
 
 /// Renders `/status`. The field names are a stable API.
@@ -231,19 +264,10 @@ fn status(shared: &Shared) -> String {
         Role::Follower => "follower",
         Role::Candidate => "candidate",
     };
-    let members: Vec<_> = shared
-        .members()
-        .iter()
-        .map(|(id, member)| {
-            json!({
-                "id": id,
-                "client": member.client().to_string(),
-                "raft": member.raft().to_string(),
-            })
-        })
-        .collect();
     let health = shared.replica.health();
     let (mode, key_id) = shared.replica.log_mode().unzip();
+    let expiries = shared.certificates.seconds_left();
+    let expiries: BTreeMap<_, _> = expiries.map(|(purpose, left)| (purpose.name(), left)).collect();
     let mut text = json!({
         "id": status.id,
         "version": info::VERSION,
@@ -271,6 +295,8 @@ fn status(shared: &Shared) -> String {
         "catching_up": progress.catching_up,
         "leader_commit": progress.leader_commit,
         "disk_slow": progress.disk_slow,
+        "removed": progress.removed,
+        "certificate_expires_in_seconds": expiries,
         "keys": keys,
         "bytes": bytes,
         "memory_bytes": memory,
@@ -280,7 +306,7 @@ fn status(shared: &Shared) -> String {
         "healthy": why_not_ready(shared).is_none(),
         "disk_hangs": health.disk_hangs,
         "uptime_seconds": shared.started.elapsed().as_secs(),
-        "members": members,
+        "members": members(shared),
     })
     .to_string();
     text.push('\n');

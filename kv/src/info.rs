@@ -170,7 +170,8 @@ fn raft_status(out: &mut String, status: &Status, shared: &Shared) -> Result {
     }
     write!(out, "at_risk_from:{}\r\n", progress.at_risk_from.unwrap_or(0))?;
     write!(out, "catching_up:{}\r\n", u8::from(progress.catching_up))?;
-    write!(out, "disk_slow:{}\r\n", u8::from(progress.disk_slow))
+    write!(out, "disk_slow:{}\r\n", u8::from(progress.disk_slow))?;
+    write!(out, "removed:{}\r\n", u8::from(progress.removed))
 }
 
 fn log(out: &mut String, status: &Status, shared: &Shared) -> Result {

@@ -14,6 +14,7 @@
 pub mod access;
 mod aliases;
 mod budget;
+pub mod certificates;
 pub mod client;
 mod cluster;
 pub mod command;
@@ -28,6 +29,8 @@ pub mod local;
 pub mod members;
 pub mod meters;
 pub mod outcome;
+#[doc(hidden)]
+pub mod owner;
 mod pipeline;
 pub mod query;
 mod raft_info;

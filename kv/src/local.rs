@@ -47,11 +47,15 @@ const POLL_PAUSE: Duration = Duration::from_millis(10);
 const KEEP_PORTS_BOUND: bool = cfg!(target_os = "linux");
 
 /// The environment variables that make a node's clients authenticate or use TLS.
-const ACCESS_VARIABLES: [&str; 7] = [
+const ACCESS_VARIABLES: [&str; 11] = [
     "HARDLOG_KV_PASSWORD",
     "HARDLOG_KV_PASSWORD_FILE",
     "HARDLOG_KV_ADMIN_PASSWORD",
     "HARDLOG_KV_ADMIN_PASSWORD_FILE",
+    "HARDLOG_KV_PREVIOUS_PASSWORD",
+    "HARDLOG_KV_PREVIOUS_PASSWORD_FILE",
+    "HARDLOG_KV_PREVIOUS_ADMIN_PASSWORD",
+    "HARDLOG_KV_PREVIOUS_ADMIN_PASSWORD_FILE",
     "HARDLOG_KV_CLIENT_TLS_CERTIFICATE",
     "HARDLOG_KV_CLIENT_TLS_KEY",
     "HARDLOG_KV_CLIENT_TLS_AUTHORITY",
@@ -103,9 +107,11 @@ impl LocalCluster {
     ///
     /// # Errors
     /// Returns `ResourceBusy` if the cluster is already running, `InvalidData` if its cluster file
-    /// is malformed, `InvalidInput` if it has a different number of nodes, or another I/O error.
+    /// is malformed, `InvalidInput` if it has a different number of nodes, `PermissionDenied` if
+    /// root opens another user's cluster, or another I/O error.
     pub fn open(dir: &Path, node_count: usize, options: NodeOptions) -> io::Result<Self> {
         std::fs::create_dir_all(dir)?;
+        file::check_owner(dir)?;
         let lock = lock::take(dir)?;
         let found = file::load(dir)?;
         if let Some(found) = &found

@@ -5,7 +5,9 @@
 
 mod args;
 mod connector;
+mod file_limit;
 mod output;
+mod own_address;
 mod replace;
 mod rescue;
 mod restore;
@@ -35,6 +37,7 @@ use crate::args::{Arguments, ClientArgs, ClusterArgs, Command, DemoArgs};
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 fn main() -> ExitCode {
+    file_limit::raise();
     let done = match Arguments::parse().command {
         Command::Serve(args) => serve::run(*args).map(|()| ExitCode::SUCCESS),
         Command::Cluster(args) => cluster(&args).map(|()| ExitCode::SUCCESS),
@@ -70,7 +73,19 @@ fn print_line(line: impl std::fmt::Display) {
     let _ = writeln!(out, "{line}").and_then(|()| out.flush());
 }
 
+/// Prints a warning on standard error.
+fn warn(text: impl std::fmt::Display) {
+    // A failure to write to standard error cannot be reported.
+    let _ = writeln!(io::stderr(), "hardlog-kv: warning: {text}");
+}
+
+/// Returns the options for nodes that run as child processes.
 fn node_options() -> io::Result<NodeOptions> {
+    // The nodes warn too, but their output goes to files.
+    if let (_, Some(warning)) = file_limit::clients_max(settings::CLIENTS_MAX, file_limit::RESERVED)
+    {
+        warn(warning);
+    }
     Ok(NodeOptions { program: std::env::current_exe()?, arguments: Vec::new() })
 }
 
@@ -149,15 +164,22 @@ fn report_ended(cluster: &mut LocalCluster) -> io::Result<()> {
 /// Sends one command and prints the reply; an error reply is exit code 1.
 fn client(args: &ClientArgs) -> Result<ExitCode, Failure> {
     let mut nodes: Vec<SocketAddr> = Vec::new();
+    let mut unresolved = None;
     for host in args.connect.split(',').map(str::trim).filter(|host| !host.is_empty()) {
-        let found = host.to_socket_addrs().map_err(|error| match error.kind() {
-            io::ErrorKind::InvalidInput => format!("--connect {host}: expected HOST:PORT"),
-            _ => format!("--connect {host}: {error}"),
-        });
-        nodes.extend(found?);
+        match host.to_socket_addrs() {
+            Ok(found) => nodes.extend(found),
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
+                return Err(format!("--connect {host}: expected HOST:PORT").into());
+            }
+            // The name of a node that is down may not resolve.
+            Err(error) => unresolved = Some(format!("--connect {host}: {error}")),
+        }
     }
     if nodes.is_empty() {
-        return Err("--connect needs at least one HOST:PORT".into());
+        return Err(unresolved
+            .as_deref()
+            .unwrap_or("--connect needs at least one HOST:PORT")
+            .into());
     }
     let patience = Duration::from_secs_f64(args.patience.clamp(0.0, 3600.0));
     let client = Client::new(nodes, patience).with_connector(connector::load(args)?);

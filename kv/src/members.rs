@@ -61,6 +61,12 @@ impl Member {
     pub(crate) fn about(&self) -> bytes::Bytes {
         self.client().to_string().into()
     }
+
+    /// Returns the member's record in the Raft membership.
+    #[must_use]
+    pub fn record(&self) -> hardlog_raft::Member {
+        hardlog_raft::Member { address: Some(self.raft()), about: self.about() }
+    }
 }
 
 /// All nodes by id. The map is never empty, and ids start at 1.

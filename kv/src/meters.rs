@@ -18,6 +18,7 @@
 //! | `kv_request_duration_seconds{kind="write"}`, `{kind="read"}` | histogram | |
 //! | `kv_client_memory_bytes`, `kv_memory_bytes` | gauge | |
 //! | `kv_auth_failures_total` | counter | |
+//! | `kv_certificate_expires_in_seconds{certificate="raft"}` and so on | gauge | |
 //! | `kv_clients`, `kv_keys` | gauge | `etcd_debugging_mvcc_keys_total` |
 //! | `kv_bytes` | gauge | `etcd_mvcc_db_total_size_in_use_in_bytes` |
 //! | `process_cpu_seconds_total` | counter | the same |
@@ -33,7 +34,10 @@ use std::{fmt::Write as _, sync::atomic::AtomicU64, time::Duration};
 use metrics::{Counter, Gauge, Histogram, Unit, counter, gauge, histogram};
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 
-use crate::replica::{Damage, Kind, Progress, Role, Standing, Status};
+use crate::{
+    certificates::Certificates,
+    replica::{Damage, Kind, Progress, Role, Standing, Status},
+};
 
 /// Upper bounds in seconds for requests: 100 µs to 10 s.
 const REQUEST_BUCKETS: [f64; 16] = [
@@ -69,7 +73,11 @@ impl Scrape {
     }
 
     /// Renders the current value of all metrics.
-    pub(crate) fn text(&self, stats: &Stats) -> String {
+    #[expect(clippy::cast_precision_loss, reason = "a metric is a float; times stay below 2^53")]
+    pub(crate) fn text(&self, stats: &Stats, certificates: &Certificates) -> String {
+        for (purpose, left) in certificates.seconds_left() {
+            gauge!(CERTIFICATE_EXPIRY, "certificate" => purpose.name()).set(left as f64);
+        }
         let process = Process::read();
         stats.set(process.as_ref());
         let mut text = self.handle.render();
@@ -95,6 +103,7 @@ impl Scrape {
 const RECOVERY_STATES: [Standing; 5] =
     [Standing::Whole, Standing::Lacks, Standing::Forgetful, Standing::Patient, Standing::Replace];
 
+const CERTIFICATE_EXPIRY: &str = "kv_certificate_expires_in_seconds";
 const CPU: &str = "process_cpu_seconds_total";
 
 /// The server's own metrics. A handle of the `metrics` crate cannot be read back, and does nothing
@@ -243,6 +252,7 @@ fn describe() {
         ("raft_server_at_risk_from_index", "First index at risk after a grace period ended, or 0"),
         ("raft_server_catching_up", "Whether this node is far behind its leader: 1 or 0"),
         ("raft_server_disk_slow", "Whether syncs take at least an election timeout: 1 or 0"),
+        (CERTIFICATE_EXPIRY, "Seconds until a certificate in use expires; negative once it has"),
         ("kv_clients", "Connected clients"),
         ("kv_client_memory_bytes", "Memory used by large client requests and replies"),
         ("kv_keys", "Keys in the store"),

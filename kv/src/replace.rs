@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use hardlog_kv::members::Members;
+use hardlog_kv::members::{Host, Members};
 
 use crate::{
     settings::{NodeSettings, SEGMENT_BYTES},
@@ -21,7 +21,7 @@ pub(crate) struct Replace<'a> {
 
 impl fmt::Display for Replace<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let NodeSettings { id, cluster, peers, .. } = self.settings;
+        let NodeSettings { id, cluster, peers, hosts, .. } = self.settings;
         let (new, program) = (next_node_id(peers), shell::program());
         let rest =
             if self.serves_repairs { " and only serves repair data to its peers" } else { "" };
@@ -47,16 +47,24 @@ impl fmt::Display for Replace<'_> {
             "  {program} serve --id {new} --dir DIR --create --join --cluster {cluster:x}{} \\",
             self.shared_flags()
         )?;
-        writeln!(f, "      --peers {peers},{new}=NEW")?;
+        writeln!(f, "      --peers {},{new}=NEW", shell::quoted(&hosts.to_string()))?;
         writeln!(
             f,
             "Then add it to the cluster, and remove node {id} once RAFT PEERS shows node {new} as \
              a follower:"
         )?;
-        let others = peers.iter().filter(|(other, _)| other != id);
-        let others: Vec<_> = others.map(|(_, member)| member.client().to_string()).collect();
-        let client =
-            format!("{program} client --connect {}{}", others.join(","), self.client_flags());
+        // Names are kept, because they may not have resolved at startup.
+        let address = |host: &Host| match host.ip() {
+            Some(ip) => host.at(ip).client().to_string(),
+            None => format!("{}:{}", host.name, host.client_port),
+        };
+        let others = hosts.iter().filter(|(other, _)| other != id);
+        let others: Vec<_> = others.map(|(_, host)| address(host)).collect();
+        let client = format!(
+            "{program} client --connect {}{}",
+            shell::quoted(&others.join(",")),
+            self.client_flags()
+        );
         writeln!(f, "  {client} RAFT ADD {new} NEW")?;
         write!(f, "  {client} RAFT REMOVE {id}")?;
         if self.serves_repairs {
@@ -79,7 +87,7 @@ impl Replace<'_> {
             words.push_str(&format!(" --segment {}", segment_bytes >> 20));
         }
         if let Some(files) = tls {
-            let authority = shell::quoted(&files.authority.display().to_string());
+            let authority = shell::path(&files.authority);
             words.push_str(&format!(
                 " \\\n      --tls-authority {authority} --tls-certificate FILE --tls-key FILE"
             ));

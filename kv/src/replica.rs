@@ -254,6 +254,10 @@ pub struct Progress {
     pub leader_commit: Option<u64>,
     /// Whether syncs take at least an election timeout.
     pub disk_slow: bool,
+    /// Whether the node knows that it was removed from its cluster.
+    pub removed: bool,
+    /// Whether the node is new, and has not heard from the cluster that it is to join.
+    pub joining: bool,
 }
 
 impl Progress {

@@ -1,19 +1,61 @@
 //! The `rescue` command: forces a single-node cluster after a permanent loss of quorum.
 
-use hardlog::{Log, Options, options::OnDamage};
-use hardlog_raft::rescue::Rescue;
+use std::path::Path;
+
+use hardlog::{
+    EntryId, Log, MasterKey, Options,
+    fs::{Fs, LockState, disk::DiskFs},
+    inspect::{Outcome, VerifyReport, Window},
+    options::OnDamage,
+};
+use hardlog_raft::{rescue::Rescue, status::StoredStatus};
 
 use crate::{Failure, args::RescueArgs, print_line, settings, shell};
 
 /// Prints what would be kept and lost, and applies the change if `--yes` is given.
 pub(crate) fn run(args: &RescueArgs) -> Result<(), Failure> {
     settings::values::directory(&args.dir).map_err(|why| format!("--dir: {why}"))?;
-    let keys = args.key_files.or_environment()?.load(&args.dir)?;
-    // Tolerate faulty entries here. The next start reports them if they are needed.
-    let options = Options::new().on_damage(OnDamage::Faulty).keys(keys);
-    let (mut log, _) = Log::open(&args.dir, options).map_err(settings::encryption::explain)?;
-    let rescue = Rescue::of(&log)?;
-    let Rescue { id, cluster, ref others, last, .. } = rescue;
+    let mut keys = args.key_files.or_environment()?.load(&args.dir)?;
+    // Opening a log changes it, so whatever can refuse the rescue comes first and only reads.
+    let report = examine(&args.dir, &keys)?;
+    let damage = (report.outcome() == Outcome::Damaged).then(|| {
+        format!(
+            "The log is damaged, which may prevent the rescue. See: wal-tool verify {}",
+            shell::path(&args.dir)
+        )
+    });
+    let stored = StoredStatus::of(&report.summary).map_err(|error| match &damage {
+        Some(damage) => format!("cannot read which node the log belongs to. {damage}").into(),
+        None => Failure::from(error),
+    })?;
+    if args.yes {
+        // With a newer key as well, the open would also rotate the key.
+        keys.retain(|key| Some(key.id()) == report.key_id);
+        return carry_out(&args.dir, keys);
+    }
+    let members = stored.membership.members().keys().copied();
+    let others: Vec<u64> = members.filter(|other| *other != stored.id).collect();
+    print_plan(stored.id, stored.cluster, &others, stored.last);
+    damage.into_iter().for_each(print_line);
+    print_line("Nothing was changed. Back up the directory, then run again with --yes.");
+    Ok(())
+}
+
+/// Reads the log of a stopped node without changing any file.
+fn examine(dir: &Path, keys: &[MasterKey]) -> Result<VerifyReport, Failure> {
+    let fs = DiskFs::new(dir);
+    if let LockState::Held(holder) = fs.lock_state() {
+        return Err(format!("{} is locked by {holder}: stop the node first", dir.display()).into());
+    }
+    let window = Window::with_keys(&fs, None, keys).map_err(settings::encryption::explain)?;
+    let report = window.report().clone();
+    if report.summary.log_id.is_some() && report.key_id.is_none() && !keys.is_empty() {
+        return Err("a key was given, but the log is not encrypted; omit the key".into());
+    }
+    Ok(report)
+}
+
+fn print_plan(id: u64, cluster: u64, others: &[u64], last: Option<EntryId>) {
     let last = last.map_or(0, |last| last.index);
     print_line(format!(
         "node {id} of cluster {cluster:x} will become a single-node cluster, with its log up to \
@@ -27,10 +69,15 @@ pub(crate) fn run(args: &RescueArgs) -> Result<(), Failure> {
             "Never restart those nodes with their existing data: they could elect a second leader.",
         );
     }
-    if !args.yes {
-        print_line("Nothing was changed. Back up the directory, then run again with --yes.");
-        return Ok(());
-    }
+}
+
+fn carry_out(dir: &Path, keys: Vec<MasterKey>) -> Result<(), Failure> {
+    // Tolerate faulty entries here. The next start reports them if they are needed.
+    let options = Options::new().on_damage(OnDamage::Faulty).snapshots_kept(usize::MAX).keys(keys);
+    let (mut log, _) = Log::open(dir, options).map_err(settings::encryption::explain)?;
+    let rescue = Rescue::of(&log)?;
+    let id = rescue.id;
+    print_plan(id, rescue.cluster, &rescue.others, rescue.last);
     rescue.carry_out(&mut log)?;
     log.close()?;
     print_line(format!(

@@ -1,6 +1,7 @@
 //! The command `restore`: turns the backup of one node into the first node of a new cluster.
 
 use std::{
+    ffi::OsString,
     fs::{self, File},
     io::{self, BufRead, BufReader, Read},
     path::{Path, PathBuf},
@@ -13,9 +14,10 @@ use serde_json::Value;
 use crate::{
     Failure,
     args::RestoreArgs,
+    output::Output,
     print_line,
     settings::{self, KeyFiles},
-    shell,
+    shell, warn,
 };
 
 /// The largest manifest that is read, in bytes.
@@ -25,15 +27,24 @@ const MANIFEST_MAX: u64 = 64 << 20;
 pub(crate) fn run(args: &RestoreArgs) -> Result<(), Failure> {
     settings::values::directory(&args.dir).map_err(|why| format!("--dir: {why}"))?;
     let key_files = args.key_files.or_environment()?;
-    let (restore, compression) = restore(args, &key_files)
-        .map_err(|why| format!("cannot restore {}: {why}", args.from.display()))?;
+    // Shows the log's warnings, for example about a weak key.
+    let output = Output::start(args.id)?;
+    let restored = restore(args, &key_files);
+    output.flush();
+    let (restore, compression) =
+        restored.map_err(|why| format!("cannot restore {}: {why}", args.from.display()))?;
+    let source = match restore.source_mode() {
+        Mode::Encrypted => "The backup is encrypted, and the key has authenticated its data.",
+        _ => "The backup is plain: it is not encrypted, so no key has authenticated its data.",
+    };
     let Restore { id, cluster, .. } = restore;
-    let (program, dir) = (shell::program(), shell::quoted(&args.dir.display().to_string()));
+    let program = shell::program();
+    let dir = shell::path(&args.dir);
     let (original, index) = (restore.source_cluster(), restore.index());
     let other = if id == 2 { 1 } else { 2 };
     let mut flags = String::new();
     if let Some(file) = &key_files.current {
-        flags = format!(" --encryption-key-file {}", shell::quoted(&file.display().to_string()));
+        flags = format!(" --encryption-key-file {}", shell::path(file));
     }
     if compression {
         flags.push_str(" --compression");
@@ -41,7 +52,8 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<(), Failure> {
     print_line(format!(
         "Restored cluster {original:x} as of index {index} into {dir}: node {id} of the new \
          cluster {cluster:x}.\n\
-         Start it; ADDRESS is its IP:PORT@RAFTPORT:\n  \
+         {source}\n\
+         Start the node; ADDRESS is its IP:PORT@RAFTPORT:\n  \
          {program} serve --id {id} --dir {dir} --cluster {cluster:x} --peers {id}=ADDRESS{flags}\n\
          Then add each further node, with an empty directory; NEW is its IP:PORT@RAFTPORT:\n  \
          {program} serve --id {other} --dir DIR --create --join --cluster {cluster:x} \
@@ -54,36 +66,95 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<(), Failure> {
 /// Creates the new log. Also returns whether its entries are compressed.
 fn restore(args: &RestoreArgs, key_files: &KeyFiles) -> Result<(Restore, bool), Failure> {
     let dir = args.dir.display();
-    // A new ext4 file system has lost+found. Errors are reported when the log is created.
-    let mut entries = fs::read_dir(&args.dir).into_iter().flatten().flatten();
-    if entries.any(|entry| entry.file_name() != "lost+found") {
+    let names = fs::read_dir(&args.dir)
+        .and_then(|entries| entries.map(|entry| Ok(entry?.file_name())).collect());
+    let names: Vec<OsString> = match names {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+        names => names.map_err(|error| format!("cannot list {dir}: {error}"))?,
+    };
+    // A new ext4 file system has lost+found.
+    if names.iter().any(|name| name != "lost+found") {
         return Err(format!("{dir} is not empty; choose a new directory").into());
     }
+    hardlog_kv::owner::check(&args.dir)?;
     // The key that reads an encrypted backup also encrypts the new log, so a restore never stores
     // decrypted data.
     let keys = key_files.load(&args.dir)?;
-    let plan = Restore::plan_with_keys(verified_log(&args.from)?, args.index, &keys);
+    let source = verified_log(&args.from)?;
+    let plan = Restore::plan_with_keys(&source.log, args.index, &keys);
     let mut restore = plan.map_err(|error| match error {
         RestoreError::Log(error) => settings::encryption::explain(error),
         other => other.into(),
     })?;
+    if args.require_encrypted && restore.source_mode() != Mode::Encrypted {
+        return Err("the backup is not encrypted, which --require-encrypted demands; it may have \
+                    been replaced, so use another backup"
+            .into());
+    }
+    if source.is_damaged {
+        let why =
+            "the log was damaged when the backup was taken, so acknowledged writes may be missing";
+        if args.index.is_none() {
+            let last = restore.index();
+            return Err(format!(
+                "{why}; use another backup, or accept the loss with --index {last}"
+            )
+            .into());
+        }
+        warn(why);
+    }
     restore.id = args.id;
     restore.cluster = args.cluster.unwrap_or(restore.cluster);
     let compression = args.compression.unwrap_or(restore.source_mode() == Mode::Compressed);
     let options = Options::new().segment_size(settings::SEGMENT_BYTES);
+    let missing: Vec<&Path> = args.dir.ancestors().take_while(|dir| is_missing(dir)).collect();
     match restore.write_to(&args.dir, options.compression(compression).keys(keys)) {
         Ok(()) => Ok((restore, compression)),
         Err(error @ RestoreError::Identity) => Err(error.into()),
-        Err(error) => Err(format!("{error}; empty {dir} before you try again").into()),
+        // Another process is using the directory, so the files are not ours.
+        Err(
+            error
+            @ RestoreError::Log(hardlog::Error::Locked { .. } | hardlog::Error::Exists { .. }),
+        ) => Err(error.into()),
+        Err(error) => Err(match discard(&args.dir, &missing) {
+            Ok(()) => error.into(),
+            Err(_) => format!("{error}; empty {dir} before you try again").into(),
+        }),
     }
+}
+
+fn is_missing(dir: &Path) -> bool {
+    !dir.as_os_str().is_empty() && dir.symlink_metadata().is_err()
+}
+
+/// Deletes the unfinished log in `dir`, which was empty, and the directories that were `missing`,
+/// innermost first.
+fn discard(dir: &Path, missing: &[&Path]) -> io::Result<()> {
+    for entry in fs::read_dir(dir).into_iter().flatten() {
+        let entry = entry?;
+        if !entry.file_type()?.is_dir() {
+            fs::remove_file(entry.path())?;
+        } else if Dir::ALL.iter().any(|dir| entry.file_name() == dir.name()) {
+            fs::remove_dir_all(entry.path())?;
+        }
+    }
+    missing.iter().filter(|dir| !is_missing(dir)).try_for_each(fs::remove_dir)
+}
+
+/// The log to restore.
+struct Source {
+    log: PathBuf,
+    /// Whether the manifest says that the original was damaged. The copy may not show that: a log
+    /// that has lost data can look like a shorter one.
+    is_damaged: bool,
 }
 
 /// The log directory of a backup, after its files have been compared with the manifest. The log's
 /// own checksums are not enough: a backup that lost its end looks like a shorter log.
-fn verified_log(backup: &Path) -> Result<PathBuf, Failure> {
+fn verified_log(backup: &Path) -> Result<Source, Failure> {
     let (log, path) = (backup.join("log"), backup.join("manifest.json"));
     if !log.exists() && !path.exists() {
-        return Ok(backup.to_owned());
+        return Ok(Source { log: backup.to_owned(), is_damaged: false });
     }
     let unreadable = |why: &dyn std::fmt::Display| format!("{}: {why}", path.display());
     let file = File::open(&path).map_err(|why| unreadable(&why))?;
@@ -104,7 +175,7 @@ fn verified_log(backup: &Path) -> Result<PathBuf, Failure> {
         };
         return Err(format!("{}: {why}; use another backup", file.display()).into());
     }
-    Ok(log)
+    Ok(Source { log, is_damaged: manifest["verdict"] == "damaged" })
 }
 
 fn matches_manifest(path: &Path, listed: &Value) -> io::Result<bool> {

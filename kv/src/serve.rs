@@ -12,6 +12,7 @@ use std::{
 
 use hardlog_kv::{
     access::Access,
+    certificates::{Certificates, Purpose},
     http,
     limits::PENDING_EXTRA,
     meters::Scrape,
@@ -30,9 +31,12 @@ use tokio::net::TcpListener;
 use crate::{
     Failure,
     args::ServeArgs,
+    file_limit,
     output::Output,
+    own_address,
     replace::Replace,
     settings::{self, NodeSettings},
+    shell,
     stop::StopSignals,
 };
 
@@ -44,9 +48,6 @@ const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The interval at which the node is checked for failure.
 const FAILURE_POLL_INTERVAL: Duration = Duration::from_millis(200);
-
-/// File descriptors reserved for the log, peer connections and HTTP.
-const FILES_RESERVED: usize = 256;
 
 /// The node reports that it is waiting for an entry that no peer can supply once this many
 /// consecutive polls have found it waiting for the same entry.
@@ -86,6 +87,7 @@ fn serve(
     let store = Sessions::new(store, sessions::Limits::default());
     let contacts = settings.hosts.contacts(&settings.peers);
     let config = node_config(&settings, output)?;
+    let certificates = certificates(&settings)?;
     let healing = if settings.heal { Healing::default() } else { Healing::off() };
     let node = Node::builder(config).contacts(contacts).healing(healing).policy(settings.policy);
     let node = node.start(store).map_err(|why| with_next_step(why, &settings))?;
@@ -109,7 +111,10 @@ fn serve(
         output.print("READS ARE DELIBERATELY BROKEN: they do not confirm leadership");
         replica = replica.with_broken_reads();
     }
-    let server = Arc::new(server(&settings, access, Arc::new(replica), view, output));
+    let server = server(&settings, access, Arc::new(replica), view);
+    let server = Arc::new(server.with_certificates(certificates.clone()));
+    runtime.spawn(certificates.watch());
+    own_address::follow(&settings, node.handle())?;
     let watched = Arc::clone(&server);
     runtime.spawn(async move { watched.watch_leader().await });
     if let Some(listener) = monitoring {
@@ -154,8 +159,31 @@ fn with_next_step(error: hardlog_raft::Error, settings: &NodeSettings) -> Failur
         hardlog_raft::Error::Log(error @ hardlog::Error::Key { .. }) => {
             settings::encryption::explain(error)
         }
+        hardlog_raft::Error::OnlyVoter { ref dir, .. } => {
+            // Quote the path in the suggested command.
+            let command = format!("repair {}`", shell::path(dir));
+            error.to_string().replace(&format!("repair {}`", dir.display()), &command).into()
+        }
         other => other.into(),
     }
+}
+
+/// Checks the client port's certificate, and notes when each of the node's certificates expires.
+fn certificates(settings: &NodeSettings) -> Result<Certificates, TlsError> {
+    let mut certificates = Certificates::default();
+    if let Some(files) = &settings.tls {
+        certificates.add(Purpose::Raft, &files.certificate)?;
+        certificates.add(Purpose::RaftAuthority, &files.authority)?;
+    }
+    if let Some(file) = &settings.access.client_tls_certificate {
+        let own = settings.peers.get(settings.id).filter(|own| own.is_placed());
+        hardlog_kv::certificates::check_for_clients(file, own.map(|own| own.ip))?;
+        certificates.add(Purpose::Client, file)?;
+    }
+    if let Some(file) = &settings.access.client_tls_authority {
+        certificates.add(Purpose::ClientAuthority, file)?;
+    }
+    Ok(certificates)
 }
 
 /// Creates the client-facing server.
@@ -164,15 +192,13 @@ fn server(
     access: Access,
     replica: Arc<RaftReplica>,
     view: View,
-    output: &Output,
 ) -> Server {
     let write_kib = u32::try_from(settings.unsaved_bytes_max() >> 10).unwrap_or(u32::MAX);
     let pending = if access.is_restricted() { PENDING_EXTRA } else { 0 };
-    let clients_max = clients_within_file_limit(settings.clients_max, FILES_RESERVED + pending);
-    if clients_max < settings.clients_max {
-        output.print(format!(
-            "max-clients reduced to {clients_max} by the open file limit (ulimit -n)"
-        ));
+    let (clients_max, warning) =
+        file_limit::clients_max(settings.clients_max, file_limit::RESERVED + pending);
+    if let Some(warning) = warning {
+        tracing::warn!("{warning}");
     }
     let server = Server::new(settings.id, replica, view, settings.peers.clone(), clients_max);
     server
@@ -250,6 +276,11 @@ fn node_config(settings: &NodeSettings, output: &Output) -> Result<NodeConfig, F
         insecure: settings.insecure,
         ..hardlog_raft::Config::production()
     };
+    if let Some(files) = &settings.tls {
+        for file in [&files.authority, &files.certificate, &files.key] {
+            settings::environment::check_file(file)?;
+        }
+    }
     let security = settings.tls.as_ref().map(|files| {
         let tls = Tls::from_files(&files.authority, &files.certificate, &files.key)?;
         tls.check(settings.id, settings.cluster)?;
@@ -275,25 +306,6 @@ fn node_config(settings: &NodeSettings, output: &Output) -> Result<NodeConfig, F
         security,
         tracer: tracer(settings, output)?,
     })
-}
-
-/// Lowers the client limit so that file descriptors remain for the log. Without them it could not
-/// create a segment, and the node would stop.
-fn clients_within_file_limit(wanted: usize, reserved: usize) -> usize {
-    open_files_max().map_or(wanted, |most| wanted.min(most.saturating_sub(reserved).max(1)))
-}
-
-/// Returns the process's limit on open files, if there is one.
-#[cfg(unix)]
-fn open_files_max() -> Option<usize> {
-    let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
-    limit.current.and_then(|soft| usize::try_from(soft).ok())
-}
-
-/// On Windows, sockets do not count against a file limit.
-#[cfg(windows)]
-fn open_files_max() -> Option<usize> {
-    None
 }
 
 /// Binds the listener for peers.

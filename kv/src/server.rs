@@ -22,6 +22,7 @@ pub use crate::shared::{Bounds, STALL_MAX};
 use crate::{
     access::{Access, pending::Slot},
     budget::MemoryBudget,
+    certificates::Certificates,
     connection,
     limits::PENDING_EXTRA,
     members::Members,
@@ -94,6 +95,15 @@ impl Server {
     #[must_use]
     pub fn with_access(mut self, access: Access) -> Self {
         Arc::get_mut(&mut self.shared).expect("access is set before serving").access = access;
+        self
+    }
+
+    /// Sets the certificates whose expiry monitoring reports. Call it before serving.
+    #[must_use]
+    pub fn with_certificates(mut self, certificates: Certificates) -> Self {
+        if let Some(shared) = Arc::get_mut(&mut self.shared) {
+            shared.certificates = certificates;
+        }
         self
     }
 

@@ -29,9 +29,13 @@ use hardlog_raft::{NodeConfig, Policy};
 
 use self::access::AccessSettings;
 pub(crate) use self::{access::Secret, encryption::KeyFiles};
+use crate::own_address;
 
 /// The default segment size.
 pub(crate) const SEGMENT_BYTES: u64 = 64 << 20;
+
+/// The default for `max-clients`.
+pub(crate) const CLIENTS_MAX: usize = 1024;
 
 /// The settings given by one source.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
@@ -220,6 +224,7 @@ pub(crate) fn from_sources(
 ) -> Result<NodeSettings, String> {
     let (environment, named) = environment::read(environment)?;
     let config = config.or(named.as_deref());
+    config.map_or(Ok(()), environment::check_file)?;
     let place = config.map_or(String::new(), |path| path.display().to_string());
     let file = config.map_or(Ok(Settings::default()), file::read);
     let file = file.map_err(|why| format!("{place}: {why}"))?;
@@ -317,7 +322,8 @@ impl Settings {
         hosts.get(id).ok_or_else(unnamed)?;
         let dir = self.dir.ok_or_else(|| missing("dir"))?;
         // Resolve host names after the cheap checks, because it can be slow.
-        let peers = hosts.look_up(id)?;
+        let listens_at_name = self.listen.is_none() || self.raft_listen.is_none();
+        let peers = own_address::look_up(&hosts, id, listens_at_name)?;
         let member = peers.get(id).ok_or_else(unnamed)?;
         let usual = Bounds::default();
         let bytes = |mib: u64| usize::try_from(mib << 20).unwrap_or(usize::MAX);
@@ -341,7 +347,7 @@ impl Settings {
             heal: self.heal.unwrap_or(true),
             clients_max: self
                 .max_clients
-                .map_or(1024, |max| usize::try_from(max).unwrap_or(usize::MAX)),
+                .map_or(CLIENTS_MAX, |max| usize::try_from(max).unwrap_or(usize::MAX)),
             snapshot_every_bytes: self
                 .snapshot_every
                 .map_or(NodeConfig::SNAPSHOT_AUTO, |mib| mib << 20),
@@ -388,7 +394,7 @@ fn parse(name: &str, value: &str) -> Result<Settings, String> {
         let hint = if known { format!("; did you mean {usual}?") } else { String::new() };
         return Err(format!("unknown setting {name:?}{hint}"));
     }
-    if name == "password" || name == "admin-password" {
+    if matches!(name.trim_start_matches("previous-"), "password" | "admin-password") {
         return Err(format!("{name} cannot be set here: put it in a file, and set {name}-file"));
     }
     if name == "encryption-key" || name == "previous-encryption-key" {

@@ -16,6 +16,7 @@ use crate::{
         throttle::Throttle,
     },
     budget::MemoryBudget,
+    certificates::Certificates,
     limits::{CLIENT_MEMORY, COMMAND_MAX, WRITES_KIB_MAX},
     members::Members,
     meters::{Meters, Stats},
@@ -72,6 +73,7 @@ pub(crate) struct Shared {
     pub(crate) clients_max: usize,
     clients: Arc<Semaphore>,
     pub(crate) access: Access,
+    pub(crate) certificates: Certificates,
     /// The connections that are not yet clients.
     pub(crate) pending: Arc<PendingSet>,
     pub(crate) throttle: Throttle,
@@ -117,6 +119,7 @@ impl Shared {
             clients_max,
             clients: Arc::new(Semaphore::new(clients_max)),
             access: Access::default(),
+            certificates: Certificates::default(),
             pending: Arc::default(),
             throttle: Throttle::new(),
             write_permits: Arc::new(Semaphore::new(WRITES_KIB_MAX as usize)),

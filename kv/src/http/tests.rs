@@ -1,5 +1,6 @@
 use super::*;
 use crate::{
+    certificates::Certificates,
     replica::{Damage, Health, Progress, Refusal, Replica, fake::FakeReplica},
     server::Server,
 };
@@ -70,4 +71,31 @@ fn a_node_is_not_ready_while_it_is_far_behind_or_loads_a_snapshot() {
     assert_eq!(reason(), None);
     replica.reinstall(1).unwrap_err();
     assert!(reason().unwrap().contains("catching up"));
+}
+
+#[test]
+fn a_node_outside_the_membership_does_not_blame_the_majority() {
+    let (replica, server) = node();
+    replica.refuse(Refusal::NotLeader { leader: None });
+    for (progress, part) in [
+        (Progress { removed: true, ..Progress::default() }, "was removed"),
+        (Progress { joining: true, ..Progress::default() }, "RAFT ADD"),
+    ] {
+        replica.set_progress(progress);
+        let why = why_not_ready(&server.shared()).unwrap();
+        assert!(why.contains(part) && !why.contains("majority"), "{why}");
+    }
+}
+
+#[test]
+fn an_expired_certificate_fails_readiness_once_it_keeps_clients_from_being_served() {
+    let (_, server) = node();
+    let shared = server.with_certificates(Certificates::expired(Purpose::Client)).shared();
+    assert!(why_not_ready(&shared).unwrap().contains("client port's certificate has expired"));
+    assert!(status(&shared).contains(r#""certificate_expires_in_seconds":{"client":-"#));
+    let (replica, server) = node();
+    let shared = server.with_certificates(Certificates::expired(Purpose::Raft)).shared();
+    assert_eq!(why_not_ready(&shared), None);
+    replica.refuse(Refusal::NotLeader { leader: None });
+    assert!(why_not_ready(&shared).unwrap().contains("Raft port's certificate has expired"));
 }

@@ -40,6 +40,11 @@ pub(super) fn fresh_id() -> u64 {
     RandomState::new().build_hasher().finish()
 }
 
+/// Fails if this process is root and the cluster in `dir` belongs to another user.
+pub(super) fn check_owner(dir: &Path) -> io::Result<()> {
+    crate::owner::check(&dir.join(NAME))
+}
+
 /// Reads the cluster file, or returns `None` if it does not exist.
 pub(super) fn load(dir: &Path) -> io::Result<Option<ClusterFile>> {
     let path = dir.join(NAME);

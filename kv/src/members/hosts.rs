@@ -1,7 +1,7 @@
 //! Nodes with host names, such as `localhost` or the name of a Kubernetes Service.
 //!
 //! A name may resolve to a different address later. The transport therefore resolves it for every
-//! connection ([`Hosts::contacts`]), and each node announces its own address at startup.
+//! connection ([`Hosts::contacts`]), and each node announces its own address.
 
 use std::{
     collections::BTreeMap,
@@ -59,16 +59,25 @@ impl Host {
         self.name.parse().ok()
     }
 
-    fn at(&self, ip: IpAddr) -> Member {
+    /// Returns the node's addresses if its name stands for `ip`.
+    #[must_use]
+    pub fn at(&self, ip: IpAddr) -> Member {
         Member { ip, client_port: self.client_port, raft_port: self.raft_port }
     }
 
-    /// Resolves the name.
-    fn look_up(&self) -> Option<IpAddr> {
-        let found = (self.name.as_str(), self.raft_port).to_socket_addrs().ok()?;
-        let found: Vec<IpAddr> = found.map(|address| address.ip()).collect();
+    /// Resolves the name, and returns its addresses with the preferred one first. The list is empty
+    /// if the lookup fails.
+    #[must_use]
+    pub fn addresses(&self) -> Vec<IpAddr> {
+        let found = (self.name.as_str(), self.raft_port).to_socket_addrs().into_iter().flatten();
+        let mut found: Vec<IpAddr> = found.map(|address| address.ip()).collect();
         // Prefer IPv4: `localhost` often has both addresses, but many programs listen only on IPv4.
-        found.iter().find(|ip| ip.is_ipv4()).or(found.first()).copied()
+        found.sort_by_key(IpAddr::is_ipv6);
+        found
+    }
+
+    fn look_up(&self) -> Option<IpAddr> {
+        self.addresses().first().copied()
     }
 }
 
@@ -88,6 +97,11 @@ impl Hosts {
     #[must_use]
     pub fn get(&self, id: u64) -> Option<&Host> {
         self.0.get(&id)
+    }
+
+    /// Iterates over the nodes in id order.
+    pub fn iter(&self) -> impl Iterator<Item = (u64, &Host)> {
+        self.0.iter().map(|(id, host)| (*id, host))
     }
 
     /// Resolves all names. Waits at most one second for peers, which may be started later, and up

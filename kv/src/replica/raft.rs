@@ -40,6 +40,10 @@ impl RaftReplica {
     pub fn with_broken_reads(self) -> Self {
         Self { broken_reads: true, ..self }
     }
+
+    fn has_no_membership(&self) -> bool {
+        self.handle.cluster().membership.members().is_empty()
+    }
 }
 
 impl Replica for RaftReplica {
@@ -97,9 +101,7 @@ impl Replica for RaftReplica {
                     .transfer_leadership(to, move |result| done(result.map_err(refusal)));
             }
             Order::Add { id, member, votes } => {
-                let about = member.about();
-                let member =
-                    hardlog_raft::Member { about, ..hardlog_raft::Member::at(member.raft()) };
+                let member = member.record();
                 match self.handle.cluster().membership.members().get(&id) {
                     // An existing member has a new address.
                     Some(known) if *known != member => Change::Update { id, member },
@@ -151,6 +153,8 @@ impl Replica for RaftReplica {
             catching_up: status.catching_up,
             leader_commit: status.leader_commit,
             disk_slow: status.disk_slow,
+            removed: status.removed,
+            joining: status.term == 0 && self.has_no_membership(),
         }
     }
 

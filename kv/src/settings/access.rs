@@ -14,7 +14,7 @@ use hardlog_kv::{
     tls::{Identity, ServerTls},
 };
 
-use super::{file, values};
+use super::{environment, file, values};
 
 /// The source of a password.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,9 +29,14 @@ impl Secret {
     pub(crate) fn read(&self) -> Result<Password, String> {
         match self {
             Self::Value(password) => Ok(password.clone()),
-            Self::File(path) => file::text(path)
-                .and_then(|text| Password::new(&text).map_err(|why| why.to_string()))
-                .map_err(|why| format!("cannot use the password file {}: {why}", path.display())),
+            Self::File(path) => {
+                environment::check_file(path)?;
+                file::text(path)
+                    .and_then(|text| Password::new(&text).map_err(|why| why.to_string()))
+                    .map_err(|why| {
+                        format!("cannot use the password file {}: {why}", path.display())
+                    })
+            }
         }
     }
 }
@@ -54,6 +59,13 @@ pub(crate) struct AccessSettings {
     /// HARDLOG_KV_ADMIN_PASSWORD can hold the password instead [default: every client may]
     #[arg(long = "admin-password-file", value_name = "FILE")]
     pub(crate) admin_password: Option<Secret>,
+    /// File with a second password that clients may send during a rotation.
+    /// HARDLOG_KV_PREVIOUS_PASSWORD can hold the password instead
+    #[arg(long = "previous-password-file", value_name = "FILE")]
+    pub(crate) previous_password: Option<Secret>,
+    /// The same for the user admin. HARDLOG_KV_PREVIOUS_ADMIN_PASSWORD can hold the password instead
+    #[arg(long = "previous-admin-password-file", value_name = "FILE")]
+    pub(crate) previous_admin_password: Option<Secret>,
     /// Certificate for the client port and any intermediates, in PEM format. Clients must then use
     /// TLS. It should be issued for this node's IP address
     #[arg(long, value_name = "FILE")]
@@ -75,6 +87,8 @@ impl AccessSettings {
         Self {
             password: self.password.or(other.password),
             admin_password: self.admin_password.or(other.admin_password),
+            previous_password: self.previous_password.or(other.previous_password),
+            previous_admin_password: self.previous_admin_password.or(other.previous_admin_password),
             client_tls_certificate: self.client_tls_certificate.or(other.client_tls_certificate),
             client_tls_key: self.client_tls_key.or(other.client_tls_key),
             client_tls_authority: self.client_tls_authority.or(other.client_tls_authority),
@@ -91,6 +105,18 @@ impl AccessSettings {
         }
     }
 
+    /// Returns the setting for the password that a variable holds, given the variable's name
+    /// without its prefix.
+    pub(super) fn secret(&mut self, name: &str) -> Option<&mut Option<Secret>> {
+        match name {
+            "PASSWORD" => Some(&mut self.password),
+            "ADMIN_PASSWORD" => Some(&mut self.admin_password),
+            "PREVIOUS_PASSWORD" => Some(&mut self.previous_password),
+            "PREVIOUS_ADMIN_PASSWORD" => Some(&mut self.previous_admin_password),
+            _ => None,
+        }
+    }
+
     /// Returns whether every client must have a password or a certificate.
     pub(super) fn authenticates(&self) -> bool {
         self.password.is_some() || self.client_tls_authority.is_some()
@@ -101,11 +127,24 @@ impl AccessSettings {
         let mut access = Access::default();
         access.password = self.password.as_ref().map(Secret::read).transpose()?;
         access.admin_password = self.admin_password.as_ref().map(Secret::read).transpose()?;
-        if access.password.is_some() && access.password == access.admin_password {
-            return Err("the password and the admin password are equal, so every client could \
+        access.previous_password = self.previous_password.as_ref().map(Secret::read).transpose()?;
+        access.previous_admin_password =
+            self.previous_admin_password.as_ref().map(Secret::read).transpose()?;
+        let data = [&access.password, &access.previous_password];
+        let admin = [&access.admin_password, &access.previous_admin_password];
+        for (name, [current, previous]) in [("password", data), ("admin-password", admin)] {
+            if current.is_none() && previous.is_some() {
+                return Err(format!("previous-{name}-file needs {name}-file").into());
+            }
+        }
+        if data.iter().any(|password| password.is_some() && admin.contains(password)) {
+            return Err("a password and an admin password are equal, so every client could \
                         administer the cluster; change one of them"
                 .into());
         }
+        let files =
+            [&self.client_tls_certificate, &self.client_tls_key, &self.client_tls_authority];
+        files.into_iter().flatten().try_for_each(|file| environment::check_file(file))?;
         let authority: Option<&Path> = self.client_tls_authority.as_deref();
         let tls = self.identity()?.map(|identity| ServerTls::from_files(identity, authority));
         access.tls = tls.transpose()?;

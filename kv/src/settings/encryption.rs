@@ -47,6 +47,7 @@ impl KeyFiles {
 }
 
 fn read(file: &Path, dir: &Path) -> Result<MasterKey, Failure> {
+    environment::check_file(file)?;
     if let (Ok(real_file), Ok(real_dir)) = (file.canonicalize(), dir.canonicalize())
         && real_file.starts_with(real_dir)
     {

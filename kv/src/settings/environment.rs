@@ -4,11 +4,15 @@
 //! `hardlog-kv` or `hardlog-kv-…`, they share our prefix. A variable is therefore ignored if both
 //! its name and its value have the form that Kubernetes generates.
 
-use std::{ffi::OsString, net::IpAddr, path::PathBuf};
+use std::{
+    ffi::OsString,
+    net::IpAddr,
+    path::{Path, PathBuf},
+};
 
 use hardlog_kv::access::Password;
 
-use super::{KeyFiles, Secret, Settings, parse, values};
+use super::{AccessSettings, KeyFiles, Secret, Settings, parse, values};
 use crate::shell;
 
 /// The prefix of all variable names.
@@ -38,16 +42,17 @@ pub(super) fn read(
         // `docker run --env-file` does not strip quotes. Strip them here, except from the log
         // directory: see `values::directory`.
         let text = if name == "DIR" { &text } else { values::bare(&text) };
+        // An empty list of previous keys is valid, and turns off no protection.
+        if text.is_empty() && names_file(name) && name != "PREVIOUS_ENCRYPTION_KEY_FILE" {
+            return Err(place("the value is empty; name a file, or unset the variable".to_owned()));
+        }
         if name == "CONFIG" {
             config = Some(PathBuf::from(text));
             continue;
         }
         let found = setting(name, text).map_err(place)?;
-        let (old, new) = (&settings.access, &found.access);
-        if old.password.is_some() && new.password.is_some()
-            || old.admin_password.is_some() && new.admin_password.is_some()
-        {
-            let name = name.trim_end_matches("_FILE");
+        let name = name.trim_end_matches("_FILE");
+        if settings.access.secret(name).is_some_and(|secret| secret.is_some()) {
             return Err(format!(
                 "environment: set only one of {PREFIX}{name} and {PREFIX}{name}_FILE"
             ));
@@ -55,6 +60,34 @@ pub(super) fn read(
         settings = settings.or(found);
     }
     Ok((settings, config))
+}
+
+/// Returns whether a variable's value is the path of a file to read. `name` excludes our prefix.
+fn names_file(name: &str) -> bool {
+    name == "CONFIG" || name.ends_with("_FILE") || name.contains("TLS_")
+}
+
+/// Fails if `path` comes from a variable and names no file. The error omits the path, because the
+/// variable may hold the secret itself by mistake. Call this before a function whose errors name
+/// the file.
+pub(crate) fn check_file(path: &Path) -> Result<(), String> {
+    let Err(error) = path.metadata() else { return Ok(()) };
+    let holds_path = |value: &str| {
+        let value = values::bare(value);
+        value.split(',').map(values::bare).chain([value]).any(|item| path.as_os_str() == item)
+    };
+    for (variable, value) in std::env::vars_os() {
+        let variable = variable.to_string_lossy();
+        if variable.strip_prefix(PREFIX).is_some_and(names_file)
+            && (value == path.as_os_str() || value.to_str().is_some_and(holds_path))
+        {
+            return Err(format!(
+                "environment, {variable}: cannot open the file that it names: {error}. The value \
+                 must be a path, and is not shown in case it is a secret"
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Returns a client's password from the variables that a node takes it from. Other variables are
@@ -88,7 +121,9 @@ pub(crate) fn assignments(variables: impl Iterator<Item = (OsString, OsString)>)
         let (variable, value) = (variable.to_str()?, value.to_string_lossy());
         match variable.strip_prefix(PREFIX)? {
             name if is_of_kubernetes(name, &value) => None,
-            "PASSWORD" | "ADMIN_PASSWORD" => Some(format!("{variable}=\"${variable}\"")),
+            name if AccessSettings::default().secret(name).is_some() => {
+                Some(format!("{variable}=\"${variable}\""))
+            }
             _ => Some(format!("{variable}={}", shell::quoted(&value))),
         }
     };
@@ -100,10 +135,8 @@ pub(crate) fn assignments(variables: impl Iterator<Item = (OsString, OsString)>)
 /// Parses one variable. Passwords bypass the flag parser, whose errors quote the value.
 fn setting(name: &str, text: &str) -> Result<Settings, String> {
     let mut settings = Settings::default();
-    let field = match name {
-        "PASSWORD" => &mut settings.access.password,
-        "ADMIN_PASSWORD" => &mut settings.access.admin_password,
-        _ => return parse(&name.to_lowercase().replace('_', "-"), text),
+    let Some(field) = settings.access.secret(name) else {
+        return parse(&name.to_lowercase().replace('_', "-"), text);
     };
     *field = Some(Secret::Value(Password::new(text).map_err(|why| why.to_string())?));
     Ok(settings)

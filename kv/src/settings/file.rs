@@ -1,5 +1,5 @@
 //! Reads settings from a TOML file in UTF-8 or UTF-16, with or without a byte-order mark, and with
-//! LF or CR LF line endings.
+//! LF, CR LF or CR line endings.
 
 use std::{fs::File, io::Read, path::Path};
 
@@ -14,7 +14,8 @@ const FILE_MAX: u64 = 1 << 20;
 
 /// Reads a settings file.
 pub(super) fn read(path: &Path) -> Result<Settings, String> {
-    settings(&text(path)?)
+    // TOML allows a CR only before an LF.
+    settings(&text(path)?.replace("\r\n", "\n").replace('\r', "\n"))
 }
 
 /// Reads a text file. An error never includes the file's contents.
@@ -142,7 +143,8 @@ mod tests {
         let big = |text: &str| {
             text.encode_utf16().flat_map(|unit| unit.swap_bytes().to_le_bytes()).collect()
         };
-        let forms: [Vec<u8>; 6] = [
+        let forms: [Vec<u8>; 7] = [
+            text.replace('\n', "\r").into_bytes(),
             windows.clone().into_bytes(),
             marked.clone().into_bytes(),
             little(&marked),

@@ -21,6 +21,7 @@ mod replaced;
 mod rescue;
 mod restore;
 mod rng;
+mod status;
 mod syncs;
 mod tls;
 mod trace;
@@ -29,9 +30,13 @@ mod trace;
 #[cfg(unix)]
 mod linear;
 #[cfg(unix)]
+mod manifest;
+#[cfg(unix)]
 mod operate;
 #[cfg(unix)]
 mod program;
+#[cfg(unix)]
+mod rules;
 #[cfg(unix)]
 mod upgrade;
 
