@@ -9,7 +9,7 @@
 //!   renaming or replacing the root's path does not redirect a running log.
 //! - Only regular files are opened. The type is checked by name before the open and by handle after
 //!   it. New files have mode 0600 and directories 0700. An existing root with wider permissions
-//!   causes a warning.
+//!   causes a warning. New files and directories belong to the log's owner (`owner`).
 //! - An idle log holds three descriptors: the directory, `LOCK` and the active segment. The last is
 //!   never closed, so a process that has run out of descriptors can still write.
 //! - A `DiskFs` must not be reused after its directory has been deleted and recreated.
@@ -32,6 +32,7 @@ mod linux;
 mod lock;
 #[cfg(not(target_os = "linux"))]
 mod non_linux;
+mod owner;
 mod pin;
 mod probe;
 #[cfg(target_os = "linux")]
@@ -50,7 +51,7 @@ use std::{
 };
 
 use rustix::{
-    fs::{AtFlags, FileType, Mode, OFlags},
+    fs::{AtFlags, FileType, Mode},
     io::Errno,
 };
 
@@ -82,6 +83,15 @@ pub(crate) fn is_unreadable(error: &io::Error) -> bool {
         Some(Errno::NODATA | Errno::ILSEQ) => true,
         _ => false,
     }
+}
+
+/// Renames a file or directory outside a log. On Windows, this retries while another program, such
+/// as a virus scanner, holds it open.
+///
+/// # Errors
+/// Any file system error.
+pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
+    fs::rename(from, to)
 }
 
 /// Returns [`Fs::block`] for the file system of `file`.
@@ -191,10 +201,8 @@ impl Fs for DiskFs {
 
     fn create(&self, dir: Dir, name: &str) -> io::Result<Arc<dyn File>> {
         check_name(name)?;
-        let flags =
-            OFlags::RDWR | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let fd = rustix::fs::openat(self.dirs().for_change(dir)?, name, flags, FILE_MODE)?;
-        Ok(Arc::new(DiskFile::new(&self.disk, fd.into(), Access::ReadWrite)))
+        let file = self.dirs().create(&*self.dirs().for_change(dir)?, name)?;
+        Ok(Arc::new(DiskFile::new(&self.disk, file, Access::ReadWrite)))
     }
 
     fn rename(&self, from: (Dir, &str), to: (Dir, &str)) -> io::Result<()> {
@@ -269,6 +277,10 @@ impl Fs for DiskFs {
 
     fn free_space_in(&self, dir: Dir) -> io::Result<u64> {
         system::free_space(&*self.dirs().get(dir)?)
+    }
+
+    fn is_out_of_inodes(&self) -> bool {
+        self.dirs().get(Dir::Root).is_ok_and(|root| dirs::is_out_of_inodes(&root))
     }
 
     fn block(&self) -> u64 {

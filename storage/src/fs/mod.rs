@@ -26,8 +26,8 @@ mod windows;
 /// The operating system's file system, on Windows.
 #[cfg(windows)]
 pub mod disk {
-    pub use crate::fs::windows::DiskFs;
     pub(crate) use crate::fs::windows::is_unreadable;
+    pub use crate::fs::windows::{DiskFs, rename};
 }
 
 use std::{
@@ -52,6 +52,10 @@ pub use self::uncached::uncached;
 pub(crate) const RENAME_PROBE: [&str; 2] = ["spare-probe", "spare-probe-renamed"];
 #[cfg(all(windows, feature = "sim"))]
 use self::windows::Errno;
+
+/// The cause and the remedy if [`Fs::is_out_of_inodes`].
+pub(crate) const OUT_OF_INODES: &str =
+    "the file system has no free inodes (see `df -i`); delete files on it";
 
 /// The unit of atomic writes, in bytes.
 const SECTOR: u64 = 512;
@@ -285,6 +289,12 @@ pub trait Fs: Send + Sync + fmt::Debug {
     fn free_space_in(&self, dir: Dir) -> io::Result<u64> {
         let _ = dir;
         self.free_space()
+    }
+
+    /// Returns whether the file system of the root has no free inodes. No file can be created then,
+    /// whatever [`Fs::free_space`] returns. False by default.
+    fn is_out_of_inodes(&self) -> bool {
+        false
     }
 
     /// Returns the size of the unit that a failed writeback may corrupt: the file system block or

@@ -408,6 +408,10 @@ impl Fs for Reread {
         self.0.fs.free_space()
     }
 
+    fn is_out_of_inodes(&self) -> bool {
+        self.0.fs.is_out_of_inodes()
+    }
+
     fn free_space_in(&self, dir: Dir) -> io::Result<u64> {
         self.0.fs.free_space_in(dir)
     }

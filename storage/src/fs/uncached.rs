@@ -121,6 +121,10 @@ impl<P: Deref<Target: Fs> + Send + Sync + fmt::Debug> Fs for Uncached<P> {
         self.fs.free_space()
     }
 
+    fn is_out_of_inodes(&self) -> bool {
+        self.fs.is_out_of_inodes()
+    }
+
     fn free_space_in(&self, dir: Dir) -> io::Result<u64> {
         self.fs.free_space_in(dir)
     }

@@ -34,9 +34,9 @@ use std::{
 use windows_sys::Win32::{
     Foundation::{
         ERROR_ACCESS_DENIED, ERROR_CRC, ERROR_DEVICE_HARDWARE_ERROR, ERROR_IO_DEVICE,
-        ERROR_SECTOR_NOT_FOUND, ERROR_SHARING_VIOLATION,
+        ERROR_SECTOR_NOT_FOUND, ERROR_SHARING_VIOLATION, GENERIC_WRITE,
     },
-    Storage::FileSystem::FILE_FLAG_BACKUP_SEMANTICS,
+    Storage::FileSystem::{FILE_APPEND_DATA, FILE_FLAG_BACKUP_SEMANTICS},
 };
 
 #[cfg(feature = "sim")]
@@ -256,9 +256,26 @@ fn reject_directory(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Opens a directory for syncing, which requires write access on Windows.
+/// Opens a directory for syncing, which requires the right to add a file or a subdirectory to it.
+/// By default, ordinary users have only the second right in `C:\`.
 fn open_dir(path: &Path) -> io::Result<fs::File> {
-    fs::OpenOptions::new().write(true).custom_flags(FILE_FLAG_BACKUP_SEMANTICS).open(path)
+    let open = |access| {
+        let mut options = fs::OpenOptions::new();
+        options.write(true).access_mode(access).custom_flags(FILE_FLAG_BACKUP_SEMANTICS).open(path)
+    };
+    match open(GENERIC_WRITE) {
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => open(FILE_APPEND_DATA),
+        other => other,
+    }
+}
+
+/// Renames a file or directory outside a log. Retries while another program, such as a virus
+/// scanner, holds it open.
+///
+/// # Errors
+/// Any file system error.
+pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
+    retry_while_held(from, RENAME_TIMEOUT, || fs::rename(from, to))
 }
 
 /// Syncs the parent directory of `path`, which must exist. `created` is true if this process

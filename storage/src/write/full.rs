@@ -25,7 +25,7 @@ use std::{
 use crate::{
     batch::PAGE,
     error::{Error, Result},
-    fs::Fs,
+    fs::{Fs, OUT_OF_INODES},
     group::SpaceClass,
     options::Options,
     read::published::ReadShared,
@@ -117,6 +117,7 @@ impl SpaceReserve {
     }
 
     pub(super) fn no_room(&self, cause: &'static str) -> Error {
+        let cause = if self.fs.is_out_of_inodes() { OUT_OF_INODES } else { cause };
         Error::io("write to", self.fs.root(), io::Error::new(ErrorKind::StorageFull, cause))
     }
 

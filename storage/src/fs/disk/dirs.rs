@@ -29,8 +29,8 @@ use rustix::{
     io::Errno,
 };
 
-use super::{sync::Syncs, system};
-use crate::fs::{Dir, lock_unpoisoned};
+use super::{FILE_MODE, owner::Owner, sync::Syncs, system};
+use crate::fs::{Dir, OUT_OF_INODES, lock_unpoisoned};
 
 /// Flags for opening directories.
 pub(super) const DIR_FLAGS: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::CLOEXEC);
@@ -41,6 +41,7 @@ pub(super) struct Dirs {
     pub(super) path: PathBuf,
     pub(super) syncs: Syncs,
     root: OnceLock<Arc<File>>,
+    owner: OnceLock<Owner>,
     /// Whether the log's lock was taken through the root's handle.
     pub(super) locked: Arc<AtomicBool>,
     /// Serializes probes for pins, which would otherwise mistake each other for a pin.
@@ -63,6 +64,7 @@ impl Dirs {
             path,
             syncs: Syncs::default(),
             root: OnceLock::new(),
+            owner: OnceLock::new(),
             locked: Arc::default(),
             pin_probe: Mutex::default(),
             subdirs: Default::default(),
@@ -100,6 +102,29 @@ impl Dirs {
         Ok(fd)
     }
 
+    fn owner(&self) -> io::Result<Owner> {
+        if let Some(owner) = self.owner.get() {
+            return Ok(*owner);
+        }
+        let owner = Owner::of(&*self.get(Dir::Root)?)?;
+        Ok(*self.owner.get_or_init(|| owner))
+    }
+
+    /// Creates a file in `dir` that belongs to the log's owner. After an error, there is no file.
+    pub(super) fn create(&self, dir: &File, name: &str) -> io::Result<File> {
+        let file = create_file(dir, name)?;
+        self.adopt(&file).inspect_err(|_| {
+            // DURABILITY: no sync. The file is empty, and nothing refers to it.
+            let _ = rustix::fs::unlinkat(dir, name, AtFlags::empty());
+        })?;
+        Ok(file)
+    }
+
+    /// Gives a new file or directory to the log's owner.
+    pub(super) fn adopt(&self, file: &File) -> io::Result<()> {
+        self.owner()?.adopt(file)
+    }
+
     /// Makes all changes to the entries of `dir` durable.
     pub(super) fn sync(&self, dir: Dir) -> io::Result<()> {
         let changed = self.changed(dir).take();
@@ -127,11 +152,19 @@ impl Dirs {
     }
 
     fn make_subdir(&self, dir: Dir) -> io::Result<bool> {
-        match rustix::fs::mkdirat(self.get(Dir::Root)?, dir.name(), Mode::RWXU) {
-            Ok(()) => Ok(true),
-            Err(Errno::EXIST) => Ok(false),
-            Err(errno) => Err(errno.into()),
+        let root = self.get(Dir::Root)?;
+        match rustix::fs::mkdirat(&root, dir.name(), Mode::RWXU) {
+            Ok(()) => {}
+            Err(Errno::EXIST) => return Ok(false),
+            Err(errno) => return Err(creation_error(&root, errno)),
         }
+        let new =
+            rustix::fs::openat(&root, dir.name(), DIR_FLAGS | OFlags::NOFOLLOW, Mode::empty());
+        new.map_err(io::Error::from).and_then(|new| self.adopt(&new.into())).inspect_err(|_| {
+            // DURABILITY: no sync. The directory is empty.
+            let _ = rustix::fs::unlinkat(&root, dir.name(), AtFlags::REMOVEDIR);
+        })?;
+        Ok(true)
     }
 
     /// Opens a subdirectory and checks that it is still on the same device.
@@ -180,6 +213,26 @@ impl Dirs {
     fn changed(&self, dir: Dir) -> MutexGuard<'_, Option<Arc<File>>> {
         lock_unpoisoned(&self.subdirs[dir as usize].changed)
     }
+}
+
+/// Creates a file in `dir` that belongs to this process's user.
+pub(super) fn create_file(dir: &File, name: &str) -> io::Result<File> {
+    let flags = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let fd = rustix::fs::openat(dir, name, flags, FILE_MODE);
+    fd.map(File::from).map_err(|errno| creation_error(dir, errno))
+}
+
+/// Tells a lack of inodes from a lack of space, which have the same error number.
+fn creation_error(dir: &File, errno: Errno) -> io::Error {
+    if errno == Errno::NOSPC && is_out_of_inodes(dir) {
+        return io::Error::new(ErrorKind::StorageFull, OUT_OF_INODES);
+    }
+    errno.into()
+}
+
+pub(super) fn is_out_of_inodes(dir: &File) -> bool {
+    // A file system without a fixed number of inodes reports a total of 0.
+    rustix::fs::fstatvfs(dir).is_ok_and(|stat| stat.f_files > 0 && stat.f_favail == 0)
 }
 
 /// Opens a subdirectory, following a symlink except for `tmp/`.

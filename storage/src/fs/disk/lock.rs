@@ -31,7 +31,6 @@ use rustix::{
 };
 
 use super::{
-    FILE_MODE,
     dirs::Dirs,
     file::{nofollow_error, open, regular},
     record, system,
@@ -101,14 +100,21 @@ impl Drop for DirLock {
 fn open_lock(dirs: &Dirs) -> io::Result<fs::File> {
     let root = &dirs.get(Dir::Root)?;
     let flags = OFlags::NOFOLLOW | OFlags::CLOEXEC | OFlags::NONBLOCK;
-    let open = |flags, mode| rustix::fs::openat(root, LOCK, flags, mode);
-    let fd = match open(flags | OFlags::RDWR | OFlags::CREATE, FILE_MODE) {
-        Err(errno @ (Errno::ROFS | Errno::ACCESS)) => {
-            open(flags | OFlags::RDONLY, Mode::empty()).map_err(|_| errno)
-        }
+    let open = |access| rustix::fs::openat(root, LOCK, flags | access, Mode::empty());
+    let existing = || {
+        let fd = match open(OFlags::RDWR) {
+            Err(errno @ (Errno::ROFS | Errno::ACCESS)) => open(OFlags::RDONLY).map_err(|_| errno),
+            other => other,
+        };
+        fd.map_err(nofollow_error).and_then(regular)
+    };
+    let file = match existing() {
+        Err(error) if error.kind() == ErrorKind::NotFound => match dirs.create(root, LOCK) {
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => existing(),
+            created => created,
+        },
         other => other,
     };
-    let file = fd.map_err(nofollow_error).and_then(regular);
     file.map_err(|error| io::Error::new(error.kind(), format!("{LOCK}: {error}")))
 }
 

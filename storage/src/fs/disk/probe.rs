@@ -5,15 +5,14 @@
 use std::{
     fs,
     io::{self, ErrorKind},
-    os::fd::OwnedFd,
 };
 
-use rustix::{
-    fs::{AtFlags, OFlags},
-    io::Errno,
-};
+use rustix::{fs::AtFlags, io::Errno};
 
-use super::{FILE_MODE, dirs::Dirs, system};
+use super::{
+    dirs::{Dirs, create_file},
+    system,
+};
 use crate::fs::{Dir, RENAME_PROBE};
 
 const LOSES_RENAMED_FILES: &str = "this file system cannot use an open file after it is renamed, \
@@ -32,23 +31,26 @@ pub(super) fn check_file_system(dirs: &Dirs) -> io::Result<()> {
              trims can fail if it fills up; keep free space on it"
         );
     }
-    check_rename(&tmp, |file| rustix::fs::fstat(file).map(drop))
+    check_new_file(&tmp, |file| dirs.adopt(file), |file| rustix::fs::fstat(file).map(drop))
 }
 
-/// Fails if `stat` no longer finds an open file after its rename. Every segment is renamed into
-/// place while it is open.
-fn check_rename(tmp: &fs::File, stat: impl Fn(&OwnedFd) -> Result<(), Errno>) -> io::Result<()> {
+/// Fails if `adopt` cannot give a new file to the log's owner, or if `stat` no longer finds the
+/// open file after its rename. Every segment is renamed into place while it is open.
+fn check_new_file(
+    tmp: &fs::File,
+    adopt: impl Fn(&fs::File) -> io::Result<()>,
+    stat: impl Fn(&fs::File) -> Result<(), Errno>,
+) -> io::Result<()> {
     // DURABILITY: nothing is synced. The next probe deletes a file that a crash leaves.
     let delete = || RENAME_PROBE.map(|name| rustix::fs::unlinkat(tmp, name, AtFlags::empty()));
     let _ = delete();
-    let flags = OFlags::RDWR | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-    let Ok(file) = rustix::fs::openat(tmp, RENAME_PROBE[0], flags, FILE_MODE) else {
-        return Ok(());
-    };
+    let Ok(file) = create_file(tmp, RENAME_PROBE[0]) else { return Ok(()) };
+    let refusal = adopt(&file).err().filter(|error| error.kind() == ErrorKind::PermissionDenied);
     let is_lost = rustix::fs::renameat(tmp, RENAME_PROBE[0], tmp, RENAME_PROBE[1]).is_ok()
         && matches!(stat(&file), Err(Errno::NOENT | Errno::STALE));
     drop(file);
     let _ = delete();
+    refusal.map_or(Ok(()), Err)?;
     if is_lost { Err(io::Error::new(ErrorKind::Unsupported, LOSES_RENAMED_FILES)) } else { Ok(()) }
 }
 
@@ -63,13 +65,13 @@ mod tests {
         // An earlier probe was killed.
         fs::write(dir.path().join(RENAME_PROBE[0]), b"").unwrap();
         let stat_by_old_name =
-            |_: &OwnedFd| rustix::fs::statat(&tmp, RENAME_PROBE[0], AtFlags::empty()).map(drop);
-        let error = check_rename(&tmp, stat_by_old_name).unwrap_err();
+            |_: &fs::File| rustix::fs::statat(&tmp, RENAME_PROBE[0], AtFlags::empty()).map(drop);
+        let error = check_new_file(&tmp, |_| Ok(()), stat_by_old_name).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Unsupported);
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
 
-        check_rename(&tmp, |file| rustix::fs::fstat(file).map(drop)).unwrap();
-        check_rename(&tmp, |_| Err(Errno::IO)).unwrap();
+        check_new_file(&tmp, |_| Ok(()), |file| rustix::fs::fstat(file).map(drop)).unwrap();
+        check_new_file(&tmp, |_| Ok(()), |_| Err(Errno::IO)).unwrap();
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
     }
 }

@@ -3,6 +3,7 @@
 use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 
 use bytes::Bytes;
+use rustix::fs::OFlags;
 
 use super::{
     allocate::allocate,
