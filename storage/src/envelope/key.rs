@@ -29,6 +29,10 @@ pub(crate) const KEY_BLOCK_LEN: usize = 84;
 const CRC_OFFSET: usize = KEY_BLOCK_LEN - 4;
 const ID_LEN: usize = 8;
 const WRAPPING_LABEL: &str = "hardlog v1 wrapping key";
+/// Replaces the name of a key file in an error.
+const HIDDEN_NAME: &str = "(name not shown, in case it is a key and not a file name)";
+/// A key in which one byte occurs this often is not random.
+const WEAK_REPEATS: usize = 8;
 const ID_LABEL: &str = "hardlog v1 key id";
 
 /// A 256-bit key that protects a directory's data key; see [`Options::keys`](crate::Options::keys).
@@ -59,14 +63,42 @@ impl MasterKey {
     }
 
     /// Reads a key from a file or pipe that holds 32 raw bytes, 64 hexadecimal digits or the base64
-    /// encoding of 32 bytes. A UTF-8 byte order mark and a final newline or CRLF are allowed.
+    /// encoding of 32 bytes. A byte order mark and a final LF, CR or CRLF are allowed, and the text
+    /// forms may be in UTF-16.
     ///
     /// # Errors
     /// `Key` if the file cannot be read or has any other contents. `Options` in a build without the
-    /// feature `encryption`.
+    /// feature `encryption`. The error omits a `path` that may be the key itself.
     pub fn from_file(path: impl AsRef<Path>) -> Result<Self> {
         let path = path.as_ref();
-        Self::take(&mut key_file::read(path).map_err(|why| Error::Key { path: path.into(), why })?)
+        let failed = |why| {
+            let path = if key_file::may_be_secret(path) { Path::new(HIDDEN_NAME) } else { path };
+            Error::Key { path: path.into(), why }
+        };
+        Self::take(&mut key_file::read(path).map_err(failed)?)
+    }
+
+    /// Returns a warning if the key is evidently not random, such as an error message that a script
+    /// has saved in place of a key. A random key gets one with a probability below 10⁻⁹.
+    ///
+    /// The warning is logged when a log is created with the key or rotated to it.
+    #[must_use]
+    pub fn weakness(&self) -> Option<String> {
+        let bytes = self.secret.expose();
+        let is_printable = |c: char| !c.is_control() || c.is_ascii_whitespace();
+        let count = |byte: &u8| bytes.iter().filter(|other| *other == byte).count();
+        let flaw = if str::from_utf8(bytes).is_ok_and(|text| text.chars().all(is_printable)) {
+            "printable text"
+        } else if bytes.iter().any(|byte| count(byte) >= WEAK_REPEATS) {
+            "constant or repetitive"
+        } else {
+            return None;
+        };
+        Some(format!(
+            "master key {} is weak: its 32 bytes are {flaw}, not random; check the key file, and \
+             create a key with `openssl rand -hex 32`",
+            self.id
+        ))
     }
 
     /// Returns the key's public identifier, which reports and error messages show.

@@ -6,6 +6,7 @@
 //! may be a pipe or a symbolic link.
 
 use std::{
+    ffi::OsStr,
     fs::File,
     io::{ErrorKind, Read},
     path::Path,
@@ -17,6 +18,9 @@ use crate::error::KeyError;
 /// Reading stops at this many bytes, in case the path names a large file or a device.
 const READ_MAX: usize = 256;
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
+const UTF16_MARK: u16 = 0xfeff;
+/// The usual extensions of key files. No encoded key ends like this.
+const EXTENSIONS: [&str; 6] = ["key", "hex", "b64", "bin", "pem", "txt"];
 
 pub(super) fn read(path: &Path) -> Result<[u8; 32], KeyError> {
     let mut file = File::open(path).map_err(KeyError::Unreadable)?;
@@ -34,21 +38,56 @@ pub(super) fn read(path: &Path) -> Result<[u8; 32], KeyError> {
     key
 }
 
+/// Returns whether `path` may be a secret that was given in place of a file name, so that a message
+/// must not repeat it.
+pub(super) fn may_be_secret(path: &Path) -> bool {
+    if path.symlink_metadata().is_ok() {
+        return false;
+    }
+    let is_key = |name: &OsStr| parse(name.as_encoded_bytes()).is_some();
+    let is_in_directory =
+        path.parent().is_some_and(|dir| dir.file_name().is_some() && dir.is_dir());
+    let has_extension = path.extension().is_some_and(|it| EXTENSIONS.map(OsStr::new).contains(&it));
+    !has_extension && (!is_in_directory || path.file_name().is_some_and(is_key))
+}
+
 pub(super) fn parse(contents: &[u8]) -> Option<[u8; 32]> {
     let unmarked = contents.strip_prefix(BYTE_ORDER_MARK).unwrap_or(contents);
-    let text = unmarked.trim_ascii();
+    // A raw key may itself start with the bytes of a byte order mark.
+    decode_text(unmarked)
+        .or_else(|| raw(contents))
+        .or_else(|| raw(unmarked))
+        .or_else(|| decode_utf16(contents, u16::from_le_bytes))
+        .or_else(|| decode_utf16(contents, |[high, low]| u16::from_le_bytes([low, high])))
+}
+
+/// Decodes text in UTF-16, which is what redirection in Windows PowerShell writes.
+fn decode_utf16(contents: &[u8], unit: fn([u8; 2]) -> u16) -> Option<[u8; 32]> {
+    let (pairs, []) = contents.as_chunks() else { return None };
+    let units = pairs.iter().map(|pair| unit(*pair)).skip_while(|unit| *unit == UTF16_MARK);
+    // Padding is trimmed like any other white space.
+    let mut text = [b' '; READ_MAX];
+    for (byte, unit) in text.iter_mut().zip(units) {
+        *byte = u8::try_from(unit).unwrap_or(u8::MAX);
+    }
+    let key = decode_text(&text);
+    crypto::erase(&mut text);
+    key
+}
+
+fn decode_text(text: &[u8]) -> Option<[u8; 32]> {
+    let text = text.trim_ascii();
     match text.len() {
         64 => decode_digits(text, 4, |digit| char::from(digit).to_digit(16)),
         44 => decode_digits(text.strip_suffix(b"=")?, 6, base64_digit),
         43 => decode_digits(text, 6, base64_digit),
-        // A raw key may itself start with the bytes of a byte order mark.
-        _ => raw(contents).or_else(|| raw(unmarked)),
+        _ => None,
     }
 }
 
 fn raw(contents: &[u8]) -> Option<[u8; 32]> {
     let (key, rest) = contents.split_first_chunk()?;
-    matches!(rest, b"" | b"\n" | b"\r\n").then_some(*key)
+    matches!(rest, b"" | b"\n" | b"\r" | b"\r\n").then_some(*key)
 }
 
 /// Concatenates digits of `width` bits each. Bits after the 256th must be zero.

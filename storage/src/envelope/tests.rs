@@ -33,11 +33,16 @@ fn key_files_are_accepted_in_every_form() {
     let texts = [HEX, &upper, BASE64, &url_safe, BASE64.trim_end_matches('=')];
     for form in texts.map(str::as_bytes).into_iter().chain([&RAW[..]]) {
         for start in ["", "\u{feff}"] {
-            for end in ["", "\n", "\r\n"] {
+            for end in ["", "\n", "\r", "\r\n"] {
                 let file = [start.as_bytes(), form, end.as_bytes()].concat();
                 assert_eq!(key_file::parse(&file), Some(*RAW), "{}", file.escape_ascii());
             }
         }
+    }
+    for text in texts.map(|text| [format!("\u{feff}{text}\r\n"), text.to_owned()]).concat() {
+        let little: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let big: Vec<u8> = little.chunks(2).flat_map(|pair| [pair[1], pair[0]]).collect();
+        assert_eq!([key_file::parse(&little), key_file::parse(&big)], [Some(*RAW); 2], "{text}");
     }
     // The bytes at either end of a raw key are never mistaken for decoration.
     let raw = [&b"\xef\xbb\xbf"[..], &[b' '; 28], b"\r"].concat();
@@ -72,6 +77,28 @@ fn other_key_files_get_an_error_that_names_the_file_and_not_its_contents() {
     }
     let error = MasterKey::from_file(dir.path().join("absent.key")).unwrap_err();
     assert!(matches!(error, Error::Key { why: KeyError::Unreadable(_), .. }), "{error}");
+}
+
+#[test]
+fn a_secret_in_place_of_a_file_name_is_not_repeated() {
+    let dir = tempfile::tempdir().unwrap();
+    let in_dir = |name| dir.path().join(name).display().to_string();
+    for secret in [HEX, BASE64, "/short+secret", "hunter2", &in_dir(HEX)] {
+        let error = MasterKey::from_file(secret).unwrap_err();
+        assert!(!format!("{error} {error:?}").contains(&secret[1..]), "{error}");
+    }
+    for name in ["absent.key", &in_dir("absent")] {
+        assert!(MasterKey::from_file(name).unwrap_err().to_string().contains(name));
+    }
+}
+
+#[cfg(feature = "encryption")]
+#[test]
+fn printable_and_constant_keys_are_weak() {
+    for bytes in [*b"Error: permission denied (403).\n", [0; 32], [0xff; 32]] {
+        assert!(MasterKey::new(bytes).weakness().is_some(), "{bytes:?}");
+    }
+    assert_eq!(MasterKey::new(*RAW).weakness(), None);
 }
 
 #[test]

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    envelope::Codec,
+    envelope::{Codec, MasterKey},
     error::{Result, unless_lost},
     fs::Fs,
     layout::SegmentId,
@@ -38,4 +38,11 @@ pub(super) fn check(
         }
     }
     Ok(())
+}
+
+/// Warns if the master key that a directory has just been given is not random.
+pub(super) fn warn_if_weak(options: &Options) {
+    if let Some(weakness) = options.master_keys().first().and_then(MasterKey::weakness) {
+        tracing::warn!("{weakness}");
+    }
 }

@@ -97,6 +97,7 @@ pub(crate) fn create(fs: Arc<dyn Fs>, options: Options) -> Result<Opened> {
     }
     let window = (options.first_index, options.first_index);
     let wal = Wal::create(fs, options, log_id)?;
+    keys::warn_if_weak(&wal.options);
     let report = RecoveryReport {
         log_id,
         incarnation: 1,
@@ -141,6 +142,9 @@ pub(crate) fn open(fs: Arc<dyn Fs>, mut options: Options, needs_group0: bool) ->
     }
     let (wal, mut report) = commit(fs, options, diagnosis)?;
     report.took = started.elapsed();
+    if report.rotated_from.is_some() {
+        keys::warn_if_weak(&wal.options);
+    }
     if report.vote_maybe_lost() {
         tracing::error!("the newest segment was truncated externally; a vote may be lost");
     }
