@@ -2,14 +2,17 @@
 
 mod convert;
 mod key;
+mod shell;
 
 use std::{
-    ffi::OsStr,
     io,
     path::{Path, PathBuf},
 };
 
-pub use self::key::{KeyError, KeyId};
+pub use self::{
+    key::{KeyError, KeyId},
+    shell::shell_quote,
+};
 use crate::{
     entry::{EntryId, Index},
     hard_state::HardStateError,
@@ -391,7 +394,7 @@ impl std::fmt::Display for Damage {
         if let Some((first, last)) = self.indexes {
             write!(f, ", entries {first}..={last}")?;
         }
-        let dir = self.dir().display();
+        let dir = shell_quote(self.dir());
         write!(f, "; proof: {evidence}")?;
         if f.alternate() {
             return Ok(());
@@ -420,14 +423,15 @@ impl Damage {
     /// The log's directory.
     fn dir(&self) -> &Path {
         // If all files are missing, `file` is the directory itself.
-        let is_log_file =
-            |extension: &OsStr| ["wal", "idx", "snap"].map(OsStr::new).contains(&extension);
-        if !self.file.extension().is_some_and(is_log_file) {
-            return &self.file;
-        }
-        // Snapshots are in a subdirectory.
-        let dir = self.file.parent().filter(|dir| !dir.ends_with("snapshots"));
-        dir.or_else(|| self.file.parent()?.parent()).unwrap_or(&self.file)
+        let name = self.file.file_name().unwrap_or_default().to_string_lossy();
+        let (stem, extension) = name.split_once('.').unwrap_or_default();
+        let is_numbered = stem.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-');
+        let depth = match extension {
+            "wal" | "idx" if is_numbered => 1,
+            "snap" if is_numbered => 2,
+            _ => 0,
+        };
+        self.file.ancestors().nth(depth).unwrap_or(&self.file)
     }
 }
 

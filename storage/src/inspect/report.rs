@@ -11,7 +11,7 @@ use crate::{
     envelope::{KeyId, Mode},
     fs::LockState,
     hard_state::HardState,
-    inspect::finding::{Finding, ReadFailure, Severity},
+    inspect::finding::{Code, Finding, ReadFailure, Severity},
     layout::SegmentId,
 };
 
@@ -291,6 +291,22 @@ impl VerifyReport {
             Outcome::Heals
         } else {
             Outcome::Clean
+        }
+    }
+
+    /// Returns the findings which show that synced data is gone although the directory opens: a
+    /// corrupt group (W106) or a truncated segment (W107).
+    pub fn losses(&self) -> impl Iterator<Item = &Finding> {
+        self.findings.iter().filter(|finding| matches!(finding.code, Code::W106 | Code::W107))
+    }
+
+    /// Returns the result for a backup or another copy, which must not only open but be complete.
+    /// It is [`Self::outcome`], except that [losses](Self::losses) count as damage.
+    #[must_use]
+    pub fn outcome_as_copy(&self) -> Outcome {
+        match self.outcome() {
+            Outcome::Clean | Outcome::Heals if self.losses().next().is_some() => Outcome::Damaged,
+            outcome => outcome,
         }
     }
 

@@ -50,7 +50,8 @@ pub struct ApplyOptions<'a> {
     /// Hard-links immutable files into the backup instead of copying them.
     pub link: Option<Linker<'a>>,
     /// The options with which the log is opened after the repair. Their keys must include the
-    /// master keys of an encrypted log and replica. The log keeps its mode and master key.
+    /// master keys of an encrypted log and replica. The log keeps its mode and master key, and
+    /// [`Options::snapshots_kept`] is ignored.
     pub options: Options,
 }
 
@@ -98,7 +99,9 @@ impl RepairRequest<'_> {
     /// As [`apply()`]; `Group` if the group does not exist.
     pub fn apply(&self, fs: &Arc<dyn Fs>, how: &ApplyOptions<'_>) -> Result<Applied, RepairError> {
         // Probe the lock first, to fail before the slow planning if the log is in use.
-        drop(directory::lock(&**fs)?);
+        if fs.lock_state().may_be_live() {
+            drop(directory::lock(&**fs)?);
+        }
         let options = &self.add_keys(&how.options);
         let device = uncached(Arc::clone(fs));
         let plan = self.plan_with(&*device, options, PlanMode::default())?;
@@ -118,6 +121,8 @@ pub(crate) fn open_once(
     options: &Options,
 ) -> Result<RecoveryReport> {
     let options = options_for(&work.local.codec.encoding(), options).background(false);
+    // Only the application knows how many snapshots it keeps, and no plan lists their deletion.
+    let options = options.snapshots_kept(usize::MAX);
     let (groups, report) = Groups::open_on(Arc::clone(fs), options)?;
     groups.close().map(|()| report)
 }

@@ -145,6 +145,13 @@ pub struct Loss {
 }
 
 impl Loss {
+    /// Combines this range with a `later` one.
+    const fn through(self, later: Self) -> Self {
+        let complete = self.complete.saturating_add(later.complete);
+        let committed = self.committed.saturating_add(later.committed);
+        Self { first: self.first, last: later.last, complete, committed }
+    }
+
     /// Formats the range as an argument for `--accept-loss`: `47102..48230`, or `47102..`.
     #[must_use]
     pub fn range(&self) -> String {
@@ -338,6 +345,8 @@ pub struct Plan {
     pub bytes: u64,
     /// Identifies the plan, as 16 hexadecimal digits. See [`ApplyOptions::digest`].
     pub digest: String,
+    /// The result of [`Plan::to_accept`].
+    pub(crate) dropped: Option<Loss>,
     pub(crate) work: Option<Box<plan::RepairWork>>,
 }
 
@@ -350,9 +359,12 @@ impl Plan {
     }
 
     /// Returns the range that the caller must confirm in [`ApplyOptions::accept`], if any.
+    ///
+    /// If the plan drops entries at both ends, the range extends from the first entry of
+    /// [`Plan::trimmed`] to the last of [`Plan::loss`]. Its counts omit the entries that are kept.
     #[must_use]
     pub fn to_accept(&self) -> Option<&Loss> {
-        self.loss.as_ref().or(self.trimmed.as_ref())
+        self.dropped.as_ref()
     }
 
     /// Returns the operator's options, safest first. Empty if nothing is lost.

@@ -33,7 +33,7 @@ use crate::{
     layout::{SegmentId, index_name, segment_name},
     options::Options,
     repair::{
-        Ask, Fate, Obstacle, Plan, Refusal, RepairError, RepairRequest, Step,
+        Ask, Fate, Loss, Obstacle, Plan, Refusal, RepairError, RepairRequest, Step,
         build::SEGMENT_MAX,
         format::write_step,
         salvage::{LogSource, Salvage, SalvagedLog, salvage},
@@ -127,6 +127,7 @@ impl RepairRequest<'_> {
             return Err(Refusal::Plaintext.into());
         }
         plan.vows_doubtful |= report.findings.iter().any(|finding| finding.code == Code::W107);
+        plan.dropped = plan.trimmed.into_iter().chain(plan.loss).reduce(Loss::through);
         plan.compute_digest(inventory);
         Ok(plan)
     }
@@ -377,6 +378,7 @@ impl Plan {
             hopeless: report.troubles.first().map(|e| format!("cannot read the whole log: {e}")),
             bytes: 0,
             digest: String::new(),
+            dropped: None,
             work: None,
         })
     }

@@ -26,9 +26,13 @@ use super::{
 use crate::{
     batch::SnapshotMark,
     entry::{EntryId, LogId},
-    envelope::{Codec, Encoding, InvalidEnvelope, KEY_BLOCK_LEN, KeyBlock, Mode, SnapshotPart},
+    envelope::{
+        Codec, Encoding, InvalidEnvelope, KEY_BLOCK_LEN, KeyBlock, MasterKey, Mode, Settings,
+        SnapshotPart,
+    },
     error::{Error, Evidence, KeyError, Reason, Result},
     fs::{Access, Dir, File, Fs, read_full},
+    layout::SnapshotName,
 };
 
 /// Reads the payload of a snapshot; see [`SnapshotStore::open`](super::SnapshotStore::open).
@@ -67,9 +71,40 @@ impl SnapshotReader {
     /// Opens the file `name` and verifies its header, metadata and trailer. This needs no key, but
     /// an encrypted file has empty metadata and an unreadable payload until [`Self::unlock`].
     pub(crate) fn open(fs: &dyn Fs, log_id: LogId, name: &str) -> Result<Self> {
-        let path = fs.file_path(Dir::Snapshots, name);
-        let file =
-            fs.open(Dir::Snapshots, name, Access::Read).map_err(|e| Error::io("open", &path, e))?;
+        Self::open_in(fs, Dir::Snapshots, name, Some(log_id))
+    }
+
+    /// Opens the snapshot file `name` in the root of `fs` without its log, for example because the
+    /// segments are lost. A group's snapshot must have its original name.
+    ///
+    /// An encrypted file needs the master key that the log had when the file was written. `keys` is
+    /// ignored for other files.
+    ///
+    /// # Errors
+    /// As for [`SnapshotStore::open`](super::SnapshotStore::open).
+    pub fn open_file(fs: &dyn Fs, name: &str, keys: &[MasterKey]) -> Result<Self> {
+        let mut reader = Self::open_in(fs, Dir::Root, name, None)?;
+        if reader.header.is_encrypted {
+            // The data key is bound to the directory's id. `of_group` is its own inverse.
+            let group = SnapshotName::parse(name).map_or(0, |name| name.group);
+            let directory_id = reader.header.log_id.of_group(group);
+            let settings = Settings { keys: keys.into(), compression: false };
+            let codec = Codec::open(&settings, &reader.encoding, directory_id, &reader.path)?;
+            reader.unlock(&codec)?;
+        }
+        Ok(reader)
+    }
+
+    /// Returns whether the file is encrypted.
+    #[must_use]
+    pub const fn is_encrypted(&self) -> bool {
+        self.header.is_encrypted
+    }
+
+    /// Like [`Self::open`], in any directory. Without a `log_id`, the file may belong to any log.
+    fn open_in(fs: &dyn Fs, dir: Dir, name: &str, log_id: Option<LogId>) -> Result<Self> {
+        let path = fs.file_path(dir, name);
+        let file = fs.open(dir, name, Access::Read).map_err(|e| Error::io("open", &path, e))?;
         let file_len = file.len().map_err(|e| Error::io("stat", &path, e))?;
         let read = |buf: &mut [u8], offset| {
             read_full(&*file, buf, offset).map_err(|e| Error::io("read", &path, e))
@@ -88,7 +123,7 @@ impl SnapshotReader {
                     supported: format!("{MAJOR}.{MINOR}"),
                 },
             })?;
-        if header.log_id != log_id {
+        if log_id.is_some_and(|log_id| header.log_id != log_id) {
             return Err(damage(40, Reason::ForeignLog));
         }
 
