@@ -98,7 +98,7 @@ pub(crate) enum Command {
     Verify(verify::Args),
     /// List, show, verify, export and import snapshots.
     Snapshot(snapshot::Args),
-    /// Export the log as newline-delimited JSON.
+    /// Export a log, or all groups, as newline-delimited JSON.
     Export(export::Args),
     /// Create a new log from an export.
     Import(import::Args),

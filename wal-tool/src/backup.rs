@@ -13,9 +13,10 @@ use std::{
 };
 
 use hardlog::{
+    MasterKey, Mode,
     backup::{Backup, CopiedFile, Earlier, backup_since, restore},
     fs::{Access, Dir, Fs, disk::DiskFs},
-    inspect::{self, Code, Finding, Outcome},
+    inspect::{self, Outcome, VerifyOptions, VerifyReport},
 };
 use serde_json::{Value, json};
 
@@ -56,6 +57,9 @@ pub(crate) struct RestoreArgs {
     pub(crate) backup: PathBuf,
     /// The log directory to create; it must be missing or empty.
     pub(crate) dir: PathBuf,
+    /// Restore nothing unless the backup is encrypted and a given master key authenticates it.
+    #[arg(long)]
+    pub(crate) require_encrypted: bool,
 }
 
 /// Runs `backup`.
@@ -78,13 +82,7 @@ pub(crate) fn run_backup(args: &BackupArgs, out: &mut Out) -> CommandResult {
             with_progress(total, out, |step| backup_since(&from, &target, Some(earlier), step))?
         }
     };
-    // Such a log opens, but lacks data that was synced.
-    let is_loss = |finding: &&Finding| matches!(finding.code, Code::W106 | Code::W107);
-    let losses: Vec<_> = backup.report.findings.iter().filter(is_loss).collect();
-    let outcome = match backup.report.outcome() {
-        Outcome::Clean | Outcome::Heals if !losses.is_empty() => Outcome::Damaged,
-        outcome => outcome,
-    };
+    let outcome = backup.report.outcome_as_copy();
     let code = outcome.code();
     let manifest = json!({
         "schema": "wal-tool.manifest/1",
@@ -104,12 +102,12 @@ pub(crate) fn run_backup(args: &BackupArgs, out: &mut Out) -> CommandResult {
         }
         if code == DAMAGED {
             out.line("  The log is damaged, and the backup contains the same damage.")?;
-            losses.iter().try_for_each(|loss| out.line(&format!("  {loss}")))?;
-            out.line(&format!("  next: {}", next::repair_with_note(&args.dir)))?;
+            print_damage(&backup.report, &args.dir, out)?;
         }
         let (to, dir) = (next::shell_quote(&args.to), next::shell_quote(&args.dir));
+        let program = next::program();
         out.line(&format!(
-            "  to restore: wal-tool restore {to} NEW-DIRECTORY   (never over {dir})"
+            "  to restore: {program} restore {to} NEW-DIRECTORY   (never over {dir})"
         ))?;
     } else {
         let mut object = json::tagged("wal-tool.backup/1", manifest);
@@ -122,6 +120,14 @@ pub(crate) fn run_backup(args: &BackupArgs, out: &mut Out) -> CommandResult {
         out.object(&object)?;
     }
     Ok(code)
+}
+
+/// Prints the losses of the log in `dir`, and suggests a repair if that is the remedy.
+fn print_damage(report: &VerifyReport, dir: &Path, out: &mut Out) -> std::io::Result<()> {
+    report.losses().try_for_each(|loss| out.line(&format!("  {loss}")))?;
+    let codes: BTreeSet<_> = report.losses().map(|loss| loss.code).collect();
+    let repair = (report.outcome() == Outcome::Damaged).then(|| next::repair_with_note(dir));
+    out.next(&repair.into_iter().chain(codes.into_iter().map(next::explain)).collect::<Vec<_>>())
 }
 
 fn with_progress(
@@ -189,14 +195,14 @@ fn print_summary(backup: &Backup, how: &str, path: &Path, out: &mut Out) -> std:
 }
 
 /// Runs `restore`.
-pub(crate) fn run_restore(args: &RestoreArgs, out: &mut Out) -> CommandResult {
+pub(crate) fn run_restore(args: &RestoreArgs, keys: &[MasterKey], out: &mut Out) -> CommandResult {
     let path = args.backup.join(MANIFEST);
     let listed = read_manifest(&path)?;
     let staged = StagedDir::new(&args.dir)?;
     let from = DiskFs::new(args.backup.join(FILES));
     let total = listed["files"].as_array().into_iter().flatten();
     let total = total.filter_map(|file| file["len"].as_u64()).fold(0, u64::saturating_add);
-    let backup =
+    let mut backup =
         with_progress(total, out, |step| restore(&from, &DiskFs::new(staged.path()), step))?;
     let identity = |file: CopiedFile| (file.name, file.dir, file.len, file.crc);
     let copied: BTreeSet<_> = backup.files.iter().cloned().map(identity).collect();
@@ -208,12 +214,26 @@ pub(crate) fn run_restore(args: &RestoreArgs, out: &mut Out) -> CommandResult {
             path.display()
         )));
     }
-    let report = &backup.report;
+    let is_authenticated = authenticate(args, &mut backup, staged.path(), keys)?;
     staged.commit()?;
-    let code = report.outcome().code();
+    for finding in &mut backup.report.findings {
+        let name = finding.file.strip_prefix(&backup.report.path).unwrap_or(&finding.file);
+        finding.file = args.dir.join(name);
+    }
+    let report = &backup.report;
+    let outcome = report.outcome_as_copy();
+    let code = outcome.code();
     if out.human() {
         print_summary(&backup, "restored to", &args.dir, out)?;
-        out.line(&format!("  {}", report.outcome().name().to_lowercase()))?;
+        if let Some(id) = report.key_id.filter(|_| is_authenticated) {
+            out.line(&format!("  authenticated with master key {id}"))?;
+        } else if report.mode != Mode::Encrypted && !keys.is_empty() {
+            out.line("  not authenticated: the backup is not encrypted, so the key was not used")?;
+        }
+        out.line(&format!("  {}", outcome.name().to_lowercase()))?;
+        if code == DAMAGED {
+            print_damage(report, &args.dir, out)?;
+        }
         out.line("  This copy lacks all votes and entries written since the backup. While the")?;
         out.line("  cluster runs, do not start it under its old id: add a new node instead.")?;
         out.line("  To start a new cluster from the backup, use hardlog-kv restore.")?;
@@ -222,7 +242,8 @@ pub(crate) fn run_restore(args: &RestoreArgs, out: &mut Out) -> CommandResult {
             "schema": "wal-tool.restore/1",
             "exit": code,
             "dir": args.dir.display().to_string(),
-            "verdict": report.outcome().name().to_lowercase(),
+            "verdict": outcome.name().to_lowercase(),
+            "authenticated": is_authenticated,
             "files": backup.files.len(),
             "bytes": backup.bytes(),
         });
@@ -230,6 +251,35 @@ pub(crate) fn run_restore(args: &RestoreArgs, out: &mut Out) -> CommandResult {
         out.object(&object)?;
     }
     Ok(code)
+}
+
+/// Verifies the staged `copy` again if one of `keys` is its master key, and returns whether it
+/// passed. Enforces `--require-encrypted`.
+fn authenticate(
+    args: &RestoreArgs,
+    backup: &mut Backup,
+    copy: &Path,
+    keys: &[MasterKey],
+) -> Result<bool, Failure> {
+    let has_key = keys.iter().any(|key| Some(key.id()) == backup.report.key_id);
+    if has_key {
+        backup.report = keys::verify(&DiskFs::new(copy), VerifyOptions::new(), keys, &mut |_| {})?;
+    }
+    let passed = has_key && matches!(backup.report.outcome(), Outcome::Clean | Outcome::Heals);
+    if passed || !args.require_encrypted {
+        return Ok(passed);
+    }
+    let text = |why: &str| format!("cannot restore {}: {why}", args.backup.display());
+    Err(match backup.report.key_id {
+        None => Failure::Refused(text("it is not encrypted, but --require-encrypted was given")),
+        Some(id) if !has_key => {
+            Failure::Key(text(&format!("pass master key {id} with --key-file")))
+        }
+        Some(_) => {
+            let next = next::verify(&args.backup.join(FILES));
+            Failure::Damaged(text(&format!("it fails the check with its key; run {next}")))
+        }
+    })
 }
 
 fn read_manifest(path: &Path) -> Result<Value, Failure> {

@@ -115,7 +115,9 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
         for what in &list.left_out {
             out.paragraph("  ", &format!("omitted: {what}"))?;
         }
-        let unpack = format!("tar xf {}", next::shell_quote(&output));
+        // GNU tar takes `a:b` for a file on the host `a`.
+        let here = if output.to_string_lossy().contains(':') { "." } else { "" };
+        let unpack = format!("tar xf {}", next::shell_quote(&Path::new(here).join(&output)));
         out.next(&[unpack, format!("less {}/README.txt", next::shell_quote(Path::new(&name)))])?;
     } else {
         manifest["bytes"] = json!(bytes);
@@ -128,7 +130,9 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
 fn name(dir: &Path) -> String {
     let full = dir.canonicalize().unwrap_or_else(|_| dir.to_path_buf());
     let name = full.file_name().map_or_else(|| "log".to_owned(), |n| n.to_string_lossy().into());
-    name.chars().filter(|c| c.is_ascii_alphanumeric() || "._-".contains(*c)).take(40).collect()
+    let is_usual = |c: &char| c.is_ascii_alphanumeric() || "._-".contains(*c);
+    let name: String = name.chars().filter(is_usual).take(40).collect();
+    if name.trim_matches('.').is_empty() { "log".to_owned() } else { name }
 }
 
 fn privacy_note(redacted: bool, mode: Mode) -> &'static str {

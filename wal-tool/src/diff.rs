@@ -41,7 +41,7 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
     let report = compared?;
     let code = report.outcome().code();
     if out.format == Format::Human {
-        human(&report, &args.dirs, out)?;
+        human(&report, args, out)?;
         let hints = report.replicas.iter().zip(&args.dirs);
         if let Some(hint) = hints.filter_map(|(r, dir)| groups::hint(&r.report, dir)).next() {
             out.line(&format!("  {hint}"))?;
@@ -129,7 +129,8 @@ fn lag(replica: &Replica, report: &DiffReport) -> u64 {
     longest.saturating_sub(next(replica))
 }
 
-fn human(report: &DiffReport, dirs: &[PathBuf], out: &mut Out) -> io::Result<()> {
+fn human(report: &DiffReport, args: &Args, out: &mut Out) -> io::Result<()> {
+    let dirs = &args.dirs;
     use Align::{Left, Right};
     let mut table = Table::new(&[
         ("replica", Left),
@@ -174,7 +175,7 @@ fn human(report: &DiffReport, dirs: &[PathBuf], out: &mut Out) -> io::Result<()>
     let matching =
         if breaks.into_iter().any(violates_matching) { "does not hold" } else { "holds" };
     out.line(&format!("RESULT  {word}  {compared} compared; Log Matching {matching}"))?;
-    next(report, dirs, out)
+    next(report, args, out)
 }
 
 fn print_difference(difference: &Difference, dirs: &[PathBuf], out: &mut Out) -> io::Result<()> {
@@ -199,14 +200,13 @@ fn print_difference(difference: &Difference, dirs: &[PathBuf], out: &mut Out) ->
     }
 }
 
-fn next(report: &DiffReport, dirs: &[PathBuf], out: &mut Out) -> io::Result<()> {
+fn next(report: &DiffReport, args: &Args, out: &mut Out) -> io::Result<()> {
+    let dirs = &args.dirs;
     let broken = report.differences.iter().find(|difference| difference.breaks.is_some());
     if let Some(difference) = broken {
         let code = if difference.committed { "W601" } else { "W602" };
-        let dir = next::log_arguments(&dirs[difference.replicas.1]);
-        let index = difference.index;
-        return out
-            .line(&format!("  next: wal-tool explain {code}   ·   wal-tool get {dir} {index}"));
+        let get = next::command("get", &dirs[difference.replicas.1], args.selector);
+        return out.next(&[next::explain(code), format!("{get} {}", difference.index)]);
     }
     if report.outcome().code() >= DAMAGED {
         let bad = report.replicas.iter().zip(dirs);

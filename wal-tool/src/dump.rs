@@ -22,7 +22,7 @@ use crate::{
     decode::Decode,
     exit::{self, CommandResult, Failure},
     groups, json, next, number,
-    out::{Out, Style},
+    out::{Out, Style, note},
     source::Source,
     verify,
 };
@@ -183,7 +183,7 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
         out.clear_progress();
         let hint =
             groups::hint(&report, &args.dir).map_or(String::new(), |hint| format!("; {hint}"));
-        eprintln!("wal-tool: {}{hint}", no_rows_message(args, report.summary.window));
+        note(&format!("{}{hint}", no_rows_message(args, report.summary.window)));
     }
     if out.format == Format::Human {
         for trouble in &report.troubles {
@@ -257,7 +257,7 @@ fn open(args: &Args, out: &mut Out) -> io::Result<()> {
 fn close_with_error(out: &mut Out, rows: u64, failure: &Failure) -> CommandResult {
     let (code, text) = failure.code_and_message();
     let text = text.unwrap_or_default();
-    eprintln!("wal-tool: {text}");
+    note(&text);
     let text = json!(text);
     let end = format!("\"exit\": {code}, \"row_count\": {rows}, \"error\": {text}");
     out.raw(&format!("\n], {end}}}\n"))?;
@@ -292,6 +292,9 @@ impl Printer<'_> {
                 printer.failed = Some(e);
                 return ControlFlow::Break(());
             }
+            if printer.out.is_closed() {
+                return ControlFlow::Break(());
+            }
             std::thread::sleep(PAUSE);
             ControlFlow::Continue(())
         })?;
@@ -300,6 +303,9 @@ impl Printer<'_> {
 
     fn row(&mut self, row: &DumpRow<'_>) -> ControlFlow<()> {
         match self.print(row) {
+            // After a closed pipe, the verdict covers only what was read until then.
+            Ok(()) if self.out.is_closed() => ControlFlow::Break(()),
+            Err(e) if e.kind() == io::ErrorKind::BrokenPipe => ControlFlow::Break(()),
             Ok(()) => ControlFlow::Continue(()),
             Err(e) => {
                 self.failed = Some(e);

@@ -44,7 +44,7 @@ Exit codes:
   7    written by a newer version
   8    the master key is missing or wrong; nothing was changed
   130  interrupted
-A closed pipe is not a failure.";
+A closed pipe is not a failure, and does not hide the verdict.";
 
 /// The reason why a command failed.
 #[derive(Debug)]
@@ -66,10 +66,15 @@ pub(crate) enum Failure {
 }
 
 impl Failure {
+    /// Returns whether the reader of the output has gone.
+    pub(crate) fn is_closed_pipe(&self) -> bool {
+        matches!(self, Self::Output(e) if e.kind() == io::ErrorKind::BrokenPipe)
+    }
+
     /// Returns the exit code and the message for standard error. A closed pipe has no message.
     pub(crate) fn code_and_message(&self) -> (u8, Option<String>) {
         let (code, text) = match self {
-            Self::Output(e) if e.kind() == io::ErrorKind::BrokenPipe => return (CLEAN, None),
+            _ if self.is_closed_pipe() => return (CLEAN, None),
             Self::Output(e) => (UNREADABLE, format!("cannot write the output: {e}")),
             Self::Io(text) => (UNREADABLE, text.clone()),
             Self::Usage(text) => (USAGE, text.clone()),

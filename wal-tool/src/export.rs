@@ -7,6 +7,9 @@
 //!   "end"        number of entries, and a checksum of all preceding bytes
 //! ```
 //!
+//! With `--all-groups`, a "groups" row comes first. The default log follows, and then each group
+//! after a "group" row with its key.
+//!
 //! An export has the log's logical contents but no physical details such as the log id, segments or
 //! salts. Exporting an imported log therefore reproduces the same text.
 
@@ -18,9 +21,9 @@ use std::{
 
 use crc32fast::Hasher;
 use hardlog::{
-    Class, MasterKey, Options,
-    fs::disk::DiskFs,
-    inspect::{Live, LiveEntry, Summary, VerifyReport, Window},
+    Class, Error, MasterKey, Options, SnapshotStore,
+    fs::{Fs, LockState, disk::DiskFs},
+    inspect::{Live, LiveEntry, Outcome, Summary, VerifyReport, Window},
 };
 use serde_json::{Value, json};
 
@@ -28,11 +31,13 @@ use crate::{
     args::GroupSelector,
     exit::{self, CommandResult, DAMAGED, Failure},
     groups, json, keys, next, number,
-    out::Out,
+    out::{Out, note},
     snapshot::store,
     staging::StagedFile,
 };
 
+/// The schema of the first row of an export with all groups.
+pub(crate) const GROUPS_SCHEMA: &str = "wal-tool.export.groups/1";
 /// Snapshot payload bytes per line.
 const CHUNK_LEN: usize = 192 << 10;
 /// Size of the output buffer, in bytes.
@@ -50,6 +55,9 @@ pub(crate) struct Args {
     /// Allow exporting an encrypted log. The export is NOT encrypted.
     #[arg(long)]
     pub(crate) plaintext: bool,
+    /// Export the default log and every group. No process may have the directory open.
+    #[arg(long, conflicts_with = "key")]
+    pub(crate) all_groups: bool,
     #[command(flatten)]
     pub(crate) selector: GroupSelector,
 }
@@ -64,55 +72,120 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
     let window = Window::with_keys(&fs, args.selector.key, keys)?;
     let report = window.report();
     check_header(&report.summary, &args.dir)?;
+    if args.all_groups {
+        check_whole(&fs, report)?;
+    }
     let mut file =
         args.output.as_deref().map(|to| StagedFile::new(to, args.plaintext)).transpose()?;
     let to: Box<dyn Write + '_> = match &mut file {
         Some(file) => Box::new(file),
         None => Box::new(out.writer()),
     };
-    let mut lines = LineWriter::new(to);
-    lines.object(&header(&report.summary))?;
-    let mut damaged = !snapshot(args, &options, report, &mut lines)?;
-    let (mut entries, mut failed) = (0_u64, None);
-    window.entries(&fs, 0..=u64::MAX, &mut |row| {
-        let written = match row {
-            Live::Entry(entry) if entry.sound => {
-                entries += 1;
-                lines.entry(&entry)
-            }
-            Live::Entry(LiveEntry { id, .. }) => {
-                damaged = true;
-                lines.object(&missing(id.index, id.index))
-            }
-            Live::Missing((first, last), _) => {
-                damaged = true;
-                lines.object(&missing(first, last))
-            }
-            _ => Ok(()),
-        };
-        match written {
-            Ok(()) => ControlFlow::Continue(()),
-            Err(e) => {
-                failed = Some(e);
-                ControlFlow::Break(())
-            }
-        }
-    })?;
-    if let Some(e) = failed {
-        return Err(Failure::Output(e));
-    }
-    let code = if damaged { DAMAGED } else { 0 };
-    lines.end("wal-tool.export.end/1", Some(entries), code)?;
+    let mut exporter = Exporter { fs: &fs, options, lines: LineWriter::new(to), is_damaged: false };
+    let written = match args.all_groups {
+        true => exporter.all_groups(&window),
+        false => exporter.log(&window, args.selector),
+    };
+    let is_damaged = exporter.is_damaged;
+    drop(exporter);
+    written.or_else(|e| if e.is_closed_pipe() { Ok(()) } else { Err(e) })?;
     if let Some(file) = file {
         file.commit()?;
     }
-    if damaged {
-        eprintln!("wal-tool: the export is incomplete; run {}", next::verify(&args.dir));
+    out.clear_progress();
+    if is_damaged {
+        note(&format!("the export is incomplete; run {}", next::verify(&args.dir)));
     }
-    if let Some(hint) = groups::hint(window.report(), &args.dir) {
-        eprintln!("wal-tool: the log is empty; {hint}");
+    if !args.all_groups && args.selector.key.is_none() {
+        note_omitted_groups(report, &args.dir);
     }
-    Ok(code)
+    Ok(if is_damaged { DAMAGED } else { exit::CLEAN })
+}
+
+fn note_omitted_groups(report: &VerifyReport, dir: &Path) {
+    let keys: Vec<_> = report.added().map(|group| group.key).collect();
+    if let Some(omitted) = groups::describe_affected(&keys) {
+        note(&format!(
+            "the export holds only the default log and omits {omitted}; pass --all-groups to \
+             include them"
+        ));
+    }
+    if let Some(hint) = groups::hint(report, dir) {
+        note(&format!("the log is empty; {hint}"));
+    }
+}
+
+/// Fails unless the groups can be exported as of one moment, and none is known to have lost data.
+/// The import would turn a corrupt group into a healthy one.
+fn check_whole(fs: &DiskFs, report: &VerifyReport) -> Result<(), Failure> {
+    if matches!(report.lock, LockState::Held(_)) {
+        return Err(Error::Locked { path: fs.root().into(), holder: fs.lock_holder() }.into());
+    }
+    if matches!(report.outcome_as_copy(), Outcome::Clean | Outcome::Heals) {
+        return Ok(());
+    }
+    Err(Failure::Damaged(format!(
+        "cannot export all groups of {}: some data is damaged, lost or unreadable; run {}",
+        fs.root().display(),
+        next::verify(fs.root())
+    )))
+}
+
+/// Writes the logs of one directory.
+struct Exporter<'a> {
+    fs: &'a DiskFs,
+    options: Options,
+    lines: LineWriter<'a>,
+    /// Whether an entry or a snapshot could not be read.
+    is_damaged: bool,
+}
+
+impl Exporter<'_> {
+    fn all_groups(&mut self, default_log: &Window) -> Result<(), Failure> {
+        let keys: Vec<u64> = default_log.report().added().filter_map(|group| group.key).collect();
+        let first = json!({ "schema": GROUPS_SCHEMA, "row": "groups", "count": keys.len() });
+        self.lines.object(&first)?;
+        self.log(default_log, GroupSelector::default())?;
+        for key in keys {
+            let window = Window::with_keys(self.fs, Some(key), self.options.master_keys())?;
+            check_whole(self.fs, window.report())?;
+            check_header(&window.report().summary, self.fs.root())?;
+            self.lines.object(&json!({ "row": "group", "key": key }))?;
+            self.log(&window, GroupSelector { key: Some(key) })?;
+        }
+        Ok(())
+    }
+
+    fn log(&mut self, window: &Window, selector: GroupSelector) -> Result<(), Failure> {
+        let Self { fs, options, lines, is_damaged } = self;
+        let report = window.report();
+        lines.object(&header(&report.summary))?;
+        let store = store(fs.root(), selector, report, options);
+        *is_damaged |= !snapshot(store, &report.summary, lines)?;
+        let mut entries = 0;
+        let mut written = Ok(());
+        window.entries(*fs, 0..=u64::MAX, &mut |row| {
+            written = match row {
+                Live::Entry(entry) if entry.sound => {
+                    entries += 1;
+                    lines.entry(&entry)
+                }
+                Live::Entry(LiveEntry { id, .. }) => {
+                    *is_damaged = true;
+                    lines.object(&missing(id.index, id.index))
+                }
+                Live::Missing((first, last), _) => {
+                    *is_damaged = true;
+                    lines.object(&missing(first, last))
+                }
+                _ => Ok(()),
+            };
+            if written.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        })?;
+        written?;
+        let code = if *is_damaged { DAMAGED } else { exit::CLEAN };
+        Ok(lines.end("wal-tool.export.end/1", Some(entries), code)?)
+    }
 }
 
 /// Fails if damage hides a part of the export's first row.
@@ -155,13 +228,11 @@ fn header(summary: &Summary) -> Value {
 
 /// Writes the marked snapshot, if there is one. Returns `false` if it cannot be read completely.
 fn snapshot(
-    args: &Args,
-    options: &Options,
-    report: &VerifyReport,
+    store: Option<SnapshotStore>,
+    summary: &Summary,
     lines: &mut LineWriter<'_>,
 ) -> Result<bool, Failure> {
-    let store = store(&args.dir, args.selector, report, options);
-    let Some((mark, store)) = report.summary.mark.zip(store) else {
+    let Some((mark, store)) = summary.mark.zip(store) else {
         return Ok(true);
     };
     let Ok(mut reader) = store.open(mark.id) else { return Ok(false) };
@@ -228,7 +299,7 @@ impl<'a> LineWriter<'a> {
 
     /// Writes the final line, with the entry count (if given) and the checksum of all earlier
     /// lines.
-    pub(crate) fn end(mut self, schema: &str, entries: Option<u64>, code: u8) -> io::Result<()> {
+    pub(crate) fn end(&mut self, schema: &str, entries: Option<u64>, code: u8) -> io::Result<()> {
         self.flush_if_full(0)?;
         let crc = self.checksum.clone().finalize();
         let mut end = json!({
@@ -241,7 +312,8 @@ impl<'a> LineWriter<'a> {
         if let Some(entries) = entries {
             end["entries"] = json!(entries);
         }
-        writeln!(self.to, "{end}")?;
+        self.object(&end)?;
+        self.flush_if_full(0)?;
         self.to.flush()
     }
 }

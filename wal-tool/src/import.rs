@@ -9,7 +9,7 @@ use std::{
 };
 
 use hardlog::{
-    Batch, Class, Entry, EntryId, HardState, Log, MasterKey, Mode, Options, SnapshotMark,
+    Batch, Class, Entry, EntryId, Groups, HardState, Log, MasterKey, Mode, Options, SnapshotMark,
     SnapshotStore, SnapshotWriter,
 };
 use serde_json::{Value, json};
@@ -17,9 +17,10 @@ use serde_json::{Value, json};
 pub(crate) use crate::export_reader::Lines;
 use crate::{
     exit::{self, CLEAN, CommandResult, Failure},
+    export::GROUPS_SCHEMA,
     keys::NewLogMode,
     next, number,
-    out::Out,
+    out::{Out, note},
     staging::StagedDir,
 };
 
@@ -70,22 +71,62 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
     Ok(CLEAN)
 }
 
+/// Creates the directory, and returns the number of entries in all its logs.
 fn import(lines: &mut Lines<'_>, dir: &Path, options: Options) -> Result<u64, Failure> {
+    let first_row = lines.next()?;
+    let entries = if first_row["schema"] == GROUPS_SCHEMA {
+        let count = lines.number(&first_row, "count")?;
+        import_groups(lines, count, Groups::create(dir, options)?)?
+    } else {
+        let mut log = Log::create(dir, options.first_index(begin(lines, &first_row)?))?;
+        let entries = import_log(lines, &first_row, &mut log)?;
+        log.close()?;
+        entries
+    };
+    // Other text, such as the signature of a mail, may follow.
+    if lines.next().is_ok_and(|row| row["row"].is_string()) {
+        return Err(lines.invalid("a second export follows the first; use export --all-groups"));
+    }
+    Ok(entries)
+}
+
+/// Imports the default log and `count` groups.
+fn import_groups(lines: &mut Lines<'_>, count: u64, groups: Groups) -> Result<u64, Failure> {
     let header = lines.next()?;
+    let mut entries = import_log(lines, &header, &mut groups.own()?)?;
+    for _ in 0..count {
+        let row = lines.next()?;
+        let mut log = groups.add(lines.number(&row, "key")?)?;
+        let header = lines.next()?;
+        entries += import_log(lines, &header, &mut log)?;
+    }
+    groups.close()?;
+    Ok(entries)
+}
+
+/// Returns the index at which the import of the log with this header starts to append.
+fn begin(lines: &Lines<'_>, header: &Value) -> Result<u64, Failure> {
     if header["schema"] != "wal-tool.export/1" {
         return Err(lines.invalid("not an export, or an unsupported export version"));
     }
+    let first = lines.number(header, "first")?;
+    Ok(lines.id(&header["prev"])?.map_or(first, |prev| prev.index))
+}
+
+/// Fills the empty `log` with the rows from `header` to the next "end" row.
+fn import_log(lines: &mut Lines<'_>, header: &Value, log: &mut Log) -> Result<u64, Failure> {
+    let begin = begin(lines, header)?;
     if !header["maybe_lost"].is_null() {
-        eprintln!(
-            "wal-tool: the source may have lost entries (maybe_lost); the imported log does not \
-             record this"
+        note(
+            "the source may have lost entries (maybe_lost); the imported log does not record this",
         );
     }
-    let first = lines.number(&header, "first")?;
+    if log.next_log_index() != begin {
+        log.reset(begin, None)?;
+    }
+    let first = lines.number(header, "first")?;
     let prev = lines.id(&header["prev"])?;
     // To restore the id that precedes the first entry, append a placeholder and trim it at once.
-    let begin = prev.map_or(first, |prev| prev.index);
-    let mut log = Log::create(dir, options.first_index(begin))?;
     if let Some(prev) = prev {
         let mut batch = Batch::new();
         batch.append([Entry { id: prev, payload: bytes::Bytes::new() }]).trim_before(first);
@@ -97,7 +138,7 @@ fn import(lines: &mut Lines<'_>, dir: &Path, options: Options) -> Result<u64, Fa
     let end = loop {
         let row = lines.next()?;
         match row["row"].as_str() {
-            Some("snapshot") => mark = Some(snapshot(lines, &row, &log, mark_id)?),
+            Some("snapshot") => mark = Some(snapshot(lines, &row, log, mark_id)?),
             Some("entry") => {
                 let entry = lines.entry(&row)?;
                 size += size_of::<Entry>() + entry.payload.len();
@@ -121,11 +162,10 @@ fn import(lines: &mut Lines<'_>, dir: &Path, options: Options) -> Result<u64, Fa
     if mark_id.is_some() && mark.is_none() {
         return Err(lines.invalid("the export lacks the snapshot that its header refers to"));
     }
-    finish(&mut log, lines, &header, mark)?;
-    if log.next_log_index() != lines.number(&header, "next")? {
+    finish(log, lines, header, mark)?;
+    if log.next_log_index() != lines.number(header, "next")? {
         return Err(lines.invalid("entries are missing"));
     }
-    log.close()?;
     Ok(entries)
 }
 

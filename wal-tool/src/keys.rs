@@ -3,7 +3,10 @@
 //! A command can decrypt only if `main` passes it the keys. The other commands never read a key
 //! file.
 
-use std::{env, io, path::PathBuf};
+use std::{
+    env, io,
+    path::{Path, PathBuf},
+};
 
 use clap::ValueEnum;
 use hardlog::{
@@ -13,7 +16,10 @@ use hardlog::{
 };
 use serde_json::{Value, json};
 
-use crate::{exit::Failure, next, out::Out};
+use crate::{
+    exit::Failure,
+    out::{Out, note},
+};
 
 /// The environment variable that names a key file.
 const KEY_FILE_VARIABLE: &str = "HARDLOG_KEY_FILE";
@@ -23,17 +29,25 @@ const KEY_FILE_VARIABLE: &str = "HARDLOG_KEY_FILE";
 pub(crate) struct KeyFiles {
     /// A file with the master key of an encrypted log: 32 bytes, raw, in hex or in base64. Repeat
     /// it for logs with different keys. Defaults to the file that HARDLOG_KEY_FILE names.
-    #[arg(long = "key-file", value_name = "FILE", global = true)]
+    #[arg(long = "key-file", value_name = "FILE", global = true, allow_hyphen_values = true)]
     files: Vec<PathBuf>,
 }
 
 impl KeyFiles {
-    /// Reads the keys, and makes suggested commands repeat the `--key-file` options.
-    pub(crate) fn load(&self) -> Result<Vec<MasterKey>, Failure> {
-        next::set_key_files(&self.files);
+    /// Returns the files that the options or else the environment name.
+    pub(crate) fn files(&self) -> Vec<PathBuf> {
         let default = env::var_os(KEY_FILE_VARIABLE).filter(|name| !name.is_empty());
         let default = default.map(PathBuf::from).filter(|_| self.files.is_empty());
-        self.files.iter().chain(&default).map(|file| Ok(MasterKey::from_file(file)?)).collect()
+        self.files.iter().cloned().chain(default).collect()
+    }
+
+    /// Reads the keys.
+    pub(crate) fn load(&self) -> Result<Vec<MasterKey>, Failure> {
+        // The error may omit the file's name, so say where that came from.
+        let source = if self.files.is_empty() { KEY_FILE_VARIABLE } else { "--key-file" };
+        let read =
+            |file| MasterKey::from_file(file).map_err(|e| Failure::Key(format!("{source} {e}")));
+        self.files().into_iter().map(read).collect()
     }
 }
 
@@ -76,15 +90,31 @@ impl NewLogMode {
                 "cannot create an encrypted log without a master key; pass --key-file FILE"
                     .to_owned(),
             )),
-            Some(ModeName::Encrypted) | None => Ok(options.keys(keys.first().cloned())),
+            // A script that meant to pass a key must not get a plain log.
+            None if keys.is_empty() && env::var_os(KEY_FILE_VARIABLE).is_some() => {
+                Err(Failure::Key(format!(
+                    "cannot create the log: {KEY_FILE_VARIABLE} is set but empty; set it to the name \
+                     of a key file, or pass --mode plain or --mode compressed"
+                )))
+            }
+            Some(ModeName::Encrypted) | None => {
+                if let Some(weakness) = keys.first().and_then(MasterKey::weakness) {
+                    note(&format!("warning: {weakness}"));
+                }
+                Ok(options.keys(keys.first().cloned()))
+            }
         }
     }
 }
 
 /// Checks that `keys` can open the log in `fs`, and returns the options with which to open it.
-/// They hold only the log's current master key, so that an open does not rotate it.
+/// They hold only the log's current master key, so that an open does not rotate it. They
+/// keep every snapshot, because only the application knows how many it needs.
 pub(crate) fn unlock(fs: &dyn Fs, keys: &[MasterKey]) -> Result<Options, Failure> {
-    Ok(Options::new().background(false).keys(inspect::check_keys(fs, keys)?))
+    Ok(Options::new()
+        .background(false)
+        .snapshots_kept(usize::MAX)
+        .keys(inspect::check_keys(fs, keys)?))
 }
 
 /// Like [`unlock`], for an export. Refuses to decrypt unless `--plaintext` was given.
@@ -94,14 +124,22 @@ pub(crate) fn unlock_for_export(
     allows_plaintext: bool,
 ) -> Result<Options, Failure> {
     let options = unlock(fs, keys)?;
-    if options.mode() == Mode::Encrypted && !allows_plaintext {
-        return Err(Failure::Refused(format!(
-            "cannot export from {}: the log is encrypted, but an export is not; pass --plaintext \
-             to write the data unencrypted",
-            fs.root().display()
-        )));
+    if options.mode() == Mode::Encrypted {
+        check_plaintext(fs.root(), allows_plaintext)?;
     }
     Ok(options)
+}
+
+/// Refuses to export from the encrypted `source` unless `--plaintext` was given.
+pub(crate) fn check_plaintext(source: &Path, allows_plaintext: bool) -> Result<(), Failure> {
+    if allows_plaintext {
+        return Ok(());
+    }
+    Err(Failure::Refused(format!(
+        "cannot export from {}: the log is encrypted, but an export is not; pass --plaintext to \
+         write the data unencrypted",
+        source.display()
+    )))
 }
 
 /// Verifies a log. Without keys, only the checksums of an encrypted log are checked.

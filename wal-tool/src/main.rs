@@ -79,7 +79,8 @@ fn usage_error(error: &clap::Error) -> ExitCode {
     let code = u8::try_from(error.exit_code()).unwrap_or(exit::USAGE);
     // There is nowhere to report a failure to print.
     let _ = error.print();
-    let args: Vec<String> = std::env::args().skip(1).collect();
+    let args: Vec<String> =
+        std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned()).collect();
     let json = args.iter().any(|word| matches!(&**word, "--json" | "--format=json"));
     let lines = args.iter().any(|word| word == "--format=ndjson");
     let format = args.windows(2).find(|two| two[0] == "--format").map(|two| two[1].as_str());
@@ -108,7 +109,7 @@ fn fail(failure: &Failure, out: &mut Out) -> u8 {
         text.push_str(&near);
     }
     out.clear_progress();
-    eprintln!("wal-tool: {text}");
+    out::note(&text);
     if out.format != Format::Human {
         // The failure is already on standard error, so a closed pipe can be ignored.
         let _ = out.object(&error_object(code, &text)).and_then(|()| out.finish());
@@ -117,6 +118,7 @@ fn fail(failure: &Failure, out: &mut Out) -> u8 {
 }
 
 fn run(arguments: Arguments, out: &mut Out) -> CommandResult {
+    next::set_key_files(&arguments.keys.files());
     let keys = || arguments.keys.load();
     match (arguments.command, arguments.dir) {
         (Some(_), Some(dir)) => {
@@ -141,7 +143,7 @@ fn run(arguments: Arguments, out: &mut Out) -> CommandResult {
         (Some(Command::Snapshot(args)), _) => snapshot::run(&args, &keys()?, out),
         (Some(Command::Bundle(args)), _) => bundle::run(&args, out),
         (Some(Command::Backup(args)), _) => backup::run_backup(&args, out),
-        (Some(Command::Restore(args)), _) => backup::run_restore(&args, out),
+        (Some(Command::Restore(args)), _) => backup::run_restore(&args, &keys()?, out),
         (Some(Command::Repair(args)), _) => repair::run(&args, &keys()?, out),
         (Some(Command::Recover(args)), _) => recover::run(&args, &keys()?, out),
         (Some(Command::Truncate(args)), _) => truncate::run(&args, &keys()?, out),

@@ -2,26 +2,66 @@
 //! into a shell.
 
 use std::{
+    collections::BTreeMap,
     path::{Path, PathBuf},
-    sync::OnceLock,
+    sync::{Mutex, OnceLock, PoisonError},
 };
 
-use hardlog::inspect::{Code, Finding, Outcome, Severity, VerifyReport};
+pub(crate) use hardlog::error::shell_quote;
+use hardlog::{
+    Error,
+    fs::disk::DiskFs,
+    inspect::{self, Code, Finding, Outcome, Severity, VerifyReport},
+};
 
-use crate::number::columns;
+use crate::{args::GroupSelector, number::columns};
+
+/// Stands for a key file that only the operator can name.
+const UNKNOWN_KEY_OPTION: &str = " --key-file KEY-FILE";
 
 /// The `--key-file` options of this invocation, each preceded by a space.
 static KEY_OPTIONS: OnceLock<String> = OnceLock::new();
 
 /// Makes the suggested commands that use a key repeat these key files.
 pub(crate) fn set_key_files(files: &[PathBuf]) {
-    let option = |file: &PathBuf| format!(" --key-file {}", shell_quote(file));
+    let option = |file: &PathBuf| {
+        // A pipe or an inherited descriptor is gone by then, and a name without a file may be a key.
+        let is_descriptor =
+            ["/dev/fd", "/dev/stdin", "/proc"].iter().any(|at| file.starts_with(at));
+        match file.is_file() && !is_descriptor {
+            true => format!(" --key-file {}", shell_quote(file)),
+            false => UNKNOWN_KEY_OPTION.to_owned(),
+        }
+    };
     KEY_OPTIONS.get_or_init(|| files.iter().map(option).collect());
 }
 
 /// Formats a log's directory as an argument, followed by the `--key-file` options.
 pub(crate) fn log_arguments(dir: &Path) -> String {
     format!("{}{}", shell_quote(dir), KEY_OPTIONS.get().map_or("", String::as_str))
+}
+
+/// Returns a placeholder for the key option if the log needs a key and none was given.
+fn missing_key_option(dir: &Path) -> &'static str {
+    // A command is suggested for each finding, so remember the answers.
+    static NEEDS_KEY: Mutex<BTreeMap<PathBuf, bool>> = Mutex::new(BTreeMap::new());
+    if KEY_OPTIONS.get().is_some_and(|options| !options.is_empty()) {
+        return "";
+    }
+    let check = || matches!(inspect::check_keys(&DiskFs::new(dir), &[]), Err(Error::Key { .. }));
+    let mut known = NEEDS_KEY.lock().unwrap_or_else(PoisonError::into_inner);
+    if *known.entry(dir.to_path_buf()).or_insert_with(check) { UNKNOWN_KEY_OPTION } else { "" }
+}
+
+/// `wal-tool NAME DIR`, for the selected group.
+pub(crate) fn command(name: &str, dir: &Path, selector: GroupSelector) -> String {
+    let group = selector.key.map_or_else(String::new, |key| format!(" --group {key}"));
+    format!("{} {name} {}{group}", program(), log_arguments(dir))
+}
+
+/// `wal-tool explain CODE`.
+pub(crate) fn explain(code: impl std::fmt::Display) -> String {
+    format!("{} explain {code}", program())
 }
 
 /// Returns the name by which this program was invoked. Suggestions use it because `wal-tool` may
@@ -33,35 +73,9 @@ pub(crate) fn program() -> String {
         .map_or("wal-tool".to_owned(), |p| shell_quote(&p))
 }
 
-/// `wal-tool DIR`.
+/// `wal-tool status DIR`. The short form takes no `--group`, and no directory named like a command.
 pub(crate) fn status(dir: &Path) -> String {
-    format!("{} {}", program(), log_arguments(dir))
-}
-
-/// Formats a path as one shell word, quoting it if it contains special characters.
-pub(crate) fn shell_quote(path: &Path) -> String {
-    let text = path.display().to_string();
-    if cfg!(windows) { quote_windows(text) } else { quote_unix(text) }
-}
-
-/// Quotes for cmd and PowerShell. Windows file names cannot contain a double quote.
-fn quote_windows(text: String) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || r"\/._-+:=".contains(c);
-    let front = if text.starts_with('-') { r".\" } else { "" };
-    if text.is_empty() || !text.chars().all(plain) {
-        return format!("\"{front}{text}\"");
-    }
-    format!("{front}{text}")
-}
-
-fn quote_unix(text: String) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "/._-+:@%=,".contains(c);
-    if !text.is_empty() && !text.starts_with('-') && text.chars().all(plain) {
-        return text;
-    }
-    // A leading dash would be parsed as an option.
-    let front = if text.starts_with('-') { "./" } else { "" };
-    format!("'{front}{}'", text.replace('\'', r"'\''"))
+    format!("{} status {}", program(), log_arguments(dir))
 }
 
 /// `wal-tool verify DIR`.
@@ -76,7 +90,8 @@ pub(crate) fn groups(dir: &Path) -> String {
 
 /// `wal-tool repair DIR`, or `None` if the path is a single file, which cannot be repaired.
 pub(crate) fn repair(dir: &Path) -> Option<String> {
-    (!dir.is_file()).then(|| format!("{} repair {}", program(), log_arguments(dir)))
+    (!dir.is_file())
+        .then(|| format!("{} repair {}{}", program(), log_arguments(dir), missing_key_option(dir)))
 }
 
 /// Like [`repair`], with a note for human readers. Empty for a single file.
@@ -124,7 +139,7 @@ pub(crate) fn about(finding: &Finding, dir: &Path) -> Vec<String> {
     let replicas = matches!(finding.code, Code::W601 | Code::W602);
     let mut commands: Vec<String> =
         repair(dir).filter(|_| error && !replicas).into_iter().collect();
-    commands.push(format!("{} explain {}", program(), finding.code));
+    commands.push(explain(finding.code));
     let name = finding.file_name();
     let number = name.strip_suffix(".wal").and_then(|number| number.parse::<u64>().ok());
     if let Some(id) = number.filter(|_| error && finding.len > 0) {
@@ -133,11 +148,10 @@ pub(crate) fn about(finding: &Finding, dir: &Path) -> Vec<String> {
     commands
 }
 
-#[cfg(test)]
+#[cfg(all(test, unix))]
 mod tests {
     use super::*;
 
-    #[cfg(unix)]
     #[test]
     fn a_long_command_is_wrapped_with_backslashes() {
         let parts = ["wal-tool repair n1", "--apply", "--accept-loss 1..2"].map(str::to_owned);
@@ -146,28 +160,5 @@ mod tests {
         assert_eq!(lines, ["wal-tool repair n1 --apply \\", "  --accept-loss 1..2"]);
         assert!(lines.iter().all(|line| line.len() <= 30));
         assert_eq!(lines.join("\n").replace("\\\n  ", ""), parts.join(" "));
-    }
-
-    #[test]
-    fn paths_are_quoted_for_the_shell() {
-        let all = [
-            ("data/n1", "data/n1"),
-            ("my logs/n1", "'my logs/n1'"),
-            ("it's", r"'it'\''s'"),
-            ("-n", "'./-n'"),
-            ("a;b", "'a;b'"),
-        ];
-        for (path, word) in all {
-            assert_eq!(quote_unix(path.to_owned()), word);
-        }
-        let all = [
-            (r"C:\data\n1", r"C:\data\n1"),
-            (r"my logs\n1", r#""my logs\n1""#),
-            ("it's", r#""it's""#),
-            ("-n", r".\-n"),
-        ];
-        for (path, word) in all {
-            assert_eq!(quote_windows(path.to_owned()), word);
-        }
     }
 }

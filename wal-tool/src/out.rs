@@ -1,10 +1,14 @@
 //! Writes results to standard output, and shows progress on standard error if that is a terminal.
 //!
 //! INVARIANT: colour adds no information. The text and symbols are the same without it.
+//!
+//! INVARIANT: a closed pipe fails only [`Out::writer`]. The other methods discard their output, so
+//! that the command still finishes and returns its verdict.
 
 use std::{
     env,
     io::{self, BufWriter, IsTerminal, Write},
+    thread,
     time::Duration,
 };
 
@@ -22,6 +26,8 @@ const BAR: &str =
     "{percent:>3} % {bar:24} {binary_bytes}/{binary_total_bytes} {binary_bytes_per_sec} {wide_msg}";
 /// Spinner template for operations of unknown length: description and elapsed time.
 const SPINNER: &str = "{spinner} wal-tool: {msg} {elapsed}";
+/// The time between two frames of the spinner.
+const TICK: Duration = Duration::from_millis(200);
 /// The terminal width that text output is designed for.
 pub(crate) const COLUMNS: usize = 80;
 /// Size of the output buffer, in bytes.
@@ -84,6 +90,7 @@ pub(crate) struct Out {
     pub(crate) format: Format,
     colour: bool,
     to: BufWriter<OutputTarget>,
+    is_closed: bool,
     /// Hidden unless standard error is a terminal.
     bar: ProgressBar,
 }
@@ -101,13 +108,13 @@ impl Out {
             Colour::Auto => !set("NO_COLOR") && (forced || stdout.is_terminal()),
         };
         let to = BufWriter::with_capacity(BUFFER, OutputTarget::Stdout(stdout.lock()));
-        Self { format, colour, to, bar: line(BAR) }
+        Self { format, colour, to, is_closed: false, bar: line(BAR) }
     }
 
     /// Creates an output that captures up to [`CAPTURED_MAX`] bytes and shows no progress.
     pub(crate) fn in_memory(format: Format) -> Self {
         let to = BufWriter::with_capacity(BUFFER, OutputTarget::Memory(Vec::new(), CAPTURED_MAX));
-        Self { format, colour: false, to, bar: ProgressBar::hidden() }
+        Self { format, colour: false, to, is_closed: false, bar: ProgressBar::hidden() }
     }
 
     /// Returns the captured output, truncated if it exceeded the limit.
@@ -125,14 +132,32 @@ impl Out {
         self.format == Format::Human
     }
 
-    /// Returns the underlying writer, for commands that do their own formatting.
+    /// Returns the underlying writer, for commands that stream data and must stop at a closed pipe.
     pub(crate) fn writer(&mut self) -> &mut dyn Write {
         &mut self.to
     }
 
+    /// Returns whether output was discarded because its reader has gone.
+    pub(crate) const fn is_closed(&self) -> bool {
+        self.is_closed
+    }
+
+    fn unless_closed(
+        &mut self,
+        write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
+    ) -> io::Result<()> {
+        if !self.is_closed {
+            match write(&mut self.to) {
+                Err(e) if e.kind() == io::ErrorKind::BrokenPipe => self.is_closed = true,
+                result => return result,
+            }
+        }
+        Ok(())
+    }
+
     /// Prints a line of text.
     pub(crate) fn line(&mut self, text: &str) -> io::Result<()> {
-        writeln!(self.to, "{text}")
+        self.unless_closed(|to| writeln!(to, "{text}"))
     }
 
     /// Prints text wrapped at 80 columns, prefixing each line with `indent`.
@@ -157,8 +182,11 @@ impl Out {
     pub(crate) fn next(&mut self, commands: &[String]) -> io::Result<()> {
         let first = "  next: ";
         let width = COLUMNS - number::columns(first);
-        let without_note = |command: &String| match command.split_once("   (") {
-            Some((bare, _)) if number::columns(command) > width => bare.to_owned(),
+        let without_note = |command: &String| match command.rsplit_once("   (") {
+            // A quoted path can contain the same characters, but it ends with a quote.
+            Some((bare, note)) if note.ends_with(')') && number::columns(command) > width => {
+                bare.to_owned()
+            }
             _ => command.clone(),
         };
         let commands: Vec<String> = commands.iter().map(without_note).collect();
@@ -203,14 +231,14 @@ impl Out {
 
     /// Prints text without a trailing newline.
     pub(crate) fn raw(&mut self, text: &str) -> io::Result<()> {
-        self.to.write_all(text.as_bytes())
+        self.unless_closed(|to| to.write_all(text.as_bytes()))
     }
 
     /// Prints a JSON object: on one line for ndjson, pretty-printed otherwise.
     pub(crate) fn object(&mut self, object: &Value) -> io::Result<()> {
         match self.format {
-            Format::Ndjson => writeln!(self.to, "{object}"),
-            Format::Json | Format::Human => writeln!(self.to, "{object:#}"),
+            Format::Ndjson => self.unless_closed(|to| writeln!(to, "{object}")),
+            Format::Json | Format::Human => self.unless_closed(|to| writeln!(to, "{object:#}")),
         }
     }
 
@@ -251,7 +279,16 @@ impl Out {
         self.bar = line(SPINNER);
         self.bar.set_message(what);
         self.bar.tick();
-        self.bar.enable_steady_tick(Duration::from_millis(200));
+        if self.bar.is_hidden() {
+            return;
+        }
+        // indicatif's own ticker panics if it cannot start a thread. The spinner then stands still.
+        let bar = self.bar.downgrade();
+        drop(thread::Builder::new().spawn(move || {
+            while bar.upgrade().filter(|bar| !bar.is_finished()).map(|bar| bar.tick()).is_some() {
+                thread::sleep(TICK);
+            }
+        }));
     }
 
     /// Shows a spinner unless standard output is a terminal, where it would mix with streamed rows.
@@ -263,14 +300,19 @@ impl Out {
 
     /// Removes the progress bar or spinner.
     pub(crate) fn clear_progress(&mut self) {
-        self.bar.disable_steady_tick();
         self.bar.finish_and_clear();
     }
 
     pub(crate) fn finish(&mut self) -> io::Result<()> {
         self.clear_progress();
-        self.to.flush()
+        self.unless_closed(|to| to.flush())
     }
+}
+
+/// Prints a message on standard error. Unlike `eprintln!`, this does not panic if that is closed.
+pub(crate) fn note(text: &str) {
+    // There is nowhere to report a failure to print.
+    let _ = writeln!(io::stderr(), "wal-tool: {text}");
 }
 
 /// Creates a progress bar on standard error, which is hidden unless that is a terminal.

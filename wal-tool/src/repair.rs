@@ -100,9 +100,7 @@ pub(crate) struct PlanCommand<'a> {
 impl<'a> PlanCommand<'a> {
     /// `options` are the command's own options as typed, each preceded by a space.
     pub(crate) fn new(name: &str, dir: &'a Path, selector: GroupSelector, options: &str) -> Self {
-        let group = selector.key.map_or_else(String::new, |key| format!(" --group {key}"));
-        let line =
-            format!("{} {name} {}{group}{options}", next::program(), next::log_arguments(dir));
+        let line = next::command(name, dir, selector) + options;
         Self { dir, group: selector.key, line, allows_plaintext: false }
     }
 
@@ -133,6 +131,10 @@ impl<'a> PlanCommand<'a> {
                 let plan = planned(&*disk, request, out)?;
                 show(&plan, self, out)?;
                 out.finish()?;
+                if out.is_closed() {
+                    let why = "the plan could not be shown, because the output is closed";
+                    return Err(Failure::Refused(why.to_owned()));
+                }
                 confirm(&plan, apply_options)?;
                 plan.digest
             }
@@ -200,8 +202,7 @@ fn confirm(plan: &Plan, apply_options: &Apply) -> Result<(), Failure> {
     if apply_options.yes || plan.is_empty() || plan.hopeless.is_some() || !accepts {
         return Ok(());
     }
-    eprint!("Apply this plan? Type yes: ");
-    io::stderr().flush()?;
+    io::stderr().write_all(b"Apply this plan? Type yes: ")?;
     let mut answer = String::new();
     io::stdin().lock().read_line(&mut answer)?;
     if answer.trim() == "yes" {
@@ -230,7 +231,11 @@ fn human(plan: &Plan, command: &PlanCommand<'_>, out: &mut Out) -> io::Result<()
     }
     let hidden = notable.count().saturating_sub(FINDINGS_MAX) as u64;
     if hidden > 0 {
-        out.line(&format!("  … and {} (wal-tool verify)", number::count(hidden, "finding")))?;
+        out.line(&format!(
+            "  … and {}; run {}",
+            number::count(hidden, "finding"),
+            next::verify(dir)
+        ))?;
     }
     if plan.lock.may_be_live() {
         out.line("  live: a process has the log open; stop it before applying the plan")?;

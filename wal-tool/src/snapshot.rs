@@ -4,6 +4,7 @@
 //! A log depends on a snapshot file only if it has recorded a *mark* for it. The marks are taken
 //! from the verification report.
 
+mod lone;
 mod transfer;
 
 use std::{
@@ -110,6 +111,15 @@ pub(crate) fn store(
     Some(group.map_or(store.clone(), |group| store.of_group(group.number)))
 }
 
+/// The failure for a log without a readable segment header.
+fn unknown_log(dir: &Path) -> Failure {
+    Failure::Damaged(format!(
+        "{}: cannot determine the log id, so only `snapshot export` can read its snapshots; run {}",
+        dir.display(),
+        next::verify(dir)
+    ))
+}
+
 /// A log's snapshot store, together with a quick verification report of the log.
 struct SnapshotCatalog {
     selector: GroupSelector,
@@ -121,11 +131,7 @@ impl SnapshotCatalog {
     fn open(dir: &Path, selector: GroupSelector, options: &Options) -> Result<Self, Failure> {
         let quick = VerifyOptions::new().quick(true).group(selector.key);
         let report = inspect::verify(&DiskFs::new(dir), quick, &mut |_| {})?;
-        let unknown = || {
-            let next = next::verify(dir);
-            Failure::Damaged(format!("{}: cannot determine the log id; run {next}", dir.display()))
-        };
-        let store = store(dir, selector, &report, options).ok_or_else(unknown)?;
+        let store = store(dir, selector, &report, options).ok_or_else(|| unknown_log(dir))?;
         Ok(Self { selector, store, report })
     }
 
@@ -229,10 +235,7 @@ fn show(args: &SnapshotArgs, keys: &[MasterKey], out: &mut Out) -> CommandResult
         Ok(prefix) => {
             row("metadata", format_preview(&info.meta, info.meta.len() as u64))?;
             row("payload", format_preview(prefix, info.len))?;
-            out.line(&format!(
-                "  next: wal-tool snapshot verify {}",
-                next::log_arguments(&args.dir)
-            ))?;
+            out.next(&[next::command("snapshot verify", &args.dir, args.selector)])?;
         }
         Err(why) => {
             let word = out.styled(Style::Bad, "DAMAGED");
@@ -285,6 +288,7 @@ fn check(args: &SnapshotArgs, keys: &[MasterKey], out: &mut Out) -> CommandResul
     let options = VerifyOptions::new().quick(true).whole_snapshots(true).group(key);
     let report = keys::verify(&fs, options, keys, &mut |at| out.progress(at))?;
     out.clear_progress();
+    report.summary.log_id.ok_or_else(|| unknown_log(&args.dir))?;
     let rows = report.snapshots.iter().filter(|row| key.is_none() || row.group == key);
     let rows: Vec<_> = rows.filter(|row| args.index.is_none_or(|i| row.id.index == i)).collect();
     if rows.is_empty() && args.index.is_some() {

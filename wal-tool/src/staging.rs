@@ -8,7 +8,9 @@
 //! ```
 //!
 //! An existing empty directory is filled in place, because it may be a mount point or the only
-//! location that the user can write to.
+//! location that the user can write to. The output then belongs to that directory's owner.
+//!
+//! Complete output that cannot be moved into place is kept under its temporary name.
 //!
 //! INVARIANT: existing files are never replaced. Incomplete output never has the final name, except
 //! while an existing directory is being filled; the engine refuses to open such a partial log.
@@ -24,14 +26,17 @@ use std::{
 };
 
 use hardlog::{
-    fs::{Dir, Fs, disk::DiskFs},
+    fs::{
+        Dir, Fs,
+        disk::{DiskFs, rename},
+    },
     layout::{Classified, classify},
 };
 
 use crate::{exit::Failure, interrupt::CleanupGuard};
 
 /// A directory that some file systems create in their root.
-const LOST_AND_FOUND: &str = "lost+found";
+pub(crate) const LOST_AND_FOUND: &str = "lost+found";
 
 /// Fails if `destination` is inside a log directory, including through symlinks or relative paths.
 pub(crate) fn outside(destination: &Path) -> Result<(), Failure> {
@@ -108,6 +113,12 @@ impl StagedDir {
                 _ => Failure::Io(format!("create {partial}: {e}")),
             }
         })?;
+        // The engine gives new files the owner of their directory. A user who may not change the
+        // owner keeps the output, as with `cp`.
+        #[cfg(unix)]
+        if in_place {
+            drop(copy_owner(destination, &partial));
+        }
         Ok(Self {
             destination: destination.to_path_buf(),
             partial,
@@ -132,9 +143,9 @@ impl StagedDir {
         if let Some(cleanup) = self.cleanup.take() {
             let renamed = cleanup.finish(|| match self.in_place {
                 true => move_up(&self.partial, &self.destination),
-                false => fs::rename(&self.partial, &self.destination),
+                false => rename(&self.partial, &self.destination),
             });
-            renamed.inspect_err(|_| drop(fs::remove_dir_all(&self.partial))).map_err(failed)?;
+            renamed.map_err(|e| not_moved(&self.partial, &self.destination, &e))?;
         }
         sync_parent(&self.destination).map_err(failed)
     }
@@ -149,7 +160,27 @@ impl Drop for StagedDir {
     }
 }
 
-/// Moves the contents of `from` into its parent `to`. If a move fails, removes what was moved.
+fn not_moved(partial: &Path, destination: &Path, error: &io::Error) -> Failure {
+    let (partial, destination) = (partial.display(), destination.display());
+    Failure::Io(format!(
+        "move the output to {destination}: {error}; it is complete and was kept in {partial}; move \
+         or remove it"
+    ))
+}
+
+/// Gives the directory `to` the owner and group of `from`. Does not follow a symlink at `to`.
+#[cfg(unix)]
+fn copy_owner(from: &Path, to: &Path) -> io::Result<()> {
+    use std::os::unix::fs::{MetadataExt, fchown};
+
+    use rustix::fs::{Mode, OFlags};
+
+    let owner = fs::metadata(from)?;
+    let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    fchown(rustix::fs::open(to, flags, Mode::empty())?, Some(owner.uid()), Some(owner.gid()))
+}
+
+/// Moves the contents of `from` into its parent `to`. If a move fails, moves the others back.
 fn move_up(from: &Path, to: &Path) -> io::Result<()> {
     let mut names = Vec::new();
     for entry in fs::read_dir(from)? {
@@ -162,22 +193,19 @@ fn move_up(from: &Path, to: &Path) -> io::Result<()> {
     let newest = names.iter().map(|(_, name)| name).find(|name| is_segment(name));
     let mut moved: Vec<&OsString> = Vec::new();
     let done = names.iter().try_for_each(|(_, name)| {
-        fs::rename(from.join(name), to.join(name))?;
+        rename(&from.join(name), &to.join(name))?;
         moved.push(name);
         // DURABILITY: persist the newest segment's name first. Without that segment, the older ones
         // would look like a valid but shorter log.
         if newest == Some(name) { sync_dir(to) } else { Ok(()) }
     });
     if done.is_err() {
-        for name in moved.iter().rev().map(|name| to.join(name)) {
-            let removed =
-                if name.is_dir() { fs::remove_dir_all(&name) } else { fs::remove_file(&name) };
-            // Ignore errors: the engine refuses to open an incomplete log.
-            drop(removed);
-        }
+        // Stop at an error, so that the newest segment stays and the engine refuses the rest.
+        drop(moved.iter().rev().try_for_each(|name| rename(&to.join(name), &from.join(name))));
         return done;
     }
-    fs::remove_dir(from)?;
+    // Ignore errors: the directory is empty, and the engine ignores it.
+    drop(fs::remove_dir(from));
     // DURABILITY: persist the new directory entries before reporting success.
     sync_dir(to)
 }
@@ -258,8 +286,8 @@ impl StagedFile {
         // partial file.
         self.to.get_ref().sync_all().map_err(failed)?;
         if let Some(cleanup) = self.cleanup.take() {
-            let renamed = cleanup.finish(|| fs::rename(&self.partial, &self.destination));
-            renamed.inspect_err(|_| drop(fs::remove_file(&self.partial))).map_err(failed)?;
+            let renamed = cleanup.finish(|| rename(&self.partial, &self.destination));
+            renamed.map_err(|e| not_moved(&self.partial, &self.destination, &e))?;
         }
         sync_parent(&self.destination).map_err(failed)
     }
@@ -280,6 +308,29 @@ impl Drop for StagedFile {
         if self.cleanup.is_some() {
             // Ignore errors: a leftover file is recognisable by its name.
             let _ = fs::remove_file(&self.partial);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn complete_output_is_kept_if_it_cannot_be_moved_into_place() {
+        for in_place in [false, true] {
+            let home = tempfile::tempdir().unwrap();
+            let destination = home.path().join("n1");
+            if in_place {
+                fs::create_dir(&destination).unwrap();
+            }
+            let staged = StagedDir::new(&destination).unwrap();
+            let files = ["a", "b"].map(|name| staged.path().join(name));
+            files.iter().for_each(|file| fs::write(file, "data").unwrap());
+            fs::create_dir_all(destination.join("a/obstacle")).unwrap();
+            let (_, message) = staged.commit().unwrap_err().code_and_message();
+            assert!(files.iter().all(|file| file.exists()), "{message:?}");
+            assert!(message.unwrap().contains(".partial"));
         }
     }
 }

@@ -162,8 +162,9 @@ fn human(stats: &Stats, report: &VerifyReport, out: &mut Out) -> io::Result<()> 
     out.line(&format!("  {dropped} discarded by truncations and resets"))?;
     if stats.damage > 0 {
         out.line(&format!(
-            "  {} found; run wal-tool verify",
-            number::count(stats.damage, "damaged region")
+            "  {} found; run {}",
+            number::count(stats.damage, "damaged region"),
+            crate::next::verify(&report.path)
         ))?;
     }
     for Trim { up_to, segments, bytes, before } in trims(report) {

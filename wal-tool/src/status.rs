@@ -45,8 +45,11 @@ pub(crate) fn run(
     let options = VerifyOptions::new().quick(true).group(selector.key);
     let report = keys::verify(fs, options, keys, &mut |_| {})?;
     let found = inspect::look(fs)?;
-    let free =
-        FreeSpace { log: fs.free_space().ok(), snapshots: fs.free_space_in(Dir::Snapshots).ok() };
+    let free = FreeSpace {
+        log: fs.free_space().ok(),
+        snapshots: fs.free_space_in(Dir::Snapshots).ok(),
+        is_out_of_inodes: fs.is_out_of_inodes(),
+    };
     if out.format == Format::Human {
         human(&report, &found, &free, dir, out)?;
     } else {
@@ -56,6 +59,7 @@ pub(crate) fn run(
             fields.insert("lacks".to_owned(), json!(faulty_findings(&report).count()));
             fields.insert("free_bytes".to_owned(), json!(free.log));
             fields.insert("free_bytes_snapshots".to_owned(), json!(free.snapshots));
+            fields.extend(free.is_out_of_inodes.then(|| ("out_of_inodes".to_owned(), json!(true))));
             fields.insert("quarantined".to_owned(), json!(found.quarantined.len()));
             fields.insert("temporary".to_owned(), json!(found.temporary.len()));
         }
@@ -68,6 +72,7 @@ pub(crate) fn run(
 struct FreeSpace {
     log: Option<u64>,
     snapshots: Option<u64>,
+    is_out_of_inodes: bool,
 }
 
 impl FreeSpace {
@@ -117,6 +122,9 @@ fn human(
     row("segments", segments(report))?;
     row("bytes", format!("{} in all files of the log", number::size(found.bytes())))?;
     row("free space", free.text())?;
+    if free.is_out_of_inodes {
+        row("free inodes", "none: no file can be created; see df -i".to_owned())?;
+    }
     if !found.quarantined.is_empty() {
         let files = number::count(found.quarantined.len() as u64, "file");
         row("quarantine", format!("{files} set aside by recovery or repair"))?;

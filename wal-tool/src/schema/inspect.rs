@@ -51,6 +51,8 @@ pub(super) fn top_level() -> Vec<Definition> {
     status.extend([("lacks", count()), ("free_bytes", or_null(count()))]);
     status.push(("quarantined", count()));
     status.push(("free_bytes_snapshots", or_null(count())));
+    // Present if the file system has no free inodes.
+    status.push(("out_of_inodes?", boolean()));
     status.push(("temporary", count()));
     status.push(("adapter", or_null(object(vec![("name", text()), ("vote_slot", count())]))));
     let mut explain = vec![("exit", exit_code())];

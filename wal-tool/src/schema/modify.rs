@@ -83,6 +83,8 @@ pub(super) fn top_level() -> Vec<Definition> {
             "restore",
             with_mode(with_exit_and_dir(vec![
                 ("verdict", verdict()),
+                // Whether the backup is encrypted and passed a check with its master key.
+                ("authenticated", super::boolean()),
                 ("files", count()),
                 ("bytes", count()),
             ])),

@@ -39,6 +39,9 @@ pub(super) fn top_level() -> Vec<Definition> {
         ("dump.batch", batch()),
         ("dump.damage", object(damage)),
         ("dump.change", any(&changes())),
+        // The first row of `export --all-groups`. The export of the default log follows, and then
+        // "count" times a "group" row and that group's export.
+        named("export.groups", vec![("row", constant("groups")), ("count", count())]),
         named("export", header()),
         ("export.row", any(&export_rows())),
         named("export.end", end()),
@@ -140,6 +143,7 @@ fn export_rows() -> Vec<Value> {
             ("tag", count()),
             ("base64", base64()),
         ]),
+        object(vec![("row", constant("group")), ("key", count())]),
         // An inclusive range of entries that could not be read.
         object(vec![("row", constant("missing")), ("first", count()), ("last", count())]),
     ]

@@ -16,26 +16,29 @@
 use std::{
     fs,
     io::{Read, Write},
+    ops::ControlFlow,
     path::{Path, PathBuf},
 };
 
 use hardlog::{
     Batch, EntryId, HardState, Log, MasterKey, Options, SnapshotMark,
     error::Error,
-    fs::{Fs, disk::DiskFs},
+    fs::{Dir, Fs, disk::DiskFs},
+    inspect::{Live, Summary, Window},
+    layout::snapshot_name,
     snapshot::{SnapshotReader, SnapshotStore},
 };
 use serde_json::{Value, json};
 
-use super::SnapshotCatalog;
+use super::{SnapshotCatalog, lone};
 use crate::{
     args::{GroupSelector, number as parse},
     exit::{CLEAN, CommandResult, Failure},
     export, import, json,
     keys::{self, NewLogMode},
     next, number,
-    out::Out,
-    staging::{StagedDir, StagedFile},
+    out::{Out, note},
+    staging::{LOST_AND_FOUND, StagedDir, StagedFile},
 };
 
 /// Size of the copy buffer, in bytes.
@@ -44,7 +47,7 @@ const CHUNK_LEN: usize = 192 << 10;
 /// Arguments of `snapshot export`.
 #[derive(Debug, clap::Args)]
 pub(super) struct ExportArgs {
-    /// The log's directory.
+    /// The log's directory, or a snapshot file. Neither needs the log's segments.
     dir: PathBuf,
     /// Index of the snapshot's last entry. Defaults to the current snapshot.
     #[arg(value_parser = parse)]
@@ -74,11 +77,23 @@ pub(super) struct ImportArgs {
     mode: NewLogMode,
 }
 
-pub(super) fn export(args: &ExportArgs, keys: &[MasterKey], out: &mut Out) -> CommandResult {
+fn open(args: &ExportArgs, keys: &[MasterKey]) -> Result<SnapshotReader, Failure> {
+    if let Some(file) = lone::find(&args.dir, args.index, args.selector)? {
+        let reader = lone::open(&file, keys)?;
+        if reader.is_encrypted() {
+            keys::check_plaintext(&args.dir, args.plaintext)?;
+        } else if !keys.is_empty() {
+            note("the key was not used: the snapshot is not encrypted");
+        }
+        return Ok(reader);
+    }
     let options = keys::unlock_for_export(&DiskFs::new(&args.dir), keys, args.plaintext)?;
     let catalog = SnapshotCatalog::open(&args.dir, args.selector, &options)?;
-    let info = catalog.find(&args.dir, args.index)?;
-    let mut reader = catalog.store.open(info.id)?;
+    Ok(catalog.store.open(catalog.find(&args.dir, args.index)?.id)?)
+}
+
+pub(super) fn export(args: &ExportArgs, keys: &[MasterKey], out: &mut Out) -> CommandResult {
+    let mut reader = open(args, keys)?;
     match args.output {
         Some(_) => out.spinner("exporting"),
         None => out.spinner_if_redirected("exporting"),
@@ -228,7 +243,9 @@ pub(super) fn import(args: &ImportArgs, keys: &[MasterKey], out: &mut Out) -> Co
 
 fn is_empty(dir: &Path) -> bool {
     match fs::read_dir(dir) {
-        Ok(mut entries) => entries.next().is_none(),
+        Ok(mut entries) => {
+            entries.all(|entry| entry.is_ok_and(|it| it.file_name() == LOST_AND_FOUND))
+        }
         Err(e) => e.kind() == std::io::ErrorKind::NotFound,
     }
 }
@@ -260,28 +277,57 @@ fn import_into_log(
     lines: &mut import::Lines<'_>,
 ) -> Result<ImportOutcome, Failure> {
     let disk = DiskFs::new(dir);
+    let lock = disk.lock().map_err(|e| locked(&disk, &e))?;
     let catalog = SnapshotCatalog::open(dir, GroupSelector::default(), &options)?;
-    let marked = catalog.report.summary.mark.filter(|mark| mark.id == id);
-    if marked.is_some() {
-        let lock = disk.lock().map_err(|e| locked(&disk, &e))?;
-        if catalog.store.verify(id).is_ok() {
-            return Ok(ImportOutcome::AlreadyPresent);
-        }
-        disk.make_dirs().map_err(|e| Failure::Io(format!("{}: {e}", dir.display())))?;
-        // The new file need not match the checksum in the mark. Any snapshot of the same entry is
-        // valid, just as when the application takes the snapshot again.
-        copy(&catalog.store, id, lines)?;
-        drop(lock);
+    let summary = &catalog.report.summary;
+    let is_marked = summary.mark.is_some_and(|mark| mark.id == id);
+    if is_marked && catalog.store.verify(id).is_ok() {
+        return Ok(ImportOutcome::AlreadyPresent);
+    }
+    // An open changes the directory, so check the history and the input before it.
+    if !is_marked {
+        let id_in_log = stored_id(&disk, summary, id.index, options.master_keys())?;
+        check_history(id, summary.mark, summary.hard_state.commit, id_in_log)?;
+    }
+    disk.make_dirs().map_err(|e| Failure::Io(format!("{}: {e}", dir.display())))?;
+    let name = snapshot_name(id.index, id.term);
+    let existed = catalog.report.snapshots.iter().any(|file| file.name == name);
+    // The new file need not match the checksum in an existing mark. Any snapshot of the same entry
+    // is valid, just as when the application takes the snapshot again.
+    let mark = copy(&catalog.store, id, lines)?;
+    drop(lock);
+    if is_marked {
         return Ok(ImportOutcome::Replaced);
     }
-    let (mut log, _) = Log::open(dir, options)?;
-    if let Some(why) = rejection_reason(&log, id) {
-        return Err(Failure::Refused(why));
-    }
-    let mark = copy(&log.snapshots(), id, lines)?;
+    let (mut log, _) = Log::open(dir, options).inspect_err(|e| {
+        // A process that has opened the log meanwhile may have a file of the same name.
+        if !existed && !matches!(e, Error::Locked { .. }) {
+            // DURABILITY: no sync. A snapshot without a mark is harmless if it reappears.
+            drop(disk.unlink(Dir::Snapshots, &name));
+        }
+    })?;
+    // The log was unlocked for a moment.
+    check_history(id, log.snapshot_mark(), log.hard_state().commit, log.id_at(id.index).ok())?;
     log.mark_snapshot(mark)?;
     log.close()?;
     Ok(ImportOutcome::Marked)
+}
+
+/// Returns the id that the log has for `index`, without opening the log.
+fn stored_id(
+    disk: &DiskFs,
+    summary: &Summary,
+    index: u64,
+    keys: &[MasterKey],
+) -> Result<Option<EntryId>, Failure> {
+    let mut id = summary.prev.filter(|prev| prev.index == index);
+    Window::with_keys(disk, None, keys)?.entries(disk, index..=index, &mut |row| {
+        if let Live::Entry(entry) = row {
+            id = Some(entry.id);
+        }
+        ControlFlow::Break(())
+    })?;
+    Ok(id)
 }
 
 fn locked(disk: &DiskFs, error: &std::io::Error) -> Failure {
@@ -292,33 +338,33 @@ fn locked(disk: &DiskFs, error: &std::io::Error) -> Failure {
     Failure::Io(format!("lock {}: {error}", path.display()))
 }
 
-/// Returns the reason why the log cannot accept a snapshot ending at `id`, if there is one.
-fn rejection_reason(log: &Log, id: EntryId) -> Option<String> {
+/// Fails unless a log with this mark, commit index and entry can accept a snapshot ending at `id`.
+fn check_history(
+    id: EntryId,
+    mark: Option<SnapshotMark>,
+    commit: u64,
+    id_in_log: Option<EntryId>,
+) -> Result<(), Failure> {
     let index = number::grouped(id.index);
-    if let Some(mark) = log.snapshot_mark().filter(|mark| mark.id.index >= id.index) {
-        let newer = number::grouped(mark.id.index);
-        return Some(format!("the log already has a snapshot at index {newer}"));
-    }
-    let commit = log.hard_state().commit;
-    if id.index > commit {
-        let commit = number::grouped(commit);
-        return Some(format!(
-            "entry {index} is not committed in this log (commit index {commit}); let the leader \
-             install the snapshot, or import it into a new directory"
-        ));
-    }
-    let id_in_log =
-        log.prev_id().filter(|prev| prev.index == id.index).or(log.id_at(id.index).ok());
-    match id_in_log {
-        Some(id_in_log) if id_in_log == id => None,
-        Some(id_in_log) => Some(format!(
+    let why = match (mark.filter(|mark| mark.id.index >= id.index), id_in_log) {
+        (Some(newer), _) => {
+            format!("the log already has a snapshot at index {}", number::grouped(newer.id.index))
+        }
+        _ if id.index > commit => format!(
+            "entry {index} is not committed in this log (commit index {}); let the leader install \
+             the snapshot, or import it into a new directory",
+            number::grouped(commit)
+        ),
+        (None, Some(id_in_log)) if id_in_log == id => return Ok(()),
+        (None, Some(id_in_log)) => format!(
             "entry {index} has term {} in the log but term {} in the snapshot, so their histories \
              differ",
             number::grouped(id_in_log.term),
             number::grouped(id.term)
-        )),
-        None => Some(format!("cannot match the snapshot to the log, which lacks entry {index}")),
-    }
+        ),
+        (None, None) => format!("cannot match the snapshot to the log, which lacks entry {index}"),
+    };
+    Err(Failure::Refused(why))
 }
 
 /// Writes the snapshot to `store`, committing it only if the export's checksum is valid.

@@ -76,7 +76,7 @@ fn missing_marker() -> SimFs {
 
 /// The newest segment is truncated. Its State already holds the final hard state, so the cut does
 /// not also cause W404 (a hard state older than the last entry).
-fn truncated() -> SimFs {
+pub(crate) fn truncated() -> SimFs {
     let disk = logs::healthy();
     let fs = std::sync::Arc::new(disk.clone());
     let (mut log, _) = Log::open_on(fs, logs::options()).expect("open the log");

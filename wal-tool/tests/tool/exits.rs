@@ -118,7 +118,7 @@ fn usage_errors_exit_with_2_and_non_logs_with_4() {
 #[test]
 fn a_closed_pipe_is_silent_success() {
     let home = tempfile::tempdir().expect("create a temporary directory");
-    logs::write_to(&logs::bad_payload(), &home.path().join("n1"));
+    logs::write_to(&logs::healthy(), &home.path().join("n1"));
     for arguments in [&["dump", "n1", "--value", "hex"][..], &["dump", "n1", "--json"]] {
         let mut child = Command::new(env!("CARGO_BIN_EXE_wal-tool"))
             .args(arguments)

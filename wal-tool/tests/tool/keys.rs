@@ -16,11 +16,13 @@ use crate::{
 
 /// What a command does with the master key of an encrypted log.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum KeyUse {
+pub(crate) enum KeyUse {
     /// It fails without the key.
     Required,
     /// It works without a key, says what it did not check, and rejects a wrong key.
     Optional,
+    /// It uses the right key, ignores any other, and says what it did not check.
+    IfRight,
     /// It never uses a key, and says what it did not check.
     Unchecked,
     /// It never uses a key, and has no need to say so.
@@ -28,7 +30,7 @@ enum KeyUse {
 }
 
 /// Every command, with arguments that make it succeed in the directory of [`set_up`].
-const COMMANDS: &[(&str, &str, KeyUse)] = &[
+pub(crate) const COMMANDS: &[(&str, &str, KeyUse)] = &[
     ("status", "log", KeyUse::Optional),
     ("groups", "log", KeyUse::Optional),
     ("ls", "log", KeyUse::Optional),
@@ -47,7 +49,7 @@ const COMMANDS: &[(&str, &str, KeyUse)] = &[
     ("import", "new log.json --mode plain", KeyUse::Ignored),
     ("backup", "log new", KeyUse::Unchecked),
     ("bundle", "log -o new", KeyUse::Unchecked),
-    ("restore", "backup new", KeyUse::Unchecked),
+    ("restore", "backup new", KeyUse::IfRight),
     ("repair", "log", KeyUse::Required),
     ("recover", "log --output new", KeyUse::Required),
     ("truncate", "log --after 50", KeyUse::Required),
@@ -58,18 +60,18 @@ const COMMANDS: &[(&str, &str, KeyUse)] = &[
 /// The commands that take no log.
 const WITHOUT_LOG: [&str; 5] = ["bench-disk", "explain", "completions", "man", "schema"];
 
-fn succeed(home: &Path, arguments: &str) -> String {
+pub(crate) fn succeed(home: &Path, arguments: &str) -> String {
     let output = tool(home, arguments);
     assert_eq!(code(&output), 0, "{arguments}: {output:?}");
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-fn json(home: &Path, arguments: &str) -> Value {
+pub(crate) fn json(home: &Path, arguments: &str) -> Value {
     serde_json::from_str(&succeed(home, &format!("{arguments} --json"))).expect("parse the JSON")
 }
 
 /// Creates the encrypted `log`, whose key is in the file `a`, and the inputs of the commands.
-fn set_up() -> tempfile::TempDir {
+pub(crate) fn set_up() -> tempfile::TempDir {
     let home = home_with_keys();
     let (path, log) = (home.path(), single(Kind::Encrypted('a')));
     logs::write_to(&log, &path.join("log"));
@@ -118,7 +120,7 @@ fn every_command_treats_a_missing_a_wrong_and_the_right_key_as_documented() {
             let fails = match key_use {
                 KeyUse::Required => !has_key,
                 KeyUse::Optional => !has_key && !option.is_empty(),
-                KeyUse::Unchecked | KeyUse::Ignored => false,
+                KeyUse::IfRight | KeyUse::Unchecked | KeyUse::Ignored => false,
             };
             assert_eq!(code(&output), if fails { 8 } else { 0 }, "{line}: {output:?}");
             if fails {
@@ -127,8 +129,8 @@ fn every_command_treats_a_missing_a_wrong_and_the_right_key_as_documented() {
                 assert_eq!(code(&tool(home, &format!("{line} --json"))), 8, "{line}");
                 continue;
             }
-            let is_unchecked =
-                key_use == KeyUse::Unchecked || (key_use == KeyUse::Optional && !has_key);
+            let is_unchecked = key_use == KeyUse::Unchecked
+                || (matches!(key_use, KeyUse::Optional | KeyUse::IfRight) && !has_key);
             assert_eq!(stdout.contains("not checked: entries"), is_unchecked, "{line}: {stdout}");
             assert!(key_use == KeyUse::Required || !stdout.contains("canary"), "{line}: {stdout}");
             let remove_output = || {
@@ -136,7 +138,7 @@ fn every_command_treats_a_missing_a_wrong_and_the_right_key_as_documented() {
                 drop(fs::remove_file(&new).or_else(|_| fs::remove_dir_all(&new)));
             };
             remove_output();
-            if key_use == KeyUse::Optional || key_use == KeyUse::Unchecked {
+            if matches!(key_use, KeyUse::Optional | KeyUse::IfRight | KeyUse::Unchecked) {
                 let object = json(home, &line);
                 assert_eq!(object["unauthenticated"], is_unchecked, "{line}");
                 assert!(object["mode"] == "encrypted" && object["key_id"] == id, "{line}");
@@ -171,7 +173,13 @@ fn the_environment_names_a_key_file_unless_the_command_line_does() {
         ("b", "get log 30", 8, "master key"),
         ("", "get log 30", 8, "no key was given"),
         ("nowhere", "get log 30 --key-file a", 0, ""),
-        ("nowhere", "get log 30", 8, "nowhere"),
+        ("nowhere.key", "get log 30", 8, "nowhere.key"),
+        ("secret", "get log 30", 8, "HARDLOG_KEY_FILE"),
+        ("", "get log 30 --key-file --secret", 8, "--key-file"),
+        ("", "import new log.json", 8, "set but empty"),
+        ("", "snapshot import new snapshot.json --compress", 8, "set but empty"),
+        ("", "import plain log.json --mode plain", 0, ""),
+        ("a", "import weak log.json", 0, "is weak"),
         ("nowhere", "stats log", 0, ""),
         ("short", "dump log", 8, "64 hex digits"),
         ("short", "dump log --stored", 0, ""),

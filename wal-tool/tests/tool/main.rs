@@ -4,6 +4,7 @@
 //! the real file system.
 
 mod codes;
+mod copies;
 mod directories;
 mod dump;
 mod exits;
@@ -39,6 +40,8 @@ mod malformed;
 mod online_backup;
 #[cfg(target_os = "linux")]
 mod random_directories;
+#[cfg(target_os = "linux")]
+mod rules;
 #[cfg(target_os = "linux")]
 mod sessions;
 #[cfg(target_os = "linux")]

@@ -38,7 +38,7 @@ pub(crate) fn home_with_keys() -> tempfile::TempDir {
 }
 
 impl Kind {
-    fn options(self) -> Options {
+    pub(crate) fn options(self) -> Options {
         let options = logs::options().segment_size(32 << 10);
         match self {
             Self::Plain => options,
@@ -78,7 +78,7 @@ pub(crate) fn single(kind: Kind) -> SimFs {
 }
 
 /// Holds the log of [`single`] in each of these groups, whose order determines their numbers.
-fn many(kind: Kind, keys: [u64; 2]) -> SimFs {
+pub(crate) fn many(kind: Kind, keys: [u64; 2]) -> SimFs {
     let disk = SimFs::new(42);
     let groups = Groups::create_on(Arc::new(disk.clone()), kind.options()).expect("create it");
     groups.add_all(keys).expect("add the groups").iter_mut().for_each(fill);
@@ -101,7 +101,7 @@ fn batch_of(disk: &SimFs, group: Option<u64>, index: u64) -> (u64, usize) {
 }
 
 /// Flips a bit in the stored bytes of entry 36, the first of its batch.
-fn damage_entry(disk: &SimFs, group: Option<u64>, keeps_crc_valid: bool) {
+pub(crate) fn damage_entry(disk: &SimFs, group: Option<u64>, keeps_crc_valid: bool) {
     let (segment, at) = batch_of(disk, group, 36);
     let mut forge = Forge::open(disk, segment);
     let len = forge.number(at + 88, 4);

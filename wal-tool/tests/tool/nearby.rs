@@ -19,7 +19,7 @@ fn status_of_a_parent_directory_lists_the_logs_in_it() {
         assert_eq!(lines[0], "data is not a log, but contains 2 logs");
         assert_eq!(lines[1], "  'data/node 2'  101..600  CLEAN");
         assert_eq!(lines[2], "  data/node-1    101..600  CLEAN");
-        assert_eq!(lines[3], "  next: wal-tool 'data/node 2'");
+        assert_eq!(lines[3], "  next: wal-tool status 'data/node 2'");
         assert!(output.stderr.is_empty(), "{output:?}");
     }
     // Paths are printed relative to the working directory.

@@ -1,0 +1,71 @@
+//! Finds a snapshot for `snapshot export` without the help of its log, whose segments may be lost.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use hardlog::{
+    Error, MasterKey, SnapshotReader,
+    fs::{Dir, disk::DiskFs},
+    inspect::{self, VerifyOptions},
+    layout::{Classified, classify, snapshot_name},
+};
+
+use crate::{args::GroupSelector, exit::Failure, out::note};
+
+/// Returns `path` if it is a file. If it is a directory with snapshots but no readable segment,
+/// returns the default log's snapshot at `index`, or its newest one. Otherwise returns `None`.
+pub(super) fn find(
+    path: &Path,
+    index: Option<u64>,
+    selector: GroupSelector,
+) -> Result<Option<PathBuf>, Failure> {
+    if path.is_file() {
+        if index.is_some() || selector.key.is_some() {
+            let why = "an index or --group cannot be combined with a snapshot file";
+            return Err(Failure::Usage(why.to_owned()));
+        }
+        return Ok(Some(path.to_path_buf()));
+    }
+    match inspect::verify(&DiskFs::new(path), VerifyOptions::new().quick(true), &mut |_| {}) {
+        Ok(report) if report.summary.log_id.is_none() && report.troubles.is_empty() => {}
+        Err(Error::NotALog { .. }) => {}
+        _ => return Ok(None),
+    }
+    let subdir = path.join(Dir::Snapshots.name());
+    let dir = if subdir.is_dir() { &subdir } else { path };
+    let mut files = Vec::new();
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        if let Classified::Snapshot { index, term } = classify(Dir::Snapshots, &name) {
+            files.push((index, term, name));
+        }
+    }
+    if files.is_empty() {
+        return Ok(None);
+    }
+    // Only the segments record which group has which key.
+    files.retain(|(at, term, name)| {
+        selector.key.is_none()
+            && *name == snapshot_name(*at, *term)
+            && index.is_none_or(|i| i == *at)
+    });
+    let Some((.., name)) = files.into_iter().max() else {
+        return Err(Failure::Damaged(format!(
+            "cannot select the snapshot: {} has no readable segment; name one of the files in {} \
+             in place of the directory",
+            path.display(),
+            dir.display()
+        )));
+    };
+    note(&format!("no readable segment shows which snapshot is current; exporting {name}"));
+    Ok(Some(dir.join(name)))
+}
+
+/// Opens a snapshot file.
+pub(super) fn open(file: &Path, keys: &[MasterKey]) -> Result<SnapshotReader, Failure> {
+    let dir = file.parent().filter(|dir| *dir != Path::new("")).unwrap_or(Path::new("."));
+    let name = file.file_name().unwrap_or_default().to_string_lossy();
+    Ok(SnapshotReader::open_file(&DiskFs::new(dir), &name, keys)?)
+}

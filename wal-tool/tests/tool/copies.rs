@@ -1,0 +1,98 @@
+//! What exports, backups and restores say about the data that they omit or cannot vouch for.
+
+use std::fs;
+
+use hardlog::{Groups, Options};
+
+use crate::{
+    code, codes, directories as logs,
+    keys::{json, set_up, succeed},
+    modes::{Kind, contains_plaintext, damage_entry, home_with_keys, key, many, single},
+    text, tool,
+};
+
+#[test]
+fn an_export_names_the_groups_that_it_omits_and_can_move_them_all_to_a_new_key() {
+    let home = home_with_keys();
+    let home = home.path();
+    logs::write_to(&many(Kind::Encrypted('a'), [8, 7]), &home.join("old"));
+    let (old, _) = Groups::open(home.join("old"), logs::options().keys([key('a')])).expect("open");
+    old.own().expect("get the default log").append_commands(1, ["canary"]).expect("append");
+    assert_eq!(code(&tool(home, "export old --key-file a --plaintext --all-groups")), 5);
+    old.close().expect("close cleanly");
+    let said = text(&tool(home, "export old --key-file a --plaintext").stderr);
+    assert!(said.contains("omits 2 groups: 8, 7"), "{said}");
+
+    let export = succeed(home, "export old --key-file a --plaintext --all-groups");
+    let (first_logs, _) = export.split_once("{\"key\":7").expect("group 7 has a row");
+    for (input, exit) in [(first_logs, 6), (&export.repeat(2), 6), (&export, 0)] {
+        fs::write(home.join("in"), input).expect("write the file");
+        assert_eq!(code(&tool(home, "import new in --key-file b --segment-size 65536")), exit);
+    }
+    assert!(succeed(home, "export new --key-file b --plaintext --all-groups") == export);
+    assert_eq!(code(&tool(home, "verify new --key-file a")), 8);
+    assert!(!contains_plaintext(&home.join("new")));
+    let (new, _) = Groups::open(home.join("new"), Options::new().keys([key('b')])).expect("open");
+    let log = new.get(7).expect("get the group");
+    assert_eq!((log.first_log_index(), log.next_log_index()), (11, 61));
+    assert_eq!(log.hard_state().vote, Some(1));
+}
+
+#[test]
+fn copies_of_a_log_that_opens_but_has_lost_data_are_damaged() {
+    for (finding, disk) in [("W106", logs::many_corrupt()), ("W107", codes::truncated())] {
+        let home = tempfile::tempdir().expect("create a temporary directory");
+        logs::write_to(&disk, &home.path().join("log"));
+        for command in ["backup log kept", "restore kept new"] {
+            let output = tool(home.path(), command);
+            let said = text(&output.stdout);
+            assert_eq!(code(&output), 3, "{command}: {output:?}");
+            assert!(said.contains(&format!("explain {finding}")), "{said}");
+            assert!(!said.contains("repair") && !said.contains(".partial"), "{said}");
+        }
+        assert_eq!(code(&tool(home.path(), "export log --all-groups")), 3);
+    }
+}
+
+#[test]
+fn restore_says_whether_the_key_authenticated_the_backup_and_can_require_it() {
+    let home = set_up();
+    let home = home.path();
+    let edited = single(Kind::Encrypted('a'));
+    damage_entry(&edited, None, true);
+    for (name, disk) in [("plain", single(Kind::Plain)), ("edited", edited)] {
+        logs::write_to(&disk, &home.join(format!("{name}-log")));
+        succeed(home, &format!("backup {name}-log {name}"));
+    }
+    assert!(succeed(home, "restore plain n1 --key-file a").contains("not authenticated"));
+    for (backup, key, exit) in [("plain", 'a', 6), ("edited", 'a', 3), ("backup", 'b', 8)] {
+        let line = format!("restore {backup} new --key-file {key} --require-encrypted");
+        assert_eq!(code(&tool(home, &line)), exit, "{line}");
+        assert!(!home.join("new").exists() && !home.join("new.partial").exists());
+    }
+    let restored = json(home, "restore backup new --key-file a --require-encrypted");
+    assert_eq!(restored["authenticated"], true);
+}
+
+#[test]
+fn a_snapshot_is_exported_after_all_segments_are_lost() {
+    let home = home_with_keys();
+    let home = home.path();
+    let kind = Kind::Encrypted('a');
+    for (name, disk) in [("one", single(kind)), ("many", many(kind, [7, 8]))] {
+        logs::write_to(&disk, &home.join(name));
+        for file in fs::read_dir(home.join(name)).expect("list the directory").flatten() {
+            drop(fs::remove_file(file.path()));
+        }
+    }
+    let file = format!("many/snapshots/0000000002-{}", hardlog::layout::snapshot_name(20, 1));
+    for source in ["one", "one 20", "one/snapshots", &file] {
+        let line = format!("snapshot export {source} --payload");
+        assert_eq!(succeed(home, &format!("{line} --key-file a --plaintext")), "canary snapshot");
+        assert_eq!(code(&tool(home, &format!("{line} --key-file a"))), 6);
+        assert_eq!(code(&tool(home, &format!("{line} --key-file b --plaintext"))), 8);
+    }
+    for source in ["one 19", "many --group 7"] {
+        assert_eq!(code(&tool(home, &format!("snapshot export {source} --key-file a"))), 3);
+    }
+}
