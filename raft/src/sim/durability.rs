@@ -4,8 +4,10 @@
 //! a write durable once its file has been synced, and a segment's name once the directory has been
 //! synced. That exposes a watermark that advances too early or without a sync.
 //!
-//! It also detects writes to a file whose sync has failed (rule 17). Its input comes from the step
-//! hook of [`hardlog::fs::sim::SimFs`].
+//! It also detects new data in a file whose sync has failed (rule 17). Writing existing data again
+//! is allowed: on a full disk, that is how the log makes a tail durable after a failed writeback.
+//!
+//! Its input comes from the step hook of [`hardlog::fs::sim::SimFs`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +28,10 @@ pub(super) struct DurabilityTracker {
     /// Segments in which a write or sync failed. Their successor receives a copy of their data.
     failed: BTreeSet<Key>,
     sync_failed: BTreeSet<Key>,
-    /// A description of a write to a file whose sync had failed.
+    /// Where the data ends in each segment that this process has written to. It never appends to a
+    /// segment of an earlier process.
+    written_end: BTreeMap<String, u64>,
+    /// A description of a write of new data to a file whose sync had failed.
     pub(super) write_after_failed_sync: Option<String>,
 }
 
@@ -69,7 +74,9 @@ impl DurabilityTracker {
     }
 
     fn written(&mut self, step: &Step, key: Key) {
-        if self.sync_failed.contains(&key) {
+        if !self.sync_failed.contains(&key) {
+            self.track_end(step);
+        } else if self.is_new_data(step) {
             self.write_after_failed_sync =
                 Some(format!("{step}, after a sync of that file had failed"));
         }
@@ -78,6 +85,18 @@ impl DurabilityTracker {
         } else {
             self.pending.entry(key).or_insert(step.number);
         }
+    }
+
+    fn track_end(&mut self, step: &Step) {
+        let end = self.written_end.entry(step.name.clone()).or_default();
+        // In `tmp/`, a segment is filled with zeros up to its capacity.
+        if step.dir == Dir::Root {
+            *end = (*end).max(step.offset + step.len);
+        }
+    }
+
+    fn is_new_data(&self, step: &Step) -> bool {
+        self.written_end.get(&step.name).is_some_and(|end| step.offset + step.len > *end)
     }
 
     /// Handles a failure to create a successor. The next successor that is created receives a copy
@@ -166,10 +185,13 @@ mod tests {
     }
 
     #[test]
-    fn a_write_after_a_failed_sync_is_reported() {
+    fn only_new_data_after_a_failed_sync_is_reported() {
         let mut durability = DurabilityTracker::default();
+        durability.observe(&step(2, Call::Write, Dir::Root, false));
         durability.observe(&step(3, Call::Sync, Dir::Root, true));
         durability.observe(&step(4, Call::Write, Dir::Root, false));
+        assert_eq!(durability.write_after_failed_sync, None);
+        durability.observe(&Step { offset: 1, ..step(5, Call::Write, Dir::Root, false) });
         assert!(durability.write_after_failed_sync.is_some());
     }
 

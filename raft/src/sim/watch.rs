@@ -19,7 +19,7 @@
 //! | 14 | a crash leaves a state between the last durable and the last written one |
 //! | 15 | after an ordinary crash, a log opens and is readable |
 //! | 16 | an interrupted recovery does not change the result of the next one |
-//! | 17 | nothing is written to a file after its sync failed |
+//! | 17 | no new data is written to a file after its sync failed |
 //! | 18 | a leader whose disk is stalled steps down |
 //! | 19 | once faults stop, the cluster converges, and survives the loss of its leader |
 //! | 20 | a node stops with an error only after a disk fault |
