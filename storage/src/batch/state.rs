@@ -12,7 +12,7 @@ use crate::{
     error::Result,
     hard_state::{
         HardState,
-        slots::{ABSTAIN_SLOT, FIRST_MEMBERS_SLOT, VOTE_IN_DOUBT},
+        slots::{self, ABSTAIN_SLOT, FIRST_MEMBERS_SLOT, MENDED_SLOT, NODE_SLOT, VOTE_IN_DOUBT},
     },
 };
 
@@ -80,14 +80,32 @@ impl LogState {
     /// # Errors
     /// As [`Slot::encode`].
     pub(crate) fn mark_vote_in_doubt(&mut self, codec: &Codec, log_id: LogId) -> Result<()> {
-        let class = |key| self.slots.get(&key).map(|slot| slot.class);
-        let is_raft = class(FIRST_MEMBERS_SLOT) == Some(Class::Ordered);
-        if is_raft && class(ABSTAIN_SLOT).is_none_or(|class| class == Class::Promise) {
+        if self.belongs_to_raft_node(codec, log_id)
+            && self.slot_class(ABSTAIN_SLOT) != Some(Class::Ordered)
+        {
             let value = VOTE_IN_DOUBT.into();
             let slot = Slot::encode(codec, log_id, ABSTAIN_SLOT, Class::Promise, &value)?;
             self.set_slot(ABSTAIN_SLOT, slot);
         }
         Ok(())
+    }
+
+    /// Returns whether the slots are those of a `hardlog-raft` node.
+    fn belongs_to_raft_node(&self, codec: &Codec, log_id: LogId) -> bool {
+        if self.slot_class(FIRST_MEMBERS_SLOT) != Some(Class::Ordered) {
+            return false;
+        }
+        let Some(slot) = self.slots.get(&NODE_SLOT) else {
+            // A node that lost its identity starts only after a repair from peers.
+            return self.slot_class(MENDED_SLOT) == Some(Class::Promise);
+        };
+        // A value that cannot be decrypted may be an identity.
+        let value = slot.decode(codec, log_id, NODE_SLOT).ok();
+        slot.class == Class::Ordered && value.is_none_or(|value| slots::is_identity(&value))
+    }
+
+    fn slot_class(&self, key: u64) -> Option<Class> {
+        self.slots.get(&key).map(|slot| slot.class)
     }
 
     /// Applies a change that the caller has validated.

@@ -1,9 +1,11 @@
 //! The metadata slots that `hardlog-raft` uses.
 //!
 //! They are defined here because a repair that may have lost a vote records this in a slot. Other
-//! applications are free to use the same keys for their own purposes.
+//! applications are free to use the same keys for their own purposes: a log counts as a node's only
+//! if it has both an identity in [`NODE_SLOT`] and an ordered [`FIRST_MEMBERS_SLOT`].
 
-/// The node and cluster ids. This slot and slots 2 to 5 have the class `Ordered`.
+/// The node's identity: the byte 1, then the node id and the cluster id, each a little-endian
+/// `u64`. This slot and slots 2 to 5 have the class `Ordered`.
 pub const NODE_SLOT: u64 = 1;
 /// The newest committed configuration and those after it, oldest first.
 pub const CONFIGURATION_SLOTS: [u64; 3] = [2, 3, 4];
@@ -40,3 +42,15 @@ pub const ORIGIN_SLOT: u64 = 14;
 
 /// The value of [`ABSTAIN_SLOT`] if corruption may have destroyed a newer vote.
 pub const VOTE_IN_DOUBT: &[u8] = &[2];
+
+/// Returns whether `value` has the form of the identity in [`NODE_SLOT`].
+pub(crate) fn is_identity(value: &[u8]) -> bool {
+    matches!(value, [1, ids @ ..] if ids.len() == 2 * size_of::<u64>())
+}
+
+/// Writes the slots that identify the log of a `hardlog-raft` node.
+#[cfg(test)]
+pub(crate) fn save_as_raft_node(log: &mut crate::Log, members: &[u8]) {
+    log.save_meta(NODE_SLOT, crate::Class::Ordered, &[1; 17]).unwrap();
+    log.save_meta(FIRST_MEMBERS_SLOT, crate::Class::Ordered, members).unwrap();
+}

@@ -10,7 +10,9 @@ use crate::{
         Dir,
         sim::{Model, Rng, SimFs},
     },
-    hard_state::slots::{ABSTAIN_SLOT, FIRST_MEMBERS_SLOT, VOTE_IN_DOUBT},
+    hard_state::slots::{
+        ABSTAIN_SLOT, FIRST_MEMBERS_SLOT, NODE_SLOT, VOTE_IN_DOUBT, save_as_raft_node,
+    },
     inspect::{Code, VerifyOptions, verify},
     layout::segment_name,
 };
@@ -60,7 +62,7 @@ fn a_raft_node_with_a_truncated_segment_is_barred_from_voting_by_the_open_itself
         let fs = SimFs::new(1);
         let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
         if is_raft {
-            log.save_meta(FIRST_MEMBERS_SLOT, Class::Ordered, b"members").unwrap();
+            save_as_raft_node(&mut log, b"members");
         }
         for term in 1..=31 {
             log.save_vote(term, 1).unwrap();
@@ -71,6 +73,27 @@ fn a_raft_node_with_a_truncated_segment_is_barred_from_voting_by_the_open_itself
             let (log, _) = Log::open_on(Arc::new(fs.clone()), options()).unwrap();
             assert_eq!(log.meta(ABSTAIN_SLOT).as_deref(), is_raft.then_some(VOTE_IN_DOUBT));
         }
+    }
+}
+
+#[test]
+fn a_truncation_keeps_the_slots_of_an_application_that_uses_the_keys_of_a_raft_node() {
+    for first in [None, Some(&b"version 3"[..]), Some(&[7; 17])] {
+        let fs = SimFs::new(1);
+        let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
+        if let Some(value) = first {
+            log.save_meta(NODE_SLOT, Class::Ordered, value).unwrap();
+        }
+        log.save_meta(FIRST_MEMBERS_SLOT, Class::Ordered, b"region").unwrap();
+        log.save_meta(ABSTAIN_SLOT, Class::Promise, b"epoch 9").unwrap();
+        for term in 1..=31 {
+            log.save_vote(term, 1).unwrap();
+        }
+        log.close().unwrap();
+        fs.truncate_file(Dir::Root, &segment_name(1), 70_001);
+        let (log, report) = Log::open_on(Arc::new(fs), options()).unwrap();
+        assert!(report.vote_maybe_lost());
+        assert_eq!(log.meta(ABSTAIN_SLOT).unwrap(), &b"epoch 9"[..]);
     }
 }
 

@@ -294,11 +294,11 @@ impl LogPlanner<'_> {
         let unrecorded = may_be_unrecorded.then(|| hs.commit.saturating_add(1));
         let all = [state.maybe_lost, plan.loss.map(|loss| loss.first), plan.unproven, unrecorded];
         state.maybe_lost = all.into_iter().flatten().min().map(|low| low.max(state.first));
-        if ours.hidden.vote || self.report.findings.iter().any(|f| f.code == Code::W107) {
-            state.mark_vote_in_doubt(codec, log_id)?;
-        }
         for (key, value) in self.peer_slots.unwrap_or_default() {
             state.set_slot(*key, Slot::encode(codec, log_id, *key, Class::Promise, value)?);
+        }
+        if ours.hidden.vote || self.report.findings.iter().any(|f| f.code == Code::W107) {
+            state.mark_vote_in_doubt(codec, log_id)?;
         }
         Ok(())
     }
