@@ -11,16 +11,19 @@ use std::{
     fs,
     hash::{DefaultHasher, Hash, Hasher},
     io,
+    ops::Range,
     path::{Path, PathBuf},
 };
 
 use hardlog::{
-    Entry, Groups, Log, Options,
+    Class, Entry, Groups, HardState, Index, Log, Options,
     fs::{Fs, disk::DiskFs},
 };
 
 /// Bytes of entries read at a time during verification.
 const CHUNK_LEN: u64 = 4 << 20;
+/// The name of a log directory's lock file.
+const LOCK_FILE: &str = "LOCK";
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 type Result<T> = std::result::Result<T, MigrationError>;
@@ -59,6 +62,12 @@ pub enum MigrationError {
         "cannot finish the migration: a copy failed or nothing was copied; start a new migration"
     )]
     Incomplete,
+    /// The source of a `migrate` has never held an entry or a vote.
+    #[error(
+        "cannot migrate: the source has no entries and no vote; check that the old store was \
+         opened at the right path, or call Log::create for a new member"
+    )]
+    EmptySource,
 }
 
 impl MigrationError {
@@ -79,12 +88,19 @@ pub struct Migration {
     options: Options,
     /// The number of calls to `start_log`. If it exceeds the length of `finished`, a copy failed.
     started_count: usize,
-    finished: Vec<Copied>,
+    finished: Vec<CopiedLog>,
 }
 
-#[derive(Debug)]
-struct Copied {
-    group: Option<u64>,
+/// What a migration has copied from one source.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CopiedLog {
+    /// The key of the group, or `None` for the directory's single log.
+    pub group: Option<u64>,
+    /// The indexes of the copied entries.
+    pub entries: Range<Index>,
+    /// Whether the source had never held an entry or a vote.
+    pub is_empty: bool,
     digest: u64,
 }
 
@@ -118,9 +134,7 @@ impl Migration {
         name.push(".migrating");
         let staging = target.with_file_name(name);
         if staging.exists() {
-            let lock = DiskFs::new(&staging).lock();
-            let _lock = lock.map_err(io_error("take over the migration in", &staging))?;
-            fs::remove_dir_all(&staging).map_err(io_error("remove", &staging))?;
+            discard_unfinished(&staging)?;
         }
         let groups = Groups::create(&staging, options.clone())?;
         let staging = Staging(staging);
@@ -137,6 +151,23 @@ impl Migration {
         Ok(LogCopy { migration: self, group, log, hasher: DefaultHasher::new() })
     }
 
+    /// The logs that have been copied so far.
+    #[must_use]
+    pub fn copied(&self) -> &[CopiedLog] {
+        &self.finished
+    }
+
+    /// For adapters: fails with `EmptySource` if no source has ever held an entry or a vote. A
+    /// store that is opened at a wrong path is usually created empty, and a node that started on
+    /// its copy could vote twice.
+    ///
+    /// # Errors
+    /// `EmptySource`.
+    pub fn check_not_empty(&self) -> Result<()> {
+        let is_empty = self.finished.iter().all(|copied| copied.is_empty);
+        if is_empty { Err(MigrationError::EmptySource) } else { Ok(()) }
+    }
+
     /// Syncs the copy, reopens and verifies it, and renames it to the target directory.
     ///
     /// # Errors
@@ -150,7 +181,7 @@ impl Migration {
         // DURABILITY: syncs every group before the directory gets its name.
         groups.close()?;
         let (groups, _) = Groups::open(&staging.0, options)?;
-        for Copied { group, digest } in finished {
+        for CopiedLog { group, digest, .. } in finished {
             let log = group.map_or_else(|| groups.own(), |key| groups.get(key))?;
             if read_digest(&log)? != digest {
                 return Err(MigrationError::Mismatch(group));
@@ -201,8 +232,31 @@ impl LogCopy<'_> {
     /// Declares this log complete.
     pub fn finish(self) {
         let digest = finish_digest(&self.log, self.hasher);
-        self.migration.finished.push(Copied { group: self.group, digest });
+        let entries = self.log.first_log_index()..self.log.next_log_index();
+        let has_vote = self.log.hard_state() != HardState::default()
+            || self.log.metas().iter().any(|(_, class, _)| *class == Class::Promise);
+        let is_empty = self.log.last_id().is_none() && !has_vote;
+        tracing::info!(group = ?self.group, ?entries, has_vote, "copied a log");
+        self.migration.finished.push(CopiedLog { group: self.group, entries, is_empty, digest });
     }
+}
+
+/// Empties the directory of an interrupted migration. The directory and its lock file stay, because
+/// Windows cannot delete them while they are locked.
+fn discard_unfinished(staging: &Path) -> Result<()> {
+    let lock = DiskFs::new(staging).lock();
+    let _lock = lock.map_err(io_error("take over the migration in", staging))?;
+    for entry in fs::read_dir(staging).map_err(io_error("list", staging))? {
+        let entry = entry.map_err(io_error("list", staging))?;
+        if entry.file_name() == LOCK_FILE {
+            continue;
+        }
+        let path = entry.path();
+        let is_dir = entry.file_type().is_ok_and(|kind| kind.is_dir());
+        let removed = if is_dir { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
+        removed.map_err(io_error("remove", &path))?;
+    }
+    Ok(())
 }
 
 fn read_digest(log: &Log) -> Result<u64> {

@@ -8,12 +8,12 @@ use std::path::Path;
 
 use hardlog::{Class, Error, Groups, Log, Options, RecoveryReport, Result};
 
-use crate::recovery::{RECOVERY_SLOT, VOTE_LOST};
+use crate::recovery::{RECOVERY_SLOT, TAIL_LOST, VOTE_LOST, is_vote_lost};
 
 /// Opens an existing log for a `Node`.
 ///
 /// This is `Log::open`, except that it records `RecoveryReport::vote_maybe_lost` in the log. `Node`
-/// then refuses to start on that log, unless the node is the only voter.
+/// then refuses to start on that log; see [`accept_lost_vote`].
 ///
 /// # Errors
 /// Those of `Log::open`, and write errors if the record cannot be stored.
@@ -50,4 +50,21 @@ pub fn open_groups(dir: impl AsRef<Path>, options: Options) -> Result<(Groups, R
     // DURABILITY: the next open cannot detect the truncation. One sync covers all groups.
     last.map_or(Ok(()), |log| log.sync())?;
     Ok((groups, report))
+}
+
+/// Lets a `Node` start on a log that [`open_log`] or [`open_groups`] found truncated. Does nothing
+/// on other logs.
+///
+/// Call this only if you know that the node is the only voter of its group. The log cannot show
+/// that, because the truncation may have removed the entries that added other voters. If there are
+/// any, this node could lead beside their leader, or vote twice in one term.
+///
+/// # Errors
+/// Those of `Log::save_meta`.
+pub fn accept_lost_vote(log: &mut Log) -> Result<()> {
+    if is_vote_lost(log) {
+        // DURABILITY: needs no sync. If this write is lost, the node refuses to start again.
+        log.save_meta(RECOVERY_SLOT, Class::Ordered, TAIL_LOST)?;
+    }
+    Ok(())
 }

@@ -9,6 +9,10 @@
 //! | the leader's last id | yes: the leader has all committed entries, and all it has sent |
 //! | the newest log of all voters | yes: they include every intact member of a committing quorum |
 //! | the newest reachable log, after the grace period | no: an absent voter may have more |
+//! | the next older log, if still no leader is elected | no: the newer log's node cannot lead |
+//!
+//! The last step repeats until the target excludes nobody, so a cluster that the plain library
+//! would keep available is available after the grace period.
 //!
 //! INVARIANT: a target never becomes invalid, so the lowest one is kept. Otherwise the target would
 //! rise with every new write in the cluster, and a node under write load might never reach it.
@@ -28,7 +32,7 @@ use hardlog::{Batch, Class, Log};
 pub const RECOVERY_SLOT: u64 = u64::MAX;
 
 /// The value of [`RECOVERY_SLOT`] if the end of the log may be lost.
-const TAIL_LOST: &[u8] = &[1];
+pub(crate) const TAIL_LOST: &[u8] = &[1];
 /// The value of [`RECOVERY_SLOT`] if a vote may be lost as well.
 pub(crate) const VOTE_LOST: &[u8] = &[2];
 
@@ -41,7 +45,7 @@ pub fn is_needed(log: &Log) -> bool {
     log.maybe_lost().is_some() || log.meta(RECOVERY_SLOT).is_some_and(|value| !value.is_empty())
 }
 
-/// Whether the log may have lost a vote. Only the sole voter of a group may run on such a log.
+/// Whether the log may have lost a vote. No node may run on such a log.
 #[must_use]
 pub fn is_vote_lost(log: &Log) -> bool {
     log.meta(RECOVERY_SLOT).is_some_and(|value| value == VOTE_LOST)
@@ -71,8 +75,11 @@ pub fn finish_batch() -> Batch {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RecoveryStatus<N> {
-    /// The voters that do not answer.
+    /// The voters that delay the recovery: those that do not answer, and those in `not_elected`.
     pub waiting_for: Vec<N>,
+    /// The voters whose logs are new enough for this node's vote, but which have not become leader
+    /// in the time that an election takes. Such a voter may have been removed, for example.
+    pub not_elected: Vec<N>,
 }
 
 /// The state of one recovery. `N` is a node id, and `P` a log position ordered as in elections.
@@ -85,21 +92,26 @@ pub struct Recovery<N, P> {
     /// after voter A has answered, a leader may copy an entry to A, commit it, and lose it before
     /// answering itself. Neither answer would then include the entry.
     round: u64,
-    /// The latest report of each peer.
+    /// The latest report of each peer that has been heard from in the last `silence_max` polls.
     reports: BTreeMap<N, Report<P>>,
-    /// The number of calls to `poll`. It is the clock for `seen_at` and `leader_seen_at`.
+    /// The number of calls to `poll`. It is the clock for the fields that end in `_at`.
     poll_count: u64,
     /// The number of polls without a report after which a peer is absent.
     silence_max: u64,
+    /// The number of polls in which a candidate can be expected to campaign and win.
+    election_polls: u64,
     leader_seen_at: Option<u64>,
+    /// When a candidate was last refused.
+    refused_at: Option<u64>,
+    /// When the current wait for an election began. Each new target begins another.
+    election_awaited_at: u64,
     grace_period: Option<Duration>,
     grace_started: Option<Instant>,
-    /// The voters that were absent at the last poll.
-    absent: Vec<N>,
+    status: RecoveryStatus<N>,
 }
 
-#[derive(Debug)]
 /// What a peer has reported about its log.
+#[derive(Debug)]
 struct Report<P> {
     last: P,
     /// The round of the probe that the report answers, or `None` if it was unsolicited.
@@ -123,11 +135,20 @@ impl<N: Ord + Clone + Debug, P: Ord + Clone + Debug + Default> Recovery<N, P> {
             reports: BTreeMap::new(),
             poll_count: 0,
             silence_max,
+            election_polls: silence_max,
             leader_seen_at: None,
+            refused_at: None,
+            election_awaited_at: 0,
             grace_period: Some(DEFAULT_GRACE_PERIOD),
             grace_started: None,
-            absent: Vec::new(),
+            status: RecoveryStatus { waiting_for: Vec::new(), not_elected: Vec::new() },
         }
+    }
+
+    /// Sets the number of polls in which a candidate can be expected to campaign and win. The
+    /// default is `silence_max`.
+    pub fn set_election_polls(&mut self, count: u64) {
+        self.election_polls = count;
     }
 
     /// Sets how long to wait for absent voters; `None` waits forever.
@@ -140,10 +161,13 @@ impl<N: Ord + Clone + Debug, P: Ord + Clone + Debug + Default> Recovery<N, P> {
         self.round
     }
 
-    /// Records a peer's last log id. `round` is that of the probe it answers. An unsolicited report
-    /// may predate the restart, so it counts only towards the grace period.
+    /// Records a peer's last log id. `round` is that of the probe it answers. It is `None` for a
+    /// candidate's request, which may predate the restart and so counts only for the grace period.
     pub fn report(&mut self, from: N, last: P, round: Option<u64>) {
         let seen_at = self.poll_count;
+        if round.is_none() && !self.accepts(&last) {
+            self.refused_at = Some(seen_at);
+        }
         match self.reports.get_mut(&from) {
             // Keep an answer to the current round, and only record that the peer is reachable.
             Some(known) if known.round == Some(self.round) && round != known.round => {
@@ -156,7 +180,10 @@ impl<N: Ord + Clone + Debug, P: Ord + Clone + Debug + Default> Recovery<N, P> {
     /// Records a leader's answer to a probe. Its term must be at least this node's term at
     /// start-up.
     pub fn report_leader(&mut self, last: P) {
-        self.leader_seen();
+        // A node that has stepped down can still answer as leader. The others then campaign.
+        if !self.is_refusing_candidates() {
+            self.leader_seen();
+        }
         self.lower_target(last);
     }
 
@@ -170,40 +197,83 @@ impl<N: Ord + Clone + Debug, P: Ord + Clone + Debug + Default> Recovery<N, P> {
     pub fn poll(&mut self, configs: &[BTreeSet<N>], now: Instant) -> bool {
         let oldest_recent_poll = self.poll_count.saturating_sub(self.silence_max);
         self.poll_count += 1;
+        self.reports.retain(|_, report| report.seen_at >= oldest_recent_poll);
         let peers: BTreeSet<&N> = configs.iter().flatten().filter(|id| **id != self.id).collect();
-        let recent =
-            |id: &N| self.reports.get(id).filter(|report| report.seen_at >= oldest_recent_poll);
-        self.absent = peers.iter().copied().filter(|id| recent(id).is_none()).cloned().collect();
-        let reachable = || peers.iter().filter_map(|id| recent(id));
-        let newest = reachable().map(|report| report.last.clone()).max().unwrap_or_default();
-        // If every peer has answered the current round, the round is complete.
-        if reachable().filter(|report| report.round == Some(self.round)).count() == peers.len() {
-            if self.round > 0 || peers.is_empty() {
-                self.lower_target(newest);
-            }
-            self.round += 1;
+        self.complete_round(&peers);
+        let is_present = |id: &&N| **id == self.id || self.reports.contains_key(id);
+        let mut nonempty = configs.iter().filter(|voters| !voters.is_empty());
+        let has_majority =
+            nonempty.all(|voters| voters.iter().filter(is_present).count() > voters.len() / 2);
+        let has_leader = self.leader_seen_at.is_some_and(|at| at >= oldest_recent_poll);
+        // A candidate may know a newer membership, in which a majority is reachable.
+        let is_election_due = !has_leader && (has_majority || self.is_refusing_candidates());
+        if !is_election_due {
             self.grace_started = None;
-            return false;
+            self.election_awaited_at = self.poll_count;
         }
-        // The grace period runs only while a majority is reachable and no leader is known.
-        let has_majority = configs.iter().filter(|voters| !voters.is_empty()).all(|voters| {
-            voters.iter().filter(|id| !self.absent.contains(id)).count() > voters.len() / 2
-        });
-        if !has_majority || self.leader_seen_at.is_some_and(|at| at >= oldest_recent_poll) {
-            self.grace_started = None;
+        self.update_status(&peers);
+        if !is_election_due {
             return false;
         }
         let waited = now.saturating_duration_since(*self.grace_started.get_or_insert(now));
-        if self.grace_period.is_none_or(|period| waited < period) || self.accepts(&newest) {
+        self.grace_period.is_some_and(|period| waited >= period) && self.relax_target()
+    }
+
+    /// Starts the next round if every peer has answered the current one.
+    fn complete_round(&mut self, peers: &BTreeSet<&N>) {
+        let answer = |id: &&N| {
+            let report = self.reports.get(id).filter(|report| report.round == Some(self.round))?;
+            Some(report.last.clone())
+        };
+        let Some(answers) = peers.iter().map(answer).collect::<Option<Vec<P>>>() else { return };
+        if self.round > 0 || peers.is_empty() {
+            self.lower_target(answers.into_iter().max().unwrap_or_default());
+        }
+        self.round += 1;
+    }
+
+    fn update_status(&mut self, peers: &BTreeSet<&N>) {
+        let is_absent = |id: &N| !self.reports.contains_key(id);
+        let is_not_elected = |id: &N| {
+            let is_eligible = self.reports.get(id).is_some_and(|report| self.accepts(&report.last));
+            is_eligible && self.is_election_overdue()
+        };
+        let peers = peers.iter().copied();
+        let waiting_for = peers.clone().filter(|id| is_absent(id) || is_not_elected(id));
+        self.status = RecoveryStatus {
+            waiting_for: waiting_for.cloned().collect(),
+            not_elected: peers.filter(|id| is_not_elected(id)).cloned().collect(),
+        };
+    }
+
+    /// Lowers the target to the newest reachable log that it excludes, once the logs that it admits
+    /// have had their chance. Returns whether it did.
+    fn relax_target(&mut self) -> bool {
+        let reachable = || self.reports.values().map(|report| &report.last);
+        let is_any_admitted = reachable().any(|last| self.accepts(last));
+        if is_any_admitted && !self.is_election_overdue() {
+            return false;
+        }
+        let excluded = reachable().filter(|last| !self.accepts(last));
+        let target = excluded.max().cloned().unwrap_or_default();
+        if self.accepts(&target) {
             return false;
         }
         tracing::warn!(
-            node = ?self.id, absent = ?self.absent, at_risk_after = ?newest,
-            "grace period ended; electing by plain majority, which discards entries that only \
-             absent voters hold"
+            node = ?self.id, waiting_for = ?self.status.waiting_for, at_risk_after = ?target,
+            "no leader was elected in the grace period; accepting candidates with older logs, \
+             which discards the entries that they lack"
         );
-        self.lower_target(newest);
+        self.lower_target(target);
         true
+    }
+
+    fn is_election_overdue(&self) -> bool {
+        self.poll_count - self.election_awaited_at > self.election_polls
+    }
+
+    fn is_refusing_candidates(&self) -> bool {
+        self.refused_at.is_some_and(|at| self.poll_count - at <= self.election_polls)
     }
 
     /// Whether a log that ends at `last` has reached the target. Such a candidate may get this
@@ -214,12 +284,13 @@ impl<N: Ord + Clone + Debug, P: Ord + Clone + Debug + Default> Recovery<N, P> {
 
     /// The progress as of the last poll.
     pub fn status(&self) -> RecoveryStatus<N> {
-        RecoveryStatus { waiting_for: self.absent.clone() }
+        self.status.clone()
     }
 
     fn lower_target(&mut self, target: P) {
         if !self.accepts(&target) {
             self.target = Some(target);
+            self.election_awaited_at = self.poll_count;
         }
     }
 }

@@ -171,12 +171,14 @@ impl Backend {
         let mut batch = Batch::new();
         batch.meta(VOTE, Class::Promise, vote);
         let ticket = self.write(batch).await?;
+        self.reader.confirm_vote();
         self.wait_durable(ticket).await
     }
 
     /// Saves the committed id.
     ///
-    /// DURABILITY: not synced. openraft tolerates an older committed id after a crash.
+    /// DURABILITY: not synced. An older committed id is harmless unless a leader resumes its term,
+    /// which `read_vote` and `Node` prevent.
     pub(crate) async fn save_committed(self: &Arc<Self>, id: Option<EntryId>) -> Result<(), Error> {
         if let Some(id) = id {
             self.wait_for_purge(id.index).await?;

@@ -111,9 +111,22 @@ pub enum Error {
     /// The log was truncated and may have lost a vote, so the node could vote twice in one term.
     #[error(
         "cannot start the node: its log was truncated and may have lost a vote; remove this member \
-         from its Raft group, and add a new one with a new id and an empty log"
+         from its Raft group, and add a new one with a new id and an empty log, or call \
+         accept_lost_vote if the group has no other voter"
     )]
     VoteLost,
+    /// The state machine needs entries that have been purged from the log.
+    #[error(
+        "cannot start the node: the log is purged through entry {purged}, but the state machine \
+         needs entry {needed}; a state machine must store its snapshots durably and restore the \
+         latest one when it is created; replace this member if that snapshot is lost"
+    )]
+    MachineBehind {
+        /// The index of the first entry that the state machine has not applied.
+        needed: Index,
+        /// The index of the last purged entry.
+        purged: Index,
+    },
 }
 
 /// The kind of value that a codec failed on.

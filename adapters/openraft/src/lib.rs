@@ -21,7 +21,7 @@
 //!
 //! async fn start(
 //!     id: u64,
-//!     network: impl RaftNetworkFactory<Types> + Clone,
+//!     network: impl RaftNetworkFactory<Types>,
 //!     empty_state: impl App<Entry<Types>, u64>,
 //! ) -> Result<Node<Types>, Error> {
 //!     let (log, _report) = open_log("data/raft-log", Options::new())?;
@@ -37,6 +37,10 @@
 //!   durable. Concurrent appends and votes share one sync, and callbacks run in call order.
 //! - `save_vote` returns once the vote is durable. After a crash, the log never reverts to an older
 //!   vote.
+//! - A former leader does not resume its term if a power cut may have undone its last writes. For
+//!   applications without a `Node`, `read_vote` ensures this by returning the vote of an earlier
+//!   run as not committed: always with 0.10, and with 0.9 unless all entries are known to be
+//!   committed.
 //! - Truncations, purges and the committed id are ordered with the appends but are not synced
 //!   separately. A later append cannot become durable without them.
 //! - A payload that does not decode, or that does not match its entry header, causes an [`Error`],
@@ -91,8 +95,8 @@ pub use codec::{Bincode, BoxError, Codec, LeaderTag, MessagePack};
 pub use digest::SnapshotDigest;
 pub use error::{Error, What};
 pub use hardlog_adapter_core::{
-    migration::{Migration, MigrationError},
-    open::{open_groups, open_log},
+    migration::{CopiedLog, Migration, MigrationError},
+    open::{accept_lost_vote, open_groups, open_log},
     recovery::{RECOVERY_SLOT, RecoveryStatus},
 };
 pub use shared::SharedLog;

@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use hardlog::{EntryId, LogReader};
+use hardlog::{EntryId, Index, LogReader};
 use hardlog_adapter_core::recovery::{self, Recovery, RecoveryStatus};
 
 use crate::{
@@ -22,6 +22,9 @@ use crate::{
 
 /// Consecutive probes that a peer may miss before it counts as absent.
 const MISSED_PROBES_MAX: u64 = 3;
+/// The longest election timeouts after which a candidate has campaigned and won. openraft makes a
+/// candidate that has seen a newer log wait for up to four.
+const ELECTION_TIMEOUT_COUNT: u64 = 5;
 /// Bytes of a batch reserved for its header and for the entry around a command.
 const ENTRY_OVERHEAD: u64 = 1024;
 
@@ -29,13 +32,50 @@ const ENTRY_OVERHEAD: u64 = 1024;
 pub(crate) struct NodeState<N, L> {
     pub(crate) id: N,
     pub(crate) reader: LogReader,
-    pub(crate) is_vote_lost: bool,
+    /// The origin of the times that `record` receives from the async runtime's clock.
+    started: Instant,
     recovery: Mutex<Option<Recovery<N, Option<L>>>>,
     /// Keeps the log open until `close` takes it. The lock makes a concurrent `close` wait for the
     /// first one.
     owner: futures_util::lock::Mutex<Option<Arc<Backend>>>,
     backend: Weak<Backend>,
     command_len_max: u64,
+}
+
+/// The intervals of openraft's `Config` that a recovery depends on, in milliseconds.
+#[derive(Clone, Copy)]
+pub(crate) struct Timing {
+    pub(crate) heartbeat_interval: u64,
+    pub(crate) election_timeout_max: u64,
+}
+
+impl Timing {
+    /// The number of probe rounds in which an election completes.
+    fn election_polls(self) -> u64 {
+        let election = self.election_timeout_max.saturating_mul(ELECTION_TIMEOUT_COUNT);
+        election.div_ceil(self.heartbeat_interval.max(1))
+    }
+}
+
+/// Shares the application's network factory between openraft and the task that sends probes.
+pub(crate) struct SharedFactory<N>(pub(crate) Arc<futures_util::lock::Mutex<N>>);
+
+impl<N> SharedFactory<N> {
+    pub(crate) fn pair(factory: N) -> (Self, Self) {
+        let shared = Arc::new(futures_util::lock::Mutex::new(factory));
+        (Self(Arc::clone(&shared)), Self(shared))
+    }
+}
+
+/// Fails if a state machine whose state ends with entry `applied` cannot catch up from the log.
+pub(crate) fn check_machine(backend: &Backend, applied: Option<Index>) -> Result<(), Error> {
+    let needed = applied.map_or(0, |index| index.saturating_add(1));
+    match backend.ids() {
+        (Some(purged), _) if purged.index >= needed => {
+            Err(Error::MachineBehind { needed, purged: purged.index })
+        }
+        _ => Ok(()),
+    }
 }
 
 /// A voter's answer to a probe.
@@ -47,20 +87,26 @@ pub(crate) struct Answer<N, L> {
 }
 
 impl<N: Ord + Clone + Debug, L: Ord + Clone + Debug> NodeState<N, L> {
-    pub(crate) async fn new(id: N, backend: Arc<Backend>) -> Result<Self, Error> {
+    pub(crate) async fn new(id: N, backend: Arc<Backend>, timing: Timing) -> Result<Self, Error> {
         let (is_needed, is_vote_lost, reader, batch_max) = {
             let log = backend.log();
             (recovery::is_needed(&log), recovery::is_vote_lost(&log), log.reader(), log.batch_max())
         };
+        if is_vote_lost {
+            return Err(Error::VoteLost);
+        }
+        let mut rule = None;
         if is_needed {
             let batch = recovery::begin_batch(&backend.log());
             backend.write(batch).await?;
+            let rule = rule.insert(Recovery::new(id.clone(), MISSED_PROBES_MAX));
+            rule.set_election_polls(timing.election_polls());
         }
         Ok(Self {
-            recovery: Mutex::new(is_needed.then(|| Recovery::new(id.clone(), MISSED_PROBES_MAX))),
+            recovery: Mutex::new(rule),
             id,
             reader,
-            is_vote_lost,
+            started: Instant::now(),
             backend: Arc::downgrade(&backend),
             owner: Some(backend).into(),
             command_len_max: batch_max.saturating_sub(ENTRY_OVERHEAD),
@@ -82,8 +128,37 @@ impl<N: Ord + Clone + Debug, L: Ord + Clone + Debug> NodeState<N, L> {
         self.recovery().as_ref().is_none_or(|recovery| recovery.accepts(last))
     }
 
-    /// Records the answers to probes sent since the previous call.
-    pub(crate) fn record(&self, configs: &[BTreeSet<N>], answers: Vec<Option<Answer<N, L>>>) {
+    /// As `accepts`, for a vote request. It also records that the candidate is waiting.
+    pub(crate) fn accepts_candidate(&self, candidate: Option<N>, last: &Option<L>) -> bool {
+        // Unlike a candidate's request, a probe has no last log id.
+        let candidate = candidate.filter(|_| last.is_some());
+        if let Some((recovery, candidate)) = self.recovery().as_mut().zip(candidate) {
+            recovery.report(candidate, last.clone(), None);
+        }
+        self.accepts(last)
+    }
+
+    /// Warns if the last `Node` is dropped during a recovery, and returns whether it is.
+    pub(crate) fn abandon_recovery(&self) -> bool {
+        let is_recovering = self.recovery().is_some();
+        if is_recovering && self.owner.try_lock().is_some_and(|owner| owner.is_some()) {
+            tracing::warn!(
+                node = ?self.id,
+                "the Node was dropped during its recovery, so its Raft now votes without \
+                 restriction; keep the Node for as long as the Raft runs"
+            );
+        }
+        is_recovering
+    }
+
+    /// Records the answers to probes sent since the previous call. `elapsed` is the age of the
+    /// recovery.
+    pub(crate) fn record(
+        &self,
+        configs: &[BTreeSet<N>],
+        answers: Vec<Option<Answer<N, L>>>,
+        elapsed: Duration,
+    ) {
         let mut recovery = self.recovery();
         let Some(recovery) = &mut *recovery else { return };
         for Answer { from, last, is_leader } in answers.into_iter().flatten() {
@@ -92,7 +167,7 @@ impl<N: Ord + Clone + Debug, L: Ord + Clone + Debug> NodeState<N, L> {
             }
             recovery.report(from, last, Some(recovery.round()));
         }
-        recovery.poll(configs, Instant::now());
+        recovery.poll(configs, self.started + elapsed);
     }
 
     /// Ends the recovery and returns true if the log has caught up.

@@ -41,7 +41,8 @@ pub enum Error {
     /// The log was truncated and may have lost a vote, so the node could vote twice in one term.
     #[error(
         "cannot start the node: its log was truncated and may have lost a vote; remove this member \
-         from its Raft group, and add a new one with a new id and an empty log"
+         from its Raft group, and add a new one with a new id and an empty log, or call \
+         accept_lost_vote if the group has no other voter"
     )]
     VoteLost,
 }

@@ -23,8 +23,8 @@ mod write;
 pub use error::{Error, Result};
 pub use groups::{save_all, write_all};
 pub use hardlog_adapter_core::{
-    migration::{Migration, MigrationError},
-    open::{open_groups, open_log},
+    migration::{CopiedLog, Migration, MigrationError},
+    open::{accept_lost_vote, open_groups, open_log},
     recovery::{RECOVERY_SLOT, RecoveryStatus},
 };
 pub use migrate::{Source, copy_log, migrate};

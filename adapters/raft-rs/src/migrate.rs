@@ -86,6 +86,10 @@ pub fn migrate<S: Storage>(
 ) -> Result<()> {
     let mut migration = Migration::begin(dir, options)?;
     copy_log(source, &mut migration, None)?;
+    // A store that has only been bootstrapped is not at a wrong path.
+    if source.state().map_err(MigrationError::from_source)?.members == ConfState::default() {
+        migration.check_not_empty()?;
+    }
     migration.finish()
 }
 

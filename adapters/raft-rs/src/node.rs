@@ -58,16 +58,13 @@ impl Node {
     ///
     /// # Errors
     /// Those of `RawNode::new`. A storage error if the start of a recovery cannot be recorded, or
-    /// with [`Error::VoteLost`] if [`open_log`](crate::open_log) found a truncated log and the node
-    /// is not the only voter.
+    /// with [`Error::VoteLost`] if [`open_log`](crate::open_log) found a truncated log.
     pub fn new(
         config: &Config,
         storage: LogStorage,
         logger: &slog::Logger,
     ) -> tikv_raft::Result<Self> {
-        let members = storage.conf_state()?.1;
-        let is_only_voter = members.voters == [config.id] && members.voters_outgoing.is_empty();
-        if recovery::is_vote_lost(storage.log()) && !is_only_voter {
+        if recovery::is_vote_lost(storage.log()) {
             return Err(Error::VoteLost.into());
         }
         let mut node = Self { raw: RawNode::new(config, storage, logger)?, recovering: None };
@@ -92,7 +89,7 @@ impl Node {
         self.recovering.as_ref().map(|recovering| recovering.rule.status())
     }
 
-    /// Sets how long a recovering node waits for an absent voter before it accepts a plain
+    /// Sets how long a recovering node waits for a leader before it accepts a plain
     /// majority: 30 s by default, forever for `None`. Zero ends a wait in progress.
     pub fn set_grace_period(&mut self, period: Option<Duration>) {
         if let Some(recovering) = &mut self.recovering {
@@ -132,6 +129,12 @@ impl Node {
     pub fn step(&mut self, mut message: Message) -> tikv_raft::Result<()> {
         let is_probe = message.context.starts_with(PROBE);
         let last = Position { term: message.log_term, index: message.index };
+        if self.recovering.is_some() && !is_probe && self.is_outdated_request(&message) {
+            // A plain node would spread its later term by campaigning. Until the sender has that
+            // term, this node can neither follow it nor vote for it.
+            self.send_term(message.from);
+            return Ok(());
+        }
         match (message.get_msg_type(), &mut self.recovering) {
             (MessageType::MsgRequestPreVote, _) if is_probe => self.answer(message),
             (MessageType::MsgRequestPreVoteResponse, recovering) if is_probe => {
@@ -165,6 +168,26 @@ impl Node {
     /// Those of [`LogStorage::close`].
     pub fn close(self) -> crate::Result<()> {
         self.raw.raft.r.raft_log.store.close()
+    }
+
+    /// Whether `message` comes from a leader or candidate with an earlier term than this node's.
+    fn is_outdated_request(&self, message: &Message) -> bool {
+        use MessageType::{
+            MsgAppend, MsgHeartbeat, MsgRequestPreVote, MsgRequestVote, MsgSnapshot,
+        };
+        let kinds = [MsgAppend, MsgHeartbeat, MsgSnapshot, MsgRequestVote, MsgRequestPreVote];
+        kinds.contains(&message.get_msg_type()) && message.term < self.raw.raft.term
+    }
+
+    /// Sends the empty response with which raft-rs itself deposes an outdated leader.
+    fn send_term(&mut self, to: u64) {
+        let raft = &mut self.raw.raft;
+        let mut message = Message::default();
+        message.set_msg_type(MessageType::MsgAppendResponse);
+        message.from = raft.id;
+        message.to = to;
+        message.term = raft.term;
+        raft.msgs.push(message);
     }
 
     /// Evaluates the answers so far, and probes the voters once per heartbeat interval.

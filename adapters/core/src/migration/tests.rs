@@ -49,3 +49,22 @@ fn a_copy_that_reads_back_differently_is_not_published() {
     assert!(matches!(migration.finish(), Err(MigrationError::Mismatch(None))));
     assert_eq!(fs::read_dir(root.path()).unwrap().count(), 0);
 }
+
+#[test]
+fn a_migration_reports_what_it_has_copied() {
+    let root = tempfile::tempdir().unwrap();
+    let mut migration = Migration::begin(root.path().join("log"), options()).unwrap();
+    migration.start_log(Some(7)).unwrap().finish();
+    assert!(matches!(migration.check_not_empty(), Err(MigrationError::EmptySource)));
+    let mut copy = migration.start_log(Some(8)).unwrap();
+    copy.log().save_meta(1, Class::Promise, b"vote").unwrap();
+    copy.finish();
+    migration.check_not_empty().unwrap();
+    let mut copy = migration.start_log(None).unwrap();
+    copy.append(&[Entry::new(1, 1, "a"), Entry::new(2, 1, "b")]).unwrap();
+    copy.finish();
+    let copied =
+        migration.copied().iter().map(|log| (log.group, log.entries.clone(), log.is_empty));
+    let expected = [(Some(7), 1..1, true), (Some(8), 1..1, false), (None, 1..3, false)];
+    assert_eq!(copied.collect::<Vec<_>>(), expected);
+}

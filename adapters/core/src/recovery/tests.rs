@@ -78,5 +78,42 @@ fn a_leaders_target_holds_until_the_leader_has_been_gone_for_the_grace_period() 
         assert_eq!(fixture.run(1, &[(2, 5)]), Some(9));
     }
     assert_eq!(fixture.run(30, &[(2, 5)]), Some(9));
-    assert_eq!(fixture.run(5, &[(2, 5)]), Some(5));
+    assert_eq!(fixture.run(3, &[(2, 5)]), Some(5));
+}
+
+#[test]
+fn after_the_grace_period_each_log_in_turn_gets_a_chance_to_be_elected() {
+    let mut fixture = Fixture::new(&[&[1, 2, 3]]);
+    let answers = [(2, 9), (3, 5)];
+    assert_eq!(fixture.run(3, &answers), Some(9));
+    assert!(fixture.rule.status().waiting_for.is_empty());
+    assert_eq!(fixture.run(27, &answers), Some(9));
+    assert_eq!(fixture.rule.status().waiting_for, [2]);
+    assert_eq!(fixture.rule.status().not_elected, [2]);
+    assert_eq!(fixture.run(1, &answers), Some(5));
+    assert_eq!(fixture.run(2, &answers), Some(5));
+    assert_eq!(fixture.run(1, &answers), Some(0));
+}
+
+#[test]
+fn a_candidate_of_a_newer_membership_starts_the_grace_period() {
+    let mut fixture = Fixture::new(&[&[1, 2, 3]]);
+    for _ in 0..31 {
+        assert!(!fixture.rule.accepts(&7));
+        fixture.rule.report(4, 7, None);
+        fixture.run(1, &[]);
+    }
+    assert_eq!(fixture.run(0, &[]), Some(7));
+}
+
+#[test]
+fn a_former_leaders_answers_do_not_stop_the_grace_period_while_others_campaign() {
+    let mut fixture = Fixture::new(&[&[1, 2, 3]]);
+    for _ in 0..31 {
+        assert!(!fixture.rule.accepts(&5));
+        fixture.rule.report(3, 5, None);
+        fixture.rule.report_leader(9);
+        fixture.run(1, &[(2, 9), (3, 5)]);
+    }
+    assert_eq!(fixture.run(0, &[]), Some(5));
 }

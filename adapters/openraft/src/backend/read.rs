@@ -4,7 +4,7 @@ use std::{
     ops::{Bound, RangeBounds},
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
@@ -25,11 +25,12 @@ pub(crate) struct Reader {
     log: LogReader,
     /// The first index after a deferred purge. The log may still contain earlier entries.
     first: Arc<AtomicU64>,
+    is_vote_confirmed: Arc<AtomicBool>,
 }
 
 impl Reader {
     pub(super) fn new(log: &Log) -> Self {
-        Self { log: log.reader(), first: Arc::default() }
+        Self { log: log.reader(), first: Arc::default(), is_vote_confirmed: Arc::default() }
     }
 
     /// Hides the entries through `index` from all readers.
@@ -46,6 +47,16 @@ impl Reader {
 
     pub(crate) fn vote(&self) -> Option<Bytes> {
         self.meta(VOTE)
+    }
+
+    /// Whether the vote was saved or checked since the log was opened. Otherwise it may be that of
+    /// a leader that must not resume its term, because a power cut has undone its last writes.
+    pub(crate) fn is_vote_confirmed(&self) -> bool {
+        self.is_vote_confirmed.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn confirm_vote(&self) {
+        self.is_vote_confirmed.store(true, Ordering::Release);
     }
 
     /// Checks that codec `K` decodes the vote `V` and the first and last entry `E`.

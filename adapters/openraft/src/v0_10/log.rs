@@ -12,6 +12,7 @@ use openraft::{
     entry::RaftEntry,
     storage::{IOFlushed, LogState, RaftLogStorage},
     type_config::alias::{CommittedLeaderIdOf, LogIdOf, VoteOf},
+    vote::RaftVote,
 };
 
 use super::{Codecs, Config};
@@ -135,7 +136,13 @@ impl<C: Config, K: Codecs<C>> RaftLogReader<C> for LogReader<C, K> {
 
     async fn read_vote(&mut self) -> io::Result<Option<VoteOf<C>>> {
         let vote = self.reader.vote().map(|bytes| <K as Codec<VoteOf<C>>>::decode(&bytes));
-        Ok(vote.transpose().map_err(|e| Error::decode(What::Vote, e))?)
+        let vote = vote.transpose().map_err(|e| Error::decode(What::Vote, e))?;
+        if self.reader.is_vote_confirmed() {
+            return Ok(vote);
+        }
+        // openraft resumes the term of a node's own committed vote. That leader could have lost its
+        // committed id, or entries that it had sent before they were synced.
+        Ok(vote.map(|vote| VoteOf::<C>::from_leader_id(vote.leader_id().clone(), false)))
     }
 }
 

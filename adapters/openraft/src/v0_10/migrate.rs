@@ -25,6 +25,7 @@ impl<C: Config, K: Codecs<C>> LogStore<C, K> {
     ) -> Result<()> {
         let mut migration = Migration::begin(dir, options)?;
         Self::copy_log(source, &mut migration, None).await?;
+        migration.check_not_empty()?;
         migration.finish()
     }
 

@@ -14,7 +14,7 @@ use std::{
 
 use futures_util::future::join_all;
 use openraft::{
-    Raft, RaftLogReader, RaftNetworkFactory,
+    Instant, Raft, RaftLogReader, RaftNetworkFactory,
     errors::RaftError,
     network::{NetSnapshot, NetVote, RPCOption},
     raft::{VoteRequest, VoteResponse},
@@ -29,7 +29,7 @@ use openraft::{
 use super::{Codecs, Config, LogStore, log::log_id};
 use crate::{
     Codec, Error, MessagePack, RecoveryStatus,
-    node::{Answer, NodeState},
+    node::{Answer, NodeState, SharedFactory, Timing, check_machine},
 };
 
 /// The supported way to run openraft on hardlog. Cheap to clone.
@@ -37,6 +37,7 @@ use crate::{
 /// If the log reports `maybe_lost`, the node restricts its voting until it has caught up, and then
 /// clears the flag. It dereferences to [`Raft`], but vote requests must go to [`Node::vote`]:
 /// `Raft::vote` bypasses the rule, and so does an election that the application triggers.
+/// Keep a `Node` for as long as its `Raft` runs: dropping the last one ends the restriction.
 pub struct Node<C: Config, SM: RaftStateMachine<C>, K = MessagePack> {
     inner: Arc<Inner<C, SM>>,
     _codec: PhantomData<fn() -> K>,
@@ -46,60 +47,70 @@ struct Inner<C: Config, SM: RaftStateMachine<C>> {
     raft: Raft<C, SM>,
     state: NodeState<C::NodeId, LogIdOf<C>>,
     start_vote: Option<VoteOf<C>>,
+    /// The application's configuration, without the adjustments for a recovery.
+    config: Arc<openraft::Config>,
+}
+
+impl<C: Config, SM: RaftStateMachine<C>> Drop for Inner<C, SM> {
+    /// A clone of the `Raft` may outlive the node, and nothing else would let it campaign again.
+    fn drop(&mut self) {
+        if self.state.abandon_recovery() {
+            self.raft.runtime_config().elect(self.config.enable_elect);
+        }
+    }
 }
 
 impl<C: Config, SM: RaftStateMachine<C>, K: Codecs<C>> Node<C, SM, K> {
     /// Starts a node, as `Raft::new` does. `machine` may be any state machine.
     ///
-    /// Unless `config` sets them, `allow_log_reversion` is on and `enable_leader_restore` is off.
-    /// The latter is always off for a recovering node.
+    /// `enable_leader_restore` is always off. `allow_log_reversion` is on unless `config` sets it.
     ///
     /// # Errors
-    /// `CodecMismatch`; `VoteLost` if [`open_log`](crate::open_log) found a truncated log and the
-    /// node is not the only voter; `Raft` if openraft cannot start; `Log` if the log cannot be
-    /// written.
+    /// `CodecMismatch`; `VoteLost` if [`open_log`](crate::open_log) found a truncated log;
+    /// `MachineBehind` if `machine` has lost state that the log no longer covers; `Raft` if
+    /// openraft cannot start; `Log` if the log cannot be written.
     pub async fn start<N>(
         id: C::NodeId,
         config: Arc<openraft::Config>,
         network: N,
         mut log: LogStore<C, K>,
-        machine: SM,
+        mut machine: SM,
     ) -> Result<Self, Error>
     where
-        N: RaftNetworkFactory<C> + Clone,
+        N: RaftNetworkFactory<C>,
         N::Network: NetSnapshot<C, SnapshotData = SM::SnapshotData>,
     {
         log.check_codec()?;
+        log.backend.reader().confirm_vote();
         let start_vote = log.get_log_reader().await.read_vote().await.map_err(Error::raft)?;
-        let state = NodeState::new(id.clone(), Arc::clone(&log.backend)).await?;
+        let timing = Timing {
+            heartbeat_interval: config.heartbeat_interval,
+            election_timeout_max: config.election_timeout_max,
+        };
+        let state = NodeState::new(id.clone(), Arc::clone(&log.backend), timing).await?;
+        let (applied, _) = machine.applied_state().await.map_err(Error::raft)?;
+        if check_machine(&log.backend, applied.map(|id| id.index)).is_err() {
+            // openraft restores the machine from its current snapshot.
+            let snapshot = machine.get_current_snapshot().await.map_err(Error::raft)?;
+            let covered = snapshot.and_then(|snapshot| snapshot.meta.last_log_id);
+            check_machine(&log.backend, covered.map(|id| id.index))?;
+        }
         let is_recovering = state.status().is_some();
         let adjusted = openraft::Config {
             enable_elect: config.enable_elect && !is_recovering,
-            // A leader that resumed its term would reuse the log ids of the entries it lost.
-            enable_leader_restore: Some(
-                config.enable_leader_restore == Some(true) && !is_recovering,
-            ),
+            // A leader that resumed its term could serve stale reads and reuse log ids.
+            enable_leader_restore: Some(false),
             allow_log_reversion: config.allow_log_reversion.or(Some(true)),
             ..(*config).clone()
         };
-        let raft = Raft::new(id, Arc::new(adjusted), network.clone(), log, machine).await;
-        let inner = Arc::new(Inner { raft: raft.map_err(Error::raft)?, state, start_vote });
-        let node = Self { inner, _codec: PhantomData };
-        if node.inner.state.is_vote_lost && !node.is_only_voter().await? {
-            node.close().await?;
-            return Err(Error::VoteLost);
-        }
+        let (network, probe_network) = SharedFactory::pair(network);
+        let raft = Raft::new(id, Arc::new(adjusted), network, log, machine).await;
+        let raft = raft.map_err(Error::raft)?;
+        let inner = Arc::new(Inner { raft, state, start_vote, config });
         if is_recovering {
-            drop(C::spawn(recover(Arc::downgrade(&node.inner), network, config)));
+            drop(C::spawn(recover(Arc::downgrade(&inner), probe_network, timing)));
         }
-        Ok(node)
-    }
-
-    async fn is_only_voter(&self) -> Result<bool, Error> {
-        let Inner { raft, state, .. } = &*self.inner;
-        let members =
-            raft.with_raft_state(|raft| raft.membership_state.effective().membership().clone());
-        Ok(members.await.map_err(Error::raft)?.voter_ids().eq([state.id.clone()]))
+        Ok(Self { inner, _codec: PhantomData })
     }
 
     /// As `Raft::vote`. A recovering node rejects candidates that may lack what it has lost.
@@ -108,7 +119,8 @@ impl<C: Config, SM: RaftStateMachine<C>, K: Codecs<C>> Node<C, SM, K> {
     /// Those of `Raft::vote`.
     pub async fn vote(&self, request: VoteRequest<C>) -> Result<VoteResponse<C>, RaftError<C>> {
         let Inner { raft, state, .. } = &*self.inner;
-        if state.accepts(&request.last_log_id) {
+        let candidate = Some(request.vote.leader_id().node_id().clone());
+        if state.accepts_candidate(candidate, &request.last_log_id) {
             return raft.vote(request).await;
         }
         Ok(VoteResponse { vote_granted: false, ..raft.vote(probe(&state.id)).await? })
@@ -119,7 +131,8 @@ impl<C: Config, SM: RaftStateMachine<C>, K: Codecs<C>> Node<C, SM, K> {
     /// # Errors
     /// Those of `Raft::pre_vote`.
     pub async fn pre_vote(&self, request: VoteRequest<C>) -> Result<VoteResponse<C>, RaftError<C>> {
-        let is_acceptable = self.inner.state.accepts(&request.last_log_id);
+        let candidate = Some(request.vote.leader_id().node_id().clone());
+        let is_acceptable = self.inner.state.accepts_candidate(candidate, &request.last_log_id);
         let mut response = self.inner.raft.pre_vote(request).await?;
         response.vote_granted &= is_acceptable;
         Ok(response)
@@ -143,7 +156,7 @@ impl<C: Config, SM: RaftStateMachine<C>, K: Codecs<C>> Node<C, SM, K> {
         self.inner.state.status()
     }
 
-    /// Sets how long a recovering node waits for an absent voter before it accepts a plain
+    /// Sets how long a recovering node waits for a leader before it accepts a plain
     /// majority: 30 s by default, forever for `None`. Zero ends a wait in progress.
     pub fn set_grace_period(&self, period: Option<Duration>) {
         self.inner.state.set_grace_period(period);
@@ -173,13 +186,14 @@ impl<C: Config, SM: RaftStateMachine<C>, K: Codecs<C>> Node<C, SM, K> {
 async fn recover<C: Config, SM: RaftStateMachine<C>>(
     node: Weak<Inner<C, SM>>,
     mut network: impl RaftNetworkFactory<C>,
-    config: Arc<openraft::Config>,
+    timing: Timing,
 ) {
-    let timeout = Duration::from_millis(config.election_timeout_max);
+    let timeout = Duration::from_millis(timing.election_timeout_max);
+    let started = C::now();
     // Clients are kept between rounds, because each usually owns a connection.
     let (mut clients, mut clients_membership) = (Vec::new(), None);
     while let Some(node) = node.upgrade() {
-        let Inner { raft, state, start_vote } = &*node;
+        let Inner { raft, state, start_vote, config } = &*node;
         // Read the members from openraft's state and not from its metrics, because the metrics show
         // no members until openraft first publishes them.
         let members =
@@ -208,12 +222,29 @@ async fn recover<C: Config, SM: RaftStateMachine<C>>(
                 Some(Answer { from, last: last_log_id, is_leader })
             });
         }
-        state.record(members.get_joint_config(), join_all(probes).await);
+        let answers = join_all(probes).await;
+        state.record(members.get_joint_config(), answers, started.elapsed());
         if state.try_finish(log_id::<C>).await {
             return raft.runtime_config().elect(config.enable_elect);
         }
         drop(node);
-        C::sleep(Duration::from_millis(config.heartbeat_interval)).await;
+        C::sleep(Duration::from_millis(timing.heartbeat_interval)).await;
+    }
+}
+
+impl<C: Config, N: RaftNetworkFactory<C>> RaftNetworkFactory<C> for SharedFactory<N> {
+    type Network = N::Network;
+
+    async fn new_client(&mut self, target: C::NodeId, node: &C::Node) -> N::Network {
+        self.0.lock().await.new_client(target, node).await
+    }
+
+    async fn new_heartbeat_client(&mut self, target: C::NodeId, node: &C::Node) -> N::Network {
+        self.0.lock().await.new_heartbeat_client(target, node).await
+    }
+
+    async fn new_snapshot_client(&mut self, target: C::NodeId, node: &C::Node) -> N::Network {
+        self.0.lock().await.new_snapshot_client(target, node).await
     }
 }
 

@@ -7,6 +7,7 @@
 use std::{fmt::Debug, marker::PhantomData, ops::RangeBounds, sync::Arc};
 
 use hardlog::{EntryId, Lack, Log};
+use hardlog_adapter_core::recovery;
 use openraft09::{
     AnyError, LogId, LogState, OptionalSend, RaftLogId, RaftLogReader, StorageError,
     StorageIOError, Vote,
@@ -50,6 +51,16 @@ impl<C: Config, K: Codecs<C>> LogStore<C, K> {
 
     pub(super) fn check_codec(&self) -> Result<(), Error> {
         self.backend.reader().check_codec::<Vote<C::NodeId>, C::Entry, K>()
+    }
+
+    /// Whether a former leader may resume its term, which openraft does if its vote is committed.
+    ///
+    /// With an outdated committed id, the leader would serve reads that miss acknowledged writes.
+    /// With a lost tail, it would reuse the log ids of the lost entries.
+    pub(super) fn can_resume_term(&self) -> bool {
+        let committed = self.backend.committed().and_then(|id| codec::decode_id(&id).ok()?);
+        let (_, last) = self.backend.ids();
+        committed == last && !recovery::is_needed(&self.backend.log())
     }
 
     /// Checks that codec `K` can encode `command` and decode it again. Call it before
@@ -170,7 +181,12 @@ impl<C: Config, K: Codecs<C>> RaftLogStorage<C> for LogStore<C, K> {
         let vote = self.backend.reader().vote();
         let vote = vote.map(|bytes| <K as Codec<Vote<C::NodeId>>>::decode(&bytes)).transpose();
         let failed = |e| StorageIOError::read_vote(AnyError::new(&Error::decode(What::Vote, e)));
-        Ok(vote.map_err(failed)?)
+        let vote = vote.map_err(failed)?;
+        if self.backend.reader().is_vote_confirmed() || self.can_resume_term() {
+            return Ok(vote);
+        }
+        // The store does not know the node's id, so this may be the node's own vote.
+        Ok(vote.map(|vote| Vote { committed: false, ..vote }))
     }
 
     async fn save_committed(&mut self, committed: Option<LogId<C::NodeId>>) -> Fallible<(), C> {

@@ -14,7 +14,7 @@ use std::{
 
 use futures_util::future::join_all;
 use openraft09::{
-    AsyncRuntime, LogId, Raft, RaftNetwork, RaftNetworkFactory, Vote,
+    AsyncRuntime, Instant, LogId, Raft, RaftNetwork, RaftNetworkFactory, Vote,
     error::RaftError,
     network::RPCOption,
     raft::{VoteRequest, VoteResponse},
@@ -24,7 +24,7 @@ use openraft09::{
 use super::{Codecs, Config, LogStore, log::log_id};
 use crate::{
     Codec, Error, MessagePack, RecoveryStatus,
-    node::{Answer, NodeState},
+    node::{Answer, NodeState, SharedFactory, Timing, check_machine},
 };
 
 /// The supported way to run openraft on hardlog. Cheap to clone.
@@ -32,6 +32,7 @@ use crate::{
 /// If the log reports `maybe_lost`, the node restricts its voting until it has caught up, and then
 /// clears the flag. It dereferences to [`Raft`], but vote requests must go to [`Node::vote`]:
 /// `Raft::vote` bypasses the rule, and so does an election that the application triggers.
+/// Keep a `Node` for as long as its `Raft` runs: dropping the last one ends the restriction.
 pub struct Node<C: Config, K = MessagePack> {
     inner: Arc<Inner<C>>,
     _codec: PhantomData<fn() -> K>,
@@ -41,31 +42,50 @@ struct Inner<C: Config> {
     raft: Raft<C>,
     state: NodeState<C::NodeId, LogId<C::NodeId>>,
     start_vote: Vote<C::NodeId>,
+    /// The application's configuration, without the adjustments for a recovery.
+    config: Arc<openraft09::Config>,
+}
+
+impl<C: Config> Drop for Inner<C> {
+    /// A clone of the `Raft` may outlive the node, and nothing else would let it campaign again.
+    fn drop(&mut self) {
+        if self.state.abandon_recovery() {
+            self.raft.runtime_config().elect(self.config.enable_elect);
+        }
+    }
 }
 
 impl<C: Config, K: Codecs<C>> Node<C, K> {
     /// Starts a node, as `Raft::new` does. `machine` may be any state machine.
     ///
+    /// A former leader resumes its term only if its log shows all of its entries as committed.
+    ///
     /// # Errors
-    /// `CodecMismatch`; `VoteLost` if [`open_log`](crate::open_log) found a truncated log and the
-    /// node is not the only voter; `Raft` if openraft cannot start; `Log` if the log cannot be
-    /// written.
+    /// `CodecMismatch`; `VoteLost` if [`open_log`](crate::open_log) found a truncated log;
+    /// `MachineBehind` if `machine` has lost state that the log no longer covers; `Raft` if
+    /// openraft cannot start; `Log` if the log cannot be written.
     pub async fn start<N>(
         id: C::NodeId,
         config: Arc<openraft09::Config>,
         network: N,
         mut log: LogStore<C, K>,
-        machine: impl RaftStateMachine<C>,
+        mut machine: impl RaftStateMachine<C>,
     ) -> Result<Self, Error>
     where
-        N: RaftNetworkFactory<C> + Clone,
+        N: RaftNetworkFactory<C>,
     {
         log.check_codec()?;
+        log.backend.reader().confirm_vote();
         let start_vote = log.read_vote().await.map_err(Error::raft)?.unwrap_or_default();
-        let state = NodeState::new(id.clone(), Arc::clone(&log.backend)).await?;
+        let timing = Timing {
+            heartbeat_interval: config.heartbeat_interval,
+            election_timeout_max: config.election_timeout_max,
+        };
+        let state = NodeState::new(id.clone(), Arc::clone(&log.backend), timing).await?;
+        let (applied, _) = machine.applied_state().await.map_err(Error::raft)?;
+        check_machine(&log.backend, applied.map(|id| id.index))?;
         let is_recovering = state.status().is_some();
-        if is_recovering && is_leader_vote::<C>(&start_vote, &id) {
-            // openraft would resume this term as leader and reuse the log ids of the lost entries.
+        if is_leader_vote::<C>(&start_vote, &id) && !log.can_resume_term() {
             let demoted = Vote { committed: false, ..start_vote.clone() };
             log.save_vote(&demoted).await.map_err(Error::raft)?;
         }
@@ -73,24 +93,14 @@ impl<C: Config, K: Codecs<C>> Node<C, K> {
             enable_elect: config.enable_elect && !is_recovering,
             ..(*config).clone()
         };
-        let raft = Raft::new(id, Arc::new(adjusted), network.clone(), log, machine).await;
-        let inner = Arc::new(Inner { raft: raft.map_err(Error::raft)?, state, start_vote });
-        let node = Self { inner, _codec: PhantomData };
-        if node.inner.state.is_vote_lost && !node.is_only_voter().await? {
-            node.close().await?;
-            return Err(Error::VoteLost);
-        }
+        let (network, probe_network) = SharedFactory::pair(network);
+        let raft = Raft::new(id, Arc::new(adjusted), network, log, machine).await;
+        let raft = raft.map_err(Error::raft)?;
+        let inner = Arc::new(Inner { raft, state, start_vote, config });
         if is_recovering {
-            drop(C::AsyncRuntime::spawn(recover(Arc::downgrade(&node.inner), network, config)));
+            drop(C::AsyncRuntime::spawn(recover(Arc::downgrade(&inner), probe_network, timing)));
         }
-        Ok(node)
-    }
-
-    async fn is_only_voter(&self) -> Result<bool, Error> {
-        let Inner { raft, state, .. } = &*self.inner;
-        let members =
-            raft.with_raft_state(|raft| raft.membership_state.effective().membership().clone());
-        Ok(members.await.map_err(Error::raft)?.voter_ids().eq([state.id.clone()]))
+        Ok(Self { inner, _codec: PhantomData })
     }
 
     /// As `Raft::vote`. A recovering node rejects candidates that may lack what it has lost.
@@ -102,7 +112,8 @@ impl<C: Config, K: Codecs<C>> Node<C, K> {
         request: VoteRequest<C::NodeId>,
     ) -> Result<VoteResponse<C::NodeId>, RaftError<C::NodeId>> {
         let Inner { raft, state, .. } = &*self.inner;
-        if state.accepts(&request.last_log_id) {
+        let candidate = request.vote.leader_id().voted_for();
+        if state.accepts_candidate(candidate, &request.last_log_id) {
             return raft.vote(request).await;
         }
         Ok(VoteResponse { vote_granted: false, ..raft.vote(probe::<C>()).await? })
@@ -126,7 +137,7 @@ impl<C: Config, K: Codecs<C>> Node<C, K> {
         self.inner.state.status()
     }
 
-    /// Sets how long a recovering node waits for an absent voter before it accepts a plain
+    /// Sets how long a recovering node waits for a leader before it accepts a plain
     /// majority: 30 s by default, forever for `None`. Zero ends a wait in progress.
     pub fn set_grace_period(&self, period: Option<Duration>) {
         self.inner.state.set_grace_period(period);
@@ -156,13 +167,14 @@ impl<C: Config, K: Codecs<C>> Node<C, K> {
 async fn recover<C: Config>(
     node: Weak<Inner<C>>,
     mut network: impl RaftNetworkFactory<C>,
-    config: Arc<openraft09::Config>,
+    timing: Timing,
 ) {
-    let timeout = Duration::from_millis(config.election_timeout_max);
+    let timeout = Duration::from_millis(timing.election_timeout_max);
+    let started = <C::AsyncRuntime as AsyncRuntime>::Instant::now();
     // Clients are kept between rounds, because each usually owns a connection.
     let (mut clients, mut clients_membership) = (Vec::new(), None);
     while let Some(node) = node.upgrade() {
-        let Inner { raft, state, start_vote } = &*node;
+        let Inner { raft, state, start_vote, config } = &*node;
         // Read the members from openraft's state and not from its metrics, because the metrics show
         // no members until openraft first publishes them.
         let members =
@@ -187,12 +199,21 @@ async fn recover<C: Config>(
                 Some(Answer { from, last: last_log_id, is_leader })
             });
         }
-        state.record(members.get_joint_config(), join_all(probes).await);
+        let answers = join_all(probes).await;
+        state.record(members.get_joint_config(), answers, started.elapsed());
         if state.try_finish(log_id::<C>).await {
             return raft.runtime_config().elect(config.enable_elect);
         }
         drop(node);
-        C::AsyncRuntime::sleep(Duration::from_millis(config.heartbeat_interval)).await;
+        C::AsyncRuntime::sleep(Duration::from_millis(timing.heartbeat_interval)).await;
+    }
+}
+
+impl<C: Config, N: RaftNetworkFactory<C>> RaftNetworkFactory<C> for SharedFactory<N> {
+    type Network = N::Network;
+
+    async fn new_client(&mut self, target: C::NodeId, node: &C::Node) -> N::Network {
+        self.0.lock().await.new_client(target, node).await
     }
 }
 

@@ -22,6 +22,7 @@ use self::scenarios::Link;
 use crate::app::{Advanced as C, Lines};
 
 type Node = v0_10::Node<C, StateMachine<C, Lines, MessagePack>>;
+type Raft = openraft::Raft<C, StateMachine<C, Lines, MessagePack>>;
 
 fn down(error: impl std::error::Error + 'static) -> RPCError<C> {
     Unreachable::new(&error).into()

@@ -19,6 +19,7 @@ use self::scenarios::Link;
 use crate::app::Config09 as C;
 
 type Node = v0_9::Node<C>;
+type Raft = openraft09::Raft<C>;
 type Failure<E = Infallible> = RPCError<u64, BasicNode, RaftError<u64, E>>;
 
 fn down(error: impl std::error::Error + 'static) -> Failure {

@@ -3,7 +3,7 @@
 use std::{fs, io::Result, ops::RangeBounds, path::Path, sync::Arc};
 
 use hardlog::{Log, Options};
-use hardlog_openraft::{MessagePack, v0_9, v0_10};
+use hardlog_openraft::{Codec, MessagePack, v0_9, v0_10};
 use openraft::{
     RaftLogReader,
     storage::{IOFlushed, LogState, RaftLogStorage, RaftLogStorageExt},
@@ -114,10 +114,23 @@ async fn the_copy_equals_the_source_and_accepts_appends() {
         let mut old = RedbLog::create(&dir.path().join("old.redb"), purged, first..=200);
         let to = dir.path().join("log");
         Store::migrate(&mut old, &to, options()).await.unwrap();
-        let mut new = Store::open(Log::open(&to, options()).unwrap().0).unwrap();
+        let (log, _) = Log::open(&to, options()).unwrap();
+        let vote = MessagePack::decode(&log.meta(crate::power_cuts::VOTE).unwrap()).unwrap();
+        let mut new = Store::open(log).unwrap();
+        // Until it is saved again, the vote of an earlier run reads as not committed.
+        new.save_vote(&vote).await.unwrap();
         assert_eq!(contents(&mut new).await, contents(&mut old).await);
         new.blocking_append([entry(7, 2, 201)]).await.unwrap();
     }
+}
+
+#[tokio::test]
+async fn an_empty_source_leaves_no_target() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut old = Store::open(Log::create(dir.path().join("old"), options()).unwrap()).unwrap();
+    let error = Store::migrate(&mut old, dir.path().join("log"), options()).await.unwrap_err();
+    assert!(error.to_string().contains("no entries and no vote"), "{error}");
+    assert!(!dir.path().join("log").exists());
 }
 
 #[tokio::test]

@@ -12,7 +12,7 @@ use hardlog::{
 };
 
 /// The metadata slots of the adapter.
-const VOTE: u64 = 1;
+pub(crate) const VOTE: u64 = 1;
 const COMMITTED: u64 = 2;
 
 /// The contents of a log. The vote is separate, because it may be newer than the rest.

@@ -11,7 +11,10 @@ use std::{
 };
 
 use hardlog::{Log, Options};
-use hardlog_openraft::v0_10::{LogReader, LogStore, StateMachine};
+use hardlog_openraft::{
+    Bincode, Codec,
+    v0_10::{LogReader, LogStore, StateMachine},
+};
 use openraft::{
     OptionalSend, RaftLogReader, StorageError,
     storage::{IOFlushed, LogState, RaftLogStorage},
@@ -23,7 +26,7 @@ use tempfile::TempDir;
 use crate::{
     app::{Advanced, Lines, Standard},
     groups::InGroups,
-    power_cuts::{PowerCuts, open},
+    power_cuts::{PowerCuts, VOTE, open},
 };
 
 /// Creates a new directory for each case.
@@ -131,7 +134,12 @@ impl PowerCutStore {
     /// that its write is durable on return. `call_name` appears in failure messages.
     async fn check_crash_images(&mut self, must_be_durable: bool, call_name: &str) {
         if let Some(log) = self.cuts.returned(must_be_durable, call_name) {
+            let vote = log.meta(VOTE).map(|bytes| Bincode::decode(&bytes).unwrap());
             let mut store = LogStore::inline(log);
+            // The suite's leader outlives the restart, after which a vote reads as not committed.
+            if let Some(vote) = vote {
+                store.save_vote(&vote).await.unwrap();
+            }
             *self.reader.lock().unwrap() = store.get_log_reader().await;
             self.store = Some(store);
         }

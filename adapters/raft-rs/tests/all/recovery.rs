@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use hardlog::{Groups, Options, fs::sim::SimFs};
 use hardlog_raft_rs::{
-    LogStorage, Node, open_groups,
+    LogStorage, Node, accept_lost_vote, open_groups,
     raft::{Config, RawNode, StateRole, eraftpb::Message},
 };
 
@@ -227,7 +227,7 @@ fn a_trim_and_a_restart_do_not_end_a_recovery() {
 }
 
 #[test]
-fn only_a_sole_voter_starts_on_a_log_that_may_have_lost_a_vote() {
+fn no_node_starts_on_a_log_that_may_have_lost_a_vote_until_that_is_accepted() {
     let dir = tempfile::tempdir().unwrap();
     let options = || Options::new().segment_size(1 << 20);
     let groups = Groups::create(&dir, options()).unwrap();
@@ -248,7 +248,59 @@ fn only_a_sole_voter_starts_on_a_log_that_may_have_lost_a_vote() {
         assert!(groups.get(8).unwrap().hard_state().term < 29);
         let storage = |key| LogStorage::new(groups.get(key).unwrap()).unwrap();
         let start = |key| Node::new(&Config::new(1), storage(key), &logger());
-        assert!(start(8).unwrap_err().to_string().contains("may have lost a vote"));
-        assert_eq!(start(7).unwrap().recovery(), None);
+        for key in [7, 8] {
+            assert!(start(key).unwrap_err().to_string().contains("may have lost a vote"));
+        }
     }
+    let (groups, _) = open_groups(&dir, options()).unwrap();
+    let mut log = groups.get(7).unwrap();
+    accept_lost_vote(&mut log).unwrap();
+    let node = Node::new(&Config::new(1), LogStorage::new(log).unwrap(), &logger()).unwrap();
+    assert_eq!(node.recovery(), None);
+}
+
+/// Restarts node `id` in the middle of a recovery, after `change` has been made to its log.
+fn restart_recovering(cluster: &mut Cluster, id: u64, change: impl FnOnce(&mut hardlog::Log)) {
+    let log = cluster.node(id).mut_store().log_mut();
+    change(log);
+    log.save_meta(hardlog_raft_rs::RECOVERY_SLOT, hardlog::Class::Ordered, &[1]).unwrap();
+    cluster.restart(id);
+    assert!(cluster.node(id).recovery().is_some());
+}
+
+#[test]
+fn a_recovering_node_with_a_later_term_rejoins() {
+    for (pre_vote, is_leader_running) in
+        [(false, true), (false, false), (true, true), (true, false)]
+    {
+        let mut cluster = Cluster::new(1, pre_vote);
+        cluster.nodes.remove(&3);
+        cluster.node(1).propose(vec![], b"missed".to_vec()).unwrap();
+        cluster.run(10);
+        cluster.restart(3);
+        restart_recovering(&mut cluster, 3, |log| assert!(log.save_vote(5000, 3).is_ok()));
+        if !is_leader_running {
+            cluster.nodes.remove(&1);
+            cluster.node(3).set_grace_period(Some(Duration::ZERO));
+        }
+        cluster.recover();
+        cluster.assert_committed(1, b"missed");
+    }
+}
+
+#[test]
+fn a_leader_is_elected_after_the_grace_period_if_the_newest_log_cannot_lead() {
+    let mut cluster = Cluster::new(1, true);
+    // Only node 1 has the last entry, and only it knows that it has been removed.
+    let storage = cluster.node(1).mut_store();
+    storage.log_mut().append_commands(2, ["newest"]).unwrap();
+    storage.save_conf_state(storage.log().hard_state().commit, &voters(&[2, 3])).unwrap();
+    cluster.restart(1);
+    cluster.restart(2);
+    restart_recovering(&mut cluster, 3, |_| {});
+    cluster.run(200);
+    assert_eq!(cluster.leaders().count(), 0);
+    assert_eq!(cluster.node(3).recovery().unwrap().not_elected, [1]);
+    cluster.node(3).set_grace_period(Some(Duration::ZERO));
+    cluster.recover();
 }

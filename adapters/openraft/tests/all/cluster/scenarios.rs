@@ -11,11 +11,14 @@ use std::{
     time::Duration,
 };
 
-use hardlog::{Groups, Log, LogReader, Options, fs::sim::SimFs};
-use hardlog_openraft::{Error, open_log};
+use hardlog::{
+    Groups, Log, LogReader, Options,
+    fs::sim::{Model, Rng, SimFs},
+};
+use hardlog_openraft::{Error, accept_lost_vote, open_log};
 use tokio::time::sleep;
 
-use super::{BasicNode, C, Config, LogStore, Node, RaftNetworkFactory, StateMachine};
+use super::{BasicNode, C, Config, LogStore, Node, Raft, RaftNetworkFactory, StateMachine};
 use crate::{
     app::Lines,
     power::{LARGE_LEN, PowerCut, new_disk, open_logs, truncate_newest_segment},
@@ -293,7 +296,7 @@ async fn a_group_can_be_removed_after_close_while_the_node_is_still_held() {
 }
 
 #[tokio::test]
-async fn only_a_sole_voter_starts_on_a_log_that_may_have_lost_a_vote() {
+async fn no_node_starts_on_a_log_that_may_have_lost_a_vote_until_that_is_accepted() {
     let options = || Options::new().segment_size(1 << 20);
     let start = async |log| {
         let store = LogStore::open(log).unwrap();
@@ -317,11 +320,85 @@ async fn only_a_sole_voter_starts_on_a_log_that_may_have_lost_a_vote() {
         for is_first_open in [true, false] {
             let (log, report) = open_log(&dir, options()).unwrap();
             assert_eq!(report.vote_maybe_lost(), is_first_open);
-            match (start(log).await, ids.len()) {
-                (Ok(node), 1) => node.close().await.unwrap(),
-                (Err(Error::VoteLost), 3) => {}
-                other => panic!("{other:?}"),
-            }
+            assert!(matches!(start(log).await, Err(Error::VoteLost)));
         }
+        let (mut log, _) = open_log(&dir, options()).unwrap();
+        accept_lost_vote(&mut log).unwrap();
+        start(log).await.unwrap().close().await.unwrap();
     }
+}
+
+/// Returns what a power cut leaves of a leader whose last commit is not yet synced.
+async fn leader_without_its_last_commit() -> SimFs {
+    let cluster = Cluster::new(1, &[1, 2, 3]).await;
+    cluster.write_everywhere("second").await;
+    let mut images = cluster.disks[&1].crash_images(Model::Strict, 1, &mut Rng::new(1));
+    images.next().unwrap().fs
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_lost_its_committed_id_does_not_resume_its_term() {
+    let disk = leader_without_its_last_commit().await;
+    let config = Arc::new(Config { enable_elect: false, ..Config::default() });
+    for is_bare in [false, true] {
+        let store = LogStore::inline(open_logs(&disk.kill_image(), 1).remove(0));
+        let machine = StateMachine::open(&store, Lines::default()).unwrap();
+        let (notes, link) = (machine.app(), Link::default());
+        let raft = if is_bare {
+            Raft::new(1, config.clone(), link, store, machine).await.unwrap()
+        } else {
+            Raft::clone(&Node::start(1, config.clone(), link, store, machine).await.unwrap())
+        };
+        sleep(Duration::from_millis(100)).await;
+        assert_eq!(notes.read().unwrap().0, ["first"]);
+        assert_eq!(raft.current_leader().await, None, "bare: {is_bare}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_raft_that_outlives_its_recovering_node_campaigns() {
+    let cluster = Cluster::new(1, &[1]).await;
+    let cut = PowerCut::during_next_append(&cluster.disks[&1]);
+    assert!(cluster.try_write(0, &large()).await);
+    let store = LogStore::inline(open_logs(&cut.torn_disk(), 1).remove(0));
+    let machine = StateMachine::open(&store, Lines::default()).unwrap();
+    let node = Node::start(1, Arc::default(), Link::default(), store, machine).await.unwrap();
+    assert!(node.recovery().is_some());
+    let raft = Raft::clone(&node);
+    drop(node);
+    eventually("it leads", async || raft.client_write("next".to_owned()).await.is_ok()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_grace_period_follows_the_clock_of_the_runtime() {
+    let cluster = only_copy_is_absent(2, 1).await;
+    cluster.node(2).set_grace_period(Some(Duration::from_secs(40)));
+    sleep(Duration::from_secs(20)).await;
+    assert!(!cluster.try_write(0, "too early").await);
+    cluster.write_everywhere("second").await;
+}
+
+/// A network factory that is not `Clone`.
+struct Exclusive(Link);
+
+impl RaftNetworkFactory<C> for Exclusive {
+    type Network = Link;
+
+    async fn new_client(&mut self, to: u64, node: &BasicNode) -> Link {
+        self.0.new_client(to, node).await
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_machine_that_has_lost_purged_entries_is_refused_with_the_reason() {
+    let cluster = Cluster::new(1, &[1]).await;
+    let mut log = open_logs(&cluster.kill(1).await, 1).remove(0);
+    log.trim_before(2).unwrap();
+    let other_store = LogStore::<C, hardlog_openraft::MessagePack>::inline(
+        open_logs(&new_disk(2, 1), 1).remove(0),
+    );
+    let machine = StateMachine::open(&other_store, Lines::default()).unwrap();
+    let network = Exclusive(Link::default());
+    let started = Node::start(1, Arc::default(), network, LogStore::inline(log), machine).await;
+    assert!(matches!(started, Err(Error::MachineBehind { needed: 0, purged: 1 })), "{started:?}");
 }
