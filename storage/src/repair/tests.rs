@@ -127,6 +127,18 @@ fn truncating_below_the_snapshot_marks_an_older_one_and_quarantines_the_newer() 
 }
 
 #[test]
+fn a_plan_that_trims_and_truncates_needs_consent_for_both_ends() {
+    let fs = with_snapshots(1, false);
+    let ask = Ask { keep_from: Some(6), keep_to: Some(25), ..Ask::default() };
+    let how = |accept| ApplyOptions { accept: Some(accept), ..ApplyOptions::default() };
+    let refused = apply(&fs, &ask, &how(26..=30));
+    assert!(matches!(refused, Err(RepairError::Refused(Refusal::OtherLoss { .. }))), "{refused:?}");
+    let plan = apply(&fs, &ask, &how(1..=30)).unwrap().plan;
+    assert_eq!(plan.after, Some((6, 26)));
+    assert_eq!(plan.to_accept().unwrap().complete, 10);
+}
+
+#[test]
 fn truncating_below_every_usable_snapshot_names_the_earliest_reachable_index() {
     for many in [false, true] {
         for (first, last, earliest) in [(5, 9, 10), (5, 2, 10), (12, 19, 20), (21, 15, 20)] {
