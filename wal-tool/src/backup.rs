@@ -8,7 +8,6 @@
 use std::{
     collections::BTreeSet,
     fs,
-    io::Write,
     path::{Path, PathBuf},
 };
 
@@ -22,8 +21,10 @@ use serde_json::{Value, json};
 
 use crate::{
     exit::{self, CommandResult, DAMAGED, Failure},
-    json, keys, next, number,
-    out::Out,
+    json,
+    keys::{self, KeyFiles},
+    next, number,
+    out::{Out, note},
     staging::StagedDir,
     verify,
 };
@@ -65,7 +66,7 @@ pub(crate) struct RestoreArgs {
 /// Runs `backup`.
 pub(crate) fn run_backup(args: &BackupArgs, out: &mut Out) -> CommandResult {
     let staged = StagedDir::new(&args.to)?;
-    let to = staged.path().join(FILES);
+    let to = staged.make_subdir(FILES)?;
     let (from, target) = (DiskFs::new(&args.dir), DiskFs::new(&to));
     let total = inspect::look(&from)?.bytes();
     let backup = match &args.since {
@@ -168,11 +169,18 @@ fn write_manifest(dir: &Path, manifest: &Value) -> Result<(), Failure> {
     let path = &dir.join(MANIFEST);
     let text = format!("{manifest:#}\n");
     let failed = |e| Failure::Io(format!("write {}: {e}", path.display()));
-    let mut to = fs::File::create_new(path).map_err(failed)?;
-    to.write_all(text.as_bytes()).map_err(failed)?;
+    // The engine gives the file the owner of its directory.
+    let to = DiskFs::new(dir).create(Dir::Root, MANIFEST).map_err(failed)?;
+    let mut done = 0;
+    while done < text.len() {
+        match to.write_at(&text.as_bytes()[done..], done as u64).map_err(failed)? {
+            0 => return Err(failed(std::io::ErrorKind::WriteZero.into())),
+            count => done += count,
+        }
+    }
     // DURABILITY: sync the manifest before the backup is renamed into place, because a backup
     // cannot be restored without it.
-    to.sync_all().map_err(failed)?;
+    to.sync().map_err(failed)?;
     if text.len() as u64 > MANIFEST_MAX {
         return Err(failed(std::io::Error::other("the log has too many files for one manifest")));
     }
@@ -195,7 +203,8 @@ fn print_summary(backup: &Backup, how: &str, path: &Path, out: &mut Out) -> std:
 }
 
 /// Runs `restore`.
-pub(crate) fn run_restore(args: &RestoreArgs, keys: &[MasterKey], out: &mut Out) -> CommandResult {
+pub(crate) fn run_restore(args: &RestoreArgs, keys: &KeyFiles, out: &mut Out) -> CommandResult {
+    let keys = &load_keys(args, keys)?;
     let path = args.backup.join(MANIFEST);
     let listed = read_manifest(&path)?;
     let staged = StagedDir::new(&args.dir)?;
@@ -251,6 +260,18 @@ pub(crate) fn run_restore(args: &RestoreArgs, keys: &[MasterKey], out: &mut Out)
         out.object(&object)?;
     }
     Ok(code)
+}
+
+/// Reads the keys for a restore. Only `--require-encrypted` needs one, and a replacement machine
+/// may not have its key file yet.
+fn load_keys(args: &RestoreArgs, files: &KeyFiles) -> Result<Vec<MasterKey>, Failure> {
+    match files.load() {
+        Err(Failure::Key(why)) if !args.require_encrypted => {
+            note(&format!("warning: {why}; the backup will not be authenticated"));
+            Ok(Vec::new())
+        }
+        other => other,
+    }
 }
 
 /// Verifies the staged `copy` again if one of `keys` is its master key, and returns whether it

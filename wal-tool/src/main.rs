@@ -143,7 +143,7 @@ fn run(arguments: Arguments, out: &mut Out) -> CommandResult {
         (Some(Command::Snapshot(args)), _) => snapshot::run(&args, &keys()?, out),
         (Some(Command::Bundle(args)), _) => bundle::run(&args, out),
         (Some(Command::Backup(args)), _) => backup::run_backup(&args, out),
-        (Some(Command::Restore(args)), _) => backup::run_restore(&args, &keys()?, out),
+        (Some(Command::Restore(args)), _) => backup::run_restore(&args, &arguments.keys, out),
         (Some(Command::Repair(args)), _) => repair::run(&args, &keys()?, out),
         (Some(Command::Recover(args)), _) => recover::run(&args, &keys()?, out),
         (Some(Command::Truncate(args)), _) => truncate::run(&args, &keys()?, out),

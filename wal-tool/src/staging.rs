@@ -37,6 +37,8 @@ use crate::{exit::Failure, interrupt::CleanupGuard};
 
 /// A directory that some file systems create in their root.
 pub(crate) const LOST_AND_FOUND: &str = "lost+found";
+/// The name of the staging directory inside an existing destination.
+const IN_PLACE: &str = ".partial";
 
 /// Fails if `destination` is inside a log directory, including through symlinks or relative paths.
 pub(crate) fn outside(destination: &Path) -> Result<(), Failure> {
@@ -102,7 +104,7 @@ impl StagedDir {
             Err(e) if e.kind() == io::ErrorKind::NotFound => false,
             Err(e) => return Err(Failure::Io(format!("list {}: {e}", destination.display()))),
         };
-        let partial = if in_place { destination.join(".partial") } else { partial(destination) };
+        let partial = if in_place { destination.join(IN_PLACE) } else { partial(destination) };
         let (cleanup, ()) = CleanupGuard::create(&partial, || make_dir(&partial)).map_err(|e| {
             let partial = partial.display();
             match e.kind() {
@@ -117,7 +119,7 @@ impl StagedDir {
         // owner keeps the output, as with `cp`.
         #[cfg(unix)]
         if in_place {
-            drop(copy_owner(destination, &partial));
+            drop(copy_owner(destination, Path::new(IN_PLACE)));
         }
         Ok(Self {
             destination: destination.to_path_buf(),
@@ -130,6 +132,17 @@ impl StagedDir {
     /// Returns the staging directory, in which the caller writes its files.
     pub(crate) fn path(&self) -> &Path {
         &self.partial
+    }
+
+    /// Creates a subdirectory that has the owner of the staging directory, and returns its path.
+    pub(crate) fn make_subdir(&self, name: &str) -> Result<PathBuf, Failure> {
+        let path = self.partial.join(name);
+        make_dir(&path).map_err(|e| Failure::Io(format!("create {}: {e}", path.display())))?;
+        #[cfg(unix)]
+        if self.in_place {
+            drop(copy_owner(&self.destination, &Path::new(IN_PLACE).join(name)));
+        }
+        Ok(path)
     }
 
     /// Moves the staged files into place and makes the move durable.
@@ -168,16 +181,30 @@ fn not_moved(partial: &Path, destination: &Path, error: &io::Error) -> Failure {
     ))
 }
 
-/// Gives the directory `to` the owner and group of `from`. Does not follow a symlink at `to`.
+/// Gives the directory `below`, a path relative to `top`, the owner and group of `top`. Follows no
+/// symlink below `top`, where that owner could have planted one.
 #[cfg(unix)]
-fn copy_owner(from: &Path, to: &Path) -> io::Result<()> {
+fn copy_owner(top: &Path, below: &Path) -> io::Result<()> {
     use std::os::unix::fs::{MetadataExt, fchown};
 
-    use rustix::fs::{Mode, OFlags};
+    use rustix::{
+        fs::{Access, AtFlags, Mode, OFlags},
+        io::Errno,
+    };
 
-    let owner = fs::metadata(from)?;
+    let mut dir = fs::File::open(top)?;
+    let owner = dir.metadata()?;
     let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    fchown(rustix::fs::open(to, flags, Mode::empty())?, Some(owner.uid()), Some(owner.gid()))
+    for name in below {
+        dir = rustix::fs::openat(&dir, name, flags, Mode::empty())?.into();
+    }
+    let creator = dir.metadata()?;
+    fchown(&dir, Some(owner.uid()), Some(owner.gid()))?;
+    // Root in a container may be able to change owners, but not to ignore permissions.
+    if rustix::fs::accessat(&dir, ".", Access::WRITE_OK, AtFlags::EACCESS) == Err(Errno::ACCESS) {
+        fchown(&dir, Some(creator.uid()), Some(creator.gid()))?;
+    }
+    Ok(())
 }
 
 /// Moves the contents of `from` into its parent `to`. If a move fails, moves the others back.

@@ -181,6 +181,8 @@ fn the_environment_names_a_key_file_unless_the_command_line_does() {
         ("", "import plain log.json --mode plain", 0, ""),
         ("a", "import weak log.json", 0, "is weak"),
         ("nowhere", "stats log", 0, ""),
+        ("nowhere", "restore backup new --require-encrypted", 8, "HARDLOG_KEY_FILE"),
+        ("nowhere", "restore backup restored", 0, "will not be authenticated"),
         ("short", "dump log", 8, "64 hex digits"),
         ("short", "dump log --stored", 0, ""),
         ("", "dump log --stored --key-file short", 0, ""),

@@ -33,11 +33,13 @@ mod nearby;
 #[cfg(unix)]
 mod output_paths;
 
-// These need Linux features: `/proc`, `ulimit -v` and `setsid --ctty`.
+// These need Linux features: `/proc`, `ulimit -v`, `setpriv` and `setsid --ctty`.
 #[cfg(target_os = "linux")]
 mod malformed;
 #[cfg(target_os = "linux")]
 mod online_backup;
+#[cfg(target_os = "linux")]
+mod owners;
 #[cfg(target_os = "linux")]
 mod random_directories;
 #[cfg(target_os = "linux")]

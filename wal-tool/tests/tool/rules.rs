@@ -160,7 +160,7 @@ fn root_leaves_all_files_to_the_owner_of_the_log() {
         // The log's own directory stays with root, as a mounted volume often does.
         let mut owned: Vec<_> = tree(&home.join("log")).into_keys().collect();
         owned.extend(tree(&home.join("drill")).into_keys());
-        if ["import", "restore", "recover"].contains(&name) {
+        if ["import", "backup", "restore", "recover"].contains(&name) {
             fs::create_dir(home.join("new")).expect("create the directory");
             owned.push(home.join("new"));
         }

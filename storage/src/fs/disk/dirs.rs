@@ -113,16 +113,16 @@ impl Dirs {
     /// Creates a file in `dir` that belongs to the log's owner. After an error, there is no file.
     pub(super) fn create(&self, dir: &File, name: &str) -> io::Result<File> {
         let file = create_file(dir, name)?;
-        self.adopt(&file).inspect_err(|_| {
+        self.adopt(dir, name, &file).inspect_err(|_| {
             // DURABILITY: no sync. The file is empty, and nothing refers to it.
             let _ = rustix::fs::unlinkat(dir, name, AtFlags::empty());
         })?;
         Ok(file)
     }
 
-    /// Gives a new file or directory to the log's owner.
-    pub(super) fn adopt(&self, file: &File) -> io::Result<()> {
-        self.owner()?.adopt(file)
+    /// Gives the new file or directory `name` in `dir` to the log's owner.
+    pub(super) fn adopt(&self, dir: &File, name: &str, file: &File) -> io::Result<()> {
+        self.owner()?.adopt(dir, name, file)
     }
 
     /// Makes all changes to the entries of `dir` durable.
@@ -160,7 +160,8 @@ impl Dirs {
         }
         let new =
             rustix::fs::openat(&root, dir.name(), DIR_FLAGS | OFlags::NOFOLLOW, Mode::empty());
-        new.map_err(io::Error::from).and_then(|new| self.adopt(&new.into())).inspect_err(|_| {
+        let new = new.map(File::from).map_err(io::Error::from);
+        new.and_then(|new| self.adopt(&root, dir.name(), &new)).inspect_err(|_| {
             // DURABILITY: no sync. The directory is empty.
             let _ = rustix::fs::unlinkat(&root, dir.name(), AtFlags::REMOVEDIR);
         })?;

@@ -31,7 +31,8 @@ pub(super) fn check_file_system(dirs: &Dirs) -> io::Result<()> {
              trims can fail if it fills up; keep free space on it"
         );
     }
-    check_new_file(&tmp, |file| dirs.adopt(file), |file| rustix::fs::fstat(file).map(drop))
+    let adopt = |file: &fs::File| dirs.adopt(&tmp, RENAME_PROBE[0], file);
+    check_new_file(&tmp, adopt, |file| rustix::fs::fstat(file).map(drop))
 }
 
 /// Fails if `adopt` cannot give a new file to the log's owner, or if `stat` no longer finds the
