@@ -18,6 +18,7 @@ pub(crate) use crate::export_reader::Lines;
 use crate::{
     exit::{self, CLEAN, CommandResult, Failure},
     export::GROUPS_SCHEMA,
+    groups::describe_affected,
     keys::NewLogMode,
     next, number,
     out::{Out, note},
@@ -81,6 +82,9 @@ fn import(lines: &mut Lines<'_>, dir: &Path, options: Options) -> Result<u64, Fa
         let mut log = Log::create(dir, options.first_index(begin(lines, &first_row)?))?;
         let entries = import_log(lines, &first_row, &mut log)?;
         log.close()?;
+        if may_have_lost(&first_row) {
+            note_maybe_lost("the source");
+        }
         entries
     };
     // Other text, such as the signature of a mail, may follow.
@@ -94,14 +98,29 @@ fn import(lines: &mut Lines<'_>, dir: &Path, options: Options) -> Result<u64, Fa
 fn import_groups(lines: &mut Lines<'_>, count: u64, groups: Groups) -> Result<u64, Failure> {
     let header = lines.next()?;
     let mut entries = import_log(lines, &header, &mut groups.own()?)?;
+    let mut doubtful = Vec::from_iter(may_have_lost(&header).then_some(None));
     for _ in 0..count {
         let row = lines.next()?;
-        let mut log = groups.add(lines.number(&row, "key")?)?;
+        let key = lines.number(&row, "key")?;
         let header = lines.next()?;
-        entries += import_log(lines, &header, &mut log)?;
+        entries += import_log(lines, &header, &mut groups.add(key)?)?;
+        doubtful.extend(may_have_lost(&header).then_some(Some(key)));
     }
     groups.close()?;
+    if let Some(named) = describe_affected(&doubtful) {
+        note_maybe_lost(&format!("the source ({named})"));
+    }
     Ok(entries)
+}
+
+fn may_have_lost(header: &Value) -> bool {
+    !header["maybe_lost"].is_null()
+}
+
+fn note_maybe_lost(source: &str) {
+    note(&format!(
+        "{source} may have lost entries (maybe_lost); the imported log does not record this"
+    ));
 }
 
 /// Returns the index at which the import of the log with this header starts to append.
@@ -116,11 +135,6 @@ fn begin(lines: &Lines<'_>, header: &Value) -> Result<u64, Failure> {
 /// Fills the empty `log` with the rows from `header` to the next "end" row.
 fn import_log(lines: &mut Lines<'_>, header: &Value, log: &mut Log) -> Result<u64, Failure> {
     let begin = begin(lines, header)?;
-    if !header["maybe_lost"].is_null() {
-        note(
-            "the source may have lost entries (maybe_lost); the imported log does not record this",
-        );
-    }
     if log.next_log_index() != begin {
         log.reset(begin, None)?;
     }

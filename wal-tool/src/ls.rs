@@ -19,6 +19,8 @@ use crate::{
 
 /// A sealed segment that was filled has less unused space than its length divided by this number.
 const UNUSED_DIVISOR: u64 = 4;
+/// Describes a snapshot in a directory without a readable segment.
+const WITHOUT_SEGMENTS: &str = "not checked; snapshot export can read it";
 
 /// Arguments of `ls`.
 #[derive(Debug, clap::Args)]
@@ -186,6 +188,8 @@ fn snapshots(report: &VerifyReport, args: &Args, out: &mut Out) -> io::Result<()
     columns.extend([("entry", Right), ("term", Right), ("file", Right), ("payload", Right)]);
     columns.push(("", Left));
     let mut table = Table::new(&columns);
+    // Without the log's id, every snapshot fails its check, although it may be all that is left.
+    let is_checked = report.summary.log_id.is_some();
     for snapshot in listed(report, args) {
         let mut cells = if all_groups { vec![groups::name(snapshot.group)] } else { Vec::new() };
         cells.extend([
@@ -193,7 +197,7 @@ fn snapshots(report: &VerifyReport, args: &Args, out: &mut Out) -> io::Result<()
             number::grouped(snapshot.id.term),
             number::size(snapshot.file_len),
             snapshot.len.map_or("?".to_owned(), number::size),
-            about(snapshot).to_owned(),
+            if is_checked { about(snapshot) } else { WITHOUT_SEGMENTS }.to_owned(),
         ]);
         table.row(cells);
     }

@@ -39,6 +39,21 @@ fn an_export_names_the_groups_that_it_omits_and_can_move_them_all_to_a_new_key()
 }
 
 #[test]
+fn an_import_names_the_groups_that_may_have_lost_entries() {
+    let home = tempfile::tempdir().expect("create a temporary directory");
+    let home = home.path();
+    logs::write_to(&logs::torn(), &home.join("old"));
+    // A group that is added after the power cut has lost nothing.
+    let (old, _) = Groups::open(home.join("old"), logs::options()).expect("open");
+    old.add(7).expect("add the group");
+    old.close().expect("close cleanly");
+    succeed(home, "export old --all-groups -o in");
+    let said = text(&tool(home, "import new in --segment-size 65536").stderr);
+    assert!(said.contains("default log) may have lost entries"), "{said}");
+    assert!(said.lines().count() == 1 && !said.contains('7'), "{said}");
+}
+
+#[test]
 fn copies_of_a_log_that_opens_but_has_lost_data_are_damaged() {
     for (finding, disk) in [("W106", logs::many_corrupt()), ("W107", codes::truncated())] {
         let home = tempfile::tempdir().expect("create a temporary directory");
@@ -92,6 +107,8 @@ fn a_snapshot_is_exported_after_all_segments_are_lost() {
         assert_eq!(code(&tool(home, &format!("{line} --key-file a"))), 6);
         assert_eq!(code(&tool(home, &format!("{line} --key-file b --plaintext"))), 8);
     }
+    let listed = text(&tool(home, "snapshot ls one").stdout);
+    assert!(listed.contains("snapshot export") && !listed.contains("not required"), "{listed}");
     for source in ["one 19", "many --group 7"] {
         assert_eq!(code(&tool(home, &format!("snapshot export {source} --key-file a"))), 3);
     }
