@@ -101,7 +101,7 @@ pub enum VotingRestriction {
     /// the grace period.
     MaybeLost,
     /// The node was started with [`Config::abstain`](crate::Config::abstain). It does not vote, and
-    /// campaigns only if it is the sole voter.
+    /// campaigns only if it is the sole voter and has seen no later leader.
     Abstain,
     /// The log lost entries at its end. The node does not campaign, and votes only for a log that
     /// ends in a later term.

@@ -24,7 +24,7 @@ const REACHABLE_TIMEOUTS: u64 = 4;
 pub(crate) struct PeerState {
     /// The highest term that the sender has synced to disk.
     pub(crate) durable_term: Term,
-    /// The sender's last entry, or the default id if it has been removed from the cluster.
+    /// The sender's last entry, or an earlier one if its log removes it from the cluster.
     pub(crate) last: EntryId,
     pub(crate) commit: Index,
     pub(crate) wants_reply: bool,
@@ -141,9 +141,7 @@ impl<L: LogView> Core<L> {
             }
         }
         let replies = std::mem::take(&mut self.peers.replies_due);
-        // A removed node cannot be elected, so its log must not block others. Every entry that it
-        // helped to commit precedes its removal, which a majority of the remaining voters holds.
-        let last = if self.is_removed() { EntryId::default() } else { self.log.last_id() };
+        let last = self.last_id_to_report();
         let state = |to: &NodeId| PeerState {
             durable_term: self.saves.durable_term(),
             last,
@@ -155,6 +153,21 @@ impl<L: LogView> Core<L> {
             wait: self.own_wait(),
         };
         asked.union(&replies).map(|to| (*to, state(to))).collect()
+    }
+
+    /// The end of the part of the log that this node may have helped to commit.
+    ///
+    /// Peers that know of its removal do not elect it, so the rest must not block their election.
+    fn last_id_to_report(&self) -> EntryId {
+        let newest_first = self.configurations().iter().rev();
+        let removal = newest_first.take_while(|c| !c.membership.contains(self.id)).last();
+        let Some(removal) = removal.filter(|_| self.has_been_member(self.id)) else {
+            return self.log.last_id();
+        };
+        // A majority of the remaining voters holds a committed removal and the entries before it.
+        let term = self.log.term_at(removal.index).present();
+        let term = term.filter(|_| removal.index > self.commit);
+        term.map_or_else(EntryId::default, |term| EntryId::new(removal.index, term))
     }
 
     /// The leader's commit index, if there is a leader and it has sent one.

@@ -524,6 +524,29 @@ fn stored_configurations_are_bounded_whatever_a_leader_sends() {
     assert!(net.core(2).configurations().len() <= 3);
 }
 
+/// Peers that know the removal to be committed refuse this node, so they must not wait for its log.
+#[test]
+fn a_node_reports_no_entries_after_its_uncommitted_removal() {
+    let mut net = net_with_leader(3, Config::production());
+    change(&mut net, &Change::Remove { id: 1 }).unwrap();
+    let mut last = net.core(1).last_id();
+    while net.core(1).membership().contains(1) {
+        for from in [2, 3] {
+            let reply = Body::AppendReply(AppendReply::Accepted { matched: last.index });
+            net.settle_one(1);
+            net.core(1).step(message_from(from, 1, last.term, reply));
+        }
+        assert!(net.core(1).last_id().index > last.index, "the joint configuration is committed");
+        last = net.core(1).last_id();
+    }
+    let later = net.propose(1, "after the removal");
+    assert!(later.index > last.index);
+    let request = crate::core::PeerState { wants_reply: true, ..Default::default() };
+    net.core(1).on_peer_state(2, request);
+    let states = net.core(1).take_peer_states();
+    assert_eq!(states.iter().map(|(to, state)| (*to, state.last)).collect::<Vec<_>>(), [(2, last)]);
+}
+
 #[test]
 fn a_joining_node_is_not_removed_by_the_configurations_before_its_addition() {
     let mut net = net_with_leader(3, Config::production());
