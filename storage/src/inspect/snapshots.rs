@@ -36,7 +36,11 @@ pub(crate) fn check(
         let (name, id) = (parts.file_name(), EntryId::new(parts.index, parts.term));
         let (group, len, marked, sound) = (None, None, false, false);
         let mut file = SnapshotReport { name, group, id, file_len, len, marked, sound };
-        check_file(access, number, &mut file, report);
+        if inventory.segments.is_empty() {
+            check_lone_file(access, &mut file, report);
+        } else {
+            check_file(access, number, &mut file, report);
+        }
         read(&file.name, file_len);
         report.snapshots.push(file);
     }
@@ -48,6 +52,33 @@ pub(crate) fn check(
             let path = fs.file_path(Dir::Snapshots, &name);
             let detail = "the log requires this snapshot and cannot be opened without it";
             report.findings.push(Finding::error(Code::W502, path, detail).for_group(number));
+        }
+    }
+}
+
+/// Verifies the checksums of a snapshot file whose directory has no segment. Nothing says which log
+/// it belongs to or whether it is needed, and it may be the only data that is left.
+fn check_lone_file(
+    SnapshotAccess { fs, quick, .. }: SnapshotAccess<'_>,
+    file: &mut SnapshotReport,
+    report: &mut VerifyReport,
+) {
+    let opened = SnapshotReader::open_in(fs, Dir::Snapshots, &file.name, None);
+    let checked = opened.and_then(|mut reader| {
+        file.id = reader.id();
+        file.len = Some(reader.len());
+        if quick { Ok(()) } else { reader.verify() }
+    });
+    file.sound = checked.is_ok();
+    match checked {
+        Ok(()) => {}
+        Err(Error::Corrupt(damage)) => {
+            let detail = damage.reason.to_string();
+            let finding = Finding::new(Code::W501, Severity::Warning, &damage.file, detail);
+            report.findings.push(finding.at(damage.offset, 0));
+        }
+        Err(e) => {
+            report.troubles.push(ReadFailure::new(fs.file_path(Dir::Snapshots, &file.name), e))
         }
     }
 }

@@ -102,7 +102,12 @@ impl SnapshotReader {
     }
 
     /// Like [`Self::open`], in any directory. Without a `log_id`, the file may belong to any log.
-    fn open_in(fs: &dyn Fs, dir: Dir, name: &str, log_id: Option<LogId>) -> Result<Self> {
+    pub(crate) fn open_in(
+        fs: &dyn Fs,
+        dir: Dir,
+        name: &str,
+        log_id: Option<LogId>,
+    ) -> Result<Self> {
         let path = fs.file_path(dir, name);
         let file = fs.open(dir, name, Access::Read).map_err(|e| Error::io("open", &path, e))?;
         let file_len = file.len().map_err(|e| Error::io("stat", &path, e))?;

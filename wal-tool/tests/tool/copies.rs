@@ -109,6 +109,12 @@ fn a_snapshot_is_exported_after_all_segments_are_lost() {
     }
     let listed = text(&tool(home, "snapshot ls one").stdout);
     assert!(listed.contains("snapshot export") && !listed.contains("not required"), "{listed}");
+    for name in ["one", "many"] {
+        let verified = tool(home, &format!("verify {name} --key-file a"));
+        let said = text(&verified.stdout);
+        assert_eq!(code(&verified), 3);
+        assert!(!said.contains("does not require") && !said.contains("deleted auto"), "{said}");
+    }
     for source in ["one 19", "many --group 7"] {
         assert_eq!(code(&tool(home, &format!("snapshot export {source} --key-file a"))), 3);
     }
