@@ -7,7 +7,10 @@ use std::{
     process::{Command, Stdio},
 };
 
+use hardlog::{Log, Options, fs::disk::DiskFs, inspect::Window};
 use hardlog_kv::{client::Client, resp::Reply};
+use hardlog_raft::status::StoredStatus;
+use rustix::process::{Pid, Signal, kill_process};
 
 use crate::{
     harness::{PROGRAM, TIMEOUT, until, write_with_retry},
@@ -110,4 +113,22 @@ fn the_manifest_creates_a_log_only_on_request() {
         (!get(pods[1].http, "GET", "/status").1.contains(r#""id":2,"#)).then_some(())
     });
     assert_eq!(client.call(&["GET", "a"]).unwrap(), Reply::text("kept"));
+}
+
+#[test]
+fn a_joining_pod_founds_no_cluster_after_an_interrupted_first_start() {
+    let pod = Pod::new(0);
+    pod.touch("join");
+    // The first start ends with a log that does not yet say how the node was started.
+    assert!(!pod.start("4=invalid").0.wait().unwrap().success());
+    let log = pod.volume.path().join("log");
+    Log::create(&log, Options::new().segment_size(4 << 20)).unwrap().close().unwrap();
+
+    let mut node = pod.start(&format!("4={}", pod.address()));
+    until("the node", || TcpStream::connect(pod.client).ok());
+    kill_process(Pid::from_child(&node.0), Signal::TERM).unwrap();
+    node.0.wait().unwrap();
+    let window = Window::with_keys(&DiskFs::new(log), None, &[]).unwrap();
+    let stored = StoredStatus::of(&window.report().summary).unwrap();
+    assert!(stored.membership.members().is_empty(), "{stored:?}");
 }
