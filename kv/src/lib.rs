@@ -30,7 +30,7 @@ pub mod members;
 pub mod meters;
 pub mod outcome;
 #[doc(hidden)]
-pub mod owner;
+mod owner;
 mod pipeline;
 pub mod query;
 mod raft_info;

@@ -7,7 +7,7 @@ use std::{io, path::Path};
 /// # Errors
 /// Returns `PermissionDenied` if the process is root and `path` belongs to another user.
 #[cfg(unix)]
-pub fn check(path: &Path) -> io::Result<()> {
+pub(crate) fn check(path: &Path) -> io::Result<()> {
     use std::os::unix::fs::MetadataExt;
 
     // Whatever uses the path next reports why it is inaccessible.
@@ -29,6 +29,7 @@ pub fn check(path: &Path) -> io::Result<()> {
 /// # Errors
 /// Never fails.
 #[cfg(not(unix))]
-pub fn check(_path: &Path) -> io::Result<()> {
+#[expect(clippy::unnecessary_wraps, reason = "the signature is that of the Unix version")]
+pub(crate) fn check(_path: &Path) -> io::Result<()> {
     Ok(())
 }

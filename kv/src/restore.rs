@@ -7,7 +7,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use hardlog::{Mode, Options, fs::Dir};
+use hardlog::{
+    Mode, Options,
+    fs::Dir,
+    layout::{Classified, classify},
+};
 use hardlog_raft::rescue::{Restore, RestoreError};
 use serde_json::Value;
 
@@ -66,17 +70,7 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<(), Failure> {
 /// Creates the new log. Also returns whether its entries are compressed.
 fn restore(args: &RestoreArgs, key_files: &KeyFiles) -> Result<(Restore, bool), Failure> {
     let dir = args.dir.display();
-    let names = fs::read_dir(&args.dir)
-        .and_then(|entries| entries.map(|entry| Ok(entry?.file_name())).collect());
-    let names: Vec<OsString> = match names {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-        names => names.map_err(|error| format!("cannot list {dir}: {error}"))?,
-    };
-    // A new ext4 file system has lost+found.
-    if names.iter().any(|name| name != "lost+found") {
-        return Err(format!("{dir} is not empty; choose a new directory").into());
-    }
-    hardlog_kv::owner::check(&args.dir)?;
+    check_empty(&args.dir)?;
     // The key that reads an encrypted backup also encrypts the new log, so a restore never stores
     // decrypted data.
     let keys = key_files.load(&args.dir)?;
@@ -107,7 +101,7 @@ fn restore(args: &RestoreArgs, key_files: &KeyFiles) -> Result<(Restore, bool), 
     restore.cluster = args.cluster.unwrap_or(restore.cluster);
     let compression = args.compression.unwrap_or(restore.source_mode() == Mode::Compressed);
     let options = Options::new().segment_size(settings::SEGMENT_BYTES);
-    let missing: Vec<&Path> = args.dir.ancestors().take_while(|dir| is_missing(dir)).collect();
+    let missing = missing_ancestors(&args.dir);
     match restore.write_to(&args.dir, options.compression(compression).keys(keys)) {
         Ok(()) => Ok((restore, compression)),
         Err(error @ RestoreError::Identity) => Err(error.into()),
@@ -118,27 +112,63 @@ fn restore(args: &RestoreArgs, key_files: &KeyFiles) -> Result<(Restore, bool), 
         ) => Err(error.into()),
         Err(error) => Err(match discard(&args.dir, &missing) {
             Ok(()) => error.into(),
-            Err(_) => format!("{error}; empty {dir} before you try again").into(),
+            Err(_) => {
+                format!("{error}; {dir} is not empty now, so check it before you try again").into()
+            }
         }),
     }
+}
+
+/// Fails unless `dir` is missing or empty.
+fn check_empty(dir: &Path) -> Result<(), String> {
+    let name = dir.display();
+    // Such a path looks missing, but can name any directory once its parents have been created.
+    if missing_ancestors(dir).iter().any(|dir| dir.ends_with("..")) {
+        return Err(format!("{name} has .. after a missing directory; give the path without .."));
+    }
+    let names =
+        fs::read_dir(dir).and_then(|entries| entries.map(|entry| Ok(entry?.file_name())).collect());
+    let names: Vec<OsString> = match names {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+        names => names.map_err(|error| format!("cannot list {name}: {error}"))?,
+    };
+    // A new ext4 file system has lost+found.
+    if names.iter().any(|name| name != "lost+found") {
+        return Err(format!("{name} is not empty; choose a new directory"));
+    }
+    Ok(())
+}
+
+/// Returns `dir` and its parents up to the first one that exists, innermost first.
+fn missing_ancestors(dir: &Path) -> Vec<&Path> {
+    dir.ancestors().take_while(|dir| is_missing(dir)).collect()
 }
 
 fn is_missing(dir: &Path) -> bool {
     !dir.as_os_str().is_empty() && dir.symlink_metadata().is_err()
 }
 
-/// Deletes the unfinished log in `dir`, which was empty, and the directories that were `missing`,
-/// innermost first.
-fn discard(dir: &Path, missing: &[&Path]) -> io::Result<()> {
-    for entry in fs::read_dir(dir).into_iter().flatten() {
-        let entry = entry?;
-        if !entry.file_type()?.is_dir() {
-            fs::remove_file(entry.path())?;
-        } else if Dir::ALL.iter().any(|dir| entry.file_name() == dir.name()) {
-            fs::remove_dir_all(entry.path())?;
+/// Deletes the unfinished log in `root`, and then the directories that were `missing`. Any other
+/// file stays, because it can have appeared since `root` was found empty.
+fn discard(root: &Path, missing: &[&Path]) -> io::Result<()> {
+    for dir in Dir::ALL {
+        for entry in fs::read_dir(root.join(dir.name())).into_iter().flatten() {
+            let entry = entry?;
+            let kind = classify(dir, &entry.file_name().to_string_lossy());
+            if !matches!(
+                kind,
+                Classified::Foreign | Classified::Directory | Classified::Quarantined
+            ) {
+                fs::remove_file(entry.path())?;
+            }
         }
     }
-    missing.iter().filter(|dir| !is_missing(dir)).try_for_each(fs::remove_dir)
+    let subdirs = Dir::ALL.into_iter().filter(|dir| *dir != Dir::Root);
+    let subdirs = subdirs.map(|dir| root.join(dir.name()));
+    let dirs = subdirs.chain(missing.iter().map(PathBuf::from)).filter(|dir| !is_missing(dir));
+    // A directory that is not empty must not keep the others from being removed.
+    let results: Vec<io::Result<()>> = dirs.map(fs::remove_dir).collect();
+    results.into_iter().collect()
 }
 
 /// The log to restore.

@@ -4,6 +4,7 @@ use std::{
     collections::BTreeMap,
     fs,
     net::SocketAddr,
+    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     process::{Command, Stdio},
 };
@@ -85,6 +86,39 @@ fn a_restore_that_cannot_write_leaves_nothing() {
 }
 
 #[test]
+fn a_restore_is_not_misled_by_a_path_through_a_missing_directory() {
+    let root = stopped_node();
+    let root = root.path();
+    fs::create_dir(root.join("used")).unwrap();
+    fs::write(root.join("used/notes"), "kept").unwrap();
+    let before = files(root);
+    for dir in ["missing/../used", "used/missing/.."] {
+        let (ok, text) = run(&mut program(root, &format!("restore --from=b/log --dir={dir}")));
+        assert!(!ok && files(root) == before, "{dir}: {text}");
+    }
+}
+
+#[test]
+fn a_failed_restore_keeps_files_that_appeared_while_it_ran() {
+    let root = stopped_node();
+    // The restore opens the manifest after it has found the directory empty, and waits for its end.
+    let script = r#"
+        mkfifo b/manifest.json
+        (trap '' XFSZ; ulimit -f 1; exec "$0" restore --from=b --dir=new) &
+        {
+            mkdir -p new/tmp
+            touch new/notes new/tmp/notes
+            echo '{"schema": "wal-tool.manifest/1", "files": []}'
+        } > b/manifest.json
+        wait $!"#;
+    let (ok, text) = run(Command::new("sh").current_dir(&root).args(["-c", script, PROGRAM]));
+    let new = root.path().join("new");
+    assert!(!ok && new.exists(), "{text}");
+    let left: Vec<PathBuf> = files(&new).into_keys().collect();
+    assert_eq!(left, ["notes", "tmp", "tmp/notes"].map(|name| new.join(name)), "{text}");
+}
+
+#[test]
 fn a_rescue_keeps_all_snapshots() {
     let root = stopped_node();
     let dir = root.path().join("b/log");
@@ -105,16 +139,19 @@ fn a_rescue_keeps_all_snapshots() {
 }
 
 #[test]
-fn root_refuses_the_data_of_another_user() {
+fn root_leaves_no_file_that_the_owner_cannot_use() {
     let root = stopped_node();
     let data = root.path().join("data");
     fs::create_dir(&data).unwrap();
-    // Only root can give a file away, and only root is refused.
+    // Only root can give a file away, and the rule applies only to root.
     if std::os::unix::fs::chown(&data, Some(65_534), None).is_err() {
         return;
     }
     let (ok, text) = run(&mut program(root.path(), "restore --from=b/log --dir=data"));
-    assert!(!ok && text.contains("belongs to user 65534"), "{text}");
+    assert!(ok, "{text}");
+    for path in files(&data).keys() {
+        assert_eq!(path.metadata().unwrap().uid(), 65_534, "{}", path.display());
+    }
     fs::write(data.join("cluster"), "").unwrap();
     std::os::unix::fs::chown(data.join("cluster"), Some(65_534), None).unwrap();
     let (ok, text) = run(&mut program(root.path(), "cluster --dir=data"));
