@@ -74,10 +74,13 @@ impl Certificates {
     /// # Errors
     /// Fails if the file holds no readable certificates.
     pub fn add(&mut self, purpose: Purpose, file: &Path) -> Result<(), TlsError> {
-        let ends = validities(file)?.into_iter().map(|validity| validity.not_after);
+        let all = validities(file)?;
+        let not_after = |validity: &Validity| validity.not_after;
         let end = match purpose {
-            Purpose::Raft | Purpose::Client => ends.min(),
-            Purpose::RaftAuthority | Purpose::ClientAuthority => ends.max(),
+            Purpose::Raft | Purpose::Client => {
+                validity::chain(all, now()).iter().map(not_after).min()
+            }
+            Purpose::RaftAuthority | Purpose::ClientAuthority => all.iter().map(not_after).max(),
         };
         let Some(not_after) = end else { return Ok(()) };
         let mut expiry =
@@ -156,7 +159,7 @@ fn client_warning(file: &Path, address: Option<IpAddr>) -> Result<Option<String>
         TlsError::Unusable(format!("{} {why}, so clients would reject it", file.display()))
     };
     let now = now();
-    for Validity { not_before, not_after } in validities(file)? {
+    for Validity { not_before, not_after, .. } in validity::chain(validities(file)?, now) {
         if now > not_after {
             return Err(unusable(&format!("expired {} ago", span(now - not_after))));
         }

@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, KeyPair, date_time_ymd};
+use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, Issuer, KeyPair, date_time_ymd};
 
 use super::*;
 
@@ -36,15 +36,42 @@ fn both_time_formats_are_read_and_malformed_input_is_rejected() {
     }
 }
 
+/// Returns a certificate in PEM format that expires at the start of `year`.
+fn issued(subject: &str, issuer: &str, year: i32) -> String {
+    let named = |name: &str| {
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(DnType::CommonName, name);
+        params.not_after = date_time_ymd(year, 1, 1);
+        params
+    };
+    let issuer = Issuer::new(named(issuer), KeyPair::generate().unwrap());
+    named(subject).signed_by(&KeyPair::generate().unwrap(), &issuer).unwrap().pem()
+}
+
 #[test]
 fn a_chain_expires_with_its_first_certificate_and_authorities_with_their_last() {
-    let ending = |year| certificate(|params| params.not_after = date_time_ymd(year, 1, 1)).pem();
+    let chain = issued("node", "ca", 3000) + &issued("ca", "root", 2001);
     // PEM files can have CR line ends.
-    let file = saved(&(ending(3000) + &ending(2001)).replace('\n', "\r"));
+    let file = saved(&chain.replace('\n', "\r"));
     for (purpose, expired) in [(Purpose::Client, true), (Purpose::RaftAuthority, false)] {
         let mut certificates = Certificates::default();
         certificates.add(purpose, file.path()).unwrap();
         assert_eq!(certificates.has_expired(purpose), expired);
+    }
+    assert!(client_warning(file.path(), None).is_err());
+}
+
+#[test]
+fn a_superseded_or_unrelated_certificate_does_not_expire_a_chain() {
+    let current = issued("ca", "root", 3000);
+    for old in [issued("ca", "root", 2001), issued("other", "other", 2001)] {
+        for rest in [format!("{old}{current}"), format!("{current}{old}")] {
+            let file = saved(&(issued("node", "ca", 3000) + &rest));
+            client_warning(file.path(), None).unwrap();
+            let mut certificates = Certificates::default();
+            certificates.add(Purpose::Client, file.path()).unwrap();
+            assert!(!certificates.has_expired(Purpose::Client));
+        }
     }
 }
 

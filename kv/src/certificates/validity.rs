@@ -1,5 +1,5 @@
-//! Reads the validity period of an X.509 certificate (RFC 5280, section 4.1), which rustls does not
-//! expose.
+//! Reads the validity period and the names of an X.509 certificate (RFC 5280, section 4.1), which
+//! rustls does not expose.
 
 use super::{DAY, HOUR, MINUTE};
 
@@ -11,11 +11,14 @@ const VERSION: u8 = 0xa0;
 /// Set in the first byte of a length if the other bits count the bytes that hold the length.
 const LONG_FORM: u8 = 0x80;
 
-/// The first and the last second at which a certificate is valid, as Unix times.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The first and the last second at which a certificate is valid, as Unix times, and the encoded
+/// names that link it into a chain.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Validity {
     pub(super) not_before: i64,
     pub(super) not_after: i64,
+    issuer: Vec<u8>,
+    subject: Vec<u8>,
 }
 
 impl Validity {
@@ -26,10 +29,28 @@ impl Validity {
         let _optional = take(&mut fields, VERSION);
         let _serial_number = take(&mut fields, INTEGER)?;
         let _algorithm = take(&mut fields, SEQUENCE)?;
-        let _issuer = take(&mut fields, SEQUENCE)?;
+        let issuer = take(&mut fields, SEQUENCE)?.to_vec();
         let mut times = take(&mut fields, SEQUENCE)?;
-        Some(Self { not_before: take_time(&mut times)?, not_after: take_time(&mut times)? })
+        let not_before = take_time(&mut times)?;
+        let not_after = take_time(&mut times)?;
+        let subject = take(&mut fields, SEQUENCE)?.to_vec();
+        Some(Self { not_before, not_after, issuer, subject })
     }
+}
+
+/// Returns the first certificate of a file and its issuers. A bundle can also hold unrelated
+/// certificates, or several versions of one CA's, of which a verifier needs only the best.
+pub(super) fn chain(mut certificates: Vec<Validity>, now: i64) -> Vec<Validity> {
+    let mut chain = Vec::new();
+    let mut next = certificates.first().cloned();
+    while let Some(current) = next {
+        // This also ends the chain at a self-signed certificate, and in a cycle.
+        certificates.retain(|other| other.subject != current.subject);
+        let issuers = certificates.iter().filter(|other| other.subject == current.issuer);
+        next = issuers.max_by_key(|issuer| (issuer.not_before <= now, issuer.not_after)).cloned();
+        chain.push(current);
+    }
+    chain
 }
 
 /// Consumes the next element and returns its contents, if it has this tag.
