@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::*;
 use crate::{
-    Class, Log, Options,
+    Log, Options,
     fs::{Dir, sim::SimFs},
     segment::header::BATCHES_OFFSET,
 };
