@@ -95,11 +95,11 @@ impl Tracker {
         let old = self.own.ip;
         if self.listeners.contains(&old) {
             tracing::warn!(
-                "this node's name {name} now stands for {ip}, but the node listens on {old}; \
+                "this node's name {name} now resolves to {ip}, but the node listens on {old}; \
                  restart it, or let it listen on 0.0.0.0"
             );
         } else {
-            tracing::info!("this node's name {name} now stands for {ip} instead of {old}");
+            tracing::info!("this node's name {name} now resolves to {ip} instead of {old}");
             self.own = self.host.at(ip);
         }
     }

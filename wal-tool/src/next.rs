@@ -16,7 +16,7 @@ use hardlog::{
 
 use crate::{args::GroupSelector, number::columns};
 
-/// Stands for a key file that only the operator can name.
+/// The placeholder for a key file that only the operator can name.
 const UNKNOWN_KEY_OPTION: &str = " --key-file KEY-FILE";
 
 /// The `--key-file` options of this invocation, each preceded by a space.

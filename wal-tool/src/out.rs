@@ -282,7 +282,7 @@ impl Out {
         if self.bar.is_hidden() {
             return;
         }
-        // indicatif's own ticker panics if it cannot start a thread. The spinner then stands still.
+        // indicatif's own ticker panics if it cannot start a thread. The spinner then stops.
         let bar = self.bar.downgrade();
         drop(thread::Builder::new().spawn(move || {
             while bar.upgrade().filter(|bar| !bar.is_finished()).map(|bar| bar.tick()).is_some() {

@@ -11,7 +11,7 @@
 //! | the newest reachable log, after the grace period | no: an absent voter may have more |
 //! | the next older log, if still no leader is elected | no: the newer log's node cannot lead |
 //!
-//! The last step repeats until the target excludes nobody, so a cluster that the plain library
+//! The last step repeats until the target excludes no log, so a cluster that the plain library
 //! would keep available is available after the grace period.
 //!
 //! INVARIANT: a target never becomes invalid, so the lowest one is kept. Otherwise the target would

@@ -59,7 +59,7 @@ impl Host {
         self.name.parse().ok()
     }
 
-    /// Returns the node's addresses if its name stands for `ip`.
+    /// Returns the node's addresses if its name resolves to `ip`.
     #[must_use]
     pub fn at(&self, ip: IpAddr) -> Member {
         Member { ip, client_port: self.client_port, raft_port: self.raft_port }

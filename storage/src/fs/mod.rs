@@ -19,6 +19,7 @@ mod map;
 pub(crate) mod reread;
 #[cfg(feature = "sim")]
 pub mod sim;
+mod sync_point;
 mod uncached;
 #[cfg(windows)]
 mod windows;
@@ -45,6 +46,7 @@ use rustix::io::Errno;
 
 // The second name is the released one. Hiding it would fail the semver check.
 pub use self::holder::{format_lock_holder, format_lock_holder as holder_for_people};
+pub use self::sync_point::SyncPoint;
 pub(crate) use self::uncached::Uncached;
 pub use self::uncached::uncached;
 
@@ -552,51 +554,6 @@ pub(crate) fn write_full(file: &dyn File, buf: &[u8], offset: u64) -> io::Result
 pub(crate) fn is_full(error: &io::Error) -> bool {
     use io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
     matches!(error.kind(), StorageFull | QuotaExceeded | FileTooLarge)
-}
-
-/// Identifies each sync on which a durability guarantee depends.
-///
-/// The crash tests omit one at a time (with the test-only `Options::omit_sync`) and must then find
-/// a crash that loses data. This shows that every sync is necessary.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum SyncPoint {
-    /// The group commit's fdatasync of the active segment.
-    Batches,
-    /// The old segment, before its successor is renamed into place.
-    Seal,
-    /// The new segment in `tmp/`, before its rename.
-    Successor,
-    /// The root directory after that rename.
-    SuccessorName,
-    /// The root directory on open, because its entries may exist only in the page cache.
-    FoundNames,
-    /// The snapshot file, before its rename.
-    Snapshot,
-    /// The snapshots directory after that rename.
-    SnapshotName,
-    /// The active segment containing a trim, before the trimmed files are deleted.
-    Trim,
-    /// The marker that records the trim as durable, before the trimmed files are deleted.
-    TrimMarker,
-    /// The root directory after a trimmed segment was moved out of it, before the file is recycled
-    /// (`Options::reuse_files`). This is not a separate call: the next rotation's sync covers it.
-    LostName,
-}
-
-impl SyncPoint {
-    /// All sync points.
-    pub const ALL: [Self; 10] = [
-        Self::Batches,
-        Self::Seal,
-        Self::Successor,
-        Self::SuccessorName,
-        Self::FoundNames,
-        Self::Snapshot,
-        Self::SnapshotName,
-        Self::Trim,
-        Self::TrimMarker,
-        Self::LostName,
-    ];
 }
 
 #[cfg(test)]

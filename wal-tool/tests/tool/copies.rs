@@ -20,8 +20,8 @@ fn an_export_names_the_groups_that_it_omits_and_can_move_them_all_to_a_new_key()
     old.own().expect("get the default log").append_commands(1, ["canary"]).expect("append");
     assert_eq!(code(&tool(home, "export old --key-file a --plaintext --all-groups")), 5);
     old.close().expect("close cleanly");
-    let said = text(&tool(home, "export old --key-file a --plaintext").stderr);
-    assert!(said.contains("omits 2 groups: 8, 7"), "{said}");
+    let message = text(&tool(home, "export old --key-file a --plaintext").stderr);
+    assert!(message.contains("omits 2 groups: 8, 7"), "{message}");
 
     let export = succeed(home, "export old --key-file a --plaintext --all-groups");
     let (first_logs, _) = export.split_once("{\"key\":7").expect("group 7 has a row");
@@ -48,9 +48,9 @@ fn an_import_names_the_groups_that_may_have_lost_entries() {
     old.add(7).expect("add the group");
     old.close().expect("close cleanly");
     succeed(home, "export old --all-groups -o in");
-    let said = text(&tool(home, "import new in --segment-size 65536").stderr);
-    assert!(said.contains("default log) may have lost entries"), "{said}");
-    assert!(said.lines().count() == 1 && !said.contains('7'), "{said}");
+    let message = text(&tool(home, "import new in --segment-size 65536").stderr);
+    assert!(message.contains("default log) may have lost entries"), "{message}");
+    assert!(message.lines().count() == 1 && !message.contains('7'), "{message}");
 }
 
 #[test]
@@ -60,10 +60,10 @@ fn copies_of_a_log_that_opens_but_has_lost_data_are_damaged() {
         logs::write_to(&disk, &home.path().join("log"));
         for command in ["backup log kept", "restore kept new"] {
             let output = tool(home.path(), command);
-            let said = text(&output.stdout);
+            let message = text(&output.stdout);
             assert_eq!(code(&output), 3, "{command}: {output:?}");
-            assert!(said.contains(&format!("explain {finding}")), "{said}");
-            assert!(!said.contains("repair") && !said.contains(".partial"), "{said}");
+            assert!(message.contains(&format!("explain {finding}")), "{message}");
+            assert!(!message.contains("repair") && !message.contains(".partial"), "{message}");
         }
         assert_eq!(code(&tool(home.path(), "export log --all-groups")), 3);
     }
@@ -111,9 +111,12 @@ fn a_snapshot_is_exported_after_all_segments_are_lost() {
     assert!(listed.contains("snapshot export") && !listed.contains("not required"), "{listed}");
     for name in ["one", "many"] {
         let verified = tool(home, &format!("verify {name} --key-file a"));
-        let said = text(&verified.stdout);
+        let message = text(&verified.stdout);
         assert_eq!(code(&verified), 3);
-        assert!(!said.contains("does not require") && !said.contains("deleted auto"), "{said}");
+        assert!(
+            !message.contains("does not require") && !message.contains("deleted auto"),
+            "{message}"
+        );
     }
     for source in ["one 19", "many --group 7"] {
         assert_eq!(code(&tool(home, &format!("snapshot export {source} --key-file a"))), 3);
