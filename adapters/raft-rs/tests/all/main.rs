@@ -15,4 +15,5 @@ mod migrate;
 #[path = "../../../core/tests/power/mod.rs"]
 mod power;
 mod recovery;
+mod simulation;
 mod snapshots;

@@ -1,0 +1,321 @@
+//! A differential simulation of `Node`, on simulated disks and in virtual time.
+//!
+//! Each seed mixes power cuts, partitions, start orders, snapshots and membership changes, under
+//! its own options of raft-rs. No disk loses synced data. All nodes must apply the same entries,
+//! and a read must see every entry that was applied before it began.
+//!
+//! Once the faults and the grace period have ended, every member must catch up. raft-rs itself can
+//! stall after a membership change, so the plain library is the control: a stall is a failure if
+//! plain `RawNode`s resume on the same disks.
+//!
+//! `HARDLOG_SEED` sets the first seed, and `HARDLOG_ROUNDS` their number.
+
+mod server;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::RangeInclusive,
+    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
+    time::Duration,
+};
+
+use hardlog::fs::{
+    Fs,
+    sim::{Model, Rng, SimFs, is_power_off},
+};
+use hardlog_effort::{budget, setting};
+use hardlog_raft_rs::{
+    Error,
+    raft::{
+        Config, SnapshotStatus,
+        eraftpb::{ConfChange, ConfChangeType, Message, MessageType},
+    },
+};
+
+use self::server::{Output, Server};
+use crate::fixtures::{open, voters};
+
+const IDS: RangeInclusive<u64> = 1..=5;
+const FAULTY_TICK_COUNT: usize = 400;
+/// The ticks after the last fault in which the members must catch up.
+const HEALTHY_TICK_COUNT: usize = 3000;
+/// Long enough to span several sectors, so that a power cut can tear it.
+const COMMAND_LEN: usize = 1500;
+
+struct Cluster {
+    rng: Rng,
+    config: Config,
+    is_plain: bool,
+    grace_period: Option<Duration>,
+    disks: BTreeMap<u64, SimFs>,
+    servers: BTreeMap<u64, Server>,
+    wire: Vec<Message>,
+    /// The nodes on one side of a partition.
+    separated: BTreeSet<u64>,
+    /// The hash at each index that any node has applied.
+    applied: BTreeMap<u64, u64>,
+    counts: Counts,
+}
+
+/// Shows that the seeds reach the situations that they are meant to test.
+#[derive(Debug, Default)]
+struct Counts {
+    recoveries: u64,
+    reads: u64,
+    /// The seeds in which the plain library stalls too.
+    library_stalls: u64,
+}
+
+impl Cluster {
+    fn new(seed: u64, counts: Counts) -> Self {
+        let mut rng = Rng::new(seed);
+        let mut config = Config::default();
+        if rng.below(3) > 0 {
+            config.pre_vote = rng.below(2) == 0;
+            config.check_quorum = rng.below(2) == 0;
+            config.skip_bcast_commit = rng.below(4) == 0;
+            config.max_size_per_msg = [0, 4000, 1 << 20][rng.below(3)];
+        }
+        let disks: BTreeMap<_, _> = IDS.map(|id| (id, SimFs::new(seed * 8 + id))).collect();
+        let founders: Vec<u64> = IDS.take([1, 3, 3, 5][rng.below(4)]).collect();
+        for id in &founders {
+            open(&disks[id]).bootstrap(voters(&founders)).unwrap();
+        }
+        Self {
+            // Without real data loss, even a node that never waits must be safe.
+            grace_period: (rng.below(2) == 0).then_some(Duration::ZERO),
+            rng,
+            config,
+            is_plain: false,
+            disks,
+            servers: BTreeMap::new(),
+            wire: Vec::new(),
+            separated: BTreeSet::new(),
+            applied: BTreeMap::new(),
+            counts,
+        }
+    }
+
+    fn random_id(&mut self) -> u64 {
+        1 + self.rng.below(IDS.count()) as u64
+    }
+
+    fn last_applied(&self) -> u64 {
+        self.applied.keys().next_back().copied().unwrap_or(0)
+    }
+
+    fn is_without_power(&self, id: u64) -> bool {
+        self.disks[&id].free_space().is_err_and(|error| is_power_off(&error))
+    }
+
+    /// Starts a node unless it is running. It may lose power meanwhile.
+    fn start(&mut self, id: u64) {
+        if self.servers.contains_key(&id) {
+            return;
+        }
+        let config = Config { id, ..self.config.clone() };
+        let start = || Server::start(&self.disks[&id], &config, self.is_plain);
+        // raft-rs panics if a read fails.
+        match catch_unwind(AssertUnwindSafe(start)) {
+            Ok(Ok(mut server)) => {
+                server.node.set_grace_period(self.grace_period);
+                self.counts.recoveries += u64::from(server.is_recovering());
+                self.servers.insert(id, server);
+            }
+            _ if self.is_without_power(id) => self.cut_power(id),
+            Ok(Err(error)) => panic!("node {id} does not start: {error}"),
+            Err(panic) => resume_unwind(panic),
+        }
+    }
+
+    /// Stops a node, and replaces its disk with one of the states that a power cut may leave.
+    fn cut_power(&mut self, id: u64) {
+        let images = self.disks[&id].crash_images(Model::Strict, 8, &mut self.rng);
+        let mut images: Vec<_> = images.filter(|image| image.harmed.is_none()).collect();
+        self.servers.remove(&id);
+        self.rng.shuffle(&mut images);
+        // Few states have a torn write, so prefer those.
+        let is_torn = |disk: &SimFs| open(&disk.kill_image()).log().maybe_lost().is_some();
+        let torn = images.iter().take(3).position(|image| is_torn(&image.fs));
+        self.disks.insert(id, images.swap_remove(torn.unwrap_or(0)).fs);
+    }
+
+    /// Runs an action on a running node, handles its Readies, and checks the results.
+    fn with(&mut self, id: u64, action: impl FnOnce(&mut Server) -> Result<(), Error>) {
+        let Some(server) = self.servers.get_mut(&id) else { return };
+        let mut output = Output::default();
+        let run = || action(server).and_then(|()| server.process(&mut output));
+        match catch_unwind(AssertUnwindSafe(run)) {
+            Ok(Ok(())) => {}
+            _ if self.is_without_power(id) => self.cut_power(id),
+            Ok(Err(error)) => panic!("node {id} failed: {error}"),
+            Err(panic) => resume_unwind(panic),
+        }
+        self.wire.extend(output.messages);
+        for (index, hash) in output.applied {
+            let first = *self.applied.entry(index).or_insert(hash);
+            assert_eq!(first, hash, "node {id} applied other entries up to {index}");
+        }
+        for read in output.reads {
+            let needed = u64::from_le_bytes(*read.request_ctx.first_chunk().unwrap());
+            assert!(read.index >= needed, "node {id} read at {}, before {needed}", read.index);
+            self.counts.reads += 1;
+        }
+    }
+
+    /// Ticks every node and delivers the messages. With `is_lossy`, some are dropped or delayed.
+    fn tick(&mut self, is_lossy: bool) {
+        for id in IDS {
+            self.with(id, |server| {
+                server.tick();
+                Ok(())
+            });
+        }
+        for message in std::mem::take(&mut self.wire) {
+            let (from, to) = (message.from, message.to);
+            let fate = if is_lossy { self.rng.below(20) } else { usize::MAX };
+            if fate == 0 {
+                self.wire.push(message);
+                continue;
+            }
+            let is_snapshot = message.get_msg_type() == MessageType::MsgSnapshot;
+            let mut status = SnapshotStatus::Failure;
+            if fate > 1 && self.separated.contains(&from) == self.separated.contains(&to) {
+                status = SnapshotStatus::Finish;
+                self.with(to, |server| {
+                    server.step(message);
+                    Ok(())
+                });
+            }
+            if is_snapshot {
+                self.with(from, |server| {
+                    server.node.report_snapshot(to, status);
+                    Ok(())
+                });
+            }
+        }
+    }
+
+    fn leaders(&self) -> Vec<u64> {
+        IDS.filter(|id| self.servers.get(id).is_some_and(Server::is_leader)).collect()
+    }
+
+    /// Sends a random request to a leader, which may reject it.
+    fn request(&mut self, leader: u64) {
+        let number = self.rng.next_u64();
+        // raft-rs identifies a read by its context.
+        let context = [self.last_applied(), number].map(u64::to_le_bytes).concat();
+        let mut change = ConfChange { node_id: self.random_id(), ..ConfChange::default() };
+        let kinds = [ConfChangeType::AddNode, ConfChangeType::RemoveNode];
+        change.set_change_type(kinds[self.rng.below(kinds.len())]);
+        let choice = self.rng.below(30);
+        self.with(leader, |Server { node, .. }| {
+            match choice {
+                0 => drop(node.propose_conf_change(Vec::new(), change)),
+                1..8 => node.read_index(context),
+                8..16 => drop(node.propose(Vec::new(), context.repeat(COMMAND_LEN / 16))),
+                _ => {}
+            }
+            Ok(())
+        });
+    }
+
+    fn schedule_power_cut(&mut self, id: u64) {
+        let disk = &self.disks[&id];
+        disk.cut_at(disk.ops() + self.rng.below(4) as u64);
+    }
+
+    fn inject_fault(&mut self) {
+        let id = self.random_id();
+        match self.rng.below(200) {
+            0..40 => self.start(id),
+            40..46 => self.schedule_power_cut(id),
+            46 => IDS.for_each(|id| self.schedule_power_cut(id)),
+            47 => self.cut_power(id),
+            48..50 => drop(self.separated.insert(id)),
+            50..53 => self.separated.clear(),
+            53..59 => {
+                let keep = self.rng.below(10) as u64;
+                self.with(id, |server| server.snapshot(keep));
+            }
+            _ => {}
+        }
+    }
+
+    /// Starts all nodes without faults, and returns whether every member applies a new entry.
+    fn catches_up(&mut self) -> bool {
+        self.separated.clear();
+        self.grace_period = Some(Duration::ZERO);
+        for id in IDS {
+            self.disks[&id].cut_at(u64::MAX);
+            if self.is_without_power(id) {
+                self.cut_power(id);
+            }
+            self.start(id);
+            self.servers.get_mut(&id).unwrap().node.set_grace_period(self.grace_period);
+        }
+        let goal = self.last_applied() + 1;
+        let has_caught_up = |server: &Server| server.applied >= goal && !server.is_recovering();
+        for tick in 0..HEALTHY_TICK_COUNT {
+            self.tick(false);
+            for leader in self.leaders() {
+                let mut members = self.servers[&leader].node.raft.prs().iter();
+                if members.all(|(id, _)| has_caught_up(&self.servers[id])) {
+                    return true;
+                }
+                drop(members);
+                if tick % 20 == 0 {
+                    self.with(leader, |server| {
+                        drop(server.node.propose(Vec::new(), b"new".to_vec()));
+                        Ok(())
+                    });
+                }
+            }
+        }
+        false
+    }
+
+    fn describe(&self) -> String {
+        let line = |(id, Server { node, .. }): (&u64, &Server)| {
+            let (raft, log) = (&node.raft, &node.raft.raft_log);
+            let position = (log.last_term(), log.last_index(), log.committed);
+            let voters = raft.prs().conf().to_conf_state().voters;
+            let (role, recovery) = ((raft.state, raft.term), node.recovery());
+            format!("node {id}: {role:?}, log {position:?}, voters {voters:?}, {recovery:?}\n")
+        };
+        self.servers.iter().map(line).collect()
+    }
+
+    fn run(mut self) -> Counts {
+        for _ in 0..FAULTY_TICK_COUNT {
+            self.inject_fault();
+            for leader in self.leaders() {
+                self.request(leader);
+            }
+            self.tick(true);
+        }
+        if !self.catches_up() {
+            let stalled = self.describe();
+            self.servers.clear();
+            self.wire.clear();
+            self.is_plain = true;
+            assert!(!self.catches_up(), "only the plain library catches up from\n{stalled}");
+            self.counts.library_stalls += 1;
+        }
+        self.counts
+    }
+}
+
+#[test]
+fn a_node_is_as_safe_and_as_available_as_the_plain_library() {
+    let first = setting("HARDLOG_SEED", 0);
+    let count = setting("HARDLOG_ROUNDS", budget(10, 30));
+    let mut counts = Counts::default();
+    for seed in first..first + count {
+        println!("seed {seed}");
+        counts = Cluster::new(seed, counts).run();
+    }
+    println!("{counts:?}");
+    assert!(counts.recoveries > count / 2 && counts.reads > count, "{counts:?}");
+    assert!(counts.library_stalls <= count / 4, "{counts:?}");
+}
