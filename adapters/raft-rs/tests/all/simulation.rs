@@ -36,7 +36,9 @@ use self::server::{Output, Server};
 use crate::fixtures::{open, voters};
 
 const IDS: RangeInclusive<u64> = 1..=5;
-const FAULTY_TICK_COUNT: usize = 400;
+const FAULTY_TICKS_MAX: usize = 400;
+/// The ticks between the last faults, which are enough for an election.
+const QUIET_TICK_COUNT: usize = 50;
 /// The ticks after the last fault in which the members must catch up.
 const HEALTHY_TICK_COUNT: usize = 3000;
 /// Long enough to span several sectors, so that a power cut can tear it.
@@ -286,14 +288,34 @@ impl Cluster {
         self.servers.iter().map(line).collect()
     }
 
-    fn run(mut self) -> Counts {
-        for _ in 0..FAULTY_TICK_COUNT {
-            self.inject_fault();
+    /// Makes requests for `tick_count` ticks, and calls `before_tick` before each.
+    fn serve(&mut self, tick_count: usize, before_tick: fn(&mut Self)) {
+        for _ in 0..tick_count {
+            before_tick(self);
             for leader in self.leaders() {
                 self.request(leader);
             }
             self.tick(true);
         }
+    }
+
+    /// Ends the faults with a partition and a power cut. Later faults would often end a stall.
+    fn inject_last_faults(&mut self) {
+        IDS.for_each(|id| self.start(id));
+        self.separated.clear();
+        self.serve(QUIET_TICK_COUNT, |_| {});
+        let isolated = self.random_id();
+        self.separated.insert(isolated);
+        self.serve(QUIET_TICK_COUNT, |_| {});
+        let is_total = self.rng.below(2) == 0;
+        IDS.filter(|id| is_total || *id == isolated).for_each(|id| self.schedule_power_cut(id));
+        self.serve(QUIET_TICK_COUNT, |_| {});
+    }
+
+    fn run(mut self) -> Counts {
+        let tick_count = self.rng.below(FAULTY_TICKS_MAX);
+        self.serve(tick_count, Self::inject_fault);
+        self.inject_last_faults();
         if !self.catches_up() {
             let stalled = self.describe();
             self.servers.clear();
