@@ -57,8 +57,8 @@ pub fn look(fs: &dyn Fs) -> Result<Inventory> {
         Err(e) if e.is_not_found() => return Err(not_a_log()),
         other => other?,
     };
-    let nothing =
-        found.segments.is_empty() && found.indexes.is_empty() && found.snapshots.is_empty();
+    let has_snapshot = found.snapshot_files().next().is_some();
+    let nothing = found.segments.is_empty() && found.indexes.is_empty() && !has_snapshot;
     if nothing && found.irregular.is_empty() { Err(not_a_log()) } else { Ok(found) }
 }
 
