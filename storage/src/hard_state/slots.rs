@@ -47,10 +47,3 @@ pub const VOTE_IN_DOUBT: &[u8] = &[2];
 pub(crate) fn is_identity(value: &[u8]) -> bool {
     matches!(value, [1, ids @ ..] if ids.len() == 2 * size_of::<u64>())
 }
-
-/// Writes the slots that identify the log of a `hardlog-raft` node.
-#[cfg(test)]
-pub(crate) fn save_as_raft_node(log: &mut crate::Log, members: &[u8]) {
-    log.save_meta(NODE_SLOT, crate::Class::Ordered, &[1; 17]).unwrap();
-    log.save_meta(FIRST_MEMBERS_SLOT, crate::Class::Ordered, members).unwrap();
-}

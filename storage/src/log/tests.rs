@@ -33,6 +33,15 @@ fn reopen(fs: &SimFs, log: Log) -> (Log, RecoveryReport) {
     Log::open_on(Arc::new(fs.clone()), options()).unwrap()
 }
 
+impl Log {
+    /// Writes the slots that identify the log of a `hardlog-raft` node.
+    pub(crate) fn save_as_raft_node(&mut self, members: &[u8]) {
+        use crate::hard_state::slots::{FIRST_MEMBERS_SLOT, NODE_SLOT};
+        self.save_meta(NODE_SLOT, Class::Ordered, &[1; 17]).unwrap();
+        self.save_meta(FIRST_MEMBERS_SLOT, Class::Ordered, members).unwrap();
+    }
+}
+
 #[test]
 fn appended_entries_are_readable_before_and_after_a_reopen() {
     let fs = SimFs::new(1);

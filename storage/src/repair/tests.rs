@@ -29,7 +29,7 @@ fn corrupted(target: Target, is_raft: bool, then: fn(&mut Log)) -> SimFs {
     let fs = SimFs::new(1);
     let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
     if is_raft {
-        crate::hard_state::slots::save_as_raft_node(&mut log, b"members");
+        log.save_as_raft_node(b"members");
     }
     log.append_commands(1, ["before"]).unwrap();
     log.save_vote(2, 1).unwrap();

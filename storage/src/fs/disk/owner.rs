@@ -20,10 +20,7 @@ use rustix::{
     io::Errno,
 };
 
-use crate::{
-    fs::{Dir, is_full},
-    layout::{Classified, classify},
-};
+use crate::fs::is_full;
 
 const ROOT_UID: u32 = 0;
 /// The permission bits of a file's owner.
@@ -46,7 +43,9 @@ impl Owner {
         let mut newest = None;
         for entry in rustix::fs::Dir::read_from(root)? {
             let name = entry?.file_name().to_string_lossy().into_owned();
-            if matches!(classify(Dir::Root, &name), Classified::Segment(_)) {
+            // The names of segments are numbers of equal length.
+            let number = name.strip_suffix(".wal");
+            if number.is_some_and(|number| number.parse::<u64>().is_ok()) {
                 newest = newest.max(Some(name));
             }
         }

@@ -10,9 +10,7 @@ use crate::{
         Dir,
         sim::{Model, Rng, SimFs},
     },
-    hard_state::slots::{
-        ABSTAIN_SLOT, FIRST_MEMBERS_SLOT, NODE_SLOT, VOTE_IN_DOUBT, save_as_raft_node,
-    },
+    hard_state::slots::{ABSTAIN_SLOT, FIRST_MEMBERS_SLOT, NODE_SLOT, VOTE_IN_DOUBT},
     inspect::{Code, VerifyOptions, verify},
     layout::segment_name,
 };
@@ -62,7 +60,7 @@ fn a_raft_node_with_a_truncated_segment_is_barred_from_voting_by_the_open_itself
         let fs = SimFs::new(1);
         let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
         if is_raft {
-            save_as_raft_node(&mut log, b"members");
+            log.save_as_raft_node(b"members");
         }
         for term in 1..=31 {
             log.save_vote(term, 1).unwrap();

@@ -6,7 +6,7 @@ use super::*;
 use crate::{
     envelope::Encoding,
     error::{KeyError, Reason},
-    hard_state::slots::{ABSTAIN_SLOT, VOTE_IN_DOUBT, save_as_raft_node},
+    hard_state::slots::{ABSTAIN_SLOT, VOTE_IN_DOUBT},
     layout::segment_name,
     segment::{file::SegmentFile, header::SegmentHeader},
 };
@@ -186,7 +186,7 @@ fn a_rotation_can_be_repeated_after_a_crash_at_any_step() {
 #[test]
 fn the_slot_that_recovery_sets_after_a_truncation_is_encrypted() {
     let (fs, mut log) = create(&with_keys(&[1]));
-    save_as_raft_node(&mut log, b"members");
+    log.save_as_raft_node(b"members");
     log.append(&entries()).unwrap();
     let end = log.wal().writer().stream.offsets().end();
     log.close().unwrap();

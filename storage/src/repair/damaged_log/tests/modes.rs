@@ -18,7 +18,7 @@ fn encrypted(keys: &[u8]) -> Options {
 fn written(options: &Options) -> SimFs {
     let fs = SimFs::new(1);
     let mut log = Log::create_on(Arc::new(fs.clone()), options.clone()).unwrap();
-    crate::hard_state::slots::save_as_raft_node(&mut log, b"canary members");
+    log.save_as_raft_node(b"canary members");
     log.save_vote(1, 1).unwrap();
     for index in 1..=COUNT {
         log.append(&[varied(index)]).unwrap();
