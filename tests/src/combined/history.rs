@@ -88,10 +88,12 @@ impl History {
         self.durable = self.durable.max(position);
     }
 
-    /// Whether a group with this key was ever removed.
-    fn was_removed(&self, key: Key) -> bool {
-        let mut states = self.states.iter().skip_while(|state| !state.contains_key(&key));
-        states.any(|state| !state.contains_key(&key))
+    /// Whether `view` shows a group that had this key before the key was last removed.
+    fn is_removed_group(&self, key: Key, view: Option<&View>) -> bool {
+        let removed_at = self.states.iter().rposition(|state| !state.contains_key(&key));
+        let earlier = &self.states[..removed_at.unwrap_or(0)];
+        let mut models = earlier.iter().filter_map(|state| state.get(&key));
+        view.is_some_and(|view| models.any(|model| reports_its_losses(view, model)))
     }
 
     /// Checks `found` against the states from position `from` on. Returns the recovered state
@@ -100,7 +102,9 @@ impl History {
         // A truncation that may have lost votes can also bring back a removed group, in place of
         // the one that has its key now.
         let mut compared = found.clone();
-        compared.retain(|key, _| loss < Tolerance::Votes || !self.was_removed(*key));
+        compared.retain(|key, view| {
+            loss < Tolerance::Votes || !self.is_removed_group(*key, view.as_ref())
+        });
         let mut mismatch = None;
         for at in (from..self.states.len()).rev() {
             match compare(&self.states[at..], &compared, loss) {
