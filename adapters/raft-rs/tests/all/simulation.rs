@@ -330,7 +330,7 @@ impl Cluster {
 
 #[test]
 fn a_node_is_as_safe_and_as_available_as_the_plain_library() {
-    let first = setting("HARDLOG_SEED", 0);
+    let first = setting("HARDLOG_SEED", 1);
     let count = setting("HARDLOG_ROUNDS", budget(10, 30));
     let mut counts = Counts::default();
     for seed in first..first + count {
