@@ -21,7 +21,7 @@ use bytes::Bytes;
 
 use crate::{
     Batch, Class,
-    directory::{self, look},
+    directory::{self, Inventory, look},
     entry::{Entry, EntryId, Index, LogId},
     envelope::Mode,
     error::{Error, Misfit, Result, unless_lost},
@@ -162,7 +162,7 @@ impl Patient {
             needs_snapshot: false,
             committed: None,
         };
-        patient.needs_snapshot = patient.is_snapshot_lost()?;
+        patient.needs_snapshot = patient.is_snapshot_lost(&names)?;
         patient.resume()?;
         Ok(patient)
     }
@@ -260,14 +260,32 @@ impl Patient {
     }
 
     /// Returns whether the log needs a snapshot and has no usable one.
-    fn is_snapshot_lost(&self) -> Result<bool> {
+    fn is_snapshot_lost(&self, names: &Inventory) -> Result<bool> {
         let state = &self.salvaged.group0().ledger.state;
         let is_needed = state.first > 1 || state.prev.is_some();
         let is_lost = match state.mark.filter(|_| is_needed) {
+            // A trim has survived, but not the newer mark that preceded it.
+            Some(mark) if mark.id.index.saturating_add(1) < state.first => {
+                !self.has_covering_snapshot(names)?
+            }
             Some(mark) => unless_lost(self.snapshots().usable(mark.id, state.first))?.is_none(),
             None => self.salvaged.group0().is_stateless,
         };
         Ok(is_needed && is_lost)
+    }
+
+    /// Returns whether the repair can mark an intact snapshot that covers the trimmed entries.
+    fn has_covering_snapshot(&self, names: &Inventory) -> Result<bool> {
+        let source = self.salvaged.find(&*self.fs, None).expect("group 0 always exists");
+        let ledger = &source.log.ledger;
+        let covering = ledger.state.first.saturating_sub(1)..ledger.state.next;
+        for &(index, term) in names.snapshots.keys().filter(|(index, _)| covering.contains(index)) {
+            let reader = source.intact_snapshot(EntryId::new(index, term))?;
+            if reader.is_some_and(|reader| ledger.may_have_held(reader.id())) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Stores entries received from a peer. They must be in order, starting at the first requested

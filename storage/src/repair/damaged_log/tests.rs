@@ -1,6 +1,7 @@
 //! Repair of each kind of damage with data from a healthy peer.
 
 mod histories;
+mod lost_mark;
 mod lost_tail;
 #[cfg(feature = "encryption")]
 mod modes;

@@ -67,8 +67,7 @@ impl LogPlanner<'_> {
             return oldest_first.find(|id| id.index < first.index && id.term <= first.term);
         }
         let is_uncovered = mark.is_none() || plan.has_snapshot_gap();
-        let may_be_lost = log.slots_doubtful && self.peer_slots.is_none();
-        oldest_first.find(|id| id.index < *next).filter(|_| is_uncovered && may_be_lost)
+        oldest_first.find(|id| id.index < *next).filter(|_| is_uncovered && log.slots_doubtful)
     }
 
     /// Makes `id` the current snapshot, or clears the mark if it is `None`.
