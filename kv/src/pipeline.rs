@@ -4,9 +4,10 @@
 //! slot in the queue, and replies leave only from the front.
 //!
 //! A connection's reads and writes never overlap: a pipelined GET must see an earlier SET and must
-//! not see a later one. [`Pipeline::admits`] therefore starts a command only if all unanswered
-//! commands are of the same kind. Consecutive writes are proposed together, and consecutive reads
-//! share one read check.
+//! not see a later one, and a read check covers only the writes that were acknowledged before it
+//! started. [`Pipeline::admits`] therefore starts a command only if all unanswered commands are of
+//! the same kind. Consecutive writes are proposed together, and consecutive reads share one read
+//! check.
 //!
 //! A read that has passed its check is evaluated when it reaches the front and the output buffer
 //! has space. Until then it counts as unanswered, which keeps later writes from starting.

@@ -2,7 +2,8 @@
 //!
 //! Each command is encoded on arrival into the log entry that EXEC will propose, so the queue is no
 //! larger than that entry and keeps no receive buffer alive. Using one entry makes the transaction
-//! atomic and isolated from other clients.
+//! atomic and isolated from other clients. Its reads are part of the entry too, and are evaluated
+//! when it is applied.
 //!
 //! As in Redis, a command that is rejected while queuing aborts the transaction, except for a
 //! nested MULTI or a WATCH. A command that fails during execution, such as INCR on a non-integer,

@@ -14,6 +14,9 @@
 //!
 //! The driver raises the counters and saves them in a metadata slot (see `driver::rollback_guard`),
 //! and the transport compares them.
+//!
+//! Counting restarts would not be enough. A copy that restarts often would catch up, and one that
+//! runs elsewhere would overtake the original.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

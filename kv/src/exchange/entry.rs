@@ -1,7 +1,7 @@
 //! Converts commands to log entries, and their results to replies.
 //!
 //! Every entry is wrapped in a session [`Request`], because hardlog-raft's session layer sits
-//! between the log and the store.
+//! between the log and the store. This costs one byte for a write outside a session.
 
 use bytes::Bytes;
 use hardlog_raft::sessions::{Answer as SessionAnswer, Request};

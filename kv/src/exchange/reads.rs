@@ -2,7 +2,8 @@
 //!
 //! Consecutive reads share one *read check*, in which the [`Replica`](crate::replica::Replica)
 //! confirms that the local store is recent enough for a linearizable read. Each read is evaluated
-//! when it reaches the front of the pipeline.
+//! when it reaches the front of the pipeline, so a thousand pipelined GETs of a large value hold
+//! one copy of it.
 
 use super::{
     Exchange,

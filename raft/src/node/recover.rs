@@ -6,6 +6,10 @@
 //! ```
 //! All of this runs on the Raft thread, so the handle is available from the start and reports the
 //! recovery state.
+//!
+//! A node that its peers have rejected keeps serving repairs, because it may hold the only intact
+//! copy of an entry. Its damaged log is still repaired, because only an open log can store the slot
+//! that records the rejection.
 
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
 

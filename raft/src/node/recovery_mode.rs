@@ -3,6 +3,10 @@
 //!
 //! This runs on the Raft thread. The transport drops all Raft messages, so peers see the node as
 //! down. Client requests fail with `NotLeader`, without a leader hint.
+//!
+//! A node that lacks only a usable snapshot waits here too. Its log is intact, so it could safely
+//! vote and acknowledge entries. It does not, because it has no state to apply them to, and the
+//! wait lasts only until a peer has sent its snapshot.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

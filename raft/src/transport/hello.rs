@@ -9,11 +9,11 @@
 //! A hello has 62 bytes and is little-endian. The checksum covers all preceding bytes. The magic
 //! and the version have the same offsets in every protocol version.
 //!
-//! Release 0.1.0 supports only version 3 and closes connections that start with another version.
-//! It ignores the verdict field of the initiator's hello, provided that the value is valid. Every
-//! node therefore initiates with version 3, and signals support for version 4 by setting that field
-//! to [`SUPPORTS_V4`]. An acceptor that also supports version 4 replies with it. The two then
-//! exchange a greeting (`greeting`), and may send notices (`notice`) and repair
+//! 0.1.0 at `8a02f55` supports only version 3 and closes connections that start with another
+//! version. It ignores the verdict field of the initiator's hello, provided that the value is
+//! valid. Every node therefore initiates with version 3, and signals support for version 4 by
+//! setting that field to [`SUPPORTS_V4`]. An acceptor that also supports version 4 replies with it.
+//! The two then exchange a greeting (`greeting`), and may send notices (`notice`) and repair
 //! requests (`repair`). The versions are otherwise identical.
 
 use std::io::{self, Read, Write};
@@ -26,11 +26,11 @@ use crate::message::NodeId;
 /// The protocol version, which covers the handshake, the framing and the codec.
 pub const VERSION: u16 = 4;
 
-/// The version of every initiator's hello, and the only one that release 0.1.0 supports.
+/// The version of every initiator's hello, and the only one that 0.1.0 at `8a02f55` supports.
 pub(crate) const VERSION_3: u16 = 3;
 
 /// The value of the verdict field with which an initiator signals support for version 4. It has
-/// nothing to do with certificates: the value only has to be one that release 0.1.0 accepts.
+/// nothing to do with certificates: the value only has to be one that 0.1.0 at `8a02f55` accepts.
 pub(super) const SUPPORTS_V4: Verdict = Verdict::Certificate;
 
 const MAGIC: &[u8; 6] = b"hlraft";

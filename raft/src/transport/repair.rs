@@ -9,6 +9,9 @@
 //! At most one request is in flight, which bounds memory to one response per peer. The server reads
 //! its disk on the connection's thread. A response that does not match the request closes the
 //! connection.
+//!
+//! The connection is separate because a request may wait for a disk and a response may be large,
+//! and neither may delay a heartbeat.
 
 use std::{
     io::{self, Write as _},

@@ -2,6 +2,9 @@
 //!
 //! Writes and recovery both use [`LogState::apply`], so they cannot interpret a batch differently.
 //! Entry locations are tracked separately, in `group::index`.
+//!
+//! This code is not part of `group`, because markers, inspection and repair also apply changes, and
+//! they have no open group.
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -1,7 +1,7 @@
 //! An encoded batch that references large payloads instead of copying them.
 //!
 //! `stream` writes the slices with one vectored write, and `read::batch_cache` keeps them for
-//! readers.
+//! readers. A payload's memory can therefore outlive the caller's handle.
 
 use std::sync::Arc;
 

@@ -1,7 +1,8 @@
 //! Tracks which segments and snapshots are obsolete. This module does no I/O.
 //!
-//! A trim, snapshot mark or group removal *releases* the files that it makes unnecessary. *Garbage*
-//! is the data in segments that is no longer live, because it was dropped or rewritten.
+//! A trim, truncation, reset, snapshot mark or group removal *releases* the files that it makes
+//! unnecessary. *Garbage* is the data in segments that is no longer live, because it was dropped or
+//! rewritten.
 //!
 //! INVARIANT: a file becomes obsolete only once a durable marker or State records that the batch
 //! which released it is durable. Otherwise a torn write could undo that batch after the deletion.

@@ -131,7 +131,7 @@ impl Groups {
 
     /// Durably creates an empty group. Use it only for a member that has never voted.
     ///
-    /// Adding the first group switches the directory to a format that hardlog 0.1.0 cannot read.
+    /// Adding the first group switches to a disk format that 0.1.0 at `8a02f55` cannot read.
     ///
     /// # Errors
     /// `Group` if the key exists, or `Corrupt` if it belongs to a corrupt group. After `Full`, `Io`

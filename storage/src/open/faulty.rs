@@ -2,6 +2,10 @@
 //!
 //! Only a failed read records a faulty entry, so this module just decides what to read. It runs
 //! after the commit phase has created the logs.
+//!
+//! An open trusts index files, so new corruption can hide in a sealed segment. Up to the commit
+//! index, it is enough that the scrubber finds it later. The entries after that index are read
+//! here.
 
 use std::{collections::BTreeMap, sync::Arc};
 

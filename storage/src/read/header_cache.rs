@@ -6,6 +6,8 @@
 //! Iterators and `LogReader::at` use the cache. The reads that decide whether an entry is faulty
 //! only add to it, because they must see what the file holds.
 //!
+//! The cache's lock may be taken under that of the batch cache, and no lock is taken under it.
+//!
 //! INVARIANT: a cached header never goes stale, because a batch is never overwritten while it can
 //! be read, and segment IDs are never reused. Payloads are still verified on every read.
 

@@ -2,6 +2,13 @@
 //!
 //! After a failed write the file's contents are unknown, so all later writes and the commit fail.
 //!
+//! On Linux, the writer waits for the writeback of each step before it starts the next. That keeps
+//! the device's queue short for the log's syncs, even if the application produces data faster than
+//! the disk accepts it. Short writes also keep the writer from occupying a core that a committing
+//! thread is waiting for. In return, the device's latency limits the speed: at 5 ms per step, to
+//! about 25 MiB/s. A failed step fails the snapshot, because the final sync may not report the
+//! error again.
+//!
 //! INVARIANT: memory use is one chunk, regardless of the size of the snapshot.
 //!
 //! INVARIANT: in an encrypted directory, each chunk is encrypted before it is written, so the

@@ -1,6 +1,11 @@
 //! Writes one batch: plans it, appends it to the stream and publishes it to readers.
 //!
 //! `group` validates and encodes the batch, and `stream` writes it. Most batches affect one group.
+//!
+//! A batch is planned outside the writer lock. Its effect, bytes and payload checksums do not
+//! depend on its position in the file, so a large payload need not delay other writers or syncs. If
+//! another thread has written to the group in the meantime, the batch is planned again under the
+//! lock.
 
 use std::{
     slice,

@@ -1,8 +1,9 @@
 //! The background worker's preallocation: zero-fills ahead of the writer, and prepares or recycles
 //! the file for the next segment.
 //!
-//! A sync of batches also waits for the zeros that were written since the previous one. The zeros
-//! are therefore spread as evenly as possible over the writes.
+//! Small writes are slower in space that is allocated but has never been written, so that space is
+//! zero-filled unless syncs are large. A sync of batches also waits for the zeros that were written
+//! since the previous one. The zeros are therefore spread as evenly as possible over the writes.
 
 use std::sync::Arc;
 

@@ -13,6 +13,11 @@
 //! If the old segment is nearly empty, an open copies all of it and deletes it, so that restarts do
 //! not accumulate files. On a full disk, `standby` provides the file.
 //!
+//! Writes wait for a rotation, which takes at most three syncs. If they were buffered instead, a
+//! failed rotation would require encoding all of them again. To keep that pause short, a rotation
+//! updates only the groups that wrote in the tail. Any other group moves to the new segment on its
+//! next write, or when the background worker reaches it.
+//!
 //! INVARIANT: a failure before the rename leaves the old segment unchanged. Once the rename has
 //! been issued, whatever its result, the old segment is never written again.
 

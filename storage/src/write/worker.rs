@@ -7,6 +7,9 @@
 //!
 //! If `Options::background` is off, there is no worker, and a call that depends on a task runs that
 //! task itself. Durability does not depend on any of these tasks.
+//!
+//! On Linux, starting writeback early lets the disk work while the application fills the write
+//! window, so that the next sync has little left to do.
 
 use std::{
     sync::{Arc, Weak},

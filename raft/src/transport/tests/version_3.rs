@@ -1,4 +1,4 @@
-//! Compatibility with release 0.1.0 (protocol version 3), using bytes captured from such a node.
+//! Compatibility with 0.1.0 at `8a02f55` (protocol version 3), using bytes captured from it.
 
 use super::{
     super::hello::{Hello, SUPPORTS_V4, VERSION_3, Verdict},

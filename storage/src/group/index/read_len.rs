@@ -4,6 +4,9 @@
 //! the file. If the entries account for most of that distance, the row is *dense*, and one large
 //! read is cheapest. Otherwise the row's batches are read on their own. These sizes are only
 //! estimates: the reader continues if a read turns out too short.
+//!
+//! A read always needs the header and all sections of a batch. If many groups share one batch, each
+//! of them therefore reads about 56 bytes for every other group in it.
 
 use super::{EntryIndex, IndexRow, ROW_BYTES, RowLocation, row_of};
 use crate::{batch::RUN_OVERHEAD_MAX, entry::Index};

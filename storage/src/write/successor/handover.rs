@@ -1,5 +1,10 @@
 //! What a successor takes over from the active segment: the tail, and each group's state before it.
 //! This module does no I/O.
+//!
+//! A successor starts with the state at the sealed length, which is known only after a failure.
+//! Each cached batch therefore keeps the version that preceded it. The first batch of the tail has
+//! the right version, and if there is no tail, the current version is right. No separate history of
+//! versions is needed.
 
 use std::{collections::BTreeMap, sync::Arc};
 
