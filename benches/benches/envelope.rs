@@ -144,7 +144,7 @@ fn writes(settings: &Settings) -> Result<Vec<Figure>> {
 fn joined(slices: &[Trial]) -> Trial {
     let mut samples = Samples::default();
     slices.iter().for_each(|slice| samples.extend(slice.samples.clone()));
-    Trial { samples, seconds: slices.iter().map(|slice| slice.seconds).sum(), device: None }
+    Trial::of(samples, slices.iter().map(|slice| slice.seconds).sum())
 }
 
 /// Opens a large log whose writer was killed. Each open runs in a new process, on a new copy.

@@ -20,13 +20,12 @@ use crate::{
             FILL, OPEN, RESTART, fill_child, filled_and_killed, open_child, opened, restart_child,
             restarted,
         },
-        parts::parts,
-        pieces::pieces,
         read::reads,
         threads::threads,
         trim::trim_half,
         writes::{growing_log, steady_log},
     },
+    readys::{self, settings},
     shape::SHAPES,
     summary::disk::check_writable,
     table::{Figure, HEADING},
@@ -36,7 +35,7 @@ use crate::{
 /// A group of measurements: its `--only` name and the function that runs it.
 type Group = (&'static str, fn(&Plan) -> Vec<Figure>);
 
-const GROUPS: [Group; 10] = [
+const GROUPS: [Group; 9] = [
     ("latency", latency),
     ("growing", growing_log),
     ("steady", steady_log),
@@ -45,8 +44,7 @@ const GROUPS: [Group; 10] = [
     ("restart", restarted),
     ("sealed", |plan| sealed(plan, 64)),
     ("single", |plan| sealed(plan, 1)),
-    ("parts", parts),
-    ("pieces", pieces),
+    ("readys", batched_readys),
 ];
 
 /// Runs the child process that `words` asks for, or returns `None` if they do not ask for one.
@@ -85,8 +83,9 @@ fn usage() -> ExitCode {
     eprintln!(
         "usage: ratios [--quick] [--rounds N] [--seconds S] [--only GROUP]... [--size SIZE]... \
          [--reuse-files N] [DIR]\n\
-         groups: {}\nsizes (for growing, steady, parts and pieces): {sizes}",
-        GROUPS.map(|(name, _)| name).join(", ")
+         groups: {}\nsizes (for growing and steady): {sizes}\n{}",
+        GROUPS.map(|(name, _)| name).join(", "),
+        settings::USAGE,
     );
     ExitCode::from(2)
 }
@@ -109,7 +108,8 @@ fn parse(words: &[&str], default_dir: &Path) -> Option<(Plan, Vec<Group>)> {
                 plan.options = plan.options.reuse_files(words.next()?.parse().ok()?);
             }
             dir if !dir.starts_with('-') => plan.dir = PathBuf::from(dir),
-            _ => return None,
+            "--repeats" => plan.repeats_max = Some(words.next()?.parse().ok()?),
+            option => plan.readys.set(option, words.next()?)?,
         }
     }
     if plan.shapes.is_empty() {
@@ -144,5 +144,17 @@ fn sealed(plan: &Plan, batch: usize) -> Vec<Figure> {
     let mut figures = opened(plan, &log, content);
     figures.extend(reads(plan, &log, content));
     figures.extend(trim_half(plan, &log, content));
+    figures
+}
+
+fn batched_readys(plan: &Plan) -> Vec<Figure> {
+    let mut figures = Vec::new();
+    for settings in plan.readys.combinations(plan.quick) {
+        let name = settings.to_string();
+        let rounds = readys::run(&plan.dir, &plan.schedule(), &settings, &[readys::HARDLOG]);
+        let rounds = rounds.expect("the workload should succeed");
+        figures.extend(readys::QUANTITIES.iter().map(|of| of.figure(&name, &rounds, 1)));
+        figures.push(Figure::disturbance(&name, rounds.disturbance));
+    }
     figures
 }

@@ -4,8 +4,6 @@
 pub mod buffered;
 pub mod latency;
 pub mod open;
-pub mod parts;
-pub mod pieces;
 pub mod read;
 pub mod threads;
 pub mod trim;
@@ -22,6 +20,8 @@ use hardlog::{Log, Options};
 use crate::{
     limit::Limit,
     raw::RawFile,
+    readys::settings::Selection,
+    rounds::Schedule,
     shape::Shape,
     trial::{Trial, cool_down_for},
     workload::{Trimmer, steady_until},
@@ -44,6 +44,10 @@ pub struct Plan {
     pub options: Options,
     /// When to cut a write measurement short.
     pub limit: Limit,
+    /// The most disturbed rounds that are repeated, if not the default.
+    pub repeats_max: Option<usize>,
+    /// The parameters of the batched Readys.
+    pub readys: Selection,
 }
 
 /// The trials of the log and of the raw baseline, in that order. Each has one trial per round.
@@ -61,6 +65,8 @@ impl Plan {
             shapes: Vec::new(),
             options: Options::new(),
             limit: Limit::default(),
+            repeats_max: None,
+            readys: Selection::default(),
         }
     }
 
@@ -74,6 +80,13 @@ impl Plan {
     #[must_use]
     pub fn span(&self) -> Duration {
         self.span.unwrap_or_else(|| self.pick(Duration::from_millis(400), Duration::from_secs(4)))
+    }
+
+    /// Returns the schedule for a workload that has a raw baseline.
+    #[must_use]
+    pub fn schedule(&self) -> Schedule {
+        let Self { rounds, repeats_max, .. } = *self;
+        Schedule { rounds, repeats_max, span: self.span(), limit: self.limit.clone() }
     }
 
     /// Creates a temporary directory that is removed on drop.

@@ -94,6 +94,15 @@ impl RawFile {
         Ok(())
     }
 
+    /// Appends `bytes` and syncs.
+    ///
+    /// # Errors
+    /// Returns any I/O error.
+    pub fn commit(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.append(bytes)?;
+        self.sync()
+    }
+
     /// Calls `fdatasync`.
     ///
     /// # Errors
@@ -124,6 +133,6 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = RawFile::prepared_until(dir.path(), &|| true).unwrap();
         assert_eq!(file.size() as u64, SYNC_STEP);
-        assert!(crate::shape::SHAPES.iter().all(|shape| shape.bytes() <= file.size()));
+        assert!(crate::shape::BYTES_MAX <= file.size());
     }
 }

@@ -2,6 +2,60 @@
 
 use std::fmt;
 
+use crate::{
+    rounds::{Disturbance, RAW, Rounds},
+    stats::median,
+};
+
+/// A value that a workload derives from each result of type `T`.
+#[derive(Debug)]
+pub struct Quantity<T> {
+    /// The name shown in result tables.
+    pub name: &'static str,
+    value: fn(&T) -> f64,
+    format: fn(f64) -> String,
+}
+
+impl<T> Quantity<T> {
+    /// `value` returns NaN for a result that lacks the quantity.
+    pub const fn new(name: &'static str, value: fn(&T) -> f64, format: fn(f64) -> String) -> Self {
+        Self { name, value, format }
+    }
+
+    /// Returns the median over the rounds.
+    pub fn median(&self, rounds: &[T]) -> f64 {
+        median(rounds.iter().map(self.value).collect())
+    }
+
+    /// Formats the median over the rounds, or a dash if there is none.
+    pub fn cell(&self, rounds: &[T]) -> String {
+        let median = self.median(rounds);
+        if median.is_finite() { (self.format)(median) } else { "–".into() }
+    }
+
+    /// Returns the ratio between `ours` and `other` in each round in which it is defined.
+    pub fn ratios(&self, ours: &[T], other: &[T]) -> Vec<f64> {
+        let ratios = ours.iter().zip(other).map(|(a, b)| (self.value)(a) / (self.value)(b));
+        ratios.filter(|ratio| ratio.is_finite()).collect()
+    }
+
+    /// Returns a row that compares `contender` with the raw baseline. Its result is NaN if the
+    /// baseline lacks the quantity.
+    pub fn figure(&self, workload: &str, rounds: &Rounds<T>, contender: usize) -> Figure {
+        let ours = &rounds.by_contender[contender];
+        let raw = &rounds.by_contender[RAW];
+        let ratios = self.ratios(ours, raw);
+        Figure {
+            name: format!("{workload}: {}", self.name),
+            engine: self.cell(ours),
+            raw: self.cell(raw),
+            value: if ratios.is_empty() { f64::NAN } else { median(ratios) },
+            unit: "×",
+            target: Target::ReportOnly,
+        }
+    }
+}
+
 /// The target for a result.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Target {
@@ -31,6 +85,19 @@ pub struct Figure {
 }
 
 impl Figure {
+    /// Returns the row that tells how many rounds of a workload were disturbed.
+    #[must_use]
+    pub fn disturbance(workload: &str, disturbance: Disturbance) -> Self {
+        Self {
+            name: format!("{workload}: rounds"),
+            engine: disturbance.to_string(),
+            raw: "–".into(),
+            value: f64::NAN,
+            unit: "",
+            target: Target::ReportOnly,
+        }
+    }
+
     /// Returns whether the target is met, or `None` if there is no target.
     #[must_use]
     pub fn is_met(&self) -> Option<bool> {
@@ -61,7 +128,8 @@ impl fmt::Display for Figure {
             Some(false) => "MISS",
             None => "",
         };
-        write!(f, "| {name} | {engine} | {raw} | {value:.2}{unit} | {limit} | {mark} |")
+        let value = if value.is_nan() { "–".into() } else { format!("{value:.2}{unit}") };
+        write!(f, "| {name} | {engine} | {raw} | {value} | {limit} | {mark} |")
     }
 }
 
@@ -73,6 +141,24 @@ pub fn time(nanos: f64) -> String {
         n if n < 1e6 => format!("{:.1} µs", n / 1e3),
         n => format!("{:.2} ms", n / 1e6),
     }
+}
+
+/// Formats a number without decimal places.
+#[must_use]
+pub fn whole(value: f64) -> String {
+    format!("{value:.0}")
+}
+
+/// Formats a number with two decimal places.
+#[must_use]
+pub fn decimal(value: f64) -> String {
+    format!("{value:.2}")
+}
+
+/// Formats a number of bytes in MiB.
+#[must_use]
+pub fn mebibytes(bytes: f64) -> String {
+    format!("{:.0} MiB", bytes / f64::from(1 << 20))
 }
 
 #[cfg(test)]

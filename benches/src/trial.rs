@@ -12,6 +12,7 @@ use std::{
 
 use crate::{
     device::Counters,
+    process::CpuTimes,
     stats::{Samples, median},
 };
 
@@ -42,9 +43,49 @@ pub struct Trial {
     pub seconds: f64,
     /// The change in the device counters during the trial, if they are available.
     pub device: Option<Counters>,
+    /// The CPU time of all threads of the process during the trial, or NaN if it is unavailable.
+    pub cpu_seconds: f64,
+}
+
+impl AsRef<Self> for Trial {
+    fn as_ref(&self) -> &Self {
+        self
+    }
+}
+
+/// The clock and the counters at the start of a trial.
+#[derive(Debug)]
+pub struct Start<'a> {
+    dir: &'a Path,
+    device: Option<Counters>,
+    cpu: Option<CpuTimes>,
+    time: Instant,
+}
+
+impl<'a> Start<'a> {
+    /// Starts a trial on the device that holds `dir`.
+    #[must_use]
+    pub fn now(dir: &'a Path) -> Self {
+        Self { dir, device: Counters::of(dir), cpu: CpuTimes::now(), time: Instant::now() }
+    }
+
+    /// Ends the trial, whose writes took `samples`.
+    #[must_use]
+    pub fn finish(self, samples: Samples) -> Trial {
+        let seconds = self.time.elapsed().as_secs_f64();
+        let device = Counters::of(self.dir).zip(self.device).map(|(now, then)| now - then);
+        let cpu = CpuTimes::now().zip(self.cpu).map(|(now, then)| now.own - then.own);
+        Trial { samples, seconds, device, cpu_seconds: cpu.unwrap_or(f64::NAN) }
+    }
 }
 
 impl Trial {
+    /// Returns a trial without device counters and CPU time.
+    #[must_use]
+    pub const fn of(samples: Samples, seconds: f64) -> Self {
+        Self { samples, seconds, device: None, cpu_seconds: f64::NAN }
+    }
+
     /// Calls `write` repeatedly for `span` on the current thread, and at least once. Reads the
     /// counters of the device that holds `dir`.
     ///
@@ -68,10 +109,8 @@ impl Trial {
         count_max: usize,
         write: impl FnMut() -> Result<(), E>,
     ) -> Result<Self, E> {
-        let before = Counters::of(dir);
-        let started = Instant::now();
-        let samples = repeat(span, count_max, write)?;
-        Ok(Self::ended(dir, before, started, samples))
+        let start = Start::now(dir);
+        Ok(start.finish(repeat(span, count_max, write)?))
     }
 
     /// Like [`Trial::try_run_threads`], for a `write` that cannot fail.
@@ -106,15 +145,14 @@ impl Trial {
         };
         thread::scope(|scope| {
             let writers: Vec<_> = (0..threads).map(|_| scope.spawn(writer)).collect();
-            let before = Counters::of(dir);
             // Before the barrier, because the writers may all run before this thread does again.
-            let started = Instant::now();
+            let start = Start::now(dir);
             barrier.wait();
             let mut samples = Samples::default();
             for writer in writers {
                 samples.extend(writer.join().unwrap_or_else(|panic| resume_unwind(panic))?);
             }
-            Ok(Self::ended(dir, before, started, samples))
+            Ok(start.finish(samples))
         })
     }
 
@@ -129,17 +167,18 @@ impl Trial {
         Ok(self)
     }
 
-    fn ended(dir: &Path, before: Option<Counters>, started: Instant, samples: Samples) -> Self {
-        let seconds = started.elapsed().as_secs_f64();
-        let device = Counters::of(dir).zip(before).map(|(after, before)| after - before);
-        Self { samples, seconds, device }
-    }
-
     /// Returns the number of writes per second.
     #[must_use]
     #[expect(clippy::cast_precision_loss, reason = "write counts are far below 2^53")]
     pub fn rate(&self) -> f64 {
         self.samples.len() as f64 / self.seconds
+    }
+
+    /// Returns the CPU time per write in nanoseconds, or NaN if it is unavailable.
+    #[must_use]
+    #[expect(clippy::cast_precision_loss, reason = "write counts are far below 2^53")]
+    pub fn cpu_per_write(&self) -> f64 {
+        self.cpu_seconds * 1e9 / self.samples.len() as f64
     }
 
     /// Returns the device counter selected by `pick`, divided by the number of writes. Returns NaN

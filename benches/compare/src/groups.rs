@@ -3,6 +3,7 @@
 pub mod costs;
 mod hardlog;
 mod raft_engine;
+pub mod readys;
 pub mod replay;
 pub mod store;
 pub mod work;

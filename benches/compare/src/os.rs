@@ -1,13 +1,8 @@
-//! Process statistics and page cache control, from Linux and glibc.
+//! Process statistics from Linux and glibc.
 
 #![expect(unsafe_code, reason = "the standard library does not wrap these calls")]
 
-use std::{
-    fs::{self, File},
-    io,
-    os::fd::AsRawFd,
-    time::Duration,
-};
+use std::{fs, io, time::Duration};
 
 /// Returns the bytes that all threads have allocated and not freed.
 #[must_use]
@@ -39,17 +34,4 @@ pub fn bytes_read() -> io::Result<u64> {
     let text = fs::read_to_string("/proc/thread-self/io")?;
     let field = text.lines().find_map(|line| line.strip_prefix("rchar: ")?.parse().ok());
     field.ok_or_else(|| io::Error::other("/proc/thread-self/io has no rchar field"))
-}
-
-/// Syncs `file` and removes it from the page cache.
-///
-/// # Errors
-/// Returns any I/O error.
-pub fn evict(file: &File) -> io::Result<()> {
-    file.sync_data()?;
-    // SAFETY: the descriptor stays open during the call, which takes no pointers.
-    match unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) } {
-        0 => Ok(()),
-        code => Err(io::Error::from_raw_os_error(code)),
-    }
 }

@@ -3,7 +3,7 @@
 
 use std::fmt::Write;
 
-use hardlog_benches::stats::median;
+use hardlog_benches::{rounds::Rounds, stats::median, table::Quantity};
 
 /// The results of one contender in one workload.
 #[derive(Clone, Debug)]
@@ -46,6 +46,33 @@ fn figure(value: f64) -> String {
 }
 
 impl ResultTable {
+    /// Compares hardlog with raft-engine, with one row per quantity. `names` are the contenders of
+    /// `rounds`. A store that is not among them has empty cells.
+    #[must_use]
+    pub fn versus<T>(
+        workload: &str,
+        names: &[&str],
+        rounds: &Rounds<T>,
+        quantities: &[Quantity<T>],
+    ) -> Self {
+        const COLUMNS: [&str; 3] = ["raw", "hardlog", "raft-engine"];
+        let results = COLUMNS.map(|column| {
+            names.iter().position(|name| *name == column).map(|at| &rounds.by_contender[at])
+        });
+        let [_, ours, theirs] = results;
+        let rows = quantities.iter().map(|quantity| Row {
+            name: quantity.name,
+            cells: results.map(|of| of.map_or("–".into(), |of| quantity.cell(of))).into(),
+            ratios: ours.zip(theirs).map_or(Vec::new(), |(a, b)| quantity.ratios(a, b)),
+        });
+        Self {
+            name: format!("{workload} (rounds: {})", rounds.disturbance),
+            columns: &COLUMNS,
+            ratio: "hardlog ÷ raft-engine",
+            rows: rows.collect(),
+        }
+    }
+
     /// Formats the table as Markdown.
     #[must_use]
     pub fn markdown(&self) -> String {

@@ -117,7 +117,7 @@ impl Contender {
     pub fn create(kind: &Kind, dir: &Path) -> Result<Self> {
         let dir = dir.join(kind.name);
         std::fs::create_dir_all(&dir)?;
-        Ok(Self { name: kind.name, next: 1, store: (kind.open)(&dir)? })
+        Ok(Self { name: kind.name, next: 1, store: (kind.open)(&dir, &hardlog::Options::new())? })
     }
 
     /// Appends `payloads` at the end of the log.

@@ -150,7 +150,7 @@ mod tests {
     fn trial(seconds: f64) -> Trial {
         let mut samples = Samples::default();
         (1..=200).for_each(|micros| samples.push(Duration::from_micros(micros)));
-        Trial { samples, seconds, device: None }
+        Trial::of(samples, seconds)
     }
 
     #[test]

@@ -52,7 +52,7 @@ impl TrimmedLog {
     fn create(contender: usize, dir: &Path) -> Result<Self> {
         std::fs::create_dir_all(dir)?;
         let engine = match named(NAMES[contender]) {
-            Some(kind) => Engine::RaftEngine((kind.open)(dir)?),
+            Some(kind) => Engine::RaftEngine((kind.open)(dir, &hardlog::Options::new())?),
             None => Engine::Hardlog(Log::create(dir, Options::new().compression(contender == 1))?),
         };
         Ok(Self { engine, next: 1, first: 1, next_first: 1, written_since_trim: 0 })

@@ -17,11 +17,11 @@ use hardlog::{
     backup::{Earlier, backup, backup_since},
     fs::{Dir, disk::DiskFs},
 };
-use hardlog_benches::{data::Rng, stats::Samples};
+use hardlog_benches::{data::Rng, disk, stats::Samples};
 
 use super::work::{LEN, Plan};
 use crate::{
-    disk, os,
+    os,
     store::Result,
     table::{ResultTable, Row},
 };

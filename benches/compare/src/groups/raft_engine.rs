@@ -18,7 +18,7 @@ pub(super) fn open(dir: &Path, _groups: u64) -> Result<Box<dyn Store>> {
 }
 
 /// Maps a group to a region ID. Region 0 is not valid.
-const fn region(group: u64) -> u64 {
+pub(super) const fn region(group: u64) -> u64 {
     group + 1
 }
 

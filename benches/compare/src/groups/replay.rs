@@ -5,14 +5,14 @@
 use std::{fs, path::Path, time::Instant};
 
 use bytes::Bytes;
-use hardlog_benches::{data::Rng, stats::median};
+use hardlog_benches::{data::Rng, disk, stats::median};
 
 use super::{
     store::{ALL, Kind, Store},
     work::{LEN, Plan},
 };
 use crate::{
-    disk, os,
+    os,
     store::{Result, Sync},
     table::{ResultTable, Row},
 };

@@ -18,11 +18,13 @@ use std::{
 use bytes::Bytes;
 use hardlog_benches::{
     data::{Rng, child, kill, print_and_wait},
+    disk,
     process::memory,
     queue::Queue,
     raw::RawFile,
+    rounds::{RAW, Rounds, Schedule},
     table::time,
-    trial::{Trial, cool_down_for, median_of},
+    trial::{Trial, median_of},
 };
 
 use super::{
@@ -30,7 +32,6 @@ use super::{
     store::{ALL, Kind, Store, named},
 };
 use crate::{
-    disk,
     store::{Result, Sync},
     table::{ResultTable, Row},
 };
@@ -58,6 +59,8 @@ pub struct Plan<'a> {
     pub threads: Option<usize>,
     /// The number of rounds. Results are medians over the rounds.
     pub rounds: usize,
+    /// The most disturbed rounds that are repeated, if not the default.
+    pub repeats_max: Option<usize>,
     /// How long each contender commits per round. Each store is purged once, halfway through. The
     /// default of ten seconds matches TiKV's purge interval.
     pub span: Duration,
@@ -65,6 +68,14 @@ pub struct Plan<'a> {
     pub mib: Option<u64>,
     /// Whether to use small sizes, as a smoke test.
     pub quick: bool,
+}
+
+impl Plan<'_> {
+    /// Returns the schedule for a workload that has a raw baseline.
+    #[must_use]
+    pub fn schedule(&self) -> Schedule {
+        Schedule { repeats_max: self.repeats_max, ..Schedule::new(self.rounds, self.span) }
+    }
 }
 
 /// A store and the index range of each of its groups.
@@ -170,36 +181,26 @@ pub fn commits(plan: &Plan<'_>) -> Result<Vec<ResultTable>> {
     let loads = plan.threads.map_or(usual, |threads| vec![(threads, LEN)]);
     let tables = loads.into_iter().map(|(threads, len)| {
         let payload = Rng(7).bytes(len);
-        let mut trials: Vec<Vec<Trial>> = vec![Vec::new(); all.len() + 1];
-        for round in 0..plan.rounds {
-            for trial in 0..trials.len() {
-                // Rotate which contender runs first.
-                let contender = (trial + round) % trials.len();
-                cool_down_for(plan.span);
-                let run = |write: &(dyn Fn() + std::marker::Sync)| {
-                    Trial::run_threads(scratch.path(), plan.span, threads, write)
-                };
-                trials[contender].push(match contender {
-                    0 => run(&|| queue.commit(&payload).expect("benchmark I/O should succeed")),
-                    _ => {
-                        let logs = &all[contender - 1];
-                        let commit = || {
-                            let one = std::slice::from_ref(&payload);
-                            logs.append(one, Sync::Yes).expect("benchmark I/O should succeed");
-                        };
-                        logs.purged(plan.span / 2, || run(&commit))?
-                    }
-                });
+        let rounds = plan.schedule().run(1 + all.len(), |contender| {
+            let run = |commit: &(dyn Fn() -> Result<()> + std::marker::Sync)| {
+                Trial::try_run_threads(scratch.path(), plan.span, threads, commit)
+            };
+            if contender == RAW {
+                return run(&|| Ok(queue.commit(&payload)?));
             }
-        }
-        Ok(table(plan.groups, (threads, len), &trials))
+            let logs = &all[contender - 1];
+            let commit = || logs.append(std::slice::from_ref(&payload), Sync::Yes);
+            logs.purged(plan.span / 2, || run(&commit))?
+        })?;
+        Ok(table(plan.groups, (threads, len), &rounds))
     });
     let tables = tables.collect::<Result<_>>()?;
     all.into_iter().try_for_each(|logs| logs.store.close())?;
     Ok(tables)
 }
 
-fn table(groups: u64, (threads, len): (usize, usize), trials: &[Vec<Trial>]) -> ResultTable {
+fn table(groups: u64, (threads, len): (usize, usize), rounds: &Rounds<Trial>) -> ResultTable {
+    let trials = &rounds.by_contender;
     let names = std::iter::once("raw").chain(ALL.iter().map(|kind| kind.name));
     let rows = names.zip(trials).map(|(name, ours)| {
         let at = |part| time(median_of(ours, |trial| trial.samples.percentile(part)));
@@ -215,13 +216,16 @@ fn table(groups: u64, (threads, len): (usize, usize), trials: &[Vec<Trial>]) -> 
             ],
             ratios: ours
                 .iter()
-                .zip(&trials[0])
+                .zip(&trials[RAW])
                 .map(|(ours, raw)| ours.rate() / raw.rate())
                 .collect(),
         }
     });
     ResultTable {
-        name: format!("{groups} groups, threads: {threads}, {len} B each"),
+        name: format!(
+            "{groups} groups, threads: {threads}, {len} B each (rounds: {})",
+            rounds.disturbance
+        ),
         columns: &["commits/s", "p50", "p99", "p99.9", "device bytes ÷ payload"],
         ratio: "commits ÷ raw",
         rows: rows.collect(),

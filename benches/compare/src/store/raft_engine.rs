@@ -44,8 +44,9 @@ struct RaftEngine {
     threads: AtomicU64,
 }
 
-/// A thread that periodically purges obsolete files, as in TiKV.
-struct Purger {
+/// A thread that periodically purges obsolete files, as in TiKV. It ignores the regions that the
+/// engine asks to compact, because the workloads do not trim for hardlog on request either.
+pub(crate) struct Purger {
     stop: Option<Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
@@ -54,10 +55,10 @@ impl Purger {
     /// TiKV's purge interval.
     const INTERVAL: Duration = Duration::from_secs(10);
 
-    fn start(engine: Arc<Engine>) -> Self {
+    pub(crate) fn start(engine: Arc<Engine>, interval: Duration) -> Self {
         let (stop, stopped) = channel();
         let thread = thread::spawn(move || {
-            while stopped.recv_timeout(Self::INTERVAL) == Err(RecvTimeoutError::Timeout) {
+            while stopped.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
                 engine.purge_expired_files().expect("purging should succeed");
             }
         });
@@ -86,14 +87,14 @@ pub(super) fn open(dir: &Path) -> Result<Box<dyn Store>> {
     Ok(Box::new(RaftEngine { engine, purger, batch, threads }))
 }
 
+pub(crate) fn config(dir: &Path) -> Result<Config> {
+    let dir = dir.to_str().ok_or("the directory path is not valid UTF-8")?.to_owned();
+    Ok(Config { dir, ..Config::default() })
+}
+
 pub(crate) fn open_engine(dir: &Path) -> Result<Engine> {
-    let config = Config {
-        dir: dir.to_str().ok_or("the directory path is not valid UTF-8")?.to_owned(),
-        // The default threshold of 10 GiB would never be reached in a benchmark.
-        purge_threshold: ReadableSize::mb(256),
-        ..Config::default()
-    };
-    Ok(Engine::open(config)?)
+    // The default threshold of 10 GiB would never be reached in a benchmark.
+    Ok(Engine::open(Config { purge_threshold: ReadableSize::mb(256), ..config(dir)? })?)
 }
 
 pub(crate) fn entry(index: u64, payload: &Bytes) -> Entry {
@@ -144,7 +145,7 @@ impl Store for RaftEngine {
     fn trim_prefix(&self, to: u64, sync: Sync) -> Result<()> {
         self.engine.compact_to(REGION, to);
         if sync == Sync::No {
-            self.purger.get_or_init(|| Purger::start(Arc::clone(&self.engine)));
+            self.purger.get_or_init(|| Purger::start(Arc::clone(&self.engine), Purger::INTERVAL));
             return Ok(());
         }
         self.engine.sync()?;

@@ -1,6 +1,7 @@
 //! Checks that every adapter behaves as a Raft log. Otherwise the comparison would be meaningless.
 
 use bytes::Bytes;
+use hardlog::Options;
 
 use super::{ALL, Kind, Store, Sync};
 
@@ -27,12 +28,12 @@ fn check(kind: &Kind, store: &dyn Store, first: u64, last: u64) {
 fn appended_entries_survive_a_close_and_reopen() {
     for kind in ALL {
         let dir = tempfile::tempdir().unwrap();
-        let store = (kind.open)(dir.path()).unwrap();
+        let store = (kind.open)(dir.path(), &Options::new()).unwrap();
         store.append(1, &payloads(1, 50), Sync::No).unwrap();
         store.append(51, &payloads(51, 60), Sync::Yes).unwrap();
         check(kind, &*store, 1, 60);
         store.close().unwrap();
-        let store = (kind.open)(dir.path()).unwrap();
+        let store = (kind.open)(dir.path(), &Options::new()).unwrap();
         check(kind, &*store, 1, 60);
         store.append(61, &payloads(61, 61), Sync::Yes).unwrap();
         check(kind, &*store, 1, 61);
@@ -44,7 +45,7 @@ fn appended_entries_survive_a_close_and_reopen() {
 fn both_ends_can_be_trimmed() {
     for kind in ALL {
         let dir = tempfile::tempdir().unwrap();
-        let store = (kind.open)(dir.path()).unwrap();
+        let store = (kind.open)(dir.path(), &Options::new()).unwrap();
         store.append(1, &payloads(1, 100), Sync::Yes).unwrap();
         store.trim_prefix(40, Sync::Yes).unwrap();
         assert!(store.read(39).is_err(), "{} kept trimmed entries", kind.name);
@@ -56,7 +57,7 @@ fn both_ends_can_be_trimmed() {
         assert_eq!(store.scan(91, 95).unwrap(), 25, "{}", kind.name);
         assert!(store.read(96).is_err(), "{} kept its tail", kind.name);
         store.close().unwrap();
-        let store = (kind.open)(dir.path()).unwrap();
+        let store = (kind.open)(dir.path(), &Options::new()).unwrap();
         check(kind, &*store, 40, 90);
         assert_eq!(store.read(95).unwrap(), 5, "{}", kind.name);
         store.close().unwrap();
@@ -67,7 +68,7 @@ fn both_ends_can_be_trimmed() {
 fn concurrent_commits_get_distinct_indexes() {
     for kind in ALL.iter().filter(|kind| kind.name != "raft-engine") {
         let dir = tempfile::tempdir().unwrap();
-        let store = (kind.open)(dir.path()).unwrap();
+        let store = (kind.open)(dir.path(), &Options::new()).unwrap();
         std::thread::scope(|scope| {
             for _ in 0..4 {
                 scope.spawn(|| {

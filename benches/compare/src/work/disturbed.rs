@@ -22,9 +22,9 @@ use hardlog_benches::{
 use self::subjects::{Create, SUBJECTS, Subject};
 use super::Plan;
 use crate::{
-    plot::timeline::{self, Timeline},
     store::{Result, named},
     table::{ResultTable, Row},
+    timeline::{self, Timeline},
 };
 
 mod subjects;
@@ -129,7 +129,7 @@ impl Writer<'_> {
                 self.timeline.rotations.push(at.as_secs_f64());
             }
         }
-        Ok(Trial { samples, seconds: (self.started.elapsed() - start).as_secs_f64(), device: None })
+        Ok(Trial::of(samples, (self.started.elapsed() - start).as_secs_f64()))
     }
 }
 

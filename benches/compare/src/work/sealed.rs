@@ -14,6 +14,7 @@ use std::{
 use bytes::Bytes;
 use hardlog_benches::{
     data::{Rng, child, kill, print_and_wait},
+    disk,
     process::{grown_since, memory},
     raw::RawFile,
     stats::{Samples, median},
@@ -22,7 +23,6 @@ use hardlog_benches::{
 
 use super::{Contender, Plan};
 use crate::{
-    disk,
     store::{Kind, Result, Sync, named},
     table::{ResultTable, Row},
 };
@@ -81,7 +81,7 @@ pub fn fill_child(name: &str, mib: u64, dir: &Path) -> Result<()> {
 pub fn open_child(name: &str, mib: u64, dir: &Path) -> Result<()> {
     let before = memory("VmRSS:");
     let started = Instant::now();
-    let store = (kind(name)?.open)(dir)?;
+    let store = (kind(name)?.open)(dir, &hardlog::Options::new())?;
     let took = started.elapsed();
     let grown = grown_since(before);
     store.read(mib * PER_MIB)?;
@@ -119,7 +119,7 @@ fn one(plan: &Plan, kind: &Kind, mib: u64) -> Result<Figures> {
         figures.abort.push(nanos);
         figures.abort_mib.push(kib / 1024.0);
     }
-    (kind.open)(&dir)?.close()?;
+    (kind.open)(&dir, &hardlog::Options::new())?.close()?;
     for _ in 0..plan.rounds {
         let (nanos, kib) = opened(kind, mib, &dir, &copy)?;
         figures.close.push(nanos);
@@ -149,7 +149,7 @@ fn opened(kind: &Kind, mib: u64, dir: &Path, copy: &Path) -> Result<(f64, f64)> 
 }
 
 fn reads(plan: &Plan, kind: &Kind, mib: u64, dir: &Path, figures: &mut Figures) -> Result<()> {
-    let store = (kind.open)(dir)?;
+    let store = (kind.open)(dir, &hardlog::Options::new())?;
     let bare = RawRead::create(&dir.with_extension("bare"))?;
     let (range, last) = ((mib * PER_MIB / 10).max(1), mib * PER_MIB);
     let mut rng = Rng(5);
@@ -198,7 +198,7 @@ impl RawRead {
 
 fn trims(kind: &Kind, mib: u64, dir: &Path, copy: &Path, figures: &mut Figures) -> Result<()> {
     disk::copy(dir, copy)?;
-    let store = (kind.open)(copy)?;
+    let store = (kind.open)(copy, &hardlog::Options::new())?;
     let (last, payloads) = (mib * PER_MIB, Rng(3).payloads(16, LEN));
     let payloads: &[Bytes] = &payloads;
     store.append(last + 1, &payloads[..1], Sync::Yes)?;

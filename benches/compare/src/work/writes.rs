@@ -7,6 +7,7 @@ use bytes::Bytes;
 use hardlog_benches::{
     data::Rng,
     device::Counters,
+    disk,
     raw::RawFile,
     shape::{SHAPES, Shape},
     stats::median,
@@ -17,7 +18,6 @@ use hardlog_benches::{
 
 use super::{Contender, Growing, Plan, shuffled};
 use crate::{
-    disk,
     store::{Kind, Result, Sync},
     table::{ResultTable, Row},
 };

@@ -1,7 +1,6 @@
-//! Adapter for hardlog with default options.
+//! Adapter for hardlog.
 
 use std::{
-    fs,
     path::Path,
     sync::{Mutex, PoisonError},
 };
@@ -9,7 +8,10 @@ use std::{
 use bytes::Bytes;
 use hardlog::{Appender, Entry, Log, LogReader, Options, Syncer};
 
-use super::{Result, Store, Sync};
+use super::{Kind, Result, Store, Sync};
+
+/// hardlog, with a `Syncer` for single writers and an `Appender` for concurrent commits.
+pub const HARDLOG: Kind = Kind { name: "hardlog", buffers: true, open };
 
 struct Hardlog {
     log: Mutex<Log>,
@@ -18,20 +20,16 @@ struct Hardlog {
     appender: Appender,
 }
 
-pub(super) fn open(dir: &Path) -> Result<Box<dyn Store>> {
-    let options = Options::new();
-    let log = if dir.join("LOCK").exists() || segments(dir) > 0 {
-        Log::open(dir, options)?.0
+fn open(dir: &Path, options: &Options) -> Result<Box<dyn Store>> {
+    let log = if dir.read_dir()?.next().is_some() {
+        Log::open(dir, options.clone())?.0
     } else {
-        Log::create(dir, options)?
+        Log::create(dir, options.clone())?
     };
-    let (reader, syncer, appender) = (log.reader(), log.syncer(), log.appender());
+    let reader = log.reader();
+    let syncer = log.syncer();
+    let appender = log.appender();
     Ok(Box::new(Hardlog { log: Mutex::new(log), reader, syncer, appender }))
-}
-
-fn segments(dir: &Path) -> usize {
-    let found = fs::read_dir(dir).into_iter().flatten().filter_map(std::result::Result::ok);
-    found.filter(|entry| entry.path().extension().is_some_and(|ext| ext == "wal")).count()
 }
 
 impl Hardlog {

@@ -1,8 +1,8 @@
-//! Measures the disk usage of directory trees and copies them.
+//! Measures the disk usage of directory trees, copies them, and evicts them from the page cache.
 
 use std::{fs, io, os::unix::fs::MetadataExt, path::Path};
 
-use hardlog_benches::device::SECTOR;
+use crate::device::SECTOR;
 
 /// Returns the bytes allocated to all files under `dir`. Holes in sparse files do not count.
 ///
@@ -43,16 +43,22 @@ pub fn copy(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes the files directly in `dir` from the page cache.
+/// Syncs the files under `dir` and removes them from the page cache. On systems other than Linux,
+/// they stay in the cache.
 ///
 /// # Errors
 /// Returns any I/O error.
 pub fn evict(dir: &Path) -> io::Result<()> {
     for found in fs::read_dir(dir)? {
         let found = found?;
-        if found.file_type()?.is_file() {
-            crate::os::evict(&fs::File::open(found.path())?)?;
+        if found.file_type()?.is_dir() {
+            evict(&found.path())?;
+            continue;
         }
+        let file = fs::File::open(found.path())?;
+        file.sync_data()?;
+        #[cfg(target_os = "linux")]
+        rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed)?;
     }
     Ok(())
 }

@@ -4,23 +4,15 @@ use std::{ops::Range, path::Path};
 
 use plotters::{coord::Shift, prelude::*};
 
-use super::{COLOURS, range};
+use super::Timeline;
 use crate::store::Result;
 
 /// The number of intervals on the time axis. The line shows the slowest commit of each.
 const INTERVALS: f64 = 400.0;
 const PANEL_HEIGHT: u32 = 210;
-
-/// The commits of one contender. Points in time are seconds since the first commit.
-#[derive(Clone, Debug, Default)]
-pub struct Timeline {
-    /// The start of each commit and its latency in milliseconds, in order.
-    pub commits: Vec<(f64, f64)>,
-    /// The commits that started a new log file.
-    pub rotations: Vec<f64>,
-    /// The names and periods of the disturbances.
-    pub periods: Vec<(&'static str, Range<f64>)>,
-}
+/// The colours of the line and of the two disturbances.
+const COLOURS: [RGBColor; 3] =
+    [RGBColor(31, 119, 180), RGBColor(214, 96, 20), RGBColor(44, 140, 60)];
 
 /// Writes the plot.
 ///
@@ -28,7 +20,8 @@ pub struct Timeline {
 /// Fails if there are no commits or the file cannot be written.
 pub fn write(path: &Path, title: &str, panels: &[(&str, &Timeline)]) -> Result<()> {
     let commits = || panels.iter().flat_map(|(_, timeline)| &timeline.commits).copied();
-    let (low, high) = range(commits().map(|commit| commit.1))?;
+    let low = commits().map(|(_, ms)| ms).reduce(f64::min).ok_or("there is no commit to draw")?;
+    let high = commits().map(|(_, ms)| ms).fold(low, f64::max);
     let end = commits().map(|(at, ms)| at + ms / 1e3).fold(0.0, f64::max);
     let height = 40 + PANEL_HEIGHT * u32::try_from(panels.len())?;
     let root = SVGBackend::new(path, (900, height)).into_drawing_area();
