@@ -1,4 +1,4 @@
-//! openraft 0.10.0-alpha.37: [`Node`], [`LogStore`], [`LogReader`] and [`StateMachine`].
+//! openraft 0.10: [`Node`], [`LogStore`], [`LogReader`] and [`StateMachine`].
 //!
 //! This module implements openraft's traits on top of the crate's version-independent backend.
 
@@ -7,6 +7,7 @@ mod machine;
 mod migrate;
 mod node;
 mod transfer;
+mod voters;
 
 pub use log::{LogReader, LogStore};
 pub use machine::{SnapshotBuilder, StateMachine};

@@ -26,7 +26,7 @@ use openraft::{
     vote::{RaftLeaderId, RaftLeaderIdExt, RaftVote},
 };
 
-use super::{Codecs, Config, LogStore, log::log_id};
+use super::{Codecs, Config, LogStore, log::log_id, voters::voter_sets};
 use crate::{
     Codec, Error, MessagePack, RecoveryStatus,
     node::{Answer, NodeState, SharedFactory, Timing, check_machine},
@@ -196,8 +196,7 @@ async fn recover<C: Config, SM: RaftStateMachine<C>>(
         let Inner { raft, state, start_vote, config } = &*node;
         // Read the members from openraft's state and not from its metrics, because the metrics show
         // no members until openraft first publishes them.
-        let members =
-            raft.with_raft_state(|raft| raft.membership_state.effective().membership().clone());
+        let members = raft.with_raft_state(|raft| Arc::clone(raft.membership_state.effective()));
         let Ok(members) = members.await else { return };
         if clients_membership.as_ref() != Some(&members) {
             clients.clear();
@@ -223,7 +222,7 @@ async fn recover<C: Config, SM: RaftStateMachine<C>>(
             });
         }
         let answers = join_all(probes).await;
-        state.record(members.get_joint_config(), answers, started.elapsed());
+        state.record(&voter_sets::<C>(&members), answers, started.elapsed());
         if state.try_finish(log_id::<C>).await {
             return raft.runtime_config().elect(config.enable_elect);
         }
