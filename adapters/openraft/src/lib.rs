@@ -1,20 +1,21 @@
 //! hardlog as the log, vote and snapshot store of [openraft](https://docs.rs/openraft).
 //!
-//! Use `v0_10` for openraft 0.10.0-alpha.37 (the default feature), or `v0_9` for openraft 0.9
-//! (feature `v0_9`). Each has a `LogStore`, a `Node` that starts openraft on it, and an optional
+//! Use `v0_9` for openraft 0.9 (feature `v0_9`), or `v0_10` for openraft 0.10 (the default
+//! feature). Each has a `LogStore`, a `Node` that starts openraft on it, and an optional
 //! `StateMachine` that keeps an [`App`] in memory and its snapshots in files beside the log.
+//! The engine is re-exported as [`hardlog`].
 //!
 //! # Starting a node
 //!
 //! Create the log once, with `Log::create`, and call [`open_log`] at every start. `Node` recovers
-//! from power cuts by itself. The README has a full example for 0.10; with 0.9 it looks like this:
+//! from power cuts by itself. The README has a full example for each version. With 0.9:
 //!
 #![cfg_attr(feature = "v0_9", doc = "```")]
 #![cfg_attr(not(feature = "v0_9"), doc = "```ignore")]
 //! # use openraft09 as openraft;
 //! use std::{io::Cursor, sync::Arc};
-//! use hardlog::Options;
-//! use hardlog_openraft::{App, Error, MessagePack, open_log, v0_9::{LogStore, Node, StateMachine}};
+//! use hardlog_openraft::{App, Error, MessagePack, hardlog::Options, open_log};
+//! use hardlog_openraft::v0_9::{LogStore, Node, StateMachine};
 //! use openraft::{Entry, RaftNetworkFactory};
 //!
 //! openraft::declare_raft_types!(pub Types: D = String, R = u64);
@@ -94,14 +95,10 @@ pub use app::App;
 pub use codec::{Bincode, BoxError, Codec, LeaderTag, MessagePack};
 pub use digest::SnapshotDigest;
 pub use error::{Error, What};
+pub use hardlog;
 pub use hardlog_adapter_core::{
     migration::{CopiedLog, Migration, MigrationError},
     open::{accept_lost_vote, open_groups, open_log},
     recovery::{RECOVERY_SLOT, RecoveryStatus},
 };
 pub use shared::SharedLog;
-
-/// Compiles the README's examples as doc tests.
-#[cfg(all(doctest, feature = "v0_10"))]
-#[doc = include_str!("../README.md")]
-mod readme {}

@@ -1,0 +1,22 @@
+use std::path::Path;
+
+use hardlog_openraft::hardlog::{self, Groups, Options};
+use hardlog_openraft::v0_9::{Config, LogStore}; // or v0_10
+use hardlog_openraft::{Error, MessagePack, open_groups};
+
+type Stores<C> = Vec<LogStore<C, MessagePack>>;
+
+/// Run once for a new node.
+fn init(dir: &Path, keys: &[u64]) -> hardlog::Result<()> {
+    let groups = Groups::create(dir, Options::new())?;
+    groups.add_all(keys.iter().copied())?;
+    groups.close()
+}
+
+/// Run at every start.
+fn open<C: Config>(dir: &Path, keys: &[u64]) -> Result<(Groups, Stores<C>), Error> {
+    let (groups, _report) = open_groups(dir, Options::new())?;
+    let stores = keys.iter().map(|key| LogStore::open(groups.get(*key)?));
+    let stores = stores.collect::<Result<_, _>>()?;
+    Ok((groups, stores))
+}

@@ -1,0 +1,68 @@
+//! Compiles and runs the code that the README shows.
+//!
+//! `v0_9.rs`, `v0_10.rs` and `groups.rs` are the README's code blocks, verbatim. They cannot be doc
+//! tests, because each application calls its own version `openraft`, and this package must give
+//! one of the two another name.
+
+mod v0_9 {
+    use openraft09 as openraft;
+
+    include!("v0_9.rs");
+    include!("cluster.rs");
+}
+
+mod v0_10 {
+    include!("v0_10.rs");
+    include!("cluster.rs");
+}
+
+mod groups {
+    use std::io::Cursor;
+
+    include!("groups.rs");
+
+    openraft09::declare_raft_types!(Types);
+
+    #[test]
+    fn only_the_groups_that_were_created_open() -> Result<(), hardlog_openraft::BoxError> {
+        let dir = tempfile::tempdir()?;
+        init(dir.path(), &[7, 8])?;
+        assert_eq!(open::<Types>(dir.path(), &[7, 8])?.1.len(), 2);
+        assert!(open::<Types>(dir.path(), &[9]).is_err());
+        Ok(())
+    }
+}
+
+/// The contents of the README's code blocks in `language`.
+fn code_blocks(language: &str) -> Vec<&'static str> {
+    let blocks = include_str!("../../README.md").split("```").skip(1).step_by(2);
+    blocks.filter_map(|block| block.strip_prefix(language)).map(str::trim_start).collect()
+}
+
+#[test]
+fn the_readme_shows_the_code_that_is_tested() {
+    let tested = [include_str!("v0_9.rs"), include_str!("v0_10.rs"), include_str!("groups.rs")];
+    assert!(code_blocks("rust") == tested, "README.md differs from the files in examples/readme");
+}
+
+#[test]
+fn the_readme_asks_for_the_versions_that_the_manifest_accepts() {
+    let version = |text: &'static str, key: &str| {
+        let line = text.lines().find(|line| line.starts_with(key))?;
+        line.split("version = \"").nth(1)?.trim_start_matches('=').split('"').next()
+    };
+    let manifest = include_str!("../../Cargo.toml");
+    let accepted = ["openraft09 =", "openraft ="].map(|key| version(manifest, key));
+    let shown = code_blocks("toml").into_iter().map(|block| version(block, "openraft ="));
+    assert_eq!(shown.collect::<Vec<_>>(), accepted);
+    assert!(accepted.iter().all(Option::is_some));
+}
+
+#[test]
+fn the_change_for_stable_openraft_applies_to_the_example() {
+    let diff = code_blocks("diff").concat();
+    let removed: Vec<&str> = diff.lines().filter_map(|line| line.strip_prefix('-')).collect();
+    let example = include_str!("v0_10.rs").lines();
+    assert_eq!(example.filter(|line| removed.contains(line)).collect::<Vec<_>>(), removed);
+    assert!(!removed.is_empty());
+}
