@@ -12,9 +12,9 @@ use std::{
     thread,
 };
 
-use hardlog::{Entry, EntryId, Lack, Log, LogReader, OnDamage, Options};
+use hardlog_raft_rs::hardlog::{Entry, EntryId, Lack, Log, LogReader, OnDamage, Options};
 use hardlog_raft_rs::raft::Config;
-use hardlog_raft_rs::{LogStorage, Node, open_log};
+use hardlog_raft_rs::{LogStorage, Node, open_log, slog};
 
 pub(crate) type Result<T = (), E = Box<dyn Error>> = std::result::Result<T, E>;
 

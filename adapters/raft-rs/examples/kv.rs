@@ -12,12 +12,12 @@ use std::sync::mpsc::{self, Receiver, Sender, SyncSender};
 use std::time::{Duration, Instant};
 use std::{env, fs, iter, path::Path, thread};
 
-use hardlog::{Log, Options};
+use hardlog_raft_rs::hardlog::{Log, Options};
+use hardlog_raft_rs::protobuf::Message as _;
 use hardlog_raft_rs::raft::eraftpb::{Entry, Message, MessageType};
 use hardlog_raft_rs::raft::{Config, SnapshotStatus, StateRole};
+use hardlog_raft_rs::slog::{self, Logger};
 use hardlog_raft_rs::{LogStorage, Node as RaftNode, open_log};
-use protobuf::Message as _;
-use slog::Logger;
 
 pub(crate) type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;
 
@@ -202,7 +202,9 @@ fn serve(mut stream: TcpStream, inbox: &Sender<Event>) -> Result {
         if reader.by_ref().take(len.min(FRAME_MAX).into()).read_to_end(&mut frame)? < len as usize {
             return Err("truncated or oversized frame".into());
         }
-        inbox.send(Event::Raft(Message::parse_from_bytes(&frame)?))?;
+        let mut message = Message::default();
+        message.merge_from_bytes(&frame)?; // `parse_from_bytes` panics with prost
+        inbox.send(Event::Raft(message))?;
     }
     let (mut line, (reply, answer)) = (String::new(), mpsc::channel());
     reader.take(LINE_MAX).read_line(&mut line)?;

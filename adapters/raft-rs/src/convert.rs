@@ -7,7 +7,11 @@
 //!  membership  index (u64) · ConfState (protobuf)                in a slot and in each snapshot
 //! ```
 //!
-//! The index and term are stored in the entry id. Integers are little-endian.
+//! The index and term are stored in the entry id. Integers are little-endian. Of the two codecs of
+//! raft-rs, only prost packs the lists of a `ConfState`; each decodes both forms.
+//!
+//! With prost, only `write_to_bytes` and `merge_from_bytes` work. The other methods of
+//! `protobuf::Message` that encode or decode, such as `parse_from_bytes`, panic.
 
 use byteorder::{ByteOrder, LittleEndian as LE};
 use bytes::{BufMut, Bytes, BytesMut};

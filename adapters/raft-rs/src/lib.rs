@@ -22,6 +22,8 @@ mod write;
 
 pub use error::{Error, Result};
 pub use groups::{save_all, write_all};
+/// The storage engine, for `Log`, `Groups` and `Options`.
+pub use hardlog;
 pub use hardlog_adapter_core::{
     migration::{CopiedLog, Migration, MigrationError},
     open::{accept_lost_vote, open_groups, open_log},
@@ -29,6 +31,10 @@ pub use hardlog_adapter_core::{
 };
 pub use migrate::{Source, copy_log, migrate};
 pub use node::Node;
+/// Its trait `Message` encodes and decodes the types of raft-rs, with either codec.
+pub use protobuf;
+/// The logging library of raft-rs, for the logger that [`Node::new`] takes.
+pub use slog;
 pub use snapshot::SnapshotData;
 pub use storage::{CONF_STATE_SLOT, LogStorage};
 /// The version of raft-rs that this adapter supports.

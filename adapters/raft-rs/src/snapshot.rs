@@ -182,12 +182,17 @@ impl LogStorage {
             return Err(Error::SnapshotOutOfDate { index: id.index, first });
         }
         let members = convert::encode_membership(id.index, meta.get_conf_state())?;
+        // The other codec may have written the file, so its bytes cannot be compared.
+        let has_same_members = |stored: &[u8]| {
+            convert::decode_membership(stored)
+                .is_ok_and(|(index, stored)| index == id.index && stored == *meta.get_conf_state())
+        };
         let store = self.log.snapshots();
         let mark = match self.snapshot_data {
             SnapshotData::Aside => store.open(id)?.mark(),
             // A repeated or empty message must not replace a complete file of the same snapshot.
             SnapshotData::InMessage { .. }
-                if store.verify(id).is_ok_and(|file| file.meta == members) =>
+                if store.verify(id).is_ok_and(|file| has_same_members(&file.meta)) =>
             {
                 store.open(id)?.mark()
             }

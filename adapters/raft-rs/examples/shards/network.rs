@@ -13,8 +13,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use hardlog_raft_rs::protobuf::Message as _;
 use hardlog_raft_rs::raft::eraftpb::Message;
-use protobuf::Message as _;
 
 use super::{Result, node::NODES};
 

@@ -14,11 +14,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use hardlog::{Batch, Class, Groups, Log, Options, error::GroupError};
+use hardlog_raft_rs::hardlog::{self, Batch, Class, Groups, Log, Options, error::GroupError};
 use hardlog_raft_rs::raft::eraftpb::{Entry, Message};
 use hardlog_raft_rs::raft::{Config, StateRole};
+use hardlog_raft_rs::slog::{self, Logger};
 use hardlog_raft_rs::{LogStorage, Node as RaftNode, open_groups, save_all};
-use slog::Logger;
 
 use super::{
     Result,

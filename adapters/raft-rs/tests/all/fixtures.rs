@@ -88,6 +88,13 @@ pub(crate) fn ids(storage: &LogStorage) -> Vec<(u64, u64)> {
     all_entries(storage).iter().map(|entry| (entry.index, entry.term)).collect()
 }
 
+/// Works with both codecs, unlike `parse_from_bytes`.
+pub(crate) fn decode<M: protobuf::Message>(bytes: &[u8]) -> M {
+    let mut message = M::new();
+    message.merge_from_bytes(bytes).unwrap();
+    message
+}
+
 pub(crate) fn logger() -> slog::Logger {
     slog::Logger::root(slog::Discard, slog::o!())
 }

@@ -4,6 +4,7 @@
 
 mod async_save;
 mod cluster;
+mod codecs;
 mod crash;
 mod encryption;
 mod example;

@@ -14,7 +14,7 @@ use hardlog_raft_rs::{
 use protobuf::Message;
 use redb::{Database, ReadOnlyTable, ReadableTable, TableDefinition};
 
-use crate::fixtures::{all_entries, hard_state, logger, snapshot, voters, with_data};
+use crate::fixtures::{all_entries, decode, hard_state, logger, snapshot, voters, with_data};
 
 /// Key 0 holds the hard state. The next key is the last compacted entry, and the rest are the log.
 const TABLE: TableDefinition<u64, Vec<u8>> = TableDefinition::new("raft");
@@ -40,7 +40,7 @@ impl RedbStorage {
     }
 
     fn get<M: Message>(&self, key: u64) -> Option<M> {
-        Some(M::parse_from_bytes(&self.table().get(key).unwrap()?.value()).unwrap())
+        Some(decode(&self.table().get(key).unwrap()?.value()))
     }
 }
 
