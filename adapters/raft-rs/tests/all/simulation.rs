@@ -1,8 +1,9 @@
 //! A differential simulation of `Node`, on simulated disks and in virtual time.
 //!
-//! Each seed mixes power cuts, partitions, start orders, snapshots and membership changes, under
-//! its own options of raft-rs. No disk loses synced data. All nodes must apply the same entries,
-//! and a read must see every entry that was applied before it began.
+//! Each seed mixes power cuts, partitions, start orders, snapshots, leader transfers, learners and
+//! joint membership changes, under its own options of raft-rs and with `save` or `save_async`. No
+//! disk loses synced data. All nodes must apply the same entries, and a read on any node must see
+//! every entry that was applied before it began.
 //!
 //! Once the faults and the grace period have ended, every member must catch up. raft-rs itself can
 //! stall after a membership change, so the plain library is the control: a stall is a failure if
@@ -10,6 +11,7 @@
 //!
 //! `HARDLOG_SEED` sets the first seed, and `HARDLOG_ROUNDS` their number.
 
+mod random;
 mod server;
 
 use std::{
@@ -25,20 +27,22 @@ use hardlog::fs::{
 };
 use hardlog_effort::{budget, setting};
 use hardlog_raft_rs::{
-    Error,
+    Error, Node,
     raft::{
         Config, SnapshotStatus,
-        eraftpb::{ConfChange, ConfChangeType, Message, MessageType},
+        eraftpb::{Message, MessageType},
     },
 };
 
-use self::server::{Output, Server};
+use self::server::{Driver, Output, Server};
 use crate::fixtures::{open, voters};
 
 const IDS: RangeInclusive<u64> = 1..=5;
 const FAULTY_TICKS_MAX: usize = 400;
 /// The ticks between the last faults, which are enough for an election.
 const QUIET_TICK_COUNT: usize = 50;
+/// The ticks between writes during the last faults.
+const WRITE_INTERVAL: usize = 8;
 /// The ticks after the last fault in which the members must catch up.
 const HEALTHY_TICK_COUNT: usize = 3000;
 /// Long enough to span several sectors, so that a power cut can tear it.
@@ -47,7 +51,7 @@ const COMMAND_LEN: usize = 1500;
 struct Cluster {
     rng: Rng,
     config: Config,
-    is_plain: bool,
+    driver: Driver,
     grace_period: Option<Duration>,
     disks: BTreeMap<u64, SimFs>,
     servers: BTreeMap<u64, Server>,
@@ -64,6 +68,8 @@ struct Cluster {
 struct Counts {
     recoveries: u64,
     reads: u64,
+    joint_memberships: u64,
+    learner_memberships: u64,
     /// The seeds in which the plain library stalls too.
     library_stalls: u64,
 }
@@ -71,13 +77,8 @@ struct Counts {
 impl Cluster {
     fn new(seed: u64, counts: Counts) -> Self {
         let mut rng = Rng::new(seed);
-        let mut config = Config::default();
-        if rng.below(3) > 0 {
-            config.pre_vote = rng.below(2) == 0;
-            config.check_quorum = rng.below(2) == 0;
-            config.skip_bcast_commit = rng.below(4) == 0;
-            config.max_size_per_msg = [0, 4000, 1 << 20][rng.below(3)];
-        }
+        let config = random::config(&mut rng);
+        let driver = Driver { is_plain: false, is_async: rng.below(3) == 0 };
         let disks: BTreeMap<_, _> = IDS.map(|id| (id, SimFs::new(seed * 8 + id))).collect();
         let founders: Vec<u64> = IDS.take([1, 3, 3, 5][rng.below(4)]).collect();
         for id in &founders {
@@ -88,7 +89,7 @@ impl Cluster {
             grace_period: (rng.below(2) == 0).then_some(Duration::ZERO),
             rng,
             config,
-            is_plain: false,
+            driver,
             disks,
             servers: BTreeMap::new(),
             wire: Vec::new(),
@@ -99,7 +100,7 @@ impl Cluster {
     }
 
     fn random_id(&mut self) -> u64 {
-        1 + self.rng.below(IDS.count()) as u64
+        random::id(&mut self.rng)
     }
 
     fn last_applied(&self) -> u64 {
@@ -116,7 +117,7 @@ impl Cluster {
             return;
         }
         let config = Config { id, ..self.config.clone() };
-        let start = || Server::start(&self.disks[&id], &config, self.is_plain);
+        let start = || Server::start(&self.disks[&id], &config, self.driver);
         // raft-rs panics if a read fails.
         match catch_unwind(AssertUnwindSafe(start)) {
             Ok(Ok(mut server)) => {
@@ -163,15 +164,28 @@ impl Cluster {
             assert!(read.index >= needed, "node {id} read at {}, before {needed}", read.index);
             self.counts.reads += 1;
         }
+        for members in output.memberships {
+            self.counts.joint_memberships += u64::from(!members.voters_outgoing.is_empty());
+            self.counts.learner_memberships += u64::from(!members.learners.is_empty());
+        }
     }
 
-    /// Ticks every node and delivers the messages. With `is_lossy`, some are dropped or delayed.
+    /// As [`with`](Self::with), for a call whose result does not matter.
+    fn call<T>(&mut self, id: u64, call: impl FnOnce(&mut Node) -> T) {
+        self.with(id, |server| {
+            call(&mut server.node);
+            Ok(())
+        });
+    }
+
+    /// Ticks every node and delivers the messages. With `is_lossy`, some are dropped or delayed,
+    /// and asynchronous saves take longer.
     fn tick(&mut self, is_lossy: bool) {
         for id in IDS {
-            self.with(id, |server| {
-                server.tick();
-                Ok(())
-            });
+            let Some(server) = self.servers.get_mut(&id) else { continue };
+            server.tick(&self.config, &mut self.rng);
+            let is_sync_due = !is_lossy || self.rng.below(2) == 0;
+            self.with(id, |server| if is_sync_due { server.sync() } else { Ok(()) });
         }
         for message in std::mem::take(&mut self.wire) {
             let (from, to) = (message.from, message.to);
@@ -190,10 +204,7 @@ impl Cluster {
                 });
             }
             if is_snapshot {
-                self.with(from, |server| {
-                    server.node.report_snapshot(to, status);
-                    Ok(())
-                });
+                self.call(from, |node| node.report_snapshot(to, status));
             }
         }
     }
@@ -202,24 +213,27 @@ impl Cluster {
         IDS.filter(|id| self.servers.get(id).is_some_and(Server::is_leader)).collect()
     }
 
-    /// Sends a random request to a leader, which may reject it.
+    /// Sends a random request to a leader, or a read to any node. The node may reject it.
     fn request(&mut self, leader: u64) {
-        let number = self.rng.next_u64();
         // raft-rs identifies a read by its context.
-        let context = [self.last_applied(), number].map(u64::to_le_bytes).concat();
-        let mut change = ConfChange { node_id: self.random_id(), ..ConfChange::default() };
-        let kinds = [ConfChangeType::AddNode, ConfChangeType::RemoveNode];
-        change.set_change_type(kinds[self.rng.below(kinds.len())]);
-        let choice = self.rng.below(30);
-        self.with(leader, |Server { node, .. }| {
-            match choice {
-                0 => drop(node.propose_conf_change(Vec::new(), change)),
-                1..8 => node.read_index(context),
-                8..16 => drop(node.propose(Vec::new(), context.repeat(COMMAND_LEN / 16))),
-                _ => {}
+        let context = [self.last_applied(), self.rng.next_u64()].map(u64::to_le_bytes).concat();
+        let other = self.random_id();
+        match self.rng.below(100) {
+            0..5 => {
+                let change = random::change(&mut self.rng);
+                self.call(leader, |node| node.propose_conf_change(Vec::new(), change));
             }
-            Ok(())
-        });
+            5 => self.call(leader, |node| node.transfer_leader(other)),
+            6..20 => self.call(leader, |node| node.read_index(context)),
+            20..30 => self.call(other, |node| node.read_index(context)),
+            30..55 => self.write(leader),
+            _ => {}
+        }
+    }
+
+    fn write(&mut self, leader: u64) {
+        let command = self.rng.next_u64().to_le_bytes().repeat(COMMAND_LEN / 8);
+        self.call(leader, |node| node.propose(Vec::new(), command));
     }
 
     fn schedule_power_cut(&mut self, id: u64) {
@@ -267,10 +281,7 @@ impl Cluster {
                 }
                 drop(members);
                 if tick % 20 == 0 {
-                    self.with(leader, |server| {
-                        drop(server.node.propose(Vec::new(), b"new".to_vec()));
-                        Ok(())
-                    });
+                    self.call(leader, |node| node.propose(Vec::new(), b"new".to_vec()));
                 }
             }
         }
@@ -281,9 +292,9 @@ impl Cluster {
         let line = |(id, Server { node, .. }): (&u64, &Server)| {
             let (raft, log) = (&node.raft, &node.raft.raft_log);
             let position = (log.last_term(), log.last_index(), log.committed);
-            let voters = raft.prs().conf().to_conf_state().voters;
+            let members = raft.prs().conf();
             let (role, recovery) = ((raft.state, raft.term), node.recovery());
-            format!("node {id}: {role:?}, log {position:?}, voters {voters:?}, {recovery:?}\n")
+            format!("node {id}: {role:?}, log {position:?}, {members:?}, {recovery:?}\n")
         };
         self.servers.iter().map(line).collect()
     }
@@ -299,17 +310,53 @@ impl Cluster {
         }
     }
 
-    /// Ends the faults with a partition and a power cut. Later faults would often end a stall.
+    /// Ends the faults with a power cut that follows a partition or a leader's retirement. Later
+    /// faults would often end a stall.
     fn inject_last_faults(&mut self) {
         IDS.for_each(|id| self.start(id));
         self.separated.clear();
         self.serve(QUIET_TICK_COUNT, |_| {});
-        let isolated = self.random_id();
+        match self.leaders().first().copied() {
+            Some(leader) if self.rng.below(3) == 0 => self.cut_power_during_retirement(leader),
+            Some(leader) => self.cut_power_after_partition(leader),
+            None => IDS.for_each(|id| self.cut_power(id)),
+        }
+    }
+
+    /// A member is isolated long enough to campaign. Then it loses power, alone or with all others.
+    fn cut_power_after_partition(&mut self, leader: u64) {
+        let members = self.servers[&leader].node.raft.prs().iter();
+        let members: Vec<u64> = members.map(|(id, _)| *id).collect();
+        let isolated = members[self.rng.below(members.len())];
         self.separated.insert(isolated);
-        self.serve(QUIET_TICK_COUNT, |_| {});
-        let is_total = self.rng.below(2) == 0;
+        self.write_for(self.config.max_election_tick());
+        let is_total = self.rng.below(4) == 0;
         IDS.filter(|id| is_total || *id == isolated).for_each(|id| self.schedule_power_cut(id));
-        self.serve(QUIET_TICK_COUNT, |_| {});
+        self.write_for(2 * self.config.max_election_tick());
+    }
+
+    /// The leader gives up its vote while a client writes. The others lose power at some stage of
+    /// the change, so they may never learn that it was committed.
+    fn cut_power_during_retirement(&mut self, leader: u64) {
+        let change = random::retirement(&mut self.rng, leader);
+        self.call(leader, |node| node.propose_conf_change(Vec::new(), change));
+        for _ in 0..self.rng.below(3) {
+            self.tick(false);
+        }
+        for id in IDS.filter(|id| *id != leader) {
+            self.schedule_power_cut(id);
+        }
+        self.write_for(QUIET_TICK_COUNT);
+    }
+
+    /// As [`serve`](Self::serve), but without the requests that could cause an election.
+    fn write_for(&mut self, tick_count: usize) {
+        for tick in 0..tick_count {
+            if tick % WRITE_INTERVAL == 0 {
+                self.leaders().into_iter().for_each(|leader| self.write(leader));
+            }
+            self.tick(true);
+        }
     }
 
     fn run(mut self) -> Counts {
@@ -320,7 +367,7 @@ impl Cluster {
             let stalled = self.describe();
             self.servers.clear();
             self.wire.clear();
-            self.is_plain = true;
+            self.driver.is_plain = true;
             assert!(!self.catches_up(), "only the plain library catches up from\n{stalled}");
             self.counts.library_stalls += 1;
         }
@@ -339,5 +386,6 @@ fn a_node_is_as_safe_and_as_available_as_the_plain_library() {
     }
     println!("{counts:?}");
     assert!(counts.recoveries > count / 2 && counts.reads > count, "{counts:?}");
+    assert!(counts.joint_memberships.min(counts.learner_memberships) >= count / 4, "{counts:?}");
     assert!(counts.library_stalls <= count / 4, "{counts:?}");
 }
