@@ -3,6 +3,8 @@
 #[path = "cluster/scenarios.rs"]
 mod scenarios;
 
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
 use hardlog::SnapshotReader;
 use hardlog_openraft::{
     MessagePack,
@@ -19,7 +21,10 @@ use openraft::{
 };
 
 use self::scenarios::Link;
-use crate::app::{Advanced as C, Lines};
+use crate::{
+    app::{Advanced as C, Lines},
+    power::{new_disk, open_logs},
+};
 
 type Node = v0_10::Node<C, StateMachine<C, Lines, MessagePack>>;
 type Raft = openraft::Raft<C, StateMachine<C, Lines, MessagePack>>;
@@ -56,4 +61,22 @@ impl RaftNetworkV2<C> for Link {
     ) -> Result<SnapshotResponse<C>, StreamingError<C>> {
         panic!("these scenarios purge nothing")
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_former_leader_does_not_resume_its_term_even_with_enable_leader_restore() {
+    let start = async |disk, enable_elect| {
+        let config =
+            Config { enable_elect, enable_leader_restore: Some(true), ..Config::default() };
+        let store = LogStore::inline(open_logs(&disk, 1).remove(0));
+        let machine = StateMachine::open(&store, Lines::default()).unwrap();
+        Node::start(1, Arc::new(config), Link::default(), store, machine).await.unwrap()
+    };
+    let disk = new_disk(1, 1);
+    let node = start(disk.clone(), true).await;
+    node.initialize(BTreeMap::from([(1, BasicNode::default())])).await.unwrap();
+    node.wait(None).applied_index_at_least(Some(1), "leads").await.unwrap();
+    let node = start(disk.kill_image(), false).await;
+    tokio::time::sleep(Duration::from_millis(100)).await;
+    assert_eq!(node.current_leader().await, None);
 }
