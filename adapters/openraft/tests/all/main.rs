@@ -17,6 +17,8 @@ mod migrate;
 mod power;
 mod power_cuts;
 mod random_calls;
+mod simulation_0_10;
+mod simulation_0_9;
 mod suite_0_10;
 mod suite_0_9;
 mod transfers;

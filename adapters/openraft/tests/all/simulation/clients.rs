@@ -1,0 +1,120 @@
+//! The replicated state, the clients' requests, and the history against which both are checked.
+
+use std::{
+    collections::BTreeSet,
+    io::{self, Read, Write},
+    sync::{Arc, Mutex, MutexGuard},
+};
+
+use hardlog_openraft::App;
+
+use super::{BasicNode, Counts, Entry, EntryPayload, Server, ensure_linearizable};
+
+/// Long enough to span several sectors, so that a power cut can tear it.
+pub(super) const COMMAND_LEN: usize = 1100;
+
+/// The numbers of the applied writes. The response to a write is the new length.
+#[derive(Clone, Default)]
+pub(crate) struct Writes(pub(super) Vec<u64>);
+
+impl App<Entry, usize> for Writes {
+    fn apply(&mut self, entry: &Entry) -> usize {
+        if let EntryPayload::Normal(command) = &entry.payload {
+            self.0.push(command.split_once(' ').unwrap().0.parse().unwrap());
+        }
+        self.0.len()
+    }
+
+    fn write_to(&self, out: &mut dyn Write) -> io::Result<()> {
+        out.write_all(&serde_json::to_vec(&self.0)?)
+    }
+
+    fn read_from(input: &mut dyn Read) -> io::Result<Self> {
+        Ok(Self(serde_json::from_str(&io::read_to_string(input)?)?))
+    }
+}
+
+#[derive(Default)]
+pub(super) struct History {
+    /// The longest state that any node has had. Every other state must be a prefix of it.
+    longest: Vec<u64>,
+    /// The length of the state after the latest acknowledged write.
+    pub(super) acknowledged_len: usize,
+    started_count: u64,
+    /// The first violation. A panic in a client's task would not fail the test.
+    pub(super) violation: Option<String>,
+    pub(super) counts: Counts,
+}
+
+impl History {
+    pub(super) fn observe(&mut self, server: &Server) {
+        let state = &server.writes.read().unwrap().0;
+        let common_len = state.len().min(self.longest.len());
+        if state[..common_len] == self.longest[..common_len] {
+            self.longest.extend(&state[common_len..]);
+        } else {
+            self.fail(format!("node {} applied {state:?}, not {:?}", server.id, self.longest));
+        }
+    }
+
+    fn fail(&mut self, violation: String) {
+        self.violation.get_or_insert(violation);
+    }
+}
+
+/// A client of one node. Any request may fail or never finish.
+#[derive(Clone)]
+pub(super) struct Client {
+    pub(super) server: Arc<Server>,
+    pub(super) history: Arc<Mutex<History>>,
+}
+
+impl Client {
+    pub(super) async fn write(self) {
+        let earlier_len = self.history().acknowledged_len;
+        self.history().started_count += 1;
+        let number = self.history().started_count;
+        let command = format!("{number} {}", "x".repeat(COMMAND_LEN));
+        let Ok(response) = self.server.raft.client_write(command).await else { return };
+        let len = response.data;
+        let mut history = self.history();
+        history.observe(&self.server);
+        if len <= earlier_len || history.longest.get(len - 1) != Some(&number) {
+            history.fail(format!("write {number} got position {len}, after {earlier_len} writes"));
+        }
+        history.acknowledged_len = history.acknowledged_len.max(len);
+        history.counts.writes += 1;
+    }
+
+    pub(super) async fn read(self) {
+        let needed = self.history().acknowledged_len;
+        if !ensure_linearizable(&self.server.raft).await {
+            return;
+        }
+        let len = self.server.applied_len();
+        let mut history = self.history();
+        if len < needed {
+            let id = self.server.id;
+            history.fail(format!("a read on node {id} saw {len} of {needed} acknowledged writes"));
+        }
+        history.counts.reads += 1;
+    }
+
+    /// Adds the voters as learners and then promotes them, through a joint configuration. With
+    /// `retain`, the former voters become learners.
+    pub(super) async fn change_membership(self, voters: BTreeSet<u64>, retain: bool) {
+        let raft = &self.server.raft;
+        for id in &voters {
+            if raft.add_learner(*id, BasicNode::default(), false).await.is_err() {
+                return;
+            }
+        }
+        if raft.change_membership(voters, retain).await.is_ok() {
+            self.history().counts.membership_changes += 1;
+        }
+    }
+
+    fn history(&self) -> MutexGuard<'_, History> {
+        self.history.lock().unwrap()
+    }
+}

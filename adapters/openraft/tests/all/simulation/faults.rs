@@ -1,0 +1,173 @@
+//! The faults of one run, and the requests that the clients send meanwhile.
+
+use std::{collections::BTreeSet, ops::Range};
+
+use hardlog::fs::sim::Call;
+
+use super::{
+    clients::COMMAND_LEN,
+    cluster::{Cluster, IDS},
+    server::Mode,
+    spawn,
+};
+
+const FAULT_COUNT_MAX: usize = 6;
+/// The steps between two faults. The longer pauses are enough for an election.
+const PAUSE_STEPS: Range<usize> = 2..25;
+const LAST_PAUSE_STEPS: Range<usize> = 2..12;
+/// The steps in which a scheduled power cut can meet a write.
+const POWER_CUT_STEPS: Range<usize> = 2..3;
+/// The steps between the starts of two nodes.
+const START_STEPS: Range<usize> = 0..5;
+
+impl Cluster {
+    pub(super) async fn inject_faults(&mut self) {
+        for _ in 0..=self.rng.below(FAULT_COUNT_MAX) {
+            self.inject_fault().await;
+            self.serve(PAUSE_STEPS).await;
+        }
+        // A power cut comes last, because later faults would often end a stall.
+        self.start_some(IDS.count()).await;
+        if self.rng.below(4) > 0 {
+            self.network().separated.clear();
+            self.wait_for_leader().await;
+        }
+        self.serve(LAST_PAUSE_STEPS).await;
+        let count = [2, 5, 5, 5][self.rng.below(4)];
+        self.cut_power_of(count).await;
+        self.start_some(IDS.count()).await;
+    }
+
+    async fn inject_fault(&mut self) {
+        match self.rng.below(12) {
+            0..4 => {
+                let count = [1, 2, 3, 5, 5][self.rng.below(5)];
+                self.cut_power_of(count).await;
+                let count = 3 + self.rng.below(3);
+                self.start_some(count).await;
+            }
+            4 | 5 => {
+                let count = self.rng.below(3);
+                self.network().separated = self.random_ids(count).into_iter().collect();
+            }
+            6 => self.network().separated = self.leader().await.into_iter().collect(),
+            7 => self.network().is_lossy ^= true,
+            8 => self.take_snapshots().await,
+            _ => self.change_membership().await,
+        }
+    }
+
+    /// Sends requests to the leaders for a random number of steps.
+    async fn serve(&mut self, steps: Range<usize>) {
+        for _ in 0..steps.start + self.rng.below(steps.len()) {
+            let is_writing = self.rng.below(3) == 0;
+            let is_reading = self.rng.below(2) == 0;
+            for client in self.leaders().await {
+                if is_reading {
+                    drop(spawn(client.clone().read()));
+                }
+                if is_writing {
+                    drop(spawn(client.write()));
+                }
+            }
+            self.step().await;
+        }
+    }
+
+    fn random_ids(&mut self, count: usize) -> Vec<u64> {
+        let mut ids: Vec<_> = IDS.collect();
+        self.rng.shuffle(&mut ids);
+        ids.truncate(count);
+        ids
+    }
+
+    async fn leader(&self) -> Option<u64> {
+        self.leaders().await.last().map(|client| client.server.id)
+    }
+
+    /// The leader, if the other voters are a majority without it.
+    async fn replaceable_leader(&self) -> Option<u64> {
+        let leader = self.leaders().await.pop()?.server;
+        (leader.members().await.ok()?.voter_count >= 3).then_some(leader.id)
+    }
+
+    async fn wait_for_leader(&mut self) {
+        for _ in PAUSE_STEPS {
+            if self.leader().await.is_none() {
+                self.step().await;
+            }
+        }
+    }
+
+    /// Cuts the power of `count` nodes, mostly during a write.
+    async fn cut_power_of(&mut self, count: usize) {
+        let ids = self.random_ids(count);
+        let leader = self.leader().await;
+        // The newest log is often the leader's, so it matters most if that node cannot lead again.
+        let is_drained = count == IDS.count() && self.rng.below(2) == 0;
+        if count == IDS.count() {
+            self.passive = self.replaceable_leader().await.filter(|_| is_drained);
+        }
+        if is_drained || self.rng.below(3) > 0 {
+            // A leader that fails during its own append may send nothing for the others to tear.
+            let spared = if is_drained || self.rng.below(3) == 0 { leader } else { None };
+            for id in &ids {
+                let ops = (self.rng.below(4) == 0).then(|| self.rng.below(8) as u64);
+                if spared != Some(*id) {
+                    self.schedule_power_cut(*id, ops);
+                }
+            }
+            for client in self.leaders().await {
+                drop(spawn(client.write()));
+            }
+            self.serve(POWER_CUT_STEPS).await;
+        }
+        for id in ids {
+            self.cut_power(id).await;
+        }
+    }
+
+    /// Cuts the power after `ops` disk operations, or between the next append and its sync.
+    fn schedule_power_cut(&self, id: u64, ops: Option<u64>) {
+        let disk = &self.storages[&id].disk;
+        match ops {
+            _ if self.mode == Mode::Control => {}
+            Some(ops) => disk.cut_at(disk.ops() + ops),
+            None => disk.on_step(|disk, step| {
+                if step.call == Call::Write && step.len >= COMMAND_LEN as u64 {
+                    disk.cut_at(0);
+                }
+            }),
+        }
+    }
+
+    /// Starts `count` nodes in a random order. Some lose power during a first attempt.
+    async fn start_some(&mut self, count: usize) {
+        for id in self.random_ids(count) {
+            if self.rng.below(12) == 0 {
+                let ops = self.rng.below(12) as u64;
+                self.schedule_power_cut(id, Some(ops));
+                self.start(id).await;
+                self.cut_power(id).await;
+            }
+            self.start(id).await;
+            self.serve(START_STEPS).await;
+        }
+    }
+
+    async fn take_snapshots(&self) {
+        for server in self.servers().iter().filter(|_| self.has_snapshots) {
+            // `Cluster::assert_running` reports a node that has stopped.
+            drop(server.raft.trigger().snapshot().await);
+        }
+    }
+
+    async fn change_membership(&mut self) {
+        let count = [1, 2, 3, 3, 3, 4, 5][self.rng.below(7)];
+        let voters: BTreeSet<_> = self.random_ids(count).into_iter().collect();
+        let retain = self.rng.below(2) == 0;
+        for client in self.leaders().await {
+            drop(spawn(client.change_membership(voters.clone(), retain)));
+        }
+    }
+}
