@@ -8,11 +8,11 @@ use std::{hint::black_box, path::Path, time::Duration};
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use hardlog::{Log, Options, ReadMode};
 use hardlog_benches::{
+    contender::{Contender, TRIM_INTERVAL},
     data::{Content, PAYLOAD, Rng, entries, fill, link},
-    group::LogGroup,
     raw::RawFile,
+    store::HARDLOG,
     trial::Trial,
-    workload::Trimmer,
 };
 use tempfile::TempDir;
 
@@ -71,14 +71,14 @@ fn group_commit(c: &mut Criterion) {
     group.throughput(Throughput::Elements(1));
     for threads in [1, 8, 64] {
         let dir = scratch();
-        let log = new_log(dir.path());
-        let trimmer = Trimmer::new(&log);
-        let log = LogGroup::new(log, trimmer, Rng(3).bytes(PAYLOAD));
+        let log = Contender::create(&HARDLOG, dir.path(), &Options::new(), Some(TRIM_INTERVAL));
+        let log = log.expect("the log should be created");
+        let payload = Rng(3).bytes(PAYLOAD);
         group.bench_function(format!("{threads} threads"), |b| {
             b.iter_custom(|iterations| {
                 let span = Duration::from_millis(50);
-                let commit = || log.commit().expect("benchmark I/O should succeed");
-                let trial = Trial::run_threads(dir.path(), span, threads, &commit);
+                let trial = Trial::run_threads(dir.path(), span, threads, &|| log.commit(&payload));
+                let trial = trial.expect("benchmark I/O should succeed");
                 Duration::from_secs_f64(1.0 / trial.rate()).mul_f64(iterations as f64)
             });
         });

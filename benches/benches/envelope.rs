@@ -7,7 +7,6 @@
 //! with raft-engine is in `compare/src/bin/compression.rs`.
 
 use std::{
-    error::Error,
     fs,
     io::{self, Write},
     path::{Path, PathBuf},
@@ -16,16 +15,17 @@ use std::{
 
 use hardlog::{Log, MasterKey, Options};
 use hardlog_benches::{
+    contender::Contender,
     data::{child, kill, link, print_and_wait},
+    measure::Plan,
     process::{grown_since, memory},
     shape::Shape,
     stats::{Samples, median},
+    store::{HARDLOG, Result, Sync},
     table::{Figure, Target, time},
     trial::{Trial, median_of, median_ratio},
-    workload::{append, steady},
 };
 
-type Result<T> = std::result::Result<T, Box<dyn Error>>;
 /// Formats a measurement with its unit.
 type Format = fn(f64) -> String;
 
@@ -113,18 +113,16 @@ fn run_trials<T>(count: usize, mut measure: impl FnMut(usize) -> Result<T>) -> R
 /// One writer appends incompressible payloads to a log in steady state, and syncs each batch.
 fn writes(settings: &Settings) -> Result<Vec<Figure>> {
     let scratch = tempfile::tempdir_in(&settings.dir)?;
-    let create = |mode: &&str| steady(&scratch.path().join(mode), &options(mode), SHAPES[3]);
-    let mut logs = MODES.iter().map(create).collect::<hardlog::Result<Vec<_>>>()?;
+    let create = |mode: &&str| {
+        let plan = Plan { options: options(mode), ..Plan::new(scratch.path()) };
+        Contender::steady(&plan, &HARDLOG, &scratch.path().join(mode))
+    };
+    let logs = MODES.iter().map(create).collect::<Result<Vec<_>>>()?;
     let mut figures = Vec::new();
     for shape in SHAPES {
-        let mut batch = shape.batch();
+        let payloads = shape.payloads();
         let slices = run_trials(ROUNDS * SLICES, |mode| {
-            let (log, trimmer) = &mut logs[mode];
-            Ok(Trial::run(scratch.path(), settings.slice, || {
-                append(log, &mut batch)?;
-                trimmer.trim_if_rotated(log)?;
-                log.sync()
-            })?)
+            Trial::run(scratch.path(), settings.slice, || logs[mode].append(&payloads, Sync::Yes))
         })?;
         let [plain, encrypted, compressed] =
             slices.map(|slices| slices.chunks(SLICES).map(joined).collect::<Vec<_>>());
@@ -188,9 +186,12 @@ fn opens(settings: &Settings) -> Result<Vec<Figure>> {
 /// therefore rotates near the end, so that this segment holds the same entries in every mode.
 fn fill_child(mode: &str, len: usize, dir: &Path) -> Result<()> {
     const ACTIVE_LEN: usize = 32 << 20;
-    let (mut log, mut batch) = (Log::create(dir, options(mode))?, FILL_BATCH.batch());
-    let mut write = |log: &mut Log, len: usize| {
-        (0..len / FILL_BATCH.bytes()).try_for_each(|_| append(log, &mut batch))?;
+    let mut log = Log::create(dir, options(mode))?;
+    let payloads = FILL_BATCH.payloads();
+    let write = |log: &mut Log, len: usize| {
+        for _ in 0..len / FILL_BATCH.bytes() {
+            log.append_commands(1, payloads.iter().cloned())?;
+        }
         log.sync()
     };
     (0..(len - ACTIVE_LEN) >> 20).try_for_each(|_| write(&mut log, 1 << 20))?;

@@ -8,42 +8,38 @@ use std::{
     io::{self, Write},
     path::{Path, PathBuf},
     process::ExitCode,
+    time::Duration,
 };
 
 use crate::{
-    data::Content,
+    data::PAYLOAD,
     measure::{
-        Plan,
-        buffered::buffered,
-        latency::latency,
-        open::{
-            FILL, OPEN, RESTART, fill_child, filled_and_killed, open_child, opened, restart_child,
-            restarted,
-        },
+        self, Plan, State, buffered, latency,
+        open::{opened, restarted},
         read::reads,
-        threads::threads,
+        sealed::{self, Fill},
         trim::trim_half,
-        writes::{growing_log, steady_log},
+        writes,
     },
     readys::{self, settings},
-    shape::SHAPES,
+    shape::{SHAPES, Shape},
+    store::{HARDLOG, Result},
     summary::disk::check_writable,
     table::{Figure, HEADING},
-    trial::parse_span,
 };
 
 /// A group of measurements: its `--only` name and the function that runs it.
-type Group = (&'static str, fn(&Plan) -> Vec<Figure>);
+type Group = (&'static str, fn(&Plan) -> Result<Vec<Figure>>);
 
 const GROUPS: [Group; 9] = [
-    ("latency", latency),
-    ("growing", growing_log),
-    ("steady", steady_log),
-    ("threads", threads),
-    ("buffered", buffered),
+    ("latency", latency::figures),
+    ("growing", |plan| writes::one_writer(plan, State::Growing)),
+    ("steady", |plan| writes::one_writer(plan, State::Steady)),
+    ("threads", writes::threads),
+    ("buffered", buffered::figures),
     ("restart", restarted),
-    ("sealed", |plan| sealed(plan, 64)),
-    ("single", |plan| sealed(plan, 1)),
+    ("sealed", |plan| large_log(plan, 64)),
+    ("single", |plan| large_log(plan, 1)),
     ("readys", batched_readys),
 ];
 
@@ -53,16 +49,7 @@ const GROUPS: [Group; 9] = [
 /// try this first.
 #[must_use]
 pub fn child(words: &[&str]) -> Option<ExitCode> {
-    match *words {
-        [OPEN, dir] => open_child(Path::new(dir)),
-        [RESTART, dir] => restart_child(Path::new(dir)),
-        [FILL, bytes, batch, dir] => match (bytes.parse(), batch.parse()) {
-            (Ok(bytes), Ok(batch)) => fill_child(bytes, batch, Path::new(dir)),
-            _ => return Some(usage()),
-        },
-        _ => return None,
-    }
-    Some(ExitCode::SUCCESS)
+    sealed::child(words, &[HARDLOG]).map(exit_code)
 }
 
 /// Runs the measurements that the command line `words` selects. A relative directory is resolved
@@ -71,20 +58,30 @@ pub fn child(words: &[&str]) -> Option<ExitCode> {
 pub fn main(words: &[&str], base: &Path, default_dir: &Path) -> ExitCode {
     let Some((mut plan, groups)) = parse(words, default_dir) else { return usage() };
     plan.dir = base.join(&plan.dir);
-    if let Err(e) = run(&plan, &groups) {
-        eprintln!("ratios: {e}");
-        return ExitCode::FAILURE;
-    }
-    ExitCode::SUCCESS
+    exit_code(run(&plan, &groups))
+}
+
+fn exit_code(result: Result<()>) -> ExitCode {
+    let Err(error) = result else { return ExitCode::SUCCESS };
+    eprintln!("ratios: {error}");
+    ExitCode::FAILURE
 }
 
 fn usage() -> ExitCode {
-    let sizes = SHAPES.map(|shape| shape.word()).join(", ");
     eprintln!(
-        "usage: ratios [--quick] [--rounds N] [--seconds S] [--only GROUP]... [--size SIZE]... \
-         [--reuse-files N] [DIR]\n\
-         groups: {}\nsizes (for growing and steady): {sizes}\n{}",
+        "usage: ratios [DIR] [OPTION]...
+
+  --only GROUP      run one group of measurements; may be repeated
+  --quick           use smaller sizes, shorter runs and three rounds
+{}
+
+groups: {}
+The default of --prefill is 32, and the default sizes are {}.
+
+{}",
+        measure::USAGE,
         GROUPS.map(|(name, _)| name).join(", "),
+        SHAPES.map(Shape::word).join(", "),
         settings::USAGE,
     );
     ExitCode::from(2)
@@ -96,20 +93,19 @@ fn parse(words: &[&str], default_dir: &Path) -> Option<(Plan, Vec<Group>)> {
     let mut words = words.iter();
     while let Some(&word) = words.next() {
         match word {
-            "--quick" => (plan.quick, plan.rounds) = (true, 3),
-            "--rounds" => plan.rounds = words.next()?.parse().ok().filter(|&n| n > 0)?,
-            "--seconds" => plan.span = Some(parse_span(words.next()?)?),
+            "--quick" => {
+                plan.quick = true;
+                plan.rounds = 3;
+            }
             "--only" => {
                 let name = words.next()?;
                 only.push(*GROUPS.iter().find(|group| group.0 == *name)?);
             }
-            "--size" => plan.shapes.push(words.next()?.parse().ok()?),
-            "--reuse-files" => {
-                plan.options = plan.options.reuse_files(words.next()?.parse().ok()?);
-            }
             dir if !dir.starts_with('-') => plan.dir = PathBuf::from(dir),
-            "--repeats" => plan.repeats_max = Some(words.next()?.parse().ok()?),
-            option => plan.readys.set(option, words.next()?)?,
+            option => {
+                let value = words.next()?;
+                plan.set(option, value).or_else(|| plan.readys.set(option, value))?;
+            }
         }
     }
     if plan.shapes.is_empty() {
@@ -118,43 +114,44 @@ fn parse(words: &[&str], default_dir: &Path) -> Option<(Plan, Vec<Group>)> {
     Some((plan, if only.is_empty() { GROUPS.to_vec() } else { only }))
 }
 
-fn run(plan: &Plan, groups: &[Group]) -> io::Result<()> {
+fn run(plan: &Plan, groups: &[Group]) -> Result<()> {
     check_writable(&plan.dir)?;
     let mut out = io::stdout();
     let mode = if plan.quick { " (quick)" } else { "" };
     writeln!(out, "{} rounds{mode} in {}\n\n{HEADING}", plan.rounds, plan.dir.display())?;
-    let (mut met, mut judged) = (0, 0);
+    let mut met = 0;
+    let mut judged = 0;
     for (_, measure) in groups {
-        for figure in measure(plan) {
+        for figure in measure(plan)? {
             writeln!(out, "{figure}")?;
             judged += u32::from(figure.is_met().is_some());
             met += u32::from(figure.is_met() == Some(true));
         }
         out.flush()?;
     }
-    writeln!(out, "\n{met} of {judged} targets met")
+    Ok(writeln!(out, "\n{met} of {judged} targets met")?)
 }
 
 /// Fills one large log with `batch` entries per batch, then measures open, reads and trim.
-fn sealed(plan: &Plan, batch: usize) -> Vec<Figure> {
-    let content = Content { bytes: plan.pick(160 << 20, 1 << 30), batch };
-    let scratch = plan.scratch();
+fn large_log(plan: &Plan, batch: usize) -> Result<Vec<Figure>> {
+    let batch = Shape { count: batch, len: PAYLOAD };
+    let fill = Fill { bytes: plan.pick(160 << 20, 1 << 30), batch };
+    let scratch = plan.scratch()?;
     let log = scratch.path().join("log");
-    filled_and_killed(&log, content);
-    let mut figures = opened(plan, &log, content);
-    figures.extend(reads(plan, &log, content));
-    figures.extend(trim_half(plan, &log, content));
-    figures
+    sealed::fill_and_kill(&HARDLOG, fill, &log, Duration::ZERO)?;
+    let mut figures = opened(plan, &log, fill)?;
+    figures.extend(reads(plan, &log, fill)?);
+    figures.extend(trim_half(plan, &log, fill)?);
+    Ok(figures)
 }
 
-fn batched_readys(plan: &Plan) -> Vec<Figure> {
+fn batched_readys(plan: &Plan) -> Result<Vec<Figure>> {
     let mut figures = Vec::new();
     for settings in plan.readys.combinations(plan.quick) {
         let name = settings.to_string();
-        let rounds = readys::run(&plan.dir, &plan.schedule(), &settings, &[readys::HARDLOG]);
-        let rounds = rounds.expect("the workload should succeed");
+        let rounds = readys::run(&plan.dir, &plan.schedule(), &settings, &[readys::HARDLOG])?;
         figures.extend(readys::QUANTITIES.iter().map(|of| of.figure(&name, &rounds, 1)));
         figures.push(Figure::disturbance(&name, rounds.disturbance));
     }
-    figures
+    Ok(figures)
 }

@@ -5,6 +5,9 @@
 //! log and raw disk I/O alternately, because absolute times mean little on a busy machine. The
 //! `engine` benchmark uses criterion and reports absolute times, for comparing two commits.
 //!
+//! Each workload is written once, against the traits in [`store`] and [`readys`]. `benches/compare`
+//! runs the same code on other stores, and [`rounds`] repeats a round that was disturbed.
+//!
 //! The *raw baseline* (`raw limit` in the output) is the cost of writing the same *payload* bytes
 //! without the log: one `pwrite` into a file whose blocks are already allocated and written, and
 //! one `fdatasync`. Batch headers and checksums therefore count as overhead of the log.
@@ -14,11 +17,11 @@
 #[cfg(not(unix))]
 compile_error!("the benchmarks require Unix, because the raw baseline uses Unix system calls");
 
+pub mod contender;
 pub mod data;
 pub mod detail;
 pub mod device;
 pub mod disk;
-pub mod group;
 pub mod limit;
 pub mod measure;
 pub mod process;
@@ -32,4 +35,3 @@ pub mod store;
 pub mod summary;
 pub mod table;
 pub mod trial;
-pub mod workload;

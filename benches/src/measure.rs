@@ -1,31 +1,41 @@
-//! The measurements. Each one alternates between the log and raw disk I/O, and returns either its
-//! trials or rows for the detailed table.
+//! The workloads of a single log. [`synced`], [`buffered`] and [`sealed`] run on any store. The other
+//! modules produce rows of the detailed table, for hardlog alone.
 
 pub mod buffered;
 pub mod latency;
 pub mod open;
 pub mod read;
-pub mod threads;
+pub mod sealed;
+pub mod synced;
 pub mod trim;
 pub mod writes;
 
 use std::{
-    io,
+    fmt, io,
     path::{Path, PathBuf},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
-use hardlog::{Log, Options};
+use hardlog::Options;
+use tempfile::TempDir;
 
 use crate::{
-    limit::Limit,
-    raw::RawFile,
-    readys::settings::Selection,
-    rounds::Schedule,
-    shape::Shape,
-    trial::{Trial, cool_down_for},
-    workload::{Trimmer, steady_until},
+    limit::Limit, raw::RawFile, readys::settings::Selection, rounds::Schedule, shape::Shape,
+    trial::parse_span,
 };
+
+/// The help text for the options that [`Plan::set`] accepts.
+pub const USAGE: &str = "\
+\x20 --rounds N        report medians over N rounds (default: 5)
+  --repeats N       repeat at most N disturbed rounds (default: half of the rounds)
+  --seconds S       let each contender write for S seconds per round (default: 4)
+  --size SIZE       the payload of a synced write, such as 128B, 1KiB or 64x256B (a batch of 64
+                    entries), up to 4MiB; may be repeated
+  --prefill MIB     fill a growing store with this much and reopen it; 0 measures a new store
+  --reuse-files N   set hardlog's Options::reuse_files for the write workloads";
+
+/// Half a segment is enough to trigger preallocation of the next segment.
+const DEFAULT_PREFILL: usize = 32 << 20;
 
 /// The settings of a benchmark run.
 #[derive(Clone, Debug)]
@@ -42,6 +52,8 @@ pub struct Plan {
     pub shapes: Vec<Shape>,
     /// The options for the logs in the write measurements.
     pub options: Options,
+    /// The payload bytes that a growing store receives before it is reopened and measured.
+    pub prefill_bytes: usize,
     /// When to cut a write measurement short.
     pub limit: Limit,
     /// The most disturbed rounds that are repeated, if not the default.
@@ -50,8 +62,23 @@ pub struct Plan {
     pub readys: Selection,
 }
 
-/// The trials of the log and of the raw baseline, in that order. Each has one trial per round.
-pub type Trials = [Vec<Trial>; 2];
+/// The state of a store during a write workload. See [`Contender`](crate::contender::Contender).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum State {
+    /// Never trimmed.
+    Growing,
+    /// Trimmed as fast as it is written.
+    Steady,
+}
+
+impl fmt::Display for State {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Growing => "growing",
+            Self::Steady => "steady",
+        })
+    }
+}
 
 impl Plan {
     /// Returns the default settings for measuring `dir`.
@@ -64,10 +91,27 @@ impl Plan {
             span: None,
             shapes: Vec::new(),
             options: Options::new(),
+            prefill_bytes: DEFAULT_PREFILL,
             limit: Limit::default(),
             repeats_max: None,
             readys: Selection::default(),
         }
+    }
+
+    /// Applies one option. Returns `None` if it is unknown or its value is invalid.
+    pub fn set(&mut self, option: &str, value: &str) -> Option<()> {
+        match option {
+            "--rounds" => self.rounds = value.parse().ok().filter(|&rounds| rounds > 0)?,
+            "--repeats" => self.repeats_max = Some(value.parse().ok()?),
+            "--seconds" => self.span = Some(parse_span(value)?),
+            "--size" => self.shapes.push(value.parse().ok()?),
+            "--prefill" => {
+                self.prefill_bytes = value.parse::<usize>().ok()?.checked_mul(1 << 20)?
+            }
+            "--reuse-files" => self.options = self.options.clone().reuse_files(value.parse().ok()?),
+            _ => return None,
+        }
+        Some(())
     }
 
     /// Returns `quick` in a quick run and `full` otherwise.
@@ -91,76 +135,14 @@ impl Plan {
 
     /// Creates a temporary directory that is removed on drop.
     ///
-    /// # Panics
-    /// Panics if the directory cannot be created.
-    #[must_use]
-    pub fn scratch(&self) -> tempfile::TempDir {
-        tempfile::tempdir_in(&self.dir).expect("the directory to be measured can be written to")
-    }
-
-    /// Creates a log in steady state in `dir`, within the limit.
-    fn steady_log(&self, dir: &Path, shape: Shape) -> hardlog::Result<(Log, Trimmer)> {
-        steady_until(&dir.join("log"), &self.options, shape, &self.limit.setup_timer())
+    /// # Errors
+    /// Returns any I/O error.
+    pub fn scratch(&self) -> io::Result<TempDir> {
+        tempfile::tempdir_in(&self.dir)
     }
 
     /// Creates the preallocated file of the raw baseline in `dir`, within the limit.
     fn raw_file(&self, dir: &Path) -> io::Result<RawFile> {
         RawFile::prepared_until(dir, &self.limit.setup_timer())
-    }
-}
-
-/// Runs each of `N` contenders once per round, rotating which one runs first. Runs at least one
-/// round, and no further one that would exceed the limit.
-fn run_trials<const N: usize>(
-    plan: &Plan,
-    mut trial: impl FnMut(usize) -> io::Result<Trial>,
-) -> io::Result<[Vec<Trial>; N]> {
-    let mut all = [const { Vec::new() }; N];
-    for round in 0..plan.rounds {
-        let started = Instant::now();
-        for contender in (0..N).map(|place| (round + place) % N) {
-            plan.limit.check_interrupt()?;
-            cool_down_for(plan.span());
-            all[contender].push(trial(contender)?);
-        }
-        if !plan.limit.has_time_for(started.elapsed()) {
-            break;
-        }
-    }
-    Ok(all)
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use super::*;
-
-    /// Returns the contenders in the order in which they ran.
-    fn order(limit: Limit) -> io::Result<Vec<usize>> {
-        let dir = std::env::temp_dir();
-        let plan = Plan { rounds: 3, span: Some(Duration::ZERO), limit, ..Plan::new(&dir) };
-        let mut order = Vec::new();
-        run_trials::<2>(&plan, |contender| {
-            order.push(contender);
-            Trial::run(&dir, plan.span(), || Ok(()))
-        })?;
-        Ok(order)
-    }
-
-    #[test]
-    fn the_first_contender_alternates() {
-        assert_eq!(order(Limit::default()).unwrap(), [0, 1, 1, 0, 0, 1]);
-    }
-
-    #[test]
-    fn one_whole_round_runs_when_the_time_is_up() {
-        assert_eq!(order(Limit::new(Duration::ZERO, Arc::default())).unwrap(), [0, 1]);
-    }
-
-    #[test]
-    fn an_interrupt_ends_the_rounds_with_an_error() {
-        let error = order(Limit::new(Duration::from_secs(60), Arc::new(true.into()))).unwrap_err();
-        assert_eq!(error.kind(), io::ErrorKind::Interrupted);
     }
 }

@@ -61,15 +61,18 @@ impl Queue {
         Ok((*ours.wait())?)
     }
 
+    /// Locks the file, for a single writer that needs no queue.
+    pub fn file(&self) -> MutexGuard<'_, RawFile> {
+        lock(&self.file)
+    }
+
     /// Writes and syncs all queued payloads as the leader of their group.
     fn write(&self, mut waiting: MutexGuard<'_, Waiting>) {
         waiting.is_writing = true;
         let (bytes, write) =
             (std::mem::take(&mut waiting.bytes), std::mem::take(&mut waiting.next));
         drop(waiting);
-        let mut file = lock(&self.file);
-        let written = file.append(&bytes).and_then(|()| file.sync());
-        drop(file);
+        let written = self.file().commit(&bytes);
         lock(&self.waiting).is_writing = false;
         // Wake all waiters: `notify_one` could pick a thread whose group already has a leader, and
         // that thread would not start the next write.

@@ -80,7 +80,6 @@ pub struct Kind {
 pub struct Outcome {
     commits: Trial,
     batch: Shape,
-    disk_bytes: f64,
     open_nanos: f64,
     replay_nanos: f64,
 }
@@ -105,7 +104,7 @@ pub const QUANTITIES: [Quantity<Outcome>; 10] = [
         |of| of.commits.device_per_write(|device| device.bytes) / of.batch.bytes() as f64,
         decimal,
     ),
-    Quantity::new("disk usage at the end", |of| of.disk_bytes, mebibytes),
+    Quantity::new("disk usage at the end", |of| of.commits.disk_bytes, mebibytes),
     Quantity::new("open, cold cache", |of| of.open_nanos, time),
     Quantity::new("open and replay, cold cache", |of| of.open_nanos + of.replay_nanos, time),
 ];
@@ -130,8 +129,7 @@ pub fn run(
             return measure(tempfile::tempdir_in(dir)?.path(), &kinds[contender - 1], &script);
         }
         let commits = Trial::run(dir, schedule.span, || raw.commit(&joined))?;
-        let none = f64::NAN;
-        Ok(Outcome { commits, batch, disk_bytes: none, open_nanos: none, replay_nanos: none })
+        Ok(Outcome { commits, batch, open_nanos: f64::NAN, replay_nanos: f64::NAN })
     })
 }
 
@@ -147,7 +145,7 @@ fn measure(dir: &Path, kind: &Kind, script: &Script) -> Result<Outcome> {
         number += 1;
         store.commit(&readys)
     })?;
-    let disk_bytes = disk::used(dir)? as f64;
+    let commits = Trial { disk_bytes: disk::used(dir)? as f64, ..commits };
     store.close()?;
 
     disk::evict(dir)?;
@@ -157,7 +155,7 @@ fn measure(dir: &Path, kind: &Kind, script: &Script) -> Result<Outcome> {
     let replayed = replay(&mut *store, script).map_err(|why| format!("{}: {why}", kind.name))?;
     store.close()?;
     let replay_nanos = replayed.as_secs_f64() * 1e9;
-    Ok(Outcome { commits, batch: settings.batch(), disk_bytes, open_nanos, replay_nanos })
+    Ok(Outcome { commits, batch: settings.batch(), open_nanos, replay_nanos })
 }
 
 /// Reads and verifies every group's log. Returns the time of the reads alone.

@@ -3,7 +3,6 @@
 use std::{fmt, str::FromStr};
 
 use bytes::Bytes;
-use hardlog::Entry;
 
 use crate::data::Rng;
 
@@ -53,12 +52,6 @@ impl Shape {
     #[must_use]
     pub fn payloads(self) -> Vec<Bytes> {
         Rng(7).payloads(self.count, self.len)
-    }
-
-    /// Returns the payloads as entries with index 0. The caller must assign the indexes.
-    #[must_use]
-    pub fn batch(self) -> Vec<Entry> {
-        self.payloads().into_iter().map(|payload| Entry::new(0, 1, payload)).collect()
     }
 }
 

@@ -57,10 +57,8 @@ impl Samples {
         reason = "the rank is non-negative and far below 2^53"
     )]
     pub fn percentile(&self, part: f64) -> f64 {
-        let mut sorted = self.nanos.clone();
-        sorted.sort_unstable_by(f64::total_cmp);
-        let rank = (sorted.len() as f64 * part) as usize;
-        sorted[rank.min(sorted.len() - 1)]
+        let rank = ((self.len() as f64 * part) as usize).min(self.len() - 1);
+        *self.nanos.clone().select_nth_unstable_by(rank, f64::total_cmp).1
     }
 }
 
@@ -72,12 +70,6 @@ impl Samples {
 pub fn median(mut values: Vec<f64>) -> f64 {
     values.sort_unstable_by(f64::total_cmp);
     values[values.len() / 2]
-}
-
-/// Computes quantile `part` of each round and returns the median of the results.
-#[must_use]
-pub fn over_rounds(rounds: &[Samples], part: f64) -> f64 {
-    median(rounds.iter().map(|round| round.percentile(part)).collect())
 }
 
 #[cfg(test)]

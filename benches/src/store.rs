@@ -9,7 +9,7 @@ use std::{error::Error as StdError, path::Path};
 use ::hardlog::Options;
 use bytes::Bytes;
 
-pub use self::hardlog::HARDLOG;
+pub use self::hardlog::{HARDLOG, HARDLOG_TICKETS};
 
 /// An error from any of the libraries.
 pub type Error = Box<dyn StdError + Send + core::marker::Sync>;

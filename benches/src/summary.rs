@@ -20,8 +20,14 @@ use self::{
 };
 use crate::{
     limit::Limit,
-    measure::{Plan, Trials, buffered, threads, writes},
+    measure::{
+        Plan, State, buffered,
+        synced::{Load, Stores},
+    },
+    rounds::Rounds,
     shape::Shape,
+    store::{Error, HARDLOG, Result},
+    trial::Trial,
 };
 
 /// A trial takes this fraction of a workload's time, which leaves time for the setup and for the
@@ -60,18 +66,19 @@ impl Workload {
     const fn shape(self) -> Shape {
         match self {
             Self::Steady(shape) | Self::Growing(shape) => shape,
-            Self::Threads(_) => threads::BATCH,
+            Self::Threads(count) => Load::Threads(count).shape(),
             Self::Buffered => buffered::BATCH,
         }
     }
 
-    fn run(self, plan: &Plan) -> io::Result<Trials> {
-        match self {
-            Self::Steady(shape) => writes::steady_trials(plan, shape),
-            Self::Growing(shape) => writes::growing_trials(plan, shape),
-            Self::Threads(count) => threads::appender_trials(plan, count),
-            Self::Buffered => buffered::timed_trials(plan),
-        }
+    fn run(self, plan: &Plan) -> Result<Rounds<Trial>> {
+        let (state, load) = match self {
+            Self::Steady(shape) => (State::Steady, Load::Writer(shape)),
+            Self::Growing(shape) => (State::Growing, Load::Writer(shape)),
+            Self::Threads(count) => (State::Steady, Load::Threads(count)),
+            Self::Buffered => return buffered::timed(plan),
+        };
+        Stores::new(plan, &[HARDLOG], state)?.run(load)
     }
 }
 
@@ -110,8 +117,8 @@ pub fn run(disk: Disk, time: Duration, interrupt: &Arc<AtomicBool>) -> io::Resul
             limit: Limit::new(share, Arc::clone(interrupt)),
             ..Plan::new(scratch.path())
         };
-        let trials = workload.run(&plan).map_err(|error| explain(&error, &name, &disk))?;
-        let measured = Measured::of(&trials, workload.shape(), plan.limit.was_setup_cut());
+        let rounds = workload.run(&plan).map_err(|error| explain(error, &name, &disk))?;
+        let measured = Measured::of(&rounds, workload.shape(), plan.limit.was_setup_cut());
         rows.push(Row { name, measured: Some(measured) });
     }
     Ok(Report { disk, rows })
@@ -126,7 +133,11 @@ fn share(time: Duration, elapsed: Duration, done: usize) -> Option<Duration> {
     (elapsed < time + GRACE).then(|| left.clamp(equal / SHARE_MIN_DIVISOR, equal))
 }
 
-fn explain(error: &io::Error, workload: &str, disk: &Disk) -> io::Error {
+fn explain(error: Error, workload: &str, disk: &Disk) -> io::Error {
+    let error = match error.downcast::<hardlog::Error>() {
+        Ok(error) => io::Error::from(*error),
+        Err(other) => other.downcast::<io::Error>().map_or_else(io::Error::other, |error| *error),
+    };
     let failed = format!("cannot measure \"{workload}\" in {}", disk.dir.display());
     let message = match error.kind() {
         io::ErrorKind::Interrupted => "the benchmark was interrupted".to_owned(),
@@ -141,6 +152,14 @@ fn explain(error: &io::Error, workload: &str, disk: &Disk) -> io::Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_interrupt_and_a_full_disk_keep_their_kind() {
+        let disk = Disk { dir: "/data".into(), mount: None };
+        for kind in [io::ErrorKind::Interrupted, io::ErrorKind::StorageFull] {
+            assert_eq!(explain(io::Error::from(kind).into(), "append", &disk).kind(), kind);
+        }
+    }
 
     #[test]
     fn a_workload_that_overruns_shortens_the_later_ones() {

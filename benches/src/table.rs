@@ -13,13 +13,19 @@ pub struct Quantity<T> {
     /// The name shown in result tables.
     pub name: &'static str,
     value: fn(&T) -> f64,
-    format: fn(f64) -> String,
+    /// Formats a value with its unit.
+    pub format: fn(f64) -> String,
 }
 
 impl<T> Quantity<T> {
     /// `value` returns NaN for a result that lacks the quantity.
     pub const fn new(name: &'static str, value: fn(&T) -> f64, format: fn(f64) -> String) -> Self {
         Self { name, value, format }
+    }
+
+    /// Returns the value of each round in which it is defined.
+    pub fn values(&self, rounds: &[T]) -> Vec<f64> {
+        rounds.iter().map(self.value).filter(|value| value.is_finite()).collect()
     }
 
     /// Returns the median over the rounds.

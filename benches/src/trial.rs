@@ -2,7 +2,6 @@
 //! each round of a benchmark, every contender gets one trial.
 
 use std::{
-    convert::Infallible,
     panic::resume_unwind,
     path::Path,
     sync::Barrier,
@@ -15,18 +14,6 @@ use crate::{
     process::CpuTimes,
     stats::{Samples, median},
 };
-
-const COOL_DOWN: Duration = Duration::from_millis(300);
-
-/// Sleeps between trials, so that one contender's background work does not slow down the next.
-pub fn cool_down() {
-    thread::sleep(COOL_DOWN);
-}
-
-/// Like [`cool_down`], but sleeps for at most a fifth of `span`, the duration of a trial.
-pub fn cool_down_for(span: Duration) {
-    thread::sleep(COOL_DOWN.min(span / 5));
-}
 
 /// Parses the duration of a trial from a positive number of seconds, such as `0.5`.
 #[must_use]
@@ -45,11 +32,21 @@ pub struct Trial {
     pub device: Option<Counters>,
     /// The CPU time of all threads of the process during the trial, or NaN if it is unavailable.
     pub cpu_seconds: f64,
+    /// The store's disk usage after the trial, or NaN if it was not measured.
+    pub disk_bytes: f64,
 }
 
 impl AsRef<Self> for Trial {
     fn as_ref(&self) -> &Self {
         self
+    }
+}
+
+/// Makes a trial that lasts as long as its samples together.
+impl From<Samples> for Trial {
+    fn from(samples: Samples) -> Self {
+        let seconds = samples.sum() / 1e9;
+        Self::of(samples, seconds)
     }
 }
 
@@ -75,7 +72,13 @@ impl<'a> Start<'a> {
         let seconds = self.time.elapsed().as_secs_f64();
         let device = Counters::of(self.dir).zip(self.device).map(|(now, then)| now - then);
         let cpu = CpuTimes::now().zip(self.cpu).map(|(now, then)| now.own - then.own);
-        Trial { samples, seconds, device, cpu_seconds: cpu.unwrap_or(f64::NAN) }
+        Trial {
+            samples,
+            seconds,
+            device,
+            cpu_seconds: cpu.unwrap_or(f64::NAN),
+            disk_bytes: f64::NAN,
+        }
     }
 }
 
@@ -83,7 +86,7 @@ impl Trial {
     /// Returns a trial without device counters and CPU time.
     #[must_use]
     pub const fn of(samples: Samples, seconds: f64) -> Self {
-        Self { samples, seconds, device: None, cpu_seconds: f64::NAN }
+        Self { samples, seconds, device: None, cpu_seconds: f64::NAN, disk_bytes: f64::NAN }
     }
 
     /// Calls `write` repeatedly for `span` on the current thread, and at least once. Reads the
@@ -113,26 +116,11 @@ impl Trial {
         Ok(start.finish(repeat(span, count_max, write)?))
     }
 
-    /// Like [`Trial::try_run_threads`], for a `write` that cannot fail.
-    #[must_use]
-    pub fn run_threads(
-        dir: &Path,
-        span: Duration,
-        threads: usize,
-        write: &(dyn Fn() + Sync),
-    ) -> Self {
-        let Ok(trial) = Self::try_run_threads::<Infallible>(dir, span, threads, &|| {
-            write();
-            Ok(())
-        });
-        trial
-    }
-
     /// Like [`Trial::run`], but calls `write` from `threads` threads concurrently.
     ///
     /// # Errors
     /// Returns the error of a write that fails.
-    pub fn try_run_threads<E: Send>(
+    pub fn run_threads<E: Send>(
         dir: &Path,
         span: Duration,
         threads: usize,
@@ -227,18 +215,17 @@ mod tests {
     #[test]
     fn a_trial_counts_every_write_of_every_thread() {
         let dir = std::env::temp_dir();
-        let pause = || thread::sleep(Duration::from_millis(1));
-        let span = Duration::from_millis(50);
-        let one = Trial::run(&dir, span, || {
-            pause();
+        let write = || {
+            thread::sleep(Duration::from_millis(1));
             Ok::<_, ()>(())
-        })
-        .unwrap();
+        };
+        let span = Duration::from_millis(50);
+        let one = Trial::run(&dir, span, write).unwrap();
         assert!(one.samples.percentile(0.0) >= 1e6 && one.rate() <= 1000.0, "{}", one.rate());
-        let many = Trial::run_threads(&dir, span, 8, &pause);
+        let many = Trial::run_threads(&dir, span, 8, &write).unwrap();
         assert!(many.samples.len() > 8 && many.rate() <= 8000.0, "{}", many.rate());
         assert!(Trial::run(&dir, span, || Err(7)).is_err());
-        assert_eq!(Trial::try_run_threads(&dir, span, 8, &|| Err(7)).unwrap_err(), 7);
+        assert_eq!(Trial::run_threads(&dir, span, 8, &|| Err(7)).unwrap_err(), 7);
     }
 
     #[test]

@@ -5,6 +5,8 @@ use std::fmt::Write;
 
 use hardlog_benches::{rounds::Rounds, stats::median, table::Quantity};
 
+const VERSUS: &str = "hardlog ÷ raft-engine";
+
 /// The results of one contender in one workload.
 #[derive(Clone, Debug)]
 pub struct Row {
@@ -68,7 +70,7 @@ impl ResultTable {
         Self {
             name: format!("{workload} (rounds: {})", rounds.disturbance),
             columns: &COLUMNS,
-            ratio: "hardlog ÷ raft-engine",
+            ratio: VERSUS,
             rows: rows.collect(),
         }
     }
@@ -101,9 +103,16 @@ impl ResultTable {
     }
 }
 
-/// Formats a summary table with one row per workload and one column per contender.
+/// Formats two summary tables with one row per workload. The first has a column per contender, and
+/// the second a column per quantity of [`ResultTable::versus`].
 #[must_use]
 pub fn summary(tables: &[ResultTable]) -> String {
+    let (versus, others): (Vec<_>, Vec<_>) = tables.iter().partition(|table| table.ratio == VERSUS);
+    let parts = [others, versus].into_iter().filter(|tables| !tables.is_empty());
+    parts.map(|tables| medians(&tables)).collect::<Vec<_>>().join("\n")
+}
+
+fn medians(tables: &[&ResultTable]) -> String {
     let mut names: Vec<&str> = Vec::new();
     for row in tables.iter().flat_map(|table| &table.rows) {
         if !names.contains(&row.name) {

@@ -3,61 +3,65 @@
 //! The sync dominates such a write. The log adds a few percent, which is less than the disk's
 //! latency varies from one second to the next, so the two must be measured in adjacent writes.
 
-use std::{path::Path, time::Instant};
+use std::time::Instant;
 
-use hardlog::{Log, Options, Result};
-
-use super::Plan;
+use super::{Plan, State};
 use crate::{
+    contender::Contender,
     raw::RawFile,
+    rounds::RAW,
     shape::Shape,
-    stats::{Samples, over_rounds},
+    stats::Samples,
+    store::{HARDLOG, Result, Sync},
     table::{Figure, Target, time},
-    workload::{append, just_opened, steady},
+    trial::{Trial, median_of},
 };
 
 const SMALL: Shape = Shape { count: 1, len: 128 };
 
 /// Measures the median latency of a growing log and of a steady log.
-#[must_use]
-pub fn latency(plan: &Plan) -> Vec<Figure> {
-    let steady = |dir: &Path, options: &Options| steady(dir, options, SMALL).map(|(log, _)| log);
-    vec![figure(plan, "growing", just_opened), figure(plan, "steady", steady)]
-}
-
-fn figure(plan: &Plan, workload: &str, make: impl Fn(&Path, &Options) -> Result<Log>) -> Figure {
-    let dir = plan.scratch();
-    let mut log =
-        make(&dir.path().join("log"), &plan.options).expect("benchmark I/O should succeed");
-    let mut raw = RawFile::prepared(dir.path());
-    let rounds = (0..plan.rounds).map(|_| round(plan, &mut log, &mut raw));
-    let (ours, bare): (Vec<_>, Vec<_>) = rounds.unzip();
-    let (ours, bare) = (over_rounds(&ours, 0.5), over_rounds(&bare, 0.5));
-    Figure {
-        name: format!("{workload}, {SMALL} + sync in turns of one: p50"),
-        engine: time(ours),
-        raw: time(bare),
-        value: ours / bare,
-        unit: "×",
-        target: Target::AtMost(1.03),
+///
+/// # Errors
+/// Returns any error from the log or the raw file.
+pub fn figures(plan: &Plan) -> Result<Vec<Figure>> {
+    let mut figures = Vec::new();
+    for state in [State::Growing, State::Steady] {
+        let scratch = plan.scratch()?;
+        let log = match state {
+            State::Growing => Contender::growing(plan, &HARDLOG, scratch.path())?,
+            State::Steady => Contender::steady(plan, &HARDLOG, scratch.path())?,
+        };
+        let mut raw = plan.raw_file(scratch.path())?;
+        let rounds = plan.schedule().run_interleaved(|_| round(plan, &log, &mut raw))?;
+        let p50 = |at: usize| median_of(&rounds.by_contender[at], |of| of.samples.percentile(0.5));
+        let name = format!("{state}, {SMALL} + sync in turns of one");
+        figures.push(Figure {
+            name: format!("{name}: p50"),
+            engine: time(p50(1)),
+            raw: time(p50(RAW)),
+            value: p50(1) / p50(RAW),
+            unit: "×",
+            target: Target::AtMost(1.03),
+        });
+        figures.push(Figure::disturbance(&name, rounds.disturbance));
     }
+    Ok(figures)
 }
 
-fn round(plan: &Plan, log: &mut Log, raw: &mut RawFile) -> (Samples, Samples) {
-    let (mut batch, bytes) = (SMALL.batch(), SMALL.payloads().concat());
-    let (mut ours, mut bare) = (Samples::default(), Samples::default());
+fn round(plan: &Plan, log: &Contender, raw: &mut RawFile) -> Result<Vec<Trial>> {
+    let payloads = SMALL.payloads();
+    let mut ours = Samples::default();
+    let mut bare = Samples::default();
     let started = Instant::now();
-    while started.elapsed() < 2 * plan.span() {
+    while ours.is_empty() || started.elapsed() < 2 * plan.span() {
         // Swap the order in every pair.
-        for engine in [ours.len() % 2 == 0, ours.len() % 2 != 0] {
-            if engine {
-                ours.time(|| append(log, &mut batch).and_then(|()| log.sync()))
-                    .expect("benchmark I/O should succeed");
+        for is_log in [ours.len() % 2 == 0, ours.len() % 2 != 0] {
+            if is_log {
+                ours.time(|| log.append(&payloads, Sync::Yes))?;
             } else {
-                bare.time(|| raw.append(&bytes).and_then(|()| raw.sync()))
-                    .expect("benchmark I/O should succeed");
+                bare.time(|| raw.commit(&payloads[0]))?;
             }
         }
     }
-    (ours, bare)
+    Ok(vec![bare.into(), ours.into()])
 }

@@ -1,84 +1,83 @@
-//! Measures the cost of trimming half of a log, net of the unavoidable syncs and unlinks.
+//! Measures the cost of trimming half of a hardlog, net of the unavoidable syncs and unlinks.
 
-use std::{fs, path::Path, time::Instant};
+use std::{fs, path::Path};
 
 use hardlog::{Log, Options};
 
-use super::Plan;
+use super::{Plan, sealed::Fill};
 use crate::{
-    data::{Content, link, segments},
+    data::{link, segments},
     raw::RawFile,
-    stats::median,
+    rounds::Schedule,
+    stats::{Samples, median},
+    store::Result,
     table::{Figure, Target, time},
+    trial::{Trial, median_of},
 };
 
 /// Trims the first half of several copies of a closed log and reclaims their segment files.
-#[must_use]
-pub fn trim_half(plan: &Plan, log: &Path, content: Content) -> Vec<Figure> {
-    let mut rounds = Vec::new();
-    for _ in 0..plan.rounds.max(7) {
-        rounds.push(once(plan, log, content));
-    }
-    let median_of = |pick: fn(&[f64; 3]) -> f64| median(rounds.iter().map(pick).collect());
-    let name = format!("trim_prefix of half of {} MiB", content.bytes >> 20);
-    let figure = |name, engine: f64, raw: f64, value: f64, target| Figure {
-        name,
-        engine: time(engine),
-        raw: if raw > 0.0 { time(raw) } else { "–".into() },
-        value,
-        unit: "ms",
-        target,
-    };
-    vec![
-        figure(
-            format!("{name}, the call"),
-            median_of(|r| r[0]),
-            0.0,
-            median_of(|r| r[0]) / 1e6,
-            Target::ReportOnly,
-        ),
-        figure(
-            format!("{name} and reclaim, beyond syncs and unlinks"),
-            median_of(|r| r[1]),
-            median_of(|r| r[2]),
-            median_of(|r| r[1] - r[2]) / 1e6,
-            Target::AtMost(2.0),
-        ),
-    ]
+///
+/// # Errors
+/// Returns any store or I/O error.
+pub fn trim_half(plan: &Plan, log: &Path, fill: Fill) -> Result<Vec<Figure>> {
+    let schedule = Schedule { rounds: plan.rounds.max(7), ..plan.schedule() };
+    let rounds = schedule.run_interleaved(|_| once(plan, log, fill))?;
+    let [raw, call, total] = [0, 1, 2].map(|at| &rounds.by_contender[at]);
+    let nanos = |trials| median_of(trials, |trial| trial.samples.sum());
+    let beyond = total.iter().zip(raw).map(|(ours, raw)| ours.seconds - raw.seconds);
+    let name = format!("trim_prefix of half of {} MiB", fill.bytes >> 20);
+    Ok(vec![
+        Figure {
+            name: format!("{name}, the call"),
+            engine: time(nanos(call)),
+            raw: "–".into(),
+            value: nanos(call) / 1e6,
+            unit: "ms",
+            target: Target::ReportOnly,
+        },
+        Figure {
+            name: format!("{name} and reclaim, beyond syncs and unlinks"),
+            engine: time(nanos(total)),
+            raw: time(nanos(raw)),
+            value: median(beyond.collect()) * 1e3,
+            unit: "ms",
+            target: Target::AtMost(2.0),
+        },
+        Figure::disturbance(&name, rounds.disturbance),
+    ])
 }
 
-/// Returns three times in nanoseconds: `trim_prefix` alone, `trim_prefix` plus `reclaim`, and the
-/// same syncs and unlinks without the log.
-fn once(plan: &Plan, log: &Path, content: Content) -> [f64; 3] {
-    let scratch = plan.scratch();
-    let (ours, bare) = (scratch.path().join("ours"), scratch.path().join("bare"));
-    link(log, &ours).expect("hard-linking the log should succeed");
+/// Times the syncs and unlinks without the log, `trim_prefix` alone, and `trim_prefix` with `reclaim`.
+fn once(plan: &Plan, log: &Path, fill: Fill) -> Result<Vec<Trial>> {
+    let scratch = plan.scratch()?;
+    let ours = scratch.path().join("ours");
+    link(log, &ours)?;
     // Disable background threads so that the timed calls do all the work.
-    let options = Options::new().background(false).scrub_rate(0);
-    let (mut engine, _) = Log::open(&ours, options).expect("the log should open");
-    engine.sync().expect("benchmark I/O should succeed");
-    let before = segments(&ours).expect("the log should be readable").len();
-    let started = Instant::now();
-    engine.trim_prefix(content.entries() / 2).expect("benchmark I/O should succeed");
-    let call = started.elapsed();
-    engine.reclaim().expect("benchmark I/O should succeed");
-    let total = started.elapsed();
-    let gone = before - segments(&ours).expect("the log should be readable").len();
-    assert!(gone > 0, "the trim removed no file");
+    let (mut engine, _) = Log::open(&ours, Options::new().background(false).scrub_rate(0))?;
+    engine.sync()?;
+    let before = segments(&ours)?.len();
+    let mut call = Samples::default();
+    call.time(|| engine.trim_prefix(fill.last_index() / 2))?;
+    let mut total = call.clone();
+    total.time(|| engine.reclaim())?;
+    let removed = before - segments(&ours)?.len();
+    if removed == 0 {
+        return Err("the trim removed no file".into());
+    }
 
-    link(log, &bare).expect("hard-linking the log should succeed");
-    let mut raw =
-        RawFile::create(&bare.join("raw"), 1 << 20).expect("the disk should have free space");
-    let found = segments(&bare).expect("the log should be readable");
-    let started = Instant::now();
-    // Two synced writes: the trim record, and the marker that records it as durable.
-    for _ in 0..2 {
-        raw.append(&[1; 128]).and_then(|()| raw.sync()).expect("benchmark I/O should succeed");
-    }
-    for path in &found[..gone] {
-        fs::remove_file(path).expect("unlinking the segment should succeed");
-        let _ = fs::remove_file(path.with_extension("idx"));
-    }
-    let limit = started.elapsed();
-    [call, total, limit].map(|took| took.as_secs_f64() * 1e9)
+    let bare = scratch.path().join("bare");
+    link(log, &bare)?;
+    let mut file = RawFile::create(&bare.join("raw"), 1 << 20)?;
+    let found = segments(&bare)?;
+    let mut raw = Samples::default();
+    raw.time(|| {
+        // Two synced writes: the trim record, and the marker that records it as durable.
+        file.commit(&[1; 128])?;
+        file.commit(&[1; 128])?;
+        found[..removed].iter().try_for_each(|path| {
+            let _ = fs::remove_file(path.with_extension("idx"));
+            fs::remove_file(path)
+        })
+    })?;
+    Ok(vec![raw.into(), call.into(), total.into()])
 }

@@ -1,20 +1,22 @@
-//! A single writer that syncs every write. Measures throughput, latency and device I/O, for growing
-//! and for steady logs.
+//! The detailed results for synced writes to hardlog: throughput, latency and device I/O.
 
-use std::io;
-
-use hardlog::{Entry, Log, Result};
-
-use super::{Plan, Trials, run_trials};
+use super::{
+    Plan, State,
+    synced::{Load, Stores},
+};
 use crate::{
+    rounds::{RAW, Rounds},
     shape::Shape,
-    table::{Figure, Target, time},
-    trial::{Trial, median_of, median_ratio},
-    workload::{Trimmer, append, just_opened_until},
+    store::{HARDLOG, HARDLOG_TICKETS, Result},
+    table::{Figure, Quantity, Target, time},
+    trial::{Trial, median_of},
 };
 
-/// A trial of a growing log ends early after this many payload bytes, if the plan has a limit.
-const GROWTH_MAX: usize = 512 << 20;
+const P50: Quantity<Trial> = Quantity::new("p50", |trial| trial.samples.percentile(0.5), time);
+const P99: Quantity<Trial> = Quantity::new("p99", |trial| trial.samples.percentile(0.99), time);
+const P999: Quantity<Trial> = Quantity::new("p99.9", |trial| trial.samples.percentile(0.999), time);
+const WRITES: Quantity<Trial> = Quantity::new("writes", Trial::rate, |rate| format!("{rate:.0}/s"));
+const COMMITS: Quantity<Trial> = Quantity::new("commits", Trial::rate, WRITES.format);
 
 /// Returns the targets for `shape`: growing throughput, steady throughput, steady p99 latency and
 /// steady write amplification.
@@ -30,98 +32,63 @@ fn targets(shape: Shape) -> [Target; 4] {
     }
 }
 
-/// Measures growing logs. Each round uses a new log, because one log would fill the disk.
-#[must_use]
-pub fn growing_log(plan: &Plan) -> Vec<Figure> {
-    let mut figures = Vec::new();
-    for &shape in &plan.shapes {
-        let trials = growing_trials(plan, shape).expect("benchmark I/O should succeed");
-        let [rate, ..] = targets(shape);
-        figures.extend(to_figures(
-            "growing",
-            shape,
-            &trials,
-            [rate, Target::ReportOnly, Target::ReportOnly],
-        ));
-    }
-    figures
-}
-
-/// Measures steady logs, with one log per batch shape.
-#[must_use]
-pub fn steady_log(plan: &Plan) -> Vec<Figure> {
-    let mut figures = Vec::new();
-    for &shape in &plan.shapes {
-        let trials = steady_trials(plan, shape).expect("benchmark I/O should succeed");
-        let [_, rate, p99, device] = targets(shape);
-        figures.extend(to_figures("steady", shape, &trials, [rate, p99, device]));
-    }
-    figures
-}
-
-/// Runs the rounds for a growing log.
+/// Measures one writer that syncs every write, for each of the plan's shapes.
 ///
 /// # Errors
 /// Returns any error from the log or the raw file.
-pub fn growing_trials(plan: &Plan, shape: Shape) -> io::Result<Trials> {
-    let count_max = if plan.limit.is_set() { GROWTH_MAX / shape.bytes() } else { usize::MAX };
-    against_raw(plan, shape, |batch| {
-        let dir = tempfile::tempdir_in(&plan.dir)?;
-        let path = dir.path().join("log");
-        let mut log = just_opened_until(&path, &plan.options, &plan.limit.setup_timer())?;
-        Trial::run_at_most(dir.path(), plan.span(), count_max, || write(&mut log, batch, None))
-    })
+pub fn one_writer(plan: &Plan, state: State) -> Result<Vec<Figure>> {
+    let stores = Stores::new(plan, &[HARDLOG], state)?;
+    let mut figures = Vec::new();
+    for &shape in &plan.shapes {
+        let [growing_rate, rate, p99, device] = targets(shape);
+        let targets = match state {
+            State::Growing => [growing_rate, Target::ReportOnly, Target::ReportOnly],
+            State::Steady => [rate, p99, device],
+        };
+        let load = Load::Writer(shape);
+        let name = format!("{state}, {load}");
+        let rounds = stores.run(load)?;
+        figures.extend(to_figures(&name, shape, &rounds, targets));
+        figures.push(Figure::disturbance(&name, rounds.disturbance));
+    }
+    stores.close()?;
+    Ok(figures)
 }
 
-/// Runs the rounds for a steady log.
+/// Measures 8 and 64 threads that commit to a steady log, through an `Appender` and with tickets.
 ///
 /// # Errors
 /// Returns any error from the log or the raw file.
-pub fn steady_trials(plan: &Plan, shape: Shape) -> io::Result<Trials> {
-    let dir = tempfile::tempdir_in(&plan.dir)?;
-    let (mut log, mut trimmer) = plan.steady_log(dir.path(), shape)?;
-    against_raw(plan, shape, |batch| {
-        Trial::run(dir.path(), plan.span(), || write(&mut log, batch, Some(&mut trimmer)))
-    })
-}
-
-fn write(log: &mut Log, batch: &mut [Entry], trimmer: Option<&mut Trimmer>) -> Result<()> {
-    append(log, batch)?;
-    trimmer.map_or(Ok(()), |trimmer| trimmer.trim_if_rotated(log))?;
-    log.sync()
-}
-
-/// Alternates between the log and a raw file with the same payloads. Returns the trials of each.
-fn against_raw(
-    plan: &Plan,
-    shape: Shape,
-    mut engine: impl FnMut(&mut [Entry]) -> Result<Trial>,
-) -> io::Result<Trials> {
-    let dir = tempfile::tempdir_in(&plan.dir)?;
-    let mut raw = plan.raw_file(dir.path())?;
-    let mut batch = shape.batch();
-    let joined = shape.payloads().concat();
-    run_trials(plan, |contender| match contender {
-        0 => Ok(engine(&mut batch)?),
-        _ => Trial::run(dir.path(), plan.span(), || raw.append(&joined).and_then(|()| raw.sync())),
-    })
+pub fn threads(plan: &Plan) -> Result<Vec<Figure>> {
+    let stores = Stores::new(plan, &[HARDLOG, HARDLOG_TICKETS], State::Steady)?;
+    let mut figures = Vec::new();
+    for count in [8, 64] {
+        let load = Load::Threads(count);
+        let rounds = stores.run(load)?;
+        let contenders = [
+            (1, load.to_string(), Target::AtLeast(0.95)),
+            (2, format!("{count} threads, each with a ticket"), Target::ReportOnly),
+        ];
+        for (contender, name, target) in contenders {
+            figures.push(Figure { target, ..COMMITS.figure(&name, &rounds, contender) });
+            figures.extend([P99, P999].map(|of| of.figure(&name, &rounds, contender)));
+        }
+        figures.push(Figure::disturbance(&load.to_string(), rounds.disturbance));
+    }
+    stores.close()?;
+    Ok(figures)
 }
 
 fn to_figures(
     workload: &str,
     shape: Shape,
-    [ours, raw]: &Trials,
+    rounds: &Rounds<Trial>,
     [rate, p99, device]: [Target; 3],
 ) -> Vec<Figure> {
-    let name = |what: &str| format!("{workload}, {shape} + sync: {what}");
-    let percentile = |what, part: f64, target| Figure {
-        name: name(what),
-        engine: time(median_of(ours, |trial| trial.samples.percentile(part))),
-        raw: time(median_of(raw, |trial| trial.samples.percentile(part))),
-        value: median_ratio(ours, raw, |trial| trial.samples.percentile(part)),
-        unit: "×",
-        target,
-    };
+    let ours = &rounds.by_contender[1];
+    let raw = &rounds.by_contender[RAW];
+    let name = |what: &str| format!("{workload}: {what}");
+    let figure = |of: Quantity<Trial>, target| Figure { target, ..of.figure(workload, rounds, 1) };
     #[expect(clippy::cast_precision_loss, reason = "byte counts are far below 2^53")]
     let payload = shape.bytes() as f64;
     let counted = |trials: &[Trial], pick| median_of(trials, |trial| trial.device_per_write(pick));
@@ -131,17 +98,10 @@ fn to_figures(
     };
     let both = |[writes, flushes]: [f64; 2]| format!("{writes:.2} + {flushes:.2}");
     let all = [
-        Figure {
-            name: name("writes"),
-            engine: format!("{:.0}/s", median_of(ours, Trial::rate)),
-            raw: format!("{:.0}/s", median_of(raw, Trial::rate)),
-            value: median_ratio(ours, raw, Trial::rate),
-            unit: "×",
-            target: rate,
-        },
-        percentile("p50", 0.5, Target::ReportOnly),
-        percentile("p99", 0.99, p99),
-        percentile("p99.9", 0.999, Target::ReportOnly),
+        figure(WRITES, rate),
+        figure(P50, Target::ReportOnly),
+        figure(P99, p99),
+        figure(P999, Target::ReportOnly),
         Figure {
             name: name("device bytes ÷ payload"),
             engine: format!("{:.2}", bytes(ours)),

@@ -11,25 +11,40 @@ use hardlog::{Appender, Entry, Log, LogReader, Options, Syncer};
 use super::{Kind, Result, Store, Sync};
 
 /// hardlog, with a `Syncer` for single writers and an `Appender` for concurrent commits.
-pub const HARDLOG: Kind = Kind { name: "hardlog", buffers: true, open };
+pub const HARDLOG: Kind =
+    Kind { name: "hardlog", buffers: true, open: |dir, options| open(dir, options, true) };
+/// hardlog without an `Appender`: each thread appends under a mutex, and then waits for its ticket.
+pub const HARDLOG_TICKETS: Kind =
+    Kind { name: "hardlog-tickets", buffers: true, open: |dir, options| open(dir, options, false) };
 
 struct Hardlog {
     log: Mutex<Log>,
+    /// The buffer for the entries of an append.
+    entries: Mutex<Vec<Entry>>,
     reader: LogReader,
     syncer: Syncer,
-    appender: Appender,
+    appender: Option<Appender>,
 }
 
-fn open(dir: &Path, options: &Options) -> Result<Box<dyn Store>> {
+fn open(dir: &Path, options: &Options, has_appender: bool) -> Result<Box<dyn Store>> {
     let log = if dir.read_dir()?.next().is_some() {
         Log::open(dir, options.clone())?.0
     } else {
-        Log::create(dir, options.clone())?
+        let mut log = Log::create(dir, options.clone())?;
+        // An appender is bound to the current term, which must be that of the appended entries.
+        log.save_term(1)?;
+        log
     };
     let reader = log.reader();
     let syncer = log.syncer();
-    let appender = log.appender();
-    Ok(Box::new(Hardlog { log: Mutex::new(log), reader, syncer, appender }))
+    let appender = has_appender.then(|| log.appender());
+    Ok(Box::new(Hardlog {
+        log: Mutex::new(log),
+        entries: Mutex::default(),
+        reader,
+        syncer,
+        appender,
+    }))
 }
 
 impl Hardlog {
@@ -40,8 +55,9 @@ impl Hardlog {
 
 impl Store for Hardlog {
     fn append(&self, first: u64, payloads: &[Bytes], sync: Sync) -> Result<()> {
-        let entries: Vec<_> =
-            (first..).zip(payloads).map(|(i, payload)| Entry::new(i, 1, payload.clone())).collect();
+        let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        entries.clear();
+        entries.extend((first..).zip(payloads).map(|(at, bytes)| Entry::new(at, 1, bytes.clone())));
         let ticket = self.with(|log| log.append(&entries))?;
         if sync == Sync::Yes {
             self.syncer.wait(ticket)?;
@@ -50,8 +66,13 @@ impl Store for Hardlog {
     }
 
     fn commit(&self, payload: &Bytes) -> Result<()> {
-        self.appender.commit(payload.clone())?;
-        Ok(())
+        if let Some(appender) = &self.appender {
+            appender.commit(payload.clone())?;
+            return Ok(());
+        }
+        let ticket =
+            self.with(|log| log.append(&[Entry::new(log.next_log_index(), 1, payload.clone())]))?;
+        Ok(self.syncer.wait(ticket)?)
     }
 
     fn read(&self, index: u64) -> Result<usize> {
@@ -82,7 +103,7 @@ impl Store for Hardlog {
     }
 
     fn close(self: Box<Self>) -> Result<()> {
-        let Self { log, reader, syncer, appender } = *self;
+        let Self { log, reader, syncer, appender, .. } = *self;
         drop((reader, syncer, appender));
         Ok(log.into_inner().unwrap_or_else(PoisonError::into_inner).close()?)
     }

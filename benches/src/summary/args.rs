@@ -21,7 +21,8 @@ const DEFAULT_TIME: Duration = Duration::from_secs(150);
 const QUICK_TIME: Duration = Duration::from_secs(45);
 /// A trial keeps every latency in memory, so its length needs a limit.
 const TIME_MAX: Duration = Duration::from_secs(3600);
-const DETAIL_OPTIONS: [&str; 5] = ["--only", "--size", "--rounds", "--seconds", "--reuse-files"];
+const DETAIL_OPTIONS: [&str; 7] =
+    ["--only", "--size", "--rounds", "--repeats", "--seconds", "--prefill", "--reuse-files"];
 
 /// What the command line asks for.
 #[derive(Debug, PartialEq, Eq)]

@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::disk::Disk;
 use crate::{
-    measure::Trials,
+    rounds::{Disturbance, RAW, Rounds},
     shape::Shape,
     table::time,
     trial::{Trial, median_of, median_ratio},
@@ -43,11 +43,14 @@ pub(super) struct Measured {
     p50_nanos: f64,
     p99_nanos: f64,
     was_setup_cut: bool,
+    disturbance: Disturbance,
 }
 
 impl Measured {
     #[expect(clippy::cast_precision_loss, reason = "byte counts are far below 2^53")]
-    pub(super) fn of([log, raw]: &Trials, shape: Shape, was_setup_cut: bool) -> Self {
+    pub(super) fn of(rounds: &Rounds<Trial>, shape: Shape, was_setup_cut: bool) -> Self {
+        let log = &rounds.by_contender[1];
+        let raw = &rounds.by_contender[RAW];
         Self {
             rate: median_of(log, Trial::rate),
             raw_rate: median_of(raw, Trial::rate),
@@ -56,6 +59,7 @@ impl Measured {
             p50_nanos: median_of(log, |trial| trial.samples.percentile(0.5)),
             p99_nanos: median_of(log, |trial| trial.samples.percentile(0.99)),
             was_setup_cut,
+            disturbance: rounds.disturbance,
         }
     }
 
@@ -81,8 +85,9 @@ impl fmt::Display for Report {
         for Row { name, measured } in &self.rows {
             match measured {
                 Some(measured) => {
-                    let mark = if measured.was_setup_cut { " *" } else { "" };
-                    write_row(f, &format!("{name}{mark}"), measured.cells())?;
+                    let cut = if measured.was_setup_cut { "*" } else { "" };
+                    let disturbed = if measured.disturbance.remaining > 0 { "!" } else { "" };
+                    write_row(f, &format!("{name} {cut}{disturbed}"), measured.cells())?;
                 }
                 None => writeln!(f, "{name:NAME_WIDTH$} skipped for lack of time: raise --time")?,
             }
@@ -93,6 +98,14 @@ impl fmt::Display for Report {
                 f,
                 "* The warm-up ran out of time, which can lower the result: raise --time."
             )?;
+        }
+        let all = || self.rows.iter().filter_map(|row| row.measured).map(|row| row.disturbance);
+        let total = Disturbance {
+            repeated: all().map(|of| of.repeated).sum(),
+            remaining: all().map(|of| of.remaining).sum(),
+        };
+        if total != Disturbance::default() {
+            writeln!(f, "Rounds in which the machine was busy: {total} (marked with !).")?;
         }
         if self.disk.is_memory() {
             writeln!(
@@ -155,8 +168,9 @@ mod tests {
 
     #[test]
     fn a_row_has_the_medians_of_the_rounds() {
-        let trials = [[0.1, 0.2, 5.0], [0.08, 0.1, 4.5]].map(|rounds| rounds.map(trial).to_vec());
-        let measured = Measured::of(&trials, Shape { count: 64, len: 256 }, false);
+        let trials = [[0.08, 0.1, 4.5], [0.1, 0.2, 5.0]].map(|rounds| rounds.map(trial).to_vec());
+        let rounds = Rounds { by_contender: trials.into(), disturbance: Disturbance::default() };
+        let measured = Measured::of(&rounds, Shape { count: 64, len: 256 }, false);
         let rows = vec![
             Row { name: "first".into(), measured: Some(measured) },
             Row { name: "second".into(), measured: None },
@@ -171,7 +185,7 @@ second                                 skipped for lack of time: raise --time
 ";
         let text = Report { disk: disk("/data", "ext4"), rows }.to_string();
         assert!(text.starts_with(expected), "{text}");
-        assert!(!text.contains("WARNING") && !text.contains('*'), "{text}");
+        assert!(!text.contains("WARNING") && !text.contains(['*', '!']), "{text}");
     }
 
     #[test]
@@ -184,11 +198,13 @@ second                                 skipped for lack of time: raise --time
             p50_nanos: 60e9,
             p99_nanos: 60e9,
             was_setup_cut: true,
+            disturbance: Disturbance { repeated: 3, remaining: 1 },
         };
         let rows = WORKLOADS.map(|row| Row { name: row.to_string(), measured: Some(measured) });
         let report = Report { disk: disk(&"/é".repeat(200), "tmpfs"), rows: rows.to_vec() };
         let text = report.to_string();
         assert!(text.contains("WARNING") && text.contains("* The warm-up"), "{text}");
+        assert!(text.contains("*!") && text.contains("33 repeated, 11 still disturbed"), "{text}");
         // The shell's prompt takes the last line.
         assert!(text.lines().count() < 24, "{text}");
         assert!(text.lines().all(|line| line.chars().count() <= COLUMNS), "{text}");

@@ -13,11 +13,13 @@ use std::{
 };
 
 use bytes::Bytes;
-use compare::store::{Result, Store, Sync, named};
-use hardlog::{Entry, Log, Options};
+use compare::store::{Result, Sync, named};
+use hardlog::Options;
 use hardlog_benches::{
+    contender::{Contender, TRIM_INTERVAL},
     data::Rng,
     shape::Shape,
+    store::HARDLOG,
     trial::{Trial, median_of, median_ratio},
 };
 
@@ -28,67 +30,12 @@ const SHAPES: [Shape; 3] = [
     Shape { count: 16, len: 4 << 10 },
     Shape { count: 64, len: 256 },
 ];
-/// The payload bytes between trims, and the amount that a trim retains.
-const KEPT: usize = 64 << 20;
 /// The number of different batches of each shape.
 const BATCHES: usize = 64;
 
-enum Engine {
-    RaftEngine(Box<dyn Store>),
-    Hardlog(Log),
-}
-
-/// A log that retains its newest 64 to 128 MiB of payload.
-struct TrimmedLog {
-    engine: Engine,
-    next: u64,
-    /// The first index that the last trim retained, and the one that the next trim will retain.
-    first: u64,
-    next_first: u64,
-    written_since_trim: usize,
-}
-
-impl TrimmedLog {
-    fn create(contender: usize, dir: &Path) -> Result<Self> {
-        std::fs::create_dir_all(dir)?;
-        let engine = match named(NAMES[contender]) {
-            Some(kind) => Engine::RaftEngine((kind.open)(dir, &hardlog::Options::new())?),
-            None => Engine::Hardlog(Log::create(dir, Options::new().compression(contender == 1))?),
-        };
-        Ok(Self { engine, next: 1, first: 1, next_first: 1, written_since_trim: 0 })
-    }
-
-    /// Trims if necessary, then appends and syncs.
-    fn append(&mut self, payloads: &[Bytes]) -> Result<()> {
-        if self.written_since_trim >= KEPT {
-            self.first = std::mem::replace(&mut self.next_first, self.next);
-            self.written_since_trim = 0;
-            match &mut self.engine {
-                Engine::RaftEngine(store) => store.trim_prefix(self.first, Sync::No)?,
-                Engine::Hardlog(log) => drop(log.trim_prefix(self.first)?),
-            }
-        }
-        match &mut self.engine {
-            Engine::RaftEngine(store) => store.append(self.next, payloads, Sync::Yes)?,
-            Engine::Hardlog(log) => {
-                let entries = (self.next..).zip(payloads).map(|(i, p)| Entry::new(i, 1, p.clone()));
-                log.append(&entries.collect::<Vec<_>>())?;
-                log.sync()?;
-            }
-        }
-        self.next += payloads.len() as u64;
-        self.written_since_trim += payloads.iter().map(Bytes::len).sum::<usize>();
-        Ok(())
-    }
-
-    /// Frees the trimmed files for recycling. It runs between trials, because a trial is shorter
-    /// than raft-engine's purge interval.
-    fn reclaim(&mut self) -> Result<()> {
-        match &mut self.engine {
-            Engine::RaftEngine(store) => store.trim_prefix(self.first, Sync::Yes),
-            Engine::Hardlog(log) => Ok(log.reclaim()?),
-        }
-    }
+fn create(contender: usize, dir: &Path) -> Result<Contender> {
+    let kind = named(NAMES[contender]).unwrap_or(HARDLOG);
+    Contender::create(&kind, dir, &Options::new().compression(contender == 1), Some(TRIM_INTERVAL))
 }
 
 /// Returns `len` bytes of order records with random ids, amounts and words.
@@ -123,7 +70,7 @@ fn batches(shape: Shape) -> Vec<Vec<Bytes>> {
 
 /// Gives each log one trial per round, rotating which one runs first.
 fn measure(
-    logs: &mut [TrimmedLog],
+    logs: &[Contender],
     shape: Shape,
     dir: &Path,
     span: Duration,
@@ -132,9 +79,10 @@ fn measure(
     let mut batches = batches.iter().cycle();
     for round in 0..ROUNDS {
         for contender in (0..NAMES.len()).map(|place| (round + place) % NAMES.len()) {
-            let log = &mut logs[contender];
-            let write = || log.append(batches.next().ok_or("there are no batches")?);
+            let log = &logs[contender];
+            let write = || log.append(batches.next().ok_or("there are no batches")?, Sync::Yes);
             trials[contender].push(Trial::run(dir, span, write)?);
+            // A trial is shorter than raft-engine's purge interval.
             log.reclaim()?;
             thread::sleep(span / 5);
         }
@@ -153,10 +101,11 @@ fn main() -> Result<()> {
     let (scratch, filling) = (tempfile::tempdir_in(dir)?, batches(SHAPES[0]));
     let mut logs = Vec::new();
     for contender in 0..NAMES.len() {
-        let mut log = TrimmedLog::create(contender, &scratch.path().join(contender.to_string()))?;
+        let log = create(contender, &scratch.path().join(contender.to_string()))?;
         for _ in 0..fills {
-            let mut batches = filling.iter().cycle().take(KEPT / SHAPES[0].bytes());
-            batches.try_for_each(|batch| log.append(batch))?;
+            let mut batches =
+                filling.iter().cycle().take(usize::try_from(TRIM_INTERVAL)? / SHAPES[0].bytes());
+            batches.try_for_each(|batch| log.append(batch, Sync::Yes))?;
             log.reclaim()?;
         }
         logs.push(log);
@@ -168,7 +117,7 @@ fn main() -> Result<()> {
          |---|---|--:|--:|--:|--:|"
     )?;
     for shape in SHAPES {
-        let all = measure(&mut logs, shape, scratch.path(), span)?;
+        let all = measure(&logs, shape, scratch.path(), span)?;
         let bytes = |trial: &Trial| trial.device_per_write(|device| device.bytes);
         for (name, trials) in NAMES.iter().zip(&all) {
             writeln!(

@@ -183,7 +183,7 @@ pub fn commits(plan: &Plan<'_>) -> Result<Vec<ResultTable>> {
         let payload = Rng(7).bytes(len);
         let rounds = plan.schedule().run(1 + all.len(), |contender| {
             let run = |commit: &(dyn Fn() -> Result<()> + std::marker::Sync)| {
-                Trial::try_run_threads(scratch.path(), plan.span, threads, commit)
+                Trial::run_threads(scratch.path(), plan.span, threads, commit)
             };
             if contender == RAW {
                 return run(&|| Ok(queue.commit(&payload)?));

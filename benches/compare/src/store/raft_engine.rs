@@ -39,7 +39,8 @@ impl MessageExt for Entries {
 struct RaftEngine {
     engine: Arc<Engine>,
     purger: OnceLock<Purger>,
-    batch: Mutex<LogBatch>,
+    /// The buffers for an append.
+    batch: Mutex<(LogBatch, Vec<Entry>)>,
     /// The next region ID to assign to a committing thread.
     threads: AtomicU64,
 }
@@ -82,7 +83,7 @@ thread_local! {
 
 pub(super) fn open(dir: &Path) -> Result<Box<dyn Store>> {
     let engine = Arc::new(open_engine(dir)?);
-    let batch = Mutex::new(LogBatch::with_capacity(256));
+    let batch = Mutex::new((LogBatch::with_capacity(256), Vec::new()));
     let (purger, threads) = (OnceLock::new(), AtomicU64::new(REGION + 1));
     Ok(Box::new(RaftEngine { engine, purger, batch, threads }))
 }
@@ -103,10 +104,12 @@ pub(crate) fn entry(index: u64, payload: &Bytes) -> Entry {
 
 impl Store for RaftEngine {
     fn append(&self, first: u64, payloads: &[Bytes], sync: Sync) -> Result<()> {
-        let entries: Vec<_> = (first..).zip(payloads).map(|(i, p)| entry(i, p)).collect();
-        let mut batch = self.batch.lock().map_err(|_| "a benchmark thread panicked")?;
-        batch.add_entries::<Entries>(REGION, &entries)?;
-        self.engine.write(&mut batch, sync == Sync::Yes)?;
+        let (batch, entries) =
+            &mut *self.batch.lock().map_err(|_| "a benchmark thread panicked")?;
+        entries.clear();
+        entries.extend((first..).zip(payloads).map(|(index, payload)| entry(index, payload)));
+        batch.add_entries::<Entries>(REGION, entries)?;
+        self.engine.write(batch, sync == Sync::Yes)?;
         Ok(())
     }
 

@@ -13,6 +13,8 @@ use std::{
 
 use bytes::Bytes;
 use hardlog_benches::{
+    measure::Plan,
+    rounds::Rounds,
     shape::Shape,
     stats::Samples,
     table::time,
@@ -20,7 +22,7 @@ use hardlog_benches::{
 };
 
 use self::subjects::{Create, SUBJECTS, Subject};
-use super::Plan;
+use super::{Comparison, note};
 use crate::{
     store::{Result, named},
     table::{ResultTable, Row},
@@ -38,48 +40,56 @@ struct Round {
     timeline: Timeline,
 }
 
+impl AsRef<Trial> for Round {
+    fn as_ref(&self) -> &Trial {
+        &self.phases[0]
+    }
+}
+
 /// Runs the workload on the raw disk, hardlog and raft-engine. Returns one table per phase and
 /// batch shape, and writes the plots if the plan has a directory for them.
 ///
 /// # Errors
 /// Returns any store or I/O error.
-pub fn run(plan: &Plan) -> Result<Vec<ResultTable>> {
+pub fn run(of: &Comparison) -> Result<Vec<ResultTable>> {
     let is_selected =
-        |name: &str| named(name).is_none() || plan.kinds.iter().any(|kind| kind.name == name);
+        |name: &str| named(name).is_none() || of.kinds.iter().any(|kind| kind.name == name);
     let subjects: Vec<_> = SUBJECTS.into_iter().filter(|(name, _)| is_selected(name)).collect();
+    let mib = of.mib();
     let mut tables = Vec::new();
-    for &shape in plan.shapes_or(&[DEFAULT_SHAPE]) {
-        let mut all: Vec<_> = subjects.iter().map(|(name, _)| (*name, Vec::new())).collect();
-        for round in 0..plan.rounds {
-            plan.note(&format!("disturbed, {shape}, round {} of {}", round + 1, plan.rounds));
-            for contender in (0..subjects.len()).map(|place| (round + place) % subjects.len()) {
-                all[contender].1.push(one(plan, subjects[contender].1, &shape.payloads())?);
-            }
-        }
-        let mib = plan.mib();
+    for &shape in of.shapes_or(&[DEFAULT_SHAPE]) {
+        note(&format!("disturbed, {shape}"));
+        let trial = |contender: usize| one(&of.plan, subjects[contender].1, mib, &shape.payloads());
+        let Rounds { by_contender, disturbance } = of.plan.schedule().run(subjects.len(), trial)?;
+        let all: Vec<_> = subjects.iter().map(|(name, _)| *name).zip(by_contender).collect();
         let phases =
             ["undisturbed".into(), format!("trim of {mib} MiB"), format!("snapshot of {mib} MiB")];
         for (phase, name) in phases.iter().enumerate() {
-            tables.push(table(format!("{shape} + sync, {name}"), phase, &all));
+            tables.push(table(
+                format!("{shape} + sync, {name} (rounds: {disturbance})"),
+                phase,
+                &all,
+            ));
         }
-        if let Some(dir) = &plan.plots {
+        if let Some(dir) = &of.plots {
             plot(dir, shape, &all)?;
         }
     }
     Ok(tables)
 }
 
-fn one(plan: &Plan, create: Create, payloads: &[Bytes]) -> Result<Round> {
+fn one(plan: &Plan, create: Create, mib: u64, payloads: &[Bytes]) -> Result<Round> {
     let scratch = plan.scratch()?;
-    let subject = &*create(scratch.path(), plan.mib())?;
-    plan.settle();
+    let subject = &*create(scratch.path(), mib)?;
+    // Let the subject finish its background work after the fill.
+    thread::sleep(plan.span() / 4);
     let file = subject.commit(payloads)?;
     let timeline = Timeline::default();
     let mut writer = Writer { subject, payloads, started: Instant::now(), file, timeline };
     let undisturbed = writer.commit_for(plan.span())?;
     let trim = writer.commit_during("trim", || subject.trim())?;
     writer.commit_for(plan.span() / 4)?;
-    let snapshot = writer.commit_during("snapshot", || subject.snapshot(plan.mib()))?;
+    let snapshot = writer.commit_during("snapshot", || subject.snapshot(mib))?;
     writer.commit_for(plan.span() / 4)?;
     Ok(Round { phases: [undisturbed, trim, snapshot], timeline: writer.timeline })
 }

@@ -47,8 +47,9 @@ pub(super) trait Subject: Sync {
 /// Creates a subject in a directory and fills it with the given number of MiB.
 pub(super) type Create = fn(&Path, u64) -> Result<Box<dyn Subject>>;
 
+/// The raw baseline comes first.
 pub(super) const SUBJECTS: [(&str, Create); 3] =
-    [("hardlog", Hardlog::create), ("raft-engine", RaftEngine::create), ("raw", Raw::create)];
+    [("raw", Raw::create), ("hardlog", Hardlog::create), ("raft-engine", RaftEngine::create)];
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
