@@ -1,174 +1,138 @@
-//! An in-process cluster whose nodes call each other directly, and the clients that write to it.
+//! One trial: starts a new cluster of three nodes in this process, and runs clients against it.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
-    io::Cursor,
-    sync::{Arc, Mutex},
+    collections::BTreeMap,
+    path::Path,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
-use openraft::{
-    Config, OptionalSend, Raft, RaftNetworkFactory, RaftNetworkV2, SnapshotPolicy,
-    errors::{RPCError, ReplicationClosed, StreamingError, Unreachable},
-    network::RPCOption,
-    raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
-    },
-    storage::RaftLogStorage,
-    type_config::alias::{SnapshotOf, VoteOf},
+use hardlog::{Log, Options};
+use hardlog_benches::{
+    data::Rng,
+    stats::Samples,
+    store::Result,
+    trial::{Start, Trial},
 };
-use openraft_memstore::{BlockConfig, ClientRequest, MemStateMachine};
+use hardlog_openraft::v0_10::{LogStore, Node};
+use openraft::{BasicNode, Config, Raft, SnapshotPolicy};
 
-pub use openraft_memstore::TypeConfig as C;
+use crate::{
+    C,
+    machine::Counter,
+    memory::MemoryLog,
+    network::{Member, Network},
+};
 
-type Node = Raft<C, Arc<MemStateMachine>>;
-type Nodes = Arc<Mutex<BTreeMap<u64, Node>>>;
+/// The size of a command in bytes.
+pub const COMMAND_LEN: usize = 256;
+const NODES: u64 = 3;
+const LEADER: u64 = 0;
+/// The clients first write for this fraction of a trial without being measured.
+const WARM_UP_DIVISOR: u32 = 10;
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The size of a value in bytes.
-const VALUE: usize = 256;
-
-pub struct Cluster {
-    nodes: Nodes,
-    leader: Node,
+/// A log store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Store {
+    Hardlog,
+    #[cfg(feature = "rocksdb")]
+    RocksDb,
+    Memory,
 }
 
-pub struct Outcome {
-    pub rate: f64,
-    pub p50: Duration,
-    pub p99: Duration,
+/// Measures `clients` clients that each write one command at a time for `span`.
+pub async fn trial(store: Store, dir: &Path, clients: usize, span: Duration) -> Result<Trial> {
+    let network = Network::default();
+    for id in 0..NODES {
+        let member = start(store, id, &dir.join(id.to_string()), network.clone()).await?;
+        network.members().insert(id, member);
+    }
+    let leader = network.members()[&LEADER].raft().clone();
+    let nodes: BTreeMap<_, _> = (0..NODES).map(|id| (id, BasicNode::default())).collect();
+    leader.initialize(nodes).await?;
+    // The second entry is the new leader's blank one.
+    leader.wait(Some(TIMEOUT)).applied_index_at_least(Some(1), "the first election").await?;
+
+    let warm_up = write(&leader, clients, span / WARM_UP_DIVISOR).await?;
+    let start = Start::now(dir);
+    let trial = start.finish(write(&leader, clients, span).await?);
+
+    let last = leader.client_write(String::new()).await?;
+    let acknowledged = warm_up.len() + trial.samples.len() + 1;
+    if last.data != acknowledged as u64 {
+        return Err(format!("{store:?} applied {} of {acknowledged} commands", last.data).into());
+    }
+    stop(&network, last.log_id.index).await?;
+    Ok(trial)
 }
 
-impl Cluster {
-    pub async fn start<L: RaftLogStorage<C>>(count: u64, log: impl Fn(u64) -> L) -> Self {
-        let config = Config {
-            heartbeat_interval: 200,
-            election_timeout_min: 1000,
-            election_timeout_max: 2000,
-            snapshot_policy: SnapshotPolicy::Never,
-            ..Config::default()
-        };
-        let config = Arc::new(config.validate().expect("the configuration should be valid"));
-        let nodes = Nodes::default();
-        for id in 0..count {
-            let machine = Arc::new(MemStateMachine::new(BlockConfig::default()));
-            let network = Network(Arc::clone(&nodes));
-            let node = Raft::new(id, Arc::clone(&config), network, log(id), machine);
-            let node = node.await.expect("the node should start");
-            nodes.lock().expect("the mutex should not be poisoned").insert(id, node);
+async fn start(store: Store, id: u64, dir: &Path, network: Network) -> Result<Member> {
+    // An append must be synced within the heartbeat interval, and a stall must not cause an election.
+    let config = Config {
+        heartbeat_interval: 500,
+        election_timeout_min: 3000,
+        election_timeout_max: 6000,
+        snapshot_policy: SnapshotPolicy::Never,
+        ..Config::default()
+    };
+    let config = Arc::new(config.validate()?);
+    let machine = Counter::default();
+    Ok(match store {
+        Store::Hardlog => {
+            let log = LogStore::open(Log::create(dir, Options::new())?)?;
+            Member::Hardlog(Node::start(id, config, network, log, machine).await?)
         }
-        let leader = nodes.lock().expect("the mutex should not be poisoned")[&0].clone();
-        leader
-            .initialize((0..count).collect::<BTreeSet<_>>())
-            .await
-            .expect("the cluster should initialize");
-        let wait = leader.wait(Some(Duration::from_secs(20)));
-        wait.current_leader(0, "the first node leads")
-            .await
-            .expect("a leader should have been elected");
-        Self { nodes, leader }
-    }
-
-    /// Runs clients that each write one value at a time for the given duration.
-    pub async fn write(&self, clients: usize, time: Duration) -> Outcome {
-        let start = Instant::now();
-        let mut tasks = Vec::new();
-        for client in 0..clients {
-            let leader = self.leader.clone();
-            tasks.push(tokio::spawn(async move {
-                let mut took = Vec::new();
-                while start.elapsed() < time {
-                    let request = ClientRequest {
-                        client: client.to_string(),
-                        serial: took.len() as u64,
-                        status: "x".repeat(VALUE),
-                    };
-                    let began = Instant::now();
-                    // A write is rejected while the leader's lease is expired, as on a busy
-                    // machine.
-                    while leader.client_write(request.clone()).await.is_err() {
-                        tokio::time::sleep(Duration::from_millis(1)).await;
-                    }
-                    took.push(began.elapsed());
-                }
-                took
-            }));
+        #[cfg(feature = "rocksdb")]
+        Store::RocksDb => {
+            let log = crate::rocks::RocksLog::open(dir)?;
+            Member::Other(Raft::new(id, config, network, log, machine).await?)
         }
-        let mut took = Vec::new();
-        for task in tasks {
-            took.extend(task.await.expect("the client does not panic"));
+        Store::Memory => {
+            Member::Other(Raft::new(id, config, network, MemoryLog::default(), machine).await?)
         }
-        let elapsed = start.elapsed();
-        took.sort_unstable();
-        let at = |part: f64| took[((took.len() - 1) as f64 * part) as usize];
-        Outcome { rate: took.len() as f64 / elapsed.as_secs_f64(), p50: at(0.5), p99: at(0.99) }
-    }
+    })
+}
 
-    pub async fn stop(self) {
-        let nodes: Vec<_> = self
-            .nodes
-            .lock()
-            .expect("the mutex should not be poisoned")
-            .values()
-            .cloned()
-            .collect();
-        for node in nodes {
-            node.shutdown().await.expect("the node should shut down cleanly");
+/// Returns the latency of every write. A rejected write is an error, because a result that
+/// includes an election would not be valid.
+async fn write(leader: &Raft<C, Counter>, clients: usize, span: Duration) -> Result<Samples> {
+    let end = Instant::now() + span;
+    let client = |seed: usize| {
+        let leader = leader.clone();
+        let letters = Rng(seed as u64).bytes(COMMAND_LEN);
+        let command: String = letters.iter().map(|byte| char::from(b'a' + byte % 26)).collect();
+        tokio::spawn(async move {
+            let mut samples = Samples::default();
+            while samples.is_empty() || Instant::now() < end {
+                let started = Instant::now();
+                leader.client_write(command.clone()).await?;
+                samples.push(started.elapsed());
+            }
+            Result::<_>::Ok(samples)
+        })
+    };
+    let tasks: Vec<_> = (0..clients).map(client).collect();
+    let mut samples = Samples::default();
+    for task in tasks {
+        samples.extend(task.await??);
+    }
+    Ok(samples)
+}
+
+/// Checks that every node applies the log up to `last_index`, and shuts the nodes down.
+async fn stop(network: &Network, last_index: u64) -> Result<()> {
+    let members = network.members().clone();
+    for member in members.values() {
+        let wait = member.raft().wait(Some(TIMEOUT));
+        wait.applied_index_at_least(Some(last_index), "the end of the trial").await?;
+    }
+    network.members().clear();
+    for member in members.into_values() {
+        match member {
+            Member::Hardlog(node) => node.close().await?,
+            Member::Other(raft) => raft.shutdown().await?,
         }
-        self.nodes.lock().expect("the mutex should not be poisoned").clear();
     }
-}
-
-struct Network(Nodes);
-
-struct Peer {
-    nodes: Nodes,
-    target: u64,
-}
-
-impl RaftNetworkFactory<C> for Network {
-    type Network = Peer;
-
-    async fn new_client(&mut self, target: u64, _: &()) -> Peer {
-        Peer { nodes: Arc::clone(&self.0), target }
-    }
-}
-
-impl Peer {
-    fn node(&self) -> Result<Node, Unreachable<C>> {
-        let node =
-            self.nodes.lock().expect("the mutex should not be poisoned").get(&self.target).cloned();
-        node.ok_or_else(|| Unreachable::from_string("unknown node"))
-    }
-}
-
-impl RaftNetworkV2<C> for Peer {
-    type SnapshotData = Cursor<Vec<u8>>;
-
-    async fn append_entries(
-        &mut self,
-        request: AppendEntriesRequest<C>,
-        _: RPCOption,
-    ) -> Result<AppendEntriesResponse<C>, RPCError<C>> {
-        let response = self.node()?.append_entries(request).await;
-        Ok(response.map_err(|e| Unreachable::new(&e))?)
-    }
-
-    async fn vote(
-        &mut self,
-        request: VoteRequest<C>,
-        _: RPCOption,
-    ) -> Result<VoteResponse<C>, RPCError<C>> {
-        Ok(self.node()?.vote(request).await.map_err(|e| Unreachable::new(&e))?)
-    }
-
-    async fn full_snapshot(
-        &mut self,
-        vote: VoteOf<C>,
-        snapshot: SnapshotOf<C, Cursor<Vec<u8>>>,
-        _: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
-        _: RPCOption,
-    ) -> Result<SnapshotResponse<C>, StreamingError<C>> {
-        let response = self.node()?.install_full_snapshot(vote, snapshot).await;
-        Ok(response.map_err(|e| Unreachable::new(&e))?)
-    }
+    Ok(())
 }

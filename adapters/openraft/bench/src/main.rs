@@ -1,76 +1,150 @@
-//! Measures openraft's write throughput with hardlog, an in-memory store and a RocksDB store, for
-//! one and three nodes and for one or many clients. See `docs/benchmarking.md`.
-//!
-//! All three log stores run under the state machine of openraft's in-memory example, so only the
-//! log differs. Each round measures every store in turn, so that other load on the machine affects
-//! all of them. The median round is reported.
+//! Measures a three-node openraft cluster on hardlog, on RocksDB and in memory. Only the log store
+//! differs between the clusters. See `docs/benchmarking.md`.
 
 mod cluster;
+mod machine;
+mod memory;
+mod network;
+#[cfg(feature = "rocksdb")]
 mod rocks;
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{
+    io::{self, Write},
+    path::Path,
+    process::ExitCode,
+    time::Duration,
+};
 
-use cluster::{C, Cluster, Outcome};
-use hardlog::{Log, Options};
-use hardlog_openraft::v0_10::LogStore;
-use openraft_memstore::{BlockConfig, MemLogStore};
+use cluster::{COMMAND_LEN, Store};
+use hardlog_benches::{
+    data::Rng,
+    raw::RawFile,
+    rounds::{RAW, Rounds, Schedule},
+    stats::median,
+    store::Result,
+    table::{Quantity, decimal, time, whole},
+    trial::{Trial, parse_span},
+};
 
-const ROUNDS: usize = 3;
-const ROUND: Duration = Duration::from_secs(3);
-const STORES: [&str; 3] = ["memory", "hardlog", "rocksdb"];
+openraft::declare_raft_types!(pub C: D = String, R = u64);
 
-/// Runs one round for one store, node count and client count.
-async fn measure(store: &str, dir: &Path, nodes: u64, clients: usize) -> Outcome {
-    let dir = tempfile::tempdir_in(dir).expect("a temporary directory should be created");
-    let path = |id: u64| dir.path().join(format!("n{id}"));
-    let cluster = match store {
-        "memory" => {
-            let log = |_| Arc::new(MemLogStore::new(BlockConfig::default()));
-            Cluster::start(nodes, log).await
-        }
-        "hardlog" => {
-            let log = |id| {
-                LogStore::<C>::new(
-                    Log::create(path(id), Options::new()).expect("the log should open"),
-                )
-            };
-            Cluster::start(nodes, log).await
-        }
-        _ => Cluster::start(nodes, |id| rocks::RocksLog::open(&path(id))).await,
-    };
-    let outcome = cluster.write(clients, ROUND).await;
-    cluster.stop().await;
-    outcome
+const USAGE: &str = "\
+usage: hardlog-openraft-bench DIR [OPTION]...
+
+Measures a three-node openraft cluster on several log stores, and prints Markdown tables.
+
+  --stores A,B       run only these stores: hardlog, rocksdb, memory
+  --clients 1,256    the numbers of clients
+  --seconds 3        the duration of each trial
+  --rounds 5         report medians over this many rounds
+  --repeats N        repeat at most N disturbed rounds (default: half of the rounds)";
+
+const STORES: &[(&str, Store)] = &[
+    ("hardlog", Store::Hardlog),
+    #[cfg(feature = "rocksdb")]
+    ("rocksdb", Store::RocksDb),
+    ("memory", Store::Memory),
+];
+
+const QUANTITIES: [Quantity<Trial>; 4] = [
+    Quantity::new("writes/s", Trial::rate, whole),
+    Quantity::new("p50", |trial| trial.samples.percentile(0.5), time),
+    Quantity::new("p99", |trial| trial.samples.percentile(0.99), time),
+    Quantity::new("CPU time per write", Trial::cpu_per_write, time),
+];
+
+/// The raw baseline only detects disturbances, so it runs for this fraction of a trial.
+const RAW_DIVISOR: u32 = 4;
+
+struct Settings<'a> {
+    dir: &'a Path,
+    stores: Vec<(&'static str, Store)>,
+    clients: Vec<usize>,
+    schedule: Schedule,
 }
 
-fn main() {
-    let dir = std::env::args().nth(1).unwrap_or_else(|| ".".to_owned());
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build()
-        .expect("the runtime should start");
-    println!("| nodes | clients | store | writes/s | of memory | p50 ms | p99 ms |");
-    println!("|---|---|---|---|---|---|---|");
-    for (nodes, clients) in [(1, 1), (1, 64), (1, 512), (3, 1), (3, 64), (3, 512)] {
-        let mut outcomes = STORES.map(|_| Vec::new());
-        for _ in 0..ROUNDS {
-            for (store, outcomes) in STORES.iter().zip(&mut outcomes) {
-                let measured = measure(store, Path::new(&dir), nodes, clients);
-                outcomes.push(runtime.block_on(measured));
+fn main() -> ExitCode {
+    let args: Vec<String> = std::env::args().skip(1).collect();
+    let Some(settings) = parse(&args) else {
+        eprintln!("{USAGE}");
+        return ExitCode::from(2);
+    };
+    if let Err(error) = run(&settings) {
+        eprintln!("cannot measure in {}: {error}", settings.dir.display());
+        return ExitCode::FAILURE;
+    }
+    ExitCode::SUCCESS
+}
+
+fn parse(args: &[String]) -> Option<Settings<'_>> {
+    let mut words = args.iter().map(String::as_str);
+    let mut settings = Settings {
+        dir: Path::new(words.next().filter(|dir| !dir.starts_with('-'))?),
+        stores: STORES.to_vec(),
+        clients: vec![1, 256],
+        schedule: Schedule::new(5, Duration::from_secs(3)),
+    };
+    let positive = |word: &str| word.parse().ok().filter(|&number| number > 0);
+    let named = |word: &str| STORES.iter().copied().find(|(name, _)| *name == word);
+    while let Some(option) = words.next() {
+        let value = words.next()?;
+        match option {
+            "--stores" => settings.stores = value.split(',').map(named).collect::<Option<_>>()?,
+            "--clients" => {
+                settings.clients = value.split(',').map(positive).collect::<Option<_>>()?
             }
-        }
-        let medians = outcomes.map(|mut outcomes| {
-            outcomes.sort_by(|a, b| a.rate.total_cmp(&b.rate));
-            outcomes.swap_remove(ROUNDS / 2)
-        });
-        for (store, median) in STORES.iter().zip(&medians) {
-            println!(
-                "| {nodes} | {clients} | {store} | {:.0} | {:.2} | {:.2} | {:.2} |",
-                median.rate,
-                median.rate / medians[0].rate,
-                median.p50.as_secs_f64() * 1e3,
-                median.p99.as_secs_f64() * 1e3,
-            );
+            "--seconds" => settings.schedule.span = parse_span(value)?,
+            "--rounds" => settings.schedule.rounds = positive(value)?,
+            "--repeats" => settings.schedule.repeats_max = Some(value.parse().ok()?),
+            _ => return None,
         }
     }
+    Some(settings)
+}
+
+fn run(settings: &Settings<'_>) -> Result<()> {
+    let Settings { dir, stores, schedule, .. } = settings;
+    let raw_dir = tempfile::tempdir_in(dir)?;
+    let mut raw = RawFile::prepared_until(raw_dir.path(), &|| false)?;
+    let payload = Rng(1).bytes(COMMAND_LEN);
+    for &clients in &settings.clients {
+        let rounds = schedule.run(1 + stores.len(), |contender| {
+            if contender == RAW {
+                return Ok(Trial::run(dir, schedule.span / RAW_DIVISOR, || raw.commit(&payload))?);
+            }
+            let scratch = tempfile::tempdir_in(dir)?;
+            // Dropping the runtime ends every task of this trial before its files are removed.
+            let runtime = tokio::runtime::Builder::new_multi_thread().enable_time().build()?;
+            let (_, store) = stores[contender - 1];
+            runtime.block_on(cluster::trial(store, scratch.path(), clients, schedule.span))
+        })?;
+        print(settings, clients, &rounds)?;
+    }
+    Ok(())
+}
+
+fn print(settings: &Settings<'_>, clients: usize, rounds: &Rounds<Trial>) -> io::Result<()> {
+    let mut out = io::stdout();
+    writeln!(out, "### 3 nodes, clients: {clients} (rounds: {})\n", rounds.disturbance)?;
+    writeln!(out, "| | {} |", QUANTITIES.map(|quantity| quantity.name).join(" | "))?;
+    writeln!(out, "|---|{}", "--:|".repeat(QUANTITIES.len()))?;
+    let names = ["raw, one writer"].into_iter().chain(settings.stores.iter().map(|store| store.0));
+    let rows: Vec<_> = names.zip(&rounds.by_contender).collect();
+    for (name, trials) in &rows {
+        let cells = QUANTITIES.map(|of| with_range(of.values(trials), of.format));
+        writeln!(out, "| {name} | {} |", cells.join(" | "))?;
+    }
+    let find = |wanted| rows.iter().find(|(name, _)| *name == wanted).map(|(_, trials)| trials);
+    if let Some((ours, theirs)) = find("hardlog").zip(find("rocksdb")) {
+        let cells = QUANTITIES.map(|of| with_range(of.ratios(ours, theirs), decimal));
+        writeln!(out, "| hardlog ÷ rocksdb | {} |", cells.join(" | "))?;
+    }
+    writeln!(out)
+}
+
+/// Formats the median, minimum and maximum of the rounds.
+fn with_range(values: Vec<f64>, format: fn(f64) -> String) -> String {
+    let Some(low) = values.iter().copied().reduce(f64::min) else { return "–".into() };
+    let high = values.iter().copied().fold(low, f64::max);
+    format!("{} ({} – {})", format(median(values)), format(low), format(high))
 }

@@ -1,13 +1,14 @@
 //! A RocksDB log store, modelled on openraft's `examples/rocksstore`.
 //!
-//! It is written independently, but keeps the choices that determine performance: one column family
-//! for entries under big-endian indexes and one for metadata, JSON values, one put per entry, and a
-//! sync of RocksDB's write-ahead log before the append callback.
+//! It is written independently, but has the same structure: one column family for entries under
+//! big-endian indexes and one for metadata, default options, and a sync of RocksDB's write-ahead log
+//! on a blocking thread before the append callback. Values are MessagePack, as in hardlog's adapter,
+//! and each append is one write batch. The commit index is not stored.
 
 use std::{
     fmt::Debug,
     io,
-    ops::{Bound, RangeBounds},
+    ops::{Range, RangeBounds},
     path::Path,
     sync::Arc,
 };
@@ -18,22 +19,22 @@ use openraft::{
     storage::{IOFlushed, LogState, RaftLogStorage},
     type_config::alias::{EntryOf, LogIdOf, VoteOf},
 };
-use rocksdb::{ColumnFamily, DB, Direction, IteratorMode, Options};
+use rocksdb::{ColumnFamily, DB, IteratorMode, Options, ReadOptions, WriteBatch};
 use serde::{Serialize, de::DeserializeOwned};
+use tokio::task::spawn_blocking;
 
-use crate::cluster::C;
+use crate::{C, memory::half_open};
 
 #[derive(Clone)]
 pub struct RocksLog(Arc<DB>);
 
 impl RocksLog {
-    pub fn open(dir: &Path) -> Self {
+    pub fn open(dir: &Path) -> io::Result<Self> {
         let mut options = Options::default();
         options.create_if_missing(true);
         options.create_missing_column_families(true);
-        Self(Arc::new(
-            DB::open_cf(&options, dir, ["meta", "logs"]).expect("the database should open"),
-        ))
+        let db = DB::open_cf(&options, dir, ["meta", "logs"]).map_err(io::Error::other)?;
+        Ok(Self(Arc::new(db)))
     }
 
     fn family(&self, name: &str) -> &ColumnFamily {
@@ -41,13 +42,13 @@ impl RocksLog {
     }
 
     fn put(&self, key: &str, value: &impl Serialize) -> io::Result<()> {
-        let put = self.0.put_cf(self.family("meta"), key, serde_json::to_vec(value)?);
+        let put = self.0.put_cf(self.family("meta"), key, encode(value)?);
         put.map_err(io::Error::other)
     }
 
     fn get<T: DeserializeOwned>(&self, key: &str) -> io::Result<Option<T>> {
         let found = self.0.get_cf(self.family("meta"), key).map_err(io::Error::other)?;
-        Ok(found.map(|bytes| serde_json::from_slice(&bytes)).transpose()?)
+        found.map(|bytes| decode(&bytes)).transpose()
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -61,27 +62,30 @@ impl RocksLog {
     }
 }
 
+fn encode(value: &impl Serialize) -> io::Result<Vec<u8>> {
+    rmp_serde::to_vec(value).map_err(io::Error::other)
+}
+
+fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
+    rmp_serde::from_slice(bytes).map_err(io::Error::other)
+}
+
 impl RaftLogReader<C> for RocksLog {
     async fn try_get_log_entries<R: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: R,
     ) -> io::Result<Vec<EntryOf<C>>> {
-        let start = match range.start_bound() {
-            Bound::Included(start) => *start,
-            Bound::Excluded(before) => before + 1,
-            Bound::Unbounded => 0,
-        };
-        let from = start.to_be_bytes();
-        let from = IteratorMode::From(&from, Direction::Forward);
+        let Range { start, end } = half_open(&range);
+        let mut options = ReadOptions::default();
+        options.set_iterate_upper_bound(end.to_be_bytes());
+        let mut cursor = self.0.raw_iterator_cf_opt(self.family("logs"), options);
+        cursor.seek(start.to_be_bytes());
         let mut entries = Vec::new();
-        for found in self.0.iterator_cf(self.family("logs"), from) {
-            let (_, value) = found.map_err(io::Error::other)?;
-            let entry: EntryOf<C> = serde_json::from_slice(&value)?;
-            if !range.contains(&entry.index()) {
-                break;
-            }
-            entries.push(entry);
+        while let Some(value) = cursor.value() {
+            entries.push(decode(value)?);
+            cursor.next();
         }
+        cursor.status().map_err(io::Error::other)?;
         Ok(entries)
     }
 
@@ -97,7 +101,7 @@ impl RaftLogStorage<C> for RocksLog {
         let purged: Option<LogIdOf<C>> = self.get("purged")?;
         let last = self.0.iterator_cf(self.family("logs"), IteratorMode::End).next();
         let last = match last.transpose().map_err(io::Error::other)? {
-            Some((_, value)) => Some(serde_json::from_slice::<EntryOf<C>>(&value)?.log_id()),
+            Some((_, value)) => Some(decode::<EntryOf<C>>(&value)?.log_id()),
             None => purged,
         };
         Ok(LogState { last_purged_log_id: purged, last_log_id: last })
@@ -109,7 +113,9 @@ impl RaftLogStorage<C> for RocksLog {
 
     async fn save_vote(&mut self, vote: &VoteOf<C>) -> io::Result<()> {
         self.put("vote", vote)?;
-        self.sync()
+        let store = self.clone();
+        // DURABILITY: a vote must be durable before it is sent.
+        spawn_blocking(move || store.sync()).await?
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<C>) -> io::Result<()>
@@ -117,18 +123,21 @@ impl RaftLogStorage<C> for RocksLog {
         I: IntoIterator<Item = EntryOf<C>> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
+        let logs = self.family("logs");
+        let mut batch = WriteBatch::default();
         for entry in entries {
-            let (key, value) = (entry.index().to_be_bytes(), serde_json::to_vec(&entry)?);
-            self.0.put_cf(self.family("logs"), key, value).map_err(io::Error::other)?;
+            batch.put_cf(logs, entry.index().to_be_bytes(), encode(&entry)?);
         }
-        self.sync()?;
-        callback.io_completed(Ok(()));
+        self.0.write(batch).map_err(io::Error::other)?;
+        let store = self.clone();
+        // DURABILITY: openraft counts the entries as stored once the callback has run.
+        drop(spawn_blocking(move || callback.io_completed(store.sync())));
         Ok(())
     }
 
     async fn truncate_after(&mut self, last: Option<LogIdOf<C>>) -> io::Result<()> {
-        self.delete(last.map_or(0, |last| last.index + 1), u64::MAX)?;
-        self.sync()
+        // DURABILITY: the sync of the next append covers the truncation.
+        self.delete(last.map_or(0, |last| last.index + 1), u64::MAX)
     }
 
     async fn purge(&mut self, id: LogIdOf<C>) -> io::Result<()> {
