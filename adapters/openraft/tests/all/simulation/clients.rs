@@ -105,13 +105,20 @@ impl Client {
     pub(super) async fn change_membership(self, voters: BTreeSet<u64>, retain: bool) {
         let raft = &self.server.raft;
         for id in &voters {
-            if raft.add_learner(*id, BasicNode::default(), false).await.is_err() {
+            let node = BasicNode::default();
+            if !self.is_member().await || raft.add_learner(*id, node, false).await.is_err() {
                 return;
             }
         }
-        if raft.change_membership(voters, retain).await.is_ok() {
+        if self.is_member().await && raft.change_membership(voters, retain).await.is_ok() {
             self.history().counts.membership_changes += 1;
         }
+    }
+
+    /// openraft 0.9 fails a debug assertion if a removed leader is asked for a membership change
+    /// before it has stepped down.
+    async fn is_member(&self) -> bool {
+        self.server.members().await.is_ok_and(|members| members.ids.contains(&self.server.id))
     }
 
     fn history(&self) -> MutexGuard<'_, History> {

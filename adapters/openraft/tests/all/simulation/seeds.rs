@@ -14,10 +14,11 @@
 //! does so on the stalled disks. This excuses one real difference: a former leader without
 //! `enable_elect` resumes its term on the control, but a `LogStore` makes it stand for election.
 //!
-//! The logs have no background threads, so virtual time cannot pass during a disk operation, and a
-//! seed normally repeats exactly. The exceptions are a `select!` in openraft 0.9, which chooses at
-//! random if an event arrives just as a backoff ends, and a write that needs the adapter's worker
-//! pool in a seed with delayed syncs.
+//! The logs have no background threads, and the timeouts derive from the seed. A seed usually
+//! repeats, but a failure may need several attempts, above all in the third of the seeds for 0.10
+//! that delay their syncs. A write that would block then runs on a real thread, and virtual time
+//! passes meanwhile as if the disk were slow. In openraft 0.9, a `select!` chooses at random if an
+//! event arrives just as a backoff ends.
 //!
 //! `HARDLOG_SEED` sets the first seed, and `HARDLOG_ROUNDS` their number.
 
