@@ -156,7 +156,7 @@ fn uncommented_syncs(files: &[Source]) -> Vec<String> {
 /// because the simulated disk needs it to fail as a real disk does. Key files are read directly,
 /// because they are outside the log's directory.
 fn outside_fs(files: &[Source]) -> Vec<String> {
-    let allowed = ["disk.rs", "disk/", "map.rs", "windows.rs", "windows/", "write_back.rs"];
+    let allowed = ["disk.rs", "disk/", "map.rs", "windows.rs", "windows/"];
     let allowed = allowed.map(|name| format!("storage/src/fs/{name}"));
     let is_allowed = |f: &&Source| {
         f.path == "storage/src/envelope/key_file.rs"

@@ -147,6 +147,12 @@ fn colour_is_optional_and_does_not_change_the_text() {
     let words =
         |text: &str| text.lines().filter(|l| !l.contains(" s (")).collect::<Vec<_>>().join("\n");
     assert_eq!(words(&bare), words(&plain));
+
+    let mut forced = crate::installed();
+    forced.args(["verify", "n1"]).current_dir(home.path()).env_remove("HARDLOG_KEY_FILE");
+    forced.env("CLICOLOR_FORCE", "1").env_remove("NO_COLOR");
+    assert!(forced.output().expect("the tool runs").stdout.contains(&0x1b));
+    assert!(!forced.env("NO_COLOR", "1").output().expect("the tool runs").stdout.contains(&0x1b));
 }
 
 #[test]

@@ -1,8 +1,7 @@
 //! Replays the example sessions in docs/wal-tool.md and docs/recovery.md and compares the output.
 //!
 //! Each command in a `console` block runs in bash, in a directory of test logs, with the binary
-//! under test as `wal-tool`. Commands in a `terminal` block run on an 80-column pseudo-terminal,
-//! and prompts are answered with yes.
+//! under test as `wal-tool`.
 //!
 //! `UPDATE_SAMPLES=1` writes the actual output to the pages; review the diff.
 
@@ -12,7 +11,6 @@ use crate::{
     TOOL, directories as logs,
     modes::{Kind, key, single},
     samples::normalized,
-    terminal::{Terminal, screen_of},
     text,
 };
 
@@ -72,18 +70,6 @@ fn run_in_shell(home: &Path, command: &str) -> String {
     text(&output.stdout)
 }
 
-fn at_a_terminal(home: &Path, command: &str) -> String {
-    let words = command.strip_prefix("wal-tool ").expect("a terminal block runs only wal-tool");
-    let mut terminal = Terminal::with(home, words, |command| {
-        command.env("NO_COLOR", "1");
-    });
-    if words.contains("--apply") && !words.contains("--yes") {
-        terminal.wait_for("Type yes:");
-        terminal.type_in("yes\n");
-    }
-    screen_of(&terminal.end().1)
-}
-
 #[test]
 fn documented_sessions_match_the_actual_output() {
     let jq = Command::new("jq").arg("--version").output().is_ok_and(|out| out.status.success());
@@ -105,16 +91,16 @@ fn replay_page(page: &str, jq: bool) -> usize {
     let (mut now, mut commands) = (old.clone(), 0);
     for block in old.split("\n```").filter(|block| block.contains("\n$ ")) {
         let (kind, _) = block.split_once('\n').expect("the block has a first line");
-        if !["console", "terminal"].contains(&kind) {
+        if kind != "console" {
             continue;
         }
         let mut transcript = format!("{kind}\n");
         for step in steps(block) {
             commands += 1;
-            let message = match kind {
-                _ if step.command.contains("jq") && !jq => step.shows,
-                "terminal" => normalized(&at_a_terminal(home.path(), step.command)),
-                _ => normalized(&run_in_shell(home.path(), step.command)),
+            let message = if step.command.contains("jq") && !jq {
+                step.shows
+            } else {
+                normalized(&run_in_shell(home.path(), step.command))
             };
             let step = format!("$ {}\n{message}", step.command);
             for line in step.lines() {
