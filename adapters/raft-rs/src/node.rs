@@ -19,7 +19,7 @@ use std::{
 use hardlog::{Index, Term};
 use hardlog_adapter_core::recovery::{self, Recovery, RecoveryStatus};
 use tikv_raft::{
-    Config, INVALID_ID, ProgressState, RawNode, StateRole,
+    Config, INVALID_ID, ProgressState, RawNode, Ready, StateRole,
     eraftpb::{Message, MessageType},
 };
 
@@ -30,9 +30,9 @@ const PROBE: &[u8] = b"hardlog-probe";
 /// The supported way to run raft-rs on hardlog: a drop-in replacement for `RawNode<LogStorage>`.
 ///
 /// If the log reports `maybe_lost`, the node restricts its voting until it has caught up, and then
-/// clears the flag. It dereferences to `RawNode`, but [`step`](Self::step), [`tick`](Self::tick)
-/// and [`campaign`](Self::campaign) must be called on the `Node`: those of `RawNode` bypass the
-/// rule.
+/// clears the flag. It dereferences to `RawNode`, but [`step`](Self::step), [`tick`](Self::tick),
+/// [`campaign`](Self::campaign) and [`ready`](Self::ready) must be called on the `Node`: those of
+/// `RawNode` bypass its rules.
 pub struct Node {
     raw: RawNode<LogStorage>,
     recovering: Option<Recovering>,
@@ -122,6 +122,21 @@ impl Node {
         if self.recovering.is_some() { Ok(()) } else { self.raw.campaign() }
     }
 
+    /// As `RawNode::ready`. A sole voter sends nothing until its term is durable.
+    pub fn ready(&mut self) -> Ready {
+        let raft = &mut self.raw.raft;
+        // raft-rs lets a leader send before it saves, and a sole voter leads before it has saved its
+        // term. After a power cut, it would give the ids of the entries sent to other entries.
+        if raft.state == StateRole::Leader
+            && !raft.raft_log.match_term(raft.raft_log.persisted, raft.term)
+            && raft.prs().has_quorum(&[raft.id].into_iter().collect())
+        {
+            // The next heartbeat resumes the replication.
+            raft.msgs.clear();
+        }
+        self.raw.ready()
+    }
+
     /// As `RawNode::step`. A recovering node ignores candidates that may lack what it has lost.
     ///
     /// # Errors
@@ -153,8 +168,11 @@ impl Node {
                 recovering.rule.leader_seen();
                 // raft-rs adopts the commit index of a heartbeat without checking its own log. The
                 // leader derived that index from earlier acknowledgements, whose entries this node
-                // may have lost, so ignore it. Appends still advance the commit index.
-                message.commit = message.commit.min(self.raw.raft.raft_log.committed);
+                // may have lost, so ignore it unless the entry there came from this leader.
+                let log = &self.raw.raft.raft_log;
+                if !log.match_term(message.commit, message.term) {
+                    message.commit = message.commit.min(log.committed);
+                }
                 self.raw.step(message)?;
             }
             _ => self.raw.step(message)?,

@@ -113,7 +113,7 @@ impl LogStorage {
     /// first.
     ///
     /// A Ready that exceeds `Options::batch_max` is split into several batches. Each leaves a valid
-    /// Raft state, and the last one advances the commit index.
+    /// Raft state, with the commit index as far as its entries reach.
     ///
     /// # Errors
     /// See [`Error::Log`]; `Snapshot`, `SnapshotOutOfDate`.
@@ -218,9 +218,8 @@ impl LogStorage {
         Ok(self.log.write(&batch)?)
     }
 
-    /// Writes the membership that results from applying the change at `index`. Does nothing if the
-    /// stored membership is newer. If the state machine is durable by itself, wait for the ticket
-    /// before it makes this entry durable.
+    /// Writes the membership that results from applying the change at `index`, and waits until it
+    /// is durable. Does nothing if the stored membership is newer.
     ///
     /// # Errors
     /// `Invalid` if the encoding exceeds 4 KiB (about a thousand members); `HardState` if `index`
@@ -232,7 +231,11 @@ impl LogStorage {
         let mut batch = Batch::new();
         raise_commit(&mut batch, &self.log, index);
         batch.meta(CONF_STATE_SLOT, Class::Ordered, convert::encode_membership(index, members)?);
-        Ok(self.log.write(&batch)?)
+        let ticket = self.log.write(&batch)?;
+        // DURABILITY: a removed voter may be shut down from now on. A node that forgot the change
+        // could need that voter to learn it again.
+        self.log.syncer().wait(ticket)?;
+        Ok(ticket)
     }
 
     /// Removes the entries before `index`. They must be applied, and covered by a marked snapshot
@@ -260,15 +263,13 @@ impl LogStorage {
         match self.log.write(&changes.batch()) {
             Err(hardlog::Error::TooLarge { .. }) if changes.entries.len() > 1 => {
                 let (head, tail) = changes.entries.split_at(changes.entries.len() / 2);
-                let snapshot_index = changes.installed.map_or(0, |installed| installed.id.index);
-                let commit = self.log.hard_state().commit.max(snapshot_index);
-                // Term and vote go first, because no entry may have a later term than the node.
-                let term_and_vote = changes.hard_state.map(|hs| HardState { commit, ..hs });
-                self.write_changes(&Changes {
-                    entries: head,
-                    hard_state: term_and_vote,
-                    ..*changes
-                })?;
+                // No entry may have a later term than the node. Nor may the commit index lag: a node
+                // that holds a membership change must know that the previous one is committed.
+                let head_last = tail[0].index.saturating_sub(1);
+                let hard_state = changes
+                    .hard_state
+                    .map(|hs| HardState { commit: hs.commit.min(head_last), ..hs });
+                self.write_changes(&Changes { entries: head, hard_state, ..*changes })?;
                 self.write_changes(&Changes {
                     entries: tail,
                     hard_state: changes.hard_state,

@@ -18,3 +18,4 @@ mod power;
 mod recovery;
 mod simulation;
 mod snapshots;
+mod unsynced;

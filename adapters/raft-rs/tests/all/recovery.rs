@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use hardlog::{Groups, Options, fs::sim::SimFs};
+use hardlog::{
+    Groups, Options,
+    fs::sim::{Model, Rng, SimFs},
+};
 use hardlog_raft_rs::{
     LogStorage, Node, accept_lost_vote, open_groups,
     raft::{Config, RawNode, StateRole, eraftpb::Message},
@@ -303,4 +306,20 @@ fn a_leader_is_elected_after_the_grace_period_if_the_newest_log_cannot_lead() {
     assert_eq!(cluster.node(3).recovery().unwrap().not_elected, [1]);
     cluster.node(3).set_grace_period(Some(Duration::ZERO));
     cluster.recover();
+}
+
+#[test]
+fn a_recovering_node_learns_the_commit_index_from_an_idle_leader_that_does_not_answer_probes() {
+    let mut cluster = Cluster::new(1, true);
+    cluster.bare = vec![1, 2];
+    cluster.node(1).propose(vec![], b"last".to_vec()).unwrap();
+    cluster.run(10);
+    // Node 3 has the entry, but a power cut takes the commit index that followed it.
+    let mut images = cluster.disks[&3].crash_images(Model::Strict, 1, &mut Rng::new(1));
+    cluster.start(3, images.next().unwrap().fs);
+    restart_recovering(&mut cluster, 3, |log| {
+        assert_eq!(log.last_log_index(), Some(log.hard_state().commit + 1));
+    });
+    cluster.run(10);
+    cluster.assert_committed(1, b"last");
 }
