@@ -151,10 +151,7 @@ impl Backend {
         Ok(())
     }
 
-    /// Removes all entries after `last`, or all entries for `None`.
-    ///
-    /// DURABILITY: not synced. The next append follows the truncation in the log, so it cannot
-    /// become durable without it.
+    /// Removes all entries after `last`, or all entries for `None`, and waits until that is durable.
     pub(crate) async fn truncate_after(self: &Arc<Self>, last: Option<u64>) -> Result<(), Error> {
         let (first, next) = self.reader.index_range();
         let from = last.map_or(first, |last| last.saturating_add(1)).max(first);
@@ -163,7 +160,11 @@ impl Backend {
         }
         let mut batch = Batch::new();
         batch.truncate_from(from);
-        self.write(batch).await.map(drop)
+        let ticket = self.write(batch).await?;
+        // DURABILITY: a state machine with its own storage may persist the leader's snapshot or
+        // entries before the log's next sync. openraft 0.10 cannot start if the removed entries
+        // then return.
+        self.wait_durable(ticket).await
     }
 
     /// Saves the vote and waits until it is durable.

@@ -42,8 +42,8 @@
 //!   applications without a `Node`, `read_vote` ensures this by returning the vote of an earlier
 //!   run as not committed: always with 0.10, and with 0.9 unless all entries are known to be
 //!   committed.
-//! - Truncations, purges and the committed id are ordered with the appends but are not synced
-//!   separately. A later append cannot become durable without them.
+//! - A truncation is durable when it returns. Purges and the committed id are ordered with the
+//!   appends but are not synced separately. A later append cannot become durable without them.
 //! - A payload that does not decode, or that does not match its entry header, causes an [`Error`],
 //!   never a panic.
 //! - A snapshot is durable and marked in the log before the entries it covers are purged. openraft

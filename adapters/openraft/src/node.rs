@@ -7,6 +7,7 @@
 use std::{
     collections::BTreeSet,
     fmt::Debug,
+    ops::Range,
     sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
     time::{Duration, Instant},
 };
@@ -34,6 +35,7 @@ pub(crate) struct NodeState<N, L> {
     pub(crate) reader: LogReader,
     /// The origin of the times that `record` receives from the async runtime's clock.
     started: Instant,
+    timing: Timing,
     recovery: Mutex<Option<Recovery<N, Option<L>>>>,
     /// Keeps the log open until `close` takes it. The lock makes a concurrent `close` wait for the
     /// first one.
@@ -50,10 +52,12 @@ pub(crate) struct Timing {
 }
 
 impl Timing {
-    /// The number of probe rounds in which an election completes.
-    fn election_polls(self) -> u64 {
+    /// The number of probe rounds in which an election completes, if the probes of each round take
+    /// `probe_time`. That is a whole election timeout while a voter does not answer.
+    fn election_polls(self, probe_time: Duration) -> u64 {
         let election = self.election_timeout_max.saturating_mul(ELECTION_TIMEOUT_COUNT);
-        election.div_ceil(self.heartbeat_interval.max(1))
+        let probe_time = u64::try_from(probe_time.as_millis()).unwrap_or(u64::MAX);
+        election.div_ceil(self.heartbeat_interval.saturating_add(probe_time).max(1))
     }
 }
 
@@ -99,14 +103,14 @@ impl<N: Ord + Clone + Debug, L: Ord + Clone + Debug> NodeState<N, L> {
         if is_needed {
             let batch = recovery::begin_batch(&backend.log());
             backend.write(batch).await?;
-            let rule = rule.insert(Recovery::new(id.clone(), MISSED_PROBES_MAX));
-            rule.set_election_polls(timing.election_polls());
+            rule = Some(Recovery::new(id.clone(), MISSED_PROBES_MAX));
         }
         Ok(Self {
             recovery: Mutex::new(rule),
             id,
             reader,
             started: Instant::now(),
+            timing,
             backend: Arc::downgrade(&backend),
             owner: Some(backend).into(),
             command_len_max: batch_max.saturating_sub(ENTRY_OVERHEAD),
@@ -151,13 +155,13 @@ impl<N: Ord + Clone + Debug, L: Ord + Clone + Debug> NodeState<N, L> {
         is_recovering
     }
 
-    /// Records the answers to probes sent since the previous call. `elapsed` is the age of the
-    /// recovery.
+    /// Records the answers to probes sent since the previous call. `probed` is the age of the
+    /// recovery when they were sent and when the last one ended.
     pub(crate) fn record(
         &self,
         configs: &[BTreeSet<N>],
         answers: Vec<Option<Answer<N, L>>>,
-        elapsed: Duration,
+        probed: Range<Duration>,
     ) {
         let mut recovery = self.recovery();
         let Some(recovery) = &mut *recovery else { return };
@@ -167,7 +171,10 @@ impl<N: Ord + Clone + Debug, L: Ord + Clone + Debug> NodeState<N, L> {
             }
             recovery.report(from, last, Some(recovery.round()));
         }
-        recovery.poll(configs, self.started + elapsed);
+        recovery.set_election_polls(
+            self.timing.election_polls(probed.end.saturating_sub(probed.start)),
+        );
+        recovery.poll(configs, self.started + probed.end);
     }
 
     /// Ends the recovery and returns true if the log has caught up.

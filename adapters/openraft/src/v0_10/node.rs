@@ -55,7 +55,16 @@ impl<C: Config, SM: RaftStateMachine<C>> Drop for Inner<C, SM> {
     /// A clone of the `Raft` may outlive the node, and nothing else would let it campaign again.
     fn drop(&mut self) {
         if self.state.abandon_recovery() {
-            self.raft.runtime_config().elect(self.config.enable_elect);
+            self.resume_elections();
+        }
+    }
+}
+
+impl<C: Config, SM: RaftStateMachine<C>> Inner<C, SM> {
+    /// Undoes only what the recovery changed, because the application may have enabled elections.
+    fn resume_elections(&self) {
+        if self.config.enable_elect {
+            self.raft.runtime_config().elect(true);
         }
     }
 }
@@ -193,7 +202,7 @@ async fn recover<C: Config, SM: RaftStateMachine<C>>(
     // Clients are kept between rounds, because each usually owns a connection.
     let (mut clients, mut clients_membership) = (Vec::new(), None);
     while let Some(node) = node.upgrade() {
-        let Inner { raft, state, start_vote, config } = &*node;
+        let Inner { raft, state, start_vote, .. } = &*node;
         // Read the members from openraft's state and not from its metrics, because the metrics show
         // no members until openraft first publishes them.
         let members = raft.with_raft_state(|raft| Arc::clone(raft.membership_state.effective()));
@@ -221,10 +230,11 @@ async fn recover<C: Config, SM: RaftStateMachine<C>>(
                 Some(Answer { from, last: last_log_id, is_leader })
             });
         }
+        let sent = started.elapsed();
         let answers = join_all(probes).await;
-        state.record(&voter_sets::<C>(&members), answers, started.elapsed());
+        state.record(&voter_sets::<C>(&members), answers, sent..started.elapsed());
         if state.try_finish(log_id::<C>).await {
-            return raft.runtime_config().elect(config.enable_elect);
+            return node.resume_elections();
         }
         drop(node);
         C::sleep(Duration::from_millis(timing.heartbeat_interval)).await;

@@ -50,7 +50,16 @@ impl<C: Config> Drop for Inner<C> {
     /// A clone of the `Raft` may outlive the node, and nothing else would let it campaign again.
     fn drop(&mut self) {
         if self.state.abandon_recovery() {
-            self.raft.runtime_config().elect(self.config.enable_elect);
+            self.resume_elections();
+        }
+    }
+}
+
+impl<C: Config> Inner<C> {
+    /// Undoes only what the recovery changed, because the application may have enabled elections.
+    fn resume_elections(&self) {
+        if self.config.enable_elect {
+            self.raft.runtime_config().elect(true);
         }
     }
 }
@@ -174,7 +183,7 @@ async fn recover<C: Config>(
     // Clients are kept between rounds, because each usually owns a connection.
     let (mut clients, mut clients_membership) = (Vec::new(), None);
     while let Some(node) = node.upgrade() {
-        let Inner { raft, state, start_vote, config } = &*node;
+        let Inner { raft, state, start_vote, .. } = &*node;
         // Read the members from openraft's state and not from its metrics, because the metrics show
         // no members until openraft first publishes them.
         let members =
@@ -199,10 +208,11 @@ async fn recover<C: Config>(
                 Some(Answer { from, last: last_log_id, is_leader })
             });
         }
+        let sent = started.elapsed();
         let answers = join_all(probes).await;
-        state.record(members.get_joint_config(), answers, started.elapsed());
+        state.record(members.get_joint_config(), answers, sent..started.elapsed());
         if state.try_finish(log_id::<C>).await {
-            return raft.runtime_config().elect(config.enable_elect);
+            return node.resume_elections();
         }
         drop(node);
         C::AsyncRuntime::sleep(Duration::from_millis(timing.heartbeat_interval)).await;

@@ -5,7 +5,10 @@ mod scenarios;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use hardlog::SnapshotReader;
+use hardlog::{
+    SnapshotReader,
+    fs::sim::{Model, Rng, SimFs},
+};
 use hardlog_openraft::{
     MessagePack,
     v0_10::{self, LogStore, StateMachine},
@@ -17,12 +20,13 @@ use openraft::{
     raft::{
         AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
     },
-    type_config::alias::{SnapshotOf, VoteOf},
+    type_config::alias::{SnapshotMetaOf, SnapshotOf, VoteOf},
 };
 
 use self::scenarios::Link;
 use crate::{
     app::{Advanced as C, Lines},
+    log::{entry, id},
     power::{new_disk, open_logs},
 };
 
@@ -79,4 +83,32 @@ async fn a_former_leader_does_not_resume_its_term_even_with_enable_leader_restor
     let node = start(disk.kill_image(), false).await;
     tokio::time::sleep(Duration::from_millis(100)).await;
     assert_eq!(node.current_leader().await, None);
+}
+
+/// openraft refuses to start if the log has entries of an older term at or after the applied index.
+#[tokio::test(start_paused = true)]
+async fn a_node_restarts_after_its_own_state_machine_has_replaced_conflicting_entries() {
+    let store = |disk: &SimFs| LogStore::inline(open_logs(disk, 1).remove(0));
+    let machine = |disk| StateMachine::open(&store(disk), Lines::default()).unwrap();
+    let start = |log, machine| Node::start(1, Arc::default(), Link::default(), log, machine);
+    let log_disk = new_disk(1, 1);
+    let machine_disk = new_disk(2, 1);
+    let first_machine = machine(&machine_disk);
+    let files = first_machine.snapshots();
+    let node = start(store(&log_disk), first_machine).await.unwrap();
+    let uncommitted = AppendEntriesRequest {
+        vote: VoteOf::<C>::new_committed(1, 2),
+        prev_log_id: None,
+        entries: (0..10).map(|index| entry(1, 2, index)).collect(),
+        leader_commit: None,
+    };
+    assert!(node.append_entries(uncommitted).await.unwrap().is_success());
+    let meta = SnapshotMetaOf::<C> { last_log_id: Some(id(2, 3, 5)), ..Default::default() };
+    let snapshot = v0_10::receive::<C, MessagePack>(&files, &meta, &mut std::io::empty()).unwrap();
+    let snapshot = SnapshotOf::<C, SnapshotReader> { meta, snapshot };
+    node.install_full_snapshot(VoteOf::<C>::new_committed(2, 3), snapshot).await.unwrap();
+
+    let synced = log_disk.crash_images(Model::Strict, 1, &mut Rng::new(1)).next().unwrap().fs;
+    let machine_disk = machine_disk.kill_image();
+    start(store(&synced), machine(&machine_disk)).await.unwrap();
 }

@@ -32,7 +32,7 @@ struct Replica {
     client_count: Arc<AtomicU64>,
 }
 
-/// The groups of each running node.
+/// The groups of each running node. Requests to a node without groups are never answered.
 type Running = Arc<Mutex<BTreeMap<u64, Vec<Replica>>>>;
 
 #[derive(Clone, Default)]
@@ -47,8 +47,14 @@ pub(super) struct Link {
 impl Link {
     pub(super) async fn peer(&self) -> io::Result<Node> {
         sleep(Duration::from_millis(1)).await;
-        let running = self.running.lock().unwrap();
-        Ok(running.get(&self.to).ok_or(io::ErrorKind::NotConnected)?[self.group].node.clone())
+        let replica = {
+            let running = self.running.lock().unwrap();
+            running.get(&self.to).ok_or(io::ErrorKind::NotConnected)?.get(self.group).cloned()
+        };
+        match replica {
+            Some(replica) => Ok(replica.node),
+            None => std::future::pending().await,
+        }
     }
 }
 
@@ -121,8 +127,9 @@ impl Cluster {
 
     /// Whether any node of the group commits the line.
     async fn try_write(&self, group: usize, line: &str) -> bool {
+        let node_of_group = |all: &Vec<Replica>| Some(all.get(group)?.node.clone());
         let nodes: Vec<_> =
-            self.running.lock().unwrap().values().map(|all| all[group].node.clone()).collect();
+            self.running.lock().unwrap().values().filter_map(node_of_group).collect();
         for node in nodes {
             let write =
                 tokio::time::timeout(Duration::from_secs(10), node.client_write(line.to_owned()));
@@ -237,6 +244,20 @@ async fn a_plain_majority_elects_after_the_grace_period() {
     let cluster = only_copy_is_absent(2, 1).await;
     cluster.node(2).set_grace_period(Some(Duration::ZERO));
     cluster.write_everywhere("second").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn probes_that_time_out_do_not_prolong_the_wait_for_a_voter_that_cannot_lead() {
+    let mut cluster = Cluster::new(1, &[1, 2, 3, 4, 5]).await;
+    let outdated = [(3, cluster.kill(3).await), (4, cluster.kill(4).await)];
+    cluster.node(2).runtime_config().elect(false);
+    cluster.tear(&[5], Some(1)).await;
+    cluster.running.lock().unwrap().insert(1, Vec::new());
+    for (id, disk) in outdated {
+        cluster.start(id, disk).await;
+    }
+    cluster.node(5).set_grace_period(Some(Duration::ZERO));
+    eventually("nodes 3 to 5 elect a leader", async || cluster.try_write(0, "second").await).await;
 }
 
 /// A client usually owns a connection, and many groups may probe for the whole grace period.
@@ -367,6 +388,26 @@ async fn a_raft_that_outlives_its_recovering_node_campaigns() {
     let raft = Raft::clone(&node);
     drop(node);
     eventually("it leads", async || raft.client_write("next".to_owned()).await.is_ok()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_end_of_a_recovery_does_not_disable_elections_that_the_application_enabled() {
+    for is_node_dropped in [false, true] {
+        let cluster = Cluster::new(1, &[1]).await;
+        let cut = PowerCut::during_next_append(&cluster.disks[&1]);
+        assert!(cluster.try_write(0, &large()).await);
+        let store = LogStore::inline(open_logs(&cut.torn_disk(), 1).remove(0));
+        let machine = StateMachine::open(&store, Lines::default()).unwrap();
+        let config = Arc::new(Config { enable_elect: false, ..Config::default() });
+        let node = Node::start(1, config, Link::default(), store, machine).await.unwrap();
+        assert!(node.recovery().is_some());
+        let raft = Raft::clone(&node);
+        raft.runtime_config().elect(true);
+        if is_node_dropped {
+            drop(node);
+        }
+        eventually("it leads", async || raft.client_write("next".to_owned()).await.is_ok()).await;
+    }
 }
 
 #[tokio::test(start_paused = true)]
