@@ -14,7 +14,7 @@ use std::{
 
 use futures_util::future::join_all;
 use openraft::{
-    Instant, Raft, RaftLogReader, RaftNetworkFactory,
+    Instant, Raft, RaftLogReader, RaftNetworkFactory, RaftSnapshotBuilder,
     errors::RaftError,
     network::{NetSnapshot, NetVote, RPCOption},
     raft::{VoteRequest, VoteResponse},
@@ -29,6 +29,7 @@ use openraft::{
 use super::{Codecs, Config, LogStore, log::log_id, voters::voter_sets};
 use crate::{
     Codec, Error, MessagePack, RecoveryStatus,
+    backend::Backend,
     node::{Answer, NodeState, SharedFactory, Timing, check_machine},
 };
 
@@ -97,13 +98,7 @@ impl<C: Config, SM: RaftStateMachine<C>, K: Codecs<C>> Node<C, SM, K> {
             election_timeout_max: config.election_timeout_max,
         };
         let state = NodeState::new(id.clone(), Arc::clone(&log.backend), timing).await?;
-        let (applied, _) = machine.applied_state().await.map_err(Error::raft)?;
-        if check_machine(&log.backend, applied.map(|id| id.index)).is_err() {
-            // openraft restores the machine from its current snapshot.
-            let snapshot = machine.get_current_snapshot().await.map_err(Error::raft)?;
-            let covered = snapshot.and_then(|snapshot| snapshot.meta.last_log_id);
-            check_machine(&log.backend, covered.map(|id| id.index))?;
-        }
+        prepare_machine(&log.backend, &mut machine).await?;
         let is_recovering = state.status().is_some();
         let adjusted = openraft::Config {
             enable_elect: config.enable_elect && !is_recovering,
@@ -189,6 +184,32 @@ impl<C: Config, SM: RaftStateMachine<C>, K: Codecs<C>> Node<C, SM, K> {
         let stopped = self.inner.raft.shutdown().await.map_err(Error::raft);
         self.inner.state.close().await.and(stopped)
     }
+}
+
+/// Ensures that the state machine and its snapshot continue the log.
+async fn prepare_machine<C: Config>(
+    backend: &Backend,
+    machine: &mut impl RaftStateMachine<C>,
+) -> Result<(), Error> {
+    let (applied, _) = machine.applied_state().await.map_err(Error::raft)?;
+    let applied = applied.map(|id| id.index);
+    let (_, last) = backend.ids();
+    let is_ahead = applied > last.map(|id| id.index);
+    if !is_ahead && check_machine(backend, applied).is_ok() {
+        return Ok(());
+    }
+    let snapshot = machine.get_current_snapshot().await.map_err(Error::raft)?;
+    let covered = snapshot.and_then(|snapshot| snapshot.meta.last_log_id).map(|id| id.index);
+    // openraft applies entries before the log has synced them, and at the next start purges up to
+    // the applied entry. 0.10.0-alpha.37 does so even if that is past the snapshot.
+    if is_ahead
+        && covered < applied
+        && let Some(mut builder) = machine.try_create_snapshot_builder(true).await
+    {
+        builder.build_snapshot().await.map_err(Error::raft)?;
+    }
+    // openraft restores a machine that is behind from its current snapshot.
+    check_machine(backend, covered.max(applied))
 }
 
 /// Probes the voters until the log has caught up or the node has stopped.

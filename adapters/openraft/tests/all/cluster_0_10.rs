@@ -3,8 +3,9 @@
 #[path = "cluster/scenarios.rs"]
 mod scenarios;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 
+use futures_util::stream;
 use hardlog::{
     SnapshotReader,
     fs::sim::{Model, Rng, SimFs},
@@ -14,12 +15,13 @@ use hardlog_openraft::{
     v0_10::{self, LogStore, StateMachine},
 };
 use openraft::{
-    BasicNode, Config, RaftNetworkFactory, RaftNetworkV2,
+    BasicNode, Config, RaftNetworkFactory, RaftNetworkV2, RaftSnapshotBuilder,
     errors::{RPCError, ReplicationClosed, StreamingError, Unreachable},
     network::RPCOption,
     raft::{
         AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
     },
+    storage::{IOFlushed, RaftLogStorage, RaftStateMachine},
     type_config::alias::{SnapshotMetaOf, SnapshotOf, VoteOf},
 };
 
@@ -111,4 +113,24 @@ async fn a_node_restarts_after_its_own_state_machine_has_replaced_conflicting_en
     let synced = log_disk.crash_images(Model::Strict, 1, &mut Rng::new(1)).next().unwrap().fs;
     let machine_disk = machine_disk.kill_image();
     start(store(&synced), machine(&machine_disk)).await.unwrap();
+}
+
+/// openraft applies committed entries before the local log has synced them. It then purges the log
+/// up to the applied entry, and can catch up a follower only with a snapshot that reaches as far.
+#[tokio::test(start_paused = true)]
+async fn a_node_restarts_after_its_own_state_machine_has_applied_unsynced_entries() {
+    let store = |seed| LogStore::inline(open_logs(&new_disk(seed, 1), 1).remove(0));
+    let committed =
+        |indexes: Range<u64>| stream::iter(indexes.map(|index| Ok((entry(1, 2, index), None))));
+    let mut machine = StateMachine::open(&store(1), Lines::default()).unwrap();
+    machine.apply(committed(0..3)).await.unwrap();
+    machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
+    machine.apply(committed(3..6)).await.unwrap();
+    let mut log = store(2);
+    log.save_vote(&VoteOf::<C>::new_committed(1, 2)).await.unwrap();
+    log.append((0..4).map(|index| entry(1, 2, index)), IOFlushed::noop()).await.unwrap();
+
+    let node = Node::start(1, Arc::default(), Link::default(), log, machine).await.unwrap();
+    let snapshot = node.get_snapshot().await.unwrap().unwrap();
+    assert_eq!(snapshot.meta.last_log_id, Some(id(1, 2, 5)));
 }
