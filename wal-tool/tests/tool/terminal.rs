@@ -118,15 +118,6 @@ impl Terminal {
     }
 }
 
-/// Returns the final screen contents, without the progress bars that were erased.
-pub(crate) fn screen_of(captured: &str) -> String {
-    let line = |line: &str| {
-        let line = line.trim_end_matches('\r');
-        line.rsplit("\x1b[2K").next().unwrap_or(line).trim_start_matches('\r').to_owned() + "\n"
-    };
-    captured.lines().map(line).collect()
-}
-
 /// Returns the path and contents of every file except `LOCK`, which even a refused repair may
 /// write.
 fn file_contents(dir: &Path) -> Vec<(String, Vec<u8>)> {

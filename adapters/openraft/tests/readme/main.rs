@@ -42,7 +42,7 @@ fn code_blocks(language: &str) -> Vec<&'static str> {
 #[test]
 fn the_readme_shows_the_code_that_is_tested() {
     let tested = [include_str!("v0_9.rs"), include_str!("v0_10.rs"), include_str!("groups.rs")];
-    assert!(code_blocks("rust") == tested, "README.md differs from the files in examples/readme");
+    assert!(code_blocks("rust") == tested, "README.md differs from the files in tests/readme");
 }
 
 #[test]
