@@ -17,6 +17,9 @@ use serde::{
 
 use crate::error::{Error, What};
 
+/// The initial size of an encoder's buffer. Growing it from nothing costs more than the encoding.
+const ENCODED_LEN_GUESS: usize = 512;
+
 /// The on-disk encoding of values of type `T`.
 ///
 /// A codec is a type parameter of the log store, so it has no state. Stored bytes must remain
@@ -71,19 +74,20 @@ pub struct MessagePack;
 // mode.
 impl<T: Serialize + DeserializeOwned> Codec<T> for MessagePack {
     fn encode(value: &T) -> Result<Vec<u8>, BoxError> {
-        let mut bytes = Vec::new();
+        let mut bytes = Vec::with_capacity(ENCODED_LEN_GUESS);
         value.serialize(
             &mut rmp_serde::Serializer::new(&mut bytes).with_struct_map().with_human_readable(),
         )?;
         Ok(bytes)
     }
 
-    fn decode(mut bytes: &[u8]) -> Result<T, BoxError> {
-        let value =
-            T::deserialize(&mut rmp_serde::Deserializer::new(&mut bytes).with_human_readable())?;
-        match bytes.len() {
-            0 => Ok(value),
-            len => Err(format!("{len} unexpected bytes follow the value").into()),
+    fn decode(bytes: &[u8]) -> Result<T, BoxError> {
+        // Reading from the slice itself avoids a buffer that grows for each string.
+        let mut input = rmp_serde::Deserializer::from_read_ref(bytes).with_human_readable();
+        let value = T::deserialize(&mut input)?;
+        match u8::deserialize(&mut input) {
+            Err(rmp_serde::decode::Error::InvalidMarkerRead(_)) => Ok(value),
+            _ => Err("unexpected bytes follow the value".into()),
         }
     }
 }
@@ -187,6 +191,17 @@ mod tests {
             let refused = decode_id(&vec![0; len]);
             assert!(matches!(refused, Err(Error::Decode { what: What::Committed, .. })), "{len}");
         }
+    }
+
+    #[test]
+    fn message_pack_rejects_any_trailing_byte_and_a_truncated_value() {
+        let decode = <MessagePack as Codec<Vec<String>>>::decode;
+        let good = MessagePack::encode(&vec!["a".to_owned(), "bc".to_owned()]).unwrap();
+        assert_eq!(decode(&good).unwrap(), ["a", "bc"]);
+        for byte in 0..=u8::MAX {
+            assert!(decode(&[good.as_slice(), &[byte]].concat()).is_err(), "{byte:#x}");
+        }
+        assert!((0..good.len()).all(|len| decode(&good[..len]).is_err()));
     }
 
     #[test]
