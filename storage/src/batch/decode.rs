@@ -351,6 +351,24 @@ pub(super) fn parse(kind: u16, content: &[u8], body: usize) -> Option<Section<'_
     at.content.is_empty().then_some(section)
 }
 
+/// Returns the total length of a section's bodies without validating the section, or `None` if it
+/// has to be parsed for that.
+#[inline]
+pub(super) fn peek_body_len(kind: u16, content: &[u8]) -> Option<usize> {
+    match kind {
+        kind::ENTRIES | kind::REWRITE => {
+            let mut at = FieldReader { content };
+            at.id()?;
+            let count = at.u32()? as usize;
+            let _mode = at.u32()?;
+            at.take(count.checked_sub(1)?.checked_mul(8)?)?;
+            Some(at.u32()? as usize)
+        }
+        kind::HARD_STATE | kind::TRIM_BEFORE => Some(0),
+        _ => None,
+    }
+}
+
 /// Reads the fields of a section in order. Methods return `None` on short or invalid input.
 struct FieldReader<'a> {
     content: &'a [u8],

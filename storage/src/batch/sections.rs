@@ -11,7 +11,7 @@ use super::{
     BATCH_HEADER_LEN, Format, SECTION_HEADER_LEN,
     change::AppendedRun,
     crc,
-    decode::{BatchHeader, DecodeError, Section, is_zero, parse},
+    decode::{BatchHeader, DecodeError, Section, is_zero, parse, peek_body_len},
     groups::GroupNumber,
     kind,
 };
@@ -143,6 +143,23 @@ impl<'a> GroupSections<'a> {
     /// Returns the length of the sections that have not been yielded.
     pub(crate) const fn remaining_len(&self) -> usize {
         self.sections.len()
+    }
+
+    /// Skips the following sections of other groups than `group`, as far as they are of the common
+    /// kinds. They are only bounds-checked, so the caller must verify the header's CRC before it
+    /// uses a later section.
+    #[inline]
+    pub(crate) fn skip_other_groups(&mut self, group: GroupNumber) {
+        while self.format == Format::Groups
+            && let Some((header, rest)) = self.sections.split_first_chunk::<SECTION_HEADER_LEN>()
+            && LE::read_u32(&header[8..12]) != group
+            && let Some((content, rest)) =
+                rest.split_at_checked(LE::read_u32(&header[4..8]) as usize)
+            && let Some(body_len) = peek_body_len(LE::read_u16(&header[0..2]), content)
+        {
+            self.sections = rest;
+            self.body = self.body.saturating_add(body_len);
+        }
     }
 
     /// Returns whether all sections have been yielded and account for all body bytes.

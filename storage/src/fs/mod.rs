@@ -341,6 +341,12 @@ pub trait File: Send + Sync + fmt::Debug {
     /// Any device error. Errors are not cached.
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize>;
 
+    /// Starts to read a range into the page cache, without waiting. This is only a hint, and fails
+    /// silently. Does nothing by default.
+    fn read_ahead(&self, offset: u64, len: u64) {
+        let _ = (offset, len);
+    }
+
     /// Writes at `offset` with one system call, which is retried only if it is interrupted before
     /// writing anything. The data is visible immediately and durable after [`File::sync`]. After an
     /// error or a short write, the contents from `offset` on are unspecified.

@@ -41,6 +41,8 @@ pub(super) struct RunCursor {
     /// Set for a large batch.
     header: Option<Arc<ParsedHeader>>,
     position: RunPosition,
+    /// The length of the batch's header if the batch was read only for one entry, and otherwise 0.
+    lone_header_len: usize,
     /// One past the last index of the current index row.
     row_next: Index,
     /// One past the last entry whose payload has been verified.
@@ -66,6 +68,7 @@ impl RunCursor {
             payloads,
             header: None,
             position: RunPosition { next: position.next.min(location.next), ..position },
+            lone_header_len: 0,
             row_next: location.next,
             verified: 0,
             start: 0,
@@ -90,6 +93,11 @@ impl RunCursor {
     pub(super) fn with_cached(self, batch: &CachedBatch, footprint: usize) -> Self {
         let footprint = self.header.as_ref().map_or(footprint, |header| header.footprint);
         Self { copies: batch.bytes.len() > footprint, cached: Some(batch.bytes.clone()), ..self }
+    }
+
+    /// Returns the length of a read that probably covers the header of the group's next batch.
+    pub(super) const fn expected_header_len(&self) -> usize {
+        self.lone_header_len + self.lone_header_len / 16
     }
 
     /// Advances to the run that contains `index`. Returns false if that needs a new search.
@@ -248,12 +256,14 @@ impl PublishedLog {
         index: Index,
         reads_pieces: bool,
     ) -> RunCursor {
-        let header = (reads_pieces || run.has_large_header())
+        let header = (!run.is_lone_entry() && (reads_pieces || run.has_large_header()))
             .then(|| self.shared.headers.parse(location, region, run));
         let large = |header| RunCursor::in_large_batch(location, header, region.clone(), index);
         header.and_then(large).unwrap_or_else(|| {
             let position = RunPosition::of(run, region.base);
-            RunCursor::new(location, region.clone(), region.clone(), position)
+            let lone_header_len = if run.is_lone_entry() { run.header_len } else { 0 };
+            let cursor = RunCursor::new(location, region.clone(), region.clone(), position);
+            RunCursor { lone_header_len, ..cursor }
         })
     }
 

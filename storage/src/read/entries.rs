@@ -193,7 +193,8 @@ impl Entries {
             return Ok(());
         }
         let cursor = self.locate_in_memory(&location, index);
-        self.run = Some(cursor.map_or_else(|| self.locate_on_disk(&location, index), Ok)?);
+        let cursor = cursor.map_or_else(|| self.locate_on_disk(&location, index), Ok)?;
+        self.run = Some(cursor);
         Ok(())
     }
 
@@ -224,7 +225,12 @@ impl Entries {
         let budget = usize::try_from(self.budget).unwrap_or(usize::MAX).saturating_add(PROBE_LEN);
         let max = budget.min(if self.run.is_some() { STRIDE } else { FIRST_STRIDE });
         let ahead = self.version.index.read_ahead(location, index, self.end, max);
-        let lens = ReadLens { first: ahead.len, later: ahead.len.max(PROBE_LEN) };
+        if ahead.len < PROBE_LEN {
+            location.segment.record_scattered_read(location.row.offset.into());
+        }
+        // A header also has the sections of other groups, and tends to resemble the previous one.
+        let header_len = self.run.as_ref().map_or(0, RunCursor::expected_header_len);
+        let lens = ReadLens { first: ahead.len.max(header_len), later: ahead.len.max(PROBE_LEN) };
         self.published.on_disk(location, lens, index, |region, run| {
             let footprint = ahead.footprint.max(run.footprint());
             let is_partial = run.end > region.end();

@@ -101,7 +101,9 @@ impl Region {
         let mut next = 0;
         let mut runs = 0;
         let mut sections = self.format.sections(header, bytes);
-        while let Some(section) = sections.next() {
+        loop {
+            sections.skip_other_groups(self.group);
+            let Some(section) = sections.next() else { break };
             let GroupSection { number, body, .. } = section.ok()?;
             match body {
                 _ if number != self.group => {}
@@ -142,6 +144,7 @@ impl Region {
         std::iter::from_fn(move || {
             let (sections, header) = parsed.as_mut()?;
             loop {
+                sections.skip_other_groups(self.group);
                 let GroupSection { number, body, .. } = sections.next()?.ok()?;
                 if let Section::Entries(run) | Section::Rewrite(run) = body
                     && (number, run.mode) == (self.group, self.mode)
@@ -285,6 +288,11 @@ impl<'a> RunLocation<'a> {
     /// Whether it takes too long to read and verify the batch's header for each entry.
     pub(super) const fn has_large_header(&self) -> bool {
         self.header_len > LARGE_HEADER_LEN
+    }
+
+    /// Whether the batch has only one entry of the group, so that its header is needed only once.
+    pub(super) const fn is_lone_entry(&self) -> bool {
+        self.is_only_run && self.run.count == 1
     }
 
     /// Returns the [`footprint`] of the run's entries.

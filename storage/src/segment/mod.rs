@@ -21,6 +21,7 @@ pub(crate) mod file;
 pub(crate) mod header;
 pub(crate) mod length;
 pub(crate) mod page_checksums;
+mod read_ahead;
 pub(crate) mod scan;
 pub(crate) mod verdict;
 pub(crate) mod walk;
@@ -41,7 +42,10 @@ use crate::{
     error::{Error, Result},
     fs::{Access, Dir, File, Fs, write_full},
     layout::{SegmentId, segment_name},
-    segment::{header::SegmentHeader, page_checksums::PageChecksums, scan::ReadContext},
+    segment::{
+        header::SegmentHeader, page_checksums::PageChecksums, read_ahead::ScatteredReads,
+        scan::ReadContext,
+    },
 };
 
 /// The size of one zero-fill write, small enough to interleave with batch writes.
@@ -69,6 +73,7 @@ pub(crate) struct Segment {
     map: OnceLock<Bytes>,
     /// Whether reads must go to the device, and so may not use `map`.
     bypasses_cache: AtomicBool,
+    scattered_reads: ScatteredReads,
     /// The checksums of a recycled file's stale data, once it has been read.
     pub(crate) page_checksums: OnceLock<Arc<PageChecksums>>,
     /// Whether this process created the segment, and so prepared all of its preallocated space.
@@ -108,6 +113,7 @@ impl Segment {
             filling: Mutex::new(()),
             map: OnceLock::new(),
             bypasses_cache: AtomicBool::new(false),
+            scattered_reads: ScatteredReads::default(),
             page_checksums: OnceLock::new(),
             created_by_process: false,
             unlinked: AtomicBool::new(false),
@@ -178,6 +184,15 @@ impl Segment {
     /// Returns the memory map, if there is one that reads may use.
     pub(crate) fn mapped(&self) -> Option<&Bytes> {
         self.map.get().filter(|_| !self.bypasses_cache.load(Ordering::Relaxed))
+    }
+
+    /// Announces a small read at `offset`, which may start reading the data around it.
+    pub(crate) fn record_scattered_read(&self, offset: u64) {
+        if let Some(sealed) = self.sealed()
+            && !self.bypasses_cache.load(Ordering::Relaxed)
+        {
+            self.scattered_reads.record(&*self.file, sealed.len, offset);
+        }
     }
 
     /// Makes later reads use no memory map and, if the backend allows it, no cached page.

@@ -236,6 +236,13 @@ impl File for DiskFile {
         read_until_eof(buf, offset, |rest, at| retry_on_eintr(|| file.read_at(rest, at)))
     }
 
+    #[cfg(target_os = "linux")]
+    fn read_ahead(&self, offset: u64, len: u64) {
+        if let Ok(file) = self.open() {
+            system::read_ahead(&file, offset, len);
+        }
+    }
+
     fn write_at(&self, buf: &[u8], offset: u64) -> io::Result<usize> {
         let file = self.open_for_write()?;
         retry_on_eintr(|| file.write_at(buf, offset))

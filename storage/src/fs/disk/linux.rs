@@ -2,12 +2,12 @@
 //!
 //! Uses rustix where it has the call, and libc otherwise.
 
-use std::{fs, io, os::fd::AsRawFd};
+use std::{fs, io, num::NonZeroU64, os::fd::AsRawFd};
 
 use rustix::{
     fs::{
-        AtFlags, FallocateFlags, IFlags, OFlags, SeekFrom, StatxFlags, fallocate, fcntl_getfl,
-        fcntl_setfl, fstatfs, fstatvfs, ioctl_getflags, ioctl_setflags, seek, statx,
+        Advice, AtFlags, FallocateFlags, IFlags, OFlags, SeekFrom, StatxFlags, fadvise, fallocate,
+        fcntl_getfl, fcntl_setfl, fstatfs, fstatvfs, ioctl_getflags, ioctl_setflags, seek, statx,
     },
     io::Errno,
 };
@@ -60,6 +60,14 @@ pub(super) fn reserve(file: &fs::File, _before: u64, len: u64) -> io::Result<()>
         // Some sandboxes and FUSE file systems support the call only without flags.
         Err(error) if cannot_reserve(&error) => with_flags(FallocateFlags::empty()),
         other => other,
+    }
+}
+
+/// See [`File::read_ahead`](crate::fs::File::read_ahead).
+pub(super) fn read_ahead(file: &fs::File, offset: u64, len: u64) {
+    // No length would mean the rest of the file.
+    if let Some(len) = NonZeroU64::new(len) {
+        let _ = fadvise(file, offset, Some(len), Advice::WillNeed);
     }
 }
 
