@@ -189,7 +189,7 @@ pub(crate) enum Op<'a> {
 /// ```
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Batch {
-    pub(crate) ops: Vec<Op<'static>>,
+    pub(crate) ops: one_or_many::OneOrMany<Op<'static>>,
 }
 
 impl Batch {

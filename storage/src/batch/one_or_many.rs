@@ -5,6 +5,9 @@ use std::{
     slice,
 };
 
+/// The room for items in the first allocation.
+const FIRST_CAPACITY: usize = 4;
+
 /// A list that usually has exactly one item, such as the changes of a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum OneOrMany<T> {
@@ -18,12 +21,18 @@ impl<T> Default for OneOrMany<T> {
     }
 }
 
-impl<T: Clone> OneOrMany<T> {
+impl<T> OneOrMany<T> {
     pub(crate) fn push(&mut self, item: T) {
         match self {
             Self::Many(items) if items.is_empty() => *self = Self::One(item),
             Self::Many(items) => items.push(item),
-            Self::One(first) => *self = Self::Many(vec![first.clone(), item]),
+            Self::One(_) => {
+                let mut items = Vec::with_capacity(FIRST_CAPACITY);
+                if let Self::One(first) = std::mem::take(self) {
+                    items.extend([first, item]);
+                }
+                *self = Self::Many(items);
+            }
         }
     }
 
@@ -37,6 +46,19 @@ impl<T: Clone> OneOrMany<T> {
             }
             Self::Many(items) => items.retain_mut(keep),
         }
+    }
+}
+
+impl<T> FromIterator<T> for OneOrMany<T> {
+    #[inline(always)]
+    fn from_iter<I: IntoIterator<Item = T>>(items: I) -> Self {
+        let mut items = items.into_iter();
+        if items.size_hint() == (1, Some(1))
+            && let Some(only) = items.next()
+        {
+            return Self::One(only);
+        }
+        Self::Many(items.collect())
     }
 }
 

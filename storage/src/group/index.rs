@@ -35,7 +35,7 @@ use crate::{
     entry::{EntryId, Index, Term},
     error::Result,
     group::index::{
-        active_rows::ActiveRows,
+        active_rows::{ActiveRows, RowsEnd},
         lazy_rows::LazyRows,
         locations::{Refill, SealedSpan},
         rewritten::{RewrittenRun, RewrittenRuns},
@@ -199,6 +199,8 @@ impl SegmentIndex {
 #[derive(Clone, Debug)]
 pub(crate) struct EntryIndex {
     runs: Table<TermRun>,
+    /// The term and tag of the last run, if the last change to `runs` was an append.
+    last_run: Option<(Term, u64)>,
     sealed: Table<SealedSpan>,
     /// The segment that receives new entries. In a multi-group store it may have been sealed since.
     /// The group switches to the current segment on its next write, or when the background worker
@@ -220,11 +222,20 @@ pub(crate) struct EntryIndex {
     rewritten: RewrittenRuns,
 }
 
+/// The fields of an [`EntryIndex`] that an append to its last term run can change.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct IndexEnd {
+    rows: RowsEnd,
+    row_due: bool,
+    last_append: Option<(u32, Option<Index>)>,
+}
+
 impl EntryIndex {
     /// Creates the index of an empty log whose only segment is `active`.
     pub(crate) fn new(active: Arc<Segment>) -> Self {
         Self {
             runs: Table::default(),
+            last_run: None,
             sealed: Table::default(),
             active,
             active_rows: ActiveRows::default(),
@@ -348,7 +359,7 @@ impl EntryIndex {
     /// Returns the half-open range of indexes from `first` on that a sealed segment contains.
     pub(crate) fn span(&self, segment: SegmentId, first: Index) -> Option<(Index, Index)> {
         let span = self.sealed.in_segment(segment).next()?;
-        Some((span.rows.info.first.max(first), span.live_end))
+        Some((span.first.max(first), span.live_end))
     }
 
     /// Returns the ID of the live entry `index`, if it is known.
@@ -414,7 +425,8 @@ impl EntryIndex {
             self.active.id(),
             segment.id()
         );
-        let rows = std::mem::take(&mut self.active_rows).to_vec();
+        let rows = self.active_rows.to_vec();
+        self.active_rows = ActiveRows::expecting(rows.len());
         if let Some(rows) = LazyRows::in_memory(rows, next) {
             self.sealed.insert(SealedSpan::new(segment, next, rows));
         }
@@ -453,10 +465,42 @@ impl EntryIndex {
             "the batch at {offset} joined a row that contains the truncated batch at {:?}",
             self.stale_batch
         );
-        let run = TermRun::of(first);
-        if self.runs.last().is_none_or(|last| (last.term, last.tag) != (run.term, run.tag)) {
-            self.runs.insert(run);
+        if !self.continues_last_run(first) {
+            let run = TermRun::of(first);
+            if self.runs.last().is_none_or(|last| (last.term, last.tag) != (run.term, run.tag)) {
+                self.runs.insert(run);
+            }
+            self.last_run = Some((run.term, run.tag));
         }
+        debug_assert_eq!(self.runs.last().map(|last| (last.term, last.tag)), self.last_run);
+    }
+
+    /// Whether appending the entry `id` is known to leave the term runs unchanged.
+    #[inline(always)]
+    pub(super) fn continues_last_run(&self, id: EntryId) -> bool {
+        self.last_run == Some((id.term, id.tag))
+    }
+
+    /// Starts to load the list of the active segment's rows.
+    pub(super) fn prefetch_rows(&self) {
+        self.active_rows.prefetch_list();
+    }
+
+    /// Starts to load the last row. It waits for [`Self::prefetch_rows`].
+    pub(crate) fn prefetch_last_row(&self) {
+        self.active_rows.prefetch_last();
+    }
+
+    pub(super) const fn end(&self) -> IndexEnd {
+        let Self { active_rows, row_due, last_append, .. } = self;
+        IndexEnd { rows: active_rows.end(), row_due: *row_due, last_append: *last_append }
+    }
+
+    /// Reverts the appends since `end` was taken. The index must not have changed otherwise.
+    pub(super) fn restore_end(&mut self, end: IndexEnd) {
+        self.active_rows.restore_end(end.rows);
+        self.row_due = end.row_due;
+        self.last_append = end.last_append;
     }
 
     /// Whether a scan from the start of `row` reaches the batch at `offset` without passing a batch
@@ -482,6 +526,7 @@ impl EntryIndex {
             self.sealed.insert(SealedSpan { live_end: from, ..span.clone() });
         }
         self.runs.remove(from..=Index::MAX);
+        self.last_run = None;
         self.refills.remove(from..=Index::MAX);
         self.rewritten.truncate(from);
     }
@@ -509,6 +554,7 @@ impl EntryIndex {
     pub(crate) fn trim_all(&mut self, first: Index) {
         self.trim(first);
         self.runs = Table::default();
+        self.last_run = None;
         self.active_rows = ActiveRows::default();
         if let Some((_, first)) = &mut self.last_append {
             *first = None;

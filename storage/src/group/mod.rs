@@ -5,14 +5,17 @@
 
 pub(crate) mod format;
 pub(crate) mod index;
+pub(crate) mod prefetch;
 pub(crate) mod retention;
 pub(crate) mod rules;
+pub(crate) mod undo;
 
 use std::{borrow::Cow, sync::Arc};
 
 use self::{
     format::ReplayedChange,
     index::{EntryIndex, SegmentIndex},
+    prefetch::prefetch_shared,
     rules::{can_follow, index_changes, plan, resolve_trims},
 };
 use crate::{
@@ -22,6 +25,7 @@ use crate::{
         groups::{
             GroupNumber,
             corruption::GroupCorruption,
+            state_bytes_of,
             write::{GroupOps, encode_groups},
         },
         state::LogState,
@@ -33,7 +37,7 @@ use crate::{
     segment::Segment,
 };
 
-/// An immutable view of a group's log, as readers see it.
+/// A view of a group's log, as readers see it. It does not change while anyone holds a reference.
 #[derive(Clone, Debug)]
 pub(crate) struct Version {
     pub(crate) state: LogState,
@@ -99,7 +103,7 @@ pub(crate) struct PlannedBatch {
     pub(crate) effect: Effect,
     /// The effects on further groups, if the batch writes to several.
     pub(crate) others: Vec<Effect>,
-    /// Bytes by which State and its marker grow or shrink. The writer computes this.
+    /// Bytes by which State and its marker grow or shrink.
     pub(crate) growth: i64,
 }
 
@@ -161,13 +165,18 @@ pub(crate) fn plan_batch(
     versions: impl IntoIterator<Item = Arc<Version>>,
     max: u64,
 ) -> Result<PlannedBatch> {
-    let (mut first, mut others, mut with_trims) = (None, Vec::new(), Vec::new());
-    let (mut space_class, mut needs_marker) = (SpaceClass::Vote, false);
+    let mut first = None;
+    let mut others = Vec::with_capacity(parts.len().saturating_sub(1));
+    let mut with_trims = Vec::new();
+    let mut space_class = SpaceClass::Vote;
+    let mut needs_marker = false;
+    let mut growth = 0;
     for (at, (part, before)) in parts.iter().zip(versions).enumerate() {
         let ops = resolve_trims(part.ops, &before)?;
         let (effect, class) = before.compute_effect(&ops)?;
         needs_marker |= effect.changes_hard_state || part.created.is_some() || part.is_destroyed;
         space_class = space_class.max(if part.is_destroyed { SpaceClass::Reclaim } else { class });
+        growth += state_growth(part, &before.state, &effect.after);
         if let Cow::Owned(ops) = ops {
             with_trims.push((at, ops));
         }
@@ -178,9 +187,21 @@ pub(crate) fn plan_batch(
     }
     let mut parts = Cow::Borrowed(parts);
     with_trims.iter().for_each(|(at, ops)| parts.to_mut()[*at].ops = ops);
-    let (bytes, marker) = (encode_groups(&parts, max)?, needs_marker.then(Vec::new));
+    let bytes = encode_groups(&parts, max)?;
+    let marker = needs_marker.then(Vec::new);
     let effect = first.expect("a batch writes to at least one group");
-    Ok(PlannedBatch { bytes, marker, space_class, effect, others, growth: 0 })
+    Ok(PlannedBatch { bytes, marker, space_class, effect, others, growth })
+}
+
+/// The bytes by which `part` makes State and its marker grow.
+#[inline(always)]
+fn state_growth(part: &GroupOps<'_>, before: &LogState, after: &LogState) -> i64 {
+    if part.created.is_none() && !part.is_destroyed && Arc::ptr_eq(&before.slots, &after.slots) {
+        return 0;
+    }
+    let before = if part.created.is_some() { 0 } else { state_bytes_of(before) };
+    let after = if part.is_destroyed { 0 } else { state_bytes_of(after) };
+    after.cast_signed() - before.cast_signed()
 }
 
 impl Version {
@@ -225,23 +246,29 @@ impl Version {
         }
     }
 
-    /// Returns the version after a batch that was planned against this one and written at `offset`
-    /// of the active segment.
+    /// Applies a batch that was planned against this version and written at `offset` of the active
+    /// segment.
     #[inline(always)]
-    pub(crate) fn after(&self, effect: Effect, seq: u64, offset: u64) -> Self {
+    pub(crate) fn apply(&mut self, effect: Effect, seq: u64, offset: u64) {
         debug_assert_eq!(effect.before, self.seq, "the batch was planned against another version");
-        let mut index = self.index.clone();
-        index_changes(&mut index, &self.state, &effect.changes, offset);
+        index_changes(&mut self.index, &self.state, &effect.changes, offset);
         if !Arc::ptr_eq(&effect.after.slots, &self.state.slots) {
-            index.record_copy(replaced_slot_bytes(&self.state, &effect.after));
+            self.index.record_copy(replaced_slot_bytes(&self.state, &effect.after));
         }
-        Self { state: effect.after, index, seq }
+        self.state = effect.after;
+        self.seq = seq;
+    }
+
+    /// Starts to load the values that an append needs besides the version itself.
+    pub(crate) fn prefetch_parts(&self) {
+        prefetch_shared(&self.state.slots);
+        self.index.prefetch_rows();
     }
 
     /// Estimates the memory that this version adds to that of the previous one.
     pub(crate) const fn memory_use(&self) -> usize {
-        /// The reference counts, the allocator's overhead, and the pointer in a list of versions.
-        const OVERHEAD: usize = 48;
+        /// The reference counts and the allocator's overhead.
+        const OVERHEAD: usize = 32;
         OVERHEAD + size_of::<Self>() + self.index.copied_bytes()
     }
 
@@ -265,15 +292,13 @@ impl Version {
         self.index.is_active(segment)
     }
 
-    /// Returns the same log with `next` as its active segment.
-    pub(crate) fn in_successor(&self, next: &Arc<Segment>) -> Self {
-        let mut after = self.clone();
-        after.index.rotate(self.state.next, Arc::clone(next));
+    /// Makes `next` the active segment.
+    pub(crate) fn rotate(&mut self, next: &Arc<Segment>) {
+        self.index.rotate(self.state.next, Arc::clone(next));
         if self.state.is_empty() {
             // Trimmed entries before a truncation must not keep their segment alive.
-            after.index.trim(self.state.first);
+            self.index.trim(self.state.first);
         }
-        after
     }
 
     /// Returns the version after a batch that was copied to `offset` of the active segment.

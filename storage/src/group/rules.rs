@@ -11,6 +11,7 @@ use crate::{
     batch::{
         META_LEN_MAX, META_SLOTS_MAX, Op, Slot,
         change::{AppendedRun, Change, changes_of_ops},
+        one_or_many::OneOrMany,
         state::LogState,
     },
     entry::{EntryId, INDEX_MAX, Index},
@@ -26,7 +27,8 @@ use crate::{
 /// The error for the first invalid change.
 pub(super) fn plan(before: &Version, changes: &[Change], strict: bool) -> Result<LogState> {
     let Version { state, index: entry_index, .. } = before;
-    let mut planner = Planner { state: state.clone(), strict, appended: Vec::new(), entry_index };
+    let appended = OneOrMany::default();
+    let mut planner = Planner { state: state.clone(), strict, appended, entry_index };
     for change in changes {
         planner.change(change)?;
     }
@@ -37,7 +39,7 @@ struct Planner<'a> {
     state: LogState,
     strict: bool,
     /// Runs appended by this batch, which `entry_index` does not contain yet.
-    appended: Vec<AppendedRun>,
+    appended: OneOrMany<AppendedRun>,
     entry_index: &'a EntryIndex,
 }
 
@@ -121,7 +123,7 @@ impl Planner<'_> {
         if prev.is_some_and(|id| id.index.checked_add(1) != Some(first)) {
             return invalid(Misfit::BadPrevious);
         }
-        self.appended.clear();
+        self.appended = OneOrMany::default();
         Ok(())
     }
 

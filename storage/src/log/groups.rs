@@ -19,7 +19,7 @@ use crate::{
     envelope::Mode,
     error::{Damage, Error, GroupError, Misfit, Result},
     fs::{Fs, disk::DiskFs},
-    group::Version,
+    group::{Version, prefetch::prefetch_shared},
     layout::SegmentId,
     open::{self, report::RecoveryReport},
     options::{OnDamage, Options},
@@ -125,7 +125,7 @@ impl Groups {
     }
 
     fn of_new((engine, report): (Arc<Engine>, RecoveryReport)) -> (Self, RecoveryReport) {
-        let numbers = engine.wal().writer().groups.logs().map(|log| log.number).collect();
+        let numbers = engine.wal().writer().groups.logs().iter().map(|log| log.number).collect();
         (Self { engine, changing: Mutex::new(()), unread: Mutex::new(numbers) }, report)
     }
 
@@ -224,8 +224,11 @@ impl Groups {
         &self,
         parts: impl IntoIterator<Item = (&'a mut Log, &'a Batch)>,
     ) -> Result<Ticket> {
-        let batches = parts.into_iter().filter(|(_, batch)| !batch.is_empty());
-        let (mut logs, mut parts) = (Vec::new(), Vec::new());
+        let mut batches: Vec<_> = parts.into_iter().collect();
+        batches.retain(|(_, batch)| !batch.is_empty());
+        batches.iter().for_each(|(log, _)| prefetch_shared(&log.reader.published));
+        let mut logs = Vec::with_capacity(batches.len());
+        let mut parts = Vec::with_capacity(batches.len());
         for (log, batch) in batches {
             if !Arc::ptr_eq(&log.engine, &self.engine) {
                 return Err(Error::Invalid(Misfit::OtherDirectory));

@@ -368,14 +368,14 @@ fn replay_all(
     let mut tail = Vec::new();
     let mut source = BufferedReader::new(&*newest_segment.file, outline.ending.valid_end);
     for item in items.filter(|item| item.changes.is_some()) {
-        let before = replayed.versions_before(&item);
+        let undo = replayed.versions_before(&item);
         replayed.replay(&item)?;
         let BatchRecord { offset, end, seq, .. } = *item;
         let len = usize::try_from(end - offset).unwrap_or(usize::MAX);
         let bytes =
             source.get(offset, len).map_err(|e| Error::io("read", &newest_segment.path, e))?;
         let bytes = CachedBytes::Contiguous(Bytes::copy_from_slice(bytes));
-        tail.push(CachedBatch { segment: newest_segment.id(), offset, end, seq, bytes, before });
+        tail.push(CachedBatch { segment: newest_segment.id(), offset, end, seq, bytes, undo });
     }
     for version in replayed.versions() {
         let (first, next) = (version.state.first, version.state.next);

@@ -19,9 +19,9 @@ use crate::{
         state::LogState,
     },
     error::{Error, Evidence, Reason, Result},
-    group::{GroupEntry, GroupList, Version, index::SegmentIndex},
+    group::{GroupEntry, GroupList, Version, index::SegmentIndex, undo::Undo},
     open::{batch_list::BatchRecord, index_builders::IndexBuilders, outline::SegmentOutline},
-    read::batch_cache::ReplacedVersions,
+    read::batch_cache::UndoRecords,
     segment::Segment,
 };
 
@@ -94,20 +94,20 @@ impl ReplayState {
     }
 
     /// Returns the current versions of the logs that a batch is about to change.
-    pub(crate) fn versions_before(&self, item: &BatchRecord) -> ReplacedVersions {
-        let mut replaced = ReplacedVersions::default();
+    pub(crate) fn versions_before(&self, item: &BatchRecord) -> UndoRecords {
+        let mut replaced = UndoRecords::default();
         for group in item.changes.iter().flat_map(GroupChanges::per_group) {
             let empty =
                 |created: &NewGroup| Version::empty(created.first, Arc::clone(&self.segment));
             let created = || group.created.as_deref().map(empty);
             if let Some(version) = self.get(group.number).cloned().or_else(created) {
-                replaced.push((group.number, Arc::new(version)));
+                replaced.push((group.number, Undo::Version(Arc::new(version))));
             }
         }
         if let Some(GroupChanges::Rewritten(all)) = &item.changes {
             for number in all.iter().map(RewriteRecord::number) {
                 if let Some(version) = self.get(number) {
-                    replaced.push((number, Arc::new(version.clone())));
+                    replaced.push((number, Undo::Version(Arc::new(version.clone()))));
                 }
             }
         }

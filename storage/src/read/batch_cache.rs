@@ -17,6 +17,7 @@ use crate::{
     group::{
         Version,
         index::{IndexLifetime, RowLocation, rewritten::SegmentRelease},
+        undo::Undo,
     },
     layout::SegmentId,
 };
@@ -41,15 +42,11 @@ pub(crate) struct CachedBatch {
     pub(crate) seq: u64,
     /// The whole batch, padding included.
     pub(crate) bytes: CachedBytes,
-    pub(crate) before: ReplacedVersions,
+    pub(crate) undo: UndoRecords,
 }
 
-/// The versions that a batch replaced, with their group numbers. Most batches replace just one.
-/// For a group that the batch creates, the replaced version is an empty log.
-///
-/// A group's log as of some offset is the version replaced by the group's first batch after that
-/// offset. If there is no such batch, it is the current version.
-pub(crate) type ReplacedVersions = OneOrMany<(GroupNumber, Arc<Version>)>;
+/// What a batch replaced in each of its groups, with their numbers. Most batches have one group.
+pub(crate) type UndoRecords = OneOrMany<(GroupNumber, Undo)>;
 
 /// Batches that were copied to a successor, usually because a write or sync failed.
 #[derive(Debug)]
@@ -150,14 +147,14 @@ impl BatchCache {
         self.bytes > max
     }
 
-    /// Removes the replaced versions from the batches of older segments. They are no longer needed
-    /// and keep obsolete files open. The caller should drop them outside of any lock.
-    pub(crate) fn take_versions(&mut self) -> Vec<ReplacedVersions> {
+    /// Removes the undo records from the batches of older segments. They are no longer needed,
+    /// and their versions keep obsolete files open. The caller should drop them outside of any lock.
+    pub(crate) fn take_versions(&mut self) -> Vec<UndoRecords> {
         let mut evicted = Vec::new();
         let old = self.batches.iter_mut().take_while(|batch| batch.segment < self.active);
-        for batch in old.filter(|batch| !batch.before.is_empty()) {
+        for batch in old.filter(|batch| !batch.undo.is_empty()) {
             self.bytes -= memory_use(batch);
-            evicted.push(std::mem::take(&mut batch.before));
+            evicted.push(std::mem::take(&mut batch.undo));
             self.bytes += memory_use(batch);
         }
         evicted
@@ -169,8 +166,10 @@ impl BatchCache {
     pub(crate) fn release_before(&mut self, oldest: SegmentId) {
         let active = self.batches.iter_mut().rev().take_while(|batch| batch.segment >= self.active);
         let mut release = SegmentRelease::before(oldest);
-        for (_, before) in active.flat_map(|batch| batch.before.iter_mut()) {
-            if before.index.oldest().is_some_and(|referenced| referenced < oldest) {
+        for (_, undo) in active.flat_map(|batch| batch.undo.iter_mut()) {
+            if let Undo::Version(before) = undo
+                && before.index.oldest().is_some_and(|referenced| referenced < oldest)
+            {
                 self.bytes -= before.memory_use() as u64;
                 Arc::make_mut(before).index.release_before(&mut release);
                 self.bytes += before.memory_use() as u64;
@@ -242,8 +241,10 @@ impl BatchCache {
         let mut versions: Vec<_> = newest.map(|version| version.index.lifetime()).collect();
         for batch in &mut batches {
             self.bytes -= memory_use(batch);
-            let before = std::mem::take(&mut batch.before);
-            versions.extend(before.iter().map(|(_, version)| version.index.lifetime()));
+            // The version before an `Undo::End` shares its lifetime with the one after it.
+            let undo = std::mem::take(&mut batch.undo);
+            let replaced = undo.iter().filter_map(|(_, undo)| undo.version());
+            versions.extend(replaced.map(|version| version.index.lifetime()));
         }
         self.copied_tails.push(CopiedTail { versions, batches });
         self.drop_unused_tails();
@@ -293,11 +294,11 @@ impl BatchCache {
     }
 }
 
-/// Estimates the memory use of a batch, including the versions that it replaced.
+/// Estimates the memory use of a batch, including its undo records.
 fn memory_use(batch: &CachedBatch) -> u64 {
     /// The batch's place in a queue that may be half empty, and the spare capacity and the
     /// reference count of its buffer.
     const BATCH_OVERHEAD: usize = 2 * size_of::<CachedBatch>() + 128;
-    let versions: usize = batch.before.iter().map(|(_, version)| version.memory_use()).sum();
-    (BATCH_OVERHEAD + batch.bytes.len() + versions) as u64
+    let undo: usize = batch.undo.iter().map(|(_, undo)| undo.memory_use()).sum();
+    (BATCH_OVERHEAD + batch.bytes.len() + undo) as u64
 }

@@ -3,14 +3,17 @@
 //!
 //! INVARIANT (lock order): the writer lock first, then either the batch cache or a version lock.
 //! The last two are never held together.
+//!
+//! INVARIANT: a version that refers to the active segment changes only under the writer lock. An
+//! older one can be advanced to that segment under its own lock, so a writer advances it first.
 
 use std::{
     collections::BTreeSet,
     fmt,
     path::PathBuf,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard,
-        atomic::{AtomicU64, Ordering},
+        Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
+        atomic::{AtomicU64, AtomicUsize, Ordering},
     },
 };
 
@@ -148,6 +151,8 @@ pub(crate) struct PublishedLog {
     pub(crate) mode: Mode,
     pub(super) shared: Arc<ReadShared>,
     newest: RwLock<Arc<Version>>,
+    /// Where the group was last put in the list of writers of `write::registry`.
+    pub(crate) writer_position: AtomicUsize,
     /// Locations of previously read entries in sealed segments.
     pub(super) locations: LocationCache,
     /// Entries known to be corrupt or unreadable.
@@ -169,6 +174,7 @@ impl PublishedLog {
             mode,
             shared,
             newest: RwLock::new(newest),
+            writer_position: AtomicUsize::new(0),
             locations,
             faulty: FaultyEntries::default(),
         }
@@ -185,13 +191,44 @@ impl PublishedLog {
     }
 
     /// Borrows the current version. This blocks the writer, so do not wait while holding the guard.
-    pub(super) fn newest(&self) -> RwLockReadGuard<'_, Arc<Version>> {
+    pub(crate) fn newest(&self) -> RwLockReadGuard<'_, Arc<Version>> {
         self.newest.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Publishes a new version, after a write or after entries have moved to another segment.
+    fn newest_mut(&self) -> RwLockWriteGuard<'_, Arc<Version>> {
+        self.newest.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Changes the current version, after copying it if anyone else holds it. The caller holds the
+    /// writer lock.
+    #[inline(always)]
+    pub(crate) fn update(&self, change: impl FnOnce(&mut Version)) {
+        change(Arc::make_mut(&mut self.newest_mut()));
+    }
+
+    /// Borrows the current version, after making `active` its active segment if that is older.
+    #[inline(always)]
+    pub(crate) fn newest_in(&self, active: &Arc<Segment>) -> RwLockReadGuard<'_, Arc<Version>> {
+        let newest = self.newest();
+        if newest.is_active(active) {
+            return newest;
+        }
+        drop(newest);
+        self.advance_to(active);
+        self.newest()
+    }
+
+    /// Makes `active` the active segment of the current version, if that is older.
+    pub(crate) fn advance_to(&self, active: &Arc<Segment>) {
+        let mut newest = self.newest_mut();
+        if newest.index.active_header().id < active.id() {
+            Arc::make_mut(&mut newest).rotate(active);
+        }
+    }
+
+    /// Replaces the current version. The caller holds the writer lock.
     pub(crate) fn publish(&self, version: Arc<Version>) {
-        let mut newest = self.newest.write().unwrap_or_else(PoisonError::into_inner);
+        let mut newest = self.newest_mut();
         debug_assert!(
             version.index.active_header().id >= newest.index.active_header().id,
             "group {} goes back from segment {} to {}",

@@ -17,23 +17,22 @@ use crate::{
     batch::{
         Op,
         groups::{
-            NewGroup, seq_distance, state_bytes_of,
+            NewGroup, seq_distance,
             write::{GroupOps, relink},
         },
     },
     entry::{EntryId, Index, Term},
     envelope::Mode,
     error::{Error, Misfit, Result},
-    group::{Effect, PlannedBatch, SpaceClass, Version, plan_batch, retention::Release},
+    group::{
+        Effect, PlannedBatch, SpaceClass, Version, plan_batch, prefetch::prefetch_shared,
+        retention::Release, undo::Undo,
+    },
     metrics,
-    read::{
-        batch_cache::{CachedBatch, ReplacedVersions},
-        published::PublishedLog,
-    },
+    read::{batch_cache::CachedBatch, published::PublishedLog},
+    segment::Segment,
     stream::{Room, WriteLen, WrittenBatch},
-    write::{
-        Wal, Writer, encode::Unindexed, full::SpaceRequest, registry::version_in, tasks::Conditions,
-    },
+    write::{Wal, Writer, encode::Unindexed, full::SpaceRequest, tasks::Conditions},
 };
 
 /// The groups that one batch writes to.
@@ -72,6 +71,9 @@ impl Wal {
                 .map(|(part, ops)| GroupOps { ops, ..*part })
                 .collect();
             write.parts = &parts;
+        }
+        if write.logs.len() > 1 {
+            write.prefetch();
         }
         self.write_planned(write, wait, None, || {
             let versions = write.logs.iter().map(|log| log.version());
@@ -288,23 +290,24 @@ impl Wal {
         batch: PlannedBatch,
     ) -> Result<(u64, Option<CachedBatch>)> {
         let PlannedBatch { mut bytes, marker, effect, others, growth, .. } = batch;
-        let (len, is_marked) = (bytes.len(), marker.is_some());
+        let len = bytes.len();
+        let is_marked = marker.is_some();
+        let effect_at = |at: usize| at.checked_sub(1).map_or(&effect, |other| &others[other]);
         if writer.format().records_writers() {
-            write.link(bytes.prefix_mut(), writer.stream.offsets().seq() + 1);
+            let seq = writer.stream.offsets().seq() + 1;
+            write.link(bytes.prefix_mut(), seq, |at| effect_at(at).before);
         }
         let WrittenBatch { segment, offset, end, seq, bytes } =
             writer.stream.append(bytes, marker)?;
         writer.space.record_state_growth(growth);
-        let first = writer.version_before(write, 0);
-        let mut before = ReplacedVersions::One((write.logs[0].number, Arc::clone(&first)));
-        for (at, log) in write.logs.iter().enumerate().skip(1) {
-            before.push((log.number, writer.version_before(write, at)));
-        }
-        let cached = CachedBatch { segment, offset, end, seq, bytes, before };
+        let active = writer.stream.active();
+        let undo = (0..write.logs.len()).map(|at| write.group(at).undo(active, effect_at(at)));
+        let undo = write.logs.iter().map(|log| log.number).zip(undo).collect();
+        let cached = CachedBatch { segment, offset, end, seq, bytes, undo };
         let evicted = self.read_shared.cache_batch(cached, &mut writer.stream);
-        writer.publish(write.group(0), &first, effect, offset);
+        writer.publish(write.group(0), effect, offset);
         for (at, effect) in (1..).zip(others) {
-            writer.publish(write.group(at), &write.logs[at].version(), effect, offset);
+            writer.publish(write.group(at), effect, offset);
         }
         let Writer { stream, groups, retention, space, tasks, last_written } = writer;
         *last_written = segment;
@@ -333,9 +336,28 @@ struct GroupWrite<'a> {
     part: &'a GroupOps<'a>,
 }
 
+impl GroupWrite<'_> {
+    /// Advances the group to the `active` segment, and returns the record that reverts `effect`.
+    #[inline(always)]
+    fn undo(self, active: &Arc<Segment>, effect: &Effect) -> Undo {
+        if let Some(NewGroup { first, .. }) = self.part.created {
+            // A rotation may have happened since the new group's log was constructed.
+            self.log.publish(Arc::new(Version::empty(first, Arc::clone(active))));
+        }
+        Undo::of(&self.log.newest_in(active), effect)
+    }
+}
+
 impl<'a> BatchWrite<'a> {
     const fn group(self, at: usize) -> GroupWrite<'a> {
         GroupWrite { log: &self.logs[at], part: &self.parts[at] }
+    }
+
+    /// Loads what the write needs of each group into the processor's cache.
+    fn prefetch(self) {
+        self.logs.iter().for_each(|log| prefetch_shared(&log.newest()));
+        self.logs.iter().for_each(|log| log.newest().prefetch_parts());
+        self.logs.iter().for_each(|log| log.newest().index.prefetch_last_row());
     }
 
     /// Whether no other thread has written to one of the groups since `batch` was planned.
@@ -343,25 +365,15 @@ impl<'a> BatchWrite<'a> {
         self.logs.iter().zip(batch.effects()).all(|(log, effect)| log.seq() == effect.before)
     }
 
-    /// The bytes by which `batch` makes State and its marker grow.
-    fn state_growth(self, batch: &PlannedBatch) -> i64 {
-        let growth = |(at, effect): (usize, &Effect)| {
-            let GroupWrite { log, part } = self.group(at);
-            let before =
-                if part.created.is_some() { 0 } else { state_bytes_of(&log.version().state) };
-            let after = if part.is_destroyed { 0 } else { state_bytes_of(&effect.after) };
-            after.cast_signed() - before.cast_signed()
-        };
-        batch.effects().enumerate().map(growth).sum()
-    }
-
-    /// Links each section of the encoded batch `seq` to its group's previous batch.
-    fn link(self, bytes: &mut [u8], seq: u64) {
-        // The batch's sections are in the same order as the logs.
-        let mut logs = self.logs.iter().peekable();
+    /// Links each section of the encoded batch `seq` to its group's previous batch. `previous`
+    /// returns the sequence number of that batch for the group at a position.
+    fn link(self, bytes: &mut [u8], seq: u64, previous: impl Fn(usize) -> u64) {
+        // The batch's sections are in the same order as the groups.
+        let mut at = 0;
         relink(bytes, |number| {
-            while logs.next_if(|log| log.number != number).is_some() {}
-            match logs.peek().expect("every section belongs to a written group").seq() {
+            let skipped = self.parts[at..].iter().position(|part| part.number == number);
+            at += skipped.expect("every section belongs to a written group");
+            match previous(at) {
                 // This is the group's first batch.
                 0 => 0,
                 previous => seq_distance(seq, previous),
@@ -378,13 +390,12 @@ impl Writer {
         let format = self.format();
         if !batch.is_plain_append() {
             batch.validate(format, write.logs[0].mode)?;
-            batch.growth = write.state_growth(batch);
             let adds_groups = write.parts.iter().any(|part| part.created.is_some());
             self.space.reserve_state(&mut self.stream, batch.growth, adds_groups)?;
         }
         let offsets = self.stream.offsets();
         if batch.marker.is_some()
-            || format.records_writers() && self.groups.is_marker_due(write.logs, offsets)
+            || format.records_writers() && self.groups.is_marker_due(batch.effects(), offsets)
         {
             let changes: Vec<_> = write.parts.iter().zip(batch.effects()).collect();
             let (seq, oldest) = (offsets.seq() + 1, self.retention.oldest());
@@ -395,32 +406,22 @@ impl Writer {
         Ok(SpaceRequest { len, class: batch.space_class })
     }
 
-    /// The version of the group at position `at` before the batch.
-    #[inline(always)]
-    fn version_before(&self, write: BatchWrite<'_>, at: usize) -> Arc<Version> {
-        let (GroupWrite { log, part }, active) = (write.group(at), self.stream.active());
-        if let Some(NewGroup { first, .. }) = part.created {
-            // A rotation may have happened since the new group's log was constructed.
-            log.publish(Arc::new(Version::empty(first, Arc::clone(active))));
-        }
-        version_in(log, active)
-    }
-
     /// Publishes a group's version after the last batch, which was written at `offset`.
     // Inlined because it is on the hot path of every append.
     #[inline(always)]
-    fn publish(&mut self, group: GroupWrite<'_>, before: &Version, effect: Effect, offset: u64) {
-        let (GroupWrite { log, part }, seq) = (group, self.stream.offsets().seq());
+    fn publish(&mut self, group: GroupWrite<'_>, effect: Effect, offset: u64) {
+        let GroupWrite { log, part } = group;
+        let seq = self.stream.offsets().seq();
         let mut drops_entries = part.is_destroyed;
-        debug_assert_eq!(effect.before, before.seq, "group {} has a stale plan", log.number);
         if !effect.is_plain_append() {
             drops_entries |= effect.drops_entries();
-            if let Some(mark) = effect.after.mark.filter(|mark| Some(*mark) != before.state.mark) {
+            let is_new = |mark: &_| Some(*mark) != log.newest().state.mark;
+            if let Some(mark) = effect.after.mark.filter(is_new) {
                 self.retention.record(seq, Release::Mark(log.number, mark.id));
             }
         }
-        self.groups.record_write(log.number, before);
-        log.publish(Arc::new(before.after(effect, seq, offset)));
+        self.groups.record_write(log, seq);
+        log.update(|version| version.apply(effect, seq, offset));
         if let Some(created) = part.created {
             self.groups.add(log, created);
         }

@@ -18,7 +18,7 @@ use crate::{
         },
     },
     layout::{SegmentId, index_name},
-    read::published::ReadShared,
+    read::published::{PublishedLog, ReadShared},
     segment::Segment,
     write::lock,
 };
@@ -55,7 +55,25 @@ pub(super) struct Rotation {
     /// The sealed segment, or `None` if the successor replaced it.
     pub(super) sealed: Option<Arc<Segment>>,
     /// All groups' versions at the sealed length.
-    pub(super) versions: Vec<(GroupNumber, Arc<Version>)>,
+    pub(super) versions: Vec<(Arc<PublishedLog>, Arc<Version>)>,
+}
+
+impl Rotation {
+    /// Advances the groups to the `active` segment, and queues the sealed segment's index file.
+    pub(super) fn finish(self, active: &Arc<Segment>, indexes: &IndexWriter) {
+        let mut groups = Vec::new();
+        for (log, version) in self.versions {
+            let index = self.sealed.as_ref().map(|segment| version.sealed_index(segment));
+            let index = index.filter(|index| log.number == 0 || !index.is_empty());
+            groups.extend(index.map(|index| (log.number, index)));
+            // Without this reference, the version can usually be advanced in place.
+            drop(version);
+            log.advance_to(active);
+        }
+        if let Some(segment) = self.sealed {
+            indexes.enqueue(segment, groups);
+        }
+    }
 }
 
 impl IndexWriter {
@@ -71,17 +89,6 @@ impl IndexWriter {
     /// Queues the index file of a sealed segment.
     pub(crate) fn enqueue(&self, segment: Arc<Segment>, groups: Vec<(GroupNumber, SegmentIndex)>) {
         lock(&self.queue).pending.push(PendingIndex { segment, groups });
-    }
-
-    /// Queues the index files of the segments that `rotations` have sealed.
-    pub(super) fn enqueue_sealed(&self, rotations: Vec<Rotation>) {
-        for Rotation { sealed, versions } in rotations {
-            let Some(segment) = sealed else { continue };
-            let groups = versions.iter().map(|(number, log)| (*number, log.sealed_index(&segment)));
-            let groups =
-                groups.filter(|(number, index)| *number == 0 || !index.is_empty()).collect();
-            self.enqueue(segment, groups);
-        }
     }
 
     /// Forgets the segments before `oldest`, which are about to be deleted.

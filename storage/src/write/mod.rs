@@ -1,7 +1,7 @@
 //! The write path: connects the batch stream to the groups' state and publishes it to readers.
 //!
 //! ```text
-//!   Log ──ops──▶ encode ──▶ append ──one pwrite──▶ stream ──▶ publish a new Version
+//!   Log ──ops──▶ encode ──▶ append ──one pwrite──▶ stream ──▶ update the Version
 //!                             │                      │
 //!                             ╰─ no room: successor  ╰─ sync: one fdatasync ──▶ durable watermark
 //! ```
@@ -67,7 +67,7 @@ use self::{
     index_files::IndexWriter,
     presence::Presence,
     reclaim::Reclaimer,
-    registry::GroupRegistry,
+    registry::{GroupRegistry, Logs},
     rewrite::Rewriter,
     successor::{
         Rotator,
@@ -179,7 +179,8 @@ impl Wal {
         let indexes = Arc::new(IndexWriter::new(&fs, &read_shared));
         let durable = stream.offsets().durable();
         let mut space = SpaceReserve::new(&fs, &options, &read_shared, &worker_wake);
-        let state_len: u64 = groups.logs().map(|log| state_bytes_of(&log.version().state)).sum();
+        let state_lens = groups.logs().iter().map(|log| state_bytes_of(&log.version().state));
+        let state_len: u64 = state_lens.sum();
         space.record_state_growth(state_len.cast_signed());
         let retention = Retention::new(stream.chain()[0].id());
         let (tasks, last_written) = (PendingTasks::default(), stream.active().id());
@@ -248,8 +249,8 @@ impl Wal {
     }
 
     /// The logs of all groups, in the order of their numbers.
-    pub(crate) fn logs(&self) -> Vec<Arc<PublishedLog>> {
-        self.writer().groups.logs().cloned().collect()
+    pub(crate) fn logs(&self) -> Logs {
+        Arc::clone(self.writer().groups.logs())
     }
 
     /// All sealed segments, oldest first.
@@ -325,26 +326,22 @@ impl Wal {
         self.writer().retention.retry_snapshots(failed);
     }
 
-    /// After rotations, publishes a version of each group that refers to the new active segment,
-    /// and queues the index files. With many groups this is too slow to do during the rotation.
+    /// After rotations, advances each group to the new active segment and queues the index files.
+    /// With many groups this is too slow to do during the rotation, or under the writer lock.
     fn finish_rotations(&self) {
-        /// The number of groups to move before the writer lock is released again.
-        const STEP: usize = 64;
         let _finishing = lock(&self.finishing);
-        let rotations = self.writer().tasks.take_rotations();
+        let mut writer = self.writer();
+        let rotations = writer.tasks.take_rotations();
         if rotations.is_empty() {
             return;
         }
-        let mut from = Some(0);
-        while let Some(number) = from {
-            let writer = self.writer();
-            from = writer.groups.advance(number, STEP, writer.stream.active());
-        }
+        let active = Arc::clone(writer.stream.active());
+        drop(writer);
         // Dropping the versions may close a deleted file, which is slow, so do it after the batch
         // cache's lock is released.
         let versions = self.read_shared.recent().take_versions();
         drop(versions);
-        self.indexes.enqueue_sealed(rotations);
+        rotations.into_iter().for_each(|rotation| rotation.finish(&active, &self.indexes));
     }
 
     /// Stops all writes and syncs, and completes the remaining waiters and callbacks.

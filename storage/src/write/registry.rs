@@ -10,7 +10,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::Path,
-    sync::{Arc, Weak},
+    sync::{Arc, Weak, atomic::Ordering},
 };
 
 use crate::{
@@ -23,7 +23,7 @@ use crate::{
     },
     error::{Damage, Evidence, Reason},
     fs::Dir,
-    group::{Effect, GroupEntry, GroupList, Version},
+    group::{Effect, GroupEntry, GroupList},
     layout::{SegmentId, SnapshotName, segment_name},
     read::published::{PublishedLog, ReadShared},
     segment::Segment,
@@ -32,6 +32,9 @@ use crate::{
 
 /// Held by a log's handle. No second handle can be acquired while it exists.
 pub(crate) type HandleToken = Arc<()>;
+
+/// The logs of all groups at one time, in the order of their numbers.
+pub(crate) type Logs = Arc<Vec<Arc<PublishedLog>>>;
 
 /// An existing group.
 #[derive(Debug)]
@@ -48,6 +51,9 @@ pub(crate) struct RegisteredGroup {
 pub(crate) struct GroupRegistry {
     /// The groups by number. Group 0 always exists.
     registered: BTreeMap<GroupNumber, RegisteredGroup>,
+    /// Their logs in the same order. A task that visits them all takes a snapshot, which costs the
+    /// writer nothing unless it adds or removes a group meanwhile.
+    logs: Logs,
     /// The numbers of the added groups, by key.
     keys: BTreeMap<u64, GroupNumber>,
     /// The next group number.
@@ -56,8 +62,8 @@ pub(crate) struct GroupRegistry {
     taken: BTreeSet<GroupNumber>,
     /// The sequence number of the last batch before the newest marker.
     marker: u64,
-    /// The groups that have written since that marker.
-    writers: Vec<GroupNumber>,
+    /// The groups that have written since that marker, each with the number of its last batch.
+    writers: Vec<(GroupNumber, u64)>,
     /// The offset of the first batch after that marker.
     marked_at: Option<u64>,
 }
@@ -76,8 +82,16 @@ impl GroupRegistry {
         // A repair by an earlier release may have recorded a number that is in use.
         let unused = registered.keys().next_back().map_or(1, |last| last.saturating_add(1));
         let next = next.unwrap_or(0).max(unused);
-        let (taken, writers) = Default::default();
-        Self { registered, keys, next, taken, marker: 0, writers, marked_at: None }
+        Self {
+            logs: Arc::new(registered.values().map(|group| Arc::clone(&group.log)).collect()),
+            registered,
+            keys,
+            next,
+            taken: BTreeSet::new(),
+            marker: 0,
+            writers: Vec::new(),
+            marked_at: None,
+        }
     }
 
     /// The number of groups, including group 0.
@@ -90,9 +104,8 @@ impl GroupRegistry {
         &self.registered[&0].log
     }
 
-    /// The logs of all groups, in the order of their numbers.
-    pub(crate) fn logs(&self) -> impl Iterator<Item = &Arc<PublishedLog>> {
-        self.registered.values().map(|registered| &registered.log)
+    pub(crate) const fn logs(&self) -> &Logs {
+        &self.logs
     }
 
     /// All groups, in the order of their numbers.
@@ -140,14 +153,6 @@ impl GroupRegistry {
         self.registered.get(&number).map(|registered| &registered.log)
     }
 
-    /// The logs of the groups from this number on.
-    pub(super) fn logs_from(
-        &self,
-        number: GroupNumber,
-    ) -> impl Iterator<Item = &Arc<PublishedLog>> {
-        self.registered.range(number..).map(|(_, registered)| &registered.log)
-    }
-
     /// The number of the group with this key.
     pub(crate) fn find(&self, key: u64) -> Option<GroupNumber> {
         self.keys.get(&key).copied()
@@ -182,22 +187,9 @@ impl GroupRegistry {
         self.taken = numbers;
     }
 
-    /// Advances up to `count` groups, starting at `from`, to the `active` segment. Returns the next
-    /// group's number, if any.
-    pub(super) fn advance(
-        &self,
-        from: GroupNumber,
-        count: usize,
-        active: &Arc<Segment>,
-    ) -> Option<GroupNumber> {
-        let mut logs = self.logs_from(from);
-        logs.by_ref().take(count).for_each(|log| drop(version_in(log, active)));
-        logs.next().map(|log| log.number)
-    }
-
     /// The oldest sealed segment with a live entry, or `limit` if that is older or there is none.
     pub(crate) fn oldest_live(&self, limit: SegmentId) -> SegmentId {
-        self.logs().filter_map(|log| log.version().index.oldest()).fold(limit, SegmentId::min)
+        self.logs.iter().filter_map(|log| log.newest().index.oldest()).fold(limit, SegmentId::min)
     }
 
     /// What State and markers record about the directory, given the oldest segment that it needs.
@@ -214,11 +206,10 @@ impl GroupRegistry {
         oldest: SegmentId,
         batch: &[(&GroupOps<'_>, &Effect)],
     ) -> Vec<u8> {
-        let now: BTreeSet<GroupNumber> = batch.iter().map(|(part, _)| part.number).collect();
-        let before = self.writers.iter().filter(|number| !now.contains(number));
-        let before = before.filter_map(|number| {
-            Some((*number, seq_distance(seq, self.registered.get(number)?.log.seq())))
-        });
+        let mut now: Vec<GroupNumber> = batch.iter().map(|(part, _)| part.number).collect();
+        now.sort_unstable();
+        let before = self.writers.iter().filter(|(number, _)| now.binary_search(number).is_err());
+        let before = before.map(|&(number, last)| (number, seq_distance(seq, last)));
         let parts = || batch.iter().map(|(part, _)| *part);
         let hard_states =
             batch.iter().filter(|(part, effect)| effect.changes_hard_state && !part.is_destroyed);
@@ -243,12 +234,12 @@ impl GroupRegistry {
         self.marked_at = None;
     }
 
-    /// Whether the next batch, which writes to `logs`, needs a marker because one of those groups
+    /// Whether the next batch, which has these `effects`, needs a marker because one of its groups
     /// has not written for a long time or because 1 MiB was written since the last marker. If a
     /// page is damaged later, the marker identifies the groups that wrote to it.
-    pub(super) fn is_marker_due(
+    pub(super) fn is_marker_due<'a>(
         &mut self,
-        logs: &[Arc<PublishedLog>],
+        mut effects: impl Iterator<Item = &'a Effect>,
         offsets: &WriteOffsets,
     ) -> bool {
         const MARKER_INTERVAL: u64 = 1 << 20;
@@ -256,42 +247,45 @@ impl GroupRegistry {
         // If the write offset is below `from`, the log has rotated. The distance then counts as 0,
         // because a new segment starts with a marker.
         offsets.end().saturating_sub(from) >= MARKER_INTERVAL
-            || logs.iter().any(|log| seq_distance(offsets.seq() + 1, log.seq()) >= IDLE_SEQS)
+            || effects.any(|effect| seq_distance(offsets.seq() + 1, effect.before) >= IDLE_SEQS)
     }
 
-    /// Records that a group wrote a batch. `before` is its previous version.
-    pub(super) fn record_write(&mut self, number: GroupNumber, before: &Version) {
-        if before.seq <= self.marker {
-            self.writers.push(number);
+    /// Records that a group wrote the batch `seq`.
+    #[inline(always)]
+    pub(super) fn record_write(&mut self, log: &PublishedLog, seq: u64) {
+        // The position is stale if it dates from before the last marker.
+        match self.writers.get_mut(log.writer_position.load(Ordering::Relaxed)) {
+            Some((number, last)) if *number == log.number => *last = seq,
+            _ => {
+                log.writer_position.store(self.writers.len(), Ordering::Relaxed);
+                self.writers.push((log.number, seq));
+            }
         }
     }
 
     /// Registers a new group.
     pub(super) fn add(&mut self, log: &Arc<PublishedLog>, created: NewGroup) {
-        let (key, log, corruption) = (created.key, Arc::clone(log), None);
+        let key = created.key;
         let number = log.number;
-        let registered = RegisteredGroup { key, log, corruption, owner: Weak::new() };
+        let at = self.position_of(number);
+        Arc::make_mut(&mut self.logs).insert(at, Arc::clone(log));
+        let registered =
+            RegisteredGroup { key, log: Arc::clone(log), corruption: None, owner: Weak::new() };
         let replaced = self.registered.insert(number, registered);
         debug_assert!(replaced.is_none(), "group number {number} is assigned twice");
         self.keys.insert(key, number);
     }
 
-    /// Unregisters a removed group.
+    /// Unregisters a removed group. A marker follows its removal, and clears the list of writers.
     pub(super) fn remove(&mut self, number: GroupNumber) {
         if let Some(gone) = self.registered.remove(&number) {
             self.keys.remove(&gone.key);
+            let at = self.position_of(number);
+            Arc::make_mut(&mut self.logs).remove(at);
         }
     }
-}
 
-/// The newest version of a log. If the group has not written since a rotation, this first advances
-/// it to the `active` segment. The caller holds the writer lock.
-#[inline(always)]
-pub(super) fn version_in(log: &PublishedLog, active: &Arc<Segment>) -> Arc<Version> {
-    let mut version = log.version();
-    if !version.is_active(active) {
-        version = Arc::new(version.in_successor(active));
-        log.publish(Arc::clone(&version));
+    fn position_of(&self, number: GroupNumber) -> usize {
+        self.logs.partition_point(|log| log.number < number)
     }
-    version
 }

@@ -31,16 +31,16 @@ use crate::{
     },
     entry::{Entry, Index},
     error::Result,
-    group::{SpaceClass, Version},
+    group::{SpaceClass, Version, undo::Undo},
     layout::SegmentId,
     read::{
         LogReader,
-        batch_cache::{CachedBatch, ReplacedVersions},
+        batch_cache::CachedBatch,
         faulty::{FaultCause, FaultyEntry},
         published::PublishedLog,
     },
     stream::{WriteLen, WrittenBatch},
-    write::{Wal, full::SpaceRequest, quarantine, registry::version_in, usage::Usage},
+    write::{Wal, full::SpaceRequest, quarantine, usage::Usage},
 };
 
 /// The most bytes that one batch rewrites, unless a single entry is larger.
@@ -284,13 +284,12 @@ fn write_items(
         })?;
         // Some entries were trimmed, truncated or refilled after they were read.
         let Some(mut writer) = writer else { continue };
-        let mut before = ReplacedVersions::default();
-        for RewriteItem { log, .. } in &items {
-            before.push((log.number, version_in(log, writer.stream.active())));
-        }
+        let before = |log: &PublishedLog| Arc::clone(&log.newest_in(writer.stream.active()));
+        let undo = items.iter().map(|item| (item.log.number, Undo::Version(before(&item.log))));
+        let undo = undo.collect();
         let WrittenBatch { segment, offset, end, seq, bytes } =
             writer.stream.append(bytes, None)?;
-        let cached = CachedBatch { segment, offset, end, seq, bytes, before };
+        let cached = CachedBatch { segment, offset, end, seq, bytes, undo };
         drop(wal.read_shared.cache_batch(cached, &mut writer.stream));
         let mut rewritten = 0;
         for item in &items {
@@ -320,18 +319,13 @@ fn first_live_range(log: &PublishedLog, segment: SegmentId) -> Option<Range<Inde
 /// The groups from number `first` on that have live entries in a sealed segment, each with its
 /// first live index range there. Empty if the format cannot hold rewritten entries.
 fn live_ranges(wal: &Wal, from: SegmentId, first: GroupNumber) -> impl Iterator<Item = LiveRange> {
-    /// The number of groups to collect before the writer lock is released again.
-    const STEP: usize = 256;
-    let mut next = wal.writer().format().can_rewrite().then_some(first);
-    let next_step = move || {
-        let groups = &wal.writer().groups;
-        let mut logs = groups.logs_from(next?);
-        let chunk: Vec<_> = logs.by_ref().take(STEP).cloned().collect();
-        next = logs.next().map(|log| log.number);
-        Some(chunk)
-    };
-    let logs = std::iter::from_fn(next_step).flatten();
-    logs.filter_map(move |log| first_live_range(&log, from).map(|live| (log, live)))
+    let logs = wal.logs();
+    let start = logs.partition_point(|log| log.number < first);
+    let end = if wal.writer().format().can_rewrite() { logs.len() } else { 0 };
+    (start..end).filter_map(move |at| {
+        let live = first_live_range(&logs[at], from)?;
+        Some((Arc::clone(&logs[at]), live))
+    })
 }
 
 /// Reads one batch of a segment's live entries, starting at the group `first`. A faulty entry is

@@ -37,7 +37,7 @@ use crate::{
         header::BATCHES_OFFSET,
         scan::{Scan, ScanStep},
     },
-    write::{Wal, wake::Wake},
+    write::{Wal, registry::Logs, wake::Wake},
 };
 
 /// The interval between checks for work.
@@ -106,7 +106,7 @@ pub(super) fn logs_with_failed_reads(wal: &Wal) -> Vec<Arc<PublishedLog>> {
 /// Verifies sealed segments for the groups that existed when it was created. It never takes the
 /// writer lock.
 pub(crate) struct Scrubber<'a> {
-    logs: Vec<Arc<PublishedLog>>,
+    logs: Logs,
     shared: &'a ReadShared,
     fs: &'a dyn Fs,
     options: &'a Options,
@@ -227,7 +227,7 @@ impl<'a> Scrubber<'a> {
 
     /// Reads the live entries among a batch's damaged payloads, which records them as faulty.
     fn record_faulty(&self, bad: &[BadPayload]) {
-        for log in &self.logs {
+        for log in self.logs.iter() {
             let version = log.version();
             let live = version.state.first..version.state.next;
             let ids = bad.iter().filter(|bad| bad.number == log.number).map(|bad| bad.id);

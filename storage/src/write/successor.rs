@@ -327,13 +327,14 @@ impl<'a> Rotator<'a> {
             self.retire(&old);
         }
         let writer = &mut *self.writer;
-        let versions = groups.into_iter().map(|group| (group.log.number, group.at_seal)).collect();
+        let versions = groups.into_iter().map(|group| (group.log, group.at_seal)).collect();
         writer.tasks.record_rotation(Rotation { sealed, versions });
         if writer.groups.count() == 1 || !wal.options.background || writer.space.is_full() {
             // Move all groups to the new segment now instead of leaving that to the worker. With
             // one group this is cheap, and on a full disk the old files must be closed right away.
-            writer.groups.advance(0, usize::MAX, &segment);
-            wal.indexes.enqueue_sealed(writer.tasks.take_rotations());
+            for rotation in writer.tasks.take_rotations() {
+                rotation.finish(&segment, &wal.indexes);
+            }
         }
         writer.groups.record_marker(last_seq);
         writer.retention.record_rotation(oldest);

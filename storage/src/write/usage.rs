@@ -6,6 +6,8 @@
 //! INVARIANT: while the disk has room, no segment is rewritten that is newer than the application's
 //! last write. An idle store therefore stops rewriting, even if State fills most of each segment.
 
+use std::sync::Arc;
+
 use crate::{group::Version, layout::SegmentId, write::Wal};
 
 /// Segments may occupy this multiple of the live data, plus two segments, before a rewrite.
@@ -42,7 +44,7 @@ impl Usage {
     /// Measures all groups. This takes milliseconds with many groups, so it runs without the lock.
     pub(super) fn measure(wal: &Wal) -> Self {
         let mut writer = wal.writer();
-        let logs: Vec<_> = writer.groups.logs().cloned().collect();
+        let logs = Arc::clone(writer.groups.logs());
         let chain = writer.stream.chain().iter().filter(|s| s.id() >= writer.retention.oldest());
         let segments = chain.map(|s| SegmentUsage { id: s.id(), len: s.disk_len(), live: 0 });
         let mut usage = Self {
@@ -59,7 +61,7 @@ impl Usage {
         }
         drop(writer);
         debug_assert!(usage.segments.is_sorted_by(|a, b| a.id < b.id), "unsorted chain: {usage:?}");
-        for log in logs {
+        for log in logs.iter() {
             let Version { state, index, .. } = &*log.version();
             index.live_bytes(state.first, state.next, |id, bytes| {
                 if let Ok(at) = usage.segments.binary_search_by_key(&id, |segment| segment.id) {

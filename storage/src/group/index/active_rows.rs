@@ -9,7 +9,13 @@
 use std::sync::{Arc, PoisonError, RwLock, Weak};
 
 use super::{BYTES_UNKNOWN, IndexRow, find, row_of, table::Table};
-use crate::entry::Index;
+use crate::{
+    entry::Index,
+    group::prefetch::{prefetch, prefetch_shared},
+};
+
+/// The most rows for which space is reserved in advance.
+const RESERVED_MAX: usize = 64;
 
 /// The rows of the active segment. A clone is an immutable snapshot, except that the payload size
 /// of its last row may grow.
@@ -24,6 +30,13 @@ pub(super) struct ActiveRows {
     len: usize,
 }
 
+/// The rows that a version sees of those that it shares with later versions.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct RowsEnd {
+    first: Option<Index>,
+    len: usize,
+}
+
 /// Tells whether an index, or a later one with the same rows in the active segment, still exists.
 #[derive(Debug)]
 pub(crate) struct IndexLifetime(Weak<RwLock<Vec<IndexRow>>>);
@@ -35,6 +48,21 @@ impl IndexLifetime {
 }
 
 impl ActiveRows {
+    /// Creates an empty list for about `count` rows. With many groups, the background worker then
+    /// does most allocations instead of the writer.
+    pub(super) fn expecting(count: usize) -> Self {
+        let rows = Vec::with_capacity(count.min(RESERVED_MAX));
+        Self { first: None, settled: Table::default(), appended: Arc::new(rows.into()), len: 0 }
+    }
+
+    pub(super) fn prefetch_list(&self) {
+        prefetch_shared(&self.appended);
+    }
+
+    pub(super) fn prefetch_last(&self) {
+        self.with_appended(|rows| rows.last().map(prefetch));
+    }
+
     /// Appends `row` if `starts_row` returns true for the last row, and otherwise adds its payload
     /// size to the last row. Returns whether `row` was appended.
     pub(super) fn add(
@@ -59,6 +87,17 @@ impl ActiveRows {
             last.bytes = last.bytes.saturating_add(row.bytes);
         }
         starts_row
+    }
+
+    pub(super) const fn end(&self) -> RowsEnd {
+        RowsEnd { first: self.first, len: self.len }
+    }
+
+    /// Hides the rows that were added since `end` was taken.
+    pub(super) fn restore_end(&mut self, end: RowsEnd) {
+        debug_assert!(end.len <= self.len, "the rows were truncated after {end:?}");
+        self.first = end.first;
+        self.len = end.len;
     }
 
     /// Removes the entries from `from` on. Older versions keep them.
@@ -102,7 +141,12 @@ impl ActiveRows {
     }
 
     pub(super) fn to_vec(&self) -> Vec<IndexRow> {
-        self.with_appended(|appended| self.settled.iter().chain(appended).copied().collect())
+        let mut rows: Vec<IndexRow> = self.settled.iter().copied().collect();
+        self.with_appended(|appended| {
+            rows.reserve_exact(appended.len());
+            rows.extend_from_slice(appended);
+        });
+        rows
     }
 
     pub(super) fn lifetime(&self) -> IndexLifetime {

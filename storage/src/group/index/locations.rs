@@ -6,9 +6,16 @@ use super::{lazy_rows::LazyRows, table::Item};
 use crate::{entry::Index, layout::SegmentId, segment::Segment};
 
 /// The range of live entries in one sealed segment.
+///
+/// `first` and `entry_len` repeat what `rows` says. With many groups, following that pointer would
+/// be a cache miss for each span of a search or a measurement.
 #[derive(Clone, Debug)]
 pub(super) struct SealedSpan {
     pub(super) segment: Arc<Segment>,
+    /// The first index of the first row.
+    pub(super) first: Index,
+    /// The mean payload size of the rows' entries, rounded up.
+    pub(super) entry_len: u64,
     /// One past the last live index in this segment.
     pub(super) live_end: Index,
     /// May include rows that a newer segment has truncated.
@@ -20,13 +27,15 @@ pub(super) struct SealedSpan {
 
 impl SealedSpan {
     pub(super) fn new(segment: Arc<Segment>, live_end: Index, rows: Arc<LazyRows>) -> Self {
-        Self { segment, live_end, rewritten_end: rows.info.first, rows }
+        let first = rows.info.first;
+        let entry_len = rows.info.bytes.div_ceil(rows.info.next.saturating_sub(first).max(1));
+        Self { segment, first, entry_len, live_end, rewritten_end: first, rows }
     }
 }
 
 impl Item for SealedSpan {
     fn key(&self) -> Index {
-        self.rows.info.first
+        self.first
     }
 
     fn segment(&self) -> Option<SegmentId> {

@@ -146,16 +146,6 @@ impl RewrittenRuns {
     }
 }
 
-impl SealedSpan {
-    /// Estimates the payload size of `count` entries of this span.
-    fn bytes_of(&self, count: u64) -> u64 {
-        let info = &self.rows.info;
-        let total = u128::from(info.next - info.first).max(1);
-        let part = u128::from(count) * u128::from(info.bytes) / total;
-        u64::try_from(part).unwrap_or(u64::MAX)
-    }
-}
-
 impl EntryIndex {
     /// Returns the rewritten runs without payload bytes, which include all abandoned entries.
     pub(crate) fn empty_rewritten_runs(
@@ -185,7 +175,7 @@ impl EntryIndex {
 
     /// Returns the smallest half-open range that covers all sealed spans and rewritten runs.
     pub(crate) fn sealed_bounds(&self) -> Option<(Index, Index)> {
-        let sealed = self.sealed.iter().map(|span| (span.rows.info.first, span.live_end));
+        let sealed = self.sealed.iter().map(|span| (span.first, span.live_end));
         let rewritten = self.rewritten.0.iter().map(|(_, run)| (run.first.index, run.next));
         sealed.chain(rewritten).reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)))
     }
@@ -236,7 +226,7 @@ impl EntryIndex {
                 count += to - from;
                 at = to;
             }
-            add(&span.segment, count, span.bytes_of(count).min(u32::MAX.into()));
+            add(&span.segment, count, span.entry_len.saturating_mul(count).min(u32::MAX.into()));
         }
         if let Some(start) = self.active_rows.first {
             let payload = self
@@ -273,6 +263,7 @@ impl EntryIndex {
         // The entries from `next` on keep their IDs.
         let following = self.runs.at_or_before(next).filter(|_| next < end).copied();
         self.runs.remove(first.index..=next);
+        self.last_run = None;
         self.runs.insert(TermRun::of(first));
         if let Some(run) = following {
             self.runs.insert(TermRun { first: next, ..run });

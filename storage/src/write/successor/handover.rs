@@ -14,10 +14,10 @@ use crate::{
         hard_state::GroupHardState,
         state::LogState,
     },
-    group::{Version, format::ReplayedChange, index::rewritten::SegmentRelease},
+    group::{Version, format::ReplayedChange, index::rewritten::SegmentRelease, undo::Undo},
     layout::SegmentId,
     read::{
-        batch_cache::{CachedBatch, DurablePoint, ReplacedVersions},
+        batch_cache::{CachedBatch, DurablePoint, UndoRecords},
         published::PublishedLog,
     },
     segment::{Segment, header::Predecessor},
@@ -63,14 +63,14 @@ impl Handover {
 
     /// The versions of all existing groups, in order of their numbers.
     pub(super) fn versions(&self, groups: &GroupRegistry) -> Vec<GroupVersions> {
-        let mut before_tail = BTreeMap::new();
-        for (number, version) in self.tail.iter().flat_map(|cached| cached.before.iter()) {
-            before_tail.entry(*number).or_insert(version);
+        let mut in_tail: BTreeMap<_, Vec<&Undo>> = BTreeMap::new();
+        for (number, undo) in self.tail.iter().flat_map(|cached| cached.undo.iter()) {
+            in_tail.entry(*number).or_default().push(undo);
         }
         let versions = |&RegisteredGroup { key, ref log, corruption, .. }: &RegisteredGroup| {
             let newest = log.version();
-            let at_seal = before_tail.get(&log.number).map(|before| {
-                let mut at_seal = Version::clone(before);
+            let at_seal = in_tail.get(&log.number).map(|records| {
+                let mut at_seal = Undo::revert(records, &newest);
                 at_seal.state.maybe_lost = newest.state.maybe_lost;
                 GroupHardState::of(&newest.state).copy_to(&mut at_seal.state);
                 Arc::new(at_seal)
@@ -103,12 +103,15 @@ pub(super) fn replay_tail<'a>(
     oldest: SegmentId,
 ) -> (Vec<CachedBatch>, Vec<(&'a PublishedLog, Version)>) {
     let writers = groups.iter().filter(|group| group.wrote_in_tail());
-    let mut replayed: BTreeMap<_, _> = writers
-        .map(|group| (group.log.number, (group, group.at_seal.in_successor(successor))))
-        .collect();
+    let start = |group: &'a GroupVersions| {
+        let mut version = Version::clone(&group.at_seal);
+        version.rotate(successor);
+        (group.log.number, (group, version))
+    };
+    let mut replayed: BTreeMap<_, _> = writers.map(start).collect();
     let mut tail = Vec::with_capacity(copied.len());
     for WrittenBatch { segment, offset, end, seq, bytes } in copied {
-        let mut before = ReplacedVersions::default();
+        let mut undo = UndoRecords::default();
         successor.header.format.for_each_change(&bytes.contiguous(), |number, change| {
             // Groups that have since been removed are skipped.
             let Some((group, version)) = replayed.get_mut(&number) else { return };
@@ -116,10 +119,11 @@ pub(super) fn replay_tail<'a>(
             let is_corrupt = group.corruption.is_some_and(|corruption| corruption.is_permanent());
             if !is_corrupt || matches!(change, ReplayedChange::Rewrite(_)) {
                 let after = version.after_copy(&change, seq, offset);
-                before.push((number, Arc::new(std::mem::replace(version, after))));
+                let before = std::mem::replace(version, after);
+                undo.push((number, Undo::Version(Arc::new(before))));
             }
         });
-        tail.push(CachedBatch { segment, offset, end, seq, bytes, before });
+        tail.push(CachedBatch { segment, offset, end, seq, bytes, undo });
     }
     // Only the entries' locations change, so keep the newest state.
     let versions = replayed.into_values().map(|(group, mut version)| {

@@ -62,7 +62,7 @@ fn a_store_opens_repeatedly_after_losing_the_state_of_fully_trimmed_groups() {
         let groups = open(&fs, options());
         assert_eq!(groups.list().iter().filter(|group| group.damage.is_some()).count(), 23);
         let wal = groups.engine.wal();
-        let states: Vec<_> = wal.writer().groups.logs().map(|log| log.version()).collect();
+        let states: Vec<_> = wal.writer().groups.logs().iter().map(|log| log.version()).collect();
         assert!(states.iter().all(|log| log.state.is_empty() == log.state.last.is_none()));
         assert_eq!(groups.get(0).unwrap().at(1).unwrap().payload, "x");
     }

@@ -1,0 +1,92 @@
+//! Records how to return a group's log to its version before a batch.
+//!
+//! A rotation after a failed write needs each group's log as of the point at which the segment is
+//! sealed, so the batch cache keeps an [`Undo`] for each group of each batch. Most batches only move
+//! the end of a log. Their record is a few numbers, which lets the writer update the version in
+//! place instead of copying it.
+
+use std::sync::Arc;
+
+use crate::{
+    batch::change::Change,
+    entry::{EntryId, Index},
+    group::{Effect, Version, index::IndexEnd},
+    hard_state::HardState,
+};
+
+/// What one batch replaced in one group.
+#[derive(Clone, Debug)]
+pub(crate) enum Undo {
+    /// The whole version. For a group that the batch creates, it is an empty log.
+    Version(Arc<Version>),
+    /// The batch changed nothing but these fields.
+    End(VersionEnd),
+}
+
+/// The parts of a version that an append in the last term, or a new hard state, can change.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct VersionEnd {
+    next: Index,
+    last: Option<EntryId>,
+    hard_state: HardState,
+    seq: u64,
+    index: IndexEnd,
+}
+
+impl Undo {
+    /// Returns the record for applying `effect` to `before`.
+    #[inline(always)]
+    pub(crate) fn of(before: &Arc<Version>, effect: &Effect) -> Self {
+        let Version { state, index, seq } = &**before;
+        let moves_only_the_end = |change: &Change| match change {
+            Change::Entries(run) => index.continues_last_run(run.first),
+            Change::HardState(_) => true,
+            _ => false,
+        };
+        // The cache accounts for copied tables through the version that copied them.
+        if index.copied_bytes() > 0 || !effect.changes.iter().all(moves_only_the_end) {
+            return Self::Version(Arc::clone(before));
+        }
+        Self::End(VersionEnd {
+            next: state.next,
+            last: state.last,
+            hard_state: state.hard_state,
+            seq: *seq,
+            index: index.end(),
+        })
+    }
+
+    /// Returns the version, if the record holds one.
+    pub(crate) const fn version(&self) -> Option<&Arc<Version>> {
+        match self {
+            Self::Version(version) => Some(version),
+            Self::End(_) => None,
+        }
+    }
+
+    /// Returns the version before a group's batches. `records` holds the records of all of its
+    /// batches since then, oldest first, and `newest` is its current version.
+    pub(crate) fn revert(records: &[&Self], newest: &Arc<Version>) -> Version {
+        // Between the first record and this version, only the end of the log has moved.
+        let later = records.iter().find_map(|record| record.version()).unwrap_or(newest);
+        let mut version = Version::clone(later);
+        if let Some(Self::End(end)) = records.first() {
+            version.state.next = end.next;
+            version.state.last = end.last;
+            version.state.hard_state = end.hard_state;
+            version.seq = end.seq;
+            version.index.restore_end(end.index);
+        }
+        version
+    }
+
+    /// Estimates the memory of the record, including its place in a list.
+    pub(crate) fn memory_use(&self) -> usize {
+        /// The group's number, with padding.
+        const NUMBER_LEN: usize = 8;
+        NUMBER_LEN + size_of::<Self>() + self.version().map_or(0, |version| version.memory_use())
+    }
+}
+
+#[cfg(test)]
+mod tests;

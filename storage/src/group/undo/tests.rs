@@ -1,0 +1,73 @@
+use std::sync::Arc;
+
+use super::Undo;
+use crate::{
+    Batch, Class, Entry, Groups, HardState, Log, Options,
+    fs::sim::{Rng, SimFs},
+};
+
+fn create() -> (Groups, Log) {
+    let options = Options::new().segment_size(4 << 20).background(false);
+    let groups = Groups::create_on(Arc::new(SimFs::new(1)), options).unwrap();
+    let log = groups.add(1).unwrap();
+    (groups, log)
+}
+
+/// The records of the group's batches in the active segment.
+fn records(log: &Log) -> Vec<Undo> {
+    let (_, batches) = log.wal().read_shared.recent().all(u64::MAX).unwrap();
+    batches.iter().flat_map(|batch| batch.undo.iter()).map(|(_, undo)| undo.clone()).collect()
+}
+
+fn random_batch(log: &Log, term: &mut u64, rng: &mut Rng) -> Batch {
+    let commit = log.hard_state().commit;
+    let next = log.next_log_index();
+    let mut batch = Batch::new();
+    match rng.below(12) {
+        0 => *term += 1,
+        1 => _ = batch.save_meta(1, Class::Ordered, next.to_le_bytes().to_vec()),
+        2 => _ = batch.trim_before(log.first_log_index().max(commit).max(1)),
+        3 if next > commit + 1 => return batch.truncate_from(next - 1).clone(),
+        4 | 5 => _ = batch.save_hard_state(HardState { term: *term, vote: None, commit: next - 1 }),
+        _ => {}
+    }
+    let len = if rng.below(2) == 0 { 10 } else { 3000 };
+    batch.append([Entry::new(next, *term, vec![7; len])]);
+    batch
+}
+
+#[test]
+fn reverting_any_number_of_batches_restores_the_version_before_them() {
+    let (_groups, mut log) = create();
+    let skipped = records(&log).len();
+    let published = Arc::clone(&log.reader().published);
+    let mut rng = Rng::new(7);
+    let mut term = 1;
+    let mut versions = Vec::new();
+    for _ in 0..120 {
+        versions.push(published.version());
+        let batch = random_batch(&log, &mut term, &mut rng);
+        log.write(&batch).unwrap();
+    }
+    let records = records(&log).split_off(skipped);
+    let whole = records.iter().filter(|record| record.version().is_some()).count();
+    assert!((20..100).contains(&whole), "{whole} of the records hold a version");
+    let records: Vec<&Undo> = records.iter().collect();
+    for (at, expected) in versions.iter().enumerate() {
+        let reverted = Undo::revert(&records[at..], &published.version());
+        assert_eq!(format!("{reverted:?}"), format!("{expected:?}"), "before batch {at}");
+    }
+}
+
+#[test]
+fn an_append_copies_the_version_only_while_a_reader_holds_it() {
+    let (_groups, mut log) = create();
+    let published = Arc::clone(&log.reader().published);
+    log.append_commands(1, ["a"]).unwrap();
+    let address = Arc::as_ptr(&published.version());
+    log.append_commands(1, ["b"]).unwrap();
+    let held = published.version();
+    assert_eq!(Arc::as_ptr(&held), address);
+    log.append_commands(1, ["c"]).unwrap();
+    assert_eq!((held.state.next, published.version().state.next), (3, 4));
+}
