@@ -40,14 +40,12 @@ use crate::{
     segment::{FILL_STEP, Segment},
 };
 
-/// The zero-filled space ahead of the writer is this much plus a quarter of the bytes written to
-/// the segment.
-const AHEAD_MIN: u64 = 256 << 10;
-/// The upper limit of that space.
-const AHEAD_MAX: u64 = 8 << 20;
+/// Without a background worker, a write that finds no prepared space zero-fills this much plus a
+/// quarter of the bytes written to the segment.
+const FILL_LEN_MIN: u64 = 256 << 10;
 /// From this many bytes per sync, zero-filling saves too little time to justify writing every byte
 /// twice.
-const LARGE_SYNC_LEN: u64 = 48 << 10;
+const LARGE_SYNC_LEN: u64 = 16 << 10;
 /// Writeback is started early whenever this many bytes have accumulated.
 const WRITEBACK_LEN: u64 = 2 << 20;
 
@@ -220,13 +218,14 @@ impl Stream {
         LARGE_SYNC_LEN.min(self.options.segment_size / 16)
     }
 
-    /// How far to zero-fill past the last batch. It starts small, because the next sync has to
-    /// flush the zeros too.
-    pub(crate) fn zero_fill_len(&self) -> u64 {
-        if self.has_large_syncs() {
-            return 0;
+    /// How much a write zero-fills if it finds no prepared space. It starts small, because the next
+    /// sync has to flush the zeros too.
+    fn zero_fill_len(&self) -> u64 {
+        if self.options.background {
+            return FILL_STEP;
         }
-        ahead(self.offsets.end().saturating_sub(self.active().header.initial_synced_len))
+        let written = self.offsets.end().saturating_sub(self.active().header.initial_synced_len);
+        FILL_LEN_MIN + written / 4
     }
 
     /// Like [`Self::check_room`], but extends the segment if the write needs that.
@@ -556,20 +555,4 @@ fn written_len(segment: &Segment, len: usize, offset: u64) -> usize {
     }
     let end = (offset + len as u64).next_multiple_of(PAGE);
     usize::try_from(end - offset).expect("within a segment")
-}
-
-fn ahead(written: u64) -> u64 {
-    (AHEAD_MIN + written / 4).min(AHEAD_MAX)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn zero_filling_grows_with_the_bytes_written() {
-        assert_eq!(ahead(0), AHEAD_MIN);
-        assert_eq!(ahead(4 << 20), AHEAD_MIN + (1 << 20));
-        assert_eq!(ahead(100 << 20), AHEAD_MAX);
-    }
 }

@@ -14,17 +14,27 @@ use crate::{
     group::SpaceClass,
     layout::{PoolFile, SegmentId},
     segment::{FILL_STEP, build::BlankFile, fill, page_checksums::PageChecksums},
-    stream::file_pool::reuse,
-    write::{Wal, Writer, tasks::report},
+    stream::{Stream, file_pool::reuse},
+    write::{
+        Wal, Writer,
+        tasks::{FILL_RATE, PACED_STEP, report},
+    },
 };
 
+/// The limit on the pace for the next file. If that file is not complete in time, the next segment
+/// is zero-filled while it is active, and the file serves a later one.
+const FILL_RATE_MAX: u64 = 4;
 /// If the worker has this many bytes or more to zero-fill at once, it syncs after each such step. A
 /// sync of batches may have to wait for one of them.
 const SYNCED_STEP: u64 = 256 << 10;
 
+/// A long read runs the urgent tasks whenever it has read this many bytes.
+const URGENT_INTERVAL: u64 = 1 << 20;
+
 /// Prepares disk space before the writer needs it. It does its I/O without the writer lock.
 #[derive(Debug, Default)]
 pub(super) struct Preallocator {
+    active: ActiveFill,
     /// A partly zero-filled file for the next segment. Complete files are in the file pool.
     partial: Option<BlankFile>,
     /// How much of that file should be zero-filled by now.
@@ -43,13 +53,13 @@ impl Preallocator {
         if wal.writer().stream.halted().is_some() {
             return;
         }
-        report("zero-fill the active segment", fill_ahead(wal));
+        report("zero-fill the active segment", self.active.run(wal));
         report("recycle a segment", self.recycle_trimmed(wal));
         self.delete_excess(wal);
         // The tasks above can take long enough for the writer to resume.
         let is_idle = idle_after == Some(wal.writer().tasks.writes());
         report("preallocate the next segment", self.prepare_next_file(wal, is_idle));
-        report("checksum a recycled segment", checksum_active(wal));
+        report("checksum a recycled segment", checksum_active(wal, &mut self.active));
     }
 
     /// Prepares the next file from a trimmed segment, if there is one, to avoid zero-filling.
@@ -81,10 +91,8 @@ impl Preallocator {
         };
         let Some(blank) = reuse(&*wal.fs, next) else { return Ok(()) };
         self.discard(&*wal.fs);
-        let read = self
-            .partial
-            .insert(blank)
-            .read_page_checksums(&*wal.fs, |read| keep_reading(wal, read));
+        let blank = self.partial.insert(blank);
+        let read = blank.read_page_checksums(&*wal.fs, keep_reading(wal, &mut self.active));
         self.finish_or_discard(wal, read)?;
         // Nothing is zero-filled while syncs are large, so a short file is ready as it is.
         let Writer { space, stream, .. } = &mut *wal.writer();
@@ -106,7 +114,8 @@ impl Preallocator {
     /// writer's next sync, so each step is small and is written back immediately.
     fn prepare_next_file(&mut self, wal: &Wal, idle: bool) -> Result<()> {
         let Some(target) = self.advance_due_len(wal, idle) else { return Ok(()) };
-        let (len, mut result) = (wal.options.segment_size, Ok(()));
+        let len = wal.options.segment_size;
+        let mut result = Ok(());
         let next = match &mut self.partial {
             Some(next) => next,
             None => {
@@ -119,7 +128,7 @@ impl Preallocator {
         };
         while result.is_ok() && next.len < target && !wal.worker_wake.is_stopped() {
             let needs_sync = target - next.len >= SYNCED_STEP;
-            let to = len.min(next.len + if needs_sync { SYNCED_STEP } else { FILL_STEP });
+            let to = len.min(next.len + if needs_sync { SYNCED_STEP } else { PACED_STEP });
             result = fill(&*next.file, next.len, to).and_then(|()| {
                 next.file.write_back(next.len, to - next.len);
                 // DURABILITY: for performance only: the zeros reach the disk before batches replace
@@ -140,8 +149,8 @@ impl Preallocator {
     /// How much of the next file should be zero-filled by now, or `None` if there is nothing to do.
     ///
     /// The zeros that are missing are spread over the writes between an eighth and fifteen
-    /// sixteenths of the active segment, so a late start raises the pace. The whole file is due at
-    /// once after that point, or from three eighths if the log is idle.
+    /// sixteenths of the active segment. They wait for those of that segment, and a late start
+    /// raises the pace. If the log is idle, the whole file is due at once from three eighths.
     fn advance_due_len(&mut self, wal: &Wal, idle: bool) -> Option<u64> {
         let Writer { space, stream, .. } = &mut *wal.writer();
         let (active, end) = (stream.active().id(), stream.offsets().end());
@@ -155,15 +164,19 @@ impl Preallocator {
         }
         let size = wal.options.segment_size;
         let room = size - wal.options.reserve();
-        let (start, deadline) = (room / 8, room / 16 * 15);
+        let start = room / 8;
+        let deadline = room / 16 * 15;
         let from = if active == last_active { last_end.max(start) } else { start };
-        if idle && end >= room / 8 * 3 || end >= deadline {
+        if idle && end >= room / 8 * 3 {
             self.due_len = size;
-        } else if end > from {
-            self.due_len += (size - self.due_len) * (end - from) / (deadline - from);
+        } else if end > from && stream.active().preallocated_len() >= size {
+            let written = end - from;
+            let share =
+                (size - self.due_len) * written / deadline.saturating_sub(from).max(written);
+            self.due_len += share.min(FILL_RATE_MAX * written);
         }
         // Round down, or the first step would complete the file of a small segment far too early.
-        let due = if self.due_len == size { size } else { self.due_len / FILL_STEP * FILL_STEP };
+        let due = whole_steps(self.due_len, size);
         (due > 0).then_some(due)
     }
 
@@ -184,29 +197,61 @@ impl Preallocator {
     }
 }
 
-/// Zero-fills the active segment ahead of the writer.
-fn fill_ahead(wal: &Wal) -> Result<()> {
-    loop {
-        let mut writer = wal.writer();
-        let (segment, ahead) = (Arc::clone(writer.stream.active()), writer.stream.zero_fill_len());
-        let (size, from) = (wal.options.segment_size, segment.preallocated_len());
-        if from >= size.min(writer.stream.offsets().end() + ahead) || wal.worker_wake.is_stopped() {
-            return Ok(());
+/// Paces the zero-filling of the active segment, if its file was not prepared in advance.
+#[derive(Debug, Default)]
+struct ActiveFill {
+    segment: SegmentId,
+    /// The write offset when `due_len` was last updated.
+    end: u64,
+    /// How much of the segment should be zero-filled by now.
+    due_len: u64,
+}
+
+impl ActiveFill {
+    fn run(&mut self, wal: &Wal) -> Result<()> {
+        let size = wal.options.segment_size;
+        loop {
+            let mut writer = wal.writer();
+            let due = whole_steps(self.advance(&writer.stream, wal.options.reserve()), size);
+            let segment = Arc::clone(writer.stream.active());
+            let from = segment.preallocated_len();
+            if from >= due || wal.worker_wake.is_stopped() {
+                return Ok(());
+            }
+            writer.space.set_filling(true);
+            drop(writer);
+            let filled = segment.fill_step(size, PACED_STEP - from % PACED_STEP);
+            wal.writer().space.set_filling(false);
+            filled?;
+            // DURABILITY: only a hint that shortens the next sync of batches. The range is empty if
+            // the segment has been sealed and shortened meanwhile.
+            segment.file.write_back(from, segment.preallocated_len().saturating_sub(from));
         }
-        writer.space.set_filling(true);
-        drop(writer);
-        let filled = segment.fill_step(size, (ahead / 4).clamp(FILL_STEP, 2 * FILL_STEP));
-        wal.writer().space.set_filling(false);
-        filled?;
-        // DURABILITY: only a hint that shortens the next sync of batches. The range is empty if the
-        // segment has been sealed and shortened meanwhile.
-        segment.file.write_back(from, segment.preallocated_len().saturating_sub(from));
     }
+
+    /// Returns how much of the active segment should be zero-filled, after the latest writes.
+    fn advance(&mut self, stream: &Stream, reserve: u64) -> u64 {
+        let end = stream.offsets().end();
+        if self.segment != stream.active().id() || stream.has_large_syncs() {
+            *self = Self { segment: stream.active().id(), end, due_len: 0 };
+        }
+        if !stream.has_large_syncs() {
+            let paced = self.due_len + FILL_RATE * (end - self.end);
+            self.due_len = paced.max(end + reserve + FILL_STEP);
+            self.end = end;
+        }
+        self.due_len
+    }
+}
+
+/// Rounds `len` down to whole steps, unless it reaches the end of a file of `size` bytes.
+const fn whole_steps(len: u64, size: u64) -> u64 {
+    if len >= size { size } else { len / PACED_STEP * PACED_STEP }
 }
 
 /// Computes the checksums of the stale pages after the write offset, if the active segment is a
 /// recycled file that has not been read yet.
-fn checksum_active(wal: &Wal) -> Result<()> {
+fn checksum_active(wal: &Wal, active: &mut ActiveFill) -> Result<()> {
     let (segment, end) = {
         let stream = &wal.writer().stream;
         (Arc::clone(stream.active()), stream.offsets().end())
@@ -217,7 +262,7 @@ fn checksum_active(wal: &Wal) -> Result<()> {
     // The writer continues meanwhile. No end mark includes the checksum of a page that the writer
     // has overwritten, so a stale value for such a page is harmless.
     let (file, from) = (&*segment.file, untouched_from(end));
-    let read = |len| PageChecksums::read(file, from, len, |read| keep_reading(wal, read));
+    let read = |len| PageChecksums::read(file, from, len, keep_reading(wal, active));
     match file.len().and_then(read) {
         Ok(sums) => {
             sums.and_then(|sums| segment.page_checksums.set(Arc::new(sums)).err());
@@ -237,13 +282,18 @@ fn checksum_active(wal: &Wal) -> Result<()> {
     }
 }
 
-/// Runs urgent tasks during a long read. Returns false if the worker should stop.
-fn keep_reading(wal: &Wal, read: u64) -> bool {
-    if read % (4 << 20) < 256 << 10 {
-        report("unblock try_write", wal.make_requested_room());
-        report("zero-fill the active segment", fill_ahead(wal));
+/// Returns the callback of a long read, which gets the offset that the read has reached. It runs
+/// the urgent tasks, and returns false if the worker should stop.
+fn keep_reading(wal: &Wal, active: &mut ActiveFill) -> impl FnMut(u64) -> bool {
+    let mut due_at = 0;
+    move |offset| {
+        if offset >= due_at {
+            due_at = offset + URGENT_INTERVAL;
+            report("unblock try_write", wal.make_requested_room());
+            report("zero-fill the active segment", active.run(wal));
+        }
+        !wal.worker_wake.is_stopped()
     }
-    !wal.worker_wake.is_stopped()
 }
 
 #[cfg(test)]

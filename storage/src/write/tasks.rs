@@ -6,15 +6,19 @@ use crate::{
     error::{Error, Result},
     group::SpaceClass,
     layout::SegmentId,
-    segment::FILL_STEP,
     stream::Room,
     write::{Writer, full::SpaceRequest, index_files::Rotation},
 };
 
+/// The zeros that are written at a time while the application is writing. Larger steps raise the
+/// 99th percentile of its syncs, and smaller ones only add requests.
+pub(super) const PACED_STEP: u64 = 32 << 10;
+/// The active segment is zero-filled this many times as fast as it is written. It is then complete
+/// when it is half full, and the next file is filled at about the same pace.
+pub(super) const FILL_RATE: u64 = 2;
 /// While the next file is not ready, the worker is woken after this many written bytes. It then
-/// owes at most two [`FILL_STEP`]s of zeros. A longer stride makes single syncs slower, and a
-/// shorter one costs more context switches.
-const FILL_STRIDE: u64 = FILL_STEP / 2 * 3;
+/// owes about one step of zeros.
+const FILL_STRIDE: u64 = PACED_STEP / FILL_RATE;
 /// The worker is woken at least once per this many written bytes.
 const STRIDE: u64 = 1 << 20;
 

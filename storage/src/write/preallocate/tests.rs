@@ -10,9 +10,12 @@ use super::*;
 use crate::{
     Batch, Entry, Groups, Log, Options,
     fs::sim::{Call, SimFs},
+    segment::FILL_STEP,
 };
 
 const MIB: u64 = 1 << 20;
+/// A payload whose sync is small enough for zero-filling.
+const SMALL: usize = 12 << 10;
 
 /// A log without background threads, on a disk that counts calls.
 fn create() -> (SimFs, Log) {
@@ -26,24 +29,25 @@ fn create() -> (SimFs, Log) {
 fn fill_to(log: &mut Log, offset: u64) {
     while log.wal().writer().stream.offsets().end() < offset {
         let index = log.next_log_index();
-        log.append(&[Entry::new(index, 1, vec![7; 16 << 10])]).unwrap();
+        log.append(&[Entry::new(index, 1, vec![7; SMALL])]).unwrap();
         log.sync().unwrap();
     }
 }
 
-/// Writes 16 KiB at a time, and runs the preallocator after every third write, until the next file
-/// is ready. Returns the most zero-fill writes in one round, and the number of syncs.
+/// Writes small batches, and zero-fills after each of them, until the next file is ready. Returns
+/// the most zero-fill writes in one round, and the number of syncs.
 fn fill_next_file(fs: &SimFs, log: &mut Log, preallocator: &mut Preallocator) -> (u64, u64) {
     let (mut most, mut syncs) = (0, 0);
+    // The first round catches up with the writes so far.
+    preallocator.active.run(log.wal()).unwrap();
     while !log.wal().writer().space.file_pool().is_ready() {
-        let end = log.wal().writer().stream.offsets().end();
-        fill_to(log, end + (48 << 10));
+        assert_eq!(log.incarnation(), 1, "the file is complete before it is needed");
+        append_synced(log, SMALL, 1);
         let before = (fs.count(Call::Write), fs.count(Call::Sync));
-        preallocator.prepare_next_file(log.wal(), false).unwrap();
+        preallocator.run(log.wal(), None);
         most = most.max(fs.count(Call::Write) - before.0);
         syncs += fs.count(Call::Sync) - before.1;
     }
-    assert_eq!(log.incarnation(), 1, "the file is complete before it is needed");
     (most, syncs)
 }
 
@@ -64,11 +68,28 @@ fn the_next_file_is_filled_at_the_pace_of_the_writer_and_synced_once() {
 fn a_start_after_large_syncs_raises_the_pace_without_a_burst() {
     let (fs, mut log) = create();
     let mut preallocator = Preallocator::default();
-    append_synced(&mut log, 64 << 10, 28);
-    preallocator.prepare_next_file(log.wal(), false).unwrap();
+    append_synced(&mut log, 64 << 10, 12);
+    preallocator.run(log.wal(), None);
     assert!(preallocator.partial.is_none());
+    append_synced(&mut log, 100, 16);
     let (most, syncs) = fill_next_file(&fs, &mut log, &mut preallocator);
     assert!(most <= 2 && syncs == 1, "{most} writes in one round, {syncs} syncs");
+}
+
+#[test]
+fn a_start_near_the_end_of_the_segment_causes_no_burst() {
+    let (fs, mut log) = create();
+    let mut preallocator = Preallocator::default();
+    append_synced(&mut log, 64 << 10, 50);
+    append_synced(&mut log, 100, 16);
+    preallocator.run(log.wal(), None);
+    while log.incarnation() == 1 {
+        let before = fs.count(Call::Write);
+        preallocator.run(log.wal(), None);
+        assert!(fs.count(Call::Write) - before <= 3);
+        append_synced(&mut log, SMALL, 1);
+    }
+    assert!(preallocator.partial.is_some());
 }
 
 #[test]
@@ -96,7 +117,7 @@ fn create_counting_zeros() -> (Log, Arc<AtomicU64>) {
     let log = Log::create_on(Arc::new(fs.clone()), options).unwrap();
     let counted = Arc::clone(&zeros);
     fs.on_step(move |_, step| {
-        if step.call == Call::Write && step.len == FILL_STEP {
+        if step.call == Call::Write && [PACED_STEP, FILL_STEP].contains(&step.len) {
             counted.fetch_add(step.len, Ordering::Relaxed);
         }
     });
@@ -124,8 +145,8 @@ fn a_log_that_is_trimmed_late_in_each_segment_stops_zero_filling() {
     for _ in 0..8 {
         let (segment, first) = (log.incarnation(), log.next_log_index());
         for count in 0.. {
-            append_synced(&mut log, 16 << 10, 1);
-            if count == 40 {
+            append_synced(&mut log, SMALL, 1);
+            if count == 53 {
                 log.trim_before(first).unwrap();
             }
             log.run_worker(Duration::ZERO);
@@ -152,10 +173,9 @@ fn a_requested_rotation_does_not_wait_until_the_whole_next_file_is_filled() {
     let options = Options::new().segment_size(4 * MIB).manual_worker(true);
     let groups = Groups::create_on(Arc::new(fs.clone()), options).unwrap();
     let (mut log, mut probe) = (groups.add(1).unwrap(), groups.add(2).unwrap());
-    // The syncs become small only near the end of the segment, so the whole file is due at once.
-    append_synced(&mut log, 64 << 10, 50);
+    // Nothing is zero-filled for large syncs, so the whole file is due once the log is idle.
+    append_synced(&mut log, 64 << 10, 53);
     log.run_worker(Duration::ZERO);
-    fill_to(&mut log, 3400 << 10);
     let (tried, results) = channel();
     fs.on_step(move |_, step| {
         let is_next_file = step.name.starts_with("spare-") && step.name.ends_with(".wal");
@@ -164,7 +184,7 @@ fn a_requested_rotation_does_not_wait_until_the_whole_next_file_is_filled() {
             tried.send(probe.try_write(Batch::new().append([entry])).is_ok()).unwrap();
         }
     });
-    log.run_worker(Duration::ZERO);
+    log.run_worker(Duration::from_secs(1));
     fs.clear_hook();
     // The write needs a rotation, and then perhaps an extension of the new segment.
     let results: Vec<_> = results.try_iter().collect();
