@@ -144,7 +144,8 @@ impl Options {
         /// unsynced batches use this much memory, or 1 MiB if that is more.
         ///
         /// The caches of entry locations and of large batch headers may use up to a half and a
-        /// quarter as much again. The last large header that was read is kept in any case.
+        /// quarter as much again. The last large header that was read is kept in any case. While
+        /// the entries of many groups are rewritten, they take up to a quarter of a segment.
         recent_max: u64,
         /// The first index of a new log; 1 by default, and 0 is valid. Used only at creation.
         first_index: u64,
@@ -173,9 +174,9 @@ impl Options {
         /// The number of files that may wait in `tmp/` to become segments, including the next one;
         /// at most 64, and 2 by default.
         ///
-        /// A new file is zero-filled before use, so every byte is written twice. Recycling the file
-        /// of a trimmed segment avoids this. 2 files are enough if about one segment is trimmed at
-        /// a time.
+        /// Syncs in a new file are slower or, if it is zero-filled first, every byte is written
+        /// twice. Recycling the file of a trimmed segment avoids both. 2 files are enough if about
+        /// one segment is trimmed at a time.
         ///
         /// Waiting files occupy space that a trim would otherwise free, and trimmed payloads remain
         /// in recycled files until they are overwritten. Set this to 0 to delete each trimmed file.

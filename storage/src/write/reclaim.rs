@@ -31,6 +31,9 @@ use crate::{
 /// The worker measures the segments at least this often, plus [`SCAN_PER_GROUP`] for each group.
 const SCAN_INTERVAL: Duration = Duration::from_millis(200);
 const SCAN_PER_GROUP: Duration = Duration::from_micros(50);
+/// It also measures them whenever the application has written an eighth of a segment plus this many
+/// bytes for each group, or else half a segment. Measuring thus takes a small share of the time.
+const SCAN_BYTES_PER_GROUP: u64 = 2 << 10;
 /// Bytes per second that the worker rewrites while the application is idle.
 const IDLE_RATE: u64 = 1 << 20;
 /// Bytes per second that the worker deletes, in addition to twice what the application writes. The
@@ -68,7 +71,7 @@ pub(super) struct Pacer {
 
 impl Pacer {
     /// Adds to the budget, and returns whether the segments should be measured again.
-    fn advance(&mut self, now: WriterPosition, segment_size: u64, interval: Duration) -> bool {
+    fn advance(&mut self, now: WriterPosition, segment_size: u64, groups: u32) -> bool {
         let written = |since: WriterPosition| now.position.saturating_sub(since.position);
         if let Some(last) = self.last_round.replace(now) {
             let elapsed_ms = u64::try_from((now.at - last.at).as_millis()).unwrap_or(u64::MAX);
@@ -79,8 +82,10 @@ impl Pacer {
             self.budget =
                 self.budget.saturating_add_unsigned(earned).min(segment_size.cast_signed());
         }
+        let stride = segment_size / 8 + SCAN_BYTES_PER_GROUP * u64::from(groups - 1);
         let is_due = |last: WriterPosition| {
-            written(last) >= segment_size / 8 || now.at - last.at >= interval
+            written(last) >= stride.min(segment_size / 2)
+                || now.at - last.at >= scan_interval(groups)
         };
         let is_due = self.last_scan.is_none_or(is_due);
         if is_due {
@@ -88,6 +93,10 @@ impl Pacer {
         }
         is_due
     }
+}
+
+fn scan_interval(groups: u32) -> Duration {
+    SCAN_INTERVAL + SCAN_PER_GROUP * groups
 }
 
 /// The right to reclaim space, which one thread has at a time. It takes the other locks as needed.
@@ -113,7 +122,7 @@ impl<'a> Reclaimer<'a> {
         let len: u64 = self.wal.sealed_segments().iter().map(|segment| segment.disk_len()).sum();
         let budget = if self.wal.options.background { 0 } else { len.cast_signed() };
         let rewritten = self.rewrite(&mut Pacer { budget, ..Pacer::default() }, now);
-        let proven = self.prove_releases(!self.wal.is_full() && self.rotation_frees(1));
+        let proven = self.prove_releases(!self.wal.is_full() && self.rotation_frees(1, None));
         self.wal.delete_obsolete();
         if self.wal.is_full() {
             self.run_full_disk_pass(now)?;
@@ -136,8 +145,8 @@ impl<'a> Reclaimer<'a> {
         let Writer { stream, groups, retention, space, .. } = &*writer;
         let end = stream.offsets().end();
         let position = stream.active().id().wrapping_mul(size).wrapping_add(end);
-        let interval = SCAN_INTERVAL + SCAN_PER_GROUP * groups.count();
-        let is_scan_due = pacer.advance(WriterPosition { position, at: now }, size, interval);
+        let interval = scan_interval(groups.count());
+        let is_scan_due = pacer.advance(WriterPosition { position, at: now }, size, groups.count());
         // Deleting snapshots lists their directory, which is slow with many groups.
         let checks_snapshots = pacer.last_snapshot_check.is_none_or(|last| now - last >= interval);
         let needs_proof = retention.has_unproven_segments()
@@ -166,12 +175,13 @@ impl<'a> Reclaimer<'a> {
         } else if may_rewrite && (is_scan_due || pacer.source.is_some()) {
             pacer.scan_count += 1;
             let _span = tracing::trace_span!("scan", number = pacer.scan_count).entered();
-            let is_done = self.rewrite(pacer, now);
-            pacer.settled_at = state.filter(|_| matches!(is_done, Ok(true)));
-            result = result.and(is_done.map(drop));
+            let mut usage = None;
+            result = result.and(self.rewrite(pacer, now).map(|settled| usage = settled));
+            pacer.settled_at = state.filter(|_| usage.is_some());
             // A rotation leaves the rest of the active segment unused, so rotate only if that frees
             // two segments, or one if the active segment is half full.
-            if pacer.source.is_none() && self.rotation_frees(if end > size / 2 { 1 } else { 2 }) {
+            let count = if end > size / 2 { 1 } else { 2 };
+            if pacer.source.is_none() && self.rotation_frees(count, usage) {
                 pacer.settled_at = None;
                 result = result.and(self.prove_releases(true));
             }
@@ -179,10 +189,11 @@ impl<'a> Reclaimer<'a> {
         result
     }
 
-    /// Whether the State of a new segment would make at least `count` segments obsolete.
-    fn rotation_frees(&self, count: usize) -> bool {
+    /// Whether the State of a new segment would make at least `count` segments obsolete. `usage` is
+    /// a current measurement, if the caller has one.
+    fn rotation_frees(&self, count: usize, usage: Option<Usage>) -> bool {
         let is_possible = self.wal.writer().retention.awaits_rotation();
-        is_possible && Usage::measure(self.wal).dead_count() >= count
+        is_possible && usage.unwrap_or_else(|| Usage::measure(self.wal)).dead_count() >= count
     }
 
     /// Proves all releases durable, with a new segment if `rotates` and else with a marker.
@@ -210,12 +221,14 @@ impl<'a> Reclaimer<'a> {
     }
 
     /// Rewrites the segments that [`Usage::due`] selects, as far as the pacer's budget allows.
-    /// Returns true if no segment is due any more.
-    fn rewrite(&mut self, pacer: &mut Pacer, now: Instant) -> Result<bool> {
+    /// Returns the last measurement if no segment is due any more.
+    fn rewrite(&mut self, pacer: &mut Pacer, now: Instant) -> Result<Option<Usage>> {
+        let writes = self.wal.writer().tasks.writes();
         while pacer.budget > 0 && !self.wal.worker_wake.is_stopped() && !self.wal.is_full() {
             let started = pacer.source.take();
-            let Some(source) = started.or_else(|| Usage::measure(self.wal).due()) else {
-                return Ok(true);
+            let usage = started.is_none().then(|| Usage::measure(self.wal));
+            let Some(source) = started.or_else(|| usage.as_ref()?.due()) else {
+                return Ok(usage);
             };
             debug_assert!(
                 source <= self.wal.writer().last_written,
@@ -226,12 +239,23 @@ impl<'a> Reclaimer<'a> {
                 0 if started.is_none() || has_live_entries(self.wal, source) => break,
                 0 => {}
                 len => {
-                    (pacer.source, pacer.budget) =
-                        (Some(source), pacer.budget.saturating_sub_unsigned(len))
+                    pacer.source = Some(source);
+                    pacer.budget = pacer.budget.saturating_sub_unsigned(len);
+                    if self.is_needed_by_writer(writes) {
+                        break;
+                    }
                 }
             }
         }
-        Ok(false)
+        Ok(None)
+    }
+
+    /// Whether the application has woken the worker since it had written `writes` batches. The next
+    /// round then starts at once, and prepares space for it before the rewrite continues.
+    fn is_needed_by_writer(&self, writes: u64) -> bool {
+        self.wal.options.background
+            && self.wal.worker_wake.is_woken()
+            && self.wal.writer().tasks.writes() != writes
     }
 
     /// Rewrites the live entries of a sealed segment. Returns false if some of them remain.

@@ -38,18 +38,28 @@ use crate::{
         batch_cache::CachedBatch,
         faulty::{FaultCause, FaultyEntry},
         published::PublishedLog,
+        scanned::ScannedEntries,
     },
     stream::{WriteLen, WrittenBatch},
-    write::{Wal, full::SpaceRequest, quarantine, usage::Usage},
+    write::{Wal, full::SpaceRequest, quarantine, tasks::report, usage::Usage},
 };
 
-/// The most bytes that one batch rewrites, unless a single entry is larger.
-const BATCH: u64 = 64 << 10;
+/// The most bytes that one batch rewrites, unless a single entry is larger. The application's
+/// next write waits for the batch, and its next sync flushes it.
+const BATCH: u64 = 16 << 10;
 /// What an entry counts against that limit, in addition to its payload.
 const ENTRY_COST: u64 = 64;
 /// What an abandoned entry counts against that limit. Each read of one parses its whole batch, so
 /// this is far more than its size.
 const ABANDONED_COST: u64 = 512;
+
+/// A scan of this many bytes takes about as long as reading one group's scattered entries. A segment
+/// is scanned once reading the groups in turn has taken as long as the scan will.
+const SCAN_BYTES_PER_ITEM: u64 = 256 << 10;
+/// The entries of a scan use at most the segment size divided by this number.
+const SCAN_MEMORY_DIVISOR: u64 = 4;
+/// A scan runs the requests of `try_write` whenever it has read this many bytes.
+const URGENT_INTERVAL: u64 = 1 << 20;
 
 /// The number of attempts to read an entry before it is abandoned, and the time between them.
 const TRIES: u32 = 10;
@@ -58,9 +68,66 @@ const PAUSE: Duration = Duration::from_secs(60);
 /// The progress of rewriting.
 #[derive(Debug, Default)]
 pub(super) struct Rewriter {
-    /// The segment and group that were rewritten last.
-    last_rewritten: Option<(SegmentId, GroupNumber)>,
+    progress: Option<Progress>,
     unreadable: Option<UnreadableSegment>,
+}
+
+/// The progress of rewriting one segment.
+#[derive(Debug)]
+struct Progress {
+    segment: SegmentId,
+    /// The group that was rewritten last.
+    group: GroupNumber,
+    item_count: u64,
+    scanned: Option<ScannedEntries>,
+}
+
+impl Progress {
+    const fn new(segment: SegmentId) -> Self {
+        Self { segment, group: 0, item_count: 0, scanned: None }
+    }
+
+    /// Reads the next batch, starting at the group that was rewritten last.
+    fn read(&mut self, wal: &Wal, may_abandon: &dyn Fn(&FaultyEntry) -> bool) -> Vec<RewriteItem> {
+        if !self.scanned.as_ref().is_some_and(|it| it.reaches(self.segment, self.group)) {
+            // Free the last scan's memory before the next one.
+            self.scanned = None;
+            self.scanned = self.scan_if_due(wal);
+        }
+        let mut items = read_items(wal, self, may_abandon);
+        if items.is_empty() && self.group > 0 {
+            self.group = 0;
+            items = read_items(wal, self, may_abandon);
+        }
+        if let Some(last) = items.last() {
+            let groups = items.iter().filter(|item| item.log.number != self.group);
+            self.item_count += groups.count() as u64;
+            self.group = last.log.number;
+        }
+        items
+    }
+
+    /// Scans the segment for the remaining groups, if it has many and is not damaged.
+    fn scan_if_due(&self, wal: &Wal) -> Option<ScannedEntries> {
+        if self.item_count <= 1 + wal.options.segment_size / SCAN_BYTES_PER_ITEM {
+            return None;
+        }
+        let mut sealed = wal.sealed_segments().into_iter();
+        let segment = sealed.find(|it| it.id() == self.segment && !it.is_suspect())?;
+        let logs = wal.logs();
+        let remaining = &logs[logs.partition_point(|log| log.number < self.group)..];
+        let memory_max = wal.options.segment_size / SCAN_MEMORY_DIVISOR;
+        let memory_max = usize::try_from(memory_max).unwrap_or(usize::MAX);
+        let mut due_at = URGENT_INTERVAL;
+        Some(ScannedEntries::scan(&segment, remaining, memory_max, |offset| {
+            if offset < due_at {
+                return true;
+            }
+            due_at = offset + URGENT_INTERVAL;
+            report("unblock try_write", wal.make_requested_room());
+            !wal.worker_wake.is_stopped()
+        }))
+    }
 }
 
 /// The attempts to rewrite a segment whose remaining live entries are unreadable.
@@ -177,17 +244,11 @@ impl Rewriter {
         from: SegmentId,
         may_abandon: &dyn Fn(&FaultyEntry) -> bool,
     ) -> Result<u64> {
-        write_items(wal, from, || {
-            // Resume at the group that was rewritten last.
-            let last = self.last_rewritten.filter(|(segment, _)| *segment == from);
-            let first = last.map_or(0, |(_, number)| number);
-            let mut items = read_items(wal, from, first, may_abandon);
-            if items.is_empty() && first > 0 {
-                items = read_items(wal, from, 0, may_abandon);
-            }
-            self.last_rewritten = items.last().map(|item| (from, item.log.number));
-            items
-        })
+        let progress = self.progress.take().filter(|progress| progress.segment == from);
+        let mut progress = progress.unwrap_or_else(|| Progress::new(from));
+        let len = write_items(wal, from, || progress.read(wal, may_abandon))?;
+        self.progress = (len > 0).then_some(progress);
+        Ok(len)
     }
 
     /// Abandons one batch of faulty entries, once reading has failed [`TRIES`] times and the disk is
@@ -328,24 +389,21 @@ fn live_ranges(wal: &Wal, from: SegmentId, first: GroupNumber) -> impl Iterator<
     })
 }
 
-/// Reads one batch of a segment's live entries, starting at the group `first`. A faulty entry is
+/// Reads one batch of a segment's live entries, starting at the progress's group. A faulty entry is
 /// passed on without a payload if that was abandoned earlier, or if `may_abandon` allows it.
 fn read_items(
     wal: &Wal,
-    from: SegmentId,
-    first: GroupNumber,
+    progress: &Progress,
     may_abandon: &dyn Fn(&FaultyEntry) -> bool,
 ) -> Vec<RewriteItem> {
     let mut items = Vec::new();
     let mut left = BATCH.min(wal.options.segment_size / 16);
-    for (log, Range { start, end }) in live_ranges(wal, from, first) {
+    for (log, Range { start, end }) in live_ranges(wal, progress.segment, progress.group) {
         let version = log.version();
-        let reader = LogReader { published: Arc::clone(&log) };
         // An unreadable entry retains this segment and all later ones until it is abandoned.
         // The count is limited too, because empty entries do not use up the byte limit.
         let end = end.min(start.saturating_add(BATCH / 8));
-        let mut stored = StoredEntries::new(log.mode);
-        reader.stored_entries(start..end, left).map_while(Result::ok).for_each(|e| stored.push(e));
+        let mut stored = read_stored(&log, &version, start..end, left, progress.scanned.as_ref());
         let cached_copy = |index| log.read_cached_copy(&*wal.fs, &version, index);
         if stored.entries().is_empty() {
             let mut room = left;
@@ -390,6 +448,36 @@ fn read_items(
         }
     }
     items
+}
+
+/// Reads the leading entries of `indexes`, up to the first error. Their payloads exceed `max` bytes
+/// only if there is just one.
+fn read_stored(
+    log: &Arc<PublishedLog>,
+    version: &Version,
+    indexes: Range<Index>,
+    max: u64,
+    scanned: Option<&ScannedEntries>,
+) -> StoredEntries {
+    let live = version.state.first..version.state.next;
+    let reader = LogReader { published: Arc::clone(log) };
+    let mut unscanned = None;
+    let mut all = StoredEntries::new(log.mode);
+    let mut len = 0;
+    for index in indexes.clone() {
+        let scanned = scanned.filter(|_| unscanned.is_none() && live.contains(&index));
+        let stored = scanned.and_then(|scanned| scanned.get(log, version, index)).or_else(|| {
+            let read = || reader.stored_entries(index..indexes.end, max.saturating_sub(len));
+            unscanned.get_or_insert_with(read).next()?.ok()
+        });
+        let Some(stored) = stored else { break };
+        len += stored.entry.payload.len() as u64;
+        if len > max && index > indexes.start {
+            break;
+        }
+        all.push(stored);
+    }
+    all
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use crate::{group::Version, layout::SegmentId, write::Wal};
 
 /// Segments may occupy this multiple of the live data, plus two segments, before a rewrite.
-const SPACE_FACTOR: u64 = 4;
+const SPACE_FACTOR: u64 = 2;
 /// A segment is rewritten earlier if its live data is at most its capacity divided by this number,
 /// because that is cheap.
 const CHEAP_DIVISOR: u64 = 16;

@@ -30,6 +30,11 @@ impl Wake {
         self.changed.notify_all();
     }
 
+    /// Whether the next wait will return immediately, because of a call to [`Self::now`].
+    pub(crate) fn is_woken(&self) -> bool {
+        self.lock().is_woken
+    }
+
     pub(crate) fn is_stopped(&self) -> bool {
         self.lock().stopped
     }
