@@ -4,6 +4,7 @@
 //! on the openraft version. Decoding is bounded by the input, so a length prefix that exceeds the
 //! input cannot cause a large allocation.
 
+mod message_pack;
 mod omitted;
 
 use std::{any::type_name, collections::BTreeMap};
@@ -82,13 +83,7 @@ impl<T: Serialize + DeserializeOwned> Codec<T> for MessagePack {
     }
 
     fn decode(bytes: &[u8]) -> Result<T, BoxError> {
-        // Reading from the slice itself avoids a buffer that grows for each string.
-        let mut input = rmp_serde::Deserializer::from_read_ref(bytes).with_human_readable();
-        let value = T::deserialize(&mut input)?;
-        match u8::deserialize(&mut input) {
-            Err(rmp_serde::decode::Error::InvalidMarkerRead(_)) => Ok(value),
-            _ => Err("unexpected bytes follow the value".into()),
-        }
+        message_pack::decode(bytes)
     }
 }
 
@@ -202,6 +197,11 @@ mod tests {
             assert!(decode(&[good.as_slice(), &[byte]].concat()).is_err(), "{byte:#x}");
         }
         assert!((0..good.len()).all(|len| decode(&good[..len]).is_err()));
+        // No error, and no longer or shorter value, affects the next one.
+        for len in [300, 0, 20_000, 1] {
+            let value = vec!["x".repeat(len)];
+            assert_eq!(decode(&MessagePack::encode(&value).unwrap()).unwrap(), value);
+        }
     }
 
     #[test]

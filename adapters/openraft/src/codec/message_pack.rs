@@ -1,0 +1,52 @@
+//! Decodes MessagePack with one decoder per thread.
+//!
+//! rmp-serde offers its human-readable mode only for readers, and copies each string from a reader
+//! into a buffer. Growing a new buffer for every entry costs more than the rest of the decoding.
+
+use std::{cell::Cell, io::Cursor};
+
+use rmp_serde::{
+    Deserializer,
+    config::{DefaultConfig, HumanReadableConfig},
+    decode::{Error, ReadReader},
+};
+use serde::{Deserialize, de::DeserializeOwned};
+
+use super::BoxError;
+
+/// A longer value gets a decoder of its own, so that no thread keeps large buffers.
+const REUSE_LEN_MAX: usize = 16 << 10;
+
+type Decoder<R> = Deserializer<ReadReader<R>, HumanReadableConfig<DefaultConfig>>;
+
+thread_local! {
+    /// Empty while it is in use, and after an error, which leaves its state unknown.
+    static IDLE: Cell<Option<Decoder<Cursor<Vec<u8>>>>> = const { Cell::new(None) };
+}
+
+pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, BoxError> {
+    if bytes.len() > REUSE_LEN_MAX {
+        return decode_all(&mut Deserializer::new(bytes).with_human_readable());
+    }
+    let idle = IDLE.try_with(Cell::take).ok().flatten();
+    let mut decoder =
+        idle.unwrap_or_else(|| Deserializer::new(Cursor::default()).with_human_readable());
+    let input = decoder.get_mut();
+    input.set_position(0);
+    bytes.clone_into(input.get_mut());
+    let value = decode_all(&mut decoder)?;
+    // This fails only while the thread exits.
+    let _ = IDLE.try_with(|idle| idle.set(Some(decoder)));
+    Ok(value)
+}
+
+/// Decodes one value, which must end the input.
+fn decode_all<T: DeserializeOwned>(
+    decoder: &mut Decoder<impl std::io::Read>,
+) -> Result<T, BoxError> {
+    let value = T::deserialize(&mut *decoder)?;
+    match u8::deserialize(decoder) {
+        Err(Error::InvalidMarkerRead(_)) => Ok(value),
+        _ => Err("unexpected bytes follow the value".into()),
+    }
+}
