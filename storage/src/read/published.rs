@@ -33,6 +33,11 @@ use crate::{
     stream::{Stream, stall::PendingIo},
 };
 
+/// Between syncs, the batch cache may exceed `recent_max` by that limit divided by this number.
+pub(crate) const CACHE_EXCESS_DIVISOR: u64 = 16;
+/// The header cache is limited to `recent_max` divided by this number.
+const HEADER_CACHE_DIVISOR: u64 = 4;
+
 /// Returns the memory that unsynced batches may use. The minimum keeps a small cache from forcing a
 /// sync after every write.
 pub(crate) fn unsynced_memory_max(recent_max: u64) -> u64 {
@@ -62,7 +67,8 @@ impl ReadShared {
     pub(crate) fn new(root: PathBuf, options: &Options, recent: BatchCache, codec: Codec) -> Self {
         let Options { on_damage, recent_max, .. } = *options;
         let pending_io = Arc::new(PendingIo::new());
-        let (recent, failed_groups) = (Mutex::new(recent), Mutex::default());
+        let recent = Mutex::new(recent);
+        let failed_groups = Mutex::default();
         let damaged_segments = DamagedSegments::default();
         Self {
             root,
@@ -70,7 +76,7 @@ impl ReadShared {
             recent_max,
             recent,
             last_written: AtomicU64::new(0),
-            headers: HeaderCache::new(recent_max / 4),
+            headers: HeaderCache::new(recent_max / HEADER_CACHE_DIVISOR),
             pending_io,
             codec,
             failed_groups,
@@ -127,7 +133,10 @@ impl ReadShared {
         }
         // A write normally evicts one batch, and the next sync evicts the remaining excess. Evict
         // more now only if the cache exceeds its limit by more than 1/16.
-        drop(recent.evict(self.recent_max.saturating_add(self.recent_max / 16), stable_end));
+        drop(recent.evict(
+            self.recent_max.saturating_add(self.recent_max / CACHE_EXCESS_DIVISOR),
+            stable_end,
+        ));
         let evicted = recent.evict_one(self.recent_max, stable_end);
         if evicted.is_none() && recent.is_over(unsynced_memory_max(self.recent_max)) {
             stream.require_sync();

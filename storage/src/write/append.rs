@@ -213,7 +213,8 @@ impl Wal {
         request: SpaceRequest,
         wait: bool,
     ) -> Result<()> {
-        let (room, active) = (room?, writer.stream.active().id());
+        let room = room?;
+        let active = writer.stream.active().id();
         if !wait {
             self.worker_wake.now();
             let conditions = Conditions::of(&writer, room == Room::InSuccessor);
@@ -355,9 +356,15 @@ impl<'a> BatchWrite<'a> {
 
     /// Loads what the write needs of each group into the processor's cache.
     fn prefetch(self) {
-        self.logs.iter().for_each(|log| prefetch_shared(&log.newest()));
-        self.logs.iter().for_each(|log| log.newest().prefetch_parts());
-        self.logs.iter().for_each(|log| log.newest().index.prefetch_last_row());
+        for log in self.logs {
+            prefetch_shared(&log.newest());
+        }
+        for log in self.logs {
+            log.newest().prefetch_parts();
+        }
+        for log in self.logs {
+            log.newest().index.prefetch_last_row();
+        }
     }
 
     /// Whether no other thread has written to one of the groups since `batch` was planned.
@@ -398,7 +405,8 @@ impl Writer {
             || format.records_writers() && self.groups.is_marker_due(batch.effects(), offsets)
         {
             let changes: Vec<_> = write.parts.iter().zip(batch.effects()).collect();
-            let (seq, oldest) = (offsets.seq() + 1, self.retention.oldest());
+            let seq = offsets.seq() + 1;
+            let oldest = self.retention.oldest();
             batch.marker = Some(self.groups.encode_marker(format, seq, oldest, &changes));
         }
         let len =

@@ -61,9 +61,14 @@ impl Deleter {
         read_shared: &Arc<ReadShared>,
         indexes: &Arc<IndexWriter>,
     ) -> Self {
-        let (fs, read_shared, indexes) = (fs.clone(), read_shared.clone(), indexes.clone());
-        let (failed, is_unlinking, holds) = Default::default();
-        Self { fs, read_shared, indexes, failed, is_unlinking, holds }
+        Self {
+            fs: fs.clone(),
+            read_shared: read_shared.clone(),
+            indexes: indexes.clone(),
+            failed: Default::default(),
+            is_unlinking: Default::default(),
+            holds: Default::default(),
+        }
     }
 
     /// Waits for a running deletion, and defers all others until the result is dropped.

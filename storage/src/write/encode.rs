@@ -87,7 +87,9 @@ impl Unindexed {
         let ids = (0..).map(move |n| EntryId { index: first.index.wrapping_add(n), ..first });
         match self {
             Self::Plain(entries) => {
-                entries.iter_mut().zip(ids).for_each(|(entry, id)| entry.id = id);
+                for (entry, id) in entries.iter_mut().zip(ids) {
+                    entry.id = id;
+                }
                 Ok(Op::Entries(Cow::Borrowed(entries)))
             }
             Self::Enveloped(contents) => {

@@ -35,6 +35,24 @@ use crate::{
     write::wake::Wake,
 };
 
+/// Votes and opens may use a standby file's capacity divided by this number.
+const VOTE_DIVISOR: u64 = 2;
+/// Marks and small trims may use this many quarters of that capacity.
+const TRIM_QUARTERS: u64 = 3;
+/// In a segment that cannot grow, votes leave that capacity divided by this number for trims.
+const KEPT_FOR_TRIMS_DIVISOR: u64 = 4;
+/// Other writes during a pass are limited to the segment size divided by this number.
+const PASS_ALLOWANCE_DIVISOR: u64 = 16;
+
+/// The rewrite pool is sized as if a segment held at least its size divided by this number.
+const CAPACITY_MIN_DIVISOR: u64 = 4;
+/// The pool's margin includes the overhead of this many segments.
+const MARGIN_ROTATIONS: u64 = 4;
+/// The margin also includes the peak demand divided by this number.
+const MARGIN_DIVISOR: u64 = 8;
+/// The pool's size is rounded up to steps, of which a segment has this many.
+const POOL_STEPS_PER_SEGMENT: u64 = 16;
+
 /// The ballast and the file pool, and the rules for using their space. The writer lock protects
 /// this state.
 #[derive(Debug)]
@@ -156,8 +174,11 @@ impl SpaceReserve {
     pub(super) fn extend_for(&mut self, stream: &mut Stream, request: SpaceRequest) -> Result<()> {
         if !self.is_full() {
             match stream.room(request.len, self.keep_free(request.class)) {
-                Err(Error::Full { .. }) => _ = self.set_full(stream),
-                room => _ = room?,
+                Err(Error::Full { .. }) => {
+                    self.set_full(stream);
+                }
+                Err(error) => return Err(error),
+                Ok(_) => {}
             }
         }
         Ok(())
@@ -234,10 +255,11 @@ impl SpaceReserve {
 
     /// Admits a write without entries, within its class's share of a standby file.
     fn admit_metadata(&mut self, stream: &mut Stream, request: SpaceRequest) -> Result<Room> {
-        let (SpaceRequest { len, class }, capacity) = (request, self.standby_capacity());
+        let SpaceRequest { len, class } = request;
+        let capacity = self.standby_capacity();
         let share = match class {
-            SpaceClass::Vote => capacity / 2,
-            SpaceClass::Trim => capacity / 4 * 3,
+            SpaceClass::Vote => capacity / VOTE_DIVISOR,
+            SpaceClass::Trim => capacity / 4 * TRIM_QUARTERS,
             SpaceClass::Reclaim | SpaceClass::Rewrite | SpaceClass::Entries => capacity,
         };
         if self.standby_used().is_some_and(|used| used + len.batch as u64 > share) {
@@ -260,7 +282,7 @@ impl SpaceReserve {
         }
         // Trims must fit even while a hold or a reader prevents the segment's replacement.
         let protects_trims = class == SpaceClass::Vote && stream.growth == Growth::Fixed;
-        let keep_free = if protects_trims { capacity / 4 } else { 0 };
+        let keep_free = if protects_trims { capacity / KEPT_FOR_TRIMS_DIVISOR } else { 0 };
         let room = match self.file_pool.release_if_full(|| stream.room(len, keep_free)) {
             Err(Error::Full { .. }) if stream.has_writes() || !full.has_rotated => {
                 Room::InSuccessor
@@ -269,7 +291,8 @@ impl SpaceReserve {
         };
         if room == Room::Here {
             let marker = len.marker.map_or(0, |len| len as u64 + self.fs.block());
-            let (full, batch) = (self.set_full(stream), len.batch as u64);
+            let full = self.set_full(stream);
+            let batch = len.batch as u64;
             full.standby_used = full.standby_used.map(|used| used + batch);
             debug_assert!(
                 full.standby_used.is_none_or(|used| used <= capacity),
@@ -364,9 +387,10 @@ impl SpaceReserve {
 
     /// Refuses entries and limits other writes until [`Self::end_pass`].
     pub(super) fn begin_pass(&mut self, stream: &mut Stream) {
-        let allowance = self.options.segment_size / 16;
+        let allowance = self.options.segment_size / PASS_ALLOWANCE_DIVISOR;
         let full = self.set_full(stream);
-        (full.pass_allowance, full.is_exhausted) = (Some(allowance), true);
+        full.pass_allowance = Some(allowance);
+        full.is_exhausted = true;
     }
 
     /// Ends a pass. `is_complete` is true if it found nothing more that is worth reclaiming.
@@ -414,7 +438,8 @@ impl SpaceReserve {
         let count = self.ballast.standby_count();
         debug_assert!(self.has_both_standby_files(), "entries resume with {count} standby files");
         self.set_standby_used(stream, None);
-        (self.full, stream.growth) = (None, Growth::WholeSegment);
+        self.full = None;
+        stream.growth = Growth::WholeSegment;
         self.blocking_entry = None;
     }
 
@@ -469,9 +494,13 @@ impl SpaceReserve {
         if !stream.active().header.format.can_rewrite() {
             return 0;
         }
-        let (segment_size, overhead) = (self.options.segment_size, self.segment_overhead());
-        let capacity = segment_size.saturating_sub(overhead).max(segment_size / 4);
-        let (mut written, mut freed, mut peak) = (0_u64, 0, 0);
+        let segment_size = self.options.segment_size;
+        let overhead = self.segment_overhead();
+        let capacity =
+            segment_size.saturating_sub(overhead).max(segment_size / CAPACITY_MIN_DIVISOR);
+        let mut written = 0_u64;
+        let mut freed = 0;
+        let mut peak = 0;
         for segment in stream.chain() {
             // Count the active segment's data twice, so that the pool grows before the writer needs
             // it.
@@ -484,8 +513,10 @@ impl SpaceReserve {
         }
         // The margin includes one standby file, because a pass first recreates the one that is in
         // use. The rest of the margin covers restarts and votes during the pass.
-        let margin = self.ballast.standby_len() + 4 * overhead + peak / 8;
-        (peak + margin).next_multiple_of((segment_size / 16).next_multiple_of(PAGE))
+        let margin =
+            self.ballast.standby_len() + MARGIN_ROTATIONS * overhead + peak / MARGIN_DIVISOR;
+        let step = (segment_size / POOL_STEPS_PER_SEGMENT).next_multiple_of(PAGE);
+        (peak + margin).next_multiple_of(step)
     }
 
     /// The most bytes of batches that can be copied to a standby file.

@@ -173,7 +173,8 @@ impl Wal {
             SnapshotStore::for_owner(Arc::clone(&fs), log_id, &options).with_codec(codec.clone());
         let mut read_shared = ReadShared::new(fs.root().to_path_buf(), &options, cache, codec);
         read_shared.pending_io = Arc::clone(&stream.pending_io);
-        let (read_shared, worker_wake) = (Arc::new(read_shared), Arc::default());
+        let read_shared = Arc::new(read_shared);
+        let worker_wake = Arc::default();
         let groups = GroupRegistry::new(groups, &read_shared);
         let group0 = Arc::clone(groups.group0());
         let indexes = Arc::new(IndexWriter::new(&fs, &read_shared));
@@ -183,7 +184,8 @@ impl Wal {
         let state_len: u64 = state_lens.sum();
         space.record_state_growth(state_len.cast_signed());
         let retention = Retention::new(stream.chain()[0].id());
-        let (tasks, last_written) = (PendingTasks::default(), stream.active().id());
+        let tasks = PendingTasks::default();
+        let last_written = stream.active().id();
         Self {
             deleter: Deleter::new(&fs, &read_shared, &indexes),
             presence: Presence::default(),
@@ -341,7 +343,9 @@ impl Wal {
         // cache's lock is released.
         let versions = self.read_shared.recent().take_versions();
         drop(versions);
-        rotations.into_iter().for_each(|rotation| rotation.finish(&active, &self.indexes));
+        for rotation in rotations {
+            rotation.finish(&active, &self.indexes);
+        }
     }
 
     /// Stops all writes and syncs, and completes the remaining waiters and callbacks.
@@ -352,7 +356,8 @@ impl Wal {
             let _reclaimer = self.reclaimer();
             // Wait for a running sync: if it fails, it creates a segment, and that must not happen
             // after the directory lock is released.
-            let (_sync_guard, mut writer) = (self.sync_lock(), self.writer());
+            let _sync_guard = self.sync_lock();
+            let mut writer = self.writer();
             if let Err(e) = writer.stream.flush() {
                 tracing::warn!(error = %e, "failed to write buffered batches at shutdown");
             }

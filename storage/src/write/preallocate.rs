@@ -31,6 +31,13 @@ const SYNCED_STEP: u64 = 256 << 10;
 /// A long read runs the urgent tasks whenever it has read this many bytes.
 const URGENT_INTERVAL: u64 = 1 << 20;
 
+/// Work on the next file starts when the active segment has used its room divided by this number.
+const FILL_START_DIVISOR: u64 = 8;
+/// The next file should be complete when this many sixteenths of the room are used.
+const FILL_DEADLINE_SIXTEENTHS: u64 = 15;
+/// An idle log completes the next file at once if this many eighths of the room are used.
+const IDLE_FILL_EIGHTHS: u64 = 3;
+
 /// Prepares disk space before the writer needs it. It does its I/O without the writer lock.
 #[derive(Debug, Default)]
 pub(super) struct Preallocator {
@@ -107,7 +114,9 @@ impl Preallocator {
     fn delete_excess(&self, wal: &Wal) {
         let preparing = usize::from(self.partial.as_ref().is_some_and(|file| file.recycled));
         let excess = wal.writer().space.file_pool().take_excess(preparing);
-        excess.into_iter().for_each(|file| file.delete(&*wal.fs));
+        for file in excess {
+            file.delete(&*wal.fs);
+        }
     }
 
     /// Zero-fills the file for the next rotation as far as it is due. Dirty pages delay the
@@ -153,7 +162,8 @@ impl Preallocator {
     /// raises the pace. If the log is idle, the whole file is due at once from three eighths.
     fn advance_due_len(&mut self, wal: &Wal, idle: bool) -> Option<u64> {
         let Writer { space, stream, .. } = &mut *wal.writer();
-        let (active, end) = (stream.active().id(), stream.offsets().end());
+        let active = stream.active().id();
+        let end = stream.offsets().end();
         let (last_active, last_end) = std::mem::replace(&mut self.position, (active, end));
         if active != last_active && self.partial.is_none() {
             self.due_len = 0;
@@ -164,10 +174,10 @@ impl Preallocator {
         }
         let size = wal.options.segment_size;
         let room = size - wal.options.reserve();
-        let start = room / 8;
-        let deadline = room / 16 * 15;
+        let start = room / FILL_START_DIVISOR;
+        let deadline = room / 16 * FILL_DEADLINE_SIXTEENTHS;
         let from = if active == last_active { last_end.max(start) } else { start };
-        if idle && end >= room / 8 * 3 {
+        if idle && end >= room / 8 * IDLE_FILL_EIGHTHS {
             self.due_len = size;
         } else if end > from && stream.active().preallocated_len() >= size {
             let written = end - from;
@@ -261,7 +271,8 @@ fn checksum_active(wal: &Wal, active: &mut ActiveFill) -> Result<()> {
     }
     // The writer continues meanwhile. No end mark includes the checksum of a page that the writer
     // has overwritten, so a stale value for such a page is harmless.
-    let (file, from) = (&*segment.file, untouched_from(end));
+    let file = &*segment.file;
+    let from = untouched_from(end);
     let read = |len| PageChecksums::read(file, from, len, keep_reading(wal, active));
     match file.len().and_then(read) {
         Ok(sums) => {

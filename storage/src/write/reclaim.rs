@@ -43,6 +43,10 @@ const DELETION_RATE: u64 = 128 << 20;
 /// The worker stops deleting when it is this far ahead of that rate.
 const DELETION_BURST: u64 = 16 << 20;
 
+/// How often the segments are measured while one segment is written, if there is only one group.
+const SCANS_PER_SEGMENT: u64 = 8;
+const MILLIS_PER_SECOND: u64 = 1000;
+
 /// The writer's position, in bytes over all segments, at a point in time.
 #[derive(Clone, Copy, Debug)]
 struct WriterPosition {
@@ -75,14 +79,16 @@ impl Pacer {
         let written = |since: WriterPosition| now.position.saturating_sub(since.position);
         if let Some(last) = self.last_round.replace(now) {
             let elapsed_ms = u64::try_from((now.at - last.at).as_millis()).unwrap_or(u64::MAX);
-            let repaid = (elapsed_ms.saturating_mul(DELETION_RATE) / 1000)
+            let repaid = (elapsed_ms.saturating_mul(DELETION_RATE) / MILLIS_PER_SECOND)
                 .saturating_add(written(last).saturating_mul(2));
             self.deletion_debt = self.deletion_debt.saturating_sub(repaid);
-            let earned = written(last).max(elapsed_ms.saturating_mul(IDLE_RATE) / 1000);
+            let earned =
+                written(last).max(elapsed_ms.saturating_mul(IDLE_RATE) / MILLIS_PER_SECOND);
             self.budget =
                 self.budget.saturating_add_unsigned(earned).min(segment_size.cast_signed());
         }
-        let stride = segment_size / 8 + SCAN_BYTES_PER_GROUP * u64::from(groups - 1);
+        let stride =
+            segment_size / SCANS_PER_SEGMENT + SCAN_BYTES_PER_GROUP * u64::from(groups - 1);
         let is_due = |last: WriterPosition| {
             written(last) >= stride.min(segment_size / 2)
                 || now.at - last.at >= scan_interval(groups)
@@ -279,7 +285,8 @@ impl<'a> Reclaimer<'a> {
             // Running out of space does not fail the call, because the trims are durable. A later
             // pass may succeed after more trims, or after a reader closes a deleted file.
             Err(Error::Full { .. }) => Ok(()),
-            is_done => is_done.map(drop),
+            Err(error) => Err(error),
+            Ok(_) => Ok(()),
         }
     }
 

@@ -135,16 +135,15 @@ impl GroupRegistry {
             }
         };
         let group = (number != 0).then_some(*key);
-        let (indexes, is_unattributed, needs_offline_repair) = (None, false, false);
         Some(Damage {
             file,
             offset,
-            indexes,
+            indexes: None,
             reason,
             evidence,
             group,
-            is_unattributed,
-            needs_offline_repair,
+            is_unattributed: false,
+            needs_offline_repair: false,
         })
     }
 
@@ -174,7 +173,8 @@ impl GroupRegistry {
 
     /// Allocates `count` consecutive group numbers and returns the first, or `None` if exhausted.
     pub(crate) fn allocate_numbers(&mut self, count: usize) -> Option<GroupNumber> {
-        let (mut first, count) = (self.next, GroupNumber::try_from(count).ok()?);
+        let mut first = self.next;
+        let count = GroupNumber::try_from(count).ok()?;
         while let Some(taken) = self.taken.range(first..first.checked_add(count)?).next_back() {
             first = taken + 1;
         }

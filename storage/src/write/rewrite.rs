@@ -65,6 +65,11 @@ const URGENT_INTERVAL: u64 = 1 << 20;
 const TRIES: u32 = 10;
 const PAUSE: Duration = Duration::from_secs(60);
 
+/// A batch of rewrites is also limited to the segment size divided by this number.
+const BATCH_DIVISOR: u64 = 16;
+/// The most entries of one group in a batch. An empty entry takes 8 bytes.
+const BATCH_ENTRIES_MAX: u64 = BATCH / 8;
+
 /// The progress of rewriting.
 #[derive(Debug, Default)]
 pub(super) struct Rewriter {
@@ -397,12 +402,12 @@ fn read_items(
     may_abandon: &dyn Fn(&FaultyEntry) -> bool,
 ) -> Vec<RewriteItem> {
     let mut items = Vec::new();
-    let mut left = BATCH.min(wal.options.segment_size / 16);
+    let mut left = BATCH.min(wal.options.segment_size / BATCH_DIVISOR);
     for (log, Range { start, end }) in live_ranges(wal, progress.segment, progress.group) {
         let version = log.version();
         // An unreadable entry retains this segment and all later ones until it is abandoned.
         // The count is limited too, because empty entries do not use up the byte limit.
-        let end = end.min(start.saturating_add(BATCH / 8));
+        let end = end.min(start.saturating_add(BATCH_ENTRIES_MAX));
         let mut stored = read_stored(&log, &version, start..end, left, progress.scanned.as_ref());
         let cached_copy = |index| log.read_cached_copy(&*wal.fs, &version, index);
         if stored.entries().is_empty() {

@@ -43,6 +43,9 @@ use crate::{
 /// The interval between checks for work.
 const PAUSE: Duration = Duration::from_millis(200);
 
+/// A scrub records its progress whenever it has read this many bytes.
+const PROGRESS_STEP: u64 = 1 << 20;
+
 /// The scrubber's thread.
 pub(crate) fn run(wal: &Weak<Wal>) {
     let mut schedule = Schedule::default();
@@ -53,7 +56,9 @@ pub(crate) fn run(wal: &Weak<Wal>) {
         for log in logs_with_failed_reads(&wal) {
             log.retry_failed_reads(Instant::now());
             log.faulty.warn_if_due();
-            log.faulty.take_suspects().into_iter().for_each(|id| schedule.make_due(id));
+            for id in log.faulty.take_suspects() {
+                schedule.make_due(id);
+            }
         }
         let due = next_due(&wal, &mut schedule);
         let oldest = if schedule.is_behind() { Some(started) } else { schedule.oldest_scrub() };
@@ -128,14 +133,21 @@ impl<'a> Scrubber<'a> {
     pub(crate) fn scrub_and_report(&self, segment: &Segment) -> Coverage {
         let Some((file, coverage)) = self.open(segment) else { return Coverage::Postponed };
         let logs = &self.logs;
-        logs.iter().for_each(|log| log.faulty.defer_warnings());
+        for log in logs.iter() {
+            log.faulty.defer_warnings();
+        }
         if let Err(e) = self.scrub_file(segment, &*file, self.options.scrub_rate) {
             segment.mark_suspect();
-            let (error, segment) = (format_args!("{e:#}"), segment.id());
+            let error = format_args!("{e:#}");
+            let segment = segment.id();
             tracing::error!(%error, segment, "scrub found a damaged or unreadable sealed file");
         }
-        logs.iter().for_each(|log| log.faulty.warn_pending());
-        logs.iter().for_each(|log| log.faulty.scrubbed(segment.id()));
+        for log in logs.iter() {
+            log.faulty.warn_pending();
+        }
+        for log in logs.iter() {
+            log.faulty.scrubbed(segment.id());
+        }
         coverage
     }
 
@@ -174,7 +186,8 @@ impl<'a> Scrubber<'a> {
         let started = Instant::now();
         let pred_seq = segment.header.predecessor.map_or(0, |p| p.last_seq);
         let mut scan = Scan::new(file, segment.read_context(end), BATCHES_OFFSET, pred_seq);
-        let (mut counted, mut damage) = (BATCHES_OFFSET, None);
+        let mut counted = BATCHES_OFFSET;
+        let mut damage = None;
         while scan.offset < end && !segment.is_unlinked() {
             let offset = scan.offset;
             let found = match scan.next() {
@@ -202,7 +215,7 @@ impl<'a> Scrubber<'a> {
             }
             debug_assert!(scan.offset > offset, "the scrub went from {offset} to {}", scan.offset);
             let read = scan.offset - counted;
-            if read >= 1 << 20 {
+            if read >= PROGRESS_STEP {
                 metrics::scrubbed(read);
                 counted = scan.offset;
                 let due = Duration::from_secs_f64(ratio(scan.offset, rate));

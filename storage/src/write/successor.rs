@@ -51,10 +51,13 @@ use crate::{
     },
 };
 
+/// The upper bound of [`replace_max`], whatever the segment reserve.
+const REPLACE_MAX: u64 = 96 << 10;
+
 /// The most bytes of batches that an open copies in order to replace the newest segment.
 pub(crate) fn replace_max(options: &Options) -> u64 {
     // An empty segment is replaced in any case.
-    if options.carry { options.reserve().min(96 << 10) } else { 0 }
+    if options.carry { options.reserve().min(REPLACE_MAX) } else { 0 }
 }
 
 /// Creates successors. It holds the sync lock and the writer lock, so nothing else writes or syncs.
@@ -270,7 +273,8 @@ impl<'a> Rotator<'a> {
         blank: Option<BlankFile>,
         room: Option<u64>,
     ) -> Result<Successor, CreateError> {
-        let (Wal { fs, options, log_id, .. }, writer) = (self.wal, &*self.writer);
+        let Wal { fs, options, log_id, .. } = self.wal;
+        let writer = &*self.writer;
         let id = self.active().id() + 1;
         // Keep the predecessor even if it has no live entries, because a repair falls back on it.
         // The exception is a successor that replaces the active segment on a full disk. A
@@ -302,7 +306,8 @@ impl<'a> Rotator<'a> {
         let Successor { created, groups, oldest } = successor;
         let CreatedSegment { segment, state_end, copied } = created;
         let DurablePoint { end, seq } = handover.sealed_at;
-        let (wal, old) = (self.wal, Arc::clone(self.active()));
+        let wal = self.wal;
+        let old = Arc::clone(self.active());
         // A segment from an earlier process may have lost batches to corruption.
         debug_assert!(
             !old.created_by_process
@@ -319,7 +324,9 @@ impl<'a> Rotator<'a> {
         wal.read_shared.recent().rotate(segment.id(), base, tail, newest);
         // The groups that did not write in the tail get a version for the new segment later, at
         // their next write or from the background worker.
-        versions.into_iter().for_each(|(log, version)| log.publish(Arc::new(version)));
+        for (log, version) in versions {
+            log.publish(Arc::new(version));
+        }
         let last_seq = self.writer.stream.offsets().seq();
         wal.watermark.advance(last_seq);
         let sealed = handover.seals(&old).then(|| Arc::clone(&old));

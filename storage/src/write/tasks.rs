@@ -97,8 +97,12 @@ impl PendingTasks {
         match room {
             Room::Here | Room::AfterReclaim => {}
             Room::AfterSync => self.requests.sync = true,
-            Room::AfterExtension(_) => _ = self.requests.extensions.insert(class, request),
-            Room::InSuccessor => _ = self.requests.rotations.insert((now.active, class)),
+            Room::AfterExtension(_) => {
+                self.requests.extensions.insert(class, request);
+            }
+            Room::InSuccessor => {
+                self.requests.rotations.insert((now.active, class));
+            }
         }
         Error::WouldBlock
     }

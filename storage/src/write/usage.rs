@@ -16,6 +16,13 @@ const SPACE_FACTOR: u64 = 2;
 /// because that is cheap.
 const CHEAP_DIVISOR: u64 = 16;
 
+/// A segment's capacity counts as at least its length divided by this number.
+const CAPACITY_MIN_DIVISOR: u64 = 8;
+/// No rewrite is due in a store with at most the capacity of this many segments.
+const SMALL_STORE_SEGMENTS: u64 = 3;
+/// A pass is worthwhile only if it rewrites at most this many quarters of the bytes that it frees.
+const COST_MAX_QUARTERS: u64 = 3;
+
 /// One segment's use of the disk.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SegmentUsage {
@@ -85,7 +92,7 @@ impl Usage {
     /// The part of a segment of `len` bytes that entries can use. A rewrite cannot free the rest,
     /// so counting it as garbage would rewrite a store with a large State after every write.
     fn capacity_of(&self, len: u64) -> u64 {
-        len.saturating_sub(self.overhead).max(len / 8)
+        len.saturating_sub(self.overhead).max(len / CAPACITY_MIN_DIVISOR)
     }
 
     /// The capacity of the segments from the first live entry on, and the live bytes in the sealed
@@ -99,7 +106,8 @@ impl Usage {
     /// Whether the segments occupy more than `times` their usual limit.
     pub(super) fn exceeds_limit(&self, times: u64) -> bool {
         let (capacity, live) = self.totals();
-        let (size, needed) = (self.segment_size, &self.segments[self.dead_count()..]);
+        let size = self.segment_size;
+        let needed = &self.segments[self.dead_count()..];
         let on_disk: u64 = needed.iter().map(|segment| segment.len.max(size)).sum();
         // The second condition ensures that rewriting makes the files smaller.
         on_disk > times * (SPACE_FACTOR * live + 2 * size)
@@ -109,9 +117,10 @@ impl Usage {
     /// The segment to rewrite next while the disk has room, or `None` if no rewrite is worthwhile.
     pub(super) fn due(&self) -> Option<SegmentId> {
         let oldest = self.sealed().get(self.dead_count())?;
-        let ((capacity, live), size) = (self.totals(), self.capacity_of(self.segment_size));
+        let (capacity, live) = self.totals();
+        let size = self.capacity_of(self.segment_size);
         let is_cheap = oldest.live <= size / CHEAP_DIVISOR && capacity > live + 2 * size;
-        let is_small = capacity + self.dead_count() as u64 * size <= 3 * size;
+        let is_small = capacity + self.dead_count() as u64 * size <= SMALL_STORE_SEGMENTS * size;
         let is_allowed = self.can_rewrite && oldest.id <= self.last_written;
         (is_allowed && !is_small && (is_cheap || self.exceeds_limit(1))).then_some(oldest.id)
     }
@@ -120,13 +129,15 @@ impl Usage {
     /// it starts a run of segments of which at least a quarter is garbage.
     pub(super) fn due_on_full_disk(&self) -> Option<SegmentUsage> {
         let needed = &self.segments[self.dead_count()..];
-        let (mut freed, mut cost) = (0, 0);
+        let mut freed = 0;
+        let mut cost = 0;
         let mut movable = needed.iter().take_while(|segment| self.can_rewrite || segment.live == 0);
         let is_worthwhile = movable.any(|segment| {
             freed += segment.len.saturating_sub(self.overhead);
             cost += segment.live;
             // The last rotation of a pass may leave a standby file partly unused.
-            cost <= freed / 4 * 3 && freed - cost > self.standby_len.min(self.segment_size / 2)
+            cost <= freed / 4 * COST_MAX_QUARTERS
+                && freed - cost > self.standby_len.min(self.segment_size / 2)
         });
         needed.first().copied().filter(|_| is_worthwhile)
     }

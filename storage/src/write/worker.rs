@@ -26,6 +26,9 @@ use crate::{
 /// frees unused space, and repairs, recreates or grows the ballast files.
 const AUDIT_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The longest time that the worker sleeps between two rounds of its tasks.
+const SLEEP_MAX: Duration = Duration::from_millis(100);
+
 /// The worker's state between rounds.
 #[derive(Debug)]
 pub(crate) struct Worker {
@@ -41,7 +44,7 @@ pub(crate) struct Worker {
 pub(crate) fn run(wal: &Weak<Wal>) {
     let mut worker = Worker::new(Instant::now());
     while let Some(wal) = wal.upgrade()
-        && wal.worker_wake.wait(wal.options.idle_marker.min(Duration::from_millis(100)))
+        && wal.worker_wake.wait(wal.options.idle_marker.min(SLEEP_MAX))
     {
         worker.run_tasks(&wal, Instant::now());
     }
@@ -56,8 +59,13 @@ pub(crate) fn run(wal: &Weak<Wal>) {
 
 impl Worker {
     pub(crate) fn new(now: Instant) -> Self {
-        let (preallocator, pacer) = Default::default();
-        Self { writes: 0, written_at: now, audited_at: now, preallocator, pacer }
+        Self {
+            writes: 0,
+            written_at: now,
+            audited_at: now,
+            preallocator: Default::default(),
+            pacer: Default::default(),
+        }
     }
 
     /// Runs each task once. Reads no clock, so that tests can drive it.
@@ -69,7 +77,8 @@ impl Worker {
                 return;
             }
             if writer.tasks.writes() != self.writes {
-                (self.writes, self.written_at) = (writer.tasks.writes(), now);
+                self.writes = writer.tasks.writes();
+                self.written_at = now;
             }
         }
         start_writeback(wal);

@@ -21,6 +21,7 @@ use crate::{
     layout::{SegmentId, segment_name},
     options::Options,
     read::batch_cache::CachedBatch,
+    read::published::CACHE_EXCESS_DIVISOR,
     segment::{
         FILL_STEP, Segment,
         build::{BlankFile, BuiltSegment, FirstBatch, NewSegment},
@@ -186,7 +187,8 @@ impl SegmentFactory<'_> {
         let state = batches.next().expect("State has at least one batch");
         let first = FirstBatch { seq: plan.seq, state };
         let mut new = NewSegment::begin(self.fs, blank, path, header, first)?;
-        let (mut bytes, mut at) = (Vec::new(), new.end());
+        let mut bytes = Vec::new();
+        let mut at = new.end();
         while let Some(mut batch) = batches.next() {
             new.assign_offset(&mut batch, plan.seq);
             bytes.extend_from_slice(&batch);
@@ -200,7 +202,7 @@ impl SegmentFactory<'_> {
         let mut copied = Vec::with_capacity(plan.tail.len());
         // A shared buffer stays in memory until the cache has evicted its whole run. The cache may
         // exceed its limit by a sixteenth.
-        let shares_runs = RUN as u64 <= self.options.recent_max / 16;
+        let shares_runs = RUN as u64 <= self.options.recent_max / CACHE_EXCESS_DIVISOR;
         for run in runs(plan.tail) {
             let start = new.end();
             let mut bytes = Vec::with_capacity(run.iter().map(|cached| cached.bytes.len()).sum());

@@ -89,7 +89,9 @@ impl GroupVersions {
 
     /// The group's State as of `version`.
     pub(super) fn row<'a>(&self, version: &'a Version) -> StateRow<&'a LogState> {
-        let (number, key, corruption) = (self.log.number, self.key, self.corruption);
+        let number = self.log.number;
+        let key = self.key;
+        let corruption = self.corruption;
         StateRow { number, key, last_write_seq: version.seq, corruption, state: &version.state }
     }
 }

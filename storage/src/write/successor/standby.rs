@@ -63,7 +63,9 @@ impl Rotator<'_> {
         // DURABILITY: the name of the active segment, which may hold the only other copy of the
         // batches after its predecessor's sealed length. An open may have failed to sync it.
         if !self.wal.deleter.is_held() && fs.sync_dir(Dir::Root).is_ok() {
-            self.writer.stream.chain().iter().for_each(|segment| _ = segment.release_tail(fs, 0));
+            for segment in self.writer.stream.chain() {
+                let _ = segment.release_tail(fs, 0);
+            }
         }
     }
 

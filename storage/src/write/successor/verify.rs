@@ -68,6 +68,8 @@ pub(super) fn verify_in_place(
 /// Fills `buf` up to the end of the file, bypassing the page cache.
 fn read_direct(file: &dyn File, buf: &mut [u8], start: u64) -> io::Result<()> {
     const CHUNK: usize = 1 << 20;
-    let mut chunks = buf.chunks_mut(CHUNK).zip((start..).step_by(CHUNK));
-    chunks.try_for_each(|(chunk, offset)| file.read_direct(chunk, offset).map(drop))
+    for (chunk, offset) in buf.chunks_mut(CHUNK).zip((start..).step_by(CHUNK)) {
+        file.read_direct(chunk, offset)?;
+    }
+    Ok(())
 }
