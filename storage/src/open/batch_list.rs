@@ -110,20 +110,24 @@ impl PackedBatch {
             && record.seq == expected.seq.wrapping_add(1)
             && run.first == expected.next;
         let u32_of = |number: u64| u32::try_from(number).ok();
-        let (offset, len) = (u32_of(record.offset)?, u32_of(record.end - record.offset)?);
-        let (count, bytes) = (u32_of(run.count)?, u32_of(run.bytes)?);
+        let offset = u32_of(record.offset)?;
+        let len = u32_of(record.end - record.offset)?;
+        let count = u32_of(run.count)?;
+        let bytes = u32_of(run.bytes)?;
         is_predicted.then_some(Self { offset, len, count, bytes })
     }
 
     fn position(self, expected: &ExpectedBatch) -> BatchPosition {
-        let (offset, len) = (u64::from(self.offset), u64::from(self.len));
+        let offset = u64::from(self.offset);
+        let len = u64::from(self.len);
         let seq = expected.seq.wrapping_add(1);
         BatchPosition { offset, end: offset + len, seq, marker: false, is_batch: true }
     }
 
     fn record(self, expected: &ExpectedBatch) -> BatchRecord {
         let BatchPosition { offset, end, seq, marker, .. } = self.position(expected);
-        let (count, bytes) = (self.count.into(), self.bytes.into());
+        let count = self.count.into();
+        let bytes = self.bytes.into();
         let run = Change::Entries(AppendedRun { first: expected.next, count, bytes });
         let changes = Some(GroupChanges::for_group0(Changes::One(run)));
         BatchRecord { offset, end, seq, marker, changes }
@@ -162,7 +166,8 @@ impl BatchList {
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = Cow<'_, BatchRecord>> {
-        let (mut expected, mut others) = (ExpectedBatch::default(), self.others.iter());
+        let mut expected = ExpectedBatch::default();
+        let mut others = self.others.iter();
         self.rows.iter().filter_map(move |&row| {
             if row.count == 0 {
                 let record = others.next()?;
@@ -177,7 +182,8 @@ impl BatchList {
 
     /// Returns the positions of all records, in order.
     pub(crate) fn positions(&self) -> impl Iterator<Item = BatchPosition> {
-        let (mut expected, mut others) = (ExpectedBatch::default(), self.others.iter());
+        let mut expected = ExpectedBatch::default();
+        let mut others = self.others.iter();
         self.rows.iter().filter_map(move |&row| {
             if row.count == 0 {
                 let BatchRecord { offset, end, seq, marker, ref changes } = *others.next()?;

@@ -245,7 +245,9 @@ pub(crate) fn observe_successor(
 ) -> Result<()> {
     if let Some(rows) = last_write_seqs(fs, successor)? {
         attribution.begin_segment();
-        rows.into_iter().for_each(|(number, seq)| attribution.observe_row(number, seq));
+        for (number, seq) in rows {
+            attribution.observe_row(number, seq);
+        }
         attribution.end_state();
     }
     Ok(())
@@ -255,7 +257,8 @@ pub(crate) fn observe_successor(
 /// part of the segment's State is corrupt.
 fn last_write_seqs(fs: &dyn Fs, id: SegmentId) -> Result<Option<BTreeMap<GroupNumber, u64>>> {
     let Some(file) = unless_lost(SegmentFile::open(fs, id))? else { return Ok(None) };
-    let (mut rows, mut is_complete) = (BTreeMap::new(), false);
+    let mut rows = BTreeMap::new();
+    let mut is_complete = false;
     let read = file.walk(None, false, |event| {
         let WalkEvent::State(_, state) = event else { return ControlFlow::Break(()) };
         rows.extend(state.rows.iter().map(|row| (row.number, row.last_write_seq)));

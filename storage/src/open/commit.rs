@@ -65,7 +65,9 @@ pub(super) fn commit(
     let contents = WalContents { log_id: report.log_id, codec, stream, groups, cache };
     let wal = Wal::new(fs, options, contents);
     for ChainSegment { segment, scanned, .. } in sealed {
-        scanned.into_iter().for_each(|groups| wal.indexes.enqueue(Arc::clone(&segment), groups));
+        if let Some(groups) = scanned {
+            wal.indexes.enqueue(Arc::clone(&segment), groups);
+        }
     }
     let flagged = &faulty.flagged;
     let mut committer =
@@ -73,7 +75,9 @@ pub(super) fn commit(
     committer.record_snapshots(next_group.unwrap_or(0));
     quarantine::quarantine_segments(&*wal.fs, &found.quarantined)?;
     // Must precede any index file write, so that the next open finds the faulty entries again.
-    faulty.segments.iter().for_each(|&id| wal.read_shared.damaged_segments.insert(id));
+    for &id in &faulty.segments {
+        wal.read_shared.damaged_segments.insert(id);
+    }
     report.read_only = committer.start_active_segment(found.replaces_tail)?.map(|e| e.to_string());
     if report.read_only.is_none() {
         committer.remove_leftovers();
@@ -82,15 +86,20 @@ pub(super) fn commit(
         let _ = wal.writer().restock();
     }
     let logs = wal.logs();
-    logs.iter().for_each(|log| log.faulty.defer_warnings());
+    for log in logs.iter() {
+        log.faulty.defer_warnings();
+    }
     faulty.read(&wal, &logs, report.read_only.is_none());
     if wal.options.on_damage == OnDamage::Faulty {
         read_uncommitted(&wal, &wal.group0);
         report.faulty = wal.group0.faulty_entries().into_iter().map(|entry| entry.id).collect();
     }
-    logs.iter().for_each(|log| log.faulty.warn_pending());
+    for log in logs.iter() {
+        log.faulty.warn_pending();
+    }
     if wal.writer().format().lists_groups() {
-        (report.group_count, report.groups) = (Some(logs.len() - 1), unhealthy_groups(&wal));
+        report.group_count = Some(logs.len() - 1);
+        report.groups = unhealthy_groups(&wal);
     }
     let mut corrupt = report.groups.iter().filter_map(|group| group.damage.as_ref());
     if let Some(first) = corrupt.next() {
@@ -99,7 +108,8 @@ pub(super) fn commit(
     let active = wal.writer().stream.active().header;
     let key_id = active.encoding.key_id();
     report.rotated_from = report.key_id.filter(|&found| Some(found) != key_id);
-    (report.incarnation, report.key_id) = (active.id, key_id);
+    report.incarnation = active.id;
+    report.key_id = key_id;
     Ok((wal, report))
 }
 

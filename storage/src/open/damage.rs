@@ -61,7 +61,9 @@ impl SegmentOutline {
                 attribution.observe(item.seq, marker);
             }
         }
-        gaps.for_each(|gap| attribution.add_gap(gap));
+        for gap in gaps {
+            attribution.add_gap(gap);
+        }
         attribution
     }
 
@@ -191,7 +193,8 @@ impl ReplayState {
     /// `Corrupt` if there is such a group and the format cannot mark it.
     pub(super) fn check_entries(&mut self, offset: u64) -> Result<()> {
         let incomplete = self.select(|_, log| !log.index.covers(log.state.first, log.state.next));
-        let (Segment { header, path, .. }, reason) = (&*self.segment, Reason::Entries);
+        let Segment { header, path, .. } = &*self.segment;
+        let reason = Reason::Entries;
         if let Some(log) = incomplete.first().and_then(|&number| self.get(number)) {
             let indexes = log.state.next.checked_sub(1).map(|last| (log.state.first, last));
             let corrupt = || Error::corrupt(path, offset, reason, Evidence::Chain);
@@ -211,7 +214,8 @@ impl ReplayState {
         if codec.mode() != Mode::Encrypted {
             return Ok(());
         }
-        let (Segment { header, path, .. }, reason) = (&*self.segment, Reason::Envelope);
+        let Segment { header, path, .. } = &*self.segment;
+        let reason = Reason::Envelope;
         let affected = self.select(|number, log| {
             let log_id = header.log_id.of_group(number);
             log.state.slots.iter().any(|(&key, slot)| slot.decode(codec, log_id, key).is_err())
@@ -235,7 +239,8 @@ impl ReplayState {
         if !affected.is_empty() {
             self.segment.header.confine(|| self.missing_snapshot(fs))?;
         }
-        let (segment, reason) = (self.segment.id(), Reason::MissingSnapshot);
+        let segment = self.segment.id();
+        let reason = Reason::MissingSnapshot;
         self.mark_all(affected, GroupCorruption { segment, offset: 0, reason });
         Ok(())
     }

@@ -34,7 +34,8 @@ pub(super) fn check(
 ) -> Result<()> {
     for &id in segments.keys().rev() {
         if let Some(segment) = unless_lost(SegmentFile::open(fs, id))? {
-            return unlock(fs, &segment.header, options).map(drop);
+            unlock(fs, &segment.header, options)?;
+            return Ok(());
         }
     }
     Ok(())

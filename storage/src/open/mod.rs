@@ -91,7 +91,7 @@ pub(crate) fn create(fs: Arc<dyn Fs>, options: Options) -> Result<Opened> {
     }
     clean_tmp(&*fs, |_, _| false)?;
     let mut log_id = LogId::default();
-    for half in log_id.0.chunks_mut(8) {
+    for half in log_id.0.chunks_mut(size_of::<u64>()) {
         let random = fs.random().map_err(|e| Error::io("generate a log ID for", &root, e))?;
         half.copy_from_slice(&random.to_le_bytes());
     }
@@ -234,7 +234,8 @@ fn open_newest(
 /// Reads the newest segment.
 fn read_newest(fs: &dyn Fs, found: &SegmentFile) -> Result<SegmentOutline> {
     if let Some(sealed) = read_sealed_end(fs, &found.header)? {
-        let (offset, evidence) = (sealed.sealed_len, Evidence::IndexWithoutSuccessor);
+        let offset = sealed.sealed_len;
+        let evidence = Evidence::IndexWithoutSuccessor;
         return Err(Error::corrupt(&found.path, offset, Reason::MissingSegment, evidence));
     }
     let mut outline = read_segment(found, None)?;
@@ -246,7 +247,8 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
     let fs = &**shared;
     let inventory = inventory(fs)?;
     let (found, codec) = open_newest(fs, &inventory, options)?;
-    let (header, outline) = (found.header, read_newest(fs, &found)?);
+    let header = found.header;
+    let outline = read_newest(fs, &found)?;
     let (chain, builders) = load_chain(shared, &inventory.segments, &header, &outline)?;
     let file_len = found.len;
     let segment = Arc::new(found.into_segment(outline.group0().end()));
@@ -270,7 +272,8 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
     }
     let quarantined = newest.segments_to_quarantine(&outline, &chain, &inventory.segments);
     let sealed = chain.segments;
-    let (mut durable, mut unproven) = (base, tail.len());
+    let mut durable = base;
+    let mut unproven = tail.len();
     if is_loaded {
         unproven =
             outline.batches.positions().skip(proven + 1).filter(|item| item.is_batch).count();
@@ -359,8 +362,8 @@ fn replay_all(
     base_pos: usize,
 ) -> Result<(DurablePoint, Vec<CachedBatch>)> {
     let newest_segment = Arc::clone(&replayed.segment);
-    let (mut items, mut base) =
-        (outline.batches.iter(), DurablePoint { end: outline.ending.valid_end, seq: 0 });
+    let mut items = outline.batches.iter();
+    let mut base = DurablePoint { end: outline.ending.valid_end, seq: 0 };
     for item in items.by_ref().take(base_pos + 1) {
         replayed.replay(&item)?;
         base = DurablePoint { end: item.end, seq: item.seq };
@@ -378,7 +381,8 @@ fn replay_all(
         tail.push(CachedBatch { segment: newest_segment.id(), offset, end, seq, bytes, undo });
     }
     for version in replayed.versions() {
-        let (first, next) = (version.state.first, version.state.next);
+        let first = version.state.first;
+        let next = version.state.next;
         if version.state.last.is_none() && first < next {
             // State may lack the last ID if a later trim had already released the older segments.
             version.state.last = version.index.id(next - 1);
@@ -393,7 +397,8 @@ fn report_of(
     replayed: &ReplayState,
     inventory: &Inventory,
 ) -> RecoveryReport {
-    let (newest_segment, group0) = (&replayed.segment, replayed.group0());
+    let newest_segment = &replayed.segment;
+    let group0 = replayed.group0();
     let marked = group0.mark.map(|mark| mark.id);
     let in_sealed = sealed.iter().flat_map(|older| &older.damage.missing_markers);
     let missing_markers = outline.missing_markers.iter().chain(in_sealed);

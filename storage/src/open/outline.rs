@@ -94,11 +94,15 @@ impl SegmentOutline {
 
     /// Returns group 0's first index at the end of the segment, and its lowest truncation point.
     pub(super) fn first_index_and_truncation(&self) -> (Index, Option<Index>) {
-        let (mut first, mut lowest) = (self.group0().first, None);
+        let mut first = self.group0().first;
+        let mut lowest = None;
         for change in self.batches.group0_changes() {
             match *change {
                 Change::Trim(to, _) => first = to,
-                Change::Reset(to, _) => (first, lowest) = (to, Some(0)),
+                Change::Reset(to, _) => {
+                    first = to;
+                    lowest = Some(0);
+                }
                 Change::Truncate(from) => lowest = Some(from.min(lowest.unwrap_or(from))),
                 _ => {}
             }
@@ -114,7 +118,8 @@ impl SegmentOutline {
             item.end <= initial_synced_len || (item.seq <= self.durable && !item.marker)
         };
         // Find the offset of the record after the last proven one, or else the end of valid data.
-        let (mut unproven, mut is_previous_proven) = (self.ending.valid_end, true);
+        let mut unproven = self.ending.valid_end;
+        let mut is_previous_proven = true;
         for (at, item) in self.batches.positions().enumerate() {
             // State is always proven.
             let proven = at == 0 || is_proven(&item);
@@ -145,7 +150,8 @@ pub(crate) fn read_segment(segment: &SegmentFile, sealed: Option<u64>) -> Result
         ControlFlow::Break(())
     })?;
     first_error.map_or(Ok(()), Err)?;
-    let (has_group0, mut outline) = (reader.has_group0(), reader.outline);
+    let has_group0 = reader.has_group0();
+    let mut outline = reader.outline;
     if !has_group0 && outline.lost.gaps.is_empty() {
         return Err(segment.corrupt_state());
     }
@@ -190,7 +196,8 @@ impl OutlineReader<'_> {
 
     fn bad_body(&mut self, bad: BadBody<'_>) -> Result<()> {
         let BadBody { at, changes, payloads, only_payloads_bad, slots, evidence, .. } = bad;
-        let (SegmentFile { header, path, .. }, offset) = (self.segment, at.offset);
+        let SegmentFile { header, path, .. } = self.segment;
+        let offset = at.offset;
         // If only payloads are corrupt, the IDs of the entries are still known.
         if !(only_payloads_bad && self.has_group0()) {
             header.confine(|| Error::corrupt(path, offset, self.reason(), evidence))?;
@@ -209,7 +216,8 @@ impl OutlineReader<'_> {
 
     /// Records a gap. A placeholder without changes takes its position in the batch list.
     fn gap(&mut self, gap: &Gap) -> Result<()> {
-        let (SegmentFile { header, path, .. }, reason) = (self.segment, self.reason());
+        let SegmentFile { header, path, .. } = self.segment;
+        let reason = self.reason();
         let corrupt = |reason| Error::corrupt(path, gap.from, reason, gap.evidence);
         match gap.cause {
             GapCause::Malformed => return Err(corrupt(Reason::Meaning)),
@@ -239,7 +247,8 @@ impl OutlineReader<'_> {
 
     fn add(&mut self, offset: u64, at: &FoundBatch, changes: Option<GroupChanges>) {
         let SegmentOutline { lost, batches, durable, .. } = &mut self.outline;
-        let (marker, seq) = (at.header.is_marker(), at.header.seq);
+        let marker = at.header.is_marker();
+        let seq = at.header.seq;
         if !std::mem::replace(&mut self.has_state, true) {
             // The last part of State is lost.
             batches.push(BatchRecord::placeholder(

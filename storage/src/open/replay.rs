@@ -124,7 +124,9 @@ impl ReplayState {
             None => {
                 if !item.marker {
                     // Readers scan from the start of a row and cannot cross a gap.
-                    self.versions().for_each(|version| version.index.end_row());
+                    for version in self.versions() {
+                        version.index.end_row();
+                    }
                 }
                 return Ok(());
             }
@@ -143,7 +145,8 @@ impl ReplayState {
                 self.create(group.number, **created);
             }
             // Copied batches may belong to a group that has since been removed.
-            let (segment, offset) = (self.segment.id(), item.offset);
+            let segment = self.segment.id();
+            let offset = item.offset;
             let precedes_batch = |corruption: &GroupCorruption| {
                 corruption.segment != segment || corruption.offset <= offset
             };
@@ -156,7 +159,8 @@ impl ReplayState {
                     number = group.number,
                     "replay failed: batch is inconsistent with the log"
                 );
-                let (Segment { header, path, .. }, reason) = (&*self.segment, Reason::Entries);
+                let Segment { header, path, .. } = &*self.segment;
+                let reason = Reason::Entries;
                 header.confine(|| Error::corrupt(path, offset, reason, Evidence::Chain))?;
                 let corruption = GroupCorruption { segment, offset, reason };
                 self.corrupt_groups.insert(group.number, corruption);

@@ -184,7 +184,8 @@ impl RecoveryReport {
                 write!(f, "\n  {name}: maybe lost from index {index} on (not yet acknowledged)")?;
             }
             if let Some(first) = faulty.first().filter(|_| key.is_some()) {
-                let (count, index) = (faulty.len(), first.index);
+                let count = faulty.len();
+                let index = first.index;
                 write!(f, "\n  {name}: {count} entries are faulty, the first is {index}")?;
             }
         }

@@ -83,8 +83,10 @@ pub(crate) fn load_chain(
 ) -> Result<(Chain, IndexBuilders)> {
     let (first, lowest_truncation) = outline.first_index_and_truncation();
     let walk = ChainWalk::new(&**fs, files, newest, outline.hard_states.shared, Some(first));
-    let (mut chain, mut builders) = (Chain::default(), IndexBuilders::of(outline));
-    let (corrupt_groups, mut buf) = (outline.all_corrupt_groups(), Vec::new());
+    let mut chain = Chain::default();
+    let mut builders = IndexBuilders::of(outline);
+    let corrupt_groups = outline.all_corrupt_groups();
+    let mut buf = Vec::new();
     let older = OlderEntries { end: outline.group0().end(), lowest_truncation };
     let mut next = walk.next(newest, Some(older));
     while let Some(link) = next {
@@ -103,7 +105,9 @@ pub(crate) fn load_chain(
             Err(Error::Corrupt(damage))
                 if !matches!(damage.reason, Reason::Meaning | Reason::MixedModes) =>
             {
-                let (segment, offset, reason) = (link.record.id, damage.offset, damage.reason);
+                let segment = link.record.id;
+                let offset = damage.offset;
+                let reason = damage.reason;
                 newest.confine(|| Error::Corrupt(damage))?;
                 let ChainBreak { writers, resume } = walk.skip(&link)?;
                 let corruption = GroupCorruption { segment, offset, reason };
@@ -172,7 +176,8 @@ impl SealedSegment {
     /// Reads the index file into `buf`. Scans the segment instead if that file is unusable, or if
     /// the segment ends early.
     fn load_index(self: Arc<Self>, buf: &mut Vec<u8>) -> Result<(ChainSegment, GroupIndexes)> {
-        let (file, record) = (&self.file, &self.link.record);
+        let file = &self.file;
+        let record = &self.link.record;
         let identity = SegmentIdentity::new(&file.header, record.sealed_len, record.last_seq);
         let loaded = |older_end, scanned, damage| {
             let segment = self.segment(older_end);
@@ -225,9 +230,12 @@ impl SealedSegment {
 
     /// Scans the segment up to its sealed length and replays it in isolation from older segments.
     fn scan(&self) -> Result<(SegmentOutline, ReplayState)> {
-        let (file, record) = (&self.file, &self.link.record);
+        let file = &self.file;
+        let record = &self.link.record;
         let mut outline = read_segment(file, Some(record.sealed_len))?;
-        let (from, to, seq) = (outline.ending.valid_end, record.sealed_len, outline.ending.seq);
+        let from = outline.ending.valid_end;
+        let to = record.sealed_len;
+        let seq = outline.ending.seq;
         if seq != record.last_seq {
             let evidence = Evidence::SealedEnd(to);
             file.header
