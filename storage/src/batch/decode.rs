@@ -7,8 +7,8 @@ use byteorder::{ByteOrder, LittleEndian as LE};
 use bytes::Bytes;
 
 use super::{
-    BATCH_HEADER_LEN, Class, MARKER, META_LEN_MAX, META_SLOTS_MAX, Slot, SnapshotMark, crc, kind,
-    magic_at, pad8,
+    BATCH_HEADER_LEN, Class, MARKER, META_LEN_MAX, META_SLOTS_MAX, Slot, SnapshotMark, crc,
+    header_field, kind, magic_at, pad8,
 };
 use crate::{
     batch::{
@@ -58,11 +58,11 @@ impl BatchHeader {
     pub(crate) fn peek_any(bytes: &[u8]) -> Option<Self> {
         let fixed = bytes.get(..BATCH_HEADER_LEN)?;
         Some(Self {
-            sections_len: LE::read_u32(&fixed[8..12]),
-            body_len: LE::read_u32(&fixed[12..16]),
-            seq: LE::read_u64(&fixed[16..24]),
-            durable: LE::read_u64(&fixed[24..32]),
-            flags: LE::read_u64(&fixed[32..40]),
+            sections_len: LE::read_u32(&fixed[header_field::SECTIONS_LEN]),
+            body_len: LE::read_u32(&fixed[header_field::BODY_LEN]),
+            seq: LE::read_u64(&fixed[header_field::SEQ]),
+            durable: LE::read_u64(&fixed[header_field::DURABLE]),
+            flags: LE::read_u64(&fixed[header_field::FLAGS]),
         })
     }
 
@@ -93,7 +93,7 @@ impl BatchHeader {
     /// Returns the stored and the computed header CRC, or `None` if the sections are truncated.
     pub(crate) fn checksums(&self, bytes: &[u8], salt: u64, offset: u64) -> Option<(u32, u32)> {
         let rest = bytes.get(8..self.metadata_len())?;
-        Some((LE::read_u32(&bytes[4..8]), crc::header_crc(salt, offset, rest)))
+        Some((LE::read_u32(&bytes[header_field::CRC]), crc::header_crc(salt, offset, rest)))
     }
 
     /// Checks that no unknown flag is set and that `durable` is less than `seq`. They may be equal
@@ -333,7 +333,9 @@ pub(super) fn parse(kind: u16, content: &[u8], body: usize) -> Option<Section<'_
         kind::RESET => at.log_start().map(|(first, prev)| Section::Reset(first, prev))?,
         kind::SNAPSHOT_MARK => Section::SnapshotMark(at.mark()?),
         kind::REFILL => {
-            let (id, crc, len) = (at.id()?, at.u32()?, at.u32()? as usize);
+            let id = at.id()?;
+            let crc = at.u32()?;
+            let len = at.u32()? as usize;
             let (mode, field) = at.checksum_field()?;
             let checksum = plain_checksum(crc, field);
             Section::Refill { id, crc, body: body..body.checked_add(len)?, mode, checksum }
@@ -402,7 +404,9 @@ impl<'a> FieldReader<'a> {
     }
 
     fn run(&mut self, body: usize) -> Option<EntryRun<'a>> {
-        let (first, count, codec) = (self.id()?, self.u32()?, self.u32()?);
+        let first = self.id()?;
+        let count = self.u32()?;
+        let codec = self.u32()?;
         let mode = *MODES.get(codec as usize)?;
         let table = self.take((count as usize).checked_mul(8 + mode.checksum_len())?)?;
         let is_valid = count > 0 && first.index.checked_add(u64::from(count) - 1)? <= INDEX_MAX;
@@ -416,7 +420,8 @@ impl<'a> FieldReader<'a> {
     }
 
     fn lost(&mut self) -> Option<Lost> {
-        let (crc, known) = (self.u32()?, self.u32()?);
+        let crc = self.u32()?;
+        let known = self.u32()?;
         let (mode, field) = self.checksum_field()?;
         let is_valid = match known {
             0 => crc == 0 && is_zero(field),
@@ -428,14 +433,18 @@ impl<'a> FieldReader<'a> {
     }
 
     fn hard_state(&mut self) -> Option<HardState> {
-        let (term, vote, commit) = (self.u64()?, self.u64()?, self.u64()?);
+        let term = self.u64()?;
+        let vote = self.u64()?;
+        let commit = self.u64()?;
         Some(HardState { term, vote: self.flag()?.then_some(vote), commit })
     }
 
     fn log_start(&mut self) -> Option<(Index, Option<EntryId>)> {
         // `first` may be `u64::MAX`, because an empty log can start one past the largest index.
-        let (first, has_prev) = (self.u64()?, self.flag()?);
-        let (term, tag) = (self.u64()?, self.u64()?);
+        let first = self.u64()?;
+        let has_prev = self.flag()?;
+        let term = self.u64()?;
+        let tag = self.u64()?;
         Some((first, id_before(first, has_prev, term, tag)?))
     }
 
@@ -445,7 +454,10 @@ impl<'a> FieldReader<'a> {
     }
 
     fn slot(&mut self, body: usize) -> Option<SlotLocation> {
-        let (key, class, crc, len) = (self.u64()?, self.u32()?, self.u32()?, self.u32()? as usize);
+        let key = self.u64()?;
+        let class = self.u32()?;
+        let crc = self.u32()?;
+        let len = self.u32()? as usize;
         let class = match class {
             0 => Class::Ordered,
             1 => Class::Promise,
@@ -463,12 +475,15 @@ impl<'a> FieldReader<'a> {
         let prev = id_before(first, has(0), self.u64()?, self.u64()?)?;
         // Earlier releases could record a last entry for a corrupt group that has no entries.
         let last = id_before(next, has(1) && first < next, self.u64()?, self.u64()?)?;
-        let (term, vote, commit): (Term, u64, Index) = (self.u64()?, self.u64()?, self.u64()?);
+        let term: Term = self.u64()?;
+        let vote = self.u64()?;
+        let commit: Index = self.u64()?;
         let hard_state = HardState { term, vote: has(2).then_some(vote), commit };
         let mark = self.mark()?;
         let maybe_lost = self.u64()?;
         let extra = [self.u64()?, self.u64()?, self.u64()?, self.u64()?];
-        let (count, pad) = (self.u32()?, self.u32()?);
+        let count = self.u32()?;
+        let pad = self.u32()?;
         if count as usize > META_SLOTS_MAX || pad != 0 {
             return None;
         }
@@ -479,7 +494,8 @@ impl<'a> FieldReader<'a> {
             at = slot.body.end;
             slots.push(slot);
         }
-        let (mark, maybe_lost) = (has(3).then_some(mark), has(4).then_some(maybe_lost));
+        let mark = has(3).then_some(mark);
+        let maybe_lost = has(4).then_some(maybe_lost);
         let state = LogState {
             first,
             next,

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use super::{
     BATCH_HEADER_LEN, Class, HeaderParams, MARKER, Op, PAGE, SECTION_HEADER_LEN, SnapshotMark, crc,
     end_mark::END_TRAILER_LEN,
-    kind, magic_at, pad8, padded_end,
+    header_field, kind, magic_at, pad8, padded_end, section_field,
     vectored::{EncodedBatch, LARGE_BATCH_LEN, is_large_payload},
 };
 use crate::{
@@ -109,13 +109,13 @@ pub(crate) fn pad_to_block(marker: &mut Vec<u8>, at: u64, block: u64) {
     }
     let u32_of = |len: usize| u32::try_from(len).expect("the padding is shorter than a block");
     let mut filler = vec![0; padding];
-    LE::write_u16(&mut filler[..2], kind::FILLER);
-    LE::write_u32(&mut filler[4..8], u32_of(padding - SECTION_HEADER_LEN));
+    LE::write_u16(&mut filler[section_field::KIND], kind::FILLER);
+    LE::write_u32(&mut filler[section_field::LEN], u32_of(padding - SECTION_HEADER_LEN));
     // The Filler goes after the other sections and before the bodies.
-    let sections = LE::read_u32(&marker[8..12]);
+    let sections = LE::read_u32(&marker[header_field::SECTIONS_LEN]);
     let insert_at = BATCH_HEADER_LEN + sections as usize;
     marker.splice(insert_at..insert_at, filler);
-    LE::write_u32(&mut marker[8..12], sections + u32_of(padding));
+    LE::write_u32(&mut marker[header_field::SECTIONS_LEN], sections + u32_of(padding));
     debug_assert!(
         (at + marker.len() as u64).is_multiple_of(block),
         "a marker of {} bytes at {at} does not end a block of {block} bytes",
@@ -127,13 +127,14 @@ pub(crate) fn pad_to_block(marker: &mut Vec<u8>, at: u64, block: u64) {
 /// batch for a different offset or file.
 pub(crate) fn complete_header(buf: &mut [u8], params: HeaderParams) {
     let HeaderParams { salt, offset, seq, durable, marker } = params;
-    LE::write_u32(&mut buf[0..4], magic_at(salt, offset));
-    LE::write_u64(&mut buf[16..24], seq);
-    LE::write_u64(&mut buf[24..32], durable);
-    LE::write_u64(&mut buf[32..40], if marker { MARKER } else { 0 });
-    let sections_len = LE::read_u32(&buf[8..12]) as usize;
-    let crc = crc::header_crc(salt, offset, &buf[8..BATCH_HEADER_LEN + sections_len]);
-    LE::write_u32(&mut buf[4..8], crc);
+    LE::write_u32(&mut buf[header_field::MAGIC], magic_at(salt, offset));
+    LE::write_u64(&mut buf[header_field::SEQ], seq);
+    LE::write_u64(&mut buf[header_field::DURABLE], durable);
+    LE::write_u64(&mut buf[header_field::FLAGS], if marker { MARKER } else { 0 });
+    let sections_len = LE::read_u32(&buf[header_field::SECTIONS_LEN]) as usize;
+    let crc =
+        crc::header_crc(salt, offset, &buf[header_field::CRC.end..BATCH_HEADER_LEN + sections_len]);
+    LE::write_u32(&mut buf[header_field::CRC], crc);
 }
 
 /// Returns the number of bytes that an op adds to a batch.
@@ -223,10 +224,19 @@ impl Encoder {
         debug_assert_eq!(self.sections_end(), self.buf.len(), "a section has the wrong length");
         let mut out = EncodedBatch::from(self.buf);
         let end = out.len();
-        bodies.for_each(|body| out.payload(body));
-        let (sections, body) = (end - BATCH_HEADER_LEN, out.len() - end);
-        LE::write_u32(&mut out.prefix_mut()[8..12], u32::try_from(sections).expect(WITHIN_LIMIT));
-        LE::write_u32(&mut out.prefix_mut()[12..16], u32::try_from(body).expect(WITHIN_LIMIT));
+        for body in bodies {
+            out.payload(body);
+        }
+        let sections = end - BATCH_HEADER_LEN;
+        let body = out.len() - end;
+        LE::write_u32(
+            &mut out.prefix_mut()[header_field::SECTIONS_LEN],
+            u32::try_from(sections).expect(WITHIN_LIMIT),
+        );
+        LE::write_u32(
+            &mut out.prefix_mut()[header_field::BODY_LEN],
+            u32::try_from(body).expect(WITHIN_LIMIT),
+        );
         out.fill_to(pad8(out.len()));
         out
     }
@@ -235,7 +245,7 @@ impl Encoder {
     fn sections_end(&self) -> usize {
         let mut end = BATCH_HEADER_LEN;
         while let Some(header) = self.buf.get(end..end + SECTION_HEADER_LEN) {
-            end += SECTION_HEADER_LEN + LE::read_u32(&header[4..8]) as usize;
+            end += SECTION_HEADER_LEN + LE::read_u32(&header[section_field::LEN]) as usize;
         }
         end
     }
@@ -260,7 +270,9 @@ impl Encoder {
     pub(super) fn op(&mut self, op: &Op<'_>) {
         match op {
             Op::Entries(entries) => {
-                runs(entries).for_each(|run| self.run(kind::ENTRIES, Mode::Plain, run));
+                for run in runs(entries) {
+                    self.run(kind::ENTRIES, Mode::Plain, run);
+                }
             }
             Op::Stored(stored) => self.stored(kind::ENTRIES, stored),
             Op::HardState(hs) => self.hard_state(hs),
@@ -319,7 +331,8 @@ impl Encoder {
             Mode::Compressed => 1,
             Mode::Encrypted => 2,
         });
-        let (table, mut end) = (self.buf.len(), 0);
+        let table = self.buf.len();
+        let mut end = 0;
         self.buf.resize(table + 8 * run.len(), 0);
         let (rows, _) = self.buf[table..].as_chunks_mut::<8>();
         for (entry, row) in run.iter().zip(rows) {
@@ -389,7 +402,8 @@ impl Encoder {
             | u64::from(state.hard_state.vote.is_some()) << 2
             | u64::from(state.mark.is_some()) << 3
             | u64::from(state.maybe_lost.is_some()) << 4;
-        let (prev, last) = (state.prev.unwrap_or_default(), state.last.unwrap_or_default());
+        let prev = state.prev.unwrap_or_default();
+        let last = state.last.unwrap_or_default();
         let HardState { term, vote, commit } = state.hard_state;
         self.u64s([present, state.first, state.next, prev.term, prev.tag, last.term, last.tag]);
         self.u64s([term, vote.unwrap_or(0), commit]);

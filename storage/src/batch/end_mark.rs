@@ -19,6 +19,16 @@ pub(crate) const END_MARK_LEN: usize = 24;
 /// The space needed after a batch in a recycled file: the zero header and the end mark.
 pub(crate) const END_TRAILER_LEN: usize = BATCH_HEADER_LEN + END_MARK_LEN;
 
+/// The positions of the fields in an end mark. The CRC covers all bytes after it.
+mod field {
+    use std::ops::Range;
+
+    pub(super) const MAGIC: Range<usize> = 0..4;
+    pub(super) const CRC: Range<usize> = 4..8;
+    pub(super) const SEQ: Range<usize> = 8..16;
+    pub(super) const TAIL_CHECKSUM: Range<usize> = 16..20;
+}
+
 /// The contents of an end mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct EndMark {
@@ -32,23 +42,26 @@ impl EndMark {
     /// Encodes the mark for `offset` in the segment with `salt`.
     pub(crate) fn encode(self, salt: u64, offset: u64) -> [u8; END_MARK_LEN] {
         let mut out = [0; END_MARK_LEN];
-        LE::write_u32(&mut out[..4], !magic_at(salt, offset));
-        LE::write_u64(&mut out[8..16], self.seq);
-        LE::write_u32(&mut out[16..20], self.tail_checksum);
-        let crc = header_crc(salt, offset, &out[8..]);
-        LE::write_u32(&mut out[4..8], crc);
+        LE::write_u32(&mut out[field::MAGIC], !magic_at(salt, offset));
+        LE::write_u64(&mut out[field::SEQ], self.seq);
+        LE::write_u32(&mut out[field::TAIL_CHECKSUM], self.tail_checksum);
+        let crc = header_crc(salt, offset, &out[field::CRC.end..]);
+        LE::write_u32(&mut out[field::CRC], crc);
         out
     }
 
     /// Decodes the mark at the start of `bytes`, which were read from `offset`, if it is valid.
     pub(crate) fn decode(bytes: &[u8], salt: u64, offset: u64) -> Option<Self> {
         let bytes = bytes.get(..END_MARK_LEN)?;
-        if LE::read_u32(&bytes[..4]) != !magic_at(salt, offset) {
+        if LE::read_u32(&bytes[field::MAGIC]) != !magic_at(salt, offset) {
             return None;
         }
-        let mark =
-            Self { seq: LE::read_u64(&bytes[8..16]), tail_checksum: LE::read_u32(&bytes[16..20]) };
-        let is_valid = LE::read_u32(&bytes[4..8]) == header_crc(salt, offset, &bytes[8..]);
+        let mark = Self {
+            seq: LE::read_u64(&bytes[field::SEQ]),
+            tail_checksum: LE::read_u32(&bytes[field::TAIL_CHECKSUM]),
+        };
+        let is_valid =
+            LE::read_u32(&bytes[field::CRC]) == header_crc(salt, offset, &bytes[field::CRC.end..]);
         is_valid.then_some(mark)
     }
 }

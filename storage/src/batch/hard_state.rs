@@ -57,7 +57,8 @@ impl GroupHardState {
     /// Overwrites the term, vote and promise slots of `state` with the values present here.
     pub(crate) fn copy_to(&self, state: &mut LogState) {
         if let Some((term, vote)) = self.term_and_vote {
-            (state.hard_state.term, state.hard_state.vote) = (term, vote);
+            state.hard_state.term = term;
+            state.hard_state.vote = vote;
         }
         for (&key, slot) in &self.slots {
             if state.slots.get(&key) != Some(slot) {

@@ -78,6 +78,30 @@ pub const META_SLOTS_MAX: usize = 16;
 /// The maximum length of a metadata slot's value, in bytes.
 pub const META_LEN_MAX: usize = 4096;
 
+/// The positions of the fields in a batch header.
+pub(crate) mod header_field {
+    use std::ops::Range;
+
+    pub(crate) const MAGIC: Range<usize> = 0..4;
+    pub(crate) const CRC: Range<usize> = 4..8;
+    pub(crate) const SECTIONS_LEN: Range<usize> = 8..12;
+    pub(crate) const BODY_LEN: Range<usize> = 12..16;
+    pub(crate) const SEQ: Range<usize> = 16..24;
+    pub(crate) const DURABLE: Range<usize> = 24..32;
+    pub(crate) const FLAGS: Range<usize> = 32..40;
+}
+
+/// The positions of the fields in a section header.
+pub(crate) mod section_field {
+    use std::ops::Range;
+
+    pub(crate) const KIND: Range<usize> = 0..2;
+    pub(crate) const FLAGS: Range<usize> = 2..4;
+    pub(crate) const LEN: Range<usize> = 4..8;
+    pub(crate) const GROUP: Range<usize> = 8..12;
+    pub(crate) const LINK: Range<usize> = 12..16;
+}
+
 /// Section kinds on disk. Bit 15 set means that an older reader may skip the section.
 pub(crate) mod kind {
     pub(crate) const ENTRIES: u16 = 1;

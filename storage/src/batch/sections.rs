@@ -13,7 +13,7 @@ use super::{
     crc,
     decode::{BatchHeader, DecodeError, Section, is_zero, parse, peek_body_len},
     groups::GroupNumber,
-    kind,
+    kind, section_field,
 };
 use crate::{
     entry::{EntryId, Index},
@@ -26,7 +26,8 @@ impl Format {
     /// Returns the sections of a batch. The bodies need not be present.
     pub(crate) fn sections<'a>(self, header: &BatchHeader, bytes: &'a [u8]) -> GroupSections<'a> {
         let sections = bytes.get(BATCH_HEADER_LEN..header.metadata_len()).unwrap_or_default();
-        let (body, end) = (header.metadata_len(), header.content_len());
+        let body = header.metadata_len();
+        let end = header.content_len();
         GroupSections { format: self, sections, body, end }
     }
 
@@ -75,7 +76,8 @@ impl Format {
             let mut check = |id, range: Range<usize>, stored, checksum: &dyn Fn() -> _| {
                 let computed = bytes.get(range).map(crc::hash);
                 if computed != Some(stored) {
-                    let (computed, checksum) = (computed.unwrap_or(0), checksum());
+                    let computed = computed.unwrap_or(0);
+                    let checksum = checksum();
                     bad.payloads.push(BadPayload { number, id, stored, computed, checksum });
                 }
             };
@@ -152,10 +154,11 @@ impl<'a> GroupSections<'a> {
     pub(crate) fn skip_other_groups(&mut self, group: GroupNumber) {
         while self.format == Format::Groups
             && let Some((header, rest)) = self.sections.split_first_chunk::<SECTION_HEADER_LEN>()
-            && LE::read_u32(&header[8..12]) != group
+            && LE::read_u32(&header[section_field::GROUP]) != group
             && let Some((content, rest)) =
-                rest.split_at_checked(LE::read_u32(&header[4..8]) as usize)
-            && let Some(body_len) = peek_body_len(LE::read_u16(&header[0..2]), content)
+                rest.split_at_checked(LE::read_u32(&header[section_field::LEN]) as usize)
+            && let Some(body_len) =
+                peek_body_len(LE::read_u16(&header[section_field::KIND]), content)
         {
             self.sections = rest;
             self.body = self.body.saturating_add(body_len);
@@ -169,9 +172,12 @@ impl<'a> GroupSections<'a> {
 
     fn step(&mut self) -> Option<GroupSection<'a>> {
         let (header, rest) = self.sections.split_first_chunk::<SECTION_HEADER_LEN>()?;
-        let (kind, flags) = (LE::read_u16(&header[0..2]), LE::read_u16(&header[2..4]));
-        let (content, rest) = rest.split_at_checked(LE::read_u32(&header[4..8]) as usize)?;
-        let (number, link) = (LE::read_u32(&header[8..12]), LE::read_u32(&header[12..16]));
+        let kind = LE::read_u16(&header[section_field::KIND]);
+        let flags = LE::read_u16(&header[section_field::FLAGS]);
+        let (content, rest) =
+            rest.split_at_checked(LE::read_u32(&header[section_field::LEN]) as usize)?;
+        let number = LE::read_u32(&header[section_field::GROUP]);
+        let link = LE::read_u32(&header[section_field::LINK]);
         let needs_groups = matches!(kind, kind::CREATE..=kind::SUMMARY) || number != 0 || link != 0;
         if flags != 0 || (needs_groups && self.format == Format::SingleLog) {
             return None;
@@ -191,7 +197,8 @@ impl<'a> Iterator for GroupSections<'a> {
             return None;
         }
         Some(self.step().ok_or_else(|| {
-            (self.sections, self.end) = (&[], self.body);
+            self.sections = &[];
+            self.end = self.body;
             DecodeError::Malformed
         }))
     }

@@ -132,7 +132,9 @@ impl LogState {
                 self.next = self.next.max(*first);
             }
             Change::Reset(first, prev) => {
-                (self.first, self.next, self.prev) = (*first, *first, *prev);
+                self.first = *first;
+                self.next = *first;
+                self.prev = *prev;
                 let covered = prev.map_or(0, |id| id.index);
                 self.hard_state.commit = self.hard_state.commit.max(covered);
             }

@@ -51,8 +51,8 @@ impl StoredEntries {
         ids: impl Iterator<Item = EntryId> + Clone,
         contents: impl Iterator<Item = Content>,
     ) -> Result<Self> {
-        let (mode, encoded) =
-            (codec.mode(), codec.encode_entries(log_id, ids.clone().zip(contents))?);
+        let mode = codec.mode();
+        let encoded = codec.encode_entries(log_id, ids.clone().zip(contents))?;
         let mut all = Self {
             mode,
             entries: Vec::with_capacity(encoded.len()),

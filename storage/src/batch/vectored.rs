@@ -90,7 +90,9 @@ impl EncodedBatch {
         }
         let mut all = Vec::with_capacity(self.len);
         self.with_slices(&[], |slices| {
-            slices.iter().for_each(|slice| all.extend_from_slice(slice))
+            for slice in slices {
+                all.extend_from_slice(slice);
+            }
         });
         all
     }
@@ -131,7 +133,8 @@ impl EncodedBatch {
         }
         let copied = Bytes::from(self.copied);
         let mut slices = Vec::with_capacity(2 * self.referenced.len() + 1);
-        let (mut from, mut left) = (0, len);
+        let mut from = 0;
+        let mut left = len;
         for (at, payload) in self.referenced {
             left -= at - from + payload.len();
             slices.extend([copied.slice(from..at), payload]);

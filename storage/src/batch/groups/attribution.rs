@@ -119,7 +119,8 @@ impl GapAttribution {
         }
         self.has_added_group_written |= changes.per_group().iter().any(|group| group.number > 0);
         for group in changes.per_group() {
-            let (number, link) = (group.number, group.link);
+            let number = group.number;
+            let link = group.link;
             if group.created.is_some() {
                 // A group created after State needs no row.
                 self.rows.insert(number);
@@ -164,7 +165,9 @@ impl GapAttribution {
             }
             self.last_write.insert(number, seq.saturating_sub(distance.into()));
         }
-        destroyed.iter().for_each(|&number| self.forget(number));
+        for &number in destroyed.iter() {
+            self.forget(number);
+        }
         match since {
             None => {
                 let all: BTreeSet<GroupNumber> =

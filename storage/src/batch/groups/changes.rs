@@ -117,7 +117,8 @@ pub(crate) fn decode_changes(
         return summary::decode(header, bytes)
             .map(|summary| GroupChanges::Marker(Box::new(summary)));
     }
-    let (mut groups, mut rewritten) = (OneOrMany::<GroupChange>::default(), Vec::new());
+    let mut groups = OneOrMany::<GroupChange>::default();
+    let mut rewritten = Vec::new();
     for section in GroupSections::of(header, bytes) {
         let GroupSection { number, link, body } = section?;
         match body {

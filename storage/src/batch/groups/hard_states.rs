@@ -152,10 +152,9 @@ impl GroupChanges {
             Self::Rewritten(_) => false,
             Self::Marker(summary) => {
                 if !bodies_valid {
-                    summary
-                        .hard_states
-                        .iter_mut()
-                        .for_each(|(_, hard_state)| hard_state.slots.clear());
+                    for (_, hard_state) in &mut summary.hard_states {
+                        hard_state.slots.clear();
+                    }
                 }
                 true
             }

@@ -59,7 +59,8 @@ pub(crate) fn encode<'a>(
     let mut rows = rows.into_iter().peekable();
     while rows.peek().is_some() {
         let mut out = Encoder::with_capacity(BATCH_LEN + 512);
-        let (mut states, mut len) = (Vec::with_capacity(BATCH_LEN / 184 + 1), 0);
+        let mut states = Vec::with_capacity(BATCH_LEN / 184 + 1);
+        let mut len = 0;
         while len < BATCH_LEN
             && let Some(StateRow { number, key, last_write_seq, corruption, state }) = rows.next()
         {

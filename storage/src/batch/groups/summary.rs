@@ -15,6 +15,16 @@ use crate::batch::{
     hard_state::GroupHardState, kind, state::LogState,
 };
 
+/// The positions of the fields in the fixed part of a Summary section.
+mod field {
+    use std::ops::Range;
+
+    pub(super) const SINCE: Range<usize> = 0..8;
+    pub(super) const OLDEST_SEGMENT: Range<usize> = 8..16;
+    pub(super) const NEXT_GROUP: Range<usize> = 16..20;
+    pub(super) const ALL: Range<usize> = 20..24;
+}
+
 /// The contents of a marker. `P` is a group's hard state, or a log state that contains it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct MarkerSummary<P> {
@@ -119,7 +129,8 @@ fn encode_fixed(out: &mut Encoder, since: Option<u64>, shared: SharedState, coun
 
 fn parse(content: &[u8]) -> Option<MarkerSummary<GroupHardState>> {
     let (fixed, list) = content.split_at_checked(FIXED_LEN)?;
-    let (since, all) = (LE::read_u64(&fixed[..8]), LE::read_u32(&fixed[20..]));
+    let since = LE::read_u64(&fixed[field::SINCE]);
+    let all = LE::read_u32(&fixed[field::ALL]);
     let (rows, rest) = list.as_chunks::<8>();
     if !rest.is_empty() || all > 1 || (all == 1 && since != 0) {
         return None;
@@ -128,8 +139,8 @@ fn parse(content: &[u8]) -> Option<MarkerSummary<GroupHardState>> {
     Some(MarkerSummary {
         since: (all == 0).then_some(since),
         shared: SharedState {
-            oldest_segment: LE::read_u64(&fixed[8..16]),
-            next_group: LE::read_u32(&fixed[16..20]),
+            oldest_segment: LE::read_u64(&fixed[field::OLDEST_SEGMENT]),
+            next_group: LE::read_u32(&fixed[field::NEXT_GROUP]),
         },
         writers: rows.iter().map(row).collect(),
         created: Vec::new(),

@@ -7,7 +7,7 @@ use crate::{
     batch::{
         BATCH_HEADER_LEN, Op, SECTION_HEADER_LEN,
         encode::{batch_len, bodies, encode_with, op_len, stored_len},
-        kind,
+        header_field, kind, section_field,
         stored::{Lost, StoredEntries},
         vectored::EncodedBatch,
     },
@@ -51,8 +51,12 @@ pub(crate) fn encode_groups(parts: &[GroupOps<'_>], max: u64) -> Result<EncodedB
     encode_with(parts.iter().map(part_len).sum(), max, bodies, |out| {
         for part in parts {
             out.group = part.number;
-            part.created.into_iter().for_each(|created| out.create(created));
-            part.ops.iter().for_each(|op| out.op(op));
+            if let Some(created) = part.created {
+                out.create(created);
+            }
+            for op in part.ops {
+                out.op(op);
+            }
             if part.is_destroyed {
                 out.section(kind::DESTROY, 0);
             }
@@ -104,11 +108,11 @@ pub(crate) fn encode_rewrite(items: &[RewriteOp<'_>], max: u64) -> Result<Encode
 /// `batch` must start with the header and sections from [`encode_groups`]. Call this before
 /// [`complete_header`](crate::batch::complete_header), because the header CRC covers the links.
 pub(crate) fn relink(batch: &mut [u8], mut link_of: impl FnMut(GroupNumber) -> u32) {
-    let end = BATCH_HEADER_LEN + LE::read_u32(&batch[8..12]) as usize;
+    let end = BATCH_HEADER_LEN + LE::read_u32(&batch[header_field::SECTIONS_LEN]) as usize;
     let mut rest = &mut batch[BATCH_HEADER_LEN..end];
     while let Some((header, after)) = rest.split_at_mut_checked(SECTION_HEADER_LEN) {
-        let link = link_of(LE::read_u32(&header[8..12]));
-        LE::write_u32(&mut header[12..16], link);
-        rest = &mut after[LE::read_u32(&header[4..8]) as usize..];
+        let link = link_of(LE::read_u32(&header[section_field::GROUP]));
+        LE::write_u32(&mut header[section_field::LINK], link);
+        rest = &mut after[LE::read_u32(&header[section_field::LEN]) as usize..];
     }
 }
