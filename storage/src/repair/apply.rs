@@ -37,6 +37,9 @@ use crate::{
 /// How many bytes of a snapshot are copied in one step.
 const CHUNK: usize = 1 << 20;
 
+/// The lowest `batch_max` that a rebuilt segment records in its header.
+const BATCH_MAX_FLOOR: u64 = 128 << 10;
+
 /// Options for [`apply()`]. Without a backup, a repair cannot be undone.
 #[derive(Clone, Default)]
 pub struct ApplyOptions<'a> {
@@ -158,7 +161,8 @@ pub(crate) fn execute(
 /// Checks that the digest matches, that repair is possible and that any loss was accepted.
 fn check_preconditions(plan: &Plan, how: &ApplyOptions<'_>) -> Result<(), Refusal> {
     if let Some(given) = how.digest.filter(|given| **given != *plan.digest) {
-        let (given, now) = (given.to_owned(), plan.digest.clone());
+        let given = given.to_owned();
+        let now = plan.digest.clone();
         return Err(Refusal::PlanChanged { given, now });
     }
     if let Some(why) = &plan.hopeless {
@@ -171,7 +175,8 @@ fn check_preconditions(plan: &Plan, how: &ApplyOptions<'_>) -> Result<(), Refusa
         (Some(loss), Some(accepted)) if loss.is(accepted) => Ok(()),
         (Some(_), None) => Err(Refusal::LossNotAccepted(range())),
         (_, Some(accepted)) => {
-            let (low, high) = (accepted.start(), accepted.end());
+            let low = accepted.start();
+            let high = accepted.end();
             let given =
                 if *high == Index::MAX { format!("{low}..") } else { format!("{low}..{high}") };
             Err(Refusal::OtherLoss { planned: range(), given })
@@ -198,7 +203,9 @@ fn quarantine(fs: &dyn Fs, plan: &Plan) -> Result<()> {
     for name in plan.quarantined() {
         let mut note = format!("{name}: quarantined by repair plan {}\n", plan.digest);
         let about = plan.findings.iter().filter(|finding| finding.file_name() == *name);
-        about.for_each(|finding| note.push_str(&format!("{finding}\n")));
+        for finding in about {
+            note.push_str(&format!("{finding}\n"));
+        }
         quarantine_with_note(fs, dir_of(name), name, &note)?;
     }
     if plan.quarantined().next().is_none() {
@@ -232,7 +239,7 @@ impl Rebuild<'_> {
         }
         let stores = self.work.replica.iter().chain([local]);
         let limits = stores.flat_map(|store| &store.segments).map(|old| old.header.batch_max);
-        spec.header.batch_max = limits.fold(128 << 10, u64::max);
+        spec.header.batch_max = limits.fold(BATCH_MAX_FLOOR, u64::max);
         let mut names = Vec::new();
         while names.is_empty() || spec.logs.iter().any(|log| !log.sources.is_empty()) {
             let rows = spec.state_rows(local)?;
@@ -278,7 +285,8 @@ impl Rebuild<'_> {
         };
         let mut reader = theirs.open_snapshot(id)?;
         let mut writer = store.begin(id, reader.meta())?;
-        let (mut buf, mut position) = (vec![0; CHUNK], 0);
+        let mut buf = vec![0; CHUNK];
+        let mut position = 0;
         while let read @ 1.. = reader.read_at(&mut buf, position)? {
             // A write error is reported by `commit`.
             let _ = std::io::Write::write_all(&mut writer, &buf[..read]);
@@ -298,12 +306,14 @@ impl Rebuild<'_> {
     ) -> Result<()> {
         let store = &self.work.local;
         let ours = LogSource { fs: self.from, store, log: &store.logs[&log.number] };
-        let (theirs, state) = (self.in_replica(log), &mut log.state);
+        let theirs = self.in_replica(log);
+        let state = &mut log.state;
         state.next = log.write_from;
         for source in &log.sources {
             let mut append = |stored: StoredEntry| {
                 let id = stored.entry.id;
-                (state.next, state.last) = (id.index + 1, Some(id));
+                state.next = id.index + 1;
+                state.last = Some(id);
                 writer.append(log.new_number, stored)?;
                 let is_full = writer.len() > size;
                 Ok(if is_full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })

@@ -113,7 +113,9 @@ impl<'a> SegmentWriter<'a> {
             return Ok(());
         }
         let mut entries = StoredEntries::new(self.header.mode());
-        self.entries.drain(..).for_each(|stored| entries.push(stored));
+        for stored in self.entries.drain(..) {
+            entries.push(stored);
+        }
         self.entries_len = 0;
         self.write(number, Op::Stored(Box::new(entries)))
     }
@@ -178,7 +180,8 @@ impl<'a> SegmentWriter<'a> {
     pub(crate) fn finish(mut self) -> Result<Predecessor> {
         debug_assert_eq!(self.entries.len(), 0, "entries were appended but not flushed");
         self.write_buffered_batches()?;
-        let (last_seq, marker) = (self.new.seq(), self.encode_marker());
+        let last_seq = self.new.seq();
+        let marker = self.encode_marker();
         let BuiltSegment { header, file, path, .. } = self.new.finish(marker, |end| end)?;
         // DURABILITY: the initial synced length must be durable before the file is renamed.
         file.sync().map_err(|e| Error::io("sync", path, e))?;

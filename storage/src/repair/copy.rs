@@ -18,7 +18,7 @@ use crate::{
     batch::{
         BATCH_HEADER_LEN, BatchHeader, GroupSection, GroupSections, Section,
         groups::{GroupNumber, changes::GroupChange, seq_distance},
-        pad8,
+        header_field, pad8,
     },
     error::Result,
     fs::Fs,
@@ -39,7 +39,8 @@ pub(super) fn copy_groups(
     // The groups to copy, each with the old sequence number of its last copied batch.
     let mut last_writes: BTreeMap<GroupNumber, u64> =
         groups.iter().map(|number| (*number, store.logs[number].initial_write_seq)).collect();
-    let (newest, mut result) = (store.newest(), Ok(()));
+    let newest = store.newest();
+    let mut result = Ok(());
     SegmentFile::open(fs, newest.header.id)?.walk(newest.sealed_len, true, |event| {
         let (at, bytes, changes, bad_slots) = match event {
             WalkEvent::Batch(at, bytes, changes) => (at, bytes, changes, Vec::new()),
@@ -76,7 +77,8 @@ fn filter_sections(
     wanted: impl Fn(GroupNumber) -> bool,
 ) -> Option<(Vec<u8>, Vec<GroupNumber>)> {
     let header = BatchHeader::peek_any(bytes)?;
-    let (mut batch, mut bodies) = (vec![0; BATCH_HEADER_LEN], Vec::new());
+    let mut batch = vec![0; BATCH_HEADER_LEN];
+    let mut bodies = Vec::new();
     let mut groups: Vec<GroupNumber> = Vec::new();
     let mut all = GroupSections::of(&header, bytes);
     loop {
@@ -97,11 +99,16 @@ fn filter_sections(
         }
     }
     let sections = batch.len() - BATCH_HEADER_LEN;
-    bodies.into_iter().for_each(|body| batch.extend_from_slice(&bytes[body]));
+    for body in bodies {
+        batch.extend_from_slice(&bytes[body]);
+    }
     let body = batch.len() - BATCH_HEADER_LEN - sections;
     let why_it_fits = "the filtered batch is no larger than the original";
-    LE::write_u32(&mut batch[8..12], u32::try_from(sections).expect(why_it_fits));
-    LE::write_u32(&mut batch[12..16], u32::try_from(body).expect(why_it_fits));
+    LE::write_u32(
+        &mut batch[header_field::SECTIONS_LEN],
+        u32::try_from(sections).expect(why_it_fits),
+    );
+    LE::write_u32(&mut batch[header_field::BODY_LEN], u32::try_from(body).expect(why_it_fits));
     batch.resize(pad8(batch.len()), 0);
     (sections > 0).then_some((batch, groups))
 }

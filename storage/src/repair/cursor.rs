@@ -37,7 +37,8 @@ pub(crate) fn read(
     indexes: RangeInclusive<Index>,
     each: EntryVisitor<'_, Entry>,
 ) -> Result<()> {
-    let (mut decoder, log_id) = (source.store.codec.decoder(), source.log_id());
+    let mut decoder = source.store.codec.decoder();
+    let log_id = source.log_id();
     read_stored(source, indexes, &mut |StoredEntry { entry, checksum }| {
         let payload = decoder.entry(log_id, entry.id, &entry.payload, Some(checksum));
         let invalid = |_| Error::corrupt(source.fs.root(), 0, Reason::Envelope, Evidence::Chain);
@@ -53,7 +54,8 @@ pub(crate) fn read_stored(
 ) -> Result<()> {
     let (first, last) = indexes.into_inner();
     for range in source.log.ledger.ranges.iter().filter(|p| p.first <= last && p.last >= first) {
-        let (first, last) = (range.first.max(first), range.last.min(last));
+        let first = range.first.max(first);
+        let last = range.last.min(last);
         if read_range(source, EntryRange { first, last, ..*range }, each)?.is_break() {
             break;
         }

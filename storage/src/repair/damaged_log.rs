@@ -373,7 +373,8 @@ impl Patient {
     /// `Invalid` if the snapshot does not match the offer; `Full`, `Io`.
     pub fn install(&mut self, received: SnapshotReceiver) -> Result<()> {
         let mark = received.commit()?;
-        let (next, mut batch) = (mark.id.index.saturating_add(1), Batch::new());
+        let next = mark.id.index.saturating_add(1);
+        let mut batch = Batch::new();
         let log = self.staging_log(next)?;
         log.write(batch.reset(next, Some(mark.id)).mark_snapshot(mark))?;
         // DURABILITY: after a restart, the repair resumes from the installed snapshot.
@@ -519,7 +520,8 @@ impl Patient {
         let source =
             LogSource { fs: &*self.fs, store: &self.salvaged, log: self.salvaged.group0() };
         while log.next_log_index() < to {
-            let (mut entries, mut bytes) = (Vec::new(), 0);
+            let mut entries = Vec::new();
+            let mut bytes = 0;
             cursor::read(source, log.next_log_index()..=to - 1, &mut |entry| {
                 bytes += entry.payload.len() as u64;
                 entries.push(entry);

@@ -176,7 +176,8 @@ impl Ledger {
     /// Returns ranges that cover the log from `from` to its end. Suspect entries count as missing.
     pub(crate) fn certain_ranges(&self, from: Index) -> impl Iterator<Item = EntryRange> {
         let range_from = |first: Index| {
-            let (last, status) = (self.same_status_until(first), self.certain_status(first));
+            let last = self.same_status_until(first);
+            let status = self.certain_status(first);
             debug_assert!(
                 first >= self.state.next || self.certain_status(last) == status,
                 "entries {first}..={last} do not all have the status {status:?}"
@@ -243,7 +244,8 @@ impl Ledger {
                     self.ranges.clear();
                     self.suspects.clear();
                     self.replaced_from = self.commit_before_gap.map(|_| 0);
-                    (self.is_end_lost, self.start_unknown) = (false, false);
+                    self.is_end_lost = false;
+                    self.start_unknown = false;
                 }
                 Change::Refill(id) => {
                     let location = EntryLocation { segment, offset, origin: Origin::Refill };
@@ -283,8 +285,10 @@ impl Ledger {
         }
         self.is_end_lost = false;
         self.confirm_term(run.first.term);
-        let (term, tag) = (run.first.term, run.first.tag);
-        let (last, may_extend) = (run.last().index, !std::mem::take(&mut self.start_new_range));
+        let term = run.first.term;
+        let tag = run.first.tag;
+        let last = run.last().index;
+        let may_extend = !std::mem::take(&mut self.start_new_range);
         match self.ranges.last_mut() {
             Some(range) if may_extend && range.continues_with(run.first, location.segment) => {
                 range.last = last;
@@ -304,7 +308,8 @@ impl Ledger {
         if next < self.state.next {
             self.truncate(next);
         } else if next > self.state.next {
-            let (first, last) = (self.state.next, next - 1);
+            let first = self.state.next;
+            let last = next - 1;
             self.ranges.push(EntryRange { first, last, status: EntryStatus::Missing });
             self.state.next = next;
             self.state.last = None;
@@ -341,7 +346,9 @@ impl Ledger {
         if let Some(range) = self.ranges.first_mut() {
             range.first = range.first.max(to);
         }
-        self.suspects.iter_mut().for_each(|suspect| suspect.low = suspect.low.max(to));
+        for suspect in &mut self.suspects {
+            suspect.low = suspect.low.max(to);
+        }
         self.start_unknown = false;
         self.prune_suspects();
     }
@@ -373,10 +380,12 @@ impl Ledger {
             self.extend_to_cover(run);
         }
         let LogState { first, next, .. } = self.state;
-        let (from, to) = (run.first.index.max(first), run.last().index.min(next.saturating_sub(1)));
+        let from = run.first.index.max(first);
+        let to = run.last().index.min(next.saturating_sub(1));
         if from <= to && first < next {
             self.start_new_range = true;
-            let (term, tag) = (run.first.term, run.first.tag);
+            let term = run.first.term;
+            let tag = run.first.tag;
             let location = EntryLocation { segment, offset, origin: Origin::Rewrite };
             let status = EntryStatus::Intact { term, tag, location };
             self.put(EntryRange { first: from, last: to, status });
@@ -388,7 +397,8 @@ impl Ledger {
     /// inferred and no State has confirmed it. Only live entries are rewritten, so the log must
     /// have held `run`.
     fn extend_to_cover(&mut self, run: &AppendedRun) {
-        let (from, last) = (run.first.index, run.last());
+        let from = run.first.index;
+        let last = run.last();
         if self.start_unknown {
             self.reset_as_lost(from);
         }
@@ -417,7 +427,8 @@ impl Ledger {
     /// Records that batches were lost at this point, which makes all uncommitted entries suspect.
     pub(crate) fn add_gap(&mut self) {
         self.add_indexed_gap();
-        let (low, high) = (self.state.first_uncommitted(), self.state.next);
+        let low = self.state.first_uncommitted();
+        let high = self.state.next;
         self.suspects.push(SuspectRange { low, high });
         self.prune_suspects();
     }
@@ -497,7 +508,8 @@ impl Ledger {
             is_consistent = self.is_end_lost || self.ranges.is_empty();
             self.ranges.clear();
             self.suspects.clear();
-            (self.state.first, self.state.next) = (recorded.first, recorded.first);
+            self.state.first = recorded.first;
+            self.state.next = recorded.first;
             self.is_end_lost |= is_consistent;
         }
         self.trim(recorded.first);

@@ -150,10 +150,14 @@ impl Planner<'_> {
     /// `newest`.
     fn run(&self, plan: &mut Plan) -> Result<Option<RepairWork>, RepairError> {
         let LogSource { store, log, .. } = self.selected;
-        let (state, diagnosis) = (&log.ledger.state, &self.diagnosis);
-        (plan.log_id, plan.commit) = (Some(store.log_id), log.commit_seen);
-        (plan.before, plan.maybe_lost) = (Some((state.first, state.next)), state.maybe_lost);
-        (plan.after, plan.unproven) = (plan.before, diagnosis.unproven);
+        let state = &log.ledger.state;
+        let diagnosis = &self.diagnosis;
+        plan.log_id = Some(store.log_id);
+        plan.commit = log.commit_seen;
+        plan.before = Some((state.first, state.next));
+        plan.maybe_lost = state.maybe_lost;
+        plan.after = plan.before;
+        plan.unproven = diagnosis.unproven;
         plan.groups =
             store.logs.values().filter_map(|log| diagnosis.groups.unchanged(log)).collect();
         plan.groups.sort_unstable_by_key(|group| group.key);
@@ -176,9 +180,12 @@ impl Planner<'_> {
         if rebuilds_selected {
             let planner = self.log_planner(log, replica.as_ref());
             let rebuilt = planner.plan()?;
-            (plan.loss, plan.trimmed) = (rebuilt.loss, rebuilt.trimmed);
-            (plan.vows_doubtful, plan.slots_doubtful) = (rebuilt.vows_doubtful, log.slots_doubtful);
-            (plan.unproven, plan.hopeless) = (rebuilt.unproven, rebuilt.hopeless.clone());
+            plan.loss = rebuilt.loss;
+            plan.trimmed = rebuilt.trimmed;
+            plan.vows_doubtful = rebuilt.vows_doubtful;
+            plan.slots_doubtful = log.slots_doubtful;
+            plan.unproven = rebuilt.unproven;
+            plan.hopeless = rebuilt.hopeless.clone();
             if plan.hopeless.is_some() {
                 return Ok(None);
             }
@@ -241,7 +248,8 @@ impl Planner<'_> {
         plan: &mut Plan,
         replica: &Salvage,
     ) -> Result<Vec<LogPlan>, RepairError> {
-        let (store, damaged) = (self.selected.store, &self.diagnosis.groups);
+        let store = self.selected.store;
+        let damaged = &self.diagnosis.groups;
         let mut restored = Vec::new();
         for log in store.logs.values().filter(|log| log.number != 0 && damaged.contains(log)) {
             let planner = self.log_planner(log, Some(replica));
@@ -334,7 +342,9 @@ impl Planner<'_> {
         let preserved = segments.keys().copied().filter(is_preserved).map(segment_name);
         let snapshots = write.logs.iter().flat_map(|log| log.unusable_snapshots.clone());
         steps.extend(preserved.chain(snapshots).map(Step::Quarantine));
-        write.logs.iter().for_each(|log| steps.extend(log.steps()));
+        for log in &write.logs {
+            steps.extend(log.steps());
+        }
         let entries = write.logs.first().and_then(LogPlan::written);
         steps.push(write_step(&write.header, write.kept, entries, plan.groups.len() as u64));
         let segments = segments.keys().copied().filter(is_replaced).map(segment_name);
@@ -354,7 +364,9 @@ impl Plan {
     /// Returns a plan that reports the findings and changes nothing.
     fn unchanged(report: &VerifyReport, group: Option<u64>) -> Result<Self> {
         if let Some(ReadFailure::NewerFormat { file, found, supported }) = report.troubles.first() {
-            let (path, found, supported) = (file.clone(), found.clone(), supported.clone());
+            let path = file.clone();
+            let found = found.clone();
+            let supported = supported.clone();
             return Err(Error::NewerFormat { path, found, supported });
         }
         Ok(Self {
@@ -397,7 +409,8 @@ impl Plan {
     fn record_group(&mut self, key: Option<u64>, result: Result<&LogPlan, Obstacle>) {
         let at = self.groups.binary_search_by_key(&key, |group| Some(group.key));
         let Some(group) = at.ok().map(|at| &mut self.groups[at]) else { return };
-        (group.rebuilt, group.obstacle) = (result.is_ok(), result.err());
+        group.rebuilt = result.is_ok();
+        group.obstacle = result.err();
         if let Ok(LogPlan { state, .. }) = result {
             group.fate = if state.maybe_lost.is_some() { Fate::Doubtful } else { Fate::Kept };
             group.window = (state.first, state.next);
@@ -427,15 +440,19 @@ impl Plan {
         if let Some(work) = &self.work {
             add(&work.replica.as_ref().map(|theirs| theirs.log_id));
             match &work.write {
-                Some(SegmentSpec { header, logs, .. }) => logs.iter().for_each(|log| {
-                    let mut state = log.state.clone();
-                    if work.local.codec.mode() == Mode::Encrypted {
-                        // A slot that the plan sets is encrypted with a new nonce each time.
-                        let slots = Arc::make_mut(&mut state.slots);
-                        slots.values_mut().for_each(|slot| slot.value.clear());
+                Some(SegmentSpec { header, logs, .. }) => {
+                    for log in logs {
+                        let mut state = log.state.clone();
+                        if work.local.codec.mode() == Mode::Encrypted {
+                            // A slot that the plan sets is encrypted with a new nonce each time.
+                            let slots = Arc::make_mut(&mut state.slots);
+                            for slot in slots.values_mut() {
+                                slot.value.clear();
+                            }
+                        }
+                        add(&Some((header.id, log.truncation(), &log.sources, &state)));
                     }
-                    add(&Some((header.id, log.truncation(), &log.sources, &state)));
-                }),
+                }
                 None => add(&work.write),
             }
         }

@@ -48,7 +48,9 @@ pub(crate) fn reader(fs: &dyn Fs, store: &Salvage, options: &Options) -> Result<
         Ok(Arc::clone(vacant.insert(Arc::new(segment))))
     };
     let ledger = &store.group0().ledger;
-    let (mut readable_rows, mut term_runs, mut refills) = (Vec::new(), Vec::new(), BTreeMap::new());
+    let mut readable_rows = Vec::new();
+    let mut term_runs = Vec::new();
+    let mut refills = BTreeMap::new();
     for EntryRange { first, last, status } in ledger.certain_ranges(0) {
         debug_assert_eq!(
             status.id(last),
@@ -78,7 +80,8 @@ pub(crate) fn reader(fs: &dyn Fs, store: &Salvage, options: &Options) -> Result<
     let base = DurablePoint { end: 0, seq: 0 };
     let empty_cache = BatchCache::new(newest_id, base, Vec::new(), false);
     let options = options.clone().on_damage(OnDamage::Faulty);
-    let (root, codec) = (fs.root().to_path_buf(), store.codec.clone());
+    let root = fs.root().to_path_buf();
+    let codec = store.codec.clone();
     let shared = Arc::new(ReadShared::new(root, &options, empty_cache, codec));
     Ok(LogReader { published: Arc::new(PublishedLog::new(0, shared, version)) })
 }

@@ -61,7 +61,8 @@ pub(crate) fn merge(
     replica: LogSource<'_>,
     known_end: Index,
 ) -> Result<MergedEntries, RepairError> {
-    let (ours, theirs) = (&local.log.ledger, &replica.log.ledger);
+    let ours = &local.log.ledger;
+    let theirs = &replica.log.ledger;
     let first_unusable = ours.first_unusable();
     check_agreement(local, replica)?;
     let replica_usable_end = theirs.first_unusable();
@@ -77,7 +78,8 @@ pub(crate) fn merge(
     let mut merged = MergedEntries { end: first_unusable, ..MergedEntries::default() };
     let mut at = first_unusable;
     while at < limit {
-        let (mut last, is_copied) = (ours.same_status_until(at), !ours.is_usable(at));
+        let mut last = ours.same_status_until(at);
+        let is_copied = !ours.is_usable(at);
         if is_copied {
             let Some(range) = theirs.range_at(at).filter(|_| at < replica_usable_end) else {
                 break;
@@ -153,7 +155,8 @@ fn has_header_for(ours: &Ledger, source: &Source) -> bool {
 /// from shortly before the first unusable entry. For a corrupt local payload, the checksum in its
 /// batch header is compared.
 fn check_agreement(local: LogSource<'_>, replica: LogSource<'_>) -> Result<(), RepairError> {
-    let (ours, theirs) = (&local.log.ledger, &replica.log.ledger);
+    let ours = &local.log.ledger;
+    let theirs = &replica.log.ledger;
     let checked_from = ours.first_unusable().saturating_sub(COMPARED_BEFORE_DAMAGE);
     let conflict = |index, [ours, theirs]: [String; 2]| {
         Err(Refusal::ReplicaConflicts { index, ours, theirs }.into())

@@ -129,7 +129,9 @@ pub(crate) fn salvage(
         log.drop_invalid_slots(&store.codec, store.log_id, newest);
     }
     store.adopt_snapshot(fs, names)?;
-    store.logs.values_mut().for_each(SalvagedLog::restore_prev);
+    for log in store.logs.values_mut() {
+        log.restore_prev();
+    }
     Ok(Some(store))
 }
 

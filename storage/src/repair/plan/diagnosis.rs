@@ -96,7 +96,8 @@ pub(super) struct DamagedGroups {
 
 impl DamagedGroups {
     fn of(store: &Salvage, report: &VerifyReport) -> Self {
-        let (mut found, newest) = (Self::default(), store.newest().header.id);
+        let mut found = Self::default();
+        let newest = store.newest().header.id;
         let needs = |number: GroupNumber, segment: SegmentId| {
             let at = report.groups.binary_search_by_key(&number, |group| group.number).ok();
             at.and_then(|at| report.groups[at].oldest).is_some_and(|oldest| oldest <= segment)

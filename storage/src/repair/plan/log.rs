@@ -109,7 +109,8 @@ impl LogPlanner<'_> {
     /// # Errors
     /// `Refused` if the replica conflicts with the log, or a trim or truncation is invalid; `Io`.
     pub(super) fn plan(&self) -> Result<LogPlan, RepairError> {
-        let (mut log, mut staged_end) = (Cow::Borrowed(self.ours.log), None);
+        let mut log = Cow::Borrowed(self.ours.log);
+        let mut staged_end = None;
         if let Some(staged) = self.theirs.filter(|_| self.peer_slots.is_some()) {
             accept(&mut log.to_mut().ledger, &staged.log.ledger);
             staged_end = Some(staged.log.ledger.state.next);
@@ -187,7 +188,8 @@ impl LogPlanner<'_> {
 
     /// Plans a log that is known to have had entries up to, but excluding, the index `end`.
     fn plan_up_to(&self, end: Index) -> Result<LogPlan, RepairError> {
-        let (log, ledger) = (self.ours.log, &self.ours.log.ledger);
+        let log = self.ours.log;
+        let ledger = &self.ours.log.ledger;
         let first_unusable = ledger.first_unusable();
         let mut merged = match self.theirs {
             Some(theirs) => merge(self.ours, theirs, end)?,
@@ -202,7 +204,8 @@ impl LogPlanner<'_> {
         }
         let next = self.next_index(&merged)?;
         let first = self.first_index(next)?;
-        let (number, key) = (log.number, log.key);
+        let number = log.number;
+        let key = log.key;
         let mut plan = LogPlan { number, new_number: number, key, ..LogPlan::default() };
         if next < end || (ledger.is_end_lost && self.theirs.is_none()) {
             plan.loss = Some(self.loss(next, (!ledger.is_end_lost).then(|| end - 1)));
@@ -262,8 +265,10 @@ impl LogPlanner<'_> {
     /// Adapts `prev`, the hard state, the slots and `maybe_lost` to the new index range. The hard
     /// state is never taken from the replica.
     fn update_state(&self, plan: &mut LogPlan) -> Result<()> {
-        let (codec, log_id) = (&self.ours.store.codec, self.ours.log_id());
-        let (ours, state) = (self.ours.log, &mut plan.state);
+        let codec = &self.ours.store.codec;
+        let log_id = self.ours.log_id();
+        let ours = self.ours.log;
+        let state = &mut plan.state;
         if plan.trimmed.is_some() {
             state.prev = ours.ledger.id(state.first - 1);
         }
@@ -286,7 +291,9 @@ impl LogPlanner<'_> {
         plan.vows_doubtful = ours.hidden.any;
         if let Some(last) = last.filter(|last| hs.term > 0 && last.term > hs.term) {
             // A node that holds an entry of some term must have seen that term.
-            (hs.term, hs.vote, plan.vows_doubtful) = (last.term, None, true);
+            hs.term = last.term;
+            hs.vote = None;
+            plan.vows_doubtful = true;
         }
         // A lost State may have recorded an earlier `maybe_lost`.
         let may_be_unrecorded = ours.is_stateless

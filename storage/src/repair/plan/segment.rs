@@ -164,8 +164,13 @@ impl LogPlan {
     /// with the entry `last`. The entries that the repair writes start at the log's first index.
     fn start_after(&mut self, next: Index, last: Option<EntryId>) {
         let first = self.state.first;
-        (self.state.next, self.state.last) =
-            if next > first { (next, last) } else { (first, None) };
+        if next > first {
+            self.state.next = next;
+            self.state.last = last;
+        } else {
+            self.state.next = first;
+            self.state.last = None;
+        }
         self.write_from = first;
     }
 

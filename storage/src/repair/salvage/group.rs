@@ -114,7 +114,8 @@ impl SalvagedLog {
             self.initial = LogState::new(created.first);
             if !is_listing {
                 let _ = self.ledger.reconcile(&self.initial);
-                (self.last_write_seq, self.has_state) = (Some(0), true);
+                self.last_write_seq = Some(0);
+                self.has_state = true;
             }
         }
     }
@@ -124,7 +125,8 @@ impl SalvagedLog {
     pub(super) fn apply_row(&mut self, row: StateRow<LogState>, gap: Option<GapSite>) -> bool {
         let StateRow { number, key, last_write_seq, corruption, state } = row;
         self.key = (number != 0).then_some(key);
-        (self.corruption, self.is_marked_corrupt) = (corruption, corruption.is_some());
+        self.corruption = corruption;
+        self.is_marked_corrupt = corruption.is_some();
         self.commit_seen = self.commit_seen.max(state.hard_state.commit);
         // An open stops replaying a corrupt group at the damage, and guesses the index range if the
         // row itself was lost. The group's rows in later segments repeat the state at which that
@@ -143,7 +145,8 @@ impl SalvagedLog {
             is_consistent = self.ledger.reconcile(&state);
             self.has_state |= !is_guess;
         }
-        (self.initial, self.initial_write_seq) = (state, last_write_seq);
+        self.initial = state;
+        self.initial_write_seq = last_write_seq;
         is_consistent
     }
 
@@ -195,8 +198,8 @@ impl SalvagedLog {
     /// Drops the slots whose values fail authentication. `store_id` is the id of the directory.
     /// The group then counts as corrupt in the segment `newest`.
     pub(super) fn drop_invalid_slots(&mut self, codec: &Codec, store_id: LogId, newest: SegmentId) {
-        let (log_id, slots) =
-            (store_id.of_group(self.number), Arc::clone(&self.ledger.state.slots));
+        let log_id = store_id.of_group(self.number);
+        let slots = Arc::clone(&self.ledger.state.slots);
         for (key, slot) in slots.iter().filter(|(key, s)| s.decode(codec, log_id, **key).is_err()) {
             Arc::make_mut(&mut self.ledger.state.slots).remove(key);
             self.hidden.any = true;

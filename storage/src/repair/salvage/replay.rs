@@ -57,7 +57,8 @@ const GROUP_NUMBERS_TO_SKIP: GroupNumber = 1 << 24;
 /// Replays `chain`, which lists the segments newest first, into `store`.
 pub(super) fn replay(fs: &dyn Fs, store: &mut Salvage, chain: &[ScannedSegment]) -> Result<()> {
     store.logs.insert(0, SalvagedLog::unknown(0));
-    let (mut is_predecessor_complete, mut last_gap) = (false, None);
+    let mut is_predecessor_complete = false;
+    let mut last_gap = None;
     for (position, scanned) in chain.iter().enumerate().rev() {
         let header = scanned.header;
         let previous = store.segments.last().map(|segment| segment.header.id);
@@ -119,7 +120,8 @@ impl SegmentReplay<'_> {
             if let Some(seq) = log.last_write_seq.filter(|_| is_last) {
                 // The state at the end of the previous segment replaces the group's row in this
                 // segment's State, if that row turns out to be unreadable.
-                (log.initial, log.initial_write_seq) = (log.ledger.state.clone(), seq);
+                log.initial = log.ledger.state.clone();
+                log.initial_write_seq = seq;
             }
         }
         let (ending, latest) = segment.walk(sealed_len, true, |event| {
@@ -185,7 +187,9 @@ impl SegmentReplay<'_> {
                 // `on_damaged_state` has already applied the rows of a batch with corrupt slots.
                 let id = self.header.id;
                 let is_valid = |row: &StateRow<_>| row.corruption.is_none_or(|c| c.segment != id);
-                decoded.rows.into_iter().filter(is_valid).for_each(|row| self.on_row(row));
+                for row in decoded.rows.into_iter().filter(is_valid) {
+                    self.on_row(row);
+                }
             }
             WalkEvent::Batch(at, _, changes) => self.on_batch(at, &changes, &[]),
             WalkEvent::BadBody(bad) if bad.at.state => self.on_damaged_state(&bad),
@@ -205,7 +209,8 @@ impl SegmentReplay<'_> {
 
     fn on_row(&mut self, row: StateRow<LogState>) {
         self.has_state = Some(true);
-        let (gap, header) = (self.last_gap, self.header);
+        let gap = self.last_gap;
+        let header = self.header;
         let log = self.log(row.number);
         // A single-log segment has no links, and `lose_batches` has already recorded each of its
         // gaps. Clear the sequence number so that `apply_row` does not record one again.
@@ -236,16 +241,20 @@ impl SegmentReplay<'_> {
             if !log.is_marked_corrupt {
                 let _ = log.ledger.reconcile(&state);
             }
-            (log.initial, log.has_state) = (state, true);
+            log.initial = state;
+            log.has_state = true;
             log.lose_slot(segment, bad.at.offset);
-            (self.has_state, self.hidden.any) = (Some(true), true);
+            self.has_state = Some(true);
+            self.hidden.any = true;
         }
     }
 
     /// Applies a batch or marker. `bad_slots` lists the groups whose slot values in it are corrupt.
     fn on_batch(&mut self, at: &FoundBatch, all: &GroupChanges, bad_slots: &[GroupNumber]) {
         self.handle_missing_state();
-        let (segment, seq, gap) = (self.header.id, at.header.seq, self.last_gap);
+        let segment = self.header.id;
+        let seq = at.header.seq;
+        let gap = self.last_gap;
         if let GroupChanges::Marker(summary) = all {
             for &(number, created) in &summary.created {
                 self.log(number).create(created, summary.since.is_none());
@@ -257,10 +266,14 @@ impl SegmentReplay<'_> {
                 let term = hard_state.term_and_vote.map_or(0, |(term, _)| term);
                 self.log(*number).ledger.confirm_term(term);
             }
-            summary.destroyed.iter().for_each(|number| self.destroy(*number));
+            for number in &summary.destroyed {
+                self.destroy(*number);
+            }
         }
         if let GroupChanges::Rewritten(records) = all {
-            records.iter().for_each(|record| self.on_rewrite(record, at.offset));
+            for record in records.iter() {
+                self.on_rewrite(record, at.offset);
+            }
         }
         for GroupChange { number, link, created, changes, .. } in all.per_group() {
             let has_bad_slot = bad_slots.contains(number);
@@ -277,7 +290,9 @@ impl SegmentReplay<'_> {
                 }
                 continue;
             }
-            created.iter().for_each(|created| log.create(**created, false));
+            for created in created.iter() {
+                log.create(**created, false);
+            }
             if *link != 0 {
                 log.check_link(seq, *link, gap);
             }
@@ -303,7 +318,8 @@ impl SegmentReplay<'_> {
     }
 
     fn on_rewrite(&mut self, record: &RewriteRecord, offset: u64) {
-        let (segment, mut run) = (self.header.id, record.run());
+        let segment = self.header.id;
+        let mut run = record.run();
         let codec = self.store.codec.clone();
         let SalvagedLog { ledger, is_marked_corrupt, .. } = self.log(record.number());
         // The background worker rewrites the entries that a corrupt group had before the damage,
@@ -328,7 +344,8 @@ impl SegmentReplay<'_> {
         self.skip_bytes();
         self.last_gap = Some(self.site);
         if HiddenHardState::may_be_in(gap) {
-            (self.hidden, self.hiding_gap) = (HiddenHardState::ALL, Some(gap.from));
+            self.hidden = HiddenHardState::ALL;
+            self.hiding_gap = Some(gap.from);
         }
         if gap.from == BATCHES_OFFSET {
             self.handle_missing_state();
@@ -341,7 +358,9 @@ impl SegmentReplay<'_> {
     /// Records unreadable bytes. No range of entries may span them.
     fn skip_bytes(&mut self) {
         self.is_intact = false;
-        self.store.logs.values_mut().for_each(|log| log.ledger.end_range());
+        for log in self.store.logs.values_mut() {
+            log.ledger.end_range();
+        }
     }
 
     /// Records that batches were lost at the current position.
@@ -373,9 +392,11 @@ impl SegmentReplay<'_> {
         let SegmentHeader { id: segment, format, predecessor, .. } = self.header;
         let mut shared = latest.shared;
         if self.store.is_newest_lost {
-            let (from, prev_seq) = (ending.valid_end, Some(ending.seq));
+            let from = ending.valid_end;
+            let prev_seq = Some(ending.seq);
             self.attribution.add_gap(LostRange { segment, from, to: u64::MAX, prev_seq });
-            (self.hidden, self.hiding_gap) = (HiddenHardState::ALL, Some(from));
+            self.hidden = HiddenHardState::ALL;
+            self.hiding_gap = Some(from);
         }
         if self.store.is_newest_lost || shared.next_group == 0 {
             shared.next_group = shared.next_group.saturating_add(GROUP_NUMBERS_TO_SKIP);
@@ -400,14 +421,17 @@ impl SegmentReplay<'_> {
             // Hard state from an older segment must never override that of the newest segment.
             let other = latest.others.get(number).map(|live| &live.hard_state);
             let newest = if *number == 0 { Some(&latest.group0) } else { other };
-            newest.into_iter().for_each(|newest| newest.copy_to(&mut log.ledger.state));
+            if let Some(newest) = newest {
+                newest.copy_to(&mut log.ledger.state);
+            }
             let mut is_unproven = ending.verdict == Verdict::Unproven;
             if format.records_writers() {
                 is_unproven |= self.attribute_damage(log, &chain);
                 let state = &log.ledger.state;
                 log.ledger.confirm_term(state.hard_state.term.max(state.last_term()));
             } else {
-                (log.hidden, log.is_stateless) = (self.hidden, self.has_state != Some(true));
+                log.hidden = self.hidden;
+                log.is_stateless = self.has_state != Some(true);
                 is_unproven &= !self.store.is_newest_lost;
             }
             if ending.length == LengthVerdict::Truncated {
@@ -424,7 +448,8 @@ impl SegmentReplay<'_> {
                 "the vote counts as known although the successor of segment {segment} is lost"
             );
         }
-        (self.store.logs, self.store.shared) = (logs, shared);
+        self.store.logs = logs;
+        self.store.shared = shared;
         self.store.has_unattributed_gap = self.attribution.first_unattributed().is_some();
     }
 
@@ -442,7 +467,8 @@ impl SegmentReplay<'_> {
         let mut is_end_lost = log.is_marked_corrupt;
         match impact {
             GapImpact::Affected(gap) | GapImpact::Unknown(gap) if may_hide_vote => {
-                (log.corruption, is_end_lost) = (Some(GroupCorruption::of_gap(&gap)), true);
+                log.corruption = Some(GroupCorruption::of_gap(&gap));
+                is_end_lost = true;
             }
             GapImpact::Affected(LostRange { segment, from: offset, .. }) => {
                 let reason = if log.has_state { Reason::MissingBatch } else { Reason::State };

@@ -59,7 +59,8 @@ impl LogPlanner<'_> {
     /// have destroyed its mark. This is the oldest snapshot from which the log can be replayed.
     /// Marking it drops no entry.
     fn find_lost_mark(&self, plan: &LogPlan) -> Option<EntryId> {
-        let (LogState { first, next, prev, mark, .. }, log) = (&plan.state, self.ours.log);
+        let LogState { first, next, prev, mark, .. } = &plan.state;
+        let log = self.ours.log;
         let mut oldest_first = self.replayable_snapshots(*first);
         if mark.is_none() && prev.is_none() {
             // The mark was lost with the only State, so only the first entry can confirm a file.
