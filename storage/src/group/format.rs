@@ -81,7 +81,9 @@ impl Format {
                 }
             }
             GroupChanges::Rewritten(all) => {
-                all.iter().for_each(|one| visit(one.number(), ReplayedChange::Rewrite(one.run())));
+                for one in all.iter() {
+                    visit(one.number(), ReplayedChange::Rewrite(one.run()));
+                }
             }
             GroupChanges::Marker(_) => {}
         }

@@ -151,20 +151,27 @@ fn find(rows: &[IndexRow], index: Index) -> Option<(IndexRow, Option<IndexRow>)>
 /// row and then searches from there in steps that double. That costs two or three cache misses
 /// instead of a dozen.
 fn row_of(rows: &[IndexRow], index: Index) -> Option<usize> {
-    let (first, last) = (rows.first()?.first, rows.last()?.first);
+    let first = rows.first()?.first;
+    let last = rows.last()?.first;
     let before = |at: usize| rows[at].first <= index;
     let part = u128::from(index.min(last).checked_sub(first)?) * (rows.len() as u128 - 1);
     let guess = part.checked_div(u128::from(last - first)).unwrap_or(0);
     let guess = usize::try_from(guess).expect("the guess is at most the last row");
     // Find `lo` at or before the index, and `hi` after it or at the end.
-    let (mut lo, mut hi, mut step) = (guess, guess, 1);
+    let mut lo = guess;
+    let mut hi = guess;
+    let mut step = 1;
     while !before(lo) {
-        (hi, lo, step) = (lo, lo.saturating_sub(step), step * 2);
+        hi = lo;
+        lo = lo.saturating_sub(step);
+        step *= 2;
     }
     if hi == lo {
         hi = lo + 1;
         while hi < rows.len() && before(hi) {
-            (lo, hi, step) = (hi, (hi + step).min(rows.len()), step * 2);
+            lo = hi;
+            hi = (hi + step).min(rows.len());
+            step *= 2;
         }
     }
     Some(lo + rows[lo..hi].partition_point(|row| row.first <= index) - 1)
@@ -432,7 +439,8 @@ impl EntryIndex {
         }
         self.lowest_truncation = None;
         self.row_due = false;
-        (self.last_append, self.stale_batch) = (None, None);
+        self.last_append = None;
+        self.stale_batch = None;
     }
 
     /// Records that the batch at `offset` of the active segment appended `entries`.

@@ -186,7 +186,9 @@ pub(crate) fn plan_batch(
         }
     }
     let mut parts = Cow::Borrowed(parts);
-    with_trims.iter().for_each(|(at, ops)| parts.to_mut()[*at].ops = ops);
+    for (at, ops) in with_trims.iter() {
+        parts.to_mut()[*at].ops = ops;
+    }
     let bytes = encode_groups(&parts, max)?;
     let marker = needs_marker.then(Vec::new);
     let effect = first.expect("a batch writes to at least one group");
@@ -236,7 +238,8 @@ impl Version {
     /// aside for them.
     fn class_without_entries(&self, after: &LogState) -> SpaceClass {
         let state = &self.state;
-        let (count, left) = (state.next - state.first, after.next - after.first);
+        let count = state.next - state.first;
+        let left = after.next - after.first;
         if left < count && (left <= count / 2 || self.index.releases_segment(after.first)) {
             SpaceClass::Reclaim
         } else if left < count || after.first != state.first || after.mark != state.mark {

@@ -112,8 +112,12 @@ impl Retention {
         for (_, release) in self.unproven.drain(..count) {
             match release {
                 Release::SegmentsBefore(oldest) => self.oldest = self.oldest.max(oldest),
-                Release::Mark(number, id) => _ = self.snapshots.insert(number, Some(id)),
-                Release::Removal(number) => _ = self.snapshots.insert(number, None),
+                Release::Mark(number, id) => {
+                    self.snapshots.insert(number, Some(id));
+                }
+                Release::Removal(number) => {
+                    self.snapshots.insert(number, None);
+                }
             }
         }
         true

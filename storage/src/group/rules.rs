@@ -153,7 +153,8 @@ impl Planner<'_> {
 
 /// Checks that `run` starts at the end of the log and does not exceed the maximum index.
 pub(super) fn can_follow(state: &LogState, run: &AppendedRun) -> Result<()> {
-    let (found, expected) = (run.first.index, state.next);
+    let found = run.first.index;
+    let expected = state.next;
     if found != expected {
         return invalid(Misfit::Gap { found, expected });
     }
@@ -192,7 +193,8 @@ pub(super) fn index_changes(
     changes: &[Change],
     offset: u64,
 ) {
-    let (mut first, mut next) = (before.first, before.next);
+    let mut first = before.first;
+    let mut next = before.next;
     for change in changes {
         match change {
             Change::Entries(run) => {
@@ -206,7 +208,8 @@ pub(super) fn index_changes(
             }
             Change::Trim(to, _) if *to >= next => {
                 entry_index.trim_all(*to);
-                (first, next) = (*to, *to);
+                first = *to;
+                next = *to;
             }
             Change::Trim(to, _) if *to > first => {
                 entry_index.trim(*to);
@@ -214,7 +217,8 @@ pub(super) fn index_changes(
             }
             Change::Reset(to, _) => {
                 entry_index.truncate(0);
-                (first, next) = (*to, *to);
+                first = *to;
+                next = *to;
             }
             Change::Refill(id) => entry_index.refill(id.index, offset),
             Change::Truncate(_)

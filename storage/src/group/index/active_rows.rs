@@ -105,7 +105,9 @@ impl ActiveRows {
         let appended = std::mem::take(&mut self.appended);
         let appended = appended.read().unwrap_or_else(PoisonError::into_inner);
         let kept = appended.iter().take(self.len).take_while(|row| row.first < from);
-        kept.for_each(|&row| self.settled.insert(row));
+        for &row in kept {
+            self.settled.insert(row);
+        }
         self.len = 0;
         self.settled.remove(from..=Index::MAX);
         if let Some(&last) = self.settled.last() {

@@ -27,7 +27,9 @@ pub(crate) struct EntryIndexBuilder {
 impl EntryIndexBuilder {
     /// Starts the index of a log whose entries in sealed segments end before `next`.
     pub(crate) fn new(next: Index) -> Self {
-        let (spans, runs, rewritten) = (Vec::new(), Vec::new(), Vec::new());
+        let spans = Vec::new();
+        let runs = Vec::new();
+        let rewritten = Vec::new();
         Self { truncated_from: next, spans, runs, refills: BTreeMap::new(), rewritten }
     }
 

@@ -28,6 +28,8 @@ use crate::{
 pub(crate) use self::v1::encode;
 
 const MAGIC: [u8; 8] = *b"hlindex\n";
+/// The position of the format version.
+const VERSION: Range<usize> = 8..12;
 /// The position of the [`SegmentIdentity`], which is the same in both versions.
 const IDENTITY: Range<usize> = 16..64;
 /// The number of bytes that [`prefix_len`] needs from the start of a file.
@@ -56,7 +58,7 @@ impl IndexFile {
         let (content, crc) = prefix.split_at_checked(prefix_len(prefix, len)? - CRC_LEN)?;
         let crc = u32::from_le_bytes(crc.try_into().ok()?);
         let identity = SegmentIdentity::decode(&content[IDENTITY])?;
-        match LE::read_u32(&content[8..12]) {
+        match LE::read_u32(&content[VERSION]) {
             v1::VERSION => v1::decode(identity, content, crc),
             _ => v2::decode(identity, content, crc, len),
         }
@@ -271,11 +273,15 @@ fn read_u64s<const N: usize>(bytes: &[u8]) -> [u64; N] {
 }
 
 fn u32s(out: &mut Vec<u8>, values: &[u32]) {
-    values.iter().for_each(|value| out.extend_from_slice(&value.to_le_bytes()));
+    for value in values {
+        out.extend_from_slice(&value.to_le_bytes());
+    }
 }
 
 fn u64s(out: &mut Vec<u8>, values: &[u64]) {
-    values.iter().for_each(|value| out.extend_from_slice(&value.to_le_bytes()));
+    for value in values {
+        out.extend_from_slice(&value.to_le_bytes());
+    }
 }
 
 #[cfg(test)]

@@ -41,7 +41,8 @@ pub(crate) struct LazyRows {
 impl LazyRows {
     /// Creates rows that `load` will read on first use.
     pub(crate) fn new(number: GroupNumber, info: RowsInfo, load: Arc<dyn LoadRows>) -> Self {
-        let (loading, rows) = (Mutex::new(()), OnceLock::new());
+        let loading = Mutex::new(());
+        let rows = OnceLock::new();
         Self { info, number, loading, rows, load: Some(load) }
     }
 
@@ -49,7 +50,8 @@ impl LazyRows {
     pub(crate) fn in_memory(rows: Vec<IndexRow>, next: Index) -> Option<Arc<Self>> {
         rows.first()?;
         let info = RowsInfo::of(rows.iter().copied(), next);
-        let (loading, rows) = (Mutex::new(()), rows.into_boxed_slice().into());
+        let loading = Mutex::new(());
+        let rows = rows.into_boxed_slice().into();
         Some(Arc::new(Self { info, number: 0, loading, rows, load: None }))
     }
 

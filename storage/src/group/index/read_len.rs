@@ -104,7 +104,8 @@ fn dense_rows<'a>(rows: impl Iterator<Item = &'a IndexRow>, end: Index, max: usi
             None if read.len > 0 => own,
             None => break,
         };
-        let (len, footprint) = (read.len.saturating_add(span), read.footprint.saturating_add(own));
+        let len = read.len.saturating_add(span);
+        let footprint = read.footprint.saturating_add(own);
         if row.first >= end || read.len >= max || len / 2 > footprint {
             break;
         }

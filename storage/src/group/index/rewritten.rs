@@ -239,7 +239,8 @@ impl EntryIndex {
     /// Records that the batch at `offset` of the active segment rewrote `run`. The log holds the
     /// entries `live`.
     pub(crate) fn record_rewrite(&mut self, live: Range<Index>, run: &AppendedRun, offset: u64) {
-        let (rewritten, first) = (RewrittenRun::of(run, offset), live.start);
+        let rewritten = RewrittenRun::of(run, offset);
+        let first = live.start;
         self.rewritten.insert(&self.active, rewritten);
         // The insert can leave part of an older run that lies entirely before `first`. Remove that
         // part, because it would prevent the deletion of its segment.

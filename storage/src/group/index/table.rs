@@ -403,7 +403,9 @@ impl<T> Clone for Table<T> {
 impl<T: Item> FromIterator<T> for Table<T> {
     fn from_iter<I: IntoIterator<Item = T>>(items: I) -> Self {
         let mut table = Self::default();
-        items.into_iter().for_each(|item| table.insert(item));
+        for item in items {
+            table.insert(item);
+        }
         table
     }
 }

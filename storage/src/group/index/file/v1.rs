@@ -49,7 +49,8 @@ pub(super) fn decode(identity: SegmentIdentity, content: &[u8], crc: u32) -> Opt
     let lowest_truncation = (is_truncated == 1).then_some(truncation);
     let index = SegmentIndex { next, lowest_truncation, ..index };
     let last = decode_rows(rows).next_back().map_or(0, |row| row.offset.into());
-    let (at, count) = (FIXED_LEN.try_into().ok()?, count.try_into().ok()?);
+    let at = FIXED_LEN.try_into().ok()?;
+    let count = count.try_into().ok()?;
     let rows =
         RowsInfo { at, count, crc_before, crc_after, ..RowsInfo::of(decode_rows(rows), next) };
     Some(IndexFile { identity, last, groups: vec![GroupListing { number: 0, index, rows }] })

@@ -5,6 +5,8 @@
 //!   ╰──────────────── prefix: read on open ───────────────────╯ ╰─ read on first use
 //! ```
 
+use std::ops::Range;
+
 use byteorder::{ByteOrder, LittleEndian as LE};
 
 use super::{
@@ -22,13 +24,40 @@ const LISTING_LEN: usize = 60;
 /// Encoded length of a run of rewritten entries.
 const REWRITTEN_RUN_LEN: usize = 40;
 
+/// The position of the number of groups in the fixed part.
+const GROUP_COUNT: Range<usize> = 12..16;
+/// The position of the prefix length in the fixed part.
+const PREFIX_LEN: Range<usize> = 72..FIXED_LEN;
+
+/// The positions of the fields in an element of the group list.
+mod listing_field {
+    use std::ops::Range;
+
+    pub(super) const NUMBER: Range<usize> = 0..4;
+    pub(super) const HAS_TRUNCATION: Range<usize> = 4..8;
+    /// The first and the next index, the lowest truncation, and the number of bytes.
+    pub(super) const WORDS: Range<usize> = 8..40;
+    /// The numbers of rows, term runs, refills and rewritten runs, and the rows' CRC.
+    pub(super) const COUNTS_AND_CRC: Range<usize> = 40..60;
+}
+
+/// The positions of the fields that follow the four words of a rewritten run.
+mod run_field {
+    use std::ops::Range;
+
+    pub(super) const OFFSET: Range<usize> = 32..36;
+    pub(super) const BYTES: Range<usize> = 36..40;
+}
+
 /// Encodes a complete version 2 file. `groups` must be sorted by group number.
 pub(super) fn encode(
     identity: &SegmentIdentity,
     groups: &[(GroupNumber, SegmentIndex)],
 ) -> Vec<u8> {
     let count = |len: usize| u32::try_from(len).expect("bounded by the size of a segment");
-    let (mut list, mut tables, mut all_rows) = (Vec::new(), Vec::new(), Vec::new());
+    let mut list = Vec::new();
+    let mut tables = Vec::new();
+    let mut all_rows = Vec::new();
     for (number, index) in groups {
         let SegmentIndex { rows, runs, next, lowest_truncation, refills, rewritten } = index;
         let RowsInfo { first, bytes, .. } = RowsInfo::of(rows.iter().copied(), *next);
@@ -57,7 +86,7 @@ pub(super) fn encode(
 
 /// Returns the prefix length that the fixed part records.
 pub(super) fn prefix_len(start: &[u8]) -> Option<u64> {
-    Some(LE::read_u64(start.get(72..FIXED_LEN)?)).filter(|&len| len >= (FIXED_LEN + CRC_LEN) as u64)
+    Some(LE::read_u64(start.get(PREFIX_LEN)?)).filter(|&len| len >= (FIXED_LEN + CRC_LEN) as u64)
 }
 
 /// Verifies and decodes `content`, which is the prefix without its checksum `crc`. The rows must
@@ -72,7 +101,7 @@ pub(super) fn decode(
     if crc32fast::hash(content) != crc {
         return None;
     }
-    let list = take_table(&mut tables, LE::read_u32(&fixed[12..16]).into(), LISTING_LEN)?;
+    let list = take_table(&mut tables, LE::read_u32(&fixed[GROUP_COUNT]).into(), LISTING_LEN)?;
     let mut at = (content.len() + CRC_LEN) as u64;
     let mut groups = Vec::with_capacity(list.len() / LISTING_LEN);
     for record in list.as_chunks().0 {
@@ -88,18 +117,20 @@ pub(super) fn decode(
 /// Decodes one element of the group list, and takes the group's term runs, refills and rewritten
 /// runs from `tables`. `at` is the file offset of the group's rows.
 fn decode_listing(record: &[u8; LISTING_LEN], tables: &mut &[u8], at: u32) -> Option<GroupListing> {
-    let [first, next, truncation, bytes] = read_u64s(&record[8..]);
-    let [count, runs, refills, rewritten, crc_after] =
-        std::array::from_fn(|i| LE::read_u32(&record[40 + 4 * i..]));
+    let [first, next, truncation, bytes] = read_u64s(&record[listing_field::WORDS]);
+    let mut values = [0; 5];
+    LE::read_u32_into(&record[listing_field::COUNTS_AND_CRC], &mut values);
+    let [count, runs, refills, rewritten, crc_after] = values;
     let index = decode_runs_and_refills(tables, runs.into(), refills.into())?;
     let rewritten = take_table(tables, rewritten.into(), REWRITTEN_RUN_LEN)?;
     let rewritten: Vec<_> = rewritten.as_chunks().0.iter().map(decode_rewritten_run).collect();
-    let lowest_truncation = (LE::read_u32(&record[4..8]) == 1).then_some(truncation);
+    let lowest_truncation =
+        (LE::read_u32(&record[listing_field::HAS_TRUNCATION]) == 1).then_some(truncation);
     let is_valid = first <= next
         && (count > 0) == (first < next)
         && rewritten.iter().all(|run| run.first.index < run.next);
     is_valid.then(|| GroupListing {
-        number: LE::read_u32(&record[..4]),
+        number: LE::read_u32(&record[listing_field::NUMBER]),
         index: SegmentIndex { next, lowest_truncation, rewritten, ..index },
         rows: RowsInfo { first, next, bytes, at, count, crc_before: 0, crc_after },
     })
@@ -107,6 +138,7 @@ fn decode_listing(record: &[u8; LISTING_LEN], tables: &mut &[u8], at: u32) -> Op
 
 pub(super) fn decode_rewritten_run(bytes: &[u8; REWRITTEN_RUN_LEN]) -> RewrittenRun {
     let [index, term, tag, next] = read_u64s(bytes);
-    let (offset, bytes) = (LE::read_u32(&bytes[32..36]), LE::read_u32(&bytes[36..]));
+    let offset = LE::read_u32(&bytes[run_field::OFFSET]);
+    let bytes = LE::read_u32(&bytes[run_field::BYTES]);
     RewrittenRun { first: EntryId { index, term, tag }, next, offset, bytes }
 }
