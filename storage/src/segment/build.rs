@@ -128,8 +128,9 @@ impl<'a> NewSegment<'a> {
         first: FirstBatch,
     ) -> Result<Self> {
         let FirstBatch { seq, mut state } = first;
-        let (file, len, page_checksums) =
-            (Arc::clone(&blank.file), blank.len, blank.page_checksums.clone());
+        let file = Arc::clone(&blank.file);
+        let len = blank.len;
+        let page_checksums = blank.page_checksums.clone();
         let header = SegmentHeader { recycled: blank.recycled, ..header };
         let mut new = Self {
             fs,
@@ -166,13 +167,16 @@ impl<'a> NewSegment<'a> {
 
     /// Like [`Self::assign_offset`], for a batch or a marker.
     fn place(&mut self, batch: &mut [u8], seq: u64, marker: bool) {
-        let (salt, offset, durable) = (self.header.salt, self.end, self.durable);
+        let salt = self.header.salt;
+        let offset = self.end;
+        let durable = self.durable;
         complete_header(batch, HeaderParams { salt, offset, seq, durable, marker });
         if !self.header.format.is_decodable(self.header.mode(), batch) {
             self.undecodable.get_or_insert(offset);
         }
         let len = batch.len() as u64;
-        (self.seq, self.end) = (seq, offset + len);
+        self.seq = seq;
+        self.end = offset + len;
         self.header.batch_max = self.header.batch_max.max(len);
     }
 
@@ -188,7 +192,8 @@ impl<'a> NewSegment<'a> {
         mut marker: Vec<u8>,
         preallocate_to: impl FnOnce(u64) -> u64,
     ) -> Result<BuiltSegment> {
-        let (before, at) = (self.end, marker_offset(self.end));
+        let before = self.end;
+        let at = marker_offset(self.end);
         // Padding keeps later batches out of the blocks that hold State and the segment header.
         pad_to_block(&mut marker, at, self.fs.block());
         self.end = at;
@@ -210,8 +215,8 @@ impl<'a> NewSegment<'a> {
             zeros(end, written)?;
             let tail_checksum =
                 self.page_checksums.as_ref().map_or(0, |page_checksums| page_checksums.at(written));
-            let (mark, at) =
-                (EndMark { seq: self.seq, tail_checksum }, end + BATCH_HEADER_LEN as u64);
+            let mark = EndMark { seq: self.seq, tail_checksum };
+            let at = end + BATCH_HEADER_LEN as u64;
             self.write(&mark.encode(self.header.salt, at), at)?;
         }
         let preallocate_to = preallocate_to(end).next_multiple_of(PAGE);

@@ -128,7 +128,8 @@ impl SegmentFile {
     /// the initial synced length. No later batch confirms that only a marker is lost, so the walk
     /// then reports an unproven end.
     fn is_initial_marker_next(&self, at: SuspectPoint) -> Result<bool> {
-        let (marker, end) = (marker_offset(at.valid_end), self.header.initial_synced_len);
+        let marker = marker_offset(at.valid_end);
+        let end = self.header.initial_synced_len;
         let io = |e| self.io(e);
         if marker >= end
             || end > self.len
@@ -170,8 +171,8 @@ impl SegmentFile {
     /// Returns the end mark after the zero header, if it belongs to the last valid batch. A mark
     /// with a checksum is accepted only if the rest of its page is zero.
     fn end_mark(&self, context: &ReadContext, at: SuspectPoint) -> Result<Option<EndMark>> {
-        let (from, to) =
-            (at.valid_end + BATCH_HEADER_LEN as u64, untouched_from(at.valid_end).min(context.end));
+        let from = at.valid_end + BATCH_HEADER_LEN as u64;
+        let to = untouched_from(at.valid_end).min(context.end);
         let bytes =
             self.read(from, usize::try_from(to.saturating_sub(from)).unwrap_or_default())?;
         let mark = EndMark::decode(&bytes, context.salt, from);

@@ -39,6 +39,23 @@ const RECYCLED: u64 = 1;
 /// The incompatible feature bit for [`Format::Groups`].
 pub(crate) const GROUPS: u64 = 1;
 
+/// The positions of the fields in a header copy. The CRC covers all bytes before it.
+mod field {
+    use std::ops::Range;
+
+    pub(super) const MAGIC: Range<usize> = 0..8;
+    pub(super) const MAJOR: Range<usize> = 8..10;
+    pub(super) const MINOR: Range<usize> = 10..12;
+    pub(super) const CHECKSUM_KIND: Range<usize> = 12..14;
+    pub(super) const COMPAT: Range<usize> = 16..24;
+    pub(super) const INCOMPAT: Range<usize> = 24..32;
+    pub(super) const READ_ONLY_COMPAT: Range<usize> = 32..40;
+    pub(super) const LOG_ID: Range<usize> = 40..56;
+    /// Nine integers, from the segment id to the initial synced length.
+    pub(super) const WORDS: Range<usize> = 56..128;
+    pub(super) const CRC: Range<usize> = 128..132;
+}
+
 /// A segment's record of the previous segment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Predecessor {
@@ -120,15 +137,15 @@ impl SegmentHeader {
     /// Encodes one copy of the header.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = vec![0; self.len()];
-        out[..8].copy_from_slice(&SEGMENT_MAGIC);
-        LE::write_u16(&mut out[8..10], FORMAT_MAJOR);
-        LE::write_u16(&mut out[10..12], FORMAT_MINOR);
-        LE::write_u16(&mut out[12..14], CHECKSUM_CRC32);
-        // Bytes 32..40 are the read-only compatible features. None are defined.
-        LE::write_u64(&mut out[16..24], if self.recycled { RECYCLED } else { 0 });
+        out[field::MAGIC].copy_from_slice(&SEGMENT_MAGIC);
+        LE::write_u16(&mut out[field::MAJOR], FORMAT_MAJOR);
+        LE::write_u16(&mut out[field::MINOR], FORMAT_MINOR);
+        LE::write_u16(&mut out[field::CHECKSUM_KIND], CHECKSUM_CRC32);
+        // No read-only compatible features are defined.
+        LE::write_u64(&mut out[field::COMPAT], if self.recycled { RECYCLED } else { 0 });
         let groups = if self.format == Format::Groups { GROUPS } else { 0 };
-        LE::write_u64(&mut out[24..32], groups | self.encoding.features());
-        out[40..56].copy_from_slice(&self.log_id.0);
+        LE::write_u64(&mut out[field::INCOMPAT], groups | self.encoding.features());
+        out[field::LOG_ID].copy_from_slice(&self.log_id.0);
         let pred = self.predecessor.unwrap_or_default();
         let words = [
             self.id,
@@ -141,9 +158,9 @@ impl SegmentHeader {
             pred.last_seq,
             self.initial_synced_len,
         ];
-        LE::write_u64_into(&words, &mut out[56..128]);
-        let crc = crc32fast::hash(&out[..128]);
-        LE::write_u32(&mut out[128..132], crc);
+        LE::write_u64_into(&words, &mut out[field::WORDS]);
+        let crc = crc32fast::hash(&out[..field::CRC.start]);
+        LE::write_u32(&mut out[field::CRC], crc);
         if let Some(block) = self.encoding.key_block() {
             out[HEADER_LEN..].copy_from_slice(block.as_bytes());
         }
@@ -175,23 +192,29 @@ fn decode_copies(front: &[u8]) -> [Result<SegmentHeader, HeaderError>; 2] {
 
 fn decode_copy(copy: &[u8]) -> Result<SegmentHeader, HeaderError> {
     let (copy, after) = copy.split_at_checked(HEADER_LEN).ok_or(HeaderError::Both)?;
-    if copy[..8] != SEGMENT_MAGIC || LE::read_u32(&copy[128..132]) != crc32fast::hash(&copy[..128])
+    if copy[field::MAGIC] != SEGMENT_MAGIC
+        || LE::read_u32(&copy[field::CRC]) != crc32fast::hash(&copy[..field::CRC.start])
     {
         return Err(HeaderError::Both);
     }
-    let (major, minor) = (LE::read_u16(&copy[8..10]), LE::read_u16(&copy[10..12]));
+    let major = LE::read_u16(&copy[field::MAJOR]);
+    let minor = LE::read_u16(&copy[field::MINOR]);
     // Opening a log writes to it, so unknown read-only compatible features are rejected too.
-    let features = LE::read_u64(&copy[24..32]);
-    let incompat = features & !(GROUPS | SUPPORTED_FEATURES) | LE::read_u64(&copy[32..40]);
-    if major != FORMAT_MAJOR || incompat != 0 || LE::read_u16(&copy[12..14]) != CHECKSUM_CRC32 {
+    let features = LE::read_u64(&copy[field::INCOMPAT]);
+    let incompat =
+        features & !(GROUPS | SUPPORTED_FEATURES) | LE::read_u64(&copy[field::READ_ONLY_COMPAT]);
+    if major != FORMAT_MAJOR
+        || incompat != 0
+        || LE::read_u16(&copy[field::CHECKSUM_KIND]) != CHECKSUM_CRC32
+    {
         return Err(HeaderError::Newer { major, minor, incompat });
     }
     let key_block = after.get(..KEY_BLOCK_LEN).unwrap_or_default();
     let encoding = Encoding::decode(features, key_block).ok_or(HeaderError::Both)?;
     let mut log_id = LogId([0; 16]);
-    log_id.0.copy_from_slice(&copy[40..56]);
+    log_id.0.copy_from_slice(&copy[field::LOG_ID]);
     let mut words = [0; 9];
-    LE::read_u64_into(&copy[56..128], &mut words);
+    LE::read_u64_into(&copy[field::WORDS], &mut words);
     let [
         id,
         salt,
@@ -209,7 +232,7 @@ fn decode_copy(copy: &[u8]) -> Result<SegmentHeader, HeaderError> {
         sealed_len,
         last_seq,
     });
-    let recycled = LE::read_u64(&copy[16..24]) & RECYCLED != 0;
+    let recycled = LE::read_u64(&copy[field::COMPAT]) & RECYCLED != 0;
     let format = if features & GROUPS != 0 { Format::Groups } else { Format::SingleLog };
     // `batch_max` bounds the reader's allocations, so a forged value must not lift the limit.
     let batch_max = batch_max.min(BATCH_LEN_MAX);

@@ -236,7 +236,8 @@ impl Segment {
     /// If the write ends past the preallocated length.
     pub(crate) fn write(&self, pieces: &[&[u8]], offset: u64) -> Result<()> {
         let len = pieces.iter().map(|piece| piece.len()).sum::<usize>();
-        let (end, limit) = (offset + len as u64, self.preallocated_len());
+        let end = offset + len as u64;
+        let limit = self.preallocated_len();
         assert!(end <= limit, "write end {end} exceeds the preallocated length {limit}");
         debug_assert!(
             self.sealed().is_none(),

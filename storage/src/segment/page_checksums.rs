@@ -46,7 +46,9 @@ impl PageChecksums {
         mut keep_going: impl FnMut(u64) -> bool,
     ) -> io::Result<Option<Self>> {
         let mut reader = BufferedReader::new(file, end);
-        let (mut sums, mut offset, mut content) = (Vec::new(), from, 0);
+        let mut sums = Vec::new();
+        let mut offset = from;
+        let mut content = 0;
         while offset < end {
             let bytes = reader.get(offset, CHUNK)?;
             if bytes.is_empty() {

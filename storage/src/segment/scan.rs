@@ -209,7 +209,8 @@ impl<'a> Scan<'a> {
 
     /// Moves the cursor to `offset`, after the batch with sequence number `seq`.
     pub(crate) fn skip_to(&mut self, offset: u64, seq: u64) {
-        (self.offset, self.seq) = (offset, seq);
+        self.offset = offset;
+        self.seq = seq;
     }
 
     /// Returns the step for the batch `at`, and advances past it if its bodies are valid.
@@ -316,7 +317,8 @@ pub(crate) fn search(
 fn candidate(chunk: &[u8], salt: u64, offset: u64) -> Option<usize> {
     let last = chunk.len() - END_MARK_LEN;
     (0..=last).step_by(8).find(|&at| {
-        let (word, magic) = (LE::read_u32(&chunk[at..]), magic_at(salt, offset + at as u64));
+        let word = LE::read_u32(&chunk[at..]);
+        let magic = magic_at(salt, offset + at as u64);
         word == magic || word == !magic
     })
 }
@@ -324,7 +326,8 @@ fn candidate(chunk: &[u8], salt: u64, offset: u64) -> Option<usize> {
 /// Returns the offset after the last nonzero byte in `from..end`, or `from` if all bytes are zero.
 pub(crate) fn content_end(file: &dyn File, from: u64, end: u64) -> io::Result<u64> {
     let mut reader = BufferedReader::new(file, end);
-    let (mut offset, mut content) = (from, from);
+    let mut offset = from;
+    let mut content = from;
     while offset < end {
         let bytes = reader.get(offset, CHUNK)?;
         if bytes.is_empty() {

@@ -65,10 +65,9 @@ impl WalkEvent<'_> {
     pub(crate) fn report_to(&self, segment: SegmentId, attribution: &mut GapAttribution) {
         match self {
             WalkEvent::State(_, state) => {
-                state
-                    .rows
-                    .iter()
-                    .for_each(|row| attribution.observe_row(row.number, row.last_write_seq));
+                for row in &state.rows {
+                    attribution.observe_row(row.number, row.last_write_seq);
+                }
                 if state.is_last_batch() {
                     attribution.end_state();
                 }
@@ -231,7 +230,8 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
         // The last offset that was read a second time, so that none is read a third time.
         let mut reread_offset = None;
         loop {
-            let (here, before) = (scan.offset, scan.seq);
+            let here = scan.offset;
+            let before = scan.seq;
             let (step, bytes) = scan.next().map_err(|e| segment.io(e))?;
             let (bad, zero_header) = match step {
                 ScanStep::Batch(at) => {
@@ -259,9 +259,7 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
                 ScanStep::BadBody(at) => (Some((at, bytes)), false),
                 ScanStep::Stop(stop) => (None, stop.zero_header),
             };
-            let (state_read, marker_due) = (self.state_read, self.marker_due);
-            let seq = before.wrapping_add(1);
-            let point = SuspectPoint { valid_end: here, zero_header, seq, state_read, marker_due };
+            let point = self.suspect_point(here, before, zero_header);
             let outcome = segment.classify(self.sealed, point)?;
             let evidence = outcome.evidence;
             let (flow, resume_at) = match (outcome.verdict, bad) {
@@ -298,6 +296,17 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
         }
     }
 
+    /// Describes the position `valid_end`, where no valid batch follows batch `last_seq`.
+    fn suspect_point(&self, valid_end: u64, last_seq: u64, zero_header: bool) -> SuspectPoint {
+        SuspectPoint {
+            valid_end,
+            zero_header,
+            seq: last_seq.wrapping_add(1),
+            state_read: self.state_read,
+            marker_due: self.marker_due,
+        }
+    }
+
     /// Returns whether `at` is a marker that can be skipped if its bodies are corrupt. A marker
     /// that records which groups wrote cannot, because its valid header still has that list.
     fn is_redundant_marker(&self, at: &FoundBatch) -> bool {
@@ -324,7 +333,8 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
             ending.length = self.length.finish(self.segment, end)?;
         }
         if ending.length == LengthVerdict::Truncated {
-            (ending.row, ending.verdict) = (Some(Row::Otherwise), Verdict::Unproven);
+            ending.row = Some(Row::Otherwise);
+            ending.verdict = Verdict::Unproven;
         }
         Ok(ending)
     }
@@ -426,7 +436,8 @@ impl<F: FnMut(WalkEvent<'_>) -> ControlFlow<()>> Walk<'_, F> {
         let Ok(mut state) = self.context.format.state(&at.header, bytes) else {
             return self.report_invalid(at, GapCause::NoState);
         };
-        let (segment, offset) = (self.segment.header.id, at.offset);
+        let segment = self.segment.header.id;
+        let offset = at.offset;
         for row in state.rows.iter_mut().filter(|row| slots.contains(&row.number)) {
             row.corruption =
                 row.corruption.or(Some(GroupCorruption { segment, offset, reason: Reason::State }));
