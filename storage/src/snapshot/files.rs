@@ -48,8 +48,13 @@ pub(super) struct SnapshotFiles {
 
 impl SnapshotFiles {
     pub(super) fn new(fs: Arc<dyn Fs>, is_owner: bool) -> Self {
-        let (permit, cached, next_part) = Default::default();
-        Self { fs, permit, is_owner, cached, next_part }
+        Self {
+            fs,
+            permit: Default::default(),
+            is_owner,
+            cached: Default::default(),
+            next_part: Default::default(),
+        }
     }
 
     /// Returns the path of a file, for error messages.

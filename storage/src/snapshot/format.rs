@@ -60,6 +60,35 @@ pub(crate) const MINOR: u16 = 0;
 /// CRC-32/IEEE.
 const CHECKSUM_CRC32: u16 = 1;
 
+/// The positions of the fields in the header. The CRC covers all bytes before it.
+pub(crate) mod header_field {
+    use std::ops::Range;
+
+    pub(crate) const MAGIC: Range<usize> = 0..8;
+    pub(crate) const MAJOR: Range<usize> = 8..10;
+    pub(crate) const MINOR: Range<usize> = 10..12;
+    pub(crate) const CHECKSUM_KIND: Range<usize> = 12..14;
+    pub(crate) const INCOMPAT: Range<usize> = 24..32;
+    pub(crate) const LOG_ID: Range<usize> = 40..56;
+    /// The index, term and tag of the last entry, and the salt.
+    pub(crate) const ID_AND_SALT: Range<usize> = 56..88;
+    /// The chunk size, and the metadata's length and CRC.
+    pub(crate) const CHUNK_SIZE_AND_META: Range<usize> = 88..100;
+    pub(crate) const CRC: Range<usize> = 100..104;
+}
+
+/// The positions of the fields in the trailer. The CRC covers all bytes before it.
+mod trailer_field {
+    use std::ops::Range;
+
+    pub(super) const MAGIC: Range<usize> = 0..8;
+    pub(super) const CHUNK_COUNT: Range<usize> = 8..16;
+    pub(super) const BYTE_COUNT: Range<usize> = 16..24;
+    pub(super) const PAYLOAD_CRC: Range<usize> = 24..28;
+    pub(super) const FILE_CRC: Range<usize> = 28..32;
+    pub(super) const CRC: Range<usize> = 32..36;
+}
+
 /// The header of a snapshot file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct SnapshotHeader {
@@ -109,41 +138,53 @@ impl SnapshotHeader {
     /// Returns the encoded header and its CRC, which seeds the chunk and trailer CRCs.
     pub(crate) fn encode(&self) -> ([u8; HEADER_LEN], u32) {
         let mut out = [0; HEADER_LEN];
-        out[..8].copy_from_slice(&MAGIC);
-        LE::write_u16(&mut out[8..10], MAJOR);
-        LE::write_u16(&mut out[10..12], MINOR);
-        LE::write_u16(&mut out[12..14], CHECKSUM_CRC32);
+        out[header_field::MAGIC].copy_from_slice(&MAGIC);
+        LE::write_u16(&mut out[header_field::MAJOR], MAJOR);
+        LE::write_u16(&mut out[header_field::MINOR], MINOR);
+        LE::write_u16(&mut out[header_field::CHECKSUM_KIND], CHECKSUM_CRC32);
         // Bytes 14..16 are zero. Bytes 16..40 are feature flags.
-        LE::write_u64(&mut out[24..32], if self.is_encrypted { ENCRYPTED } else { 0 });
-        out[40..56].copy_from_slice(&self.log_id.0);
+        LE::write_u64(
+            &mut out[header_field::INCOMPAT],
+            if self.is_encrypted { ENCRYPTED } else { 0 },
+        );
+        out[header_field::LOG_ID].copy_from_slice(&self.log_id.0);
         let words = [self.id.index, self.id.term, self.id.tag, self.salt];
-        LE::write_u64_into(&words, &mut out[56..88]);
-        LE::write_u32_into(&[self.chunk_size, self.meta_len, self.meta_crc], &mut out[88..100]);
-        let crc = crc32fast::hash(&out[..100]);
-        LE::write_u32(&mut out[100..], crc);
+        LE::write_u64_into(&words, &mut out[header_field::ID_AND_SALT]);
+        LE::write_u32_into(
+            &[self.chunk_size, self.meta_len, self.meta_crc],
+            &mut out[header_field::CHUNK_SIZE_AND_META],
+        );
+        let crc = crc32fast::hash(&out[..header_field::CRC.start]);
+        LE::write_u32(&mut out[header_field::CRC], crc);
         (out, crc)
     }
 
     /// Decodes the header at the start of a file, and returns it with its CRC.
     pub(crate) fn decode(front: &[u8]) -> Result<(Self, u32), SnapshotHeaderError> {
         let raw = front.get(..HEADER_LEN).ok_or(SnapshotHeaderError::Damaged)?;
-        let crc = LE::read_u32(&raw[100..]);
-        if raw[..8] != MAGIC || crc != crc32fast::hash(&raw[..100]) {
+        let crc = LE::read_u32(&raw[header_field::CRC]);
+        if raw[header_field::MAGIC] != MAGIC
+            || crc != crc32fast::hash(&raw[..header_field::CRC.start])
+        {
             return Err(SnapshotHeaderError::Damaged);
         }
-        let (major, minor) = (LE::read_u16(&raw[8..10]), LE::read_u16(&raw[10..12]));
-        let features = LE::read_u64(&raw[24..32]);
+        let major = LE::read_u16(&raw[header_field::MAJOR]);
+        let minor = LE::read_u16(&raw[header_field::MINOR]);
+        let features = LE::read_u64(&raw[header_field::INCOMPAT]);
         let incompat = features & !(ENCRYPTED & SUPPORTED_FEATURES);
-        if major != MAJOR || incompat != 0 || LE::read_u16(&raw[12..14]) != CHECKSUM_CRC32 {
+        if major != MAJOR
+            || incompat != 0
+            || LE::read_u16(&raw[header_field::CHECKSUM_KIND]) != CHECKSUM_CRC32
+        {
             return Err(SnapshotHeaderError::Newer { major, minor, incompat });
         }
         let mut log_id = LogId([0; 16]);
-        log_id.0.copy_from_slice(&raw[40..56]);
+        log_id.0.copy_from_slice(&raw[header_field::LOG_ID]);
         let mut words = [0; 4];
-        LE::read_u64_into(&raw[56..88], &mut words);
+        LE::read_u64_into(&raw[header_field::ID_AND_SALT], &mut words);
         let [index, term, tag, salt] = words;
         let mut lens = [0; 3];
-        LE::read_u32_into(&raw[88..100], &mut lens);
+        LE::read_u32_into(&raw[header_field::CHUNK_SIZE_AND_META], &mut lens);
         let [chunk_size, meta_len, meta_crc] = lens;
         let is_encrypted = features & ENCRYPTED != 0;
         let meta_min = if is_encrypted { META_OVERHEAD } else { 0 };
@@ -184,26 +225,30 @@ pub(crate) struct Trailer {
 impl Trailer {
     pub(crate) fn encode(&self, header_crc: u32) -> [u8; TRAILER_LEN] {
         let mut out = [0; TRAILER_LEN];
-        out[..8].copy_from_slice(&TRAILER_MAGIC);
-        LE::write_u64_into(&[self.chunk_count, self.byte_count], &mut out[8..24]);
-        LE::write_u32_into(&[self.payload_crc, self.file_crc], &mut out[24..32]);
-        let crc = seeded(header_crc, &out[..32]).finalize();
-        LE::write_u32(&mut out[32..], crc);
+        out[trailer_field::MAGIC].copy_from_slice(&TRAILER_MAGIC);
+        LE::write_u64(&mut out[trailer_field::CHUNK_COUNT], self.chunk_count);
+        LE::write_u64(&mut out[trailer_field::BYTE_COUNT], self.byte_count);
+        LE::write_u32(&mut out[trailer_field::PAYLOAD_CRC], self.payload_crc);
+        LE::write_u32(&mut out[trailer_field::FILE_CRC], self.file_crc);
+        let crc = seeded(header_crc, &out[..trailer_field::CRC.start]).finalize();
+        LE::write_u32(&mut out[trailer_field::CRC], crc);
         out
     }
 
     /// Decodes the trailer, if it is valid for the file with this header CRC.
     pub(crate) fn decode(raw: &[u8], header_crc: u32) -> Option<Self> {
         let raw = raw.get(..TRAILER_LEN)?;
-        let crc = seeded(header_crc, &raw[..32]).finalize();
-        if raw[..8] != TRAILER_MAGIC || LE::read_u32(&raw[32..]) != crc {
+        let crc = seeded(header_crc, &raw[..trailer_field::CRC.start]).finalize();
+        if raw[trailer_field::MAGIC] != TRAILER_MAGIC
+            || LE::read_u32(&raw[trailer_field::CRC]) != crc
+        {
             return None;
         }
         Some(Self {
-            chunk_count: LE::read_u64(&raw[8..16]),
-            byte_count: LE::read_u64(&raw[16..24]),
-            payload_crc: LE::read_u32(&raw[24..28]),
-            file_crc: LE::read_u32(&raw[28..32]),
+            chunk_count: LE::read_u64(&raw[trailer_field::CHUNK_COUNT]),
+            byte_count: LE::read_u64(&raw[trailer_field::BYTE_COUNT]),
+            payload_crc: LE::read_u32(&raw[trailer_field::PAYLOAD_CRC]),
+            file_crc: LE::read_u32(&raw[trailer_field::FILE_CRC]),
         })
     }
 }

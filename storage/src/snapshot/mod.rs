@@ -277,7 +277,9 @@ impl SnapshotStore {
         kept: usize,
     ) -> Result<usize> {
         // A file that another program has deleted must not count as one of those kept.
-        obsolete.keys().for_each(|&group| self.files.check_group(group));
+        for &group in obsolete.keys() {
+            self.files.check_group(group);
+        }
         let select = |all: &Listing, group, marked: Option<EntryId>| {
             let mut names: Vec<_> =
                 all.range(SnapshotName::all_of(group)).map(|(n, _)| *n).collect();
@@ -342,7 +344,8 @@ impl SnapshotStore {
         let mut reader = SnapshotReader::open(&*self.files.fs, self.log_id, &name.file_name())?;
         self.files.record_found(name);
         if self.name(reader.id()) != name {
-            return Err(reader::damage(self.path(name), 56, Reason::Snapshot));
+            let offset = format::header_field::ID_AND_SALT.start as u64;
+            return Err(reader::damage(self.path(name), offset, Reason::Snapshot));
         }
         let codec = self.codec_for_reading(&reader, &self.path(name))?;
         reader.unlock(&codec)?;

@@ -20,7 +20,7 @@ use super::{
     SnapshotInfo, SnapshotOffer,
     format::{
         CHUNK_HEADER_LEN, FileLayout, HEADER_LEN, MAJOR, MINOR, SnapshotHeader,
-        SnapshotHeaderError, TRAILER_LEN, Trailer, chunk_header, decode_closing,
+        SnapshotHeaderError, TRAILER_LEN, Trailer, chunk_header, decode_closing, header_field,
     },
 };
 use crate::{
@@ -129,7 +129,7 @@ impl SnapshotReader {
                 },
             })?;
         if log_id.is_some_and(|log_id| header.log_id != log_id) {
-            return Err(damage(40, Reason::ForeignLog));
+            return Err(damage(header_field::LOG_ID.start as u64, Reason::ForeignLog));
         }
 
         // Decoding the header checked that this is at most about 64 KiB.
@@ -191,7 +191,8 @@ impl SnapshotReader {
     /// `Corrupt`. The directory's data key is known to be right, so a failure means damage.
     pub(crate) fn unlock(&mut self, codec: &Codec) -> Result<()> {
         if self.header.is_encrypted != (codec.mode() == Mode::Encrypted) {
-            return Err(damage(self.path.clone(), 24, Reason::MixedModes));
+            let offset = header_field::INCOMPAT.start as u64;
+            return Err(damage(self.path.clone(), offset, Reason::MixedModes));
         }
         if !self.header.is_encrypted {
             return Ok(());
@@ -238,7 +239,8 @@ impl SnapshotReader {
     /// Returns the mark that `commit` returned for this file.
     #[must_use]
     pub fn mark(&self) -> SnapshotMark {
-        let (size, crc) = (self.layout.file_len, self.trailer.file_crc);
+        let size = self.layout.file_len;
+        let crc = self.trailer.file_crc;
         SnapshotMark { id: self.header.id, size, crc }
     }
 
@@ -281,7 +283,8 @@ impl SnapshotReader {
     /// also authenticates the chunks.
     pub(crate) fn verify(&mut self) -> Result<()> {
         let (front, _) = self.header.encode();
-        let (mut payload, mut file) = (Hasher::new(), Hasher::new());
+        let mut payload = Hasher::new();
+        let mut file = Hasher::new();
         file.update(&front);
         file.update(&self.stored_meta);
         for number in 0..self.layout.chunk_count {
@@ -319,7 +322,8 @@ impl SnapshotReader {
     /// unlocked. Returns the hasher of its stored bytes.
     fn load(&mut self, number: u64) -> Result<Hasher> {
         self.loaded = None;
-        let (len, offset) = (self.layout.chunk_len(number), self.layout.chunk_offset(number));
+        let len = self.layout.chunk_len(number);
+        let offset = self.layout.chunk_offset(number);
         // `open` checked the chunk size against its limit and the layout against the file length.
         debug_assert!(len <= self.header.chunk_size, "chunk {number} has {len} bytes");
         self.buf.resize(CHUNK_HEADER_LEN + len as usize, 0);

@@ -74,7 +74,8 @@ impl SnapshotReceiver {
     /// length. Nothing is written, and the receiver remains usable. After `Full` or `Io`, drop the
     /// receiver and start again.
     pub fn write_chunk(&mut self, offset: u64, bytes: &[u8]) -> Result<u64> {
-        let (accepted, total) = (self.accepted(), self.offer.len);
+        let accepted = self.accepted();
+        let total = self.offer.len;
         if offset > accepted {
             return Err(Error::Invalid(Misfit::SnapshotGap { offset, accepted }));
         }
@@ -99,7 +100,8 @@ impl SnapshotReceiver {
     /// `Invalid` if the payload is incomplete or its CRC differs from the offer; the received data
     /// is then deleted. Otherwise as for [`SnapshotWriter::commit`].
     pub fn commit(self) -> Result<SnapshotMark> {
-        let (len, total) = (self.accepted(), self.offer.len);
+        let len = self.accepted();
+        let total = self.offer.len;
         if len != total {
             return Err(Error::Invalid(Misfit::SnapshotLen { len, total }));
         }

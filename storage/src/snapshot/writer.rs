@@ -83,7 +83,8 @@ impl SnapshotWriter {
             return Err(Error::Invalid(Misfit::IndexSpace));
         }
         if meta.len() > SNAPSHOT_META_MAX {
-            let (len, max) = (meta.len() as u64, SNAPSHOT_META_MAX as u64);
+            let len = meta.len() as u64;
+            let max = SNAPSHOT_META_MAX as u64;
             return Err(Error::TooLarge { len, max });
         }
         let codec = store.codec_for_writing()?;
@@ -123,7 +124,8 @@ impl SnapshotWriter {
         id: EntryId,
         meta: &[u8],
     ) -> Result<(SnapshotHeader, Bytes)> {
-        let (fs, key_block) = (&store.files.fs, codec.encoding().key_block());
+        let fs = &store.files.fs;
+        let key_block = codec.encoding().key_block();
         let salt = match key_block {
             // The salt ties the envelopes to this file, and `Fs::random` may repeat.
             Some(_) => u64::from_le_bytes(envelope::random()?),
@@ -211,7 +213,8 @@ impl SnapshotWriter {
             Some((self.offset, self.chunk_count, self.payload_len)),
             "a reader would find the snapshot incomplete"
         );
-        let (files, name) = (&self.store.files, self.store.name(self.id()));
+        let files = &self.store.files;
+        let name = self.store.name(self.id());
         // DURABILITY: sync the contents before the rename. Otherwise a power loss could leave an
         // incomplete file under the name of a snapshot that the log depends on.
         if !self.store.omitted_sync.is(SyncPoint::Snapshot) {
@@ -360,7 +363,8 @@ fn write_in_steps(file: &dyn File, mut bytes: &[u8], mut offset: u64) -> io::Res
             usize::try_from(WRITEBACK_STEP - offset % WRITEBACK_STEP).expect("at most a step");
         let (piece, rest) = bytes.split_at(room.min(bytes.len()));
         write_full(file, piece, offset)?;
-        (bytes, offset) = (rest, offset + piece.len() as u64);
+        bytes = rest;
+        offset += piece.len() as u64;
         if offset.is_multiple_of(WRITEBACK_STEP) {
             // DURABILITY: none. The sync in `commit` makes the data durable.
             file.write_back_and_wait(offset - WRITEBACK_STEP, WRITEBACK_STEP)?;
