@@ -105,7 +105,9 @@ impl<'a> Analyzer<'a> {
         self.report.summary = log.summary.clone();
         self.report.segments = self.segment_rows(selected);
         self.locate_entries(selected);
-        lost.iter().for_each(|lost| self.push(self.attribute_loss(lost)));
+        for lost in lost.iter() {
+            self.push(self.attribute_loss(lost));
+        }
         for (at, scanned) in segments.iter().enumerate() {
             self.analyze_segment(scanned, at.checked_sub(1).map(|newer| &segments[newer]));
         }
@@ -176,12 +178,14 @@ impl<'a> Analyzer<'a> {
 
     /// Derives each group's state from the newest readable segment, and checks that segment's tail.
     fn analyze_newest(&mut self, newest: &ScannedSegment) {
-        let (header, path) = (&newest.header, segment_path(self.fs, newest.header.id));
+        let header = &newest.header;
+        let path = segment_path(self.fs, newest.header.id);
         let others = newest.scan.iter().flat_map(|scan| &scan.hard_states.others);
         let keys = others.map(|(&number, group)| (number, Some(group.created.key)));
         for (number, key) in [(0, None)].into_iter().chain(keys) {
             let log = self.logs.entry(number).or_default();
-            (log.key, log.summary.log_id) = (key, Some(header.log_id.of_group(number)));
+            log.key = key;
+            log.summary.log_id = Some(header.log_id.of_group(number));
         }
         // If a newer segment is unreadable, the state in this one is out of date.
         let Some(scan) = newest.scan.as_ref().filter(|_| header.id == self.chain.headers.newest)
@@ -203,7 +207,8 @@ impl<'a> Analyzer<'a> {
         }
         let mut logs = std::mem::take(&mut self.logs);
         for (&number, log) in &mut logs {
-            let (added, replayed) = (scan.hard_states.others.get(&number), scan.logs.get(&number));
+            let added = scan.hard_states.others.get(&number);
+            let replayed = scan.logs.get(&number);
             let empty =
                 || added.map_or_else(LogState::default, |it| LogState::new(it.created.first));
             let mut state = replayed.map_or_else(empty, |replayed| replayed.current.clone());
@@ -297,7 +302,8 @@ impl<'a> Analyzer<'a> {
 
     /// Records where each group's live entries are stored, in its analysis and in the segment rows.
     fn locate_entries(&mut self, selected: GroupNumber) {
-        let (segments, rows) = (&self.chain.segments, &mut self.report.segments);
+        let segments = &self.chain.segments;
+        let rows = &mut self.report.segments;
         for (&number, log) in &mut self.logs {
             let all = segments.iter().map(|scanned| scanned.logs.get(&number));
             let ranges = live_ranges(all, log.index_range());
@@ -379,8 +385,8 @@ impl<'a> Analyzer<'a> {
         let contents = |scanned: &ScannedSegment| {
             let all = || scanned.logs.values().map(|log| log.contents);
             let counted = if counts_all {
-                let (entries, bytes) =
-                    (all().map(|c| c.entries).sum(), all().map(|c| c.bytes).sum());
+                let entries = all().map(|c| c.entries).sum();
+                let bytes = all().map(|c| c.bytes).sum();
                 Contents { entries, bytes, ..Contents::default() }
             } else {
                 scanned.logs.get(&selected).map(|log| log.contents).unwrap_or_default()
@@ -423,7 +429,9 @@ impl<'a> Analyzer<'a> {
             self.report.groups.clear();
         }
         let verified = !self.report.quick && self.report.omitted == 0 && self.has_all_segments();
-        self.report.groups.iter_mut().for_each(|group| group.verified = verified);
+        for group in &mut self.report.groups {
+            group.verified = verified;
+        }
         // A running process writes index files in the background.
         for finding in
             self.report.findings.iter_mut().filter(|f| self.is_live && f.code == Code::W104)
@@ -457,7 +465,9 @@ pub(super) fn conclude(report: &mut VerifyReport) {
         }
     }
     // A finding that is not attributed to a group may affect any of them.
-    groups.iter_mut().for_each(|group| group.condition = group.condition.max(unattributed));
+    for group in groups.iter_mut() {
+        group.condition = group.condition.max(unattributed);
+    }
     if findings.len() > FINDINGS_MAX {
         findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
         *omitted += (findings.len() - FINDINGS_MAX) as u64;

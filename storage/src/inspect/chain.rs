@@ -84,8 +84,8 @@ impl SegmentHeaders {
         let log_id = |found: Option<&(SegmentHeader, u64)>| {
             found.map(|(header, _)| header.log_id).unwrap_or_default()
         };
-        let (found, expected) =
-            (log_id(self.valid.get(&id)), log_id(self.valid.values().next_back()));
+        let found = log_id(self.valid.get(&id));
+        let expected = log_id(self.valid.values().next_back());
         let detail = match found == expected {
             true => format!("found log {found}, but at least half of the segments have another id"),
             false => format!("found log {found}, expected {expected}"),
@@ -138,8 +138,15 @@ impl<'a> ChainScan<'a> {
         threads: usize,
         read: &mut dyn FnMut(&Path, u64),
     ) -> Self {
-        let (segments, lost, foreign, findings, troubles) = Default::default();
-        let mut chain = Self { fs, headers, segments, lost, foreign, findings, troubles };
+        let mut chain = Self {
+            fs,
+            headers,
+            segments: Vec::new(),
+            lost: Vec::new(),
+            foreign: Vec::new(),
+            findings: Vec::new(),
+            troubles: Vec::new(),
+        };
         let jobs = headers.expected();
         let threads = if depth.is_quick() { 1 } else { threads };
         with_prefetch(fs, &jobs, depth, threads, |prefetched| {
@@ -153,7 +160,8 @@ impl<'a> ChainScan<'a> {
     }
 
     fn follow(&mut self, mut next: Option<ScanJob>, scan: &mut dyn FnMut(ScanJob) -> ScanResult) {
-        let (mut walk, mut successor) = (None, 0);
+        let mut walk = None;
+        let mut successor = 0;
         while let Some(job) = next {
             let (mut scanned, result) = scan(job);
             if let Err(e) = result {
@@ -216,7 +224,8 @@ impl<'a> ChainScan<'a> {
 
     /// Returns the segment that `link` names or, if that is lost, the next older one.
     fn resolve(&mut self, walk: &ChainWalk<'_>, link: &Link) -> Option<ScanJob> {
-        let (segment, successor) = (link.record.id, link.successor);
+        let segment = link.record.id;
+        let successor = link.successor;
         let path = segment_path(self.fs, segment);
         let named = format!("the file that segment {successor} names as its predecessor");
         let finding = match self.headers.job(segment, Some(link.record)) {
@@ -272,7 +281,8 @@ impl<'a> ChainScan<'a> {
 
     /// Checks a segment's index file. A missing or corrupt one is rebuilt by the next open.
     fn check_index(&mut self, scanned: &ScannedSegment) {
-        let (id, name) = (scanned.header.id, index_name(scanned.header.id));
+        let id = scanned.header.id;
+        let name = index_name(scanned.header.id);
         if scanned.indexed || (scanned.sealed.is_none() && id != self.headers.newest) {
             return;
         }

@@ -41,7 +41,8 @@ impl Contribution {
     /// Converts a group's part of an index file.
     pub(crate) fn listed(GroupListing { index, rows, .. }: GroupListing) -> Self {
         let indexes = (rows.first < rows.next).then(|| (rows.first, rows.next - 1));
-        let (entries, bytes) = (rows.next.saturating_sub(rows.first), rows.bytes);
+        let entries = rows.next.saturating_sub(rows.first);
+        let bytes = rows.bytes;
         Self {
             first_listed: indexes.map(|(first, _)| first),
             lowest_truncation: index.lowest_truncation,
@@ -134,17 +135,21 @@ pub(crate) fn live_ranges<'a>(
     let mut covered = BTreeMap::new();
     // `truncated_from` is the lowest index that a newer segment truncated. `begins` is the index at
     // which the next newer segment starts, and so where this segment's entries end.
-    let (mut truncated_from, mut begins) = (live.end, None);
+    let mut truncated_from = live.end;
+    let mut begins = None;
     for (segment_pos, contribution) in all.enumerate() {
         let Some(contribution) = contribution else { continue };
         for &RewrittenRun { first: id, next, offset, bytes } in &contribution.rewritten {
-            let (first, next) = (id.index.max(live.start), next.min(truncated_from));
-            let (rewritten, bytes) = (Some(offset.into()), bytes.into());
+            let first = id.index.max(live.start);
+            let next = next.min(truncated_from);
+            let rewritten = Some(offset.into());
+            let bytes = bytes.into();
             insert(&mut covered, LiveRange { segment_pos, rewritten, first, next, bytes });
         }
         let ends = begins.or(contribution.next).unwrap_or(live.end);
         if let Some(low) = contribution.low() {
-            let (first, next) = (low.max(live.start), ends.min(truncated_from));
+            let first = low.max(live.start);
+            let next = ends.min(truncated_from);
             let bytes = contribution.bytes_of(next.saturating_sub(first));
             insert(&mut covered, LiveRange { segment_pos, rewritten: None, first, next, bytes });
         }
@@ -165,7 +170,8 @@ fn are_disjoint_within(ranges: &[LiveRange], live: &Range<Index>) -> bool {
 
 /// Inserts the parts of a range that no newer segment already covers.
 fn insert(covered: &mut BTreeMap<Index, LiveRange>, range: LiveRange) {
-    let (mut from, all) = (range.first, range.next.saturating_sub(range.first).max(1));
+    let mut from = range.first;
+    let all = range.next.saturating_sub(range.first).max(1);
     while from < range.next {
         let before = covered.range(..=from).next_back().map_or(0, |(_, newer)| newer.next);
         if before > from {

@@ -151,7 +151,8 @@ pub fn diff_with_keys(
     let windows = windows.collect::<Result<Vec<Window>>>()?;
     let mut comparison = Comparison::new(&windows);
     thread::scope(|scope| {
-        let (mut streams, mut readers) = (Vec::new(), Vec::new());
+        let mut streams = Vec::new();
+        let mut readers = Vec::new();
         for (fs, window) in all.iter().zip(&windows) {
             let (to, from) = sync_channel(CHUNKS_MAX);
             let reader = thread::Builder::new().spawn_scoped(scope, move || read(*fs, window, &to));
@@ -179,7 +180,8 @@ struct ComparedEntry {
 
 /// Sends the entries of `window` to the comparison. Returns the number of unreadable entries.
 fn read(fs: &dyn Fs, window: &Window, to: &SyncSender<Vec<ComparedEntry>>) -> Result<u64> {
-    let (mut chunk, mut missing) = (Vec::with_capacity(CHUNK_LEN), 0_u64);
+    let mut chunk = Vec::with_capacity(CHUNK_LEN);
+    let mut missing = 0_u64;
     window.entries(fs, 0..=Index::MAX, &mut |row| {
         match row {
             Live::Entry(entry) => {
@@ -292,7 +294,8 @@ impl Comparison {
         let replicas = (left_replica, right_replica);
         let index = left.id.index;
         let same_id = (left.id.term, left.id.tag) == (right.id.term, right.id.tag);
-        let (a, b) = (left.payload, right.payload);
+        let a = left.payload;
+        let b = right.payload;
         let payloads_differ = a.len.zip(b.len).is_some_and(|(a, b)| a != b)
             || a.crc.zip(b.crc).is_some_and(|(a, b)| a != b);
         let are_undamaged = self.undamaged[left_replica] && self.undamaged[right_replica];

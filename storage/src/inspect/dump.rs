@@ -214,7 +214,8 @@ fn dump_to(
     }
     let mut emitter = RowEmitter::new(&options, &report, &codec, each);
     let mut lost_files = report.findings.iter().filter(|finding| finding.is_lost_file()).peekable();
-    let (mut flow, mut troubles) = (ControlFlow::Continue(()), Vec::new());
+    let mut flow = ControlFlow::Continue(());
+    let mut troubles = Vec::new();
     for segment in selected_segments(&report, &options) {
         while flow.is_continue()
             && let Some(finding) = lost_files.next_if(|finding| finding.file <= segment.file)
@@ -225,7 +226,10 @@ fn dump_to(
             continue;
         }
         match emitter.segment(fs, segment, report.lock.may_be_live()) {
-            Ok((next, stopped)) => (flow, position) = (next, Some(stopped)),
+            Ok((next, stopped)) => {
+                flow = next;
+                position = Some(stopped);
+            }
             // The segment was deleted by a trim after the directory was listed.
             Err(e) if e.is_not_found() => position = None,
             Err(e) => troubles.push(ReadFailure::new(segment.file.clone(), e)),
@@ -288,8 +292,8 @@ impl<'a, 'e> RowEmitter<'a, 'e> {
         codec: &Codec,
         each: &'a mut (dyn FnMut(DumpRow<'_>) -> ControlFlow<()> + 'e),
     ) -> Self {
-        let (group, decoder) =
-            (report.number_of(options.group), GroupDecoder::new(codec, report.summary.log_id));
+        let group = report.number_of(options.group);
+        let decoder = GroupDecoder::new(codec, report.summary.log_id);
         Self { options, group, decoder, each, damage: Vec::new() }
     }
 
@@ -313,7 +317,9 @@ impl<'a, 'e> RowEmitter<'a, 'e> {
     }
 
     fn on_event(&mut self, file: &SegmentFile, event: WalkEvent<'_>) -> ControlFlow<()> {
-        let (segment, path, group) = (file.header.id, &file.path, self.group);
+        let segment = file.header.id;
+        let path = &file.path;
+        let group = self.group;
         match event {
             WalkEvent::State(at, state) => {
                 for StateRow { state, .. } in state.rows.iter().filter(|row| row.number == group) {
@@ -415,7 +421,8 @@ impl<'a, 'e> RowEmitter<'a, 'e> {
         bytes: &[u8],
         run: &EntryRun<'_>,
     ) -> ControlFlow<()> {
-        let (segment, offset) = (file.header.id, at.offset);
+        let segment = file.header.id;
+        let offset = at.offset;
         for i in 0..run.count {
             if !self.options.shows(&run.id(run.first.index + Index::from(i))) {
                 continue;

@@ -40,7 +40,8 @@ pub fn check_keys(fs: &dyn Fs, keys: &[MasterKey]) -> Result<Option<MasterKey>> 
 /// Adapts `options` to the directory that has this encoding, so that an open neither fails
 /// because of the mode nor rotates the master key. If no key matches, all are kept for the error.
 pub(crate) fn options_for(encoding: &Encoding, options: &Options) -> Options {
-    let (adapted, keys) = (options.clone(), options.master_keys());
+    let adapted = options.clone();
+    let keys = options.master_keys();
     match encoding.mode() {
         Mode::Plain => adapted.keys([]).compression(false),
         Mode::Compressed => adapted.keys([]).compression(true),
@@ -99,10 +100,12 @@ pub(crate) fn invalid_entries(
         WalkEvent::BadBody(bad) => (bad.at, bad.bytes),
         _ => return Vec::new(),
     };
-    let (copy, mut decoder) = (Bytes::copy_from_slice(bytes), codec.decoder());
+    let copy = Bytes::copy_from_slice(bytes);
+    let mut decoder = codec.decoder();
     let mut invalid = Vec::new();
     for section in header.format.sections(&at.header, bytes).map_while(Result::ok) {
-        let (number, log_id) = (section.number, header.log_id.of_group(section.number));
+        let number = section.number;
+        let log_id = header.log_id.of_group(section.number);
         let mut check = |StoredEntry { id, payload, checksum, is_intact, .. }| {
             let envelope = copy.slice_ref(payload);
             if is_intact && decoder.entry(log_id, id, &envelope, Some(checksum)).is_err() {
@@ -110,7 +113,9 @@ pub(crate) fn invalid_entries(
             }
         };
         if let Section::Entries(run) | Section::Rewrite(run) = &section.body {
-            (0..run.count).for_each(|i| check(StoredEntry::in_run(at, &copy, run, i)));
+            for i in 0..run.count {
+                check(StoredEntry::in_run(at, &copy, run, i));
+            }
         } else if let Some(refill) = StoredEntry::in_refill(at, &copy, section.body) {
             check(refill);
         }

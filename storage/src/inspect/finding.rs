@@ -305,7 +305,8 @@ impl Finding {
     }
 
     pub(crate) fn at(mut self, offset: u64, len: u64) -> Self {
-        (self.offset, self.len) = (offset, len);
+        self.offset = offset;
+        self.len = len;
         self
     }
 
@@ -319,12 +320,14 @@ impl Finding {
     }
 
     pub(crate) fn with_verdict(mut self, verdict: Verdict, evidence: Evidence) -> Self {
-        (self.verdict, self.evidence) = (Some(verdict), Some(evidence));
+        self.verdict = Some(verdict);
+        self.evidence = Some(evidence);
         self
     }
 
     pub(crate) fn entries(mut self, indexes: Option<(Index, Index)>, term: Option<Term>) -> Self {
-        (self.indexes, self.term) = (indexes, term);
+        self.indexes = indexes;
+        self.term = term;
         self
     }
 

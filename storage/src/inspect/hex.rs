@@ -68,7 +68,8 @@ pub struct Field {
 
 impl Field {
     fn title(offset: u64, name: impl Into<String>) -> Self {
-        let (bytes, says) = (Vec::new(), String::new());
+        let bytes = Vec::new();
+        let says = String::new();
         Self { offset, len: 0, bytes, name: name.into(), says, good: Good::Unknown }
     }
 }

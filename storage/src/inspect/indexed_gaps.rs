@@ -140,7 +140,9 @@ fn check_rows(
                     Change::Entries(run) => {
                         check.observe(offset, run.first.index..run.last().index.saturating_add(1));
                     }
-                    Change::Refill(_) => _ = readable.insert(offset),
+                    Change::Refill(_) => {
+                        readable.insert(offset);
+                    }
                     _ => {}
                 }
             }

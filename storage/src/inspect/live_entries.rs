@@ -62,7 +62,8 @@ impl<'a> LiveEntry<'a> {
     /// Describes an entry of `batch`, assuming that its stored bytes are the plaintext.
     fn new(stored: &StoredEntry<'a>, segment: SegmentId, batch: &FoundBatch) -> Self {
         let StoredEntry { id, payload, crc, is_intact: sound, .. } = *stored;
-        let (offset, sequence) = (batch.offset, batch.header.seq);
+        let offset = batch.offset;
+        let sequence = batch.header.seq;
         let plaintext = Plaintext { len: Some(payload.len()), crc: Some(crc) };
         Self { id, segment, offset, sequence, crc, payload, sound, refilled: false, plaintext }
     }
@@ -181,7 +182,8 @@ impl Window {
         each: &mut dyn FnMut(Live<'_>) -> ControlFlow<()>,
     ) -> Result<()> {
         let Some((first, last)) = self.span() else { return Ok(()) };
-        let (low, high) = (first.max(*indexes.start()), last.min(*indexes.end()));
+        let low = first.max(*indexes.start());
+        let high = last.min(*indexes.end());
         if low > high {
             return Ok(());
         }
@@ -351,7 +353,8 @@ impl EntryEmitter<'_, '_> {
                 self.truncations.partition_point(|other| other.position <= (at.offset, number));
             let end =
                 self.truncations.get(later).map_or(range.next, |later| later.from.min(range.next));
-            let (first, last) = (run.first.index.max(range.first), run.last().min(self.last));
+            let first = run.first.index.max(range.first);
+            let last = run.last().min(self.last);
             for index in (first.max(self.next)..end).take_while(|&index| index <= last) {
                 self.missing_before(index)?;
                 debug_assert_eq!(self.next, index, "entries are not emitted consecutively");

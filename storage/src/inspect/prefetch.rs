@@ -135,7 +135,8 @@ fn read(fs: &dyn Fs, job: ScanJob, depth: ScanDepth<'_>) -> ScanResult {
         Ok(index) => (index, Ok(())),
         Err(e) => (None, Err(e)),
     };
-    let (logs, indexed) = (BTreeMap::new(), index.is_some());
+    let logs = BTreeMap::new();
+    let indexed = index.is_some();
     // An open reads a segment with the damage flag, although it uses the index file.
     let index = index.filter(|index| index.identity != index.identity.damaged());
     let mut scanned =

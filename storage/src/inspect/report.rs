@@ -360,8 +360,8 @@ impl fmt::Display for VerifyReport {
         let worst = self.findings.iter().max_by_key(|finding| finding.severity);
         match worst.filter(|worst| worst.severity > Severity::Note) {
             Some(worst) => {
-                let (errors, warnings) =
-                    (self.count(Severity::Error), self.count(Severity::Warning));
+                let errors = self.count(Severity::Error);
+                let warnings = self.count(Severity::Warning);
                 write!(f, ", {errors} errors, {warnings} warnings; {worst}")
             }
             None => match self.troubles.first() {

@@ -176,14 +176,17 @@ impl SegmentScan {
             finding.detail.push_str(&format!("; {count} {lost} lost"));
         }
         let at = self.findings.next_position();
-        self.logs.values_mut().for_each(|log| log.add_gap(at));
+        for log in self.logs.values_mut() {
+            log.add_gap(at);
+        }
         self.may_hide_groups = true;
         self.findings.push(finding);
     }
 
     fn bad_body(&mut self, segment: &SegmentFile, bad: BadBody<'_>) {
         let BadBody { at, changes, payloads, only_payloads_bad, slots, evidence, .. } = bad;
-        let (path, is_marker) = (&segment.path, at.header.is_marker());
+        let path = &segment.path;
+        let is_marker = at.header.is_marker();
         let damage = |code| Finding::bad_body(code, path, at, evidence);
         if !only_payloads_bad {
             let finding = damage(Code::W201).with_detail("checksum mismatch in a metadata value");
@@ -196,7 +199,9 @@ impl SegmentScan {
             }
             self.findings.push(finding);
             let affected = self.logs.iter_mut().filter(|(number, _)| slots.contains(number));
-            affected.for_each(|(_, log)| log.lost = true);
+            for (_, log) in affected {
+                log.lost = true;
+            }
             if at.state || !is_confined {
                 // A batch with a corrupt slot value is replayed below only so that the other groups
                 // in it keep their changes. Skip the replay for a single log, which has no other

@@ -33,8 +33,12 @@ pub(crate) fn check(
 ) {
     for (parts, file_len) in inventory.snapshot_files() {
         let number = parts.group;
-        let (name, id) = (parts.file_name(), EntryId::new(parts.index, parts.term));
-        let (group, len, marked, sound) = (None, None, false, false);
+        let name = parts.file_name();
+        let id = EntryId::new(parts.index, parts.term);
+        let group = None;
+        let len = None;
+        let marked = false;
+        let sound = false;
         let mut file = SnapshotReport { name, group, id, file_len, len, marked, sound };
         if inventory.segments.is_empty() {
             check_lone_file(access, &mut file, report);
@@ -99,10 +103,12 @@ fn check_file(
     let group = &report.groups[at];
     let named = SnapshotName::new(number, file.id);
     let marked = group.log.mark.map(|mark| SnapshotName::new(number, mark.id));
-    (file.group, file.marked) = (group.key, marked == Some(named));
+    file.group = group.key;
+    file.marked = marked == Some(named);
     let log_id = group.log.log_id.unwrap_or_default();
     let checked = SnapshotReader::open(fs, log_id, &file.name).and_then(|mut reader| {
-        (file.id, file.len) = (reader.id(), Some(reader.len()));
+        file.id = reader.id();
+        file.len = Some(reader.len());
         if !report.unauthenticated {
             reader.unlock(codec)?;
         } else if reader.encoding().mode() != Mode::Encrypted {

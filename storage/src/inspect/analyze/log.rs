@@ -80,7 +80,8 @@ impl GroupAnalysis {
 
     /// Adds the slot values of `state` to the summary. Returns the keys of the invalid ones.
     pub(super) fn decode_slots(&mut self, state: &LogState, codec: &Codec) -> Vec<u64> {
-        let (log_id, mut invalid) = (self.summary.log_id.unwrap_or_default(), Vec::new());
+        let log_id = self.summary.log_id.unwrap_or_default();
+        let mut invalid = Vec::new();
         for (&key, slot) in state.slots.iter() {
             match slot.decode(codec, log_id, key) {
                 Ok(value) => self.summary.meta.push((key, slot.class, value)),

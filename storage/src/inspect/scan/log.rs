@@ -218,7 +218,8 @@ impl GroupScan {
     }
 
     fn entries(&mut self, batch: BatchLocation<'_>, run: &AppendedRun, found: &mut FindingList) {
-        let (first, last) = (run.first, run.last());
+        let first = run.first;
+        let last = run.last();
         let inconsistency = |code, detail: String| {
             Finding::error(code, batch.path, detail)
                 .for_group(self.number)
@@ -245,7 +246,8 @@ impl GroupScan {
                 format!("term {} after term {before}", first.term),
             ));
         }
-        let (term, tag) = (first.term, first.tag);
+        let term = first.term;
+        let tag = first.tag;
         if self.runs.last().is_none_or(|run| (run.term, run.tag) != (term, tag)) {
             if self.runs.len() >= RUNS_MAX {
                 self.runs.drain(..RUNS_MAX / 2);
@@ -275,12 +277,16 @@ impl GroupScan {
         is_dropped: impl Fn(&EntryId) -> bool,
     ) {
         let dropped = self.bad.extract_if(.., |(id, _)| is_dropped(id));
-        dropped.for_each(|(_, finding)| found.push(finding.into_obsolete()));
+        for (_, finding) in dropped {
+            found.push(finding.into_obsolete());
+        }
     }
 
     fn truncate_rewritten(&mut self, from: Index) {
         self.rewritten.retain(|copy| copy.first.index < from);
-        self.rewritten.iter_mut().for_each(|copy| copy.next = copy.next.min(from));
+        for copy in &mut self.rewritten {
+            copy.next = copy.next.min(from);
+        }
     }
 }
 
