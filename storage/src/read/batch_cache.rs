@@ -84,7 +84,8 @@ impl BatchCache {
         is_complete: bool,
     ) -> Self {
         let bytes = batches.iter().map(memory_use).sum();
-        let (batches, copied_tails) = (batches.into(), Vec::new());
+        let batches = batches.into();
+        let copied_tails = Vec::new();
         Self { batches, bytes, copied_tails, active, base, is_complete, keeps_active: false }
     }
 
@@ -248,8 +249,12 @@ impl BatchCache {
         }
         self.copied_tails.push(CopiedTail { versions, batches });
         self.drop_unused_tails();
-        (self.active, self.base, self.is_complete) = (next, base, true);
-        copied.into_iter().for_each(|batch| self.push(batch));
+        self.active = next;
+        self.base = base;
+        self.is_complete = true;
+        for batch in copied {
+            self.push(batch);
+        }
     }
 
     /// Frees the copied tails that no reader can ask for any more.
@@ -264,7 +269,8 @@ impl BatchCache {
         seq: u64,
         visit: impl FnMut(&CachedBatch) -> Option<T>,
     ) -> Option<T> {
-        let (segment, start) = (location.segment.id(), u64::from(location.row.offset));
+        let segment = location.segment.id();
+        let start = u64::from(location.row.offset);
         if location.is_rewritten {
             // A rewrite does not advance the group's sequence number, so `seq` is no bound.
             return self.find(segment, start..start + 1, u64::MAX, visit);

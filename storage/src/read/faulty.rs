@@ -187,7 +187,8 @@ impl FaultyEntries {
             || PendingWarning { count: 0, first: index, last: index, error: format!("{error:#}") };
         let pending = state.pending.get_or_insert_with(new);
         pending.count += 1;
-        (pending.first, pending.last) = (pending.first.min(index), pending.last.max(index));
+        pending.first = pending.first.min(index);
+        pending.last = pending.last.max(index);
         drop(state);
         self.warn_if_due();
     }
@@ -223,7 +224,8 @@ impl FaultyEntries {
 
     /// Removes a record, unless a different one has replaced it.
     fn remove(&self, faulty: &FaultyEntry) {
-        let (mut state, index) = (self.state(), faulty.lack.id.index);
+        let mut state = self.state();
+        let index = faulty.lack.id.index;
         if state.entries.get(&index) == Some(faulty) {
             state.entries.remove(&index);
         }
@@ -261,7 +263,9 @@ impl FaultyEntries {
     /// Allows an immediate retry of every failed read. The caller has already waited for the retry
     /// interval.
     fn make_retries_due(&self) {
-        self.state().failures.values_mut().for_each(|failures| failures.last = None);
+        for failures in self.state().failures.values_mut() {
+            failures.last = None;
+        }
     }
 }
 

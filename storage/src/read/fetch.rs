@@ -47,7 +47,8 @@ impl PayloadRef {
     /// Attaches the payload from the cached batch that contains it.
     fn in_batch(self, batch: &CachedBatch) -> Self {
         let at = |offset: u64| usize::try_from(offset - batch.offset).unwrap_or(usize::MAX);
-        let (from, to) = (at(self.range.start), at(self.range.end));
+        let from = at(self.range.start);
+        let to = at(self.range.end);
         Self { bytes: batch.bytes.payload(from, to - from), ..self }
     }
 
@@ -206,8 +207,11 @@ impl PublishedLog {
         index: Index,
         take: impl Fn(&Region, &RunLocation<'_>) -> T,
     ) -> Result<T> {
-        let (segment, row) = (location.segment, u64::from(location.row.offset));
-        let (mut offset, mut len, mut has_searched_past_damage) = (row, lens.first, false);
+        let segment = location.segment;
+        let row = u64::from(location.row.offset);
+        let mut offset = row;
+        let mut len = lens.first;
+        let mut has_searched_past_damage = false;
         loop {
             let region = self.read_region(segment, offset, len)?;
             let (at, need) = match region.find(offset, index) {
@@ -220,7 +224,8 @@ impl PublishedLog {
                 return Err(corrupt_entry(segment, row, index, Reason::BatchHead));
             }
             if need > len || need > 0 && at != offset {
-                (offset, len) = (at, if at == offset { need } else { need.max(lens.later) });
+                len = if at == offset { need } else { need.max(lens.later) };
+                offset = at;
                 continue;
             }
             // A header is invalid, or a corrupt length has led past the end of the data. Search the
@@ -231,7 +236,9 @@ impl PublishedLog {
                 found = region.find_past_damage(row, index);
             }
             let lost = || corrupt_entry(segment, at, index, Reason::BatchHead);
-            (offset, len, has_searched_past_damage) = (found.ok_or_else(lost)?, lens.later, true);
+            offset = found.ok_or_else(lost)?;
+            len = lens.later;
+            has_searched_past_damage = true;
         }
     }
 
@@ -254,14 +261,16 @@ impl PublishedLog {
             let end = (first | (CACHED_NEIGHBORS - 1)).saturating_add(1);
             return self.cache_run(location, run, first..end);
         }
-        let (mut offset, mut next) = (u64::from(location.row.offset), location.row.first);
+        let mut offset = u64::from(location.row.offset);
+        let mut next = location.row.first;
         while next < location.next {
             let Lookup::Run(run) = region.find(offset, next) else { return };
             if !run.is_only_run || run.run.first.index != next {
                 return;
             }
             self.cache_run(location, &run, next..Index::MAX);
-            (offset, next) = (run.after, run.run.last() + 1);
+            offset = run.after;
+            next = run.run.last() + 1;
         }
     }
 
@@ -288,7 +297,8 @@ impl PublishedLog {
 
     /// Wraps the `bytes` at offset `base` of a segment, for a search for this group's entries.
     pub(super) fn region(&self, segment: &Segment, bytes: Bytes, base: u64) -> Region {
-        let (salt, format) = (segment.header.salt, segment.header.format);
+        let salt = segment.header.salt;
+        let format = segment.header.format;
         Region { bytes, base, salt, format, mode: self.mode, group: self.number }
     }
 

@@ -167,7 +167,9 @@ impl Line {
         }
         self.segment.store(segment, Relaxed);
         self.key.store(key, Relaxed);
-        self.cells.iter().for_each(|cell| cell.len.store(UNKNOWN, Relaxed));
+        for cell in &self.cells {
+            cell.len.store(UNKNOWN, Relaxed);
+        }
     }
 }
 

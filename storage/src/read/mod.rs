@@ -237,9 +237,11 @@ impl LogReader {
     #[must_use]
     pub fn live_bytes(&self) -> u64 {
         let version = self.published.version();
-        let (first, next) = (version.state.first, version.state.next);
+        let first = version.state.first;
+        let next = version.state.next;
         let mut bytes = (next - first).saturating_mul(ENTRY_OVERHEAD) + HARD_STATE_BYTES;
-        let (mut at, overhead) = (first, self.mode().envelope_overhead() as u64);
+        let mut at = first;
+        let overhead = self.mode().envelope_overhead() as u64;
         // If the index rows cannot be loaded, only the per-entry overhead is counted.
         for location in version.index.row_locations(first, next).unwrap_or_default() {
             let is_whole_row = location.row.first == at;
@@ -258,7 +260,8 @@ impl LogReader {
 /// # Errors
 /// `Trimmed`, `BeyondEnd`.
 fn check_in_range(version: &Version, index: Index) -> Result<()> {
-    let (first, next) = (version.state.first, version.state.next);
+    let first = version.state.first;
+    let next = version.state.next;
     if index < first {
         return Err(Error::Trimmed { index, first });
     }

@@ -202,7 +202,8 @@ impl PublishedLog {
         if !location.is_rewritten {
             return None;
         }
-        let (segment, offset) = (location.segment, u64::from(location.row.offset));
+        let segment = location.segment;
+        let offset = u64::from(location.row.offset);
         // The batch may not have been written to the file yet.
         let cached = self.shared.recent().find_in_row(location, u64::MAX, |batch| {
             Some(self.region(segment, batch.bytes.prefix(), offset))
@@ -244,6 +245,7 @@ fn source_of(version: &Version, index: Index) -> Option<PayloadSource> {
         return Some(PayloadSource { segment: segment.id(), offset, refill: true });
     }
     let location = version.index.find(index, version.state.next).ok()??;
-    let (segment, offset) = (location.segment.id(), location.row.offset);
+    let segment = location.segment.id();
+    let offset = location.row.offset;
     Some(PayloadSource { segment, offset, refill: false })
 }
