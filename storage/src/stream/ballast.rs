@@ -58,7 +58,8 @@ impl Ballast {
         let base_len = options.reserve().max(LEN_MIN).max(BLOCKS_MIN * fs.block());
         let base_len = base_len.next_multiple_of(PAGE);
         let [first, second, pool] = NAMES.map(|name| BallastFile::new(fs, name));
-        let (fs, standby) = (Arc::clone(fs), [first, second]);
+        let fs = Arc::clone(fs);
+        let standby = [first, second];
         Self { fs, standby, standby_len: base_len, base_len, pool, pool_debt: 0 }
     }
 
@@ -132,7 +133,9 @@ impl Ballast {
             let len = (target + state_len / 2).next_multiple_of(PAGE);
             let grown = self.standby.iter_mut().try_for_each(|file| file.grow(len));
             self.standby_len = if grown.is_ok() { len } else { before };
-            self.standby.iter_mut().for_each(|file| file.shrink(self.standby_len));
+            for file in &mut self.standby {
+                file.shrink(self.standby_len);
+            }
             grown?;
         }
         Ok(())

@@ -171,7 +171,9 @@ impl FilePool {
     /// Records a directory sync that covers the renames of the segments up to `newest`.
     pub(crate) fn synced(&mut self, newest: SegmentId) {
         let synced = self.waiting.iter_mut().filter(|file| file.segment.id() <= newest);
-        synced.for_each(|file| file.since = None);
+        for file in synced {
+            file.since = None;
+        }
     }
 
     /// Takes the trimmed files by which the pool exceeds its limit, if `preparing` more files count
@@ -194,7 +196,9 @@ impl FilePool {
         let ready = std::mem::take(&mut self.ready).into_iter().map(|blank| blank.name);
         let waiting = std::mem::take(&mut self.waiting).into_iter().map(|file| file.name);
         let deleted: Vec<String> = ready.chain(waiting).collect();
-        deleted.iter().for_each(|name| remove(&*self.fs, name));
+        for name in deleted.iter() {
+            remove(&*self.fs, name);
+        }
         !deleted.is_empty()
     }
 
@@ -268,7 +272,8 @@ fn recycle_leftover(fs: &dyn Fs, name: &str) -> io::Result<Option<BlankFile>> {
 /// Recycles the file of `segment`. Returns `None` if it still has a reader or another hard link.
 fn recycle_segment(name: &str, segment: Arc<Segment>) -> io::Result<Option<BlankFile>> {
     let Some(segment) = Arc::into_inner(segment) else { return Ok(None) };
-    let (len, file) = (segment.preallocated_len(), segment.into_file());
+    let len = segment.preallocated_len();
+    let file = segment.into_file();
     let blank = if Arc::strong_count(&file) > 1 { None } else { clear_headers(name, file, len)? };
     Ok(blank.inspect(|_| metrics::file_reused()))
 }

@@ -299,7 +299,8 @@ impl Stream {
     fn extend(&self, end: u64, zero_step: Option<u64>) -> Result<()> {
         // Keep the length a whole number of pages, so that recovery can take any other length as
         // evidence that the file was truncated.
-        let (segment, end) = (self.active(), end.next_multiple_of(PAGE));
+        let segment = self.active();
+        let end = end.next_multiple_of(PAGE);
         let len = match self.growth {
             Growth::WholeSegment => end.max(self.options.segment_size),
             Growth::AsNeeded => end,
@@ -336,9 +337,11 @@ impl Stream {
         mut bytes: EncodedBatch,
         marker: Option<Vec<u8>>,
     ) -> Result<WrittenBatch> {
-        let (segment, salt) = (self.active().id(), self.active().header.salt);
-        let (offset, seq, durable) =
-            (self.offsets.end(), self.offsets.seq() + 1, self.offsets.durable());
+        let segment = self.active().id();
+        let salt = self.active().header.salt;
+        let offset = self.offsets.end();
+        let seq = self.offsets.seq() + 1;
+        let durable = self.offsets.durable();
         complete_header(
             bytes.prefix_mut(),
             HeaderParams { salt, offset, seq, durable, marker: false },
@@ -347,7 +350,8 @@ impl Stream {
         let limit = self.active().header.batch_max;
         debug_assert!(len as u64 <= limit, "a batch of {len} bytes exceeds the limit of {limit}");
         let end = offset + len as u64;
-        let (mut last, mut marked) = (end, None);
+        let mut last = end;
+        let mut marked = None;
         if let Some(mut marker) = marker {
             let at = marker_offset(end);
             // Pad, so that no later write touches the block that holds the hard state.
@@ -393,11 +397,14 @@ impl Stream {
         if self.halt.is_some() {
             return Ok(false);
         }
-        let (offset, salt) = (marker_offset(self.offsets.end()), self.active().header.salt);
-        let (seq, durable) = (self.offsets.seq(), self.offsets.durable());
+        let offset = marker_offset(self.offsets.end());
+        let salt = self.active().header.salt;
+        let seq = self.offsets.seq();
+        let durable = self.offsets.durable();
         complete_header(&mut marker, HeaderParams { salt, offset, seq, durable, marker: true });
         let end = offset + marker.len() as u64;
-        let (need, size) = (self.written_to(end), self.options.segment_size);
+        let need = self.written_to(end);
+        let size = self.options.segment_size;
         // Without a background worker, the space may not be preallocated yet.
         if self.active().preallocated_len() < need
             && need <= size
@@ -531,7 +538,8 @@ impl Stream {
         self.writeback_end = self.offsets.end();
         self.write_window = self.options.write_window;
         self.chain.push(next);
-        (self.halt, self.syncing) = (None, false);
+        self.halt = None;
+        self.syncing = false;
     }
 
     /// Removes and returns the oldest segment, which must be sealed.

@@ -44,7 +44,8 @@ pub(crate) struct SyncCoverage {
 impl WriteOffsets {
     /// The offsets of a segment that is durable up to `end`. `seq` is its last batch.
     pub(crate) const fn new(block: u64, seq: u64, end: u64) -> Self {
-        let (durable, durable_end) = (seq, end);
+        let durable = seq;
+        let durable_end = end;
         Self {
             block,
             seq,

@@ -272,7 +272,8 @@ impl Watermark {
         let group = std::mem::take(&mut queue.next);
         queue.delay.record_start(group.size);
         drop(queue);
-        let (begun, written) = (Instant::now(), WriteResults::default());
+        let begun = Instant::now();
+        let written = WriteResults::default();
         let mut leader = Leader { watermark: self, role, group, begun, written, is_synced: false };
         leader.group.writes.write(&mut leader.written);
         let result = sync();

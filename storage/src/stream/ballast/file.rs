@@ -67,7 +67,8 @@ impl BallastFile {
         if file.allocated()? < len {
             self.fill_holes(&*file, len)?;
         }
-        (self.file, self.len) = (Some(file), len);
+        self.file = Some(file);
+        self.len = len;
         Ok(())
     }
 
@@ -120,7 +121,9 @@ impl BallastFile {
     }
 
     fn delete(&mut self) {
-        (self.file, self.len, self.former_segment) = (None, 0, None);
+        self.file = None;
+        self.len = 0;
+        self.former_segment = None;
         let _ = self.fs.unlink(Dir::Tmp, self.name);
     }
 
@@ -137,7 +140,8 @@ impl BallastFile {
         });
         cleared.ok()?;
         self.former_segment = None;
-        let (file, len) = (self.file.take()?, std::mem::take(&mut self.len));
+        let file = self.file.take()?;
+        let len = std::mem::take(&mut self.len);
         Some(BlankFile {
             name: self.name.to_owned(),
             file,
@@ -154,7 +158,8 @@ impl BallastFile {
             // DURABILITY: the removal of the segment's name, before its contents are overwritten.
             self.fs.sync_dir(Dir::Root)?;
         }
-        let (token, mut found) = (self.fs.random()?.to_le_bytes(), [0; 8]);
+        let token = self.fs.random()?.to_le_bytes();
+        let mut found = [0; 8];
         write_full(file, &token, 0)?;
         read_full(&*self.fs.open(Dir::Tmp, self.name, Access::Read)?, &mut found, 0)?;
         if found != token || file.len()? > self.len {
@@ -185,7 +190,8 @@ impl BallastFile {
             new.grow(self.len)?;
             let renamed = self.fs.rename((Dir::Tmp, SCRATCH), (Dir::Tmp, self.name));
             renamed.inspect_err(|_| new.delete())?;
-            (self.file, self.former_segment) = (new.file, None);
+            self.file = new.file;
+            self.former_segment = None;
             self.counts_links = self.file.as_ref().map_or(Ok(true), |file| file.is_sole())?;
         } else if file.allocated()?.min(file.len()?) < self.len {
             self.fill_holes(&*file, self.len)?;

@@ -51,7 +51,8 @@ impl CommitDelay {
         self.groups_since_delay += 1;
         if self.groups_since_delay >= 1 << self.misses {
             self.groups_since_delay = 0;
-            (self.expected, self.already_waiting) = (size + waiting, waiting);
+            self.expected = size + waiting;
+            self.already_waiting = waiting;
             self.deadline = Instant::now() + (took / 4).max(DELAY_MIN);
         }
     }
