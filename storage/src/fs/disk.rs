@@ -208,14 +208,16 @@ impl Fs for DiskFs {
     fn rename(&self, from: (Dir, &str), to: (Dir, &str)) -> io::Result<()> {
         check_name(from.1)?;
         check_name(to.1)?;
-        let (old, new) = (self.dirs().get(from.0)?, self.dirs().for_change(to.0)?);
+        let old = self.dirs().get(from.0)?;
+        let new = self.dirs().for_change(to.0)?;
         Ok(rustix::fs::renameat(old, from.1, new, to.1)?)
     }
 
     fn link(&self, from: (Dir, &str), to: (Dir, &str)) -> io::Result<()> {
         check_name(from.1)?;
         check_name(to.1)?;
-        let (old, new) = (self.dirs().get(from.0)?, self.dirs().for_change(to.0)?);
+        let old = self.dirs().get(from.0)?;
+        let new = self.dirs().for_change(to.0)?;
         Ok(rustix::fs::linkat(old, from.1, new, to.1, AtFlags::empty())?)
     }
 

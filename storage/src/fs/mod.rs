@@ -362,7 +362,9 @@ pub trait File: Send + Sync + fmt::Debug {
     /// As [`File::write_at`].
     fn write_pieces_at(&self, pieces: &[IoSlice<'_>], offset: u64) -> io::Result<usize> {
         let mut all = Vec::with_capacity(pieces.iter().map(|piece| piece.len()).sum());
-        pieces.iter().for_each(|piece| all.extend_from_slice(piece));
+        for piece in pieces.iter() {
+            all.extend_from_slice(piece);
+        }
         self.write_at(&all, offset)
     }
 

@@ -170,7 +170,8 @@ struct ReadBuffer<'a> {
 impl ReadBuffer<'_> {
     fn part(&mut self, range: &Range<u64>) -> &mut [u8] {
         let at = |offset: u64| usize::try_from(offset - self.offset).unwrap_or(usize::MAX);
-        let (from, to) = (at(range.start), at(range.end));
+        let from = at(range.start);
+        let to = at(range.end);
         &mut self.buf[from..to]
     }
 }
@@ -191,7 +192,8 @@ impl SectorReader<'_> {
         if range.is_empty() {
             return Ok(0);
         }
-        let (mut to, mut failed) = (ReadBuffer { buf, offset }, Vec::new());
+        let mut to = ReadBuffer { buf, offset };
+        let mut failed = Vec::new();
         for page in split_aligned(&range, PAGE) {
             failed.extend(self.page(&mut to, page)?);
         }
@@ -349,7 +351,8 @@ impl Fs for Reread {
         if access == Access::ReadWrite {
             return Ok(file);
         }
-        let (lost, shared) = (self.0.lost(dir, name), Arc::clone(&self.0));
+        let lost = self.0.lost(dir, name);
+        let shared = Arc::clone(&self.0);
         Ok(Arc::new(RereadFile { file, name: name.to_owned(), lost, shared }))
     }
 
@@ -359,7 +362,9 @@ impl Fs for Reread {
     }
 
     fn rename(&self, from: (Dir, &str), to: (Dir, &str)) -> io::Result<()> {
-        [from, to].into_iter().for_each(|(dir, name)| self.0.forget(dir, name));
+        for (dir, name) in [from, to] {
+            self.0.forget(dir, name);
+        }
         self.0.fs.rename(from, to)
     }
 

@@ -223,7 +223,8 @@ impl SimFs {
         let fits = |block: u64| block.is_power_of_two() && block >= PAGE;
         assert!(fits(bytes) && fits(reported), "blocks of {bytes} and {reported} bytes");
         let mut state = self.state();
-        (state.whole_block, state.reported_block) = (Some(bytes), Some(reported));
+        state.whole_block = Some(bytes);
+        state.reported_block = Some(reported);
     }
 
     /// Simulates a file system that cannot flush the drive's cache, such as a network volume on
@@ -297,7 +298,8 @@ impl SimFs {
             let number = state.counts.mutating;
             let effect = state.begin(step.call)?;
             let result = run(&mut state, effect);
-            (step.number, step.failed) = (number, failed(&result));
+            step.number = number;
+            step.failed = failed(&result);
             if let Some(steps) = &mut state.steps {
                 steps.push(step.clone());
             }

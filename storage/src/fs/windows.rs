@@ -174,7 +174,8 @@ impl Fs for DiskFs {
     }
 
     fn rename(&self, from: (Dir, &str), to: (Dir, &str)) -> io::Result<()> {
-        let (from, to) = (self.path(from.0, from.1)?, self.path(to.0, to.1)?);
+        let from = self.path(from.0, from.1)?;
+        let to = self.path(to.0, to.1)?;
         retry_while_held(&from, RENAME_TIMEOUT, || {
             fs::symlink_metadata(&from)?;
             reject_directory(&to)?;
@@ -302,13 +303,15 @@ fn retry_while_held(
     timeout: Duration,
     mut call: impl FnMut() -> io::Result<()>,
 ) -> io::Result<()> {
-    let (start, mut pause) = (Instant::now(), Duration::from_millis(1));
+    let start = Instant::now();
+    let mut pause = Duration::from_millis(1);
     loop {
         let result = call();
         let waited = start.elapsed();
         if !result.as_ref().is_err_and(is_held) || waited >= timeout {
             if waited >= LOGGED_WAIT_MIN {
-                let (path, ms) = (path.display(), waited.as_millis());
+                let path = path.display();
+                let ms = waited.as_millis();
                 tracing::warn!(%path, ms, "file was held open, possibly by a virus scanner");
             }
             return result;

@@ -27,7 +27,9 @@ pub(super) fn allocate(
         other => other,
     };
     // Release any space that was reserved past the old end.
-    reserved.inspect_err(|_| _ = file.set_len(before))
+    reserved.inspect_err(|_| {
+        let _ = file.set_len(before);
+    })
 }
 
 /// Returns whether the error means that preallocation is unsupported: `OPNOTSUPP` on Linux,

@@ -176,7 +176,8 @@ impl Handle {
 
 impl DiskFile {
     pub(super) fn new(disk: &Arc<Disk>, file: fs::File, access: Access) -> Self {
-        let (file, reopen_info) = (RwLock::new(Some(file)), Mutex::default());
+        let file = RwLock::new(Some(file));
+        let reopen_info = Mutex::default();
         let handle = Arc::new(Handle { access, file, reopen_info, used: AtomicBool::new(false) });
         Self {
             disk: Arc::clone(disk),

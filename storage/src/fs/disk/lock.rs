@@ -58,7 +58,8 @@ impl DirLock {
     /// # Errors
     /// `WouldBlock` if the lock is already held.
     pub(super) fn take(dirs: &Dirs) -> io::Result<Self> {
-        let (root, taken) = (dirs.get(Dir::Root)?, Arc::clone(&dirs.locked));
+        let root = dirs.get(Dir::Root)?;
+        let taken = Arc::clone(&dirs.locked);
         if taken.swap(true, Ordering::AcqRel) {
             return Err(ErrorKind::WouldBlock.into());
         }

@@ -17,7 +17,8 @@ const CLOCK_SLACK_SECS: u64 = 10;
 pub(super) fn flock_holder(root: &fs::File, name: &str) -> Option<u32> {
     let stat = statat(root, name, AtFlags::SYMLINK_NOFOLLOW).ok()?;
     let table = fs::read_to_string("/proc/locks").unwrap_or_default();
-    let (major, minor) = (rustix::fs::major(stat.st_dev), rustix::fs::minor(stat.st_dev));
+    let major = rustix::fs::major(stat.st_dev);
+    let minor = rustix::fs::minor(stat.st_dev);
     holder_in(&table, major, minor, stat.st_ino)
 }
 

@@ -60,7 +60,8 @@ impl Content {
     pub(super) fn read(&self, buf: &mut [u8], offset: u64) -> usize {
         let want = self.len.saturating_sub(offset).min(buf.len() as u64);
         let mut rest = &mut buf[..index(want)];
-        let (mut page, mut at) = (offset / PAGE, index(offset % PAGE));
+        let mut page = offset / PAGE;
+        let mut at = index(offset % PAGE);
         while !rest.is_empty() {
             let n = rest.len().min(PAGE_LEN - at);
             let (now, later) = rest.split_at_mut(n);
@@ -68,7 +69,9 @@ impl Content {
                 Some(bytes) => now.copy_from_slice(&bytes[at..at + n]),
                 None => now.fill(0),
             }
-            (rest, page, at) = (later, page + 1, 0);
+            rest = later;
+            page += 1;
+            at = 0;
         }
         index(want)
     }
@@ -79,12 +82,15 @@ impl Content {
             return;
         }
         self.len = self.len.max(offset + rest.len() as u64);
-        let (mut page, mut at) = (offset / PAGE, index(offset % PAGE));
+        let mut page = offset / PAGE;
+        let mut at = index(offset % PAGE);
         while !rest.is_empty() {
             let n = rest.len().min(PAGE_LEN - at);
             let (now, later) = rest.split_at(n);
             self.page_mut(page)[at..at + n].copy_from_slice(now);
-            (rest, page, at) = (later, page + 1, 0);
+            rest = later;
+            page += 1;
+            at = 0;
         }
     }
 
@@ -117,7 +123,8 @@ impl Content {
     /// Sets the length and zeroes everything after it.
     pub(super) fn set_len(&mut self, len: u64) {
         self.len = len;
-        let (full, tail) = (len / PAGE, index(len % PAGE));
+        let full = len / PAGE;
+        let tail = index(len % PAGE);
         let kept = full + u64::from(tail > 0);
         if self.pages.len() as u64 > kept {
             Arc::make_mut(&mut self.pages).truncate(index(kept));
@@ -172,7 +179,8 @@ impl Content {
 
     /// Returns the element of the page table for `page`, extending the table if necessary.
     fn slot_mut(&mut self, page: u64) -> &mut Option<Arc<[u8; PAGE_LEN]>> {
-        let (pages, page) = (Arc::make_mut(&mut self.pages), index(page));
+        let pages = Arc::make_mut(&mut self.pages);
+        let page = index(page);
         if pages.len() <= page {
             pages.resize(page + 1, None);
         }

@@ -189,7 +189,8 @@ struct Corruption {
 
 impl Corruption {
     fn apply(self, state: &mut State) -> CorruptSector {
-        let (sector, unreadable) = (self.sector, self.unreadable);
+        let sector = self.sector;
+        let unreadable = self.unreadable;
         let (dir, name) = state.last_name(self.ino);
         let len = state.whole_block.unwrap_or(SECTOR);
         let inode = state.inode_mut(self.ino);
@@ -238,7 +239,9 @@ fn namespaces(state: &State, model: Model, limit: usize, rng: &mut Rng) -> Vec<N
     };
     for (mask, selection) in masks {
         let mut names = base.clone();
-        pending.iter().zip(&mask).filter(|(_, kept)| **kept).for_each(|(c, _)| c.apply(&mut names));
+        for (c, _) in pending.iter().zip(&mask).filter(|(_, kept)| **kept) {
+            c.apply(&mut names);
+        }
         if mask.iter().all(|kept| *kept) {
             // The visible namespace must come last, even if an earlier choice equals it.
             namespaces.retain(|namespace| namespace.names != names);

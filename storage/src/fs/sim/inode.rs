@@ -117,7 +117,8 @@ impl Inode {
         for content in [&mut self.live, &mut self.durable] {
             content.set_len(len.min(content.len));
         }
-        let (pages, sectors) = (len.div_ceil(PAGE), len.div_ceil(SECTOR));
+        let pages = len.div_ceil(PAGE);
+        let sectors = len.div_ceil(SECTOR);
         self.reserved = self.reserved.min(pages);
         self.scattered.retain(|page| *page < pages);
         self.dirty.retain(|page| *page < pages);

@@ -171,7 +171,9 @@ impl State {
             last_names: self.last_names.clone(),
             ..self.without_files()
         };
-        self.handles.keys().for_each(|ino| state.drop_if_unreferenced(*ino));
+        for ino in self.handles.keys() {
+            state.drop_if_unreferenced(*ino);
+        }
         state
     }
 
@@ -373,7 +375,9 @@ impl State {
     /// Drops the inodes that are no longer referenced. This visits every file.
     fn drop_unreferenced(&mut self) {
         let all: Vec<Ino> = self.inodes.keys().copied().collect();
-        all.into_iter().for_each(|ino| self.drop_if_unreferenced(ino));
+        for ino in all {
+            self.drop_if_unreferenced(ino);
+        }
     }
 
     /// Makes changes durable, and drops the files that thereby lose their last reference.
@@ -384,7 +388,9 @@ impl State {
                 displaced.extend(set_name(&mut self.durable_names, (change.dir, name), ino));
             }
         }
-        displaced.into_iter().for_each(|ino| self.drop_if_unreferenced(ino));
+        for ino in displaced {
+            self.drop_if_unreferenced(ino);
+        }
     }
 
     /// Sets or removes a directory entry durably, discarding pending changes to that name.
