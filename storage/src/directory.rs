@@ -78,7 +78,9 @@ impl Inventory {
             irregular: Vec::new(),
         };
         for &dir in dirs {
-            list(fs, dir)?.into_iter().for_each(|file| found.add(dir, file));
+            for file in list(fs, dir)? {
+                found.add(dir, file);
+            }
         }
         found.foreign.sort_unstable();
         found.temporary.sort_unstable();

@@ -62,7 +62,8 @@ const HEADER: SegmentHeader = SegmentHeader {
 
 /// Decodes `data` as a batch.
 pub fn batch(data: &[u8]) {
-    let (salt, offset) = (SALT, OFFSET);
+    let salt = SALT;
+    let offset = OFFSET;
     let mut bytes = data.to_vec();
     if fixes_checksums(data) && bytes.len() >= BATCH_HEADER_LEN {
         fix_batch_header(&mut bytes, salt, offset);
@@ -132,7 +133,8 @@ pub fn segment(data: &[u8]) {
 
 /// Reads entries of `log` by index and by iterator. Returns its index range, `(first, next)`.
 fn read(log: &Log) -> (u64, u64) {
-    let (first, next) = (log.first_log_index(), log.next_log_index());
+    let first = log.first_log_index();
+    let next = log.next_log_index();
     for index in (first..next).take(READ_MAX) {
         match log.at(index) {
             Ok(entry) => assert_eq!(Some(entry.id), log.id_at(index).ok(), "at {index}"),
@@ -159,7 +161,9 @@ pub fn index(data: &[u8]) {
     let header = SegmentHeader { format, ..HEADER };
     let decoded = decode_index(&encode_file(&header, &identity, &groups));
     assert_eq!(decoded, Some((identity, groups.clone())), "the index did not round-trip");
-    groups.into_iter().for_each(|(_, contents)| check_lookups(contents, bytes.len()));
+    for (_, contents) in groups {
+        check_lookups(contents, bytes.len());
+    }
 }
 
 /// Decodes a whole index file, omitting the groups whose rows are invalid.
@@ -211,7 +215,8 @@ fn segments() -> Option<[Arc<Segment>; 2]> {
 /// Decodes `data` as an envelope, then encodes it as a payload, in each mode that the build has.
 pub fn envelope(data: &[u8]) {
     static CODECS: OnceLock<Vec<Codec>> = OnceLock::new();
-    let (log_id, id) = (HEADER.log_id, EntryId::new(7, 2));
+    let log_id = HEADER.log_id;
+    let id = EntryId::new(7, 2);
     let codecs = CODECS.get_or_init(|| {
         let keys = [Arc::default(), MasterKey::generate().into_iter().collect()];
         let create = |keys| Codec::create(&Settings { keys, compression: true }, log_id).ok();
@@ -222,7 +227,8 @@ pub fn envelope(data: &[u8]) {
     let bytes = Bytes::copy_from_slice(data);
     let inputs = [bytes.slice(..data.len().saturating_sub(1)), bytes];
     for (codec, input) in codecs.iter().flat_map(|codec| inputs.iter().map(move |i| (codec, i))) {
-        let (mut decoder, is_encrypted) = (codec.decoder(), codec.mode() == Mode::Encrypted);
+        let mut decoder = codec.decoder();
+        let is_encrypted = codec.mode() == Mode::Encrypted;
         if let Ok(payload) = decoder.entry(log_id, id, input, None) {
             assert!(!is_encrypted, "a forged entry was accepted");
             assert!(payload.len() <= 255 * input.len(), "decompression exceeded its bound");
@@ -231,7 +237,8 @@ pub fn envelope(data: &[u8]) {
         assert!(!is_encrypted || slot.is_err(), "a forged slot was accepted");
         let stored = codec.encode_entry(log_id, &Entry::with_id(id, input.clone()));
         let stored = stored.expect("the system provides random bytes");
-        let (envelope, checksum) = (stored.envelope, stored.checksum);
+        let envelope = stored.envelope;
+        let checksum = stored.checksum;
         let decoded = decoder.entry(log_id, id, &envelope, Some(checksum));
         assert_eq!(decoded.as_ref(), Ok(input), "the payload did not round-trip");
     }
@@ -392,7 +399,8 @@ fn fix_batch_header(bytes: &mut [u8], salt: u64, offset: u64) {
     let available = u32::try_from(bytes.len() - BATCH_HEADER_LEN).unwrap_or(u32::MAX);
     let sections_len = LE::read_u32(&bytes[8..12]);
     LE::write_u32(&mut bytes[8..12], sections_len % (available + 1));
-    let (seq, durable) = (LE::read_u64(&bytes[16..24]), LE::read_u64(&bytes[24..32]));
+    let seq = LE::read_u64(&bytes[16..24]);
+    let durable = LE::read_u64(&bytes[24..32]);
     let marker = bytes[32] & 1 == 1;
     complete_header(bytes, HeaderParams { salt, offset, seq, durable, marker });
 }

@@ -95,7 +95,8 @@ impl SnapshotName {
     /// Reverses [`Self::file_name`].
     pub(crate) fn parse(name: &str) -> Option<Self> {
         let mut fields = name.strip_suffix(".snap")?.rsplit('-');
-        let (term, index) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
+        let term = fields.next()?.parse().ok()?;
+        let index = fields.next()?.parse().ok()?;
         let group = fields.next().unwrap_or("0").parse().ok()?;
         Some(Self { group, index, term }).filter(|parsed| parsed.file_name() == name)
     }

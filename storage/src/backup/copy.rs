@@ -86,7 +86,8 @@ pub(super) fn copy_with_retries(
             .map_err(|e| Error::io("read", path(from), e)),
         None => read(from, &*file, buf, offset),
     };
-    let (mut crc, mut offset) = (crc32fast::Hasher::new(), 0);
+    let mut crc = crc32fast::Hasher::new();
+    let mut offset = 0;
     let mut chunk = buffer_for(len);
     write_atomically(to, &mut |out| {
         let mut put = |bytes: &[u8], last: bool| -> Result<u64> {
@@ -125,7 +126,9 @@ pub(crate) fn checksum(at: FileLocation<'_>) -> Result<CopiedFile> {
     let (file, len) = open(at)?;
     // If this fails, so does the same call in the final verification, which reports it.
     file.bypass_cache();
-    let (mut crc, mut chunk, mut offset) = (crc32fast::Hasher::new(), buffer_for(len), 0);
+    let mut crc = crc32fast::Hasher::new();
+    let mut chunk = buffer_for(len);
+    let mut offset = 0;
     loop {
         let got = read(at, &*file, &mut chunk, offset)?;
         crc.update(&chunk[..got]);
@@ -187,11 +190,13 @@ pub(crate) fn exists(at: FileLocation<'_>) -> Result<bool> {
 /// # Errors
 /// `Io`.
 pub(crate) fn have_same_contents(a: FileLocation<'_>, b: FileLocation<'_>) -> Result<bool> {
-    let ((file, len), (other, other_len)) = (open(a)?, open(b)?);
+    let (file, len) = open(a)?;
+    let (other, other_len) = open(b)?;
     if len != other_len {
         return Ok(false);
     }
-    let (mut left, mut right) = (vec![0; CHUNK], vec![0; CHUNK]);
+    let mut left = vec![0; CHUNK];
+    let mut right = vec![0; CHUNK];
     let mut offset = 0;
     while offset < len {
         let got = read(a, &*file, &mut left, offset)?;

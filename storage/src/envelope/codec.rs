@@ -190,9 +190,13 @@ impl Codec {
             // A call costs about as much as encrypting a short entry, so pass many blocks to each.
             for run in stored.chunks_mut(BLOCKS_PER_CALL) {
                 let mut blocks = [[0; 16]; BLOCKS_PER_CALL];
-                blocks.iter_mut().zip(&*run).for_each(|(block, entry)| *block = entry.checksum.0);
+                for (block, entry) in blocks.iter_mut().zip(&*run) {
+                    *block = entry.checksum.0;
+                }
                 keys.checksum.encrypt(&mut blocks[..run.len()]);
-                run.iter_mut().zip(blocks).for_each(|(entry, block)| entry.checksum.0 = block);
+                for (entry, block) in run.iter_mut().zip(blocks) {
+                    entry.checksum.0 = block;
+                }
             }
         }
         Ok(stored)

@@ -121,7 +121,8 @@ impl Subkey {
         data: &mut [u8],
         tag: [u8; 16],
     ) -> bool {
-        let (nonce, associated) = (Nonce::assume_unique_for_key(nonce), Aad::from(associated));
+        let nonce = Nonce::assume_unique_for_key(nonce);
+        let associated = Aad::from(associated);
         self.0.open_in_place_separate_tag(nonce, associated, Tag::from(tag), data, 0..).is_ok()
     }
 }

@@ -51,7 +51,8 @@ pub(crate) struct Context {
 
 impl Context {
     fn new<const N: usize>(purpose: u8, log_id: LogId, words: [u64; N]) -> Self {
-        let (mut bytes, len) = ([0; 58], 18 + 8 * N);
+        let mut bytes = [0; 58];
+        let len = 18 + 8 * N;
         bytes[0] = purpose;
         bytes[2..18].copy_from_slice(&log_id.0);
         bytes[18..len].copy_from_slice(words.map(u64::to_le_bytes).as_flattened());

@@ -24,7 +24,8 @@ const EXTENSIONS: [&str; 6] = ["key", "hex", "b64", "bin", "pem", "txt"];
 
 pub(super) fn read(path: &Path) -> Result<[u8; 32], KeyError> {
     let mut file = File::open(path).map_err(KeyError::Unreadable)?;
-    let (mut buf, mut len) = ([0; READ_MAX], 0);
+    let mut buf = [0; READ_MAX];
+    let mut len = 0;
     let key = loop {
         match file.read(&mut buf[len..]) {
             Ok(0) => break parse(&buf[..len]).ok_or(KeyError::Malformed),
@@ -94,7 +95,8 @@ fn raw(contents: &[u8]) -> Option<[u8; 32]> {
 fn decode_digits(text: &[u8], width: u32, value: fn(u8) -> Option<u32>) -> Option<[u8; 32]> {
     let mut key = [0; 32];
     let mut bytes = key.iter_mut();
-    let (mut pending, mut bits) = (0, 0);
+    let mut pending = 0;
+    let mut bits = 0;
     for &digit in text {
         pending = pending << width | value(digit)?;
         bits += width;

@@ -102,7 +102,8 @@ impl Log {
     pub fn appender(&self) -> Appender {
         let last = self.last_id().map_or(0, |id| id.term);
         let term = self.hard_state().term.max(last);
-        let (wal, log) = (Arc::clone(self.wal()), Arc::clone(&self.reader.published));
+        let wal = Arc::clone(self.wal());
+        let log = Arc::clone(&self.reader.published);
         let owner = Arc::downgrade(&self.owner);
         Appender(Arc::new(AppenderInner { wal, log, owner, term }))
     }
@@ -117,7 +118,8 @@ impl Appender {
     pub fn commit(&self, payload: impl Into<Bytes>) -> Result<EntryId> {
         let AppenderInner { wal, term, .. } = &*self.0;
         let payload = payload.into();
-        let (len, max) = (RUN_OVERHEAD_MAX + entry_len(payload.len()), wal.options.batch_max);
+        let len = RUN_OVERHEAD_MAX + entry_len(payload.len());
+        let max = wal.options.batch_max;
         if len > max {
             return Err(Error::TooLarge { len, max });
         }

@@ -226,7 +226,9 @@ impl Groups {
     ) -> Result<Ticket> {
         let mut batches: Vec<_> = parts.into_iter().collect();
         batches.retain(|(_, batch)| !batch.is_empty());
-        batches.iter().for_each(|(log, _)| prefetch_shared(&log.reader.published));
+        for (log, _) in batches.iter() {
+            prefetch_shared(&log.reader.published);
+        }
         let mut logs = Vec::with_capacity(batches.len());
         let mut parts = Vec::with_capacity(batches.len());
         for (log, batch) in batches {

@@ -16,7 +16,8 @@ const STALL: Duration = Duration::from_secs(1);
 
 /// The monitor thread. Runs until `wake` is stopped.
 pub(super) fn run(wal: &Wal, wake: &Wake) {
-    let (mut threshold, mut previous) = (STALL, Duration::ZERO);
+    let mut threshold = STALL;
+    let mut previous = Duration::ZERO;
     metrics::oldest_pending_io(previous);
     while wake.wait(INTERVAL) {
         let age = wal.read_shared.pending_io.oldest().unwrap_or_default();
