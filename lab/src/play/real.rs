@@ -1,11 +1,11 @@
 //! A cluster of real hardlog-kv processes on this machine, each with its own data directory.
 //!
 //! ```text
-//!   Real ─┬─▶ processes: start, SIGKILL, SIGSTOP
-//!         ├─▶ proxy: blocks links between nodes
-//!         ├─▶ query: fetches a node's state
-//!         ├─▶ disk: inspects and corrupts log files
-//!         └─▶ traces: merges the nodes' traces
+//!   RealCluster ─┬─▶ processes: start, SIGKILL, SIGSTOP
+//!                ├─▶ proxy: blocks links between nodes
+//!                ├─▶ query: fetches a node's state
+//!                ├─▶ disk: inspects and corrupts log files
+//!                └─▶ traces: merges the nodes' traces
 //! ```
 //! Process management and the proxy come from `hardlog_kv::local`.
 //!

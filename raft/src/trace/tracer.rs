@@ -254,7 +254,7 @@ impl Shared {
 
 impl std::fmt::Debug for Shared {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Book").field("number", &self.number).finish_non_exhaustive()
+        f.debug_struct("Shared").field("number", &self.number).finish_non_exhaustive()
     }
 }
 
