@@ -14,6 +14,9 @@ pub type SegmentId = u64;
 
 /// Width of a segment's number in its file name, so that names sort as numbers do.
 const SEGMENT_DIGITS: usize = 20;
+/// The longest padding of such a number.
+const ZEROS: &str = "00000000000000000000";
+const _: () = assert!(ZEROS.len() == SEGMENT_DIGITS);
 /// Width of a snapshot's term in its file name; a larger term is simply longer.
 const TERM_DIGITS: usize = 10;
 
@@ -63,13 +66,19 @@ impl PoolFile {
 /// `00000000000000000007.wal`
 #[must_use]
 pub fn segment_name(id: SegmentId) -> String {
-    format!("{id:0SEGMENT_DIGITS$}.wal")
+    numbered_name(id, ".wal")
 }
 
 /// `00000000000000000007.idx`
 #[must_use]
 pub fn index_name(id: SegmentId) -> String {
-    format!("{id:0SEGMENT_DIGITS$}.idx")
+    numbered_name(id, ".idx")
+}
+
+/// Pads `id` with zeros. A format string would add them one by one, and an open builds many names.
+fn numbered_name(id: SegmentId, extension: &str) -> String {
+    let digits = id.to_string();
+    [&ZEROS[digits.len()..], &digits, extension].concat()
 }
 
 /// `00000000000000000040-0000000005.snap`

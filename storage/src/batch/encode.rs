@@ -180,13 +180,20 @@ pub(crate) const fn entry_len(payload_len: usize) -> u64 {
 /// # Errors
 /// `TooLarge` if a single entry does not fit.
 pub(crate) fn split_to_fit(entries: &[Entry], max: u64) -> Result<impl Iterator<Item = &[Entry]>> {
-    let mut single_lens =
-        entries.iter().map(|entry| RUN_OVERHEAD_MAX + entry_len(entry.payload.len()));
-    if let Some(len) = single_lens.find(|&len| len > max) {
-        return Err(Error::TooLarge { len, max });
+    // An upper bound for the length of all entries, in which each has its own run.
+    let mut total = BATCH_OVERHEAD_MAX;
+    for entry in entries {
+        let len = RUN_OVERHEAD_MAX + entry_len(entry.payload.len());
+        if len > max {
+            return Err(Error::TooLarge { len, max });
+        }
+        total += len - BATCH_OVERHEAD_MAX;
     }
     let mut rest = entries;
     Ok(std::iter::from_fn(move || {
+        if total <= max {
+            return Some(std::mem::take(&mut rest)).filter(|all| !all.is_empty());
+        }
         let mut len = BATCH_OVERHEAD_MAX;
         let fits = |entry: &u64| {
             len += entry;

@@ -56,10 +56,17 @@ impl EncodedBatch {
     }
 
     /// Appends a payload, by reference if it is large and the slice limit allows it.
+    #[inline(always)]
     pub(crate) fn payload(&mut self, payload: &Bytes) {
-        if !is_large_payload(payload) || self.referenced.len() == LARGE_PAYLOADS_MAX {
-            return self.extend(payload);
+        if is_large_payload(payload) && self.referenced.len() < LARGE_PAYLOADS_MAX {
+            self.reference(payload);
+        } else {
+            self.extend(payload);
         }
+    }
+
+    #[inline(never)]
+    fn reference(&mut self, payload: &Bytes) {
         self.referenced.push((self.copied.len(), payload.clone()));
         self.len += payload.len();
     }
