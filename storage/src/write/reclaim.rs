@@ -24,6 +24,7 @@ use crate::{
         Wal, Writer,
         full::SpaceReserve,
         rewrite::{Rewriter, describe_blocking_entry, has_live_entries},
+        tasks::report,
         usage::Usage,
     },
 };
@@ -41,7 +42,7 @@ const IDLE_RATE: u64 = 1 << 20;
 /// were unlinked before it.
 const DELETION_RATE: u64 = 128 << 20;
 /// The worker stops deleting when it is this far ahead of that rate.
-const DELETION_BURST: u64 = 16 << 20;
+const DELETION_BURST: i64 = 16 << 20;
 
 /// How often the segments are measured while one segment is written, if there is only one group.
 const SCANS_PER_SEGMENT: u64 = 8;
@@ -69,8 +70,8 @@ pub(super) struct Pacer {
     settled_at: Option<(u64, SegmentId)>,
     /// The rounds that have looked for segments to rewrite.
     scan_count: u64,
-    /// Bytes by which deletion is ahead of its rate.
-    deletion_debt: u64,
+    /// Bytes by which deletion is ahead of its rate. Negative if the last round's writes allow more.
+    deletion_debt: i64,
 }
 
 impl Pacer {
@@ -79,9 +80,11 @@ impl Pacer {
         let written = |since: WriterPosition| now.position.saturating_sub(since.position);
         if let Some(last) = self.last_round.replace(now) {
             let elapsed_ms = u64::try_from((now.at - last.at).as_millis()).unwrap_or(u64::MAX);
-            let repaid = (elapsed_ms.saturating_mul(DELETION_RATE) / MILLIS_PER_SECOND)
-                .saturating_add(written(last).saturating_mul(2));
-            self.deletion_debt = self.deletion_debt.saturating_sub(repaid);
+            let repaid = elapsed_ms.saturating_mul(DELETION_RATE) / MILLIS_PER_SECOND;
+            // Idle time saves up no credit. The writes do, for one round, because the application
+            // can write far more than a burst while a round is busy rewriting.
+            let debt = self.deletion_debt.saturating_sub_unsigned(repaid).max(0);
+            self.deletion_debt = debt.saturating_sub_unsigned(written(last).saturating_mul(2));
             let earned =
                 written(last).max(elapsed_ms.saturating_mul(IDLE_RATE) / MILLIS_PER_SECOND);
             self.budget =
@@ -172,7 +175,7 @@ impl<'a> Reclaimer<'a> {
             self.wal.delete_snapshots();
         }
         self.wal.delete_segments(|len| {
-            pacer.deletion_debt += len;
+            pacer.deletion_debt = pacer.deletion_debt.saturating_add_unsigned(len);
             (pacer.deletion_debt < DELETION_BURST || self.wal.is_full())
                 && !self.wal.worker_wake.is_stopped()
         });
@@ -181,6 +184,9 @@ impl<'a> Reclaimer<'a> {
         } else if may_rewrite && (is_scan_due || pacer.source.is_some()) {
             pacer.scan_count += 1;
             let _span = tracing::trace_span!("scan", number = pacer.scan_count).entered();
+            if is_scan_due && pacer.source.is_some() {
+                self.measure();
+            }
             let mut usage = None;
             result = result.and(self.rewrite(pacer, now).map(|settled| usage = settled));
             pacer.settled_at = state.filter(|_| usage.is_some());
@@ -232,7 +238,7 @@ impl<'a> Reclaimer<'a> {
         let writes = self.wal.writer().tasks.writes();
         while pacer.budget > 0 && !self.wal.worker_wake.is_stopped() && !self.wal.is_full() {
             let started = pacer.source.take();
-            let usage = started.is_none().then(|| Usage::measure(self.wal));
+            let usage = started.is_none().then(|| self.measure());
             let Some(source) = started.or_else(|| usage.as_ref()?.due()) else {
                 return Ok(usage);
             };
@@ -248,12 +254,22 @@ impl<'a> Reclaimer<'a> {
                     pacer.source = Some(source);
                     pacer.budget = pacer.budget.saturating_sub_unsigned(len);
                     if self.is_needed_by_writer(writes) {
-                        break;
+                        if !self.rewriter.is_behind {
+                            break;
+                        }
+                        report("unblock try_write", self.wal.make_requested_room());
                     }
                 }
             }
         }
         Ok(None)
+    }
+
+    /// Measures the segments, and records whether rewriting has fallen behind the application.
+    fn measure(&mut self) -> Usage {
+        let usage = Usage::measure(self.wal);
+        self.rewriter.is_behind = usage.exceeds_limit(2);
+        usage
     }
 
     /// Whether the application has woken the worker since it had written `writes` batches. The next

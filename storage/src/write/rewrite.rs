@@ -44,8 +44,8 @@ use crate::{
     write::{Wal, full::SpaceRequest, quarantine, tasks::report, usage::Usage},
 };
 
-/// The most bytes that one batch rewrites, unless a single entry is larger. The application's
-/// next write waits for the batch, and its next sync flushes it.
+/// The most bytes that one batch normally rewrites, unless a single entry is larger. The
+/// application's next write waits for the batch, and its next sync flushes it.
 const BATCH: u64 = 16 << 10;
 /// What an entry counts against that limit, in addition to its payload.
 const ENTRY_COST: u64 = 64;
@@ -67,7 +67,7 @@ const PAUSE: Duration = Duration::from_secs(60);
 
 /// A batch of rewrites is also limited to the segment size divided by this number.
 const BATCH_DIVISOR: u64 = 16;
-/// The most entries of one group in a batch. An empty entry takes 8 bytes.
+/// The most entries of one group in a batch of the usual length. An empty entry takes 8 bytes.
 const BATCH_ENTRIES_MAX: u64 = BATCH / 8;
 
 /// The progress of rewriting.
@@ -75,6 +75,9 @@ const BATCH_ENTRIES_MAX: u64 = BATCH / 8;
 pub(super) struct Rewriter {
     progress: Option<Progress>,
     unreadable: Option<UnreadableSegment>,
+    /// Whether the segments occupied twice their limit when they were last measured. A writer that
+    /// never pauses admits about one batch per write, so the batches must then be large.
+    pub(super) is_behind: bool,
 }
 
 /// The progress of rewriting one segment.
@@ -93,16 +96,21 @@ impl Progress {
     }
 
     /// Reads the next batch, starting at the group that was rewritten last.
-    fn read(&mut self, wal: &Wal, may_abandon: &dyn Fn(&FaultyEntry) -> bool) -> Vec<RewriteItem> {
+    fn read(
+        &mut self,
+        wal: &Wal,
+        max: u64,
+        may_abandon: &dyn Fn(&FaultyEntry) -> bool,
+    ) -> Vec<RewriteItem> {
         if !self.scanned.as_ref().is_some_and(|it| it.reaches(self.segment, self.group)) {
             // Free the last scan's memory before the next one.
             self.scanned = None;
             self.scanned = self.scan_if_due(wal);
         }
-        let mut items = read_items(wal, self, may_abandon);
+        let mut items = read_items(wal, self, max, may_abandon);
         if items.is_empty() && self.group > 0 {
             self.group = 0;
-            items = read_items(wal, self, may_abandon);
+            items = read_items(wal, self, max, may_abandon);
         }
         if let Some(last) = items.last() {
             let groups = items.iter().filter(|item| item.log.number != self.group);
@@ -251,9 +259,18 @@ impl Rewriter {
     ) -> Result<u64> {
         let progress = self.progress.take().filter(|progress| progress.segment == from);
         let mut progress = progress.unwrap_or_else(|| Progress::new(from));
-        let len = write_items(wal, from, || progress.read(wal, may_abandon))?;
+        let max = self.batch_len(wal);
+        let len = write_items(wal, from, || progress.read(wal, max, may_abandon))?;
         self.progress = (len > 0).then_some(progress);
         Ok(len)
+    }
+
+    /// The most bytes that the next batch rewrites. On a full disk, it must fit in the ballast.
+    fn batch_len(&self, wal: &Wal) -> u64 {
+        let is_large = self.is_behind && !wal.is_full();
+        // A batch can exceed this length, and needs a new segment if it exceeds `batch_max` too.
+        let len = if is_large { BATCH.max(wal.options.batch_max / 4) } else { BATCH };
+        len.min(wal.options.segment_size / BATCH_DIVISOR)
     }
 
     /// Abandons one batch of faulty entries, once reading has failed [`TRIES`] times and the disk is
@@ -399,15 +416,16 @@ fn live_ranges(wal: &Wal, from: SegmentId, first: GroupNumber) -> impl Iterator<
 fn read_items(
     wal: &Wal,
     progress: &Progress,
+    max: u64,
     may_abandon: &dyn Fn(&FaultyEntry) -> bool,
 ) -> Vec<RewriteItem> {
     let mut items = Vec::new();
-    let mut left = BATCH.min(wal.options.segment_size / BATCH_DIVISOR);
+    let mut left = max;
     for (log, Range { start, end }) in live_ranges(wal, progress.segment, progress.group) {
         let version = log.version();
         // An unreadable entry retains this segment and all later ones until it is abandoned.
         // The count is limited too, because empty entries do not use up the byte limit.
-        let end = end.min(start.saturating_add(BATCH_ENTRIES_MAX));
+        let end = end.min(start.saturating_add(BATCH_ENTRIES_MAX.max(max / ENTRY_COST)));
         let mut stored = read_stored(&log, &version, start..end, left, progress.scanned.as_ref());
         let cached_copy = |index| log.read_cached_copy(&*wal.fs, &version, index);
         if stored.entries().is_empty() {
@@ -423,10 +441,13 @@ fn read_items(
         }
         let entries = stored.entries();
         let mut cost = entries.iter().map(|entry| entry.payload.len() as u64 + ENTRY_COST).sum();
-        if cost > left + BATCH && !items.is_empty() {
+        if cost > left + BATCH.max(max) && !items.is_empty() {
             // A large entry gets a batch of its own.
             break;
         }
+        // The search for another group with live entries may visit all groups, so do it only once
+        // this one is finished.
+        let is_unfinished = (1..end - start).contains(&(entries.len() as u64));
         if entries.is_empty() {
             let end = end.min(start.saturating_add(left.div_ceil(ABANDONED_COST)));
             let faulty: Vec<FaultyEntry> = (start..end)
@@ -448,7 +469,7 @@ fn read_items(
             items.push(RewriteItem { log, version, content: RewriteContent::Entries(stored) });
         }
         left = left.saturating_sub(cost);
-        if left == 0 {
+        if left == 0 || is_unfinished {
             break;
         }
     }

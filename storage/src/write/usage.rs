@@ -29,6 +29,8 @@ pub(super) struct SegmentUsage {
     pub(super) id: SegmentId,
     /// The disk space that deleting it frees.
     len: u64,
+    /// The bytes that were written to it. 0 for the active segment.
+    sealed_len: u64,
     /// The estimated bytes needed to rewrite its live entries; 0 only if it has none.
     pub(super) live: u64,
 }
@@ -40,6 +42,8 @@ pub(super) struct Usage {
     segment_size: u64,
     /// The headers, State and first marker of a new segment.
     overhead: u64,
+    /// The segment reserve, which entries leave free.
+    reserve: u64,
     standby_len: u64,
     /// Whether the format allows rewrites. If not, only a segment without live entries can be
     /// freed.
@@ -53,11 +57,17 @@ impl Usage {
         let mut writer = wal.writer();
         let logs = Arc::clone(writer.groups.logs());
         let chain = writer.stream.chain().iter().filter(|s| s.id() >= writer.retention.oldest());
-        let segments = chain.map(|s| SegmentUsage { id: s.id(), len: s.disk_len(), live: 0 });
+        let segments = chain.map(|s| SegmentUsage {
+            id: s.id(),
+            len: s.disk_len(),
+            sealed_len: s.sealed().map_or(0, |sealed| sealed.len),
+            live: 0,
+        });
         let mut usage = Self {
             segments: segments.collect(),
             segment_size: wal.options.segment_size,
             overhead: writer.space.segment_overhead(),
+            reserve: wal.options.reserve(),
             standby_len: writer.space.ballast().standby_len(),
             can_rewrite: writer.format().can_rewrite(),
             last_written: writer.last_written,
@@ -105,13 +115,21 @@ impl Usage {
 
     /// Whether the segments occupy more than `times` their usual limit.
     pub(super) fn exceeds_limit(&self, times: u64) -> bool {
-        let (capacity, live) = self.totals();
+        let (_, live) = self.totals();
         let size = self.segment_size;
         let needed = &self.segments[self.dead_count()..];
         let on_disk: u64 = needed.iter().map(|segment| segment.len.max(size)).sum();
-        // The second condition ensures that rewriting makes the files smaller.
         on_disk > times * (SPACE_FACTOR * live + 2 * size)
-            && capacity > (SPACE_FACTOR - 1) * live + 2 * self.capacity_of(size)
+    }
+
+    /// Whether a rewrite of all sealed segments would free at least half as much as it copies.
+    /// Otherwise the new segments could exceed the limit too, and be rewritten after every write.
+    fn has_enough_garbage(&self) -> bool {
+        let (_, live) = self.totals();
+        let written: u64 = self.sealed()[self.dead_count()..].iter().map(|s| s.sealed_len).sum();
+        // Large entries may leave half of each new segment empty.
+        let count = 2 * live / self.capacity_of(self.segment_size - self.reserve) + 1;
+        written > live + live / 2 + count * self.overhead
     }
 
     /// The segment to rewrite next while the disk has room, or `None` if no rewrite is worthwhile.
@@ -122,7 +140,8 @@ impl Usage {
         let is_cheap = oldest.live <= size / CHEAP_DIVISOR && capacity > live + 2 * size;
         let is_small = capacity + self.dead_count() as u64 * size <= SMALL_STORE_SEGMENTS * size;
         let is_allowed = self.can_rewrite && oldest.id <= self.last_written;
-        (is_allowed && !is_small && (is_cheap || self.exceeds_limit(1))).then_some(oldest.id)
+        let is_needed = self.exceeds_limit(1) && self.has_enough_garbage();
+        (is_allowed && !is_small && (is_cheap || is_needed)).then_some(oldest.id)
     }
 
     /// The segment to empty next on a full disk. It is the oldest one after the dead segments, if

@@ -20,6 +20,9 @@ use crate::{
     segment::Segment,
 };
 
+/// The most rewritten runs that [`EntryIndex::first_live_range`] joins, which limits its time.
+const JOINED_RUNS_MAX: usize = 64;
+
 /// Consecutive entries with the same term and tag that one batch rewrote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RewrittenRun {
@@ -185,16 +188,24 @@ impl EntryIndex {
         self.row_due = true;
     }
 
-    /// Returns a half-open range of live entries in a sealed segment: its first rewritten run, or
-    /// else its first appended entries that have not been rewritten. The log starts at `first`.
+    /// Returns a half-open range of live entries in a sealed segment: its first adjacent rewritten
+    /// runs, or else its first appended entries that have not been rewritten. The log starts at
+    /// `first`.
     pub(crate) fn first_live_range(
         &self,
         segment: SegmentId,
         first: Index,
     ) -> Option<(Index, Index)> {
-        let rewritten = self.rewritten.in_segment(segment).find(|run| run.next > first);
-        if let Some(run) = rewritten {
-            return Some((run.first.index.max(first), run.next));
+        let mut runs = self.rewritten.in_segment(segment);
+        if let Some(run) = runs.find(|run| run.next > first) {
+            let mut next = run.next;
+            for later in runs.take(JOINED_RUNS_MAX - 1) {
+                if later.first.index != next {
+                    break;
+                }
+                next = later.next;
+            }
+            return Some((run.first.index.max(first), next));
         }
         let span = self.sealed.in_segment(segment).next()?;
         self.rewritten.first_uncovered(span.rewritten_end.max(first), span.live_end)

@@ -201,6 +201,29 @@ fn the_worker_of_an_idle_store_does_not_visit_the_groups_until_the_next_write() 
 }
 
 #[test]
+fn one_round_deletes_as_much_as_the_application_wrote_since_the_last() {
+    let fs = SimFs::new(1);
+    let options = Options::new().segment_size(1 << 20).background(false);
+    let groups = Groups::create_on(Arc::new(fs.clone()), options).unwrap();
+    let mut log = groups.add(1).unwrap();
+    let mut pacer = Pacer::default();
+    let now = Instant::now();
+    groups.engine.wal().reclaimer().reclaim_paced(&mut pacer, now).unwrap();
+    let payload = bytes::Bytes::from(vec![7; 450_000]);
+    while log.incarnation() < 24 {
+        log.append_commands(1, [payload.clone()]).unwrap();
+    }
+    // The hold keeps the rotation from deleting the segments that it makes obsolete.
+    let hold = groups.hold();
+    log.trim_before(log.next_log_index()).unwrap();
+    log.rotate_now().unwrap();
+    drop(hold);
+    groups.engine.wal().reclaimer().reclaim_paced(&mut pacer, now).unwrap();
+    let left = fs.names(Dir::Root).iter().filter(|name| name.ends_with(".wal")).count();
+    assert!(left <= 2, "{left} segments remain");
+}
+
+#[test]
 fn a_new_group_does_not_inherit_the_snapshots_of_a_group_whose_creation_was_lost() {
     let (fs, groups) = create();
     drop(groups.add(1).unwrap());

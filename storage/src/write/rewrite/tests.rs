@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::TRIES;
+use super::{Progress, TRIES, write_items};
 use crate::{
     entry::Entry,
     error::{Error, Result},
@@ -179,4 +179,130 @@ fn no_state_outgrows_its_segment() {
     assert!(matches!(refused, Some(Error::Options { .. })), "{refused:?}");
     log.save_vote(2, 1).unwrap();
     log.rotate_now().unwrap();
+}
+
+#[test]
+fn segments_without_garbage_are_not_rewritten_however_little_of_them_is_live() {
+    // Either an entry takes over half of a segment's room, or State takes much of the segment.
+    for (slot_count, entry_len, count) in [(0, 25_000, 16), (3, 1000, 300)] {
+        let (fs, _groups, [mut cold, mut busy]) = create_two_groups();
+        for slot in 0..slot_count {
+            cold.save_meta(slot, crate::Class::Promise, &[7; 4000]).unwrap();
+        }
+        (0..count).for_each(|_| append(&mut cold, 1, entry_len));
+        busy.reclaim().unwrap();
+        let active = busy.incarnation();
+        append(&mut busy, 1, 10);
+        busy.reclaim().unwrap();
+        assert_eq!(busy.incarnation(), active, "entries of {entry_len} bytes were rewritten");
+        let without_garbage = segments(&fs);
+        churn(&mut busy, 40);
+        busy.reclaim().unwrap();
+        assert!(segments(&fs) <= 2 * without_garbage, "{} segments remain", segments(&fs));
+    }
+}
+
+#[test]
+fn a_batch_that_cannot_finish_a_group_visits_no_later_one() {
+    let (_, groups, [mut a, mut b]) = create_two_groups();
+    let wal = groups.engine.wal();
+    // One entry leaves room in a batch, but not enough for a second one.
+    append(&mut a, 3, 3000);
+    append(&mut b, 1, 10);
+    for origin in ["appended", "rewritten"] {
+        let old = a.incarnation();
+        a.rotate_now().unwrap();
+        assert_eq!(Progress::new(old).read(wal, 4096, &|_| false).len(), 1, "{origin} entries");
+        assert!((0..10).any(|_| wal.reclaimer().rewrite_readable(old).unwrap() == 0));
+        assert_eq!(a.entries(1..4, u64::MAX).map(Result::unwrap).count(), 3);
+    }
+}
+
+#[test]
+fn a_rewrite_uses_large_batches_only_if_it_has_fallen_behind() {
+    for (garbage_count, batch_counts) in [(3, 40..=50), (10, 7..=10)] {
+        let options = options().segment_size(1 << 20);
+        let groups = Groups::create_on(Arc::new(SimFs::new(1)), options).unwrap();
+        let [mut cold, mut busy] = groups.add_all([1, 2]).unwrap().try_into().unwrap();
+        append(&mut cold, 48, 10_000);
+        let payload = bytes::Bytes::from(vec![7; 450_000]);
+        for _ in 0..garbage_count {
+            busy.append_commands(1, [payload.clone()]).unwrap();
+            busy.rotate_now().unwrap();
+        }
+        busy.trim_before(busy.next_log_index()).unwrap();
+        busy.reclaim().unwrap();
+        let batch_count =
+            cold.reader().published.version().index.row_locations(1, 49).unwrap().len();
+        assert!(
+            batch_counts.contains(&batch_count),
+            "{batch_count} batches after {garbage_count} segments"
+        );
+        assert_eq!(cold.entries(1..49, u64::MAX).map(Result::unwrap).count(), 48);
+    }
+}
+
+/// Seals the active segment and rewrites all of its entries. Returns the number of batches.
+fn rewrite_active(groups: &Groups, log: &mut Log) -> usize {
+    let segment = log.incarnation();
+    log.rotate_now().unwrap();
+    let rewrite = |_: &_| groups.engine.wal().reclaimer().rewrite_readable(segment).unwrap() > 0;
+    (0..1000).take_while(rewrite).count()
+}
+
+#[test]
+fn repeated_rewrites_do_not_split_the_runs_further() {
+    let (_, groups, [mut a, mut b]) = create_two_groups();
+    append(&mut a, 40, 100);
+    append(&mut b, 200, 100);
+    let runs = |log: &Log| {
+        let version = log.reader().published.version();
+        version.index.row_locations(1, log.next_log_index()).unwrap().len()
+    };
+    rewrite_active(&groups, &mut a);
+    let first = runs(&b);
+    // Each trim moves the boundaries of the batches.
+    for _ in 0..12 {
+        a.trim_before(a.first_log_index() + 3).unwrap();
+        rewrite_active(&groups, &mut a);
+    }
+    assert!(runs(&b) <= first + 2, "{first} runs became {}", runs(&b));
+    assert_eq!(b.entries(1..201, u64::MAX).map(Result::unwrap).count(), 200);
+}
+
+#[test]
+fn the_entries_of_a_group_that_is_removed_after_they_were_read_are_not_rewritten() {
+    let (fs, groups, [mut a, mut b]) = create_two_groups();
+    append(&mut a, 3, 10);
+    append(&mut b, 3, 10);
+    let old = b.incarnation();
+    b.rotate_now().unwrap();
+    let wal = groups.engine.wal();
+    let mut removed = Some(a);
+    let read = || {
+        let items = Progress::new(old).read(wal, 4096, &|_| false);
+        if removed.take().is_some() {
+            groups.remove(1).unwrap();
+        }
+        items
+    };
+    write_items(wal, old, read).unwrap();
+    append(&mut b, 1, 10);
+    b.sync().unwrap();
+    let check = |b: &Log| {
+        let mut fs = fs.kill_image();
+        for _ in 0..2 {
+            let (reopened, report) = Groups::open_on(Arc::new(fs.clone()), options()).unwrap();
+            assert!(report.is_clean() && reopened.list().len() == 1, "{report}");
+            assert_eq!(reopened.get(2).unwrap().at(2).unwrap(), b.at(2).unwrap());
+            fs = fs.kill_image();
+        }
+    };
+    check(&b);
+    b.rotate_now().unwrap();
+    check(&b);
+    for name in fs.names(Dir::Root).iter().filter(|name| name.ends_with(".idx")) {
+        fs.unlink(Dir::Root, name).unwrap();
+    }
+    check(&b);
 }
