@@ -5,7 +5,7 @@ use std::path::Path;
 use hardlog::{
     EntryId, Log, MasterKey, Options,
     fs::{Fs, LockState, disk::DiskFs},
-    inspect::{Outcome, VerifyReport, Window},
+    inspect::{LiveEntries, Outcome, VerifyReport},
     options::OnDamage,
 };
 use hardlog_raft::{rescue::Rescue, status::StoredStatus};
@@ -47,7 +47,7 @@ fn examine(dir: &Path, keys: &[MasterKey]) -> Result<VerifyReport, Failure> {
     if let LockState::Held(holder) = fs.lock_state() {
         return Err(format!("{} is locked by {holder}: stop the node first", dir.display()).into());
     }
-    let window = Window::with_keys(&fs, None, keys).map_err(settings::encryption::explain)?;
+    let window = LiveEntries::with_keys(&fs, None, keys).map_err(settings::encryption::explain)?;
     let report = window.report().clone();
     if report.summary.log_id.is_some() && report.key_id.is_none() && !keys.is_empty() {
         return Err("a key was given, but the log is not encrypted; omit the key".into());

@@ -161,7 +161,7 @@ impl<S: StateMachine> Applier<S> {
     /// Whether the log lists the unreadable entry as faulty, or will if reading it keeps failing.
     fn is_repairable(&self, index: Index, error: &LogError) -> bool {
         matches!(error, LogError::Faulty { .. } | LogError::Io { .. })
-            || self.reader.lacks().iter().any(|faulty| faulty.id.index == index)
+            || self.reader.faulty_entries().iter().any(|faulty| faulty.id.index == index)
     }
 
     fn restore_marked_snapshot(&mut self) -> Result<(), Error> {

@@ -9,8 +9,8 @@ use std::path::Path;
 use bytes::Bytes;
 pub(crate) use hardlog::hard_state::slots::SEEN_SLOT;
 use hardlog::{
-    Batch, Class, Error as LogError, HardState, Index, Log, Term, hard_state::slots::MENDED_SLOT,
-    repair::Patient,
+    Batch, Class, Error as LogError, HardState, Index, Log, Term, hard_state::slots::REPAIRED_SLOT,
+    repair::DamagedLog,
 };
 
 use self::configurations::{Found, first_membership};
@@ -126,7 +126,7 @@ impl Boot {
         let mut result = log.write(&batch).and_then(|_| log.sync());
         if result.is_ok() && is_repaired(log) {
             // DURABILITY: no sync. If this write is lost, the next start repeats it.
-            result = log.save_meta(MENDED_SLOT, Class::Promise, &[]).map(drop);
+            result = log.save_meta(REPAIRED_SLOT, Class::Promise, &[]).map(drop);
         }
         match result {
             // A node must be able to start on a full disk. The next start checks the slots again.
@@ -144,7 +144,7 @@ impl Boot {
         dir: &Path,
     ) -> Result<(), Error> {
         let alone = |c: &Configuration| c.membership.has_only(id);
-        let faulty = log.lacks().into_iter().find(|entry| entry.id.index > self.applied);
+        let faulty = log.faulty_entries().into_iter().find(|entry| entry.id.index > self.applied);
         match faulty.filter(|_| self.configurations.iter().all(alone)) {
             Some(entry) => {
                 let lost = format!("has faulty entry {}", entry.id.index);
@@ -212,20 +212,20 @@ pub(crate) fn slots_after_repair(
     slot: impl Fn(u64) -> Option<Bytes>,
     lost_end: Option<Term>,
 ) -> Vec<(u64, Bytes)> {
-    let repaired = (MENDED_SLOT, Bytes::from_static(&[1]));
+    let repaired = (REPAIRED_SLOT, Bytes::from_static(&[1]));
     let lost_tail = |term| restriction::raise_reason(slot, VotingRestriction::LostTail { term });
     lost_end.and_then(lost_tail).into_iter().chain([repaired]).collect()
 }
 
 /// Whether the log was repaired from peers, and its slots have not yet been rebuilt.
 pub(crate) fn is_repaired(log: &Log) -> bool {
-    log.meta(MENDED_SLOT).is_some_and(|value| !value.is_empty())
+    log.meta(REPAIRED_SLOT).is_some_and(|value| !value.is_empty())
 }
 
 /// Fails if a sole voter's damaged log cannot be repaired. Its learners can supply entries and
 /// snapshots, but a lost vote or tail is unrecoverable because no other node can become leader.
-pub(crate) fn check_lone_voter(damaged: &Patient, id: NodeId, dir: &Path) -> Result<(), Error> {
-    let lost = match (damaged.vote_in_doubt(), damaged.lost_end()) {
+pub(crate) fn check_lone_voter(damaged: &DamagedLog, id: NodeId, dir: &Path) -> Result<(), Error> {
+    let lost = match (damaged.vote_maybe_lost(), damaged.lost_end()) {
         (true, _) => "may have lost a vote",
         (false, true) => "has lost its tail",
         (false, false) => return Ok(()),

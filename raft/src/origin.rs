@@ -33,7 +33,7 @@ impl Origin {
     }
 
     pub(crate) fn store(self, batch: &mut Batch) {
-        batch.meta(ORIGIN_SLOT, Class::Promise, self.0.to_le_bytes().to_vec());
+        batch.save_meta(ORIGIN_SLOT, Class::Promise, self.0.to_le_bytes().to_vec());
     }
 
     pub(crate) fn is_known(self) -> bool {

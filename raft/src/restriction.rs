@@ -58,10 +58,10 @@ impl Restriction {
     /// Adds to `batch` whatever part of the restriction the log's slots lack.
     pub(crate) fn store(self, batch: &mut Batch, log: &Log) {
         if let Some(index) = self.maybe_lost.filter(|index| stored_index(log) != Some(*index)) {
-            batch.meta(MAYBE_LOST_SLOT, Class::Promise, index.to_le_bytes().to_vec());
+            batch.save_meta(MAYBE_LOST_SLOT, Class::Promise, index.to_le_bytes().to_vec());
         }
         if let Some((slot, value)) = raise_reason(|slot| log.meta(slot), self.reason) {
-            batch.meta(slot, Class::Promise, value);
+            batch.save_meta(slot, Class::Promise, value);
         }
     }
 }
@@ -89,7 +89,7 @@ pub(crate) fn clear(batch: &mut Batch, log: &Log) {
     batch.acknowledge_loss();
     for slot in [ABSTAIN_SLOT, MAYBE_LOST_SLOT] {
         if log.meta(slot).is_some_and(|value| !value.is_empty()) {
-            batch.meta(slot, Class::Promise, Bytes::new());
+            batch.save_meta(slot, Class::Promise, Bytes::new());
         }
     }
 }

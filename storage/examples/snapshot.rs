@@ -50,7 +50,7 @@ impl Sum {
         snapshot.write_all(&self.total.to_le_bytes())?;
         let mark = snapshot.commit()?; // durable, but the log does not refer to it yet
         let mut batch = Batch::new();
-        batch.snapshot_mark(mark).trim_before(self.applied + 1);
+        batch.mark_snapshot(mark).trim_prefix(self.applied + 1);
         let ticket = log.write(&batch)?; // the mark and the trim are atomic
         log.syncer().wait(ticket)
     }

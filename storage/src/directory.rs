@@ -15,7 +15,7 @@ pub(crate) use crate::layout::BALLAST;
 use crate::{
     entry::{Index, Term},
     error::{Error, Result},
-    fs::{Dir, Found, Fs, Kind, LockState},
+    fs::{Dir, DirEntry, Fs, Kind, LockState},
     layout::{Classified, SegmentId, SnapshotName, classify, segment_name},
 };
 
@@ -50,7 +50,7 @@ pub struct Inventory {
 ///
 /// # Errors
 /// `NotALog` if the directory is missing or contains no log files; `Io`.
-pub fn look(fs: &dyn Fs) -> Result<Inventory> {
+pub fn list_files(fs: &dyn Fs) -> Result<Inventory> {
     let not_a_log = || Error::NotALog { path: fs.root().to_path_buf() };
     let lock = fs.lock_state();
     let found = match Inventory::of(fs, lock, &Dir::ALL) {
@@ -101,8 +101,8 @@ impl Inventory {
         all.map(|((group, index, term), len)| (SnapshotName { group, index, term }, *len))
     }
 
-    fn add(&mut self, dir: Dir, found: Found) {
-        let Found { name, kind, len } = found;
+    fn add(&mut self, dir: Dir, found: DirEntry) {
+        let DirEntry { name, kind, len } = found;
         match (classify(dir, &name), kind) {
             (Classified::Segment(id), Kind::File) => drop(self.segments.insert(id, len)),
             (Classified::Index(id), Kind::File) => drop(self.indexes.insert(id, len)),
@@ -187,7 +187,7 @@ pub(crate) fn occupied(fs: &dyn Fs) -> Result<Option<String>> {
 /// Returns the name of the first file in `dirs` that holds data of a log.
 fn find_log_file(fs: &dyn Fs, dirs: &[Dir]) -> Result<Option<String>> {
     for &dir in dirs {
-        for Found { name, .. } in list(fs, dir)? {
+        for DirEntry { name, .. } in list(fs, dir)? {
             match classify(dir, &name) {
                 Classified::Segment(_)
                 | Classified::Index(_)
@@ -213,7 +213,7 @@ fn is_renamed_segment(name: &str) -> bool {
 }
 
 /// Lists one directory. A missing subdirectory counts as empty, because it is created on demand.
-pub(crate) fn list(fs: &dyn Fs, dir: Dir) -> Result<Vec<Found>> {
+pub(crate) fn list(fs: &dyn Fs, dir: Dir) -> Result<Vec<DirEntry>> {
     match fs.list(dir) {
         Err(e) if e.kind() == ErrorKind::NotFound && dir != Dir::Root => Ok(Vec::new()),
         other => other.map_err(|e| Error::io("list", fs.dir_path(dir), e)),

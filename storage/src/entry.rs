@@ -87,7 +87,7 @@ impl Entry {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[non_exhaustive]
-pub struct Lack {
+pub struct FaultyEntry {
     /// The entry's id.
     pub id: EntryId,
     /// The CRC-32 of the payload before compression and encryption, or `None` if the stored
@@ -96,7 +96,7 @@ pub struct Lack {
     pub checksum: Option<u32>,
 }
 
-impl Lack {
+impl FaultyEntry {
     /// Describes a faulty entry.
     #[must_use]
     pub const fn new(id: EntryId, checksum: Option<u32>) -> Self {
@@ -105,7 +105,7 @@ impl Lack {
 
     /// Whether `entry` has this id and, if the checksum is known, this checksum.
     #[must_use]
-    pub fn fits(&self, entry: &Entry) -> bool {
+    pub fn matches(&self, entry: &Entry) -> bool {
         let is_same = |checksum| crc32fast::hash(&entry.payload) == checksum;
         entry.id == self.id && self.checksum.is_none_or(is_same)
     }
@@ -138,3 +138,6 @@ impl std::fmt::Debug for LogId {
         write!(f, "LogId({self})")
     }
 }
+
+#[doc(hidden)]
+pub use self::FaultyEntry as Lack;

@@ -30,10 +30,10 @@ use crate::{
         build::EntryIndexBuilder,
         file::{GroupListing, IndexFile, SegmentIdentity, encode_file, prefix_len},
     },
-    inspect::{DumpOptions, Live, VerifyOptions, Window, diff, dump, verify},
+    inspect::{DumpOptions, LiveEntries, LiveItem, VerifyOptions, diff, dump, verify},
     layout::{segment_name, snapshot_name},
     read::lookup::Region,
-    repair::{Ask, plan},
+    repair::{RepairOptions, plan},
     segment::{
         Segment,
         header::{BATCHES_OFFSET, HEADER_LEN, SegmentHeader},
@@ -293,12 +293,12 @@ pub fn directory(data: &[u8]) {
         assert!(rows < 1 << 16, "too many rows for the input size");
         ControlFlow::Continue(())
     });
-    if let Ok(window) = Window::look(&disk) {
+    if let Ok(window) = LiveEntries::new(&disk) {
         let mut next = window.span().map_or(0, |(first, _)| first);
         let _ = window.entries(&disk, 0..=u64::MAX, &mut |row| {
             let (first, last) = match row {
-                Live::Entry(entry) => (entry.id.index, entry.id.index),
-                Live::Missing(span, _) => span,
+                LiveItem::Entry(entry) => (entry.id.index, entry.id.index),
+                LiveItem::Missing(span, _) => span,
             };
             assert!(first == next && last >= first, "expected {next}, got {first}..={last}");
             next = last.saturating_add(1);
@@ -307,7 +307,7 @@ pub fn directory(data: &[u8]) {
     }
     let _ = diff(&[&disk as &dyn Fs, intact]);
     for replica in [None, Some(intact as &dyn Fs)] {
-        let _ = plan(&disk, &Ask { replica, ..Ask::default() });
+        let _ = plan(&disk, &RepairOptions { replica, ..RepairOptions::default() });
     }
     let options = Options::new().background(false).segment_size(32 << 10);
     if let Ok((log, opened)) = Log::open_on(Arc::new(disk.kill_image()), options) {

@@ -73,6 +73,7 @@ impl HardState {
 
     /// Whether both have the same term and vote.
     #[must_use]
+    #[doc(hidden)]
     pub fn same_promise(&self, other: &Self) -> bool {
         self.term == other.term && self.vote == other.vote
     }

@@ -1,46 +1,172 @@
 //! A durable write-ahead log for Raft.
 //!
-//! The log is segmented and checksummed. It provides appends, truncation, trimming, hard state and
-//! snapshots, with atomic batches, group commit and concurrent zero-copy reads. Recovery
-//! distinguishes a torn write from corruption and reports what it found.
+//! A [`Log`] stores a node's entries, term, vote and snapshots in checksummed files. It has atomic
+//! batches, group commit and concurrent zero-copy reads. Recovery distinguishes a torn write from
+//! corruption and reports what it found.
+//!
+//! A write is visible as soon as it returns, and durable after [`Log::sync`]. Indexes and terms are
+//! `u64`, and the first index is 1.
+//!
+//! # A Raft persister
+//!
+//! These functions are all the storage that a Raft node needs. The log enforces the paper's rules:
+//! it rejects an older term, a second vote in one term, an index gap, and the removal of a
+//! committed entry by a conflict.
 //!
 //! ```
-//! # let dir = tempfile::tempdir().unwrap();
-//! # let path = dir.path().join("n1");
-//! use hardlog::{Log, Options};
+//! use std::{io::{Read, Write}, path::Path};
+//! use hardlog::{Batch, Entry, EntryId, Error, Log, Options, Result, types::Class};
 //!
-//! let mut log = Log::create(&path, Options::new())?; // only on the node's first start
-//! log.save_vote(1, 1)?; // term 1, for node 1
-//! let ticket = log.append_commands(1, ["set x 1"])?; // visible to readers, not yet durable
-//! log.syncer().wait(ticket)?; // durable, with all earlier writes
-//! assert_eq!(log.reader().at(1)?.payload, "set x 1");
+//! // Keys of metadata slots, which store small values of the application.
+//! const VOTE_LOST: u64 = 1;
+//! const CATCHING_UP: u64 = 2;
+//!
+//! /// The operator says which start is the first. If a missing log were created
+//! /// automatically, a node whose disk is not mounted could vote twice in one term.
+//! fn start(dir: &Path, is_first_start: bool) -> Result<Log> {
+//!     if is_first_start {
+//!         return Log::create(dir, Options::new());
+//!     }
+//!     let (mut log, report) = Log::open(dir, Options::new())?;
+//!     println!("{report}");
+//!     // See "After a restart" below for what the node must do while these slots are set.
+//!     if report.vote_maybe_lost() {
+//!         log.save_meta(VOTE_LOST, Class::Promise, &[1])?;
+//!         log.sync()?;
+//!     }
+//!     if report.maybe_lost.is_some() {
+//!         log.save_meta(CATCHING_UP, Class::Promise, &[1])?;
+//!         log.sync()?;
+//!     }
+//!     Ok(log)
+//! }
+//!
+//! /// Call this before granting a vote, and before requesting votes.
+//! fn vote(log: &mut Log, term: u64, candidate: u64) -> Result<()> {
+//!     log.save_vote(term, candidate)?;
+//!     log.sync()
+//! }
+//!
+//! /// Handles AppendEntries from the leader of `term`. Returns the reply's `success`.
+//! fn follow(log: &mut Log, term: u64, prev: EntryId, entries: Vec<Entry>) -> Result<bool> {
+//!     log.save_term(term)?;
+//!     let success = match log.term_at(prev.index) {
+//!         Ok(found) => found == prev.term,
+//!         Err(Error::Trimmed { .. }) => true, // index 0, or committed and in a snapshot
+//!         Err(Error::BeyondEnd { .. }) => false,
+//!         Err(error) => return Err(error),
+//!     };
+//!     if success {
+//!         // Keeps matching entries, truncates from the first conflict and appends the rest.
+//!         let batch = log.reconcile(entries);
+//!         log.write(&batch)?;
+//!     }
+//!     log.sync()?; // always before the reply
+//!     Ok(success)
+//! }
+//!
+//! /// Saves this node's snapshot or the leader's. `id` is the last entry that it covers.
+//! fn save_snapshot(log: &mut Log, id: EntryId, state: &[u8]) -> Result<()> {
+//!     if log.snapshot_mark().is_some_and(|mark| mark.id.index >= id.index) {
+//!         return Ok(()); // the current snapshot is at least as new
+//!     }
+//!     let mut writer = log.snapshots().begin(id, b"metadata, such as the membership")?;
+//!     writer.write_all(state)?;
+//!     let mut batch = Batch::new(); // the mark and the trim are one atomic write
+//!     batch.mark_snapshot(writer.commit()?);
+//!     if log.id_at(id.index).is_ok_and(|found| found == id) {
+//!         batch.trim_prefix(id.index + 1); // keeps the later entries
+//!     } else {
+//!         batch.reset(id.index + 1, Some(id)); // drops all entries
+//!     }
+//!     log.write(&batch)?;
+//!     log.sync()
+//! }
+//!
+//! /// Returns the state of the snapshot, and the committed entries to apply to it.
+//! fn restore(log: &Log) -> Result<(Vec<u8>, Vec<Entry>)> {
+//!     let mut state = Vec::new();
+//!     let mut next = log.first_log_index();
+//!     if let Some(mark) = log.snapshot_mark() {
+//!         log.snapshots().open(mark.id)?.read_to_end(&mut state)?;
+//!         next = mark.id.index + 1;
+//!     }
+//!     let end = next.max(log.hard_state().commit + 1);
+//!     let entries = log.entries(next..end, u64::MAX).collect::<Result<_>>()?;
+//!     Ok((state, entries))
+//! }
+//!
+//! # let temp_dir = tempfile::tempdir()?;
+//! # let dir = temp_dir.path().join("n1");
+//! let mut log = start(&dir, true)?;
+//!
+//! // Node 1 leads in term 1. It counts itself toward a majority only after the sync.
+//! vote(&mut log, 1, 1)?;
+//! log.append_commands(1, ["x=1", "y=2", "z=3"])?;
+//! log.sync()?;
+//!
+//! // The leader of term 2 replaces entry 3 and commits it. The commit index needs no sync.
+//! assert!(follow(&mut log, 2, EntryId::new(2, 1), vec![Entry::new(3, 2, "z=4")])?);
+//! log.save_commit(3)?;
+//!
+//! let applied = log.id_at(2)?;
+//! save_snapshot(&mut log, applied, b"x=1 y=2")?;
 //! log.close()?;
 //!
-//! let (log, report) = Log::open(&path, Options::new())?; // on every later start
-//! println!("{report}");
-//! assert_eq!(log.last_log_index(), Some(1));
-//! # Ok::<(), hardlog::Error>(())
+//! let log = start(&dir, false)?;
+//! assert_eq!(restore(&log)?, (b"x=1 y=2".to_vec(), vec![Entry::new(3, 2, "z=4")]));
+//! assert_eq!((log.first_log_index(), log.last_log_index()), (3, Some(3)));
+//! assert_eq!(log.hard_state().term, 2);
+//! assert_eq!(log.at(3)?.payload, "z=4");
+//! # // Check the branches that the story above does not reach.
+//! # let mut other = start(&temp_dir.path().join("n2"), true)?;
+//! # assert_eq!(restore(&other)?, (Vec::new(), Vec::new()));
+//! # assert!(follow(&mut other, 1, EntryId::new(0, 0), vec![Entry::new(1, 1, "x=1")])?);
+//! # assert!(!follow(&mut other, 2, EntryId::new(3, 2), Vec::new())?);
+//! # assert!(!follow(&mut other, 2, EntryId::new(1, 2), Vec::new())?);
+//! # save_snapshot(&mut other, EntryId::new(3, 2), b"installed")?;
+//! # save_snapshot(&mut other, EntryId::new(2, 1), b"stale")?;
+//! # assert!(follow(&mut other, 2, EntryId::new(3, 2), vec![Entry::new(4, 2, "x=5")])?);
+//! # assert_eq!(restore(&other)?, (b"installed".to_vec(), Vec::new()));
+//! # Ok::<(), Error>(())
 //! ```
 //!
-//! # Raft operations
+//! # After a restart
 //!
-//! | operation | call |
+//! Raft assumes that a disk never loses synced data. The [`RecoveryReport`] tells you when that may
+//! not hold, and the node must act on it:
+//!
+//! | Result of [`Log::open`] | Meaning | What the node must do |
+//! |---|---|---|
+//! | [`maybe_lost`](RecoveryReport::maybe_lost) | The open dropped a torn write, as is common after a power cut. A faulty disk can damage an acknowledged write in the same way | Follow the leader, but neither vote nor campaign until the log durably holds all of that leader's entries. Then call [`Log::acknowledge_loss`] and empty the slot |
+//! | [`vote_maybe_lost()`](RecoveryReport::vote_maybe_lost) | The newest file was cut short, for example by an interrupted copy | Never vote again under this identity; join the cluster as a new member |
+//! | [`read_only`](RecoveryReport::read_only) | No new file could be created | Alert the operator to free space or fix the disk; the next write retries |
+//! | [`Error::Corrupt`] | Durable data is damaged. Nothing was changed | Do not start with an empty log. Run `wal-tool verify DIR`, which names the next step, or repair the log from its peers |
+//!
+//! The example records the first two results in slots, because a trim can clear `maybe_lost`, and
+//! only one open reports a lost vote. Read them with [`Log::meta`].
+//!
+//! The rule for `maybe_lost` is safe, but no leader is elected if a majority of the voters follow
+//! it at once, and a sole voter has nobody to wait for. `hardlog-raft` and the adapters for
+//! openraft and raft-rs have election rules for these cases; see "After a power cut" in
+//! `docs/durability.md`.
+//!
+//! # Other tasks
+//!
+//! | To | Use |
 //! |---|---|
-//! | first start of a node | [`Log::create`] |
-//! | every later start | [`Log::open`], which fails if the log is missing |
-//! | cast a vote, enter a term | [`Log::save_vote`], [`Log::save_term`] |
-//! | leader: append commands | [`Log::append_commands`]; from many threads, [`Appender::commit`] |
-//! | follower: append the leader's entries | [`Log::reconcile`], [`Log::write`] |
-//! | persist before replying | [`Log::sync`], [`Syncer::wait`], [`Syncer::notify`] |
-//! | compare `prevLogTerm` | [`Log::term_at`] |
-//! | send or apply entries | [`LogReader::entries`] |
-//! | record the commit index | [`Log::save_commit`] |
-//! | take a snapshot | [`SnapshotStore`], [`Log::mark_snapshot`], [`Log::trim_before`] |
-//! | install a snapshot | [`SnapshotReceiver`], [`Batch::mark_snapshot`] with [`Batch::reset`] |
-//! | apply several changes atomically | [`Batch`], [`Log::write`] |
-//! | run many Raft groups | [`Groups`]: one [`Log`] each, with shared files and syncs |
-//! | repair damaged payloads | [`OnDamage::Faulty`], [`Log::lacks`], [`Log::refill`] |
-//! | repair a log that does not open | [`Log::examine`](repair::Patient) |
+//! | drop the entries before or from an index | [`Log::trim_prefix`], [`Log::trim_tail`] |
+//! | read on other threads | [`LogReader`], from [`Log::reader`] |
+//! | keep writing while a sync runs | pass the write's [`Ticket`] to a [`Syncer`], from [`Log::syncer`] |
+//! | append from many threads, with shared syncs | [`Appender`], from [`Log::appender`] |
+//! | send a large snapshot in pieces | [`snapshot`] |
+//! | run many Raft groups in one directory | [`Groups`]: one [`Log`] each, with shared files and syncs |
+//! | repair damaged payloads from a peer | [`Options::on_damage`], [`Log::faulty_entries`], [`Log::refill`] |
+//! | repair a log that does not open | [`mod@repair`] |
+//!
+//! One thread at a time writes through a [`Log`]. Readers, syncers and appenders are cheap to clone
+//! and work on any thread. No call needs an async runtime, and [`Syncer::wait_async`] works with
+//! any.
 //!
 //! # Durability
 //!
@@ -50,15 +176,9 @@
 //! Damage to durable data is reported as an error, or as [`Log::maybe_lost`] if it cannot be told
 //! from a torn write. `docs/durability.md` in the repository lists the guarantees and their limits.
 //!
-//! # Threads and async
-//!
-//! One thread at a time writes through [`Log`]. Any number of threads can read through
-//! [`LogReader`], wait through [`Syncer`] and append through [`Appender`]; all three are cheap to
-//! clone. No call needs an async runtime, and [`Syncer::wait_async`] works with any runtime.
-//!
 //! # Features
 //!
-//! | feature | provides | default |
+//! | Feature | Provides | Default |
 //! |---|---|---|
 //! | `tools` | [`mod@repair`] and [`mod@backup`] | yes |
 //! | `sim` | [`fs::sim`], an in-memory disk that simulates crashes and corruption | yes |
@@ -74,11 +194,17 @@
     allow(dead_code, reason = "only the tools use some of the code that reads and copies files")
 )]
 
+// A hidden module is public because it was released, or because other crates of this repository
+// use it. Each of its items that applications need has one page, at the root or in another module.
+mod aliases;
 #[cfg(feature = "tools")]
 pub mod backup;
+#[doc(hidden)]
 pub mod batch;
 mod directory;
+#[doc(hidden)]
 pub mod entry;
+#[doc(hidden)]
 pub mod envelope;
 pub mod error;
 #[cfg(test)]
@@ -88,10 +214,13 @@ pub mod fs;
 #[doc(hidden)]
 pub mod fuzzing;
 mod group;
+#[doc(hidden)]
 pub mod hard_state;
 pub mod inspect;
+#[doc(hidden)]
 pub mod layout;
 mod log;
+#[cfg_attr(not(feature = "metrics"), doc(hidden))]
 pub mod metrics;
 mod open;
 pub mod options;
@@ -103,17 +232,48 @@ pub mod snapshot;
 mod stream;
 mod write;
 
-pub use batch::{Batch, Class, SnapshotMark};
-pub use entry::{Entry, EntryId, Index, Lack, LogId, Term};
-pub use envelope::{KeyId, MasterKey, Mode};
-pub use error::{Error, Result};
-pub use hard_state::HardState;
-pub use log::groups::{GroupInfo, Groups, Hold};
-pub use log::{Appender, Durable, Log, Syncer, Ticket};
-pub use open::report::{GroupReport, MissingMarkers, RecoveryReport};
-pub use options::{OnDamage, Options, ReadMode};
-pub use read::{Entries, LogReader};
-pub use segment::verdict::{Row, Verdict};
-pub use snapshot::{
-    SnapshotInfo, SnapshotOffer, SnapshotReader, SnapshotReceiver, SnapshotStore, SnapshotWriter,
+#[doc(inline)]
+pub use {
+    batch::Batch,
+    entry::{Entry, EntryId},
+    error::kinds::{Error, Result},
+    hard_state::HardState,
+    log::{Log, Syncer, Ticket, groups::Groups},
+    open::report::RecoveryReport,
+    options::builder::Options,
+    read::LogReader,
+    snapshot::store::SnapshotStore,
 };
+
+// Released paths.
+#[doc(hidden)]
+pub use {
+    batch::{Class, SnapshotMark},
+    entry::{Index, Lack, LogId, Term},
+    envelope::{KeyId, MasterKey, Mode},
+    log::{
+        Appender, Durable,
+        groups::{GroupInfo, Hold},
+    },
+    open::report::{GroupReport, MissingMarkers},
+    options::{OnDamage, ReadMode},
+    read::Entries,
+    segment::verdict::{Row, Verdict},
+    snapshot::{SnapshotInfo, SnapshotOffer, SnapshotReader, SnapshotReceiver, SnapshotWriter},
+};
+
+/// The smaller types and the limits of the methods of [`Log`] and [`Groups`].
+pub mod types {
+    #[doc(inline)]
+    pub use crate::{
+        batch::{Class, META_LEN_MAX, META_SLOTS_MAX},
+        entry::{FaultyEntry, INDEX_MAX, Index, LogId, Term},
+        layout::SegmentId,
+        log::{
+            Appender, Durable,
+            groups::{GroupInfo, Hold},
+        },
+        open::report::{GroupReport, MissingMarkers},
+        read::Entries,
+    };
+}

@@ -1,20 +1,24 @@
-//! The options of a log, with their units, ranges and defaults.
+//! The values and limits of [`Options`], and the keys for encryption at rest.
 
-use std::time::Duration;
+pub(crate) mod builder;
 
-use crate::{
-    envelope::{MasterKey, Mode, Settings},
-    error::Error,
-    fs::SyncPoint,
+#[doc(hidden)]
+pub use self::builder::Options;
+use crate::fs::SyncPoint;
+#[doc(inline)]
+pub use crate::{
+    envelope::{MasterKey, Mode},
+    error::key::KeyId,
 };
 
 /// How an open handles damaged payloads of durable entries.
 ///
 /// An unreadable sector is tried three times, one second apart. After that, `Faulty` treats it as
-/// damaged, and `Refuse` fails with [`Error::Io`], which names the file and the offset.
+/// damaged, and `Refuse` fails with [`Error::Io`](crate::Error::Io), which names the file and the
+/// offset.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OnDamage {
-    /// Open fails with [`Error::Corrupt`]; nothing is changed on disk.
+    /// Open fails with [`Error::Corrupt`](crate::Error::Corrupt); nothing is changed on disk.
     #[default]
     Refuse,
     /// If the batch header is intact, the damaged entries are marked faulty and all others stay
@@ -40,34 +44,6 @@ pub enum ReadMode {
     Positioned,
 }
 
-/// Options for [`Log::create`](crate::Log::create) and [`Log::open`](crate::Log::open).
-#[derive(Clone, Debug)]
-pub struct Options {
-    pub(crate) segment_size: u64,
-    pub(crate) batch_max: u64,
-    pub(crate) write_window: u64,
-    pub(crate) recent_max: u64,
-    pub(crate) first_index: u64,
-    pub(crate) on_damage: OnDamage,
-    pub(crate) read_mode: ReadMode,
-    pub(crate) background: bool,
-    pub(crate) manual_worker: bool,
-    pub(crate) scrub_rate: u64,
-    pub(crate) idle_marker: Duration,
-    pub(crate) snapshots_kept: usize,
-    pub(crate) snapshot_chunk: u32,
-    pub(crate) create_if_missing: bool,
-    pub(crate) reuse_files: usize,
-    pub(crate) weak_sync: bool,
-    pub(crate) omitted_sync: OmittedSync,
-    pub(crate) gather_always: bool,
-    pub(crate) sum_files: bool,
-    pub(crate) carry: bool,
-    /// Whether an open fails if the marked snapshot is missing.
-    pub(crate) needs_snapshot: bool,
-    pub(crate) envelope: Settings,
-}
-
 /// The sync that a crash test omits on purpose, if any.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct OmittedSync(Option<SyncPoint>);
@@ -84,236 +60,3 @@ impl OmittedSync {
 pub const SEGMENT_SIZE_MIN: u64 = 32 * 1024;
 /// Largest segment: offsets inside a batch are 32 bits wide.
 pub const SEGMENT_SIZE_MAX: u64 = 1 << 30;
-/// Shortest idle time. The background worker wakes up at this interval, and must not spin.
-const IDLE_MARKER_MIN: Duration = Duration::from_millis(1);
-
-impl Default for Options {
-    fn default() -> Self {
-        Self {
-            segment_size: 64 << 20,
-            batch_max: 32 << 20,
-            write_window: 32 << 20,
-            recent_max: 16 << 20,
-            first_index: 1,
-            on_damage: OnDamage::Refuse,
-            read_mode: ReadMode::default(),
-            background: true,
-            manual_worker: false,
-            scrub_rate: 16 << 20,
-            idle_marker: Duration::from_millis(200),
-            snapshots_kept: 2,
-            snapshot_chunk: 1 << 20,
-            create_if_missing: false,
-            reuse_files: 2,
-            weak_sync: false,
-            omitted_sync: OmittedSync(None),
-            gather_always: false,
-            sum_files: true,
-            carry: true,
-            needs_snapshot: true,
-            envelope: Settings::default(),
-        }
-    }
-}
-
-macro_rules! setters {
-    ($($(#[$doc:meta])* $name:ident: $type:ty),* $(,)?) => {
-        $($(#[$doc])* #[must_use] pub fn $name(mut self, $name: $type) -> Self { self.$name = $name; self })*
-    };
-}
-
-impl Options {
-    /// The defaults.
-    #[must_use]
-    pub fn new() -> Self {
-        Self::default()
-    }
-
-    setters! {
-        /// The size of a segment file: 32 KiB to 1 GiB, rounded up to 4 KiB; 64 MiB by default.
-        /// A batch, and therefore an entry, is limited to half of it.
-        segment_size: u64,
-        /// Largest batch in bytes, at most half a segment; 32 MiB by default. It applies before
-        /// compression and encryption; see [`Log::batch_max`](crate::Log::batch_max).
-        batch_max: u64,
-        /// Bytes that may be written and not yet synced before `write` waits; 32 MiB by default.
-        /// [`Options::recent_max`] limits them too.
-        write_window: u64,
-        /// The memory for the cache of recent batches, including its bookkeeping; 16 MiB by
-        /// default. Batches stay in it until they are durable, so a write waits for a sync once
-        /// unsynced batches use this much memory, or 1 MiB if that is more.
-        ///
-        /// The caches of entry locations and of large batch headers may use up to a half and a
-        /// quarter as much again. The last large header that was read is kept in any case. While
-        /// the entries of many groups are rewritten, they take up to a quarter of a segment.
-        recent_max: u64,
-        /// The first index of a new log; 1 by default, and 0 is valid. Used only at creation.
-        first_index: u64,
-        /// How an open handles damaged payloads; [`OnDamage::Refuse`] by default.
-        on_damage: OnDamage,
-        /// How sealed segments are read; [`ReadMode::Positioned`] by default. [`ReadMode::Mapped`]
-        /// is faster but can kill the process.
-        read_mode: ReadMode,
-        /// Whether background threads preallocate segments, write index files and idle markers,
-        /// scrub, and delete obsolete files; true by default. If false, each call does the work
-        /// that it needs, nothing is scrubbed, and the log behaves deterministically.
-        background: bool,
-        /// Bytes per second at which the scrubber verifies sealed segments; 16 MiB by default.
-        /// 0 disables scrubbing.
-        scrub_rate: u64,
-        /// The idle time after which the log writes a marker, a small record that proves the last
-        /// synced batch durable; 200 ms by default. A time below 1 ms is raised to 1 ms.
-        idle_marker: Duration,
-        /// The number of snapshots to keep, including the marked one; at least 1, and 2 by default.
-        snapshots_kept: usize,
-        /// The size of a snapshot file's chunks: 4 KiB to 16 MiB; 1 MiB by default.
-        snapshot_chunk: u32,
-        /// Whether `open` creates a log if there is none; false by default. Use it only in demos
-        /// and tests: if its disk is not mounted, a node would start empty and could vote twice.
-        create_if_missing: bool,
-        /// The number of files that may wait in `tmp/` to become segments, including the next one;
-        /// at most 64, and 2 by default.
-        ///
-        /// Syncs in a new file are slower or, if it is zero-filled first, every byte is written
-        /// twice. Recycling the file of a trimmed segment avoids both. 2 files are enough if about
-        /// one segment is trimmed at a time.
-        ///
-        /// Waiting files occupy space that a trim would otherwise free, and trimmed payloads remain
-        /// in recycled files until they are overwritten. Set this to 0 to delete each trimmed file.
-        reuse_files: usize,
-        /// Whether to accept a file system that cannot flush the drive's cache; false by default,
-        /// so that an open fails there with an error of kind `Unsupported`. This affects only
-        /// macOS, mainly network drives.
-        ///
-        /// On such a file system, a power cut can lose acknowledged entries, votes and snapshots,
-        /// and can corrupt the log. A process crash loses nothing.
-        weak_sync: bool,
-    }
-
-    /// Whether new entries are compressed with LZ4; false by default. It needs the Cargo feature
-    /// `compression`. A payload of at least 512 bytes is compressed if it shrinks by an eighth.
-    ///
-    /// A log that was created with compression or with [keys](Self::keys) can change this option at
-    /// any open. Opening a plain log with it fails with [`Error::Options`].
-    ///
-    /// Compressed lengths reveal something about the contents, even in an encrypted log. Leave
-    /// compression off if an entry mixes secrets with untrusted input.
-    #[must_use]
-    pub fn compression(mut self, compression: bool) -> Self {
-        self.envelope.compression = compression;
-        self
-    }
-
-    /// The current master key, followed by any previous ones; none by default. It needs the Cargo
-    /// feature `encryption`.
-    ///
-    /// A log that is created with a key encrypts its entries, metadata slots and snapshots. Opening
-    /// it without that key fails with [`Error::Key`], and opening an unencrypted log with a key
-    /// fails with [`Error::Options`]. To rotate keys, open the log once with the new key followed
-    /// by the old one. See `docs/encryption.md` in the repository.
-    #[must_use]
-    pub fn keys(mut self, keys: impl IntoIterator<Item = MasterKey>) -> Self {
-        self.envelope.keys = keys.into_iter().collect();
-        self
-    }
-
-    /// Returns the keys that were passed to [`Options::keys`].
-    #[must_use]
-    pub fn master_keys(&self) -> &[MasterKey] {
-        &self.envelope.keys
-    }
-
-    /// Returns the mode of a log that is created with these options.
-    #[must_use]
-    pub fn mode(&self) -> Mode {
-        self.envelope.mode()
-    }
-
-    /// Omits one sync, so that crash tests can show that they detect the resulting loss. It has no
-    /// effect without the Cargo feature `sim`.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn omit_sync(mut self, point: SyncPoint) -> Self {
-        self.omitted_sync = OmittedSync(Some(point));
-        self
-    }
-
-    /// Buffers batches until the next sync, as if a sync were always running. This lets
-    /// single-threaded crash tests exercise the write buffer.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn gather_always(mut self, always: bool) -> Self {
-        self.gather_always = always;
-        self
-    }
-
-    /// Whether a recycled file is read before use, so that end marks include a checksum of its old
-    /// contents. Crash tests cover both cases, because the file may be needed before the background
-    /// worker has read it.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn sum_files(mut self, sum: bool) -> Self {
-        self.sum_files = sum;
-        self
-    }
-
-    /// Whether an open replaces a nearly empty newest segment. Crash tests cover both cases,
-    /// because their short histories would otherwise always replace it.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn carry(mut self, carry: bool) -> Self {
-        self.carry = carry;
-        self
-    }
-
-    /// Starts no threads, so that a deterministic test can run the background tasks through
-    /// `Log::run_worker`. Callbacks run as they do without `background`.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn manual_worker(mut self, manual: bool) -> Self {
-        self.manual_worker = manual;
-        self
-    }
-
-    /// Whether the log may start threads.
-    pub(crate) const fn has_threads(&self) -> bool {
-        self.background && !self.manual_worker
-    }
-
-    /// The *segment reserve*: the bytes at the end of a segment that entries may not use, so that
-    /// votes, truncations, trims and snapshot marks still fit on a full disk: an eighth of the
-    /// segment, at most 1 MiB. It is separate from the ballast, which consists of files in `tmp/`.
-    pub(crate) fn reserve(&self) -> u64 {
-        (self.segment_size / 8).min(1 << 20)
-    }
-
-    /// Validates the options and rounds the sizes.
-    pub(crate) fn checked(mut self) -> Result<Self, Error> {
-        let bad = |what| Err(Error::Options { what });
-        if !(SEGMENT_SIZE_MIN..=SEGMENT_SIZE_MAX).contains(&self.segment_size) {
-            return bad("segment_size must be between 32 KiB and 1 GiB");
-        }
-        self.segment_size = self.segment_size.next_multiple_of(4096);
-        self.batch_max = self.batch_max.min(self.segment_size / 2);
-        if self.batch_max < 4096 {
-            return bad("batch_max must be at least 4 KiB");
-        }
-        if self.snapshots_kept == 0 {
-            return bad("snapshots_kept must be at least 1");
-        }
-        if !(4096..=16 << 20).contains(&self.snapshot_chunk) {
-            return bad("snapshot_chunk must be between 4 KiB and 16 MiB");
-        }
-        if self.reuse_files > 64 {
-            return bad("reuse_files must be at most 64");
-        }
-        if self.first_index > crate::entry::INDEX_MAX {
-            return bad("first_index must be below u64::MAX");
-        }
-        self.idle_marker = self.idle_marker.max(IDLE_MARKER_MIN);
-        if usize::BITS < 64 {
-            self.read_mode = ReadMode::Positioned;
-        }
-        Ok(self)
-    }
-}

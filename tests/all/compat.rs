@@ -304,10 +304,10 @@ fn all_kinds() -> SimFs {
     let mut batch = Batch::new();
     let tagged = |index, tag| Entry { id: EntryId { index, term: 2, tag }, ..entry(index, 2, 50) };
     batch
-        .hard_state(HardState { term: 2, vote: None, commit: 9 })
-        .truncate_from(12)
+        .save_hard_state(HardState { term: 2, vote: None, commit: 9 })
+        .trim_tail(12)
         .append([tagged(12, 7), tagged(13, 7), tagged(14, 8)])
-        .meta(2, Class::Ordered, "ordered");
+        .save_meta(2, Class::Ordered, "ordered");
     log.write(&batch).unwrap();
     log.sync().unwrap();
     let mut batch = Batch::new();
@@ -318,7 +318,7 @@ fn all_kinds() -> SimFs {
     snapshot.write_all(b"the state of the machine as of entry 8").unwrap();
     let mark = snapshot.commit().unwrap();
     let mut batch = Batch::new();
-    batch.snapshot_mark(mark).trim_before(6);
+    batch.mark_snapshot(mark).trim_prefix(6);
     log.write(&batch).unwrap();
     append(&mut log, 15..75, 2, 700);
     log.save_hard_state(HardState { term: 3, vote: Some(u64::MAX), commit: 70 }).unwrap();
@@ -332,7 +332,7 @@ fn reset() -> SimFs {
     let mut batch = Batch::new();
     batch
         .reset(101, Some(EntryId { index: 100, term: 5, tag: 6 }))
-        .hard_state(HardState { term: 5, vote: None, commit: 100 })
+        .save_hard_state(HardState { term: 5, vote: None, commit: 100 })
         .append([entry(101, 5, 10), entry(102, 5, 0)]);
     log.write(&batch).unwrap();
     log.sync().unwrap();

@@ -11,7 +11,7 @@ use hardlog::{
     error::KeyError,
     fs::{Dir, Fs, sim::SimFs},
     inspect::{Outcome, VerifyOptions, verify, verify_with_keys},
-    repair::{ApplyOptions, Ask, RepairError, apply, recover},
+    repair::{ApplyOptions, RepairError, RepairOptions, apply, recover},
 };
 use hardlog_tests::{
     crash::world::options,
@@ -54,7 +54,7 @@ fn errors_with(fs: &SimFs, options: &Options) -> Vec<(&'static str, Option<Error
         RepairError::Log(error) => Some(error),
         other => panic!("the repair went past the key check: {other}"),
     };
-    let (ask, target) = (Ask::default(), SimFs::new(5));
+    let (repair_options, target) = (RepairOptions::default(), SimFs::new(5));
     let how = ApplyOptions { options: options.clone(), ..ApplyOptions::default() };
     let tolerant = options.clone().on_damage(OnDamage::Faulty).create_if_missing(true);
     let verified = verify_with_keys(fs, VerifyOptions::new(), options.master_keys(), &mut |_| {});
@@ -63,9 +63,9 @@ fn errors_with(fs: &SimFs, options: &Options) -> Vec<(&'static str, Option<Error
         ("open as groups", Groups::open_on(shared(fs), tolerant).err()),
         ("examine", Log::examine_on(shared(fs), shared(&target), options.clone()).err()),
         ("verify", verified.err()),
-        ("plan", of_repair(plan_with(fs, &ask, options).err())),
-        ("apply", of_repair(apply(&shared(fs), &ask, &how).err())),
-        ("recover", of_repair(recover(fs, &shared(&target), &ask, options).err())),
+        ("plan", of_repair(plan_with(fs, &repair_options, options).err())),
+        ("apply", of_repair(apply(&shared(fs), &repair_options, &how).err())),
+        ("recover", of_repair(recover(fs, &shared(&target), &repair_options, options).err())),
     ];
     assert!(files::contents(&target).is_empty(), "the target directory was written to");
     errors

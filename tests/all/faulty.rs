@@ -38,7 +38,7 @@ fn entry(index: u64) -> Entry {
 }
 
 fn faulty_indexes(log: &Log) -> Vec<u64> {
-    log.lacks().iter().map(|faulty| faulty.id.index).collect()
+    log.faulty_entries().iter().map(|faulty| faulty.id.index).collect()
 }
 
 fn offset_of(fs: &SimFs, segment: u64, bytes: &[u8]) -> u64 {
@@ -98,7 +98,7 @@ impl Store {
         let until = self.busy.incarnation() + count;
         while self.busy.incarnation() < until {
             self.busy.append_commands(1, [vec![7; 26_000]]).unwrap();
-            self.busy.trim_before(self.busy.next_log_index()).unwrap();
+            self.busy.trim_prefix(self.busy.next_log_index()).unwrap();
         }
         self.busy.sync().unwrap();
     }
@@ -108,7 +108,7 @@ impl Store {
         self.fs.set_capacity(Some(self.fs.used() + (256 << 10)));
         while self.busy.append_commands(1, [vec![7; 26_000]]).is_ok() {}
         self.fs.set_capacity(Some(self.fs.used()));
-        self.busy.trim_before(self.busy.next_log_index()).unwrap();
+        self.busy.trim_prefix(self.busy.next_log_index()).unwrap();
         self.busy.sync().unwrap();
     }
 
@@ -221,7 +221,7 @@ fn a_full_disk_keeps_a_payload_that_may_be_intact_and_names_its_entry() {
     let error = store.busy.append_commands(1, [vec![7; 26_000]]).unwrap_err();
     assert!(matches!(error, Error::Full { .. }), "{error}");
     assert!(error.to_string().contains("entry 2 of group 1 blocks reclamation"), "{error}");
-    store.late.trim_before(4).unwrap();
+    store.late.trim_prefix(4).unwrap();
     store.busy.reclaim().unwrap();
     assert!(!store.has_old_segment());
     store.busy.append_commands(1, [vec![7; 26_000]]).unwrap();
@@ -355,7 +355,7 @@ fn a_log_opens_after_its_refills_whatever_else_is_damaged_in_their_segment() {
 fn many_entries_are_abandoned_in_a_few_batches() {
     const COUNT: u64 = 100;
     let mut store = Store::new();
-    store.late.trim_before(4).unwrap();
+    store.late.trim_prefix(4).unwrap();
     store
         .late
         .append(&(4..4 + COUNT).map(|i| Entry::new(i, 1, "sixteen bytes...")).collect::<Vec<_>>())

@@ -9,7 +9,7 @@ use hardlog::{
         sim::{Call, EIO, Effect, Fault, SimFs, When},
     },
     layout::{segment_name, snapshot_name},
-    repair::{Ask, Fate},
+    repair::{GroupOutcome, RepairOptions},
 };
 use hardlog_tests::{evidence, repair::repair, view::View};
 
@@ -48,7 +48,7 @@ fn store_with_one_group() -> SimFs {
 
 fn assert_both_logs_are_intact(fs: &SimFs) {
     let groups = open_groups(fs);
-    assert_eq!(groups.own().unwrap().at(1).unwrap().payload, "default");
+    assert_eq!(groups.default_log().unwrap().at(1).unwrap().payload, "default");
     assert_eq!(groups.get(7).unwrap().at(1).unwrap().payload, "seven");
 }
 
@@ -100,9 +100,9 @@ fn a_corrupt_state_from_before_the_first_group_stops_only_the_default_log() {
     let fs = store_with_one_group();
     fs.flip_bit(Dir::Root, &segment_name(1), STATE_OFFSET + 60, 0);
     let groups = open_groups(&fs.kill_image());
-    assert!(matches!(groups.own(), Err(Error::Corrupt(_))));
+    assert!(matches!(groups.default_log(), Err(Error::Corrupt(_))));
     assert_eq!(groups.get(7).unwrap().at(1).unwrap().payload, "seven");
-    repair(&fs, &Ask::default()).unwrap();
+    repair(&fs, &RepairOptions::default()).unwrap();
     assert_both_logs_are_intact(&fs);
 }
 
@@ -115,8 +115,8 @@ fn a_repair_replaces_the_missing_snapshot_of_the_default_log_among_groups() {
     log.mark_snapshot(snapshot.commit().unwrap()).unwrap();
     log.close().unwrap();
     fs.remove_file(Dir::Snapshots, &snapshot_name(1, 1));
-    assert!(matches!(open_groups(&fs).own(), Err(Error::Corrupt(_))));
-    repair(&fs, &Ask::default()).unwrap();
+    assert!(matches!(open_groups(&fs).default_log(), Err(Error::Corrupt(_))));
+    repair(&fs, &RepairOptions::default()).unwrap();
     assert_both_logs_are_intact(&fs);
 }
 
@@ -127,13 +127,13 @@ fn a_repair_keeps_the_list_of_groups_if_the_newest_state_is_truncated() {
     open(&fs).rotate_now().unwrap();
     let newest = evidence::segments(&fs).pop().unwrap();
     fs.truncate_file(Dir::Root, &newest.name, STATE_OFFSET + 101);
-    let (plan, _) = repair(&fs, &Ask::default()).unwrap();
+    let (plan, _) = repair(&fs, &RepairOptions::default()).unwrap();
     let fates: Vec<_> = plan.groups.iter().map(|group| (group.key, group.fate)).collect();
-    assert_eq!(fates, [(7, Fate::Corrupt)]);
+    assert_eq!(fates, [(7, GroupOutcome::Corrupt)]);
     let groups = open_groups(&fs);
     groups.add(8).unwrap();
     assert_eq!(groups.list().iter().map(|group| group.key).collect::<Vec<_>>(), [7, 8]);
-    assert_eq!(groups.own().unwrap().at(1).unwrap().payload, "default");
+    assert_eq!(groups.default_log().unwrap().at(1).unwrap().payload, "default");
 }
 
 /// Segments that were mostly State looked like garbage, so the worker rewrote them forever.
@@ -204,12 +204,12 @@ fn a_repair_without_a_state_keeps_entries_below_the_first_append() {
     log.append_commands(1, ["old"; 3]).unwrap();
     log.rotate_now().unwrap();
     log.append_commands(1, ["old"]).unwrap();
-    log.truncate_from(1).unwrap();
+    log.trim_tail(1).unwrap();
     log.append_commands(2, ["new"; 5]).unwrap();
     log.close().unwrap();
     assert!(!fs.names(Dir::Root).contains(&segment_name(1)), "the truncation frees this segment");
     fs.flip_bit(Dir::Root, &segment_name(2), STATE_OFFSET + 50, 0);
-    repair(&fs, &Ask::default()).unwrap();
+    repair(&fs, &RepairOptions::default()).unwrap();
     assert_eq!(open(&fs).at(1).unwrap().payload, "new");
 }
 
@@ -219,7 +219,7 @@ fn a_repair_without_a_state_keeps_rewritten_entries() {
     for appends in 0..2 {
         let fs = store_with_one_group();
         let groups = open_groups(&fs);
-        let mut log = groups.own().unwrap();
+        let mut log = groups.default_log().unwrap();
         log.rotate_now().unwrap();
         for _ in 0..appends {
             log.append_commands(1, ["later"]).unwrap();
@@ -231,8 +231,8 @@ fn a_repair_without_a_state_keeps_rewritten_entries() {
         let newest = segments.pop().unwrap();
         segments.iter().for_each(|older| fs.remove_file(Dir::Root, &older.name));
         fs.flip_bit(Dir::Root, &newest.name, STATE_OFFSET + 50, 0);
-        assert!(matches!(open_groups(&fs).own(), Err(Error::Corrupt(_))));
-        repair(&fs, &Ask::default()).unwrap();
+        assert!(matches!(open_groups(&fs).default_log(), Err(Error::Corrupt(_))));
+        repair(&fs, &RepairOptions::default()).unwrap();
         let log = open(&fs);
         assert_eq!(log.at(1).unwrap().payload, "default");
         assert_eq!(log.next_log_index(), 2 + appends);
@@ -247,7 +247,7 @@ fn a_repair_without_a_state_marks_the_snapshot_before_the_log() {
     let mut snapshot = log.snapshots().begin(EntryId::new(3, 1), b"").unwrap();
     snapshot.write_all(b"state").unwrap();
     log.mark_snapshot(snapshot.commit().unwrap()).unwrap();
-    log.trim_before(4).unwrap();
+    log.trim_prefix(4).unwrap();
     log.rotate_now().unwrap();
     log.append_commands(1, ["new"]).unwrap();
     log.close().unwrap();
@@ -255,7 +255,7 @@ fn a_repair_without_a_state_marks_the_snapshot_before_the_log() {
     let newest = segments.pop().unwrap();
     segments.iter().for_each(|older| fs.remove_file(Dir::Root, &older.name));
     fs.flip_bit(Dir::Root, &newest.name, STATE_OFFSET + 50, 0);
-    repair(&fs, &Ask::default()).unwrap();
+    repair(&fs, &RepairOptions::default()).unwrap();
     let log = open(&fs);
     assert_eq!(log.snapshot_mark().map(|mark| mark.id), Some(EntryId::new(3, 1)));
     assert_eq!(log.at(4).unwrap().payload, "new");
@@ -269,7 +269,7 @@ fn a_repair_without_a_state_ignores_a_snapshot_that_was_never_marked() {
     {
         let (fs, mut log) = create();
         log.append_commands(1, ["old"; 3]).unwrap();
-        log.trim_before(4).unwrap();
+        log.trim_prefix(4).unwrap();
         log.rotate_now().unwrap();
         log.append_commands(1, ["new"; 3]).unwrap();
         if has_predecessor {
@@ -285,7 +285,7 @@ fn a_repair_without_a_state_ignores_a_snapshot_that_was_never_marked() {
             segments.iter().for_each(|older| fs.remove_file(Dir::Root, &older.name));
         }
         fs.flip_bit(Dir::Root, &newest.name, STATE_OFFSET + 50, 0);
-        repair(&fs, &Ask::default()).unwrap();
+        repair(&fs, &RepairOptions::default()).unwrap();
         let log = open(&fs);
         let found = (log.first_log_index(), log.last_log_index(), log.snapshot_mark());
         assert_eq!(found, (4, Some(6), None), "{has_predecessor} {orphan:?}");
@@ -308,7 +308,7 @@ fn a_repair_without_a_state_keeps_an_unacknowledged_loss() {
     log.close().unwrap();
     let newest = evidence::segments(&fs).pop().unwrap();
     fs.flip_bit(Dir::Root, &newest.name, STATE_OFFSET + 50, 0);
-    repair(&fs, &Ask::default()).unwrap();
+    repair(&fs, &RepairOptions::default()).unwrap();
     assert_eq!(open(&fs).maybe_lost(), Some(1));
 }
 
@@ -322,8 +322,8 @@ fn a_repair_keeps_the_committed_entries_of_a_default_log_whose_row_was_lost() {
     log.close().unwrap();
     let newest = evidence::segments(&fs).pop().unwrap();
     fs.flip_bit(Dir::Root, &newest.name, STATE_OFFSET + 50, 0);
-    assert!(matches!(open_groups(&fs).own(), Err(Error::Corrupt(_))));
-    repair(&fs, &Ask::default()).unwrap();
+    assert!(matches!(open_groups(&fs).default_log(), Err(Error::Corrupt(_))));
+    repair(&fs, &RepairOptions::default()).unwrap();
     assert_eq!(open(&fs).at(2).unwrap().payload, vec![7; 5000]);
 }
 
@@ -334,11 +334,11 @@ fn a_trim_that_an_open_copies_leaves_a_valid_state() {
     let (fs, mut log) = create();
     log.append_commands(0, [""; 4]).unwrap();
     log.rotate_now().unwrap();
-    log.write(Batch::new().truncate_from(5)).unwrap();
+    log.write(Batch::new().trim_tail(5)).unwrap();
     log.save_term(1).unwrap();
     log.append_commands(1, [""; 2]).unwrap();
     log.sync().unwrap();
-    log.trim_before(7).unwrap();
+    log.trim_prefix(7).unwrap();
     assert_survives_restarts(&fs, &log);
 }
 
@@ -348,9 +348,9 @@ fn an_open_does_not_need_the_segments_that_a_copied_trim_has_released() {
     let (fs, mut log) = create();
     log.append_commands(0, [""]).unwrap();
     log.rotate_now().unwrap();
-    log.trim_before(2).unwrap();
+    log.trim_prefix(2).unwrap();
     log.sync().unwrap();
-    log.write(Batch::new().truncate_from(2)).unwrap();
+    log.write(Batch::new().trim_tail(2)).unwrap();
     log.save_term(1).unwrap();
     log.reclaim().unwrap();
     assert_survives_restarts(&fs, &log);
@@ -385,7 +385,7 @@ fn a_log_that_is_dropped_right_after_a_rotation_has_all_index_files() {
 fn a_lost_batch_from_before_the_first_group_stops_the_default_log() {
     let (fs, _) = create();
     let groups = open_groups(&fs);
-    let mut log = groups.own().unwrap();
+    let mut log = groups.default_log().unwrap();
     log.append_commands(1, ["one"]).unwrap();
     log.save_commit(1).unwrap();
     log.append_commands(1, ["two"]).unwrap();
@@ -397,7 +397,7 @@ fn a_lost_batch_from_before_the_first_group_stops_the_default_log() {
     let commit = segment.headers.iter().find(|header| header.seq == 2).unwrap();
     fs.flip_bit(Dir::Root, &segment.name, commit.at as u64 + 5, 0);
     let groups = open_groups(&fs);
-    let default_log = groups.own().map(|log| log.hard_state());
+    let default_log = groups.default_log().map(|log| log.hard_state());
     assert!(matches!(default_log, Err(Error::Corrupt(_))), "{default_log:?}");
     groups.get(7).unwrap();
 }

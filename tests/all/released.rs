@@ -3,6 +3,8 @@
 //! Only add to this code. If it stops compiling, so will users' programs: restore the old name as
 //! an alias. `compat` covers the on-disk formats of each release.
 
+mod names;
+
 use std::{
     collections::BTreeMap,
     io::{Read, Write},

@@ -15,7 +15,7 @@ use hardlog::{
     Entry, EntryId, Error, HardState, Log,
     fs::{Dir, Fs, sim::SimFs},
     inspect::Outcome,
-    repair::{ApplyOptions, Ask, Refusal, RepairError, apply, plan},
+    repair::{ApplyOptions, Refusal, RepairError, RepairOptions, apply, plan},
 };
 use hardlog_effort::budget;
 use hardlog_tests::{
@@ -182,7 +182,7 @@ fn recover_keeps_the_same_data_as_a_repair_in_place() {
         let before = fs.digest();
         let there = recovered(&fs, None).unwrap_or_else(|e| panic!("{what}: {e}"));
         assert_eq!(fs.digest(), before, "{what}: the source was changed");
-        repair(&fs, &Ask::default()).unwrap_or_else(|e| panic!("{what}: {e}"));
+        repair(&fs, &RepairOptions::default()).unwrap_or_else(|e| panic!("{what}: {e}"));
         let here = view(&fs).unwrap();
         assert_eq!(there.entries, here.entries, "{what}");
         let of =
@@ -226,8 +226,8 @@ fn corrupted() -> SimFs {
 fn a_replica_restores_a_corrupt_entry_unless_it_conflicts() {
     let healthy = peer_log(2, None);
     let fs = corrupted();
-    let ask = Ask { replica: Some(&healthy), ..Ask::default() };
-    let (planned, applied) = repair(&fs, &ask).unwrap();
+    let repair_options = RepairOptions { replica: Some(&healthy), ..RepairOptions::default() };
+    let (planned, applied) = repair(&fs, &repair_options).unwrap();
     assert_eq!((planned.loss, applied.report.outcome()), (None, Outcome::Clean));
     let after = view(&fs).unwrap();
     assert_eq!(after.entries.len(), 40);
@@ -236,8 +236,8 @@ fn a_replica_restores_a_corrupt_entry_unless_it_conflicts() {
     for other in [(5, 2, 8), (6, 3, 7), (3, 2, 9), (5, 3, 7)] {
         let (fs, peer) = (corrupted(), peer_log(3, Some(other)));
         let before = fs.digest();
-        let ask = Ask { replica: Some(&peer), ..Ask::default() };
-        let refused = repair(&fs, &ask);
+        let repair_options = RepairOptions { replica: Some(&peer), ..RepairOptions::default() };
+        let refused = repair(&fs, &repair_options);
         assert!(
             matches!(
                 refused,
@@ -253,8 +253,8 @@ fn a_replica_restores_a_corrupt_entry_unless_it_conflicts() {
 fn a_repair_is_refused_unless_all_safety_checks_pass() {
     let fs = corrupted();
     let shared: Arc<dyn Fs> = Arc::new(fs.clone());
-    let ask = Ask::default();
-    let planned = plan(&fs, &ask).unwrap();
+    let repair_options = RepairOptions::default();
+    let planned = plan(&fs, &repair_options).unwrap();
     let loss = planned.loss.unwrap();
     assert_eq!((loss.first, loss.last, loss.complete, loss.committed), (5, Some(40), 35, 35));
     drop(shared.lock().unwrap());
@@ -262,7 +262,7 @@ fn a_repair_is_refused_unless_all_safety_checks_pass() {
     let refused = |digest: &str, accept: Option<std::ops::RangeInclusive<u64>>| {
         let how =
             ApplyOptions { digest: Some(digest), accept, options: options(), ..Default::default() };
-        match apply(&shared, &ask, &how) {
+        match apply(&shared, &repair_options, &how) {
             Err(RepairError::Refused(refusal)) => refusal,
             other => panic!("{other:?}"),
         }
@@ -278,11 +278,11 @@ fn a_repair_is_refused_unless_all_safety_checks_pass() {
     assert!(matches!(full, Refusal::NoRoom { .. }), "{full}");
     fs.set_capacity(None);
     let held = shared.lock().unwrap();
-    let locked = apply(&shared, &ask, &accepting(&planned));
+    let locked = apply(&shared, &repair_options, &accepting(&planned));
     assert!(matches!(locked, Err(RepairError::Log(Error::Locked { .. }))), "{locked:?}");
     drop(held);
     assert_eq!(fs.digest(), before, "a refused repair must modify nothing");
-    apply(&shared, &ask, &accepting(&planned)).unwrap();
+    apply(&shared, &repair_options, &accepting(&planned)).unwrap();
     assert_eq!(view(&fs).unwrap().next(), 5);
 }
 
@@ -290,8 +290,8 @@ fn a_repair_is_refused_unless_all_safety_checks_pass() {
 fn truncate_and_trim_drop_exactly_the_requested_entries() {
     for to in [1, 7, 20, 39] {
         let fs = peer_log(1, None);
-        let ask = Ask { keep_to: Some(to), ..Ask::default() };
-        let (planned, _) = repair(&fs, &ask).unwrap();
+        let repair_options = RepairOptions { keep_to: Some(to), ..RepairOptions::default() };
+        let (planned, _) = repair(&fs, &repair_options).unwrap();
         assert_eq!(planned.loss.map(|loss| (loss.first, loss.last)), Some((to + 1, Some(40))));
         let after = view(&fs).unwrap();
         assert_eq!((after.first, after.next(), after.commit), (1, to + 1, to.min(39)));
@@ -300,19 +300,21 @@ fn truncate_and_trim_drop_exactly_the_requested_entries() {
     }
     for from in [2, 7, 20, 40] {
         let fs = peer_log(1, None);
-        let ask = Ask { keep_from: Some(from), ..Ask::default() };
-        let (planned, applied) = repair(&fs, &ask).unwrap();
+        let repair_options = RepairOptions { keep_from: Some(from), ..RepairOptions::default() };
+        let (planned, applied) = repair(&fs, &repair_options).unwrap();
         assert_eq!(planned.trimmed.map(|loss| (loss.first, loss.last)), Some((1, Some(from - 1))));
         assert_eq!(applied.report.outcome(), Outcome::Clean);
         let after = view(&fs).unwrap();
         assert_eq!((after.first, after.next(), after.lost), (from, 41, None));
         assert_eq!(after.prev, Some(EntryId::new(from - 1, 2)));
     }
-    for ask in
-        [Ask { keep_to: Some(41), ..Ask::default() }, Ask { keep_from: Some(42), ..Ask::default() }]
-    {
-        assert!(matches!(plan(&peer_log(1, None), &ask), Err(RepairError::Refused(_))));
+    for repair_options in [
+        RepairOptions { keep_to: Some(41), ..RepairOptions::default() },
+        RepairOptions { keep_from: Some(42), ..RepairOptions::default() },
+    ] {
+        assert!(matches!(plan(&peer_log(1, None), &repair_options), Err(RepairError::Refused(_))));
     }
-    let on_damage = plan(&corrupted(), &Ask { keep_to: Some(20), ..Ask::default() });
+    let on_damage =
+        plan(&corrupted(), &RepairOptions { keep_to: Some(20), ..RepairOptions::default() });
     assert!(matches!(on_damage, Err(RepairError::Refused(Refusal::Hopeless(_)))));
 }

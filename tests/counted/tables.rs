@@ -55,7 +55,7 @@ fn appends_with_alternating_tags_share_the_index() {
 fn truncations_share_the_index() {
     let replace_last = |log: &mut Log, index| {
         let mut batch = Batch::new();
-        batch.truncate_from(index).append([index, index + 1].map(|at| Entry::new(at, 1, "x")));
+        batch.trim_tail(index).append([index, index + 1].map(|at| Entry::new(at, 1, "x")));
         log.write(&batch).unwrap();
     };
     with_log(|log| assert_cheap(log, replace_last));
@@ -65,7 +65,7 @@ fn truncations_share_the_index() {
 fn trims_share_the_index() {
     with_log(|log| {
         append_tagged(log);
-        assert_cheap(log, |log, index| _ = log.trim_before(index).unwrap());
+        assert_cheap(log, |log, index| _ = log.trim_prefix(index).unwrap());
     });
 }
 
@@ -88,7 +88,7 @@ fn trims_of_rewritten_entries_share_the_index() {
     log.rotate_now().unwrap();
     groups.carry_now().unwrap();
     assert_eq!(groups.list()[0].oldest, None, "all entries were rewritten");
-    assert_cheap(&mut log, |log, index| _ = log.trim_before(index).unwrap());
+    assert_cheap(&mut log, |log, index| _ = log.trim_prefix(index).unwrap());
 }
 
 #[test]

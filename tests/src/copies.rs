@@ -15,7 +15,7 @@ use hardlog::{
         sim::{Model, Rng, SimFs},
     },
     inspect::Outcome,
-    repair::{ApplyOptions, Ask, Refusal, RepairError, apply, plan, recover},
+    repair::{ApplyOptions, Refusal, RepairError, RepairOptions, apply, plan, recover},
 };
 use hardlog_effort::budget;
 
@@ -66,12 +66,13 @@ pub fn interrupt_backup(from: &SimFs, make: Make<'_>) -> Result<CopyStats, Strin
 /// If an incomplete copy opens, or a finished copy is incomplete after a crash.
 pub fn interrupt_truncation_backup(from: &SimFs, make: Make<'_>) -> Result<CopyStats, String> {
     let wanted = view(&from.kill_image())?.ok_or("the source is not a log")?;
-    let ask = Ask { keep_to: Some(wanted.next() - 2), ..Ask::default() };
-    let planned = plan(from, &ask).map_err(|e| e.to_string())?;
+    let repair_options =
+        RepairOptions { keep_to: Some(wanted.next() - 2), ..RepairOptions::default() };
+    let planned = plan(from, &repair_options).map_err(|e| e.to_string())?;
     let copy = |to: &Arc<dyn Fs>| {
         let log: Arc<dyn Fs> = Arc::new(from.kill_image());
         let how = ApplyOptions { backup: Some(&**to), ..accepting(&planned) };
-        apply(&log, &ask, &how).map(drop).map_err(|e| e.to_string())
+        apply(&log, &repair_options, &how).map(drop).map_err(|e| e.to_string())
     };
     interrupt(&copy, make, &|image| is_complete_copy(image, &wanted))
 }
@@ -83,16 +84,17 @@ pub fn interrupt_truncation_backup(from: &SimFs, make: Make<'_>) -> Result<CopyS
 /// succeeds nor reports that the destination is in use.
 pub fn interrupt_recovery(from: &SimFs, make: Make<'_>) -> Result<CopyStats, String> {
     let untouched = from.digest();
-    let (ask, options) = (Ask::default(), options());
+    let (repair_options, options) = (RepairOptions::default(), options());
     let target = SimFs::new(5);
     let shared: Arc<dyn Fs> = Arc::new(target.clone());
-    let done = recover(from, &shared, &ask, &options).map_err(|e| e.to_string())?;
+    let done = recover(from, &shared, &repair_options, &options).map_err(|e| e.to_string())?;
     let wanted = view(&target)?.ok_or("nothing was recovered")?;
-    let copy =
-        |to: &Arc<dyn Fs>| recover(from, to, &ask, &options).map(drop).map_err(|e| e.to_string());
+    let copy = |to: &Arc<dyn Fs>| {
+        recover(from, to, &repair_options, &options).map(drop).map_err(|e| e.to_string())
+    };
     let check_image = |image: &SimFs| {
         let again: Arc<dyn Fs> = Arc::new(image.kill_image());
-        match recover(from, &again, &ask, &options) {
+        match recover(from, &again, &repair_options, &options) {
             Ok(done) if done.report.outcome() == Outcome::Clean => {}
             Err(RepairError::Refused(Refusal::PlaceTaken(_))) => {}
             other => return Err(format!("the retry failed: {other:?}")),
@@ -182,11 +184,11 @@ pub fn backed_up(sample: &SampleLog, damage: &Damage, make: Make<'_>) -> Result<
     let (mut cut, mut over) = (sample.damaged(damage).ops(), false);
     while !over {
         let (fs, kept) = (sample.damaged(damage), SimFs::new(31));
-        let planned = plan(&fs, &Ask::default()).map_err(|e| e.to_string())?;
+        let planned = plan(&fs, &RepairOptions::default()).map_err(|e| e.to_string())?;
         fs.cut_at(cut);
         let (shared, to): (Arc<dyn Fs>, Intercepted) = (Arc::new(fs.clone()), make(&kept));
         let how = ApplyOptions { backup: Some(&to), ..accepting(&planned) };
-        over = apply(&shared, &Ask::default(), &how).is_ok();
+        over = apply(&shared, &RepairOptions::default(), &how).is_ok();
         let images = |disk: &SimFs, seed| {
             let mut rng = Rng::new(seed);
             let crashed = disk.crash_images(Model::Strict, 6, &mut rng).map(|image| image.fs);

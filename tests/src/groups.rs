@@ -84,7 +84,7 @@ fn views(
     corrupt: &BTreeSet<Key>,
 ) -> std::result::Result<BTreeMap<Key, View>, Violation> {
     let keys = groups.list().into_iter().map(|info| Some(info.key));
-    let log = |key: Key| key.map_or_else(|| groups.own(), |key| groups.get(key));
+    let log = |key: Key| key.map_or_else(|| groups.default_log(), |key| groups.get(key));
     let view = |key| Ok((key, View::of(&log(key).map_err(|e| format!("{key:?}: {e}"))?)?));
     [None].into_iter().chain(keys).filter(|key| !corrupt.contains(key)).map(view).collect()
 }
@@ -103,7 +103,7 @@ pub fn create_default_log_only(fs: Arc<SimFs>, options: Options) -> Result<Log> 
     let groups = Groups::create_on(fs, options)?;
     drop(groups.add(1)?);
     groups.remove(1)?;
-    groups.own()
+    groups.default_log()
 }
 
 impl Store {
@@ -120,7 +120,8 @@ impl Store {
 
     fn of(fs: SimFs, groups: Groups, seed: u64, mode: ModeOptions) -> Result<Self> {
         let found = views(&groups, &BTreeSet::new()).map_err(std::io::Error::other)?;
-        let open = |key: &Key| Ok((*key, key.map_or_else(|| groups.own(), |k| groups.get(k))?));
+        let open =
+            |key: &Key| Ok((*key, key.map_or_else(|| groups.default_log(), |k| groups.get(k))?));
         let logs: BTreeMap<Key, Log> = found.keys().map(open).collect::<Result<_>>()?;
         // Everything that an open recovers is durable.
         let syncer = logs[&None].syncer();

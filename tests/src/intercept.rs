@@ -17,7 +17,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use hardlog::fs::{Access, Dir, File, Found, Fs, LockState};
+use hardlog::fs::{Access, Dir, DirEntry, File, Fs, LockState};
 
 /// The kind of an intercepted call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -169,7 +169,7 @@ impl Fs for Intercepted {
         self.pass(CallKind::Modify)?.make_dirs()
     }
 
-    fn list(&self, dir: Dir) -> io::Result<Vec<Found>> {
+    fn list(&self, dir: Dir) -> io::Result<Vec<DirEntry>> {
         self.pass(CallKind::Query)?.list(dir)
     }
 

@@ -13,7 +13,7 @@ use std::{io::Read, sync::Arc};
 use hardlog::{
     Error, Log, LogReader, SnapshotStore,
     fs::sim::SimFs,
-    repair::{Examined, Patient, Want},
+    repair::{DamagedLog, Examined, MissingData},
 };
 
 use crate::{
@@ -49,7 +49,7 @@ fn repair_from_peer(
     let examined = Log::examine_on(Arc::new(fs.clone()), staging, sample.options());
     let (log, tail_lost) = match examined {
         Ok(Examined::Open(log, _)) => (log, false),
-        Ok(Examined::Patient(damaged)) if damaged.vote_in_doubt() => {
+        Ok(Examined::Patient(damaged)) if damaged.vote_maybe_lost() => {
             // A vote may be lost, so the node must be replaced instead of repaired.
             let reader = damaged.reader().map_err(|e| format!("no reader: {e}"))?;
             return serves_only_valid_entries(&reader, sample.undamaged_view())
@@ -60,7 +60,7 @@ fn repair_from_peer(
             serves_only_valid_entries(&reader, sample.undamaged_view())?;
             serve(&mut damaged, peer)?;
             let tail_lost = damaged.lost_end();
-            let repaired = damaged.mend(&[]).map_err(|e| format!("repair failed: {e}"))?;
+            let repaired = damaged.repair(&[]).map_err(|e| format!("repair failed: {e}"))?;
             (repaired.0, tail_lost)
         }
         Ok(other) => return Err(format!("{other:?}")),
@@ -79,7 +79,7 @@ fn repair_from_peer(
 fn refilled(mut log: Log, peer: &Peer) -> Result<Log, String> {
     // Read every entry, as a scrub does, because an open does not scan indexed segments.
     (log.first_log_index()..log.next_log_index()).for_each(|index| drop(log.at(index)));
-    for faulty in log.lacks() {
+    for faulty in log.faulty_entries() {
         let entry = peer.log.at(faulty.id.index).map_err(|e| e.to_string())?;
         log.refill(&entry).map_err(|e| format!("{faulty:?}: {e}"))?;
     }
@@ -87,23 +87,23 @@ fn refilled(mut log: Log, peer: &Peer) -> Result<Log, String> {
 }
 
 /// Supplies the data that a damaged log requests, three entries at a time.
-fn serve(damaged: &mut Patient, peer: &Peer) -> Result<(), String> {
+fn serve(damaged: &mut DamagedLog, peer: &Peer) -> Result<(), String> {
     let text = |e: Error| e.to_string();
-    while let Some(want) = damaged.wants() {
+    while let Some(want) = damaged.missing() {
         match want {
-            Want::Between { from, anchor } => {
+            MissingData::Between { from, anchor } => {
                 if peer.log.id_at(anchor.index).ok() != Some(anchor) {
                     return Err(format!("the peer does not have the requested data: {want:?}"));
                 }
                 let entries = peer.log.entries(from..anchor.index.min(from + 3), u64::MAX);
                 let entries = entries.collect::<Result<Vec<_>, _>>().map_err(text)?;
-                damaged.take(&entries).map_err(text)?;
+                damaged.stage(&entries).map_err(text)?;
             }
-            Want::Entry(faulty) => {
+            MissingData::Entry(faulty) => {
                 let entry = peer.log.at(faulty.id.index).map_err(text)?;
-                damaged.take(&[entry]).map_err(text)?;
+                damaged.stage(&[entry]).map_err(text)?;
             }
-            Want::Snapshot { .. } => {
+            MissingData::Snapshot { .. } => {
                 let mark = peer.log.snapshot_mark().ok_or("no snapshot")?;
                 let mut snapshot = peer.snapshots.open(mark.id).map_err(text)?;
                 let mut bytes = Vec::new();

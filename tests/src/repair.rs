@@ -25,7 +25,7 @@ use hardlog::{
         sim::{Model, Rng, SimFs},
     },
     inspect::{Code, VerifyReport},
-    repair::{Applied, ApplyOptions, Ask, Plan, RepairError, Step, apply, recover},
+    repair::{Applied, ApplyOptions, Plan, RepairError, RepairOptions, Step, apply, recover},
 };
 
 use crate::{
@@ -93,16 +93,23 @@ fn accepting_with<'a>(plan: &'a Plan, options: &Options) -> ApplyOptions<'a> {
 ///
 /// # Errors
 /// If the plan is refused or fails.
-pub fn plan_with(fs: &dyn Fs, ask: &Ask<'_>, options: &Options) -> Result<Plan, RepairError> {
-    ask.for_group(None).with_keys(options.master_keys()).plan(fs)
+pub fn plan_with(
+    fs: &dyn Fs,
+    repair_options: &RepairOptions<'_>,
+    options: &Options,
+) -> Result<Plan, RepairError> {
+    repair_options.for_group(None).with_keys(options.master_keys()).plan(fs)
 }
 
 /// Plans a repair of a plain log and applies it.
 ///
 /// # Errors
 /// If the repair is refused or fails.
-pub fn repair(fs: &SimFs, ask: &Ask<'_>) -> Result<(Plan, Applied), RepairError> {
-    repair_with(fs, ask, &options())
+pub fn repair(
+    fs: &SimFs,
+    repair_options: &RepairOptions<'_>,
+) -> Result<(Plan, Applied), RepairError> {
+    repair_with(fs, repair_options, &options())
 }
 
 /// Like [`repair`], for a log that opens with `options`.
@@ -111,12 +118,12 @@ pub fn repair(fs: &SimFs, ask: &Ask<'_>) -> Result<(Plan, Applied), RepairError>
 /// If the repair is refused or fails.
 pub fn repair_with(
     fs: &SimFs,
-    ask: &Ask<'_>,
+    repair_options: &RepairOptions<'_>,
     options: &Options,
 ) -> Result<(Plan, Applied), RepairError> {
     let shared: Arc<dyn Fs> = Arc::new(fs.clone());
-    let planned = plan_with(fs, ask, options)?;
-    let applied = apply(&shared, ask, &accepting_with(&planned, options))?;
+    let planned = plan_with(fs, repair_options, options)?;
+    let applied = apply(&shared, repair_options, &accepting_with(&planned, options))?;
     Ok((planned, applied))
 }
 
@@ -197,19 +204,24 @@ pub fn interrupt(
     // The number of crash states to check after each interruption.
     let states_max = hardlog_effort::budget(6, 24);
     let (disk, options) = (peer.map(SampleLog::fs), repair_options(sample, peer));
-    let ask = Ask { replica: disk.as_ref().map(|disk| disk as &dyn Fs), ..Ask::default() };
+    let repair_options = RepairOptions {
+        replica: disk.as_ref().map(|disk| disk as &dyn Fs),
+        ..RepairOptions::default()
+    };
     let uninterrupted = sample.damaged(damage);
     let first_call = uninterrupted.ops();
-    let planned = plan_with(&uninterrupted, &ask, &options).map_err(|e| e.to_string())?;
+    let planned =
+        plan_with(&uninterrupted, &repair_options, &options).map_err(|e| e.to_string())?;
     let shared: Arc<dyn Fs> = Arc::new(wrap_fs(&uninterrupted));
-    apply(&shared, &ask, &accepting_with(&planned, &options)).map_err(|e| e.to_string())?;
+    apply(&shared, &repair_options, &accepting_with(&planned, &options))
+        .map_err(|e| e.to_string())?;
     let (end_call, wanted) = (uninterrupted.ops(), view_with(&uninterrupted, sample.options())?);
     let mut states = 0;
     for cut in crate::cut_points(first_call, end_call, 2) {
         let fs = sample.damaged(damage);
         fs.cut_at(cut);
         let shared: Arc<dyn Fs> = Arc::new(wrap_fs(&fs));
-        let applied = apply(&shared, &ask, &accepting_with(&planned, &options));
+        let applied = apply(&shared, &repair_options, &accepting_with(&planned, &options));
         if applied.is_ok() != (cut == end_call) {
             return Err(format!(
                 "unexpected result when interrupted at call {cut}: {:?}",
@@ -223,7 +235,8 @@ pub fn interrupt(
             states += 1;
             if cut == end_call {
                 // The repair was reported as done, so a crash must not undo any of it.
-                let again = plan_with(&image, &ask, &options).map_err(|e| e.to_string())?;
+                let again =
+                    plan_with(&image, &repair_options, &options).map_err(|e| e.to_string())?;
                 if again.steps.iter().any(|step| *step != Step::Open) {
                     return Err(format!(
                         "a finished repair needs more steps after a crash: {:?}",
@@ -231,7 +244,7 @@ pub fn interrupt(
                     ));
                 }
             }
-            check_retry(&image, &ask, &options, &wanted)
+            check_retry(&image, &repair_options, &options, &wanted)
                 .and_then(|()| check_quarantined(&planned, &sample.damaged(damage), &image))
                 .map_err(|e| format!("call {cut}, {states}: {e}"))?;
         }
@@ -255,9 +268,14 @@ fn check_quarantined(planned: &Plan, before: &SimFs, after: &SimFs) -> Result<()
 }
 
 /// Repairs a crash state and compares the result with `wanted`.
-fn check_retry(fs: &SimFs, ask: &Ask<'_>, options: &Options, wanted: &View) -> Result<(), String> {
+fn check_retry(
+    fs: &SimFs,
+    repair_options: &RepairOptions<'_>,
+    options: &Options,
+    wanted: &View,
+) -> Result<(), String> {
     let (planned, applied) =
-        repair_with(fs, ask, options).map_err(|e| format!("the retry failed: {e}"))?;
+        repair_with(fs, repair_options, options).map_err(|e| format!("the retry failed: {e}"))?;
     let found = view_with(fs, options.clone())?;
     let of = |view: &View| {
         let mark = view.mark.map(|mark| mark.id);
@@ -279,8 +297,9 @@ fn check_retry(fs: &SimFs, ask: &Ask<'_>, options: &Options, wanted: &View) -> R
 pub fn recovered(fs: &SimFs, peer: Option<&SimFs>) -> Result<View, String> {
     let to = SimFs::new(5);
     let shared: Arc<dyn Fs> = Arc::new(to.clone());
-    let ask = Ask { replica: peer.map(|peer| peer as &dyn Fs), ..Ask::default() };
-    let done = recover(fs, &shared, &ask, &options()).map_err(|e| e.to_string())?;
+    let repair_options =
+        RepairOptions { replica: peer.map(|peer| peer as &dyn Fs), ..RepairOptions::default() };
+    let done = recover(fs, &shared, &repair_options, &options()).map_err(|e| e.to_string())?;
     if !is_clean(&done.report) {
         return Err(done.report.to_string());
     }
@@ -295,8 +314,10 @@ fn healed(
 ) -> Result<(RepairOutcome, u64), String> {
     let fs = sample.damaged(damage);
     let before = fs.digest();
-    let ask = Ask { replica: peer.map(|peer| peer as &dyn Fs), ..Ask::default() };
-    let planned = plan_with(&fs, &ask, options).map_err(|e| format!("planning failed: {e}"))?;
+    let repair_options =
+        RepairOptions { replica: peer.map(|peer| peer as &dyn Fs), ..RepairOptions::default() };
+    let planned =
+        plan_with(&fs, &repair_options, options).map_err(|e| format!("planning failed: {e}"))?;
     if fs.digest() != before {
         return Err("planning modified the directory".to_owned());
     }
@@ -306,7 +327,7 @@ fn healed(
             .or_else(|what| allow_rollback(sample, damage, what));
     }
     let shared: Arc<dyn Fs> = Arc::new(fs.clone());
-    let applied = apply(&shared, &ask, &accepting_with(&planned, options));
+    let applied = apply(&shared, &repair_options, &accepting_with(&planned, options));
     if planned.hopeless.is_some() {
         let refused = matches!(applied, Err(RepairError::Refused(_)));
         // A refused repair may have created the LOCK file, so the digest is not compared.
@@ -320,7 +341,7 @@ fn healed(
     if !is_clean(&applied.report) {
         return Err(format!("{:?}: then {}", planned.steps, applied.report));
     }
-    check_idempotent(&fs, &ask, options)?;
+    check_idempotent(&fs, &repair_options, options)?;
     let found = view_with(&fs, sample.options())?;
     let describe = || format!("{:?} loss {:?}: {}", planned.steps, planned.loss, found.brief());
     compare(sample, &planned, &found).map_err(|what| format!("{what}; {}", describe()))
@@ -349,9 +370,14 @@ pub(crate) fn allow_rollback(
 }
 
 /// Checks that a second repair plans and modifies nothing.
-fn check_idempotent(fs: &SimFs, ask: &Ask<'_>, options: &Options) -> Result<(), String> {
+fn check_idempotent(
+    fs: &SimFs,
+    repair_options: &RepairOptions<'_>,
+    options: &Options,
+) -> Result<(), String> {
     let before = fs.digest();
-    let (again, _) = repair_with(fs, ask, options).map_err(|e| format!("second repair: {e}"))?;
+    let (again, _) =
+        repair_with(fs, repair_options, options).map_err(|e| format!("second repair: {e}"))?;
     if again.is_empty() && fs.digest() == before {
         return Ok(());
     }

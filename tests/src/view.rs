@@ -53,12 +53,12 @@ pub fn batch_of(ops: &[Op]) -> Batch {
     for op in ops {
         match op.clone() {
             Op::Entries(entries) => batch.append(entries),
-            Op::Hard(hs) => batch.hard_state(hs),
+            Op::Hard(hs) => batch.save_hard_state(hs),
             Op::Meta(class, value) => batch.meta(slot_of(class), class, value),
-            Op::Truncate(from) => batch.truncate_from(from),
-            Op::Trim(first) => batch.trim_before(first),
+            Op::Truncate(from) => batch.trim_tail(from),
+            Op::Trim(first) => batch.trim_prefix(first),
             Op::Reset(first, prev) => batch.reset(first, prev),
-            Op::Mark(mark) => batch.snapshot_mark(mark),
+            Op::Mark(mark) => batch.mark_snapshot(mark),
             Op::Acknowledge => batch.acknowledge_loss(),
         };
     }

@@ -13,7 +13,7 @@ use std::{
 
 use hardlog::{
     MasterKey, Mode,
-    backup::{Backup, CopiedFile, Earlier, backup_since, restore},
+    backup::{Backup, BaseBackup, CopiedFile, backup_since, restore},
     fs::{Access, Dir, Fs, disk::DiskFs},
     inspect::{self, Outcome, VerifyOptions, VerifyReport},
 };
@@ -68,7 +68,7 @@ pub(crate) fn run_backup(args: &BackupArgs, out: &mut Out) -> CommandResult {
     let staged = StagedDir::new(&args.to)?;
     let to = staged.make_subdir(FILES)?;
     let (from, target) = (DiskFs::new(&args.dir), DiskFs::new(&to));
-    let total = inspect::look(&from)?.bytes();
+    let total = inspect::list_files(&from)?.bytes();
     let backup = match &args.since {
         None => with_progress(total, out, |step| backup_since(&from, &target, None, step))?,
         Some(since) => {
@@ -79,7 +79,7 @@ pub(crate) fn run_backup(args: &BackupArgs, out: &mut Out) -> CommandResult {
                 fs::hard_link(path_in(&old), path_in(&to))
             };
             let fs = DiskFs::new(&old);
-            let earlier = Earlier { fs: &fs, files: &files, link: &link };
+            let earlier = BaseBackup { fs: &fs, files: &files, link: &link };
             with_progress(total, out, |step| backup_since(&from, &target, Some(earlier), step))?
         }
     };

@@ -84,7 +84,7 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
         return Err(Failure::Refused(text));
     }
     let disk = DiskFs::new(&args.dir);
-    let found = inspect::look(&disk)?;
+    let found = inspect::list_files(&disk)?;
     let _lock = disk.lock().map_err(|e| match e.kind() {
         io::ErrorKind::WouldBlock => {
             Error::Locked { path: args.dir.clone(), holder: disk.lock_holder() }

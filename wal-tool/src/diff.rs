@@ -8,7 +8,7 @@ use std::{
 use hardlog::{
     MasterKey,
     fs::Fs,
-    inspect::{self, Broken, DiffReport, Difference, Replica},
+    inspect::{self, Conflict, DiffReport, Difference, Replica},
 };
 use serde_json::{Value, json};
 
@@ -100,9 +100,9 @@ fn difference(difference: &Difference, dirs: &[PathBuf]) -> Value {
     let (left, right) = difference.ids;
     let breaks = difference.breaks.map(|broken| {
         let (what, index) = match broken {
-            Broken::Bytes(index) => ("log matching: other bytes", index),
-            Broken::Behind(index) => ("log matching: equal behind a difference", index),
-            Broken::Committed(index) => ("state machine safety", index),
+            Conflict::Bytes(index) => ("log matching: other bytes", index),
+            Conflict::Behind(index) => ("log matching: equal behind a difference", index),
+            Conflict::Committed(index) => ("state machine safety", index),
             _ => ("unknown violation", difference.index),
         };
         json!({ "what": what, "index": index, "says": broken.to_string() })
@@ -170,7 +170,7 @@ fn human(report: &DiffReport, args: &Args, out: &mut Out) -> io::Result<()> {
     };
     let word = out.styled(style, word);
     let compared = number::count_of(report.compared, "index", "indexes");
-    let violates_matching = |broken| matches!(broken, Broken::Bytes(_) | Broken::Behind(_));
+    let violates_matching = |broken| matches!(broken, Conflict::Bytes(_) | Conflict::Behind(_));
     let breaks = report.differences.iter().filter_map(|difference| difference.breaks);
     let matching =
         if breaks.into_iter().any(violates_matching) { "does not hold" } else { "holds" };

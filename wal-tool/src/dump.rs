@@ -144,7 +144,7 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
     }
     let source = Source::open(&args.dir)?;
     if let Some(id) = args.segment
-        && !inspect::look(source.fs())?.segments.contains_key(&id)
+        && !inspect::list_files(source.fs())?.segments.contains_key(&id)
     {
         return Err(Failure::Usage(format!("there is no segment {id} in {}", args.dir.display())));
     }

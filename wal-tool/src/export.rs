@@ -23,7 +23,7 @@ use crc32fast::Hasher;
 use hardlog::{
     Class, Error, MasterKey, Options, SnapshotStore,
     fs::{Fs, LockState, disk::DiskFs},
-    inspect::{Live, LiveEntry, Outcome, Summary, VerifyReport, Window},
+    inspect::{LiveEntries, LiveEntry, LiveItem, Outcome, Summary, VerifyReport},
 };
 use serde_json::{Value, json};
 
@@ -69,7 +69,7 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
         Some(_) => out.spinner("exporting"),
         None => out.spinner_if_redirected("exporting"),
     }
-    let window = Window::with_keys(&fs, args.selector.key, keys)?;
+    let window = LiveEntries::with_keys(&fs, args.selector.key, keys)?;
     let report = window.report();
     check_header(&report.summary, &args.dir)?;
     if args.all_groups {
@@ -141,13 +141,13 @@ struct Exporter<'a> {
 }
 
 impl Exporter<'_> {
-    fn all_groups(&mut self, default_log: &Window) -> Result<(), Failure> {
+    fn all_groups(&mut self, default_log: &LiveEntries) -> Result<(), Failure> {
         let keys: Vec<u64> = default_log.report().added().filter_map(|group| group.key).collect();
         let first = json!({ "schema": GROUPS_SCHEMA, "row": "groups", "count": keys.len() });
         self.lines.object(&first)?;
         self.log(default_log, GroupSelector::default())?;
         for key in keys {
-            let window = Window::with_keys(self.fs, Some(key), self.options.master_keys())?;
+            let window = LiveEntries::with_keys(self.fs, Some(key), self.options.master_keys())?;
             check_whole(self.fs, window.report())?;
             check_header(&window.report().summary, self.fs.root())?;
             self.lines.object(&json!({ "row": "group", "key": key }))?;
@@ -156,7 +156,7 @@ impl Exporter<'_> {
         Ok(())
     }
 
-    fn log(&mut self, window: &Window, selector: GroupSelector) -> Result<(), Failure> {
+    fn log(&mut self, window: &LiveEntries, selector: GroupSelector) -> Result<(), Failure> {
         let Self { fs, options, lines, is_damaged } = self;
         let report = window.report();
         lines.object(&header(&report.summary))?;
@@ -166,15 +166,15 @@ impl Exporter<'_> {
         let mut written = Ok(());
         window.entries(*fs, 0..=u64::MAX, &mut |row| {
             written = match row {
-                Live::Entry(entry) if entry.sound => {
+                LiveItem::Entry(entry) if entry.sound => {
                     entries += 1;
                     lines.entry(&entry)
                 }
-                Live::Entry(LiveEntry { id, .. }) => {
+                LiveItem::Entry(LiveEntry { id, .. }) => {
                     *is_damaged = true;
                     lines.object(&missing(id.index, id.index))
                 }
-                Live::Missing((first, last), _) => {
+                LiveItem::Missing((first, last), _) => {
                     *is_damaged = true;
                     lines.object(&missing(first, last))
                 }

@@ -4,7 +4,7 @@ use std::{io, ops::ControlFlow, path::PathBuf};
 
 use hardlog::{
     MasterKey,
-    inspect::{Finding, Live, LiveEntry, Window},
+    inspect::{Finding, LiveEntries, LiveEntry, LiveItem},
 };
 use serde_json::{Value as Json, json};
 
@@ -40,7 +40,7 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResult {
     let source = Source::open(&args.dir)?;
-    let window = Window::with_keys(source.fs(), args.selector.key, keys)?;
+    let window = LiveEntries::with_keys(source.fs(), args.selector.key, keys)?;
     let index = args.index;
     let span = window.span();
     if !span.is_some_and(|(first, last)| (first..=last).contains(&index)) {
@@ -53,8 +53,8 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
     let mut result = Ok(DAMAGED);
     window.entries(source.fs(), index..=index, &mut |row| {
         result = match row {
-            Live::Entry(entry) => entry_found(args, &window, entry, out),
-            Live::Missing(_, why) => missing(args, why, out).map(|()| DAMAGED),
+            LiveItem::Entry(entry) => entry_found(args, &window, entry, out),
+            LiveItem::Missing(_, why) => missing(args, why, out).map(|()| DAMAGED),
             _ => Ok(DAMAGED),
         }
         .map_err(Failure::Output);
@@ -64,7 +64,7 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
 }
 
 /// Describes an index that is outside the log's range.
-fn out_of_range_message(index: u64, window: &Window) -> String {
+fn out_of_range_message(index: u64, window: &LiveEntries) -> String {
     let index = number::grouped(index);
     match window.report().summary.window {
         Some((first, next)) if first == next => {
@@ -82,7 +82,7 @@ fn out_of_range_message(index: u64, window: &Window) -> String {
 
 fn entry_found(
     args: &Args,
-    window: &Window,
+    window: &LiveEntries,
     entry: LiveEntry<'_>,
     out: &mut Out,
 ) -> io::Result<u8> {

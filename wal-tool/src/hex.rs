@@ -2,7 +2,7 @@
 
 use std::{io, path::PathBuf};
 
-use hardlog::inspect::{self, Field, Good};
+use hardlog::inspect::{self, Field, FieldValidity};
 use serde_json::{Value, json};
 
 use crate::{
@@ -42,13 +42,13 @@ fn location(text: &str) -> Result<(u64, Option<u64>), String> {
 pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
     let source = Source::open(&args.dir)?;
     let (segment, offset) = args.location;
-    let found = inspect::look(source.fs())?;
+    let found = inspect::list_files(source.fs())?;
     if !found.segments.contains_key(&segment) {
         let dir = args.dir.display();
         return Err(Failure::Usage(format!("there is no segment {segment} in {dir}")));
     }
     let fields = inspect::hex(source.fs(), segment, offset)?;
-    let bad = fields.iter().any(|field| field.good == Good::No);
+    let bad = fields.iter().any(|field| field.good == FieldValidity::No);
     let code = if bad { DAMAGED } else { CLEAN };
     let summary = |fields: Value| {
         json!({
@@ -74,9 +74,9 @@ pub(crate) fn run(args: &Args, out: &mut Out) -> CommandResult {
 
 fn object(field: &Field) -> Value {
     let good = match field.good {
-        Good::Yes => Some(true),
-        Good::No => Some(false),
-        Good::Unknown => None,
+        FieldValidity::Yes => Some(true),
+        FieldValidity::No => Some(false),
+        FieldValidity::Unknown => None,
     };
     json!({
         "offset": field.offset,
@@ -96,7 +96,7 @@ fn human(fields: &[Field], out: &mut Out) -> io::Result<()> {
     for field in fields {
         if field.len == 0 {
             let title = out.styled(Style::Strong, &field.name);
-            let symbol = if field.good == Good::No { "✘ " } else { "" };
+            let symbol = if field.good == FieldValidity::No { "✘ " } else { "" };
             out.line(&format!("{:#08x}  {title}  {symbol}{}", field.offset, field.says))?;
             continue;
         }
@@ -108,9 +108,9 @@ fn human(fields: &[Field], out: &mut Out) -> io::Result<()> {
         let placeholder = ["··"; ROW].join(" ");
         let first = rows.next().unwrap_or(placeholder);
         let symbol = match field.good {
-            Good::Yes => out.styled(Style::Good, " ✔"),
-            Good::No => out.styled(Style::Bad, " ✘"),
-            Good::Unknown => String::new(),
+            FieldValidity::Yes => out.styled(Style::Good, " ✔"),
+            FieldValidity::No => out.styled(Style::Bad, " ✘"),
+            FieldValidity::Unknown => String::new(),
         };
         let offset = out.styled(Style::Quiet, &format!("{:#08x}", field.offset));
         let mut message = format!("{}{symbol}", field.says);

@@ -97,7 +97,7 @@ fn import(lines: &mut Lines<'_>, dir: &Path, options: Options) -> Result<u64, Fa
 /// Imports the default log and `count` groups.
 fn import_groups(lines: &mut Lines<'_>, count: u64, groups: Groups) -> Result<u64, Failure> {
     let header = lines.next()?;
-    let mut entries = import_log(lines, &header, &mut groups.own()?)?;
+    let mut entries = import_log(lines, &header, &mut groups.default_log()?)?;
     let mut doubtful = Vec::from_iter(may_have_lost(&header).then_some(None));
     for _ in 0..count {
         let row = lines.next()?;
@@ -143,7 +143,7 @@ fn import_log(lines: &mut Lines<'_>, header: &Value, log: &mut Log) -> Result<u6
     // To restore the id that precedes the first entry, append a placeholder and trim it at once.
     if let Some(prev) = prev {
         let mut batch = Batch::new();
-        batch.append([Entry { id: prev, payload: bytes::Bytes::new() }]).trim_before(first);
+        batch.append([Entry { id: prev, payload: bytes::Bytes::new() }]).trim_prefix(first);
         log.write(&batch)?;
     }
     let mark_id = lines.id(&header["snapshot"])?;
@@ -199,13 +199,13 @@ fn finish(
         batch.meta(lines.number(slot, "key")?, class, value);
     }
     if let Some(mark) = mark {
-        batch.snapshot_mark(mark);
+        batch.mark_snapshot(mark);
     }
     let (term, commit) = (lines.number(header, "term")?, lines.number(header, "commit")?);
     let vote = header["vote"].as_u64();
     let hard_state = HardState { term, vote, commit };
     if hard_state != HardState::default() {
-        batch.hard_state(hard_state);
+        batch.save_hard_state(hard_state);
     }
     if !batch.is_empty() {
         log.write(&batch)?;

@@ -8,7 +8,7 @@ use hardlog::{
     MasterKey, Options,
     fs::{Fs, disk::DiskFs},
     inspect,
-    repair::{self, Ask, Loss, Recovered},
+    repair::{self, Loss, Recovered, RepairOptions},
 };
 use serde_json::json;
 
@@ -40,14 +40,16 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResult {
-    let from = repair::rereading(Arc::new(DiskFs::new(&args.dir)));
+    let from = repair::retry_reads(Arc::new(DiskFs::new(&args.dir)));
     inspect::check_keys(&*from, keys)?;
     let staged = StagedDir::new(&args.output)?;
     let to: Arc<dyn Fs> = Arc::new(DiskFs::new(staged.path()));
-    let peer = args.from_replica.as_ref().map(|dir| repair::rereading(Arc::new(DiskFs::new(dir))));
-    let ask = Ask { replica: peer.as_deref(), ..Ask::default() };
+    let peer =
+        args.from_replica.as_ref().map(|dir| repair::retry_reads(Arc::new(DiskFs::new(dir))));
+    let repair_options = RepairOptions { replica: peer.as_deref(), ..RepairOptions::default() };
     out.spinner("recovering");
-    let request = ask.for_group(args.selector.key).with_keys(keys).allow_plaintext(args.plaintext);
+    let request =
+        repair_options.for_group(args.selector.key).with_keys(keys).allow_plaintext(args.plaintext);
     let recovered = request.recover(&*from, &to, &Options::default());
     out.clear_progress();
     let recovered = recovered?;

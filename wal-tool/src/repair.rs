@@ -20,7 +20,10 @@ use hardlog::{
     MasterKey, Options,
     fs::{Dir, Fs, disk::DiskFs},
     inspect::{self, Severity},
-    repair::{self, Applied, ApplyOptions, Ask, Fate, GroupPlan, Loss, Plan, RepairRequest},
+    repair::{
+        self, Applied, ApplyOptions, GroupOutcome, GroupPlan, Loss, Plan, RepairOptions,
+        RepairRequest,
+    },
 };
 use serde_json::{Value, json};
 
@@ -78,13 +81,19 @@ pub(crate) struct Apply {
 }
 
 pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResult {
-    let peer = args.from_replica.as_ref().map(|dir| repair::rereading(Arc::new(DiskFs::new(dir))));
-    let ask = Ask { replica: peer.as_deref(), ..Ask::default() };
+    let peer =
+        args.from_replica.as_ref().map(|dir| repair::retry_reads(Arc::new(DiskFs::new(dir))));
+    let repair_options = RepairOptions { replica: peer.as_deref(), ..RepairOptions::default() };
     let replica = args.from_replica.as_ref().map(|dir| next::shell_quote(dir));
     let flag = if args.plaintext { " --plaintext" } else { "" };
     let options = replica.map_or_else(String::new, |dir| format!(" --from-replica {dir}{flag}"));
     let command = PlanCommand::new("repair", &args.dir, args.selector, &options);
-    PlanCommand { allows_plaintext: args.plaintext, ..command }.run(ask, keys, &args.apply, out)
+    PlanCommand { allows_plaintext: args.plaintext, ..command }.run(
+        repair_options,
+        keys,
+        &args.apply,
+        out,
+    )
 }
 
 /// An invocation of `repair`, `trim` or `truncate`.
@@ -107,15 +116,15 @@ impl<'a> PlanCommand<'a> {
     /// Shows or applies the plan.
     pub(crate) fn run(
         &self,
-        ask: Ask<'_>,
+        repair_options: RepairOptions<'_>,
         keys: &[MasterKey],
         apply_options: &Apply,
         out: &mut Out,
     ) -> CommandResult {
-        let (dir, request) = (self.dir, ask.for_group(self.group).with_keys(keys));
+        let (dir, request) = (self.dir, repair_options.for_group(self.group).with_keys(keys));
         let request = request.allow_plaintext(self.allows_plaintext);
         // Read the device, like `verify`, so that a repair sees the damage that was reported.
-        let disk = repair::rereading(Arc::new(DiskFs::new(dir)));
+        let disk = repair::retry_reads(Arc::new(DiskFs::new(dir)));
         inspect::check_keys(&*disk, keys)?;
         // Validate the backup path before prompting.
         apply_options.backup.as_deref().map_or(Ok(()), outside)?;
@@ -283,7 +292,7 @@ fn describe_empty(plan: &Plan) -> String {
 
 /// Prints the numbered list of the options that the plan offers the operator.
 fn print_options(plan: &Plan, out: &mut Out) -> io::Result<()> {
-    for (number, option) in plan.ways_out().into_iter().enumerate() {
+    for (number, option) in plan.next_steps().into_iter().enumerate() {
         paragraph(&format!("  option {}: ", number + 1), option, out)?;
     }
     Ok(())
@@ -341,8 +350,10 @@ pub(crate) fn warnings(plan: &Plan, out: &mut Out) -> io::Result<()> {
 fn describe_group(group: &GroupPlan) -> (Option<&'static str>, String) {
     const MAYBE_LOST: &str = "these logs report maybe_lost until the loss is acknowledged";
     match (group.fate, group.obstacle) {
-        (Fate::Kept, None) if group.rebuilt => (None, "rebuilt; no data is lost".to_owned()),
-        (Fate::Kept, None) => (None, "no data is lost".to_owned()),
+        (GroupOutcome::Kept, None) if group.rebuilt => {
+            (None, "rebuilt; no data is lost".to_owned())
+        }
+        (GroupOutcome::Kept, None) => (None, "no data is lost".to_owned()),
         (_, None) if group.rebuilt => (None, format!("rebuilt; {MAYBE_LOST}")),
         (_, None) => (
             Some("MAYBE LOST"),
@@ -350,7 +361,7 @@ fn describe_group(group: &GroupPlan) -> (Option<&'static str>, String) {
                 "all readable entries are kept, but the last ones may be missing; {MAYBE_LOST}"
             ),
         ),
-        (Fate::Corrupt, Some(why)) => {
+        (GroupOutcome::Corrupt, Some(why)) => {
             (Some("CORRUPT"), format!("these logs cannot be opened; {why}"))
         }
         (_, Some(why)) => (Some("DAMAGED"), format!("some data is unreadable; {why}")),
@@ -390,10 +401,10 @@ fn groups(plan: &Plan, out: &mut Out) -> io::Result<()> {
     Ok(())
 }
 
-const fn fate(fate: Fate) -> &'static str {
+const fn fate(fate: GroupOutcome) -> &'static str {
     match fate {
-        Fate::Kept => "kept",
-        Fate::Doubtful => "maybe lost",
+        GroupOutcome::Kept => "kept",
+        GroupOutcome::Doubtful => "maybe lost",
         _ => "corrupt",
     }
 }
@@ -486,7 +497,7 @@ fn object(plan: &Plan, dir: &Path) -> Value {
         "maybe_lost": plan.maybe_lost,
         "vows_doubtful": plan.vows_doubtful,
         "slots_doubtful": plan.slots_doubtful,
-        "ways_out": plan.ways_out(),
+        "ways_out": plan.next_steps(),
         "bytes": plan.bytes,
         "findings": plan.findings.iter().map(|f| json::finding(f, dir)).collect::<Vec<_>>(),
     });

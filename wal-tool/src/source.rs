@@ -10,7 +10,7 @@ use std::{
 
 use hardlog::{
     fs::{Fs, disk::DiskFs},
-    inspect::LoneFile,
+    inspect::SingleSegmentFs,
 };
 
 use crate::exit::Failure;
@@ -21,7 +21,7 @@ pub(crate) enum Source {
     /// A log directory.
     Dir(DiskFs),
     /// A single segment file.
-    File(LoneFile<DiskFs>),
+    File(SingleSegmentFs<DiskFs>),
 }
 
 impl Source {
@@ -38,7 +38,7 @@ impl Source {
         let name = name.to_str().ok_or_else(|| {
             Failure::Usage(format!("{}: the file name is not UTF-8", path.display()))
         })?;
-        Ok(Self::File(LoneFile::new(DiskFs::new(dir), name)?))
+        Ok(Self::File(SingleSegmentFs::new(DiskFs::new(dir), name)?))
     }
 
     pub(crate) fn fs(&self) -> &dyn Fs {

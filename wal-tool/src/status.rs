@@ -44,7 +44,7 @@ pub(crate) fn run(
     let fs = source.fs();
     let options = VerifyOptions::new().quick(true).group(selector.key);
     let report = keys::verify(fs, options, keys, &mut |_| {})?;
-    let found = inspect::look(fs)?;
+    let found = inspect::list_files(fs)?;
     let free = FreeSpace {
         log: fs.free_space().ok(),
         snapshots: fs.free_space_in(Dir::Snapshots).ok(),

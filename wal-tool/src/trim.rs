@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use hardlog::{MasterKey, repair::Ask};
+use hardlog::{MasterKey, repair::RepairOptions};
 
 use crate::{
     args::{GroupSelector, number},
@@ -27,7 +27,12 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResult {
-    let ask = Ask { keep_from: Some(args.before), ..Ask::default() };
+    let repair_options = RepairOptions { keep_from: Some(args.before), ..RepairOptions::default() };
     let options = format!(" --before {}", args.before);
-    PlanCommand::new("trim", &args.dir, args.selector, &options).run(ask, keys, &args.apply, out)
+    PlanCommand::new("trim", &args.dir, args.selector, &options).run(
+        repair_options,
+        keys,
+        &args.apply,
+        out,
+    )
 }

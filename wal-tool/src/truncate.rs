@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use hardlog::{MasterKey, repair::Ask};
+use hardlog::{MasterKey, repair::RepairOptions};
 
 use crate::{
     args::{GroupSelector, number},
@@ -27,10 +27,10 @@ pub(crate) struct Args {
 }
 
 pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResult {
-    let ask = Ask { keep_to: Some(args.after), ..Ask::default() };
+    let repair_options = RepairOptions { keep_to: Some(args.after), ..RepairOptions::default() };
     let options = format!(" --after {}", args.after);
     PlanCommand::new("truncate", &args.dir, args.selector, &options).run(
-        ask,
+        repair_options,
         keys,
         &args.apply,
         out,

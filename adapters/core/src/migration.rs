@@ -147,7 +147,7 @@ impl Migration {
     /// `Target` if the group exists or cannot be created.
     pub fn start_log(&mut self, group: Option<u64>) -> Result<LogCopy<'_>> {
         self.started_count += 1;
-        let log = group.map_or_else(|| self.groups.own(), |key| self.groups.add(key))?;
+        let log = group.map_or_else(|| self.groups.default_log(), |key| self.groups.add(key))?;
         Ok(LogCopy { migration: self, group, log, hasher: DefaultHasher::new() })
     }
 
@@ -182,7 +182,7 @@ impl Migration {
         groups.close()?;
         let (groups, _) = Groups::open(&staging.0, options)?;
         for CopiedLog { group, digest, .. } in finished {
-            let log = group.map_or_else(|| groups.own(), |key| groups.get(key))?;
+            let log = group.map_or_else(|| groups.default_log(), |key| groups.get(key))?;
             if read_digest(&log)? != digest {
                 return Err(MigrationError::Mismatch(group));
             }

@@ -38,7 +38,7 @@ pub fn open_groups(dir: impl AsRef<Path>, options: Options) -> Result<(Groups, R
     }
     let added = groups.list().into_iter().map(|group| groups.get(group.key));
     let mut last = None;
-    for log in added.chain([groups.own()]) {
+    for log in added.chain([groups.default_log()]) {
         let mut log = match log {
             // No node can start on a corrupt group.
             Err(Error::Corrupt(_)) => continue,

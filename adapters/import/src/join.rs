@@ -184,15 +184,15 @@ fn copy(old: &Log, new: &mut Log) -> hardlog::Result<()> {
     };
     for_each_chunk(old, |entries| new.append(entries).map(drop))?;
     let mut batch = Batch::new();
-    batch.hard_state(old.hard_state());
+    batch.save_hard_state(old.hard_state());
     for (key, class, value) in old.metas() {
-        batch.meta(key, class, value);
+        batch.save_meta(key, class, value);
     }
     if let Some(mark) = old.snapshot_mark() {
         let mut file = old.snapshots().open(mark.id)?;
         let mut copy = new.snapshots().begin(mark.id, file.meta())?;
         io::copy(&mut file, &mut copy)?;
-        batch.snapshot_mark(copy.commit()?);
+        batch.mark_snapshot(copy.commit()?);
     }
     new.write(&batch).map(drop)
 }

@@ -23,7 +23,8 @@ use std::{
 
 use futures_channel::oneshot;
 use hardlog::{
-    Batch, Class, Entry, EntryId, Error as LogError, Lack, Log, SnapshotStore, Syncer, Ticket,
+    Batch, Class, Entry, EntryId, Error as LogError, Log, SnapshotStore, Syncer, Ticket,
+    types::FaultyEntry,
 };
 
 use self::purge::DeferredPurge;
@@ -92,9 +93,9 @@ impl Backend {
     }
 
     /// The faulty entries that have not been purged.
-    pub(crate) fn lacks(&self) -> Vec<Lack> {
+    pub(crate) fn faulty_entries(&self) -> Vec<FaultyEntry> {
         let (first, _) = self.reader.index_range();
-        self.log().lacks().into_iter().filter(|lack| lack.id.index >= first).collect()
+        self.log().faulty_entries().into_iter().filter(|fault| fault.id.index >= first).collect()
     }
 
     // ---- writing
@@ -159,7 +160,7 @@ impl Backend {
             return Ok(());
         }
         let mut batch = Batch::new();
-        batch.truncate_from(from);
+        batch.trim_tail(from);
         let ticket = self.write(batch).await?;
         // DURABILITY: a state machine with its own storage may persist the leader's snapshot or
         // entries before the log's next sync. openraft 0.10 cannot start if the removed entries
@@ -170,7 +171,7 @@ impl Backend {
     /// Saves the vote and waits until it is durable.
     pub(crate) async fn save_vote(self: &Arc<Self>, vote: Vec<u8>) -> Result<(), Error> {
         let mut batch = Batch::new();
-        batch.meta(VOTE, Class::Promise, vote);
+        batch.save_meta(VOTE, Class::Promise, vote);
         let ticket = self.write(batch).await?;
         self.reader.confirm_vote();
         self.wait_durable(ticket).await
@@ -185,7 +186,7 @@ impl Backend {
             self.wait_for_purge(id.index).await?;
         }
         let mut batch = Batch::new();
-        batch.meta(COMMITTED, Class::Ordered, codec::encode_id(id));
+        batch.save_meta(COMMITTED, Class::Ordered, codec::encode_id(id));
         self.write(batch).await.map(drop)
     }
 

@@ -12,7 +12,9 @@ use std::{
     thread,
 };
 
-use hardlog_raft_rs::hardlog::{Entry, EntryId, Lack, Log, LogReader, OnDamage, Options};
+use hardlog_raft_rs::hardlog::{
+    Entry, EntryId, Log, LogReader, OnDamage, Options, types::FaultyEntry,
+};
 use hardlog_raft_rs::raft::Config;
 use hardlog_raft_rs::{LogStorage, Node, open_log, slog};
 
@@ -35,9 +37,9 @@ fn serve(listener: &TcpListener, log: &LogReader) -> io::Result<()> {
 }
 
 /// Fetches one entry from a peer.
-fn fetch(from: SocketAddr, lack: &Lack) -> Result<Entry> {
+fn fetch(from: SocketAddr, fault: &FaultyEntry) -> Result<Entry> {
     let mut stream = TcpStream::connect(from)?;
-    stream.write_all(&lack.id.index.to_le_bytes())?;
+    stream.write_all(&fault.id.index.to_le_bytes())?;
     let mut number = || {
         let mut bytes = [0; 8];
         stream.read_exact(&mut bytes).map(|()| u64::from_le_bytes(bytes))
@@ -45,17 +47,17 @@ fn fetch(from: SocketAddr, lack: &Lack) -> Result<Entry> {
     let (term, tag, len) = (number()?, number()?, number()?);
     let mut payload = Vec::new();
     stream.take(len).read_to_end(&mut payload)?;
-    Ok(Entry::with_id(EntryId { index: lack.id.index, term, tag }, payload))
+    Ok(Entry::with_id(EntryId { index: fault.id.index, term, tag }, payload))
 }
 
 /// Opens a node's log and repairs its faulty entries.
 fn open(dir: &Path, peer: Option<SocketAddr>) -> Result<LogStorage> {
     let options = Options::new().on_damage(OnDamage::Faulty);
     let mut storage = LogStorage::new(open_log(dir, options)?.0)?;
-    for lack in storage.lacks() {
-        let entry = fetch(peer.ok_or("no peer to repair from")?, &lack)?;
+    for fault in storage.faulty_entries() {
+        let entry = fetch(peer.ok_or("no peer to repair from")?, &fault)?;
         storage.refill(&[entry])?;
-        print_line(&format!("entry {} was corrupt and has been repaired", lack.id.index))?;
+        print_line(&format!("entry {} was corrupt and has been repaired", fault.id.index))?;
     }
     Ok(storage)
 }

@@ -77,9 +77,9 @@ impl LogStorage {
         let (index, _) = convert::decode_membership(file.meta())?;
         let mut batch = Batch::new();
         raise_commit(&mut batch, &self.log, index);
-        batch.snapshot_mark(mark);
+        batch.mark_snapshot(mark);
         if index >= self.conf_state()?.0 {
-            batch.meta(CONF_STATE_SLOT, Class::Ordered, file.meta().clone());
+            batch.save_meta(CONF_STATE_SLOT, Class::Ordered, file.meta().clone());
         }
         let ticket = self.log.write(&batch)?;
         self.clear_snapshot_request(index);

@@ -13,7 +13,7 @@
 
 use std::sync::atomic::AtomicU64;
 
-use hardlog::{Index, Lack, Log, Ticket};
+use hardlog::{Index, Log, Ticket, types::FaultyEntry};
 use tikv_raft::{
     GetEntriesContext, RaftState, Storage,
     eraftpb::{ConfState, Entry, Snapshot},
@@ -90,15 +90,15 @@ impl LogStorage {
         )
     }
 
-    /// Lists the faulty entries, whose payloads are corrupt; see [`Log::lacks`]. There are none
-    /// unless the log was opened with [`OnDamage::Faulty`](hardlog::OnDamage::Faulty).
+    /// Lists the faulty entries, whose payloads are corrupt; see [`Log::faulty_entries`]. There are
+    /// none unless the log was opened with [`OnDamage::Faulty`](hardlog::OnDamage::Faulty).
     ///
     /// raft-rs cannot request single entries from a peer, and panics when it reads a faulty one.
     /// Before starting the node, fetch these entries from any member ([`Log::at`]) and pass them to
     /// [`refill`](Self::refill).
     #[must_use]
-    pub fn lacks(&self) -> Vec<Lack> {
-        self.log.lacks()
+    pub fn faulty_entries(&self) -> Vec<FaultyEntry> {
+        self.log.faulty_entries()
     }
 
     /// Repairs faulty entries with copies from peers. Each copy is verified against the stored id

@@ -99,8 +99,8 @@ impl LogStorage {
         let mut batch = Batch::new();
         batch
             .reset(start.index + 1, Some(start))
-            .hard_state(HardState { term: start.term, vote: None, commit: start.index })
-            .meta(
+            .save_hard_state(HardState { term: start.term, vote: None, commit: start.index })
+            .save_meta(
                 CONF_STATE_SLOT,
                 Class::Ordered,
                 convert::encode_membership(start.index, &members.into())?,
@@ -230,7 +230,11 @@ impl LogStorage {
         }
         let mut batch = Batch::new();
         raise_commit(&mut batch, &self.log, index);
-        batch.meta(CONF_STATE_SLOT, Class::Ordered, convert::encode_membership(index, members)?);
+        batch.save_meta(
+            CONF_STATE_SLOT,
+            Class::Ordered,
+            convert::encode_membership(index, members)?,
+        );
         let ticket = self.log.write(&batch)?;
         // DURABILITY: a removed voter may be shut down from now on. A node that forgot the change
         // could need that voter to learn it again.
@@ -254,7 +258,7 @@ impl LogStorage {
         let mut batch = Batch::new();
         // Applied entries are committed, even if that commit index was never written.
         raise_commit(&mut batch, &self.log, index - 1);
-        batch.trim_before(index);
+        batch.trim_prefix(index);
         Ok(self.log.write(&batch)?)
     }
 
@@ -285,19 +289,19 @@ impl Changes<'_> {
     pub(crate) fn batch(&self) -> Batch {
         let mut batch = Batch::new();
         if let Some(Installed { id, mark, members }) = self.installed {
-            batch.reset(id.index + 1, Some(*id)).snapshot_mark(*mark).meta(
+            batch.reset(id.index + 1, Some(*id)).mark_snapshot(*mark).save_meta(
                 CONF_STATE_SLOT,
                 Class::Ordered,
                 members.clone(),
             );
         }
         if let Some(from) = self.truncate_from {
-            batch.truncate_from(from);
+            batch.trim_tail(from);
         }
         batch.append(self.entries.iter().map(convert::to_log));
         // After the entries, because the commit index may refer to one of them.
         if let Some(hard_state) = self.hard_state {
-            batch.hard_state(hard_state);
+            batch.save_hard_state(hard_state);
         }
         batch
     }
@@ -330,7 +334,7 @@ fn new_entries<'a>(log: &Log, entries: &'a [Entry]) -> Result<(Option<Index>, &'
 pub(crate) fn raise_commit(batch: &mut Batch, log: &Log, index: Index) {
     let current = log.hard_state();
     if current.commit < index {
-        batch.hard_state(HardState { commit: index, ..current });
+        batch.save_hard_state(HardState { commit: index, ..current });
     }
 }
 

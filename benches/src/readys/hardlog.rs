@@ -47,7 +47,7 @@ impl Store for Hardlog {
                 batch.save_hard_state(HardState { term: 1, vote: Some(1), commit });
             }
             if let Some(first) = ready.trim_before {
-                batch.trim_before(first);
+                batch.trim_prefix(first);
             }
             let group = ready.group as usize;
             let log = self.logs[group].take().ok_or("a batch has two Readys of one group")?;

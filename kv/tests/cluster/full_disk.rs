@@ -36,7 +36,7 @@ fn a_repair_waits_for_disk_space() {
     cluster.settle();
     cluster.nodes.kill(2).unwrap();
     let dir = cluster.nodes.node_dir(2);
-    let segments = inspect::look(&DiskFs::new(&dir)).unwrap().segments;
+    let segments = inspect::list_files(&DiskFs::new(&dir)).unwrap().segments;
     fs::remove_file(dir.join(segment_name(*segments.keys().nth(1).unwrap()))).unwrap();
 
     // Limit files to less than a segment. The log treats the resulting error as a full disk.

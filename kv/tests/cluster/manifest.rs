@@ -7,7 +7,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use hardlog::{Log, Options, fs::disk::DiskFs, inspect::Window};
+use hardlog::{Log, Options, fs::disk::DiskFs, inspect::LiveEntries};
 use hardlog_kv::{client::Client, resp::Reply};
 use hardlog_raft::status::StoredStatus;
 use rustix::process::{Pid, Signal, kill_process};
@@ -128,7 +128,7 @@ fn a_joining_pod_founds_no_cluster_after_an_interrupted_first_start() {
     until("the node", || TcpStream::connect(pod.client).ok());
     kill_process(Pid::from_child(&node.0), Signal::TERM).unwrap();
     node.0.wait().unwrap();
-    let window = Window::with_keys(&DiskFs::new(log), None, &[]).unwrap();
+    let window = LiveEntries::with_keys(&DiskFs::new(log), None, &[]).unwrap();
     let stored = StoredStatus::of(&window.report().summary).unwrap();
     assert!(stored.membership.members().is_empty(), "{stored:?}");
 }

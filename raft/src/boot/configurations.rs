@@ -129,7 +129,7 @@ pub(super) fn first_membership(log: &mut Log, first: &Membership) -> Result<Memb
         return Ok(stored);
     }
     let mut batch = Batch::new();
-    batch.meta(FIRST_MEMBERS_SLOT, Class::Ordered, first.encode());
+    batch.save_meta(FIRST_MEMBERS_SLOT, Class::Ordered, first.encode());
     if past_members(|slot| log.meta(slot))?.is_none() {
         put_past_members(&mut batch, &[]);
     }
@@ -154,7 +154,7 @@ pub(crate) fn past_members(
 pub(crate) fn put_past_members(batch: &mut Batch, ids: &[NodeId]) {
     let ids = &ids[ids.len().saturating_sub(PAST_MEMBERS_MAX)..];
     let bytes: Vec<u8> = ids.iter().flat_map(|id| id.to_le_bytes()).collect();
-    batch.meta(PAST_MEMBERS_SLOT, Class::Ordered, bytes);
+    batch.save_meta(PAST_MEMBERS_SLOT, Class::Ordered, bytes);
 }
 
 /// Adds the configuration slots to a batch.
@@ -167,6 +167,6 @@ pub(crate) fn put_configurations(batch: &mut Batch, configurations: &[Configurat
     let encoded = configurations.iter().map(Configuration::encode).map(Bytes::from);
     let values = encoded.chain(std::iter::repeat(Bytes::new()));
     for (slot, value) in slots.iter().zip(values) {
-        batch.meta(*slot, Class::Ordered, value);
+        batch.save_meta(*slot, Class::Ordered, value);
     }
 }

@@ -45,5 +45,5 @@ pub(crate) fn put_seen_peers(batch: &mut Batch, seen: &mut SeenPeers, membership
         bytes.extend(log_id.0);
         bytes.extend(incarnation.to_le_bytes());
     }
-    batch.meta(SEEN_SLOT, Class::Promise, bytes);
+    batch.save_meta(SEEN_SLOT, Class::Promise, bytes);
 }

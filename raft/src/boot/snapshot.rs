@@ -81,10 +81,10 @@ pub(crate) fn adopt_snapshot(
     if id.term > hard_state.term {
         hard_state = HardState { term: id.term, vote: None, ..hard_state };
     }
-    batch.hard_state(HardState { commit: hard_state.commit.max(id.index), ..hard_state });
+    batch.save_hard_state(HardState { commit: hard_state.commit.max(id.index), ..hard_state });
     if let Some(mark) = mark {
         assert!(mark.id == id, "{mark:?} is not the mark of {id:?}");
-        batch.snapshot_mark(mark);
+        batch.mark_snapshot(mark);
     }
     log.write(&batch).map_err(Error::Log)?;
     // DURABILITY: a reset must be durable before the node accepts the entries after it.

@@ -16,7 +16,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use hardlog::{Entry, Index, Lack};
+use hardlog::{Entry, Index, types::FaultyEntry};
 
 use super::{Core, LogView, Role, log_view::entry_bytes};
 use crate::{config::Mutation, durable::SaveNumber};
@@ -26,7 +26,7 @@ pub(super) struct FaultyEntries {
     /// Repair from peers is enabled. Otherwise the node treats faulty entries as permanent.
     repair_enabled: bool,
     /// The faulty entries, as last reported by the log.
-    entries: BTreeMap<Index, Lack>,
+    entries: BTreeMap<Index, FaultyEntry>,
     /// Payloads to be written with the next save.
     pending_refills: BTreeMap<Index, Entry>,
     /// Refills that are written and not durable.
@@ -76,10 +76,10 @@ impl<L: LogView> Core<L> {
 
     /// Sets the faulty entries and the applied index. Call it at startup, after each save that
     /// replaces entries, and whenever the log detects more faulty entries.
-    pub(crate) fn set_faulty_entries(&mut self, lacks: &[Lack], applied: Index) {
+    pub(crate) fn set_faulty_entries(&mut self, faults: &[FaultyEntry], applied: Index) {
         let faulty = &mut self.faulty;
         (faulty.repair_enabled, faulty.applied) = (true, applied);
-        faulty.entries = lacks.iter().map(|lack| (lack.id.index, *lack)).collect();
+        faulty.entries = faults.iter().map(|fault| (fault.id.index, *fault)).collect();
         let corrupt = &faulty.entries;
         faulty
             .pending_refills
@@ -94,7 +94,7 @@ impl<L: LogView> Core<L> {
     /// Queues `entry` as a refill. Returns false if it is not needed, does not match the faulty
     /// entry, or does not fit in the next save.
     pub(crate) fn refill(&mut self, entry: &Entry) -> bool {
-        let Some(lack) = self.faulty.entries.get(&entry.index()) else { return false };
+        let Some(fault) = self.faulty.entries.get(&entry.index()) else { return false };
         let known = self.faulty.pending_refills.contains_key(&entry.index());
         // A save is one batch, so its size is limited. A dropped refill is requested again.
         let has_space = self.unsaved_bytes() < self.config.unsaved_bytes_max;
@@ -103,8 +103,8 @@ impl<L: LogView> Core<L> {
         }
         let mut entry = entry.clone();
         if self.config.has(Mutation::RefilledByIndex) {
-            entry.id = lack.id;
-        } else if !lack.fits(&entry) {
+            entry.id = fault.id;
+        } else if !fault.matches(&entry) {
             return false;
         }
         self.faulty.pending_refills.insert(entry.index(), entry);

@@ -11,7 +11,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use hardlog::{EntryId, Index, Lack, SnapshotMark};
+use hardlog::{EntryId, Index, SnapshotMark, types::FaultyEntry};
 
 use super::{Driver, Output};
 use crate::{
@@ -39,7 +39,7 @@ pub(super) struct RepairState {
     /// Provides the applied index.
     status_cell: Arc<StatusCell>,
     /// The faulty entries, in index order.
-    faulty: Vec<Lack>,
+    faulty: Vec<FaultyEntry>,
     /// A log message has reported the faulty entries, and none has reported their repair yet.
     logged: bool,
     /// Ticks until the log is polled again.
@@ -128,7 +128,7 @@ impl Driver {
     /// Gets the current faulty entries from the log and passes them to the core.
     pub(super) fn refresh_faulty_entries(&mut self) {
         let Some(state) = &mut self.repair else { return };
-        state.faulty = self.log.lacks();
+        state.faulty = self.log.faulty_entries();
         state.poll_delay = state.faulty.len() / FAULTY_PER_TICK;
         let logged = std::mem::replace(&mut state.logged, !state.faulty.is_empty());
         if !logged && state.faulty.is_empty() {

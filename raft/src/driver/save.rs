@@ -70,13 +70,13 @@ impl Driver {
                 batch.reset(id.index + 1, Some(id));
             }
             if let Some(from) = save.truncate_from {
-                batch.truncate_from(from);
+                batch.trim_tail(from);
             }
             if !save.entries.is_empty() {
                 batch.append(save.entries);
             }
             if let Some(hard_state) = save.hard_state {
-                batch.hard_state(hard_state);
+                batch.save_hard_state(hard_state);
             }
             if let Some(configurations) = save.configurations {
                 boot::put_configurations(&mut batch, &configurations);
@@ -85,13 +85,13 @@ impl Driver {
             if save.reset.is_some() {
                 let mark = self.install.expect("the core resets only what is installed");
                 assert!(Some(mark.id) == save.reset, "{mark:?} is not {:?}", save.reset);
-                batch.snapshot_mark(mark);
+                batch.mark_snapshot(mark);
                 // A pending local snapshot is older than the installed one, so it is never marked.
                 self.unmarked_snapshot = None;
             }
         } else if self.due_mark().is_some() && self.core.hard_state() != self.log.hard_state() {
             // Store the commit index with the snapshot mark, so that the mark never exceeds it.
-            batch.hard_state(self.core.hard_state());
+            batch.save_hard_state(self.core.hard_state());
         }
         if self.seen_peers_dirty {
             boot::put_seen_peers(&mut batch, &mut self.seen_peers, self.core.membership());
@@ -102,10 +102,10 @@ impl Driver {
             self.put_counters(&mut batch, saves);
         }
         if let Some(mark) = self.due_mark() {
-            batch.snapshot_mark(mark);
+            batch.mark_snapshot(mark);
             let to = self.trim_to(mark.id.index);
             if to > self.log.first_log_index() {
-                batch.trim_before(to);
+                batch.trim_prefix(to);
             }
         }
         self.put_restriction(&mut batch);
@@ -115,7 +115,7 @@ impl Driver {
     pub(super) fn put_counters(&mut self, batch: &mut Batch, saves: bool) {
         let (role, membership) = (self.core.role(), self.core.membership());
         if let Some(value) = self.rollback_guard.slot_update(saves, role, membership) {
-            batch.meta(rollback::SLOT, Class::Promise, value);
+            batch.save_meta(rollback::SLOT, Class::Promise, value);
         }
     }
 
@@ -176,7 +176,7 @@ impl Driver {
         }
         // Use a separate batch, because one with entries might not fit on a full disk.
         let mut batch = Batch::new();
-        batch.trim_before(to);
+        batch.trim_prefix(to);
         self.put_restriction(&mut batch);
         let mut events = self.write_events(None);
         events.push(What::TrimPrefix { first: to });

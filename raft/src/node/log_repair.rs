@@ -1,13 +1,13 @@
 //! Repairs a log that cannot be opened, with data from peers.
 //!
-//! This runs on the Raft thread before the node participates. [`hardlog::repair::Patient`] lists
+//! This runs on the Raft thread before the node participates. [`hardlog::repair::DamagedLog`] lists
 //! the missing data and performs the repair, and [`RecoveryMode`] sends the requests.
 
 use std::{ops::RangeInclusive, time::Instant};
 
 use hardlog::{
     Index, Log,
-    repair::{Patient, Want},
+    repair::{DamagedLog, MissingData},
 };
 
 use super::{recovery_mode::RecoveryMode, recovery_steps::finish_log_repair};
@@ -25,7 +25,7 @@ pub(super) enum RepairOutcome {
     /// The node is shutting down.
     Stopped,
     /// This peer rejected the node because its directory was rolled back.
-    Refused(Box<Patient>, NodeId),
+    Refused(Box<DamagedLog>, NodeId),
 }
 
 impl RecoveryMode {
@@ -33,13 +33,13 @@ impl RecoveryMode {
     /// rejected this node as rolled back; the rejection is recorded in the repaired log.
     pub(super) fn repair_log(
         &mut self,
-        mut damaged: Box<Patient>,
+        mut damaged: Box<DamagedLog>,
         refused_by: Option<NodeId>,
     ) -> Result<RepairOutcome, Error> {
         let (id, started) = (self.id(), Instant::now());
         let mut repair = LogRepair::default();
         let mut logged = false;
-        while let Some(want) = damaged.wants() {
+        while let Some(want) = damaged.missing() {
             let request = repair.next_request(&want)?;
             if let Some((count, range)) = extent(&want) {
                 self.publish_missing(count, *range.start());
@@ -72,11 +72,11 @@ impl RecoveryMode {
 }
 
 /// The number of missing entries, and their first and last indexes.
-fn extent(want: &Want) -> Option<(u64, RangeInclusive<Index>)> {
+fn extent(want: &MissingData) -> Option<(u64, RangeInclusive<Index>)> {
     let (first, last) = match *want {
-        Want::Between { from, anchor } => (from, anchor.index.saturating_sub(1)),
-        Want::Entry(lack) => (lack.id.index, lack.id.index),
-        Want::Snapshot { reaches: min_index } => (1, min_index),
+        MissingData::Between { from, anchor } => (from, anchor.index.saturating_sub(1)),
+        MissingData::Entry(fault) => (fault.id.index, fault.id.index),
+        MissingData::Snapshot { reaches: min_index } => (1, min_index),
         _ => return None,
     };
     Some(((last + 1).saturating_sub(first), first..=last))

@@ -13,7 +13,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
-use hardlog::{Error as LogError, Log, repair::Patient};
+use hardlog::{Error as LogError, Log, repair::DamagedLog};
 
 use super::{
     Handle, RepairService, Runner,
@@ -99,20 +99,22 @@ impl NodeContext {
     }
 
     /// Returns `None` if the node shuts down while in recovery mode.
-    fn repair_log(&mut self, mut damaged: Box<Patient>) -> Result<Option<Log>, Error> {
+    fn repair_log(&mut self, mut damaged: Box<DamagedLog>) -> Result<Option<Log>, Error> {
         let mut refused_by = self.startup.check_damaged(&damaged)?;
         loop {
             let mut info = LogInfo::of_damaged_log(&damaged)?;
             info.relocated = is_relocated(&self.config, |slot| damaged.meta(slot))?;
-            let must_replace = damaged.vote_in_doubt() || refused_by.is_some();
+            let must_replace = damaged.vote_maybe_lost() || refused_by.is_some();
             let standing = if must_replace { Standing::Replace } else { Standing::Patient };
             match refused_by {
-                _ if damaged.vote_in_doubt() => self.report_must_replace(refused_by, damaged.why()),
+                _ if damaged.vote_maybe_lost() => {
+                    self.report_must_replace(refused_by, damaged.cause())
+                }
                 Some(by) => self.report_must_replace(refused_by, &Error::Disowned { by }),
                 None => self.publish_standing(standing),
             }
             let mut mode = self.recovery_mode(&info, standing)?;
-            if damaged.vote_in_doubt() {
+            if damaged.vote_maybe_lost() {
                 mode.serve();
                 return Ok(None);
             }

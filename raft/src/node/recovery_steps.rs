@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use hardlog::{
     Index, Log, LogId, LogReader, RecoveryReport, SnapshotReceiver, SnapshotStore,
-    repair::{Patient, RepairError},
+    repair::{DamagedLog, RepairError},
 };
 
 use crate::{
@@ -50,7 +50,7 @@ impl LogInfo {
         Ok(Self { in_doubt: log.durable() < log.written(), ..info })
     }
 
-    pub(crate) fn of_damaged_log(damaged: &Patient) -> Result<Self, Error> {
+    pub(crate) fn of_damaged_log(damaged: &DamagedLog) -> Result<Self, Error> {
         let identity = (damaged.log_id(), damaged.incarnation());
         let reader = damaged.reader().map_err(Error::Log)?;
         Self::new(identity, |slot| damaged.meta(slot), reader, damaged.snapshots())
@@ -141,14 +141,14 @@ impl SnapshotFetch {
 /// Repairs a log that lacks no more data. `refused_by` is the peer, if any, that has rejected this
 /// node as rolled back; the rejection is recorded in the repaired log.
 pub(crate) fn finish_log_repair(
-    damaged: Patient,
+    damaged: DamagedLog,
     repair: &LogRepair,
     refused_by: Option<NodeId>,
 ) -> Result<(Log, RecoveryReport), Error> {
     let tail_lost_term = damaged.lost_end().then(|| damaged.hard_state().term);
     let mut slots = boot::slots_after_repair(|slot| damaged.meta(slot), tail_lost_term);
     slots.extend(refused_by.map(identity::rejected_slot));
-    match damaged.mend(&slots) {
+    match damaged.repair(&slots) {
         // Participating could resurrect entries that the cluster has overwritten.
         Ok((mut log, _)) if !repair.is_applied_to(&log) => {
             restriction::record(&mut log, VotingRestriction::LostVote)?;

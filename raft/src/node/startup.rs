@@ -6,7 +6,7 @@ use hardlog::{
     Error as LogError, Log, Options, RecoveryReport,
     fs::Fs,
     inspect::{self, Outcome, VerifyOptions},
-    repair::{Examined, Patient},
+    repair::{DamagedLog, Examined},
 };
 
 use crate::{
@@ -26,7 +26,7 @@ pub(crate) enum OpenedLog {
     /// The log is open, but its snapshot may be corrupt.
     Log(Log),
     /// The log must be repaired before it can be opened.
-    Damaged(Box<Patient>),
+    Damaged(Box<DamagedLog>),
 }
 
 /// The settings that decide how a node starts.
@@ -139,7 +139,7 @@ impl Startup {
 
     /// Checks the owner of a log that needs a repair. Returns the peer, if any, that has rejected
     /// it as rolled back.
-    pub(crate) fn check_damaged(self, damaged: &Patient) -> Result<Option<NodeId>, Error> {
+    pub(crate) fn check_damaged(self, damaged: &DamagedLog) -> Result<Option<NodeId>, Error> {
         match identity::check(|slot| damaged.meta(slot), self.id, self.cluster) {
             Err(Error::Disowned { by }) => Ok(Some(by)),
             owner => owner.map(|_| None),

@@ -13,7 +13,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use hardlog::{EntryId, Lack};
+use hardlog::{EntryId, types::FaultyEntry};
 
 use super::{ENTRIES_MAX, RepairData, RepairRequest, RepairResponse};
 use crate::message::NodeId;
@@ -97,7 +97,7 @@ impl RepairClient {
     pub(crate) fn next_requests(
         &mut self,
         peers: &BTreeSet<NodeId>,
-        faulty: &[Lack],
+        faulty: &[FaultyEntry],
         goals: &[RepairGoal],
     ) -> Vec<(NodeId, RepairRequest)> {
         let now = self.now;
@@ -143,7 +143,7 @@ impl RepairClient {
             let request = match goal {
                 Some(goal) => goal.request.clone(),
                 None => {
-                    let missing = faulty.iter().filter(|lack| can_ask(&Subject::Entry(lack.id)));
+                    let missing = faulty.iter().filter(|fault| can_ask(&Subject::Entry(fault.id)));
                     RepairRequest::Entries(missing.take(ENTRIES_MAX).copied().collect())
                 }
             };
@@ -155,7 +155,7 @@ impl RepairClient {
             self.last_peer = id;
             requests.push((id, request));
         }
-        let refused_by_all = |wanted: &&Lack| {
+        let refused_by_all = |wanted: &&FaultyEntry| {
             let subject = Subject::Entry(wanted.id);
             self.peers.values().all(|peer| peer.refused.contains_key(&subject))
         };
@@ -237,8 +237,8 @@ mod tests {
         client
     }
 
-    fn faulty(indexes: impl IntoIterator<Item = Index>) -> Vec<Lack> {
-        let wanted = |index| Lack::new(EntryId::new(index, 1), None);
+    fn faulty(indexes: impl IntoIterator<Item = Index>) -> Vec<FaultyEntry> {
+        let wanted = |index| FaultyEntry::new(EntryId::new(index, 1), None);
         indexes.into_iter().map(wanted).collect()
     }
 

@@ -1,6 +1,6 @@
 //! Fetches the missing data of a log that cannot be opened, one request at a time.
 //!
-//! [`Patient`] lists what is missing and stores the responses. Recovery mode and the simulator
+//! [`DamagedLog`] lists what is missing and stores the responses. Recovery mode and the simulator
 //! supply the network. An *anchor* is the first intact entry after a gap: a peer that holds it has
 //! the same entries before it.
 
@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use hardlog::{
     EntryId, Error as LogError, Index, Log, SnapshotOffer, SnapshotReceiver,
-    repair::{Patient, Want},
+    repair::{DamagedLog, MissingData},
 };
 
 use super::{RepairData, RepairRequest, RepairResponse, Unavailable, message::rules_out};
@@ -41,7 +41,7 @@ pub(crate) struct LogRepair {
 
 impl LogRepair {
     /// Returns the next request for `want`.
-    pub(crate) fn next_request(&self, want: &Want) -> Result<RepairRequest, Error> {
+    pub(crate) fn next_request(&self, want: &MissingData) -> Result<RepairRequest, Error> {
         if let Some((from, anchor)) = self.unconfirmed {
             return Ok(RepairRequest::Between { from, anchor });
         }
@@ -53,15 +53,15 @@ impl LogRepair {
         let snapshot_needed_for =
             |index| self.trimmed.filter(|(from, _)| *from == index).map(|(_, to)| to);
         Ok(match *want {
-            Want::Between { from, anchor } => match snapshot_needed_for(from) {
+            MissingData::Between { from, anchor } => match snapshot_needed_for(from) {
                 Some(min_index) => next_chunk_request(min_index),
                 None => RepairRequest::Between { from, anchor },
             },
-            Want::Entry(lack) if snapshot_needed_for(lack.id.index).is_some() => {
-                next_chunk_request(lack.id.index)
+            MissingData::Entry(fault) if snapshot_needed_for(fault.id.index).is_some() => {
+                next_chunk_request(fault.id.index)
             }
-            Want::Entry(lack) => RepairRequest::Entries(vec![lack]),
-            Want::Snapshot { reaches: min_index } => next_chunk_request(min_index),
+            MissingData::Entry(fault) => RepairRequest::Entries(vec![fault]),
+            MissingData::Snapshot { reaches: min_index } => next_chunk_request(min_index),
             // The message omits the step, which may hold the checksum of encrypted data.
             _ => return Err(Error::NotMended("unsupported repair step".to_owned())),
         })
@@ -70,7 +70,7 @@ impl LogRepair {
     /// Handles the response to a request.
     pub(crate) fn on_response(
         &mut self,
-        damaged: &mut Patient,
+        damaged: &mut DamagedLog,
         from: NodeId,
         request: &RepairRequest,
         response: RepairResponse,
@@ -79,7 +79,7 @@ impl LogRepair {
         // Ignore a response to an outdated request. Another peer was faster, and the request's
         // anchor may have been replaced since.
         let is_outdated = |want| self.next_request(&want).ok().as_ref() != Some(request);
-        if damaged.wants().is_none_or(is_outdated) {
+        if damaged.missing().is_none_or(is_outdated) {
             return Ok(());
         }
         let unconfirmed = self.unconfirmed.take();
@@ -93,7 +93,7 @@ impl LogRepair {
                 }
             }
             RepairData::Entries { entries, .. } if !entries.is_empty() => {
-                match damaged.take(&entries) {
+                match damaged.stage(&entries) {
                     Ok(()) => {
                         self.entries += entries.len() as u64;
                         entries.iter().for_each(|entry| self.record_fetched(entry.id));
@@ -113,7 +113,7 @@ impl LogRepair {
                 let end = chunk.offer.id.index;
                 let resumes =
                     self.snapshot.as_ref().map(SnapshotReceiver::offer) == Some(&chunk.offer);
-                let anchor = damaged.behind_gap(end).filter(|_| !resumes);
+                let anchor = damaged.entry_after_gap(end).filter(|_| !resumes);
                 self.unconfirmed = anchor
                     .map(|id| (end, id))
                     .filter(|(end, id)| !self.follows_snapshot(*end, *id));
@@ -176,14 +176,16 @@ impl LogRepair {
     /// Acts on a peer's reasons for not supplying entries.
     fn on_unavailable(
         &mut self,
-        damaged: &mut Patient,
+        damaged: &mut DamagedLog,
         request: &RepairRequest,
         unavailable: &[(Index, Unavailable)],
         commit: Index,
     ) -> hardlog::Result<()> {
         let (from, known) = match request {
             RepairRequest::Between { from, anchor } => (*from, *anchor),
-            RepairRequest::Entries(wanted) if let [lack] = wanted[..] => (lack.id.index, lack.id),
+            RepairRequest::Entries(wanted) if let [fault] = wanted[..] => {
+                (fault.id.index, fault.id)
+            }
             _ => return Ok(()),
         };
         for (index, why) in unavailable {
@@ -244,7 +246,7 @@ mod tests {
     const COMMIT: Index = 20;
 
     /// A log of 12 entries in which the batch headers of 4, 5, 9 and 10 are corrupt.
-    fn damaged(dir: &tempfile::TempDir) -> Patient {
+    fn damaged(dir: &tempfile::TempDir) -> DamagedLog {
         let path = dir.path().join("log");
         let options = Options::new().segment_size(256 << 10);
         let mut log = Log::create(&path, options.clone()).unwrap();
@@ -287,7 +289,7 @@ mod tests {
     }
 
     struct Fixture {
-        damaged: Patient,
+        damaged: DamagedLog,
         repair: LogRepair,
     }
 
@@ -304,7 +306,7 @@ mod tests {
         }
 
         fn request(&self) -> RepairRequest {
-            self.repair.next_request(&self.damaged.wants().unwrap()).unwrap()
+            self.repair.next_request(&self.damaged.missing().unwrap()).unwrap()
         }
 
         /// Answers the current request and returns that request.

@@ -1,6 +1,6 @@
 //! The requests and responses of the repair protocol.
 
-use hardlog::{Entry, EntryId, Index, Lack, Term};
+use hardlog::{Entry, EntryId, Index, Term, types::FaultyEntry};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -18,7 +18,7 @@ pub(crate) const REQUEST_BYTES_MAX: u32 = 16 << 10;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum RepairRequest {
     /// Specific entries, at most [`ENTRIES_MAX`], sorted by index.
-    Entries(Vec<Lack>),
+    Entries(Vec<FaultyEntry>),
     /// The entries from `from` up to but excluding `anchor`, which is the requester's first trusted
     /// entry after the missing ones. Only a peer that holds the anchor may supply them, because
     /// logs that share an entry are identical before it.
@@ -110,7 +110,7 @@ impl RepairRequest {
             (Self::Entries(wanted), RepairData::Entries { entries, unavailable }) => {
                 let mut unmatched = wanted.iter();
                 let all_requested =
-                    entries.iter().all(|entry| unmatched.any(|wanted| wanted.fits(entry)));
+                    entries.iter().all(|entry| unmatched.any(|wanted| wanted.matches(entry)));
                 let asked = |index: Index| wanted.binary_search_by_key(&index, |w| w.id.index);
                 all_requested
                     && is_valid_unavailable_list(unavailable, |index| asked(index).is_ok())
@@ -195,9 +195,9 @@ mod tests {
 
     use super::*;
 
-    fn wanted(index: Index, payload: &str) -> Lack {
+    fn wanted(index: Index, payload: &str) -> FaultyEntry {
         let checksum = Some(crc32fast::hash(payload.as_bytes()));
-        Lack::new(EntryId::new(index, 2), checksum)
+        FaultyEntry::new(EntryId::new(index, 2), checksum)
     }
 
     fn response(entries: Vec<Entry>, unavailable: Vec<(Index, Unavailable)>) -> RepairResponse {
@@ -208,7 +208,7 @@ mod tests {
     fn requests_and_responses_round_trip_with_stable_tags() {
         let id = EntryId::new(7, 2);
         let requests = [
-            RepairRequest::Entries(vec![wanted(5, "a"), Lack::new(id, None)]),
+            RepairRequest::Entries(vec![wanted(5, "a"), FaultyEntry::new(id, None)]),
             RepairRequest::Between { from: 3, anchor: id },
             RepairRequest::Snapshot { min_index: 4, id: Some(id), offset: 5 },
             RepairRequest::End { term: 3, last: 9 },
@@ -254,7 +254,7 @@ mod tests {
     #[test]
     fn the_encoding_of_an_entry_request_is_stable() {
         let request =
-            RepairRequest::Entries(vec![Lack::new(EntryId::new(7, 2), Some(0x0403_0201))]);
+            RepairRequest::Entries(vec![FaultyEntry::new(EntryId::new(7, 2), Some(0x0403_0201))]);
         let kind = [0; 4];
         let numbers = [1, 7, 2, 0].map(u64::to_le_bytes); // Count, index, term and tag.
         let bytes = [&kind, numbers.as_flattened(), &[1, 1, 2, 3, 4]].concat();
@@ -263,12 +263,12 @@ mod tests {
 
     #[test]
     fn invalid_requests_are_rejected() {
-        let many = (1..=257).map(|index| Lack::new(EntryId::new(index, 1), None));
+        let many = (1..=257).map(|index| FaultyEntry::new(EntryId::new(index, 1), None));
         let far = EntryId::new(u64::MAX, 1);
         for request in [
             RepairRequest::Entries(many.collect()),
             RepairRequest::Entries(vec![wanted(5, "a"), wanted(5, "a")]),
-            RepairRequest::Entries(vec![Lack::new(far, None)]),
+            RepairRequest::Entries(vec![FaultyEntry::new(far, None)]),
             RepairRequest::Between { from: 7, anchor: EntryId::new(7, 1) },
             RepairRequest::Between { from: 7, anchor: far },
             RepairRequest::Snapshot { min_index: u64::MAX, id: None, offset: 0 },

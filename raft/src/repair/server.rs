@@ -1,7 +1,8 @@
 //! Answers repair requests from a node's log and snapshots, in any role or recovery state.
 
 use hardlog::{
-    Entry, EntryId, Error as LogError, Index, Lack, LogReader, SnapshotReader, SnapshotStore,
+    Entry, EntryId, Error as LogError, Index, LogReader, SnapshotReader, SnapshotStore,
+    types::FaultyEntry,
 };
 
 use super::{RepairData, RepairRequest, RepairResponse, Unavailable, message::rules_out};
@@ -52,7 +53,7 @@ impl RepairServer {
         RepairResponse { commit, data }
     }
 
-    fn entries(&self, wanted: &[Lack], commit: Index) -> RepairData {
+    fn entries(&self, wanted: &[FaultyEntry], commit: Index) -> RepairData {
         let mut entries = Vec::new();
         let mut unavailable = Vec::new();
         let mut limit = SizeLimit::new(self.entries_bytes);
@@ -104,7 +105,7 @@ impl RepairServer {
         }
     }
 
-    fn entry(&self, wanted: &Lack) -> Result<Entry, Unavailable> {
+    fn entry(&self, wanted: &FaultyEntry) -> Result<Entry, Unavailable> {
         let id = self.id_at(wanted.id.index)?;
         if id != wanted.id {
             return Err(Unavailable::Other(id));
@@ -112,7 +113,7 @@ impl RepairServer {
         let entry = self.log.at(id.index).map_err(|error| self.unavailable_reason(&error))?;
         // A mismatch means that the log has just changed, or that two nodes hold different payloads
         // for one id.
-        if wanted.fits(&entry) { Ok(entry) } else { Err(Unavailable::Damaged) }
+        if wanted.matches(&entry) { Ok(entry) } else { Err(Unavailable::Damaged) }
     }
 
     fn id_at(&self, index: Index) -> Result<EntryId, Unavailable> {
@@ -191,7 +192,7 @@ mod tests {
         writer.write_all(b"0123456789").unwrap();
         let mark = writer.commit().unwrap();
         log.mark_snapshot(mark).unwrap();
-        log.trim_before(index + 1).unwrap();
+        log.trim_prefix(index + 1).unwrap();
         mark
     }
 
@@ -207,7 +208,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut log = log(&dir);
         let mark = snapshot(&mut log, 2);
-        let wanted = |index, term, checksum| Lack::new(EntryId::new(index, term), checksum);
+        let wanted = |index, term, checksum| FaultyEntry::new(EntryId::new(index, term), checksum);
         let request = RepairRequest::Entries(vec![
             wanted(1, 1, None),
             wanted(3, 1, Some(crc32fast::hash(b"entry 3"))),

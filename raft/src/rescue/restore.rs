@@ -17,7 +17,7 @@ use hardlog::{
     Batch, Class, Entry, EntryId, HardState, Index, Log, MasterKey, Mode, Options, SnapshotStore,
     fs::{Fs, disk::DiskFs},
     hard_state::slots::FIRST_MEMBERS_SLOT,
-    inspect::{Code, Live, Outcome, Summary, Window},
+    inspect::{Code, LiveEntries, LiveItem, Outcome, Summary},
 };
 
 use super::Rescue;
@@ -48,7 +48,7 @@ pub struct Restore {
     /// The snapshot to start from, or index 0 to replay the log from its beginning.
     base: EntryId,
     source: Arc<dyn Fs>,
-    entries: Window,
+    entries: LiveEntries,
     snapshots: SnapshotStore,
 }
 
@@ -128,7 +128,7 @@ impl Restore {
         index: Option<Index>,
         keys: &[MasterKey],
     ) -> Result<Self, RestoreError> {
-        let entries = Window::with_keys(&*source, None, keys)?;
+        let entries = LiveEntries::with_keys(&*source, None, keys)?;
         let (report, summary) = (entries.report(), &entries.report().summary);
         // Corruption may hide the end of the log, but it cannot have changed a committed prefix.
         let trusted = matches!(report.outcome(), Outcome::Clean | Outcome::Heals)
@@ -252,7 +252,7 @@ impl Restore {
     ) -> Result<(), RestoreError> {
         let (mut next, mut result) = (self.base.index + 1, Ok(()));
         self.entries.entries(&*self.source, next..=self.index, &mut |row| match row {
-            Live::Entry(entry) if entry.sound && entry.id.index == next && result.is_ok() => {
+            LiveItem::Entry(entry) if entry.sound && entry.id.index == next && result.is_ok() => {
                 result = visit(Entry::new(next, entry.id.term, entry.payload.to_vec()));
                 next += 1;
                 ControlFlow::Continue(())

@@ -35,7 +35,7 @@ pub(crate) fn skip_lost_indexes<S: StateMachine>(
         return Ok(());
     };
     // The start fails with advice on the repair if an entry is faulty.
-    if log.lacks().iter().any(|faulty| faulty.id.index > boot.applied) {
+    if log.faulty_entries().iter().any(|faulty| faulty.id.index > boot.applied) {
         return Ok(());
     }
     apply_all(machine, log, boot.applied + 1)?;

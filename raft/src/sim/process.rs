@@ -210,8 +210,8 @@ impl NodeProcess {
         if !self.faulty_at_open.is_empty() {
             // Forget repaired entries. If one is corrupted again, the node cannot know until it
             // reads it.
-            let lacks = self.log().lacks();
-            self.faulty_at_open.retain(|id| lacks.iter().any(|lack| lack.id == *id));
+            let faults = self.log().faulty_entries();
+            self.faulty_at_open.retain(|id| faults.iter().any(|fault| fault.id == *id));
         }
         self.driver.tick(&mut out);
         self.route_output(out)

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use hardlog::{Log, repair::Patient};
+use hardlog::{Log, repair::DamagedLog};
 
 use super::process::{NodeParams, REPAIR_RATE};
 use crate::{
@@ -17,7 +17,7 @@ use crate::{
 
 /// What the node has to fetch before it can start.
 enum Goal {
-    Log { damaged: Box<Patient>, repair: LogRepair },
+    Log { damaged: Box<DamagedLog>, repair: LogRepair },
     Snapshot { log: Log, fetch: SnapshotFetch, is_complete: bool },
 }
 
@@ -34,9 +34,9 @@ pub(super) struct Recovery {
 impl Recovery {
     pub(super) fn of_damaged_log(
         params: &NodeParams,
-        damaged: Box<Patient>,
+        damaged: Box<DamagedLog>,
     ) -> Result<Box<Self>, Error> {
-        if damaged.vote_in_doubt() {
+        if damaged.vote_maybe_lost() {
             return Err(Error::VoteInDoubt);
         }
         let info = LogInfo::of_damaged_log(&damaged)?;
@@ -69,7 +69,7 @@ impl Recovery {
     pub(super) fn next_requests(&mut self) -> Result<Option<Vec<(NodeId, RepairRequest)>>, Error> {
         let request = match &self.goal {
             Goal::Log { damaged, repair } => {
-                damaged.wants().map(|want| repair.next_request(&want)).transpose()?
+                damaged.missing().map(|want| repair.next_request(&want)).transpose()?
             }
             Goal::Snapshot { fetch, is_complete, .. } => {
                 (!is_complete).then(|| fetch.next_request())

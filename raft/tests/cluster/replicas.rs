@@ -7,7 +7,7 @@ use std::{ops::ControlFlow, sync::Arc};
 use hardlog::{
     Entry, HardState, Log, Options,
     fs::{Dir, Fs, sim::SimFs},
-    inspect::{Broken as Violation, Code, DiffReport, Live, Outcome, Window, diff},
+    inspect::{Code, Conflict, DiffReport, LiveEntries, LiveItem, Outcome, diff},
 };
 use hardlog_effort::{budget, is_full};
 use hardlog_raft::sim::play::{RunOptions, run};
@@ -39,15 +39,15 @@ fn compare(all: &[SimFs]) -> DiffReport {
 
 /// Returns whether `fs` holds a log. A node may have crashed before it created one.
 fn is_log(fs: &SimFs) -> bool {
-    Window::look(fs).is_ok_and(|window| window.report().summary.window.is_some())
+    LiveEntries::new(fs).is_ok_and(|window| window.report().summary.window.is_some())
 }
 
 /// Returns whether all entries are intact. A faulty entry would differ from its copy in `forged`.
 fn is_intact(fs: &SimFs) -> bool {
-    let Ok(window) = Window::look(fs) else { return false };
+    let Ok(window) = LiveEntries::new(fs) else { return false };
     let mut sound = window.report().outcome().code() <= Outcome::Heals.code();
     let read = window.entries(fs, 0..=u64::MAX, &mut |row| {
-        sound &= matches!(row, Live::Entry(entry) if entry.sound);
+        sound &= matches!(row, LiveItem::Entry(entry) if entry.sound);
         ControlFlow::Continue(())
     });
     sound && read.is_ok()
@@ -79,7 +79,7 @@ fn the_directories_of_clusters_under_faults_are_consistent() {
 
 /// Returns a copy of the log in which `change` was applied to the entry at `index`.
 fn forged(fs: &SimFs, index: u64, change: impl Fn(&mut Entry)) -> SimFs {
-    let window = Window::look(fs).expect("the log should open");
+    let window = LiveEntries::new(fs).expect("the log should open");
     let summary = &window.report().summary;
     let (first, _) = summary.window.expect("the index range should be known");
     let forged = SimFs::new(99);
@@ -93,7 +93,7 @@ fn forged(fs: &SimFs, index: u64, change: impl Fn(&mut Entry)) -> SimFs {
         .expect("the hard state should be saved");
     window
         .entries(fs, 0..=u64::MAX, &mut |row| {
-            let Live::Entry(found) = row else { panic!("{row:?}") };
+            let LiveItem::Entry(found) = row else { panic!("{row:?}") };
             let mut entry = Entry { id: found.id, payload: found.payload.to_vec().into() };
             if entry.id.index == index {
                 change(&mut entry);
@@ -111,9 +111,9 @@ fn forged(fs: &SimFs, index: u64, change: impl Fn(&mut Entry)) -> SimFs {
 /// that all logs hold.
 fn ends_of_terms(all: &[SimFs]) -> Vec<(u64, u64, u64)> {
     let mut ends = Vec::new();
-    let windows: Vec<Window> =
-        all.iter().map(|fs| Window::look(fs).expect("the log should open")).collect();
-    let both = |pick: fn(&Window) -> u64| windows.iter().map(pick).collect::<Vec<u64>>();
+    let windows: Vec<LiveEntries> =
+        all.iter().map(|fs| LiveEntries::new(fs).expect("the log should open")).collect();
+    let both = |pick: fn(&LiveEntries) -> u64| windows.iter().map(pick).collect::<Vec<u64>>();
     let low = both(|window| window.span().map_or(u64::MAX, |span| span.0)).into_iter().max();
     let high = both(|window| {
         let commit = window.report().summary.hard_state.commit;
@@ -122,7 +122,7 @@ fn ends_of_terms(all: &[SimFs]) -> Vec<(u64, u64, u64)> {
     let Some((low, high)) = low.zip(high.into_iter().min()) else { return ends };
     let mut before: Option<(u64, u64)> = None;
     let _ = windows[0].entries(&all[0], low..=high, &mut |row| {
-        if let Live::Entry(entry) = row {
+        if let LiveItem::Entry(entry) = row {
             if let Some((index, term)) = before.filter(|(_, term)| *term < entry.id.term) {
                 ends.push((index, term, entry.id.term));
             }
@@ -152,7 +152,7 @@ fn diff_reports_a_forged_entry_with_its_terms_and_the_violated_property() {
         let report = compare(&[all[0].clone(), bytes]);
         let difference = &report.differences[0];
         assert_eq!((difference.index, difference.last), (index, index), "seed {seed}");
-        assert_eq!(difference.breaks, Some(Violation::Bytes(index)), "seed {seed}");
+        assert_eq!(difference.breaks, Some(Conflict::Bytes(index)), "seed {seed}");
         assert_eq!((report.findings[0].code, report.outcome()), (Code::W601, Outcome::Damaged));
         let detail = &report.findings[0].detail;
         assert!(detail.contains(&format!("entry {index} has the same term")), "{detail}");
@@ -162,7 +162,7 @@ fn diff_reports_a_forged_entry_with_its_terms_and_the_violated_property() {
         let report = compare(&[all[0].clone(), other]);
         let difference = &report.differences[0];
         assert_eq!(difference.index, index, "seed {seed}");
-        assert_eq!(difference.breaks, Some(Violation::Committed(index)), "seed {seed}");
+        assert_eq!(difference.breaks, Some(Conflict::Committed(index)), "seed {seed}");
         let detail = &report.findings[0].detail;
         assert!(
             detail.contains(&format!("both logs record entry {index} as committed")),

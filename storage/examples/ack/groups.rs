@@ -54,7 +54,7 @@ pub(super) fn run(
         Err(Error::NotALog { .. }) => Groups::create(dir, options)?,
         opened => opened?.0,
     };
-    let mut default_log = groups.own()?;
+    let mut default_log = groups.default_log()?;
     if default_log.metas().is_empty() && default_log.last_id().is_none() {
         default_log.save_meta(STEP_SLOT, Class::Ordered, &seed.to_le_bytes())?;
     }
@@ -127,7 +127,7 @@ impl Store {
         let numbers = (highest_number(&default_log)? + 1..).take(logs.len());
         let slot_batch = |value: Vec<u8>| {
             let mut batch = Batch::new();
-            batch.meta(STEP_SLOT, Class::Ordered, value);
+            batch.save_meta(STEP_SLOT, Class::Ordered, value);
             batch
         };
         let batches: Vec<Batch> = numbers.clone().map(|n| slot_batch(slot(0, n))).collect();
@@ -243,7 +243,7 @@ pub(super) fn check<'a>(dir: &Path, lines: impl Iterator<Item = &'a str>) -> Res
         }
         opened => opened?.0,
     };
-    let highest = highest_number(&groups.own()?)?;
+    let highest = highest_number(&groups.default_log()?)?;
     let keys: Vec<u64> = groups.list().iter().map(|group| group.key).collect();
     for &key in &keys {
         let acked = acked.remove(&key).unwrap_or_else(|| AckedLog::new(0));

@@ -68,7 +68,7 @@ fn perform(
         batch.acknowledge_loss();
     }
     let line = model.apply(action);
-    batch.meta(STEP_SLOT, Class::Ordered, slot(model.step, model.seed));
+    batch.save_meta(STEP_SLOT, Class::Ordered, slot(model.step, model.seed));
     match action {
         Action::Append { count } => {
             let from = model.next - count;
@@ -76,18 +76,18 @@ fn perform(
             batch.append(entries.collect::<Vec<_>>());
         }
         Action::Vote { .. } => {
-            batch.hard_state(model.hard_state(log));
+            batch.save_hard_state(model.hard_state(log));
         }
         Action::TrimTail { from } => {
-            batch.hard_state(model.hard_state(log)).truncate_from(*from);
+            batch.save_hard_state(model.hard_state(log)).trim_tail(*from);
         }
         Action::Snapshot { id } => {
             let mut writer = log.snapshots().begin(*id, b"ack")?;
             writer.write_all(&model.snapshot(*id))?;
-            batch.snapshot_mark(writer.commit()?).hard_state(model.hard_state(log));
+            batch.mark_snapshot(writer.commit()?).save_hard_state(model.hard_state(log));
         }
         Action::TrimPrefix { to } => {
-            batch.trim_before(*to);
+            batch.trim_prefix(*to);
         }
     }
     log.write(&batch)?;

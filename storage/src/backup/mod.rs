@@ -35,7 +35,7 @@ use self::{
     transfer::{BackupAttempt, LinkableFiles, copy_checked},
 };
 use crate::{
-    directory::{Inventory, look},
+    directory::{Inventory, list_files},
     error::{Error, Result},
     fs::{Dir, Fs, reread::Retries},
     inspect::{Code, Outcome, VerifyOptions, VerifyReport, verify},
@@ -91,9 +91,12 @@ impl Backup {
     }
 }
 
+#[doc(hidden)]
+pub use self::BaseBackup as Earlier;
+
 /// An earlier backup of the same log. Files that have not changed since then need no copy.
 #[derive(Clone, Copy)]
-pub struct Earlier<'a> {
+pub struct BaseBackup<'a> {
     /// The directory of the earlier backup.
     pub fs: &'a dyn Fs,
     /// Its files, with the lengths and checksums recorded when it was made.
@@ -102,9 +105,9 @@ pub struct Earlier<'a> {
     pub link: &'a dyn Fn(Dir, &str) -> io::Result<()>,
 }
 
-impl std::fmt::Debug for Earlier<'_> {
+impl std::fmt::Debug for BaseBackup<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Earlier").field("fs", &self.fs).finish_non_exhaustive()
+        f.debug_struct("BaseBackup").field("fs", &self.fs).finish_non_exhaustive()
     }
 }
 
@@ -129,7 +132,7 @@ pub fn backup(from: &dyn Fs, to: &dyn Fs, progress: &mut dyn FnMut(&CopiedFile))
 pub fn backup_since(
     from: &dyn Fs,
     to: &dyn Fs,
-    earlier: Option<Earlier<'_>>,
+    earlier: Option<BaseBackup<'_>>,
     progress: &mut dyn FnMut(&CopiedFile),
 ) -> Result<Backup> {
     prepare_target(from, to)?;
@@ -207,7 +210,7 @@ pub fn restore(
 ) -> Result<Backup> {
     prepare_target(from, to)?;
     let mut files = Vec::new();
-    copy_in_order(to, files_in_copy_order(&look(from)?), |phase| -> Result<()> {
+    copy_in_order(to, files_in_copy_order(&list_files(from)?), |phase| -> Result<()> {
         for file in phase {
             let copied = copy_checked(file.at(from), file.at(to), None, None)?;
             progress(&copied);

@@ -10,7 +10,7 @@ use super::*;
 use crate::{
     Entry, EntryId, Groups, HardState, Log, Options,
     fs::{disk::DiskFs, sim::SimFs},
-    inspect::{Role, Window},
+    inspect::{LiveEntries, Role},
     layout::snapshot_name,
 };
 
@@ -109,7 +109,7 @@ fn a_backup_of_an_open_log_opens_with_all_entries() {
         log.append(&[Entry::new(at, 1, "more")]).unwrap();
     }
     backup(&from, &to, &mut |_| {}).unwrap();
-    let span = Window::look(&to).unwrap().span();
+    let span = LiveEntries::new(&to).unwrap().span();
     assert_eq!(span, Some((21, 229)));
     let report = verify(&to, VerifyOptions::new(), &mut |_| {}).unwrap();
     // Segments that the trim has not yet deleted are obsolete in the copy as well.
@@ -226,7 +226,7 @@ fn an_incremental_backup_holds_all_groups_and_links_unchanged_files() {
         second.write_file(dir, name, &bytes);
         Ok(())
     };
-    let earlier = Earlier { fs: &first, files: &copied.files, link: &link };
+    let earlier = BaseBackup { fs: &first, files: &copied.files, link: &link };
     let again = backup_since(&from, &second, Some(earlier), &mut |_| {}).unwrap();
     assert!(again.shared > 2 && again.shared < again.files.len(), "{again:?}");
     clean(&second);
@@ -257,7 +257,7 @@ fn calls_of_backups(count: u64) -> [u64; 2] {
         incremental.write_file(dir, name, &full.read_file(dir, name).expect("the file exists"));
         Ok(())
     };
-    let earlier = Some(Earlier { fs: &full, files: &files, link: &link });
+    let earlier = Some(BaseBackup { fs: &full, files: &files, link: &link });
     let second = backup_since(&from, &incremental, earlier, &mut |_| {}).expect("second backup");
     assert!(second.shared as u64 >= count, "all snapshots are linked");
     [after_full - at_start, calls() - after_full]

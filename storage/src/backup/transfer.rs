@@ -13,7 +13,7 @@ use std::{
 };
 
 use super::{
-    CopiedFile, Earlier,
+    BaseBackup, CopiedFile,
     copy::{FileLocation, checksum, copy_with_retries, open, path, read},
     sync_all_names, sync_newest_name,
 };
@@ -169,12 +169,12 @@ pub(super) fn copy_checked(
 
 /// The immutable files of an earlier backup: its snapshots and its sealed segments.
 pub(super) struct LinkableFiles<'a> {
-    earlier: Earlier<'a>,
+    earlier: BaseBackup<'a>,
     files: BTreeMap<(Dir, &'a str), &'a CopiedFile>,
 }
 
 impl<'a> LinkableFiles<'a> {
-    pub(super) fn new(earlier: Earlier<'a>) -> Self {
+    pub(super) fn new(earlier: BaseBackup<'a>) -> Self {
         let kind = |file: &CopiedFile| classify(file.dir, &file.name);
         let kinds = earlier.files.iter().map(kind);
         let newest = kinds.filter(|kind| matches!(kind, Classified::Segment(_))).max();

@@ -207,7 +207,7 @@ pub(crate) enum Op<'a> {
 /// let mut batch = Batch::new();
 /// batch
 ///     .save_hard_state(HardState { term: 3, vote: Some(1), commit: 6 })
-///     .truncate_from(8)
+///     .trim_tail(8)
 ///     .append([Entry::new(8, 3, "set x 1"), Entry::new(9, 3, "set y 2")]);
 /// assert!(!batch.is_empty());
 /// ```
@@ -240,13 +240,15 @@ impl Batch {
     }
 
     /// Removes the entries at index `from` and later. They must not be committed.
-    pub fn truncate_from(&mut self, from: Index) -> &mut Self {
+    #[doc(alias = "truncate_from")]
+    pub fn trim_tail(&mut self, from: Index) -> &mut Self {
         self.push(Op::TruncateFrom(from))
     }
 
     /// Removes the entries before index `first`. If `first` is past the last entry, the log becomes
     /// empty and continues at `first`.
-    pub fn trim_before(&mut self, first: Index) -> &mut Self {
+    #[doc(alias = "trim_before")]
+    pub fn trim_prefix(&mut self, first: Index) -> &mut Self {
         self.push(Op::TrimBefore { first, prev: None })
     }
 
@@ -281,21 +283,6 @@ impl Batch {
     /// Records a snapshot as the current one. Its file must already be committed.
     pub fn mark_snapshot(&mut self, mark: SnapshotMark) -> &mut Self {
         self.push(Op::SnapshotMark(mark))
-    }
-
-    /// An alias for [`Batch::save_hard_state`].
-    pub fn hard_state(&mut self, hard_state: HardState) -> &mut Self {
-        self.save_hard_state(hard_state)
-    }
-
-    /// An alias for [`Batch::save_meta`].
-    pub fn meta(&mut self, key: u64, class: Class, value: impl Into<Bytes>) -> &mut Self {
-        self.save_meta(key, class, value)
-    }
-
-    /// An alias for [`Batch::mark_snapshot`].
-    pub fn snapshot_mark(&mut self, mark: SnapshotMark) -> &mut Self {
-        self.mark_snapshot(mark)
     }
 
     /// Replaces the corrupt payload of a faulty entry with a copy fetched from a peer.

@@ -15,7 +15,7 @@ use crate::{
     error::Result,
     hard_state::{
         HardState,
-        slots::{self, ABSTAIN_SLOT, FIRST_MEMBERS_SLOT, MENDED_SLOT, NODE_SLOT, VOTE_IN_DOUBT},
+        slots::{self, ABSTAIN_SLOT, FIRST_MEMBERS_SLOT, NODE_SLOT, REPAIRED_SLOT, VOTE_IN_DOUBT},
     },
 };
 
@@ -100,7 +100,7 @@ impl LogState {
         }
         let Some(slot) = self.slots.get(&NODE_SLOT) else {
             // A node that lost its identity starts only after a repair from peers.
-            return self.slot_class(MENDED_SLOT) == Some(Class::Promise);
+            return self.slot_class(REPAIRED_SLOT) == Some(Class::Promise);
         };
         // A value that cannot be decrypted may be an identity.
         let value = slot.decode(codec, log_id, NODE_SLOT).ok();

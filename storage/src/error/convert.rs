@@ -39,12 +39,6 @@ impl Error {
         None
     }
 
-    /// The former name of [`Error::find_in`].
-    #[must_use]
-    pub fn behind<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a Self> {
-        Self::find_in(error)
-    }
-
     fn kind(&self) -> ErrorKind {
         match self {
             Self::Io { source, .. } | Self::Full { source, .. } => source.kind(),

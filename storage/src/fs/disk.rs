@@ -67,7 +67,8 @@ use self::{
     lock::DirLock,
 };
 use super::{
-    Access, BLOCK_MAX, Dir, File, Found, Fs, Kind, LockState, PAGE, check_name, format_lock_holder,
+    Access, BLOCK_MAX, Dir, DirEntry, File, Fs, Kind, LockState, PAGE, check_name,
+    format_lock_holder,
 };
 
 /// Mode of new files. Owner-only, because entries may be unencrypted.
@@ -166,7 +167,7 @@ impl Fs for DiskFs {
         Ok(())
     }
 
-    fn list(&self, dir: Dir) -> io::Result<Vec<Found>> {
+    fn list(&self, dir: Dir) -> io::Result<Vec<DirEntry>> {
         let fd = &self.dirs().get(dir)?;
         let mut found = Vec::new();
         for entry in rustix::fs::Dir::read_from(fd)? {
@@ -188,7 +189,7 @@ impl Fs for DiskFs {
                 _ => Kind::Other,
             };
             let len = if kind == Kind::File { u64::try_from(stat.st_size).unwrap_or(0) } else { 0 };
-            found.push(Found { name, kind, len });
+            found.push(DirEntry { name, kind, len });
         }
         Ok(found)
     }

@@ -1,8 +1,8 @@
-//! The file system abstraction: two traits whose methods each state their durability contract.
+//! The file system under a log: the real one, a simulated one for crash tests, or your own.
 //!
-//! All file access in the engine goes through these traits. [`disk`] implements them for Unix and
-//! Windows. [`sim`] is a deterministic in-memory disk that can lose, tear, reorder and corrupt
-//! writes, and fail any call.
+//! All file access in the engine goes through the traits [`Fs`] and [`File`], whose methods each
+//! state their durability contract. [`DiskFs`] implements them for Unix and Windows. [`sim`] is a
+//! deterministic in-memory disk that can lose, tear, reorder and corrupt writes, and fail any call.
 //!
 //! The engine assumes only that a 512-byte sector is written atomically, and that a failed or torn
 //! write affects no other sector. (A failed *writeback* may corrupt a whole [`Fs::block`].) It does
@@ -13,6 +13,7 @@
 //! can escape the log's directory.
 
 #[cfg(unix)]
+#[doc(hidden)]
 pub mod disk;
 mod holder;
 mod map;
@@ -26,6 +27,7 @@ mod windows;
 
 /// The operating system's file system, on Windows.
 #[cfg(windows)]
+#[doc(hidden)]
 pub mod disk {
     pub(crate) use crate::fs::windows::is_unreadable;
     pub use crate::fs::windows::{DiskFs, rename};
@@ -44,11 +46,16 @@ use bytes::Bytes;
 #[cfg(all(unix, feature = "sim"))]
 use rustix::io::Errno;
 
-// The second name is the released one. Hiding it would fail the semver check.
-pub use self::holder::{format_lock_holder, format_lock_holder as holder_for_people};
-pub use self::sync_point::SyncPoint;
+#[doc(inline)]
+pub use self::disk::DiskFs;
 pub(crate) use self::uncached::Uncached;
-pub use self::uncached::uncached;
+#[doc(hidden)]
+pub use self::{
+    DirEntry as Found,
+    holder::{format_lock_holder, format_lock_holder as holder_for_people},
+    sync_point::SyncPoint,
+    uncached::uncached,
+};
 
 /// The names of the file in `tmp/` with which a writer tests renames, before and after its rename.
 pub(crate) const RENAME_PROBE: [&str; 2] = ["spare-probe", "spare-probe-renamed"];
@@ -116,7 +123,7 @@ pub enum Kind {
 
 /// A directory entry returned by [`Fs::list`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Found {
+pub struct DirEntry {
     /// The file name. Invalid UTF-8 is replaced, so such a name never matches a file of the log.
     pub name: String,
     /// The type of the entry.
@@ -126,7 +133,7 @@ pub struct Found {
 }
 
 /// The state of a log's lock, determined without acquiring it. The string is the holder's
-/// description from `LOCK`, which [`format_lock_holder`] formats for display.
+/// description from `LOCK`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LockState {
     /// The lock is not held.
@@ -182,7 +189,7 @@ pub trait Fs: Send + Sync + fmt::Debug {
     ///
     /// # Errors
     /// `NotFound` if the directory does not exist.
-    fn list(&self, dir: Dir) -> io::Result<Vec<Found>>;
+    fn list(&self, dir: Dir) -> io::Result<Vec<DirEntry>>;
 
     /// Opens an existing regular file.
     ///

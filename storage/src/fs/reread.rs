@@ -21,7 +21,7 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    Access, Dir, File, Found, Fs, LockState, PAGE, SECTOR, disk::is_unreadable, lock_unpoisoned,
+    Access, Dir, DirEntry, File, Fs, LockState, PAGE, SECTOR, disk::is_unreadable, lock_unpoisoned,
     read_full,
 };
 
@@ -342,7 +342,7 @@ impl Fs for Reread {
         self.0.fs.make_dirs()
     }
 
-    fn list(&self, dir: Dir) -> io::Result<Vec<Found>> {
+    fn list(&self, dir: Dir) -> io::Result<Vec<DirEntry>> {
         self.0.fs.list(dir)
     }
 

@@ -60,7 +60,7 @@ use std::{
     time::Duration,
 };
 
-// The name under which this type was released. Hiding it would fail the semver check.
+#[doc(hidden)]
 pub use self::crash::CorruptSector as Harm;
 
 pub use self::{
@@ -70,7 +70,7 @@ pub use self::{
 };
 use self::{file::SimFile, inode::Inode, state::State};
 use super::{
-    Access, Dir, Errno, File, Found, Fs, Kind, PAGE, check_name, holder::LOCK, lock_unpoisoned,
+    Access, Dir, DirEntry, Errno, File, Fs, Kind, PAGE, check_name, holder::LOCK, lock_unpoisoned,
 };
 
 /// The free space reported by a disk with unlimited capacity, in bytes.
@@ -332,10 +332,10 @@ impl Fs for SimFs {
         })
     }
 
-    fn list(&self, dir: Dir) -> io::Result<Vec<Found>> {
+    fn list(&self, dir: Dir) -> io::Result<Vec<DirEntry>> {
         self.read_only_call(Call::List, |state| {
             state.check_dirs_exist()?;
-            let found = |name: &str, kind, len| Found { name: name.to_owned(), kind, len };
+            let found = |name: &str, kind, len| DirEntry { name: name.to_owned(), kind, len };
             let files =
                 state.files(dir).map(|(name, inode)| found(name, Kind::File, inode.live.len));
             let subdirs = Dir::SUBDIRS.into_iter().filter(|_| dir == Dir::Root);

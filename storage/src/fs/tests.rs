@@ -110,7 +110,7 @@ impl Backend {
 }
 
 /// Lists a directory in sorted order, with the length of `LOCK` set to 0.
-fn list(fs: &dyn Fs, dir: Dir) -> io::Result<Vec<Found>> {
+fn list(fs: &dyn Fs, dir: Dir) -> io::Result<Vec<DirEntry>> {
     let mut all = fs.list(dir)?;
     all.sort_by(|a, b| a.name.cmp(&b.name));
     all.iter_mut().filter(|found| found.name == "LOCK").for_each(|found| found.len = 0);

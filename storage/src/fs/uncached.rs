@@ -16,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-use super::{Access, Dir, File, Found, Fs, LockState};
+use super::{Access, Dir, DirEntry, File, Fs, LockState};
 
 /// Wraps `fs` so that every file opened with [`Access::Read`] [bypasses the page
 /// cache](File::bypass_cache), if it can. A full verification and a repair do this themselves.
@@ -64,7 +64,7 @@ impl<P: Deref<Target: Fs> + Send + Sync + fmt::Debug> Fs for Uncached<P> {
         self.fs.make_dirs()
     }
 
-    fn list(&self, dir: Dir) -> io::Result<Vec<Found>> {
+    fn list(&self, dir: Dir) -> io::Result<Vec<DirEntry>> {
         self.fs.list(dir)
     }
 

@@ -43,7 +43,8 @@ use windows_sys::Win32::{
 pub(super) use self::errno::Errno;
 use self::{file::DiskFile, lock::DirLock};
 use super::{
-    Access, Dir, File, Found, Fs, Kind, LockState, check_name, format_lock_holder, lock_unpoisoned,
+    Access, Dir, DirEntry, File, Fs, Kind, LockState, check_name, format_lock_holder,
+    lock_unpoisoned,
 };
 
 /// How long a rename is retried. The log cannot continue without it.
@@ -139,7 +140,7 @@ impl Fs for DiskFs {
         Ok(())
     }
 
-    fn list(&self, dir: Dir) -> io::Result<Vec<Found>> {
+    fn list(&self, dir: Dir) -> io::Result<Vec<DirEntry>> {
         let mut found = Vec::new();
         for entry in fs::read_dir(self.dir(dir)?)? {
             let entry = entry?;
@@ -157,7 +158,7 @@ impl Fs for DiskFs {
                 Kind::Other
             };
             let len = if kind == Kind::File { data.len() } else { 0 };
-            found.push(Found { name, kind, len });
+            found.push(DirEntry { name, kind, len });
         }
         Ok(found)
     }

@@ -33,7 +33,7 @@ use crate::{
     },
     entry::Index,
     envelope::Mode,
-    error::{Error, Misfit, Result},
+    error::{Error, InvalidBatch, Result},
     segment::Segment,
 };
 
@@ -144,7 +144,7 @@ impl PlannedBatch {
             return Ok(());
         }
         // Planning has checked everything except the range of indexes.
-        Err(Error::Invalid(Misfit::IndexSpace))
+        Err(Error::Invalid(InvalidBatch::IndexSpace))
     }
 
     /// Returns the effect on each group.

@@ -15,7 +15,7 @@ use crate::{
         state::LogState,
     },
     entry::{EntryId, INDEX_MAX, Index},
-    error::{Error, Misfit, Result},
+    error::{Error, InvalidBatch, Result},
     group::{Version, index::EntryIndex},
 };
 
@@ -78,7 +78,7 @@ impl Planner<'_> {
         can_follow(&self.state, run)?;
         let before = self.state.last_term();
         if self.strict && run.first.term < before {
-            return invalid(Misfit::TermWentBack { before, found: run.first.term });
+            return invalid(InvalidBatch::TermWentBack { before, found: run.first.term });
         }
         self.appended.push(*run);
         Ok(())
@@ -88,11 +88,11 @@ impl Planner<'_> {
     fn truncate(&mut self, from: Index) -> Result<Option<EntryId>> {
         let LogState { first, next, .. } = self.state;
         if !(first..=next).contains(&from) {
-            return invalid(Misfit::OutsideWindow { index: from, first, next });
+            return invalid(InvalidBatch::OutsideWindow { index: from, first, next });
         }
         let commit = self.state.hard_state.commit;
         if self.strict && commit != 0 && from <= commit && from < next {
-            return invalid(Misfit::Committed { from, commit });
+            return invalid(InvalidBatch::Committed { from, commit });
         }
         if from == next {
             return Ok(self.state.last);
@@ -105,7 +105,7 @@ impl Planner<'_> {
     fn trim(&self, to: Index, prev: Option<EntryId>) -> Result<Option<EntryId>> {
         let LogState { first, next, .. } = self.state;
         if to < first {
-            return invalid(Misfit::OutsideWindow { index: to, first, next });
+            return invalid(InvalidBatch::OutsideWindow { index: to, first, next });
         }
         let held = match to.checked_sub(1) {
             Some(before) if to > first && to <= next => self.id(before),
@@ -114,14 +114,14 @@ impl Planner<'_> {
         let follows = |id: EntryId| id.index.checked_add(1) == Some(to);
         let contradicts = |id| held.is_some_and(|held| held != id);
         if self.strict && prev.is_some_and(|id| !follows(id) || contradicts(id)) {
-            return invalid(Misfit::BadPrevious);
+            return invalid(InvalidBatch::BadPrevious);
         }
         Ok(prev.or(held))
     }
 
     fn reset(&mut self, first: Index, prev: Option<EntryId>) -> Result<()> {
         if prev.is_some_and(|id| id.index.checked_add(1) != Some(first)) {
-            return invalid(Misfit::BadPrevious);
+            return invalid(InvalidBatch::BadPrevious);
         }
         self.appended = OneOrMany::default();
         Ok(())
@@ -132,10 +132,10 @@ impl Planner<'_> {
         let full = slots.len() >= META_SLOTS_MAX && !slots.contains_key(&key);
         let overhead = self.entry_index.active_header().mode().slot_overhead();
         if full || slot.value.len() > META_LEN_MAX + overhead {
-            return invalid(Misfit::Slots);
+            return invalid(InvalidBatch::Slots);
         }
         if slots.get(&key).is_some_and(|old| old.class != slot.class) {
-            return invalid(Misfit::SlotClass(key));
+            return invalid(InvalidBatch::SlotClass(key));
         }
         Ok(())
     }
@@ -147,7 +147,7 @@ impl Planner<'_> {
         if inside && matches_id {
             return Ok(());
         }
-        invalid(Misfit::NotFaulty(id.index))
+        invalid(InvalidBatch::NotFaulty(id.index))
     }
 }
 
@@ -156,15 +156,15 @@ pub(super) fn can_follow(state: &LogState, run: &AppendedRun) -> Result<()> {
     let found = run.first.index;
     let expected = state.next;
     if found != expected {
-        return invalid(Misfit::Gap { found, expected });
+        return invalid(InvalidBatch::Gap { found, expected });
     }
     if INDEX_MAX.checked_sub(found).is_none_or(|remaining| remaining < run.count - 1) {
-        return invalid(Misfit::IndexSpace);
+        return invalid(InvalidBatch::IndexSpace);
     }
     Ok(())
 }
 
-fn invalid<T>(invalid: Misfit) -> Result<T> {
+fn invalid<T>(invalid: InvalidBatch) -> Result<T> {
     Err(Error::Invalid(invalid))
 }
 

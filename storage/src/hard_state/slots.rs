@@ -27,7 +27,7 @@ pub const ABSTAIN_SLOT: u64 = 8;
 /// The counters with which peers detect a disk that was rolled back.
 pub const NUMBERS_SLOT: u64 = 9;
 /// Not empty while the configuration slots may be stale because the log was repaired from peers.
-pub const MENDED_SLOT: u64 = 10;
+pub const REPAIRED_SLOT: u64 = 10;
 /// A copy of `maybe_lost` (a little-endian `u64`) that a trim does not clear. Empty or missing once
 /// the node has caught up with a leader.
 pub const MAYBE_LOST_SLOT: u64 = 11;
@@ -47,3 +47,6 @@ pub const VOTE_IN_DOUBT: &[u8] = &[2];
 pub(crate) fn is_identity(value: &[u8]) -> bool {
     matches!(value, [1, ids @ ..] if ids.len() == 2 * size_of::<u64>())
 }
+
+#[doc(hidden)]
+pub use self::REPAIRED_SLOT as MENDED_SLOT;

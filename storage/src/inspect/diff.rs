@@ -8,10 +8,10 @@
 //! A damaged log proves less, because a gap may have held the batch that replaced earlier entries.
 //! If either log is damaged, only different payloads under the same id count as a violation.
 //!
-//! One thread per replica reads a [`Window`]. Payloads are compared by the length and checksum of
-//! their plaintext, so the replicas may have different modes and keys.
+//! One thread per replica reads a [`LiveEntries`]. Payloads are compared by the length and checksum
+//! of their plaintext, so the replicas may have different modes and keys.
 //!
-//! INVARIANT: memory use is one `Window` and a few thousand entry ids per replica.
+//! INVARIANT: memory use is one `LiveEntries` and a few thousand entry ids per replica.
 
 use std::{
     collections::BTreeMap,
@@ -28,7 +28,7 @@ use crate::{
     fs::Fs,
     inspect::{
         finding::{Code, Finding, Severity},
-        live_entries::{Live, Plaintext, Window},
+        live_entries::{LiveEntries, LiveItem, Plaintext},
         report::{Outcome, VerifyReport},
     },
 };
@@ -66,13 +66,13 @@ pub struct Difference {
     /// Both logs are undamaged and record the first differing index as committed.
     pub committed: bool,
     /// The Raft property that the difference violates, if any.
-    pub breaks: Option<Broken>,
+    pub breaks: Option<Conflict>,
 }
 
 /// A violation of a Raft safety property, with the index at which it was found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Broken {
+pub enum Conflict {
     /// The entries have the same index and term but different payloads.
     Bytes(Index),
     /// The logs agree on this entry but differ at an earlier index.
@@ -147,8 +147,8 @@ pub fn diff_with_keys(
     if !(2..=REPLICAS_MAX).contains(&all.len()) {
         return Err(Error::Options { what: "two to sixteen replicas can be compared" });
     }
-    let windows = all.iter().map(|fs| Window::with_keys(*fs, group, keys));
-    let windows = windows.collect::<Result<Vec<Window>>>()?;
+    let windows = all.iter().map(|fs| LiveEntries::with_keys(*fs, group, keys));
+    let windows = windows.collect::<Result<Vec<LiveEntries>>>()?;
     let mut comparison = Comparison::new(&windows);
     thread::scope(|scope| {
         let mut streams = Vec::new();
@@ -179,16 +179,16 @@ struct ComparedEntry {
 }
 
 /// Sends the entries of `window` to the comparison. Returns the number of unreadable entries.
-fn read(fs: &dyn Fs, window: &Window, to: &SyncSender<Vec<ComparedEntry>>) -> Result<u64> {
+fn read(fs: &dyn Fs, window: &LiveEntries, to: &SyncSender<Vec<ComparedEntry>>) -> Result<u64> {
     let mut chunk = Vec::with_capacity(CHUNK_LEN);
     let mut missing = 0_u64;
     window.entries(fs, 0..=Index::MAX, &mut |row| {
         match row {
-            Live::Entry(entry) => {
+            LiveItem::Entry(entry) => {
                 missing += u64::from(entry.plaintext.crc.is_none());
                 chunk.push(ComparedEntry { id: entry.id, payload: entry.plaintext });
             }
-            Live::Missing((first, last), _) => missing += last - first + 1,
+            LiveItem::Missing((first, last), _) => missing += last - first + 1,
         }
         debug_assert!(chunk.len() <= CHUNK_LEN, "a chunk has {} entries", chunk.len());
         if chunk.len() < CHUNK_LEN {
@@ -220,8 +220,8 @@ struct Comparison {
 }
 
 impl Comparison {
-    fn new(windows: &[Window]) -> Self {
-        let replica = |window: &Window| Replica {
+    fn new(windows: &[LiveEntries]) -> Self {
+        let replica = |window: &LiveEntries| Replica {
             report: window.report().clone(),
             span: window.span(),
             missing: 0,
@@ -234,7 +234,7 @@ impl Comparison {
                 .collect()
         });
         let is_undamaged =
-            |window: &Window| window.report().outcome().code() <= Outcome::Heals.code();
+            |window: &LiveEntries| window.report().outcome().code() <= Outcome::Heals.code();
         Self {
             replicas: windows.iter().map(replica).collect(),
             undamaged: windows.iter().map(is_undamaged).collect(),
@@ -302,7 +302,7 @@ impl Comparison {
         if same_id && !payloads_differ {
             if let Some(difference) = self.differences.get_mut(&replicas).filter(|_| are_undamaged)
             {
-                difference.breaks.get_or_insert(Broken::Behind(index));
+                difference.breaks.get_or_insert(Conflict::Behind(index));
             }
             return;
         }
@@ -318,9 +318,9 @@ impl Comparison {
         });
         difference.last = index;
         if same_id {
-            difference.breaks.get_or_insert(Broken::Bytes(index));
+            difference.breaks.get_or_insert(Conflict::Bytes(index));
         } else if committed {
-            difference.breaks.get_or_insert(Broken::Committed(index));
+            difference.breaks.get_or_insert(Conflict::Committed(index));
         }
     }
 
@@ -361,7 +361,7 @@ impl Comparison {
     }
 }
 
-impl std::fmt::Display for Broken {
+impl std::fmt::Display for Conflict {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Bytes(index) => write!(

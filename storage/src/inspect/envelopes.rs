@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use crate::{
     batch::{Section, groups::GroupNumber},
-    directory::look,
+    directory::list_files,
     entry::{EntryId, LogId},
     envelope::{Codec, Decoder, Encoding, MasterKey, Mode},
     error::{Result, unless_lost},
@@ -28,7 +28,7 @@ use crate::{
 /// # Errors
 /// `Key` if the log is encrypted with another master key; `NotALog`, `NewerFormat`, `Io`.
 pub fn check_keys(fs: &dyn Fs, keys: &[MasterKey]) -> Result<Option<MasterKey>> {
-    let mut newest_first = look(fs)?.segments.into_keys().rev();
+    let mut newest_first = list_files(fs)?.segments.into_keys().rev();
     let open = |id| unless_lost(SegmentFile::open(fs, id)).transpose();
     let Some(newest) = newest_first.find_map(open).transpose()? else {
         return Ok(None);

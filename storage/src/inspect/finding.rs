@@ -139,6 +139,7 @@ pub struct Finding {
     /// The term of the first affected entry.
     pub term: Option<Term>,
     /// How recovery classifies the bytes, if they were classified.
+    #[doc(hidden)]
     pub verdict: Option<Verdict>,
     /// The evidence on whether the bytes were durable.
     pub evidence: Option<Evidence>,

@@ -33,7 +33,7 @@ const SALT: &str = "never shown: the checksums are seeded with it";
 
 /// Whether a field is valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Good {
+pub enum FieldValidity {
     /// The field is valid.
     Yes,
     /// The field is invalid.
@@ -42,7 +42,7 @@ pub enum Good {
     Unknown,
 }
 
-impl Good {
+impl FieldValidity {
     const fn from_valid(is_valid: bool) -> Self {
         if is_valid { Self::Yes } else { Self::No }
     }
@@ -63,14 +63,14 @@ pub struct Field {
     /// The decoded value or an explanation.
     pub says: String,
     /// Whether the field is valid.
-    pub good: Good,
+    pub good: FieldValidity,
 }
 
 impl Field {
     fn title(offset: u64, name: impl Into<String>) -> Self {
         let bytes = Vec::new();
         let says = String::new();
-        Self { offset, len: 0, bytes, name: name.into(), says, good: Good::Unknown }
+        Self { offset, len: 0, bytes, name: name.into(), says, good: FieldValidity::Unknown }
     }
 }
 
@@ -123,7 +123,7 @@ fn header(copy: &[u8], base: u64) -> Vec<Field> {
     let mut at = FieldCollector { bytes: copy, offset: base, out: Vec::new() };
     at.out.push(Field::title(base, format!("segment header, copy {}", base / PAGE + 1)));
     let computed = copy.get(..HEADER_LEN).map(|copy| crc32fast::hash(&copy[..128]));
-    at.raw(8, "magic", Good::from_valid(copy.starts_with(&SEGMENT_MAGIC)));
+    at.raw(8, "magic", FieldValidity::from_valid(copy.starts_with(&SEGMENT_MAGIC)));
     at.number(2, "format major");
     at.number(2, "format minor");
     at.number(2, "checksum id");
@@ -131,7 +131,7 @@ fn header(copy: &[u8], base: u64) -> Vec<Field> {
     at.number(8, "features, compatible");
     let incompatible = at.number(8, "features, incompatible");
     at.number(8, "features, read-only");
-    at.raw(16, "log id", Good::Unknown);
+    at.raw(16, "log id", FieldValidity::Unknown);
     at.number(8, "segment id");
     at.secret(8, "salt", SALT);
     at.number(8, "created, ns since 1970");
@@ -155,7 +155,7 @@ fn header(copy: &[u8], base: u64) -> Vec<Field> {
 
 fn key_block(at: &mut FieldCollector<'_>) {
     let computed = at.bytes.get(..KEY_BLOCK_LEN - 4).map(crc32fast::hash);
-    at.raw(8, "master key id", Good::Unknown);
+    at.raw(8, "master key id", FieldValidity::Unknown);
     // The nonce, the encrypted key and the authentication tag.
     at.secret(KEY_BLOCK_LEN - 8 - 4, "wrapped data key", "never shown");
     at.crc("CRC of the key block", computed);
@@ -181,23 +181,31 @@ impl<'a> FieldCollector<'a> {
         front
     }
 
-    fn push(&mut self, len: usize, name: &str, describe: impl FnOnce(&[u8]) -> (String, Good)) {
+    fn push(
+        &mut self,
+        len: usize,
+        name: &str,
+        describe: impl FnOnce(&[u8]) -> (String, FieldValidity),
+    ) {
         let offset = self.offset;
         let bytes = self.take(len);
-        let (says, good) =
-            if bytes.len() < len { ("cut off".to_owned(), Good::No) } else { describe(bytes) };
+        let (says, good) = if bytes.len() < len {
+            ("cut off".to_owned(), FieldValidity::No)
+        } else {
+            describe(bytes)
+        };
         let shown = bytes.get(..16).unwrap_or(bytes).to_vec();
         let name = name.to_owned();
         self.out.push(Field { offset, len: bytes.len() as u64, bytes: shown, name, says, good });
     }
 
     /// Adds a field without a decoded value.
-    fn raw(&mut self, len: usize, name: &str, good: Good) {
+    fn raw(&mut self, len: usize, name: &str, good: FieldValidity) {
         self.push(len, name, |_| (String::new(), good));
     }
 
     fn secret(&mut self, len: usize, name: &str, says: &str) {
-        self.push(len, name, |_| (says.to_owned(), Good::Unknown));
+        self.push(len, name, |_| (says.to_owned(), FieldValidity::Unknown));
         if let Some(field) = self.out.last_mut() {
             field.bytes.clear();
         }
@@ -205,18 +213,18 @@ impl<'a> FieldCollector<'a> {
 
     fn number(&mut self, len: usize, name: &str) -> u64 {
         let value = self.peek(0, len);
-        self.push(len, name, |_| (value.to_string(), Good::Unknown));
+        self.push(len, name, |_| (value.to_string(), FieldValidity::Unknown));
         value
     }
 
     fn file_offset(&mut self, name: &str) {
-        self.push(8, name, |bytes| (format!("{:#x}", read_le(bytes)), Good::Unknown));
+        self.push(8, name, |bytes| (format!("{:#x}", read_le(bytes)), FieldValidity::Unknown));
     }
 
     /// Adds a CRC of bytes that are stored elsewhere, and returns it.
     fn declared_crc(&mut self, name: &str) -> u64 {
         let crc = self.peek(0, 4);
-        self.push(4, name, |_| (format!("{crc:08x}"), Good::Unknown));
+        self.push(4, name, |_| (format!("{crc:08x}"), FieldValidity::Unknown));
         crc
     }
 
@@ -224,14 +232,16 @@ impl<'a> FieldCollector<'a> {
     fn crc(&mut self, name: &str, computed: Option<u32>) {
         self.push(4, name, |stored| match (read_le(stored), computed) {
             (stored, Some(computed)) => compare_crc(stored, computed),
-            (stored, None) => (format!("stored {stored:08x}, cannot be computed"), Good::Unknown),
+            (stored, None) => {
+                (format!("stored {stored:08x}, cannot be computed"), FieldValidity::Unknown)
+            }
         });
     }
 }
 
 /// Describes a stored CRC and the one that was computed.
-fn compare_crc(stored: u64, computed: u32) -> (String, Good) {
-    let good = Good::from_valid(stored == u64::from(computed));
+fn compare_crc(stored: u64, computed: u32) -> (String, FieldValidity) {
+    let good = FieldValidity::from_valid(stored == u64::from(computed));
     (format!("stored {stored:08x} computed {computed:08x}"), good)
 }
 

@@ -8,7 +8,7 @@
 //! read, and entries in a segment that is deleted in the meantime are reported as missing.
 //!
 //! INVARIANT: the yielded items cover consecutive indexes. Unreadable entries yield
-//! `Live::Missing`.
+//! `LiveItem::Missing`.
 //! INVARIANT: memory use is one batch, the truncations of one segment, and the list of refills.
 
 use std::{
@@ -76,10 +76,10 @@ pub(super) struct Plaintext {
     pub(super) crc: Option<u32>,
 }
 
-/// An item yielded by [`Window::entries`].
+/// An item yielded by [`LiveEntries::entries`].
 #[derive(Clone, Debug)]
 #[non_exhaustive]
-pub enum Live<'a> {
+pub enum LiveItem<'a> {
     /// An entry. Its payload may be corrupt; see [`LiveEntry::sound`].
     Entry(LiveEntry<'a>),
     /// The first and last index of a range of unreadable entries, and the cause if it was found.
@@ -102,7 +102,7 @@ type RefillLocation = (SegmentId, u64);
 
 /// A point-in-time, read-only view of the live entries of a log.
 #[derive(Debug)]
-pub struct Window {
+pub struct LiveEntries {
     report: VerifyReport,
     codec: Codec,
     group: GroupNumber,
@@ -114,28 +114,29 @@ pub struct Window {
     refills: BTreeMap<Index, RefillLocation>,
 }
 
-impl Window {
+impl LiveEntries {
     /// Creates a view of the log in `fs`, based on a quick verification.
     ///
     /// # Errors
     /// `NotALog`; `Io` if the directory cannot be listed. `Key` if the log is encrypted. Other
-    /// problems are in [`Window::report`].
-    pub fn look(fs: &dyn Fs) -> Result<Self> {
+    /// problems are in [`LiveEntries::report`].
+    pub fn new(fs: &dyn Fs) -> Result<Self> {
         Self::of_group(fs, None)
     }
 
     /// Creates a view of the group with this key, or of the default log (group 0) if `None`.
     ///
     /// # Errors
-    /// As [`Window::look`]; `Group` if the group does not exist.
+    /// As [`LiveEntries::new`]; `Group` if the group does not exist.
     pub fn of_group(fs: &dyn Fs, key: Option<u64>) -> Result<Self> {
         Self::with_keys(fs, key, &[])
     }
 
-    /// Like [`Window::of_group`], for a log that may be encrypted. `keys` is ignored if it is not.
+    /// Like [`LiveEntries::of_group`], for a log that may be encrypted. `keys` is ignored if it is
+    /// not.
     ///
     /// # Errors
-    /// As [`Window::of_group`], but `Key` only if the log's master key is not in `keys`.
+    /// As [`LiveEntries::of_group`], but `Key` only if the log's master key is not in `keys`.
     pub fn with_keys(fs: &dyn Fs, key: Option<u64>, keys: &[MasterKey]) -> Result<Self> {
         let quick = VerifyOptions::new().quick(true).group(key);
         let Verified { report, segments, codec } =
@@ -174,12 +175,12 @@ impl Window {
     /// Calls `each` for the live entries in `indexes`, in order, until it breaks.
     ///
     /// # Errors
-    /// `Io` if a file cannot be read. A deleted file yields [`Live::Missing`] instead.
+    /// `Io` if a file cannot be read. A deleted file yields [`LiveItem::Missing`] instead.
     pub fn entries(
         &self,
         fs: &dyn Fs,
         indexes: RangeInclusive<Index>,
-        each: &mut dyn FnMut(Live<'_>) -> ControlFlow<()>,
+        each: &mut dyn FnMut(LiveItem<'_>) -> ControlFlow<()>,
     ) -> Result<()> {
         let Some((first, last)) = self.span() else { return Ok(()) };
         let low = first.max(*indexes.start());
@@ -293,9 +294,9 @@ struct Truncation {
 
 struct EntryEmitter<'a, 'e> {
     fs: &'a dyn Fs,
-    window: &'a Window,
+    window: &'a LiveEntries,
     decoder: Option<GroupDecoder>,
-    each: &'e mut dyn FnMut(Live<'_>) -> ControlFlow<()>,
+    each: &'e mut dyn FnMut(LiveItem<'_>) -> ControlFlow<()>,
     /// The next and the last index to emit.
     next: Index,
     last: Index,
@@ -411,10 +412,10 @@ impl EntryEmitter<'_, '_> {
 
     /// Emits `live`, after replacing its stored payload with the plaintext.
     fn decode(&mut self, stored: &StoredEntry<'_>, live: LiveEntry<'_>) -> ControlFlow<()> {
-        let Some(decoder) = &mut self.decoder else { return (self.each)(Live::Entry(live)) };
+        let Some(decoder) = &mut self.decoder else { return (self.each)(LiveItem::Entry(live)) };
         let crc = self.window.codec.plain_crc(stored.checksum);
         let decoded = stored.is_intact.then(|| decoder.decode(stored));
-        (self.each)(Live::Entry(match &decoded {
+        (self.each)(LiveItem::Entry(match &decoded {
             Some(Some(payload)) => {
                 let plaintext = Plaintext { len: Some(payload.len()), crc: Some(crc) };
                 LiveEntry { crc, payload, plaintext, ..live }
@@ -426,7 +427,7 @@ impl EntryEmitter<'_, '_> {
     }
 
     /// Emits the entries before `index` that have not been emitted. Their batches are lost, so each
-    /// comes from its refill or is [`Live::Missing`].
+    /// comes from its refill or is [`LiveItem::Missing`].
     fn missing_before(&mut self, index: Index) -> ControlFlow<()> {
         let window = self.window;
         for (&refilled, &(segment, offset)) in window.refills.range(self.next.min(index)..index) {
@@ -450,12 +451,12 @@ impl EntryEmitter<'_, '_> {
         self.report_missing(index)
     }
 
-    /// Emits [`Live::Missing`] for any entries before `index` that have not been emitted.
+    /// Emits [`LiveItem::Missing`] for any entries before `index` that have not been emitted.
     fn report_missing(&mut self, index: Index) -> ControlFlow<()> {
         if self.next >= index {
             return ControlFlow::Continue(());
         }
         let first = std::mem::replace(&mut self.next, index);
-        (self.each)(Live::Missing((first, index - 1), self.cause.take()))
+        (self.each)(LiveItem::Missing((first, index - 1), self.cause.take()))
     }
 }

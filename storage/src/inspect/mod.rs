@@ -1,29 +1,35 @@
-//! Read-only inspection of a log directory.
+//! Verifying and reading a log directory without opening the log.
 //!
-//! - [`look`] lists the files and the lock state without reading any segment.
+//! - [`list_files`] lists the files and the lock state without reading any segment.
 //! - [`verify()`] checks every checksum and cross-reference or, in quick mode, what an open checks.
-//! - [`dump()`] yields the records in the order they were written.
-//! - [`follow`] does the same and then waits for new records.
-//! - [`diff()`] compares several replicas entry by entry.
-//! - [`Window`] yields the live entries in index order.
+//! - [`LiveEntries`] yields the live entries in index order.
 //!
-//! [`look`], [`verify()`], [`stats()`] and [`hex()`] need no key, because checksums cover the
-//! stored bytes. To authenticate or read the contents of an encrypted log, use
-//! [`verify_with_keys`], [`DumpOptions::keys`], [`diff_with_keys`] and [`Window::with_keys`].
+//! ```
+//! # let temp_dir = tempfile::tempdir()?;
+//! # let dir = temp_dir.path().join("n1");
+//! # hardlog::Log::create(&dir, hardlog::Options::new())?.close()?;
+//! use hardlog::{fs::DiskFs, inspect::{self, Outcome, VerifyOptions}};
 //!
-//! `wal-tool` is built on this module. It shares the codecs, the segment reader and the retention
-//! rules with the open path, so that the two cannot interpret the format differently.
+//! let report = inspect::verify(&DiskFs::new(&dir), VerifyOptions::new(), &mut |_progress| {})?;
+//! assert_eq!(report.outcome(), Outcome::Clean, "{report}");
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
 //!
-//! INVARIANT: inspection takes no lock, writes nothing, maps no file and needs only read
-//! permission. It works on a running node, on a read-only mount and on forensic copies.
+//! [`list_files`] and [`verify()`] need no key, because checksums cover the stored bytes. To
+//! authenticate or read the contents of an encrypted log, use [`verify_with_keys`] and
+//! [`LiveEntries::with_keys`].
 //!
-//! INVARIANT: memory use depends on the number of segments and groups and on the largest batch, not
-//! on the size of the log.
-//!
-//! INVARIANT: inspection continues past damage and reports the region that it skipped.
+//! Inspection takes no lock, writes nothing, maps no file and needs only read permission. It works
+//! on a running node, on a read-only mount and on forensic copies. It continues past damage and
+//! reports the region that it skipped. Its memory use depends on the number of segments and groups
+//! and on the largest batch, not on the size of the log.
 //!
 //! Inspection cannot get a consistent view of a log that is being written, so it confirms errors by
-//! reading such a log again. To fix damage, see [`repair`](crate::repair).
+//! reading such a log again. To fix damage, see [`repair`](crate::repair). To dump a log or to
+//! compare replicas, use `wal-tool`, which can print JSON.
+
+// Inspection shares the codecs, the segment reader and the retention rules with the open path, so
+// that the two cannot interpret the format differently.
 
 mod analyze;
 pub(crate) mod chain;
@@ -46,25 +52,34 @@ mod stored_entry;
 mod tests;
 mod verify;
 
-pub use crate::directory::{Inventory, look};
-
-// The names under which these types were released. Hiding them would fail the semver check.
-pub use self::{dump::DumpRow as Row, finding::ReadFailure as Trouble};
-
 pub use self::{
-    diff::{
-        Broken, DiffReport, Difference, REPLICAS_MAX, Replica, diff, diff_of_group, diff_with_keys,
-    },
-    dump::{BatchKind, BatchRow, ChangeRow, DumpOptions, DumpRow, EntryRow, dump, follow},
-    envelopes::check_keys,
     finding::{Code, Finding, ReadFailure, Severity},
-    hex::{Field, Good, hex},
-    live_entries::{Live, LiveEntry, Window},
+    live_entries::{LiveEntries, LiveEntry, LiveItem},
     report::{
         Condition, Contents, GroupSummary, Outcome, Role, SegmentReport, SnapshotReport, Summary,
         VerifyReport,
     },
-    single_file::LoneFile,
-    stats::{Count, Stats, stats, stats_of_group},
     verify::{Progress, VerifyOptions, verify, verify_with_keys},
+};
+pub use crate::directory::{Inventory, list_files};
+
+// The parts of wal-tool's `diff`, `dump`, `hex` and `stats` that need the engine's internals.
+#[doc(hidden)]
+pub use self::{
+    diff::{
+        Conflict, DiffReport, Difference, REPLICAS_MAX, Replica, diff, diff_of_group,
+        diff_with_keys,
+    },
+    dump::{BatchKind, BatchRow, ChangeRow, DumpOptions, DumpRow, EntryRow, dump, follow},
+    envelopes::check_keys,
+    hex::{Field, FieldValidity, hex},
+    single_file::SingleSegmentFs,
+    stats::{Count, Stats, stats, stats_of_group},
+};
+
+// Released names.
+#[doc(hidden)]
+pub use self::{
+    Conflict as Broken, DumpRow as Row, FieldValidity as Good, LiveEntries as Window,
+    LiveItem as Live, ReadFailure as Trouble, SingleSegmentFs as LoneFile, list_files as look,
 };

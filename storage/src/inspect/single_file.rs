@@ -15,14 +15,14 @@ use std::{
 use crate::{
     batch::PAGE,
     error::{Error, Result},
-    fs::{Access, Dir, File, Found, Fs, Kind, LockState, read_full},
+    fs::{Access, Dir, DirEntry, File, Fs, Kind, LockState, read_full},
     layout::{Classified, classify, segment_name},
     segment::header::{BATCHES_OFFSET, SEGMENT_MAGIC, SegmentHeader},
 };
 
 /// A read-only file system that exposes a single segment file as a log directory.
 #[derive(Debug)]
-pub struct LoneFile<F> {
+pub struct SingleSegmentFs<F> {
     inner: F,
     /// The file's name in `inner`.
     name: String,
@@ -30,7 +30,7 @@ pub struct LoneFile<F> {
     called: String,
 }
 
-impl<F: Fs> LoneFile<F> {
+impl<F: Fs> SingleSegmentFs<F> {
     /// Wraps the file `name` in the root of `inner`. The segment id is taken from the header or, if
     /// that is unreadable, from the file name. If both fail, it is 1.
     ///
@@ -64,7 +64,7 @@ fn read_only<T>() -> io::Result<T> {
     Err(ErrorKind::ReadOnlyFilesystem.into())
 }
 
-impl<F: Fs> Fs for LoneFile<F> {
+impl<F: Fs> Fs for SingleSegmentFs<F> {
     fn root(&self) -> &Path {
         self.inner.root()
     }
@@ -77,12 +77,12 @@ impl<F: Fs> Fs for LoneFile<F> {
         read_only()
     }
 
-    fn list(&self, dir: Dir) -> io::Result<Vec<Found>> {
+    fn list(&self, dir: Dir) -> io::Result<Vec<DirEntry>> {
         if dir != Dir::Root {
             return Err(ErrorKind::NotFound.into());
         }
         let len = self.inner.open(Dir::Root, &self.name, Access::Read)?.len()?;
-        Ok(vec![Found { name: self.called.clone(), kind: Kind::File, len }])
+        Ok(vec![DirEntry { name: self.called.clone(), kind: Kind::File, len }])
     }
 
     fn open(&self, dir: Dir, name: &str, access: Access) -> io::Result<Arc<dyn File>> {

@@ -106,10 +106,10 @@ fn the_lock_is_reported_as_held_only_while_the_log_is_open() {
 #[test]
 fn a_directory_without_log_files_is_not_a_log() {
     let nothing = SimFs::new(4);
-    assert!(matches!(look(&nothing), Err(crate::Error::NotALog { .. })));
+    assert!(matches!(list_files(&nothing), Err(crate::Error::NotALog { .. })));
     nothing.make_dirs().expect("create the directory");
     nothing.write_file(Dir::Root, "holiday.jpg", b"not a log");
-    assert!(matches!(look(&nothing), Err(crate::Error::NotALog { .. })));
+    assert!(matches!(list_files(&nothing), Err(crate::Error::NotALog { .. })));
 }
 
 #[test]

@@ -9,7 +9,7 @@
 use std::{collections::BTreeSet, time::Instant};
 
 use crate::{
-    directory::look,
+    directory::list_files,
     envelope::{Codec, MasterKey, Mode},
     error::Result,
     fs::{Fs, Uncached},
@@ -210,7 +210,7 @@ fn verify_once(
     let quick_snapshots = options.quick && !options.whole_snapshots;
     let snapshot_fs: &dyn Fs = if quick_snapshots { fs } else { &device };
     let fs: &dyn Fs = if options.quick { fs } else { &device };
-    let found = look(fs)?;
+    let found = list_files(fs)?;
     let total = found.bytes();
     let mut done = 0;
     let mut read = |file: &str, len: u64| {

@@ -55,7 +55,7 @@ use crate::{
 ///     thread.join().expect("no panic")?;
 /// }
 /// assert_eq!(log.last_log_index(), Some(80));
-/// log.trim_before(41)?; // the log still belongs to its owner
+/// log.trim_prefix(41)?; // the log still belongs to its owner
 /// log.close()?;
 /// # Ok::<(), hardlog::Error>(())
 /// ```
@@ -63,14 +63,15 @@ use crate::{
 /// # Using the log concurrently
 ///
 /// All methods of the [`Log`] remain usable, and its writes are ordered between write groups. An
-/// append through the `Log` fails with [`Misfit::Gap`](crate::error::Misfit::Gap) if an appender
-/// has taken its index.
+/// append through the `Log` fails with [`InvalidBatch::Gap`](crate::error::InvalidBatch::Gap) if an
+/// appender has taken its index.
 ///
 /// An appender is bound to the term in which it was created: the later of [`Log::hard_state`]'s
 /// term and the last entry's. Once the log is in a later term, every commit fails with
-/// [`Misfit::TermWentBack`](crate::error::Misfit::TermWentBack) and writes nothing, so a deposed
-/// leader cannot append after its successor's entries. Before truncating within the same term, wait
-/// for all pending `commit` calls to return. Otherwise one may succeed for a truncated entry.
+/// [`InvalidBatch::TermWentBack`](crate::error::InvalidBatch::TermWentBack) and writes nothing, so
+/// a deposed leader cannot append after its successor's entries. Before truncating within the same
+/// term, wait for all pending `commit` calls to return. Otherwise one may succeed for a truncated
+/// entry.
 ///
 /// # Errors
 ///
@@ -96,20 +97,17 @@ struct AppenderInner {
     term: Term,
 }
 
-impl Log {
-    /// Creates an [`Appender`] for the log's current term.
-    #[must_use]
-    pub fn appender(&self) -> Appender {
-        let last = self.last_id().map_or(0, |id| id.term);
-        let term = self.hard_state().term.max(last);
-        let wal = Arc::clone(self.wal());
-        let log = Arc::clone(&self.reader.published);
-        let owner = Arc::downgrade(&self.owner);
-        Appender(Arc::new(AppenderInner { wal, log, owner, term }))
-    }
-}
-
 impl Appender {
+    /// Creates an appender for the current term of `log`.
+    pub(super) fn new(log: &Log) -> Self {
+        let last = log.last_id().map_or(0, |id| id.term);
+        let term = log.hard_state().term.max(last);
+        let wal = Arc::clone(log.wal());
+        let owner = Arc::downgrade(&log.owner);
+        let log = Arc::clone(&log.reader.published);
+        Self(Arc::new(AppenderInner { wal, log, owner, term }))
+    }
+
     /// Appends an entry, waits until it is durable, and returns its id.
     ///
     /// # Errors
@@ -186,7 +184,7 @@ fn copy_error(error: &Error) -> Error {
         Error::Full { op, path, source } => {
             Error::Full { op, path: path.clone(), source: copy(source) }
         }
-        Error::Invalid(misfit) => Error::Invalid(*misfit),
+        Error::Invalid(invalid) => Error::Invalid(*invalid),
         &Error::TooLarge { len, max } => Error::TooLarge { len, max },
         Error::Poisoned { why } => Error::Poisoned { why: why.clone() },
         // Writes and syncs return no other errors.

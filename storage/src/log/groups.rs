@@ -17,7 +17,7 @@ use crate::{
     },
     entry::Index,
     envelope::Mode,
-    error::{Damage, Error, GroupError, Misfit, Result},
+    error::{Damage, Error, GroupError, InvalidBatch, Result},
     fs::{Fs, disk::DiskFs},
     group::{Version, prefetch::prefetch_shared},
     layout::SegmentId,
@@ -194,7 +194,7 @@ impl Groups {
     ///
     /// # Errors
     /// `Group` with key 0 if the handle is in use; `Corrupt` if the log needs `wal-tool repair`.
-    pub fn own(&self) -> Result<Log> {
+    pub fn default_log(&self) -> Result<Log> {
         self.handle(0, 0)
     }
 
@@ -233,7 +233,7 @@ impl Groups {
         let mut parts = Vec::with_capacity(batches.len());
         for (log, batch) in batches {
             if !Arc::ptr_eq(&log.engine, &self.engine) {
-                return Err(Error::Invalid(Misfit::OtherDirectory));
+                return Err(Error::Invalid(InvalidBatch::OtherDirectory));
             }
             log.prepare_refills(&batch.ops, true)?;
             parts.push(group_ops(&log.reader.published, &batch.ops));

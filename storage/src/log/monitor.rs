@@ -4,9 +4,9 @@
 
 use std::time::Duration;
 
-use super::{Log, Syncer};
+use super::Syncer;
 use crate::{
-    KeyId, metrics,
+    metrics,
     write::{Wal, wake::Wake},
 };
 
@@ -44,25 +44,6 @@ pub(super) fn run(wal: &Wal, wake: &Wake) {
     }
 }
 
-impl Log {
-    /// See [`LogReader::oldest_pending_io`](crate::LogReader::oldest_pending_io).
-    #[must_use]
-    pub fn oldest_pending_io(&self) -> Option<Duration> {
-        self.reader.oldest_pending_io()
-    }
-
-    /// Returns the [incarnation](Log::incarnation), and the id of the master key that the log now
-    /// needs if it is encrypted. A key rotation that an open had no space for takes effect with the
-    /// next segment.
-    ///
-    /// Never blocks, even on a stalled disk. Returns `None` while another thread is writing.
-    #[must_use]
-    pub fn try_active_segment(&self) -> Option<(u64, Option<KeyId>)> {
-        let header = self.wal().idle_writer()?.stream.active().header;
-        Some((header.id, header.encoding.key_id()))
-    }
-}
-
 impl Syncer {
     /// See [`LogReader::oldest_pending_io`](crate::LogReader::oldest_pending_io).
     #[must_use]
@@ -89,7 +70,7 @@ mod tests {
         });
         while log.incarnation() < 4 {
             log.append_commands(1, [vec![7; 9000]]).unwrap();
-            log.trim_before(log.next_log_index() - 1).unwrap();
+            log.trim_prefix(log.next_log_index() - 1).unwrap();
             log.reclaim().unwrap();
             assert_eq!(log.oldest_pending_io(), None);
         }

@@ -6,7 +6,11 @@ use std::{
 };
 
 use super::Log;
-use crate::write::{scrub::Scrubber, worker::Worker};
+use crate::{
+    error::Result,
+    group::SpaceClass,
+    write::{scrub::Scrubber, worker::Worker},
+};
 
 /// The background worker's state and its simulated clock.
 #[derive(Debug)]
@@ -16,6 +20,24 @@ pub(super) struct ManualWorker {
 }
 
 impl Log {
+    /// Writes an idle marker now. Returns false if it does not fit. For tests.
+    ///
+    /// # Errors
+    /// `Io`, `Full`.
+    #[doc(hidden)]
+    pub fn marker_now(&mut self) -> Result<bool> {
+        self.wal().write_marker()
+    }
+
+    /// Rotates to a new segment now. For tests.
+    ///
+    /// # Errors
+    /// `Io`, `Full`, `Poisoned`.
+    #[doc(hidden)]
+    pub fn rotate_now(&mut self) -> Result<()> {
+        self.wal().rotator().rotate(SpaceClass::Entries)
+    }
+
     /// Runs one round of the background worker as if `elapsed` had passed since the previous one.
     /// It is meant for logs opened with `Options::manual_worker`.
     #[doc(hidden)]

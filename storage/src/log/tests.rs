@@ -1,4 +1,4 @@
-use std::sync::mpsc;
+use std::{path::Path, sync::mpsc};
 
 mod misuse;
 #[cfg(feature = "encryption")]
@@ -9,8 +9,8 @@ mod threads;
 
 use super::*;
 use crate::{
-    ReadMode,
-    error::Misfit,
+    Batch, Class, Entry, EntryId, HardState, ReadMode,
+    error::InvalidBatch,
     fs::sim::{Call, SimFs},
     segment::verdict::Verdict,
 };
@@ -114,7 +114,7 @@ fn hard_state_and_slots_survive_and_follow_the_rules_of_raft() {
     log.sync().unwrap();
     let other = HardState { vote: Some(1), ..hs };
     assert!(matches!(log.save_hard_state(other), Err(Error::HardState(_))));
-    assert!(matches!(log.trim_tail(2), Err(Error::Invalid(Misfit::Committed { .. }))));
+    assert!(matches!(log.trim_tail(2), Err(Error::Invalid(InvalidBatch::Committed { .. }))));
     assert!(matches!(log.save_meta(7, Class::Ordered, b""), Err(Error::Invalid(_))));
     let (log, _) = reopen(&fs, log);
     assert_eq!(log.hard_state(), hs);
@@ -169,9 +169,9 @@ fn trimming_through_an_id_keeps_it_as_the_previous_id() {
     let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
     log.append(&entries(1..10, 1)).unwrap();
     let mismatch = log.write(&through(EntryId::new(4, 2)));
-    assert!(matches!(mismatch, Err(Error::Invalid(Misfit::BadPrevious))), "{mismatch:?}");
+    assert!(matches!(mismatch, Err(Error::Invalid(InvalidBatch::BadPrevious))), "{mismatch:?}");
     let nowhere = log.write(&through(EntryId::new(u64::MAX, 2)));
-    assert!(matches!(nowhere, Err(Error::Invalid(Misfit::BadPrevious))), "{nowhere:?}");
+    assert!(matches!(nowhere, Err(Error::Invalid(InvalidBatch::BadPrevious))), "{nowhere:?}");
     log.write(&through(EntryId::new(4, 1))).expect("trims within the log");
     let (mut log, _) = reopen(&fs, log);
     assert_eq!((log.prev_id(), read_all(&log)), (Some(EntryId::new(4, 1)), entries(5..10, 1)));
@@ -182,7 +182,7 @@ fn trimming_through_an_id_keeps_it_as_the_previous_id() {
     let (mut log, _) = reopen(&fs, log);
     assert_eq!((log.prev_id(), log.last_id(), log.next_log_index()), (Some(id), Some(id), 21));
     let older = log.append(&entries(21..22, 2));
-    assert!(matches!(older, Err(Error::Invalid(Misfit::TermWentBack { .. }))), "{older:?}");
+    assert!(matches!(older, Err(Error::Invalid(InvalidBatch::TermWentBack { .. }))), "{older:?}");
 
     // The same holds for a log whose first entry has no predecessor.
     log.reset(30, None).unwrap();
@@ -198,13 +198,13 @@ fn a_batch_is_all_or_nothing() {
     let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
     log.append(&entries(1..10, 1)).unwrap();
     let mut batch = Batch::new();
-    batch.truncate_from(5).append(entries(5..8, 2)).append(entries(9..10, 2));
-    assert!(matches!(log.write(&batch), Err(Error::Invalid(Misfit::Gap { .. }))));
+    batch.trim_tail(5).append(entries(5..8, 2)).append(entries(9..10, 2));
+    assert!(matches!(log.write(&batch), Err(Error::Invalid(InvalidBatch::Gap { .. }))));
     assert_eq!(read_all(&log), entries(1..10, 1));
     let too_large = Entry::new(10, 1, vec![0; 40 << 10]);
     assert!(matches!(log.append(&[too_large]), Err(Error::TooLarge { .. })));
     let mut batch = Batch::new();
-    batch.append(entries(10..12, 1)).truncate_from(8).append(entries(8..9, 2));
+    batch.append(entries(10..12, 1)).trim_tail(8).append(entries(8..9, 2));
     log.write(&batch).unwrap();
     let mut wanted = entries(1..8, 1);
     wanted.extend(entries(8..9, 2));

@@ -12,7 +12,7 @@ use crate::{
     directory::{Inventory, list},
     entry::EntryId,
     error::{Error, Result},
-    fs::{Dir, Found, Fs, Kind, SyncPoint},
+    fs::{Dir, DirEntry, Fs, Kind, SyncPoint},
     group::retention::Release,
     layout::{Classified, SegmentId, classify, index_name, segment_name},
     open::{
@@ -33,7 +33,7 @@ pub(super) fn clean_tmp(
     mut keep: impl FnMut(&str, u64) -> bool,
 ) -> Result<Vec<String>> {
     let mut removed = Vec::new();
-    for Found { name, kind, len } in list(fs, Dir::Tmp)? {
+    for DirEntry { name, kind, len } in list(fs, Dir::Tmp)? {
         let is_own = kind != Kind::Directory && classify(Dir::Tmp, &name) == Classified::Temporary;
         if !is_own || (kind == Kind::File && keep(&name, len)) {
             continue;

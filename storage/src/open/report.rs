@@ -52,9 +52,11 @@ pub struct RecoveryReport {
     /// The previously active segment and the end of its valid data. `None` for a new log.
     pub end: Option<(PathBuf, u64)>,
     /// The classification of the bytes after that end.
+    #[doc(hidden)]
     pub verdict: Option<Verdict>,
     /// The row of the decision table that produced the verdict. `None` if the end of the segment
     /// was recorded explicitly.
+    #[doc(hidden)]
     pub row: Option<Row>,
     /// Whether that segment used a recycled file (`Options::reuse_files`). If so, stale bytes may
     /// follow the end, and `dropped_bytes` counts only bytes that a valid batch header attributes

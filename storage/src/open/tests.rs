@@ -194,7 +194,7 @@ fn a_sealed_segment_without_its_successor_is_refused_where_the_index_file_proves
 fn groups_survive_a_kill_and_a_close() {
     let fs = SimFs::new(8);
     let groups = Groups::create_on(on(&fs), options()).expect("creates");
-    let mut own = groups.own().expect("free");
+    let mut own = groups.default_log().expect("free");
     own.append(&[Entry::new(1, 1, "own")]).expect("appends");
     let mut logs = groups.add_all([7, 8, u64::MAX]).expect("adds");
     for (log, term) in logs.iter_mut().zip(1..) {
@@ -211,7 +211,7 @@ fn groups_survive_a_kill_and_a_close() {
         let (groups, report) = Groups::open_on(on(&disk), options()).expect("opens");
         let keys: Vec<u64> = groups.list().iter().map(|info| info.key).collect();
         assert_eq!(keys, [7, u64::MAX], "{report}");
-        assert_eq!(groups.own().expect("free").at(1).expect("there").payload, "own");
+        assert_eq!(groups.default_log().expect("free").at(1).expect("there").payload, "own");
         for (key, term) in [(7, 1), (u64::MAX, 3)] {
             let mut log = groups.get(key).expect("exists");
             assert_eq!(log.hard_state(), HardState { term, vote: Some(term), commit: 0 });

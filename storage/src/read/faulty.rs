@@ -1,7 +1,7 @@
 //! Tracks faulty entries: those whose ID is known but whose payload is corrupt or unreadable.
 //!
 //! ```text
-//!   read fails ─▶ checksum mismatch ─────────────▶ faulty entry ─▶ LogReader::lacks
+//!   read fails ─▶ checksum mismatch ─────────────▶ faulty entry ─▶ LogReader::faulty_entries
 //!              ╰▶ three I/O errors, 1 s apart ─╯                         │
 //!                                       Log::refill ◀── copy from a peer ╯
 //! ```
@@ -27,7 +27,7 @@ use std::{
 };
 
 use crate::{
-    entry::{EntryId, Index, Lack},
+    entry::{EntryId, FaultyEntry, Index},
     envelope::PlainChecksum,
     error::Error,
     fs::reread::{self, FAILURES_MAX},
@@ -62,17 +62,17 @@ pub(crate) enum FaultCause {
 
 /// A faulty entry. `source` is `None` if the index rows of its segment could not be loaded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct FaultyEntry {
-    lack: Lack,
+pub(crate) struct FaultRecord {
+    entry: FaultyEntry,
     /// The stored form of the checksum in `lack`.
     pub(crate) checksum: Option<PlainChecksum>,
     source: Option<PayloadSource>,
     pub(crate) cause: FaultCause,
 }
 
-impl FaultyEntry {
+impl FaultRecord {
     pub(crate) const fn id(&self) -> EntryId {
-        self.lack.id
+        self.entry.id
     }
 
     /// Returns the segment that holds the faulty copy, if it is known.
@@ -106,7 +106,7 @@ pub(crate) struct FaultyEntries {
 
 #[derive(Debug, Default)]
 struct FaultyState {
-    entries: BTreeMap<Index, FaultyEntry>,
+    entries: BTreeMap<Index, FaultRecord>,
     failures: BTreeMap<Index, ReadFailures>,
     /// Segments to scrub right away, because one corrupt entry suggests that there are more.
     suspects: Vec<SegmentId>,
@@ -151,12 +151,12 @@ impl FaultyEntries {
     }
 
     /// Records a faulty entry. Returns false if it was already known.
-    fn record(&self, faulty: FaultyEntry) -> bool {
+    fn record(&self, faulty: FaultRecord) -> bool {
         let mut state = self.state();
-        state.failures.remove(&faulty.lack.id.index);
-        let known = state.entries.insert(faulty.lack.id.index, faulty);
+        state.failures.remove(&faulty.entry.id.index);
+        let known = state.entries.insert(faulty.entry.id.index, faulty);
         let is_same =
-            |known: FaultyEntry| known.id() == faulty.id() && known.source == faulty.source;
+            |known: FaultRecord| known.id() == faulty.id() && known.source == faulty.source;
         let is_new = !known.is_some_and(is_same);
         if let Some(segment) = faulty.segment()
             && is_new
@@ -223,9 +223,9 @@ impl FaultyEntries {
     }
 
     /// Removes a record, unless a different one has replaced it.
-    fn remove(&self, faulty: &FaultyEntry) {
+    fn remove(&self, faulty: &FaultRecord) {
         let mut state = self.state();
-        let index = faulty.lack.id.index;
+        let index = faulty.entry.id.index;
         if state.entries.get(&index) == Some(faulty) {
             state.entries.remove(&index);
         }
@@ -236,7 +236,7 @@ impl FaultyEntries {
         self.get(id.index).is_some_and(|faulty| faulty.id() == id)
     }
 
-    fn get(&self, index: Index) -> Option<FaultyEntry> {
+    fn get(&self, index: Index) -> Option<FaultRecord> {
         if self.is_empty() { None } else { self.state().entries.get(&index).copied() }
     }
 

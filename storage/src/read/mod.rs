@@ -31,7 +31,7 @@ use bytes::Bytes;
 
 use crate::{
     batch::{Class, SnapshotMark, stored::StoredEntry},
-    entry::{Entry, EntryId, Index, Lack, Term},
+    entry::{Entry, EntryId, FaultyEntry, Index, Term},
     envelope::Mode,
     error::{Error, Evidence, Reason, Result},
     group::Version,
@@ -179,7 +179,7 @@ impl LogReader {
     ///
     /// An I/O error makes an entry faulty after three failures that are at least a second apart.
     #[must_use]
-    pub fn lacks(&self) -> Vec<Lack> {
+    pub fn faulty_entries(&self) -> Vec<FaultyEntry> {
         self.published.faulty_entries()
     }
 

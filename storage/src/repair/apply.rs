@@ -12,7 +12,7 @@ use std::{
 
 use crate::{
     batch::{Op, state::LogState, stored::StoredEntry},
-    directory::{self, look},
+    directory::{self, list_files},
     entry::{Entry, Index},
     envelope::Stored,
     error::{Error, Result},
@@ -23,7 +23,7 @@ use crate::{
     open::report::RecoveryReport,
     options::Options,
     repair::{
-        Ask, Plan, Refusal, RepairError, RepairRequest, Step,
+        Plan, Refusal, RepairError, RepairOptions, RepairRequest, Step,
         backup::{Linker, backup, check_free_space, quarantine_with_note},
         build::SegmentWriter,
         copy::copy_groups,
@@ -82,17 +82,18 @@ pub struct Applied {
     pub report: VerifyReport,
 }
 
-/// Plans a repair and executes it under the directory lock. [`Ask::for_group`] selects a group.
+/// Plans a repair and executes it under the directory lock. [`RepairOptions::for_group`] selects a
+/// group.
 ///
 /// # Errors
 /// `Refused` if a safety check fails, in which case the log is unchanged. `Locked` if a process has
 /// the log open. `Key`. `Io` or `Full` if the repair was interrupted; it can be run again.
 pub fn apply(
     fs: &Arc<dyn Fs>,
-    ask: &Ask<'_>,
+    repair_options: &RepairOptions<'_>,
     how: &ApplyOptions<'_>,
 ) -> Result<Applied, RepairError> {
-    ask.for_group(None).apply(fs, how)
+    repair_options.for_group(None).apply(fs, how)
 }
 
 impl RepairRequest<'_> {
@@ -109,7 +110,7 @@ impl RepairRequest<'_> {
         let device = uncached(Arc::clone(fs));
         let plan = self.plan_with(&*device, options, PlanMode::default())?;
         check_preconditions(&plan, how)?;
-        execute(&device, &self.ask, &plan, how)?;
+        execute(&device, &self.repair_options, &plan, how)?;
         let opened = plan.work.as_ref().map(|work| open_once(fs, work, options)).transpose()?;
         let report =
             verify_with_keys(&**fs, VerifyOptions::new(), options.master_keys(), &mut |_| {})?;
@@ -133,14 +134,14 @@ pub(crate) fn open_once(
 /// Takes the directory lock and executes all steps except the final open.
 pub(crate) fn execute(
     fs: &Arc<dyn Fs>,
-    ask: &Ask<'_>,
+    repair_options: &RepairOptions<'_>,
     plan: &Plan,
     how: &ApplyOptions<'_>,
 ) -> Result<(), RepairError> {
     debug_assert_eq!(plan.hopeless, None, "an impossible repair must be refused");
     let _lock = directory::lock(&**fs)?;
     let Some(work) = &plan.work else { return Ok(()) };
-    let found = look(&**fs)?;
+    let found = list_files(&**fs)?;
     // Planning ran without the lock. An open in the meantime would have created a new segment.
     if found.segments.keys().next_back() != work.newest.as_ref() {
         let given = plan.digest.clone();
@@ -153,7 +154,7 @@ pub(crate) fn execute(
     fs.make_dirs().map_err(|e| Error::io("make directories in", fs.root(), e))?;
     let Some(write) = &work.write else { return Ok(()) };
     quarantine(&**fs, plan)?;
-    let rebuild = Rebuild { work, from: &**fs, replica: ask.replica, to: fs };
+    let rebuild = Rebuild { work, from: &**fs, replica: repair_options.replica, to: fs };
     rebuild.run(write.clone(), &how.options, u64::MAX)?;
     Ok(remove(&**fs, plan)?)
 }

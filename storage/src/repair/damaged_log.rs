@@ -1,16 +1,16 @@
 //! Repair from peers, for a log that fails to open because damage has destroyed entries.
 //!
-//! A starting node calls [`Log::examine`], which returns a [`Patient`] if the log is damaged. The
-//! node requests [`Patient::wants`] from its peers and passes the replies to [`Patient::take`],
-//! which stores them in a *staging log*. [`Patient::mend`] then runs a normal repair with the
-//! staging log as the replica. The staging log has its own directory and survives restarts, so a
-//! node makes progress even if it restarts often.
+//! A starting node calls [`Log::examine`], which returns a [`DamagedLog`] if the log is damaged.
+//! The node requests [`DamagedLog::missing`] from its peers and passes the replies to
+//! [`DamagedLog::stage`], which stores them in a *staging log*. [`DamagedLog::repair`] then runs a
+//! normal repair with the staging log as the replica. The staging log has its own directory and
+//! survives restarts, so a node makes progress even if it restarts often.
 //!
 //! The *anchor* is the first trusted local entry after a range of missing entries. A peer that
 //! holds the anchor also holds the missing entries; see `peer_entries`.
 //!
-//! INVARIANT: the damaged log is not modified before `mend`, whose only commit point is a rename.
-//! An interrupted `mend` is planned again, with the same result.
+//! INVARIANT: the damaged log is not modified before `repair`, whose only commit point is a rename.
+//! An interrupted `repair` is planned again, with the same result.
 //!
 //! INVARIANT: hard state is never taken from a peer or guessed. If a vote may have been lost, the
 //! log is not repaired.
@@ -21,11 +21,11 @@ use bytes::Bytes;
 
 use crate::{
     Batch, Class,
-    directory::{self, Inventory, look},
+    directory::{self, Inventory, list_files},
     entry::{Entry, EntryId, Index, LogId},
     envelope::Mode,
-    error::{Error, Misfit, Result, unless_lost},
-    fs::{Dir, Found, Fs, Kind, disk::DiskFs},
+    error::{Error, InvalidBatch, Result, unless_lost},
+    fs::{Dir, DirEntry, Fs, Kind, disk::DiskFs},
     hard_state::HardState,
     layout::{Classified, PEER_REPAIR_DIR, SegmentId, classify},
     log::Log,
@@ -33,14 +33,16 @@ use crate::{
     options::{OnDamage, Options},
     read::LogReader,
     repair::{
-        ApplyOptions, Ask, Refusal, RepairError,
+        ApplyOptions, Refusal, RepairError, RepairOptions,
         apply::execute,
         cursor,
         ledger::Ledger,
-        peer_entries::{Want, accept, accept_entry, accept_snapshot, anchor, next_want, truncate},
+        peer_entries::{
+            MissingData, accept, accept_entry, accept_snapshot, anchor, next_want, truncate,
+        },
         plan::PlanMode,
         reader::reader,
-        rereading,
+        retry_reads,
         salvage::{LogSource, Salvage, salvage},
     },
     snapshot::{SnapshotOffer, SnapshotReceiver, SnapshotStore},
@@ -60,14 +62,14 @@ pub enum Examined {
     /// The log was opened.
     Open(Log, Box<RecoveryReport>),
     /// The log is damaged and must be repaired from peers before it can be opened.
-    Patient(Box<Patient>),
+    Patient(Box<DamagedLog>),
 }
 
 /// A damaged log that awaits repair from peers. It is locked and has not been modified.
 ///
-/// Call [`Patient::wants`] and supply the requested data until it returns `None`, then call
-/// [`Patient::mend`]. See [`Log::examine`].
-pub struct Patient {
+/// Call [`DamagedLog::missing`] and supply the requested data until it returns `None`, then call
+/// [`DamagedLog::repair`]. See [`Log::examine`].
+pub struct DamagedLog {
     /// The log's directory, as the caller supplied it.
     disk: Arc<dyn Fs>,
     /// The same directory, with unreadable sectors treated as corrupt.
@@ -92,18 +94,19 @@ pub struct Patient {
     committed: Option<EntryId>,
 }
 
+/// # Opening a damaged log
 impl Log {
-    /// Opens the log or, if it is damaged, returns a [`Patient`] that repairs it from peers.
+    /// Opens the log or, if it is damaged, returns a [`DamagedLog`] that repairs it from peers.
     ///
-    /// Corrupt payloads of individual entries do not prevent opening; [`Log::lacks`] lists them.
-    /// Neither does a missing snapshot; see [`RecoveryReport::lost_snapshot`].
+    /// Corrupt payloads of individual entries do not prevent opening; [`Log::faulty_entries`] lists
+    /// them. Neither does a missing snapshot; see [`RecoveryReport::lost_snapshot`].
     ///
     /// Data from peers is staged in the log's `healing` subdirectory until the repair completes.
     /// It has the log's mode and master keys.
     ///
     /// A multi-group directory that fails to open cannot be repaired this way. Repair it from a
     /// peer's directory with `wal-tool repair DIR --from-replica OTHER`, or call
-    /// [`repair::apply`](crate::repair::apply()) with [`Ask::replica`].
+    /// [`repair::apply`](crate::repair::apply()) with [`RepairOptions::replica`].
     ///
     /// # Errors
     /// `NotALog`, `Locked`, `NewerFormat`, `Key`, `Io`, `Full`. `Corrupt` if no segment header is
@@ -127,20 +130,20 @@ impl Log {
                 Ok(Examined::Open(log, Box::new(report)))
             }
             Err(why @ Error::Corrupt(_)) => {
-                Ok(Examined::Patient(Box::new(Patient::new(fs, staging, options, why)?)))
+                Ok(Examined::Patient(Box::new(DamagedLog::new(fs, staging, options, why)?)))
             }
             Err(e) => Err(e),
         }
     }
 }
 
-impl Patient {
+impl DamagedLog {
     /// Locks and reads the log in `disk`, whose open failed with the error `why`. Returns that
     /// error if peers cannot repair the log.
     fn new(disk: Arc<dyn Fs>, staging: Arc<dyn Fs>, options: Options, why: Error) -> Result<Self> {
-        let fs = rereading(Arc::clone(&disk));
+        let fs = retry_reads(Arc::clone(&disk));
         let lock = directory::lock(&*fs)?;
-        let names = look(&*fs)?;
+        let names = list_files(&*fs)?;
         let Some(salvaged) = salvage(&*fs, &names, &options)? else { return Err(why) };
         if salvaged.newest().header.confines_damage() {
             // The repair could mark other groups as corrupt, which an operator has to review.
@@ -148,7 +151,7 @@ impl Patient {
         }
         let salvaged = salvaged.readable()?;
         let newest = names.segments.keys().chain(names.indexes.keys()).max();
-        let mut patient = Self {
+        let mut damaged = Self {
             disk,
             fs,
             staging,
@@ -162,14 +165,14 @@ impl Patient {
             needs_snapshot: false,
             committed: None,
         };
-        patient.needs_snapshot = patient.is_snapshot_lost(&names)?;
-        patient.resume()?;
-        Ok(patient)
+        damaged.needs_snapshot = damaged.is_snapshot_lost(&names)?;
+        damaged.resume()?;
+        Ok(damaged)
     }
 
     /// Returns the error that prevents the log from opening.
     #[must_use]
-    pub fn why(&self) -> &Error {
+    pub fn cause(&self) -> &Error {
         &self.why
     }
 
@@ -206,7 +209,7 @@ impl Patient {
     /// Returns whether a newer vote may have been lost. If so, the log cannot be repaired from
     /// peers, but it can still serve its intact entries.
     #[must_use]
-    pub fn vote_in_doubt(&self) -> bool {
+    pub fn vote_maybe_lost(&self) -> bool {
         self.salvaged.group0().hidden.vote
     }
 
@@ -228,20 +231,20 @@ impl Patient {
     }
 
     /// Returns what to request from peers next. `None` means that nothing more can be requested,
-    /// and that [`Patient::mend`] should be called.
+    /// and that [`DamagedLog::repair`] should be called.
     #[must_use]
-    pub fn wants(&self) -> Option<Want> {
+    pub fn missing(&self) -> Option<MissingData> {
         if self.needs_snapshot {
             let reaches = self.ledger.state.first.saturating_sub(1);
-            return Some(Want::Snapshot { reaches });
+            return Some(MissingData::Snapshot { reaches });
         }
         let from = self.staged.as_ref().map_or(0, Log::next_log_index);
         if let Some(anchor) = self.committed.filter(|id| id.index >= from) {
             let from = if from == 0 { self.ledger.state.next } else { from };
             return Some(if from == anchor.index {
-                Want::Entry(crate::Lack::new(anchor, None))
+                MissingData::Entry(crate::entry::FaultyEntry::new(anchor, None))
             } else {
-                Want::Between { from, anchor }
+                MissingData::Between { from, anchor }
             });
         }
         next_want(&self.ledger, from)
@@ -251,9 +254,9 @@ impl Patient {
     /// snapshot ending at `index` must confirm that this entry follows it.
     ///
     /// Returns `None` if no entry follows the gap, or if the id at `index` is known, in which case
-    /// [`Patient::install`] compares the ids itself.
+    /// [`DamagedLog::install`] compares the ids itself.
     #[must_use]
-    pub fn behind_gap(&self, index: Index) -> Option<EntryId> {
+    pub fn entry_after_gap(&self, index: Index) -> Option<EntryId> {
         let known_id = self.ledger.certain_id(index);
         let is_gap = index >= self.ledger.state.first && known_id.is_none();
         is_gap.then(|| anchor(&self.ledger, index)).flatten()
@@ -294,18 +297,18 @@ impl Patient {
     /// # Errors
     /// `Invalid` if an entry is not the next one needed; the entries before it are stored. `Full`,
     /// `Io`.
-    pub fn take(&mut self, entries: &[Entry]) -> Result<()> {
+    pub fn stage(&mut self, entries: &[Entry]) -> Result<()> {
         for entry in entries {
             let id = entry.id;
-            let fits = match self.wants() {
-                Some(Want::Between { from, anchor }) => {
+            let fits = match self.missing() {
+                Some(MissingData::Between { from, anchor }) => {
                     id.index == from && (self.term_before(from)..=anchor.term).contains(&id.term)
                 }
-                Some(Want::Entry(lack)) => lack.fits(entry),
+                Some(MissingData::Entry(fault)) => fault.matches(entry),
                 _ => false,
             };
             if !fits {
-                return Err(Error::Invalid(Misfit::NotFaulty(id.index)));
+                return Err(Error::Invalid(InvalidBatch::NotFaulty(id.index)));
             }
             self.stage_local_entries(id.index)?;
             self.staging_log(id.index)?.append(std::slice::from_ref(entry))?;
@@ -322,9 +325,10 @@ impl Patient {
         self.staged.as_ref().map_or(Ok(()), Log::sync)
     }
 
-    /// Reports that no peer holds the requested anchor (see [`Want::Between`]), and that a peer has
-    /// *committed* this entry, which is at the anchor's index or has a later term and a lower index.
-    /// The peers' entries then replace all local entries that were not committed before the gap.
+    /// Reports that no peer holds the requested anchor (see [`MissingData::Between`]), and that a
+    /// peer has *committed* this entry, which is at the anchor's index or has a later term and a
+    /// lower index. The peers' entries then replace all local entries that were not committed
+    /// before the gap.
     ///
     /// # Errors
     /// `Io` if the entries staged for the old anchor cannot be deleted.
@@ -351,16 +355,17 @@ impl Patient {
         self.committed = Some(committed);
     }
 
-    /// Starts receiving a snapshot from a peer. Pass the finished receiver to [`Patient::install`].
+    /// Starts receiving a snapshot from a peer. Pass the finished receiver to
+    /// [`DamagedLog::install`].
     ///
     /// # Errors
     /// `Full`, `Io`.
     pub fn receive(&mut self, offer: SnapshotOffer) -> Result<SnapshotReceiver> {
         // Start the staging log at the first needed index, so that an incomplete snapshot does not
         // count as progress.
-        let from = match self.wants() {
-            Some(Want::Between { from, .. }) => from,
-            Some(Want::Entry(lack)) => lack.id.index,
+        let from = match self.missing() {
+            Some(MissingData::Between { from, .. }) => from,
+            Some(MissingData::Entry(fault)) => fault.id.index,
             _ => self.ledger.state.first,
         };
         self.staging_log(from)?.snapshots().receive(offer)
@@ -407,12 +412,12 @@ impl Patient {
     /// # Errors
     /// `Refused` if a vote may be lost, if data is still needed from peers, or if the repair does
     /// not fit in one segment; `Full`, `Io`.
-    pub fn mend(self, promises: &[(u64, Bytes)]) -> Result<(Log, RecoveryReport), RepairError> {
+    pub fn repair(self, promises: &[(u64, Bytes)]) -> Result<(Log, RecoveryReport), RepairError> {
         let refuse = |why: &str| Err(Refusal::Hopeless(why.to_owned()).into());
-        if self.vote_in_doubt() {
+        if self.vote_maybe_lost() {
             return refuse("cannot repair from peers: a vote may be lost");
         }
-        if self.wants().is_some() {
+        if self.missing().is_some() {
             return refuse("cannot repair from peers: some data has not been received yet");
         }
         debug_assert_eq!(
@@ -427,9 +432,9 @@ impl Patient {
         drop(lock);
         let replica = staged.is_some().then_some(&*staging);
         staged.map_or(Ok(()), Log::close)?;
-        let ask = Ask { replica, ..Ask::default() };
+        let repair_options = RepairOptions { replica, ..RepairOptions::default() };
         let mode = PlanMode { rewrite_all: false, peer_slots: Some(promises) };
-        let plan = ask.for_group(None).plan_with(&*fs, &options, mode)?;
+        let plan = repair_options.for_group(None).plan_with(&*fs, &options, mode)?;
         if let Some(why) = &plan.hopeless {
             return refuse(why);
         }
@@ -437,7 +442,7 @@ impl Patient {
             return refuse("cannot repair from peers: entries would be lost");
         }
         let how = ApplyOptions { options, ..ApplyOptions::default() };
-        execute(&fs, &ask, &plan, &how)?;
+        execute(&fs, &repair_options, &plan, &how)?;
         let opened = Log::open_on(disk, how.options)?;
         delete_staging_log(&*staging)?;
         Ok(opened)
@@ -460,7 +465,7 @@ impl Patient {
                 }
                 self.staged = Some(log);
                 if let Some(theirs) =
-                    salvage(&*self.staging, &look(&*self.staging)?, &self.options)?
+                    salvage(&*self.staging, &list_files(&*self.staging)?, &self.options)?
                 {
                     accept(&mut self.ledger, &theirs.readable()?.group0().ledger);
                 }
@@ -544,10 +549,10 @@ impl Patient {
     }
 }
 
-impl fmt::Debug for Patient {
+impl fmt::Debug for DamagedLog {
     /// Omits the salvaged state, which holds the application's data.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Patient")
+        f.debug_struct("DamagedLog")
             .field("path", &self.disk.root())
             .field("why", &self.why)
             .finish_non_exhaustive()
@@ -570,7 +575,7 @@ fn delete_staging_log(staging: &dyn Fs) -> Result<()> {
             Err(e) if e.is_not_found() => continue,
             found => found?,
         };
-        let is_own = |file: &&Found| {
+        let is_own = |file: &&DirEntry| {
             file.kind == Kind::File && classify(dir, &file.name) != Classified::Foreign
         };
         for file in found.iter().filter(is_own) {

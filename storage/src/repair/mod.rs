@@ -1,4 +1,7 @@
-//! Repair of a log that fails to open, in two phases: plan, then apply.
+//! Repairing a log that fails to open, from a running cluster or from a copy of another node.
+//!
+//! [`Log::examine`](crate::Log::examine) returns a [`DamagedLog`], which collects the missing data
+//! from the peers. An offline repair has two phases: plan, then apply.
 //!
 //! [`plan()`] reports the damage, the steps of the repair, the entries that would be lost, and a
 //! digest of all three. [`apply()`] then proceeds in this order:
@@ -13,9 +16,9 @@
 //! the only commit point, so an interrupted repair can be planned and run again. Intact older
 //! segments stay in place as predecessors of the new one.
 //!
-//! In a multi-group store, a repair rebuilds the default log or the group that [`Ask::for_group`]
-//! selects. Without a selection, it also restores every other damaged group that the replica can
-//! supply without loss. All remaining groups stay as they are.
+//! In a multi-group store, a repair rebuilds the default log or the group that
+//! [`RepairOptions::for_group`] selects. Without a selection, it also restores every other damaged
+//! group that the replica can supply without loss. All remaining groups stay as they are.
 //!
 //! A repair keeps the directory's mode and master key. It copies local entries as they are stored,
 //! and re-encodes what it takes from the replica, which may have another mode and other keys. See
@@ -31,7 +34,7 @@
 //! INVARIANT: a readable entry is dropped only if the caller accepts the exact range.
 //!
 //! Repair cannot make a node safe again after it has lost acknowledged entries. In that case the
-//! log records `maybe_lost`, and [`Plan::ways_out`] lists the operator's options.
+//! log records `maybe_lost`, and [`Plan::next_steps`] lists the operator's options.
 
 mod apply;
 mod backup;
@@ -63,22 +66,29 @@ use crate::{
 pub use self::{
     apply::{Applied, ApplyOptions, apply},
     backup::Linker,
-    damaged_log::{Examined, Patient},
-    peer_entries::Want,
+    damaged_log::{DamagedLog, Examined},
+    peer_entries::MissingData,
     plan::plan,
     recover::{Recovered, recover},
+};
+
+// Released names.
+#[doc(hidden)]
+pub use self::{
+    DamagedLog as Patient, GroupOutcome as Fate, MissingData as Want, RepairOptions as Ask,
+    retry_reads as rereading,
 };
 
 /// Wraps `fs` so that [`plan()`], [`apply()`] and [`recover()`] can work on a disk with unreadable
 /// sectors. A sector that fails three reads, one second apart, is treated as corrupt.
 #[must_use]
-pub fn rereading(fs: Arc<dyn Fs>) -> Arc<dyn Fs> {
+pub fn retry_reads(fs: Arc<dyn Fs>) -> Arc<dyn Fs> {
     Arc::new(Reread::new(fs))
 }
 
-/// A repair request. The default requests a plain repair without a replica.
+/// What a repair may use and drop. The default requests a plain repair without a replica.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Ask<'a> {
+pub struct RepairOptions<'a> {
     /// The directory of a healthy peer, from which lost entries and snapshots are copied.
     pub replica: Option<&'a dyn Fs>,
     /// Drop all entries after this index.
@@ -87,12 +97,12 @@ pub struct Ask<'a> {
     pub keep_from: Option<Index>,
 }
 
-impl<'a> Ask<'a> {
-    /// Directs this request at the group with this key, and leaves all other groups as they are.
+impl<'a> RepairOptions<'a> {
+    /// Directs the repair at the group with this key, and leaves all other groups as they are.
     /// With `None`, the request is the same as for [`plan()`], [`apply()`] and [`recover()`].
     #[must_use]
     pub const fn for_group(&self, key: Option<u64>) -> RepairRequest<'a> {
-        RepairRequest { ask: *self, group: key, keys: &[], allows_plaintext: true }
+        RepairRequest { repair_options: *self, group: key, keys: &[], allows_plaintext: true }
     }
 
     const fn is_manual_edit(&self) -> bool {
@@ -100,10 +110,10 @@ impl<'a> Ask<'a> {
     }
 }
 
-/// A repair request for one group. [`Ask::for_group`] creates it.
+/// A repair request for one group. [`RepairOptions::for_group`] creates it.
 #[derive(Clone, Copy, Debug)]
 pub struct RepairRequest<'a> {
-    ask: Ask<'a>,
+    repair_options: RepairOptions<'a>,
     group: Option<u64>,
     keys: &'a [MasterKey],
     allows_plaintext: bool,
@@ -241,7 +251,7 @@ impl fmt::Display for Step {
 /// The result of a repair for an added group, which is any group but the default log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
-pub enum Fate {
+pub enum GroupOutcome {
     /// The group loses nothing. Entries that are already unreadable stay so, unless it is rebuilt.
     Kept,
     /// The group can be opened, but its last batches may be lost. Its log reports that until the
@@ -258,7 +268,7 @@ pub struct GroupPlan {
     /// The key by which the application identifies the group.
     pub key: u64,
     /// The result of the repair for the group.
-    pub fate: Fate,
+    pub fate: GroupOutcome,
     /// The first index of its log and one past the last, as far as they are known.
     pub window: (Index, Index),
     /// Whether the repair writes the group's log again.
@@ -321,7 +331,8 @@ pub struct Plan {
     pub commit: Index,
     /// The entries at the end of the log that are dropped or already lost.
     pub loss: Option<Loss>,
-    /// The entries at the start of the log that are dropped because of [`Ask::keep_from`].
+    /// The entries at the start of the log that are dropped because of
+    /// [`RepairOptions::keep_from`].
     pub trimmed: Option<Loss>,
     /// The index from which entries may have been lost: either the tail is unproven, or nothing
     /// shows that the replica has all the lost entries.
@@ -369,7 +380,7 @@ impl Plan {
 
     /// Returns the operator's options, safest first. Empty if nothing is lost.
     #[must_use]
-    pub fn ways_out(&self) -> Vec<&'static str> {
+    pub fn next_steps(&self) -> Vec<&'static str> {
         let mut ways = Vec::new();
         if self.groups.iter().any(|group| group.obstacle.is_some()) {
             ways.push(
@@ -377,7 +388,7 @@ impl Plan {
                  --from-replica OTHER; add --group KEY to see what repairing one group would lose",
             );
         }
-        if self.groups.iter().any(|group| group.fate == Fate::Corrupt) {
+        if self.groups.iter().any(|group| group.fate == GroupOutcome::Corrupt) {
             ways.push(
                 "each corrupt group: remove it, add it again under its key, and let it join its \
                  peers as a new member; under its old identity it must not vote",

@@ -14,14 +14,14 @@
 
 use crate::{
     batch::{SnapshotMark, change::Change},
-    entry::{EntryId, Index, Lack},
+    entry::{EntryId, FaultyEntry, Index},
     repair::ledger::{EntryStatus, Ledger},
 };
 
 /// The next data that a damaged log needs from its peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Want {
+pub enum MissingData {
     /// The entries from `from` up to, but excluding, `anchor`. Only a peer that holds the anchor
     /// can supply them.
     Between {
@@ -31,7 +31,7 @@ pub enum Want {
         anchor: EntryId,
     },
     /// A single entry whose id is known.
-    Entry(Lack),
+    Entry(FaultyEntry),
     /// A snapshot that covers at least the index `reaches`.
     Snapshot {
         /// The index just before the first entry of the log.
@@ -41,12 +41,14 @@ pub enum Want {
 
 /// Returns the next request for `ours`, assuming that all entries before `from` are repaired.
 /// Returns `None` if nothing is missing, or if no anchor follows the gap to validate a reply.
-pub(crate) fn next_want(ours: &Ledger, from: Index) -> Option<Want> {
+pub(crate) fn next_want(ours: &Ledger, from: Index) -> Option<MissingData> {
     let unusable = ours.certain_ranges(from).find(|range| !range.is_intact())?;
     let from = unusable.first;
     match unusable.status {
-        EntryStatus::BadPayload { crc, .. } => Some(Want::Entry(Lack::new(ours.id(from)?, crc))),
-        _ => Some(Want::Between { from, anchor: anchor(ours, from)? }),
+        EntryStatus::BadPayload { crc, .. } => {
+            Some(MissingData::Entry(FaultyEntry::new(ours.id(from)?, crc)))
+        }
+        _ => Some(MissingData::Between { from, anchor: anchor(ours, from)? }),
     }
 }
 

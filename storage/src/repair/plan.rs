@@ -27,13 +27,14 @@ use crate::{
     error::{Error, GroupError, Result},
     fs::{Fs, Uncached},
     inspect::{
-        Code, Finding, Inventory, ReadFailure, Severity, VerifyOptions, VerifyReport, look,
+        Code, Finding, Inventory, ReadFailure, Severity, VerifyOptions, VerifyReport, list_files,
         verify_with_keys,
     },
     layout::{SegmentId, index_name, segment_name},
     options::Options,
     repair::{
-        Ask, Fate, Loss, Obstacle, Plan, Refusal, RepairError, RepairRequest, Step,
+        GroupOutcome, Loss, Obstacle, Plan, Refusal, RepairError, RepairOptions, RepairRequest,
+        Step,
         build::SEGMENT_MAX,
         format::write_step,
         salvage::{LogSource, Salvage, SalvagedLog, salvage},
@@ -69,8 +70,9 @@ pub(crate) struct PlanMode<'a> {
     pub(crate) peer_slots: Option<&'a [(u64, Bytes)]>,
 }
 
-/// Plans the repair of the directory `fs`, or the trim or truncation of its default log that `ask`
-/// requests. Takes no lock and writes nothing. [`Ask::for_group`] selects another group.
+/// Plans the repair of the directory `fs`, or the trim or truncation of its default log that
+/// `repair_options` requests. Takes no lock and writes nothing. [`RepairOptions::for_group`]
+/// selects another group.
 ///
 /// Like a full verification, it reads the device and not the page cache, if it can.
 ///
@@ -78,8 +80,8 @@ pub(crate) struct PlanMode<'a> {
 /// `NotALog`; `Io`; `Key` if the log or the replica is encrypted, see [`RepairRequest::with_keys`].
 /// `Refused` if the replica conflicts with the log, or if a trim or truncation is invalid or is
 /// requested on a damaged log.
-pub fn plan(fs: &dyn Fs, ask: &Ask<'_>) -> Result<Plan, RepairError> {
-    ask.for_group(None).plan(fs)
+pub fn plan(fs: &dyn Fs, repair_options: &RepairOptions<'_>) -> Result<Plan, RepairError> {
+    repair_options.for_group(None).plan(fs)
 }
 
 impl RepairRequest<'_> {
@@ -100,7 +102,7 @@ impl RepairRequest<'_> {
     ) -> Result<Plan, RepairError> {
         let report =
             &verify_with_keys(fs, VerifyOptions::new(), options.master_keys(), &mut |_| {})?;
-        let inventory = &look(fs)?;
+        let inventory = &list_files(fs)?;
         let mut plan = Plan::unchanged(report, self.group)?;
         match salvage(fs, inventory, options)? {
             Some(local) => {
@@ -108,10 +110,17 @@ impl RepairRequest<'_> {
                 let unknown =
                     Error::Group { key: self.group.unwrap_or(0), why: GroupError::Unknown };
                 let selected = local.find(fs, self.group).ok_or(unknown)?;
-                let ask = self.ask;
-                let diagnosis = Diagnosis::of(selected, report, ask.replica.is_some());
-                let planner =
-                    Planner { ask, options, mode, report, inventory, selected, diagnosis };
+                let repair_options = self.repair_options;
+                let diagnosis = Diagnosis::of(selected, report, repair_options.replica.is_some());
+                let planner = Planner {
+                    repair_options,
+                    options,
+                    mode,
+                    report,
+                    inventory,
+                    selected,
+                    diagnosis,
+                };
                 if let Some(work) = planner.run(&mut plan)? {
                     let newest = inventory.segments.keys().next_back().copied();
                     plan.work = Some(Box::new(RepairWork { local, newest, ..work }));
@@ -135,7 +144,7 @@ impl RepairRequest<'_> {
 
 /// The inputs from which a [`Plan`] is made.
 struct Planner<'a> {
-    ask: Ask<'a>,
+    repair_options: RepairOptions<'a>,
     options: &'a Options,
     mode: PlanMode<'a>,
     report: &'a VerifyReport,
@@ -170,12 +179,13 @@ impl Planner<'_> {
             return Ok(None);
         }
         let rebuilds_selected = self.must_rebuild_selected()?;
-        let is_whole_store = log.number == 0 && !self.ask.is_manual_edit();
+        let is_whole_store = log.number == 0 && !self.repair_options.is_manual_edit();
         let restores_others = is_whole_store && plan.groups.iter().any(|g| g.obstacle.is_some());
-        let replica = match self.ask.replica.filter(|_| rebuilds_selected || restores_others) {
-            Some(fs) => Some(read_replica(fs, self.options)?),
-            None => None,
-        };
+        let replica =
+            match self.repair_options.replica.filter(|_| rebuilds_selected || restores_others) {
+                Some(fs) => Some(read_replica(fs, self.options)?),
+                None => None,
+            };
         let mut logs = Vec::new();
         if rebuilds_selected {
             let planner = self.log_planner(log, replica.as_ref());
@@ -220,10 +230,12 @@ impl Planner<'_> {
                  in place",
             );
         }
-        if self.ask.is_manual_edit() && self.diagnosis.is_damaged {
+        if self.repair_options.is_manual_edit() && self.diagnosis.is_damaged {
             return refuse("the log is damaged: repair it first, then trim or truncate it");
         }
-        Ok(self.diagnosis.needs_rebuild || self.ask.is_manual_edit() || self.mode.rewrite_all)
+        Ok(self.diagnosis.needs_rebuild
+            || self.repair_options.is_manual_edit()
+            || self.mode.rewrite_all)
     }
 
     fn log_planner<'r>(
@@ -233,8 +245,10 @@ impl Planner<'_> {
     ) -> LogPlanner<'r> {
         LogPlanner {
             ours: LogSource { log, ..self.selected },
-            theirs: replica.zip(self.ask.replica).and_then(|(store, fs)| store.find(fs, log.key)),
-            ask: self.ask,
+            theirs: replica
+                .zip(self.repair_options.replica)
+                .and_then(|(store, fs)| store.find(fs, log.key)),
+            repair_options: self.repair_options,
             report: self.report,
             peer_slots: self.mode.peer_slots,
         }
@@ -326,7 +340,8 @@ impl Planner<'_> {
         let is_replaced = |id: &SegmentId| {
             (*id >= oldest && Some(*id) > write.kept) || self.diagnosis.foreign.contains(id)
         };
-        let drops_data = plan.loss.is_some() || plan.groups.iter().any(|g| g.fate == Fate::Corrupt);
+        let drops_data =
+            plan.loss.is_some() || plan.groups.iter().any(|g| g.fate == GroupOutcome::Corrupt);
         let is_preserved = |id: &SegmentId| {
             let name = segment_name(*id);
             let findings = self.report.findings.iter().filter(|f| f.file_name() == name);
@@ -357,7 +372,7 @@ impl Planner<'_> {
 
 fn read_replica(fs: &dyn Fs, options: &Options) -> Result<Salvage, RepairError> {
     let unreadable = || Refusal::Hopeless("the replica has no readable segment header".into());
-    Ok(salvage(fs, &look(fs)?, options)?.ok_or_else(unreadable)?.readable()?)
+    Ok(salvage(fs, &list_files(fs)?, options)?.ok_or_else(unreadable)?.readable()?)
 }
 
 impl Plan {
@@ -412,7 +427,11 @@ impl Plan {
         group.rebuilt = result.is_ok();
         group.obstacle = result.err();
         if let Ok(LogPlan { state, .. }) = result {
-            group.fate = if state.maybe_lost.is_some() { Fate::Doubtful } else { Fate::Kept };
+            group.fate = if state.maybe_lost.is_some() {
+                GroupOutcome::Doubtful
+            } else {
+                GroupOutcome::Kept
+            };
             group.window = (state.first, state.next);
         }
     }

@@ -16,7 +16,7 @@ use crate::{
     layout::snapshot_name,
     options::Options,
     repair::{
-        Ask, Plan, Refusal, RepairError, RepairRequest,
+        Plan, Refusal, RepairError, RepairOptions, RepairRequest,
         apply::{Rebuild, dir_of, open_once},
         backup::check_free_space,
         plan::PlanMode,
@@ -37,7 +37,7 @@ pub struct Recovered {
 
 /// Salvages the log in `from` into the empty directory `to`. The source is neither locked nor
 /// modified. The new log has the same log id, mode and keys. A multi-group store can only be
-/// recovered one group at a time, through [`Ask::for_group`].
+/// recovered one group at a time, through [`RepairOptions::for_group`].
 ///
 /// # Errors
 /// `Refused` if nothing can be salvaged, the target has too little space, or `to` is not empty;
@@ -45,10 +45,10 @@ pub struct Recovered {
 pub fn recover(
     from: &dyn Fs,
     to: &Arc<dyn Fs>,
-    ask: &Ask<'_>,
+    repair_options: &RepairOptions<'_>,
     options: &Options,
 ) -> Result<Recovered, RepairError> {
-    ask.for_group(None).recover(from, to, options)
+    repair_options.for_group(None).recover(from, to, options)
 }
 
 impl RepairRequest<'_> {
@@ -105,7 +105,7 @@ impl RepairRequest<'_> {
             // DURABILITY: snapshots must be durable before the segments that need them are visible.
             to.sync_dir(dir).map_err(|e| Error::io("sync", to.dir_path(dir), e))?;
         }
-        let rebuild = Rebuild { work, from, replica: self.ask.replica, to };
+        let rebuild = Rebuild { work, from, replica: self.repair_options.replica, to };
         rebuild.run(write.clone(), options, options.segment_size)?;
         drop(lock);
         open_once(to, work, options)?;

@@ -55,10 +55,10 @@ fn corrupted(target: Target, is_raft: bool, then: fn(&mut Log)) -> SimFs {
 /// Repairs the log, accepting any loss. Returns `vows_doubtful` and the value of the abstain slot.
 fn repaired(fs: &SimFs) -> (bool, Option<Vec<u8>>) {
     let shared: Arc<dyn Fs> = Arc::new(fs.clone());
-    let planned = plan(fs, &Ask::default()).unwrap();
+    let planned = plan(fs, &RepairOptions::default()).unwrap();
     let accept = planned.to_accept().map(|loss| loss.first..=loss.last.unwrap_or(u64::MAX));
     let how = ApplyOptions { accept, options: options(), ..ApplyOptions::default() };
-    apply(&shared, &Ask::default(), &how).unwrap();
+    apply(&shared, &RepairOptions::default(), &how).unwrap();
     let (log, _) = Log::open_on(shared, options()).unwrap();
     (planned.vows_doubtful, log.meta(8).map(|value| value.to_vec()))
 }
@@ -101,7 +101,7 @@ fn with_snapshots(first: Index, many: bool) -> Arc<dyn Fs> {
     if many {
         fill(groups.add(7).unwrap(), &[8], 1);
     }
-    fill(groups.own().unwrap(), &[10, 20], first);
+    fill(groups.default_log().unwrap(), &[10, 20], first);
     groups.close().unwrap();
     fs
 }
@@ -114,7 +114,12 @@ fn truncating_below_the_snapshot_marks_an_older_one_and_quarantines_the_newer() 
             let fs = with_snapshots(first, many);
             let accept = Some(last + 1..=30);
             let how = ApplyOptions { accept, options: options(), ..ApplyOptions::default() };
-            let done = apply(&fs, &Ask { keep_to: Some(last), ..Ask::default() }, &how).unwrap();
+            let done = apply(
+                &fs,
+                &RepairOptions { keep_to: Some(last), ..RepairOptions::default() },
+                &how,
+            )
+            .unwrap();
             assert_eq!(done.report.outcome(), Outcome::Clean, "{}", done.report);
             let kept = fs.list(Dir::Quarantine).unwrap();
             assert_eq!(kept.iter().any(|file| file.name.ends_with(".snap")), last < 20);
@@ -129,11 +134,12 @@ fn truncating_below_the_snapshot_marks_an_older_one_and_quarantines_the_newer() 
 #[test]
 fn a_plan_that_trims_and_truncates_needs_consent_for_both_ends() {
     let fs = with_snapshots(1, false);
-    let ask = Ask { keep_from: Some(6), keep_to: Some(25), ..Ask::default() };
+    let repair_options =
+        RepairOptions { keep_from: Some(6), keep_to: Some(25), ..RepairOptions::default() };
     let how = |accept| ApplyOptions { accept: Some(accept), ..ApplyOptions::default() };
-    let refused = apply(&fs, &ask, &how(26..=30));
+    let refused = apply(&fs, &repair_options, &how(26..=30));
     assert!(matches!(refused, Err(RepairError::Refused(Refusal::OtherLoss { .. }))), "{refused:?}");
-    let plan = apply(&fs, &ask, &how(1..=30)).unwrap().plan;
+    let plan = apply(&fs, &repair_options, &how(1..=30)).unwrap().plan;
     assert_eq!(plan.after, Some((6, 26)));
     assert_eq!(plan.to_accept().unwrap().complete, 10);
 }
@@ -142,8 +148,9 @@ fn a_plan_that_trims_and_truncates_needs_consent_for_both_ends() {
 fn truncating_below_every_usable_snapshot_names_the_earliest_reachable_index() {
     for many in [false, true] {
         for (first, last, earliest) in [(5, 9, 10), (5, 2, 10), (12, 19, 20), (21, 15, 20)] {
-            let ask = Ask { keep_to: Some(last), ..Ask::default() };
-            let error = plan(&*with_snapshots(first, many), &ask).unwrap_err().to_string();
+            let repair_options = RepairOptions { keep_to: Some(last), ..RepairOptions::default() };
+            let error =
+                plan(&*with_snapshots(first, many), &repair_options).unwrap_err().to_string();
             assert!(error.contains(&format!("earliest reachable index is {earliest};")), "{error}");
         }
     }
@@ -196,7 +203,8 @@ fn the_commit_index_covers_no_unconfirmed_copy_from_an_earlier_term_or_segment()
 
         let fs: Arc<dyn Fs> = Arc::new(fs);
         let how = ApplyOptions { accept: Some(8..=9), options: options(), ..Default::default() };
-        apply(&fs, &Ask { replica: Some(&replica), ..Ask::default() }, &how).unwrap();
+        apply(&fs, &RepairOptions { replica: Some(&replica), ..RepairOptions::default() }, &how)
+            .unwrap();
         let (log, _) = Log::open_on(fs, options()).unwrap();
         assert_eq!(log.at(5).unwrap().payload, "stale");
         assert_eq!((log.last_log_index(), log.hard_state().commit), (Some(7), 4), "{rotates}");
@@ -243,7 +251,7 @@ fn with_snapshot_of_another_leader() -> (SimFs, u64) {
 }
 
 fn assert_marks_no_snapshot_of_another_leader(fs: &SimFs) {
-    let steps = plan(fs, &Ask::default()).unwrap().steps;
+    let steps = plan(fs, &RepairOptions::default()).unwrap().steps;
     let marks_it = |step: &Step| matches!(step, Step::FallBack(Some(id)) if id.tag == 2);
     if steps.iter().any(marks_it) {
         repaired(fs);

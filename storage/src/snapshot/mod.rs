@@ -1,70 +1,81 @@
-//! Stores snapshots of the application's state, one per file, in the log's `snapshots/` directory.
+//! Writing, reading and transferring snapshots of the application's state.
 //!
-//! ```text
-//!  begin ─▶ SnapshotWriter ──▶ ….snap.0.part ── commit: trailer, sync, rename, sync dir ──▶ ….snap
-//!  receive ─▶ SnapshotReceiver ──┘                          then: write the mark to the log
-//!  open ─▶ SnapshotReader (Read + Seek), which verifies each chunk before returning it
+//! A [`SnapshotStore`] keeps each snapshot in one checksummed file in the log's `snapshots/`
+//! directory. The payload is opaque to it.
+//!
+//! | To | Call | Then |
+//! |---|---|---|
+//! | take a snapshot | [`SnapshotStore::begin`] | write to the [`SnapshotWriter`] and commit it |
+//! | read or send one | [`SnapshotStore::open`] | read from the [`SnapshotReader`] |
+//! | receive one in pieces | [`SnapshotStore::receive`] | fill the [`SnapshotReceiver`] and commit it |
+//!
+//! A commit makes the file durable and returns a [`SnapshotMark`]. The snapshot becomes the current
+//! one when that mark is written to the log. The log deletes older snapshots once a crash can no
+//! longer lose the mark, and an open deletes unfinished files.
+//!
+//! # Sending a snapshot to a follower
+//!
 //! ```
+//! # use std::io::Write;
+//! # let dir = tempfile::tempdir()?;
+//! # let mut leader = hardlog::Log::create(dir.path().join("n1"), hardlog::Options::new())?;
+//! # let mut follower = hardlog::Log::create(dir.path().join("n2"), hardlog::Options::new())?;
+//! # let id = hardlog::EntryId::new(40, 5);
+//! # let mut writer = leader.snapshots().begin(id, b"")?;
+//! # writer.write_all(&[7; 10_000])?;
+//! # leader.mark_snapshot(writer.commit()?)?;
+//! use std::io::Read;
+//! use hardlog::Batch;
 //!
-//! Unfinished files are also in `snapshots/`, because it may be on a different disk from the log.
-//! Their names cannot be mistaken for snapshots, and opening the log removes them.
-//!
-//! The current snapshot is the newest one that is *marked*, that is, recorded in the log with a
-//! [`SnapshotMark`]. The log deletes older ones once a crash can no longer lose that mark. The
-//! store treats payloads as opaque and takes no directory lock.
-//!
-//! INVARIANT: a file with its final name is complete, was synced before the rename, and is never
-//! modified.
-//!
-//! INVARIANT: file names are formatted from the group, index and term. They never include a string
-//! from a peer or a file.
+//! let mark = leader.snapshot_mark().ok_or("the leader has no snapshot")?;
+//! let mut reader = leader.snapshots().open(mark.id)?;
+//! let mut receiver = follower.snapshots().receive(reader.offer())?;
+//! let mut piece = [0; 4096];
+//! while !receiver.is_complete() {
+//!     let len = reader.read(&mut piece)?;
+//!     receiver.write_chunk(receiver.accepted(), &piece[..len])?;
+//! }
+//! let mark = receiver.commit()?;
+//! follower.write(Batch::new().reset(mark.id.index + 1, Some(mark.id)).mark_snapshot(mark))?;
+//! follower.sync()?; // now the follower may reply
+//! assert_eq!(follower.first_log_index(), 41);
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+
+// Unfinished files are also in `snapshots/`, because it may be on a different disk from the log.
+// Their names cannot be mistaken for snapshots. The store takes no directory lock.
+//
+// INVARIANT: a file with its final name is complete, was synced before the rename, and is never
+// modified.
+//
+// INVARIANT: file names are formatted from the group, index and term. They never include a string
+// from a peer or a file.
 
 mod files;
 pub(crate) mod format;
 mod keys;
 mod reader;
 mod receiver;
+pub(crate) mod store;
 #[cfg(test)]
 mod tests;
 mod writer;
 
-use std::{io, path::PathBuf, sync::Arc};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
-use self::files::{Listing, SnapshotFiles};
+#[doc(hidden)]
+pub use self::store::SnapshotStore;
 pub use self::{
     format::SNAPSHOT_META_MAX,
     reader::SnapshotReader,
     receiver::{SnapshotOffer, SnapshotReceiver},
     writer::SnapshotWriter,
 };
-use crate::{
-    batch::{SnapshotMark, groups::GroupNumber},
-    directory::{self, WritePermit},
-    entry::{EntryId, Index, LogId},
-    envelope::{Codec, Settings},
-    error::{Error, Evidence, Reason, Result},
-    fs::{Dir, Found, Fs, Kind},
-    group::retention::ObsoleteSnapshots,
-    layout::{Classified, SnapshotName, classify},
-    options::{OmittedSync, Options},
-};
-
-/// The snapshots of one log. The store is cheap to clone and can be used from any thread.
-///
-/// After the log is closed or dropped, its store can still read snapshots but cannot modify them.
-#[derive(Clone, Debug)]
-pub struct SnapshotStore {
-    files: Arc<SnapshotFiles>,
-    log_id: LogId,
-    group: GroupNumber,
-    chunk_size: u32,
-    omitted_sync: OmittedSync,
-    /// The directory's codec. If it is `None`, each operation finds it with `settings`.
-    codec: Option<Codec>,
-    settings: Settings,
-}
+#[doc(inline)]
+pub use crate::batch::SnapshotMark;
+use crate::{entry::EntryId, error::Error};
 
 /// A description of one snapshot file.
 #[derive(Clone, Debug)]
@@ -83,281 +94,4 @@ pub struct SnapshotInfo {
     pub mark: Option<SnapshotMark>,
     /// The error that makes the file unusable, if any.
     pub damage: Option<Arc<Error>>,
-}
-
-impl SnapshotStore {
-    /// Creates a store for the log `log_id` in `fs`. The log's directories must already exist.
-    ///
-    /// For an encrypted log, `options` must include its [keys](Options::keys).
-    #[must_use]
-    pub fn new(fs: Arc<dyn Fs>, log_id: LogId, options: &Options) -> Self {
-        Self::with_files(SnapshotFiles::new(fs, false), log_id, options)
-    }
-
-    /// Like [`Self::new`], for the holder of the directory lock, which alone changes the files.
-    pub(crate) fn for_owner(fs: Arc<dyn Fs>, log_id: LogId, options: &Options) -> Self {
-        Self::with_files(SnapshotFiles::new(fs, true), log_id, options)
-    }
-
-    fn with_files(files: SnapshotFiles, log_id: LogId, options: &Options) -> Self {
-        let chunk_size = options.snapshot_chunk.clamp(format::CHUNK_MIN, format::CHUNK_MAX);
-        // Snapshots are never compressed, so that option cannot conflict with the log's mode.
-        let settings = Settings { compression: false, ..options.envelope.clone() };
-        let files = Arc::new(files);
-        let omitted_sync = options.omitted_sync;
-        Self { files, log_id, group: 0, chunk_size, omitted_sync, codec: None, settings }
-    }
-
-    /// Makes the store use the directory's `codec` instead of looking for the data key itself.
-    #[must_use]
-    pub(crate) fn with_codec(self, codec: Codec) -> Self {
-        Self { codec: Some(codec), ..self }
-    }
-
-    /// The permit that this store shares with its clones, group stores and writers.
-    pub(crate) fn permit(&self) -> &WritePermit {
-        &self.files.permit
-    }
-
-    /// Returns the store for the group with internal number `group`. Call this on the store of
-    /// group 0, the log that every directory has.
-    #[must_use]
-    pub fn of_group(&self, group: u32) -> Self {
-        if group == 0 {
-            return self.clone();
-        }
-        Self { log_id: self.log_id.of_group(group), group, ..self.clone() }
-    }
-
-    /// Starts writing a snapshot that covers all entries up to and including `id`. `meta` is stored
-    /// with the payload and may be up to [`SNAPSHOT_META_MAX`] bytes long.
-    ///
-    /// # Errors
-    /// `TooLarge` if `meta` is too long, `Invalid` if the index exceeds `INDEX_MAX`, and `Io` or
-    /// `Full` if the file cannot be written.
-    pub fn begin(&self, id: EntryId, meta: &[u8]) -> Result<SnapshotWriter> {
-        SnapshotWriter::begin(self.clone(), id, meta)
-    }
-
-    /// Starts receiving a snapshot from a peer. The resulting file has this log's id.
-    ///
-    /// # Errors
-    /// As for [`SnapshotStore::begin`]. Also returns `Full`, without writing anything, if the
-    /// offered length exceeds the free disk space.
-    pub fn receive(&self, offer: SnapshotOffer) -> Result<SnapshotReceiver> {
-        let fs = &self.files.fs;
-        let path = || fs.dir_path(Dir::Snapshots);
-        let free = match fs.free_space_in(Dir::Snapshots) {
-            // The directory was deleted externally. Creating the first file recreates it.
-            Err(e) if e.kind() == io::ErrorKind::NotFound => fs.free_space(),
-            other => other,
-        };
-        let free = free.map_err(|e| Error::io("free space of", path(), e))?;
-        if offer.len > free {
-            let source = io::Error::from(io::ErrorKind::StorageFull);
-            return Err(Error::Full { op: "receive a snapshot into", path: path(), source });
-        }
-        let writer = self.begin(offer.id, &offer.meta)?;
-        Ok(SnapshotReceiver::new(writer, offer))
-    }
-
-    /// Opens the snapshot `id` and verifies its header, metadata and trailer. Each chunk is
-    /// verified when it is read.
-    ///
-    /// # Errors
-    /// `Io` of kind `NotFound` if the snapshot does not exist; `Corrupt` if it is damaged, is
-    /// truncated or belongs to another log; `NewerFormat` if a newer version wrote it; `Key` if it
-    /// is encrypted and the store lacks the key.
-    pub fn open(&self, id: EntryId) -> Result<SnapshotReader> {
-        let reader = self.open_named(self.name(id))?;
-        if reader.id() == id {
-            return Ok(reader);
-        }
-        // The index and term match but the tag does not, so this is a different snapshot.
-        let path = self.path(self.name(id));
-        Err(Error::Io { op: "open", path, source: io::ErrorKind::NotFound.into() })
-    }
-
-    /// Reads the entire snapshot `id` and verifies every checksum. The result is not cached.
-    ///
-    /// # Errors
-    /// As for [`SnapshotStore::open`].
-    pub fn verify(&self, id: EntryId) -> Result<SnapshotInfo> {
-        self.open(id)?.verified_info()
-    }
-
-    /// Lists all snapshot files, oldest first, including unmarked and damaged ones. Verifies their
-    /// headers, metadata and trailers, but not their chunks.
-    ///
-    /// The cost does not depend on the number of groups, because an open log keeps the file names
-    /// in memory once its groups have 64 snapshots in total. A file that another program adds may
-    /// then stay unlisted until that file or the log is opened.
-    ///
-    /// # Errors
-    /// `Io` if the directory cannot be listed. An error in one file is reported in
-    /// [`SnapshotInfo::damage`]. If that error is `Key`, the store lacks the master key and the
-    /// file may be intact.
-    pub fn list(&self) -> Result<Vec<SnapshotInfo>> {
-        let rows = self.listing()?.into_iter().filter_map(|(name, file_len)| {
-            match self.open_named(name) {
-                Ok(reader) => Some(reader.info()),
-                // The file was deleted after the directory was listed.
-                Err(e) if e.is_not_found() => None,
-                Err(e) => Some(SnapshotInfo {
-                    id: EntryId::new(name.index, name.term),
-                    meta: Bytes::new(),
-                    len: 0,
-                    file_len,
-                    mark: None,
-                    damage: Some(Arc::new(e)),
-                }),
-            }
-        });
-        Ok(rows.collect())
-    }
-
-    /// Selects and verifies the snapshot to restore from.
-    ///
-    /// This is the `marked` snapshot if it is intact. Otherwise it is the newest intact older
-    /// snapshot from which the log can continue without an index gap (`log_first` ≤ its index + 1).
-    /// A snapshot newer than the marked one is never selected.
-    ///
-    /// The file is not compared with the mark's size and checksum, because a snapshot of the same
-    /// entry may have replaced it just before a crash lost the new mark.
-    ///
-    /// # Errors
-    /// If no snapshot is usable, returns the error for the marked one: `Corrupt` (also if the file
-    /// is missing), `NewerFormat` or `Io`.
-    pub fn usable(&self, marked: EntryId, log_first: Index) -> Result<SnapshotInfo> {
-        let marked_error = match self.verify(marked) {
-            Ok(info) => return Ok(info),
-            Err(e) if e.is_not_found() => {
-                let path = self.path(self.name(marked));
-                Error::corrupt(path, 0, Reason::MissingSnapshot, Evidence::Marked)
-            }
-            // A missing key is not damage, so it must not select an older snapshot.
-            Err(e @ Error::Key { .. }) => return Err(e),
-            Err(e) => e,
-        };
-        // An operator may have restored an older snapshot.
-        self.files.invalidate();
-        let fits = |name: &SnapshotName| name.index < marked.index && log_first <= name.index + 1;
-        for name in self.listing()?.into_keys().rev().filter(fits) {
-            match self.open_named(name).and_then(SnapshotReader::verified_info) {
-                Ok(info) => return Ok(info),
-                // This file may be usable, so the caller must not conclude that all are lost.
-                Err(e @ Error::Io { .. }) if !e.shows_loss() => return Err(e),
-                Err(_) => {}
-            }
-        }
-        Err(marked_error)
-    }
-
-    /// Deletes snapshots older than `newest_marked`, oldest first, and returns how many it deleted.
-    ///
-    /// `kept` is the number of snapshots to keep, including the marked one, so 1 deletes all older
-    /// files. Newer files are never deleted, because they may be part of an install in progress.
-    ///
-    /// This is meant for the log itself. It is safe only after a synced marker records the batch
-    /// that holds the mark as durable.
-    ///
-    /// # Errors
-    /// `Io`. Some files may already have been deleted.
-    pub fn remove_older(&self, newest_marked: EntryId, kept: usize) -> Result<usize> {
-        self.remove_obsolete(&[(self.group, Some(newest_marked))].into(), kept)
-    }
-
-    /// [`SnapshotStore::remove_older`] for several groups, with one directory listing.
-    ///
-    /// # Errors
-    /// `Io`. A failure in one group does not stop the deletions in the others.
-    pub(crate) fn remove_obsolete(
-        &self,
-        obsolete: &ObsoleteSnapshots,
-        kept: usize,
-    ) -> Result<usize> {
-        // A file that another program has deleted must not count as one of those kept.
-        for &group in obsolete.keys() {
-            self.files.check_group(group);
-        }
-        let select = |all: &Listing, group, marked: Option<EntryId>| {
-            let mut names: Vec<_> =
-                all.range(SnapshotName::all_of(group)).map(|(n, _)| *n).collect();
-            // `marked` is `None` if the group was removed. None of its snapshots is kept then.
-            if let Some(marked) = marked {
-                let older = names.partition_point(|name| *name < SnapshotName::new(group, marked));
-                names.truncate(older.saturating_sub(kept.saturating_sub(1)));
-                debug_assert!(
-                    names.iter().all(|name| name.group == group && name.index <= marked.index),
-                    "{names:?} are not all obsolete once group {group} has marked {marked:?}"
-                );
-            }
-            names
-        };
-        let by_group: Vec<_> = self.files.with_listing(|all| {
-            obsolete.iter().map(|(&group, &marked)| select(all, group, marked)).collect()
-        })?;
-        let mut removed = Ok(0);
-        for names in by_group {
-            let result = names.iter().try_for_each(|&name| self.files.remove(name));
-            removed = result.and(removed).map(|sum| sum + names.len());
-        }
-        removed
-    }
-
-    /// Deletes the files of interrupted writers and returns their paths relative to the log
-    /// directory. Logs a warning for each file that cannot be deleted.
-    ///
-    /// This is meant for the log itself, while it opens. At any other time it could delete the file
-    /// of an active writer.
-    #[must_use]
-    pub fn remove_unfinished(&self) -> Vec<String> {
-        let found = directory::list(&*self.files.fs, Dir::Snapshots).unwrap_or_else(|e| {
-            tracing::warn!(error = %e, "cannot list snapshots; skipping cleanup of partial files");
-            Vec::new()
-        });
-        let mut removed = Vec::new();
-        for Found { name, kind, .. } in found {
-            let unfinished = classify(Dir::Snapshots, &name) == Classified::Temporary;
-            if !unfinished || kind == Kind::Directory {
-                continue;
-            }
-            match self.files.unlink(&name) {
-                Ok(()) => removed.push(format!("{}/{name}", Dir::Snapshots.name())),
-                Err(e) => {
-                    tracing::warn!(name, error = %e, "cannot delete partial snapshot; skipping");
-                }
-            }
-        }
-        removed
-    }
-
-    /// Returns this group's snapshot files.
-    fn listing(&self) -> Result<Listing> {
-        self.files.with_listing(|all| {
-            all.range(SnapshotName::all_of(self.group)).map(|(name, len)| (*name, *len)).collect()
-        })
-    }
-
-    /// Opens a snapshot by name. It is corrupt if its header has a different index or term.
-    fn open_named(&self, name: SnapshotName) -> Result<SnapshotReader> {
-        let mut reader = SnapshotReader::open(&*self.files.fs, self.log_id, &name.file_name())?;
-        self.files.record_found(name);
-        if self.name(reader.id()) != name {
-            let offset = format::header_field::ID_AND_SALT.start as u64;
-            return Err(reader::damage(self.path(name), offset, Reason::Snapshot));
-        }
-        let codec = self.codec_for_reading(&reader, &self.path(name))?;
-        reader.unlock(&codec)?;
-        Ok(reader)
-    }
-
-    const fn name(&self, id: EntryId) -> SnapshotName {
-        SnapshotName::new(self.group, id)
-    }
-
-    /// Returns the path of a snapshot file, for error messages.
-    fn path(&self, name: SnapshotName) -> PathBuf {
-        self.files.path(&name.file_name())
-    }
 }

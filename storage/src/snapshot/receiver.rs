@@ -16,7 +16,7 @@ use super::SnapshotWriter;
 use crate::{
     batch::SnapshotMark,
     entry::EntryId,
-    error::{Error, Misfit, Result},
+    error::{Error, InvalidBatch, Result},
 };
 
 /// The description of a snapshot that a sender provides before the payload.
@@ -77,11 +77,11 @@ impl SnapshotReceiver {
         let accepted = self.accepted();
         let total = self.offer.len;
         if offset > accepted {
-            return Err(Error::Invalid(Misfit::SnapshotGap { offset, accepted }));
+            return Err(Error::Invalid(InvalidBatch::SnapshotGap { offset, accepted }));
         }
         let len = offset.saturating_add(bytes.len() as u64);
         if len > total {
-            return Err(Error::Invalid(Misfit::SnapshotLen { len, total }));
+            return Err(Error::Invalid(InvalidBatch::SnapshotLen { len, total }));
         }
         // A count that overflows `usize` is larger than `bytes`, so the entire piece is skipped.
         let known = usize::try_from(accepted - offset).unwrap_or(usize::MAX);
@@ -103,12 +103,12 @@ impl SnapshotReceiver {
         let len = self.accepted();
         let total = self.offer.len;
         if len != total {
-            return Err(Error::Invalid(Misfit::SnapshotLen { len, total }));
+            return Err(Error::Invalid(InvalidBatch::SnapshotLen { len, total }));
         }
         let found = self.writer.payload_crc();
         match self.offer.crc {
             Some(expected) if expected != found => {
-                Err(Error::Invalid(Misfit::SnapshotCrc { found, expected }))
+                Err(Error::Invalid(InvalidBatch::SnapshotCrc { found, expected }))
             }
             _ => self.writer.commit(),
         }

@@ -9,16 +9,22 @@ mod groups;
 mod receive;
 mod writeback;
 
-use std::io::{Read, Seek, SeekFrom, Write};
+use std::io::{self, Read, Seek, SeekFrom, Write};
 
 use hardlog_effort::budget;
 use proptest::prelude::*;
 
 use super::*;
 use crate::{
-    error::Misfit,
-    fs::sim::{Call, EIO, ENOSPC, Effect, Fault, SimFs, When},
-    layout,
+    entry::{Index, LogId},
+    envelope::Codec,
+    error::{Evidence, InvalidBatch, Reason, Result},
+    fs::{
+        Dir, DirEntry, Fs,
+        sim::{Call, EIO, ENOSPC, Effect, Fault, SimFs, When},
+    },
+    layout::{self, SnapshotName},
+    options::Options,
 };
 
 pub(super) const LOG: LogId = LogId(*b"0123456789abcdef");
@@ -145,7 +151,7 @@ fn metadata_has_a_limit_and_may_be_empty() {
     let refused = store.begin(id, &vec![7; SNAPSHOT_META_MAX + 1]).unwrap_err();
     assert!(matches!(refused, Error::TooLarge { len: 65_537, max: 65_536 }), "{refused}");
     let refused = store.begin(EntryId::new(u64::MAX, 1), b"").unwrap_err();
-    assert!(matches!(refused, Error::Invalid(Misfit::IndexSpace)), "{refused}");
+    assert!(matches!(refused, Error::Invalid(InvalidBatch::IndexSpace)), "{refused}");
     assert_eq!(fs.calls(), before, "no file system call was made");
 }
 

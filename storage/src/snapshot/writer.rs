@@ -38,7 +38,7 @@ use crate::{
     batch::SnapshotMark,
     entry::{EntryId, INDEX_MAX},
     envelope::{self, Codec, Mode, SnapshotPart},
-    error::{Error, Misfit, Result},
+    error::{Error, InvalidBatch, Result},
     fs::{Dir, File, SyncPoint, write_full},
 };
 
@@ -80,7 +80,7 @@ pub struct SnapshotWriter {
 impl SnapshotWriter {
     pub(super) fn begin(store: SnapshotStore, id: EntryId, meta: &[u8]) -> Result<Self> {
         if id.index > INDEX_MAX {
-            return Err(Error::Invalid(Misfit::IndexSpace));
+            return Err(Error::Invalid(InvalidBatch::IndexSpace));
         }
         if meta.len() > SNAPSHOT_META_MAX {
             let len = meta.len() as u64;

@@ -23,7 +23,7 @@ use crate::{
     },
     entry::{EntryId, Index, Term},
     envelope::Mode,
-    error::{Error, Misfit, Result},
+    error::{Error, InvalidBatch, Result},
     group::{
         Effect, PlannedBatch, SpaceClass, Version, plan_batch, prefetch::prefetch_shared,
         retention::Release, undo::Undo,
@@ -98,7 +98,7 @@ impl Wal {
             let state = &version.state;
             let before = state.hard_state.term.max(state.last_term());
             if term < before {
-                return Err(Error::Invalid(Misfit::TermWentBack { before, found: term }));
+                return Err(Error::Invalid(InvalidBatch::TermWentBack { before, found: term }));
             }
             first = state.next;
             let ops = [entries.op(self.codec(), log.log_id, EntryId::new(first, term))?];

@@ -36,7 +36,7 @@ use crate::{
     read::{
         LogReader,
         batch_cache::CachedBatch,
-        faulty::{FaultCause, FaultyEntry},
+        faulty::{FaultCause, FaultRecord},
         published::PublishedLog,
         scanned::ScannedEntries,
     },
@@ -100,7 +100,7 @@ impl Progress {
         &mut self,
         wal: &Wal,
         max: u64,
-        may_abandon: &dyn Fn(&FaultyEntry) -> bool,
+        may_abandon: &dyn Fn(&FaultRecord) -> bool,
     ) -> Vec<RewriteItem> {
         if !self.scanned.as_ref().is_some_and(|it| it.reaches(self.segment, self.group)) {
             // Free the last scan's memory before the next one.
@@ -168,13 +168,13 @@ enum RewriteContent {
     /// At least one entry.
     Entries(StoredEntries),
     /// At least one faulty entry, with consecutive indexes.
-    Abandoned(Vec<FaultyEntry>),
+    Abandoned(Vec<FaultRecord>),
 }
 
 impl RewriteItem {
     fn ops(&self) -> Vec<RewriteOp<'_>> {
         let PublishedLog { number, mode, .. } = *self.log;
-        let abandon = |faulty: &FaultyEntry| {
+        let abandon = |faulty: &FaultRecord| {
             RewriteOp::Lost(number, faulty.id(), Lost { mode, checksum: faulty.checksum })
         };
         match &self.content {
@@ -196,7 +196,7 @@ impl RewriteItem {
                 stored.entries().chunk_by(|a, b| kind(a) == kind(b)).map(run).collect()
             }
             RewriteContent::Abandoned(entries) => {
-                let run = |it: &FaultyEntry| AppendedRun { first: it.id(), count: 1, bytes: 0 };
+                let run = |it: &FaultRecord| AppendedRun { first: it.id(), count: 1, bytes: 0 };
                 entries.iter().map(run).collect()
             }
         }
@@ -255,7 +255,7 @@ impl Rewriter {
         &mut self,
         wal: &Wal,
         from: SegmentId,
-        may_abandon: &dyn Fn(&FaultyEntry) -> bool,
+        may_abandon: &dyn Fn(&FaultRecord) -> bool,
     ) -> Result<u64> {
         let progress = self.progress.take().filter(|progress| progress.segment == from);
         let mut progress = progress.unwrap_or_else(|| Progress::new(from));
@@ -282,7 +282,7 @@ impl Rewriter {
             return Ok(0);
         }
         // The live copy of a refilled entry can be in another segment.
-        let segment_of = |faulty: &FaultyEntry| faulty.segment().unwrap_or(from);
+        let segment_of = |faulty: &FaultRecord| faulty.segment().unwrap_or(from);
         // Skip the quarantine on a full disk: the quarantined file would keep occupying the space
         // that this rewrite is meant to free.
         if !is_full {
@@ -293,7 +293,7 @@ impl Rewriter {
             attempts.quarantined.extend(segments);
         }
         let quarantined = attempts.quarantined.clone();
-        let may_abandon = |faulty: &FaultyEntry| {
+        let may_abandon = |faulty: &FaultRecord| {
             faulty.cause == FaultCause::Checksum || quarantined.contains(&segment_of(faulty))
         };
         let rewritten = self.rewrite_with(wal, from, &may_abandon)?;
@@ -417,7 +417,7 @@ fn read_items(
     wal: &Wal,
     progress: &Progress,
     max: u64,
-    may_abandon: &dyn Fn(&FaultyEntry) -> bool,
+    may_abandon: &dyn Fn(&FaultRecord) -> bool,
 ) -> Vec<RewriteItem> {
     let mut items = Vec::new();
     let mut left = max;
@@ -450,7 +450,7 @@ fn read_items(
         let is_unfinished = (1..end - start).contains(&(entries.len() as u64));
         if entries.is_empty() {
             let end = end.min(start.saturating_add(left.div_ceil(ABANDONED_COST)));
-            let faulty: Vec<FaultyEntry> = (start..end)
+            let faulty: Vec<FaultRecord> = (start..end)
                 .map_while(|index| log.read_fault(index))
                 .take_while(|faulty| {
                     faulty.cause == FaultCause::Abandoned

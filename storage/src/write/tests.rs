@@ -60,7 +60,7 @@ fn write_during_slow_calls() -> BTreeMap<String, [u32; 2]> {
             busy.sync().unwrap();
         }
         if count % 700 == 0 {
-            busy.trim_before(count).unwrap();
+            busy.trim_prefix(count).unwrap();
         }
         // For long stretches the worker does not run, so that the writer has to preallocate.
         if count % 20 == 0 && count / 200 % 2 == 1 {
@@ -117,7 +117,7 @@ fn trimmed_log() -> (SimFs, Log) {
         log.append_commands(1, [vec![7; 100_000]]).unwrap();
         log.rotate_now().unwrap();
     }
-    log.trim_before(log.next_log_index()).unwrap();
+    log.trim_prefix(log.next_log_index()).unwrap();
     log.sync().unwrap();
     log.marker_now().unwrap();
     log.sync().unwrap();
@@ -161,7 +161,7 @@ fn full_log_with_pending_deletions() -> (SimFs, Log) {
     for _ in 0..7 {
         log.append_commands(1, [vec![7; 520_000]]).unwrap();
     }
-    log.trim_before(7).unwrap();
+    log.trim_prefix(7).unwrap();
     log.sync().unwrap();
     log.marker_now().unwrap();
     log.sync().unwrap();
@@ -232,8 +232,8 @@ fn full_log_with_one_pending_deletion() -> (SimFs, Groups, Log) {
     // The pin keeps the open from shortening the segment.
     let _pin = fs.pin().unwrap();
     let (groups, _) = Groups::open_on(Arc::new(fs.clone()), create(1 << 20)).unwrap();
-    let mut log = groups.own().unwrap();
-    log.trim_before(2).unwrap();
+    let mut log = groups.default_log().unwrap();
+    log.trim_prefix(2).unwrap();
     log.sync().unwrap();
     log.marker_now().unwrap();
     log.sync().unwrap();
@@ -353,7 +353,7 @@ fn an_iterator_reads_batches_whose_write_or_sync_failed_after_it_was_created() {
         log.sync().unwrap();
         assert_eq!(log.incarnation(), failed_segment + 1);
         // The iterator keeps its own version, even if the entries are replaced in the same term.
-        log.truncate_from(15).unwrap();
+        log.trim_tail(15).unwrap();
         (0..10).for_each(|_| try_append(&mut log, 9).unwrap());
         log.sync().unwrap();
 
@@ -384,7 +384,7 @@ fn failed_syncs_retain_no_memory_without_readers() {
     }
     log.run_worker(ROUND);
     let live = Arc::strong_count(&payload) - 1;
-    log.trim_before(21).unwrap();
+    log.trim_prefix(21).unwrap();
     log.reclaim().unwrap();
     log.run_worker(ROUND);
     let trimmed = Arc::strong_count(&payload) - 1;
@@ -420,12 +420,12 @@ fn iterators_of_all_earlier_versions_survive_repeated_failures() {
             record(&log);
             groups.engine.wal().reclaimer().rewrite_readable(old).unwrap();
             record(&log);
-            log.truncate_from(8).unwrap();
+            log.trim_tail(8).unwrap();
             append(&mut log, 700).unwrap();
             record(&log);
-            log.truncate_from(10).unwrap();
+            log.trim_tail(10).unwrap();
             record(&log);
-            log.trim_before(10).unwrap();
+            log.trim_prefix(10).unwrap();
             append(&mut log, 800).unwrap();
             record(&log);
             let (iterator, expected) = iterators.swap_remove(kept);

@@ -11,7 +11,7 @@ use hardlog::{
     backup::backup,
     fs::{Dir, sim::SimFs},
     layout::{index_name, segment_name},
-    repair::Ask,
+    repair::RepairOptions,
 };
 use hardlog_tests::{evidence, intercept::Intercepted, repair::repair};
 
@@ -56,7 +56,7 @@ fn a_copied_trim_of_a_newly_corrupt_group_releases_its_segments() {
         segment
     });
     let [trimmed, lost, _] = segments;
-    log.trim_before(2).unwrap();
+    log.trim_prefix(2).unwrap();
     let disk = disk.kill_image();
     disk.remove_file(Dir::Root, &segment_name(lost));
     disk.remove_file(Dir::Root, &index_name(lost));
@@ -66,7 +66,7 @@ fn a_copied_trim_of_a_newly_corrupt_group_releases_its_segments() {
         assert!(info.damage.is_some());
         assert_ne!(info.oldest, Some(trimmed));
         assert!(!disk.names(Dir::Root).contains(&segment_name(trimmed)));
-        groups.own().unwrap().rotate_now().unwrap();
+        groups.default_log().unwrap().rotate_now().unwrap();
         groups.close().unwrap();
     }
 }
@@ -76,13 +76,13 @@ fn a_copied_trim_of_a_newly_corrupt_group_releases_its_segments() {
 fn trimmed_store(disk: &SimFs) -> (Groups, Log) {
     let groups = Groups::create_on(Arc::new(disk.clone()), options()).unwrap();
     groups.add(1).unwrap();
-    let mut log = groups.own().unwrap();
+    let mut log = groups.default_log().unwrap();
     log.append_commands(1, ["entry"; 3]).unwrap();
     log.save_hard_state(HardState { term: 1, vote: None, commit: 1 }).unwrap();
     log.save_meta(100, Class::Ordered, b"slot").unwrap();
     let mark = log.snapshots().begin(EntryId::new(2, 1), b"").unwrap().commit().unwrap();
     log.mark_snapshot(mark).unwrap();
-    log.trim_before(3).unwrap();
+    log.trim_prefix(3).unwrap();
     (groups, log)
 }
 
@@ -103,9 +103,9 @@ fn a_repair_uses_the_state_of_a_corrupt_group_if_no_older_one_is_readable() {
     disk.flip_bit(Dir::Root, &name, state.at as u64 + 60, 0);
     disk.remove_file(Dir::Root, &lost);
     let (groups, _) = Groups::open_on(Arc::new(disk.clone()), options()).unwrap();
-    assert!(groups.own().is_err());
+    assert!(groups.default_log().is_err());
     groups.close().unwrap();
-    repair(&disk, &Ask::default()).unwrap();
+    repair(&disk, &RepairOptions::default()).unwrap();
     let (log, _) = Log::open_on(Arc::new(disk), options()).unwrap();
     assert_eq!((log.first_log_index(), log.maybe_lost()), (3, Some(3)));
     assert_eq!(log.snapshot_mark().map(|mark| mark.id.index), Some(2));
@@ -116,7 +116,7 @@ fn a_repair_uses_the_state_of_a_corrupt_group_if_no_older_one_is_readable() {
 fn a_repair_does_not_raise_the_commit_index_to_the_trimmed_entries() {
     let disk = SimFs::new(1);
     trimmed_store(&disk).0.close().unwrap();
-    repair(&disk, &Ask { keep_to: Some(2), ..Ask::default() }).unwrap();
+    repair(&disk, &RepairOptions { keep_to: Some(2), ..RepairOptions::default() }).unwrap();
     let (log, _) = Log::open_on(Arc::new(disk), options()).unwrap();
     assert_eq!((log.next_log_index(), log.hard_state().commit), (3, 1));
 }

@@ -60,7 +60,7 @@ fn each_fixture_has_its_feature_bits_and_its_contents() {
         assert_eq!(features(&sim), bits, "{name}");
         let (groups, report) = Groups::open_on(Arc::new(sim), options_for(bits)).unwrap();
         assert_eq!(report.mode, mode, "{name}");
-        let log = if bits & GROUPS == 0 { groups.own() } else { groups.get(7) }.unwrap();
+        let log = if bits & GROUPS == 0 { groups.default_log() } else { groups.get(7) }.unwrap();
         let found: Vec<Entry> = log.entries(2..8, u64::MAX).map(Result::unwrap).collect();
         let lens = [(2, 0), (3, 100), (4, 3000), (5, 600), (6, 600), (7, 30)];
         assert_eq!(found, lens.map(|(index, len)| entry(index, 1, len)), "{name}");
@@ -119,7 +119,7 @@ fn write_first_session(log: &mut Log) {
     log.write(Batch::new().refill(entry(4, 1, 3000))).unwrap();
     let mut snapshot = log.snapshots().begin(SNAPSHOT_ID, SNAPSHOT_META).unwrap();
     snapshot.write_all(&snapshot_payload()).unwrap();
-    log.write(Batch::new().snapshot_mark(snapshot.commit().unwrap()).trim_before(2)).unwrap();
+    log.write(Batch::new().mark_snapshot(snapshot.commit().unwrap()).trim_prefix(2)).unwrap();
 }
 
 /// Runs without compression.
@@ -162,7 +162,7 @@ fn encrypted_groups() -> SimFs {
     (0..2).for_each(|_| groups.carry_now().unwrap());
     log.rotate_now().unwrap();
     write_second_session(&mut log);
-    append(&mut groups.own().unwrap(), 1..2, 1, 20);
+    append(&mut groups.default_log().unwrap(), 1..2, 1, 20);
     log.reclaim().unwrap();
     groups.close().unwrap();
     assert!(!sim.names(Dir::Root).contains(&hardlog::layout::segment_name(2)));

@@ -71,7 +71,7 @@ fn dump_of(fs: Arc<dyn Fs>) -> String {
 pub(super) fn dump_with(fs: Arc<dyn Fs>, options: Options) -> String {
     let (groups, report) = Groups::open_on(fs, options).unwrap();
     let mut lines = vec![end(&report)];
-    lines.extend(group("-", groups.own()));
+    lines.extend(group("-", groups.default_log()));
     for info in groups.list() {
         lines.extend(group(&info.key.to_string(), groups.get(info.key)));
     }
@@ -102,7 +102,7 @@ fn options() -> Options {
 fn created(seed: u64) -> (SimFs, Groups, [Log; 3]) {
     let sim = SimFs::new(seed);
     let groups = Groups::create_on(Arc::new(sim.clone()), options()).unwrap();
-    let mut own = groups.own().unwrap();
+    let mut own = groups.default_log().unwrap();
     append(&mut own, 1..4, 1, 30);
     let logs = [own, groups.add(7).unwrap(), groups.add(8).unwrap()];
     (sim, groups, logs)
@@ -133,7 +133,11 @@ fn all_kinds() -> SimFs {
     file.write_all(b"the state of the machine as of entry 30").unwrap();
     let mark = file.commit().unwrap();
     let (mut shrink, mut grow) = (Batch::new(), Batch::new());
-    shrink.snapshot_mark(mark).trim_before(20).truncate_from(38).meta(2, Class::Ordered, "ordered");
+    shrink.mark_snapshot(mark).trim_prefix(20).trim_tail(38).save_meta(
+        2,
+        Class::Ordered,
+        "ordered",
+    );
     grow.append([entry(6, 3, 10), entry(7, 3, 0)]);
     groups.write([(&mut left, &shrink), (&mut right, &grow)]).unwrap();
     let mut refill = Batch::new();
@@ -182,10 +186,10 @@ fn carried_without_its_bytes() -> SimFs {
     sim.flip_bit(Dir::Root, &name, at + 50, 0);
     let opened = Arc::new(sim.kill_image());
     let (groups, _) = Groups::open_on(opened.clone(), options()).unwrap();
-    let mut own = groups.own().unwrap();
+    let mut own = groups.default_log().unwrap();
     for index in 4..1000 {
         append(&mut own, index..index + 1, 1, 1000);
-        own.trim_before(index).unwrap();
+        own.trim_prefix(index).unwrap();
         own.reclaim().unwrap();
     }
     groups.close().unwrap();
@@ -204,7 +208,7 @@ fn corrupt_group() -> SimFs {
     let opened = Arc::new(sim.kill_image());
     let (groups, _) = Groups::open_on(opened.clone(), options()).unwrap();
     (0..2).for_each(|_| groups.carry_now().unwrap());
-    let mut own = groups.own().unwrap();
+    let mut own = groups.default_log().unwrap();
     own.rotate_now().unwrap();
     append(&mut own, 4..6, 1, 40);
     groups.close().unwrap();

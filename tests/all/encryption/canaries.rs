@@ -12,7 +12,7 @@ use hardlog::{
         Dir,
         sim::{Call, EIO, Effect, Fault, SimFs, When},
     },
-    repair::Ask,
+    repair::RepairOptions,
 };
 use hardlog_tests::{
     crash::world::options,
@@ -90,7 +90,7 @@ fn write_everything(fs: &SimFs, log: &mut Log) {
     log.sync().unwrap();
     let (meta, payload) = (Source::SnapshotMeta.data(5), Source::Snapshot.data(3000));
     let mark = write_snapshot(log, EntryId::new(1, 1), &meta, &payload);
-    log.write(Batch::new().snapshot_mark(mark)).unwrap();
+    log.write(Batch::new().mark_snapshot(mark)).unwrap();
 
     let mut offer = log.snapshots().open(mark.id).unwrap().offer();
     (offer.id, offer.meta, offer.crc) =
@@ -99,7 +99,7 @@ fn write_everything(fs: &SimFs, log: &mut Log) {
     for piece in Source::Received.data(3000).chunks(1000) {
         receiver.write_chunk(receiver.accepted(), piece).unwrap();
     }
-    log.write(Batch::new().snapshot_mark(receiver.commit().unwrap())).unwrap();
+    log.write(Batch::new().mark_snapshot(receiver.commit().unwrap())).unwrap();
 }
 
 /// Rewrites the entries of the default log, and writes to a group until segments are recycled.
@@ -110,7 +110,7 @@ fn rewrite_and_recycle(fs: &SimFs, groups: &Groups) {
         let entry = append(&mut busy, Source::Entry.data(2000));
         busy.rotate_now().unwrap();
         groups.carry_now().unwrap();
-        busy.trim_before(entry.index() + 1).unwrap();
+        busy.trim_prefix(entry.index() + 1).unwrap();
         busy.reclaim().unwrap();
     }
     assert!(!fs.names(Dir::Root).contains(&hardlog::layout::segment_name(1)), "no rewrite");
@@ -120,7 +120,7 @@ fn rewrite_and_recycle(fs: &SimFs, groups: &Groups) {
 /// Appends an entry to the default log, closes the directory and corrupts that entry.
 fn corrupt_new_entry(fs: &SimFs, options: &Options) -> hardlog::Entry {
     let (groups, _) = Groups::open_on(shared(fs), options.clone()).unwrap();
-    let entry = append(&mut groups.own().unwrap(), Source::Entry.data(600));
+    let entry = append(&mut groups.default_log().unwrap(), Source::Entry.data(600));
     groups.close().unwrap();
     let newest = evidence::segments(fs).pop().unwrap();
     let batch = newest.headers.iter().rfind(|header| !header.marker).unwrap();
@@ -133,7 +133,7 @@ fn canaries_in(mode: Mode) -> BTreeSet<Source> {
     let (watcher, mut mode) = (Watcher::default(), ModeOptions::new(mode, 0));
     let fs = watcher.watch(SimFs::new(1));
     let groups = Groups::create_on(shared(&fs), mode.apply(options().reuse_files(2))).unwrap();
-    write_everything(&fs, &mut groups.own().unwrap());
+    write_everything(&fs, &mut groups.default_log().unwrap());
     write_everything(&fs, &mut groups.add(2).unwrap());
     rewrite_and_recycle(&fs, &groups);
     groups.close().unwrap();
@@ -143,7 +143,7 @@ fn canaries_in(mode: Mode) -> BTreeSet<Source> {
     let entry = corrupt_new_entry(&fs, &options);
     let tolerant = options.clone().on_damage(OnDamage::Faulty);
     let (groups, _) = Groups::open_on(shared(&fs), tolerant).unwrap();
-    groups.own().unwrap().refill(&entry).unwrap();
+    groups.default_log().unwrap().refill(&entry).unwrap();
     groups.close().unwrap();
 
     let (saved, replica) = backed_up_and_restored(&fs);
@@ -152,11 +152,14 @@ fn canaries_in(mode: Mode) -> BTreeSet<Source> {
     peer.append(&[entry]).unwrap();
     peer.close().unwrap();
     fs.flip_bit(Dir::Snapshots, "00000000000000000002-0000000001.snap", 2000, 0);
-    let ask = Ask { replica: Some(&replica), ..Ask::default() };
-    let (plan, _) = repair_with(&fs, &ask, &options).unwrap();
+    let repair_options = RepairOptions { replica: Some(&replica), ..RepairOptions::default() };
+    let (plan, _) = repair_with(&fs, &repair_options, &options).unwrap();
     assert!(plan.loss.is_none() && !fs.names(Dir::Quarantine).is_empty(), "{:?}", plan.steps);
     let recovered = watcher.watch(SimFs::new(4));
-    Ask::default().for_group(Some(2)).recover(&fs, &shared(&recovered), &options).unwrap();
+    RepairOptions::default()
+        .for_group(Some(2))
+        .recover(&fs, &shared(&recovered), &options)
+        .unwrap();
 
     for disk in [&fs, &saved, &replica, &recovered] {
         watcher.search(disk);

@@ -10,8 +10,8 @@ use hardlog::{
         Fs,
         sim::{EIO, Model, Rng},
     },
-    inspect::{Live, Window},
-    repair::{ApplyOptions, Ask, Fate, apply, plan, rereading},
+    inspect::{LiveEntries, LiveItem},
+    repair::{ApplyOptions, GroupOutcome, RepairOptions, apply, plan, retry_reads},
 };
 
 use super::*;
@@ -25,7 +25,7 @@ struct Node {
 }
 
 fn log_of(groups: &Groups, key: Option<u64>) -> Log {
-    key.map_or_else(|| groups.own(), |key| groups.get(key)).unwrap()
+    key.map_or_else(|| groups.default_log(), |key| groups.get(key)).unwrap()
 }
 
 impl Node {
@@ -33,7 +33,7 @@ impl Node {
     fn new(key: Option<u64>, options: Options) -> Self {
         let fs = SimFs::new(1);
         let groups = Groups::create_on(Arc::new(fs.clone()), options).unwrap();
-        let mut log = key.map_or_else(|| groups.own(), |key| groups.add(key)).unwrap();
+        let mut log = key.map_or_else(|| groups.default_log(), |key| groups.add(key)).unwrap();
         (1..=9).for_each(|index| _ = log.append(&[entry(index)]).unwrap());
         // The padding moves the entries out of the last block, and so out of the batch cache.
         log.save_vote(2, 1).unwrap();
@@ -163,26 +163,26 @@ fn assert_tools_agree(fs: &SimFs, key: Option<u64>, what: &str) {
     let report = backup(fs, &copy, &mut |_| {}).unwrap().report;
     assert_eq!(report.outcome(), Outcome::Heals, "{what}: {:?}", report.findings);
     let mut entries = Vec::new();
-    let mut collect = |live: Live<'_>| {
-        if let Live::Entry(live) = live {
+    let mut collect = |live: LiveItem<'_>| {
+        if let LiveItem::Entry(live) = live {
             entries.push(Entry::with_id(live.id, live.payload.to_vec()));
         }
         ControlFlow::Continue(())
     };
-    Window::of_group(&copy, key).unwrap().entries(&copy, 1..=9, &mut collect).unwrap();
+    LiveEntries::of_group(&copy, key).unwrap().entries(&copy, 1..=9, &mut collect).unwrap();
     assert!(entries.into_iter().eq((1..=9).map(entry)), "{what}");
     assert_repaired(&copy, key);
 
     let report = verify(fs, VerifyOptions::new(), &mut |_| {}).unwrap();
     assert_ne!(report.outcome(), Outcome::Damaged, "{what}: {:?}", report.findings);
-    let disk: Arc<dyn Fs> = rereading(Arc::new(fs.clone()));
+    let disk: Arc<dyn Fs> = retry_reads(Arc::new(fs.clone()));
     for selected in [None, key] {
-        let plan = Ask::default().for_group(selected).plan(&*disk).unwrap();
-        assert_eq!((plan.ways_out(), plan.maybe_lost), (Vec::new(), None), "{what}");
-        assert!(plan.groups.iter().all(|group| group.fate == Fate::Kept), "{what}");
+        let plan = RepairOptions::default().for_group(selected).plan(&*disk).unwrap();
+        assert_eq!((plan.next_steps(), plan.maybe_lost), (Vec::new(), None), "{what}");
+        assert!(plan.groups.iter().all(|group| group.fate == GroupOutcome::Kept), "{what}");
     }
     let how = ApplyOptions { options: options(), ..ApplyOptions::default() };
-    apply(&disk, &Ask::default(), &how).unwrap();
+    apply(&disk, &RepairOptions::default(), &how).unwrap();
     assert_eq!(reopen(fs, key), [0; 0], "{what}");
 }
 
@@ -230,7 +230,7 @@ fn the_tools_report_a_lost_entry_that_was_not_refilled() {
         let fs = node.close();
         let report = verify(&fs, VerifyOptions::new(), &mut |_| {}).unwrap();
         assert_eq!(report.outcome(), Outcome::Damaged);
-        let loss = Ask::default().for_group(key).plan(&fs).unwrap().loss;
+        let loss = RepairOptions::default().for_group(key).plan(&fs).unwrap().loss;
         assert_eq!(loss.map(|loss| loss.range()).as_deref(), Some("9..9"));
     }
 }
@@ -247,7 +247,7 @@ fn a_repair_does_not_revive_the_entries_that_a_lost_batch_truncated() {
     let at = offset_of(&node.fs, node.segment, &replacement(8).payload);
     node.fs.flip_bit(Dir::Root, &segment_name(node.segment), at - 1, 0);
     assert!(node.find_faulty().contains(&8));
-    let loss = plan(&node.close(), &Ask::default()).unwrap().loss;
+    let loss = plan(&node.close(), &RepairOptions::default()).unwrap().loss;
     assert_eq!(loss.map(|loss| loss.first), Some(8));
 }
 
@@ -256,7 +256,7 @@ fn a_lost_batch_without_live_entries_is_harmless_once_the_scrubber_has_found_it(
     for key in [None, Some(1)] {
         let mut node = Node::new(key, options());
         node.log.append(&[Entry::new(10, 2, "truncated")]).unwrap();
-        node.log.write(Batch::new().truncate_from(10)).unwrap();
+        node.log.write(Batch::new().trim_tail(10)).unwrap();
         node.log.rotate_now().unwrap();
         let at = offset_of(&node.fs, node.segment, b"truncated");
         node.fs.flip_bit(Dir::Root, &segment_name(node.segment), at - 1, 0);

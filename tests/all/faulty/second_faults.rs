@@ -29,7 +29,7 @@ fn assert_opens_intact(fs: &SimFs) {
 #[test]
 fn a_failed_read_of_index_rows_never_revives_truncated_entries() {
     let mut store = Store::new();
-    store.late.trim_before(4).unwrap();
+    store.late.trim_prefix(4).unwrap();
     store.old = store.late.incarnation();
     (4..=7).for_each(|index| _ = store.late.append(&[entry(index)]).unwrap());
     let replacement = Entry::new(5, 2, "replacement");
@@ -148,15 +148,15 @@ fn a_memory_map_does_not_hide_the_damage_that_the_scrubber_finds() {
 
 #[test]
 fn a_repair_from_a_replica_replaces_the_damage_beneath_a_cached_page() {
-    use hardlog::repair::{ApplyOptions, Ask, apply};
+    use hardlog::repair::{ApplyOptions, RepairOptions, apply};
 
     let replica = single_log();
     let fs = replica.kill_image();
     fs.corrupt_below_cache(Dir::Root, &segment_name(1), offset_of(&fs, 1, &entry(3).payload));
     let disk = Intercepted::new(fs.clone(), |_| Ok(()));
-    let ask = Ask { replica: Some(&replica), ..Ask::default() };
+    let repair_options = RepairOptions { replica: Some(&replica), ..RepairOptions::default() };
     let how = ApplyOptions { options: options(), ..ApplyOptions::default() };
-    apply(&(Arc::new(disk) as _), &ask, &how).unwrap();
+    apply(&(Arc::new(disk) as _), &repair_options, &how).unwrap();
     fs.evict_clean();
     assert_opens_intact(&fs);
 }
@@ -228,7 +228,7 @@ fn a_recycled_segment_whose_last_batch_was_refilled_can_be_backed_up() {
     while log.incarnation() < 4 {
         append(&mut log);
     }
-    log.trim_before(log.next_log_index()).unwrap();
+    log.trim_prefix(log.next_log_index()).unwrap();
     log.reclaim().unwrap();
     (0..2).for_each(|_| log.rotate_now().unwrap());
     let recycled = log.incarnation();

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{Source, assert_none, sources};
 
 /// All layers, lowest first.
-const LAYERS: [&str; 22] = [
+const LAYERS: [&str; 23] = [
     "fs",
     "entry",
     "hard_state",
@@ -28,6 +28,7 @@ const LAYERS: [&str; 22] = [
     "inspect",
     "backup",
     "repair",
+    "aliases",
     "fuzzing",
 ];
 /// These two layers are independent: neither may use the other.

@@ -125,7 +125,7 @@ fn a_trimmed_burst_leaves_only_the_fixed_overhead() {
     while log.incarnation() < 8 {
         append(&mut log);
     }
-    log.trim_before(log.next_log_index()).unwrap();
+    log.trim_prefix(log.next_log_index()).unwrap();
     log.reclaim().unwrap();
     (0..3).for_each(|_| log.run_worker(SECOND));
     // The active segment, two recycled files and the standby files.
@@ -166,7 +166,7 @@ fn a_segment_keeps_its_length_while_it_is_copied_or_linked() {
     for protection in ["pin", "hold", "link"] {
         let disk = SimFs::new(1);
         let groups = Groups::create_on(Arc::new(disk.clone()), small()).unwrap();
-        let mut log = groups.own().unwrap();
+        let mut log = groups.default_log().unwrap();
         append(&mut log);
         let pin = (protection == "pin").then(|| disk.pin().unwrap());
         let hold = (protection == "hold").then(|| groups.hold());
@@ -214,7 +214,7 @@ fn mapped_payloads_survive_the_shortening_and_trimming_of_their_file() {
     fs::remove_file(link).unwrap();
     log.run_worker(SECOND);
     assert!(fs::metadata(dir.join(segment_name(1))).unwrap().len() < MIB / 2);
-    log.trim_before(4).unwrap();
+    log.trim_prefix(4).unwrap();
     log.reclaim().unwrap();
     log.close().unwrap();
     let (mut log, _) = Log::open(&dir, options()).unwrap();

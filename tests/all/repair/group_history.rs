@@ -7,7 +7,7 @@ use hardlog::{
     Batch, Entry, EntryId, Groups, Log,
     fs::{Dir, sim::SimFs},
     inspect::Outcome,
-    repair::{Ask, Obstacle},
+    repair::{Obstacle, RepairOptions},
 };
 use hardlog_tests::{crash::world::options, evidence, repair::groups::read_groups};
 
@@ -118,7 +118,7 @@ fn a_removed_group_does_not_return_when_the_state_is_lost() {
     // The damage covers the State, the first marker and the removal of group 7.
     let fs = fs.kill_image();
     fs.zero(Dir::Root, &evidence::segments(&fs).pop().unwrap().name, 8192..28672);
-    let plan = run(&fs, Ask::default().for_group(None)).unwrap().plan;
+    let plan = run(&fs, RepairOptions::default().for_group(None)).unwrap().plan;
     assert_eq!(plan.groups.iter().map(|group| group.key).collect::<Vec<_>>(), [7, 8]);
     assert_eq!(read_groups(&fs).unwrap().into_keys().collect::<Vec<_>>(), [None, Some(7), Some(8)]);
 }

@@ -6,7 +6,9 @@ use hardlog::{
     Entry, EntryId, Error, Groups, Log,
     fs::{Dir, Fs, sim::SimFs},
     inspect::Outcome,
-    repair::{Applied, Ask, Fate, Obstacle, Plan, Refusal, RepairError, RepairRequest},
+    repair::{
+        Applied, GroupOutcome, Obstacle, Plan, Refusal, RepairError, RepairOptions, RepairRequest,
+    },
 };
 use hardlog_effort::budget;
 use hardlog_tests::{
@@ -30,8 +32,8 @@ pub(super) fn open(fs: &SimFs) -> Groups {
     Groups::open_on(shared(fs), options()).unwrap().0
 }
 
-pub(super) fn from_replica(peer: &SimFs) -> Ask<'_> {
-    Ask { replica: Some(peer), ..Ask::default() }
+pub(super) fn from_replica(peer: &SimFs) -> RepairOptions<'_> {
+    RepairOptions { replica: Some(peer), ..RepairOptions::default() }
 }
 
 /// Plans `request` and applies it, accepting its loss.
@@ -72,14 +74,14 @@ fn check_restored(
     for group in &plan.groups {
         let (found, was) = (&found[&Some(group.key)], was[&Some(group.key)].as_ref().unwrap());
         let is_as_planned = match (found, group.obstacle) {
-            (None, Some(Obstacle::VoteMayBeLost)) => group.fate == Fate::Corrupt,
+            (None, Some(Obstacle::VoteMayBeLost)) => group.fate == GroupOutcome::Corrupt,
             // The damage looked like a torn write, which the log reports.
             (Some(found), None) if !group.rebuilt && found.lost.is_some() => {
                 found.hard_state == was.hard_state
             }
             (Some(found), None) => {
                 (&found.entries, &found.hard_state) == (&was.entries, &was.hard_state)
-                    && found.lost.is_some() == (group.fate == Fate::Doubtful)
+                    && found.lost.is_some() == (group.fate == GroupOutcome::Doubtful)
             }
             _ => false,
         };
@@ -206,7 +208,7 @@ fn replica_with(change: fn(&mut Log)) -> SimFs {
 #[test]
 fn a_group_that_the_replica_cannot_supply_stays_damaged_and_can_be_restored_later() {
     let diverge = |log: &mut Log| {
-        log.truncate_from(5).unwrap();
+        log.trim_tail(5).unwrap();
         log.save_vote(3, 2).unwrap();
         append(log, 8, 5..21, 3);
     };
@@ -214,9 +216,9 @@ fn a_group_that_the_replica_cannot_supply_stays_damaged_and_can_be_restored_late
     for lost in [6, 15] {
         for (peer, obstacle) in [
             (node(2, &[7, 9], 20), Obstacle::NotInReplica),
-            (replica_with(|log| _ = log.truncate_from(6).unwrap()), Obstacle::EntriesLost(lost)),
+            (replica_with(|log| _ = log.trim_tail(6).unwrap()), Obstacle::EntriesLost(lost)),
             (
-                replica_with(|log| _ = log.write(hardlog::Batch::new().trim_before(17)).unwrap()),
+                replica_with(|log| _ = log.write(hardlog::Batch::new().trim_prefix(17)).unwrap()),
                 Obstacle::EntriesLost(lost),
             ),
             (replica_with(diverge), Obstacle::ReplicaConflicts(5)),
@@ -284,25 +286,25 @@ fn a_possibly_lost_vote_keeps_a_group_closed_unless_it_is_selected() {
 fn a_group_loses_entries_only_if_it_is_selected_and_the_loss_is_accepted() {
     let fs = node(1, &KEYS, 20);
     lose_batch(&fs, 8, 15);
-    let plan = run(&fs, Ask::default().for_group(None)).unwrap().plan;
+    let plan = run(&fs, RepairOptions::default().for_group(None)).unwrap().plan;
     assert_eq!(obstacles(&plan), [(8, Obstacle::NotRequested)].into());
-    let request = Ask::default().for_group(Some(8));
+    let request = RepairOptions::default().for_group(Some(8));
     let refused = request.apply(&shared(&fs), &hardlog::repair::ApplyOptions::default());
     assert!(matches!(refused, Err(RepairError::Refused(Refusal::LossNotAccepted(_)))));
     let loss = run(&fs, request).unwrap().plan.loss.unwrap();
     assert_eq!((loss.first, loss.complete), (15, 5));
     assert_complete(&fs, 8, 14);
     assert!(open(&fs).get(8).unwrap().maybe_lost().is_some());
-    let unknown = Ask::default().for_group(Some(5)).plan(&fs);
+    let unknown = RepairOptions::default().for_group(Some(5)).plan(&fs);
     assert!(matches!(unknown, Err(RepairError::Log(Error::Group { key: 5, .. }))));
 }
 
 #[test]
 fn trimming_or_truncating_a_group_leaves_all_others_as_they_were() {
     let peer = node(2, &KEYS, 20);
-    let trim = Ask { keep_from: Some(5), ..Ask::default() };
-    let truncate = Ask { keep_to: Some(8), ..Ask::default() };
-    for (ask, kept) in [(trim, 5..21), (truncate, 3..9)] {
+    let trim = RepairOptions { keep_from: Some(5), ..RepairOptions::default() };
+    let truncate = RepairOptions { keep_to: Some(8), ..RepairOptions::default() };
+    for (repair_options, kept) in [(trim, 5..21), (truncate, 3..9)] {
         for (lost, is_recorded) in [(6, false), (6, true), (15, false), (15, true)] {
             let fs = node(1, &KEYS, 20);
             lose_batch(&fs, 8, lost);
@@ -310,9 +312,9 @@ fn trimming_or_truncating_a_group_leaves_all_others_as_they_were() {
                 record_damage(&fs);
             }
             let mut before = read_groups(&fs.kill_image()).unwrap();
-            let refused = ask.for_group(Some(8)).plan(&fs);
+            let refused = repair_options.for_group(Some(8)).plan(&fs);
             assert!(matches!(refused, Err(RepairError::Refused(Refusal::Hopeless(_)))));
-            run(&fs, ask.for_group(Some(7))).unwrap();
+            run(&fs, repair_options.for_group(Some(7))).unwrap();
             let mut after = read_groups(&fs).unwrap();
             let (old, new) = (before.remove(&Some(7)).flatten(), after.remove(&Some(7)).flatten());
             assert_eq!(after, before, "{lost} {is_recorded}");
@@ -334,9 +336,10 @@ fn a_recovered_group_becomes_a_single_log() {
     let was = read_groups(&fs.kill_image()).unwrap().remove(&Some(8)).flatten().unwrap();
     lose_batch(&fs, 8, 55);
     let digest = fs.digest();
-    for (ask, count) in [(Ask::default(), 52), (from_replica(&peer), 58)] {
+    for (repair_options, count) in [(RepairOptions::default(), 52), (from_replica(&peer), 58)] {
         let to = SimFs::new(5);
-        let recovered = ask.for_group(Some(8)).recover(&fs, &shared(&to), &options()).unwrap();
+        let recovered =
+            repair_options.for_group(Some(8)).recover(&fs, &shared(&to), &options()).unwrap();
         assert_eq!(recovered.report.outcome(), Outcome::Clean, "{}", recovered.report);
         assert!(recovered.report.groups.is_empty() && recovered.report.snapshots.len() == 1);
         let found = view(&to).unwrap();
@@ -356,7 +359,7 @@ fn rewritten_entries_of_a_corrupt_group_do_not_replace_newer_ones() {
         let groups = open(fs);
         let mut log = groups.get(8).unwrap();
         append(&mut log, 8, 21..23, 2);
-        log.truncate_from(9).unwrap();
+        log.trim_tail(9).unwrap();
         log.save_term(3).unwrap();
         append(&mut log, 8, 9..12, 3);
         drop(log);
@@ -379,7 +382,7 @@ fn a_segment_of_another_log_is_quarantined_but_never_adopted() {
     // Most segments must agree about the log.
     let with_three_segments = |id| {
         let fs = node(id, &KEYS, 20);
-        open(&fs).own().unwrap().rotate_now().unwrap();
+        open(&fs).default_log().unwrap().rotate_now().unwrap();
         fs
     };
     let peer = with_three_segments(2);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use hardlog::repair::{Ask, Fate, plan};
+use hardlog::repair::{GroupOutcome, RepairOptions, plan};
 use hardlog_tests::repair::{
     RepairOutcome,
     groups::{Damage, Store},
@@ -14,9 +14,13 @@ use crate::damage::{every_bit, is_thorough};
 #[test]
 fn an_undamaged_directory_needs_no_repair() {
     let store = Store::new().unwrap();
-    let planned = plan(&store.fs(), &Ask::default()).unwrap();
+    let planned = plan(&store.fs(), &RepairOptions::default()).unwrap();
     assert!(planned.is_empty(), "{:?} {:?}", planned.steps, planned.findings);
-    assert!(planned.groups.iter().all(|group| group.fate == Fate::Kept), "{:?}", planned.groups);
+    assert!(
+        planned.groups.iter().all(|group| group.fate == GroupOutcome::Kept),
+        "{:?}",
+        planned.groups
+    );
     let keys: Vec<u64> = planned.groups.iter().map(|group| group.key).collect();
     assert_eq!(keys, [10, 11, 12, 13, 14, 15, 20]);
 }
@@ -59,7 +63,7 @@ fn an_interrupted_repair_of_groups_can_be_repeated() {
     for damage in damages {
         let limit = if every_bit() { 12 } else { 1 };
         let states = store
-            .interrupt(&damage, Ask::default(), limit)
+            .interrupt(&damage, RepairOptions::default(), limit)
             .unwrap_or_else(|e| panic!("{damage:?}: {e}"));
         println!("{damage:?}: {states} states");
         assert!(states > hardlog_effort::budget(1, 20), "{damage:?}: {states} states");
@@ -71,15 +75,15 @@ fn a_replica_restores_the_default_log() {
     let store = Store::new().unwrap();
     let damage = store.damage_losing_default_entry().unwrap();
     let (alone, helped) = (store.damaged(&damage), store.damaged(&damage));
-    let (planned, _) = repair(&alone, &Ask::default()).unwrap();
+    let (planned, _) = repair(&alone, &RepairOptions::default()).unwrap();
     assert!(
         planned.loss.is_some() && !store.has_default_log(&alone),
         "{damage:?}: {:?}",
         planned.steps
     );
     let peer = store.fs();
-    let ask = Ask { replica: Some(&peer), ..Ask::default() };
-    let (planned, _) = repair(&helped, &ask).unwrap();
+    let repair_options = RepairOptions { replica: Some(&peer), ..RepairOptions::default() };
+    let (planned, _) = repair(&helped, &repair_options).unwrap();
     assert_eq!(planned.loss, None, "{damage:?}: {:?}", planned.steps);
     assert!(store.has_default_log(&helped), "{damage:?}: {:?}", planned.steps);
 }
@@ -89,12 +93,12 @@ fn the_default_log_is_repaired_after_an_open_marked_it_corrupt() {
     let store = Store::new().unwrap();
     let (alone, helped) =
         (store.with_corrupt_default_log().unwrap(), store.with_corrupt_default_log().unwrap());
-    let (planned, _) = repair(&alone, &Ask::default()).unwrap();
+    let (planned, _) = repair(&alone, &RepairOptions::default()).unwrap();
     assert!(planned.loss.is_some(), "{:?}", planned.steps);
-    let again = plan(&alone, &Ask::default()).unwrap();
+    let again = plan(&alone, &RepairOptions::default()).unwrap();
     assert!(again.is_empty(), "{:?}", again.steps);
     assert!(view(&alone).unwrap().lost.is_some(), "the loss must be reported");
     let peer = store.fs();
-    repair(&helped, &Ask { replica: Some(&peer), ..Ask::default() }).unwrap();
+    repair(&helped, &RepairOptions { replica: Some(&peer), ..RepairOptions::default() }).unwrap();
     assert!(store.has_default_log(&helped));
 }

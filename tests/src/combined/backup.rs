@@ -8,7 +8,7 @@ use std::{
 
 use hardlog::{
     Error, Options,
-    backup::{Backup, CopiedFile, Earlier, backup_since, restore},
+    backup::{Backup, BaseBackup, CopiedFile, backup_since, restore},
     fs::{
         Dir, Fs,
         sim::{Model, SimFs},
@@ -112,7 +112,7 @@ fn copy(source: &dyn Fs, target: &SimFs, earlier: Option<&EarlierBackup>) -> Res
         target.write_file(dir, name, &bytes.ok_or(io::ErrorKind::NotFound)?);
         Ok(())
     };
-    let earlier = earlier.map(|EarlierBackup { fs, files }| Earlier { fs, files, link: &link });
+    let earlier = earlier.map(|EarlierBackup { fs, files }| BaseBackup { fs, files, link: &link });
     backup_since(source, target, earlier, &mut |_| {})
 }
 

@@ -6,7 +6,7 @@ use hardlog::{
     Error,
     fs::{Dir, Fs},
     layout::{index_name, segment_name},
-    repair::{ApplyOptions, Ask, apply},
+    repair::{ApplyOptions, RepairOptions, apply},
 };
 
 use super::{Check, history::Tolerance, restart::Stop, world::World};
@@ -223,8 +223,8 @@ impl World {
     pub(super) fn repair(&mut self) -> Check {
         self.set_capacity(None);
         let fs: Arc<dyn Fs> = Arc::new(self.disk.fs.clone());
-        let ask = Ask::default();
-        let plan = plan_with(&*fs, &ask, &self.options());
+        let repair_options = RepairOptions::default();
+        let plan = plan_with(&*fs, &repair_options, &self.options());
         let plan = plan.map_err(|e| format!("failed to plan a repair: {e}"))?;
         self.trace(format_args!("  repair: {:?} {:?} {:?}", plan.steps, plan.loss, plan.hopeless));
         for finding in &plan.findings {
@@ -235,7 +235,7 @@ impl World {
             return Ok(());
         }
         let how = ApplyOptions { options: self.options(), ..accepting(&plan) };
-        apply(&fs, &ask, &how).map_err(|e| format!("the repair failed: {e}"))?;
+        apply(&fs, &repair_options, &how).map_err(|e| format!("the repair failed: {e}"))?;
         self.count("repairs");
         let store =
             self.try_open().map_err(|e| format!("the repaired store does not open: {e}"))?;

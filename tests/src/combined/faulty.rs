@@ -19,8 +19,10 @@ type EntrySet = BTreeSet<(Key, Index)>;
 impl Store {
     fn listed_as_faulty(&self) -> EntrySet {
         let logs = self.logs.iter();
-        logs.flat_map(|(key, log)| log.lacks().into_iter().map(|faulty| (*key, faulty.id.index)))
-            .collect()
+        logs.flat_map(|(key, log)| {
+            log.faulty_entries().into_iter().map(|faulty| (*key, faulty.id.index))
+        })
+        .collect()
     }
 
     fn unreadable(&self) -> EntrySet {
@@ -46,7 +48,7 @@ impl World {
         let when = When::Kind(Call::Read, self.disk.fs.count(Call::Read));
         self.disk.fs.inject(Fault::from_then_on(when, Effect::Fail(EMFILE)));
         self.disk.is_faulty = true;
-        self.store().own().scrub_now();
+        self.store().default_log().scrub_now();
         self.reclaim_repeatedly()?;
         let listed = self.store().listed_as_faulty();
         ensure!(listed.is_subset(&before), "healthy entries are faulty: {listed:?}");

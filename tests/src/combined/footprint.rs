@@ -5,7 +5,7 @@
 
 use hardlog::{
     Entry, EntryId, ReadMode,
-    fs::{Dir, Found, Fs},
+    fs::{Dir, DirEntry, Fs},
 };
 
 use super::{
@@ -89,7 +89,7 @@ impl World {
     }
 
     fn check_disk_usage(&mut self) -> Check {
-        let newest_segment = self.store().own().incarnation();
+        let newest_segment = self.store().default_log().incarnation();
         self.check_segments(&evidence::segments(&self.disk.fs))?;
         self.check_temporary_files(newest_segment)?;
         let mut named = 0;
@@ -130,7 +130,7 @@ impl World {
         // Unless a header fits in the segment reserve, a rewrite can need several times more space.
         let is_pool_bounded = header <= self.features.segment_size_min() / 8;
         let mut future_segments = Vec::new();
-        for Found { name, len, .. } in self.files(Dir::Tmp)? {
+        for DirEntry { name, len, .. } in self.files(Dir::Tmp)? {
             let limit = match name.as_str() {
                 "spare-ballast-1" | "spare-ballast-2" => standby,
                 "spare-ballast-3" if !self.as_groups => 0,
@@ -167,7 +167,7 @@ impl World {
         // Batches, entry locations, and the headers of large batches.
         let caches = recent_max + recent_max / 2 + recent_max / 4;
         // The batch that reaches into the last block stays cached, whatever its size.
-        let last_block = self.store().own().batch_max() + LAST_BLOCK_MEMORY;
+        let last_block = self.store().default_log().batch_max() + LAST_BLOCK_MEMORY;
         let state = self.history.state();
         let entry_count: usize = state.values().map(|view| view.entries.len()).sum();
         let file_count = self.disk.fs.names(Dir::Root).len();
@@ -190,7 +190,7 @@ impl World {
         self.history.states().iter().map(metadata_len).max().unwrap_or(0)
     }
 
-    pub(super) fn files(&self, dir: Dir) -> Check<Vec<Found>> {
+    pub(super) fn files(&self, dir: Dir) -> Check<Vec<DirEntry>> {
         self.disk.fs.list(dir).map_err(|e| e.to_string())
     }
 }

@@ -78,7 +78,7 @@ impl World {
     /// Closes or drops the store, and checks that every callback runs.
     pub(super) fn end_session(&mut self, stop: Stop) -> Check {
         let Some(Session { store, callbacks, .. }) = self.session.take() else { return Ok(()) };
-        let (syncer, ticket) = (store.own().syncer(), store.own().written());
+        let (syncer, ticket) = (store.default_log().syncer(), store.default_log().written());
         if stop == Stop::Close {
             if self.accept("close", store.close())?.is_some() {
                 self.history.acknowledge(self.history.current());

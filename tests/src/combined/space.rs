@@ -162,7 +162,7 @@ impl World {
         }
         for _ in 0..300 {
             let calls = self.disk.fs.ops();
-            (0..2).for_each(|_| self.store().own().run_worker(Duration::from_secs(2)));
+            (0..2).for_each(|_| self.store().default_log().run_worker(Duration::from_secs(2)));
             if self.disk.fs.ops() == calls {
                 return Ok(());
             }

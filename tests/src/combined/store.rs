@@ -28,14 +28,14 @@ impl Store {
             return Ok(Self { logs: [(None, log)].into(), groups: None, report });
         }
         let (groups, report) = Groups::open_on(fs, options)?;
-        let mut logs = BTreeMap::from([(None, groups.own()?)]);
+        let mut logs = BTreeMap::from([(None, groups.default_log()?)]);
         for info in groups.list().into_iter().filter(|info| info.damage.is_none()) {
             logs.insert(Some(info.key), groups.get(info.key)?);
         }
         Ok(Self { logs, groups: Some(groups), report })
     }
 
-    pub(super) fn own(&self) -> &Log {
+    pub(super) fn default_log(&self) -> &Log {
         &self.logs[&None]
     }
 

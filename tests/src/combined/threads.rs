@@ -169,7 +169,7 @@ impl Session<'_> {
     fn shut_down(&self, mut store: Store, random: &mut Random) -> Check {
         let history = &self.histories[&None];
         self.interference.is_stalled.store(true, SeqCst);
-        let syncer = store.own().syncer();
+        let syncer = store.default_log().syncer();
         let mut waiters = Vec::new();
         for _ in 0..WAITERS {
             let view = Arc::clone(&lock(history).state()[&None]);

@@ -148,7 +148,7 @@ impl World {
             Step::Rewrite => self.rewrite()?,
             Step::Worker => self.run_worker(),
             Step::Idle => self.idle()?,
-            Step::Scrub => self.store().own().scrub_now(),
+            Step::Scrub => self.store().default_log().scrub_now(),
             Step::Fail => self.inject_fault(),
             Step::FillDisk => self.fill_disk()?,
             Step::ClearFaults => self.clear_faults()?,
@@ -224,7 +224,7 @@ impl World {
     /// Records in the history what the store has reported as durable.
     pub(super) fn collect_acknowledgements(&mut self) {
         let Some(Session { store, unsynced, callbacks, .. }) = &mut self.session else { return };
-        let durable = store.own().durable();
+        let durable = store.default_log().durable();
         while let Some(&(_, position)) = unsynced.front().filter(|(ticket, _)| *ticket <= durable) {
             self.history.acknowledge(position);
             unsynced.pop_front();
@@ -240,7 +240,7 @@ impl World {
 
     /// Returns whether the sync succeeded.
     pub(super) fn sync(&mut self) -> Check<bool> {
-        let result = self.store().own().sync();
+        let result = self.store().default_log().sync();
         let is_synced = self.accept("sync", result)?.is_some();
         if is_synced {
             self.history.acknowledge(self.history.current());
@@ -319,7 +319,7 @@ impl World {
     pub(super) fn run_worker(&mut self) {
         let elapsed = Duration::from_millis(self.random.pick(&[1, 100, 300, 1500, 70_000]));
         if self.config.has_worker {
-            Log::run_worker(self.store().own(), elapsed);
+            Log::run_worker(self.store().default_log(), elapsed);
         }
     }
 

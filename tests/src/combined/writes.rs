@@ -87,7 +87,7 @@ impl World {
 
     /// Appends an entry whose batch is within a few bytes of the limit, on either side.
     fn append_at_limit(&mut self, key: Key) -> Check {
-        let max = self.store().own().batch_max();
+        let max = self.store().default_log().batch_max();
         let (view, len) = (self.view(key), max - self.random.below(BATCH_OVERHEAD_MAX + 40));
         let ops = vec![workload::entries(&mut self.random, &view, 1, len)];
         match self.store().log(key).write(&batch_of(&ops)) {
@@ -98,7 +98,7 @@ impl World {
 
     /// Appends about one segment of entries to random groups. Returns whether all were accepted.
     pub(super) fn fill_segment(&mut self) -> Check<bool> {
-        let len = (self.config.segment_size / 12).min(self.store().own().batch_max() / 2);
+        let len = (self.config.segment_size / 12).min(self.store().default_log().batch_max() / 2);
         for _ in 0..(self.config.segment_size / len).min(40) {
             let key = self.random_key();
             let view = self.view(key);
@@ -226,8 +226,8 @@ impl World {
     pub(super) fn refill(&mut self) -> Check {
         for key in self.keys() {
             let view = self.view(key);
-            for lack in self.store().log(key).lacks() {
-                let known = view.entries.iter().find(|(id, _)| *id == lack.id);
+            for fault in self.store().log(key).faulty_entries() {
+                let known = view.entries.iter().find(|(id, _)| *id == fault.id);
                 let Some((id, Some(payload))) = known else { continue };
                 let result = self.store().log(key).refill(&Entry::with_id(*id, payload.clone()));
                 // A lower `batch_max` than at the time of the append may exclude the entry.

@@ -10,7 +10,7 @@ use hardlog::{
         Dir, Fs,
         sim::{Model, Rng, SimFs},
     },
-    repair::{Ask, Fate, Plan, RepairError, Step, apply, plan},
+    repair::{GroupOutcome, Plan, RepairError, RepairOptions, Step, apply, plan},
 };
 
 use super::{RepairOutcome, accepting, repair};
@@ -113,7 +113,7 @@ impl Store {
     pub fn new() -> hardlog::Result<Self> {
         let fs = SimFs::new(1);
         let groups = Groups::create_on(Arc::new(fs.clone()), options())?;
-        let own = (groups.own()?, View::new(1));
+        let own = (groups.default_log()?, View::new(1));
         let mut writer = SampleWriter { groups, logs: BTreeMap::from([(None, own)]) };
         (10..16).try_for_each(|key| writer.add(key))?;
         writer.write(&[(None, vec![writer.vote(None)])])?;
@@ -208,7 +208,7 @@ impl Store {
     #[must_use]
     pub fn damage_losing_default_entry(&self) -> Option<Damage> {
         let costs = |damage: &Damage| {
-            let planned = plan(&self.damaged(damage), &Ask::default());
+            let planned = plan(&self.damaged(damage), &RepairOptions::default());
             planned.is_ok_and(|plan| plan.loss.is_some())
         };
         let newest = self.newest();
@@ -224,7 +224,7 @@ impl Store {
         let mut opened = sectors.filter_map(|damage| {
             let fs = self.damaged(&damage);
             let (groups, _) = Groups::open_on(Arc::new(fs.clone()), options()).ok()?;
-            matches!(groups.own(), Err(Error::Corrupt(_))).then_some(fs)
+            matches!(groups.default_log(), Err(Error::Corrupt(_))).then_some(fs)
         });
         opened.next()
     }
@@ -256,7 +256,8 @@ impl Store {
     pub fn heal(&self, damage: &Damage) -> Result<BTreeMap<RepairOutcome, u64>, String> {
         let fs = self.damaged(damage);
         let before = fs.digest();
-        let planned = plan(&fs, &Ask::default()).map_err(|e| format!("planning failed: {e}"))?;
+        let planned =
+            plan(&fs, &RepairOptions::default()).map_err(|e| format!("planning failed: {e}"))?;
         if fs.digest() != before {
             return Err("planning modified the directory".to_owned());
         }
@@ -267,10 +268,10 @@ impl Store {
         }
         if !planned.is_empty() {
             let shared: Arc<dyn Fs> = Arc::new(fs.clone());
-            apply(&shared, &Ask::default(), &accepting(&planned))
+            apply(&shared, &RepairOptions::default(), &accepting(&planned))
                 .map_err(|e| with_plan(e.to_string()))?;
-            let again =
-                plan(&fs, &Ask::default()).map_err(|e| with_plan(format!("second plan: {e}")))?;
+            let again = plan(&fs, &RepairOptions::default())
+                .map_err(|e| with_plan(format!("second plan: {e}")))?;
             if !again.is_empty() {
                 return Err(with_plan(format!("second repair: {:?}", again.steps)));
             }
@@ -286,14 +287,16 @@ impl Store {
         for (key, was) in &self.logs {
             let fate = |key| planned.groups.iter().find(|group| group.key == key);
             let (log, fate) = match key {
-                None => (groups.own(), default_log_fate(planned)),
+                None => (groups.default_log(), default_log_fate(planned)),
                 Some(key) => {
                     let group = fate(*key).ok_or_else(|| format!("the plan omits group {key}"))?;
                     (groups.get(*key), group.fate)
                 }
             };
             let outcome = match (log, fate) {
-                (Err(Error::Corrupt(_)), Fate::Corrupt) if key.is_some() => RepairOutcome::Doubtful,
+                (Err(Error::Corrupt(_)), GroupOutcome::Corrupt) if key.is_some() => {
+                    RepairOutcome::Doubtful
+                }
                 (Ok(log), fate) => {
                     check_fate(was, &View::of(&log)?, fate, key.is_none() && planned.vows_doubtful)
                         .map_err(|what| format!("group {key:?}, {fate:?}: {what}\n{report}"))?
@@ -311,13 +314,18 @@ impl Store {
     ///
     /// # Errors
     /// If a repair fails or gives a different result.
-    pub fn interrupt(&self, damage: &Damage, ask: Ask<'_>, limit: usize) -> Result<u64, String> {
+    pub fn interrupt(
+        &self,
+        damage: &Damage,
+        repair_options: RepairOptions<'_>,
+        limit: usize,
+    ) -> Result<u64, String> {
         let uninterrupted = self.damaged(damage);
         let first_call = uninterrupted.ops();
-        let planned = plan(&uninterrupted, &ask).map_err(|e| e.to_string())?;
+        let planned = plan(&uninterrupted, &repair_options).map_err(|e| e.to_string())?;
         let run = |fs: &SimFs| -> Result<_, RepairError> {
             let shared: Arc<dyn Fs> = Arc::new(fs.clone());
-            apply(&shared, &ask, &accepting(&planned))
+            apply(&shared, &repair_options, &accepting(&planned))
         };
         run(&uninterrupted).map_err(|e| e.to_string())?;
         let (end_call, wanted) = (uninterrupted.ops(), read_groups(&uninterrupted)?);
@@ -333,7 +341,7 @@ impl Store {
             for image in std::iter::once(fs.kill_image()).chain(crashed) {
                 states += 1;
                 let at = |e: String| format!("call {cut}, state {states}: {e}");
-                let (again, _) = repair(&image, &ask).map_err(|e| at(e.to_string()))?;
+                let (again, _) = repair(&image, &repair_options).map_err(|e| at(e.to_string()))?;
                 if cut == end_call && again.steps.iter().any(|step| *step != Step::Open) {
                     return Err(at(format!(
                         "a finished repair needs more steps: {:?}",
@@ -361,7 +369,7 @@ pub fn read_groups(fs: &SimFs) -> Result<BTreeMap<Key, Option<View>>, String> {
     let opened = Groups::open_on(Arc::new(fs.clone()), options());
     let (groups, _) = opened.map_err(|e| format!("does not open: {e}"))?;
     let keys = groups.list().into_iter().map(|info| Some(info.key));
-    let log = |key: Key| key.map_or_else(|| groups.own(), |key| groups.get(key));
+    let log = |key: Key| key.map_or_else(|| groups.default_log(), |key| groups.get(key));
     let view = |key| match log(key) {
         Ok(log) => Ok((key, Some(View::of(&log)?))),
         Err(Error::Corrupt(_)) => Ok((key, None)),
@@ -371,16 +379,20 @@ pub fn read_groups(fs: &SimFs) -> Result<BTreeMap<Key, Option<View>>, String> {
 }
 
 /// The planned fate of the default log.
-fn default_log_fate(planned: &Plan) -> Fate {
+fn default_log_fate(planned: &Plan) -> GroupOutcome {
     let is_clean = planned.loss.is_none() && planned.unproven.is_none() && !planned.vows_doubtful;
-    if is_clean && planned.maybe_lost.is_none() { Fate::Kept } else { Fate::Doubtful }
+    if is_clean && planned.maybe_lost.is_none() {
+        GroupOutcome::Kept
+    } else {
+        GroupOutcome::Doubtful
+    }
 }
 
 /// Checks a log against its planned fate.
 fn check_fate(
     was: &View,
     found: &View,
-    fate: Fate,
+    fate: GroupOutcome,
     may_lose_vote: bool,
 ) -> Result<RepairOutcome, String> {
     let brief = || format!("{} was {}", found.brief(), was.brief());
@@ -394,7 +406,7 @@ fn check_fate(
     }
     match fate {
         // A corrupt payload remains a faulty entry until a peer refills it.
-        Fate::Kept => {
+        GroupOutcome::Kept => {
             let is_same = |(a, b): (&(_, Option<_>), &(_, Option<_>))| {
                 a.0 == b.0 && (a.1 == b.1 || a.1.is_none())
             };
@@ -404,7 +416,7 @@ fn check_fate(
             let same = entries && rest == (was.first, was.prev, was.commit, &was.slot, None);
             if same { Ok(RepairOutcome::Complete) } else { Err(format!("incomplete: {}", brief())) }
         }
-        Fate::Doubtful => {
+        GroupOutcome::Doubtful => {
             let low = found.lost.ok_or_else(|| format!("maybe_lost is not set: {}", brief()))?;
             let sure = found.entries.iter().filter(|(id, _)| id.index < low);
             let known = was.entries.iter().filter(|(id, _)| id.index < low);

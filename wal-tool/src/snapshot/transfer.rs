@@ -24,7 +24,7 @@ use hardlog::{
     Batch, EntryId, HardState, Log, MasterKey, Options, SnapshotMark,
     error::Error,
     fs::{Dir, Fs, disk::DiskFs},
-    inspect::{Live, Summary, Window},
+    inspect::{LiveEntries, LiveItem, Summary},
     layout::snapshot_name,
     snapshot::{SnapshotReader, SnapshotStore},
 };
@@ -262,7 +262,7 @@ fn new(
     let mark = copy(&log.snapshots(), id, lines)?;
     let hard_state = HardState { term: id.term, vote: None, commit: id.index };
     let mut batch = Batch::new();
-    batch.reset(id.index + 1, Some(id)).snapshot_mark(mark).hard_state(hard_state);
+    batch.reset(id.index + 1, Some(id)).mark_snapshot(mark).save_hard_state(hard_state);
     log.write(&batch)?;
     log.close()?;
     staged.commit()?;
@@ -321,8 +321,8 @@ fn stored_id(
     keys: &[MasterKey],
 ) -> Result<Option<EntryId>, Failure> {
     let mut id = summary.prev.filter(|prev| prev.index == index);
-    Window::with_keys(disk, None, keys)?.entries(disk, index..=index, &mut |row| {
-        if let Live::Entry(entry) = row {
+    LiveEntries::with_keys(disk, None, keys)?.entries(disk, index..=index, &mut |row| {
+        if let LiveItem::Entry(entry) = row {
             id = Some(entry.id);
         }
         ControlFlow::Break(())

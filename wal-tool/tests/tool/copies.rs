@@ -17,7 +17,7 @@ fn an_export_names_the_groups_that_it_omits_and_can_move_them_all_to_a_new_key()
     let home = home.path();
     logs::write_to(&many(Kind::Encrypted('a'), [8, 7]), &home.join("old"));
     let (old, _) = Groups::open(home.join("old"), logs::options().keys([key('a')])).expect("open");
-    old.own().expect("get the default log").append_commands(1, ["canary"]).expect("append");
+    old.default_log().expect("get the default log").append_commands(1, ["canary"]).expect("append");
     assert_eq!(code(&tool(home, "export old --key-file a --plaintext --all-groups")), 5);
     old.close().expect("close cleanly");
     let message = text(&tool(home, "export old --key-file a --plaintext").stderr);

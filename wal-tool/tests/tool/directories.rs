@@ -56,7 +56,7 @@ fn written(seed: u64) -> SimFs {
 
 /// The segments of a log, oldest first.
 pub(crate) fn segments(disk: &SimFs) -> Vec<u64> {
-    inspect::look(disk).expect("list the log's files").segments.into_keys().collect()
+    inspect::list_files(disk).expect("list the log's files").segments.into_keys().collect()
 }
 
 /// Returns the offset of an entry's payload in a segment.

@@ -277,7 +277,8 @@ fn a_modified_slot_is_reported_and_never_replaced_by_an_older_value() {
         let home = home.path();
         let disk = if group.is_none() { single(kind) } else { many(kind, [7, 8]) };
         let open = || Groups::open_on(Arc::new(disk.clone()), kind.options()).expect("open it").0;
-        let log_of = |groups: &Groups| group.map_or_else(|| groups.own(), |key| groups.get(key));
+        let log_of =
+            |groups: &Groups| group.map_or_else(|| groups.default_log(), |key| groups.get(key));
         let groups = open();
         log_of(&groups).expect("get it").save_meta(9, Class::Ordered, b"new").expect("save it");
         groups.close().expect("close cleanly");

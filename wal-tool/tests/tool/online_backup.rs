@@ -31,7 +31,7 @@ fn snapshot_all(logs: &mut [Log]) {
             .expect("begin the snapshot")
             .commit()
             .expect("commit the snapshot");
-        log.write(Batch::new().mark_snapshot(mark).trim_before(id.index + 1))
+        log.write(Batch::new().mark_snapshot(mark).trim_prefix(id.index + 1))
             .expect("mark the snapshot and trim the log");
     }
     logs[0].reclaim().expect("reclaim space");

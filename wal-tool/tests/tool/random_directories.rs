@@ -20,9 +20,9 @@ use hardlog::{
         disk::DiskFs,
         sim::{Rng, SimFs},
     },
-    inspect::{self, DumpOptions, Live, LoneFile, VerifyOptions, Window},
+    inspect::{self, DumpOptions, LiveEntries, LiveItem, SingleSegmentFs, VerifyOptions},
     layout::segment_name,
-    repair::{self, Ask},
+    repair::{self, RepairOptions},
 };
 use hardlog_effort::{budget, setting};
 
@@ -104,7 +104,7 @@ fn randomly_mutated_directories_are_inspected_safely() {
 /// Calls every inspection function of the library.
 fn look(home: &Path) {
     let (fs, other) = (DiskFs::new(home.join("n1")), DiskFs::new(home.join("n2")));
-    let _ = inspect::look(&fs);
+    let _ = inspect::list_files(&fs);
     for options in [VerifyOptions::new().quick(true), VerifyOptions::new().threads(2)] {
         if let Ok(report) = inspect::verify(&fs, options, &mut |_| {}) {
             assert!(
@@ -120,12 +120,12 @@ fn look(home: &Path) {
     });
     assert!(rows < 100_000, "{rows} rows");
     let _ = inspect::stats(&fs);
-    if let Ok(window) = Window::look(&fs) {
+    if let Ok(window) = LiveEntries::new(&fs) {
         let mut next = window.span().map_or(0, |(first, _)| first);
         let _ = window.entries(&fs, 0..=u64::MAX, &mut |row| {
             let (first, last) = match row {
-                Live::Entry(entry) => (entry.id.index, entry.id.index),
-                Live::Missing(span, _) => span,
+                LiveItem::Entry(entry) => (entry.id.index, entry.id.index),
+                LiveItem::Missing(span, _) => span,
                 _ => panic!("unexpected row kind"),
             };
             assert!(first == next && last >= first, "got {first}..{last}, expected {next}");
@@ -137,14 +137,14 @@ fn look(home: &Path) {
         for offset in [None, Some(8192), Some(20_000), Some(1 << 40)] {
             let _ = inspect::hex(&fs, id, offset);
         }
-        if let Ok(lone) = LoneFile::new(DiskFs::new(home.join("n1")), &segment_name(id)) {
+        if let Ok(lone) = SingleSegmentFs::new(DiskFs::new(home.join("n1")), &segment_name(id)) {
             let _ = inspect::verify(&lone, VerifyOptions::new(), &mut |_| {});
         }
     }
     let both: [&dyn Fs; 2] = [&fs, &other];
     let _ = inspect::diff(&both);
     for replica in [None, Some(&other as &dyn Fs)] {
-        let _ = repair::plan(&fs, &Ask { replica, ..Ask::default() });
+        let _ = repair::plan(&fs, &RepairOptions { replica, ..RepairOptions::default() });
     }
 }
 

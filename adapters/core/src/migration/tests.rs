@@ -44,8 +44,8 @@ fn a_copy_that_reads_back_differently_is_not_published() {
     let root = tempfile::tempdir().unwrap();
     let migration = copied(&root.path().join("log"));
     let mut batch = hardlog::Batch::new();
-    batch.truncate_from(1).append([Entry::new(1, 1, "other")]);
-    migration.groups.own().unwrap().write(&batch).unwrap();
+    batch.trim_tail(1).append([Entry::new(1, 1, "other")]);
+    migration.groups.default_log().unwrap().write(&batch).unwrap();
     assert!(matches!(migration.finish(), Err(MigrationError::Mismatch(None))));
     assert_eq!(fs::read_dir(root.path()).unwrap().count(), 0);
 }

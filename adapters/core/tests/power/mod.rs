@@ -18,7 +18,7 @@ pub(crate) const LARGE_LEN: usize = 3000;
 pub(crate) fn open_logs(disk: &SimFs, group_count: u64) -> Vec<Log> {
     let (groups, _) = Groups::open_on(Arc::new(disk.clone()), options()).unwrap();
     (0..group_count)
-        .map(|key| if key == 0 { groups.own() } else { groups.get(key) }.unwrap())
+        .map(|key| if key == 0 { groups.default_log() } else { groups.get(key) }.unwrap())
         .collect()
 }
 

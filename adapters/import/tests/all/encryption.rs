@@ -64,9 +64,9 @@ fn encrypted_logs_are_merged_under_another_key_and_decrypted_only_on_request() {
         let mut file = log.snapshots().begin(EntryId::new(1, 1), CANARY.as_bytes()).unwrap();
         file.write_all(CANARY.as_bytes()).unwrap();
         let mut batch = Batch::new();
-        batch.append([Entry::new(1, 1, CANARY)]).meta(1, Class::Ordered, CANARY);
-        batch.hard_state(HardState { term: 1, vote: None, commit: 1 });
-        log.write(batch.snapshot_mark(file.commit().unwrap())).unwrap();
+        batch.append([Entry::new(1, 1, CANARY)]).save_meta(1, Class::Ordered, CANARY);
+        batch.save_hard_state(HardState { term: 1, vote: None, commit: 1 });
+        log.write(batch.mark_snapshot(file.commit().unwrap())).unwrap();
         log.close().unwrap();
     }
     for (flags, why) in [

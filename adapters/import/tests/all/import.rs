@@ -136,7 +136,7 @@ fn an_inconsistent_group_fails_the_import() {
     let lost = refused(&|engine| put(engine, 2, b"R", local_state(&hard_state(2, 1, 4), 7)));
     assert!(lost.contains("group 2: the entries end at 4, but its state records 7"), "{lost}");
     let back = refused(&|engine| append(engine, 1, &[entry(6, 1, 10)]));
-    let expected = hardlog::error::Misfit::TermWentBack { before: 2, found: 1 };
+    let expected = hardlog::error::InvalidBatch::TermWentBack { before: 2, found: 1 };
     assert!(back.contains(&expected.to_string()), "{back}");
 }
 

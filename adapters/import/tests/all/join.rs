@@ -15,9 +15,13 @@ fn written(dir: &Path, id: u64) {
     file.write_all(format!("state of {id}").as_bytes()).unwrap();
     let mark = file.commit().unwrap();
     let mut batch = Batch::new();
-    batch.hard_state(HardState { term: 9, vote: Some(2), commit: 290 });
-    batch.meta(1, Class::Ordered, format!("members of {id}")).meta(7, Class::Promise, "mine");
-    batch.snapshot_mark(mark).trim_before(101);
+    batch.save_hard_state(HardState { term: 9, vote: Some(2), commit: 290 });
+    batch.save_meta(1, Class::Ordered, format!("members of {id}")).save_meta(
+        7,
+        Class::Promise,
+        "mine",
+    );
+    batch.mark_snapshot(mark).trim_prefix(101);
     log.write(&batch).unwrap();
     log.close().unwrap();
 }

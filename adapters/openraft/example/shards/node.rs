@@ -149,7 +149,7 @@ impl Node {
             for Split { child, given, kept, map } in splits {
                 let mut log = self.child_log(child)?;
                 let mut shrink = Batch::new();
-                shrink.meta(RANGE, Class::Ordered, to_vec(&kept)?);
+                shrink.save_meta(RANGE, Class::Ordered, to_vec(&kept)?);
                 let fill = initial_batch(&given, &map)?;
                 // The write is atomic, so every key belongs to exactly one shard even after a
                 // crash.
@@ -234,7 +234,7 @@ fn initial_batch(range: &Range<String>, map: &BTreeMap<String, String>) -> Resul
     }
     let entries = entries.iter().map(LogStore::<C, MessagePack>::encode);
     let mut batch = Batch::new();
-    batch.reset(0, None).meta(RANGE, Class::Ordered, to_vec(range)?);
+    batch.reset(0, None).save_meta(RANGE, Class::Ordered, to_vec(range)?);
     batch.append(entries.collect::<std::result::Result<Vec<_>, _>>()?);
     Ok(batch)
 }

@@ -2,7 +2,7 @@
 
 use std::{io, net::SocketAddr, time::Duration};
 
-use hardlog::{Lack, SnapshotReader};
+use hardlog::{SnapshotReader, types::FaultyEntry};
 use hardlog_openraft::SnapshotDigest;
 use openraft::{
     BasicNode, OptionalSend, RaftNetworkFactory, RaftNetworkV2,
@@ -32,7 +32,7 @@ pub(crate) enum Request {
     /// A whole snapshot in one message, which is suitable only for a small state.
     Snapshot(VoteOf<C>, SnapshotMetaOf<C>, SnapshotDigest, Vec<u8>),
     /// Requests copies of faulty entries, before the sender starts Raft.
-    Entries(Vec<Lack>),
+    Entries(Vec<FaultyEntry>),
     Set(Set),
     Get(String),
 }

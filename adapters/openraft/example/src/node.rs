@@ -8,7 +8,7 @@ use std::{
     sync::{Arc, PoisonError, RwLock},
 };
 
-use hardlog::{Entry, Lack, Log, LogReader, OnDamage, Options, SnapshotStore};
+use hardlog::{Entry, Log, LogReader, OnDamage, Options, SnapshotStore, types::FaultyEntry};
 use hardlog_openraft::{
     MessagePack, open_log,
     v0_10::{self, LogStore, StateMachine, receive_verified},
@@ -85,8 +85,8 @@ async fn repair(
 ) -> Result<(), Box<dyn Error>> {
     let others = (1..).zip(addrs).filter(|(other, _)| *other != id);
     let others: Vec<SocketAddr> = others.map(|(_, addr)| *addr).collect();
-    while let lacks @ [_, ..] = &*log.lacks() {
-        let entries: Vec<Entry> = ask(&others, Request::Entries(lacks.to_vec())).await?;
+    while let faults @ [_, ..] = &*log.faulty_entries() {
+        let entries: Vec<Entry> = ask(&others, Request::Entries(faults.to_vec())).await?;
         log.refill(&entries)?;
     }
     Ok(())
@@ -116,9 +116,11 @@ impl Node {
                 let snapshot = Snapshot { meta, snapshot: file };
                 json(&self.raft.install_full_snapshot(vote, snapshot).await?)?
             }
-            Request::Entries(lacks) => {
-                let intact = |lack: &Lack| self.log.at(lack.id.index).ok().filter(|e| lack.fits(e));
-                let entries: Vec<_> = lacks.iter().filter_map(intact).collect();
+            Request::Entries(faults) => {
+                let intact = |fault: &FaultyEntry| {
+                    self.log.at(fault.id.index).ok().filter(|e| fault.matches(e))
+                };
+                let entries: Vec<_> = faults.iter().filter_map(intact).collect();
                 if entries.is_empty() {
                     // An error makes the caller try the next peer.
                     return Err("this node has none of the requested entries".into());

@@ -124,7 +124,7 @@ impl Backend {
                     return Ok(());
                 }
                 Ok(found) if found != id => {
-                    batch.truncate_from(id.index);
+                    batch.trim_tail(id.index);
                 }
                 _ => {}
             }

@@ -54,7 +54,7 @@ impl Backend {
             }
             let mut deferred = backend.deferred();
             let mut batch = Batch::new();
-            batch.snapshot_mark(mark);
+            batch.mark_snapshot(mark);
             if let Some(purge) = deferred.covered_by(index) {
                 batch.trim_through(purge);
             }

@@ -6,7 +6,7 @@
 
 use std::{fmt::Debug, marker::PhantomData, ops::RangeBounds, sync::Arc};
 
-use hardlog::{EntryId, Lack, Log};
+use hardlog::{EntryId, Log, types::FaultyEntry};
 use hardlog_adapter_core::recovery;
 use openraft09::{
     AnyError, LogId, LogState, OptionalSend, RaftLogId, RaftLogReader, StorageError,
@@ -90,14 +90,14 @@ impl<C: Config, K: Codecs<C>> LogStore<C, K> {
         Self { backend: Backend::new(log, true), _of: PhantomData }
     }
 
-    /// Lists the faulty entries, whose payloads are corrupt; see [`Log::lacks`]. There are none
-    /// unless the log was opened with [`OnDamage::Faulty`](hardlog::OnDamage::Faulty).
+    /// Lists the faulty entries, whose payloads are corrupt; see [`Log::faulty_entries`]. There are
+    /// none unless the log was opened with [`OnDamage::Faulty`](hardlog::OnDamage::Faulty).
     ///
     /// openraft stops when it reads a faulty entry. Before starting the node, fetch these entries
     /// from any peer ([`hardlog::LogReader::at`]) and pass them to [`refill`](Self::refill).
     #[must_use]
-    pub fn lacks(&self) -> Vec<Lack> {
-        self.backend.lacks()
+    pub fn faulty_entries(&self) -> Vec<FaultyEntry> {
+        self.backend.faulty_entries()
     }
 
     /// Repairs faulty entries with copies from peers. Each copy is verified against the stored id

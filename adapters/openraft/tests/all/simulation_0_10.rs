@@ -209,7 +209,7 @@ impl RaftLogStorage<C> for MemoryLog {
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
-        self.lock().truncate_from(last.map_or(0, |id| id.index + 1));
+        self.lock().trim_tail(last.map_or(0, |id| id.index + 1));
         Ok(())
     }
 

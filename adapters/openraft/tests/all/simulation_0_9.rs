@@ -165,7 +165,7 @@ impl RaftLogStorage<C> for MemoryLog {
     }
 
     async fn truncate(&mut self, first: LogId) -> Stored<()> {
-        self.lock().truncate_from(first.index);
+        self.lock().trim_tail(first.index);
         Ok(())
     }
 

@@ -73,10 +73,10 @@ async fn snapshots_of_many_groups_share_four_threads_and_delay_nothing_else() {
     let mut snapshots: Vec<_> = (1..=50).map(start).collect();
     assert!(snapshots.iter_mut().all(|snapshot| snapshot.now_or_never().is_none()));
 
-    append_large(LogStore::new(groups.own().unwrap())).await;
+    append_large(LogStore::new(groups.default_log().unwrap())).await;
     let (other_directory, free) = (directory(&SimFs::new(102)), Blocked::default());
     free.released.set(()).unwrap();
-    snapshot(LogStore::new(other_directory.own().unwrap()), free).await.unwrap();
+    snapshot(LogStore::new(other_directory.default_log().unwrap()), free).await.unwrap();
 
     app.released.set(()).unwrap();
     join_all(snapshots).await.into_iter().for_each(Result::unwrap);

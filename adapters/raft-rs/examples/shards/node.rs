@@ -176,7 +176,7 @@ impl Node {
         let mut child = LogStorage::new(self.child_log(split.child)?)?;
         let Some(parent) = self.shards.get_mut(&parent) else { return Ok(()) };
         let mut shrink = Batch::new();
-        shrink.meta(RANGE, Class::Ordered, to_text(&split.kept));
+        shrink.save_meta(RANGE, Class::Ordered, to_text(&split.kept));
         let fill = initial_batch(&split.given, &split.map)?;
         // The write is atomic, so every key belongs to exactly one shard even after a crash.
         let parent = parent.raft.mut_store().log_mut();
@@ -259,7 +259,7 @@ impl Shard {
 /// The initial membership, range and contents of a new shard. They are identical on every node.
 fn initial_batch(range: &Range<String>, map: &BTreeMap<String, String>) -> Result<Batch> {
     let mut batch = LogStorage::founding((NODES.to_vec(), vec![]))?;
-    batch.meta(RANGE, Class::Ordered, to_text(range));
+    batch.save_meta(RANGE, Class::Ordered, to_text(range));
     let set = |(key, value)| format!("set {key} {value}");
     batch.append((2..).zip(map).map(|(index, pair)| hardlog::Entry::new(index, 1, set(pair))));
     Ok(batch)

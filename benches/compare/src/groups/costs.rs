@@ -105,7 +105,7 @@ fn snapshot(log: &mut Log) -> Result<()> {
     let id = log.last_id().ok_or("the group has no entry")?;
     let mut writer = log.snapshots().begin(id, b"")?;
     writer.write_all(&[1; 100])?;
-    log.write(Batch::new().mark_snapshot(writer.commit()?).trim_before(id.index + 1))?;
+    log.write(Batch::new().mark_snapshot(writer.commit()?).trim_prefix(id.index + 1))?;
     Ok(())
 }
 

@@ -75,7 +75,7 @@ impl Store for Hardlog {
     }
 
     fn trim(&self, group: u64, to: u64) -> Result<()> {
-        self.log(group)?.trim_before(to)?;
+        self.log(group)?.trim_prefix(to)?;
         Ok(())
     }
 

@@ -46,7 +46,7 @@ fn flip(file: &Path, at: u64) {
 /// that different nodes lose different data.
 fn damage(dir: &Path, kind: Kind, third: u64, rng: &mut Rng) -> String {
     let disk = DiskFs::new(dir);
-    let found = inspect::look(&disk).unwrap();
+    let found = inspect::list_files(&disk).unwrap();
     let (mut heads, mut payloads) = (Vec::new(), Vec::new());
     inspect::dump(&disk, &DumpOptions::default(), &mut |row| {
         match row {

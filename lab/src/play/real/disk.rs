@@ -12,7 +12,7 @@ use std::{
 
 use hardlog::{
     fs::disk::DiskFs,
-    inspect::{self, Live, VerifyOptions, Window},
+    inspect::{self, LiveEntries, LiveItem, VerifyOptions},
 };
 use hardlog_raft::sim::lab::locate;
 
@@ -36,7 +36,7 @@ pub(super) struct Torn {
 
 /// Returns the number and byte length of each segment file.
 pub(super) fn files(dir: &Path) -> Vec<(u64, Option<u64>)> {
-    let found = inspect::look(&DiskFs::new(dir));
+    let found = inspect::list_files(&DiskFs::new(dir));
     let found = found.map_or_else(|_| Vec::new(), |found| found.segments.into_iter().collect());
     found.into_iter().map(|(file, len)| (file, Some(len))).collect()
 }
@@ -45,11 +45,11 @@ pub(super) fn files(dir: &Path) -> Vec<(u64, Option<u64>)> {
 pub(super) fn entries(dir: &Path) -> Vec<(u64, u64)> {
     let fs = DiskFs::new(dir);
     let mut entries = Vec::new();
-    let Ok(window) = Window::look(&fs) else { return entries };
+    let Ok(window) = LiveEntries::new(&fs) else { return entries };
     let Some((first, last)) = window.span() else { return entries };
     let shown = first.max((last + 1).saturating_sub(ENTRIES_SHOWN_MAX))..=last;
-    let mut each = |live: Live<'_>| {
-        if let Live::Entry(entry) = live {
+    let mut each = |live: LiveItem<'_>| {
+        if let LiveItem::Entry(entry) = live {
             entries.push((entry.id.index, entry.id.term));
         }
         ControlFlow::Continue(())

@@ -479,8 +479,8 @@ fn section_7_installing_a_snapshot_installs_its_configuration() {
     net.tick(10);
     assert_eq!(voters(&mut net, 1), [1, 2, 3, 4]);
     let applied = net.node(1).applied.last().map_or(0, Entry::index);
-    net.node(1).log.0.borrow_mut().trim_before(applied + 1);
-    net.node(1).disk.trim_before(applied + 1);
+    net.node(1).log.0.borrow_mut().trim_prefix(applied + 1);
+    net.node(1).disk.trim_prefix(applied + 1);
     net.heal();
     net.tick(20);
     assert_eq!(voters(&mut net, 3), [1, 2, 3, 4]);

@@ -4,7 +4,7 @@
 use std::{cell::RefCell, collections::BTreeMap, ops::Range, rc::Rc};
 
 use bytes::Bytes;
-use hardlog::{Entry, EntryId, HardState, Index, Lack, Term};
+use hardlog::{Entry, EntryId, HardState, Index, Term, types::FaultyEntry};
 
 use crate::{
     config::Config,
@@ -46,10 +46,11 @@ impl Memory {
     }
 
     /// The entries whose bytes are damaged.
-    pub(super) fn lacks(&self) -> Vec<Lack> {
+    pub(super) fn faulty_entries(&self) -> Vec<FaultyEntry> {
         let found = self.faulty.iter().filter_map(|index| self.entries.get(self.offset(*index)?));
-        let lack = |entry: &Entry| Lack::new(entry.id, Some(crc32fast::hash(&entry.payload)));
-        found.map(lack).collect()
+        let fault =
+            |entry: &Entry| FaultyEntry::new(entry.id, Some(crc32fast::hash(&entry.payload)));
+        found.map(fault).collect()
     }
 
     fn refill(&mut self, entries: &[Entry]) {
@@ -85,7 +86,7 @@ impl Memory {
         }
     }
 
-    pub(super) fn trim_before(&mut self, to: Index) {
+    pub(super) fn trim_prefix(&mut self, to: Index) {
         while self.prev.index + 1 < to {
             let entry = self.entries.remove(0);
             self.prev = entry.id;
@@ -217,9 +218,9 @@ impl Net {
     pub(super) fn refresh_faulty_entries(&mut self, id: NodeId) {
         if self.repair_enabled {
             let node = self.node(id);
-            let lacks = node.log.0.borrow().lacks();
+            let faults = node.log.0.borrow().faulty_entries();
             let applied = node.applied.last().map_or(node.log.0.borrow().prev.index, Entry::index);
-            node.core.set_faulty_entries(&lacks, applied);
+            node.core.set_faulty_entries(&faults, applied);
         }
     }
 
@@ -232,8 +233,8 @@ impl Net {
 
     /// Refills the node's faulty entries from those nodes in `from` that have them.
     pub(super) fn fetch(&mut self, id: NodeId, from: &[NodeId]) {
-        let lacks = self.node(id).log.0.borrow().lacks();
-        for index in lacks.iter().map(|lack| lack.id.index) {
+        let faults = self.node(id).log.0.borrow().faulty_entries();
+        for index in faults.iter().map(|fault| fault.id.index) {
             for peer in from {
                 let log = self.node(*peer).log.clone();
                 if let Slot::Present(found) = log.entries(index..index + 1, 1) {

@@ -205,10 +205,10 @@ impl Run {
         let applied = node.applied.last().map_or(0, Entry::index);
         let durable = node.disk.hard_state.commit.min(applied);
         for log in [&mut node.disk, &mut node.log.0.borrow_mut()] {
-            log.trim_before(durable + 1);
+            log.trim_prefix(durable + 1);
         }
         for (_, log) in &mut node.unsynced {
-            log.trim_before(durable + 1);
+            log.trim_prefix(durable + 1);
         }
     }
 

@@ -20,7 +20,7 @@ fn net_with_lagging_follower() -> Net {
     }
     net.tick(10);
     for id in [1, 2] {
-        net.node(id).log.0.borrow_mut().trim_before(4);
+        net.node(id).log.0.borrow_mut().trim_prefix(4);
     }
     net
 }
@@ -132,7 +132,7 @@ fn a_snapshot_is_sent_if_the_entries_of_a_lost_request_have_been_trimmed() {
     net.propose(1, "b");
     net.propose(1, "c");
     net.settle();
-    net.node(1).log.0.borrow_mut().trim_before(4);
+    net.node(1).log.0.borrow_mut().trim_prefix(4);
     net.heal();
     net.tick(30);
     assert_eq!(net.node(3).log.0.borrow().prev, EntryId::new(3, 1));

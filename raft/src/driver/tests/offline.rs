@@ -5,7 +5,7 @@ use std::{io::Write, sync::Arc};
 use hardlog::{
     Batch, Entry, EntryId, Index,
     fs::{Dir, Fs, sim::SimFs},
-    repair::{self, ApplyOptions, Ask},
+    repair::{self, ApplyOptions, RepairOptions},
 };
 
 use super::{
@@ -25,8 +25,9 @@ fn truncated(cluster: &mut TestCluster, id: NodeId, last: Index) -> SimFs {
     let disk = cluster.machine(id).disk.kill_image();
     let accept = Some(last + 1..=open(&disk).last_log_index().unwrap());
     let fs: Arc<dyn Fs> = Arc::new(disk.clone());
-    let ask = Ask { keep_to: Some(last), ..Ask::default() };
-    repair::apply(&fs, &ask, &ApplyOptions { accept, ..ApplyOptions::default() }).unwrap();
+    let repair_options = RepairOptions { keep_to: Some(last), ..RepairOptions::default() };
+    repair::apply(&fs, &repair_options, &ApplyOptions { accept, ..ApplyOptions::default() })
+        .unwrap();
     disk
 }
 

@@ -8,7 +8,7 @@ use hardlog::{
         Dir, Fs,
         sim::{Model, Rng, SimFs},
     },
-    repair::{self, ApplyOptions, Ask},
+    repair::{self, ApplyOptions, RepairOptions},
 };
 
 use super::cluster::TestCluster;
@@ -55,8 +55,8 @@ pub(super) fn open(disk: &SimFs) -> Log {
     Log::open_on(Arc::new(disk.clone()), options).expect("the log should open").0
 }
 
-pub(super) fn lacks(cluster: &mut TestCluster, id: NodeId) -> Vec<Index> {
-    cluster.machine(id).driver.log().lacks().iter().map(|lack| lack.id.index).collect()
+pub(super) fn faulty_entries(cluster: &mut TestCluster, id: NodeId) -> Vec<Index> {
+    cluster.machine(id).driver.log().faulty_entries().iter().map(|fault| fault.id.index).collect()
 }
 
 #[test]
@@ -65,19 +65,19 @@ fn nodes_with_different_faulty_entries_repair_each_other_without_a_leader() {
     corrupt_and_restart(&mut cluster, 1, &["command 2", "command 5"]);
     corrupt_and_restart(&mut cluster, 2, &["command 3"]);
     corrupt_and_restart(&mut cluster, 3, &["command 4", "command 7"]);
-    assert_eq!(lacks(&mut cluster, 1).len(), 2);
+    assert_eq!(faulty_entries(&mut cluster, 1).len(), 2);
     for _ in 0..10 {
         cluster.round();
         assert_eq!(cluster.leader(), None);
     }
     for id in 1..=3 {
-        assert!(lacks(&mut cluster, id).is_empty(), "node {id}");
+        assert!(faulty_entries(&mut cluster, id).is_empty(), "node {id}");
     }
     cluster.settle("and on");
     cluster.check();
     // The refills are on the disks.
     (1..=3).for_each(|id| cluster.kill(id));
-    assert!(lacks(&mut cluster, 1).is_empty());
+    assert!(faulty_entries(&mut cluster, 1).is_empty());
     cluster.settle("and on again");
     cluster.check();
 }
@@ -87,7 +87,7 @@ fn a_refilled_entry_is_not_requested_again() {
     let mut cluster = cluster(u64::MAX);
     corrupt_and_restart(&mut cluster, 1, &["command 2", "command 3", "command 5"]);
     cluster.settle("and on");
-    assert!(lacks(&mut cluster, 1).is_empty());
+    assert!(faulty_entries(&mut cluster, 1).is_empty());
     let served: Vec<_> = cluster.served.iter().map(|(to, id)| (*to, id.index)).collect();
     assert_eq!(served.len(), 3, "{served:?}");
 }
@@ -103,11 +103,11 @@ fn an_entry_that_all_peers_have_trimmed_is_repaired_with_their_snapshot() {
         cluster.snapshot(id);
     }
     cluster.rounds(5);
-    assert!(cluster.machine(2).driver.log().first_log_index() > lacks(&mut cluster, 1)[0]);
+    assert!(cluster.machine(2).driver.log().first_log_index() > faulty_entries(&mut cluster, 1)[0]);
     cluster.cut.clear();
     cluster.settle("and on");
     cluster.check();
-    assert!(lacks(&mut cluster, 1).is_empty());
+    assert!(faulty_entries(&mut cluster, 1).is_empty());
 }
 
 #[test]
@@ -120,12 +120,16 @@ fn an_applied_entry_that_is_faulty_everywhere_is_trimmed() {
     for id in 1..=3 {
         corrupt_and_restart(&mut cluster, id, &["command 9"]);
     }
-    assert_eq!(lacks(&mut cluster, 1).len(), 1, "the entry is retained before the snapshot");
+    assert_eq!(
+        faulty_entries(&mut cluster, 1).len(),
+        1,
+        "the entry is retained before the snapshot"
+    );
     cluster.settle("and on");
     cluster.rounds(120);
     cluster.check();
     for id in 1..=3 {
-        assert!(lacks(&mut cluster, id).is_empty(), "node {id}");
+        assert!(faulty_entries(&mut cluster, id).is_empty(), "node {id}");
     }
 }
 
@@ -140,9 +144,9 @@ fn nodes_wait_for_an_entry_that_no_reachable_peer_has() {
     cluster.rounds(300);
     assert_eq!(cluster.leader(), None);
     for id in [1, 2] {
-        let (lacks, condition) =
-            (lacks(&mut cluster, id), cluster.machine(id).driver.repair_status());
-        assert_eq!((condition.faulty_count, condition.range), (1, Some((lacks[0], lacks[0]))));
+        let (faults, condition) =
+            (faulty_entries(&mut cluster, id), cluster.machine(id).driver.repair_status());
+        assert_eq!((condition.faulty_count, condition.range), (1, Some((faults[0], faults[0]))));
     }
     cluster.cut.clear();
     cluster.settle("and on");
@@ -179,9 +183,9 @@ fn a_power_cut_never_clears_the_lost_tail_slot_before_the_entries_are_durable() 
     let disk = cluster.machine(id).disk.kill_image();
     let last = open(&disk).last_log_index().expect("the log should have an entry");
     let fs: Arc<dyn Fs> = Arc::new(disk.clone());
-    let ask = Ask { keep_to: Some(last - 3), ..Ask::default() };
+    let repair_options = RepairOptions { keep_to: Some(last - 3), ..RepairOptions::default() };
     let accept = Some(last - 2..=last);
-    repair::apply(&fs, &ask, &ApplyOptions { accept, ..ApplyOptions::default() })
+    repair::apply(&fs, &repair_options, &ApplyOptions { accept, ..ApplyOptions::default() })
         .expect("the repair should truncate the log");
     let mut log = open(&disk);
     let term = log.hard_state().term;
@@ -218,7 +222,7 @@ fn a_power_cut_after_a_repair_preserves_the_membership_in_the_entries() {
     let mut batch = Batch::new();
     boot::put_configurations(&mut batch, &[]); // As of before the damage.
     for (slot, value) in boot::slots_after_repair(|_| None, None) {
-        batch.meta(slot, Class::Promise, value);
+        batch.save_meta(slot, Class::Promise, value);
     }
     log.write(&batch).and_then(|_| log.sync()).expect("the write should succeed");
     drop(log);
@@ -247,7 +251,7 @@ fn a_node_with_a_full_disk_sends_one_repair_request_per_second() {
     disk.set_capacity(None);
     cluster.settle("room");
     cluster.rounds(10);
-    assert!(lacks(&mut cluster, id).is_empty());
+    assert!(faulty_entries(&mut cluster, id).is_empty());
     cluster.check();
 }
 

@@ -38,7 +38,8 @@ fn messages_with_empty_commands_fit_the_size_limit() {
 
     let log = cluster.machine(leader).driver.log();
     let mut server = RepairServer::new(log.reader(), log.snapshots(), BYTES_MAX, 64);
-    let faulty = (3..200).map(|index| hardlog::Lack::new(log.id_at(index).unwrap(), None));
+    let faulty =
+        (3..200).map(|index| hardlog::types::FaultyEntry::new(log.id_at(index).unwrap(), None));
     let faulty = RepairRequest::Entries(faulty.collect());
     for request in [RepairRequest::Between { from: 1, anchor }, faulty] {
         assert!(server.answer(&request, 0).encode(BYTES_MAX).is_some(), "{request:?}");

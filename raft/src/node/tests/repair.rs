@@ -14,7 +14,7 @@ use hardlog::{
     fs::{Fs, disk::DiskFs},
     inspect::{self, DumpOptions, Row, VerifyOptions},
     layout::segment_name,
-    repair::{self, ApplyOptions, Ask},
+    repair::{self, ApplyOptions, RepairOptions},
 };
 
 use super::{
@@ -162,7 +162,7 @@ fn batches(dir: &Path) -> Vec<(u64, u64)> {
 
 /// The segments of a log, oldest first.
 pub(super) fn segments(dir: &Path) -> Vec<PathBuf> {
-    let found = inspect::look(&DiskFs::new(dir)).unwrap();
+    let found = inspect::list_files(&DiskFs::new(dir)).unwrap();
     found.segments.keys().map(|segment| dir.join(segment_name(*segment))).collect()
 }
 
@@ -361,9 +361,10 @@ fn a_sole_voter_that_cannot_be_repaired_reports_the_next_step() {
         // Do what wal-tool would do next. The learner has every entry.
         let (log, learner): (Arc<dyn Fs>, _) =
             (Arc::new(DiskFs::new(&dir)), DiskFs::new(cluster.dir(2)));
-        let ask = Ask { replica: Some(&learner), ..Ask::default() };
+        let repair_options = RepairOptions { replica: Some(&learner), ..RepairOptions::default() };
         let options = Options::new().segment_size(SEGMENT);
-        repair::apply(&log, &ask, &ApplyOptions { options, ..ApplyOptions::default() }).unwrap();
+        repair::apply(&log, &repair_options, &ApplyOptions { options, ..ApplyOptions::default() })
+            .unwrap();
         (1..=2).for_each(|id| cluster.restart(id));
         cluster.write("end");
         cluster.agree();

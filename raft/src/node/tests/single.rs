@@ -5,7 +5,7 @@ use std::{net::TcpListener, ops::ControlFlow, sync::Arc};
 use hardlog::{
     fs::{Fs, disk::DiskFs},
     inspect::{DumpOptions, Row, dump},
-    repair::{self, ApplyOptions, Ask},
+    repair::{self, ApplyOptions, RepairOptions},
 };
 
 use super::cluster::{Cluster, Journal, SEGMENT, propose, read, until};
@@ -83,7 +83,8 @@ fn an_abstaining_node_claims_a_log_whose_repair_lost_its_identity() {
     log.close().unwrap();
     let fs: Arc<dyn Fs> = Arc::new(DiskFs::new(&config.dir));
     let how = ApplyOptions { accept: Some(1..=1), ..ApplyOptions::default() };
-    repair::apply(&fs, &Ask { keep_to: Some(0), ..Ask::default() }, &how).unwrap();
+    repair::apply(&fs, &RepairOptions { keep_to: Some(0), ..RepairOptions::default() }, &how)
+        .unwrap();
     config.raft.abstain = true;
     Node::start(config, Journal::default()).unwrap().shutdown().unwrap();
     let (log, _) = hardlog::Log::open(cluster.dir(1), cluster.config(1).log).unwrap();

@@ -133,7 +133,7 @@ impl SimCluster {
             let (corrupted_in, generation) = (host.corrupted_in, host.generation);
             let synced = host.process.as_ref().filter(|process| !process.wants_sync());
             if let Some(process) = synced.filter(|_| corrupted_in != generation) {
-                let faulty = process.log().lacks();
+                let faulty = process.log().faulty_entries();
                 host.corrupt_entries.retain(|id| faulty.iter().any(|faulty| faulty.id == *id));
             }
         }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use hardlog::{
     Index, Log, Options,
     fs::{Dir, sim::SimFs},
-    repair::{Examined, Patient, Want},
+    repair::{DamagedLog, Examined, MissingData},
 };
 
 use super::{Host, SimCluster};
@@ -65,11 +65,11 @@ impl SimCluster {
     /// Like [`Self::tear`], with a gap that includes entry `index`.
     pub(in crate::sim) fn tear_at(&mut self, id: NodeId, index: Index) {
         self.tear_where(id, AIMED_TRIES_MAX, |damaged| {
-            matches!(damaged.wants(), Some(Want::Between { from, anchor }) if (from..anchor.index).contains(&index))
+            matches!(damaged.missing(), Some(MissingData::Between { from, anchor }) if (from..anchor.index).contains(&index))
         });
     }
 
-    fn tear_where(&mut self, id: NodeId, tries: usize, fits: impl Fn(&Patient) -> bool) {
+    fn tear_where(&mut self, id: NodeId, tries: usize, fits: impl Fn(&DamagedLog) -> bool) {
         let Some(host) = self.host_that_can_recover(id) else { return };
         let last = host.process.as_ref().and_then(|process| process.log().last_id());
         if last.map_or(0, |id| id.index) > self.checks.committed() + OPEN_MAX {
@@ -121,9 +121,9 @@ pub(super) fn damage(disk: &SimFs, choice: u64) -> bool {
 }
 
 /// Returns the log if it needs a repair from peers and has not lost its vote.
-fn with_gap(disk: &SimFs, options: &Options) -> Option<Box<Patient>> {
+fn with_gap(disk: &SimFs, options: &Options) -> Option<Box<DamagedLog>> {
     let options = options.clone().create_if_missing(false);
     let found = Log::examine_on(Arc::new(disk.kill_image()), Arc::new(SimFs::new(0)), options);
     let Ok(Examined::Patient(damaged)) = found else { return None };
-    (!damaged.vote_in_doubt()).then_some(damaged)
+    (!damaged.vote_maybe_lost()).then_some(damaged)
 }

@@ -10,7 +10,7 @@ use hardlog::{
     Class, Index, Log, Options, Term,
     fs::{Fs, sim::SimFs},
     hard_state::slots::ABSTAIN_SLOT,
-    repair::{self, ApplyOptions, Ask},
+    repair::{self, ApplyOptions, RepairOptions},
 };
 
 use super::{Host, SimCluster};
@@ -76,12 +76,20 @@ pub(super) fn forget(disk: &SimFs, options: &Options) {
 
 /// Removes the entries from `from` on, which sets `maybe_lost`, and opens the log.
 pub(super) fn truncate(disk: &SimFs, options: &Options, from: Index) -> Option<Log> {
-    accept_loss(disk, options, Ask { keep_to: Some(from - 1), ..Ask::default() })
+    accept_loss(
+        disk,
+        options,
+        RepairOptions { keep_to: Some(from - 1), ..RepairOptions::default() },
+    )
 }
 
 /// Repairs a log as `wal-tool` does with `--accept-loss`, and opens it. Returns `None` unless the
 /// repair loses entries.
-pub(super) fn accept_loss(disk: &SimFs, options: &Options, request: Ask<'_>) -> Option<Log> {
+pub(super) fn accept_loss(
+    disk: &SimFs,
+    options: &Options,
+    request: RepairOptions<'_>,
+) -> Option<Log> {
     let disk: Arc<dyn Fs> = Arc::new(disk.clone());
     let loss = *repair::plan(&*disk, &request).ok()?.to_accept()?;
     let accept = Some(loss.first..=loss.last.unwrap_or(Index::MAX));

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use hardlog::{Log, Term, fs::sim::SimFs, repair::Ask};
+use hardlog::{Log, Term, fs::sim::SimFs, repair::RepairOptions};
 
 use super::{SimCluster, log_repair, loss};
 use crate::{
@@ -43,7 +43,7 @@ impl SimCluster {
         let before = host.process.as_ref()?.log();
         let disk = host.disk.kill_image();
         log_repair::damage(&disk, choice).then_some(())?;
-        let log = loss::accept_loss(&disk, &self.setting.options, Ask::default())?;
+        let log = loss::accept_loss(&disk, &self.setting.options, RepairOptions::default())?;
         // A node that has lost its vote, its snapshot or every trace of a member is replaced.
         let members = |log: &Log| boot::members(|slot| log.meta(slot)).ok();
         let reason = Restriction::of(&log).map(|restriction| restriction.reason);

@@ -271,7 +271,7 @@ impl Lab {
     #[must_use]
     pub fn status(&self, server: usize) -> Option<NodeStatus> {
         let host = self.cluster.hosts.get(&id(server))?;
-        let files = inspect::look(&host.disk.kill_image());
+        let files = inspect::list_files(&host.disk.kill_image());
         let files: Vec<(u64, u64)> =
             files.map_or_else(|_| Vec::new(), |files| files.segments.into_iter().collect());
         let mut status = NodeStatus {

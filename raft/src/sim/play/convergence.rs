@@ -98,7 +98,7 @@ impl Run {
         let hosts = members.filter_map(|id| self.cluster.hosts.get(id));
         hosts.filter(|host| !host.lost_state).all(|host| match &host.process {
             // A repair may need a new commit to decide the fate of an uncommitted entry.
-            Some(process) if !process.log().lacks().is_empty() => true,
+            Some(process) if !process.log().faulty_entries().is_empty() => true,
             Some(process) => {
                 let is_current = process.applied() >= leading.core().commit();
                 is_current && !self.is_still_restricted(host, process, leader)
@@ -198,7 +198,7 @@ impl Run {
                     let same = (core.last_id(), core.commit(), process.applied()) == state;
                     let leads = core.role() == RoleName::Leader;
                     let is_behind =
-                        process.status().catching_up || !process.log().lacks().is_empty();
+                        process.status().catching_up || !process.log().faulty_entries().is_empty();
                     if is_behind || self.is_still_restricted(host, process, leader) {
                         return false;
                     }

@@ -30,7 +30,7 @@ fn restart_with_faulty_entry(cluster: &mut SimCluster, id: NodeId) {
         }
     }
     cluster.start(id);
-    assert_eq!(process(cluster, id).log().lacks().len(), 1);
+    assert_eq!(process(cluster, id).log().faulty_entries().len(), 1);
 }
 
 #[test]

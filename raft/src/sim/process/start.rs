@@ -208,7 +208,7 @@ impl NodeProcess {
                 Arc::clone(&inbox),
                 chunk_bytes,
             ),
-            faulty_at_open: log.lacks().iter().map(|lack| lack.id).collect(),
+            faulty_at_open: log.faulty_entries().iter().map(|fault| fault.id).collect(),
             admitted: (core.configurations().to_vec(), Admission::departing(&core)),
             driver: Driver::new(DriverParts {
                 core,

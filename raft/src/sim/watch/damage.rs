@@ -90,8 +90,8 @@ impl Checks {
             return Ok(());
         };
         let log = process.log();
-        if let Some(lack) = log.lacks().first().filter(|_| member) {
-            return violation(23, format!("node {id} never repaired {:?}", lack.id));
+        if let Some(fault) = log.faulty_entries().first().filter(|_| member) {
+            return violation(23, format!("node {id} never repaired {:?}", fault.id));
         }
         let reread = LogMirror::of(log, process.ops(), |id| known(&self.entries, id));
         let digest = reread.ok().and_then(|reread| reread.digest_at(reread.last()));
@@ -104,6 +104,7 @@ impl Checks {
 
 /// Returns the entries that have been faulty since the log was opened.
 pub(super) fn still_faulty(process: &NodeProcess) -> impl Iterator<Item = &EntryId> {
-    let lacks = if process.faulty_at_open.is_empty() { Vec::new() } else { process.log().lacks() };
-    process.faulty_at_open.iter().filter(move |id| lacks.iter().any(|lack| lack.id == **id))
+    let faults =
+        if process.faulty_at_open.is_empty() { Vec::new() } else { process.log().faulty_entries() };
+    process.faulty_at_open.iter().filter(move |id| faults.iter().any(|fault| fault.id == **id))
 }

@@ -1,6 +1,6 @@
 //! Tests of repair requests and responses, with a fake peer for the protocol violations.
 
-use hardlog::{Lack, Term};
+use hardlog::{Term, types::FaultyEntry};
 
 use super::{
     super::{
@@ -11,8 +11,8 @@ use super::{
 };
 use crate::repair::RepairData;
 
-fn wanted(index: u64) -> Lack {
-    Lack::new(EntryId::new(index, 1), Some(crc32fast::hash(b"sound")))
+fn wanted(index: u64) -> FaultyEntry {
+    FaultyEntry::new(EntryId::new(index, 1), Some(crc32fast::hash(b"sound")))
 }
 
 fn response(index: u64) -> RepairResponse {

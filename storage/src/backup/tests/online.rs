@@ -7,7 +7,7 @@ use std::{any::Any, fmt, sync::Mutex};
 use super::*;
 use crate::{
     Batch,
-    fs::{Access, File, Found},
+    fs::{Access, DirEntry, File},
 };
 
 /// A store of two groups, of which every step deletes or recycles all earlier files.
@@ -22,7 +22,7 @@ impl Store {
     fn new(fs: &SimFs, many: bool) -> Self {
         let options = options().snapshots_kept(1).reuse_files(2);
         let groups = Groups::create_on(Arc::new(fs.clone()), options).unwrap();
-        let mut logs = vec![groups.own().unwrap()];
+        let mut logs = vec![groups.default_log().unwrap()];
         logs.extend(many.then(|| groups.add(0).unwrap()));
         let mut store = Self { groups, logs, step: 0 };
         (0..3).for_each(|_| store.step());
@@ -41,7 +41,7 @@ impl Store {
             let mut snapshot = log.snapshots().begin(id, b"").unwrap();
             snapshot.write_all(b"state").unwrap();
             let mark = snapshot.commit().unwrap();
-            log.write(Batch::new().mark_snapshot(mark).trim_before(id.index + 1)).unwrap();
+            log.write(Batch::new().mark_snapshot(mark).trim_prefix(id.index + 1)).unwrap();
             log.append_commands(1, ["live"]).unwrap();
         }
         self.logs[0].rotate_now().unwrap();
@@ -67,7 +67,7 @@ impl Fs for Source<'_> {
     fn root(&self) -> &Path {
         self.disk.root()
     }
-    fn list(&self, dir: Dir) -> io::Result<Vec<Found>> {
+    fn list(&self, dir: Dir) -> io::Result<Vec<DirEntry>> {
         self.hook.lock().unwrap()();
         self.disk.list(dir)
     }
@@ -122,7 +122,7 @@ fn assert_restores(copy: &SimFs, backup: &Backup) {
     assert!(report.is_clean(), "{report}");
     let added = restored.report.added().map(|group| groups.get(group.key.unwrap()));
     let mut logs: Vec<Log> = added.map(Result::unwrap).collect();
-    logs.push(groups.own().unwrap());
+    logs.push(groups.default_log().unwrap());
     assert!(logs.last().unwrap().next_log_index() >= 7, "entries synced before the backup");
     for log in logs {
         if let Some(mark) = log.snapshot_mark() {
@@ -143,7 +143,7 @@ fn a_backup_succeeds_while_the_writer_obsoletes_every_file_before_every_call() {
         assert!(disk.names(Dir::Snapshots).len() > 10, "the pin kept obsolete files");
         store.logs[0].reclaim().unwrap();
         assert_eq!(disk.names(Dir::Snapshots).len(), store.logs.len());
-        assert!(look(&disk).unwrap().segments.len() <= 4, "{:?}", disk.names(Dir::Root));
+        assert!(list_files(&disk).unwrap().segments.len() <= 4, "{:?}", disk.names(Dir::Root));
     }
 }
 
@@ -175,7 +175,7 @@ fn a_writer_that_always_ignores_the_pin_causes_a_clear_error() {
     let source = Source { disk: &disk, pins: false, hook: Mutex::new(&mut hook) };
     let error = backup(&source, &to, &mut |_| store.step()).unwrap_err().to_string();
     assert!(error.contains("earlier release") && error.contains("disk is full"), "{error}");
-    assert!(matches!(look(&to), Err(Error::NotALog { .. })));
+    assert!(matches!(list_files(&to), Err(Error::NotALog { .. })));
 }
 
 fn backup_with_links(from: &SimFs, old: &SimFs, files: &[CopiedFile]) -> Backup {
@@ -184,7 +184,7 @@ fn backup_with_links(from: &SimFs, old: &SimFs, files: &[CopiedFile]) -> Backup 
         to.write_file(dir, name, &old.read_file(dir, name).unwrap());
         Ok(())
     };
-    let earlier = Earlier { fs: old, files, link: &link };
+    let earlier = BaseBackup { fs: old, files, link: &link };
     let backup = backup_since(from, &to, Some(earlier), &mut |_| {}).unwrap();
     clean(&to);
     for file in &backup.files {

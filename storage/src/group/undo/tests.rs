@@ -26,8 +26,8 @@ fn random_batch(log: &Log, term: &mut u64, rng: &mut Rng) -> Batch {
     match rng.below(12) {
         0 => *term += 1,
         1 => _ = batch.save_meta(1, Class::Ordered, next.to_le_bytes().to_vec()),
-        2 => _ = batch.trim_before(log.first_log_index().max(commit).max(1)),
-        3 if next > commit + 1 => return batch.truncate_from(next - 1).clone(),
+        2 => _ = batch.trim_prefix(log.first_log_index().max(commit).max(1)),
+        3 if next > commit + 1 => return batch.trim_tail(next - 1).clone(),
         4 | 5 => _ = batch.save_hard_state(HardState { term: *term, vote: None, commit: next - 1 }),
         _ => {}
     }

@@ -11,7 +11,7 @@ use std::ops::ControlFlow;
 
 use super::{DumpOptions, DumpRow, ResumePoint, RowEmitter, dump_to};
 use crate::{
-    directory::look,
+    directory::list_files,
     error::{Result, unless_lost},
     fs::Fs,
     layout::SegmentId,
@@ -93,7 +93,7 @@ struct NextSegment {
 }
 
 fn successor(fs: &dyn Fs, id: SegmentId) -> Result<Option<NextSegment>> {
-    let found = look(fs)?;
+    let found = list_files(fs)?;
     for &newer in found.segments.range(id.saturating_add(1)..).map(|(newer, _)| newer) {
         // Skip a segment that was just deleted or is unreadable.
         let Some(opened) = unless_lost(SegmentFile::open(fs, newer))? else { continue };

@@ -3,7 +3,7 @@
 
 use std::io;
 
-use super::{Field, FieldCollector, Good, compare_crc, read, read_le};
+use super::{Field, FieldCollector, FieldValidity, compare_crc, read, read_le};
 use crate::{
     batch::{BATCH_HEADER_LEN, BatchHeader, SECTION_HEADER_LEN, is_zero, kind, magic_at, pad8},
     entry::Index,
@@ -32,15 +32,17 @@ pub(super) fn fields(
     at.out.push(Field::title(offset, "batch"));
     if is_zero(bytes.get(..BATCH_HEADER_LEN).unwrap_or_default()) {
         at.push(BATCH_HEADER_LEN, "zero head", |_| {
-            ("nothing was written here".to_owned(), Good::Unknown)
+            ("nothing was written here".to_owned(), FieldValidity::Unknown)
         });
         return Ok(at.out);
     }
     let magic = salt.map(|salt| u64::from(magic_at(salt, offset)));
     at.push(4, "magic", |found| match magic {
-        Some(magic) if magic == read_le(found) => ("valid for this offset".to_owned(), Good::Yes),
-        Some(_) => ("invalid for a batch at this offset".to_owned(), Good::No),
-        None => ("cannot be checked without a header".to_owned(), Good::Unknown),
+        Some(magic) if magic == read_le(found) => {
+            ("valid for this offset".to_owned(), FieldValidity::Yes)
+        }
+        Some(_) => ("invalid for a batch at this offset".to_owned(), FieldValidity::No),
+        None => ("cannot be checked without a header".to_owned(), FieldValidity::Unknown),
     });
     let sums = header.zip(salt).and_then(|(header, salt)| header.checksums(&bytes, salt, offset));
     at.crc("head CRC", sums.map(|(_, computed)| computed));
@@ -49,15 +51,15 @@ pub(super) fn fields(
     at.number(8, "sequence");
     at.number(8, "durable");
     at.push(8, "flags", |flags| match read_le(flags) {
-        0 => ("0".to_owned(), Good::Yes),
-        1 => ("1: a marker".to_owned(), Good::Yes),
-        other => (format!("{other:#x}: unknown flags"), Good::No),
+        0 => ("0".to_owned(), FieldValidity::Yes),
+        1 => ("1: a marker".to_owned(), FieldValidity::Yes),
+        other => (format!("{other:#x}: unknown flags"), FieldValidity::No),
     });
     let limit = context.map_or(u64::MAX, |context| context.len_max(at.bytes));
     let total = pad8(BATCH_HEADER_LEN) as u64 + sections_len + bodies_len;
     if total > limit {
         let says = format!("{total} bytes, above this segment's limit of {limit}");
-        at.out.push(Field { says, good: Good::No, ..Field::title(offset, "length") });
+        at.out.push(Field { says, good: FieldValidity::No, ..Field::title(offset, "length") });
         return Ok(at.out);
     }
     let mut bodies = Vec::new();
@@ -67,7 +69,7 @@ pub(super) fn fields(
     }
     if left > 0 {
         let rest = usize::try_from(left).unwrap_or(usize::MAX);
-        at.raw(rest, "no section", Good::No);
+        at.raw(rest, "no section", FieldValidity::No);
     }
     for DeclaredBody { name, len, crc } in bodies {
         let len = usize::try_from(len).unwrap_or(usize::MAX);
@@ -76,7 +78,7 @@ pub(super) fn fields(
     let end = offset + total;
     if let Some(padding) = usize::try_from(end.next_multiple_of(8) - end).ok().filter(|n| *n > 0) {
         at.push(padding, "padding", |bytes| {
-            ("zeros to a multiple of 8".to_owned(), Good::from_valid(is_zero(bytes)))
+            ("zeros to a multiple of 8".to_owned(), FieldValidity::from_valid(is_zero(bytes)))
         });
     }
     Ok(at.out)
@@ -103,7 +105,7 @@ fn section(
     at.out.push(Field::title(begins, format!("section: {}", kind_name(kind))));
     at.push(2, "kind", |_| {
         let known = kind_name(kind) != "unknown" || kind & kind::SKIPPABLE != 0;
-        (kind.to_string(), if known { Good::Unknown } else { Good::No })
+        (kind.to_string(), if known { FieldValidity::Unknown } else { FieldValidity::No })
     });
     at.number(2, "flags");
     at.number(4, "length");
@@ -114,7 +116,7 @@ fn section(
     let mut inner = FieldCollector { bytes: content, offset: at.offset, out: Vec::new() };
     contents(&mut inner, kind, bodies);
     if !inner.bytes.is_empty() {
-        inner.raw(inner.bytes.len(), "more", Good::Unknown);
+        inner.raw(inner.bytes.len(), "more", FieldValidity::Unknown);
     }
     at.out.extend(inner.out);
     at.take(len);
@@ -184,7 +186,7 @@ fn contents(at: &mut FieldCollector<'_>, kind: u16, bodies: &mut Vec<DeclaredBod
 /// Annotates the plaintext checksum that ends a section of a compressed or encrypted log.
 fn last_checksum(at: &mut FieldCollector<'_>) {
     if !at.bytes.is_empty() {
-        at.raw(at.bytes.len(), "plaintext checksum", Good::Unknown);
+        at.raw(at.bytes.len(), "plaintext checksum", FieldValidity::Unknown);
     }
 }
 
@@ -250,7 +252,7 @@ fn entries(at: &mut FieldCollector<'_>, bodies: &mut Vec<DeclaredBody>) {
         at.raw(
             checksum_len,
             &format!("entry {}: plain sum", first.saturating_add(i)),
-            Good::Unknown,
+            FieldValidity::Unknown,
         );
     }
 }
@@ -272,7 +274,7 @@ fn state(at: &mut FieldCollector<'_>, bodies: &mut Vec<DeclaredBody>) {
     }
     mark(at);
     at.number(8, "maybe lost from");
-    at.raw(32, "reserved", Good::Unknown);
+    at.raw(32, "reserved", FieldValidity::Unknown);
     let slots = at.number(4, "metadata slots");
     at.number(4, "reserved");
     for _ in 0..slots.min(crate::batch::META_SLOTS_MAX as u64) {

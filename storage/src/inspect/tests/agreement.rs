@@ -84,7 +84,7 @@ fn after_a_power_cut_verify_finds_no_damage_and_agrees_with_open() {
             assert!(history(&fs).is_err(), "the power was cut");
             let mut rng = Rng::new(cut);
             for image in fs.crash_images(model, 6, &mut rng) {
-                if image.harmed.is_some() || look(&image.fs).is_err() {
+                if image.harmed.is_some() || list_files(&image.fs).is_err() {
                     continue;
                 }
                 let (outcome, opens) = compare(&image.fs, &format!("seed {seed}, cut at {cut}"));

@@ -36,7 +36,7 @@ fn one_group_per_segment() -> SimFs {
     let fs = SimFs::new(6);
     let groups = Groups::create_on(Arc::new(fs.clone()), options()).expect("create the store");
     let mut logs = groups.add_all(1..=4).expect("add the groups");
-    let mut default_log = groups.own().expect("exists");
+    let mut default_log = groups.default_log().expect("exists");
     for (log, next) in logs.iter_mut().zip((1..).step_by(3)) {
         log.append(&entries(1..4, 1)).expect("append the entries");
         default_log.append(&entries(next..next + 3, 1)).expect("append the entries");
@@ -92,13 +92,13 @@ fn a_lost_segment_stops_the_same_groups_in_verify_and_open() {
 #[cfg(feature = "tools")]
 #[test]
 fn a_lost_segment_is_harmless_once_no_usable_group_needs_it() {
-    use crate::repair::{ApplyOptions, Ask, apply};
+    use crate::repair::{ApplyOptions, RepairOptions, apply};
     let (fs, peer) = (one_group_per_segment(), one_group_per_segment());
     fs.remove_file(Dir::Root, &segment_name(3));
     assert_eq!(verify_fully(&fs).groups[0].condition, Condition::Corrupt);
-    let ask = Ask { replica: Some(&peer), ..Ask::default() };
+    let repair_options = RepairOptions { replica: Some(&peer), ..RepairOptions::default() };
     let how = ApplyOptions { options: options(), ..ApplyOptions::default() };
-    apply(&(Arc::new(fs.clone()) as Arc<dyn Fs>), &ask, &how).expect("apply the repair");
+    apply(&(Arc::new(fs.clone()) as Arc<dyn Fs>), &repair_options, &how).expect("apply the repair");
 
     let report = verify_fully(&fs);
     assert_eq!(report.count(Severity::Error), 0, "{:#?}", report.findings);

@@ -1,5 +1,5 @@
 //! Damage to live data versus obsolete data (dropped or refilled entries, unmarked snapshots,
-//! obsolete segments), and the selection of rows by `dump` and `Window`.
+//! obsolete segments), and the selection of rows by `dump` and `LiveEntries`.
 
 use std::{io::Write, ops::ControlFlow};
 
@@ -220,8 +220,9 @@ fn a_dump_applies_its_filters_and_reports_the_damage_it_finds() {
 #[test]
 fn a_window_reports_missing_entries_in_the_middle_and_at_the_end() {
     let fs = healthy(63);
-    let ids: Vec<u64> = look(&fs).expect("list the log's files").segments.into_keys().collect();
-    let window = Window::look(&fs).expect("read the live entries");
+    let ids: Vec<u64> =
+        list_files(&fs).expect("list the log's files").segments.into_keys().collect();
+    let window = LiveEntries::new(&fs).expect("read the live entries");
     for deleted in [ids[1], ids[ids.len() - 1]] {
         let fs = fs.kill_image();
         fs.remove_file(Dir::Root, &segment_name(deleted));
@@ -229,8 +230,8 @@ fn a_window_reports_missing_entries_in_the_middle_and_at_the_end() {
         window
             .entries(&fs, 0..=u64::MAX, &mut |row| {
                 let (first, last) = match row {
-                    Live::Entry(entry) => (entry.id.index, entry.id.index),
-                    Live::Missing(span, _) => {
+                    LiveItem::Entry(entry) => (entry.id.index, entry.id.index),
+                    LiveItem::Missing(span, _) => {
                         missing += span.1 - span.0 + 1;
                         span
                     }

@@ -4,7 +4,7 @@ use super::*;
 use crate::segment::{header::BATCHES_OFFSET, verdict::Verdict};
 
 fn segments(fs: &SimFs) -> Vec<u64> {
-    look(fs).expect("list the log's files").segments.into_keys().collect()
+    list_files(fs).expect("list the log's files").segments.into_keys().collect()
 }
 
 /// Returns the offset of the first occurrence of `needle` in a segment, at or after `from`.
@@ -227,7 +227,7 @@ fn an_inconsistent_state_is_reported_although_the_writer_rotates_between_passes(
     log.append(&entries(1..10, 1)).unwrap();
     let mark = log.snapshots().begin(log.id_at(3).unwrap(), b"").unwrap().commit().unwrap();
     log.mark_snapshot(mark).unwrap();
-    log.trim_before(7).unwrap();
+    log.trim_prefix(7).unwrap();
     log.sync().unwrap();
     let report = verify(&fs, VerifyOptions::new(), &mut |_| log.rotate_now().unwrap()).unwrap();
     assert!(codes(&report).contains(&(Code::W504, Severity::Error)), "{report}");
@@ -267,14 +267,15 @@ fn damage_beneath_the_cached_pages_of_a_snapshot_is_found() {
 #[cfg(feature = "tools")]
 #[test]
 fn damage_beneath_a_cached_page_is_repaired_from_a_replica() {
-    use crate::repair::{ApplyOptions, Ask, apply, rereading};
+    use crate::repair::{ApplyOptions, RepairOptions, apply, retry_reads};
 
     let replica = healthy(26);
     let fs = replica.kill_image();
     fs.corrupt_below_cache(Dir::Root, &segment_name(1), find(&fs, 1, &[b'0'; 200], 8192));
-    let disk = rereading(Arc::new(fs.clone()));
-    let ask = Ask { replica: Some(&replica), ..Ask::default() };
-    apply(&disk, &ask, &ApplyOptions { options: options(), ..ApplyOptions::default() }).unwrap();
+    let disk = retry_reads(Arc::new(fs.clone()));
+    let repair_options = RepairOptions { replica: Some(&replica), ..RepairOptions::default() };
+    apply(&disk, &repair_options, &ApplyOptions { options: options(), ..ApplyOptions::default() })
+        .unwrap();
     fs.evict_clean();
     let report = verify_fully(&fs);
     assert_eq!((report.outcome(), report.summary.window), (Outcome::Clean, Some((1, 401))));
@@ -283,14 +284,14 @@ fn damage_beneath_a_cached_page_is_repaired_from_a_replica() {
 #[cfg(feature = "tools")]
 #[test]
 fn a_repair_refuses_to_drop_entries_for_damage_beneath_a_cached_page() {
-    use crate::repair::{ApplyOptions, Ask, Refusal, RepairError, apply};
+    use crate::repair::{ApplyOptions, Refusal, RepairError, RepairOptions, apply};
 
     let fs = healthy(27);
     fs.corrupt_below_cache(Dir::Root, &segment_name(1), find(&fs, 1, &[b'0'; 200], 8192));
     let disk: Arc<dyn Fs> = Arc::new(fs.clone());
     let how = ApplyOptions { options: options(), ..ApplyOptions::default() };
     let before = fs.digest();
-    let error = apply(&disk, &Ask::default(), &how).unwrap_err();
+    let error = apply(&disk, &RepairOptions::default(), &how).unwrap_err();
     assert!(matches!(error, RepairError::Refused(Refusal::LossNotAccepted(_))), "{error}");
     assert_eq!(fs.digest(), before, "the refused repair modified the files");
 }

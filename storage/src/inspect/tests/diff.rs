@@ -49,7 +49,7 @@ fn a_forged_payload_breaks_log_matching() {
     let report = compare(&[&a, &b]);
     assert_eq!(report.outcome(), Outcome::Damaged);
     let difference = &report.differences[0];
-    assert_eq!((difference.index, difference.breaks), (3, Some(Broken::Bytes(3))));
+    assert_eq!((difference.index, difference.breaks), (3, Some(Conflict::Bytes(3))));
     assert_eq!((report.findings[0].code, report.common), (Code::W601, Some((1, 2))));
 }
 
@@ -59,7 +59,7 @@ fn a_forged_term_is_detected_by_a_later_matching_entry() {
     let a = replica(6, &[1, 2, 2, 4, 4], 0);
     let b = replica(7, &[1, 2, 3, 4, 4], 0);
     let report = compare(&[&a, &b]);
-    assert_eq!(report.differences[0].breaks, Some(Broken::Behind(4)), "{report:#?}");
+    assert_eq!(report.differences[0].breaks, Some(Conflict::Behind(4)), "{report:#?}");
     assert_eq!(
         (report.findings[0].code, report.findings[0].severity),
         (Code::W602, Severity::Error)
@@ -74,7 +74,7 @@ fn different_committed_entries_break_state_machine_safety() {
     let a = replica(8, &[1, 1, 2, 2], 4);
     let b = replica(9, &[1, 1, 2, 3], 4);
     let report = compare(&[&a, &b]);
-    assert_eq!(report.differences[0].breaks, Some(Broken::Committed(4)));
+    assert_eq!(report.differences[0].breaks, Some(Conflict::Committed(4)));
     assert_eq!((report.findings[0].code, report.common), (Code::W601, Some((1, 3))));
 }
 

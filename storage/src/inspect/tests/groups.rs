@@ -34,7 +34,7 @@ pub(super) fn history(seed: u64) -> (SimFs, ExpectedGroups) {
         match rng.below(24) {
             0 => {
                 let from = next - (stored.len() as u64).min(3);
-                log.truncate_from(from).expect("truncate the log");
+                log.trim_tail(from).expect("truncate the log");
                 stored.truncate(usize::try_from(from - *first).expect("the value fits in usize"));
             }
             1 if key != 8 => {
@@ -65,12 +65,12 @@ pub(super) fn history(seed: u64) -> (SimFs, ExpectedGroups) {
 }
 
 fn window(fs: &SimFs, key: u64) -> (u64, Vec<(u64, String)>) {
-    let window = Window::of_group(fs, Some(key)).expect("read the live entries");
+    let window = LiveEntries::of_group(fs, Some(key)).expect("read the live entries");
     let (first, _) = window.report().summary.window.expect("the index range is known");
     let mut stored = Vec::new();
     window
         .entries(fs, 0..=u64::MAX, &mut |row| {
-            let Live::Entry(entry) = row else { panic!("group {key}: {row:?}") };
+            let LiveItem::Entry(entry) = row else { panic!("group {key}: {row:?}") };
             assert!(
                 entry.sound && entry.id.index == first + stored.len() as u64,
                 "group {key}: {entry:?}"

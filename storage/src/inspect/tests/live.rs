@@ -1,4 +1,4 @@
-//! A `Window` must yield the same entries as an opened log.
+//! A `LiveEntries` must yield the same entries as an opened log.
 
 use std::ops::ControlFlow;
 
@@ -7,17 +7,17 @@ use crate::{Batch, EntryId, OnDamage, fs::sim::Rng};
 
 /// Returns the intact entries, and the ranges of corrupt or missing entries.
 fn rows(fs: &SimFs) -> (Vec<Entry>, Vec<(u64, u64)>) {
-    let window = Window::look(fs).expect("read the live entries");
+    let window = LiveEntries::new(fs).expect("read the live entries");
     let (mut entries, mut missing) = (Vec::new(), Vec::new());
     window
         .entries(fs, 0..=u64::MAX, &mut |row| {
             match row {
-                Live::Entry(entry) if entry.sound => {
+                LiveItem::Entry(entry) if entry.sound => {
                     assert_eq!(crc32fast::hash(entry.payload), entry.crc);
                     entries.push(Entry { id: entry.id, payload: entry.payload.to_vec().into() });
                 }
-                Live::Entry(entry) => missing.push((entry.id.index, entry.id.index)),
-                Live::Missing(span, _) => missing.push(span),
+                LiveItem::Entry(entry) => missing.push((entry.id.index, entry.id.index)),
+                LiveItem::Missing(span, _) => missing.push(span),
             }
             ControlFlow::Continue(())
         })
@@ -45,16 +45,14 @@ fn a_window_matches_the_opened_log_after_random_operations() {
             match rng.below(12) {
                 0 if next > first => {
                     let from = first + rng.below((next - first).try_into().expect("few")) as u64;
-                    batch.truncate_from(from).append(entries(from..from + 3, term));
+                    batch.trim_tail(from).append(entries(from..from + 3, term));
                 }
                 1 => {
                     let id = EntryId::new(first + rng.below(50) as u64, term);
                     batch.reset(id.index + 1, Some(id));
-                    batch
-                        .append(entries(id.index + 1..id.index + 9, term))
-                        .truncate_from(id.index + 4);
+                    batch.append(entries(id.index + 1..id.index + 9, term)).trim_tail(id.index + 4);
                 }
-                2 if next > first + 9 => drop(batch.trim_before(first + 8)),
+                2 if next > first + 9 => drop(batch.trim_prefix(first + 8)),
                 3 => {
                     log.close().expect("close cleanly");
                     log =

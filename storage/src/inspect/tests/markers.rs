@@ -8,9 +8,9 @@ use crate::{
     Class, Groups, Options,
     backup::backup,
     fs::{Dir, Fs, sim::SimFs},
-    inspect::{Code, Outcome, VerifyOptions, look, verify},
+    inspect::{Code, Outcome, VerifyOptions, list_files, verify},
     layout::{index_name, segment_name},
-    repair::{ApplyOptions, Ask, apply},
+    repair::{ApplyOptions, RepairOptions, apply},
     segment::{file::SegmentFile, walk::WalkEvent},
 };
 
@@ -23,7 +23,7 @@ fn options() -> Options {
 fn store(many: bool) -> SimFs {
     let fs = SimFs::new(1);
     let groups = Groups::create_on(Arc::new(fs.clone()), options()).unwrap();
-    let mut log = if many { groups.add(7) } else { groups.own() }.unwrap();
+    let mut log = if many { groups.add(7) } else { groups.default_log() }.unwrap();
     log.save_meta(3, Class::Promise, b"8 bytes!").unwrap();
     for term in 1..=2 {
         log.append_commands(term, ["entry"]).unwrap();
@@ -57,10 +57,10 @@ fn assert_survives(fs: &SimFs, many: bool) {
     let (copy, repaired) = (SimFs::new(2), fs.kill_image());
     backup(fs, &copy, &mut |_| {}).unwrap();
     let how = ApplyOptions { options: options(), ..ApplyOptions::default() };
-    apply(&(Arc::new(repaired.clone()) as Arc<dyn Fs>), &Ask::default(), &how).unwrap();
+    apply(&(Arc::new(repaired.clone()) as Arc<dyn Fs>), &RepairOptions::default(), &how).unwrap();
     for fs in [fs, fs, &copy, &repaired] {
         let (groups, _) = Groups::open_on(Arc::new(fs.clone()), options()).unwrap();
-        let log = if many { groups.get(7) } else { groups.own() }.unwrap();
+        let log = if many { groups.get(7) } else { groups.default_log() }.unwrap();
         assert_eq!((log.hard_state().term, log.hard_state().vote), (2, Some(1)));
         assert_eq!(log.meta(3).unwrap(), "8 bytes!");
         assert_eq!(log.entries(1..3, u64::MAX).flatten().count(), 2);
@@ -71,7 +71,7 @@ fn assert_survives(fs: &SimFs, many: bool) {
 fn every_corrupt_marker_is_reported_and_survived() {
     for many in [false, true] {
         let intact = store(many);
-        for id in look(&intact).unwrap().segments.into_keys() {
+        for id in list_files(&intact).unwrap().segments.into_keys() {
             for offset in marker_offsets(&intact, id).into_iter().step_by(budget(5, 1)) {
                 let fs = intact.kill_image();
                 fs.flip_bit(Dir::Root, &segment_name(id), offset, 0);

@@ -22,7 +22,7 @@ fn options() -> Options {
 /// Votes in 31 terms, with a synced entry in each.
 fn elections(fs: &SimFs, many: bool, payload_len: usize) -> crate::Result<Log> {
     let groups = Groups::create_on(Arc::new(fs.clone()), options())?;
-    let mut log = if many { groups.add(7)? } else { groups.own()? };
+    let mut log = if many { groups.add(7)? } else { groups.default_log()? };
     for term in 1..=31 {
         log.save_vote(term, 1)?;
         log.append_commands(term, [vec![1; payload_len]])?;

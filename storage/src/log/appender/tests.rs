@@ -7,7 +7,7 @@ use std::{
 use super::*;
 use crate::{
     Batch, Entry, Options,
-    error::Misfit,
+    error::InvalidBatch,
     fs::sim::{Call, EIO, ENOSPC, Effect, Fault, Model, Rng, SimFs, When},
     segment::verdict::Verdict,
 };
@@ -124,7 +124,7 @@ fn commit_returns_the_id_of_the_callers_entry() {
         let running: Vec<_> = (0..threads).map(|thread| scope.spawn(work(thread))).collect();
         while running.iter().any(|thread| !thread.is_finished()) {
             log.save_meta(1, crate::Class::Promise, b"concurrent").unwrap();
-            log.trim_before(log.next_log_index().saturating_sub(200)).unwrap();
+            log.trim_prefix(log.next_log_index().saturating_sub(200)).unwrap();
         }
         for thread in running {
             let own = thread.join().unwrap();
@@ -177,8 +177,8 @@ fn commits_fail_once_the_log_is_in_a_later_term() {
     assert_eq!(old.commit("a").unwrap(), EntryId::new(1, 3));
     log.save_term(4).unwrap();
     let late = old.commit("b");
-    let expected = Misfit::TermWentBack { before: 4, found: 3 };
-    assert!(matches!(late, Err(Error::Invalid(misfit)) if misfit == expected), "{late:?}");
+    let expected = InvalidBatch::TermWentBack { before: 4, found: 3 };
+    assert!(matches!(late, Err(Error::Invalid(invalid)) if invalid == expected), "{late:?}");
     assert_eq!(log.next_log_index(), 2);
     // The term of an entry counts too, even if the hard state has an older term.
     log.append_commands(6, ["c"]).unwrap();
@@ -309,6 +309,6 @@ fn an_append_fails_if_an_appender_has_taken_its_index() {
     let mut batch = Batch::new();
     batch.append([Entry::new(log.next_log_index(), 0, "mine")]);
     log.appender().commit("theirs").unwrap();
-    assert!(matches!(log.write(&batch), Err(Error::Invalid(Misfit::Gap { .. }))));
+    assert!(matches!(log.write(&batch), Err(Error::Invalid(InvalidBatch::Gap { .. }))));
     assert_eq!(log.at(1).unwrap().payload, "theirs");
 }

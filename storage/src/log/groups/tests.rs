@@ -45,10 +45,10 @@ fn a_key_has_one_group_and_a_group_has_one_handle() {
     assert!(groups.get(7).is_ok());
     groups.remove(7).unwrap();
     assert_eq!(group_error(groups.remove(7)), GroupError::Unknown);
-    let own = groups.own().unwrap();
-    assert_eq!(group_error(groups.own()), GroupError::InUse);
+    let own = groups.default_log().unwrap();
+    assert_eq!(group_error(groups.default_log()), GroupError::InUse);
     drop(own);
-    assert!(groups.own().is_ok());
+    assert!(groups.default_log().is_ok());
 }
 
 #[test]
@@ -85,7 +85,7 @@ fn only_the_first_group_rotates_to_the_multi_group_format() {
     let (_, groups) = create();
     let says_groups =
         || groups.engine.wal().writer().stream.active().header.format == Format::Groups;
-    let mut own = groups.own().unwrap();
+    let mut own = groups.default_log().unwrap();
     own.append_commands(1, ["a"]).unwrap();
     own.rotate_now().unwrap();
     assert_eq!((own.incarnation(), says_groups()), (2, false));
@@ -107,7 +107,7 @@ fn a_recreated_group_is_empty_and_has_a_new_log_id() {
     log.append_commands(1, ["old"]).unwrap();
     log.save_vote(3, 1).unwrap();
     let (id, reader) = (log.log_id(), log.reader());
-    assert_ne!(id, groups.own().unwrap().log_id());
+    assert_ne!(id, groups.default_log().unwrap().log_id());
     drop(log);
     groups.remove(7).unwrap();
     let log = groups.add(7).expect("the key is free");
@@ -126,7 +126,7 @@ fn a_multi_group_batch_that_is_invalid_for_one_log_changes_none() {
         batch
     };
     let refused = groups.write([(&mut a, &entry(1, "a")), (&mut b, &entry(2, "b"))]);
-    assert!(matches!(refused, Err(Error::Invalid(Misfit::Gap { .. }))), "{refused:?}");
+    assert!(matches!(refused, Err(Error::Invalid(InvalidBatch::Gap { .. }))), "{refused:?}");
     assert_eq!((a.last_id(), b.last_id()), (None, None));
     groups.write([(&mut a, &entry(1, "a")), (&mut b, &entry(1, "b"))]).unwrap();
     a.rotate_now().unwrap();
@@ -135,9 +135,9 @@ fn a_multi_group_batch_that_is_invalid_for_one_log_changes_none() {
         (&b"a"[..], &b"b"[..])
     );
     let (_, others) = create();
-    let mut stranger = others.own().unwrap();
+    let mut stranger = others.default_log().unwrap();
     let refused = groups.write([(&mut a, &entry(2, "a")), (&mut stranger, &entry(1, "b"))]);
-    assert!(matches!(refused, Err(Error::Invalid(Misfit::OtherDirectory))), "{refused:?}");
+    assert!(matches!(refused, Err(Error::Invalid(InvalidBatch::OtherDirectory))), "{refused:?}");
 }
 
 /// Creates a group that wrote once, and one that keeps writing and trimming.
@@ -145,7 +145,7 @@ fn lagging_and_busy(groups: &Groups) -> [Log; 2] {
     let [mut late, mut busy] = <[Log; 2]>::try_from(groups.add_all([1, 2]).unwrap()).unwrap();
     late.append_commands(1, ["a", "b"]).unwrap();
     fill(&mut busy, 5);
-    busy.trim_before(busy.next_log_index()).unwrap();
+    busy.trim_prefix(busy.next_log_index()).unwrap();
     [late, busy]
 }
 
@@ -188,7 +188,7 @@ fn an_entry_that_cannot_be_read_keeps_its_file_until_it_is_trimmed() {
     assert_eq!(groups.list()[0].oldest, Some(oldest), "one is rewritten, one is faulty");
     assert_eq!(late.at(1).unwrap().payload, "a");
     assert!(late.at(2).is_err());
-    late.trim_before(3).unwrap();
+    late.trim_prefix(3).unwrap();
     late.reclaim().unwrap();
     assert_eq!(segments(&fs), 2);
 }
@@ -207,7 +207,7 @@ fn disk_usage_is_a_bounded_multiple_of_the_live_data() {
     let busy = &mut logs[9];
     for _ in 0..600 {
         busy.append_commands(1, [entry.clone()]).unwrap();
-        busy.trim_before(busy.next_log_index() - 20).unwrap();
+        busy.trim_prefix(busy.next_log_index() - 20).unwrap();
         busy.reclaim().unwrap();
         let files = segments(&fs) as u64 * size;
         assert!(files <= 5 * live + 4 * size, "{files}");
@@ -280,7 +280,7 @@ fn a_trim_of_any_group_frees_space_on_a_full_disk() {
     b.save_vote(4, 1).unwrap();
     b.sync().unwrap();
     assert!(matches!(b.append_commands(4, [vec![7; 4000]]), Err(Error::Full { .. })));
-    a.trim_before(a.next_log_index()).unwrap();
+    a.trim_prefix(a.next_log_index()).unwrap();
     a.reclaim().unwrap();
     b.append_commands(4, [vec![7; 4000]]).unwrap();
     b.sync().unwrap();
@@ -298,7 +298,7 @@ fn threads_write_to_separate_groups_and_share_syncs() {
                     let ticket = log.append_commands(1, [format!("{key} {n}")]).unwrap();
                     log.syncer().wait(ticket).unwrap();
                     if n == 30 {
-                        log.trim_before(20).unwrap();
+                        log.trim_prefix(20).unwrap();
                     }
                 }
                 let appender = log.appender();
@@ -337,7 +337,7 @@ fn threads_that_find_a_segment_full_together_rotate_once() {
                 });
             }
         });
-        groups.own().unwrap().incarnation()
+        groups.default_log().unwrap().incarnation()
     };
     let (alone, together) = (begun(1), begun(16));
     assert!(alone > 10 && together <= alone + alone / 4, "{together} files instead of {alone}");

@@ -110,7 +110,7 @@ fn use_log(log: &mut Log) -> Entry {
     let mut snapshot = log.snapshots().begin(last.id, b"").unwrap();
     snapshot.write_all(&last.payload).unwrap();
     log.mark_snapshot(snapshot.commit().unwrap()).unwrap();
-    log.trim_before(last.index()).unwrap();
+    log.trim_prefix(last.index()).unwrap();
     log.reclaim().unwrap();
     last
 }
@@ -133,11 +133,11 @@ fn each_option_at_its_extremes_works_or_is_named_in_an_error() {
             Err(Error::Options { what }) if what.starts_with(name) => continue,
             created => created.unwrap(),
         };
-        let own = use_log(&mut groups.own().unwrap());
+        let own = use_log(&mut groups.default_log().unwrap());
         let added = use_log(&mut groups.add(1).unwrap());
         groups.close().unwrap();
         let (groups, _) = Groups::open_on(fs, options).unwrap();
-        assert_holds(&groups.own().unwrap(), &own);
+        assert_holds(&groups.default_log().unwrap(), &own);
         assert_holds(&groups.get(1).unwrap(), &added);
     }
 }

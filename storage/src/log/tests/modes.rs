@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use crate::{
     Batch, Class, Entry, Error, Groups, Log, MasterKey, Mode, OnDamage, Options, ReadMode,
-    error::Misfit,
+    error::InvalidBatch,
     fs::{
         Dir,
         sim::{Call, EIO, Effect, Fault, Image, Model, Rng, SimFs, When},
@@ -69,7 +69,7 @@ fn every_write_path_is_read_back_from_the_cache_the_file_and_a_mapping() {
         let lens = [0, 1, 100, 511, 512, 4000, 20_000, 100, 100, 3000, 3000];
         let entries: Vec<_> = (1..).zip(lens).map(|(i, len)| entry(i, 1 + i / 4, len)).collect();
         log.append(&entries[..7]).unwrap();
-        log.write(Batch::new().append([entries[7].clone()]).meta(1, Class::Ordered, CANARY))
+        log.write(Batch::new().append([entries[7].clone()]).save_meta(1, Class::Ordered, CANARY))
             .unwrap();
         log.try_write(Batch::new().append([entries[8].clone()])).unwrap();
         log.save_meta(2, Class::Promise, CANARY.as_bytes()).unwrap();
@@ -117,7 +117,7 @@ fn size_limits_are_those_of_a_plain_log() {
         }
         record(log.save_meta(1, Class::Promise, &[7; 4096]).map(drop));
         let too_long = log.save_meta(1, Class::Promise, &[7; 4097]);
-        assert!(matches!(too_long, Err(Error::Invalid(Misfit::Slots))), "{too_long:?}");
+        assert!(matches!(too_long, Err(Error::Invalid(InvalidBatch::Slots))), "{too_long:?}");
         log.close().unwrap();
         let (log, report) = Log::open_on(fs, options).unwrap();
         assert!(report.is_clean(), "{report}");
@@ -142,7 +142,7 @@ fn a_range_read_counts_plaintext_and_live_bytes_omits_envelopes() {
         let count = |max_bytes| log.entries(1..7, max_bytes).count();
         assert_eq!([count(0), count(5999), count(6000)], [1, 2, 3]);
         let whole = log.live_bytes();
-        log.trim_before(3).unwrap();
+        log.trim_prefix(3).unwrap();
         (whole, log.live_bytes())
     };
     let [compressed, encrypted, both] = envelope_modes().map(live_bytes);
@@ -176,7 +176,7 @@ fn groups_write_atomically_and_a_rewrite_keeps_the_size_of_their_entries() {
         let mut logs = groups.add_all([1, 2]).unwrap();
         let entries: Vec<_> = (1..=9).map(|index| entry(index, 1 + index / 5, 900)).collect();
         let mut batch = Batch::new();
-        batch.append(entries.clone()).meta(3, Class::Promise, CANARY);
+        batch.append(entries.clone()).save_meta(3, Class::Promise, CANARY);
         groups.write(logs.iter_mut().map(|log| (log, &batch))).unwrap();
         logs[1].write(Batch::new().refill(entries[2].clone())).unwrap();
         logs[0].rotate_now().unwrap();
@@ -188,7 +188,7 @@ fn groups_write_atomically_and_a_rewrite_keeps_the_size_of_their_entries() {
         let (groups, _) = Groups::open_on(fs.clone(), options.clone()).unwrap();
         groups.carry_now().unwrap();
         assert!(groups.list().iter().all(|group| group.oldest.is_none()), "all were rewritten");
-        groups.own().unwrap().rotate_now().unwrap();
+        groups.default_log().unwrap().rotate_now().unwrap();
         groups.close().unwrap();
         let (groups, report) = Groups::open_on(fs.clone(), options).unwrap();
         assert!(report.is_clean(), "{report}");
@@ -225,7 +225,7 @@ fn recycled_and_standby_files_get_the_key_block() {
     while !log.wal().writer().stream.active().header.recycled {
         assert!(log.incarnation() < 20, "no file was recycled");
         append(&mut log).unwrap();
-        log.trim_before(log.next_log_index() - 1).unwrap();
+        log.trim_prefix(log.next_log_index() - 1).unwrap();
         log.reclaim().unwrap();
     }
     fs.set_capacity(Some(fs.used()));
@@ -277,7 +277,7 @@ fn a_batch_longer_than_a_segment_is_atomic_in_a_power_cut() {
 #[test]
 fn envelopes_are_copied_to_a_new_segment_after_a_failed_sync() {
     let (fs, mut log, options, mut batch) = log_and_oversized_batch();
-    log.write(batch.meta(1, Class::Promise, CANARY)).unwrap();
+    log.write(batch.save_meta(1, Class::Promise, CANARY)).unwrap();
     let (failed, when) = (log.incarnation(), When::Kind(Call::Sync, fs.count(Call::Sync)));
     fs.inject(Fault { when, effect: Effect::Fail(EIO), lasting: false });
     log.sync().unwrap();

@@ -9,9 +9,9 @@ use super::*;
 use crate::{
     OnDamage, Result,
     fs::sim::{EMFILE, Effect, Fault, When},
-    inspect::{self, VerifyOptions, Window},
+    inspect::{self, LiveEntries, VerifyOptions},
     layout::index_name,
-    repair::{self, Ask},
+    repair::{self, RepairOptions},
 };
 
 const KEYS: [u64; 3] = [1, 2, 3];
@@ -161,12 +161,12 @@ fn an_error_during_a_verification_is_reported_or_harmless() {
 #[test]
 fn an_error_while_entries_are_listed_is_reported_or_harmless() {
     assert_fails_or_agrees(|fs| {
-        let window = Window::of_group(fs, Some(2)).ok()?;
+        let window = LiveEntries::of_group(fs, Some(2)).ok()?;
         let mut items = Vec::new();
-        let mut add = |item: inspect::Live<'_>| {
+        let mut add = |item: inspect::LiveItem<'_>| {
             items.push(match item {
-                inspect::Live::Entry(entry) => Some((entry.id, entry.sound)),
-                inspect::Live::Missing(..) => None,
+                inspect::LiveItem::Entry(entry) => Some((entry.id, entry.sound)),
+                inspect::LiveItem::Missing(..) => None,
             });
             ControlFlow::Continue(())
         };
@@ -178,7 +178,7 @@ fn an_error_while_entries_are_listed_is_reported_or_harmless() {
 #[test]
 fn an_error_while_a_repair_is_planned_is_reported_or_harmless() {
     assert_fails_or_agrees(|fs| {
-        let plan = repair::plan(fs, &Ask::default()).ok()?;
+        let plan = repair::plan(fs, &RepairOptions::default()).ok()?;
         plan.troubles.is_empty().then_some((plan.steps, plan.loss, plan.hopeless))
     });
 }

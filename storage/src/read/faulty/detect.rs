@@ -5,10 +5,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{FaultCause, FaultyEntry, PayloadSource};
+use super::{FaultCause, FaultRecord, PayloadSource};
 use crate::{
     batch::stored::{Lost, StoredEntry},
-    entry::{Index, Lack},
+    entry::{FaultyEntry, Index},
     envelope::PlainChecksum,
     error::{Error, Reason, Result},
     fs::{
@@ -24,26 +24,26 @@ use crate::{
 
 impl PublishedLog {
     /// Returns the live entries that are known to be faulty.
-    pub(crate) fn faulty_entries(&self) -> Vec<Lack> {
+    pub(crate) fn faulty_entries(&self) -> Vec<FaultyEntry> {
         if self.faulty.is_empty() {
             return Vec::new();
         }
-        let entries: Vec<FaultyEntry> = self.faulty.state().entries.values().copied().collect();
+        let entries: Vec<FaultRecord> = self.faulty.state().entries.values().copied().collect();
         let version = self.version();
         entries
             .iter()
             .filter(|faulty| self.is_still_faulty(&version, faulty))
-            .map(|faulty| faulty.lack)
+            .map(|faulty| faulty.entry)
             .collect()
     }
 
     /// Reads the entry at `index` and returns its ID and checksum if it is faulty.
-    pub(crate) fn faulty_entry(&self, index: Index) -> Option<Lack> {
-        self.is_unreadable(index).then(|| self.faulty.get(index))?.map(|faulty| faulty.lack)
+    pub(crate) fn faulty_entry(&self, index: Index) -> Option<FaultyEntry> {
+        self.is_unreadable(index).then(|| self.faulty.get(index))?.map(|faulty| faulty.entry)
     }
 
     /// Reads the entry at `index` and returns its record if its live copy is faulty.
-    pub(crate) fn read_fault(&self, index: Index) -> Option<FaultyEntry> {
+    pub(crate) fn read_fault(&self, index: Index) -> Option<FaultRecord> {
         let faulty = self.is_unreadable(index).then(|| self.faulty.get(index))??;
         is_copy_in(&self.version(), &faulty).then_some(faulty)
     }
@@ -93,8 +93,8 @@ impl PublishedLog {
     }
 
     /// Returns whether the entry is still faulty, and removes its record if not.
-    fn is_still_faulty(&self, version: &Version, faulty: &FaultyEntry) -> bool {
-        let id = faulty.lack.id;
+    fn is_still_faulty(&self, version: &Version, faulty: &FaultRecord) -> bool {
+        let id = faulty.entry.id;
         let is_still_faulty = check_in_range(version, id.index).is_ok()
             && version.index.id(id.index) == Some(id)
             && !is_refilled(version, faulty)
@@ -147,8 +147,9 @@ impl PublishedLog {
                 (cause, checksum.or(known.and_then(|known| known.checksum)))
             }
         };
-        let lack = Lack { id, checksum: checksum.map(|sum| self.shared.codec.plain_crc(sum)) };
-        let faulty = FaultyEntry { lack, checksum, source, cause };
+        let entry =
+            FaultyEntry { id, checksum: checksum.map(|sum| self.shared.codec.plain_crc(sum)) };
+        let faulty = FaultRecord { entry, checksum, source, cause };
         if let Some(segment) = faulty.segment().filter(|_| cause != FaultCause::Abandoned) {
             self.shared.damaged_segments.insert(segment);
             if known.is_none_or(|known| known.cause != cause) {
@@ -222,7 +223,7 @@ fn indicates_damage(error: &io::Error) -> bool {
 }
 
 /// Returns whether `faulty` describes the copy of its entry that is live in `version`.
-fn is_copy_in(version: &Version, faulty: &FaultyEntry) -> bool {
+fn is_copy_in(version: &Version, faulty: &FaultRecord) -> bool {
     let id = faulty.id();
     check_in_range(version, id.index).is_ok()
         && version.index.id(id.index) == Some(id)
@@ -234,7 +235,7 @@ fn is_copy_in(version: &Version, faulty: &FaultyEntry) -> bool {
 
 /// Returns whether a refill has replaced the copy that `faulty` describes. This needs no read, which
 /// could fail for lack of resources.
-fn is_refilled(version: &Version, faulty: &FaultyEntry) -> bool {
+fn is_refilled(version: &Version, faulty: &FaultRecord) -> bool {
     let index = faulty.id().index;
     version.index.refill_location(index).is_some() && faulty.source != source_of(version, index)
 }

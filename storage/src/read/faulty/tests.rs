@@ -3,7 +3,7 @@ use std::sync::Arc;
 use super::*;
 use crate::{
     Entry, EntryId, Log, OnDamage, Options,
-    error::Misfit,
+    error::InvalidBatch,
     fs::{
         Dir,
         sim::{Model, Rng, SimFs},
@@ -27,8 +27,8 @@ fn entry(index: Index) -> Entry {
     Entry::new(index, 1, index.to_le_bytes().repeat(100))
 }
 
-fn faulty_entry(index: Index) -> Lack {
-    Lack::new(EntryId::new(index, 1), Some(crc32fast::hash(&entry(index).payload)))
+fn faulty_entry(index: Index) -> FaultyEntry {
+    FaultyEntry::new(EntryId::new(index, 1), Some(crc32fast::hash(&entry(index).payload)))
 }
 
 /// Creates a closed log with one sealed segment and its index file.
@@ -61,30 +61,33 @@ fn a_faulty_entry_is_found_by_a_read_and_by_every_open_until_it_is_refilled() {
     let fs = sealed_log();
     corrupt(&fs, 7);
     let (log, faulty) = open(&fs);
-    assert_eq!((faulty, log.lacks()), (vec![], vec![]), "recovery trusts the index file");
+    assert_eq!((faulty, log.faulty_entries()), (vec![], vec![]), "recovery trusts the index file");
     assert!(matches!(log.at(7), Err(Error::Faulty { id }) if id == faulty_entry(7).id));
-    assert_eq!(log.lacks(), [faulty_entry(7)]);
+    assert_eq!(log.faulty_entries(), [faulty_entry(7)]);
     log.sync().unwrap();
     for _ in 0..2 {
         let (log, faulty) = open(&fs.kill_image());
-        assert_eq!((faulty, log.lacks()), (vec![faulty_entry(7).id], vec![faulty_entry(7)]));
+        assert_eq!(
+            (faulty, log.faulty_entries()),
+            (vec![faulty_entry(7).id], vec![faulty_entry(7)])
+        );
     }
     drop(log);
     let (mut log, _) = open(&fs);
     let refused = |result| match result {
-        Err(Error::Invalid(misfit)) => misfit,
+        Err(Error::Invalid(invalid)) => invalid,
         other => panic!("{other:?}"),
     };
     let other = Entry { payload: entry(8).payload, ..entry(7) };
-    assert_eq!(refused(log.refill(&other)), Misfit::OtherBytes(7));
+    assert_eq!(refused(log.refill(&other)), InvalidBatch::OtherBytes(7));
     let other = Entry::new(7, 2, entry(7).payload);
-    assert_eq!(refused(log.refill(&other)), Misfit::NotFaulty(7));
-    assert_eq!(refused(log.refill(&entry(8))), Misfit::NotFaulty(8), "entry 8 is intact");
+    assert_eq!(refused(log.refill(&other)), InvalidBatch::NotFaulty(7));
+    assert_eq!(refused(log.refill(&entry(8))), InvalidBatch::NotFaulty(8), "entry 8 is intact");
     log.refill(&entry(7)).unwrap();
-    assert_eq!((log.at(7).unwrap(), log.lacks()), (entry(7), vec![]));
+    assert_eq!((log.at(7).unwrap(), log.faulty_entries()), (entry(7), vec![]));
     log.close().unwrap();
     let (log, faulty) = open(&fs);
-    assert_eq!((faulty, log.lacks(), log.at(7).unwrap()), (vec![], vec![], entry(7)));
+    assert_eq!((faulty, log.faulty_entries(), log.at(7).unwrap()), (vec![], vec![], entry(7)));
 }
 
 #[test]
@@ -105,12 +108,12 @@ fn an_entry_stays_faulty_until_its_refill_is_durable() {
             let mut observed = count.lock().unwrap();
             match log.at(7) {
                 Ok(found) => {
-                    assert_eq!((found, log.lacks()), (entry(7), vec![]), "{step}");
+                    assert_eq!((found, log.faulty_entries()), (entry(7), vec![]), "{step}");
                     observed.0 += 1;
                 }
                 Err(_) => {
                     assert_eq!(
-                        (faulty, log.lacks()),
+                        (faulty, log.faulty_entries()),
                         (vec![faulty_entry(7).id], vec![faulty_entry(7)]),
                         "{step}"
                     );
@@ -137,14 +140,14 @@ fn truncating_or_trimming_a_faulty_entry_clears_it() {
     [20, 30, 35].iter().for_each(|&index| corrupt(&fs, index));
     let (mut log, _) = open(&fs);
     assert!([20, 30, 35].iter().all(|&index| log.at(index).is_err()));
-    assert_eq!(log.lacks(), [20, 30, 35].map(faulty_entry));
-    log.truncate_from(30).unwrap();
-    assert_eq!(log.lacks(), [faulty_entry(20)]);
+    assert_eq!(log.faulty_entries(), [20, 30, 35].map(faulty_entry));
+    log.trim_tail(30).unwrap();
+    assert_eq!(log.faulty_entries(), [faulty_entry(20)]);
     // Append the same entries again, as a leader would.
     log.append(&(30..=36).map(entry).collect::<Vec<_>>()).unwrap();
-    assert_eq!((log.lacks(), log.at(30).unwrap()), (vec![faulty_entry(20)], entry(30)));
-    log.trim_before(21).unwrap();
-    assert_eq!(log.lacks(), []);
+    assert_eq!((log.faulty_entries(), log.at(30).unwrap()), (vec![faulty_entry(20)], entry(30)));
+    log.trim_prefix(21).unwrap();
+    assert_eq!(log.faulty_entries(), []);
 }
 
 #[test]
@@ -158,13 +161,13 @@ fn an_unreadable_sector_is_faulty_at_the_third_failure_and_its_neighbors_are_rea
     for _ in 0..5 {
         assert!(matches!(log.at(7), Err(Error::Io { .. })), "immediate retries count once");
     }
-    assert_eq!(log.lacks(), []);
+    assert_eq!(log.faulty_entries(), []);
     std::thread::sleep(RETRY_INTERVAL);
     assert!(matches!(log.at(7), Err(Error::Io { .. })));
     std::thread::sleep(RETRY_INTERVAL);
     log.reader().published.retry_failed_reads(Instant::now());
     assert!(matches!(log.at(7), Err(Error::Faulty { .. })));
-    assert_eq!(log.lacks(), [faulty_entry(7)], "its checksum is in another sector");
+    assert_eq!(log.faulty_entries(), [faulty_entry(7)], "its checksum is in another sector");
     assert_eq!(log.at(8).unwrap(), entry(8));
 }
 
@@ -207,14 +210,14 @@ fn the_scrubber_finds_corrupt_payloads_corrupt_headers_and_unreadable_sectors() 
             log.wal().scrub(&segment, u64::MAX).unwrap_err();
             std::thread::sleep(RETRY_INTERVAL);
         }
-        let found = log.lacks();
+        let found = log.faulty_entries();
         let wanted: Vec<Index> = (1..=COUNT).filter(|&index| log.at(index).is_err()).collect();
         assert_eq!(
             found.iter().map(|faulty_entry| faulty_entry.id.index).collect::<Vec<_>>(),
             wanted
         );
         assert!([3, 4, 38].iter().all(|&index| found.contains(&faulty_entry(index))));
-        assert_eq!(found.contains(&Lack::new(EntryId::new(12, 1), None)), bad_header);
+        assert_eq!(found.contains(&FaultyEntry::new(EntryId::new(12, 1), None)), bad_header);
         assert_eq!(found.contains(&faulty_entry(25)), bad_sector);
     }
 }
@@ -228,7 +231,7 @@ fn recovery_finds_every_faulty_entry_after_the_commit_index() {
     [7, 31, 35, 36].iter().for_each(|&index| corrupt(&fs, index));
     let (log, faulty) = open(&fs);
     assert_eq!(
-        (faulty, log.lacks()),
+        (faulty, log.faulty_entries()),
         (
             [31, 35, 36].map(|i| faulty_entry(i).id).to_vec(),
             [31, 35, 36].map(faulty_entry).to_vec()
@@ -246,14 +249,14 @@ fn a_refill_can_share_a_batch_but_must_match_the_checksum() {
         batch.refill(Entry { payload: entry(9).payload, ..entry(index) });
         let refused = log.write(&batch);
         assert!(
-            matches!(refused, Err(Error::Invalid(Misfit::OtherBytes(found))) if found == index),
+            matches!(refused, Err(Error::Invalid(InvalidBatch::OtherBytes(found))) if found == index),
             "{refused:?}"
         );
     }
     let mut batch = crate::Batch::new();
     batch.append([entry(COUNT + 2)]).refill(entry(7));
     log.write(&batch).unwrap();
-    assert_eq!((log.lacks(), log.at(7).unwrap()), (vec![], entry(7)));
+    assert_eq!((log.faulty_entries(), log.at(7).unwrap()), (vec![], entry(7)));
     // Without index files, the refill's segment is scanned without knowledge of older entries.
     log.rotate_now().unwrap();
     log.close().unwrap();
@@ -297,7 +300,7 @@ fn a_corrupt_header_whose_entries_were_refilled_needs_no_manual_repair() {
         assert_eq!(outcome(), Outcome::Damaged);
         if log.at(index).is_err() {
             log.refill(&entry(index)).unwrap();
-            if log.lacks().is_empty() && (1..=COUNT).all(|index| log.at(index).is_ok()) {
+            if log.faulty_entries().is_empty() && (1..=COUNT).all(|index| log.at(index).is_ok()) {
                 break;
             }
         }
@@ -347,7 +350,11 @@ fn many_faulty_entries_are_logged_in_one_message() {
         let (log, _) = open(&fs);
         (1..=COUNT).for_each(|index| corrupt(&fs, index));
         (1..=COUNT).for_each(|index| assert!(log.at(index).is_err()));
-        assert_eq!((take_count(), log.lacks().len() as u64), (1, COUNT), "the findings of reads");
+        assert_eq!(
+            (take_count(), log.faulty_entries().len() as u64),
+            (1, COUNT),
+            "the findings of reads"
+        );
         log.reader().published.faulty.warn_pending();
         assert_eq!(take_count(), 1, "the deferred findings");
         log.close().unwrap();

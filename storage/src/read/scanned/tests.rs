@@ -82,11 +82,11 @@ fn an_entry_that_was_replaced_in_the_same_term_is_never_returned() {
         batch.append([entry(next, &mut rng)]);
         match rng.below(6) {
             // Replace the entry in its own batch, by a run that is short or too long to collect.
-            0 => batch.truncate_from(next).append([entry(next, &mut rng)]),
-            1 => batch.truncate_from(next).append((next..next + 17).map(|i| entry(i, &mut rng))),
+            0 => batch.trim_tail(next).append([entry(next, &mut rng)]),
+            1 => batch.trim_tail(next).append((next..next + 17).map(|i| entry(i, &mut rng))),
             2 if next > 1 => {
                 *batch = Batch::new();
-                batch.truncate_from(next - 1).append([entry(next - 1, &mut rng)])
+                batch.trim_tail(next - 1).append([entry(next - 1, &mut rng)])
             }
             _ => batch,
         };
@@ -97,7 +97,7 @@ fn an_entry_that_was_replaced_in_the_same_term_is_never_returned() {
     // These replacements follow the scan.
     for log in &mut logs[..5] {
         let last = log.next_log_index() - 1;
-        log.write(Batch::new().truncate_from(last).append([entry(last, &mut rng)])).unwrap();
+        log.write(Batch::new().trim_tail(last).append([entry(last, &mut rng)])).unwrap();
     }
     let mut collected = 0;
     for (log, entries) in logs.iter().zip(contents(&logs)) {

@@ -57,7 +57,7 @@ fn entries_that_their_own_batch_replaced_are_never_returned() {
             let old = entries(1..count, 1, len);
             let new = entries(4..8, 2, len);
             let mut batch = Batch::new();
-            batch.append(old.clone()).truncate_from(4).append(new.clone());
+            batch.append(old.clone()).trim_tail(4).append(new.clone());
             log.write(&batch).unwrap();
             let later = entries(8..12, 3, len);
             log.append(&later).unwrap();
@@ -96,7 +96,7 @@ fn an_iterator_does_not_use_the_cached_header_of_a_later_batch() {
     log.append(&old).unwrap();
     let earlier = log.entries(3..5, u64::MAX);
     let new = entries(3..1200, 2, 8);
-    log.write(Batch::new().truncate_from(3).append(new.clone())).unwrap();
+    log.write(Batch::new().trim_tail(3).append(new.clone())).unwrap();
     assert_reads(&log, &[&old[..2], &new].concat());
     assert_eq!(earlier.map(Result::unwrap).collect::<Vec<_>>(), old[2..]);
 }
@@ -143,7 +143,7 @@ fn a_cached_header_does_not_clear_a_fault_in_the_file() {
     assert!(matches!(running.next(), Some(Err(Error::Faulty { .. }))));
     assert!(matches!(log.entries(4..9, u64::MAX).last(), Some(Err(Error::Faulty { .. }))));
     assert!(matches!(log.at(5), Err(Error::Faulty { .. })));
-    assert_eq!(log.lacks().len(), 1);
+    assert_eq!(log.faulty_entries().len(), 1);
 }
 
 #[test]

@@ -50,7 +50,7 @@ fn examine(fs: &SimFs, staging: &SimFs) -> Examined {
     Log::examine_on(Arc::new(fs.clone()), Arc::new(staging.clone()), options()).unwrap()
 }
 
-fn damaged_log(fs: &SimFs, staging: &SimFs) -> Box<Patient> {
+fn damaged_log(fs: &SimFs, staging: &SimFs) -> Box<DamagedLog> {
     match examine(fs, staging) {
         Examined::Patient(damaged_log) => damaged_log,
         Examined::Open(_, report) => panic!("it opens: {report}"),
@@ -58,29 +58,29 @@ fn damaged_log(fs: &SimFs, staging: &SimFs) -> Box<Patient> {
 }
 
 /// Returns a peer's reply to `want`, limited to `most` entries.
-fn fetch(peer: &LogReader, want: Want, most: u64) -> Vec<Entry> {
+fn fetch(peer: &LogReader, want: MissingData, most: u64) -> Vec<Entry> {
     match want {
-        Want::Between { from, anchor } => {
+        MissingData::Between { from, anchor } => {
             if !peer.id_at(anchor.index).is_ok_and(|id| id == anchor) {
                 return Vec::new();
             }
             let to = anchor.index.min(from + most);
             peer.entries(from..to, u64::MAX).collect::<Result<_>>().unwrap()
         }
-        Want::Entry(faulty) => {
-            peer.at(faulty.id.index).into_iter().filter(|e| faulty.fits(e)).collect()
+        MissingData::Entry(faulty) => {
+            peer.at(faulty.id.index).into_iter().filter(|e| faulty.matches(e)).collect()
         }
-        Want::Snapshot { .. } => Vec::new(),
+        MissingData::Snapshot { .. } => Vec::new(),
     }
 }
 
 /// Fetches from `peer` until nothing more is needed, optionally restarting after each reply.
-fn heal(fs: &SimFs, staging: &SimFs, peer: &LogReader, restarts: bool) -> Box<Patient> {
+fn heal(fs: &SimFs, staging: &SimFs, peer: &LogReader, restarts: bool) -> Box<DamagedLog> {
     let mut damaged_log = damaged_log(fs, staging);
-    while let Some(want) = damaged_log.wants() {
+    while let Some(want) = damaged_log.missing() {
         let fetched = fetch(peer, want, 4);
         assert!(!fetched.is_empty(), "{want:?}");
-        damaged_log.take(&fetched).unwrap();
+        damaged_log.stage(&fetched).unwrap();
         if restarts {
             drop(damaged_log);
             damaged_log = self::damaged_log(fs, staging);
@@ -142,7 +142,7 @@ fn damage_cases() -> Vec<(&'static str, DamageFn)> {
 fn check(log: &Log, what: &str) {
     let entries: Vec<Entry> = log.entries(1..u64::MAX, u64::MAX).collect::<Result<_>>().unwrap();
     assert!(entries == (1..=COUNT).map(entry).collect::<Vec<_>>(), "{what}");
-    assert_eq!((log.lacks(), log.maybe_lost()), (vec![], None), "{what}");
+    assert_eq!((log.faulty_entries(), log.maybe_lost()), (vec![], None), "{what}");
     assert_eq!(log.hard_state().vote, Some(1), "{what}");
 }
 
@@ -155,15 +155,15 @@ fn repair_from_a_peer_restores_the_entries_lost_in_a_gap() {
             damage(&fs);
             let before = fs.digest();
             let damaged_log = heal(&fs, &staging, &peer.reader(), restarts);
-            assert!(!damaged_log.lost_end() && !damaged_log.vote_in_doubt(), "{what}");
+            assert!(!damaged_log.lost_end() && !damaged_log.vote_maybe_lost(), "{what}");
             assert_eq!(fs.digest(), before, "{what}: modified before the repair");
-            let (log, _) = damaged_log.mend(&[(8, Bytes::from_static(b"x"))]).unwrap();
+            let (log, _) = damaged_log.repair(&[(8, Bytes::from_static(b"x"))]).unwrap();
             check(&log, what);
             assert_eq!(log.meta(8).as_deref(), Some(&b"x"[..]), "{what}");
             assert!(staging.names(Dir::Root).iter().all(|name| name == "LOCK"), "{what}");
             log.close().unwrap();
             assert!(
-                matches!(examine(&fs, &staging), Examined::Open(log, _) if log.lacks().is_empty())
+                matches!(examine(&fs, &staging), Examined::Open(log, _) if log.faulty_entries().is_empty())
             );
         }
     }
@@ -177,21 +177,21 @@ fn a_repair_interrupted_by_a_power_cut_is_redone_with_the_same_result() {
     drop(heal(&fs, &staging, &peer.reader(), false));
     let (damaged, staged) = (fs.kill_image(), staging.kill_image());
     let start = fs.ops();
-    drop(damaged_log(&fs, &staging).mend(&[]).unwrap());
+    drop(damaged_log(&fs, &staging).repair(&[]).unwrap());
     let end = fs.ops();
     let mut rng = Rng::new(1);
     for cut in (start..end).step_by(hardlog_effort::budget(5, 1)) {
         let (fs, staging) = (damaged.kill_image(), staged.kill_image());
         let damaged_log = damaged_log(&fs, &staging);
         fs.cut_at(fs.ops() + cut - start);
-        let _ = damaged_log.mend(&[]);
+        let _ = damaged_log.repair(&[]);
         for image in fs.crash_images(Model::Strict, hardlog_effort::budget(3, 12), &mut rng) {
             let staging = staging.kill_image();
             let log = match examine(&image.fs, &staging) {
                 Examined::Open(log, _) => log,
                 Examined::Patient(damaged_log) => {
-                    assert_eq!(damaged_log.wants(), None, "it has everything");
-                    damaged_log.mend(&[]).unwrap().0
+                    assert_eq!(damaged_log.missing(), None, "it has everything");
+                    damaged_log.repair(&[]).unwrap().0
                 }
             };
             check(&log, &format!("call {}", cut - start));
@@ -204,7 +204,9 @@ fn a_damaged_log_serves_only_intact_entries() {
     let fs = healthy(1);
     fs.remove_file(Dir::Root, &segments(&fs)[1]);
     let damaged_log = damaged_log(&fs, &SimFs::new(2));
-    let Some(Want::Between { from, anchor }) = damaged_log.wants() else { panic!("a gap") };
+    let Some(MissingData::Between { from, anchor }) = damaged_log.missing() else {
+        panic!("a gap")
+    };
     let reader = damaged_log.reader().unwrap();
     for index in 1..=COUNT {
         let known = reader.id_at(index).ok();
@@ -225,11 +227,11 @@ fn a_lost_tail_is_dropped_and_recorded_as_maybe_lost() {
     fs.flip_bit(Dir::Root, &name, at - 1, 0);
     let damaged_log = damaged_log(&fs, &SimFs::new(2));
     assert_eq!(
-        (damaged_log.wants(), damaged_log.lost_end(), damaged_log.vote_in_doubt()),
+        (damaged_log.missing(), damaged_log.lost_end(), damaged_log.vote_maybe_lost()),
         (None, true, false)
     );
     assert_eq!((damaged_log.hard_state().term, damaged_log.hard_state().vote), (3, Some(1)));
-    let (log, _) = damaged_log.mend(&[(8, Bytes::from_static(&[1, 3]))]).unwrap();
+    let (log, _) = damaged_log.repair(&[(8, Bytes::from_static(&[1, 3]))]).unwrap();
     assert_eq!((log.last_log_index(), log.maybe_lost()), (Some(COUNT - 1), Some(COUNT)));
     assert_eq!(log.meta(8).as_deref(), Some(&[1, 3][..]));
 }
@@ -238,7 +240,7 @@ fn a_lost_tail_is_dropped_and_recorded_as_maybe_lost() {
 fn committed_entries_replace_the_entries_after_a_gap() {
     let mut log = open(&healthy(7));
     // The peers diverged after entry 57, the last committed one.
-    log.truncate_from(58).unwrap();
+    log.trim_tail(58).unwrap();
     let others: Vec<Entry> = (58..=63).map(|index| Entry::new(index, 5, "other")).collect();
     log.append(&others).unwrap();
     log.save_commit(63).unwrap();
@@ -247,19 +249,19 @@ fn committed_entries_replace_the_entries_after_a_gap() {
         let (fs, staging) = (healthy(1), SimFs::new(2));
         corrupt_header(&fs, 59);
         let mut damaged_log = damaged_log(&fs, &staging);
-        let Some(want @ Want::Between { from: 59, anchor }) = damaged_log.wants() else {
-            panic!("{:?}", damaged_log.wants())
+        let Some(want @ MissingData::Between { from: 59, anchor }) = damaged_log.missing() else {
+            panic!("{:?}", damaged_log.missing())
         };
         assert_eq!((anchor.index, fetch(&log.reader(), want, 9)), (60, vec![]));
         damaged_log.replace(log.id_at(60).unwrap()).unwrap();
-        while let Some(want) = damaged_log.wants() {
-            damaged_log.take(&fetch(&log.reader(), want, 1)).unwrap();
+        while let Some(want) = damaged_log.missing() {
+            damaged_log.stage(&fetch(&log.reader(), want, 1)).unwrap();
             if restarts {
                 drop(damaged_log);
                 damaged_log = self::damaged_log(&fs, &staging);
             }
         }
-        let (repaired, _) = damaged_log.mend(&[]).unwrap();
+        let (repaired, _) = damaged_log.repair(&[]).unwrap();
         assert_eq!((repaired.last_log_index(), repaired.maybe_lost()), (Some(60), None));
         assert_eq!(repaired.at(57).unwrap(), entry(57));
         assert_eq!(repaired.at(60).unwrap(), others[2]);
@@ -278,7 +280,7 @@ fn with_replaced(seed: u64) -> SimFs {
     log.save_commit(17).unwrap();
     log.rotate_now().unwrap();
     log.save_vote(2, 1).unwrap();
-    log.truncate_from(18).unwrap();
+    log.trim_tail(18).unwrap();
     log.append(&entries(2, 18..=30)).unwrap();
     log.save_commit(30).unwrap();
     log.rotate_now().unwrap();
@@ -295,7 +297,7 @@ fn entries_replaced_in_a_missing_segment_stay_replaced_after_an_earlier_bad_payl
     let payload_offset = bytes.windows(12).position(|window| window == b"entry 3 of 1").unwrap();
     fs.flip_bit(Dir::Root, &segments(&fs)[0], payload_offset as u64, 1);
     fs.remove_file(Dir::Root, &segments(&fs)[1]);
-    let (repaired, _) = heal(&fs, &SimFs::new(2), &peer.reader(), false).mend(&[]).unwrap();
+    let (repaired, _) = heal(&fs, &SimFs::new(2), &peer.reader(), false).repair(&[]).unwrap();
     let all = |log: &Log| -> Vec<Entry> {
         log.entries(1..u64::MAX, u64::MAX).collect::<Result<_>>().unwrap()
     };
@@ -309,13 +311,13 @@ fn trimmed(seed: u64, index: Index) -> SimFs {
     let mut writer = log.snapshots().begin(entry(index).id, b"meta").unwrap();
     writer.write_all(&[7; 9000]).unwrap();
     let mark = writer.commit().unwrap();
-    log.write(Batch::new().mark_snapshot(mark).trim_before(index + 1)).unwrap();
+    log.write(Batch::new().mark_snapshot(mark).trim_prefix(index + 1)).unwrap();
     log.reclaim().unwrap();
     log.close().unwrap();
     fs
 }
 
-fn transfer_snapshot(damaged_log: &mut Patient, peer: &Log) {
+fn transfer_snapshot(damaged_log: &mut DamagedLog, peer: &Log) {
     let mark = peer.snapshot_mark().unwrap();
     let mut snapshot = peer.snapshots().open(mark.id).unwrap();
     let mut bytes = Vec::new();
@@ -334,10 +336,10 @@ fn a_snapshot_is_used_if_peers_have_trimmed_the_entries() {
         fs.remove_file(Dir::Root, &segments(&fs)[1]);
         let mut damaged_log = damaged_log(&fs, &staging);
         transfer_snapshot(&mut damaged_log, &peer);
-        while let Some(want) = damaged_log.wants() {
-            damaged_log.take(&fetch(&peer.reader(), want, 9)).unwrap();
+        while let Some(want) = damaged_log.missing() {
+            damaged_log.stage(&fetch(&peer.reader(), want, 9)).unwrap();
         }
-        let (log, _) = damaged_log.mend(&[]).unwrap();
+        let (log, _) = damaged_log.repair(&[]).unwrap();
         assert_eq!((log.first_log_index(), log.next_log_index()), (last + 1, COUNT + 1), "{last}");
         assert_eq!(log.prev_id(), Some(entry(last).id));
         let id = log.snapshot_mark().unwrap().id;
@@ -370,16 +372,16 @@ fn a_repair_can_be_retried_after_any_failed_call() {
     let (damaged, staged) = (fs.kill_image(), staging.kill_image());
     let healed = damaged_log(&fs, &staging);
     let start = fs.calls();
-    drop(healed.mend(&[]).unwrap());
+    drop(healed.repair(&[]).unwrap());
     for call in (0..fs.calls() - start).step_by(hardlog_effort::budget(29, 1)) {
         let (fs, staging) = (damaged.kill_image(), staged.kill_image());
         let damaged_log = damaged_log(&fs, &staging);
         fs.inject(Fault::once(When::Any(fs.calls() + call), Effect::Fail(EIO)));
-        drop(damaged_log.mend(&[]));
+        drop(damaged_log.repair(&[]));
         fs.clear_faults();
         let log = match examine(&fs, &staging) {
             Examined::Open(log, _) => log,
-            Examined::Patient(damaged_log) => damaged_log.mend(&[]).unwrap().0,
+            Examined::Patient(damaged_log) => damaged_log.repair(&[]).unwrap().0,
         };
         check(&log, &format!("call {call}"));
     }
@@ -401,13 +403,13 @@ fn repair_on_a_real_directory_leaves_no_staging_files() {
         Examined::Open(..) => panic!("a segment is missing"),
     };
     let mut damaged_log = examine();
-    while let Some(want) = damaged_log.wants() {
-        damaged_log.take(&fetch(&peer.reader(), want, 4)).unwrap();
+    while let Some(want) = damaged_log.missing() {
+        damaged_log.stage(&fetch(&peer.reader(), want, 4)).unwrap();
         drop(damaged_log);
         damaged_log = examine();
     }
-    let (log, report) = damaged_log.mend(&[]).unwrap();
-    assert_eq!((report.foreign, log.lacks()), (Vec::<String>::new(), vec![]));
+    let (log, report) = damaged_log.repair(&[]).unwrap();
+    assert_eq!((report.foreign, log.faulty_entries()), (Vec::<String>::new(), vec![]));
     assert!((1..=COUNT).all(|index| log.at(index).unwrap() == entry(index)));
     assert_eq!(
         std::fs::read_dir(dir.join(PEER_REPAIR_DIR))
@@ -434,8 +436,8 @@ fn an_empty_log_whose_state_is_damaged_opens_again() {
         log.close().unwrap();
         fs.flip_bit(Dir::Root, &segments(&fs).pop().unwrap(), at, 1);
         let damaged_log = damaged_log(&fs, &SimFs::new(2));
-        assert_eq!((damaged_log.wants(), damaged_log.lost_end()), (None, lost_end), "{at}");
-        let (log, _) = damaged_log.mend(&[]).unwrap();
+        assert_eq!((damaged_log.missing(), damaged_log.lost_end()), (None, lost_end), "{at}");
+        let (log, _) = damaged_log.repair(&[]).unwrap();
         assert_eq!((log.first_log_index(), log.next_log_index()), (1, 1), "{at}");
         assert_eq!((log.hard_state().term, log.hard_state().vote), (3, Some(2)), "{at}");
         assert_eq!(log.meta(5).is_some(), slot, "as the segment before has it");
@@ -458,12 +460,12 @@ fn a_missing_first_segment_is_fetched_even_if_later_entries_were_replaced() {
     fs.remove_file(Dir::Root, &segments(fs)[0]);
     let mut damaged_log = damaged_log(fs, &SimFs::new(2));
     let anchor = EntryId::new(6, 1);
-    assert_eq!(damaged_log.wants(), Some(Want::Between { from: 1, anchor }));
+    assert_eq!(damaged_log.missing(), Some(MissingData::Between { from: 1, anchor }));
     damaged_log.replace(EntryId::new(6, 2)).unwrap();
-    while let Some(want) = damaged_log.wants() {
-        damaged_log.take(&fetch(&peer.reader(), want, 9)).unwrap();
+    while let Some(want) = damaged_log.missing() {
+        damaged_log.stage(&fetch(&peer.reader(), want, 9)).unwrap();
     }
-    let (repaired, _) = damaged_log.mend(&[]).unwrap();
+    let (repaired, _) = damaged_log.repair(&[]).unwrap();
     assert_eq!(repaired.last_log_index(), Some(6));
     for index in 1..=6 {
         assert_eq!(repaired.at(index).unwrap(), peer.at(index).unwrap());
@@ -475,7 +477,7 @@ fn a_multi_group_directory_is_refused_with_the_command_that_repairs_it() {
     let fs = SimFs::new(1);
     let groups = crate::Groups::create_on(Arc::new(fs.clone()), options()).unwrap();
     groups.add(7).unwrap();
-    groups.own().unwrap().append(&[entry(1)]).unwrap();
+    groups.default_log().unwrap().append(&[entry(1)]).unwrap();
     groups.close().unwrap();
     corrupt_header(&fs, 1);
     let error = Log::examine_on(Arc::new(fs), Arc::new(SimFs::new(2)), options()).unwrap_err();
@@ -489,12 +491,12 @@ fn a_partial_snapshot_does_not_count_as_progress() {
     let fs = healthy(1);
     fs.remove_file(Dir::Root, &segments(&fs)[1]);
     let mut damaged_log = damaged_log(&fs, &SimFs::new(2));
-    let want = damaged_log.wants();
+    let want = damaged_log.missing();
     let snapshot = peer.snapshots().open(peer.snapshot_mark().unwrap().id).unwrap();
     let mut receiver = damaged_log.receive(snapshot.offer()).unwrap();
     receiver.write_chunk(0, &[7; 100]).unwrap();
     assert!(want.is_some());
-    assert_eq!(damaged_log.wants(), want);
+    assert_eq!(damaged_log.missing(), want);
 }
 
 #[test]
@@ -521,8 +523,8 @@ fn a_missing_segment_needs_repair_even_if_its_entries_were_refilled() {
         let fs = fs.kill_image();
         damage(&fs, &name);
         let damaged_log = damaged_log(&fs, &SimFs::new(2));
-        assert_eq!((damaged_log.wants(), damaged_log.lost_end()), (None, false));
-        let (repaired, _) = damaged_log.mend(&[]).unwrap();
+        assert_eq!((damaged_log.missing(), damaged_log.lost_end()), (None, false));
+        let (repaired, _) = damaged_log.repair(&[]).unwrap();
         (1..=3).for_each(|index| assert_eq!(repaired.at(index).unwrap(), entry(index)));
     }
 }
@@ -555,8 +557,8 @@ fn the_snapshot_is_found_if_the_state_that_named_it_is_lost() {
     others.for_each(|name| fs.remove_file(Dir::Root, &name));
     fs.flip_bit(Dir::Root, &newest, 8192 + 20, 1);
     let damaged_log = damaged_log(&fs, &SimFs::new(2));
-    assert_eq!(damaged_log.wants(), None);
-    let (log, _) = damaged_log.mend(&[]).unwrap();
+    assert_eq!(damaged_log.missing(), None);
+    let (log, _) = damaged_log.repair(&[]).unwrap();
     assert_eq!((log.first_log_index(), log.prev_id()), (COUNT + 1, Some(entry(COUNT).id)));
     assert_eq!(log.snapshot_mark().map(|mark| mark.id), Some(entry(COUNT).id));
     assert_eq!(log.at(COUNT + 1).unwrap(), entry(COUNT + 1));
@@ -578,7 +580,7 @@ fn a_log_whose_state_is_lost_starts_after_a_known_entry() {
     let others = fs.names(Dir::Root).into_iter().filter(|name| *name != newest && name != "LOCK");
     others.for_each(|name| fs.remove_file(Dir::Root, &name));
     fs.flip_bit(Dir::Root, &newest, 8192 + 20, 1);
-    let (log, _) = damaged_log(&fs, &SimFs::new(2)).mend(&[]).unwrap();
+    let (log, _) = damaged_log(&fs, &SimFs::new(2)).repair(&[]).unwrap();
     assert_eq!((log.first_log_index(), log.prev_id()), (COUNT + 2, Some(entry(COUNT + 1).id)));
     assert_eq!(log.at(COUNT + 3).unwrap(), entry(COUNT + 3));
 }

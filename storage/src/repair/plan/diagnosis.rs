@@ -15,7 +15,7 @@ use crate::{
     inspect::{Code, Finding, Outcome, Severity, VerifyReport},
     layout::{Classified, SegmentId, classify},
     repair::{
-        Fate, GroupPlan, Obstacle,
+        GroupOutcome, GroupPlan, Obstacle,
         salvage::{LogSource, Salvage, SalvagedLog},
     },
 };
@@ -152,9 +152,9 @@ impl DamagedGroups {
     /// Describes an added group as it will be if the repair does not rebuild it.
     pub(super) fn unchanged(&self, log: &SalvagedLog) -> Option<GroupPlan> {
         let fate = match (self.unusable.contains(&log.number), log.unproven) {
-            (true, _) => Fate::Corrupt,
-            (false, Some(_)) => Fate::Doubtful,
-            (false, None) => Fate::Kept,
+            (true, _) => GroupOutcome::Corrupt,
+            (false, Some(_)) => GroupOutcome::Doubtful,
+            (false, None) => GroupOutcome::Kept,
         };
         let window = (log.ledger.state.first, log.ledger.state.next);
         let obstacle = self.contains(log).then_some(Obstacle::NotRequested);

@@ -14,7 +14,7 @@ use crate::{
     inspect::{Code, SnapshotReport, VerifyReport},
     layout::SnapshotName,
     repair::{
-        Ask, Loss, Refusal, RepairError, Step, cursor,
+        Loss, Refusal, RepairError, RepairOptions, Step, cursor,
         ledger::Ledger,
         peer_entries::accept,
         replica::{MergedEntries, Source, merge},
@@ -99,7 +99,7 @@ pub(super) struct LogPlanner<'a> {
     pub(super) ours: LogSource<'a>,
     /// The same group in the replica, if there is one.
     pub(super) theirs: Option<LogSource<'a>>,
-    pub(super) ask: Ask<'a>,
+    pub(super) repair_options: RepairOptions<'a>,
     pub(super) report: &'a VerifyReport,
     /// See [`PlanMode::peer_slots`](super::PlanMode::peer_slots).
     pub(super) peer_slots: Option<&'a [(u64, Bytes)]>,
@@ -228,7 +228,7 @@ impl LogPlanner<'_> {
     fn next_index(&self, merged: &MergedEntries) -> Result<Index, Refusal> {
         let LogState { first, next, .. } = self.ours.log.ledger.state;
         let usable_end = merged.end.max(first);
-        let Some(to) = self.ask.keep_to else { return Ok(usable_end) };
+        let Some(to) = self.repair_options.keep_to else { return Ok(usable_end) };
         self.check_reachable(to)?;
         if to.saturating_add(1) < first || to >= next {
             return Err(not_in_log(to, first, next));
@@ -239,7 +239,7 @@ impl LogPlanner<'_> {
     /// Returns the first index to keep in a log that ends before `next`.
     fn first_index(&self, next: Index) -> Result<Index, Refusal> {
         let LogState { first, mark, .. } = self.ours.log.ledger.state;
-        let Some(from) = self.ask.keep_from else { return Ok(first) };
+        let Some(from) = self.repair_options.keep_from else { return Ok(first) };
         if from < first || from > next {
             return Err(not_in_log(from, first, next));
         }

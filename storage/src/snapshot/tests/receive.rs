@@ -46,14 +46,14 @@ fn pieces_may_repeat_and_overlap_but_not_leave_a_gap_nor_pass_the_end() {
     assert_eq!(receiver.write_chunk(3000, &bytes[3000..6000]).unwrap(), 6000, "overlap");
     assert_eq!(receiver.write_chunk(6000, &[]).unwrap(), 6000, "nothing");
     match receiver.write_chunk(6001, &bytes[6001..7000]).unwrap_err() {
-        Error::Invalid(misfit) => {
-            assert_eq!(misfit, Misfit::SnapshotGap { offset: 6001, accepted: 6000 });
+        Error::Invalid(invalid) => {
+            assert_eq!(invalid, InvalidBatch::SnapshotGap { offset: 6001, accepted: 6000 });
         }
         other => panic!("{other}"),
     }
     for (at, len) in [(6000u64, 4001usize), (0, 10_001), (5999, 5000)] {
         let refused = receiver.write_chunk(at, &vec![0; len]).unwrap_err();
-        assert!(matches!(refused, Error::Invalid(Misfit::SnapshotLen { .. })), "{refused}");
+        assert!(matches!(refused, Error::Invalid(InvalidBatch::SnapshotLen { .. })), "{refused}");
     }
     assert!(receiver.write_chunk(u64::MAX, &bytes).is_err());
     // The rejected pieces wrote nothing, so the transfer resumes at the same offset.
@@ -74,14 +74,17 @@ fn incomplete_or_mismatched_payload_is_not_committed() {
     let mut receiver = store.receive(offer(&bytes)).unwrap();
     receiver.write_chunk(0, &bytes[..CHUNK]).unwrap();
     let refused = receiver.commit().unwrap_err();
-    assert!(matches!(refused, Error::Invalid(Misfit::SnapshotLen { len: 4096, total: 4106 })));
+    assert!(matches!(
+        refused,
+        Error::Invalid(InvalidBatch::SnapshotLen { len: 4096, total: 4106 })
+    ));
 
     let mut receiver = store.receive(offer(&bytes)).unwrap();
     let mut other = bytes.clone();
     other[CHUNK + 9] ^= 1;
     receiver.write_chunk(0, &other).unwrap();
     let refused = receiver.commit().unwrap_err();
-    assert!(matches!(refused, Error::Invalid(Misfit::SnapshotCrc { .. })), "{refused}");
+    assert!(matches!(refused, Error::Invalid(InvalidBatch::SnapshotCrc { .. })), "{refused}");
     assert_eq!(fs.names(Dir::Snapshots), [""; 0]);
 }
 

@@ -86,7 +86,7 @@ impl Fs for Observed<SimFs> {
     fn make_dirs(&self) -> io::Result<()> {
         self.inner.make_dirs()
     }
-    fn list(&self, dir: Dir) -> io::Result<Vec<Found>> {
+    fn list(&self, dir: Dir) -> io::Result<Vec<DirEntry>> {
         self.inner.list(dir)
     }
     fn open(&self, dir: Dir, name: &str, access: Access) -> io::Result<Arc<dyn File>> {

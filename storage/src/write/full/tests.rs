@@ -42,7 +42,7 @@ impl Store {
         assert_eq!(report.read_only, None);
         let mut logs: Vec<_> = groups.list().iter().map(|g| groups.get(g.key).unwrap()).collect();
         if logs.is_empty() {
-            logs.push(groups.own().unwrap());
+            logs.push(groups.default_log().unwrap());
         }
         Self { fs, options, groups, logs }
     }
@@ -74,7 +74,7 @@ impl Store {
     /// Removes nine groups in ten, or trims nine tenths of the only log.
     fn release_most(&mut self) {
         if let [log] = &mut self.logs[..] {
-            log.trim_before(log.next_log_index() / 10 * 9).unwrap();
+            log.trim_prefix(log.next_log_index() / 10 * 9).unwrap();
         }
         for (key, log) in (0..).zip(std::mem::take(&mut self.logs)) {
             if key % 10 == 0 {
@@ -138,7 +138,7 @@ fn votes_and_small_trims_cannot_use_the_share_for_reclamation() {
         let mut trims = (0..store.logs.len()).cycle().take(300);
         let refused = trims.find_map(|at| {
             let log = &mut store.logs[at];
-            log.trim_before(log.first_log_index() + 1).err()
+            log.trim_prefix(log.first_log_index() + 1).err()
         });
         assert!(matches!(refused, None | Some(Error::Full { .. })), "{refused:?}");
         for _ in 0..10 {
@@ -252,7 +252,7 @@ fn io_errors_during_a_hold_never_use_up_the_last_standby_file() {
             (0..100).for_each(|_| _ = vote(&mut store.logs[0]));
             fail_next(&store.fs, call);
             let log = &mut store.logs[0];
-            let _ = log.trim_before(log.first_log_index() + 1).and_then(|_| log.sync());
+            let _ = log.trim_prefix(log.first_log_index() + 1).and_then(|_| log.sync());
             store.fs.clear_faults();
             let names = store.fs.names(Dir::Tmp);
             assert!(BALLAST[..2].iter().any(|name| names.iter().any(|found| found == name)));
@@ -293,7 +293,7 @@ fn without_standby_files_an_open_uses_the_unused_ends_of_sealed_segments() {
 #[test]
 fn truncating_all_entries_frees_their_segments() {
     let mut store = Store::create(SINGLE).fill(5).restart();
-    store.logs[0].truncate_from(1).unwrap();
+    store.logs[0].trim_tail(1).unwrap();
     store.assert_recovers();
 }
 
@@ -425,7 +425,7 @@ fn a_store_with_the_smaller_ballast_of_an_earlier_release_opens_and_trims() {
     BALLAST[..2].iter().for_each(|name| store.fs.truncate_file(Dir::Tmp, name, 136 << 10));
     let mut store = store.restart().restart();
     for log in &mut store.logs {
-        log.trim_before(log.next_log_index()).unwrap();
+        log.trim_prefix(log.next_log_index()).unwrap();
     }
     store.assert_recovers();
 }
@@ -439,14 +439,14 @@ fn a_hold_after_a_read_only_open_does_not_use_up_the_last_standby_file() {
     fail_next(&fs, Call::SyncDir);
     let (groups, report) = Groups::open_on(Arc::new(fs.clone()), options.clone()).unwrap();
     assert!(report.read_only.is_some());
-    let (_hold, mut log) = (groups.hold(), groups.own().unwrap());
-    let _ = log.truncate_from(1).and_then(|_| log.sync());
+    let (_hold, mut log) = (groups.hold(), groups.default_log().unwrap());
+    let _ = log.trim_tail(1).and_then(|_| log.sync());
 
     let resumed = (0..3).map(|_| {
         fs = fs.kill_image();
         fs.set_capacity(capacity);
         let (mut log, _) = Log::open_on(Arc::new(fs.clone()), options.clone())?;
-        log.trim_before(log.next_log_index())?;
+        log.trim_prefix(log.next_log_index())?;
         log.reclaim()?;
         append(&mut log)
     });

@@ -147,7 +147,7 @@ fn a_log_that_is_trimmed_late_in_each_segment_stops_zero_filling() {
         for count in 0.. {
             append_synced(&mut log, SMALL, 1);
             if count == 53 {
-                log.trim_before(first).unwrap();
+                log.trim_prefix(first).unwrap();
             }
             log.run_worker(Duration::ZERO);
             if log.incarnation() > segment {
@@ -206,7 +206,7 @@ fn a_partial_file_counts_against_the_limit_of_the_pool() {
     }
     append_synced(&mut log, 100, 1);
     for end in ends {
-        log.trim_before(end).unwrap();
+        log.trim_prefix(end).unwrap();
         log.reclaim().unwrap();
         log.run_worker(Duration::ZERO);
     }

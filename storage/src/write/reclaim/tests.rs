@@ -39,7 +39,7 @@ fn churn(log: &mut Log) {
     let last = log.incarnation() + 8;
     while log.incarnation() < last {
         log.append_commands(1, [vec![7; 4000]]).unwrap();
-        log.trim_before(log.next_log_index()).unwrap();
+        log.trim_prefix(log.next_log_index()).unwrap();
     }
 }
 
@@ -64,7 +64,7 @@ fn a_group_whose_creation_rotates_keeps_its_snapshot() {
     let (fs, groups) = create();
     let segment = groups.add(0).unwrap().incarnation();
     let (hold, mut count) = (groups.hold(), 0);
-    while groups.own().unwrap().incarnation() == segment {
+    while groups.default_log().unwrap().incarnation() == segment {
         count += 1;
         snapshot(&mut groups.add(count).unwrap(), 9);
     }
@@ -116,8 +116,8 @@ fn a_log_emptied_by_a_trim_and_a_truncation_pins_no_segment() {
         if rotates_first {
             quiet.rotate_now().unwrap();
         }
-        quiet.trim_before(2).unwrap();
-        quiet.truncate_from(2).unwrap();
+        quiet.trim_prefix(2).unwrap();
+        quiet.trim_tail(2).unwrap();
         churn(&mut groups.add(2).unwrap());
         assert!(!fs.names(Dir::Root).contains(&segment));
     }
@@ -127,17 +127,17 @@ fn a_log_emptied_by_a_trim_and_a_truncation_pins_no_segment() {
 fn a_truncation_releases_the_segments_of_a_single_log() {
     // Each change leaves the log without live entries in a sealed segment.
     let changes: [fn(&mut Log); 3] = [
-        |log| _ = log.truncate_from(1).unwrap(),
+        |log| _ = log.trim_tail(1).unwrap(),
         |log| _ = log.reset(3, None).unwrap(),
         |log| {
-            log.truncate_from(3).unwrap();
+            log.trim_tail(3).unwrap();
             log.append_commands(1, ["new 3", "new 4"]).unwrap();
-            log.trim_before(4).unwrap();
+            log.trim_prefix(4).unwrap();
         },
     ];
     for change in changes {
         let (fs, groups) = create();
-        let mut log = groups.own().unwrap();
+        let mut log = groups.default_log().unwrap();
         for _ in 0..4 {
             log.append_commands(1, ["x", "y"]).unwrap();
             log.rotate_now().unwrap();
@@ -161,7 +161,7 @@ fn a_truncation_releases_the_segments_of_a_single_log() {
 fn deletions_resume_after_a_backup_and_after_a_failure() {
     for key in [None, Some(1)] {
         let (fs, groups) = create();
-        let mut log = key.map_or_else(|| groups.own(), |key| groups.add(key)).unwrap();
+        let mut log = key.map_or_else(|| groups.default_log(), |key| groups.add(key)).unwrap();
         let segments = || fs.names(Dir::Root).iter().filter(|name| name.ends_with(".wal")).count();
         let pin = fs.pin().unwrap();
         (1..6).for_each(|index| snapshot(&mut log, index));
@@ -195,7 +195,7 @@ fn the_worker_of_an_idle_store_does_not_visit_the_groups_until_the_next_write() 
     };
     let scans = run_rounds();
     assert_eq!(run_rounds(), scans);
-    log.trim_before(log.next_log_index()).unwrap();
+    log.trim_prefix(log.next_log_index()).unwrap();
     assert!(run_rounds() > scans);
     assert!(!fs.names(Dir::Root).contains(&segment));
 }
@@ -215,7 +215,7 @@ fn one_round_deletes_as_much_as_the_application_wrote_since_the_last() {
     }
     // The hold keeps the rotation from deleting the segments that it makes obsolete.
     let hold = groups.hold();
-    log.trim_before(log.next_log_index()).unwrap();
+    log.trim_prefix(log.next_log_index()).unwrap();
     log.rotate_now().unwrap();
     drop(hold);
     groups.engine.wal().reclaimer().reclaim_paced(&mut pacer, now).unwrap();

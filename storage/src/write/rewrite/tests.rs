@@ -32,7 +32,7 @@ fn churn(log: &mut Log, files: u64) {
     let until = log.incarnation() + files;
     while log.incarnation() < until {
         append(log, 1, 4000);
-        log.trim_before(log.next_log_index()).unwrap();
+        log.trim_prefix(log.next_log_index()).unwrap();
     }
 }
 
@@ -59,7 +59,7 @@ fn a_segment_whose_entries_were_rewritten_or_dropped_is_not_retained() {
     append(&mut b, 60, 800);
     let old = b.incarnation();
     b.rotate_now().unwrap();
-    b.truncate_from(60).unwrap();
+    b.trim_tail(60).unwrap();
     while oldest(&groups, 1) == Some(old) {
         assert!(
             groups.engine.wal().reclaimer().rewrite_readable(old).unwrap() > 0,
@@ -79,7 +79,7 @@ fn the_trimmed_part_of_a_rewritten_run_retains_no_segment() {
         assert_eq!(groups.list()[0].oldest, None, "all are in the active segment");
     };
     rewrite(&mut a);
-    a.trim_before(5).unwrap();
+    a.trim_prefix(5).unwrap();
     rewrite(&mut a);
 }
 
@@ -107,7 +107,7 @@ fn an_entry_that_stays_unreadable_is_rewritten_without_its_payload() {
     let check = |late: &Log| {
         assert!(late.at(1).is_ok() && late.at(3).is_ok());
         assert!(matches!(late.at(2), Err(Error::Faulty { .. } | Error::Corrupt(_))));
-        assert_eq!(late.lacks().len(), 1);
+        assert_eq!(late.faulty_entries().len(), 1);
     };
     check(&late);
     late.refill(&Entry::new(2, 1, "bad")).unwrap();
@@ -122,7 +122,7 @@ fn a_hold_defers_the_deletion_of_files() {
     busy.reclaim().unwrap();
     assert!(segments(&fs) >= 7);
     drop(hold);
-    busy.trim_before(busy.next_log_index()).unwrap();
+    busy.trim_prefix(busy.next_log_index()).unwrap();
     churn(&mut busy, 1);
     busy.reclaim().unwrap();
     assert_eq!(segments(&fs), 2);
@@ -157,7 +157,7 @@ fn many_groups_can_vote_trim_and_be_removed_after_restarts_on_a_full_disk() {
     }
     let groups = open().unwrap();
     let mut busy = groups.get(7).unwrap();
-    busy.trim_before(busy.next_log_index()).unwrap();
+    busy.trim_prefix(busy.next_log_index()).unwrap();
     busy.reclaim().unwrap();
     append(&mut busy, 20, 4000);
     busy.sync().unwrap();
@@ -230,7 +230,7 @@ fn a_rewrite_uses_large_batches_only_if_it_has_fallen_behind() {
             busy.append_commands(1, [payload.clone()]).unwrap();
             busy.rotate_now().unwrap();
         }
-        busy.trim_before(busy.next_log_index()).unwrap();
+        busy.trim_prefix(busy.next_log_index()).unwrap();
         busy.reclaim().unwrap();
         let batch_count =
             cold.reader().published.version().index.row_locations(1, 49).unwrap().len();
@@ -263,7 +263,7 @@ fn repeated_rewrites_do_not_split_the_runs_further() {
     let first = runs(&b);
     // Each trim moves the boundaries of the batches.
     for _ in 0..12 {
-        a.trim_before(a.first_log_index() + 3).unwrap();
+        a.trim_prefix(a.first_log_index() + 3).unwrap();
         rewrite_active(&groups, &mut a);
     }
     assert!(runs(&b) <= first + 2, "{first} runs became {}", runs(&b));

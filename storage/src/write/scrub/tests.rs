@@ -38,10 +38,10 @@ fn damage_beneath_a_cached_page_makes_its_entry_faulty_until_it_is_refilled() {
         fs.corrupt_below_cache(Dir::Root, &segment_name(1), (offset - distance) as u64);
 
         log.scrub_now();
-        let faulty: Vec<_> = log.lacks().iter().map(|lack| lack.id).collect();
+        let faulty: Vec<_> = log.faulty_entries().iter().map(|fault| fault.id).collect();
         assert_eq!(faulty, [entry(3).id], "{distance} bytes before the payload");
         log.refill(&entry(3)).unwrap();
-        assert!(log.lacks().is_empty());
+        assert!(log.faulty_entries().is_empty());
         assert_eq!(log.at(3).unwrap(), entry(3));
     }
 }
@@ -123,7 +123,7 @@ fn payload_offset(fs: &SimFs, segment: SegmentId, index: u64) -> u64 {
 }
 
 fn faulty_indexes(log: &Log) -> Vec<u64> {
-    log.lacks().iter().map(|lack| lack.id.index).collect()
+    log.faulty_entries().iter().map(|fault| fault.id.index).collect()
 }
 
 #[test]
@@ -171,7 +171,7 @@ fn a_rewrite_saves_the_entries_that_only_the_page_cache_still_has() {
 
     for _ in 0..40 {
         busy.append_commands(1, [vec![7; 20_000]]).unwrap();
-        busy.trim_before(busy.next_log_index()).unwrap();
+        busy.trim_prefix(busy.next_log_index()).unwrap();
         busy.reclaim().unwrap();
     }
     assert_eq!(fs.read_file(Dir::Root, &name), None);

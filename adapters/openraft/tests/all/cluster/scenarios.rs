@@ -282,7 +282,7 @@ async fn a_recovering_node_closes_and_resumes_its_recovery_after_a_trim() {
     node.trigger().snapshot().await.unwrap();
     sleep(Duration::from_secs(1)).await;
     node.close().await.unwrap();
-    open_logs(&cluster.disks[&2], 1)[0].trim_before(2).unwrap();
+    open_logs(&cluster.disks[&2], 1)[0].trim_prefix(2).unwrap();
     cluster.start(2, cluster.disks[&2].clone()).await;
     assert!(cluster.node(2).recovery().is_some());
 }
@@ -434,7 +434,7 @@ impl RaftNetworkFactory<C> for Exclusive {
 async fn a_machine_that_has_lost_purged_entries_is_refused_with_the_reason() {
     let cluster = Cluster::new(1, &[1]).await;
     let mut log = open_logs(&cluster.kill(1).await, 1).remove(0);
-    log.trim_before(2).unwrap();
+    log.trim_prefix(2).unwrap();
     let other_store = LogStore::<C, hardlog_openraft::MessagePack>::inline(
         open_logs(&new_disk(2, 1), 1).remove(0),
     );

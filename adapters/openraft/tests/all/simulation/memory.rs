@@ -41,7 +41,7 @@ impl Contents {
         self.entries.extend(entries.into_iter().map(|entry| (entry.log_id.index, entry)));
     }
 
-    pub(super) fn truncate_from(&mut self, index: u64) {
+    pub(super) fn trim_tail(&mut self, index: u64) {
         self.entries.split_off(&index);
     }
 

@@ -106,7 +106,7 @@ impl Subject for Hardlog {
         obsolete.pop();
         let mut log = lock(&self.log);
         let next = log.next_log_index();
-        log.trim_before(next)?;
+        log.trim_prefix(next)?;
         drop(log);
         for path in obsolete {
             let started = Instant::now();

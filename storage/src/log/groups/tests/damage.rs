@@ -51,7 +51,7 @@ fn getting_a_group_finds_its_faulty_entries() {
     let (_, groups, report) = reopen(&fs);
     assert!(report.is_clean(), "open does not read sealed files: {report}");
     let log = groups.get(7).unwrap();
-    assert_eq!(log.lacks().iter().map(|lack| lack.id.index).collect::<Vec<_>>(), [3]);
+    assert_eq!(log.faulty_entries().iter().map(|fault| fault.id.index).collect::<Vec<_>>(), [3]);
     assert!(matches!(log.at(3), Err(Error::Faulty { .. })));
 }
 
@@ -72,7 +72,7 @@ fn one_batch_acknowledges_the_losses_of_all_groups() {
     assert!(log.maybe_lost().is_some());
     log.append_commands(1, ["again"]).unwrap();
     groups.acknowledge_loss().unwrap();
-    assert_eq!((log.maybe_lost(), groups.own().unwrap().maybe_lost()), (None, None));
+    assert_eq!((log.maybe_lost(), groups.default_log().unwrap().maybe_lost()), (None, None));
     drop((log, groups));
     let (_, _, report) = reopen(&fs);
     assert!(report.is_clean(), "{report}");
@@ -124,7 +124,7 @@ fn a_gap_in_a_sealed_segment_stops_the_groups_that_need_its_batches() {
         let (fs, groups) = create();
         let (segment, [early, mut late]) = early_and_late(&groups);
         if trims {
-            late.trim_before(3).unwrap();
+            late.trim_prefix(3).unwrap();
         }
         late.sync().unwrap();
         drop((early, late, groups));
@@ -154,7 +154,7 @@ fn truncate_in_second_segment(log: &mut Log) -> u64 {
     log.append_commands(1, ["old"; 6]).unwrap();
     log.append_commands(2, ["old"; 6]).unwrap();
     log.rotate_now().unwrap();
-    log.truncate_from(5).unwrap();
+    log.trim_tail(5).unwrap();
     log.append_commands(3, ["new"; 5]).unwrap();
     log.rotate_now().unwrap();
     log.append_commands(3, ["new"; 5]).unwrap();
@@ -189,7 +189,7 @@ fn a_group_that_trimmed_past_a_lost_truncation_is_not_corrupt() {
         let (mut log, mut other) = (groups.add(1).unwrap(), groups.add(2).unwrap());
         other.append_commands(1, ["retains the segments"]).unwrap();
         let first = truncate_in_second_segment(&mut log);
-        log.trim_before(10).unwrap();
+        log.trim_prefix(10).unwrap();
         if is_sealed {
             log.rotate_now().unwrap();
         }

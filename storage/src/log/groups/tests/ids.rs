@@ -25,11 +25,11 @@ impl Model {
         match rng.below(16) {
             0..=2 => {
                 self.entries.truncate(kept.max(rng.below(self.entries.len() + 1)));
-                log.truncate_from(self.next()).unwrap();
+                log.trim_tail(self.next()).unwrap();
             }
             3 | 4 => {
                 self.first += self.entries.drain(..kept).count() as u64;
-                log.trim_before(self.first).unwrap();
+                log.trim_prefix(self.first).unwrap();
             }
             5 => {
                 self.first = 1 + rng.below(usize::try_from(self.next()).unwrap() + 3) as u64;

@@ -26,7 +26,7 @@ fn an_entry_larger_than_the_current_batch_limit_survives_a_rewrite() {
     let groups = open(&fs, options());
     let source = segment_name(groups.list()[0].oldest.unwrap());
     groups.carry_now().unwrap();
-    groups.own().unwrap().reclaim().unwrap();
+    groups.default_log().unwrap().reclaim().unwrap();
     let destination = segment_name(groups.list()[0].oldest.unwrap());
     groups.close().unwrap();
     assert!(!fs.names(Dir::Root).contains(&source));
@@ -53,7 +53,7 @@ fn a_store_opens_repeatedly_after_losing_the_state_of_fully_trimmed_groups() {
     let mut logs = groups.add_all(0..100).unwrap();
     logs.iter_mut().for_each(|log| assert!(log.append_commands(1, ["x"]).is_ok()));
     logs[0].rotate_now().unwrap();
-    logs.iter_mut().skip(1).for_each(|log| assert!(log.trim_before(2).is_ok()));
+    logs.iter_mut().skip(1).for_each(|log| assert!(log.trim_prefix(2).is_ok()));
     logs[0].rotate_now().unwrap();
     let newest = segment_name(logs[0].incarnation());
     drop((logs, groups));
@@ -73,11 +73,11 @@ fn an_index_that_the_reader_rejects_is_not_written() {
     for key in [None, Some(1)] {
         let fs = SimFs::new(1);
         let groups = open(&fs, options());
-        let mut log = key.map_or_else(|| groups.own(), |key| groups.add(key)).unwrap();
+        let mut log = key.map_or_else(|| groups.default_log(), |key| groups.add(key)).unwrap();
         let mark = SnapshotMark { id: EntryId::new(u64::MAX, 1), size: 0, crc: 0 };
         assert!(matches!(log.mark_snapshot(mark), Err(Error::Invalid(_))));
-        log.trim_before(u64::MAX).unwrap();
-        assert!(matches!(log.truncate_from(u64::MAX), Err(Error::Invalid(_))));
+        log.trim_prefix(u64::MAX).unwrap();
+        assert!(matches!(log.trim_tail(u64::MAX), Err(Error::Invalid(_))));
         drop((log, groups));
         assert!(Groups::open_on(Arc::new(fs), options()).unwrap().1.is_clean());
     }
@@ -88,7 +88,9 @@ fn a_multi_group_write_can_vote_before_any_group_is_added() {
     let fs = SimFs::new(1);
     let groups = open(&fs, options());
     let vote = HardState { term: 1, vote: Some(1), commit: 0 };
-    groups.write([(&mut groups.own().unwrap(), &*Batch::new().hard_state(vote))]).unwrap();
+    groups
+        .write([(&mut groups.default_log().unwrap(), &*Batch::new().save_hard_state(vote))])
+        .unwrap();
     groups.close().unwrap();
-    assert_eq!(open(&fs, options()).own().unwrap().hard_state(), vote);
+    assert_eq!(open(&fs, options()).default_log().unwrap().hard_state(), vote);
 }

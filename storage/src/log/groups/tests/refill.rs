@@ -30,9 +30,9 @@ fn refilled_after_a_rewrite(second: &Entry) -> SimFs {
     let bytes = fs.read_file(Dir::Root, &name).unwrap();
     let at = bytes.windows(second.payload.len()).position(|it| it == second.payload).unwrap();
     fs.flip_bit(Dir::Root, &name, at as u64, 0);
-    while lagging.lacks().is_empty() {
+    while lagging.faulty_entries().is_empty() {
         busy.append_commands(1, [vec![7; 20_000]]).unwrap();
-        busy.trim_before(busy.next_log_index()).unwrap();
+        busy.trim_prefix(busy.next_log_index()).unwrap();
         busy.sync().unwrap();
         busy.run_worker(Duration::from_secs(1));
     }

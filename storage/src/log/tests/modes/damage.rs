@@ -4,8 +4,8 @@ use std::ops::Range;
 
 use super::*;
 use crate::{
-    Lack,
     batch::{HeaderParams, Section, complete_header, crc},
+    entry::FaultyEntry,
     error::Reason,
     layout::segment_name,
     segment::{
@@ -81,13 +81,13 @@ impl Body {
 /// Checks that `good` is the only faulty entry, and that only its original payload restores it.
 fn assert_only_refilled_by(log: &mut Log, good: &Entry) {
     assert!(matches!(log.at(good.index()), Err(Error::Faulty { .. })));
-    assert_eq!(log.lacks(), [Lack::new(good.id, Some(crc::hash(&good.payload)))]);
+    assert_eq!(log.faulty_entries(), [FaultyEntry::new(good.id, Some(crc::hash(&good.payload)))]);
     let wrong = Entry::with_id(good.id, entry(99, 1, good.payload.len()).payload);
     for refused in [log.refill(&wrong), log.write(Batch::new().refill(wrong.clone()))] {
-        assert!(matches!(refused, Err(Error::Invalid(Misfit::OtherBytes(_)))), "{refused:?}");
+        assert!(matches!(refused, Err(Error::Invalid(InvalidBatch::OtherBytes(_)))), "{refused:?}");
     }
     log.refill(good).unwrap();
-    assert_eq!((log.at(good.index()).unwrap(), log.lacks()), (good.clone(), Vec::new()));
+    assert_eq!((log.at(good.index()).unwrap(), log.faulty_entries()), (good.clone(), Vec::new()));
 }
 
 /// Returns options that replace master key 1 with 2, and options with only the new key.
@@ -143,7 +143,7 @@ fn refill_rejects_wrong_bytes_after_rewrites_and_a_key_rotation() {
         while groups.list()[0].oldest.is_some() {
             groups.carry_now().unwrap();
         }
-        groups.own().unwrap().rotate_now().unwrap();
+        groups.default_log().unwrap().rotate_now().unwrap();
         groups.close().unwrap();
         let (groups, _) = Groups::open_on(fs.clone(), new).unwrap();
         let mut idle = groups.get(1).unwrap();
@@ -171,7 +171,7 @@ fn an_invalid_envelope_with_a_valid_crc_is_a_faulty_entry_and_not_a_torn_write()
         // Whatever changed the envelope and its CRC may have changed its checksum as well.
         let (mut log, _) = Log::open_on(fs, options).unwrap();
         assert!(matches!(log.at(2), Err(Error::Faulty { .. })));
-        assert_eq!(log.lacks(), [Lack::new(entries[1].id, None)]);
+        assert_eq!(log.faulty_entries(), [FaultyEntry::new(entries[1].id, None)]);
         log.refill(&entries[1]).unwrap();
         assert_entries(&log, &entries);
     }
@@ -184,7 +184,7 @@ fn an_envelope_is_valid_only_for_its_own_group_and_index() {
     for mut log in groups.add_all([1, 2]).unwrap() {
         log.append(&[entry(1, 1, 50), entry(2, 1, 50)]).unwrap();
     }
-    let segment = groups.own().unwrap().incarnation();
+    let segment = groups.default_log().unwrap().incarnation();
     groups.close().unwrap();
     let envelope = Body::Entry(1, 1).edit(&fs, segment, true, |_| {});
     for other in [Body::Entry(1, 2), Body::Entry(2, 1)] {
@@ -217,7 +217,7 @@ fn an_invalid_slot_envelope_stops_only_its_group() {
         log.save_meta(5, Class::Promise, b"older").unwrap();
         log.save_meta(5, Class::Promise, b"newer").unwrap();
     }
-    let segment = groups.own().unwrap().incarnation();
+    let segment = groups.default_log().unwrap().incarnation();
     groups.close().unwrap();
     Body::Slot(2, 5).forge(&fs, segment);
     for _ in 0..3 {
@@ -277,6 +277,6 @@ fn a_forged_entry_in_the_active_segment_stays_listed_after_restarts() {
     for _ in 0..2 {
         log.close().unwrap();
         log = Log::open_on(fs.clone(), options.clone()).unwrap().0;
-        assert_eq!(log.lacks().len(), 1);
+        assert_eq!(log.faulty_entries().len(), 1);
     }
 }

@@ -74,9 +74,9 @@ fn log_handles_show_neither_entries_nor_slots() {
 #[test]
 fn reports_and_repairs_show_no_slots() {
     use crate::{
-        inspect::Window,
+        inspect::LiveEntries,
         layout::segment_name,
-        repair::{Ask, Examined},
+        repair::{Examined, RepairOptions},
     };
 
     for options in all_modes() {
@@ -86,10 +86,12 @@ fn reports_and_repairs_show_no_slots() {
         log.rotate_now().unwrap();
         log.close().unwrap();
         let keys = [key(KEY_BYTE)];
-        assert_discreet(&Window::with_keys(&*fs, None, &keys).unwrap());
+        assert_discreet(&LiveEntries::with_keys(&*fs, None, &keys).unwrap());
 
         fs.remove_file(Dir::Root, &segment_name(1));
-        assert_discreet(&Ask::default().for_group(None).with_keys(&keys).plan(&*fs).unwrap());
+        assert_discreet(
+            &RepairOptions::default().for_group(None).with_keys(&keys).plan(&*fs).unwrap(),
+        );
         let examined = Log::examine_on(fs, Arc::new(SimFs::new(2)), options).unwrap();
         assert!(matches!(examined, Examined::Patient(_)));
         assert_discreet(&examined);

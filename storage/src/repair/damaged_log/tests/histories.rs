@@ -163,9 +163,9 @@ impl History {
                 drop(damaged_log);
                 let restarts = self.rng.below(4) == 0;
                 let damaged_log = heal(&self.fs, &staging, &peer.reader(), restarts);
-                assert!(!damaged_log.vote_in_doubt());
+                assert!(!damaged_log.vote_maybe_lost());
                 let loses = damaged_log.lost_end();
-                (damaged_log.mend(&[]).unwrap().0, true, loses)
+                (damaged_log.repair(&[]).unwrap().0, true, loses)
             }
         };
         if loses {
@@ -182,7 +182,7 @@ impl History {
             }
             assert_eq!(log.at(entry.id.index).unwrap(), *entry);
         }
-        assert_eq!((log.lacks(), log.maybe_lost().is_some()), (vec![], loses));
+        assert_eq!((log.faulty_entries(), log.maybe_lost().is_some()), (vec![], loses));
         if loses {
             log.write(Batch::new().acknowledge_loss()).unwrap();
         }

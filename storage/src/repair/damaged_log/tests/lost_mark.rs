@@ -19,7 +19,7 @@ fn trimmed_after(seed: u64, snapshots: &[Index]) -> (SimFs, u64) {
         offset = log.wal().writer().stream.offsets().end();
         log.mark_snapshot(mark).unwrap();
     }
-    log.trim_before(NEWER).unwrap();
+    log.trim_prefix(NEWER).unwrap();
     log.append(&[entry(9)]).unwrap();
     log.close().unwrap();
     (fs, offset)
@@ -36,15 +36,15 @@ fn a_repaired_log_has_a_snapshot_that_covers_its_trimmed_entries() {
             fs.remove_file(Dir::Snapshots, &crate::layout::snapshot_name(NEWER, 1));
         }
         let mut damaged_log = damaged_log(&fs, &SimFs::new(2));
-        let wants_snapshot = matches!(damaged_log.wants(), Some(Want::Snapshot { .. }));
+        let wants_snapshot = matches!(damaged_log.missing(), Some(MissingData::Snapshot { .. }));
         assert_eq!(wants_snapshot, !has_file, "{snapshots:?}");
         if wants_snapshot {
             transfer_snapshot(&mut damaged_log, &peer);
         }
-        while let Some(want) = damaged_log.wants() {
-            damaged_log.take(&fetch(&peer.reader(), want, 9)).unwrap();
+        while let Some(want) = damaged_log.missing() {
+            damaged_log.stage(&fetch(&peer.reader(), want, 9)).unwrap();
         }
-        let (log, _) = damaged_log.mend(&[]).unwrap();
+        let (log, _) = damaged_log.repair(&[]).unwrap();
         let marked = log.snapshot_mark().map(|mark| mark.id);
         assert_eq!(marked, Some(entry(NEWER).id), "{snapshots:?}, {has_file}");
     }

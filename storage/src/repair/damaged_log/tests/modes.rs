@@ -57,7 +57,7 @@ fn has_plaintext(fs: &SimFs) -> bool {
     Dir::ALL.into_iter().flat_map(files).any(|bytes| bytes.windows(6).any(|it| it == b"canary"))
 }
 
-fn examine_with(fs: &SimFs, staging: &SimFs, options: &Options) -> Result<Box<Patient>> {
+fn examine_with(fs: &SimFs, staging: &SimFs, options: &Options) -> Result<Box<DamagedLog>> {
     match Log::examine_on(Arc::new(fs.clone()), Arc::new(staging.clone()), options.clone())? {
         Examined::Patient(damaged_log) => Ok(damaged_log),
         Examined::Open(_, report) => panic!("it opens: {report}"),
@@ -78,19 +78,19 @@ fn a_damaged_log_keeps_its_mode_and_checks_plaintext_from_peers() {
         let mut damaged_log = examine_with(&fs, &staging, &reopened).unwrap();
         assert_eq!(damaged_log.meta(5).unwrap(), "canary members");
         assert_eq!(damaged_log.reader().unwrap().at(25).unwrap(), varied(25));
-        damaged_log.take(&[varied(20)]).unwrap();
+        damaged_log.stage(&[varied(20)]).unwrap();
         drop(damaged_log);
         let mut damaged_log = examine_with(&fs, &staging, &reopened).unwrap();
         let checksum = Some(crc32fast::hash(&varied(30).payload));
         assert_eq!(
-            damaged_log.wants(),
-            Some(Want::Entry(crate::Lack::new(varied(30).id, checksum)))
+            damaged_log.missing(),
+            Some(MissingData::Entry(crate::entry::FaultyEntry::new(varied(30).id, checksum)))
         );
-        assert!(damaged_log.take(&[Entry::new(30, 1, varied(31).payload)]).is_err());
-        damaged_log.take(&[varied(30)]).unwrap();
+        assert!(damaged_log.stage(&[Entry::new(30, 1, varied(31).payload)]).is_err());
+        damaged_log.stage(&[varied(30)]).unwrap();
         assert_eq!(damaged_log.staged.as_ref().unwrap().mode(), mode);
         assert_eq!(has_plaintext(&staging), mode != Mode::Encrypted);
-        let (log, report) = damaged_log.mend(&[(8, Bytes::from("canary promise"))]).unwrap();
+        let (log, report) = damaged_log.repair(&[(8, Bytes::from("canary promise"))]).unwrap();
         let key_id = reopened.master_keys().first().map(MasterKey::id);
         assert_eq!((report.mode, report.key_id), (mode, key_id));
         assert!((1..=COUNT).all(|index| log.at(index).unwrap() == varied(index)));
@@ -110,7 +110,7 @@ fn a_snapshot_from_a_peer_is_encrypted_in_both_directories() {
     receiver.write_chunk(0, b"canary").unwrap();
     damaged_log.install(receiver).unwrap();
     assert!(!has_plaintext(&staging));
-    let (log, _) = damaged_log.mend(&[]).unwrap();
+    let (log, _) = damaged_log.repair(&[]).unwrap();
     let mut payload = String::new();
     log.snapshots().open(id).unwrap().read_to_string(&mut payload).unwrap();
     assert_eq!((&*payload, has_plaintext(&fs)), ("canary", false));
@@ -124,10 +124,10 @@ fn a_wrong_key_starts_no_repair_and_keeps_the_staged_entries() {
     for keys in [&[][..], &[2]] {
         assert!(matches!(examine_with(&fs, &staging, &encrypted(keys)), Err(Error::Key { .. })));
     }
-    assert_eq!(examine_with(&fs, &staging, &encrypted(&[2, 1])).unwrap().wants(), None);
+    assert_eq!(examine_with(&fs, &staging, &encrypted(&[2, 1])).unwrap().missing(), None);
     // The staging log has rotated to key 2, but the damaged log has not. Without that key, the
     // repair starts over.
-    assert!(examine_with(&fs, &staging, &encrypted(&[1])).unwrap().wants().is_some());
+    assert!(examine_with(&fs, &staging, &encrypted(&[1])).unwrap().missing().is_some());
 }
 
 #[test]
@@ -136,12 +136,12 @@ fn a_plan_that_records_a_lost_vote_in_an_encrypted_slot_has_a_stable_digest() {
     let disk = written(&options);
     let newest = segments(&disk).pop().unwrap();
     disk.zero(Dir::Root, &newest, 0..8192);
-    let request = Ask::default().for_group(None).with_keys(options.master_keys());
+    let request = RepairOptions::default().for_group(None).with_keys(options.master_keys());
     let plan = request.plan(&disk).unwrap();
     assert!(plan.vows_doubtful);
     let accept = plan.to_accept().map(|loss| loss.first..=loss.last.unwrap_or(Index::MAX));
     let (digest, fs) = (Some(&*plan.digest), Arc::new(disk) as Arc<dyn Fs>);
     let how = ApplyOptions { digest, accept, options: options.clone(), ..ApplyOptions::default() };
-    apply(&fs, &Ask::default(), &how).unwrap();
+    apply(&fs, &RepairOptions::default(), &how).unwrap();
     assert_eq!(Log::open_on(fs, options).unwrap().0.meta(8).unwrap(), [2][..]);
 }

@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     fs::sim::Call,
-    repair::{ApplyOptions, apply, plan, rereading},
+    repair::{ApplyOptions, apply, plan, retry_reads},
 };
 
 /// Makes a sector unreadable: one inside the payload of `index`, or the last of its batch header.
@@ -28,7 +28,7 @@ fn grown(seed: u64) -> SimFs {
 
 fn has_all(log: &Log) -> bool {
     let entries = log.entries(1..u64::MAX, u64::MAX).map(Result::unwrap);
-    entries.eq((1..=COUNT + 5).map(entry)) && log.lacks().is_empty()
+    entries.eq((1..=COUNT + 5).map(entry)) && log.faulty_entries().is_empty()
 }
 
 fn check_grown(log: &Log) {
@@ -58,7 +58,7 @@ fn an_entry_in_an_unreadable_sector_is_fetched() {
                 panic!("the batch header identifies the entry")
             };
             assert_eq!(report.faulty, [entry(index).id], "start {start}: {report}");
-            assert_eq!(log.lacks().len(), 1);
+            assert_eq!(log.faulty_entries().len(), 1);
         }
         let Examined::Open(mut log, _) = examine(&fs, &SimFs::new(2)) else { panic!("it opened") };
         log.refill(&entry(index)).unwrap();
@@ -73,21 +73,21 @@ fn an_unreadable_uncommitted_entry_is_reported_as_faulty_on_open() {
     let fs = healthy(1);
     lose_sector(&fs, COUNT - 1, false);
     let Examined::Open(log, report) = examine(&fs, &SimFs::new(2)) else { panic!("it opens") };
-    assert_eq!((report.faulty, log.lacks().len()), (vec![entry(COUNT - 1).id], 1));
+    assert_eq!((report.faulty, log.faulty_entries().len()), (vec![entry(COUNT - 1).id], 1));
 }
 
 #[test]
 fn repair_copies_entries_lost_to_an_unreadable_sector_from_a_replica() {
     let (fs, peer) = (grown(1), grown(7));
     lose_sector(&fs, COUNT + 2, true);
-    let ask = Ask { replica: Some(&peer), ..Ask::default() };
-    assert!(matches!(plan(&fs, &ask), Err(RepairError::Log(Error::Io { .. }))));
-    let disk = rereading(Arc::new(fs.clone()));
-    let planned = plan(&*disk, &ask).unwrap();
+    let repair_options = RepairOptions { replica: Some(&peer), ..RepairOptions::default() };
+    assert!(matches!(plan(&fs, &repair_options), Err(RepairError::Log(Error::Io { .. }))));
+    let disk = retry_reads(Arc::new(fs.clone()));
+    let planned = plan(&*disk, &repair_options).unwrap();
     assert_eq!((planned.hopeless, planned.loss), (None, None));
     let how =
         ApplyOptions { digest: Some(&planned.digest), options: options(), ..Default::default() };
-    apply(&disk, &ask, &how).unwrap();
+    apply(&disk, &repair_options, &how).unwrap();
     let log = open(&fs);
     assert!(has_all(&log));
     // The sector may have held more than entries, so everything uncommitted is possibly lost.
@@ -105,8 +105,8 @@ fn entries_lost_to_an_unreadable_sector_are_repaired_from_a_peer() {
             fs.remove_file(Dir::Root, &index_file);
         }
         let damaged_log = heal(&fs, &staging, &peer.reader(), false);
-        assert!(!damaged_log.lost_end() && !damaged_log.vote_in_doubt(), "{index}");
-        check_grown(&damaged_log.mend(&[]).unwrap().0);
+        assert!(!damaged_log.lost_end() && !damaged_log.vote_maybe_lost(), "{index}");
+        check_grown(&damaged_log.repair(&[]).unwrap().0);
     }
 }
 

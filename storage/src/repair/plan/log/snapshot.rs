@@ -82,7 +82,8 @@ impl LogPlanner<'_> {
     /// Refuses to truncate after `last` if the state as of that entry cannot be rebuilt.
     pub(super) fn check_reachable(&self, last: Index) -> Result<(), Refusal> {
         let state = &self.ours.log.ledger.state;
-        let first = self.ask.keep_from.map_or(state.first, |first| first.max(state.first));
+        let first =
+            self.repair_options.keep_from.map_or(state.first, |first| first.max(state.first));
         let earliest = match state.mark.filter(|_| first > state.first || !is_untrimmed(state)) {
             Some(mark) => {
                 self.replayable_snapshots(first).map(|id| id.index).fold(mark.id.index, Index::min)
@@ -101,7 +102,7 @@ impl LogPlanner<'_> {
 
     /// Returns whether the operator asked to drop the entry `id`.
     fn is_truncated(&self, id: EntryId) -> bool {
-        self.ask.keep_to.is_some_and(|last| id.index > last)
+        self.repair_options.keep_to.is_some_and(|last| id.index > last)
     }
 
     /// The group's snapshot files, oldest first.

@@ -1,0 +1,235 @@
+//! The error type, in three families: I/O failures, corruption, and requests that cannot be met.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
+
+use super::{Damage, Evidence, GroupError, HardStateError, InvalidBatch, KeyError, Reason};
+use crate::entry::{EntryId, Index};
+
+/// The result type of this crate.
+pub type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// The error type of this crate.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    // ---- I/O failures
+    /// An operating system call failed. A failed write or sync may still have taken effect.
+    #[error("{}{source}", io_prefix(op, path))]
+    Io {
+        /// The operation. Empty if the error was converted from an `io::Error`.
+        op: &'static str,
+        /// The file or directory. Empty if the error was converted from an `io::Error`.
+        path: PathBuf,
+        /// The operating system's error.
+        source: io::Error,
+    },
+    /// Out of space: `ENOSPC`, a quota or a file size limit. Reads, votes and trims still work
+    /// within the log's reserve, and appends resume once space is available.
+    #[error("{}out of space: {source}", io_prefix(op, path))]
+    Full {
+        /// The operation.
+        op: &'static str,
+        /// The file or directory.
+        path: PathBuf,
+        /// The operating system's error, or the reason why the log refused the write.
+        source: io::Error,
+    },
+
+    // ---- corruption
+    /// Data that was durable is damaged. Nothing was changed on disk.
+    #[error(fmt = std::fmt::Display::fmt)]
+    Corrupt(Box<Damage>),
+    /// The entry's id is known, but its payload is damaged (`OnDamage::Faulty`). Fetch the entry
+    /// from a peer and pass it to `Log::refill`.
+    #[error("entry {} of term {} is faulty: its payload is damaged", id.index, id.term)]
+    Faulty {
+        /// The entry's id.
+        id: EntryId,
+    },
+
+    // ---- requests that cannot be met
+    /// The index is before the first entry.
+    #[error("index {index} was trimmed: the first index is {first}")]
+    Trimmed {
+        /// The requested index.
+        index: Index,
+        /// The log's first index.
+        first: Index,
+    },
+    /// The index is after the last entry.
+    #[error("index {index} is beyond the end of the log: the next index is {next}")]
+    BeyondEnd {
+        /// The requested index.
+        index: Index,
+        /// One past the last entry.
+        next: Index,
+    },
+    /// The directory is already open, in this process or in another one.
+    #[error("{} is locked{}", path.display(), holder.as_ref().map(|h| format!(" by {h}")).unwrap_or_default())]
+    Locked {
+        /// The log's directory.
+        path: PathBuf,
+        /// The holder's description from the lock file.
+        holder: Option<String>,
+    },
+    /// The entry or batch exceeds the size limit. Nothing was written.
+    #[error("entry or batch too large: {len} bytes, the limit is {max}")]
+    TooLarge {
+        /// Bytes needed.
+        len: u64,
+        /// Bytes allowed.
+        max: u64,
+    },
+    /// The log was closed, or could not recover from a failed write or sync. Reads still work;
+    /// reopen the log to write.
+    #[error("the log stopped after an earlier failure ({why}); reopen it")]
+    Poisoned {
+        /// The first failure.
+        why: String,
+    },
+    /// `try_write` would have had to wait.
+    #[error("the write would block; retry later")]
+    WouldBlock,
+    /// The ticket is from another directory, or from a write that was lost before this open.
+    #[error(
+        "cannot wait for ticket {sequence}: the log in {} did not issue it; use the syncer of the \
+         log that returned the ticket",
+        path.display()
+    )]
+    UnknownTicket {
+        /// The directory of the log that was asked to wait.
+        path: PathBuf,
+        /// The ticket's sequence number.
+        sequence: u64,
+    },
+    /// The directory already contains a log, or the remains of one.
+    #[error("{} already holds a log ({found})", path.display())]
+    Exists {
+        /// The directory.
+        path: PathBuf,
+        /// The name of a file that was found.
+        found: String,
+    },
+    /// There is no log in the directory.
+    #[error("{} holds no log", path.display())]
+    NotALog {
+        /// The directory.
+        path: PathBuf,
+    },
+    /// The file was written by a newer version.
+    #[error("{}: format {found} is newer than {supported}, the newest this version reads", path.display())]
+    NewerFormat {
+        /// The file.
+        path: PathBuf,
+        /// The file's format version.
+        found: String,
+        /// The newest format version that this release reads.
+        supported: String,
+    },
+    /// The change would violate Raft's rules for term, vote or commit index.
+    #[error("invalid hard state change: {0:?}")]
+    HardState(HardStateError),
+    /// The batch is inconsistent with the log's contents. Nothing was written.
+    #[error("invalid batch: {0}")]
+    Invalid(InvalidBatch),
+    /// An option is out of range, or the directory's mode or this build cannot support it.
+    #[error("{what}")]
+    Options {
+        /// The option and its valid range.
+        what: &'static str,
+    },
+    /// A group cannot be opened, added or removed.
+    #[error("group {key}: {why}")]
+    Group {
+        /// The group's key.
+        key: u64,
+        /// The cause.
+        why: GroupError,
+    },
+    /// A master key is missing or wrong, or a key file is unusable. Nothing was changed on disk.
+    /// This is not corruption, and must not start a repair.
+    #[error("{}: {why}", path.display())]
+    Key {
+        /// The encrypted file or the key file.
+        path: PathBuf,
+        /// The cause.
+        why: KeyError,
+    },
+}
+
+/// The prefix of an I/O error message: the operation and the path.
+fn io_prefix(op: &str, path: &Path) -> String {
+    if op.is_empty() { String::new() } else { format!("{op} {}: ", path.display()) }
+}
+
+impl Error {
+    /// Wraps an operating system error as `Full` or `Io`.
+    pub(crate) fn io(op: &'static str, path: impl Into<PathBuf>, source: io::Error) -> Self {
+        let path = path.into();
+        if crate::fs::is_full(&source) {
+            Self::Full { op, path, source }
+        } else {
+            Self::Io { op, path, source }
+        }
+    }
+
+    /// Corruption without an index range. [`Self::with_entries`] adds one.
+    pub(crate) fn corrupt(
+        file: impl Into<PathBuf>,
+        offset: u64,
+        reason: Reason,
+        evidence: Evidence,
+    ) -> Self {
+        Self::Corrupt(Box::new(Damage {
+            file: file.into(),
+            offset,
+            indexes: None,
+            reason,
+            evidence,
+            group: None,
+            is_unattributed: false,
+            needs_offline_repair: false,
+        }))
+    }
+
+    /// Sets the first and last affected index.
+    pub(crate) fn with_entries(mut self, indexes: Option<(Index, Index)>) -> Self {
+        if let Self::Corrupt(damage) = &mut self {
+            damage.indexes = indexes;
+        }
+        self
+    }
+
+    /// Records that peers cannot repair the directory.
+    pub(crate) fn needs_offline_repair(mut self) -> Self {
+        if let Self::Corrupt(damage) = &mut self {
+            damage.needs_offline_repair = true;
+        }
+        self
+    }
+
+    /// Records that the affected groups are unknown.
+    pub(crate) fn unattributed(mut self) -> Self {
+        if let Self::Corrupt(damage) = &mut self {
+            damage.is_unattributed = true;
+        }
+        self
+    }
+
+    /// Whether the error reports a missing file or directory.
+    pub(crate) fn is_not_found(&self) -> bool {
+        matches!(self, Self::Io { source, .. } if source.kind() == io::ErrorKind::NotFound)
+    }
+
+    /// Returns whether a file is missing, is not a regular file, is corrupt or has unreadable
+    /// sectors. Other errors, such as a lack of descriptors or permission, say nothing about it.
+    pub(crate) fn shows_loss(&self) -> bool {
+        let Self::Io { source, .. } = self else { return matches!(self, Self::Corrupt(_)) };
+        let is_irregular =
+            source.kind() == io::ErrorKind::InvalidInput && source.raw_os_error().is_none();
+        self.is_not_found() || is_irregular || crate::fs::disk::is_unreadable(source)
+    }
+}

@@ -1,0 +1,93 @@
+//! The methods of [`Log`] for entries that were lost or whose payloads are damaged.
+
+use super::{Log, Ticket};
+use crate::{
+    batch::Op,
+    entry::{Entry, FaultyEntry, Index},
+    error::{Error, InvalidBatch, Result},
+};
+
+/// # Lost and faulty entries
+impl Log {
+    /// The lowest index that recovery may have dropped although it was acknowledged. It stays set,
+    /// also across restarts, until [`Log::acknowledge_loss`] or a trim past it.
+    #[must_use]
+    pub fn maybe_lost(&self) -> Option<Index> {
+        self.reader.maybe_lost()
+    }
+
+    /// Clears [`Log::maybe_lost`].
+    ///
+    /// # Errors
+    /// `Full`, `Io`, `Poisoned`.
+    pub fn acknowledge_loss(&mut self) -> Result<Ticket> {
+        self.put(&[Op::AcknowledgeLoss])
+    }
+
+    /// The entries that are known to be faulty; see
+    /// [`LogReader::faulty_entries`](crate::LogReader::faulty_entries).
+    #[must_use]
+    pub fn faulty_entries(&self) -> Vec<FaultyEntry> {
+        self.reader.faulty_entries()
+    }
+
+    /// Restores a faulty entry from a peer's copy, after checking its id and checksum.
+    /// [`Batch::refill`](crate::Batch::refill) does the same as part of a batch.
+    ///
+    /// ```
+    /// # use hardlog::{Entry, Log, LogReader};
+    /// /// Restores this log's faulty entries from another node's log.
+    /// fn repair_from(log: &mut Log, peer: &LogReader) -> hardlog::Result<()> {
+    ///     for faulty in log.faulty_entries() {
+    ///         let entry = peer.at(faulty.id.index)?;
+    ///         if faulty.matches(&entry) {
+    ///             log.refill(&entry)?;
+    ///         }
+    ///     }
+    ///     log.sync()
+    /// }
+    /// ```
+    ///
+    /// # Errors
+    /// `Invalid` unless the log has a faulty entry with this id and checksum; `Full`, `Io`,
+    /// `Poisoned`.
+    pub fn refill(&mut self, entry: &Entry) -> Result<Ticket> {
+        let index = entry.id.index;
+        let was_listed = self.reader.published.faulty.contains(entry.id);
+        match self.reader.published.faulty_entry(index) {
+            Some(faulty) if faulty.matches(entry) => {}
+            // The entry has become readable again, which the caller could not know.
+            None if was_listed && self.at(index).is_ok_and(|found| found == *entry) => {}
+            Some(faulty) if faulty.id == entry.id => {
+                return Err(Error::Invalid(InvalidBatch::OtherBytes(index)));
+            }
+            _ => return Err(Error::Invalid(InvalidBatch::NotFaulty(index))),
+        }
+        self.wal().prepare_refill(true)?;
+        self.put(&[Op::Refill(entry.clone())])
+    }
+
+    /// Rejects refills whose payload differs from the original entry's, and records the damage
+    /// that the others repair. Unless `wait` is set, that may fail with `WouldBlock`.
+    pub(super) fn prepare_refills(&self, ops: &[Op<'_>], wait: bool) -> Result<()> {
+        for op in ops {
+            let Op::Refill(entry) = op else { continue };
+            let index = entry.id.index;
+            let faulty = self.reader.published.faulty_entry(index);
+            let differs = match faulty {
+                Some(faulty) => faulty.id == entry.id && !faulty.matches(entry),
+                None => match self.at(index) {
+                    Ok(found) => found.id == entry.id && found != *entry,
+                    // The entry may be intact, and there is nothing to compare the refill with.
+                    Err(e @ Error::Io { .. }) => return Err(e),
+                    Err(_) => false,
+                },
+            };
+            if differs {
+                return Err(Error::Invalid(InvalidBatch::OtherBytes(index)));
+            }
+            self.wal().prepare_refill(wait)?;
+        }
+        Ok(())
+    }
+}

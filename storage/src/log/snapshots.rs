@@ -1,0 +1,52 @@
+//! The methods of [`Log`] for snapshots, and for the disk space that they allow it to free.
+
+use std::time::Instant;
+
+use super::{Log, Ticket};
+use crate::{
+    batch::{Op, SnapshotMark},
+    error::Result,
+    snapshot::SnapshotStore,
+};
+
+/// # Snapshots and disk space
+impl Log {
+    /// The store of this log's snapshot files.
+    #[must_use]
+    pub fn snapshots(&self) -> SnapshotStore {
+        self.wal().snapshots.of_group(self.reader.published.number)
+    }
+
+    /// Records a committed snapshot file as the current snapshot. Older ones beyond
+    /// [`Options::snapshots_kept`](crate::Options::snapshots_kept) are deleted once a marker proves
+    /// this record durable.
+    ///
+    /// # Errors
+    /// `Full`, `Io`, `Poisoned`.
+    pub fn mark_snapshot(&mut self, mark: SnapshotMark) -> Result<Ticket> {
+        self.put(&[Op::SnapshotMark(mark)])
+    }
+
+    /// The newest snapshot mark.
+    #[must_use]
+    pub fn snapshot_mark(&self) -> Option<SnapshotMark> {
+        self.reader.snapshot_mark()
+    }
+
+    /// The logical size of the log's entries; see
+    /// [`LogReader::live_bytes`](crate::LogReader::live_bytes).
+    #[must_use]
+    pub fn live_bytes(&self) -> u64 {
+        self.reader.live_bytes()
+    }
+
+    /// Makes all trims, snapshot marks and group removals in the directory durable, and deletes the
+    /// files that they have made obsolete. On a full disk it also rewrites the live entries of
+    /// groups until there is room for new entries or nothing more can be freed.
+    ///
+    /// # Errors
+    /// `Io`, `Full`, `Poisoned`.
+    pub fn reclaim(&mut self) -> Result<()> {
+        self.wal().reclaimer().reclaim(Instant::now())
+    }
+}

@@ -1,0 +1,315 @@
+//! The methods of [`Log`] that change it and make the changes durable.
+//!
+//! `Log` and [`Batch`] use the same name for the same change.
+
+use std::{borrow::Cow, sync::Arc};
+
+use bytes::Bytes;
+
+use super::{Appender, Log, Syncer, Ticket};
+use crate::{
+    batch::{Batch, Class, Op, split_to_fit},
+    entry::{Entry, EntryId, Index, Term},
+    error::Result,
+    hard_state::HardState,
+};
+
+/// # Writing
+///
+/// A write is visible when the call returns, and durable after a [sync](#durability).
+impl Log {
+    /// Records a vote for `candidate` in `term`. Sync before sending the vote.
+    ///
+    /// # Errors
+    /// `HardState` if the term is stale or has a different vote; `Full`, `Io`, `Poisoned`.
+    pub fn save_vote(&mut self, term: Term, candidate: u64) -> Result<Ticket> {
+        self.save_hard_state(self.hard_state().with_vote(term, candidate))
+    }
+
+    /// Records `term`, clearing the vote if the term is new. Sync before replying in that term.
+    ///
+    /// # Errors
+    /// `HardState` if the term is stale; `Full`, `Io`, `Poisoned`.
+    pub fn save_term(&mut self, term: Term) -> Result<Ticket> {
+        self.save_hard_state(self.hard_state().with_term(term))
+    }
+
+    /// Records the commit index. This needs no sync, because a leader sends the index again.
+    ///
+    /// # Errors
+    /// `HardState` if it would decrease or is after the last entry; `Full`, `Io`, `Poisoned`.
+    pub fn save_commit(&mut self, commit: Index) -> Result<Ticket> {
+        self.save_hard_state(HardState { commit, ..self.hard_state() })
+    }
+
+    /// Replaces term, vote and commit.
+    ///
+    /// # Errors
+    /// `HardState` if Raft's rules forbid the change; `Full`, `Io`, `Poisoned`.
+    pub fn save_hard_state(&mut self, hard_state: HardState) -> Result<Ticket> {
+        self.put(&[Op::HardState(hard_state)])
+    }
+
+    /// Appends entries. If they exceed the batch limit, they are split into several batches.
+    ///
+    /// # Errors
+    /// `TooLarge` if one entry exceeds the limit (nothing was written); `Invalid`, `Full`, `Io`,
+    /// `Poisoned`. If a later batch fails, [`Log::next_log_index`] shows how much was written.
+    pub fn append(&mut self, entries: &[Entry]) -> Result<Ticket> {
+        let mut ticket = None;
+        for part in split_to_fit(entries, self.batch_max())? {
+            ticket = Some(self.put(&[Op::Entries(Cow::Borrowed(part))])?);
+        }
+        Ok(ticket.unwrap_or_else(|| self.written()))
+    }
+
+    /// Appends a leader's commands at the next indexes.
+    ///
+    /// ```
+    /// # let dir = tempfile::tempdir().unwrap();
+    /// # let mut log = hardlog::Log::create(dir.path().join("n1"), hardlog::Options::new())?;
+    /// log.append_commands(3, ["set x 1", "set y 2"])?;
+    /// assert_eq!(log.last_id(), Some(hardlog::EntryId::new(2, 3)));
+    /// # Ok::<(), hardlog::Error>(())
+    /// ```
+    ///
+    /// # Errors
+    /// As [`Log::append`].
+    pub fn append_commands<C: Into<Bytes>>(
+        &mut self,
+        term: Term,
+        commands: impl IntoIterator<Item = C>,
+    ) -> Result<Ticket> {
+        let next = self.next_log_index();
+        // `Index::MAX` is not a valid index, so the append fails if the indexes wrap around.
+        let id = |at: usize| EntryId::new(next.wrapping_add(at as u64), term);
+        let commands = commands.into_iter().enumerate();
+        let entries = commands.map(|(at, command)| Entry::with_id(id(at), command));
+        self.append(&entries.collect::<Vec<_>>())
+    }
+
+    /// Builds the batch that a follower writes for an AppendEntries request. It keeps matching
+    /// entries, truncates from the first conflict, and appends the rest, all atomically. The batch
+    /// is empty if the log already has all the entries.
+    ///
+    /// The caller must first check `prevLogIndex` and `prevLogTerm` with [`Log::term_at`]. Entries
+    /// before the first index are assumed to match, because only committed entries are trimmed.
+    ///
+    /// ```
+    /// # let dir = tempfile::tempdir().unwrap();
+    /// # let mut log = hardlog::Log::create(dir.path().join("n1"), hardlog::Options::new())?;
+    /// use hardlog::Entry;
+    ///
+    /// log.append_commands(1, ["a", "b", "old"])?;
+    /// let from_leader = [Entry::new(2, 1, "b"), Entry::new(3, 2, "new")];
+    /// let batch = log.reconcile(from_leader);
+    /// let ticket = log.write(&batch)?;
+    /// log.syncer().wait(ticket)?; // now the follower may answer
+    /// assert_eq!(log.at(3)?.payload, "new");
+    /// # Ok::<(), hardlog::Error>(())
+    /// ```
+    ///
+    /// [`Log::write`] rejects the batch with `Invalid` if it would leave an index gap or truncate a
+    /// committed entry.
+    #[must_use]
+    pub fn reconcile(&self, entries: impl IntoIterator<Item = Entry>) -> Batch {
+        let has = |entry: &Entry| {
+            let index = entry.id.index;
+            index < self.first_log_index() || self.id_at(index).is_ok_and(|id| id == entry.id)
+        };
+        let mut new = entries.into_iter().skip_while(has).peekable();
+        let mut batch = Batch::new();
+        if let Some(first) = new.peek().map(|entry| entry.id.index) {
+            if first < self.next_log_index() {
+                batch.trim_tail(first);
+            }
+            batch.append(new);
+        }
+        batch
+    }
+
+    /// Drops the entries before `first`. If `first` is past the end, the log becomes empty and
+    /// continues at `first`. If it is not after the first index, nothing happens. Files are deleted
+    /// once a marker proves the trim durable; [`Log::reclaim`] does that immediately.
+    ///
+    /// # Errors
+    /// `Full`, `Io`, `Poisoned`.
+    #[doc(alias = "trim_before")]
+    pub fn trim_prefix(&mut self, first: Index) -> Result<Ticket> {
+        if first <= self.first_log_index() {
+            return Ok(self.written());
+        }
+        self.put(&[Op::TrimBefore { first, prev: None }])
+    }
+
+    /// Drops the entries at `from` and after.
+    ///
+    /// # Errors
+    /// `Invalid` if `from` is outside the log's range or committed; `Full`, `Io`, `Poisoned`.
+    #[doc(alias = "truncate_from")]
+    pub fn trim_tail(&mut self, from: Index) -> Result<Ticket> {
+        self.put(&[Op::TruncateFrom(from)])
+    }
+
+    /// Drops all entries and continues at index `first`. `prev` is the preceding entry's id.
+    ///
+    /// # Errors
+    /// `Invalid` if `prev` does not directly precede `first`; `Full`, `Io`, `Poisoned`.
+    pub fn reset(&mut self, first: Index, prev: Option<EntryId>) -> Result<Ticket> {
+        self.put(&[Op::Reset { first, prev }])
+    }
+
+    /// Sets a metadata slot.
+    ///
+    /// # Errors
+    /// `Invalid` beyond 16 slots or 4096 bytes, or if the slot's class would change; `Full`, `Io`.
+    pub fn save_meta(&mut self, key: u64, class: Class, value: &[u8]) -> Result<Ticket> {
+        self.put(&[Op::Meta { key, class, value: Bytes::copy_from_slice(value) }])
+    }
+
+    /// Writes a batch atomically. It is visible immediately and durable after a sync. The call may
+    /// block on a sync or a rotation. An empty batch writes nothing. While another thread is
+    /// syncing, a small batch is buffered in memory until that sync ends or the next one starts.
+    ///
+    /// # Errors
+    /// After `Invalid`, `HardState`, `TooLarge` or `Full`, the batch is not in the log. After `Io`
+    /// it is not visible, but may appear after a crash. `Poisoned`.
+    pub fn write(&mut self, batch: &Batch) -> Result<Ticket> {
+        self.prepare_refills(&batch.ops, true)?;
+        self.put(&batch.ops)
+    }
+
+    /// Like [`Log::write`], but does not wait while any thread syncs, renames, deletes or
+    /// preallocates a file, unless [`Options::background`](crate::Options::background) is off.
+    ///
+    /// It can still block in the `write` call of its own batch or another thread's. It also waits
+    /// for attempts to allocate space if the disk is full, or if the groups' metadata has outgrown
+    /// the space that is reserved for a full disk.
+    ///
+    /// # Errors
+    /// As [`Log::write`]. After `WouldBlock`, nothing was written; another thread is making room or
+    /// maintaining the files, so retry later.
+    pub fn try_write(&mut self, batch: &Batch) -> Result<Ticket> {
+        if batch.is_empty() {
+            return Ok(self.written());
+        }
+        self.prepare_refills(&batch.ops, false)?;
+        let seq = self.wal().write(&self.reader.published, &batch.ops, false)?;
+        Ok(Ticket::new(self.wal(), seq))
+    }
+
+    /// Creates an [`Appender`] for the log's current term.
+    #[must_use]
+    pub fn appender(&self) -> Appender {
+        Appender::new(self)
+    }
+}
+
+/// # Durability
+impl Log {
+    /// Makes all earlier writes durable, syncing on the calling thread.
+    ///
+    /// # Errors
+    /// `Io`, `Full`, `Poisoned`: the writes since the last sync may or may not survive.
+    pub fn sync(&self) -> Result<()> {
+        self.syncer().sync()
+    }
+
+    /// A handle with which any thread can wait for durability.
+    #[must_use]
+    pub fn syncer(&self) -> Syncer {
+        Syncer { wal: Arc::clone(self.wal()) }
+    }
+
+    /// The durable watermark: the last write known to survive a crash.
+    #[must_use]
+    pub fn durable(&self) -> Ticket {
+        Ticket::new(self.wal(), self.wal().watermark.durable())
+    }
+
+    /// The last write.
+    #[must_use]
+    pub fn written(&self) -> Ticket {
+        Ticket::new(self.wal(), self.reader.published.seq())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::{
+        Options,
+        error::{Error, InvalidBatch},
+        fs::sim::SimFs,
+        hard_state::HardStateError,
+    };
+
+    fn log() -> Log {
+        let options = Options::new().segment_size(64 << 10).background(false);
+        let mut log = Log::create_on(Arc::new(SimFs::new(1)), options).unwrap();
+        log.append_commands(1, ["a", "b", "c"]).unwrap();
+        log
+    }
+
+    fn ids(log: &Log) -> Vec<(Index, Term)> {
+        let indexes = log.first_log_index()..log.next_log_index();
+        indexes.map(|index| (index, log.term_at(index).unwrap())).collect()
+    }
+
+    fn entries_with_ids(ids: &[(Index, Term)]) -> Vec<Entry> {
+        ids.iter().map(|(index, term)| Entry::new(*index, *term, "sent")).collect()
+    }
+
+    #[test]
+    fn a_follower_keeps_matching_entries_and_replaces_conflicting_ones() {
+        for (from_leader, expected) in [
+            // No new entries. A delayed request must not truncate later entries.
+            (&[][..], &[(1, 1), (2, 1), (3, 1)][..]),
+            (&[(1, 1), (2, 1)], &[(1, 1), (2, 1), (3, 1)]),
+            (&[(3, 1), (4, 2)], &[(1, 1), (2, 1), (3, 1), (4, 2)]),
+            (&[(2, 1), (3, 2)], &[(1, 1), (2, 1), (3, 2)]),
+            (&[(2, 2)], &[(1, 1), (2, 2)]),
+        ] {
+            let mut log = log();
+            let batch = log.reconcile(entries_with_ids(from_leader));
+            assert_eq!(batch.is_empty(), expected == [(1, 1), (2, 1), (3, 1)], "{from_leader:?}");
+            log.write(&batch).unwrap();
+            assert_eq!(ids(&log), expected, "{from_leader:?}");
+        }
+    }
+
+    #[test]
+    fn reconcile_skips_trimmed_entries_and_rejects_gaps_and_committed_conflicts() {
+        let mut log = log();
+        log.trim_prefix(3).unwrap();
+        log.write(&log.reconcile(entries_with_ids(&[(1, 1), (2, 1), (3, 1), (4, 1)]))).unwrap();
+        assert_eq!(ids(&log), [(3, 1), (4, 1)]);
+        let gap = log.write(&log.reconcile(entries_with_ids(&[(6, 1)])));
+        assert!(matches!(gap, Err(Error::Invalid(InvalidBatch::Gap { found: 6, expected: 5 }))));
+        log.save_commit(3).unwrap();
+        let committed = log.write(&log.reconcile(entries_with_ids(&[(3, 2)])));
+        assert!(matches!(
+            committed,
+            Err(Error::Invalid(InvalidBatch::Committed { from: 3, commit: 3 }))
+        ));
+        assert_eq!(ids(&log), [(3, 1), (4, 1)]);
+    }
+
+    #[test]
+    fn a_vote_keeps_the_commit_index_and_cannot_change_within_a_term() {
+        let mut log = log();
+        log.save_commit(2).unwrap();
+        log.save_vote(4, 7).unwrap();
+        assert_eq!(log.hard_state(), HardState { term: 4, vote: Some(7), commit: 2 });
+        log.save_term(4).unwrap();
+        assert_eq!(log.hard_state().vote, Some(7));
+        let other = log.save_vote(4, 8);
+        assert!(matches!(other, Err(Error::HardState(HardStateError::VoteChanged))));
+        log.save_term(5).unwrap();
+        assert_eq!(log.hard_state(), HardState { term: 5, vote: None, commit: 2 });
+        let back = log.save_term(4);
+        assert!(matches!(back, Err(Error::HardState(HardStateError::TermRegressed))));
+    }
+}
