@@ -65,6 +65,8 @@ pub(super) struct Pacer {
     budget: i64,
     /// The segment that is being rewritten.
     source: Option<SegmentId>,
+    /// The active segment with which the segments will occupy twice their last measured limit.
+    behind_from: Option<SegmentId>,
     /// The writer's position and the oldest needed segment when a scan last found nothing to
     /// reclaim. A scan visits every group, and would find the same until one of the two changes.
     settled_at: Option<(u64, SegmentId)>,
@@ -153,7 +155,8 @@ impl<'a> Reclaimer<'a> {
         let writer = self.wal.writer();
         let Writer { stream, groups, retention, space, .. } = &*writer;
         let end = stream.offsets().end();
-        let position = stream.active().id().wrapping_mul(size).wrapping_add(end);
+        let active = stream.active().id();
+        let position = active.wrapping_mul(size).wrapping_add(end);
         let interval = scan_interval(groups.count());
         let is_scan_due = pacer.advance(WriterPosition { position, at: now }, size, groups.count());
         // Deleting snapshots lists their directory, which is slow with many groups.
@@ -184,9 +187,7 @@ impl<'a> Reclaimer<'a> {
         } else if may_rewrite && (is_scan_due || pacer.source.is_some()) {
             pacer.scan_count += 1;
             let _span = tracing::trace_span!("scan", number = pacer.scan_count).entered();
-            if is_scan_due && pacer.source.is_some() {
-                self.measure();
-            }
+            self.rewriter.is_behind = pacer.behind_from.is_some_and(|first| active >= first);
             let mut usage = None;
             result = result.and(self.rewrite(pacer, now).map(|settled| usage = settled));
             pacer.settled_at = state.filter(|_| usage.is_some());
@@ -238,7 +239,7 @@ impl<'a> Reclaimer<'a> {
         let writes = self.wal.writer().tasks.writes();
         while pacer.budget > 0 && !self.wal.worker_wake.is_stopped() && !self.wal.is_full() {
             let started = pacer.source.take();
-            let usage = started.is_none().then(|| self.measure());
+            let usage = started.is_none().then(|| self.measure(pacer));
             let Some(source) = started.or_else(|| usage.as_ref()?.due()) else {
                 return Ok(usage);
             };
@@ -265,9 +266,10 @@ impl<'a> Reclaimer<'a> {
         Ok(None)
     }
 
-    /// Measures the segments, and records whether rewriting has fallen behind the application.
-    fn measure(&mut self) -> Usage {
+    /// Measures the segments, and records when rewriting counts as behind the application.
+    fn measure(&mut self, pacer: &mut Pacer) -> Usage {
         let usage = Usage::measure(self.wal);
+        pacer.behind_from = usage.first_segment_over_limit(2);
         self.rewriter.is_behind = usage.exceeds_limit(2);
         usage
     }

@@ -75,8 +75,8 @@ const BATCH_ENTRIES_MAX: u64 = BATCH / 8;
 pub(super) struct Rewriter {
     progress: Option<Progress>,
     unreadable: Option<UnreadableSegment>,
-    /// Whether the segments occupied twice their limit when they were last measured. A writer that
-    /// never pauses admits about one batch per write, so the batches must then be large.
+    /// Whether the segments occupy twice their limit. A writer that never pauses admits about one
+    /// batch per write, so the batches must then be large.
     pub(super) is_behind: bool,
 }
 

@@ -115,11 +115,22 @@ impl Usage {
 
     /// Whether the segments occupy more than `times` their usual limit.
     pub(super) fn exceeds_limit(&self, times: u64) -> bool {
+        self.room(times).is_none()
+    }
+
+    /// The first active segment with which [`Self::exceeds_limit`] holds, if nothing is freed.
+    pub(super) fn first_segment_over_limit(&self, times: u64) -> Option<SegmentId> {
+        let count = self.room(times).map_or(0, |room| room / self.segment_size + 1);
+        Some(self.segments.last()?.id.saturating_add(count))
+    }
+
+    /// The bytes by which the segments can grow within `times` their usual limit.
+    fn room(&self, times: u64) -> Option<u64> {
         let (_, live) = self.totals();
         let size = self.segment_size;
         let needed = &self.segments[self.dead_count()..];
         let on_disk: u64 = needed.iter().map(|segment| segment.len.max(size)).sum();
-        on_disk > times * (SPACE_FACTOR * live + 2 * size)
+        (times * (SPACE_FACTOR * live + 2 * size)).checked_sub(on_disk)
     }
 
     /// Whether a rewrite of all sealed segments would free at least half as much as it copies.

@@ -1,6 +1,9 @@
 //! Rewriting and deleting segments with many groups, also on a full disk.
 
-use std::sync::Arc;
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use super::{Progress, TRIES, write_items};
 use crate::{
@@ -10,6 +13,7 @@ use crate::{
     layout::segment_name,
     log::{Log, groups::Groups},
     options::Options,
+    write::reclaim::Pacer,
 };
 
 fn options() -> Options {
@@ -305,4 +309,34 @@ fn the_entries_of_a_group_that_is_removed_after_they_were_read_are_not_rewritten
         fs.unlink(Dir::Root, name).unwrap();
     }
     check(&b);
+}
+
+#[test]
+fn a_rewrite_that_falls_behind_in_the_middle_of_a_segment_changes_to_large_batches() {
+    let options = options().segment_size(1 << 20);
+    let groups = Groups::create_on(Arc::new(SimFs::new(1)), options).unwrap();
+    let [mut cold, mut busy] = groups.add_all([1, 2]).unwrap().try_into().unwrap();
+    append(&mut cold, 48, 10_000);
+    let payload = bytes::Bytes::from(vec![7; 450_000]);
+    let mut write_garbage = |segment_count| {
+        for _ in 0..segment_count {
+            busy.append_commands(1, [payload.clone()]).unwrap();
+            busy.trim_before(busy.next_log_index()).unwrap();
+            busy.rotate_now().unwrap();
+        }
+    };
+    let mut pacer = Pacer::default();
+    let start = Instant::now();
+    let mut run_round = |millis| {
+        let wal = groups.engine.wal();
+        wal.reclaimer().reclaim_paced(&mut pacer, start + Duration::from_millis(millis)).unwrap();
+    };
+    write_garbage(3);
+    run_round(0);
+    // An idle application earns the rewrite only a part of the segment.
+    run_round(250);
+    write_garbage(4);
+    run_round(251);
+    let count = cold.reader().published.version().index.row_locations(1, 49).unwrap().len();
+    assert!((27..40).contains(&count), "{count} batches");
 }
