@@ -1,6 +1,4 @@
-//! The names that renamed methods have in release 0.1.0. Each calls the method that replaced it.
-//!
-//! They stay in the documentation, because `cargo semver-checks` treats hiding one as removing it.
+//! The released names of renamed methods. Each calls the method that replaced it.
 
 use std::{future::Future, io};
 
@@ -10,7 +8,7 @@ use crate::{
 };
 
 impl LocalCluster {
-    /// The name of [`Self::reserve_node`] in release 0.1.0.
+    /// The released name of [`Self::reserve_node`].
     ///
     /// # Errors
     /// The same as that method.
@@ -18,7 +16,7 @@ impl LocalCluster {
         self.reserve_node()
     }
 
-    /// The name of [`Self::save_node`] in release 0.1.0.
+    /// The released name of [`Self::save_node`].
     ///
     /// # Errors
     /// The same as that method.
@@ -26,7 +24,7 @@ impl LocalCluster {
         self.save_node(id)
     }
 
-    /// The name of [`Self::discard_node`] in release 0.1.0.
+    /// The released name of [`Self::discard_node`].
     ///
     /// # Errors
     /// The same as that method.
@@ -34,7 +32,7 @@ impl LocalCluster {
         self.discard_node(id)
     }
 
-    /// The name of [`Self::move_raft_listener`] in release 0.1.0.
+    /// The released name of [`Self::move_raft_listener`].
     ///
     /// # Errors
     /// The same as that method.
@@ -44,7 +42,7 @@ impl LocalCluster {
 }
 
 impl Proxy {
-    /// The name of [`Self::add_front`] in release 0.1.0.
+    /// The released name of [`Self::add_front`].
     ///
     /// # Errors
     /// The same as that method.
@@ -54,13 +52,13 @@ impl Proxy {
 }
 
 impl Server {
-    /// The name of [`Self::with_write_limit`] in release 0.1.0.
+    /// The released name of [`Self::with_write_limit`].
     #[must_use]
     pub fn with_write_room(self, kib: u32) -> Self {
         self.with_write_limit(kib)
     }
 
-    /// The name of [`Self::redirect_clients`] in release 0.1.0.
+    /// The released name of [`Self::redirect_clients`].
     pub async fn give_way<T>(&self, hand_over: impl Future<Output = T>) -> T {
         self.redirect_clients(hand_over).await
     }

@@ -39,7 +39,7 @@ use crate::{
     info,
     members::Member,
     meters::{Process, Scrape, Stats},
-    replica::{Role, Standing},
+    replica::{RecoveryState, Role},
     server::Server,
     shared::Shared,
 };
@@ -211,19 +211,19 @@ fn why_unhealthy(shared: &Shared) -> Option<&'static str> {
     // `Patient` is a node that is recovering, and `Replace` one that may have lost a vote. Neither
     // participates in Raft.
     match damage.standing {
-        Standing::Patient if damage.waits_for.is_some() => {
+        RecoveryState::Patient if damage.waits_for.is_some() => {
             return Some(
                 "the node needs entries that no reachable peer has: start the nodes that are down",
             );
         }
-        Standing::Patient => return Some("the node is repairing its log from peers"),
-        Standing::Replace if damage.refused_by.is_some() => {
+        RecoveryState::Patient => return Some("the node is repairing its log from peers"),
+        RecoveryState::Replace if damage.refused_by.is_some() => {
             return Some(
                 "the node's disk was wiped or rolled back to an older copy: replace the node with \
                  the commands in its output",
             );
         }
-        Standing::Replace => {
+        RecoveryState::Replace => {
             return Some(
                 "the node may have lost a vote: replace it with the commands in its output",
             );

@@ -36,7 +36,7 @@ use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 
 use crate::{
     certificates::Certificates,
-    replica::{Damage, Kind, Progress, Role, Standing, Status},
+    replica::{Damage, Kind, Progress, RecoveryState, Role, Status},
 };
 
 /// Upper bounds in seconds for requests: 100 µs to 10 s.
@@ -100,8 +100,13 @@ impl Scrape {
 }
 
 /// Every recovery state. `raft_server_standing` has one series for each.
-const RECOVERY_STATES: [Standing; 5] =
-    [Standing::Whole, Standing::Lacks, Standing::Forgetful, Standing::Patient, Standing::Replace];
+const RECOVERY_STATES: [RecoveryState; 5] = [
+    RecoveryState::Whole,
+    RecoveryState::Lacks,
+    RecoveryState::Forgetful,
+    RecoveryState::Patient,
+    RecoveryState::Replace,
+];
 
 const CERTIFICATE_EXPIRY: &str = "kv_certificate_expires_in_seconds";
 const CPU: &str = "process_cpu_seconds_total";

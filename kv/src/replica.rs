@@ -21,7 +21,7 @@ use std::{fmt, net::SocketAddr, time::Duration};
 
 use bytes::Bytes;
 use hardlog::{KeyId, Mode};
-pub use hardlog_raft::Standing;
+pub use hardlog_raft::status::RecoveryState;
 
 use crate::{
     members::{Member, Members},
@@ -274,7 +274,7 @@ impl Progress {
 pub struct Damage {
     /// The recovery state: healthy, has faulty entries, has a lost tail, is recovering or must be
     /// replaced. It determines whether the node participates in Raft.
-    pub standing: Standing,
+    pub standing: RecoveryState,
     /// The number of faulty entries in the log, that is, entries whose payload is corrupt or
     /// unreadable.
     pub lacks: u64,
@@ -288,7 +288,7 @@ pub struct Damage {
 impl Damage {
     /// Returns whether the node participates in Raft and has state that it can serve.
     pub(crate) fn participates(&self) -> bool {
-        !matches!(self.standing, Standing::Patient | Standing::Replace)
+        !matches!(self.standing, RecoveryState::Patient | RecoveryState::Replace)
     }
 }
 

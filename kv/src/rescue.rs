@@ -31,7 +31,7 @@ pub(crate) fn run(args: &RescueArgs) -> Result<(), Failure> {
     if args.yes {
         // With a newer key as well, the open would also rotate the key.
         keys.retain(|key| Some(key.id()) == report.key_id);
-        return carry_out(&args.dir, keys);
+        return apply(&args.dir, keys);
     }
     let members = stored.membership.members().keys().copied();
     let others: Vec<u64> = members.filter(|other| *other != stored.id).collect();
@@ -71,14 +71,14 @@ fn print_plan(id: u64, cluster: u64, others: &[u64], last: Option<EntryId>) {
     }
 }
 
-fn carry_out(dir: &Path, keys: Vec<MasterKey>) -> Result<(), Failure> {
+fn apply(dir: &Path, keys: Vec<MasterKey>) -> Result<(), Failure> {
     // Tolerate faulty entries here. The next start reports them if they are needed.
     let options = Options::new().on_damage(OnDamage::Faulty).snapshots_kept(usize::MAX).keys(keys);
     let (mut log, _) = Log::open(dir, options).map_err(settings::encryption::explain)?;
-    let rescue = Rescue::of(&log)?;
+    let rescue = Rescue::plan(&log)?;
     let id = rescue.id;
     print_plan(id, rescue.cluster, &rescue.others, rescue.last);
-    rescue.carry_out(&mut log)?;
+    rescue.apply(&mut log)?;
     log.close()?;
     print_line(format!(
         "Done. Start node {id} as before. Then start new nodes with --create --join,"

@@ -21,10 +21,12 @@ use hardlog_kv::{
     store::{Store, View},
 };
 use hardlog_raft::{
-    Handle, Healing, Node, NodeConfig, RoleName, Standing,
+    Handle, Node, NodeConfig, RoleName,
     sessions::{self, Sessions},
+    status::RecoveryState,
     trace::{Header, Tracer},
     transport::{Security, Tls, TlsError},
+    types::RepairConfig,
 };
 use tokio::net::TcpListener;
 
@@ -88,10 +90,10 @@ fn serve(
     let contacts = settings.hosts.contacts(&settings.peers);
     let config = node_config(&settings, output)?;
     let certificates = certificates(&settings)?;
-    let healing = if settings.heal { Healing::default() } else { Healing::off() };
-    let node = Node::builder(config).contacts(contacts).healing(healing).policy(settings.policy);
+    let repair = if settings.heal { RepairConfig::default() } else { RepairConfig::off() };
+    let node = Node::builder(config).contacts(contacts).repair(repair).policy(settings.policy);
     let node = node.start(store).map_err(|why| with_next_step(why, &settings))?;
-    if node.handle().status().standing == Standing::Whole {
+    if node.handle().status().standing == RecoveryState::Whole {
         output.print(node.recovery_report());
     }
     let monitoring = match settings.http {
@@ -257,7 +259,7 @@ async fn failure(node: Handle, settings: &NodeSettings, output: &Output) -> Stri
             None => {}
         }
         // Keep running, because peers may need this node's data for their repairs.
-        if status.standing == Standing::Replace && !std::mem::replace(&mut reported, true) {
+        if status.standing == RecoveryState::Replace && !std::mem::replace(&mut reported, true) {
             output.print(replace);
         }
     }

@@ -34,7 +34,7 @@ use crate::{
     state_machine::{Command, FrozenSnapshot, StateMachine},
     status::StatusCell,
     tasks::{Apply, ApplyTask, PendingProposal, Report},
-    trace::{Voice, What},
+    trace::{EventKind, NodeTracer},
 };
 
 /// The maximum bytes of entries to read from the log at once.
@@ -54,7 +54,7 @@ pub(crate) struct Applier<S> {
     pub(crate) snapshot_trigger: SnapshotTrigger,
     /// The configuration as of the applied index.
     pub(crate) configuration: Configuration,
-    pub(crate) node_tracer: Voice,
+    pub(crate) node_tracer: NodeTracer,
     /// Whether the node repairs faulty entries from its peers.
     pub(crate) repair_enabled: bool,
 }
@@ -229,7 +229,7 @@ impl<S: StateMachine> Applier<S> {
         // Publish the applied index before replying, so that callers see it in the status.
         if let (Some(first), Some(last)) = (entries.first(), entries.last()) {
             self.status_cell.set_applied(last.index());
-            self.node_tracer.note(|| What::Apply { first: first.index(), last: last.index() });
+            self.node_tracer.note(|| EventKind::Apply { first: first.index(), last: last.index() });
         }
         for (command, reply) in commands.iter().zip(replies) {
             let due = proposals.partition_point(|proposal| proposal.index <= command.index);

@@ -39,7 +39,7 @@ pub enum ProposeError {
 
 /// Why an administrative request, such as a membership change or leader transfer, failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum OrderError {
+pub enum AdminError {
     /// The node refused the request, which had no effect.
     #[error("{0}")]
     Refused(Refused),

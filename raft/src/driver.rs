@@ -57,7 +57,7 @@ use crate::{
     call::{Call, ProposeError},
     config::Policy,
     core::{Core, Install, PeerState, RoleName},
-    durable::{Durable, Ledger, Promise},
+    durable::{DeferredReply, Durable, SaveTracker},
     error::Error,
     identity,
     message::{Message, NodeId},
@@ -69,7 +69,7 @@ use crate::{
     rollback::RollbackCounters,
     status::StatusCell,
     tasks::{Apply, ApplyTask, PendingProposal, Report, TransferTask},
-    trace::{Voice, What},
+    trace::{EventKind, NodeTracer},
     view::View,
 };
 
@@ -103,7 +103,7 @@ pub(crate) struct DriverParts {
     /// Called, from any thread, when the durable watermark advances or a sync fails.
     pub(crate) wake: Arc<dyn Fn() + Send + Sync>,
     /// Receives the node's trace events.
-    pub(crate) node_tracer: Voice,
+    pub(crate) node_tracer: NodeTracer,
     /// The rollback counters that were loaded from the log.
     pub(crate) counters: Arc<RollbackCounters>,
     /// Provides the applied index.
@@ -119,9 +119,9 @@ pub(crate) struct Driver {
     log: Log,
     syncer: Syncer,
     /// Maps each written save to its ticket, to tell which saves are durable.
-    ledger: Ledger<Ticket>,
+    save_tracker: SaveTracker<Ticket>,
     /// Replies that wait for their saves to become durable, oldest first.
-    deferred_replies: VecDeque<Promise<Message>>,
+    deferred_replies: VecDeque<DeferredReply<Message>>,
     /// This leader's proposals that have not been passed to the applier yet, in index order.
     waiting: VecDeque<PendingProposal>,
     /// Reads that wait for the core to confirm that this node is still the leader.
@@ -161,7 +161,7 @@ pub(crate) struct Driver {
     rollback_guard: RollbackGuard,
     /// `None` if repair from peers is disabled.
     repair: Option<RepairState>,
-    node_tracer: Voice,
+    node_tracer: NodeTracer,
     unsynced: Unsynced,
     policy: Policy,
     retention: Retention,
@@ -198,7 +198,7 @@ impl Driver {
             core: parts.core,
             syncer: parts.log.syncer(),
             log: parts.log,
-            ledger: Ledger::new(),
+            save_tracker: SaveTracker::new(),
             deferred_replies: VecDeque::new(),
             waiting: VecDeque::new(),
             reads: BTreeMap::new(),
@@ -227,7 +227,7 @@ impl Driver {
         if let Some(written) = undurable {
             // The log had no space for a new segment. It is readable, but none of its contents may
             // be acknowledged until space is freed and a sync succeeds.
-            driver.ledger.written(driver.core.found_undurable(), written);
+            driver.save_tracker.written(driver.core.mark_log_unsynced(), written);
             driver.request_sync(written);
         }
         if driver.node_tracer.is_on() {
@@ -326,8 +326,8 @@ impl Driver {
     }
 
     /// Reports that the node's thread was delayed and missed ticks.
-    pub(crate) fn time_was_lost(&mut self) {
-        self.core.time_was_lost();
+    pub(crate) fn ticks_missed(&mut self) {
+        self.core.ticks_missed();
     }
 
     pub(crate) fn read(&mut self, call: Call<()>) {
@@ -440,7 +440,7 @@ impl Driver {
     pub(crate) fn pump(&mut self, out: &mut Output) -> Result<(), Error> {
         self.check_sync()?;
         self.check_repairable()?;
-        let proof = self.ledger.reached(&self.syncer);
+        let proof = self.save_tracker.reached(&self.syncer);
         self.trace_synced();
         out.counters.extend(self.rollback_guard.durable(self.syncer.durable()));
         self.core.durable(proof);
@@ -449,7 +449,8 @@ impl Driver {
         self.trace_core_events();
         if let Some(violation) = self.core.violation() {
             let text = violation.to_string();
-            self.node_tracer.note(|| What::Violation { rule: "raft".into(), text: text.into() });
+            self.node_tracer
+                .note(|| EventKind::Violation { rule: "raft".into(), text: text.into() });
             return Err(violation.into());
         }
         out.send.extend(send);

@@ -1,9 +1,9 @@
 //! Types that prevent a reply from being sent before the state it depends on is durable.
 //!
 //! The core numbers its saves. It wraps each message that depends on a save, such as a vote or an
-//! acknowledgement, in a [`Promise`] (a deferred reply). Opening one requires a [`Durable`], which
-//! only [`Ledger::reached`] can create, from the log's durable watermark. A driver that sends a
-//! reply before the covering sync therefore does not compile.
+//! acknowledgement, in a [`DeferredReply`]. Opening one requires a [`Durable`], which
+//! only [`SaveTracker::reached`] can create, from the log's durable watermark. A driver that sends
+//! a reply before the covering sync therefore does not compile.
 //!
 //! A save is the difference between two in-memory states of the core. The disk thus always holds a
 //! state that the node was once in, and every reply that was sent was produced at or before that
@@ -12,43 +12,50 @@
 //! The following examples must not compile. Extracting a message without proof:
 //!
 //! ```compile_fail,E0616
-//! use hardlog_raft::{durable::Promise, Message};
-//! fn send_at_once(promise: Promise<Message>) -> Message {
-//!     promise.inner
+//! use hardlog_raft::core::{DeferredReply, Message};
+//! fn send_at_once(reply: DeferredReply<Message>) -> Message {
+//!     reply.inner
 //! }
 //! ```
 //! Forging the proof:
 //!
 //! ```compile_fail,E0451
-//! use hardlog_raft::durable::Durable;
+//! use hardlog_raft::core::Durable;
 //! let proof = Durable { number: 7 };
 //! ```
 //! Using a watermark that does not come from the log:
 //!
 //! ```compile_fail,E0624
-//! use hardlog_raft::durable::Ledger;
-//! let mut ledger = Ledger::<u64>::new();
-//! let proof = ledger.covered(7);
+//! use hardlog_raft::core::SaveTracker;
+//! let mut tracker = SaveTracker::<u64>::new();
+//! let proof = tracker.covered(7);
 //! ```
-//! Creating a promise for a save that is already durable:
+//! Creating a reply for a save that is already durable:
 //!
 //! ```compile_fail,E0624
-//! use hardlog_raft::durable::Promise;
-//! let promise = Promise::new(0, "vote");
+//! use hardlog_raft::core::DeferredReply;
+//! let reply = DeferredReply::new(0, "vote");
 //! ```
-//! The correct use checks the log's watermark, and gets either the message or the unopened promise:
+//! The correct use checks the log's watermark, and gets either the message or the unopened reply:
 //!
 //! ```
 //! use hardlog::{Syncer, Ticket};
-//! use hardlog_raft::{Message, durable::{Ledger, Promise}};
-//! fn release(p: Promise<Message>, ledger: &mut Ledger<Ticket>, log: &Syncer) -> Option<Message> {
-//!     p.open(ledger.reached(log)).ok()
+//! use hardlog_raft::core::{DeferredReply, Message, SaveTracker};
+//! fn release(
+//!     reply: DeferredReply<Message>,
+//!     tracker: &mut SaveTracker<Ticket>,
+//!     log: &Syncer,
+//! ) -> Option<Message> {
+//!     reply.open(tracker.reached(log)).ok()
 //! }
 //! ```
 
 use std::collections::VecDeque;
 
 use hardlog::{Syncer, Ticket};
+
+#[doc(hidden)]
+pub use self::{DeferredReply as Promise, SaveTracker as Ledger};
 
 /// The number of a save, counted from 1 in each run of a node. 0 denotes the recovered state.
 pub type SaveNumber = u64;
@@ -76,12 +83,12 @@ impl Durable {
 /// A deferred reply: a value that may be sent only after a save is durable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use]
-pub struct Promise<T> {
+pub struct DeferredReply<T> {
     needs: SaveNumber,
     inner: T,
 }
 
-impl<T> Promise<T> {
+impl<T> DeferredReply<T> {
     /// Defers `inner` until save `needs` is durable.
     pub(crate) fn new(needs: SaveNumber, inner: T) -> Self {
         Self { needs, inner }
@@ -96,7 +103,7 @@ impl<T> Promise<T> {
     /// Returns the deferred value.
     ///
     /// # Errors
-    /// Returns the promise unchanged if `durable` does not cover its save.
+    /// Returns the reply unchanged if `durable` does not cover its save.
     pub fn open(self, durable: Durable) -> Result<T, Self> {
         if self.needs <= durable.number { Ok(self.inner) } else { Err(self) }
     }
@@ -104,13 +111,13 @@ impl<T> Promise<T> {
 
 /// Maps each written save to its log ticket until it is durable.
 #[derive(Debug, Default)]
-pub struct Ledger<T> {
+pub struct SaveTracker<T> {
     written: VecDeque<(SaveNumber, T)>,
     durable: SaveNumber,
 }
 
-impl<T: Ord + Copy> Ledger<T> {
-    /// Creates an empty ledger.
+impl<T: Ord + Copy> SaveTracker<T> {
+    /// Creates an empty tracker.
     #[must_use]
     pub fn new() -> Self {
         Self { written: VecDeque::new(), durable: 0 }
@@ -144,7 +151,7 @@ impl<T: Ord + Copy> Ledger<T> {
     }
 }
 
-impl Ledger<Ticket> {
+impl SaveTracker<Ticket> {
     /// Returns proof for the saves that the log's durable watermark covers.
     pub fn reached(&mut self, syncer: &Syncer) -> Durable {
         self.covered(syncer.durable())
@@ -157,21 +164,21 @@ mod tests {
 
     #[test]
     fn a_deferred_reply_is_released_only_when_its_save_is_durable() {
-        let mut ledger = Ledger::new();
-        ledger.written(1, 10);
-        ledger.written(2, 12);
-        let promise = Promise::new(2, "vote");
-        let promise = promise.open(ledger.covered(11)).expect_err("ticket 12 is not durable");
-        assert!(!ledger.is_settled());
-        assert_eq!(promise.open(ledger.covered(12)), Ok("vote"));
-        assert!(ledger.is_settled());
+        let mut tracker = SaveTracker::new();
+        tracker.written(1, 10);
+        tracker.written(2, 12);
+        let reply = DeferredReply::new(2, "vote");
+        let reply = reply.open(tracker.covered(11)).expect_err("ticket 12 is not durable");
+        assert!(!tracker.is_settled());
+        assert_eq!(reply.open(tracker.covered(12)), Ok("vote"));
+        assert!(tracker.is_settled());
     }
 
     #[test]
     #[should_panic(expected = "save 3 was written after save 1")]
     fn saves_are_written_in_order() {
-        let mut ledger = Ledger::new();
-        ledger.written(1, 1);
-        ledger.written(3, 2);
+        let mut tracker = SaveTracker::new();
+        tracker.written(1, 1);
+        tracker.written(3, 2);
     }
 }

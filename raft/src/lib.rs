@@ -1,26 +1,44 @@
-//! Raft as a pure state machine, and the parts that drive it over a durable log.
+//! A Raft library with its own log and transport.
 //!
-//! ```text
-//!   proposals, reads ─▶ core ──Ready──▶ driver ──Batch──▶ hardlog::Log ──▶ disk
-//!       messages ─▶    (pure)             │                    │
-//!          ticks ─▶                       ▼                    ▼
-//!                                  messages to send    durable watermark
-//!                                  immediately                 │
-//!                                               deferred replies, commit, apply
+//! Implement [`StateMachine`], start a [`Node`] with a [`NodeConfig`], and send requests through
+//! its [`Handle`]. A node runs on its own threads, and its futures work with any executor.
+//!
+//! ```no_run
+//! use hardlog_raft::{Node, NodeConfig, NodeId, StateMachine};
+//!
+//! async fn run(
+//!     id: NodeId,
+//!     is_first_start: bool,
+//!     machine: impl StateMachine,
+//! ) -> Result<(), Box<dyn std::error::Error>> {
+//!     let cluster_id = 42;
+//!     let peers = [1, 2, 3].map(|n| (u64::from(n), ([127, 0, 0, 1], 7100 + n).into()));
+//!     let config = NodeConfig::new(id, cluster_id, peers, format!("node-{id}"));
+//!     let node = Node::builder(config.first_start(is_first_start)).start(machine)?;
+//!
+//!     let raft = node.handle();
+//!     if raft.wait_for_leader().await? == id {
+//!         // Resolves once a majority has synced the command and this node has applied it.
+//!         let reply = raft.propose_async("set x 1").await?;
+//!         println!("{reply:?}");
+//!         raft.read_async().await?; // a read of the state machine is now linearizable
+//!     }
+//!     Ok(node.shutdown_async().await?)
+//! }
 //! ```
-//! Most services need [`Node`], [`NodeConfig`], [`Handle`] and the trait [`StateMachine`].
 //!
-//! - [`core`]: elections, replication, commitment and reads, deterministic and without I/O.
-//! - [`durable`]: the types that defer a reply until the log's durable watermark covers it.
-//! - [`membership`]: voters, learners and quorums.
-//! - [`message`], [`payload`]: the messages between nodes, and the format of entry payloads.
-//! - [`transport`]: messages between nodes over TCP.
-//! - [`node`]: a running node and its handle. Its threads write each [`Ready`] to the log, apply
-//!   commands and transfer snapshots.
-//! - [`rescue`]: disaster recovery, from one surviving node or from a backup.
-//! - [`sessions`]: commands that are safe to retry.
-//! - [`metrics`]: counters, gauges and histograms.
-//! - [`trace`]: a machine-readable event log.
+//! The crate's README has a complete service.
+//!
+//! | To | Use |
+//! |---|---|
+//! | add or remove a node | [`Handle::change_membership_async`], [`membership`] |
+//! | retry a command without applying it twice | [`sessions`] |
+//! | monitor a node | [`Handle::status`], [`mod@metrics`], [`trace`] |
+//! | secure the connections between nodes | [`NodeConfig::security`], [`transport`] |
+//! | recover from a permanent loss of quorum | [`rescue`] |
+//! | run the protocol with your own threads and I/O | [`mod@core`] |
+//!
+//! # Durability
 //!
 //! A candidate syncs its term and its own vote before it requests votes. A node syncs a vote before
 //! granting it, and entries before acknowledging them. A leader sends AppendEntries in parallel
@@ -30,24 +48,36 @@
 // These lints keep the core pure. `core/mod.rs` enables them; other modules may do I/O.
 #![allow(clippy::disallowed_types, clippy::disallowed_methods)]
 
+// A hidden module is public because it was released. Each of its items that applications need has
+// one page, at the root or in another module.
+mod aliases;
 mod applier;
 mod boot;
 mod call;
 mod codec;
+#[doc(hidden)]
 pub mod config;
 pub mod core;
 mod driver;
+#[doc(hidden)]
 pub mod durable;
+#[doc(hidden)]
 pub mod error;
+#[doc(hidden)]
 pub mod identity;
 mod inbox;
+#[doc(hidden)]
 pub mod member;
 pub mod membership;
+#[doc(hidden)]
 pub mod message;
 pub mod metrics;
+#[doc(hidden)]
 pub mod node;
 mod origin;
+#[doc(hidden)]
 pub mod payload;
+#[doc(hidden)]
 pub mod ready;
 mod repair;
 pub mod rescue;
@@ -59,34 +89,57 @@ pub mod sessions;
 #[cfg(feature = "sim")]
 pub mod sim;
 mod snapshot_transfer;
+#[doc(hidden)]
 pub mod state_machine;
 pub mod status;
 mod tasks;
 pub mod trace;
 pub mod transport;
+#[doc(hidden)]
 pub mod view;
 
+#[doc(no_inline)]
 pub use bytes::Bytes;
-pub use hardlog::{self, EntryId, Index, Options as LogOptions, RecoveryReport, Term};
+#[doc(no_inline)]
+pub use hardlog::{self, EntryId, Options as LogOptions};
 
+#[doc(inline)]
 pub use self::{
-    call::{OrderError, ProposeError},
-    config::{Config, Policy},
-    core::{Core, Identity, LogView, Refused, Slot},
+    call::{AdminError, ProposeError},
+    config::Config,
     error::Error,
-    member::Member,
-    membership::{Change, ChangeError, Configuration, Membership},
-    message::{Message, NodeId},
-    node::{
-        ChangeRequest, Contacts, Handle, Healing, LeaderChanges, Leadership, Node, NodeBuilder,
-        NodeConfig, Response,
-    },
-    ready::Ready,
-    role::RoleName,
+    message::NodeId,
+    node::{Handle, Node, NodeBuilder, NodeConfig},
     state_machine::{Command, FrozenSnapshot, StateMachine},
-    status::{Cluster, ElectionWait, Follower, Health, Standing, Status, VotingRestriction},
-    trace::Tracer,
 };
+
+// Released names and paths.
+#[doc(hidden)]
+pub use {
+    self::{
+        call::AdminError as OrderError,
+        config::Policy,
+        core::{Core, Identity, LogView, Refused, Slot},
+        member::Member,
+        membership::{Change, ChangeError, Configuration, Membership},
+        message::Message,
+        node::{ChangeRequest, Contacts, Healing, LeaderChanges, Leadership, Response},
+        ready::Ready,
+        role::RoleName,
+        status::{Cluster, ElectionWait, Follower, Health, Standing, Status, VotingRestriction},
+        trace::Tracer,
+    },
+    hardlog::{Index, RecoveryReport, Term},
+};
+
+/// The smaller types of the methods of [`Config`], [`NodeBuilder`] and [`Handle`].
+pub mod types {
+    #[doc(inline)]
+    pub use crate::{
+        config::{ConfigError, Policy},
+        node::{ChangeRequest, Contacts, RepairConfig, Response},
+    };
+}
 
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]

@@ -21,6 +21,7 @@
 // These would break determinism, as in the core.
 #![deny(clippy::disallowed_types, clippy::disallowed_methods)]
 
+#[doc(hidden)]
 pub mod quorum;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,10 +29,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use hardlog::Index;
 use serde::{Deserialize, Serialize};
 
-use self::quorum::{Tally, Voters};
+#[doc(inline)]
+pub use self::quorum::{Tally, Voters};
+#[doc(inline)]
+pub use crate::member::{ABOUT_MAX, Member};
 use crate::{
     codec::{decode_small, encode_small},
-    member::{ABOUT_MAX, Member},
     message::NodeId,
 };
 
@@ -257,7 +260,7 @@ impl Membership {
         if next.voters.is_empty() {
             return Err(ChangeError::NoVoter);
         }
-        if next.is_sound() { Ok(next) } else { Err(ChangeError::Limits) }
+        if next.is_valid() { Ok(next) } else { Err(ChangeError::Limits) }
     }
 
     fn joint(&self, ids: &BTreeSet<NodeId>) -> Result<Self, ChangeError> {
@@ -286,7 +289,7 @@ impl Membership {
 
     /// Whether the module's invariants and limits hold. Input from disk or peers is checked first.
     #[must_use]
-    pub fn is_sound(&self) -> bool {
+    pub fn is_valid(&self) -> bool {
         let voters = || self.voters.iter().chain(self.outgoing.iter());
         let small = |(id, member): (&NodeId, &Member)| *id > 0 && member.about.len() <= ABOUT_MAX;
         let placed = |id: &NodeId| self.is_voter(*id) || self.is_learner(*id);
@@ -301,14 +304,14 @@ impl Membership {
     /// Encodes the membership in at most 4 KiB.
     ///
     /// # Panics
-    /// If [`Self::is_sound`] is false.
+    /// If [`Self::is_valid`] is false.
     pub(crate) fn encode(&self) -> Vec<u8> {
-        assert!(self.is_sound(), "{self:?} violates the membership invariants");
+        assert!(self.is_valid(), "{self:?} violates the membership invariants");
         encode_small(self, ENCODED_MAX).expect("the limits of a membership keep it below 4 KiB")
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        decode_small(bytes, ENCODED_MAX).filter(Self::is_sound)
+        decode_small(bytes, ENCODED_MAX).filter(Self::is_valid)
     }
 }
 

@@ -6,10 +6,6 @@
 //!          Raft thread: step, propose, tick, pump ──▶ transport, applier, snapshot transfer
 //! ```
 //! The Raft thread runs the driver, which itself uses no threads or clocks.
-//!
-//! After a fatal error a node stops serving requests, and [`Status::error`](crate::Status::error)
-//! gives the reason. Dropping a [`Node`] is like killing its process; only [`Node::shutdown`]
-//! closes the log cleanly.
 
 mod builder;
 mod changes;
@@ -39,6 +35,8 @@ use std::{
 
 use hardlog::{Log, RecoveryReport};
 
+#[doc(hidden)]
+pub use self::RepairConfig as Healing;
 pub use self::{
     builder::NodeBuilder,
     changes::ChangeRequest,
@@ -47,7 +45,7 @@ pub use self::{
     handle::Handle,
     leaders::{LeaderChanges, Leadership},
     peers::Contacts,
-    repair::Healing,
+    repair::RepairConfig,
 };
 use self::{iteration::Iteration, peers::Peers, repair::RepairService, start::NodeContext};
 use crate::{
@@ -60,7 +58,7 @@ use crate::{
     state_machine::StateMachine,
     status::StatusCell,
     tasks::{ApplyTask, TransferTask},
-    trace::{Part, Voice, What},
+    trace::{EventKind, NodeTracer, Role},
     transport::{Notice, Transport},
 };
 
@@ -68,6 +66,10 @@ use crate::{
 const RETRY_DELAY: Duration = Duration::from_millis(1);
 
 /// A running node.
+///
+/// After a fatal error a node stops serving requests, and [`Status::error`](crate::Status::error)
+/// gives the reason. Dropping a [`Node`] is like killing its process; only [`Node::shutdown`]
+/// closes the log cleanly.
 #[derive(Debug)]
 pub struct Node {
     handle: Handle,
@@ -84,7 +86,7 @@ impl Node {
     /// # Errors
     /// See [`Error`]. The node has then sent no vote or acknowledgement.
     pub fn start<S: StateMachine>(config: NodeConfig, machine: S) -> Result<Self, Error> {
-        Self::start_with(config, Contacts::default(), Healing::off(), machine)
+        Self::start_with(config, Contacts::default(), RepairConfig::off(), machine)
     }
 
     /// As [`Node::start`], with host names and application data for the peers, and with settings
@@ -96,10 +98,10 @@ impl Node {
     pub fn start_with<S: StateMachine>(
         config: NodeConfig,
         contacts: Contacts,
-        healing: Healing,
+        repair: RepairConfig,
         machine: S,
     ) -> Result<Self, Error> {
-        Self::builder(config).contacts(contacts).healing(healing).start(machine)
+        Self::builder(config).contacts(contacts).repair(repair).start(machine)
     }
 
     /// Returns a handle for sending requests to the node.
@@ -170,7 +172,7 @@ struct Runner {
     /// Since when the log has had faulty entries.
     faulty_since: Option<Instant>,
     gauges: RoleGauges,
-    node_tracer: Voice,
+    node_tracer: NodeTracer,
     /// The newest configuration that was logged and published.
     announced: Configuration,
     /// Dropping this ends the watchdog thread.
@@ -202,7 +204,7 @@ impl Iteration for RealIteration<'_> {
     }
 
     fn skip_missed_ticks(&mut self) {
-        self.runner.driver.time_was_lost();
+        self.runner.driver.ticks_missed();
         *self.next_tick = Instant::now() + self.runner.config.tick;
     }
 
@@ -219,7 +221,7 @@ impl Runner {
         drop(self.watchdog.take());
         if let Err(error) = &result {
             let (term, why) = (self.driver.core().term(), error.to_string().into());
-            let down = || What::Role { term, role: Part::Down, leader: None, why: Some(why) };
+            let down = || EventKind::Role { term, role: Role::Down, leader: None, why: Some(why) };
             self.node_tracer.note(down);
         }
         match result {

@@ -8,7 +8,7 @@
 use hardlog::{Entry, EntryId, HardState, Index};
 
 use crate::{
-    durable::{Promise, SaveNumber},
+    durable::{DeferredReply, SaveNumber},
     membership::Configuration,
     message::{Message, NodeId, SnapshotChunk},
 };
@@ -22,7 +22,7 @@ pub struct Ready {
     /// Messages that may be sent immediately.
     pub send: Vec<Message>,
     /// Deferred replies, which may be sent once their saves are durable.
-    pub promises: Vec<Promise<Message>>,
+    pub promises: Vec<DeferredReply<Message>>,
     /// The highest index that may be applied: it is committed, and durable on this node.
     pub apply_to: Index,
     /// Reads whose read index has been confirmed.

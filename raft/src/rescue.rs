@@ -40,11 +40,11 @@ const TERMS_AHEAD: u64 = 1_000_000;
 /// # use hardlog::{Log, Options};
 /// # let dir = tempfile::tempdir()?;
 /// # let mut log = Log::create(dir.path().join("log"), Options::new())?;
-/// # assert!(hardlog_raft::rescue::Rescue::of(&log).is_err(), "no node was ever started on it");
+/// # assert!(hardlog_raft::rescue::Rescue::plan(&log).is_err(), "no node was ever started on it");
 /// # let go_on = |log: &mut Log| {
-/// let rescue = hardlog_raft::rescue::Rescue::of(log)?;
+/// let rescue = hardlog_raft::rescue::Rescue::plan(log)?;
 /// println!("node {} continues without {:?}", rescue.id, rescue.others);
-/// rescue.carry_out(log)
+/// rescue.apply(log)
 /// # };
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
@@ -68,7 +68,7 @@ impl Rescue {
     /// # Errors
     /// `Nameless` if no node was ever started on this log, or `Configuration` if its membership
     /// cannot be decoded.
-    pub fn of(log: &Log) -> Result<Self, Error> {
+    pub fn plan(log: &Log) -> Result<Self, Error> {
         let (id, cluster) = identity::owner(log).ok_or(Error::Nameless)?;
         let known = boot::members(|slot| log.meta(slot))?;
         let own = known.members().get(&id).cloned().unwrap_or_default();
@@ -86,7 +86,7 @@ impl Rescue {
     ///
     /// # Errors
     /// If writing the log fails, or `Configuration` if the term would exceed its maximum.
-    pub fn carry_out(self, log: &mut Log) -> Result<(), Error> {
+    pub fn apply(self, log: &mut Log) -> Result<(), Error> {
         // An earlier release may have adopted a snapshot without its term.
         let snapshot_term = log.snapshot_mark().map_or(0, |mark| mark.id.term);
         let term = log.hard_state().term.max(snapshot_term).saturating_add(TERMS_AHEAD);

@@ -3,8 +3,8 @@
 //! A client whose leader fails cannot tell whether its command took effect, so it retries.
 //! [`Sessions`] wraps a [`StateMachine`] and is one itself. It stores each client's recent serial
 //! numbers with their replies, and returns the stored reply for a retry. The inner state machine
-//! sees each command once. Each result is encoded as an [`Answer`], which holds either the inner
-//! state machine's reply or a status of the session layer.
+//! sees each command once. Each result is encoded as a [`SessionReply`], which holds either the
+//! inner state machine's reply or a status of the session layer.
 //!
 //! ```text
 //!   Request::Open ─────────────────────▶ the entry's index becomes the client's id
@@ -16,8 +16,8 @@
 //! leadership. All nodes therefore refuse the same commands and evict the same data.
 //!
 //! INVARIANT: a command is never applied if its session is gone or its serial is older than the
-//! stored ones. The [`Answer`] reports this, and the client must find out by other means whether an
-//! earlier attempt was applied.
+//! stored ones. The [`SessionReply`] reports this, and the client must find out by other means
+//! whether an earlier attempt was applied.
 //!
 //! Clients use [`Session`], which encodes requests and turns refusals into errors.
 //!
@@ -34,10 +34,12 @@ use std::{collections::BTreeMap, io, sync::Arc};
 
 use bytes::Bytes;
 
+#[doc(hidden)]
+pub use self::SessionReply as Answer;
 use self::store::Table;
 pub use self::{
     client::{Session, SessionError},
-    wire::{Answer, Request, WireError},
+    wire::{Request, SessionReply, WireError},
 };
 use crate::state_machine::{Command, FrozenSnapshot, StateMachine};
 
@@ -79,7 +81,7 @@ enum Plan {
     /// A duplicate within the batch: return the inner reply at this position.
     Again(usize),
     /// Return this answer without applying anything.
-    Known(Answer),
+    Known(SessionReply),
 }
 
 impl<S> Sessions<S> {
@@ -115,18 +117,18 @@ impl<S: StateMachine> StateMachine for Sessions<S> {
         let mut plans = Vec::with_capacity(commands.len());
         for command in commands {
             let plan = match Request::decode(&command.data) {
-                Err(_) => Plan::Known(Answer::Malformed),
+                Err(_) => Plan::Known(SessionReply::Malformed),
                 Ok(Request::Plain(data)) => {
                     fresh.push(Command { data, ..command.clone() });
                     Plan::Plain(fresh.len() - 1)
                 }
                 Ok(Request::Open) => {
                     table.open(command.index, self.limits.sessions_max);
-                    Plan::Known(Answer::Opened { client: command.index })
+                    Plan::Known(SessionReply::Opened { client: command.index })
                 }
                 Ok(Request::Close { client }) => {
                     table.close(client);
-                    Plan::Known(Answer::Closed)
+                    Plan::Known(SessionReply::Closed)
                 }
                 Ok(Request::Command { client, serial, answered_below, data }) => {
                     let header = store::CommandHeader { client, serial, answered_below };
@@ -151,16 +153,16 @@ impl<S: StateMachine> StateMachine for Sessions<S> {
         let mut answers = Vec::with_capacity(plans.len());
         for plan in plans {
             answers.push(match plan {
-                Plan::Plain(number) | Plan::Again(number) => Answer::Reply(reply(number)),
+                Plan::Plain(number) | Plan::Again(number) => SessionReply::Reply(reply(number)),
                 Plan::Applied { reply: number, client, serial } => {
                     let reply = reply(number);
                     table.finish(client, serial, &reply, self.limits.reply_bytes_max);
-                    Answer::Reply(reply)
+                    SessionReply::Reply(reply)
                 }
                 Plan::Known(answer) => answer,
             });
         }
-        answers.iter().map(Answer::encode).collect()
+        answers.iter().map(SessionReply::encode).collect()
     }
 
     fn snapshot(&self) -> Box<dyn FrozenSnapshot> {

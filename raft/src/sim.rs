@@ -52,7 +52,7 @@ pub mod watch;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-// The names that these modules have in release 0.1.0.
+// The released names of these modules.
 #[doc(hidden)]
 pub use self::{artifacts as remains, cluster as stage};
 

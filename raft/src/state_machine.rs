@@ -1,8 +1,4 @@
 //! The trait that an application implements.
-//!
-//! The node owns the state machine and calls it from a dedicated thread, so that slow commands
-//! delay neither heartbeats nor elections. The state is held in memory: after a restart, the node
-//! restores the latest snapshot and reapplies the committed entries after it.
 
 use std::io;
 
@@ -21,6 +17,10 @@ pub struct Command {
 }
 
 /// A deterministic machine: the same commands in the same order give the same state and replies.
+///
+/// The node owns the state machine and calls it from a dedicated thread, so that slow commands
+/// delay neither heartbeats nor elections. The state is held in memory: after a restart, the node
+/// restores the latest snapshot and reapplies the committed entries after it.
 pub trait StateMachine: Send + 'static {
     /// Applies commands in index order and returns one reply for each. Every application command is
     /// passed exactly once, and Raft's own entries are omitted.

@@ -1,4 +1,4 @@
-//! A node's status, which any thread can read without waiting for the Raft thread.
+//! A node's status and its view of the cluster, which any thread can read without waiting.
 
 mod stored;
 
@@ -13,16 +13,23 @@ use std::{
 
 use hardlog::{Index, KeyId, Mode, RecoveryReport, Term};
 
+#[doc(hidden)]
+pub use self::RecoveryState as Standing;
 pub use self::stored::StoredStatus;
 use crate::{
     core::{
-        Core, LogView, Membership, RoleName,
+        Core, LogView, Membership,
         progress::{Peer, Progress},
     },
     error::Error,
     member::Member,
     message::NodeId,
     transport::Refusals,
+};
+#[doc(inline)]
+pub use crate::{
+    node::{LeaderChanges, Leadership},
+    role::RoleName,
 };
 
 /// A recent view of a node's state.
@@ -57,10 +64,11 @@ pub struct Status {
     /// The fatal error that stopped the node, if any.
     pub error: Option<String>,
     /// The peer that rejected this node because its directory was wiped or rolled back. The node
-    /// has stopped or, with repair from peers, is in [`Standing::Replace`]. It must be replaced.
+    /// has stopped or, with repair from peers, is in [`RecoveryState::Replace`]. It must be
+    /// replaced.
     pub disowned_by: Option<NodeId>,
     /// Its recovery state.
-    pub standing: Standing,
+    pub standing: RecoveryState,
     /// The number of faulty entries that it has yet to fetch from peers.
     pub lacks: u64,
     /// The first missing entry that no reachable peer can supply. It must come from a member that
@@ -139,7 +147,7 @@ pub struct ElectionWait {
 /// A node's recovery state: whether its data is damaged, and whether it participates in Raft.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Standing {
+pub enum RecoveryState {
     /// Healthy.
     #[default]
     Whole,
@@ -173,7 +181,7 @@ impl Status {
             removed: false,
             error: None,
             disowned_by: None,
-            standing: Standing::Whole,
+            standing: RecoveryState::Whole,
             lacks: 0,
             waits_for: None,
             voting_restriction: None,
@@ -199,7 +207,7 @@ impl Status {
     }
 }
 
-impl Standing {
+impl RecoveryState {
     /// Its name in lower case, as monitoring shows it.
     #[must_use]
     pub const fn name(self) -> &'static str {
@@ -254,7 +262,8 @@ pub struct Cluster {
     pub followers: Vec<Follower>,
     /// Members that are not responding to the leader. A follower reports the leader's last notice.
     pub silent: BTreeSet<NodeId>,
-    /// When `silent` was last updated. `None` if no leader has sent it; version 0.1.0 never does.
+    /// When `silent` was last updated. `None` if no leader has sent it; 0.1.0 at `8a02f55` never
+    /// does.
     pub silent_as_of: Option<Instant>,
     /// Members that are missing entries or a snapshot: this node, and peers that recently requested
     /// repairs from it. Any other member may hold the last copy, so do not remove one until this is
@@ -324,7 +333,7 @@ impl StatusCell {
         self.update(|status| {
             status.leave_raft();
             status.disowned_by = refused_by;
-            status.standing = Standing::Replace;
+            status.standing = RecoveryState::Replace;
             status.voting_restriction = Some(VotingRestriction::LostVote);
             (status.lacks, status.waits_for) = (0, None);
         });

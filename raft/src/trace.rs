@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   core ─▶ driver ────────┐
-//!   transport, applier ────┼─▶ Voice ─▶ Tracer ─▶ file, memory, or `tracing`
+//!   transport, applier ────┼─▶ NodeTracer ─▶ Tracer ─▶ file, memory, or `tracing`
 //!   simulator, service ────┘                        │
 //!                                                   └─▶ Reader ─▶ tools
 //! ```
@@ -29,11 +29,13 @@ mod tests;
 mod tracer;
 
 pub(crate) use self::messages::{received, sent};
+#[doc(hidden)]
+pub use self::{EventKind as What, NodeTracer as Voice, Role as Part};
 pub use self::{
-    event::{Event, Header, Part, Sent, Text, Time, What},
+    event::{Event, EventKind, Header, Role, Sent, Text, Time},
     messages::message_id,
     reader::{LINE_MAX, ReadError, Reader},
-    tracer::{Recording, Tracer, Voice},
+    tracer::{NodeTracer, Recording, Tracer},
 };
 
 /// The version that this crate writes, and the newest that it reads.

@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use hardlog::{Appender, Log, Options, Result};
+use hardlog::{Log, Options, Result, types::Appender};
 
 const WRITES: u32 = 200;
 

@@ -10,7 +10,7 @@
 
 use std::io::{Read, Write};
 
-use hardlog::{Batch, Entry, Index, Log, Options, Result};
+use hardlog::{Batch, Entry, Log, Options, Result, types::Index};
 
 /// The state machine, and the last entry that it has applied.
 #[derive(Debug, Default)]

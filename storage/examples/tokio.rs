@@ -8,7 +8,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use hardlog::{Entry, Index, Log, Options, Result};
+use hardlog::{Entry, Log, Options, Result, types::Index};
 
 /// The log, shared by all tasks.
 #[derive(Clone)]

@@ -4,6 +4,7 @@
 //! an alias. `compat` covers the on-disk formats of each release.
 
 mod names;
+mod raft_names;
 
 use std::{
     collections::BTreeMap,

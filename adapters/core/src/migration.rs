@@ -145,6 +145,7 @@ impl Migration {
     ///
     /// # Errors
     /// `Target` if the group exists or cannot be created.
+    #[doc(hidden)]
     pub fn start_log(&mut self, group: Option<u64>) -> Result<LogCopy<'_>> {
         self.started_count += 1;
         let log = group.map_or_else(|| self.groups.default_log(), |key| self.groups.add(key))?;

@@ -1,8 +1,4 @@
 //! The interface between an application's state and the state machines of this crate.
-//!
-//! `v0_10::StateMachine` and `v0_9::StateMachine` track the last applied id and the membership, and
-//! manage the snapshot files. The state itself lives in memory. After a restart it is restored from
-//! the newest snapshot, and openraft reapplies the committed entries that follow.
 
 use std::io::{Read, Result, Write};
 
@@ -10,6 +6,10 @@ use std::io::{Read, Result, Write};
 ///
 /// Each snapshot clones the state under the lock that [`App::apply`] needs, and then writes the
 /// clone on another thread. Keep large parts in an `Arc` to make the clone cheap.
+///
+/// `v0_10::StateMachine` and `v0_9::StateMachine` track the last applied id and the membership, and
+/// manage the snapshot files. The state itself lives in memory. After a restart it is restored from
+/// the newest snapshot, and openraft reapplies the committed entries that follow.
 pub trait App<Entry, Response>: Clone + Send + Sync + 'static {
     /// Applies one entry and returns the response for the client. Blank and membership entries are
     /// passed too, and can be ignored. Each entry after the restored snapshot arrives once, in

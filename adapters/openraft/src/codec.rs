@@ -16,7 +16,7 @@ use serde::{
     de::{DeserializeOwned, IgnoredAny},
 };
 
-use crate::error::{Error, What};
+use crate::error::{Error, ValueKind};
 
 /// The initial size of an encoder's buffer. Growing it from nothing costs more than the encoding.
 const ENCODED_LEN_GUESS: usize = 512;
@@ -107,7 +107,7 @@ impl<T: Serialize + DeserializeOwned> Codec<T> for Bincode {
 }
 
 /// Encodes a value and decodes it again: once stored, an undecodable value prevents every restart.
-pub(crate) fn encode_checked<T, K: Codec<T>>(value: &T, what: What) -> Result<Vec<u8>, Error> {
+pub(crate) fn encode_checked<T, K: Codec<T>>(value: &T, what: ValueKind) -> Result<Vec<u8>, Error> {
     let bytes = K::encode(value).map_err(|e| Error::encode(what, e))?;
     K::decode(&bytes).map_err(|source| Error::Undecodable {
         what,
@@ -118,7 +118,7 @@ pub(crate) fn encode_checked<T, K: Codec<T>>(value: &T, what: What) -> Result<Ve
 }
 
 /// Checks that stored bytes decode. If not, the error names the codec that probably wrote them.
-pub(crate) fn check_stored<T, K: Codec<T>>(bytes: &[u8], what: What) -> Result<(), Error> {
+pub(crate) fn check_stored<T, K: Codec<T>>(bytes: &[u8], what: ValueKind) -> Result<(), Error> {
     K::decode(bytes).map(drop).map_err(|source| {
         let fields = rmp_serde::from_slice::<BTreeMap<String, IgnoredAny>>(bytes);
         let is_named = fields.is_ok_and(|fields| !fields.is_empty());
@@ -163,7 +163,7 @@ pub(crate) fn decode_id(bytes: &[u8]) -> Result<Option<EntryId>, Error> {
     if bytes.is_empty() {
         return Ok(None);
     }
-    let bytes: &[u8; 24] = bytes.try_into().map_err(|e| Error::decode(What::Committed, e))?;
+    let bytes: &[u8; 24] = bytes.try_into().map_err(|e| Error::decode(ValueKind::Committed, e))?;
     let word = |at: usize| {
         let mut word = [0; 8];
         word.copy_from_slice(&bytes[at..at + 8]);
@@ -184,7 +184,10 @@ mod tests {
         }
         for len in [1, 8, 23, 25] {
             let refused = decode_id(&vec![0; len]);
-            assert!(matches!(refused, Err(Error::Decode { what: What::Committed, .. })), "{len}");
+            assert!(
+                matches!(refused, Err(Error::Decode { what: ValueKind::Committed, .. })),
+                "{len}"
+            );
         }
     }
 

@@ -20,7 +20,7 @@ pub enum Error {
     #[error("{what} cannot be decoded: {source}; use the codec and types that wrote the log")]
     Decode {
         /// The value that failed to decode.
-        what: What,
+        what: ValueKind,
         /// The codec's error.
         source: BoxError,
     },
@@ -32,7 +32,7 @@ pub enum Error {
     )]
     Encode {
         /// The value that failed to encode.
-        what: What,
+        what: ValueKind,
         /// The codec's error.
         source: BoxError,
     },
@@ -72,7 +72,7 @@ pub enum Error {
     )]
     Undecodable {
         /// What was to be stored.
-        what: What,
+        what: ValueKind,
         /// The codec's type name.
         codec: &'static str,
         /// The decoding error.
@@ -85,7 +85,7 @@ pub enum Error {
     )]
     CodecMismatch {
         /// What failed to decode.
-        what: What,
+        what: ValueKind,
         /// The type name of the configured codec.
         codec: &'static str,
         /// The codec that probably wrote the log.
@@ -129,10 +129,13 @@ pub enum Error {
     },
 }
 
+#[doc(hidden)]
+pub use self::ValueKind as What;
+
 /// The kind of value that a codec failed on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum What {
+pub enum ValueKind {
     /// The entry at this index.
     Entry(Index),
     /// The vote.
@@ -145,7 +148,7 @@ pub enum What {
     Command,
 }
 
-impl std::fmt::Display for What {
+impl std::fmt::Display for ValueKind {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Entry(index) => write!(f, "entry {index}"),
@@ -162,11 +165,11 @@ impl Error {
         Self::Raft(error.to_string())
     }
 
-    pub(crate) fn decode(what: What, source: impl Into<BoxError>) -> Self {
+    pub(crate) fn decode(what: ValueKind, source: impl Into<BoxError>) -> Self {
         Self::Decode { what, source: source.into() }
     }
 
-    pub(crate) fn encode(what: What, source: impl Into<BoxError>) -> Self {
+    pub(crate) fn encode(what: ValueKind, source: impl Into<BoxError>) -> Self {
         Self::Encode { what, source: source.into() }
     }
 }

@@ -3,7 +3,8 @@
 //! Use `v0_9` for openraft 0.9 (feature `v0_9`), or `v0_10` for openraft 0.10 (the default
 //! feature). Each has a `LogStore`, a `Node` that starts openraft on it, and an optional
 //! `StateMachine` that keeps an [`App`] in memory and its snapshots in files beside the log.
-//! The engine is re-exported as [`hardlog`].
+//! Import them from that version's `message_pack` module, so that all three use the recommended
+//! codec. The engine is re-exported as [`hardlog`].
 //!
 //! # Starting a node
 //!
@@ -14,8 +15,8 @@
 #![cfg_attr(not(feature = "v0_9"), doc = "```ignore")]
 //! # use openraft09 as openraft;
 //! use std::{io::Cursor, sync::Arc};
-//! use hardlog_openraft::{App, Error, MessagePack, hardlog::Options, open_log};
-//! use hardlog_openraft::v0_9::{LogStore, Node, StateMachine};
+//! use hardlog_openraft::{App, Error, hardlog::Options, open_log};
+//! use hardlog_openraft::v0_9::message_pack::{LogStore, Node, StateMachine};
 //! use openraft::{Entry, RaftNetworkFactory};
 //!
 //! openraft::declare_raft_types!(pub Types: D = String, R = u64);
@@ -26,7 +27,7 @@
 //!     empty_state: impl App<Entry<Types>, u64>,
 //! ) -> Result<Node<Types>, Error> {
 //!     let (log, _report) = open_log("data/raft-log", Options::new())?;
-//!     let log = LogStore::<Types, MessagePack>::open(log)?;
+//!     let log = LogStore::<Types>::open(log)?;
 //!     let machine = StateMachine::open(&log, empty_state)?;
 //!     Node::start(id, Arc::default(), network, log, machine).await
 //! }
@@ -57,7 +58,7 @@
 //! | openraft | hardlog |
 //! |---|---|
 //! | index and leader id of an entry | the entry header: index, term, tag ([`LeaderTag`]) |
-//! | the whole entry | the payload, encoded with a [`Codec`] ([`Bincode`] by default) |
+//! | the whole entry | the payload, encoded with a [`Codec`] |
 //! | vote | metadata slot 1, `Class::Promise`; at most 4096 bytes |
 //! | committed id | metadata slot 2, `Class::Ordered` |
 //! | recovery in progress | metadata slot [`RECOVERY_SLOT`], `Class::Ordered` |
@@ -77,10 +78,13 @@
 //! - With openraft 0.9, a snapshot is held in memory during a transfer. With 0.10 it is a file on
 //!   both sides.
 
+#[doc(hidden)]
 pub mod app;
 mod backend;
+#[doc(hidden)]
 pub mod codec;
 mod digest;
+#[doc(hidden)]
 pub mod error;
 mod migrate;
 mod node;
@@ -91,10 +95,15 @@ pub mod v0_10;
 #[cfg(feature = "v0_9")]
 pub mod v0_9;
 
+#[doc(inline)]
 pub use app::App;
+#[doc(inline)]
 pub use codec::{Bincode, BoxError, Codec, LeaderTag, MessagePack};
 pub use digest::SnapshotDigest;
-pub use error::{Error, What};
+#[doc(hidden)]
+pub use error::What;
+#[doc(inline)]
+pub use error::{Error, ValueKind};
 pub use hardlog;
 pub use hardlog_adapter_core::{
     migration::{CopiedLog, Migration, MigrationError},

@@ -18,7 +18,7 @@ use hardlog_adapter_core::recovery::{self, Recovery, RecoveryStatus};
 use crate::{
     backend::Backend,
     codec::{self, Codec},
-    error::{Error, What},
+    error::{Error, ValueKind},
 };
 
 /// Consecutive probes that a peer may miss before it counts as absent.
@@ -193,7 +193,7 @@ impl<N: Ord + Clone + Debug, L: Ord + Clone + Debug> NodeState<N, L> {
     }
 
     pub(crate) fn check<D, K: Codec<D>>(&self, command: &D) -> Result<(), Error> {
-        let len = codec::encode_checked::<D, K>(command, What::Command)?.len() as u64;
+        let len = codec::encode_checked::<D, K>(command, ValueKind::Command)?.len() as u64;
         let max = self.command_len_max;
         if len > max { Err(hardlog::Error::TooLarge { len, max }.into()) } else { Ok(()) }
     }

@@ -1,6 +1,7 @@
 //! openraft 0.9 with `storage-v2`: [`Node`], [`LogStore`], [`LogReader`] and [`StateMachine`].
 //!
 //! This module implements openraft's traits on top of the crate's version-independent backend.
+//! New applications should import the types from [`message_pack`].
 //!
 //! An application that enables openraft's `single-term-leader` feature must also enable this
 //! crate's feature of the same name, because it changes the leader id type.
@@ -19,6 +20,21 @@ pub use transfer::verify_snapshot;
 use openraft09::{CommittedLeaderId, NodeId, RaftTypeConfig, SnapshotMeta, Vote};
 
 use crate::codec::{Codec, LeaderTag};
+
+/// The types of this version with the recommended codec, [`MessagePack`](crate::MessagePack).
+///
+/// Use these in a new application. The generic types need the same codec, but their defaults
+/// differ.
+pub mod message_pack {
+    use crate::MessagePack;
+
+    /// A [`LogStore`](super::LogStore) that uses MessagePack.
+    pub type LogStore<C> = super::LogStore<C, MessagePack>;
+    /// A [`StateMachine`](super::StateMachine) that uses MessagePack.
+    pub type StateMachine<C, A> = super::StateMachine<C, A, MessagePack>;
+    /// A [`Node`](super::Node) that uses MessagePack.
+    pub type Node<C> = super::Node<C, MessagePack>;
+}
 
 /// A codec for everything that a node with this type configuration stores. It is implemented for
 /// any type that is a [`Codec`] for the entry, the vote and the snapshot metadata.

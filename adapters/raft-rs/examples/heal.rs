@@ -13,7 +13,7 @@ use std::{
 };
 
 use hardlog_raft_rs::hardlog::{
-    Entry, EntryId, Log, LogReader, OnDamage, Options, types::FaultyEntry,
+    Entry, EntryId, Log, LogReader, Options, options::OnDamage, types::FaultyEntry,
 };
 use hardlog_raft_rs::raft::Config;
 use hardlog_raft_rs::{LogStorage, Node, open_log, slog};

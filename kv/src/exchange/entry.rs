@@ -4,7 +4,7 @@
 //! between the log and the store. This costs one byte for a write outside a session.
 
 use bytes::Bytes;
-use hardlog_raft::sessions::{Answer as SessionAnswer, Request};
+use hardlog_raft::sessions::{Request, SessionReply};
 
 use super::Task;
 use crate::{
@@ -56,28 +56,28 @@ pub(super) fn session_task(session: command::Session) -> Task {
 }
 
 pub(super) fn outcome_reply(answer: &Bytes) -> Reply {
-    let outcome = match SessionAnswer::decode(answer) {
-        Ok(SessionAnswer::Reply(outcome)) => Outcome::decode(outcome),
-        Ok(SessionAnswer::Opened { client }) => {
+    let outcome = match SessionReply::decode(answer) {
+        Ok(SessionReply::Reply(outcome)) => Outcome::decode(outcome),
+        Ok(SessionReply::Opened { client }) => {
             return Reply::Integer(i64::try_from(client).unwrap_or(i64::MAX));
         }
-        Ok(SessionAnswer::Closed) => return Reply::OK,
-        Ok(SessionAnswer::NoSession) => {
+        Ok(SessionReply::Closed) => return Reply::OK,
+        Ok(SessionReply::NoSession) => {
             return Reply::error(
                 "NOSESSION unknown or expired session; this attempt was not applied",
             );
         }
-        Ok(SessionAnswer::Stale) => {
+        Ok(SessionReply::Stale) => {
             return Reply::error(
                 "STALE the serial is too old to deduplicate; this attempt was not applied",
             );
         }
-        Ok(SessionAnswer::NotKept) => {
+        Ok(SessionReply::NotKept) => {
             return Reply::error(
                 "NOTKEPT the write was already applied, but its reply was too large to cache",
             );
         }
-        Ok(SessionAnswer::Malformed) | Err(_) => Ok(Outcome::Unreadable),
+        Ok(SessionReply::Malformed) | Err(_) => Ok(Outcome::Unreadable),
     };
     match outcome {
         Ok(outcome) => outcome.reply(),

@@ -32,12 +32,12 @@ fn a_stalled_disk_or_thread_is_unhealthy_even_with_a_leader() {
 fn a_damaged_node_reports_why_it_is_unhealthy() {
     let (replica, server) = node();
     let problem = || why_unhealthy(&server.shared()).unwrap_or("healthy");
-    replica.set_damage(Damage { standing: Standing::Patient, ..Damage::default() });
+    replica.set_damage(Damage { standing: RecoveryState::Patient, ..Damage::default() });
     assert!(problem().contains("repairing its log"), "{}", problem());
-    replica.set_damage(Damage { standing: Standing::Replace, ..Damage::default() });
+    replica.set_damage(Damage { standing: RecoveryState::Replace, ..Damage::default() });
     assert!(problem().contains("lost a vote"), "{}", problem());
     replica.set_damage(Damage {
-        standing: Standing::Replace,
+        standing: RecoveryState::Replace,
         refused_by: Some(2),
         ..Damage::default()
     });

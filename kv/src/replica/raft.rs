@@ -5,7 +5,7 @@ use std::{io, net::SocketAddr};
 use bytes::Bytes;
 use hardlog::{KeyId, Mode};
 use hardlog_raft::{
-    Change, ChangeRequest, Cluster, Command, FrozenSnapshot, Handle, OrderError, ProposeError,
+    AdminError, Change, ChangeRequest, Cluster, Command, FrozenSnapshot, Handle, ProposeError,
     RoleName, StateMachine, core::Refused,
 };
 
@@ -228,9 +228,9 @@ fn removal_blocker(id: u64, cluster: &Cluster) -> Option<String> {
 }
 
 /// Converts the error of a membership change, and adds advice if a removal would lose the quorum.
-fn change_refusal(change: &Change, error: OrderError) -> OrderRefusal {
+fn change_refusal(change: &Change, error: AdminError) -> OrderRefusal {
     match (change, error) {
-        (Change::Remove { id }, OrderError::Refused(Refused::NotCaughtUp(absent))) => {
+        (Change::Remove { id }, AdminError::Refused(Refused::NotCaughtUp(absent))) => {
             OrderRefusal::Senseless(format!(
                 "removing node {id} would leave no live majority, because node {absent} is down or \
                  lagging: start or remove node {absent} first. RAFT REMOVE {id} FORCE removes it \
@@ -241,13 +241,13 @@ fn change_refusal(change: &Change, error: OrderError) -> OrderRefusal {
     }
 }
 
-fn refusal(error: OrderError) -> OrderRefusal {
+fn refusal(error: AdminError) -> OrderRefusal {
     match error {
-        OrderError::Refused(Refused::NotLeader { leader }) => {
+        AdminError::Refused(Refused::NotLeader { leader }) => {
             OrderRefusal::Refused(Refusal::NotLeader { leader })
         }
-        OrderError::Refused(why) => OrderRefusal::Senseless(why.to_string()),
-        OrderError::Node(error) => OrderRefusal::Refused(error.into()),
+        AdminError::Refused(why) => OrderRefusal::Senseless(why.to_string()),
+        AdminError::Node(error) => OrderRefusal::Refused(error.into()),
     }
 }
 

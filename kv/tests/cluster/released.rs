@@ -1,4 +1,4 @@
-//! A program written for version 0.1.0, which must keep compiling. It implements `Replica`,
+//! A program written for 0.1.0 at `8a02f55`, which must keep compiling. It implements `Replica`,
 //! constructs the public structs and matches enums exhaustively.
 
 use std::sync::{Arc, Mutex};

@@ -7,7 +7,7 @@ use std::{
     path::Path,
 };
 
-use hardlog_raft::trace::{Reader, What};
+use hardlog_raft::trace::{EventKind, Reader};
 
 use crate::harness::{TestCluster, until, write_with_retry};
 
@@ -31,8 +31,8 @@ fn every_process_writes_a_trace_and_messages_are_found_at_both_ends() {
                 let line = serde_json::to_value(&event).unwrap();
                 kinds.insert(line["e"].as_str().unwrap_or_default().to_owned());
                 match event {
-                    What::Send(message) => drop(sent.insert(message.m, message.kind)),
-                    What::Recv { m, kind, .. } => came.push((m, kind)),
+                    EventKind::Send(message) => drop(sent.insert(message.m, message.kind)),
+                    EventKind::Recv { m, kind, .. } => came.push((m, kind)),
                     _ => {}
                 }
             }
@@ -43,7 +43,7 @@ fn every_process_writes_a_trace_and_messages_are_found_at_both_ends() {
     });
 }
 
-fn events(path: &Path) -> Vec<What> {
+fn events(path: &Path) -> Vec<EventKind> {
     let reader = Reader::new(BufReader::new(File::open(path).unwrap())).unwrap();
     assert_eq!(reader.header().source, "kv");
     reader.map(|event| event.unwrap().what).collect()

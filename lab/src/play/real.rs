@@ -37,7 +37,7 @@ use hardlog_kv::{
     },
     resp::Reply,
 };
-use hardlog_raft::trace::{Header, Part as Role, Recording, Tracer, What};
+use hardlog_raft::trace::{EventKind, Header, Recording, Role, Tracer};
 use rustix::process::{Signal, kill_process};
 
 pub(super) use self::guard::Guard;
@@ -334,7 +334,7 @@ impl RealCluster {
 
     fn record_fault(&self, what: &'static str, node: u64, detail: Option<String>) {
         let detail = detail.map(Into::into);
-        self.tracer.note(0, || What::Fault { what: what.into(), nodes: vec![node], detail });
+        self.tracer.note(0, || EventKind::Fault { what: what.into(), nodes: vec![node], detail });
     }
 
     /// Kills the node's process, if it is running.
@@ -349,7 +349,7 @@ impl RealCluster {
         self.register_processes();
         self.record_fault("crash", id, Some("killed".to_owned()));
         let (role, leader, why) = (Role::Down, None, Some("its process was killed".into()));
-        self.tracer.note(id, || What::Role { term, role, leader, why });
+        self.tracer.note(id, || EventKind::Role { term, role, leader, why });
         Ok(())
     }
 

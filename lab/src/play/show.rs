@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use hardlog_raft::trace::Part as Role;
+use hardlog_raft::trace::Role;
 
 use super::world::View;
 

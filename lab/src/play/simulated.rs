@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use hardlog_raft::{
     Config,
     sim::lab::{Compaction, Lab, Seed, control::NodeStatus},
-    trace::{Header, Recording, Tracer, What},
+    trace::{EventKind, Header, Recording, Tracer},
 };
 
 use super::{
@@ -160,7 +160,7 @@ impl World for SimulatedCluster {
     }
 
     fn note(&self, comment: &str) {
-        self.lab.tracer().note(0, || What::mark("note", comment.to_owned()));
+        self.lab.tracer().note(0, || EventKind::mark("note", comment.to_owned()));
     }
 
     fn trace(&self) -> Result<Vec<u8>, String> {
@@ -257,10 +257,10 @@ impl SimulatedCluster {
         self.serial += 1;
         let (client, serial) = (1, self.serial);
         let tracer = self.lab.tracer().clone();
-        tracer.note(0, || What::Call { client, serial, op: op.into() });
+        tracer.note(0, || EventKind::Call { client, serial, op: op.into() });
         if !submit(&mut self.lab) {
             let result = Some("the node is down".into());
-            tracer.note(0, || What::Return { client, serial, ok: false, result });
+            tracer.note(0, || EventKind::Return { client, serial, ok: false, result });
             return Err(format!("node {} is down", node + 1));
         }
         let answer = self.until(self.timeout, |_| take(answer))?;
@@ -269,7 +269,7 @@ impl SimulatedCluster {
         };
         let ok = answer.is_ok();
         let result = answer.as_ref().err().map(|error| error.clone().into());
-        tracer.note(0, || What::Return { client, serial, ok, result });
+        tracer.note(0, || EventKind::Return { client, serial, ok, result });
         answer.map_err(|error| format!("node {}: {error}", node + 1))
     }
 

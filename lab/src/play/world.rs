@@ -9,7 +9,7 @@
 //!
 //! INVARIANT: if an implementation does not support an operation, its error names one that does.
 
-use hardlog_raft::trace::Part as Role;
+use hardlog_raft::trace::Role;
 
 /// An operation on a single node. Each variant corresponds to the command of the same name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 use hardlog::{Entry, EntryId, Index, Term};
 
 use super::{
-    Configuration, Core, LogView, Slot, TERM_MAX, Violation,
+    Configuration, Core, LogView, Lookup, TERM_MAX, Violation,
     maybe_lost::Ballot,
     trace_events::{ABSTAINS, DEFERRED, LEADER_ALIVE, LOG_OUTDATED, OLDER_TERM},
 };
@@ -195,16 +195,16 @@ impl<L: LogView> Core<L> {
     /// Runs the consistency check on `prev`, and returns the rejection if it fails.
     fn conflict(&self, prev: EntryId) -> Option<AppendReply> {
         let (conflict_term, conflict_index) = match self.log.term_at(prev.index) {
-            Slot::Present(term) if term == prev.term => return None,
+            Lookup::Present(term) if term == prev.term => return None,
             // The node may have acknowledged a different entry here and then lost it. The leader
             // must lower its match index and resend.
-            Slot::Present(_) if self.restricted.is_some() => (None, self.trusted_index() + 1),
-            Slot::Present(term) => {
+            Lookup::Present(_) if self.restricted.is_some() => (None, self.trusted_index() + 1),
+            Lookup::Present(term) => {
                 let start = self.log.run_start(term, prev.index);
                 (Some(term), start)
             }
-            Slot::Beyond => (None, self.log.last_index() + 1),
-            Slot::Trimmed | Slot::Faulty => (None, self.log.first_index()),
+            Lookup::Beyond => (None, self.log.last_index() + 1),
+            Lookup::Trimmed | Lookup::Faulty => (None, self.log.first_index()),
         };
         Some(AppendReply::Rejected { prev: prev.index, conflict_term, conflict_index })
     }
@@ -218,7 +218,7 @@ impl<L: LogView> Core<L> {
         configurations: Vec<Configuration>,
     ) -> bool {
         let known =
-            entries.iter().take_while(|e| self.log.term_at(e.index()) == Slot::Present(e.term()));
+            entries.iter().take_while(|e| self.log.term_at(e.index()) == Lookup::Present(e.term()));
         let known = known.count();
         let Some(first) = entries.get(known).map(Entry::index) else { return true };
         if first <= self.log.last_index() {
@@ -295,7 +295,7 @@ impl<L: LogView> Core<L> {
         configuration: Configuration,
     ) -> Install {
         assert!(configuration.index <= id.index, "{configuration:?} in a snapshot at {id:?}");
-        let holds_it = self.log.term_at(id.index) == Slot::Present(id.term);
+        let holds_it = self.log.term_at(id.index) == Lookup::Present(id.term);
         let install = if id.index <= self.commit {
             Install::Superfluous
         } else if holds_it {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use hardlog::{Entry, EntryId, Index};
 
 use super::{
-    Core, LogView, Membership, Refused, Role, Slot,
+    Core, LogView, Lookup, Membership, Refused, Role,
     faulty::FaultyEntries,
     lease::Lease,
     log_view::{Overlay, entry_bytes},
@@ -266,7 +266,7 @@ impl<L: LogView> Core<L> {
                         // so skip all of the leader's later terms at once. If the leader has no
                         // entry of that term, also skip all of the follower's entries of that term.
                         let end = self.log.last_of(term, prev);
-                        let known = self.log.term_at(end) == Slot::Present(term);
+                        let known = self.log.term_at(end) == Lookup::Present(term);
                         let next = if known { end + 1 } else { conflict_index.min(end + 1) };
                         next.min(prev)
                     }
@@ -325,6 +325,7 @@ impl<L: LogView> Core<L> {
     }
 
     /// The replication state of each follower, if this node is the leader.
+    #[doc(hidden)]
     pub fn followers(&self) -> Option<&BTreeMap<NodeId, Peer>> {
         match &self.role {
             Role::Leader(leader) => Some(&leader.peers),
@@ -348,7 +349,7 @@ impl<L: LogView> Core<L> {
             }
             false => membership.agreed(match_index),
         };
-        let own_term = self.log.term_at(agreed) == Slot::Present(self.term);
+        let own_term = self.log.term_at(agreed) == Lookup::Present(self.term);
         if agreed <= self.commit || !(own_term || self.config.has(Mutation::OldTermCounted)) {
             return;
         }
@@ -442,9 +443,9 @@ fn next_request<L: LogView>(
         return Some((EntryId::new(before, term), Vec::new()));
     }
     let entries = match log.entries(peer.next, config.append_bytes_max) {
-        Slot::Present(entries) => entries,
-        Slot::Beyond | Slot::Faulty => Vec::new(),
-        Slot::Trimmed => return None,
+        Lookup::Present(entries) => entries,
+        Lookup::Beyond | Lookup::Faulty => Vec::new(),
+        Lookup::Trimmed => return None,
     };
     Some((EntryId::new(before, term), entries))
 }

@@ -4,7 +4,7 @@
 //! writes. It changes the [`Overlay`], which the driver writes as one batch. The overlay is kept
 //! until that write succeeds, so the core always sees its own latest changes.
 //!
-//! A lookup returns a [`Slot`]. The term of a faulty entry is still known, so elections and the
+//! A lookup returns a [`Lookup`]. The term of a faulty entry is still known, so elections and the
 //! consistency check are unaffected by it.
 //!
 //! INVARIANT: terms never decrease from one entry to the next, so the entries of a term are
@@ -14,9 +14,9 @@ use std::ops::Range;
 
 use hardlog::{Entry, EntryId, Index, Term};
 
-/// The result of a lookup by index. It is unrelated to the log's metadata slots.
+/// The result of a lookup by index.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Slot<T> {
+pub enum Lookup<T> {
     /// The requested value.
     Present(T),
     /// The entry was trimmed, and a snapshot covers it.
@@ -27,7 +27,7 @@ pub enum Slot<T> {
     Faulty,
 }
 
-impl<T> Slot<T> {
+impl<T> Lookup<T> {
     /// Returns the value, if it is present.
     pub fn present(self) -> Option<T> {
         match self {
@@ -45,10 +45,10 @@ pub trait LogView {
     /// index, or all zeros if there never was one.
     fn last_id(&self) -> EntryId;
     /// The term of an entry in the log, or of the one just before the first. Never `Faulty`.
-    fn term_at(&self, index: Index) -> Slot<Term>;
+    fn term_at(&self, index: Index) -> Lookup<Term>;
     /// The longest prefix of the non-empty `range` that is intact and fits in `bytes_max`. Returns
     /// at least one entry if the first is present.
-    fn entries(&self, range: Range<Index>, bytes_max: u64) -> Slot<Vec<Entry>>;
+    fn entries(&self, range: Range<Index>, bytes_max: u64) -> Lookup<Vec<Entry>>;
 }
 
 /// A log with changes that have not been written yet.
@@ -106,33 +106,33 @@ impl<L: LogView> Overlay<L> {
         self.tail.get(offset)
     }
 
-    pub(super) fn term_at(&self, index: Index) -> Slot<Term> {
+    pub(super) fn term_at(&self, index: Index) -> Lookup<Term> {
         if index > self.last.index {
-            return Slot::Beyond;
+            return Lookup::Beyond;
         }
         if let Some(entry) = self.tail_at(index) {
-            return Slot::Present(entry.term());
+            return Lookup::Present(entry.term());
         }
         match self.reset {
-            Some(id) if index == id.index => Slot::Present(id.term),
-            Some(_) => Slot::Trimmed,
+            Some(id) if index == id.index => Lookup::Present(id.term),
+            Some(_) => Lookup::Trimmed,
             None => self.base.term_at(index),
         }
     }
 
     /// Entries from `from` on, at least one if it is present.
-    pub(super) fn entries(&self, from: Index, bytes_max: u64) -> Slot<Vec<Entry>> {
+    pub(super) fn entries(&self, from: Index, bytes_max: u64) -> Lookup<Vec<Entry>> {
         if from > self.last.index {
-            return Slot::Beyond;
+            return Lookup::Beyond;
         }
         if from < self.first_index() {
-            return Slot::Trimmed;
+            return Lookup::Trimmed;
         }
         let start = self.tail_start();
         let mut found = Vec::new();
         if from < start {
             match self.base.entries(from..start, bytes_max) {
-                Slot::Present(entries) => found = entries,
+                Lookup::Present(entries) => found = entries,
                 other => return other,
             }
         }
@@ -141,7 +141,7 @@ impl<L: LogView> Overlay<L> {
         let tail = self.tail.iter().skip(skip.unwrap_or(usize::MAX)).cloned();
         // The base may have counted only the payloads.
         let mut limit = SizeLimit::new(bytes_max);
-        Slot::Present(found.into_iter().chain(tail).take_while(|e| limit.admits(e)).collect())
+        Lookup::Present(found.into_iter().chain(tail).take_while(|e| limit.admits(e)).collect())
     }
 
     /// First index in `low..=high` whose term is at least `term`; `high + 1` if there is none.
@@ -151,7 +151,7 @@ impl<L: LogView> Overlay<L> {
         while low < end {
             let middle = low + (end - low) / 2;
             match self.term_at(middle) {
-                Slot::Present(found) if found >= term => end = middle,
+                Lookup::Present(found) if found >= term => end = middle,
                 _ => low = middle + 1,
             }
         }

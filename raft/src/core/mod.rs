@@ -1,4 +1,8 @@
-//! Raft as a state machine. Its inputs are messages, ticks and proposals; its output is [`Ready`].
+//! Raft as a pure state machine, for applications that bring their own threads and I/O.
+//!
+//! The inputs of [`Core`] are messages, ticks and proposals; its output is [`Ready`]. A driver
+//! writes the [`Save`] to the log, and holds each [`DeferredReply`] until a [`SaveTracker`] proves
+//! that save durable. [`Node`](crate::Node) is such a driver.
 //!
 //! ```text
 //!   step(message)  tick()  propose(command)  read(token)      durable(proof)
@@ -16,7 +20,7 @@
 //!
 //! Invariants:
 //! - `commit ≤ last`, and neither `term` nor `commit` decreases within a run.
-//! - A vote or acknowledgement is sent only after its state is durable: see [`crate::durable`].
+//! - A vote or acknowledgement is sent only after its state is durable: see [`DeferredReply`].
 //! - A leader never changes or removes an entry of its log while it leads.
 //! - Nothing at or before `commit` is truncated. A message that requires it violates the protocol:
 //!   the core reports it in [`Core::violation`] and ignores all further messages.
@@ -36,6 +40,7 @@ mod lease;
 mod log_view;
 mod maybe_lost;
 mod peer_state;
+#[doc(hidden)]
 pub mod progress;
 mod reconfigure;
 mod refused;
@@ -65,21 +70,31 @@ use self::{
 };
 pub use self::{
     follower::Install,
-    log_view::{LogView, Slot},
+    log_view::{LogView, Lookup},
     refused::{Refused, Violation},
 };
 pub(crate) use self::{log_view::SizeLimit, peer_state::PeerState, rng::Rng};
-// The `pub use` below preserves the released paths of items that have moved.
 use crate::{
     config::{Config, Mutation},
-    durable::{Durable, Promise, SaveNumber},
     membership::quorum::Voters,
-    message::{Body, Message, NodeId},
-    ready::{ReadReady, ReadToken, Ready, Save},
+    message::NodeId,
 };
+#[doc(inline)]
 pub use crate::{
-    membership::{self, Change, ChangeError, Configuration, Membership, quorum},
-    role::RoleName,
+    durable::{DeferredReply, Durable, SaveNumber, SaveTracker},
+    message::{AppendReply, Body, Message, SnapshotChunk},
+    payload::{Payload, UnknownKind},
+    ready::{ReadReady, ReadToken, Ready, Save, Snapshots},
+    view::View,
+};
+// Released names and paths.
+#[doc(hidden)]
+pub use {
+    self::Lookup as Slot,
+    crate::{
+        membership::{self, Change, ChangeError, Configuration, Membership, quorum},
+        role::RoleName,
+    },
 };
 
 /// The highest valid term. Reaching it takes a century at one election per nanosecond.
@@ -262,7 +277,7 @@ impl<L: LogView> Core<L> {
     }
 
     /// Reports that ticks were missed, which invalidates the leader's lease.
-    pub fn time_was_lost(&mut self) {
+    pub fn ticks_missed(&mut self) {
         if let Role::Leader(leader) = &mut self.role {
             leader.lease.expire();
         }
@@ -363,8 +378,8 @@ impl<L: LogView> Core<L> {
 
     /// Reports that the recovered log is not durable yet, as the disk is full. It is treated as
     /// a pending save, whose number is returned. Call this at most once, at startup.
-    pub fn found_undurable(&mut self) -> SaveNumber {
-        self.saves.found_undurable()
+    pub fn mark_log_unsynced(&mut self) -> SaveNumber {
+        self.saves.mark_log_unsynced()
     }
 
     // ---- outputs
@@ -449,7 +464,7 @@ impl<L: LogView> Core<L> {
     }
 
     /// The term of the entry at `index`.
-    pub fn term_at(&self, index: Index) -> Slot<Term> {
+    pub fn term_at(&self, index: Index) -> Lookup<Term> {
         self.log.term_at(index)
     }
 
@@ -511,7 +526,7 @@ impl<L: LogView> Core<L> {
     fn send_when_durable(&mut self, to: NodeId, body: Body) {
         let message = Message { from: self.id, to, term: self.term, body };
         let needs = self.covering_save();
-        self.out.promises.push(Promise::new(needs, message));
+        self.out.promises.push(DeferredReply::new(needs, message));
     }
 
     /// The number of the save that covers the current state.

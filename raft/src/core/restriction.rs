@@ -23,7 +23,7 @@
 
 use hardlog::{EntryId, Index, Term};
 
-use super::{Core, LogView, Role, Slot, maybe_lost::Election};
+use super::{Core, LogView, Lookup, Role, maybe_lost::Election};
 use crate::{
     config::Mutation,
     message::{Body, NodeId},
@@ -187,7 +187,7 @@ impl<L: LogView> Core<L> {
         // An older leader could still replace the matching entries if the term were forgotten.
         let matches = target.is_some_and(|last| verified >= last) && self.term_is_durable();
         let committed = self.log.term_at(self.commit.min(durable));
-        let later_term = matches!(committed, Slot::Present(term) if term > restricted.term);
+        let later_term = matches!(committed, Lookup::Present(term) if term > restricted.term);
         if matches || later_term || matches!(self.role, Role::Leader(_)) {
             self.restricted = None;
         }

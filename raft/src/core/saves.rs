@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use hardlog::{HardState, Index, Term};
 
 use super::{Core, LogView};
-use crate::{durable::SaveNumber, trace::What};
+use crate::{durable::SaveNumber, trace::EventKind};
 
 /// Election timeouts for which a node does not campaign after a full disk or a read error.
 const PAUSE_TIMEOUTS: u32 = 10;
@@ -49,7 +49,7 @@ struct Pending {
 }
 
 impl Saves {
-    /// Assumes that the recovered log is durable. Otherwise call [`Saves::found_undurable`].
+    /// Assumes that the recovered log is durable. Otherwise call [`Saves::mark_log_unsynced`].
     pub(super) fn new(hard_state: HardState, last: Index) -> Self {
         Self {
             next: 1,
@@ -66,7 +66,7 @@ impl Saves {
     }
 
     /// Treats the recovered log as a first, pending save, because it is not known to be durable.
-    pub(super) fn found_undurable(&mut self) -> SaveNumber {
+    pub(super) fn mark_log_unsynced(&mut self) -> SaveNumber {
         let (number, last) = (self.next, std::mem::take(&mut self.durable_index));
         let term = std::mem::take(&mut self.durable_term);
         self.pending.push_back(Pending { number, last, term, ticks: 0 });
@@ -191,7 +191,7 @@ impl<L: LogView> Core<L> {
         self.commit = self.commit.min(last_unchanged).max(self.saves.hard_state().commit);
         // The restored list of configurations may include some that a committed one has superseded.
         self.configurations.committed(self.commit);
-        self.record_event(|core| What::Recover {
+        self.record_event(|core| EventKind::Recover {
             verdict: "abandoned".into(),
             first: core.log.first_index(),
             last: core.log.last_index(),
@@ -262,7 +262,7 @@ mod tests {
     #[test]
     fn recovered_entries_are_not_durable_until_they_are_synced() {
         let mut saves = saves();
-        let number = saves.found_undurable();
+        let number = saves.mark_log_unsynced();
         assert_eq!((saves.durable_index(), saves.oldest_age()), (0, 0));
         saves.tick(false);
         assert_eq!(saves.oldest_age(), 1, "a full disk counts as stalled");

@@ -8,15 +8,15 @@ use hardlog::Term;
 use super::{Core, LogView};
 use crate::{
     message::{Body, Message, NodeId},
-    trace::{Part, What},
+    trace::{EventKind, Role},
 };
 
 /// Events that have not been collected yet.
 #[derive(Debug)]
 pub(super) struct EventBuffer {
-    list: Vec<What>,
+    list: Vec<EventKind>,
     /// The last role that was recorded.
-    part: Part,
+    part: Role,
 }
 
 /// Reasons for refusing a vote.
@@ -36,38 +36,29 @@ impl<L: LogView> Core<L> {
         self.record_role("it starts");
     }
 
-    fn part(&self) -> Part {
-        Part::of(self.role(), self.membership().is_voter(self.id))
+    fn part(&self) -> Role {
+        Role::of(self.role(), self.membership().is_voter(self.id))
     }
 
     /// Returns the trace events since the previous call, in order.
-    pub fn take_trace_events(&mut self) -> Vec<What> {
+    pub fn take_trace_events(&mut self) -> Vec<EventKind> {
         self.events.as_mut().map(|events| std::mem::take(&mut events.list)).unwrap_or_default()
     }
 
-    /// The name of [`Self::enable_trace_events`] in release 0.1.0.
-    pub fn keep_notes(&mut self) {
-        self.enable_trace_events();
-    }
-
-    /// The name of [`Self::take_trace_events`] in release 0.1.0.
-    pub fn take_notes(&mut self) -> Vec<What> {
-        self.take_trace_events()
-    }
-
     #[inline]
-    pub(super) fn record_event(&mut self, what: impl FnOnce(&Self) -> What) {
+    pub(super) fn record_event(&mut self, what: impl FnOnce(&Self) -> EventKind) {
         if self.events.is_some() {
             let (part, what) = (self.part(), what(self));
             if let Some(events) = &mut self.events {
-                events.part = if matches!(what, What::Role { .. }) { part } else { events.part };
+                events.part =
+                    if matches!(what, EventKind::Role { .. }) { part } else { events.part };
                 events.list.push(what);
             }
         }
     }
 
     pub(super) fn record_role(&mut self, why: &'static str) {
-        self.record_event(|core| What::Role {
+        self.record_event(|core| EventKind::Role {
             term: core.term,
             role: core.part(),
             leader: core.leader,
@@ -79,14 +70,14 @@ impl<L: LogView> Core<L> {
         if self.commit == 0 {
             return;
         }
-        self.record_event(|core| What::Commit {
+        self.record_event(|core| EventKind::Commit {
             index: core.commit,
             term: core.log.term_at(core.commit).present().unwrap_or(0),
         });
     }
 
     pub(super) fn record_membership(&mut self) {
-        self.record_event(|core| What::members(core.configurations.newest()));
+        self.record_event(|core| EventKind::members(core.configurations.newest()));
         // A membership change can turn a follower into a learner, or the reverse.
         if self.events.as_ref().is_some_and(|events| events.part != self.part()) {
             self.record_role("the membership changed");
@@ -94,7 +85,7 @@ impl<L: LogView> Core<L> {
     }
 
     pub(super) fn record_vote_request(&mut self, pre: bool) {
-        self.record_event(|core| What::AskVote {
+        self.record_event(|core| EventKind::AskVote {
             term: core.term + u64::from(pre),
             pre,
             last_index: core.log.last_id().index,
@@ -110,7 +101,7 @@ impl<L: LogView> Core<L> {
         pre: bool,
         refused: Option<&'static str>,
     ) {
-        self.record_event(|_| What::Vote {
+        self.record_event(|_| EventKind::Vote {
             term,
             candidate,
             granted: refused.is_none(),

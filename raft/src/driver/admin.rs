@@ -12,7 +12,7 @@ use hardlog::{EntryId, Index, Term};
 use super::Driver;
 use crate::{
     call::Call,
-    core::{Change, Refused, RoleName, Slot, quorum::Tally},
+    core::{Change, Lookup, Refused, RoleName, quorum::Tally},
     message::NodeId,
 };
 
@@ -164,7 +164,7 @@ impl Driver {
         let changes = std::mem::take(&mut self.admin.changes);
         for (id, call) in changes {
             let committed = id.index <= commit;
-            if committed && self.core.term_at(id.index) == Slot::Present(id.term) {
+            if committed && self.core.term_at(id.index) == Lookup::Present(id.term) {
                 call.answer(Ok(Ok(id.index)));
             } else if !committed && leads && id.term == term {
                 self.admin.changes.push((id, call));

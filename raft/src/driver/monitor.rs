@@ -12,7 +12,7 @@ use hardlog::{Index, Term};
 use super::Driver;
 use crate::{
     message::NodeId,
-    status::{ElectionWait, Standing, Status, StatusCell, VotingRestriction},
+    status::{ElectionWait, RecoveryState, Status, StatusCell, VotingRestriction},
 };
 
 /// Election timeouts by which a node may trail the leader's commit index.
@@ -62,9 +62,9 @@ impl Driver {
         status.waits_for = repair.waits_for.map(|id| id.index);
         status.voting_restriction = self.core.restriction().map(|known| known.reason);
         status.standing = match status.voting_restriction {
-            Some(reason) if reason > VotingRestriction::MaybeLost => Standing::Forgetful,
-            _ if repair.faulty_count > 0 => Standing::Lacks,
-            _ => Standing::Whole,
+            Some(reason) if reason > VotingRestriction::MaybeLost => RecoveryState::Forgetful,
+            _ if repair.faulty_count > 0 => RecoveryState::Lacks,
+            _ => RecoveryState::Whole,
         };
         status.maybe_lost = self.core.maybe_lost();
         status.election_wait = self.election_wait();

@@ -15,7 +15,7 @@ use hardlog::{EntryId, Index, SnapshotMark, types::FaultyEntry};
 
 use super::{Driver, Output};
 use crate::{
-    core::Slot,
+    core::Lookup,
     error::Error,
     message::{NodeId, SnapshotChunk},
     metrics,
@@ -286,7 +286,7 @@ impl Driver {
             Unavailable::Trimmed(Some(id)) if state.is_unapplied(*index) => Some((*index, *id)),
             _ => None,
         };
-        let holds = |id: EntryId| self.core.term_at(id.index) == Slot::Present(id.term);
+        let holds = |id: EntryId| self.core.term_at(id.index) == Lookup::Present(id.term);
         let found = unavailable.iter().filter_map(covers).find(|(_, id)| holds(*id));
         state.fetch = found.map(|(min_index, _)| SnapshotFetch { min_index, id: None, offset: 0 });
     }
@@ -294,7 +294,7 @@ impl Driver {
     fn on_snapshot_chunk_fetched(&mut self, from: NodeId, chunk: SnapshotChunk, out: &mut Output) {
         let Some(state) = &mut self.repair else { return };
         let id = chunk.offer.id;
-        if self.core.term_at(id.index) != Slot::Present(id.term) {
+        if self.core.term_at(id.index) != Lookup::Present(id.term) {
             state.fetch = None; // Installing this snapshot would discard the later entries.
             return;
         }

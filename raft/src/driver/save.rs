@@ -6,7 +6,8 @@ use hardlog::{Batch, Class, Error as LogError, Index, SnapshotMark, Ticket};
 
 use super::{Driver, Output};
 use crate::{
-    boot, durable::SaveNumber, error::Error, ready::Save, rollback, tasks::ApplyTask, trace::What,
+    boot, durable::SaveNumber, error::Error, ready::Save, rollback, tasks::ApplyTask,
+    trace::EventKind,
 };
 
 /// The interval between attempts to take a snapshot that is needed.
@@ -179,7 +180,7 @@ impl Driver {
         batch.trim_prefix(to);
         self.put_restriction(&mut batch);
         let mut events = self.write_events(None);
-        events.push(What::TrimPrefix { first: to });
+        events.push(EventKind::TrimPrefix { first: to });
         match self.log.try_write(&batch) {
             Ok(ticket) => {
                 self.trace_written(events, ticket);
@@ -240,7 +241,7 @@ impl Driver {
         let Some(number) = save_number else {
             return self.core.commit_saved(self.log.hard_state().commit);
         };
-        self.ledger.written(number, ticket);
+        self.save_tracker.written(number, ticket);
         let refilled = self.core.refilled_indexes();
         self.core.saved(number);
         self.on_refilled(&refilled);

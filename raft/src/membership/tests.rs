@@ -27,7 +27,7 @@ fn section_6_a_joint_membership_needs_both_majorities_and_leads_to_the_new_one()
     let last = joint.leave_joint();
     assert_eq!(last.agreed(held), 9);
     assert!(!last.contains(1) && !last.contains(2) && !last.is_joint());
-    assert!(last.is_sound() && joint.is_sound());
+    assert!(last.is_valid() && joint.is_valid());
 }
 
 #[test]
@@ -83,7 +83,7 @@ fn invalid_encodings_are_rejected() {
     let is_rejected = |edit: &dyn Fn(&mut Membership)| {
         let mut membership = voters(&[1, 2]);
         edit(&mut membership);
-        !membership.is_sound()
+        !membership.is_valid()
             && Membership::decode(&encode_small(&membership, ENCODED_MAX).unwrap()).is_none()
     };
     assert!(is_rejected(&|m| m.voters.insert(3)), "a voter that is not a member");
@@ -100,5 +100,5 @@ fn invalid_encodings_are_rejected() {
         m.members.insert(0, Member::default());
         m.voters.insert(0);
     }));
-    assert!(Membership::default().is_sound(), "a node that waits to be added");
+    assert!(Membership::default().is_valid(), "a node that waits to be added");
 }

@@ -1,6 +1,6 @@
 //! Starts a node with settings beyond its [`NodeConfig`].
 
-use super::{Contacts, Healing, Node, NodeConfig, start};
+use super::{Contacts, Node, NodeConfig, RepairConfig, start};
 use crate::{Error, Policy, StateMachine};
 
 /// With [`NodeConfig::SNAPSHOT_AUTO`]: the least bytes of log between two snapshots.
@@ -14,15 +14,15 @@ const AUTO_SIZE_FACTOR: u32 = 2;
 pub struct NodeBuilder {
     pub(super) config: NodeConfig,
     pub(super) contacts: Contacts,
-    pub(super) repair: Healing,
+    pub(super) repair: RepairConfig,
     pub(super) policy: Policy,
 }
 
 impl Node {
     /// Prepares a node. Unlike [`Node::start`], it repairs a corrupt log from its peers by default.
     pub fn builder(config: NodeConfig) -> NodeBuilder {
-        let (contacts, healing, policy) = Default::default();
-        NodeBuilder { config, contacts, repair: healing, policy }
+        let (contacts, repair, policy) = Default::default();
+        NodeBuilder { config, contacts, repair, policy }
     }
 }
 
@@ -33,8 +33,8 @@ impl NodeBuilder {
     }
 
     /// Limits or disables repair from peers.
-    pub fn healing(self, healing: Healing) -> Self {
-        Self { repair: healing, ..self }
+    pub fn repair(self, repair: RepairConfig) -> Self {
+        Self { repair, ..self }
     }
 
     /// Sets how the node handles power cuts, slow disks and lagging followers.

@@ -5,12 +5,12 @@ use std::fmt;
 use hardlog::Index;
 
 use super::Runner;
-use crate::{Change, Member, Membership, NodeId, OrderError, ProposeError};
+use crate::{AdminError, Change, Member, Membership, NodeId, ProposeError};
 
 /// A membership change with options.
 ///
 /// ```
-/// use hardlog_raft::{Change, ChangeRequest};
+/// use hardlog_raft::{membership::Change, types::ChangeRequest};
 ///
 /// let request = ChangeRequest::from(Change::Remove { id: 3 }).origin("admin API, 10.0.0.9");
 /// assert_eq!(request.to_string(), "remove node 3, from admin API, 10.0.0.9");
@@ -42,10 +42,10 @@ impl ChangeRequest {
         Self { force, ..self }
     }
 
-    pub(super) fn log_outcome(&self, outcome: Result<Index, OrderError>) {
+    pub(super) fn log_outcome(&self, outcome: Result<Index, AdminError>) {
         match outcome {
             Ok(index) => tracing::info!("membership change committed at index {index}: {self}"),
-            Err(OrderError::Node(ProposeError::Unknown)) => {
+            Err(AdminError::Node(ProposeError::Unknown)) => {
                 tracing::warn!("membership change has an unknown outcome: {self}");
             }
             Err(error) => tracing::info!(%error, "membership change refused: {self}"),

@@ -12,7 +12,7 @@ use futures_channel::oneshot;
 use hardlog::Index;
 
 use super::{ChangeRequest, Handle, Node};
-use crate::{Error, NodeId, OrderError, ProposeError};
+use crate::{AdminError, Error, NodeId, ProposeError};
 
 /// The future result of a request.
 ///
@@ -59,14 +59,14 @@ impl Handle {
     pub fn change_membership_async(
         &self,
         change: impl Into<ChangeRequest>,
-    ) -> Response<Index, OrderError> {
+    ) -> Response<Index, AdminError> {
         let (done, response) = channel();
         self.request_change(change.into(), done);
         response
     }
 
     /// As [`Handle::transfer_leadership`]: resolves once this node has stepped down.
-    pub fn transfer_leadership_async(&self, to: Option<NodeId>) -> Response<NodeId, OrderError> {
+    pub fn transfer_leadership_async(&self, to: Option<NodeId>) -> Response<NodeId, AdminError> {
         let (done, response) = channel();
         self.transfer_leadership(to, done);
         response

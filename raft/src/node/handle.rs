@@ -12,14 +12,14 @@ use hardlog::{EntryId, Index, LogReader};
 
 use super::{ChangeRequest, NodeConfig, leaders::Leaders, watchdog::Watchdog};
 use crate::{
-    call::{Call, OrderError, ProposeError},
+    call::{AdminError, Call, ProposeError},
     core::{Change, Refused},
     driver::admin::AdminRequest,
     inbox::Inbox,
     member::Member,
     message::NodeId,
     status::{Cluster, Health, Status, StatusCell},
-    trace::{Tracer, What},
+    trace::{EventKind, Tracer},
     transport::{Notice, Refusals},
 };
 
@@ -145,7 +145,7 @@ impl Handle {
     pub fn change_membership(
         &self,
         change: Change,
-        done: impl FnOnce(Result<Index, OrderError>) + Send + 'static,
+        done: impl FnOnce(Result<Index, AdminError>) + Send + 'static,
     ) {
         self.request_change(change.into(), done);
     }
@@ -154,7 +154,7 @@ impl Handle {
     pub fn request_change(
         &self,
         request: ChangeRequest,
-        done: impl FnOnce(Result<Index, OrderError>) + Send + 'static,
+        done: impl FnOnce(Result<Index, AdminError>) + Send + 'static,
     ) {
         let change = request.change.clone();
         let kind = if request.force { AdminRequest::ForceChange } else { AdminRequest::Change };
@@ -177,7 +177,7 @@ impl Handle {
     pub fn transfer_leadership(
         &self,
         to: Option<NodeId>,
-        done: impl FnOnce(Result<NodeId, OrderError>) + Send + 'static,
+        done: impl FnOnce(Result<NodeId, AdminError>) + Send + 'static,
     ) {
         let call = self.call(|| format!("transfer to {to:?}"), |result| done(flatten(result)));
         self.watchdog.track_writes([&call]);
@@ -187,7 +187,7 @@ impl Handle {
     /// Ends the wait that [`Status::election_wait`] reports, so that a plain majority elects a
     /// leader. Committed entries that survive only on the absent voters are lost. One call on any
     /// reachable voter is enough. `done` receives whether an election was being delayed.
-    pub fn end_grace_period(&self, done: impl FnOnce(Result<bool, OrderError>) + Send + 'static) {
+    pub fn end_grace_period(&self, done: impl FnOnce(Result<bool, AdminError>) + Send + 'static) {
         let call = self.call(|| "end the grace period".to_owned(), |result| done(flatten(result)));
         self.watchdog.track_writes([&call]);
         self.inbox.admin_request(AdminRequest::EndGrace(call));
@@ -257,11 +257,11 @@ impl Handle {
         }
         let (client, tracer) = (self.status().id, self.tracer.clone());
         let serial = self.serials.fetch_add(1, Ordering::Relaxed) + 1;
-        tracer.note(0, || What::Call { client, serial, op: op().into() });
+        tracer.note(0, || EventKind::Call { client, serial, op: op().into() });
         Call::new(&self.waiting, move |answer| {
             let (ok, why) = (answer.is_ok(), answer.as_ref().err().map(ToString::to_string));
             let result = why.map(Into::into);
-            tracer.note(0, || What::Return { client, serial, ok, result });
+            tracer.note(0, || EventKind::Return { client, serial, ok, result });
             done(answer);
         })
     }
@@ -282,6 +282,6 @@ fn describe_command(command: &Bytes) -> String {
     format!("command of {} bytes", command.len())
 }
 
-fn flatten<T>(result: Result<Result<T, Refused>, ProposeError>) -> Result<T, OrderError> {
-    result?.map_err(OrderError::Refused)
+fn flatten<T>(result: Result<Result<T, Refused>, ProposeError>) -> Result<T, AdminError> {
+    result?.map_err(AdminError::Refused)
 }

@@ -26,7 +26,7 @@ use super::{
 };
 use crate::{
     error::Error, message::NodeId, repair::RepairClient, restriction::Restriction,
-    state_machine::StateMachine, status::Standing, transport::Endpoint,
+    state_machine::StateMachine, status::RecoveryState, transport::Endpoint,
 };
 
 impl LogInfo {
@@ -75,12 +75,12 @@ impl NodeContext {
         };
         let Booted { mut log, mut machine, mut boot } = self.boot(log, machine)?;
         if let Err(error) = &boot
-            && self.startup.standing_after_error(error) == Some(Standing::Patient)
+            && self.startup.standing_after_error(error) == Some(RecoveryState::Patient)
         {
             let restriction = Restriction::of(&log).map(|known| known.reason);
             self.handle.status_cell.update(|status| status.voting_restriction = restriction);
-            self.publish_standing(Standing::Patient);
-            let mut mode = self.recovery_mode(&self.log_info(&log)?, Standing::Patient)?;
+            self.publish_standing(RecoveryState::Patient);
+            let mut mode = self.recovery_mode(&self.log_info(&log)?, RecoveryState::Patient)?;
             let fetched = mode.fetch_snapshot(&mut log);
             drop(mode);
             match fetched {
@@ -90,7 +90,9 @@ impl NodeContext {
             }
         }
         match boot {
-            Err(error) if self.startup.standing_after_error(&error) == Some(Standing::Replace) => {
+            Err(error)
+                if self.startup.standing_after_error(&error) == Some(RecoveryState::Replace) =>
+            {
                 self.serve_repairs_only(&log, &error)?;
                 Ok(None)
             }
@@ -105,7 +107,8 @@ impl NodeContext {
             let mut info = LogInfo::of_damaged_log(&damaged)?;
             info.relocated = is_relocated(&self.config, |slot| damaged.meta(slot))?;
             let must_replace = damaged.vote_maybe_lost() || refused_by.is_some();
-            let standing = if must_replace { Standing::Replace } else { Standing::Patient };
+            let standing =
+                if must_replace { RecoveryState::Replace } else { RecoveryState::Patient };
             match refused_by {
                 _ if damaged.vote_maybe_lost() => {
                     self.report_must_replace(refused_by, damaged.cause())
@@ -164,7 +167,7 @@ impl NodeContext {
         self.report_must_replace(refused_by, error);
         let mut info = self.log_info(log)?;
         info.skip_connect = log.next_log_index() == 1;
-        self.recovery_mode(&info, Standing::Replace)?.serve();
+        self.recovery_mode(&info, RecoveryState::Replace)?.serve();
         Ok(())
     }
 
@@ -175,15 +178,19 @@ impl NodeContext {
         self.handle.status_cell.mark_must_replace(refused_by);
     }
 
-    pub(super) fn publish_standing(&self, standing: Standing) {
+    pub(super) fn publish_standing(&self, standing: RecoveryState) {
         self.handle.status_cell.update(|status| status.standing = standing);
     }
 
     /// Connects to the peers for repairs only, without participating in Raft.
-    fn recovery_mode(&mut self, info: &LogInfo, standing: Standing) -> Result<RecoveryMode, Error> {
+    fn recovery_mode(
+        &mut self,
+        info: &LogInfo,
+        standing: RecoveryState,
+    ) -> Result<RecoveryMode, Error> {
         let listener = self.listener()?;
         let counters = info.counters(self.counter_config(info.incarnation))?;
-        let may_participate = standing != Standing::Replace;
+        let may_participate = standing != RecoveryState::Replace;
         let counters =
             Arc::new(if may_participate { counters } else { counters.without_rollback_check() });
         let server = info.repair_server(&self.config.raft);
@@ -204,7 +211,7 @@ impl NodeContext {
         let rate = self.repair.rate(&self.config.raft).unwrap_or_default();
         let (handle, client, tick) =
             (self.handle.clone(), RepairClient::new(rate), self.config.raft.tick);
-        let (started, retired) = (Instant::now(), standing == Standing::Replace);
+        let (started, retired) = (Instant::now(), standing == RecoveryState::Replace);
         let (first_missing, last_progress) = (0, started);
         Ok(RecoveryMode {
             handle,

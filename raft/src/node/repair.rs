@@ -33,19 +33,19 @@ const UNDER_REPAIR_FOR: Duration = Duration::from_secs(5);
 /// The settings for repairing corrupt data from peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Healing {
+pub struct RepairConfig {
     /// The maximum rate at which the node fetches data, 16 MiB/s by default. 0 disables repair, and
     /// the node then does not start on a damaged log.
     pub bytes_per_second: u64,
 }
 
-impl Default for Healing {
+impl Default for RepairConfig {
     fn default() -> Self {
         Self { bytes_per_second: 16 << 20 }
     }
 }
 
-impl Healing {
+impl RepairConfig {
     /// Disables repair from peers.
     #[must_use]
     pub const fn off() -> Self {

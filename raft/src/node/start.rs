@@ -17,7 +17,7 @@ use std::{
 use hardlog::{Index, Log, RecoveryReport, fs::disk::DiskFs, repair::Examined};
 
 use super::{
-    Contacts, Handle, Healing, Node, NodeBuilder, NodeConfig, Peers, RepairService, Runner,
+    Contacts, Handle, Node, NodeBuilder, NodeConfig, Peers, RepairConfig, RepairService, Runner,
     recovery_steps::LogInfo,
     relocation,
     startup::{OpenedLog, Startup},
@@ -35,9 +35,9 @@ use crate::{
     rollback::{CounterConfig, RollbackCounters},
     snapshot_transfer::SnapshotTransferWorker,
     state_machine::StateMachine,
-    status::{Standing, Status, StatusCell},
+    status::{RecoveryState, Status, StatusCell},
     tasks::{Report, TransferTask},
-    trace::What,
+    trace::EventKind,
     transport::{Admission, Deliver, PeerContext, Settings, Transport},
     view::View,
 };
@@ -86,7 +86,7 @@ pub(super) fn start<S: StateMachine>(builder: NodeBuilder, machine: S) -> Result
         }
     };
     context.listener()?; // Fail now if the address is in use.
-    context.publish_standing(Standing::Patient);
+    context.publish_standing(RecoveryState::Patient);
     node.raft = Some(exit.spawn(move || context.recover(opened, machine))?);
     Ok(node)
 }
@@ -118,7 +118,7 @@ pub(super) struct TransportParts<'a> {
 pub(super) struct NodeContext {
     pub(super) config: NodeConfig,
     pub(super) contacts: Contacts,
-    pub(super) repair: Healing,
+    pub(super) repair: RepairConfig,
     policy: Policy,
     pub(super) startup: Startup,
     pub(super) handle: Handle,
@@ -371,7 +371,7 @@ pub(super) fn open(
             .map(|(log, report)| Examined::Open(log, Box::new(report))),
     };
     startup.accept(examined.map_err(Error::Log)?, |report| {
-        config.tracer.note(config.id, || What::recovered(report));
+        config.tracer.note(config.id, || EventKind::recovered(report));
         status_cell.opened(report);
     })
 }

@@ -18,7 +18,7 @@ use crate::{
     message::NodeId,
     restriction,
     state_machine::StateMachine,
-    status::{Standing, VotingRestriction},
+    status::{RecoveryState, VotingRestriction},
 };
 
 /// The result of opening the log.
@@ -127,12 +127,12 @@ impl Startup {
 
     /// The recovery state in which the node keeps running after [`Self::boot`] has failed with
     /// `error`, or `None` if it must stop.
-    pub(crate) fn standing_after_error(self, error: &Error) -> Option<Standing> {
+    pub(crate) fn standing_after_error(self, error: &Error) -> Option<RecoveryState> {
         match error {
             _ if !self.can_recover => None,
             // The log is already open, so the corruption is in the snapshot.
-            Error::Log(LogError::Corrupt { .. }) => Some(Standing::Patient),
-            Error::VoteInDoubt | Error::Disowned { .. } => Some(Standing::Replace),
+            Error::Log(LogError::Corrupt { .. }) => Some(RecoveryState::Patient),
+            Error::VoteInDoubt | Error::Disowned { .. } => Some(RecoveryState::Replace),
             _ => None,
         }
     }

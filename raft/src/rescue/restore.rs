@@ -199,7 +199,7 @@ impl Restore {
         self.copy_base(&mut log, &membership)?;
         self.copy_entries(&mut log)?;
         let rescue = Rescue { id, cluster, others: Vec::new(), last: log.last_id(), membership };
-        rescue.carry_out(&mut log)?;
+        rescue.apply(&mut log)?;
         identity::claim(&mut log, id, cluster)?;
         Ok(log.close()?)
     }

@@ -1,12 +1,12 @@
 //! The client side of sessions: numbers and encodes commands, and decodes their results.
 //!
-//! A *reply* is the bytes that the application's state machine returns for a command. An [`Answer`]
-//! is the envelope that the session layer returns for every request. It holds a reply, confirms an
-//! open or a close, or gives the reason why the command was not applied.
+//! A *reply* is the bytes that the application's state machine returns for a command. An
+//! [`SessionReply`] is the envelope that the session layer returns for every request. It holds a
+//! reply, confirms an open or a close, or gives the reason why the command was not applied.
 
 use bytes::Bytes;
 
-use super::{Answer, Request};
+use super::{Request, SessionReply};
 use crate::{Handle, ProposeError};
 
 /// A client's session with a state machine that is wrapped in [`Sessions`](super::Sessions).
@@ -38,7 +38,8 @@ pub enum SessionError {
     /// The proposed bytes were not an encoded [`Request`]. Nothing was applied.
     #[error("command not applied: it is not a session request; build it with Session::command")]
     Malformed,
-    /// The result is not an encoded [`Answer`], or is the wrong variant for this kind of request.
+    /// The result is not an encoded [`SessionReply`], or is the wrong variant for this kind of
+    /// request.
     #[error("unexpected answer to a session request; is the state machine wrapped in Sessions?")]
     UnexpectedAnswer,
 }
@@ -49,8 +50,8 @@ impl Session {
     /// # Errors
     /// [`SessionError::Propose`], for example if the node is not the leader.
     pub async fn open(handle: &Handle) -> Result<Self, SessionError> {
-        match Answer::decode(&handle.propose_async(Request::Open.encode()).await?) {
-            Ok(Answer::Opened { client }) => Ok(Self::resume(client, 1)),
+        match SessionReply::decode(&handle.propose_async(Request::Open.encode()).await?) {
+            Ok(SessionReply::Opened { client }) => Ok(Self::resume(client, 1)),
             _ => Err(SessionError::UnexpectedAnswer),
         }
     }
@@ -83,8 +84,8 @@ impl Session {
     /// As [`Session::open`].
     pub async fn close(&self, handle: &Handle) -> Result<(), SessionError> {
         let request = Request::Close { client: self.id };
-        match Answer::decode(&handle.propose_async(request.encode()).await?) {
-            Ok(Answer::Closed) => Ok(()),
+        match SessionReply::decode(&handle.propose_async(request.encode()).await?) {
+            Ok(SessionReply::Closed) => Ok(()),
             _ => Err(SessionError::UnexpectedAnswer),
         }
     }
@@ -96,15 +97,15 @@ impl Request {
     /// # Errors
     /// See [`SessionError`].
     pub async fn propose(&self, handle: &Handle) -> Result<Bytes, SessionError> {
-        Answer::decode_reply(&handle.propose_async(self.encode()).await?)
+        SessionReply::decode_reply(&handle.propose_async(self.encode()).await?)
     }
 }
 
-impl Answer {
+impl SessionReply {
     /// Extracts the state machine's reply from the raw result of [`Handle::propose`].
     ///
     /// # Errors
-    /// Returns a [`SessionError`] unless `bytes` encodes an [`Answer::Reply`].
+    /// Returns a [`SessionError`] unless `bytes` encodes a [`SessionReply::Reply`].
     pub fn decode_reply(bytes: &Bytes) -> Result<Bytes, SessionError> {
         match Self::decode(bytes) {
             Ok(Self::Reply(reply)) => Ok(reply),

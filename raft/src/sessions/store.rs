@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 use hardlog::Index;
 
-use super::{Answer, Limits};
+use super::{Limits, SessionReply};
 
 const MAGIC: &[u8; 8] = b"hlsess\x01\0";
 
@@ -45,7 +45,7 @@ pub(super) struct CommandHeader {
 /// Whether a command must be applied, or its answer is already known.
 pub(super) enum Begin {
     Fresh,
-    Known(Answer),
+    Known(SessionReply),
 }
 
 impl Table {
@@ -78,18 +78,18 @@ impl Table {
     ) -> Begin {
         let CommandHeader { client, serial, answered_below } = header;
         let Some(session) = self.sessions.get_mut(&client) else {
-            return Begin::Known(Answer::NoSession);
+            return Begin::Known(SessionReply::NoSession);
         };
         self.by_age.remove(&session.last);
         self.by_age.insert(index, client);
         session.last = index;
         session.forget_below(answered_below);
         if let Some(reply) = session.replies.get(&serial) {
-            let kept = reply.clone().map(Answer::Reply);
-            return Begin::Known(kept.unwrap_or(Answer::NotKept));
+            let kept = reply.clone().map(SessionReply::Reply);
+            return Begin::Known(kept.unwrap_or(SessionReply::NotKept));
         }
         if serial < session.low {
-            return Begin::Known(Answer::Stale);
+            return Begin::Known(SessionReply::Stale);
         }
         session.replies.insert(serial, None);
         while session.replies.len() > replies_max {

@@ -46,23 +46,23 @@ impl Fixture {
         Self { sessions: Sessions::new(Counter::default(), limits), index: 0 }
     }
 
-    fn batch(&mut self, requests: &[Request]) -> Vec<Answer> {
+    fn batch(&mut self, requests: &[Request]) -> Vec<SessionReply> {
         let command = |request: &Request| {
             self.index += 1;
             Command { index: self.index, term: 1, data: request.encode() }
         };
         let commands: Vec<_> = requests.iter().map(command).collect();
         let replies = self.sessions.apply(&commands);
-        replies.iter().map(|reply| Answer::decode(reply).unwrap()).collect()
+        replies.iter().map(|reply| SessionReply::decode(reply).unwrap()).collect()
     }
 
-    fn one(&mut self, request: Request) -> Answer {
+    fn one(&mut self, request: Request) -> SessionReply {
         self.batch(&[request]).remove(0)
     }
 
     fn open(&mut self) -> u64 {
         match self.one(Request::Open) {
-            Answer::Opened { client } => client,
+            SessionReply::Opened { client } => client,
             other => panic!("{other:?}"),
         }
     }
@@ -79,8 +79,8 @@ fn command(client: u64, serial: u64, data: &str) -> Request {
     Request::Command { client, serial, answered_below: 0, data }
 }
 
-fn reply(text: &str) -> Answer {
-    Answer::Reply(Bytes::copy_from_slice(text.as_bytes()))
+fn reply(text: &str) -> SessionReply {
+    SessionReply::Reply(Bytes::copy_from_slice(text.as_bytes()))
 }
 
 #[test]
@@ -113,26 +113,26 @@ fn a_command_that_occurs_twice_in_one_batch_is_applied_once() {
 fn commands_of_evicted_sessions_and_stale_serials_are_refused() {
     let mut fixture = Fixture::new(Limits { sessions_max: 2, replies_max: 2, reply_bytes_max: 4 });
     let (a, b) = (fixture.open(), fixture.open());
-    assert_eq!(fixture.one(command(99, 1, "?")), Answer::NoSession);
+    assert_eq!(fixture.one(command(99, 1, "?")), SessionReply::NoSession);
     for serial in 1..=3 {
         fixture.one(command(a, serial, "x"));
     }
-    assert_eq!(fixture.one(command(a, 1, "x")), Answer::Stale, "two replies are kept");
+    assert_eq!(fixture.one(command(a, 1, "x")), SessionReply::Stale, "two replies are kept");
     assert_eq!(fixture.one(command(a, 3, "x")), reply("x#3"));
     fixture.open();
     assert_eq!(
         fixture.one(command(b, 1, "y")),
-        Answer::NoSession,
+        SessionReply::NoSession,
         "the least recently used session is evicted"
     );
     assert_eq!(fixture.one(command(a, 4, "large")), reply("large#4"));
-    assert_eq!(fixture.one(command(a, 4, "large")), Answer::NotKept);
+    assert_eq!(fixture.one(command(a, 4, "large")), SessionReply::NotKept);
     fixture.one(Request::Close { client: a });
-    assert_eq!(fixture.one(command(a, 4, "large")), Answer::NoSession);
+    assert_eq!(fixture.one(command(a, 4, "large")), SessionReply::NoSession);
     assert_eq!(fixture.sessions.machine().0.len(), 4);
     let malformed = Command { index: 100, term: 1, data: Bytes::from_static(b"\x09") };
     let answer = fixture.sessions.apply(&[malformed]).remove(0);
-    assert_eq!(Answer::decode(&answer), Ok(Answer::Malformed));
+    assert_eq!(SessionReply::decode(&answer), Ok(SessionReply::Malformed));
 }
 
 #[test]
@@ -142,7 +142,7 @@ fn replies_that_the_client_has_acknowledged_are_evicted() {
     fixture.one(command(a, 1, "x"));
     let data = Bytes::from_static(b"y");
     fixture.one(Request::Command { client: a, serial: 2, answered_below: 2, data });
-    assert_eq!(fixture.one(command(a, 1, "x")), Answer::Stale);
+    assert_eq!(fixture.one(command(a, 1, "x")), SessionReply::Stale);
 }
 
 #[test]

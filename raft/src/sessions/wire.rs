@@ -18,7 +18,7 @@ pub enum Request {
     },
     /// A command that is applied at most once.
     Command {
-        /// The session id, from [`Answer::Opened`].
+        /// The session id, from [`SessionReply::Opened`].
         client: u64,
         /// The command's serial number, which the client must not reuse for another command.
         serial: u64,
@@ -32,7 +32,7 @@ pub enum Request {
 /// The result of a [`Request`]: an envelope that holds either the state machine's reply or a status
 /// from the session layer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum SessionReply {
     /// The state machine's reply, from this attempt or the first one.
     Reply(Bytes),
     /// The session was opened.
@@ -104,7 +104,7 @@ impl Request {
     }
 }
 
-impl Answer {
+impl SessionReply {
     /// Encodes the answer.
     #[must_use]
     pub fn encode(&self) -> Bytes {

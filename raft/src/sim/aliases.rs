@@ -1,4 +1,4 @@
-//! The names that renamed methods have in release 0.1.0. Each calls the method that replaced it.
+//! The released names of renamed methods. Each calls the method that replaced it.
 
 use bytes::Bytes;
 

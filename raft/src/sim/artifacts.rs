@@ -47,13 +47,13 @@ fn absolute(path: &Path) -> PathBuf {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::trace::{Header, Tracer, What};
+    use crate::trace::{EventKind, Header, Tracer};
 
     #[test]
     fn writes_trace_timeline_and_node_directories() {
         let dir = tempfile::tempdir().expect("a temporary directory should be created");
         let (tracer, recording) = Tracer::to_memory(&Header::of_run("sim", 9, vec![1, 2]));
-        tracer.note(0, || What::mark("fail", "the reason"));
+        tracer.note(0, || EventKind::mark("fail", "the reason"));
         let files = vec![("a.log".to_owned(), vec![1]), ("snap/b".to_owned(), vec![2, 3])];
         let at = dir.path().join("made/here");
         let summary = write(&at, &recording.bytes(), &Disks::from([(2, files)]))

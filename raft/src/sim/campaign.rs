@@ -46,7 +46,7 @@ pub struct CampaignSummary {
     pub failed: Option<Outcome>,
 }
 
-/// The name of [`CampaignSummary`] in release 0.1.0.
+/// The released name of [`CampaignSummary`].
 #[doc(hidden)]
 pub type Sum = CampaignSummary;
 

@@ -31,8 +31,8 @@ use super::{
 use crate::{
     call::ProposeError,
     message::NodeId,
-    sessions::{Answer, Request},
-    trace::{Text, Tracer, What},
+    sessions::{Request, SessionReply},
+    trace::{EventKind, Text, Tracer},
 };
 
 /// The maximum number of retries of a command.
@@ -87,7 +87,7 @@ enum Reply {
 }
 
 impl Reply {
-    fn to_trace_event(self, client: u64, serial: u64) -> What {
+    fn to_trace_event(self, client: u64, serial: u64) -> EventKind {
         let (ok, result) = match self {
             Self::Written(index) => (true, format!("done at {index}")),
             Self::Found(_, Some(value)) => (true, value.to_string()),
@@ -96,7 +96,7 @@ impl Reply {
             Self::Forgotten => (false, "the session or its reply has expired".to_owned()),
             Self::Refused(error) => (false, error.to_string()),
         };
-        What::Return { client, serial, ok, result: Some(result.into()) }
+        EventKind::Return { client, serial, ok, result: Some(result.into()) }
     }
 }
 
@@ -168,7 +168,7 @@ pub struct Workload {
     pub local_reads: bool,
 }
 
-/// The name of [`Workload`] in release 0.1.0.
+/// The released name of [`Workload`].
 #[doc(hidden)]
 pub type Habits = Workload;
 
@@ -267,7 +267,7 @@ impl Clients {
             }
         };
         let name = client.name;
-        cluster.setting.tracer.note(0, || What::Call {
+        cluster.setting.tracer.note(0, || EventKind::Call {
             client: name,
             serial: number,
             op: op(key, task),
@@ -507,9 +507,9 @@ fn reply_callback(
 
 /// Decodes a reply from the session layer.
 fn decode_session_reply(reply: &Bytes) -> Reply {
-    match Answer::decode(reply) {
-        Ok(Answer::Reply(reply)) => Reply::Written(index_in(&reply)),
-        Ok(Answer::Opened { client }) => Reply::Opened(client),
+    match SessionReply::decode(reply) {
+        Ok(SessionReply::Reply(reply)) => Reply::Written(index_in(&reply)),
+        Ok(SessionReply::Opened { client }) => Reply::Opened(client),
         _ => Reply::Forgotten,
     }
 }

@@ -65,7 +65,7 @@ use crate::{
     message::{Body, Message, NodeId},
     rollback::CounterConfig,
     state_machine::StateMachine,
-    trace::{self, Tracer, What},
+    trace::{self, EventKind, Tracer},
 };
 
 /// The configuration of a simulated cluster.
@@ -183,7 +183,7 @@ impl Setting {
 /// A factory for the state machine of a starting node.
 pub type StateMachineFactory = Box<dyn FnMut(NodeId) -> Box<dyn StateMachine>>;
 
-/// The name of [`StateMachineFactory`] in release 0.1.0.
+/// The released name of [`StateMachineFactory`].
 #[doc(hidden)]
 pub type Make = StateMachineFactory;
 
@@ -365,7 +365,7 @@ impl SimCluster {
     fn lost(&self, m: u64, message: &Message, why: &'static str) {
         let Message { from, to, .. } = *message;
         let why = if self.network.is_link_up(from, to) { why } else { "link cut" };
-        self.setting.tracer.note(from, || What::Lost { m, to, why: why.into() });
+        self.setting.tracer.note(from, || EventKind::Lost { m, to, why: why.into() });
     }
 
     fn count(&mut self, message: &Message) {

@@ -16,7 +16,7 @@ use super::{
     plan::Kind,
     watch::End,
 };
-use crate::{driver::admin::AdminRequest, message::NodeId, trace::What};
+use crate::{driver::admin::AdminRequest, message::NodeId, trace::EventKind};
 
 impl SimCluster {
     /// Injects a fault of the given kind, choosing its target at random.
@@ -264,7 +264,7 @@ impl SimCluster {
     /// suffered arbitrary corruption, as opposed to repairable damage, are retired.
     pub(super) fn end_of_faults(&mut self, conditions: super::network::NetworkConditions) {
         self.trace.note(self.now(), &[21], || "faults stop".to_owned());
-        self.setting.tracer.note(0, || What::mark("note", "faults stop"));
+        self.setting.tracer.note(0, || EventKind::mark("note", "faults stop"));
         let cuts = self.network.cuts();
         self.network.heal();
         self.trace_links(&cuts);

@@ -20,7 +20,7 @@ use bytes::Bytes;
 use hardlog::{Index, Term};
 
 pub use self::journal::Applied;
-// The names that these modules have in release 0.1.0.
+// The released names of these modules.
 use self::journal::{Journal, SharedApplied};
 #[doc(hidden)]
 pub use self::{control as hands, locate as aim};
@@ -39,7 +39,7 @@ use crate::{
     member::Member,
     message::NodeId,
     state_machine::StateMachine,
-    trace::{Tracer, What},
+    trace::{EventKind, Tracer},
 };
 
 /// A simulated cluster for a test suite. Servers are numbered from 0.
@@ -182,7 +182,7 @@ impl Lab {
     }
 
     fn trace_connection(&self, what: &'static str, server: usize) {
-        self.tracer().note(0, || What::fault(what, [id(server)]));
+        self.tracer().note(0, || EventKind::fault(what, [id(server)]));
     }
 
     /// Returns whether a server is connected.
@@ -247,7 +247,7 @@ impl Lab {
             (false, true) => "the network delays replies",
             (true, true) => "the network delays messages, drops 10% and delays replies further",
         };
-        self.tracer().note(0, || What::mark("note", text));
+        self.tracer().note(0, || EventKind::mark("note", text));
         self.cluster.network.conditions = conditions;
     }
 
@@ -331,10 +331,10 @@ impl Lab {
         self.submitted += 1;
         let serial = self.submitted;
         let op = || format!("submit {}", command.escape_ascii()).into();
-        self.tracer().note(0, || What::Call { client: 0, serial, op: op() });
+        self.tracer().note(0, || EventKind::Call { client: 0, serial, op: op() });
         let result = || taken.map(|(index, term)| format!("index {index} term {term}").into());
         let ok = taken.is_some();
-        self.tracer().note(0, || What::Return { client: 0, serial, ok, result: result() });
+        self.tracer().note(0, || EventKind::Return { client: 0, serial, ok, result: result() });
     }
 
     // ---- membership

@@ -10,7 +10,7 @@ use hardlog::{EntryId, Index};
 
 use super::watch::{Check, violation};
 use crate::{
-    core::{Change, Configuration, Core, Membership, RoleName, Slot, quorum::Tally},
+    core::{Change, Configuration, Core, Lookup, Membership, RoleName, quorum::Tally},
     message::NodeId,
     view::View,
 };
@@ -52,7 +52,7 @@ impl MembershipTracker {
             }
             // A learner may have to lead because others still count it as a voter, but only until
             // it has committed an entry in its term.
-            let done = core.term_at(core.commit()) == Slot::Present(core.term());
+            let done = core.term_at(core.commit()) == Lookup::Present(core.term());
             if all.len() == 1 && core.membership().is_learner(id) && done {
                 return violation(11, format!("node {id} still leads as a learner: {all:?}"));
             }

@@ -27,7 +27,7 @@ pub struct NetworkConditions {
     pub reply_late: u64,
 }
 
-/// The name of [`NetworkConditions`] in release 0.1.0.
+/// The released name of [`NetworkConditions`].
 #[doc(hidden)]
 pub type Weather = NetworkConditions;
 

@@ -13,7 +13,7 @@ use std::{
 use super::{Micros, cluster::SimCluster, network::chance, plan::Kind};
 use crate::{
     call::Call,
-    core::{Change, Membership, Slot},
+    core::{Change, Lookup, Membership},
     driver::admin::AdminRequest,
     member::Member,
     message::NodeId,
@@ -139,7 +139,7 @@ impl Operator {
         let Some(leader) = cluster.leader() else { return false };
         let Some(process) = cluster.process(leader) else { return false };
         let core = process.core();
-        let committed_in_term = core.term_at(core.commit()) == Slot::Present(core.term());
+        let committed_in_term = core.term_at(core.commit()) == Lookup::Present(core.term());
         let open = core.configurations().len() > 1 || !committed_in_term;
         let membership = core.membership().clone();
         let gone = |id: &&NodeId| cluster.hosts.get(*id).is_none_or(|host| host.retired);

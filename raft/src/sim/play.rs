@@ -51,7 +51,7 @@ pub struct RunOptions {
     pub wrong: Option<Misuse>,
 }
 
-/// The name of [`RunOptions`] in release 0.1.0.
+/// The released name of [`RunOptions`].
 #[doc(hidden)]
 pub type Ask = RunOptions;
 
@@ -68,7 +68,7 @@ pub enum Misuse {
     Retries,
 }
 
-/// The name of [`Misuse`] in release 0.1.0.
+/// The released name of [`Misuse`].
 #[doc(hidden)]
 pub use Misuse as Wrong;
 

@@ -270,8 +270,8 @@ impl NodeProcess {
     }
 
     /// Tells the driver that more time has passed than its ticks account for.
-    pub(super) fn time_was_lost(&mut self) {
-        self.driver.time_was_lost();
+    pub(super) fn ticks_missed(&mut self) {
+        self.driver.ticks_missed();
     }
 
     /// Handles the reports of the other threads, and returns the messages to send.

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     message::NodeId,
-    trace::{Part, What},
+    trace::{EventKind, Role},
 };
 
 /// The sender and the receiver.
@@ -18,7 +18,7 @@ type Link = (NodeId, NodeId);
 impl SimCluster {
     pub(super) fn trace_violation(&self, violation: &Violation) {
         let (rule, text) = (violation.rule.to_string().into(), violation.what.clone().into());
-        self.setting.tracer.note(0, || What::Violation { rule, text });
+        self.setting.tracer.note(0, || EventKind::Violation { rule, text });
     }
 
     /// Traces a crash or power cut. Call it before the process is removed.
@@ -27,14 +27,14 @@ impl SimCluster {
             End::Kill => "crash",
             End::PowerCut => "power",
         };
-        self.setting.tracer.note(0, || What::fault(what, [id]));
+        self.setting.tracer.note(0, || EventKind::fault(what, [id]));
         self.trace_down(id, what);
     }
 
     /// Traces the permanent shutdown of a node.
     pub(super) fn trace_retired(&self, id: NodeId, why: &str) {
         let detail = Some(why.to_owned().into());
-        let what = || What::Fault { what: "retired".into(), nodes: vec![id], detail };
+        let what = || EventKind::Fault { what: "retired".into(), nodes: vec![id], detail };
         self.setting.tracer.note(0, what);
         self.trace_down(id, "retired");
     }
@@ -42,7 +42,7 @@ impl SimCluster {
     /// Traces a failure to open the log or start the node.
     pub(super) fn trace_refused(&self, id: NodeId, why: &str) {
         let detail = Some(why.to_owned().into());
-        let what = || What::Recover { verdict: "refused".into(), first: 0, last: 0, detail };
+        let what = || EventKind::Recover { verdict: "refused".into(), first: 0, last: 0, detail };
         self.setting.tracer.note(id, what);
     }
 
@@ -50,7 +50,7 @@ impl SimCluster {
         let Some(host) = self.hosts.get(&id) else { return };
         for (sent, message) in &host.backlog {
             let (m, to) = (sent.number, message.to);
-            self.setting.tracer.note(message.from, || What::Lost {
+            self.setting.tracer.note(message.from, || EventKind::Lost {
                 m,
                 to,
                 why: "node down".into(),
@@ -58,8 +58,8 @@ impl SimCluster {
         }
         let Some(process) = &host.process else { return };
         let (term, why) = (process.core().term(), Some(why.into()));
-        let role = Part::Down;
-        self.setting.tracer.note(id, || What::Role { term, role, leader: None, why });
+        let role = Role::Down;
+        self.setting.tracer.note(id, || EventKind::Role { term, role, leader: None, why });
     }
 
     /// Traces a fault of node `id` or of the network. `before` lists the links that were already
@@ -79,10 +79,10 @@ impl SimCluster {
             Kind::Fail => "disk-error",
             Kind::Full => "disk-full",
             Kind::Damage => "rot",
-            Kind::Mend => return tracer.note(0, || What::fault("mend", self.ids())),
+            Kind::Mend => return tracer.note(0, || EventKind::fault("mend", self.ids())),
             _ => return,
         };
-        tracer.note(0, || What::fault(what, [id]));
+        tracer.note(0, || EventKind::fault(what, [id]));
     }
 
     /// Traces the set of cut links, if it differs from `before`.
@@ -95,7 +95,7 @@ impl SimCluster {
         let link = |(from, to): &Link| format!("{from}>{to}");
         let links: Vec<_> = now.iter().map(link).collect();
         let detail = (!links.is_empty()).then(|| links.join(" ").into());
-        let fault = || What::Fault { what: what.into(), nodes: Vec::new(), detail };
+        let fault = || EventKind::Fault { what: what.into(), nodes: Vec::new(), detail };
         self.setting.tracer.note(0, fault);
     }
 }

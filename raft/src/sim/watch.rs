@@ -55,7 +55,7 @@ use super::{
     process::NodeProcess,
 };
 use crate::{
-    core::{Core, Membership, RoleName, Slot, quorum::Tally},
+    core::{Core, Lookup, Membership, RoleName, quorum::Tally},
     message::{AppendReply, Body, Message, NodeId},
     view::View,
 };
@@ -69,7 +69,7 @@ pub struct Violation {
     pub what: String,
 }
 
-/// The name of [`Violation`] in release 0.1.0.
+/// The released name of [`Violation`].
 #[doc(hidden)]
 pub type Breach = Violation;
 
@@ -425,7 +425,7 @@ impl Checks {
         if index <= self.verified_commit {
             return Ok(());
         }
-        let Slot::Present(term) = core.term_at(index) else { return Ok(()) };
+        let Lookup::Present(term) = core.term_at(index) else { return Ok(()) };
         let mut holders = BTreeSet::new();
         for (id, watch) in &mut self.nodes {
             let ops = lock(&watch.durability).durable_before();

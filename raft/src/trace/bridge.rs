@@ -3,7 +3,7 @@
 //! `tracing` needs field names at compile time, so each kind of event has its own match arm, and a
 //! new kind does not compile without one. As in the file, fields without a value are omitted.
 
-use super::{Event, Sent, What};
+use super::{Event, EventKind, Sent};
 
 /// Emits a `tracing` event with the common fields and the given ones.
 macro_rules! emit_event {
@@ -19,7 +19,7 @@ macro_rules! emit_event {
 #[expect(clippy::too_many_lines, reason = "a table: one line for each kind of event")]
 pub(super) fn emit(event: &Event) {
     match &event.what {
-        What::Role { term, role, leader, why } => {
+        EventKind::Role { term, role, leader, why } => {
             emit_event!(
                 event,
                 "role",
@@ -29,7 +29,7 @@ pub(super) fn emit(event: &Event) {
                 why = why.as_deref()
             );
         }
-        What::AskVote { term, pre, last_index, last_term } => {
+        EventKind::AskVote { term, pre, last_index, last_term } => {
             emit_event!(
                 event,
                 "ask-vote",
@@ -39,7 +39,7 @@ pub(super) fn emit(event: &Event) {
                 last_term = last_term
             );
         }
-        What::Vote { term, candidate, granted, pre, why } => {
+        EventKind::Vote { term, candidate, granted, pre, why } => {
             emit_event!(
                 event,
                 "vote",
@@ -50,17 +50,19 @@ pub(super) fn emit(event: &Event) {
                 why = why.as_deref()
             );
         }
-        What::Send(sent) => emit_sent(event, sent),
-        What::Recv { m, from, kind } => {
+        EventKind::Send(sent) => emit_sent(event, sent),
+        EventKind::Recv { m, from, kind } => {
             emit_event!(event, "recv", m = m, from = from, kind = &**kind);
         }
-        What::Lost { m, to, why } => emit_event!(event, "lost", m = m, to = to, why = &**why),
-        What::Commit { index, term } => emit_event!(event, "commit", index = index, term = term),
-        What::Apply { first, last } => emit_event!(event, "apply", first = first, last = last),
-        What::Snapshot { what, index, term } => {
+        EventKind::Lost { m, to, why } => emit_event!(event, "lost", m = m, to = to, why = &**why),
+        EventKind::Commit { index, term } => {
+            emit_event!(event, "commit", index = index, term = term)
+        }
+        EventKind::Apply { first, last } => emit_event!(event, "apply", first = first, last = last),
+        EventKind::Snapshot { what, index, term } => {
             emit_event!(event, "snapshot", what = &**what, index = index, term = term);
         }
-        What::Members { index, voters, outgoing, learners } => {
+        EventKind::Members { index, voters, outgoing, learners } => {
             emit_event!(
                 event,
                 "members",
@@ -70,7 +72,7 @@ pub(super) fn emit(event: &Event) {
                 learners = list(learners)
             );
         }
-        What::Write { first, last, term, vote, batch } => {
+        EventKind::Write { first, last, term, vote, batch } => {
             emit_event!(
                 event,
                 "write",
@@ -81,11 +83,11 @@ pub(super) fn emit(event: &Event) {
                 batch = batch
             );
         }
-        What::Sync { us } => emit_event!(event, "sync", us = us),
-        What::Rotate { segment } => emit_event!(event, "rotate", segment = segment),
-        What::TrimTail { after } => emit_event!(event, "trim-tail", after = after),
-        What::TrimPrefix { first } => emit_event!(event, "trim-prefix", first = first),
-        What::Recover { verdict, first, last, detail } => {
+        EventKind::Sync { us } => emit_event!(event, "sync", us = us),
+        EventKind::Rotate { segment } => emit_event!(event, "rotate", segment = segment),
+        EventKind::TrimTail { after } => emit_event!(event, "trim-tail", after = after),
+        EventKind::TrimPrefix { first } => emit_event!(event, "trim-prefix", first = first),
+        EventKind::Recover { verdict, first, last, detail } => {
             emit_event!(
                 event,
                 "recover",
@@ -95,7 +97,7 @@ pub(super) fn emit(event: &Event) {
                 detail = detail.as_deref()
             );
         }
-        What::Fault { what, nodes, detail } => {
+        EventKind::Fault { what, nodes, detail } => {
             emit_event!(
                 event,
                 "fault",
@@ -104,10 +106,10 @@ pub(super) fn emit(event: &Event) {
                 detail = detail.as_deref()
             );
         }
-        What::Call { client, serial, op } => {
+        EventKind::Call { client, serial, op } => {
             emit_event!(event, "call", client = client, serial = serial, op = &**op);
         }
-        What::Return { client, serial, ok, result } => {
+        EventKind::Return { client, serial, ok, result } => {
             emit_event!(
                 event,
                 "return",
@@ -117,11 +119,13 @@ pub(super) fn emit(event: &Event) {
                 result = result.as_deref()
             );
         }
-        What::Violation { rule, text } => {
+        EventKind::Violation { rule, text } => {
             emit_event!(event, "violation", rule = &**rule, text = &**text);
         }
-        What::Mark { what, text } => emit_event!(event, "mark", what = &**what, text = &**text),
-        What::Unknown => {}
+        EventKind::Mark { what, text } => {
+            emit_event!(event, "mark", what = &**what, text = &**text)
+        }
+        EventKind::Unknown => {}
     }
 }
 

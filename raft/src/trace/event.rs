@@ -82,13 +82,13 @@ pub struct Event {
     pub number: u64,
     /// The kind of event and its fields.
     #[serde(flatten)]
-    pub what: What,
+    pub what: EventKind,
 }
 
 /// A node's role in a trace. Unlike [`RoleName`], it distinguishes learners and stopped nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Part {
+pub enum Role {
     /// The node follows a leader or is waiting for one.
     Follower,
     /// The node is requesting pre-votes.
@@ -103,7 +103,7 @@ pub enum Part {
     Down,
 }
 
-impl Part {
+impl Role {
     /// Returns the name used in trace files.
     #[must_use]
     pub const fn name(self) -> &'static str {
@@ -118,7 +118,7 @@ impl Part {
     }
 }
 
-impl Part {
+impl Role {
     /// Converts the core's role. A follower is a learner unless `votes` is true.
     #[must_use]
     pub fn of(role: RoleName, votes: bool) -> Self {
@@ -178,11 +178,11 @@ pub struct Sent {
 #[serde(tag = "e", rename_all = "kebab-case")]
 #[non_exhaustive]
 #[expect(missing_docs, reason = "the fields are documented in docs/trace.md")]
-pub enum What {
+pub enum EventKind {
     /// A node's role, term or leader changed.
     Role {
         term: Term,
-        role: Part,
+        role: Role,
         #[serde(skip_serializing_if = "Option::is_none")]
         leader: Option<NodeId>,
         #[serde(skip_serializing_if = "Option::is_none")]
@@ -276,18 +276,18 @@ pub enum What {
     Unknown,
 }
 
-impl What {
-    /// Creates a [`What::Fault`] event that affects `nodes`.
+impl EventKind {
+    /// Creates an [`EventKind::Fault`] event that affects `nodes`.
     pub fn fault(what: impl Into<Text>, nodes: impl IntoIterator<Item = NodeId>) -> Self {
         Self::Fault { what: what.into(), nodes: nodes.into_iter().collect(), detail: None }
     }
 
-    /// Creates a [`What::Mark`] event.
+    /// Creates an [`EventKind::Mark`] event.
     pub fn mark(what: impl Into<Text>, text: impl Into<Text>) -> Self {
         Self::Mark { what: what.into(), text: text.into() }
     }
 
-    /// Creates a [`What::Recover`] event from the report of opening a log.
+    /// Creates an [`EventKind::Recover`] event from the report of opening a log.
     #[must_use]
     pub fn recovered(report: &RecoveryReport) -> Self {
         let (first, next) = report.window;
@@ -313,7 +313,7 @@ impl What {
         }
     }
 
-    /// Creates a [`What::Members`] event from a configuration.
+    /// Creates an [`EventKind::Members`] event from a configuration.
     #[must_use]
     pub fn members(configuration: &Configuration) -> Self {
         let membership = &configuration.membership;

@@ -1,7 +1,7 @@
 //! Converts Raft messages to trace events, for the transport and the simulated network. Payloads
 //! are never included.
 
-use super::{Sent, Text, What};
+use super::{EventKind, Sent, Text};
 use crate::message::{AppendReply, Body, Message, NodeId};
 
 /// Returns the trace id of a message between real nodes, built from the sender's id, its
@@ -15,10 +15,10 @@ pub fn message_id(from: NodeId, incarnation: u64, number: u64) -> u64 {
 }
 
 /// Returns the event for sending `message` with id `m`.
-pub(crate) fn sent(m: u64, message: &Message) -> What {
+pub(crate) fn sent(m: u64, message: &Message) -> EventKind {
     let Message { to, term, .. } = *message;
     let sent = Sent { m, to, term, kind: kind(&message.body), ..Sent::default() };
-    What::Send(match &message.body {
+    EventKind::Send(match &message.body {
         Body::PreVote { last } | Body::Vote { last, .. } => Sent { last: Some(last.index), ..sent },
         Body::PreVoteReply { granted } | Body::VoteReply { granted } => {
             Sent { reject: Some(!granted), ..sent }
@@ -57,8 +57,8 @@ pub(crate) fn sent(m: u64, message: &Message) -> What {
 }
 
 /// Returns the event for receiving `message` with id `m`.
-pub(crate) fn received(m: u64, message: &Message) -> What {
-    What::Recv { m, from: message.from, kind: kind(&message.body) }
+pub(crate) fn received(m: u64, message: &Message) -> EventKind {
+    EventKind::Recv { m, from: message.from, kind: kind(&message.body) }
 }
 
 fn kind(body: &Body) -> Text {

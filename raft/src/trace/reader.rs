@@ -6,7 +6,7 @@ use std::io::{self, BufRead, Read};
 
 use serde::Deserialize;
 
-use super::{Event, Header, NAME, VERSION, What};
+use super::{Event, EventKind, Header, NAME, VERSION};
 
 /// The maximum length of a line, in bytes.
 pub const LINE_MAX: u64 = 1 << 20;
@@ -97,7 +97,7 @@ impl<R: BufRead> Reader<R> {
             let event = serde_json::from_slice::<Event>(&self.partial);
             self.partial.clear();
             match event {
-                Ok(Event { what: What::Unknown, .. }) => {}
+                Ok(Event { what: EventKind::Unknown, .. }) => {}
                 Ok(event) => return Ok(Some(event)),
                 Err(why) => {
                     return Err(ReadError::Line { line: number, why: why.to_string() });

@@ -122,16 +122,16 @@ fn a_disabled_tracer_builds_nothing_and_an_enabled_one_writes_a_line_per_event()
     Tracer::off().note(1, || unreachable!("the tracer is disabled"));
     let (tracer, recording) = Tracer::to_memory(&header());
     tracer.set_time(5);
-    tracer.note(2, || What::Sync { us: 9 });
+    tracer.note(2, || EventKind::Sync { us: 9 });
     tracer.set_time(8);
-    tracer.of(3).note(|| What::mark("note", "two\nlines"));
+    tracer.of(3).note(|| EventKind::mark("note", "two\nlines"));
     let bytes = recording.bytes();
     let text = String::from_utf8(bytes.clone()).unwrap();
     assert_eq!(text.lines().count(), 3);
     assert_eq!(text.lines().nth(1), Some(r#"{"t":5,"n":2,"q":1,"e":"sync","us":9}"#));
     let events: Vec<_> = Reader::new(&bytes[..]).unwrap().map(Result::unwrap).collect();
     assert_eq!((events[1].at, events[1].node, events[1].number), (8, 3, 2));
-    assert_eq!(events[1].what, What::mark("note", "two\nlines"));
+    assert_eq!(events[1].what, EventKind::mark("note", "two\nlines"));
 }
 
 #[test]
@@ -141,12 +141,12 @@ fn the_trace_of_an_earlier_start_is_kept() {
     for name in ["trace", "trace.2", "trace.3"] {
         let (tracer, at) = Tracer::to_new_file(&path, &header()).unwrap();
         assert_eq!(at, dir.path().join(name));
-        tracer.note(1, || What::mark("note", name));
+        tracer.note(1, || EventKind::mark("note", name));
     }
     for name in ["trace", "trace.2", "trace.3"] {
         let bytes = std::fs::read(dir.path().join(name)).unwrap();
         let events: Vec<_> = Reader::new(&bytes[..]).unwrap().map(Result::unwrap).collect();
-        assert_eq!(events[0].what, What::mark("note", name));
+        assert_eq!(events[0].what, EventKind::mark("note", name));
     }
     let nowhere = Tracer::to_new_file(dir.path().join("no/such"), &header());
     assert!(nowhere.is_err());
@@ -166,7 +166,7 @@ fn a_write_error_stops_tracing_without_affecting_the_caller() {
         }
     }
     let tracer = Tracer::to_writer(Full(2), &header()).unwrap();
-    (0..5).for_each(|us| tracer.note(1, || What::Sync { us }));
+    (0..5).for_each(|us| tracer.note(1, || EventKind::Sync { us }));
     assert!(Tracer::to_writer(Full(0), &header()).is_err());
 }
 

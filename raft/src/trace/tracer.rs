@@ -14,7 +14,7 @@ use std::{
     time::{Duration, Instant, UNIX_EPOCH},
 };
 
-use super::{Event, Header, Time, What};
+use super::{Event, EventKind, Header, Time};
 use crate::message::NodeId;
 
 /// A destination for events, which may be disabled. Cheap to clone; clones share one trace.
@@ -26,7 +26,7 @@ pub struct Tracer {
 
 /// A [`Tracer`] that is bound to one node id.
 #[derive(Clone, Debug)]
-pub struct Voice {
+pub struct NodeTracer {
     tracer: Tracer,
     node: NodeId,
 }
@@ -166,14 +166,14 @@ impl Tracer {
     /// Records an event for `node`, or for the environment if it is 0. Calls `what` only if the
     /// tracer is enabled.
     #[inline]
-    pub fn note(&self, node: NodeId, what: impl FnOnce() -> What) {
+    pub fn note(&self, node: NodeId, what: impl FnOnce() -> EventKind) {
         if let Some(shared) = &self.shared {
             self.write(shared, node, what());
         }
     }
 
     #[cold]
-    fn write(&self, shared: &Mutex<Shared>, node: NodeId, what: What) {
+    fn write(&self, shared: &Mutex<Shared>, node: NodeId, what: EventKind) {
         // Poisoning is harmless: the next write clears any partial line that a panic left.
         let mut shared = shared.lock().unwrap_or_else(PoisonError::into_inner);
         let at = self.now();
@@ -182,15 +182,15 @@ impl Tracer {
 
     /// Returns a tracer that is bound to `node`.
     #[must_use]
-    pub fn of(&self, node: NodeId) -> Voice {
-        Voice { tracer: self.clone(), node }
+    pub fn of(&self, node: NodeId) -> NodeTracer {
+        NodeTracer { tracer: self.clone(), node }
     }
 }
 
-impl Voice {
+impl NodeTracer {
     /// Records an event for this node. Calls `what` only if the tracer is enabled.
     #[inline]
-    pub fn note(&self, what: impl FnOnce() -> What) {
+    pub fn note(&self, what: impl FnOnce() -> EventKind) {
         self.tracer.note(self.node, what);
     }
 
@@ -228,7 +228,7 @@ fn start_instant(header: &Header) -> Instant {
 }
 
 impl Shared {
-    fn write(&mut self, at: u64, node: NodeId, what: What) {
+    fn write(&mut self, at: u64, node: NodeId, what: EventKind) {
         self.number += 1;
         let event = Event { at, node, number: self.number, what };
         let written = match &mut self.to {
@@ -274,12 +274,6 @@ impl Recording {
     #[must_use]
     pub fn bytes_from(&self, offset: usize) -> Vec<u8> {
         self.lock().get(offset..).unwrap_or_default().to_vec()
-    }
-
-    /// The name of [`Self::bytes_from`] in release 0.1.0.
-    #[must_use]
-    pub fn bytes_behind(&self, offset: usize) -> Vec<u8> {
-        self.bytes_from(offset)
     }
 }
 

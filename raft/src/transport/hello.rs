@@ -212,7 +212,7 @@ impl PassingHello {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::Lane, *};
+    use super::{super::Channel, *};
 
     #[test]
     fn a_hello_round_trips_and_rejects_bit_flips() {
@@ -223,7 +223,7 @@ mod tests {
             to: 2,
             log_id: LogId([1; 16]),
             incarnation: 5,
-            purpose: Lane::Log.into(),
+            purpose: Channel::Log.into(),
             verdict: Verdict::Welcome,
         };
         let bytes = hello.encode();

@@ -35,7 +35,7 @@ use crate::{
     codec::{Bincode, Codec},
     message::NodeId,
     metrics::{self, Incoming},
-    trace::{self, Voice},
+    trace::{self, NodeTracer},
 };
 
 /// The maximum number of connections that have not completed the handshake.
@@ -47,7 +47,7 @@ pub(super) struct Inbound {
     message_bytes_max: u32,
     hooks: Hooks,
     security: Option<Arc<dyn Security>>,
-    node_tracer: Voice,
+    node_tracer: NodeTracer,
     stopped: AtomicBool,
     connections: Mutex<Connections>,
     refusals: Mutex<Refusals>,
@@ -89,7 +89,7 @@ impl Inbound {
         message_bytes_max: u32,
         hooks: Hooks,
         security: Option<Arc<dyn Security>>,
-        node_tracer: Voice,
+        node_tracer: NodeTracer,
     ) -> Self {
         Self {
             handshaker,

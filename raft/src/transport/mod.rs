@@ -7,7 +7,7 @@
 //! Sending never blocks the node, and a callback delivers received messages. The transport uses the
 //! standard library's blocking sockets, with one thread per connection and no async runtime.
 //!
-//! Each pair of nodes has three channels ([`Lane`]) in each direction. Each is a separate
+//! Each pair of nodes has three channels ([`Channel`]) in each direction. Each is a separate
 //! connection, so heartbeats and votes never wait for entries, and entries never wait for a
 //! snapshot. Repair requests use a fourth connection (see `repair`).
 //!
@@ -55,6 +55,8 @@ use std::{
 use hardlog::{EntryId, LogId};
 
 #[doc(hidden)]
+pub use self::Channel as Lane;
+#[doc(hidden)]
 pub use self::hello::PassingHello;
 #[cfg(feature = "tls")]
 pub use self::tls::{Tls, TlsError};
@@ -97,7 +99,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A channel: one of the three connections over which a node sends messages to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Lane {
+pub enum Channel {
     /// Heartbeats, votes and all replies.
     Control = 0,
     /// Log entries.
@@ -106,7 +108,7 @@ pub enum Lane {
     Snapshot = 2,
 }
 
-impl Lane {
+impl Channel {
     const ALL: [Self; 3] = [Self::Control, Self::Log, Self::Snapshot];
 
     fn for_body(body: &Body) -> Self {
@@ -137,30 +139,30 @@ impl Lane {
 /// What a connection is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Purpose {
-    Messages(Lane),
+    Messages(Channel),
     /// Repair requests and responses. Requires protocol version 4.
     Repair,
 }
 
 impl Purpose {
-    const CONTROL: Self = Self::Messages(Lane::Control);
+    const CONTROL: Self = Self::Messages(Channel::Control);
 
     fn byte(self) -> u8 {
         match self {
-            Self::Messages(lane) => lane as u8,
+            Self::Messages(channel) => channel as u8,
             Self::Repair => 3,
         }
     }
 
     fn of(byte: u8) -> Option<Self> {
-        let lanes = Lane::ALL.into_iter().map(Self::Messages);
-        lanes.chain([Self::Repair]).find(|purpose| purpose.byte() == byte)
+        let channels = Channel::ALL.into_iter().map(Self::Messages);
+        channels.chain([Self::Repair]).find(|purpose| purpose.byte() == byte)
     }
 }
 
-impl From<Lane> for Purpose {
-    fn from(lane: Lane) -> Self {
-        Self::Messages(lane)
+impl From<Channel> for Purpose {
+    fn from(channel: Channel) -> Self {
+        Self::Messages(channel)
     }
 }
 
@@ -220,7 +222,7 @@ pub struct Transport {
     own_member: Arc<Mutex<Option<Member>>>,
     handshaker: Arc<Handshaker>,
     routes: Arc<Routes>,
-    outboxes: BTreeMap<(NodeId, Lane), Arc<Outbox>>,
+    outboxes: BTreeMap<(NodeId, Channel), Arc<Outbox>>,
     /// One sender per peer, created by the first repair request to that peer.
     repair_senders: BTreeMap<NodeId, RequestSender>,
     on_repair_response: repair::ResponseHandler,
@@ -363,7 +365,7 @@ impl Transport {
 
     /// Queues a notice without blocking. It may be lost, and is not sent to a version 3 peer.
     pub(crate) fn send_notice(&self, peer: NodeId, notice: Notice) {
-        if let Some(outbox) = self.outboxes.get(&(peer, Lane::Control)) {
+        if let Some(outbox) = self.outboxes.get(&(peer, Channel::Control)) {
             outbox.notice(notice);
         }
     }
@@ -422,19 +424,19 @@ impl Transport {
 
     fn link(&mut self, peer: NodeId, endpoints: Vec<Endpoint>) -> io::Result<()> {
         metrics::register(Some(peer));
-        let outbox = |lane: Lane| {
-            let bounds = lane.bounds(self.settings.outbox_bytes_max);
-            (lane, Arc::new(Outbox::new(bounds, self.loss_reporter(peer))))
+        let outbox = |channel: Channel| {
+            let bounds = channel.bounds(self.settings.outbox_bytes_max);
+            (channel, Arc::new(Outbox::new(bounds, self.loss_reporter(peer))))
         };
-        let outboxes = Lane::ALL.map(outbox);
+        let outboxes = Channel::ALL.map(outbox);
         let all = outboxes.iter().map(|(_, outbox)| Arc::clone(outbox)).collect();
         let route = Arc::new(Route::new(endpoints, all));
         self.routes.lock().insert(peer, Arc::clone(&route));
-        for (lane, outbox) in outboxes {
-            self.outboxes.insert((peer, lane), Arc::clone(&outbox));
+        for (channel, outbox) in outboxes {
+            self.outboxes.insert((peer, channel), Arc::clone(&outbox));
             let link = outbound::Link {
-                dialler: self.dialler(peer, Arc::clone(&route), lane.into()),
-                channel: lane,
+                dialler: self.dialler(peer, Arc::clone(&route), channel.into()),
+                channel,
                 outbox,
                 codec: Bincode::new(u64::from(self.settings.message_bytes_max)),
                 own_member: Arc::clone(&self.own_member),
@@ -453,12 +455,12 @@ impl Transport {
 
     /// Queues a message without blocking. Delivery is not guaranteed.
     pub fn send(&self, message: Message) {
-        let lane = Lane::for_body(&message.body);
+        let channel = Channel::for_body(&message.body);
         let number = self.number.fetch_add(1, Ordering::Relaxed);
         let Settings { id, incarnation, ref tracer, .. } = self.settings;
         let m = || trace::message_id(id, incarnation, number);
         tracer.note(id, || trace::sent(m(), &message));
-        match self.outboxes.get(&(message.to, lane)) {
+        match self.outboxes.get(&(message.to, channel)) {
             Some(outbox) => outbox.push(Numbered { number, message }),
             None => self.loss_reporter(message.to).record(number, "nobody knows where it is"),
         }

@@ -15,7 +15,7 @@ use std::{
 };
 
 use super::{
-    Lane,
+    Channel,
     dial::{Connection, Dialler},
     frame,
     notice::{self, Notice},
@@ -35,7 +35,7 @@ const BUFFER_BYTES: usize = 256 << 10;
 
 pub(super) struct Link {
     pub(super) dialler: Dialler,
-    pub(super) channel: Lane,
+    pub(super) channel: Channel,
     pub(super) outbox: Arc<Outbox>,
     pub(super) codec: Bincode,
     /// This node's advertised addresses.
@@ -52,7 +52,7 @@ fn run(mut sender: Sender) {
     let (mut retry, mut logged) = (RETRY_MIN, false);
     // The control channel connects even if there is nothing to send. Every node thus learns every
     // other's log id, and can reject a node that returns with a wiped disk.
-    let stays_connected = sender.link.channel == Lane::Control;
+    let stays_connected = sender.link.channel == Channel::Control;
     if stays_connected {
         sender.link.outbox.wake();
     }
@@ -99,11 +99,11 @@ impl Sender {
     fn send_batch(&mut self, batch: SendBatch) -> io::Result<()> {
         self.buffer.clear();
         let SendBatch { messages, notices } = batch;
-        if !self.is_connected() && (self.link.channel == Lane::Control || !messages.is_empty()) {
+        if !self.is_connected() && (self.link.channel == Channel::Control || !messages.is_empty()) {
             self.connect()?;
         }
         let supports_probes = |open: &&mut OpenConnection| {
-            open.to.peer.supports_v4 && self.link.channel == Lane::Control
+            open.to.peer.supports_v4 && self.link.channel == Channel::Control
         };
         if self.open.as_mut().filter(supports_probes).is_some_and(|open| open.prober.start_probe())
         {
@@ -151,7 +151,7 @@ impl Sender {
     fn connect(&mut self) -> io::Result<()> {
         let dialler = &self.link.dialler;
         let to = dialler.dial()?;
-        let sends_counters = to.peer.supports_v4 && self.link.channel == Lane::Control;
+        let sends_counters = to.peer.supports_v4 && self.link.channel == Channel::Control;
         let _connected =
             sends_counters.then(|| dialler.handshaker.counters.connected(dialler.peer));
         let address = to.address;
@@ -162,7 +162,7 @@ impl Sender {
     /// Starts a control connection by sending the address at which we reached the peer, and our own
     /// advertised addresses.
     fn announce_addresses(&mut self, address: SocketAddr) -> io::Result<()> {
-        if self.link.channel != Lane::Control {
+        if self.link.channel != Channel::Control {
             return Ok(());
         }
         let before = std::mem::take(&mut self.buffer);

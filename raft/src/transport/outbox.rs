@@ -13,7 +13,7 @@ use super::notice::Notice;
 use crate::{
     message::{Message, NodeId},
     metrics::Outgoing,
-    trace::{self, Voice, What},
+    trace::{self, EventKind, NodeTracer},
 };
 
 /// A message and its sequence number among all messages that this node has sent.
@@ -26,7 +26,7 @@ pub(super) struct Numbered {
 /// Reports undelivered messages to the trace and the metrics.
 #[derive(Clone, Debug)]
 pub(super) struct LossReporter {
-    pub(super) node_tracer: Voice,
+    pub(super) node_tracer: NodeTracer,
     pub(super) from: NodeId,
     pub(super) incarnation: u64,
     pub(super) to: NodeId,
@@ -36,7 +36,7 @@ pub(super) struct LossReporter {
 impl LossReporter {
     pub(super) fn record(&self, number: u64, why: &'static str) {
         let message_id = || trace::message_id(self.from, self.incarnation, number);
-        self.node_tracer.note(|| What::Lost { m: message_id(), to: self.to, why: why.into() });
+        self.node_tracer.note(|| EventKind::Lost { m: message_id(), to: self.to, why: why.into() });
     }
 }
 

@@ -11,7 +11,7 @@ use hardlog_raft::{
         plan::Bug,
         play::{Outcome, RunOptions, run},
     },
-    trace::{Event, Part as Role, Reader, Tracer, What},
+    trace::{Event, EventKind, Reader, Role, Tracer},
 };
 
 /// The traced runs that the tests share, each with its seed.
@@ -58,15 +58,15 @@ fn every_received_or_lost_message_was_sent_earlier() {
         let mut sent = BTreeMap::new();
         for Event { node, what, .. } in events {
             match what {
-                What::Send(message) => {
+                EventKind::Send(message) => {
                     let before = sent.insert(message.m, (*node, message.to, message.kind.clone()));
                     assert_eq!(before, None, "message {} leaves twice", message.m);
                 }
-                What::Recv { m, from, kind } => {
+                EventKind::Recv { m, from, kind } => {
                     assert_eq!(sent.get(m), Some(&(*from, *node, kind.clone())), "seed {seed}");
                     arrived += 1;
                 }
-                What::Lost { m, to, .. } => {
+                EventKind::Lost { m, to, .. } => {
                     let (from, recipient, _) = &sent[m];
                     assert_eq!((from, recipient), (node, to), "seed {seed}");
                     lost += 1;
@@ -86,16 +86,16 @@ fn commit_and_applied_indexes_never_decrease_between_restarts() {
         let (mut commits, mut applies) = (BTreeMap::new(), BTreeMap::new());
         for Event { node, what, .. } in events {
             match what {
-                What::Recover { .. } => {
+                EventKind::Recover { .. } => {
                     commits.remove(node);
                     applies.remove(node);
                 }
-                What::Commit { index, .. } => {
+                EventKind::Commit { index, .. } => {
                     let before = commits.insert(*node, *index).unwrap_or(0);
                     assert!(before < *index, "seed {seed}, node {node}: {before} to {index}");
                     seen += 1;
                 }
-                What::Apply { first, last } => {
+                EventKind::Apply { first, last } => {
                     assert!(first <= last && commits.get(node).is_some_and(|c| last <= c));
                     let next = applies.insert(*node, last + 1).unwrap_or(*first);
                     assert!(next <= *first, "seed {seed}, node {node}: {first} after {next}");
@@ -131,7 +131,7 @@ fn every_role_change_is_traced() {
         let mut recorded: BTreeMap<u64, Vec<(Role, u64)>> = BTreeMap::new();
         let mut leaders = BTreeSet::new();
         for Event { node, what, .. } in events {
-            let What::Role { term, role, .. } = what else { continue };
+            let EventKind::Role { term, role, .. } = what else { continue };
             if *role == Role::Leader {
                 assert!(leaders.insert(*term), "seed {seed}: two leaders of term {term}");
             }
@@ -173,7 +173,7 @@ fn a_violation_is_traced_with_its_rule_number() {
         .expect("the trace should have a header")
         .map(Result::unwrap);
     let as_violation = |event: &Event| match &event.what {
-        What::Violation { rule, text } => Some((rule.to_string(), text.to_string())),
+        EventKind::Violation { rule, text } => Some((rule.to_string(), text.to_string())),
         _ => None,
     };
     let recorded: Vec<_> = events.filter_map(|event| as_violation(&event)).collect();
@@ -192,7 +192,7 @@ fn simulated_runs_emit_every_expected_kind_of_event() {
     for seed in 500..540 {
         let (_, events) = traced(seed);
         for Event { what, .. } in events {
-            if let What::Sync { us } = what {
+            if let EventKind::Sync { us } = what {
                 synced += us;
             }
             let line = serde_json::to_value(&what).expect("the event should serialize to JSON");

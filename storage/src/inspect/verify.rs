@@ -111,7 +111,7 @@ pub struct Progress<'a> {
 /// ```
 /// # let dir = tempfile::tempdir().unwrap();
 /// # let path = dir.path().join("n1");
-/// use hardlog::{Entry, Log, Options, fs::disk::DiskFs, inspect};
+/// use hardlog::{Entry, Log, Options, fs::DiskFs, inspect};
 ///
 /// let mut log = Log::create(&path, Options::new())?;
 /// log.append(&[Entry::new(1, 1, "set x 1")])?;

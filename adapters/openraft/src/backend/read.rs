@@ -14,7 +14,7 @@ use hardlog::{Entry, Error as LogError, Index, Log, LogReader};
 use super::VOTE;
 use crate::{
     codec::{self, Codec},
-    error::{Error, What},
+    error::{Error, ValueKind},
 };
 
 /// The payload size limit of `limited_get_log_entries`, which still returns at least one entry.
@@ -62,13 +62,13 @@ impl Reader {
     /// Checks that codec `K` decodes the vote `V` and the first and last entry `E`.
     pub(crate) fn check_codec<V, E, K: Codec<V> + Codec<E>>(&self) -> Result<(), Error> {
         if let Some(vote) = self.vote() {
-            codec::check_stored::<V, K>(&vote, What::Vote)?;
+            codec::check_stored::<V, K>(&vote, ValueKind::Vote)?;
         }
         let (first, next) = self.index_range();
         // Unreadable entries are skipped, because `refill` needs an open store to repair them.
         let ends = [first, next.saturating_sub(1)].map(|index| self.log.at(index));
         ends.into_iter().flatten().try_for_each(|entry| {
-            codec::check_stored::<E, K>(&entry.payload, What::Entry(entry.index()))
+            codec::check_stored::<E, K>(&entry.payload, ValueKind::Entry(entry.index()))
         })
     }
 

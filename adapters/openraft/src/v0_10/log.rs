@@ -19,7 +19,7 @@ use super::{Codecs, Config};
 use crate::{
     backend::{Backend, READ_MAX, Reader},
     codec::{self, Bincode, Codec, LeaderTag},
-    error::{Error, What},
+    error::{Error, ValueKind},
     shared::SharedLog,
 };
 
@@ -64,7 +64,7 @@ impl<C: Config, K: Codecs<C>> LogStore<C, K> {
     where
         K: Codec<C::D>,
     {
-        codec::encode_checked::<_, K>(command, What::Command).map(drop)
+        codec::encode_checked::<_, K>(command, ValueKind::Command).map(drop)
     }
 
     /// As [`open`](Self::open), without the codec check. An empty log starts at the index of
@@ -89,6 +89,13 @@ impl<C: Config, K: Codecs<C>> LogStore<C, K> {
     #[must_use]
     pub fn faulty_entries(&self) -> Vec<FaultyEntry> {
         self.backend.faulty_entries()
+    }
+
+    /// The released name of [`Self::faulty_entries`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lacks(&self) -> Vec<FaultyEntry> {
+        self.faulty_entries()
     }
 
     /// Repairs faulty entries with copies from peers. Each copy is verified against the stored id
@@ -136,7 +143,7 @@ impl<C: Config, K: Codecs<C>> RaftLogReader<C> for LogReader<C, K> {
 
     async fn read_vote(&mut self) -> io::Result<Option<VoteOf<C>>> {
         let vote = self.reader.vote().map(|bytes| <K as Codec<VoteOf<C>>>::decode(&bytes));
-        let vote = vote.transpose().map_err(|e| Error::decode(What::Vote, e))?;
+        let vote = vote.transpose().map_err(|e| Error::decode(ValueKind::Vote, e))?;
         if self.reader.is_vote_confirmed() {
             return Ok(vote);
         }
@@ -162,7 +169,7 @@ impl<C: Config, K: Codecs<C>> RaftLogStorage<C> for LogStore<C, K> {
     }
 
     async fn save_vote(&mut self, vote: &VoteOf<C>) -> io::Result<()> {
-        let bytes = codec::encode_checked::<_, K>(vote, What::Vote)?;
+        let bytes = codec::encode_checked::<_, K>(vote, ValueKind::Vote)?;
         Ok(self.backend.save_vote(bytes).await?)
     }
 
@@ -208,7 +215,7 @@ pub(super) fn log_id<C: Config>(id: EntryId) -> Result<LogIdOf<C>, Error> {
 fn encode<C: Config, K: Codecs<C>>(entry: &C::Entry) -> Result<hardlog::Entry, Error> {
     let (leader, index) = entry.log_id_parts();
     let id = codec::entry_id(leader, index)?;
-    let payload = codec::encode_checked::<_, K>(entry, What::Entry(id.index))?;
+    let payload = codec::encode_checked::<_, K>(entry, ValueKind::Entry(id.index))?;
     Ok(hardlog::Entry { id, payload: payload.into() })
 }
 
@@ -216,7 +223,7 @@ fn decode_all<C: Config, K: Codecs<C>>(entries: &[hardlog::Entry]) -> Result<Vec
     let decode = |stored: &hardlog::Entry| {
         let index = stored.id.index;
         let entry = <K as Codec<C::Entry>>::decode(&stored.payload);
-        let entry = entry.map_err(|e| Error::decode(What::Entry(index), e))?;
+        let entry = entry.map_err(|e| Error::decode(ValueKind::Entry(index), e))?;
         let (leader, decoded) = entry.log_id_parts();
         if (decoded, leader.to_header()) != (index, Some((stored.id.term, stored.id.tag))) {
             return Err(Error::OtherEntry { index });

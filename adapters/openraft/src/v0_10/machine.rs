@@ -28,7 +28,7 @@ use crate::{
     app::App,
     backend::{Backend, STAGED_SNAPSHOT},
     codec::{self, Bincode, Codec},
-    error::{Error, What},
+    error::{Error, ValueKind},
     pool::Pool,
 };
 
@@ -216,14 +216,14 @@ pub(super) fn id_of<C: Config>(meta: &SnapshotMetaOf<C>) -> Result<EntryId, Erro
 pub(super) fn encode_meta<C: Config, K: Codecs<C>>(
     meta: &SnapshotMetaOf<C>,
 ) -> Result<Vec<u8>, Error> {
-    codec::encode_checked::<_, K>(meta, What::SnapshotMeta)
+    codec::encode_checked::<_, K>(meta, ValueKind::SnapshotMeta)
 }
 
 fn decode_meta<C: Config, K: Codecs<C>>(
     snapshot: &SnapshotReader,
 ) -> Result<SnapshotMetaOf<C>, Error> {
     let meta = <K as Codec<SnapshotMetaOf<C>>>::decode(snapshot.meta());
-    meta.map_err(|e| Error::decode(What::SnapshotMeta, e))
+    meta.map_err(|e| Error::decode(ValueKind::SnapshotMeta, e))
 }
 
 impl<C: Config, A, K> Debug for StateMachine<C, A, K> {

@@ -7,7 +7,7 @@ use openraft::{RaftLogReader, storage::RaftLogStorage};
 
 use super::{Codecs, Config, LogStore, log::entry_id};
 use crate::{
-    Migration, What, codec,
+    Migration, ValueKind, codec,
     migrate::{Copier, Result, SourceState, source_error},
 };
 
@@ -53,7 +53,9 @@ impl<C: Config, K: Codecs<C>> LogStore<C, K> {
         let committed = source.read_committed().await.map_err(source_error)?;
         let ids = source.get_log_state().await.map_err(source_error)?;
         Ok(SourceState {
-            vote: vote.map(|vote| codec::encode_checked::<_, K>(&vote, What::Vote)).transpose()?,
+            vote: vote
+                .map(|vote| codec::encode_checked::<_, K>(&vote, ValueKind::Vote))
+                .transpose()?,
             committed: committed.as_ref().map(entry_id::<C>).transpose()?,
             purged: ids.last_purged_log_id.as_ref().map(entry_id::<C>).transpose()?,
             last: ids.last_log_id.as_ref().map(entry_id::<C>).transpose()?,

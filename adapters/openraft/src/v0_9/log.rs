@@ -18,7 +18,7 @@ use super::{Codecs, Config};
 use crate::{
     backend::{Backend, READ_MAX, Reader},
     codec::{self, Bincode, Codec, LeaderTag},
-    error::{Error, What},
+    error::{Error, ValueKind},
     shared::SharedLog,
 };
 
@@ -73,7 +73,7 @@ impl<C: Config, K: Codecs<C>> LogStore<C, K> {
     where
         K: Codec<C::D>,
     {
-        codec::encode_checked::<_, K>(command, What::Command).map(drop)
+        codec::encode_checked::<_, K>(command, ValueKind::Command).map(drop)
     }
 
     /// As [`open`](Self::open), without the codec check. An empty log starts at the index of
@@ -98,6 +98,13 @@ impl<C: Config, K: Codecs<C>> LogStore<C, K> {
     #[must_use]
     pub fn faulty_entries(&self) -> Vec<FaultyEntry> {
         self.backend.faulty_entries()
+    }
+
+    /// The released name of [`Self::faulty_entries`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lacks(&self) -> Vec<FaultyEntry> {
+        self.faulty_entries()
     }
 
     /// Repairs faulty entries with copies from peers. Each copy is verified against the stored id
@@ -173,14 +180,15 @@ impl<C: Config, K: Codecs<C>> RaftLogStorage<C> for LogStore<C, K> {
 
     async fn save_vote(&mut self, vote: &Vote<C::NodeId>) -> Fallible<(), C> {
         let failed = |e: Error| StorageIOError::write_vote(AnyError::new(&e));
-        let bytes = codec::encode_checked::<_, K>(vote, What::Vote).map_err(failed)?;
+        let bytes = codec::encode_checked::<_, K>(vote, ValueKind::Vote).map_err(failed)?;
         Ok(self.backend.save_vote(bytes).await.map_err(failed)?)
     }
 
     async fn read_vote(&mut self) -> Fallible<Option<Vote<C::NodeId>>, C> {
         let vote = self.backend.reader().vote();
         let vote = vote.map(|bytes| <K as Codec<Vote<C::NodeId>>>::decode(&bytes)).transpose();
-        let failed = |e| StorageIOError::read_vote(AnyError::new(&Error::decode(What::Vote, e)));
+        let failed =
+            |e| StorageIOError::read_vote(AnyError::new(&Error::decode(ValueKind::Vote, e)));
         let vote = vote.map_err(failed)?;
         if self.backend.reader().is_vote_confirmed() || self.can_resume_term() {
             return Ok(vote);
@@ -225,7 +233,7 @@ impl<C: Config, K: Codecs<C>> RaftLogStorage<C> for LogStore<C, K> {
 
 fn read_logs<N: openraft09::NodeId>(error: Error) -> StorageError<N> {
     let at = match &error {
-        Error::Decode { what: What::Entry(index), .. } | Error::OtherEntry { index } => *index,
+        Error::Decode { what: ValueKind::Entry(index), .. } | Error::OtherEntry { index } => *index,
         _ => return StorageIOError::read_logs(AnyError::new(&error)).into(),
     };
     StorageIOError::read_log_at_index(at, AnyError::new(&error)).into()
@@ -247,7 +255,7 @@ pub(super) fn log_id<C: Config>(id: EntryId) -> Result<LogId<C::NodeId>, Error> 
 
 fn encode<C: Config, K: Codecs<C>>(entry: &C::Entry) -> Result<hardlog::Entry, Error> {
     let id = entry_id::<C>(entry.get_log_id())?;
-    let payload = codec::encode_checked::<_, K>(entry, What::Entry(id.index))?;
+    let payload = codec::encode_checked::<_, K>(entry, ValueKind::Entry(id.index))?;
     Ok(hardlog::Entry { id, payload: payload.into() })
 }
 
@@ -257,7 +265,7 @@ fn decode_all<C: Config, K: Codecs<C>>(
     let decode = |stored: &hardlog::Entry| {
         let index = stored.id.index;
         let entry = <K as Codec<C::Entry>>::decode(&stored.payload);
-        let entry = entry.map_err(|e| Error::decode(What::Entry(index), e))?;
+        let entry = entry.map_err(|e| Error::decode(ValueKind::Entry(index), e))?;
         let decoded = entry.get_log_id();
         let header = (stored.id.index, Some((stored.id.term, stored.id.tag)));
         if (decoded.index, decoded.leader_id.to_header()) != header {

@@ -32,7 +32,7 @@ use crate::{
     backend::{Backend, MachineHandle},
     codec::{self, Bincode, Codec},
     digest::SnapshotDigest,
-    error::{Error, What},
+    error::{Error, ValueKind},
     pool::Pool,
 };
 
@@ -205,7 +205,7 @@ async fn store_snapshot<C: Config, K: Codecs<C>>(
     meta: &Meta<C>,
     fill: impl FnOnce(&mut hardlog::SnapshotWriter) -> io::Result<()> + Send + 'static,
 ) -> Result<(), Error> {
-    let bytes = codec::encode_checked::<_, K>(meta, What::SnapshotMeta)?;
+    let bytes = codec::encode_checked::<_, K>(meta, ValueKind::SnapshotMeta)?;
     backend.store_snapshot(id_of::<C>(meta)?, bytes, fill).await
 }
 
@@ -216,7 +216,7 @@ fn id_of<C: Config>(meta: &Meta<C>) -> Result<EntryId, Error> {
 
 fn decode_meta<C: Config, K: Codecs<C>>(snapshot: &SnapshotReader) -> Result<Meta<C>, Error> {
     let meta = <K as Codec<Meta<C>>>::decode(snapshot.meta());
-    meta.map_err(|e| Error::decode(What::SnapshotMeta, e))
+    meta.map_err(|e| Error::decode(ValueKind::SnapshotMeta, e))
 }
 
 /// The current snapshot, read into memory.

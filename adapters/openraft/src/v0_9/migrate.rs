@@ -7,7 +7,7 @@ use openraft09::{LogId, LogState, RaftLogReader, Vote, storage::RaftLogStorage};
 
 use super::{Codecs, Config, LogStore, log::entry_id};
 use crate::{
-    Migration, What, codec,
+    Migration, ValueKind, codec,
     migrate::{Copier, Result, SourceState, source_error},
 };
 
@@ -88,7 +88,9 @@ impl<C: Config, K: Codecs<C>> LogStore<C, K> {
         ids: &LogState<C>,
     ) -> Result<SourceState> {
         Ok(SourceState {
-            vote: vote.map(|vote| codec::encode_checked::<_, K>(&vote, What::Vote)).transpose()?,
+            vote: vote
+                .map(|vote| codec::encode_checked::<_, K>(&vote, ValueKind::Vote))
+                .transpose()?,
             committed: committed.as_ref().map(entry_id::<C>).transpose()?,
             purged: ids.last_purged_log_id.as_ref().map(entry_id::<C>).transpose()?,
             last: ids.last_log_id.as_ref().map(entry_id::<C>).transpose()?,

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fmt, io::Cursor, net::IpAddr};
 
 use hardlog::fs::sim::SimFs;
 use hardlog_openraft::{
-    Bincode, Codec, Error, MessagePack, What, v0_9,
+    Bincode, Codec, Error, MessagePack, ValueKind, v0_9,
     v0_10::{Codecs, LogStore},
 };
 use openraft::{
@@ -115,7 +115,7 @@ fn the_wrong_codec_is_detected_at_open() {
     fn check<Right: Codecs<C>, Wrong: Codecs<C> + v0_9::Codecs<Config09>>(name: &str) {
         let disk = SimFs::new(1);
         append::<Right>(&disk, &Command::Put { ttl: Some(1) }).unwrap();
-        for expected in [What::Entry(0), What::Vote] {
+        for expected in [ValueKind::Entry(0), ValueKind::Vote] {
             let error = LogStore::<C, Wrong>::open(open(&disk)).unwrap_err();
             let Error::CodecMismatch { what, stored, .. } = error else { panic!("{error}") };
             assert!(what == expected && stored.starts_with(name), "{what}: {stored}");

@@ -7,7 +7,7 @@ use hardlog::{
     fs::sim::{Call, EIO, Effect, Fault, Model, Rng, SimFs, When},
 };
 use hardlog_openraft::{
-    Bincode, Codec, Error, LeaderTag, What,
+    Bincode, Codec, Error, LeaderTag, ValueKind,
     v0_10::{LogReader, LogStore},
 };
 use openraft::type_config::TypeConfigExt;
@@ -261,7 +261,7 @@ fn undecodable_bytes_cause_typed_errors() {
     assert_eq!(read(&mut log_with_raw(&good, &[])).unwrap(), [entry(1, 1, 1)]);
     for bad in [&[][..], &[0xFF; 40], &good[..good.len() - 1], &[&good[..], &[0]].concat()] {
         let refused = typed(read(&mut log_with_raw(bad, &[])));
-        assert!(matches!(refused, Error::Decode { what: What::Entry(1), .. }), "{refused:?}");
+        assert!(matches!(refused, Error::Decode { what: ValueKind::Entry(1), .. }), "{refused:?}");
     }
     for other in [entry(1, 1, 2), entry(1, 2, 1), entry(2, 1, 1)] {
         let bytes = <Bincode as Codec<EntryOf<C>>>::encode(&other).unwrap();
@@ -271,9 +271,9 @@ fn undecodable_bytes_cause_typed_errors() {
     let slots = [(1, Class::Promise, &b"no vote"[..]), (2, Class::Ordered, b"no id")];
     let mut store = log_with_raw(&good, &slots);
     let vote = now(async { store.get_log_reader().await.read_vote().await });
-    assert!(matches!(typed(vote), Error::Decode { what: What::Vote, .. }));
+    assert!(matches!(typed(vote), Error::Decode { what: ValueKind::Vote, .. }));
     let committed = now(store.read_committed());
-    assert!(matches!(typed(committed), Error::Decode { what: What::Committed, .. }));
+    assert!(matches!(typed(committed), Error::Decode { what: ValueKind::Committed, .. }));
 }
 
 #[test]

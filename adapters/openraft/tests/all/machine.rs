@@ -13,7 +13,7 @@ use hardlog::{
         sim::{Model, Rng, SimFs},
     },
 };
-use hardlog_openraft::{Error, What, v0_9, v0_10};
+use hardlog_openraft::{Error, ValueKind, v0_9, v0_10};
 use openraft::{
     RaftSnapshotBuilder,
     storage::{RaftStateMachine, SnapshotMeta},
@@ -170,7 +170,10 @@ fn metadata_and_states_that_do_not_decode_are_typed_errors_and_never_marked() {
     let refused = Machine::open(&v0_10::LogStore::inline(log), Lines::default()).unwrap_err();
     let inner = refused.into_inner().unwrap();
     let inner = inner.downcast_ref::<Error>();
-    assert!(matches!(inner, Some(Error::Decode { what: What::SnapshotMeta, .. })), "{inner:?}");
+    assert!(
+        matches!(inner, Some(Error::Decode { what: ValueKind::SnapshotMeta, .. })),
+        "{inner:?}"
+    );
 
     // A state that is not valid UTF-8.
     let (_store, mut machine) = started(&SimFs::new(7));

@@ -17,6 +17,7 @@ mod migrate;
 mod power;
 mod power_cuts;
 mod random_calls;
+mod released;
 mod simulation_0_10;
 mod simulation_0_9;
 mod suite_0_10;

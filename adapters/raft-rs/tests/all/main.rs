@@ -16,6 +16,7 @@ mod migrate;
 #[path = "../../../core/tests/power/mod.rs"]
 mod power;
 mod recovery;
+mod released;
 mod simulation;
 mod snapshots;
 mod unsynced;

@@ -8,7 +8,7 @@ use std::{
 };
 
 use hardlog_kv::{members::Member, resp::Reply};
-use hardlog_raft::trace::{Part as Role, What};
+use hardlog_raft::trace::{EventKind, Role};
 use rustix::process::Signal;
 
 use super::{RealCluster, disk, needs_simulator, query, traces};
@@ -185,7 +185,7 @@ impl World for RealCluster {
             .collect();
         let detail = Some(group_names.join(" | ").into());
         let nodes = ids.clone();
-        self.tracer.note(0, || What::Fault { what: "partition".into(), nodes, detail });
+        self.tracer.note(0, || EventKind::Fault { what: "partition".into(), nodes, detail });
         Ok(())
     }
 
@@ -193,12 +193,12 @@ impl World for RealCluster {
         self.cuts.clear();
         self.update_proxy();
         let nodes = self.ids();
-        self.tracer.note(0, || What::Fault { what: "heal".into(), nodes, detail: None });
+        self.tracer.note(0, || EventKind::Fault { what: "heal".into(), nodes, detail: None });
         Ok(())
     }
 
     fn note(&self, comment: &str) {
-        self.tracer.note(0, || What::mark("note", comment.to_owned()));
+        self.tracer.note(0, || EventKind::mark("note", comment.to_owned()));
     }
 
     fn trace(&self) -> Result<Vec<u8>, String> {
@@ -294,7 +294,7 @@ impl RealCluster {
     fn restart(&mut self, id: u64) -> Result<String, String> {
         self.start_errors.remove(&id);
         self.exit_messages.remove(&id);
-        self.tracer.note(0, || What::fault("restart", [id]));
+        self.tracer.note(0, || EventKind::fault("restart", [id]));
         let started = self.cluster.start(id);
         self.register_processes();
         match started {

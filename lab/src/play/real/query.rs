@@ -5,7 +5,7 @@
 use std::{net::SocketAddr, time::Duration};
 
 use hardlog_kv::{client::Connection, resp::Reply};
-use hardlog_raft::trace::Part as Role;
+use hardlog_raft::trace::Role;
 
 /// The timeout for a status query.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(700);

@@ -11,7 +11,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use hardlog_raft::trace::{Event, Header, Reader, What};
+use hardlog_raft::trace::{Event, EventKind, Header, Reader};
 
 /// The maximum total size of the files to merge. It exceeds what a timeline page can hold.
 const BYTES_MAX: u64 = 256 << 20;
@@ -48,7 +48,7 @@ pub(super) fn verdict(dir: &Path, node: u64) -> Option<(String, Option<String>)>
     let newest = (1..).map(|start| file(dir, node, start)).take_while(|path| path.exists()).last();
     let mut reader = Reader::new(BufReader::new(File::open(newest?).ok()?)).ok()?;
     reader.find_map(|event| match event {
-        Ok(Event { what: What::Recover { verdict, detail, .. }, .. }) => {
+        Ok(Event { what: EventKind::Recover { verdict, detail, .. }, .. }) => {
             Some((verdict.into_owned(), detail.map(Into::into)))
         }
         _ => None,
@@ -132,7 +132,7 @@ fn read<R: BufRead>(reader: Reader<R>, start: u64, to: &mut Vec<Timed>) -> Resul
     for event in reader {
         let mut event = event.map_err(|why| why.to_string())?;
         // Serial numbers restart at 1 with each process, but must be unique in the merged trace.
-        if let What::Call { serial, .. } | What::Return { serial, .. } = &mut event.what {
+        if let EventKind::Call { serial, .. } | EventKind::Return { serial, .. } = &mut event.what {
             *serial = serial.saturating_add((start - 1).saturating_mul(SERIALS_PER_START));
         }
         to.push((origin_us.saturating_add(event.at), event));
@@ -193,7 +193,7 @@ mod tests {
         );
         fs::write(dir.path().join("node-3.ndjson"), "{\"trace\":").unwrap();
         let (tracer, recording) = Tracer::to_memory(&Header::of_process("play", vec![1, 2]));
-        tracer.note(0, || What::mark("note", "the last of all"));
+        tracer.note(0, || EventKind::mark("note", "the last of all"));
         let text = merged(dir.path(), recording.bytes(), vec![1, 2]).unwrap();
         let events: Vec<Event> =
             Reader::new(text.as_slice()).unwrap().map(Result::unwrap).collect();

@@ -10,7 +10,7 @@
 //!
 //! INVARIANT: anything that a colour indicates also appears as text or a symbol; see `paint`.
 
-use hardlog_raft::trace::Part as Role;
+use hardlog_raft::trace::Role;
 use ratatui::{
     Frame,
     layout::{Constraint, Layout, Rect},

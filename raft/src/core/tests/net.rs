@@ -9,10 +9,10 @@ use hardlog::{Entry, EntryId, HardState, Index, Term, types::FaultyEntry};
 use crate::{
     config::Config,
     core::{
-        Configuration, Core, Identity, Install, LogView, Membership, RoleName, Slot,
+        Configuration, Core, Identity, Install, LogView, Lookup, Membership, RoleName,
         log_view::entry_bytes, quorum::Voters,
     },
-    durable::{Durable, Promise},
+    durable::{DeferredReply, Durable},
     message::{Body, Message, NodeId},
     payload::Payload,
     ready::{ReadReady, ReadToken, Save},
@@ -106,23 +106,23 @@ impl LogView for Shared {
         self.0.borrow().last_id()
     }
 
-    fn term_at(&self, index: Index) -> Slot<Term> {
+    fn term_at(&self, index: Index) -> Lookup<Term> {
         let log = self.0.borrow();
         if index == log.prev.index {
-            return Slot::Present(log.prev.term);
+            return Lookup::Present(log.prev.term);
         }
-        let Some(offset) = log.offset(index) else { return Slot::Trimmed };
-        log.entries.get(offset).map_or(Slot::Beyond, |entry| Slot::Present(entry.term()))
+        let Some(offset) = log.offset(index) else { return Lookup::Trimmed };
+        log.entries.get(offset).map_or(Lookup::Beyond, |entry| Lookup::Present(entry.term()))
     }
 
-    fn entries(&self, range: Range<Index>, bytes_max: u64) -> Slot<Vec<Entry>> {
+    fn entries(&self, range: Range<Index>, bytes_max: u64) -> Lookup<Vec<Entry>> {
         let log = self.0.borrow();
-        let Some(offset) = log.offset(range.start) else { return Slot::Trimmed };
+        let Some(offset) = log.offset(range.start) else { return Lookup::Trimmed };
         let mut found = Vec::new();
         let mut bytes = 0;
         for entry in log.entries.iter().skip(offset).take_while(|e| e.index() < range.end) {
             if log.faulty.contains(&entry.index()) {
-                return if found.is_empty() { Slot::Faulty } else { Slot::Present(found) };
+                return if found.is_empty() { Lookup::Faulty } else { Lookup::Present(found) };
             }
             bytes += entry_bytes(entry);
             if bytes > bytes_max && !found.is_empty() {
@@ -130,7 +130,7 @@ impl LogView for Shared {
             }
             found.push(entry.clone());
         }
-        if found.is_empty() { Slot::Beyond } else { Slot::Present(found) }
+        if found.is_empty() { Lookup::Beyond } else { Lookup::Present(found) }
     }
 }
 
@@ -141,7 +141,7 @@ pub(super) struct Node {
     pub(super) disk: Memory,
     /// Saves that were written and not synced, with the log as it was after each.
     pub(super) unsynced: Vec<(u64, Memory)>,
-    held: Vec<Promise<Message>>,
+    held: Vec<DeferredReply<Message>>,
     pub(super) applied: Vec<Entry>,
     pub(super) reads: Vec<ReadReady>,
     pub(super) reads_lost: Vec<ReadToken>,
@@ -237,7 +237,7 @@ impl Net {
         for index in faults.iter().map(|fault| fault.id.index) {
             for peer in from {
                 let log = self.node(*peer).log.clone();
-                if let Slot::Present(found) = log.entries(index..index + 1, 1) {
+                if let Lookup::Present(found) = log.entries(index..index + 1, 1) {
                     self.core(id).refill(&found[0]);
                 }
             }

@@ -139,7 +139,7 @@ fn dissertation_6_4_1_no_lease_without_a_drift_bound_or_after_missed_ticks_or_a_
     assert!(waits(&mut net, 1), "no bound is configured");
     let mut net = leased();
     let leader = net.leaders()[0].0;
-    net.core(leader).time_was_lost();
+    net.core(leader).ticks_missed();
     assert!(waits(&mut net, leader), "ticks were missed");
     let mut net = leased();
     let leader = net.leaders()[0].0;

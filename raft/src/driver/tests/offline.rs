@@ -13,10 +13,11 @@ use super::{
     repair::{SMALL_SEGMENTS, cluster, open},
 };
 use crate::{
-    Change, Configuration, Member, Membership, RoleName, Standing, VotingRestriction, boot,
+    Change, Configuration, Member, Membership, RoleName, VotingRestriction, boot,
     message::NodeId,
     payload::Payload,
     restriction::{self, Restriction},
+    status::RecoveryState,
     transport::Admission,
 };
 
@@ -63,7 +64,7 @@ fn abstaining_shows_in_the_status_and_ends_on_an_idle_cluster() {
         restart_abstaining(&mut cluster, id, disk);
         let status = cluster.status(id);
         assert_eq!(status.voting_restriction, Some(VotingRestriction::Abstain));
-        assert_eq!(status.standing, Standing::Forgetful);
+        assert_eq!(status.standing, RecoveryState::Forgetful);
         cluster.rounds(40);
         assert_eq!(cluster.machine(id).core().last_id(), last, "nothing was appended");
         cluster.kill(id);

@@ -42,7 +42,7 @@ fn a_rescued_node_that_once_joined_refuses_the_old_members() {
     cluster.agree();
     (1..=2).for_each(|id| cluster.kill(id));
     let mut log = Log::open(cluster.dir(2), cluster.config(2).log).unwrap().0;
-    Rescue::of(&log).unwrap().carry_out(&mut log).unwrap();
+    Rescue::plan(&log).unwrap().apply(&mut log).unwrap();
     drop(log);
     cluster.restart(1);
     for _ in 0..2 {

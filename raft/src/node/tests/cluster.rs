@@ -18,9 +18,9 @@ use tempfile::TempDir;
 
 use super::membership::{change, transfer};
 use crate::{
-    Change, Command, Config, Contacts, Error, FrozenSnapshot, Handle, Healing, Member, Node,
-    NodeConfig, NodeId, ProposeError, RoleName, StateMachine, Status,
-    applier::APPLY_BATCH_COMMANDS, trace::Tracer,
+    Change, Command, Config, Contacts, Error, FrozenSnapshot, Handle, Member, Node, NodeConfig,
+    NodeId, ProposeError, RoleName, StateMachine, Status, applier::APPLY_BATCH_COMMANDS,
+    trace::Tracer, types::RepairConfig,
 };
 
 /// The size of a segment. It is small, because recovery scans the unused space too.
@@ -74,7 +74,7 @@ pub(super) struct Cluster {
     pub(super) snapshot_every_bytes: u64,
     /// Shared by all nodes.
     pub(super) tracer: Tracer,
-    pub(super) healing: Healing,
+    pub(super) repair: RepairConfig,
     /// The compression and keys of each node's log. Nodes that are not listed have plain logs.
     pub(super) logs: BTreeMap<NodeId, Options>,
     /// Nodes that were started with `joining` set.
@@ -101,9 +101,9 @@ impl Cluster {
         let dir = tempfile::tempdir().unwrap();
         let nodes = BTreeMap::new();
         let tracer = Tracer::off();
-        let (joined, healing) = (vec![], Healing::off());
+        let (joined, repair) = (vec![], RepairConfig::off());
         let mut cluster =
-            Self { dir, peers, nodes, config, snapshot_every_bytes, tracer, healing, logs, joined };
+            Self { dir, peers, nodes, config, snapshot_every_bytes, tracer, repair, logs, joined };
         for (id, listener) in listeners {
             cluster.restart_on(id, Some(listener)).unwrap();
         }
@@ -178,7 +178,7 @@ impl Cluster {
     fn restart_on(&mut self, id: NodeId, listener: Option<TcpListener>) -> Result<(), Error> {
         let machine = Journal::default();
         let config = NodeConfig { listener, ..self.config(id) };
-        let node = Node::start_with(config, Contacts::default(), self.healing, machine.clone())?;
+        let node = Node::start_with(config, Contacts::default(), self.repair, machine.clone())?;
         self.nodes.insert(id, (node, machine));
         Ok(())
     }

@@ -6,7 +6,10 @@ use super::{
     cluster::{Cluster, Journal, propose, until},
     repair::corrupt_payload,
 };
-use crate::{Config, Error, Healing, Node, NodeConfig, NodeId, ProposeError, Standing};
+use crate::{
+    Config, Error, Node, NodeConfig, NodeId, ProposeError, status::RecoveryState,
+    types::RepairConfig,
+};
 
 #[test]
 fn a_new_leader_is_elected_and_the_old_one_rejoins() {
@@ -191,7 +194,7 @@ fn a_directory_that_was_rolled_back_by_one_start_is_refused() {
 #[test]
 fn a_rolled_back_node_serves_repairs_but_does_not_participate() {
     let mut cluster = Cluster::start(3);
-    cluster.healing = Healing::default();
+    cluster.repair = RepairConfig::default();
     (0..9).for_each(|i| drop(cluster.write(&format!("command {i}."))));
     stop_all(&mut cluster);
     let (dir, kept) = (cluster.dir(1), cluster.dir(100));
@@ -211,7 +214,7 @@ fn a_rolled_back_node_serves_repairs_but_does_not_participate() {
     let is_replaced = |cluster: &Cluster| {
         let status = cluster.status(1);
         assert_eq!(status.error, None);
-        status.standing == Standing::Replace && status.disowned_by.is_some()
+        status.standing == RecoveryState::Replace && status.disowned_by.is_some()
     };
     until("the node reports that it must be replaced", || is_replaced(&cluster));
     // It does not count toward a majority, even after a restart.

@@ -14,7 +14,7 @@ use std::{
 use super::cluster::{Cluster, Journal, WAIT};
 use crate::{
     Change, Member, Node, NodeConfig, ProposeError,
-    sessions::{Answer, Limits, Session, SessionError, Sessions},
+    sessions::{Limits, Session, SessionError, SessionReply, Sessions},
 };
 
 /// A minimal executor, to show that no runtime is needed. A lost wake-up fails the test.
@@ -135,7 +135,7 @@ fn a_session_applies_a_retry_once_and_reports_refusals_as_errors() {
         session.close(&handle).await.unwrap();
         assert_eq!(session.command("b").propose(&handle).await, Err(SessionError::Expired));
         let raw = handle.propose_async("not encoded").await.unwrap();
-        assert_eq!(Answer::decode_reply(&raw), Err(SessionError::Malformed));
+        assert_eq!(SessionReply::decode_reply(&raw), Err(SessionError::Malformed));
     });
     assert_eq!(*journal.0.lock().unwrap(), ["a", "long"]);
 }

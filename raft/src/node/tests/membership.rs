@@ -6,15 +6,15 @@ use std::{
 };
 
 use super::cluster::{Cluster, WAIT, until};
-use crate::{Change, Config, Handle, Member, NodeId, OrderError, Refused};
+use crate::{AdminError, Change, Config, Handle, Member, NodeId, Refused};
 
-pub(super) fn change(handle: &Handle, change: Change) -> Result<u64, OrderError> {
+pub(super) fn change(handle: &Handle, change: Change) -> Result<u64, AdminError> {
     let (sender, answer) = channel();
     handle.change_membership(change, move |result| sender.send(result).unwrap());
     answer.recv_timeout(WAIT).expect("the request should complete")
 }
 
-pub(super) fn transfer(handle: &Handle, to: NodeId) -> Result<NodeId, OrderError> {
+pub(super) fn transfer(handle: &Handle, to: NodeId) -> Result<NodeId, AdminError> {
     let (sender, answer) = channel();
     handle.transfer_leadership(Some(to), move |result| sender.send(result).unwrap());
     answer.recv_timeout(WAIT).expect("the request should complete")
@@ -113,8 +113,8 @@ fn a_member_that_moved_is_found_at_its_new_address() {
     });
 }
 
-fn refused(refused: Refused) -> Result<NodeId, OrderError> {
-    Err(OrderError::Refused(refused))
+fn refused(refused: Refused) -> Result<NodeId, AdminError> {
+    Err(AdminError::Refused(refused))
 }
 
 fn not_a_voter(id: NodeId) -> crate::core::ChangeError {

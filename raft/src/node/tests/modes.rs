@@ -21,9 +21,11 @@ use super::{
     repair::{corrupt_snapshots, segments},
 };
 use crate::{
-    Change, Config, Error, Healing, Member, Node, NodeConfig, NodeId, Standing,
+    Change, Config, Error, Member, Node, NodeConfig, NodeId,
     rescue::{Restore, RestoreError},
+    status::RecoveryState,
     trace::{Header, Tracer},
+    types::RepairConfig,
 };
 
 const CANARY: &str = "canary-4f1c";
@@ -45,7 +47,7 @@ fn mixed(snapshot_every_bytes: u64) -> Cluster {
     let compressed = Options::new().compression(true);
     let logs = [Options::new(), compressed, encrypted(&[3]), encrypted(&[4]).compression(true)];
     let mut cluster = Cluster::with_logs(&logs, Config::production(), snapshot_every_bytes);
-    cluster.healing = Healing::default();
+    cluster.repair = RepairConfig::default();
     let modes = [Mode::Plain, Mode::Compressed, Mode::Encrypted, Mode::Encrypted];
     assert!(cluster.statuses().map(|status| status.mode).eq(modes.map(Some)));
     cluster
@@ -60,7 +62,9 @@ fn write(cluster: &Cluster, count: usize, len: usize) -> Vec<Index> {
 }
 
 fn await_health(cluster: &Cluster) {
-    until("all nodes are healthy", || cluster.statuses().all(|s| s.standing == Standing::Whole));
+    until("all nodes are healthy", || {
+        cluster.statuses().all(|s| s.standing == RecoveryState::Whole)
+    });
     cluster.write("end");
     cluster.agree();
 }
@@ -191,7 +195,10 @@ fn entries_of_a_missing_segment_are_encrypted_while_they_are_staged() {
         let report = inspect::verify(&DiskFs::new(&staging), <_>::default(), &mut |_| {});
         report.is_ok_and(|report| report.summary.window.is_some_and(|(_, next)| next == awaited))
     });
-    assert_eq!((cluster.status(3).standing, cluster.status(3).mode), (Standing::Patient, None));
+    assert_eq!(
+        (cluster.status(3).standing, cluster.status(3).mode),
+        (RecoveryState::Patient, None)
+    );
     assert!(!has_canary(&cluster.dir(3)));
     cluster.restart(4);
     await_health(&cluster);
@@ -207,9 +214,9 @@ fn a_key_error_stops_the_node_before_any_repair_even_if_the_log_is_damaged() {
     corrupt_entry(&cluster.dir(3), indexes[0]);
     fs::remove_file(&segments(&cluster.dir(3))[1]).unwrap();
     let before = files(&cluster.dir(3));
-    for (keys, healing) in [&[][..], &[4]].into_iter().flat_map(|k| [(k, true), (k, false)]) {
+    for (keys, repair) in [&[][..], &[4]].into_iter().flat_map(|k| [(k, true), (k, false)]) {
         cluster.logs.insert(3, encrypted(keys));
-        cluster.healing = if healing { Healing::default() } else { Healing::off() };
+        cluster.repair = if repair { RepairConfig::default() } else { RepairConfig::off() };
         let error = cluster.try_restart(3).unwrap_err();
         assert!(matches!(error, Error::Log(LogError::Key { .. })), "{error}");
         assert!(error.to_string().contains(&key(3).id().to_string()), "{error}");
@@ -217,7 +224,7 @@ fn a_key_error_stops_the_node_before_any_repair_even_if_the_log_is_damaged() {
     }
     // A repair also rotates the master key.
     cluster.logs.insert(3, encrypted(&[5, 3]));
-    cluster.healing = Healing::default();
+    cluster.repair = RepairConfig::default();
     cluster.restart(3);
     await_health(&cluster);
     assert_eq!(cluster.status(3).key_id, Some(key(5).id()));
@@ -251,7 +258,7 @@ fn an_encrypted_follower_stores_whatever_a_plain_leader_sends() {
 #[test]
 fn an_encrypted_node_finds_its_peers_in_its_damaged_log() {
     let mut cluster = Cluster::with_logs(&[encrypted(&[1])], Config::production(), NEVER);
-    cluster.healing = Healing::default();
+    cluster.repair = RepairConfig::default();
     add_encrypted_learner(&mut cluster);
     let indexes = write(&cluster, 3, 100);
     cluster.shutdown(1);

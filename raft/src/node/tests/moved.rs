@@ -6,7 +6,7 @@ use super::{
     cluster::{Cluster, until},
     membership::change,
 };
-use crate::{Change, ChangeError, Member, NodeId, OrderError, Refused};
+use crate::{AdminError, Change, ChangeError, Member, NodeId, Refused};
 
 /// Assigns new addresses to nodes. Their peers learn them only once those nodes start.
 fn moves(cluster: &mut Cluster, ids: impl Iterator<Item = NodeId>) -> Vec<(NodeId, TcpListener)> {
@@ -58,7 +58,7 @@ fn a_node_with_a_wildcard_address_reports_its_new_address_after_all_nodes_moved(
     }
     let update = Change::Update { id: 1, member: Member::at(cluster.peers[&1]) };
     // A leader other than node 1 may have stored the address by itself.
-    let unchanged = Err(OrderError::Refused(Refused::Change(ChangeError::Nothing)));
+    let unchanged = Err(AdminError::Refused(Refused::Change(ChangeError::Nothing)));
     until("the address update succeeds", || {
         let result = change(&cluster.handle(cluster.leader()), update.clone());
         result.is_ok() || result == unchanged

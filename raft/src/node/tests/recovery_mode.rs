@@ -12,9 +12,10 @@ use super::{
     },
 };
 use crate::{
-    NodeId, Standing, VotingRestriction,
+    NodeId, VotingRestriction,
     payload::Payload,
     restriction::{self, Restriction},
+    status::RecoveryState,
 };
 
 fn open(cluster: &Cluster, id: NodeId) -> Log {
@@ -35,7 +36,7 @@ fn append_uncommitted(log: &mut Log, count: u64) {
 fn await_repair(cluster: &Cluster, id: NodeId) {
     until("the node is repaired", || {
         let status = cluster.status(id);
-        status.standing == Standing::Whole && status.leader.is_some()
+        status.standing == RecoveryState::Whole && status.leader.is_some()
     });
 }
 
@@ -48,7 +49,7 @@ fn a_repair_that_loses_the_tail_keeps_a_lost_vote() {
     log.close().unwrap();
     corrupt_header(&cluster.dir(1), 0);
     cluster.restart(1);
-    until("the repair has ended", || cluster.status(1).standing != Standing::Patient);
+    until("the repair has ended", || cluster.status(1).standing != RecoveryState::Patient);
     cluster.shutdown(1);
     let restriction = Restriction::of(&open(&cluster, 1)).unwrap();
     assert_eq!(restriction.reason, VotingRestriction::LostVote);
@@ -118,5 +119,5 @@ fn a_sole_voter_that_already_waits_for_a_leader_enters_recovery_mode() {
     log.close().unwrap();
     corrupt_header(&cluster.dir(1), 0);
     cluster.restart(1);
-    until("the repair has ended", || cluster.status(1).standing == Standing::Forgetful);
+    until("the repair has ended", || cluster.status(1).standing == RecoveryState::Forgetful);
 }

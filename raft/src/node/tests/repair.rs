@@ -21,7 +21,9 @@ use super::{
     cluster::{Cluster, SEGMENT, read, until},
     membership::change,
 };
-use crate::{Change, Config, Error, Healing, Member, NodeId, ProposeError, Standing};
+use crate::{
+    Change, Config, Error, Member, NodeId, ProposeError, status::RecoveryState, types::RepairConfig,
+};
 
 /// Commands that fill several segments.
 const LARGE: usize = 30;
@@ -29,7 +31,7 @@ const LARGE: usize = 30;
 /// Three nodes with the same entries and with repair from peers enabled.
 fn cluster() -> Cluster {
     let mut cluster = Cluster::start(3);
-    cluster.healing = Healing::default();
+    cluster.repair = RepairConfig::default();
     (0..30).for_each(|i| drop(cluster.write(&format!("command {i}."))));
     cluster.agree();
     (1..=3).for_each(|id| cluster.shutdown(id));
@@ -63,7 +65,9 @@ pub(super) fn healed() -> Cluster {
     }
     (1..=3).for_each(|id| cluster.restart(id));
     cluster.write("end");
-    until("all nodes are healthy", || cluster.statuses().all(|s| s.standing == Standing::Whole));
+    until("all nodes are healthy", || {
+        cluster.statuses().all(|s| s.standing == RecoveryState::Whole)
+    });
     cluster.agree();
     cluster
 }
@@ -75,7 +79,7 @@ fn nodes_with_different_faulty_entries_repair_each_other() {
     assert_eq!(cluster.commands(1), expected.collect::<Vec<_>>());
     // The repairs persist, even if the node restarts with repair disabled.
     (1..=3).for_each(|id| cluster.shutdown(id));
-    cluster.healing = Healing::off();
+    cluster.repair = RepairConfig::off();
     (1..=3).for_each(|id| cluster.restart(id));
     cluster.agree();
 }
@@ -88,9 +92,11 @@ fn a_node_reports_and_awaits_an_entry_that_only_a_stopped_peer_has() {
     until("the missing entry is reported", || {
         (1..=2).all(|id| cluster.status(id).waits_for.is_some() && cluster.status(id).lacks == 1)
     });
-    assert_eq!(cluster.status(1).standing, Standing::Lacks);
+    assert_eq!(cluster.status(1).standing, RecoveryState::Lacks);
     cluster.restart(3);
-    until("all nodes are healthy", || cluster.statuses().all(|s| s.standing == Standing::Whole));
+    until("all nodes are healthy", || {
+        cluster.statuses().all(|s| s.standing == RecoveryState::Whole)
+    });
     cluster.write("end");
     cluster.agree();
     assert_eq!(cluster.commands(1).len(), 31);
@@ -99,7 +105,7 @@ fn a_node_reports_and_awaits_an_entry_that_only_a_stopped_peer_has() {
 /// Nodes that hold 50 entries, most of them only in snapshots.
 pub(super) fn with_snapshots() -> Cluster {
     let mut cluster = Cluster::with(3, Config::production(), 250);
-    cluster.healing = Healing::default();
+    cluster.repair = RepairConfig::default();
     (0..50).for_each(|i| drop(cluster.write(&format!("command {i}."))));
     cluster.agree();
     until("all nodes have a snapshot", || {
@@ -136,11 +142,13 @@ fn a_corrupt_snapshot_is_fetched_from_a_peer_even_without_a_leader() {
     (1..=2).for_each(|id| corrupt_snapshots(&cluster.dir(id)));
     (1..=2).for_each(|id| cluster.restart(id));
     until("both nodes wait for the missing data", || {
-        cluster.statuses().all(|status| status.standing == Standing::Patient)
+        cluster.statuses().all(|status| status.standing == RecoveryState::Patient)
     });
     assert_eq!(read(&cluster.handle(1)), Err(ProposeError::NotLeader { leader: None }));
     cluster.restart(3);
-    until("all nodes are healthy", || cluster.statuses().all(|s| s.standing == Standing::Whole));
+    until("all nodes are healthy", || {
+        cluster.statuses().all(|s| s.standing == RecoveryState::Whole)
+    });
     cluster.write("end");
     cluster.agree();
     assert_eq!(cluster.commands(1), [commands, vec!["end".to_owned()]].concat());
@@ -183,7 +191,7 @@ pub(super) fn with_learner() -> Cluster {
 }
 
 pub(super) fn filled(mut cluster: Cluster) -> Cluster {
-    cluster.healing = Healing::default();
+    cluster.repair = RepairConfig::default();
     let filler = "x".repeat(22_000);
     (0..LARGE).for_each(|i| drop(cluster.write(&format!("command {i}. {filler}"))));
     cluster.agree();
@@ -213,7 +221,9 @@ fn lose_newest_header(dir: &Path) {
 
 fn repairs_all(mut cluster: Cluster) {
     (1..=3).for_each(|id| cluster.restart(id));
-    until("all nodes are healthy", || cluster.statuses().all(|s| s.standing == Standing::Whole));
+    until("all nodes are healthy", || {
+        cluster.statuses().all(|s| s.standing == RecoveryState::Whole)
+    });
     cluster.write("end");
     cluster.agree();
     assert_eq!(cluster.commands(1).len(), LARGE + 1);
@@ -255,11 +265,11 @@ fn a_node_that_may_have_lost_a_vote_only_serves_repairs() {
     corrupt_payload(&cluster.dir(3), "command 7.");
     (1..=3).for_each(|id| cluster.restart(id));
     until("both peers are healthy", || {
-        (2..=3).all(|id| cluster.status(id).standing == Standing::Whole)
+        (2..=3).all(|id| cluster.status(id).standing == RecoveryState::Whole)
             && cluster.status(2).applied > LARGE as u64
     });
     cluster.write("end");
-    assert_eq!(cluster.status(1).standing, Standing::Replace);
+    assert_eq!(cluster.status(1).standing, RecoveryState::Replace);
     assert_eq!(cluster.status(1).term, 0, "the node must not participate in Raft");
     cluster.shutdown(1);
 }
@@ -285,14 +295,14 @@ fn a_recovering_node_can_be_stopped() {
     (1..=3).for_each(|id| cluster.shutdown(id));
     corrupt_snapshots(&cluster.dir(1));
     cluster.restart(1);
-    assert_eq!(cluster.status(1).standing, Standing::Patient);
+    assert_eq!(cluster.status(1).standing, RecoveryState::Patient);
     cluster.shutdown(1);
 }
 
 #[test]
 fn a_node_with_repair_disabled_does_not_start_on_a_damaged_log() {
     let mut cluster = cluster();
-    cluster.healing = Healing::off();
+    cluster.repair = RepairConfig::off();
     corrupt_payload(&cluster.dir(1), "command 5.");
     let refused = cluster.try_restart(1);
     assert!(matches!(refused, Err(Error::Log(_))), "{refused:?}");
@@ -308,7 +318,7 @@ fn a_node_without_configured_peers_repairs_from_the_members_in_its_log() {
     cluster.restart(1);
     let is_healthy = |cluster: &Cluster| {
         let status = cluster.status(1);
-        status.standing == Standing::Whole && status.applied > LARGE as u64
+        status.standing == RecoveryState::Whole && status.applied > LARGE as u64
     };
     until("the entry is repaired", || is_healthy(&cluster));
     cluster.shutdown(1);
@@ -328,7 +338,7 @@ fn a_leader_reports_the_members_under_repair() {
     until("the leader reports that node 1 is under repair", || {
         cluster.handle(2).cluster().lacking == [1].into()
     });
-    until("the repaired node is healthy", || cluster.status(1).standing == Standing::Whole);
+    until("the repaired node is healthy", || cluster.status(1).standing == RecoveryState::Whole);
     until("no node needs a repair", || cluster.handle(2).cluster().lacking.is_empty());
 }
 
@@ -338,7 +348,7 @@ fn a_sole_voter_is_repaired_from_its_learner() {
     corrupt_payload(&cluster.dir(1), "command 5.");
     fs::remove_file(&segments(&cluster.dir(1))[1]).unwrap();
     (1..=2).for_each(|id| cluster.restart(id));
-    until("the repaired node is healthy", || cluster.status(1).standing == Standing::Whole);
+    until("the repaired node is healthy", || cluster.status(1).standing == RecoveryState::Whole);
     cluster.write("end");
     cluster.agree();
     assert_eq!(cluster.commands(1).len(), LARGE + 1);
@@ -379,9 +389,9 @@ fn a_recovering_node_reports_an_entry_that_only_stopped_peers_have() {
     cluster.restart(2);
     until("node 2 waits for data from a peer", || cluster.status(2).waits_for.is_some());
     let status = cluster.status(2);
-    assert!(status.standing == Standing::Patient && status.lacks > 1, "{status:?}");
+    assert!(status.standing == RecoveryState::Patient && status.lacks > 1, "{status:?}");
     (1..=3).filter(|id| *id != 2).for_each(|id| cluster.restart(id));
-    until("the repaired node is healthy", || cluster.status(2).standing == Standing::Whole);
+    until("the repaired node is healthy", || cluster.status(2).standing == RecoveryState::Whole);
     assert_eq!(cluster.status(2).waits_for, None);
     cluster.write("end");
     cluster.agree();
@@ -390,7 +400,7 @@ fn a_recovering_node_reports_an_entry_that_only_stopped_peers_have() {
 #[test]
 fn a_node_that_started_alone_repairs_its_log_once_it_has_peers() {
     let mut cluster = Cluster::start(0);
-    cluster.healing = Healing::default();
+    cluster.repair = RepairConfig::default();
     cluster.logs.insert(1, Options::new().recent_max(0));
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     cluster.peers.insert(1, listener.local_addr().unwrap());

@@ -36,13 +36,13 @@ fn a_rescued_node_continues_alone_and_new_nodes_join_it() {
     restriction::record(&mut log, VotingRestriction::LostVote).unwrap();
     log.save_meta(DISOWNED_SLOT, Class::Promise, &3_u64.to_le_bytes()).unwrap();
     let term = log.hard_state().term;
-    let rescue = Rescue::of(&log).unwrap();
+    let rescue = Rescue::plan(&log).unwrap();
     assert_eq!((rescue.id, rescue.cluster, &rescue.others[..]), (1, 7, &[2, 3][..]));
     assert_eq!(rescue.last, log.last_id());
     drop(log);
     assert!(matches!(cluster.try_restart(1), Err(Error::Disowned { by: 3 })));
     let mut log = open(&cluster, 1);
-    rescue.carry_out(&mut log).unwrap();
+    rescue.apply(&mut log).unwrap();
     assert!(log.hard_state().term > term + 999_999);
     drop(log);
 
@@ -63,7 +63,7 @@ fn a_rescued_node_continues_alone_and_new_nodes_join_it() {
 fn a_rescue_rejects_a_log_without_a_node_id() {
     let dir = tempfile::tempdir().unwrap();
     let log = Log::create(dir.path().join("log"), hardlog::Options::new()).unwrap();
-    assert!(matches!(Rescue::of(&log), Err(Error::Nameless)));
+    assert!(matches!(Rescue::plan(&log), Err(Error::Nameless)));
 }
 
 #[test]
@@ -77,7 +77,7 @@ fn a_rescued_node_reuses_no_index_that_a_lost_entry_may_have_had() {
     let lost = cluster.status(cluster.leader()).last;
     (1..=3).for_each(|id| cluster.kill(id));
     let mut log = open(&cluster, survivor);
-    Rescue::of(&log).unwrap().carry_out(&mut log).unwrap();
+    Rescue::plan(&log).unwrap().apply(&mut log).unwrap();
     drop(log);
     let mut expected = vec!["kept"];
     let mut indexes = Vec::new();
@@ -114,7 +114,7 @@ fn the_first_start_after_a_rescue_survives_power_cuts_and_a_full_disk() {
     identity::establish(&mut log, 1, 7).unwrap();
     log.save_hard_state(HardState { term: 1, vote: Some(1), commit: 0 }).unwrap();
     log.append(&[Entry::new(1, 1, Payload::command(b"kept"))]).unwrap();
-    Rescue::of(&log).unwrap().carry_out(&mut log).unwrap();
+    Rescue::plan(&log).unwrap().apply(&mut log).unwrap();
     log.close().unwrap();
     let complete = rescued.kill_image();
     let expected = load(&complete).unwrap();

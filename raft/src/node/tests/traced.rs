@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::cluster::{Cluster, until};
-use crate::trace::{Event, Header, Part, Reader, Tracer, What};
+use crate::trace::{Event, EventKind, Header, Reader, Role, Tracer};
 
 /// Three nodes that are traced from their second start on.
 fn traced(path: &std::path::Path) -> Cluster {
@@ -38,7 +38,9 @@ fn the_trace_has_both_ends_of_messages_and_the_roles_and_log_of_every_node() {
     let leader = cluster.leader();
     until("the last commit is traced", || {
         let last = cluster.status(leader).commit;
-        events(&path).iter().any(|e| matches!(e.what, What::Commit { index, .. } if index == last))
+        events(&path)
+            .iter()
+            .any(|e| matches!(e.what, EventKind::Commit { index, .. } if index == last))
     });
     let events = events(&path);
     let mut sent = BTreeMap::new();
@@ -46,23 +48,23 @@ fn the_trace_has_both_ends_of_messages_and_the_roles_and_log_of_every_node() {
     let (mut synced, mut applied) = (BTreeSet::new(), BTreeMap::new());
     for Event { node, what, .. } in &events {
         match what {
-            What::Send(message) => {
+            EventKind::Send(message) => {
                 let before = sent.insert(message.m, (*node, message.to, message.kind.clone()));
                 assert_eq!(before, None, "message {} is sent twice", message.m);
             }
-            What::Recv { m, from, kind } => {
+            EventKind::Recv { m, from, kind } => {
                 assert_eq!(sent.get(m), Some(&(*from, *node, kind.clone())));
                 arrived += 1;
             }
-            What::Role { term, role: Part::Leader, .. } => {
+            EventKind::Role { term, role: Role::Leader, .. } => {
                 assert!(leaders.insert(*term), "two leaders of term {term}");
             }
-            What::Sync { .. } => drop(synced.insert(*node)),
-            What::Recover { verdict, .. } => {
+            EventKind::Sync { .. } => drop(synced.insert(*node)),
+            EventKind::Recover { verdict, .. } => {
                 assert_eq!(verdict, "clean-end");
                 applied.remove(node);
             }
-            What::Apply { first, last } => {
+            EventKind::Apply { first, last } => {
                 let before = applied.insert(*node, *last).unwrap_or(first - 1);
                 assert_eq!(before + 1, *first, "node {node}");
             }

@@ -20,7 +20,7 @@ use crate::{
         process::{NodeParams, NodeProcess, Start},
         watch::End,
     },
-    trace::{Tracer, What},
+    trace::{EventKind, Tracer},
     transport::VERSION,
 };
 
@@ -138,7 +138,7 @@ impl SimCluster {
         host.corrupt_entries.clear();
         host.staging = None;
         host.known_by = known_by;
-        self.setting.tracer.note(0, || What::fault(what, [id]));
+        self.setting.tracer.note(0, || EventKind::fault(what, [id]));
         true
     }
 
@@ -172,7 +172,7 @@ impl SimCluster {
             return;
         }
         self.trace.note(self.now, &[id, 14], || format!("a copy of node {id} starts elsewhere"));
-        self.setting.tracer.note(0, || What::fault("copy-started", [id]));
+        self.setting.tracer.note(0, || EventKind::fault("copy-started", [id]));
         let mut connected = Vec::new();
         for (other, host) in &self.hosts {
             let Some(process) = host.process.as_ref().filter(|_| !host.paused) else { continue };

@@ -23,7 +23,7 @@ use crate::{
     message::NodeId,
     payload::Payload,
     sim::{network::chance, watch::End},
-    trace::What,
+    trace::EventKind,
 };
 
 /// The maximum number of entries that one fault corrupts on a node.
@@ -86,7 +86,7 @@ impl SimCluster {
         self.trace
             .note(self.now, &[24, id], || format!("node {id}: corrupted entries {indexes:?}"));
         let detail = Some(format!("entries {indexes:?}").into());
-        let what = || What::Fault { what: "rot".into(), nodes: vec![id], detail };
+        let what = || EventKind::Fault { what: "rot".into(), nodes: vec![id], detail };
         self.setting.tracer.note(0, what);
         true
     }

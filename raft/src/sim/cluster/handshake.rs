@@ -12,7 +12,7 @@ use super::{Host, SimCluster};
 use crate::{
     message::NodeId,
     sim::{process::ProcessId, watch::violation},
-    transport::{GreetingError, Handshaker, Lane, VERSION, VERSION_3, Verdict},
+    transport::{Channel, GreetingError, Handshaker, VERSION, VERSION_3, Verdict},
 };
 
 /// A failed handshake: the rejected node, and the reason.
@@ -28,14 +28,14 @@ pub(super) fn perform_handshake(
     version: u16,
     reports_verdict: bool,
 ) -> Option<Rejection> {
-    let hello = |from: &Handshaker, to| from.hello(version, to, Lane::Control, Verdict::Welcome);
+    let hello = |from: &Handshaker, to| from.hello(version, to, Channel::Control, Verdict::Welcome);
     // The initiator sends its hello first, and receives none if it is rejected.
     for (receiver, sender) in [(other, one), (one, other)] {
         let verdict = receiver.check_hello(&hello(sender, receiver.id));
         if verdict != Verdict::Welcome {
             // A real node learns of the rejection at the latest when it initiates a connection.
             if reports_verdict {
-                sender.on_verdict(&receiver.hello(version, sender.id, Lane::Control, verdict));
+                sender.on_verdict(&receiver.hello(version, sender.id, Channel::Control, verdict));
             }
             return Some(Rejection { rejected: sender.id, verdict });
         }

@@ -13,7 +13,7 @@ use hardlog::{
 };
 
 use super::{Host, SimCluster};
-use crate::{message::NodeId, sim::watch::End, trace::What};
+use crate::{message::NodeId, sim::watch::End, trace::EventKind};
 
 /// The maximum number of uncommitted entries at the end of the log. Each write by the other nodes
 /// resolves one of them.
@@ -54,7 +54,11 @@ impl SimCluster {
         self.checks.mark_snapshot_corrupted(id);
         self.trace.note(self.now, &[33, id], || format!("the snapshots of node {id} are corrupt"));
         let detail = Some("its snapshots".into());
-        self.setting.tracer.note(0, || What::Fault { what: "rot".into(), nodes: vec![id], detail });
+        self.setting.tracer.note(0, || EventKind::Fault {
+            what: "rot".into(),
+            nodes: vec![id],
+            detail,
+        });
     }
 
     /// Creates a gap in a node's log, and restarts the node.
@@ -92,7 +96,7 @@ impl SimCluster {
         self.torn += 1;
         self.checks.torn(id);
         self.trace.note(self.now, &[27, id], || format!("the log of node {id} has a gap"));
-        self.setting.tracer.note(0, || What::fault("gap", [id]));
+        self.setting.tracer.note(0, || EventKind::fault("gap", [id]));
     }
 }
 

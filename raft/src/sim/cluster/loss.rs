@@ -14,7 +14,7 @@ use hardlog::{
 };
 
 use super::{Host, SimCluster};
-use crate::{boot, message::NodeId, restriction::Restriction, sim::watch::End, trace::What};
+use crate::{boot, message::NodeId, restriction::Restriction, sim::watch::End, trace::EventKind};
 
 impl SimCluster {
     /// Removes entries from the end of a node's log, and restarts the node.
@@ -31,7 +31,7 @@ impl SimCluster {
         self.checks.lost_end(id, Some(term));
         let lost = || format!("node {id} loses its tail from index {cut} in term {term}");
         self.trace.note(self.now, &[26, id, cut], lost);
-        self.setting.tracer.note(0, || What::fault("lost-end", [id]));
+        self.setting.tracer.note(0, || EventKind::fault("lost-end", [id]));
     }
 
     /// Returns the host if it is running and synced, has no other damage, and the cluster can do

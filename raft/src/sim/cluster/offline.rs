@@ -14,7 +14,7 @@ use crate::{
     restriction::Restriction,
     sim::{network::chance, watch::End},
     status::VotingRestriction,
-    trace::What,
+    trace::EventKind,
 };
 
 impl SimCluster {
@@ -65,16 +65,16 @@ impl SimCluster {
         self.lost_ends += 1;
         self.checks.lost_end(id, Some(term));
         self.trace.note(self.now, &[35, id], || format!("node {id} loses entries offline"));
-        self.setting.tracer.note(0, || What::fault("lost-end", [id]));
+        self.setting.tracer.note(0, || EventKind::fault("lost-end", [id]));
     }
 
     /// Makes a stopped node the only member of its cluster.
     pub(in crate::sim) fn rescue(&mut self, id: NodeId) -> Result<(), Error> {
         self.is_forked = true;
-        self.setting.tracer.note(0, || What::mark("note", format!("node {id} is rescued")));
+        self.setting.tracer.note(0, || EventKind::mark("note", format!("node {id} is rescued")));
         let disk = Arc::new(self.hosts[&id].disk.clone());
         let (mut log, _) = Log::open_on(disk, self.setting.options.clone()).map_err(Error::Log)?;
-        Rescue::of(&log)?.carry_out(&mut log)?;
+        Rescue::plan(&log)?.apply(&mut log)?;
         log.close().map_err(Error::Log)
     }
 

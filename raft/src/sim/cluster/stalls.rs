@@ -12,7 +12,7 @@ use crate::{
         process::{NodeProcess, Worker},
         watch::violation,
     },
-    trace::What,
+    trace::EventKind,
 };
 
 impl SimCluster {
@@ -34,7 +34,7 @@ impl SimCluster {
         host.other_threads_run = other_threads_run;
         let generation = host.generation;
         self.trace.note(self.now, &[id, 13, length], || format!("node {id} is paused"));
-        self.setting.tracer.note(0, || What::fault("pause", [id]));
+        self.setting.tracer.note(0, || EventKind::fault("pause", [id]));
         self.schedule(self.now + length, Event::Resume(id, generation));
     }
 
@@ -46,7 +46,7 @@ impl SimCluster {
         host.stalled_until.insert(worker, self.now + length);
         let text = || format!("node {id}: {worker:?} stalls for {} ms", length / 1000);
         self.trace.note(self.now, &[id, 34, length], text);
-        self.setting.tracer.note(0, || What::mark("note", text()));
+        self.setting.tracer.note(0, || EventKind::mark("note", text()));
     }
 
     /// Stalls a random thread for up to four seconds, or makes a few ticks late.
@@ -66,7 +66,7 @@ impl SimCluster {
         let Some(host) = self.host(id, generation) else { return };
         host.paused = false;
         self.trace.note(self.now, &[id, 8], || format!("node {id} resumes"));
-        self.setting.tracer.note(0, || What::fault("resume", [id]));
+        self.setting.tracer.note(0, || EventKind::fault("resume", [id]));
         self.connect_to_peers(id);
         // A process keeps its own error, which the round then handles.
         let _never_fails = LateIteration { cluster: self, id }.run();
@@ -151,7 +151,7 @@ impl Iteration for LateIteration<'_> {
     fn skip_missed_ticks(&mut self) {
         self.cluster.hosts.entry(self.id).and_modify(|host| host.late_ticks = 0);
         if let Some(process) = self.process() {
-            process.time_was_lost();
+            process.ticks_missed();
         }
     }
 

@@ -16,7 +16,7 @@ use crate::{
         recovery::Recovery,
         watch::{Checks, End, Started, violation},
     },
-    trace::What,
+    trace::EventKind,
 };
 
 impl SimCluster {
@@ -36,7 +36,7 @@ impl SimCluster {
         }
         let Some(host) = self.hosts.get_mut(&id) else { return };
         if host.initialized {
-            self.setting.tracer.note(0, || What::fault("restart", [id]));
+            self.setting.tracer.note(0, || EventKind::fault("restart", [id]));
         }
         let knew_loss = host.tail_lost && std::mem::replace(&mut host.knows_loss, true);
         if knew_loss && self.setting.forgets_losses {
@@ -106,7 +106,7 @@ impl SimCluster {
         }
         process.had_io_fault = host.faulted;
         self.trace.note(self.now, &[id, 10], || format!("node {id} starts: {report}"));
-        if let What::Recover { verdict, detail, .. } = What::recovered(report) {
+        if let EventKind::Recover { verdict, detail, .. } = EventKind::recovered(report) {
             host.verdict = (verdict.into_owned(), detail.map(Into::into));
         }
         let check = match is_checked {

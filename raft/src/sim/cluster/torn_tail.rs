@@ -19,7 +19,7 @@ use crate::{
         network::{between, chance},
         watch::End,
     },
-    trace::What,
+    trace::EventKind,
 };
 
 /// Entries that one fault destroys at most.
@@ -85,7 +85,7 @@ impl SimCluster {
         self.torn_tails += 1;
         self.checks.lost_end(id, Some(term));
         self.trace.note(self.now, &[32, id, from], || format!("node {id} loses entries {from}.."));
-        self.setting.tracer.note(0, || What::fault("lost-end", [id]));
+        self.setting.tracer.note(0, || EventKind::fault("lost-end", [id]));
         Some(())
     }
 

@@ -16,13 +16,13 @@ use hardlog::{
 use super::{Lab, id, locate};
 use crate::{
     call::ProposeError,
-    core::Slot,
+    core::Lookup,
     message::{Body, Message},
     sim::{
         Micros,
         watch::{End, Violation},
     },
-    trace::{Part, What},
+    trace::{EventKind, Role},
 };
 
 /// A duration longer than any run.
@@ -32,7 +32,7 @@ const FOREVER: Micros = Micros::MAX / 4;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeStatus {
     /// The node's role.
-    pub part: Part,
+    pub part: Role,
     /// The current term.
     pub term: Term,
     /// The leader that the node knows of, numbered from 0.
@@ -69,7 +69,7 @@ pub struct NodeStatus {
     pub retired: bool,
 }
 
-/// The name of [`NodeStatus`] in release 0.1.0.
+/// The released name of [`NodeStatus`].
 #[doc(hidden)]
 pub type Sight = NodeStatus;
 
@@ -262,7 +262,7 @@ impl Lab {
     fn trace_disk_fault(&self, what: &'static str, server: usize, detail: Option<String>) {
         let detail = detail.map(Into::into);
         let nodes = vec![id(server)];
-        self.tracer().note(0, || What::Fault { what: what.into(), nodes, detail });
+        self.tracer().note(0, || EventKind::Fault { what: what.into(), nodes, detail });
     }
 
     // ---- status
@@ -275,7 +275,7 @@ impl Lab {
         let files: Vec<(u64, u64)> =
             files.map_or_else(|_| Vec::new(), |files| files.segments.into_iter().collect());
         let mut status = NodeStatus {
-            part: Part::Down,
+            part: Role::Down,
             term: 0,
             leader: None,
             window: (1, 0),
@@ -300,10 +300,10 @@ impl Lab {
         let (first, last) = (log.first_log_index(), core.last_id().index);
         let shown = first.max((last + 1).saturating_sub(ENTRIES_SHOWN_MAX))..=last;
         let term = |index| match core.term_at(index) {
-            Slot::Present(term) => Some((index, term)),
-            Slot::Trimmed | Slot::Beyond | Slot::Faulty => None,
+            Lookup::Present(term) => Some((index, term)),
+            Lookup::Trimmed | Lookup::Beyond | Lookup::Faulty => None,
         };
-        status.part = Part::of(core.role(), votes);
+        status.part = Role::of(core.role(), votes);
         status.term = core.term();
         status.leader = core.leader().and_then(super::server_of);
         status.window = (first, last);

@@ -29,8 +29,8 @@ use crate::{
     sim::recovery::Recovery,
     snapshot_transfer::SnapshotTransferWorker,
     state_machine::StateMachine,
-    status::{Standing, Status, StatusCell},
-    trace::{Voice, What},
+    status::{RecoveryState, Status, StatusCell},
+    trace::{EventKind, NodeTracer},
     transport::{Admission, Handshaker, Peers},
 };
 
@@ -55,7 +55,7 @@ pub(in crate::sim) struct NodeParams {
     pub(in crate::sim) keep_behind: u64,
     pub(in crate::sim) snapshots_kept: Option<usize>,
     pub(in crate::sim) counter_config: CounterConfig,
-    pub(in crate::sim) node_tracer: Voice,
+    pub(in crate::sim) node_tracer: NodeTracer,
 }
 
 /// The result of a start.
@@ -92,7 +92,8 @@ impl NodeParams {
             false => Log::open_on(disk, options)
                 .map(|(log, report)| Examined::Open(log, Box::new(report))),
         };
-        let trace = |report: &RecoveryReport| self.node_tracer.note(|| What::recovered(report));
+        let trace =
+            |report: &RecoveryReport| self.node_tracer.note(|| EventKind::recovered(report));
         startup.accept(examined.map_err(Error::Log)?, trace)
     }
 
@@ -159,7 +160,7 @@ impl NodeProcess {
             false => Vec::new(),
         };
         let mut boot = match startup.boot(&mut machine, &mut log, &first, dir) {
-            Err(error) if startup.standing_after_error(&error) == Some(Standing::Patient) => {
+            Err(error) if startup.standing_after_error(&error) == Some(RecoveryState::Patient) => {
                 return Recovery::of_corrupt_snapshot(&params, log).map(Start::Recovering);
             }
             boot => boot?,

@@ -2,7 +2,7 @@
 
 use std::sync::mpsc::{Receiver, channel};
 
-use super::{super::Lane, *};
+use super::{super::Channel, *};
 use crate::membership::{MEMBERS_MAX, Membership};
 
 struct Node {
@@ -34,7 +34,7 @@ fn node(id: NodeId, admission: Admission) -> Node {
 
 impl Node {
     fn hello(&self, version: u16, to: &Node) -> Hello {
-        self.handshaker.hello(version, to.handshaker.id, Lane::Control, Verdict::Welcome)
+        self.handshaker.hello(version, to.handshaker.id, Channel::Control, Verdict::Welcome)
     }
 
     /// This node's side of a handshake with `peer`.

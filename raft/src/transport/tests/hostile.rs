@@ -31,22 +31,22 @@ fn fixture() -> Fixture {
 
 impl Fixture {
     /// Connects as node 2, for a fixture whose node under test is node 1.
-    fn into_intruder(self, lane: Lane) -> (TcpStream, Self) {
-        (self.handshake_as((2, 1), lane), self)
+    fn into_intruder(self, channel: Channel) -> (TcpStream, Self) {
+        (self.handshake_as((2, 1), channel), self)
     }
 
     /// Connects as node 3 and completes the handshake.
-    fn intruder(&self, lane: Lane) -> TcpStream {
-        self.handshake_as((3, 2), lane)
+    fn intruder(&self, channel: Channel) -> TcpStream {
+        self.handshake_as((3, 2), channel)
     }
 
-    fn handshake_as(&self, (from, to): (NodeId, NodeId), lane: Lane) -> TcpStream {
+    fn handshake_as(&self, (from, to): (NodeId, NodeId), channel: Channel) -> TcpStream {
         let mut stream = TcpStream::connect(self.address).unwrap();
         stream.set_read_timeout(Some(WAIT)).unwrap();
         let (cluster, incarnation, verdict) = (7, 1, Verdict::Welcome);
         let log_id = LogId([u8::try_from(from).unwrap(); 16]);
         let version = VERSION_3;
-        let purpose = lane.into();
+        let purpose = channel.into();
         let hello = Hello { version, cluster, from, to, log_id, incarnation, purpose, verdict };
         hello.write(&mut stream).unwrap();
         assert_eq!(Hello::read(&mut stream).unwrap().verdict, Verdict::Welcome);
@@ -54,9 +54,9 @@ impl Fixture {
     }
 
     /// Sends `bytes` as node 3, and returns node 2's reason for closing the connection.
-    fn refused(&self, lane: Lane, bytes: &[u8]) -> String {
+    fn refused(&self, channel: Channel, bytes: &[u8]) -> String {
         let before = self.two.refusals().count;
-        let mut stream = self.intruder(lane);
+        let mut stream = self.intruder(channel);
         // The node may close the connection before it has read everything.
         let _reset = stream.write_all(bytes);
         let mut rest = Vec::new();
@@ -97,16 +97,16 @@ fn a_malformed_message_closes_the_connection_with_a_reason() {
     let fixture = fixture();
     let mut torn = framed(&heartbeat(3, 2, 1));
     *torn.last_mut().unwrap() ^= 1;
-    assert!(fixture.refused(Lane::Control, &torn).contains("checksum"));
+    assert!(fixture.refused(Channel::Control, &torn).contains("checksum"));
     let huge = [&u32::MAX.to_le_bytes()[..], &[0; 12]].concat();
-    assert!(fixture.refused(Lane::Log, &huge).contains("4294967295 bytes"));
+    assert!(fixture.refused(Channel::Log, &huge).contains("4294967295 bytes"));
     let mut empty = Vec::new();
     frame::append(&mut empty, 1, |_| Ok::<(), ()>(())).unwrap();
-    fixture.refused(Lane::Log, &empty);
+    fixture.refused(Channel::Log, &empty);
     let other = framed(&heartbeat(1, 2, 1));
-    assert!(fixture.refused(Lane::Control, &other).contains("claims to be from node 1"));
+    assert!(fixture.refused(Channel::Control, &other).contains("claims to be from node 1"));
     let other = framed(&heartbeat(3, 1, 1));
-    fixture.refused(Lane::Control, &other);
+    fixture.refused(Channel::Control, &other);
     fixture.assert_still_serving();
     assert!(fixture.at_two.try_recv().is_err(), "no invalid message may be delivered");
 }
@@ -116,7 +116,7 @@ fn a_decreasing_leader_term_closes_the_connection() {
     let fixture = fixture();
     let message_of = |term| Message { term, ..heartbeat(3, 2, 1) };
     let bytes = [framed(&message_of(5)), framed(&message_of(4))].concat();
-    let why = fixture.refused(Lane::Control, &bytes);
+    let why = fixture.refused(Channel::Control, &bytes);
     assert!(why.contains("leader term decreased from 5 to 4"), "{why}");
     assert_eq!(fixture.at_two.recv_timeout(WAIT).unwrap(), message_of(5));
     fixture.assert_still_serving();
@@ -163,7 +163,7 @@ fn a_flood_of_messages_applies_backpressure_to_its_sender() {
     });
     let two = Transport::start(&settings(2, &peers), b, deliver).unwrap();
     let fixture = Fixture { two, at_two, address, peers };
-    let mut flood = fixture.intruder(Lane::Log);
+    let mut flood = fixture.intruder(Channel::Log);
     flood.set_write_timeout(Some(Duration::from_millis(300))).unwrap();
     let message = framed(&append(3, 2, 500_000));
     let taken = (0..200).take_while(|_| flood.write_all(&message).is_ok()).count();
@@ -206,7 +206,7 @@ fn a_silent_handshake_times_out_but_an_established_connection_may_idle() {
     assert!(frame::read(&mut stream, &mut body, 1 << 20).unwrap().is_some());
     // Conversely, an established connection may be idle for longer than the handshake deadline.
     let mut silent = Fixture { two: one, at_two: at_one, address: peers[&1], peers: peers.clone() }
-        .into_intruder(Lane::Control);
+        .into_intruder(Channel::Control);
     std::thread::sleep(Duration::from_millis(2300));
     silent.0.write_all(&framed(&heartbeat(2, 1, 9))).unwrap();
     assert_eq!(silent.1.at_two.recv_timeout(WAIT).unwrap(), heartbeat(2, 1, 9));
@@ -246,7 +246,7 @@ fn a_peer_that_stops_reading_has_a_bounded_queue_and_does_not_delay_others() {
 fn an_invalid_hello_is_rejected_with_a_reason() {
     let fixture = fixture();
     let (cluster, from, to, incarnation, verdict) = (7, 3, 2, 1, Verdict::Welcome);
-    let (log_id, purpose) = (LogId([3; 16]), Lane::Log.into());
+    let (log_id, purpose) = (LogId([3; 16]), Channel::Log.into());
     let version = VERSION_3;
     let valid = Hello { version, cluster, from, to, log_id, incarnation, purpose, verdict };
     let verdict_for = |hello: Hello| {
@@ -288,11 +288,11 @@ fn decreasing_or_out_of_range_indexes_close_the_connection() {
     let message_of = |term, body| framed(&Message { from: 3, to: 2, term, body });
     let commits =
         [message_of(5, after((9, 5), &[], 8)), message_of(5, after((9, 5), &[], 7))].concat();
-    let why = fixture.refused(Lane::Log, &commits);
+    let why = fixture.refused(Channel::Log, &commits);
     assert!(why.contains("commit index decreased from 8 to 7"), "{why}");
-    let why = fixture.refused(Lane::Log, &message_of(5, after((u64::MAX, 5), &[], 0)));
+    let why = fixture.refused(Channel::Log, &message_of(5, after((u64::MAX, 5), &[], 0)));
     assert!(why.contains("out of range"), "{why}");
-    let why = fixture.refused(Lane::Log, &message_of(5, after((8, 5), &[(10, 5)], 0)));
+    let why = fixture.refused(Channel::Log, &message_of(5, after((8, 5), &[(10, 5)], 0)));
     assert!(why.contains("expected index 9 but got 10"), "{why}");
     fixture.assert_still_serving();
 }

@@ -54,7 +54,7 @@ fn a_node_of_version_0_1_0_receives_only_version_3_data() {
     let (mut stream, _) = b.accept().unwrap();
     set_timeout(&stream);
     let hello = Hello::read(&mut stream).unwrap();
-    // Release 0.1.0 rejects other versions, and verdicts above 6.
+    // 0.1.0 at `8a02f55` rejects other versions, and verdicts above 6.
     assert_eq!((hello.version, hello.verdict), (VERSION_3, SUPPORTS_V4));
     assert!(hello.verdict as u8 <= 6);
     stream.write_all(&bytes(HELLO)).unwrap();
@@ -68,5 +68,5 @@ fn a_node_of_version_0_1_0_receives_only_version_3_data() {
     stream.read_exact(&mut body).unwrap();
     let mut mirrored = bytes(PRE_VOTE)[16..].to_vec();
     (mirrored[0], mirrored[8]) = (1, 2);
-    assert_eq!(body, mirrored, "the encoding must match that of release 0.1.0");
+    assert_eq!(body, mirrored, "the encoding must match that of 0.1.0 at 8a02f55");
 }

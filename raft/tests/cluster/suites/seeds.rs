@@ -18,7 +18,7 @@ use hardlog_raft::{
         artifacts,
         lab::{Lab, Seed},
     },
-    trace::{Header, Tracer, What},
+    trace::{EventKind, Header, Tracer},
 };
 
 /// The environment variable that overrides a test's seeds.
@@ -107,10 +107,10 @@ fn report_failure<T: Simulated>(
     let number = header.seed.expect("a run has a seed");
     let test = test_name();
     let (tracer, recording) = Tracer::to_memory(header);
-    tracer.note(0, || What::mark("test", test.clone()));
+    tracer.note(0, || EventKind::mark("test", test.clone()));
     let mut cluster = new_cluster(Seed { number, tracer: tracer.clone() });
     let failed = catch_unwind(AssertUnwindSafe(|| body(&mut cluster))).is_err();
-    tracer.note(0, || What::mark(if failed { "fail" } else { "pass" }, test.clone()));
+    tracer.note(0, || EventKind::mark(if failed { "fail" } else { "pass" }, test.clone()));
     let dir = artifact_dir(&test, number);
     match artifacts::write(&dir, &recording.bytes(), &cluster.lab().disks()) {
         Ok(summary) => eprint!("{summary}"),

@@ -321,7 +321,7 @@ fn a_rewrite_that_falls_behind_in_the_middle_of_a_segment_changes_to_large_batch
     let mut write_garbage = |segment_count| {
         for _ in 0..segment_count {
             busy.append_commands(1, [payload.clone()]).unwrap();
-            busy.trim_before(busy.next_log_index()).unwrap();
+            busy.trim_prefix(busy.next_log_index()).unwrap();
             busy.rotate_now().unwrap();
         }
     };

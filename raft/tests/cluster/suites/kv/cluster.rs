@@ -17,7 +17,7 @@ use std::{
 use bytes::Bytes;
 use hardlog_raft::{
     Config, ProposeError, StateMachine,
-    sessions::{Answer, Limits, Request, Sessions},
+    sessions::{Limits, Request, SessionReply, Sessions},
     sim::lab::{Compaction, Lab, Seed},
 };
 
@@ -353,14 +353,14 @@ impl KvCluster {
             Err(_) => return clerk.ask_another(now + PAUSE),
         };
         clerk.attempt = None;
-        let bytes = match (self.sessions, Answer::decode(&bytes)) {
+        let bytes = match (self.sessions, SessionReply::decode(&bytes)) {
             (false, _) => bytes,
-            (true, Ok(Answer::Opened { client })) => {
+            (true, Ok(SessionReply::Opened { client })) => {
                 clerk.session = Some(client);
                 clerk.next_at = now;
                 return;
             }
-            (true, Ok(Answer::Reply(reply))) => reply,
+            (true, Ok(SessionReply::Reply(reply))) => reply,
             (true, other) => panic!("unexpected {other:?} for a live session"),
         };
         let reply = Reply::decode(&bytes).expect("the reply should decode");

@@ -83,17 +83,17 @@ fn merged(cluster: &Path) -> io::Result<Vec<u8>> {
 
 #[test]
 fn the_traces_of_all_processes_are_merged_by_timestamp() {
-    use hardlog_raft::trace::{Tracer, What};
+    use hardlog_raft::trace::{EventKind, Tracer};
     let dir = tempfile::tempdir().expect("a temporary directory should be created");
     let tracer = |name: &str| {
         let header = Header::of_process("suite", vec![1, 2]);
         Tracer::to_file(dir.path().join(name), &header).expect("the file should be accessible")
     };
-    let commit = |index| move || What::Commit { index, term: 1 };
+    let commit = |index| move || EventKind::Commit { index, term: 1 };
     let (own, first) = (tracer(OWN_TRACE), tracer("1.ndjson"));
     // The timestamps of different traces agree only to a few microseconds.
     let pause = || std::thread::sleep(std::time::Duration::from_millis(2));
-    own.note(0, || What::mark("test", "x"));
+    own.note(0, || EventKind::mark("test", "x"));
     pause();
     first.note(1, commit(1));
     let again = tracer("1.ndjson.2");
@@ -120,7 +120,7 @@ fn the_traces_of_all_processes_are_merged_by_timestamp() {
     assert!(events.is_sorted_by_key(|event| event.at), "{events:?}");
     let numbers: Vec<u64> = events.iter().map(|event| event.number).collect();
     let indexes = events.iter().map(|event| match event.what {
-        What::Commit { index, .. } => index,
+        EventKind::Commit { index, .. } => index,
         _ => 0,
     });
     assert_eq!((numbers, indexes.collect::<Vec<_>>()), (vec![1, 2, 3, 4], vec![0, 1, 2, 3]));

@@ -21,7 +21,7 @@ use hardlog::fs::sim::Rng;
 use hardlog_raft::{
     Config, NodeId,
     sim::lab::Compaction,
-    trace::{Header, Tracer, What},
+    trace::{EventKind, Header, Tracer},
 };
 use tempfile::TempDir;
 
@@ -192,7 +192,7 @@ impl Processes {
     /// Kills the servers after a failure, and saves the artifacts under `to`. Returns a description
     /// of them.
     pub(super) fn fail(self, test: &str, to: &std::path::Path) -> io::Result<String> {
-        self.tracer.note(0, || What::mark("fail", test.to_owned()));
+        self.tracer.note(0, || EventKind::mark("fail", test.to_owned()));
         for server in 0..self.servers.len() {
             self.net.set_target(id(server), None);
             drop(lock(&self.servers[server].process).take());
@@ -201,7 +201,7 @@ impl Processes {
     }
 
     fn trace_fault(&self, what: &'static str, server: usize) {
-        self.tracer.note(0, || What::fault(what, [id(server)]));
+        self.tracer.note(0, || EventKind::fault(what, [id(server)]));
     }
 
     fn add_server(&mut self, joins: bool) -> io::Result<usize> {
