@@ -345,7 +345,13 @@ impl GroupWrite<'_> {
             // A rotation may have happened since the new group's log was constructed.
             self.log.publish(Arc::new(Version::empty(first, Arc::clone(active))));
         }
-        Undo::of(&self.log.newest_in(active), effect)
+        let before = self.log.newest_in(active);
+        if self.part.is_destroyed {
+            // A rotation finds a removed group's version only here, and needs it to keep the copied
+            // batches for the group's remaining readers.
+            return Undo::Version(Arc::clone(&before));
+        }
+        Undo::of(&before, effect)
     }
 }
 

@@ -3,14 +3,21 @@ use std::sync::Arc;
 use super::Undo;
 use crate::{
     Batch, Class, Entry, Groups, HardState, Log, Options,
-    fs::sim::{Rng, SimFs},
+    fs::sim::{Call, EIO, Effect, Fault, Rng, SimFs, When},
 };
 
+fn options() -> Options {
+    Options::new().segment_size(4 << 20).background(false)
+}
+
 fn create() -> (Groups, Log) {
-    let options = Options::new().segment_size(4 << 20).background(false);
-    let groups = Groups::create_on(Arc::new(SimFs::new(1)), options).unwrap();
+    let groups = Groups::create_on(Arc::new(SimFs::new(1)), options()).unwrap();
     let log = groups.add(1).unwrap();
     (groups, log)
+}
+
+fn fail_next_write(fs: &SimFs) {
+    fs.inject(Fault::once(When::Kind(Call::Write, fs.count(Call::Write)), Effect::Fail(EIO)));
 }
 
 /// The records of the group's batches in the active segment.
@@ -70,4 +77,22 @@ fn an_append_copies_the_version_only_while_a_reader_holds_it() {
     assert_eq!(Arc::as_ptr(&held), address);
     log.append_commands(1, ["c"]).unwrap();
     assert_eq!((held.state.next, published.version().state.next), (3, 4));
+}
+
+#[test]
+fn an_iterator_of_a_removed_group_reads_a_batch_whose_write_failed() {
+    let fs = SimFs::new(1);
+    let groups = Groups::create_on(Arc::new(fs.clone()), options().gather_always(true)).unwrap();
+    let [mut removed, mut other] = groups.add_all([1, 2]).unwrap().try_into().unwrap();
+    // The group's creation must precede the tail, so that the tail has only an append to it.
+    removed.append_commands(1, ["durable"]).unwrap();
+    other.append_commands(1, [vec![7; 9000]]).unwrap();
+    other.sync().unwrap();
+    removed.append_commands(1, ["buffered"]).unwrap();
+    let mut entries = removed.entries(2..3, u64::MAX);
+    drop(removed);
+    fail_next_write(&fs);
+    groups.remove(1).unwrap();
+    assert_eq!(fs.faults_triggered(), 1);
+    assert_eq!(entries.next().unwrap().unwrap().payload, "buffered");
 }
