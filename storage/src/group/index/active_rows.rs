@@ -18,7 +18,7 @@ use crate::{
 const RESERVED_MAX: usize = 64;
 
 /// The rows of the active segment. A clone is an immutable snapshot, except that the payload size
-/// of its last row may grow.
+/// of its last row may grow. [`Self::to_vec`] returns the size without that growth.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ActiveRows {
     /// First index of the first row.
@@ -27,14 +27,17 @@ pub(super) struct ActiveRows {
     settled: Table<IndexRow>,
     /// The later rows, of which this version sees the first `len`.
     appended: Arc<RwLock<Vec<IndexRow>>>,
-    len: usize,
+    len: u32,
+    /// The payload size of the last of those rows in this version.
+    last_bytes: u32,
 }
 
 /// The rows that a version sees of those that it shares with later versions.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RowsEnd {
     first: Option<Index>,
-    len: usize,
+    len: u32,
+    last_bytes: u32,
 }
 
 /// Tells whether an index, or a later one with the same rows in the active segment, still exists.
@@ -52,7 +55,8 @@ impl ActiveRows {
     /// does most allocations instead of the writer.
     pub(super) fn expecting(count: usize) -> Self {
         let rows = Vec::with_capacity(count.min(RESERVED_MAX));
-        Self { first: None, settled: Table::default(), appended: Arc::new(rows.into()), len: 0 }
+        let appended = Arc::new(rows.into());
+        Self { first: None, settled: Table::default(), appended, len: 0, last_bytes: 0 }
     }
 
     pub(super) fn prefetch_list(&self) {
@@ -71,7 +75,7 @@ impl ActiveRows {
         starts_row: impl FnOnce(Option<&IndexRow>) -> bool,
     ) -> bool {
         let mut rows = self.appended.write().unwrap_or_else(PoisonError::into_inner);
-        debug_assert_eq!(rows.len(), self.len, "only the newest version may add rows");
+        debug_assert_eq!(rows.len(), self.len as usize, "only the newest version may add rows");
         let last = rows.last().or_else(|| self.settled.last());
         let starts_row = starts_row(last);
         debug_assert!(
@@ -82,15 +86,17 @@ impl ActiveRows {
         // The size of the last settled row is unknown, so there is nothing to add to it.
         if starts_row {
             rows.push(row);
-            self.len = rows.len();
+            self.len += 1;
+            self.last_bytes = row.bytes;
         } else if let Some(last) = rows.last_mut().filter(|last| last.bytes != BYTES_UNKNOWN) {
             last.bytes = last.bytes.saturating_add(row.bytes);
+            self.last_bytes = last.bytes;
         }
         starts_row
     }
 
     pub(super) const fn end(&self) -> RowsEnd {
-        RowsEnd { first: self.first, len: self.len }
+        RowsEnd { first: self.first, len: self.len, last_bytes: self.last_bytes }
     }
 
     /// Hides the rows that were added since `end` was taken.
@@ -98,13 +104,14 @@ impl ActiveRows {
         debug_assert!(end.len <= self.len, "the rows were truncated after {end:?}");
         self.first = end.first;
         self.len = end.len;
+        self.last_bytes = end.last_bytes;
     }
 
     /// Removes the entries from `from` on. Older versions keep them.
     pub(super) fn truncate(&mut self, from: Index) {
         let appended = std::mem::take(&mut self.appended);
         let appended = appended.read().unwrap_or_else(PoisonError::into_inner);
-        let kept = appended.iter().take(self.len).take_while(|row| row.first < from);
+        let kept = appended.iter().take(self.len as usize).take_while(|row| row.first < from);
         for &row in kept {
             self.settled.insert(row);
         }
@@ -146,7 +153,10 @@ impl ActiveRows {
         let mut rows: Vec<IndexRow> = self.settled.iter().copied().collect();
         self.with_appended(|appended| {
             rows.reserve_exact(appended.len());
-            rows.extend_from_slice(appended);
+            if let Some((last, earlier)) = appended.split_last() {
+                rows.extend_from_slice(earlier);
+                rows.push(IndexRow { bytes: self.last_bytes, ..*last });
+            }
         });
         rows
     }
@@ -167,6 +177,6 @@ impl ActiveRows {
 
     fn with_appended<T>(&self, visit: impl FnOnce(&[IndexRow]) -> T) -> T {
         let rows = self.appended.read().unwrap_or_else(PoisonError::into_inner);
-        visit(rows.get(..self.len).unwrap_or(&rows))
+        visit(rows.get(..self.len as usize).unwrap_or(&rows))
     }
 }

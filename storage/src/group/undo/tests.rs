@@ -96,3 +96,30 @@ fn an_iterator_of_a_removed_group_reads_a_batch_whose_write_failed() {
     assert_eq!(fs.faults_triggered(), 1);
     assert_eq!(entries.next().unwrap().unwrap().payload, "buffered");
 }
+
+#[test]
+fn the_payloads_of_a_copied_tail_are_counted_once() {
+    // A new term makes the record of the tail's first batch hold a whole version.
+    for (term, is_restart) in [(1, false), (2, false), (1, true)] {
+        let options = || options().carry(false);
+        let mut fs = SimFs::new(1);
+        let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
+        // Both entries are in one index row, and the segment is sealed between them.
+        log.append_commands(1, [vec![7; 100]]).unwrap();
+        log.append_commands(term, [vec![7; 9000]]).unwrap();
+        log.sync().unwrap();
+        let expected = log.live_bytes();
+        if is_restart {
+            log.save_commit(1).unwrap();
+        } else {
+            fail_next_write(&fs);
+            log.append_commands(term, ["fails"]).unwrap_err();
+            assert_eq!(log.live_bytes(), expected, "term {term}");
+        }
+        for _ in 0..2 {
+            fs = fs.kill_image();
+            log = Log::open_on(Arc::new(fs.clone()), options()).unwrap().0;
+            assert_eq!(log.live_bytes(), expected, "term {term}, restart {is_restart}");
+        }
+    }
+}
