@@ -225,7 +225,7 @@ impl ActiveFill {
             let due = whole_steps(self.advance(&writer.stream, wal.options.reserve()), size);
             let segment = Arc::clone(writer.stream.active());
             let from = segment.preallocated_len();
-            if from >= due || wal.worker_wake.is_stopped() {
+            if from >= due || writer.space.is_full() || wal.worker_wake.is_stopped() {
                 return Ok(());
             }
             writer.space.set_filling(true);

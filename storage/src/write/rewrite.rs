@@ -69,6 +69,8 @@ const PAUSE: Duration = Duration::from_secs(60);
 const BATCH_DIVISOR: u64 = 16;
 /// The most entries of one group in a batch of the usual length. An empty entry takes 8 bytes.
 const BATCH_ENTRIES_MAX: u64 = BATCH / 8;
+/// The most groups in a batch. A later read of any of them reads the sections of all.
+const BATCH_GROUPS_MAX: usize = 256;
 
 /// The progress of rewriting.
 #[derive(Debug, Default)]
@@ -469,7 +471,7 @@ fn read_items(
             items.push(RewriteItem { log, version, content: RewriteContent::Entries(stored) });
         }
         left = left.saturating_sub(cost);
-        if left == 0 || is_unfinished {
+        if left == 0 || is_unfinished || items.len() == BATCH_GROUPS_MAX {
             break;
         }
     }

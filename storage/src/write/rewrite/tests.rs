@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{Progress, TRIES, write_items};
+use super::{BATCH_GROUPS_MAX, Progress, TRIES, write_items};
 use crate::{
     entry::Entry,
     error::{Error, Result},
@@ -275,7 +275,7 @@ fn repeated_rewrites_do_not_split_the_runs_further() {
 }
 
 #[test]
-fn the_entries_of_a_group_that_is_removed_after_they_were_read_are_not_rewritten() {
+fn a_group_that_is_removed_while_its_entries_are_rewritten_stays_removed() {
     let (fs, groups, [mut a, mut b]) = create_two_groups();
     append(&mut a, 3, 10);
     append(&mut b, 3, 10);
@@ -339,4 +339,17 @@ fn a_rewrite_that_falls_behind_in_the_middle_of_a_segment_changes_to_large_batch
     run_round(251);
     let count = cold.reader().published.version().index.row_locations(1, 49).unwrap().len();
     assert!((27..40).contains(&count), "{count} batches");
+}
+
+#[test]
+fn a_large_batch_has_a_limited_number_of_groups() {
+    let options = options().segment_size(1 << 20);
+    let groups = Groups::create_on(Arc::new(SimFs::new(1)), options).unwrap();
+    let mut logs = groups.add_all(0..300).unwrap();
+    for log in &mut logs {
+        append(log, 1, 10);
+    }
+    let mut progress = Progress::new(logs[0].incarnation());
+    logs[0].rotate_now().unwrap();
+    assert_eq!(progress.read(groups.engine.wal(), 1 << 20, &|_| false).len(), BATCH_GROUPS_MAX);
 }
