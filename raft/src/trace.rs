@@ -3,8 +3,8 @@
 //! ```text
 //!   core ─▶ driver ────────┐
 //!   transport, applier ────┼─▶ NodeTracer ─▶ Tracer ─▶ file, memory, or `tracing`
-//!   simulator, service ────┘                        │
-//!                                                   └─▶ Reader ─▶ tools
+//!   simulator, service ────┘                             │
+//!                                                        └─▶ Reader ─▶ tools
 //! ```
 //! `docs/trace.md` specifies the format, and the first line of a trace contains its version. The
 //! simulator, real nodes and the test suites emit the same events, so the same tools read them all.
