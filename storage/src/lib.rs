@@ -144,7 +144,8 @@
 //! | [`Error::Corrupt`] | Durable data is damaged. Nothing was changed | Do not start with an empty log. Run `wal-tool verify DIR`, which names the next step, or repair the log from its peers |
 //!
 //! The example records the first two results in slots, because a trim can clear `maybe_lost`, and
-//! only one open reports a lost vote. Read them with [`Log::meta`].
+//! only one open reports a lost vote. Read them with [`Log::meta`]. A slot cannot be removed, so
+//! treat an empty value as not set.
 //!
 //! The rule for `maybe_lost` is safe, but no leader is elected if a majority of the voters follow
 //! it at once, and a sole voter has nobody to wait for. `hardlog-raft` and the adapters for
