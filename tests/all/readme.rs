@@ -75,6 +75,7 @@ fn a_broken_link_is_detected() {
     let found = |text| broken(Path::new("kv/README.md"), text, &root).len();
     assert_eq!(found("[a](../README.md) [b](../README.md#example) [c](#here)\n# Here\n"), 0);
     assert_eq!(found("[a](README.txt)"), 1);
+    assert_eq!(found("[a]: README.txt"), 1);
     assert_eq!(found("[a](../README.md#no-such-heading)"), 1);
     assert_eq!(found("[a](https://example.com/)\n```\n[b](nowhere)\n```\n"), 0);
 }
@@ -132,6 +133,8 @@ fn prose(text: &str) -> impl Iterator<Item = &str> {
 fn links(text: &str) -> Vec<&str> {
     let rest = prose(text).flat_map(|line| line.split("](").skip(1));
     let links = rest.filter_map(|rest| rest.split(')').next());
+    let definitions = prose(text).filter_map(|line| line.strip_prefix('[')?.split_once("]: "));
+    let links = links.chain(definitions.map(|(_, link)| link));
     links.filter(|link| !link.starts_with("http")).collect()
 }
 

@@ -1,6 +1,32 @@
 //! hardlog as the log and snapshot store of raft-rs.
 //!
+// These definitions override the README's relative links, which do not work in rustdoc.
+//! [overview]: #further-reading
+//! [glossary]: #further-reading
+//! [library]: #further-reading
+//! [migration]: #further-reading
+//! [power-cut]: #further-reading
+//! [encryption]: #further-reading
+//! [create-once]: #further-reading
+//! [stalled-disk]: #further-reading
+//! [heal]: #further-reading
+//! [kv]: #further-reading
+//! [shards]: #further-reading
+//!
 #![doc = include_str!("../README.md")]
+//!
+//! # Further reading
+//!
+//! These files are in the repository:
+//!
+//! | Topic | File |
+//! |---|---|
+//! | Overview of hardlog | `README.md` |
+//! | Creating a log, power cuts, stalled disks, compression and encryption | `adapters/core/README.md` |
+//! | Migration from another store | `docs/migration.md` |
+//! | The engine, including groups | `docs/library.md` |
+//! | Terms | `docs/glossary.md` |
+//! | Example programs | `adapters/raft-rs/examples` |
 //!
 //! # Modules
 //!
