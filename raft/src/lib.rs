@@ -27,7 +27,8 @@
 //! }
 //! ```
 //!
-//! The crate's README has a complete service.
+//! [`StateMachine`] describes what to implement. `raft/README.md` in the repository has the
+//! dependency line and a complete service.
 //!
 //! | To | Use |
 //! |---|---|

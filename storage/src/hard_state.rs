@@ -33,6 +33,17 @@ pub enum HardStateError {
     CommitBeyondEnd,
 }
 
+impl HardStateError {
+    pub(crate) const fn cause(self) -> &'static str {
+        match self {
+            Self::TermRegressed => "the term is lower than the stored one",
+            Self::VoteChanged => "a different vote is already stored for this term",
+            Self::CommitRegressed => "the commit index is lower than the stored one",
+            Self::CommitBeyondEnd => "the commit index is after the last entry",
+        }
+    }
+}
+
 impl HardState {
     /// Returns this state with a vote for `candidate` in `term`.
     #[must_use]

@@ -145,7 +145,11 @@
 //!
 //! The example records the first two results in slots, because a trim can clear `maybe_lost`, and
 //! only one open reports a lost vote. Read them with [`Log::meta`]. A slot cannot be removed, so
-//! treat an empty value as not set.
+//! treat an empty value as not set. `wal-tool` also opens the log when it changes it. If its plan
+//! warns of a lost vote, your open will not, so the operator must replace the node.
+//!
+//! An open does not read the payloads of older segments. A read of a damaged one fails with
+//! [`Error::Corrupt`] or [`Error::Faulty`], and never returns wrong bytes.
 //!
 //! The rule for `maybe_lost` is safe, but no leader is elected if a majority of the voters follow
 //! it at once, and a sole voter has nobody to wait for. `hardlog-raft` and the adapters for

@@ -13,6 +13,9 @@ pub use crate::{
 
 /// How an open handles damaged payloads of durable entries.
 ///
+/// An open checks the payloads of the newest segment, but normally not those of older ones. Damage
+/// there is found by the background scrubber or by a read, which then fails.
+///
 /// An unreadable sector is tried three times, one second apart. After that, `Faulty` treats it as
 /// damaged, and `Refuse` fails with [`Error::Io`](crate::Error::Io), which names the file and the
 /// offset.

@@ -120,8 +120,8 @@ fn recoverable(code: Code) -> Explanation {
         Code::W107 => page(
             "The newest segment is shorter than any crash can leave it. An interrupted copy is the \
              usual cause.",
-            "Synced entries, terms and votes may be lost. The log opens, but a node that uses it \
-             may vote twice in one term.",
+            "Synced entries, terms and votes may be lost. A node that uses the log may vote twice \
+             in one term. If a trim was lost, the segments that it deleted are reported as missing.",
             "Copy the directory again. If the original is gone, remove the node from its cluster \
              and add a new one under a new id.",
         ),
@@ -132,10 +132,10 @@ fn recoverable(code: Code) -> Explanation {
             "None. If it happens again, check the disk.",
         ),
         Code::W103 => page(
-            "A temporary file is incomplete, or a trim or recovery stopped before it deleted an \
-             obsolete file.",
+            "The file is kept for a future segment, a temporary file is incomplete, or a trim or \
+             recovery stopped before it deleted an obsolete file.",
             "None: no segment of the log refers to the file.",
-            "None: the next open removes the file. Never delete segment files manually.",
+            "None: the next open removes the file or reuses it. Never delete segment files manually.",
         ),
         Code::W104 => page(
             "The index file of a sealed segment is missing, torn, or belongs to another segment. \

@@ -451,7 +451,11 @@ fn print_applied(applied: &Applied, dir: &Path, backup: &Path, out: &mut Out) ->
     losses(plan, out)?;
     out.line(&format!("  backup: {}", backup.display()))?;
     let verdict = out.styled(Style::Strong, report.outcome().name());
-    out.line(&format!("RESULT  {verdict} after full verification"))
+    out.line(&format!("RESULT  {verdict} after full verification"))?;
+    if plan.vows_doubtful {
+        out.line(verify::VOTE_WARNING)?;
+    }
+    Ok(())
 }
 
 fn loss(loss: &Loss) -> Value {

@@ -21,6 +21,10 @@ use crate::{
     source::{Source, title},
 };
 
+/// Follows the verdict if a term or vote may be lost, because the verdict alone can look harmless.
+pub(crate) const VOTE_WARNING: &str =
+    "  A vote may be lost: do not let this node vote under its old id.";
+
 /// Maximum number of intact segments, and of intact snapshots, listed in text output.
 const INTACT_MAX: usize = 12;
 /// Maximum number of findings in text output. The rest are only counted.
@@ -294,11 +298,10 @@ fn advice(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
             number::grouped(lost)
         ))?;
     }
-    if next::may_heal(report) && next::repair(dir).is_some() {
-        out.line("  Start the node first: it may repair itself from its peers. Otherwise:")?;
-    }
     if report.findings.iter().any(|finding| finding.code == Code::W107) {
-        out.line("  A vote may be lost: do not let this node vote under its old id.")?;
+        out.line(VOTE_WARNING)?;
+    } else if next::may_heal(report) && next::repair(dir).is_some() {
+        out.line("  If the node repairs from peers, as hardlog-kv does, start it. Otherwise:")?;
     }
     let worst = report
         .findings

@@ -9,7 +9,8 @@
 //! # Starting a node
 //!
 //! Create the log once, with `Log::create`, and call [`open_log`] at every start. `Node` recovers
-//! from power cuts by itself. The README has a full example for each version. With 0.9:
+//! from power cuts by itself. For each version, `adapters/openraft/README.md` in the repository has
+//! the dependency lines and a complete program. With 0.9, which most applications use:
 //!
 #![cfg_attr(feature = "v0_9", doc = "```")]
 #![cfg_attr(not(feature = "v0_9"), doc = "```ignore")]

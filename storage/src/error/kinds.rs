@@ -130,7 +130,7 @@ pub enum Error {
         supported: String,
     },
     /// The change would violate Raft's rules for term, vote or commit index.
-    #[error("invalid hard state change: {0:?}")]
+    #[error("invalid hard state change: {}", .0.cause())]
     HardState(HardStateError),
     /// The batch is inconsistent with the log's contents. Nothing was written.
     #[error("invalid batch: {0}")]

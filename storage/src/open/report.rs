@@ -183,7 +183,7 @@ impl RecoveryReport {
                 None => {}
             }
             if let Some(index) = maybe_lost.filter(|_| key.is_some()) {
-                write!(f, "\n  {name}: maybe lost from index {index} on (not yet acknowledged)")?;
+                write!(f, "\n  {name}: maybe lost from index {index} on (until acknowledge_loss)")?;
             }
             if let Some(first) = faulty.first().filter(|_| key.is_some()) {
                 let count = faulty.len();
@@ -222,7 +222,7 @@ impl fmt::Display for RecoveryReport {
             write!(f, "\n  {count} valid batches were not proven durable and were copied")?;
         }
         if let Some(index) = self.maybe_lost {
-            write!(f, "\n  maybe lost: entries from index {index} on (not yet acknowledged)")?;
+            write!(f, "\n  maybe lost: entries from index {index} on (until acknowledge_loss)")?;
         }
         if let [first, ..] = *self.faulty {
             let count = self.faulty.len();

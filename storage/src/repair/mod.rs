@@ -397,13 +397,28 @@ impl Plan {
         if self.loss.is_none() && self.hopeless.is_none() && !self.vows_doubtful {
             return ways;
         }
-        ways.extend([
-            "copy the lost data from a healthy replica: --from-replica DIR; entries are checked by \
-             index, term and checksum",
+        if self.work.as_ref().is_some_and(|work| work.replica.is_some()) && self.loss.is_some() {
+            ways.push(
+                "try another replica: this one has trimmed or never received the lost entries, or \
+                 its copies cannot be shown to match",
+            );
+        } else if self.loss.is_some() || self.hopeless.is_some() {
+            ways.push(
+                "copy the lost data from a healthy replica: --from-replica DIR; entries are \
+                 checked by index, term and checksum",
+            );
+        }
+        ways.push(
             "rebuild the node under a new id: remove it from the cluster, empty the directory, \
              add it again",
-        ]);
-        if self.hopeless.is_none() {
+        );
+        if self.hopeless.is_none() && self.vows_doubtful {
+            ways.push(
+                "apply the plan: only safe for a cluster of one node, or if this node never votes \
+                 again under its id; the next open does not report the lost vote, and only \
+                 hardlog-raft keeps a record of it",
+            );
+        } else if self.hopeless.is_none() {
             ways.push(
                 "accept the loss: only safe while every committed entry is on a majority without \
                  this node; until it has caught up it must neither vote nor be counted",

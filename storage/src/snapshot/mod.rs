@@ -36,6 +36,7 @@
 //!     receiver.write_chunk(receiver.accepted(), &piece[..len])?;
 //! }
 //! let mark = receiver.commit()?;
+//! // A follower that has the entry `mark.id` must call `trim_prefix` instead of `reset`.
 //! follower.write(Batch::new().reset(mark.id.index + 1, Some(mark.id)).mark_snapshot(mark))?;
 //! follower.sync()?; // now the follower may reply
 //! assert_eq!(follower.first_log_index(), 41);

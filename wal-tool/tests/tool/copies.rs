@@ -122,3 +122,20 @@ fn a_snapshot_is_exported_after_all_segments_are_lost() {
         assert_eq!(code(&tool(home, &format!("snapshot export {source} --key-file a"))), 3);
     }
 }
+
+#[test]
+fn the_repair_of_a_truncated_copy_never_suggests_voting_again() {
+    let home = tempfile::tempdir().expect("create a temporary directory");
+    let home = home.path();
+    logs::write_to(&codes::truncated(), &home.join("log"));
+    let plan: serde_json::Value =
+        serde_json::from_slice(&tool(home, "repair log --json").stdout).expect("valid JSON");
+    let options = plan["ways_out"].to_string();
+    assert!(options.contains("never votes again") && !options.contains("caught up"), "{options}");
+    let digest = plan["digest"].as_str().expect("the plan has a digest");
+    let accept = plan["accept_loss"].as_str().map(|range| format!(" --accept-loss {range}"));
+    let command =
+        format!("repair log --apply --plan-digest {digest}{}", accept.unwrap_or_default());
+    let applied = succeed(home, &command);
+    assert!(applied.ends_with("do not let this node vote under its old id.\n"), "{applied}");
+}
