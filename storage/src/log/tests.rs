@@ -1,4 +1,4 @@
-use std::{path::Path, sync::mpsc};
+use std::sync::mpsc;
 
 mod misuse;
 #[cfg(feature = "encryption")]
@@ -366,7 +366,7 @@ fn a_pinned_iterator_never_returns_a_later_entry_of_the_same_index() {
 
 /// This process's file descriptors for segments in `dir`.
 #[cfg(target_os = "linux")]
-fn open_segments(dir: &Path) -> usize {
+fn open_segments(dir: &std::path::Path) -> usize {
     let links = std::fs::read_dir("/proc/self/fd").unwrap().flatten();
     let to = |link: std::fs::DirEntry| std::fs::read_link(link.path()).ok();
     let is_segment = |to: &std::path::PathBuf| to.to_string_lossy().contains(".wal");
