@@ -152,7 +152,7 @@
 //! [`Error::Corrupt`] or [`Error::Faulty`], and never returns wrong bytes.
 //!
 //! The rule for `maybe_lost` is safe, but no leader is elected if a majority of the voters follow
-//! it at once, and a sole voter has nobody to wait for. `hardlog-raft` and the adapters for
+//! it at once, or if the cluster has only one voter. `hardlog-raft` and the adapters for
 //! openraft and raft-rs have election rules for these cases; see "After a power cut" in
 //! `docs/durability.md`.
 //!
