@@ -1,10 +1,10 @@
 use std::path::Path;
 
 use hardlog_openraft::hardlog::{self, Groups, Options};
-use hardlog_openraft::v0_9::{Config, LogStore}; // or v0_10
-use hardlog_openraft::{Error, MessagePack, open_groups};
+use hardlog_openraft::v0_9::{Config, message_pack::LogStore}; // or v0_10
+use hardlog_openraft::{Error, open_groups};
 
-type Stores<C> = Vec<LogStore<C, MessagePack>>;
+type Stores<C> = Vec<LogStore<C>>;
 
 /// Run once for a new node.
 fn init(dir: &Path, keys: &[u64]) -> hardlog::Result<()> {

@@ -4,8 +4,9 @@ use std::io::{self, Read, Write};
 use std::path::Path;
 use std::sync::{Arc, PoisonError, RwLock};
 
-use hardlog_openraft::hardlog::{Log, Options, SnapshotReader, SnapshotStore};
-use hardlog_openraft::v0_10::{LogStore, Node, StateMachine, receive_verified};
+use hardlog_openraft::hardlog::{Log, Options, SnapshotStore, snapshot::SnapshotReader};
+use hardlog_openraft::v0_10::message_pack::{LogStore, Node, StateMachine};
+use hardlog_openraft::v0_10::receive_verified;
 use hardlog_openraft::{App, BoxError, MessagePack, SnapshotDigest, open_log};
 use openraft::errors::{
     InitializeError, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable,
@@ -45,7 +46,7 @@ impl App<EntryOf<Types>, usize> for Names {
 
 #[derive(Clone)]
 struct Server {
-    node: Node<Types, StateMachine<Types, Names, MessagePack>>,
+    node: Node<Types, StateMachine<Types, Names>>,
     state: Arc<RwLock<Names>>,
     snapshots: SnapshotStore,
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use hardlog_openraft::hardlog::{Log, Options};
-use hardlog_openraft::v0_9::{LogStore, Node, StateMachine};
+use hardlog_openraft::v0_9::message_pack::{LogStore, Node, StateMachine};
 use hardlog_openraft::{App, BoxError, open_log};
 use openraft::error::{
     Infallible, InitializeError, InstallSnapshotError, RPCError, RaftError, RemoteError,
