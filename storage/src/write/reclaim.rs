@@ -44,6 +44,11 @@ const DELETION_RATE: u64 = 128 << 20;
 /// The worker stops deleting when it is this far ahead of that rate.
 const DELETION_BURST: i64 = 16 << 20;
 
+/// The log is *busy* if it is written fast enough to fill a segment in this time.
+const BUSY_FILL_TIME: Duration = Duration::from_secs(60);
+/// The number of dead segments that justifies a rotation of a busy log.
+const BUSY_DEAD_COUNT: usize = 4;
+
 /// How often the segments are measured while one segment is written, if there is only one group.
 const SCANS_PER_SEGMENT: u64 = 8;
 const MILLIS_PER_SECOND: u64 = 1000;
@@ -61,6 +66,8 @@ pub(super) struct Pacer {
     last_round: Option<WriterPosition>,
     last_scan: Option<WriterPosition>,
     last_snapshot_check: Option<Instant>,
+    /// Whether the log was busy between the last two scans.
+    is_busy: bool,
     /// Bytes that may be rewritten. It grows by as much as the application writes.
     budget: i64,
     /// The segment that is being rewritten.
@@ -99,10 +106,23 @@ impl Pacer {
                 || now.at - last.at >= scan_interval(groups)
         };
         let is_due = self.last_scan.is_none_or(is_due);
-        if is_due {
-            self.last_scan = Some(now);
+        if is_due && let Some(last) = self.last_scan.replace(now) {
+            let segments = u128::from(written(last)) * BUSY_FILL_TIME.as_millis();
+            self.is_busy = segments > u128::from(segment_size) * (now.at - last.at).as_millis();
         }
         is_due
+    }
+
+    /// The number of dead segments that justifies a rotation before the active segment is full.
+    ///
+    /// Such a rotation wastes the rest of that segment. Its file is then shortened, so that writes
+    /// need new blocks when it is recycled. A busy log soon rotates anyway.
+    const fn dead_count_min(&self, is_half_full: bool) -> usize {
+        match (self.is_busy, is_half_full) {
+            (true, _) => BUSY_DEAD_COUNT,
+            (false, false) => 2,
+            (false, true) => 1,
+        }
     }
 }
 
@@ -190,10 +210,8 @@ impl<'a> Reclaimer<'a> {
             self.rewriter.is_behind = pacer.behind_from.is_some_and(|first| active >= first);
             let mut usage = None;
             result = result.and(self.rewrite(pacer, now).map(|settled| usage = settled));
-            pacer.settled_at = state.filter(|_| usage.is_some());
-            // A rotation leaves the rest of the active segment unused, so rotate only if that frees
-            // two segments, or one if the active segment is half full.
-            let count = if end > size / 2 { 1 } else { 2 };
+            pacer.settled_at = state.filter(|_| usage.is_some() && !pacer.is_busy);
+            let count = pacer.dead_count_min(end > size / 2);
             if pacer.source.is_none() && self.rotation_frees(count, usage) {
                 pacer.settled_at = None;
                 result = result.and(self.prove_releases(true));

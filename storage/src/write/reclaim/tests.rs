@@ -9,7 +9,7 @@ use super::Pacer;
 use crate::{
     Class, EntryId, Groups, Log, Options,
     fs::{
-        Dir, Fs,
+        Access, Dir, Fs,
         sim::{Call, EIO, Effect, Fault, SimFs, When},
     },
     layout::segment_name,
@@ -239,4 +239,47 @@ fn a_new_group_does_not_inherit_the_snapshots_of_a_group_whose_creation_was_lost
     drop(groups);
     open().unwrap();
     assert_eq!(before.names(Dir::Snapshots).len(), 0);
+}
+
+#[test]
+fn a_busy_log_frees_a_few_dead_segments_without_an_early_rotation() {
+    for (dead_count, rotates_while_busy) in [(3, false), (4, true)] {
+        let (fs, groups) = create();
+        let mut log = groups.add(1).unwrap();
+        log.reclaim().unwrap();
+        let mut pacer = Pacer::default();
+        let mut now = Instant::now();
+        let mut run_round = || {
+            now += Duration::from_secs(1);
+            groups.engine.wal().reclaimer().reclaim_paced(&mut pacer, now).unwrap();
+        };
+        run_round();
+        let oldest = groups.engine.wal().writer().retention.oldest();
+        let active = oldest + dead_count;
+        while log.incarnation() < active {
+            log.append_commands(1, [vec![7; 4000]]).unwrap();
+        }
+        log.trim_prefix(log.next_log_index()).unwrap();
+        run_round();
+        assert_eq!(log.incarnation() > active, rotates_while_busy, "{dead_count} dead segments");
+        // The log is idle in this round.
+        run_round();
+        assert_eq!(log.incarnation(), active + 1);
+        assert!(!fs.names(Dir::Root).contains(&segment_name(active - 1)));
+    }
+}
+
+#[test]
+fn the_worker_shortens_a_segment_after_a_routine_rotation() {
+    let fs = SimFs::new(1);
+    let options = Options::new().segment_size(4 << 20).manual_worker(true);
+    let groups = Groups::create_on(Arc::new(fs.clone()), options).unwrap();
+    let mut log = groups.default_log().unwrap();
+    let name = segment_name(log.incarnation());
+    let len = || fs.open(Dir::Root, &name, Access::Read).unwrap().len().unwrap();
+    log.append_commands(1, [vec![7; 1 << 20]]).unwrap();
+    log.rotate_now().unwrap();
+    assert_eq!(len(), 4 << 20, "writes waited while the file was shortened");
+    run_worker(&groups);
+    assert!(len() < 2 << 20, "{} bytes remain", len());
 }
