@@ -17,6 +17,7 @@
 pub mod disk;
 mod holder;
 mod map;
+pub(crate) mod paced;
 pub(crate) mod reread;
 #[cfg(feature = "sim")]
 pub mod sim;

@@ -37,11 +37,13 @@ pub(crate) struct BufferedReader<'a> {
     buf: Vec<u8>,
     /// The file offset of `buf[0]`.
     start: u64,
+    /// The least bytes per read.
+    read_len: usize,
 }
 
 impl<'a> BufferedReader<'a> {
     pub(crate) fn new(file: &'a dyn File, limit: u64) -> Self {
-        Self { file, limit, buf: Vec::new(), start: 0 }
+        Self { file, limit, buf: Vec::new(), start: 0, read_len: CHUNK }
     }
 
     /// Returns `len` bytes at `offset`, or fewer at the limit or the end of the file.
@@ -49,7 +51,7 @@ impl<'a> BufferedReader<'a> {
         let want =
             usize::try_from(self.limit.saturating_sub(offset)).unwrap_or(usize::MAX).min(len);
         if offset < self.start || offset + want as u64 > self.start + self.buf.len() as u64 {
-            let ahead = want.max(CHUNK);
+            let ahead = want.max(self.read_len);
             match self.load(offset, ahead) {
                 // The error may be in the read-ahead range, so retry with only the requested bytes.
                 Err(_) if want < ahead => self.load(offset, want)?,
@@ -186,6 +188,12 @@ impl<'a> Scan<'a> {
     /// Starts a scan at `offset`, after the batch with sequence number `seq`.
     pub(crate) fn new(file: &'a dyn File, context: ReadContext, offset: u64, seq: u64) -> Self {
         Self { reader: BufferedReader::new(file, context.end), context, offset, seq }
+    }
+
+    /// Reads ahead only `len` bytes at a time.
+    pub(crate) fn with_read_len(mut self, len: u64) -> Self {
+        self.reader.read_len = usize::try_from(len).unwrap_or(CHUNK);
+        self
     }
 
     /// Returns the next step and the batch's bytes. The cursor does not advance past a batch with

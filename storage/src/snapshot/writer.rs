@@ -39,12 +39,8 @@ use crate::{
     entry::{EntryId, INDEX_MAX},
     envelope::{self, Codec, Mode, SnapshotPart},
     error::{Error, InvalidBatch, Result},
-    fs::{Dir, File, SyncPoint, write_full},
+    fs::{Dir, File, SyncPoint, paced::write_in_steps},
 };
-
-/// The file is written back in ranges of this many bytes, one at a time. A sync of the log waits
-/// for all data that is queued for the device, so the queue must stay short.
-const WRITEBACK_STEP: u64 = 128 << 10;
 
 /// Writes the payload of a snapshot; see [`SnapshotStore::begin`].
 ///
@@ -353,22 +349,4 @@ impl Drop for SnapshotWriter {
             let _ = self.store.files.unlink(&self.unfinished);
         }
     }
-}
-
-/// Writes `bytes` at `offset`, and writes back each [`WRITEBACK_STEP`] of the file that they
-/// complete. One long write could keep a committing thread off its core for milliseconds.
-fn write_in_steps(file: &dyn File, mut bytes: &[u8], mut offset: u64) -> io::Result<()> {
-    while !bytes.is_empty() {
-        let room =
-            usize::try_from(WRITEBACK_STEP - offset % WRITEBACK_STEP).expect("at most a step");
-        let (piece, rest) = bytes.split_at(room.min(bytes.len()));
-        write_full(file, piece, offset)?;
-        bytes = rest;
-        offset += piece.len() as u64;
-        if offset.is_multiple_of(WRITEBACK_STEP) {
-            // DURABILITY: none. The sync in `commit` makes the data durable.
-            file.write_back_and_wait(offset - WRITEBACK_STEP, WRITEBACK_STEP)?;
-        }
-    }
-    Ok(())
 }

@@ -8,7 +8,7 @@ use std::{
 use crate::{
     batch::groups::GroupNumber,
     error::{Error, Result},
-    fs::{Dir, Fs, write_full},
+    fs::{Dir, Fs, paced::write_in_steps},
     group::{
         Version,
         index::{
@@ -198,7 +198,7 @@ impl IndexWriter {
         let name = index_name(segment.id());
         let _ = self.fs.unlink(Dir::Tmp, &name);
         let written = self.fs.create(Dir::Tmp, &name).and_then(|file| {
-            write_full(&*file, bytes, 0)?;
+            write_in_steps(&*file, bytes, 0)?;
             // DURABILITY: a damaged segment may not be scannable. For any other, a torn or missing
             // index is rebuilt, and the sync only saves the next open that scan.
             file.sync()?;

@@ -17,7 +17,7 @@ use crate::{
     stream::{Stream, file_pool::reuse},
     write::{
         Wal, Writer,
-        tasks::{FILL_RATE, PACED_STEP, report},
+        tasks::{FILL_RATE, PACED_STEP, URGENT_INTERVAL, report},
     },
 };
 
@@ -27,9 +27,6 @@ const FILL_RATE_MAX: u64 = 4;
 /// If the worker has this many bytes or more to zero-fill at once, it syncs after each such step. A
 /// sync of batches may have to wait for one of them.
 const SYNCED_STEP: u64 = 256 << 10;
-
-/// A long read runs the urgent tasks whenever it has read this many bytes.
-const URGENT_INTERVAL: u64 = 1 << 20;
 
 /// Work on the next file starts when the active segment has used its room divided by this number.
 const FILL_START_DIVISOR: u64 = 8;

@@ -41,7 +41,13 @@ use crate::{
         scanned::ScannedEntries,
     },
     stream::{WriteLen, WrittenBatch},
-    write::{Wal, full::SpaceRequest, quarantine, tasks::report, usage::Usage},
+    write::{
+        Wal,
+        full::SpaceRequest,
+        quarantine,
+        tasks::{URGENT_INTERVAL, report},
+        usage::Usage,
+    },
 };
 
 /// The most bytes that one batch normally rewrites, unless a single entry is larger. The
@@ -58,8 +64,6 @@ const ABANDONED_COST: u64 = 512;
 const SCAN_BYTES_PER_ITEM: u64 = 256 << 10;
 /// The entries of a scan use at most the segment size divided by this number.
 const SCAN_MEMORY_DIVISOR: u64 = 4;
-/// A scan runs the requests of `try_write` whenever it has read this many bytes.
-const URGENT_INTERVAL: u64 = 1 << 20;
 
 /// The number of attempts to read an entry before it is abandoned, and the time between them.
 const TRIES: u32 = 10;

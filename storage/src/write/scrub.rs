@@ -24,7 +24,7 @@ use self::schedule::Schedule;
 use crate::{
     batch::BadPayload,
     error::{Error, Evidence, Reason, Result},
-    fs::{Access, Dir, File, Fs, disk::is_unreadable},
+    fs::{Access, Dir, File, Fs, disk::is_unreadable, paced::IO_STEP},
     layout::segment_name,
     metrics,
     options::{Options, ReadMode},
@@ -42,9 +42,6 @@ use crate::{
 
 /// The interval between checks for work.
 const PAUSE: Duration = Duration::from_millis(200);
-
-/// A scrub records its progress whenever it has read this many bytes.
-const PROGRESS_STEP: u64 = 1 << 20;
 
 /// The scrubber's thread.
 pub(crate) fn run(wal: &Weak<Wal>) {
@@ -185,7 +182,9 @@ impl<'a> Scrubber<'a> {
         let _span = tracing::debug_span!("scrub", segment = segment.id()).entered();
         let started = Instant::now();
         let pred_seq = segment.header.predecessor.map_or(0, |p| p.last_seq);
-        let mut scan = Scan::new(file, segment.read_context(end), BATCHES_OFFSET, pred_seq);
+        // A sync of batches may wait for a read, so the reads are short and evenly spaced.
+        let mut scan = Scan::new(file, segment.read_context(end), BATCHES_OFFSET, pred_seq)
+            .with_read_len(IO_STEP);
         let mut counted = BATCHES_OFFSET;
         let mut damage = None;
         while scan.offset < end && !segment.is_unlinked() {
@@ -215,7 +214,7 @@ impl<'a> Scrubber<'a> {
             }
             debug_assert!(scan.offset > offset, "the scrub went from {offset} to {}", scan.offset);
             let read = scan.offset - counted;
-            if read >= PROGRESS_STEP {
+            if read >= IO_STEP {
                 metrics::scrubbed(read);
                 counted = scan.offset;
                 let due = Duration::from_secs_f64(ratio(scan.offset, rate));

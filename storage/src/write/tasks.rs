@@ -21,6 +21,8 @@ pub(super) const FILL_RATE: u64 = 2;
 const FILL_STRIDE: u64 = PACED_STEP / FILL_RATE;
 /// The worker is woken at least once per this many written bytes.
 const STRIDE: u64 = 1 << 20;
+/// A long read by the worker runs the urgent tasks whenever it has read this many bytes.
+pub(super) const URGENT_INTERVAL: u64 = 1 << 20;
 
 /// The steps that `try_write` could not wait for, and that the worker runs instead.
 #[derive(Debug, Default)]
