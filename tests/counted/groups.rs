@@ -14,6 +14,14 @@ fn entry(log: &Log) -> Entry {
     Entry::new(log.next_log_index(), 1, vec![7; 256])
 }
 
+fn write_to_all(groups: &Groups, logs: &mut [Log]) {
+    let mut batches: Vec<_> = logs.iter().map(|_| Batch::new()).collect();
+    for (batch, log) in batches.iter_mut().zip(&*logs) {
+        batch.append([entry(log)]);
+    }
+    groups.write(logs.iter_mut().zip(&batches)).unwrap();
+}
+
 #[test]
 fn one_fdatasync_serves_all_groups() {
     let fs = CountingFs::new(SimFs::new(11));
@@ -33,19 +41,16 @@ fn one_fdatasync_serves_all_groups() {
     });
     assert_eq!(calls, Calls { writes: 64, syncs: 1, ..Calls::default() }, "as separate batches");
 
-    let batches: Vec<Batch> = logs
-        .iter()
-        .map(|log| {
-            let mut batch = Batch::new();
-            batch.append([entry(log)]);
-            batch
-        })
-        .collect();
-    let ((), calls) = fs.during(|| {
-        let ticket = groups.write(logs.iter_mut().zip(&batches)).unwrap();
-        logs[63].syncer().wait(ticket).unwrap();
-    });
-    assert_eq!(calls, Calls { writes: 1, syncs: 1, ..Calls::default() }, "as one batch");
+    // The first batch after a sync also starts its writeback.
+    for count in [1, 3] {
+        let ((), calls) = fs.during(|| {
+            for _ in 0..count {
+                write_to_all(&groups, &mut logs);
+            }
+            logs[63].sync().unwrap();
+        });
+        assert_eq!(calls, Calls { reads: 0, writes: count, syncs: 1, others: 1 }, "as one batch");
+    }
 }
 
 #[test]

@@ -490,7 +490,7 @@ impl EntryIndex {
     }
 
     /// Starts to load the list of the active segment's rows.
-    pub(super) fn prefetch_rows(&self) {
+    pub(crate) fn prefetch_rows(&self) {
         self.active_rows.prefetch_list();
     }
 

@@ -15,7 +15,6 @@ use std::{borrow::Cow, sync::Arc};
 use self::{
     format::ReplayedChange,
     index::{EntryIndex, SegmentIndex},
-    prefetch::prefetch_shared,
     rules::{can_follow, index_changes, plan, resolve_trims},
 };
 use crate::{
@@ -260,12 +259,6 @@ impl Version {
         }
         self.state = effect.after;
         self.seq = seq;
-    }
-
-    /// Starts to load the values that an append needs besides the version itself.
-    pub(crate) fn prefetch_parts(&self) {
-        prefetch_shared(&self.state.slots);
-        self.index.prefetch_rows();
     }
 
     /// Estimates the memory that this version adds to that of the previous one.

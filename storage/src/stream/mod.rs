@@ -373,11 +373,22 @@ impl Stream {
         if !self.options.background
             && let Some(range) = self.take_writeback()
         {
-            let _io = self.pending_io.begin(IoSlot::Writer);
-            // DURABILITY: only a hint that shortens the next sync. Nothing relies on it.
-            self.active().file.write_back(range.start, range.end - range.start);
+            self.write_back(range);
         }
         Ok(WrittenBatch { segment, offset, end, seq, bytes: bytes.into_cached(len) })
+    }
+
+    /// Starts writeback of all writes since the last sync or writeback, including the trailer.
+    pub(crate) fn write_back_all(&mut self) {
+        let end = self.offsets.end();
+        let start = std::mem::replace(&mut self.writeback_end, end);
+        self.write_back(start..self.written_to(end));
+    }
+
+    fn write_back(&self, range: Range<u64>) {
+        let _io = self.pending_io.begin(IoSlot::Writer);
+        // DURABILITY: only a hint that shortens the next sync. Nothing relies on it.
+        self.active().file.write_back(range.start, range.end - range.start);
     }
 
     /// The range of the active segment whose writeback the caller should start, if a lot of data

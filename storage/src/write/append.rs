@@ -35,6 +35,9 @@ use crate::{
     write::{Wal, Writer, encode::Unindexed, full::SpaceRequest, tasks::Conditions},
 };
 
+/// From this many groups, publishing a batch takes long enough to overlap it with the disk's work.
+const OVERLAP_GROUPS_MIN: usize = 16;
+
 /// The groups that one batch writes to.
 #[derive(Clone, Copy)]
 pub(crate) struct BatchWrite<'a> {
@@ -73,7 +76,7 @@ impl Wal {
             write.parts = &parts;
         }
         if write.logs.len() > 1 {
-            write.prefetch();
+            write.prefetch_versions();
         }
         self.write_planned(write, wait, None, || {
             let versions = write.logs.iter().map(|log| log.version());
@@ -298,8 +301,18 @@ impl Wal {
             let seq = writer.stream.offsets().seq() + 1;
             write.link(bytes.prefix_mut(), seq, |at| effect_at(at).before);
         }
+        // Only the first batch after a sync is written back early, because each such request writes
+        // a partly filled page that the next batch dirties again.
+        let overlaps =
+            write.logs.len() >= OVERLAP_GROUPS_MIN && writer.stream.offsets().unsynced() == 0;
         let WrittenBatch { segment, offset, end, seq, bytes } =
             writer.stream.append(bytes, marker)?;
+        if overlaps {
+            writer.stream.write_back_all();
+        }
+        if write.logs.len() > 1 {
+            write.prefetch_rows();
+        }
         writer.space.record_state_growth(growth);
         let active = writer.stream.active();
         let undo = (0..write.logs.len()).map(|at| write.group(at).undo(active, effect_at(at)));
@@ -360,13 +373,20 @@ impl<'a> BatchWrite<'a> {
         GroupWrite { log: &self.logs[at], part: &self.parts[at] }
     }
 
-    /// Loads what the write needs of each group into the processor's cache.
-    fn prefetch(self) {
+    /// Loads what planning needs of each group into the processor's cache.
+    fn prefetch_versions(self) {
         for log in self.logs {
             prefetch_shared(&log.newest());
         }
         for log in self.logs {
-            log.newest().prefetch_parts();
+            prefetch_shared(&log.newest().state.slots);
+        }
+    }
+
+    /// Loads what publishing needs of each group into the processor's cache.
+    fn prefetch_rows(self) {
+        for log in self.logs {
+            log.newest().index.prefetch_rows();
         }
         for log in self.logs {
             log.newest().index.prefetch_last_row();
