@@ -37,13 +37,13 @@ pub(crate) struct BufferedReader<'a> {
     buf: Vec<u8>,
     /// The file offset of `buf[0]`.
     start: u64,
-    /// The least bytes per read.
-    read_len: usize,
+    /// See [`Scan::in_steps`].
+    step: Option<usize>,
 }
 
 impl<'a> BufferedReader<'a> {
     pub(crate) fn new(file: &'a dyn File, limit: u64) -> Self {
-        Self { file, limit, buf: Vec::new(), start: 0, read_len: CHUNK }
+        Self { file, limit, buf: Vec::new(), start: 0, step: None }
     }
 
     /// Returns `len` bytes at `offset`, or fewer at the limit or the end of the file.
@@ -51,10 +51,11 @@ impl<'a> BufferedReader<'a> {
         let want =
             usize::try_from(self.limit.saturating_sub(offset)).unwrap_or(usize::MAX).min(len);
         if offset < self.start || offset + want as u64 > self.start + self.buf.len() as u64 {
-            let ahead = want.max(self.read_len);
-            match self.load(offset, ahead) {
+            let kept = if self.step.is_some() { self.buffered_from(offset) } else { 0 };
+            let ahead = want.max(kept + self.step.unwrap_or(CHUNK));
+            match self.load(offset, ahead, kept) {
                 // The error may be in the read-ahead range, so retry with only the requested bytes.
-                Err(_) if want < ahead => self.load(offset, want)?,
+                Err(_) if want < ahead => self.load(offset, want, 0)?,
                 loaded => loaded?,
             }
         }
@@ -63,17 +64,27 @@ impl<'a> BufferedReader<'a> {
         Ok(&have[..have.len().min(want)])
     }
 
-    fn load(&mut self, offset: u64, len: usize) -> io::Result<()> {
+    /// The number of buffered bytes from `offset` on.
+    fn buffered_from(&self, offset: u64) -> usize {
+        let skipped = offset.checked_sub(self.start).and_then(|len| usize::try_from(len).ok());
+        skipped.map_or(0, |skipped| self.buf.len().saturating_sub(skipped))
+    }
+
+    /// Buffers `len` bytes at `offset`. The first `kept` of them are at the end of the buffer.
+    fn load(&mut self, offset: u64, len: usize, kept: usize) -> io::Result<()> {
         let left = usize::try_from(self.limit.saturating_sub(offset)).unwrap_or(usize::MAX);
         let len = len.min(left);
-        if self.buf.len() < len {
+        if kept > 0 {
+            self.buf.drain(..self.buf.len() - kept);
+            self.buf.resize(len, 0);
+        } else if self.buf.len() < len {
             // A new allocation can use pre-zeroed pages; `resize` would write the zeros.
             self.buf = vec![0; len];
         }
         self.buf.truncate(len);
         self.start = offset;
-        match read_full(self.file, &mut self.buf, offset) {
-            Ok(n) => self.buf.truncate(n),
+        match read_full(self.file, &mut self.buf[kept..], offset + kept as u64) {
+            Ok(n) => self.buf.truncate(kept + n),
             Err(e) => {
                 self.buf.clear();
                 return Err(e);
@@ -190,9 +201,10 @@ impl<'a> Scan<'a> {
         Self { reader: BufferedReader::new(file, context.end), context, offset, seq }
     }
 
-    /// Reads ahead only `len` bytes at a time.
-    pub(crate) fn with_read_len(mut self, len: u64) -> Self {
-        self.reader.read_len = usize::try_from(len).unwrap_or(CHUNK);
+    /// Reads `len` bytes at a time, or the rest of a longer batch, and reads no byte twice. The file
+    /// must not change meanwhile.
+    pub(crate) fn in_steps(mut self, len: u64) -> Self {
+        self.reader.step = usize::try_from(len).ok();
         self
     }
 

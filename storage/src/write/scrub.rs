@@ -37,7 +37,7 @@ use crate::{
         header::BATCHES_OFFSET,
         scan::{Scan, ScanStep},
     },
-    write::{Wal, registry::Logs, wake::Wake},
+    write::{Wal, wake::Wake},
 };
 
 /// The interval between checks for work.
@@ -108,7 +108,8 @@ pub(super) fn logs_with_failed_reads(wal: &Wal) -> Vec<Arc<PublishedLog>> {
 /// Verifies sealed segments for the groups that existed when it was created. It never takes the
 /// writer lock.
 pub(crate) struct Scrubber<'a> {
-    logs: Logs,
+    /// Weak, because the log of a removed group keeps its deleted segments open.
+    logs: Vec<Weak<PublishedLog>>,
     shared: &'a ReadShared,
     fs: &'a dyn Fs,
     options: &'a Options,
@@ -118,7 +119,7 @@ pub(crate) struct Scrubber<'a> {
 impl<'a> Scrubber<'a> {
     pub(crate) fn new(wal: &'a Wal) -> Self {
         Self {
-            logs: wal.logs(),
+            logs: wal.logs().iter().map(Arc::downgrade).collect(),
             shared: &wal.read_shared,
             fs: &*wal.fs,
             options: &wal.options,
@@ -126,11 +127,14 @@ impl<'a> Scrubber<'a> {
         }
     }
 
+    fn logs(&self) -> impl Iterator<Item = Arc<PublishedLog>> {
+        self.logs.iter().filter_map(Weak::upgrade)
+    }
+
     /// Scrubs a sealed segment, and reports the faulty entries to their groups.
     pub(crate) fn scrub_and_report(&self, segment: &Segment) -> Coverage {
         let Some((file, coverage)) = self.open(segment) else { return Coverage::Postponed };
-        let logs = &self.logs;
-        for log in logs.iter() {
+        for log in self.logs() {
             log.faulty.defer_warnings();
         }
         if let Err(e) = self.scrub_file(segment, &*file, self.options.scrub_rate) {
@@ -139,10 +143,10 @@ impl<'a> Scrubber<'a> {
             let segment = segment.id();
             tracing::error!(%error, segment, "scrub found a damaged or unreadable sealed file");
         }
-        for log in logs.iter() {
+        for log in self.logs() {
             log.faulty.warn_pending();
         }
-        for log in logs.iter() {
+        for log in self.logs() {
             log.faulty.scrubbed(segment.id());
         }
         coverage
@@ -183,8 +187,8 @@ impl<'a> Scrubber<'a> {
         let started = Instant::now();
         let pred_seq = segment.header.predecessor.map_or(0, |p| p.last_seq);
         // A sync of batches may wait for a read, so the reads are short and evenly spaced.
-        let mut scan = Scan::new(file, segment.read_context(end), BATCHES_OFFSET, pred_seq)
-            .with_read_len(IO_STEP);
+        let mut scan =
+            Scan::new(file, segment.read_context(end), BATCHES_OFFSET, pred_seq).in_steps(IO_STEP);
         let mut counted = BATCHES_OFFSET;
         let mut damage = None;
         while scan.offset < end && !segment.is_unlinked() {
@@ -218,8 +222,9 @@ impl<'a> Scrubber<'a> {
                 metrics::scrubbed(read);
                 counted = scan.offset;
                 let due = Duration::from_secs_f64(ratio(scan.offset, rate));
-                while started.elapsed() < due && !self.wake.is_stopped() {
-                    self.wake.wait(due.saturating_sub(started.elapsed()));
+                // A deleted segment occupies its space until the scrub ends.
+                while started.elapsed() < due && !self.wake.is_stopped() && !segment.is_unlinked() {
+                    self.wake.wait(due.saturating_sub(started.elapsed()).min(PAUSE));
                 }
                 if self.wake.is_stopped() {
                     return Ok(());
@@ -239,7 +244,7 @@ impl<'a> Scrubber<'a> {
 
     /// Reads the live entries among a batch's damaged payloads, which records them as faulty.
     fn record_faulty(&self, bad: &[BadPayload]) {
-        for log in self.logs.iter() {
+        for log in self.logs() {
             let version = log.version();
             let live = version.state.first..version.state.next;
             let ids = bad.iter().filter(|bad| bad.number == log.number).map(|bad| bad.id);
@@ -255,9 +260,11 @@ impl<'a> Scrubber<'a> {
     fn read_live_entries(&self, segment: &Segment) {
         // Even if no entry is faulty, only the index file still describes the segment.
         self.shared.damaged_segments.insert(segment.id());
-        let logs = self.logs.iter().take_while(|_| !self.wake.is_stopped());
-        let errors = logs.flat_map(|log| read_errors_in(log, segment.id()));
-        errors.take_while(|_| !self.wake.is_stopped()).for_each(drop);
+        let logs = self.logs().take_while(|_| !self.wake.is_stopped());
+        for log in logs {
+            let errors = read_errors_in(&log, segment.id());
+            errors.take_while(|_| !self.wake.is_stopped()).for_each(drop);
+        }
     }
 
     /// Makes the log's reads of a damaged segment see what the scrubber has seen.

@@ -6,7 +6,10 @@ use super::{
     schedule::{RESCRUB_INTERVAL, RETRY_INTERVAL},
     *,
 };
-use crate::{Entry, Log, OnDamage, fs::sim::SimFs, layout::SegmentId};
+use crate::{
+    Entry, Groups, Log, OnDamage, fs::sim::SimFs, layout::SegmentId,
+    segment::scan::test_segment::CountingFile,
+};
 
 fn entry(index: u64) -> Entry {
     Entry::new(index, 1, format!("payload {index:0>300}"))
@@ -57,6 +60,55 @@ fn a_lack_of_descriptors_postpones_the_scrub() {
     assert_eq!(Scrubber::new(log.wal()).scrub_and_report(&segment), Coverage::Postponed);
     assert!(!segment.is_suspect());
     assert_eq!(Scrubber::new(log.wal()).scrub_and_report(&segment), Coverage::Device);
+}
+
+#[test]
+fn a_scrubber_keeps_no_segment_of_a_removed_group_open() {
+    let options = Options::new().segment_size(64 << 10).background(false);
+    let groups = Groups::create_on(Arc::new(SimFs::new(1)), options).unwrap();
+    let mut log = groups.add(1).unwrap();
+    log.append(&[entry(1)]).unwrap();
+    let published = Arc::downgrade(&groups.engine.wal().logs()[1]);
+    let _scrubber = Scrubber::new(groups.engine.wal());
+    drop(log);
+    groups.remove(1).unwrap();
+    groups.default_log().unwrap().rotate_now().unwrap();
+    assert_eq!(published.strong_count(), 0);
+}
+
+#[test]
+fn a_slow_scrub_ends_when_its_segment_is_deleted() {
+    let options = Options::new().segment_size(1 << 20).background(false);
+    let mut log = Log::create_on(Arc::new(SimFs::new(1)), options).unwrap();
+    log.append_commands(1, [vec![7; 200 << 10]]).unwrap();
+    log.rotate_now().unwrap();
+    let segment = log.wal().sealed_segments().remove(0);
+    let scrubber = Scrubber::new(log.wal());
+    std::thread::scope(|scope| {
+        // At this rate, the first pause would last for days.
+        let scrub = scope.spawn(|| scrubber.scrub(&segment, 1));
+        std::thread::sleep(PAUSE / 2);
+        segment.mark_unlinked().unwrap();
+        scrub.join().unwrap().unwrap();
+    });
+}
+
+#[test]
+fn a_scrub_reads_each_byte_once() {
+    for payload_len in [4000, 67_000, 140_000] {
+        let fs = SimFs::new(1);
+        let options = Options::new().segment_size(2 << 20).background(false);
+        let mut log = Log::create_on(Arc::new(fs.clone()), options).unwrap();
+        for _ in 0..1_000_000 / payload_len {
+            log.append_commands(1, [vec![7; payload_len]]).unwrap();
+        }
+        log.rotate_now().unwrap();
+        let segment = log.wal().sealed_segments().remove(0);
+        let bytes = fs.read_file(Dir::Root, &segment_name(segment.id())).unwrap();
+        let file = CountingFile { bytes, ..CountingFile::default() };
+        Scrubber::new(log.wal()).scrub_file(&segment, &file, u64::MAX).unwrap();
+        assert_eq!(file.read.into_inner(), segment.sealed().unwrap().len - BATCHES_OFFSET);
+    }
 }
 
 /// Scrubs every segment that is due at `now`, and returns their IDs.
