@@ -48,6 +48,8 @@ const DELETION_BURST: i64 = 16 << 20;
 const BUSY_FILL_TIME: Duration = Duration::from_secs(60);
 /// The number of dead segments that justifies a rotation of a busy log.
 const BUSY_DEAD_COUNT: usize = 4;
+/// That number applies only while the disk has room for this many segments.
+const BUSY_FREE_SEGMENTS: u64 = 8;
 
 /// How often the segments are measured while one segment is written, if there is only one group.
 const SCANS_PER_SEGMENT: u64 = 8;
@@ -111,18 +113,6 @@ impl Pacer {
             self.is_busy = segments > u128::from(segment_size) * (now.at - last.at).as_millis();
         }
         is_due
-    }
-
-    /// The number of dead segments that justifies a rotation before the active segment is full.
-    ///
-    /// Such a rotation wastes the rest of that segment. Its file is then shortened, so that writes
-    /// need new blocks when it is recycled. A busy log soon rotates anyway.
-    const fn dead_count_min(&self, is_half_full: bool) -> usize {
-        match (self.is_busy, is_half_full) {
-            (true, _) => BUSY_DEAD_COUNT,
-            (false, false) => 2,
-            (false, true) => 1,
-        }
     }
 }
 
@@ -211,13 +201,29 @@ impl<'a> Reclaimer<'a> {
             let mut usage = None;
             result = result.and(self.rewrite(pacer, now).map(|settled| usage = settled));
             pacer.settled_at = state.filter(|_| usage.is_some() && !pacer.is_busy);
-            let count = pacer.dead_count_min(end > size / 2);
+            let count = self.dead_count_min(pacer.is_busy, end);
             if pacer.source.is_none() && self.rotation_frees(count, usage) {
                 pacer.settled_at = None;
                 result = result.and(self.prove_releases(true));
             }
         }
         result
+    }
+
+    /// The number of dead segments that justifies a rotation at offset `end` of the active segment.
+    ///
+    /// An early rotation wastes the rest of that segment. Its file is then shortened, so that writes
+    /// need new blocks when it is recycled. A busy log soon rotates anyway, but needs room to do so.
+    fn dead_count_min(&self, is_busy: bool, end: u64) -> usize {
+        let size = self.wal.options.segment_size;
+        let has_room = |free| free >= BUSY_FREE_SEGMENTS * size;
+        if is_busy && self.wal.fs.free_space().is_ok_and(has_room) {
+            BUSY_DEAD_COUNT
+        } else if end > size / 2 {
+            1
+        } else {
+            2
+        }
     }
 
     /// Whether the State of a new segment would make at least `count` segments obsolete. `usage` is
@@ -244,7 +250,11 @@ impl<'a> Reclaimer<'a> {
         // If no marker fits, the State of a new segment serves as the proof.
         let rotates = rotates || needs_marker && !self.wal.write_marker()?;
         match (rotates, unproven) {
-            (true, _) => self.wal.rotator().rotate(SpaceClass::Reclaim),
+            (true, _) => {
+                self.wal.rotator().rotate(SpaceClass::Reclaim)?;
+                self.wal.shorten_segments();
+                Ok(())
+            }
             // DURABILITY: the marker, before the files are deleted.
             (false, Some(_)) => self.wal.sync(),
             (false, None) => Ok(()),

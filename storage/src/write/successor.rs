@@ -231,15 +231,14 @@ impl<'a> Rotator<'a> {
             }
         })?;
         let may_shrink = handover.seals(self.active()) && !wal.deleter.is_held();
-        let is_routine = self.active().created_by_process && !self.active().is_suspect();
         self.adopt(&handover, successor);
         let Writer { space, stream, .. } = &mut *self.writer;
         let standby_used = is_standby.then(|| handover.tail_len());
         space.record_rotation(stream, standby_used, may_shrink);
-        // Freeing blocks can take tens of milliseconds, so it is normally left to the worker. But a
-        // series of restarts or I/O errors could fill the disk before the worker runs.
+        // Do not wait for the worker, because a series of I/O errors could fill the disk first.
+        // Reclamation frees the space itself without the locks, since that can take long.
         let is_full = self.writer.space.is_full();
-        if !is_routine || is_full || !wal.options.background {
+        if class != SpaceClass::Reclaim || is_full {
             // The two newest sealed segments are those whose unused space has just changed.
             let oversized = wal.deleter.oversized(&self.writer, &wal.options, 2);
             wal.deleter.shorten(oversized, is_full);

@@ -12,6 +12,7 @@ use crate::{
         Access, Dir, Fs,
         sim::{Call, EIO, Effect, Fault, SimFs, When},
     },
+    group::SpaceClass,
     layout::segment_name,
     write::worker::Worker,
 };
@@ -242,11 +243,11 @@ fn a_new_group_does_not_inherit_the_snapshots_of_a_group_whose_creation_was_lost
 }
 
 #[test]
-fn a_busy_log_frees_a_few_dead_segments_without_an_early_rotation() {
-    for (dead_count, rotates_while_busy) in [(3, false), (4, true)] {
+fn a_busy_log_rotates_early_only_for_many_dead_segments_or_on_a_small_disk() {
+    let cases = [(3, None, false), (4, None, true), (2, Some(200 << 10), true)];
+    for (dead_count, free, rotates_while_busy) in cases {
         let (fs, groups) = create();
         let mut log = groups.add(1).unwrap();
-        log.reclaim().unwrap();
         let mut pacer = Pacer::default();
         let mut now = Instant::now();
         let mut run_round = || {
@@ -254,12 +255,12 @@ fn a_busy_log_frees_a_few_dead_segments_without_an_early_rotation() {
             groups.engine.wal().reclaimer().reclaim_paced(&mut pacer, now).unwrap();
         };
         run_round();
-        let oldest = groups.engine.wal().writer().retention.oldest();
-        let active = oldest + dead_count;
+        let active = log.incarnation() + dead_count;
         while log.incarnation() < active {
             log.append_commands(1, [vec![7; 4000]]).unwrap();
         }
         log.trim_prefix(log.next_log_index()).unwrap();
+        fs.set_capacity(free.map(|free| fs.used() + free));
         run_round();
         assert_eq!(log.incarnation() > active, rotates_while_busy, "{dead_count} dead segments");
         // The log is idle in this round.
@@ -270,16 +271,18 @@ fn a_busy_log_frees_a_few_dead_segments_without_an_early_rotation() {
 }
 
 #[test]
-fn the_worker_shortens_a_segment_after_a_routine_rotation() {
+fn reclamation_shortens_the_segment_that_it_seals_after_it_has_released_the_locks() {
     let fs = SimFs::new(1);
-    let options = Options::new().segment_size(4 << 20).manual_worker(true);
+    let options = Options::new().segment_size(4 << 20).background(false);
     let groups = Groups::create_on(Arc::new(fs.clone()), options).unwrap();
+    let wal = groups.engine.wal();
     let mut log = groups.default_log().unwrap();
-    let name = segment_name(log.incarnation());
-    let len = || fs.open(Dir::Root, &name, Access::Read).unwrap().len().unwrap();
-    log.append_commands(1, [vec![7; 1 << 20]]).unwrap();
-    log.rotate_now().unwrap();
-    assert_eq!(len(), 4 << 20, "writes waited while the file was shortened");
-    run_worker(&groups);
-    assert!(len() < 2 << 20, "{} bytes remain", len());
+    let mut len_after = |rotate: &dyn Fn() -> crate::Result<()>| {
+        let name = segment_name(log.incarnation());
+        log.append_commands(1, [vec![7; 1 << 20]]).unwrap();
+        rotate().unwrap();
+        fs.open(Dir::Root, &name, Access::Read).unwrap().len().unwrap()
+    };
+    assert_eq!(len_after(&|| wal.rotator().rotate(SpaceClass::Reclaim)), 4 << 20);
+    assert!(len_after(&|| wal.reclaimer().prove_releases(true)) < 2 << 20);
 }
