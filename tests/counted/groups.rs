@@ -25,7 +25,7 @@ fn write_to_all(groups: &Groups, logs: &mut [Log]) {
 #[test]
 fn one_fdatasync_serves_all_groups() {
     let fs = CountingFs::new(SimFs::new(11));
-    let groups = Groups::create_on(fs.fs.clone(), crate::options()).unwrap();
+    let groups = Groups::create_on(fs.fs.clone(), crate::options().segment_size(1 << 20)).unwrap();
     let mut logs = groups.add_all(0..64).unwrap();
     // Warm up, so that the segment and the ballast are already allocated.
     for _ in 0..6 {
