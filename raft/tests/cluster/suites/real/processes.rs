@@ -247,6 +247,10 @@ impl Processes {
         process.answers.read_line(&mut target)?;
         let target = target.trim_end().parse().map_err(|_| self.exit_error(server))?;
         self.net.set_target(id(server), Some(target));
+        process.requests.write_all(b"start\n")?;
+        if process.answers.read_line(&mut String::new())? == 0 {
+            return Err(self.exit_error(server));
+        }
         let slot = &mut self.servers[server];
         slot.applied_log = applied_log;
         *lock(&slot.process) = Some(process);

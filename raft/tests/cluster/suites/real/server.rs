@@ -194,14 +194,16 @@ fn serve(server_args: &ServerArgs, dir: PathBuf) -> io::Result<()> {
     reports.set_nodelay(true)?;
     reports.write_all(b"applied\n")?;
     let listener = TcpListener::bind("127.0.0.1:0")?;
-    let address = listener.local_addr()?;
+    writeln!(control, "{}", listener.local_addr()?)?;
+    // A peer dials back as soon as this node connects, so the proxy must know the address first.
+    let mut requests = BufReader::new(control.try_clone()?);
+    let mut line = String::new();
+    requests.read_line(&mut line)?;
     let machine = Reporter { applied: BTreeMap::new(), to: BufWriter::new(reports) };
     let node =
         Node::start(server_args.config(dir, listener)?, machine).map_err(io::Error::other)?;
     let handle = node.handle();
-    writeln!(control, "{address}")?;
-    let mut requests = BufReader::new(control.try_clone()?);
-    let mut line = String::new();
+    control.write_all(b"started\n")?;
     loop {
         line.clear();
         if requests.read_line(&mut line)? == 0 {
