@@ -19,7 +19,7 @@ fn write_to_all(groups: &Groups, logs: &mut [Log]) {
     for (batch, log) in batches.iter_mut().zip(&*logs) {
         batch.append([entry(log)]);
     }
-    groups.write(logs.iter_mut().zip(&batches)).unwrap();
+    groups.write(logs.iter_mut().zip(&batches)).expect("a healthy disk");
 }
 
 #[test]
