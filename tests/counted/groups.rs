@@ -2,7 +2,7 @@
 //! each group must stay small.
 
 use allocation_counter::measure;
-use hardlog::{Batch, Entry, Groups, Log, Options, fs::sim::SimFs};
+use hardlog::{Batch, Entry, Groups, Log, Options, Ticket, fs::sim::SimFs};
 use hardlog_tests::counting::{Calls, CountingFs};
 
 /// The memory limit in bytes for an idle group after an open.
@@ -14,12 +14,12 @@ fn entry(log: &Log) -> Entry {
     Entry::new(log.next_log_index(), 1, vec![7; 256])
 }
 
-fn write_to_all(groups: &Groups, logs: &mut [Log]) {
+fn write_to_all(groups: &Groups, logs: &mut [Log]) -> Ticket {
     let mut batches: Vec<_> = logs.iter().map(|_| Batch::new()).collect();
     for (batch, log) in batches.iter_mut().zip(&*logs) {
         batch.append([entry(log)]);
     }
-    groups.write(logs.iter_mut().zip(&batches)).expect("a healthy disk");
+    groups.write(logs.iter_mut().zip(&batches)).expect("a healthy disk")
 }
 
 #[test]
@@ -44,10 +44,10 @@ fn one_fdatasync_serves_all_groups() {
     // The first batch after a sync also starts its writeback.
     for count in [1, 3] {
         let ((), calls) = fs.during(|| {
-            for _ in 0..count {
-                write_to_all(&groups, &mut logs);
+            let tickets: Vec<_> = (0..count).map(|_| write_to_all(&groups, &mut logs)).collect();
+            for ticket in tickets {
+                logs[63].syncer().wait(ticket).unwrap();
             }
-            logs[63].sync().unwrap();
         });
         assert_eq!(calls, Calls { reads: 0, writes: count, syncs: 1, others: 1 }, "as one batch");
     }
