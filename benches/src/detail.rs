@@ -19,7 +19,7 @@ use crate::{
         read::reads,
         sealed::{self, Fill},
         trim::trim_half,
-        writes,
+        unaligned, writes,
     },
     readys::{self, settings},
     shape::{SHAPES, Shape},
@@ -31,10 +31,11 @@ use crate::{
 /// A group of measurements: its `--only` name and the function that runs it.
 type Group = (&'static str, fn(&Plan) -> Result<Vec<Figure>>);
 
-const GROUPS: [Group; 9] = [
+const GROUPS: [Group; 10] = [
     ("latency", latency::figures),
     ("growing", |plan| writes::one_writer(plan, State::Growing)),
     ("steady", |plan| writes::one_writer(plan, State::Steady)),
+    ("unaligned", unaligned::figures),
     ("threads", writes::threads),
     ("buffered", buffered::figures),
     ("restart", restarted),

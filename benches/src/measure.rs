@@ -8,6 +8,7 @@ pub mod read;
 pub mod sealed;
 pub mod synced;
 pub mod trim;
+pub mod unaligned;
 pub mod writes;
 
 use std::{
