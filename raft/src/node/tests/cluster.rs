@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     io::{Read, Write},
-    net::{SocketAddr, TcpListener},
+    net::{SocketAddr, TcpListener, TcpStream},
     path::PathBuf,
     sync::{
         Arc, Mutex,
@@ -79,6 +79,27 @@ pub(super) struct Cluster {
     pub(super) logs: BTreeMap<NodeId, Options>,
     /// Nodes that were started with `joining` set.
     joined: Vec<NodeId>,
+    /// Keeps the ports of stopped nodes from being given to other tests.
+    reserved_ports: Vec<TcpStream>,
+}
+
+/// Binds a second socket to the port of `listener`. It does not listen, so a node can bind the port
+/// again, but the system does not choose the port for another socket.
+#[cfg(target_os = "linux")]
+fn reserve_port(listener: &TcpListener) -> Option<TcpStream> {
+    use socket2::{Domain, SockRef, Socket, Type};
+
+    SockRef::from(listener).set_reuse_port(true).unwrap();
+    let socket = Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();
+    socket.set_reuse_address(true).unwrap();
+    socket.set_reuse_port(true).unwrap();
+    socket.bind(&listener.local_addr().unwrap().into()).unwrap();
+    Some(socket.into())
+}
+
+#[cfg(not(target_os = "linux"))]
+fn reserve_port(_: &TcpListener) -> Option<TcpStream> {
+    None
 }
 
 impl Cluster {
@@ -98,12 +119,18 @@ impl Cluster {
             logs.keys().map(|id| (*id, TcpListener::bind("127.0.0.1:0").unwrap())).collect();
         let address = |l: &TcpListener| l.local_addr().unwrap();
         let peers = listeners.iter().map(|(id, l)| (*id, address(l))).collect();
-        let dir = tempfile::tempdir().unwrap();
-        let nodes = BTreeMap::new();
-        let tracer = Tracer::off();
-        let (joined, repair) = (vec![], RepairConfig::off());
-        let mut cluster =
-            Self { dir, peers, nodes, config, snapshot_every_bytes, tracer, repair, logs, joined };
+        let mut cluster = Self {
+            dir: tempfile::tempdir().unwrap(),
+            peers,
+            nodes: BTreeMap::new(),
+            config,
+            snapshot_every_bytes,
+            tracer: Tracer::off(),
+            repair: RepairConfig::off(),
+            logs,
+            joined: Vec::new(),
+            reserved_ports: Vec::new(),
+        };
         for (id, listener) in listeners {
             cluster.restart_on(id, Some(listener)).unwrap();
         }
@@ -176,6 +203,7 @@ impl Cluster {
     }
 
     fn restart_on(&mut self, id: NodeId, listener: Option<TcpListener>) -> Result<(), Error> {
+        self.reserved_ports.extend(listener.as_ref().and_then(reserve_port));
         let machine = Journal::default();
         let config = NodeConfig { listener, ..self.config(id) };
         let node = Node::start_with(config, Contacts::default(), self.repair, machine.clone())?;
