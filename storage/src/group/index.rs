@@ -21,6 +21,7 @@ mod active_rows;
 pub(crate) mod build;
 pub(crate) mod file;
 pub(crate) mod lazy_rows;
+mod live_bytes;
 pub(crate) mod load;
 mod locations;
 pub(crate) mod read_len;
@@ -104,7 +105,7 @@ impl TermRun {
         Self { first, term: Term::MAX, tag: u64::MAX }
     }
 
-    /// Returns false for [`Self::unknown`]. No real log reaches the maximum term and tag.
+    /// Returns false for [`Self::unknown`]. Writes of an entry with that term and tag are rejected.
     const fn is_known(&self) -> bool {
         self.term != Term::MAX || self.tag != u64::MAX
     }

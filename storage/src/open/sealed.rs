@@ -299,4 +299,8 @@ impl LoadRows for SealedSegment {
             Err(e) => self.scan_rows(number).map_err(|_| e),
         }
     }
+
+    fn load_indexed(&self, rows: &RowsInfo) -> Option<Vec<IndexRow>> {
+        read_rows(&*self.fs, self.link.record.id, rows).ok().flatten()
+    }
 }

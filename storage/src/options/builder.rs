@@ -109,7 +109,9 @@ impl Options {
         read_mode: ReadMode,
         /// Whether background threads preallocate segments, write index files and idle markers,
         /// scrub, and delete obsolete files; true by default. If false, each call does the work
-        /// that it needs, nothing is scrubbed, and the log behaves deterministically.
+        /// that it needs, nothing is scrubbed, and the log behaves deterministically. Call
+        /// [`Log::reclaim`](crate::Log::reclaim) regularly then, because otherwise the entries of an
+        /// idle group retain all later segments until the disk is full.
         background: bool,
         /// Bytes per second at which the scrubber verifies sealed segments; 16 MiB by default.
         /// 0 disables scrubbing.

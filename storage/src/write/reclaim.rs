@@ -344,6 +344,10 @@ impl<'a> Reclaimer<'a> {
         let mut blocking_entry = None;
         let is_done = loop {
             let due = Usage::measure(self.wal).due_on_full_disk();
+            // An estimate that is too high must not keep the disk full.
+            let can_rewrite = self.wal.writer().format().can_rewrite();
+            let exact = || can_rewrite.then(|| Usage::measure_exactly(self.wal));
+            let due = due.or_else(|| exact()?.due_on_full_disk());
             let Some(source) = due.filter(|due| due.id <= newest && Some(due.id) > last) else {
                 break true;
             };

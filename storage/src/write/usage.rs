@@ -6,9 +6,15 @@
 //! INVARIANT: while the disk has room, no segment is rewritten that is newer than the application's
 //! last write. An idle store therefore stops rewriting, even if State fills most of each segment.
 
-use std::sync::Arc;
+use std::{ops::Range, sync::Arc};
 
-use crate::{group::Version, layout::SegmentId, write::Wal};
+use crate::{
+    entry::Index,
+    group::Version,
+    layout::SegmentId,
+    read::{LogReader, published::PublishedLog},
+    write::Wal,
+};
 
 /// Segments may occupy this multiple of the live data, plus two segments, before a rewrite.
 const SPACE_FACTOR: u64 = 2;
@@ -54,6 +60,23 @@ pub(super) struct Usage {
 impl Usage {
     /// Measures all groups. This takes milliseconds with many groups, so it runs without the lock.
     pub(super) fn measure(wal: &Wal) -> Self {
+        Self::measure_with(wal, |_, _| None)
+    }
+
+    /// Like [`Self::measure`], but reads the live entries of each partly trimmed batch instead of
+    /// estimating their size.
+    pub(super) fn measure_exactly(wal: &Wal) -> Self {
+        Self::measure_with(wal, |log, indexes| {
+            let reader = LogReader { published: Arc::clone(log) };
+            let entries = reader.stored_entries(indexes, u64::MAX);
+            entries.map(|stored| Some(stored.ok()?.entry.payload.len() as u64)).sum()
+        })
+    }
+
+    fn measure_with(
+        wal: &Wal,
+        partial_row: impl Fn(&Arc<PublishedLog>, Range<Index>) -> Option<u64>,
+    ) -> Self {
         let mut writer = wal.writer();
         let logs = Arc::clone(writer.groups.logs());
         let chain = writer.stream.chain().iter().filter(|s| s.id() >= writer.retention.oldest());
@@ -80,12 +103,16 @@ impl Usage {
         debug_assert!(usage.segments.is_sorted_by(|a, b| a.id < b.id), "unsorted chain: {usage:?}");
         for log in logs.iter() {
             let Version { state, index, .. } = &*log.version();
-            index.live_bytes(state.first, state.next, |id, bytes| {
-                if let Ok(at) = usage.segments.binary_search_by_key(&id, |segment| segment.id) {
-                    let segment = &mut usage.segments[at];
-                    segment.live = segment.live.saturating_add(bytes).min(segment.len);
-                }
-            });
+            index.live_bytes(
+                state.first..state.next,
+                &|indexes| partial_row(log, indexes),
+                |id, bytes| {
+                    if let Ok(at) = usage.segments.binary_search_by_key(&id, |segment| segment.id) {
+                        let segment = &mut usage.segments[at];
+                        segment.live = segment.live.saturating_add(bytes).min(segment.len);
+                    }
+                },
+            );
         }
         usage
     }
@@ -172,3 +199,6 @@ impl Usage {
         needed.first().copied().filter(|_| is_worthwhile)
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -25,6 +25,9 @@ pub(crate) trait LoadRows: Send + Sync {
     /// # Errors
     /// `Io`, `Corrupt`.
     fn load(&self, number: GroupNumber, info: &RowsInfo) -> Result<Vec<IndexRow>>;
+
+    /// Like [`Self::load`], but returns `None` instead of scanning the segment.
+    fn load_indexed(&self, info: &RowsInfo) -> Option<Vec<IndexRow>>;
 }
 
 /// Index rows that are either in memory or can be loaded on demand.
@@ -69,6 +72,14 @@ impl LazyRows {
             let _ = self.rows.set(rows.into());
         }
         Ok(self.rows.get().expect("rows without a loader are set from the start"))
+    }
+
+    /// Returns the rows if they are in memory or can be read from the index file.
+    pub(crate) fn indexed_rows(&self) -> Option<&[IndexRow]> {
+        if self.rows.get().is_none() {
+            let _ = self.rows.set(self.load.as_ref()?.load_indexed(&self.info)?.into());
+        }
+        self.rows.get().map(|rows| &**rows)
     }
 }
 

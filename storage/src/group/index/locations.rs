@@ -2,20 +2,22 @@
 
 use std::sync::Arc;
 
-use super::{lazy_rows::LazyRows, table::Item};
+use super::{file::RowsInfo, lazy_rows::LazyRows, table::Item};
 use crate::{entry::Index, layout::SegmentId, segment::Segment};
 
 /// The range of live entries in one sealed segment.
 ///
-/// `first` and `entry_len` repeat what `rows` says. With many groups, following that pointer would
+/// `first`, `next` and `bytes` repeat what `rows` says. With many groups, following that pointer would
 /// be a cache miss for each span of a search or a measurement.
 #[derive(Clone, Debug)]
 pub(super) struct SealedSpan {
     pub(super) segment: Arc<Segment>,
     /// The first index of the first row.
     pub(super) first: Index,
-    /// The mean payload size of the rows' entries, rounded up.
-    pub(super) entry_len: u64,
+    /// One past the last index of the last row.
+    pub(super) next: Index,
+    /// The payload size of the rows.
+    pub(super) bytes: u64,
     /// One past the last live index in this segment.
     pub(super) live_end: Index,
     /// May include rows that a newer segment has truncated.
@@ -27,9 +29,8 @@ pub(super) struct SealedSpan {
 
 impl SealedSpan {
     pub(super) fn new(segment: Arc<Segment>, live_end: Index, rows: Arc<LazyRows>) -> Self {
-        let first = rows.info.first;
-        let entry_len = rows.info.bytes.div_ceil(rows.info.next.saturating_sub(first).max(1));
-        Self { segment, first, entry_len, live_end, rewritten_end: first, rows }
+        let RowsInfo { first, next, bytes, .. } = rows.info;
+        Self { segment, first, next, bytes, live_end, rewritten_end: first, rows }
     }
 }
 

@@ -10,11 +10,11 @@
 use std::{ops::Range, sync::Arc};
 
 use super::{
-    EntryIndex, IndexRow, Refill, SealedSpan, TermRun, narrow_offset,
+    EntryIndex, Refill, SealedSpan, TermRun, narrow_offset,
     table::{Item, ReleasedNodes, Table},
 };
 use crate::{
-    batch::{RUN_OVERHEAD_MAX, change::AppendedRun},
+    batch::change::AppendedRun,
     entry::{EntryId, Index},
     layout::SegmentId,
     segment::Segment,
@@ -96,7 +96,7 @@ impl RewrittenRuns {
     }
 
     /// Returns the first range within `at..end` that no run covers.
-    fn first_uncovered(&self, mut at: Index, end: Index) -> Option<(Index, Index)> {
+    pub(super) fn first_uncovered(&self, mut at: Index, end: Index) -> Option<(Index, Index)> {
         while at < end {
             let Some((_, run)) = self.at(at) else {
                 return Some((at, end.min(self.next_start_after(at))));
@@ -104,6 +104,10 @@ impl RewrittenRuns {
             at = run.next;
         }
         None
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &StoredRun> {
+        self.0.iter()
     }
 
     /// Returns the ID of the first entry of each run, in order.
@@ -209,42 +213,6 @@ impl EntryIndex {
         }
         let span = self.sealed.in_segment(segment).next()?;
         self.rewritten.first_uncovered(span.rewritten_end.max(first), span.live_end)
-    }
-
-    /// Reports, without reading the disk, about how many bytes it takes to rewrite the entries
-    /// `first..next` of each segment. A segment may be reported several times.
-    pub(crate) fn live_bytes(
-        &self,
-        first: Index,
-        next: Index,
-        mut add: impl FnMut(SegmentId, u64),
-    ) {
-        let mut add = |segment: &Segment, count: u64, payload: u64| {
-            if count > 0 {
-                let table = count.saturating_mul(8 + segment.header.mode().checksum_len() as u64);
-                add(segment.id(), table.saturating_add(payload + RUN_OVERHEAD_MAX));
-            }
-        };
-        for (segment, run) in self.rewritten.0.iter() {
-            let count = run.next.saturating_sub(run.first.index.max(first));
-            let total = run.next - run.first.index;
-            add(segment, count, u64::from(run.bytes).saturating_mul(count) / total.max(1));
-        }
-        for span in self.sealed.iter() {
-            let mut at = span.rewritten_end.max(first);
-            let mut count = 0;
-            while let Some((from, to)) = self.rewritten.first_uncovered(at, span.live_end) {
-                count += to - from;
-                at = to;
-            }
-            add(&span.segment, count, span.entry_len.saturating_mul(count).min(u32::MAX.into()));
-        }
-        if let Some(start) = self.active_rows.first {
-            let payload = self
-                .active_rows
-                .with_rows_from(first, |rows| rows.filter_map(IndexRow::payload_bytes).sum());
-            add(&self.active, next.saturating_sub(start.max(first)), payload);
-        }
     }
 
     /// Records that the batch at `offset` of the active segment rewrote `run`. The log holds the

@@ -196,6 +196,10 @@ type SealedSegment = (Arc<Segment>, SegmentIndex);
 struct ClosureLoader<F>(F);
 
 impl<F: Fn() -> Result<Vec<IndexRow>> + Send + Sync> LoadRows for ClosureLoader<F> {
+    fn load_indexed(&self, _: &RowsInfo) -> Option<Vec<IndexRow>> {
+        None
+    }
+
     fn load(&self, _: u32, _: &RowsInfo) -> Result<Vec<IndexRow>> {
         self.0()
     }
