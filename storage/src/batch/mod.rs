@@ -280,7 +280,8 @@ impl Batch {
         self.push(Op::Meta { key, class, value: value.into() })
     }
 
-    /// Records a snapshot as the current one. Its file must already be committed.
+    /// Records a snapshot as the current one. Its file must already be committed. It must also still
+    /// exist, or the next open fails: a later mark lets the log delete it.
     pub fn mark_snapshot(&mut self, mark: SnapshotMark) -> &mut Self {
         self.push(Op::SnapshotMark(mark))
     }

@@ -118,6 +118,9 @@ pub enum InvalidBatch {
         /// CRC announced.
         expected: u32,
     },
+    /// The log uses this term and tag for entries whose ids are unknown.
+    #[error("an entry cannot have both the term and the tag u64::MAX; use another tag")]
+    ReservedId,
 }
 
 /// The location, kind and evidence of corruption.

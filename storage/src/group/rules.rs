@@ -14,7 +14,7 @@ use crate::{
         one_or_many::OneOrMany,
         state::LogState,
     },
-    entry::{EntryId, INDEX_MAX, Index},
+    entry::{EntryId, INDEX_MAX, Index, Term},
     error::{Error, InvalidBatch, Result},
     group::{Version, index::EntryIndex},
 };
@@ -79,6 +79,9 @@ impl Planner<'_> {
         let before = self.state.last_term();
         if self.strict && run.first.term < before {
             return invalid(InvalidBatch::TermWentBack { before, found: run.first.term });
+        }
+        if self.strict && (run.first.term, run.first.tag) == (Term::MAX, u64::MAX) {
+            return invalid(InvalidBatch::ReservedId);
         }
         self.appended.push(*run);
         Ok(())

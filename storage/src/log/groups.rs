@@ -199,6 +199,7 @@ impl Groups {
     }
 
     /// Durably removes a group and its entries, even if it is corrupt. The key can then be reused.
+    /// A snapshot of the group that is committed after this call stays on disk until the next open.
     ///
     /// # Errors
     /// `Group` if the key is unknown or the handle is in use. After `Full`, `Io` or `Poisoned`, the

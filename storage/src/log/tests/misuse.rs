@@ -160,3 +160,30 @@ fn commands_fill_the_index_space_and_then_fail() {
     assert_eq!(log.last_log_index(), Some(INDEX_MAX));
     assert!(matches!(log.append_commands(1, ["x"]), Err(Error::Invalid(_))));
 }
+
+#[test]
+fn an_older_snapshot_can_be_marked_only_while_its_file_exists() {
+    let fs = SimFs::new(1);
+    let options = Options::new().background(false).snapshots_kept(1);
+    let (mut log, _) = written(&fs, options.clone(), 3);
+    let commit = |index| log.snapshots().begin(EntryId::new(index, 1), b"").unwrap().commit();
+    let [older, newer] = [1, 2].map(|index| commit(index).unwrap());
+    for mark in [newer, older, newer] {
+        log.mark_snapshot(mark).unwrap();
+    }
+    log.reclaim().unwrap();
+    assert!(log.mark_snapshot(older).unwrap_err().is_not_found());
+    log.close().unwrap();
+    let (log, _) = Log::open_on(Arc::new(fs), options).unwrap();
+    assert_eq!(log.snapshot_mark(), Some(newer));
+}
+
+#[test]
+fn an_entry_whose_id_the_index_cannot_store_is_rejected() {
+    let (mut log, _) = written(&SimFs::new(1), Options::new().background(false), 1);
+    let id = |tag| EntryId { index: 2, term: u64::MAX, tag };
+    let rejected = log.append(&[Entry::with_id(id(u64::MAX), "x")]);
+    assert!(matches!(rejected, Err(Error::Invalid(crate::error::InvalidBatch::ReservedId))));
+    log.append(&[Entry::with_id(id(7), "x")]).unwrap();
+    assert_eq!(log.id_at(2).unwrap(), id(7));
+}
