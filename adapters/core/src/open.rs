@@ -52,12 +52,12 @@ pub fn open_groups(dir: impl AsRef<Path>, options: Options) -> Result<(Groups, R
     Ok((groups, report))
 }
 
-/// Lets a `Node` start on a log that [`open_log`] or [`open_groups`] found truncated. Does nothing
-/// on other logs.
+/// Lets a `Node` start on a log that may have lost a vote. Does nothing on other logs.
 ///
-/// Call this only if you know that the node is the only voter of its group. The log cannot show
-/// that, because the truncation may have removed the entries that added other voters. If there are
-/// any, this node could lead beside their leader, or vote twice in one term.
+/// Call this only if you know that the node is the only member of its group. The log cannot show
+/// that, because the truncation may have removed the entries that added other members. With other
+/// voters, this node could lead beside their leader, or vote twice in one term. A learner could keep
+/// lost entries whose ids this node gives to new ones.
 ///
 /// # Errors
 /// Those of `Log::save_meta`.

@@ -21,14 +21,15 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt::Debug,
+    fmt::{Debug, Display},
     time::{Duration, Instant},
 };
 
 use hardlog::{Batch, Class, Log};
 
 /// The metadata slot that is non-empty while a node is recovering. Unlike `maybe_lost`, it is not
-/// cleared by a trim.
+/// cleared by a trim. It exists from a node's first start, so that an open or a repair can record a
+/// lost vote in it.
 pub const RECOVERY_SLOT: u64 = u64::MAX;
 
 /// The value of [`RECOVERY_SLOT`] if the end of the log may be lost.
@@ -49,6 +50,25 @@ pub fn is_needed(log: &Log) -> bool {
 #[must_use]
 pub fn is_vote_lost(log: &Log) -> bool {
     log.meta(RECOVERY_SLOT).is_some_and(|value| value == VOTE_LOST)
+}
+
+/// The batch that creates [`RECOVERY_SLOT`], or `None` if the log has that slot.
+#[must_use]
+pub fn reserve_batch(log: &Log) -> Option<Batch> {
+    let mut batch = Batch::new();
+    // DURABILITY: needs no sync. The sync of the node's next vote includes it.
+    batch.save_meta(RECOVERY_SLOT, Class::Ordered, Vec::new());
+    log.meta(RECOVERY_SLOT).is_none().then_some(batch)
+}
+
+/// Reports that a [`reserve_batch`] could not be written. The node still starts, because it could
+/// not free a full disk otherwise.
+pub fn warn_unreserved(error: &dyn Display) {
+    tracing::warn!(
+        %error,
+        "cannot create the recovery slot; until a later start does, the log cannot record a lost \
+         vote"
+    );
 }
 
 /// The batch that records the start of a recovery. It preserves the record of a lost vote.

@@ -108,11 +108,12 @@ pub enum Error {
     /// openraft failed to start or to shut down.
     #[error("openraft failed: {0}")]
     Raft(String),
-    /// The log was truncated and may have lost a vote, so the node could vote twice in one term.
+    /// The log may have lost a vote in a truncation or a repair, so
+    /// the node could vote twice in one term.
     #[error(
-        "cannot start the node: its log was truncated and may have lost a vote; remove this member \
+        "cannot start the node: its log was damaged and may have lost a vote; remove this member \
          from its Raft group, and add a new one with a new id and an empty log, or call \
-         accept_lost_vote if the group has no other voter"
+         accept_lost_vote if the group has no other member, not even a learner"
     )]
     VoteLost,
     /// The state machine needs entries that have been purged from the log.

@@ -100,10 +100,15 @@ impl<N: Ord + Clone + Debug, L: Ord + Clone + Debug> NodeState<N, L> {
             return Err(Error::VoteLost);
         }
         let mut rule = None;
+        let reserve_batch = recovery::reserve_batch(&backend.log());
         if is_needed {
             let batch = recovery::begin_batch(&backend.log());
             backend.write(batch).await?;
             rule = Some(Recovery::new(id.clone(), MISSED_PROBES_MAX));
+        } else if let Some(batch) = reserve_batch
+            && let Err(error) = backend.write(batch).await
+        {
+            recovery::warn_unreserved(&error);
         }
         Ok(Self {
             recovery: Mutex::new(rule),

@@ -9,7 +9,7 @@ use crate::{backend::Backend, error::Error};
 
 /// A handle to the log of a `LogStore` that remains usable while `Raft` owns the store.
 ///
-/// The application may write metadata slots from 3 on, either directly or atomically with other
+/// The application may write up to 13 metadata slots, either directly or atomically with other
 /// groups through [`hardlog::Groups::write`]. Entries, snapshot marks and the slots 1, 2 and
 /// `u64::MAX` belong to the adapter.
 #[derive(Clone, Debug)]

@@ -38,11 +38,12 @@ pub enum Error {
     /// The membership in the log or in a snapshot is not in this adapter's format.
     #[error("cannot read the membership: it was not written by this adapter ({0})")]
     ForeignConfState(String),
-    /// The log was truncated and may have lost a vote, so the node could vote twice in one term.
+    /// The log may have lost a vote in a truncation or a repair, so
+    /// the node could vote twice in one term.
     #[error(
-        "cannot start the node: its log was truncated and may have lost a vote; remove this member \
+        "cannot start the node: its log was damaged and may have lost a vote; remove this member \
          from its Raft group, and add a new one with a new id and an empty log, or call \
-         accept_lost_vote if the group has no other voter"
+         accept_lost_vote if the group has no other member, not even a learner"
     )]
     VoteLost,
 }

@@ -58,7 +58,7 @@ impl Node {
     ///
     /// # Errors
     /// Those of `RawNode::new`. A storage error if the start of a recovery cannot be recorded, or
-    /// with [`Error::VoteLost`] if [`open_log`](crate::open_log) found a truncated log.
+    /// with [`Error::VoteLost`] if the log [may have lost a vote](crate::open_log).
     pub fn new(
         config: &Config,
         storage: LogStorage,
@@ -79,6 +79,10 @@ impl Node {
             });
             node.probe();
             node.try_finish();
+        } else if let Some(batch) = recovery::reserve_batch(log)
+            && let Err(error) = log.write(&batch)
+        {
+            recovery::warn_unreserved(&error);
         }
         Ok(node)
     }

@@ -26,8 +26,8 @@ use crate::{
     snapshot::SnapshotData,
 };
 
-/// The metadata slot of the log that holds the membership. All others except
-/// [`RECOVERY_SLOT`](crate::RECOVERY_SLOT) are free.
+/// The metadata slot of the log that holds the membership. The adapter also uses
+/// [`RECOVERY_SLOT`](crate::RECOVERY_SLOT), which leaves 14 slots to the application.
 pub const CONF_STATE_SLOT: u64 = 1;
 
 /// A log that implements raft-rs's `Storage`.

@@ -21,7 +21,7 @@ use tikv_raft::{
 };
 
 use crate::{
-    convert,
+    RECOVERY_SLOT, convert,
     error::{Error, Result},
     storage::{CONF_STATE_SLOT, LogStorage},
 };
@@ -100,6 +100,7 @@ impl LogStorage {
         batch
             .reset(start.index + 1, Some(start))
             .save_hard_state(HardState { term: start.term, vote: None, commit: start.index })
+            .save_meta(RECOVERY_SLOT, Class::Ordered, Vec::new())
             .save_meta(
                 CONF_STATE_SLOT,
                 Class::Ordered,
@@ -143,6 +144,13 @@ impl LogStorage {
             (None, Some(installed)) => Some(after_install(current, installed.id)),
             (None, None) => None,
         };
+        // An earlier attempt may have written the snapshot and some of the entries. Another reset
+        // would remove entries that the log's commit index already includes.
+        let is_written = |installed: &Installed| {
+            self.log.snapshot_mark() == Some(installed.mark)
+                && self.log.prev_id() == Some(installed.id)
+        };
+        let installed = installed.filter(|it| update.entries.is_empty() || !is_written(it));
         let (truncate_from, entries) = match installed {
             Some(_) => (None, update.entries),
             None => new_entries(&self.log, update.entries)?,

@@ -63,10 +63,7 @@ impl Backend {
             Ok(ticket)
         });
         self.wait_durable(ticket.await?).await?;
-        let mut current = self.current();
-        if current.is_none_or(|current| current.index <= index) {
-            *current = Some(mark.id);
-        }
+        self.make_current(mark.id);
         Ok(())
     }
 
@@ -90,12 +87,51 @@ impl Backend {
             match self.snapshots.open(id) {
                 // A newer snapshot became current, and the log deleted this file.
                 Err(_) if *self.current() != Some(id) => {}
+                // The log can also delete it before `mark_snapshot` has made the newer one current.
+                Err(hardlog::Error::Io { source, .. })
+                    if source.kind() == io::ErrorKind::NotFound && self.follow_mark(id) => {}
                 opened => return Ok(Some(opened?)),
             }
         }
     }
 
+    /// Makes the marked snapshot current if it is newer than `deleted`, and returns whether it is.
+    fn follow_mark(&self, deleted: EntryId) -> bool {
+        let newer = self.log().snapshot_mark().filter(|mark| mark.id.index > deleted.index);
+        newer.inspect(|mark| self.make_current(mark.id)).is_some()
+    }
+
+    fn make_current(&self, id: EntryId) {
+        let mut current = self.current();
+        if current.is_none_or(|current| current.index <= id.index) {
+            *current = Some(id);
+        }
+    }
+
     fn current(&self) -> MutexGuard<'_, Option<EntryId>> {
         self.current.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use hardlog::{Log, Options};
+
+    use super::*;
+
+    #[test]
+    fn a_marked_snapshot_replaces_the_current_one_once_that_is_deleted() {
+        let dir = tempfile::tempdir().unwrap();
+        let options = Options::new().segment_size(1 << 20).background(false).snapshots_kept(1);
+        let backend = Backend::new(Log::create(dir.path().join("log"), options).unwrap(), true);
+        let mark = |index| {
+            let mark = backend.snapshots.begin(EntryId::new(index, 1), b"").unwrap().commit();
+            backend.log().mark_snapshot(mark.unwrap()).unwrap();
+            backend.log().reclaim().unwrap();
+        };
+        mark(1);
+        assert_eq!(backend.restore_snapshot().unwrap().unwrap().id().index, 1);
+        mark(2);
+        assert_eq!(backend.current_snapshot().unwrap().unwrap().id().index, 2);
     }
 }

@@ -12,7 +12,7 @@ use hardlog_raft_rs::{
 };
 
 use crate::{
-    fixtures::{all_entries, logger, voters},
+    fixtures::{all_entries, logger, new_storage, voters},
     power::{LARGE_LEN, PowerCut, new_disk, open_logs, truncate_newest_segment},
 };
 
@@ -260,6 +260,27 @@ fn no_node_starts_on_a_log_that_may_have_lost_a_vote_until_that_is_accepted() {
     accept_lost_vote(&mut log).unwrap();
     let node = Node::new(&Config::new(1), LogStorage::new(log).unwrap(), &logger()).unwrap();
     assert_eq!(node.recovery(), None);
+}
+
+#[test]
+fn the_application_cannot_take_the_slot_that_a_recovery_needs() {
+    for is_founder in [true, false] {
+        let mut storage = new_storage();
+        let fill = |log: &mut hardlog::Log| {
+            (10..30)
+                .take_while(|&key| log.save_meta(key, hardlog::Class::Ordered, b"x").is_ok())
+                .count()
+        };
+        if is_founder {
+            storage.bootstrap(voters(&[1, 2, 3])).unwrap();
+            assert_eq!(fill(storage.log_mut()), 14);
+        }
+        let mut node = Node::new(&Config::new(1), storage, &logger()).unwrap();
+        assert_eq!(node.recovery(), None);
+        let log = node.mut_store().log_mut();
+        fill(log);
+        log.save_meta(hardlog_raft_rs::RECOVERY_SLOT, hardlog::Class::Ordered, &[1]).unwrap();
+    }
 }
 
 /// Restarts node `id` in the middle of a recovery, after `change` has been made to its log.

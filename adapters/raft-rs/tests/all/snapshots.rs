@@ -8,7 +8,9 @@ use hardlog_raft_rs::{
     raft::{Error as RaftError, Storage, StorageError},
 };
 
-use super::fixtures::{entry, open, snapshot, three_entries, voters};
+use super::fixtures::{
+    all_entries, entry, hard_state, open, options, snapshot, three_entries, voters, with_data,
+};
 
 fn mark_new_snapshot(
     storage: &mut LogStorage,
@@ -193,4 +195,23 @@ fn a_truncated_repeat_does_not_replace_the_installed_snapshot() {
         let file = storage.restore().unwrap().unwrap().1;
         assert_eq!(std::io::read_to_string(file).unwrap(), "complete");
     }
+}
+
+#[test]
+fn a_ready_with_a_snapshot_can_be_written_again_after_it_was_split() {
+    let options = options().segment_size(4 << 20).batch_max(1 << 20);
+    let log = hardlog::Log::create_on(std::sync::Arc::new(SimFs::new(1)), options).unwrap();
+    let mut storage = LogStorage::new(log).unwrap();
+    let data = "x".repeat(200_000);
+    let entries: Vec<_> = (11..19).map(|index| with_data(index, 1, &data)).collect();
+    let snapshot = snapshot(10, 1, &[1, 2, 3], "ten");
+    // The first write leaves what a full disk leaves after some of the batches.
+    for (count, commit) in [(6, 16), (8, 18), (8, 18)] {
+        let hard_state = Some(&hard_state(1, 0, commit));
+        storage
+            .write(Update { snapshot: Some(&snapshot), entries: &entries[..count], hard_state })
+            .unwrap();
+        assert_eq!(storage.log().hard_state().commit, commit);
+    }
+    assert!(all_entries(&storage) == entries);
 }
