@@ -4,6 +4,9 @@
 //! announcement. The transport tries all of them. If a peer announces a different address than the
 //! log holds, the leader records the new one once it has reached the peer there. A node that may be
 //! a copy ignores the addresses in its log: see `relocation`.
+//!
+//! Every node also announces the address that its own log holds for it. If it listens on a wildcard
+//! or behind a proxy, that is the only way in which a peer that missed its addition can reply.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -80,6 +83,8 @@ pub(super) struct Peers {
     known: BTreeMap<NodeId, Vec<Endpoint>>,
     /// The record that each node, including this one, has announced.
     announced: BTreeMap<NodeId, Member>,
+    /// The address that each peer's own log holds for it.
+    stored_addresses: BTreeMap<NodeId, SocketAddr>,
     /// The addresses to dial have changed, and the transport has not been updated yet.
     endpoints_stale: bool,
     /// The nodes whose announcement is newer than their record in the log, with the log's last
@@ -114,6 +119,7 @@ impl Peers {
             founders: first.clone(),
             known: BTreeMap::new(),
             announced: BTreeMap::from([(config.id, contacts.member(config, config.id))]),
+            stored_addresses: BTreeMap::new(),
             endpoints_stale: false,
             unrecorded: BTreeMap::from([(config.id, last)]),
             reached_at: BTreeMap::new(),
@@ -133,6 +139,13 @@ pub(super) fn prefer(endpoints: &mut Vec<Endpoint>, address: Option<SocketAddr>)
     let Some(address) = address else { return };
     endpoints.retain(|endpoint| *endpoint != Endpoint::At(address));
     endpoints.insert(0, Endpoint::At(address));
+}
+
+/// Adds `address` at the end of the list, unless the list has it.
+pub(super) fn add_fallback(endpoints: &mut Vec<Endpoint>, address: SocketAddr) {
+    if !endpoints.contains(&Endpoint::At(address)) {
+        endpoints.push(Endpoint::At(address));
+    }
 }
 
 impl Runner {
@@ -171,11 +184,11 @@ impl Runner {
         for configuration in configurations {
             for (id, member) in configuration.membership.members() {
                 let endpoints = peers.entry(*id).or_default();
-                match member.address.filter(|_| trusted).map(Endpoint::At) {
+                match member.address.filter(|_| trusted) {
                     // The start-up configuration is newer than entries that were already in the
                     // log.
                     Some(old) if configuration.index <= known.last_index_at_start => {
-                        endpoints.extend((!endpoints.contains(&old)).then_some(old));
+                        add_fallback(endpoints, old);
                     }
                     Some(_) => prefer(endpoints, member.address),
                     None => {}
@@ -185,6 +198,9 @@ impl Runner {
         for (id, member) in &known.announced {
             prefer(peers.entry(*id).or_default(), member.address);
         }
+        for (id, address) in &known.stored_addresses {
+            add_fallback(peers.entry(*id).or_default(), *address);
+        }
         known.known.append(&mut peers.clone());
         let configured = known.startup_endpoints.keys().copied();
         let admission = Admission::of(core, configured, &known.founders);
@@ -193,6 +209,9 @@ impl Runner {
         peers.extend(informed);
         known.departing = departing;
         self.transport.set_admission(admission);
+        if let Some(address) = self.own_stored_record().and_then(|own| own.address) {
+            self.transport.announce(&Notice::StoredAddress(address));
+        }
         if core.is_removed() {
             tracing::warn!(id = core.id(), "this node was removed from the cluster");
         }
@@ -207,13 +226,17 @@ impl Runner {
             Notice::Place(member) if is_own && peers.announced.get(&from) == Some(&member) => {}
             Notice::Place(member) if member.about.len() <= ABOUT_MAX => {
                 if is_own {
-                    self.transport.announce(&member);
+                    self.transport.announce(&Notice::Place(member.clone()));
                 }
                 peers.unrecorded.insert(from, self.driver.core().last_id().index);
                 peers.endpoints_stale |=
                     peers.announced.insert(from, member.clone()) != Some(member);
             }
             Notice::Place(_) => {}
+            Notice::StoredAddress(address) => {
+                let before = peers.stored_addresses.insert(from, address);
+                peers.endpoints_stale |= before != Some(address);
+            }
             Notice::Reached(address) => drop(peers.reached_at.insert(from, address)),
             Notice::Silent(who) if self.driver.core().leader() == Some(from) => {
                 peers.silent = Some((who.into_iter().collect(), Instant::now()));
@@ -324,8 +347,9 @@ impl Runner {
             for id in core.membership().members().keys() {
                 self.transport.send_notice(*id, Notice::Silent(silent.iter().copied().collect()));
             }
-            // A member that missed this node's addition cannot reply without an address.
-            if let Some(own) = self.own_stored_record() {
+            // Earlier releases ignore `StoredAddress`, and cannot reply without an address.
+            let announces = self.peers.announced.get(&core.id()).and_then(|own| own.address);
+            if let Some(own) = self.own_stored_record().filter(|_| announces.is_none()) {
                 let send =
                     |id: &NodeId| self.transport.send_notice(*id, Notice::Place(own.clone()));
                 silent.iter().for_each(send);
@@ -333,12 +357,12 @@ impl Runner {
         }
     }
 
-    /// This node's record in the log, if the transport has no configured address to announce.
+    /// This node's newest record in the log, if that has an address which peers may dial.
     fn own_stored_record(&self) -> Option<Member> {
         let core = self.driver.core();
-        let announces = self.peers.announced.get(&core.id())?.address.is_some();
-        let stored = core.membership().members().get(&core.id());
-        stored.filter(|own| own.address.is_some() && !announces && self.trusts_log()).cloned()
+        let mut newest_first = core.configurations().iter().rev();
+        let stored = newest_first.find_map(|c| c.membership.members().get(&core.id()));
+        stored.filter(|own| own.address.is_some() && self.trusts_log()).cloned()
     }
 
     /// The members whose announced address or application data differs from the log, and that are

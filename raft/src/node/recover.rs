@@ -25,8 +25,13 @@ use super::{
     startup::OpenedLog,
 };
 use crate::{
-    error::Error, message::NodeId, repair::RepairClient, restriction::Restriction,
-    state_machine::StateMachine, status::RecoveryState, transport::Endpoint,
+    error::Error,
+    message::NodeId,
+    repair::RepairClient,
+    restriction::Restriction,
+    state_machine::StateMachine,
+    status::RecoveryState,
+    transport::{Endpoint, Notice},
 };
 
 impl LogInfo {
@@ -203,6 +208,10 @@ impl NodeContext {
             deliver: None,
         };
         let mut transport = self.transport(info, parts)?;
+        let own = info.members.members().get(&self.config.id).filter(|_| !info.relocated);
+        if let Some(address) = own.and_then(|own| own.address) {
+            transport.announce(&Notice::StoredAddress(address));
+        }
         let mut endpoints = self.contacts.endpoints(&self.config);
         info.add_endpoints(&mut endpoints);
         if !info.skip_connect {
@@ -218,6 +227,7 @@ impl NodeContext {
             transport,
             endpoints: (!info.skip_connect).then_some(endpoints),
             announced: BTreeMap::new(),
+            stored_addresses: BTreeMap::new(),
             counters,
             repair_service,
             client,

@@ -17,11 +17,16 @@ use std::{
 
 use hardlog::{Error as LogError, Index, Log};
 
-use super::{Handle, RepairService, peers::prefer, recovery_steps::SnapshotFetch};
+use super::{
+    Handle, RepairService,
+    peers::{add_fallback, prefer},
+    recovery_steps::SnapshotFetch,
+};
 use crate::{
     error::Error,
     identity,
     inbox::Input,
+    member::Member,
     message::NodeId,
     metrics,
     repair::{RepairClient, RepairData, RepairGoal, RepairRequest, RepairResponse, logging},
@@ -43,6 +48,8 @@ pub(super) struct RecoveryMode {
     pub(super) endpoints: Option<BTreeMap<NodeId, Vec<Endpoint>>>,
     /// The address that each peer has announced last.
     pub(super) announced: BTreeMap<NodeId, SocketAddr>,
+    /// The address that each peer's own log holds for it.
+    pub(super) stored_addresses: BTreeMap<NodeId, SocketAddr>,
     pub(super) counters: Arc<RollbackCounters>,
     pub(super) repair_service: Arc<RepairService>,
     pub(super) client: RepairClient,
@@ -180,14 +187,21 @@ impl RecoveryMode {
 
     /// Dials a peer at the address that it has announced, as well as at the known ones.
     fn on_notice(&mut self, from: NodeId, notice: &Notice) -> Result<(), Error> {
-        let (Notice::Place(member), Some(known)) = (notice, &self.endpoints) else { return Ok(()) };
-        let Some(address) = member.address else { return Ok(()) };
-        if self.announced.insert(from, address) == Some(address) {
+        let Some(known) = &self.endpoints else { return Ok(()) };
+        let (addresses, address) = match notice {
+            Notice::Place(Member { address: Some(address), .. }) => (&mut self.announced, *address),
+            Notice::StoredAddress(address) => (&mut self.stored_addresses, *address),
+            _ => return Ok(()),
+        };
+        if addresses.insert(from, address) == Some(address) {
             return Ok(());
         }
         let mut endpoints = known.clone();
         for (id, address) in &self.announced {
             prefer(endpoints.entry(*id).or_default(), Some(*address));
+        }
+        for (id, address) in &self.stored_addresses {
+            add_fallback(endpoints.entry(*id).or_default(), *address);
         }
         self.transport.set_endpoints(&endpoints).map_err(Error::Network)
     }

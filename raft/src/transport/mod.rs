@@ -85,7 +85,6 @@ pub use self::{
 };
 pub use crate::codec::{Bincode, Codec, CodecError};
 use crate::{
-    member::Member,
     message::{Body, Message, NodeId},
     metrics::{self, Outgoing},
     repair::{RepairRequest, RepairResponse},
@@ -218,8 +217,7 @@ pub(crate) type Deliver = Arc<dyn Fn(Message) -> bool + Send + Sync>;
 /// A running transport. Dropping it closes all connections.
 pub struct Transport {
     settings: Settings,
-    /// This node's advertised addresses.
-    own_member: Arc<Mutex<Option<Member>>>,
+    announcements: outbound::Announcements,
     handshaker: Arc<Handshaker>,
     routes: Arc<Routes>,
     outboxes: BTreeMap<(NodeId, Channel), Arc<Outbox>>,
@@ -286,7 +284,7 @@ impl Transport {
         );
         let mut transport = Self {
             settings: settings.clone(),
-            own_member: Arc::new(Mutex::new(context.own_member)),
+            announcements: Arc::default(),
             handshaker,
             routes,
             outboxes: BTreeMap::new(),
@@ -297,6 +295,9 @@ impl Transport {
             threads: Vec::new(),
             acceptor: None,
         };
+        if let Some(own) = context.own_member {
+            transport.announce(&Notice::Place(own));
+        }
         transport.set_endpoints(&peers)?;
         transport.acceptor = Some(inbound::spawn(&transport.inbound, listener)?);
         Ok(transport)
@@ -370,11 +371,14 @@ impl Transport {
         }
     }
 
-    /// Advertises new addresses of this node, now and on every later connection.
-    pub(crate) fn announce(&self, own: &Member) {
-        *self.own_member.lock().unwrap_or_else(PoisonError::into_inner) = Some(own.clone());
+    /// Sends `notice` to all peers, now and on every later connection, in place of any earlier
+    /// announcement of its kind.
+    pub(crate) fn announce(&self, notice: &Notice) {
+        let mut announcements = self.announcements.lock().unwrap_or_else(PoisonError::into_inner);
+        announcements.insert(notice.kind(), notice.clone());
+        drop(announcements);
         for peer in self.routes.lock().keys() {
-            self.send_notice(*peer, Notice::Place(own.clone()));
+            self.send_notice(*peer, notice.clone());
         }
     }
 
@@ -439,7 +443,7 @@ impl Transport {
                 channel,
                 outbox,
                 codec: Bincode::new(u64::from(self.settings.message_bytes_max)),
-                own_member: Arc::clone(&self.own_member),
+                announcements: Arc::clone(&self.announcements),
             };
             self.threads.push(outbound::spawn(link)?);
         }

@@ -36,6 +36,9 @@ pub(crate) enum Notice {
     State(PeerState),
     /// Asks for one byte in reply on the same connection: see `probe`.
     Probe,
+    /// The sender's address in its membership, for a receiver that missed that configuration. Unlike
+    /// `Place`, it is only dialled and never recorded.
+    StoredAddress(SocketAddr),
 }
 
 impl Notice {
@@ -48,6 +51,7 @@ impl Notice {
             Self::Number(_) => 3,
             Self::State(_) => 4,
             Self::Probe => 5,
+            Self::StoredAddress(_) => 6,
         }
     }
 
@@ -76,6 +80,7 @@ mod tests {
             Notice::Number(9),
             Notice::State(PeerState::default()),
             Notice::Probe,
+            Notice::StoredAddress(address),
         ];
         for (kind, notice) in (0..).zip(notices) {
             let mut bytes = notice.encode().unwrap();

@@ -7,6 +7,7 @@
 //! the first message to a restarted peer, such as a vote, arrives.
 
 use std::{
+    collections::BTreeMap,
     io::{self, Write},
     net::SocketAddr,
     sync::{Arc, Mutex, PoisonError},
@@ -24,7 +25,6 @@ use super::{
 };
 use crate::{
     codec::{Bincode, Codec},
-    member::Member,
     rollback::Connected,
 };
 
@@ -38,9 +38,11 @@ pub(super) struct Link {
     pub(super) channel: Channel,
     pub(super) outbox: Arc<Outbox>,
     pub(super) codec: Bincode,
-    /// This node's advertised addresses.
-    pub(super) own_member: Arc<Mutex<Option<Member>>>,
+    pub(super) announcements: Announcements,
 }
+
+/// The notices that start every control connection, by kind.
+pub(super) type Announcements = Arc<Mutex<BTreeMap<u8, Notice>>>;
 
 pub(super) fn spawn(link: Link) -> io::Result<JoinHandle<()>> {
     let name = format!("to-{}-{:?}", link.dialler.peer, link.channel).to_lowercase();
@@ -156,20 +158,20 @@ impl Sender {
             sends_counters.then(|| dialler.handshaker.counters.connected(dialler.peer));
         let address = to.address;
         self.open = Some(OpenConnection { to, prober: Prober::default(), _connected });
-        self.announce_addresses(address)
+        self.send_announcements(address)
     }
 
-    /// Starts a control connection by sending the address at which we reached the peer, and our own
-    /// advertised addresses.
-    fn announce_addresses(&mut self, address: SocketAddr) -> io::Result<()> {
+    /// Starts a control connection by sending the address at which we reached the peer, and our
+    /// announcements.
+    fn send_announcements(&mut self, address: SocketAddr) -> io::Result<()> {
         if self.link.channel != Channel::Control {
             return Ok(());
         }
         let before = std::mem::take(&mut self.buffer);
         self.append_notice(&Notice::Reached(address));
-        let own = self.link.own_member.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        if let Some(member) = own {
-            self.append_notice(&Notice::Place(member));
+        let own = self.link.announcements.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        for notice in own.values() {
+            self.append_notice(notice);
         }
         let written = self.write_buffer();
         self.buffer = before;

@@ -4,8 +4,11 @@ use std::net::{Ipv4Addr, TcpListener};
 
 use hardlog::Log;
 
-use super::cluster::{Cluster, until};
-use crate::{Error, NodeId, boot, rescue::Rescue};
+use super::{
+    cluster::{Cluster, until},
+    membership::change,
+};
+use crate::{Change, Error, NodeId, boot, rescue::Rescue};
 
 fn has_refused(cluster: &Cluster, id: NodeId, text: &str) -> bool {
     cluster.handle(id).refusals().last.is_some_and(|(_, why)| why.contains(text))
@@ -30,6 +33,36 @@ fn a_member_follows_a_leader_that_was_added_while_it_was_down() {
         cluster.write("after");
         cluster.peers.remove(&4);
         cluster.restart(3);
+        cluster.agree();
+    }
+}
+
+#[test]
+fn a_voter_that_missed_an_addition_elects_the_node_behind_a_wildcard_or_a_proxy() {
+    // Stands for the node's own address behind a proxy, at which its peers get no answer.
+    let private = TcpListener::bind("127.0.0.1:0").unwrap();
+    for own_address in [(Ipv4Addr::UNSPECIFIED, 0).into(), private.local_addr().unwrap()] {
+        let mut cluster = Cluster::start(3);
+        cluster.write("before");
+        cluster.agree();
+        cluster.kill(3);
+        cluster.add_voter(4);
+        cluster.lead(1);
+        until("node 2 is removed", || {
+            let _maybe_refused =
+                change(&cluster.handle(cluster.leader()), Change::Remove { id: 2 });
+            !cluster.handle(4).cluster().membership.contains(2)
+        });
+        cluster.kill(2);
+        cluster.write("replaced");
+        cluster.agree();
+        cluster.kill(1);
+        cluster.shutdown(4);
+        let public = cluster.peers.insert(4, own_address).unwrap();
+        cluster.move_to(4, TcpListener::bind(public).unwrap());
+        cluster.peers.remove(&4);
+        cluster.restart(3);
+        assert_eq!(cluster.leader(), 4);
         cluster.agree();
     }
 }
