@@ -26,7 +26,7 @@ pub enum ProposeError {
     /// The command may or may not take effect.
     #[error("outcome unknown: the command may or may not take effect")]
     Unknown,
-    /// The command exceeds the size limit and was not proposed.
+    /// The command exceeds the size limit or is too large for a voter's log, and was not proposed.
     #[error("the command is too large")]
     TooLarge,
     /// Too many requests are pending. This one had no effect.

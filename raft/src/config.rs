@@ -8,6 +8,8 @@ use std::time::Duration;
 
 /// Bytes reserved in a batch for the hard state, metadata slots and a snapshot mark.
 const BATCH_EXTRA: u64 = 48 << 10;
+/// The most bytes of entries or of a snapshot in one message, for any valid settings.
+const MESSAGE_DATA_MAX: u64 = 256 << 20;
 /// The allowance for a message's headers and metadata, beyond its entries or snapshot chunk.
 const MESSAGE_EXTRA: u64 = 1 << 20;
 
@@ -34,10 +36,11 @@ pub struct Config {
     /// and a follower does not campaign. On a disk that is steadily slow, the limit rises to four
     /// times the recent sync time. 60 by default; 0 for never.
     pub disk_ticks_max: u32,
-    /// Largest command, in bytes. 8 MiB by default. Must fit one batch of the log.
+    /// Largest command that this node proposes, in bytes. 8 MiB by default, and at most 256 MiB.
+    /// Must fit one batch of the log. Nodes may have different settings.
     pub command_bytes_max: u64,
     /// Bytes of entries in one AppendEntries, unless a single entry is larger. Each entry counts
-    /// with 56 bytes of overhead. 1 MiB by default.
+    /// with 56 bytes of overhead. 1 MiB by default. Values above 256 MiB act as 256 MiB.
     pub append_bytes_max: u64,
     /// Maximum unacknowledged AppendEntries per peer. 64 by default.
     pub inflight_max: usize,
@@ -207,18 +210,34 @@ impl Config {
         self
     }
 
-    /// The largest batch that the node may have to write: the unsaved entries, plus one more
-    /// AppendEntries and one more command.
-    pub(crate) fn batch_needed(&self) -> u64 {
+    /// The most bytes of entries in one save: the unsaved entries, plus one more AppendEntries and
+    /// one more command.
+    pub(crate) fn save_bytes_max(&self) -> u64 {
         self.unsaved_bytes_max
             .saturating_add(self.append_bytes_max)
             .saturating_add(self.command_bytes_max)
-            .saturating_add(BATCH_EXTRA)
     }
 
-    /// The largest message that the node sends or accepts, as it is encoded.
+    /// The largest batch that the node may have to write.
+    pub(crate) fn batch_needed(&self) -> u64 {
+        self.save_bytes_max().saturating_add(BATCH_EXTRA)
+    }
+
+    /// The largest command that a log can store if its batches hold at most `batch_max` bytes.
+    pub(crate) fn command_capacity(batch_max: u64) -> u64 {
+        batch_max.saturating_sub(BATCH_EXTRA)
+    }
+
+    /// The bytes of entries to put in one message.
+    pub(crate) fn entries_bytes_max(&self) -> u64 {
+        self.append_bytes_max.min(MESSAGE_DATA_MAX)
+    }
+
+    /// The largest message that the node sends or accepts, as it is encoded. It covers all valid
+    /// settings, because entries may come from a node or an earlier run with other settings.
     pub(crate) fn message_bytes_max(&self) -> u64 {
-        self.message_data_max().saturating_add(MESSAGE_EXTRA)
+        // Earlier releases send up to `append_bytes_max`, however large that is.
+        self.append_bytes_max.max(MESSAGE_DATA_MAX).saturating_add(MESSAGE_EXTRA)
     }
 
     /// The most bytes of entries or of a snapshot in one message.
@@ -260,7 +279,10 @@ impl Config {
                 self.lease_drift_percent.is_some_and(|percent| percent > 50 || !self.check_quorum),
                 "lease_drift_percent must be at most 50 and needs check_quorum",
             ),
-            (self.command_bytes_max > 256 << 20, "command_bytes_max must be at most 256 MiB"),
+            (
+                self.command_bytes_max > MESSAGE_DATA_MAX,
+                "command_bytes_max must be at most 256 MiB",
+            ),
         ];
         rules.iter().find(|(broken, _)| *broken).map_or(Ok(()), |(_, why)| Err(ConfigError(why)))
     }

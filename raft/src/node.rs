@@ -49,6 +49,7 @@ pub use self::{
 };
 use self::{iteration::Iteration, peers::Peers, repair::RepairService, start::NodeContext};
 use crate::{
+    call::ProposeError,
     config::Config,
     driver::{Driver, Output},
     error::Error,
@@ -316,8 +317,12 @@ impl Runner {
         }
         let proposals = self.inbox.proposals(self.driver.is_writing());
         self.context.handle.watchdog.track_writes(proposals.iter().map(|(_, call)| call));
+        let capacity = self.voter_capacity();
         for (data, call) in proposals {
-            self.driver.propose(&data, call);
+            match data.len() as u64 <= capacity {
+                true => self.driver.propose(&data, call),
+                false => call.answer(Err(ProposeError::TooLarge)),
+            }
         }
         for call in input.reads {
             self.driver.read(call);

@@ -4,6 +4,7 @@ use hardlog::{Entry, EntryId, Index, Term};
 
 use super::{
     Configuration, Core, LogView, Lookup, TERM_MAX, Violation,
+    log_view::{SizeLimit, entry_bytes},
     maybe_lost::Ballot,
     trace_events::{ABSTAINS, DEFERRED, LEADER_ALIVE, LOG_OUTDATED, OLDER_TERM},
 };
@@ -155,6 +156,7 @@ impl<L: LogView> Core<L> {
             self.send_when_durable(from, Body::AppendReply(rejected));
             return;
         }
+        let Some(entries) = self.limit_to_one_save(entries) else { return };
         let Some(configurations) = self.read_configurations(from, &entries) else { return };
         let (entries, configurations) =
             self.limit_configurations(entries, configurations, commit.max(self.commit));
@@ -185,6 +187,21 @@ impl<L: LogView> Core<L> {
             None => AppendReply::Accepted { matched },
         };
         self.send_when_durable(from, Body::AppendReply(reply));
+    }
+
+    /// Shortens `entries` to what the next save can hold, because the leader may have higher limits.
+    /// An entry that exceeds this node's limits needs a save of its own. Returns `None` if it has to
+    /// wait for that.
+    fn limit_to_one_save(&self, mut entries: Vec<Entry>) -> Option<Vec<Entry>> {
+        let unsaved = self.unsaved_bytes();
+        let room = self.config.save_bytes_max().saturating_sub(unsaved);
+        if unsaved > 0 && entries.first().is_some_and(|first| entry_bytes(first) > room) {
+            return None;
+        }
+        let mut limit = SizeLimit::new(room);
+        let count = entries.iter().take_while(|entry| limit.admits(entry)).count();
+        entries.truncate(count);
+        Some(entries)
     }
 
     /// A rejection that reports the log as ending before `index`, so the leader resends from it.

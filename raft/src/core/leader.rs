@@ -442,7 +442,7 @@ fn next_request<L: LogView>(
     if faulty.contains(peer.next) {
         return Some((EntryId::new(before, term), Vec::new()));
     }
-    let entries = match log.entries(peer.next, config.append_bytes_max) {
+    let entries = match log.entries(peer.next, config.entries_bytes_max()) {
         Lookup::Present(entries) => entries,
         Lookup::Beyond | Lookup::Faulty => Vec::new(),
         Lookup::Trimmed => return None,

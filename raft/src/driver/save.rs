@@ -48,10 +48,14 @@ impl Driver {
                 self.abandon_save(save_number, "its disk is full");
                 self.full_ticks.get_or_insert(0);
             }
-            // This node's limits were checked at startup, so a peer with higher limits sent the
-            // entries. That only hurts the sender, which will keep resending them.
+            // A leader proposes no command that a voter's log is known to be too small for. This
+            // entry is from before it knew this log's limit, or this node was not a voter then.
             Err(error @ LogError::TooLarge { .. }) => {
-                tracing::error!(%error, "a peer's entries exceed this log's batch size limit");
+                tracing::error!(
+                    %error,
+                    "cannot store an entry from the leader: it exceeds this log's batch size limit; \
+                     restart this node with the leader's segment size"
+                );
                 self.abandon_save(save_number, "more than a batch of its log holds");
             }
             Err(error) => return Err(Error::Log(error)),

@@ -92,6 +92,8 @@ pub(super) struct Peers {
     unrecorded: BTreeMap<NodeId, Index>,
     /// The address at which each peer reaches this node.
     reached_at: BTreeMap<NodeId, SocketAddr>,
+    /// The largest command that each peer's log can store.
+    capacities: BTreeMap<NodeId, u64>,
     /// The most recent leader other than this node.
     previous_leader: Option<NodeId>,
     /// The members that are not responding to the leader, and when that was last updated.
@@ -123,6 +125,7 @@ impl Peers {
             endpoints_stale: false,
             unrecorded: BTreeMap::from([(config.id, last)]),
             reached_at: BTreeMap::new(),
+            capacities: BTreeMap::new(),
             previous_leader: None,
             silent: None,
             ticks_since_broadcast: 0,
@@ -237,6 +240,7 @@ impl Runner {
                 let before = peers.stored_addresses.insert(from, address);
                 peers.endpoints_stale |= before != Some(address);
             }
+            Notice::Capacity(bytes) => drop(peers.capacities.insert(from, bytes)),
             Notice::Reached(address) => drop(peers.reached_at.insert(from, address)),
             Notice::Silent(who) if self.driver.core().leader() == Some(from) => {
                 peers.silent = Some((who.into_iter().collect(), Instant::now()));
@@ -246,6 +250,18 @@ impl Runner {
             // The transport handles these.
             Notice::Number(_) | Notice::Probe => {}
         }
+    }
+
+    /// The largest command that this node may propose as far as the other voters' logs are concerned.
+    /// An entry that they cannot store would block all later ones.
+    pub(super) fn voter_capacity(&self) -> u64 {
+        let core = self.driver.core();
+        if core.role() != RoleName::Leader {
+            return u64::MAX;
+        }
+        let voters =
+            self.peers.capacities.iter().filter(|(id, _)| core.membership().is_voter(**id));
+        voters.map(|(_, bytes)| *bytes).min().unwrap_or(u64::MAX)
     }
 
     /// On a leader, broadcasts the unresponsive members and records address changes. Runs each

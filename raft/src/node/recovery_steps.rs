@@ -91,7 +91,7 @@ impl LogInfo {
     pub(crate) fn repair_server(&self, raft: &Config) -> RepairServer {
         let log = self.reader.clone();
         let snapshots = self.snapshots.clone();
-        RepairServer::new(log, snapshots, raft.append_bytes_max, raft.snapshot_chunk_bytes)
+        RepairServer::new(log, snapshots, raft.entries_bytes_max(), raft.snapshot_chunk_bytes)
     }
 }
 

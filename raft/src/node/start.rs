@@ -26,7 +26,7 @@ use super::{
 use crate::{
     applier::{self, Applier, SnapshotTrigger},
     boot::{self, Boot},
-    config::Policy,
+    config::{Config, Policy},
     core::{Core, Identity, Membership},
     driver::{Driver, DriverParts},
     error::Error,
@@ -38,7 +38,7 @@ use crate::{
     status::{RecoveryState, Status, StatusCell},
     tasks::{Report, TransferTask},
     trace::EventKind,
-    transport::{Admission, Deliver, PeerContext, Settings, Transport},
+    transport::{Admission, Deliver, Notice, PeerContext, Settings, Transport},
     view::View,
 };
 
@@ -209,6 +209,7 @@ impl NodeContext {
             deliver: Some(deliver),
         };
         let transport = self.transport(&info, parts)?;
+        transport.announce(&Notice::Capacity(Config::command_capacity(log.batch_max())));
         let transfer_worker = self.spawn_transfer_worker(&log)?;
         let (applier, apply_jobs) = channel();
         let worker = Applier {

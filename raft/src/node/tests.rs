@@ -6,6 +6,7 @@ mod copies;
 mod crashes;
 mod futures;
 mod leases;
+mod limits;
 mod membership;
 mod metric_names;
 mod modes;

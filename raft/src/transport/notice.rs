@@ -39,6 +39,8 @@ pub(crate) enum Notice {
     /// The sender's address in its membership, for a receiver that missed that configuration. Unlike
     /// `Place`, it is only dialled and never recorded.
     StoredAddress(SocketAddr),
+    /// The size of the largest command that the sender's log can store, in bytes.
+    Capacity(u64),
 }
 
 impl Notice {
@@ -52,6 +54,7 @@ impl Notice {
             Self::State(_) => 4,
             Self::Probe => 5,
             Self::StoredAddress(_) => 6,
+            Self::Capacity(_) => 7,
         }
     }
 
@@ -81,6 +84,7 @@ mod tests {
             Notice::State(PeerState::default()),
             Notice::Probe,
             Notice::StoredAddress(address),
+            Notice::Capacity(9),
         ];
         for (kind, notice) in (0..).zip(notices) {
             let mut bytes = notice.encode().unwrap();

@@ -77,6 +77,8 @@ pub(super) struct Cluster {
     pub(super) repair: RepairConfig,
     /// The compression and keys of each node's log. Nodes that are not listed have plain logs.
     pub(super) logs: BTreeMap<NodeId, Options>,
+    /// The segment size of the nodes that are started from now on.
+    pub(super) segment_size: u64,
     /// Nodes that were started with `joining` set.
     joined: Vec<NodeId>,
     /// Keeps the ports of stopped nodes from being given to other tests.
@@ -128,6 +130,7 @@ impl Cluster {
             tracer: Tracer::off(),
             repair: RepairConfig::off(),
             logs,
+            segment_size: SEGMENT,
             joined: Vec::new(),
             reserved_ports: Vec::new(),
         };
@@ -142,7 +145,7 @@ impl Cluster {
     }
 
     pub(super) fn config(&self, id: NodeId) -> NodeConfig {
-        let raft = self.config.clone().within_batch(SEGMENT / 2);
+        let raft = self.config.clone().within_batch(self.segment_size / 2);
         NodeConfig {
             id,
             cluster: 7,
@@ -155,7 +158,7 @@ impl Cluster {
                 .cloned()
                 .unwrap_or_default()
                 .create_if_missing(true)
-                .segment_size(SEGMENT),
+                .segment_size(self.segment_size),
             snapshot_every_bytes: self.snapshot_every_bytes,
             keep_behind: 0,
             listener: None,
