@@ -100,7 +100,7 @@ pub struct Policy {
     /// default, 0, keeps the configured interval.
     pub snapshot_size_factor: u32,
     /// Whether a leader transfers leadership if its disk is persistently much slower than those of
-    /// a quorum of followers. True by default.
+    /// a quorum of followers, or if its state machine has stalled. True by default.
     pub slow_leader_transfer: bool,
 }
 

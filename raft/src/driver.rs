@@ -22,6 +22,7 @@
 //! - The log is trimmed only in the batch that marks the snapshot, or after it.
 
 pub(crate) mod admin;
+mod backlog;
 mod monitor;
 mod repair;
 mod restriction;
@@ -44,6 +45,7 @@ use hardlog::{Batch, EntryId, Error as LogError, Index, Log, SnapshotMark, Synce
 
 use self::{
     admin::{AdminRequest, PendingAdmin},
+    backlog::Backlog,
     monitor::Monitor,
     repair::RepairState,
     retention::Retention,
@@ -166,6 +168,7 @@ pub(crate) struct Driver {
     policy: Policy,
     retention: Retention,
     monitor: Monitor,
+    backlog: Backlog,
     /// The log may record a voting restriction, although the core may have ended it.
     restriction_is_stored: bool,
     /// Ticks until the leader may be asked for its last index again.
@@ -192,6 +195,7 @@ impl Driver {
             policy: parts.policy,
             retention: Retention::default(),
             monitor: Monitor::new(Arc::clone(&parts.status_cell)),
+            backlog: Backlog::new(Arc::clone(&parts.status_cell), log.next_log_index()),
             restriction_is_stored,
             last_index_retry_ticks: 0,
             repair: parts.repair_rate.map(|rate| RepairState::new(rate, parts.status_cell)),
@@ -296,6 +300,7 @@ impl Driver {
             self.core.replicate_founders();
         }
         self.tick_monitor();
+        self.tick_backlog();
         self.replace_slow_leader();
         self.ask_leader_last(out);
         // Peers base their votes on this node's `PeerState`, so it is not sent until they have had

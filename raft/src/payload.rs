@@ -66,6 +66,10 @@ impl Payload {
         entry.payload.first() == Some(&MEMBERSHIP)
     }
 
+    pub(crate) fn is_command(entry: &Entry) -> bool {
+        entry.payload.first() == Some(&COMMAND)
+    }
+
     /// Decodes an entry's payload. A command shares the entry's buffer.
     ///
     /// # Errors

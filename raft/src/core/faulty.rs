@@ -155,7 +155,7 @@ impl<L: LogView> Core<L> {
     }
 
     /// Whether a faulty entry has yet to be applied.
-    pub(super) fn has_unapplied_faulty(&self) -> bool {
+    pub(crate) fn has_unapplied_faulty(&self) -> bool {
         let mut ahead = self.faulty.entries.range(self.faulty.applied + 1..);
         ahead.any(|(index, _)| self.log.is_written(*index))
     }

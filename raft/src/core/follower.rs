@@ -156,6 +156,9 @@ impl<L: LogView> Core<L> {
             self.send_when_durable(from, Body::AppendReply(rejected));
             return;
         }
+        if self.must_apply_before(&entries) {
+            return;
+        }
         let Some(entries) = self.limit_to_one_save(entries) else { return };
         let Some(configurations) = self.read_configurations(from, &entries) else { return };
         let (entries, configurations) =

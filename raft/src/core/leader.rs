@@ -190,6 +190,7 @@ impl<L: LogView> Core<L> {
         }
         if leader.uncommitted_bytes >= self.config.uncommitted_bytes_max
             || self.log.tail_bytes() >= self.config.unsaved_bytes_max
+            || self.apply_lag.backlog_is_full
         {
             return Err(Refused::Busy);
         }

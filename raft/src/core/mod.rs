@@ -31,6 +31,7 @@
 // The package allows these, but here they would break determinism.
 #![deny(clippy::disallowed_types, clippy::disallowed_methods)]
 
+mod apply_lag;
 mod candidate;
 mod configurations;
 mod faulty;
@@ -55,6 +56,7 @@ mod trace_events;
 use bytes::Bytes;
 use hardlog::{EntryId, HardState, Index, Term};
 
+pub(crate) use self::{apply_lag::ApplyLag, log_view::SizeLimit, peer_state::PeerState, rng::Rng};
 use self::{
     candidate::Candidate,
     configurations::Configurations,
@@ -73,7 +75,6 @@ pub use self::{
     log_view::{LogView, Lookup},
     refused::{Refused, Violation},
 };
-pub(crate) use self::{log_view::SizeLimit, peer_state::PeerState, rng::Rng};
 use crate::{
     config::{Config, Mutation},
     membership::quorum::Voters,
@@ -145,6 +146,7 @@ pub struct Core<L> {
     risky_vote: Option<RiskyVote>,
     peers: PeerStates,
     slow_disk: SlowDisk,
+    apply_lag: ApplyLag,
     violation: Option<Violation>,
     /// The contents of the next [`Ready`].
     out: Ready,
@@ -235,6 +237,7 @@ impl<L: LogView> Core<L> {
             risky_vote: None,
             peers: PeerStates::default(),
             slow_disk: SlowDisk::default(),
+            apply_lag: ApplyLag::default(),
             violation: None,
             out: Ready::default(),
             events: None,
@@ -265,7 +268,7 @@ impl<L: LogView> Core<L> {
             return;
         }
         self.election_elapsed = self.election_elapsed.saturating_add(1);
-        if u64::from(self.election_elapsed) < self.election_deadline() {
+        if u64::from(self.election_elapsed) < self.election_deadline() + self.campaign_delay() {
             self.tick_election();
             return;
         }

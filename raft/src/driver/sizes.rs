@@ -54,8 +54,10 @@ impl LogSizeEstimator {
 
     /// Estimates the bytes of the entries in `range`, in a log that ends before `next_index`.
     pub(super) fn bytes_in(&self, range: Range<Index>, next_index: Index) -> u64 {
-        let ends = self.blocks.iter().skip(1).map(|(first, _)| *first).chain([next_index]);
-        let shares = self.blocks.iter().zip(ends).map(|((first, bytes), end)| {
+        let skipped = self.blocks.partition_point(|(first, _)| *first <= range.start);
+        let blocks = self.blocks.range(skipped.saturating_sub(1)..);
+        let ends = blocks.clone().skip(1).map(|(first, _)| *first).chain([next_index]);
+        let shares = blocks.zip(ends).map(|((first, bytes), end)| {
             let count = end.min(range.end).saturating_sub(range.start.max(*first));
             bytes / end.saturating_sub(*first).max(1) * count
         });

@@ -1,7 +1,7 @@
-//! Snapshots that arrive while the state machine is still busy with earlier entries.
+//! Commands, elections and snapshots while the state machine is still busy with earlier entries.
 
-use super::cluster::TestCluster;
-use crate::{RoleName, message::NodeId};
+use super::cluster::{REPLACED, TestCluster};
+use crate::{ProposeError, RoleName, message::NodeId};
 
 /// A cluster that retains no entries, and a follower whose state machine has stopped working.
 fn with_late_follower() -> (TestCluster, NodeId) {
@@ -55,4 +55,81 @@ fn a_state_machine_that_missed_several_snapshots_restores_the_newest() {
     cluster.machine(late).applier_is_late = false;
     cluster.settle("last");
     cluster.check();
+}
+
+const BACKLOG_MAX: u64 = 100_000;
+/// More rounds than it takes for a state machine to count as stalled.
+const STALL_ROUNDS: u32 = 250;
+
+/// Proposes four times the backlog limit of node `late`, and returns the size of its log.
+fn overload(cluster: &mut TestCluster, late: NodeId) -> u64 {
+    cluster.machine(late).driver.backlog.bytes_min = BACKLOG_MAX;
+    let leader = cluster.leader().unwrap();
+    for number in 0..80 {
+        cluster.propose(leader, format!("{REPLACED}{number:5000}"));
+        cluster.rounds(2);
+    }
+    cluster.machine(late).driver.log().live_bytes()
+}
+
+#[test]
+fn a_follower_accepts_no_commands_while_its_backlog_is_full() {
+    let (mut cluster, late) = with_late_follower();
+    let log_bytes = overload(&mut cluster, late);
+    assert!(log_bytes < 2 * BACKLOG_MAX, "{log_bytes}");
+    assert_eq!(*cluster.refused.lock().unwrap(), [], "the other two are a majority");
+
+    // No snapshot or new command is needed for the follower to resume.
+    cluster.machine(late).applier_is_late = false;
+    cluster.rounds(40);
+    let leader = cluster.leader().unwrap();
+    assert_eq!(cluster.status(late).commit, cluster.status(leader).commit);
+    assert_eq!(cluster.state(late), cluster.state(leader));
+    cluster.check();
+}
+
+#[test]
+fn a_leader_refuses_commands_while_its_backlog_is_full() {
+    let (mut cluster, follower) = with_late_follower();
+    cluster.machine(follower).applier_is_late = false;
+    let leader = cluster.leader().unwrap();
+    cluster.machine(leader).applier_is_late = true;
+    let log_bytes = overload(&mut cluster, leader);
+    assert!(log_bytes < 2 * BACKLOG_MAX, "{log_bytes}");
+    assert!(cluster.refused.lock().unwrap().contains(&ProposeError::Busy));
+    cluster.machine(leader).applier_is_late = false;
+    cluster.settle("last");
+}
+
+#[test]
+fn a_node_with_a_stalled_state_machine_leads_only_if_no_other_can() {
+    let (mut cluster, late) = with_late_follower();
+    let leader = cluster.leader().unwrap();
+    let healthy = 6 - leader - late;
+    cluster.propose(leader, "waits".to_owned());
+    cluster.rounds(STALL_ROUNDS);
+    cluster.transfer(leader, late);
+    cluster.rounds(60);
+    assert_eq!(cluster.leader(), Some(leader));
+
+    cluster.cut = vec![healthy];
+    cluster.propose(leader, "missed".to_owned());
+    cluster.rounds(5);
+    cluster.cut = vec![leader];
+    cluster.rounds(150);
+    assert_eq!(cluster.leader(), Some(late), "the healthy node's log was outdated");
+    cluster.rounds(2 * STALL_ROUNDS);
+    assert_eq!(cluster.leader(), Some(healthy));
+}
+
+#[test]
+fn a_command_that_is_slow_on_all_nodes_causes_no_election() {
+    let (mut cluster, _) = with_late_follower();
+    let leader = cluster.leader().unwrap();
+    let term = cluster.machine(leader).core().term();
+    (1..=3).for_each(|id| cluster.machine(id).applier_is_late = true);
+    cluster.propose(leader, "slow".to_owned());
+    cluster.rounds(5 * STALL_ROUNDS);
+    assert_eq!(cluster.leader(), Some(leader));
+    assert_eq!(cluster.machine(leader).core().term(), term);
 }

@@ -1,0 +1,53 @@
+//! Rules for a node whose state machine lags behind its commit index.
+//!
+//! - With a full backlog, the node takes no more commands from clients or from the leader. Its log
+//!   cannot be trimmed before they are applied, so it would grow without bound.
+//! - With a full backlog or a stalled state machine, the node could not answer clients. It declines
+//!   leadership transfers and lets the other voters campaign first. It still votes and campaigns,
+//!   because it may be the only electable node.
+//!
+//! The driver measures the lag. It counts only entries that the state machine can apply without
+//! further input, so neither rule waits for another node.
+
+use hardlog::Entry;
+
+use super::{Core, LogView};
+use crate::payload::Payload;
+
+/// Maximum election timeouts by which a lagging node delays its campaign.
+const CAMPAIGN_DELAY_TIMEOUTS: u64 = 2;
+
+/// How the state machine keeps up with the commit index.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ApplyLag {
+    /// The committed entries that wait to be applied have reached their size limit.
+    pub(crate) backlog_is_full: bool,
+    /// Entries are waiting, and none has been applied for a long time.
+    pub(crate) is_stalled: bool,
+}
+
+impl ApplyLag {
+    pub(crate) fn is_lagging(self) -> bool {
+        self.backlog_is_full || self.is_stalled
+    }
+}
+
+impl<L: LogView> Core<L> {
+    /// Sets the lag of the state machine. Call it on each tick.
+    pub(crate) fn set_apply_lag(&mut self, lag: ApplyLag) {
+        self.apply_lag = lag;
+    }
+
+    /// Whether `entries` must wait for the state machine. The leader will resend them.
+    pub(super) fn must_apply_before(&self, entries: &[Entry]) -> bool {
+        self.apply_lag.backlog_is_full && entries.iter().any(Payload::is_command)
+    }
+
+    /// The ticks that are added to the election timeout.
+    pub(super) fn campaign_delay(&self) -> u64 {
+        match self.apply_lag.is_lagging() {
+            true => CAMPAIGN_DELAY_TIMEOUTS * u64::from(self.config.election_ticks_max),
+            false => 0,
+        }
+    }
+}

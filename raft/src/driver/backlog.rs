@@ -1,0 +1,101 @@
+//! Measures how far the state machine lags, and replaces a leader whose state machine has stalled.
+//! `core/apply_lag.rs` has the rules for a lagging node.
+
+use std::sync::Arc;
+
+use hardlog::Index;
+
+use super::Driver;
+use crate::{core::ApplyLag, status::StatusCell};
+
+/// The backlog may reach this multiple of the snapshot's size, but at least [`BYTES_MIN`]. Entries
+/// accumulate while a snapshot is restored, which takes longer the larger it is.
+const SNAPSHOT_FACTOR: u64 = 2;
+const BYTES_MIN: u64 = 64 << 20;
+/// Election timeouts without an applied entry after which the state machine counts as stalled.
+const STALL_TIMEOUTS: u64 = 8;
+
+/// The committed entries that wait to be applied.
+pub(super) struct Backlog {
+    status_cell: Arc<StatusCell>,
+    /// The size limit while the snapshot is small.
+    pub(super) bytes_min: u64,
+    /// The log's next index at start-up. Earlier entries do not count towards the limit, so that a
+    /// node can join a quorum while it replays its log.
+    start_index: Index,
+    /// The applied index at the previous tick.
+    applied: Index,
+    /// Ticks for which entries have been waiting and none was applied.
+    idle_ticks: u64,
+    /// A lag was logged, and entries have been waiting ever since.
+    is_logged: bool,
+}
+
+impl Backlog {
+    pub(super) fn new(status_cell: Arc<StatusCell>, start_index: Index) -> Self {
+        Self {
+            status_cell,
+            bytes_min: BYTES_MIN,
+            start_index,
+            applied: 0,
+            idle_ticks: 0,
+            is_logged: false,
+        }
+    }
+}
+
+impl Driver {
+    pub(super) fn tick_backlog(&mut self) {
+        let backlog = &mut self.backlog;
+        let applied = backlog.status_cell.applied();
+        let before = std::mem::replace(&mut backlog.applied, applied);
+        // The repair of a faulty entry may need later entries, up to the end of a peer's snapshot.
+        if applied >= self.dispatched || self.core.has_unapplied_faulty() {
+            backlog.idle_ticks = 0;
+            backlog.is_logged = false;
+            return self.core.set_apply_lag(ApplyLag::default());
+        }
+        backlog.idle_ticks = if applied == before { backlog.idle_ticks + 1 } else { 0 };
+        let first = (applied + 1).max(backlog.start_index).max(self.log.first_log_index());
+        let bytes = self.sizes.bytes_in(first..self.dispatched + 1, self.log.next_log_index());
+        let snapshot_bytes = self.log.snapshot_mark().map_or(0, |mark| mark.size);
+        let bytes_max = snapshot_bytes.saturating_mul(SNAPSHOT_FACTOR).max(backlog.bytes_min);
+        let stall_ticks = STALL_TIMEOUTS * u64::from(self.core.config().election_ticks_max);
+        let lag = ApplyLag {
+            backlog_is_full: bytes >= bytes_max,
+            is_stalled: backlog.idle_ticks >= stall_ticks,
+        };
+        self.core.set_apply_lag(lag);
+        if lag.is_lagging() && !std::mem::replace(&mut backlog.is_logged, true) {
+            tracing::warn!(
+                "the state machine has applied only entry {applied} of {}; this node avoids \
+                 leading, and accepts no commands while {bytes_max} bytes wait to be applied. If \
+                 this lasts, check the state machine or reduce the write rate",
+                self.dispatched
+            );
+        }
+        // Twice the stall time, so that followers that are busy with the same command decline.
+        let interval = 2 * stall_ticks;
+        if lag.is_stalled && backlog.idle_ticks.is_multiple_of(interval) {
+            let attempt = backlog.idle_ticks / interval;
+            self.replace_stalled_leader(attempt);
+        }
+    }
+
+    /// Offers leadership to each responsive voter in turn, because a lagging one declines it.
+    fn replace_stalled_leader(&mut self, attempt: u64) {
+        let followers = self.core.followers().filter(|_| self.policy.slow_leader_transfer);
+        let voters = followers
+            .into_iter()
+            .flatten()
+            .filter(|(id, peer)| self.core.membership().is_voter(**id) && peer.has_caught_up());
+        let voters: Vec<_> = voters.map(|(id, _)| *id).collect();
+        let turn = usize::try_from(attempt).unwrap_or(0).checked_rem(voters.len());
+        let Some(to) = turn.map(|turn| voters[turn]) else { return };
+        if self.core.transfer_leadership(Some(to)).is_ok() {
+            tracing::warn!(
+                "the leader's state machine has stalled; offering leadership to node {to}"
+            );
+        }
+    }
+}
