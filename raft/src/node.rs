@@ -295,6 +295,7 @@ impl Runner {
             if has_ticked {
                 self.status_cell.set_refusals(self.transport.refusals());
                 self.measure();
+                self.repair_service.tick();
             }
         }
     }

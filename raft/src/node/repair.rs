@@ -30,6 +30,9 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// repeats a refused request after one second, which is well within this period.
 const UNDER_REPAIR_FOR: Duration = Duration::from_secs(5);
 
+/// A snapshot stays open for its next chunk until no peer has sent a request for this long.
+const SNAPSHOT_OPEN_FOR: Duration = Duration::from_secs(60);
+
 /// The settings for repairing corrupt data from peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -84,9 +87,20 @@ impl RepairService {
 
     /// The peers that have recently requested entries or a snapshot.
     pub(super) fn peers_under_repair(&self) -> BTreeSet<NodeId> {
+        let last_requests = self.last_requests.lock().unwrap_or_else(PoisonError::into_inner);
+        let recent = last_requests.iter().filter(|(_, at)| at.elapsed() < UNDER_REPAIR_FOR);
+        recent.map(|(id, _)| *id).collect()
+    }
+
+    /// Forgets the peers that have stopped sending requests, and closes the snapshot after the last.
+    pub(super) fn tick(&self) {
         let mut last_requests = self.last_requests.lock().unwrap_or_else(PoisonError::into_inner);
-        last_requests.retain(|_, at| at.elapsed() < UNDER_REPAIR_FOR);
-        last_requests.keys().copied().collect()
+        last_requests.retain(|_, at| at.elapsed() < SNAPSHOT_OPEN_FOR);
+        if last_requests.is_empty()
+            && let Ok(mut server) = self.server.try_lock()
+        {
+            server.close_snapshot();
+        }
     }
 
     /// Answers a request from peer `from`. A request for the leader's last index

@@ -1,5 +1,7 @@
 //! Answers repair requests from a node's log and snapshots, in any role or recovery state.
 
+use std::collections::BTreeMap;
+
 use hardlog::{
     Entry, EntryId, Error as LogError, Index, LogReader, SnapshotReader, SnapshotStore,
     types::FaultyEntry,
@@ -19,6 +21,8 @@ pub(crate) struct RepairServer {
     chunk_bytes: u64,
     /// The most recently requested snapshot, kept open for its next chunk.
     cached_snapshot: Option<SnapshotReader>,
+    /// The offset at which a read of each snapshot last failed.
+    failed_reads: BTreeMap<EntryId, u64>,
 }
 
 impl RepairServer {
@@ -28,7 +32,19 @@ impl RepairServer {
         entries_bytes: u64,
         chunk_bytes: u64,
     ) -> Self {
-        Self { log, snapshots, entries_bytes, chunk_bytes, cached_snapshot: None }
+        Self {
+            log,
+            snapshots,
+            entries_bytes,
+            chunk_bytes,
+            cached_snapshot: None,
+            failed_reads: BTreeMap::new(),
+        }
+    }
+
+    /// Closes the snapshot of an abandoned download, whose file may have been deleted since.
+    pub(crate) fn close_snapshot(&mut self) {
+        self.cached_snapshot = None;
     }
 
     /// Answers a request. A request for the leader's last index ([`RepairRequest::End`]) gets
@@ -142,14 +158,18 @@ impl RepairServer {
         let offer = snapshot.offer();
         let Some(left) = offer.len.checked_sub(offset) else { return Ok(None) };
         let mut data = vec![0; usize::try_from(left.min(self.chunk_bytes)).unwrap_or(0)];
-        let read = snapshot.read_at(&mut data, offset)?;
+        let read = snapshot.read_at(&mut data, offset).inspect_err(|_| {
+            self.failed_reads.insert(offer.id, offset);
+        })?;
         data.truncate(read);
-        self.cached_snapshot = Some(snapshot);
+        if (read as u64) < left {
+            self.cached_snapshot = Some(snapshot);
+        }
         Ok(Some(SnapshotChunk { offer, offset, data: data.into() }))
     }
 
-    /// Opens snapshot `id` or, without one, the latest usable snapshot. Returns `None` if there is
-    /// no snapshot, or if its last index is lower than `min_index`.
+    /// Opens snapshot `id` or, without one, the latest that is not known to be corrupt. Returns
+    /// `None` if there is no snapshot, or if its last index is lower than `min_index`.
     fn snapshot(
         &mut self,
         min_index: Index,
@@ -158,12 +178,35 @@ impl RepairServer {
         if let Some(open) = self.cached_snapshot.take_if(|open| id == Some(open.id())) {
             return Ok(Some(open));
         }
-        let id = match (id, self.log.snapshot_mark()) {
-            (Some(id), _) => id,
-            (None, None) => return Ok(None),
-            (None, Some(mark)) => self.snapshots.usable(mark.id, self.log.first_log_index())?.id,
+        if let Some(id) = id {
+            return (id.index >= min_index).then(|| self.snapshots.open(id)).transpose();
+        }
+        // The log must continue from an older snapshot.
+        let min_index = min_index.max(self.log.first_log_index().saturating_sub(1));
+        let marked = self.log.snapshot_mark().map(|mark| mark.id);
+        let Some(marked) = marked.filter(|id| id.index >= min_index) else { return Ok(None) };
+        let error = match self.open_to_offer(marked) {
+            Ok(snapshot) => return Ok(Some(snapshot)),
+            Err(error) => error,
         };
-        (id.index >= min_index).then(|| self.snapshots.open(id)).transpose()
+        let stored: Vec<_> = self.snapshots.list()?.iter().map(|info| info.id).collect();
+        self.failed_reads.retain(|id, _| stored.contains(id));
+        let older = stored.into_iter().filter(|id| (min_index..marked.index).contains(&id.index));
+        older.rev().find_map(|id| self.open_to_offer(id).ok()).map(Some).ok_or(error)
+    }
+
+    /// Opens a snapshot, unless a read that failed before fails again. Its file may have been
+    /// replaced since.
+    ///
+    /// Verifying the whole file could take longer than the peer waits for a response. Each chunk is
+    /// verified when it is read.
+    fn open_to_offer(&mut self, id: EntryId) -> Result<SnapshotReader, LogError> {
+        let mut snapshot = self.snapshots.open(id)?;
+        if let Some(offset) = self.failed_reads.get(&id) {
+            snapshot.read_at(&mut [0], *offset)?;
+            self.failed_reads.remove(&id);
+        }
+        Ok(snapshot)
     }
 }
 
@@ -276,5 +319,44 @@ mod tests {
         ] {
             assert_eq!(server.answer(&request, 0).data, RepairData::Nothing, "{request:?}");
         }
+    }
+
+    #[test]
+    fn a_snapshot_is_offered_unread_and_withdrawn_while_a_chunk_is_corrupt() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("log");
+        let mut log = Log::create(&path, Options::new().snapshot_chunk(4096)).unwrap();
+        log.append(&[Entry::new(1, 1, "a"), Entry::new(2, 1, "b")]).unwrap();
+        let write = |log: &Log, index| {
+            let mut writer = log.snapshots().begin(EntryId::new(index, 1), b"meta").unwrap();
+            writer.write_all(&[7; 3 * 4096]).unwrap();
+            writer.commit().unwrap()
+        };
+        let older = write(&log, 1);
+        let marked = write(&log, 2);
+        log.mark_snapshot(marked).unwrap();
+        let files = std::fs::read_dir(path.join("snapshots")).unwrap();
+        let file = files.map(|file| file.unwrap().path()).max().unwrap();
+        let mut bytes = std::fs::read(&file).unwrap();
+        let middle = bytes.len() / 2;
+        bytes[middle] ^= 1;
+        std::fs::write(file, bytes).unwrap();
+
+        let mut server = RepairServer::new(log.reader(), log.snapshots(), 150, 4096);
+        let mut served = |min_index, id, offset| match server
+            .answer(&RepairRequest::Snapshot { min_index, id, offset }, 0)
+            .data
+        {
+            RepairData::Snapshot(chunk) => Some(chunk.offer.id),
+            _ => None,
+        };
+        assert_eq!(served(1, None, 0), Some(marked.id), "only the first chunk is read");
+        assert_eq!(served(1, Some(marked.id), 4096), None);
+        assert_eq!(served(2, None, 0), None);
+        assert_eq!(served(1, None, 0), Some(older.id));
+        write(&log, 2);
+        assert_eq!(served(1, None, 0), Some(marked.id), "the file was replaced");
+        assert_eq!(served(1, Some(marked.id), 2 * 4096), Some(marked.id));
+        assert!(server.cached_snapshot.is_none(), "the last chunk closes the file");
     }
 }
