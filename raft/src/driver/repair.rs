@@ -232,7 +232,7 @@ impl Driver {
             }
             return;
         };
-        let Some((_, response)) = state.client.on_response(from, response) else { return };
+        let Some((request, response)) = state.client.on_response(from, response) else { return };
         state.answered = true;
         match response.data {
             RepairData::Entries { entries, unavailable } => {
@@ -249,7 +249,7 @@ impl Driver {
             RepairData::End { term, last } => self.core.on_leader_last_index(term, last),
             // The peers may have a newer snapshot by now.
             RepairData::Nothing => {
-                if let Some(fetch) = &mut state.fetch {
+                if let (Some(fetch), RepairRequest::Snapshot { .. }) = (&mut state.fetch, request) {
                     (fetch.id, fetch.offset) = (None, 0);
                 }
             }

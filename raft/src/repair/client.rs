@@ -4,8 +4,9 @@
 //!   request is also sent to the next peer.
 //! - A peer that does not have the data is asked again after a second, because it may have been
 //!   repaired since.
-//! - All chunks of a snapshot come from one peer unless it stops responding, because two peers may
-//!   hold different snapshots of the same entry.
+//! - The chunks of a snapshot come from one peer. If it is late, another may continue with the
+//!   identical snapshot. Only the first peer's failure abandons the download, because peers usually
+//!   hold different snapshots, even of the same entry.
 //! - The rate is limited, to protect client traffic.
 //!
 //! The client is deterministic and measures time in ticks. The caller passes the missing data on
@@ -13,7 +14,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use hardlog::{EntryId, types::FaultyEntry};
+use hardlog::{EntryId, SnapshotOffer, types::FaultyEntry};
 
 use super::{ENTRIES_MAX, RepairData, RepairRequest, RepairResponse};
 use crate::message::NodeId;
@@ -52,10 +53,15 @@ pub(crate) struct RepairClient {
     last_peer: NodeId,
     /// The first faulty entry that every reachable peer has refused.
     waits_for: Option<EntryId>,
-    /// The peer that supplied the last snapshot chunk. It is asked for the next chunk too, unless
-    /// it is unreachable, has left a request unanswered for a second, or has refused to supply the
-    /// snapshot.
-    chunk_source: Option<NodeId>,
+    download: Option<Download>,
+}
+
+/// The snapshot that is being fetched.
+#[derive(Debug)]
+struct Download {
+    /// The peer that supplied the last chunk.
+    source: NodeId,
+    offer: SnapshotOffer,
 }
 
 #[derive(Debug, Default)]
@@ -80,8 +86,8 @@ enum Subject {
 
 impl RepairClient {
     pub(crate) fn new(rate: RepairRate) -> Self {
-        let (peers, waits_for, chunk_source) = Default::default();
-        Self { rate, now: 0, allowance: 0, peers, last_peer: 0, waits_for, chunk_source }
+        let peers = BTreeMap::new();
+        Self { rate, now: 0, allowance: 0, peers, last_peer: 0, waits_for: None, download: None }
     }
 
     pub(crate) fn tick(&mut self) {
@@ -113,12 +119,14 @@ impl RepairClient {
         };
         let in_flight = self.peers.values().filter_map(|peer| peer.in_flight.as_ref());
         let mut asked: BTreeSet<Subject> = in_flight.filter_map(if_recent).flatten().collect();
-        let source = self.chunk_source.and_then(|id| Some((id, self.peers.get(&id)?)));
-        let can_continue_snapshot = |(_, peer): &(NodeId, &Peer)| {
-            let late = peer.in_flight.as_ref().is_some_and(|sent| if_recent(sent).is_none());
-            !late && !peer.refused.contains_key(&Subject::Snapshot)
+        let continues =
+            |goal: &RepairGoal| matches!(goal.request, RepairRequest::Snapshot { id: Some(_), .. });
+        self.download.take_if(|open| !peers.contains(&open.source) || !goals.iter().any(continues));
+        let is_on_time = |id: &NodeId| {
+            let in_flight = self.peers.get(id).and_then(|peer| peer.in_flight.as_ref());
+            in_flight.is_none_or(|sent| if_recent(sent).is_some())
         };
-        self.chunk_source = source.filter(can_continue_snapshot).map(|(id, _)| id);
+        let chunk_source = self.download.as_ref().map(|open| open.source).filter(is_on_time);
         let mut requests = Vec::new();
         let last = self.last_peer;
         let next = peers.range(last.saturating_add(1)..).chain(peers.range(..=last));
@@ -133,9 +141,7 @@ impl RepairClient {
                 |subject: &Subject| !asked.contains(subject) && !peer.refused.contains_key(subject);
             let goal = goals.iter().find(|goal| {
                 let only = match goal.request {
-                    RepairRequest::Snapshot { id: Some(_), .. } => {
-                        goal.only_peer.or(self.chunk_source)
-                    }
+                    RepairRequest::Snapshot { id: Some(_), .. } => goal.only_peer.or(chunk_source),
                     _ => goal.only_peer,
                 };
                 only.is_none_or(|only| only == id) && subjects(&goal.request).iter().all(can_ask)
@@ -165,15 +171,20 @@ impl RepairClient {
         requests
     }
 
-    /// Records a response and returns it with its request, or returns `None` if the peer has no
-    /// outstanding request. The caller must have checked [`RepairRequest::is_answered_by`].
+    /// Records a response and returns it with its request. Returns `None` if the peer has no such
+    /// request outstanding, or if the response would disrupt a download from another peer. The
+    /// caller must have checked [`RepairRequest::is_answered_by`].
     pub(crate) fn on_response(
         &mut self,
         from: NodeId,
         response: RepairResponse,
     ) -> Option<(RepairRequest, RepairResponse)> {
         let peer = self.peers.get_mut(&from)?;
-        let (request, _) = peer.in_flight.take()?;
+        // A chunk that took longer than the timeout was requested twice, and so arrives twice.
+        let is_chunk = matches!(response.data, RepairData::Snapshot(_));
+        let (request, _) = peer
+            .in_flight
+            .take_if(|(request, _)| !is_chunk || request.is_answered_by(&response))?;
         let response_bytes = i64::try_from(response.weight()).unwrap_or(i64::MAX);
         self.allowance = self.allowance.saturating_sub(response_bytes);
         let refused: Vec<Subject> = match &response.data {
@@ -195,11 +206,20 @@ impl RepairClient {
             RepairData::Entries { .. } | RepairData::Nothing => subjects(&request),
             RepairData::Snapshot(_) | RepairData::End { .. } => Vec::new(),
         };
-        if matches!(response.data, RepairData::Snapshot(_)) {
-            self.chunk_source = Some(from);
-        }
         let until = self.now + self.rate.ticks_per_second;
         peer.refused.extend(refused.into_iter().map(|subject| (subject, until)));
+        if matches!(request, RepairRequest::Snapshot { .. }) {
+            let offer = match &response.data {
+                RepairData::Snapshot(chunk) => Some(&chunk.offer),
+                _ => None,
+            };
+            let disrupts = |open: &Download| open.source != from && offer != Some(&open.offer);
+            if self.download.as_ref().is_some_and(disrupts) {
+                peer.refused.insert(Subject::Snapshot, until);
+                return None;
+            }
+            self.download = offer.map(|offer| Download { source: from, offer: offer.clone() });
+        }
         Some((request, response))
     }
 
@@ -223,7 +243,7 @@ fn subjects(request: &RepairRequest) -> Vec<Subject> {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use hardlog::{Entry, Index, SnapshotOffer};
+    use hardlog::{Entry, Index};
 
     use super::{super::Unavailable, *};
     use crate::message::SnapshotChunk;
@@ -366,5 +386,64 @@ mod tests {
             client.next_requests(&peers, &[], std::slice::from_ref(&range)),
             [(2, range.request.clone())]
         );
+    }
+
+    /// Fetches 20 chunks from two peers that take `delay` ticks for each, and answer in order.
+    /// Node 2 has the snapshot of entry 9, and node 3 a different one of entry `other_index`.
+    fn download_completes(delay: u64, other_index: Index) -> bool {
+        let peers = BTreeSet::from([2, 3]);
+        let offer_of = |peer: NodeId| {
+            let id = EntryId::new(if peer == 2 { 9 } else { other_index }, 1);
+            SnapshotOffer { id, meta: Bytes::new(), len: 20, crc: u32::try_from(peer).ok() }
+        };
+        let mut client = client();
+        let mut responses: Vec<(u64, NodeId, RepairData)> = Vec::new();
+        let mut open: Option<SnapshotOffer> = None;
+        let mut offset = 0;
+        for now in 0..100 * delay {
+            let id = open.as_ref().map(|offer| offer.id);
+            let request = RepairRequest::Snapshot { min_index: 1, id, offset };
+            for (peer, _) in
+                client.next_requests(&peers, &[], &[RepairGoal { request, only_peer: None }])
+            {
+                let queued = responses.iter().filter(|(_, from, _)| *from == peer);
+                if queued.clone().count() == 2 {
+                    continue; // The transport queues only one request.
+                }
+                let start = queued.map(|(due, ..)| *due).max().unwrap_or(now);
+                let chunk = SnapshotChunk { offer: offer_of(peer), offset, data: vec![0].into() };
+                responses.push(match id.is_none_or(|id| id == chunk.offer.id) {
+                    true => (start + delay, peer, RepairData::Snapshot(chunk)),
+                    false => (start + 1, peer, RepairData::Nothing),
+                });
+            }
+            client.tick();
+            for (_, from, data) in responses.extract_if(.., |(due, ..)| *due <= now) {
+                let response = client.on_response(from, RepairResponse { commit: 9, data });
+                match response.map(|(_, response)| response.data) {
+                    Some(RepairData::Snapshot(chunk)) => {
+                        if open.replace(chunk.offer.clone()) != Some(chunk.offer) {
+                            offset = 0;
+                        }
+                        offset += u64::from(chunk.offset == offset);
+                    }
+                    Some(_) => (open, offset) = (None, 0),
+                    None => {}
+                }
+            }
+            if offset == 20 {
+                return true;
+            }
+        }
+        false
+    }
+
+    #[test]
+    fn a_slow_download_is_not_restarted_by_a_peer_with_another_snapshot() {
+        for delay in [SECOND + 3, 4 * SECOND, TIMEOUT_SECS * SECOND + 13] {
+            for other_index in [8, 9] {
+                assert!(download_completes(delay, other_index), "{delay} ticks, {other_index}");
+            }
+        }
     }
 }
