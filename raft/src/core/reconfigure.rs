@@ -167,12 +167,12 @@ impl<L: LogView> Core<L> {
 
     // ---- membership, as a follower
 
-    /// Whether this node was a member, and the newest configuration is committed and does not
-    /// include it.
+    /// Whether this node was a member, and neither the committed configuration nor a later one
+    /// includes it.
     pub fn is_removed(&self) -> bool {
-        let [committed] = self.configurations() else { return false };
-        let membership = &committed.membership;
-        !membership.is_empty() && !membership.contains(self.id) && self.has_been_member(self.id)
+        let excludes =
+            |c: &Configuration| !c.membership.is_empty() && !c.membership.contains(self.id);
+        self.configurations().iter().all(excludes) && self.has_been_member(self.id)
     }
 
     /// Whether `id` is a member of a current configuration, or was one of an earlier one.
@@ -189,7 +189,7 @@ impl<L: LogView> Core<L> {
 
     /// Whether this node was removed by an entry after index `commit`.
     pub(super) fn is_removed_since(&self, commit: Index) -> bool {
-        self.configurations.newest().index > commit && self.is_removed()
+        self.configurations().first().is_some_and(|c| c.index > commit) && self.is_removed()
     }
 
     /// Decodes the configurations in a leader's entries. If one is unreadable, records a violation

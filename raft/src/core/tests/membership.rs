@@ -571,3 +571,20 @@ fn a_snapshot_that_names_no_members_leaves_the_founders() {
     net.core(3).install_snapshot(1, EntryId::new(9, 1), Configuration::default());
     assert_eq!(voters(&mut net, 3), [1, 2, 3]);
 }
+
+#[test]
+fn a_removed_node_stays_removed_when_it_receives_a_later_configuration() {
+    let mut net = net_with_leader(4, Config::production());
+    change(&mut net, &Change::Remove { id: 4 }).unwrap();
+    net.tick(20);
+    assert!(net.core(4).is_removed());
+    let prev = net.core(4).last_id();
+    let later = Membership::of_voters([2, 3].into_iter().collect());
+    let entries = vec![Entry::new(prev.index + 1, prev.term, Payload::membership(&later))];
+    let append = Body::Append { prev, entries, commit: prev.index };
+    net.core(4).step(message_from(1, 4, prev.term, append));
+    net.settle_one(4);
+    assert_eq!(net.core(4).configurations().len(), 2);
+    assert!(net.core(4).is_removed());
+    assert!(net.core(4).ready().save.is_none(), "the removal is written only once");
+}
