@@ -17,6 +17,7 @@ use hardlog::{
 
 use super::{READ_BYTES, is_repaired};
 use crate::{
+    config::ConfigError,
     error::Error,
     membership::{Configuration, Membership, PAST_MEMBERS_MAX},
     message::NodeId,
@@ -127,6 +128,11 @@ pub(crate) fn founders(slot: impl Fn(u64) -> Option<Bytes>) -> Result<Option<Mem
 pub(super) fn first_membership(log: &mut Log, first: &Membership) -> Result<Membership, Error> {
     if let Some(stored) = founders(|slot| log.meta(slot))? {
         return Ok(stored);
+    }
+    if !first.is_valid() {
+        return Err(Error::Config(ConfigError(
+            "a new cluster needs at most 32 peers, with ids above 0 and at most 48 bytes of `about`",
+        )));
     }
     let mut batch = Batch::new();
     batch.save_meta(FIRST_MEMBERS_SLOT, Class::Ordered, first.encode());

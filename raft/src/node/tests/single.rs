@@ -284,3 +284,17 @@ fn a_node_that_was_shut_down_does_not_report_that_it_leads() {
     cluster.shutdown(1);
     assert_eq!((handle.status().role, handle.status().leader), (crate::RoleName::Follower, None));
 }
+
+#[test]
+fn founders_beyond_the_limits_of_a_membership_are_a_configuration_error() {
+    let mut cluster = Cluster::start(0);
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    for (ids, about_len) in [(1..=33, 0), (0..=1, 0), (1..=1, 49)] {
+        cluster.peers = ids.map(|id| (id, address)).collect();
+        let mut contacts = crate::Contacts::default();
+        contacts.about.insert(1, vec![0; about_len].into());
+        let started = Node::builder(cluster.config(1)).contacts(contacts).start(Journal::default());
+        assert!(matches!(started, Err(Error::Config(_))), "{started:?}");
+    }
+}
