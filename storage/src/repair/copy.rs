@@ -22,7 +22,8 @@ use crate::{
     },
     error::Result,
     fs::Fs,
-    repair::{build::SegmentWriter, salvage::Salvage},
+    inspect::salvage::Salvage,
+    repair::build::SegmentWriter,
     segment::{file::SegmentFile, walk::WalkEvent},
 };
 

@@ -14,7 +14,7 @@ use crate::{
     envelope::PlainChecksum,
     error::{Error, Evidence, Reason, Result},
     fs::read_full,
-    repair::{
+    inspect::{
         ledger::{EntryRange, EntryStatus, Origin},
         salvage::LogSource,
     },

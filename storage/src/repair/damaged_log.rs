@@ -27,6 +27,13 @@ use crate::{
     error::{Error, InvalidBatch, Result, unless_lost},
     fs::{Dir, DirEntry, Fs, Kind, disk::DiskFs},
     hard_state::HardState,
+    inspect::{
+        ledger::{
+            Ledger,
+            accept::{accept_entry, accept_snapshot, anchor, truncate},
+        },
+        salvage::{LogSource, Salvage, salvage},
+    },
     layout::{Classified, PEER_REPAIR_DIR, SegmentId, classify},
     log::Log,
     open::report::RecoveryReport,
@@ -36,14 +43,10 @@ use crate::{
         ApplyOptions, Refusal, RepairError, RepairOptions,
         apply::execute,
         cursor,
-        ledger::Ledger,
-        peer_entries::{
-            MissingData, accept, accept_entry, accept_snapshot, anchor, next_want, truncate,
-        },
+        peer_entries::{MissingData, accept, next_want},
         plan::PlanMode,
         reader::reader,
         retry_reads,
-        salvage::{LogSource, Salvage, salvage},
     },
     snapshot::{SnapshotOffer, SnapshotReceiver, SnapshotStore},
 };

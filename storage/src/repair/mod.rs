@@ -43,13 +43,11 @@ mod copy;
 mod cursor;
 mod damaged_log;
 mod format;
-mod ledger;
 mod peer_entries;
 mod plan;
 mod reader;
 mod recover;
 mod replica;
-mod salvage;
 
 use std::{fmt, ops::RangeInclusive, sync::Arc};
 

@@ -13,9 +13,11 @@
 //! This module does no I/O.
 
 use crate::{
-    batch::{SnapshotMark, change::Change},
     entry::{EntryId, FaultyEntry, Index},
-    repair::ledger::{EntryStatus, Ledger},
+    inspect::ledger::{
+        EntryStatus, Ledger,
+        accept::{accept_entry, accept_snapshot, anchor},
+    },
 };
 
 /// The next data that a damaged log needs from its peers.
@@ -52,11 +54,6 @@ pub(crate) fn next_want(ours: &Ledger, from: Index) -> Option<MissingData> {
     }
 }
 
-/// Returns the first entry at or after `from` whose id is known and cannot have been replaced.
-pub(crate) fn anchor(ours: &Ledger, from: Index) -> Option<EntryId> {
-    ours.certain_ranges(from).find_map(|range| range.status.id(range.first))
-}
-
 /// Applies the snapshot and the entries of the staging log `theirs` to `ours`.
 pub(crate) fn accept(ours: &mut Ledger, theirs: &Ledger) {
     if let Some(mark) = theirs.state.mark {
@@ -70,26 +67,4 @@ pub(crate) fn accept(ours: &mut Ledger, theirs: &Ledger) {
         }
         at = last + 1;
     }
-}
-
-/// Applies a snapshot from a peer and trims the entries that it covers.
-pub(crate) fn accept_snapshot(ours: &mut Ledger, mark: SnapshotMark) {
-    accept_entry(ours, mark.id);
-    let trim = Change::Trim(mark.id.index.saturating_add(1), Some(mark.id));
-    let _ = ours.replay(&[trim, Change::Mark(mark)], 0, 0);
-}
-
-/// Truncates `ours` at `id.index` if it holds a different entry there, or one of an earlier term
-/// after it. This is safe because a peer supplies a conflicting entry only if that is committed.
-pub(crate) fn accept_entry(ours: &mut Ledger, id: EntryId) {
-    let conflicts =
-        |own: EntryId| if own.index == id.index { own != id } else { own.term < id.term };
-    if anchor(ours, id.index).is_some_and(conflicts) {
-        truncate(ours, id.index);
-    }
-}
-
-/// Drops all entries from `from` on. This is not a loss: the cluster committed other entries there.
-pub(crate) fn truncate(ours: &mut Ledger, from: Index) {
-    let _ = ours.replay(&[Change::Truncate(from.max(ours.state.first))], 0, 0);
 }

@@ -28,16 +28,14 @@ use crate::{
     fs::{Fs, Uncached},
     inspect::{
         Code, Finding, Inventory, ReadFailure, Severity, VerifyOptions, VerifyReport, list_files,
+        salvage::{LogSource, Salvage, SalvagedLog, salvage},
         verify_with_keys,
     },
     layout::{SegmentId, index_name, segment_name},
     options::Options,
     repair::{
         GroupOutcome, Loss, Obstacle, Plan, Refusal, RepairError, RepairOptions, RepairRequest,
-        Step,
-        build::SEGMENT_MAX,
-        format::write_step,
-        salvage::{LogSource, Salvage, SalvagedLog, salvage},
+        Step, build::SEGMENT_MAX, format::write_step,
     },
 };
 

@@ -16,16 +16,16 @@ use crate::{
         Version,
         index::{EntryIndex, IndexRow, TermRun},
     },
+    inspect::{
+        ledger::{EntryRange, EntryStatus, Origin},
+        salvage::Salvage,
+    },
     layout::SegmentId,
     options::{OnDamage, Options},
     read::{
         LogReader,
         batch_cache::{BatchCache, DurablePoint},
         published::{PublishedLog, ReadShared},
-    },
-    repair::{
-        ledger::{EntryRange, EntryStatus, Origin},
-        salvage::Salvage,
     },
     segment::{Segment, file::SegmentFile},
 };

@@ -15,11 +15,11 @@ use crate::{
     entry::{EntryId, Index},
     envelope::Mode,
     error::Result,
-    repair::{
-        Refusal, RepairError, cursor,
+    inspect::{
         ledger::{EntryStatus, Ledger},
         salvage::LogSource,
     },
+    repair::{Refusal, RepairError, cursor},
 };
 
 /// How many entries before the first unusable one are also compared by checksum.

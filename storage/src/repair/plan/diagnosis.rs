@@ -12,12 +12,12 @@ use crate::{
     batch::groups::GroupNumber,
     entry::Index,
     fs::Dir,
-    inspect::{Code, Finding, Outcome, Severity, VerifyReport},
-    layout::{Classified, SegmentId, classify},
-    repair::{
-        GroupOutcome, GroupPlan, Obstacle,
+    inspect::{
+        Code, Finding, Outcome, Severity, VerifyReport,
         salvage::{LogSource, Salvage, SalvagedLog},
     },
+    layout::{Classified, SegmentId, classify},
+    repair::{GroupOutcome, GroupPlan, Obstacle},
 };
 
 /// The damage in a directory, and what it means for the selected log.

@@ -11,14 +11,12 @@ use crate::{
     batch::{Class, Slot, groups::GroupNumber, state::LogState},
     entry::{EntryId, Index},
     error::Result,
-    inspect::{Code, SnapshotReport, VerifyReport},
+    inspect::{Code, SnapshotReport, VerifyReport, ledger::Ledger, salvage::LogSource},
     layout::SnapshotName,
     repair::{
         Loss, Refusal, RepairError, RepairOptions, Step, cursor,
-        ledger::Ledger,
         peer_entries::accept,
         replica::{MergedEntries, Source, merge},
-        salvage::LogSource,
     },
 };
 

@@ -16,13 +16,13 @@ use crate::{
     },
     entry::{EntryId, Index},
     error::Result,
-    inspect::{Finding, Severity},
-    layout::{SegmentId, segment_name},
-    repair::{
-        format::as_single_log,
+    inspect::{
+        Finding, Severity,
         ledger::EntryStatus,
         salvage::{Salvage, SalvagedLog},
     },
+    layout::{SegmentId, segment_name},
+    repair::format::as_single_log,
     segment::header::{Predecessor, SegmentHeader},
 };
 

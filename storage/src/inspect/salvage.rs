@@ -27,11 +27,11 @@ use crate::{
         ReadFailure,
         chain::{ChainScan, SegmentHeaders},
         envelopes::unlock,
+        ledger::accept::accept_snapshot,
         prefetch::ScanDepth,
     },
     layout::{SegmentId, SnapshotName},
     options::Options,
-    repair::peer_entries::accept_snapshot,
     segment::{
         file::SegmentFile,
         header::{Predecessor, SegmentHeader},

@@ -14,9 +14,11 @@ use crate::{
     entry::LogId,
     envelope::Codec,
     error::Reason,
-    inspect::contribution::IndexedLoss,
+    inspect::{
+        contribution::IndexedLoss,
+        ledger::{EntryLocation, EntryStatus, Ledger, Origin},
+    },
     layout::SegmentId,
-    repair::ledger::{EntryLocation, EntryStatus, Ledger, Origin},
     segment::{header::BATCHES_OFFSET, walk::Gap},
 };
 

@@ -17,6 +17,8 @@
 //! - A later entry or hard state with the same term. Only a leader of a newer term replaces
 //!   entries, and by Log Matching a confirmed entry confirms all entries before it.
 
+pub(crate) mod accept;
+
 use std::ops::Range;
 
 use crate::{

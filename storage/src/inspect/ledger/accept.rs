@@ -1,0 +1,34 @@
+//! Applies committed data from outside the damaged log, such as a snapshot, to a ledger.
+
+use super::Ledger;
+use crate::{
+    batch::{SnapshotMark, change::Change},
+    entry::{EntryId, Index},
+};
+
+/// Returns the first entry at or after `from` whose id is known and cannot have been replaced.
+pub(crate) fn anchor(ours: &Ledger, from: Index) -> Option<EntryId> {
+    ours.certain_ranges(from).find_map(|range| range.status.id(range.first))
+}
+
+/// Applies a snapshot and trims the entries that it covers.
+pub(crate) fn accept_snapshot(ours: &mut Ledger, mark: SnapshotMark) {
+    accept_entry(ours, mark.id);
+    let trim = Change::Trim(mark.id.index.saturating_add(1), Some(mark.id));
+    let _ = ours.replay(&[trim, Change::Mark(mark)], 0, 0);
+}
+
+/// Truncates `ours` at `id.index` if it holds a different entry there, or one of an earlier term
+/// after it. This is safe because a peer supplies a conflicting entry only if that is committed.
+pub(crate) fn accept_entry(ours: &mut Ledger, id: EntryId) {
+    let conflicts =
+        |own: EntryId| if own.index == id.index { own != id } else { own.term < id.term };
+    if anchor(ours, id.index).is_some_and(conflicts) {
+        truncate(ours, id.index);
+    }
+}
+
+/// Drops all entries from `from` on. This is not a loss: the cluster committed other entries there.
+pub(crate) fn truncate(ours: &mut Ledger, from: Index) {
+    let _ = ours.replay(&[Change::Truncate(from.max(ours.state.first))], 0, 0);
+}
