@@ -8,6 +8,8 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use bytes::Bytes;
+
 use crate::{
     batch::{Class, Slot, SnapshotMark, change::Change},
     entry::{EntryId, Index, LogId, Term},
@@ -18,6 +20,12 @@ use crate::{
         slots::{self, ABSTAIN_SLOT, FIRST_MEMBERS_SLOT, NODE_SLOT, REPAIRED_SLOT, VOTE_IN_DOUBT},
     },
 };
+
+/// The `Ordered` slot in which the openraft and raft-rs adapters record what a node may have lost.
+/// It is empty for nothing, and otherwise holds [`TAIL_IN_DOUBT`] or [`VOTE_IN_DOUBT`].
+pub(crate) const RECOVERY_SLOT: u64 = u64::MAX;
+/// The value of [`RECOVERY_SLOT`] if entries may be lost, but no vote.
+const TAIL_IN_DOUBT: &[u8] = &[1];
 
 /// The contents of a State section. See "State" in `docs/format.md`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -76,9 +84,9 @@ impl LogState {
         self.maybe_lost = Some(self.maybe_lost.map_or(low, |older| older.min(low)));
     }
 
-    /// Records in a `hardlog-raft` log that a vote may have been lost, so that the node never votes
-    /// again. Logs of other applications lack the identifying slots and are left unchanged.
-    /// `log_id` is that of the group.
+    /// Records in the log of a `hardlog-raft` node or of an adapter that a vote may have been lost,
+    /// so that the node does not vote again. Logs of other applications lack the identifying slots
+    /// and are left unchanged. `log_id` is that of the group.
     ///
     /// # Errors
     /// As [`Slot::encode`].
@@ -90,7 +98,32 @@ impl LogState {
             let slot = Slot::encode(codec, log_id, ABSTAIN_SLOT, Class::Promise, &value)?;
             self.set_slot(ABSTAIN_SLOT, slot);
         }
+        let recovery = self.recovery_value(codec, log_id);
+        if recovery.is_some_and(|value| value.is_empty() || value == TAIL_IN_DOUBT) {
+            self.mark_recovery_slot(codec, log_id)?;
+        }
         Ok(())
+    }
+
+    /// Stores [`VOTE_IN_DOUBT`] in [`RECOVERY_SLOT`].
+    ///
+    /// # Errors
+    /// As [`Slot::encode`].
+    pub(crate) fn mark_recovery_slot(&mut self, codec: &Codec, log_id: LogId) -> Result<()> {
+        let value = VOTE_IN_DOUBT.into();
+        let slot = Slot::encode(codec, log_id, RECOVERY_SLOT, Class::Ordered, &value)?;
+        self.set_slot(RECOVERY_SLOT, slot);
+        Ok(())
+    }
+
+    /// Returns whether [`RECOVERY_SLOT`] records that a vote may have been lost.
+    pub(crate) fn is_recovery_slot_marked(&self, codec: &Codec, log_id: LogId) -> bool {
+        self.recovery_value(codec, log_id).is_some_and(|value| value == VOTE_IN_DOUBT)
+    }
+
+    fn recovery_value(&self, codec: &Codec, log_id: LogId) -> Option<Bytes> {
+        let slot = self.slots.get(&RECOVERY_SLOT).filter(|slot| slot.class == Class::Ordered)?;
+        slot.decode(codec, log_id, RECOVERY_SLOT).ok()
     }
 
     /// Returns whether the slots are those of a `hardlog-raft` node.

@@ -126,7 +126,7 @@ pub(crate) fn salvage(
     replay::replay(fs, &mut store, &chain.segments)?;
     let newest = store.newest().header.id;
     for log in store.logs.values_mut() {
-        log.drop_invalid_slots(&store.codec, store.log_id, newest);
+        log.drop_invalid_slots(&store.codec, store.log_id, newest)?;
     }
     store.adopt_snapshot(fs, names)?;
     for log in store.logs.values_mut() {

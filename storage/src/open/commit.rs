@@ -12,7 +12,7 @@ use crate::{
     directory::{Inventory, list},
     entry::EntryId,
     error::{Error, Result},
-    fs::{Dir, DirEntry, Fs, Kind, SyncPoint},
+    fs::{Access, Dir, DirEntry, Fs, Kind, SyncPoint},
     group::retention::Release,
     layout::{Classified, SegmentId, classify, index_name, segment_name},
     open::{
@@ -55,6 +55,12 @@ pub(super) fn commit(
     found: Diagnosis,
 ) -> Result<(Wal, RecoveryReport)> {
     let Diagnosis { codec, sealed, inventory, next_group, cache, faulty, mut report, .. } = found;
+    if found.seals_all {
+        let newest = &found.newest.segment;
+        let file = fs.open(Dir::Root, &segment_name(newest.id()), Access::ReadWrite);
+        // DURABILITY: the successor's header will record that all of the valid data is durable.
+        file.and_then(|file| file.sync()).map_err(|e| Error::io("sync", &newest.path, e))?;
+    }
     let oldest_first = sealed.iter().rev().map(|older| &older.segment);
     let chain = oldest_first.chain([&found.newest.segment]).cloned().collect();
     let mut stream = Stream::new(&options, chain, found.offsets);

@@ -37,6 +37,7 @@ use crate::{
         BadPayload, PAGE,
         change::Change,
         groups::{GroupNumber, changes::GroupChanges, state_bytes_of},
+        state::RECOVERY_SLOT,
         vectored::CachedBytes,
     },
     directory::{Inventory, is_log, lock, occupied},
@@ -193,6 +194,8 @@ struct Diagnosis {
     cache: BatchCache,
     /// The newest segment is small and ends cleanly, so its successor replaces it.
     replaces_tail: bool,
+    /// The successor copies no batch, so the newest segment must be synced; see [`must_seal_all`].
+    seals_all: bool,
     /// The effective policy for entries with corrupt payloads.
     on_damage: OnDamage,
     faulty: Suspects,
@@ -256,9 +259,13 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
     let replaces_tail = is_small
         && outline.ending.row == Some(Row::Zeros)
         && outline.ending.verdict == Verdict::CleanEnd;
-    let proven = outline.last_sealable(header.initial_synced_len, fs.block());
+    let seals_all = must_seal_all(&outline);
+    let proven = match seals_all {
+        true => outline.batches.positions().count() - 1,
+        false => outline.last_sealable(header.initial_synced_len, fs.block()),
+    };
     // Whether to cache all batches of the segment, not only the unproven ones.
-    let is_loaded = is_small || may_be_standby(fs, &outline, file_len);
+    let is_loaded = !seals_all && (is_small || may_be_standby(fs, &outline, file_len));
     let mut newest = ReplayState::begin(&outline, builders, segment);
     let base_pos = if is_loaded { 0 } else { proven };
     let (base, tail) = replay_all(&mut newest, &outline, base_pos)?;
@@ -294,6 +301,7 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
             .with_unsynced(outline.ending.seq, outline.ending.valid_end),
         cache: BatchCache::new(header.id, base, tail, is_loaded),
         replaces_tail,
+        seals_all,
         on_damage,
         faulty,
         quarantined,
@@ -314,10 +322,24 @@ fn apply_ending(newest: &mut ReplayState, outline: &SegmentOutline, codec: &Code
         // The successor's State stores this mark. A Raft node therefore learns that the file was
         // truncated even if the process crashes before the node reads the report.
         let log_id = newest.segment.header.log_id;
-        let group0 = newest.get_mut(0).expect("group 0 always exists");
-        group0.state.mark_vote_in_doubt(codec, log_id)?;
+        for (&number, group) in &mut newest.groups {
+            group.version.state.mark_vote_in_doubt(codec, log_id.of_group(number))?;
+        }
     }
     Ok(())
+}
+
+/// Returns whether the successor must follow the end of valid data, because [`apply_ending`] may
+/// set an `Ordered` slot. State holds such a slot as of the sealed length, so the new value would
+/// be lost for every group with a copied batch.
+fn must_seal_all(outline: &SegmentOutline) -> bool {
+    let sets_slot = |changes: &GroupChanges| {
+        let mut changes = changes.per_group().iter().flat_map(|group| group.changes.iter());
+        changes.any(|change| matches!(change, Change::Meta(RECOVERY_SLOT, _)))
+    };
+    outline.ending.length == LengthVerdict::Truncated
+        && (outline.rows.values().any(|row| row.state.slots.contains_key(&RECOVERY_SLOT))
+            || outline.batches.iter().any(|item| item.changes.as_ref().is_some_and(sets_slot)))
 }
 
 /// Returns whether the segment is intact up to the end of valid data and its batches total at most

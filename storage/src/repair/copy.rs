@@ -19,10 +19,11 @@ use crate::{
         BATCH_HEADER_LEN, BatchHeader, GroupSection, GroupSections, Section,
         groups::{GroupNumber, changes::GroupChange, seq_distance},
         header_field, pad8,
+        state::RECOVERY_SLOT,
     },
     error::Result,
     fs::Fs,
-    inspect::salvage::Salvage,
+    inspect::salvage::{Salvage, SalvagedLog},
     repair::build::SegmentWriter,
     segment::{file::SegmentFile, walk::WalkEvent},
 };
@@ -59,7 +60,11 @@ pub(super) fn copy_groups(
             }
             *last = seq;
         }
-        let wanted = |number| last_writes.contains_key(&number) && !bad_slots.contains(&number);
+        let wanted = |number, section: &Section<'_>| {
+            last_writes.contains_key(&number)
+                && !bad_slots.contains(&number)
+                && !is_superseded(section, &store.logs[&number])
+        };
         if let Some((batch, writers)) =
             filter_sections(bytes, wanted).filter(|_| !at.header.is_marker())
         {
@@ -70,12 +75,22 @@ pub(super) fn copy_groups(
     result
 }
 
+/// Returns whether the new State row of `log` already has the final value of what `section` sets.
+/// Replaying the section would then erase the record of a loss.
+fn is_superseded(section: &Section<'_>, log: &SalvagedLog) -> bool {
+    match section {
+        Section::AcknowledgeLoss => true,
+        Section::Meta(slot) => slot.key == RECOVERY_SLOT && log.hidden.vote,
+        _ => false,
+    }
+}
+
 /// Builds a batch from the wanted sections of `bytes`, which is a complete batch with valid
 /// sections. Only the length fields of the new header are set. Returns the batch and the groups
 /// that wrote to it, or `None` if no section is wanted.
 fn filter_sections(
     bytes: &[u8],
-    wanted: impl Fn(GroupNumber) -> bool,
+    wanted: impl Fn(GroupNumber, &Section<'_>) -> bool,
 ) -> Option<(Vec<u8>, Vec<GroupNumber>)> {
     let header = BatchHeader::peek_any(bytes)?;
     let mut batch = vec![0; BATCH_HEADER_LEN];
@@ -85,9 +100,7 @@ fn filter_sections(
     loop {
         let from = header.metadata_len() - all.remaining_len();
         let Some(Ok(GroupSection { number, body: content, .. })) = all.next() else { break };
-        // An `AcknowledgeLoss` section clears `maybe_lost`. The new State already holds the final
-        // value of `maybe_lost`, so replaying an old section of that kind must not clear it.
-        if !wanted(number) || matches!(content, Section::AcknowledgeLoss) {
+        if !wanted(number, &content) {
             continue;
         }
         batch.extend_from_slice(&bytes[from..header.metadata_len() - all.remaining_len()]);

@@ -414,7 +414,7 @@ impl Plan {
             ways.push(
                 "apply the plan: only safe for a cluster of one node, or if this node never votes \
                  again under its id; the next open does not report the lost vote, and only \
-                 hardlog-raft keeps a record of it",
+                 the logs of hardlog-raft and of the adapters keep a record of it",
             );
         } else if self.hopeless.is_none() {
             ways.push(

@@ -9,11 +9,11 @@ use crate::{
         groups::{
             GroupNumber, NewGroup, corruption::GroupCorruption, rows::StateRow, seq_distance,
         },
-        state::LogState,
+        state::{LogState, RECOVERY_SLOT},
     },
     entry::LogId,
     envelope::Codec,
-    error::Reason,
+    error::{Reason, Result},
     inspect::{
         contribution::IndexedLoss,
         ledger::{EntryLocation, EntryStatus, Ledger, Origin},
@@ -199,7 +199,12 @@ impl SalvagedLog {
 
     /// Drops the slots whose values fail authentication. `store_id` is the id of the directory.
     /// The group then counts as corrupt in the segment `newest`.
-    pub(super) fn drop_invalid_slots(&mut self, codec: &Codec, store_id: LogId, newest: SegmentId) {
+    pub(super) fn drop_invalid_slots(
+        &mut self,
+        codec: &Codec,
+        store_id: LogId,
+        newest: SegmentId,
+    ) -> Result<()> {
         let log_id = store_id.of_group(self.number);
         let slots = Arc::clone(&self.ledger.state.slots);
         for (key, slot) in slots.iter().filter(|(key, s)| s.decode(codec, log_id, **key).is_err()) {
@@ -207,8 +212,14 @@ impl SalvagedLog {
             self.hidden.any = true;
             // A `Promise` slot may hold the application's vote, or a record that it was lost.
             self.hidden.vote |= slot.class == Class::Promise;
+            if *key == RECOVERY_SLOT && slot.class == Class::Ordered {
+                // The slot may have recorded a lost vote, and a missing slot records nothing.
+                self.ledger.state.mark_recovery_slot(codec, log_id)?;
+                self.hidden.vote = true;
+            }
             self.lose_slot(newest, BATCHES_OFFSET);
         }
+        Ok(())
     }
 
     /// Restores `prev`, the id of the entry before the first, if the State that recorded it is

@@ -6,6 +6,7 @@ use hardlog_effort::budget;
 
 use crate::{
     Class, Groups, Log, Options,
+    batch::state::RECOVERY_SLOT,
     fs::{
         Dir,
         sim::{Model, Rng, SimFs},
@@ -70,6 +71,50 @@ fn a_raft_node_with_a_truncated_segment_is_barred_from_voting_by_the_open_itself
         for _ in 0..2 {
             let (log, _) = Log::open_on(Arc::new(fs.clone()), options()).unwrap();
             assert_eq!(log.meta(ABSTAIN_SLOT).as_deref(), is_raft.then_some(VOTE_IN_DOUBT));
+        }
+    }
+}
+
+/// A directory that is cut in the middle of its newest segment, right after the log `key` has set
+/// `RECOVERY_SLOT` to `value`. With `is_in_state`, it did so in the previous segment instead.
+fn cut_after_recovery_slot(key: Option<u64>, value: &'static [u8], is_in_state: bool) -> SimFs {
+    let fs = SimFs::new(1);
+    let groups = Groups::create_on(Arc::new(fs.clone()), options()).unwrap();
+    let mut log = key.map_or_else(|| groups.default_log(), |key| groups.add(key)).unwrap();
+    if is_in_state {
+        log.save_meta(RECOVERY_SLOT, Class::Ordered, value).unwrap();
+        log.rotate_now().unwrap();
+    }
+    for term in 1..=20 {
+        log.save_vote(term, 1).unwrap();
+    }
+    if !is_in_state {
+        log.save_meta(RECOVERY_SLOT, Class::Ordered, value).unwrap();
+    }
+    log.append_commands(20, ["last"]).unwrap();
+    log.sync().unwrap();
+    let segment = log.wal().writer().stream.active().id();
+    let end = log.wal().writer().stream.offsets().end();
+    log.save_vote(21, 1).unwrap();
+    let cut = fs.kill_image();
+    cut.truncate_file(Dir::Root, &segment_name(segment), end + 9);
+    cut
+}
+
+#[test]
+fn an_open_records_a_truncation_in_the_recovery_slot_of_every_adapter_log() {
+    let foreign: &[u8] = b"another application's";
+    let values: [(&[u8], &[u8]); 4] = [(&[], &[2]), (&[1], &[2]), (&[2], &[2]), (foreign, foreign)];
+    for (value, wanted) in values {
+        for (key, is_in_state) in [(None, false), (None, true), (Some(7), false), (Some(7), true)] {
+            let fs = cut_after_recovery_slot(key, value, is_in_state);
+            for is_first in [true, false, false] {
+                let (groups, report) = Groups::open_on(Arc::new(fs.clone()), options()).unwrap();
+                assert_eq!(report.vote_maybe_lost(), is_first);
+                let log = key.map_or_else(|| groups.default_log(), |key| groups.get(key)).unwrap();
+                assert_eq!(log.meta(RECOVERY_SLOT).unwrap(), wanted, "{key:?} {is_in_state}");
+                assert_eq!(log.at(1).unwrap().payload, "last");
+            }
         }
     }
 }

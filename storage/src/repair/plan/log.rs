@@ -305,6 +305,11 @@ impl LogPlanner<'_> {
         if ours.hidden.vote || self.report.findings.iter().any(|f| f.code == Code::W107) {
             state.mark_vote_in_doubt(codec, log_id)?;
         }
+        // The ledger ignores the State rows that an open wrote after it found the group corrupt.
+        if ours.is_marked_corrupt && ours.initial.is_recovery_slot_marked(codec, log_id) {
+            state.mark_recovery_slot(codec, log_id)?;
+            plan.vows_doubtful = true;
+        }
         Ok(())
     }
 }

@@ -12,7 +12,7 @@ use crate::{
     batch::{
         groups::{GroupNumber, SharedState, rows::StateRow},
         hard_state::GroupHardState,
-        state::LogState,
+        state::{LogState, RECOVERY_SLOT},
     },
     entry::{EntryId, Index},
     error::Result,
@@ -151,10 +151,16 @@ fn new_header(store: &Salvage, id: SegmentId, predecessor: Option<Predecessor>) 
 /// predecessor segment, with the latest hard state and `maybe_lost`.
 fn unchanged_row(store: &Salvage, log: &SalvagedLog) -> Result<StateRow<LogState>> {
     let mut state = LogState { maybe_lost: log.ledger.state.maybe_lost, ..log.initial.clone() };
-    GroupHardState::of(&log.ledger.state).copy_to(&mut state);
+    // The slots that identify the application may have been written after `initial`.
+    let mut latest = log.ledger.state.clone();
     if log.hidden.vote {
-        state.mark_vote_in_doubt(&store.codec, store.log_id.of_group(log.number))?;
+        latest.mark_vote_in_doubt(&store.codec, store.log_id.of_group(log.number))?;
+        if let Some(slot) = latest.slots.get(&RECOVERY_SLOT) {
+            // `copy_groups` omits the writes that would replace this value.
+            state.set_slot(RECOVERY_SLOT, slot.clone());
+        }
     }
+    GroupHardState::of(&latest).copy_to(&mut state);
     let SalvagedLog { number, key, initial_write_seq: last_write_seq, corruption, .. } = *log;
     Ok(StateRow { number, key: key.unwrap_or(0), last_write_seq, corruption, state })
 }
