@@ -9,7 +9,10 @@
 //!
 //! INVARIANT: the yielded items cover consecutive indexes. Unreadable entries yield
 //! `LiveItem::Missing`.
-//! INVARIANT: memory use is one batch, the truncations of one segment, and the list of refills.
+//! INVARIANT: an entry that a lost batch may have replaced is missing too. The [`Ledger`] decides
+//! this, as it does for a repair. It is read only if a truncation may be lost.
+//! INVARIANT: memory use is one batch, the truncations of one segment, the list of refills, and
+//! that ledger.
 
 use std::{
     collections::BTreeMap,
@@ -26,8 +29,10 @@ use crate::{
         contribution::{LiveRange, REFILLS_MAX, live_ranges},
         envelopes::GroupDecoder,
         finding::{Code, Finding},
+        ledger::{EntryStatus, Ledger, Origin},
         prefetch::ScannedSegment,
         report::VerifyReport,
+        salvage::read_ledger,
         stored_entry::StoredEntry,
         verify::{Verified, VerifyOptions, verify_with_segments},
     },
@@ -197,8 +202,12 @@ impl LiveEntries {
             last: high,
             cause: None,
             truncations: Vec::new(),
+            ledger: None,
             error: None,
         };
+        if self.report.may_have_lost_changes(self.group) {
+            emitter.load_ledger()?;
+        }
         for range in self.ranges.iter().filter(|range| range.next > low && range.first <= high) {
             if emitter.range(range)?.is_break() {
                 return emitter.error.map_or(Ok(()), Err);
@@ -245,11 +254,18 @@ impl SegmentView {
         Ok(flow)
     }
 
-    /// Returns the group's truncations and resets in the segment, in file order.
-    fn truncations(&self, file: &SegmentFile, group: GroupNumber) -> Result<Vec<Truncation>> {
+    /// Returns the group's truncations and resets in the segment, in file order, and whether an
+    /// unreadable batch may hold another.
+    fn truncations(
+        &self,
+        file: &SegmentFile,
+        group: GroupNumber,
+    ) -> Result<(Vec<Truncation>, bool)> {
         let mut all: Vec<Truncation> = Vec::new();
+        let mut has_gap = false;
         if self.has_truncations {
             let _ = self.walk(file, |batch| {
+                has_gap |= batch.is_err();
                 let Ok((at, bytes)) = batch else { return ControlFlow::Continue(()) };
                 for (number, section) in file.sections_of(group, at, bytes).enumerate() {
                     let from = match section {
@@ -270,7 +286,7 @@ impl SegmentView {
             "the truncations of segment {} are out of order",
             self.header.id
         );
-        Ok(all)
+        Ok((all, has_gap))
     }
 }
 
@@ -304,11 +320,36 @@ struct EntryEmitter<'a, 'e> {
     cause: Option<Finding>,
     /// The truncations that apply to the range being read.
     truncations: Vec<Truncation>,
+    /// The group's ledger, once a truncation may be lost.
+    ledger: Option<Ledger>,
     /// The error that has ended the iteration, if any.
     error: Option<Error>,
 }
 
 impl EntryEmitter<'_, '_> {
+    fn load_ledger(&mut self) -> Result<()> {
+        if self.ledger.is_none() {
+            self.ledger = Some(match read_ledger(self.fs, self.window.group) {
+                // A segment was deleted during the replay, which therefore confirms no entry.
+                Err(e) if e.is_not_found() => Ledger::default(),
+                ledger => ledger?,
+            });
+        }
+        Ok(())
+    }
+
+    /// Returns whether a lost batch may have replaced the entry `id` that is stored at `position`,
+    /// a segment and an offset.
+    fn may_be_replaced(&self, id: EntryId, position: (SegmentId, u64)) -> bool {
+        let Some(ledger) = &self.ledger else { return false };
+        let is_appended_again = matches!(
+            ledger.range_at(id.index).map(|range| range.status),
+            Some(EntryStatus::Intact { location, .. })
+                if location.origin == Origin::Append && position < (location.segment, location.offset)
+        );
+        is_appended_again || ledger.certain_id(id.index) != Some(id)
+    }
+
     fn range(&mut self, range: &LiveRange) -> Result<ControlFlow<()>> {
         let view = &self.window.segments[range.segment_pos];
         let file = match SegmentFile::open(self.fs, view.header.id) {
@@ -318,7 +359,11 @@ impl EntryEmitter<'_, '_> {
             _ => return Ok(ControlFlow::Continue(())),
         };
         let Some(offset) = range.rewritten else {
-            self.truncations = view.truncations(&file, self.window.group)?;
+            let (truncations, has_gap) = view.truncations(&file, self.window.group)?;
+            self.truncations = truncations;
+            if has_gap {
+                self.load_ledger()?;
+            }
             return view.walk(&file, |batch| match batch {
                 Ok((at, bytes)) => self.batch(&file, at, bytes, range),
                 Err(damage) => {
@@ -357,6 +402,9 @@ impl EntryEmitter<'_, '_> {
             let first = run.first.index.max(range.first);
             let last = run.last().min(self.last);
             for index in (first.max(self.next)..end).take_while(|&index| index <= last) {
+                if self.may_be_replaced(run.id(index), (file.header.id, at.offset)) {
+                    continue;
+                }
                 self.missing_before(index)?;
                 debug_assert_eq!(self.next, index, "entries are not emitted consecutively");
                 // INVARIANT: a run holds at most 2^32 entries, and `index` is one of them.
@@ -441,6 +489,7 @@ impl EntryEmitter<'_, '_> {
                     .filter_map(|section| StoredEntry::in_refill(&at, &bytes, section))
                     .filter(|refill| refill.id.index == refilled)
                     .last()
+                && !self.may_be_replaced(refill.id, (segment, offset))
             {
                 self.report_missing(refilled)?;
                 self.next = refilled + 1;

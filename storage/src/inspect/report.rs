@@ -310,6 +310,15 @@ impl VerifyReport {
         }
     }
 
+    /// Returns whether a batch of this group may be lost, or could not be read.
+    pub(super) fn may_have_lost_changes(&self, number: GroupNumber) -> bool {
+        let is_lost = |finding: &Finding| {
+            (finding.is_gap() || finding.is_lost_file() || finding.code == Code::W106)
+                && (finding.numbers.is_empty() || finding.numbers.contains(&number))
+        };
+        self.omitted > 0 || !self.troubles.is_empty() || self.findings.iter().any(is_lost)
+    }
+
     /// Returns all groups except the default log (group 0).
     pub fn added(&self) -> impl Iterator<Item = &GroupSummary> {
         self.groups.iter().filter(|group| group.number > 0)

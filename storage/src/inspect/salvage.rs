@@ -1,14 +1,14 @@
 //! Reads a directory that may be too damaged to open, and determines the status of each entry of
 //! each group. A single log is read as a store whose only group is group 0.
 //!
-//! The segment chain is first walked from newest to oldest to find its segments, as `inspect` does.
+//! The segment chain is first walked from newest to oldest to find its segments, as `verify` does.
 //! `replay` then feeds the segments from oldest to newest into one [`Ledger`] per group, continuing
 //! past every gap. If a batch is unreadable, its effect is inferred from later data: the State of
 //! the next segment, or the next entries.
 //!
-//! Repair runs this on both the damaged directory and the replica. It only reads, takes no lock and
-//! maps no file. Memory use grows with the number of groups, segments, truncations and term
-//! changes, not with the number of entries.
+//! Repair runs this on both the damaged directory and the replica, and `live_entries` on a log that
+//! has lost batches. It only reads, takes no lock and maps no file. Memory use grows with the
+//! number of groups, segments, truncations and term changes, not with the number of entries.
 
 mod group;
 mod replay;
@@ -18,7 +18,7 @@ use std::{collections::BTreeMap, ops::ControlFlow};
 pub(crate) use self::group::SalvagedLog;
 use crate::{
     batch::groups::{GroupNumber, SharedState},
-    directory::Inventory,
+    directory::{Inventory, list_files},
     entry::{EntryId, LogId},
     envelope::{Codec, Mode},
     error::{Error, Evidence, Reason, Result, unless_lost},
@@ -27,7 +27,7 @@ use crate::{
         ReadFailure,
         chain::{ChainScan, SegmentHeaders},
         envelopes::unlock,
-        ledger::accept::accept_snapshot,
+        ledger::{Ledger, accept::accept_snapshot},
         prefetch::ScanDepth,
     },
     layout::{SegmentId, SnapshotName},
@@ -99,7 +99,7 @@ pub(crate) fn salvage(
     names: &Inventory,
     options: &Options,
 ) -> Result<Option<Salvage>> {
-    let mut headers = SegmentHeaders::read(fs, names);
+    let headers = SegmentHeaders::read(fs, names);
     let Some(newest) = headers.newest_valid() else { return Ok(None) };
     // A repair adopts the mode of the newest segment, and must never remove a log's encryption.
     let mut of_this_log = headers.valid.values().filter(|(it, _)| it.log_id == newest.log_id);
@@ -108,6 +108,32 @@ pub(crate) fn salvage(
         return Err(Error::corrupt(&path, 0, Reason::MixedModes, Evidence::Chain));
     }
     let codec = unlock(fs, newest, options)?;
+    let Some(mut store) = replay_chain(fs, headers, codec)? else { return Ok(None) };
+    let newest = store.newest().header.id;
+    for log in store.logs.values_mut() {
+        log.drop_invalid_slots(&store.codec, store.log_id, newest)?;
+    }
+    store.adopt_snapshot(fs, names)?;
+    for log in store.logs.values_mut() {
+        log.restore_prev();
+    }
+    Ok(Some(store))
+}
+
+/// Returns the ledger of one group, or an empty one if no record of the group is readable. Decodes
+/// nothing, and so needs no key.
+///
+/// # Errors
+/// `Io`, `NotALog`.
+pub(super) fn read_ledger(fs: &dyn Fs, group: GroupNumber) -> Result<Ledger> {
+    let headers = SegmentHeaders::read(fs, &list_files(fs)?);
+    let store = replay_chain(fs, headers, Codec::default())?;
+    let log = store.and_then(|mut store| store.logs.remove(&group));
+    Ok(log.map(|log| log.ledger).unwrap_or_default())
+}
+
+/// Replays the chain that ends with the newest usable segment, if there is one.
+fn replay_chain(fs: &dyn Fs, mut headers: SegmentHeaders, codec: Codec) -> Result<Option<Salvage>> {
     if headers.valid.len() > 1
         && let Some(newest) = headers.valid.last_entry()
         && newest.get().0.format.lists_groups()
@@ -124,14 +150,6 @@ pub(crate) fn salvage(
         Salvage { log_id: newest_header.log_id, codec, read_failure, ..Salvage::default() };
     store.is_newest_lost = newest_header.id != headers.newest;
     replay::replay(fs, &mut store, &chain.segments)?;
-    let newest = store.newest().header.id;
-    for log in store.logs.values_mut() {
-        log.drop_invalid_slots(&store.codec, store.log_id, newest)?;
-    }
-    store.adopt_snapshot(fs, names)?;
-    for log in store.logs.values_mut() {
-        log.restore_prev();
-    }
     Ok(Some(store))
 }
 

@@ -17,6 +17,7 @@ mod diff;
 mod groups;
 mod live;
 mod markers;
+mod replaced;
 mod truncated;
 
 /// Returns entries sized so that a segment holds some dozens of them.

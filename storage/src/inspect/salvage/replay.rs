@@ -427,8 +427,11 @@ impl SegmentReplay<'_> {
             let mut is_unproven = ending.verdict == Verdict::Unproven;
             if format.records_writers() {
                 is_unproven |= self.attribute_damage(log, &chain);
-                let state = &log.ledger.state;
-                log.ledger.confirm_term(state.hard_state.term.max(state.last_term()));
+                if !log.hidden.vote {
+                    // No newer term is lost, so no leader has replaced the entries of this one.
+                    let state = &log.ledger.state;
+                    log.ledger.confirm_term(state.hard_state.term.max(state.last_term()));
+                }
             } else {
                 log.hidden = self.hidden;
                 log.is_stateless = self.has_state != Some(true);

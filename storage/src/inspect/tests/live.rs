@@ -101,7 +101,13 @@ fn a_corrupt_payload_is_flagged_until_it_is_refilled() {
 
 #[test]
 fn only_the_entries_of_a_missing_segment_are_reported_missing() {
-    let fs = healthy(91);
+    // All entries have one term, so the missing segment cannot have replaced earlier ones.
+    let fs = SimFs::new(91);
+    let mut log = Log::create_on(Arc::new(fs.clone()), options()).expect("create the log");
+    for at in (1..401).step_by(5) {
+        log.append(&entries(at..at + 5, 1)).expect("append the entries");
+    }
+    log.close().expect("close cleanly");
     let report = verify_fully(&fs);
     let deleted = &report.segments[1];
     fs.remove_file(Dir::Root, &segment_name(deleted.id));
