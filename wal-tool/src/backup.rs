@@ -230,7 +230,12 @@ pub(crate) fn run_restore(args: &RestoreArgs, keys: &KeyFiles, out: &mut Out) ->
         finding.file = args.dir.join(name);
     }
     let report = &backup.report;
-    let outcome = report.outcome_as_copy();
+    // An earlier release could leave the evidence of damage out of the copy.
+    let was_damaged = listed["verdict"] == Outcome::Damaged.name().to_lowercase();
+    let outcome = match report.outcome_as_copy() {
+        Outcome::Clean | Outcome::Heals if was_damaged => Outcome::Damaged,
+        outcome => outcome,
+    };
     let code = outcome.code();
     if out.human() {
         print_summary(&backup, "restored to", &args.dir, out)?;
@@ -240,7 +245,9 @@ pub(crate) fn run_restore(args: &RestoreArgs, keys: &KeyFiles, out: &mut Out) ->
             out.line("  not authenticated: the backup is not encrypted, so the key was not used")?;
         }
         out.line(&format!("  {}", outcome.name().to_lowercase()))?;
-        if code == DAMAGED {
+        if outcome != report.outcome_as_copy() {
+            out.line("  The log was damaged when it was backed up, so this copy may lack data.")?;
+        } else if code == DAMAGED {
             print_damage(report, &args.dir, out)?;
         }
         out.line("  This copy lacks all votes and entries written since the backup. While the")?;

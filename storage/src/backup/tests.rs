@@ -269,3 +269,16 @@ fn the_calls_of_a_backup_are_linear_in_the_number_of_groups() {
         assert!(many <= 8 * few, "{few} calls for 20 groups, {many} for 160");
     }
 }
+
+#[test]
+fn a_backup_of_an_open_log_keeps_the_evidence_that_its_newest_segment_is_lost() {
+    let fs = SimFs::new(1);
+    let mut log = written(&fs);
+    log.rotate_now().unwrap();
+    log.save_vote(2, 2).unwrap();
+    fs.remove_file(Dir::Root, &segment_name(log.wal().writer().stream.active().id()));
+    let to = SimFs::new(2);
+    assert_eq!(backup(&fs, &to, &mut |_| {}).unwrap().report.outcome(), Outcome::Damaged);
+    let restored = restore(&to, &SimFs::new(3), &mut |_| {}).unwrap();
+    assert_eq!(restored.report.outcome(), Outcome::Damaged);
+}

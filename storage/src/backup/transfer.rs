@@ -60,8 +60,13 @@ impl BackupAttempt<'_> {
         }
         segments.try_for_each(|segment| self.segment(segment, source))?;
         // If the newest segment was sealed since it was copied, its index file would tell recovery
-        // that a successor is missing.
-        let sealed = source.segments.iter().filter(|segment| segment.role == Role::Sealed);
+        // that a successor is missing. If one is, the copy needs that evidence.
+        let is_sealed = |segment: &&SegmentReport| match segment.role {
+            Role::Sealed => true,
+            Role::Active => is_damaged_from(segment.id.saturating_add(1), source),
+            Role::Leftover | Role::Unreadable => false,
+        };
+        let sealed = source.segments.iter().filter(is_sealed);
         let sealed: BTreeSet<_> = sealed.map(|segment| segment.id).collect();
         let indexes = Inventory::of(self.from, source.lock.clone(), &[Dir::Root])?.indexes;
         for id in indexes.into_keys().filter(|id| !is_live || sealed.contains(id)) {
@@ -107,6 +112,8 @@ impl BackupAttempt<'_> {
         let is_recycled = SegmentHeader::decode(&headers).is_ok_and(|header| header.recycled);
         let is_torn = || source.findings.iter().any(|finding| finding.code == Code::W101);
         let omit_tail = match segment.role {
+            // The tail may be the damage, or the only proof of it.
+            Role::Active if is_damaged_from(segment.id, source) => false,
             // The tail may hold half of a write in progress.
             Role::Active if source.lock.may_be_live() => true,
             // The tail of a recycled segment holds trimmed payloads. A torn tail is kept, because
@@ -145,6 +152,14 @@ impl BackupAttempt<'_> {
         self.files.push(file);
         Ok(())
     }
+}
+
+/// Returns whether `source` has lost batches of the segment `first` or of a newer one.
+fn is_damaged_from(first: SegmentId, source: &VerifyReport) -> bool {
+    let mut losses = source.findings.iter().filter(|f| f.is_gap() || f.is_lost_file());
+    losses.any(
+        |f| matches!(classify(Dir::Root, &f.file_name()), Classified::Segment(id) if id >= first),
+    )
 }
 
 fn first_duplicate(files: &[CopiedFile]) -> Option<&CopiedFile> {
