@@ -23,7 +23,7 @@ use crc32fast::Hasher;
 use hardlog::{
     Class, Error, MasterKey, Options, SnapshotStore,
     fs::{Fs, LockState, disk::DiskFs},
-    inspect::{LiveEntries, LiveEntry, LiveItem, Outcome, Summary, VerifyReport},
+    inspect::{Code, LiveEntries, LiveEntry, LiveItem, Outcome, Severity, Summary, VerifyReport},
 };
 use serde_json::{Value, json};
 
@@ -131,12 +131,26 @@ fn check_whole(fs: &DiskFs, report: &VerifyReport) -> Result<(), Failure> {
     )))
 }
 
+/// Returns whether the log with this key may lack entries or state that it once had. No row of the
+/// export shows that.
+fn has_lost_data(report: &VerifyReport, key: Option<u64>) -> bool {
+    let errors = report.findings.iter().filter(|finding| match finding.code {
+        // Only the marked snapshot is exported, and reading it finds its damage.
+        Code::W501 | Code::W503 => false,
+        // The application wrote such a log, and an export reproduces it.
+        Code::W404 | Code::W504 => false,
+        _ => finding.severity == Severity::Error,
+    });
+    let mut all = errors.chain(report.losses());
+    all.any(|finding| finding.groups.is_empty() || finding.groups.contains(&key))
+}
+
 /// Writes the logs of one directory.
 struct Exporter<'a> {
     fs: &'a DiskFs,
     options: Options,
     lines: LineWriter<'a>,
-    /// Whether an entry or a snapshot could not be read.
+    /// Whether a log has lost data, or an entry or a snapshot could not be read.
     is_damaged: bool,
 }
 
@@ -159,6 +173,7 @@ impl Exporter<'_> {
     fn log(&mut self, window: &LiveEntries, selector: GroupSelector) -> Result<(), Failure> {
         let Self { fs, options, lines, is_damaged } = self;
         let report = window.report();
+        *is_damaged |= has_lost_data(report, selector.key);
         lines.object(&header(&report.summary))?;
         let store = store(fs.root(), selector, report, options);
         *is_damaged |= !snapshot(store, &report.summary, lines)?;

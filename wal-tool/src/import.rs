@@ -176,6 +176,9 @@ fn import_log(lines: &mut Lines<'_>, header: &Value, log: &mut Log) -> Result<u6
     if mark_id.is_some() && mark.is_none() {
         return Err(lines.invalid("the export lacks the snapshot that its header refers to"));
     }
+    if end["exit"] == exit::DAMAGED {
+        return Err(lines.invalid("cannot import the export of a damaged log; repair it first"));
+    }
     finish(log, lines, header, mark)?;
     if log.next_log_index() != lines.number(header, "next")? {
         return Err(lines.invalid("entries are missing"));

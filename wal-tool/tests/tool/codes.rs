@@ -165,7 +165,7 @@ fn stale_hard_state() -> SimFs {
 }
 
 /// The log was trimmed past its newest snapshot.
-fn gap_after_snapshot() -> SimFs {
+pub(crate) fn gap_after_snapshot() -> SimFs {
     let disk = logs::healthy();
     let options = logs::options();
     let (mut log, _) =

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use hardlog::{Groups, Options};
+use hardlog::{Groups, Options, fs::Dir};
 
 use crate::{
     code, codes, directories as logs,
@@ -67,6 +67,47 @@ fn copies_of_a_log_that_opens_but_has_lost_data_are_damaged() {
         }
         assert_eq!(code(&tool(home.path(), "export log --all-groups")), 3);
     }
+}
+
+#[test]
+fn the_export_of_a_log_that_has_lost_its_end_is_damaged_and_cannot_be_imported() {
+    let without_newest = logs::healthy();
+    let newest = logs::segments(&without_newest).pop().expect("the log has segments");
+    without_newest.remove_file(Dir::Root, &format!("{newest:020}.wal"));
+    let cases =
+        [(logs::many_corrupt(), "--group 7"), (codes::truncated(), ""), (without_newest, "")];
+    for (disk, select) in cases {
+        let home = tempfile::tempdir().expect("create a temporary directory");
+        let home = home.path();
+        logs::write_to(&disk, &home.join("log"));
+        assert_eq!(code(&tool(home, &format!("export log {select} -o out"))), 3, "{select}");
+        assert_eq!(code(&tool(home, "import new out")), 6, "{select}");
+        assert!(!home.join("new").exists());
+        if !select.is_empty() {
+            succeed(home, "export log --group 12");
+        }
+    }
+}
+
+#[test]
+fn a_log_that_was_trimmed_past_its_snapshot_can_be_exported_and_imported() {
+    let home = tempfile::tempdir().expect("create a temporary directory");
+    let home = home.path();
+    logs::write_to(&codes::gap_after_snapshot(), &home.join("log"));
+    succeed(home, "export log -o out");
+    succeed(home, "import new out");
+}
+
+#[test]
+fn restore_reports_the_damage_that_only_the_manifest_records() {
+    let home = tempfile::tempdir().expect("create a temporary directory");
+    let home = home.path();
+    logs::write_to(&logs::healthy(), &home.join("log"));
+    succeed(home, "backup log kept");
+    let path = home.join("kept/manifest.json");
+    let manifest = fs::read_to_string(&path).expect("read the manifest");
+    fs::write(&path, manifest.replace("\"clean\"", "\"damaged\"")).expect("write the manifest");
+    assert_eq!(code(&tool(home, "restore kept new")), 3);
 }
 
 #[test]
