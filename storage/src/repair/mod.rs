@@ -91,7 +91,8 @@ pub struct RepairOptions<'a> {
     pub replica: Option<&'a dyn Fs>,
     /// Drop all entries after this index.
     pub keep_to: Option<Index>,
-    /// Drop all entries before this index.
+    /// Drop all entries before this index. If the log has a snapshot mark, it must cover them.
+    /// Otherwise the caller must know that the application no longer needs them.
     pub keep_from: Option<Index>,
 }
 
@@ -356,6 +357,8 @@ pub struct Plan {
     pub digest: String,
     /// The result of [`Plan::to_accept`].
     pub(crate) dropped: Option<Loss>,
+    /// The log has no snapshot mark to cover the entries of [`Plan::trimmed`].
+    pub(crate) is_trim_uncovered: bool,
     pub(crate) work: Option<Box<plan::RepairWork>>,
 }
 
@@ -391,6 +394,14 @@ impl Plan {
                 "each corrupt group: remove it, add it again under its key, and let it join its \
                  peers as a new member; under its old identity it must not vote",
             );
+        }
+        if self.is_trim_uncovered {
+            ways.extend([
+                "let the application take a snapshot first: the log has none, so the dropped \
+                 entries would be lost and the state machine could not be rebuilt from the log",
+                "accept the loss: only safe if the application has applied the dropped entries \
+                 and stores that state durably outside the log",
+            ]);
         }
         if self.loss.is_none() && self.hopeless.is_none() && !self.vows_doubtful {
             return ways;

@@ -190,6 +190,7 @@ impl Planner<'_> {
             let rebuilt = planner.plan()?;
             plan.loss = rebuilt.loss;
             plan.trimmed = rebuilt.trimmed;
+            plan.is_trim_uncovered = rebuilt.trimmed.is_some() && rebuilt.state.mark.is_none();
             plan.vows_doubtful = rebuilt.vows_doubtful;
             plan.slots_doubtful = log.slots_doubtful;
             plan.unproven = rebuilt.unproven;
@@ -404,6 +405,7 @@ impl Plan {
             bytes: 0,
             digest: String::new(),
             dropped: None,
+            is_trim_uncovered: false,
             work: None,
         })
     }

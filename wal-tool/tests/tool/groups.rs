@@ -262,3 +262,23 @@ fn backups_include_all_groups_and_incremental_backups_link_unchanged_files() {
     let mark = log.snapshot_mark().expect("the log has a snapshot mark");
     log.snapshots().verify(mark.id).expect("the snapshot was restored");
 }
+
+#[test]
+fn the_plan_of_a_trim_warns_if_no_snapshot_covers_the_entries() {
+    let home = tempfile::tempdir().expect("create a temporary directory");
+    crate::directories::write_to(&crate::directories::many(), &home.path().join("many"));
+    let groups = Groups::open(home.path().join("many"), Options::new()).expect("open the store").0;
+    let mut log = groups.get(40).expect("get the group");
+    let snapshot = log.snapshots().begin(log.id_at(14).expect("the entry exists"), b"");
+    let mark = snapshot.expect("begin the snapshot").commit().expect("commit the snapshot");
+    log.mark_snapshot(mark).expect("mark the snapshot");
+    drop(log);
+    groups.close().expect("close cleanly");
+    for (key, warns) in [(7, true), (40, false)] {
+        for format in ["", "--json"] {
+            let plan = tool(home.path(), &format!("trim many --group {key} --before 15 {format}"));
+            assert!(text(&plan.stdout).contains("1..14"), "{plan:?}");
+            assert_eq!(text(&plan.stdout).contains("take a snapshot first"), warns, "{plan:?}");
+        }
+    }
+}
