@@ -330,8 +330,8 @@ pub struct Plan {
     pub commit: Index,
     /// The entries at the end of the log that are dropped or already lost.
     pub loss: Option<Loss>,
-    /// The entries at the start of the log that are dropped because of
-    /// [`RepairOptions::keep_from`].
+    /// The entries at the start of the log that are dropped, either because of
+    /// [`RepairOptions::keep_from`] or because the snapshot covers them and some are damaged.
     pub trimmed: Option<Loss>,
     /// The index from which entries may have been lost: either the tail is unproven, or nothing
     /// shows that the replica has all the lost entries.

@@ -109,7 +109,7 @@ impl RepairRequest<'_> {
                     Error::Group { key: self.group.unwrap_or(0), why: GroupError::Unknown };
                 let selected = local.find(fs, self.group).ok_or(unknown)?;
                 let repair_options = self.repair_options;
-                let diagnosis = Diagnosis::of(selected, report, repair_options.replica.is_some());
+                let diagnosis = Diagnosis::of(selected, report);
                 let planner = Planner {
                     repair_options,
                     options,
@@ -187,7 +187,7 @@ impl Planner<'_> {
         let mut logs = Vec::new();
         if rebuilds_selected {
             let planner = self.log_planner(log, replica.as_ref());
-            let rebuilt = planner.plan()?;
+            let rebuilt = planner.plan_with_trim()?;
             plan.loss = rebuilt.loss;
             plan.trimmed = rebuilt.trimmed;
             plan.is_trim_uncovered = rebuilt.trimmed.is_some() && rebuilt.state.mark.is_none();

@@ -1,5 +1,7 @@
 //! Which damage may hide a vote and how the repaired log records it; truncation below a snapshot.
 
+mod losses;
+
 use std::sync::Arc;
 
 use super::*;

@@ -39,7 +39,7 @@ pub(super) struct Diagnosis {
 }
 
 impl Diagnosis {
-    pub(super) fn of(selected: LogSource<'_>, report: &VerifyReport, has_replica: bool) -> Self {
+    pub(super) fn of(selected: LogSource<'_>, report: &VerifyReport) -> Self {
         let LogSource { store, log, .. } = selected;
         let findings = &report.findings;
         let foreign = findings.iter().filter(|f| f.code == Code::W303).filter_map(segment_of);
@@ -54,9 +54,7 @@ impl Diagnosis {
         };
         Self {
             is_damaged: groups.contains(log) || store.has_unattributed_gap,
-            // A group with only corrupt payloads can still be opened. Without a replica, rebuilding
-            // it would drop entries needlessly, so it is left as it is.
-            needs_rebuild: groups.is_broken(log) || (has_replica && groups.contains(log)),
+            needs_rebuild: groups.contains(log),
             needs_segment: store.has_unattributed_gap || !foreign.is_empty(),
             needs_open: findings.iter().any(is_fixed_by_open) || !groups.unrecorded.is_empty(),
             unproven: log.unproven,

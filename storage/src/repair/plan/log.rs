@@ -8,10 +8,14 @@ use std::{borrow::Cow, ops::ControlFlow};
 use bytes::Bytes;
 
 use crate::{
-    batch::{Class, Slot, groups::GroupNumber, state::LogState},
+    batch::{Class, Slot, SnapshotMark, groups::GroupNumber, state::LogState},
     entry::{EntryId, Index},
     error::Result,
-    inspect::{Code, SnapshotReport, VerifyReport, ledger::Ledger, salvage::LogSource},
+    inspect::{
+        Code, SnapshotReport, VerifyReport,
+        ledger::{Ledger, accept::accept_snapshot},
+        salvage::LogSource,
+    },
     layout::SnapshotName,
     repair::{
         Loss, Refusal, RepairError, RepairOptions, Step, cursor,
@@ -123,6 +127,26 @@ impl LogPlanner<'_> {
         Ok(plan)
     }
 
+    /// Like [`Self::plan`]. If the log would end before its snapshot does, trims the entries that
+    /// the snapshot covers instead, so that damage among them costs no later entry.
+    pub(super) fn plan_with_trim(&self) -> Result<LogPlan, RepairError> {
+        let untrimmed = self.plan()?;
+        let old = &self.ours.log.ledger;
+        let is_cut = (untrimmed.loss.is_some() || old.is_end_lost)
+            && untrimmed.hopeless.is_none()
+            && self.peer_slots.is_none();
+        let covers_end = |mark: &SnapshotMark| is_cut && mark.id.index >= untrimmed.state.next;
+        let Some(mark) = untrimmed.state.mark.filter(covers_end) else { return Ok(untrimmed) };
+        let mut log = self.ours.log.clone();
+        accept_snapshot(&mut log.ledger, mark);
+        // Unlike the application's trim, this one acknowledges no loss.
+        log.ledger.state.maybe_lost = old.state.maybe_lost;
+        let mut plan = LogPlanner { ours: LogSource { log: &log, ..self.ours }, ..*self }.plan()?;
+        plan.trimmed = Some(self.loss(old.state.first, Some(mark.id.index)));
+        plan.snapshot_step = plan.snapshot_step.or(untrimmed.snapshot_step);
+        Ok(plan)
+    }
+
     /// Asserts that `plan` copies only usable entries, reports every entry that it drops, and keeps
     /// the local vote.
     fn assert_invariants(&self, plan: &LogPlan) {
@@ -205,7 +229,9 @@ impl LogPlanner<'_> {
         let number = log.number;
         let key = log.key;
         let mut plan = LogPlan { number, new_number: number, key, ..LogPlan::default() };
-        if next < end || (ledger.is_end_lost && self.theirs.is_none()) {
+        // A replica makes up for a lost end only if it has all the entries known to be committed.
+        let lacks_committed = log.commit_seen > 0 && next <= log.commit_seen;
+        if next < end || (ledger.is_end_lost && (self.theirs.is_none() || lacks_committed)) {
             plan.loss = Some(self.loss(next, (!ledger.is_end_lost).then(|| end - 1)));
         }
         plan.trimmed =

@@ -1,0 +1,140 @@
+//! What a repair drops, and how it reports and records that.
+
+use super::*;
+use crate::{Class, Groups, batch::state::RECOVERY_SLOT, layout::segment_name};
+
+fn create(fs: &SimFs, key: Option<u64>) -> (Groups, Log) {
+    let groups = Groups::create_on(Arc::new(fs.clone()), options()).unwrap();
+    let mut log = key.map_or_else(|| groups.default_log(), |key| groups.add(key)).unwrap();
+    log.save_vote(1, 1).unwrap();
+    (groups, log)
+}
+
+fn open(fs: &SimFs, key: Option<u64>) -> Log {
+    let (groups, _) = Groups::open_on(Arc::new(fs.clone()), options()).unwrap();
+    key.map_or_else(|| groups.default_log(), |key| groups.get(key)).unwrap()
+}
+
+/// Returns the file and the offset of the next batch.
+fn position(log: &Log) -> (String, u64) {
+    let stream = &log.wal().writer().stream;
+    (segment_name(stream.active().id()), stream.offsets().end())
+}
+
+/// Appends ten entries in one batch. Returns its file, its offset and that of its last payload.
+fn append_ten(log: &mut Log) -> (String, u64, u64) {
+    let (file, offset) = position(log);
+    log.append_commands(1, [[7; 64].to_vec()].into_iter().cycle().take(10)).unwrap();
+    log.sync().unwrap();
+    (file, offset, position(log).1 - 32)
+}
+
+fn repair(fs: &SimFs, request: RepairRequest<'_>) -> Applied {
+    let planned = request.plan(fs).unwrap();
+    let accept = planned.to_accept().map(|loss| loss.first..=loss.last.unwrap_or(u64::MAX));
+    let how = ApplyOptions { accept, options: options(), ..ApplyOptions::default() };
+    request.apply(&(Arc::new(fs.clone()) as Arc<dyn Fs>), &how).unwrap()
+}
+
+#[test]
+fn a_lagging_replica_does_not_hide_the_loss_of_committed_entries() {
+    for (batches, lost) in [(1, Some((11, 10))), (2, None)] {
+        let replica = SimFs::new(2);
+        let (_groups, mut log) = create(&replica, None);
+        for _ in 0..batches {
+            append_ten(&mut log);
+        }
+        let fs = SimFs::new(1);
+        let (_groups, mut log) = create(&fs, None);
+        append_ten(&mut log);
+        let (file, offset, _) = append_ten(&mut log);
+        log.save_commit(20).unwrap();
+        log.sync().unwrap();
+        log.marker_now().unwrap();
+        let fs = fs.kill_image();
+        fs.flip_bit(Dir::Root, &file, offset + 20, 3);
+        let request = RepairOptions { replica: Some(&replica), ..RepairOptions::default() };
+        let loss = plan(&fs, &request).unwrap().loss;
+        assert_eq!(loss.map(|loss| (loss.first, loss.committed)), lost);
+    }
+}
+
+#[test]
+fn damage_that_the_snapshot_covers_costs_no_later_entry() {
+    for (key, is_header) in [(None, false), (None, true), (Some(7), false), (Some(7), true)] {
+        let fs = SimFs::new(1);
+        let (_groups, mut log) = create(&fs, key);
+        append_ten(&mut log);
+        let (file, header, payload) = append_ten(&mut log);
+        append_ten(&mut log);
+        log.save_commit(30).unwrap();
+        let snapshot = log.snapshots().begin(log.id_at(25).unwrap(), b"").unwrap();
+        log.mark_snapshot(snapshot.commit().unwrap()).unwrap();
+        log.trim_prefix(6).unwrap();
+        log.rotate_now().unwrap();
+        append_ten(&mut log);
+        let fs = fs.kill_image();
+        fs.flip_bit(Dir::Root, &file, if is_header { header + 20 } else { payload }, 3);
+        let Applied { plan, report, .. } = repair(&fs, RepairOptions::default().for_group(key));
+        assert_eq!((plan.loss, plan.to_accept().unwrap().range()), (None, "6..25".to_owned()));
+        assert_ne!(report.outcome(), Outcome::Damaged, "{report}");
+        let log = open(&fs, key);
+        assert_eq!((log.first_log_index(), log.next_log_index()), (26, 41));
+        assert_eq!((log.snapshot_mark().unwrap().id.index, log.hard_state().commit), (25, 30));
+        assert!((26..41).all(|index| log.at(index).is_ok()));
+    }
+}
+
+#[test]
+fn a_selected_group_with_a_corrupt_payload_is_cut_before_it() {
+    let fs = SimFs::new(1);
+    let (_groups, mut log) = create(&fs, Some(7));
+    let (file, _, payload) = append_ten(&mut log);
+    log.rotate_now().unwrap();
+    append_ten(&mut log);
+    let fs = fs.kill_image();
+    fs.flip_bit(Dir::Root, &file, payload, 3);
+    assert!(plan(&fs, &RepairOptions::default()).unwrap().is_empty());
+    let plan = repair(&fs, RepairOptions::default().for_group(Some(7))).plan;
+    assert_eq!(plan.loss.unwrap().range(), "10..20");
+    assert_eq!(open(&fs, Some(7)).next_log_index(), 10);
+}
+
+#[test]
+fn a_repair_that_may_lose_a_vote_marks_the_recovery_slot_of_an_adapter() {
+    for key in [None, Some(7)] {
+        let fs = SimFs::new(1);
+        let (_groups, mut log) = create(&fs, key);
+        log.save_meta(RECOVERY_SLOT, Class::Ordered, &[][..]).unwrap();
+        log.rotate_now().unwrap();
+        log.save_vote(2, 2).unwrap();
+        let (newest, _) = position(&log);
+        let fs = fs.kill_image();
+        fs.remove_file(Dir::Root, &newest);
+        assert!(repair(&fs, RepairOptions::default().for_group(key)).plan.vows_doubtful);
+        assert_eq!(open(&fs, key).meta(RECOVERY_SLOT).unwrap(), &[2][..]);
+    }
+}
+
+#[test]
+fn the_copied_batches_of_another_group_do_not_clear_its_recovery_slot() {
+    let fs = SimFs::new(1);
+    let (groups, mut log) = create(&fs, Some(7));
+    let mut other = groups.add(8).unwrap();
+    other.save_meta(RECOVERY_SLOT, Class::Ordered, &[][..]).unwrap();
+    append_ten(&mut other);
+    let (file, _, payload) = append_ten(&mut log);
+    for term in 2..20 {
+        log.save_vote(term, 1).unwrap();
+    }
+    let (_, end) = position(&log);
+    other.save_vote(2, 2).unwrap();
+    let fs = fs.kill_image();
+    fs.flip_bit(Dir::Root, &file, payload, 3);
+    fs.truncate_file(Dir::Root, &file, end + 9);
+    let plan = repair(&fs, RepairOptions::default().for_group(Some(7))).plan;
+    assert!(plan.steps.contains(&Step::RebuildGroup(7)), "{plan:?}");
+    let other = open(&fs, Some(8));
+    assert_eq!(other.meta(RECOVERY_SLOT).unwrap(), &[2][..]);
+    assert_eq!(other.next_log_index(), 11);
+}
