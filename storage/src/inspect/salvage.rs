@@ -110,7 +110,13 @@ pub(crate) fn salvage(
     let codec = unlock(fs, newest, options)?;
     let Some(mut store) = replay_chain(fs, headers, codec)? else { return Ok(None) };
     let newest = store.newest().header.id;
+    let records_writers = store.newest().header.format.records_writers();
     for log in store.logs.values_mut() {
+        if records_writers && log.hidden.vote {
+            // A repair keeps these entries even if a newer term is lost. The group then has an
+            // earlier state of its log, and reports `maybe_lost`.
+            log.confirm_latest_term();
+        }
         log.drop_invalid_slots(&store.codec, store.log_id, newest)?;
     }
     store.adopt_snapshot(fs, names)?;

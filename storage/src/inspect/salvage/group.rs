@@ -236,6 +236,12 @@ impl SalvagedLog {
         }
     }
 
+    /// Confirms the entries of the latest term that is known.
+    pub(super) fn confirm_latest_term(&mut self) {
+        let state = &self.ledger.state;
+        self.ledger.confirm_term(state.hard_state.term.max(state.last_term()));
+    }
+
     /// Returns a commit index that covers no entry that a lost batch may have replaced.
     pub(crate) fn safe_commit(&self) -> u64 {
         self.ledger.commit_before_gap.unwrap_or(self.ledger.state.hard_state.commit)

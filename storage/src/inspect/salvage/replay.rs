@@ -429,8 +429,7 @@ impl SegmentReplay<'_> {
                 is_unproven |= self.attribute_damage(log, &chain);
                 if !log.hidden.vote {
                     // No newer term is lost, so no leader has replaced the entries of this one.
-                    let state = &log.ledger.state;
-                    log.ledger.confirm_term(state.hard_state.term.max(state.last_term()));
+                    log.confirm_latest_term();
                 }
             } else {
                 log.hidden = self.hidden;
