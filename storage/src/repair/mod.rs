@@ -330,8 +330,9 @@ pub struct Plan {
     pub commit: Index,
     /// The entries at the end of the log that are dropped or already lost.
     pub loss: Option<Loss>,
-    /// The entries at the start of the log that are dropped, either because of
-    /// [`RepairOptions::keep_from`] or because the snapshot covers them and some are damaged.
+    /// The entries at the start of the log that are dropped: because of
+    /// [`RepairOptions::keep_from`], because the snapshot covers them and some are damaged, or
+    /// because they may have been lost together with the record of the log's first index.
     pub trimmed: Option<Loss>,
     /// The index from which entries may have been lost: either the tail is unproven, or nothing
     /// shows that the replica has all the lost entries.
@@ -357,8 +358,10 @@ pub struct Plan {
     pub digest: String,
     /// The result of [`Plan::to_accept`].
     pub(crate) dropped: Option<Loss>,
-    /// The log has no snapshot mark to cover the entries of [`Plan::trimmed`].
+    /// [`RepairOptions::keep_from`] drops entries from a log that has no snapshot mark.
     pub(crate) is_trim_uncovered: bool,
+    /// The entries of [`Plan::trimmed`] are already lost, and no snapshot covers them.
+    pub(crate) is_start_lost: bool,
     pub(crate) work: Option<Box<plan::RepairWork>>,
 }
 
@@ -403,7 +406,8 @@ impl Plan {
                  and stores that state durably outside the log",
             ]);
         }
-        if self.loss.is_none() && self.hopeless.is_none() && !self.vows_doubtful {
+        let loses_entries = self.loss.is_some() || self.is_start_lost;
+        if !loses_entries && self.hopeless.is_none() && !self.vows_doubtful {
             return ways;
         }
         if self.work.as_ref().is_some_and(|work| work.replica.is_some()) && self.loss.is_some() {

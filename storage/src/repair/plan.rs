@@ -190,7 +190,9 @@ impl Planner<'_> {
             let rebuilt = planner.plan_with_trim()?;
             plan.loss = rebuilt.loss;
             plan.trimmed = rebuilt.trimmed;
-            plan.is_trim_uncovered = rebuilt.trimmed.is_some() && rebuilt.state.mark.is_none();
+            let is_uncovered = rebuilt.trimmed.is_some() && rebuilt.state.mark.is_none();
+            plan.is_trim_uncovered = is_uncovered && self.repair_options.keep_from.is_some();
+            plan.is_start_lost = is_uncovered && self.repair_options.keep_from.is_none();
             plan.vows_doubtful = rebuilt.vows_doubtful;
             plan.slots_doubtful = log.slots_doubtful;
             plan.unproven = rebuilt.unproven;
@@ -406,6 +408,7 @@ impl Plan {
             digest: String::new(),
             dropped: None,
             is_trim_uncovered: false,
+            is_start_lost: false,
             work: None,
         })
     }

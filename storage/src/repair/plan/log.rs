@@ -245,6 +245,12 @@ impl LogPlanner<'_> {
         plan.state = LogState { first, next, ..ledger.state.clone() };
         self.update_state(&mut plan)?;
         self.choose_snapshot(&mut plan)?;
+        // If no State survives, only a snapshot or a trim explains why the log starts this late.
+        let is_start_unexplained =
+            !log.has_state && first > 1 && plan.state.mark.is_none() && plan.state.prev.is_none();
+        if is_start_unexplained && self.peer_slots.is_none() {
+            plan.trimmed = Some(self.loss(1, Some(first - 1)));
+        }
         Ok(plan)
     }
 

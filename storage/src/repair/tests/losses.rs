@@ -138,3 +138,19 @@ fn the_copied_batches_of_another_group_do_not_clear_its_recovery_slot() {
     assert_eq!(other.meta(RECOVERY_SLOT).unwrap(), &[2][..]);
     assert_eq!(other.next_log_index(), 11);
 }
+
+#[test]
+fn entries_that_are_lost_with_the_only_state_are_reported() {
+    let fs = SimFs::new(1);
+    let (_groups, mut log) = create(&fs, None);
+    let (file, _, payload) = append_ten(&mut log);
+    append_ten(&mut log);
+    log.save_commit(20).unwrap();
+    log.sync().unwrap();
+    log.marker_now().unwrap();
+    let fs = fs.kill_image();
+    fs.zero(Dir::Root, &file, BATCHES_OFFSET..payload);
+    let plan = repair(&fs, RepairOptions::default().for_group(None)).plan;
+    assert_eq!((plan.after, plan.to_accept().unwrap().range()), (Some((11, 21)), "1..10".into()));
+    assert!(plan.next_steps()[0].starts_with("rebuild the node"), "{plan:?}");
+}
