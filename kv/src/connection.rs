@@ -5,7 +5,8 @@
 //!
 //! The task reads all available input before it proposes anything, so that a pipeline becomes one
 //! log batch and one sync. It disconnects a client that makes no progress while it has unread
-//! replies or an incomplete large request, and one that does not authenticate in time.
+//! replies or an incomplete large request, and one that does not authenticate in time. TCP
+//! keepalive ends the connection of a client that has vanished without closing it.
 
 use std::{
     future::poll_fn,
@@ -17,6 +18,7 @@ use std::{
 };
 
 use bytes::BytesMut;
+use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     net::TcpStream,
@@ -40,6 +42,10 @@ const YIELDS_MAX: usize = 4;
 const LINGER: Duration = Duration::from_secs(5);
 /// The first byte of every TLS handshake.
 const TLS_HANDSHAKE: u8 = 0x16;
+/// The number of unanswered keepalive probes that end a connection.
+const KEEPALIVE_PROBES: u32 = 3;
+/// The longest interval between keepalive probes, in seconds. Systems reject very long ones.
+const KEEPALIVE_SECONDS_MAX: u64 = 3600;
 
 /// Serves a client until it disconnects, violates the protocol, sends QUIT or stalls.
 pub(crate) async fn serve(
@@ -49,6 +55,7 @@ pub(crate) async fn serve(
     slot: Slot,
 ) -> io::Result<()> {
     socket.set_nodelay(true)?;
+    enable_keepalive(&socket, shared.stall_max)?;
     // The exchange bounds this channel: there is at most one event per request in flight.
     let (sender, events) = unbounded_channel();
     let mut exchange = Exchange::new(Arc::clone(&shared), id, sender);
@@ -64,6 +71,23 @@ pub(crate) async fn serve(
         run(&shared, from, Writer::new(to, true), exchange, events).await
     })
     .await
+}
+
+/// Makes the system end the connection once the client's machine has not responded for about
+/// `timeout`. Nothing is written to an idle client, so it would otherwise keep its place forever.
+fn enable_keepalive(socket: &TcpStream, timeout: Duration) -> io::Result<()> {
+    // The connection is idle for one interval before the first probe.
+    let intervals = KEEPALIVE_PROBES + 1;
+    let seconds = (timeout / intervals).as_secs().clamp(1, KEEPALIVE_SECONDS_MAX);
+    let interval = Duration::from_secs(seconds);
+    let keepalive = TcpKeepalive::new().with_time(interval);
+    #[cfg(any(target_os = "linux", target_os = "macos", target_os = "freebsd", windows))]
+    let keepalive = keepalive.with_interval(interval).with_retries(KEEPALIVE_PROBES);
+    let socket = SockRef::from(socket);
+    // No probes are sent while a reply is unacknowledged.
+    #[cfg(target_os = "linux")]
+    socket.set_tcp_user_timeout(Some(interval * intervals))?;
+    socket.set_tcp_keepalive(&keepalive)
 }
 
 /// Performs the TLS handshake. A client that does not use TLS gets an error reply that it can read.

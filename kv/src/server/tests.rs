@@ -256,3 +256,32 @@ fn a_tls_client_that_closes_its_side_after_quit_gets_all_replies() {
     stream.flush().unwrap();
     assert!(io::read_to_string(stream).unwrap() == format!("{}+OK\r\n", &value[1..]));
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_client_that_vanishes_loses_its_place_and_an_idle_one_does_not() {
+    const BPF_RET: u16 = 0x06;
+    let bounds = Bounds { stall_max: Duration::from_secs(1), ..Bounds::default() };
+    let running = start_with(3, |server| server.with_bounds(bounds));
+    let is_served = |mut socket: &TcpStream| {
+        let pong = Some(Reply::Simple("PONG".into()));
+        socket.write_all(b"PING\r\n").is_ok()
+            && Reply::read(&mut BufReader::new(socket)).ok() == pong
+    };
+    let [idle, silent, mut asking] = [(); 3].map(|()| connect(&running));
+    assert!(is_served(&idle) && is_served(&silent) && is_served(&asking));
+    // These two receive no more packets, as if their machine had lost power.
+    for socket in [&silent, &asking] {
+        let socket = socket2::SockRef::from(socket);
+        socket.set_tcp_quickack(true).unwrap();
+        socket.attach_filter(&[socket2::SockFilter::new(BPF_RET, 0, 0, 0)]).unwrap();
+    }
+    asking.write_all(b"PING\r\n").unwrap();
+    let attempts = (0..600).map(|_| {
+        std::thread::sleep(Duration::from_millis(100));
+        connect(&running)
+    });
+    let admitted: Vec<_> = attempts.filter(is_served).take(2).collect();
+    assert_eq!(admitted.len(), 2);
+    assert!(is_served(&idle));
+}
