@@ -4,7 +4,7 @@
 //! completely or not at all. In a transaction this holds for each step separately, and no other
 //! command runs between the steps.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
 use super::Keyspace;
 use crate::{
@@ -90,15 +90,11 @@ fn exec(keyspace: &mut Keyspace, steps: Vec<Step>) -> Outcome {
 }
 
 fn append(keyspace: &mut Keyspace, key: &[u8], value: &[u8]) -> Outcome {
-    let old = keyspace.get(key).unwrap_or_default();
-    let len = old.len() + value.len();
+    let len = keyspace.get(key).map_or(0, |old| old.len()) + value.len();
     if len > VALUE_MAX {
         return Outcome::ValueTooLong;
     }
-    let mut appended = BytesMut::with_capacity(len);
-    appended.extend_from_slice(&old);
-    appended.extend_from_slice(value);
-    keyspace.insert_own(key, appended.freeze());
+    keyspace.append(key, value);
     Outcome::Count(i64::try_from(len).unwrap_or(i64::MAX))
 }
 

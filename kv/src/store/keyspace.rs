@@ -10,7 +10,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 const SHARD_BITS: u32 = 10;
 const SHARD_COUNT: usize = 1 << SHARD_BITS;
@@ -105,6 +105,24 @@ impl Keyspace {
         }
     }
 
+    /// Appends to a key's value, or sets a missing key. The value grows in place, unless a snapshot
+    /// or a reader shares it.
+    pub(super) fn append(&mut self, key: &[u8], suffix: &[u8]) {
+        let shard = self.shards.get_mut(shard_of(key)).map(Arc::make_mut);
+        let Some(value) = shard.and_then(|shard| shard.get_mut(key)) else {
+            return self.insert(key, suffix);
+        };
+        let len = value.len() + suffix.len();
+        let mut buffer = match std::mem::take(value).try_into_mut() {
+            Ok(buffer) if buffer.capacity() >= len => buffer,
+            Ok(too_small) => with_spare_capacity(&too_small, len),
+            Err(shared) => with_spare_capacity(&shared, len),
+        };
+        buffer.extend_from_slice(suffix);
+        *value = buffer.freeze();
+        self.bytes += suffix.len() as u64;
+    }
+
     /// Removes a key and returns whether it existed.
     pub fn remove(&mut self, key: &[u8]) -> bool {
         // Check first, so that removing a missing key does not copy a shared shard.
@@ -152,6 +170,14 @@ impl Keyspace {
     pub fn iter(&self) -> impl Iterator<Item = (&Bytes, &Bytes)> {
         self.shards.iter().flat_map(|shard| shard.iter())
     }
+}
+
+/// Copies `value` to a buffer for `len` bytes and an eighth more. That makes the amortized cost of
+/// an append independent of the value's size, and wastes less memory than doubling.
+fn with_spare_capacity(value: &[u8], len: usize) -> BytesMut {
+    let mut buffer = BytesMut::with_capacity(len + len / 8);
+    buffer.extend_from_slice(value);
+    buffer
 }
 
 fn shard_of(key: &[u8]) -> usize {

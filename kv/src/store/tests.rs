@@ -348,3 +348,27 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn appends_do_not_copy_a_large_value_or_change_what_others_hold() {
+    let append = Op::Append { key: "k".into(), value: "y".into() }.encode();
+    let address = |store: &Store| get(store, "k").unwrap().as_ptr();
+    let mut store = Store::new();
+    store.apply(&[set("k", &"x".repeat(1 << 20)), append.clone()]);
+    let before = address(&store);
+    for _ in 0..100 {
+        store.apply([&append]);
+        assert_eq!(address(&store), before);
+    }
+    let expected = "x".repeat(1 << 20) + &"y".repeat(101);
+    let frozen = store.freeze();
+    let mut written = Vec::new();
+    store.apply([&append]);
+    frozen.write_to(&mut written).unwrap();
+    assert!(written.ends_with(expected.as_bytes()));
+    let held = get(&store, "k").unwrap();
+    store.apply([&append]);
+    assert!(held == expected.clone() + "y");
+    assert!(get(&store, "k").unwrap() == expected + "yy");
+    assert_eq!(store.view().read().bytes(), 1 + (1 << 20) + 103);
+}
