@@ -11,10 +11,11 @@
 //! `/livez` ignores problems that a restart cannot fix, such as a lost quorum or a stalled disk. A
 //! node that hits a fatal error exits by itself.
 //!
-//! Handlers read only published status and never wait for the node's threads, so they respond even
-//! while the log is stalled. The number of connections, the header size and the header read time
-//! are limited, and request bodies are not read. At the connection limit, the oldest connection is
-//! closed, so idle connections cannot lock out monitoring.
+//! Handlers read only published status and never wait for the node's threads or the store, so they
+//! respond even while the log is stalled or a long batch is applied. The number of connections, the
+//! header size and the header read time are limited, and request bodies are not read. At the
+//! connection limit, the oldest connection is closed, so idle connections cannot lock out
+//! monitoring.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -58,7 +59,8 @@ const SILENT_MAX: Duration = Duration::from_secs(3);
 /// The interval at which histogram samples are aggregated.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Serves monitoring for `server` for as long as it is polled.
+/// Serves monitoring for `server` for as long as it is polled. Run it on another runtime than the
+/// clients, whose reads block their threads while the store applies a batch.
 ///
 /// # Errors
 /// Fails only if the listener is permanently unusable.
@@ -185,7 +187,7 @@ fn why_not_ready(shared: &Shared) -> Option<String> {
     if let Some(why) = why_unhealthy(shared) {
         return Some(why.to_owned());
     }
-    (progress.catching_up || shared.view.read().is_loading()).then(|| {
+    (progress.catching_up || shared.view.summary().is_loading).then(|| {
         let target = progress.leader_commit.map(|commit| format!(" of {commit}"));
         let applied = shared.replica.status().applied;
         format!("the node is catching up: applied index {applied}{}", target.unwrap_or_default())

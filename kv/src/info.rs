@@ -184,9 +184,6 @@ fn log(out: &mut String, status: &Status, shared: &Shared) -> Result {
 }
 
 fn keyspace(out: &mut String, shared: &Shared) -> Result {
-    let (keys, bytes) = {
-        let keyspace = shared.view.read();
-        (keyspace.len(), keyspace.bytes())
-    };
+    let Stats { keys, bytes, .. } = shared.stats();
     write!(out, "# Keyspace\r\ndb0:keys={keys},expires=0,avg_ttl=0\r\nbytes:{bytes}\r\n")
 }

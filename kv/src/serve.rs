@@ -28,7 +28,7 @@ use hardlog_raft::{
     transport::{Security, Tls, TlsError},
     types::RepairConfig,
 };
-use tokio::net::TcpListener;
+use tokio::{net::TcpListener, runtime::Runtime};
 
 use crate::{
     Failure,
@@ -96,11 +96,8 @@ fn serve(
     if node.handle().status().standing == RecoveryState::Whole {
         output.print(node.recovery_report());
     }
-    let monitoring = match settings.http {
-        Some(address) => Some(runtime.block_on(listener("HTTP", address))?),
-        None => None,
-    };
-    if let Some(listener) = &monitoring {
+    let monitoring = settings.http.map(monitoring_listener).transpose()?;
+    if let Some((_, listener)) = &monitoring {
         output.print(format!("http on {}", listener.local_addr()?));
     }
     // Flush first, so that the recovery report is in the output once the port accepts connections.
@@ -119,10 +116,11 @@ fn serve(
     own_address::follow(&settings, node.handle())?;
     let watched = Arc::clone(&server);
     runtime.spawn(async move { watched.watch_leader().await });
-    if let Some(listener) = monitoring {
+    let monitoring = monitoring.map(|(runtime, listener)| {
         let server = Arc::clone(&server);
         runtime.spawn(async move { http::run(&server, listener, scrape).await });
-    }
+        runtime
+    });
     let why = runtime.block_on(async {
         tokio::select! {
             served = server.run(listener) => served.map(|()| "the listener closed"),
@@ -141,6 +139,7 @@ fn serve(
     }
     // Shut down the connections first, so that they send no requests to a stopped node.
     runtime.shutdown_background();
+    drop(monitoring);
     node.shutdown()?;
     output.print("stopped");
     Ok(())
@@ -208,6 +207,14 @@ fn server(
         .with_command_limit(settings.command_bytes_max())
         .with_bounds(settings.bounds)
         .with_access(access)
+}
+
+/// Binds the monitoring port on a runtime of its own, so that busy clients cannot delay a probe.
+fn monitoring_listener(address: SocketAddr) -> Result<(Runtime, TcpListener), Failure> {
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    let runtime = builder.worker_threads(1).thread_name("monitoring").enable_all().build()?;
+    let listener = runtime.block_on(listener("HTTP", address))?;
+    Ok((runtime, listener))
 }
 
 /// Binds a listener, and includes the address in any error.

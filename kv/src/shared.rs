@@ -22,7 +22,7 @@ use crate::{
     meters::{Meters, Stats},
     replica::Replica,
     resp::Reply,
-    store::View,
+    store::{Summary, View},
 };
 
 /// The upper bound for `max-clients`.
@@ -161,7 +161,7 @@ impl Shared {
 
     /// Returns whether the keys and values have reached `max-data`.
     pub(crate) fn is_full(&self) -> bool {
-        self.data_max < u64::MAX && self.view.read().bytes() >= self.data_max
+        self.data_max < u64::MAX && self.view.summary().bytes >= self.data_max
     }
 
     /// Advances the shutdown to `phase`.
@@ -181,10 +181,7 @@ impl Shared {
 
     /// Samples the values for monitoring.
     pub(crate) fn stats(&self) -> Stats {
-        let (keys, bytes, memory) = {
-            let keyspace = self.view.read();
-            (keyspace.len(), keyspace.bytes(), keyspace.memory_bytes())
-        };
+        let Summary { keys, bytes, memory_bytes: memory, .. } = self.view.summary();
         let (clients, client_memory) = (self.connected(), self.budget.used());
         let (status, damage) = (self.replica.status(), self.replica.damage());
         let (progress, disk_hangs) = (self.replica.progress(), self.replica.health().disk_hangs);

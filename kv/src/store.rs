@@ -12,7 +12,7 @@ mod apply;
 mod keyspace;
 mod snapshot;
 
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 
 use bytes::Bytes;
 
@@ -23,12 +23,24 @@ use crate::{op::Op, outcome::Outcome, wire::DecodeError};
 #[derive(Debug, Default)]
 pub struct Store {
     keyspace: Arc<RwLock<Keyspace>>,
+    summary: Arc<Mutex<Summary>>,
 }
 
 /// A read handle of the store.
 #[derive(Clone, Debug)]
 pub struct View {
     keyspace: Arc<RwLock<Keyspace>>,
+    summary: Arc<Mutex<Summary>>,
+}
+
+/// The totals of the [`Keyspace`] after the latest batch. They have their own lock, so that
+/// monitoring does not wait while a batch is applied.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Summary {
+    pub(crate) keys: usize,
+    pub(crate) bytes: u64,
+    pub(crate) memory_bytes: u64,
+    pub(crate) is_loading: bool,
 }
 
 impl Store {
@@ -41,13 +53,14 @@ impl Store {
     /// Returns a read handle that sees each command once it is applied.
     #[must_use]
     pub fn view(&self) -> View {
-        View { keyspace: Arc::clone(&self.keyspace) }
+        View { keyspace: Arc::clone(&self.keyspace), summary: Arc::clone(&self.summary) }
     }
 
     /// Applies commands in order and returns one outcome each. Readers see all of them or none.
     pub fn apply<'a>(&mut self, commands: impl IntoIterator<Item = &'a Bytes>) -> Vec<Outcome> {
-        let mut keyspace = self.write();
-        commands.into_iter().map(|entry| apply_entry(&mut keyspace, entry)).collect()
+        self.update(|keyspace| {
+            commands.into_iter().map(|entry| apply_entry(keyspace, entry)).collect()
+        })
     }
 
     /// Returns a copy-on-write snapshot of the contents. It only clones 1,024 `Arc`s.
@@ -62,7 +75,7 @@ impl Store {
     /// Returns the reader's error, or `InvalidData` if the snapshot is malformed.
     pub fn restore(&mut self, from: &mut dyn std::io::Read) -> std::io::Result<()> {
         let restored = snapshot::read(from)?;
-        *self.write() = restored;
+        self.update(|keyspace| *keyspace = restored);
         Ok(())
     }
 
@@ -70,14 +83,23 @@ impl Store {
     /// are never in memory together. The store is [loading](Keyspace::is_loading) meanwhile, and
     /// after an error.
     pub(crate) fn install(&mut self, from: &mut dyn std::io::Read) -> std::io::Result<()> {
-        let old = std::mem::replace(&mut *self.write(), Keyspace::loading());
+        let old = self.update(|keyspace| std::mem::replace(keyspace, Keyspace::loading()));
         // Freeing a large map is slow, so the lock is released first.
         drop(old);
         self.restore(from)
     }
 
-    fn write(&self) -> RwLockWriteGuard<'_, Keyspace> {
-        self.keyspace.write().unwrap_or_else(PoisonError::into_inner)
+    /// Changes the contents under the write lock, and publishes their summary.
+    pub(crate) fn update<T>(&self, change: impl FnOnce(&mut Keyspace) -> T) -> T {
+        let mut keyspace = self.keyspace.write().unwrap_or_else(PoisonError::into_inner);
+        let result = change(&mut keyspace);
+        *lock(&self.summary) = Summary {
+            keys: keyspace.len(),
+            bytes: keyspace.bytes(),
+            memory_bytes: keyspace.memory_bytes(),
+            is_loading: keyspace.is_loading(),
+        };
+        result
     }
 }
 
@@ -86,6 +108,15 @@ impl View {
     pub fn read(&self) -> RwLockReadGuard<'_, Keyspace> {
         read(&self.keyspace)
     }
+
+    /// Returns the totals without waiting for a batch that is being applied.
+    pub(crate) fn summary(&self) -> Summary {
+        *lock(&self.summary)
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Ignores poisoning, because no code under the lock can panic in the middle of an update.

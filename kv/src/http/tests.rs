@@ -99,3 +99,18 @@ fn an_expired_certificate_fails_readiness_once_it_keeps_clients_from_being_serve
     replica.refuse(Refusal::NotLeader { leader: None });
     assert!(why_not_ready(&shared).unwrap().contains("Raft port's certificate has expired"));
 }
+
+#[test]
+fn monitoring_does_not_wait_for_a_batch_that_is_being_applied() {
+    let store = crate::store::Store::new();
+    let members = "1=127.0.0.1:7001@1".parse().unwrap();
+    let shared =
+        Server::new(1, Arc::new(FakeReplica::default()), store.view(), members, 1).shared();
+    store.update(|keyspace| keyspace.insert(b"k", b"v"));
+    let (sender, answered) = std::sync::mpsc::channel();
+    let status = store.update(|_| {
+        std::thread::spawn(move || sender.send(status(&shared)));
+        answered.recv_timeout(Duration::from_secs(20)).unwrap()
+    });
+    assert!(status.contains(r#""healthy":true"#) && status.contains(r#""keys":1"#), "{status}");
+}
