@@ -23,7 +23,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use self::stream::Stream;
 use crate::{
     access::{Password, throttle},
-    command::Command,
+    command::{Command, Session},
     resp::Reply,
     slot,
     tls::ClientTls,
@@ -200,6 +200,8 @@ enum Attempt {
     Redirect(SocketAddr),
     /// The request is safe to retry after a pause.
     Retry(String),
+    /// The request may have taken effect, but is safe to retry after a pause.
+    Unknown(String),
 }
 
 impl Client {
@@ -252,10 +254,17 @@ impl Client {
     /// [`ClientError::Lost`] if a write was sent but its outcome is unknown.
     pub fn call(&mut self, words: &[impl AsRef<[u8]>]) -> Result<Reply, ClientError> {
         let request = encode(words);
-        let repeatable = is_repeatable(words);
+        let command = parse(words);
+        let repeatable = !matches!(command, Some(Command::Write { .. } | Command::Order(_)));
+        let is_session_write = matches!(command, Some(Command::Session(Session::Write { .. })));
+        // Added to a failure, which describes only the last attempt.
+        let mut caveat = "";
         let deadline = Instant::now() + self.patience;
         loop {
             let last = match self.attempt(&request, repeatable, deadline)? {
+                Attempt::Answered(Reply::Error(text)) if is_refusal(&text) => {
+                    return Ok(Reply::Error([&text, caveat.as_bytes()].concat().into()));
+                }
                 Attempt::Answered(reply) => return Ok(reply),
                 Attempt::Redirect(address) => {
                     match self.connect(address, deadline) {
@@ -268,9 +277,14 @@ impl Client {
                         },
                     }
                 }
-                Attempt::Retry(last) => last,
+                Attempt::Unknown(last) if is_session_write => {
+                    caveat = "; an earlier attempt may have been applied";
+                    last
+                }
+                Attempt::Retry(last) | Attempt::Unknown(last) => last,
             };
             if Instant::now() >= deadline {
+                let last = last + caveat;
                 return Err(ClientError::Unavailable { patience: self.patience, last });
             }
             std::thread::sleep(RETRY_PAUSE);
@@ -326,13 +340,13 @@ impl Client {
             }
             // Session writes are deduplicated, so they are safe to resend.
             Ok(Reply::Error(text)) if repeatable && text.starts_with(b"UNKNOWN") => {
-                Ok(Attempt::Retry(format!("{address}: {}", String::from_utf8_lossy(&text))))
+                Ok(Attempt::Unknown(format!("{address}: {}", String::from_utf8_lossy(&text))))
             }
             Ok(reply) => {
                 self.connected = Some(connected);
                 Ok(Attempt::Answered(reply))
             }
-            Err(error) if repeatable => Ok(Attempt::Retry(format!("{address}: {error}"))),
+            Err(error) if repeatable => Ok(Attempt::Unknown(format!("{address}: {error}"))),
             Err(source) => Err(ClientError::Lost { address, source }),
         }
     }
@@ -383,10 +397,13 @@ fn encode(words: &[impl AsRef<[u8]>]) -> BytesMut {
     out
 }
 
-/// Returns whether a command is safe to resend.
-fn is_repeatable(words: &[impl AsRef<[u8]>]) -> bool {
-    let words = words.iter().map(|word| Bytes::copy_from_slice(word.as_ref())).collect();
-    !matches!(Command::parse(words), Ok(Command::Write { .. } | Command::Order(_)))
+fn parse(words: &[impl AsRef<[u8]>]) -> Option<Command> {
+    Command::parse(words.iter().map(|word| Bytes::copy_from_slice(word.as_ref())).collect()).ok()
+}
+
+/// Returns whether an error reply rejects one attempt of a write, as opposed to being its result.
+fn is_refusal(text: &[u8]) -> bool {
+    [&b"OOM"[..], b"NOSESSION", b"STALE"].iter().any(|start| text.starts_with(start))
 }
 
 #[cfg(test)]

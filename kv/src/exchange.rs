@@ -32,14 +32,14 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc::UnboundedSender};
 
 pub(crate) use self::event::Event;
 use self::{
-    entry::{full, outcome_reply, redirect, session_task, write_task},
+    entry::{exceeds_max_data, full, outcome_reply, redirect, session_task, write_task},
     event::{PendingRead, Task},
 };
 use crate::{
     access::Level,
     budget::Reservation,
     command::{
-        self, Command, Local,
+        Command, Local,
         operator::{is_end_grace, is_forced},
     },
     limits::{
@@ -52,7 +52,7 @@ use crate::{
     resp::{Decoder, ProtocolError, Reply, reply::put_null_array},
     session::Session,
     shared::Shared,
-    transaction::{Transaction, Watched, may_add},
+    transaction::{Transaction, Watched},
 };
 
 /// The state of one connection. It has no `Debug`, because its input may hold a password.
@@ -294,7 +294,7 @@ impl Exchange {
         (self.input, self.decoder) = (BytesMut::new(), Decoder::new());
         (self.held, self.transaction, self.watched) = (None, None, Watched::default());
         (self.permits_wanted, self.permit) = (0, None);
-        let why = "OOM client buffers have reached client-memory; nothing was done";
+        let why = "OOM client buffers have reached client-memory; this attempt was not applied";
         self.pipeline.push(Reply::error(why));
         self.session.quit = true;
     }
@@ -395,10 +395,7 @@ impl Exchange {
             }
             (Command::Exec, None) => Reply::error("ERR EXEC without MULTI"),
             (Command::Discard, None) => Reply::error("ERR DISCARD without MULTI"),
-            (
-                Command::Write { op, .. } | Command::Session(command::Session::Write { op, .. }),
-                None,
-            ) if may_add(&op) && self.shared.is_full() => full(),
+            (command, None) if exceeds_max_data(&command, &self.shared) => full(),
             (Command::Write { op, slot }, None) => return Some(write_task(op.encode(), slot)),
             (Command::Session(session), None) => return Some(session_task(session)),
             (Command::Unwatch, None) => return Some(Task::Unwatch),

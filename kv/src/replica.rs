@@ -304,13 +304,17 @@ pub enum Kind {
 impl Refusal {
     /// Returns the error reply, which tells the client to redirect, retry or check the outcome.
     /// `slot` is the Redis Cluster hash slot to name in a redirect.
+    ///
+    /// A refusal speaks only of this attempt, because a session may be retrying an applied write.
     #[must_use]
     pub fn reply(self, kind: Kind, slot: u16, own_id: u64, members: &Members) -> Reply {
         match (self, kind) {
             (Self::NotLeader { leader }, _) => {
                 match leader.filter(|id| *id != own_id).and_then(|id| members.client(id)) {
                     Some(to) => slot::moved(slot, to),
-                    None => Reply::error("CLUSTERDOWN no leader is known; nothing was done"),
+                    None => {
+                        Reply::error("CLUSTERDOWN no leader is known; this attempt was not applied")
+                    }
                 }
             }
             (Self::Unknown, Kind::Write) => Reply::error(
@@ -321,15 +325,18 @@ impl Refusal {
                 Reply::error("TRYAGAIN leadership ended during this read; nothing was done")
             }
             (Self::TooLarge, _) => Reply::error("ERR the command does not fit a log entry"),
-            (Self::NotKept, _) => {
-                Reply::error("NOTKEPT the write was applied, but its reply exceeds client-memory")
-            }
+            (Self::NotKept, _) => not_kept(),
             (Self::Busy, _) => {
-                Reply::error("TRYAGAIN too many requests in flight; nothing was done")
+                Reply::error("TRYAGAIN too many requests in flight; this attempt was not applied")
             }
             (Self::Stopped, _) => {
-                Reply::error("CLUSTERDOWN this node is stopping; nothing was done")
+                Reply::error("CLUSTERDOWN this node is stopping; this attempt was not applied")
             }
         }
     }
+}
+
+/// The reply to a write whose own reply was dropped because of the client memory limit.
+pub(crate) fn not_kept() -> Reply {
+    Reply::error("NOTKEPT the write was applied, but its reply exceeds client-memory")
 }

@@ -18,11 +18,10 @@ use hardlog_kv::{
     meters::Scrape,
     replica::raft::RaftReplica,
     server::Server,
-    store::{Store, View},
+    store::{Machine, Store, View},
 };
 use hardlog_raft::{
     Handle, Node, NodeConfig, RoleName,
-    sessions::{self, Sessions},
     status::RecoveryState,
     trace::{Header, Tracer},
     transport::{Security, Tls, TlsError},
@@ -86,7 +85,7 @@ fn serve(
 
     let store = Store::new();
     let view = store.view();
-    let store = Sessions::new(store, sessions::Limits::default());
+    let store = Machine::new(store, settings.bounds.client_memory);
     let contacts = settings.hosts.contacts(&settings.peers);
     let config = node_config(&settings, output)?;
     let certificates = certificates(&settings)?;

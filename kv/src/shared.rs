@@ -20,7 +20,7 @@ use crate::{
     limits::{CLIENT_MEMORY, COMMAND_MAX, WRITES_KIB_MAX},
     members::Members,
     meters::{Meters, Stats},
-    replica::Replica,
+    replica::{Replica, Role},
     resp::Reply,
     store::{Summary, View},
 };
@@ -159,9 +159,12 @@ impl Shared {
         self.replica.members(&self.known)
     }
 
-    /// Returns whether the keys and values have reached `max-data`.
+    /// Returns whether the keys and values have reached `max-data`. Only the leader enforces that
+    /// limit, because other nodes may lag and must redirect the client.
     pub(crate) fn is_full(&self) -> bool {
-        self.data_max < u64::MAX && self.view.summary().bytes >= self.data_max
+        self.data_max < u64::MAX
+            && self.view.summary().bytes >= self.data_max
+            && self.replica.status().role == Role::Leader
     }
 
     /// Advances the shutdown to `phase`.

@@ -10,13 +10,16 @@
 
 mod apply;
 mod keyspace;
+mod machine;
 mod snapshot;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 
 use bytes::Bytes;
 
-pub use self::{keyspace::Keyspace, snapshot::Frozen};
+pub(crate) use self::machine::DROPPED_REPLY;
+use self::machine::Serials;
+pub use self::{keyspace::Keyspace, machine::Machine, snapshot::Frozen};
 use crate::{op::Op, outcome::Outcome, wire::DecodeError};
 
 /// The write handle of the store, owned by the Raft node.
@@ -24,6 +27,7 @@ use crate::{op::Op, outcome::Outcome, wire::DecodeError};
 pub struct Store {
     keyspace: Arc<RwLock<Keyspace>>,
     summary: Arc<Mutex<Summary>>,
+    serials: Arc<Mutex<Serials>>,
 }
 
 /// A read handle of the store.
@@ -31,6 +35,7 @@ pub struct Store {
 pub struct View {
     keyspace: Arc<RwLock<Keyspace>>,
     summary: Arc<Mutex<Summary>>,
+    serials: Arc<Mutex<Serials>>,
 }
 
 /// The totals of the [`Keyspace`] after the latest batch. They have their own lock, so that
@@ -53,7 +58,11 @@ impl Store {
     /// Returns a read handle that sees each command once it is applied.
     #[must_use]
     pub fn view(&self) -> View {
-        View { keyspace: Arc::clone(&self.keyspace), summary: Arc::clone(&self.summary) }
+        View {
+            keyspace: Arc::clone(&self.keyspace),
+            summary: Arc::clone(&self.summary),
+            serials: Arc::clone(&self.serials),
+        }
     }
 
     /// Applies commands in order and returns one outcome each. Readers see all of them or none.
@@ -112,6 +121,12 @@ impl View {
     /// Returns the totals without waiting for a batch that is being applied.
     pub(crate) fn summary(&self) -> Summary {
         *lock(&self.summary)
+    }
+
+    /// Returns whether a session's write is known to be in the applied log. Proposing it again then
+    /// cannot change the store.
+    pub(crate) fn has_applied(&self, client: u64, serial: u64) -> bool {
+        lock(&self.serials).contains(client, serial)
     }
 }
 

@@ -133,3 +133,16 @@ fn a_write_to_a_stalled_node_ends_at_the_deadline_and_is_not_repeated() {
     other.set_nonblocking(true).unwrap();
     assert!(other.accept().is_err());
 }
+
+#[test]
+fn a_refused_retry_of_a_session_write_mentions_the_earlier_attempt() {
+    let write = ["SESSION", "1", "1", "INCR", "n"];
+    let (address, _) = server(vec![String::new(), "-OOM x\r\n".into()]);
+    let expected = Reply::error("OOM x; an earlier attempt may have been applied");
+    assert_eq!(client(address).call(&write).unwrap(), expected);
+    let (address, _) = server(vec!["-OOM x\r\n".into()]);
+    assert_eq!(client(address).call(&write).unwrap(), Reply::error("OOM x"));
+    let (address, _) = server(vec![String::new()]);
+    let error = Client::new(vec![address], Duration::ZERO).call(&write).unwrap_err();
+    assert!(error.to_string().ends_with("may have been applied"), "{error}");
+}

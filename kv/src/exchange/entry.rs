@@ -10,15 +10,27 @@ use super::Task;
 use crate::{
     command::{self, Command},
     outcome::Outcome,
-    replica::{Kind, Refusal, Role},
+    replica::{Kind, Refusal, Role, not_kept},
     resp::Reply,
     shared::Shared,
-    transaction::Answers,
+    store::DROPPED_REPLY,
+    transaction::{Answers, may_add},
 };
+
+/// Returns whether `max-data` forbids a command. A retry of an applied write adds no data.
+pub(super) fn exceeds_max_data(command: &Command, shared: &Shared) -> bool {
+    match command {
+        Command::Write { op, .. } => may_add(op) && shared.is_full(),
+        Command::Session(command::Session::Write { client, serial, op, .. }) => {
+            may_add(op) && shared.is_full() && !shared.view.has_applied(*client, *serial)
+        }
+        _ => false,
+    }
+}
 
 /// The reply to a write that is rejected because the store has reached `max-data`.
 pub(super) fn full() -> Reply {
-    Reply::error("OOM the data has reached max-data; nothing was done")
+    Reply::error("OOM the data has reached max-data; this attempt was not applied")
 }
 
 /// Returns an error reply, usually a redirect, if a data command in a transaction reached a node
@@ -57,6 +69,7 @@ pub(super) fn session_task(session: command::Session) -> Task {
 
 pub(super) fn outcome_reply(answer: &Bytes) -> Reply {
     let outcome = match SessionReply::decode(answer) {
+        Ok(SessionReply::Reply(outcome)) if outcome == DROPPED_REPLY[..] => return not_kept(),
         Ok(SessionReply::Reply(outcome)) => Outcome::decode(outcome),
         Ok(SessionReply::Opened { client }) => {
             return Reply::Integer(i64::try_from(client).unwrap_or(i64::MAX));

@@ -9,14 +9,12 @@ use super::{
     Damage, Health, Order, OrderDone, OrderRefusal, Peer, Progress, Proposal, ReadDone, Refusal,
     Replica, Role, Status, WriteDone,
 };
-use hardlog_raft::{
-    Command, StateMachine,
-    sessions::{Limits, Sessions},
-};
+use hardlog_raft::{Command, StateMachine};
 
 use crate::{
+    limits::CLIENT_MEMORY,
     members::Members,
-    store::{Store, View},
+    store::{Machine, Store, View},
 };
 
 enum Call {
@@ -25,7 +23,7 @@ enum Call {
 }
 
 struct State {
-    store: Sessions<Store>,
+    store: Machine,
     view: View,
     holding: bool,
     held: Vec<Call>,
@@ -51,7 +49,7 @@ impl Default for FakeReplica {
         let store = Store::new();
         let state = State {
             view: store.view(),
-            store: Sessions::new(store, Limits::default()),
+            store: Machine::new(store, CLIENT_MEMORY),
             holding: false,
             held: Vec::new(),
             refusal: None,

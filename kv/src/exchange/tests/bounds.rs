@@ -157,3 +157,45 @@ fn a_partly_installed_snapshot_serves_no_reads() {
         assert!(client.send(read).starts_with("-TRYAGAIN this node is loading"), "{read}");
     }
 }
+
+#[test]
+fn a_full_store_answers_the_retry_of_an_applied_write_with_its_first_reply() {
+    let mut client = TestClient::within(Bounds { data_max: 5, ..Bounds::default() });
+    client.send("SESSION OPEN\r\n");
+    for _ in 0..2 {
+        assert_eq!(client.send("SESSION 1 2 APPEND k 123456\r\n"), ":6\r\n");
+    }
+    for serial in [1, 3] {
+        assert!(client.send(&format!("SESSION 1 {serial} INCR n\r\n")).starts_with("-OOM "));
+    }
+    assert_eq!(client.send("GETDEL k\r\n"), "$6\r\n123456\r\n");
+    assert_eq!(client.send("SESSION 1 3 INCR n\r\n"), ":1\r\n", "a refusal uses up no serial");
+}
+
+#[test]
+fn a_full_follower_redirects_writes() {
+    let mut client = TestClient::within(Bounds { data_max: 5, ..Bounds::default() });
+    client.send("SET k 123456\r\nMULTI\r\nSET foo 1\r\n");
+    client.replica.refuse(Refusal::NotLeader { leader: Some(2) });
+    for write in ["EXEC", "SET foo 1", "SESSION 1 1 SET foo 1"] {
+        assert_eq!(client.send(&format!("{write}\r\n")), "-MOVED 12182 127.0.0.1:7002\r\n");
+    }
+}
+
+#[test]
+fn a_refusal_of_a_retry_speaks_only_of_that_attempt() {
+    let mut client = TestClient::new();
+    client.send("SESSION OPEN\r\nSESSION 1 1 INCR n\r\n");
+    for refusal in [Refusal::Busy, Refusal::Stopped, Refusal::NotLeader { leader: None }] {
+        client.replica.refuse(refusal);
+        let output = client.send("SESSION 1 1 INCR n\r\n");
+        assert!(output.ends_with("; this attempt was not applied\r\n"), "{output}");
+    }
+}
+
+#[test]
+fn a_reply_that_the_store_dropped_is_reported_as_not_kept() {
+    let dropped = Bytes::from_static(&crate::store::DROPPED_REPLY);
+    let answer = hardlog_raft::sessions::SessionReply::Reply(dropped).encode();
+    assert_eq!(outcome_reply(&answer), crate::replica::not_kept());
+}
