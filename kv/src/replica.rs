@@ -108,7 +108,9 @@ pub trait Replica: Send + Sync + 'static {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Order {
     /// Adds a node as a learner, and promotes it once it has caught up if `votes` is set. If the
-    /// node is already a member with a different address, only updates the address.
+    /// node is already a member with a different address, only updates the address, which must be
+    /// forced if a joining node has announced it. If it is a learner with the same address and
+    /// `votes` is set, promotes it.
     Add {
         /// The node's id, which no other node may ever have used.
         id: u64,
@@ -136,7 +138,7 @@ pub enum Order {
 pub struct OrderOptions {
     /// The client's address, for the node's log messages.
     pub client: Option<SocketAddr>,
-    /// Whether to skip the safety checks of a removal.
+    /// Whether to skip the safety checks of a removal or a change of address.
     pub force: bool,
 }
 

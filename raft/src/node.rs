@@ -329,7 +329,7 @@ impl Runner {
             self.driver.read(call);
         }
         for request in input.admin_requests {
-            if let Some(request) = self.refuse_premature_addition(request) {
+            if let Some(request) = self.check_addresses(request) {
                 self.driver.admin_request(request, out);
             }
             self.announce_membership();

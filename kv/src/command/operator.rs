@@ -9,8 +9,8 @@ use crate::{
     resp::{Reply, integer},
 };
 
-/// `INFO | LEADER | PEERS | SNAPSHOT | ADD id IP:PORT@RAFTPORT [LEARNER] | REMOVE id [FORCE] |
-/// TRANSFER [id]`.
+/// `INFO | LEADER | PEERS | SNAPSHOT | ADD id IP:PORT@RAFTPORT [LEARNER | FORCE] |
+/// REMOVE id [FORCE] | TRANSFER [id]`.
 pub(super) fn raft(arguments: &[Bytes]) -> Result<Command, Reply> {
     let (name, rest) = arguments.split_first().ok_or_else(syntax)?;
     let ask = |raft| Ok(Command::Local(Local::Raft(raft)));
@@ -25,23 +25,24 @@ pub(super) fn raft(arguments: &[Bytes]) -> Result<Command, Reply> {
         }
         (b"REMOVE", [id]) => Order::Remove { id: number(id)? },
         // `Order` has no field for FORCE, so the exchange checks `is_forced`.
+        (b"ADD", [id, address, force]) if is_force(force) => add(id, address, true)?,
         (b"REMOVE", [id, force]) if is_force(force) => Order::Remove { id: number(id)? },
         (b"TRANSFER", []) => Order::Transfer { to: None },
         (b"TRANSFER", [id]) => Order::Transfer { to: Some(number(id)?) },
         _ => {
             return Err(Reply::error(
                 "ERR RAFT supports only INFO, LEADER, PEERS, SNAPSHOT, ADD id IP:PORT@RAFTPORT \
-                 [LEARNER], REMOVE id [FORCE], TRANSFER [id] and ENDGRACE",
+                 [LEARNER | FORCE], REMOVE id [FORCE], TRANSFER [id] and ENDGRACE",
             ));
         }
     };
     Ok(Command::Order(order))
 }
 
-/// Returns whether a request is `RAFT REMOVE id FORCE`. [`Order`] cannot carry the FORCE option,
+/// Returns whether a request is a RAFT command with FORCE. [`Order`] cannot carry that option,
 /// because adding a field or variant to that released, exhaustive enum would break its users.
 pub(crate) fn is_forced(request: &[Bytes]) -> bool {
-    matches!(request, [raft, _, _, force] if raft.eq_ignore_ascii_case(b"RAFT") && is_force(force))
+    matches!(request, [raft, _, _, .., force] if raft.eq_ignore_ascii_case(b"RAFT") && is_force(force))
 }
 
 /// Whether a request is `RAFT ENDGRACE`. [`Command`] is exhaustive and has no variant for it.

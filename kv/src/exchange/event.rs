@@ -44,7 +44,7 @@ pub(super) enum Task {
     EndGrace,
     Order {
         order: Order,
-        /// Whether to skip the safety checks of a removal.
+        /// Whether to skip the safety checks of a removal or a change of address.
         forced: bool,
     },
 }

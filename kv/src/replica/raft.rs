@@ -5,8 +5,8 @@ use std::{io, net::SocketAddr};
 use bytes::Bytes;
 use hardlog::{KeyId, Mode};
 use hardlog_raft::{
-    AdminError, Change, ChangeRequest, Cluster, Command, FrozenSnapshot, Handle, ProposeError,
-    RoleName, StateMachine, core::Refused,
+    AdminError, Change, ChangeError, ChangeRequest, Cluster, Command, FrozenSnapshot, Handle,
+    ProposeError, RoleName, StateMachine, core::Refused,
 };
 
 use super::{
@@ -101,12 +101,7 @@ impl Replica for RaftReplica {
                     .transfer_leadership(to, move |result| done(result.map_err(refusal)));
             }
             Order::Add { id, member, votes } => {
-                let member = member.record();
-                match self.handle.cluster().membership.members().get(&id) {
-                    // An existing member has a new address.
-                    Some(known) if *known != member => Change::Update { id, member },
-                    _ => Change::AddLearner { id, member, promote: votes },
-                }
+                addition(id, member.record(), votes, &self.handle.cluster())
             }
             Order::Remove { id } if options.force => Change::Remove { id },
             Order::Remove { id } => {
@@ -215,6 +210,16 @@ fn addresses_of(id: u64, member: &hardlog_raft::Member, known: &Members) -> Opti
     }
 }
 
+/// Returns the change that `RAFT ADD` requests.
+fn addition(id: u64, member: hardlog_raft::Member, votes: bool, cluster: &Cluster) -> Change {
+    let stays_learner = cluster.membership.learners().get(&id) == Some(&false);
+    match cluster.membership.members().get(&id) {
+        Some(known) if *known != member => Change::Update { id, member },
+        Some(_) if votes && stays_learner => Change::Promote { id },
+        _ => Change::AddLearner { id, member, promote: votes },
+    }
+}
+
 /// Returns the reason why node `id` should not be removed yet, if any.
 fn removal_blocker(id: u64, cluster: &Cluster) -> Option<String> {
     let other = cluster.lacking.iter().find(|other| **other != id)?;
@@ -227,7 +232,7 @@ fn removal_blocker(id: u64, cluster: &Cluster) -> Option<String> {
     })
 }
 
-/// Converts the error of a membership change, and adds advice if a removal would lose the quorum.
+/// Converts the error of a membership change, and adds the next step if one is known.
 fn change_refusal(change: &Change, error: AdminError) -> OrderRefusal {
     match (change, error) {
         (Change::Remove { id }, AdminError::Refused(Refused::NotCaughtUp(absent))) => {
@@ -237,6 +242,13 @@ fn change_refusal(change: &Change, error: AdminError) -> OrderRefusal {
                  anyway, and stops the cluster until node {absent} is back"
             ))
         }
+        (
+            Change::Update { id, .. },
+            AdminError::Refused(Refused::Change(ChangeError::Member(_))),
+        ) => OrderRefusal::Senseless(format!(
+            "node {id} is already a member, and a node with another id waits at that address: \
+                 add it under its own id, or append FORCE if node {id} has taken over the address"
+        )),
         _ => refusal(error),
     }
 }

@@ -3,6 +3,7 @@
 use std::{
     io::{BufReader, Write},
     net::{SocketAddr, TcpStream},
+    path::Path,
     process::{Child, Command, Stdio},
 };
 
@@ -58,6 +59,25 @@ pub(crate) fn free() -> u16 {
     std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
 }
 
+/// Starts node 4, and returns it with its client address and its argument for RAFT ADD.
+fn start_joining_node(cluster: &TestCluster, dir: &Path) -> (ExtraNode, SocketAddr, String) {
+    let (client_port, raft_port) = (free(), free());
+    let place = format!("127.0.0.1:{client_port}@{raft_port}");
+    let address: SocketAddr = format!("127.0.0.1:{client_port}").parse().unwrap();
+    let arguments = cluster.nodes.serve_arguments(1);
+    let number = arguments.iter().find(|argument| argument.starts_with("--cluster=")).unwrap();
+    let child = Command::new(PROGRAM)
+        .args(["serve", "--id=4", "--create", "--join", number])
+        .arg(format!("--dir={}", dir.join("node-4").display()))
+        .arg(format!("--peers={},4={place}", cluster.nodes.members()))
+        .stdout(Stdio::null())
+        .spawn()
+        .unwrap();
+    let extra = ExtraNode(child);
+    until("the new node", || Connection::open(address).ok());
+    (extra, address, place)
+}
+
 #[test]
 fn raft_transfer_moves_leadership_to_the_named_node() {
     let cluster = TestCluster::start();
@@ -76,27 +96,17 @@ fn raft_transfer_moves_leadership_to_the_named_node() {
 }
 
 #[test]
-fn a_node_is_added_catches_up_votes_and_clients_find_it_and_one_is_removed() {
+fn a_learner_is_added_and_promoted_and_clients_find_it_and_one_is_removed() {
     let cluster = TestCluster::start();
     let mut client = cluster.client();
     for n in 0..50 {
         assert_eq!(client.call(&["SET", &format!("key-{n}"), "v"]).unwrap(), Reply::OK);
     }
     let dir = tempfile::tempdir().unwrap();
-    let (client_port, raft_port) = (free(), free());
-    let place = format!("127.0.0.1:{client_port}@{raft_port}");
-    let address: SocketAddr = format!("127.0.0.1:{client_port}").parse().unwrap();
-    let arguments = cluster.nodes.serve_arguments(1);
-    let number = arguments.iter().find(|argument| argument.starts_with("--cluster=")).unwrap();
-    let child = Command::new(PROGRAM)
-        .args(["serve", "--id=4", "--create", "--join", number])
-        .arg(format!("--dir={}", dir.path().join("node-4").display()))
-        .arg(format!("--peers={},4={place}", cluster.nodes.members()))
-        .stdout(Stdio::null())
-        .spawn()
-        .unwrap();
-    let _extra = ExtraNode(child);
-    until("the new node", || Connection::open(address).ok());
+    let (_extra, address, place) = start_joining_node(&cluster, dir.path());
+    order(&cluster, &["RAFT", "ADD", "4", &place, "LEARNER"]);
+    assert_eq!(role(&cluster, 4).as_deref(), Some("learner"));
+    // Adding a learner again promotes it.
     order(&cluster, &["RAFT", "ADD", "4", &place]);
     until("a fourth voter", || (role(&cluster, 4)? == "follower").then_some(()));
     let commit = info(cluster.address(cluster.leader()), "commit").unwrap().parse::<u64>().unwrap();
@@ -207,4 +217,32 @@ fn a_removal_that_leaves_no_live_majority_needs_force() {
     assert!(matches!(&forced, Reply::Error(why) if why.starts_with(b"UNKNOWN")), "{forced:?}");
     cluster.nodes.start(down).unwrap();
     write_with_retry(&mut cluster.client(), &["SET", "again", "available"]);
+}
+
+#[test]
+fn a_joining_node_is_not_added_under_the_id_of_a_member() {
+    let cluster = TestCluster::start();
+    let dir = tempfile::tempdir().unwrap();
+    let (_extra, address, place) = start_joining_node(&cluster, dir.path());
+    let id = 1 + cluster.leader() % 3;
+    let number = id.to_string();
+    let own = peer_field(&cluster, id, "raft").unwrap();
+    let own = format!("{}@{}", cluster.address(id), own.rsplit_once(':').unwrap().1);
+    until("the refusal", || {
+        match cluster.client().call(&["RAFT", "ADD", &number, &place]).ok()? {
+            Reply::Error(why) => {
+                String::from_utf8_lossy(&why).contains("already a member").then_some(())
+            }
+            // The leader has not heard from the new node yet.
+            _ => {
+                order(&cluster, &["RAFT", "ADD", &number, &own]);
+                None
+            }
+        }
+    });
+    assert_eq!(peer_field(&cluster, id, "client"), Some(cluster.address(id).to_string()));
+    order(&cluster, &["RAFT", "ADD", &number, &place, "FORCE"]);
+    assert_eq!(peer_field(&cluster, id, "client"), Some(address.to_string()));
+    order(&cluster, &["RAFT", "ADD", &number, &own]);
+    assert_eq!(peer_field(&cluster, id, "client"), Some(cluster.address(id).to_string()));
 }

@@ -36,7 +36,8 @@ impl ChangeRequest {
     }
 
     /// Whether to make the change even if no majority of the new voters is reachable. The cluster
-    /// is then unavailable until enough of them return.
+    /// is then unavailable until enough of them return. It also lets a member take an address that a
+    /// joining node has announced.
     #[must_use]
     pub fn force(self, force: bool) -> Self {
         Self { force, ..self }

@@ -23,6 +23,7 @@ use crate::{
     driver::admin::AdminRequest,
     error::Error,
     member::{ABOUT_MAX, Member},
+    membership::ChangeError,
     message::NodeId,
     transport::{Admission, Endpoint, Host, Notice},
 };
@@ -290,22 +291,37 @@ impl Runner {
         stale.find(|(id, _)| !self.peers.announced.contains_key(id))
     }
 
-    /// Refuses to add a node while this possible copy is still replacing the stored addresses,
-    /// because the new node would dial the original cluster. Returns any other request.
-    pub(super) fn refuse_premature_addition(&self, request: AdminRequest) -> Option<AdminRequest> {
-        let is_premature = self.peers.relocated
-            && self.driver.core().role() == RoleName::Leader
-            && self.next_address_update().is_some();
-        match request {
+    /// Refuses a change that would make a node dial the wrong peer. Returns any other request.
+    pub(super) fn check_addresses(&self, request: AdminRequest) -> Option<AdminRequest> {
+        let is_leader = self.driver.core().role() == RoleName::Leader;
+        // This possible copy is still replacing the stored addresses, so a new node would dial the
+        // original cluster.
+        let is_premature =
+            self.peers.relocated && is_leader && self.next_address_update().is_some();
+        let (call, refused) = match request {
             AdminRequest::Change(Change::AddLearner { .. }, call)
             | AdminRequest::ForceChange(Change::AddLearner { .. }, call)
                 if is_premature =>
             {
-                call.answer(Ok(Err(Refused::ChangeUnderWay)));
-                None
+                (call, Refused::ChangeUnderWay)
             }
-            request => Some(request),
-        }
+            // The operator meant to add that node, and mistyped its id.
+            AdminRequest::Change(Change::Update { id, member }, call)
+                if is_leader && self.is_address_of_joining_node(&member) =>
+            {
+                (call, Refused::Change(ChangeError::Member(id)))
+            }
+            request => return Some(request),
+        };
+        call.answer(Ok(Err(refused)));
+        None
+    }
+
+    /// Whether a node that has never been a member has announced the address of `member`.
+    fn is_address_of_joining_node(&self, member: &Member) -> bool {
+        let core = self.driver.core();
+        let mut joining = self.peers.announced.iter().filter(|(id, _)| !core.has_been_member(**id));
+        member.address.is_some() && joining.any(|(_, own)| own.address == member.address)
     }
 
     /// Trusts the addresses in the log again once all of them are confirmed and committed.
