@@ -21,7 +21,7 @@ use std::{
     collections::{BTreeMap, VecDeque},
     convert::Infallible,
     io,
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
@@ -188,10 +188,21 @@ fn why_not_ready(shared: &Shared) -> Option<String> {
         return Some(why.to_owned());
     }
     (progress.catching_up || shared.view.summary().is_loading).then(|| {
+        if let Some(why) = disk_full(shared) {
+            return why.to_owned();
+        }
         let target = progress.leader_commit.map(|commit| format!(" of {commit}"));
         let applied = shared.replica.status().applied;
         format!("the node is catching up: applied index {applied}{}", target.unwrap_or_default())
     })
+}
+
+/// Blames a full disk, if there is one, for a node's lack of progress. A node that cannot store
+/// entries also forgets its leader, and would otherwise seem to be cut off.
+fn disk_full(shared: &Shared) -> Option<&'static str> {
+    shared.disk_full.load(Ordering::Relaxed).then_some(
+        "the disk is full: the log has no room for a new segment. Free space on its file system",
+    )
 }
 
 /// Returns the reason why the node cannot serve at all, if any.
@@ -218,7 +229,9 @@ fn why_unhealthy(shared: &Shared) -> Option<&'static str> {
                 "the node needs entries that no reachable peer has: start the nodes that are down",
             );
         }
-        RecoveryState::Patient => return Some("the node is repairing its log from peers"),
+        RecoveryState::Patient => {
+            return disk_full(shared).or(Some("the node is repairing its log from peers"));
+        }
         RecoveryState::Replace if damage.refused_by.is_some() => {
             return Some(
                 "the node's disk was wiped or rolled back to an older copy: replace the node with \
@@ -245,10 +258,10 @@ fn why_unhealthy(shared: &Shared) -> Option<&'static str> {
         None if shared.replica.progress().joining => {
             "no leader is known, and this node is not a member yet: add it with RAFT ADD"
         }
-        None => {
+        None => disk_full(shared).unwrap_or(
             "no leader is known: this node reaches no majority. Check the other nodes, because it \
-             may be cut off, or may have been removed while it was down"
-        }
+             may be cut off, or may have been removed while it was down",
+        ),
     })
 }
 

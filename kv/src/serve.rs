@@ -54,6 +54,9 @@ const FAILURE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// consecutive polls have found it waiting for the same entry.
 const POLLS_BEFORE_REPORT: u32 = 25;
 
+/// The space that a log needs for its ballast files, besides a new segment, to accept entries again.
+const BALLAST_BYTES: u64 = 2 << 20;
+
 /// Runs the node.
 pub(crate) fn run(args: ServeArgs) -> Result<(), Failure> {
     let (stop_with_stdin, broken_reads) = (args.stop_with_stdin, args.break_reads_for_tests);
@@ -111,6 +114,7 @@ fn serve(
     }
     let server = server(&settings, access, Arc::new(replica), view);
     let server = Arc::new(server.with_certificates(certificates.clone()));
+    server.watch_disk(settings.dir.clone(), settings.segment_bytes + BALLAST_BYTES)?;
     runtime.spawn(certificates.watch());
     own_address::follow(&settings, node.handle())?;
     let watched = Arc::clone(&server);

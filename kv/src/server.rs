@@ -1,5 +1,6 @@
 //! Accepts client connections up to a limit, and spawns a task for each.
 
+mod disk;
 mod stop;
 
 use std::{

@@ -3,7 +3,10 @@
 
 use std::{
     fmt,
-    sync::{Arc, atomic::Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::{Duration, Instant},
 };
 
@@ -89,6 +92,8 @@ pub(crate) struct Shared {
     pub(crate) data_max: u64,
     /// The maximum command size in bytes.
     pub(crate) command_max: u64,
+    /// Whether the log's file system has too little free space for a new segment.
+    pub(crate) disk_full: AtomicBool,
     pub(crate) meters: Meters,
     phase: watch::Sender<Phase>,
 }
@@ -128,6 +133,7 @@ impl Shared {
             stall_max: STALL_MAX,
             data_max: u64::MAX,
             command_max: COMMAND_MAX as u64,
+            disk_full: AtomicBool::new(false),
             meters: Meters::new(),
             phase: watch::Sender::new(Phase::Serving),
         }

@@ -114,3 +114,18 @@ fn monitoring_does_not_wait_for_a_batch_that_is_being_applied() {
     });
     assert!(status.contains(r#""healthy":true"#) && status.contains(r#""keys":1"#), "{status}");
 }
+
+#[test]
+fn a_node_that_is_not_ready_blames_its_full_disk() {
+    let (replica, server) = node();
+    let shared = server.shared();
+    let blames_disk = || why_not_ready(&shared).unwrap().starts_with("the disk is full");
+    shared.disk_full.store(true, Ordering::Relaxed);
+    assert_eq!(why_not_ready(&shared), None, "the active segment may still have room");
+    replica.set_progress(Progress { catching_up: true, ..Progress::default() });
+    assert!(blames_disk());
+    replica.refuse(Refusal::NotLeader { leader: None });
+    assert!(blames_disk());
+    replica.set_damage(Damage { standing: RecoveryState::Patient, ..Damage::default() });
+    assert!(blames_disk());
+}
