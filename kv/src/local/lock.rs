@@ -18,7 +18,14 @@ const ORPHAN_TIMEOUT: Duration = Duration::from_secs(7);
 /// The directory lock, released on drop or when the process exits.
 #[derive(Debug)]
 pub(super) struct Lock {
-    _file: File,
+    file: File,
+}
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        // Closing is not enough: a child process shares the lock between its fork and its exec.
+        let _ = self.file.unlock();
+    }
 }
 
 /// Locks a directory. If the file system cannot lock directories, the locks on the nodes' logs
@@ -34,7 +41,7 @@ pub(super) fn take(dir: &Path) -> io::Result<Lock> {
             io::ErrorKind::ResourceBusy,
             format!("{} is in use: a cluster is already running there", dir.display()),
         )),
-        Ok(()) | Err(TryLockError::Error(_)) => Ok(Lock { _file: file }),
+        Ok(()) | Err(TryLockError::Error(_)) => Ok(Lock { file }),
     }
 }
 
