@@ -1,10 +1,15 @@
 //! Three nodes recover from power cuts and lost log tails without an operator.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use hardlog::{
     Groups, Options,
-    fs::sim::{Model, Rng, SimFs},
+    fs::{
+        Fs,
+        disk::DiskFs,
+        sim::{Model, Rng, SimFs},
+    },
+    repair::{self, ApplyOptions, RepairOptions},
 };
 use hardlog_raft_rs::{
     LogStorage, Node, accept_lost_vote, open_groups,
@@ -229,10 +234,13 @@ fn a_trim_and_a_restart_do_not_end_a_recovery() {
     assert!(cluster.node(2).recovery().is_some());
 }
 
-#[test]
-fn no_node_starts_on_a_log_that_may_have_lost_a_vote_until_that_is_accepted() {
+fn options() -> Options {
+    Options::new().segment_size(1 << 20)
+}
+
+/// Returns a directory with the groups 7 and 8, whose truncation has removed votes of group 8.
+fn directory_with_lost_votes() -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
-    let options = || Options::new().segment_size(1 << 20);
     let groups = Groups::create(&dir, options()).unwrap();
     for (key, ids) in [(7, &[1][..]), (8, &[1, 2, 3])] {
         LogStorage::new(groups.add(key).unwrap()).unwrap().bootstrap(voters(ids)).unwrap();
@@ -245,6 +253,29 @@ fn no_node_starts_on_a_log_that_may_have_lost_a_vote_until_that_is_accepted() {
     drop(log);
     groups.close().unwrap();
     truncate_newest_segment(dir.path());
+    dir
+}
+
+#[test]
+fn no_node_starts_after_a_repair_that_may_have_lost_a_vote() {
+    let dir = directory_with_lost_votes();
+    let fs: Arc<dyn Fs> = Arc::new(DiskFs::new(dir.path()));
+    let plan = repair::plan(&*fs, &RepairOptions::default()).unwrap();
+    let accept = plan.to_accept().map(|loss| loss.first..=loss.last.unwrap_or(u64::MAX));
+    let how = ApplyOptions { accept, options: options(), ..ApplyOptions::default() };
+    assert!(repair::apply(&fs, &RepairOptions::default(), &how).unwrap().opened.is_some());
+    for _ in 0..2 {
+        let (groups, report) = open_groups(&dir, options()).unwrap();
+        assert!(!report.vote_maybe_lost());
+        let storage = LogStorage::new(groups.get(8).unwrap()).unwrap();
+        let error = Node::new(&Config::new(1), storage, &logger()).unwrap_err();
+        assert!(error.to_string().contains("may have lost a vote"), "{error}");
+    }
+}
+
+#[test]
+fn no_node_starts_on_a_log_that_may_have_lost_a_vote_until_that_is_accepted() {
+    let dir = directory_with_lost_votes();
     for is_first_open in [true, false] {
         let (groups, report) = open_groups(&dir, options()).unwrap();
         assert_eq!(report.vote_maybe_lost(), is_first_open);
