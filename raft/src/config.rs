@@ -205,7 +205,7 @@ impl Config {
     pub fn within_batch(mut self, batch_max: u64) -> Self {
         let room = batch_max.saturating_sub(BATCH_EXTRA);
         self.command_bytes_max = self.command_bytes_max.min(room / 2);
-        self.unsaved_bytes_max = self.unsaved_bytes_max.min(room / 8 * 3);
+        self.unsaved_bytes_max = self.unsaved_bytes_max.min((room / 8 * 3).max(1));
         self.append_bytes_max = self.append_bytes_max.min(room / 8).max(1);
         self
     }
@@ -270,6 +270,8 @@ impl Config {
             (self.append_bytes_max == 0, "append_bytes_max must be at least 1"),
             (self.inflight_max == 0, "inflight_max must be at least 1"),
             (self.inflight_bytes_max == 0, "inflight_bytes_max must be at least 1"),
+            (self.uncommitted_bytes_max == 0, "uncommitted_bytes_max must be at least 1"),
+            (self.unsaved_bytes_max == 0, "unsaved_bytes_max must be at least 1"),
             (self.pending_max == 0, "pending_max must be at least 1"),
             (
                 !(1..=16 << 20).contains(&self.snapshot_chunk_bytes),
@@ -298,6 +300,12 @@ mod tests {
         assert_eq!(Config::classic().check(), Ok(()));
         let classic = Config::classic();
         assert!(!classic.pre_vote && !classic.check_quorum && !classic.leader_no_op);
+    }
+
+    #[test]
+    fn limits_that_would_refuse_every_proposal_are_invalid() {
+        assert!(Config { unsaved_bytes_max: 0, ..Config::production() }.check().is_err());
+        assert!(Config { uncommitted_bytes_max: 0, ..Config::production() }.check().is_err());
     }
 
     #[test]
