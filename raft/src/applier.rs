@@ -1,8 +1,8 @@
 //! The apply thread, which owns the state machine.
 //!
-//! The driver tells it how far to apply. It reads entries from the log. If the log no longer has
-//! the next entry, a peer's snapshot has replaced it, and the thread restores whichever snapshot
-//! the log marks at that time. That is the only way in which a running node adopts one.
+//! [`ApplyQueue`] tells it how far to apply. It reads entries from the log. If the log no longer
+//! has the next entry, a peer's snapshot has replaced it, and the thread restores whichever
+//! snapshot the log marks at that time. That is the only way in which a running node adopts one.
 //!
 //! INVARIANT: every command is applied exactly once, in index order.
 //!
@@ -13,18 +13,19 @@
 //! repaired from peers, or stops the node if repair is disabled.
 
 use std::{
-    collections::VecDeque,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
-        mpsc::{Receiver, RecvTimeoutError, Sender},
+        mpsc::{Receiver, Sender},
     },
     time::{Duration, Instant},
 };
 
+use bytes::Bytes;
 use hardlog::{Entry, EntryId, Error as LogError, Index, LogReader, SnapshotStore};
 
 use crate::{
+    apply_queue::ApplyQueue,
     boot,
     error::Error,
     inbox::Inbox,
@@ -33,7 +34,7 @@ use crate::{
     payload::Payload,
     state_machine::{Command, FrozenSnapshot, StateMachine},
     status::StatusCell,
-    tasks::{Apply, ApplyTask, PendingProposal, Report},
+    tasks::Report,
     trace::{EventKind, NodeTracer},
 };
 
@@ -44,9 +45,12 @@ const APPLY_BATCH_BYTES: u64 = 1 << 20;
 pub(crate) const APPLY_BATCH_COMMANDS: usize = 16;
 /// The polling interval while waiting for a faulty entry or for the snapshot writer.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The interval between warnings about a snapshot that is still being written when the next is due.
+const OVERDUE_WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(crate) struct Applier<S> {
     pub(crate) machine: S,
+    pub(crate) queue: Arc<ApplyQueue>,
     pub(crate) reader: LogReader,
     pub(crate) store: SnapshotStore,
     pub(crate) status_cell: Arc<StatusCell>,
@@ -81,73 +85,74 @@ pub(crate) struct SnapshotTrigger {
     pub(crate) every_entries: u64,
     /// Entries applied since the last snapshot was started.
     pub(crate) entries_since_snapshot: u64,
+    /// When the last snapshot was started, or last reported as overdue.
+    pub(crate) quiet_since: Instant,
+}
+
+impl SnapshotTrigger {
+    /// Whether to warn that the writer delays a snapshot that is due.
+    fn take_overdue_warning(&mut self, now: Instant) -> bool {
+        let is_late = now.duration_since(self.quiet_since) >= OVERDUE_WARNING_INTERVAL;
+        let warns = is_late && self.busy.load(Ordering::Acquire);
+        if warns {
+            self.quiet_since = now;
+        }
+        warns
+    }
 }
 
 impl<S: StateMachine> Applier<S> {
-    /// Runs tasks until the driver drops its sender or a task fails.
-    pub(crate) fn run(mut self, jobs: &Receiver<ApplyTask>) {
-        let mut backlog = VecDeque::new();
-        loop {
-            let Some(job) = backlog.pop_front().or_else(|| jobs.recv().ok()) else { return };
-            match self.work(job) {
-                Ok(None) => {}
-                Ok(Some(rest)) => {
-                    backlog.push_front(rest);
-                    match jobs.recv_timeout(POLL_INTERVAL) {
-                        Ok(job) => backlog.push_back(job),
-                        Err(RecvTimeoutError::Timeout) => {}
-                        Err(RecvTimeoutError::Disconnected) => return,
-                    }
-                }
-                Err(error) => {
-                    self.inbox.report(Report::Failed(error));
-                    return;
-                }
+    /// Works until the driver closes the queue or a pass fails.
+    pub(crate) fn run(mut self) {
+        while self.queue.wait(POLL_INTERVAL) {
+            if let Err(error) = self.work() {
+                self.inbox.report(Report::Failed(error));
+                return;
             }
         }
     }
 
-    /// Runs one task. If it has to wait for a faulty entry or for the snapshot writer, returns the
-    /// unfinished part, which the caller must retry before any other task.
-    pub(crate) fn work(&mut self, job: ApplyTask) -> Result<Option<ApplyTask>, Error> {
-        match job {
-            ApplyTask::Apply(mut task) => {
-                if !self.apply(&mut task)? {
-                    return Ok(Some(ApplyTask::Apply(task)));
-                }
-                let applied = self.status_cell.applied();
-                assert!(applied >= task.to, "reads for index {} at index {applied}", task.to);
-                task.reads.into_iter().for_each(|call| call.answer(Ok(())));
-            }
-            ApplyTask::Snapshot => {
-                let applied = self.status_cell.applied();
-                // The id is unavailable only before the log's index range, which a snapshot already
-                // covers.
-                if let Ok(id) = self.reader.id_at(applied) {
-                    self.start_snapshot(id);
-                }
-            }
+    /// Does the work that is queued now. Returns false if some of it has to wait for a faulty entry
+    /// or for the snapshot writer, or if the queue was closed.
+    pub(crate) fn work(&mut self) -> Result<bool, Error> {
+        let pass = self.queue.begin_pass();
+        self.answer_callers(&[], &[]);
+        if !self.apply(pass.target)? {
+            self.queue.suspend_pass(pass);
+            return Ok(false);
         }
-        Ok(None)
+        // The id is unavailable only before the log's index range, which a snapshot already covers.
+        if pass.wants_snapshot
+            && let Ok(id) = self.reader.id_at(self.status_cell.applied())
+        {
+            self.start_snapshot(id);
+        }
+        self.queue.finish_pass();
+        Ok(true)
     }
 
-    /// Brings the state machine to the task's index. Returns false if that has to wait.
-    fn apply(&mut self, task: &mut Apply) -> Result<bool, Error> {
-        while self.status_cell.applied() < task.to {
+    /// Brings the state machine to `target`. Returns false if that has to wait.
+    fn apply(&mut self, target: Index) -> Result<bool, Error> {
+        while self.status_cell.applied() < target {
             let next = self.status_cell.applied() + 1;
-            match self.read(next, task.to) {
+            match self.read(next, target) {
                 Ok(entries) => {
                     for batch in entries.chunks(APPLY_BATCH_COMMANDS) {
-                        self.apply_batch(batch, &mut task.proposals)?;
+                        if self.queue.is_closed() {
+                            return Ok(false);
+                        }
+                        self.apply_batch(batch)?;
                     }
                     self.snapshot_if_due(entries[entries.len() - 1].id);
                 }
+                Err(_) if self.queue.is_closed() => return Ok(false),
                 Err(_) if next < self.reader.first_log_index() => {
                     // The writer's view would keep the old state in memory beside the restored one.
                     if self.snapshot_trigger.busy.load(Ordering::Acquire) {
                         return Ok(false);
                     }
                     self.restore_marked_snapshot()?;
+                    self.answer_callers(&[], &[]);
                 }
                 Err(error) if self.repair_enabled && self.is_repairable(next, &error) => {
                     return Ok(false);
@@ -197,11 +202,7 @@ impl<S: StateMachine> Applier<S> {
         Ok(entries)
     }
 
-    fn apply_batch(
-        &mut self,
-        entries: &[Entry],
-        proposals: &mut VecDeque<PendingProposal>,
-    ) -> Result<(), Error> {
+    fn apply_batch(&mut self, entries: &[Entry]) -> Result<(), Error> {
         let mut commands = Vec::with_capacity(entries.len());
         for entry in entries {
             self.snapshot_trigger.bytes_since_snapshot += entry.payload.len() as u64 + 24;
@@ -231,17 +232,29 @@ impl<S: StateMachine> Applier<S> {
             self.status_cell.set_applied(last.index());
             self.node_tracer.note(|| EventKind::Apply { first: first.index(), last: last.index() });
         }
-        for (command, reply) in commands.iter().zip(replies) {
-            let due = proposals.partition_point(|proposal| proposal.index <= command.index);
-            for proposal in proposals.drain(..due) {
-                // A snapshot may have covered the proposal, or another leader's entry may have
-                // replaced it. Dropping it fails it with `Unknown`.
-                if (proposal.index, proposal.term) == (command.index, command.term) {
-                    proposal.call.answer(Ok(reply.clone()));
-                }
+        self.answer_callers(&commands, &replies);
+        Ok(())
+    }
+
+    /// Answers the callers that wait for the applied index or an earlier one. `replies` belong to
+    /// `commands`, which were just applied.
+    fn answer_callers(&self, commands: &[Command], replies: &[Bytes]) {
+        let applied = self.status_cell.applied();
+        while let Some(proposal) = self.queue.take_proposal(applied) {
+            // A snapshot may have covered the proposal, or another leader's entry may have replaced
+            // it. Dropping it fails it with `Unknown`.
+            let id = (proposal.index, proposal.term);
+            if let Some(at) =
+                commands.iter().position(|command| (command.index, command.term) == id)
+            {
+                proposal.call.answer(Ok(replies[at].clone()));
             }
         }
-        Ok(())
+        // Reads that arrive meanwhile wait, so that they cannot delay other work indefinitely.
+        for _ in 0..self.queue.read_count() {
+            let Some(call) = self.queue.take_read(applied) else { break };
+            call.answer(Ok(()));
+        }
     }
 
     fn snapshot_if_due(&mut self, last: EntryId) {
@@ -256,6 +269,15 @@ impl<S: StateMachine> Applier<S> {
         let size = || self.reader.snapshot_mark().map_or(0, |mark| mark.size);
         let factor = u64::from(self.snapshot_trigger.size_factor);
         if since >= every_bytes && *since >= size().saturating_mul(factor) || enough_entries {
+            if self.snapshot_trigger.take_overdue_warning(Instant::now()) {
+                tracing::warn!(
+                    "cannot take a snapshot at entry {}: the previous one is still being written, \
+                     and the log has grown by {} bytes since it started. If this lasts, check the \
+                     disk and `FrozenSnapshot::write_to`, and restart the node",
+                    last.index,
+                    self.snapshot_trigger.bytes_since_snapshot
+                );
+            }
             self.start_snapshot(last);
         }
     }
@@ -272,6 +294,7 @@ impl<S: StateMachine> Applier<S> {
             return;
         }
         (trigger.bytes_since_snapshot, trigger.entries_since_snapshot) = (0, 0);
+        trigger.quiet_since = Instant::now();
         let (configuration, view) = (self.configuration.clone(), self.machine.snapshot());
         if trigger.jobs.send(SnapshotJob { id: last, configuration, view }).is_err() {
             tracing::warn!("cannot take a snapshot: the snapshot writer thread has exited");
@@ -294,7 +317,12 @@ pub(crate) fn write_snapshots(
             Ok(mark) => inbox.report(Report::SnapshotTaken(mark)),
             // Not fatal: the log stays untrimmed until a later snapshot succeeds.
             Err(error) => {
-                tracing::error!(index = job.id.index, %error, "failed to write a snapshot")
+                tracing::error!(
+                    index = job.id.index,
+                    %error,
+                    "failed to write a snapshot; the log grows until one succeeds. Check the disk \
+                     and `FrozenSnapshot::write_to`"
+                );
             }
         }
         drop(job);
@@ -312,4 +340,29 @@ pub(crate) fn write_snapshot(
     job.view.write_to(&mut writer)?;
     // DURABILITY: the file is synced and renamed before the log records its mark.
     writer.commit().map_err(std::io::Error::other)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_writer_that_delays_the_next_snapshot_is_reported_once_per_interval() {
+        let started = Instant::now();
+        let mut trigger = SnapshotTrigger {
+            jobs: std::sync::mpsc::channel().0,
+            busy: Arc::new(AtomicBool::new(true)),
+            every_bytes: 1,
+            size_factor: 0,
+            bytes_since_snapshot: 0,
+            every_entries: 0,
+            entries_since_snapshot: 0,
+            quiet_since: started,
+        };
+        let at = |seconds| started + Duration::from_secs(seconds);
+        let warned: Vec<_> = (0..35).filter(|now| trigger.take_overdue_warning(at(*now))).collect();
+        assert_eq!(warned, [10, 20, 30]);
+        trigger.busy.store(false, Ordering::Release);
+        assert!(!trigger.take_overdue_warning(at(100)));
+    }
 }

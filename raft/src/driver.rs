@@ -5,7 +5,7 @@
 //!                                                  │
 //!          one Batch ─▶ log.try_write ─▶ ticket ◀──┤ save
 //!          deferred replies, sent once durable ◀───┤ promises
-//!          jobs for the applier ◀──────────────────┤ apply_to, reads
+//!          work for the applier ◀──────────────────┤ apply_to, reads
 //!          messages ◀──────────────────────────────┘ send
 //! ```
 //! In the diagram, `proof` is the number of the last save that the log's durable watermark covers,
@@ -25,6 +25,7 @@ pub(crate) mod admin;
 mod backlog;
 mod monitor;
 mod repair;
+mod replies;
 mod restriction;
 mod retention;
 mod rollback_guard;
@@ -48,6 +49,7 @@ use self::{
     backlog::Backlog,
     monitor::Monitor,
     repair::RepairState,
+    replies::DeferredReplies,
     retention::Retention,
     rollback_guard::RollbackGuard,
     sizes::LogSizeEstimator,
@@ -55,11 +57,12 @@ use self::{
     transfer::Transfers,
 };
 use crate::{
+    apply_queue::{ApplySender, PendingProposal, PendingRead},
     boot::{self, SeenPeers},
     call::{Call, ProposeError},
     config::Policy,
     core::{Core, Install, PeerState, RoleName},
-    durable::{DeferredReply, Durable, SaveTracker},
+    durable::{Durable, SaveTracker},
     error::Error,
     identity,
     message::{Message, NodeId},
@@ -70,7 +73,7 @@ use crate::{
     restriction::Restriction,
     rollback::RollbackCounters,
     status::StatusCell,
-    tasks::{Apply, ApplyTask, PendingProposal, Report, TransferTask},
+    tasks::{Report, TransferTask},
     trace::{EventKind, NodeTracer},
     view::View,
 };
@@ -79,7 +82,6 @@ use crate::{
 #[derive(Default)]
 pub(crate) struct Output {
     pub(crate) send: Vec<Message>,
-    pub(crate) apply: Vec<ApplyTask>,
     pub(crate) transfer_tasks: Vec<TransferTask>,
     /// This node's new rollback counters, and the peers to send them to.
     pub(crate) counters: Vec<(NodeId, u64)>,
@@ -99,6 +101,7 @@ pub(crate) struct DriverParts {
     pub(crate) log: Log,
     /// The state machine's applied index.
     pub(crate) applied: Index,
+    pub(crate) applier: ApplySender,
     /// Limits on the entries that stay in the log although a snapshot covers them.
     pub(crate) retained_entries: u64,
     pub(crate) retained_bytes: u64,
@@ -122,15 +125,15 @@ pub(crate) struct Driver {
     syncer: Syncer,
     /// Maps each written save to its ticket, to tell which saves are durable.
     save_tracker: SaveTracker<Ticket>,
-    /// Replies that wait for their saves to become durable, oldest first.
-    deferred_replies: VecDeque<DeferredReply<Message>>,
+    deferred_replies: DeferredReplies,
+    applier: ApplySender,
     /// This leader's proposals that have not been passed to the applier yet, in index order.
     waiting: VecDeque<PendingProposal>,
     /// Reads that wait for the core to confirm that this node is still the leader.
     reads: BTreeMap<ReadToken, Call<()>>,
     next_read: ReadToken,
     /// Confirmed reads whose index has not been dispatched to the applier yet.
-    ready_reads: Vec<(ReadReady, Call<()>)>,
+    ready_reads: Vec<PendingRead>,
     /// The last index that was dispatched to the applier.
     dispatched: Index,
     /// The highest index that is committed and locally durable, from the last `Ready`.
@@ -203,7 +206,8 @@ impl Driver {
             syncer: parts.log.syncer(),
             log: parts.log,
             save_tracker: SaveTracker::new(),
-            deferred_replies: VecDeque::new(),
+            deferred_replies: DeferredReplies::default(),
+            applier: parts.applier,
             waiting: VecDeque::new(),
             reads: BTreeMap::new(),
             next_read: 0,
@@ -287,8 +291,8 @@ impl Driver {
         if std::mem::take(&mut self.retry_sync) {
             self.request_sync(self.log.written());
         }
-        self.free_disk_space(out);
-        self.replace_corrupt_snapshot(out);
+        self.free_disk_space();
+        self.replace_corrupt_snapshot();
         self.tick_repair(out);
         self.transfers.retain(&self.core, out);
         for to in self.transfers.tick(out) {
@@ -320,13 +324,13 @@ impl Driver {
         }
     }
 
-    pub(crate) fn admin_request(&mut self, request: AdminRequest, out: &mut Output) {
+    pub(crate) fn admin_request(&mut self, request: AdminRequest) {
         match request {
             AdminRequest::Change(change, call) => self.check_and_change(change, call),
             AdminRequest::ForceChange(change, call) => self.change(&change, call),
             AdminRequest::EndGrace(call) => self.end_grace(call),
             AdminRequest::Transfer(to, call) => self.start_leader_transfer(to, call),
-            AdminRequest::Snapshot => out.apply.push(ApplyTask::Snapshot),
+            AdminRequest::Snapshot => self.applier.request_snapshot(),
         }
     }
 
@@ -372,7 +376,7 @@ impl Driver {
                 self.transfers.remove(to);
                 self.core.snapshot_failed(to);
                 // The file is probably corrupt. The state machine is intact, so take a new one.
-                out.apply.push(ApplyTask::Snapshot);
+                self.applier.request_snapshot();
             }
             Report::ChunkStored { from, id, offset } => {
                 self.core.want_chunk(from, id, offset);
@@ -466,7 +470,7 @@ impl Driver {
         self.write(save, out)?;
         self.send_next_repair_requests(out);
         self.release(proof, out);
-        self.dispatch(out);
+        self.dispatch();
         self.drop_stale_proposals();
         self.answer_admin_requests();
         self.measure_lag();
@@ -478,7 +482,7 @@ impl Driver {
     fn take_reads(&mut self, ready: &[ReadReady], lost: &[ReadToken]) {
         for read in ready {
             if let Some(call) = self.reads.remove(&read.token) {
-                self.ready_reads.push((*read, call));
+                self.ready_reads.push(PendingRead { index: read.index, call });
             }
         }
         let leader = self.core.leader();
@@ -504,6 +508,7 @@ impl Driver {
         }
         for (_, chunk) in &chunks {
             self.monitor.receives_snapshot(chunk.offer.id.index);
+            self.yield_to_leader_snapshot(chunk.offer.id.index);
         }
         let received =
             chunks.into_iter().map(|(from, chunk)| TransferTask::Received { from, chunk });
@@ -517,16 +522,14 @@ impl Driver {
         if self.rollback_guard.may_send_replies(peers, self.core.shortest_timeout()) {
             out.send.extend(self.rollback_guard.take_withheld());
         }
-        while let Some(promise) = self.deferred_replies.pop_front() {
-            match promise.open(proof) {
-                Ok(message) => self.rollback_guard.release(message, &mut out.send),
-                Err(promise) => return self.deferred_replies.push_front(promise),
-            }
+        while let Some(message) = self.deferred_replies.pop_durable(proof) {
+            self.rollback_guard.release(message, &mut out.send);
         }
+        self.deferred_replies.prune();
     }
 
     /// Passes committed entries to the applier, together with the reads that waited for them.
-    fn dispatch(&mut self, out: &mut Output) {
+    fn dispatch(&mut self) {
         let mut to = self.apply_to;
         if self.core.role() == RoleName::Leader && self.core.disk_lags() {
             // DURABILITY: a committed entry is durable on a majority, which need not include the
@@ -535,12 +538,10 @@ impl Driver {
             to = to.max(self.core.commit().min(self.log.next_log_index().saturating_sub(1)));
         }
         let to = to.max(self.dispatched);
-        let reads = self.ready_reads.extract_if(.., |(read, _)| read.index <= to);
-        let reads: Vec<_> = reads.map(|(_, call)| call).collect();
+        let reads: Vec<_> = self.ready_reads.extract_if(.., |read| read.index <= to).collect();
         if to > self.dispatched || !reads.is_empty() {
             let count = self.waiting.partition_point(|waiting| waiting.index <= to);
-            let proposals = self.waiting.drain(..count).collect();
-            out.apply.push(ApplyTask::Apply(Apply { to, proposals, reads }));
+            self.applier.advance(to, self.waiting.drain(..count), reads);
             self.dispatched = to;
         }
     }
@@ -556,8 +557,8 @@ impl Driver {
         if !leads && self.core.disk_hangs() {
             // These reads wait for entries that the stalled disk may never accept.
             let leader = self.core.leader();
-            for (_, call) in self.ready_reads.drain(..) {
-                call.answer(Err(ProposeError::NotLeader { leader }));
+            for read in self.ready_reads.drain(..) {
+                read.call.answer(Err(ProposeError::NotLeader { leader }));
             }
         }
     }

@@ -50,12 +50,13 @@
 //! }
 //! ```
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, hash::Hash, mem::discriminant};
 
 use hardlog::{Syncer, Ticket};
 
 #[doc(hidden)]
 pub use self::{DeferredReply as Promise, SaveTracker as Ledger};
+use crate::message::{Body, Message};
 
 /// The number of a save, counted from 1 in each run of a node. 0 denotes the recovered state.
 pub type SaveNumber = u64;
@@ -106,6 +107,17 @@ impl<T> DeferredReply<T> {
     /// Returns the reply unchanged if `durable` does not cover its save.
     pub fn open(self, durable: Durable) -> Result<T, Self> {
         if self.needs <= durable.number { Ok(self.inner) } else { Err(self) }
+    }
+}
+
+impl DeferredReply<Message> {
+    /// A key that is equal for replies of the same kind, for the same save and to the same peer.
+    pub(crate) fn subject(&self) -> impl Eq + Hash + use<> {
+        let outcome = match &self.inner.body {
+            Body::AppendReply(reply) => Some(discriminant(reply)),
+            _ => None,
+        };
+        (self.needs, self.inner.to, discriminant(&self.inner.body), outcome)
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! The handle limits the number of proposals and reads. Peer messages are limited by size: the
 //! receiving thread blocks while the queue is full, which slows the peer through TCP backpressure.
-//! Reports from the node's own threads are always accepted.
+//! Reports from the node's own threads are always accepted, and replace those that they repeat.
 //!
 //! While a write is in flight, proposals are buffered and do not wake the Raft thread until they
 //! reach a size threshold. Commands that arrive one by one thus share batches.
@@ -151,12 +151,17 @@ impl Inbox {
         if input.closed {
             return drop((input, request));
         }
+        let is_snapshot = |request: &AdminRequest| matches!(request, AdminRequest::Snapshot);
+        if is_snapshot(&request) && input.admin_requests.iter().any(is_snapshot) {
+            return;
+        }
         input.admin_requests.push(request);
         self.unlock_and_notify(input);
     }
 
     pub(crate) fn report(&self, report: Report) {
         let mut input = self.lock();
+        input.reports.retain(|earlier| !report.supersedes(earlier));
         input.reports.push(report);
         self.unlock_and_notify(input);
     }
@@ -325,6 +330,21 @@ mod tests {
             assert!(waiting.join().unwrap() < Duration::from_secs(30));
         }
         assert_eq!(inbox.proposals(true).len(), 3);
+    }
+
+    #[test]
+    fn repeated_reports_and_snapshot_requests_do_not_accumulate() {
+        let inbox = Inbox::new(1000);
+        for last in 0..100 {
+            for from in [2, 3] {
+                let request = crate::repair::RepairRequest::End { term: 1, last };
+                inbox.report(Report::RepairRequest { from, request });
+            }
+            inbox.report(Report::FounderWithoutMembers);
+            inbox.admin_request(AdminRequest::Snapshot);
+        }
+        let input = inbox.take(Instant::now(), false);
+        assert_eq!((input.reports.len(), input.admin_requests.len()), (3, 1));
     }
 
     #[test]

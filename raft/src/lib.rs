@@ -53,6 +53,7 @@
 // one page, at the root or in another module.
 mod aliases;
 mod applier;
+mod apply_queue;
 mod boot;
 mod call;
 mod codec;

@@ -56,9 +56,9 @@ use crate::{
     inbox::{Inbox, Input},
     membership::Configuration,
     metrics::{self, NodeGauges, RoleGauges},
+    snapshot_transfer::TransferSender,
     state_machine::StateMachine,
     status::StatusCell,
-    tasks::{ApplyTask, TransferTask},
     trace::{EventKind, NodeTracer, Role},
     transport::{Notice, Transport},
 };
@@ -118,7 +118,8 @@ impl Node {
     }
 
     /// Stops the node and closes the log cleanly. Pending requests fail with `Stopped` or
-    /// `Unknown`.
+    /// `Unknown`. Committed commands that have not been applied yet are left to the next start, but
+    /// a running call to the state machine and a snapshot that is being written are awaited.
     ///
     /// # Errors
     /// If the log's final sync fails or a thread panicked. If the node had already stopped after an
@@ -166,8 +167,7 @@ struct Runner {
     inbox: Arc<Inbox>,
     status_cell: Arc<StatusCell>,
     transport: Transport,
-    applier: Sender<ApplyTask>,
-    transfer_worker: Sender<TransferTask>,
+    transfer_worker: TransferSender,
     /// Holds the repair requests that only this thread can answer.
     repair_service: Arc<RepairService>,
     /// Since when the log has had faulty entries.
@@ -330,7 +330,7 @@ impl Runner {
         }
         for request in input.admin_requests {
             if let Some(request) = self.check_addresses(request) {
-                self.driver.admin_request(request, out);
+                self.driver.admin_request(request);
             }
             self.announce_membership();
         }
@@ -359,13 +359,8 @@ impl Runner {
         for (peer, state) in out.states.drain(..) {
             self.transport.send_notice(peer, Notice::State(state));
         }
-        // A send fails only if the worker has exited. It has then reported an error, which will
-        // stop this thread.
-        for job in out.apply.drain(..) {
-            let _gone = self.applier.send(job);
-        }
         for job in out.transfer_tasks.drain(..) {
-            let _gone = self.transfer_worker.send(job);
+            self.transfer_worker.send(job);
         }
         for (peer, request) in out.repair_requests.drain(..) {
             self.transport.send_repair_request(peer, request).map_err(Error::Thread)?;

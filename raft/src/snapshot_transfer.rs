@@ -5,11 +5,14 @@
 //! to send to whom, and whether to install a received one.
 //!
 //! A transfer resumes if the offer has the same entry id, length, checksum and metadata. Only one
-//! snapshot is received at a time.
+//! snapshot is received at a time, so the driver must not run two downloads at once.
 
 use std::{
-    collections::BTreeMap,
-    sync::{Arc, mpsc::Receiver},
+    collections::{BTreeMap, VecDeque},
+    sync::{
+        Arc, Mutex, PoisonError,
+        mpsc::{Receiver, SyncSender, sync_channel},
+    },
 };
 
 use bytes::Bytes;
@@ -24,6 +27,45 @@ use crate::{
     message::{NodeId, SnapshotChunk},
     tasks::{Report, TransferTask},
 };
+
+/// Sends tasks to the worker without blocking. Dropping it ends the worker.
+pub(crate) struct TransferSender {
+    tasks: Arc<Mutex<VecDeque<TransferTask>>>,
+    wake: SyncSender<()>,
+}
+
+/// The worker's side of a [`TransferSender`].
+pub(crate) struct TransferReceiver {
+    tasks: Arc<Mutex<VecDeque<TransferTask>>>,
+    woken: Receiver<()>,
+}
+
+impl TransferSender {
+    pub(crate) fn new() -> (Self, TransferReceiver) {
+        let tasks = Arc::default();
+        let (wake, woken) = sync_channel(1);
+        (Self { tasks: Arc::clone(&tasks), wake }, TransferReceiver { tasks, woken })
+    }
+
+    pub(crate) fn send(&self, task: TransferTask) {
+        task.enqueue(&mut self.tasks.lock().unwrap_or_else(PoisonError::into_inner));
+        // A worker that has exited has reported an error, which will stop the node.
+        let _already_woken_or_exited = self.wake.try_send(());
+    }
+}
+
+impl TransferReceiver {
+    /// Waits for the next task. Returns `None` once the sender is dropped and no task is left.
+    fn recv(&self) -> Option<TransferTask> {
+        loop {
+            let task = self.tasks.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
+            if task.is_some() {
+                return task;
+            }
+            self.woken.recv().ok()?;
+        }
+    }
+}
 
 pub(crate) struct SnapshotTransferWorker {
     store: SnapshotStore,
@@ -49,8 +91,8 @@ impl SnapshotTransferWorker {
     }
 
     /// Runs tasks until the driver drops its sender.
-    pub(crate) fn run(mut self, jobs: &Receiver<TransferTask>) {
-        while let Ok(job) = jobs.recv() {
+    pub(crate) fn run(mut self, jobs: &TransferReceiver) {
+        while let Some(job) = jobs.recv() {
             self.work(job);
         }
     }
@@ -156,5 +198,29 @@ impl SnapshotTransferWorker {
         let mark = receiver.commit()?;
         self.complete = Some((chunk.offer.clone(), mark));
         Ok(Some(mark))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_blocked_worker_is_left_only_the_newest_task_of_each_kind_and_peer() {
+        let (sender, receiver) = TransferSender::new();
+        for index in 1..=100 {
+            for to in [2, 3] {
+                sender.send(TransferTask::Close { to });
+                sender.send(TransferTask::Offer { to, id: EntryId::new(index, 1) });
+            }
+        }
+        drop(sender);
+        let describe = |task| match task {
+            TransferTask::Offer { to, id } => format!("offer {to} {}", id.index),
+            TransferTask::Close { to } => format!("close {to}"),
+            _ => unreachable!("no such task was sent"),
+        };
+        let tasks: Vec<_> = std::iter::from_fn(|| receiver.recv()).map(describe).collect();
+        assert_eq!(tasks, ["close 2", "offer 2 100", "close 3", "offer 3 100"]);
     }
 }

@@ -55,7 +55,8 @@ impl<S: StateMachine + ?Sized> StateMachine for Box<S> {
 
 /// An immutable view of a state machine's state.
 pub trait FrozenSnapshot: Send {
-    /// Serialises the state.
+    /// Serialises the state. The log is not trimmed until a call succeeds, and no other snapshot is
+    /// taken or restored while one runs.
     ///
     /// # Errors
     /// If writing to `to` fails. The snapshot is then abandoned.

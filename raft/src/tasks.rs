@@ -1,46 +1,21 @@
-//! The tasks that the driver sends to worker threads, and the reports that it receives.
+//! The tasks that the driver sends to the snapshot transfer worker, and the reports that it
+//! receives from all threads. `apply_queue` holds the work of the apply thread.
 //!
 //! The driver never calls the state machine or accesses snapshot files, because both can be slow
 //! and a leader must not miss a heartbeat. Each worker runs its tasks in order. Reports arrive
 //! asynchronously.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, mem::discriminant};
 
-use bytes::Bytes;
-use hardlog::{EntryId, Index, LogId, SnapshotMark, Term};
+use hardlog::{EntryId, LogId, SnapshotMark};
 
 use crate::{
-    call::Call,
     error::Error,
     membership::Configuration,
     message::{NodeId, SnapshotChunk},
     origin::Origin,
     repair::{RepairRequest, RepairResponse},
 };
-
-/// An appended proposal whose caller is waiting for the result.
-pub(crate) struct PendingProposal {
-    pub(crate) index: Index,
-    pub(crate) term: Term,
-    pub(crate) call: Call<Bytes>,
-}
-
-/// A task for the apply thread.
-pub(crate) enum ApplyTask {
-    /// Bring the state machine to an index.
-    Apply(Apply),
-    /// Take a snapshot now, whether one is due or not.
-    Snapshot,
-}
-
-/// An index for the state machine to reach, and the callers that wait for it.
-pub(crate) struct Apply {
-    pub(crate) to: Index,
-    /// Proposals at or before `to`, in index order. Each is answered when its entry is applied.
-    pub(crate) proposals: VecDeque<PendingProposal>,
-    /// Reads whose index is at most `to`. They are answered once the state machine has reached it.
-    pub(crate) reads: Vec<Call<()>>,
-}
 
 /// A task for the snapshot transfer worker.
 pub(crate) enum TransferTask {
@@ -52,6 +27,23 @@ pub(crate) enum TransferTask {
     Close { to: NodeId },
     /// Store a chunk from the leader.
     Received { from: NodeId, chunk: SnapshotChunk },
+}
+
+impl TransferTask {
+    /// Queues the task in place of an earlier one of its kind for the same peer, so that the queue
+    /// stays short while the worker is blocked. Transfers recover from lost chunks and offers.
+    pub(crate) fn enqueue(self, queue: &mut VecDeque<Self>) {
+        let subject = |task: &Self| (discriminant(task), task.peer());
+        queue.retain(|queued| subject(queued) != subject(&self));
+        queue.push_back(self);
+    }
+
+    fn peer(&self) -> NodeId {
+        match self {
+            Self::Offer { to, .. } | Self::SendChunk { to, .. } | Self::Close { to } => *to,
+            Self::Received { from, .. } => *from,
+        }
+    }
 }
 
 /// A report to the driver from another thread of the node.
@@ -85,4 +77,22 @@ pub(crate) enum Report {
     RepairResponse { from: NodeId, response: RepairResponse },
     /// A fatal error.
     Failed(Error),
+}
+
+impl Report {
+    /// Whether this report makes `earlier` redundant. Peers cause these reports again and again,
+    /// even while the driver is blocked. All others answer a task or end a thread.
+    pub(crate) fn supersedes(&self, earlier: &Self) -> bool {
+        match (self, earlier) {
+            (
+                Self::PeerSeen { peer, log_id, incarnation },
+                Self::PeerSeen { peer: old_peer, log_id: old_log_id, incarnation: old_incarnation },
+            ) => peer == old_peer && log_id == old_log_id && incarnation >= old_incarnation,
+            (Self::RepairRequest { from: new, .. }, Self::RepairRequest { from: old, .. })
+            | (Self::RejectedByPeer { by: new }, Self::RejectedByPeer { by: old })
+            | (Self::OtherFounders { peer: new }, Self::OtherFounders { peer: old }) => new == old,
+            (Self::FounderWithoutMembers, Self::FounderWithoutMembers) => true,
+            _ => false,
+        }
+    }
 }

@@ -6,7 +6,7 @@
 //!   leadership transfers and lets the other voters campaign first. It still votes and campaigns,
 //!   because it may be the only electable node.
 //!
-//! The driver measures the lag. It counts only entries that the state machine can apply without
+//! The driver measures the lag. It counts only work that the apply thread can finish without
 //! further input, so neither rule waits for another node.
 
 use hardlog::Entry;
@@ -22,7 +22,7 @@ const CAMPAIGN_DELAY_TIMEOUTS: u64 = 2;
 pub(crate) struct ApplyLag {
     /// The committed entries that wait to be applied have reached their size limit.
     pub(crate) backlog_is_full: bool,
-    /// Entries are waiting, and none has been applied for a long time.
+    /// The apply thread has work, and has made no progress for a long time.
     pub(crate) is_stalled: bool,
 }
 

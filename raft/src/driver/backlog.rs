@@ -6,16 +6,19 @@ use std::sync::Arc;
 use hardlog::Index;
 
 use super::Driver;
-use crate::{core::ApplyLag, status::StatusCell};
+use crate::{
+    core::{ApplyLag, RoleName},
+    status::StatusCell,
+};
 
 /// The backlog may reach this multiple of the snapshot's size, but at least [`BYTES_MIN`]. Entries
 /// accumulate while a snapshot is restored, which takes longer the larger it is.
 const SNAPSHOT_FACTOR: u64 = 2;
 const BYTES_MIN: u64 = 64 << 20;
-/// Election timeouts without an applied entry after which the state machine counts as stalled.
+/// Election timeouts without progress after which a busy apply thread counts as stalled.
 const STALL_TIMEOUTS: u64 = 8;
 
-/// The committed entries that wait to be applied.
+/// The unfinished work of the apply thread.
 pub(super) struct Backlog {
     status_cell: Arc<StatusCell>,
     /// The size limit while the snapshot is small.
@@ -23,11 +26,11 @@ pub(super) struct Backlog {
     /// The log's next index at start-up. Earlier entries do not count towards the limit, so that a
     /// node can join a quorum while it replays its log.
     start_index: Index,
-    /// The applied index at the previous tick.
-    applied: Index,
-    /// Ticks for which entries have been waiting and none was applied.
+    /// The applied index and the apply thread's step count at the previous tick.
+    progress: (Index, u64),
+    /// Ticks for which the apply thread has had work and made no progress.
     idle_ticks: u64,
-    /// A lag was logged, and entries have been waiting ever since.
+    /// A lag was logged, and the apply thread has had work ever since.
     is_logged: bool,
 }
 
@@ -37,7 +40,7 @@ impl Backlog {
             status_cell,
             bytes_min: BYTES_MIN,
             start_index,
-            applied: 0,
+            progress: (0, 0),
             idle_ticks: 0,
             is_logged: false,
         }
@@ -48,14 +51,14 @@ impl Driver {
     pub(super) fn tick_backlog(&mut self) {
         let backlog = &mut self.backlog;
         let applied = backlog.status_cell.applied();
-        let before = std::mem::replace(&mut backlog.applied, applied);
         // The repair of a faulty entry may need later entries, up to the end of a peer's snapshot.
-        if applied >= self.dispatched || self.core.has_unapplied_faulty() {
+        let Some(steps) = self.applier.steps().filter(|_| !self.core.has_unapplied_faulty()) else {
             backlog.idle_ticks = 0;
             backlog.is_logged = false;
             return self.core.set_apply_lag(ApplyLag::default());
-        }
-        backlog.idle_ticks = if applied == before { backlog.idle_ticks + 1 } else { 0 };
+        };
+        let before = std::mem::replace(&mut backlog.progress, (applied, steps));
+        backlog.idle_ticks = if backlog.progress == before { backlog.idle_ticks + 1 } else { 0 };
         let first = (applied + 1).max(backlog.start_index).max(self.log.first_log_index());
         let bytes = self.sizes.bytes_in(first..self.dispatched + 1, self.log.next_log_index());
         let snapshot_bytes = self.log.snapshot_mark().map_or(0, |mark| mark.size);
@@ -68,11 +71,17 @@ impl Driver {
         self.core.set_apply_lag(lag);
         if lag.is_lagging() && !std::mem::replace(&mut backlog.is_logged, true) {
             tracing::warn!(
-                "the state machine has applied only entry {applied} of {}; this node avoids \
+                "the apply thread is slow or blocked, at entry {applied} of {}; this node avoids \
                  leading, and accepts no commands while {bytes_max} bytes wait to be applied. If \
-                 this lasts, check the state machine or reduce the write rate",
+                 this lasts, check the state machine and the request callbacks, or reduce the \
+                 write rate",
                 self.dispatched
             );
+        }
+        if lag.is_stalled && self.core.role() != RoleName::Leader {
+            // Otherwise they could fill the limit on pending requests, and new callers would get
+            // `Busy` instead of the leader's id.
+            self.applier.redirect_callers(self.core.leader());
         }
         // Twice the stall time, so that followers that are busy with the same command decline.
         let interval = 2 * stall_ticks;

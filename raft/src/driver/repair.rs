@@ -2,7 +2,7 @@
 //! responses.
 //!
 //! - If the peers have trimmed an entry, their snapshot is fetched instead, provided that this log
-//!   holds the snapshot's last entry.
+//!   holds the snapshot's last entry and the leader is not sending its own.
 //! - If no peer supplies an entry that is already applied, a local snapshot replaces it.
 //! - A node with a voting restriction asks the leader for its last index.
 //!
@@ -24,11 +24,13 @@ use crate::{
         Unavailable, logging,
     },
     status::StatusCell,
-    tasks::{ApplyTask, TransferTask},
+    tasks::TransferTask,
 };
 
 /// Seconds without progress after which a snapshot replaces an applied faulty entry.
 const SNAPSHOT_AFTER_SECS: u64 = 10;
+/// Seconds without a chunk after which the leader's snapshot no longer delays a repair's download.
+const LEADER_SNAPSHOT_SECS: u64 = 10;
 /// Listing this many faulty entries takes about 100 µs. The log is normally polled on every tick,
 /// and one tick is skipped between polls for each multiple of this number that is faulty.
 const FAULTY_PER_TICK: usize = 1000;
@@ -55,12 +57,17 @@ pub(super) struct RepairState {
     sources: BTreeSet<NodeId>,
     /// The download of a snapshot that covers a faulty entry.
     fetch: Option<SnapshotFetch>,
+    /// The index of the snapshot that the leader last sent a chunk of, and the tick until which
+    /// that transfer counts as running.
+    leader_snapshot: (Index, u64),
 }
 
 #[derive(Debug)]
 struct SnapshotFetch {
     /// The faulty index that the snapshot must cover.
     min_index: Index,
+    /// The peer that reported a usable snapshot, until it has answered the request for it.
+    first_peer: Option<NodeId>,
     /// The snapshot being downloaded, or `None` before its first chunk.
     id: Option<EntryId>,
     /// The byte offset of the next chunk to request.
@@ -93,6 +100,7 @@ impl RepairState {
             repaired: 0,
             sources: BTreeSet::new(),
             fetch: None,
+            leader_snapshot: (0, 0),
         }
     }
 
@@ -176,7 +184,7 @@ impl Driver {
         } else {
             state.ticks += 1;
             state.idle += 1;
-            self.snapshot_past_faulty(out);
+            self.snapshot_past_faulty();
         }
         self.send_repair_requests(out);
     }
@@ -207,14 +215,15 @@ impl Driver {
                 RepairRequest::End { term: self.core.term(), last: self.core.trusted_index() };
             goals.push(RepairGoal { request, only_peer: Some(leader) });
         }
-        if let Some(SnapshotFetch { min_index, id, offset }) = state.fetch {
+        let connected_peers = || self.rollback_guard.counters.connected_peers();
+        if let Some(SnapshotFetch { min_index, first_peer, id, offset }) = state.fetch {
             goals.push(RepairGoal {
                 request: RepairRequest::Snapshot { min_index, id, offset },
-                only_peer: None,
+                only_peer: first_peer.filter(|peer| connected_peers().contains(peer)),
             });
         }
         if !goals.is_empty() || !state.faulty.is_empty() {
-            let peers = self.rollback_guard.counters.connected_peers();
+            let peers = connected_peers();
             out.repair_requests.extend(state.client.next_requests(&peers, &state.faulty, &goals));
         }
     }
@@ -243,14 +252,14 @@ impl Driver {
                     state.idle = 0;
                     state.sources.insert(from);
                 }
-                self.maybe_fetch_snapshot(&unavailable);
+                self.maybe_fetch_snapshot(from, &unavailable);
             }
             RepairData::Snapshot(chunk) => self.on_snapshot_chunk_fetched(from, chunk, out),
             RepairData::End { term, last } => self.core.on_leader_last_index(term, last),
             // The peers may have a newer snapshot by now.
             RepairData::Nothing => {
                 if let (Some(fetch), RepairRequest::Snapshot { .. }) = (&mut state.fetch, request) {
-                    (fetch.id, fetch.offset) = (None, 0);
+                    (fetch.first_peer, fetch.id, fetch.offset) = (None, None, 0);
                 }
             }
         }
@@ -275,20 +284,35 @@ impl Driver {
 
     // ---- snapshots in place of entries
 
+    /// Abandons the download of a snapshot, because the leader is sending its own, at `index`. The
+    /// node can store only one at a time, and needs the leader's in any case.
+    pub(super) fn yield_to_leader_snapshot(&mut self, index: Index) {
+        let Some(state) = &mut self.repair else { return };
+        let until = self.core.ticks() + LEADER_SNAPSHOT_SECS * state.rate.ticks_per_second;
+        state.leader_snapshot = (index, until);
+        state.fetch = None;
+    }
+
     /// Starts fetching a snapshot if a peer has trimmed an entry that this node has not applied,
     /// and this log holds the last entry of the peer's snapshot. `unavailable` lists the entries
     /// that the peer could not supply.
-    fn maybe_fetch_snapshot(&mut self, unavailable: &[(Index, Unavailable)]) {
-        let Some(state) = self.repair.as_mut().filter(|state| state.fetch.is_none()) else {
+    fn maybe_fetch_snapshot(&mut self, from: NodeId, unavailable: &[(Index, Unavailable)]) {
+        let Some(state) = &mut self.repair else { return };
+        let (leader_index, until) = state.leader_snapshot;
+        let leader_is_sending = leader_index > self.core.commit() && self.core.ticks() < until;
+        if leader_is_sending || state.fetch.as_ref().is_some_and(|fetch| fetch.id.is_some()) {
             return;
-        };
+        }
         let covers = |(index, why): &(Index, Unavailable)| match why {
             Unavailable::Trimmed(Some(id)) if state.is_unapplied(*index) => Some((*index, *id)),
             _ => None,
         };
         let holds = |id: EntryId| self.core.term_at(id.index) == Lookup::Present(id.term);
         let found = unavailable.iter().filter_map(covers).find(|(_, id)| holds(*id));
-        state.fetch = found.map(|(min_index, _)| SnapshotFetch { min_index, id: None, offset: 0 });
+        if let Some((min_index, _)) = found {
+            state.fetch =
+                Some(SnapshotFetch { min_index, first_peer: Some(from), id: None, offset: 0 });
+        }
     }
 
     fn on_snapshot_chunk_fetched(&mut self, from: NodeId, chunk: SnapshotChunk, out: &mut Output) {
@@ -299,7 +323,7 @@ impl Driver {
             return;
         }
         if let Some(fetch) = &mut state.fetch {
-            fetch.id = Some(id);
+            (fetch.first_peer, fetch.id) = (None, Some(id));
             out.transfer_tasks.push(TransferTask::Received { from, chunk });
         }
     }
@@ -332,7 +356,7 @@ impl Driver {
     /// If no peer supplies a faulty entry that is already applied, takes a snapshot and trims the
     /// log past the entry. Only followers still need such an entry, and they can be sent the
     /// snapshot instead.
-    fn snapshot_past_faulty(&mut self, out: &mut Output) {
+    fn snapshot_past_faulty(&mut self) {
         let Some(state) = &self.repair else { return };
         let (rate, ticks) = (state.rate, state.ticks);
         let timed_out = state.idle >= SNAPSHOT_AFTER_SECS * rate.ticks_per_second;
@@ -349,7 +373,7 @@ impl Driver {
         if self.snapshot_index() >= last_faulty {
             self.trim_to_snapshot();
         } else {
-            out.apply.push(ApplyTask::Snapshot);
+            self.applier.request_snapshot();
         }
     }
 

@@ -5,10 +5,7 @@ use std::sync::{Arc, PoisonError};
 use hardlog::{Batch, Class, Error as LogError, Index, SnapshotMark, Ticket};
 
 use super::{Driver, Output};
-use crate::{
-    boot, durable::SaveNumber, error::Error, ready::Save, rollback, tasks::ApplyTask,
-    trace::EventKind,
-};
+use crate::{boot, durable::SaveNumber, error::Error, ready::Save, rollback, trace::EventKind};
 
 /// The interval between attempts to take a snapshot that is needed.
 const SNAPSHOT_RETRY_TICKS: u32 = 100;
@@ -131,12 +128,12 @@ impl Driver {
     }
 
     /// Requests a snapshot in place of a corrupt one, once the log has been replayed that far.
-    pub(super) fn replace_corrupt_snapshot(&mut self, out: &mut Output) {
+    pub(super) fn replace_corrupt_snapshot(&mut self) {
         let marked = self.log.snapshot_mark().map(|mark| mark.id);
         self.corrupt_snapshot.take_if(|id| marked != Some(*id));
         let is_due = self.core.ticks().is_multiple_of(SNAPSHOT_RETRY_TICKS.into());
         if is_due && self.corrupt_snapshot.is_some_and(|id| id.index <= self.dispatched) {
-            out.apply.push(ApplyTask::Snapshot);
+            self.applier.request_snapshot();
         }
     }
 
@@ -161,12 +158,12 @@ impl Driver {
 
     /// Recovers from a full disk: trims the entries that the newest snapshot covers, and requests a
     /// newer snapshot, which may fit in the freed space.
-    pub(super) fn free_disk_space(&mut self, out: &mut Output) {
+    pub(super) fn free_disk_space(&mut self) {
         let Some(ticks) = self.full_ticks else { return };
         self.full_ticks = Some(ticks.saturating_add(1));
         let marked = self.snapshot_index();
         if ticks.is_multiple_of(SNAPSHOT_RETRY_TICKS) && self.dispatched > marked {
-            out.apply.push(ApplyTask::Snapshot);
+            self.applier.request_snapshot();
         }
         self.trim_to_snapshot();
     }
@@ -288,7 +285,7 @@ impl Driver {
         self.core.abandon_unsaved(why);
         // The discarded changes may have replaced faulty entries.
         self.refresh_faulty_entries();
-        self.deferred_replies.retain(|promise| promise.needs() < number);
+        self.deferred_replies.abandon(number);
         self.install = None;
     }
 }

@@ -11,7 +11,7 @@ use std::{
         mpsc::{Sender, channel},
     },
     thread::{self, JoinHandle},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use hardlog::{Index, Log, RecoveryReport, fs::disk::DiskFs, repair::Examined};
@@ -25,6 +25,7 @@ use super::{
 };
 use crate::{
     applier::{self, Applier, SnapshotTrigger},
+    apply_queue::{ApplyQueue, ApplySender},
     boot::{self, Boot},
     config::{Config, Policy},
     core::{Core, Identity, Membership},
@@ -33,10 +34,10 @@ use crate::{
     inbox::Inbox,
     metrics::RoleGauges,
     rollback::{CounterConfig, RollbackCounters},
-    snapshot_transfer::SnapshotTransferWorker,
+    snapshot_transfer::{SnapshotTransferWorker, TransferSender},
     state_machine::StateMachine,
     status::{RecoveryState, Status, StatusCell},
-    tasks::{Report, TransferTask},
+    tasks::Report,
     trace::EventKind,
     transport::{Admission, Deliver, Notice, PeerContext, Settings, Transport},
     view::View,
@@ -211,9 +212,10 @@ impl NodeContext {
         let transport = self.transport(&info, parts)?;
         transport.announce(&Notice::Capacity(Config::command_capacity(log.batch_max())));
         let transfer_worker = self.spawn_transfer_worker(&log)?;
-        let (applier, apply_jobs) = channel();
+        let (applier, queue) = ApplyQueue::new();
         let worker = Applier {
             machine,
+            queue,
             reader: log.reader(),
             store: log.snapshots(),
             status_cell: Arc::clone(&status_cell),
@@ -223,7 +225,7 @@ impl NodeContext {
             node_tracer: self.config.tracer.of(self.config.id),
             repair_enabled: self.repair.is_on(),
         };
-        self.on_apply_thread(move || worker.run(&apply_jobs))?;
+        self.on_apply_thread(move || worker.run())?;
         let last = log.next_log_index().saturating_sub(1);
         Ok(Runner {
             announced: boot.configurations.last().cloned().unwrap_or_default(),
@@ -235,13 +237,12 @@ impl NodeContext {
                 last,
                 relocated,
             ),
-            driver: self.driver(core, log, boot.applied, counters),
+            driver: self.driver(core, log, applier, counters),
             node_tracer: self.config.tracer.of(self.config.id),
             config: self.config.raft.clone(),
             inbox,
             status_cell,
             transport,
-            applier,
             transfer_worker,
             repair_service,
             faulty_since: None,
@@ -251,8 +252,8 @@ impl NodeContext {
     }
 
     /// Starts the snapshot transfer worker.
-    fn spawn_transfer_worker(&self, log: &Log) -> Result<Sender<TransferTask>, Error> {
-        let (sender, jobs) = channel();
+    fn spawn_transfer_worker(&self, log: &Log) -> Result<TransferSender, Error> {
+        let (sender, jobs) = TransferSender::new();
         let chunk_bytes = self.config.raft.snapshot_chunk_bytes;
         let transfer_worker = SnapshotTransferWorker::new(
             log.snapshots(),
@@ -282,6 +283,7 @@ impl NodeContext {
             bytes_since_snapshot: 0,
             every_entries,
             entries_since_snapshot: 0,
+            quiet_since: Instant::now(),
         })
     }
 
@@ -326,7 +328,7 @@ impl NodeContext {
         &self,
         core: Core<View>,
         log: Log,
-        applied: Index,
+        applier: ApplySender,
         counters: Arc<RollbackCounters>,
     ) -> Driver {
         let config = &self.config;
@@ -334,7 +336,8 @@ impl NodeContext {
         Driver::new(DriverParts {
             core,
             log,
-            applied,
+            applied: self.handle.status_cell.applied(),
+            applier,
             retained_entries: config.keep_behind,
             retained_bytes: config.raft.keep_behind_bytes.unwrap_or(config.snapshot_every_bytes),
             wake: Arc::new(move || inbox.wake()),

@@ -381,8 +381,8 @@ impl SimCluster {
         }
     }
 
-    /// Checks a node after an admin request, sends the resulting messages and schedules a round.
-    pub(super) fn after_admin_request(&mut self, id: NodeId, sent: Vec<Message>) {
+    /// Checks a node after an admin request, and schedules a round.
+    pub(super) fn after_admin_request(&mut self, id: NodeId) {
         self.check_commit_durable(id);
         // Record the new configuration now. A fault injected before the node's next round must
         // leave a majority of the new members intact too.
@@ -391,7 +391,6 @@ impl SimCluster {
             let check = self.checks.memberships.observe(id, process.core());
             self.record_check(check);
         }
-        self.send(sent);
         self.round_soon(id);
     }
 

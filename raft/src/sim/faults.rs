@@ -209,8 +209,8 @@ impl SimCluster {
     fn snapshots(&mut self, ids: &[NodeId]) {
         for id in ids {
             if let Some(process) = self.process(*id) {
-                let sent = process.admin_request(AdminRequest::Snapshot);
-                self.after_admin_request(*id, sent);
+                process.admin_request(AdminRequest::Snapshot);
+                self.after_admin_request(*id);
             }
         }
     }

@@ -362,8 +362,8 @@ impl Lab {
         self.gaps.store(true, Ordering::Relaxed);
         if let Some(process) = self.cluster.process(id(leader)) {
             let call = Call::new(&Arc::default(), |_| {});
-            let sent = process.admin_request(AdminRequest::Change(change, call));
-            self.cluster.after_admin_request(id(leader), sent);
+            process.admin_request(AdminRequest::Change(change, call));
+            self.cluster.after_admin_request(id(leader));
         }
     }
 
@@ -372,8 +372,8 @@ impl Lab {
     pub fn transfer(&mut self, server: usize, to: usize) -> bool {
         let Some(process) = self.cluster.process(id(server)) else { return false };
         let call = Call::new(&Arc::default(), |_| {});
-        let sent = process.admin_request(AdminRequest::Transfer(Some(id(to)), call));
-        self.cluster.after_admin_request(id(server), sent);
+        process.admin_request(AdminRequest::Transfer(Some(id(to)), call));
+        self.cluster.after_admin_request(id(server));
         true
     }
 

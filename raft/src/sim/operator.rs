@@ -227,9 +227,9 @@ fn change(cluster: &mut SimCluster, leader: NodeId, now: &Membership, change: Ch
     let Some(process) = cluster.process(leader) else { return false };
     let before = process.core().last_id();
     let call = Call::new(&Arc::new(AtomicUsize::new(0)), |_| {});
-    let sent = process.admin_request(AdminRequest::ForceChange(change, call));
+    process.admin_request(AdminRequest::ForceChange(change, call));
     let taken = process.core().last_id() != before;
-    cluster.after_admin_request(leader, sent);
+    cluster.after_admin_request(leader);
     taken
 }
 
@@ -240,8 +240,8 @@ fn transfer(cluster: &mut SimCluster, leader: NodeId, to: Option<NodeId>) -> boo
     });
     let Some(process) = cluster.process(leader) else { return false };
     let call = Call::new(&Arc::new(AtomicUsize::new(0)), |_| {});
-    let sent = process.admin_request(AdminRequest::Transfer(to, call));
+    process.admin_request(AdminRequest::Transfer(to, call));
     let taken = process.core().transferring().is_some();
-    cluster.after_admin_request(leader, sent);
+    cluster.after_admin_request(leader);
     taken
 }

@@ -2,7 +2,7 @@
 //! worker on a simulated disk.
 //!
 //! A real node runs these on four threads. Here `cluster` calls each unit of work explicitly: a
-//! round of the Raft thread, an apply task, a transfer task or the writing of a snapshot.
+//! round of the Raft thread, a pass of the applier, a transfer task or the writing of a snapshot.
 
 mod start;
 
@@ -35,7 +35,7 @@ use crate::{
     snapshot_transfer::SnapshotTransferWorker,
     state_machine::StateMachine,
     status::{Status, StatusCell},
-    tasks::{ApplyTask, Report, TransferTask},
+    tasks::{Report, TransferTask},
     transport::{Admission, Handshaker},
     view::View,
 };
@@ -98,7 +98,6 @@ pub(super) struct NodeProcess {
     /// The last index of the newest snapshot received from a peer.
     installed: Index,
     jobs: Receiver<SnapshotJob>,
-    applies: VecDeque<ApplyTask>,
     transfer_tasks: VecDeque<TransferTask>,
     snapshot_jobs: VecDeque<SnapshotJob>,
     /// The node's identity, and its record of its peers' identities.
@@ -178,7 +177,7 @@ impl NodeProcess {
 
     pub(super) fn has_work(&self, worker: Worker) -> bool {
         match worker {
-            Worker::Applier => !self.applies.is_empty() && !self.applier_waits,
+            Worker::Applier => self.applier.queue.has_work() && !self.applier_waits,
             Worker::SnapshotTransfer => !self.transfer_tasks.is_empty(),
             Worker::SnapshotWriter => !self.snapshot_jobs.is_empty(),
             Worker::SnapshotDeleter => self.due_deletion().is_some(),
@@ -262,11 +261,8 @@ impl NodeProcess {
         Some(closed)
     }
 
-    /// Handles an admin request, and returns the messages to send.
-    pub(super) fn admin_request(&mut self, request: AdminRequest) -> Vec<Message> {
-        let mut out = Output::default();
-        self.driver.admin_request(request, &mut out);
-        self.route_output(out)
+    pub(super) fn admin_request(&mut self, request: AdminRequest) {
+        self.driver.admin_request(request);
     }
 
     /// Tells the driver that more time has passed than its ticks account for.
@@ -310,8 +306,7 @@ impl NodeProcess {
     }
 
     fn route_output(&mut self, out: Output) -> Vec<Message> {
-        self.applies.extend(out.apply);
-        self.transfer_tasks.extend(out.transfer_tasks);
+        out.transfer_tasks.into_iter().for_each(|task| task.enqueue(&mut self.transfer_tasks));
         self.counters.extend(out.counters);
         self.outbox.repair_requests.extend(out.repair_requests);
         self.outbox.states.extend(out.states);
@@ -366,8 +361,7 @@ impl NodeProcess {
         }
         let response = self.repair_server.answer(request, self.applied());
         if peer_needs_new_snapshot(request, &response, self.applied()) {
-            let sent = self.admin_request(AdminRequest::Snapshot);
-            assert!(sent.is_empty(), "a request for a snapshot sends no message");
+            self.admin_request(AdminRequest::Snapshot);
         }
         self.outbox.repair_responses.push((by, response));
     }
@@ -391,13 +385,8 @@ impl NodeProcess {
     pub(super) fn work(&mut self, worker: Worker) -> bool {
         match worker {
             Worker::Applier => {
-                let Some(job) = self.applies.pop_front() else { return false };
-                match self.applier.work(job) {
-                    Ok(None) => {}
-                    Ok(Some(rest)) => {
-                        self.applies.push_front(rest);
-                        self.applier_waits = true;
-                    }
+                match self.applier.work() {
+                    Ok(is_finished) => self.applier_waits = !is_finished,
                     Err(error) => {
                         self.inbox.report(Report::Failed(error));
                         return true;

@@ -76,8 +76,8 @@ pub(super) fn deliver(cluster: &mut SimCluster, message: Message) {
 }
 
 pub(super) fn admin_request(cluster: &mut SimCluster, id: NodeId, request: AdminRequest) {
-    let sent = process(cluster, id).admin_request(request);
-    cluster.after_admin_request(id, sent);
+    process(cluster, id).admin_request(request);
+    cluster.after_admin_request(id);
 }
 
 /// Asks the leader to remove a member, without the delay of checking that the others are live.

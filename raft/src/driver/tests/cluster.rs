@@ -1,7 +1,7 @@
 //! A cluster whose machines have simulated disks. Nothing happens unless a test makes it happen.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::BTreeMap,
     io::{Read, Write},
     sync::{
         Arc, Mutex,
@@ -21,6 +21,7 @@ use super::super::{Driver, DriverParts, Output, admin::AdminRequest};
 use crate::{
     Command, Config, Error, FrozenSnapshot, Policy, ProposeError, RoleName, StateMachine,
     applier::{self, Applier, SnapshotJob, SnapshotTrigger},
+    apply_queue::ApplyQueue,
     boot::Boot,
     call::Call,
     core::{Change, Core, Identity, Membership, PeerState},
@@ -31,7 +32,7 @@ use crate::{
     rollback::{Connected, CounterConfig, RollbackCounters},
     snapshot_transfer::SnapshotTransferWorker,
     status::{Status, StatusCell},
-    tasks::{ApplyTask, Report},
+    tasks::{Report, TransferTask},
     trace::Tracer,
     view::View,
 };
@@ -90,13 +91,12 @@ type SnapshotJobs = Receiver<SnapshotJob>;
 pub(super) struct Machine {
     pub(super) disk: SimFs,
     pub(super) driver: Driver,
-    applier: Applier<CheckingMachine>,
+    pub(super) applier: Applier<CheckingMachine>,
     transfer_worker: SnapshotTransferWorker,
     inbox: Arc<Inbox>,
     snapshot_jobs: SnapshotJobs,
     busy: Arc<AtomicBool>,
-    applies: VecDeque<ApplyTask>,
-    /// While this is set, the state machine is busy and runs no task.
+    /// While this is set, the state machine is busy and does no work.
     pub(super) applier_is_late: bool,
     requests: Vec<(NodeId, RepairRequest)>,
     states: Vec<(NodeId, PeerState)>,
@@ -180,6 +180,7 @@ impl TestCluster {
             bytes_since_snapshot: 0,
             every_entries: 0,
             entries_since_snapshot: 0,
+            quiet_since: Instant::now(),
         }
     }
 
@@ -195,8 +196,10 @@ impl TestCluster {
         let status_cell = Arc::new(StatusCell::new(Status { applied, ..Status::new(id) }));
         let (job_sender, snapshot_jobs) = channel();
         let busy: Arc<AtomicBool> = Arc::default();
+        let (apply_sender, queue) = ApplyQueue::new();
         let applier = Applier {
             machine: checker,
+            queue,
             reader: log.reader(),
             store: log.snapshots(),
             status_cell: Arc::clone(&status_cell),
@@ -230,6 +233,7 @@ impl TestCluster {
             core,
             log,
             applied,
+            applier: apply_sender,
             retained_entries: self.retained_entries,
             retained_bytes: self.config.keep_behind_bytes.unwrap_or(u64::MAX),
             wake: Arc::new(|| {}),
@@ -243,7 +247,6 @@ impl TestCluster {
             inbox,
             snapshot_jobs,
             busy,
-            applies: VecDeque::new(),
             applier_is_late: false,
             requests: Vec::new(),
             states: Vec::new(),
@@ -358,7 +361,7 @@ impl TestCluster {
         if machine.failed.is_none() {
             let call = Call::new(&Arc::new(AtomicUsize::new(0)), |_| {});
             let order = AdminRequest::ForceChange(change.clone(), call);
-            machine.driver.admin_request(order, &mut Output::default());
+            machine.driver.admin_request(order);
         }
         let taken = self.machine(id).core().last_id() != before;
         self.pump(id);
@@ -368,10 +371,8 @@ impl TestCluster {
     /// A node takes a snapshot now.
     pub(super) fn snapshot(&mut self, id: NodeId) {
         let machine = self.machine(id);
-        let mut out = Output::default();
-        machine.driver.admin_request(AdminRequest::Snapshot, &mut out);
-        let sent = machine.dispatch_output(out);
-        self.wire.extend(sent);
+        machine.driver.admin_request(AdminRequest::Snapshot);
+        machine.run_workers(Vec::new());
         self.pump(id);
     }
 
@@ -379,9 +380,7 @@ impl TestCluster {
     pub(super) fn transfer(&mut self, id: NodeId, to: NodeId) -> bool {
         let call = Call::new(&Arc::new(AtomicUsize::new(0)), |_| {});
         let machine = self.machine(id);
-        machine
-            .driver
-            .admin_request(AdminRequest::Transfer(Some(to), call), &mut Output::default());
+        machine.driver.admin_request(AdminRequest::Transfer(Some(to), call));
         let begun = machine.core().transferring() == Some(to);
         self.pump(id);
         begun
@@ -526,9 +525,10 @@ impl Machine {
             if let Err(error) = self.driver.pump(&mut out) {
                 self.failed = Some(error);
             }
-            let idle = out.send.is_empty() && out.apply.is_empty() && out.transfer_tasks.is_empty();
+            let idle = out.send.is_empty() && out.transfer_tasks.is_empty();
+            let steps = self.driver.applier.steps();
             sent.extend(self.dispatch_output(out));
-            if idle {
+            if idle && steps == self.driver.applier.steps() {
                 break;
             }
         }
@@ -536,22 +536,20 @@ impl Machine {
     }
 
     fn dispatch_output(&mut self, out: Output) -> Vec<Message> {
-        self.applies.extend(out.apply);
         self.requests.extend(out.repair_requests);
         self.states.extend(out.states);
-        while !self.applier_is_late
-            && let Some(job) = self.applies.pop_front()
+        self.run_workers(out.transfer_tasks);
+        out.send
+    }
+
+    fn run_workers(&mut self, transfer_tasks: Vec<TransferTask>) {
+        if !self.applier_is_late
+            && self.applier.queue.has_work()
+            && let Err(error) = self.applier.work()
         {
-            match self.applier.work(job) {
-                Ok(None) => {}
-                Ok(Some(rest)) => {
-                    self.applies.push_front(rest);
-                    break;
-                }
-                Err(error) => self.inbox.report(Report::Failed(error)),
-            }
+            self.failed = Some(error);
         }
-        for job in out.transfer_tasks {
+        for job in transfer_tasks {
             self.transfer_worker.work(job);
         }
         for job in self.snapshot_jobs.try_iter() {
@@ -561,6 +559,5 @@ impl Machine {
             }
             self.busy.store(false, Ordering::Release);
         }
-        out.send
     }
 }

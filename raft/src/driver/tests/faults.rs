@@ -369,3 +369,28 @@ fn acknowledgements_wait_for_the_rollback_check_after_a_start() {
     cluster.settle("all is well");
     cluster.check();
 }
+
+#[test]
+fn a_follower_whose_sync_hangs_keeps_few_replies_and_acknowledges_afterwards() {
+    let mut cluster = TestCluster::new(3, 1, 1 << 20);
+    cluster.settle("first");
+    let leader = cluster.leader().unwrap();
+    let hung = 1 + leader % 3;
+    cluster.propose(leader, "unsynced".to_owned());
+    for _ in 0..2000 {
+        cluster.read(leader);
+        while !cluster.wire.is_empty() {
+            let message = cluster.wire.remove(0);
+            cluster.deliver(message);
+        }
+        cluster.sync(6 - leader - hung);
+    }
+    let held = cluster.machine(hung).driver.deferred_replies.len();
+    assert!((1..300).contains(&held), "{held} replies");
+    cluster.sync(hung);
+    for message in std::mem::take(&mut cluster.wire) {
+        cluster.deliver(message);
+    }
+    let core = cluster.machine(leader).core();
+    assert_eq!(core.followers().unwrap()[&hung].matched, core.last_id().index);
+}

@@ -133,3 +133,45 @@ fn a_command_that_is_slow_on_all_nodes_causes_no_election() {
     assert_eq!(cluster.leader(), Some(leader));
     assert_eq!(cluster.machine(leader).core().term(), term);
 }
+
+#[test]
+fn a_leader_that_is_blocked_with_no_entry_to_apply_is_replaced_and_redirects_its_reads() {
+    let (mut cluster, follower) = with_late_follower();
+    cluster.machine(follower).applier_is_late = false;
+    let old = cluster.leader().unwrap();
+    cluster.machine(old).applier_is_late = true;
+    cluster.snapshot(old);
+    let read = cluster.read(old);
+    cluster.rounds(2 * STALL_ROUNDS + 20);
+    assert!(cluster.leader().is_some_and(|leader| leader != old));
+    assert!(matches!(read.try_recv(), Ok(Err(ProposeError::NotLeader { .. }))));
+}
+
+#[test]
+fn a_late_state_machine_does_all_the_work_that_it_missed_in_one_pass() {
+    let (mut cluster, late) = with_late_follower();
+    for number in 0..20 {
+        let leader = cluster.leader().unwrap();
+        cluster.propose(leader, format!("command {number}"));
+        cluster.rounds(3);
+        cluster.snapshot(late);
+    }
+    install_snapshot(&mut cluster, late);
+    let machine = cluster.machine(late);
+    assert!(machine.applier.work().unwrap());
+    assert!(!machine.applier.queue.has_work());
+    cluster.check();
+}
+
+#[test]
+fn a_pass_applies_nothing_once_the_driver_has_stopped() {
+    let (mut cluster, late) = with_late_follower();
+    cluster.propose(cluster.leader().unwrap(), "unapplied".to_owned());
+    cluster.rounds(10);
+    let mut machine = cluster.machines.remove(&late).unwrap();
+    let applied = machine.applier.status_cell.applied();
+    assert!(applied < machine.driver.dispatched);
+    let _log = machine.driver.into_log();
+    assert!(!machine.applier.work().unwrap());
+    assert_eq!(machine.applier.status_cell.applied(), applied);
+}

@@ -110,6 +110,62 @@ fn an_entry_that_all_peers_have_trimmed_is_repaired_with_their_snapshot() {
     assert!(faulty_entries(&mut cluster, 1).is_empty());
 }
 
+/// Five nodes that retain no entries, with a state of many chunks. Returns the leader too.
+fn five_nodes_with_large_state() -> (TestCluster, NodeId) {
+    let mut cluster = TestCluster::new(5, 7, u64::MAX);
+    cluster.repair_enabled = true;
+    cluster.retained_entries = 0;
+    (1..=5).for_each(|id| cluster.kill(id));
+    for command in ["needle", &"x".repeat(5000), "after it"] {
+        cluster.settle(command);
+    }
+    let leader = cluster.leader().unwrap();
+    (cluster, leader)
+}
+
+/// Commits a command while `absent` is cut off, until the leader retains no entries for it.
+fn write_without(cluster: &mut TestCluster, absent: NodeId) {
+    cluster.cut = vec![absent];
+    cluster.rounds(40);
+    cluster.propose(cluster.leader().unwrap(), "missed".to_owned());
+    cluster.rounds(10);
+}
+
+#[test]
+fn a_repair_does_not_disrupt_the_transfer_of_the_leaders_snapshot() {
+    let (mut cluster, leader) = five_nodes_with_large_state();
+    let damaged = 1 + leader % 5;
+    (1..=5).filter(|id| ![leader, damaged].contains(id)).for_each(|id| cluster.snapshot(id));
+    write_without(&mut cluster, damaged);
+    cluster.snapshot(leader);
+    corrupt_and_restart(&mut cluster, damaged, &["needle"]);
+    cluster.cut.clear();
+    cluster.rounds(300);
+    assert_eq!(cluster.state(damaged), cluster.state(leader));
+}
+
+#[test]
+fn a_snapshot_is_requested_from_the_peer_that_reported_a_usable_one() {
+    for offset in 1..=3 {
+        let (mut cluster, leader) = five_nodes_with_large_state();
+        let damaged = 1 + leader % 5;
+        let source = 1 + (damaged + offset - 1) % 5;
+        cluster.snapshot(source);
+        let expected = cluster.state(source).to_vec();
+        write_without(&mut cluster, damaged);
+        (1..=5).filter(|id| ![source, damaged].contains(id)).for_each(|id| cluster.snapshot(id));
+        corrupt_and_restart(&mut cluster, damaged, &["needle"]);
+        cluster.cut = vec![leader];
+        // Only repair messages are delivered, so no leader sends a snapshot.
+        for _ in 0..300 {
+            cluster.tick(damaged);
+            cluster.sync(damaged);
+            cluster.answer();
+        }
+        assert_eq!(cluster.state(damaged), expected, "from node {source}");
+    }
+}
+
 #[test]
 fn an_applied_entry_that_is_faulty_everywhere_is_trimmed() {
     let mut cluster = cluster(u64::MAX);

@@ -1,4 +1,5 @@
-//! A leader whose Raft thread is blocked, as it is in a write to a frozen file system.
+//! A leader whose Raft thread is blocked, as it is in a write to a frozen file system, or whose
+//! apply thread is.
 
 use std::sync::mpsc::channel;
 
@@ -52,4 +53,46 @@ fn a_blocked_leader_reports_an_unknown_outcome_for_writes_that_it_has_proposed()
     let _blocked = block(&handle);
     assert_eq!(write.recv_timeout(WAIT), Ok(Err(ProposeError::Unknown)));
     assert_eq!(read.recv_timeout(WAIT), Ok(Err(ProposeError::NotLeader { leader: None })));
+}
+
+/// Blocks the leader's apply thread in the callback of a command, until the result is dropped.
+fn block_apply_thread(handle: &Handle) -> impl Sized + use<> {
+    let (release, released) = channel::<()>();
+    let (entered, blocked) = channel();
+    handle.propose("blocker".into(), move |result| {
+        entered.send(result).unwrap();
+        released.recv().unwrap_err();
+    });
+    blocked.recv_timeout(WAIT).unwrap().unwrap();
+    release
+}
+
+#[test]
+fn a_leader_that_is_blocked_in_a_callback_is_replaced() {
+    let cluster = Cluster::start(3);
+    cluster.write("before");
+    let old = cluster.leader();
+    let _blocked = block_apply_thread(&cluster.handle(old));
+    until("another node leads", || cluster.leader() != old);
+}
+
+#[test]
+fn a_shutdown_leaves_unapplied_commands_to_the_next_start() {
+    let mut cluster = Cluster::start(1);
+    cluster.write("before");
+    let handle = cluster.handle(1);
+    let blocked = block_apply_thread(&handle);
+    let applied = handle.status().applied;
+    let write = propose_later(&handle, "unapplied");
+    until("the command is committed", || handle.status().commit > applied);
+    std::thread::scope(|scope| {
+        scope.spawn(|| cluster.shutdown(1));
+        let answer = write.recv_timeout(WAIT);
+        drop(blocked);
+        assert_eq!(answer, Ok(Err(ProposeError::Unknown)));
+    });
+    assert_eq!(handle.status().applied, applied);
+    cluster.restart(1);
+    cluster.write("after");
+    assert_eq!(cluster.commands(1), ["before", "blocker", "unapplied", "after"]);
 }

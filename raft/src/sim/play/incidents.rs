@@ -232,8 +232,8 @@ impl Run {
         let call = Call::new(&Arc::default(), move |answer| {
             let _too_late = sender.send(answer);
         });
-        let sent = self.cluster.process(leader)?.admin_request(AdminRequest::Change(change, call));
-        self.cluster.after_admin_request(leader, sent);
+        self.cluster.process(leader)?.admin_request(AdminRequest::Change(change, call));
+        self.cluster.after_admin_request(leader);
         self.run_for(3 * SECOND / 2);
         Some(answers.try_recv().ok()?.ok()?.map(|_index| ()))
     }

@@ -134,8 +134,8 @@ impl Run {
 
     pub(super) fn admin_request(&mut self, id: NodeId, request: AdminRequest) {
         if let Some(process) = self.cluster.process(id) {
-            let sent = process.admin_request(request);
-            self.cluster.after_admin_request(id, sent);
+            process.admin_request(request);
+            self.cluster.after_admin_request(id);
         }
     }
 }

@@ -7,6 +7,7 @@ use std::{
         Arc, Mutex,
         mpsc::{Receiver, channel},
     },
+    time::Instant,
 };
 
 use hardlog::{Log, Options, RecoveryReport, fs::sim::SimFs, repair::Examined};
@@ -14,6 +15,7 @@ use hardlog::{Log, Options, RecoveryReport, fs::sim::SimFs, repair::Examined};
 use super::{NodeProcess, PeerOutbox, REPAIR_RATE};
 use crate::{
     applier::{Applier, SnapshotJob, SnapshotTrigger},
+    apply_queue::ApplyQueue,
     boot::{self, Boot},
     config::{Config, Policy},
     core::{Identity, Membership},
@@ -127,6 +129,7 @@ impl NodeParams {
             bytes_since_snapshot: 0,
             every_entries: self.config.snapshot_every_entries,
             entries_since_snapshot: 0,
+            quiet_since: Instant::now(),
         };
         (trigger, taken)
     }
@@ -183,8 +186,10 @@ impl NodeProcess {
         let status_cell = Arc::new(StatusCell::new(Status { applied, ..Status::new(id) }));
         let inbox = Arc::new(Inbox::new(u64::MAX));
         let (snapshot_trigger, jobs) = params.snapshot_trigger();
+        let (apply_sender, queue) = ApplyQueue::new();
         let applier = Applier {
             machine,
+            queue,
             reader: log.reader(),
             store: log.snapshots(),
             status_cell: Arc::clone(&status_cell),
@@ -215,6 +220,7 @@ impl NodeProcess {
                 core,
                 log,
                 applied,
+                applier: apply_sender,
                 retained_entries: params.keep_behind,
                 retained_bytes: params.config.keep_behind_bytes.unwrap_or(u64::MAX),
                 wake: Arc::new(|| {}),
@@ -231,7 +237,6 @@ impl NodeProcess {
             inbox,
             installed: 0,
             jobs,
-            applies: VecDeque::new(),
             transfer_tasks: VecDeque::new(),
             snapshot_jobs: VecDeque::new(),
             handshaker,

@@ -1,0 +1,210 @@
+//! The work that the driver shares with the apply thread: an index to reach, the callers that wait
+//! for it, and whether a snapshot was requested.
+//!
+//! INVARIANT: only the callers take space, and the handle limits their number. The queue therefore
+//! stays small for however long the apply thread is blocked.
+//!
+//! A caller stays here until it is answered, so the driver can release the callers of a blocked
+//! thread. Callbacks never run under the lock.
+
+use std::{
+    collections::VecDeque,
+    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use hardlog::{Index, Term};
+
+use crate::{
+    call::{Call, ProposeError},
+    message::NodeId,
+};
+
+/// An appended proposal whose caller is waiting for the result.
+pub(crate) struct PendingProposal {
+    pub(crate) index: Index,
+    pub(crate) term: Term,
+    pub(crate) call: Call<Bytes>,
+}
+
+/// A confirmed read, which waits for the state machine to reach `index`.
+pub(crate) struct PendingRead {
+    pub(crate) index: Index,
+    pub(crate) call: Call<()>,
+}
+
+/// The work that the apply thread does before it looks at the queue again.
+#[derive(Clone, Copy)]
+pub(crate) struct Pass {
+    /// The index that the state machine must reach.
+    pub(crate) target: Index,
+    /// Whether to take a snapshot there, even if none is due.
+    pub(crate) wants_snapshot: bool,
+}
+
+#[derive(Default)]
+struct State {
+    target: Index,
+    wants_snapshot: bool,
+    /// Proposals at or before `target`, in index order.
+    proposals: VecDeque<PendingProposal>,
+    /// Reads at or before `target`, oldest first.
+    reads: VecDeque<PendingRead>,
+    /// Work was added since the last pass began.
+    has_new_work: bool,
+    /// A pass has begun and is not finished.
+    is_in_pass: bool,
+    /// The number of callers taken and passes finished.
+    steps: u64,
+    is_closed: bool,
+}
+
+impl State {
+    fn has_work(&self) -> bool {
+        self.has_new_work || self.is_in_pass
+    }
+}
+
+/// The apply thread's side of the queue.
+#[derive(Default)]
+pub(crate) struct ApplyQueue {
+    state: Mutex<State>,
+    changed: Condvar,
+}
+
+/// The driver's side of the queue. Dropping it fails the callers and ends the apply thread, which
+/// leaves the remaining entries to the next start.
+pub(crate) struct ApplySender(Arc<ApplyQueue>);
+
+impl ApplyQueue {
+    pub(crate) fn new() -> (ApplySender, Arc<Self>) {
+        let queue = Arc::new(Self::default());
+        (ApplySender(Arc::clone(&queue)), queue)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        // No update under this lock leaves the queue inconsistent, so poisoning is harmless.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Waits for work, and returns false if the queue is closed instead. An unfinished pass counts
+    /// as work after `retry_delay`.
+    pub(crate) fn wait(&self, retry_delay: Duration) -> bool {
+        let state = self.lock();
+        let is_idle = |state: &mut State| !state.has_new_work && !state.is_closed;
+        let state = if state.is_in_pass {
+            let waited = self.changed.wait_timeout_while(state, retry_delay, is_idle);
+            waited.unwrap_or_else(PoisonError::into_inner).0
+        } else {
+            self.changed.wait_while(state, is_idle).unwrap_or_else(PoisonError::into_inner)
+        };
+        !state.is_closed
+    }
+
+    #[cfg(any(test, feature = "sim"))]
+    pub(crate) fn has_work(&self) -> bool {
+        self.lock().has_work()
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.lock().is_closed
+    }
+
+    /// Begins a pass, which includes the rest of an unfinished one.
+    pub(crate) fn begin_pass(&self) -> Pass {
+        let mut state = self.lock();
+        state.has_new_work = false;
+        state.is_in_pass = true;
+        Pass { target: state.target, wants_snapshot: std::mem::take(&mut state.wants_snapshot) }
+    }
+
+    /// Leaves `pass` unfinished, to be retried.
+    pub(crate) fn suspend_pass(&self, pass: Pass) {
+        self.lock().wants_snapshot |= pass.wants_snapshot;
+    }
+
+    pub(crate) fn finish_pass(&self) {
+        let mut state = self.lock();
+        state.is_in_pass = false;
+        state.steps += 1;
+    }
+
+    /// Takes the first proposal, if it is at or before `applied`.
+    pub(crate) fn take_proposal(&self, applied: Index) -> Option<PendingProposal> {
+        let mut state = self.lock();
+        state.proposals.front().filter(|proposal| proposal.index <= applied)?;
+        state.steps += 1;
+        state.proposals.pop_front()
+    }
+
+    pub(crate) fn read_count(&self) -> usize {
+        self.lock().reads.len()
+    }
+
+    /// Takes the oldest read, if it is at or before `applied`.
+    pub(crate) fn take_read(&self, applied: Index) -> Option<Call<()>> {
+        let mut state = self.lock();
+        state.reads.front().filter(|read| read.index <= applied)?;
+        state.steps += 1;
+        state.reads.pop_front().map(|read| read.call)
+    }
+}
+
+impl ApplySender {
+    /// Raises the target, and adds callers that wait for indexes up to it.
+    pub(crate) fn advance(
+        &self,
+        target: Index,
+        proposals: impl IntoIterator<Item = PendingProposal>,
+        reads: impl IntoIterator<Item = PendingRead>,
+    ) {
+        self.add_work(|state| {
+            state.target = target;
+            state.proposals.extend(proposals);
+            state.reads.extend(reads);
+        });
+    }
+
+    /// Requests a snapshot at the target or later, whether one is due or not.
+    pub(crate) fn request_snapshot(&self) {
+        self.add_work(|state| state.wants_snapshot = true);
+    }
+
+    fn add_work(&self, add: impl FnOnce(&mut State)) {
+        let mut state = self.0.lock();
+        add(&mut state);
+        state.has_new_work = true;
+        drop(state);
+        self.0.changed.notify_one();
+    }
+
+    /// A number that rises whenever the apply thread takes a caller or finishes a pass, or `None`
+    /// if the thread has no unfinished work.
+    pub(crate) fn steps(&self) -> Option<u64> {
+        let state = self.0.lock();
+        state.has_work().then_some(state.steps)
+    }
+
+    /// Fails the waiting reads with `NotLeader`, and the waiting proposals with `Unknown`.
+    pub(crate) fn redirect_callers(&self, leader: Option<NodeId>) {
+        let (proposals, reads) = self.take_callers();
+        drop(proposals);
+        for read in reads {
+            read.call.answer(Err(ProposeError::NotLeader { leader }));
+        }
+    }
+
+    fn take_callers(&self) -> (VecDeque<PendingProposal>, VecDeque<PendingRead>) {
+        let mut state = self.0.lock();
+        (std::mem::take(&mut state.proposals), std::mem::take(&mut state.reads))
+    }
+}
+
+impl Drop for ApplySender {
+    fn drop(&mut self) {
+        self.0.lock().is_closed = true;
+        self.0.changed.notify_one();
+        drop(self.take_callers());
+    }
+}
