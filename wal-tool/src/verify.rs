@@ -89,11 +89,12 @@ pub(crate) fn show(report: &VerifyReport, dir: &Path, out: &mut Out) -> CommandR
 fn human(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
     let name = out.styled(Style::Strong, &title(dir));
     out.pieces("", "  ", &[vec![name], heading(report)].concat())?;
-    if report.lock.may_be_live() {
-        let has = if matches!(report.lock, LockState::Held(_)) { "has" } else { "may have" };
-        out.line(&format!(
-            "  live: a process {has} the log open; in-flight writes are not checked"
-        ))?;
+    if matches!(report.lock, LockState::Held(_)) {
+        out.line("  live: a process has the log open; in-flight writes are not checked")?;
+    } else if report.lock.may_be_live() {
+        out.line(
+            "  the lock's holder cannot be checked; the log is verified as if it were closed",
+        )?;
     }
     print_cached(report, out)?;
     list_intact(report, out)?;

@@ -44,7 +44,7 @@ pub(super) struct BackupAttempt<'a> {
 impl BackupAttempt<'_> {
     /// Copies the log that `source` describes and makes the copy durable.
     pub(super) fn run(&mut self, source: &VerifyReport) -> Result<()> {
-        let is_live = source.lock.may_be_live();
+        let is_live = source.lock.is_held();
         let wanted = |segment: &&SegmentReport| !is_live || segment.role != Role::Leftover;
         let mut segments = source.segments.iter().rev().filter(wanted);
         let newest = segments.next();
@@ -115,7 +115,7 @@ impl BackupAttempt<'_> {
             // The tail may be the damage, or the only proof of it.
             Role::Active if is_damaged_from(segment.id, source) => false,
             // The tail may hold half of a write in progress.
-            Role::Active if source.lock.may_be_live() => true,
+            Role::Active if source.lock.is_held() => true,
             // The tail of a recycled segment holds trimmed payloads. A torn tail is kept, because
             // the copy would otherwise appear to end cleanly.
             Role::Active => is_recycled && !is_torn(),

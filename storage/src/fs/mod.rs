@@ -154,6 +154,12 @@ impl LockState {
     pub const fn may_be_live(&self) -> bool {
         matches!(self, Self::Held(_) | Self::Unknown(_))
     }
+
+    /// Returns whether the lock is known to be held. Only then can a write in progress explain an
+    /// incomplete file: a holder that was killed on another host stays `Unknown` forever.
+    pub(crate) const fn is_held(&self) -> bool {
+        matches!(self, Self::Held(_))
+    }
 }
 
 /// How [`Fs::open`] opens a file.

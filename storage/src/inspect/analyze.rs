@@ -45,7 +45,7 @@ pub(super) struct Analyzer<'a> {
     inventory: &'a Inventory,
     chain: &'a ChainScan<'a>,
     codec: &'a Codec,
-    /// Whether a process may be writing the log.
+    /// Whether a process is known to have the log open.
     is_live: bool,
     /// All groups by number. Group 0 is always present.
     logs: BTreeMap<GroupNumber, GroupAnalysis>,
@@ -82,7 +82,7 @@ impl<'a> Analyzer<'a> {
             unauthenticated: encoding.mode() == Mode::Encrypted && codec.mode() == Mode::Plain,
         };
         let logs = BTreeMap::from([(0, GroupAnalysis::default())]);
-        Self { fs, inventory, chain, codec, is_live: inventory.lock.may_be_live(), logs, report }
+        Self { fs, inventory, chain, codec, is_live: inventory.lock.is_held(), logs, report }
     }
 
     fn push(&mut self, finding: Finding) {

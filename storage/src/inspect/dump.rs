@@ -225,7 +225,7 @@ fn dump_to(
         if flow.is_break() || segment.role == Role::Unreadable {
             continue;
         }
-        match emitter.segment(fs, segment, report.lock.may_be_live()) {
+        match emitter.segment(fs, segment, report.lock.is_held()) {
             Ok((next, stopped)) => {
                 flow = next;
                 position = Some(stopped);
