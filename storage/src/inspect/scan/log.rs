@@ -233,6 +233,11 @@ impl GroupScan {
             finding.affects_entries(self.number, from, first.index - 1);
         }
         if std::mem::take(&mut self.lost) {
+            if first.index < self.current.next {
+                // A lost batch truncated the log.
+                self.lowest_truncation =
+                    self.lowest_truncation.into_iter().chain([first.index]).min();
+            }
             self.current.next = first.index;
             self.current.last = None;
         } else if first.index != self.current.next {

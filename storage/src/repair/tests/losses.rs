@@ -154,3 +154,25 @@ fn entries_that_are_lost_with_the_only_state_are_reported() {
     assert_eq!((plan.after, plan.to_accept().unwrap().range()), (Some((11, 21)), "1..10".into()));
     assert!(plan.next_steps()[0].starts_with("rebuild the node"), "{plan:?}");
 }
+
+#[test]
+fn a_group_that_lost_a_truncation_in_a_sealed_segment_is_repaired() {
+    let fs = SimFs::new(1);
+    let (_groups, mut log) = create(&fs, Some(7));
+    append_ten(&mut log);
+    log.rotate_now().unwrap();
+    let (file, truncation) = position(&log);
+    log.trim_tail(3).unwrap();
+    log.append_commands(1, ["kept"; 3]).unwrap();
+    log.sync().unwrap();
+    log.marker_now().unwrap();
+    log.rotate_now().unwrap();
+    log.trim_prefix(3).unwrap();
+    log.sync().unwrap();
+    log.reclaim().unwrap();
+    let fs = fs.kill_image();
+    fs.flip_bit(Dir::Root, &file, truncation + 20, 3);
+    let Applied { plan, report, .. } = repair(&fs, RepairOptions::default().for_group(Some(7)));
+    assert_eq!((plan.outcome, plan.after), (Outcome::Damaged, Some((3, 6))));
+    assert_ne!(report.outcome(), Outcome::Damaged, "{report}");
+}
