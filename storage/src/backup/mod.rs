@@ -166,7 +166,9 @@ pub fn backup_since(
                     // order, so a backup of a simulated disk is repeatable.
                     report = verify(from, VerifyOptions::new().threads(1), &mut |_| {})?;
                 }
-                if is_usable(&copy) || !is_usable(&report) {
+                // A file that was linked from the earlier backup can have damage of its own, if the
+                // log was damaged when that backup was made.
+                if is_usable(&copy) || (!is_usable(&report) && shared == 0) {
                     report.cached |= copy.cached;
                     // Only the copy can show whether the source's bad sectors matter.
                     let is_unreadable = report.outcome() == Outcome::Unreadable;
@@ -175,15 +177,12 @@ pub fn backup_since(
                     }
                     return Ok(Backup { files, shared, report });
                 }
+                linkable = None;
                 let mut findings = copy.findings.iter();
                 if let Some(missing) = findings.find(|f| matches!(f.code, Code::W301 | Code::W502))
                 {
                     explain_deletion(missing, pin_error)
                 } else {
-                    // The damage may come from files that were linked from the earlier backup, if
-                    // the log was damaged when that backup was made. The next attempt therefore
-                    // copies every file.
-                    linkable = None;
                     format!("the copy does not verify ({copy}); check the target disk")
                 }
             }

@@ -282,3 +282,22 @@ fn a_backup_of_an_open_log_keeps_the_evidence_that_its_newest_segment_is_lost() 
     let restored = restore(&to, &SimFs::new(3), &mut |_| {}).unwrap();
     assert_eq!(restored.report.outcome(), Outcome::Damaged);
 }
+
+#[test]
+fn a_backup_of_a_damaged_log_inherits_no_damage_from_the_earlier_backup() {
+    let [from, first, second] = [1, 2, 3].map(SimFs::new);
+    written(&from).close().unwrap();
+    let [old, new] = [2, 3].map(crate::layout::segment_name);
+    from.flip_bit(Dir::Root, &old, 20_000, 1);
+    let copied = backup(&from, &first, &mut |_| {}).unwrap();
+    from.flip_bit(Dir::Root, &old, 20_000, 1);
+    from.flip_bit(Dir::Root, &new, 20_000, 1);
+    let link = |dir: Dir, name: &str| {
+        second.write_file(dir, name, &first.read_file(dir, name).unwrap());
+        Ok(())
+    };
+    let earlier = BaseBackup { fs: &first, files: &copied.files, link: &link };
+    let again = backup_since(&from, &second, Some(earlier), &mut |_| {}).unwrap();
+    assert_eq!(again.report.outcome(), Outcome::Damaged);
+    assert!(second.read_file(Dir::Root, &old) == from.read_file(Dir::Root, &old));
+}
