@@ -53,6 +53,9 @@ pub(crate) struct SalvagedLog {
     pub(crate) corruption: Option<GroupCorruption>,
     /// An earlier open or repair recorded the group as corrupt in State.
     pub(crate) is_marked_corrupt: bool,
+    /// The newest segment whose State is known not to record the group as corrupt, even if the
+    /// group's row is lost. Any other lost row may have been the only record of a lost vote.
+    pub(super) unmarked_in: Option<SegmentId>,
     /// The newest segment in which the group lost a batch that no flagged index file describes.
     pub(crate) lost_in: Option<SegmentId>,
     /// The group may have lost a batch that a flagged index file describes.

@@ -71,6 +71,8 @@ pub(super) fn replay(fs: &dyn Fs, store: &mut Salvage, chain: &[ScannedSegment])
             is_predecessor_complete,
             is_intact: true,
             has_state: None,
+            state_gap: None,
+            rows_read: BTreeSet::new(),
             hidden: HiddenHardState::default(),
             hiding_gap: None,
             attribution: GapAttribution::default(),
@@ -95,6 +97,10 @@ struct SegmentReplay<'a> {
     is_intact: bool,
     /// Whether this segment's State is readable, or `None` if that is not known yet.
     has_state: Option<bool>,
+    /// The start offset of the first gap in this segment's State.
+    state_gap: Option<u64>,
+    /// The groups whose row in this segment's State was read.
+    rows_read: BTreeSet<GroupNumber>,
     /// For a single log, the hard state updates that damage in this segment may hide.
     hidden: HiddenHardState,
     /// The start offset of the last gap that may hide a hard state update.
@@ -144,6 +150,7 @@ impl SegmentReplay<'_> {
             self.lose_batches();
         }
         self.apply_indexed_losses(scanned);
+        self.infer_unmarked_groups();
         // Drop destroyed groups, unless the damage hides which groups exist.
         if self.attribution.first_unattributed().is_none_or(|gap| gap.prev_seq.is_some()) {
             self.store.logs.retain(|number, _| *number == 0 || latest.others.contains_key(number));
@@ -177,6 +184,21 @@ impl SegmentReplay<'_> {
         }
     }
 
+    /// Finds the groups that this segment's State did not record as corrupt, without their rows.
+    ///
+    /// Only a repair records a lost vote, and it replaces a segment. If no id is skipped before
+    /// this segment, a lost row therefore recorded one only if the predecessor's row did.
+    fn infer_unmarked_groups(&mut self) {
+        let SegmentHeader { id, predecessor, .. } = self.header;
+        let adjacent =
+            predecessor.map(|named| named.id).filter(|&it| Some(it) == id.checked_sub(1));
+        for log in self.store.logs.values_mut().filter(|log| log.corruption.is_none()) {
+            if self.state_gap.is_none() || adjacent.is_some() && log.unmarked_in == adjacent {
+                log.unmarked_in = Some(id);
+            }
+        }
+    }
+
     fn log(&mut self, number: GroupNumber) -> &mut SalvagedLog {
         self.store.logs.entry(number).or_insert_with(|| SalvagedLog::unknown(number))
     }
@@ -186,9 +208,15 @@ impl SegmentReplay<'_> {
             WalkEvent::State(_, decoded) => {
                 // `on_damaged_state` has already applied the rows of a batch with corrupt slots.
                 let id = self.header.id;
-                let is_valid = |row: &StateRow<_>| row.corruption.is_none_or(|c| c.segment != id);
-                for row in decoded.rows.into_iter().filter(is_valid) {
-                    self.on_row(row);
+                for row in decoded.rows {
+                    // A stored cause names an older segment.
+                    if row.corruption.is_none_or(|c| c.segment == id) {
+                        self.log(row.number).unmarked_in = Some(id);
+                    }
+                    self.rows_read.insert(row.number);
+                    if row.corruption.is_none_or(|c| c.segment != id) {
+                        self.on_row(row);
+                    }
                 }
             }
             WalkEvent::Batch(at, _, changes) => self.on_batch(at, &changes, &[]),
@@ -255,6 +283,8 @@ impl SegmentReplay<'_> {
         let segment = self.header.id;
         let seq = at.header.seq;
         let gap = self.last_gap;
+        // The batches that a segment is created with are copies, also of a corrupt group's.
+        let is_new_write = at.offset >= self.header.initial_synced_len;
         if let GroupChanges::Marker(summary) = all {
             for &(number, created) in &summary.created {
                 self.log(number).create(created, summary.since.is_none());
@@ -297,6 +327,10 @@ impl SegmentReplay<'_> {
                 log.check_link(seq, *link, gap);
             }
             log.last_write_seq = Some(seq);
+            if is_new_write && !log.is_marked_corrupt {
+                // A corrupt group cannot be written to.
+                log.unmarked_in = Some(segment);
+            }
             let is_consistent =
                 log.ledger.replay(changes.iter().filter(is_valid), segment, at.offset);
             log.commit_seen = log.commit_seen.max(log.ledger.state.hard_state.commit);
@@ -346,6 +380,9 @@ impl SegmentReplay<'_> {
         if HiddenHardState::may_be_in(gap) {
             self.hidden = HiddenHardState::ALL;
             self.hiding_gap = Some(gap.from);
+        }
+        if gap.in_state || gap.from == BATCHES_OFFSET {
+            self.state_gap.get_or_insert(gap.from);
         }
         if gap.from == BATCHES_OFFSET {
             self.handle_missing_state();
@@ -482,16 +519,29 @@ impl SegmentReplay<'_> {
         if is_end_lost {
             log.add_gap(None);
         }
+        let newest = self.header.id;
+        let may_hide_mark = self.header.confines_damage()
+            && !self.rows_read.contains(&log.number)
+            && log.unmarked_in != Some(newest);
+        if let Some(offset) = self.state_gap.filter(|_| may_hide_mark) {
+            // A repair stores this cause, from which the next one infers the same doubt.
+            log.corruption =
+                Some(GroupCorruption { segment: newest, offset, reason: Reason::State });
+        }
         if let Some(GroupCorruption { segment, reason, .. }) = log.corruption {
             // Both a repair and an open can mark a group as corrupt. If the vote may be lost, a
             // repair uses one of the reasons below and removes the damaged segment from the chain.
             // An open marks a group only if it knows the vote, and keeps the segment. A damaged
             // segment that is still in the chain therefore shows that the vote is known. Once the
             // segment has been reclaimed, the two cases look the same, and the vote counts as
-            // possibly lost.
+            // possibly lost. So it does if the damage destroyed a row that may have held an earlier
+            // cause, which the open could not see.
             let may_be_vote = matches!(reason, Reason::BatchHead | Reason::State | Reason::Meaning);
             let is_attributed = segment == self.header.id && !is_end_lost;
-            let vote = may_be_vote && !is_attributed && !chain.contains(&segment);
+            let is_cause_lost = reason == Reason::State
+                && self.header.confines_damage()
+                && log.unmarked_in < Some(segment);
+            let vote = is_cause_lost || may_be_vote && !is_attributed && !chain.contains(&segment);
             log.hidden = HiddenHardState { vote, any: vote || reason == Reason::Payload };
             log.slots_doubtful = true;
         }
