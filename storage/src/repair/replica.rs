@@ -8,6 +8,9 @@
 //! local batch header. An entry that is missing entirely is trusted if the replica has committed
 //! it, or if both logs hold the same later entry (Raft's Log Matching property). Otherwise it is
 //! still copied, but reported as unproven.
+//!
+//! INVARIANT: a copied entry is placed next to a local one only if both are shown to belong to one
+//! history. A leader checks only a follower's last entry, so Raft would never correct the join.
 
 use std::ops::{ControlFlow, RangeInclusive};
 
@@ -16,7 +19,7 @@ use crate::{
     envelope::Mode,
     error::Result,
     inspect::{
-        ledger::{EntryStatus, Ledger},
+        ledger::{EntryStatus, Ledger, accept::anchor},
         salvage::LogSource,
     },
     repair::{Refusal, RepairError, cursor},
@@ -47,9 +50,8 @@ pub(crate) struct MergedEntries {
     pub(crate) end: Index,
     /// The index from which nothing proves that the replica's entries are the ones that were lost.
     pub(crate) unproven: Option<Index>,
-    /// A copied entry that may be one that a later leader replaced, although local entries follow
-    /// it. Raft would not correct it, because a leader checks only the last entry of a follower.
-    /// The repaired log must therefore end before this index.
+    /// The first copied entry that may belong to another history than the local entry before or
+    /// after it. The repaired log must end before this index.
     pub(crate) maybe_stale: Option<Index>,
 }
 
@@ -65,6 +67,7 @@ pub(crate) fn merge(
     let theirs = &replica.log.ledger;
     let first_unusable = ours.first_unusable();
     check_agreement(local, replica)?;
+    check_starts(ours, theirs)?;
     let replica_usable_end = theirs.first_unusable();
     // A log cannot have held an entry whose term is higher than the term in its hard state. Term 0
     // means that the application stores its hard state elsewhere.
@@ -91,12 +94,48 @@ pub(crate) fn merge(
     }
     merged.end = at;
     merged.unproven = unproven(ours, theirs, &merged);
-    merged.maybe_stale = check_term_order(ours, theirs, &merged.sources)?;
+    let stale_end = check_term_order(ours, theirs, &merged.sources)?;
+    let first_copied = merged.sources.first().map(|source| source.first);
+    merged.maybe_stale = first_copied.filter(|&at| !follows_local(ours, theirs, at)).or(stale_end);
     Ok(merged)
 }
 
+/// Returns the id of the entry at `index`, which may also be the one just before the log's first.
+fn known_id(log: &Ledger, index: Index) -> Option<EntryId> {
+    log.certain_id(index).or(log.state.prev.filter(|prev| prev.index == index))
+}
+
+/// Returns whether one leader created both entries, which then belong to one history.
+fn have_same_leader(a: EntryId, b: EntryId) -> bool {
+    (a.term, a.tag) == (b.term, b.tag)
+}
+
+/// Checks that the logs agree on the entry just before the first one of each.
+fn check_starts(ours: &Ledger, theirs: &Ledger) -> Result<(), Refusal> {
+    for index in [ours, theirs].into_iter().filter_map(|log| log.state.first.checked_sub(1)) {
+        if let Some((own, other)) = known_id(ours, index).zip(known_id(theirs, index))
+            && own != other
+        {
+            let [ours, theirs] = [own, other].map(|id| format!("of term {}", id.term));
+            return Err(Refusal::ReplicaConflicts { index, ours, theirs });
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether the replica's entry at `index` is shown to follow the local entry before it,
+/// given that the logs agree on every id that both know.
+fn follows_local(ours: &Ledger, theirs: &Ledger, index: Index) -> bool {
+    let Some(before) = index.checked_sub(1).and_then(|at| ours.id(at)) else { return true };
+    let committed = ours.state.hard_state.commit.min(theirs.state.hard_state.commit);
+    known_id(theirs, before.index).is_some()
+        || before.index <= committed
+        || theirs.id(index).is_some_and(|copied| have_same_leader(before, copied))
+        || anchor(ours, index).is_some_and(|later| theirs.certain_id(later.index).is_some())
+}
+
 /// Compares the last entry of each copied range with the local entry after it, which the replica
-/// may not have. Returns [`MergedEntries::maybe_stale`].
+/// may not have. Returns the first such copy that a later leader may have replaced.
 ///
 /// # Errors
 /// `ReplicaConflicts` if the copied entry has the later term.
@@ -114,8 +153,7 @@ fn check_term_order(
             let theirs = format!("of term {}", copied.term);
             return Err(Refusal::ReplicaConflicts { index, ours, theirs });
         }
-        // Two entries of one term come from the same leader.
-        let is_confirmed = copied.term == next.term
+        let is_confirmed = have_same_leader(copied, next)
             || index <= theirs.state.hard_state.commit
             || ours.certain_id(index).is_some()
             || theirs.certain_id(index + 1).is_some();

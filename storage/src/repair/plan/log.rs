@@ -223,6 +223,7 @@ impl LogPlanner<'_> {
             merged.unproven = ledger.is_end_lost.then_some(merged.end);
         } else if let Some(index) = merged.maybe_stale {
             merged.end = index;
+            merged.unproven = merged.unproven.map(|unproven| unproven.min(index));
         }
         let next = self.next_index(&merged)?;
         let first = self.first_index(next)?;
