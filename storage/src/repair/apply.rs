@@ -26,7 +26,7 @@ use crate::{
     options::Options,
     repair::{
         Plan, Refusal, RepairError, RepairOptions, RepairRequest, Step,
-        backup::{Linker, backup, check_free_space, quarantine_with_note},
+        backup::{Destination, Linker, backup, check_free_space, quarantine_with_note},
         build::SegmentWriter,
         copy::copy_groups,
         cursor,
@@ -49,7 +49,8 @@ pub struct ApplyOptions<'a> {
     /// The entries that may be dropped. This must equal the range of [`Plan::to_accept`], with
     /// `u64::MAX` for an unknown end.
     pub accept: Option<RangeInclusive<Index>>,
-    /// The directory to which the log is backed up before the repair.
+    /// The directory to which the log is backed up before the repair. It must be missing, empty, or
+    /// the backup of an interrupted run of this repair.
     pub backup: Option<&'a dyn Fs>,
     /// Hard-links immutable files into the backup instead of copying them.
     pub link: Option<Linker<'a>>,
@@ -88,7 +89,7 @@ pub struct Applied {
 ///
 /// # Errors
 /// `Refused` if a safety check fails, in which case the log is unchanged. `Locked` if a process has
-/// the log open. `Key`. `Io` or `Full` if the repair was interrupted; it can be run again.
+/// the log open. `Key`. `Io` or `Full` if the repair was interrupted; make a new plan and apply it.
 pub fn apply(
     fs: &Arc<dyn Fs>,
     repair_options: &RepairOptions<'_>,
@@ -109,10 +110,12 @@ impl RepairRequest<'_> {
         }
         let options = &self.add_keys(&how.options);
         let device = uncached(Arc::clone(fs));
-        let plan = self.plan_with(&*device, options, PlanMode::default())?;
+        let mut plan = self.plan_with(&*device, options, PlanMode::default())?;
         check_preconditions(&plan, how)?;
         execute(&device, &self.repair_options, &plan, how)?;
         let opened = plan.work.as_ref().map(|work| open_once(fs, work, options)).transpose()?;
+        // No later open repeats this report.
+        plan.vows_doubtful |= opened.as_ref().is_some_and(RecoveryReport::vote_maybe_lost);
         let report =
             verify_with_keys(&**fs, VerifyOptions::new(), options.master_keys(), &mut |_| {})?;
         Ok(Applied { plan, opened, report })
@@ -150,7 +153,16 @@ pub(crate) fn execute(
     }
     check_free_space(&**fs, plan.bytes)?;
     if let Some(to) = how.backup {
-        backup(&**fs, to, &found, how.link)?;
+        // What is left to do if a run was interrupted after its rename. That run's backup stays.
+        let is_remainder =
+            work.write.is_none() || (repair_options.is_manual_edit() && plan.to_accept().is_none());
+        match Destination::of(to, &found, work.local.log_id)? {
+            Destination::Resumable => backup(&**fs, to, &found, how.link)?,
+            Destination::EarlierBackup if is_remainder => {}
+            Destination::EarlierBackup | Destination::Taken => {
+                return Err(Refusal::PlaceTaken(to.root().display().to_string()).into());
+            }
+        }
     }
     fs.make_dirs().map_err(|e| Error::io("make directories in", fs.root(), e))?;
     let Some(write) = &work.write else { return Ok(()) };

@@ -3,7 +3,7 @@
 //! INVARIANT: a copy gets its final name only after it is synced, and an existing file with
 //! identical contents is accepted. An interrupted copy can therefore be restarted.
 
-use std::io;
+use std::{collections::BTreeSet, io};
 
 use crate::{
     backup::{
@@ -12,16 +12,58 @@ use crate::{
         copy_in_order, files_in_copy_order,
     },
     directory::Inventory,
+    entry::LogId,
     error::{Error, Result},
     fs::{Dir, Fs, write_full},
-    layout::segment_name,
+    layout::{SegmentId, segment_name},
     repair::{Refusal, RepairError},
+    segment::file::SegmentFile,
     write::quarantine::quarantine_file,
 };
 
 /// Hard-links a file of the log into the backup. If the function returns an error, the file is
 /// copied instead.
 pub type Linker<'a> = &'a dyn Fn(Dir, &str) -> io::Result<()>;
+
+/// What the destination of a backup holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Destination {
+    /// Nothing, or the files that an interrupted backup of the log in its current state has copied.
+    Resumable,
+    /// The same log in an earlier state.
+    EarlierBackup,
+    /// Anything else, including the log itself.
+    Taken,
+}
+
+impl Destination {
+    /// Examines `to`. `log` lists the files of the log `log_id`, whose lock the caller holds.
+    pub(crate) fn of(to: &dyn Fs, log: &Inventory, log_id: LogId) -> Result<Self> {
+        let found = match Inventory::of(to, to.lock_state(), &[Dir::Root, Dir::Snapshots]) {
+            Err(e) if e.is_not_found() => return Ok(Self::Resumable),
+            other => other?,
+        };
+        // The lock identifies the log's own directory under any path.
+        if found.lock.is_held() || found.foreign.iter().any(|name| name != "lost+found") {
+            return Ok(Self::Taken);
+        }
+        let newest = |files: &Inventory| files.segments.keys().next_back().copied();
+        let names = |files: &Inventory| -> BTreeSet<String> {
+            files_in_copy_order(files).into_iter().flatten().map(|file| file.name).collect()
+        };
+        // A backup copies the newest segment before the others.
+        if names(&found).is_subset(&names(log))
+            && (found.segments.is_empty() || newest(&found) == newest(log))
+        {
+            return Ok(Self::Resumable);
+        }
+        let is_of_log = |&id: &SegmentId| {
+            SegmentFile::open(to, id).is_ok_and(|file| file.header.log_id == log_id)
+        };
+        let is_earlier = newest(&found) < newest(log) && found.segments.keys().any(is_of_log);
+        Ok(if is_earlier { Self::EarlierBackup } else { Self::Taken })
+    }
+}
 
 /// Copies all files of the log to `to`. Index files, snapshots and all segments except the newest
 /// are immutable, so they are hard-linked if `link` succeeds.
