@@ -55,7 +55,7 @@ pub(crate) fn run(args: &Args, keys: &[MasterKey], out: &mut Out) -> CommandResu
     let recovered = recovered?;
     drop(to);
     staged.commit()?;
-    let code = match recovered.plan.loss {
+    let code = match recovered.plan.to_accept() {
         Some(_) => exit::DAMAGED,
         None => recovered.report.outcome().code(),
     };
@@ -79,6 +79,7 @@ fn print_result(
             "first": report.summary.window.map(|(first, _)| first),
             "next": report.summary.window.map(|(_, next)| next),
             "loss": plan.loss.as_ref().map(Loss::range),
+            "trimmed": plan.trimmed.as_ref().map(Loss::range),
             "unproven": plan.unproven,
             "vows_doubtful": plan.vows_doubtful,
             "slots_doubtful": plan.slots_doubtful,
@@ -95,16 +96,14 @@ fn print_result(
     for name in quarantined {
         out.line(&format!("  {name}: copied unchanged to quarantine/"))?;
     }
+    crate::repair::dropped(plan, out)?;
     crate::repair::warnings(plan, out)?;
-    match &plan.loss {
-        None => out.line("  all entries were recovered"),
-        Some(loss) => {
-            let word = out.styled(Style::Bad, "LOST");
-            out.line(&format!(
-                "  {word}  entries {}: {} of them are still readable in quarantine/",
-                loss.range(),
-                number::grouped(loss.complete)
-            ))
-        }
+    if plan.to_accept().is_none() {
+        let which = if plan.unproven.is_some() { "all readable" } else { "all" };
+        out.line(&format!("  {which} entries were recovered"))?;
     }
+    if plan.vows_doubtful {
+        out.line(crate::verify::VOTE_WARNING)?;
+    }
+    Ok(())
 }

@@ -18,7 +18,7 @@ use std::{
 
 use hardlog::{
     MasterKey, Options,
-    fs::{Dir, Fs, disk::DiskFs},
+    fs::{Dir, Fs, LockState, disk::DiskFs},
     inspect::{self, Severity},
     repair::{
         self, Applied, ApplyOptions, GroupOutcome, GroupPlan, Loss, Plan, RepairOptions,
@@ -247,7 +247,10 @@ fn human(plan: &Plan, command: &PlanCommand<'_>, out: &mut Out) -> io::Result<()
         ))?;
     }
     if plan.lock.may_be_live() {
-        out.line("  live: a process has the log open; stop it before applying the plan")?;
+        let has = if matches!(plan.lock, LockState::Held(_)) { "has" } else { "may have" };
+        out.line(&format!(
+            "  live: a process {has} the log open; stop it before applying the plan"
+        ))?;
     }
     if let Some(why) = &plan.hopeless {
         let no = out.styled(Style::Bad, "CANNOT REPAIR");
@@ -313,16 +316,22 @@ fn losses(plan: &Plan, out: &mut Out) -> io::Result<()> {
     if plan.hopeless.is_none() {
         out.line(&format!("  {log} {} becomes {}", window(plan.before), window(plan.after)))?;
     }
+    dropped(plan, out)?;
+    if plan.to_accept().is_none() && plan.hopeless.is_none() {
+        out.line("  no entry is dropped")?;
+    }
+    warnings(plan, out)?;
+    groups(plan, out)
+}
+
+/// Prints the entries that the plan drops at either end of the selected log.
+pub(crate) fn dropped(plan: &Plan, out: &mut Out) -> io::Result<()> {
     for (loss, word) in [(&plan.loss, "LOST"), (&plan.trimmed, "DROPPED")] {
         let Some(loss) = loss else { continue };
         let word = out.styled(Style::Bad, word);
         paragraph(&format!("  {word}  "), &describe_loss(loss), out)?;
     }
-    if plan.loss.is_none() && plan.trimmed.is_none() && plan.hopeless.is_none() {
-        out.line("  no entry is dropped")?;
-    }
-    warnings(plan, out)?;
-    groups(plan, out)
+    Ok(())
 }
 
 /// Prints what the selected log may have lost in addition to the dropped entries.

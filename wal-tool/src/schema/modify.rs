@@ -132,6 +132,7 @@ fn recovered() -> Fields {
         ("first", or_null(count())),
         ("next", or_null(count())),
         ("loss", or_null(text())),
+        ("trimmed", or_null(text())),
         ("unproven", or_null(count())),
         ("vows_doubtful", super::boolean()),
         ("slots_doubtful", super::boolean()),

@@ -24,7 +24,7 @@ use hardlog::{
     Batch, EntryId, HardState, Log, MasterKey, Options, SnapshotMark,
     error::Error,
     fs::{Dir, Fs, disk::DiskFs},
-    inspect::{LiveEntries, LiveItem, Summary},
+    inspect::{self, Code, LiveEntries, LiveItem, Summary, VerifyOptions},
     layout::snapshot_name,
     snapshot::{SnapshotReader, SnapshotStore},
 };
@@ -277,6 +277,8 @@ fn import_into_log(
     lines: &mut import::Lines<'_>,
 ) -> Result<ImportOutcome, Failure> {
     let disk = DiskFs::new(dir);
+    // Verification does not report the end of a locked log, so it comes first.
+    let unlocked = inspect::verify(&disk, VerifyOptions::new().quick(true), &mut |_| {})?;
     let lock = disk.lock().map_err(|e| locked(&disk, &e))?;
     let catalog = SnapshotCatalog::open(dir, GroupSelector::default(), &options)?;
     let summary = &catalog.report.summary;
@@ -286,6 +288,10 @@ fn import_into_log(
     }
     // An open changes the directory, so check the history and the input before it.
     if !is_marked {
+        // Only the first open reports a lost vote, and that must be the application's or a repair's.
+        if unlocked.findings.iter().any(|finding| finding.code == Code::W107) {
+            return Err(vote_maybe_lost(dir));
+        }
         let id_in_log = stored_id(&disk, summary, id.index, options.master_keys())?;
         check_history(id, summary.mark, summary.hard_state.commit, id_in_log)?;
     }
@@ -299,7 +305,7 @@ fn import_into_log(
     if is_marked {
         return Ok(ImportOutcome::Replaced);
     }
-    let (mut log, _) = Log::open(dir, options).inspect_err(|e| {
+    let (mut log, report) = Log::open(dir, options).inspect_err(|e| {
         // A process that has opened the log meanwhile may have a file of the same name.
         if !existed && !matches!(e, Error::Locked { .. }) {
             // DURABILITY: no sync. A snapshot without a mark is harmless if it reappears.
@@ -307,10 +313,22 @@ fn import_into_log(
         }
     })?;
     // The log was unlocked for a moment.
+    if report.vote_maybe_lost() {
+        return Err(vote_maybe_lost(dir));
+    }
     check_history(id, log.snapshot_mark(), log.hard_state().commit, log.id_at(id.index).ok())?;
     log.mark_snapshot(mark)?;
     log.close()?;
     Ok(ImportOutcome::Marked)
+}
+
+fn vote_maybe_lost(dir: &Path) -> Failure {
+    Failure::Damaged(format!(
+        "cannot import a snapshot into {}: its newest segment is truncated (W107), so a vote may be \
+         lost; do not let this node vote under its old id, and run {}",
+        dir.display(),
+        next::command("repair", dir, GroupSelector::default())
+    ))
 }
 
 /// Returns the id that the log has for `index`, without opening the log.

@@ -180,3 +180,69 @@ fn the_repair_of_a_truncated_copy_never_suggests_voting_again() {
     let applied = succeed(home, &command);
     assert!(applied.ends_with("do not let this node vote under its old id.\n"), "{applied}");
 }
+
+/// Writes a log with 31 committed entries to `n1`. Returns the path of its only segment.
+fn elections(home: &std::path::Path) -> std::path::PathBuf {
+    let options = Options::new().segment_size(256 << 10).background(false);
+    let mut log = hardlog::Log::create(home.join("n1"), options).expect("create the log");
+    for term in 1..=31 {
+        log.save_vote(term, 1).expect("save the vote");
+        log.append_commands(term, ["x"]).expect("append the entry");
+        log.save_commit(term).expect("save the commit index");
+    }
+    log.close().expect("close cleanly");
+    home.join("n1").join(hardlog::layout::segment_name(1))
+}
+
+fn cut_short(segment: &std::path::Path) {
+    let file = fs::OpenOptions::new().write(true).open(segment).expect("open the segment");
+    file.set_len(70_001).expect("truncate the segment");
+}
+
+#[test]
+fn a_lock_left_by_another_host_does_not_hide_a_truncated_segment() {
+    let home = tempfile::tempdir().expect("create a temporary directory");
+    let home = home.path();
+    cut_short(&elections(home));
+    fs::write(home.join("n1/LOCK"), "a holder that cannot be checked\n").expect("write the file");
+    assert!(text(&tool(home, "verify n1").stdout).contains("W107"));
+    for command in ["export n1", "backup n1 saved", "restore saved n2"] {
+        assert_eq!(code(&tool(home, command)), 3, "{command}");
+    }
+    let (_, report) = Groups::open(home.join("n2"), logs::options()).expect("open the copy");
+    assert!(report.vote_maybe_lost());
+}
+
+#[test]
+fn a_snapshot_import_does_not_consume_the_report_of_a_lost_vote() {
+    let home = tempfile::tempdir().expect("create a temporary directory");
+    let home = home.path();
+    let segment = elections(home);
+    succeed(home, "recover n1 --output peer");
+    let (mut peer, _) = hardlog::Log::open(home.join("peer"), logs::options()).expect("open");
+    let snapshot = peer.snapshots().begin(hardlog::EntryId::new(2, 2), b"").expect("begin");
+    peer.mark_snapshot(snapshot.commit().expect("commit")).expect("mark the snapshot");
+    peer.close().expect("close cleanly");
+    succeed(home, "snapshot export peer -o snapshot");
+    cut_short(&segment);
+    let output = tool(home, "snapshot import n1 snapshot");
+    assert_eq!(code(&output), 3, "{output:?}");
+    let (_, report) = Groups::open(home.join("n1"), logs::options()).expect("open the log");
+    assert!(report.vote_maybe_lost());
+}
+
+#[test]
+fn recover_reports_the_entries_that_are_lost_at_the_start() {
+    let home = tempfile::tempdir().expect("create a temporary directory");
+    let home = home.path();
+    let segment = elections(home);
+    let mut bytes = fs::read(&segment).expect("read the segment");
+    bytes[8192..32_768].fill(0);
+    fs::write(&segment, bytes).expect("write the segment");
+    let output = tool(home, "recover n1 --output new");
+    let printed = text(&output.stdout);
+    assert_eq!(code(&output), 3, "{printed}");
+    assert!(printed.contains("DROPPED") && !printed.contains("were recovered"), "{printed}");
+    let printed = text(&tool(home, "recover n1 --output again --format ndjson").stdout);
+    assert!(printed.contains(r#""trimmed":"1.."#), "{printed}");
+}
