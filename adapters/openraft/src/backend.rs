@@ -26,6 +26,7 @@ use hardlog::{
     Batch, Class, Entry, EntryId, Error as LogError, Log, SnapshotStore, Syncer, Ticket,
     types::FaultyEntry,
 };
+use hardlog_adapter_core::recovery;
 
 use self::purge::DeferredPurge;
 #[cfg(feature = "v0_9")]
@@ -190,8 +191,19 @@ impl Backend {
         self.write(batch).await.map(drop)
     }
 
-    pub(crate) fn committed(&self) -> Option<bytes::Bytes> {
-        self.reader.meta(COMMITTED)
+    /// Returns the saved committed id, unless a repair has dropped or replaced that entry. The node
+    /// then learns the committed id again from a leader.
+    pub(crate) fn committed(&self) -> Result<Option<EntryId>, Error> {
+        let Some(bytes) = self.reader.meta(COMMITTED) else { return Ok(None) };
+        let saved = codec::decode_id(&bytes)?;
+        let (purged, last) = self.ids();
+        let log = self.log();
+        if last.is_none() && !recovery::is_needed(&log) {
+            // The log has never held an entry, so it has lost none.
+            return Ok(saved);
+        }
+        let is_purged = |id: &EntryId| purged.is_some_and(|purged| id.index <= purged.index);
+        Ok(saved.filter(|id| is_purged(id) || log.id_at(id.index).is_ok_and(|found| found == *id)))
     }
 
     pub(crate) async fn write(self: &Arc<Self>, batch: Batch) -> Result<Ticket, Error> {

@@ -179,8 +179,7 @@ impl<C: Config, K: Codecs<C>> RaftLogStorage<C> for LogStore<C, K> {
     }
 
     async fn read_committed(&mut self) -> io::Result<Option<LogIdOf<C>>> {
-        let Some(bytes) = self.backend.committed() else { return Ok(None) };
-        Ok(codec::decode_id(&bytes)?.map(log_id::<C>).transpose()?)
+        Ok(self.backend.committed()?.map(log_id::<C>).transpose()?)
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<C>) -> io::Result<()>

@@ -58,7 +58,7 @@ impl<C: Config, K: Codecs<C>> LogStore<C, K> {
     /// With an outdated committed id, the leader would serve reads that miss acknowledged writes.
     /// With a lost tail, it would reuse the log ids of the lost entries.
     pub(super) fn can_resume_term(&self) -> bool {
-        let committed = self.backend.committed().and_then(|id| codec::decode_id(&id).ok()?);
+        let committed = self.backend.committed().ok().flatten();
         let (_, last) = self.backend.ids();
         committed == last && !recovery::is_needed(&self.backend.log())
     }
@@ -203,8 +203,7 @@ impl<C: Config, K: Codecs<C>> RaftLogStorage<C> for LogStore<C, K> {
     }
 
     async fn read_committed(&mut self) -> Fallible<Option<LogId<C::NodeId>>, C> {
-        let Some(bytes) = self.backend.committed() else { return Ok(None) };
-        let id = codec::decode_id(&bytes).map_err(read_logs)?;
+        let id = self.backend.committed().map_err(read_logs)?;
         id.map(log_id::<C>).transpose().map_err(read_logs)
     }
 

@@ -244,6 +244,35 @@ fn the_committed_id_survives_a_restart_and_can_be_cleared() {
     }
 }
 
+#[test]
+fn a_committed_id_whose_entry_a_repair_has_dropped_or_replaced_is_not_reported() {
+    let committed = id(2, 1, 5);
+    let cases = [
+        (entries(3..6, 2), Some(committed)),
+        (entries(3..5, 2), None),
+        (entries(3..8, 1), None),
+        (Vec::new(), None),
+    ];
+    for (tail, expected) in cases {
+        let disk = SimFs::new(9);
+        let mut store = LogStore::<C>::inline(open(&disk));
+        append(&mut store, [entries(0..3, 1), entries(3..6, 2)].concat()).unwrap();
+        now(store.save_committed(Some(committed))).unwrap();
+        drop(store);
+        // Like a repair, this changes the entries and leaves the slots as they are.
+        let mut log = open(&disk);
+        log.trim_tail(3).unwrap();
+        let tail: Vec<_> = tail.iter().map(|it| LogStore::<C>::encode(it).unwrap()).collect();
+        log.append(&tail).unwrap();
+        let mut store = LogStore::<C>::inline(log);
+        assert_eq!(now(store.read_committed()).unwrap(), expected);
+        if expected.is_some() {
+            now(store.purge(id(2, 1, 7))).unwrap();
+            assert_eq!(now(store.read_committed()).unwrap(), expected, "after a purge");
+        }
+    }
+}
+
 /// A log that contains the given raw payload and metadata slots.
 fn log_with_raw(entry: &[u8], slots: &[(u64, Class, &[u8])]) -> LogStore<C> {
     let mut log = open(&SimFs::new(10));
