@@ -46,6 +46,13 @@ pub enum Error {
          accept_lost_vote if the group has no other member, not even a learner"
     )]
     VoteLost,
+    /// The log starts after compacted entries but has no membership, because a repair has lost it.
+    /// The node would apply later changes to an empty membership, and could elect itself.
+    #[error(
+        "cannot start the node: its log has compacted entries but no membership; replace this \
+         member, or call save_conf_state with the membership as of the last applied entry"
+    )]
+    MembershipLost,
 }
 
 impl From<Error> for tikv_raft::Error {

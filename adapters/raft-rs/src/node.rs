@@ -58,7 +58,8 @@ impl Node {
     ///
     /// # Errors
     /// Those of `RawNode::new`. A storage error if the start of a recovery cannot be recorded, or
-    /// with [`Error::VoteLost`] if the log [may have lost a vote](crate::open_log).
+    /// with [`Error::VoteLost`] if the log [may have lost a vote](crate::open_log), or with
+    /// [`Error::MembershipLost`].
     pub fn new(
         config: &Config,
         storage: LogStorage,
@@ -66,6 +67,19 @@ impl Node {
     ) -> tikv_raft::Result<Self> {
         if recovery::is_vote_lost(storage.log()) {
             return Err(Error::VoteLost.into());
+        }
+        let compacted = storage.log().prev_id().map_or(0, |id| id.index);
+        if compacted > 0 && !storage.is_initialized() {
+            return Err(Error::MembershipLost.into());
+        }
+        // Entry 1 of a bootstrapped log is a placeholder.
+        if compacted > config.applied.max(1) && storage.log().snapshot_mark().is_none() {
+            tracing::warn!(
+                applied = config.applied,
+                compacted,
+                "the log has compacted entries that no snapshot covers and that Config::applied \
+                 does not include; the state machine is incomplete unless it is durable by itself"
+            );
         }
         let mut node = Self { raw: RawNode::new(config, storage, logger)?, recovering: None };
         let log = node.raw.mut_store().log_mut();

@@ -7,7 +7,8 @@
 //! ```
 //!
 //! INVARIANT: the snapshot file's metadata contains the membership. The batch that marks the
-//! snapshot copies it to the log, unless the log has a newer one.
+//! snapshot copies it to the log, unless the log has a newer one. `LogStorage::new` repeats the
+//! copy if an import has omitted it, or a repair has lost it.
 
 use std::{
     io::{Read, Write},
@@ -84,6 +85,23 @@ impl LogStorage {
         let ticket = self.log.write(&batch)?;
         self.clear_snapshot_request(index);
         Ok(ticket)
+    }
+
+    /// Copies the membership of the snapshot to the log if the stored one is older. The entries
+    /// between the two are never replayed, so their changes would be missed.
+    pub(crate) fn restore_membership(&mut self) -> Result<()> {
+        let (stored_at, _) = self.conf_state()?;
+        let Some(mark) = self.log.snapshot_mark().filter(|mark| mark.id.index > stored_at) else {
+            return Ok(());
+        };
+        let usable = self.log.snapshots().usable(mark.id, self.log.first_log_index())?;
+        // A snapshot that the application has marked by itself need not contain a membership.
+        let taken_at = convert::decode_membership(&usable.meta).ok().map(|(index, _)| index);
+        if taken_at == Some(usable.id.index) && usable.id.index > stored_at {
+            // DURABILITY: needs no sync. If a crash loses it, the next start repeats it.
+            self.log.save_meta(CONF_STATE_SLOT, Class::Ordered, &usable.meta)?;
+        }
+        Ok(())
     }
 
     /// The minimum index of a snapshot that raft-rs has requested and that does not exist yet. A

@@ -50,15 +50,16 @@ impl LogStorage {
     /// Pass the storage to [`Node::new`](crate::Node::new), which handles `maybe_lost`.
     ///
     /// # Errors
-    /// `IndexZero`; `ForeignConfState` if slot [`CONF_STATE_SLOT`] holds other data.
+    /// `IndexZero`; `ForeignConfState` if slot [`CONF_STATE_SLOT`] holds other data. Errors from the
+    /// log if the membership must be restored from a snapshot, after a repair or an import.
     pub fn new(log: Log) -> Result<Self> {
         if log.first_log_index() == 0 {
             return Err(Error::IndexZero);
         }
         let sync_ticket = log.written();
         let snapshot_data = SnapshotData::default();
-        let storage = Self { log, snapshot_data, sync_ticket, wanted: AtomicU64::new(0) };
-        storage.conf_state()?;
+        let mut storage = Self { log, snapshot_data, sync_ticket, wanted: AtomicU64::new(0) };
+        storage.restore_membership()?;
         Ok(storage)
     }
 

@@ -17,7 +17,7 @@ use hardlog_raft_rs::{
 };
 
 use crate::{
-    fixtures::{all_entries, logger, new_storage, voters},
+    fixtures::{all_entries, logger, new_storage, open, voters},
     power::{LARGE_LEN, PowerCut, new_disk, open_logs, truncate_newest_segment},
 };
 
@@ -291,6 +291,19 @@ fn no_node_starts_on_a_log_that_may_have_lost_a_vote_until_that_is_accepted() {
     accept_lost_vote(&mut log).unwrap();
     let node = Node::new(&Config::new(1), LogStorage::new(log).unwrap(), &logger()).unwrap();
     assert_eq!(node.recovery(), None);
+}
+
+#[test]
+fn no_node_starts_on_a_compacted_log_without_a_membership_until_one_is_saved() {
+    let disk = SimFs::new(1);
+    let mut storage = open(&disk);
+    storage.log_mut().reset(2, Some(hardlog::EntryId::new(1, 1))).unwrap();
+    storage.log_mut().save_term(1).unwrap();
+    let error = Node::new(&Config::new(1), storage, &logger()).unwrap_err();
+    assert!(error.to_string().contains("no membership"), "{error}");
+    let mut storage = open(&disk);
+    storage.save_conf_state(1, &voters(&[1, 2, 3])).unwrap();
+    assert!(Node::new(&Config::new(1), storage, &logger()).unwrap().raft.promotable());
 }
 
 #[test]

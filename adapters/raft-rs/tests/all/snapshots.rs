@@ -122,6 +122,31 @@ fn a_snapshot_too_large_for_a_message_is_not_marked() {
 }
 
 #[test]
+fn a_membership_that_is_older_than_the_snapshot_is_replaced_by_the_snapshots() {
+    // A repair can revert the slot, and a log that `wal-tool snapshot import` creates has none.
+    for has_older_membership in [true, false] {
+        let mut leader = three_entries();
+        mark_new_snapshot(&mut leader, 4, &[1, 2, 3, 4, 5], "state");
+        let (_, file) = leader.restore().unwrap().unwrap();
+        let disk = SimFs::new(8);
+        let mut storage = open(&disk);
+        if has_older_membership {
+            storage.bootstrap(voters(&[1, 2, 3])).unwrap();
+        }
+        let log = storage.log_mut();
+        let mark = log.snapshots().begin(file.id(), file.meta()).unwrap().commit().unwrap();
+        let hard_state = hardlog::HardState { term: 4, vote: None, commit: 4 };
+        let mut batch = hardlog::Batch::new();
+        batch.reset(5, Some(file.id())).mark_snapshot(mark).save_hard_state(hard_state);
+        log.write(&batch).unwrap();
+        storage.close().unwrap();
+        for _ in 0..2 {
+            assert_eq!(open(&disk).conf_state().unwrap(), (4, voters(&[1, 2, 3, 4, 5])));
+        }
+    }
+}
+
+#[test]
 fn a_snapshot_can_be_transferred_outside_the_message() {
     let mut leader = three_entries().with_snapshot_data(SnapshotData::Aside);
     mark_new_snapshot(&mut leader, 4, &[1, 2], "large");
