@@ -52,7 +52,8 @@ pub struct Scrape {
 }
 
 impl Scrape {
-    /// Installs the global metrics recorder. Call it once, before the node starts.
+    /// Installs the global metrics recorder. Call it once, before the node starts, and only if
+    /// [`http::run`](crate::http::run) follows: nothing else frees the recorded samples.
     ///
     /// # Errors
     /// Fails if a recorder is already installed.

@@ -78,7 +78,8 @@ fn serve(
     let _inside = runtime.enter();
     let stop = StopSignals::new()?;
     let end = stdin_end(stop_with_stdin)?;
-    let scrape = Scrape::install()?;
+    // The recorder buffers samples until the monitoring server aggregates them.
+    let scrape = settings.http.map(|_| Scrape::install()).transpose()?;
 
     // Report unusable passwords and certificates before creating any files.
     let access = settings.access.load()?;
@@ -119,7 +120,7 @@ fn serve(
     own_address::follow(&settings, node.handle())?;
     let watched = Arc::clone(&server);
     runtime.spawn(async move { watched.watch_leader().await });
-    let monitoring = monitoring.map(|(runtime, listener)| {
+    let monitoring = monitoring.zip(scrape).map(|((runtime, listener), scrape)| {
         let server = Arc::clone(&server);
         runtime.spawn(async move { http::run(&server, listener, scrape).await });
         runtime

@@ -1,8 +1,17 @@
-//! The memory of a node while it installs a snapshot.
+//! The memory of a node while it serves requests and installs a snapshot.
+
+use std::{
+    io::{Read, Write},
+    net::{SocketAddr, TcpStream},
+    process::{Command, Stdio},
+};
 
 use hardlog_kv::client::Connection;
 
-use crate::harness::{TestCluster, info, until, write_with_retry};
+use crate::{
+    harness::{PROGRAM, TestCluster, info, until, write_with_retry},
+    members::{ExtraNode, free},
+};
 
 const STATE_MIB: u64 = 32;
 
@@ -16,10 +25,40 @@ fn snapshot(cluster: &TestCluster, id: u64) {
 }
 
 fn peak_mib(cluster: &TestCluster, id: u64) -> u64 {
-    let process = cluster.nodes.process_id(id).unwrap();
+    status_kib(cluster.nodes.process_id(id).unwrap(), "VmHWM:") >> 10
+}
+
+fn status_kib(process: u32, field: &str) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{process}/status")).unwrap();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
-    line.split_whitespace().next().unwrap().parse::<u64>().unwrap() >> 10
+    let line = status.lines().find_map(|line| line.strip_prefix(field)).unwrap();
+    line.split_whitespace().next().unwrap().parse::<u64>().unwrap()
+}
+
+#[test]
+fn requests_to_a_node_without_monitoring_leave_no_memory_behind() {
+    let dir = tempfile::tempdir().unwrap();
+    let address = SocketAddr::from(([127, 0, 0, 1], free()));
+    let node = Command::new(PROGRAM)
+        .args(["serve", "--id=1", "--create", "--cluster=2a", "--segment=4"])
+        .arg(format!("--dir={}", dir.path().join("node").display()))
+        .arg(format!("--peers=1={address}@{}", free()))
+        .stdout(Stdio::null())
+        .spawn();
+    let node = ExtraNode(node.unwrap());
+    until("the node to lead", || info(address, "role").filter(|role| role == "master"));
+    let mut socket = TcpStream::connect(address).unwrap();
+    let mut read_thousands = |count| {
+        for _ in 0..count {
+            socket.write_all("DBSIZE\r\n".repeat(1000).as_bytes()).unwrap();
+            let mut replies = [0; 4000];
+            socket.read_exact(&mut replies).unwrap();
+            assert!(replies.ends_with(b":0\r\n"));
+        }
+        status_kib(node.0.id(), "RssAnon:")
+    };
+    let before = read_thousands(30);
+    let after = read_thousands(250);
+    assert!(after < before + 2000, "the memory grew from {before} to {after} KiB");
 }
 
 #[test]
