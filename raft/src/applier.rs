@@ -259,23 +259,26 @@ impl<S: StateMachine> Applier<S> {
 
     fn snapshot_if_due(&mut self, last: EntryId) {
         let SnapshotTrigger {
-            bytes_since_snapshot: since,
+            bytes_since_snapshot,
             every_bytes,
             entries_since_snapshot: entries,
             every_entries,
             ..
-        } = &self.snapshot_trigger;
-        let enough_entries = *every_entries > 0 && entries >= every_entries;
+        } = self.snapshot_trigger;
+        let enough_entries = every_entries > 0 && entries >= every_entries;
+        // Small entries that arrive one by one take far more space than their payloads.
+        let end = last.index + 1;
+        let on_disk = self.reader.segment_bytes(end.saturating_sub(entries)..end);
+        let since = bytes_since_snapshot.max(on_disk);
         let size = || self.reader.snapshot_mark().map_or(0, |mark| mark.size);
         let factor = u64::from(self.snapshot_trigger.size_factor);
-        if since >= every_bytes && *since >= size().saturating_mul(factor) || enough_entries {
+        if since >= every_bytes && since >= size().saturating_mul(factor) || enough_entries {
             if self.snapshot_trigger.take_overdue_warning(Instant::now()) {
                 tracing::warn!(
                     "cannot take a snapshot at entry {}: the previous one is still being written, \
-                     and the log has grown by {} bytes since it started. If this lasts, check the \
-                     disk and `FrozenSnapshot::write_to`, and restart the node",
-                    last.index,
-                    self.snapshot_trigger.bytes_since_snapshot
+                     and the log has grown by {since} bytes since it started. If this lasts, \
+                     check the disk and `FrozenSnapshot::write_to`, and restart the node",
+                    last.index
                 );
             }
             self.start_snapshot(last);

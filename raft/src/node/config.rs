@@ -31,7 +31,8 @@ pub struct NodeConfig {
     /// Each node chooses compression and encryption keys for its own log. Nodes exchange plaintext,
     /// so set [`NodeConfig::security`] if the log is encrypted.
     pub log: hardlog::Options,
-    /// Bytes of entries after which a snapshot is taken, or [`NodeConfig::SNAPSHOT_AUTO`].
+    /// Bytes of entries after which a snapshot is taken, or [`NodeConfig::SNAPSHOT_AUTO`]. Segments
+    /// that these entries have filled count with their length on disk, if that is more.
     pub snapshot_every_bytes: u64,
     /// How many entries to retain although a snapshot covers them, so that slightly lagging
     /// followers do not need the snapshot.

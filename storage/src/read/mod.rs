@@ -231,6 +231,15 @@ impl LogReader {
         self.entries(range, max_bytes).stored()
     }
 
+    /// Returns the total length of the sealed segments whose entries all lie in `range`, without
+    /// reading a file. Unlike [`live_bytes`](Self::live_bytes), it includes batch headers and
+    /// padding, which can take a page for each write. A segment also counts in full if other groups
+    /// have written to it.
+    #[must_use]
+    pub fn segment_bytes(&self, range: Range<Index>) -> u64 {
+        self.published.version().index.segment_bytes(range)
+    }
+
     /// Returns the logical size of the log: its payloads, plus 16 bytes per entry and 24 for the
     /// hard state. A compressed payload counts with its compressed length. This is not the disk
     /// space that the files use.

@@ -152,6 +152,28 @@ fn rows_whose_index_file_was_lost_since_the_open_come_from_the_segment() {
 }
 
 #[test]
+fn segment_bytes_include_padding_and_only_whole_segments() {
+    let dir = tempfile::tempdir().unwrap();
+    let options = Options::new().segment_size(256 << 10).background(false);
+    let mut log = Log::create(dir.path().join("log"), options.clone()).unwrap();
+    for index in 1..=25 {
+        log.append(&[Entry::new(index, 1, "x")]).unwrap();
+        log.sync().unwrap();
+        log.marker_now().unwrap();
+        if index % 10 == 0 {
+            log.rotate_now().unwrap();
+        }
+    }
+    let tens_of_pages = |log: &Log| {
+        [1..26, 2..26, 1..20, 2..20, 21..26].map(|range| log.reader().segment_bytes(range) / 40_960)
+    };
+    assert_eq!(tens_of_pages(&log), [2, 1, 1, 0, 0]);
+    log.close().unwrap();
+    let (log, _) = Log::open(dir.path().join("log"), options).unwrap();
+    assert_eq!(tens_of_pages(&log)[2..4], [1, 0]);
+}
+
+#[test]
 fn corruption_is_reported_if_both_the_index_file_and_the_segment_are_unusable() {
     let dir = tempfile::tempdir().unwrap();
     let log = sealed_log(dir.path(), OnDamage::Refuse);

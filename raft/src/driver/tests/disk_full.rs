@@ -37,6 +37,19 @@ fn retained_entries_are_limited_by_size_as_well_as_count() {
 }
 
 #[test]
+fn a_snapshot_is_due_once_small_entries_have_filled_enough_segments() {
+    let mut cluster = TestCluster::new(1, 1, 100_000);
+    cluster.settle("first");
+    // The payloads and their overhead of 24 bytes stay below the interval.
+    assert!(2000 * (command(2000, 1).len() + 24) < 90_000);
+    for n in 0..2000 {
+        cluster.propose(1, command(n, 1));
+        cluster.rounds(2);
+    }
+    assert!(cluster.machine(1).driver.log().snapshot_mark().is_some());
+}
+
+#[test]
 fn a_node_with_a_full_disk_frees_space_and_recovers() {
     const LEN: usize = 32_000;
     for size in [1, 3] {

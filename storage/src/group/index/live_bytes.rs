@@ -13,6 +13,13 @@ use crate::{batch::RUN_OVERHEAD_MAX, entry::Index, layout::SegmentId, segment::S
 pub(crate) type MeasurePartialRow<'a> = &'a dyn Fn(Range<Index>) -> Option<u64>;
 
 impl EntryIndex {
+    /// Returns the total length of the sealed segments whose live entries all lie in `range`.
+    pub(crate) fn segment_bytes(&self, range: Range<Index>) -> u64 {
+        let spans = self.sealed.iter();
+        let inside = spans.filter(|span| range.start <= span.first && span.live_end <= range.end);
+        inside.filter_map(|span| span.segment.sealed()).map(|end| end.len).sum()
+    }
+
     /// Reports about how many bytes it takes to rewrite the entries `live` of each segment. A
     /// segment may be reported several times. This may read index files, but no segment.
     pub(crate) fn live_bytes(
