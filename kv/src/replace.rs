@@ -22,7 +22,7 @@ pub(crate) struct Replace<'a> {
 impl fmt::Display for Replace<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let NodeSettings { id, cluster, peers, hosts, .. } = self.settings;
-        let (new, program) = (next_node_id(peers), shell::program());
+        let (new, program) = (replacement_id(*id, peers), shell::program());
         let rest =
             if self.serves_repairs { " and only serves repair data to its peers" } else { "" };
         match self.known_by {
@@ -40,7 +40,7 @@ impl fmt::Display for Replace<'_> {
         writeln!(
             f,
             "Start a new node to replace it, with an empty directory and an id that was never \
-             used. NEW is its IP:PORT@RAFTPORT:"
+             used; check that RAFT PEERS does not list it. NEW is its IP:PORT@RAFTPORT:"
         )?;
         writeln!(
             f,
@@ -124,9 +124,14 @@ impl Replace<'_> {
     }
 }
 
-/// Returns an id higher than any in this node's `--peers`.
-fn next_node_id(peers: &Members) -> u64 {
-    peers.iter().map(|(id, _)| id).max().unwrap_or(0) + 1
+/// Suggests an id for the node that replaces node `id`. The one after the highest in `peers` may be
+/// taken, because neither `--peers` nor a rolled-back log need list the nodes that were added later.
+fn replacement_id(id: u64, peers: &Members) -> u64 {
+    let mut new = id.wrapping_add(1000);
+    while new == 0 || peers.get(new).is_some() {
+        new = new.wrapping_add(1000);
+    }
+    new
 }
 
 #[cfg(test)]
@@ -151,7 +156,7 @@ mod tests {
         let text = Replace { settings, known_by: None, serves_repairs: true }.to_string();
         let parts = [
             " --cluster 2a --segment 8 \\\n      --tls-authority a.pem --tls-certificate FILE \
-             --tls-key FILE \\\n      --peers 1=127.0.0.1:1@2,2=127.0.0.1:3@4,3=NEW\n",
+             --tls-key FILE \\\n      --peers 1=127.0.0.1:1@2,2=127.0.0.1:3@4,1002=NEW\n",
             " client --connect 127.0.0.1:1 RAFT REMOVE 2\n",
         ];
         assert!(parts.iter().all(|part| text.contains(part)), "{text}");

@@ -318,12 +318,15 @@ fn a_rolled_back_node_prints_how_to_replace_it() {
             printed.contains("node 1 runs on an empty disk or an older copy of its disk"),
             "{printed}"
         );
-        assert!(printed.contains("hardlog-kv serve --id 4 --dir DIR --create --join"), "{printed}");
         assert!(
-            printed.contains(&format!("--peers {},4=NEW", cluster.nodes.members())),
+            printed.contains("hardlog-kv serve --id 1001 --dir DIR --create --join"),
             "{printed}"
         );
-        assert!(printed.contains("RAFT ADD 4 NEW"), "{printed}");
+        assert!(
+            printed.contains(&format!("--peers {},1001=NEW", cluster.nodes.members())),
+            "{printed}"
+        );
+        assert!(printed.contains("RAFT ADD 1001 NEW"), "{printed}");
         cluster.nodes.kill(1).unwrap();
     }
 }

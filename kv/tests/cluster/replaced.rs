@@ -92,7 +92,9 @@ fn a_rolled_back_node_stays_up_and_serves_the_only_intact_copy() {
     };
     is_replaced(&cluster);
     let printed = fs::read_to_string(cluster.nodes.node_output(1)).unwrap();
-    for part in ["older copy of its disk", "serve --id 4", "RAFT ADD 4 NEW", "RAFT REMOVE 1\n"] {
+    for part in
+        ["older copy of its disk", "serve --id 1001", "RAFT ADD 1001 NEW", "RAFT REMOVE 1\n"]
+    {
         assert!(printed.contains(part), "{part:?} is not in\n{printed}");
     }
     // The node does not count toward a majority, even after a restart.
