@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use clap::ValueEnum;
 use hardlog::Entry;
-use hardlog_kv_op::op::Op;
+use hardlog_kv_op::op::{Op, Step};
 use hardlog_raft::{payload::Payload, sessions::Request};
 
 use crate::number;
@@ -73,9 +73,23 @@ fn describe(op: &Op) -> String {
         Op::Append { key, value } => format!("APPEND {} {}", text(key), text(value)),
         Op::Add { key, by } => format!("INCRBY {} {by}", text(key)),
         Op::GetDel { key } => format!("GETDEL {}", text(key)),
-        // Fall back to `Debug` for conditional commands, transactions and future commands.
+        Op::Exec { steps } => format!("EXEC {}", describe_steps(steps)),
+        Op::ExecIf { conditions, steps } => {
+            let watched = list(conditions, |(key, _)| text(key));
+            format!("WATCH {watched}; EXEC {}", describe_steps(steps))
+        }
+        // Fall back to `Debug` for conditional and future commands.
         other => shortened(&format!("{other:?}")),
     }
+}
+
+/// Shows every step of a transaction, so that a search of the output finds any of its writes.
+fn describe_steps(steps: &[Step]) -> String {
+    let step = |step: &Step| match step {
+        Step::Do(op) => describe(op),
+        Step::Ask(query) => shortened(&format!("{query:?}")),
+    };
+    steps.iter().map(step).collect::<Vec<_>>().join("; ")
 }
 
 fn shortened(text: &str) -> String {
@@ -117,6 +131,16 @@ mod tests {
         let mset = Op::MSet { pairs: vec![(bytes("a"), bytes("1")), (bytes("b"), bytes("2"))] };
         assert_eq!(decoded(&mset), r#"MSET "a" "1" "b" "2""#);
         assert_eq!(Decode::RaftKv.of(&Payload::no_op()), "no-op: begins a leader's term");
+    }
+
+    #[test]
+    fn every_write_of_a_transaction_is_shown() {
+        let mut steps = vec![Step::Do(Op::Incr { key: "n".into() }); 50];
+        steps.push(Step::Do(Op::Del { keys: vec!["x".into()] }));
+        let all = format!(r#"EXEC {}DEL "x""#, r#"INCR "n"; "#.repeat(50));
+        assert_eq!(decoded(&Op::Exec { steps: steps.clone() }), all);
+        let conditions = vec![("w".into(), hardlog_kv_op::op::When::Always)];
+        assert_eq!(decoded(&Op::ExecIf { conditions, steps }), format!(r#"WATCH "w"; {all}"#));
     }
 
     /// The server wraps each command in a session request.
