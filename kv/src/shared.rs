@@ -73,6 +73,8 @@ pub(crate) struct Shared {
     /// The configured nodes, which this node was started with. The current membership may differ.
     pub(crate) known: Members,
     pub(crate) started: Instant,
+    /// The commit index at the start. Until it is applied, the store lacks data that it once had.
+    pub(crate) replay_end: u64,
     pub(crate) clients_max: usize,
     clients: Arc<Semaphore>,
     pub(crate) access: Access,
@@ -117,6 +119,7 @@ impl Shared {
         let clients_max = clients_max.min(CLIENTS_MAX);
         Self {
             id,
+            replay_end: replica.status().commit,
             replica,
             view,
             known,

@@ -36,9 +36,12 @@ impl Exchange {
     /// moves forward.
     ///
     /// If the check failed, a non-leader still serves possibly stale data after READONLY, and for
-    /// commands without keys. A node that does not participate in Raft serves no reads.
+    /// commands without keys. A node that does not participate in Raft serves no reads, and
+    /// neither does one that is still replaying its log.
     pub(super) fn read(&mut self, reads: Vec<PendingRead>, result: Result<(), Refusal>) {
         let participates = result.is_ok() || self.shared.replica.damage().participates();
+        let is_replaying =
+            result.is_err() && self.shared.replica.status().applied < self.shared.replay_end;
         for PendingRead { ticket, request, slot, since } in reads {
             let serves_stale = match result {
                 _ if !participates => false,
@@ -49,12 +52,16 @@ impl Exchange {
             self.shared.meters.answered(
                 Kind::Read,
                 since.elapsed(),
-                result.is_ok() || serves_stale,
+                result.is_ok() || (serves_stale && !is_replaying),
             );
             match result {
                 Err(refusal) if !serves_stale => {
                     let reply = self.refuse(refusal, Kind::Read, slot);
                     self.pipeline.fill(ticket, reply);
+                }
+                Err(_) if is_replaying => {
+                    let why = "TRYAGAIN this node is replaying its log; nothing was done";
+                    self.pipeline.fill(ticket, Reply::error(why));
                 }
                 _ => self.pipeline.permit(ticket, request),
             }

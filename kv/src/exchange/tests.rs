@@ -225,6 +225,27 @@ fn a_read_only_connection_reads_a_follower_and_still_cannot_write_there() {
 }
 
 #[test]
+fn no_stale_read_is_served_until_the_log_is_replayed() {
+    let replica = Arc::new(FakeReplica::default());
+    replica.set_commit(1);
+    let members = "1=127.0.0.1:7001@1,2=127.0.0.1:7002@2".parse().unwrap();
+    let node = Arc::clone(&replica) as Arc<dyn Replica>;
+    let server = Server::new(1, node, replica.view(), members, 10);
+    let mut client = TestClient::with(replica, server.shared());
+    client.replica.refuse(Refusal::NotLeader { leader: Some(2) });
+    assert!(client.send("GET foo\r\n").starts_with("-MOVED"));
+    client.send("READONLY\r\n");
+    for read in ["SCAN 0\r\n", "DBSIZE\r\n", "GET foo\r\n"] {
+        assert!(client.send(read).starts_with("-TRYAGAIN this node is replaying"), "{read}");
+    }
+    client.replica.lead();
+    client.send("SET foo 1\r\n");
+    client.replica.set_commit(9);
+    client.replica.refuse(Refusal::NotLeader { leader: Some(2) });
+    assert_eq!(client.send("DBSIZE\r\n"), ":1\r\n", "a later lag is no obstacle");
+}
+
+#[test]
 fn hello_changes_the_protocol_for_what_follows_only() {
     let mut client = TestClient::new();
     client.replica.hold();

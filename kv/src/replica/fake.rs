@@ -30,6 +30,8 @@ struct State {
     refusal: Option<Refusal>,
     last_leader: Option<u64>,
     applied: u64,
+    /// The commit index, if it is ahead of `applied`.
+    commit: u64,
     read_calls: usize,
     propose_calls: usize,
     orders: Vec<Order>,
@@ -55,6 +57,7 @@ impl Default for FakeReplica {
             refusal: None,
             last_leader: Some(1),
             applied: 0,
+            commit: 0,
             read_calls: 0,
             propose_calls: 0,
             orders: Vec::new(),
@@ -71,6 +74,16 @@ impl Default for FakeReplica {
 impl FakeReplica {
     pub(crate) fn view(&self) -> View {
         self.state.lock().unwrap().view.clone()
+    }
+
+    /// Reports `commit` as the commit index until that many writes are applied.
+    pub(crate) fn set_commit(&self, commit: u64) {
+        self.state.lock().unwrap().commit = commit;
+    }
+
+    /// Undoes [`refuse`](Self::refuse).
+    pub(crate) fn lead(&self) {
+        self.state.lock().unwrap().refusal = None;
     }
 
     /// Sets the health to report.
@@ -237,7 +250,8 @@ impl Replica for FakeReplica {
             Some(Refusal::NotLeader { leader }) => (Role::Follower, leader),
             Some(_) => (Role::Candidate, None),
         };
-        let (commit, applied, last) = (state.applied, state.applied, state.applied);
+        let (commit, applied) = (state.commit.max(state.applied), state.applied);
+        let last = commit;
         let (first, incarnation, snapshot) = (1, 3, 0);
         Status { id: 1, role, term: 7, leader, commit, applied, first, last, incarnation, snapshot }
     }
