@@ -48,6 +48,9 @@ const FILL_LEN_MIN: u64 = 256 << 10;
 const LARGE_SYNC_LEN: u64 = 16 << 10;
 /// Writeback is started early whenever this many bytes have accumulated.
 const WRITEBACK_LEN: u64 = 2 << 20;
+/// For a write, a segment is new while its batches total at most that write's length divided by this
+/// number. A write that does not fit extends a new segment, because a successor would be no better.
+const NEW_SEGMENT_DIVISOR: u64 = 4;
 
 /// The chain of segments and the writer's position in it.
 #[derive(Debug)]
@@ -57,7 +60,8 @@ pub(crate) struct Stream {
     chain: Vec<Arc<Segment>>,
     offsets: WriteOffsets,
     halt: Option<Halt>,
-    /// The limit on unsynced bytes: `Options::write_window`, or 0 after [`Self::require_sync`].
+    /// The unsynced bytes at which writes wait: `Options::write_window`, or 0 after
+    /// [`Self::require_sync`].
     write_window: u64,
     pub(crate) growth: Growth,
     /// An fdatasync is running outside the writer lock, or is about to. Batches are buffered.
@@ -271,13 +275,22 @@ impl Stream {
         let marked = |len| padded_end(marker_offset(end), len as u64, self.offsets.block());
         let end = self.written_to(marker.map_or(end, marked));
         let unsynced = self.offsets.unsynced();
-        if unsynced > 0 && unsynced + (end - at) > self.write_window {
+        // The write's own length does not count, or smaller writes could keep it out forever.
+        if unsynced > 0 && unsynced >= self.write_window {
             return Room::AfterSync;
         }
-        let needed = end + keep_free;
+        let mut needed = end + keep_free;
         if needed > self.active().preallocated_len() {
-            if needed > self.options.segment_size && self.has_writes() {
-                return Room::InSuccessor;
+            if needed > self.options.segment_size {
+                let new_until =
+                    self.active().header.initial_synced_len + batch as u64 / NEW_SEGMENT_DIVISOR;
+                if at > new_until {
+                    return Room::InSuccessor;
+                }
+                if self.growth == Growth::WholeSegment {
+                    // Leave room for the batches that may be written before the caller retries.
+                    needed += new_until - at;
+                }
             }
             let zero_step = (!self.would_have_large_syncs(end - at)).then(|| self.zero_fill_len());
             return Room::AfterExtension(Extension { end: needed, zero_step });

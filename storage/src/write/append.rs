@@ -37,6 +37,9 @@ use crate::{
 
 /// From this many groups, publishing a batch takes long enough to overlap it with the disk's work.
 const OVERLAP_GROUPS_MIN: usize = 16;
+/// The steps that a write takes to make room before it keeps other writers out. On its own, it needs
+/// at most a sync, a rotation and an extension.
+const SHARED_STEPS_MAX: u32 = 3;
 
 /// The groups that one batch writes to.
 #[derive(Clone, Copy)]
@@ -154,23 +157,25 @@ impl Wal {
         }
     }
 
-    /// Returns the locked writer once there is room for a batch. `request` reports the space that
-    /// the batch needs, or `None` to cancel. It runs under the lock, and again after each wait,
-    /// because other threads may have written meanwhile.
+    /// Returns the locked writer once there is room for a batch. `make_request` reports the space
+    /// that the batch needs, or `None` to cancel. It runs under the lock, and again after each wait,
+    /// because other threads may have written meanwhile. If they keep using up the room that this
+    /// call makes, it takes the remaining steps without releasing the lock.
     ///
     /// # Errors
-    /// Those of `request`; `WouldBlock` unless `wait` is set; `Full`, `Io`, `Poisoned`.
+    /// Those of `make_request`; `WouldBlock` unless `wait` is set; `Full`, `Io`, `Poisoned`.
     #[inline(always)]
     pub(super) fn with_room(
         &self,
         wait: bool,
-        mut request: impl FnMut(&mut Writer) -> Result<Option<SpaceRequest>>,
+        mut make_request: impl FnMut(&mut Writer) -> Result<Option<SpaceRequest>>,
     ) -> Result<Option<MutexGuard<'_, Writer>>> {
         let mut may_reclaim = true;
+        let mut steps = 0;
         loop {
             let mut writer = if wait { self.writer() } else { self.try_writer()? };
             writer.stream.check_poison()?;
-            let Some(request) = request(&mut writer)? else { return Ok(None) };
+            let Some(request) = make_request(&mut writer)? else { return Ok(None) };
             if !wait && request.class == SpaceClass::Entries && self.deleter.is_freeing(&writer) {
                 return Err(Error::WouldBlock);
             }
@@ -191,7 +196,20 @@ impl Wal {
                 }
                 room => room,
             };
-            match self.make_room(writer, room, request, wait) {
+            let made = match room {
+                Ok(Room::AfterSync | Room::AfterExtension(_) | Room::InSuccessor)
+                    if steps >= SHARED_STEPS_MAX =>
+                {
+                    drop(writer);
+                    match self.rotator().into_room(&mut make_request) {
+                        Ok(Some(writer)) => return Ok(Some(writer)),
+                        result => result.map(drop),
+                    }
+                }
+                room => self.make_room(writer, room, request, wait),
+            };
+            steps = steps.saturating_add(1);
+            match made {
                 Err(Error::Full { .. })
                     if request.class == SpaceClass::Entries && wait && may_reclaim =>
                 {

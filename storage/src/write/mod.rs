@@ -26,7 +26,7 @@
 //!
 //! INVARIANT (lock order): `rewriter`, `sync_lock` or `finishing`, `slow_io`, `writer`, the
 //! deleter, then one of the batch cache, a published log or the index writer. Batches are synced
-//! outside the writer lock, except during a rotation. A sync's coverage is captured before it
+//! outside the writer lock, except by a [`Rotator`]. A sync's coverage is captured before it
 //! starts.
 //! INVARIANT: a thread that syncs, renames, deletes or preallocates under the writer lock holds it
 //! as a [`SlowWriter`], so that `try_write` does not wait for it. The exceptions are admission on a

@@ -22,6 +22,7 @@
 //! been issued, whatever its result, the old segment is never written again.
 
 pub(super) mod create;
+mod exclusive;
 mod handover;
 pub(crate) mod standby;
 mod verify;
@@ -84,7 +85,7 @@ impl<'a> Rotator<'a> {
     }
 
     /// Switches to a new segment, for a write of the given class.
-    pub(crate) fn rotate(mut self, class: SpaceClass) -> Result<()> {
+    pub(crate) fn rotate(&mut self, class: SpaceClass) -> Result<()> {
         let _span = tracing::debug_span!("rotate", from = self.active().id()).entered();
         let stream = &mut self.writer.stream;
         stream.check_poison()?;
@@ -92,16 +93,11 @@ impl<'a> Rotator<'a> {
             return self.leave_failed_segment(class);
         }
         let started = std::time::Instant::now();
-        if stream.flush().is_err() {
-            return self.replace_failed_segment();
-        }
-        if stream.offsets().is_dirty() {
-            // DURABILITY: the successor's header will record that this whole segment is durable.
-            if let Err(e) = self.wal.sync_file(stream.active(), SyncPoint::Seal) {
-                return self.recover_from_failed_sync(&e);
-            }
-            let covered = stream.offsets().sync_coverage();
-            drop(self.wal.synced(&mut self.writer, covered));
+        let old = self.active().id();
+        // DURABILITY: the successor's header will record that this whole segment is durable.
+        self.sync(SyncPoint::Seal)?;
+        if self.active().id() != old {
+            return Ok(());
         }
         if self.is_detached() {
             return self.restore();
@@ -113,8 +109,26 @@ impl<'a> Rotator<'a> {
         Ok(())
     }
 
+    /// Makes all writes durable. If a write or the sync fails, it does so by switching to a new
+    /// segment.
+    fn sync(&mut self, point: SyncPoint) -> Result<()> {
+        let stream = &mut self.writer.stream;
+        if stream.halted().is_some() || stream.end_syncs().is_err() {
+            return self.replace_failed_segment();
+        }
+        if stream.offsets().is_dirty() {
+            // DURABILITY: each caller documents the guarantee that relies on this call.
+            if let Err(e) = self.wal.sync_file(stream.active(), point) {
+                return self.recover_from_failed_sync(&e);
+            }
+            let covered = stream.offsets().sync_coverage();
+            drop(self.wal.synced(&mut self.writer, covered));
+        }
+        Ok(())
+    }
+
     /// Rotates if `segment` is still active, so that concurrent callers create only one successor.
-    pub(super) fn rotate_if_active(self, segment: SegmentId, class: SpaceClass) -> Result<()> {
+    pub(super) fn rotate_if_active(mut self, segment: SegmentId, class: SpaceClass) -> Result<()> {
         if self.active().id() == segment { self.rotate(class) } else { Ok(()) }
     }
 
@@ -144,7 +158,7 @@ impl<'a> Rotator<'a> {
     }
 
     /// Replaces the active segment after a failed sync, or poisons the log if that fails too.
-    pub(super) fn recover_from_failed_sync(mut self, e: &Error) -> Result<()> {
+    pub(super) fn recover_from_failed_sync(&mut self, e: &Error) -> Result<()> {
         tracing::error!(error = %e, segment = self.active().id(), "sync failed");
         metrics::sync_failed();
         self.writer.stream.mark_unwritable(e.to_string());

@@ -1,6 +1,6 @@
 //! Syncs the active segment and handles the result. `stream::watermark` decides which thread syncs.
 //!
-//! INVARIANT: batches are synced outside the writer lock, except when a segment is sealed.
+//! INVARIANT: batches are synced outside the writer lock, except by a [`Rotator`].
 
 use crate::{
     error::{Error, Result},
@@ -110,7 +110,7 @@ impl Wal {
 }
 
 impl Writer {
-    fn write_marker(&mut self) -> Result<bool> {
+    pub(super) fn write_marker(&mut self) -> Result<bool> {
         let seq = self.stream.offsets().seq();
         let marker = self.groups.encode_marker(self.format(), seq, self.retention.oldest(), &[]);
         let is_written = self.stream.marker(marker)?;

@@ -1,5 +1,7 @@
 //! Slow file system calls must not delay `try_write` or readers.
 
+mod fairness;
+
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, mpsc::channel},

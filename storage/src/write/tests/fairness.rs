@@ -1,0 +1,81 @@
+//! A write gets room although other groups keep writing.
+
+use super::*;
+use crate::{
+    group::SpaceClass,
+    stream::WriteLen,
+    write::{Writer, full::SpaceRequest},
+};
+
+#[test]
+fn a_write_larger_than_the_window_does_not_wait_for_other_writers_to_stop() {
+    for waits in [true, false] {
+        let fs = SimFs::new(1);
+        let options = options(1 << 20).write_window(64 << 10);
+        let groups = Groups::create_on(Arc::new(fs.clone()), options).unwrap();
+        let [mut large, mut small] = [1, 2].map(|key| groups.add(key).unwrap());
+        small.append_commands(1, ["x"]).unwrap();
+        let syncs = fs.count(Call::Sync);
+        fs.on_step(move |fs, step| {
+            if step.call == Call::Sync && fs.count(Call::Sync) < syncs + 20 {
+                let _ = try_append(&mut small, 10);
+            }
+        });
+        if waits {
+            large.append_commands(1, [vec![7; 100_000]]).unwrap();
+        } else if try_append(&mut large, 100_000).is_err() {
+            large.wal().make_requested_room().unwrap();
+            try_append(&mut large, 100_000).unwrap();
+        }
+        fs.clear_hook();
+        assert_eq!(fs.count(Call::Sync), syncs);
+        let next = try_append(&mut large, 10);
+        assert!(matches!(next, Err(Error::WouldBlock)), "the window is full: {next:?}");
+    }
+}
+
+#[test]
+fn a_write_that_fits_in_no_segment_does_not_need_an_untouched_one() {
+    let fs = SimFs::new(1);
+    let groups = Groups::create_on(Arc::new(fs), options(1 << 20)).unwrap();
+    // The State of these groups takes almost half of each segment.
+    let mut logs = groups.add_all(0..1800).unwrap();
+    let [large, small, ..] = &mut logs[..] else { unreachable!() };
+    for _ in 0..3 {
+        small.append_commands(1, [vec![7; 400 << 10]]).unwrap();
+    }
+    let before = large.incarnation();
+    let is_written = (0..4).any(|_| {
+        small.append_commands(1, [vec![7; 5000]]).unwrap();
+        let result = try_append(large, 510 << 10);
+        if result.is_err() {
+            large.wal().make_requested_room().unwrap();
+        }
+        result.is_ok()
+    });
+    assert!(is_written && large.incarnation() <= before + 1);
+}
+
+#[test]
+fn a_waiting_write_gets_room_although_others_use_it_up_after_each_step() {
+    let fill_window: fn(&mut Writer) = |writer| assert!(writer.write_marker().unwrap());
+    let end_segment: fn(&mut Writer) = |writer| writer.stream.mark_unwritable("test".to_owned());
+    for interfere in [fill_window, end_segment] {
+        let options = options(1 << 20).write_window(0);
+        let log = Log::create_on(Arc::new(SimFs::new(1)), options).unwrap();
+        let wal = log.wal();
+        let mut attempts = 0;
+        let room = wal.with_room(true, |writer| {
+            attempts += 1;
+            assert!(attempts < 10, "the write makes no progress");
+            // Unless the sync lock is held too, the writer was unlocked since the last attempt.
+            if wal.sync_lock.try_lock().is_ok() {
+                interfere(writer);
+            }
+            let len = WriteLen { batch: 4096, marker: None };
+            Ok(Some(SpaceRequest { len, class: SpaceClass::Entries }))
+        });
+        let writer = room.unwrap().unwrap();
+        assert!(writer.stream.halted().is_none() && !writer.stream.offsets().is_dirty());
+    }
+}
