@@ -93,10 +93,10 @@ pub enum Error {
     /// `try_write` would have had to wait.
     #[error("the write would block; retry later")]
     WouldBlock,
-    /// The ticket is from another directory, or from a write that was lost before this open.
+    /// The ticket is from another directory, or from an earlier open of this one.
     #[error(
-        "cannot wait for ticket {sequence}: the log in {} did not issue it; use the syncer of the \
-         log that returned the ticket",
+        "cannot wait for ticket {sequence}: the log in {} did not issue it since it was opened; use \
+         the syncer of the log that returned the ticket",
         path.display()
     )]
     UnknownTicket {

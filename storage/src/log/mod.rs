@@ -40,19 +40,19 @@ use crate::{
 
 /// Identifies a write. Tickets increase, and those up to [`Log::durable`] survive a crash.
 ///
-/// A ticket is valid for all groups of its directory, and is meaningless in any other directory.
+/// A ticket is valid for all groups of the open directory that issued it. It is meaningless in any
+/// other directory and after a reopen, which reuses the sequence numbers of lost writes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket {
     seq: u64,
-    /// The directory's random id, folded to 64 bits.
-    directory: u64,
+    /// The [`Wal::instance`] that issued the ticket.
+    instance: u64,
 }
 
 impl Ticket {
     /// Returns the ticket of the batch `seq` in the directory of `wal`.
     fn new(wal: &Wal, seq: u64) -> Self {
-        let (halves, _) = wal.log_id.0.as_chunks();
-        Self { seq, directory: u64::from_le_bytes(halves[0]) ^ u64::from_le_bytes(halves[1]) }
+        Self { seq, instance: wal.instance }
     }
 
     /// The batch's sequence number, which increases by one per batch in the directory.

@@ -21,7 +21,7 @@ impl Syncer {
     ///
     /// # Errors
     /// `Io`, `Full`, `Poisoned`: whether the write survives is unknown. `UnknownTicket` if the
-    /// ticket is from another directory.
+    /// ticket is from another directory or an earlier open.
     pub fn wait(&self, ticket: Ticket) -> Result<()> {
         self.check(ticket)?;
         if self.wal.watermark.claim_thread_if_contended() && self.wal.options.has_threads() {
@@ -68,8 +68,8 @@ impl Syncer {
     /// or as soon as the log is closed). They must not call into the log.
     ///
     /// A callback also runs if it is registered after the log was closed. A panic in one callback
-    /// does not affect the others. For a ticket from another directory, the callback gets
-    /// `UnknownTicket` and does not wait for its turn.
+    /// does not affect the others. For a ticket from another directory or an earlier open, the
+    /// callback gets `UnknownTicket` and does not wait for its turn.
     pub fn notify(&self, ticket: Ticket, callback: impl FnOnce(Result<()>) + Send + 'static) {
         let watermark = &self.wal.watermark;
         let needs_thread = match self.check(ticket) {
@@ -86,16 +86,11 @@ impl Syncer {
         }
     }
 
-    /// Fails unless the ticket's batch was written in this directory. No sync would reach a later
-    /// batch, and another directory's batch must not be reported as durable.
+    /// Fails unless this open issued the ticket. Otherwise its sequence number may belong to another
+    /// batch, or to none that a sync would reach.
     fn check(&self, ticket: Ticket) -> Result<()> {
         let wal = &self.wal;
-        // The writer lock may be held for long. Only the batches that an open found need it.
-        let is_written = || {
-            ticket.seq <= wal.read_shared.last_written().max(wal.watermark.durable())
-                || ticket.seq <= wal.writer().stream.offsets().seq()
-        };
-        if ticket == Ticket::new(wal, ticket.seq) && is_written() {
+        if ticket.instance == wal.instance {
             return Ok(());
         }
         Err(Error::UnknownTicket { path: wal.fs.root().to_path_buf(), sequence: ticket.seq })

@@ -13,7 +13,7 @@ use std::{
     path::PathBuf,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
-        atomic::{AtomicU64, AtomicUsize, Ordering},
+        atomic::AtomicUsize,
     },
 };
 
@@ -53,8 +53,6 @@ pub(crate) struct ReadShared {
     pub(super) on_damage: OnDamage,
     recent_max: u64,
     recent: Mutex<BatchCache>,
-    /// The sequence number of the last batch that was written since the open, or 0.
-    last_written: AtomicU64,
     pub(super) headers: HeaderCache,
     pub(crate) pending_io: Arc<PendingIo>,
     pub(crate) codec: Codec,
@@ -75,7 +73,6 @@ impl ReadShared {
             on_damage,
             recent_max,
             recent,
-            last_written: AtomicU64::new(0),
             headers: HeaderCache::new(recent_max / HEADER_CACHE_DIVISOR),
             pending_io,
             codec,
@@ -90,12 +87,6 @@ impl ReadShared {
 
     pub(crate) fn recent(&self) -> MutexGuard<'_, BatchCache> {
         self.recent.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Returns the sequence number of the last batch that was written since the open, or 0.
-    pub(crate) fn last_written(&self) -> u64 {
-        // A thread that has a batch's ticket is already ordered after its write.
-        self.last_written.load(Ordering::Relaxed)
     }
 
     /// Makes the reads of a sealed segment go to the device, so that no cached copy hides damage.
@@ -125,7 +116,6 @@ impl ReadShared {
         stream: &mut Stream,
     ) -> Option<CachedBatch> {
         let stable_end = stream.offsets().stable_end();
-        self.last_written.store(batch.seq, Ordering::Relaxed);
         let mut recent = self.recent();
         recent.push(batch);
         if !recent.is_over(self.recent_max) {

@@ -58,7 +58,10 @@ pub(crate) mod worker;
 
 use std::{
     ops::{Deref, DerefMut},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard, TryLockError},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard, TryLockError,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use self::{
@@ -100,6 +103,8 @@ pub(crate) struct Wal {
     pub(crate) fs: Arc<dyn Fs>,
     pub(crate) options: Options,
     pub(crate) log_id: LogId,
+    /// Distinguishes this open from all others in the process.
+    pub(crate) instance: u64,
     pub(crate) snapshots: SnapshotStore,
     /// Locked while a thread rewrites entries or deletes files to reclaim space.
     rewriter: Mutex<Rewriter>,
@@ -168,6 +173,7 @@ impl Wal {
     }
 
     pub(crate) fn new(fs: Arc<dyn Fs>, options: Options, contents: WalContents) -> Self {
+        static INSTANCES: AtomicU64 = AtomicU64::new(0);
         let WalContents { log_id, codec, stream, groups, cache } = contents;
         let snapshots =
             SnapshotStore::for_owner(Arc::clone(&fs), log_id, &options).with_codec(codec.clone());
@@ -194,6 +200,7 @@ impl Wal {
             fs,
             options,
             log_id,
+            instance: INSTANCES.fetch_add(1, Ordering::Relaxed),
             rewriter: Mutex::default(),
             sync_lock: Mutex::new(()),
             finishing: Mutex::new(()),

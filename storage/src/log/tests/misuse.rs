@@ -47,15 +47,17 @@ fn a_ticket_of_another_directory_is_an_error_whatever_its_number() {
 }
 
 #[test]
-fn a_ticket_outlives_a_reopen_only_if_its_write_does() {
+fn a_ticket_of_an_earlier_open_is_an_error_even_if_its_number_is_reused() {
     let fs = SimFs::new(1);
     let (mut log, kept) = written(&fs, options(), 3);
     let copy = fs.kill_image();
     let lost = log.append_commands(1, ["y"]).unwrap();
-    let (log, _) = Log::open_on(Arc::new(copy), options()).unwrap();
-    log.syncer().wait(kept).unwrap();
-    assert_eq!(log.durable(), kept);
+    let (mut log, _) = Log::open_on(Arc::new(copy), options()).unwrap();
+    log.syncer().wait(log.written()).unwrap();
     assert_rejected(&log, lost);
+    assert_eq!(log.save_term(2).unwrap().sequence(), lost.sequence());
+    assert_rejected(&log, lost);
+    assert_rejected(&log, kept);
 }
 
 #[test]
