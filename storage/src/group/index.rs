@@ -47,7 +47,7 @@ use crate::{
 };
 
 /// Minimum distance between rows, in bytes of the segment.
-const ROW_BYTES: u32 = 4096;
+pub(crate) const ROW_BYTES: u32 = 4096;
 /// Value of `IndexRow::bytes` for a row that was partly truncated.
 const BYTES_UNKNOWN: u32 = u32::MAX;
 

@@ -16,7 +16,7 @@ use crate::{
     batch::{groups::GroupNumber, one_or_many::OneOrMany, vectored::CachedBytes},
     group::{
         Version,
-        index::{IndexLifetime, RowLocation, rewritten::SegmentRelease},
+        index::{IndexLifetime, ROW_BYTES, RowLocation, rewritten::SegmentRelease},
         undo::Undo,
     },
     layout::SegmentId,
@@ -275,7 +275,10 @@ impl BatchCache {
             // A rewrite does not advance the group's sequence number, so `seq` is no bound.
             return self.find(segment, start..start + 1, u64::MAX, visit);
         }
-        self.find(segment, start..location.end.map_or(u64::MAX, u64::from), seq, visit)
+        // An append beyond this offset starts a new row, so later batches add nothing to this one.
+        let limit = start + u64::from(ROW_BYTES);
+        let end = location.end.map_or(limit, |end| limit.min(end.into()));
+        self.find(segment, start..end, seq, visit)
     }
 
     /// Returns the first result of `visit` for the batches of `segment` that start in `offsets`.
