@@ -322,11 +322,8 @@ impl Groups {
     /// `Io`, `Full`, `Poisoned`.
     pub fn close(self) -> Result<()> {
         let wal = self.engine.wal();
-        wal.mark_damaged();
-        let synced = wal.sync_with_marker();
-        wal.delete_obsolete();
-        wal.shut_down();
-        synced
+        wal.sync_with_marker().inspect_err(|_| wal.shut_down())?;
+        wal.close()
     }
 
     fn find(&self, key: u64) -> Result<GroupNumber> {

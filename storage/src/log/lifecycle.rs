@@ -41,12 +41,9 @@ impl Log {
         let Self { engine, owner, .. } = self;
         // Appenders fail once the handle's token is dropped.
         drop(owner);
-        engine.wal().mark_damaged();
         engine.wal().sync_with_marker()?;
-        if Arc::strong_count(&engine) == 1 {
-            engine.wal().delete_obsolete();
-        }
-        Ok(())
+        // The directory stays open for its other handles, if it has any.
+        Arc::into_inner(engine).map_or(Ok(()), |engine| engine.wal().close())
     }
 
     /// As [`Log::create`], on any file system.

@@ -32,7 +32,7 @@ use crate::{
     read::{batch_cache::CachedBatch, published::PublishedLog},
     segment::Segment,
     stream::{Room, WriteLen, WrittenBatch},
-    write::{Wal, Writer, encode::Unindexed, full::SpaceRequest, tasks::Conditions},
+    write::{CLOSED, Wal, Writer, encode::Unindexed, full::SpaceRequest, tasks::Conditions},
 };
 
 /// From this many groups, publishing a batch takes long enough to overlap it with the disk's work.
@@ -129,7 +129,7 @@ impl Wal {
         let mut planned = plan();
         let writer = self.with_room(wait, |writer| {
             if owner.is_some_and(|owner| owner.strong_count() == 0) {
-                return Err(Error::Poisoned { why: "the log was closed".to_owned() });
+                return Err(Error::Poisoned { why: CLOSED.to_owned() });
             }
             if !planned.as_ref().is_ok_and(|batch| write.is_unchanged_since(batch)) {
                 planned = plan();

@@ -97,6 +97,9 @@ use crate::{
     stream::{Stream, offsets::WriteOffsets, watermark::Watermark},
 };
 
+/// Why a closed log rejects writes.
+const CLOSED: &str = "the log was closed";
+
 /// The engine under [`Log`](crate::Log), shared by its handles and threads.
 #[derive(Debug)]
 pub(crate) struct Wal {
@@ -368,7 +371,7 @@ impl Wal {
             if let Err(e) = writer.stream.flush() {
                 tracing::warn!(error = %e, "failed to write buffered batches at shutdown");
             }
-            writer.stream.poison("the log was closed".to_owned());
+            writer.stream.poison(CLOSED.to_owned());
         }
         self.watermark.close();
         if !self.options.has_threads() {

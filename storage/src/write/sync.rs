@@ -55,20 +55,28 @@ impl Wal {
         Ok(())
     }
 
-    /// The last sync before a close. It also checks that the segments still exist, and then writes
-    /// and syncs a marker that proves the last batch durable.
+    /// The sync with which a handle is closed. It also checks that the segments still exist, and
+    /// then writes and syncs a marker that proves the last batch durable. Other threads may write
+    /// meanwhile.
     pub(crate) fn sync_with_marker(&self) -> Result<()> {
+        self.mark_damaged();
         self.sync()?;
         self.check_presence()?;
-        let mut writer = self.slow_writer();
-        writer.stream.check_poison()?;
-        let offsets = writer.stream.offsets();
-        if offsets.synced_marker_seq() >= offsets.seq() || !writer.write_marker()? {
-            return Ok(());
-        }
-        drop(writer);
+        self.rotator().write_proof()?;
         // DURABILITY: the marker, so that damage to the last batch is not taken for a torn write.
         self.sync()
+    }
+
+    /// Closes the directory, after [`Self::sync_with_marker`]. Whatever the worker or another handle
+    /// has written since then is proven durable too, and nothing is written afterwards.
+    pub(crate) fn close(&self) -> Result<()> {
+        self.worker_wake.stop();
+        let reclaimer = self.reclaimer();
+        let closed = self.rotator().close();
+        drop(reclaimer);
+        self.shut_down();
+        self.delete_obsolete();
+        closed
     }
 
     /// Writes a marker with the durable sequence number, without a sync. False if it does not fit.

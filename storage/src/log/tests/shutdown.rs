@@ -8,10 +8,10 @@ use std::{
 };
 
 use crate::{
-    EntryId, Log, Options,
+    Batch, Entry, EntryId, Groups, Log, Options,
     fs::{
         Fs,
-        sim::{Call, EIO, Effect, Fault, SimFs, When},
+        sim::{Call, EIO, Effect, Fault, Model, Rng, SimFs, When},
     },
 };
 
@@ -86,5 +86,52 @@ fn callbacks_run_after_a_panic_and_after_close() {
             thread::yield_now();
         }
         notify().recv_timeout(TIMEOUT).unwrap().unwrap();
+    }
+}
+
+#[test]
+fn a_close_leaves_no_unsynced_write_of_another_thread() {
+    let fs = SimFs::new(1);
+    let options = Options::new().segment_size(256 << 10).manual_worker(true);
+    let groups = Groups::create_on(Arc::new(fs.clone()), options.clone()).unwrap();
+    let mut log = groups.add(1).unwrap();
+    log.append_commands(1, ["x"]).unwrap();
+    let reader = log.reader();
+    // A batch arrives during each sync that lets other threads write.
+    fs.on_step(move |_, step| {
+        if step.call == Call::Sync {
+            let entry = Entry::new(log.next_log_index(), 1, vec![7; 10_000]);
+            let _ = log.try_write(Batch::new().append([entry]));
+        }
+    });
+    groups.close().unwrap();
+    fs.clear_hook();
+    assert!(reader.next_log_index() > 2);
+    for image in fs.crash_images(Model::Journal, 8, &mut Rng::new(1)) {
+        let (groups, report) = Groups::open_on(Arc::new(image.fs), options.clone()).unwrap();
+        let log = groups.get(1).unwrap();
+        assert_eq!((log.last_id(), log.maybe_lost()), (reader.last_id(), None), "{report}");
+    }
+}
+
+#[test]
+fn a_close_after_a_torn_write_leaves_no_loss_to_report() {
+    for is_proven in [false, true] {
+        let fs = SimFs::new(1);
+        let options = Options::new().segment_size(256 << 10).manual_worker(true);
+        let mut log = Log::create_on(Arc::new(fs.clone()), options.clone()).unwrap();
+        log.append_commands(1, ["a", "b"]).unwrap();
+        log.sync().unwrap();
+        if is_proven {
+            assert!(log.marker_now().unwrap());
+            log.sync().unwrap();
+        }
+        let next_write = When::Kind(Call::Write, fs.count(Call::Write));
+        fs.inject(Fault::once(next_write, Effect::Torn(1024, EIO)));
+        log.try_write(Batch::new().append([Entry::new(3, 1, vec![7; 5000])])).unwrap_err();
+        assert!(log.halted().is_some());
+        log.close().unwrap();
+        let (log, report) = Log::open_on(Arc::new(fs), options).unwrap();
+        assert_eq!((log.last_log_index(), log.maybe_lost()), (Some(2), None), "{report}");
     }
 }

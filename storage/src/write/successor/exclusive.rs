@@ -6,8 +6,9 @@ use super::Rotator;
 use crate::{
     error::Result,
     fs::SyncPoint,
+    group::SpaceClass,
     stream::Room,
-    write::{Writer, full::SpaceRequest},
+    write::{CLOSED, Writer, full::SpaceRequest},
 };
 
 impl<'a> Rotator<'a> {
@@ -31,5 +32,32 @@ impl<'a> Rotator<'a> {
                 Room::InSuccessor => self.rotate(request.class)?,
             }
         }
+    }
+
+    /// Records the durable sequence number in a marker, which the caller syncs, unless a synced one
+    /// covers all batches. A successor serves as the proof if the active segment takes no marker.
+    pub(in crate::write) fn write_proof(&mut self) -> Result<()> {
+        if self.writer.stream.halted().is_some() {
+            // The segment may end in a torn write, even if all of its batches are proven.
+            return self.replace_failed_segment();
+        }
+        let offsets = self.writer.stream.offsets();
+        let is_proven = offsets.synced_marker_seq() >= offsets.seq();
+        // On a full disk, the missing proof is not worth a standby file.
+        if is_proven || self.writer.write_marker()? || self.writer.space.is_full() {
+            return Ok(());
+        }
+        self.rotate(SpaceClass::Vote)
+    }
+
+    /// Proves all batches durable, and then rejects all writes.
+    pub(in crate::write) fn close(mut self) -> Result<()> {
+        // DURABILITY: the last batches, before the marker that records them as durable.
+        self.sync(SyncPoint::Batches)?;
+        self.write_proof()?;
+        // DURABILITY: the marker, so that the next open finds no unsynced write.
+        self.sync(SyncPoint::Batches)?;
+        self.writer.stream.poison(CLOSED.to_owned());
+        Ok(())
     }
 }
