@@ -211,6 +211,14 @@ impl Version {
         Self { state: LogState::new(first), index: EntryIndex::new(active), seq: 0 }
     }
 
+    /// Drops all entries, as a trim does, and with them the references to all segments but `active`.
+    pub(crate) fn clear(&mut self, active: &Arc<Segment>) {
+        self.state.prev = self.state.last_id();
+        self.state.last = None;
+        self.state.first = self.state.next;
+        self.index = EntryIndex::new(Arc::clone(active));
+    }
+
     /// Computes the effect of operations that have been through `resolve_trims`.
     // Inlined because every append calls this.
     #[inline(always)]

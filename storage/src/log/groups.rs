@@ -199,6 +199,7 @@ impl Groups {
     }
 
     /// Durably removes a group and its entries, even if it is corrupt. The key can then be reused.
+    /// The group's readers find all of its entries trimmed, but existing iterators continue.
     /// A snapshot of the group that is committed after this call stays on disk until the next open.
     ///
     /// # Errors

@@ -379,7 +379,7 @@ impl GroupWrite<'_> {
         let before = self.log.newest_in(active);
         if self.part.is_destroyed {
             // A rotation finds a removed group's version only here, and needs it to keep the copied
-            // batches for the group's remaining readers.
+            // batches for the reads that are in progress.
             return Undo::Version(Arc::clone(&before));
         }
         Undo::of(&before, effect)
@@ -478,6 +478,8 @@ impl Writer {
             self.groups.add(log, created);
         }
         if part.is_destroyed {
+            // A reader of the group must not keep its segments open.
+            log.update(|version| version.clear(self.stream.active()));
             self.groups.remove(log.number);
             self.retention.record(seq, Release::Removal(log.number));
         }

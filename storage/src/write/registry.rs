@@ -56,6 +56,8 @@ pub(crate) struct GroupRegistry {
     logs: Logs,
     /// The numbers of the added groups, by key.
     keys: BTreeMap<u64, GroupNumber>,
+    /// The logs of removed groups that may still have readers.
+    removed: Vec<Weak<PublishedLog>>,
     /// The next group number.
     next: GroupNumber,
     /// Numbers from `next` on that snapshot files have, because a group's creation was lost.
@@ -86,6 +88,7 @@ impl GroupRegistry {
             logs: Arc::new(registered.values().map(|group| Arc::clone(&group.log)).collect()),
             registered,
             keys,
+            removed: Vec::new(),
             next,
             taken: BTreeSet::new(),
             marker: 0,
@@ -282,7 +285,14 @@ impl GroupRegistry {
             self.keys.remove(&gone.key);
             let at = self.position_of(number);
             Arc::make_mut(&mut self.logs).remove(at);
+            self.removed.push(Arc::downgrade(&gone.log));
         }
+    }
+
+    /// Moves the empty logs of removed groups to a new segment, so that their readers keep no
+    /// older one open.
+    pub(super) fn advance_removed(&mut self, active: &Arc<Segment>) {
+        self.removed.retain(|log| log.upgrade().inspect(|log| log.advance_to(active)).is_some());
     }
 
     fn position_of(&self, number: GroupNumber) -> usize {

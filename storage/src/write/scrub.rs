@@ -108,7 +108,7 @@ pub(super) fn logs_with_failed_reads(wal: &Wal) -> Vec<Arc<PublishedLog>> {
 /// Verifies sealed segments for the groups that existed when it was created. It never takes the
 /// writer lock.
 pub(crate) struct Scrubber<'a> {
-    /// Weak, because the log of a removed group keeps its deleted segments open.
+    /// Weak, so that the log of a removed group is freed.
     logs: Vec<Weak<PublishedLog>>,
     shared: &'a ReadShared,
     fs: &'a dyn Fs,

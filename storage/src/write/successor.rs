@@ -361,6 +361,7 @@ impl<'a> Rotator<'a> {
                 rotation.finish(&segment, &wal.indexes);
             }
         }
+        writer.groups.advance_removed(&segment);
         writer.groups.record_marker(last_seq);
         writer.retention.record_rotation(oldest);
         wal.schedule_deletion(writer);

@@ -107,13 +107,33 @@ fn a_recreated_group_is_empty_and_has_a_new_log_id() {
     log.append_commands(1, ["old"]).unwrap();
     log.save_vote(3, 1).unwrap();
     let (id, reader) = (log.log_id(), log.reader());
+    let mut entries = reader.entries(1..2, u64::MAX);
     assert_ne!(id, groups.default_log().unwrap().log_id());
     drop(log);
     groups.remove(7).unwrap();
     let log = groups.add(7).expect("the key is free");
     assert_eq!((log.last_id(), log.hard_state()), (None, HardState::default()));
     assert_ne!(log.log_id(), id);
-    assert_eq!(reader.at(1).expect("reads its version to the end").payload, "old");
+    assert_eq!(entries.next().unwrap().expect("reads its version to the end").payload, "old");
+    assert!(matches!(reader.at(1), Err(Error::Trimmed { index: 1, first: 2 })));
+    assert_eq!((reader.last_log_index(), reader.term_at(1).unwrap()), (None, 1));
+}
+
+#[test]
+fn a_reader_of_a_removed_group_keeps_no_segment_open() {
+    let groups = Groups::create_on(Arc::new(SimFs::new(1)), options().reuse_files(0)).unwrap();
+    let [mut removed, mut other] = [1, 2].map(|key| groups.add(key).unwrap());
+    fill(&mut removed, 3);
+    let segments: Vec<_> = other.wal().writer().stream.chain().iter().map(Arc::downgrade).collect();
+    let reader = removed.reader();
+    drop(removed);
+    groups.remove(1).unwrap();
+    for _ in 0..2 {
+        other.rotate_now().unwrap();
+    }
+    other.reclaim().unwrap();
+    assert_eq!(segments.iter().filter_map(std::sync::Weak::upgrade).count(), 0);
+    assert_eq!(reader.entries(reader.first_log_index()..Index::MAX, u64::MAX).count(), 0);
 }
 
 #[test]
