@@ -40,13 +40,15 @@ pub(crate) struct Retention {
     /// Releases that are not proven durable, with the sequence numbers of their batches, in order.
     unproven: VecDeque<(u64, Release)>,
     oldest: SegmentId,
+    /// What `oldest` will be once all releases are proven.
+    released: SegmentId,
     snapshots: ObsoleteSnapshots,
     awaits_rotation: bool,
 }
 
 impl Retention {
     pub(crate) fn new(oldest: SegmentId) -> Self {
-        Self { oldest, ..Self::default() }
+        Self { oldest, released: oldest, ..Self::default() }
     }
 
     /// Segments before this one are obsolete.
@@ -73,8 +75,12 @@ impl Retention {
     ) {
         if format.records_oldest_segment() {
             self.awaits_rotation = true;
-        } else {
-            self.record(seq, Release::SegmentsBefore(oldest_live()));
+            return;
+        }
+        let oldest = oldest_live();
+        if oldest > self.released {
+            self.released = oldest;
+            self.record(seq, Release::SegmentsBefore(oldest));
         }
     }
 
@@ -91,11 +97,7 @@ impl Retention {
     /// Whether writing and syncing a marker would make a segment obsolete. After most trims it
     /// would not, and an extra sync for them would only compete with the writer.
     pub(crate) fn has_unproven_segments(&self) -> bool {
-        let oldest = self.unproven.iter().rev().find_map(|(_, release)| match release {
-            Release::SegmentsBefore(oldest) => Some(*oldest),
-            Release::Mark(..) | Release::Removal(_) => None,
-        });
-        oldest > Some(self.oldest)
+        self.released > self.oldest
     }
 
     /// Whether a mark or a removal is not proven durable.
@@ -133,6 +135,7 @@ impl Retention {
         );
         self.prove(u64::MAX);
         self.oldest = oldest;
+        self.released = oldest;
         self.awaits_rotation = false;
     }
 
@@ -180,13 +183,22 @@ mod tests {
         for (seq, oldest) in [(5, 1), (6, 3), (7, 3)] {
             retention.record_garbage(seq, Format::SingleLog, || oldest);
         }
-        assert_eq!((retention.unproven(), retention.has_unproven_segments()), (Some(7), true));
+        assert_eq!((retention.unproven(), retention.has_unproven_segments()), (Some(6), true));
         let mut prove = |seq| (retention.prove(seq), retention.oldest());
         assert_eq!(prove(4), (false, 1));
-        assert_eq!(prove(5), (true, 1));
+        assert_eq!(prove(5), (false, 1));
         assert_eq!(prove(6), (true, 3));
         assert_eq!(prove(6), (false, 3));
         assert!(!retention.has_unproven_segments(), "the last trim frees nothing more");
+    }
+
+    #[test]
+    fn trims_that_free_no_further_segment_are_not_queued() {
+        let mut retention = Retention::new(1);
+        for seq in 0..300 {
+            retention.record_garbage(seq, Format::SingleLog, || 1 + seq / 100);
+        }
+        assert_eq!(retention.unproven.len(), 2);
     }
 
     #[test]
