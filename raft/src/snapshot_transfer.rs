@@ -223,4 +223,17 @@ mod tests {
         let tasks: Vec<_> = std::iter::from_fn(|| receiver.recv()).map(describe).collect();
         assert_eq!(tasks, ["close 2", "offer 2 100", "close 3", "offer 3 100"]);
     }
+
+    #[test]
+    fn a_repeated_offer_does_not_replace_a_received_chunk() {
+        let id = EntryId::new(5, 1);
+        let offer = hardlog::SnapshotOffer { id, meta: Bytes::new(), len: 9, crc: None };
+        let mut queue = VecDeque::new();
+        for data in ["chunk", "", ""] {
+            let chunk = SnapshotChunk { offer: offer.clone(), offset: 0, data: data.into() };
+            TransferTask::Received { from: 1, chunk }.enqueue(&mut queue);
+        }
+        assert_eq!(queue.len(), 2);
+        assert!(matches!(&queue[0], TransferTask::Received { chunk, .. } if chunk.data == "chunk"));
+    }
 }

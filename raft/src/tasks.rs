@@ -33,7 +33,10 @@ impl TransferTask {
     /// Queues the task in place of an earlier one of its kind for the same peer, so that the queue
     /// stays short while the worker is blocked. Transfers recover from lost chunks and offers.
     pub(crate) fn enqueue(self, queue: &mut VecDeque<Self>) {
-        let subject = |task: &Self| (discriminant(task), task.peer());
+        // A repeated offer arrives as an empty chunk, and must not replace a chunk with data.
+        let is_offer =
+            |task: &Self| matches!(task, Self::Received { chunk, .. } if chunk.data.is_empty());
+        let subject = |task: &Self| (discriminant(task), task.peer(), is_offer(task));
         queue.retain(|queued| subject(queued) != subject(&self));
         queue.push_back(self);
     }
