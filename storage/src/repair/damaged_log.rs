@@ -508,6 +508,8 @@ impl DamagedLog {
     /// Returns the staging log, creating it with the first index `first` if necessary.
     fn staging_log(&mut self, first: Index) -> Result<&mut Log> {
         if self.staged.is_none() {
+            // An earlier attempt may have failed after it had created the log.
+            delete_staging_log(&*self.staging)?;
             let options = self.staging_options().first_index(first);
             let mut log = Log::create_on(Arc::clone(&self.staging), options)?;
             let mut batch = Batch::new();
