@@ -2,8 +2,8 @@
 //!
 //! After `open` has read everything, this module creates the successor segment through
 //! `write::successor`. Renaming it into place is the commit point. Before that, the only files
-//! deleted are temporary files and, on a full disk, index files (which can be rebuilt) and segments
-//! that a durable successor has replaced.
+//! deleted are temporary files, snapshots that a truncation has quarantined and, on a full disk,
+//! index files (which can be rebuilt) and segments that a durable successor has replaced.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -20,6 +20,7 @@ use crate::{
         faulty::read_uncommitted,
         report::{GroupReport, RecoveryReport},
         sealed::ChainSegment,
+        truncated_snapshots,
     },
     options::{OnDamage, Options},
     stream::Stream,
@@ -174,6 +175,7 @@ impl<'a> Committer<'a> {
         };
         self.removed.extend(clean_tmp(&*self.wal.fs, keep)?);
         self.removed.extend(self.wal.snapshots.remove_unfinished());
+        self.removed.extend(truncated_snapshots::remove(self.wal)?);
         if !self.wal.options.omitted_sync.is(SyncPoint::FoundNames) {
             // DURABILITY: the listed directory entries may exist only in the page cache, but the
             // successor will record their files as durable. Also, a preallocated file in `tmp/` may

@@ -25,6 +25,7 @@ pub(crate) mod replay;
 pub(crate) mod report;
 mod sealed;
 pub(crate) mod tail;
+mod truncated_snapshots;
 
 pub(crate) use self::faulty::read_uncommitted;
 

@@ -2,7 +2,8 @@
 //!
 //! INVARIANT: the log is unchanged until the new segment is renamed into place. Before that, the
 //! repair only adds files to `tmp/`, `quarantine/` and the backup, or replaces a corrupt snapshot
-//! with an intact copy. After the rename the log is repaired, even if old files remain.
+//! with an intact copy. After the rename the log is repaired, even if old files remain: the next
+//! open removes them, including the snapshots of truncated entries.
 
 use std::{
     io::ErrorKind,

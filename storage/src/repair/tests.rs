@@ -4,6 +4,7 @@ mod backups;
 mod joins;
 mod losses;
 mod marked_groups;
+mod truncations;
 
 use std::sync::Arc;
 
