@@ -67,6 +67,8 @@ pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 /// `serde_json::Value` work, and structs may gain fields that have defaults. As in JSON,
 /// `Some(None)` and `Some(())` decode as `None`. Store binary data as `bytes::Bytes` or with
 /// `serde_bytes`, because serde encodes a plain `Vec<u8>` as a list of numbers.
+///
+/// Limit the nesting of commands to 1,000 levels: `check` does not count those that the entry adds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MessagePack;
 

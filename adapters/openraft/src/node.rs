@@ -82,6 +82,16 @@ pub(crate) fn check_machine(backend: &Backend, applied: Option<Index>) -> Result
     }
 }
 
+/// Purges the log through `applied` if it ends before that entry, as after a power cut in a snapshot
+/// installation. openraft compares terms first, so it overlooks a shorter log of a later term.
+pub(crate) async fn close_gap(backend: &Arc<Backend>, applied: EntryId) -> Result<(), Error> {
+    let (_, last) = backend.ids();
+    if last.is_some_and(|last| last.index < applied.index) {
+        backend.purge(applied).await?;
+    }
+    Ok(())
+}
+
 /// A voter's answer to a probe.
 pub(crate) struct Answer<N, L> {
     pub(crate) from: N,

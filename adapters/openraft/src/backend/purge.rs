@@ -114,8 +114,8 @@ impl Backend {
     /// past the end, the log continues after it. If the log has a different entry at that index,
     /// that entry and all later ones conflict with the committed history and are removed too.
     ///
-    /// DURABILITY: not synced. If a crash loses the purge, openraft repeats it. The purge follows
-    /// the mark of the snapshot that covers it, so it cannot become durable without that mark.
+    /// DURABILITY: not synced. If a crash loses the purge, openraft or `Node::start` repeats it. It
+    /// follows the mark of the snapshot that covers it, so it cannot become durable without that.
     pub(crate) async fn purge(self: &Arc<Self>, id: EntryId) -> Result<(), Error> {
         let purge = move |backend: &Self, log: &mut Log, write: super::Write| {
             let mut batch = Batch::new();

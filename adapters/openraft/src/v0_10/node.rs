@@ -26,11 +26,15 @@ use openraft::{
     vote::{RaftLeaderId, RaftLeaderIdExt, RaftVote},
 };
 
-use super::{Codecs, Config, LogStore, log::log_id, voters::voter_sets};
+use super::{
+    Codecs, Config, LogStore,
+    log::{entry_id, log_id},
+    voters::voter_sets,
+};
 use crate::{
     Codec, Error, MessagePack, RecoveryStatus,
     backend::Backend,
-    node::{Answer, NodeState, SharedFactory, Timing, check_machine},
+    node::{Answer, NodeState, SharedFactory, Timing, check_machine, close_gap},
 };
 
 /// The supported way to run openraft on hardlog. Cheap to clone.
@@ -188,11 +192,11 @@ impl<C: Config, SM: RaftStateMachine<C>, K: Codecs<C>> Node<C, SM, K> {
 
 /// Ensures that the state machine and its snapshot continue the log.
 async fn prepare_machine<C: Config>(
-    backend: &Backend,
+    backend: &Arc<Backend>,
     machine: &mut impl RaftStateMachine<C>,
 ) -> Result<(), Error> {
-    let (applied, _) = machine.applied_state().await.map_err(Error::raft)?;
-    let applied = applied.map(|id| id.index);
+    let (applied_id, _) = machine.applied_state().await.map_err(Error::raft)?;
+    let applied = applied_id.as_ref().map(|id| id.index);
     let (_, last) = backend.ids();
     let is_ahead = applied > last.map(|id| id.index);
     if !is_ahead && check_machine(backend, applied).is_ok() {
@@ -207,6 +211,9 @@ async fn prepare_machine<C: Config>(
         && let Some(mut builder) = machine.try_create_snapshot_builder(true).await
     {
         builder.build_snapshot().await.map_err(Error::raft)?;
+    }
+    if let Some(applied) = applied_id {
+        close_gap(backend, entry_id::<C>(&applied)?).await?;
     }
     // openraft restores a machine that is behind from its current snapshot.
     check_machine(backend, covered.max(applied))

@@ -21,10 +21,13 @@ use openraft09::{
     storage::{RaftLogStorage, RaftStateMachine},
 };
 
-use super::{Codecs, Config, LogStore, log::log_id};
+use super::{
+    Codecs, Config, LogStore,
+    log::{entry_id, log_id},
+};
 use crate::{
     Codec, Error, MessagePack, RecoveryStatus,
-    node::{Answer, NodeState, SharedFactory, Timing, check_machine},
+    node::{Answer, NodeState, SharedFactory, Timing, check_machine, close_gap},
 };
 
 /// The supported way to run openraft on hardlog. Cheap to clone.
@@ -92,7 +95,10 @@ impl<C: Config, K: Codecs<C>> Node<C, K> {
         };
         let state = NodeState::new(id.clone(), Arc::clone(&log.backend), timing).await?;
         let (applied, _) = machine.applied_state().await.map_err(Error::raft)?;
-        check_machine(&log.backend, applied.map(|id| id.index))?;
+        check_machine(&log.backend, applied.as_ref().map(|id| id.index))?;
+        if let Some(applied) = applied {
+            close_gap(&log.backend, entry_id::<C>(&applied)?).await?;
+        }
         let is_recovering = state.status().is_some();
         if is_leader_vote::<C>(&start_vote, &id) && !log.can_resume_term() {
             let demoted = Vote { committed: false, ..start_vote.clone() };

@@ -420,6 +420,33 @@ async fn the_grace_period_follows_the_clock_of_the_runtime() {
     cluster.write_everywhere("second").await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_log_that_ends_before_its_snapshot_in_a_later_term_is_purged_at_the_start() {
+    let mut cluster = Cluster::new(1, &[1]).await;
+    cluster.node(1).trigger().snapshot().await.unwrap();
+    sleep(Duration::from_secs(1)).await;
+    let source = open_logs(&cluster.kill(1).await, 1).remove(0);
+    let mark = source.snapshot_mark().unwrap();
+    let mut file = source.snapshots().open(mark.id).unwrap();
+
+    // A power cut has kept the mark of the leader's snapshot, and lost the purge after it.
+    let disk = new_disk(2, 1);
+    let mut log = open_logs(&disk, 1).remove(0);
+    let mut stale = source.at(0).unwrap();
+    stale.id.term = mark.id.term + 1;
+    log.reset(0, None).unwrap();
+    log.append(&[stale]).unwrap();
+    log.save_meta(1, hardlog::Class::Promise, &source.meta(1).unwrap()).unwrap();
+    let mut copy = log.snapshots().begin(mark.id, file.meta()).unwrap();
+    io::copy(&mut file, &mut copy).unwrap();
+    log.mark_snapshot(copy.commit().unwrap()).unwrap();
+    log.close().unwrap();
+
+    cluster.start(1, disk.kill_image()).await;
+    assert_eq!(cluster.running.lock().unwrap()[&1][0].log.prev_id(), Some(mark.id));
+    cluster.write_everywhere("second").await;
+}
+
 /// A network factory that is not `Clone`.
 struct Exclusive(Link);
 
