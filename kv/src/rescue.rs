@@ -31,6 +31,7 @@ pub(crate) fn run(args: &RescueArgs) -> Result<(), Failure> {
     if args.yes {
         // With a newer key as well, the open would also rotate the key.
         keys.retain(|key| Some(key.id()) == report.key_id);
+        damage.into_iter().for_each(print_line);
         return apply(&args.dir, keys);
     }
     let members = stored.membership.members().keys().copied();
@@ -72,9 +73,18 @@ fn print_plan(id: u64, cluster: u64, others: &[u64], last: Option<EntryId>) {
 }
 
 fn apply(dir: &Path, keys: Vec<MasterKey>) -> Result<(), Failure> {
-    // Tolerate faulty entries here. The next start reports them if they are needed.
+    // Faulty entries are harmless if the snapshot covers them.
     let options = Options::new().on_damage(OnDamage::Faulty).snapshots_kept(usize::MAX).keys(keys);
     let (mut log, _) = Log::open(dir, options).map_err(settings::encryption::explain)?;
+    let covered = log.snapshot_mark().map(|mark| mark.id.index);
+    if let Some(entry) = log.faulty_entries().iter().find(|entry| Some(entry.id.index) > covered) {
+        let (index, dir) = (entry.id.index, shell::path(dir));
+        return Err(format!(
+            "cannot rescue the node: entry {index} is corrupt, and no peer would be left to repair \
+             it; run `wal-tool repair {dir}` first, with --from-replica if another copy exists"
+        )
+        .into());
+    }
     let rescue = Rescue::plan(&log)?;
     let id = rescue.id;
     print_plan(id, rescue.cluster, &rescue.others, rescue.last);

@@ -32,3 +32,25 @@ fn rescue_creates_a_single_node_cluster_only_with_yes() {
     assert_eq!(client.call(&["GET", "key"]).unwrap(), Reply::text("value"));
     assert_eq!(client.call(&["SET", "key", "new"]).unwrap(), Reply::OK);
 }
+
+#[test]
+fn a_log_with_a_corrupt_entry_is_not_rescued() {
+    let mut cluster = TestCluster::start();
+    for value in ["to be damaged", "later"] {
+        assert_eq!(cluster.client().call(&["SET", "key", value]).unwrap(), Reply::OK);
+    }
+    cluster.settle();
+    cluster.nodes.stop_all().unwrap();
+    let dir = cluster.nodes.node_dir(1);
+    for file in fs::read_dir(&dir).unwrap().map(|file| file.unwrap().path()) {
+        let Ok(mut bytes) = fs::read(&file) else { continue };
+        if let Some(at) = bytes.windows(13).position(|window| window == b"to be damaged") {
+            bytes[at] ^= 1;
+            fs::write(&file, bytes).unwrap();
+        }
+    }
+    let mut program = Command::new(env!("CARGO_BIN_EXE_hardlog-kv"));
+    let ended = program.args(["rescue", "--yes", "--dir"]).arg(&dir).output().unwrap();
+    assert_eq!(ended.status.code(), Some(1), "{ended:?}");
+    assert!(String::from_utf8_lossy(&ended.stderr).contains("wal-tool repair"), "{ended:?}");
+}
