@@ -15,6 +15,7 @@ use crate::{
 /// `quarantine/`, where a truncation puts it first. Returns the removed paths.
 pub(super) fn remove(wal: &Wal) -> Result<Vec<String>> {
     let fs = &*wal.fs;
+    // DURABILITY: explained at the two calls below.
     let sync = |dir| fs.sync_dir(dir).map_err(|e| Error::io("sync", fs.dir_path(dir), e));
     let mut removed = Vec::new();
     for name in past_the_end(wal)? {
