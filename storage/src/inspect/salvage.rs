@@ -130,11 +130,14 @@ pub(crate) fn salvage(
 /// nothing, and so needs no key.
 ///
 /// # Errors
-/// `Io`, `NotALog`.
+/// `Io`, `NewerFormat`, `NotALog`.
 pub(super) fn read_ledger(fs: &dyn Fs, group: GroupNumber) -> Result<Ledger> {
     let headers = SegmentHeaders::read(fs, &list_files(fs)?);
+    // A file that could not be read says nothing about the entries.
+    let read_failure = headers.troubles.first().cloned();
     let store = replay_chain(fs, headers, Codec::default())?;
-    let log = store.and_then(|mut store| store.logs.remove(&group));
+    let store = store.unwrap_or_else(|| Salvage { read_failure, ..Salvage::default() });
+    let log = store.readable()?.logs.remove(&group);
     Ok(log.map(|log| log.ledger).unwrap_or_default())
 }
 
