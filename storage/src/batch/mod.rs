@@ -49,7 +49,6 @@ pub(crate) use encode::{
     RUN_OVERHEAD_MAX, complete_header, encode_marker, encode_state, entry_len, pad_to_block,
     split_to_fit,
 };
-#[cfg(feature = "tools")]
 pub(crate) use format::decode_state_lossy;
 pub(crate) use sections::{BadBodies, BadPayload, GroupSection, GroupSections, PlainAppend};
 #[cfg(test)]
