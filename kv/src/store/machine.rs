@@ -22,7 +22,7 @@ use hardlog_raft::{
 use super::{Store, apply_entry, lock};
 use crate::{limits::SMALL_REPLY_MAX, outcome::Outcome};
 
-/// Stands in for a large reply that was dropped. It is not a valid [`Outcome`].
+/// A placeholder for a large reply that was dropped. It is not a valid [`Outcome`].
 ///
 /// INVARIANT: like the reply that it replaces, it is too long for a session to store. The session
 /// table is therefore the same on nodes that drop different replies.

@@ -39,7 +39,7 @@ fn a_member_follows_a_leader_that_was_added_while_it_was_down() {
 
 #[test]
 fn a_voter_that_missed_an_addition_elects_the_node_behind_a_wildcard_or_a_proxy() {
-    // Stands for the node's own address behind a proxy, at which its peers get no answer.
+    // Simulates the node's own address behind a proxy, at which its peers get no answer.
     let private = TcpListener::bind("127.0.0.1:0").unwrap();
     for own_address in [(Ipv4Addr::UNSPECIFIED, 0).into(), private.local_addr().unwrap()] {
         let mut cluster = Cluster::start(3);
