@@ -223,7 +223,7 @@ fn a_removal_that_leaves_no_live_majority_needs_force() {
 fn a_joining_node_is_not_added_under_the_id_of_a_member() {
     let cluster = TestCluster::start();
     let dir = tempfile::tempdir().unwrap();
-    let (_extra, address, place) = start_joining_node(&cluster, dir.path());
+    let (_extra, _, place) = start_joining_node(&cluster, dir.path());
     let id = 1 + cluster.leader() % 3;
     let number = id.to_string();
     let own = peer_field(&cluster, id, "raft").unwrap();
@@ -241,8 +241,11 @@ fn a_joining_node_is_not_added_under_the_id_of_a_member() {
         }
     });
     assert_eq!(peer_field(&cluster, id, "client"), Some(cluster.address(id).to_string()));
+    // The member is still running and soon corrects its address, so only the output is reliable.
+    let leader = cluster.leader();
     order(&cluster, &["RAFT", "ADD", &number, &place, "FORCE"]);
-    assert_eq!(peer_field(&cluster, id, "client"), Some(address.to_string()));
+    let raft_port = place.rsplit_once('@').unwrap().1;
+    cluster.await_output(leader, &format!("voter {id} at 127.0.0.1:{raft_port}"));
     order(&cluster, &["RAFT", "ADD", &number, &own]);
     assert_eq!(peer_field(&cluster, id, "client"), Some(cluster.address(id).to_string()));
 }
