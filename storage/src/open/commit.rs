@@ -76,6 +76,8 @@ pub(super) fn commit(
             wal.indexes.enqueue(Arc::clone(&segment), groups);
         }
     }
+    // An error fails the open, because a read-only log becomes writable again at its next write.
+    report.removed.extend(truncated_snapshots::remove(&wal, &inventory)?);
     let flagged = &faulty.flagged;
     let mut committer =
         Committer { wal: &wal, found: &inventory, flagged, removed: &mut report.removed };
@@ -175,7 +177,6 @@ impl<'a> Committer<'a> {
         };
         self.removed.extend(clean_tmp(&*self.wal.fs, keep)?);
         self.removed.extend(self.wal.snapshots.remove_unfinished());
-        self.removed.extend(truncated_snapshots::remove(self.wal)?);
         if !self.wal.options.omitted_sync.is(SyncPoint::FoundNames) {
             // DURABILITY: the listed directory entries may exist only in the page cache, but the
             // successor will record their files as durable. Also, a preallocated file in `tmp/` may

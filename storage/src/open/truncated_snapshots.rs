@@ -5,6 +5,7 @@
 use std::io::ErrorKind;
 
 use crate::{
+    directory::Inventory,
     error::{Error, Result},
     fs::{Access, Dir},
     layout::SnapshotName,
@@ -13,12 +14,12 @@ use crate::{
 
 /// Removes each unmarked snapshot that lies past the end of its log and has a namesake in
 /// `quarantine/`, where a truncation puts it first. Returns the removed paths.
-pub(super) fn remove(wal: &Wal) -> Result<Vec<String>> {
+pub(super) fn remove(wal: &Wal, found: &Inventory) -> Result<Vec<String>> {
     let fs = &*wal.fs;
     // DURABILITY: explained at the two calls below.
     let sync = |dir| fs.sync_dir(dir).map_err(|e| Error::io("sync", fs.dir_path(dir), e));
     let mut removed = Vec::new();
-    for name in past_the_end(wal)? {
+    for name in past_the_end(wal, found) {
         let file = name.file_name();
         match fs.open(Dir::Quarantine, &file, Access::Read) {
             Ok(_) => {}
@@ -37,8 +38,11 @@ pub(super) fn remove(wal: &Wal) -> Result<Vec<String>> {
     Ok(removed)
 }
 
-fn past_the_end(wal: &Wal) -> Result<Vec<SnapshotName>> {
-    let mut names = wal.snapshots.all_names()?;
+fn past_the_end(wal: &Wal, found: &Inventory) -> Vec<SnapshotName> {
+    let of_default_log = found.snapshots.keys().map(|&(index, term)| (0, index, term));
+    let keys = of_default_log.chain(found.group_snapshots.keys().copied());
+    let mut names: Vec<_> =
+        keys.map(|(group, index, term)| SnapshotName { group, index, term }).collect();
     let writer = wal.writer();
     // The end of a corrupt group's log is unknown.
     let corrupt = writer.groups.all().filter(|group| group.corruption.is_some());
@@ -50,5 +54,5 @@ fn past_the_end(wal: &Wal) -> Result<Vec<SnapshotName>> {
             && state.mark.is_none_or(|mark| name.index > mark.id.index)
             && !corrupt.contains(&name.group)
     });
-    Ok(names)
+    names
 }

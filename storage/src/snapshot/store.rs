@@ -291,11 +291,6 @@ impl SnapshotStore {
         removed
     }
 
-    /// Returns the names of the snapshot files of all groups.
-    pub(crate) fn all_names(&self) -> Result<Vec<SnapshotName>> {
-        self.files.with_listing(|all| all.keys().copied().collect())
-    }
-
     /// Deletes a snapshot file of any group, without a sync.
     pub(crate) fn remove(&self, name: SnapshotName) -> Result<()> {
         self.files.remove(name)

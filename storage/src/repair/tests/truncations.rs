@@ -1,7 +1,7 @@
 //! Truncations that a power cut interrupts.
 
 use super::*;
-use crate::fs::sim::{Model, Rng};
+use crate::fs::sim::{EIO, Effect, Fault, Model, Rng, When};
 
 fn snapshot_indexes(log: &Log) -> Vec<Index> {
     let mut indexes: Vec<_> =
@@ -10,8 +10,8 @@ fn snapshot_indexes(log: &Log) -> Vec<Index> {
     indexes
 }
 
-#[test]
-fn no_snapshot_of_truncated_entries_survives_the_next_open() {
+/// Returns the crash states of a truncation to entry 5, in a log with snapshots of entries 3 and 8.
+fn interrupted_truncations() -> Vec<SimFs> {
     let fs = SimFs::new(1);
     let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
     log.save_term(1).unwrap();
@@ -28,21 +28,61 @@ fn no_snapshot_of_truncated_entries_survives_the_next_open() {
     };
     let whole = fs.kill_image();
     truncate(&whole).unwrap();
-    let mut leftovers = 0;
+    let mut states = Vec::new();
     for call in 0..whole.ops() {
         let cut = fs.kill_image();
         cut.cut_at(call);
         let _ = truncate(&cut);
-        for image in cut.crash_images(Model::Journal, 3, &mut Rng::new(call)) {
-            let found = image.fs.names(Dir::Snapshots).len();
-            let (log, _) = Log::open_on(Arc::new(image.fs.clone()), options()).unwrap();
-            if log.last_log_index() == Some(5) {
-                leftovers += found - 1;
-                assert_eq!(snapshot_indexes(&log), [3], "cut at call {call}");
-            } else {
-                assert_eq!(snapshot_indexes(&log), [3, 8], "cut at call {call}");
-            }
+        let images = cut.crash_images(Model::Journal, 3, &mut Rng::new(call));
+        states.extend(images.into_iter().map(|image| image.fs));
+    }
+    states
+}
+
+fn open(fs: &SimFs) -> crate::Result<Log> {
+    Log::open_on(Arc::new(fs.clone()), options()).map(|(log, _)| log)
+}
+
+/// Returns a state in which the log is truncated, but still has the snapshot of entry 8.
+fn unfinished_truncation() -> SimFs {
+    let is_unfinished = |fs: &SimFs| {
+        let is_truncated = open(&fs.kill_image()).unwrap().last_log_index() == Some(5);
+        is_truncated && fs.names(Dir::Snapshots).len() == 2
+    };
+    interrupted_truncations().into_iter().find(is_unfinished).unwrap()
+}
+
+#[test]
+fn no_snapshot_of_truncated_entries_survives_the_next_open() {
+    let mut leftovers = 0;
+    for (number, fs) in interrupted_truncations().iter().enumerate() {
+        let found = fs.names(Dir::Snapshots).len();
+        let log = open(fs).unwrap();
+        if log.last_log_index() == Some(5) {
+            leftovers += found - 1;
+            assert_eq!(snapshot_indexes(&log), [3], "state {number}");
+        } else {
+            assert_eq!(snapshot_indexes(&log), [3, 8], "state {number}");
         }
     }
     assert!(leftovers > 0, "no cut fell between the rename and the removal");
+}
+
+#[test]
+fn the_log_does_not_grow_past_a_snapshot_that_the_open_failed_to_remove() {
+    let unfinished = unfinished_truncation();
+    let healthy = unfinished.kill_image();
+    open(&healthy).unwrap();
+    for call in 0..healthy.calls() {
+        let fs = unfinished.kill_image();
+        fs.inject(Fault::once(When::Any(call), Effect::Fail(EIO)));
+        if let Ok(mut log) = open(&fs) {
+            fs.clear_faults();
+            let _may_be_poisoned = log.append_commands(1, ["new"; 5]).and_then(|_| log.close());
+        }
+        fs.clear_faults();
+        for image in fs.crash_images(Model::Strict, 3, &mut Rng::new(call)) {
+            assert_eq!(snapshot_indexes(&open(&image.fs).unwrap()), [3], "failed call {call}");
+        }
+    }
 }
