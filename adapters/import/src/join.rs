@@ -15,12 +15,13 @@ use std::{
     fs::{self, TryLockError},
     hash::{Hash, Hasher},
     io::{self, Read},
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 use hardlog::{
     Batch, Entry, Groups, Log, Options, RecoveryReport, backup::backup, fs::disk::DiskFs,
 };
+use hardlog_adapter_core::recovery::is_vote_lost;
 
 use crate::{
     Error, Group, ImportOptions, Refusal, Result, entries, io_error, publish, view,
@@ -36,7 +37,7 @@ const CHUNK: u64 = 4 << 20;
 /// # Errors
 /// `InUse` if a process has one of the logs open, or opens one during the import.
 /// `Refused` if logs were skipped because they report `maybe_lost` or hold several groups; `to`
-/// then contains the others. After any other error, `to` is not created.
+/// then contains the others, if there are any. After any other error, `to` is not created.
 pub fn join_logs(from: &Path, to: &Path) -> Result<Vec<Group>> {
     join_logs_with(from, to, &ImportOptions::default())
 }
@@ -56,27 +57,25 @@ fn join_into(
     to: &Path,
     options: &ImportOptions,
 ) -> Result<Vec<Group>> {
-    let mut ids: Vec<u64> = entries(from)?.iter().filter_map(|name| name.parse().ok()).collect();
-    ids.sort_unstable();
-    if ids.is_empty() {
-        return Err(Error::NoLogs(from.to_owned()));
-    }
+    let dirs = log_dirs(from)?;
     // Holding every lock until the end would exhaust the file descriptors with many groups.
     // Instead, list the files of each log now, and check at the end that the lists are unchanged.
-    let dirs: Vec<_> = ids.iter().map(|id| from.join(id.to_string())).collect();
-    let before = dirs.iter().map(|dir| idle_files(dir)).collect::<Result<Vec<_>>>()?;
+    let before = dirs.values().map(|dir| idle_files(dir)).collect::<Result<Vec<_>>>()?;
     fs::create_dir_all(partial).map_err(|e| io_error(partial, e))?;
     let (built, source) = (partial.join("groups"), partial.join("source"));
     let directory_error = |source| Error::Groups { path: built.clone(), source };
     let groups = Groups::create(&built, options.target()).map_err(directory_error)?;
     let (mut expected, mut imported, mut refused) = (BTreeMap::new(), Vec::new(), Vec::new());
-    for id in ids {
-        let group_error = |e: hardlog::Error| Error::Log { group: id, source: e.into() };
-        let dir = from.join(id.to_string());
-        let (old, report) = open_copy(id, &dir, &source, options)?;
+    for (&id, dir) in &dirs {
+        let group_error = |e| Error::Log { group: id, source: in_dir(dir, &source, e).into() };
+        let (old, report) = open_copy(id, dir, &source, options)?;
         if let Some(count @ 1..) = report.group_count {
             let why = format!("the directory holds {count} more groups; --logs copies single logs");
             refused.push(Refusal { group: id, why });
+        } else if report.vote_maybe_lost() || is_vote_lost(&old) {
+            let why = "the log was truncated and may have lost a vote; if it is a copy, copy it \
+                       again, and otherwise replace the node with a new member";
+            refused.push(Refusal { group: id, why: why.to_owned() });
         } else if let Some(index) = old.maybe_lost() {
             let why = format!(
                 "entries from index {index} on may be lost; run the node until it has recovered"
@@ -102,12 +101,30 @@ fn join_into(
         }
     }
     groups.close().map_err(directory_error)?;
-    for (dir, before) in dirs.iter().zip(&before) {
+    for (dir, before) in dirs.values().zip(&before) {
         check_still_idle(dir, before)?;
+    }
+    if imported.is_empty() {
+        return Err(Error::Refused { refused, imported });
     }
     publish(&built, to)?;
     fs::remove_dir(partial).map_err(|e| io_error(partial, e))?;
     if refused.is_empty() { Ok(imported) } else { Err(Error::Refused { refused, imported }) }
+}
+
+/// The directory of each group in `from`.
+fn log_dirs(from: &Path) -> Result<BTreeMap<u64, PathBuf>> {
+    let mut dirs = BTreeMap::new();
+    for name in entries(from)? {
+        let Ok(id) = name.parse() else { continue };
+        let dir = from.join(name);
+        if let Some(other) = dirs.insert(id, dir.clone()) {
+            let (dir, other) = (dir.display(), other.display());
+            let why = format!("both {dir} and {other} have this number; rename one of them");
+            return Err(Error::Group { group: id, why });
+        }
+    }
+    if dirs.is_empty() { Err(Error::NoLogs(from.to_owned())) } else { Ok(dirs) }
 }
 
 /// Backs up the log of group `id` from `dir` to `copy`, and opens the backup. A backup has the mode
@@ -131,7 +148,7 @@ fn open_copy(
         }
         opened => opened,
     };
-    opened.map_err(|e| group_error(in_dir(dir, e)))
+    opened.map_err(|e| group_error(in_dir(dir, copy, e)))
 }
 
 /// The file names of a log that no process has open.
@@ -150,15 +167,15 @@ fn check_still_idle(dir: &Path, before: &BTreeSet<String>) -> Result<()> {
     if idle_files(dir)? == *before { Ok(()) } else { Err(Error::InUse(dir.to_owned())) }
 }
 
-/// Makes an error about the temporary copy name the file in the source directory `dir`.
-fn in_dir(dir: &Path, mut e: hardlog::Error) -> hardlog::Error {
+/// Makes an error about the temporary `copy` name the file in the source directory `dir`.
+fn in_dir(dir: &Path, copy: &Path, mut e: hardlog::Error) -> hardlog::Error {
     let file = match &mut e {
         hardlog::Error::Corrupt(damage) => &mut damage.file,
         hardlog::Error::Key { path, .. } => path,
         _ => return e,
     };
-    if let Some(name) = file.file_name() {
-        *file = dir.join(name);
+    if let Ok(relative) = file.strip_prefix(copy) {
+        *file = dir.join(relative);
     }
     e
 }

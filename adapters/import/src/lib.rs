@@ -20,6 +20,7 @@
 
 mod join;
 mod source;
+mod tail;
 mod target;
 mod view;
 
@@ -194,6 +195,30 @@ pub enum Error {
          --plaintext to store the data unencrypted", .0.display()
     )]
     WouldDecrypt(PathBuf),
+    /// A batch is damaged, and raft-engine would silently drop the intact batches after it.
+    #[error(
+        "{} is corrupt at offset {offset}, and intact batches follow; raft-engine would drop them \
+         with their entries and votes, so do not start this node: replace it with a new member",
+        file.display()
+    )]
+    Corrupt {
+        /// The last file of a queue.
+        file: PathBuf,
+        /// The offset of the damaged batch.
+        offset: u64,
+    },
+    /// The last batch of a queue has its full length but is damaged, so it may have been synced.
+    #[error(
+        "{} has a damaged last batch at offset {offset}; if the node crashed or lost power, start \
+         it, stop it cleanly and retry; otherwise it has lost synced data, so replace it with a \
+         new member", file.display()
+    )]
+    LastBatchDamaged {
+        /// The last file of a queue.
+        file: PathBuf,
+        /// The offset of the damaged batch.
+        offset: u64,
+    },
 }
 
 fn not_empty(dir: &Path) -> String {

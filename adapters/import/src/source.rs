@@ -3,7 +3,7 @@
 
 use hardlog::EntryId;
 use hardlog_raft_rs::raft::eraftpb::{ConfState, Entry, HardState};
-use protobuf::{CodedInputStream, Message};
+use protobuf::{CodedInputStream, Message, rt::unexpected_wire_type, wire_format::WireType};
 use raft_engine::{Config, Engine, MessageExt};
 
 use crate::{Committed, Error, Plan, Result, view::View};
@@ -68,7 +68,9 @@ pub(crate) struct Source {
 impl Source {
     pub(crate) fn open(view: View) -> Result<Self> {
         let dir = view.dir().to_string_lossy().into_owned();
-        Ok(Self { engine: Engine::open(Config { dir, ..Config::default() })?, view })
+        let source = Self { engine: Engine::open(Config { dir, ..Config::default() })?, view };
+        source.view.check_tails()?;
+        Ok(source)
     }
 
     /// Closes the engine and removes the view.
@@ -107,8 +109,12 @@ impl Source {
             }
             (_, Some(state)) => state,
         };
-        let (hard_state, recorded_last) =
-            key.decode(&state).map_err(|e| bad(&format!("cannot decode its hard state: {e}")))?;
+        let (hard_state, recorded_last) = key.decode(&state).map_err(|e| {
+            bad(&format!(
+                "cannot decode its hard state: {e}; pass the key of a RaftLocalState with \
+                 --local-state, or that of a HardState with --hard-state"
+            ))
+        })?;
         let commit = hard_state.commit;
         // If there are no entries, all were compacted, and only committed entries are compacted.
         let (first, last) = range.unwrap_or((commit.saturating_add(1), commit));
@@ -122,6 +128,15 @@ impl Source {
         if recorded_last > last {
             return Err(bad(&format!(
                 "the entries end at {last}, but its state records {recorded_last}"
+            )));
+        }
+        if let Some(entry) = self.engine.get_entry::<Entries>(id, last)?
+            && entry.term > hard_state.term
+        {
+            return Err(bad(&format!(
+                "its hard state has term {}, but entry {last} has term {}; check the key of the \
+                 hard state, or let the node catch up and stop it cleanly",
+                hard_state.term, entry.term
             )));
         }
         if last == 0 {
@@ -214,9 +229,12 @@ impl StateKey {
                 let mut input = CodedInputStream::from_bytes(bytes);
                 while !input.eof()? {
                     let (field, wire_type) = input.read_tag_unpack()?;
-                    match field {
-                        1 => input.merge_message(&mut hard_state)?,
-                        2 => last = input.read_uint64()?,
+                    match (field, wire_type) {
+                        (1, WireType::WireTypeLengthDelimited) => {
+                            input.merge_message(&mut hard_state)?;
+                        }
+                        (2, WireType::WireTypeVarint) => last = input.read_uint64()?,
+                        (1 | 2, _) => return Err(unexpected_wire_type(wire_type)),
                         _ => input.skip_field(wire_type)?,
                     }
                 }

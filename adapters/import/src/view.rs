@@ -16,7 +16,8 @@
 //! through one would reach the source, and creating one changes the source file's ctime.
 //!
 //! INVARIANT: files that raft-engine would silently skip or truncate are rejected first: those
-//! before a gap in the numbering, and those with an unreadable header.
+//! before a gap in the numbering, and those with an unreadable header. What it truncates from the
+//! copies is checked after the open.
 
 use std::{
     fs::{self, File, TryLockError},
@@ -25,17 +26,19 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::{Error, Result, entries, io_error};
+use crate::{Error, Result, entries, io_error, tail};
 
 /// The start of every file. The format version, 1 or 2, follows as a big-endian `u64`.
-const MAGIC: &[u8] = b"RAFT-LOG-FILE-HEADER-9986AB3E47F320B394C8E84916EB0ED5";
-const HEADER_LEN: usize = MAGIC.len() + 8;
+pub(crate) const MAGIC: &[u8] = b"RAFT-LOG-FILE-HEADER-9986AB3E47F320B394C8E84916EB0ED5";
+pub(crate) const HEADER_LEN: usize = MAGIC.len() + 8;
 /// The file extensions of the two queues.
 const QUEUES: [&str; 2] = ["raftlog", "rewrite"];
 
 /// The view's directory, which is removed on drop.
 pub(crate) struct View {
     dir: PathBuf,
+    /// The source files that were copied.
+    copied: Vec<QueueFile>,
     /// Prevents the node that owns the source from starting.
     _locks: Vec<File>,
 }
@@ -50,7 +53,8 @@ impl View {
     /// `NoSource`, `InUse`, `NotInOrder` or `Unreadable`, before anything is created; `Io`.
     pub(crate) fn new(from: &[&Path], dir: &Path) -> Result<Self> {
         let locks = from.iter().filter_map(|dir| lock(dir).transpose());
-        let view = Self { _locks: locks.collect::<Result<_>>()?, dir: dir.to_owned() };
+        let locks = locks.collect::<Result<_>>()?;
+        let mut view = Self { _locks: locks, dir: dir.to_owned(), copied: Vec::new() };
         let queues = queues(from)?;
         queues.iter().try_for_each(|files| check(files))?;
         fs::create_dir_all(dir).map_err(|e| io_error(dir, e))?;
@@ -59,6 +63,7 @@ impl View {
             for (number, path) in &files {
                 let here = dir.join(path.file_name().unwrap_or_default());
                 let created = if Some(*number) == last {
+                    view.copied.push((*number, path.clone()));
                     copy(path, &here)
                 } else {
                     fs::canonicalize(path).and_then(|path| symlink(path, &here))
@@ -71,6 +76,19 @@ impl View {
 
     pub(crate) fn dir(&self) -> &Path {
         &self.dir
+    }
+
+    /// Checks that raft-engine, which has opened the view, has cut no synced batch from the copies.
+    ///
+    /// # Errors
+    /// Those of [`tail::check`].
+    pub(crate) fn check_tails(&self) -> Result<()> {
+        for (number, path) in &self.copied {
+            let here = self.dir.join(path.file_name().unwrap_or_default());
+            let kept = fs::metadata(&here).map_err(|e| io_error(&here, e))?.len();
+            tail::check(path, *number, kept)?;
+        }
+        Ok(())
     }
 
     /// Removes the view's directory. Unlike a drop, this reports errors.

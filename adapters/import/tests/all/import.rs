@@ -131,6 +131,10 @@ fn an_inconsistent_group_fails_the_import() {
     assert!(refused(&state(hard_state(2, 1, 2))).contains("entries 4 to 5 with commit 2"));
     let garbage = refused(&|engine| put(engine, 1, b"R", vec![0x0A, 0xFF]));
     assert!(garbage.contains("its hard state"), "{garbage}");
+    let bare = hard_state(2, 1, 4).write_to_bytes().unwrap();
+    let bare = refused(&|engine| put(engine, 1, b"R", bare.clone()));
+    assert!(bare.contains("cannot decode") && bare.contains("--hard-state"), "{bare}");
+    assert!(refused(&state(hard_state(1, 1, 4))).contains("term 1, but entry 5 has term 2"));
     let alone = refused(&|engine| append(engine, 2, &[entry(1, 1, 1)]));
     assert!(alone.contains("group 2: it has entries but no hard state"), "{alone}");
     let lost = refused(&|engine| put(engine, 2, b"R", local_state(&hard_state(2, 1, 4), 7)));

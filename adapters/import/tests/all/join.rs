@@ -1,6 +1,11 @@
 //! `join_logs` merges single logs into one directory.
 
-use std::{fs, io::Write, path::Path, process::Command};
+use std::{
+    fs,
+    io::Write,
+    path::{Path, PathBuf},
+    process::Command,
+};
 
 use hardlog::{Batch, Class, Entry, EntryId, Groups, HardState, Log, Options};
 use hardlog_import::{Error, join_logs};
@@ -124,4 +129,55 @@ fn a_directory_that_holds_further_groups_is_refused() {
     let Err(Error::Refused { refused, imported }) = result else { panic!("{result:?}") };
     assert!(matches!(&refused[..], [one] if one.group == 4), "{refused:?}");
     assert_eq!(imported.iter().map(|group| group.id).collect::<Vec<_>>(), [3]);
+}
+
+/// The files with this extension in `dir`, in order.
+fn files(dir: &Path, extension: &str) -> Vec<PathBuf> {
+    let all = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    let mut found: Vec<_> =
+        all.filter(|path| path.extension().is_some_and(|e| e == extension)).collect();
+    found.sort();
+    found
+}
+
+#[test]
+fn a_log_that_may_have_lost_a_vote_is_skipped_and_no_empty_target_is_created() {
+    let dir = tempfile::tempdir().unwrap();
+    let (from, to) = (dir.path().join("logs"), dir.path().join("store"));
+    written(&from, 3);
+    let newest = files(&from.join("3"), "wal").pop().unwrap();
+    fs::OpenOptions::new().write(true).open(newest).unwrap().set_len(100_001).unwrap();
+    for _before_and_after_the_first_open in 0..2 {
+        let error = join_logs(&from, &to).unwrap_err();
+        assert!(matches!(error, Error::Refused { .. }), "{error}");
+        assert!(error.to_string().contains("may have lost a vote"), "{error}");
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
+        hardlog_raft_rs::open_log(from.join("3"), Options::new()).unwrap().0.close().unwrap();
+    }
+}
+
+#[test]
+fn a_corrupt_snapshot_is_reported_with_its_path_in_the_source() {
+    let dir = tempfile::tempdir().unwrap();
+    let (from, to) = (dir.path().join("logs"), dir.path().join("store"));
+    written(&from, 3);
+    let snapshot = files(&from.join("3/snapshots"), "snap").remove(0);
+    let mut bytes = fs::read(&snapshot).unwrap();
+    let at = bytes.windows(8).position(|window| window == b"state of").unwrap();
+    bytes[at] ^= 1;
+    fs::write(&snapshot, bytes).unwrap();
+    let error = join_logs(&from, &to).unwrap_err().to_string();
+    assert!(error.contains(snapshot.to_str().unwrap()) && !error.contains("partial"), "{error}");
+}
+
+#[test]
+fn a_directory_name_may_have_leading_zeros_unless_its_number_is_taken() {
+    let dir = tempfile::tempdir().unwrap();
+    let (from, to) = (dir.path().join("logs"), dir.path().join("store"));
+    written(&from, 7);
+    fs::rename(from.join("7"), from.join("007")).unwrap();
+    fs::create_dir(from.join("7")).unwrap();
+    assert!(matches!(join_logs(&from, &to), Err(Error::Group { group: 7, .. })));
+    fs::remove_dir(from.join("7")).unwrap();
+    assert_eq!(join_logs(&from, &to).unwrap()[0].id, 7);
 }

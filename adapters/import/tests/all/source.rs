@@ -9,7 +9,7 @@ use std::{
 
 use hardlog::{Log, Options};
 use hardlog_import::{Error, Group, ImportOptions, import, import_with};
-use raft_engine::Engine;
+use raft_engine::{Config, Engine, Version};
 
 use crate::fixtures::{append, config, entry, hard_state, local_state, open, plan, put};
 
@@ -162,4 +162,81 @@ fn a_target_inside_the_source_is_refused() {
         assert!(matches!(refused, Error::InSource(_)), "{refused}");
     }
     assert!(state(&from) == before);
+}
+
+/// Writes five small batches. Returns the only log file, and the offset of each batch.
+fn five_batches(dir: &Path, format_version: Version) -> (PathBuf, Vec<usize>) {
+    let mut starts = Vec::new();
+    for term in 1..=5 {
+        let is_signed = format_version == Version::V2;
+        let config = Config { format_version, enable_log_recycle: is_signed, ..config(dir) };
+        let engine = Engine::open(config).unwrap();
+        starts.push(fs::read(&logs(dir)[0]).unwrap().len());
+        match term {
+            1 | 5 => append(&engine, 7, &[entry(1 + term / 5, 1, 10)]),
+            _ => put(&engine, 7, b"R", local_state(&hard_state(term, 2, 1), 1)),
+        }
+    }
+    (logs(dir).remove(0), starts)
+}
+
+#[test]
+fn a_flipped_bit_in_the_last_file_of_a_queue_fails_the_import() {
+    for (version, queue, zeros) in
+        [(Version::V2, "raftlog", 0), (Version::V1, "raftlog", 4096), (Version::V2, "rewrite", 0)]
+    {
+        let dir = tempfile::tempdir().unwrap();
+        let from = dir.path().join("engine");
+        let (log, starts) = five_batches(&from, version);
+        let intact = fs::read(&log).unwrap();
+        fs::write(&log, &intact[..starts[0]]).unwrap();
+        let path = log.with_extension(queue);
+        for at in (starts[2]..starts[3]).chain(starts[4]..intact.len()) {
+            let mut bytes = intact.clone();
+            bytes[at] ^= 1 << (at % 7 + 1);
+            bytes.resize(intact.len() + zeros, 0);
+            fs::write(&path, bytes).unwrap();
+            let (file, offset, start) = match imported(&from, None) {
+                Err(Error::Corrupt { file, offset }) => (file, offset, starts[2]),
+                Err(Error::LastBatchDamaged { file, offset }) => (file, offset, starts[4]),
+                other => panic!("{version:?} {queue}, byte {at}: {other:?}"),
+            };
+            assert_eq!((&file, offset), (&path, start as u64));
+        }
+    }
+}
+
+#[test]
+fn a_last_batch_that_was_cut_short_is_dropped() {
+    for zeros in [0, 4096] {
+        let dir = tempfile::tempdir().unwrap();
+        let from = dir.path().join("engine");
+        let (log, starts) = five_batches(&from, Version::V2);
+        let mut bytes = fs::read(&log).unwrap();
+        bytes.truncate(starts[4] + 30);
+        bytes.resize(bytes.len() + zeros, 0);
+        fs::write(&log, bytes).unwrap();
+        assert_eq!(imported(&from, None).unwrap()[0].last, 1);
+    }
+}
+
+#[test]
+fn the_old_batches_of_a_recycled_file_are_ignored() {
+    let dir = tempfile::tempdir().unwrap();
+    let from = dir.path().join("engine");
+    let (log, _) = five_batches(&from, Version::V2);
+    fs::copy(&log, from.join(format!("{:016}.raftlog", 2))).unwrap();
+    assert_eq!(imported(&from, None).unwrap()[0].last, 2);
+}
+
+#[test]
+fn damaged_entries_at_the_end_of_an_older_file_fail_the_import() {
+    let dir = tempfile::tempdir().unwrap();
+    let from = dir.path().join("engine");
+    let (log, starts) = five_batches(&from, Version::V2);
+    let mut bytes = fs::read(&log).unwrap();
+    fs::write(from.join(format!("{:016}.raftlog", 2)), &bytes[..starts[0]]).unwrap();
+    bytes[starts[4] + 20] ^= 1;
+    fs::write(&log, bytes).unwrap();
+    imported(&from, None).unwrap_err();
 }

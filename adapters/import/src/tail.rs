@@ -1,0 +1,96 @@
+//! Checks what raft-engine has cut from the last file of a queue.
+//!
+//! raft-engine truncates that file at the first batch that it cannot read. That is harmless for a
+//! torn write and for the old contents of a recycled file, but corruption loses synced batches.
+//!
+//! ```text
+//!  batch  = length << 8 | compression (u64) · offset of the footer (u64) · entries · footer
+//!  footer = items · CRC-32 of the items (u32)
+//! ```
+//!
+//! Only the checksum is little-endian. In format 2 it is XORed with the file's number, so the old
+//! batches of a recycled file are not intact.
+
+use std::{
+    fs::File,
+    io::{self, Read, Seek, SeekFrom},
+    path::Path,
+};
+
+use crate::{
+    Error, Result, io_error,
+    view::{HEADER_LEN, MAGIC},
+};
+
+const BATCH_HEADER_LEN: usize = 16;
+const CHECKSUM_LEN: usize = 4;
+
+/// Fails if the data from `offset` on in the file with this `number` may include a synced batch.
+///
+/// # Errors
+/// `Corrupt`, `LastBatchDamaged`; `Io`.
+pub(crate) fn check(path: &Path, number: u64, offset: u64) -> Result<()> {
+    let tail = Tail::read(path, number, offset).map_err(|e| io_error(path, e))?;
+    let file = path.to_owned();
+    if (1..tail.bytes.len()).any(|start| tail.has_intact_footer(start)) {
+        return Err(Error::Corrupt { file, offset });
+    }
+    if tail.has_intact_footer(0) || tail.is_one_whole_batch() {
+        return Err(Error::LastBatchDamaged { file, offset });
+    }
+    Ok(())
+}
+
+/// The part of a file that raft-engine does not read.
+struct Tail {
+    bytes: Vec<u8>,
+    /// The value that is XORed into each footer's checksum.
+    signature: u64,
+}
+
+impl Tail {
+    fn read(path: &Path, number: u64, offset: u64) -> io::Result<Self> {
+        let mut file = File::open(path)?;
+        let mut header = Vec::new();
+        file.by_ref().take(HEADER_LEN as u64).read_to_end(&mut header)?;
+        let is_signed = header.strip_prefix(MAGIC) == Some(&2u64.to_be_bytes()[..]);
+        let signature = if is_signed { number & u64::from(u32::MAX) } else { 0 };
+        let mut bytes = Vec::new();
+        file.seek(SeekFrom::Start(offset))?;
+        file.read_to_end(&mut bytes)?;
+        Ok(Self { bytes, signature })
+    }
+
+    /// The length and the footer's offset of a batch at `start`, without validating them.
+    fn header(&self, start: usize) -> Option<(usize, usize)> {
+        let (len, rest) = self.bytes.get(start..)?.split_first_chunk()?;
+        let footer = rest.first_chunk()?;
+        let size = |value: u64| usize::try_from(value).unwrap_or(usize::MAX);
+        Some((size(u64::from_be_bytes(*len) >> 8), size(u64::from_be_bytes(*footer))))
+    }
+
+    fn has_intact_footer(&self, start: usize) -> bool {
+        self.header(start).is_some_and(|(len, footer)| self.is_footer_intact(start, footer, len))
+    }
+
+    /// Whether a batch at `start` of length `len` has an intact footer at its offset `footer`.
+    fn is_footer_intact(&self, start: usize, footer: usize, len: usize) -> bool {
+        let found = self.bytes.get(start..).and_then(|batch| batch.get(footer..len));
+        let Some((items, checksum)) = found.and_then(<[u8]>::split_last_chunk) else {
+            return false;
+        };
+        footer >= BATCH_HEADER_LEN
+            && !items.is_empty()
+            && u64::from(crc32fast::hash(items) ^ u32::from_le_bytes(*checksum)) == self.signature
+    }
+
+    /// Whether the data ends where its first batch ends, judging by either field of the header. A
+    /// write that was cut short ends earlier, and the old contents of a recycled file end later.
+    fn is_one_whole_batch(&self) -> bool {
+        let Some((len, footer)) = self.header(0) else { return false };
+        let Some(last) = self.bytes.iter().rposition(|byte| *byte != 0) else { return false };
+        // Preallocated zeros may follow, and the checksum may end in zeros too.
+        let mut ends = last + 1..=self.bytes.len().min(last + CHECKSUM_LEN);
+        ends.any(|end| end == len || self.is_footer_intact(0, footer, end))
+    }
+}
