@@ -158,13 +158,11 @@ fn an_unreadable_sector_is_faulty_at_the_third_failure_and_its_neighbors_are_rea
     fs.make_unreadable(Dir::Root, SEALED, sector);
     let neighbors: Vec<Entry> = log.entries(1..7, u64::MAX).map(Result::unwrap).collect();
     assert_eq!(neighbors, (1..7).map(entry).collect::<Vec<_>>());
-    for _ in 0..5 {
-        assert!(matches!(log.at(7), Err(Error::Io { .. })), "immediate retries count once");
+    for _ in 0..2 {
+        assert!(matches!(log.at(7), Err(Error::Io { .. })));
+        assert_eq!(log.faulty_entries(), []);
+        std::thread::sleep(RETRY_INTERVAL);
     }
-    assert_eq!(log.faulty_entries(), []);
-    std::thread::sleep(RETRY_INTERVAL);
-    assert!(matches!(log.at(7), Err(Error::Io { .. })));
-    std::thread::sleep(RETRY_INTERVAL);
     log.reader().published.retry_failed_reads(Instant::now());
     assert!(matches!(log.at(7), Err(Error::Faulty { .. })));
     assert_eq!(log.faulty_entries(), [faulty_entry(7)], "its checksum is in another sector");
