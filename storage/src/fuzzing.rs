@@ -25,6 +25,7 @@ use crate::{
     entry::LogId,
     envelope::{Codec, Context, Encoding, KeyBlock, MasterKey, Mode, Settings},
     fs::{Dir, Fs, sim::SimFs},
+    group::index::RowBounds,
     group::index::{
         SegmentIndex,
         build::EntryIndexBuilder,
@@ -95,8 +96,9 @@ pub fn batch(data: &[u8]) {
             mode: Mode::Plain,
             group: 0,
         };
+        let bounds = RowBounds { end: u64::MAX, seq_max: u64::MAX };
         for index in [0, 1, u64::MAX - 1] {
-            let _ = (region.find(offset, index), region.find_refill(offset, index));
+            let _ = (region.find(offset, index, bounds), region.find_refill(offset, index));
         }
     }
 }

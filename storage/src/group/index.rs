@@ -96,9 +96,34 @@ pub(crate) struct RowLocation<'a> {
     /// Whether the entries were rewritten here from an older segment. If so, they are all in the
     /// first batch of the row.
     pub(crate) is_rewritten: bool,
+    /// No batch of the row has a higher sequence number.
+    pub(crate) seq_max: u64,
+}
+
+/// Limits a search to the batches of one row.
+///
+/// A search that misses its entry because of a corrupt header could otherwise find another entry
+/// with that index: in a write that recovery has dropped, or in one that is newer than the reader's
+/// version.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct RowBounds {
+    /// The row's batches start before this offset.
+    pub(crate) end: u64,
+    pub(crate) seq_max: u64,
 }
 
 impl RowLocation<'_> {
+    pub(crate) fn bounds(&self) -> RowBounds {
+        // A version from before a failed write may still use batches past the sealed length.
+        let sealed_len = || Some(self.segment.sealed().filter(|_| self.sealed)?.len);
+        let end = match self.end {
+            _ if self.is_rewritten => u64::from(self.row.offset) + 1,
+            Some(end) => end.into(),
+            None => sealed_len().unwrap_or(u64::MAX),
+        };
+        RowBounds { end, seq_max: self.seq_max }
+    }
+
     /// Returns the length of the row in the file, or `usize::MAX` for the last row.
     pub(crate) fn span(&self) -> usize {
         self.end.map_or(usize::MAX, |end| (end - self.row.offset) as usize)
@@ -235,6 +260,7 @@ impl EntryIndex {
                 next: run.next,
                 sealed,
                 is_rewritten: true,
+                seq_max: u64::MAX,
             }));
         }
         let (segment, sealed, live_end, found) = if self.in_active(index) {
@@ -259,6 +285,7 @@ impl EntryIndex {
                 .min(self.rewritten.next_start_after(index)),
             sealed,
             is_rewritten: false,
+            seq_max: u64::MAX,
         }))
     }
 

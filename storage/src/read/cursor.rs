@@ -14,7 +14,10 @@ use crate::{
     batch::{crc, stored::plain_checksum, vectored::CachedBytes},
     entry::{Entry, EntryId, Index},
     error::Result,
-    group::{Version, index::RowLocation},
+    group::{
+        Version,
+        index::{RowBounds, RowLocation},
+    },
     read::{
         batch_cache::CachedBatch,
         header_cache::{ParsedHeader, RowKey, RunPosition},
@@ -45,6 +48,7 @@ pub(super) struct RunCursor {
     lone_header_len: usize,
     /// One past the last index of the current index row.
     row_next: Index,
+    row_bounds: RowBounds,
     /// One past the last entry whose payload has been verified.
     verified: Index,
     /// File offset of the next payload to return.
@@ -70,6 +74,7 @@ impl RunCursor {
             position: RunPosition { next: position.next.min(location.next), ..position },
             lone_header_len: 0,
             row_next: location.next,
+            row_bounds: location.bounds(),
             verified: 0,
             start: 0,
             copies: false,
@@ -114,6 +119,7 @@ impl RunCursor {
             return false;
         }
         self.row_next = location.next;
+        self.row_bounds = location.bounds();
         self.follow(index)
     }
 
@@ -121,7 +127,7 @@ impl RunCursor {
         let position = match &self.header {
             Some(header) => header.runs_from(index).and_then(<[_]>::first).copied(),
             None => {
-                let run = self.tables.find_complete(self.position.after, index);
+                let run = self.tables.find_complete(self.position.after, index, self.row_bounds);
                 // A large header must be parsed, or each of its runs would verify it again.
                 let run = run.filter(|run| !run.has_large_header());
                 run.map(|run| RunPosition::of(&run, self.tables.base))

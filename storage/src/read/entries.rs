@@ -215,7 +215,8 @@ impl Entries {
         // The previous read may already cover this row.
         if let Some(RunCursor { segment, payloads, copies, .. }) = &self.run
             && segment.id() == location.segment.id()
-            && let Some(run) = payloads.find_complete(location.row.offset.into(), index)
+            && let Some(run) =
+                payloads.find_complete(location.row.offset.into(), index, location.bounds())
         {
             let mut cursor = self.published.cursor(location, (payloads, &run), index, false);
             cursor.copies = *copies;

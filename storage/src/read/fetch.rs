@@ -157,7 +157,13 @@ impl PublishedLog {
 
     /// Returns the index row of `index`, which must be live in `version`.
     pub(super) fn locate<'a>(&self, version: &'a Version, index: Index) -> Result<RowLocation<'a>> {
-        version.index.find(index, version.state.next)?.ok_or_else(|| missing_entry(self, index))
+        let found = version.index.find(index, version.state.next)?;
+        let mut location = found.ok_or_else(|| missing_entry(self, index))?;
+        // The writer may have replaced the entries since. A rewrite does not advance `version.seq`.
+        if !location.sealed && !location.is_rewritten {
+            location.seq_max = version.seq;
+        }
+        Ok(location)
     }
 
     /// Finds the payload of `index` with as few reads of unrelated bytes as possible.
@@ -185,16 +191,17 @@ impl PublishedLog {
         take: impl Fn(&Region, &RunLocation<'_>, Option<&CachedBatch>) -> T,
     ) -> Option<T> {
         let segment = location.segment;
+        let bounds = location.bounds();
         if let Some(map) = segment.mapped() {
             let region = self.region(segment, map.clone(), 0);
-            if let Some(run) = region.find_complete(location.row.offset.into(), index) {
+            if let Some(run) = region.find_complete(location.row.offset.into(), index, bounds) {
                 return Some(take(&region, &run, None));
             }
         }
         // The search needs only the batch headers, so large payloads are not copied.
         self.shared.recent().find_in_row(location, seq, |batch| {
             let region = self.region(segment, batch.bytes.prefix(), batch.offset);
-            let Lookup::Run(run) = region.find(batch.offset, index) else { return None };
+            let Lookup::Run(run) = region.find(batch.offset, index, bounds) else { return None };
             Some(take(&region, &run, Some(batch)))
         })
     }
@@ -214,7 +221,7 @@ impl PublishedLog {
         let mut has_searched_past_damage = false;
         loop {
             let region = self.read_region(segment, offset, len)?;
-            let (at, need) = match region.find(offset, index) {
+            let (at, need) = match region.find(offset, index, location.bounds()) {
                 Lookup::Run(run) => return Ok(take(&region, &run)),
                 Lookup::NeedMore { offset, len } => (offset, len),
                 Lookup::BadHeader { offset } => (offset, 0),
@@ -264,7 +271,7 @@ impl PublishedLog {
         let mut offset = u64::from(location.row.offset);
         let mut next = location.row.first;
         while next < location.next {
-            let Lookup::Run(run) = region.find(offset, next) else { return };
+            let Lookup::Run(run) = region.find(offset, next, location.bounds()) else { return };
             if !run.is_only_run || run.run.first.index != next {
                 return;
             }

@@ -1,8 +1,9 @@
 //! Finds an entry in a region of a segment by skipping from one batch header to the next.
 //!
-//! This module does no I/O. Headers that are skipped are only bounds-checked. A corrupt length
-//! therefore leads to [`Lookup::BadHeader`] but never to a wrong entry, because the header that
-//! contains the entry is verified on every lookup, and the caller always verifies the payload.
+//! This module does no I/O. Headers that are skipped are only bounds-checked. A corrupt one leads
+//! to [`Lookup::BadHeader`] but never to a wrong entry, because the search stays within its
+//! [`RowBounds`], the header that contains the entry is verified on every lookup, and the caller
+//! always verifies the payload.
 
 use std::ops::Range;
 
@@ -17,7 +18,7 @@ use crate::{
     },
     entry::{EntryId, Index},
     envelope::{Mode, PlainChecksum},
-    group::index::read_len::footprint,
+    group::index::{RowBounds, read_len::footprint},
 };
 
 /// Alignment of batches and markers.
@@ -50,8 +51,8 @@ impl Region {
     }
 
     /// Finds the first batch at or after `offset` that contains `index`.
-    pub(crate) fn find(&self, mut offset: u64, index: Index) -> Lookup<'_> {
-        loop {
+    pub(crate) fn find(&self, mut offset: u64, index: Index, bounds: RowBounds) -> Lookup<'_> {
+        while offset < bounds.end {
             let rest = self.tail(offset);
             let Some(fixed) = rest.get(..BATCH_HEADER_LEN) else {
                 return Lookup::NeedMore { offset, len: BATCH_HEADER_LEN };
@@ -75,15 +76,22 @@ impl Region {
                 return Lookup::NeedMore { offset, len: header.metadata_len() };
             }
             match self.find_in_batch(&header, offset, index) {
+                Some(_) if header.seq > bounds.seq_max => break,
                 Some(found) => return found,
                 None => offset += header.len() as u64,
             }
         }
+        Lookup::BadHeader { offset }
     }
 
     /// Like [`Self::find`], but only for a run whose whole batch is in the region.
-    pub(super) fn find_complete(&self, offset: u64, index: Index) -> Option<RunLocation<'_>> {
-        match self.find(offset, index) {
+    pub(super) fn find_complete(
+        &self,
+        offset: u64,
+        index: Index,
+        bounds: RowBounds,
+    ) -> Option<RunLocation<'_>> {
+        match self.find(offset, index, bounds) {
             Lookup::Run(run) if run.end <= self.end() => Some(run),
             _ => None,
         }

@@ -1,6 +1,7 @@
 //! Tests of the read path. Cached locations and read-ahead skip lookups, but never the checksum.
 
 mod batches;
+mod replaced;
 
 use std::{
     fs::OpenOptions,
