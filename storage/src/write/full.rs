@@ -401,7 +401,7 @@ impl SpaceReserve {
         self.resume_if_room(stream);
     }
 
-    /// Whether the disk is full and another pass would be futile.
+    /// Whether the disk is full and another pass would probably be futile.
     pub(super) fn is_exhausted(&self) -> bool {
         self.full.is_some_and(|full| full.is_exhausted)
     }

@@ -32,6 +32,9 @@ use crate::{
 /// The worker measures the segments at least this often, plus [`SCAN_PER_GROUP`] for each group.
 const SCAN_INTERVAL: Duration = Duration::from_millis(200);
 const SCAN_PER_GROUP: Duration = Duration::from_micros(50);
+/// A full-disk pass that found nothing more to reclaim is repeated after this many scan intervals,
+/// because a hold or a failed read may have hidden something from it.
+const EXHAUSTED_SCANS: u32 = 25;
 /// It also measures them whenever the application has written an eighth of a segment plus this many
 /// bytes for each group, or else half a segment. Measuring thus takes a small share of the time.
 const SCAN_BYTES_PER_GROUP: u64 = 2 << 10;
@@ -68,6 +71,7 @@ pub(super) struct Pacer {
     last_round: Option<WriterPosition>,
     last_scan: Option<WriterPosition>,
     last_snapshot_check: Option<Instant>,
+    last_full_disk_pass: Option<Instant>,
     /// Whether the log was busy between the last two scans.
     is_busy: bool,
     /// Bytes that may be rewritten. It grows by as much as the application writes.
@@ -173,7 +177,9 @@ impl<'a> Reclaimer<'a> {
         let checks_snapshots = pacer.last_snapshot_check.is_none_or(|last| now - last >= interval);
         let needs_proof = retention.has_unproven_segments()
             || checks_snapshots && retention.has_unproven_snapshots();
-        let needs_pass = space.is_full() && is_scan_due && !space.is_exhausted();
+        let pause = if space.is_exhausted() { EXHAUSTED_SCANS * interval } else { Duration::ZERO };
+        let has_paused = pacer.last_full_disk_pass.is_none_or(|last| now - last >= pause);
+        let needs_pass = space.is_full() && is_scan_due && has_paused;
         let state = Some((position, retention.oldest()));
         let may_rewrite = !space.is_full() && stream.chain().len() > 1 && pacer.settled_at != state;
         let needs_top_up = is_scan_due && space.is_pool_short(stream);
@@ -193,6 +199,7 @@ impl<'a> Reclaimer<'a> {
                 && !self.wal.worker_wake.is_stopped()
         });
         if needs_pass {
+            pacer.last_full_disk_pass = Some(now);
             result = result.and(self.run_full_disk_pass(now));
         } else if may_rewrite && (is_scan_due || pacer.source.is_some()) {
             pacer.scan_count += 1;

@@ -46,7 +46,7 @@ impl EntryIndexBuilder {
             self.refills.entry(index).or_insert((Arc::clone(segment), offset));
         }
         for run in segment_index.rewritten.iter().filter(|run| run.first.index < truncated_from) {
-            let run = RewrittenRun { next: run.next.min(truncated_from), ..*run };
+            let run = run.part(run.first.index..run.next.min(truncated_from));
             self.rewritten.push((Arc::clone(segment), run));
         }
         let live_end = segment_index.next.min(truncated_from);

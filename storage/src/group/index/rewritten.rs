@@ -31,7 +31,7 @@ pub(crate) struct RewrittenRun {
     pub(crate) next: Index,
     /// Offset of the batch.
     pub(crate) offset: u32,
-    /// Payload size of the run as written, including entries that are no longer live.
+    /// Payload size of the run, including trimmed entries. It is an estimate after [`Self::part`].
     pub(crate) bytes: u32,
 }
 
@@ -40,6 +40,18 @@ impl RewrittenRun {
         let offset = narrow_offset(offset);
         let bytes = u32::try_from(run.bytes).unwrap_or(u32::MAX);
         Self { first: run.first, next: run.last().index + 1, offset, bytes }
+    }
+
+    /// Returns the non-empty `range` of this run, with a proportional share of its bytes.
+    pub(super) fn part(&self, range: Range<Index>) -> Self {
+        let bytes = u128::from(self.bytes) * u128::from(range.end - range.start);
+        let bytes = bytes.div_ceil(u128::from(self.next - self.first.index));
+        Self {
+            first: EntryId { index: range.start, ..self.first },
+            next: range.end,
+            offset: self.offset,
+            bytes: u32::try_from(bytes).unwrap_or(u32::MAX),
+        }
     }
 }
 
@@ -124,8 +136,7 @@ impl RewrittenRuns {
     pub(super) fn insert(&mut self, segment: &Arc<Segment>, run: RewrittenRun) {
         let rest = self.at(run.next).filter(|(_, old)| old.first.index < run.next);
         if let Some((segment, old)) = rest {
-            let first = EntryId { index: run.next, ..old.first };
-            self.0.insert((Arc::clone(segment), RewrittenRun { first, ..*old }));
+            self.0.insert((Arc::clone(segment), old.part(run.next..old.next)));
         }
         self.0.remove_range(run.first.index..run.next);
         self.cut_at(run.first.index);
@@ -142,7 +153,7 @@ impl RewrittenRuns {
     fn cut_at(&mut self, next: Index) {
         if let Some((segment, run)) = self.at(next) {
             debug_assert!(run.first.index < next, "{run:?} would become empty");
-            self.0.insert((Arc::clone(segment), RewrittenRun { next, ..*run }));
+            self.0.insert((Arc::clone(segment), run.part(run.first.index..next)));
         }
     }
 

@@ -1,7 +1,7 @@
 //! Recovery from a full disk, with a single log and with 1, 200 and 10,000 groups.
 
 use std::{
-    sync::Arc,
+    sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
 
@@ -452,4 +452,62 @@ fn a_hold_after_a_read_only_open_does_not_use_up_the_last_standby_file() {
     });
     let resumed = resumed.reduce(Result::or).unwrap();
     assert!(resumed.is_ok(), "{resumed:?}: {:?} {:?}", fs.names(Dir::Root), fs.names(Dir::Tmp));
+}
+
+#[test]
+fn reclamation_continues_after_a_hold_that_began_during_a_pass() {
+    for writes_before_hold in 0.. {
+        let mut store = Store::create(20).fill(5);
+        store.release_most();
+        let hold = Arc::new(Mutex::new(None));
+        let (slot, engine) = (hold.clone(), store.groups.engine.clone());
+        let mut write_count = 0;
+        store.fs.on_step(move |_, step| {
+            if step.call == Call::Write && step.dir == Dir::Root {
+                if write_count == writes_before_hold {
+                    *slot.lock().unwrap() = Some(engine.wal().deleter.hold());
+                }
+                write_count += 1;
+            }
+        });
+        let (wal, start) = (store.groups.engine.wal(), Instant::now());
+        let mut worker = Worker::new(start);
+        worker.run_tasks(wal, start + Duration::from_secs(1));
+        store.fs.clear_hook();
+        let was_held = hold.lock().unwrap().take().is_some();
+        for second in 2..10 {
+            worker.run_tasks(wal, start + Duration::from_secs(second));
+        }
+        let free = store.fs.free_space().unwrap();
+        assert!(free >= 2 * store.options.segment_size, "{writes_before_hold} writes: {free}");
+        if !was_held {
+            assert!(writes_before_hold > 1, "the pass rewrote nothing");
+            break;
+        }
+    }
+}
+
+#[test]
+fn truncated_entries_of_a_rewritten_run_do_not_count_as_live() {
+    for rotates in [false, true] {
+        let mut store = Store::create(1);
+        let log = &mut store.logs[0];
+        log.append_commands(1, vec![vec![7; 1000]; 16]).unwrap();
+        log.rotate_now().unwrap();
+        store.groups.carry_now().unwrap();
+        if rotates {
+            log.rotate_now().unwrap();
+        }
+        log.trim_tail(2).unwrap();
+        log.rotate_now().unwrap();
+        let live_bytes = |store: &Store| {
+            let mut sum = 0;
+            let version = store.logs[0].reader().published.version();
+            version.index.live_bytes(1..2, &|_| None, |_, bytes| sum += bytes);
+            sum
+        };
+        for live in [live_bytes(&store), live_bytes(&store.restart())] {
+            assert!((1000..2000).contains(&live), "{live}");
+        }
+    }
 }
