@@ -15,7 +15,11 @@ use crate::{
     entry::{EntryId, Index, LogId},
     envelope::{Codec, Settings},
     error::{Error, Evidence, Reason, Result},
-    fs::{Dir, DirEntry, Fs, Kind},
+    fs::{
+        Dir, DirEntry, Fs, Kind,
+        disk::is_unreadable,
+        reread::{FAILURES_MAX, RETRY_PAUSE},
+    },
     group::retention::ObsoleteSnapshots,
     layout::{Classified, SnapshotName, classify},
     options::{OmittedSync, Options},
@@ -184,9 +188,9 @@ impl SnapshotStore {
     ///
     /// # Errors
     /// If no snapshot is usable, returns the error for the marked one: `Corrupt` (also if the file
-    /// is missing), `NewerFormat` or `Io`.
+    /// is missing, or has a sector that three reads have failed on), `NewerFormat` or `Io`.
     pub fn usable(&self, marked: EntryId, log_first: Index) -> Result<SnapshotInfo> {
-        let marked_error = match self.verify(marked) {
+        let marked_error = match self.verify_with_retries(marked) {
             Ok(info) => return Ok(info),
             Err(e) if e.is_not_found() => {
                 let path = self.path(self.name(marked));
@@ -208,6 +212,20 @@ impl SnapshotStore {
             }
         }
         Err(marked_error)
+    }
+
+    /// Like [`Self::verify`], but a sector that stays unreadable counts as corruption.
+    fn verify_with_retries(&self, id: EntryId) -> Result<SnapshotInfo> {
+        for attempt in 0..FAILURES_MAX {
+            if attempt > 0 {
+                self.files.fs.wait(RETRY_PAUSE);
+            }
+            match self.verify(id) {
+                Err(Error::Io { source, .. }) if is_unreadable(&source) => {}
+                verified => return verified,
+            }
+        }
+        Err(Error::corrupt(self.path(self.name(id)), 0, Reason::Snapshot, Evidence::Marked))
     }
 
     /// Deletes snapshots older than `newest_marked`, oldest first, and returns how many it deleted.

@@ -1,6 +1,7 @@
 //! Tests which snapshot is selected for a restore, and which files are deleted.
 
 use super::*;
+use crate::fs::sim::{Call, EIO, Effect, Fault, When};
 
 fn ids(store: &SnapshotStore) -> Vec<u64> {
     store.list().unwrap().iter().map(|info| info.id.index).collect()
@@ -49,6 +50,16 @@ fn older_snapshot_is_used_only_if_the_log_continues_from_it() {
     assert!(store.usable(id(40), 22).is_err());
     corrupt(&fs, 20);
     assert!(store.usable(id(40), 1).is_err());
+}
+
+#[test]
+fn marked_snapshot_that_stays_unreadable_is_corruption() {
+    let (fs, store) = with(&[40]);
+    fs.inject(Fault::once(When::Kind(Call::Read, fs.count(Call::Read)), Effect::Fail(EIO)));
+    assert_eq!(store.usable(id(40), 41).unwrap().id, id(40));
+    assert_eq!(fs.faults_triggered(), 1);
+    fs.make_unreadable(Dir::Snapshots, &name(id(40)), 20);
+    assert!(matches!(store.usable(id(40), 41), Err(Error::Corrupt(_))));
 }
 
 #[test]
