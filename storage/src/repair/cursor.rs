@@ -94,10 +94,12 @@ fn read_range(
         };
         // Most batches of a multi-group segment hold no wanted entry and need no copy.
         let mut copy = None;
+        let sections = own_sections(&at.header, bytes, source.log.number);
         while next <= last
             && let Some(id) = range.status.id(next)
             && let Some(Payload { body, crc, checksum }) =
-                find_payload(&at.header, bytes, source.log.number, id, location.origin)
+                find_payload(&sections, id, location.origin)
+            && bytes.get(body.clone()).is_some()
         {
             let payload = copy.get_or_insert_with(|| Bytes::copy_from_slice(bytes)).slice(body);
             if crc32fast::hash(&payload) != crc {
@@ -125,35 +127,30 @@ struct Payload {
     checksum: PlainChecksum,
 }
 
-/// Finds the payload of `wanted`. If several sections of the batch hold it, the last one wins.
-fn find_payload(
-    header: &BatchHeader,
-    batch: &[u8],
-    group: GroupNumber,
-    wanted: EntryId,
-    origin: Origin,
-) -> Option<Payload> {
-    let mut found = None;
+/// Decodes the sections that `group` has in a batch. Returns none if any section is malformed.
+fn own_sections<'a>(header: &BatchHeader, batch: &'a [u8], group: GroupNumber) -> Vec<Section<'a>> {
+    let mut own = Vec::new();
     // The multi-group decoder also reads single-log batches, as sections of group 0.
     for section in GroupSections::of(header, batch) {
-        let GroupSection { number, body: content, .. } = section.ok()?;
-        let run = match (content, origin) {
-            _ if number != group => continue,
-            (Section::Entries(run), Origin::Append) | (Section::Rewrite(run), Origin::Rewrite) => {
-                run
-            }
-            (Section::Refill { id, crc, body, checksum, .. }, Origin::Refill) if id == wanted => {
-                found = Some(Payload { body, crc, checksum });
-                continue;
-            }
-            _ => continue,
-        };
-        let i = wanted.index.checked_sub(run.first.index);
-        let i = i.and_then(|i| u32::try_from(i).ok()).filter(|i| *i < run.count);
-        if let Some(i) = i.filter(|_| run.id(wanted.index) == wanted) {
-            let (body, crc) = run.payload(i);
-            found = Some(Payload { body, crc, checksum: run.checksum(i) });
-        }
+        let Ok(GroupSection { number, body, .. }) = section else { return Vec::new() };
+        own.extend((number == group).then_some(body));
     }
-    found.filter(|payload| batch.get(payload.body.clone()).is_some())
+    own
+}
+
+/// Finds the payload of `wanted`. If several sections of the batch hold it, the last one wins.
+fn find_payload(sections: &[Section<'_>], wanted: EntryId, origin: Origin) -> Option<Payload> {
+    sections.iter().rev().find_map(|section| match (section, origin) {
+        (Section::Entries(run), Origin::Append) | (Section::Rewrite(run), Origin::Rewrite) => {
+            let i = u32::try_from(wanted.index.checked_sub(run.first.index)?).ok()?;
+            (i < run.count && run.id(wanted.index) == wanted).then(|| {
+                let (body, crc) = run.payload(i);
+                Payload { body, crc, checksum: run.checksum(i) }
+            })
+        }
+        (Section::Refill { id, crc, body, checksum, .. }, Origin::Refill) if *id == wanted => {
+            Some(Payload { body: body.clone(), crc: *crc, checksum: *checksum })
+        }
+        _ => None,
+    })
 }
