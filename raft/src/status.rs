@@ -85,7 +85,8 @@ pub struct Status {
     /// this index on may have been lost in that election.
     pub at_risk_from: Option<Index>,
     /// A leader is known, and this node is far behind it: it is receiving a snapshot, has not yet
-    /// reached the leader's commit index, or trails it by more than eight election timeouts.
+    /// reached the leader's commit index, or trails it by more than eight election timeouts. It is
+    /// also set while the leader reports that it receives no replies from this node.
     pub catching_up: bool,
     /// The leader's commit index, as far as this node knows it.
     pub leader_commit: Option<Index>,

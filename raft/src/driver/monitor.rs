@@ -26,6 +26,8 @@ pub(super) struct Monitor {
     target_index: Option<Index>,
     round_ticks: u32,
     caught_up: bool,
+    /// The term whose leader has last said that this node's replies do not reach it.
+    unheard_in: Option<Term>,
     wait_ticks: u32,
     // The following fields record what has been logged.
     awaited: BTreeSet<NodeId>,
@@ -40,6 +42,7 @@ impl Monitor {
             target_index: None,
             round_ticks: 0,
             caught_up: false,
+            unheard_in: None,
             wait_ticks: 0,
             awaited: BTreeSet::new(),
             risky_term: 0,
@@ -69,9 +72,17 @@ impl Driver {
         status.maybe_lost = self.core.maybe_lost();
         status.election_wait = self.election_wait();
         status.at_risk_from = self.core.risky_vote().map(|vote| vote.first_index);
-        status.catching_up = self.core.leader().is_some() && !self.monitor.caught_up;
+        // A leader sends no entries to a node that it does not hear, so its lag cannot be measured.
+        let is_unheard = self.monitor.unheard_in == Some(self.core.term());
+        status.catching_up =
+            self.core.leader().is_some() && (is_unheard || !self.monitor.caught_up);
         status.leader_commit = self.core.leader_commit();
         status.disk_slow = self.core.sync_ticks() >= self.core.shortest_timeout();
+    }
+
+    /// Records whether the current leader counts this node among its silent members.
+    pub(crate) fn set_unheard(&mut self, is_unheard: bool) {
+        self.monitor.unheard_in = is_unheard.then(|| self.core.term());
     }
 
     pub(super) fn tick_monitor(&mut self) {

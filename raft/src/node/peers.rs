@@ -244,6 +244,7 @@ impl Runner {
             Notice::Capacity(bytes) => drop(peers.capacities.insert(from, bytes)),
             Notice::Reached(address) => drop(peers.reached_at.insert(from, address)),
             Notice::Silent(who) if self.driver.core().leader() == Some(from) => {
+                self.driver.set_unheard(who.contains(&self.driver.core().id()));
                 peers.silent = Some((who.into_iter().collect(), Instant::now()));
             }
             Notice::Silent(_) => {}

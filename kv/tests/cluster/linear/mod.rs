@@ -29,7 +29,7 @@ use self::{
     faults::Faults,
     model::{History, Op, Operation, Outcome},
 };
-use crate::harness::{TestCluster, until};
+use crate::harness::{TestCluster, info, until};
 
 /// The default duration in seconds.
 const SECONDS: u64 = 12;
@@ -109,6 +109,22 @@ impl Drop for StopAtEnd<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
+}
+
+#[test]
+fn a_follower_whose_replies_are_lost_does_not_count_as_caught_up() {
+    let (cluster, proxy) = behind_a_proxy(&[]);
+    let follower = 1 + cluster.leader() % 3;
+    let await_catching_up = |value: &str| {
+        let shown = || info(cluster.address(follower), "catching_up");
+        until(&format!("catching_up:{value}"), || shown().filter(|shown| shown == value));
+    };
+    cluster.settle();
+    await_catching_up("0");
+    proxy.set_around(follower, true, false, Rule::Hold);
+    await_catching_up("1");
+    proxy.heal();
+    await_catching_up("0");
 }
 
 /// Records the history of a potential stale read. The leader is partitioned and paused, and a new
