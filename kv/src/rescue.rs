@@ -1,9 +1,9 @@
 //! The `rescue` command: forces a single-node cluster after a permanent loss of quorum.
 
-use std::path::Path;
+use std::{path::Path, sync::Arc};
 
 use hardlog::{
-    EntryId, Log, MasterKey, Options,
+    EntryId, Log, MasterKey, Options, SnapshotStore,
     fs::{Fs, LockState, disk::DiskFs},
     inspect::{LiveEntries, Outcome, VerifyReport},
     options::OnDamage,
@@ -28,6 +28,7 @@ pub(crate) fn run(args: &RescueArgs) -> Result<(), Failure> {
         Some(damage) => format!("cannot read which node the log belongs to. {damage}").into(),
         None => Failure::from(error),
     })?;
+    check_snapshot(&args.dir, &report, &keys)?;
     if args.yes {
         // With a newer key as well, the open would also rotate the key.
         keys.retain(|key| Some(key.id()) == report.key_id);
@@ -54,6 +55,31 @@ fn examine(dir: &Path, keys: &[MasterKey]) -> Result<VerifyReport, Failure> {
         return Err("a key was given, but the log is not encrypted; omit the key".into());
     }
     Ok(report)
+}
+
+/// Fails if the node could not restore its state without a snapshot from a peer.
+fn check_snapshot(dir: &Path, report: &VerifyReport, keys: &[MasterKey]) -> Result<(), Failure> {
+    let summary = &report.summary;
+    let (Some(log_id), Some(mark), Some((first, next))) =
+        (summary.log_id, summary.mark, summary.window)
+    else {
+        return Ok(());
+    };
+    let can_replay = first == 1 && mark.id.index < next;
+    let options = Options::new().keys(keys.iter().cloned());
+    let snapshots = SnapshotStore::new(Arc::new(DiskFs::new(dir)), log_id, &options);
+    match snapshots.usable(mark.id, first) {
+        Err(hardlog::Error::Corrupt(_)) if can_replay => Ok(()),
+        Err(hardlog::Error::Corrupt(_)) => Err(format!(
+            "cannot rescue the node: its snapshot of entry {} is corrupt or missing, and no peer \
+             would be left to repair it; run `wal-tool repair {} --from-replica COPY` first",
+            mark.id.index,
+            shell::path(dir)
+        )
+        .into()),
+        Err(error) => Err(settings::encryption::explain(error).into()),
+        Ok(_) => Ok(()),
+    }
 }
 
 fn print_plan(id: u64, cluster: u64, others: &[u64], last: Option<EntryId>) {

@@ -54,3 +54,28 @@ fn a_log_with_a_corrupt_entry_is_not_rescued() {
     assert_eq!(ended.status.code(), Some(1), "{ended:?}");
     assert!(String::from_utf8_lossy(&ended.stderr).contains("wal-tool repair"), "{ended:?}");
 }
+
+#[test]
+fn a_log_without_a_usable_snapshot_is_not_rescued() {
+    let mut cluster = TestCluster::start();
+    assert_eq!(cluster.client().call(&["SET", "key", "value"]).unwrap(), Reply::OK);
+    cluster.settle();
+    cluster.nodes.stop_all().unwrap();
+    let dir = cluster.nodes.node_dir(1);
+    let (mut log, _) = hardlog::Log::open(&dir, hardlog::Options::new()).unwrap();
+    let last = log.last_id().unwrap();
+    let mark = log.snapshots().begin(last, b"").unwrap().commit().unwrap();
+    log.mark_snapshot(mark).unwrap();
+    log.trim_prefix(last.index + 1).unwrap();
+    log.close().unwrap();
+    let snapshot = fs::read_dir(dir.join("snapshots")).unwrap().next().unwrap().unwrap().path();
+    let mut bytes = fs::read(&snapshot).unwrap();
+    *bytes.last_mut().unwrap() ^= 1;
+    fs::write(snapshot, bytes).unwrap();
+    for flags in [&["--dir"][..], &["--yes", "--dir"]] {
+        let mut program = Command::new(env!("CARGO_BIN_EXE_hardlog-kv"));
+        let ended = program.arg("rescue").args(flags).arg(&dir).output().unwrap();
+        assert_eq!(ended.status.code(), Some(1), "{ended:?}");
+        assert!(String::from_utf8_lossy(&ended.stderr).contains("its snapshot of"), "{ended:?}");
+    }
+}

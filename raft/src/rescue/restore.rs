@@ -16,12 +16,16 @@ use std::{
 use hardlog::{
     Batch, Class, Entry, EntryId, HardState, Index, Log, MasterKey, Mode, Options, SnapshotStore,
     fs::{Fs, disk::DiskFs},
+    hard_state::slots::DISOWNED_SLOT,
     hard_state::slots::FIRST_MEMBERS_SLOT,
+    inspect::VerifyReport,
     inspect::{Code, LiveEntries, LiveItem, Outcome, Summary},
 };
 
 use super::Rescue;
-use crate::{Configuration, Error, Member, Membership, NodeId, identity, payload::Payload};
+use crate::{
+    Configuration, Error, Member, Membership, NodeId, identity, payload::Payload, restriction,
+};
 
 /// An upper bound on the bytes that an entry adds to a batch besides its payload.
 const ENTRY_OVERHEAD: u64 = 64;
@@ -87,10 +91,10 @@ pub enum RestoreError {
     /// The new log could not be made a single-node cluster.
     #[error(transparent)]
     Rescue(#[from] Error),
-    /// The backup's newest segment was cut short, and no index was given.
+    /// The backup's log was cut short, lost entries or was rolled back, and no index was given.
     #[error(
-        "the backup is truncated after entry {last}, so acknowledged writes may be missing; copy \
-         it again, or accept the loss by restoring to index {last}"
+        "the backup is truncated after entry {last}, so acknowledged writes may be missing; use \
+         another copy, or accept the loss by restoring to index {last}"
     )]
     Truncated {
         /// The last entry that remains.
@@ -137,7 +141,7 @@ impl Restore {
         else {
             return Err(RestoreError::Corrupt(report.to_string()));
         };
-        if index.is_none() && report.findings.iter().any(|finding| finding.code == Code::W107) {
+        if index.is_none() && lacks_acknowledged_data(report) {
             return Err(RestoreError::Truncated { last: next.saturating_sub(1) });
         }
         let owner = summary.meta.iter().find(|(slot, ..)| *slot == identity::NODE_SLOT);
@@ -275,6 +279,18 @@ impl std::fmt::Debug for Restore {
             .field("index", &self.index)
             .finish_non_exhaustive()
     }
+}
+
+/// Whether the log is known to have lost data. The first start of its node removes the finding, and
+/// records the loss in a metadata slot.
+fn lacks_acknowledged_data(report: &VerifyReport) -> bool {
+    let slot = |wanted| {
+        let found = report.summary.meta.iter().find(|(slot, ..)| *slot == wanted);
+        found.map(|(.., value)| value.clone())
+    };
+    report.findings.iter().any(|finding| finding.code == Code::W107)
+        || restriction::stored_reason(slot).is_some()
+        || slot(DISOWNED_SLOT).is_some_and(|rejection| !rejection.is_empty())
 }
 
 /// The states from which a log that starts at `first` can be replayed, oldest first.

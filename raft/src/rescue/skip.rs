@@ -18,8 +18,10 @@ use crate::{
     state_machine::{Command, StateMachine},
 };
 
-/// The size of the gap. A cluster needs months to write this many entries.
+/// The smallest gap. A cluster needs months to write this many entries.
 const INDEXES_AHEAD: Index = 1_000_000_000_000;
+/// Scales a 32-bit hash so that the gap stays below 10¹⁴.
+const GAP_STEP: Index = 20_000;
 
 /// If the log of node `id` ends with the entry of its rescue, replaces the log with a snapshot at a
 /// much higher index.
@@ -39,7 +41,7 @@ pub(crate) fn skip_lost_indexes<S: StateMachine>(
         return Ok(());
     }
     apply_all(machine, log, boot.applied + 1)?;
-    let snapshot = EntryId::new(last.index.saturating_add(INDEXES_AHEAD), last.term);
+    let snapshot = EntryId::new(last.index.saturating_add(gap(log, last)), last.term);
     let mut writer = log.snapshots().begin(snapshot, &alone.encode()).map_err(Error::Log)?;
     machine.snapshot().write_to(&mut writer).map_err(Error::Snapshot)?;
     // DURABILITY: the file is synced and renamed before the log records its mark.
@@ -48,6 +50,13 @@ pub(crate) fn skip_lost_indexes<S: StateMachine>(
     boot.configuration = alone.clone();
     boot.applied = snapshot.index;
     Ok(())
+}
+
+/// The size of the gap after the `rescue` entry. It differs between the rescues and restores of one
+/// cluster, which would otherwise continue at overlapping indexes, but not between repeated starts.
+fn gap(log: &Log, rescue: EntryId) -> Index {
+    let seed = [&log.log_id().0[..], &rescue.index.to_le_bytes(), &rescue.term.to_le_bytes()];
+    INDEXES_AHEAD + GAP_STEP * Index::from(crc32fast::hash(&seed.concat()))
 }
 
 /// The last entry, if a rescue wrote it. No election advances the term that far.

@@ -22,8 +22,10 @@ use super::{
     repair::{corrupt_payload, corrupt_snapshots, segments},
 };
 use crate::{
-    Node, NodeConfig, boot, identity,
+    Member, Membership, Node, NodeConfig, boot, identity,
     rescue::{Restore, RestoreError},
+    restriction,
+    status::VotingRestriction,
 };
 
 fn write(cluster: &Cluster, command: &str) -> Index {
@@ -121,6 +123,47 @@ fn a_truncated_backup_is_restored_only_to_an_explicit_index() {
     let error = Restore::plan(cluster.dir(1), None).unwrap_err().to_string();
     assert!(error.ends_with(&format!("restoring to index {kept}")), "{error}");
     assert_eq!(restored(&cluster, &Restore::plan(cluster.dir(1), Some(kept)).unwrap()), ["kept"]);
+}
+
+#[test]
+fn a_log_whose_node_has_recorded_a_loss_is_restored_only_to_an_explicit_index() {
+    let reasons = [
+        Some(VotingRestriction::LostVote),
+        Some(VotingRestriction::LostTail { term: 1 }),
+        Some(VotingRestriction::Abstain),
+        None,
+    ];
+    for reason in reasons {
+        let mut cluster = Cluster::start(1);
+        let kept = write(&cluster, "kept");
+        cluster.shutdown(1);
+        let (mut log, _) = Log::open(cluster.dir(1), cluster.config(1).log).unwrap();
+        match reason {
+            Some(reason) => restriction::record(&mut log, reason).unwrap(),
+            None => identity::mark_rejected(&mut log, 2),
+        }
+        log.close().unwrap();
+        let refused = Restore::plan(cluster.dir(1), None);
+        assert!(matches!(refused, Err(RestoreError::Truncated { .. })), "{reason:?}: {refused:?}");
+        assert_eq!(Restore::plan(cluster.dir(1), Some(kept)).unwrap().index(), kept);
+    }
+}
+
+#[test]
+fn two_restores_of_one_backup_continue_at_distant_indexes() {
+    let cluster = Cluster::start(1);
+    write(&cluster, "kept");
+    let restore = Restore::plan(online_backup(&cluster), None).unwrap();
+    let continues_at = || {
+        let dir = tempfile::tempdir().unwrap();
+        restore.write_to(dir.path(), Options::new()).unwrap();
+        let (mut log, _) = Log::open(dir.path(), Options::new()).unwrap();
+        let alone = Membership::of([(1, Member::default())]);
+        boot::Boot::load(&mut Journal::default(), &mut log, 1, &alone).unwrap().applied
+    };
+    let indexes = [continues_at(), continues_at()];
+    assert!(indexes[0].abs_diff(indexes[1]) > 10_000, "{indexes:?}");
+    assert!(indexes.iter().all(|index| (10_u64.pow(12)..10_u64.pow(14)).contains(index)));
 }
 
 #[test]
