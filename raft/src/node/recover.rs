@@ -170,10 +170,28 @@ impl NodeContext {
             _ => None,
         };
         self.report_must_replace(refused_by, error);
-        let mut info = self.log_info(log)?;
-        info.skip_connect = log.next_log_index() == 1;
-        self.recovery_mode(&info, RecoveryState::Replace)?.serve();
+        if log.next_log_index() == 1 {
+            self.wait_offline();
+        } else {
+            self.recovery_mode(&self.log_info(log)?, RecoveryState::Replace)?.serve();
+        }
         Ok(())
+    }
+
+    /// Refuses all requests until the node shuts down, without any contact with peers. A new member
+    /// would record the id of an empty log, and then reject the node's real one.
+    fn wait_offline(&mut self) {
+        self.config.listener = None;
+        let Handle { inbox, status_cell, .. } = &self.handle;
+        loop {
+            let mut input = inbox.take(Instant::now() + self.config.raft.tick, false);
+            if input.closed {
+                return;
+            }
+            status_cell.record_iteration(false);
+            input.redirect(None);
+            inbox.take_requests().redirect(None);
+        }
     }
 
     fn report_must_replace(&self, refused_by: Option<NodeId>, why: &dyn std::error::Error) {
@@ -214,9 +232,7 @@ impl NodeContext {
         }
         let mut endpoints = self.contacts.endpoints(&self.config);
         info.add_endpoints(&mut endpoints);
-        if !info.skip_connect {
-            transport.set_endpoints(&endpoints).map_err(Error::Network)?;
-        }
+        transport.set_endpoints(&endpoints).map_err(Error::Network)?;
         let rate = self.repair.rate(&self.config.raft).unwrap_or_default();
         let (handle, client, tick) =
             (self.handle.clone(), RepairClient::new(rate), self.config.raft.tick);
@@ -225,7 +241,7 @@ impl NodeContext {
         Ok(RecoveryMode {
             handle,
             transport,
-            endpoints: (!info.skip_connect).then_some(endpoints),
+            endpoints,
             announced: BTreeMap::new(),
             stored_addresses: BTreeMap::new(),
             counters,

@@ -44,8 +44,8 @@ const DISK_FULL_RETRY: Duration = Duration::from_secs(2);
 pub(super) struct RecoveryMode {
     pub(super) handle: Handle,
     pub(super) transport: Transport,
-    /// The addresses of the peers, or `None` if the node dials no peer.
-    pub(super) endpoints: Option<BTreeMap<NodeId, Vec<Endpoint>>>,
+    /// The addresses of the peers.
+    pub(super) endpoints: BTreeMap<NodeId, Vec<Endpoint>>,
     /// The address that each peer has announced last.
     pub(super) announced: BTreeMap<NodeId, SocketAddr>,
     /// The address that each peer's own log holds for it.
@@ -187,7 +187,6 @@ impl RecoveryMode {
 
     /// Dials a peer at the address that it has announced, as well as at the known ones.
     fn on_notice(&mut self, from: NodeId, notice: &Notice) -> Result<(), Error> {
-        let Some(known) = &self.endpoints else { return Ok(()) };
         let (addresses, address) = match notice {
             Notice::Place(Member { address: Some(address), .. }) => (&mut self.announced, *address),
             Notice::StoredAddress(address) => (&mut self.stored_addresses, *address),
@@ -196,7 +195,7 @@ impl RecoveryMode {
         if addresses.insert(from, address) == Some(address) {
             return Ok(());
         }
-        let mut endpoints = known.clone();
+        let mut endpoints = self.endpoints.clone();
         for (id, address) in &self.announced {
             prefer(endpoints.entry(*id).or_default(), Some(*address));
         }

@@ -32,8 +32,6 @@ pub(crate) struct LogInfo {
     counters: Bytes,
     /// The recovered state is not known to be durable.
     in_doubt: bool,
-    /// The log has no data to serve, so the node does not dial its peers, which would reject it.
-    pub(super) skip_connect: bool,
     pub(super) members: Membership,
     past_members: Vec<NodeId>,
     founders: Membership,
@@ -69,7 +67,6 @@ impl LogInfo {
             origin: Origin::stored(&slot),
             counters: slot(rollback::SLOT).unwrap_or_default(),
             in_doubt: false,
-            skip_connect: false,
             members: boot::members(&slot)?,
             past_members: boot::past_members(&slot)?.unwrap_or_default(),
             founders: boot::founders(&slot)?.unwrap_or_default(),

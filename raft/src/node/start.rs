@@ -405,8 +405,7 @@ fn first_status(status_cell: &StatusCell, log: &Log, core: &Core<View>, applied:
 fn settings(config: &NodeConfig, info: &LogInfo) -> Settings {
     let raft = &config.raft;
     // Peers with only a host name are resolved once the node is running.
-    let peers = config.peers.iter().filter(|_| !info.skip_connect);
-    let peers = peers.filter(|(_, address)| !address.ip().is_unspecified());
+    let peers = config.peers.iter().filter(|(_, address)| !address.ip().is_unspecified());
     Settings {
         id: config.id,
         cluster: config.cluster,

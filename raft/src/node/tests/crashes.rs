@@ -150,6 +150,31 @@ fn a_rejected_wiped_node_stops_and_does_not_start_again() {
     assert!(matches!(again, Err(Error::Disowned { .. })), "{:?}", again.err());
 }
 
+#[test]
+fn a_start_on_an_empty_directory_does_not_lock_out_the_real_one() {
+    let mut cluster = Cluster::start(3);
+    cluster.repair = RepairConfig::default();
+    cluster.write("before");
+    cluster.agree();
+    cluster.shutdown(3);
+    let (dir, real) = (cluster.dir(3), cluster.dir(100));
+    fs::rename(&dir, &real).unwrap();
+    cluster.restart(3);
+    until("the peers reject the node", || cluster.status(3).standing == RecoveryState::Replace);
+    cluster.add_voter(4);
+    // Give the new node time to dial node 3.
+    std::thread::sleep(Duration::from_secs(1));
+    cluster.shutdown(3);
+    fs::remove_dir_all(&dir).unwrap();
+    fs::rename(&real, &dir).unwrap();
+    cluster.restart(3);
+    until("node 3 catches up", || cluster.status(3).applied >= cluster.status(4).applied);
+    cluster.lead(4);
+    cluster.write("after");
+    cluster.agree();
+    assert_eq!(cluster.commands(3), ["before", "after"]);
+}
+
 /// Copies a directory recursively.
 fn copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
