@@ -514,7 +514,10 @@ pub fn fuzz(data: &[u8]) {
     let _refused = hello::Hello::read(&mut &data[..]);
     let _refused = Greeting::read(&mut &data[..]);
     if let Some(notice) = Notice::decode(data) {
-        assert_eq!(notice.encode().as_deref(), Some(data), "notice does not round-trip");
+        let again = notice.encode().expect("a decoded notice can be encoded");
+        // A state contains a set, whose ids the sender may have repeated or reordered.
+        assert!(again == data || matches!(notice, Notice::State(_)), "notice does not round-trip");
+        assert_eq!(Notice::decode(&again), Some(notice), "notice changes in a round trip");
     }
     if let Some(request) = RepairRequest::decode(data) {
         assert_eq!(request.encode().as_deref(), Some(data), "request does not round-trip");
