@@ -243,6 +243,7 @@ fn verdict(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
     };
     let word = out.styled(style, outcome.name());
     out.line(&format!("  {:<11} {word}: {message}", "quick check"))?;
+    verify::print_corrupt_groups(report, out)?;
     keys::print_unchecked(report, out)?;
     let mut commands = vec![format!("{}   (reads every byte)", next::verify(dir))];
     if !report.groups.is_empty() {

@@ -114,8 +114,24 @@ fn human(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
         out.paragraph("  ", &format!("unrelated files, ignored: {names}"))?;
     }
     result(report, out)?;
+    print_corrupt_groups(report, out)?;
     keys::print_unchecked(report, out)?;
     advice(report, dir, out)
+}
+
+/// Returns whether a finding only reports that an added group is recorded as corrupt.
+fn is_group_warning(finding: &Finding) -> bool {
+    finding.code == Code::W106 && finding.severity == Severity::Warning
+}
+
+/// Follows the verdict if groups are recorded as corrupt, because no open heals those.
+pub(crate) fn print_corrupt_groups(report: &VerifyReport, out: &mut Out) -> io::Result<()> {
+    let count = report.findings.iter().filter(|finding| is_group_warning(finding)).count();
+    if count > 0 {
+        let groups = number::count(count as u64, "group");
+        out.line(&format!("  {groups} still corrupt: a restart does not repair a group."))?;
+    }
+    Ok(())
 }
 
 /// Reports that the page cache was read in place of the disk, if it was.
@@ -156,7 +172,7 @@ fn heading(report: &VerifyReport) -> Vec<String> {
 fn list_intact(report: &VerifyReport, out: &mut Out) -> io::Result<()> {
     let bad = |segment: &SegmentReport| {
         let mut all = report.findings.iter();
-        all.any(|f| f.file == segment.file && f.severity > Severity::Note)
+        all.any(|f| f.file == segment.file && f.severity > Severity::Note && !is_group_warning(f))
             || report.troubles.iter().any(|trouble| trouble.concerns(&segment.file))
     };
     let intact: Vec<&SegmentReport> = report

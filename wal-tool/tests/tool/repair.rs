@@ -297,7 +297,11 @@ fn repair_of_a_multi_group_directory_reports_the_corrupt_group() {
     assert!(message.contains("CORRUPT  1 group (7): "), "{message}");
     let command = suggested_arguments(&message);
     let done = tool(home.path(), &command);
-    assert_eq!(code(&done), 0, "{done:?}");
+    assert_eq!(code(&done), 1, "{done:?}");
+    assert!(text(&done.stdout).contains("1 group still corrupt"), "{done:?}");
+    for command in ["verify n1", "groups n1", "status n1", "repair n1"] {
+        assert_eq!(code(&tool(home.path(), command)), 1, "{command}");
+    }
     let (groups, report) = Groups::open(&dir, Options::default()).expect("open the store");
     assert!(matches!(groups.get(7), Err(Error::Corrupt(_))), "{report}");
     for key in [8, 9] {

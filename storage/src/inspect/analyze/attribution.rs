@@ -120,7 +120,7 @@ impl Analyzer<'_> {
             let (severity, advice) = match number {
                 0 => (Severity::Error, "run wal-tool repair"),
                 _ => (
-                    Severity::Note,
+                    Severity::Warning,
                     "remove the group, add it again, and let it join as a new member",
                 ),
             };

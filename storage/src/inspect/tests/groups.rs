@@ -267,9 +267,9 @@ fn a_group_already_marked_corrupt_is_reported_as_a_note() {
     assert!(errors.count() > 0);
     groups(&fs).close().expect("close cleanly");
     let found = verify_fully(&fs);
-    assert!(found.outcome().code() <= 1, "{:#?}", found.findings);
-    let note = found.findings.iter().find(|finding| finding.code == Code::W106).expect("a note");
-    assert_eq!((note.severity, &*note.groups), (Severity::Note, &[Some(7)][..]));
+    assert_eq!(found.outcome(), Outcome::Heals, "{:#?}", found.findings);
+    let w106 = found.findings.iter().find(|finding| finding.code == Code::W106).expect("W106");
+    assert_eq!((w106.severity, &*w106.groups), (Severity::Warning, &[Some(7)][..]));
     let corrupt = found.groups.iter().filter(|group| group.condition == Condition::Corrupt);
     assert_eq!(corrupt.map(|group| group.key).collect::<Vec<_>>(), [Some(7)]);
 }

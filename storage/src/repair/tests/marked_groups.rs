@@ -76,3 +76,12 @@ fn a_group_that_is_known_to_have_been_healthy_is_restored_without_its_row() {
         assert_eq!(repair(&fs), None, "{is_opened} {is_reopened}");
     }
 }
+
+#[test]
+fn a_store_with_a_corrupt_group_is_not_clean() {
+    let (fs, groups) = store(1);
+    groups.close().unwrap();
+    fs.zero(Dir::Root, &newest(&fs), 0..BATCHES_OFFSET);
+    assert_eq!(repair(&fs), Some(Obstacle::VoteMayBeLost));
+    assert_eq!(plan(&fs, &RepairOptions::default()).unwrap().outcome, Outcome::Heals);
+}
