@@ -19,7 +19,7 @@ pub(super) fn usable_snapshot(log: &Log) -> Result<Option<EntryId>, Error> {
         return if first == 1 { Ok(None) } else { Err(Error::NoSnapshot { first }) };
     };
     let can_replay = first == 1 && log.id_at(mark.id.index).ok() == Some(mark.id);
-    match log.snapshots().usable(mark.id, first) {
+    match log.snapshots().usable_matching(mark.id, first, |index| log.id_at(index).ok()) {
         Ok(usable) => Ok(Some(usable.id)),
         Err(error @ LogError::Corrupt(_)) if can_replay => {
             tracing::warn!(%error, "the snapshot is corrupt; replaying the whole log instead");

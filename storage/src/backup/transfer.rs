@@ -21,7 +21,7 @@ use crate::{
     directory::Inventory,
     error::{Error, Result},
     fs::{Dir, File, Fs, reread::Retries},
-    inspect::{Code, Role, SegmentReport, VerifyOptions, VerifyReport, verify},
+    inspect::{Code, Condition, Role, SegmentReport, VerifyOptions, VerifyReport, verify},
     layout::{Classified, SegmentId, SnapshotName, classify, index_name, segment_name},
     segment::header::{BATCHES_OFFSET, SegmentHeader},
 };
@@ -56,7 +56,11 @@ impl BackupAttempt<'_> {
         if is_live && !source.segments.is_empty() {
             self.live_snapshots(source)?;
         } else {
-            source.snapshots.iter().try_for_each(|s| self.file(Dir::Snapshots, &s.name, None))?;
+            for snapshot in &source.snapshots {
+                if !self.is_of_truncated_entries(&snapshot.name, source)? {
+                    self.file(Dir::Snapshots, &snapshot.name, None)?;
+                }
+            }
         }
         segments.try_for_each(|segment| self.segment(segment, source))?;
         // If the newest segment was sealed since it was copied, its index file would tell recovery
@@ -74,6 +78,26 @@ impl BackupAttempt<'_> {
         }
         debug_assert_eq!(first_duplicate(&self.files), None, "a file was overwritten");
         sync_all_names(self.to)
+    }
+
+    /// Returns whether an interrupted truncation has left this snapshot for the next open to remove.
+    /// The open recognizes it by its namesake in `quarantine/`, which a backup does not include.
+    fn is_of_truncated_entries(&self, file: &str, source: &VerifyReport) -> Result<bool> {
+        let Some(name) = SnapshotName::parse(file) else { return Ok(false) };
+        let log = match source.groups.binary_search_by_key(&name.group, |group| group.number) {
+            Ok(at) if source.groups[at].condition != Condition::Corrupt => &source.groups[at].log,
+            Err(_) if name.group == 0 => &source.summary,
+            _ => return Ok(false),
+        };
+        let is_past_end = log.window.is_some_and(|(_, next)| name.index >= next)
+            && log.mark.is_none_or(|mark| name.index > mark.id.index);
+        if !is_past_end {
+            return Ok(false);
+        }
+        match open(FileLocation::new(self.from, Dir::Quarantine, file)) {
+            Err(error) if error.is_not_found() => Ok(false),
+            other => other.map(|_| true),
+        }
     }
 
     /// Copies the snapshots of the groups that exist in the copy of the newest segment.

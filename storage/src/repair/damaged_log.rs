@@ -274,7 +274,11 @@ impl DamagedLog {
             Some(mark) if mark.id.index.saturating_add(1) < state.first => {
                 !self.has_covering_snapshot(names)?
             }
-            Some(mark) => unless_lost(self.snapshots().usable(mark.id, state.first))?.is_none(),
+            Some(mark) => {
+                let id_at = |index| super::replica::known_id(&self.ledger, index);
+                let usable = self.snapshots().usable_matching(mark.id, state.first, id_at);
+                unless_lost(usable)?.is_none()
+            }
             None => self.salvaged.group0().is_stateless,
         };
         Ok(is_needed && is_lost)

@@ -101,7 +101,7 @@ pub(crate) fn merge(
 }
 
 /// Returns the id of the entry at `index`, which may also be the one just before the log's first.
-fn known_id(log: &Ledger, index: Index) -> Option<EntryId> {
+pub(super) fn known_id(log: &Ledger, index: Index) -> Option<EntryId> {
     log.certain_id(index).or(log.state.prev.filter(|prev| prev.index == index))
 }
 

@@ -186,10 +186,29 @@ impl SnapshotStore {
     /// The file is not compared with the mark's size and checksum, because a snapshot of the same
     /// entry may have replaced it just before a crash lost the new mark.
     ///
+    /// An older snapshot is selected by its index alone. Prefer [`Self::usable_matching`], which
+    /// also compares it with the log.
+    ///
     /// # Errors
     /// If no snapshot is usable, returns the error for the marked one: `Corrupt` (also if the file
     /// is missing, or has a sector that three reads have failed on), `NewerFormat` or `Io`.
     pub fn usable(&self, marked: EntryId, log_first: Index) -> Result<SnapshotInfo> {
+        self.usable_matching(marked, log_first, |_| None)
+    }
+
+    /// Like [`Self::usable`], but skips an older snapshot if the log has another entry at its
+    /// index. Such a file holds the state of entries that were dropped.
+    ///
+    /// `id_at` returns the log's id at an index, if it is known: `|index| log.id_at(index).ok()`.
+    ///
+    /// # Errors
+    /// As for [`Self::usable`].
+    pub fn usable_matching(
+        &self,
+        marked: EntryId,
+        log_first: Index,
+        id_at: impl Fn(Index) -> Option<EntryId>,
+    ) -> Result<SnapshotInfo> {
         let marked_error = match self.verify_with_retries(marked) {
             Ok(info) => return Ok(info),
             Err(e) if e.is_not_found() => {
@@ -205,10 +224,10 @@ impl SnapshotStore {
         let fits = |name: &SnapshotName| name.index < marked.index && log_first <= name.index + 1;
         for name in self.listing()?.into_keys().rev().filter(fits) {
             match self.open_named(name).and_then(SnapshotReader::verified_info) {
-                Ok(info) => return Ok(info),
+                Ok(info) if id_at(name.index).is_none_or(|id| id == info.id) => return Ok(info),
                 // This file may be usable, so the caller must not conclude that all are lost.
                 Err(e @ Error::Io { .. }) if !e.shows_loss() => return Err(e),
-                Err(_) => {}
+                Ok(_) | Err(_) => {}
             }
         }
         Err(marked_error)

@@ -86,3 +86,10 @@ fn the_log_does_not_grow_past_a_snapshot_that_the_open_failed_to_remove() {
         }
     }
 }
+
+#[test]
+fn a_backup_omits_the_snapshot_that_an_interrupted_truncation_left() {
+    let copy = SimFs::new(2);
+    crate::backup::backup(&unfinished_truncation(), &copy, &mut |_| {}).unwrap();
+    assert_eq!(snapshot_indexes(&open(&copy).unwrap()), [3]);
+}

@@ -63,6 +63,15 @@ fn marked_snapshot_that_stays_unreadable_is_corruption() {
 }
 
 #[test]
+fn older_snapshot_of_an_entry_that_the_log_has_replaced_is_skipped() {
+    let (fs, store) = with(&[20, 30, 40]);
+    corrupt(&fs, 40);
+    let id_at = |index| Some(if index < 25 { id(index) } else { EntryId::new(index, 6) });
+    assert_eq!(store.usable_matching(id(40), 1, id_at).unwrap().id, id(20));
+    assert!(matches!(store.usable_matching(id(40), 31, id_at), Err(Error::Corrupt(_))));
+}
+
+#[test]
 fn missing_marked_snapshot_is_corruption() {
     let (fs, store) = with(&[30]);
     match store.usable(id(40), 32).unwrap_err() {

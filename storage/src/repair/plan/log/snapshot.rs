@@ -16,13 +16,23 @@ use crate::{
 impl LogPlanner<'_> {
     /// Updates the mark in `plan`, and lists the snapshots to fetch and to remove.
     pub(super) fn choose_snapshot(&self, plan: &mut LogPlan) -> Result<()> {
+        self.choose_mark(plan)?;
+        let LogState { next, mark, .. } = plan.state;
+        // Once the log has grown again, such a file would pass for a snapshot of the new entries.
+        let is_past_end =
+            |id: EntryId| id.index >= next && mark.is_none_or(|mark| id.index > mark.id.index);
         for file in self.snapshots() {
-            if file.sound && !self.is_truncated(file.id) {
+            if file.sound && !self.is_truncated(file.id) && !is_past_end(file.id) {
                 plan.usable_snapshots.push(file.clone());
             } else {
                 plan.unusable_snapshots.push(file.name.clone());
             }
         }
+        Ok(())
+    }
+
+    /// Updates the mark in `plan`, and adds the step that changes the snapshot, if any.
+    fn choose_mark(&self, plan: &mut LogPlan) -> Result<()> {
         if let Some(id) = self.find_lost_mark(plan) {
             if id.index < plan.state.first && plan.state.mark.is_none() {
                 plan.state.prev.get_or_insert(id);
