@@ -317,11 +317,30 @@ fn losses(plan: &Plan, out: &mut Out) -> io::Result<()> {
         out.line(&format!("  {log} {} becomes {}", window(plan.before), window(plan.after)))?;
     }
     dropped(plan, out)?;
+    missing_groups(plan, out)?;
     if plan.to_accept().is_none() && plan.hopeless.is_none() {
         out.line("  no entry is dropped")?;
     }
     warnings(plan, out)?;
     groups(plan, out)
+}
+
+/// Prints the groups that are missing after the repair, because the damage destroyed their keys.
+fn missing_groups(plan: &Plan, out: &mut Out) -> io::Result<()> {
+    let count = plan.dropped_group_count() as u64;
+    if count > 0 {
+        let word = out.styled(Style::Bad, "LOST");
+        let groups = number::count(count, "group");
+        let text = format!("{groups} with all entries, snapshots and votes: the keys are lost");
+        paragraph(&format!("  {word}  "), &text, out)?;
+    }
+    if !plan.replica_only_groups.is_empty() {
+        let keys: Vec<String> = plan.replica_only_groups.iter().map(u64::to_string).collect();
+        let keys = keys.join(", ");
+        let text = format!("only the replica has these groups, which may be lost here: {keys}");
+        paragraph("  ", &text, out)?;
+    }
+    Ok(())
 }
 
 /// Prints the entries that the plan drops at either end of the selected log.
@@ -461,6 +480,7 @@ fn print_applied(applied: &Applied, dir: &Path, backup: &Path, out: &mut Out) ->
     out.line(&format!("  backup: {}", backup.display()))?;
     let verdict = out.styled(Style::Strong, report.outcome().name());
     out.line(&format!("RESULT  {verdict} after full verification"))?;
+    verify::print_corrupt_groups(report, out)?;
     if plan.vows_doubtful {
         out.line(verify::VOTE_WARNING)?;
     }
@@ -517,6 +537,9 @@ fn object(plan: &Plan, dir: &Path) -> Value {
     if !plan.groups.is_empty() {
         object["groups"] = plan.groups.iter().map(group).collect();
         object["group"] = json!(plan.group);
+    }
+    if !plan.replica_only_groups.is_empty() {
+        object["replica_only_groups"] = json!(plan.replica_only_groups);
     }
     object
 }

@@ -13,7 +13,8 @@
 //! INVARIANT: a lost batch may have truncated the entries before it. Those entries are *suspect*,
 //! and are not usable until one of the following confirms them:
 //!
-//! - The commit index at the time of the gap, because committed entries are never truncated.
+//! - The commit index at the time of the gap. Only a repair drops committed entries, and it removes
+//!   them from the chain or records that in two segments.
 //! - A later entry or hard state with the same term. Only a leader of a newer term replaces
 //!   entries, and by Log Matching a confirmed entry confirms all entries before it.
 

@@ -13,7 +13,10 @@
 mod group;
 mod replay;
 
-use std::{collections::BTreeMap, ops::ControlFlow};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::ControlFlow,
+};
 
 pub(crate) use self::group::SalvagedLog;
 use crate::{
@@ -56,6 +59,9 @@ pub(crate) struct Salvage {
     pub(crate) is_newest_lost: bool,
     /// Some lost batches cannot be attributed to a group, so an open refuses all groups.
     pub(crate) has_unattributed_gap: bool,
+    /// The groups that batches or snapshot files name, but whose keys were lost in an unattributed
+    /// gap. They are not in `logs`, although nothing shows that they were removed.
+    pub(crate) keyless_groups: BTreeSet<GroupNumber>,
     /// The highest sequence number of a valid batch.
     pub(crate) last_seq: u64,
     /// The first read error, if any. Data that could not be read because of such an error may still
@@ -120,6 +126,12 @@ pub(crate) fn salvage(
         log.drop_invalid_slots(&store.codec, store.log_id, newest)?;
     }
     store.adopt_snapshot(fs, names)?;
+    if records_writers && store.has_unattributed_gap {
+        store.keyless_groups.extend(names.group_snapshots.keys().map(|(number, ..)| *number));
+        store.keyless_groups.retain(|number| !store.logs.contains_key(number));
+    } else {
+        store.keyless_groups.clear();
+    }
     for log in store.logs.values_mut() {
         log.restore_prev();
     }

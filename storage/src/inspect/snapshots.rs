@@ -97,7 +97,14 @@ fn check_file(
     let path = fs.file_path(Dir::Snapshots, &file.name);
     let note = |detail| Finding::new(Code::W103, Severity::Note, &path, detail);
     let Ok(at) = report.groups.binary_search_by_key(&number, |group| group.number) else {
-        let detail = "its group was removed; the file will be deleted automatically";
+        let may_be_lost = report.findings.iter().any(|finding| {
+            let is_loss = finding.is_gap() || finding.is_lost_file();
+            is_loss && finding.severity == Severity::Error && finding.numbers.is_empty()
+        });
+        let detail = match may_be_lost {
+            true => "its group was removed, or the damage destroyed the record of the group",
+            false => "its group was removed; the file will be deleted automatically",
+        };
         return report.findings.push(note(detail));
     };
     let group = &report.groups[at];

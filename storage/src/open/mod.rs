@@ -256,7 +256,8 @@ fn diagnose(shared: &Arc<dyn Fs>, options: &Options) -> Result<Diagnosis> {
     let (chain, builders) = load_chain(shared, &inventory.segments, &header, &outline)?;
     let file_len = found.len;
     let segment = Arc::new(found.into_segment(outline.group0().end()));
-    let is_small = is_small_and_intact(&outline, replace_max(options));
+    let is_small = is_small_and_intact(&outline, replace_max(options))
+        && !(header.confines_damage() && outline.may_record_repair(header.initial_synced_len));
     let replaces_tail = is_small
         && outline.ending.row == Some(Row::Zeros)
         && outline.ending.verdict == Verdict::CleanEnd;

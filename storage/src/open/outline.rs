@@ -110,6 +110,23 @@ impl SegmentOutline {
         (first, lowest)
     }
 
+    /// Returns whether the segment may have been written by a repair that dropped entries: it was
+    /// created with a truncation or reset of a group whose row reports a loss.
+    ///
+    /// Older segments that other groups need may still show those entries as committed. Such a
+    /// segment is therefore sealed and not replaced, so that its successor's State is a second
+    /// record of the truncation.
+    pub(super) fn may_record_repair(&self, initial_synced_len: u64) -> bool {
+        let has_loss =
+            |number| self.rows.get(&number).is_some_and(|row| row.state.maybe_lost.is_some());
+        let drops = |change: &Change| matches!(change, Change::Truncate(_) | Change::Reset(..));
+        let mut initial = self.batches.iter().take_while(|item| item.end <= initial_synced_len);
+        initial.any(|item| {
+            let mut groups = item.changes.iter().flat_map(GroupChanges::per_group);
+            groups.any(|group| has_loss(group.number) && group.changes.iter().any(drops))
+        })
+    }
+
     /// Returns the position of the record at whose end the segment can be sealed. That is the last
     /// record that is proven durable and ends before the block containing the first unproven
     /// record. See "Succession" in docs/format.md.

@@ -154,6 +154,9 @@ pub struct Loss {
 }
 
 impl Loss {
+    /// Stands for all entries of the groups that a plan drops, whose ranges are unknown.
+    const WHOLE_GROUPS: Self = Self { first: 0, last: None, complete: 0, committed: 0 };
+
     /// Combines this range with a `later` one.
     const fn through(self, later: Self) -> Self {
         let complete = self.complete.saturating_add(later.complete);
@@ -202,6 +205,8 @@ pub enum Step {
     /// Rebuild the log of the group with this key. The steps that directly follow and that concern
     /// entries or snapshots apply to that group.
     RebuildGroup(u64),
+    /// Drop the group with this internal number, because no record of its key survives.
+    DropGroup(u32),
 }
 
 impl fmt::Display for Step {
@@ -243,6 +248,9 @@ impl fmt::Display for Step {
             Self::Remove(name) => write!(f, "remove {name}"),
             Self::Open => f.write_str("open the log once, and close it"),
             Self::RebuildGroup(key) => write!(f, "rebuild the log of group {key}"),
+            Self::DropGroup(number) => {
+                write!(f, "drop the group with internal number {number}, whose key is lost")
+            }
         }
     }
 }
@@ -348,6 +356,9 @@ pub struct Plan {
     /// The result for each added group, ordered by key. The other fields that describe entries and
     /// hard state refer to the log that [`Plan::group`] names.
     pub groups: Vec<GroupPlan>,
+    /// The keys of the groups that only the replica has, if the damage may have destroyed the
+    /// record that added them to this directory. The repair does not restore them.
+    pub replica_only_groups: Vec<u64>,
     /// The steps in execution order. Empty if there is nothing to do.
     pub steps: Vec<Step>,
     /// The reason why the log cannot be repaired, if it cannot.
@@ -373,10 +384,17 @@ impl Plan {
         self.steps.is_empty() && self.hopeless.is_none()
     }
 
+    /// Returns the number of groups that the plan drops because their keys are lost.
+    #[must_use]
+    pub fn dropped_group_count(&self) -> usize {
+        self.steps.iter().filter(|step| matches!(step, Step::DropGroup(_))).count()
+    }
+
     /// Returns the range that the caller must confirm in [`ApplyOptions::accept`], if any.
     ///
     /// If the plan drops entries at both ends, the range extends from the first entry of
     /// [`Plan::trimmed`] to the last of [`Plan::loss`]. Its counts omit the entries that are kept.
+    /// If the plan [drops a group](Step::DropGroup), the range is `0..`.
     #[must_use]
     pub fn to_accept(&self) -> Option<&Loss> {
         self.dropped.as_ref()
@@ -396,6 +414,12 @@ impl Plan {
             ways.push(
                 "each corrupt group: remove it, add it again under its key, and let it join its \
                  peers as a new member; under its old identity it must not vote",
+            );
+        }
+        if self.dropped_group_count() > 0 || !self.replica_only_groups.is_empty() {
+            ways.push(
+                "each group that is missing after the repair: add it again under its key, and let \
+                 it join its peers as a new member; under its old identity it must not vote",
             );
         }
         if self.is_trim_uncovered {

@@ -10,13 +10,14 @@
 //!
 //! INVARIANT: only the selected log can lose an entry or be opened with a possibly lost vote,
 //! because the plan reports both for that log alone. Any other group is either restored from the
-//! replica without such a loss or left as it is.
+//! replica without such a loss or left as it is. The exception is a group whose key is lost: the
+//! plan drops it with a step of its own, which the caller must accept.
 
 mod diagnosis;
 mod log;
 mod segment;
 
-use std::{fmt, sync::Arc};
+use std::{collections::BTreeSet, fmt, sync::Arc};
 
 use bytes::Bytes;
 
@@ -134,7 +135,9 @@ impl RepairRequest<'_> {
             return Err(Refusal::Plaintext.into());
         }
         plan.vows_doubtful |= report.findings.iter().any(|finding| finding.code == Code::W107);
-        plan.dropped = plan.trimmed.into_iter().chain(plan.loss).reduce(Loss::through);
+        let groups = (plan.dropped_group_count() > 0).then_some(Loss::WHOLE_GROUPS);
+        let losses = [groups, plan.trimmed, plan.loss, groups];
+        plan.dropped = losses.into_iter().flatten().reduce(Loss::through);
         plan.compute_digest(inventory);
         Ok(plan)
     }
@@ -184,6 +187,14 @@ impl Planner<'_> {
                 Some(fs) => Some(read_replica(fs, self.options)?),
                 None => None,
             };
+        let may_lack_groups = store.has_unattributed_gap
+            && store.newest().header.format.lists_groups()
+            && !self.mode.rewrite_all;
+        if let Some(replica) = replica.as_ref().filter(|_| may_lack_groups) {
+            let ours: BTreeSet<_> = store.logs.values().filter_map(|log| log.key).collect();
+            let theirs: BTreeSet<_> = replica.logs.values().filter_map(|log| log.key).collect();
+            plan.replica_only_groups = theirs.difference(&ours).copied().collect();
+        }
         let mut logs = Vec::new();
         if rebuilds_selected {
             let planner = self.log_planner(log, replica.as_ref());
@@ -279,7 +290,7 @@ impl Planner<'_> {
                 Ok(rebuilt) if rebuilt.hopeless.is_some() || rebuilt.has_snapshot_gap() => {
                     Err(Obstacle::SnapshotLost)
                 }
-                Ok(rebuilt) if rebuilt.loss.is_some() || rebuilt.state.next <= log.commit_seen => {
+                Ok(rebuilt) if rebuilt.loss.is_some() || log.has_committed(rebuilt.state.next) => {
                     Err(Obstacle::EntriesLost(rebuilt.state.next))
                 }
                 Ok(rebuilt) => Ok(rebuilt),
@@ -324,7 +335,12 @@ impl Planner<'_> {
             SegmentSpec::after_intact(id, store, logs.remove(0), &self.report.findings)
         };
         let replaced = store.segments.iter().filter(|segment| Some(segment.header.id) > write.kept);
-        plan.bytes += replaced.map(|segment| segment.end).sum::<u64>();
+        // A truncation of a single log copies nothing from a segment that has only dropped entries.
+        let last_kept = self.repair_options.keep_to.filter(|_| !write.header.confines_damage());
+        let sources = last_kept.map(|last| self.selected.log.segments_up_to(last));
+        let is_source = |id| sources.as_ref().is_none_or(|sources| sources.contains(&id));
+        let copied = replaced.filter(|segment| is_source(segment.header.id));
+        plan.bytes += copied.map(|segment| segment.end).sum::<u64>();
         if plan.bytes > SEGMENT_MAX && !self.mode.rewrite_all {
             plan.hopeless = Some(format!(
                 "{} bytes do not fit in one segment: recover the log into a new directory",
@@ -341,12 +357,21 @@ impl Planner<'_> {
         let is_replaced = |id: &SegmentId| {
             (*id >= oldest && Some(*id) > write.kept) || self.diagnosis.foreign.contains(id)
         };
-        let drops_data =
-            plan.loss.is_some() || plan.groups.iter().any(|g| g.fate == GroupOutcome::Corrupt);
+        // `recover` leaves the directory as it is, and so drops no group.
+        let keyless = self.selected.store.keyless_groups.iter().filter(|_| !self.mode.rewrite_all);
+        let keyless: BTreeSet<_> = keyless.copied().collect();
+        let files = self.inventory.snapshot_files().map(|(name, _)| name);
+        let orphans = files.filter(|name| keyless.contains(&name.group));
+        let orphans: Vec<_> = orphans.map(|name| name.file_name()).collect();
+        let drops_data = plan.loss.is_some()
+            || !keyless.is_empty()
+            || plan.groups.iter().any(|g| g.fate == GroupOutcome::Corrupt);
         let is_preserved = |id: &SegmentId| {
             let name = segment_name(*id);
             let findings = self.report.findings.iter().filter(|f| f.file_name() == name);
-            let severity = findings.map(|finding| finding.severity).max();
+            // W106 names the newest segment, but is not damage to that file.
+            let damage = findings.filter(|f| f.code != Code::W106 || f.severity == Severity::Error);
+            let severity = damage.map(|finding| finding.severity).max();
             if is_replaced(id) {
                 return drops_data || severity > Some(Severity::Note);
             }
@@ -357,7 +382,8 @@ impl Planner<'_> {
         let steps = &mut plan.steps;
         let preserved = segments.keys().copied().filter(is_preserved).map(segment_name);
         let snapshots = write.logs.iter().flat_map(|log| log.unusable_snapshots.clone());
-        steps.extend(preserved.chain(snapshots).map(Step::Quarantine));
+        steps.extend(preserved.chain(snapshots).chain(orphans.clone()).map(Step::Quarantine));
+        steps.extend(keyless.into_iter().map(Step::DropGroup));
         for log in &write.logs {
             steps.extend(log.steps());
         }
@@ -366,7 +392,7 @@ impl Planner<'_> {
         let segments = segments.keys().copied().filter(is_replaced).map(segment_name);
         let indexes = indexes.keys().copied().filter(is_replaced).map(index_name);
         let snapshots = write.logs.iter().flat_map(LogPlan::removed_snapshots);
-        steps.extend(segments.chain(indexes).chain(snapshots).map(Step::Remove));
+        steps.extend(segments.chain(indexes).chain(snapshots).chain(orphans).map(Step::Remove));
         steps.push(Step::Open);
     }
 }
@@ -402,6 +428,7 @@ impl Plan {
             vows_doubtful: false,
             slots_doubtful: false,
             groups: Vec::new(),
+            replica_only_groups: Vec::new(),
             steps: Vec::new(),
             hopeless: report.troubles.first().map(|e| format!("cannot read the whole log: {e}")),
             bytes: 0,

@@ -123,6 +123,8 @@ fn plan() -> Fields {
         // Present only for multi-group directories.
         ("groups?", list(part("a.group-plan"))),
         ("group?", or_null(count())),
+        // The keys that only the replica has, if the damage may have destroyed them here.
+        ("replica_only_groups?", list(count())),
     ])
 }
 

@@ -1,6 +1,6 @@
 //! What the salvage knows about one group, and the effect of each record on it. Does no I/O.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use crate::{
     batch::{
@@ -11,7 +11,7 @@ use crate::{
         },
         state::{LogState, RECOVERY_SLOT},
     },
-    entry::LogId,
+    entry::{Index, LogId},
     envelope::Codec,
     error::{Reason, Result},
     inspect::{
@@ -243,6 +243,21 @@ impl SalvagedLog {
     pub(super) fn confirm_latest_term(&mut self) {
         let state = &self.ledger.state;
         self.ledger.confirm_term(state.hard_state.term.max(state.last_term()));
+    }
+
+    /// Returns whether a record shows `index` as committed. Commit index 0 shows no entry.
+    pub(crate) const fn has_committed(&self, index: Index) -> bool {
+        self.commit_seen > 0 && index <= self.commit_seen
+    }
+
+    /// Returns the segments that hold the intact entries up to and including `last`.
+    pub(crate) fn segments_up_to(&self, last: Index) -> BTreeSet<SegmentId> {
+        let ranges = self.ledger.ranges.iter().take_while(|range| range.first <= last);
+        let segments = ranges.filter_map(|range| match range.status {
+            EntryStatus::Intact { location, .. } => Some(location.segment),
+            EntryStatus::BadPayload { .. } | EntryStatus::Missing => None,
+        });
+        segments.collect()
     }
 
     /// Returns a commit index that covers no entry that a lost batch may have replaced.

@@ -151,6 +151,10 @@ impl SegmentReplay<'_> {
         }
         self.apply_indexed_losses(scanned);
         self.infer_unmarked_groups();
+        if is_last {
+            let keyless = self.store.logs.values().filter(|log| log.key.is_none());
+            self.store.keyless_groups = keyless.map(|log| log.number).collect();
+        }
         // Drop destroyed groups, unless the damage hides which groups exist.
         if self.attribution.first_unattributed().is_none_or(|gap| gap.prev_seq.is_some()) {
             self.store.logs.retain(|number, _| *number == 0 || latest.others.contains_key(number));

@@ -118,8 +118,7 @@ impl LogPlanner<'_> {
             staged_end = Some(staged.log.ledger.state.next);
         }
         let Ledger { state, is_end_lost, .. } = &log.ledger;
-        let committed_end =
-            if *is_end_lost { 0 } else { state.hard_state.commit.saturating_add(1) };
+        let committed_end = if *is_end_lost { 0 } else { state.first_uncommitted() };
         let end = state.next.max(staged_end.unwrap_or(committed_end));
         let planner = LogPlanner { ours: LogSource { log: &log, ..self.ours }, ..*self };
         let plan = planner.plan_up_to(end)?;
@@ -231,7 +230,7 @@ impl LogPlanner<'_> {
         let key = log.key;
         let mut plan = LogPlan { number, new_number: number, key, ..LogPlan::default() };
         // A replica makes up for a lost end only if it has all the entries known to be committed.
-        let lacks_committed = log.commit_seen > 0 && next <= log.commit_seen;
+        let lacks_committed = log.has_committed(next);
         if next < end || (ledger.is_end_lost && (self.theirs.is_none() || lacks_committed)) {
             plan.loss = Some(self.loss(next, (!ledger.is_end_lost).then(|| end - 1)));
         }

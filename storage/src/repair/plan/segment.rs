@@ -70,7 +70,8 @@ impl SegmentSpec {
         Self::single_log(new_header(store, id, predecessor), None, log)
     }
 
-    /// Plans a single-log segment that follows the newest intact segment with live entries.
+    /// Plans a single-log segment that follows the newest intact segment with live entries and
+    /// without dropped ones.
     pub(super) fn after_intact(
         id: SegmentId,
         store: &Salvage,
@@ -89,7 +90,11 @@ impl SegmentSpec {
         let sealed = intact.map_while(|segment| Some((segment.sealed?, segment.last)));
         let live =
             sealed.filter_map(|(kept, last)| Some((kept, last.filter(|l| l.index >= first)?)));
-        let Some((kept, last)) = live.last() else { return Self::replacing_all(id, store, log) };
+        // Dropped entries would come back if damage destroyed the record of their truncation.
+        let keepable = live.filter(|(_, last)| log.loss.is_none() || last.index < next);
+        let Some((kept, last)) = keepable.last() else {
+            return Self::replacing_all(id, store, log);
+        };
         let moved = store.group0().ledger.ranges.iter().find(|range| match range.status {
             EntryStatus::Intact { location, .. } => location.segment > kept.id,
             EntryStatus::BadPayload { .. } | EntryStatus::Missing => true,

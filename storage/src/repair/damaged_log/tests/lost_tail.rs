@@ -1,7 +1,25 @@
 //! Damage to a log that has already lost committed entries.
 
 use super::*;
-use crate::repair::{ApplyOptions, RepairOptions, apply};
+use crate::repair::plan;
+
+/// Truncates after `last` as earlier releases did, which kept every sealed segment.
+fn truncate_keeping_segments(fs: &SimFs, last: Index) {
+    let request = RepairOptions { keep_to: Some(last), ..RepairOptions::default() };
+    let mut planned = plan(fs, &request).unwrap();
+    planned.steps.clear();
+    let work = planned.work.as_mut().unwrap();
+    let mut newest_first = work.local.segments.iter().rev();
+    let (sealed, end) = newest_first.find_map(|it| it.sealed.zip(it.last)).unwrap();
+    let write = work.write.as_mut().unwrap();
+    write.header.predecessor = Some(sealed);
+    write.logs[0].state.next = end.index + 1;
+    write.logs[0].state.last = Some(end);
+    write.logs[0].skip_to(last + 1);
+    let dir: Arc<dyn Fs> = Arc::new(fs.clone());
+    let how = ApplyOptions { options: options(), ..ApplyOptions::default() };
+    execute(&dir, &request, &planned, &how).unwrap();
+}
 
 #[test]
 fn a_log_that_ends_before_an_earlier_commit_index_has_lost_its_tail() {
@@ -9,14 +27,7 @@ fn a_log_that_ends_before_an_earlier_commit_index_has_lost_its_tail() {
     // indexes in the older segments must be enough to report it.
     const KEPT: Index = COUNT - 5;
     let fs = healthy(1);
-    let dir: Arc<dyn Fs> = Arc::new(fs.clone());
-    let repair_options = RepairOptions { keep_to: Some(KEPT), ..RepairOptions::default() };
-    let how = ApplyOptions {
-        accept: Some(KEPT + 1..=COUNT),
-        options: options(),
-        ..ApplyOptions::default()
-    };
-    apply(&dir, &repair_options, &how).unwrap();
+    truncate_keeping_segments(&fs, KEPT);
     open(&fs).close().unwrap();
     corrupt_header(&fs, 14);
 
