@@ -199,11 +199,9 @@ async fn prepare_machine<C: Config>(
     let applied = applied_id.as_ref().map(|id| id.index);
     let (_, last) = backend.ids();
     let is_ahead = applied > last.map(|id| id.index);
-    if !is_ahead && check_machine(backend, applied).is_ok() {
-        return Ok(());
-    }
     let snapshot = machine.get_current_snapshot().await.map_err(Error::raft)?;
-    let covered = snapshot.and_then(|snapshot| snapshot.meta.last_log_id).map(|id| id.index);
+    let covered_id = snapshot.and_then(|snapshot| snapshot.meta.last_log_id);
+    let covered = covered_id.as_ref().map(|id| id.index);
     // openraft applies entries before the log has synced them, and at the next start purges up to
     // the applied entry. 0.10.0-alpha.37 does so even if that is past the snapshot.
     if is_ahead
@@ -212,10 +210,10 @@ async fn prepare_machine<C: Config>(
     {
         builder.build_snapshot().await.map_err(Error::raft)?;
     }
-    if let Some(applied) = applied_id {
-        close_gap(backend, entry_id::<C>(&applied)?).await?;
-    }
     // openraft restores a machine that is behind from its current snapshot.
+    if let Some(restored) = applied_id.max(covered_id) {
+        close_gap(backend, entry_id::<C>(&restored)?).await?;
+    }
     check_machine(backend, covered.max(applied))
 }
 

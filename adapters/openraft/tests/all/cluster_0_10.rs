@@ -134,3 +134,24 @@ async fn a_node_restarts_after_its_own_state_machine_has_applied_unsynced_entrie
     let snapshot = node.get_snapshot().await.unwrap().unwrap();
     assert_eq!(snapshot.meta.last_log_id, Some(id(1, 2, 5)));
 }
+
+/// A power cut has lost the purge after an installation, and the machine starts without its state.
+#[tokio::test(start_paused = true)]
+async fn a_log_that_ends_before_the_snapshot_of_a_transient_machine_is_purged_at_the_start() {
+    let snapshots = LogStore::inline(open_logs(&new_disk(1, 1), 1).remove(0));
+    let open = || StateMachine::<C, Lines, MessagePack>::open(&snapshots, Lines::default());
+    let (mut earlier, mut machine) = (open().unwrap(), open().unwrap());
+    earlier
+        .apply(stream::iter((0..=20).map(|index| Ok((entry(2, 1, index), None)))))
+        .await
+        .unwrap();
+    earlier.get_snapshot_builder().await.build_snapshot().await.unwrap();
+    assert_eq!(machine.applied_state().await.unwrap().0, None);
+    let log = open_logs(&new_disk(2, 1), 1).remove(0);
+    let (reader, mut log) = (log.reader(), LogStore::inline(log));
+    log.save_vote(&VoteOf::<C>::new_committed(4, 2)).await.unwrap();
+    log.append([entry(3, 5, 0)], IOFlushed::noop()).await.unwrap();
+
+    let _node = Node::start(1, Arc::default(), Link::default(), log, machine).await.unwrap();
+    assert_eq!(reader.prev_id().map(|id| id.index), Some(20));
+}
