@@ -14,6 +14,10 @@
 //! The last step repeats until the target excludes no log, so a cluster that the plain library
 //! would keep available is available after the grace period.
 //!
+//! A node without a membership cannot probe the voters, so it waits until a leader or a candidate
+//! contacts it. It refuses candidates only for the time that an election takes, because it knows of
+//! no absent voter to wait for.
+//!
 //! INVARIANT: a target never becomes invalid, so the lowest one is kept. Otherwise the target would
 //! rise with every new write in the cluster, and a node under write load might never reach it.
 //!
@@ -219,11 +223,14 @@ impl<N: Ord + Clone + Debug, P: Ord + Clone + Debug + Default> Recovery<N, P> {
         self.poll_count += 1;
         self.reports.retain(|_, report| report.seen_at >= oldest_recent_poll);
         let peers: BTreeSet<&N> = configs.iter().flatten().filter(|id| **id != self.id).collect();
-        self.complete_round(&peers);
+        let has_voters = configs.iter().any(|voters| !voters.is_empty());
+        if has_voters {
+            self.complete_round(&peers);
+        }
         let is_present = |id: &&N| **id == self.id || self.reports.contains_key(id);
         let mut nonempty = configs.iter().filter(|voters| !voters.is_empty());
-        let has_majority =
-            nonempty.all(|voters| voters.iter().filter(is_present).count() > voters.len() / 2);
+        let has_majority = has_voters
+            && nonempty.all(|voters| voters.iter().filter(is_present).count() > voters.len() / 2);
         let has_leader = self.leader_seen_at.is_some_and(|at| at >= oldest_recent_poll);
         // A candidate may know a newer membership, in which a majority is reachable.
         let is_election_due = !has_leader && (has_majority || self.is_refusing_candidates());
@@ -236,7 +243,9 @@ impl<N: Ord + Clone + Debug, P: Ord + Clone + Debug + Default> Recovery<N, P> {
             return false;
         }
         let waited = now.saturating_duration_since(*self.grace_started.get_or_insert(now));
-        self.grace_period.is_some_and(|period| waited >= period) && self.relax_target()
+        let is_wait_over = self.grace_period.is_some_and(|period| waited >= period)
+            || (!has_voters && self.is_election_overdue());
+        is_wait_over && self.relax_target()
     }
 
     /// Starts the next round if every peer has answered the current one.

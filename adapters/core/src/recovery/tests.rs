@@ -45,6 +45,27 @@ fn a_sole_voter_never_waits() {
 }
 
 #[test]
+fn a_node_without_a_membership_waits_for_a_leader() {
+    let mut fixture = Fixture::new(&[&[], &[]]);
+    assert_eq!(fixture.run(100, &[]), None);
+    fixture.rule.report_leader(9);
+    assert_eq!(fixture.run(100, &[]), Some(9));
+}
+
+#[test]
+fn a_node_without_a_membership_accepts_the_newest_candidate_after_one_election() {
+    let mut fixture = Fixture::new(&[]);
+    fixture.rule.set_grace_period(None);
+    for _ in 0..3 {
+        assert!(!fixture.rule.accepts(&7));
+        fixture.rule.report(2, 5, None);
+        fixture.rule.report(3, 7, None);
+        fixture.run(1, &[]);
+    }
+    assert_eq!(fixture.run(100, &[]), Some(7));
+}
+
+#[test]
 fn the_grace_period_runs_only_while_a_majority_is_reachable() {
     let mut fixture = Fixture::new(&[&[1, 2, 3]]);
     assert_eq!(fixture.run(20, &[(2, 5)]), None);

@@ -388,3 +388,23 @@ fn a_recovering_node_learns_the_commit_index_from_an_idle_leader_that_does_not_a
     cluster.run(10);
     cluster.assert_committed(1, b"last");
 }
+
+#[test]
+fn a_joiner_that_lost_its_first_snapshot_receives_it_again() {
+    for is_its_vote_needed in [false, true] {
+        let mut cluster = Cluster::new(1, true);
+        let storage = cluster.node(1).mut_store();
+        let commit = storage.log().hard_state().commit;
+        let file = storage.begin_snapshot(commit, &voters(&[1, 2, 3])).unwrap();
+        storage.mark_snapshot(file.commit().unwrap()).unwrap();
+        // The leader still counts on what node 3 has acknowledged.
+        cluster.start(3, new_disk(3, 1));
+        restart_recovering(&mut cluster, 3, |log| assert!(log.save_term(2).is_ok()));
+        if is_its_vote_needed {
+            cluster.nodes.remove(&2);
+            cluster.restart(1);
+        }
+        cluster.recover();
+        assert!(cluster.node(3).raft.raft_log.committed >= commit);
+    }
+}

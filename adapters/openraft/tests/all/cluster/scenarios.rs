@@ -447,6 +447,24 @@ async fn a_log_that_ends_before_its_snapshot_in_a_later_term_is_purged_at_the_st
     cluster.write_everywhere("second").await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn new_nodes_that_lost_their_initial_membership_can_be_initialized() {
+    for ids in [&[1][..], &[1, 2, 3]] {
+        let mut cluster = Cluster { group_count: 1, ..Cluster::default() };
+        for &id in ids {
+            let disk = new_disk(id, 1);
+            let mut log = open_logs(&disk, 1).remove(0);
+            log.save_meta(u64::MAX, hardlog::Class::Ordered, &[1]).unwrap();
+            log.close().unwrap();
+            cluster.start(id, disk.kill_image()).await;
+        }
+        sleep(Duration::from_secs(60)).await;
+        assert!(cluster.node(1).recovery().is_some());
+        cluster.node(1).initialize(members(ids)).await.unwrap();
+        cluster.write_everywhere("first").await;
+    }
+}
+
 /// A network factory that is not `Clone`.
 struct Exclusive(Link);
 
