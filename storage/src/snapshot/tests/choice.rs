@@ -58,7 +58,7 @@ fn marked_snapshot_that_stays_unreadable_is_corruption() {
     fs.inject(Fault::once(When::Kind(Call::Read, fs.count(Call::Read)), Effect::Fail(EIO)));
     assert_eq!(store.usable(id(40), 41).unwrap().id, id(40));
     assert_eq!(fs.faults_triggered(), 1);
-    fs.make_unreadable(Dir::Snapshots, &name(id(40)), 20);
+    fs.make_unreadable(Dir::Snapshots, &name(id(40)), 2);
     assert!(matches!(store.usable(id(40), 41), Err(Error::Corrupt(_))));
 }
 
