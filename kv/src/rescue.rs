@@ -77,7 +77,7 @@ fn check_snapshot(dir: &Path, report: &VerifyReport, keys: &[MasterKey]) -> Resu
             shell::path(dir)
         )
         .into()),
-        Err(error) => Err(settings::encryption::explain(error).into()),
+        Err(error) => Err(settings::encryption::explain(error)),
         Ok(_) => Ok(()),
     }
 }

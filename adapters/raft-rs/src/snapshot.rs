@@ -94,7 +94,7 @@ impl LogStorage {
         let Some(mark) = self.log.snapshot_mark().filter(|mark| mark.id.index > stored_at) else {
             return Ok(());
         };
-        let usable = self.log.snapshots().usable(mark.id, self.log.first_log_index())?;
+        let usable = self.usable_snapshot(mark.id)?;
         // A snapshot that the application has marked by itself need not contain a membership.
         let taken_at = convert::decode_membership(&usable.meta).ok().map(|(index, _)| index);
         if taken_at == Some(usable.id.index) && usable.id.index > stored_at {
@@ -119,10 +119,15 @@ impl LogStorage {
     /// `Corrupt` or `Io` if a snapshot is marked but none is usable.
     pub fn restore(&self) -> Result<Option<(SnapshotMetadata, SnapshotReader)>> {
         let Some(mark) = self.log.snapshot_mark() else { return Ok(None) };
-        let store = self.log.snapshots();
-        let usable = store.usable(mark.id, self.log.first_log_index())?;
-        let file = store.open(usable.id)?;
+        let file = self.log.snapshots().open(self.usable_snapshot(mark.id)?.id)?;
         Ok(Some((metadata(&file)?, file)))
+    }
+
+    /// The `marked` snapshot or, if that is corrupt, an older one of the log's own entries.
+    fn usable_snapshot(&self, marked: EntryId) -> Result<hardlog::snapshot::SnapshotInfo> {
+        // The id of a snapshot lacks the entry's tag.
+        let id_at = |index| Some(EntryId::new(index, self.log.term_at(index).ok()?));
+        Ok(self.log.snapshots().usable_matching(marked, self.log.first_log_index(), id_at)?)
     }
 
     /// Implements [`Storage::snapshot`](tikv_raft::Storage::snapshot).

@@ -149,7 +149,10 @@ impl Restore {
             owner.and_then(|(.., value)| identity::decode(value)).ok_or(RestoreError::NotANode)?;
         let keys = keys.iter().filter(|_| report.mode == Mode::Encrypted).cloned();
         let snapshots = SnapshotStore::new(Arc::clone(&source), log_id, &Options::new().keys(keys));
-        let bases = usable_bases(&snapshots, summary, first)?;
+        let mut bases = usable_bases(&snapshots, summary, first)?;
+        // An older snapshot may hold the state of entries that a repair has dropped.
+        let is_marked = |base: &EntryId| summary.mark.is_some_and(|mark| mark.id == *base);
+        bases.retain(|base| is_marked(base) || !is_replaced(*base, &entries, &*source));
         let (Some(oldest), Some(newest)) = (bases.first(), bases.last()) else {
             let why = format!("no intact snapshot covers the entries before {first}");
             return Err(RestoreError::Corrupt(why));
@@ -291,6 +294,17 @@ fn lacks_acknowledged_data(report: &VerifyReport) -> bool {
     report.findings.iter().any(|finding| finding.code == Code::W107)
         || restriction::stored_reason(slot).is_some()
         || slot(DISOWNED_SLOT).is_some_and(|rejection| !rejection.is_empty())
+}
+
+/// Whether the log is known to have another entry at the index of `id`.
+fn is_replaced(id: EntryId, entries: &LiveEntries, source: &dyn Fs) -> bool {
+    let mut is_replaced = false;
+    // A read error fails the restore later, if it concerns a needed entry.
+    let _ = entries.entries(source, id.index..=id.index, &mut |row| {
+        is_replaced = matches!(row, LiveItem::Entry(entry) if entry.id.term != id.term);
+        ControlFlow::Break(())
+    });
+    is_replaced
 }
 
 /// The states from which a log that starts at `first` can be replayed, oldest first.

@@ -71,7 +71,9 @@ impl Backend {
     /// is corrupt, falls back to an older snapshot that the log's entries continue.
     pub(crate) fn restore_snapshot(&self) -> Result<Option<SnapshotReader>, Error> {
         let Some(mark) = self.log().snapshot_mark() else { return Ok(None) };
-        let mut info = self.snapshots.usable(mark.id, self.log().first_log_index())?;
+        let first = self.log().first_log_index();
+        let id_at = |index| self.log().id_at(index).ok();
+        let mut info = self.snapshots.usable_matching(mark.id, first, id_at)?;
         if info.id == STAGED_SNAPSHOT {
             // Unverified data is no fallback; report what is wrong with the marked snapshot.
             info = self.snapshots.verify(mark.id)?;

@@ -111,6 +111,20 @@ fn a_restore_fails_if_the_backup_lacks_the_required_data() {
 }
 
 #[test]
+fn a_snapshot_of_a_replaced_entry_is_not_restored() {
+    let mut cluster = Cluster::start(1);
+    let [first, last] = ["first", "last"].map(|command| write(&cluster, command));
+    cluster.shutdown(1);
+    let (mut log, _) = Log::open(cluster.dir(1), cluster.config(1).log).unwrap();
+    let store = log.snapshots();
+    store.begin(hardlog::EntryId::new(first, 99), b"").unwrap().commit().unwrap();
+    let mark = store.begin(log.id_at(last).unwrap(), b"").unwrap().commit().unwrap();
+    log.mark_snapshot(mark).unwrap();
+    log.close().unwrap();
+    assert_eq!(restored(&cluster, &Restore::plan(cluster.dir(1), Some(first)).unwrap()), ["first"]);
+}
+
+#[test]
 fn a_truncated_backup_is_restored_only_to_an_explicit_index() {
     let mut cluster = Cluster::start(1);
     let kept = write(&cluster, "kept");
