@@ -3,14 +3,16 @@
 //! The baseline writes whole pages into one zero-filled file. A log's writes start in the middle of
 //! a page, and cycle through several files that were first filled by the same writes.
 
-use std::{fs::File, io, os::unix::fs::FileExt, path::Path, time::Instant};
+use std::{fs::File, hint::black_box, io, os::unix::fs::FileExt, path::Path, time::Instant};
+
+use bytes::Bytes;
 
 use super::Plan;
 use crate::{
-    contender::TRIM_INTERVAL,
+    contender::{Contender, TRIM_INTERVAL},
     raw::RawFile,
     stats::Samples,
-    store::Result,
+    store::{HARDLOG, Result, Sync},
     table::{Figure, Quantity},
     trial::Trial,
 };
@@ -62,37 +64,58 @@ impl Cycle {
     }
 }
 
-/// Measures the rate of synced, unaligned writes for each of the plan's shapes.
+/// Measures the rate of synced writes for each of the plan's shapes: unaligned raw writes, the same
+/// with a checksum of each payload, and a steady log.
 ///
 /// # Errors
-/// Returns any I/O error.
+/// Returns any error from the log or the raw files.
 pub fn figures(plan: &Plan) -> Result<Vec<Figure>> {
     let mut figures = Vec::new();
     for shape in &plan.shapes {
         let scratch = plan.scratch()?;
-        let payload = shape.payloads().concat();
-        let mut cycle = Cycle::filled(scratch.path(), &payload)?;
+        let payloads = shape.payloads();
+        let mut cycle = Cycle::filled(scratch.path(), &payloads.concat())?;
         let mut raw = plan.raw_file(scratch.path())?;
-        let rounds =
-            plan.schedule().run_interleaved(|_| round(plan, &mut cycle, &mut raw, &payload))?;
-        let name = format!("unaligned raw files, {shape} + sync");
-        figures.push(WRITES.figure(&name, &rounds, 1));
-        figures.push(Figure::disturbance(&name, rounds.disturbance));
+        let log = Contender::steady(plan, &HARDLOG, scratch.path())?;
+        let rounds = plan
+            .schedule()
+            .run_interleaved(|_| round(plan, &mut raw, &mut cycle, &log, &payloads))?;
+        log.close()?;
+        let names = ["unaligned raw files", "unaligned raw files with checksums", "steady log"];
+        for (contender, name) in (1..).zip(names) {
+            figures.push(WRITES.figure(&format!("{name}, {shape} + sync"), &rounds, contender));
+        }
+        figures.push(Figure::disturbance(&format!("unaligned, {shape}"), rounds.disturbance));
     }
     Ok(figures)
 }
 
-fn round(plan: &Plan, cycle: &mut Cycle, raw: &mut RawFile, payload: &[u8]) -> Result<Vec<Trial>> {
-    let mut unaligned = Samples::default();
-    let mut aligned = Samples::default();
+fn round(
+    plan: &Plan,
+    raw: &mut RawFile,
+    cycle: &mut Cycle,
+    log: &Contender,
+    payloads: &[Bytes],
+) -> Result<Vec<Trial>> {
+    let payload = payloads.concat();
+    let [mut aligned, mut unaligned, mut checksummed, mut logged] = <[Samples; 4]>::default();
     let started = Instant::now();
-    while aligned.is_empty() || started.elapsed() < 2 * plan.span() {
+    while aligned.is_empty() || started.elapsed() < 4 * plan.span() {
+        for _ in 0..TURN_LEN {
+            aligned.time(|| raw.commit(&payload))?;
+        }
         for _ in 0..TURN_LEN {
             unaligned.time(|| cycle.append()?.sync_data())?;
         }
         for _ in 0..TURN_LEN {
-            aligned.time(|| raw.commit(payload))?;
+            checksummed.time(|| {
+                black_box(payloads.iter().fold(0, |all, payload| all ^ crc32fast::hash(payload)));
+                cycle.append()?.sync_data()
+            })?;
+        }
+        for _ in 0..TURN_LEN {
+            logged.time(|| log.append(payloads, Sync::Yes))?;
         }
     }
-    Ok(vec![aligned.into(), unaligned.into()])
+    Ok([aligned, unaligned, checksummed, logged].map(Trial::from).into())
 }
