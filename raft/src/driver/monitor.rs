@@ -26,7 +26,7 @@ pub(super) struct Monitor {
     target_index: Option<Index>,
     round_ticks: u32,
     caught_up: bool,
-    /// The term whose leader has last said that this node's replies do not reach it.
+    /// The term whose leader last reported that this node's replies do not reach it.
     unheard_in: Option<Term>,
     wait_ticks: u32,
     // The following fields record what has been logged.

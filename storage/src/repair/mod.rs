@@ -154,7 +154,7 @@ pub struct Loss {
 }
 
 impl Loss {
-    /// Stands for all entries of the groups that a plan drops, whose ranges are unknown.
+    /// Represents all entries of the groups that a plan drops, whose ranges are unknown.
     const WHOLE_GROUPS: Self = Self { first: 0, last: None, complete: 0, committed: 0 };
 
     /// Combines this range with a `later` one.
