@@ -268,6 +268,12 @@ fn an_invalid_hello_is_rejected_with_a_reason() {
         verdict_for(Hello { log_id: LogId([4; 16]), incarnation: 6, ..valid }),
         Verdict::Log
     );
+    // A refusal is recorded after its connection is closed, and could overtake the next one.
+    let started = Instant::now();
+    while fixture.two.refusals().count < 5 {
+        assert!(started.elapsed() < WAIT, "{:?}", fixture.two.refusals());
+        std::thread::yield_now();
+    }
     let mut other = Vec::new();
     valid.write(&mut other).unwrap();
     other[6] += 2;
