@@ -248,17 +248,18 @@ fn a_ready_with_a_snapshot_can_be_written_again_after_it_was_split() {
 fn a_lost_snapshot_falls_back_only_to_one_of_the_logs_own_entries() {
     let disk = SimFs::new(9);
     let mut storage = open(&disk);
-    storage.bootstrap(voters(&[1])).unwrap();
-    let mut entries = [entry(1, 1), entry(2, 2), entry(3, 2)];
+    let before = snapshot(2, 1, &[1], "");
+    storage.write(Update { snapshot: Some(&before), ..Update::default() }).unwrap();
+    let mut entries = [entry(3, 1), entry(4, 2), entry(5, 2)];
     entries[0].sync_log = true;
     storage.write(Update { entries: &entries, ..Update::default() }).unwrap();
-    let oldest = storage.begin_snapshot(1, &voters(&[1])).unwrap().commit().unwrap();
+    let oldest = storage.begin_snapshot(3, &voters(&[1])).unwrap().commit().unwrap();
     let store = storage.log_mut().snapshots();
     let meta = store.open(oldest.id).unwrap().meta().clone();
     // An earlier release kept the snapshot of an entry that a repair had dropped.
-    store.begin(hardlog::EntryId::new(2, 1), &meta).unwrap().commit().unwrap();
-    mark_new_snapshot(&mut storage, 3, &[1], "state");
+    store.begin(hardlog::EntryId::new(4, 1), &meta).unwrap().commit().unwrap();
+    mark_new_snapshot(&mut storage, 5, &[1], "state");
     let marked = disk.names(Dir::Snapshots).into_iter().max().unwrap();
     disk.flip_bit(Dir::Snapshots, &marked, 0, 0);
-    assert_eq!(storage.restore().unwrap().unwrap().0.index, 1);
+    assert_eq!(storage.restore().unwrap().unwrap().0.index, 3);
 }
