@@ -1,5 +1,6 @@
 //! Repair of each kind of damage with data from a healthy peer.
 
+mod cleanup;
 mod histories;
 mod lost_mark;
 mod lost_tail;
@@ -11,6 +12,8 @@ use std::io::{Read, Write};
 
 use super::*;
 use crate::{
+    Class,
+    fs::Dir,
     fs::sim::{EIO, Effect, Fault, Model, Rng, SimFs, When},
     read::LogReader,
 };
@@ -583,16 +586,4 @@ fn a_log_whose_state_is_lost_starts_after_a_known_entry() {
     let (log, _) = damaged_log(&fs, &SimFs::new(2)).repair(&[]).unwrap();
     assert_eq!((log.first_log_index(), log.prev_id()), (COUNT + 2, Some(entry(COUNT + 1).id)));
     assert_eq!(log.at(COUNT + 3).unwrap(), entry(COUNT + 3));
-}
-
-#[test]
-fn deleting_the_staging_log_keeps_foreign_files() {
-    let staging = healthy(2);
-    Dir::ALL.into_iter().for_each(|dir| staging.write_file(dir, "notes.txt", b"keep"));
-    delete_staging_log(&staging).unwrap();
-    for dir in Dir::ALL {
-        let mut names = staging.names(dir);
-        names.retain(|name| classify(dir, name) != Classified::Directory);
-        assert_eq!(names, ["notes.txt"], "{dir:?}");
-    }
 }

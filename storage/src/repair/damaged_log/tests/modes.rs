@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 
 use super::*;
 use crate::{
-    MasterKey,
+    MasterKey, Mode,
     inspect::{DumpOptions, DumpRow, dump},
     layout::segment_name,
     repair::apply,

@@ -1,0 +1,152 @@
+//! The staging log, which holds the data from peers until a repair uses it.
+
+use std::{ops::ControlFlow, sync::Arc};
+
+use super::DamagedLog;
+use crate::{
+    Batch, Class,
+    directory::{self, list_files},
+    entry::{EntryId, Index},
+    envelope::Mode,
+    error::{Error, Result},
+    fs::{Dir, DirEntry, Fs, Kind},
+    inspect::salvage::{LogSource, salvage},
+    layout::{Classified, classify},
+    log::Log,
+    options::{OnDamage, Options},
+    repair::{cursor, peer_entries::accept},
+};
+
+/// The staging log's slot that identifies the damaged log state it was created for.
+const DAMAGE_ID_SLOT: u64 = 1;
+/// The staging log's slot for the entry that the cluster committed in place of the anchor, if any.
+const COMMITTED_ID_SLOT: u64 = 2;
+/// How many payload bytes are copied from the damaged log in one step.
+const COPY_LEN: u64 = 1 << 20;
+
+impl DamagedLog {
+    /// Reopens the staging log of an earlier run, or deletes it if it is unusable or was created
+    /// for an earlier state of the damaged log (see `damage_id`).
+    pub(super) fn resume(&mut self) -> Result<()> {
+        if !directory::is_log(&*self.staging)? {
+            return Ok(());
+        }
+        let opened = Log::open_on(Arc::clone(&self.staging), self.staging_options());
+        match opened {
+            Ok((log, _)) if log.meta(DAMAGE_ID_SLOT).is_some_and(|id| id == self.damage_id()) => {
+                self.needs_snapshot &= log.snapshot_mark().is_none();
+                if let Some(committed) =
+                    log.meta(COMMITTED_ID_SLOT).as_deref().and_then(decode_entry_id)
+                {
+                    self.roll_back_for(committed);
+                }
+                self.staged = Some(log);
+                if let Some(theirs) =
+                    salvage(&*self.staging, &list_files(&*self.staging)?, &self.options)?
+                {
+                    accept(&mut self.ledger, &theirs.readable()?.group0().ledger);
+                }
+                Ok(())
+            }
+            // The options open the damaged log, so a staging log that they do not fit is stale.
+            Ok(_)
+            | Err(
+                Error::Corrupt(_)
+                | Error::NotALog { .. }
+                | Error::Key { .. }
+                | Error::Options { .. },
+            ) => {
+                drop(opened);
+                delete_staging_log(&*self.staging)
+            }
+            Err(e) => Err(e),
+        }
+    }
+
+    /// Returns the options for the staging log, which has no background worker.
+    fn staging_options(&self) -> Options {
+        let options = match self.salvaged.codec.mode() {
+            Mode::Compressed => self.options.clone().compression(true),
+            Mode::Plain | Mode::Encrypted => self.options.clone(),
+        };
+        options.background(false).on_damage(OnDamage::Refuse).reuse_files(0)
+    }
+
+    /// Identifies the damaged log state by the id and salt of its newest segment. These change with
+    /// every successful open, and therefore with every repair.
+    fn damage_id(&self) -> Vec<u8> {
+        let header = self.salvaged.newest().header;
+        [header.id, header.salt].map(u64::to_le_bytes).concat()
+    }
+
+    /// Returns the staging log, creating it with the first index `first` if necessary.
+    pub(super) fn staging_log(&mut self, first: Index) -> Result<&mut Log> {
+        if self.staged.is_none() {
+            // An earlier attempt may have failed after it had created the log.
+            delete_staging_log(&*self.staging)?;
+            let options = self.staging_options().first_index(first);
+            let mut log = Log::create_on(Arc::clone(&self.staging), options)?;
+            let mut batch = Batch::new();
+            batch.save_meta(DAMAGE_ID_SLOT, Class::Ordered, self.damage_id());
+            if let Some(id) = self.committed {
+                let id = [id.index, id.term, id.tag].map(u64::to_le_bytes);
+                batch.save_meta(COMMITTED_ID_SLOT, Class::Ordered, id.concat());
+            }
+            log.write(&batch)?;
+            self.staged = Some(log);
+        }
+        Ok(self.staged.as_mut().expect("the staging log was created above"))
+    }
+
+    /// Copies intact entries from the damaged log until the staging log's next index is `to`.
+    pub(super) fn stage_local_entries(&mut self, to: Index) -> Result<()> {
+        let Some(log) = &mut self.staged else { return Ok(()) };
+        let source =
+            LogSource { fs: &*self.fs, store: &self.salvaged, log: self.salvaged.group0() };
+        while log.next_log_index() < to {
+            let mut entries = Vec::new();
+            let mut bytes = 0;
+            cursor::read(source, log.next_log_index()..=to - 1, &mut |entry| {
+                bytes += entry.payload.len() as u64;
+                entries.push(entry);
+                Ok(if bytes < COPY_LEN {
+                    ControlFlow::Continue(())
+                } else {
+                    ControlFlow::Break(())
+                })
+            })?;
+            log.append(&entries)?;
+        }
+        Ok(())
+    }
+}
+
+/// Decodes the entry id stored in the slot [`COMMITTED_ID_SLOT`].
+fn decode_entry_id(bytes: &[u8]) -> Option<EntryId> {
+    let (words, []) = bytes.as_chunks() else { return None };
+    let [index, term, tag] = *words else { return None };
+    let [index, term, tag] = [index, term, tag].map(u64::from_le_bytes);
+    Some(EntryId { index, term, tag })
+}
+
+/// Deletes the files of a staging log that is no longer needed. A staging log quarantines nothing,
+/// and other programs' files are kept.
+pub(super) fn delete_staging_log(staging: &dyn Fs) -> Result<()> {
+    for dir in [Dir::Snapshots, Dir::Tmp, Dir::Root] {
+        let found = match directory::list(staging, dir) {
+            Err(e) if e.is_not_found() => continue,
+            found => found?,
+        };
+        let is_own = |file: &&DirEntry| {
+            file.kind == Kind::File && classify(dir, &file.name) != Classified::Foreign
+        };
+        for file in found.iter().filter(is_own) {
+            // DURABILITY: no directory sync. A staging log that reappears after a crash has an
+            // outdated `damage_id`, so it is deleted again.
+            staging
+                .unlink(dir, &file.name)
+                .map_err(|e| Error::io("remove", staging.file_path(dir, &file.name), e))?;
+        }
+    }
+    Ok(())
+}
