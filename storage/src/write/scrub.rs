@@ -48,6 +48,7 @@ pub(crate) fn run(wal: &Weak<Wal>) {
     let mut schedule = Schedule::default();
     let mut has_warned = false;
     let started = Instant::now();
+    let mut paused_until = started;
     while let Some(wal) = wal.upgrade().filter(|wal| !wal.scrub_wake.is_stopped()) {
         wal.fs.close_idle();
         for log in logs_with_failed_reads(&wal) {
@@ -64,7 +65,17 @@ pub(crate) fn run(wal: &Weak<Wal>) {
             wal.scrub_wake.wait(PAUSE);
             continue;
         };
+        let now = Instant::now();
+        if now < paused_until {
+            drop(segment);
+            wal.scrub_wake.wait((paused_until - now).min(PAUSE));
+            continue;
+        }
         let coverage = Scrubber::new(&wal).scrub_and_report(&segment);
+        // A scrub does not pause after its last step, which is the only one of a small segment.
+        let time_for = |bytes| Duration::from_secs_f64(ratio(bytes, wal.options.scrub_rate));
+        let len = segment.sealed().map_or(0, |sealed| sealed.len);
+        paused_until = now + time_for(len).min(now.elapsed() + time_for(IO_STEP));
         if coverage == Coverage::Postponed {
             schedule.postpone(segment.id(), Instant::now());
         } else {

@@ -35,10 +35,8 @@ fn damage_beneath_a_cached_page_makes_its_entry_faulty_until_it_is_refilled() {
     for distance in [0, 1] {
         let fs = SimFs::new(1);
         let mut log = reopened_log(&fs);
-        let bytes = fs.read_file(Dir::Root, &segment_name(1)).unwrap();
-        let payload = entry(3).payload;
-        let offset = bytes.windows(payload.len()).position(|found| found == payload).unwrap();
-        fs.corrupt_below_cache(Dir::Root, &segment_name(1), (offset - distance) as u64);
+        let offset = payload_offset(&fs, 1, 3);
+        fs.corrupt_below_cache(Dir::Root, &segment_name(1), offset - distance);
 
         log.scrub_now();
         let faulty: Vec<_> = log.faulty_entries().iter().map(|fault| fault.id).collect();
@@ -91,6 +89,28 @@ fn a_slow_scrub_ends_when_its_segment_is_deleted() {
         segment.mark_unlinked().unwrap();
         scrub.join().unwrap().unwrap();
     });
+}
+
+#[test]
+fn the_rate_also_limits_the_scrubs_of_small_segments() {
+    let fs = SimFs::new(1);
+    let mut log = reopened_log(&fs);
+    log.append(&[entry(6)]).unwrap();
+    log.rotate_now().unwrap();
+    let sealed: Vec<_> = log.wal().sealed_segments().iter().map(|it| it.id()).collect();
+    log.close().unwrap();
+    for (id, index) in [(1, 3), (*sealed.last().unwrap(), 6)] {
+        let offset = payload_offset(&fs, id, index);
+        fs.corrupt_below_cache(Dir::Root, &segment_name(id), offset);
+    }
+    // At this rate, the second segment is due in hours.
+    let options = Options::new().segment_size(64 << 10).on_damage(OnDamage::Faulty).scrub_rate(1);
+    let (log, _) = Log::open_on(Arc::new(fs), options).unwrap();
+    while log.faulty_entries().is_empty() {
+        std::thread::sleep(PAUSE / 10);
+    }
+    std::thread::sleep(PAUSE);
+    assert_eq!(log.faulty_entries().len(), 1);
 }
 
 #[test]
