@@ -74,7 +74,10 @@ impl LogStorage {
             return Ok(self.log.written());
         }
         let file = self.log.snapshots().open(mark.id)?;
-        self.check_message_len(file.len())?;
+        if let Err(too_large) = self.check_message_len(file.len()) {
+            self.remove_rejected_before(mark.id.index)?;
+            return Err(too_large);
+        }
         let (index, _) = convert::decode_membership(file.meta())?;
         let mut batch = Batch::new();
         raise_commit(&mut batch, &self.log, index);
@@ -85,6 +88,20 @@ impl LogStorage {
         let ticket = self.log.write(&batch)?;
         self.clear_snapshot_request(index);
         Ok(ticket)
+    }
+
+    /// Deletes the unmarked snapshots before `index` that are too large, so that an application
+    /// which keeps trying does not fill the disk. The newest one can still be marked under a higher
+    /// limit.
+    fn remove_rejected_before(&self, index: Index) -> Result<()> {
+        let unmarked = self.log.snapshot_mark().map_or(0, |mark| mark.id.index + 1)..index;
+        let store = self.log.snapshots();
+        for file in store.list()? {
+            if unmarked.contains(&file.id.index) && self.check_message_len(file.len).is_err() {
+                store.remove_unmarked(file.id)?;
+            }
+        }
+        Ok(())
     }
 
     /// Copies the membership of the snapshot to the log if the stored one is older. The entries
@@ -100,6 +117,18 @@ impl LogStorage {
         if taken_at == Some(usable.id.index) && usable.id.index > stored_at {
             // DURABILITY: needs no sync. If a crash loses it, the next start repeats it.
             self.log.save_meta(CONF_STATE_SLOT, Class::Ordered, &usable.meta)?;
+        }
+        Ok(())
+    }
+
+    /// Raises the commit index to the marked snapshot, if a repair has restored only the mark.
+    pub(crate) fn restore_commit(&mut self) -> Result<()> {
+        let Some(SnapshotMark { id, .. }) = self.log.snapshot_mark() else { return Ok(()) };
+        if self.log.hard_state().commit < id.index
+            && self.log.term_at(id.index).ok() == Some(id.term)
+        {
+            // DURABILITY: needs no sync. If a crash loses it, the next start repeats it.
+            self.log.save_commit(id.index)?;
         }
         Ok(())
     }

@@ -51,7 +51,8 @@ impl LogStorage {
     ///
     /// # Errors
     /// `IndexZero`; `ForeignConfState` if slot [`CONF_STATE_SLOT`] holds other data. Errors from the
-    /// log if the membership must be restored from a snapshot, after a repair or an import.
+    /// log if the membership or the commit index must be restored from a snapshot, after a repair
+    /// or an import.
     pub fn new(log: Log) -> Result<Self> {
         if log.first_log_index() == 0 {
             return Err(Error::IndexZero);
@@ -60,6 +61,7 @@ impl LogStorage {
         let snapshot_data = SnapshotData::default();
         let mut storage = Self { log, snapshot_data, sync_ticket, wanted: AtomicU64::new(0) };
         storage.restore_membership()?;
+        storage.restore_commit()?;
         Ok(storage)
     }
 

@@ -328,6 +328,16 @@ impl SnapshotStore {
         removed
     }
 
+    /// Deletes a snapshot that the log has never marked. This is meant for the adapters.
+    ///
+    /// # Errors
+    /// `Io`.
+    #[doc(hidden)]
+    pub fn remove_unmarked(&self, id: EntryId) -> Result<()> {
+        // DURABILITY: no directory sync. If the file reappears, it is still unmarked.
+        self.remove(self.name(id))
+    }
+
     /// Deletes a snapshot file of any group, without a sync.
     pub(crate) fn remove(&self, name: SnapshotName) -> Result<()> {
         self.files.remove(name)

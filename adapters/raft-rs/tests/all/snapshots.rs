@@ -106,6 +106,24 @@ fn a_restart_begins_with_the_marked_snapshot() {
 }
 
 #[test]
+fn rejected_snapshots_do_not_accumulate() {
+    let mut storage = three_entries();
+    mark_new_snapshot(&mut storage, 3, &[1], "marked");
+    let mut storage = storage.with_snapshot_data(SnapshotData::InMessage { max: 4 });
+    let [_, newest] = [4, 5].map(|index| {
+        let mut file = storage.begin_snapshot(index, &voters(&[1])).unwrap();
+        file.write_all(b"12345").unwrap();
+        let mark = file.commit().unwrap();
+        storage.mark_snapshot(mark).unwrap_err();
+        mark
+    });
+    let files = storage.log().snapshots().list().unwrap();
+    let indexes: Vec<_> = files.iter().map(|file| file.id.index).filter(|it| *it >= 3).collect();
+    assert_eq!(indexes, [3, 5]);
+    storage.with_snapshot_data(SnapshotData::Aside).mark_snapshot(newest).unwrap();
+}
+
+#[test]
 fn a_snapshot_too_large_for_a_message_is_not_marked() {
     let mut storage = three_entries().with_snapshot_data(SnapshotData::InMessage { max: 4 });
     let mut file = storage.begin_snapshot(4, &voters(&[1])).unwrap();
@@ -262,4 +280,17 @@ fn a_lost_snapshot_falls_back_only_to_one_of_the_logs_own_entries() {
     let marked = disk.names(Dir::Snapshots).into_iter().max().unwrap();
     disk.flip_bit(Dir::Snapshots, &marked, 0, 0);
     assert_eq!(storage.restore().unwrap().unwrap().0.index, 3);
+}
+
+/// A repair leaves this state if damage destroyed the batch that marked the snapshot.
+#[test]
+fn a_commit_index_behind_the_snapshot_is_raised_at_the_start() {
+    let mut log = hardlog::Log::create_on(std::sync::Arc::new(SimFs::new(1)), options()).unwrap();
+    log.save_term(1).unwrap();
+    log.append_commands(1, [""; 5]).unwrap();
+    let mark = log.snapshots().begin(log.id_at(4).unwrap(), b"").unwrap().commit().unwrap();
+    log.mark_snapshot(mark).unwrap();
+    log.trim_prefix(4).unwrap();
+    assert_eq!(log.hard_state().commit, 0);
+    assert_eq!(LogStorage::new(log).unwrap().initial_state().unwrap().hard_state.commit, 4);
 }
