@@ -3,12 +3,16 @@
 use std::{path::Path, sync::Arc};
 
 use hardlog::{
-    EntryId, Log, MasterKey, Options, SnapshotStore,
+    EntryId, Log, MasterKey, Options,
     fs::{Fs, LockState, disk::DiskFs},
-    inspect::{LiveEntries, Outcome, VerifyReport},
+    inspect::{LiveEntries, Outcome},
     options::OnDamage,
 };
-use hardlog_raft::{rescue::Rescue, status::StoredStatus};
+use hardlog_raft::{
+    Error,
+    rescue::{self, Rescue},
+    status::StoredStatus,
+};
 
 use crate::{Failure, args::RescueArgs, print_line, settings, shell};
 
@@ -17,7 +21,8 @@ pub(crate) fn run(args: &RescueArgs) -> Result<(), Failure> {
     settings::values::directory(&args.dir).map_err(|why| format!("--dir: {why}"))?;
     let mut keys = args.key_files.or_environment()?.load(&args.dir)?;
     // Opening a log changes it, so whatever can refuse the rescue comes first and only reads.
-    let report = examine(&args.dir, &keys)?;
+    let entries = examine(&args.dir, &keys)?;
+    let report = entries.report();
     let damage = (report.outcome() == Outcome::Damaged).then(|| {
         format!(
             "The log is damaged, which may prevent the rescue. See: wal-tool verify {}",
@@ -28,7 +33,7 @@ pub(crate) fn run(args: &RescueArgs) -> Result<(), Failure> {
         Some(damage) => format!("cannot read which node the log belongs to. {damage}").into(),
         None => Failure::from(error),
     })?;
-    check_snapshot(&args.dir, &report, &keys)?;
+    check_snapshot(&args.dir, &entries, &keys)?;
     if args.yes {
         // With a newer key as well, the open would also rotate the key.
         keys.retain(|key| Some(key.id()) == report.key_id);
@@ -44,41 +49,36 @@ pub(crate) fn run(args: &RescueArgs) -> Result<(), Failure> {
 }
 
 /// Reads the log of a stopped node without changing any file.
-fn examine(dir: &Path, keys: &[MasterKey]) -> Result<VerifyReport, Failure> {
+fn examine(dir: &Path, keys: &[MasterKey]) -> Result<LiveEntries, Failure> {
     let fs = DiskFs::new(dir);
     if let LockState::Held(holder) = fs.lock_state() {
         return Err(format!("{} is locked by {holder}: stop the node first", dir.display()).into());
     }
-    let window = LiveEntries::with_keys(&fs, None, keys).map_err(settings::encryption::explain)?;
-    let report = window.report().clone();
+    let entries = LiveEntries::with_keys(&fs, None, keys).map_err(settings::encryption::explain)?;
+    let report = entries.report();
     if report.summary.log_id.is_some() && report.key_id.is_none() && !keys.is_empty() {
         return Err("a key was given, but the log is not encrypted; omit the key".into());
     }
-    Ok(report)
+    Ok(entries)
 }
 
 /// Fails if the node could not restore its state without a snapshot from a peer.
-fn check_snapshot(dir: &Path, report: &VerifyReport, keys: &[MasterKey]) -> Result<(), Failure> {
-    let summary = &report.summary;
-    let (Some(log_id), Some(mark), Some((first, next))) =
-        (summary.log_id, summary.mark, summary.window)
-    else {
-        return Ok(());
-    };
-    let can_replay = first == 1 && mark.id.index < next;
-    let options = Options::new().keys(keys.iter().cloned());
-    let snapshots = SnapshotStore::new(Arc::new(DiskFs::new(dir)), log_id, &options);
-    match snapshots.usable(mark.id, first) {
-        Err(hardlog::Error::Corrupt(_)) if can_replay => Ok(()),
-        Err(hardlog::Error::Corrupt(_)) => Err(format!(
+fn check_snapshot(dir: &Path, entries: &LiveEntries, keys: &[MasterKey]) -> Result<(), Failure> {
+    let fs: Arc<dyn Fs> = Arc::new(DiskFs::new(dir));
+    match rescue::check_snapshot(&fs, entries, keys) {
+        Ok(()) => Ok(()),
+        Err(Error::Log(hardlog::Error::Corrupt(_))) => Err(format!(
             "cannot rescue the node: its snapshot of entry {} is corrupt or missing, and no peer \
              would be left to repair it; run `wal-tool repair {} --from-replica COPY` first",
-            mark.id.index,
+            entries.report().summary.mark.unwrap_or_default().id.index,
             shell::path(dir)
         )
         .into()),
-        Err(error) => Err(settings::encryption::explain(error)),
-        Ok(_) => Ok(()),
+        Err(Error::Log(error)) => Err(settings::encryption::explain(error)),
+        Err(error) => Err(format!(
+            "cannot rescue the node: {error}; rescue another node, or restore a backup"
+        )
+        .into()),
     }
 }
 

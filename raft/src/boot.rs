@@ -20,7 +20,7 @@ pub(crate) use self::{
         stored_configurations,
     },
     seen_peers::{SeenPeers, decode_seen_peers, put_seen_peers, seen_peers},
-    snapshot::{adopt_snapshot, configuration_of, restore},
+    snapshot::{adopt_snapshot, configuration_of, restore, usable_snapshot},
 };
 use crate::{
     config::Config,
@@ -70,8 +70,11 @@ impl Boot {
         let first = Configuration { index: 0, membership: first_membership(log, first)? };
         let mut configuration = first.clone();
         let mut applied = 0;
-        if let Some(snapshot) = snapshot::usable_snapshot(log)? {
-            restore(machine, &mut configuration, &log.snapshots(), snapshot)?;
+        let store = log.snapshots();
+        let id_at = |index| log.id_at(index).ok();
+        let usable = usable_snapshot(&store, log.snapshot_mark(), log.first_log_index(), id_at)?;
+        if let Some(snapshot) = usable {
+            restore(machine, &mut configuration, &store, snapshot)?;
             applied = snapshot.index;
             // A log that lost its tail may end before its snapshot.
             if applied >= log.next_log_index() {

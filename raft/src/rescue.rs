@@ -11,14 +11,18 @@
 
 mod restore;
 mod skip;
+mod stored;
 
 use hardlog::{
     Batch, Class, Entry, EntryId, HardState, Log,
     hard_state::slots::{DISOWNED_SLOT, NUMBERS_SLOT, SEEN_SLOT},
 };
 
-pub use self::restore::{Restore, RestoreError};
 pub(crate) use self::skip::skip_lost_indexes;
+pub use self::{
+    restore::{Restore, RestoreError},
+    stored::check_snapshot,
+};
 use crate::{
     boot,
     core::TERM_MAX,

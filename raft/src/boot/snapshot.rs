@@ -13,13 +13,17 @@ use crate::{
 
 /// Chooses the state to start from: the marked snapshot or, if that is corrupt, an older state
 /// after which the log has all entries. `None` means the state before the first entry.
-pub(super) fn usable_snapshot(log: &Log) -> Result<Option<EntryId>, Error> {
-    let first = log.first_log_index();
-    let Some(mark) = log.snapshot_mark() else {
+pub(crate) fn usable_snapshot(
+    store: &SnapshotStore,
+    mark: Option<SnapshotMark>,
+    first: Index,
+    id_at: impl Fn(Index) -> Option<EntryId>,
+) -> Result<Option<EntryId>, Error> {
+    let Some(mark) = mark else {
         return if first == 1 { Ok(None) } else { Err(Error::NoSnapshot { first }) };
     };
-    let can_replay = first == 1 && log.id_at(mark.id.index).ok() == Some(mark.id);
-    match log.snapshots().usable_matching(mark.id, first, |index| log.id_at(index).ok()) {
+    let can_replay = first == 1 && id_at(mark.id.index) == Some(mark.id);
+    match store.usable_matching(mark.id, first, id_at) {
         Ok(usable) => Ok(Some(usable.id)),
         Err(error @ LogError::Corrupt(_)) if can_replay => {
             tracing::warn!(%error, "the snapshot is corrupt; replaying the whole log instead");

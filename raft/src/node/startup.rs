@@ -163,9 +163,7 @@ fn stored_members(
     {
         return boot::members(|slot| damaged.meta(slot)).ok();
     }
-    let slots = &report.summary.meta;
-    let slot = |id| slots.iter().find(|(key, ..)| *key == id).map(|(.., value)| value.clone());
-    boot::members(slot).ok()
+    boot::members(|key| report.summary.slot(key)).ok()
 }
 
 /// Syncs the recovered state if necessary. It is already durable unless the open had no space for a

@@ -22,7 +22,7 @@ use hardlog::{
     inspect::{Code, LiveEntries, LiveItem, Outcome, Summary},
 };
 
-use super::Rescue;
+use super::{Rescue, stored};
 use crate::{
     Configuration, Error, Member, Membership, NodeId, identity, payload::Payload, restriction,
 };
@@ -93,8 +93,9 @@ pub enum RestoreError {
     Rescue(#[from] Error),
     /// The backup's log was cut short, lost entries or was rolled back, and no index was given.
     #[error(
-        "the backup is truncated after entry {last}, so acknowledged writes may be missing; use \
-         another copy, or accept the loss by restoring to index {last}"
+        "the backup's log was truncated, rolled back or marked as incomplete, so acknowledged \
+         writes after entry {last} may be missing; use another copy, or accept the loss by \
+         restoring to index {last}"
     )]
     Truncated {
         /// The last entry that remains.
@@ -144,15 +145,16 @@ impl Restore {
         if index.is_none() && lacks_acknowledged_data(report) {
             return Err(RestoreError::Truncated { last: next.saturating_sub(1) });
         }
-        let owner = summary.meta.iter().find(|(slot, ..)| *slot == identity::NODE_SLOT);
-        let (_, source_cluster) =
-            owner.and_then(|(.., value)| identity::decode(value)).ok_or(RestoreError::NotANode)?;
-        let keys = keys.iter().filter(|_| report.mode == Mode::Encrypted).cloned();
-        let snapshots = SnapshotStore::new(Arc::clone(&source), log_id, &Options::new().keys(keys));
+        let owner = summary.slot(identity::NODE_SLOT).and_then(|value| identity::decode(&value));
+        let (_, source_cluster) = owner.ok_or(RestoreError::NotANode)?;
+        let snapshots = stored::snapshots(&source, log_id, report.mode, keys);
         let mut bases = usable_bases(&snapshots, summary, first)?;
         // An older snapshot may hold the state of entries that a repair has dropped.
         let is_marked = |base: &EntryId| summary.mark.is_some_and(|mark| mark.id == *base);
-        bases.retain(|base| is_marked(base) || !is_replaced(*base, &entries, &*source));
+        let is_replaced = |base: &EntryId| {
+            stored::id_at(&entries, &*source, base.index).is_some_and(|id| id != *base)
+        };
+        bases.retain(|base| is_marked(base) || !is_replaced(base));
         let (Some(oldest), Some(newest)) = (bases.first(), bases.last()) else {
             let why = format!("no intact snapshot covers the entries before {first}");
             return Err(RestoreError::Corrupt(why));
@@ -287,24 +289,10 @@ impl std::fmt::Debug for Restore {
 /// Whether the log is known to have lost data. The first start of its node removes the finding, and
 /// records the loss in a metadata slot.
 fn lacks_acknowledged_data(report: &VerifyReport) -> bool {
-    let slot = |wanted| {
-        let found = report.summary.meta.iter().find(|(slot, ..)| *slot == wanted);
-        found.map(|(.., value)| value.clone())
-    };
+    let slot = |key| report.summary.slot(key);
     report.findings.iter().any(|finding| finding.code == Code::W107)
         || restriction::stored_reason(slot).is_some()
         || slot(DISOWNED_SLOT).is_some_and(|rejection| !rejection.is_empty())
-}
-
-/// Whether the log is known to have another entry at the index of `id`.
-fn is_replaced(id: EntryId, entries: &LiveEntries, source: &dyn Fs) -> bool {
-    let mut is_replaced = false;
-    // A read error fails the restore later, if it concerns a needed entry.
-    let _ = entries.entries(source, id.index..=id.index, &mut |row| {
-        is_replaced = matches!(row, LiveItem::Entry(entry) if entry.id.term != id.term);
-        ControlFlow::Break(())
-    });
-    is_replaced
 }
 
 /// The states from which a log that starts at `first` can be replayed, oldest first.

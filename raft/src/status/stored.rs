@@ -26,10 +26,7 @@ impl StoredStatus {
     /// `Nameless` if no node was ever started on this log, or `Configuration` if its membership
     /// cannot be decoded.
     pub fn of(summary: &Summary) -> Result<Self, Error> {
-        let slot = |wanted| {
-            let found = summary.meta.iter().find(|(key, ..)| *key == wanted);
-            found.map(|(.., value)| value.clone())
-        };
+        let slot = |key| summary.slot(key);
         let owner = slot(identity::NODE_SLOT).and_then(|value| identity::decode(&value));
         let (id, cluster) = owner.ok_or(Error::Nameless)?;
         Ok(Self { id, cluster, membership: boot::members(slot)?, last: summary.last })

@@ -40,6 +40,14 @@ pub struct Summary {
     pub maybe_lost: Option<Index>,
 }
 
+impl Summary {
+    /// Returns the value of a metadata slot, if it is in [`Self::meta`].
+    #[must_use]
+    pub fn slot(&self, key: u64) -> Option<Bytes> {
+        self.meta.iter().find(|(found, ..)| *found == key).map(|(.., value)| value.clone())
+    }
+}
+
 impl fmt::Debug for Summary {
     /// Omits the slots' values, which are decrypted.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
