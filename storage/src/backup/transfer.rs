@@ -24,6 +24,7 @@ use crate::{
     inspect::{Code, Condition, Role, SegmentReport, VerifyOptions, VerifyReport, verify},
     layout::{Classified, SegmentId, SnapshotName, classify, index_name, segment_name},
     segment::header::{BATCHES_OFFSET, SegmentHeader},
+    snapshot::is_past_log,
 };
 
 /// The state of one attempt.
@@ -89,9 +90,7 @@ impl BackupAttempt<'_> {
             Err(_) if name.group == 0 => &source.summary,
             _ => return Ok(false),
         };
-        let is_past_end = log.window.is_some_and(|(_, next)| name.index >= next)
-            && log.mark.is_none_or(|mark| name.index > mark.id.index);
-        if !is_past_end {
+        if !log.window.is_some_and(|(_, next)| is_past_log(name.index, next, log.mark)) {
             return Ok(false);
         }
         match open(FileLocation::new(self.from, Dir::Quarantine, file)) {

@@ -9,6 +9,7 @@ use crate::{
     error::{Error, Result},
     fs::{Access, Dir},
     layout::SnapshotName,
+    snapshot::is_past_log,
     write::{Wal, quarantine::quarantine_file},
 };
 
@@ -50,9 +51,7 @@ fn past_the_end(wal: &Wal, found: &Inventory) -> Vec<SnapshotName> {
     names.retain(|name| {
         let Some(log) = writer.groups.log(name.group) else { return false };
         let state = &log.version().state;
-        name.index >= state.next
-            && state.mark.is_none_or(|mark| name.index > mark.id.index)
-            && !corrupt.contains(&name.group)
+        is_past_log(name.index, state.next, state.mark) && !corrupt.contains(&name.group)
     });
     names
 }

@@ -7,7 +7,7 @@
 //! An entry with a corrupt local payload is copied only if its index, term and checksum match the
 //! local batch header. An entry that is missing entirely is trusted if the replica has committed
 //! it, or if both logs hold the same later entry (Raft's Log Matching property). Otherwise it is
-//! still copied, but reported as unproven.
+//! still copied, but reported as unproven, unless it would replace a different local entry.
 //!
 //! INVARIANT: a copied entry is placed next to a local one only if both are shown to belong to one
 //! history. A leader checks only a follower's last entry, so Raft would never correct the join.
@@ -15,6 +15,7 @@
 use std::ops::{ControlFlow, RangeInclusive};
 
 use crate::{
+    batch::SnapshotMark,
     entry::{EntryId, Index},
     envelope::Mode,
     error::Result,
@@ -51,7 +52,7 @@ pub(crate) struct MergedEntries {
     /// The index from which nothing proves that the replica's entries are the ones that were lost.
     pub(crate) unproven: Option<Index>,
     /// The first copied entry that may belong to another history than the local entry before or
-    /// after it. The repaired log must end before this index.
+    /// after it, or than the one that it replaces. The repaired log must end before this index.
     pub(crate) maybe_stale: Option<Index>,
 }
 
@@ -68,6 +69,7 @@ pub(crate) fn merge(
     let first_unusable = ours.first_unusable();
     check_agreement(local, replica)?;
     check_starts(ours, theirs)?;
+    check_mark(ours, theirs)?;
     let replica_usable_end = theirs.first_unusable();
     // A log cannot have held an entry whose term is higher than the term in its hard state. Term 0
     // means that the application stores its hard state elsewhere.
@@ -96,7 +98,11 @@ pub(crate) fn merge(
     merged.unproven = unproven(ours, theirs, &merged);
     let stale_end = check_term_order(ours, theirs, &merged.sources)?;
     let first_copied = merged.sources.first().map(|source| source.first);
-    merged.maybe_stale = first_copied.filter(|&at| !follows_local(ours, theirs, at)).or(stale_end);
+    let stale_start = first_copied.filter(|&at| !follows_local(ours, theirs, at));
+    // The local entry may be the committed one, and the replica that of a deposed leader.
+    let stale_replacement = first_replaced(ours, theirs, &merged.sources)
+        .filter(|&at| at > last_confirmed(ours, theirs, &merged.sources));
+    merged.maybe_stale = [stale_start, stale_replacement, stale_end].into_iter().flatten().min();
     Ok(merged)
 }
 
@@ -116,11 +122,33 @@ fn check_starts(ours: &Ledger, theirs: &Ledger) -> Result<(), Refusal> {
         if let Some((own, other)) = known_id(ours, index).zip(known_id(theirs, index))
             && own != other
         {
-            let [ours, theirs] = [own, other].map(|id| format!("of term {}", id.term));
-            return Err(Refusal::ReplicaConflicts { index, ours, theirs });
+            return Err(term_conflict(own, other));
         }
     }
     Ok(())
+}
+
+/// Checks that the replica agrees with the local snapshot, if the local entry cannot be compared.
+fn check_mark(ours: &Ledger, theirs: &Ledger) -> Result<(), Refusal> {
+    let Some(SnapshotMark { id, .. }) = ours.state.mark else { return Ok(()) };
+    let is_uncertain = id.index >= ours.state.first && ours.certain_id(id.index).is_none();
+    // The id of a snapshot may lack the entry's tag.
+    match known_id(theirs, id.index) {
+        Some(other) if is_uncertain && other.term != id.term => Err(term_conflict(id, other)),
+        _ => Ok(()),
+    }
+}
+
+fn term_conflict(own: EntryId, other: EntryId) -> Refusal {
+    let [ours, theirs] = [own, other].map(|id| format!("of term {}", id.term));
+    Refusal::ReplicaConflicts { index: own.index, ours, theirs }
+}
+
+/// Returns the first index at which a copy takes the place of a different, suspect entry.
+fn first_replaced(ours: &Ledger, theirs: &Ledger, sources: &[Source]) -> Option<Index> {
+    // Within a source, neither log changes its term.
+    let mut starts = sources.iter().filter(|source| source.theirs).map(|source| source.first);
+    starts.find(|&at| ours.id(at).is_some_and(|own| Some(own) != theirs.id(at)))
 }
 
 /// Returns whether the replica's entry at `index` is shown to follow the local entry before it,
@@ -162,15 +190,20 @@ fn check_term_order(
     Ok(maybe_stale)
 }
 
-/// Returns the first index that neither the replica's commit index nor Log Matching confirms, among
-/// the copied entries and, if the local tail is lost, the indexes after them.
-fn unproven(ours: &Ledger, theirs: &Ledger, merged: &MergedEntries) -> Option<Index> {
+/// Returns the last index that the replica's commit index or Log Matching confirms.
+fn last_confirmed(ours: &Ledger, theirs: &Ledger, sources: &[Source]) -> Index {
     let committed = theirs.state.hard_state.commit;
-    let matched = merged.sources.iter().rev().find(|source| !source.theirs).and_then(|source| {
+    let matched = sources.iter().rev().find(|source| !source.theirs).and_then(|source| {
         let last = source.last.min(theirs.state.next.checked_sub(1)?);
         (last >= source.first && theirs.id(last) == ours.id(last)).then_some(last)
     });
-    let confirmed = matched.map_or(committed, |last| last.max(committed));
+    matched.map_or(committed, |last| last.max(committed))
+}
+
+/// Returns the first index that neither the replica's commit index nor Log Matching confirms, among
+/// the copied entries and, if the local tail is lost, the indexes after them.
+fn unproven(ours: &Ledger, theirs: &Ledger, merged: &MergedEntries) -> Option<Index> {
+    let confirmed = last_confirmed(ours, theirs, &merged.sources);
     let is_unconfirmed_copy = |source: &&Source| {
         source.theirs && source.last > confirmed && !has_header_for(ours, source)
     };
@@ -205,9 +238,12 @@ fn check_agreement(local: LogSource<'_>, replica: LogSource<'_>) -> Result<(), R
             let step_end =
                 if at < checked_from { checked_from - 1 } else { at.saturating_add(COMPARE_STEP) };
             let last = theirs.same_status_until(at).min(ours.same_status_until(at)).min(step_end);
-            match ours.certain_id(at).zip(theirs.certain_id(at)) {
+            // A lost batch can have replaced a suspect entry only by one with another id. Term 0
+            // means that the application has no terms.
+            let same_id = ours.id(at).filter(|own| own.term > 0 && Some(*own) == theirs.id(at));
+            match ours.certain_id(at).or(same_id).zip(theirs.certain_id(at)) {
                 Some((own, other)) if own != other => {
-                    return conflict(at, [own, other].map(|id| format!("of term {}", id.term)));
+                    return Err(term_conflict(own, other).into());
                 }
                 Some(_) if at >= checked_from && theirs.is_usable(at) => {
                     let own = match range.status {

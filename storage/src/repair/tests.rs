@@ -5,6 +5,7 @@ mod dropped;
 mod joins;
 mod losses;
 mod marked_groups;
+mod replicas;
 mod truncations;
 
 use std::sync::Arc;

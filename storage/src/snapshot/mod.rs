@@ -76,7 +76,10 @@ pub use self::{
 };
 #[doc(inline)]
 pub use crate::batch::SnapshotMark;
-use crate::{entry::EntryId, error::Error};
+use crate::{
+    entry::{EntryId, Index},
+    error::Error,
+};
 
 /// A description of one snapshot file.
 #[derive(Clone, Debug)]
@@ -95,4 +98,10 @@ pub struct SnapshotInfo {
     pub mark: Option<SnapshotMark>,
     /// The error that makes the file unusable, if any.
     pub damage: Option<Arc<Error>>,
+}
+
+/// Returns whether a snapshot of entry `index` is newer than a log's entries, which end before
+/// `next`, and than its `mark`. Once the log has grown, it would pass for one of the new entries.
+pub(crate) fn is_past_log(index: Index, next: Index, mark: Option<SnapshotMark>) -> bool {
+    index >= next && mark.is_none_or(|mark| index > mark.id.index)
 }

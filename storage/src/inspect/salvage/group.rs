@@ -11,7 +11,7 @@ use crate::{
         },
         state::{LogState, RECOVERY_SLOT},
     },
-    entry::{Index, LogId},
+    entry::{Index, LogId, Term},
     envelope::Codec,
     error::{Reason, Result},
     inspect::{
@@ -241,8 +241,13 @@ impl SalvagedLog {
 
     /// Confirms the entries of the latest term that is known.
     pub(super) fn confirm_latest_term(&mut self) {
+        self.ledger.confirm_term(self.latest_term());
+    }
+
+    /// Returns the latest term that the hard state or an entry shows.
+    pub(crate) fn latest_term(&self) -> Term {
         let state = &self.ledger.state;
-        self.ledger.confirm_term(state.hard_state.term.max(state.last_term()));
+        state.hard_state.term.max(state.last_term())
     }
 
     /// Returns whether a record shows `index` as committed. Commit index 0 shows no entry.

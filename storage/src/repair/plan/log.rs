@@ -8,13 +8,13 @@ use std::{borrow::Cow, ops::ControlFlow};
 use bytes::Bytes;
 
 use crate::{
-    batch::{Class, Slot, SnapshotMark, groups::GroupNumber, state::LogState},
+    batch::{Class, Slot, groups::GroupNumber, state::LogState},
     entry::{EntryId, Index},
     error::Result,
     inspect::{
         Code, SnapshotReport, VerifyReport,
         ledger::{Ledger, accept::accept_snapshot},
-        salvage::LogSource,
+        salvage::{LogSource, SalvagedLog},
     },
     layout::SnapshotName,
     repair::{
@@ -111,7 +111,32 @@ impl LogPlanner<'_> {
     /// # Errors
     /// `Refused` if the replica conflicts with the log, or a trim or truncation is invalid; `Io`.
     pub(super) fn plan(&self) -> Result<LogPlan, RepairError> {
-        let mut log = Cow::Borrowed(self.ours.log);
+        match self.plan_from(Cow::Borrowed(self.ours.log)) {
+            Err(RepairError::Refused(Refusal::ReplicaConflicts { index, .. }))
+                if self.was_replaced_in_lost_term(index) =>
+            {
+                // The salvage has kept the entries that the leader of that term may have replaced.
+                let mut log = self.ours.log.clone();
+                log.ledger.add_gap();
+                self.plan_from(Cow::Owned(log))
+            }
+            result => result,
+        }
+    }
+
+    /// Returns whether the replica has committed its entry at `index` and ends in a later term,
+    /// which the lost tail may have recorded.
+    fn was_replaced_in_lost_term(&self, index: Index) -> bool {
+        let ours = self.ours.log;
+        let is_later = |theirs: LogSource<'_>| {
+            theirs.log.has_committed(index)
+                && theirs.log.ledger.state.last_term() > ours.latest_term()
+        };
+        ours.hidden.vote && ours.ledger.is_end_lost && self.theirs.is_some_and(is_later)
+    }
+
+    /// Plans with `log` in place of the salvaged local log.
+    fn plan_from(&self, mut log: Cow<'_, SalvagedLog>) -> Result<LogPlan, RepairError> {
         let mut staged_end = None;
         if let Some(staged) = self.theirs.filter(|_| self.peer_slots.is_some()) {
             accept(&mut log.to_mut().ledger, &staged.log.ledger);
@@ -131,18 +156,27 @@ impl LogPlanner<'_> {
     pub(super) fn plan_with_trim(&self) -> Result<LogPlan, RepairError> {
         let untrimmed = self.plan()?;
         let old = &self.ours.log.ledger;
-        let is_cut = (untrimmed.loss.is_some() || old.is_end_lost)
-            && untrimmed.hopeless.is_none()
-            && self.peer_slots.is_none();
-        let covers_end = |mark: &SnapshotMark| is_cut && mark.id.index >= untrimmed.state.next;
-        let Some(mark) = untrimmed.state.mark.filter(covers_end) else { return Ok(untrimmed) };
+        let is_cut = (untrimmed.loss.is_some() || old.is_end_lost) && self.peer_slots.is_none();
+        if !is_cut {
+            return Ok(untrimmed);
+        }
+        let installed = self.find_lost_install(&untrimmed)?;
+        let marked = untrimmed
+            .state
+            .mark
+            .filter(|mark| untrimmed.hopeless.is_none() && mark.id.index >= untrimmed.state.next);
+        let Some(mark) = installed.or(marked) else { return Ok(untrimmed) };
         let mut log = self.ours.log.clone();
         accept_snapshot(&mut log.ledger, mark);
         // Unlike the application's trim, this one acknowledges no loss.
         log.ledger.state.maybe_lost = old.state.maybe_lost;
         let mut plan = LogPlanner { ours: LogSource { log: &log, ..self.ours }, ..*self }.plan()?;
         plan.trimmed = Some(self.loss(old.state.first, Some(mark.id.index)));
-        plan.snapshot_step = plan.snapshot_step.or(untrimmed.snapshot_step);
+        // As in the lost batch, the installation commits the entries that it covers.
+        let commit = &mut plan.state.hard_state.commit;
+        *commit = installed.map_or(*commit, |mark| mark.id.index.max(*commit));
+        let marking = installed.map(|mark| Step::FallBack(Some(mark.id)));
+        plan.snapshot_step = plan.snapshot_step.or(marking).or(untrimmed.snapshot_step);
         Ok(plan)
     }
 
@@ -229,9 +263,11 @@ impl LogPlanner<'_> {
         let number = log.number;
         let key = log.key;
         let mut plan = LogPlan { number, new_number: number, key, ..LogPlan::default() };
-        // A replica makes up for a lost end only if it has all the entries known to be committed.
+        // A replica makes up for a lost end only if it has all the entries known to be committed,
+        // and has not trimmed the next one.
+        let continues = self.theirs.is_some_and(|theirs| theirs.log.ledger.state.first <= next);
         let lacks_committed = log.has_committed(next);
-        if next < end || (ledger.is_end_lost && (self.theirs.is_none() || lacks_committed)) {
+        if next < end || (ledger.is_end_lost && (!continues || lacks_committed)) {
             plan.loss = Some(self.loss(next, (!ledger.is_end_lost).then(|| end - 1)));
         }
         plan.trimmed =

@@ -3,33 +3,33 @@
 use super::*;
 use crate::{Class, Groups, batch::state::RECOVERY_SLOT, layout::segment_name};
 
-fn create(fs: &SimFs, key: Option<u64>) -> (Groups, Log) {
+pub(super) fn create(fs: &SimFs, key: Option<u64>) -> (Groups, Log) {
     let groups = Groups::create_on(Arc::new(fs.clone()), options()).unwrap();
     let mut log = key.map_or_else(|| groups.default_log(), |key| groups.add(key)).unwrap();
     log.save_vote(1, 1).unwrap();
     (groups, log)
 }
 
-fn open(fs: &SimFs, key: Option<u64>) -> Log {
+pub(super) fn open(fs: &SimFs, key: Option<u64>) -> Log {
     let (groups, _) = Groups::open_on(Arc::new(fs.clone()), options()).unwrap();
     key.map_or_else(|| groups.default_log(), |key| groups.get(key)).unwrap()
 }
 
 /// Returns the file and the offset of the next batch.
-fn position(log: &Log) -> (String, u64) {
+pub(super) fn position(log: &Log) -> (String, u64) {
     let stream = &log.wal().writer().stream;
     (segment_name(stream.active().id()), stream.offsets().end())
 }
 
 /// Appends ten entries in one batch. Returns its file, its offset and that of its last payload.
-fn append_ten(log: &mut Log) -> (String, u64, u64) {
+pub(super) fn append_ten(log: &mut Log) -> (String, u64, u64) {
     let (file, offset) = position(log);
     log.append_commands(1, [[7; 64].to_vec()].into_iter().cycle().take(10)).unwrap();
     log.sync().unwrap();
     (file, offset, position(log).1 - 32)
 }
 
-fn repair(fs: &SimFs, request: RepairRequest<'_>) -> Applied {
+pub(super) fn repair(fs: &SimFs, request: RepairRequest<'_>) -> Applied {
     let planned = request.plan(fs).unwrap();
     let accept = planned.to_accept().map(|loss| loss.first..=loss.last.unwrap_or(u64::MAX));
     let how = ApplyOptions { accept, options: options(), ..ApplyOptions::default() };

@@ -11,20 +11,20 @@ fn snapshot_indexes(log: &Log) -> Vec<Index> {
 }
 
 /// Returns the crash states of a truncation to entry 5, in a log with snapshots of entries 3 and 8.
-fn interrupted_truncations() -> Vec<SimFs> {
+fn interrupted_truncations(key: Option<u64>) -> Vec<SimFs> {
     let fs = SimFs::new(1);
-    let mut log = Log::create_on(Arc::new(fs.clone()), options()).unwrap();
-    log.save_term(1).unwrap();
+    let (groups, mut log) = losses::create(&fs, key);
     log.append_commands(1, ["old"; 10]).unwrap();
     for index in [3, 8] {
         let mark = log.snapshots().begin(EntryId::new(index, 1), b"").unwrap().commit().unwrap();
         log.mark_snapshot(mark).unwrap();
     }
-    log.close().unwrap();
+    drop(log);
+    groups.close().unwrap();
     let truncate = |fs: &SimFs| {
         let request = RepairOptions { keep_to: Some(5), ..RepairOptions::default() };
         let how = ApplyOptions { accept: Some(6..=10), options: options(), ..Default::default() };
-        apply(&(Arc::new(fs.clone()) as Arc<dyn Fs>), &request, &how).map(drop)
+        request.for_group(key).apply(&(Arc::new(fs.clone()) as Arc<dyn Fs>), &how).map(drop)
     };
     let whole = fs.kill_image();
     truncate(&whole).unwrap();
@@ -49,23 +49,34 @@ fn unfinished_truncation() -> SimFs {
         let is_truncated = open(&fs.kill_image()).unwrap().last_log_index() == Some(5);
         is_truncated && fs.names(Dir::Snapshots).len() == 2
     };
-    interrupted_truncations().into_iter().find(is_unfinished).unwrap()
+    interrupted_truncations(None).into_iter().find(is_unfinished).unwrap()
 }
 
 #[test]
 fn no_snapshot_of_truncated_entries_survives_the_next_open() {
-    let mut leftovers = 0;
-    for (number, fs) in interrupted_truncations().iter().enumerate() {
-        let found = fs.names(Dir::Snapshots).len();
-        let log = open(fs).unwrap();
-        if log.last_log_index() == Some(5) {
-            leftovers += found - 1;
-            assert_eq!(snapshot_indexes(&log), [3], "state {number}");
-        } else {
-            assert_eq!(snapshot_indexes(&log), [3, 8], "state {number}");
+    for key in [None, Some(7)] {
+        let mut leftovers = 0;
+        for (number, fs) in interrupted_truncations(key).iter().enumerate() {
+            let found = fs.names(Dir::Snapshots).len();
+            let log = losses::open(fs, key);
+            if log.last_log_index() == Some(5) {
+                leftovers += found - 1;
+                assert_eq!(snapshot_indexes(&log), [3], "state {number}");
+            } else {
+                assert_eq!(snapshot_indexes(&log), [3, 8], "state {number}");
+            }
         }
+        assert!(leftovers > 0, "no cut fell between the rename and the removal");
     }
-    assert!(leftovers > 0, "no cut fell between the rename and the removal");
+}
+
+#[test]
+fn an_open_finishes_a_truncation_on_a_full_disk() {
+    let fs = unfinished_truncation();
+    fs.set_capacity(Some(fs.used()));
+    for _ in 0..2 {
+        assert_eq!(snapshot_indexes(&open(&fs).unwrap()), [3]);
+    }
 }
 
 #[test]

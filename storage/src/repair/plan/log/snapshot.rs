@@ -5,12 +5,13 @@
 
 use super::{LogPlan, LogPlanner};
 use crate::{
-    batch::state::LogState,
+    batch::{SnapshotMark, state::LogState},
     entry::{EntryId, Index},
     error::Result,
-    inspect::SnapshotReport,
+    inspect::{SnapshotReport, ledger::accept::anchor},
     layout::SnapshotName,
-    repair::{Refusal, Step},
+    repair::{Refusal, Step, replica::known_id},
+    snapshot::is_past_log,
 };
 
 impl LogPlanner<'_> {
@@ -18,11 +19,9 @@ impl LogPlanner<'_> {
     pub(super) fn choose_snapshot(&self, plan: &mut LogPlan) -> Result<()> {
         self.choose_mark(plan)?;
         let LogState { next, mark, .. } = plan.state;
-        // Once the log has grown again, such a file would pass for a snapshot of the new entries.
-        let is_past_end =
-            |id: EntryId| id.index >= next && mark.is_none_or(|mark| id.index > mark.id.index);
         for file in self.snapshots() {
-            if file.sound && !self.is_truncated(file.id) && !is_past_end(file.id) {
+            if file.sound && !self.is_truncated(file.id) && !is_past_log(file.id.index, next, mark)
+            {
                 plan.usable_snapshots.push(file.clone());
             } else {
                 plan.unusable_snapshots.push(file.name.clone());
@@ -79,6 +78,23 @@ impl LogPlanner<'_> {
         }
         let is_uncovered = mark.is_none() || plan.has_snapshot_gap();
         oldest_first.find(|id| id.index < *next).filter(|_| is_uncovered && log.slots_doubtful)
+    }
+
+    /// Returns the mark of a snapshot past the end of `plan` that a lost batch may have installed.
+    /// A file can exist without ever having been installed, so the replica must confirm its last
+    /// entry, and the next local entry if there is one.
+    pub(super) fn find_lost_install(&self, plan: &LogPlan) -> Result<Option<SnapshotMark>> {
+        let Some(replica) = self.theirs else { return Ok(None) };
+        let ours = &self.ours.log.ledger;
+        let is_in_replica = |id: EntryId| known_id(&replica.log.ledger, id.index) == Some(id);
+        let intact = self.snapshots().filter(|file| file.sound).map(|file| file.id);
+        let confirmed = intact.filter(|&id| {
+            is_past_log(id.index, plan.state.next, plan.state.mark)
+                && ours.may_have_held(id)
+                && is_in_replica(id)
+                && anchor(ours, id.index).is_none_or(is_in_replica)
+        });
+        confirmed.last().map(|id| Ok(self.ours.open_snapshot(id)?.mark())).transpose()
     }
 
     /// Makes `id` the current snapshot, or clears the mark if it is `None`.
