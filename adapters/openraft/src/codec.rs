@@ -56,6 +56,12 @@ pub trait Codec<T>: Send + Sync + 'static {
     /// # Errors
     /// If the bytes are not a valid encoding.
     fn decode(bytes: &[u8]) -> Result<T, BoxError>;
+
+    /// Like [`Codec::decode`], but also fails if the value would not decode as part of an entry.
+    #[doc(hidden)]
+    fn decode_as_command(bytes: &[u8]) -> Result<T, BoxError> {
+        Self::decode(bytes)
+    }
 }
 
 /// The error type of a codec.
@@ -68,7 +74,8 @@ pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 /// `Some(None)` and `Some(())` decode as `None`. Store binary data as `bytes::Bytes` or with
 /// `serde_bytes`, because serde encodes a plain `Vec<u8>` as a list of numbers.
 ///
-/// Limit the nesting of commands to 1,000 levels: `check` does not count those that the entry adds.
+/// `check` rejects a command with more than 1,000 levels of sequences, maps and structs. Only the
+/// stack limits the nesting of enums.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MessagePack;
 
@@ -85,7 +92,11 @@ impl<T: Serialize + DeserializeOwned> Codec<T> for MessagePack {
     }
 
     fn decode(bytes: &[u8]) -> Result<T, BoxError> {
-        message_pack::decode(bytes)
+        message_pack::decode(bytes, message_pack::DEPTH_MAX)
+    }
+
+    fn decode_as_command(bytes: &[u8]) -> Result<T, BoxError> {
+        message_pack::decode(bytes, message_pack::COMMAND_DEPTH_MAX)
     }
 }
 
@@ -111,7 +122,8 @@ impl<T: Serialize + DeserializeOwned> Codec<T> for Bincode {
 /// Encodes a value and decodes it again: once stored, an undecodable value prevents every restart.
 pub(crate) fn encode_checked<T, K: Codec<T>>(value: &T, what: ValueKind) -> Result<Vec<u8>, Error> {
     let bytes = K::encode(value).map_err(|e| Error::encode(what, e))?;
-    K::decode(&bytes).map_err(|source| Error::Undecodable {
+    let decode = if what == ValueKind::Command { K::decode_as_command } else { K::decode };
+    decode(&bytes).map_err(|source| Error::Undecodable {
         what,
         codec: type_name::<K>(),
         source,

@@ -17,6 +17,11 @@ use super::BoxError;
 /// A longer value gets a decoder of its own, so that no thread keeps large buffers.
 const REUSE_LEN_MAX: usize = 16 << 10;
 
+/// The deepest nesting of a stored value, which is rmp-serde's default.
+pub(super) const DEPTH_MAX: usize = 1023;
+/// The deepest nesting of a command. Its entry adds a few levels.
+pub(super) const COMMAND_DEPTH_MAX: usize = 1000;
+
 type Decoder<R> = Deserializer<ReadReader<R>, HumanReadableConfig<DefaultConfig>>;
 
 thread_local! {
@@ -24,9 +29,9 @@ thread_local! {
     static IDLE: Cell<Option<Decoder<Cursor<Vec<u8>>>>> = const { Cell::new(None) };
 }
 
-pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, BoxError> {
+pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8], depth_max: usize) -> Result<T, BoxError> {
     if bytes.len() > REUSE_LEN_MAX {
-        return decode_all(&mut Deserializer::new(bytes).with_human_readable());
+        return decode_all(&mut Deserializer::new(bytes).with_human_readable(), depth_max);
     }
     let idle = IDLE.try_with(Cell::take).ok().flatten();
     let mut decoder =
@@ -34,7 +39,7 @@ pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, BoxError> {
     let input = decoder.get_mut();
     input.set_position(0);
     bytes.clone_into(input.get_mut());
-    let value = decode_all(&mut decoder)?;
+    let value = decode_all(&mut decoder, depth_max)?;
     // This fails only while the thread exits.
     let _ = IDLE.try_with(|idle| idle.set(Some(decoder)));
     Ok(value)
@@ -43,7 +48,10 @@ pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, BoxError> {
 /// Decodes one value, which must end the input.
 fn decode_all<T: DeserializeOwned>(
     decoder: &mut Decoder<impl std::io::Read>,
+    depth_max: usize,
 ) -> Result<T, BoxError> {
+    // The decoder's limit is exclusive.
+    decoder.set_max_depth(depth_max + 1);
     let value = T::deserialize(&mut *decoder)?;
     match u8::deserialize(decoder) {
         Err(Error::InvalidMarkerRead(_)) => Ok(value),

@@ -73,6 +73,22 @@ fn message_pack_stores_common_serde_shapes() {
 }
 
 #[test]
+fn a_deeply_nested_command_that_passes_the_check_can_be_appended() {
+    let test = || {
+        for depth in 999..1030 {
+            let nested = (0..depth).fold(serde_json::Value::Null, |inner, _| vec![inner].into());
+            let command = Command::Json(nested);
+            let is_accepted = LogStore::<C, MessagePack>::check(&command).is_ok();
+            if is_accepted {
+                append::<MessagePack>(&SimFs::new(1), &command).unwrap();
+            }
+            assert_eq!(is_accepted, depth <= 1000, "{depth}");
+        }
+    };
+    std::thread::Builder::new().stack_size(64 << 20).spawn(test).unwrap().join().unwrap();
+}
+
+#[test]
 fn bincode_rejects_unsupported_serde_shapes_before_they_are_written() {
     for command in commands() {
         let disk = SimFs::new(1);

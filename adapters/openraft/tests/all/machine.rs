@@ -228,3 +228,24 @@ fn openraft_0_9_stores_and_installs_snapshots_atomically() {
     assert!(now(follower.install_snapshot(&snapshot.meta, garbage)).is_err());
     assert_eq!(follower.app().read().unwrap().0.len(), 20);
 }
+
+#[test]
+fn a_corrupt_snapshot_is_not_replaced_by_one_of_dropped_entries() {
+    use openraft::storage::{IOFlushed, RaftLogStorage};
+
+    for (older_term, restored) in [(2, Some(4)), (1, None)] {
+        let disk = SimFs::new(1);
+        let (mut store, mut machine) = started(&disk);
+        now(store.append((0..10).map(|index| entry(2, 1, index)), IOFlushed::noop())).unwrap();
+        for (term, indexes) in [(older_term, 0..5), (2, 5..10)] {
+            let entries: Vec<_> = indexes.map(|index| Ok((entry(term, 1, index), None))).collect();
+            now(machine.apply(stream::iter(entries))).unwrap();
+            now(now(machine.get_snapshot_builder()).build_snapshot()).unwrap();
+        }
+        let disk = disk.kill_image();
+        disk.flip_bit(Dir::Snapshots, &hardlog::layout::snapshot_name(9, 2), 20, 3);
+        let store = v0_10::LogStore::<C>::inline(open(&disk));
+        let machine = Machine::open(&store, Lines::default());
+        assert_eq!(machine.ok().and_then(|mut machine| applied(&mut machine).0), restored);
+    }
+}
