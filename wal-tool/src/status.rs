@@ -233,6 +233,9 @@ fn verdict(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
     let (style, message) = match outcome {
         Outcome::Damaged if is_only_faulty => (Style::Warn, faulty.as_str()),
         Outcome::Clean => (Style::Good, "the log will open normally"),
+        Outcome::Heals if report.findings.iter().any(verify::is_group_warning) => {
+            (Style::Warn, "the healthy groups will open")
+        }
         Outcome::Heals => (Style::Warn, "the next open recovers automatically"),
         Outcome::Damaged if next::may_heal(report) => {
             (Style::Bad, "start the node first: it may recover from its peers")

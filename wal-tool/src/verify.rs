@@ -120,7 +120,7 @@ fn human(report: &VerifyReport, dir: &Path, out: &mut Out) -> io::Result<()> {
 }
 
 /// Returns whether a finding only reports that an added group is recorded as corrupt.
-fn is_group_warning(finding: &Finding) -> bool {
+pub(crate) fn is_group_warning(finding: &Finding) -> bool {
     finding.code == Code::W106 && finding.severity == Severity::Warning
 }
 

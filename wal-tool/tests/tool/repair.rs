@@ -299,6 +299,8 @@ fn repair_of_a_multi_group_directory_reports_the_corrupt_group() {
     let done = tool(home.path(), &command);
     assert_eq!(code(&done), 1, "{done:?}");
     assert!(text(&done.stdout).contains("1 group still corrupt"), "{done:?}");
+    let status = tool(home.path(), "status n1");
+    assert!(text(&status.stdout).contains("the healthy groups will open"), "{status:?}");
     for command in ["verify n1", "groups n1", "status n1", "repair n1"] {
         assert_eq!(code(&tool(home.path(), command)), 1, "{command}");
     }
