@@ -18,6 +18,7 @@ use crate::{
         open::{opened, restarted},
         read::reads,
         sealed::{self, Fill},
+        syncs,
         trim::trim_half,
         unaligned, writes,
     },
@@ -31,11 +32,12 @@ use crate::{
 /// A group of measurements: its `--only` name and the function that runs it.
 type Group = (&'static str, fn(&Plan) -> Result<Vec<Figure>>);
 
-const GROUPS: [Group; 10] = [
+const GROUPS: [Group; 11] = [
     ("latency", latency::figures),
     ("growing", |plan| writes::one_writer(plan, State::Growing)),
     ("steady", |plan| writes::one_writer(plan, State::Steady)),
     ("unaligned", unaligned::figures),
+    ("syncs", syncs::figures),
     ("threads", writes::threads),
     ("buffered", buffered::figures),
     ("restart", restarted),

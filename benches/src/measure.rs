@@ -7,6 +7,7 @@ pub mod open;
 pub mod read;
 pub mod sealed;
 pub mod synced;
+pub mod syncs;
 pub mod trim;
 pub mod unaligned;
 pub mod writes;

@@ -92,7 +92,7 @@ impl AsRef<Trial> for Outcome {
 
 /// What the workload reports.
 #[expect(clippy::cast_precision_loss, reason = "the counts are far below 2^53")]
-pub const QUANTITIES: [Quantity<Outcome>; 10] = [
+pub const QUANTITIES: [Quantity<Outcome>; 12] = [
     Quantity::new("entries/s", |of| of.commits.rate() * of.batch.count as f64, whole),
     Quantity::new("commit p50", |of| of.commits.samples.percentile(0.5), time),
     Quantity::new("commit p99", |of| of.commits.samples.percentile(0.99), time),
@@ -107,6 +107,13 @@ pub const QUANTITIES: [Quantity<Outcome>; 10] = [
     Quantity::new("disk usage at the end", |of| of.commits.disk_bytes, mebibytes),
     Quantity::new("open, cold cache", |of| of.open_nanos, time),
     Quantity::new("open and replay, cold cache", |of| of.open_nanos + of.replay_nanos, time),
+    // By then, a store that recycles its files needs no new blocks.
+    Quantity::new(
+        "second half: entries/s",
+        |of| Trial::from(of.commits.samples.second_half()).rate() * of.batch.count as f64,
+        whole,
+    ),
+    Quantity::new("second half: p99", |of| of.commits.samples.second_half().percentile(0.99), time),
 ];
 
 /// Runs the workload in `dir` on the raw baseline and on `kinds`, which follow it in the result.
