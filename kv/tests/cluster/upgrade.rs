@@ -48,7 +48,9 @@ impl MixedCluster<'_> {
 
     /// Makes the node the leader and has it commit, which shows that it is a working voter.
     fn lead(&self, id: u64) {
-        let leads = || self.field(id, "raft_role").as_deref() == Some("leader");
+        // The first release reports the Raft role as `role`.
+        let role = || self.field(id, "raft_role").or_else(|| self.field(id, "role"));
+        let leads = || role().as_deref() == Some("leader");
         self.order(&["RAFT", "TRANSFER", &id.to_string()], leads);
         let commit = self.field(id, "commit");
         until("a commit", || self.field(id, "commit").filter(|now| Some(now) != commit.as_ref()));
