@@ -5,14 +5,17 @@
 //! compared by the checksum of their plaintext, so the two logs may have different modes and keys.
 //!
 //! An entry with a corrupt local payload is copied only if its index, term and checksum match the
-//! local batch header. An entry that is missing entirely is trusted if the replica has committed
-//! it, or if both logs hold the same later entry (Raft's Log Matching property). Otherwise it is
-//! still copied, but reported as unproven, unless it would replace a different local entry.
+//! local batch header. A copy of a missing entry is *confirmed* if the replica has committed it, or
+//! if both logs hold an entry of one leader at or after its index (Raft's Log Matching property).
+//! Other copies are reported as unproven, and may only end the log: see [`first_doubtful`].
 //!
 //! INVARIANT: a copied entry is placed next to a local one only if both are shown to belong to one
 //! history. A leader checks only a follower's last entry, so Raft would never correct the join.
 
-use std::ops::{ControlFlow, RangeInclusive};
+use std::{
+    collections::BTreeMap,
+    ops::{ControlFlow, RangeInclusive},
+};
 
 use crate::{
     batch::SnapshotMark,
@@ -20,8 +23,11 @@ use crate::{
     envelope::Mode,
     error::Result,
     inspect::{
-        ledger::{EntryStatus, Ledger, accept::anchor},
-        salvage::LogSource,
+        ledger::{
+            EntryStatus, Ledger,
+            accept::{anchor, missing_last_id},
+        },
+        salvage::{LogSource, SalvagedLog},
     },
     repair::{Refusal, RepairError, cursor},
 };
@@ -51,14 +57,20 @@ pub(crate) struct MergedEntries {
     pub(crate) end: Index,
     /// The index from which nothing proves that the replica's entries are the ones that were lost.
     pub(crate) unproven: Option<Index>,
-    /// The first copied entry that may belong to another history than the local entry before or
-    /// after it, or than the one that it replaces. The repaired log must end before this index.
+    /// Copies up to this index are confirmed.
+    pub(crate) confirmed: Index,
+    /// The first copied entry that may belong to another history than the local log's. The repaired
+    /// log must end before this index.
     pub(crate) maybe_stale: Option<Index>,
+    /// One past the replica's last entry that the local log may have held, unless the replica has
+    /// lost its end too.
+    pub(crate) replica_end: Option<Index>,
 }
 
 /// Chooses the ranges of `replica` that replace the unusable ranges of `local`, up to but excluding
 /// `known_end`. If the end of the local log is lost, continues past `known_end` until the replica's
-/// first unusable entry, or its first entry of a term that the local node never saw.
+/// end, or its first entry of a term that the local node never saw. Stops at an entry that is
+/// unusable in both logs.
 pub(crate) fn merge(
     local: LogSource<'_>,
     replica: LogSource<'_>,
@@ -70,15 +82,14 @@ pub(crate) fn merge(
     check_agreement(local, replica)?;
     check_starts(ours, theirs)?;
     check_mark(ours, theirs)?;
-    let replica_usable_end = theirs.first_unusable();
+    check_committed_last(local.log, replica.log)?;
     // A log cannot have held an entry whose term is higher than the term in its hard state. Term 0
     // means that the application stores its hard state elsewhere.
     let term = Some(ours.state.hard_state.term).filter(|term| *term > 0 && !local.log.hidden.vote);
     let is_later = |id: EntryId| term.is_some_and(|term| id.term > term);
-    let mut ids = theirs.ranges.iter().filter_map(|range| range.status.id(range.first));
-    let possible_local_end = ids
-        .find(|id| is_later(*id))
-        .map_or(replica_usable_end, |id| id.index.min(replica_usable_end));
+    let mut ids = theirs.certain_ranges(0).filter_map(|range| range.status.id(range.first));
+    let first_later = ids.find(|id| is_later(*id)).map(|id| id.index);
+    let possible_local_end = first_later.unwrap_or(theirs.state.next);
     let limit = if ours.is_end_lost { known_end.max(possible_local_end) } else { known_end };
     let mut merged = MergedEntries { end: first_unusable, ..MergedEntries::default() };
     let mut at = first_unusable;
@@ -86,23 +97,20 @@ pub(crate) fn merge(
         let mut last = ours.same_status_until(at);
         let is_copied = !ours.is_usable(at);
         if is_copied {
-            let Some(range) = theirs.range_at(at).filter(|_| at < replica_usable_end) else {
+            if !theirs.is_usable(at) {
                 break;
-            };
-            last = last.min(range.last).min(replica_usable_end - 1).min(limit - 1);
+            }
+            last = last.min(theirs.same_status_until(at)).min(limit - 1);
         }
         merged.sources.push(Source { first: at, last, theirs: is_copied });
         at = last + 1;
     }
     merged.end = at;
-    merged.unproven = unproven(ours, theirs, &merged);
-    let stale_end = check_term_order(ours, theirs, &merged.sources)?;
-    let first_copied = merged.sources.first().map(|source| source.first);
-    let stale_start = first_copied.filter(|&at| !follows_local(ours, theirs, at));
-    // The local entry may be the committed one, and the replica that of a deposed leader.
-    let stale_replacement = first_replaced(ours, theirs, &merged.sources)
-        .filter(|&at| at > last_confirmed(ours, theirs, &merged.sources));
-    merged.maybe_stale = [stale_start, stale_replacement, stale_end].into_iter().flatten().min();
+    check_term_order(ours, theirs, &merged.sources)?;
+    merged.replica_end = first_later.or((!theirs.is_end_lost).then_some(theirs.state.next));
+    merged.confirmed = last_confirmed(ours, theirs);
+    merged.unproven = unproven(ours, &merged);
+    merged.maybe_stale = first_doubtful(local.log, theirs, &merged);
     Ok(merged)
 }
 
@@ -139,16 +147,63 @@ fn check_mark(ours: &Ledger, theirs: &Ledger) -> Result<(), Refusal> {
     }
 }
 
+/// Checks that the logs have not committed different entries at the index of a missing last entry.
+fn check_committed_last(ours: &SalvagedLog, theirs: &SalvagedLog) -> Result<(), Refusal> {
+    let Some(own) = missing_last_id(&ours.ledger) else { return Ok(()) };
+    let is_committed = ours.has_committed(own.index) && theirs.has_committed(own.index);
+    match theirs.ledger.certain_id(own.index) {
+        Some(other) if is_committed && other != own => Err(term_conflict(own, other)),
+        _ => Ok(()),
+    }
+}
+
 fn term_conflict(own: EntryId, other: EntryId) -> Refusal {
     let [ours, theirs] = [own, other].map(|id| format!("of term {}", id.term));
     Refusal::ReplicaConflicts { index: own.index, ours, theirs }
 }
 
-/// Returns the first index at which a copy takes the place of a different, suspect entry.
-fn first_replaced(ours: &Ledger, theirs: &Ledger, sources: &[Source]) -> Option<Index> {
+/// Returns the first copy that may be the entry of a deposed leader, and that must not stay in the
+/// log until the next leader checks it. That is a copy that is not shown to follow the local entry
+/// before it, or an unconfirmed copy that
+///
+/// - precedes a local entry,
+/// - stands for a committed entry, or
+/// - takes the place of an entry that is known to be different.
+fn first_doubtful(local: &SalvagedLog, theirs: &Ledger, merged: &MergedEntries) -> Option<Index> {
+    let ours = &local.ledger;
+    let runs = merged.sources.chunk_by(|a, b| a.theirs == b.theirs).filter(|run| run[0].theirs);
+    let unjoined = runs.map(|run| run[0].first).find(|&at| !follows_local(ours, theirs, at));
+    let last_local = merged.sources.iter().rfind(|source| !source.theirs);
+    let may_lack_committed = !has_current_leader(ours, theirs);
+    let ends_differently = missing_last_id(ours)
+        .is_some_and(|own| theirs.id(own.index).is_some_and(|other| other != own));
     // Within a source, neither log changes its term.
-    let mut starts = sources.iter().filter(|source| source.theirs).map(|source| source.first);
-    starts.find(|&at| ours.id(at).is_some_and(|own| Some(own) != theirs.id(at)))
+    let unconfirmed = unconfirmed_starts(merged).find(|&at| {
+        last_local.is_some_and(|source| at < source.first)
+            || (may_lack_committed && local.has_committed(at))
+            || ends_differently
+            || ours.id(at).is_some_and(|own| Some(own) != theirs.id(at))
+    });
+    // Suspect entries that the replica also has may end the log, if a loss follows them anyway.
+    let unshared = unconfirmed.and_then(|from| {
+        let rest = merged.sources.iter().skip_while(|source| source.last < from);
+        let copies = rest.take_while(|source| source.theirs);
+        copies.map(|source| source.first.max(from)).find(|&at| ours.id(at) != theirs.id(at))
+    });
+    unjoined.into_iter().chain(unshared.or(unconfirmed)).min()
+}
+
+/// Returns whether the replica's last entry is from the local node's current term or a later one.
+/// Its leader had every entry that the node knows to be committed (Leader Completeness).
+fn has_current_leader(ours: &Ledger, theirs: &Ledger) -> bool {
+    let term = ours.state.hard_state.term;
+    let ids = theirs.certain_ranges(0).filter_map(|range| range.status.id(range.last));
+    ids.last().is_some_and(|last| match term {
+        // The application has no terms, or stores its hard state elsewhere.
+        0 => last.term == 0,
+        // Tags distinguish several leaders of one term.
+        _ => last.term > term || (last.term == term && last.tag == 0),
+    })
 }
 
 /// Returns whether the replica's entry at `index` is shown to follow the local entry before it,
@@ -162,17 +217,8 @@ fn follows_local(ours: &Ledger, theirs: &Ledger, index: Index) -> bool {
         || anchor(ours, index).is_some_and(|later| theirs.certain_id(later.index).is_some())
 }
 
-/// Compares the last entry of each copied range with the local entry after it, which the replica
-/// may not have. Returns the first such copy that a later leader may have replaced.
-///
-/// # Errors
-/// `ReplicaConflicts` if the copied entry has the later term.
-fn check_term_order(
-    ours: &Ledger,
-    theirs: &Ledger,
-    sources: &[Source],
-) -> Result<Option<Index>, Refusal> {
-    let mut maybe_stale = None;
+/// Checks that no copy has a later term than the local entry after it, which the replica may lack.
+fn check_term_order(ours: &Ledger, theirs: &Ledger, sources: &[Source]) -> Result<(), Refusal> {
     for pair in sources.windows(2).filter(|pair| pair[0].theirs && !pair[1].theirs) {
         let index = pair[0].last;
         let Some((copied, next)) = theirs.id(index).zip(ours.id(index + 1)) else { continue };
@@ -181,45 +227,35 @@ fn check_term_order(
             let theirs = format!("of term {}", copied.term);
             return Err(Refusal::ReplicaConflicts { index, ours, theirs });
         }
-        let is_confirmed = have_same_leader(copied, next)
-            || index <= theirs.state.hard_state.commit
-            || ours.certain_id(index).is_some()
-            || theirs.certain_id(index + 1).is_some();
-        maybe_stale = maybe_stale.or((!is_confirmed).then_some(index));
     }
-    Ok(maybe_stale)
+    Ok(())
 }
 
 /// Returns the last index that the replica's commit index or Log Matching confirms.
-fn last_confirmed(ours: &Ledger, theirs: &Ledger, sources: &[Source]) -> Index {
-    let committed = theirs.state.hard_state.commit;
-    let matched = sources.iter().rev().find(|source| !source.theirs).and_then(|source| {
-        let last = source.last.min(theirs.state.next.checked_sub(1)?);
-        (last >= source.first && theirs.id(last) == ours.id(last)).then_some(last)
-    });
-    matched.map_or(committed, |last| last.max(committed))
+fn last_confirmed(ours: &Ledger, theirs: &Ledger) -> Index {
+    let from = ours.first_unusable();
+    let last_ids =
+        |log| Ledger::certain_ranges(log, from).filter_map(|range| range.status.id(range.last));
+    let own_ids = last_ids(ours).chain(missing_last_id(ours));
+    let last_by_leader: BTreeMap<_, _> = own_ids.map(|id| ((id.term, id.tag), id.index)).collect();
+    last_ids(theirs)
+        .filter_map(|id| Some(id.index.min(*last_by_leader.get(&(id.term, id.tag))?)))
+        .fold(theirs.state.hard_state.commit, Index::max)
 }
 
-/// Returns the first index that neither the replica's commit index nor Log Matching confirms, among
-/// the copied entries and, if the local tail is lost, the indexes after them.
-fn unproven(ours: &Ledger, theirs: &Ledger, merged: &MergedEntries) -> Option<Index> {
-    let confirmed = last_confirmed(ours, theirs, &merged.sources);
-    let is_unconfirmed_copy = |source: &&Source| {
-        source.theirs && source.last > confirmed && !has_header_for(ours, source)
-    };
-    let first_unconfirmed_copy = merged
-        .sources
-        .iter()
-        .find(is_unconfirmed_copy)
-        .map(|source| source.first.max(confirmed + 1));
-    let first_unconfirmed_in_tail =
-        ours.is_end_lost.then(|| merged.end.min(confirmed.saturating_add(1)));
-    first_unconfirmed_copy.into_iter().chain(first_unconfirmed_in_tail).min()
+/// Returns the first unconfirmed index of each copied range that has one.
+fn unconfirmed_starts(merged: &MergedEntries) -> impl Iterator<Item = Index> {
+    let copies = merged.sources.iter().filter(|source| source.theirs);
+    copies
+        .filter(|source| source.last > merged.confirmed)
+        .map(|source| source.first.max(merged.confirmed + 1))
 }
 
-/// Returns whether a local batch header records the id of the only entry in `source`.
-fn has_header_for(ours: &Ledger, source: &Source) -> bool {
-    source.first == source.last && ours.certain_id(source.first).is_some()
+/// Returns the first unconfirmed index among the copied entries and, if the local tail is lost, the
+/// indexes after them.
+fn unproven(ours: &Ledger, merged: &MergedEntries) -> Option<Index> {
+    let in_tail = ours.is_end_lost.then(|| merged.end.min(merged.confirmed.saturating_add(1)));
+    unconfirmed_starts(merged).chain(in_tail).min()
 }
 
 /// Checks that the logs agree on the id of every entry that both know, and on payload checksums

@@ -191,7 +191,7 @@ fn committed_up_to_4(seed: u64, term: u64) -> (SimFs, Log) {
 }
 
 #[test]
-fn the_commit_index_covers_no_unconfirmed_copy_from_an_earlier_term_or_segment() {
+fn a_loss_includes_the_unconfirmed_copies_from_an_earlier_term_or_segment() {
     for (last_term, rotates) in [(3, false), (2, true)] {
         let (replica, mut log) = committed_up_to_4(2, 3);
         log.append_commands(2, ["stale"; 2]).unwrap();
@@ -210,12 +210,11 @@ fn the_commit_index_covers_no_unconfirmed_copy_from_an_earlier_term_or_segment()
         fs.flip_bit(Dir::Root, FILE, lost + 20, 3);
 
         let fs: Arc<dyn Fs> = Arc::new(fs);
-        let how = ApplyOptions { accept: Some(8..=9), options: options(), ..Default::default() };
+        let how = ApplyOptions { accept: Some(5..=9), options: options(), ..Default::default() };
         apply(&fs, &RepairOptions { replica: Some(&replica), ..RepairOptions::default() }, &how)
             .unwrap();
         let (log, _) = Log::open_on(fs, options()).unwrap();
-        assert_eq!(log.at(5).unwrap().payload, "stale");
-        assert_eq!((log.last_log_index(), log.hard_state().commit), (Some(7), 4), "{rotates}");
+        assert_eq!((log.last_log_index(), log.hard_state().commit), (Some(4), 4), "{rotates}");
     }
 }
 

@@ -68,8 +68,8 @@ fn the_commit_index_does_not_cover_unconfirmed_copies() {
     lose_batch(&fs, 8, 16);
     run(&fs, from_replica(&stale).for_group(Some(8))).unwrap();
     let log = open(&fs).get(8).unwrap();
-    assert_eq!(log.last_log_index(), Some(15));
-    assert!(log.hard_state().commit < 15, "{:?}", log.hard_state());
+    assert_eq!(log.last_log_index(), Some(14));
+    assert!(log.hard_state().commit < 14, "{:?}", log.hard_state());
 }
 
 #[test]

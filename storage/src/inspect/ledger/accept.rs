@@ -1,6 +1,6 @@
 //! Applies committed data from outside the damaged log, such as a snapshot, to a ledger.
 
-use super::Ledger;
+use super::{EntryStatus, Ledger};
 use crate::{
     batch::{SnapshotMark, change::Change},
     entry::{EntryId, Index},
@@ -9,6 +9,13 @@ use crate::{
 /// Returns the first entry at or after `from` whose id is known and cannot have been replaced.
 pub(crate) fn anchor(ours: &Ledger, from: Index) -> Option<EntryId> {
     ours.certain_ranges(from).find_map(|range| range.status.id(range.first))
+}
+
+/// Returns the id of the last entry, if that entry is missing and a later State records its id.
+pub(crate) fn missing_last_id(ours: &Ledger) -> Option<EntryId> {
+    let last = ours.state.last?;
+    let is_missing = ours.range_at(last.index)?.status == EntryStatus::Missing;
+    (is_missing && !ours.is_end_lost && !ours.may_be_replaced(last.index)).then_some(last)
 }
 
 /// Applies a snapshot and trims the entries that it covers.

@@ -264,8 +264,13 @@ impl LogPlanner<'_> {
         let key = log.key;
         let mut plan = LogPlan { number, new_number: number, key, ..LogPlan::default() };
         // A replica makes up for a lost end only if it has all the entries known to be committed,
-        // and has not trimmed the next one.
-        let continues = self.theirs.is_some_and(|theirs| theirs.log.ledger.state.first <= next);
+        // has not trimmed the next one, and was copied to its end.
+        let continues = self.theirs.is_some_and(|theirs| {
+            let state = &theirs.log.ledger.state;
+            let is_exhausted =
+                merged.replica_end.is_some_and(|end| (end..=state.next).contains(&next));
+            state.first <= next && (is_exhausted || self.peer_slots.is_some())
+        });
         let lacks_committed = log.has_committed(next);
         if next < end || (ledger.is_end_lost && (!continues || lacks_committed)) {
             plan.loss = Some(self.loss(next, (!ledger.is_end_lost).then(|| end - 1)));
@@ -279,7 +284,7 @@ impl LogPlanner<'_> {
         let sources = sources.map(|source| Source { last: source.last.min(next - 1), ..source });
         plan.sources = sources.filter(|source| source.first <= source.last).collect();
         plan.state = LogState { first, next, ..ledger.state.clone() };
-        self.update_state(&mut plan)?;
+        self.update_state(&mut plan, merged.confirmed)?;
         self.choose_snapshot(&mut plan)?;
         // If no State survives, only a snapshot or a trim explains why the log starts this late.
         let is_start_unexplained =
@@ -329,8 +334,8 @@ impl LogPlanner<'_> {
     }
 
     /// Adapts `prev`, the hard state, the slots and `maybe_lost` to the new index range. The hard
-    /// state is never taken from the replica.
-    fn update_state(&self, plan: &mut LogPlan) -> Result<()> {
+    /// state is never taken from the replica. For `confirmed`, see [`MergedEntries::confirmed`].
+    fn update_state(&self, plan: &mut LogPlan, confirmed: Index) -> Result<()> {
         let codec = &self.ours.store.codec;
         let log_id = self.ours.log_id();
         let ours = self.ours.log;
@@ -342,13 +347,10 @@ impl LogPlanner<'_> {
         hs.commit = hs.commit.min(state.next.saturating_sub(1));
         let fetched = self.theirs.filter(|_| plan.sources.last().is_some_and(|last| last.theirs));
         // The copies at the end of the log have one source for each term and segment.
-        let is_unconfirmed = |s: &&Source| s.theirs && ours.ledger.certain_id(s.last).is_none();
-        let first_unconfirmed = plan.sources.iter().rev().take_while(is_unconfirmed).last();
-        if let Some((theirs, copied)) = fetched.zip(first_unconfirmed)
+        if let Some(copied) = plan.sources.iter().rev().take_while(|source| source.theirs).last()
             && self.peer_slots.is_none()
         {
             // The local commit index covered the lost entries, and the copies may differ from them.
-            let confirmed = theirs.log.ledger.state.hard_state.commit;
             hs.commit = hs.commit.min(confirmed.max(copied.first.saturating_sub(1)));
         }
         let last_entry_ledger = &fetched.unwrap_or(self.ours).log.ledger;

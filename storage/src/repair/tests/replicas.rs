@@ -1,4 +1,4 @@
-//! Repairs from a replica, after damage to a batch that replaced entries.
+//! Repairs from a replica that is outdated, damaged, or has replaced entries of the damaged log.
 
 use super::{
     losses::{append_ten, create, open, position, repair},
@@ -164,7 +164,7 @@ fn no_replica_makes_a_repair_drop_a_possibly_committed_entry_without_consent() {
     let mut rng = crate::fs::sim::Rng::new(1);
     let mut below = |end: u64| rng.below(end.try_into().unwrap()) as u64;
     let mut repairs = 0;
-    for round in 0..200 {
+    for round in 0..400 {
         let key = (round % 2 == 0).then_some(7);
         let term = 2 + below(3);
         let commit = below(11);
@@ -190,4 +190,140 @@ fn no_replica_makes_a_repair_drop_a_possibly_committed_entry_without_consent() {
         }
     }
     assert!(repairs > 20, "{repairs}");
+}
+
+/// The selected group and the damaged one: a single log, and a group with and without `--group`.
+const SELECTIONS: [(Option<u64>, Option<u64>); 3] =
+    [(None, None), (Some(7), Some(7)), (None, Some(7))];
+
+/// What follows the damaged batch of [`with_lost_batch`].
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Successor {
+    Vote,
+    Entry,
+    Segment,
+}
+
+/// The log of [`with_suffix`] for term 3, whose batch with the last five entries is lost.
+fn with_lost_batch(key: Option<u64>, commit: Index, successor: Successor) -> SimFs {
+    let fs = SimFs::new(11);
+    let (_groups, mut log) = create(&fs, key);
+    log.append_commands(1, ["common"; 5]).unwrap();
+    log.save_commit(5).unwrap();
+    log.save_term(3).unwrap();
+    let (file, offset) = position(&log);
+    log.append_commands(3, ["term 3"; 5]).unwrap();
+    log.save_commit(commit).unwrap();
+    log.save_vote(3, 1).unwrap();
+    match successor {
+        Successor::Vote => {}
+        Successor::Entry => drop(log.append_commands(3, ["term 3"]).unwrap()),
+        Successor::Segment => log.rotate_now().unwrap(),
+    }
+    log.sync().unwrap();
+    log.marker_now().unwrap();
+    let fs = fs.kill_image();
+    fs.flip_bit(Dir::Root, &file, offset + 20, 3);
+    fs
+}
+
+/// Asserts that the repair reports the loss of all entries from 6 on and keeps no copy of them, or
+/// leaves a group that was not selected as it is.
+fn assert_suffix_is_lost(fs: &SimFs, replica: &SimFs, selected: Option<u64>, key: Option<u64>) {
+    let plan = repair(fs, from(replica, selected)).plan;
+    if selected == key {
+        assert_eq!(plan.to_accept().map(|loss| loss.first), Some(6), "{plan:?}");
+        assert_eq!(open(fs, key).last_log_index(), Some(5));
+    } else {
+        assert!(plan.groups.iter().any(|group| group.obstacle.is_some()), "{plan:?}");
+    }
+}
+
+#[test]
+fn the_entries_of_a_deposed_leader_do_not_stand_for_lost_ones() {
+    for (selected, key) in SELECTIONS {
+        for successor in [Successor::Vote, Successor::Entry, Successor::Segment] {
+            // Only the commit index tells the histories apart if no later record has an entry's id.
+            let commit_min = if successor == Successor::Vote { 6 } else { 5 };
+            for commit in commit_min..=10 {
+                let fs = with_lost_batch(key, commit, successor);
+                assert_suffix_is_lost(&fs, &with_suffix(key, 2, 5).0, selected, key);
+
+                let fs = with_lost_batch(key, commit, successor);
+                let plan = repair(&fs, from(&with_suffix(key, 3, 5).0, selected)).plan;
+                assert_eq!(plan.to_accept(), None, "{successor:?} {commit}");
+                let log = open(&fs, key);
+                assert_eq!(log.at(10).unwrap().payload, "term 3");
+                let confirmed = if successor == Successor::Vote { 5 } else { commit };
+                assert_eq!(log.hard_state().commit, confirmed, "{successor:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_replica_that_has_committed_another_last_entry_is_refused() {
+    for key in [None, Some(7)] {
+        let fs = with_lost_batch(key, 10, Successor::Segment);
+        assert_eq!(conflict(&fs, &with_suffix(key, 2, 10).0, key), 10);
+    }
+}
+
+#[test]
+fn a_replica_that_supplies_nothing_does_not_hide_a_lost_end() {
+    for (selected, key) in SELECTIONS {
+        let empty = SimFs::new(1);
+        create(&empty, key).1.sync().unwrap();
+        let (unjoined, mut log) = with_suffix(key, 3, 0);
+        log.write(Batch::new().reset(6, None)).unwrap();
+        log.append_commands(3, ["term 3"; 5]).unwrap();
+        log.sync().unwrap();
+        let [without_end, with_gap] =
+            [Successor::Vote, Successor::Entry].map(|successor| with_lost_batch(key, 5, successor));
+        for replica in [empty, unjoined, without_end, with_gap] {
+            assert_suffix_is_lost(
+                &with_lost_batch(key, 5, Successor::Vote),
+                &replica,
+                selected,
+                key,
+            );
+        }
+    }
+}
+
+/// A log with four committed batches. The bits of `damaged` select those with a corrupt header or
+/// last payload.
+fn with_damaged_batches(key: Option<u64>, damaged: u32, in_header: bool) -> SimFs {
+    let fs = SimFs::new(damaged.into());
+    let (_groups, mut log) = create(&fs, key);
+    let batches = [(); 4].map(|()| append_ten(&mut log));
+    log.save_commit(40).unwrap();
+    log.sync().unwrap();
+    log.marker_now().unwrap();
+    let fs = fs.kill_image();
+    for (bit, (file, header, payload)) in batches.into_iter().enumerate() {
+        if damaged >> bit & 1 == 1 {
+            fs.flip_bit(Dir::Root, &file, if in_header { header } else { payload }, 3);
+        }
+    }
+    fs
+}
+
+#[test]
+fn only_an_entry_that_is_damaged_in_both_logs_is_lost() {
+    for (key, in_header) in [(None, false), (None, true), (Some(7), false), (Some(7), true)] {
+        let intact = open(&with_damaged_batches(key, 0, false), key);
+        for (ours, theirs) in (1..8).flat_map(|ours| (0..8).map(move |theirs| (ours, theirs))) {
+            let fs = with_damaged_batches(key, ours, in_header);
+            let plan = repair(&fs, from(&with_damaged_batches(key, theirs, in_header), key)).plan;
+            let in_batch = if in_header { 1 } else { 10 };
+            let lost =
+                (0..3).find(|bit| (ours & theirs) >> bit & 1 == 1).map(|bit| 10 * bit + in_batch);
+            assert_eq!(plan.loss.map(|loss| loss.first), lost, "{key:?} {ours:b} {theirs:b}");
+            let log = open(&fs, key);
+            for index in 1..lost.unwrap_or(41) {
+                assert_eq!(log.at(index).unwrap(), intact.at(index).unwrap());
+            }
+        }
+    }
 }
