@@ -72,7 +72,7 @@ pub struct Kind {
     /// The name shown in result tables.
     pub name: &'static str,
     /// Opens the store in a directory, or creates it with the given number of groups.
-    pub open: fn(&Path, u32) -> Result<Box<dyn Store>>,
+    pub open: fn(&Path, &Settings) -> Result<Box<dyn Store>>,
 }
 
 /// The measurements of one contender in one round. Those that the baseline lacks are NaN.
@@ -143,7 +143,7 @@ pub fn run(
 #[expect(clippy::cast_precision_loss, reason = "byte counts are far below 2^53")]
 fn measure(dir: &Path, kind: &Kind, script: &Script) -> Result<Outcome> {
     let settings = script.settings();
-    let mut store = (kind.open)(dir, settings.groups)?;
+    let mut store = (kind.open)(dir, settings)?;
     let mut readys = Vec::new();
     let mut number = 0;
     let commits = Trial::run_at_most(dir, Duration::MAX, script.batch_count(), || {
@@ -157,7 +157,7 @@ fn measure(dir: &Path, kind: &Kind, script: &Script) -> Result<Outcome> {
 
     disk::evict(dir)?;
     let started = Instant::now();
-    let mut store = (kind.open)(dir, settings.groups)?;
+    let mut store = (kind.open)(dir, settings)?;
     let open_nanos = started.elapsed().as_secs_f64() * 1e9;
     let replayed = replay(&mut *store, script).map_err(|why| format!("{}: {why}", kind.name))?;
     store.close()?;
@@ -192,7 +192,7 @@ mod tests {
         assert_eq!(outcome.commits.samples.len(), 1024);
 
         let other = Script::new(&Settings { is_skewed: false, ..settings }).unwrap();
-        let mut store = (HARDLOG.open)(dir.path(), settings.groups).unwrap();
+        let mut store = (HARDLOG.open)(dir.path(), &settings).unwrap();
         assert!(replay(&mut *store, &other).is_err());
     }
 }

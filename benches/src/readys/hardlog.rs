@@ -1,15 +1,15 @@
-//! Writes Readys to hardlog with default options, in the same way as `save_all` of the raft-rs
-//! adapter: one `Batch` per group, and one `Groups::write` for all of them.
+//! Writes Readys to hardlog in the same way as `save_all` of the raft-rs adapter: one `Batch` per
+//! group, and one `Groups::write` for all of them.
 
 use std::path::Path;
 
 use bytes::Bytes;
 use hardlog::{Batch, Entry, Groups, HardState, Log, Options, Syncer};
 
-use super::{Kind, Ready, Store};
+use super::{Kind, Ready, Store, settings::Settings};
 use crate::store::Result;
 
-/// hardlog with default options.
+/// hardlog with default options, unless the settings disable the scrubber.
 pub const HARDLOG: Kind = Kind { name: "hardlog", open };
 
 struct Hardlog {
@@ -22,14 +22,15 @@ struct Hardlog {
     parts: Vec<(usize, Box<Log>, Batch)>,
 }
 
-fn open(dir: &Path, count: u32) -> Result<Box<dyn Store>> {
-    let keys = 0..u64::from(count);
+fn open(dir: &Path, settings: &Settings) -> Result<Box<dyn Store>> {
+    let options = if settings.has_scrubber { Options::new() } else { Options::new().scrub_rate(0) };
+    let keys = 0..u64::from(settings.groups);
     let (groups, logs) = if dir.read_dir()?.next().is_some() {
-        let (groups, _) = Groups::open(dir, Options::new())?;
+        let (groups, _) = Groups::open(dir, options)?;
         let logs = keys.map(|key| groups.get(key)).collect::<hardlog::Result<_>>()?;
         (groups, logs)
     } else {
-        let groups = Groups::create(dir, Options::new())?;
+        let groups = Groups::create(dir, options)?;
         let logs = groups.add_all(keys)?;
         (groups, logs)
     };

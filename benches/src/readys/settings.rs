@@ -12,6 +12,7 @@ options of readys; a list runs each of its values:
   --entry 256B           the size of an entry, such as 256B,4KiB
   --choice skewed        how groups are drawn: skewed (floor(u³ × groups)) or uniform
   --commit-index no      whether every Ready also stores a commit index: yes or no
+  --scrub yes            whether hardlog's scrubber runs: yes or no
   --mib 1200             the payload per round";
 
 /// The parameters of one measurement.
@@ -27,6 +28,8 @@ pub struct Settings {
     pub is_skewed: bool,
     /// Whether every Ready stores a commit index.
     pub has_commit: bool,
+    /// Whether hardlog's scrubber runs, as it does by default.
+    pub has_scrubber: bool,
     /// The total payload in MiB.
     pub mib: u32,
 }
@@ -39,6 +42,7 @@ impl Settings {
         entry_len: 256,
         is_skewed: true,
         has_commit: false,
+        has_scrubber: true,
         mib: 1200,
     };
 
@@ -61,8 +65,13 @@ impl fmt::Display for Settings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let choice = if self.is_skewed { "skewed" } else { "uniform" };
         let commit = if self.has_commit { " with commit index" } else { "" };
+        let scrubber = if self.has_scrubber { "" } else { ", no scrubber" };
         let Self { groups, mib, .. } = self;
-        write!(f, "readys of {groups} {choice} groups, {}{commit}, {mib} MiB", self.batch())
+        write!(
+            f,
+            "readys of {groups} {choice} groups, {}{commit}, {mib} MiB{scrubber}",
+            self.batch()
+        )
     }
 }
 
@@ -74,6 +83,7 @@ pub struct Selection {
     entry_len: Vec<usize>,
     is_skewed: Vec<bool>,
     has_commit: Vec<bool>,
+    has_scrubber: Vec<bool>,
     mib: Vec<u32>,
 }
 
@@ -92,6 +102,7 @@ impl Selection {
             "--entry" => self.entry_len = list(value, len)?,
             "--choice" => self.is_skewed = either("skewed", "uniform")?,
             "--commit-index" => self.has_commit = either("yes", "no")?,
+            "--scrub" => self.has_scrubber = either("yes", "no")?,
             "--mib" => self.mib = list(value, positive)?,
             _ => return None,
         }
@@ -114,6 +125,7 @@ impl Selection {
         vary(&mut all, &self.entry_len, |of| &mut of.entry_len);
         vary(&mut all, &self.is_skewed, |of| &mut of.is_skewed);
         vary(&mut all, &self.has_commit, |of| &mut of.has_commit);
+        vary(&mut all, &self.has_scrubber, |of| &mut of.has_scrubber);
         vary(&mut all, &self.mib, |of| &mut of.mib);
         all
     }

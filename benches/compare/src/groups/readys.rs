@@ -49,7 +49,7 @@ struct RaftEngine {
     fetched: Vec<Entry>,
 }
 
-fn open(dir: &Path, _groups: u32) -> Result<Box<dyn Store>> {
+fn open(dir: &Path, _settings: &Settings) -> Result<Box<dyn Store>> {
     let engine = Arc::new(Engine::open(Config {
         target_file_size: ReadableSize::mb(64),
         purge_threshold: ReadableSize::mb(512),
