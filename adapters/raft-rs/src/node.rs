@@ -156,15 +156,14 @@ impl Node {
     }
 
     /// As `RawNode::step`. A recovering node ignores candidates that may lack what it has lost.
+    /// Any node deposes a leader with an earlier term, as raft-rs does with `pre_vote`.
     ///
     /// # Errors
     /// Those of `RawNode::step`.
     pub fn step(&mut self, mut message: Message) -> tikv_raft::Result<()> {
         let is_probe = message.context.starts_with(PROBE);
         let last = Position { term: message.log_term, index: message.index };
-        if self.recovering.is_some() && !is_probe && self.is_outdated_request(&message) {
-            // A plain node would spread its later term by campaigning. Until the sender has that
-            // term, this node can neither follow it nor vote for it.
+        if !is_probe && self.should_send_term(&message) {
             self.send_term(message.from);
             return Ok(());
         }
@@ -206,13 +205,22 @@ impl Node {
         self.raw.raft.r.raft_log.store.close()
     }
 
-    /// Whether `message` comes from a leader or candidate with an earlier term than this node's.
-    fn is_outdated_request(&self, message: &Message) -> bool {
+    /// Whether `message` has an earlier term, and its sender may never learn this node's otherwise.
+    ///
+    /// By default, raft-rs ignores such a message and relies on a campaign to spread the term. But
+    /// learners and recovering nodes do not campaign, and a voter's membership may omit the leader.
+    fn should_send_term(&self, message: &Message) -> bool {
         use MessageType::{
             MsgAppend, MsgHeartbeat, MsgRequestPreVote, MsgRequestVote, MsgSnapshot,
         };
-        let kinds = [MsgAppend, MsgHeartbeat, MsgSnapshot, MsgRequestVote, MsgRequestPreVote];
-        kinds.contains(&message.get_msg_type()) && message.term < self.raw.raft.term
+        // raft-rs reserves term 0 for local messages.
+        let is_outdated = (1..self.raw.raft.term).contains(&message.term);
+        match message.get_msg_type() {
+            MsgAppend | MsgHeartbeat | MsgSnapshot => is_outdated,
+            // A removed node could use the term to depose the leader, so avoid sending it.
+            MsgRequestVote | MsgRequestPreVote => is_outdated && self.recovering.is_some(),
+            _ => false,
+        }
     }
 
     /// Sends the empty response with which raft-rs itself deposes an outdated leader.

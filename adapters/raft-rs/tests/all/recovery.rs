@@ -356,6 +356,27 @@ fn a_recovering_node_with_a_later_term_rejoins() {
     }
 }
 
+/// In its outdated membership, node 3 either cannot campaign or does not know the leader.
+#[test]
+fn a_node_whose_later_term_no_campaign_would_spread_rejoins() {
+    for pre_vote in [false, true] {
+        for known_voters in [[1, 2], [3, 4]] {
+            let mut cluster = Cluster::new(1, pre_vote);
+            let storage = cluster.node(3).mut_store();
+            let commit = storage.log().hard_state().commit;
+            storage.save_conf_state(commit, &voters(&known_voters)).unwrap();
+            storage.log_mut().save_term(5000).unwrap();
+            cluster.nodes.remove(&3);
+            cluster.node(1).propose(vec![], b"missed".to_vec()).unwrap();
+            cluster.run(10);
+            cluster.restart(3);
+            assert_eq!(cluster.node(3).recovery(), None);
+            cluster.run(2000);
+            cluster.assert_committed(1, b"missed");
+        }
+    }
+}
+
 #[test]
 fn a_leader_is_elected_after_the_grace_period_if_the_newest_log_cannot_lead() {
     let mut cluster = Cluster::new(1, true);
