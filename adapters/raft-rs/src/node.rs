@@ -156,7 +156,7 @@ impl Node {
     }
 
     /// As `RawNode::step`. A recovering node ignores candidates that may lack what it has lost.
-    /// Any node deposes a leader with an earlier term, as raft-rs does with `pre_vote`.
+    /// A node whose term is ahead of the latest leader's deposes it, even without `pre_vote`.
     ///
     /// # Errors
     /// Those of `RawNode::step`.
@@ -213,12 +213,18 @@ impl Node {
         use MessageType::{
             MsgAppend, MsgHeartbeat, MsgRequestPreVote, MsgRequestVote, MsgSnapshot,
         };
+        let raft = &self.raw.raft;
         // raft-rs reserves term 0 for local messages.
-        let is_outdated = (1..self.raw.raft.term).contains(&message.term);
+        if !(1..raft.term).contains(&message.term) {
+            return false;
+        }
+        // A removed node would use the term to disrupt the cluster. So a node that votes normally
+        // answers only a leader, and only if its log shows no successor that could have removed it.
         match message.get_msg_type() {
-            MsgAppend | MsgHeartbeat | MsgSnapshot => is_outdated,
-            // A removed node could use the term to depose the leader, so avoid sending it.
-            MsgRequestVote | MsgRequestPreVote => is_outdated && self.recovering.is_some(),
+            MsgAppend | MsgHeartbeat | MsgSnapshot => {
+                self.recovering.is_some() || raft.raft_log.last_term() <= message.term
+            }
+            MsgRequestVote | MsgRequestPreVote => self.recovering.is_some(),
             _ => false,
         }
     }

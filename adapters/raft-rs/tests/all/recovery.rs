@@ -378,6 +378,24 @@ fn a_node_whose_later_term_no_campaign_would_spread_rejoins() {
 }
 
 #[test]
+fn a_leader_that_was_removed_during_a_partition_causes_no_election() {
+    let mut cluster = Cluster::new(1, false);
+    let removed = cluster.nodes.remove(&1).unwrap();
+    cluster.recover();
+    for id in [2, 3] {
+        let storage = cluster.node(id).mut_store();
+        storage.save_conf_state(storage.log().hard_state().commit, &voters(&[2, 3])).unwrap();
+        cluster.restart(id);
+    }
+    cluster.nodes.insert(1, removed);
+    cluster.node(2).campaign().unwrap();
+    let term = cluster.node(2).raft.term;
+    cluster.run(300);
+    assert_eq!(cluster.node(2).raft.term, term);
+    assert_eq!(cluster.node(2).raft.state, StateRole::Leader);
+}
+
+#[test]
 fn a_leader_is_elected_after_the_grace_period_if_the_newest_log_cannot_lead() {
     let mut cluster = Cluster::new(1, true);
     // Only node 1 has the last entry, and only it knows that it has been removed.
