@@ -15,7 +15,7 @@ pub(crate) use crate::layout::BALLAST;
 use crate::{
     entry::{Index, Term},
     error::{Error, Result},
-    fs::{Dir, DirEntry, Fs, Kind, LockState},
+    fs::{Dir, DirEntry, Fs, Kind, LockState, Process},
     layout::{Classified, SegmentId, SnapshotName, classify, segment_name},
 };
 
@@ -160,12 +160,14 @@ pub(crate) fn lock(fs: &dyn Fs) -> Result<Box<dyn Any + Send + Sync>> {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct WritePermit {
     is_revoked: Arc<RwLock<bool>>,
+    process: Process,
 }
 
 impl WritePermit {
     /// Runs `modify` unless the permit was revoked. A nested call could deadlock with
     /// [`Self::revoke`], so only a rotation may make one: the shutdown waits for that first.
     pub(crate) fn run<T>(&self, modify: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        self.process.check().map_err(io::Error::other)?;
         let is_revoked = self.is_revoked.read().unwrap_or_else(PoisonError::into_inner);
         if *is_revoked {
             return Err(io::Error::other("the log was closed; reopen it and use a new handle"));

@@ -84,7 +84,7 @@ pub enum Error {
         max: u64,
     },
     /// The log was closed, or could not recover from a failed write or sync. Reads still work;
-    /// reopen the log to write.
+    /// reopen the log to write. A forked child gets this error from its parent's log.
     #[error("the log stopped after an earlier failure ({why}); reopen it")]
     Poisoned {
         /// The first failure.
@@ -166,6 +166,20 @@ fn io_prefix(op: &str, path: &Path) -> String {
 }
 
 impl Error {
+    /// Returns whether the cause is a lack of disk space, file descriptors or memory. The log is
+    /// intact, and the call can be repeated without a reopen.
+    #[must_use]
+    pub fn is_shortage(&self) -> bool {
+        match self {
+            Self::Full { .. } => true,
+            Self::Io { source, .. } => {
+                crate::fs::is_shortage(source)
+                    || Self::find_in(source).is_some_and(Self::is_shortage)
+            }
+            _ => false,
+        }
+    }
+
     /// Wraps an operating system error as `Full` or `Io`.
     pub(crate) fn io(op: &'static str, path: impl Into<PathBuf>, source: io::Error) -> Self {
         let path = path.into();

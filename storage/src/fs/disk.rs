@@ -27,6 +27,7 @@ mod bsd;
 mod direct;
 mod dirs;
 mod file;
+pub(super) mod fork;
 #[cfg(target_os = "linux")]
 mod linux;
 mod lock;
@@ -74,6 +75,9 @@ use super::{
 /// Mode of new files. Owner-only, because entries may be unencrypted.
 const FILE_MODE: Mode = Mode::RUSR.union(Mode::WUSR);
 
+/// The free blocks that let most file systems add a directory entry, with the index blocks for it.
+const RENAME_BLOCKS: u64 = 8;
+
 /// Returns whether a read error means that the device cannot read the requested sectors.
 pub(crate) fn is_unreadable(error: &io::Error) -> bool {
     match Errno::from_io_error(error) {
@@ -84,6 +88,11 @@ pub(crate) fn is_unreadable(error: &io::Error) -> bool {
         Some(Errno::NODATA | Errno::ILSEQ) => true,
         _ => false,
     }
+}
+
+/// Returns whether an error means that no more files can be opened.
+pub(crate) fn is_out_of_descriptors(error: &io::Error) -> bool {
+    matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
 }
 
 /// Renames a file or directory outside a log. On Windows, this retries while another program, such
@@ -212,6 +221,11 @@ impl Fs for DiskFs {
         let old = self.dirs().get(from.0)?;
         let new = self.dirs().for_change(to.0)?;
         Ok(rustix::fs::renameat(old, from.1, new, to.1)?)
+    }
+
+    fn rename_space(&self) -> u64 {
+        let root = self.dirs().get(Dir::Root);
+        root.map_or(0, |root| system::rename_blocks(&root) * block_of(Some(&root)))
     }
 
     fn link(&self, from: (Dir, &str), to: (Dir, &str)) -> io::Result<()> {

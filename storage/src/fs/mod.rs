@@ -18,7 +18,9 @@ pub mod disk;
 mod holder;
 mod map;
 pub(crate) mod paced;
+mod process;
 pub(crate) mod reread;
+mod shortage;
 #[cfg(feature = "sim")]
 pub mod sim;
 mod sync_point;
@@ -30,8 +32,8 @@ mod windows;
 #[cfg(windows)]
 #[doc(hidden)]
 pub mod disk {
-    pub(crate) use crate::fs::windows::is_unreadable;
     pub use crate::fs::windows::{DiskFs, rename};
+    pub(crate) use crate::fs::windows::{is_out_of_descriptors, is_unreadable};
 }
 
 use std::{
@@ -49,13 +51,17 @@ use rustix::io::Errno;
 
 #[doc(inline)]
 pub use self::disk::DiskFs;
-pub(crate) use self::uncached::Uncached;
 #[doc(hidden)]
 pub use self::{
     DirEntry as Found,
     holder::{format_lock_holder, format_lock_holder as holder_for_people},
     sync_point::SyncPoint,
     uncached::uncached,
+};
+pub(crate) use self::{
+    process::Process,
+    shortage::{is_full, is_known_to_lack, is_shortage},
+    uncached::Uncached,
 };
 
 /// The names of the file in `tmp/` with which a writer tests renames, before and after its rename.
@@ -212,12 +218,19 @@ pub trait Fs: Send + Sync + fmt::Debug {
     fn create(&self, dir: Dir, name: &str) -> io::Result<Arc<dyn File>>;
 
     /// Atomically renames a file, replacing any file at `to`. The rename is durable only after both
-    /// directories are synced. After an error, the file may have either name.
+    /// directories are synced. A lack of space, descriptors or memory changes nothing. After any
+    /// other error, the file may have either name.
     ///
     /// # Errors
     /// `CrossesDevices` if the directories are on different file systems, as `snapshots/` and
     /// `quarantine/` may be. Any other file system error.
     fn rename(&self, from: (Dir, &str), to: (Dir, &str)) -> io::Result<()>;
+
+    /// Returns the free bytes that a rename needs if the root directory has to grow. The log keeps
+    /// that much in reserve for a full disk. 0 by default.
+    fn rename_space(&self) -> u64 {
+        0
+    }
 
     /// Creates a hard link. Use it only for files that are no longer written.
     ///
@@ -292,7 +305,8 @@ pub trait Fs: Send + Sync + fmt::Debug {
     /// nothing by default.
     fn close_idle(&self) {}
 
-    /// Returns the bytes available to this process on the file system of the root directory.
+    /// Returns the bytes available to this process on the file system of the root directory. A
+    /// result of 0 may also mean that the file system cannot tell.
     ///
     /// # Errors
     /// Any file system error.
@@ -570,12 +584,6 @@ pub(crate) fn write_full(file: &dyn File, buf: &[u8], offset: u64) -> io::Result
     }
     debug_assert_eq!(done, buf.len(), "wrote more than the buffer holds at offset {offset}");
     Ok(())
-}
-
-/// Returns whether an error means that there is no space: `ENOSPC`, `EDQUOT` or `EFBIG`.
-pub(crate) fn is_full(error: &io::Error) -> bool {
-    use io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
-    matches!(error.kind(), StorageFull | QuotaExceeded | FileTooLarge)
 }
 
 #[cfg(test)]

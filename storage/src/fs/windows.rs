@@ -34,7 +34,7 @@ use std::{
 use windows_sys::Win32::{
     Foundation::{
         ERROR_ACCESS_DENIED, ERROR_CRC, ERROR_DEVICE_HARDWARE_ERROR, ERROR_IO_DEVICE,
-        ERROR_SECTOR_NOT_FOUND, ERROR_SHARING_VIOLATION, GENERIC_WRITE,
+        ERROR_SECTOR_NOT_FOUND, ERROR_SHARING_VIOLATION, ERROR_TOO_MANY_OPEN_FILES, GENERIC_WRITE,
     },
     Storage::FileSystem::{FILE_APPEND_DATA, FILE_FLAG_BACKUP_SEMANTICS},
 };
@@ -60,6 +60,11 @@ const LOGGED_WAIT_MIN: Duration = Duration::from_millis(100);
 pub(crate) fn is_unreadable(error: &io::Error) -> bool {
     let codes = [ERROR_CRC, ERROR_DEVICE_HARDWARE_ERROR, ERROR_IO_DEVICE, ERROR_SECTOR_NOT_FOUND];
     system::has_code(error, &codes)
+}
+
+/// Returns whether an error means that no more files can be opened.
+pub(crate) fn is_out_of_descriptors(error: &io::Error) -> bool {
+    system::has_code(error, &[ERROR_TOO_MANY_OPEN_FILES])
 }
 
 /// A log's directory on a real disk.

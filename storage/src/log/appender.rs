@@ -115,6 +115,7 @@ impl Appender {
     /// nothing was written. After `Full`, `Io` or `Poisoned`, the entry may or may not survive.
     pub fn commit(&self, payload: impl Into<Bytes>) -> Result<EntryId> {
         let AppenderInner { wal, term, .. } = &*self.0;
+        wal.check_process()?;
         let payload = payload.into();
         let len = RUN_OVERHEAD_MAX + entry_len(payload.len());
         let max = wal.options.batch_max;
@@ -166,7 +167,7 @@ impl EntryWriter for AppenderInner {
 /// Poisons the log if `operation` panics, because the state of the write is then unknown.
 fn poison_on_panic<T>(wal: &Wal, operation: impl FnOnce() -> T) -> T {
     catch_unwind(AssertUnwindSafe(operation)).unwrap_or_else(|panic| {
-        wal.poison(&mut wal.writer(), "a thread panicked during a write".to_owned());
+        wal.writer().stream.poison("a thread panicked during a write".to_owned());
         resume_unwind(panic)
     })
 }

@@ -73,12 +73,16 @@ impl fmt::Debug for Engine {
 
 impl Drop for Engine {
     fn drop(&mut self) {
+        if self.wal.check_process().is_err() {
+            // A forked child has no threads to join, and must not flush its parent's batches.
+            return std::mem::forget(std::mem::take(&mut self.threads));
+        }
         self.wal.shut_down();
         self.monitor_wake.stop();
         drop(std::mem::take(&mut self.threads));
         self.wal.snapshots.permit().revoke();
         debug_assert!(
-            self.wal.writer().stream.check_poison().is_err(),
+            self.wal.health.check_poison().is_err(),
             "{} still accepts writes as its lock is released",
             self.wal.fs.root().display()
         );

@@ -6,7 +6,7 @@ use std::{
     collections::BTreeSet,
     path::Path,
     slice,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 use super::{Log, Ticket, checked, engine::Engine, open_or_create};
@@ -145,7 +145,7 @@ impl Groups {
     /// # Errors
     /// As [`Groups::add`]; `TooLarge` if the groups do not fit in one batch.
     pub fn add_all(&self, keys: impl IntoIterator<Item = u64>) -> Result<Vec<Log>> {
-        let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _changing = self.begin_change()?;
         let keys: Vec<u64> = keys.into_iter().collect();
         let mut sorted = keys.clone();
         sorted.sort_unstable();
@@ -206,7 +206,7 @@ impl Groups {
     /// `Group` if the key is unknown or the handle is in use. After `Full`, `Io` or `Poisoned`, the
     /// group may or may not have been removed.
     pub fn remove(&self, key: u64) -> Result<()> {
-        let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _changing = self.begin_change()?;
         // Acquire the group's handle, so that no other thread can open the group during its
         // removal.
         let number = self.find(key)?;
@@ -254,7 +254,7 @@ impl Groups {
     /// # Errors
     /// `Full`, `Io`, `Poisoned`.
     pub fn acknowledge_loss(&self) -> Result<()> {
-        let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _changing = self.begin_change()?;
         let wal = self.engine.wal();
         let has_loss = |group: &&RegisteredGroup| {
             group.corruption.is_none() && group.log.version().state.maybe_lost.is_some()
@@ -323,8 +323,14 @@ impl Groups {
     /// `Io`, `Full`, `Poisoned`.
     pub fn close(self) -> Result<()> {
         let wal = self.engine.wal();
+        wal.check_process()?;
         wal.sync_with_marker().inspect_err(|_| wal.shut_down())?;
         wal.close()
+    }
+
+    fn begin_change(&self) -> Result<MutexGuard<'_, ()>> {
+        self.engine.wal().check_process()?;
+        Ok(self.changing.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     fn find(&self, key: u64) -> Result<GroupNumber> {

@@ -52,6 +52,7 @@ impl Log {
     /// # Errors
     /// `Io`, `Full`, `Poisoned`.
     pub fn reclaim(&mut self) -> Result<()> {
+        self.wal().check_process()?;
         self.wal().reclaimer().reclaim(Instant::now())
     }
 }

@@ -11,11 +11,12 @@ use crate::{
 /// # Status
 impl Log {
     /// The failure that currently prevents writes, if any. If only the active segment is
-    /// unwritable, the failure clears as soon as a write succeeds in creating a new segment. If the
-    /// log is poisoned, the failure remains until the log is reopened.
+    /// unwritable, the failure clears as soon as a write or the background worker succeeds in
+    /// creating a new segment. If the log is poisoned, the failure remains until it is reopened.
     #[must_use]
     pub fn halted(&self) -> Option<String> {
-        self.wal().writer().stream.halted().map(str::to_owned)
+        let wal = self.wal();
+        wal.process.check().err().map(str::to_owned).or_else(|| wal.health.halted())
     }
 
     /// See [`LogReader::oldest_pending_io`](crate::LogReader::oldest_pending_io).

@@ -23,6 +23,7 @@ impl Syncer {
     /// `Io`, `Full`, `Poisoned`: whether the write survives is unknown. `UnknownTicket` if the
     /// ticket is from another directory or an earlier open.
     pub fn wait(&self, ticket: Ticket) -> Result<()> {
+        self.wal.check_process()?;
         self.check(ticket)?;
         if self.wal.watermark.claim_thread_if_contended() && self.wal.options.has_threads() {
             self.start_sync_thread();
@@ -35,6 +36,7 @@ impl Syncer {
     /// # Errors
     /// `Io`, `Full`, `Poisoned`: whether the writes survive is unknown.
     pub fn sync(&self) -> Result<()> {
+        self.wal.check_process()?;
         let result = self.wal.sync();
         if !self.wal.options.has_threads() {
             self.wal.watermark.run_callbacks();
@@ -54,7 +56,8 @@ impl Syncer {
     /// `Poisoned` if the log was closed or must be reopened. That can happen while it is idle, if
     /// another program deletes its files.
     pub fn check_usable(&self) -> Result<()> {
-        self.wal.watermark.failure().map_or(Ok(()), |why| Err(crate::Error::Poisoned { why }))
+        self.wal.check_process()?;
+        self.wal.health.check_poison()
     }
 
     /// The durable watermark.
@@ -71,6 +74,9 @@ impl Syncer {
     /// does not affect the others. For a ticket from another directory or an earlier open, the
     /// callback gets `UnknownTicket` and does not wait for its turn.
     pub fn notify(&self, ticket: Ticket, callback: impl FnOnce(Result<()>) + Send + 'static) {
+        if let Err(e) = self.wal.check_process() {
+            return callback(Err(e));
+        }
         let watermark = &self.wal.watermark;
         let needs_thread = match self.check(ticket) {
             Ok(()) => watermark.notify(ticket.seq, Box::new(callback)),
@@ -102,9 +108,7 @@ impl Syncer {
         // Not joined: it exits once the log is closed and the last callback has run.
         if spawn("hardlog-sync", move || wal.watermark.run_thread(&|| wal.sync())).is_none() {
             self.wal.watermark.cancel_thread();
-            // A sync error that stops the log reaches the callbacks through the watermark.
-            let _ = self.wal.sync();
-            self.wal.watermark.run_callbacks();
+            self.wal.watermark.serve_callbacks(&|| self.wal.sync());
         }
     }
 }

@@ -64,8 +64,8 @@ pub(super) fn commit(
     }
     let oldest_first = sealed.iter().rev().map(|older| &older.segment);
     let chain = oldest_first.chain([&found.newest.segment]).cloned().collect();
-    let mut stream = Stream::new(&options, chain, found.offsets);
-    stream.mark_unwritable("the log is being opened".to_owned());
+    let stream = Stream::new(&options, chain, found.offsets);
+    stream.health.mark_unwritable("the log is being opened".to_owned());
     // This also drops the reference to the newest segment. The open may remove that segment and
     // need its space at once.
     let groups = found.newest.into_group_list(next_group);
@@ -87,7 +87,8 @@ pub(super) fn commit(
     for &id in &faulty.segments {
         wal.read_shared.damaged_segments.insert(id);
     }
-    report.read_only = committer.start_active_segment(found.replaces_tail)?.map(|e| e.to_string());
+    committer.start_active_segment(found.replaces_tail)?;
+    report.read_only = wal.health.halted();
     if report.read_only.is_none() {
         committer.remove_leftovers();
         wal.delete_obsolete();
@@ -147,21 +148,21 @@ struct Committer<'a> {
 }
 
 impl<'a> Committer<'a> {
-    /// Creates the new active segment. Returns `Ok(Some(error))` if that is not possible now, in
-    /// which case the log is read-only and the next write retries.
-    fn start_active_segment(&mut self, replaces_tail: bool) -> Result<Option<Error>> {
+    /// Creates the new active segment. If that is not possible now, the log stays unwritable until
+    /// a write or the background worker succeeds.
+    fn start_active_segment(&mut self, replaces_tail: bool) -> Result<()> {
         let wal = self.wal;
         let rotate = || wal.rotator().commit_open(replaces_tail);
         let result = match self.prepare().and_then(|()| rotate()) {
             Err(Error::Full { .. }) if self.free_space() => rotate(),
             result => result,
         };
-        let Err(e) = result else { return Ok(None) };
-        let stream = &mut wal.writer().stream;
-        stream.check_poison().map_err(|_| Error::Poisoned { why: e.to_string() })?;
-        tracing::warn!(error = %e, "failed to create a segment; the log is now read-only");
-        stream.mark_unwritable(e.to_string());
-        Ok(Some(e))
+        wal.health.check_poison()?;
+        if let Err(e) = result {
+            tracing::warn!(error = %e, "failed to create a segment; the log is now read-only");
+            wal.health.mark_unwritable(e.to_string());
+        }
+        Ok(())
     }
 
     fn prepare(&mut self) -> Result<()> {
@@ -258,7 +259,7 @@ impl<'a> Committer<'a> {
 
     /// Deletes the segments and index files that are not part of the chain.
     fn remove_leftovers(&mut self) {
-        debug_assert!(
+        assert!(
             self.wal.writer().stream.active().created_by_process,
             "files are deleted before the open of {} is committed",
             self.found.path.display()

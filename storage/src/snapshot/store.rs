@@ -282,7 +282,7 @@ impl SnapshotStore {
             if let Some(marked) = marked {
                 let older = names.partition_point(|name| *name < SnapshotName::new(group, marked));
                 names.truncate(older.saturating_sub(kept.saturating_sub(1)));
-                debug_assert!(
+                assert!(
                     names.iter().all(|name| name.group == group && name.index <= marked.index),
                     "{names:?} are not all obsolete once group {group} has marked {marked:?}"
                 );

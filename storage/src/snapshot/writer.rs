@@ -200,7 +200,7 @@ impl SnapshotWriter {
         };
         let raw = trailer.encode(self.header_crc);
         self.append(&raw).map_err(|e| Error::io("write", &path, e))?;
-        debug_assert_eq!(
+        assert_eq!(
             FileLayout::new(&self.header, self.stored_len).map(|layout| (
                 layout.file_len,
                 layout.chunk_count,

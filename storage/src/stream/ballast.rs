@@ -6,8 +6,9 @@
 //!   its batches are copied to the other standby file without their markers, and its own file
 //!   becomes a standby file again. No block is freed on the way, so another process cannot take the
 //!   space.
-//! - The **rewrite pool** exists only with groups. It is shrunk step by step to make room for the
-//!   live entries of old segments, and grows back as those segments are deleted.
+//! - With groups, the **rewrite pool** is shrunk step by step to make room for the live entries of
+//!   old segments, and grows back as those segments are deleted. Its last part, which a single log
+//!   has too, is freed only during a rename for which the directory has to grow.
 //!
 //! To *restock* the ballast is to create or grow these files until they have their target sizes. To
 //! *audit* it is to check the files for changes by other programs and repair them. In this module,
@@ -50,17 +51,20 @@ pub(crate) struct Ballast {
     pool: BallastFile,
     /// Bytes that were taken from the pool and have not been returned.
     pool_debt: u64,
+    /// The part of the pool that is kept for renames.
+    rename_len: u64,
 }
 
 impl Ballast {
-    /// Does no I/O. The files are created by restocking, or adopted with [`Self::claim`].
+    /// The files are created by restocking, or adopted with [`Self::claim`].
     pub(crate) fn new(fs: &Arc<dyn Fs>, options: &Options) -> Self {
         let base_len = options.reserve().max(LEN_MIN).max(BLOCKS_MIN * fs.block());
         let base_len = base_len.next_multiple_of(PAGE);
         let [first, second, pool] = NAMES.map(|name| BallastFile::new(fs, name));
+        let rename_len = fs.rename_space().next_multiple_of(PAGE);
         let fs = Arc::clone(fs);
         let standby = [first, second];
-        Self { fs, standby, standby_len: base_len, base_len, pool, pool_debt: 0 }
+        Self { fs, standby, standby_len: base_len, base_len, pool, pool_debt: 0, rename_len }
     }
 
     /// Whether a closed directory has both standby files. If not, one may be the newest segment.
@@ -71,7 +75,7 @@ impl Ballast {
         })
     }
 
-    /// Adopts a file that an open found in `tmp/`. Returns false if it is not usable ballast.
+    /// Adopts a file in `tmp/`. Returns false if it is not usable ballast.
     pub(crate) fn claim(&mut self, name: &str, len: u64) -> bool {
         let Some(at) = NAMES.iter().position(|known| *known == name) else { return false };
         let Some(file) = self.standby.get_mut(at) else { return self.pool.adopt().is_ok() };
@@ -114,6 +118,8 @@ impl Ballast {
     /// # Errors
     /// `Full`. Other failures are only logged, because they must not stop writes.
     pub(crate) fn restock_standby(&mut self, state_len: u64) -> Result<()> {
+        // A standby file is of no use if it cannot be renamed.
+        self.pool.grow_toward(self.rename_len);
         let restocked = self.resize_standby(state_len);
         self.fail_only_if_full(restocked)
     }
@@ -168,12 +174,31 @@ impl Ballast {
         self.pool.shrink(target);
     }
 
-    /// Frees a part of the pool. Returns false if the pool is empty.
+    /// Frees a part of the pool. Returns false if only the space for renames is left.
     pub(crate) fn draw_from_pool(&mut self) -> bool {
         let before = self.pool.len();
-        self.pool.shrink(before.saturating_sub(self.base_len));
+        self.pool.shrink(before.saturating_sub(self.base_len).max(self.rename_len));
         self.pool_debt += before - self.pool.len();
-        before > 0
+        before > self.rename_len
+    }
+
+    pub(crate) const fn rename_len(&self) -> u64 {
+        self.rename_len
+    }
+
+    /// Frees the space for renames, calls `rename`, and takes back what that has not used. Returns
+    /// `None` if there is no such space.
+    pub(crate) fn with_rename_space<T>(&mut self, rename: impl FnOnce() -> T) -> Option<T> {
+        let before = self.pool.len();
+        // The file stays, because creating it again could need more space than it frees.
+        let len = before.saturating_sub(self.rename_len).max(PAGE);
+        if len >= before {
+            return None;
+        }
+        self.pool.shrink(len);
+        let result = rename();
+        self.pool.grow_toward(before);
+        Some(result)
     }
 
     /// Adds `len` bytes that were freed elsewhere to the pool's debt, so that the next restocking

@@ -281,7 +281,7 @@ fn recycle_segment(name: &str, segment: Arc<Segment>) -> io::Result<Option<Blank
 /// Zeroes the headers, so that a process that opened the file under its old name detects the reuse.
 /// Returns `None` if the file is mapped or has another hard link.
 fn clear_headers(name: &str, file: Arc<dyn File>, len: u64) -> io::Result<Option<BlankFile>> {
-    debug_assert_eq!(Arc::strong_count(&file), 1, "tmp/{name} is recycled while it has a reader");
+    assert_eq!(Arc::strong_count(&file), 1, "tmp/{name} is recycled while it has a reader");
     if !file.is_sole()? {
         tracing::debug!(name, "cannot recycle a file that has another name or a reader");
         return Ok(None);

@@ -3,10 +3,6 @@
 //! This module knows nothing about terms or indexes; `group` interprets the batches, and neither
 //! module refers to the other. `write` holds the locks and creates the files.
 //!
-//! The stream is *halted* while it accepts no writes, for one of two reasons. If the active segment
-//! is *unwritable*, writes resume in a successor. If the log is *poisoned*, they resume only after
-//! it is reopened.
-//!
 //! Each write ends with a *trailer*, which the next write overwrites: a zeroed batch header and, in
 //! a recycled file, an end mark.
 //!
@@ -15,6 +11,7 @@
 pub(crate) mod ballast;
 pub(crate) mod buffer;
 pub(crate) mod file_pool;
+pub(crate) mod health;
 pub(crate) mod offsets;
 mod primitives;
 pub(crate) mod stall;
@@ -24,6 +21,7 @@ use std::{io::ErrorKind, ops::Range, sync::Arc};
 
 use self::{
     buffer::WriteBuffer,
+    health::Health,
     offsets::{SyncCoverage, WriteOffsets},
     stall::{IoSlot, PendingIo},
 };
@@ -59,7 +57,7 @@ pub(crate) struct Stream {
     /// All segment files, oldest first, the active one last.
     chain: Vec<Arc<Segment>>,
     offsets: WriteOffsets,
-    halt: Option<Halt>,
+    pub(crate) health: Arc<Health>,
     /// The unsynced bytes at which writes wait: `Options::write_window`, or 0 after
     /// [`Self::require_sync`].
     write_window: u64,
@@ -75,15 +73,6 @@ pub(crate) struct Stream {
     /// exceeds the active segment's limit.
     batch_max_min: u64,
     pub(crate) pending_io: Arc<PendingIo>,
-}
-
-/// Why the stream is halted.
-#[derive(Clone, Debug)]
-enum Halt {
-    /// The active segment cannot be written. The next write tries to create a successor.
-    Unwritable(String),
-    /// The log must be reopened.
-    Poisoned(String),
 }
 
 /// The active segment cannot be written, and contains batches that are not durable.
@@ -149,7 +138,7 @@ impl Stream {
             chain,
             writeback_end: offsets.end(),
             offsets,
-            halt: None,
+            health: Arc::default(),
             write_window: options.write_window,
             growth: Growth::WholeSegment,
             syncing: false,
@@ -178,34 +167,25 @@ impl Stream {
         self.chain.last().expect("a chain has a last segment")
     }
 
-    /// The failure that currently prevents writes, if any: either the active segment is unwritable
-    /// or the log is poisoned. [`Self::check_poison`] tests only for the latter.
-    pub(crate) fn halted(&self) -> Option<&str> {
-        let (Halt::Unwritable(why) | Halt::Poisoned(why)) = self.halt.as_ref()?;
-        Some(why)
+    /// Stops all writes until the log is reopened, and returns the error that they get.
+    #[cold]
+    pub(crate) fn poison(&self, why: String) -> Error {
+        tracing::error!(why, "the log is poisoned and rejects writes until it is reopened");
+        self.health.poison(why)
     }
 
-    /// Fails if the log is poisoned, but not if only the active segment is unwritable.
+    /// Checks an invariant that guards a deletion or a proof of durability, in release builds too.
     ///
     /// # Errors
-    /// `Poisoned`.
-    pub(crate) fn check_poison(&self) -> Result<()> {
-        match &self.halt {
-            Some(Halt::Poisoned(why)) => Err(Error::Poisoned { why: why.clone() }),
-            _ => Ok(()),
+    /// `Poisoned` unless it `holds`. The caller must then not take the step. A debug build panics.
+    #[inline(always)]
+    pub(crate) fn ensure(&self, holds: bool, violation: impl FnOnce() -> String) -> Result<()> {
+        if holds {
+            return Ok(());
         }
-    }
-
-    /// Stops all writes to the active segment.
-    pub(crate) fn mark_unwritable(&mut self, why: String) {
-        if self.check_poison().is_ok() {
-            self.halt = Some(Halt::Unwritable(why));
-        }
-    }
-
-    /// Stops all writes until the log is reopened.
-    pub(crate) fn poison(&mut self, why: String) {
-        self.halt = Some(Halt::Poisoned(why));
+        let error = self.poison(format!("{}; report this bug", violation()));
+        debug_assert!(holds, "{error}");
+        Err(error)
     }
 
     /// Whether syncs are currently so large that zero-filling is skipped.
@@ -259,7 +239,7 @@ impl Stream {
     #[inline(always)]
     pub(crate) fn check_room(&mut self, len: WriteLen, keep_free: u64) -> Room {
         let WriteLen { batch, marker } = len;
-        if self.halt.is_some() {
+        if self.health.is_halted() {
             return Room::InSuccessor;
         }
         // A write can exceed the segment's batch limit: a rewritten entry may date from a higher
@@ -418,7 +398,7 @@ impl Stream {
     /// # Errors
     /// `Io`: the segment is now unwritable.
     pub(crate) fn marker(&mut self, mut marker: Vec<u8>) -> Result<bool> {
-        if self.halt.is_some() {
+        if self.health.is_halted() {
             return Ok(false);
         }
         let offset = marker_offset(self.offsets.end());
@@ -454,7 +434,7 @@ impl Stream {
         end: u64,
         seq: u64,
     ) -> Result<()> {
-        debug_assert!(self.halt.is_none(), "batch {seq} is written after {:?}", self.halt);
+        debug_assert!(!self.health.is_halted(), "batch {seq} is written with {:?}", self.health);
         let syncing = self.syncing || self.options.gather_always;
         debug_assert!(
             syncing || self.buffer.is_empty(),
@@ -484,7 +464,7 @@ impl Stream {
             segment.write(all, offset - before.len() as u64)
         });
         self.buffer.clear();
-        written.inspect_err(|e| self.mark_unwritable(e.to_string()))
+        written.inspect_err(|e| self.health.mark_unwritable(e.to_string()))
     }
 
     /// Writes the buffered batches, or discards them if the stream is halted.
@@ -492,7 +472,7 @@ impl Stream {
     /// # Errors
     /// `Io`: the segment is now unwritable.
     pub(crate) fn flush(&mut self) -> Result<()> {
-        if self.halt.is_some() {
+        if self.health.is_halted() {
             self.buffer.clear();
         }
         let segment = Arc::clone(self.active());
@@ -501,7 +481,7 @@ impl Stream {
             let _io = self.pending_io.begin(IoSlot::Writer);
             segment.write(&[bytes], at)
         });
-        written.inspect_err(|e| self.mark_unwritable(e.to_string()))
+        written.inspect_err(|e| self.health.mark_unwritable(e.to_string()))
     }
 
     /// Prepares a sync of the active segment, which the caller runs after releasing the writer
@@ -509,7 +489,7 @@ impl Stream {
     pub(crate) fn begin_sync(
         &mut self,
     ) -> Result<Option<(Arc<Segment>, SyncCoverage)>, Unwritable> {
-        if self.halt.is_some() {
+        if self.health.is_halted() {
             let is_durable = self.offsets.durable() == self.offsets.seq();
             return if is_durable { Ok(None) } else { Err(Unwritable) };
         }
@@ -536,14 +516,15 @@ impl Stream {
     }
 
     /// Records a successful sync.
-    pub(crate) fn synced(&mut self, by: SyncCoverage) {
-        debug_assert!(
-            self.buffer.start().is_none_or(|start| start >= by.end),
-            "{by:?} includes batches that are still buffered from {:?}",
-            self.buffer.start()
-        );
+    pub(crate) fn synced(&mut self, by: SyncCoverage) -> Result<()> {
+        let buffered = self.buffer.start();
+        self.ensure(buffered.is_none_or(|start| start >= by.end), || {
+            format!("{by:?} includes batches that are still buffered from {buffered:?}")
+        })?;
         self.offsets.record_sync(by);
         self.write_window = self.options.write_window;
+        let proven = self.offsets.synced_marker_seq();
+        self.ensure(proven <= by.seq, || format!("batch {proven} counts as proven after {by:?}"))
     }
 
     /// Seals the active segment and switches to `next`, which is durable under its final name.
@@ -562,7 +543,7 @@ impl Stream {
         self.writeback_end = self.offsets.end();
         self.write_window = self.options.write_window;
         self.chain.push(next);
-        self.halt = None;
+        self.health.mark_writable();
         self.syncing = false;
     }
 

@@ -42,6 +42,7 @@ use self::{
     sync_thread::{QueuedCallback, ThreadState},
     write_group::{WriteGroups, WriteResults},
 };
+use super::health::{CLOSED, Health};
 use super::primitives::{
     AtomicBool, AtomicU8, AtomicU64, Condvar, Mutex, MutexGuard, OnceLock, Ordering, Thread,
     has_passed, park_until, thread,
@@ -67,6 +68,7 @@ type SyncFn<'a> = &'a dyn Fn() -> Result<()>;
 /// The durable watermark and the threads and callbacks that wait for it.
 pub(crate) struct Watermark {
     durable: AtomicU64,
+    health: Arc<Health>,
     queue: Mutex<CommitQueue>,
     /// Wakes the sync thread.
     thread_wake: Condvar,
@@ -85,8 +87,6 @@ struct CommitQueue {
     callbacks: VecDeque<QueuedCallback>,
     /// A thread is running a callback, so no other thread may start the next one.
     is_in_callback: bool,
-    /// Why no further write will become durable.
-    failed: Option<String>,
     closed: bool,
 }
 
@@ -114,9 +114,10 @@ struct GroupProgress {
 }
 
 impl Watermark {
-    pub(crate) fn new(durable: u64) -> Self {
+    pub(crate) fn new(durable: u64, health: Arc<Health>) -> Self {
         Self {
             durable: AtomicU64::new(durable),
+            health,
             queue: Mutex::default(),
             thread_wake: Condvar::new(),
             needs_thread: AtomicBool::new(false),
@@ -140,7 +141,7 @@ impl Watermark {
     pub(crate) fn wait(&self, ticket: u64, sync: SyncFn<'_>) -> Result<()> {
         while self.durable() < ticket {
             let mut queue = self.lock();
-            if let Some(result) = self.outcome(&queue, ticket) {
+            if let Some(result) = self.outcome(ticket) {
                 return result;
             }
             queue.next.ticket_waiters += 1;
@@ -188,19 +189,9 @@ impl Watermark {
         self.lock().next.size
     }
 
-    /// Records that no further write will become durable.
-    pub(crate) fn fail(&self, why: &str) {
-        self.lock().failed.get_or_insert_with(|| why.to_owned());
-    }
-
-    /// The reason that [`Self::fail`] has recorded, if any.
-    pub(crate) fn failure(&self) -> Option<String> {
-        self.lock().failed.clone()
-    }
-
     /// Closes the queue. Waiters and callbacks whose tickets are not durable fail.
     pub(crate) fn close(&self) {
-        self.fail("the log was closed");
+        self.health.poison(CLOSED.to_owned());
         self.lock().closed = true;
         self.thread_wake.notify_one();
     }
@@ -287,11 +278,13 @@ impl Watermark {
     }
 
     /// The result for `ticket`, or `None` if it is still pending.
-    fn outcome(&self, queue: &CommitQueue, ticket: u64) -> Option<Result<()>> {
+    fn outcome(&self, ticket: u64) -> Option<Result<()>> {
+        // In this order, a ticket that became durable before the log was poisoned never fails.
+        let poisoned = self.health.check_poison().err();
         if self.durable() >= ticket {
             return Some(Ok(()));
         }
-        queue.failed.as_ref().map(|why| Err(Error::Poisoned { why: why.clone() }))
+        poisoned.map(Err)
     }
 
     fn lock(&self) -> MutexGuard<'_, CommitQueue> {

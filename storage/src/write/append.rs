@@ -65,6 +65,7 @@ impl Wal {
 
     /// Like [`Self::write`], for one atomic batch to any number of groups.
     pub(crate) fn write_groups(&self, write: BatchWrite<'_>, wait: bool) -> Result<u64> {
+        self.check_process()?;
         let (stored, parts): (_, Vec<_>);
         let mut write = write;
         if self.mode() != Mode::Plain {
@@ -174,7 +175,7 @@ impl Wal {
         let mut steps = 0;
         loop {
             let mut writer = if wait { self.writer() } else { self.try_writer()? };
-            writer.stream.check_poison()?;
+            writer.stream.health.check_poison()?;
             let Some(request) = make_request(&mut writer)? else { return Ok(None) };
             if !wait && request.class == SpaceClass::Entries && self.deleter.is_freeing(&writer) {
                 return Err(Error::WouldBlock);

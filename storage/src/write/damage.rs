@@ -20,7 +20,7 @@ impl Wal {
     pub(crate) fn mark_damaged(&self) {
         let has_urgent = !self.read_shared.damaged_segments.urgent().is_empty();
         // Only a refill is worth an attempt to create a segment on a full or failing disk.
-        if has_urgent && !self.is_full() && self.writer().stream.halted().is_none() {
+        if has_urgent && !self.is_full() && !self.health.is_halted() {
             report("record damage", self.record_urgent_damage());
         }
         report("flag index files", self.indexes.update_flags(|| self.sealed_segments()));
@@ -32,6 +32,7 @@ impl Wal {
     /// `WouldBlock` unless `wait` is set; `Full`, `Io`, `Poisoned`.
     #[cold]
     pub(crate) fn prepare_refill(&self, wait: bool) -> Result<()> {
+        self.check_process()?;
         if self.read_shared.damaged_segments.urgent().is_empty() {
             return Ok(());
         }
@@ -39,7 +40,7 @@ impl Wal {
             return self.record_urgent_damage();
         }
         let mut writer = self.try_writer()?;
-        writer.stream.check_poison()?;
+        writer.stream.health.check_poison()?;
         self.worker_wake.now();
         Err(writer.tasks.request_damage_record().unwrap_or(Error::WouldBlock))
     }

@@ -13,7 +13,7 @@ use std::{
     ops::DerefMut,
     sync::{
         Arc, Mutex,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
@@ -51,6 +51,8 @@ pub(super) struct Deleter {
     failed: Mutex<Vec<Arc<Segment>>>,
     /// A segment has left the chain, and its space is not free yet.
     is_unlinking: AtomicBool,
+    /// The segments before this one were found to have no live entries.
+    checked_before: AtomicU64,
     /// Files are not deleted while a clone of this exists.
     holds: Arc<()>,
 }
@@ -67,6 +69,7 @@ impl Deleter {
             indexes: indexes.clone(),
             failed: Default::default(),
             is_unlinking: Default::default(),
+            checked_before: Default::default(),
             holds: Default::default(),
         }
     }
@@ -124,17 +127,13 @@ impl Deleter {
         if !has_obsolete(&writer) || self.is_deferred(writer.space.is_full()) {
             return None;
         }
-        let Writer { space, stream, retention, tasks, groups, .. } = &mut *writer;
+        self.check_oldest(&writer).ok()?;
+        let Writer { space, stream, retention, tasks, .. } = &mut *writer;
         // Space is freed only when a file is closed, so drop the versions that refer to the file.
         self.indexes.discard_before(retention.oldest());
         self.read_shared.recent().release_before(retention.oldest());
         let versions = (!tasks.has_rotations()).then(|| self.read_shared.recent().take_versions());
         let segment = stream.pop_oldest();
-        debug_assert!(
-            segment.id() < groups.oldest_live(stream.active().id()),
-            "segment {} is deleted although it has live entries",
-            segment.id()
-        );
         let is_recycled = !space.is_full()
             && segment.mark_unlinked().is_ok()
             && space.file_pool().recycle(&segment, stream.active().id());
@@ -154,9 +153,23 @@ impl Deleter {
         Some(len)
     }
 
+    /// Checks that the oldest segment is sealed and has no live entries. That visits every group, but
+    /// only once for all segments that are dead at the time.
+    fn check_oldest(&self, writer: &Writer) -> Result<()> {
+        let Writer { stream, groups, .. } = writer;
+        let id = stream.chain()[0].id();
+        if id >= self.checked_before.load(Ordering::Relaxed) {
+            self.checked_before.store(groups.oldest_live(stream.active().id()), Ordering::Relaxed);
+        }
+        let is_dead = id < self.checked_before.load(Ordering::Relaxed);
+        stream.ensure(is_dead && stream.chain()[0].sealed().is_some(), || {
+            format!("segment {id} counts as obsolete, but the log still needs it")
+        })
+    }
+
     /// Unlinks a segment's index file, and the segment itself unless it was moved for recycling.
     fn unlink(&self, segment: &Segment, is_recycled: bool) -> Result<()> {
-        debug_assert!(
+        assert!(
             segment.sealed().is_some(),
             "segment {} is deleted before it has a durable successor",
             segment.id()

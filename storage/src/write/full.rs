@@ -96,7 +96,7 @@ pub(super) struct SpaceRequest {
 }
 
 impl SpaceReserve {
-    /// Does no I/O. [`Self::restock`] creates the ballast.
+    /// [`Self::restock`] creates the ballast.
     pub(super) fn new(
         fs: &Arc<dyn Fs>,
         options: &Options,
@@ -227,7 +227,7 @@ impl SpaceReserve {
     fn admit_entries(&mut self, stream: &mut Stream, len: WriteLen) -> Result<Room> {
         self.restock(stream)?;
         let room = self.file_pool.release_if_full(|| {
-            if stream.halted().is_none() {
+            if !stream.health.is_halted() {
                 stream.active().reserve(self.options.segment_size, 0)?;
             }
             stream.room(len, self.options.reserve())
@@ -489,10 +489,10 @@ impl SpaceReserve {
     }
 
     /// The size of the rewrite pool: the most space that rewriting the segments in order can need
-    /// at any point, assuming that everything in them is live.
+    /// at any point, assuming that everything in them is live, and the space for a rename.
     fn pool_target(&self, stream: &Stream) -> u64 {
         if !stream.active().header.format.can_rewrite() {
-            return 0;
+            return self.ballast.rename_len();
         }
         let segment_size = self.options.segment_size;
         let overhead = self.segment_overhead();
@@ -516,7 +516,7 @@ impl SpaceReserve {
         let margin =
             self.ballast.standby_len() + MARGIN_ROTATIONS * overhead + peak / MARGIN_DIVISOR;
         let step = (segment_size / POOL_STEPS_PER_SEGMENT).next_multiple_of(PAGE);
-        (peak + margin).next_multiple_of(step)
+        (peak + margin).next_multiple_of(step) + self.ballast.rename_len()
     }
 
     /// The most bytes of batches that can be copied to a standby file.

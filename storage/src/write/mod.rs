@@ -84,7 +84,7 @@ use crate::{
     entry::LogId,
     envelope::Codec,
     error::{Error, Result},
-    fs::Fs,
+    fs::{Fs, Process},
     group::{GroupList, Version, retention::Retention},
     layout::SegmentId,
     options::Options,
@@ -94,11 +94,13 @@ use crate::{
     },
     segment::Segment,
     snapshot::SnapshotStore,
-    stream::{Stream, offsets::WriteOffsets, watermark::Watermark},
+    stream::{
+        Stream,
+        health::{CLOSED, Health},
+        offsets::WriteOffsets,
+        watermark::Watermark,
+    },
 };
-
-/// Why a closed log rejects writes.
-const CLOSED: &str = "the log was closed";
 
 /// The engine under [`Log`](crate::Log), shared by its handles and threads.
 #[derive(Debug)]
@@ -108,6 +110,8 @@ pub(crate) struct Wal {
     pub(crate) log_id: LogId,
     /// Distinguishes this open from all others in the process.
     pub(crate) instance: u64,
+    pub(crate) process: Process,
+    pub(crate) health: Arc<Health>,
     pub(crate) snapshots: SnapshotStore,
     /// Locked while a thread rewrites entries or deletes files to reclaim space.
     rewriter: Mutex<Rewriter>,
@@ -199,7 +203,9 @@ impl Wal {
             deleter: Deleter::new(&fs, &read_shared, &indexes),
             presence: Presence::default(),
             snapshots,
-            watermark: Watermark::new(durable),
+            process: Process::default(),
+            health: Arc::clone(&stream.health),
+            watermark: Watermark::new(durable, Arc::clone(&stream.health)),
             fs,
             options,
             log_id,
@@ -215,6 +221,13 @@ impl Wal {
             worker_wake,
             scrub_wake: Wake::default(),
         }
+    }
+
+    /// Refuses a forked child. A call that can modify the directory checks this before it takes a
+    /// lock, which a thread of the parent may have held.
+    #[inline(always)]
+    pub(crate) fn check_process(&self) -> Result<()> {
+        self.process.check().map_err(|why| Error::Poisoned { why: why.to_owned() })
     }
 
     /// Takes the sync lock, which is held during each fdatasync of batches and each rotation.
@@ -371,7 +384,7 @@ impl Wal {
             if let Err(e) = writer.stream.flush() {
                 tracing::warn!(error = %e, "failed to write buffered batches at shutdown");
             }
-            writer.stream.poison(CLOSED.to_owned());
+            writer.stream.health.poison(CLOSED.to_owned());
         }
         self.watermark.close();
         if !self.options.has_threads() {

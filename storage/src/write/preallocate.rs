@@ -54,7 +54,7 @@ impl Preallocator {
         if wal.writer().space.is_full() {
             return self.discard(&*wal.fs);
         }
-        if wal.writer().stream.halted().is_some() {
+        if wal.health.is_halted() {
             return;
         }
         report("zero-fill the active segment", self.active.run(wal));
@@ -280,9 +280,9 @@ fn checksum_active(wal: &Wal, active: &mut ActiveFill) -> Result<()> {
             // The next open would fail on the same unreadable page.
             let e = Error::io("read", &segment.path, e);
             tracing::error!(error = %e, "failed to read the active segment; rotating");
-            let mut writer = wal.writer();
+            let writer = wal.writer();
             if writer.stream.active().id() == segment.id() {
-                writer.stream.mark_unwritable(e.to_string());
+                writer.stream.health.mark_unwritable(e.to_string());
             }
             drop(writer);
             wal.rotator().rotate_if_active(segment.id(), SpaceClass::Vote)

@@ -49,7 +49,7 @@ impl Wal {
     /// `Poisoned` if data is lost; `Full` or `Io` if the active segment cannot be restored now.
     pub(super) fn check_presence(&self) -> Result<()> {
         let writer = self.writer();
-        writer.stream.check_poison()?;
+        writer.stream.health.check_poison()?;
         let active = Arc::clone(writer.stream.active());
         let durable_end = writer.stream.offsets().durable_end();
         let needed = writer.retention.oldest()..active.id();
@@ -76,13 +76,11 @@ impl Wal {
     /// Poisons the log if the missing segment `id` is still needed. The log itself may have deleted
     /// it since the check began.
     fn poison_if_needed(&self, id: SegmentId) -> Result<()> {
-        let mut writer = self.writer();
+        let writer = self.writer();
         if id < writer.groups.oldest_live(writer.stream.active().id()) {
             return Ok(());
         }
-        let why = lost_segment(&*self.fs, id);
-        self.poison(&mut writer, why.clone());
-        Err(Error::Poisoned { why })
+        Err(writer.stream.poison(lost_segment(&*self.fs, id)))
     }
 }
 
@@ -93,12 +91,6 @@ pub(super) fn lost_segment(fs: &dyn Fs, id: SegmentId) -> String {
          restore the directory from a backup or a peer",
         segment_path(fs, id).display()
     )
-}
-
-/// Whether no file has the name of segment `id`.
-pub(super) fn is_removed(fs: &dyn Fs, id: SegmentId) -> bool {
-    fs.open(Dir::Root, &segment_name(id), Access::Read)
-        .is_err_and(|e| e.kind() == ErrorKind::NotFound)
 }
 
 /// The length that a sealed segment must keep. An open has already judged one that was shorter.

@@ -138,7 +138,7 @@ impl<'a> Reclaimer<'a> {
     /// Makes all trims, marks and removals durable and deletes the files that they have released.
     pub(crate) fn reclaim(mut self, now: Instant) -> Result<()> {
         let _span = tracing::debug_span!("reclaim").entered();
-        self.wal.writer().stream.check_poison()?;
+        self.wal.health.check_poison()?;
         if !self.wal.options.background {
             self.wal.check_presence()?;
         }

@@ -18,8 +18,8 @@
 //! updates only the groups that wrote in the tail. Any other group moves to the new segment on its
 //! next write, or when the background worker reaches it.
 //!
-//! INVARIANT: a failure before the rename leaves the old segment unchanged. Once the rename has
-//! been issued, whatever its result, the old segment is never written again.
+//! INVARIANT: a failure before the rename, or a rename that had no effect, leaves the old segment
+//! unchanged. Once a rename may have taken effect, the old segment is never written again.
 
 pub(super) mod create;
 mod exclusive;
@@ -88,8 +88,8 @@ impl<'a> Rotator<'a> {
     pub(crate) fn rotate(&mut self, class: SpaceClass) -> Result<()> {
         let _span = tracing::debug_span!("rotate", from = self.active().id()).entered();
         let stream = &mut self.writer.stream;
-        stream.check_poison()?;
-        if stream.halted().is_some() {
+        stream.health.check_poison()?;
+        if stream.health.is_halted() {
             return self.leave_failed_segment(class);
         }
         let started = std::time::Instant::now();
@@ -113,7 +113,7 @@ impl<'a> Rotator<'a> {
     /// segment.
     fn sync(&mut self, point: SyncPoint) -> Result<()> {
         let stream = &mut self.writer.stream;
-        if stream.halted().is_some() || stream.end_syncs().is_err() {
+        if stream.health.is_halted() || stream.end_syncs().is_err() {
             return self.replace_failed_segment();
         }
         if stream.offsets().is_dirty() {
@@ -122,7 +122,7 @@ impl<'a> Rotator<'a> {
                 return self.recover_from_failed_sync(&e);
             }
             let covered = stream.offsets().sync_coverage();
-            drop(self.wal.synced(&mut self.writer, covered));
+            drop(self.wal.synced(&mut self.writer, covered)?);
         }
         Ok(())
     }
@@ -153,22 +153,31 @@ impl<'a> Rotator<'a> {
 
     /// Switches to a new segment after a failed write or sync, copying the tail from memory.
     pub(super) fn replace_failed_segment(&mut self) -> Result<()> {
-        self.writer.stream.check_poison()?;
+        self.writer.stream.health.check_poison()?;
         self.leave_failed_segment(SpaceClass::Vote)
     }
 
-    /// Replaces the active segment after a failed sync, or poisons the log if that fails too.
+    /// Replaces the active segment after a failed sync. If a shortage prevents that, the batches
+    /// stay in memory for the next attempt. Any other failure poisons the log.
     pub(super) fn recover_from_failed_sync(&mut self, e: &Error) -> Result<()> {
         tracing::error!(error = %e, segment = self.active().id(), "sync failed");
         metrics::sync_failed();
-        self.writer.stream.mark_unwritable(e.to_string());
-        self.replace_failed_segment()
-            .inspect_err(|next| self.wal.poison(&mut self.writer, format!("{e}; then {next}")))
+        self.writer.stream.health.mark_unwritable(e.to_string());
+        self.replace_failed_segment().inspect_err(|next| {
+            if !next.is_shortage() {
+                self.writer.stream.poison(format!("{e}; then {next}"));
+            }
+        })
+    }
+
+    /// Switches to a new segment if the active one is unwritable.
+    pub(super) fn resume(mut self) -> Result<()> {
+        if self.wal.health.is_halted() { self.replace_failed_segment() } else { Ok(()) }
     }
 
     /// Restores the active segment if another program has deleted, replaced or truncated its file.
     pub(super) fn restore_if_detached(mut self) -> Result<()> {
-        self.writer.stream.check_poison()?;
+        self.writer.stream.health.check_poison()?;
         if self.is_detached() { self.restore() } else { Ok(()) }
     }
 
@@ -187,15 +196,13 @@ impl<'a> Rotator<'a> {
             let path = self.active().path.display().to_string();
             tracing::error!(%path, "active segment was lost externally; rewriting it from memory");
             let why = format!("{path} was deleted, replaced or truncated by another program");
-            self.writer.stream.mark_unwritable(why);
+            self.writer.stream.health.mark_unwritable(why);
             match self.switch(replacement, SpaceClass::Reclaim) {
                 Err(e) if e.is_not_found() => {}
                 result => return result,
             }
         }
-        let why = lost_segment(&*self.wal.fs, self.active().id());
-        self.wal.poison(&mut self.writer, why.clone());
-        Err(Error::Poisoned { why })
+        Err(self.writer.stream.poison(lost_segment(&*self.wal.fs, self.active().id())))
     }
 
     /// Switches away from an unwritable segment. It can be sealed only if its file still exists.
@@ -221,6 +228,7 @@ impl<'a> Rotator<'a> {
     /// Creates the successor and switches to it.
     fn switch(&mut self, mut handover: Handover, class: SpaceClass) -> Result<()> {
         let wal = self.wal;
+        wal.health.check_poison()?;
         debug_assert!(
             !self.writer.space.is_using_standby() || self.replacement(u64::MAX).is_some(),
             "segment {} is a standby file, but some of its batches are not in memory",
@@ -240,8 +248,9 @@ impl<'a> Rotator<'a> {
         let successor = successor.map_err(|failure| match failure {
             CreateError::BeforeRename(e) => e,
             CreateError::AfterRename(e) => {
-                wal.poison(&mut self.writer, e.to_string());
-                e
+                let poisoned = self.writer.stream.poison(e.to_string());
+                // A shortage would tell the caller to retry.
+                if e.is_shortage() { poisoned } else { e }
             }
         })?;
         let may_shrink = handover.seals(self.active()) && !wal.deleter.is_held();
@@ -286,7 +295,7 @@ impl<'a> Rotator<'a> {
 
     /// Writes the successor; see [`SegmentFactory::create`] for `blank` and `room`.
     fn create(
-        &self,
+        &mut self,
         handover: &Handover,
         blank: Option<BlankFile>,
         room: Option<u64>,
@@ -302,6 +311,7 @@ impl<'a> Rotator<'a> {
         let kept = handover.predecessor.map(|predecessor| predecessor.id);
         let kept = kept.filter(|&id| id >= writer.retention.oldest() && !needs_space);
         let oldest = writer.groups.oldest_live(kept.unwrap_or(id));
+        self.check_handover(handover, oldest).map_err(CreateError::BeforeRename)?;
         let groups = handover.versions(&writer.groups);
         let plan = SuccessorPlan {
             id,
@@ -316,7 +326,27 @@ impl<'a> Rotator<'a> {
         };
         let factory =
             SegmentFactory { fs: &**fs, options, log_id: *log_id, codec: self.wal.codec() };
-        Ok(Successor { created: factory.create(&plan, blank, room)?, groups, oldest })
+        let ballast = self.writer.space.ballast();
+        Ok(Successor {
+            created: factory.create(&plan, blank, room, Some(ballast))?,
+            groups,
+            oldest,
+        })
+    }
+
+    /// Checks that a successor will hold every batch that it proves durable, and that it needs no
+    /// obsolete segment.
+    fn check_handover(&self, handover: &Handover, oldest: SegmentId) -> Result<()> {
+        let Writer { stream, retention, .. } = &*self.writer;
+        let last = handover.sealed_at.seq + handover.tail.len() as u64;
+        // A segment from an earlier process may have lost batches to corruption.
+        stream
+            .ensure(!self.active().created_by_process || last == stream.offsets().seq(), || {
+                format!("the successor ends at batch {last}, but the log at {:?}", stream.offsets())
+            })?;
+        stream.ensure(oldest >= retention.oldest(), || {
+            format!("the successor needs the obsolete segment {oldest}")
+        })
     }
 
     /// Switches the writer and the readers to the successor, and deletes the obsolete files.
@@ -326,14 +356,6 @@ impl<'a> Rotator<'a> {
         let DurablePoint { end, seq } = handover.sealed_at;
         let wal = self.wal;
         let old = Arc::clone(self.active());
-        // A segment from an earlier process may have lost batches to corruption.
-        debug_assert!(
-            !old.created_by_process
-                || seq + copied.len() as u64 == self.writer.stream.offsets().seq(),
-            "the successor copies {} batches after batch {seq}, which does not match {:?}",
-            copied.len(),
-            self.writer.stream.offsets()
-        );
         self.writer.stream.switch_segment(end, seq, Arc::clone(&segment));
         let (tail, versions) = replay_tail(&groups, &segment, copied, oldest);
         let base = DurablePoint { end: state_end, seq };

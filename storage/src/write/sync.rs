@@ -21,7 +21,7 @@ impl Wal {
         let sync_guard = self.sync_lock();
         let begun = {
             let mut writer = self.writer();
-            writer.stream.check_poison()?;
+            writer.stream.health.check_poison()?;
             writer.stream.begin_sync()
         };
         let (segment, covered) = match begun {
@@ -38,7 +38,7 @@ impl Wal {
             return Rotator::new(self, sync_guard).recover_from_failed_sync(&e);
         }
         let mut writer = self.writer();
-        let evicted = self.synced(&mut writer, covered);
+        let evicted = self.synced(&mut writer, covered)?;
         // If there are waiters, the next sync starts immediately and flushes the buffer.
         if !self.watermark.is_awaited()
             && let Err(e) = writer.stream.end_syncs()
@@ -87,22 +87,19 @@ impl Wal {
 
     /// Records a successful sync. Returns the batches evicted from the cache, which the caller
     /// drops after releasing the lock.
-    pub(super) fn synced(&self, writer: &mut Writer, covered: SyncCoverage) -> Vec<CachedBatch> {
-        writer.stream.synced(covered);
+    pub(super) fn synced(
+        &self,
+        writer: &mut Writer,
+        covered: SyncCoverage,
+    ) -> Result<Vec<CachedBatch>> {
+        writer.stream.synced(covered)?;
         let evicted = self.read_shared.evict(writer.stream.offsets().stable_end());
         self.watermark.advance(covered.seq);
         let proven = writer.stream.offsets().synced_marker_seq();
-        debug_assert!(proven <= covered.seq, "batch {proven} counts as proven after {covered:?}");
         if writer.retention.prove(proven) {
             self.schedule_deletion(writer);
         }
-        evicted
-    }
-
-    pub(crate) fn poison(&self, writer: &mut Writer, why: String) {
-        tracing::error!(why, "the log is poisoned and rejects writes until it is reopened");
-        self.watermark.fail(&why);
-        writer.stream.poison(why);
+        Ok(evicted)
     }
 
     /// Calls fdatasync, unless a crash test omits this sync point.

@@ -73,7 +73,7 @@ impl Worker {
         report("unblock try_write", wal.make_requested_room());
         {
             let writer = wal.writer();
-            if writer.stream.check_poison().is_err() {
+            if writer.stream.health.check_poison().is_err() {
                 return;
             }
             if writer.tasks.writes() != self.writes {
@@ -90,6 +90,9 @@ impl Worker {
             match wal.check_presence() {
                 Err(Error::Poisoned { .. }) => return,
                 result => report("restore the active segment", result),
+            }
+            if wal.health.is_halted() {
+                report("replace the active segment", wal.rotator().resume());
             }
             wal.shorten_segments();
             report("restock the ballast", wal.with_space(SpaceReserve::audit));
@@ -130,7 +133,7 @@ fn sync_or_mark(wal: &Wal, is_idle: bool) -> Result<()> {
     let offsets = writer.stream.offsets();
     let window = wal.options.write_window.min(unsynced_memory_max(wal.options.recent_max));
     // The active segment is unwritable or the log is poisoned, so neither step is possible.
-    if writer.stream.halted().is_some() {
+    if writer.stream.health.is_halted() {
         Ok(())
     } else if offsets.unsynced() > window / 2 {
         drop(writer);

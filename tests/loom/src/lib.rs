@@ -17,6 +17,8 @@
 #[path = "../../../storage/src/stream"]
 mod stream {
     use crate::primitives;
+    #[expect(dead_code, reason = "group commit needs only the poisoned state")]
+    pub(crate) mod health;
     pub(crate) mod watermark;
 }
 

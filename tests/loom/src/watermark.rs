@@ -11,11 +11,12 @@ use loom::{
 use crate::{
     error::{Error, Result},
     explore,
-    stream::watermark::Watermark,
+    stream::{health::Health, watermark::Watermark},
 };
 
 pub(crate) struct Disk {
     pub(crate) watermark: Watermark,
+    health: std::sync::Arc<Health>,
     written: AtomicU64,
     /// The batches on the device. The watermark must never exceed this.
     pub(crate) durable: AtomicU64,
@@ -33,8 +34,10 @@ pub(crate) enum AfterGoodSyncs {
 
 impl Disk {
     pub(crate) fn new(good: u64, then: AfterGoodSyncs) -> Arc<Self> {
+        let health = std::sync::Arc::default();
         Arc::new(Self {
-            watermark: Watermark::new(0),
+            watermark: Watermark::new(0, std::sync::Arc::clone(&health)),
+            health,
             written: AtomicU64::new(0),
             durable: AtomicU64::new(0),
             sync_lock: Mutex::new((good, then)),
@@ -53,11 +56,7 @@ impl Disk {
         let mut sync_lock = self.sync_lock.lock().unwrap();
         let seq = self.written.load(Ordering::Acquire);
         match *sync_lock {
-            (0, AfterGoodSyncs::Fail) => {
-                self.watermark.fail("broken");
-                assert!(self.watermark.failure().is_some());
-                return Err(Error::Poisoned { why: "broken".to_owned() });
-            }
+            (0, AfterGoodSyncs::Fail) => return Err(self.health.poison("broken".to_owned())),
             (0, AfterGoodSyncs::Full) => {
                 *sync_lock = (u64::MAX, AfterGoodSyncs::Fail);
                 return Err(Error::Full);

@@ -43,7 +43,7 @@ use super::{
     block_of,
     direct::{DirectReads, read_unaligned},
     dirs::Dirs,
-    retry_on_eintr, system,
+    is_out_of_descriptors, retry_on_eintr, system,
 };
 use crate::fs::{Access, Dir, File, lock_unpoisoned, map, not_regular, read_until_eof};
 
@@ -372,10 +372,6 @@ pub(super) fn open(dirs: &Dirs, dir: Dir, name: &str, access: Access) -> io::Res
     };
     let flags = mode | OFlags::NOFOLLOW | OFlags::CLOEXEC | OFlags::NONBLOCK | OFlags::NOCTTY;
     regular(rustix::fs::openat(dir, name, flags, Mode::empty()).map_err(nofollow_error)?)
-}
-
-fn is_out_of_descriptors(error: &io::Error) -> bool {
-    matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
 }
 
 /// Converts an error from an open with `O_NOFOLLOW` to the error that `Fs::open` documents.

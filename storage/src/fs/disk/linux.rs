@@ -19,6 +19,7 @@ use super::{allocate::cannot_reserve, direct::DirectReads};
 const BCACHEFS: u32 = 0xCA45_1A4E;
 const BTRFS: u32 = 0x9123_683E;
 const TMPFS: u32 = 0x0102_1994;
+const XFS: u32 = 0x5846_5342;
 const ZFS: u32 = 0x2FC1_2FC1;
 
 /// The `fcntl` command that sets an open file description lock.
@@ -166,6 +167,17 @@ fn file_system_type(file: &fs::File) -> Option<u32> {
 pub(super) fn free_space(dir: &fs::File) -> io::Result<u64> {
     let stat = fstatvfs(dir)?;
     Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
+}
+
+/// Returns the free blocks that a rename needs if the directory `dir` has to grow.
+pub(super) fn rename_blocks(dir: &fs::File) -> u64 {
+    match file_system_type(dir) {
+        // XFS allocates only if it can reserve the worst case for all trees that a rename changes.
+        Some(XFS) => 256,
+        // The blocks of a file are of no use to a directory there.
+        Some(BTRFS | TMPFS) => 0,
+        _ => super::RENAME_BLOCKS,
+    }
 }
 
 /// Returns whether two directories are on different mounts, which rules out renames between them.

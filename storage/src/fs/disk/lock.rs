@@ -38,6 +38,7 @@ use super::{
 use crate::fs::{
     Access, Dir, LockState,
     holder::{self, LOCK, UNIDENTIFIED},
+    is_shortage,
 };
 
 /// Suffix of the text in `LOCK` if the holder also has a record lock. It is trimmed before display.
@@ -116,7 +117,10 @@ fn open_lock(dirs: &Dirs) -> io::Result<fs::File> {
         },
         other => other,
     };
-    file.map_err(|error| io::Error::new(error.kind(), format!("{LOCK}: {error}")))
+    file.map_err(|error| match is_shortage(&error) {
+        true => error,
+        false => io::Error::new(error.kind(), format!("{LOCK}: {error}")),
+    })
 }
 
 /// Returns the holder's description from `LOCK`.

@@ -52,3 +52,8 @@ pub(super) fn copy_on_write_name(file: &fs::File) -> Option<&'static str> {
     let name = rustix::fs::fstatfs(file).ok()?.f_fstypename.map(|c| c.to_le_bytes()[0]);
     name.starts_with(b"zfs\0").then_some("ZFS")
 }
+
+/// Returns the free blocks that a rename needs if a directory has to grow.
+pub(super) const fn rename_blocks(_dir: &fs::File) -> u64 {
+    super::RENAME_BLOCKS
+}

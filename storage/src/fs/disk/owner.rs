@@ -20,7 +20,7 @@ use rustix::{
     io::Errno,
 };
 
-use crate::fs::is_full;
+use crate::fs::is_shortage;
 
 const ROOT_UID: u32 = 0;
 /// The permission bits of a file's owner.
@@ -79,7 +79,7 @@ impl Owner {
             // DURABILITY: a later fdatasync need not persist the owner or the mode.
             Ok(()) => Ok(rustix::fs::fsync(file)?),
             Err(_) if !self.has_log => Ok(()),
-            Err(error) if is_full(&error) => Err(error),
+            Err(error) if is_shortage(&error) => Err(error),
             Err(error) => {
                 let owner = self.uid;
                 let message = format!(

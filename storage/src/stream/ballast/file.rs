@@ -10,7 +10,7 @@ use std::{
 
 use crate::{
     batch::{PAGE, is_zero},
-    fs::{Access, Dir, File, Fs, read_full, write_full},
+    fs::{Access, Dir, File, Fs, is_full, is_shortage, read_full, write_full},
     segment::{Segment, build::BlankFile, fill},
 };
 
@@ -102,6 +102,16 @@ impl BallastFile {
         Ok(())
     }
 
+    /// Extends an existing file as close to `len` bytes as the free space allows.
+    pub(super) fn grow_toward(&mut self, len: u64) {
+        let mut pages = len.saturating_sub(self.len) / PAGE;
+        while pages > 0 && (1..len).contains(&self.len) {
+            if self.grow(len.min(self.len + pages * PAGE)).is_err() {
+                pages /= 2;
+            }
+        }
+    }
+
     /// Frees everything after `len`.
     pub(super) fn shrink(&mut self, len: u64) {
         let Some(file) = self.file.as_ref().filter(|_| len < self.len) else { return };
@@ -134,6 +144,9 @@ impl BallastFile {
             return None;
         }
         let cleared = self.clear().or_else(|e| {
+            if is_shortage(&e) && !is_full(&e) {
+                return Err(e);
+            }
             tracing::warn!(name = self.name, error = %e, "recreating an unusable ballast file");
             self.recreate(self.len);
             self.clear()

@@ -95,12 +95,7 @@ impl Watermark {
                 // An idle thread could be handed the leadership while it runs the callback.
                 debug_assert_ne!(queue.thread, ThreadState::Idle, "serving ticket {ticket}");
                 drop(queue);
-                if let Err(e) = self.wait(ticket, sync) {
-                    // The error may be temporary, such as a full disk, so the next callback gets
-                    // another sync.
-                    self.fail_first_callback(ticket, e);
-                }
-                self.run_callbacks();
+                self.serve_callback(ticket, sync);
             } else if queue.closed {
                 // A sync that is still running must hand off to a member, not to this thread.
                 queue.thread = ThreadState::Missing;
@@ -109,6 +104,25 @@ impl Watermark {
                 queue.thread = ThreadState::Idle;
                 drop(self.thread_wake.wait(queue).unwrap_or_else(PoisonError::into_inner));
             }
+        }
+    }
+
+    /// Syncs for the first callback, whose ticket is given, and runs those that are then complete.
+    fn serve_callback(&self, ticket: u64, sync: SyncFn<'_>) {
+        if let Err(e) = self.wait(ticket, sync) {
+            // The error may be temporary, such as a full disk, so the next callback gets another
+            // sync.
+            self.fail_first_callback(ticket, e);
+        }
+        self.run_callbacks();
+    }
+
+    /// Serves the callbacks that are queued now, if the sync thread cannot be started.
+    #[cfg(not(loom))]
+    pub(crate) fn serve_callbacks(&self, sync: SyncFn<'_>) {
+        let tickets: Vec<u64> = self.lock().callbacks.iter().map(|queued| queued.ticket).collect();
+        for ticket in tickets {
+            self.serve_callback(ticket, sync);
         }
     }
 
@@ -123,7 +137,7 @@ impl Watermark {
         let mut queue = self.lock();
         while !queue.is_in_callback
             && let Some(first) = queue.callbacks.front()
-            && let Some(result) = self.outcome(&queue, first.ticket)
+            && let Some(result) = self.outcome(first.ticket)
         {
             queue = self.run_first_callback(queue, result);
         }
@@ -133,7 +147,7 @@ impl Watermark {
     fn fail_first_callback(&self, ticket: u64, error: Error) {
         let queue = self.lock();
         let is_first = queue.callbacks.front().is_some_and(|first| first.ticket == ticket);
-        if is_first && !queue.is_in_callback && self.outcome(&queue, ticket).is_none() {
+        if is_first && !queue.is_in_callback && self.outcome(ticket).is_none() {
             drop(self.run_first_callback(queue, Err(error)));
         }
     }

@@ -54,7 +54,7 @@ fn start_sync_thread(watermark: &Arc<Watermark>, sync: fn(&Watermark)) -> thread
 
 #[test]
 fn contention_requests_the_sync_thread_and_the_waiters_share_one_sync() {
-    let watermark = Watermark::new(0);
+    let watermark = Watermark::new(0, Arc::default());
     let (results, syncs) = contend(&watermark, &|| assert!(!watermark.claim_thread_if_contended()));
     assert!(results.iter().all(Result::is_ok) && watermark.claim_thread_if_contended());
     assert!(!watermark.claim_thread_if_contended(), "only one caller starts the thread");
@@ -63,7 +63,7 @@ fn contention_requests_the_sync_thread_and_the_waiters_share_one_sync() {
 
 #[test]
 fn under_contention_the_sync_thread_runs_one_sync_for_all_waiters() {
-    let watermark = Arc::new(Watermark::new(0));
+    let watermark = Arc::new(Watermark::new(0, Arc::default()));
     let sync_thread = start_sync_thread(&watermark, |watermark| watermark.advance(2));
     let (results, syncs) = contend(&watermark, &|| {});
     watermark.close();
@@ -73,7 +73,7 @@ fn under_contention_the_sync_thread_runs_one_sync_for_all_waiters() {
 
 #[test]
 fn waiters_sync_themselves_after_the_sync_thread_panics() {
-    let watermark = Arc::new(Watermark::new(0));
+    let watermark = Arc::new(Watermark::new(0, Arc::default()));
     let sync_thread = start_sync_thread(&watermark, |_| std::panic::resume_unwind(Box::new(())));
     let (results, _) = contend(&watermark, &|| {});
     assert!(results.iter().all(Result::is_ok));
@@ -83,7 +83,7 @@ fn waiters_sync_themselves_after_the_sync_thread_panics() {
 
 #[test]
 fn waiters_return_if_the_sync_thread_exits_during_a_sync() {
-    let watermark = Arc::new(Watermark::new(0));
+    let watermark = Arc::new(Watermark::new(0, Arc::default()));
     let sync_thread = start_sync_thread(&watermark, |_| {});
     let (results, _) = contend(&watermark, &|| {
         watermark.close();
@@ -94,7 +94,7 @@ fn waiters_return_if_the_sync_thread_exits_during_a_sync() {
 
 #[test]
 fn a_slow_callback_does_not_delay_waiters() {
-    let watermark = Arc::new(Watermark::new(0));
+    let watermark = Arc::new(Watermark::new(0, Arc::default()));
     let sync_thread = start_sync_thread(&watermark, |watermark| watermark.advance(2));
     let (release, released) = mpsc::channel();
     watermark.notify(0, Box::new(move |_| released.recv().unwrap()));

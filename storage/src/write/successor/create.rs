@@ -1,9 +1,12 @@
 //! Creates a segment file, for `write::successor` and for the first segment of a new log.
 //!
 //! INVARIANT: the file is complete and synced before it gets its final name. A failure before the
-//! rename leaves the old segment unchanged.
+//! rename leaves the old segment unchanged, and so does a rename that a shortage has refused.
 
-use std::{io::ErrorKind, sync::Arc};
+use std::{
+    io::{self, ErrorKind},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 
@@ -17,7 +20,7 @@ use crate::{
     entry::LogId,
     envelope::{Codec, Mode},
     error::{Error, Result},
-    fs::{BLOCK_MAX, Dir, Fs, SyncPoint},
+    fs::{Access, BLOCK_MAX, Dir, Fs, SyncPoint, is_shortage},
     layout::{SegmentId, segment_name},
     options::Options,
     read::batch_cache::CachedBatch,
@@ -28,8 +31,7 @@ use crate::{
         header::{BATCH_LEN_MAX, Predecessor, SegmentHeader},
         segment_path,
     },
-    stream::WrittenBatch,
-    write::presence::is_removed,
+    stream::{WrittenBatch, ballast::Ballast},
 };
 
 /// The initial contents of a successor.
@@ -84,7 +86,7 @@ pub(crate) struct CreatedSegment {
 pub(crate) enum CreateError {
     /// The old segment is unchanged and still the newest.
     BeforeRename(Error),
-    /// The rename was issued, so either segment may be the newest after a crash.
+    /// The rename may have taken effect, so either segment may be the newest after a crash.
     AfterRename(Error),
 }
 
@@ -111,17 +113,19 @@ impl SegmentFactory<'_> {
             tail: &[],
             batch_max_min: 0,
         };
-        self.create(&plan, None, None)
+        self.create(&plan, None, None, None)
             .map_err(|(CreateError::BeforeRename(e) | CreateError::AfterRename(e))| e)
     }
 
     /// Writes, syncs and renames the segment that `plan` describes, in `blank` or else in a new
-    /// file. `room` overrides the space to preallocate after its marker, for a full disk.
+    /// file. `room` overrides the space to preallocate after its marker, for a full disk. The
+    /// `ballast` provides space for the directory entry if necessary.
     pub(crate) fn create(
         &self,
         plan: &SuccessorPlan<'_>,
         blank: Option<BlankFile>,
         room: Option<u64>,
+        mut ballast: Option<&mut Ballast>,
     ) -> Result<CreatedSegment, CreateError> {
         let blank = blank.map_or_else(|| BlankFile::create(self.fs, segment_name(plan.id)), Ok);
         let blank = blank.map_err(CreateError::BeforeRename)?;
@@ -133,33 +137,53 @@ impl SegmentFactory<'_> {
             }
             Ok(created)
         });
-        let name = blank.name;
-        let created = match created {
-            Ok(created) => created,
-            Err(e) => {
-                // DURABILITY: no directory sync: a leftover in tmp/ is removed by the next open.
-                let _ = self.fs.unlink(Dir::Tmp, &name);
-                return Err(CreateError::BeforeRename(e));
-            }
+        let discard = |e| {
+            // DURABILITY: no directory sync: a leftover in tmp/ is removed by the next open.
+            let _ = self.fs.unlink(Dir::Tmp, &blank.name);
+            CreateError::BeforeRename(e)
         };
+        let created = created.map_err(discard)?;
         let final_name = segment_name(plan.id);
-        let path = || segment_path(self.fs, plan.id);
-        let failed = |op, e| CreateError::AfterRename(Error::io(op, path(), e));
-        if let Err(e) = self.fs.rename((Dir::Tmp, &name), (Dir::Root, &final_name)) {
-            // Another program, such as a cleaner of `tmp/`, may have deleted the source. If the
-            // target exists, the rename took effect and only its reply was lost (NFS).
-            return Err(if e.kind() == ErrorKind::NotFound && is_removed(self.fs, plan.id) {
-                CreateError::BeforeRename(Error::io("rename to", path(), e))
-            } else {
-                failed("rename to", e)
-            });
+        let failed = |op, e| Error::io(op, segment_path(self.fs, plan.id), e);
+        let rename = || {
+            let renamed = self.fs.rename((Dir::Tmp, &blank.name), (Dir::Root, &final_name));
+            renamed.map_err(|e| match self.had_no_effect(&e, &final_name) {
+                true => CreateError::BeforeRename(failed("rename to", e)),
+                false => CreateError::AfterRename(failed("rename to", e)),
+            })
+        };
+        let mut renamed = rename();
+        if let Err(CreateError::BeforeRename(Error::Full { .. })) = renamed
+            && let Some(ballast) = &mut ballast
+        {
+            renamed = ballast.with_rename_space(rename).unwrap_or(renamed);
         }
+        if let Err(CreateError::BeforeRename(e)) = renamed {
+            // If a standby file were deleted, another process could take its space.
+            let is_kept = ballast.is_some_and(|ballast| ballast.claim(&blank.name, blank.len));
+            return Err(if is_kept { CreateError::BeforeRename(e) } else { discard(e) });
+        }
+        renamed?;
         if !self.options.omitted_sync.is(SyncPoint::SuccessorName) {
             // DURABILITY: the name, before any write to the new segment is acknowledged.
-            self.fs.sync_dir(Dir::Root).map_err(|e| failed("sync the directory of", e))?;
+            self.fs
+                .sync_dir(Dir::Root)
+                .map_err(|e| CreateError::AfterRename(failed("sync the directory of", e)))?;
         }
         tracing::debug!(segment = plan.id, copied = plan.tail.len(), "created a segment");
         Ok(created)
+    }
+
+    /// Whether a rename to `target` that failed with `error` is known to have changed nothing.
+    fn had_no_effect(&self, error: &io::Error, target: &str) -> bool {
+        // Another program, such as a cleaner of `tmp/`, may have deleted the source.
+        if !is_shortage(error) && error.kind() != ErrorKind::NotFound {
+            return false;
+        }
+        // If the target exists, the rename took effect and only its reply was lost (NFS).
+        self.fs.open(Dir::Root, target, Access::Read).is_err_and(|e| {
+            e.kind() == ErrorKind::NotFound || is_shortage(error) && is_shortage(&e)
+        })
     }
 
     /// Writes the headers, State, the copied tail, the marker, and zeros for the segment reserve

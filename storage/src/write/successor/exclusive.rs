@@ -20,7 +20,7 @@ impl<'a> Rotator<'a> {
         make_request: &mut impl FnMut(&mut Writer) -> Result<Option<SpaceRequest>>,
     ) -> Result<Option<MutexGuard<'a, Writer>>> {
         loop {
-            self.writer.stream.check_poison()?;
+            self.writer.stream.health.check_poison()?;
             let Some(request) = make_request(&mut self.writer)? else { return Ok(None) };
             let Writer { space, stream, .. } = &mut *self.writer;
             match space.admit(stream, request, true)? {
@@ -37,7 +37,7 @@ impl<'a> Rotator<'a> {
     /// Records the durable sequence number in a marker, which the caller syncs, unless a synced one
     /// covers all batches. A successor serves as the proof if the active segment takes no marker.
     pub(in crate::write) fn write_proof(&mut self) -> Result<()> {
-        if self.writer.stream.halted().is_some() {
+        if self.writer.stream.health.is_halted() {
             // The segment may end in a torn write, even if all of its batches are proven.
             return self.replace_failed_segment();
         }
@@ -57,7 +57,7 @@ impl<'a> Rotator<'a> {
         self.write_proof()?;
         // DURABILITY: the marker, so that the next open finds no unsynced write.
         self.sync(SyncPoint::Batches)?;
-        self.writer.stream.poison(CLOSED.to_owned());
+        self.writer.stream.health.poison(CLOSED.to_owned());
         Ok(())
     }
 }

@@ -46,8 +46,8 @@ impl Rotator<'_> {
         // Without a standby file, a minimal segment may still fit in the remaining free space.
         let room = Some(TRIM_BLOCKS * self.wal.fs.block());
         let successor = self.create(handover, blank, room).inspect_err(|_| {
-            // The failed attempt has deleted its file. Recreate the ballast before another process
-            // takes that space.
+            // The failed attempt may have deleted its file. Recreate the ballast before another
+            // process takes that space.
             let _ = self.writer.restock();
         })?;
         if is_first {

@@ -59,7 +59,8 @@ fn a_write_that_fits_in_no_segment_does_not_need_an_untouched_one() {
 #[test]
 fn a_waiting_write_gets_room_although_others_use_it_up_after_each_step() {
     let fill_window: fn(&mut Writer) = |writer| assert!(writer.write_marker().unwrap());
-    let end_segment: fn(&mut Writer) = |writer| writer.stream.mark_unwritable("test".to_owned());
+    let end_segment: fn(&mut Writer) =
+        |writer| writer.stream.health.mark_unwritable("test".to_owned());
     for interfere in [fill_window, end_segment] {
         let options = options(1 << 20).write_window(0);
         let log = Log::create_on(Arc::new(SimFs::new(1)), options).unwrap();
@@ -76,6 +77,6 @@ fn a_waiting_write_gets_room_although_others_use_it_up_after_each_step() {
             Ok(Some(SpaceRequest { len, class: SpaceClass::Entries }))
         });
         let writer = room.unwrap().unwrap();
-        assert!(writer.stream.halted().is_none() && !writer.stream.offsets().is_dirty());
+        assert!(writer.stream.health.halted().is_none() && !writer.stream.offsets().is_dirty());
     }
 }

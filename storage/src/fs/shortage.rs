@@ -1,0 +1,25 @@
+//! Recognizes a *shortage*: a lack of disk space, descriptors or memory.
+//!
+//! A shortage says nothing about the stored data, and the call may succeed later. Every decision to
+//! retry an error is based on this module.
+
+use std::io::{self, ErrorKind};
+
+use super::disk::is_out_of_descriptors;
+
+/// Returns whether an error means that there is no space: `ENOSPC`, `EDQUOT` or `EFBIG`.
+pub(crate) fn is_full(error: &io::Error) -> bool {
+    use ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
+    matches!(error.kind(), StorageFull | QuotaExceeded | FileTooLarge)
+}
+
+/// Returns whether an error is a full disk, `EMFILE`, `ENFILE` or `ENOMEM`.
+pub(crate) fn is_shortage(error: &io::Error) -> bool {
+    is_full(error) || is_out_of_descriptors(error) || error.kind() == ErrorKind::OutOfMemory
+}
+
+/// Returns whether a report of `free` bytes rules out allocating `len`. A report of 0 does not,
+/// because it also comes from file systems that cannot tell.
+pub(crate) const fn is_known_to_lack(free: u64, len: u64) -> bool {
+    0 < free && free < len
+}
